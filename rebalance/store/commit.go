@@ -80,9 +80,19 @@ type commitLine struct {
 	waiting []*commit
 }
 
-// restPerVBucket is the time between two writes of a document, per vbucket: about ten times what a write costs, so that commits take
-// at most a tenth of a processor. For a typical bucket, it is 1 ms.
-const restPerVBucket = time.Microsecond
+const (
+	// restPerVBucket is the time between two writes of a document, per vbucket: about ten times what a write costs here, so that commits
+	// take at most a tenth of a processor. For a typical bucket, it is 1 ms.
+	restPerVBucket = time.Microsecond
+	// longestStoreRest limits the rest for a slow store, because clients of a vbucket wait for its commit.
+	longestStoreRest = 50 * time.Millisecond
+)
+
+// restAfter returns the time between a write and the next. A store that is slow, as a busy etcd is, gets fewer writes with more commits
+// in each: it is idle twice as long as it works.
+func restAfter(write time.Duration, vbuckets int) time.Duration {
+	return max(time.Duration(vbuckets)*restPerVBucket, min(2*write, longestStoreRest))
+}
 
 // rest waits until the next write may begin, or until another writer has dealt with c.
 func (l *commitLine) rest(ctx context.Context, c *commit) {
@@ -141,6 +151,7 @@ func (b *Buckets) takeAll(line *commitLine) []*commit {
 // writeBatch commits a batch with the writer's context. If that ends first, the batch returns to the queue, because the
 // other callers have their own contexts.
 func (b *Buckets) writeBatch(ctx context.Context, bucket string, line *commitLine, batch []*commit) {
+	began := time.Now()
 	doc, err := b.update(ctx, bucket, func(doc *BucketDoc) error {
 		doc.Map = slices.Clone(doc.Map)
 		changed := false
@@ -158,7 +169,7 @@ func (b *Buckets) writeBatch(ctx context.Context, bucket string, line *commitLin
 		return
 	}
 	if err == nil {
-		line.rested = time.Now().Add(time.Duration(doc.VBuckets) * restPerVBucket)
+		line.rested = time.Now().Add(restAfter(time.Since(began), doc.VBuckets))
 		b.documents.keep(bucketPrefix+bucket, doc)
 	}
 	for _, c := range batch {

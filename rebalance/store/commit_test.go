@@ -4,6 +4,7 @@ import (
 	"context"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -128,4 +129,24 @@ func TestACallerThatGivesUpInLineLeavesIt(t *testing.T) {
 		require.NoError(t, <-first)
 		assert.Equal(t, vbmap.Chain{"a", "b"}, chainsIn(t, buckets)[1], "it was not written")
 	})
+}
+
+func TestASlowStoreGetsFewerWrites(t *testing.T) {
+	for write, rest := range map[time.Duration]time.Duration{5 * time.Millisecond: 10 * time.Millisecond, time.Second: longestStoreRest} {
+		synctest.Test(t, func(t *testing.T) {
+			buckets, gate := openGate(t)
+			first := commitLater(t.Context(), buckets, 0, "b", "a")
+			second := commitLater(t.Context(), buckets, 1, "b", "a")
+			<-time.After(write)
+			gate.pass <- struct{}{}
+			require.NoError(t, <-first)
+			written := time.Now()
+			<-time.After(rest / 2)
+			third := commitLater(t.Context(), buckets, 2, "b", "a")
+			gate.pass <- struct{}{}
+			require.NoError(t, <-second)
+			require.NoError(t, <-third, "it shares the write of the second")
+			assert.Equal(t, rest, time.Since(written))
+		})
+	}
 }

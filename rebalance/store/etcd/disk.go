@@ -10,6 +10,7 @@ import (
 	"io"
 	"strconv"
 	"strings"
+	"sync"
 
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -28,6 +29,8 @@ const (
 
 	// largeValue is from where on values are compressed.
 	largeValue = 4 << 10
+	// hugeValue is from where on they might not fit into a request otherwise.
+	hugeValue = 1 << 20
 	// pageSize bounds the entries in an answer, which has to arrive in time.
 	pageSize = 32
 )
@@ -149,14 +152,34 @@ func (d *disk) Close() error {
 	return d.close()
 }
 
+// compressors are kept, because making one takes longer than compressing a map. Maps are written many times a second, so all that
+// etcd would take as it is gets the quick one.
+var (
+	quick    = compressors(flate.BestSpeed)
+	thorough = compressors(flate.DefaultCompression)
+)
+
+func compressors(level int) *sync.Pool {
+	return &sync.Pool{New: func() any {
+		w, _ := flate.NewWriter(nil, level) // the level is valid
+		return w
+	}}
+}
+
 func encode(c store.Change) string {
 	if len(c.Value) <= largeValue {
 		return fmt.Sprintf("%d %s", c.Revision, c.Value)
 	}
 	var b bytes.Buffer
 	fmt.Fprintf(&b, "%dz ", c.Revision)
-	w, _ := flate.NewWriter(&b, flate.DefaultCompression) // the level is valid, and a buffer takes everything
-	_, _ = w.Write(c.Value)
+	pool := quick
+	if len(c.Value) > hugeValue {
+		pool = thorough
+	}
+	w, _ := pool.Get().(*flate.Writer)
+	defer pool.Put(w)
+	w.Reset(&b)
+	_, _ = w.Write(c.Value) // a buffer takes everything
 	_ = w.Close()
 	return b.String()
 }
