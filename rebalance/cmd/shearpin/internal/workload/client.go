@@ -110,9 +110,13 @@ func (c *Client) Set(ctx context.Context, key string, value []byte, cas uint64) 
 
 // follow runs op on the active node of the key's vbucket, and again on the new one if the map has changed. With repeat,
 // an unanswered op is retried.
+//
+// If the active refuses and no newer map is known, the next attempt goes to the node that the vbucket is moving to. That one may have
+// taken over just when the manager was lost, which then can't publish it.
 func (c *Client) follow(ctx context.Context, key string, repeat bool, op func(context.Context, *kv.Client, uint16) error) error {
 	var wait backoff
 	var last error
+	forward := false
 	for {
 		if ctx.Err() != nil {
 			return gaveUp(ctx, key, last)
@@ -123,6 +127,11 @@ func (c *Client) follow(ctx context.Context, key string, repeat bool, op func(co
 		}
 		vb := VBucketOf(key, config.VBuckets())
 		addr, ok := config.Active(vb)
+		if next, moving := config.Next(vb); moving && forward {
+			addr, ok = next, true
+		}
+		mayForward := !forward
+		forward = false
 		if !ok {
 			last = fmt.Errorf("vbucket %d has no active", vb)
 			c.refresh(ctx, config, c.anyNode(config))
@@ -164,6 +173,7 @@ func (c *Client) follow(ctx context.Context, key string, repeat bool, op func(co
 				continue
 			}
 			c.refresh(ctx, config, c.anyNode(config))
+			forward = mayForward && !c.newerThan(config, nil, addr)
 		case temporary(status.Status):
 			last = err
 		default:

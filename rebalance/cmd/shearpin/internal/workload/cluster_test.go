@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"slices"
 	"strconv"
 	"sync/atomic"
 	"testing"
@@ -37,6 +38,7 @@ type cluster struct {
 	manager []*kv.Client
 	rev     int64
 	owner   [vbuckets]int
+	forward [][]int
 	tap     tap // of all clients
 }
 
@@ -93,7 +95,7 @@ func (c *cluster) publish(nodes ...int) {
 		chains = append(chains, []int{owner, 1 - owner})
 	}
 	config, err := json.Marshal(object{
-		"rev": c.rev, "revEpoch": 1, "nodesExt": ext, "vBucketServerMap": object{"vBucketMap": chains},
+		"rev": c.rev, "revEpoch": 1, "nodesExt": ext, "vBucketServerMap": object{"vBucketMap": chains, "vBucketMapForward": c.forward},
 	})
 	require.NoError(c.t, err)
 	for _, node := range nodes {
@@ -147,6 +149,21 @@ func TestClientFollowsTheMapThatComesWithTheRefusal(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, "2", string(item.Value))
 	assert.EqualValues(t, 1, c.tap.configs.Load(), "only the first map was asked for")
+}
+
+func TestClientFindsATakeoverThatNobodyPublishes(t *testing.T) {
+	c := newCluster(t)
+	c.forward = slices.Repeat([][]int{{1, 0}}, vbuckets)
+	c.publish(0, 1)
+	vb := workload.VBucketOf("k", vbuckets)
+	c.set(0, vb, mcbp.VBucketDead)
+	c.set(1, vb, mcbp.VBucketActive)
+
+	_, err := c.client().Set(c.ctx(), "k", []byte("1"), 0)
+	require.NoError(t, err)
+	item, err := c.manager[1].Get(c.ctx(), vb, "k")
+	require.NoError(t, err)
+	assert.Equal(t, "1", string(item.Value))
 }
 
 // tap makes connections on which it counts requests for a configuration. If it is told to, it loses the next answer to a SET: the node has

@@ -19,6 +19,8 @@ type Config struct {
 	addrs []string
 	// chains has one chain per vbucket: indexes into addrs, -1 for undefined, the active first.
 	chains [][]int
+	// forward are the chains that a rebalance is moving to; nil if none runs.
+	forward [][]int
 }
 
 // ErrNoMap means that a configuration has no vbucket map, as before a bucket is selected.
@@ -33,7 +35,8 @@ type configJSON struct {
 		Services map[string]int `json:"services"`
 	} `json:"nodesExt"`
 	Map *struct {
-		Chains [][]int `json:"vBucketMap"`
+		Chains  [][]int `json:"vBucketMap"`
+		Forward [][]int `json:"vBucketMapForward"`
 	} `json:"vBucketServerMap"`
 }
 
@@ -47,14 +50,16 @@ func ParseConfig(raw []byte, host string) (*Config, error) {
 	if doc.Map == nil || len(doc.Map.Chains) == 0 {
 		return nil, ErrNoMap
 	}
-	c := &Config{Epoch: doc.RevEpoch, Rev: doc.Rev, chains: doc.Map.Chains}
+	c := &Config{Epoch: doc.RevEpoch, Rev: doc.Rev, chains: doc.Map.Chains, forward: doc.Map.Forward}
 	for _, node := range doc.NodesExt {
 		c.addrs = append(c.addrs, nodeAddr(node.Hostname, host, node.Services["kv"]))
 	}
-	for vb, chain := range c.chains {
-		for _, at := range chain {
-			if at < -1 || at >= len(c.addrs) {
-				return nil, fmt.Errorf("cluster configuration: vbucket %d names node %d of %d", vb, at, len(c.addrs))
+	for _, chains := range [][][]int{c.chains, c.forward} {
+		for vb, chain := range chains {
+			for _, at := range chain {
+				if at < -1 || at >= len(c.addrs) {
+					return nil, fmt.Errorf("cluster configuration: vbucket %d names node %d of %d", vb, at, len(c.addrs))
+				}
 			}
 		}
 	}
@@ -86,12 +91,16 @@ func (c *Config) NewerThan(old *Config) bool {
 func (c *Config) VBuckets() int { return len(c.chains) }
 
 // Active is the address of the node that is active for vb; false if there is none now.
-func (c *Config) Active(vb uint16) (addr string, ok bool) {
-	chain := c.chains[vb]
-	if len(chain) == 0 || chain[0] < 0 {
+func (c *Config) Active(vb uint16) (addr string, ok bool) { return c.first(c.chains, vb) }
+
+// Next is the address of the node that a rebalance will make active for vb; false if none runs.
+func (c *Config) Next(vb uint16) (addr string, ok bool) { return c.first(c.forward, vb) }
+
+func (c *Config) first(chains [][]int, vb uint16) (addr string, ok bool) {
+	if int(vb) >= len(chains) || len(chains[vb]) == 0 || chains[vb][0] < 0 {
 		return "", false
 	}
-	addr = c.addrs[chain[0]]
+	addr = c.addrs[chains[vb][0]]
 	return addr, addr != ""
 }
 
