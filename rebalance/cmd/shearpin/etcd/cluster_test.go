@@ -274,16 +274,22 @@ func (c *cluster) check(figures map[string]any) {
 	require.NoError(c, err)
 	restarts, err := c.Restarts(c.ctx)
 	require.NoError(c, err)
-	figures["acked_writes"] = c.corpus.Ledger.AckedWrites()
+	add(figures, "acked_writes", int(c.corpus.Ledger.AckedWrites()))
 	for name, wrong := range map[string]int{
 		"lost_writes": len(losses), "two_actives": len(double), "replicas_that_differ": len(differ), "failed_clients": failed,
 		"replications_restarted": restarts,
 	} {
-		figures[name] = wrong
+		add(figures, name, wrong)
 		if wrong > 0 {
 			c.Errorf("%s: %d, such as %v %v %v", name, wrong, first(losses), first(double), first(differ))
 		}
 	}
+}
+
+// add adds to a figure that several clusters contribute to.
+func add(figures map[string]any, name string, count int) {
+	sum, _ := figures[name].(int)
+	figures[name] = sum + count
 }
 
 // pause lets time pass: these are real processes, and most of what they do can't be waited for.

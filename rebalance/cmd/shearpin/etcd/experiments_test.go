@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -21,6 +22,7 @@ var (
 	runs   = flag.Int("runs", 9, "how often each is repeated")
 	docs   = flag.Int("docs", 100_000, "documents in the cluster")
 	outage = flag.Duration("outage", 5*time.Minute, "how long etcd has no quorum")
+	often  = flag.Int("kills", 50, "how often kill-often kills the leader, at least")
 	logs   = flag.Bool("logs", false, "print all logs if an experiment fails")
 )
 
@@ -63,6 +65,13 @@ func report(t *testing.T, name string, figures map[string]any) {
 	line, err := json.Marshal(figures)
 	require.NoError(t, err)
 	fmt.Fprintf(os.Stdout, "%s\n", line)
+}
+
+// afresh repeats what needs a cluster of its own. Each is gone before the next one starts.
+func afresh(t *testing.T, runs int, run func(t *testing.T)) {
+	for i := range runs {
+		t.Run(strconv.Itoa(i), run)
+	}
 }
 
 // within fails if the median exceeds the limit, or the longest time twice the limit.
@@ -110,11 +119,11 @@ func stopLeader(t *testing.T, s size, runs int) map[string]any {
 }
 
 // killOften kills whoever leads, at random moments, while rebalances go on.
-func killOften(t *testing.T, s size, runs int) map[string]any {
+func killOften(t *testing.T, s size, _ int) map[string]any {
 	c := start(t, s, processes.InEtcd, processes.Options{})
 	kills, rebalances, abandoned := 0, 0, 0
 	var times []time.Duration
-	for range runs {
+	for kills < *often {
 		id := c.begin()
 		ended := make(chan error, 1)
 		go func() {

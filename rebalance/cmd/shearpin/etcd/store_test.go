@@ -1,11 +1,15 @@
 package main
 
 import (
+	"errors"
 	"fmt"
+	"math"
 	"net/http"
+	"slices"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/kv"
@@ -18,7 +22,7 @@ import (
 func moveStore(t *testing.T, s size, runs int) map[string]any {
 	figures := map[string]any{"runs": runs}
 	var times []time.Duration
-	for range runs {
+	afresh(t, runs, func(t *testing.T) {
 		c := start(t, s, processes.DefaultStore, processes.Options{})
 		for i, store := range []string{processes.InEtcd, "back.db"} {
 			before := c.mapVersion()
@@ -39,7 +43,7 @@ func moveStore(t *testing.T, s size, runs int) map[string]any {
 			c.finish(c.begin())
 		}
 		c.check(figures)
-	}
+	})
 	figures["new_map"] = within(t, 5*time.Second, times)
 	return figures
 }
@@ -57,44 +61,43 @@ func (c *cluster) mapVersion() *workload.Config {
 	return config
 }
 
-// cost compares a rebalance that moves all vbuckets with one on a file, and looks whether an idle leader writes.
+// cost compares a rebalance that moves all vbuckets with one on a file, and looks whether an idle leader writes. The two clusters take
+// turns, because the speed of a machine drifts by more than they differ.
 func cost(t *testing.T, s size, runs int) map[string]any {
-	figures := map[string]any{"runs": runs}
-	var medians []time.Duration
-	for _, store := range []string{processes.DefaultStore, processes.InEtcd} {
-		c := start(t, s, store, processes.Options{})
-		c.moveAll("n0", "n1")
-		if store == processes.InEtcd {
-			c.settle() // the end of a rebalance is written a little later
-			before := c.revision()
-			pause(30 * time.Second)
-			written := c.written(before)
-			figures["idle_writes"] = len(written)
-			if len(written) > 0 {
-				t.Errorf("an idle leader has written %q", written)
-			}
+	file, etcd := start(t, s, processes.DefaultStore, processes.Options{}), start(t, s, processes.InEtcd, processes.Options{})
+	file.moveAll("n0", "n1")
+	etcd.moveAll("n0", "n1")
+
+	etcd.settle() // the end of a rebalance is written a little later
+	before := etcd.revision()
+	pause(30 * time.Second)
+	written := etcd.written(before)
+	assert.Empty(t, written, "an idle leader writes")
+
+	require.NoError(t, errors.Join(file.writers.Stop(), etcd.writers.Stop()))
+	times := map[*cluster][]time.Duration{}
+	var ratios []float64
+	for i := range runs {
+		turns, to := []*cluster{file, etcd}, []string{"n2", "n3"}
+		if i%2 == 1 {
+			turns, to = []*cluster{etcd, file}, []string{"n0", "n1"}
 		}
-		var times []time.Duration
-		for i := range runs {
-			if i%2 == 0 {
-				times = append(times, c.moveAll("n2", "n3"))
-			} else {
-				times = append(times, c.moveAll("n0", "n1"))
-			}
+		for _, c := range turns {
+			c.writers = workload.StartWriters(c.ctx, c.clients[:2], c.corpus, uint64(i))
+			times[c] = append(times[c], c.moveAll(to...))
+			require.NoError(t, c.writers.Stop())
 		}
-		name := "moves_with_etcd"
-		if store != processes.InEtcd {
-			name = "moves_with_file"
-		}
-		figures[name] = spread(times)
-		medians = append(medians, times[len(times)/2])
-		c.check(figures)
+		ratios = append(ratios, float64(times[etcd][i])/float64(times[file][i]))
 	}
-	longer := float64(medians[1])/float64(medians[0]) - 1
-	figures["longer_percent"] = int(100 * longer)
-	if longer > 0.1 {
-		t.Errorf("with etcd, the moves take %v, with a file %v", medians[1], medians[0])
+	slices.Sort(ratios)
+	longer := math.Round(100 * (ratios[len(ratios)/2] - 1))
+	assert.LessOrEqual(t, longer, 10.0, "percent that moves take longer with etcd than with a file")
+	figures := map[string]any{
+		"runs": runs, "idle_writes": len(written), "moves_with_file": spread(times[file]), "moves_with_etcd": spread(times[etcd]),
+		"longer_percent": longer,
 	}
+	file.check(figures)
+	etcd.check(figures)
 	return figures
 }
 

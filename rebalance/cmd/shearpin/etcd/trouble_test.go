@@ -52,7 +52,7 @@ func killBothLeaders(t *testing.T, s size, runs int) map[string]any {
 // noQuorum kills two of three members of etcd for a while.
 func noQuorum(t *testing.T, s size, runs int) map[string]any { return withoutQuorum(t, s, runs, false) }
 
-// noQuorumInRebalance does it in a rebalance. What was just being taken over is in no map until somebody leads.
+// noQuorumInRebalance does it in a rebalance. What was just being taken over is only in the fast-forward map until somebody leads.
 func noQuorumInRebalance(t *testing.T, s size, runs int) map[string]any {
 	return withoutQuorum(t, s, runs, true)
 }
@@ -60,7 +60,7 @@ func noQuorumInRebalance(t *testing.T, s size, runs int) map[string]any {
 func withoutQuorum(t *testing.T, s size, runs int, moving bool) map[string]any {
 	c := start(t, s, processes.InEtcd, processes.Options{})
 	var times []time.Duration
-	unreachable := 0
+	unmapped := 0
 	for range runs {
 		id, lost := "", c.Members()[:2]
 		if moving {
@@ -75,7 +75,7 @@ func withoutQuorum(t *testing.T, s size, runs int, moving bool) map[string]any {
 		for _, m := range c.managers {
 			assert.False(t, c.leads(m), "%s leads without a store", m.Name)
 		}
-		unreachable += c.unreachable()
+		unmapped = max(unmapped, c.unmapped())
 		require.NoError(t, c.StartMembers(t.Context(), lost...))
 		times = append(times, c.lead(nil))
 		if !moving {
@@ -84,14 +84,14 @@ func withoutQuorum(t *testing.T, s size, runs int, moving bool) map[string]any {
 		c.finish(id)
 	}
 	figures := map[string]any{
-		"runs": runs, "outage_s": outage.Seconds(), "next_leader": within(t, 9*time.Second, times), "unreachable_vbuckets": unreachable,
+		"runs": runs, "outage_s": outage.Seconds(), "next_leader": within(t, 9*time.Second, times), "only_in_forward_map": unmapped,
 	}
 	c.check(figures)
 	return figures
 }
 
-// unreachable counts the vbuckets that are not active where the map of the first node has them.
-func (c *cluster) unreachable() (count int) {
+// unmapped counts the vbuckets that are not active where the map of the first node has them.
+func (c *cluster) unmapped() (count int) {
 	config, active := c.mapVersion(), map[string]map[uint16]kv.VBucketInfo{}
 	for _, n := range c.nodes() {
 		client, err := kv.Connect(c.ctx, kv.Endpoint{Node: n.Name, Addr: n.Addr, Credentials: login}, bucket)
@@ -156,7 +156,7 @@ func (c *cluster) makeRoom(client *clientv3.Client) {
 // oldEtcd gives etcd the data back that it had before a rebalance and a new node.
 func oldEtcd(t *testing.T, s size, runs int) map[string]any {
 	figures := map[string]any{}
-	for range runs {
+	afresh(t, runs, func(t *testing.T) {
 		c := start(t, s, processes.InEtcd, processes.Options{Debug: true})
 		c.dismiss()
 		c.restartEtcd(func(data string) error { return os.CopyFS(data+".old", os.DirFS(data)) })
@@ -169,14 +169,14 @@ func oldEtcd(t *testing.T, s size, runs int) map[string]any {
 		changes := c.changes()
 		c.startManagers(processes.InEtcd) // agents know that another one has led since, so perhaps nobody does now
 		pause(20 * time.Second)
-		figures["touched_before_adopted"] = c.changes() - changes
+		add(figures, "touched_before_adopted", c.changes()-changes)
 		assert.Equal(t, changes, c.changes(), "a bucket was touched before it was adopted")
 		c.dismiss()
 		c.shearpin("buckets", "adopt", bucket, "--standalone", "--config", "m0.yaml")
 		c.manage(processes.InEtcd)
 		c.finish(c.begin())
 		c.check(figures)
-	}
+	})
 	figures["runs"] = runs
 	return figures
 }
