@@ -85,13 +85,13 @@ const (
 	// take at most a tenth of a processor. For a typical bucket, it is 1 ms.
 	restPerVBucket = time.Microsecond
 	// longestStoreRest limits the rest for a slow store, because clients of a vbucket wait for its commit.
-	longestStoreRest = 50 * time.Millisecond
+	longestStoreRest = 100 * time.Millisecond
 )
 
 // restAfter returns the time between a write and the next. A store that is slow, as a busy etcd is, gets fewer writes with more commits
-// in each: it is idle twice as long as it works.
+// in each: it works a fifth of the time.
 func restAfter(write time.Duration, vbuckets int) time.Duration {
-	return max(time.Duration(vbuckets)*restPerVBucket, min(2*write, longestStoreRest))
+	return max(time.Duration(vbuckets)*restPerVBucket, min(4*write, longestStoreRest))
 }
 
 // rest waits until the next write may begin, or until another writer has dealt with c.

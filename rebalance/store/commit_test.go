@@ -132,7 +132,7 @@ func TestACallerThatGivesUpInLineLeavesIt(t *testing.T) {
 }
 
 func TestASlowStoreGetsFewerWrites(t *testing.T) {
-	for write, rest := range map[time.Duration]time.Duration{5 * time.Millisecond: 10 * time.Millisecond, time.Second: longestStoreRest} {
+	for write, rest := range map[time.Duration]time.Duration{5 * time.Millisecond: 20 * time.Millisecond, time.Second: longestStoreRest} {
 		synctest.Test(t, func(t *testing.T) {
 			buckets, gate := openGate(t)
 			first := commitLater(t.Context(), buckets, 0, "b", "a")
