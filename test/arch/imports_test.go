@@ -31,6 +31,8 @@ var mayImport = map[string][]string{
 	"rebalance/store":              {"rebalance/vbmap"},
 	"rebalance/store/storetest":    {"rebalance/store"},
 	"rebalance/store/etcd":         {"rebalance/store", "rebalance/internal/wakeful"},
+	"rebalance/client":             {"rebalance/cluster", "rebalance/vbmap", "rebalance/internal/printable"},
+	"rebalance/internal/printable": {},
 	"rebalance/internal/wakeful":   {},
 	"rebalance/internal/connlimit": {},
 	"rebalance/internal/lists":     {},

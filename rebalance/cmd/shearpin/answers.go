@@ -1,14 +1,14 @@
 package main
 
 import (
+	"context"
 	"fmt"
-	"net/http"
-	"net/url"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 )
@@ -30,14 +30,12 @@ func (c *explainCommand) validate() error {
 }
 
 func (c *explainCommand) run(_ []string, s streams) int {
-	query := url.Values{}
-	if c.Key != nil {
-		query.Set("key", *c.Key)
-	} else {
-		query.Set("vb", strconv.Itoa(int(*c.VB)))
-	}
-	path := "/buckets/" + url.PathEscape(c.Bucket) + "/explain?" + query.Encode()
-	return get(&c.managerFlags, path, s, func(screen *console.Console, e rebalance.Explanation) { screen.Explanation(e) })
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (*rebalance.Explanation, error) {
+		if c.Key != nil {
+			return api.ExplainKey(ctx, c.Bucket, *c.Key)
+		}
+		return api.Explain(ctx, c.Bucket, *c.VB)
+	}, func(screen *console.Console, e *rebalance.Explanation) { screen.Explanation(*e) })
 }
 
 // verifyCommand compares replicas with their actives. Its exit status is 0 only if all are equal.
@@ -48,11 +46,11 @@ type verifyCommand struct {
 	Documents bool   `help:"Also compare each document, but not its value. The nodes read all copies from disk."`
 	Values    bool   `help:"Also compare each document with its value, which the nodes have to send."`
 	VBuckets  string `name:"vbuckets" placeholder:"RANGES" help:"Compare only these, such as 0-99,512."`
-	query     url.Values
+	request   rebalance.VerifyRequest
 }
 
 func (c *verifyCommand) validate() error {
-	c.query = url.Values{"documents": {strconv.FormatBool(c.Documents)}, "values": {strconv.FormatBool(c.Values)}}
+	c.request = rebalance.VerifyRequest{Documents: c.Documents, Values: c.Values}
 	for _, part := range strings.Split(c.VBuckets, ",") {
 		if c.VBuckets == "" {
 			break
@@ -67,19 +65,21 @@ func (c *verifyCommand) validate() error {
 			return &demo.FlagError{Flag: "--vbuckets", Value: c.VBuckets, Why: "must be numbers and ranges such as 0-99,512"}
 		}
 		for vb := first; vb <= last; vb++ {
-			c.query.Add("vb", strconv.FormatUint(vb, 10))
+			c.request.VBuckets = append(c.request.VBuckets, uint16(vb))
 		}
 	}
 	return c.managerFlags.validate()
 }
 
 func (c *verifyCommand) run(_ []string, s streams) int {
-	var report rebalance.VerifyReport
+	var report *rebalance.VerifyReport
 	if !c.JSON {
 		defer time.AfterFunc(silentFor, func() { fmt.Fprintf(s.err, "comparing the copies of %s\n", c.Bucket) }).Stop()
 	}
-	path := "/buckets/" + url.PathEscape(c.Bucket) + "/verify?" + c.query.Encode()
-	status := c.send(http.MethodGet, path, nil, &report, s, func(screen *console.Console) { screen.Verified(report) })
+	status := call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (_ *rebalance.VerifyReport, err error) {
+		report, err = api.Verify(ctx, c.Bucket, c.request)
+		return report, err
+	}, func(screen *console.Console, report *rebalance.VerifyReport) { screen.Verified(*report) })
 	if status == exitComplete && !report.Equal {
 		return exitFailed
 	}

@@ -1,10 +1,11 @@
 package main
 
 import (
-	"net/http"
+	"context"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 )
 
@@ -25,10 +26,8 @@ type (
 	autoFailoverOffCommand struct{ managerFlags }
 )
 
-const autoFailoverPath = "/auto-failover"
-
 func (c *autoFailoverShowCommand) run(_ []string, s streams) int {
-	return get(&c.managerFlags, autoFailoverPath, s, (*console.Console).AutoFailover)
+	return call(&c.managerFlags, s, (*client.Client).AutoFailover, (*console.Console).AutoFailover)
 }
 
 func (c *autoFailoverWatchCommand) run(_ []string, s streams) int {
@@ -42,6 +41,7 @@ func (c *autoFailoverOffCommand) run(_ []string, s streams) int {
 }
 
 func (f *managerFlags) conditions(wanted rebalance.AutoFailoverSettings, s streams) int {
-	var now rebalance.AutoFailover
-	return f.send(http.MethodPut, autoFailoverPath, wanted, &now, s, func(screen *console.Console) { screen.AutoFailover(now) })
+	return call(f, s, func(api *client.Client, ctx context.Context) (rebalance.AutoFailover, error) {
+		return api.SetAutoFailover(ctx, wanted)
+	}, (*console.Console).AutoFailover)
 }

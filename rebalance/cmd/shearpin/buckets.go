@@ -4,15 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
-	"net/url"
 	"strconv"
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 )
 
 // bucketsEditCommand changes the settings of a bucket.
@@ -63,8 +61,9 @@ func (c *bucketsEditCommand) validate() error {
 }
 
 func (c *bucketsEditCommand) run(_ []string, s streams) int {
-	var change rebalance.BucketChange
-	return c.send(http.MethodPatch, "/buckets/"+url.PathEscape(c.Name), c.edit(), &change, s, func(screen *console.Console) {
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (rebalance.BucketChange, error) {
+		return api.EditBucket(ctx, c.Name, c.edit())
+	}, func(screen *console.Console, change rebalance.BucketChange) {
 		screen.Step(fmt.Sprintf("changed %s: %s", c.Name, c.edit()))
 		if c.Replicas != nil {
 			screen.Step("the next rebalance builds or deletes copies")
@@ -98,22 +97,25 @@ type (
 )
 
 func (c *bucketsFlushCommand) run(_ []string, s streams) int {
-	return c.erase(&c.managerFlags, http.MethodPost, c.Name, "/flush", "flushed", s)
+	return c.erase(&c.managerFlags, (*client.Client).FlushBucket, c.Name, "flushed", s)
 }
 
 func (c *bucketsDeleteCommand) run(_ []string, s streams) int {
-	return c.erase(&c.managerFlags, http.MethodDelete, c.Name, "", "deleted", s)
+	return c.erase(&c.managerFlags, (*client.Client).DeleteBucket, c.Name, "deleted", s)
 }
 
-func (c *confirmation) erase(f *managerFlags, method, bucket, what, done string, s streams) int {
-	return f.ask(s, func(ctx context.Context, client *control.Client) error {
-		return c.ask(ctx, bucket, f.JSON, s, func(confirmed bool) error {
-			var change rebalance.BucketChange
-			path := "/buckets/" + url.PathEscape(bucket) + what
-			return f.shown(ctx, client, method, path, control.Erase{Confirm: confirmed}, &change, s, func(screen *console.Console) {
-				screen.Step(fmt.Sprintf("%s %s: %d documents are gone", done, bucket, change.Documents))
-				waiting(screen, change.Waiting)
-			})
+// eraser flushes or deletes a bucket.
+type eraser func(*client.Client, context.Context, string, client.Erase) (rebalance.BucketChange, error)
+
+func (c *confirmation) erase(f *managerFlags, erase eraser, bucket, done string, s streams) int {
+	return call(f, s, func(api *client.Client, ctx context.Context) (change rebalance.BucketChange, err error) {
+		err = c.ask(ctx, bucket, f.JSON, s, func(confirmed bool) (err error) {
+			change, err = erase(api, ctx, bucket, client.Erase{Confirm: confirmed})
+			return err
 		})
+		return change, err
+	}, func(screen *console.Console, change rebalance.BucketChange) {
+		screen.Step(fmt.Sprintf("%s %s: %d documents are gone", done, bucket, change.Documents))
+		waiting(screen, change.Waiting)
 	})
 }

@@ -5,14 +5,12 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"net/http"
-	"net/url"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -85,32 +83,29 @@ type (
 	}
 )
 
-// get fetches path and shows the answer.
-func get[T any](f *managerFlags, path string, s streams, show func(*console.Console, T)) int {
-	var out T
-	return f.send(http.MethodGet, path, nil, &out, s, func(screen *console.Console) { show(screen, out) })
-}
-
-// send sends one request and shows the answer.
-func (f *managerFlags) send(method, path string, in, out any, s streams, show func(*console.Console)) int {
-	return f.ask(s, func(ctx context.Context, c *control.Client) error {
-		return f.shown(ctx, c, method, path, in, out, s, show)
+// call sends the manager one request, and shows the answer.
+func call[T any](f *managerFlags, s streams, request func(*client.Client, context.Context) (T, error), show func(*console.Console, T)) int {
+	return f.ask(s, func(ctx context.Context, api *client.Client) error {
+		answer, err := request(api, ctx)
+		if err == nil {
+			shown(f, s, answer, show)
+		}
+		return err
 	})
 }
 
-// shown sends a request and prints the answer, as JSON or with show.
-func (f *managerFlags) shown(
-	ctx context.Context, c *control.Client, method, path string, in, out any, s streams, show func(*console.Console),
-) error {
-	if err := c.Do(ctx, method, control.Prefix+path, in, out); err != nil {
-		return err
-	}
+// shown prints an answer, as JSON or with show.
+func shown[T any](f *managerFlags, s streams, answer T, show func(*console.Console, T)) {
 	if f.JSON {
-		printJSON(s.out, out)
-		return nil
+		printJSON(s.out, answer)
+		return
 	}
-	show(console.New(s.out, isTerminal(s.out)))
-	return nil
+	show(console.New(s.out, isTerminal(s.out)), answer)
+}
+
+// saying shows the same text for every answer.
+func saying[T any](format string, args ...any) func(*console.Console, T) {
+	return func(screen *console.Console, _ T) { screen.Step(fmt.Sprintf(format, args...)) }
 }
 
 func (c *planCommand) validate() error {
@@ -118,9 +113,9 @@ func (c *planCommand) validate() error {
 }
 
 func (c *planCommand) run(_ []string, s streams) int {
-	return c.ask(s, func(ctx context.Context, client *control.Client) error {
-		plan := &rebalance.Plan{}
-		if err := client.Do(ctx, http.MethodPost, control.Prefix+"/plan", c.request(), plan); err != nil {
+	return c.ask(s, func(ctx context.Context, api *client.Client) error {
+		plan, err := api.Plan(ctx, c.request())
+		if err != nil {
 			return err
 		}
 		if c.Out != "" {
@@ -132,11 +127,7 @@ func (c *planCommand) run(_ []string, s streams) int {
 				return err
 			}
 		}
-		if c.JSON {
-			printJSON(s.out, plan)
-		} else {
-			console.New(s.out, false).Plan(plan)
-		}
+		shown(&c.managerFlags, s, plan, (*console.Console).Plan)
 		return nil
 	})
 }
@@ -145,7 +136,7 @@ func (c *statusCommand) run(_ []string, s streams) int {
 	if c.Watch {
 		return c.watch(s)
 	}
-	return get(&c.managerFlags, "/status", s, (*console.Console).ManagerStatus)
+	return call(&c.managerFlags, s, (*client.Client).Status, (*console.Console).ManagerStatus)
 }
 
 // statusEvery is how often --watch polls the status.
@@ -153,27 +144,23 @@ const statusEvery = time.Second
 
 // watch prints the status whenever it changes. Being interrupted is not a failure.
 func (c *statusCommand) watch(s streams) int {
-	client, err := c.client()
+	api, err := c.client()
 	if err != nil {
 		c.tell(err, s)
 		return exitUsage
 	}
-	defer client.Close()
+	defer api.Close()
 	ticker := time.NewTicker(statusEvery)
 	defer ticker.Stop()
 	said := ""
 	for {
-		status, raw, err := c.read(client)
+		status, raw, err := c.read(api)
 		if err != nil {
 			return c.status(err, s)
 		}
 		if raw != said {
 			said = raw
-			if c.JSON {
-				printJSON(s.out, status)
-			} else {
-				console.New(s.out, isTerminal(s.out)).ManagerStatus(status)
-			}
+			shown(&c.managerFlags, s, status, (*console.Console).ManagerStatus)
 		}
 		select {
 		case <-ticker.C:
@@ -184,10 +171,10 @@ func (c *statusCommand) watch(s streams) int {
 }
 
 // read fetches the status once; raw is its JSON, for comparing.
-func (c *statusCommand) read(client *control.Client) (status control.Status, raw string, err error) {
+func (c *statusCommand) read(api *client.Client) (status client.Status, raw string, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), overtime)
 	defer cancel()
-	if err := client.Do(ctx, http.MethodGet, control.Prefix+"/status", nil, &status); err != nil {
+	if status, err = api.Status(ctx); err != nil {
 		return status, "", err
 	}
 	text, err := json.Marshal(status)
@@ -195,13 +182,17 @@ func (c *statusCommand) read(client *control.Client) (status control.Status, raw
 }
 
 func (c *stopCommand) run(_ []string, s streams) int {
-	report := &rebalance.Report{}
-	return c.send(http.MethodPost, "/rebalances/"+control.Current+"/stop", nil, report, s, func(screen *console.Console) { screen.Report(report) })
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (*rebalance.Report, error) {
+		return api.Stop(ctx, client.Current)
+	}, (*console.Console).Report)
 }
 
 func (c *janitorCommand) run(_ []string, s streams) int {
-	var report control.Janitor
-	status := c.send(http.MethodPost, "/janitor", nil, &report, s, func(screen *console.Console) { screen.Janitor(report) })
+	var report client.Janitor
+	status := call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (_ client.Janitor, err error) {
+		report, err = api.Janitor(ctx)
+		return report, err
+	}, (*console.Console).Janitor)
 	if status == exitComplete && len(report.Problems) > 0 {
 		return exitFailed
 	}
@@ -209,25 +200,29 @@ func (c *janitorCommand) run(_ []string, s streams) int {
 }
 
 func (c *treeCommand) run(_ []string, s streams) int {
-	return get(&c.managerFlags, "/tree", s, (*console.Console).Tree)
+	return call(&c.managerFlags, s, (*client.Client).Tree, (*console.Console).Tree)
 }
 
 func (c *reportsCommand) run(_ []string, s streams) int {
 	if c.ID == "" {
-		return get(&c.managerFlags, "/reports", s, (*console.Console).Reports)
+		return call(&c.managerFlags, s, (*client.Client).Reports, (*console.Console).Reports)
 	}
-	return get(&c.managerFlags, "/reports/"+url.PathEscape(c.ID), s, (*console.Console).WholeReport)
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (*rebalance.Report, error) {
+		return api.Report(ctx, c.ID)
+	}, func(screen *console.Console, report *rebalance.Report) { screen.WholeReport(*report) })
 }
 
 func (c *bucketsListCommand) run(_ []string, s streams) int {
 	if c.JSON {
-		return get(&c.managerFlags, "/buckets", s, func(*console.Console, []rebalance.BucketStatus) {})
+		return call(&c.managerFlags, s, (*client.Client).Buckets, nil)
 	}
-	return get(&c.managerFlags, "/status", s, (*console.Console).ManagerBuckets)
+	return call(&c.managerFlags, s, (*client.Client).Status, (*console.Console).ManagerBuckets)
 }
 
 func (c *bucketsMapCommand) run(_ []string, s streams) int {
-	return get(&c.managerFlags, "/buckets/"+url.PathEscape(c.Name)+"/map", s, func(screen *console.Console, m vbmap.Map) { screen.Map(m) })
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (vbmap.Map, error) {
+		return api.Map(ctx, c.Name)
+	}, (*console.Console).Map)
 }
 
 func (c *bucketsCreateCommand) validate() error {
@@ -245,9 +240,10 @@ func (c *bucketsCreateCommand) validate() error {
 }
 
 func (c *bucketsCreateCommand) run(_ []string, s streams) int {
-	bucket := control.Bucket{Name: c.Name, VBuckets: c.VBuckets, Replicas: &c.Replicas, QuotaBytes: int64(c.Quota), Directory: c.Directory}
-	var made control.NewBucket
-	return c.send(http.MethodPost, "/buckets", bucket, &made, s, func(screen *console.Console) {
+	bucket := client.Bucket{Name: c.Name, VBuckets: c.VBuckets, Replicas: &c.Replicas, QuotaBytes: int64(c.Quota), Directory: c.Directory}
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.NewBucket, error) {
+		return api.CreateBucket(ctx, bucket)
+	}, func(screen *console.Console, made client.NewBucket) {
 		screen.Step(fmt.Sprintf("created %s", c.Name))
 		screen.Limits(c.Name, made.Limits)
 	})
@@ -255,11 +251,11 @@ func (c *bucketsCreateCommand) run(_ []string, s streams) int {
 
 func (c *nodesListCommand) run(_ []string, s streams) int {
 	if c.JSON {
-		return get(&c.managerFlags, "/nodes", s, func(*console.Console, []rebalance.Member) {})
+		return call(&c.managerFlags, s, (*client.Client).Nodes, nil)
 	}
-	return get(&c.managerFlags, "/status", s, func(screen *console.Console, status rebalance.Status) {
+	return call(&c.managerFlags, s, (*client.Client).Status, func(screen *console.Console, status client.Status) {
 		screen.Nodes(status.Members, status.Nodes)
-		screen.Down(status)
+		screen.Down(status.Status)
 	})
 }
 
@@ -273,18 +269,22 @@ func (c *nodesAddCommand) validate() (err error) {
 }
 
 func (c *nodesAddCommand) run(_ []string, s streams) int {
-	return c.ask(s, func(ctx context.Context, client *control.Client) error {
-		var member rebalance.Member
-		return c.shown(ctx, client, http.MethodPost, "/nodes", c.node, &member, s, func(screen *console.Console) {
+	return c.ask(s, func(ctx context.Context, api *client.Client) error {
+		member, err := api.AddNode(ctx, c.node)
+		if err != nil {
+			return err
+		}
+		shown(&c.managerFlags, s, member, func(screen *console.Console, member rebalance.Member) {
 			if member.Membership == rebalance.FailedOver {
 				screen.Step(fmt.Sprintf("%s is already a member, but was failed over; %s brings it back", c.node.Name, advice.FailedOver(c.node.Name).Command))
 				return
 			}
 			screen.Step(fmt.Sprintf("added %s; %s moves vbuckets to it", c.node.Name, advice.Added().Command))
-			if problem := c.meet(ctx, client); problem != "" {
+			if problem := c.meet(ctx, api); problem != "" {
 				screen.Step(fmt.Sprintf("but %s is down: %s", c.node.Name, problem))
 			}
 		})
+		return nil
 	})
 }
 
@@ -292,14 +292,14 @@ func (c *nodesAddCommand) run(_ []string, s streams) int {
 const meetLimit = 3 * time.Second
 
 // meet returns why the new node is down, if the manager finds that out soon.
-func (c *nodesAddCommand) meet(ctx context.Context, client *control.Client) string {
+func (c *nodesAddCommand) meet(ctx context.Context, api *client.Client) string {
 	ctx, cancel := context.WithTimeout(ctx, meetLimit)
 	defer cancel()
 	ticker := time.NewTicker(waitEvery)
 	defer ticker.Stop()
 	for {
-		var status rebalance.Status
-		if err := client.Do(ctx, http.MethodGet, control.Prefix+"/status", nil, &status); err != nil {
+		status, err := api.Status(ctx)
+		if err != nil {
 			return "" // it is added all the same
 		}
 		for _, node := range status.Nodes {
@@ -320,7 +320,7 @@ func (c *nodesAddCommand) meet(ctx context.Context, client *control.Client) stri
 }
 
 func (c *nodesRemoveCommand) run(_ []string, s streams) int {
-	return c.send(http.MethodDelete, "/nodes/"+url.PathEscape(c.Name), nil, &struct{}{}, s, func(screen *console.Console) {
-		screen.Step(fmt.Sprintf("removed %s; remove it from the configuration too", c.Name))
-	})
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (struct{}, error) {
+		return struct{}{}, api.RemoveNode(ctx, c.Name)
+	}, saying[struct{}]("removed %s; remove it from the configuration too", c.Name))
 }

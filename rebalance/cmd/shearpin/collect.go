@@ -7,17 +7,15 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"net/http"
-	"net/url"
 	"os"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/collect"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 )
 
@@ -92,16 +90,16 @@ func (c *collectCommand) collect(ctx context.Context, w io.Writer) ([]collect.Mi
 			secrets = append(secrets, token)
 		}
 	}
-	client, err := c.client()
+	api, err := c.client()
 	if err == nil {
-		defer client.Close()
-		err = hello(ctx, client)
+		defer api.Close()
+		err = hello(ctx, api)
 	}
 	if err == nil || notLed(err) {
-		parts = append(parts, fromAnyManager(client)...)
+		parts = append(parts, fromAnyManager(api)...)
 	}
 	if err == nil {
-		parts = append(parts, fromLeader(client)...)
+		parts = append(parts, fromLeader(api)...)
 	} else {
 		parts = append(parts, collect.Part{Name: "manager", Write: func(context.Context, io.Writer) error { return err }})
 		if file != nil {
@@ -113,60 +111,58 @@ func (c *collectCommand) collect(ctx context.Context, w io.Writer) ([]collect.Mi
 }
 
 // hello returns an error if the manager shows no sign of life, or does not know us.
-func hello(ctx context.Context, client *control.Client) error {
+func hello(ctx context.Context, api *client.Client) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, helloLimit, fmt.Errorf("the manager hangs: no answer within %v", helloLimit))
 	defer cancel()
-	return client.Do(ctx, http.MethodGet, control.Prefix+"/throttle", nil, nil) // needs no node, but a token
+	_, err := api.Throttle(ctx) // needs no node, but a token
+	return err
 }
 
 // fromAnyManager are the parts that a manager has even if it does not lead.
-func fromAnyManager(client *control.Client) []collect.Part {
+func fromAnyManager(api *client.Client) []collect.Part {
 	return []collect.Part{
-		answer(client, "version.txt", control.Prefix+"/diagnostics/version"),
-		answer(client, "configuration.yaml", control.Prefix+"/diagnostics/configuration"),
-		answer(client, "log.jsonl", control.Prefix+"/diagnostics/log"),
-		answer(client, "goroutines.txt", control.Prefix+"/diagnostics/goroutines"),
-		answer(client, "metrics.txt", "/metrics"),
+		answer(api, "version.txt", client.Prefix+"/diagnostics/version"),
+		answer(api, "configuration.yaml", client.Prefix+"/diagnostics/configuration"),
+		answer(api, "log.jsonl", client.Prefix+"/diagnostics/log"),
+		answer(api, "goroutines.txt", client.Prefix+"/diagnostics/goroutines"),
+		answer(api, "metrics.txt", "/metrics"),
 	}
 }
 
 // fromLeader are the parts about the cluster.
-func fromLeader(client *control.Client) []collect.Part {
+func fromLeader(api *client.Client) []collect.Part {
 	return []collect.Part{
-		answer(client, "status.json", control.Prefix+"/status"),
-		answer(client, "nodes.json", control.Prefix+"/nodes"),
-		answer(client, "tree.json", control.Prefix+"/tree"),
-		answer(client, "reports.json", control.Prefix+"/reports"),
-		answer(client, "retry.json", control.Prefix+"/retry"),
-		answer(client, "throttle.json", control.Prefix+"/throttle"),
-		answer(client, "events.jsonl", control.Prefix+"/events"),
-		answer(client, "replications.txt", control.Prefix+"/diagnostics/replications"),
-		answer(client, "node-stats.jsonl", control.Prefix+"/diagnostics/nodes"),
-		{Name: "manager/maps.jsonl", Write: func(ctx context.Context, w io.Writer) error { return readMaps(ctx, client, w) }},
+		answer(api, "status.json", client.Prefix+"/status"),
+		answer(api, "nodes.json", client.Prefix+"/nodes"),
+		answer(api, "tree.json", client.Prefix+"/tree"),
+		answer(api, "reports.json", client.Prefix+"/reports"),
+		answer(api, "retry.json", client.Prefix+"/retry"),
+		answer(api, "throttle.json", client.Prefix+"/throttle"),
+		answer(api, "events.jsonl", client.Prefix+"/events"),
+		answer(api, "replications.txt", client.Prefix+"/diagnostics/replications"),
+		answer(api, "node-stats.jsonl", client.Prefix+"/diagnostics/nodes"),
+		{Name: "manager/maps.jsonl", Write: func(ctx context.Context, w io.Writer) error { return readMaps(ctx, api, w) }},
 	}
 }
 
-// answer is a part that a manager answers with.
-func answer(client *control.Client, name, path string) collect.Part {
-	return collect.Part{Name: "manager/" + name, Write: func(ctx context.Context, w io.Writer) error { return client.Copy(ctx, path, w) }}
+// answer is a part that a manager answers with. It is kept as it came: the manager may be newer than this command.
+func answer(api *client.Client, name, path string) collect.Part {
+	return collect.Part{Name: "manager/" + name, Write: func(ctx context.Context, w io.Writer) error { return api.Copy(ctx, path, w) }}
 }
 
 // readMaps writes the map of each bucket on a line.
-func readMaps(ctx context.Context, client *control.Client, w io.Writer) error {
-	var buckets []rebalance.BucketStatus
-	if err := client.Do(ctx, http.MethodGet, control.Prefix+"/buckets", nil, &buckets); err != nil {
+func readMaps(ctx context.Context, api *client.Client, w io.Writer) error {
+	buckets, err := api.Buckets(ctx)
+	if err != nil {
 		return err
 	}
 	lines := json.NewEncoder(w)
 	for _, bucket := range buckets {
-		line := struct {
-			Bucket string          `json:"bucket"`
-			Map    json.RawMessage `json:"map"`
-		}{Bucket: bucket.Name}
-		if err := client.Do(ctx, http.MethodGet, control.Prefix+"/buckets/"+url.PathEscape(bucket.Name)+"/map", nil, &line.Map); err != nil {
+		chains, err := api.Map(ctx, bucket.Name)
+		if err != nil {
 			return fmt.Errorf("bucket %q: %w", bucket.Name, err)
 		}
-		if err := lines.Encode(line); err != nil {
+		if err := lines.Encode(map[string]any{"bucket": bucket.Name, "map": chains}); err != nil {
 			return err
 		}
 	}

@@ -21,8 +21,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web/webtest"
 )
 
@@ -90,23 +90,23 @@ control:
 	<-c.manager.Ready()
 
 	endpoint := kv.Endpoint{Node: "n0", Addr: node.Addr(), Credentials: kv.Credentials{User: "manager", Password: password}}
-	client, err := kv.Connect(t.Context(), endpoint, "orders")
+	api, err := kv.Connect(t.Context(), endpoint, "orders")
 	require.NoError(t, err)
-	defer func() { assert.NoError(t, client.Close()) }()
-	states, err := client.VBucketStates(t.Context())
+	defer func() { assert.NoError(t, api.Close()) }()
+	states, err := api.VBucketStates(t.Context())
 	require.NoError(t, err)
 	for vb, info := range states {
 		if info.State == mcbp.VBucketActive {
-			_, err = client.Set(t.Context(), vb, key, []byte(value), 0, 0, 0)
+			_, err = api.Set(t.Context(), vb, key, []byte(value), 0, 0, 0)
 			require.NoError(t, err)
 		}
 	}
 
-	asking := control.NewSocketClient(c.manager.Socket())
+	asking := client.NewSocketClient(c.manager.Socket())
 	defer asking.Close()
 	asking.Because("the password is " + password + ", the token " + token)
-	require.NoError(t, asking.Do(t.Context(), http.MethodDelete, control.Prefix+"/retry", nil, nil))
-	require.Error(t, asking.Do(t.Context(), http.MethodPost, control.Prefix+"/nodes", map[string]string{"password": wrongPassword}, nil))
+	require.NoError(t, asking.Do(t.Context(), http.MethodDelete, client.Prefix+"/retry", nil, nil))
+	require.Error(t, asking.Do(t.Context(), http.MethodPost, client.Prefix+"/nodes", map[string]string{"password": wrongPassword}, nil))
 
 	secrets := []string{password, wrongPassword, token, reader, key, value, comment, strings.Trim(string(quoted), `"`), base64.StdEncoding.EncodeToString([]byte("\x00manager\x00" + password))}
 	pem, err := os.ReadFile(tlsKey)

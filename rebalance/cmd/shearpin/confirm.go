@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
 )
 
 // confirmation is the flag of commands that delete data. People are asked, scripts are told to use it.
@@ -21,8 +21,8 @@ var errNotConfirmed = errors.New("not confirmed; nothing has changed")
 // stake, and the request is sent again.
 func (c *confirmation) ask(ctx context.Context, name string, json bool, s streams, send func(confirmed bool) error) error {
 	err := send(c.Yes)
-	var problem *control.Problem
-	if !errors.As(err, &problem) || problem.Code != control.CodeNotConfirmed {
+	var problem *client.Problem
+	if !errors.As(err, &problem) || problem.Code != client.CodeNotConfirmed {
 		return err
 	}
 	if json || !isTerminal(s.in) {

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
 )
 
@@ -26,9 +26,9 @@ type documents struct {
 // writeDocuments writes documents through the nodes at these addresses.
 func writeDocuments(t *testing.T, count int, seeds []string) documents {
 	t.Helper()
-	client := workload.NewClient(workload.ClientOptions{Bucket: "orders", Seeds: seeds})
-	t.Cleanup(client.Close)
-	d := documents{clients: []*workload.Client{client}, corpus: workload.NewCorpus(workload.NewContent(1, 100), count)}
+	api := workload.NewClient(workload.ClientOptions{Bucket: "orders", Seeds: seeds})
+	t.Cleanup(api.Close)
+	d := documents{clients: []*workload.Client{api}, corpus: workload.NewCorpus(workload.NewContent(1, 100), count)}
 	require.NoError(t, workload.Load(t.Context(), d.clients, d.corpus, func(int) {}))
 	return d
 }
@@ -56,9 +56,9 @@ func shell(t *testing.T, dir, line string, vars ...string) (printed string, err 
 // ask gets something from the manager at a socket, as soon as one answers.
 func ask(t *testing.T, socket, path string, out any) {
 	t.Helper()
-	client := control.NewSocketClient(socket)
-	defer client.Close()
+	api := client.NewSocketClient(socket)
+	defer api.Close()
 	require.EventuallyWithT(t, func(c *assert.CollectT) {
-		require.NoError(c, client.Do(t.Context(), http.MethodGet, control.Prefix+path, nil, out))
+		require.NoError(c, api.Do(t.Context(), http.MethodGet, client.Prefix+path, nil, out))
 	}, within, 10*time.Millisecond)
 }

@@ -4,12 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 )
 
@@ -22,8 +21,8 @@ type eventsCommand struct {
 
 func (c *eventsCommand) run(_ []string, s streams) int {
 	screen := console.New(s.out, false)
-	return c.ask(s, func(ctx context.Context, client *control.Client) error {
-		for event, err := range client.Events(ctx, c.Since, c.Follow) {
+	return c.ask(s, func(ctx context.Context, api *client.Client) error {
+		for event, err := range api.Events(ctx, c.Since, c.Follow) {
 			switch {
 			case c.Follow && errors.Is(err, errInterrupted):
 				return nil
@@ -55,10 +54,10 @@ func (c *throttleCommand) validate() error {
 }
 
 func (c *throttleCommand) run(_ []string, s streams) int {
-	return c.ask(s, func(ctx context.Context, client *control.Client) error {
-		var now rebalance.Throttle
-		if err := client.Do(ctx, http.MethodGet, control.Prefix+"/throttle", nil, &now); err != nil {
-			return err
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (rebalance.Throttle, error) {
+		now, err := api.Throttle(ctx)
+		if err != nil || c.MovesPerNode == nil && c.BytesPerSecond == nil {
+			return now, err
 		}
 		if c.MovesPerNode != nil {
 			now.MovesPerNode = *c.MovesPerNode
@@ -66,10 +65,6 @@ func (c *throttleCommand) run(_ []string, s streams) int {
 		if c.BytesPerSecond != nil {
 			now.BytesPerSecond = int64(*c.BytesPerSecond)
 		}
-		show := func(screen *console.Console) { screen.Throttle(now) }
-		if c.MovesPerNode == nil && c.BytesPerSecond == nil {
-			return c.shown(ctx, client, http.MethodGet, "/throttle", nil, &now, s, show)
-		}
-		return c.shown(ctx, client, http.MethodPut, "/throttle", now, &now, s, show)
-	})
+		return api.SetThrottle(ctx, now)
+	}, (*console.Console).Throttle)
 }

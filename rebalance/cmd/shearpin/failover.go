@@ -1,15 +1,14 @@
 package main
 
 import (
+	"context"
 	"fmt"
-	"net/http"
-	"net/url"
 	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
@@ -39,18 +38,20 @@ func (c *failoverCommand) validate() error {
 }
 
 func (c *failoverCommand) run(_ []string, s streams) int {
-	request := control.FailoverRequest{
-		FailoverRequest: rebalance.FailoverRequest{Nodes: c.Nodes, AllowUnsafe: c.AllowUnsafe, Force: c.Force}, Graceful: c.Graceful,
-	}
 	if c.Graceful {
-		return c.follow("/failover", request, s)
+		return c.follow(func(api *client.Client, ctx context.Context) (client.Started, error) {
+			return api.GracefulFailover(ctx, c.Nodes)
+		}, s)
 	}
-	var report control.Failover
-	path, show := "/failover", (*console.Console).Failover
+	failOver, show := (*client.Client).Failover, (*console.Console).Failover
 	if c.Check {
-		path, show = "/failover/check", (*console.Console).ForetoldFailover
+		failOver, show = (*client.Client).CheckFailover, (*console.Console).ForetoldFailover
 	}
-	status := c.send(http.MethodPost, path, request, &report, s, func(screen *console.Console) { show(screen, report) })
+	var report client.Failover
+	status := call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (_ client.Failover, err error) {
+		report, err = failOver(api, ctx, rebalance.FailoverRequest{Nodes: c.Nodes, AllowUnsafe: c.AllowUnsafe, Force: c.Force})
+		return report, err
+	}, show)
 	if status == exitComplete && len(report.Cause) > 0 {
 		return exitFailed
 	}
@@ -68,7 +69,7 @@ type addBackCommand struct {
 }
 
 // longestAddBack is half of what the manager allows for the whole request.
-const longestAddBack = control.Longest / 2
+const longestAddBack = client.Longest / 2
 
 func (c *addBackCommand) validate() error {
 	if c.Timeout <= 0 || c.Timeout > longestAddBack {
@@ -81,21 +82,20 @@ func (c *addBackCommand) validate() error {
 const silentFor = 2 * time.Second
 
 func (c *addBackCommand) run(_ []string, s streams) int {
-	request := control.AddBack{DiscardDiverged: c.DiscardDiverged}
+	request := client.AddBack{DiscardDiverged: c.DiscardDiverged}
 	if !c.NoWait {
 		request.WaitSeconds = c.Timeout.Seconds()
 		if !c.JSON {
 			defer time.AfterFunc(silentFor, func() { fmt.Fprintf(s.err, "waiting for %s, for up to %v\n", c.Node, c.Timeout) }).Stop()
 		}
 	}
-	var done control.AddedBack
-	return c.send(http.MethodPost, "/nodes/"+url.PathEscape(c.Node)+"/add-back", request, &done, s, func(screen *console.Console) {
-		screen.Step(addedBack(c.Node, done))
-	})
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.AddedBack, error) {
+		return api.AddBack(ctx, c.Node, request)
+	}, func(screen *console.Console, done client.AddedBack) { screen.Step(addedBack(c.Node, done)) })
 }
 
 // addedBack describes the result for people.
-func addedBack(node string, done control.AddedBack) string {
+func addedBack(node string, done client.AddedBack) string {
 	text := node + " is active again; the next rebalance reuses its copies"
 	if done.Was == rebalance.Active {
 		text = node + " was active already"
@@ -116,10 +116,9 @@ type promoteCommand struct {
 }
 
 func (c *promoteCommand) run(_ []string, s streams) int {
-	copied := &control.Promotion{VB: c.VB, Node: c.Node}
-	return c.send(http.MethodPost, "/buckets/"+url.PathEscape(c.Bucket)+"/promote", copied, copied, s, func(screen *console.Console) {
-		screen.Step(fmt.Sprintf("vb %d of %s is active on %s; %s builds its replicas", c.VB, c.Bucket, c.Node, advice.TooFewReplicas().Command))
-	})
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.Promotion, error) {
+		return api.Promote(ctx, c.Bucket, client.Promotion{VB: c.VB, Node: c.Node})
+	}, saying[client.Promotion]("vb %d of %s is active on %s; %s builds its replicas", c.VB, c.Bucket, c.Node, advice.TooFewReplicas().Command))
 }
 
 // Commands that control a running rebalance or its retry.
@@ -141,24 +140,25 @@ type (
 )
 
 func (c *pauseCommand) run(_ []string, s streams) int {
-	return c.steer("/pause", "paused: moves in progress finish, no new ones start; "+advice.Paused().Command+" continues", s)
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.Started, error) {
+		return api.Pause(ctx, client.Current)
+	}, saying[client.Started]("paused: moves in progress finish, no new ones start; %s continues", advice.Paused().Command))
 }
 
-func (c *resumeCommand) run(_ []string, s streams) int { return c.steer("/resume", "resumed", s) }
+func (c *resumeCommand) run(_ []string, s streams) int {
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.Started, error) {
+		return api.Resume(ctx, client.Current)
+	}, saying[client.Started]("resumed"))
+}
 
 func (c *abortMoveCommand) run(_ []string, s streams) int {
-	move := &control.Move{Bucket: c.Bucket, VB: c.VB}
-	return c.send(http.MethodPost, "/rebalances/"+control.Current+"/abort-move", move, move, s, func(screen *console.Console) {
-		screen.Step(fmt.Sprintf("aborted the move of vb %d of %s; the others continue", c.VB, c.Bucket))
-	})
-}
-
-func (f *managerFlags) steer(how, done string, s streams) int {
-	return f.send(http.MethodPost, "/rebalances/"+control.Current+how, nil, &control.Started{}, s, func(screen *console.Console) { screen.Step(done) })
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.Move, error) {
+		return api.AbortMove(ctx, client.Current, client.Move{Bucket: c.Bucket, VB: c.VB})
+	}, saying[client.Move]("aborted the move of vb %d of %s; the others continue", c.VB, c.Bucket))
 }
 
 func (c *retryShowCommand) run(_ []string, s streams) int {
-	return get(&c.managerFlags, "/retry", s, func(screen *console.Console, p rebalance.PendingRetry) {
+	return call(&c.managerFlags, s, (*client.Client).PendingRetry, func(screen *console.Console, p *rebalance.PendingRetry) {
 		switch p.State {
 		case rebalance.RetryPending:
 			screen.Step(fmt.Sprintf("rebalance %s will be retried in %.0f s; %d attempts left", p.RebalanceID, float64(p.RetryAfter), p.AttemptsRemaining))
@@ -171,5 +171,7 @@ func (c *retryShowCommand) run(_ []string, s streams) int {
 }
 
 func (c *retryCancelCommand) run(_ []string, s streams) int {
-	return c.send(http.MethodDelete, "/retry", nil, &struct{}{}, s, func(screen *console.Console) { screen.Step("no retry is pending") })
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (struct{}, error) {
+		return struct{}{}, api.CancelRetry(ctx)
+	}, saying[struct{}]("no retry is pending"))
 }

@@ -1,12 +1,11 @@
 package main
 
 import (
-	"net/http"
+	"context"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 )
 
@@ -26,10 +25,8 @@ type (
 	maintenanceOffCommand struct{ managerFlags }
 )
 
-const maintenancePath = "/maintenance"
-
 func (c *maintenanceShowCommand) run(_ []string, s streams) int {
-	return get(&c.managerFlags, maintenancePath, s, (*console.Console).Maintenance)
+	return call(&c.managerFlags, s, (*client.Client).Maintenance, (*console.Console).Maintenance)
 }
 
 func (c *maintenanceOnCommand) validate() error {
@@ -40,14 +37,11 @@ func (c *maintenanceOnCommand) validate() error {
 }
 
 func (c *maintenanceOnCommand) run(_ []string, s streams) int {
-	return c.set(http.MethodPut, control.MaintenanceRequest{For: rebalance.Seconds(c.For.Seconds())}, s)
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.Maintenance, error) {
+		return api.StartMaintenance(ctx, c.For)
+	}, (*console.Console).Maintenance)
 }
 
 func (c *maintenanceOffCommand) run(_ []string, s streams) int {
-	return c.set(http.MethodDelete, nil, s)
-}
-
-func (f *managerFlags) set(method string, request any, s streams) int {
-	var now control.Maintenance
-	return f.send(method, maintenancePath, request, &now, s, func(screen *console.Console) { screen.Maintenance(now) })
+	return call(&c.managerFlags, s, (*client.Client).EndMaintenance, (*console.Console).Maintenance)
 }

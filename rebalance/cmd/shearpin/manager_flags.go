@@ -11,11 +11,13 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/loopback"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
 const defaultConfig = "cluster.yaml"
@@ -68,15 +70,15 @@ func (f *managerFlags) validate() error {
 }
 
 // client connects to the manager that the flags name.
-func (f *managerFlags) client() (*control.Client, error) {
-	client, err := f.connect()
-	if err == nil {
-		client.Because(f.Reason)
+func (f *managerFlags) client() (*client.Client, error) {
+	api, err := f.connect()
+	if err != nil {
+		return nil, err
 	}
-	return client, err
+	return api.Because(f.Reason), nil
 }
 
-func (f *managerFlags) connect() (*control.Client, error) {
+func (f *managerFlags) connect() (*client.Client, error) {
 	if f.Config == "" && f.Control != "" {
 		return f.connectTo(f.Control)
 	}
@@ -88,7 +90,7 @@ func (f *managerFlags) connect() (*control.Client, error) {
 }
 
 // connectConfigured connects to the manager of a configuration, or to the one that leads.
-func connectConfigured(c *config.Config) (*control.Client, error) {
+func connectConfigured(c *config.Config) (*client.Client, error) {
 	local, err := connectLocal(c)
 	if err != nil || len(c.Managers) == 0 {
 		return local, err
@@ -104,22 +106,22 @@ func connectConfigured(c *config.Config) (*control.Client, error) {
 	if trusted != nil {
 		trusted.ServerName = "" // each has a host of its own
 	}
-	all := []*control.Client{local}
+	all := []*client.Client{local}
 	for _, at := range c.Managers {
 		scheme, addr, _ := strings.Cut(at, "://")
 		if scheme == "https" {
-			all = append(all, control.NewTLSClient(addr, token, trusted))
+			all = append(all, client.NewTLSClient(addr, token, trusted))
 		} else {
-			all = append(all, control.NewTCPClient(addr, token))
+			all = append(all, client.NewTCPClient(addr, token))
 		}
 	}
-	return control.NewLeaderClient(all...), nil
+	return client.NewLeaderClient(all...), nil
 }
 
 // connectLocal connects to the manager that a configuration is for.
-func connectLocal(c *config.Config) (*control.Client, error) {
+func connectLocal(c *config.Config) (*client.Client, error) {
 	if c.Control.Socket != "" {
-		return control.NewSocketClient(c.Resolve(c.Control.Socket)), nil
+		return client.NewSocketClient(c.Resolve(c.Control.Socket)), nil
 	}
 	token, err := c.Token()
 	if err != nil {
@@ -130,16 +132,16 @@ func connectLocal(c *config.Config) (*control.Client, error) {
 		return nil, err
 	}
 	if trusted != nil {
-		return control.NewTLSClient(c.Control.Listen, token, trusted), nil
+		return client.NewTLSClient(c.Control.Listen, token, trusted), nil
 	}
-	return control.NewTCPClient(c.Control.Listen, token), nil
+	return client.NewTCPClient(c.Control.Listen, token), nil
 }
 
 // connectTo connects to the value of --control.
-func (f *managerFlags) connectTo(where string) (*control.Client, error) {
+func (f *managerFlags) connectTo(where string) (*client.Client, error) {
 	scheme, addr, isURL := strings.Cut(where, "://")
 	if !isURL || scheme != "http" && scheme != "https" {
-		return control.NewSocketClient(where), nil
+		return client.NewSocketClient(where), nil
 	}
 	addr = strings.TrimSuffix(addr, "/")
 	token, err := config.ReadToken(f.Token)
@@ -147,14 +149,14 @@ func (f *managerFlags) connectTo(where string) (*control.Client, error) {
 		return nil, fmt.Errorf("--token-file: %w", err)
 	}
 	if scheme == "http" {
-		return control.NewTCPClient(addr, token), nil
+		return client.NewTCPClient(addr, token), nil
 	}
 	files, err := kv.NewTLSFiles(kv.TLSPaths{CA: f.CA}, nil)
 	if err != nil {
 		return nil, fmt.Errorf("--ca: %w", err)
 	}
 	trusted, err := files.Config()
-	return control.NewTLSClient(addr, token, trusted), err
+	return client.NewTLSClient(addr, token, trusted), err
 }
 
 func (f *managerFlags) path() string {
@@ -165,13 +167,13 @@ func (f *managerFlags) path() string {
 }
 
 // ask runs work against the manager and returns the exit status. The first signal cancels it.
-func (f *managerFlags) ask(s streams, work func(ctx context.Context, c *control.Client) error) int {
-	client, err := f.client()
+func (f *managerFlags) ask(s streams, work func(ctx context.Context, c *client.Client) error) int {
+	api, err := f.client()
 	if err != nil {
 		f.tell(err, s)
 		return exitUsage
 	}
-	defer client.Close()
+	defer api.Close()
 	ctx, interrupt := context.WithCancelCause(context.Background())
 	defer interrupt(nil)
 	go func() {
@@ -181,8 +183,8 @@ func (f *managerFlags) ask(s streams, work func(ctx context.Context, c *control.
 		case <-ctx.Done():
 		}
 	}()
-	err = work(ctx, client)
-	var unreachable *control.UnreachableError
+	err = work(ctx, api)
+	var unreachable *client.UnreachableError
 	if errors.As(err, &unreachable) && (f.Config != "" || f.Control == "") {
 		if _, wrong := config.Load(f.path()); wrong != nil { // then no manager has been started with it
 			f.tell(wrong, s)
@@ -198,7 +200,7 @@ func (f *managerFlags) status(err error, s streams) int {
 		return exitComplete
 	}
 	f.tell(err, s)
-	var unreachable *control.UnreachableError
+	var unreachable *client.UnreachableError
 	if errors.As(err, &unreachable) || notLed(err) {
 		return exitUnreachable
 	}
@@ -207,19 +209,19 @@ func (f *managerFlags) status(err error, s streams) int {
 
 // notLed reports whether managers answer, but none leads.
 func notLed(err error) bool {
-	var refused *control.Problem
-	return errors.As(err, &refused) && refused.Code == control.CodeNotLeader
+	var refused *client.Problem
+	return errors.As(err, &refused) && refused.Code == client.CodeNotLeader
 }
 
 // tell prints an error, one line for each cause if there are many.
 func (f *managerFlags) tell(err error, s streams) {
-	_, problem := control.NewProblem(err)
+	_, problem := serve.NewProblem(err)
 	if f.JSON {
-		printJSON(s.out, map[string]*control.Problem{"error": problem})
+		printJSON(s.out, map[string]*client.Problem{"error": problem})
 		return
 	}
 	if errors.As(err, &problem) && len(problem.Cause) > 2 {
-		fmt.Fprintf(s.err, "shearpin: %s\n", control.Printable(strings.Join(console.Because(problem.Cause), "\n          ")))
+		fmt.Fprintf(s.err, "shearpin: %s\n", printable.Text(strings.Join(console.Because(problem.Cause), "\n          ")))
 		return
 	}
 	fmt.Fprintf(s.err, "shearpin: %v\n", err)

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -83,9 +83,9 @@ func TestWithAgentsDataCrossesTheNetworkOnce(t *testing.T) {
 	require.NoError(t, err)
 	commands := manager.Client()
 	defer commands.Close()
-	require.NoError(t, commands.Do(t.Context(), http.MethodPost, control.Prefix+"/buckets", control.Bucket{Name: "orders", VBuckets: 8}, nil))
+	require.NoError(t, commands.Do(t.Context(), http.MethodPost, client.Prefix+"/buckets", client.Bucket{Name: "orders", VBuckets: 8}, nil))
 
-	client := workload.NewClient(workload.ClientOptions{
+	writer := workload.NewClient(workload.ClientOptions{
 		Bucket: "orders", Credentials: login, Seeds: []string{nodes[0].Addr},
 		Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
 			if engine, ok := direct[addr]; ok { // clients are not counted
@@ -94,11 +94,11 @@ func TestWithAgentsDataCrossesTheNetworkOnce(t *testing.T) {
 			return (&net.Dialer{}).DialContext(ctx, network, addr)
 		},
 	})
-	defer client.Close()
+	defer writer.Close()
 	corpus := workload.NewCorpus(workload.NewContent(1, size), *replicated)
-	require.NoError(t, workload.Load(t.Context(), []*workload.Client{client}, corpus, func(int) {}))
+	require.NoError(t, workload.Load(t.Context(), []*workload.Client{writer}, corpus, func(int) {}))
 	var chains vbmap.Map
-	require.NoError(t, commands.Do(t.Context(), http.MethodGet, control.Prefix+"/buckets/orders/map", nil, &chains))
+	require.NoError(t, commands.Do(t.Context(), http.MethodGet, client.Prefix+"/buckets/orders/map", nil, &chains))
 	names := make([][]string, len(chains))
 	for vb, chain := range chains {
 		names[vb] = chain

@@ -1,13 +1,13 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
-	"net/http"
-	"net/url"
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 )
 
@@ -55,15 +55,17 @@ func (c *nodesEditCommand) run(_ []string, s streams) int {
 		screen.Step(fmt.Sprintf("changed %s: address %s, group %q, weight %d", member.Name, member.Addr, member.Group, max(member.Weight, 1)))
 	}
 	if c.moved != nil {
-		var members []rebalance.Member
-		return c.send(http.MethodPatch, "/nodes", c.moved, &members, s, func(screen *console.Console) {
+		return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) ([]rebalance.Member, error) {
+			return api.EditNodes(ctx, c.moved)
+		}, func(screen *console.Console, members []rebalance.Member) {
 			for _, member := range members {
 				changed(screen, member)
 			}
 		})
 	}
-	var member rebalance.Member
-	return c.send(http.MethodPatch, "/nodes/"+url.PathEscape(c.Names[0]), c.edit(), &member, s, func(screen *console.Console) {
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (rebalance.Member, error) {
+		return api.EditNode(ctx, c.Names[0], c.edit())
+	}, func(screen *console.Console, member rebalance.Member) {
 		changed(screen, member)
 		switch {
 		case c.Agent != nil && *c.Agent != "":

@@ -9,7 +9,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
 )
 
@@ -33,13 +33,13 @@ func TestAManagerAndItsSuccessorAreProcesses(t *testing.T) {
 	for _, name := range []string{"m0", "m1"} {
 		manager, err := site.StartManager(t.Context(), name, processes.DefaultStore)
 		require.NoError(t, err)
-		client := manager.Client()
-		t.Cleanup(client.Close)
+		api := manager.Client()
+		t.Cleanup(api.Close)
 		if name == "m0" {
-			require.NoError(t, client.Do(t.Context(), http.MethodPost, control.Prefix+"/buckets", control.Bucket{Name: "orders", VBuckets: 4, Replicas: new(int)}, nil))
+			require.NoError(t, api.Do(t.Context(), http.MethodPost, client.Prefix+"/buckets", client.Bucket{Name: "orders", VBuckets: 4, Replicas: new(int)}, nil))
 		}
 		var buckets []rebalance.BucketStatus
-		require.NoError(t, client.Do(t.Context(), http.MethodGet, control.Prefix+"/buckets", nil, &buckets))
+		require.NoError(t, api.Do(t.Context(), http.MethodGet, client.Prefix+"/buckets", nil, &buckets))
 		require.Len(t, buckets, 1)
 		assert.Equal(t, "orders", buckets[0].Name)
 		if name == "m0" {

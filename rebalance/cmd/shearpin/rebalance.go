@@ -6,12 +6,11 @@ import (
 	"fmt"
 	"iter"
 	"net"
-	"net/http"
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
 )
@@ -30,8 +29,8 @@ func (c *choice) validate() error {
 	return nil
 }
 
-func (c *choice) request() control.RebalanceRequest {
-	return control.RebalanceRequest{Keep: c.Keep, Remove: c.Remove, Buckets: c.Bucket}
+func (c *choice) request() client.RebalanceRequest {
+	return client.RebalanceRequest{Keep: c.Keep, Remove: c.Remove, Buckets: c.Bucket}
 }
 
 type rebalanceCommand struct {
@@ -92,7 +91,7 @@ func parseNode(flag, text string) (rebalance.Node, error) {
 	return rebalance.Node{Name: name, Addr: addr, Group: group}, nil
 }
 
-func (c *rebalanceCommand) request() control.RebalanceRequest {
+func (c *rebalanceCommand) request() client.RebalanceRequest {
 	request := c.choice.request()
 	request.Add, request.Plan, request.Force = c.add, c.plan, c.Force
 	return request
@@ -102,65 +101,67 @@ func (c *rebalanceCommand) run(_ []string, s streams) int {
 	if c.Standalone {
 		return c.alone(s)
 	}
-	if c.Detach {
-		var started control.Started
-		return c.send(http.MethodPost, "/rebalances", c.request(), &started, s, func(screen *console.Console) { screen.Step(started.ID) })
+	start := func(api *client.Client, ctx context.Context) (client.Started, error) {
+		return api.Rebalance(ctx, c.request())
 	}
-	status := c.follow("/rebalances", c.request(), s)
+	if c.Detach {
+		return call(&c.managerFlags, s, start, func(screen *console.Console, started client.Started) { screen.Step(started.ID) })
+	}
+	status := c.follow(start, s)
 	if status == exitComplete && len(c.Remove) > 0 && !c.JSON {
 		// Whatever becomes of the question, the rebalance is complete.
-		_ = get(&c.managerFlags, "/status", s, func(screen *console.Console, status rebalance.Status) {
+		_ = call(&c.managerFlags, s, (*client.Client).Status, func(screen *console.Console, status client.Status) {
 			screen.Removed(c.Remove, status.Buckets)
 		})
 	}
 	return status
 }
 
-// follow posts request to path, which starts a rebalance, and shows progress until it ends.
-func (f *managerFlags) follow(path string, request any, s streams) int {
-	client, err := f.client()
+// follow starts a rebalance, and shows progress until it ends.
+func (f *managerFlags) follow(start func(*client.Client, context.Context) (client.Started, error), s streams) int {
+	api, err := f.client()
 	if err != nil {
 		f.tell(err, s)
 		return exitUsage
 	}
-	defer client.Close()
-	var started control.Started
-	if err := client.Do(context.Background(), http.MethodPost, control.Prefix+path, request, &started); err != nil {
+	defer api.Close()
+	started, err := start(api, context.Background())
+	if err != nil {
 		return f.status(err, s)
 	}
 	status := f.show(rebalanceHandle{
-		follow: func(ctx context.Context) iter.Seq2[control.Update, error] {
+		follow: func(ctx context.Context) iter.Seq2[client.Update, error] {
 			if !started.Resumes {
-				return client.Follow(ctx, started.ID)
+				return api.Follow(ctx, started.ID)
 			}
-			return client.FollowOn(ctx, started.ID, func(why error) {
+			return api.FollowOn(ctx, started.ID, func(why error) {
 				fmt.Fprintf(s.err, "shearpin: %v; the rebalance goes on when a manager is back\n", why)
 			})
 		},
 		stop: func(ctx context.Context) error {
-			return client.Do(ctx, http.MethodPost, control.Prefix+"/rebalances/"+started.ID+"/stop", nil, nil)
+			_, err := api.Stop(ctx, started.ID) // the report comes with the updates
+			return err
 		},
 	}, s)
 	if status == exitFailed && !f.JSON {
-		f.advise(client, s)
+		f.advise(api, s)
 	}
 	return status
 }
 
 // advise says what to do about nodes that are down: a rebalance cannot empty them.
-func (f *managerFlags) advise(client *control.Client, s streams) {
+func (f *managerFlags) advise(api *client.Client, s streams) {
 	ctx, cancel := context.WithTimeout(context.Background(), overtime)
 	defer cancel()
-	var is rebalance.Status
-	if err := client.Do(ctx, http.MethodGet, control.Prefix+"/status", nil, &is); err == nil { // else the report has to do
-		console.New(s.out, false).Down(is)
+	if is, err := api.Status(ctx); err == nil { // else the report has to do
+		console.New(s.out, false).Down(is.Status)
 	}
 }
 
 // rebalanceHandle follows and stops a rebalance, in the manager or in this process.
 type rebalanceHandle struct {
 	// follow yields updates until the rebalance or ctx ends.
-	follow func(ctx context.Context) iter.Seq2[control.Update, error]
+	follow func(ctx context.Context) iter.Seq2[client.Update, error]
 	// stop stops the rebalance and returns once it has ended.
 	stop func(ctx context.Context) error
 }
@@ -192,11 +193,11 @@ func (f *managerFlags) show(handle rebalanceHandle, s streams) int {
 
 // stopLimit is how long stopping may take. The manager's own limit is shorter, so that its answer, which says why,
 // arrives first.
-const stopLimit = 2 * control.Longest
+const stopLimit = 2 * client.Longest
 
 // heard is one item of a stream of updates.
 type heard struct {
-	update control.Update
+	update client.Update
 	err    error
 }
 

@@ -13,17 +13,17 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
 )
 
 // told is a rebalance with the given updates; with waits, it then continues until stop is called.
-func told(waits bool, stop error, updates ...control.Update) (handle rebalanceHandle, stops *int) {
+func told(waits bool, stop error, updates ...client.Update) (handle rebalanceHandle, stops *int) {
 	stops = new(int)
 	stopped := make(chan struct{})
 	return rebalanceHandle{
-		follow: func(ctx context.Context) iter.Seq2[control.Update, error] {
-			return func(yield func(control.Update, error) bool) {
-				if !yield(control.Update{Progress: &rebalance.Progress{State: rebalance.Rebalancing}}, nil) {
+		follow: func(ctx context.Context) iter.Seq2[client.Update, error] {
+			return func(yield func(client.Update, error) bool) {
+				if !yield(client.Update{Progress: &rebalance.Progress{State: rebalance.Rebalancing}}, nil) {
 					return
 				}
 				if waits {
@@ -38,7 +38,7 @@ func told(waits bool, stop error, updates ...control.Update) (handle rebalanceHa
 						return
 					}
 				}
-				yield(control.Update{}, errCut)
+				yield(client.Update{}, errCut)
 			}
 		},
 		stop: func(ctx context.Context) error {
@@ -58,8 +58,8 @@ func told(waits bool, stop error, updates ...control.Update) (handle rebalanceHa
 
 var errCut = errors.New("the stream was cut")
 
-func ended(outcome rebalance.Outcome) control.Update {
-	return control.Update{Report: &rebalance.Report{ID: "abc", Outcome: outcome, Cause: []string{}}}
+func ended(outcome rebalance.Outcome) client.Update {
+	return client.Update{Report: &rebalance.Report{ID: "abc", Outcome: outcome, Cause: []string{}}}
 }
 
 func TestTheExitStatusIsThatOfTheOutcome(t *testing.T) {
@@ -82,7 +82,7 @@ func TestAStreamThatEndsWithoutAReportIsAFailure(t *testing.T) {
 	assert.Equal(t, exitFailed, (&managerFlags{}).show(handle, streams{out: &out, err: &errs}))
 	assert.Equal(t, "shearpin: the stream was cut\n", errs.String())
 
-	handle, _ = told(false, nil, control.Update{Problem: &control.Problem{Code: control.CodeFailed, Text: "nobody knows"}})
+	handle, _ = told(false, nil, client.Update{Problem: &client.Problem{Code: client.CodeFailed, Text: "nobody knows"}})
 	assert.Equal(t, exitFailed, (&managerFlags{JSON: true}).show(handle, streams{out: &out, err: &errs}))
 	assert.Contains(t, out.String(), `{"error":{"code":"failed","text":"nobody knows"}}`)
 }
@@ -109,7 +109,7 @@ func TestTheSecondSignalQuits(t *testing.T) {
 
 func TestAStopThatFailsIsSaid(t *testing.T) {
 	var out, errs bytes.Buffer
-	handle, _ := told(true, &control.UnreachableError{Where: "there", Err: errCut})
+	handle, _ := told(true, &client.UnreachableError{Where: "there", Err: errCut})
 	signals := make(chan os.Signal, 2)
 	signals <- os.Interrupt
 	assert.Equal(t, exitUnreachable, (&managerFlags{}).show(handle, streams{out: &out, err: &errs, signals: signals}))

@@ -3,25 +3,24 @@ package main
 import (
 	"context"
 	"errors"
-	"net/http"
 
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 )
 
 // reloadCommand makes the manager read its configuration again.
 type reloadCommand struct{ managerFlags }
 
 func (c *reloadCommand) run(_ []string, s streams) int {
-	var done control.Reloaded
-	var refused *control.Problem
-	status := c.ask(s, func(ctx context.Context, client *control.Client) error {
-		err := c.shown(ctx, client, http.MethodPost, "/reload", nil, &done, s, func(screen *console.Console) { screen.Reloaded(done) })
+	var done client.Reloaded
+	var refused *client.Problem
+	status := call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (_ client.Reloaded, err error) {
+		done, err = api.Reload(ctx)
 		errors.As(err, &refused)
-		return err
-	})
+		return done, err
+	}, (*console.Console).Reloaded)
 	switch {
-	case refused != nil && refused.Code == control.CodeBadConfig:
+	case refused != nil && refused.Code == client.CodeBadConfig:
 		return exitUsage
 	case status == exitComplete && len(done.Errors) > 0:
 		return exitFailed

@@ -20,7 +20,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -172,7 +172,7 @@ func (s *site) requireReplicas() {
 // requireConfigured requires that cluster.yaml describes the cluster.
 func (s *site) requireConfigured() {
 	s.t.Helper()
-	var status control.Status
+	var status client.Status
 	s.ask("/status", &status)
 	require.Empty(s.t, status.Configuration.Differences)
 }

@@ -11,7 +11,7 @@ import (
 
 	"github.com/rogpeppe/go-internal/testscript"
 
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/etcdtest"
 )
 
@@ -67,12 +67,12 @@ func setAddr(ts *testscript.TestScript, _ bool, args []string) {
 //
 // It waits until the manager on SOCKET is ready.
 func managed(ts *testscript.TestScript, _ bool, args []string) {
-	client := control.NewSocketClient(ts.MkAbs(args[0]))
-	defer client.Close()
+	api := client.NewSocketClient(ts.MkAbs(args[0]))
+	defer api.Close()
 	await(ts, "a manager on "+args[0], func() bool {
 		ctx, cancel := context.WithTimeout(context.Background(), within)
 		defer cancel()
-		return client.Do(ctx, http.MethodGet, "/readyz", nil, nil) == nil
+		return api.Do(ctx, http.MethodGet, "/readyz", nil, nil) == nil
 	})
 }
 
@@ -87,8 +87,8 @@ func awaitState(ts *testscript.TestScript, _ bool, args []string) {
 		_, err := fmt.Sscan(args[2], &moves)
 		ts.Check(err)
 	}
-	client := control.NewSocketClient(ts.MkAbs(args[0]))
-	defer client.Close()
+	api := client.NewSocketClient(ts.MkAbs(args[0]))
+	defer api.Close()
 	await(ts, "state "+args[1], func() bool {
 		ctx, cancel := context.WithTimeout(context.Background(), within)
 		defer cancel()
@@ -98,7 +98,7 @@ func awaitState(ts *testscript.TestScript, _ bool, args []string) {
 				Planned int `json:"moves_planned"`
 			}
 		}{}
-		return client.Do(ctx, http.MethodGet, control.Prefix+"/status", nil, &status) == nil &&
+		return api.Do(ctx, http.MethodGet, client.Prefix+"/status", nil, &status) == nil &&
 			status.State == args[1] && status.Progress.Planned >= moves
 	})
 }

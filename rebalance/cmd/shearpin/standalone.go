@@ -8,13 +8,12 @@ import (
 	"iter"
 	"log/slog"
 	"net"
-	"net/http"
 	"os"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
@@ -35,19 +34,18 @@ func unmanaged(file *config.Config) error {
 	}
 	conn, err := (&net.Dialer{Timeout: unmanagedLimit}).DialContext(context.Background(), network, addr)
 	if errors.Is(err, fs.ErrPermission) {
-		return &control.UnreachableError{Where: addr, Err: err}
+		return &client.UnreachableError{Where: addr, Err: err}
 	}
 	if err != nil {
 		return nil // nobody is there
 	}
 	_ = conn.Close() // nothing was sent
 	whose := "a manager"
-	if client, err := connectConfigured(file); err == nil {
-		defer client.Close()
+	if api, err := connectConfigured(file); err == nil {
+		defer api.Close()
 		ctx, cancel := context.WithTimeout(context.Background(), unmanagedLimit)
 		defer cancel()
-		var status rebalance.Status
-		if client.Do(ctx, http.MethodGet, control.Prefix+"/status", nil, &status) == nil {
+		if status, err := api.Status(ctx); err == nil {
 			whose = fmt.Sprintf("the manager of the cluster %q", status.Cluster.Name)
 		}
 	}
@@ -93,20 +91,20 @@ func (c *rebalanceCommand) rebalanceOn(cluster *rebalance.Cluster, file *config.
 		return c.status(err, s)
 	}
 	return c.show(rebalanceHandle{
-		follow: func(ctx context.Context) iter.Seq2[control.Update, error] { return updatesOf(ctx, run) },
+		follow: func(ctx context.Context) iter.Seq2[client.Update, error] { return updatesOf(ctx, run) },
 		stop:   run.Stop,
 	}, s)
 }
 
 // updatesOf yields the updates of a rebalance in this process.
-func updatesOf(ctx context.Context, run *rebalance.Run) iter.Seq2[control.Update, error] {
-	return func(yield func(control.Update, error) bool) {
+func updatesOf(ctx context.Context, run *rebalance.Run) iter.Seq2[client.Update, error] {
+	return func(yield func(client.Update, error) bool) {
 		for progress := range run.Progress() {
-			if !yield(control.Update{Progress: &progress}, nil) {
+			if !yield(client.Update{Progress: &progress}, nil) {
 				return
 			}
 		}
 		report, err := run.Wait(ctx) // returns at once: the rebalance has ended
-		yield(control.Update{Report: report}, err)
+		yield(client.Update{Report: report}, err)
 	}
 }

@@ -8,14 +8,12 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
-	"net/http"
-	"net/url"
 	"os"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -45,12 +43,12 @@ type (
 )
 
 func (c *storeBackupCommand) run(_ []string, s streams) int {
-	return c.ask(s, func(ctx context.Context, client *control.Client) error {
+	return c.ask(s, func(ctx context.Context, api *client.Client) error {
 		if err := replaceable(c.File); err != nil {
 			return err
 		}
 		var text bytes.Buffer
-		if err := client.Copy(ctx, control.Prefix+"/store/backup", &text); err != nil {
+		if err := api.Backup(ctx, &text); err != nil {
 			return err
 		}
 		if err := writeWhole("backup", c.File, text.Bytes(), 0o600); err != nil {
@@ -117,7 +115,7 @@ func restoreEtcd(backup string, file *config.Config, log *slog.Logger) error {
 		return err
 	}
 	defer func() { _ = text.Close() }() // it was only read
-	ctx, cancel := context.WithTimeout(context.Background(), control.Longest)
+	ctx, cancel := context.WithTimeout(context.Background(), client.Longest)
 	defer cancel()
 	made, err := serve.OpenStore(ctx, file, log)
 	if err != nil {
@@ -172,9 +170,13 @@ func (c *bucketsAdoptCommand) run(_ []string, s streams) int {
 	if c.Standalone {
 		return c.status(c.alone(s), s)
 	}
-	var adopted rebalance.BucketStatus
-	return c.send(http.MethodPost, "/buckets/"+url.PathEscape(c.Name)+"/adopt", control.Adopt{Without: c.Without}, &adopted, s,
-		func(screen *console.Console) { screen.Buckets([]rebalance.BucketStatus{adopted}) })
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (rebalance.BucketStatus, error) {
+		return api.Adopt(ctx, c.Name, client.Adopt{Without: c.Without})
+	}, showBucket)
+}
+
+func showBucket(screen *console.Console, b rebalance.BucketStatus) {
+	screen.Buckets([]rebalance.BucketStatus{b})
 }
 
 // alone adopts the bucket into the store of --config.
@@ -191,7 +193,7 @@ func (c *bucketsAdoptCommand) alone(s streams) (err error) {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), control.Longest)
+	ctx, cancel := context.WithTimeout(context.Background(), client.Longest)
 	defer cancel()
 	// The map may name nodes that the store doesn't know yet. So those of the configuration count here, with etcd too.
 	cluster, closeAll, err := serve.Open(ctx, file, log, func(c *rebalance.Config) { c.Supersede, c.Nodes = true, configured.Nodes })
@@ -207,10 +209,6 @@ func (c *bucketsAdoptCommand) alone(s streams) (err error) {
 	if err != nil {
 		return err
 	}
-	if c.JSON {
-		printJSON(s.out, adopted)
-	} else {
-		console.New(s.out, false).Buckets([]rebalance.BucketStatus{adopted})
-	}
+	shown(&c.managerFlags, s, adopted, showBucket)
 	return nil
 }

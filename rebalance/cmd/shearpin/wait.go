@@ -5,15 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"net/http"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
 // waitCommand is for scripts that must not go on too early.
@@ -48,23 +48,23 @@ const waitEvery = 200 * time.Millisecond
 
 // run asks until everything is so. A manager that does not answer may still be starting.
 func (c *waitCommand) run(_ []string, s streams) int {
-	client, err := c.client()
+	api, err := c.client()
 	if err != nil {
 		c.tell(err, s)
 		return exitUsage
 	}
-	defer client.Close()
+	defer api.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), c.Timeout)
 	defer cancel()
 	ticker := time.NewTicker(waitEvery)
 	defer ticker.Stop()
 	answered, missing := false, []string{"the manager has not answered"}
 	for {
-		status, now, err := c.look(ctx, client)
-		var refused *control.Problem
-		var unreachable *control.UnreachableError
+		status, now, err := c.look(ctx, api)
+		var refused *client.Problem
+		var unreachable *client.UnreachableError
 		switch {
-		case errors.As(err, &refused) && refused.Code == control.CodeUnauthorised, errors.Is(err, fs.ErrPermission):
+		case errors.As(err, &refused) && refused.Code == client.CodeUnauthorised, errors.Is(err, fs.ErrPermission):
 			return c.status(err, s)
 		case ctx.Err() != nil: // what the last complete answer said is more use than that time was up
 		case err != nil:
@@ -91,17 +91,17 @@ func (c *waitCommand) run(_ []string, s streams) int {
 }
 
 // look asks the manager once, and says what is missing.
-func (c *waitCommand) look(ctx context.Context, client *control.Client) (status control.Status, missing []string, err error) {
+func (c *waitCommand) look(ctx context.Context, api *client.Client) (status client.Status, missing []string, err error) {
 	if c.Healthy {
-		var unready *control.Problem
-		err := client.Do(ctx, http.MethodGet, "/readyz", nil, nil)
+		var unready *client.Problem
+		_, err := api.Ready(ctx)
 		if errors.As(err, &unready) {
 			missing = append(missing, "the manager is not ready: "+unready.Text)
 		} else if err != nil {
 			return status, nil, err
 		}
 	}
-	if err := client.Do(ctx, http.MethodGet, control.Prefix+"/status", nil, &status); err != nil {
+	if status, err = api.Status(ctx); err != nil {
 		return status, nil, err
 	}
 	if c.Healthy {
@@ -167,7 +167,7 @@ func scarce(b rebalance.BucketStatus, members []rebalance.Member) string {
 }
 
 // unbalanced says what is still to move.
-func unbalanced(status control.Status) (missing []string) {
+func unbalanced(status client.Status) (missing []string) {
 	if status.State != rebalance.Idle {
 		missing = append(missing, fmt.Sprintf("the manager is %s", status.State))
 	}
@@ -189,7 +189,7 @@ func unbalanced(status control.Status) (missing []string) {
 }
 
 // unserved says which of the buckets clients cannot use yet, and why.
-func unserved(status control.Status, buckets []string) (missing []string) {
+func unserved(status client.Status, buckets []string) (missing []string) {
 	for _, name := range buckets {
 		i := slices.IndexFunc(status.Buckets, func(b rebalance.BucketStatus) bool { return b.Name == name })
 		if i < 0 {
@@ -221,7 +221,7 @@ func unserving(status rebalance.Status, b rebalance.BucketStatus) (missing []str
 }
 
 // achieved sums up what came true.
-func (c *waitCommand) achieved(status control.Status) string {
+func (c *waitCommand) achieved(status client.Status) string {
 	var is []string
 	if c.Healthy {
 		is = append(is, "healthy")
@@ -243,6 +243,6 @@ func (c *waitCommand) show(w waited, achieved string, s streams) {
 	case w.Done:
 		fmt.Fprintln(s.out, achieved)
 	default:
-		fmt.Fprintf(s.err, "shearpin: not so after %v:\n  %s\n", c.Timeout, control.Printable(strings.Join(w.Missing, "\n  ")))
+		fmt.Fprintf(s.err, "shearpin: not so after %v:\n  %s\n", c.Timeout, printable.Text(strings.Join(w.Missing, "\n  ")))
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
 )
 
 func TestWhatAClusterLacks(t *testing.T) {
@@ -98,7 +98,7 @@ func TestWhatAClusterLacks(t *testing.T) {
 			Buckets: []rebalance.BucketStatus{{Name: "orders", Checked: time.Now()}},
 		}
 		c.change(&status)
-		whole := control.Status{Status: status}
+		whole := client.Status{Status: status}
 		assert.Equal(t, c.want[healthy], unhealthy(status), name)
 		assert.Equal(t, c.want[balanced], unbalanced(whole), name)
 		assert.Equal(t, c.want[serving], unserved(whole, []string{"orders"}), name)
@@ -109,7 +109,7 @@ func TestWhatAClusterLacks(t *testing.T) {
 func TestErrorsCannotCommandATerminal(t *testing.T) {
 	var out bytes.Buffer
 	s := streams{out: &out, err: &out}
-	new(managerFlags).tell(&control.Problem{Cause: []string{"a", "b", "c\x1b[2J"}}, s)
+	new(managerFlags).tell(&client.Problem{Cause: []string{"a", "b", "c\x1b[2J"}}, s)
 	new(waitCommand).show(waited{Missing: []string{"d\x1b[2J"}}, "", s)
 	assert.Contains(t, out.String(), `c\x1b[2J`)
 	assert.Contains(t, out.String(), `d\x1b[2J`)

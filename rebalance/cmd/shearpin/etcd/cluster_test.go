@@ -19,7 +19,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
 )
@@ -64,7 +64,7 @@ type cluster struct {
 	// leader is the manager that leads, as far as we know.
 	leader *processes.Manager
 	// commands go to whoever leads.
-	commands *control.Client
+	commands *client.Client
 
 	corpus  *workload.Corpus
 	clients []*workload.Client
@@ -103,7 +103,7 @@ func start(t *testing.T, s size, store string, options processes.Options) *clust
 		seeds = append(seeds, node.Member.Addr)
 	}
 	c.manage(store)
-	c.do(http.MethodPost, "/buckets", control.Bucket{Name: bucket, VBuckets: s.vbuckets, Replicas: new(1), QuotaBytes: 1 << 30}, nil)
+	c.do(http.MethodPost, "/buckets", client.Bucket{Name: bucket, VBuckets: s.vbuckets, Replicas: new(1), QuotaBytes: 1 << 30}, nil)
 
 	c.corpus = workload.NewCorpus(workload.NewContent(1, 256), s.docs)
 	for range 4 {
@@ -133,7 +133,7 @@ func (c *cluster) manage(store string) {
 // startManagers starts three managers in etcd, or one on a file.
 func (c *cluster) startManagers(store string) {
 	c.managers = nil
-	var clients []*control.Client
+	var clients []*client.Client
 	for i := range 3 {
 		if store != processes.InEtcd && i > 0 {
 			break
@@ -143,7 +143,7 @@ func (c *cluster) startManagers(store string) {
 		c.managers = append(c.managers, m)
 		clients = append(clients, m.Client())
 	}
-	c.commands = control.NewLeaderClient(clients...)
+	c.commands = client.NewLeaderClient(clients...)
 	c.Cleanup(c.commands.Close)
 }
 
@@ -163,16 +163,17 @@ func (c *cluster) dismiss() {
 
 func (c *cluster) do(method, path string, in, out any) {
 	c.Helper()
-	require.NoError(c, c.commands.Do(c.ctx, method, control.Prefix+path, in, out))
+	require.NoError(c, c.commands.Do(c.ctx, method, client.Prefix+path, in, out))
 }
 
 // leads reports whether a manager leads. One that is frozen does not.
 func (c *cluster) leads(m *processes.Manager) bool {
 	ctx, cancel := context.WithTimeout(c.ctx, 500*time.Millisecond)
 	defer cancel()
-	client := m.Client()
-	defer client.Close()
-	return client.Do(ctx, http.MethodGet, control.Prefix+"/throttle", nil, nil) == nil
+	api := m.Client()
+	defer api.Close()
+	_, err := api.Throttle(ctx)
+	return err == nil
 }
 
 // lead waits until a manager other than the last one leads, and returns how long that took.
@@ -207,8 +208,8 @@ func (c *cluster) revive() {
 
 // begin begins a rebalance that moves half of the vbuckets, to four nodes or back to three, and returns in the middle of it.
 func (c *cluster) begin() (id string) {
-	var started control.Started
-	c.do(http.MethodPost, "/rebalances", control.RebalanceRequest{Keep: c.keep}, &started)
+	var started client.Started
+	c.do(http.MethodPost, "/rebalances", client.RebalanceRequest{Keep: c.keep}, &started)
 	if len(c.keep) == 3 {
 		c.keep = []string{"n0", "n1", "n2", "n3"}
 	} else {

@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/kv"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
 )
@@ -103,8 +103,8 @@ func cost(t *testing.T, s size, runs int) map[string]any {
 
 // moveAll moves all vbuckets to these nodes, and returns how long that took.
 func (c *cluster) moveAll(keep ...string) time.Duration {
-	var started control.Started
-	c.do(http.MethodPost, "/rebalances", control.RebalanceRequest{Keep: keep}, &started)
+	var started client.Started
+	c.do(http.MethodPost, "/rebalances", client.RebalanceRequest{Keep: keep}, &started)
 	report := c.finish(started.ID)
 	return report.Ended.Sub(report.Started)
 }

@@ -6,13 +6,13 @@ import (
 	"slices"
 
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
 // Compare lists the points in which the cluster is not as the configuration says, in the order of the file, each with what
 // ends the difference. What the configuration leaves open is no difference, and with etcd nothing is.
-func (c *Config) Compare(members []rebalance.Member, buckets []rebalance.BucketStatus) []control.Difference {
+func (c *Config) Compare(members []rebalance.Member, buckets []rebalance.BucketStatus) []client.Difference {
 	d := &comparison{c: c}
 	if c.Etcd != nil {
 		return d.found
@@ -33,12 +33,12 @@ func (c *Config) Compare(members []rebalance.Member, buckets []rebalance.BucketS
 
 type comparison struct {
 	c     *Config
-	found []control.Difference
+	found []client.Difference
 }
 
 // add notes a difference. what happens and what to do follows the name.
 func (d *comparison) add(field, name, configured, is, what string) {
-	d.found = append(d.found, control.Difference{
+	d.found = append(d.found, client.Difference{
 		Field: field, Line: d.c.mistake(field, what).Line, Name: name, Configured: configured, Cluster: is, Text: name + " " + what,
 	})
 }

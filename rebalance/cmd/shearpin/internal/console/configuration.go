@@ -6,11 +6,11 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
 )
 
 // ManagerStatus prints the status of the cluster, and last what is wrong with its configuration.
-func (c *Console) ManagerStatus(s control.Status) {
+func (c *Console) ManagerStatus(s client.Status) {
 	c.Status(s.Status)
 	is := s.Configuration
 	for _, b := range is.Missing {
@@ -40,7 +40,7 @@ func saidAbove(s rebalance.Status, reason string) bool {
 }
 
 // ManagerBuckets prints the buckets, and those that do not exist yet.
-func (c *Console) ManagerBuckets(s control.Status) {
+func (c *Console) ManagerBuckets(s client.Status) {
 	c.buckets(s.Status)
 	for _, b := range s.Configuration.Missing {
 		c.Step(b.String())
@@ -54,7 +54,7 @@ func (c *Console) list(lines []string) {
 }
 
 // Reloaded prints what has become of a changed configuration.
-func (c *Console) Reloaded(r control.Reloaded) {
+func (c *Console) Reloaded(r client.Reloaded) {
 	if len(r.Changed) > 0 {
 		c.Step("changed: " + strings.Join(r.Changed, ", "))
 	}

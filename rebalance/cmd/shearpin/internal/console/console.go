@@ -13,8 +13,8 @@ import (
 	"github.com/schollz/progressbar/v3"
 	"golang.org/x/term"
 
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
 // Console writes to one destination. It is a [demo.Reporter].
@@ -54,7 +54,7 @@ const (
 
 // Step writes one line.
 func (c *Console) Step(text string) {
-	c.aside(func() { fmt.Fprintln(c.out, control.Printable(text)) })
+	c.aside(func() { fmt.Fprintln(c.out, printable.Text(text)) })
 }
 
 // Beside wraps another writer that may end up on the same screen, such as that of the log, so that its lines do not

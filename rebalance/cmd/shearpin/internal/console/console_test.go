@@ -9,8 +9,8 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 )
 
@@ -115,5 +115,5 @@ func TestWhatATerminalWouldObeyIsEscaped(t *testing.T) {
 	c.Summary(&demo.Result{Interrupted: true, Error: &text})
 	assert.Equal(t, 8, strings.Count(out.String(), shown), out.String())
 	assert.NotContains(t, out.String(), "\x1b")
-	assert.EqualError(t, &control.Problem{Text: "node " + name}, "node "+shown)
+	assert.EqualError(t, &client.Problem{Text: "node " + name}, "node "+shown)
 }

@@ -4,11 +4,11 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
 )
 
 // Maintenance says whether there is one.
-func (c *Console) Maintenance(m control.Maintenance) {
+func (c *Console) Maintenance(m client.Maintenance) {
 	if m.Maintenance == nil {
 		c.Step("no maintenance")
 		return

@@ -9,7 +9,7 @@ import (
 	"github.com/schollz/progressbar/v3"
 
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
 // Moves shows the progress of a rebalance: a bar on a terminal; elsewhere a line for each new phase, and some in
@@ -59,7 +59,7 @@ func (m *Moves) Show(p rebalance.Progress) {
 		m.console.mu.Lock()
 		defer m.console.mu.Unlock()
 		width := m.console.columns() - besideBar - m.width()
-		m.bar.Describe(cut(control.Printable(fitting(p, width)), width))
+		m.bar.Describe(cut(printable.Text(fitting(p, width)), width))
 		// The bar disappears at its last unit; only End may do that.
 		_ = m.bar.Set(min(int(p.Fraction*perMille), perMille-1))
 		return
@@ -154,5 +154,5 @@ func (c *Console) Report(r *rebalance.Report) {
 	for _, cause := range Because(r.Cause) {
 		fmt.Fprintf(&b, "  %s\n", cause)
 	}
-	c.aside(func() { fmt.Fprint(c.out, control.Printable(b.String())) })
+	c.aside(func() { fmt.Fprint(c.out, printable.Text(b.String())) })
 }

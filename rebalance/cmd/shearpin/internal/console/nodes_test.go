@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
 )
 
 func TestStatusSaysWhatIsWrong(t *testing.T) {
@@ -130,7 +130,7 @@ func TestProgressFitsOnALine(t *testing.T) {
 
 func TestNodesWithTheSameTroubleAreOneLine(t *testing.T) {
 	taken := func(node string) string { return "node " + node + " belongs to another cluster: remove it there" }
-	s := control.Status{Configuration: control.Configuration{Missing: []control.MissingBucket{
+	s := client.Status{Configuration: client.Configuration{Missing: []client.MissingBucket{
 		{Name: "b", Reason: "creating the bucket failed: " + taken("n1")}, {Name: "c", Reason: "there is a maintenance"},
 	}}}
 	for _, node := range []string{"n1", "n2", "n3"} {

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
 // Summary prints the outcome of the demo: each rebalance with the causes of its failure, the results of the checks, and
@@ -41,7 +41,7 @@ func (c *Console) Summary(r *demo.Result) {
 		if r.Error != nil {
 			fmt.Fprintf(&b, "Result        %s\n", *r.Error)
 		}
-		c.aside(func() { fmt.Fprint(c.out, control.Printable(b.String())) })
+		c.aside(func() { fmt.Fprint(c.out, printable.Text(b.String())) })
 		return
 	}
 	fmt.Fprintf(&b, "Writes        %d acknowledged, %d lost\n", r.AckedWrites, r.LostWrites)
@@ -55,7 +55,7 @@ func (c *Console) Summary(r *demo.Result) {
 		fmt.Fprintf(&b, "Unexpected    %s\n", failure)
 	}
 	fmt.Fprintf(&b, "Result        %s, in %.1f s\n", r.Status, r.Seconds)
-	c.aside(func() { fmt.Fprint(c.out, control.Printable(b.String())) })
+	c.aside(func() { fmt.Fprint(c.out, printable.Text(b.String())) })
 }
 
 // Because has a line for each cause, outermost first, each indented below the one that it explains.

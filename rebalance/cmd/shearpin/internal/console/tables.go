@@ -11,8 +11,9 @@ import (
 	"text/tabwriter"
 
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -23,7 +24,7 @@ func (c *Console) table(write func(w io.Writer)) {
 		w := tabwriter.NewWriter(&rows, 0, 0, 2, ' ', 0)
 		write(w)
 		_ = w.Flush()
-		fmt.Fprint(c.out, control.Printable(rows.String()))
+		fmt.Fprint(c.out, printable.Text(rows.String()))
 	})
 }
 
@@ -163,7 +164,7 @@ func (c *Console) Plan(p *rebalance.Plan) {
 }
 
 // Janitor prints the result of a janitor run.
-func (c *Console) Janitor(j control.Janitor) {
+func (c *Console) Janitor(j client.Janitor) {
 	for _, b := range j.Buckets {
 		c.Step(fmt.Sprintf("%s: %d chains, %d states, %d streams changed, %d copies deleted", b.Name, b.Chains, b.States, b.Streams, b.Deletions))
 		for _, problem := range alike(j.Problems[b.Name]) {
@@ -178,16 +179,16 @@ func (c *Console) Janitor(j control.Janitor) {
 }
 
 // Failover prints the result of a failover.
-func (c *Console) Failover(f control.Failover) {
+func (c *Console) Failover(f client.Failover) {
 	c.failover(f, "failed over; no bucket had copies there", "%s: %d vbuckets have a new active, %d have one replica less, %d are lost")
 }
 
 // ForetoldFailover prints what a failover would do.
-func (c *Console) ForetoldFailover(f control.Failover) {
+func (c *Console) ForetoldFailover(f client.Failover) {
 	c.failover(f, "no bucket has copies there", "%s: %d vbuckets would get a new active, %d would have one replica less, %d would be lost")
 }
 
-func (c *Console) failover(f control.Failover, nothing, bucket string) {
+func (c *Console) failover(f client.Failover, nothing, bucket string) {
 	if len(f.Buckets) == 0 && len(f.Cause) == 0 {
 		c.Step(nothing)
 	}
@@ -296,14 +297,14 @@ func (c *Console) WholeReport(r rebalance.Report) {
 }
 
 // Tree prints the processes, each below its supervisor.
-func (c *Console) Tree(root control.Process) {
+func (c *Console) Tree(root client.Process) {
 	c.table(func(w io.Writer) {
 		fmt.Fprint(w, "PROCESS\tSTATE\tSINCE\tRESTARTS\tMAILBOX\tLAST EXIT\n")
 		process(w, root, "")
 	})
 }
 
-func process(w io.Writer, p control.Process, indent string) {
+func process(w io.Writer, p client.Process, indent string) {
 	name := p.ID
 	if name == "" {
 		name = p.Kind + " " + p.PID

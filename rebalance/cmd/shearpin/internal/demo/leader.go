@@ -4,13 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
 )
 
@@ -91,12 +89,12 @@ func (s *separate) awaitLeader(ctx context.Context) error {
 	defer cancel()
 	for {
 		for _, m := range s.managers {
-			client := m.Client()
-			if err := client.Do(ctx, http.MethodGet, control.Prefix+"/throttle", nil, nil); err == nil {
-				s.manager, s.client = m, client
+			api := m.Client()
+			if _, err := api.Throttle(ctx); err == nil {
+				s.manager, s.client = m, api
 				return nil
 			}
-			client.Close()
+			api.Close()
 		}
 		select {
 		case <-time.After(resumePause):

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -13,7 +12,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
@@ -87,8 +86,8 @@ func (d *Demo) replaceManager(ctx context.Context, seen *observations, s *separa
 	if err != nil {
 		return err
 	}
-	first := new(rebalance.Report)
-	if err := s.do(ctx, http.MethodGet, "/reports/"+id, nil, first); err != nil {
+	first, err := s.client.Report(ctx, id)
+	if err != nil {
 		return err
 	}
 	seen.reports = append(seen.reports, first, second)
@@ -214,24 +213,24 @@ func (s *separate) resumed(ctx context.Context, id string, shown func(rebalance.
 	})
 	defer late.Stop()
 	for {
-		report, err := s.follow(ctx, control.Current, func(p rebalance.Progress) {
+		report, err := s.follow(ctx, client.Current, func(p rebalance.Progress) {
 			late.Stop()
 			shown(p)
 		})
 		if report != nil {
 			return report, nil
 		}
-		var problem *control.Problem
-		if !errors.As(err, &problem) || problem.Code != control.CodeNoRebalance {
+		var problem *client.Problem
+		if !errors.As(err, &problem) || problem.Code != client.CodeNoRebalance {
 			return nil, err
 		}
-		var reports []*rebalance.Report // it may have been too fast to be seen
-		if err := s.do(ctx, http.MethodGet, "/reports", nil, &reports); err != nil {
+		reports, err := s.client.Reports(ctx) // it may have been too fast to be seen
+		if err != nil {
 			return nil, err
 		}
 		for _, report := range reports {
 			if report.RetryOf == id {
-				return report, nil
+				return &report, nil
 			}
 		}
 		select {

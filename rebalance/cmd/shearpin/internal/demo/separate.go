@@ -8,7 +8,6 @@ import (
 	"iter"
 	"log/slog"
 	"maps"
-	"net/http"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -17,7 +16,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/hooks"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
@@ -38,7 +37,7 @@ type separate struct {
 	// manager is the one that leads. managers are all, if there are several.
 	manager  *processes.Manager
 	managers []*processes.Manager
-	client   *control.Client
+	client   *client.Client
 	// frozen is the manager that was replaced while it was frozen.
 	frozen *processes.Manager
 }
@@ -72,7 +71,8 @@ func (s *separate) start(ctx context.Context, name string) error {
 	if err != nil || s.manager == nil {
 		return err
 	}
-	return s.do(ctx, http.MethodPost, "/nodes", node.Member, nil)
+	_, err = s.client.AddNode(ctx, node.Member)
+	return err
 }
 
 func (s *separate) open(ctx context.Context) (err error) {
@@ -85,20 +85,16 @@ func (s *separate) open(ctx context.Context) (err error) {
 	return err
 }
 
-func (s *separate) do(ctx context.Context, method, path string, in, out any) error {
-	return s.client.Do(ctx, method, control.Prefix+path, in, out)
-}
-
 func (s *separate) createBucket(ctx context.Context, config rebalance.BucketConfig) error {
-	return s.do(ctx, http.MethodPost, "/buckets", control.Bucket{
+	_, err := s.client.CreateBucket(ctx, client.Bucket{
 		Name: config.Name, VBuckets: config.VBuckets, Replicas: &config.Replicas, QuotaBytes: config.QuotaBytes,
-	}, nil)
+	})
+	return err
 }
 
 // begin starts a rebalance.
 func (s *separate) begin(ctx context.Context, keep []string) (id string, err error) {
-	var started control.Started
-	err = s.do(ctx, http.MethodPost, "/rebalances", control.RebalanceRequest{Keep: keep}, &started)
+	started, err := s.client.Rebalance(ctx, client.RebalanceRequest{Keep: keep})
 	return started.ID, err
 }
 
@@ -111,8 +107,7 @@ func (s *separate) rebalance(ctx context.Context, keep []string, shown func(reba
 	if err != nil && ctx.Err() != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeLimit)
 		defer cancel()
-		report = new(rebalance.Report)
-		err = s.do(ctx, http.MethodPost, "/rebalances/"+id+"/stop", nil, report)
+		report, err = s.client.Stop(ctx, id)
 	}
 	return report, time.Now(), err
 }
@@ -135,8 +130,7 @@ func (s *separate) follow(ctx context.Context, id string, shown func(rebalance.P
 }
 
 func (s *separate) janitor(ctx context.Context) (clean bool, err error) {
-	var report control.Janitor
-	err = s.do(ctx, http.MethodPost, "/janitor", nil, &report)
+	report, err := s.client.Janitor(ctx)
 	return err == nil && len(report.Problems) == 0 && report.Fixes() == 0, err
 }
 
@@ -147,16 +141,13 @@ func (s *separate) janitorRuns(ctx context.Context) int {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeLimit)
 	defer cancel()
 	var metrics strings.Builder
-	if err := s.client.Copy(ctx, "/metrics", &metrics); err != nil {
+	if err := s.client.Metrics(ctx, &metrics); err != nil {
 		return 0
 	}
 	return processes.Sum(metrics.String(), "shearpin_janitor_runs_total")
 }
 
-func (s *separate) chains(ctx context.Context) (chains vbmap.Map, err error) {
-	err = s.do(ctx, http.MethodGet, "/buckets/"+bucket+"/map", nil, &chains)
-	return chains, err
-}
+func (s *separate) chains(ctx context.Context) (vbmap.Map, error) { return s.client.Map(ctx, bucket) }
 
 func (s *separate) nodes() []workload.Node {
 	var nodes []workload.Node

@@ -19,8 +19,8 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/loopback"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 )
@@ -212,7 +212,7 @@ type Manager struct {
 }
 
 // Client talks to the manager. Close it.
-func (m *Manager) Client() *control.Client { return control.NewSocketClient(m.Socket) }
+func (m *Manager) Client() *client.Client { return client.NewSocketClient(m.Socket) }
 
 // DefaultStore is the store of managers for which no other is named.
 const DefaultStore = "store.db"

@@ -13,8 +13,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 )
 
 // role is what a caller must be to use a route. The zero value is the strictest, for routes that forget to say.
@@ -166,13 +166,13 @@ func (m *Manager) only(needed role, next http.HandlerFunc) http.HandlerFunc {
 			}
 			w.Header().Set("WWW-Authenticate", "Bearer")
 			w.Header().Set("Connection", "close") // there are not many connections
-			control.Refuse(w, &control.Problem{Code: control.CodeUnauthorised, Text: "Authorization: the token is missing or wrong"})
+			refuse(w, &client.Problem{Code: client.CodeUnauthorised, Text: "Authorization: the token is missing or wrong"})
 		default:
-			err := &control.Problem{
-				Code: control.CodeForbidden, Text: fmt.Sprintf("the token %q has the role %s; this needs %s", c.who, c.role, needed),
+			err := &client.Problem{
+				Code: client.CodeForbidden, Text: fmt.Sprintf("the token %q has the role %s; this needs %s", c.who, c.role, needed),
 			}
-			m.audit(c, describe(r, nil), r.URL.Query().Get(control.ReasonKey), err)
-			control.Refuse(w, err)
+			m.audit(c, describe(r, nil), r.URL.Query().Get(client.ReasonKey), err)
+			refuse(w, err)
 		}
 	}
 }

@@ -16,8 +16,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web/webtest"
 )
@@ -78,14 +78,14 @@ func (l *locked) String() string {
 }
 
 // codeOf is the code of the problem that a request ran into.
-func codeOf(t *testing.T, client *control.Client, method, path string) string {
+func codeOf(t *testing.T, api *client.Client, method, path string) string {
 	t.Helper()
-	defer client.Close()
-	err := client.Do(t.Context(), method, path, nil, nil)
+	defer api.Close()
+	err := api.Do(t.Context(), method, path, nil, nil)
 	if err == nil {
 		return ""
 	}
-	var problem *control.Problem
+	var problem *client.Problem
 	require.ErrorAs(t, err, &problem)
 	return problem.Code
 }
@@ -93,31 +93,31 @@ func codeOf(t *testing.T, client *control.Client, method, path string) string {
 func TestEachTokenOpensWhatItsRoleMay(t *testing.T) {
 	log := &locked{Buffer: &bytes.Buffer{}}
 	manager, c, trust := guarded(t, slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug})))
-	as := func(token string) *control.Client { return control.NewTLSClient(manager.Addr(), token, trust) }
+	as := func(token string) *client.Client { return client.NewTLSClient(manager.Addr(), token, trust) }
 	for _, route := range serve.Routes() {
 		method, path, _ := strings.Cut(route, " ")
 		path = strings.NewReplacer("{id}", "none", "{name}", "none").Replace(path)
 		reads := method == http.MethodGet && path != "/api/v1/store/backup" || path == "/api/v1/plan" || path == "/api/v1/failover/check"
 		if probe := path == "/healthz" || path == "/readyz"; !probe {
-			assert.Equal(t, control.CodeUnauthorised, codeOf(t, as(token+"0"), method, path), route)
+			assert.Equal(t, client.CodeUnauthorised, codeOf(t, as(token+"0"), method, path), route)
 		}
 		if !reads {
-			assert.Equal(t, control.CodeForbidden, codeOf(t, as(readerToken), method, path), route)
+			assert.Equal(t, client.CodeForbidden, codeOf(t, as(readerToken), method, path), route)
 		}
 	}
 	assert.Empty(t, codeOf(t, as(readerToken), http.MethodGet, "/metrics"))
 	assert.Empty(t, codeOf(t, as(readerToken), http.MethodGet, "/api/v1/status"))
 	assert.Empty(t, codeOf(t, as(token), http.MethodDelete, "/api/v1/retry"))
-	assert.Equal(t, control.CodeNotFound, codeOf(t, as(readerToken), http.MethodGet, "/nothing"))
+	assert.Equal(t, client.CodeNotFound, codeOf(t, as(readerToken), http.MethodGet, "/nothing"))
 	large := map[string]string{"name": strings.Repeat("x", 2<<20)}
 	reading, administering := as(readerToken), as(token)
 	defer reading.Close()
 	defer administering.Close()
-	problem := &control.Problem{}
+	problem := &client.Problem{}
 	require.ErrorAs(t, reading.Do(t.Context(), http.MethodPost, "/api/v1/plan", large, nil), &problem)
-	assert.Equal(t, control.CodeTooLarge, problem.Code, "only an admin may send large plans")
+	assert.Equal(t, client.CodeTooLarge, problem.Code, "only an admin may send large plans")
 	require.ErrorAs(t, administering.Do(t.Context(), http.MethodPost, "/api/v1/plan", large, nil), &problem)
-	assert.Equal(t, control.CodeBadRequest, problem.Code)
+	assert.Equal(t, client.CodeBadRequest, problem.Code)
 
 	// Tokens are replaced together, or not at all.
 	dir := filepath.Dir(c.Path)
@@ -126,12 +126,12 @@ func TestEachTokenOpensWhatItsRoleMay(t *testing.T) {
 	assert.Empty(t, codeOf(t, as(readerToken), http.MethodGet, "/metrics"))
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "reader"), []byte("another-token-of-its-own"), 0o600))
 	require.NoError(t, manager.LoadAccess(c))
-	assert.Equal(t, control.CodeUnauthorised, codeOf(t, as(readerToken), http.MethodGet, "/metrics"))
+	assert.Equal(t, client.CodeUnauthorised, codeOf(t, as(readerToken), http.MethodGet, "/metrics"))
 	assert.Empty(t, codeOf(t, as("another-token-of-its-own"), http.MethodGet, "/metrics"))
 
 	// So is the certificate, without being told.
 	renewed := certified(t, dir)
-	assert.Empty(t, codeOf(t, control.NewTLSClient(manager.Addr(), token, renewed), http.MethodGet, "/metrics"))
+	assert.Empty(t, codeOf(t, client.NewTLSClient(manager.Addr(), token, renewed), http.MethodGet, "/metrics"))
 
 	said := log.String()
 	assert.Equal(t, 1, strings.Count(said, "msg=wrong_token"), "however many there were")
@@ -144,23 +144,23 @@ func TestEachTokenOpensWhatItsRoleMay(t *testing.T) {
 
 func TestTheAddressTrustsNobodyAndIsNotTrustedBlindly(t *testing.T) {
 	manager, c, trust := guarded(t, slog.New(slog.DiscardHandler))
-	ask := func(client *control.Client) error {
-		defer client.Close()
-		return client.Do(t.Context(), http.MethodGet, "/healthz", nil, nil)
+	ask := func(api *client.Client) error {
+		defer api.Close()
+		return api.Do(t.Context(), http.MethodGet, "/healthz", nil, nil)
 	}
-	require.NoError(t, ask(control.NewTLSClient(manager.Addr(), token, trust)))
+	require.NoError(t, ask(client.NewTLSClient(manager.Addr(), token, trust)))
 	byFile, err := c.TrustControl()
 	require.NoError(t, err)
-	require.NoError(t, ask(control.NewTLSClient(manager.Addr(), token, byFile)))
+	require.NoError(t, ask(client.NewTLSClient(manager.Addr(), token, byFile)))
 
 	other := trust.Clone()
 	other.ServerName = "manager.invalid"
 	var name x509.HostnameError
-	require.ErrorAs(t, ask(control.NewTLSClient(manager.Addr(), token, other)), &name)
+	require.ErrorAs(t, ask(client.NewTLSClient(manager.Addr(), token, other)), &name)
 	var unknown x509.UnknownAuthorityError
-	require.ErrorAs(t, ask(control.NewTLSClient(manager.Addr(), token, &tls.Config{RootCAs: x509.NewCertPool()})), &unknown)
+	require.ErrorAs(t, ask(client.NewTLSClient(manager.Addr(), token, &tls.Config{RootCAs: x509.NewCertPool()})), &unknown)
 	old := trust.Clone()
 	old.MinVersion, old.MaxVersion = tls.VersionTLS10, tls.VersionTLS11
-	require.ErrorContains(t, ask(control.NewTLSClient(manager.Addr(), token, old)), "protocol version")
-	require.ErrorContains(t, ask(control.NewTCPClient(manager.Addr(), token)), "HTTP request to an HTTPS server")
+	require.ErrorContains(t, ask(client.NewTLSClient(manager.Addr(), token, old)), "protocol version")
+	require.ErrorContains(t, ask(client.NewTCPClient(manager.Addr(), token)), "HTTP request to an HTTPS server")
 }

@@ -8,15 +8,15 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // explain explains the vbucket with the number vb, or that of the document key.
-func (m *Manager) explain(ctx context.Context, r *http.Request) (any, error) {
+func (m *Manager) explain(ctx context.Context, r *http.Request) (*rebalance.Explanation, error) {
 	bucket, query := r.PathValue("name"), r.URL.Query()
 	if query.Has("vb") == query.Has("key") {
-		return nil, &control.FieldError{Field: "vb", Value: query.Get("vb"), Why: "give either vb or key"}
+		return nil, &web.FieldError{Field: "vb", Value: query.Get("vb"), Why: "give either vb or key"}
 	}
 	if query.Has("key") {
 		chains, err := m.cluster.Map(ctx, bucket)
@@ -43,7 +43,7 @@ const verifyLimit = long - 30*time.Second
 var errVerifyLimit = fmt.Errorf("%v were not enough: compare fewer vbuckets at a time", verifyLimit)
 
 // verify compares the replicas of a bucket with their actives.
-func (m *Manager) verify(ctx context.Context, r *http.Request) (any, error) {
+func (m *Manager) verify(ctx context.Context, r *http.Request) (*rebalance.VerifyReport, error) {
 	query := r.URL.Query()
 	request := rebalance.VerifyRequest{}
 	for field, set := range map[string]*bool{"documents": &request.Documents, "values": &request.Values} {
@@ -53,7 +53,7 @@ func (m *Manager) verify(ctx context.Context, r *http.Request) (any, error) {
 		}
 		var err error
 		if *set, err = strconv.ParseBool(word); err != nil {
-			return nil, &control.FieldError{Field: field, Value: strconv.Quote(word), Why: "must be true or false"}
+			return nil, &web.FieldError{Field: field, Value: strconv.Quote(word), Why: "must be true or false"}
 		}
 	}
 	for _, word := range query["vb"] {
@@ -71,7 +71,7 @@ func (m *Manager) verify(ctx context.Context, r *http.Request) (any, error) {
 func vbucketNumber(word string) (uint16, error) {
 	vb, err := strconv.ParseUint(word, 10, 16)
 	if err != nil {
-		return 0, &control.FieldError{Field: "vb", Value: strconv.Quote(word), Why: "must be the number of a vbucket"}
+		return 0, &web.FieldError{Field: "vb", Value: strconv.Quote(word), Why: "must be the number of a vbucket"}
 	}
 	return uint16(vb), nil
 }

@@ -12,9 +12,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/supervisor"
 )
 
@@ -22,7 +23,7 @@ const (
 	// quick is the limit for requests that need no node.
 	quick = 10 * time.Second
 	// long is the limit for requests that nodes have to carry out.
-	long = control.Longest
+	long = client.Longest
 )
 
 type route struct {
@@ -31,97 +32,109 @@ type route struct {
 	// role is what callers must be.
 	role  role
 	serve http.HandlerFunc
+	// status and work are zero unless the answer is one JSON value.
+	status int
+	work   work
 }
 
-// routes lists all paths; docs/reference.md describes them. Whatever changes something goes through change or create: only
-// admins may do it, and it is audited.
+// routes lists all paths; docs/reference.md and openapi.json describe them. Whatever changes something goes through change or create:
+// only admins may do it, and it is audited.
 func (m *Manager) routes() []route {
-	get := func(path string, do work) route {
-		return route{"GET " + control.Prefix + path, reader, m.answer(quick, http.StatusOK, do)}
+	probe := func(path string, limit time.Duration, w work) route {
+		return route{"GET " + path, anybody, m.answer(limit, http.StatusOK, w), http.StatusOK, w}
 	}
-	// ask is for questions with a body.
-	ask := func(path string, limit time.Duration, do work) route {
-		return route{"POST " + control.Prefix + path, reader, m.answer(limit, http.StatusOK, do)}
+	// ask is for questions that have a body, or take long.
+	ask := func(method, path string, limit time.Duration, w work) route {
+		return route{method + " " + client.Prefix + path, reader, m.answer(limit, http.StatusOK, w), http.StatusOK, w}
 	}
-	change := func(method, path string, limit time.Duration, do work) route {
-		return route{method + " " + control.Prefix + path, admin, m.command(m.answer(limit, http.StatusOK, m.audited(do)))}
+	get := func(path string, w work) route { return ask("GET", path, quick, w) }
+	command := func(method, path string, limit time.Duration, status int, w work) route {
+		return route{method + " " + client.Prefix + path, admin, m.command(m.answer(limit, status, m.audited(w))), status, w}
 	}
-	create := func(path string, limit time.Duration, do work) route {
-		return route{"POST " + control.Prefix + path, admin, m.command(m.answer(limit, http.StatusCreated, m.audited(do)))}
+	change := func(method, path string, limit time.Duration, w work) route {
+		return command(method, path, limit, http.StatusOK, w)
+	}
+	create := func(path string, limit time.Duration, w work) route {
+		return command("POST", path, limit, http.StatusCreated, w)
+	}
+	stream := func(path string, needed role, serve http.HandlerFunc) route {
+		return route{pattern: "GET " + client.Prefix + path, role: needed, serve: serve}
 	}
 	metrics := promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError})
 	return []route{
-		{"GET /healthz", anybody, m.answer(quick, http.StatusOK, healthz)},
-		{"GET /readyz", anybody, m.answer(2*time.Second, http.StatusOK, m.readyz)},
-		{"GET /metrics", reader, metrics.ServeHTTP},
-		get("/status", m.status),
-		change("POST", "/reload", long, m.reload),
-		get("/tree", m.tree),
-		{"GET " + control.Prefix + "/events", reader, m.events},
-		{"GET " + control.Prefix + "/diagnostics/{part}", reader, m.diagnose},
+		probe("/healthz", quick, giving(healthz)),
+		probe("/readyz", 2*time.Second, giving(m.readyz)),
+		{pattern: "GET /metrics", role: reader, serve: metrics.ServeHTTP},
+		get("/status", giving(m.status)),
+		change("POST", "/reload", long, giving(m.reload)),
+		get("/tree", giving(m.tree)),
+		stream("/events", reader, m.events),
+		stream("/diagnostics/{part}", reader, m.diagnose),
 
 		create("/rebalances", quick, reading(m.rebalance)),
-		{"GET " + control.Prefix + "/rebalances/{id}/progress", reader, m.progress},
-		change("POST", "/rebalances/{id}/stop", long, m.stop),
+		stream("/rebalances/{id}/progress", reader, m.progress),
+		change("POST", "/rebalances/{id}/stop", long, giving(m.stop)),
 		change("POST", "/rebalances/{id}/pause", quick, m.steer((*rebalance.Run).Pause)),
 		change("POST", "/rebalances/{id}/resume", quick, m.steer((*rebalance.Run).Resume)),
 		change("POST", "/rebalances/{id}/abort-move", long, reading(m.abortMove)),
-		ask("/plan", long, reading(m.plan)),
-		get("/reports", func(ctx context.Context, _ *http.Request) (any, error) { return m.cluster.Reports(ctx) }),
-		get("/reports/{id}", func(ctx context.Context, r *http.Request) (any, error) {
+		ask("POST", "/plan", long, reading(m.plan)),
+		get("/reports", giving(func(ctx context.Context, _ *http.Request) ([]rebalance.Report, error) { return m.cluster.Reports(ctx) })),
+		get("/reports/{id}", giving(func(ctx context.Context, r *http.Request) (*rebalance.Report, error) {
 			return m.cluster.Report(ctx, r.PathValue("id"))
-		}),
-		get("/throttle", func(context.Context, *http.Request) (any, error) { return m.cluster.Throttle(), nil }),
+		})),
+		get("/throttle", giving(func(context.Context, *http.Request) (rebalance.Throttle, error) { return m.cluster.Throttle(), nil })),
 		change("PUT", "/throttle", quick, reading(m.setThrottle)),
-		get("/maintenance", m.maintenance),
+		get("/maintenance", giving(m.maintenance)),
 		change("PUT", "/maintenance", quick, reading(m.startMaintenance)),
-		change("DELETE", "/maintenance", quick, m.endMaintenance),
-		get("/auto-failover", func(context.Context, *http.Request) (any, error) { return m.cluster.AutoFailover(), nil }),
+		change("DELETE", "/maintenance", quick, giving(m.endMaintenance)),
+		get("/auto-failover", giving(func(context.Context, *http.Request) (rebalance.AutoFailover, error) {
+			return m.cluster.AutoFailover(), nil
+		})),
 		change("PUT", "/auto-failover", quick, reading(m.setAutoFailover)),
-		get("/retry", m.pendingRetry),
-		change("DELETE", "/retry", quick, m.cancelRetry),
+		get("/retry", giving(m.pendingRetry)),
+		change("DELETE", "/retry", quick, giving(m.cancelRetry)),
 
-		get("/nodes", func(ctx context.Context, _ *http.Request) (any, error) { return m.cluster.Members(ctx) }),
+		get("/nodes", giving(func(ctx context.Context, _ *http.Request) ([]rebalance.Member, error) { return m.cluster.Members(ctx) })),
 		create("/nodes", quick, reading(m.addNode)),
-		change("DELETE", "/nodes/{name}", quick, m.removeNode),
+		change("DELETE", "/nodes/{name}", quick, giving(m.removeNode)),
 		change("POST", "/nodes/{name}/add-back", long, reading(m.addBack)),
 		change("PATCH", "/nodes/{name}", long, reading(m.editNode)),
 		change("PATCH", "/nodes", long, reading(m.editNodes)),
 		change("POST", "/failover", long, reading(m.failover)),
-		ask("/failover/check", long, reading(m.checkFailover)),
+		ask("POST", "/failover/check", long, reading(m.checkFailover)),
 
-		get("/buckets", m.buckets),
+		get("/buckets", giving(m.buckets)),
 		create("/buckets", long, reading(m.createBucket)),
-		get("/buckets/{name}/map", func(ctx context.Context, r *http.Request) (any, error) {
+		get("/buckets/{name}/map", giving(func(ctx context.Context, r *http.Request) (vbmap.Map, error) {
 			return m.cluster.Map(ctx, r.PathValue("name"))
-		}),
-		get("/buckets/{name}/explain", m.explain),
-		{"GET " + control.Prefix + "/buckets/{name}/verify", reader, m.answer(long, http.StatusOK, m.verify)},
+		})),
+		get("/buckets/{name}/explain", giving(m.explain)),
+		ask("GET", "/buckets/{name}/verify", long, giving(m.verify)),
 		change("PATCH", "/buckets/{name}", long, reading(m.editBucket)),
 		change("DELETE", "/buckets/{name}", long, m.eraseBucket((*rebalance.Cluster).DeleteBucket)),
 		change("POST", "/buckets/{name}/flush", long, m.eraseBucket((*rebalance.Cluster).FlushBucket)),
 		change("POST", "/buckets/{name}/adopt", long, reading(m.adopt)),
 		change("POST", "/buckets/{name}/promote", long, reading(m.promote)),
-		{"GET " + control.Prefix + "/store/backup", admin, m.backup},
-		change("POST", "/janitor", long, m.janitor),
+		stream("/store/backup", admin, m.backup),
+		change("POST", "/janitor", long, giving(m.janitor)),
 	}
 }
 
 func (m *Manager) handler() http.Handler {
 	mux := http.NewServeMux()
 	for _, route := range m.routes() {
-		if strings.Contains(route.pattern, control.Prefix) {
+		if strings.Contains(route.pattern, client.Prefix) {
 			route.serve = m.onlyLeader(route.serve)
 		}
 		mux.HandleFunc(route.pattern, m.only(route.role, route.serve))
 	}
 	mux.HandleFunc("/", m.only(reader, func(w http.ResponseWriter, r *http.Request) {
-		control.Refuse(w, &control.Problem{Code: control.CodeNotFound, Text: fmt.Sprintf("there is no %s %s", r.Method, r.URL.Path)})
+		refuse(w, &client.Problem{Code: client.CodeNotFound, Text: fmt.Sprintf("there is no %s %s", r.Method, r.URL.Path)})
 	}))
 	return mux
 }
 
-func healthz(context.Context, *http.Request) (any, error) {
+func healthz(context.Context, *http.Request) (map[string]string, error) {
 	return map[string]string{"status": "ok"}, nil
 }
 
@@ -129,7 +142,7 @@ func healthz(context.Context, *http.Request) (any, error) {
 func (m *Manager) command(next http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if closed(m.closing) {
-			control.Refuse(w, errClosing)
+			refuse(w, errClosing)
 			return
 		}
 		next(w, r)
@@ -147,26 +160,26 @@ func closed(c <-chan struct{}) bool {
 }
 
 // errClosing refuses requests that come during Close.
-var errClosing = &control.Problem{Code: control.CodeClosing, Text: "the manager is closing"}
+var errClosing = &client.Problem{Code: client.CodeClosing, Text: "the manager is closing"}
 
-// answer runs do, with a time limit, and sends its result.
-func (m *Manager) answer(limit time.Duration, status int, do work) http.HandlerFunc {
+// answer does the work, with a time limit, and sends its result.
+func (m *Manager) answer(limit time.Duration, status int, job work) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		web.Extend(w, limit)
 		ctx, cancel := context.WithTimeout(r.Context(), limit)
 		defer cancel()
-		out, err := do(ctx, r)
+		out, err := job.do(ctx, r)
 		if err != nil {
-			control.Refuse(w, err)
+			refuse(w, err)
 			return
 		}
 		web.Answer(w, status, out)
 	}
 }
 
-func (m *Manager) addNode(ctx context.Context, _ *http.Request, node rebalance.Node) (any, error) {
+func (m *Manager) addNode(ctx context.Context, _ *http.Request, node rebalance.Node) (rebalance.Member, error) {
 	if err := addNode(ctx, m.cluster, node); err != nil {
-		return nil, err
+		return rebalance.Member{}, err
 	}
 	return m.member(ctx, node.Name)
 }
@@ -190,24 +203,24 @@ func checkAddr(field, addr string) error {
 		why = config.AgentProblem(addr)
 	}
 	if why != "" {
-		return &control.FieldError{Field: field, Why: why}
+		return &web.FieldError{Field: field, Why: why}
 	}
 	return nil
 }
 
-func (m *Manager) editNode(ctx context.Context, r *http.Request, edit rebalance.NodeEdit) (any, error) {
+func (m *Manager) editNode(ctx context.Context, r *http.Request, edit rebalance.NodeEdit) (rebalance.Member, error) {
 	if err := checkEdit(edit); err != nil {
-		return nil, err
+		return rebalance.Member{}, err
 	}
 	name := r.PathValue("name")
 	if err := m.cluster.EditNode(ctx, name, edit); err != nil {
-		return nil, err
+		return rebalance.Member{}, err
 	}
 	return m.member(ctx, name)
 }
 
 // editNodes edits several nodes at once.
-func (m *Manager) editNodes(ctx context.Context, _ *http.Request, edits map[string]rebalance.NodeEdit) (any, error) {
+func (m *Manager) editNodes(ctx context.Context, _ *http.Request, edits map[string]rebalance.NodeEdit) ([]rebalance.Member, error) {
 	for _, edit := range edits {
 		if err := checkEdit(edit); err != nil {
 			return nil, err
@@ -232,16 +245,16 @@ func checkEdit(edit rebalance.NodeEdit) error {
 	return nil
 }
 
-func (m *Manager) removeNode(ctx context.Context, r *http.Request) (any, error) {
+func (m *Manager) removeNode(ctx context.Context, r *http.Request) (struct{}, error) {
 	return struct{}{}, m.cluster.RemoveNode(ctx, r.PathValue("name"))
 }
 
-func (m *Manager) janitor(ctx context.Context, _ *http.Request) (any, error) {
+func (m *Manager) janitor(ctx context.Context, _ *http.Request) (client.Janitor, error) {
 	report, err := m.cluster.Janitor(ctx)
 	if err != nil {
-		return nil, err
+		return client.Janitor{}, err
 	}
-	out := control.Janitor{JanitorReport: report, Problems: map[string][]string{}}
+	out := client.Janitor{JanitorReport: report, Problems: map[string][]string{}}
 	for _, b := range report.Buckets {
 		note(out.Problems, b.Name, b.Errs, b.Held)
 	}
@@ -266,14 +279,14 @@ func note(problems map[string][]string, bucket string, errs []error, byVB map[ui
 	}
 }
 
-func (m *Manager) tree(ctx context.Context, _ *http.Request) (any, error) {
+func (m *Manager) tree(ctx context.Context, _ *http.Request) (client.Process, error) {
 	root, err := m.cluster.Tree(ctx)
 	return process(root), err
 }
 
 // process converts a node of the tree for an answer.
-func process(n supervisor.Node) control.Process {
-	p := control.Process{
+func process(n supervisor.Node) client.Process {
+	p := client.Process{
 		ID: n.ID, Kind: n.Kind, Supervisor: n.Type == supervisor.TypeSupervisor, State: n.State, Since: n.Since,
 		Restarts: n.Restarts, Mailbox: n.MailboxLen,
 	}

@@ -10,19 +10,18 @@ import (
 	"unicode/utf8"
 
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 )
-
-// work answers a request.
-type work func(ctx context.Context, r *http.Request) (any, error)
 
 // audited wraps the work of a request that changes something: afterwards the log and the event log say who asked for it,
 // why, and how it ended. The reports of rebalances and failovers that follow from it say who and why too.
-func (m *Manager) audited(do work) work {
-	return func(ctx context.Context, r *http.Request) (any, error) {
-		c, reason := callerOf(ctx), strings.ToValidUTF8(r.URL.Query().Get(control.ReasonKey), "\uFFFD")
+func (m *Manager) audited(w work) work {
+	do := w.do
+	w.do = func(ctx context.Context, r *http.Request) (any, error) {
+		c, reason := callerOf(ctx), strings.ToValidUTF8(r.URL.Query().Get(client.ReasonKey), "\uFFFD")
 		if len(reason) > maxNoted {
-			return nil, &control.FieldError{Field: control.ReasonKey, Value: fmt.Sprintf("%d bytes", len(reason)), Why: fmt.Sprintf("must be at most %d", maxNoted)}
+			return nil, &web.FieldError{Field: client.ReasonKey, Value: fmt.Sprintf("%d bytes", len(reason)), Why: fmt.Sprintf("must be at most %d", maxNoted)}
 		}
 		body := &notedBody{ReadCloser: r.Body}
 		r.Body = body
@@ -30,6 +29,7 @@ func (m *Manager) audited(do work) work {
 		m.audit(c, describe(r, body), reason, err)
 		return out, err
 	}
+	return w
 }
 
 // maxNoted bounds a reason, and how much of a request's body an entry of the audit has, in bytes.

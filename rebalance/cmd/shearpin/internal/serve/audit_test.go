@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
 )
 
 // audits are the entries of the audit so far.
@@ -37,9 +37,9 @@ func TestWhoChangedWhatAndWhy(t *testing.T) {
 	status, answer := s.send(http.MethodPost, "/api/v1/janitor?reason="+strings.Repeat("x", 1001), "", nil)
 	require.Equal(t, http.StatusBadRequest, status)
 	assert.Contains(t, answer, `"field":"reason"`)
-	s.client.Because(odd)
-	require.NoError(t, s.client.Do(t.Context(), http.MethodPost, control.Prefix+"/janitor", nil, nil))
-	require.NoError(t, s.client.Do(t.Context(), http.MethodGet, control.Prefix+"/status", nil, nil))
+	s.client = s.client.Because(odd)
+	require.NoError(t, s.client.Do(t.Context(), http.MethodPost, client.Prefix+"/janitor", nil, nil))
+	require.NoError(t, s.client.Do(t.Context(), http.MethodGet, client.Prefix+"/status", nil, nil))
 
 	entries := s.audits()
 	require.Len(t, entries, 4)

@@ -7,17 +7,17 @@ import (
 	"net/http"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-func (m *Manager) buckets(ctx context.Context, _ *http.Request) (any, error) {
+func (m *Manager) buckets(ctx context.Context, _ *http.Request) ([]rebalance.BucketStatus, error) {
 	status, err := m.cluster.Status(ctx)
 	return status.Buckets, err
 }
 
-func (m *Manager) createBucket(ctx context.Context, _ *http.Request, b control.Bucket) (any, error) {
+func (m *Manager) createBucket(ctx context.Context, _ *http.Request, b client.Bucket) (client.NewBucket, error) {
 	if b.Replicas == nil {
 		b.Replicas = new(config.DefaultReplicas)
 	}
@@ -25,17 +25,17 @@ func (m *Manager) createBucket(ctx context.Context, _ *http.Request, b control.B
 		Name: b.Name, VBuckets: b.VBuckets, Replicas: *b.Replicas, QuotaBytes: b.QuotaBytes, Directory: b.Directory,
 	})
 	if errors.Is(err, store.ErrConflict) {
-		err = &control.Problem{Code: control.CodeExists, Text: fmt.Sprintf("bucket %q exists", b.Name), Field: "name", Value: b.Name}
+		err = &client.Problem{Code: client.CodeExists, Text: fmt.Sprintf("bucket %q exists", b.Name), Field: "name", Value: b.Name}
 	}
 	if err != nil {
-		return nil, err
+		return client.NewBucket{}, err
 	}
 	limits, _ := m.cluster.BucketLimits(ctx, b.Name) // it is created, whatever happens now
-	return control.NewBucket{Bucket: b, Limits: limits}, nil
+	return client.NewBucket{Bucket: b, Limits: limits}, nil
 }
 
 // editBucket changes the settings of a bucket.
-func (m *Manager) editBucket(ctx context.Context, r *http.Request, edit rebalance.BucketEdit) (any, error) {
+func (m *Manager) editBucket(ctx context.Context, r *http.Request, edit rebalance.BucketEdit) (rebalance.BucketChange, error) {
 	return m.cluster.EditBucket(ctx, r.PathValue("name"), edit)
 }
 
@@ -43,7 +43,7 @@ func (m *Manager) editBucket(ctx context.Context, r *http.Request, edit rebalanc
 func (m *Manager) eraseBucket(
 	erase func(c *rebalance.Cluster, ctx context.Context, bucket string, options ...rebalance.EraseOption) (rebalance.BucketChange, error),
 ) work {
-	return reading(func(ctx context.Context, r *http.Request, in control.Erase) (any, error) {
+	return reading(func(ctx context.Context, r *http.Request, in client.Erase) (rebalance.BucketChange, error) {
 		var options []rebalance.EraseOption
 		if in.Confirm {
 			options = append(options, rebalance.DiscardDocuments())

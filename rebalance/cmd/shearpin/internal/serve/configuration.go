@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 )
 
 // configuration is the manager's file as it was last accepted, and what became of later attempts.
@@ -21,14 +21,14 @@ type configuration struct {
 
 	mu   sync.Mutex
 	file *config.Config
-	is   control.Configuration // without the differences, which change all the time
+	is   client.Configuration // without the differences, which change all the time
 }
 
 func newConfiguration(file *config.Config) *configuration {
-	return &configuration{file: file, is: control.Configuration{File: file.Path, Read: time.Now()}}
+	return &configuration{file: file, is: client.Configuration{File: file.Path, Read: time.Now()}}
 }
 
-func (c *configuration) look() (*config.Config, control.Configuration) {
+func (c *configuration) look() (*config.Config, client.Configuration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.file, c.is
@@ -49,7 +49,7 @@ func (c *configuration) accepted(file *config.Config, restart, errs []string) {
 }
 
 // status is the cluster's, with that of the configuration.
-func (m *Manager) status(ctx context.Context, _ *http.Request) (any, error) {
+func (m *Manager) status(ctx context.Context, _ *http.Request) (client.Status, error) {
 	status, err := m.cluster.Status(ctx)
 	file, is := m.configuration.look()
 	is.Differences = file.Compare(status.Members, status.Buckets)
@@ -57,23 +57,25 @@ func (m *Manager) status(ctx context.Context, _ *http.Request) (any, error) {
 	if m.isCreating() {
 		is.Differences = slices.DeleteFunc(is.Differences, missingBucket)
 	}
-	return control.Status{Status: status, Configuration: is}, err
+	return client.Status{Status: status, Configuration: is}, err
 }
 
 // Reload reads the configuration again and applies what can change while the manager runs, for a signal. A file with mistakes
-// changes nothing; they come as a *[control.Problem].
-func (m *Manager) Reload(ctx context.Context) (control.Reloaded, error) {
+// changes nothing; they come as a *[client.Problem].
+func (m *Manager) Reload(ctx context.Context) (client.Reloaded, error) {
 	signal := caller{who: "signal", from: "SIGHUP"}
 	done, err := m.readAgain(rebalance.WithOrigin(ctx, rebalance.Origin{Who: signal.who}))
 	m.audit(signal, "reload", "", err)
 	return done, err
 }
 
-func (m *Manager) reload(ctx context.Context, _ *http.Request) (any, error) { return m.readAgain(ctx) }
+func (m *Manager) reload(ctx context.Context, _ *http.Request) (client.Reloaded, error) {
+	return m.readAgain(ctx)
+}
 
-func (m *Manager) readAgain(ctx context.Context) (control.Reloaded, error) {
+func (m *Manager) readAgain(ctx context.Context) (client.Reloaded, error) {
 	if !m.enter(&m.starts) {
-		return control.Reloaded{}, errClosing
+		return client.Reloaded{}, errClosing
 	}
 	defer m.starts.Done()
 	m.configuration.reloading.Lock()
@@ -86,8 +88,8 @@ func (m *Manager) readAgain(ctx context.Context) (control.Reloaded, error) {
 		mistakes := strings.Split(err.Error(), "\n")
 		m.configuration.refused(mistakes)
 		m.log.Warn("configuration_refused", "file", m.config.Path, "errors", mistakes)
-		return control.Reloaded{}, &control.Problem{
-			Code: control.CodeBadConfig, Text: "the configuration stays as it was, because the file has mistakes:\n" + err.Error(),
+		return client.Reloaded{}, &client.Problem{
+			Code: client.CodeBadConfig, Text: "the configuration stays as it was, because the file has mistakes:\n" + err.Error(),
 		}
 	}
 	before, _ := m.configuration.look()
@@ -97,7 +99,7 @@ func (m *Manager) readAgain(ctx context.Context) (control.Reloaded, error) {
 	m.configuration.accepted(file, restart, errs)
 	m.log.Info("configuration_reloaded", "file", m.config.Path, "changed", changed, "restart", restart, "errors", errs)
 	m.logDifferences(ctx)
-	return control.Reloaded{Changed: slices.Concat([]string{}, changed), Restart: restart, Errors: errs}, nil
+	return client.Reloaded{Changed: slices.Concat([]string{}, changed), Restart: restart, Errors: errs}, nil
 }
 
 // errNotSeeded says why a change has no effect.
@@ -150,7 +152,7 @@ func (m *Manager) newBuckets(before, file *config.Config) []rebalance.BucketConf
 }
 
 // missingBucket reports whether a difference is a bucket that does not exist.
-func missingBucket(d control.Difference) bool {
+func missingBucket(d client.Difference) bool {
 	return d.Cluster == "" && strings.HasPrefix(d.Field, "buckets[") && strings.HasSuffix(d.Field, "]")
 }
 

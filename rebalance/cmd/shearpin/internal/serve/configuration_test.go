@@ -15,8 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 )
 
@@ -28,21 +28,21 @@ func TestTheConfigurationIsReadAgain(t *testing.T) {
 	var err error
 	s.manager, err = serve.Start(t.Context(), s.config, slog.New(slog.DiscardHandler), level)
 	require.NoError(t, err)
-	status := func() (c control.Configuration, cluster rebalance.Status) {
-		var status control.Status
-		require.NoError(t, s.client.Do(t.Context(), http.MethodGet, control.Prefix+"/status", nil, &status))
+	status := func() (c client.Configuration, cluster rebalance.Status) {
+		var status client.Status
+		require.NoError(t, s.client.Do(t.Context(), http.MethodGet, client.Prefix+"/status", nil, &status))
 		return status.Configuration, status.Status
 	}
 	save := func(text string) { require.NoError(t, os.WriteFile(s.config.Path, []byte(text), 0o600)) }
 	is, _ := status()
-	assert.Equal(t, control.Configuration{File: s.config.Path, Read: is.Read}, is)
+	assert.Equal(t, client.Configuration{File: s.config.Path, Read: is.Read}, is)
 
 	// Mistakes change nothing.
 	save(s.text + "log: {level: debug}\nverify: all\n")
 	_, err = s.manager.Reload(t.Context())
-	problem := &control.Problem{}
+	problem := &client.Problem{}
 	require.ErrorAs(t, err, &problem)
-	assert.Equal(t, control.CodeBadConfig, problem.Code)
+	assert.Equal(t, client.CodeBadConfig, problem.Code)
 	assert.Equal(t, slog.LevelInfo, level.Level())
 	is, _ = status()
 	require.Len(t, is.Errors, 1)
@@ -56,9 +56,9 @@ throttle: {moves_per_node: 2}
 seed: 7
 buckets: [{name: orders, vbuckets: 8, replicas: 2, quota: 1GiB}, {name: invoices, vbuckets: 4}]
 `)
-	var done control.Reloaded
-	require.NoError(t, s.client.Do(t.Context(), http.MethodPost, control.Prefix+"/reload", nil, &done))
-	assert.Equal(t, control.Reloaded{Changed: []string{"buckets", "throttle.moves_per_node", "control.token_file", "log.level"}, Restart: []string{"seed"}}, done)
+	var done client.Reloaded
+	require.NoError(t, s.client.Do(t.Context(), http.MethodPost, client.Prefix+"/reload", nil, &done))
+	assert.Equal(t, client.Reloaded{Changed: []string{"buckets", "throttle.moves_per_node", "control.token_file", "log.level"}, Restart: []string{"seed"}}, done)
 	assert.Equal(t, slog.LevelDebug, level.Level())
 	assert.Equal(t, 2, s.manager.Cluster().Throttle().MovesPerNode)
 	code, _ := s.send(http.MethodGet, "/api/v1/status", "", nil)

@@ -18,8 +18,8 @@ import (
 
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/collect"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 )
 
@@ -45,8 +45,8 @@ func (m *Manager) diagnose(w http.ResponseWriter, r *http.Request) {
 	parts := m.diagnostics()
 	write, known := parts[r.PathValue("part")]
 	if !known {
-		control.Refuse(w, &control.Problem{
-			Code: control.CodeNotFound, Field: "part", Value: r.PathValue("part"),
+		refuse(w, &client.Problem{
+			Code: client.CodeNotFound, Field: "part", Value: r.PathValue("part"),
 			Text: "there are only " + strings.Join(slices.Sorted(maps.Keys(parts)), ", "),
 		})
 		return
@@ -58,7 +58,7 @@ func (m *Manager) diagnose(w http.ResponseWriter, r *http.Request) {
 	case m.diagnosing <- struct{}{}:
 		defer func() { <-m.diagnosing }()
 	case <-ctx.Done():
-		control.Refuse(w, &control.Problem{Code: control.CodeBusy, Text: "others are collecting for bug reports"})
+		refuse(w, &client.Problem{Code: client.CodeBusy, Text: "others are collecting for bug reports"})
 		return
 	}
 	var text bytes.Buffer
@@ -66,10 +66,10 @@ func (m *Manager) diagnose(w http.ResponseWriter, r *http.Request) {
 	hide := collect.Hider(append(m.config.Secrets(), file.Secrets()...))
 	if err := write(ctx, &text); err != nil {
 		if text.Len() == 0 {
-			control.Refuse(w, err)
+			refuse(w, err)
 			return
 		}
-		w.Header().Set(control.IncompleteHeader, strconv.QuoteToASCII(cut(string(hide([]byte(err.Error()))), maxNoted)))
+		w.Header().Set(client.IncompleteHeader, strconv.QuoteToASCII(cut(string(hide([]byte(err.Error()))), maxNoted)))
 	}
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	w.Header().Set("X-Content-Type-Options", "nosniff")

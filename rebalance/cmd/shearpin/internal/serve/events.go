@@ -7,7 +7,8 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 )
 
 // eventsAhead is how many events may wait for a slow client.
@@ -18,14 +19,14 @@ const eventsAhead = 256
 func (m *Manager) events(w http.ResponseWriter, r *http.Request) {
 	since, follow, err := eventsAsked(r)
 	if err != nil {
-		control.Refuse(w, err)
+		refuse(w, err)
 		return
 	}
 	lines := newLines(w)
 	if !follow {
 		events, err := m.cluster.EventLog(r.Context(), since)
 		if err != nil {
-			control.Refuse(w, err)
+			refuse(w, err)
 			return
 		}
 		for _, event := range events {
@@ -52,7 +53,7 @@ func (m *Manager) events(w http.ResponseWriter, r *http.Request) {
 			}
 		}
 	}()
-	pulse := time.NewTicker(control.Heartbeat)
+	pulse := time.NewTicker(client.Heartbeat)
 	defer pulse.Stop()
 	for {
 		select {
@@ -72,12 +73,12 @@ func (m *Manager) events(w http.ResponseWriter, r *http.Request) {
 func eventsAsked(r *http.Request) (since uint64, follow bool, err error) {
 	if text := r.FormValue("since"); text != "" {
 		if since, err = strconv.ParseUint(text, 10, 64); err != nil {
-			return 0, false, &control.FieldError{Field: "since", Value: strconv.Quote(text), Why: "must be the number of an event"}
+			return 0, false, &web.FieldError{Field: "since", Value: strconv.Quote(text), Why: "must be the number of an event"}
 		}
 	}
 	if text := r.FormValue("follow"); text != "" {
 		if follow, err = strconv.ParseBool(text); err != nil {
-			return 0, false, &control.FieldError{Field: "follow", Value: strconv.Quote(text), Why: "must be true or false"}
+			return 0, false, &web.FieldError{Field: "follow", Value: strconv.Quote(text), Why: "must be true or false"}
 		}
 	}
 	return since, follow, nil

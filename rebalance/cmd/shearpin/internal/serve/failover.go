@@ -7,17 +7,18 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 )
 
 // failover fails nodes over, at once or gracefully.
-func (m *Manager) failover(ctx context.Context, _ *http.Request, in control.FailoverRequest) (any, error) {
+func (m *Manager) failover(ctx context.Context, _ *http.Request, in client.FailoverRequest) (any, error) {
 	if in.Graceful {
 		if in.AllowUnsafe {
-			return nil, &control.FieldError{Field: "allow_unsafe", Value: true, Why: "cannot be combined with graceful"}
+			return nil, &web.FieldError{Field: "allow_unsafe", Value: true, Why: "cannot be combined with graceful"}
 		}
 		if in.Force {
-			return nil, &control.FieldError{Field: "force", Value: true, Why: "cannot be combined with graceful"}
+			return nil, &web.FieldError{Field: "force", Value: true, Why: "cannot be combined with graceful"}
 		}
 		return m.begin(ctx, func(ctx context.Context) (*rebalance.Run, error) { return m.cluster.GracefulFailover(ctx, in.Nodes) })
 	}
@@ -31,16 +32,16 @@ func (m *Manager) failover(ctx context.Context, _ *http.Request, in control.Fail
 }
 
 // checkFailover tells what a failover would do.
-func (m *Manager) checkFailover(ctx context.Context, _ *http.Request, in rebalance.FailoverRequest) (any, error) {
+func (m *Manager) checkFailover(ctx context.Context, _ *http.Request, in rebalance.FailoverRequest) (client.Failover, error) {
 	report, err := m.cluster.CheckFailover(ctx, in)
 	if err != nil {
-		return nil, err
+		return client.Failover{}, err
 	}
 	return failoverAnswer(report), nil
 }
 
-func failoverAnswer(report *rebalance.FailoverReport) control.Failover {
-	out := control.Failover{FailoverReport: report, Problems: map[string][]string{}}
+func failoverAnswer(report *rebalance.FailoverReport) client.Failover {
+	out := client.Failover{FailoverReport: report, Problems: map[string][]string{}}
 	for _, b := range report.Buckets {
 		note(out.Problems, b.Name, b.Errs, b.Refused)
 	}
@@ -67,20 +68,20 @@ func (m *Manager) shortOf(ctx context.Context) (short []rebalance.NodeRoom) {
 const shortLimit = 2 * time.Second
 
 // setAutoFailover changes the conditions for automatic failovers.
-func (m *Manager) setAutoFailover(ctx context.Context, _ *http.Request, in rebalance.AutoFailoverSettings) (any, error) {
+func (m *Manager) setAutoFailover(ctx context.Context, _ *http.Request, in rebalance.AutoFailoverSettings) (rebalance.AutoFailover, error) {
 	if err := m.cluster.SetAutoFailover(ctx, in); err != nil {
-		return nil, err
+		return rebalance.AutoFailover{}, err
 	}
 	return m.cluster.AutoFailover(), nil
 }
 
 // promote chooses one of the copies of a vbucket.
-func (m *Manager) promote(ctx context.Context, r *http.Request, in control.Promotion) (any, error) {
+func (m *Manager) promote(ctx context.Context, r *http.Request, in client.Promotion) (client.Promotion, error) {
 	return in, m.cluster.Promote(ctx, r.PathValue("name"), in.VB, in.Node)
 }
 
 // addBack adds back a node that was failed over.
-func (m *Manager) addBack(ctx context.Context, r *http.Request, in control.AddBack) (any, error) {
+func (m *Manager) addBack(ctx context.Context, r *http.Request, in client.AddBack) (client.AddedBack, error) {
 	var options []rebalance.AddBackOption
 	if in.DiscardDiverged {
 		options = append(options, rebalance.DiscardDiverged())
@@ -88,10 +89,10 @@ func (m *Manager) addBack(ctx context.Context, r *http.Request, in control.AddBa
 	name := r.PathValue("name")
 	before, err := m.member(ctx, name)
 	if err != nil {
-		return nil, err
+		return client.AddedBack{}, err
 	}
 	if most := long.Seconds() / 2; in.WaitSeconds < 0 || in.WaitSeconds > most {
-		return nil, &control.FieldError{Field: "wait_s", Value: in.WaitSeconds, Why: fmt.Sprintf("must be 0 to %.0f", most)}
+		return client.AddedBack{}, &web.FieldError{Field: "wait_s", Value: in.WaitSeconds, Why: fmt.Sprintf("must be 0 to %.0f", most)}
 	}
 	waiting, cancel := context.WithTimeout(ctx, time.Duration(in.WaitSeconds*float64(time.Second)))
 	defer cancel()
@@ -102,16 +103,16 @@ func (m *Manager) addBack(ctx context.Context, r *http.Request, in control.AddBa
 		return m.cluster.AwaitNode(waiting, name)
 	}
 	if err := present(); err != nil {
-		return nil, err
+		return client.AddedBack{}, err
 	}
 	if err := m.cluster.AddBack(ctx, name, options...); err != nil {
-		return nil, err
+		return client.AddedBack{}, err
 	}
 	if err := present(); err != nil {
-		return nil, err
+		return client.AddedBack{}, err
 	}
 	after, err := m.member(ctx, name)
-	return control.AddedBack{Was: before.Membership, DiscardDiverged: after.DiscardDiverged}, err
+	return client.AddedBack{Was: before.Membership, DiscardDiverged: after.DiscardDiverged}, err
 }
 
 // member looks a node up in the store; the zero Member if it is unknown.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
 )
 
 // follower shows one rebalance to any number of streams. Its goroutine ends with the rebalance.
@@ -16,7 +16,7 @@ type follower struct {
 
 	mu sync.Mutex
 	// last is the latest update; changed is closed when there is a newer one.
-	last    control.Update
+	last    client.Update
 	changed chan struct{}
 }
 
@@ -27,19 +27,19 @@ func follow(run *rebalance.Run) *follower {
 // watch returns when the rebalance or ctx has ended.
 func (f *follower) watch(ctx context.Context) {
 	for progress := range f.run.Progress() {
-		f.show(control.Update{Progress: &progress})
+		f.show(client.Update{Progress: &progress})
 	}
 	// The rebalance has ended, or its orchestrator has; either way Wait returns at once.
 	report, err := f.run.Wait(ctx)
 	if err != nil {
-		_, problem := control.NewProblem(err)
-		f.show(control.Update{Problem: problem})
+		_, problem := NewProblem(err)
+		f.show(client.Update{Problem: problem})
 		return
 	}
-	f.show(control.Update{Report: report})
+	f.show(client.Update{Report: report})
 }
 
-func (f *follower) show(update control.Update) {
+func (f *follower) show(update client.Update) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.last = update
@@ -47,24 +47,24 @@ func (f *follower) show(update control.Update) {
 	f.changed = make(chan struct{})
 }
 
-func (f *follower) look() (last control.Update, changed <-chan struct{}) {
+func (f *follower) look() (last client.Update, changed <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.last, f.changed
 }
 
 // ended reports whether u is the last update.
-func ended(u control.Update) bool { return u.Report != nil || u.Problem != nil }
+func ended(u client.Update) bool { return u.Report != nil || u.Problem != nil }
 
 // stream writes updates until the rebalance has ended or the client has left. When nothing is new it repeats the last
 // one, so that the stream is never silent.
 func (f *follower) stream(w http.ResponseWriter, r *http.Request) {
 	lines := newLines(w)
-	pulse := time.NewTicker(control.Heartbeat)
+	pulse := time.NewTicker(client.Heartbeat)
 	defer pulse.Stop()
 	for {
 		update, changed := f.look()
-		if update != (control.Update{}) { // otherwise there is no update yet
+		if update != (client.Update{}) { // otherwise there is no update yet
 			if lines.write(update) != nil || lines.flush() != nil || ended(update) {
 				return
 			}

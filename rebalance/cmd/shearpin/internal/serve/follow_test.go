@@ -13,7 +13,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
 )
 
 // A stream sends something even when nothing happens, so that a client can tell a waiting rebalance from a hanging
@@ -29,10 +29,10 @@ func TestAStreamRepeatsItselfRatherThanBeingSilent(t *testing.T) {
 			defer close(ended)
 			f.stream(answer, request)
 		}()
-		actortest.Elapse(control.Heartbeat / 2)
+		actortest.Elapse(client.Heartbeat / 2)
 		assert.Empty(t, answer.Body.String(), "nothing has happened yet")
-		f.show(control.Update{Progress: &rebalance.Progress{MovesPlanned: 7}})
-		actortest.Elapse(3 * control.Heartbeat)
+		f.show(client.Update{Progress: &rebalance.Progress{MovesPlanned: 7}})
+		actortest.Elapse(3 * client.Heartbeat)
 		cancel()
 		<-ended
 		lines := strings.Split(strings.TrimSpace(answer.Body.String()), "\n")

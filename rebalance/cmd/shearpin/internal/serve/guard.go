@@ -7,10 +7,11 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"reflect"
 	"strings"
 	"sync/atomic"
 
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 )
 
@@ -40,7 +41,7 @@ func newDoor(inside http.Handler) *door {
 
 func (d *door) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err := d.check(r); err != nil {
-		control.Refuse(w, err)
+		refuse(w, err)
 		return
 	}
 	if d.access != nil {
@@ -52,11 +53,11 @@ func (d *door) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case d.room <- struct{}{}:
 		defer func() { <-d.room }()
 	default:
-		control.Refuse(w, &control.Problem{Code: control.CodeBusy, Text: "too many requests at the same time"})
+		refuse(w, &client.Problem{Code: client.CodeBusy, Text: "too many requests at the same time"})
 		return
 	}
 	limit := int64(maxBody)
-	if path := strings.TrimPrefix(r.URL.Path, control.Prefix); callerOf(r.Context()).role == admin && (path == "/rebalances" || path == "/plan") {
+	if path := strings.TrimPrefix(r.URL.Path, client.Prefix); callerOf(r.Context()).role == admin && (path == "/rebalances" || path == "/plan") {
 		limit = maxPlan
 	}
 	r.Body = http.MaxBytesReader(w, r.Body, limit)
@@ -64,26 +65,37 @@ func (d *door) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // check says why a request is refused, or nil. Over the unix socket the Host header does not matter.
-func (d *door) check(r *http.Request) *control.Problem {
+func (d *door) check(r *http.Request) *client.Problem {
 	if status, err := web.Check(r, d.access == nil || d.anyHost); err != nil {
-		p := &control.Problem{Code: control.CodeForbidden, Text: err.Error(), Field: err.Field, Value: fmt.Sprint(err.Value)}
+		p := &client.Problem{Code: client.CodeForbidden, Text: err.Error(), Field: err.Field, Value: fmt.Sprint(err.Value)}
 		if status == http.StatusUnsupportedMediaType {
-			p.Code = control.CodeNotJSON
+			p.Code = client.CodeNotJSON
 		}
 		return p
 	}
 	return nil
 }
 
+// work answers a request. in and out are the types of the two bodies, to which a test holds openapi.json; in is nil if there is none.
+type work struct {
+	do      func(ctx context.Context, r *http.Request) (any, error)
+	in, out reflect.Type
+}
+
+// giving is work on a request without a body.
+func giving[Out any](do func(ctx context.Context, r *http.Request) (Out, error)) work {
+	return work{do: func(ctx context.Context, r *http.Request) (any, error) { return do(ctx, r) }, out: reflect.TypeFor[Out]()}
+}
+
 // reading is work on the JSON value in the body of a request.
-func reading[T any](do func(ctx context.Context, r *http.Request, in T) (any, error)) work {
-	return func(ctx context.Context, r *http.Request) (any, error) {
-		in, err := read[T](r)
+func reading[In, Out any](do func(ctx context.Context, r *http.Request, in In) (Out, error)) work {
+	return work{in: reflect.TypeFor[In](), out: reflect.TypeFor[Out](), do: func(ctx context.Context, r *http.Request) (any, error) {
+		in, err := read[In](r)
 		if err != nil {
 			return nil, err
 		}
 		return do(ctx, r, in)
-	}
+	}}
 }
 
 // read decodes the JSON value in a request's body. No body counts as an empty object.
@@ -101,7 +113,7 @@ func read[T any](r *http.Request) (in T, err error) {
 		return in, unreadable(err)
 	}
 	if _, err := decoder.Token(); !errors.Is(err, io.EOF) {
-		return in, &control.Problem{Code: control.CodeBadRequest, Text: "body: there is something after the JSON value"}
+		return in, &client.Problem{Code: client.CodeBadRequest, Text: "body: there is something after the JSON value"}
 	}
 	return in, nil
 }
@@ -112,7 +124,7 @@ func unreadable(err error) error {
 	if errors.As(err, &long) {
 		return err
 	}
-	p := &control.Problem{Code: control.CodeBadRequest, Text: "body: " + err.Error()}
+	p := &client.Problem{Code: client.CodeBadRequest, Text: "body: " + err.Error()}
 	var kind *json.UnmarshalTypeError
 	if errors.As(err, &kind) {
 		p.Field, p.Value = kind.Field, kind.Value

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
@@ -150,7 +150,7 @@ func (m *Manager) onlyLeader(next http.HandlerFunc) http.HandlerFunc {
 			next(w, r)
 			return
 		}
-		control.Refuse(w, m.notLeader(true))
+		refuse(w, m.notLeader(true))
 	}
 }
 
@@ -166,7 +166,7 @@ func (m *Manager) notLeader(details bool) error {
 			text += ": " + h.err.Error()
 		}
 	}
-	return &control.Problem{Code: control.CodeNotLeader, Text: text}
+	return &client.Problem{Code: client.CodeNotLeader, Text: text}
 }
 
 // proof watches whether a leader does its work. Renewing a lease takes little: it would go on while everything else hangs.

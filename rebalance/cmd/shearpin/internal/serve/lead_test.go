@@ -16,8 +16,8 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/etcdtest"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 )
@@ -53,7 +53,7 @@ func newSeveral(t *testing.T) *several {
 }
 
 // start starts a manager, with these buckets in its configuration.
-func (s *several) start(name string, buckets ...string) (*serve.Manager, *control.Client) {
+func (s *several) start(name string, buckets ...string) (*serve.Manager, *client.Client) {
 	s.t.Helper()
 	text := fmt.Sprintf("%scontrol: {socket: %s.sock}\nbuckets:\n", s.text, name)
 	for _, bucket := range buckets {
@@ -63,9 +63,9 @@ func (s *several) start(name string, buckets ...string) (*serve.Manager, *contro
 	require.NoError(s.t, err)
 	manager, err := serve.Start(s.t.Context(), c, slog.New(slog.DiscardHandler), nil)
 	require.NoError(s.t, err)
-	client := control.NewSocketClient(manager.Socket())
-	s.t.Cleanup(client.Close)
-	return manager, client
+	api := client.NewSocketClient(manager.Socket())
+	s.t.Cleanup(api.Close)
+	return manager, api
 }
 
 func (s *several) close(m *serve.Manager) {
@@ -86,7 +86,7 @@ func (s *several) ready(m *serve.Manager) {
 	}
 }
 
-func (s *several) metric(c *control.Client) string {
+func (s *several) metric(c *client.Client) string {
 	s.t.Helper()
 	var text strings.Builder
 	require.NoError(s.t, c.Copy(s.t.Context(), "/metrics", &text))
@@ -95,18 +95,18 @@ func (s *several) metric(c *control.Client) string {
 	return value
 }
 
-func (s *several) refuses(c *control.Client, method, path string) string {
+func (s *several) refuses(c *client.Client, method, path string) string {
 	s.t.Helper()
-	var refused *control.Problem
+	var refused *client.Problem
 	require.ErrorAs(s.t, c.Do(s.t.Context(), method, path, nil, nil), &refused)
-	assert.Equal(s.t, control.CodeNotLeader, refused.Code)
+	assert.Equal(s.t, client.CodeNotLeader, refused.Code)
 	return refused.Text
 }
 
-func (s *several) buckets(c *control.Client) (names []string) {
+func (s *several) buckets(c *client.Client) (names []string) {
 	s.t.Helper()
-	var status control.Status
-	require.NoError(s.t, c.Do(s.t.Context(), http.MethodGet, control.Prefix+"/status", nil, &status))
+	var status client.Status
+	require.NoError(s.t, c.Do(s.t.Context(), http.MethodGet, client.Prefix+"/status", nil, &status))
 	assert.Empty(s.t, status.Configuration.Missing)
 	assert.Empty(s.t, status.Configuration.Differences)
 	for _, b := range status.Buckets {
@@ -127,12 +127,12 @@ func TestOneOfSeveralManagersLeads(t *testing.T) {
 	}, within, time.Millisecond)
 	require.NoError(t, toSecond.Do(t.Context(), http.MethodGet, "/healthz", nil, nil))
 	assert.Equal(t, "0", s.metric(toSecond))
-	s.refuses(toSecond, http.MethodPost, control.Prefix+"/janitor")
-	s.refuses(toSecond, http.MethodGet, control.Prefix+"/status")
-	s.refuses(toSecond, http.MethodGet, control.Prefix+"/diagnostics/nodes")
+	s.refuses(toSecond, http.MethodPost, client.Prefix+"/janitor")
+	s.refuses(toSecond, http.MethodGet, client.Prefix+"/status")
+	s.refuses(toSecond, http.MethodGet, client.Prefix+"/diagnostics/nodes")
 	_, err := second.Reload(t.Context())
 	require.Error(t, err, "there is no such file")
-	both := control.NewLeaderClient(toSecond, toFirst)
+	both := client.NewLeaderClient(toSecond, toFirst)
 	assert.Equal(t, []string{"orders"}, s.buckets(both))
 
 	s.close(first)
@@ -149,16 +149,16 @@ func TestOneOfSeveralManagersLeads(t *testing.T) {
 func TestTheNextLeaderCreatesTheBucketsThatAreLeft(t *testing.T) {
 	s := newSeveral(t)
 	require.NoError(t, s.node.CreateBucket("returns", 2)) // it is too small
-	missing := func(c *control.Client) string {
-		var status control.Status
-		if c.Do(t.Context(), http.MethodGet, control.Prefix+"/status", nil, &status) != nil || len(status.Configuration.Missing) != 1 {
+	missing := func(c *client.Client) string {
+		var status client.Status
+		if c.Do(t.Context(), http.MethodGet, client.Prefix+"/status", nil, &status) != nil || len(status.Configuration.Missing) != 1 {
 			return ""
 		}
 		return status.Configuration.Missing[0].String()
 	}
 	for _, name := range []string{"m1", "m2"} {
-		manager, client := s.start(name, "orders", "returns")
-		require.Eventually(t, func() bool { return strings.Contains(missing(client), "2 vbuckets") }, within, time.Millisecond, name)
+		manager, api := s.start(name, "orders", "returns")
+		require.Eventually(t, func() bool { return strings.Contains(missing(api), "2 vbuckets") }, within, time.Millisecond, name)
 		s.close(manager)
 	}
 }
@@ -178,11 +178,11 @@ func TestAManagerEndsWithItsStore(t *testing.T) {
 func TestAManagerThatWaitsCanEnd(t *testing.T) {
 	s := newSeveral(t)
 	s.etcd.Close()
-	manager, client := s.start("m1", "orders")
+	manager, api := s.start("m1", "orders")
 	require.Eventually(t, func() bool {
-		return strings.Contains(s.refuses(client, http.MethodGet, "/readyz"), "the store is unavailable, since ")
+		return strings.Contains(s.refuses(api, http.MethodGet, "/readyz"), "the store is unavailable, since ")
 	}, within, time.Millisecond)
-	assert.NotContains(t, s.refuses(client, http.MethodGet, "/readyz"), "127.0.0.1")
-	assert.Contains(t, s.refuses(client, http.MethodGet, control.Prefix+"/status"), "127.0.0.1")
+	assert.NotContains(t, s.refuses(api, http.MethodGet, "/readyz"), "127.0.0.1")
+	assert.Contains(t, s.refuses(api, http.MethodGet, client.Prefix+"/status"), "127.0.0.1")
 	s.close(manager)
 }

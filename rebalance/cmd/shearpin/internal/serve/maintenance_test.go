@@ -10,7 +10,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
 )
 
 // nothing is a fault that never strikes.
@@ -27,11 +27,11 @@ func TestAManagerThatStartsDuringAMaintenance(t *testing.T) {
 	s.ready()
 
 	s.restart("buckets: [{name: orders, vbuckets: 4, replicas: 0}, {name: items, vbuckets: 4, replicas: 0}]\n", nothing)
-	var now control.Maintenance
-	require.NoError(t, s.client.Do(t.Context(), http.MethodGet, control.Prefix+"/maintenance", nil, &now))
+	var now client.Maintenance
+	require.NoError(t, s.client.Do(t.Context(), http.MethodGet, client.Prefix+"/maintenance", nil, &now))
 	assert.True(t, now.On)
 	_, err = s.manager.Cluster().Map(t.Context(), "items")
 	require.Error(t, err)
-	require.NoError(t, s.client.Do(t.Context(), http.MethodDelete, control.Prefix+"/maintenance", nil, &now))
+	require.NoError(t, s.client.Do(t.Context(), http.MethodDelete, client.Prefix+"/maintenance", nil, &now))
 	s.ready()
 }

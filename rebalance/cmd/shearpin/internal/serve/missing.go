@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
@@ -23,7 +23,7 @@ type creating struct {
 }
 
 // missingBuckets are those that the manager has yet to create.
-func (m *Manager) missingBuckets(file *config.Config, buckets []rebalance.BucketStatus) []control.MissingBucket {
+func (m *Manager) missingBuckets(file *config.Config, buckets []rebalance.BucketStatus) []client.MissingBucket {
 	if !m.isCreating() || m.grown {
 		return nil
 	}
@@ -57,23 +57,23 @@ func (m *Manager) hindrance(err error) string {
 	return strings.Join(reasons, "; ")
 }
 
-func missingOf(file *config.Config, buckets []rebalance.BucketStatus, reason string) (missing []control.MissingBucket) {
+func missingOf(file *config.Config, buckets []rebalance.BucketStatus, reason string) (missing []client.MissingBucket) {
 	for _, configured := range file.Buckets {
 		if !slices.ContainsFunc(buckets, func(b rebalance.BucketStatus) bool { return b.Name == configured.Name }) {
-			missing = append(missing, control.MissingBucket{Name: configured.Name, Reason: reason})
+			missing = append(missing, client.MissingBucket{Name: configured.Name, Reason: reason})
 		}
 	}
 	return missing
 }
 
-func (m *Manager) missing(ctx context.Context) ([]control.MissingBucket, error) {
+func (m *Manager) missing(ctx context.Context) ([]client.MissingBucket, error) {
 	status, err := m.cluster.Status(ctx)
 	file, _ := m.configuration.look()
 	return m.missingBuckets(file, status.Buckets), err
 }
 
 // exists refuses a rebalance, or a plan, that would be complete only because its buckets do not exist yet.
-func (m *Manager) exists(ctx context.Context, in control.RebalanceRequest) error {
+func (m *Manager) exists(ctx context.Context, in client.RebalanceRequest) error {
 	status, err := m.cluster.Status(ctx)
 	if err != nil {
 		return err
@@ -83,7 +83,7 @@ func (m *Manager) exists(ctx context.Context, in control.RebalanceRequest) error
 }
 
 // Exists is the same for a cluster without a running manager.
-func Exists(ctx context.Context, cluster *rebalance.Cluster, file *config.Config, in control.RebalanceRequest) error {
+func Exists(ctx context.Context, cluster *rebalance.Cluster, file *config.Config, in client.RebalanceRequest) error {
 	status, err := cluster.Status(ctx)
 	if err != nil {
 		return err
@@ -91,7 +91,7 @@ func Exists(ctx context.Context, cluster *rebalance.Cluster, file *config.Config
 	return refuseMissing(in, status.Buckets, missingOf(file, status.Buckets, "a running manager creates it: "+advice.NoManager().Command))
 }
 
-func refuseMissing(in control.RebalanceRequest, buckets []rebalance.BucketStatus, missing []control.MissingBucket) error {
+func refuseMissing(in client.RebalanceRequest, buckets []rebalance.BucketStatus, missing []client.MissingBucket) error {
 	if in.Plan != nil {
 		return nil // it says which buckets there were
 	}
@@ -99,7 +99,7 @@ func refuseMissing(in control.RebalanceRequest, buckets []rebalance.BucketStatus
 	all := len(in.Buckets) == 0 && len(buckets) == 0 && len(in.Keep)+len(in.Remove) == 0
 	for _, b := range missing {
 		if all || slices.Contains(in.Buckets, b.Name) {
-			return &control.Problem{Code: control.CodeNotReady, Text: b.String(), Field: "buckets", Value: b.Name}
+			return &client.Problem{Code: client.CodeNotReady, Text: b.String(), Field: "buckets", Value: b.Name}
 		}
 	}
 	return nil

@@ -9,34 +9,27 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
 )
 
 // A manager is ready once the buckets of the configuration exist and its nodes have let it in. Nodes that are down do not
 // make it unready, because then it is needed most; the answer names them all the same. Anybody may ask, so the answer has no
 // addresses and no users.
 
-// readiness is the answer of a manager that is ready.
-type readiness struct {
-	Status string `json:"status"`
-	// Missing is what is not as it should be.
-	Missing []string `json:"missing,omitempty"`
-}
-
-func (m *Manager) readyz(ctx context.Context, _ *http.Request) (any, error) {
+func (m *Manager) readyz(ctx context.Context, _ *http.Request) (client.Readiness, error) {
 	switch {
 	case closed(m.closing):
-		return nil, errClosing
+		return client.Readiness{}, errClosing
 	case !closed(m.leads):
-		return nil, m.notLeader(false)
+		return client.Readiness{}, m.notLeader(false)
 	case closed(m.cluster.Done()): // some of its processes may still answer
-		return nil, unready("the cluster's supervision tree has ended", nil)
+		return client.Readiness{}, unready("the cluster's supervision tree has ended", nil)
 	case !closed(m.ready):
 		text := "some nodes have not answered yet"
 		if now := m.creating.Load(); now != nil {
 			text = fmt.Sprintf("some buckets of the configuration do not exist yet: %q is next", now.bucket)
 		}
-		return nil, unready(text, down(m.cluster.NodeStatuses()))
+		return client.Readiness{}, unready(text, down(m.cluster.NodeStatuses()))
 	}
 	_, err := m.cluster.State(ctx)
 	var members []rebalance.Member
@@ -44,20 +37,20 @@ func (m *Manager) readyz(ctx context.Context, _ *http.Request) (any, error) {
 		members, err = m.cluster.Members(ctx)
 	}
 	if err != nil {
-		return nil, &control.Problem{Code: control.CodeNotReady, Text: err.Error(), Cause: rebalance.Causes(err)}
+		return client.Readiness{}, &client.Problem{Code: client.CodeNotReady, Text: err.Error(), Cause: rebalance.Causes(err)}
 	}
 	nodes := active(members, m.cluster.NodeStatuses())
 	if shutOut(nodes) {
-		return nil, unready("no node lets the manager in", down(nodes))
+		return client.Readiness{}, unready("no node lets the manager in", down(nodes))
 	}
-	return readiness{"ready", down(nodes)}, nil
+	return client.Readiness{Status: "ready", Missing: down(nodes)}, nil
 }
 
 func unready(text string, missing []string) error {
 	if len(missing) > 0 {
 		text += "; " + strings.Join(missing, "; ")
 	}
-	return &control.Problem{Code: control.CodeNotReady, Text: text, Cause: missing}
+	return &client.Problem{Code: client.CodeNotReady, Text: text, Cause: missing}
 }
 
 // active leaves out nodes that were failed over.

@@ -8,20 +8,21 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 )
 
 // requestOf converts a request for the cluster, which knows only nodes to keep, not nodes to remove.
-func requestOf(ctx context.Context, cluster *rebalance.Cluster, in control.RebalanceRequest) (rebalance.Request, error) {
+func requestOf(ctx context.Context, cluster *rebalance.Cluster, in client.RebalanceRequest) (rebalance.Request, error) {
 	request := rebalance.Request{Keep: in.Keep, Buckets: in.Buckets, Plan: in.Plan, Force: in.Force, Remove: in.Remove}
 	if in.Plan != nil && len(in.Keep)+len(in.Remove)+len(in.Buckets) > 0 {
-		return request, &control.FieldError{Field: "plan", Value: "…", Why: "cannot be combined with other fields: the plan has its nodes and buckets"}
+		return request, &web.FieldError{Field: "plan", Value: "…", Why: "cannot be combined with other fields: the plan has its nodes and buckets"}
 	}
 	if len(in.Remove) == 0 {
 		return request, nil
 	}
 	if len(in.Keep) > 0 {
-		return request, &control.FieldError{Field: "remove", Value: in.Remove, Why: "cannot be combined with keep"}
+		return request, &web.FieldError{Field: "remove", Value: in.Remove, Why: "cannot be combined with keep"}
 	}
 	members, err := cluster.Members(ctx)
 	if err != nil {
@@ -38,14 +39,14 @@ func requestOf(ctx context.Context, cluster *rebalance.Cluster, in control.Rebal
 		}
 	}
 	if len(request.Keep) == 0 {
-		return request, &control.FieldError{Field: "remove", Value: strings.Join(in.Remove, ", "), Why: "would leave no nodes"}
+		return request, &web.FieldError{Field: "remove", Value: strings.Join(in.Remove, ", "), Why: "would leave no nodes"}
 	}
 	return request, nil
 }
 
-func (m *Manager) plan(ctx context.Context, _ *http.Request, in control.RebalanceRequest) (any, error) {
+func (m *Manager) plan(ctx context.Context, _ *http.Request, in client.RebalanceRequest) (*rebalance.Plan, error) {
 	if len(in.Add) > 0 {
-		return nil, &control.FieldError{Field: "add", Value: len(in.Add), Why: "planning changes nothing; add the nodes first"}
+		return nil, &web.FieldError{Field: "add", Value: len(in.Add), Why: "planning changes nothing; add the nodes first"}
 	}
 	if err := m.exists(ctx, in); err != nil {
 		return nil, err
@@ -57,30 +58,30 @@ func (m *Manager) plan(ctx context.Context, _ *http.Request, in control.Rebalanc
 	return m.cluster.Plan(ctx, request)
 }
 
-func (m *Manager) rebalance(ctx context.Context, _ *http.Request, in control.RebalanceRequest) (any, error) {
+func (m *Manager) rebalance(ctx context.Context, _ *http.Request, in client.RebalanceRequest) (client.Started, error) {
 	if err := m.exists(ctx, in); err != nil {
-		return nil, err
+		return client.Started{}, err
 	}
 	return m.begin(ctx, func(ctx context.Context) (*rebalance.Run, error) { return Begin(ctx, m.cluster, in) })
 }
 
 // begin starts a rebalance, unless the manager is closing.
-func (m *Manager) begin(ctx context.Context, start func(ctx context.Context) (*rebalance.Run, error)) (any, error) {
+func (m *Manager) begin(ctx context.Context, start func(ctx context.Context) (*rebalance.Run, error)) (client.Started, error) {
 	if !m.enter(&m.starts) {
-		return nil, errClosing
+		return client.Started{}, errClosing
 	}
 	defer m.starts.Done()
 	ctx, cancel := context.WithTimeout(ctx, quick)
 	defer cancel()
 	run, err := start(ctx)
 	if err != nil {
-		return nil, err
+		return client.Started{}, err
 	}
-	return control.Started{ID: run.ID(), Resumes: m.cluster.ResumesRebalances()}, nil
+	return client.Started{ID: run.ID(), Resumes: m.cluster.ResumesRebalances()}, nil
 }
 
 // Begin adds the request's new nodes to the cluster and starts the rebalance.
-func Begin(ctx context.Context, cluster *rebalance.Cluster, in control.RebalanceRequest) (*rebalance.Run, error) {
+func Begin(ctx context.Context, cluster *rebalance.Cluster, in client.RebalanceRequest) (*rebalance.Run, error) {
 	for _, node := range in.Add {
 		if err := addNode(ctx, cluster, node); err != nil {
 			return nil, err
@@ -96,16 +97,16 @@ func Begin(ctx context.Context, cluster *rebalance.Cluster, in control.Rebalance
 // find returns the rebalance that the path names.
 func (m *Manager) find(r *http.Request) (*rebalance.Run, error) {
 	id := r.PathValue("id")
-	if id == control.Current {
+	if id == client.Current {
 		if run := m.cluster.CurrentRun(); run != nil {
 			return run, nil
 		}
-		return nil, &control.Problem{Code: control.CodeNoRebalance, Text: "no rebalance is running"}
+		return nil, &client.Problem{Code: client.CodeNoRebalance, Text: "no rebalance is running"}
 	}
 	if run := m.cluster.Run(id); run != nil {
 		return run, nil
 	}
-	return nil, &control.Problem{Code: control.CodeNoRebalance, Text: fmt.Sprintf("no rebalance %q is running or has just ended", id), Field: "id", Value: id}
+	return nil, &client.Problem{Code: client.CodeNoRebalance, Text: fmt.Sprintf("no rebalance %q is running or has just ended", id), Field: "id", Value: id}
 }
 
 // follower returns the follower of a rebalance, and creates it on first use.
@@ -129,18 +130,18 @@ func (m *Manager) follower(run *rebalance.Run) *follower {
 func (m *Manager) progress(w http.ResponseWriter, r *http.Request) {
 	run, err := m.find(r)
 	if err != nil {
-		control.Refuse(w, err)
+		refuse(w, err)
 		return
 	}
 	if !m.enter(&m.streams) {
-		control.Refuse(w, errClosing)
+		refuse(w, errClosing)
 		return
 	}
 	defer m.streams.Done()
 	m.follower(run).stream(w, r)
 }
 
-func (m *Manager) stop(ctx context.Context, r *http.Request) (any, error) {
+func (m *Manager) stop(ctx context.Context, r *http.Request) (*rebalance.Report, error) {
 	run, err := m.find(r)
 	if err != nil {
 		return nil, err
@@ -153,32 +154,32 @@ func (m *Manager) stop(ctx context.Context, r *http.Request) (any, error) {
 
 // steer pauses or resumes a rebalance.
 func (m *Manager) steer(how func(*rebalance.Run, context.Context) error) work {
-	return func(ctx context.Context, r *http.Request) (any, error) {
+	return giving(func(ctx context.Context, r *http.Request) (client.Started, error) {
 		run, err := m.find(r)
 		if err != nil {
-			return nil, err
+			return client.Started{}, err
 		}
-		return control.Started{ID: run.ID()}, how(run, ctx)
-	}
+		return client.Started{ID: run.ID()}, how(run, ctx)
+	})
 }
 
 // abortMove aborts one move; the others continue.
-func (m *Manager) abortMove(ctx context.Context, r *http.Request, move control.Move) (any, error) {
+func (m *Manager) abortMove(ctx context.Context, r *http.Request, move client.Move) (client.Move, error) {
 	run, err := m.find(r)
 	if err != nil {
-		return nil, err
+		return client.Move{}, err
 	}
 	return move, run.AbortMove(ctx, move.Bucket, move.VB)
 }
 
-func (m *Manager) setThrottle(ctx context.Context, _ *http.Request, throttle rebalance.Throttle) (any, error) {
+func (m *Manager) setThrottle(ctx context.Context, _ *http.Request, throttle rebalance.Throttle) (rebalance.Throttle, error) {
 	if throttle.MovesPerNode < 0 || throttle.BytesPerSecond < 0 {
-		return nil, &control.FieldError{Field: "throttle", Value: throttle, Why: "must not be negative"}
+		return rebalance.Throttle{}, &web.FieldError{Field: "throttle", Value: throttle, Why: "must not be negative"}
 	}
 	return throttle, m.cluster.KeepThrottle(ctx, throttle)
 }
 
-func (m *Manager) pendingRetry(ctx context.Context, _ *http.Request) (any, error) {
+func (m *Manager) pendingRetry(ctx context.Context, _ *http.Request) (*rebalance.PendingRetry, error) {
 	pending, err := m.cluster.PendingRetry(ctx)
 	if pending == nil {
 		pending = &rebalance.PendingRetry{State: rebalance.RetryNotPending}
@@ -186,6 +187,6 @@ func (m *Manager) pendingRetry(ctx context.Context, _ *http.Request) (any, error
 	return pending, err
 }
 
-func (m *Manager) cancelRetry(ctx context.Context, _ *http.Request) (any, error) {
+func (m *Manager) cancelRetry(ctx context.Context, _ *http.Request) (struct{}, error) {
 	return struct{}{}, m.cluster.CancelRetry(ctx)
 }

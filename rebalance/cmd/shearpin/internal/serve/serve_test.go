@@ -24,8 +24,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -47,7 +47,7 @@ type site struct {
 	text    string        // the configuration, without the additions
 	config  *config.Config
 	manager *serve.Manager
-	client  *control.Client
+	client  *client.Client
 }
 
 // newSite starts the nodes and the manager; rest is appended to its configuration.
@@ -75,7 +75,7 @@ func newSite(t *testing.T, rest string) *site {
 	require.NoError(t, err)
 	s.manager, err = serve.Start(t.Context(), s.config, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
-	s.client = control.NewSocketClient(s.manager.Socket())
+	s.client = client.NewSocketClient(s.manager.Socket())
 	t.Cleanup(func() {
 		s.close()
 		s.client.Close()
@@ -124,7 +124,7 @@ func (s *site) send(method, path, body string, edit func(*http.Request)) (status
 // code is the code of the problem in an answer.
 func code(t *testing.T, answer string) string {
 	t.Helper()
-	var body struct{ Error control.Problem }
+	var body struct{ Error client.Problem }
 	require.NoError(t, json.Unmarshal([]byte(answer), &body), answer)
 	return body.Error.Code
 }
@@ -138,7 +138,7 @@ func TestOnlyWhoKnowsTheTokenComesInOverTCP(t *testing.T) {
 		for _, path := range []string{"/api/v1/status", "/metrics", "/nothing"} {
 			status, answer := s.send(http.MethodGet, path, "", func(r *http.Request) { r.Header.Set("Authorization", header) })
 			assert.Equal(t, http.StatusUnauthorized, status, name)
-			assert.Equal(t, control.CodeUnauthorised, code(t, answer), name)
+			assert.Equal(t, client.CodeUnauthorised, code(t, answer), name)
 		}
 	}
 	status, _ := s.send(http.MethodGet, "/api/v1/status", "", nil)
@@ -162,7 +162,7 @@ func TestBrowsersDoNotComeIn(t *testing.T) {
 	assert.Contains(t, answer, `"field":"Origin"`)
 	status, answer = s.send(http.MethodPost, "/api/v1/janitor", "", func(r *http.Request) { r.Header.Set("Content-Type", "text/plain") })
 	assert.Equal(t, http.StatusUnsupportedMediaType, status)
-	assert.Equal(t, control.CodeNotJSON, code(t, answer))
+	assert.Equal(t, client.CodeNotJSON, code(t, answer))
 	for _, host := range []string{"localhost:1", "127.0.0.1", "[::1]:7"} {
 		status, _ = s.send(http.MethodGet, "/api/v1/status", "", func(r *http.Request) { r.Host = host })
 		assert.Equal(t, http.StatusOK, status, host)
@@ -177,37 +177,37 @@ func TestWhatIsWrongWithARequestIsSaidWithItsCode(t *testing.T) {
 		status             int
 		code, text         string
 	}{
-		{http.MethodGet, "/api/v1/nothing", "", 404, control.CodeNotFound, "there is no GET /api/v1/nothing"},
-		{http.MethodPut, "/api/v1/status", "", 404, control.CodeNotFound, "there is no PUT /api/v1/status"},
-		{http.MethodPost, "/api/v1/rebalances", "{", 400, control.CodeBadRequest, "unexpected EOF"},
-		{http.MethodPost, "/api/v1/rebalances", `{"kep": []}`, 400, control.CodeBadRequest, `unknown field \"kep\"`},
-		{http.MethodPost, "/api/v1/rebalances", `{"keep": 7}`, 400, control.CodeBadRequest, `"field":"keep","value":"number"`},
-		{http.MethodPost, "/api/v1/rebalances", `{} {}`, 400, control.CodeBadRequest, "there is something after the JSON value"},
-		{http.MethodPost, "/api/v1/rebalances", `{"keep": ["n7"]}`, 404, control.CodeUnknownNode, `unknown node \"n7\"`},
-		{http.MethodPost, "/api/v1/rebalances", `{"remove": ["n7"]}`, 404, control.CodeUnknownNode, `unknown node \"n7\"`},
-		{http.MethodPost, "/api/v1/rebalances", `{"remove": ["n0", "n1"]}`, 400, control.CodeBadRequest, "would leave no nodes"},
-		{http.MethodPost, "/api/v1/rebalances", `{"remove": ["n0"], "keep": ["n1"]}`, 400, control.CodeBadRequest, "cannot be combined"},
-		{http.MethodPost, "/api/v1/rebalances", `{"buckets": ["none"]}`, 404, control.CodeNotFound, `bucket \"none\": does not exist`},
-		{http.MethodPost, "/api/v1/plan", `{"buckets": ["none"]}`, 404, control.CodeNotFound, `bucket \"none\": does not exist`},
-		{http.MethodPost, "/api/v1/plan", `{"add": [{"name": "n2", "addr": "127.0.0.1:1"}]}`, 400, control.CodeBadRequest, "planning changes nothing"},
-		{http.MethodPost, "/api/v1/rebalances", `{"keep": ["n0"], "plan": {"version": 1}}`, 400, control.CodeBadRequest, "cannot be combined"},
-		{http.MethodGet, "/api/v1/rebalances/current/progress", "", 404, control.CodeNoRebalance, "no rebalance is running"},
-		{http.MethodPost, "/api/v1/rebalances/current/stop", "", 404, control.CodeNoRebalance, "no rebalance is running"},
-		{http.MethodPost, "/api/v1/rebalances/abc/pause", "", 404, control.CodeNoRebalance, `no rebalance \"abc\"`},
-		{http.MethodPost, "/api/v1/rebalances/abc/abort-move", `{"bucket": "orders", "vb": 1}`, 404, control.CodeNoRebalance, `no rebalance \"abc\"`},
-		{http.MethodGet, "/api/v1/reports/abc", "", 404, control.CodeNotFound, `no such report: \"abc\"`},
-		{http.MethodGet, "/api/v1/buckets/none/map", "", 404, control.CodeNotFound, `bucket \"none\": does not exist`},
-		{http.MethodPost, "/api/v1/buckets", `{"name": "orders"}`, 409, control.CodeExists, `bucket \"orders\" exists`},
-		{http.MethodPost, "/api/v1/nodes", `{"name": "n2", "addr": "nowhere"}`, 400, control.CodeBadRequest, `"field":"addr"`},
-		{http.MethodDelete, "/api/v1/nodes/n1", "", 409, control.CodeNodeInUse, `is in use by bucket \"orders\"`},
-		{http.MethodDelete, "/api/v1/nodes/n7", "", 404, control.CodeUnknownNode, `unknown node`},
-		{http.MethodPost, "/api/v1/nodes/n7/add-back", "{}", 404, control.CodeUnknownNode, `unknown node`},
-		{http.MethodPost, "/api/v1/failover", `{"nodes": ["n0", "n1"]}`, 409, control.CodeNoNodesLeft, "no node would be left"},
-		{http.MethodPost, "/api/v1/failover", `{"nodes": ["n7"]}`, 404, control.CodeUnknownNode, "unknown node"},
-		{http.MethodPost, "/api/v1/failover", `{"nodes": ["n0"], "graceful": true, "allow_unsafe": true}`, 400, control.CodeBadRequest, "cannot be combined with graceful"},
-		{http.MethodPut, "/api/v1/throttle", `{"moves_per_node": -1}`, 400, control.CodeBadRequest, `"field":"throttle"`},
-		{http.MethodPost, "/api/v1/plan", `{"keep": ["` + strings.Repeat("x", 2<<20) + `"]}`, 404, control.CodeUnknownNode, "unknown node"},
-		{http.MethodPost, "/api/v1/nodes", `{"name": "` + strings.Repeat("x", 1<<20) + `"}`, 413, control.CodeTooLarge, "too large"},
+		{http.MethodGet, "/api/v1/nothing", "", 404, client.CodeNotFound, "there is no GET /api/v1/nothing"},
+		{http.MethodPut, "/api/v1/status", "", 404, client.CodeNotFound, "there is no PUT /api/v1/status"},
+		{http.MethodPost, "/api/v1/rebalances", "{", 400, client.CodeBadRequest, "unexpected EOF"},
+		{http.MethodPost, "/api/v1/rebalances", `{"kep": []}`, 400, client.CodeBadRequest, `unknown field \"kep\"`},
+		{http.MethodPost, "/api/v1/rebalances", `{"keep": 7}`, 400, client.CodeBadRequest, `"field":"keep","value":"number"`},
+		{http.MethodPost, "/api/v1/rebalances", `{} {}`, 400, client.CodeBadRequest, "there is something after the JSON value"},
+		{http.MethodPost, "/api/v1/rebalances", `{"keep": ["n7"]}`, 404, client.CodeUnknownNode, `unknown node \"n7\"`},
+		{http.MethodPost, "/api/v1/rebalances", `{"remove": ["n7"]}`, 404, client.CodeUnknownNode, `unknown node \"n7\"`},
+		{http.MethodPost, "/api/v1/rebalances", `{"remove": ["n0", "n1"]}`, 400, client.CodeBadRequest, "would leave no nodes"},
+		{http.MethodPost, "/api/v1/rebalances", `{"remove": ["n0"], "keep": ["n1"]}`, 400, client.CodeBadRequest, "cannot be combined"},
+		{http.MethodPost, "/api/v1/rebalances", `{"buckets": ["none"]}`, 404, client.CodeNotFound, `bucket \"none\": does not exist`},
+		{http.MethodPost, "/api/v1/plan", `{"buckets": ["none"]}`, 404, client.CodeNotFound, `bucket \"none\": does not exist`},
+		{http.MethodPost, "/api/v1/plan", `{"add": [{"name": "n2", "addr": "127.0.0.1:1"}]}`, 400, client.CodeBadRequest, "planning changes nothing"},
+		{http.MethodPost, "/api/v1/rebalances", `{"keep": ["n0"], "plan": {"version": 1}}`, 400, client.CodeBadRequest, "cannot be combined"},
+		{http.MethodGet, "/api/v1/rebalances/current/progress", "", 404, client.CodeNoRebalance, "no rebalance is running"},
+		{http.MethodPost, "/api/v1/rebalances/current/stop", "", 404, client.CodeNoRebalance, "no rebalance is running"},
+		{http.MethodPost, "/api/v1/rebalances/abc/pause", "", 404, client.CodeNoRebalance, `no rebalance \"abc\"`},
+		{http.MethodPost, "/api/v1/rebalances/abc/abort-move", `{"bucket": "orders", "vb": 1}`, 404, client.CodeNoRebalance, `no rebalance \"abc\"`},
+		{http.MethodGet, "/api/v1/reports/abc", "", 404, client.CodeNotFound, `no such report: \"abc\"`},
+		{http.MethodGet, "/api/v1/buckets/none/map", "", 404, client.CodeNotFound, `bucket \"none\": does not exist`},
+		{http.MethodPost, "/api/v1/buckets", `{"name": "orders"}`, 409, client.CodeExists, `bucket \"orders\" exists`},
+		{http.MethodPost, "/api/v1/nodes", `{"name": "n2", "addr": "nowhere"}`, 400, client.CodeBadRequest, `"field":"addr"`},
+		{http.MethodDelete, "/api/v1/nodes/n1", "", 409, client.CodeNodeInUse, `is in use by bucket \"orders\"`},
+		{http.MethodDelete, "/api/v1/nodes/n7", "", 404, client.CodeUnknownNode, `unknown node`},
+		{http.MethodPost, "/api/v1/nodes/n7/add-back", "{}", 404, client.CodeUnknownNode, `unknown node`},
+		{http.MethodPost, "/api/v1/failover", `{"nodes": ["n0", "n1"]}`, 409, client.CodeNoNodesLeft, "no node would be left"},
+		{http.MethodPost, "/api/v1/failover", `{"nodes": ["n7"]}`, 404, client.CodeUnknownNode, "unknown node"},
+		{http.MethodPost, "/api/v1/failover", `{"nodes": ["n0"], "graceful": true, "allow_unsafe": true}`, 400, client.CodeBadRequest, "cannot be combined with graceful"},
+		{http.MethodPut, "/api/v1/throttle", `{"moves_per_node": -1}`, 400, client.CodeBadRequest, `"field":"throttle"`},
+		{http.MethodPost, "/api/v1/plan", `{"keep": ["` + strings.Repeat("x", 2<<20) + `"]}`, 404, client.CodeUnknownNode, "unknown node"},
+		{http.MethodPost, "/api/v1/nodes", `{"name": "` + strings.Repeat("x", 1<<20) + `"}`, 413, client.CodeTooLarge, "too large"},
 	} {
 		status, answer := s.send(c.method, c.path, c.body, nil)
 		name := c.method + " " + c.path + " " + c.body[:min(len(c.body), 60)]
@@ -228,9 +228,9 @@ func TestReadyOnceTheBucketsAreThere(t *testing.T) {
 		Do:    fault.Answer{Status: mcbp.StatusTemporaryFailure},
 	})
 	require.NoError(t, s.fault.Wait(t.Context(), 2), "it is tried again")
-	problem := &control.Problem{}
+	problem := &client.Problem{}
 	require.ErrorAs(t, s.client.Do(t.Context(), http.MethodGet, "/readyz", nil, nil), &problem)
-	assert.Equal(t, control.CodeNotReady, problem.Code)
+	assert.Equal(t, client.CodeNotReady, problem.Code)
 	s.fault.Remove()
 	s.ready()
 	assert.NoError(t, s.client.Do(t.Context(), http.MethodGet, "/readyz", nil, nil))
@@ -256,13 +256,13 @@ var silent = fault.Rule{Match: fault.Match{Direction: fault.Received, Opcodes: [
 // which ignores requests for streams.
 func (s *site) hanging() string {
 	s.t.Helper()
-	require.NoError(s.t, s.client.Do(s.t.Context(), http.MethodPost, control.Prefix+"/rebalances", control.RebalanceRequest{Keep: []string{"n0"}}, &control.Started{}))
+	require.NoError(s.t, s.client.Do(s.t.Context(), http.MethodPost, client.Prefix+"/rebalances", client.RebalanceRequest{Keep: []string{"n0"}}, &client.Started{}))
 	s.idle()
 	var err error
 	s.fault, err = s.script.Add(silent)
 	require.NoError(s.t, err)
-	var started control.Started
-	require.NoError(s.t, s.client.Do(s.t.Context(), http.MethodPost, control.Prefix+"/rebalances", nil, &started))
+	var started client.Started
+	require.NoError(s.t, s.client.Do(s.t.Context(), http.MethodPost, client.Prefix+"/rebalances", nil, &started))
 	return started.ID
 }
 
@@ -270,7 +270,7 @@ func (s *site) idle() {
 	s.t.Helper()
 	require.Eventually(s.t, func() bool {
 		var status rebalance.Status
-		return assert.NoError(s.t, s.client.Do(s.t.Context(), http.MethodGet, control.Prefix+"/status", nil, &status)) && status.State == rebalance.Idle
+		return assert.NoError(s.t, s.client.Do(s.t.Context(), http.MethodGet, client.Prefix+"/status", nil, &status)) && status.State == rebalance.Idle
 	}, within, time.Millisecond)
 }
 
@@ -282,14 +282,14 @@ func TestAStreamEndsWithTheReport(t *testing.T) {
 	s := newSite(t, slow)
 	s.ready()
 	id := s.hanging()
-	var updates []control.Update
+	var updates []client.Update
 	for update, err := range s.client.Follow(t.Context(), id) {
 		require.NoError(t, err)
 		updates = append(updates, update)
 		if p := update.Progress; p != nil && p.MovesPlanned > 0 && p.State == rebalance.Rebalancing {
 			s.fault.Remove()
 			var report rebalance.Report
-			require.NoError(t, s.client.Do(t.Context(), http.MethodPost, control.Prefix+"/rebalances/"+id+"/stop", nil, &report))
+			require.NoError(t, s.client.Do(t.Context(), http.MethodPost, client.Prefix+"/rebalances/"+id+"/stop", nil, &report))
 			assert.Equal(t, rebalance.Stopped, report.Outcome)
 		}
 	}
@@ -320,7 +320,7 @@ func TestWhoStopsListeningStopsNothing(t *testing.T) {
 		}
 	}
 	var status rebalance.Status
-	require.NoError(t, s.client.Do(t.Context(), http.MethodGet, control.Prefix+"/status", nil, &status))
+	require.NoError(t, s.client.Do(t.Context(), http.MethodGet, client.Prefix+"/status", nil, &status))
 	assert.Equal(t, id, status.Run)
 }
 
@@ -328,16 +328,16 @@ func TestTheEndOfTheManagerStopsARebalanceAndTellsThoseWhoFollowIt(t *testing.T)
 	s := newSite(t, slow)
 	s.ready()
 	id := s.hanging()
-	heard := make(chan control.Update, 1)
+	heard := make(chan client.Update, 1)
 	following := make(chan struct{})
 	go func() {
 		defer close(heard)
-		var last control.Update
+		var last client.Update
 		for update, err := range s.client.Follow(context.Background(), id) {
 			if err != nil {
 				return
 			}
-			if last == (control.Update{}) {
+			if last == (client.Update{}) {
 				close(following)
 			}
 			last = update
@@ -389,9 +389,9 @@ func TestAManagerWhoseClusterHasDiedSaysSo(t *testing.T) {
 	case <-time.After(within):
 		require.Fail(t, "it goes on as if nothing had happened")
 	}
-	problem := &control.Problem{}
+	problem := &client.Problem{}
 	require.ErrorAs(t, s.client.Do(t.Context(), http.MethodGet, "/readyz", nil, nil), &problem)
-	assert.Equal(t, control.CodeNotReady, problem.Code)
+	assert.Equal(t, client.CodeNotReady, problem.Code)
 }
 
 func TestTheSocketIsItsOwnersOnly(t *testing.T) {
@@ -424,9 +424,9 @@ func TestADeletedSocketComesBack(t *testing.T) {
 	path := s.manager.Socket()
 	require.NoError(t, os.Remove(path))
 	require.Eventually(t, func() bool {
-		client := control.NewSocketClient(path)
-		defer client.Close()
-		return client.Do(t.Context(), http.MethodGet, "/healthz", nil, nil) == nil
+		api := client.NewSocketClient(path)
+		defer api.Close()
+		return api.Do(t.Context(), http.MethodGet, "/healthz", nil, nil) == nil
 	}, within, time.Millisecond)
 	assert.NoError(t, s.client.Do(t.Context(), http.MethodGet, "/healthz", nil, nil), "connections through the old one go on")
 	info, err := os.Lstat(path)
@@ -487,9 +487,9 @@ func TestNoMoreThanSomeRequestsAreServedAtATime(t *testing.T) {
 			}
 		}()
 	}
-	problem := &control.Problem{}
+	problem := &client.Problem{}
 	require.ErrorAs(t, <-refused, &problem)
-	assert.Equal(t, control.CodeBusy, problem.Code)
+	assert.Equal(t, client.CodeBusy, problem.Code)
 }
 
 func TestTheEventLogCanBeFollowed(t *testing.T) {
@@ -537,7 +537,7 @@ func TestTheEndOfTheManagerEndsTheEventLog(t *testing.T) {
 		}
 		ended <- last
 	}()
-	require.NoError(t, s.client.Do(t.Context(), http.MethodPost, control.Prefix+"/janitor", nil, nil))
+	require.NoError(t, s.client.Do(t.Context(), http.MethodPost, client.Prefix+"/janitor", nil, nil))
 	<-first
 	s.close()
 	assert.NoError(t, <-ended)

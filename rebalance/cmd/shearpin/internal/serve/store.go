@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 )
 
@@ -16,7 +16,7 @@ func (m *Manager) backup(w http.ResponseWriter, r *http.Request) {
 	web.Extend(w, long)
 	var text bytes.Buffer
 	if err := m.cluster.Backup(r.Context(), &text); err != nil {
-		control.Refuse(w, err)
+		refuse(w, err)
 		return
 	}
 	w.Header().Set("Content-Type", "application/x-ndjson")
@@ -24,7 +24,7 @@ func (m *Manager) backup(w http.ResponseWriter, r *http.Request) {
 	_, _ = w.Write(text.Bytes()) // the client has left
 }
 
-func (m *Manager) adopt(ctx context.Context, r *http.Request, in control.Adopt) (any, error) {
+func (m *Manager) adopt(ctx context.Context, r *http.Request, in client.Adopt) (rebalance.BucketStatus, error) {
 	return Adopt(ctx, m.cluster, r.PathValue("name"), in.Without)
 }
 

@@ -1,13 +1,13 @@
-package control
+package client
 
 import (
 	"context"
 	"errors"
+	"io"
 	"iter"
-	"net/http"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
 const (
@@ -17,15 +17,29 @@ const (
 	askAgain = 100 * time.Millisecond
 )
 
+// Follow yields the updates of a rebalance until it has ended; the last one has its report or a problem. An error is
+// the last thing it yields; what happened afterwards is unknown.
+func (c *Client) Follow(ctx context.Context, id string) iter.Seq2[Update, error] {
+	return func(yield func(Update, error) bool) {
+		for update, err := range stream[Update](ctx, c, path("/rebalances", id, "progress")) {
+			last := err != nil || update.Report != nil || update.Problem != nil
+			if !yield(update, err) || last {
+				return
+			}
+		}
+		yield(Update{}, c.lost(ctx, io.ErrUnexpectedEOF))
+	}
+}
+
 // FollowOn is [Client.Follow] for a rebalance that does not end with its manager. It waits for the next manager, which goes on with it, and
-// calls waiting first.
+// calls waiting first. [Started].Resumes says which of the two fits.
 func (c *Client) FollowOn(ctx context.Context, id string, waiting func(why error)) iter.Seq2[Update, error] {
 	return func(yield func(Update, error) bool) {
 		answered, told := time.Now(), false
 		for {
 			interrupted, lost := false, error(nil)
 			for update, err := range c.Follow(ctx, id) {
-				interrupted = update.Report != nil && update.Report.Outcome == rebalance.Interrupted
+				interrupted = update.Report != nil && update.Report.Outcome == cluster.Interrupted
 				switch {
 				case err != nil:
 					lost = err
@@ -40,7 +54,7 @@ func (c *Client) FollowOn(ctx context.Context, id string, waiting func(why error
 			}
 			var refused *Problem
 			if interrupted || errors.As(lost, &refused) && refused.Code == CodeNoRebalance {
-				var report *rebalance.Report
+				var report *cluster.Report
 				if report, lost = c.unlessPending(ctx, id); report != nil {
 					yield(Update{Report: report}, nil)
 					return
@@ -71,14 +85,9 @@ func passes(p *Problem) bool {
 }
 
 // unlessPending returns the report of an interrupted rebalance, nil if it will go on.
-func (c *Client) unlessPending(ctx context.Context, id string) (*rebalance.Report, error) {
-	var pending rebalance.PendingRetry
-	if err := c.Do(ctx, http.MethodGet, Prefix+"/retry", nil, &pending); err != nil || pending.RebalanceID == id {
+func (c *Client) unlessPending(ctx context.Context, id string) (*cluster.Report, error) {
+	if pending, err := c.PendingRetry(ctx); err != nil || pending.RebalanceID == id {
 		return nil, err
 	}
-	report := new(rebalance.Report)
-	if err := c.Do(ctx, http.MethodGet, Prefix+"/reports/"+id, nil, report); err != nil {
-		return nil, err
-	}
-	return report, nil
+	return c.Report(ctx, id)
 }

@@ -1,5 +1,5 @@
 //go:build !unix
 
-package control
+package client
 
 func ownerOf(string) string { return "" }

@@ -1,4 +1,4 @@
-package control
+package client
 
 import (
 	"bytes"
@@ -18,15 +18,13 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
-
-	"github.com/shearpin/shearpin/rebalance"
 )
 
 // Client talks to a manager, or to the one of several that leads. Safe for concurrent use.
 type Client struct {
 	managers []manager
 	// last is the one that was asked last.
-	last atomic.Int64
+	last *atomic.Int64
 	// reason goes with every request.
 	reason string
 }
@@ -94,7 +92,7 @@ func NewTLSClient(addr, token string, config *tls.Config) *Client {
 
 // NewLeaderClient talks to the one of these managers that leads. It only asks where it was told to, because it shows its token there.
 func NewLeaderClient(clients ...*Client) *Client {
-	all := &Client{}
+	all := &Client{last: new(atomic.Int64)}
 	for _, c := range clients {
 		all.managers = append(all.managers, c.managers...)
 	}
@@ -102,15 +100,20 @@ func NewLeaderClient(clients ...*Client) *Client {
 }
 
 func newClient(base, where, token string, dial func(ctx context.Context, network, addr string) (net.Conn, error)) *Client {
-	return &Client{managers: []manager{{base: base, where: where, token: &token, http: &http.Client{
+	return &Client{last: new(atomic.Int64), managers: []manager{{base: base, where: where, token: &token, http: &http.Client{
 		// No proxy: requests and token are for the manager alone.
 		Transport:     &http.Transport{DialContext: dial, DisableCompression: true, MaxIdleConns: 1, TLSHandshakeTimeout: patience},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}}}
 }
 
-// Because makes the client give this reason for what it changes. Call it before the first request.
-func (c *Client) Because(reason string) { c.reason = reason }
+// Because returns a client that gives this reason for what it changes. The manager keeps it in its log, its event log and its
+// reports. Both clients share their connections.
+func (c *Client) Because(reason string) *Client {
+	with := *c
+	with.reason = reason
+	return &with
+}
 
 // Close closes idle connections.
 func (c *Client) Close() {
@@ -119,15 +122,8 @@ func (c *Client) Close() {
 	}
 }
 
-// errEmptyName is what a script with an unset variable gets.
-var errEmptyName = &Problem{Code: CodeBadRequest, Text: "a name is empty"}
-
-// Do sends a request and decodes the answer into out, unless that is nil. It returns a *[Problem] if the manager
-// refuses, and an *[UnreachableError] if the manager is down or hangs.
+// Do sends any request, such as one that only a newer manager knows. It decodes the answer into out, unless that is nil.
 func (c *Client) Do(ctx context.Context, method, path string, in, out any) error {
-	if names, _, _ := strings.Cut(path, "?"); strings.Contains(names, "//") || len(names) > 1 && strings.HasSuffix(names, "/") {
-		return errEmptyName
-	}
 	ctx, cancel := context.WithTimeoutCause(ctx, Longest+patience, errSilent)
 	defer cancel()
 	answer, err := c.send(ctx, method, path, in)
@@ -153,7 +149,7 @@ type IncompleteError struct{ Why string }
 
 func (e *IncompleteError) Error() string { return e.Why }
 
-// Copy writes the answer of a GET request to w. It returns an *[IncompleteError] if the answer says that it lacks something.
+// Copy writes the answer of any GET request to w, as it is. It returns an *[IncompleteError] if the answer says that it lacks something.
 func (c *Client) Copy(ctx context.Context, path string, w io.Writer) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, Longest+patience, errSilent)
 	defer cancel()
@@ -177,7 +173,13 @@ const aliveTime = 2 * time.Second
 // send returns a successful answer. The caller closes its body. Of several managers, those that show no sign of life are not asked, and
 // those that do not lead have done nothing: so no request is carried out twice.
 func (c *Client) send(ctx context.Context, method, path string, in any) (*http.Response, error) {
-	if len(c.managers) == 1 {
+	names, _, _ := strings.Cut(path, "?")
+	switch {
+	case strings.Contains(names, "//") || len(names) > 1 && strings.HasSuffix(names, "/"): // a script with an unset variable
+		return nil, &Problem{Code: CodeBadRequest, Text: "a name is empty"}
+	case len(c.managers) == 0:
+		return nil, errors.New("the client was given no manager")
+	case len(c.managers) == 1:
 		return c.ask(ctx, c.managers[0], method, path, in)
 	}
 	var errs []error
@@ -257,7 +259,7 @@ func refusal(answer *http.Response) error {
 	if err != nil {
 		return fmt.Errorf("status %s: %w", answer.Status, err)
 	}
-	var body errorBody
+	var body Refusal
 	kind, _, _ := mime.ParseMediaType(answer.Header.Get("Content-Type"))
 	if kind != "application/json" || json.Unmarshal(text, &body) != nil || body.Error == nil {
 		return &Problem{Code: CodeFailed, Text: "status " + answer.Status + ": " + strings.TrimSpace(string(text[:min(len(text), 200)]))}
@@ -314,24 +316,4 @@ func (h heard) Read(p []byte) (int, error) {
 		h.tell()
 	}
 	return n, err
-}
-
-// Follow yields the updates of a rebalance until it has ended; the last one has its report or a problem. An error is
-// the last thing it yields; what happened afterwards is unknown.
-func (c *Client) Follow(ctx context.Context, id string) iter.Seq2[Update, error] {
-	return func(yield func(Update, error) bool) {
-		for update, err := range stream[Update](ctx, c, "/rebalances/"+id+"/progress") {
-			last := err != nil || update.Report != nil || update.Problem != nil
-			if !yield(update, err) || last {
-				return
-			}
-		}
-		yield(Update{}, c.lost(ctx, io.ErrUnexpectedEOF))
-	}
-}
-
-// Events yields the event log after event since. With follow it goes on with new events, until ctx ends or the manager
-// closes. An error is the last thing it yields; what happened afterwards is unknown.
-func (c *Client) Events(ctx context.Context, since uint64, follow bool) iter.Seq2[rebalance.LoggedEvent, error] {
-	return stream[rebalance.LoggedEvent](ctx, c, fmt.Sprintf("/events?since=%d&follow=%t", since, follow))
 }

@@ -1,4 +1,5 @@
-package control
+// Package printable makes text safe for a terminal.
+package printable
 
 import (
 	"strconv"
@@ -6,8 +7,8 @@ import (
 	"unicode"
 )
 
-// Printable escapes what a terminal would obey instead of showing it. Reasons and names are whatever somebody has typed.
-func Printable(text string) string {
+// Text escapes what a terminal would obey instead of showing it. Reasons and names are whatever somebody has typed.
+func Text(text string) string {
 	obeyed := func(r rune) bool {
 		return r != '\n' && r != '\t' && (unicode.IsControl(r) || unicode.Is(unicode.Bidi_Control, r))
 	}

@@ -1,14 +1,11 @@
-// Package control is the manager's control API: its HTTP types, and a client.
-//
-// docs/reference.md lists the paths. Bodies are JSON; errors come as a [Problem].
-package control
+package client
 
 import (
 	"fmt"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
 // Prefix starts all paths of this version, except those of probes and metrics.
@@ -32,7 +29,7 @@ const Longest = 10 * time.Minute
 // RebalanceRequest starts a rebalance.
 type RebalanceRequest struct {
 	// Add are nodes to add to the cluster first.
-	Add []rebalance.Node `json:"add,omitempty"`
+	Add []cluster.Node `json:"add,omitempty"`
 	// Keep are the nodes that should hold data afterwards. Remove are those that should not; they leave the cluster
 	// once the rebalance is complete. Set at most one of the two; with neither, all nodes of the cluster hold data.
 	Keep   []string `json:"keep,omitempty"`
@@ -40,7 +37,7 @@ type RebalanceRequest struct {
 	// Buckets are the buckets to rebalance, in this order; empty means all.
 	Buckets []string `json:"buckets,omitempty"`
 	// Plan is executed as it is. All other fields but Force must be empty then.
-	Plan *rebalance.Plan `json:"plan,omitempty"`
+	Plan *cluster.Plan `json:"plan,omitempty"`
 	// Force starts the rebalance even if nodes lack memory or disk for what they get.
 	Force bool `json:"force,omitempty"`
 }
@@ -55,9 +52,9 @@ type Started struct {
 // Update is one line in the stream of a rebalance. The last one has the report, or a problem if the outcome will never
 // be known; the others have progress.
 type Update struct {
-	Progress *rebalance.Progress `json:"progress,omitempty"`
-	Report   *rebalance.Report   `json:"report,omitempty"`
-	Problem  *Problem            `json:"error,omitempty"`
+	Progress *cluster.Progress `json:"progress,omitempty"`
+	Report   *cluster.Report   `json:"report,omitempty"`
+	Problem  *Problem          `json:"error,omitempty"`
 }
 
 // Bucket is a bucket to create.
@@ -92,25 +89,25 @@ type Promotion struct {
 
 // Janitor is the result of a janitor run.
 type Janitor struct {
-	rebalance.JanitorReport
+	cluster.JanitorReport
 	// Problems is what could not be repaired: messages by bucket.
 	Problems map[string][]string `json:"problems,omitempty"`
 }
 
 // FailoverRequest says which nodes to fail over.
 type FailoverRequest struct {
-	rebalance.FailoverRequest
+	cluster.FailoverRequest
 	// Graceful moves their vbuckets away first. The answer is then [Started].
 	Graceful bool `json:"graceful,omitempty"`
 }
 
 // Failover is the result of a failover.
 type Failover struct {
-	*rebalance.FailoverReport
+	*cluster.FailoverReport
 	// Problems is what was not done: messages by bucket.
 	Problems map[string][]string `json:"problems,omitempty"`
 	// Short is what the nodes that are left lack for the copies that the next rebalance would give them.
-	Short []rebalance.NodeRoom `json:"short,omitempty"`
+	Short []cluster.NodeRoom `json:"short,omitempty"`
 }
 
 // AddBack says what may happen to the copies of a node that is added back.
@@ -125,7 +122,7 @@ type AddBack struct {
 // AddedBack is the result of adding a node back.
 type AddedBack struct {
 	// Was is the node's membership before. For a node that was active already, only DiscardDiverged is applied.
-	Was rebalance.Membership `json:"was,omitempty"`
+	Was cluster.Membership `json:"was,omitempty"`
 	// DiscardDiverged means that the next rebalance may delete copies with data that their active lacks.
 	DiscardDiverged bool `json:"discard_diverged,omitempty"`
 }
@@ -133,13 +130,13 @@ type AddedBack struct {
 // MaintenanceRequest begins a maintenance, or changes when it ends.
 type MaintenanceRequest struct {
 	// For is how long it lasts from now on, in seconds.
-	For rebalance.Seconds `json:"for_s"`
+	For cluster.Seconds `json:"for_s"`
 }
 
 // Maintenance is the current maintenance, if there is one.
 type Maintenance struct {
 	On bool `json:"on"`
-	*rebalance.Maintenance
+	*cluster.Maintenance
 }
 
 // Adopt names nodes that need not answer when a bucket's map is adopted.
@@ -147,9 +144,17 @@ type Adopt struct {
 	Without []string `json:"without,omitempty"`
 }
 
+// Readiness is the answer of a manager that is ready.
+type Readiness struct {
+	// Status is "ready".
+	Status string `json:"status"`
+	// Missing is what is not as it should be, such as nodes that are down.
+	Missing []string `json:"missing,omitempty"`
+}
+
 // Status is the status of the cluster, and how its configuration relates to it.
 type Status struct {
-	rebalance.Status
+	cluster.Status
 	Configuration Configuration `json:"configuration"`
 }
 
@@ -224,6 +229,8 @@ type Process struct {
 	// Error says why nothing is known about the children.
 	Error    string    `json:"error,omitempty"`
 	Children []Process `json:"children,omitempty"`
+	// Agents are the trees of the agents beside the nodes. Only the root has them.
+	Agents []Process `json:"agents,omitempty"`
 }
 
 // Problem says why a request was refused or failed.
@@ -236,14 +243,14 @@ type Problem struct {
 	// Documents is how many a request would delete that has to be confirmed.
 	Documents *uint64 `json:"documents,omitempty"`
 	// Unsafe is what a refused failover would lose. Text may name only the first of the vbuckets.
-	Unsafe *rebalance.UnsafeFailover `json:"unsafe,omitempty"`
+	Unsafe *cluster.UnsafeFailover `json:"unsafe,omitempty"`
 	// Field and Value are what was wrong in the request.
 	Field string `json:"field,omitempty"`
 	Value string `json:"value,omitempty"`
 }
 
 // Error is for a screen.
-func (p *Problem) Error() string { return Printable(p.Text) }
+func (p *Problem) Error() string { return printable.Text(p.Text) }
 
 // The codes.
 const (
@@ -285,10 +292,7 @@ const (
 	CodeFailed       = "failed"
 )
 
-// FieldError is a bad field in a request.
-type FieldError = web.FieldError
-
-// errorBody is the body of every answer that reports an error.
-type errorBody struct {
+// Refusal is the body of every answer that reports an error.
+type Refusal struct {
 	Error *Problem `json:"error"`
 }

@@ -1,4 +1,4 @@
-package control_test
+package client_test
 
 import (
 	"net/http"
@@ -8,12 +8,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/control"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
+	"github.com/shearpin/shearpin/rebalance/client"
 )
 
 // scripted answers each path with its next handler, and repeats the last one.
-func scripted(t *testing.T, script map[string][]http.HandlerFunc) *control.Client {
+func scripted(t *testing.T, script map[string][]http.HandlerFunc) *client.Client {
 	t.Helper()
 	return answering(t, func(w http.ResponseWriter, r *http.Request) {
 		next := script[r.URL.Path]
@@ -28,22 +27,22 @@ func scripted(t *testing.T, script map[string][]http.HandlerFunc) *control.Clien
 	})
 }
 
-func says(answer any) http.HandlerFunc {
-	return func(w http.ResponseWriter, _ *http.Request) { web.Answer(w, http.StatusOK, answer) }
+func says(body any) http.HandlerFunc {
+	return func(w http.ResponseWriter, _ *http.Request) { answer(w, http.StatusOK, body) }
 }
 
 func refuses(code string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
-		control.Refuse(w, &control.Problem{Code: code, Text: code})
+		answer(w, http.StatusServiceUnavailable, client.Refusal{Error: &client.Problem{Code: code, Text: code}})
 	}
 }
 
 func TestARebalanceIsFollowedFromOneManagerToTheNext(t *testing.T) {
 	t.Parallel()
-	complete := control.Update{Report: &rebalance.Report{ID: "b", RetryOf: "a", Outcome: rebalance.Complete}}
+	complete := client.Update{Report: &rebalance.Report{ID: "b", RetryOf: "a", Outcome: rebalance.Complete}}
 	interrupted := rebalance.Report{ID: "a", Outcome: rebalance.Interrupted}
-	moving := control.Update{Progress: &rebalance.Progress{MovesPlanned: 7}}
-	const progress, retry, report = control.Prefix + "/rebalances/a/progress", control.Prefix + "/retry", control.Prefix + "/reports/a"
+	moving := client.Update{Progress: &rebalance.Progress{MovesPlanned: 7}}
+	const progress, retry, report = client.Prefix + "/rebalances/a/progress", client.Prefix + "/retry", client.Prefix + "/reports/a"
 	for name, c := range map[string]struct {
 		script  map[string][]http.HandlerFunc
 		want    rebalance.Outcome
@@ -56,39 +55,39 @@ func TestARebalanceIsFollowedFromOneManagerToTheNext(t *testing.T) {
 		},
 		"it is about to go on": {
 			script: map[string][]http.HandlerFunc{
-				progress: {says(control.Update{Problem: &control.Problem{Code: control.CodeFailed}}), refuses(control.CodeNoRebalance), says(complete)},
+				progress: {says(client.Update{Problem: &client.Problem{Code: client.CodeFailed}}), refuses(client.CodeNoRebalance), says(complete)},
 				retry:    {says(rebalance.PendingRetry{RebalanceID: "a"})},
 			},
 			want: rebalance.Complete, waiting: 1,
 		},
 		"only a part of the manager was lost": {
 			script: map[string][]http.HandlerFunc{
-				progress: {says(control.Update{Report: &interrupted}), says(complete)},
+				progress: {says(client.Update{Report: &interrupted}), says(complete)},
 				retry:    {says(rebalance.PendingRetry{RebalanceID: "a"})},
 			},
 			want: rebalance.Complete,
 		},
 		"it does not go on": {
 			script: map[string][]http.HandlerFunc{
-				progress: {refuses(control.CodeNoRebalance)}, retry: {says(rebalance.PendingRetry{})}, report: {says(interrupted)},
+				progress: {refuses(client.CodeNoRebalance)}, retry: {says(rebalance.PendingRetry{})}, report: {says(interrupted)},
 			},
 			want: rebalance.Interrupted,
 		},
 		"the manager refuses to tell": {
-			script:  map[string][]http.HandlerFunc{progress: {refuses(control.CodeUnauthorised)}},
-			refused: control.CodeUnauthorised,
+			script:  map[string][]http.HandlerFunc{progress: {refuses(client.CodeUnauthorised)}},
+			refused: client.CodeUnauthorised,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			waiting, client := 0, scripted(t, c.script)
-			var last control.Update
+			waiting, api := 0, scripted(t, c.script)
+			var last client.Update
 			var lost error
-			for last, lost = range client.FollowOn(t.Context(), "a", func(error) { waiting++ }) {
+			for last, lost = range api.FollowOn(t.Context(), "a", func(error) { waiting++ }) {
 				require.True(t, lost == nil || c.refused != "", lost)
 			}
 			if c.refused != "" {
-				var problem *control.Problem
+				var problem *client.Problem
 				require.ErrorAs(t, lost, &problem)
 				assert.Equal(t, c.refused, problem.Code)
 				return

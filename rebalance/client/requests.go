@@ -1,0 +1,282 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"iter"
+	"net/http"
+	"net/url"
+	"strconv"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// One method for each path. Their comments are also those of openapi.json.
+
+// call sends a request and returns its answer.
+func call[T any](ctx context.Context, c *Client, method, path string, in any) (T, error) {
+	var out, none T
+	if err := c.Do(ctx, method, Prefix+path, in, &out); err != nil {
+		return none, err
+	}
+	return out, nil
+}
+
+func get[T any](ctx context.Context, c *Client, path string) (T, error) {
+	return call[T](ctx, c, http.MethodGet, path, nil)
+}
+
+// path appends names to the path of a collection.
+func path(collection string, names ...string) string {
+	for _, name := range names {
+		collection += "/" + url.PathEscape(name)
+	}
+	return collection
+}
+
+// The manager.
+
+// Alive succeeds if the manager's process answers. It needs no token.
+func (c *Client) Alive(ctx context.Context) error {
+	return c.Do(ctx, http.MethodGet, "/healthz", nil, nil)
+}
+
+// Ready succeeds if the manager leads, the configured buckets exist, and some node accepts its password. It needs no token.
+func (c *Client) Ready(ctx context.Context) (ready Readiness, err error) {
+	err = c.Do(ctx, http.MethodGet, "/readyz", nil, &ready)
+	return ready, err
+}
+
+// Metrics writes the metrics, in the text format of Prometheus.
+func (c *Client) Metrics(ctx context.Context, w io.Writer) error { return c.Copy(ctx, "/metrics", w) }
+
+// Status returns what the manager is doing, and the health of nodes and buckets. It waits for no node.
+func (c *Client) Status(ctx context.Context) (Status, error) { return get[Status](ctx, c, "/status") }
+
+// Reload makes the manager read its configuration again. A file with mistakes changes nothing.
+func (c *Client) Reload(ctx context.Context) (Reloaded, error) {
+	return call[Reloaded](ctx, c, http.MethodPost, "/reload", nil)
+}
+
+// Tree returns the supervision trees of the manager and of the agents.
+func (c *Client) Tree(ctx context.Context) (Process, error) { return get[Process](ctx, c, "/tree") }
+
+// Events yields the event log after event since. With follow it goes on with new events, until ctx ends or the manager
+// closes. An error is the last thing it yields; what happened afterwards is unknown.
+func (c *Client) Events(ctx context.Context, since uint64, follow bool) iter.Seq2[cluster.LoggedEvent, error] {
+	return stream[cluster.LoggedEvent](ctx, c, fmt.Sprintf("/events?since=%d&follow=%t", since, follow))
+}
+
+// Diagnostics writes a part of a bug report: configuration, goroutines, log, nodes, replications or version.
+func (c *Client) Diagnostics(ctx context.Context, part string, w io.Writer) error {
+	return c.Copy(ctx, Prefix+path("/diagnostics", part), w)
+}
+
+// Backup writes the manager's whole store. Only admins may ask.
+func (c *Client) Backup(ctx context.Context, w io.Writer) error {
+	return c.Copy(ctx, Prefix+"/store/backup", w)
+}
+
+// Janitor checks and repairs all buckets now.
+func (c *Client) Janitor(ctx context.Context) (Janitor, error) {
+	return call[Janitor](ctx, c, http.MethodPost, "/janitor", nil)
+}
+
+// Maintenance returns the current maintenance, if there is one.
+func (c *Client) Maintenance(ctx context.Context) (Maintenance, error) {
+	return get[Maintenance](ctx, c, "/maintenance")
+}
+
+// StartMaintenance keeps the manager from doing anything by itself, for up to a week from now.
+func (c *Client) StartMaintenance(ctx context.Context, length time.Duration) (Maintenance, error) {
+	return call[Maintenance](ctx, c, http.MethodPut, "/maintenance", MaintenanceRequest{For: cluster.Seconds(length.Seconds())})
+}
+
+// EndMaintenance ends the maintenance now.
+func (c *Client) EndMaintenance(ctx context.Context) (Maintenance, error) {
+	return call[Maintenance](ctx, c, http.MethodDelete, "/maintenance", nil)
+}
+
+// Rebalances. Their id may be [Current].
+
+// Plan returns what a rebalance would do.
+func (c *Client) Plan(ctx context.Context, request RebalanceRequest) (*cluster.Plan, error) {
+	return call[*cluster.Plan](ctx, c, http.MethodPost, "/plan", request)
+}
+
+// Rebalance starts a rebalance and returns at once.
+func (c *Client) Rebalance(ctx context.Context, request RebalanceRequest) (Started, error) {
+	return call[Started](ctx, c, http.MethodPost, "/rebalances", request)
+}
+
+// Stop stops a rebalance, and returns its report when it has ended.
+func (c *Client) Stop(ctx context.Context, id string) (*cluster.Report, error) {
+	return call[*cluster.Report](ctx, c, http.MethodPost, path("/rebalances", id, "stop"), nil)
+}
+
+// Pause lets the moves under way finish, and starts no more.
+func (c *Client) Pause(ctx context.Context, id string) (Started, error) {
+	return call[Started](ctx, c, http.MethodPost, path("/rebalances", id, "pause"), nil)
+}
+
+// Resume continues a paused rebalance.
+func (c *Client) Resume(ctx context.Context, id string) (Started, error) {
+	return call[Started](ctx, c, http.MethodPost, path("/rebalances", id, "resume"), nil)
+}
+
+// AbortMove leaves one vbucket where it is, while the others move. It is refused once the vbucket's switch has begun.
+func (c *Client) AbortMove(ctx context.Context, id string, move Move) (Move, error) {
+	return call[Move](ctx, c, http.MethodPost, path("/rebalances", id, "abort-move"), move)
+}
+
+// Reports returns the reports of the last rebalances, newest first.
+func (c *Client) Reports(ctx context.Context) ([]cluster.Report, error) {
+	return get[[]cluster.Report](ctx, c, "/reports")
+}
+
+// Report returns the report of a rebalance that has ended.
+func (c *Client) Report(ctx context.Context, id string) (*cluster.Report, error) {
+	return get[*cluster.Report](ctx, c, path("/reports", id))
+}
+
+// Throttle returns the limits that slow rebalances down.
+func (c *Client) Throttle(ctx context.Context) (cluster.Throttle, error) {
+	return get[cluster.Throttle](ctx, c, "/throttle")
+}
+
+// SetThrottle replaces the limits that slow rebalances down, for a running one too.
+func (c *Client) SetThrottle(ctx context.Context, throttle cluster.Throttle) (cluster.Throttle, error) {
+	return call[cluster.Throttle](ctx, c, http.MethodPut, "/throttle", throttle)
+}
+
+// PendingRetry says whether a failed rebalance will start again.
+func (c *Client) PendingRetry(ctx context.Context) (*cluster.PendingRetry, error) {
+	return get[*cluster.PendingRetry](ctx, c, "/retry")
+}
+
+// CancelRetry keeps a failed rebalance from starting again.
+func (c *Client) CancelRetry(ctx context.Context) error {
+	return c.Do(ctx, http.MethodDelete, Prefix+"/retry", nil, nil)
+}
+
+// Nodes.
+
+// Nodes returns the members of the cluster. The status has their health.
+func (c *Client) Nodes(ctx context.Context) ([]cluster.Member, error) {
+	return get[[]cluster.Member](ctx, c, "/nodes")
+}
+
+// AddNode adds a node. The next rebalance moves vbuckets to it.
+func (c *Client) AddNode(ctx context.Context, node cluster.Node) (cluster.Member, error) {
+	return call[cluster.Member](ctx, c, http.MethodPost, "/nodes", node)
+}
+
+// EditNode changes the addresses, server group, weight or agent of a node.
+func (c *Client) EditNode(ctx context.Context, name string, edit cluster.NodeEdit) (cluster.Member, error) {
+	return call[cluster.Member](ctx, c, http.MethodPatch, path("/nodes", name), edit)
+}
+
+// EditNodes changes several nodes at once, by name, so that they can exchange their addresses.
+func (c *Client) EditNodes(ctx context.Context, edits map[string]cluster.NodeEdit) ([]cluster.Member, error) {
+	return call[[]cluster.Member](ctx, c, http.MethodPatch, "/nodes", edits)
+}
+
+// RemoveNode removes a node that holds nothing.
+func (c *Client) RemoveNode(ctx context.Context, name string) error {
+	return c.Do(ctx, http.MethodDelete, Prefix+path("/nodes", name), nil, nil)
+}
+
+// Failover gives nodes up, and makes copies on other nodes active. The answer says what was left undone.
+func (c *Client) Failover(ctx context.Context, request cluster.FailoverRequest) (Failover, error) {
+	return call[Failover](ctx, c, http.MethodPost, "/failover", request)
+}
+
+// GracefulFailover starts a rebalance that moves the actives off working nodes, and then fails them over.
+func (c *Client) GracefulFailover(ctx context.Context, nodes []string) (Started, error) {
+	request := FailoverRequest{FailoverRequest: cluster.FailoverRequest{Nodes: nodes}, Graceful: true}
+	return call[Started](ctx, c, http.MethodPost, "/failover", request)
+}
+
+// CheckFailover returns what a failover would do, or the error with which it would be refused. Nothing changes.
+func (c *Client) CheckFailover(ctx context.Context, request cluster.FailoverRequest) (Failover, error) {
+	return call[Failover](ctx, c, http.MethodPost, "/failover/check", request)
+}
+
+// AddBack takes back a node that was failed over.
+func (c *Client) AddBack(ctx context.Context, name string, request AddBack) (AddedBack, error) {
+	return call[AddedBack](ctx, c, http.MethodPost, path("/nodes", name, "add-back"), request)
+}
+
+// AutoFailover returns the conditions for automatic failovers, and whether nodes would be failed over now.
+func (c *Client) AutoFailover(ctx context.Context) (cluster.AutoFailover, error) {
+	return get[cluster.AutoFailover](ctx, c, "/auto-failover")
+}
+
+// SetAutoFailover begins, changes or ends the watch for nodes that stay down.
+func (c *Client) SetAutoFailover(ctx context.Context, settings cluster.AutoFailoverSettings) (cluster.AutoFailover, error) {
+	return call[cluster.AutoFailover](ctx, c, http.MethodPut, "/auto-failover", settings)
+}
+
+// Buckets.
+
+// Buckets returns the buckets, as in the status.
+func (c *Client) Buckets(ctx context.Context) ([]cluster.BucketStatus, error) {
+	return get[[]cluster.BucketStatus](ctx, c, "/buckets")
+}
+
+// CreateBucket creates a bucket, and returns when it is replicated.
+func (c *Client) CreateBucket(ctx context.Context, bucket Bucket) (NewBucket, error) {
+	return call[NewBucket](ctx, c, http.MethodPost, "/buckets", bucket)
+}
+
+// EditBucket changes the replicas, memory quota or compaction of a bucket.
+func (c *Client) EditBucket(ctx context.Context, bucket string, edit cluster.BucketEdit) (cluster.BucketChange, error) {
+	return call[cluster.BucketChange](ctx, c, http.MethodPatch, path("/buckets", bucket), edit)
+}
+
+// FlushBucket deletes all documents of a bucket.
+func (c *Client) FlushBucket(ctx context.Context, bucket string, request Erase) (cluster.BucketChange, error) {
+	return call[cluster.BucketChange](ctx, c, http.MethodPost, path("/buckets", bucket, "flush"), request)
+}
+
+// DeleteBucket deletes a bucket with all its documents.
+func (c *Client) DeleteBucket(ctx context.Context, bucket string, request Erase) (cluster.BucketChange, error) {
+	return call[cluster.BucketChange](ctx, c, http.MethodDelete, path("/buckets", bucket), request)
+}
+
+// Adopt takes the newest map of a bucket from the nodes, if the store is older or was lost.
+func (c *Client) Adopt(ctx context.Context, bucket string, request Adopt) (cluster.BucketStatus, error) {
+	return call[cluster.BucketStatus](ctx, c, http.MethodPost, path("/buckets", bucket, "adopt"), request)
+}
+
+// Promote ends the conflict of a vbucket: the copy on one node becomes the active.
+func (c *Client) Promote(ctx context.Context, bucket string, promotion Promotion) (Promotion, error) {
+	return call[Promotion](ctx, c, http.MethodPost, path("/buckets", bucket, "promote"), promotion)
+}
+
+// Map returns the chain of each vbucket: the names of its nodes, the active first, and an empty name for a missing copy.
+func (c *Client) Map(ctx context.Context, bucket string) (vbmap.Map, error) {
+	return get[vbmap.Map](ctx, c, path("/buckets", bucket, "map"))
+}
+
+// Explain says where a vbucket is, why it is held or does not move, and what helps.
+func (c *Client) Explain(ctx context.Context, bucket string, vb uint16) (*cluster.Explanation, error) {
+	return get[*cluster.Explanation](ctx, c, fmt.Sprintf("%s?vb=%d", path("/buckets", bucket, "explain"), vb))
+}
+
+// ExplainKey explains the vbucket of a document.
+func (c *Client) ExplainKey(ctx context.Context, bucket, key string) (*cluster.Explanation, error) {
+	return get[*cluster.Explanation](ctx, c, path("/buckets", bucket, "explain")+"?key="+url.QueryEscape(key))
+}
+
+// Verify compares the replicas of a bucket with their actives.
+func (c *Client) Verify(ctx context.Context, bucket string, request cluster.VerifyRequest) (*cluster.VerifyReport, error) {
+	query := url.Values{"documents": {strconv.FormatBool(request.Documents)}, "values": {strconv.FormatBool(request.Values)}}
+	for _, vb := range request.VBuckets {
+		query.Add("vb", strconv.Itoa(int(vb)))
+	}
+	return get[*cluster.VerifyReport](ctx, c, path("/buckets", bucket, "verify")+"?"+query.Encode())
+}

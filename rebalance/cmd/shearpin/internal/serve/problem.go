@@ -1,0 +1,120 @@
+package serve
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// kinds maps errors to codes; the first match counts.
+var kinds = []struct {
+	fits   func(error) bool
+	status int
+	code   string
+}{
+	{is(rebalance.ErrClosed), http.StatusServiceUnavailable, client.CodeClosing},
+	{is(rebalance.ErrRebalanceRunning), http.StatusConflict, client.CodeRunning},
+	{is(rebalance.ErrFailoverRunning), http.StatusConflict, client.CodeFailover},
+	{is(rebalance.ErrMembersChanging), http.StatusConflict, client.CodeMembers},
+	{as[*rebalance.AbortRefused], http.StatusConflict, client.CodeNotAborted},
+	{is(rebalance.ErrNotRunning), http.StatusConflict, client.CodeNotRunning},
+	{is(rebalance.ErrNoNodesLeft), http.StatusConflict, client.CodeNoNodesLeft},
+	{as[*rebalance.UnsafeFailover], http.StatusConflict, client.CodeUnsafe},
+	{as[*rebalance.StillServing], http.StatusConflict, client.CodeUnsafe},
+	{is(rebalance.ErrUnknownNode), http.StatusNotFound, client.CodeUnknownNode},
+	{as[*rebalance.NodeNotReadyError], http.StatusGatewayTimeout, client.CodeNodeNotReady},
+	{as[*rebalance.NoSuchVBucketError], http.StatusNotFound, client.CodeNotFound},
+	{as[*rebalance.NoConflictError], http.StatusConflict, client.CodeConflict},
+	{is(rebalance.ErrMapChanged), http.StatusConflict, client.CodeConflict},
+	{is(rebalance.ErrNoReport), http.StatusNotFound, client.CodeNotFound},
+	{is(store.ErrNotFound), http.StatusNotFound, client.CodeNotFound},
+	{is(store.ErrConflict), http.StatusConflict, client.CodeConflict},
+	{is(context.DeadlineExceeded), http.StatusGatewayTimeout, client.CodeTimeout},
+	{as[*http.MaxBytesError], http.StatusRequestEntityTooLarge, client.CodeTooLarge},
+	{as[*web.FieldError], http.StatusBadRequest, client.CodeBadRequest},
+	{is(rebalance.ErrInvalidSetting), http.StatusBadRequest, client.CodeBadRequest},
+	{as[*rebalance.BucketTakenError], http.StatusConflict, client.CodeTaken},
+	{as[*rebalance.StoreOlderError], http.StatusConflict, client.CodeStoreOlder},
+	{as[*rebalance.ExchangedNodesError], http.StatusConflict, client.CodeOtherEngine},
+	{as[*rebalance.StoreUnconfirmedError], http.StatusConflict, client.CodeStoreOlder},
+	{as[*rebalance.AdoptIncompleteError], http.StatusConflict, client.CodeStoreOlder},
+	{is(rebalance.ErrNoPublishedMap), http.StatusNotFound, client.CodeNotFound},
+	{as[*rebalance.NodeTakenError], http.StatusConflict, client.CodeNodeTaken},
+	{as[*rebalance.AnotherEngineError], http.StatusConflict, client.CodeOtherEngine},
+	{as[*rebalance.SameEngineError], http.StatusConflict, client.CodeSameEngine},
+	{as[*rebalance.TwoNamesError], http.StatusConflict, client.CodeSameEngine},
+	{as[*rebalance.DocumentsLostError], http.StatusConflict, client.CodeNotConfirmed},
+	{as[*rebalance.DivergedCopies], http.StatusConflict, client.CodeKeptCopies},
+	{as[*rebalance.PlanChangedError], http.StatusConflict, client.CodePlanChanged},
+	{as[*rebalance.NoRoomError], http.StatusConflict, client.CodeNoRoom},
+	{as[*rebalance.FullNodesError], http.StatusConflict, client.CodeNoRoom},
+	{as[*rebalance.NodeInUseError], http.StatusConflict, client.CodeNodeInUse},
+	{as[*rebalance.NotActiveError], http.StatusConflict, client.CodeNotActive},
+}
+
+func is(target error) func(error) bool {
+	return func(err error) bool { return errors.Is(err, target) }
+}
+
+func as[E error](err error) bool {
+	var e E
+	return errors.As(err, &e)
+}
+
+// NewProblem converts an error for an answer, with its HTTP status.
+func NewProblem(err error) (status int, p *client.Problem) {
+	if errors.As(err, &p) {
+		return statusOf(p.Code), p
+	}
+	p = &client.Problem{Code: client.CodeFailed, Text: err.Error(), Cause: rebalance.Causes(err)}
+	status = http.StatusInternalServerError
+	for _, kind := range kinds {
+		if kind.fits(err) {
+			status, p.Code = kind.status, kind.code
+			break
+		}
+	}
+	var lost *rebalance.DocumentsLostError
+	if errors.As(err, &lost) {
+		p.Documents, p.Field = &lost.Documents, "confirm"
+	}
+	_ = errors.As(err, &p.Unsafe)
+	var field *web.FieldError
+	if errors.As(err, &field) {
+		p.Field, p.Value = field.Field, fmt.Sprint(field.Value)
+	}
+	return status, p
+}
+
+// statusOf is the HTTP status for a code.
+func statusOf(code string) int {
+	switch code {
+	case client.CodeBadRequest, client.CodeBadConfig:
+		return http.StatusBadRequest
+	case client.CodeUnauthorised:
+		return http.StatusUnauthorized
+	case client.CodeForbidden:
+		return http.StatusForbidden
+	case client.CodeNotFound, client.CodeNoRebalance:
+		return http.StatusNotFound
+	case client.CodeExists:
+		return http.StatusConflict
+	case client.CodeNotJSON:
+		return http.StatusUnsupportedMediaType
+	case client.CodeBusy, client.CodeClosing, client.CodeNotReady, client.CodeNotLeader:
+		return http.StatusServiceUnavailable
+	}
+	return http.StatusInternalServerError
+}
+
+// refuse answers a request with an error.
+func refuse(w http.ResponseWriter, err error) {
+	status, p := NewProblem(err)
+	web.Answer(w, status, client.Refusal{Error: p})
+}
