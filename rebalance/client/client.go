@@ -107,9 +107,9 @@ func newClient(base, where, token string, dial func(ctx context.Context, network
 	}}}}
 }
 
-// Because returns a client that gives this reason for what it changes. The manager keeps it in its log, its event log and its
+// WithReason returns a client that gives this reason for what it changes. The manager keeps it in its log, its event log and its
 // reports. Both clients share their connections.
-func (c *Client) Because(reason string) *Client {
+func (c *Client) WithReason(reason string) *Client {
 	with := *c
 	with.reason = reason
 	return &with

@@ -4,7 +4,7 @@
 //
 //	api := client.NewTLSClient("m1:8092", token, &tls.Config{RootCAs: authority})
 //	defer api.Close()
-//	started, err := api.Because("n3 is new").Rebalance(ctx, client.RebalanceRequest{})
+//	started, err := api.WithReason("n3 is new").Rebalance(ctx, client.RebalanceRequest{})
 //
 // Every method returns a *[Problem] if the manager refuses or fails, and an *[UnreachableError] if it is down or hangs. After the latter,
 // a change may have been made or not: operations go on when their client is gone. No method waits for ever, even without a deadline.

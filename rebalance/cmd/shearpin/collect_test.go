@@ -104,7 +104,7 @@ control:
 
 	asking := client.NewSocketClient(c.manager.Socket())
 	defer asking.Close()
-	asking.Because("the password is " + password + ", the token " + token)
+	asking = asking.WithReason("the password is " + password + ", the token " + token)
 	require.NoError(t, asking.Do(t.Context(), http.MethodDelete, client.Prefix+"/retry", nil, nil))
 	require.Error(t, asking.Do(t.Context(), http.MethodPost, client.Prefix+"/nodes", map[string]string{"password": wrongPassword}, nil))
 

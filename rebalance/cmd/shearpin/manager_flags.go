@@ -75,7 +75,7 @@ func (f *managerFlags) client() (*client.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return api.Because(f.Reason), nil
+	return api.WithReason(f.Reason), nil
 }
 
 func (f *managerFlags) connect() (*client.Client, error) {

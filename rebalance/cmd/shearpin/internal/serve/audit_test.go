@@ -37,7 +37,7 @@ func TestWhoChangedWhatAndWhy(t *testing.T) {
 	status, answer := s.send(http.MethodPost, "/api/v1/janitor?reason="+strings.Repeat("x", 1001), "", nil)
 	require.Equal(t, http.StatusBadRequest, status)
 	assert.Contains(t, answer, `"field":"reason"`)
-	s.client = s.client.Because(odd)
+	s.client = s.client.WithReason(odd)
 	require.NoError(t, s.client.Do(t.Context(), http.MethodPost, client.Prefix+"/janitor", nil, nil))
 	require.NoError(t, s.client.Do(t.Context(), http.MethodGet, client.Prefix+"/status", nil, nil))
 
