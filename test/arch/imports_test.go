@@ -33,6 +33,8 @@ var mayImport = map[string][]string{
 	"rebalance/store/etcd":         {"rebalance/store", "rebalance/internal/wakeful"},
 	"rebalance/client":             {"rebalance/cluster", "rebalance/vbmap", "rebalance/internal/printable"},
 	"rebalance/internal/printable": {},
+	"rebalance/kvclient":           {"dcp/kv", "dcp/mcbp", "rebalance/vbmap", "rebalance/internal/backoff"},
+	"rebalance/internal/backoff":   {},
 	"rebalance/internal/wakeful":   {},
 	"rebalance/internal/connlimit": {},
 	"rebalance/internal/lists":     {},

@@ -13,22 +13,23 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
+	"github.com/shearpin/shearpin/rebalance/kvclient"
 )
 
 // What the clusters of the runbooks and of the stories about advice have in common.
 
 // documents are those of the bucket "orders".
 type documents struct {
-	clients []*workload.Client
+	clients []*kvclient.Client
 	corpus  *workload.Corpus
 }
 
 // writeDocuments writes documents through the nodes at these addresses.
 func writeDocuments(t *testing.T, count int, seeds []string) documents {
 	t.Helper()
-	api := workload.NewClient(workload.ClientOptions{Bucket: "orders", Seeds: seeds})
+	api := kvclient.New(kvclient.Options{Bucket: "orders", Seeds: seeds})
 	t.Cleanup(api.Close)
-	d := documents{clients: []*workload.Client{api}, corpus: workload.NewCorpus(workload.NewContent(1, 100), count)}
+	d := documents{clients: []*kvclient.Client{api}, corpus: workload.NewCorpus(workload.NewContent(1, 100), count)}
 	require.NoError(t, workload.Load(t.Context(), d.clients, d.corpus, func(int) {}))
 	return d
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
+	"github.com/shearpin/shearpin/rebalance/kvclient"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -85,7 +86,7 @@ func TestWithAgentsDataCrossesTheNetworkOnce(t *testing.T) {
 	defer commands.Close()
 	require.NoError(t, commands.Do(t.Context(), http.MethodPost, client.Prefix+"/buckets", client.Bucket{Name: "orders", VBuckets: 8}, nil))
 
-	writer := workload.NewClient(workload.ClientOptions{
+	writer := kvclient.New(kvclient.Options{
 		Bucket: "orders", Credentials: login, Seeds: []string{nodes[0].Addr},
 		Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
 			if engine, ok := direct[addr]; ok { // clients are not counted
@@ -96,7 +97,7 @@ func TestWithAgentsDataCrossesTheNetworkOnce(t *testing.T) {
 	})
 	defer writer.Close()
 	corpus := workload.NewCorpus(workload.NewContent(1, size), *replicated)
-	require.NoError(t, workload.Load(t.Context(), []*workload.Client{writer}, corpus, func(int) {}))
+	require.NoError(t, workload.Load(t.Context(), []*kvclient.Client{writer}, corpus, func(int) {}))
 	var chains vbmap.Map
 	require.NoError(t, commands.Do(t.Context(), http.MethodGet, client.Prefix+"/buckets/orders/map", nil, &chains))
 	names := make([][]string, len(chains))

@@ -16,7 +16,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // log is a writer that tests wait on: found is closed when the text has been written.
@@ -115,7 +115,7 @@ func TestHoldLetsAnyClientCheckEveryAcknowledgedWrite(t *testing.T) {
 	for line := range bytes.Lines(acked) {
 		var doc struct{ Key, Value string }
 		require.NoError(t, json.Unmarshal(line, &doc))
-		vb := workload.VBucketOf(doc.Key, len(held.Map))
+		vb := vbmap.VBucketOf(doc.Key, len(held.Map))
 		item, err := nodes[held.Map[vb][0]].Get(t.Context(), vb, doc.Key)
 		require.NoError(t, err)
 		require.Equal(t, doc.Value, string(item.Value))

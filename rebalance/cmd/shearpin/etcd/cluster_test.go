@@ -22,6 +22,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
+	"github.com/shearpin/shearpin/rebalance/kvclient"
 )
 
 const bucket = "orders"
@@ -67,7 +68,7 @@ type cluster struct {
 	commands *client.Client
 
 	corpus  *workload.Corpus
-	clients []*workload.Client
+	clients []*kvclient.Client
 	writers *workload.Writers
 	referee *workload.Referee
 	// keep are the nodes that will have data after the next rebalance.
@@ -107,7 +108,7 @@ func start(t *testing.T, s size, store string, options processes.Options) *clust
 
 	c.corpus = workload.NewCorpus(workload.NewContent(1, 256), s.docs)
 	for range 4 {
-		client := workload.NewClient(workload.ClientOptions{Bucket: bucket, Credentials: login, Seeds: seeds})
+		client := kvclient.New(kvclient.Options{Bucket: bucket, Credentials: login, Seeds: seeds})
 		t.Cleanup(client.Close)
 		c.clients = append(c.clients, client)
 	}

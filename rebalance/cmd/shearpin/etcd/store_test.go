@@ -12,10 +12,10 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
+	"github.com/shearpin/shearpin/rebalance/kvclient"
 )
 
 // moveStore moves the store from a file into etcd, and back into a file.
@@ -49,16 +49,13 @@ func moveStore(t *testing.T, s size, runs int) map[string]any {
 }
 
 // mapVersion is the map that the first node gives to clients.
-func (c *cluster) mapVersion() *workload.Config {
+func (c *cluster) mapVersion() *kvclient.Map {
 	node := c.Nodes()[0].Member
-	client, err := kv.Connect(c.ctx, kv.Endpoint{Node: node.Name, Addr: node.Addr, Credentials: login}, bucket)
+	fresh := kvclient.New(kvclient.Options{Bucket: bucket, Credentials: login, Seeds: []string{node.Addr}})
+	defer fresh.Close()
+	published, err := fresh.Map(c.ctx)
 	require.NoError(c, err)
-	defer func() { _ = client.Close() }()
-	raw, err := client.ClusterConfig(c.ctx)
-	require.NoError(c, err)
-	config, err := workload.ParseConfig(raw, "127.0.0.1")
-	require.NoError(c, err)
-	return config
+	return published
 }
 
 // cost compares a rebalance that moves all vbuckets with one on a file, and looks whether an idle leader writes. The two clusters take

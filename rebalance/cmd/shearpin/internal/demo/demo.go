@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
+	"github.com/shearpin/shearpin/rebalance/kvclient"
 )
 
 const bucket = "demo"
@@ -35,7 +36,7 @@ type Demo struct {
 	// armed is when the fault was armed.
 	armed   time.Time
 	corpus  *workload.Corpus
-	clients []*workload.Client
+	clients []*kvclient.Client
 	// acked is the path of the file that Held wrote.
 	acked string
 	// doing is the current step, for errors.
@@ -204,7 +205,7 @@ func (d *Demo) connectClients() {
 		seeds = append(seeds, node.Addr)
 	}
 	for range max(bulkClients, d.opts.Writers) {
-		d.clients = append(d.clients, workload.NewClient(workload.ClientOptions{
+		d.clients = append(d.clients, kvclient.New(kvclient.Options{
 			Bucket: bucket, Credentials: *d.credentials, Seeds: seeds, Log: d.log,
 		}))
 	}

@@ -6,7 +6,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/kvclient"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // Bulk work sends requests in batches, because a request by itself costs more in system calls and waking goroutines
@@ -24,10 +25,10 @@ const (
 
 // bulk runs do for all documents, a batch of their numbers at a time, several at once on each client. Calls of progress
 // do not overlap.
-func bulk(ctx context.Context, clients []*Client, corpus *Corpus, progress func(done int),
-	do func(ctx context.Context, client *Client, docs []int32) error,
+func bulk(ctx context.Context, clients []*kvclient.Client, corpus *Corpus, progress func(done int),
+	do func(ctx context.Context, client *kvclient.Client, docs []int32) error,
 ) error {
-	config, err := clients[0].current(ctx)
+	config, err := clients[0].Map(ctx)
 	if err != nil {
 		return err
 	}
@@ -68,7 +69,7 @@ func bulk(ctx context.Context, clients []*Client, corpus *Corpus, progress func(
 func (c *Corpus) byVBucket(vbuckets int) []int32 {
 	// Neighbours often have the same active node, so this jumps from one vbucket to a distant one.
 	const jump = 619
-	place := func(doc int) int { return int(VBucketOf(c.Content.Key(doc), vbuckets)) * jump % vbuckets }
+	place := func(doc int) int { return int(vbmap.VBucketOf(c.Content.Key(doc), vbuckets)) * jump % vbuckets }
 	next := make([]int32, vbuckets+1) // where the next document of each place goes
 	for doc := range c.Ledger.Docs() {
 		next[place(doc)+1]++
@@ -83,47 +84,4 @@ func (c *Corpus) byVBucket(vbuckets int) []int32 {
 		*at++
 	}
 	return docs
-}
-
-// tryAll sends requests of the same command, each to the active node of its key's vbucket, and returns the answers in
-// the same order. One that did not come is nil; the node may have executed the request or not.
-func (c *Client) tryAll(ctx context.Context, requests []mcbp.Packet) []mcbp.Frame {
-	answers := make([]mcbp.Frame, len(requests))
-	config, err := c.current(ctx)
-	if err != nil {
-		return answers
-	}
-	numbers := make(map[string][]int) // of the requests, by node
-	for i := range requests {
-		vb := VBucketOf(string(requests[i].Key), config.VBuckets())
-		requests[i].VBucket = vb
-		if addr, ok := config.Active(vb); ok {
-			numbers[addr] = append(numbers[addr], i)
-		}
-	}
-	for addr, mine := range numbers {
-		some := make([]mcbp.Packet, len(mine))
-		for at, i := range mine {
-			some[at] = requests[i]
-		}
-		for at, answer := range c.tryNode(ctx, addr, some) {
-			answers[mine[at]] = answer
-		}
-	}
-	return answers
-}
-
-// tryNode sends requests to one node, and returns all answers or none.
-func (c *Client) tryNode(ctx context.Context, addr string, requests []mcbp.Packet) []mcbp.Frame {
-	node, session, err := c.connect(ctx, addr)
-	if err != nil {
-		return nil
-	}
-	attempt, cancel := context.WithTimeout(ctx, attemptLimit)
-	defer cancel()
-	answers, err := node.DoAll(attempt, requests)
-	if err != nil && attempt.Err() != nil && ctx.Err() == nil {
-		session.Reset()
-	}
-	return answers
 }

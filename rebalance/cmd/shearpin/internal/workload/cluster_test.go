@@ -20,6 +20,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
+	"github.com/shearpin/shearpin/rebalance/kvclient"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -104,8 +106,8 @@ func (c *cluster) publish(nodes ...int) {
 }
 
 // client knows only the first node at first.
-func (c *cluster) client() *workload.Client {
-	client := workload.NewClient(workload.ClientOptions{
+func (c *cluster) client() *kvclient.Client {
+	client := kvclient.New(kvclient.Options{
 		Bucket: bucket, Credentials: credentials, Seeds: []string{c.nodes[0].Addr()}, Dial: c.tap.dial,
 	})
 	c.t.Cleanup(client.Close)
@@ -133,18 +135,18 @@ func nothing(int) {}
 func TestClientFollowsTheMapThatComesWithTheRefusal(t *testing.T) {
 	c := newCluster(t)
 	client := c.client()
-	_, err := client.Set(c.ctx(), "k", []byte("1"), 0)
+	_, err := client.Set(c.ctx(), "k", kv.Item{Value: []byte("1")})
 	require.NoError(t, err)
 
-	vb := workload.VBucketOf("k", vbuckets)
+	vb := vbmap.VBucketOf("k", vbuckets)
 	c.set(0, vb, mcbp.VBucketDead)
 	c.set(1, vb, mcbp.VBucketActive)
 	c.publish(0)
-	_, err = client.Set(c.ctx(), "k", []byte("2"), 0)
-	require.NoError(t, err, "b has no such document, so it can be added there")
-	value, _, err := client.Get(c.ctx(), "k")
+	_, err = client.Set(c.ctx(), "k", kv.Item{Value: []byte("2")})
 	require.NoError(t, err)
-	assert.Equal(t, "2", string(value))
+	found, err := client.Get(c.ctx(), "k")
+	require.NoError(t, err)
+	assert.Equal(t, "2", string(found.Value))
 	item, err := c.manager[1].Get(c.ctx(), vb, "k")
 	require.NoError(t, err)
 	assert.Equal(t, "2", string(item.Value))
@@ -155,11 +157,11 @@ func TestClientFindsATakeoverThatNobodyPublishes(t *testing.T) {
 	c := newCluster(t)
 	c.forward = slices.Repeat([][]int{{1, 0}}, vbuckets)
 	c.publish(0, 1)
-	vb := workload.VBucketOf("k", vbuckets)
+	vb := vbmap.VBucketOf("k", vbuckets)
 	c.set(0, vb, mcbp.VBucketDead)
 	c.set(1, vb, mcbp.VBucketActive)
 
-	_, err := c.client().Set(c.ctx(), "k", []byte("1"), 0)
+	_, err := c.client().Set(c.ctx(), "k", kv.Item{Value: []byte("1")})
 	require.NoError(t, err)
 	item, err := c.manager[1].Get(c.ctx(), vb, "k")
 	require.NoError(t, err)
@@ -207,14 +209,14 @@ func (c *tappedConn) Read(b []byte) (int, error) {
 func TestClientWaitsForAnActiveToAppear(t *testing.T) {
 	c := newCluster(t)
 	client := c.client()
-	_, _, err := client.Get(c.ctx(), "k")
+	_, err := client.Get(c.ctx(), "k")
 	require.ErrorIs(t, err, mcbp.StatusKeyNotFound)
 
-	vb := workload.VBucketOf("k", vbuckets)
+	vb := vbmap.VBucketOf("k", vbuckets)
 	c.set(0, vb, mcbp.VBucketDead)
 	done := make(chan error, 1)
 	go func() {
-		_, err := client.Set(c.ctx(), "k", []byte("1"), 0)
+		_, err := client.Set(c.ctx(), "k", kv.Item{Value: []byte("1")})
 		done <- err
 	}()
 	c.set(1, vb, mcbp.VBucketActive)
@@ -225,14 +227,14 @@ func TestClientWaitsForAnActiveToAppear(t *testing.T) {
 func TestClientGivesUpWithTheLastAnswer(t *testing.T) {
 	c := newCluster(t)
 	client := c.client()
-	_, _, err := client.Get(c.ctx(), "k")
+	_, err := client.Get(c.ctx(), "k")
 	require.ErrorIs(t, err, mcbp.StatusKeyNotFound)
-	c.set(0, workload.VBucketOf("k", vbuckets), mcbp.VBucketDead)
+	c.set(0, vbmap.VBucketOf("k", vbuckets), mcbp.VBucketDead)
 
 	late := errors.New("too late")
 	ctx, cancel := context.WithTimeoutCause(t.Context(), 300*time.Millisecond, late)
 	defer cancel()
-	_, _, err = client.Get(ctx, "k")
+	_, err = client.Get(ctx, "k")
 	require.ErrorIs(t, err, late)
 	assert.ErrorIs(t, err, mcbp.StatusNotMyVBucket)
 }
@@ -241,13 +243,13 @@ func TestClosedClientRefuses(t *testing.T) {
 	c := newCluster(t)
 	client := c.client()
 	client.Close()
-	_, _, err := client.Get(c.ctx(), "k")
-	require.ErrorIs(t, err, workload.ErrClientClosed)
+	_, err := client.Get(c.ctx(), "k")
+	require.ErrorIs(t, err, kvclient.ErrClosed)
 }
 
 func TestLoadAndVerify(t *testing.T) {
 	c := newCluster(t)
-	clients := []*workload.Client{c.client(), c.client()}
+	clients := []*kvclient.Client{c.client(), c.client()}
 	corpus := corpusOf(1000)
 	var last atomic.Int64
 	require.NoError(t, workload.Load(c.ctx(), clients, corpus, func(done int) { last.Store(int64(done)) }))
@@ -268,12 +270,12 @@ func TestLoadAndVerify(t *testing.T) {
 
 func TestVerifyFindsEveryKindOfLoss(t *testing.T) {
 	c := newCluster(t)
-	clients := []*workload.Client{c.client()}
+	clients := []*kvclient.Client{c.client()}
 	corpus := corpusOf(20)
 	require.NoError(t, workload.Load(c.ctx(), clients, corpus, nothing))
 	at := func(doc int) (uint16, string) {
 		key := corpus.Content.Key(doc)
-		return workload.VBucketOf(key, vbuckets), key
+		return vbmap.VBucketOf(key, vbuckets), key
 	}
 	vb, gone := at(3)
 	_, err := c.manager[0].Delete(c.ctx(), vb, gone, 0)
@@ -298,11 +300,11 @@ func TestVerifyFindsEveryKindOfLoss(t *testing.T) {
 // A loss that a later write has covered up is still a loss: each write checks its predecessor.
 func TestWriterMeetsALossThatItCoversUp(t *testing.T) {
 	c := newCluster(t)
-	clients := []*workload.Client{c.client()}
+	clients := []*kvclient.Client{c.client()}
 	corpus := corpusOf(1)
 	require.NoError(t, workload.Load(c.ctx(), clients, corpus, nothing))
 	key := corpus.Content.Key(0)
-	vb := workload.VBucketOf(key, vbuckets)
+	vb := vbmap.VBucketOf(key, vbuckets)
 	_, err := c.manager[0].Delete(c.ctx(), vb, key, 0)
 	require.NoError(t, err)
 
@@ -318,7 +320,7 @@ func TestWriterMeetsALossThatItCoversUp(t *testing.T) {
 func TestUnansweredWriteIsRepeatedSafely(t *testing.T) {
 	c := newCluster(t)
 	c.tap.lose.Store(true)
-	clients := []*workload.Client{c.client()}
+	clients := []*kvclient.Client{c.client()}
 	corpus := corpusOf(1)
 	require.NoError(t, workload.Load(c.ctx(), clients, corpus, nothing))
 
@@ -334,24 +336,24 @@ func TestUnansweredWriteIsRepeatedSafely(t *testing.T) {
 
 func TestSetWithoutAnswerSaysSo(t *testing.T) {
 	c := newCluster(t)
-	c.tap.lose.Store(true)
 	client := c.client()
-	cas, err := client.Set(c.ctx(), "k", []byte("1"), 0)
+	cas, err := client.Set(c.ctx(), "k", kv.Item{Value: []byte("1")})
 	require.NoError(t, err)
-	_, err = client.Set(c.ctx(), "k", []byte("2"), cas)
-	var silence *workload.UnansweredError
+	c.tap.lose.Store(true)
+	_, err = client.Set(c.ctx(), "k", kv.Item{Value: []byte("2"), CAS: cas})
+	var silence *kvclient.UnansweredError
 	require.ErrorAs(t, err, &silence)
-	value, _, err := client.Get(c.ctx(), "k")
+	found, err := client.Get(c.ctx(), "k")
 	require.NoError(t, err)
-	assert.Equal(t, "2", string(value))
+	assert.Equal(t, "2", string(found.Value))
 }
 
 func TestWriterWithoutAnActiveFails(t *testing.T) {
 	c := newCluster(t)
-	clients := []*workload.Client{c.client()}
+	clients := []*kvclient.Client{c.client()}
 	corpus := corpusOf(1)
 	require.NoError(t, workload.Load(c.ctx(), clients, corpus, nothing))
-	c.set(0, workload.VBucketOf(corpus.Content.Key(0), vbuckets), mcbp.VBucketDead)
+	c.set(0, vbmap.VBucketOf(corpus.Content.Key(0), vbuckets), mcbp.VBucketDead)
 
 	late := errors.New("the run is over")
 	ctx, cancel := context.WithTimeoutCause(t.Context(), 50*time.Millisecond, late)
@@ -371,10 +373,10 @@ func TestVerifyReplicas(t *testing.T) {
 	require.NoError(t, err)
 	assert.Empty(t, same, "empty copies are equal")
 
-	clients := []*workload.Client{c.client()}
+	clients := []*kvclient.Client{c.client()}
 	corpus := corpusOf(1)
 	require.NoError(t, workload.Load(c.ctx(), clients, corpus, nothing))
-	vb := workload.VBucketOf(corpus.Content.Key(0), vbuckets)
+	vb := vbmap.VBucketOf(corpus.Content.Key(0), vbuckets)
 	other := (vb + 1) % vbuckets
 	c.set(1, other, mcbp.VBucketDead)
 

@@ -2,8 +2,7 @@
 // cluster kept every write that it acknowledged.
 //
 // Documents are numbered. [Content] derives the key and value of every version of every document from a seed, so that
-// the [Ledger] needs a few bytes per document, not the values. A [Client] finds the active node of a key through the
-// vbucket map, as real clients do, and follows the map when vbuckets move. [Load] writes the first version of all
+// the [Ledger] needs a few bytes per document, not the values. [Load] writes the first version of all
 // documents, [Writers] keep updating them, and [VerifyDocuments] and [VerifyReplicas] read everything back.
 //
 // Every write is conditional on the last acknowledged one (ADD for the first version, SET with CAS for the others). So

@@ -5,12 +5,17 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/backoff"
 )
+
+// answerLimit is how long a node may take to describe its copies.
+const answerLimit = 10 * time.Second
 
 // Node is a node's name and address.
 type Node struct{ Name, Addr string }
@@ -51,7 +56,7 @@ func VerifyReplicas(ctx context.Context, nodes []Node, credentials kv.Credential
 	}
 
 	// Each round gets a little more time than ctx has, so that a deadline does not cost the result of the last one.
-	var wait backoff
+	var pauses backoff.Pauses
 	open := pairs(chains)
 	for {
 		mismatches, still, err := look(context.WithoutCancel(ctx), clients, open)
@@ -62,7 +67,7 @@ func VerifyReplicas(ctx context.Context, nodes []Node, credentials kv.Credential
 			return mismatches, nil
 		}
 		open = still
-		wait.pause(ctx)
+		pauses.Wait(ctx)
 	}
 }
 
@@ -130,7 +135,7 @@ func look(ctx context.Context, clients map[string]*kv.Client, all []pair) (diffe
 }
 
 func statesOf(ctx context.Context, client *kv.Client) (map[uint16]kv.VBucketInfo, error) {
-	ctx, cancel := context.WithTimeout(ctx, attemptLimit)
+	ctx, cancel := context.WithTimeout(ctx, answerLimit)
 	defer cancel()
 	return client.VBuckets(ctx)
 }
@@ -162,7 +167,7 @@ type digest struct {
 
 // digestOf reads the stat group vbucket-digest, an extension of the embedded node.
 func digestOf(ctx context.Context, client *kv.Client, vb uint16) (digest, error) {
-	ctx, cancel := context.WithTimeout(ctx, attemptLimit)
+	ctx, cancel := context.WithTimeout(ctx, answerLimit)
 	defer cancel()
 	var d digest
 	var bad error

@@ -7,7 +7,10 @@ import (
 	"sync"
 	"time"
 
+	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/backoff"
+	"github.com/shearpin/shearpin/rebalance/kvclient"
 )
 
 // writeLimit bounds one write with all its attempts. No step of a rebalance leaves a vbucket without an active for that
@@ -30,21 +33,21 @@ func NewCorpus(content Content, docs int) *Corpus {
 }
 
 // write sends the next version of doc until it is acknowledged. Only one write of a document may run at a time.
-func (c *Corpus) write(ctx context.Context, client *Client, doc int) error {
+func (c *Corpus) write(ctx context.Context, client *kvclient.Client, doc int) error {
 	version, cas := c.Ledger.Begin(doc)
 	return c.insist(ctx, client, doc, version, cas, false)
 }
 
 // insist sends a version of doc, from [Ledger.Begin], until it is acknowledged. unanswered means that it has been sent
 // before, and nobody knows what became of it.
-func (c *Corpus) insist(ctx context.Context, client *Client, doc int, version uint32, cas uint64, unanswered bool) error {
+func (c *Corpus) insist(ctx context.Context, client *kvclient.Client, doc int, version uint32, cas uint64, unanswered bool) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, writeLimit, errNoAnswer)
 	defer cancel()
 	key, value := c.Content.Key(doc), c.Content.Value(doc, version)
-	var wait backoff
-	for ; ; wait.pause(ctx) {
-		newCAS, err := client.Set(ctx, key, value, cas)
-		var silence *UnansweredError
+	var pauses backoff.Pauses
+	for ; ; pauses.Wait(ctx) {
+		newCAS, err := put(ctx, client, key, value, cas)
+		var silence *kvclient.UnansweredError
 		switch {
 		case err == nil:
 			c.Ledger.Ack(doc, version, newCAS)
@@ -71,19 +74,32 @@ func (c *Corpus) insist(ctx context.Context, client *Client, doc int, version ui
 	}
 }
 
+// put replaces a document if it has the given CAS; with cas 0 it adds one that must not exist.
+func put(ctx context.Context, client *kvclient.Client, key string, value []byte, cas uint64) (newCAS uint64, err error) {
+	if cas != 0 {
+		return client.Set(ctx, key, kv.Item{Value: value, CAS: cas})
+	}
+	err = client.Do(ctx, key, func(ctx context.Context, node *kv.Client, vb uint16) error {
+		token, err := node.Add(ctx, vb, key, value, 0, 0)
+		newCAS = token.CAS
+		return err
+	})
+	return newCAS, err
+}
+
 // errNoAnswer is the cause when writeLimit runs out.
 var errNoAnswer = fmt.Errorf("not acknowledged within %v", writeLimit)
 
 // read reads doc from its active node.
-func (c *Corpus) read(ctx context.Context, client *Client, doc int) (found Found, cas uint64, err error) {
-	value, cas, err := client.Get(ctx, c.Content.Key(doc))
+func (c *Corpus) read(ctx context.Context, client *kvclient.Client, doc int) (found Found, cas uint64, err error) {
+	item, err := client.Get(ctx, c.Content.Key(doc))
 	switch {
 	case errors.Is(err, mcbp.StatusKeyNotFound):
 		return Found{}, 0, nil
 	case err != nil:
 		return Found{}, 0, err
 	}
-	return c.found(doc, value), cas, nil
+	return c.found(doc, item.Value), item.CAS, nil
 }
 
 // found is what a value of doc says.

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/shearpin/shearpin/rebalance/kvclient"
 )
 
 // pace is the time between the writes of one writer. Writers are there to be disturbed by the rebalance, not to compete
@@ -25,7 +27,7 @@ type Writers struct {
 
 // StartWriters starts one writer per client. Writer i of n updates the documents whose number is i modulo n, in an
 // order derived from seed. The documents must have been loaded. A writer stops at its first error, which Stop returns.
-func StartWriters(ctx context.Context, clients []*Client, corpus *Corpus, seed uint64) *Writers {
+func StartWriters(ctx context.Context, clients []*kvclient.Client, corpus *Corpus, seed uint64) *Writers {
 	stopping, stop := context.WithCancel(ctx)
 	group := new(errgroup.Group)
 	for i, client := range clients {

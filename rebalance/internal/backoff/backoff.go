@@ -1,4 +1,5 @@
-package workload
+// Package backoff spaces out the attempts of a client.
+package backoff
 
 import (
 	"context"
@@ -11,12 +12,12 @@ const (
 	maxPause   = 100 * time.Millisecond
 )
 
-// backoff spaces out attempts: 1 ms at first, doubling up to 100 ms, each randomly shortened by up to a half so that
+// Pauses last 1 ms at first, doubling up to 100 ms, each randomly shortened by up to a half so that
 // clients do not all come back at once.
-type backoff struct{ next time.Duration }
+type Pauses struct{ next time.Duration }
 
-// pause waits until the next attempt is due or ctx ends.
-func (b *backoff) pause(ctx context.Context) {
+// Wait waits until the next attempt is due or ctx ends.
+func (b *Pauses) Wait(ctx context.Context) {
 	b.next = min(max(2*b.next, firstPause), maxPause)
 	timer := time.NewTimer(b.next - rand.N(b.next/2))
 	defer timer.Stop()

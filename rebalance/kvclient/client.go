@@ -1,0 +1,385 @@
+// Package kvclient reads and writes the documents of a bucket, each on the node that is active for it. It follows the map that the
+// manager publishes on the nodes, so it needs no manager, and goes on through rebalances and failovers.
+//
+// It is small: documents of the default collection, with plain writes. For more, use [Client.Do] or one of Couchbase's SDKs.
+package kvclient
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/backoff"
+)
+
+const (
+	// attemptLimit is how long a request may stay unanswered before its connection is closed.
+	attemptLimit = 10 * time.Second
+	// defaultTimeout outlasts a few such attempts.
+	defaultTimeout = 30 * time.Second
+)
+
+// Options say how to reach a bucket.
+type Options struct {
+	Bucket string
+	// Seeds are the host:port of some nodes; one that answers is enough. If they are the nodes' external addresses, so are all that the
+	// client uses.
+	Seeds []string
+	// Credentials, TLS, Mechanisms, AllowPlainAuth and Dial are as in [kv.Endpoint].
+	Credentials    kv.Credentials
+	TLS            *tls.Config
+	Mechanisms     []kv.Mechanism
+	AllowPlainAuth bool
+	Dial           func(ctx context.Context, network, addr string) (net.Conn, error)
+	// Timeout limits each operation with all its attempts; 0 means 30 s.
+	Timeout time.Duration
+	// Log hears of connections that are made and lost; nil discards that.
+	Log *slog.Logger
+}
+
+// Format shows the bucket, the user and the seeds for every verb, never the password.
+func (o Options) Format(f fmt.State, _ rune) {
+	fmt.Fprintf(f, "client of %q (%v, %v)", o.Bucket, o.Credentials, o.Seeds)
+}
+
+// Client has one connection per node. Safe for concurrent use.
+//
+// An operation is tried again as long as nodes say that they have not executed it, or cannot be reached. If a node refuses it for good,
+// errors.Is finds the status, such as [mcbp.StatusKeyNotFound].
+type Client struct {
+	opts *Options // has the password; a pointer, because formatting does not follow it
+	// late is why an operation ends when its time is up.
+	late error
+
+	// mu guards the fields below. It is never held while waiting for a node.
+	mu sync.Mutex
+	// newest is the newest map seen, raw its text; nil before the first.
+	newest *Map
+	raw    []byte
+	nodes  map[string]*kv.Session
+	closed bool
+
+	// fetching admits one goroutine at a time to fetch a map.
+	fetching chan struct{}
+}
+
+// UnansweredError is a write that was sent but not answered: it may have been executed, may still be, or may be lost.
+type UnansweredError struct{ Err error }
+
+func (e *UnansweredError) Error() string { return fmt.Sprintf("write was not answered: %v", e.Err) }
+
+func (e *UnansweredError) Unwrap() error { return e.Err }
+
+// ErrClosed is returned by a closed [Client].
+var ErrClosed = errors.New("client is closed")
+
+// New makes a client that connects on first use.
+func New(o Options) *Client {
+	o.Seeds, o.Timeout = slices.Clone(o.Seeds), cmp.Or(o.Timeout, defaultTimeout)
+	return &Client{
+		opts: &o, late: fmt.Errorf("%w after %v", context.DeadlineExceeded, o.Timeout),
+		nodes: map[string]*kv.Session{}, fetching: make(chan struct{}, 1),
+	}
+}
+
+// Close closes all connections. Requests in flight fail.
+func (c *Client) Close() {
+	c.mu.Lock()
+	c.closed = true
+	nodes := c.nodes
+	c.nodes = nil
+	c.mu.Unlock()
+	for _, node := range nodes {
+		_ = node.Close() // never fails
+	}
+}
+
+// Get reads a document.
+func (c *Client) Get(ctx context.Context, key string) (item kv.Item, err error) {
+	err = c.follow(ctx, key, true, func(ctx context.Context, node *kv.Client, vb uint16) (err error) {
+		item, err = node.Get(ctx, vb, key)
+		return err
+	})
+	return item, err
+}
+
+// Set writes a document and returns its new CAS. If item.CAS is not 0, the document must still have it.
+func (c *Client) Set(ctx context.Context, key string, item kv.Item) (cas uint64, err error) {
+	err = c.Do(ctx, key, func(ctx context.Context, node *kv.Client, vb uint16) error {
+		token, err := node.Set(ctx, vb, key, item.Value, item.CAS, item.Flags, 0)
+		cas = token.CAS
+		return err
+	})
+	return cas, err
+}
+
+// Delete deletes a document. If cas is not 0, the document must still have it.
+func (c *Client) Delete(ctx context.Context, key string, cas uint64) error {
+	return c.Do(ctx, key, func(ctx context.Context, node *kv.Client, vb uint16) error {
+		_, err := node.Delete(ctx, vb, key, cas)
+		return err
+	})
+}
+
+// Do runs one request about a document on its active node. It never repeats a request that may have been executed: then it fails with
+// an *[UnansweredError], as Set and Delete do.
+func (c *Client) Do(ctx context.Context, key string, request func(ctx context.Context, node *kv.Client, vb uint16) error) error {
+	return c.follow(ctx, key, false, request)
+}
+
+// follow runs op on the active node of the key's vbucket, and again on the new one if the map has changed. With repeat,
+// an unanswered op is retried.
+//
+// If the active refuses and no newer map is known, the next attempt goes to the node that the vbucket is moving to. That one may have
+// taken over just when the manager was lost, which then can't publish it.
+func (c *Client) follow(ctx context.Context, key string, repeat bool, op func(context.Context, *kv.Client, uint16) error) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, c.opts.Timeout, c.late)
+	defer cancel()
+	var pauses backoff.Pauses
+	var last error
+	for refused := false; ctx.Err() == nil; {
+		m, err := c.Map(ctx)
+		if err != nil {
+			return err
+		}
+		vb := m.VBucketOf(key)
+		addr, ok := m.Active(vb)
+		next, moving := m.next(vb)
+		forward := refused && moving
+		if forward {
+			addr, ok = next, true
+		}
+		refused = false
+		if ok {
+			err = c.attempt(ctx, addr, func(ctx context.Context, node *kv.Client) error { return op(ctx, node, vb) })
+		} else {
+			err = fmt.Errorf("vbucket %d has no active", vb)
+		}
+		var status *kv.StatusError
+		var unanswered *UnansweredError
+		switch {
+		case err == nil, errors.Is(err, ErrClosed), errors.As(err, &unanswered) && !repeat:
+			return err
+		case unanswered != nil:
+			err = unanswered.Err
+		case errors.As(err, new(*kv.ConnectError)), !errors.As(err, &status):
+			c.refresh(ctx, m, c.anyNode(m))
+		case status.Status == mcbp.StatusNotMyVBucket:
+			_ = c.adopt(status.Config, addr) // it need not come with one
+			if c.passed(m) || c.refresh(ctx, m, addr) || c.refresh(ctx, m, c.anyNode(m)) {
+				last = err
+				continue
+			}
+			refused = !forward
+		case !status.Status.Temporary() && status.Status != mcbp.StatusNoBucket:
+			return err
+		}
+		if last == nil || ctx.Err() == nil || status != nil { // an attempt that was cut off says nothing new
+			last = err
+		}
+		pauses.Wait(ctx)
+	}
+	return gaveUp(ctx, fmt.Sprintf("document %q", key), last)
+}
+
+// gaveUp is the error of an operation whose time ran out.
+func gaveUp(ctx context.Context, what string, last error) error {
+	if last == nil || errors.Is(last, context.Cause(ctx)) {
+		return fmt.Errorf("%s: %w", what, context.Cause(ctx))
+	}
+	return fmt.Errorf("%s: %w; the last answer: %w", what, context.Cause(ctx), last)
+}
+
+// attempt runs op on a node. If op fails without an answer, the error is an *[UnansweredError].
+func (c *Client) attempt(ctx context.Context, addr string, op func(context.Context, *kv.Client) error) error {
+	session, err := c.session(addr)
+	if err != nil {
+		return err
+	}
+	connecting, cancel := context.WithTimeout(ctx, attemptLimit)
+	defer cancel()
+	node, err := session.Client(connecting)
+	if err != nil {
+		return err
+	}
+	asking, cancel := context.WithTimeout(ctx, attemptLimit)
+	defer cancel()
+	if err = op(asking, node); err == nil || errors.As(err, new(*kv.StatusError)) {
+		return err
+	}
+	if asking.Err() != nil && ctx.Err() == nil {
+		session.Reset()
+	}
+	return &UnansweredError{Err: err}
+}
+
+func (c *Client) session(addr string) (*kv.Session, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed {
+		return nil, ErrClosed
+	}
+	if o := c.opts; c.nodes[addr] == nil {
+		c.nodes[addr] = kv.NewSession(kv.Endpoint{
+			Node: addr, Addr: addr, Credentials: o.Credentials, TLS: o.TLS, Mechanisms: o.Mechanisms, AllowPlainAuth: o.AllowPlainAuth, Dial: o.Dial,
+		}, o.Bucket, o.Log)
+	}
+	return c.nodes[addr], nil
+}
+
+// Batch sends requests of the same command, each to the active node of its key, and returns the answers in the same order. That costs a
+// fraction of as many single operations, but nothing is tried again: an answer may be NOT_MY_VBUCKET, and one that did not come is nil.
+// It sets the vbuckets of the requests.
+func (c *Client) Batch(ctx context.Context, requests []mcbp.Packet) ([]mcbp.Frame, error) {
+	m, err := c.Map(ctx)
+	if err != nil {
+		return nil, err
+	}
+	numbers := map[string][]int{} // of the requests, by node
+	for i := range requests {
+		requests[i].VBucket = m.VBucketOf(string(requests[i].Key))
+		if addr, ok := m.Active(requests[i].VBucket); ok {
+			numbers[addr] = append(numbers[addr], i)
+		}
+	}
+	answers := make([]mcbp.Frame, len(requests))
+	for addr, mine := range numbers {
+		some := make([]mcbp.Packet, len(mine))
+		for at, i := range mine {
+			some[at] = requests[i]
+		}
+		_ = c.attempt(ctx, addr, func(ctx context.Context, node *kv.Client) error { // the answers stay nil
+			all, err := node.DoAll(ctx, some)
+			for at, answer := range all {
+				answers[mine[at]] = answer
+				if answer.Status() == mcbp.StatusNotMyVBucket {
+					_ = c.adopt(answer.Value(), addr) // it need not come with one
+				}
+			}
+			return err
+		})
+	}
+	return answers, nil
+}
+
+// Map returns the newest map that the client has seen. It fails at once if no seed will ever give it the first one, as with a wrong
+// password.
+func (c *Client) Map(ctx context.Context) (*Map, error) {
+	if m, err := c.latest(); m != nil || err != nil {
+		return m, err
+	}
+	if len(c.opts.Seeds) == 0 {
+		return nil, errors.New("kvclient: Options.Seeds is empty")
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, c.opts.Timeout, c.late)
+	defer cancel()
+	var pauses backoff.Pauses
+	var last error
+	for ; ctx.Err() == nil; pauses.Wait(ctx) {
+		hopeless := true
+		for _, seed := range c.opts.Seeds {
+			err := c.fetch(ctx, nil, seed)
+			if m, err := c.latest(); m != nil || err != nil {
+				return m, err
+			}
+			hopeless = hopeless && errors.As(err, new(*kv.ConnectError)) && !kv.MayReturn(err)
+			if ctx.Err() == nil && (last == nil || !isDial(err)) { // a node that answers says more than one that doesn't
+				last = err
+			}
+		}
+		if hopeless {
+			return nil, last
+		}
+	}
+	return nil, gaveUp(ctx, fmt.Sprintf("the map of bucket %q", c.opts.Bucket), last)
+}
+
+func isDial(err error) bool {
+	var failed *kv.ConnectError
+	return errors.As(err, &failed) && failed.Step == kv.StepDial
+}
+
+func (c *Client) latest() (*Map, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed {
+		return nil, ErrClosed
+	}
+	return c.newest, nil
+}
+
+// passed reports whether there is a newer map than old.
+func (c *Client) passed(old *Map) bool {
+	m, _ := c.latest() // a closed client has none
+	return m != nil && m.NewerThan(old)
+}
+
+// anyNode picks a random node, which may know a newer map. All nodes of an old one may be gone, so the seeds count too.
+func (c *Client) anyNode(m *Map) string {
+	addrs := append(m.Addrs(), c.opts.Seeds...)
+	return addrs[rand.IntN(len(addrs))]
+}
+
+// refresh asks a node for its map, and reports whether there is now a newer one than old. If not, the caller tries again anyway.
+func (c *Client) refresh(ctx context.Context, old *Map, addr string) bool {
+	_ = c.fetch(ctx, old, addr)
+	return c.passed(old)
+}
+
+// fetch asks a node for its map, unless there is a newer one than old by the time it is our turn.
+func (c *Client) fetch(ctx context.Context, old *Map, addr string) error {
+	err := c.attempt(ctx, addr, func(ctx context.Context, node *kv.Client) error {
+		select {
+		case c.fetching <- struct{}{}:
+			defer func() { <-c.fetching }()
+		case <-ctx.Done():
+			return nil // the connection is not to blame
+		}
+		if c.passed(old) {
+			return nil
+		}
+		raw, err := node.ClusterConfig(ctx)
+		if err != nil {
+			return err
+		}
+		return c.adopt(raw, addr)
+	})
+	if unanswered := (*UnansweredError)(nil); errors.As(err, &unanswered) {
+		return unanswered.Err
+	}
+	return err
+}
+
+// adopt keeps the map that the node at addr has sent, if it is newer.
+func (c *Client) adopt(raw []byte, addr string) error {
+	c.mu.Lock()
+	same := bytes.Equal(raw, c.raw)
+	c.mu.Unlock()
+	switch {
+	case len(raw) == 0:
+		return ErrNoMap
+	case same:
+		return nil
+	}
+	m, err := c.opts.parse(raw, addr)
+	if err != nil {
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if m.NewerThan(c.newest) {
+		c.newest, c.raw = m, raw
+	}
+	return nil
+}

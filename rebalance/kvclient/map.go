@@ -1,0 +1,131 @@
+package kvclient
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strconv"
+
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// Map says where the active of each vbucket is, as a node has published it. It never changes.
+type Map struct {
+	// Epoch and Rev order maps, Epoch first.
+	Epoch, Rev int64
+	// addrs are the nodes' addresses, indexed as in chains; "" if a node has no data service.
+	addrs []string
+	// chains has one chain per vbucket: indexes into addrs, -1 for undefined, the active first.
+	chains [][]int
+	// forward are the chains that a rebalance is moving to; nil if none runs.
+	forward [][]int
+}
+
+// ErrNoMap means that a node has no vbucket map: no manager has given it one for this bucket.
+var ErrNoMap = errors.New("the node has no map of the bucket")
+
+// published has the keys of a cluster configuration that matter here.
+type published struct {
+	Rev      int64 `json:"rev"`
+	RevEpoch int64 `json:"revEpoch"`
+	NodesExt []struct {
+		Hostname  string         `json:"hostname"`
+		Services  map[string]int `json:"services"`
+		Alternate struct {
+			External struct {
+				Hostname string         `json:"hostname"`
+				Ports    map[string]int `json:"ports"`
+			} `json:"external"`
+		} `json:"alternateAddresses"`
+	} `json:"nodesExt"`
+	Map struct {
+		Chains  [][]int `json:"vBucketMap"`
+		Forward [][]int `json:"vBucketMapForward"`
+	} `json:"vBucketServerMap"`
+}
+
+// parse reads the configuration that the node at from has sent.
+func (o *Options) parse(raw []byte, from string) (*Map, error) {
+	var doc published
+	if err := json.Unmarshal(raw, &doc); err != nil {
+		return nil, fmt.Errorf("cluster configuration: %w", err)
+	}
+	if len(doc.Map.Chains) == 0 {
+		return nil, ErrNoMap
+	}
+	m := &Map{Epoch: doc.RevEpoch, Rev: doc.Rev, addrs: o.addrs(&doc, from), chains: doc.Map.Chains, forward: doc.Map.Forward}
+	for _, chains := range [][][]int{m.chains, m.forward} {
+		for vb, chain := range chains {
+			for _, at := range chain {
+				if at < -1 || at >= len(m.addrs) {
+					return nil, fmt.Errorf("cluster configuration: vbucket %d names node %d of %d", vb, at, len(m.addrs))
+				}
+			}
+		}
+	}
+	return m, nil
+}
+
+// addrs lists the nodes by their external addresses if the seeds are such, else by their own.
+func (o *Options) addrs(doc *published, from string) []string {
+	service := "kv"
+	if o.TLS != nil {
+		service = "kvSSL"
+	}
+	sender, _, _ := net.SplitHostPort(from) // it has been dialled
+	join := func(host string, port int) string {
+		if port == 0 {
+			return ""
+		}
+		if host == "" || host == "$HOST" {
+			host = sender
+		}
+		return net.JoinHostPort(host, strconv.Itoa(port))
+	}
+	var own, external []string
+	outside := false
+	for _, node := range doc.NodesExt {
+		other := node.Alternate.External
+		inner := join(node.Hostname, node.Services[service])
+		outer := join(cmp.Or(other.Hostname, node.Hostname), cmp.Or(other.Ports[service], node.Services[service]))
+		own, external = append(own, inner), append(external, outer)
+		outside = outside || outer != inner && slices.Contains(o.Seeds, outer)
+	}
+	if outside {
+		return external
+	}
+	return own
+}
+
+// NewerThan reports whether m was published after old; nil is older than all.
+func (m *Map) NewerThan(old *Map) bool {
+	return old == nil || cmp.Or(cmp.Compare(m.Epoch, old.Epoch), cmp.Compare(m.Rev, old.Rev)) > 0
+}
+
+// VBuckets is the number of vbuckets.
+func (m *Map) VBuckets() int { return len(m.chains) }
+
+// VBucketOf returns the vbucket of a document.
+func (m *Map) VBucketOf(key string) uint16 { return vbmap.VBucketOf(key, len(m.chains)) }
+
+// Active is the address of the node that is active for vb; false if there is none now.
+func (m *Map) Active(vb uint16) (addr string, ok bool) { return m.first(m.chains, vb) }
+
+// next is the address of the node that a rebalance will make active for vb; false if none runs.
+func (m *Map) next(vb uint16) (addr string, ok bool) { return m.first(m.forward, vb) }
+
+func (m *Map) first(chains [][]int, vb uint16) (addr string, ok bool) {
+	if int(vb) >= len(chains) || len(chains[vb]) == 0 || chains[vb][0] < 0 {
+		return "", false
+	}
+	addr = m.addrs[chains[vb][0]]
+	return addr, addr != ""
+}
+
+// Addrs are the addresses of all nodes with the data service.
+func (m *Map) Addrs() []string {
+	return slices.DeleteFunc(slices.Clone(m.addrs), func(addr string) bool { return addr == "" })
+}
