@@ -53,7 +53,7 @@ func (p *clientPort) open(ctx context.Context) (*mgmt.Server, error) {
 		_, port, _ := net.SplitHostPort(listener.Addr().String())
 		told = net.JoinHostPort(cmp.Or(host, loopbackHost), port)
 	}
-	p.publisher.Management = told
+	p.publisher.Management, p.publisher.External = told, m.External
 	host, _, _ := net.SplitHostPort(told)
 	p.nodes.Logs.Part("management").Info("management_port", "addr", listener.Addr(), "told", told)
 	return mgmt.Start(listener, encrypt, host, p, p.nodes.Logs.Part("management")), nil

@@ -51,7 +51,8 @@ func fixedFields(c *Config, other *Config) (fields []string) {
 		{"Peers", (c.Peers == nil) == (other.Peers == nil)},
 		{"Limits", c.Limits == other.Limits},
 		{"Connections", c.Connections == other.Connections},
-		{"Management", mine.Listen == others.Listen && mine.Advertise == others.Advertise && mine.Disabled == others.Disabled && (mine.TLS == nil) == (others.TLS == nil)},
+		{"Management", mine.Listen == others.Listen && mine.Advertise == others.Advertise && mine.External == others.External &&
+			mine.Disabled == others.Disabled && (mine.TLS == nil) == (others.TLS == nil)},
 		{"EventLog", c.EventLog == other.EventLog},
 		{"Seed", c.Seed == other.Seed},
 	} {
@@ -118,5 +119,5 @@ func (c *Cluster) followNodes(ctx context.Context, config Config) error {
 
 // replaceNode changes a member to match a configuration.
 func (c *Cluster) replaceNode(ctx context.Context, node Node) error {
-	return c.EditNode(ctx, node.Name, NodeEdit{Addr: node.Addr, Group: &node.Group, Weight: &node.Weight, Agent: &node.Agent})
+	return c.EditNode(ctx, node.Name, NodeEdit{Addr: node.Addr, Group: &node.Group, Weight: &node.Weight, Agent: &node.Agent, External: &node.External})
 }

@@ -169,6 +169,8 @@ type Management struct {
 	// Disabled opens no port. Maps then name port 8091 of each node, and 18091 with TLS, where something else has to
 	// answer.
 	Disabled bool
+	// External is the host:port for clients that use the external addresses of the nodes; empty means the one that all others get.
+	External string
 }
 
 // ManagementError means that a [Management] cannot be used.

@@ -72,6 +72,8 @@ type NodeEdit struct {
 	Weight *int    `json:"weight,omitempty"`
 	// Agent is as in [Node]. Changing it restarts the replications into the node at the new agent. Empty moves them into this process.
 	Agent *string `json:"agent,omitempty"`
+	// External is as in [Node]. Empty removes it.
+	External *string `json:"external,omitempty"`
 }
 
 // AnotherEngineError refuses a new address because the KV engine there is not this node's.

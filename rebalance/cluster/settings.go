@@ -19,6 +19,9 @@ type Node struct {
 	// Agent is the host:port of the node's agent, which does all replication into the node and makes all changes to it. If empty, this
 	// process does both.
 	Agent string `json:"agent,omitempty"`
+	// External is the host:port of its KV service for clients that cannot reach Addr, such as those outside a network of containers. Maps
+	// have it as the alternate address "external". The manager itself never uses it.
+	External string `json:"external,omitempty"`
 }
 
 // BucketConfig describes a bucket to rebalance.Cluster.CreateBucket.

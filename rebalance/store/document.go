@@ -45,6 +45,8 @@ type ClientInfo struct {
 	Capabilities []string `json:"capabilities,omitempty"`
 	// Management is the host:port at which a manager serves clients; empty if none does.
 	Management string `json:"management,omitempty"`
+	// External is the same for clients in another network; empty if there is no difference.
+	External string `json:"external,omitempty"`
 }
 
 // Clone returns a deep copy of d.

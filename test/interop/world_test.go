@@ -39,6 +39,8 @@ type world struct {
 	leave func()
 	// chains is the map of nodes that run on their own.
 	chains vbmap.Map
+	// outside replaces the addresses with which clients begin.
+	outside []string
 }
 
 // newWorld starts n0, n1, n2 and n3; the bucket is on the first three.
@@ -88,6 +90,9 @@ func newManagedWorld(t *testing.T, manage func(*rebalance.Config), change ...fun
 
 // seeds returns the addresses of the nodes that have the bucket from the start.
 func (w *world) seeds() []string {
+	if w.outside != nil {
+		return w.outside
+	}
 	return []string{w.nodes["n0"].Addr(), w.nodes["n1"].Addr(), w.nodes["n2"].Addr()}
 }
 

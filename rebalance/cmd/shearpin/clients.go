@@ -65,16 +65,17 @@ type (
 	nodesCommand struct {
 		List   nodesListCommand   `cmd:"" default:"withargs" help:"Show the nodes of the cluster."`
 		Add    nodesAddCommand    `cmd:"" help:"Add a node; the next rebalance moves vbuckets to it."`
-		Edit   nodesEditCommand   `cmd:"" help:"Change the address, server group, weight or agent of a node."`
+		Edit   nodesEditCommand   `cmd:"" help:"Change the addresses, server group, weight or agent of a node."`
 		Remove nodesRemoveCommand `cmd:"" help:"Remove a node that holds no data any more."`
 	}
 	nodesListCommand struct{ managerFlags }
 	nodesAddCommand  struct {
 		managerFlags
 
-		Node  string `arg:"" placeholder:"NAME=ADDR[,GROUP]" help:"The node: NAME=ADDR[,GROUP]."`
-		Agent string `placeholder:"HOST:PORT" help:"The agent beside the node. Without one the manager replicates into it."`
-		node  rebalance.Node
+		Node     string `arg:"" placeholder:"NAME=ADDR[,GROUP]" help:"The node: NAME=ADDR[,GROUP]."`
+		Agent    string `placeholder:"HOST:PORT" help:"The agent beside the node. Without one the manager replicates into it."`
+		External string `placeholder:"HOST:PORT" help:"Its address for clients that cannot reach the other one, such as those outside its containers."`
+		node     rebalance.Node
 	}
 	nodesRemoveCommand struct {
 		managerFlags
@@ -264,7 +265,7 @@ func (c *nodesAddCommand) validate() (err error) {
 		return err
 	}
 	c.node, err = parseNode("node", c.Node)
-	c.node.Agent = c.Agent
+	c.node.Agent, c.node.External = c.Agent, c.External
 	return err
 }
 

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,18 +16,19 @@ import (
 type nodesEditCommand struct {
 	managerFlags
 
-	Names  []string `arg:"" name:"name" help:"The node. Without flags, NAME=HOST:PORT for each node that has moved: all are changed at once, so that they can exchange their addresses."`
-	Addr   string   `placeholder:"HOST:PORT" help:"Where the node is now. It must be up, with the same data."`
-	Group  *string  `help:"Its server group; empty for none. The next rebalance moves copies."`
-	Weight *int     `help:"Its share of the copies relative to other nodes. The next rebalance moves copies."`
-	Agent  *string  `placeholder:"HOST:PORT" help:"The agent beside the node, which replicates into it from now on; empty for the manager itself."`
+	Names    []string `arg:"" name:"name" help:"The node. Without flags, NAME=HOST:PORT for each node that has moved: all are changed at once, so that they can exchange their addresses."`
+	Addr     string   `placeholder:"HOST:PORT" help:"Where the node is now. It must be up, with the same data."`
+	Group    *string  `help:"Its server group; empty for none. The next rebalance moves copies."`
+	Weight   *int     `help:"Its share of the copies relative to other nodes. The next rebalance moves copies."`
+	Agent    *string  `placeholder:"HOST:PORT" help:"The agent beside the node, which replicates into it from now on; empty for the manager itself."`
+	External *string  `placeholder:"HOST:PORT" help:"Its address for clients that cannot reach --addr; empty for none."`
 
 	// moved are the nodes without flags.
 	moved map[string]rebalance.NodeEdit
 }
 
 func (c *nodesEditCommand) edit() rebalance.NodeEdit {
-	return rebalance.NodeEdit{Addr: c.Addr, Group: c.Group, Weight: c.Weight, Agent: c.Agent}
+	return rebalance.NodeEdit{Addr: c.Addr, Group: c.Group, Weight: c.Weight, Agent: c.Agent, External: c.External}
 }
 
 func (c *nodesEditCommand) validate() error {
@@ -35,7 +37,7 @@ func (c *nodesEditCommand) validate() error {
 	}
 	if c.edit() != (rebalance.NodeEdit{}) {
 		if len(c.Names) > 1 {
-			return errors.New("--addr, --group, --weight and --agent are for one node; use NAME=HOST:PORT to move several")
+			return errors.New("--addr, --external, --group, --weight and --agent are for one node; use NAME=HOST:PORT to move several")
 		}
 		return c.managerFlags.validate()
 	}
@@ -43,7 +45,7 @@ func (c *nodesEditCommand) validate() error {
 	for _, arg := range c.Names {
 		i := strings.LastIndexByte(arg, '=')
 		if i < 0 {
-			return errors.New("nothing to change: use --addr, --group, --weight or --agent")
+			return errors.New("nothing to change: use --addr, --external, --group, --weight or --agent")
 		}
 		c.moved[arg[:i]] = rebalance.NodeEdit{Addr: arg[i+1:]}
 	}
@@ -72,6 +74,9 @@ func (c *nodesEditCommand) run(_ []string, s streams) int {
 			screen.Step(fmt.Sprintf("its agent at %s replicates into it", *c.Agent))
 		case c.Agent != nil:
 			screen.Step("the manager replicates into it")
+		}
+		if c.External != nil {
+			screen.Step("clients outside reach it at " + cmp.Or(member.External, member.Addr))
 		}
 		if c.Group != nil || c.Weight != nil {
 			screen.Step("the next rebalance moves copies")

@@ -164,14 +164,17 @@ func UnknownAddr(addr string) Advice {
 	return Advice{"Add it to the configuration, or here", command("nodes add") + " NAME=" + word(addr)}
 }
 
-// NotMember is for a node that is only in the configuration. group and agent may be empty.
-func NotMember(name, addr, group, agent string) Advice {
+// NotMember is for a node that is only in the configuration. group, agent and external may be empty.
+func NotMember(name, addr, group, agent, external string) Advice {
 	if group != "" {
 		addr += "," + group
 	}
 	line := command("nodes add") + " " + word(name) + "=" + word(addr)
 	if agent != "" {
 		line += " --agent " + word(agent)
+	}
+	if external != "" {
+		line += " --external " + word(external)
 	}
 	return Advice{"Remove it from the configuration, or add it", line}
 }

@@ -413,7 +413,7 @@ func (t *Members) ClientNodes() []publish.Node {
 	defer t.mu.RUnlock()
 	nodes := make([]publish.Node, len(t.list))
 	for i, m := range t.list {
-		nodes[i] = publish.Node{Name: m.Name, Addr: m.Addr, Active: m.Membership == cluster.Active}
+		nodes[i] = publish.Node{Name: m.Name, Addr: m.Addr, External: m.External, Active: m.Membership == cluster.Active}
 	}
 	return nodes
 }
@@ -456,9 +456,9 @@ type FormerAgent struct {
 	Agent string `json:"agent"`
 }
 
-// SetNode changes a member, and records whether its address has changed.
+// SetNode changes a member, and records whether an address has changed.
 func (d *ClusterDocument) SetNode(i int, node cluster.Node) {
-	if d.Members[i].Addr != node.Addr {
+	if d.Members[i].Addr != node.Addr || d.Members[i].External != node.External {
 		d.Moved = lists.Union(d.Moved, []string{node.Name})
 	}
 	d.SetAgent(node.Name, d.Members[i].Agent, node.Agent)

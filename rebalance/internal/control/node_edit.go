@@ -33,6 +33,7 @@ func (c *Control) EditNode(ctx context.Context, name string, edit cluster.NodeEd
 // EditNodes implements Cluster.EditNodes.
 func (c *Control) EditNodes(ctx context.Context, edits map[string]cluster.NodeEdit) error {
 	var moves nodeMoves
+	external := false
 	for _, name := range lists.SortedKeys(edits) {
 		member, ok := c.Members.Member(name)
 		if !ok {
@@ -42,16 +43,36 @@ func (c *Control) EditNodes(ctx context.Context, edits map[string]cluster.NodeEd
 		if err := c.Members.Check(edited); err != nil {
 			return err
 		}
+		external = external || edited.External != member.External
 		if edited.Addr != member.Addr || edited.Agent != member.Agent {
 			moves = append(moves, nodeMove{member.Node, edited})
 		}
 	}
+	var err error
 	if len(moves) == 0 {
-		return c.saveNodes(ctx, edits)
+		err = c.saveNodes(ctx, edits)
+	} else {
+		err = c.Exclusively(ctx, "move "+strings.Join(moves.names(), ", "), func(ctx context.Context) error {
+			return c.moveNodes(ctx, moves, edits)
+		})
 	}
-	return c.Exclusively(ctx, "move "+strings.Join(moves.names(), ", "), func(ctx context.Context) error {
-		return c.moveNodes(ctx, moves, edits)
-	})
+	if err != nil || !external {
+		return err
+	}
+	return c.republish(ctx)
+}
+
+// republish tells clients of new external addresses. Nothing else depends on them.
+func (c *Control) republish(ctx context.Context) error {
+	if err := c.Members.AnnounceMoves(ctx, c.Buckets.Buckets); err != nil {
+		return err
+	}
+	docs, err := c.Buckets.List(ctx)
+	for _, doc := range docs {
+		c.Buckets.Changed(doc.Name)
+	}
+	c.Publisher.Changed(publish.NodeList)
+	return err
 }
 
 // nodeMove is a node with another address, or another agent.
@@ -89,6 +110,9 @@ func editOf(e cluster.NodeEdit, n cluster.Node) cluster.Node {
 	}
 	if e.Agent != nil {
 		n.Agent = *e.Agent
+	}
+	if e.External != nil {
+		n.External = *e.External
 	}
 	return n
 }

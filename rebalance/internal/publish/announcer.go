@@ -93,7 +93,7 @@ func (p *Publisher) announceOne(ctx context.Context, bucket string) {
 // announce updates the capabilities and the manager's address for clients, and publishes the map if they have changed.
 func (p *Publisher) announce(ctx context.Context, doc store.BucketDoc) error {
 	told := p.Clients(ctx, doc.Name, doc.Clients.Capabilities, doc.Servers)
-	if slices.Equal(told.Capabilities, doc.Clients.Capabilities) && told.Management == doc.Clients.Management {
+	if slices.Equal(told.Capabilities, doc.Clients.Capabilities) && managerOf(told) == managerOf(doc.Clients) {
 		return nil
 	}
 	changed, err := p.Buckets.Update(ctx, doc.Name, func(d *store.BucketDoc) error {
@@ -120,7 +120,7 @@ func (p *Publisher) Clients(ctx context.Context, bucket string, earlier, servers
 	if failed != nil {
 		p.log(announcerName, "bucket", bucket).Debug("features_not_asked", "err", failed)
 	}
-	return store.ClientInfo{Capabilities: commonCapabilities(earlier, servers, answers), Management: p.Management}
+	return store.ClientInfo{Capabilities: commonCapabilities(earlier, servers, answers), Management: p.Management, External: p.External}
 }
 
 // tellGuests sends the map of a bucket, or the list of nodes, to active members that do not serve it, because clients may connect to any

@@ -1,6 +1,7 @@
 package publish
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"net"
@@ -60,7 +61,19 @@ type configNode struct {
 type configNodeExt struct {
 	Hostname string         `json:"hostname,omitempty"`
 	Services map[string]int `json:"services"`
+	// Alternate has the addresses for other networks, by their names.
+	Alternate map[string]alternate `json:"alternateAddresses,omitempty"`
 }
+
+type alternate struct {
+	Hostname string         `json:"hostname"`
+	Ports    map[string]int `json:"ports"`
+}
+
+// manager is where the manager serves clients: zero if it does not. external may be empty.
+type manager struct{ addr, external string }
+
+func managerOf(c store.ClientInfo) manager { return manager{c.Management, c.External} }
 
 // nodeListJSON is the configuration for clients without a bucket.
 type nodeListJSON struct {
@@ -102,7 +115,7 @@ func (c bucketMap) config() (configJSON, error) {
 		out.Capabilities = unaskedCapabilities
 	}
 	var err error
-	if out.NodesExt, err = configNodesExt(c.Servers, c.TLS, c.Clients.Management); err != nil {
+	if out.NodesExt, err = configNodesExt(c.Servers, c.TLS, managerOf(c.Clients)); err != nil {
 		return out, err
 	}
 	for i, server := range c.Servers {
@@ -123,12 +136,33 @@ func (c bucketMap) config() (configJSON, error) {
 	return out, nil
 }
 
-// configNodesExt returns the list of nodes, followed by an entry for the manager, if it serves clients. The manager has no data, so it is
+// configNodesExt returns the list of nodes with their external addresses, if there are any. Then all get one, if need be their own:
+// clients skip nodes without, and would take the wrong ones for the indices in the map.
+func configNodesExt(nodes []Node, tls bool, m manager) ([]configNodeExt, error) {
+	list, err := listNodes(nodes, tls, m.addr)
+	if err != nil || m.external == "" && !slices.ContainsFunc(nodes, func(n Node) bool { return n.External != "" }) {
+		return list, err
+	}
+	nodes = slices.Clone(nodes)
+	for i, node := range nodes {
+		nodes[i].Addr = cmp.Or(node.External, node.Addr)
+	}
+	outside, err := listNodes(nodes, tls, cmp.Or(m.external, m.addr))
+	if err != nil {
+		return nil, err
+	}
+	for i := range list {
+		list[i].Alternate = map[string]alternate{"external": {outside[i].Hostname, outside[i].Services}}
+	}
+	return list, nil
+}
+
+// listNodes returns the list of nodes, followed by an entry for the manager, if it serves clients. The manager has no data, so it is
 // in no other list.
 //
 // The Java SDK identifies nodes by host and management port, and rejects lists where a node has none. If the manager answers for all nodes,
 // each node's data port is also listed as its management port, of the kind (plain or TLS) that clients of this cluster do not use.
-func configNodesExt(nodes []Node, tls bool, management string) ([]configNodeExt, error) {
+func listNodes(nodes []Node, tls bool, management string) ([]configNodeExt, error) {
 	data, answering, naming := "kv", "mgmt", "mgmtSSL"
 	if tls {
 		data, answering, naming = "kvSSL", naming, answering
@@ -168,8 +202,8 @@ func hostAndPort(addr string) (host string, port int, err error) {
 }
 
 // encodeNodeList returns the configuration without a bucket.
-func encodeNodeList(revision int64, nodes []Node, tls bool, management string) ([]byte, error) {
-	list, err := configNodesExt(nodes, tls, management)
+func encodeNodeList(revision int64, nodes []Node, tls bool, m manager) ([]byte, error) {
+	list, err := configNodesExt(nodes, tls, m)
 	if err != nil {
 		return nil, err
 	}
@@ -267,6 +301,8 @@ func named(table [][]int, servers []string) (vbmap.Map, error) {
 // Node is a KV node as clients see it.
 type Node struct {
 	Name, Addr string
+	// External is its address in another network, or empty.
+	External string
 	// Active nodes may hold data.
 	Active bool
 }
@@ -282,7 +318,7 @@ type config struct {
 	// addresses are the servers' addresses. They are only set for the list of nodes.
 	addresses []string
 	// management is the manager's address for clients.
-	management string
+	management manager
 	// byBucket has the servers of each bucket. It is only set for the list of nodes.
 	byBucket map[string][]string
 }

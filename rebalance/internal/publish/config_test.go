@@ -44,11 +44,29 @@ func TestClusterConfigOfNodesWithTLS(t *testing.T) {
 	require.NoError(t, json.Unmarshal(text, &parsed))
 	assert.Equal(t, map[string]int{"kvSSL": 5001, "mgmt": 8091, "mgmtSSL": 18091}, parsed.NodesExt[0].Services)
 	assert.Equal(t, []configNode{{"127.0.0.1:8091", map[string]int{}}, {"[::1]:8091", map[string]int{}}}, parsed.Nodes)
-	text, err = encodeNodeList(7, someConfig().Servers, true, "")
+	text, err = encodeNodeList(7, someConfig().Servers, true, manager{})
 	require.NoError(t, err)
 	var list nodeListJSON
 	require.NoError(t, json.Unmarshal(text, &list))
 	assert.Equal(t, parsed.NodesExt, list.NodesExt)
+}
+
+// Clients outside skip entries without an external address, and the indices of the map would then name the wrong nodes.
+func TestOneExternalAddressGivesAllEntriesOne(t *testing.T) {
+	c := someConfig()
+	c.Servers[1].External, c.Clients.Management = "gate:6000", "m:8091"
+	config, err := c.config()
+	require.NoError(t, err)
+	var external []alternate
+	for _, entry := range config.NodesExt {
+		external = append(external, entry.Alternate["external"])
+	}
+	assert.Equal(t, []alternate{
+		{"127.0.0.1", map[string]int{"kv": 5001, "mgmtSSL": 5001}},
+		{"gate", map[string]int{"kv": 6000, "mgmtSSL": 6000}},
+		{"m", map[string]int{"mgmt": 8091}},
+	}, external)
+	assert.Equal(t, []string{"127.0.0.1:5001", "[::1]:5000"}, config.VBuckets.Servers, "a lost store is made from these")
 }
 
 func TestClusterConfigTellsOfTheTarget(t *testing.T) {
@@ -77,12 +95,12 @@ func TestClusterConfigRefusesStrangers(t *testing.T) {
 }
 
 func TestTheListOfNodesIsWhatClientsNeed(t *testing.T) {
-	text, err := encodeNodeList(7, someConfig().Servers, false, "")
+	text, err := encodeNodeList(7, someConfig().Servers, false, manager{})
 	require.NoError(t, err)
 	assert.JSONEq(t, `{"rev": 7, "revEpoch": 1, "nodesExt": [
 		{"hostname": "127.0.0.1", "services": {"kv": 5001, "mgmt": 8091}}, {"hostname": "::1", "services": {"kv": 5000, "mgmt": 8091}}
 	]}`, string(text))
-	_, err = encodeNodeList(7, []Node{{Name: "n1", Addr: "nowhere"}}, false, "")
+	_, err = encodeNodeList(7, []Node{{Name: "n1", Addr: "nowhere"}}, false, manager{})
 	require.ErrorContains(t, err, "node n1: ")
 }
 
@@ -102,13 +120,13 @@ func TestTheMapNamesWhereTheManagerAnswers(t *testing.T) {
 			data, answering, naming = "kvSSL", "mgmtSSL", "mgmt"
 		}
 		want := []configNodeExt{
-			{"127.0.0.1", map[string]int{data: 5001, naming: 5001}},
-			{"::1", map[string]int{data: 5000, naming: 5000}},
-			{"manager.example", map[string]int{answering: 9100}},
+			{Hostname: "127.0.0.1", Services: map[string]int{data: 5001, naming: 5001}},
+			{Hostname: "::1", Services: map[string]int{data: 5000, naming: 5000}},
+			{Hostname: "manager.example", Services: map[string]int{answering: 9100}},
 		}
 		assert.Equal(t, want, parsed.NodesExt)
 		assert.Len(t, parsed.Nodes, 2, "it has no documents")
-		text, err = encodeNodeList(7, c.Servers, tls, c.Clients.Management)
+		text, err = encodeNodeList(7, c.Servers, tls, managerOf(c.Clients))
 		require.NoError(t, err)
 		var list nodeListJSON
 		require.NoError(t, json.Unmarshal(text, &list))

@@ -14,7 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Options configure a [Publisher]. All are required except Management.
+// Options configure a [Publisher]. All are required except Management and External.
 type Options struct {
 	System  *actors.System
 	Buckets *store.Buckets
@@ -30,9 +30,9 @@ type Options struct {
 	Limit time.Duration
 	// TLS means that nodes, and so clients, use TLS.
 	TLS bool
-	// Management is the host:port where the manager serves clients, empty if it does not.
-	Management string
-	Log        *slog.Logger
+	// Management is the host:port where the manager serves clients, empty if it does not. External is the same from another network.
+	Management, External string
+	Log                  *slog.Logger
 }
 
 // Guard says which nodes and buckets to leave alone, because they belong to another cluster or have a newer map than the store.
@@ -155,7 +155,7 @@ func (p *Publisher) read(ctx context.Context, bucket string) (config, error) {
 		Bucket: doc.Name, UUID: doc.UUID, Generation: int64(p.Generation()), Revision: int64(doc.Revision), Replicas: doc.Replicas,
 		Servers: servers, Map: doc.Map, Target: doc.Target, TLS: p.TLS, Clients: doc.Clients,
 	}.encode()
-	return config{revision: int64(doc.Revision), config: text, servers: doc.Servers, management: doc.Clients.Management}, err
+	return config{revision: int64(doc.Revision), config: text, servers: doc.Servers, management: managerOf(doc.Clients)}, err
 }
 
 // readList returns the list of nodes: the servers of all buckets, with the newest revision among them.
@@ -168,7 +168,7 @@ func (p *Publisher) readList(ctx context.Context) (ready config, err error) {
 	ready.byBucket = map[string][]string{}
 	for _, doc := range docs {
 		if revision := int64(doc.Revision); revision > ready.revision {
-			ready.revision, ready.management = revision, doc.Clients.Management
+			ready.revision, ready.management = revision, managerOf(doc.Clients)
 		}
 		ready.byBucket[doc.Name] = doc.Servers
 		for _, server := range doc.Servers {
@@ -180,7 +180,7 @@ func (p *Publisher) readList(ctx context.Context) (ready config, err error) {
 		if serving[node.Name] {
 			nodes = append(nodes, node)
 			ready.servers = append(ready.servers, node.Name)
-			ready.addresses = append(ready.addresses, node.Addr)
+			ready.addresses = append(ready.addresses, node.Addr, node.External)
 		}
 	}
 	ready.config, err = encodeNodeList(ready.revision, nodes, p.TLS, ready.management)

@@ -35,6 +35,9 @@ func CheckNode(n cluster.Node) error {
 			return &cluster.NodeError{Node: n.Name, Err: fmt.Errorf("its agent: %w", err)}
 		}
 	}
+	if err := checkTold(n.External); err != nil {
+		return &cluster.NodeError{Node: n.Name, Err: fmt.Errorf("its external address: %w", err)}
+	}
 	return nil
 }
 
@@ -266,14 +269,26 @@ func checkManagement(m cluster.Management, encrypted bool) error {
 			return wrong("Advertise", fmt.Errorf("is missing: clients cannot connect to %q", m.Listen))
 		}
 	}
-	if m.Advertise != "" {
-		host, port, err := net.SplitHostPort(m.Advertise)
-		if err != nil {
-			return wrong("Advertise", err)
-		}
-		if n, err := strconv.ParseUint(port, 10, 16); host == "" || err != nil || n == 0 {
-			return wrong("Advertise", fmt.Errorf("%q is not a host and a port from 1 to 65535", m.Advertise))
-		}
+	if err := checkTold(m.Advertise); err != nil {
+		return wrong("Advertise", err)
+	}
+	if err := checkTold(m.External); err != nil {
+		return wrong("External", err)
+	}
+	return nil
+}
+
+// checkTold checks an address that only clients use, if there is one. Nothing else would notice a mistake in it.
+func checkTold(addr string) error {
+	if addr == "" {
+		return nil
+	}
+	host, port, err := net.SplitHostPort(addr)
+	if err != nil {
+		return err
+	}
+	if n, err := strconv.ParseUint(port, 10, 16); host == "" || err != nil || n == 0 {
+		return fmt.Errorf("%q is not a host and a port from 1 to 65535", addr)
 	}
 	return nil
 }

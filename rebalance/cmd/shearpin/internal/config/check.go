@@ -228,7 +228,7 @@ func (k *checker) nodes() {
 	if len(k.c.Nodes) == 0 {
 		k.wrongf("nodes", "must have at least one node")
 	}
-	names, addrs, agents := map[string]int{}, map[string]int{}, map[string]int{}
+	names, addrs, agents, externals := map[string]int{}, map[string]int{}, map[string]int{}, map[string]int{}
 	for i, n := range k.c.Nodes {
 		field := fmt.Sprintf("nodes[%d]", i)
 		k.once(names, "nodes", i, "name", "name", n.Name)
@@ -237,6 +237,9 @@ func (k *checker) nodes() {
 			k.wrongf(field+".addr", "%s", why)
 		} else {
 			k.once(addrs, "nodes", i, "addr", "address", n.Addr)
+		}
+		if k.told(field+".external", n.External) {
+			k.once(externals, "nodes", i, "external", "external address", n.External)
 		}
 		if n.Agent == "" {
 			continue
@@ -319,6 +322,18 @@ func (k *checker) buckets() {
 	}
 }
 
+// told checks an address for clients, and reports whether there is a valid one.
+func (k *checker) told(field, addr string) bool {
+	if addr == "" {
+		return false
+	}
+	why := AddrProblem(addr)
+	if why != "" {
+		k.wrongf(field, "%s", why)
+	}
+	return why == ""
+}
+
 func (k *checker) management() {
 	m := k.c.Management
 	switch {
@@ -335,10 +350,9 @@ func (k *checker) management() {
 			k.wrongf("management.advertise", "is missing: clients cannot connect to %q", m.Listen)
 		}
 	}
-	if m.Advertise != "" {
-		if why := AddrProblem(m.Advertise); why != "" {
-			k.wrongf("management.advertise", "%s", why)
-		}
+	k.told("management.advertise", m.Advertise)
+	if k.told("management.external", m.External) && m.Disabled {
+		k.wrongf("management.external", "cannot be combined with disabled")
 	}
 	k.within("compaction.threshold", k.c.Compaction.Threshold, 1, 100)
 	k.within("compaction.vbuckets_per_node", k.c.Compaction.PerNode, 1, math.MaxInt)

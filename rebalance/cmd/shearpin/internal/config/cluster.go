@@ -31,7 +31,9 @@ func (c *Config) Cluster(log *slog.Logger) (rebalance.Config, error) {
 			}
 			out.DiskSpace[n.Name] = int64(n.Disk)
 		}
-		out.Nodes = append(out.Nodes, rebalance.Node{Name: n.Name, Addr: n.Addr, Group: plainValue(n.Group), Weight: n.Weight, Agent: n.Agent})
+		out.Nodes = append(out.Nodes, rebalance.Node{
+			Name: n.Name, Addr: n.Addr, Group: plainValue(n.Group), Weight: n.Weight, Agent: n.Agent, External: n.External,
+		})
 	}
 	for _, m := range c.Mechanisms {
 		out.Mechanisms = append(out.Mechanisms, kv.Mechanism(m))
@@ -76,7 +78,7 @@ func (c *Config) peers(log *slog.Logger) (func() (*tls.Config, error), error) {
 
 func (c *Config) management(log *slog.Logger) (rebalance.Management, error) {
 	m := c.Management
-	out := rebalance.Management{Disabled: m.Disabled, Listen: m.Listen, Advertise: m.Advertise}
+	out := rebalance.Management{Disabled: m.Disabled, Listen: m.Listen, Advertise: m.Advertise, External: m.External}
 	if m.Certificate == "" || m.Disabled {
 		return out, nil
 	}

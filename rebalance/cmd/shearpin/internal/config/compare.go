@@ -47,7 +47,7 @@ func (d *comparison) node(field string, node Node, members []rebalance.Member) {
 	i := slices.IndexFunc(members, func(m rebalance.Member) bool { return m.Name == node.Name })
 	if i < 0 {
 		d.add(field, node.Name, node.Addr, "", "is in the configuration, but no member: remove it there, or run "+
-			advice.NotMember(node.Name, node.Addr, node.Group, node.Agent).Command)
+			advice.NotMember(node.Name, node.Addr, node.Group, node.Agent, node.External).Command)
 		return
 	}
 	member := members[i]
@@ -56,6 +56,7 @@ func (d *comparison) node(field string, node Node, members []rebalance.Member) {
 		{"group", plainValue(node.Group), member.Group},
 		{"weight", fmt.Sprint(cmp.Or(node.Weight, 1)), fmt.Sprint(cmp.Or(member.Weight, 1))},
 		{"agent", node.Agent, member.Agent},
+		{"external", node.External, member.External},
 	} {
 		if setting.configured != setting.is {
 			d.edit("nodes", field, setting.key, node.Name, setting.configured, setting.is)

@@ -62,6 +62,8 @@ type Node struct {
 	Weight int    `yaml:"weight"`
 	// Agent is the host:port of the agent beside the node; empty if the manager replicates into the node.
 	Agent string `yaml:"agent"`
+	// External is its host:port for clients that cannot reach Addr.
+	External string `yaml:"external"`
 	// Disk is the room for its buckets' files; 0 if nobody says.
 	Disk Bytes `yaml:"disk"`
 }
@@ -163,6 +165,7 @@ type Management struct {
 	Disabled  bool   `yaml:"disabled"`
 	Listen    string `yaml:"listen"`
 	Advertise string `yaml:"advertise"`
+	External  string `yaml:"external"`
 	// Certificate and Key are shown to clients. The default is the pair used for connections to nodes.
 	Certificate string `yaml:"certificate"`
 	Key         string `yaml:"key"`

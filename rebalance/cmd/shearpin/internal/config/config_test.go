@@ -134,7 +134,7 @@ func several(key, value, agent string) string {
 
 func TestMistakesHaveLineColumnAndField(t *testing.T) {
 	for _, c := range []struct{ name, text, want string }{
-		{"unknown key", "nodes:\n  - name: a\n    host: x\n", "c.yaml:3:5: nodes[0].host: unknown key; valid keys are name, addr, group, weight, agent, disk"},
+		{"unknown key", "nodes:\n  - name: a\n    host: x\n", "c.yaml:3:5: nodes[0].host: unknown key; valid keys are name, addr, group, weight, agent, external, disk"},
 		{"unknown key at the top", small + "bucket: []\n", "c.yaml:6:1: bucket: unknown key; valid keys are nodes, "},
 		{"duplicate key", "store: a\nstore: b\n", `c.yaml:2:1: is not YAML: mapping key "store" already defined at [1:1]`},
 		{"duplicate node", strings.Replace(small, "store:", "  - {name: n0, addr: \"127.0.0.1:1\"}\nstore:", 1), `c.yaml:4:12: nodes[1].name: "n0" is also the name of nodes[0]`},
@@ -147,7 +147,7 @@ func TestMistakesHaveLineColumnAndField(t *testing.T) {
 		{"number for a name", strings.Replace(small, "name: n0", "name: 7", 1), `c.yaml:2:11: nodes[0].name: must be text; put numbers and words like true in quotes`},
 		{"no nodes", "store: s\ncontrol: {socket: c}\n", `c.yaml:1:1: nodes: must have at least one node`},
 		{"nodes that are no list", "nodes: {name: a}\n", `c.yaml:1:9: nodes: must be a list`},
-		{"node that is no mapping", "nodes: [a]\n", `c.yaml:1:9: nodes[0]: must have keys: name, addr, group, weight, agent, disk`},
+		{"node that is no mapping", "nodes: [a]\n", `c.yaml:1:9: nodes[0]: must have keys: name, addr, group, weight, agent, external, disk`},
 		{"key without a value", "nodes:\nstore: s\n", `nodes: has no value`},
 		{"no store", strings.Replace(small, "store: s.db\n", "", 1), `c.yaml:1:1: store: is missing: the file for maps and epochs`},
 		{"etcd and a file", small + "etcd: {endpoints: [\"https://e:2379\"], prefix: /a}\n", `c.yaml:4:8: store: cannot be combined with etcd`},
@@ -334,7 +334,7 @@ control: {socket: notes, listen: "127.0.0.1:0", token_file: notes}
 	write("notes", "milk\n")
 	_, _, err := config.Check(filepath.Join(dir, "c.yaml"))
 	text := strings.ReplaceAll(fmt.Sprint(err), dir+"/", "")
-	assert.Equal(t, `c.yaml:1:41: nodes[0].colour: unknown key; valid keys are name, addr, group, weight, agent, disk
+	assert.Equal(t, `c.yaml:1:41: nodes[0].colour: unknown key; valid keys are name, addr, group, weight, agent, external, disk
 c.yaml:2:8: store: "notes" cannot be read: invalid database
 c.yaml:3:39: credentials.password_file: open nowhere: no such file or directory
 c.yaml:5:7: tls.ca: TLS file "notes": contains no certificate

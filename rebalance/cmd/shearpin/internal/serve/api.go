@@ -1,6 +1,7 @@
 package serve
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -186,13 +187,8 @@ func (m *Manager) addNode(ctx context.Context, _ *http.Request, node rebalance.N
 
 // addNode adds a node to the cluster.
 func addNode(ctx context.Context, cluster *rebalance.Cluster, node rebalance.Node) error {
-	if err := checkAddr("addr", node.Addr); err != nil {
+	if err := cmp.Or(checkAddr("addr", node.Addr), checkEdit(rebalance.NodeEdit{Agent: &node.Agent, External: &node.External})); err != nil {
 		return err
-	}
-	if node.Agent != "" {
-		if err := checkAddr("agent", node.Agent); err != nil {
-			return err
-		}
 	}
 	return cluster.AddNode(ctx, node)
 }
@@ -234,15 +230,13 @@ func (m *Manager) editNodes(ctx context.Context, _ *http.Request, edits map[stri
 }
 
 func checkEdit(edit rebalance.NodeEdit) error {
-	if edit.Addr != "" {
-		if err := checkAddr("addr", edit.Addr); err != nil {
-			return err
+	given := func(field string, addr *string) error {
+		if addr == nil || *addr == "" {
+			return nil
 		}
+		return checkAddr(field, *addr)
 	}
-	if edit.Agent != nil && *edit.Agent != "" {
-		return checkAddr("agent", *edit.Agent)
-	}
-	return nil
+	return cmp.Or(given("addr", &edit.Addr), given("agent", edit.Agent), given("external", edit.External))
 }
 
 func (m *Manager) removeNode(ctx context.Context, r *http.Request) (struct{}, error) {
