@@ -134,7 +134,7 @@ type CrashError struct {
 	Role string
 	Err  error
 	// Flight holds the last control events of the connection, oldest first: at most [Limits].Flight of them, and never
-	// document data. It is not part of the error text, and it is lost when the error is sent to another process. A
+	// document data. It is not part of the error text. An agent only sends its end, with the event of the crash. A
 	// connection process that panicked has none; its exit reason has the stack.
 	Flight []FlightEvent
 }

@@ -64,6 +64,19 @@ func TestAgentsDoAllThatAManagerDoes(t *testing.T) {
 	w.requireAll(written)
 }
 
+func TestTheManagerShowsTheTreesOfItsAgents(t *testing.T) {
+	a := agents{}
+	w := newWorld(t, 3, 3, orders, noFault, a.beside(t))
+	require.NoError(t, a["n1"].Close(w.ctx))
+	trees := w.cluster.AgentTrees(w.ctx)
+	require.Len(t, trees, 3)
+	assert.Equal(t, "agent of n0", trees[0].ID)
+	assert.Contains(t, fmt.Sprint(trees[0]), "replicator")
+	assert.Equal(t, "agent of n1", trees[1].ID)
+	assert.Error(t, trees[1].Err)
+	assert.NoError(t, trees[2].Err)
+}
+
 // incarnations tells replications from those that have taken their places.
 func incarnations(ctx context.Context, t *testing.T, c *rebalance.Cluster) map[string]string {
 	found := map[string]string{}

@@ -503,6 +503,10 @@ func (c *Cluster) Tree(ctx context.Context) (supervisor.Node, error) {
 	return supervisor.Tree(ctx, c.root)
 }
 
+// AgentTrees returns the supervision trees of the agents beside the nodes, without PIDs. It takes at most two seconds: the root of an
+// agent that does not answer has Err and no children.
+func (c *Cluster) AgentTrees(ctx context.Context) []supervisor.Node { return c.fleet.Remote.Trees(ctx) }
+
 // Done is closed when the cluster is no longer managed: after [Cluster.Close], or because processes failed more often than their
 // supervisors allow. By then the replications have ended too, and the Cluster can no longer be used.
 func (c *Cluster) Done() <-chan struct{} { return c.root.Done() }

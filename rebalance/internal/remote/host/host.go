@@ -164,6 +164,17 @@ func (h *Host) demote(ctx context.Context, bucket string, args json.RawMessage) 
 	return wire.Demoted(done), err
 }
 
+// treeLimit is how long supervisors have to answer. The manager waits longer, so that it hears which of them hangs.
+const treeLimit = time.Second
+
+// describe answers a [wire.TreeRequest].
+func (h *Host) describe(ctx context.Context, _ string, _ json.RawMessage) (any, error) {
+	ctx, cancel := context.WithTimeout(ctx, treeLimit)
+	defer cancel()
+	root, err := supervisor.Tree(ctx, h.root)
+	return wire.EncodeTree(root, h.Errors), err
+}
+
 // ServeHTTP handles managers' requests.
 func (h *Host) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if now := h.server.Load(); now != nil {
@@ -241,7 +252,7 @@ func (s *serving) Init(c *actors.Context) error {
 		Node: h.Node, Certificate: h.Certificate, Dial: h.dial, Frozen: frozen, Log: h.Log,
 		Endpoint: func() kv.Endpoint { return h.Endpoint(h.Node, h.Engine) },
 	})
-	requests := map[string]server.Handler{wire.DemoteRequest: {Changes: true, Do: h.demote}}
+	requests := map[string]server.Handler{wire.DemoteRequest: {Changes: true, Do: h.demote}, wire.TreeRequest: {Do: h.describe}}
 	for _, handlers := range []map[string]engine.Handler{s.engine.Handlers(), released.Requests(s.engine)} {
 		for name, handler := range handlers {
 			requests[name] = server.Handler(handler)

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"errors"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp"
@@ -31,7 +32,12 @@ type Event struct {
 	Reason      *errdata.Data    `json:"reason,omitempty"`
 	Copy        *agent.CopyState `json:"copy,omitempty"`
 	Process     *Process         `json:"process,omitempty"`
+	// Flight is the end of the flight recorder of the [dcp.CrashError] in Reason.
+	Flight []dcp.FlightEvent `json:"flight,omitempty"`
 }
+
+// maxFlight keeps the event of a crash at about 10 KB: when a node is lost, hundreds of replications crash at once.
+const maxFlight = 48
 
 // Process is a change in one of the agent's supervisors.
 type Process struct {
@@ -83,6 +89,9 @@ func EncodeEvent(news any, errs *errdata.Codecs) (line Event, ok bool) {
 	case dcp.ReplicationCrashed:
 		line = of(replicationCrashed, e.Link, e.At)
 		line.Incarnation, line.Reason, line.VBs = e.Incarnation, errs.Encode(e.Reason), e.VBs
+		if crash := (*dcp.CrashError)(nil); errors.As(e.Reason, &crash) {
+			line.Flight = crash.Flight[max(0, len(crash.Flight)-maxFlight):]
+		}
 	case dcp.ReplicationFenced:
 		line = of(replicationFenced, e.Link, e.At)
 		line.Incarnation = e.Incarnation
@@ -119,7 +128,11 @@ func (e *Event) Decode(errs *errdata.Codecs) any {
 	case replicationUp:
 		return dcp.ReplicationUp{Link: link, Incarnation: e.Incarnation, At: e.At}
 	case replicationCrashed:
-		return dcp.ReplicationCrashed{Link: link, Incarnation: e.Incarnation, Reason: errs.Decode(e.Reason), VBs: e.VBs, At: e.At}
+		reason := errs.Decode(e.Reason)
+		if crash := (*dcp.CrashError)(nil); errors.As(reason, &crash) {
+			crash.Flight = e.Flight
+		}
+		return dcp.ReplicationCrashed{Link: link, Incarnation: e.Incarnation, Reason: reason, VBs: e.VBs, At: e.At}
 	case replicationFenced:
 		return dcp.ReplicationFenced{Link: link, Incarnation: e.Incarnation, At: e.At}
 	case replicationGaveUp:

@@ -20,7 +20,7 @@ import (
 var requests = map[string][]any{
 	HelloRequest: {Hello{}, Welcome{}}, BeatRequest: {Beat{}, Report{}}, EventsRequest: {Events{}, Event{}}, DirectoryRequest: {Directory{}},
 	StartRequest: {Start{}, Started{}}, EndRequest: {End{}, Ended{}}, RecordsRequest: {End{}, Record{}}, CountRequest: {Count{}}, NodeRequest: {NodeNews{}},
-	ExchangeRequest: {Order{}}, ExpectRequest: {Expect{}}, DemoteRequest: {Demote{}, Demoted{}}, LeaveRequest: {},
+	ExchangeRequest: {Order{}}, TreeRequest: {End{}, Branch{}}, ExpectRequest: {Expect{}}, DemoteRequest: {Demote{}, Demoted{}}, LeaveRequest: {},
 }
 
 // Managers and agents of neighbouring releases talk to each other.

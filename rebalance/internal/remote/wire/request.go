@@ -89,6 +89,7 @@ const (
 	StartRequest     = "start"     // Start, Started
 	EndRequest       = "end"       // End, Ended
 	RecordsRequest   = "records"   // none, []Record
+	TreeRequest      = "tree"      // none, []Branch
 	CountRequest     = "count"     // Count
 	NodeRequest      = "node"      // NodeNews
 	ExpectRequest    = "expect"    // Expect
@@ -97,7 +98,7 @@ const (
 )
 
 // Features are the requests that were added after the first release with agents.
-var Features = []string{ExchangeRequest}
+var Features = []string{ExchangeRequest, TreeRequest}
 
 // Hello opens a session. A manager may only send it while it leads.
 type Hello struct {

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"testing"
@@ -74,6 +75,31 @@ func TestEventsCrossTheWire(t *testing.T) {
 		assert.Equal(t, news, read.Decode(errs))
 	}
 	assert.Nil(t, (&Event{Kind: "from the future"}).Decode(errs))
+}
+
+func TestTheEndOfAFlightRecorderCrossesTheWire(t *testing.T) {
+	crash := &dcp.CrashError{Role: dcp.RoleConsumer, Err: &dcp.UnexpectedStreamEnd{VB: 17}}
+	for vb := range 256 {
+		crash.Flight = append(crash.Flight, dcp.FlightEvent{VB: vb})
+	}
+	line, _ := EncodeEvent(dcp.ReplicationCrashed{Reason: crash}, errs)
+	var got *dcp.CrashError
+	require.ErrorAs(t, line.Decode(errs).(dcp.ReplicationCrashed).Reason, &got)
+	assert.Equal(t, crash.Flight[256-maxFlight:], got.Flight)
+}
+
+func TestTreesCrossTheWire(t *testing.T) {
+	worker := func(id string) supervisor.Node {
+		return supervisor.Node{ChildInfo: supervisor.ChildInfo{ID: id, Kind: "k", State: "running", Restarts: 2, MailboxLen: 3, LastExit: context.Canceled}}
+	}
+	above := func(id string, children ...supervisor.Node) supervisor.Node {
+		return supervisor.Node{ChildInfo: supervisor.ChildInfo{ID: id, Type: supervisor.TypeSupervisor}, Children: children}
+	}
+	tree := above("root", above("a", worker("a1"), above("b", worker("b1")), worker("a2")), worker("c"), above("d", worker("d1")))
+	assert.Equal(t, tree, DecodeTree(EncodeTree(tree, errs), errs))
+
+	garbled := []Branch{{Depth: 7, ID: "root"}, {Depth: 0}, {Depth: -1}, {Depth: 2}, {Depth: 1, ID: "child"}}
+	assert.Len(t, DecodeTree(garbled, errs).Children, 1)
 }
 
 func TestLaterTermsAreHigher(t *testing.T) {

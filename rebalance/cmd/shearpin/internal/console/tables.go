@@ -301,6 +301,9 @@ func (c *Console) Tree(root client.Process) {
 	c.table(func(w io.Writer) {
 		fmt.Fprint(w, "PROCESS\tSTATE\tSINCE\tRESTARTS\tMAILBOX\tLAST EXIT\n")
 		process(w, root, "")
+		for _, agent := range root.Agents {
+			process(w, agent, "")
+		}
 	})
 }
 

@@ -274,8 +274,13 @@ func note(problems map[string][]string, bucket string, errs []error, byVB map[ui
 }
 
 func (m *Manager) tree(ctx context.Context, _ *http.Request) (client.Process, error) {
+	agents := m.cluster.AgentTrees(ctx) // first: a supervisor that hangs here takes all the time that is left
 	root, err := m.cluster.Tree(ctx)
-	return process(root), err
+	tree := process(root)
+	for _, agent := range agents {
+		tree.Agents = append(tree.Agents, process(agent))
+	}
+	return tree, err
 }
 
 // process converts a node of the tree for an answer.
