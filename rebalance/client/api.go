@@ -235,7 +235,7 @@ type Process struct {
 
 // Problem says why a request was refused or failed.
 type Problem struct {
-	// Code is for programs: one of the constants below.
+	// Code is for programs.
 	Code string `json:"code"`
 	// Text is for people. Cause has the same, layer by layer, outermost first.
 	Text  string   `json:"text"`
