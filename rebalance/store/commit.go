@@ -84,14 +84,18 @@ const (
 	// restPerVBucket is the time between two writes of a document, per vbucket: about ten times what a write costs here, so that commits
 	// take at most a tenth of a processor. For a typical bucket, it is 1 ms.
 	restPerVBucket = time.Microsecond
-	// longestStoreRest limits the rest for a slow store, because clients of a vbucket wait for its commit.
+	// longestStoreRest limits the rest for a shared store, because clients of a vbucket wait for its commit.
 	longestStoreRest = 100 * time.Millisecond
 )
 
-// restAfter returns the time between a write and the next. A store that is slow, as a busy etcd is, gets fewer writes with more commits
-// in each: it works a fifth of the time.
-func restAfter(write time.Duration, vbuckets int) time.Duration {
-	return max(time.Duration(vbuckets)*restPerVBucket, min(4*write, longestStoreRest))
+// restAfter returns the time between a write and the next. A write to a store that managers share is work for several machines, so
+// that one works at most a fifth of the time: the busier it is, the more commits share a write.
+func (b *Buckets) restAfter(write time.Duration, vbuckets int) time.Duration {
+	rest := time.Duration(vbuckets) * restPerVBucket
+	if _, shared := b.store.(Leased); shared {
+		return max(rest, min(4*write, longestStoreRest))
+	}
+	return rest
 }
 
 // rest waits until the next write may begin, or until another writer has dealt with c.
@@ -169,7 +173,7 @@ func (b *Buckets) writeBatch(ctx context.Context, bucket string, line *commitLin
 		return
 	}
 	if err == nil {
-		line.rested = time.Now().Add(restAfter(time.Since(began), doc.VBuckets))
+		line.rested = time.Now().Add(b.restAfter(time.Since(began), doc.VBuckets))
 		b.documents.keep(bucketPrefix+bucket, doc)
 	}
 	for _, c := range batch {

@@ -131,10 +131,24 @@ func TestACallerThatGivesUpInLineLeavesIt(t *testing.T) {
 	})
 }
 
-func TestASlowStoreGetsFewerWrites(t *testing.T) {
+// shared makes a store look like one that several managers have.
+type shared struct {
+	Store
+	lease
+}
+
+type lease interface {
+	Until() time.Time
+	Lost() <-chan struct{}
+	Err() error
+}
+
+func TestASharedStoreThatIsSlowGetsFewerWrites(t *testing.T) {
 	for write, rest := range map[time.Duration]time.Duration{5 * time.Millisecond: 20 * time.Millisecond, time.Second: longestStoreRest} {
 		synctest.Test(t, func(t *testing.T) {
 			buckets, gate := openGate(t)
+			assert.Equal(t, restPerVBucket, buckets.restAfter(write, 1), "a file gets no such rest: clients would wait for nothing")
+			buckets.store = shared{Store: gate}
 			first := commitLater(t.Context(), buckets, 0, "b", "a")
 			second := commitLater(t.Context(), buckets, 1, "b", "a")
 			<-time.After(write)
