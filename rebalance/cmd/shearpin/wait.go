@@ -11,8 +11,8 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
@@ -134,7 +134,7 @@ func unhealthy(status rebalance.Status) (missing []string) {
 			missing = append(missing, text)
 		}
 	}
-	missing = append(missing, console.Contested(status.Contested)...)
+	missing = append(missing, trouble.Texts(trouble.Contested(status.Contested))...)
 	for _, b := range status.Buckets {
 		missing = append(missing, unserving(status, b)...)
 		if b.Map.Short > 0 {
@@ -163,7 +163,7 @@ func scarce(b rebalance.BucketStatus, members []rebalance.Member) string {
 	if b.Replicas < nodes {
 		return ""
 	}
-	return fmt.Sprintf(": %s need %s, and there are %d", console.Count(b.Replicas, "replica"), console.Count(b.Replicas+1, "active node"), nodes)
+	return fmt.Sprintf(": %s need %s, and there are %d", trouble.Count(b.Replicas, "replica"), trouble.Count(b.Replicas+1, "active node"), nodes)
 }
 
 // unbalanced says what is still to move.
@@ -212,8 +212,8 @@ func unserving(status rebalance.Status, b rebalance.BucketStatus) (missing []str
 	switch {
 	case b.Hold != "":
 		return []string{fmt.Sprintf("%s is held: %s", b.Name, b.Hold)}
-	case b.Map.Lost+console.Unreachable(status, b) > 0:
-		return []string{fmt.Sprintf("%s: %d vbuckets have no active", b.Name, b.Map.Lost+console.Unreachable(status, b))}
+	case b.Map.Lost+trouble.Unreachable(status, b) > 0:
+		return []string{fmt.Sprintf("%s: %d vbuckets have no active", b.Name, b.Map.Lost+trouble.Unreachable(status, b))}
 	case b.Checked.IsZero():
 		return []string{b.Name + " has not been checked yet"}
 	}
@@ -232,7 +232,7 @@ func (c *waitCommand) achieved(status client.Status) string {
 	if len(c.Buckets) > 0 {
 		is = append(is, "serving "+strings.Join(c.Buckets, ", "))
 	}
-	return fmt.Sprintf("%s: %s, %s", strings.Join(is, ", "), console.Count(len(status.Members), "node"), console.Count(len(status.Buckets), "bucket"))
+	return fmt.Sprintf("%s: %s, %s", strings.Join(is, ", "), trouble.Count(len(status.Members), "node"), trouble.Count(len(status.Buckets), "bucket"))
 }
 
 // show prints the result.

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -27,7 +28,7 @@ func (c *Console) Explanation(e rebalance.Explanation) {
 		}
 		fmt.Fprintf(w, "Serves clients\t%s\n", served)
 		if m := e.Move; m != nil {
-			fmt.Fprintf(w, "Move\tat %s since %s, last progress at %s\n", m.Step, stamp(m.Since), stamp(m.Advanced))
+			fmt.Fprintf(w, "Move\tat %s since %s, last progress at %s\n", m.Step, trouble.Stamp(m.Since), trouble.Stamp(m.Advanced))
 		}
 	})
 	c.table(func(w io.Writer) {
@@ -40,7 +41,7 @@ func (c *Console) Explanation(e rebalance.Explanation) {
 			if is.Error != "" {
 				state := "unknown"
 				if !is.DownSince.IsZero() {
-					state = "down since " + stamp(is.DownSince)
+					state = "down since " + trouble.Stamp(is.DownSince)
 				}
 				fmt.Fprintf(w, "%s\t%s\t%s\t-\t-\t-\t-\t-\n", is.Node, should, state)
 				continue
@@ -74,7 +75,7 @@ func stream(s *rebalance.ExplainedStream) string {
 	case s.RetryAt.IsZero():
 		return "not " + s.From
 	}
-	return fmt.Sprintf("not %s, again at %s", s.From, stamp(s.RetryAt))
+	return fmt.Sprintf("not %s, again at %s", s.From, trouble.Stamp(s.RetryAt))
 }
 
 // history is the newest branch of a copy, as in a failover log.

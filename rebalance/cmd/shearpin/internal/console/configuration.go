@@ -1,42 +1,19 @@
 package console
 
 import (
-	"fmt"
-	"slices"
 	"strings"
 
-	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 )
 
 // ManagerStatus prints the status of the cluster, and last what is wrong with its configuration.
 func (c *Console) ManagerStatus(s client.Status) {
 	c.Status(s.Status)
-	is := s.Configuration
-	for _, b := range is.Missing {
-		if saidAbove(s.Status, b.Reason) {
-			b.Reason = ""
-		}
-		c.Step(b.String())
+	for _, finding := range trouble.Configuration(s) {
+		c.Step(finding.Text)
+		c.list(finding.Details)
 	}
-	if len(is.Errors) > 0 {
-		c.Step(fmt.Sprintf("%s was not taken over as it is now:", is.File))
-		c.list(is.Errors)
-	}
-	if len(is.Restart) > 0 {
-		c.Step(fmt.Sprintf("%s: changed, but needs a restart: %s", is.File, strings.Join(is.Restart, ", ")))
-	}
-	for _, d := range is.Differences {
-		c.Step(fmt.Sprintf("%s:%d: %s", is.File, d.Line, d.Text))
-	}
-}
-
-// saidAbove reports whether the lines about the nodes have the reason.
-func saidAbove(s rebalance.Status, reason string) bool {
-	return slices.ContainsFunc(s.Contested, func(m rebalance.ContestedMember) bool { return strings.Contains(reason, m.Reason) }) ||
-		slices.ContainsFunc(s.Nodes, func(n rebalance.NodeStatus) bool {
-			return n.Agent != nil && n.Agent.Reason != "" && strings.Contains(reason, n.Agent.Reason)
-		})
 }
 
 // ManagerBuckets prints the buckets, and those that do not exist yet.

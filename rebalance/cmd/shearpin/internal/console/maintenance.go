@@ -1,10 +1,8 @@
 package console
 
 import (
-	"strings"
-
-	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 )
 
 // Maintenance says whether there is one.
@@ -13,19 +11,5 @@ func (c *Console) Maintenance(m client.Maintenance) {
 		c.Step("no maintenance")
 		return
 	}
-	c.Step("maintenance " + describeMaintenance(*m.Maintenance))
-}
-
-func describeMaintenance(m rebalance.Maintenance) string {
-	text := "until " + stamp(m.Until) + ": nothing happens by itself"
-	var why []string
-	for _, part := range []string{m.Who, m.Reason} {
-		if part != "" {
-			why = append(why, part)
-		}
-	}
-	if why != nil {
-		text += " (" + strings.Join(why, ": ") + ")"
-	}
-	return text
+	c.Step("maintenance " + trouble.Maintenance(*m.Maintenance))
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/schollz/progressbar/v3"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
@@ -119,7 +120,7 @@ func describe(p rebalance.Progress) string {
 		fmt.Fprintf(&b, ", throttled to %s/s", size(t.BytesPerSecond))
 	}
 	if t := p.Throttle; t != nil && t.MovesPerNode > 0 {
-		fmt.Fprintf(&b, ", throttled to %s per node", Count(t.MovesPerNode, "move"))
+		fmt.Fprintf(&b, ", throttled to %s per node", trouble.Count(t.MovesPerNode, "move"))
 	}
 	if p.RemainingKnown && p.Remaining >= time.Second {
 		fmt.Fprintf(&b, ", about %s left", roughly(p.Remaining))
@@ -128,7 +129,7 @@ func describe(p rebalance.Progress) string {
 		fmt.Fprintf(&b, ", %s", p.State)
 	}
 	if s := p.Stuck; s != nil {
-		fmt.Fprintf(&b, ", no progress since %s", stamp(s.Since))
+		fmt.Fprintf(&b, ", no progress since %s", trouble.Stamp(s.Since))
 		if len(s.Moves) > 0 {
 			fmt.Fprintf(&b, " (vb %d: %s)", s.Moves[0].VB, stepOf(s.Moves[0]))
 		}

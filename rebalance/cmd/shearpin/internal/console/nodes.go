@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
@@ -26,29 +27,18 @@ func (c *Console) Nodes(members []rebalance.Member, statuses []rebalance.NodeSta
 		for _, m := range members {
 			n := known[m.Name]
 			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s",
-				m.Name, m.Addr, nobody(m.Group), m.Membership, state(n), memory(n.Memory), disk(n.Disk), nobody(n.Version), stamp(n.Since))
+				m.Name, m.Addr, nobody(m.Group), m.Membership, state(n), memory(n.Memory), disk(n.Disk), nobody(n.Version), trouble.Stamp(n.Since))
 			if agents {
 				fmt.Fprint(w, "\t"+agent(n.Agent))
 			}
 			fmt.Fprintln(w)
 		}
 	})
-	var names, lines []string
-	say := func(node, line string) { names, lines = append(names, node), append(lines, line) }
-	for _, n := range statuses {
-		switch {
-		case n.Agent == nil || n.Agent.Reason == "":
-		case n.Agent.State == rebalance.AgentRefused:
-			say(n.Node, n.Agent.Reason)
-		default:
-			say(n.Node, fmt.Sprintf("the agent of %s does not answer, so nothing is replicated into the node unless the agent runs: %s", n.Node, n.Agent.Reason))
-		}
-		explained := n.State == rebalance.NodeUp && n.Problem == rebalance.NodeNoAgent && n.Agent != nil && n.Agent.Reason != ""
-		if n.Problem != "" && !explained {
-			say(n.Node, fmt.Sprintf("%s is %s: %s", n.Node, n.State, n.Reason))
-		}
-	}
-	for _, line := range advice.Once(names, lines) {
+	c.lines(trouble.Texts(trouble.Nodes(statuses)))
+}
+
+func (c *Console) lines(all []string) {
+	for _, line := range all {
 		c.Step(line)
 	}
 }
@@ -74,40 +64,10 @@ func (c *Console) Removed(nodes []string, buckets []rebalance.BucketStatus) {
 
 // Down says what nodes that do not run mean for clients, and what to do about them or else about missing copies.
 func (c *Console) Down(s rebalance.Status) {
-	var names []string
-	for _, name := range gone(s) {
-		if slices.ContainsFunc(s.Buckets, func(b rebalance.BucketStatus) bool { return b.Map.Nodes[name] != (rebalance.CopyCount{}) }) {
-			names = append(names, name)
-		}
-	}
-	if len(names) > 0 {
-		actives := 0
-		for _, b := range s.Buckets {
-			actives += Unreachable(s, b)
-		}
-		c.Step(fmt.Sprintf("Without %s clients cannot use %s, and rebalances fail.", advice.And(names), Count(actives, "vbucket")))
-	}
+	c.lines(trouble.Texts(trouble.Outage(s)))
 	for _, remedy := range s.Advice {
 		c.Step(way(remedy))
 	}
-}
-
-// gone are the nodes that do not run. Maps can name one that was failed over too: some of its vbuckets may have been refused.
-func gone(s rebalance.Status) (names []string) {
-	for _, n := range s.Nodes {
-		if n.Gone() {
-			names = append(names, n.Node)
-		}
-	}
-	return names
-}
-
-// Unreachable counts the vbuckets of a bucket whose active is on a node that does not run.
-func Unreachable(s rebalance.Status, b rebalance.BucketStatus) (vbuckets int) {
-	for _, name := range gone(s) {
-		vbuckets += b.Map.Nodes[name].Active
-	}
-	return vbuckets
 }
 
 // way ends with the command, so that it can be marked and copied.
@@ -154,50 +114,6 @@ func disk(d rebalance.NodeDisk) string {
 	return size(d.Used)
 }
 
-const (
-	// shownReasons bounds the reasons for which vbuckets are held, shownVBuckets the vbuckets named for each.
-	shownReasons  = 10
-	shownVBuckets = 8
-)
-
-// held prints a line for each reason why vbuckets are left alone.
-func (c *Console) held(b rebalance.BucketStatus) {
-	type reason struct {
-		kind rebalance.HoldKind
-		text string
-	}
-	var reasons []reason
-	vbs := map[reason][]string{}
-	for _, h := range b.Held {
-		is := reason{h.Kind, strings.TrimPrefix(h.Reason, fmt.Sprintf("vb %d is left alone: ", h.VB))}
-		if vbs[is] == nil {
-			reasons = append(reasons, is)
-		}
-		vbs[is] = append(vbs[is], fmt.Sprint(h.VB))
-	}
-	for i, is := range reasons {
-		if i == shownReasons {
-			c.Step(fmt.Sprintf("%s: … %d vbuckets in all are held", b.Name, len(b.Held)))
-			break
-		}
-		which := vbs[is]
-		if len(which) == 1 {
-			c.Step(fmt.Sprintf("%s: vb %s is held (%s): %s", b.Name, which[0], is.kind, is.text))
-			continue
-		}
-		c.Step(fmt.Sprintf("%s: %d vbuckets are held (%s): %s (vb %s)", b.Name, len(which), is.kind, is.text, firstOf(which)))
-	}
-}
-
-// firstOf lists the first vbuckets.
-func firstOf(vbs []string) string {
-	list := strings.Join(vbs[:min(len(vbs), shownVBuckets)], ", ")
-	if len(vbs) > shownVBuckets {
-		list += ", …"
-	}
-	return list
-}
-
 // alike makes one line of all vbuckets that are left alone for the same reason.
 func alike(problems []string) (lines []string) {
 	const alone = " is left alone: "
@@ -217,7 +133,7 @@ func alike(problems []string) (lines []string) {
 	}
 	for why, which := range vbs {
 		if len(which) > 1 {
-			lines[at[why]] = fmt.Sprintf("%d vbuckets are left alone: %s (vb %s)", len(which), why, firstOf(which))
+			lines[at[why]] = fmt.Sprintf("%d vbuckets are left alone: %s (vb %s)", len(which), why, trouble.FirstOf(which))
 		}
 	}
 	return lines

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
@@ -47,7 +48,7 @@ func (c *Console) Summary(r *demo.Result) {
 	fmt.Fprintf(&b, "Writes        %d acknowledged, %d lost\n", r.AckedWrites, r.LostWrites)
 	fmt.Fprintf(&b, "Replicas      %d differ from their active\n", r.MismatchedReplicas)
 	fmt.Fprintf(&b, "Supervision   %s of consumer connections, %s\n",
-		Count(r.ConnectionRestarts, "restart"), Count(r.JanitorRuns, "janitor run"))
+		trouble.Count(r.ConnectionRestarts, "restart"), trouble.Count(r.JanitorRuns, "janitor run"))
 	if r.Error != nil {
 		fmt.Fprintf(&b, "Error         %s\n", *r.Error)
 	}
@@ -68,12 +69,4 @@ func Because(causes []string) []string {
 		lines[depth] = cause
 	}
 	return lines
-}
-
-// Count has a number with its noun.
-func Count(n int, what string) string {
-	if n == 1 {
-		return "1 " + what
-	}
-	return fmt.Sprintf("%d %ss", n, what)
 }

@@ -12,7 +12,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
-	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/internal/printable"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -32,10 +32,10 @@ func (c *Console) table(write func(w io.Writer)) {
 func (c *Console) Status(s rebalance.Status) {
 	c.table(func(w io.Writer) {
 		if s.Maintenance != nil {
-			fmt.Fprintf(w, "Maintenance\t%s\n", describeMaintenance(*s.Maintenance))
+			fmt.Fprintf(w, "Maintenance\t%s\n", trouble.Maintenance(*s.Maintenance))
 		}
 		if s.AutoFailover != nil {
-			fmt.Fprintf(w, "Auto-failover\t%s\n", describeAutoFailover(*s.AutoFailover))
+			fmt.Fprintf(w, "Auto-failover\t%s\n", trouble.AutoFailover(*s.AutoFailover))
 		}
 		fmt.Fprintf(w, "State\t%s\n", s.State)
 		fmt.Fprintf(w, "Cluster\t%s\n", s.Cluster.Name)
@@ -49,7 +49,7 @@ func (c *Console) Status(s rebalance.Status) {
 			}
 		}
 		if r := s.LastReport; r != nil {
-			fmt.Fprintf(w, "Last rebalance\t%s %s at %s: %d of %d moves\n", r.ID, r.Outcome, stamp(r.Ended), r.Moves, r.MovesPlanned)
+			fmt.Fprintf(w, "Last rebalance\t%s %s at %s: %d of %d moves\n", r.ID, r.Outcome, trouble.Stamp(r.Ended), r.Moves, r.MovesPlanned)
 			for _, cause := range Because(r.Cause) {
 				fmt.Fprintf(w, "\t%s\n", cause)
 			}
@@ -57,26 +57,9 @@ func (c *Console) Status(s rebalance.Status) {
 	})
 	c.Nodes(s.Members, s.Nodes)
 	c.Down(s)
-	for _, reason := range Contested(s.Contested) {
-		c.Step(reason)
-	}
+	c.lines(trouble.Texts(trouble.Contested(s.Contested)))
 	c.buckets(s)
-	for _, e := range s.Erasing {
-		what := "documents from before its flush"
-		if e.Deleted {
-			what = "copies of it although it was deleted"
-		}
-		c.Step(fmt.Sprintf("%s: %s still has %s; they go when it returns", e.Bucket, strings.Join(e.Nodes, ", "), what))
-	}
-}
-
-// Contested says why members are left alone.
-func Contested(members []rebalance.ContestedMember) []string {
-	names, reasons := make([]string, len(members)), make([]string, len(members))
-	for i, m := range members {
-		names[i], reasons[i] = m.Node, m.Reason
-	}
-	return advice.Once(names, reasons)
+	c.lines(trouble.Texts(trouble.Erasing(s.Erasing)))
 }
 
 // Buckets prints buckets and their problems, without regard to nodes.
@@ -96,11 +79,12 @@ func (c *Console) buckets(s rebalance.Status) {
 			if b.Map.Planning {
 				moving = "?" // it is being worked out
 			}
-			fmt.Fprintf(w, "%s\t%d\t%d\t%s\t%d\t%d\t%s\t%s\n", b.Name, b.VBuckets, b.Replicas, size(b.QuotaBytes), b.Map.Lost+Unreachable(s, b), b.Map.Short, moving, strings.Join(copies, ", "))
+			fmt.Fprintf(w, "%s\t%d\t%d\t%s\t%d\t%d\t%s\t%s\n", b.Name, b.VBuckets, b.Replicas, size(b.QuotaBytes), b.Map.Lost+trouble.Unreachable(s, b), b.Map.Short, moving, strings.Join(copies, ", "))
 		}
 	})
 	for _, b := range s.Buckets {
-		c.problems(b)
+		c.Limits(b.Name, b.Limits)
+		c.lines(trouble.Texts(trouble.Bucket(b)))
 	}
 }
 
@@ -108,26 +92,6 @@ func (c *Console) buckets(s rebalance.Status) {
 func (c *Console) Limits(bucket string, limits []string) {
 	for _, limit := range limits {
 		c.Step(fmt.Sprintf("%s: %s", bucket, limit))
-	}
-}
-
-func (c *Console) problems(b rebalance.BucketStatus) {
-	c.Limits(b.Name, b.Limits)
-	if b.Hold != "" {
-		c.Step(fmt.Sprintf("%s is held: %s", b.Name, b.Hold))
-	}
-	for _, problem := range b.Problems {
-		if problem == b.Hold {
-			continue
-		}
-		c.Step(fmt.Sprintf("%s: %s", b.Name, problem))
-	}
-	c.held(b)
-	if len(b.Kept) > 0 {
-		c.Step(fmt.Sprintf("%s: %d vbuckets have copies with data missing on the active; those copies are kept", b.Name, len(b.Kept)))
-	}
-	for _, loss := range b.Losses {
-		c.Step(fmt.Sprintf("%s: %s (found at %s: each node that had them was killed, got older files or was given up)", b.Name, loss, stamp(loss.Found)))
 	}
 }
 
@@ -218,7 +182,7 @@ func (c *Console) Event(e rebalance.LoggedEvent) {
 		return
 	}
 	var b strings.Builder
-	fmt.Fprintf(&b, "%6d %s %s", e.Seq, e.At.Local().Format(microsFormat), e.Type)
+	fmt.Fprintf(&b, "%6d %s %s", e.Seq, e.At.Local().Format("2006-01-02 15:04:05.000000Z07:00"), e.Type)
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
 		if name != "seq" && name != "ts" && name != "type" {
 			fmt.Fprintf(&b, " %s=%s", name, plain(fmt.Sprint(fields[name])))
@@ -270,7 +234,7 @@ func (c *Console) Reports(reports []rebalance.Report) {
 				why = why[1:]
 			}
 			fmt.Fprintf(w, "%s\t%s\t%s\t%d of %d\t%.2f s\t%s\t%s\n",
-				r.ID, stamp(r.Ended), r.Outcome, r.Moves, r.MovesPlanned, float64(r.Took), nobody(plain(r.Reason)), nobody(strings.Join(why, ": ")))
+				r.ID, trouble.Stamp(r.Ended), r.Outcome, r.Moves, r.MovesPlanned, float64(r.Took), nobody(plain(r.Reason)), nobody(strings.Join(why, ": ")))
 		}
 	})
 }
@@ -316,7 +280,7 @@ func process(w io.Writer, p client.Process, indent string) {
 	if p.Error != "" {
 		last = p.Error
 	}
-	fmt.Fprintf(w, "%s%s\t%s\t%s\t%d\t%d\t%s\n", indent, name, p.State, stamp(p.Since), p.Restarts, p.Mailbox, last)
+	fmt.Fprintf(w, "%s%s\t%s\t%s\t%d\t%d\t%s\n", indent, name, p.State, trouble.Stamp(p.Since), p.Restarts, p.Mailbox, last)
 	for _, child := range p.Children {
 		process(w, child, indent+"  ")
 	}

@@ -1,0 +1,181 @@
+package trouble
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+)
+
+// Nodes has a finding for each problem of nodes and agents. Those that differ only in their node share one.
+func Nodes(statuses []cluster.NodeStatus) (found []Finding) {
+	var names, lines []string
+	say := func(node, line string) { names, lines = append(names, node), append(lines, line) }
+	for _, n := range statuses {
+		switch {
+		case n.Agent == nil || n.Agent.Reason == "":
+		case n.Agent.State == cluster.AgentRefused:
+			say(n.Node, n.Agent.Reason)
+		default:
+			say(n.Node, fmt.Sprintf("the agent of %s does not answer, so nothing is replicated into the node unless the agent runs: %s", n.Node, n.Agent.Reason))
+		}
+		explained := n.State == cluster.NodeUp && n.Problem == cluster.NodeNoAgent && n.Agent != nil && n.Agent.Reason != ""
+		if n.Problem != "" && !explained {
+			say(n.Node, fmt.Sprintf("%s is %s: %s", n.Node, n.State, n.Reason))
+		}
+	}
+	return each(Warning, advice.Once(names, lines))
+}
+
+// Outage says what nodes that do not run mean for clients.
+func Outage(s cluster.Status) []Finding {
+	var names []string
+	for _, name := range gone(s) {
+		if slices.ContainsFunc(s.Buckets, func(b cluster.BucketStatus) bool { return b.Map.Nodes[name] != (cluster.CopyCount{}) }) {
+			names = append(names, name)
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	actives := 0
+	for _, b := range s.Buckets {
+		actives += Unreachable(s, b)
+	}
+	return []Finding{say(Critical, "Without %s clients cannot use %s, and rebalances fail.", advice.And(names), Count(actives, "vbucket"))}
+}
+
+// gone are the nodes that do not run. Maps can name one that was failed over too: some of its vbuckets may have been refused.
+func gone(s cluster.Status) (names []string) {
+	for _, n := range s.Nodes {
+		if n.Gone() {
+			names = append(names, n.Node)
+		}
+	}
+	return names
+}
+
+// Unreachable counts the vbuckets of a bucket whose active is on a node that does not run.
+func Unreachable(s cluster.Status, b cluster.BucketStatus) (vbuckets int) {
+	for _, name := range gone(s) {
+		vbuckets += b.Map.Nodes[name].Active
+	}
+	return vbuckets
+}
+
+// Contested says why members are left alone.
+func Contested(members []cluster.ContestedMember) []Finding {
+	names, reasons := make([]string, len(members)), make([]string, len(members))
+	for i, m := range members {
+		names[i], reasons[i] = m.Node, m.Reason
+	}
+	return each(Critical, advice.Once(names, reasons))
+}
+
+// Bucket has what the janitor has found, and could not repair.
+func Bucket(b cluster.BucketStatus) (found []Finding) {
+	if b.Hold != "" {
+		found = append(found, say(Critical, "%s is held: %s", b.Name, b.Hold))
+	}
+	for _, problem := range b.Problems {
+		if problem != b.Hold {
+			found = append(found, say(Warning, "%s: %s", b.Name, problem))
+		}
+	}
+	found = append(found, held(b)...)
+	if len(b.Kept) > 0 {
+		kept := say(Warning, "%s: %d vbuckets have copies with data missing on the active; those copies are kept", b.Name, len(b.Kept))
+		kept.Example = &VBucket{b.Name, slices.Min(slices.Collect(maps.Keys(b.Kept)))}
+		found = append(found, kept)
+	}
+	for _, loss := range b.Losses {
+		found = append(found, say(Warning, "%s: %s (found at %s: each node that had them was killed, got older files or was given up)", b.Name, loss, Stamp(loss.Found)))
+	}
+	return found
+}
+
+// Passes reports whether a vbucket is only held until its nodes answer again.
+func Passes(kind cluster.HoldKind) bool {
+	return kind == cluster.HeldWaiting || kind == cluster.HeldUnknown
+}
+
+// shownReasons bounds the reasons for which vbuckets are held.
+const shownReasons = 10
+
+// held has a finding for each reason why vbuckets are left alone.
+func held(b cluster.BucketStatus) (found []Finding) {
+	type reason struct {
+		kind cluster.HoldKind
+		text string
+	}
+	var reasons []reason
+	vbs, first := map[reason][]string{}, map[reason]uint16{}
+	for _, h := range b.Held {
+		is := reason{h.Kind, strings.TrimPrefix(h.Reason, fmt.Sprintf("vb %d is left alone: ", h.VB))}
+		if vbs[is] == nil {
+			reasons, first[is] = append(reasons, is), h.VB
+		}
+		vbs[is] = append(vbs[is], fmt.Sprint(h.VB))
+	}
+	for i, is := range reasons {
+		if i == shownReasons {
+			return append(found, say(Warning, "%s: … %d vbuckets in all are held", b.Name, len(b.Held)))
+		}
+		level, which := Critical, vbs[is]
+		if Passes(is.kind) {
+			level = Warning
+		}
+		f := say(level, "%s: %d vbuckets are held (%s): %s (vb %s)", b.Name, len(which), is.kind, is.text, FirstOf(which))
+		if len(which) == 1 {
+			f = say(level, "%s: vb %s is held (%s): %s", b.Name, which[0], is.kind, is.text)
+		}
+		f.Example = &VBucket{b.Name, first[is]}
+		found = append(found, f)
+	}
+	return found
+}
+
+// Erasing says which nodes still have documents that were deleted.
+func Erasing(all []cluster.Erasing) (found []Finding) {
+	for _, e := range all {
+		what := "documents from before its flush"
+		if e.Deleted {
+			what = "copies of it although it was deleted"
+		}
+		found = append(found, say(Note, "%s: %s still has %s; they go when it returns", e.Bucket, strings.Join(e.Nodes, ", "), what))
+	}
+	return found
+}
+
+// Configuration says where the cluster is not as its file says.
+func Configuration(s client.Status) (found []Finding) {
+	is := s.Configuration
+	for _, b := range is.Missing {
+		if saidOfNodes(s.Status, b.Reason) {
+			b.Reason = ""
+		}
+		found = append(found, say(Warning, "%s", b))
+	}
+	if len(is.Errors) > 0 {
+		found = append(found, Finding{Level: Warning, Text: is.File + " was not taken over as it is now:", Details: is.Errors})
+	}
+	if len(is.Restart) > 0 {
+		found = append(found, say(Note, "%s: changed, but needs a restart: %s", is.File, strings.Join(is.Restart, ", ")))
+	}
+	for _, d := range is.Differences {
+		found = append(found, say(Note, "%s:%d: %s", is.File, d.Line, d.Text))
+	}
+	return found
+}
+
+// saidOfNodes reports whether the findings about the nodes have the reason.
+func saidOfNodes(s cluster.Status, reason string) bool {
+	return slices.ContainsFunc(s.Contested, func(m cluster.ContestedMember) bool { return strings.Contains(reason, m.Reason) }) ||
+		slices.ContainsFunc(s.Nodes, func(n cluster.NodeStatus) bool {
+			return n.Agent != nil && n.Agent.Reason != "" && strings.Contains(reason, n.Agent.Reason)
+		})
+}

@@ -1,0 +1,177 @@
+// Package trouble reads a status and says what is wrong, in the same sentences for the terminal and the page.
+package trouble
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+)
+
+// Level is how urgent a finding is.
+type Level string
+
+// The levels.
+const (
+	// Critical means that clients or data are affected now, or that nothing is repaired until somebody decides.
+	Critical Level = "critical"
+	// Warning means that the next fault may do harm, or that something did not go as it should.
+	Warning Level = "warning"
+	// Note is no problem, but explains what the cluster does.
+	Note Level = "note"
+)
+
+var mostUrgentFirst = []Level{Critical, Warning, Note}
+
+// Finding is one thing to know.
+type Finding struct {
+	Level Level  `json:"level"`
+	Text  string `json:"text"`
+	// Cause has the layers of an error, outermost first. Details are a list that Text introduces.
+	Cause   []string `json:"cause,omitempty"`
+	Details []string `json:"details,omitempty"`
+	// Example is one of the vbuckets that it is about, whose explanation says what to do.
+	Example *VBucket `json:"example,omitempty"`
+}
+
+// VBucket names a vbucket.
+type VBucket struct {
+	Bucket string `json:"bucket"`
+	VB     uint16 `json:"vb"`
+}
+
+func say(level Level, format string, args ...any) Finding {
+	return Finding{Level: level, Text: fmt.Sprintf(format, args...)}
+}
+
+func each(level Level, texts []string) (found []Finding) {
+	for _, text := range texts {
+		found = append(found, Finding{Level: level, Text: text})
+	}
+	return found
+}
+
+// Texts returns the sentences of findings.
+func Texts(found []Finding) (texts []string) {
+	for _, f := range found {
+		texts = append(texts, f.Text)
+	}
+	return texts
+}
+
+// Report is all that is wrong, the most urgent first, and what to do.
+type Report struct {
+	Findings []Finding        `json:"findings"`
+	Advice   []cluster.Remedy `json:"advice"`
+}
+
+// Of reads a whole status. It also puts into sentences what the terminal shows in tables.
+func Of(s client.Status) Report {
+	r := Report{Findings: []Finding{}, Advice: append([]cluster.Remedy{}, s.Advice...)}
+	r.add(Outage(s.Status)...)
+	r.add(Contested(s.Contested)...)
+	r.nodes(s.Status)
+	r.rebalance(s.Status)
+	for _, b := range s.Buckets {
+		if b.Map.Lost > 0 {
+			r.add(say(Critical, "%s: %s without an active", b.Name, Count(b.Map.Lost, "vbucket")))
+		}
+		if b.Map.Short > 0 {
+			r.add(say(Warning, "%s: %s with too few replicas", b.Name, Count(b.Map.Short, "vbucket")))
+		}
+		r.add(Bucket(b)...)
+	}
+	if s.Maintenance != nil {
+		r.add(say(Note, "maintenance %s", Maintenance(*s.Maintenance)))
+	}
+	if s.AutoFailover != nil && s.AutoFailover.Decision != nil {
+		r.add(say(Note, "automatic failover %s", AutoFailover(*s.AutoFailover)))
+	}
+	r.add(Erasing(s.Erasing)...)
+	r.add(Configuration(s)...)
+	slices.SortStableFunc(r.Findings, func(a, b Finding) int {
+		return slices.Index(mostUrgentFirst, a.Level) - slices.Index(mostUrgentFirst, b.Level)
+	})
+	return r
+}
+
+func (r *Report) add(found ...Finding) { r.Findings = append(r.Findings, found...) }
+
+func (r *Report) advise(all ...advice.Advice) {
+	for _, a := range all {
+		r.Advice = append(r.Advice, cluster.Remedy(a))
+	}
+}
+
+// nodes tells those that are down from those that have a problem, and from those that were given up.
+func (r *Report) nodes(s cluster.Status) {
+	givenUp := map[string]bool{}
+	for _, m := range s.Members {
+		if givenUp[m.Name] = m.Membership != cluster.Active; givenUp[m.Name] {
+			r.add(say(Note, "%s was failed over", m.Name))
+		}
+	}
+	byLevel := map[Level][]cluster.NodeStatus{}
+	for _, n := range s.Nodes {
+		level := Warning
+		switch {
+		case givenUp[n.Node]:
+			level = Note
+		case n.State == cluster.NodeDown, n.Problem == cluster.NodeFull:
+			level = Critical
+		case n.State == cluster.NodeUnknown && n.Problem == "":
+			r.add(say(Warning, "%s has not answered yet", n.Node))
+		}
+		byLevel[level] = append(byLevel[level], n)
+	}
+	for _, level := range mostUrgentFirst {
+		r.add(each(level, Texts(Nodes(byLevel[level])))...)
+	}
+}
+
+// rebalance says why vbuckets are not moving.
+func (r *Report) rebalance(s cluster.Status) {
+	if s.Progress != nil && s.Progress.Stuck != nil {
+		r.add(say(Warning, "the rebalance has made no progress since %s: %s", Stamp(s.Progress.Stuck.Since), s.Progress.Stuck))
+	}
+	if s.State == cluster.Paused {
+		r.add(say(Note, "the rebalance is paused; nothing else can start meanwhile, not even the janitor"))
+		r.advise(advice.Paused())
+	}
+	if s.State != cluster.Idle {
+		return
+	}
+	moving := 0
+	for _, b := range s.Buckets {
+		moving += b.Map.Moving
+	}
+	// Other advice comes first: a rebalance fails without its nodes.
+	free := len(r.Advice) == 0 && s.Retry == nil && !slices.ContainsFunc(r.Findings, func(f Finding) bool { return f.Level == Critical })
+	last := s.LastReport
+	// Nodes that it should have emptied would get vbuckets again from a rebalance that doesn't name them.
+	leaving := last != nil && last.Outcome != cluster.Complete && slices.ContainsFunc(s.Members, func(m cluster.Member) bool {
+		return m.Membership == cluster.Active && slices.Contains(last.Nodes.Eject, m.Name)
+	})
+	switch {
+	case last != nil && last.Outcome != cluster.Complete && (moving > 0 || leaving):
+		level := Warning
+		if last.Outcome == cluster.Stopped || last.Outcome == cluster.Partial {
+			level = Note
+		}
+		r.add(Finding{Level: level, Cause: last.Cause, Text: fmt.Sprintf("the last rebalance did not finish: %s at %s, after %d of %d moves",
+			last.Outcome, Stamp(last.Ended), last.Moves, last.MovesPlanned)})
+		if free && leaving {
+			r.advise(advice.Advice{Text: "To empty " + advice.And(last.Nodes.Eject) + ", enter the same command again"})
+		} else if free {
+			r.advise(advice.Unfinished())
+		}
+	case moving > 0 && free:
+		r.add(say(Note, "the cluster is not balanced: a rebalance would move %s", Count(moving, "vbucket")))
+		r.advise(advice.NotBalanced()...)
+	}
+	if s.Retry != nil && s.Retry.State == cluster.RetryPending {
+		r.add(say(Note, "the rebalance starts again by itself at %s", Stamp(s.Retry.At)))
+	}
+}

@@ -1,0 +1,43 @@
+package trouble_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/datadriven"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
+)
+
+// Each case has the JSON of a status, as far as it differs from that of a healthy cluster.
+func TestWhatIsSaidOfAStatus(t *testing.T) {
+	const healthy = `{"state": "idle",
+		"members": [{"name": "n0", "membership": "active"}, {"name": "n1", "membership": "active"}],
+		"nodes": [{"node": "n0", "state": "up"}, {"node": "n1", "state": "up"}],
+		"buckets": [{"name": "orders", "map": {"nodes": {"n0": {"active": 2, "replica": 2}, "n1": {"active": 2, "replica": 2}}}}]}`
+	never := trouble.Stamp(time.Unix(0, 0))
+	datadriven.RunTest(t, "testdata/statuses", func(t *testing.T, d *datadriven.TestData) string {
+		var status client.Status
+		require.NoError(t, json.Unmarshal([]byte(healthy), &status))
+		changes := json.NewDecoder(strings.NewReader(strings.ReplaceAll(d.Input, "TIME", `"1970-01-01T00:00:00Z"`)))
+		changes.DisallowUnknownFields()
+		require.NoError(t, changes.Decode(&status))
+		var b strings.Builder
+		report := trouble.Of(status)
+		for _, f := range report.Findings {
+			fmt.Fprintf(&b, "%s: %s\n", f.Level, strings.Join(append(append([]string{f.Text}, f.Cause...), f.Details...), "\n  "))
+			if f.Example != nil {
+				fmt.Fprintf(&b, "  explain vb %d\n", f.Example.VB)
+			}
+		}
+		for _, a := range report.Advice {
+			fmt.Fprintf(&b, "do: %s\n", strings.TrimSuffix(a.Text+": "+a.Command, ": "))
+		}
+		return strings.ReplaceAll(b.String(), never, "TIME")
+	})
+}
