@@ -28,7 +28,7 @@ func monitor(c config.Monitoring, agent *rebalance.Agent, registry *prometheus.R
 		}{"ok", agent.Status()}) //nolint:contextcheck // it has a limit of its own
 	})
 	server := web.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if status, err := web.Check(r, c.Anywhere); err != nil {
+		if status, err := web.Check(r, web.Callers{AnyHost: c.Anywhere}); err != nil {
 			http.Error(w, err.Error(), status)
 			return
 		}

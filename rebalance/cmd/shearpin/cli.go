@@ -104,6 +104,7 @@ func (c *demoCommand) validate() error {
 	if err := checkPath("--trace", c.Trace); err != nil {
 		return err
 	}
+	c.Agents = c.Agents || c.Page // only a manager of its own has a control API
 	return c.Check()
 }
 

@@ -62,7 +62,7 @@ func (c *demoCommand) show(traced io.WriteCloser, s streams) int {
 	} else {
 		screen.Summary(result)
 	}
-	if done && c.Hold {
+	if done && (c.Hold || c.Page) {
 		c.hold(d, people, s)
 	}
 	if result.Status != demo.StatusComplete {
@@ -77,7 +77,7 @@ func (c *demoCommand) watch(d *demo.Demo, screen *console.Console, s streams) (r
 	ctx, interrupt := context.WithCancelCause(context.Background())
 	defer interrupt(nil)
 	results := make(chan *demo.Result, 1)
-	go func() { results <- d.Run(ctx, c.Hold) }()
+	go func() { results <- d.Run(ctx, c.Hold || c.Page) }()
 
 	limit := time.NewTimer(c.Timeout + overtime)
 	defer limit.Stop()
@@ -110,8 +110,10 @@ func (c *demoCommand) hold(d *demo.Demo, people io.Writer, s streams) {
 		return // the result says why
 	case err != nil:
 		fmt.Fprintf(s.err, "shearpin: --hold: %v\n", err)
-	default:
+	case c.Hold:
 		printJSON(people, held)
+	default:
+		fmt.Fprintf(people, "\nThe cluster stays until you interrupt this. Commands find it with --control %s, and its page is at\n%s\n", held.Control, held.Page)
 	}
 	<-s.signals
 	closed := make(chan error, 1)

@@ -134,6 +134,7 @@ func (d *Demo) run(ctx context.Context, seen *observations) error {
 		return err
 	}
 	d.up = true
+	d.showPage()
 	d.news = readLog(ctx, d.site.events)
 	defer d.watched(ctx, seen)
 	if err := d.site.createBucket(ctx, rebalance.BucketConfig{
@@ -155,6 +156,13 @@ func (d *Demo) run(ctx context.Context, seen *observations) error {
 		return err
 	}
 	return d.verify(ctx, seen)
+}
+
+// showPage prints the link to the page of the manager that leads, if it has one.
+func (d *Demo) showPage() {
+	if s, ok := d.site.(*separate); ok && s.manager.Page != "" {
+		d.report.Step("watch it at " + s.manager.Page)
+	}
 }
 
 // disturbed is the part of the run during which the writers write.

@@ -27,6 +27,8 @@ type Held struct {
 	// Control is the socket at which the manager takes commands, as in shearpin status --control SOCKET; empty if it is not a process of
 	// its own.
 	Control string `json:"control,omitempty"`
+	// Page is a link to the manager's page, with the token; empty without --page.
+	Page string `json:"page,omitempty"`
 }
 
 // Format shows the user and the nodes, never the password, which only the JSON has.
@@ -70,7 +72,7 @@ func (d *Demo) Held(ctx context.Context) (*Held, error) {
 		Bucket: bucket, Map: chains, Acked: d.acked,
 	}
 	if s, ok := d.site.(*separate); ok {
-		held.Control = s.manager.Socket
+		held.Control, held.Page = s.manager.Socket, s.manager.Page
 	}
 	for _, node := range d.site.nodes() {
 		held.Nodes = append(held.Nodes, HeldNode(node))

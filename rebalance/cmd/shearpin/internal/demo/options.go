@@ -28,6 +28,7 @@ type Options struct {
 	Agents     bool          `help:"Run each engine, an agent beside it, and the manager as processes of their own. Default: everything in this process."`
 	Managers   int           `default:"1" placeholder:"N" help:"Managers, of which one leads (${default}). More than one need --agents and etcd."`
 	Etcd       string        `placeholder:"PATH" help:"The program etcd, for several managers. Default: built from this checkout."`
+	Page       bool          `help:"Print a link to the manager's web page, rebalance slowly enough to watch it there, and keep the cluster until interrupted. Implies --agents."`
 	Timeout    time.Duration `default:"5m" placeholder:"T" help:"Time limit for the whole run, without --hold (${default})."`
 }
 
@@ -194,4 +195,11 @@ const minQuota = 256 << 20
 func (o *Options) quota() int64 {
 	key := workload.Content{}.Key(o.Docs)
 	return max(minQuota, kvnode.QuotaFor(o.Docs, len(key)+o.ValueSize))
+}
+
+// watchableRate is the traffic, in bytes per second, at which the rebalance takes about a minute.
+func (o *Options) watchableRate() int64 {
+	const seconds, besideValue = 60, 80
+	copies := int64(o.Docs) * int64(o.Replicas+1) * int64(max(o.Add, o.Remove)) / int64(max(o.Nodes, o.Nodes+o.Add-o.Remove))
+	return max(copies*int64(o.ValueSize+besideValue)/seconds, 16<<10)
 }

@@ -74,6 +74,7 @@ func (d *Demo) replaceManager(ctx context.Context, seen *observations, s *separa
 		d.step("%s leads, after %.1f s without a leader", s.manager.Name, seen.replaced.leaderless.Seconds())
 	}
 	d.news.next(ctx)
+	d.showPage()
 
 	moves := d.moves("rebalance goes on")
 	second, err := s.resumed(ctx, id, func(p rebalance.Progress) {

@@ -45,10 +45,13 @@ type separate struct {
 // prepare makes the folder of the processes.
 func (s *separate) prepare(ctx context.Context) (err error) {
 	options := processes.Options{
-		Agents: true, Credentials: s.credentials, Debug: s.trace.Enabled(ctx, slog.LevelDebug),
+		Agents: true, Page: s.opts.Page, Credentials: s.credentials, Debug: s.trace.Enabled(ctx, slog.LevelDebug),
 		Manager: map[string]any{
 			"seed": s.opts.Seed, "limits": map[string]any{"replication": map[string]any{"add": s.opts.AddTimeout.String()}},
 		},
+	}
+	if s.opts.Page {
+		options.Manager["throttle"] = map[string]any{"bytes_per_second": s.opts.watchableRate()}
 	}
 	const socket = "hooks.sock"
 	if s.plan != nil {

@@ -10,7 +10,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync"
 )
 
 // Process is a command of this program, or a member of etcd, in a process of its own.
@@ -19,6 +18,8 @@ type Process struct {
 	Name, Log string
 
 	cmd *exec.Cmd
+	// said is the line with which it has said that it is up.
+	said []byte
 	// ended is closed when the process has ended; err is set by then.
 	ended chan struct{}
 	err   error
@@ -52,6 +53,7 @@ func (s *Site) start(ctx context.Context, name, program string, args ...string) 
 	}()
 	select {
 	case <-up.said:
+		p.said = up.line
 		return p, nil
 	case <-p.ended:
 		return nil, fmt.Errorf("%s did not start: %w: %s", name, cmp.Or(p.err, errEnded), p.lastWords())
@@ -93,15 +95,20 @@ func (p *Process) lastWords() string {
 	return strings.TrimSpace(string(text[max(0, len(text)-most):]))
 }
 
-// firstLine tells when a whole line has been written to it.
+// firstLine keeps the first line that is written to it, and closes said when that is whole.
 type firstLine struct {
+	line []byte
 	said chan struct{}
-	once sync.Once
+	done bool
 }
 
 func (l *firstLine) Write(p []byte) (int, error) {
-	if bytes.Contains(p, []byte("\n")) {
-		l.once.Do(func() { close(l.said) })
+	if !l.done {
+		var part []byte
+		part, _, l.done = bytes.Cut(p, []byte("\n"))
+		if l.line = append(l.line, part...); l.done {
+			close(l.said)
+		}
 	}
 	return len(p), nil
 }

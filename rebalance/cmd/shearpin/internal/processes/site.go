@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	crypto "crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -39,6 +40,8 @@ type Options struct {
 	Etcd []string
 	// Debug makes managers and agents log details.
 	Debug bool
+	// Page lets browsers in: each manager listens on a local address too.
+	Page bool
 	// Program is the command shearpin; empty if it is this program.
 	Program string
 }
@@ -50,6 +53,7 @@ type Site struct {
 	program string
 	dir     string
 	parent  parent
+	token   *string // of the managers; a pointer, because formatting does not follow it
 	nodes   []*Node
 	etcd    []*Member
 
@@ -66,7 +70,7 @@ func New(opts Options) (*Site, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Site{opts: opts, program: cmp.Or(opts.Program, program)}
+	s := &Site{opts: opts, program: cmp.Or(opts.Program, program), token: new(crypto.Text())}
 	if s.dir, err = os.MkdirTemp("", "shearpin-"); err != nil {
 		return nil, err
 	}
@@ -209,6 +213,8 @@ type Manager struct {
 
 	// Socket is where it takes commands.
 	Socket string
+	// Page is a link to its page, with the token; empty unless the options ask for one.
+	Page string
 }
 
 // Client talks to the manager. Close it.
@@ -227,12 +233,27 @@ func (s *Site) StartManager(ctx context.Context, name, store string) (*Manager, 
 	if err != nil {
 		return nil, err
 	}
-	return &Manager{process, filepath.Join(s.dir, name+".sock")}, nil
+	m := &Manager{Process: process, Socket: filepath.Join(s.dir, name+".sock")}
+	if s.opts.Page {
+		var up struct{ Addr string }
+		if err := json.Unmarshal(process.said, &up); err != nil {
+			return nil, fmt.Errorf("%s: %w", name, err)
+		}
+		m.Page = "http://" + up.Addr + "/#token=" + *s.token
+	}
+	return m, nil
 }
 
 // ConfigureManager writes the configuration of a manager, for commands that need no running one.
 func (s *Site) ConfigureManager(name, store string) (path string, err error) {
-	file := s.common(map[string]any{"control": map[string]any{"socket": name + ".sock"}})
+	control := map[string]any{"socket": name + ".sock"}
+	if s.opts.Page {
+		control["listen"], control["token_file"] = "127.0.0.1:0", "admin.token"
+		if err := os.WriteFile(filepath.Join(s.dir, "admin.token"), []byte(*s.token), 0o600); err != nil {
+			return "", err
+		}
+	}
+	file := s.common(map[string]any{"control": control})
 	if store == InEtcd {
 		var endpoints []string
 		for _, m := range s.etcd {

@@ -38,6 +38,8 @@ type caller struct {
 	// from is an address, or the process.
 	from string
 	role role
+	// by has the tokens that let the caller in; nil on the unix socket.
+	by *access
 }
 
 type callerKey struct{}
@@ -99,7 +101,7 @@ func (a *access) caller(r *http.Request) (found caller, known bool) {
 	digest := sha256.Sum256([]byte(shown))
 	for _, c := range a.callers {
 		if subtle.ConstantTimeCompare(digest[:], c.Digest[:]) == 1 && isToken {
-			found, known = caller{who: c.Name, from: r.RemoteAddr, role: reader}, true
+			found, known = caller{who: c.Name, from: r.RemoteAddr, role: reader, by: a}, true
 			if c.Role == config.Admin {
 				found.role = admin
 			}

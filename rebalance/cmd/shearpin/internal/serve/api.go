@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/page"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/supervisor"
@@ -70,6 +71,7 @@ func (m *Manager) routes() []route {
 		change("POST", "/reload", long, giving(m.reload)),
 		get("/tree", giving(m.tree)),
 		stream("/events", reader, m.events),
+		stream("/live", reader, m.showLive),
 		stream("/diagnostics/{part}", reader, m.diagnose),
 
 		create("/rebalances", quick, reading(m.rebalance)),
@@ -128,6 +130,9 @@ func (m *Manager) handler() http.Handler {
 			route.serve = m.onlyLeader(route.serve)
 		}
 		mux.HandleFunc(route.pattern, m.only(route.role, route.serve))
+	}
+	for _, pattern := range page.Patterns {
+		mux.HandleFunc(pattern, page.Files)
 	}
 	mux.HandleFunc("/", m.only(reader, func(w http.ResponseWriter, r *http.Request) {
 		refuse(w, &client.Problem{Code: client.CodeNotFound, Text: fmt.Sprintf("there is no %s %s", r.Method, r.URL.Path)})

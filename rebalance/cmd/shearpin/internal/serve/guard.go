@@ -23,7 +23,7 @@ const (
 	maxRequests = 64
 )
 
-// door keeps out requests from pages in browsers, and finds out who sends the others. What each may do is up to the routes.
+// door keeps out requests from pages of other sites, and finds out who sends the others. What each may do is up to the routes.
 type door struct {
 	inside http.Handler
 	// access has those who may come in over TCP. On the unix socket, where it is nil, connections say who it is.
@@ -64,9 +64,11 @@ func (d *door) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	d.inside.ServeHTTP(w, r)
 }
 
-// check says why a request is refused, or nil. Over the unix socket the Host header does not matter.
+// check says why a request is refused, or nil. Over the unix socket the Host header does not matter, unless a browser has sent the
+// request: ssh may have forwarded a port to the socket, where nobody needs a token, and any site can point its name at that port.
 func (d *door) check(r *http.Request) *client.Problem {
-	if status, err := web.Check(r, d.access == nil || d.anyHost); err != nil {
+	browser := r.Header.Get("Origin") != "" || strings.HasPrefix(r.UserAgent(), "Mozilla/")
+	if status, err := web.Check(r, web.Callers{AnyHost: d.anyHost || d.access == nil && !browser, OwnPage: true}); err != nil {
 		p := &client.Problem{Code: client.CodeForbidden, Text: err.Error(), Field: err.Field, Value: fmt.Sprint(err.Value)}
 		if status == http.StatusUnsupportedMediaType {
 			p.Code = client.CodeNotJSON

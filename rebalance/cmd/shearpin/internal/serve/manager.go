@@ -19,6 +19,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/page"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
@@ -37,6 +38,7 @@ type Manager struct {
 
 	cluster      *rebalance.Cluster
 	closeCluster func(ctx context.Context) error
+	live         *page.Live
 	// leads is closed when the cluster is open. Before that only those who wait for leading may touch it.
 	leads   chan struct{}
 	leading sync.WaitGroup
@@ -124,6 +126,9 @@ func (m *Manager) start(ctx context.Context, log *slog.Logger) error {
 
 // manage begins to answer questions about the cluster, which has just been opened, and to create buckets.
 func (m *Manager) manage(ctx context.Context, buckets []rebalance.BucketConfig) {
+	m.live = m.newLive()
+	m.cluster.Events().Hear(m.live.Recent.Hear) // for as long as there is the cluster
+	m.cluster.ReplicationEvents().Hear(m.live.Recent.HearReplication)
 	close(m.leads)
 	m.logDifferences(ctx)
 	m.create(buckets) //nolint:contextcheck // it goes on afterwards

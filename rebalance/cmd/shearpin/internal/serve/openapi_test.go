@@ -150,7 +150,11 @@ func (s *schemas) operation(r route, uses []use) object {
 		answer["content"] = content("application/json", object{"anyOf": answers})
 	default:
 		require.NotNilf(s.t, r.work.out, "%s is missing in streams", r.pattern)
-		status, answer["content"] = r.status, content("application/json", s.of(r.work.out))
+		schema := s.of(r.work.out)
+		if r.work.out.Kind() == reflect.Slice {
+			schema = s.orNull(r.work.out)
+		}
+		status, answer["content"] = r.status, content("application/json", schema)
 	}
 	o := object{
 		"operationId": strings.ToLower(uses[0].method[:1]) + uses[0].method[1:], "description": strings.Join(about, " "), "x-role": r.role.String(),

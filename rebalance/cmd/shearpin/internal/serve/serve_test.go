@@ -150,7 +150,7 @@ func TestOnlyWhoKnowsTheTokenComesInOverTCP(t *testing.T) {
 
 // A web page could make a browser on this machine send requests, through a domain name of its own or from another
 // origin.
-func TestBrowsersDoNotComeIn(t *testing.T) {
+func TestPagesOfOtherSitesDoNotComeIn(t *testing.T) {
 	s := newSite(t, "")
 	status, answer := s.send(http.MethodGet, "/api/v1/status", "", func(r *http.Request) { r.Host = "example.com:80" })
 	assert.Equal(t, http.StatusForbidden, status)
@@ -166,6 +166,43 @@ func TestBrowsersDoNotComeIn(t *testing.T) {
 	for _, host := range []string{"localhost:1", "127.0.0.1", "[::1]:7"} {
 		status, _ = s.send(http.MethodGet, "/api/v1/status", "", func(r *http.Request) { r.Host = host })
 		assert.Equal(t, http.StatusOK, status, host)
+	}
+}
+
+func TestOnlyTheManagersOwnPageComesIn(t *testing.T) {
+	s := newSite(t, "")
+	for origin, want := range map[string]int{
+		"http://" + s.manager.Addr(): http.StatusOK, "http://127.0.0.1:1": http.StatusForbidden, "null": http.StatusForbidden,
+	} {
+		status, answer := s.send(http.MethodPost, "/api/v1/janitor", "", func(r *http.Request) { r.Header.Set("Origin", origin) })
+		assert.Equal(t, want, status, answer)
+	}
+	for path, want := range map[string]int{"/": 200, "/page/main.js": 200, "/page/none.js": 404, "/page/..%2Fpage.go": 404, "/api/v1/live": 401} {
+		status, _ := s.send(http.MethodGet, path, "", func(r *http.Request) { r.Header.Del("Authorization") })
+		assert.Equal(t, want, status, path)
+	}
+
+	// ssh can forward a port to the socket, where nobody needs a token.
+	forwarded := &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "unix", s.manager.Socket())
+	}}
+	for _, c := range []struct {
+		host, origin, agent string
+		want                int
+	}{
+		{"localhost:8092", "http://localhost:8092", "Mozilla/5.0", http.StatusOK},
+		{"localhost:8092", "http://localhost:3000", "Mozilla/5.0", http.StatusForbidden},
+		{"example.com:8092", "http://example.com:8092", "changed by the page", http.StatusForbidden},
+		{"example.com:8092", "", "Mozilla/5.0", http.StatusForbidden},
+		{"anything", "", "curl/8", http.StatusOK},
+	} {
+		r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+c.host+"/api/v1/janitor", nil)
+		require.NoError(t, err)
+		r.Header = http.Header{"Origin": {c.origin}, "User-Agent": {c.agent}, "Content-Type": {"application/json"}}
+		answer, err := forwarded.RoundTrip(r)
+		require.NoError(t, err)
+		require.NoError(t, answer.Body.Close())
+		assert.Equal(t, c.want, answer.StatusCode, c)
 	}
 }
 

@@ -74,17 +74,27 @@ func (e *FieldError) Error() string {
 	return fmt.Sprintf("%s: %v: %s", e.Field, e.Value, e.Why)
 }
 
+// Callers says whom a server serves besides programs on this machine.
+type Callers struct {
+	// AnyHost accepts every Host header.
+	AnyHost bool
+	// OwnPage accepts requests of a page that came from this very address.
+	OwnPage bool
+}
+
 // Check refuses requests that a web page could make a browser on this machine send. A page can point a domain name of
 // its own at this machine, but then the Host and Origin headers give it away, and it cannot send JSON without asking
-// first. anyHost accepts every Host header. status is the one to answer err with.
-func Check(r *http.Request, anyHost bool) (status int, err *FieldError) {
+// first. status is the one to answer err with.
+func Check(r *http.Request, allowed Callers) (status int, err *FieldError) {
 	origin, kind := r.Header.Get("Origin"), r.Header.Get("Content-Type")
 	reads := r.Method == http.MethodGet || r.Method == http.MethodHead
 	switch {
-	case !anyHost && !loopback.Is(r.Host):
+	case !allowed.AnyHost && !loopback.Is(r.Host):
 		return http.StatusForbidden, &FieldError{"Host", r.Host, "is not this machine"}
-	case origin != "":
+	case origin != "" && !allowed.OwnPage:
 		return http.StatusForbidden, &FieldError{"Origin", origin, "pages in browsers are not served"}
+	case origin != "" && origin != "https://"+r.Host && (origin != "http://"+r.Host || r.TLS != nil): // a proxy may have ended TLS
+		return http.StatusForbidden, &FieldError{"Origin", origin, "pages of other sites are not served"}
 	case !reads && kind != "application/json":
 		return http.StatusUnsupportedMediaType, &FieldError{"Content-Type", strconv.Quote(kind), "must be application/json"}
 	}

@@ -1,0 +1,134 @@
+package page
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// What the events of the stream have. Only the page of the same release reads them.
+
+// failure takes the place of a part that could not be had.
+type failure struct {
+	Error string `json:"error"`
+}
+
+func failed(ctx context.Context, err error) failure {
+	return failure{cmp.Or(context.Cause(ctx), err).Error()}
+}
+
+func (l *Live) postTree(ctx context.Context, b *board) {
+	tree, err := l.source.Tree(ctx)
+	if err != nil {
+		b.post(slot{event: "tree"}, failed(ctx, err))
+		return
+	}
+	b.post(slot{event: "tree"}, tree)
+}
+
+// postStatus posts all parts that wait for no node.
+func (l *Live) postStatus(ctx context.Context, b *board, log *notable) {
+	b.post(slot{event: "moves"}, l.Recent.timeline(time.Now()))
+	b.post(slot{event: "crashes"}, l.Recent.lastCrashes())
+	if events, err := l.source.EventLog(ctx, log.last); err == nil { // otherwise the status fails too, and says why
+		b.post(slot{event: "events"}, log.add(events))
+	}
+	status, err := l.source.Status(ctx)
+	if err != nil {
+		b.post(slot{event: "status"}, failed(ctx, err))
+		return
+	}
+	buckets := map[string]bool{}
+	for _, bucket := range status.Buckets {
+		if chains, err := l.source.Map(ctx, bucket.Name); err == nil { // otherwise it has just been deleted
+			buckets[bucket.Name] = true
+			b.post(slot{"map", bucket.Name}, gridOf(bucket, chains))
+		}
+	}
+	b.keep(buckets)
+	b.post(slot{event: "status"}, overviewOf(status))
+}
+
+// overview is the status with what is wrong, and without the lists that may name every vbucket.
+type overview struct {
+	client.Status
+	Trouble trouble.Report `json:"trouble"`
+}
+
+func overviewOf(s client.Status) overview {
+	o := overview{s, trouble.Of(s)}
+	o.Unsafe, o.Buckets = nil, slices.Clone(s.Buckets)
+	for i := range o.Buckets {
+		b := &o.Buckets[i]
+		b.Held, b.Kept, b.Losses, b.Problems = nil, nil, nil, nil
+	}
+	return o
+}
+
+// grid is a map in few bytes.
+type grid struct {
+	Bucket string   `json:"bucket"`
+	Nodes  []string `json:"nodes"`
+	// Copies has Width indices into Nodes for each vbucket, the active first; -1 is a missing copy.
+	Width  int   `json:"width"`
+	Copies []int `json:"copies"`
+	// Held are the vbuckets that the janitor leaves to an operator.
+	Held []uint16 `json:"held"`
+}
+
+func gridOf(bucket cluster.BucketStatus, chains vbmap.Map) grid {
+	g := grid{Bucket: bucket.Name, Nodes: []string{}, Width: 1, Held: []uint16{}}
+	for _, chain := range chains {
+		g.Width = max(g.Width, len(chain))
+	}
+	g.Copies = slices.Repeat([]int{-1}, g.Width*len(chains))
+	places := map[string]int{}
+	for vb, chain := range chains {
+		for i, node := range chain {
+			if node == vbmap.Undefined {
+				continue
+			}
+			place, known := places[node]
+			if !known {
+				place, places[node], g.Nodes = len(g.Nodes), len(g.Nodes), append(g.Nodes, node)
+			}
+			g.Copies[vb*g.Width+i] = place
+		}
+	}
+	for _, held := range bucket.Held {
+		if !trouble.Passes(held.Kind) {
+			g.Held = append(g.Held, held.VB)
+		}
+	}
+	return g
+}
+
+// notable is the end of the event log, without the twenty events of each move that went well: they would push out all others in a second.
+type notable struct {
+	last   uint64
+	events []cluster.LoggedEvent
+}
+
+const shownEvents = 100
+
+// add takes the next events of the log, and returns the last notable ones, oldest first.
+func (n *notable) add(events []cluster.LoggedEvent) []cluster.LoggedEvent {
+	for _, e := range events {
+		n.last = e.Seq
+		if !e.HasVB || len(e.Cause) > 0 || strings.HasPrefix(e.Type, "dcpStream") {
+			n.events = append(n.events, e)
+		}
+	}
+	n.events = append([]cluster.LoggedEvent{}, tail(n.events, shownEvents)...)
+	return n.events
+}
+
+// tail returns the last n of a list.
+func tail[T any](all []T, n int) []T { return all[max(0, len(all)-n):] }

@@ -1,0 +1,164 @@
+package page
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+)
+
+// Recent remembers what no status has: the steps of the last moves, and the last crashes with their flight recorders. Its methods take
+// no time, so publishers may call them. The zero value is ready.
+type Recent struct {
+	mu     sync.Mutex
+	moving map[vbucket]*move
+	moved  []*move
+	// over means that the rebalance has ended. Moves of one that has failed may still say something.
+	over    bool
+	crashes []dcp.ReplicationCrashed
+}
+
+// How many of each the page shows.
+const (
+	shownMoving  = 24
+	shownMoved   = 12
+	shownCrashes = 5
+)
+
+type vbucket struct {
+	Bucket string `json:"bucket"`
+	VB     uint16 `json:"vb"`
+}
+
+// move is one row of the timeline. Times are in milliseconds since 1970.
+type move struct {
+	vbucket
+	From  string `json:"from"`
+	To    string `json:"to"`
+	Steps []step `json:"steps"`
+	// Ended is 0 while it is under way. Unfinished means that it failed or was stopped.
+	Ended      float64 `json:"ended"`
+	Unfinished bool    `json:"unfinished"`
+}
+
+type step struct {
+	Step  cluster.Step `json:"step"`
+	Began float64      `json:"began"`
+}
+
+func milliseconds(t time.Time) float64 { return float64(t.UnixMicro()) / 1000 }
+
+// Hear takes an event of the cluster.
+func (r *Recent) Hear(event cluster.Event) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	switch e := event.(type) {
+	case cluster.RebalanceStarted:
+		r.moved, r.over = nil, false
+	case cluster.MoveStepped:
+		r.stepped(e)
+	case cluster.MoveEnded:
+		r.end(vbucket{e.Bucket, e.VB}, e.At, e.Err != nil)
+	case cluster.RebalanceEnded:
+		for vb := range r.moving {
+			r.end(vb, e.Report.Ended, true)
+		}
+		r.over = true
+	}
+}
+
+func (r *Recent) stepped(e cluster.MoveStepped) {
+	vb := vbucket{e.Bucket, e.VB}
+	if r.moving == nil {
+		r.moving = map[vbucket]*move{}
+	}
+	if !r.over && e.Step != "" && e.Previous == "" {
+		to := e.To
+		if to == e.From && len(e.Build) > 0 { // the active stays
+			to = e.Build[0]
+		}
+		r.moving[vb] = &move{vbucket: vb, From: e.From, To: to}
+	}
+	if m := r.moving[vb]; m != nil && e.Step != "" {
+		m.Steps = append(m.Steps, step{e.Step, milliseconds(e.At)})
+	}
+}
+
+func (r *Recent) end(vb vbucket, at time.Time, unfinished bool) {
+	if m := r.moving[vb]; m != nil {
+		m.Ended, m.Unfinished = milliseconds(at), unfinished
+		delete(r.moving, vb)
+		r.moved = tail(append(r.moved, m), shownMoved)
+	}
+}
+
+// HearReplication takes an event of a replication.
+func (r *Recent) HearReplication(event dcp.Event) {
+	if crash, ok := event.(dcp.ReplicationCrashed); ok {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.crashes = tail(append(r.crashes, crash), shownCrashes)
+	}
+}
+
+// timeline has moves in the order in which they began. Of those under way it has the oldest: they are what a rebalance waits for.
+type timeline struct {
+	Moves []move `json:"moves"`
+	// Until is now, on the manager's clock, or the end of the last move.
+	Until float64 `json:"until"`
+	// More is how many moves under way are left out.
+	More int `json:"more"`
+}
+
+func (r *Recent) timeline(now time.Time) timeline {
+	r.mu.Lock()
+	t := timeline{Moves: []move{}}
+	var moving []move
+	for _, m := range r.moved {
+		t.Moves, t.Until = append(t.Moves, *m), max(t.Until, m.Ended)
+	}
+	for _, m := range r.moving {
+		moving, t.Until = append(moving, *m), milliseconds(now) // steps are only appended, so the copy stays as it is
+	}
+	r.mu.Unlock()
+	inOrder := func(a, b move) int {
+		return cmp.Or(cmp.Compare(a.Steps[0].Began, b.Steps[0].Began), cmp.Compare(a.VB, b.VB))
+	}
+	slices.SortFunc(moving, inOrder)
+	t.More = max(0, len(moving)-shownMoving)
+	t.Moves = append(t.Moves, moving[:len(moving)-t.More]...)
+	slices.SortFunc(t.Moves, inOrder)
+	return t
+}
+
+// crash is the end of a replication's connections.
+type crash struct {
+	At       time.Time `json:"at"`
+	Bucket   string    `json:"bucket"`
+	Producer string    `json:"producer"`
+	Consumer string    `json:"consumer"`
+	Cause    []string  `json:"cause"`
+	Flight   []string  `json:"flight"`
+}
+
+// lastCrashes are newest first.
+func (r *Recent) lastCrashes() []crash {
+	r.mu.Lock()
+	events := slices.Clone(r.crashes)
+	r.mu.Unlock()
+	all := []crash{}
+	for _, e := range slices.Backward(events) {
+		c := crash{At: e.At, Bucket: e.Bucket, Producer: e.Producer, Consumer: e.Consumer, Cause: cluster.Causes(e.Reason), Flight: []string{}}
+		if recorded := (*dcp.CrashError)(nil); errors.As(e.Reason, &recorded) {
+			for _, event := range recorded.Flight {
+				c.Flight = append(c.Flight, event.String())
+			}
+		}
+		all = append(all, c)
+	}
+	return all
+}

@@ -1,0 +1,59 @@
+// Talks to the manager. EventSource cannot send a token, and one in the address would end up in logs, so the stream is read by hand.
+
+// The manager sends something every two seconds.
+const silenceLimit = 7000;
+// It answers a stop when the rebalance has ended, within its own limit of ten minutes.
+const requestLimit = 620_000;
+
+export const token = {
+  get: () => sessionStorage.getItem("token"),
+  set: (value) => (value ? sessionStorage.setItem("token", value) : sessionStorage.removeItem("token")),
+};
+
+// Refusal is an error that the manager has answered with.
+export class Refusal extends Error {
+  constructor({ code, text }) {
+    super(text);
+    this.code = code;
+  }
+}
+
+async function send(method, path, signal) {
+  const headers = { "Content-Type": "application/json" };
+  // A header has bytes, and a token's file has UTF-8.
+  if (token.get()) headers.Authorization = `Bearer ${String.fromCharCode(...new TextEncoder().encode(token.get()))}`;
+  // Without a policy of its own, the page's would make the Origin "null".
+  const answer = await fetch(`api/v1/${path}`, { method, headers, signal, cache: "no-store", referrerPolicy: "same-origin" });
+  if (answer.ok) return answer;
+  const body = await answer.json().catch(() => null); // a proxy's error is no JSON
+  throw new Refusal(body?.error ?? { text: `HTTP status ${answer.status}` });
+}
+
+export const request = async (method, path) => (await send(method, path, AbortSignal.timeout(requestLimit))).json();
+
+// listen calls hear with the name and data of each event, and alive for every sign of life. It only ends by throwing why.
+export async function listen(stop, hear, alive) {
+  const own = new AbortController();
+  const end = () => own.abort();
+  stop.addEventListener("abort", end);
+  let silence = setTimeout(end, silenceLimit);
+  try {
+    const reader = (await send("GET", "live", own.signal)).body.pipeThrough(new TextDecoderStream()).getReader();
+    for (let rest = ""; ; ) {
+      const { value, done } = await reader.read();
+      if (done) throw new Error("the stream has ended");
+      clearTimeout(silence);
+      silence = setTimeout(end, silenceLimit);
+      alive();
+      const events = (rest + value).split("\n\n");
+      rest = events.pop();
+      for (const [first, second] of events.map((event) => event.split("\n"))) {
+        if (second) hear(first.slice("event: ".length), JSON.parse(second.slice("data: ".length)));
+      }
+    }
+  } finally {
+    clearTimeout(silence);
+    stop.removeEventListener("abort", end);
+    end();
+  }
+}

@@ -1,0 +1,151 @@
+// The heat map: a row for each node, and a column for as few vbuckets as the screen allows.
+
+import { request } from "./api.js";
+import { $, h, name, remedies, show } from "./dom.js";
+import { count, number } from "./format.js";
+
+const narrowestColumn = 3; // pixels
+const cells = $("heat-cells");
+const canvas = cells.querySelector("canvas");
+
+const grids = new Map();
+let status = null;
+// vb is the chosen vbucket. asked counts explanations, so that a late one does not replace a newer one.
+let vb = 0;
+let asked = 0;
+
+export function showMap(grid) {
+  grids.set(grid.bucket, grid);
+  draw();
+}
+
+export function showBuckets(latest) {
+  status = latest;
+  const names = status.buckets.map((bucket) => bucket.name);
+  for (const gone of grids.keys()) if (!names.includes(gone)) grids.delete(gone);
+  const before = $("bucket").value;
+  show($("bucket"), names.map((bucket) => h("option", { value: bucket }, bucket)));
+  $("bucket").value = names.includes(before) ? before : status.progress?.bucket ?? names[0] ?? "";
+  draw();
+}
+
+function draw() {
+  const bucket = status?.buckets.find((bucket) => bucket.name === $("bucket").value);
+  const grid = grids.get(bucket?.name);
+  $("vbuckets").classList.toggle("empty", !grid?.copies.length);
+  show($("bucket-facts"), bucket ? facts(bucket) : "There is no bucket yet.");
+  if (!grid?.copies.length) return;
+  const nodes = status.members.map((member) => member.name);
+  const held = (node) => (bucket.map.nodes && Object.hasOwn(bucket.map.nodes, node) ? bucket.map.nodes[node] : { active: 0, replica: 0 });
+  show($("heat-nodes"), nodes.map((node) => h("div", name(node), h("span.muted", `${held(node).active}+${held(node).replica}`))));
+  paint(grid, nodes, bucket.vbuckets);
+  point(grid, bucket.vbuckets);
+}
+
+const facts = ({ vbuckets, replicas, map }) =>
+  [count(vbuckets, "vbucket"), count(replicas, "replica"), map.moving > 0 && `${number(map.moving)} to move`,
+    map.short > 0 && `${number(map.short)} with too few replicas`, map.lost > 0 && `${number(map.lost)} without an active`,
+  ].filter(Boolean).join(", ");
+
+// paint draws one pixel for each cell; the style sheet stretches them. A cell has the average colour of its vbuckets, unless one of
+// them needs attention.
+function paint(grid, nodes, vbuckets) {
+  const perColumn = Math.ceil(vbuckets / Math.max(1, Math.floor(cells.clientWidth / narrowestColumn)));
+  const columns = Math.ceil(vbuckets / perColumn);
+  const rows = new Map(nodes.map((node, row) => [node, row]));
+  const [actives, replicas] = [0, 0].map(() => new Uint32Array(columns * nodes.length));
+  const marks = new Map();
+  const cell = (node, vb) => rows.get(node) * columns + Math.floor(vb / perColumn); // NaN for no node, which is stored nowhere
+
+  for (const move of status.progress?.in_flight ?? []) {
+    if (move.bucket === grid.bucket) for (const node of [move.from, move.to]) marks.set(cell(node, move.vb), "moving");
+  }
+  const down = new Set(status.nodes.filter((node) => node.state === "down").map((node) => node.node));
+  const held = new Set(grid.held);
+  grid.copies.forEach((index, i) => {
+    const [node, vb, active] = [grid.nodes[index], Math.floor(i / grid.width), i % grid.width === 0];
+    (active ? actives : replicas)[cell(node, vb)]++;
+    if (active && (down.has(node) || held.has(vb))) marks.set(cell(node, vb), "broken");
+    if (active && index < 0) for (const any of nodes) marks.set(cell(any, vb), "broken");
+  });
+
+  const colours = palette();
+  const image = new ImageData(columns, nodes.length);
+  actives.forEach((active, i) => {
+    const all = Math.min(perColumn, vbuckets - (i % columns) * perColumn);
+    const mix = (c) => (active * colours.active[c] + replicas[i] * colours.replica[c] + (all - active - replicas[i]) * colours.none[c]) / all;
+    image.data.set([...(colours[marks.get(i)] ?? [0, 1, 2].map(mix)), 255], 4 * i);
+  });
+  Object.assign(canvas, { width: columns, height: nodes.length }).getContext("2d").putImageData(image, 0, 0);
+}
+
+// palette has the colours of the style sheet, which are written as #rrggbb.
+function palette() {
+  const style = getComputedStyle(cells);
+  const colour = (kind) => style.getPropertyValue(`--${kind}`).match(/\w\w/g).map((digits) => parseInt(digits, 16));
+  return Object.fromEntries(["none", "active", "replica", "moving", "broken"].map((kind) => [kind, colour(kind)]));
+}
+
+// point shows which vbucket is chosen, and where it is.
+function point(grid, vbuckets) {
+  vb = Math.max(0, Math.min(vb, vbuckets - 1));
+  const [active, ...replicas] = grid.copies.slice(vb * grid.width, (vb + 1) * grid.width).map((index) => grid.nodes[index]);
+  const others = replicas.filter(Boolean);
+  const text = `vb ${vb}: ${active ? `active on ${active}` : "no active"}, ${others.length ? `replicated to ${others.join(", ")}` : "no replica"}`;
+  show($("chosen"), text);
+  $("vb").max = vbuckets - 1;
+  $("cursor").style.left = `${(100 * (vb + 0.5)) / vbuckets}%`;
+  for (const [key, value] of Object.entries({ max: vbuckets - 1, now: vb, text })) cells.setAttribute(`aria-value${key}`, value);
+}
+
+function choose(next) {
+  vb = next;
+  draw();
+  $("vb").value = vb;
+}
+
+async function explain() {
+  const mine = ++asked;
+  show($("explanation"), h("p.muted", `Asking the nodes about vb ${vb}…`));
+  const view = await request("GET", `buckets/${encodeURIComponent($("bucket").value)}/explain?vb=${vb}`)
+    .then(explanation, (error) => h("p.bad", error.message));
+  if (mine === asked) show($("explanation"), view);
+}
+
+const explanation = ({ vb, served, copies, findings }) => [
+  h("h3", `Clients ${served ? "can" : "cannot"} use vb ${vb}`),
+  h("ul.copies", (copies ?? []).map(({ node, role, state, seqno, behind, error }) =>
+    h("li", name(node), ` (${role || "not in its chain"}): `, error ?? `${state}, at seqno ${seqno}`, behind > 0 && `, ${number(behind)} behind`))),
+  findings.map((finding) => [h("p", finding.text), remedies(finding.remedies)]),
+];
+
+cells.addEventListener("click", (event) => {
+  const { left, width } = cells.getBoundingClientRect();
+  choose(Math.floor(((event.clientX - left) / width) * (Number($("vb").max) + 1)));
+  explain();
+});
+cells.addEventListener("keydown", (event) => {
+  const next = { ArrowLeft: vb - 1, ArrowDown: vb - 1, ArrowRight: vb + 1, ArrowUp: vb + 1, PageDown: vb - 64, PageUp: vb + 64, Home: 0, End: Infinity };
+  if (event.key === "Enter") explain();
+  if (!(event.key in next) || event.altKey || event.metaKey) return;
+  event.preventDefault();
+  choose(next[event.key]);
+});
+$("explain").addEventListener("submit", (event) => {
+  event.preventDefault();
+  choose($("vb").valueAsNumber);
+  explain();
+});
+$("findings").addEventListener("click", ({ target }) => {
+  if (!target.matches("[data-vb]")) return;
+  $("bucket").value = target.dataset.bucket;
+  choose(Number(target.dataset.vb));
+  explain();
+});
+$("bucket").addEventListener("change", () => {
+  asked++;
+  show($("explanation"));
+  draw();
+});
+addEventListener("resize", draw);
+matchMedia("(prefers-color-scheme: dark)").addEventListener("change", draw);

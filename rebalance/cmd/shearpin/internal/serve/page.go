@@ -1,0 +1,25 @@
+package serve
+
+import (
+	"context"
+	"net/http"
+
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/page"
+)
+
+// newLive makes what keeps pages up to date. It may only be used once this manager leads.
+func (m *Manager) newLive() *page.Live {
+	return page.NewLive(page.Source{
+		Status:   func(ctx context.Context) (client.Status, error) { return m.status(ctx, nil) },
+		Tree:     func(ctx context.Context) (client.Process, error) { return m.tree(ctx, nil) },
+		Map:      m.cluster.Map,
+		EventLog: m.cluster.EventLog,
+	})
+}
+
+// showLive serves the stream of a page. It ends when tokens are replaced, so that the browser has to show its own again.
+func (m *Manager) showLive(w http.ResponseWriter, r *http.Request) {
+	c := callerOf(r.Context())
+	m.live.Stream(w, r, page.Viewer{Name: c.who, Admin: c.role == admin, Allowed: func() bool { return c.by == nil || c.by == m.access.Load() }})
+}
