@@ -1,0 +1,182 @@
+package web
+
+import (
+	"bytes"
+	"encoding/json"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/getkin/kin-openapi/openapi3"
+	"github.com/getkin/kin-openapi/openapi3filter"
+	"github.com/getkin/kin-openapi/routers/legacy"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+)
+
+// checked returns a client whose requests and answers must be as openapi.json says. By the end of the test each operation must have succeeded.
+func (s *site) checked() *client.Client {
+	loader := openapi3.NewLoader()
+	doc, err := loader.LoadFromFile("../../rebalance/client/openapi.json")
+	require.NoError(s, err)
+	require.NoError(s, doc.Validate(loader.Context))
+	for _, schema := range doc.Components.Schemas { // clients must put up with new fields, but none may be missing here
+		if schema.Value.Type.Is("object") {
+			schema.Value.WithoutAdditionalProperties()
+		}
+	}
+	router, err := legacy.NewRouter(doc)
+	require.NoError(s, err)
+
+	var succeeded sync.Map
+	manager := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: s.addr})
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		route, names, err := router.FindRoute(r)
+		if !assert.NoError(s, err, r.URL) {
+			return
+		}
+		request := &openapi3filter.RequestValidationInput{Request: r, PathParams: names, Route: route, Options: &openapi3filter.Options{
+			AuthenticationFunc: openapi3filter.NoopAuthenticationFunc, IncludeResponseStatus: true,
+		}}
+		assert.NoError(s, openapi3filter.ValidateRequest(r.Context(), request), r.URL)
+		answer := httptest.NewRecorder()
+		manager.ServeHTTP(answer, r)
+		s.checkAnswer(request, answer)
+		if answer.Code < http.StatusMultipleChoices {
+			succeeded.Store(route.Operation.OperationID, true)
+		}
+		w.Header().Set("Content-Type", answer.Header().Get("Content-Type"))
+		w.WriteHeader(answer.Code)
+		_, _ = w.Write(answer.Body.Bytes())
+	}))
+	api := client.NewTCPClient(proxy.Listener.Addr().String(), adminToken)
+	s.Cleanup(func() {
+		api.Close()
+		proxy.Close()
+		if s.Failed() {
+			return
+		}
+		for _, path := range doc.Paths.Map() {
+			for _, operation := range path.Operations() {
+				_, seen := succeeded.Load(operation.OperationID)
+				assert.Equalf(s, !refusedOnly[operation.OperationID], seen, "whether %s has succeeded", operation.OperationID)
+			}
+		}
+	})
+	return api.WithReason("a test")
+}
+
+// refusedOnly are operations that would need a conflict, or a move at the right moment. They answer with their request, which is checked.
+var refusedOnly = map[string]bool{"promote": true, "abortMove": true}
+
+func (s *site) checkAnswer(request *openapi3filter.RequestValidationInput, answer *httptest.ResponseRecorder) {
+	at := request.Request.URL
+	if answer.Header().Get("Content-Type") != "application/x-ndjson" {
+		assert.NoError(s, openapi3filter.ValidateResponse(s.Context(), &openapi3filter.ResponseValidationInput{
+			RequestValidationInput: request, Status: answer.Code, Header: answer.Header(), Options: request.Options,
+			Body: io.NopCloser(bytes.NewReader(answer.Body.Bytes())),
+		}), at)
+		return
+	}
+	schema := request.Route.Operation.Responses.Status(answer.Code).Value.Content.Get("application/x-ndjson").Schema.Value
+	for line := range bytes.Lines(answer.Body.Bytes()) {
+		var object any
+		if schema.Type.Is("object") && len(bytes.TrimSpace(line)) > 0 && assert.NoError(s, json.Unmarshal(line, &object), at) {
+			assert.NoError(s, schema.VisitJSON(object), at)
+		}
+	}
+}
+
+func TestRealAnswersAreAsOpenAPISays(t *testing.T) {
+	s := newSite(t, "shop")
+	api, ctx := s.checked(), t.Context()
+	ok := func(_ any, err error) { t.Helper(); require.NoError(t, err) }
+	refused := func(_ any, err error) { t.Helper(); require.ErrorAs(t, err, new(*client.Problem)) }
+	finish := func(started client.Started, err error) string {
+		t.Helper()
+		require.NoError(t, err)
+		for update, err := range api.Follow(ctx, started.ID) {
+			ok(update, err)
+		}
+		return started.ID
+	}
+	look := func() {
+		t.Helper()
+		ok(api.Ready(ctx))
+		ok(api.Status(ctx))
+		ok(api.Tree(ctx))
+		ok(api.Nodes(ctx))
+		ok(api.Buckets(ctx))
+		ok(api.Map(ctx, "orders"))
+		ok(api.Explain(ctx, "orders", 1))
+		ok(api.ExplainKey(ctx, "orders", "a key"))
+		ok(api.Reports(ctx))
+		ok(api.Throttle(ctx))
+		ok(api.PendingRetry(ctx))
+		ok(api.Maintenance(ctx))
+		ok(api.AutoFailover(ctx))
+	}
+
+	look()
+	ok(nil, api.Alive(ctx))
+	ok(nil, api.Metrics(ctx, io.Discard))
+	ok(nil, api.Backup(ctx, io.Discard))
+	ok(nil, api.Diagnostics(ctx, "version", io.Discard))
+	ok(api.Reload(ctx))
+	ok(api.Janitor(ctx))
+	ok(api.Adopt(ctx, "orders", client.Adopt{}))
+	ok(api.SetAutoFailover(ctx, cluster.AutoFailoverSettings{Mode: cluster.AutoFailoverOff}))
+	ok(api.StartMaintenance(ctx, time.Hour))
+	look()
+	ok(api.EndMaintenance(ctx))
+
+	ok(api.CreateBucket(ctx, client.Bucket{Name: "carts", VBuckets: 8}))
+	ok(api.EditBucket(ctx, "carts", cluster.BucketEdit{Replicas: new(2), Compaction: &cluster.BucketCompaction{Threshold: 50}}))
+	ok(api.FlushBucket(ctx, "carts", client.Erase{Confirm: true}))
+	ok(api.DeleteBucket(ctx, "carts", client.Erase{Confirm: true}))
+	refused(api.DeleteBucket(ctx, "orders", client.Erase{}))
+	refused(api.Promote(ctx, "orders", client.Promotion{VB: 1, Node: "n0"}))
+
+	ok(api.AddNode(ctx, s.node(3)))
+	ok(api.EditNode(ctx, "n3", cluster.NodeEdit{External: new("gate:11210")}))
+	ok(api.EditNodes(ctx, map[string]cluster.NodeEdit{"n3": {Weight: new(2)}}))
+	s.plan.Arm()
+	ok(api.Report(ctx, finish(api.Rebalance(ctx, client.RebalanceRequest{}))))
+	look()
+	ok(nil, api.CancelRetry(ctx))
+	ok(api.SetThrottle(ctx, cluster.Throttle{BytesPerSecond: slowly}))
+	ok(api.Rebalance(ctx, client.RebalanceRequest{}))
+	ok(api.Pause(ctx, client.Current))
+	look()
+	refused(api.AbortMove(ctx, client.Current, client.Move{Bucket: "none"}))
+	ok(api.Resume(ctx, client.Current))
+	ok(api.Stop(ctx, client.Current))
+	ok(api.SetThrottle(ctx, cluster.Throttle{}))
+	ok(api.Janitor(ctx))
+	plan, err := api.Plan(ctx, client.RebalanceRequest{})
+	ok(plan, err)
+	finish(api.Rebalance(ctx, client.RebalanceRequest{Plan: plan}))
+	ok(api.Verify(ctx, "orders", cluster.VerifyRequest{Documents: true, VBuckets: []uint16{1, 2}}))
+
+	finish(api.GracefulFailover(ctx, []string{"n3"}))
+	ok(api.AddBack(ctx, "n3", client.AddBack{}))
+	finish(api.Rebalance(ctx, client.RebalanceRequest{}))
+	require.NoError(t, s.nodes[1].Close())
+	refused(api.CheckFailover(ctx, cluster.FailoverRequest{Nodes: []string{"n0", "n1", "n2"}}))
+	ok(api.CheckFailover(ctx, cluster.FailoverRequest{Nodes: []string{"n1"}}))
+	look()
+	ok(api.Failover(ctx, cluster.FailoverRequest{Nodes: []string{"n1"}}))
+	look()
+	ok(nil, api.RemoveNode(ctx, "n1"))
+	for event, err := range api.Events(ctx, 0, false) {
+		ok(event, err)
+	}
+}

@@ -1,0 +1,262 @@
+package web
+
+import (
+	"bufio"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"os"
+	"os/exec"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/chromedp/chromedp"
+	"github.com/chromedp/chromedp/kb"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+)
+
+// page opens the page with a token in its link. The test fails if it is ever loaded again.
+func (s *site) page(token string) *tab {
+	p := open(s.T, "http://"+s.addr+"/#token="+url.QueryEscape(token))
+	p.shows("#verdict", "All is well", "3 nodes, 1 bucket")
+	assert.Equal(s, "http://"+s.addr+"/", value[string](p, "location.href"), "the token stays in the address bar")
+	value[bool](p, "window.loadedOnce = true")
+	s.Cleanup(func() { assert.True(s, value[bool](p, "window.loadedOnce === true"), "the page was loaded again") })
+	return p
+}
+
+// slowly is a throttle at which the rebalance of a site outlasts any test.
+const slowly = 2 << 10
+
+func TestThePageFollowsARebalance(t *testing.T) {
+	s := newSite(t, "shop")
+	p := s.page(adminToken)
+	p.shows("#progress", "There has been none")
+	p.holds(painted(2, "active") + "&&" + painted(2, "replica"))
+
+	id := s.grow(30<<10, "n3 is new")
+	p.shows("#node-list", "n3", s.nodes[3].Addr())
+	p.shows("#progress", "rebalancing, about", "left", "of 64 moves", "asked for by admin: n3 is new")
+	p.holds(`document.querySelector("progress").value > 0.3`)
+	p.holds(`document.querySelector(".bars").ariaLabel.match(/^replica: .*backfill: .*commit: /) !== null`)
+	p.holds(painted(3, "active"))
+	s.throttle(slowly)
+	p.readable("rebalance")
+
+	s.throttle(0)
+	require.Equal(t, cluster.Complete, s.finish(id).Outcome)
+	p.shows("#progress", "The last one: complete", "64 of 64 moves")
+	p.shows("#heat-nodes", "n3\n32+32")
+	p.shows("#event-list", "rebalanceEnd")
+	p.shows("#headline", "All is well")
+
+	_, err := s.api.DeleteBucket(t.Context(), "orders", client.Erase{Confirm: true})
+	require.NoError(t, err)
+	p.shows("#vbuckets", "There is no bucket yet")
+}
+
+func TestThePageIsSteeredByKeyboard(t *testing.T) {
+	s := newSite(t, "shop")
+	p := open(t, "http://"+s.addr)
+	p.shows("#sign-in", "Sign in")
+	p.press("not the right token", kb.Enter)
+	p.shows("#refused", "does not know this token")
+	p.do(chromedp.SetValue(chromedp.ID("token"), adminToken)) // no key has an ä
+	p.press(kb.Enter)
+	p.shows("#headline", "All is well")
+
+	p.tabTo("#heat-cells")
+	p.press(kb.End, kb.ArrowLeft, kb.Enter)
+	chains, err := s.api.Map(t.Context(), "orders")
+	require.NoError(t, err)
+	p.shows("#chosen", fmt.Sprintf("vb 126: active on %s, replicated to %s", chains[126][0], chains[126][1]))
+	p.shows("#explanation", "Clients can use vb 126")
+
+	id := s.grow(slowly, "")
+	p.shows("#pause", "Pause")
+	p.tabTo("#pause")
+	p.press(kb.Enter)
+	p.shows("#findings", "the rebalance is paused", "shearpin resume")
+	assert.Equal(t, cluster.Paused, s.status().State)
+	p.press(" ") // it has kept the focus through all updates
+	p.shows("#progress", "rebalancing")
+
+	p.tabTo("#stop")
+	p.press(kb.Enter)
+	p.shows("#confirm", "Stop the rebalance?")
+	p.press(kb.Enter) // once too often, which must not confirm it
+	p.shows("#confirm", "(hidden)")
+	assert.Equal(t, cluster.Rebalancing, s.status().State)
+	p.tabTo("#stop")
+	p.press(kb.Enter)
+	p.tabTo("#reason")
+	p.press("too slow & late", kb.Enter)
+	assert.Equal(t, cluster.Stopped, s.finish(id).Outcome)
+	p.shows("#event-list", "reason too slow & late", "/stop")
+	p.shows("#findings", "the last rebalance did not finish: stopped", "Go on with the rebalance")
+
+	const members = `#tree [data-fold$="/members"]`
+	p.tabTo(members)
+	p.press(kb.Enter)
+	p.shows("#tree", "orders on n3")
+
+	p.tabTo("#sign-out")
+	p.press(kb.Enter)
+	p.shows("#sign-in", "Sign in")
+	assert.NotContains(t, value[string](p, "document.body.textContent"), "orders")
+}
+
+func TestThePageExplainsACrash(t *testing.T) {
+	s := newSite(t, "shop")
+	s.plan.Arm()
+	require.Equal(t, cluster.Failed, s.finish(s.grow(0, "")).Outcome)
+	p := open(t, "http://"+s.addr+"/#token="+readerToken) // only now, as an operator would
+	p.shows("#findings", "the last rebalance did not finish: failed", "because consumer connection crashed", "unexpected_stream_end", "shearpin rebalance")
+	p.shows("#crashes", "replication of orders", "unexpected_stream_end", "DCP_STREAM_END", "open → crashed")
+	p.shows("#timeline", "ended in")
+	p.readable("crash")
+}
+
+func TestThePageSaysWhatToDoAboutADeadNode(t *testing.T) {
+	s := newSite(t, "shop")
+	p := s.page(adminToken)
+	require.NoError(t, s.nodes[1].Close())
+	p.shows("#findings li", "Critical", "Without n1 clients cannot use 43 vbuckets")
+	p.shows(".advice", "shearpin failover n1")
+	p.shows("#node-list", "down, refused")
+	p.shows("#tree", "restart")
+	p.shows("#findings", "are held (waiting)")
+	p.holds(painted(1, "broken") + "&& !" + painted(0, "broken"))
+	p.do(chromedp.Click(chromedp.CSS("#findings a")))
+	p.shows("#explanation", "n1")
+	p.holds(`/^\d+ problems · shop/.test(document.title)`)
+	p.readable("dead-node")
+
+	_, err := s.api.Failover(t.Context(), cluster.FailoverRequest{Nodes: []string{"n1"}})
+	require.NoError(t, err)
+	p.shows("#findings", "n1 was failed over", "too few replicas")
+	p.holds(`document.querySelector("#trouble").className === "warning"`)
+}
+
+// Old figures must not look like current ones.
+func TestThePageSaysWhenItsManagerIsGone(t *testing.T) {
+	s := newSite(t, "shop")
+	p := s.page(adminToken)
+	require.NoError(t, s.manager.Process.Signal(syscall.SIGSTOP))
+	p.shows("#connection", "The manager does not answer", "What you see is from")
+	assert.Equal(t, "No connection · Shearpin", value[string](p, "document.title"))
+	require.NoError(t, s.manager.Process.Signal(syscall.SIGCONT))
+	p.shows("#connection", "(hidden)")
+
+	kill(s.manager)
+	p.shows("#connection", "The manager does not answer")
+	s.start("shop")
+	p.shows("#connection", "(hidden)")
+	_, err := s.api.AddNode(t.Context(), s.node(3))
+	require.NoError(t, err)
+	p.shows("#findings", "the cluster is not balanced")
+}
+
+func TestThePageHasTheRolesOfTheAPI(t *testing.T) {
+	s := newSite(t, "shop")
+	p := s.page(readerToken)
+	p.shows("#viewer", "oncall (read only)")
+	s.grow(slowly, "")
+	p.shows("#pause", "Pause")
+	assert.True(t, value[bool](p, `document.querySelector("#pause").disabled && document.querySelector("#stop").disabled`))
+	value[bool](p, `(b => (b.disabled = false, b.click(), true))(document.querySelector("#pause"))`)
+	p.shows("#steered", "Could not pause", "this needs admin")
+	assert.Equal(t, cluster.Rebalancing, s.status().State)
+
+	s.write("reader.token", "another-token-from-now-on")
+	_, err := s.api.Reload(t.Context())
+	require.NoError(t, err)
+	p.shows("#sign-in", "does not know this token")
+	p.shows("main", "(hidden)")
+}
+
+func TestThePageShowsNamesAsText(t *testing.T) {
+	const markup = `<img/src=x/onerror="window.ran=1"><b>x</b>`
+	s := newSite(t, markup+" cluster")
+	p := s.page(adminToken)
+	odd := s.startNode(markup + strings.Repeat("long", 10))
+	odd.Group = "</td>" + markup
+	for _, node := range []cluster.Node{odd, s.startNode("__proto__")} {
+		_, err := s.api.AddNode(t.Context(), node)
+		require.NoError(t, err)
+	}
+	require.Equal(t, cluster.Complete, s.finish(s.grow(0, "\n\nevent: status\ndata: {}\n\n"+markup)).Outcome)
+	require.NoError(t, s.nodes[4].Close())
+
+	p.shows("h1", markup+" cluster")
+	p.shows("#node-list", odd.Name, odd.Group, "__proto__")
+	p.shows(".advice", "shearpin failover '"+odd.Name+"'")
+	for _, section := range []string{"#findings", "#heat-nodes", "#progress", "#crashes", "#tree", "#event-list"} {
+		p.shows(section, markup)
+	}
+	assert.False(t, value[bool](p, `"ran" in window || document.querySelector("main img") !== null`))
+	_, err := evaluate[string](p, `document.body.innerHTML = "<b>x</b>"`)
+	require.ErrorContains(t, err, "TrustedHTML", "the browser would catch a script that makes a mistake")
+	p.readable("names")
+}
+
+// The operator is signed in, and visits another site in the same tab. That one even knows the token.
+func TestThePageOfAnotherSiteChangesNothing(t *testing.T) {
+	s := newSite(t, "shop")
+	s.grow(slowly, "")
+	p := open(t, "http://"+s.addr+"/#token="+url.QueryEscape(adminToken))
+	p.shows("#pause", "Pause")
+	pause := "http://" + s.addr + "/api/v1/rebalances/current/pause"
+	other := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprintf(w, `<!doctype html><form method="post" enctype="text/plain" action=%q><button>Win</button></form><iframe src="http://%s"></iframe>`, pause, s.addr)
+	}))
+	defer other.Close()
+	p.do(chromedp.Navigate(other.URL))
+	require.Eventually(t, p.unframed.Load, patience, often, "the page may be shown in a frame")
+
+	withToken := fmt.Sprintf(`{method: "POST", headers: {"Content-Type": "application/json", Authorization: "Bearer " + unescape(encodeURI(%q))}}`, adminToken)
+	for _, options := range []string{withToken, `{method: "POST", mode: "no-cors", credentials: "include"}`} {
+		assert.False(t, value[bool](p, fmt.Sprintf(`fetch(%q, %s).then((answer) => answer.ok, () => false)`, pause, options)), options)
+	}
+	p.do(chromedp.Click(chromedp.CSS("button")))
+	p.shows("body", "pages of other sites are not served")
+
+	// A site whose name has come to mean this machine is of the same origin as what it asks for.
+	_, _ = chromedp.RunResponse(p.ctx, chromedp.Navigate("http://"+strings.Replace(s.addr, "127.0.0.1", "rebound.test", 1)))
+	p.shows("body", "is not this machine")
+	assert.Equal(t, http.StatusForbidden, value[int](p, fmt.Sprintf(`fetch("/api/v1/rebalances/current/pause", %s).then((answer) => answer.status)`, withToken)))
+	assert.Equal(t, cluster.Rebalancing, s.status().State)
+}
+
+// The demo has agents, so restarts and flight recorders come from other processes.
+func TestThePageOfTheDemo(t *testing.T) {
+	demo := exec.Command(program, "demo", "--page", "--vbuckets", "64", "--docs", "500", "--writers", "0", "--fault", "early-stream-end")
+	out, err := demo.StdoutPipe()
+	require.NoError(t, err)
+	require.NoError(t, demo.Start())
+	t.Cleanup(func() { kill(demo) })
+	lines := bufio.NewScanner(out)
+	until := func(pattern string) (found string) {
+		for found == "" {
+			require.True(t, lines.Scan(), "the demo has ended before %s", pattern)
+			found = regexp.MustCompile(pattern).FindString(lines.Text())
+		}
+		return found
+	}
+	p := open(t, until(`http://\S+`))
+	p.shows("#crashes", "unexpected_stream_end", "DCP_STREAM_END")
+	p.shows("#tree", "agent of n0", "agent of n3")
+	until("The cluster stays")
+	p.shows("#progress", "The last one: complete")
+	p.shows("#node-list", "connected")
+	p.readable("demo")
+	require.NoError(t, demo.Process.Signal(os.Interrupt))
+	require.NoError(t, demo.Wait())
+}
