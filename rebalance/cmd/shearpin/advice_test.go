@@ -271,6 +271,13 @@ var stories = map[string]func(t *testing.T){
 		c.load()
 		c.require("shearpin verify orders")
 	},
+	"there is no configuration": func(t *testing.T) {
+		c := &troubled{t: t, dir: t.TempDir()}
+		c.follow(c.says("shearpin serve", "no such file"), advice.NoConfiguration())
+		next := advice.Configured("other.yaml")
+		c.reads(c.says("shearpin init --config other.yaml", "wrote"), next)
+		c.require(next.Command + " --check") // testdata/script/documents.txtar runs such a manager
+	},
 	"the configuration differs": func(t *testing.T) {
 		c := newTroubled(t, 3, 2, 1)
 		c.rest = strings.Replace(c.rest, "replicas: 1", "replicas: 0", 1)

@@ -68,7 +68,7 @@ func (c *agentCommand) replicate(file *config.Agent, log *slog.Logger, level *sl
 	}
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	options.Metrics, options.Release = registry, version()
+	options.Metrics, options.Release = registry, thisBuild().release()
 	path, private := transport.Socket(file.Listen)
 	if private {
 		ctx, cancel := context.WithCancel(context.Background())

@@ -1,13 +1,13 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"reflect"
 	"regexp"
-	"runtime/debug"
 	"slices"
 	"strings"
 
@@ -72,7 +72,13 @@ type commandLine struct {
 	Events   eventsCommand   `cmd:"" help:"Show the event log, one event per line."`
 	Throttle throttleCommand `cmd:"" help:"Show or change the limits that slow rebalances down."`
 
-	Version kong.VersionFlag `help:"Print the version and exit."`
+	Init       initCommand       `cmd:"" help:"Write a configuration to start from, with comments, and a token for the page."`
+	Get        getCommand        `cmd:"" help:"Print the value of a document."`
+	Set        setCommand        `cmd:"" help:"Create or replace a document."`
+	Completion completionCommand `cmd:"" help:"Print the script that completes commands, flags, nodes and buckets in a shell."`
+	Man        manCommand        `cmd:"" help:"Print the man page."`
+
+	Version kong.VersionFlag `help:"Print the version, its commit and that commit's date, and exit."`
 
 	// chosen is the command on the line, as far as it could be parsed, and name what it is called: "nodes add". Both
 	// may be empty.
@@ -118,6 +124,9 @@ func checkPath(flag, value string) error {
 
 // run runs the command in args and returns the exit status.
 func run(args []string, s streams) int {
+	if len(args) > 0 && args[0] == completeName {
+		return complete(args[1:], s)
+	}
 	args = asFlags(args)
 	var cmd commandLine
 	status, done, err := parse(&cmd, args, s)
@@ -265,7 +274,7 @@ func grammar(cmd any, s streams, exit func(code int), more ...kong.Option) (*kon
 		kong.Writers(s.out, s.err),
 		kong.Exit(exit),
 		kong.WithHyphenPrefixedParameters(true),
-		kong.Vars{"version": version(), "faults": strings.Join(demo.Faults(), ", ")},
+		kong.Vars{"version": thisBuild().String(), "faults": strings.Join(demo.Faults(), ", ")},
 	)...)
 }
 
@@ -294,14 +303,6 @@ func isTerminal(stream any) bool {
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-func version() string {
-	info, ok := debug.ReadBuildInfo()
-	if !ok || info.Main.Version == "" {
-		return "shearpin (unknown version)"
-	}
-	return "shearpin " + info.Main.Version
-}
-
 // fail prints why a command ends, and returns its exit status.
 func fail(err error, status int, s streams) int {
 	fmt.Fprintf(s.err, "shearpin: %v\n", err)
@@ -310,3 +311,16 @@ func fail(err error, status int, s streams) int {
 
 // errInterrupted means that a signal ended the run.
 var errInterrupted = errors.New("interrupted")
+
+// interruptible returns a context that the next signal ends. Call done when the command is.
+func interruptible(s streams) (ctx context.Context, done func()) {
+	ctx, interrupt := context.WithCancelCause(context.Background())
+	go func() {
+		select {
+		case <-s.signals:
+			interrupt(errInterrupted)
+		case <-ctx.Done():
+		}
+	}()
+	return ctx, func() { interrupt(nil) }
+}

@@ -40,17 +40,10 @@ func (c *collectCommand) run(_ []string, s streams) int {
 	if err != nil {
 		return c.status(err, s)
 	}
-	ctx, cancel := context.WithTimeoutCause(context.Background(), collectLimit, fmt.Errorf("everything took more than %v", collectLimit))
+	ctx, done := interruptible(s) // what has been collected by then is kept
+	defer done()
+	ctx, cancel := context.WithTimeoutCause(ctx, collectLimit, fmt.Errorf("everything took more than %v", collectLimit))
 	defer cancel()
-	ctx, interrupt := context.WithCancelCause(ctx)
-	defer interrupt(nil)
-	go func() {
-		select {
-		case <-s.signals:
-			interrupt(errInterrupted) // what has been collected is kept
-		case <-ctx.Done():
-		}
-	}()
 	missing, err := c.collect(ctx, file)
 	if err = errors.Join(err, file.Close()); err != nil {
 		return c.status(errors.Join(err, os.Remove(c.File)), s)

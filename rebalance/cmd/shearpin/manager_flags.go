@@ -174,15 +174,8 @@ func (f *managerFlags) ask(s streams, work func(ctx context.Context, c *client.C
 		return exitUsage
 	}
 	defer api.Close()
-	ctx, interrupt := context.WithCancelCause(context.Background())
-	defer interrupt(nil)
-	go func() {
-		select {
-		case <-s.signals:
-			interrupt(errInterrupted)
-		case <-ctx.Done():
-		}
-	}()
+	ctx, done := interruptible(s)
+	defer done()
 	err = work(ctx, api)
 	var unreachable *client.UnreachableError
 	if errors.As(err, &unreachable) && (f.Config != "" || f.Control == "") {

@@ -19,7 +19,7 @@ import (
 type choice struct {
 	Keep   []string `placeholder:"NODE" help:"Nodes that should hold data afterwards, comma-separated. Default: all that the manager knows."`
 	Remove []string `placeholder:"NODE" help:"Nodes to move all data off, comma-separated. They leave the cluster afterwards, unless --bucket leaves some there."`
-	Bucket []string `placeholder:"NAME" help:"Buckets to rebalance, comma-separated, in this order. Default: all."`
+	Bucket []string `placeholder:"BUCKET" help:"Buckets to rebalance, comma-separated, in this order. Default: all."`
 }
 
 func (c *choice) validate() error {

@@ -202,6 +202,14 @@ func TwoNames(spare string) Advice {
 // NoManager is for a cluster without one.
 func NoManager() Advice { return Advice{"Start a manager", command("serve")} }
 
+// NoConfiguration is for a manager without its file.
+func NoConfiguration() Advice { return Advice{"Write one to start from", command("init")} }
+
+// Configured is for a file that has just been written.
+func Configured(file string) Advice {
+	return Advice{"Start the nodes that it names, then the manager", command("serve", "--config", file)}
+}
+
 // NoCertificates is for managers and agents without certificates for each other.
 func NoCertificates() Advice {
 	return Advice{"Make them", command("certificates") + " FOLDER --manager NAME --agent NODE"}

@@ -36,21 +36,6 @@ store: s.db
 control: {socket: c.sock}
 `
 
-func TestExampleForEmbeddedNodes(t *testing.T) {
-	c, err := config.Load(filepath.Join(examples, "embedded.yaml"))
-	require.NoError(t, err)
-	cluster, err := c.Cluster(slog.New(slog.DiscardHandler))
-	require.NoError(t, err)
-	assert.Equal(t, []rebalance.Node{
-		{Name: "n0", Addr: "127.0.0.1:11210"}, {Name: "n1", Addr: "127.0.0.1:11212"}, {Name: "n2", Addr: "127.0.0.1:11214"},
-	}, cluster.Nodes)
-	assert.Equal(t, []rebalance.BucketConfig{{Name: "orders", VBuckets: 128, Replicas: 1}}, c.BucketConfigs())
-	assert.Equal(t, filepath.Join(examples, "shearpin.db"), c.Resolve(c.Store))
-	assert.Equal(t, filepath.Join(examples, "shearpin.sock"), c.Resolve(c.Control.Socket))
-	assert.Empty(t, cluster.Credentials)
-	assert.Nil(t, cluster.TLSSource)
-}
-
 func TestExampleForCouchbaseNodes(t *testing.T) {
 	c, err := config.Load(filepath.Join(examples, "couchbase.yaml"))
 	require.NoError(t, err)
@@ -550,9 +535,4 @@ func TestEtcdMayWantCertificates(t *testing.T) {
 			require.NoError(t, kept.Close())
 		}
 	}
-}
-
-func TestTheExampleIsAConfiguration(t *testing.T) {
-	_, err := config.Parse("cluster.yaml", []byte(config.Example))
-	require.NoError(t, err)
 }

@@ -1,0 +1,217 @@
+package main
+
+import (
+	"context"
+	"embed"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+	"time"
+	"unicode"
+
+	"github.com/alecthomas/kong"
+
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
+)
+
+// The scripts for shells know no command. At each Tab they ask the program, which has its own grammar, and can ask the manager for the
+// names of nodes and buckets.
+
+//go:embed shells
+var shells embed.FS
+
+// completionCommand prints the script for a shell.
+type completionCommand struct {
+	Shell string `arg:"" enum:"bash,zsh,fish" help:"bash, zsh or fish."`
+}
+
+func (*completionCommand) validate() error { return nil }
+
+func (c *completionCommand) run(_ []string, s streams) int {
+	script, err := shells.ReadFile("shells/shearpin." + c.Shell)
+	if err == nil {
+		_, err = s.out.Write(script)
+	}
+	if err != nil {
+		return fail(err, exitFailed, s)
+	}
+	return exitComplete
+}
+
+const (
+	// completeName is the command that the scripts call, with the words up to the cursor. Each line of its answer has a word, a tab
+	// and a description.
+	completeName = "__complete"
+	// anyFile is the whole answer if the shell should offer files.
+	anyFile = ":files"
+	// namesLimit is how long somebody waits for the manager after pressing Tab.
+	namesLimit = time.Second
+)
+
+// suggestion is a word that may come next.
+type suggestion struct{ word, about string }
+
+// complete prints what the last of the words may become.
+func complete(words []string, s streams) int {
+	parser, err := grammar(&commandLine{}, streams{out: io.Discard, err: io.Discard}, func(int) {})
+	if err != nil {
+		return fail(err, exitFailed, s)
+	}
+	if len(words) == 0 {
+		words = []string{""}
+	}
+	line := partialLine{command: parser.Model.Node, values: map[string]string{}}
+	for _, word := range words[:len(words)-1] {
+		line.take(word)
+	}
+	last := words[len(words)-1]
+	all, files := line.next(last)
+	if files {
+		fmt.Fprintln(s.out, anyFile)
+	}
+	for _, next := range all {
+		if strings.HasPrefix(next.word, last) && !strings.ContainsFunc(next.word, unicode.IsControl) {
+			about, _, _ := strings.Cut(next.about, ". ")
+			fmt.Fprintf(s.out, "%s\t%s\n", next.word, strings.TrimSuffix(about, "."))
+		}
+	}
+	return exitComplete
+}
+
+// partialLine is a command line that is being typed.
+type partialLine struct {
+	command *kong.Node
+	// arguments counts those of the command so far. open is a flag that still needs its value.
+	arguments int
+	open      *kong.Flag
+	values    map[string]string
+	// help means that the line began with that word, and only commands can follow.
+	help bool
+}
+
+func (l *partialLine) take(word string) {
+	name, value, joined := strings.Cut(word, "=")
+	child := slices.IndexFunc(l.command.Children, func(c *kong.Node) bool { return c.Name == word })
+	switch flag := l.flag(name); {
+	case l.open != nil:
+		l.values[l.open.Name], l.open = word, nil
+	case flag != nil && !joined && !flag.IsBool():
+		l.open = flag
+	case flag != nil:
+		l.values[flag.Name] = value
+	case child >= 0:
+		l.command = l.command.Children[child]
+	case word == "help" && l.command.Parent == nil:
+		l.help = true
+	default:
+		l.arguments++
+	}
+}
+
+// flags are those of the command, and of the one that it stands for if no other follows.
+func (l *partialLine) flags() []*kong.Flag {
+	flags := slices.Concat(l.command.AllFlags(true)...)
+	if l.command.DefaultCmd != nil {
+		flags = append(flags, l.command.DefaultCmd.Flags...)
+	}
+	return slices.DeleteFunc(flags, func(f *kong.Flag) bool { return f.Hidden })
+}
+
+func (l *partialLine) flag(word string) *kong.Flag {
+	for _, flag := range l.flags() {
+		if word == "--"+flag.Name {
+			return flag
+		}
+	}
+	return nil
+}
+
+// next returns what may take the place of a word that has been begun, or that any file may.
+func (l *partialLine) next(word string) (all []suggestion, files bool) {
+	name, value, joined := strings.Cut(word, "=")
+	positional := l.command.Positional
+	switch flag := l.flag(name); {
+	case l.open != nil:
+		return l.valuesOf(l.open.Value, "", word)
+	case flag != nil && joined:
+		return l.valuesOf(flag.Value, name+"=", value)
+	case strings.HasPrefix(word, "-"):
+		for _, flag := range l.flags() {
+			all = append(all, suggestion{"--" + flag.Name, flag.Help})
+		}
+	case len(positional) > 0 && !l.help:
+		if last := positional[len(positional)-1]; l.arguments < len(positional) || last.IsSlice() {
+			return l.valuesOf(positional[min(l.arguments, len(positional)-1)], "", word)
+		}
+	case l.arguments == 0:
+		for _, child := range l.command.Children {
+			all = append(all, suggestion{child.Name, child.Help})
+		}
+		if l.command.Parent == nil && !l.help {
+			all = append(all, suggestion{"help", "Show what a command does, and its flags"})
+		}
+	}
+	return all, false
+}
+
+// valuesOf suggests values for a flag or an argument, by what its help calls them.
+func (l *partialLine) valuesOf(v *kong.Value, prefix, begun string) (all []suggestion, files bool) {
+	kind := strings.ToUpper(v.Name)
+	if v.Flag != nil {
+		kind = v.Flag.PlaceHolder
+		if v.IsSlice() {
+			prefix += begun[:strings.LastIndexByte(begun, ',')+1]
+		}
+	} else if kind == "NAME" && l.command.Name != "create" {
+		kind = strings.ToUpper(strings.TrimSuffix(l.command.Parent.Name, "s")) // as in buckets edit NAME
+	}
+	var words []string
+	switch {
+	case slices.Contains([]string{"FILE", "FOLDER", "DIR", "PATH", "WHERE"}, kind):
+		return nil, true
+	case v.Enum != "":
+		words = v.EnumSlice()
+	case v.Name == "fault":
+		words = append(demo.Faults(), demo.NoFault)
+	case (kind == "NODE" || kind == "BUCKET") && l.command.Name != "add":
+		words = l.names(kind)
+	}
+	for _, word := range words {
+		all = append(all, suggestion{word: prefix + word})
+	}
+	return all, false
+}
+
+// names asks the manager for those of its nodes or buckets. If it doesn't answer there are none: an error would garble the line.
+func (l *partialLine) names(kind string) (names []string) {
+	flags := managerFlags{Config: l.values["config"], Control: l.value("control"), Token: l.value("token-file"), CA: l.value("ca")}
+	api, err := flags.client()
+	if err != nil {
+		return nil
+	}
+	defer api.Close()
+	ctx, cancel := context.WithTimeout(context.Background(), namesLimit)
+	defer cancel()
+	status, _ := api.Status(ctx)
+	if kind == "NODE" {
+		for _, member := range status.Members {
+			names = append(names, member.Name)
+		}
+		return names
+	}
+	for _, bucket := range status.Buckets {
+		names = append(names, bucket.Name)
+	}
+	return names
+}
+
+// value is that of a flag, from the line or else from the environment.
+func (l *partialLine) value(name string) string {
+	value, typed := l.values[name]
+	if flag := l.flag("--" + name); !typed && flag != nil && len(flag.Envs) > 0 {
+		return os.Getenv(flag.Envs[0])
+	}
+	return value
+}

@@ -1,0 +1,255 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
+	"github.com/shearpin/shearpin/rebalance/kvclient"
+)
+
+// Commands for a look at one document. They go to the nodes as any client does, so they need no manager.
+type (
+	getCommand struct{ documentFlags }
+	setCommand struct {
+		documentFlags
+
+		Value *string `arg:"" optional:"" help:"Its new value. Default: standard input."`
+	}
+)
+
+// documentFlags say which document, and how to reach it.
+type documentFlags struct {
+	Bucket string `arg:"" help:"The bucket."`
+	Key    string `arg:"" help:"The document's key, in the default collection."`
+
+	Config  string        `placeholder:"FILE" help:"The manager's configuration, which has the nodes, their TLS and a user (cluster.yaml, unless there is --node)."`
+	Node    []string      `placeholder:"HOST:PORT" help:"Nodes to ask for the map, instead of the configured ones."`
+	User    string        `placeholder:"NAME" help:"Log in as this user, with the password in SHEARPIN_PASSWORD."`
+	CA      string        `name:"ca" placeholder:"FILE" help:"Use TLS, and trust these certificates, as PEM."`
+	Timeout time.Duration `default:"10s" help:"Give up after this time (${default})."`
+	JSON    bool          `name:"json" help:"Print the document as JSON, with its vbucket, node and CAS."`
+}
+
+// The limits of KV engines, in bytes.
+const (
+	maxKey   = 250
+	maxValue = 20 << 20
+)
+
+func (f *documentFlags) validate() error {
+	for _, addr := range f.Node {
+		if why := config.AddrProblem(addr); why != "" {
+			return fmt.Errorf("--node: %s", why)
+		}
+	}
+	switch {
+	case f.Bucket == "":
+		return errors.New("the name of the bucket is empty")
+	case f.Key == "" || len(f.Key) > maxKey:
+		return fmt.Errorf("the key has %d bytes; it must have 1 to %d", len(f.Key), maxKey)
+	case f.Timeout <= 0:
+		return &demo.FlagError{Flag: "--timeout", Value: f.Timeout.String(), Why: "must be more than 0"}
+	case f.User != "" && os.Getenv(passwordVariable) == "":
+		return &demo.FlagError{Flag: "--user", Value: f.User, Why: "needs the password in " + passwordVariable}
+	}
+	return cmp.Or(checkPath("--config", f.Config), checkPath("--ca", f.CA))
+}
+
+// options are those of the configuration, with the flags on top.
+func (f *documentFlags) options(ctx context.Context) (o kvclient.Options, err error) {
+	if f.Config != "" || len(f.Node) == 0 {
+		if o, err = configuredAccess(ctx, cmp.Or(f.Config, defaultConfig), len(f.Node) == 0); err != nil {
+			return o, err
+		}
+	}
+	o.Bucket, o.Timeout, o.Seeds = f.Bucket, f.Timeout, append(o.Seeds, f.Node...)
+	if f.User != "" {
+		o.Credentials = kv.Credentials{User: f.User, Password: os.Getenv(passwordVariable)}
+	}
+	if f.CA == "" {
+		return o, nil
+	}
+	files, err := kv.NewTLSFiles(kv.TLSPaths{CA: f.CA}, nil)
+	if err != nil {
+		return o, fmt.Errorf("--ca: %w", err)
+	}
+	o.TLS, err = files.Config()
+	return o, err
+}
+
+// membersLimit is short, because the nodes of the file will nearly always do.
+const membersLimit = time.Second
+
+// configuredAccess is how the manager of a configuration reaches its nodes.
+func configuredAccess(ctx context.Context, path string, seeds bool) (o kvclient.Options, err error) {
+	file, err := config.Load(path)
+	if err != nil {
+		return o, err
+	}
+	c, err := file.Cluster(slog.New(slog.DiscardHandler))
+	if err != nil {
+		return o, err
+	}
+	o = kvclient.Options{Credentials: c.Credentials, Mechanisms: c.Mechanisms, AllowPlainAuth: c.AllowPlainAuth}
+	if c.TLSSource != nil {
+		if o.TLS, err = c.TLSSource(); err != nil {
+			return o, err
+		}
+	}
+	if !seeds {
+		return o, nil
+	}
+	// Commands may have replaced the nodes of the file. If a manager answers, it knows which are up.
+	ctx, cancel := context.WithTimeout(ctx, membersLimit)
+	defer cancel()
+	if api, err := connectConfigured(file); err == nil {
+		defer api.Close()
+		members, _ := api.Nodes(ctx)
+		for _, member := range members {
+			o.Seeds = append(o.Seeds, member.Addr)
+		}
+	}
+	for _, node := range c.Nodes {
+		if !slices.Contains(o.Seeds, node.Addr) {
+			o.Seeds = append(o.Seeds, node.Addr)
+		}
+	}
+	return o, nil
+}
+
+// shownDocument is what get and set print as JSON. The CAS is a string, because many parsers would round it.
+type shownDocument struct {
+	Key   string `json:"key"`
+	VB    uint16 `json:"vb"`
+	Node  string `json:"node"`
+	CAS   uint64 `json:"cas,string"`
+	Flags uint32 `json:"flags"`
+	// Text is the value if that is UTF-8, else Bytes is.
+	Text  *string `json:"value,omitempty"`
+	Bytes []byte  `json:"value_base64,omitempty"`
+}
+
+// on runs one request on the document's active node, and returns the exit status.
+func (f *documentFlags) on(s streams, request func(context.Context, *kvclient.Client) (kv.Item, error), show func(shownDocument, []byte) error) int {
+	ctx, done := interruptible(s)
+	defer done()
+	report := &managerFlags{JSON: f.JSON}
+	options, err := f.options(ctx)
+	if err != nil {
+		report.tell(err, s)
+		return exitUsage
+	}
+	bucket := kvclient.New(options)
+	defer bucket.Close()
+	item, err := request(ctx, bucket)
+	if errors.Is(err, mcbp.StatusKeyNotFound) && !errors.As(err, new(*kv.ConnectError)) && !errors.Is(err, context.DeadlineExceeded) {
+		err = &client.Problem{Code: client.CodeNotFound, Text: fmt.Sprintf("bucket %q has no document %q", f.Bucket, f.Key)}
+	}
+	var m *kvclient.Map
+	if err == nil {
+		m, err = bucket.Map(ctx)
+	}
+	if err == nil {
+		doc := shownDocument{Key: f.Key, VB: m.VBucketOf(f.Key), CAS: item.CAS, Flags: item.Flags}
+		doc.Node, _ = m.Active(doc.VB)
+		err = show(doc, item.Value)
+	}
+	return report.status(err, s)
+}
+
+func (c *getCommand) run(_ []string, s streams) int {
+	get := func(ctx context.Context, bucket *kvclient.Client) (kv.Item, error) { return bucket.Get(ctx, c.Key) }
+	return c.on(s, get, func(doc shownDocument, value []byte) (err error) {
+		switch {
+		case c.JSON && utf8.Valid(value):
+			doc.Text = new(string(value))
+			printJSON(s.out, doc)
+		case c.JSON:
+			doc.Bytes = value
+			printJSON(s.out, doc)
+		case isTerminal(s.out): // anybody may have written it
+			_, err = fmt.Fprintln(s.out, printable.Text(strings.ToValidUTF8(strings.TrimSuffix(string(value), "\n"), "\uFFFD")))
+		default:
+			_, err = s.out.Write(value)
+		}
+		return err
+	})
+}
+
+func (c *setCommand) run(_ []string, s streams) int {
+	return c.on(s, func(ctx context.Context, bucket *kvclient.Client) (item kv.Item, err error) {
+		if item.Value, err = c.value(ctx, s); err != nil {
+			return item, err
+		}
+		item.Flags = formatOf(item.Value)
+		item.CAS, err = bucket.Set(ctx, c.Key, item)
+		return item, err
+	}, func(doc shownDocument, value []byte) error {
+		if c.JSON {
+			printJSON(s.out, doc)
+		} else {
+			console.New(s.out, false).Step(fmt.Sprintf("wrote %d bytes to vb %d on %s", len(value), doc.VB, doc.Node))
+		}
+		return nil
+	})
+}
+
+// value is the argument, or all of standard input. An empty input is more likely a command that failed than an empty document.
+func (c *setCommand) value(ctx context.Context, s streams) ([]byte, error) {
+	if c.Value != nil {
+		return []byte(*c.Value), nil
+	}
+	if isTerminal(s.in) {
+		fmt.Fprintln(s.err, "Type the value, and end it with Ctrl-D.")
+	}
+	var value []byte
+	read := make(chan error, 1)
+	go func() { // it may outlast the command, but not the process
+		var err error
+		value, err = io.ReadAll(io.LimitReader(s.in, maxValue+1))
+		read <- err
+	}()
+	select {
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	case err := <-read:
+		switch {
+		case err != nil:
+			return nil, fmt.Errorf("standard input: %w", err)
+		case len(value) == 0:
+			return nil, errors.New(`standard input is empty; for an empty document, give "" as the value`)
+		case len(value) > maxValue:
+			return nil, fmt.Errorf("standard input has more than %d MiB, the most that a document can have", maxValue>>20)
+		}
+		return value, nil
+	}
+}
+
+// formatOf returns the flags by which SDKs know how to decode a value.
+func formatOf(value []byte) uint32 {
+	const isJSON, isBinary, isText = 2 << 24, 3 << 24, 4 << 24
+	switch {
+	case !utf8.Valid(value):
+		return isBinary
+	case json.Valid(value):
+		return isJSON
+	}
+	return isText
+}

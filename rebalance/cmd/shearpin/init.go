@@ -1,0 +1,106 @@
+package main
+
+import (
+	"crypto/rand"
+	_ "embed"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"text/template"
+
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+)
+
+// initCommand writes a configuration to start from.
+type initCommand struct {
+	Config string   `default:"cluster.yaml" placeholder:"FILE" help:"The file to write (${default}). An existing one is not replaced."`
+	Node   []string `sep:"none" placeholder:"NAME=ADDR[,GROUP]" help:"A KV node; may be repeated. Default: three embedded nodes on this machine."`
+	Bucket string   `default:"default" placeholder:"NAME" help:"The first bucket (${default})."`
+	System bool     `help:"For the systemd unit: the store goes to /var/lib/shearpin, the socket to /run/shearpin, and the folder's group may read the token."`
+
+	nodes []rebalance.Node
+}
+
+//go:embed init.yaml
+var initTemplate string
+
+// tokenFile is as in init.yaml.
+const tokenFile = "admin.token"
+
+func (c *initCommand) validate() error {
+	for _, text := range c.Node {
+		node, err := parseNode("--node", text)
+		if err != nil {
+			return err
+		}
+		c.nodes = append(c.nodes, node)
+	}
+	return checkPath("--config", c.Config)
+}
+
+func (c *initCommand) run(_ []string, s streams) int {
+	text, err := c.text()
+	if err == nil {
+		_, err = config.Parse(c.Config, text) // so that a bad name is noticed now
+	}
+	if err != nil {
+		return fail(err, exitUsage, s)
+	}
+	token := filepath.Join(filepath.Dir(c.Config), tokenFile)
+	if err := c.write(text, token); err != nil {
+		return fail(err, exitFailed, s)
+	}
+	screen := console.New(s.out, false)
+	screen.Step(fmt.Sprintf("wrote %s; the token for the page is in %s", c.Config, token))
+	if !c.System {
+		next := advice.Configured(c.Config)
+		screen.Step(next.Text + ":  " + next.Command)
+	}
+	return exitComplete
+}
+
+func (c *initCommand) text() ([]byte, error) {
+	form, err := template.New("").Funcs(template.FuncMap{"quote": strconv.Quote}).Parse(initTemplate) // YAML reads Go's escapes
+	if err != nil {
+		return nil, err
+	}
+	var text strings.Builder
+	err = form.Execute(&text, map[string]any{"Nodes": c.nodes, "Bucket": c.Bucket, "System": c.System})
+	return []byte(text.String()), err
+}
+
+// write replaces nothing. A token that is there already stays in use: others may have it.
+func (c *initCommand) write(text []byte, token string) error {
+	if err := createNew(c.Config, text, 0o644); errors.Is(err, fs.ErrExist) {
+		return fmt.Errorf("%s exists; move it away, or name another file with --config", c.Config)
+	} else if err != nil {
+		return err
+	}
+	mode := fs.FileMode(0o600)
+	if c.System {
+		mode = 0o640
+	}
+	if err := createNew(token, []byte(rand.Text()+"\n"), mode); err != nil && !errors.Is(err, fs.ErrExist) {
+		return errors.Join(err, os.Remove(c.Config))
+	}
+	return nil
+}
+
+// createNew makes a file with exactly this mode, or leaves none: half a file would keep the next attempt from writing a whole one.
+func createNew(path string, text []byte, mode fs.FileMode) error {
+	err := create(path, text, mode)
+	if err == nil {
+		err = os.Chmod(path, mode)
+	}
+	if err != nil && !errors.Is(err, fs.ErrExist) {
+		_ = os.Remove(path) // it may never have been there
+	}
+	return err
+}

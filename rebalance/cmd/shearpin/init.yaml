@@ -1,0 +1,61 @@
+# The configuration of a Shearpin manager. Paths are relative to this file. To use a key that is commented out, remove its #.
+#
+#   shearpin serve --check    finds mistakes, and starts nothing
+#   shearpin reload           applies changes to a running manager
+
+{{if .Nodes -}}
+# The KV nodes. They must be running, and no other manager may control them. Replicas go to other groups than their active.
+nodes:
+{{- range .Nodes}}
+  - {name: {{quote .Name}}, addr: {{quote .Addr}}{{with .Group}}, group: {{quote .}}{{end}}}
+{{- end}}
+{{- else -}}
+# The KV nodes. These are embedded ones, for a trial. Start each in a shell of its own:
+#
+#   shearpin kvnode --name n0 --listen 127.0.0.1:11210 --data n0
+#   shearpin kvnode --name n1 --listen 127.0.0.1:11212 --data n1
+#   shearpin kvnode --name n2 --listen 127.0.0.1:11214 --data n2
+nodes:
+  - {name: n0, addr: "127.0.0.1:11210"}
+  - {name: n1, addr: "127.0.0.1:11212"}
+  - {name: n2, addr: "127.0.0.1:11214"}
+{{- end}}
+
+# The manager's user on every node. Without it, the manager doesn't log in.
+#credentials:
+#  user: "@shearpin"
+#  password_file: password
+
+# Encrypts the connections to the nodes. Their addresses must then have the port for TLS.
+#tls:
+#  ca: ca.pem
+
+# Buckets are created if they are missing. To change one later, use shearpin buckets edit.
+buckets:
+  - name: {{quote .Bucket}}
+    vbuckets: 1024 # cannot be changed later
+    replicas: {{if eq (len .Nodes) 1}}0{{else}}1{{end}} # 0 to 3; each needs another node
+    quota: 256MiB # memory on each node
+
+# Has the maps and reports. shearpin store backup saves it.
+store: {{if .System}}/var/lib/shearpin/{{end}}shearpin.db
+
+control:
+  # For commands on this machine. Only its owner and root can use it.
+  socket: {{if .System}}/run/shearpin/{{end}}shearpin.sock
+  # For the page at http://127.0.0.1:8092, and for programs. Other machines may only reach it with tls.
+  listen: 127.0.0.1:8092
+  token_file: admin.token
+  #tls: {certificate: control.pem, key: control.key}
+  #tokens:
+  #  - {name: prometheus, role: read, file: prometheus.token}
+
+# Where client libraries on other machines reach the manager.
+#management:
+#  listen: manager.example.com:8091
+
+# Starts a failed rebalance again.
+#retry: {enabled: true, after: 5m, max_attempts: 2}
+
+# Slows rebalances down, for the sake of clients. shearpin throttle changes it at any time.
+#throttle: {bytes_per_second: 200MiB}

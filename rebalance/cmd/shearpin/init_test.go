@@ -1,0 +1,54 @@
+package main
+
+import (
+	"io"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+)
+
+func TestEveryKeyThatInitCommentsOutCanBeUsed(t *testing.T) {
+	text, err := (&initCommand{Bucket: "orders", System: true}).text()
+	require.NoError(t, err)
+	all := regexp.MustCompile(`(?m)^( *)#(\w|  [\w-])`).ReplaceAll(text, []byte("$1$2"))
+	file, err := config.Parse("cluster.yaml", all)
+	require.NoError(t, err, "%s", all)
+	assert.Equal(t, "/var/lib/shearpin/shearpin.db", file.Store)
+	assert.Len(t, file.Control.Tokens, 1)
+	assert.NotZero(t, file.Throttle.BytesPerSecond)
+}
+
+func TestInitReplacesNothing(t *testing.T) {
+	dir := t.TempDir()
+	initialise := func(file string, args ...string) (status int, said string) {
+		var errs strings.Builder
+		status = run(append([]string{"init", "--config", filepath.Join(dir, file)}, args...), streams{out: io.Discard, err: &errs})
+		return status, errs.String()
+	}
+	read := func(file string) string {
+		text, err := os.ReadFile(filepath.Join(dir, file))
+		require.NoError(t, err)
+		return string(text)
+	}
+	status, said := initialise("a.yaml", "--node", "n0=a:1", "--node", "n0=b:1")
+	assert.Equal(t, exitUsage, status, said)
+	assert.NoFileExists(t, filepath.Join(dir, "a.yaml"))
+
+	status, said = initialise("a.yaml", "--node", "n0=a:1")
+	require.Equal(t, exitComplete, status, said)
+	file, token := read("a.yaml"), read(tokenFile)
+	assert.Contains(t, file, "replicas: 0", "one node has no room for a replica")
+	status, said = initialise("a.yaml")
+	assert.Equal(t, exitFailed, status)
+	assert.Contains(t, said, "a.yaml exists")
+	status, _ = initialise("b.yaml")
+	assert.Equal(t, exitComplete, status)
+	assert.Equal(t, []string{file, token}, []string{read("a.yaml"), read(tokenFile)})
+}
