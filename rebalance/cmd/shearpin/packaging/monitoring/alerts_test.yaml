@@ -1,0 +1,228 @@
+# Each alert is silent while all is well or trouble passes, and fires when it stays. There is a sample every minute.
+rule_files: [alerts.yaml]
+tests:
+  - input_series:
+      - {series: 'shearpin_leader{job="shearpin",instance="m0"}', values: 1x30 0x60}
+      - {series: 'shearpin_leader{job="shearpin",instance="m1"}', values: 0x90}
+    alert_rule_test:
+      - {alertname: ShearpinNoLeader, eval_time: 12m}
+      - {alertname: ShearpinNoLeader, eval_time: 29m}
+      - alertname: ShearpinNoLeader
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: shearpin}
+            exp_annotations:
+              summary: No manager leads
+              description: Clients and replication go on, but nothing is repaired. shearpin status says why.
+  - input_series:
+      - {series: 'shearpin_leader', values: 1x29 stale}
+    alert_rule_test:
+      - {alertname: ShearpinNoManager, eval_time: 12m}
+      - {alertname: ShearpinNoManager, eval_time: 29m}
+      - alertname: ShearpinNoManager
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: No manager can be scraped
+              description: Without agents, nothing is replicated. The alerts about nodes are blind.
+  - input_series:
+      - {series: 'shearpin_node_up{node="n1"}', values: 1x10 0x1 1x17 0x60}
+    alert_rule_test:
+      - {alertname: ShearpinNodeDown, eval_time: 12m}
+      - {alertname: ShearpinNodeDown, eval_time: 29m}
+      - alertname: ShearpinNodeDown
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: critical, node: n1}
+            exp_annotations:
+              summary: Node n1 is down
+              description: shearpin status says why, and whether a failover would lose data.
+  - input_series:
+      - {series: 'shearpin_node_problem{node="n1",problem="full"}', values: _x30 1x60}
+      - {series: 'shearpin_node_problem{node="n2",problem="slow"}', values: 1x90}
+    alert_rule_test:
+      - {alertname: ShearpinNodeFull, eval_time: 12m}
+      - {alertname: ShearpinNodeFull, eval_time: 29m}
+      - alertname: ShearpinNodeFull
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: critical, node: n1, problem: full}
+            exp_annotations:
+              summary: Node n1 is full
+              description: Writes fail, or its replicas fall behind.
+  - input_series:
+      - {series: 'shearpin_node_memory_used_bytes{node="n1"}', values: 80x30 90x60}
+      - {series: 'shearpin_node_memory_quota_bytes{node="n1"}', values: 100x90}
+      - {series: 'shearpin_node_memory_used_bytes{node="n2"}', values: 5x90}
+      - {series: 'shearpin_node_memory_quota_bytes{node="n2"}', values: 0x90}
+    alert_rule_test:
+      - {alertname: ShearpinNodeMemoryLow, eval_time: 14m}
+      - {alertname: ShearpinNodeMemoryLow, eval_time: 29m}
+      - alertname: ShearpinNodeMemoryLow
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, node: n1}
+            exp_annotations:
+              summary: Node n1 uses most of its quota
+              description: It will soon be full. Raise the quota, or add a node.
+  - input_series:
+      - {series: 'shearpin_node_disk_free_bytes{node="n1"}', values: 10000x30 10000-100x60}
+    alert_rule_test:
+      - {alertname: ShearpinNodeDiskFilling, eval_time: 14m}
+      - {alertname: ShearpinNodeDiskFilling, eval_time: 29m}
+      - alertname: ShearpinNodeDiskFilling
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, node: n1}
+            exp_annotations:
+              summary: The disk of node n1 will be full within a day
+              description: Make room, or add a node.
+  - input_series:
+      - {series: 'shearpin_node_agent_connected{node="n1"}', values: 1x10 0x1 1x17 0x60}
+    alert_rule_test:
+      - {alertname: ShearpinAgentDisconnected, eval_time: 12m}
+      - {alertname: ShearpinAgentDisconnected, eval_time: 29m}
+      - alertname: ShearpinAgentDisconnected
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: critical, node: n1}
+            exp_annotations:
+              summary: The agent of node n1 takes no commands
+              description: If it isn't running, nothing is replicated into its node.
+  - input_series:
+      - {series: 'shearpin_agent_manager_silence_seconds{instance="a1"}', values: 0x10 50 0x18 0+60x60}
+    alert_rule_test:
+      - {alertname: ShearpinAgentWithoutManager, eval_time: 12m}
+      - {alertname: ShearpinAgentWithoutManager, eval_time: 29m}
+      - alertname: ShearpinAgentWithoutManager
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a1}
+            exp_annotations:
+              summary: No manager commands the agent a1
+              description: Replication goes on, but nothing is repaired.
+  - input_series:
+      - {series: 'shearpin_replication_link_up{bucket="orders",producer="n0",consumer="n1"}', values: 1x10 0x3 1x15 0x60}
+    alert_rule_test:
+      - {alertname: ShearpinReplicationDown, eval_time: 14m}
+      - {alertname: ShearpinReplicationDown, eval_time: 29m}
+      - alertname: ShearpinReplicationDown
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, bucket: orders, producer: n0, consumer: n1}
+            exp_annotations:
+              summary: orders is not replicated from n0 to n1
+              description: Replicas fall behind. shearpin tree has the last error.
+  - input_series:
+      - {series: 'shearpin_replication_streams{bucket="orders",producer="n0",consumer="n1",state="adding"}', values: 3x90}
+      - {series: 'shearpin_rebalance_in_progress', values: 1x30 0x60}
+    alert_rule_test:
+      - {alertname: ShearpinStreamsNotComingUp, eval_time: 14m}
+      - {alertname: ShearpinStreamsNotComingUp, eval_time: 29m}
+      - alertname: ShearpinStreamsNotComingUp
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, bucket: orders, producer: n0, consumer: n1, state: adding}
+            exp_annotations:
+              summary: Streams of orders from n0 to n1 do not come up
+              description: Replicas fall behind. shearpin explain says what a vbucket waits for.
+  - input_series:
+      - {series: 'shearpin_replication_restarts_total{bucket="orders",consumer="n1",reason="unknown_opaque"}', values: _x35 1x60}
+      - {series: 'shearpin_replication_restarts_total{bucket="orders",consumer="n1",reason="fenced"}', values: 0+1x90}
+    alert_rule_test:
+      - {alertname: ShearpinConnectionOutOfStep, eval_time: 12m}
+      - {alertname: ShearpinConnectionOutOfStep, eval_time: 29m}
+      - alertname: ShearpinConnectionOutOfStep
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, bucket: orders, consumer: n1, reason: unknown_opaque}
+            exp_annotations:
+              summary: A connection of orders into n1 has crashed with unknown_opaque
+              description: It was restarted. The manager's page has its last frames.
+  - input_series:
+      - {series: 'shearpin_rebalance_stuck', values: 0x30 1x60}
+    alert_rule_test:
+      - {alertname: ShearpinRebalanceStuck, eval_time: 12m}
+      - {alertname: ShearpinRebalanceStuck, eval_time: 29m}
+      - alertname: ShearpinRebalanceStuck
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: The rebalance makes no progress
+              description: shearpin status says what each vbucket waits for.
+  - input_series:
+      - {series: 'shearpin_rebalance_total{outcome="failed"}', values: 0x30 1x60}
+      - {series: 'shearpin_rebalance_total{outcome="complete"}', values: 0+1x90}
+    alert_rule_test:
+      - {alertname: ShearpinRebalanceFailed, eval_time: 12m}
+      - {alertname: ShearpinRebalanceFailed, eval_time: 29m}
+      - alertname: ShearpinRebalanceFailed
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, outcome: failed}
+            exp_annotations:
+              summary: A rebalance has ended as failed
+              description: shearpin reports has the cause.
+  - input_series:
+      - {series: 'shearpin_janitor_held_vbuckets{bucket="orders",reason="conflict"}', values: 0x30 2x60}
+      - {series: 'shearpin_janitor_held_vbuckets{bucket="orders",reason="waiting"}', values: 5x90}
+    alert_rule_test:
+      - {alertname: ShearpinDataNeedsDecision, eval_time: 12m}
+      - {alertname: ShearpinDataNeedsDecision, eval_time: 29m}
+      - alertname: ShearpinDataNeedsDecision
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: critical, bucket: orders, reason: conflict}
+            exp_annotations:
+              summary: 'Vbuckets of orders are held: conflict'
+              description: Somebody has to decide what happens to their data. shearpin explain lists the choices.
+  - input_series:
+      - {series: 'shearpin_janitor_kept_vbuckets{bucket="orders"}', values: 0x30 2x60}
+    alert_rule_test:
+      - {alertname: ShearpinCopiesKept, eval_time: 12m}
+      - {alertname: ShearpinCopiesKept, eval_time: 29m}
+      - alertname: ShearpinCopiesKept
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, bucket: orders}
+            exp_annotations:
+              summary: Extra copies of orders have data that their actives lack
+              description: They stay until somebody decides. shearpin explain lists the choices.
+  - input_series:
+      - {series: 'shearpin_janitor_held_vbuckets{bucket="orders",reason="waiting"}', values: 0x10 4x5 0x13 4x60}
+    alert_rule_test:
+      - {alertname: ShearpinVBucketsWaitForNodes, eval_time: 14m}
+      - {alertname: ShearpinVBucketsWaitForNodes, eval_time: 29m}
+      - alertname: ShearpinVBucketsWaitForNodes
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, bucket: orders, reason: waiting}
+            exp_annotations:
+              summary: Vbuckets of orders cannot be repaired
+              description: Nodes that they depend on do not answer.
+  - input_series:
+      - {series: 'shearpin_janitor_fixes_total{kind="state"}', values: 0x5 50x24 50+1x60}
+    alert_rule_test:
+      - {alertname: ShearpinRepairsDoNotSettle, eval_time: 14m}
+      - {alertname: ShearpinRepairsDoNotSettle, eval_time: 29m}
+      - alertname: ShearpinRepairsDoNotSettle
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: The janitor repairs again and again
+              description: Something keeps breaking what it repairs. shearpin events says what.
+  - input_series:
+      - {series: 'shearpin_actor_lingering{instance="m0"}', values: 0x10 1x2 0x16 1x60}
+    alert_rule_test:
+      - {alertname: ShearpinProcessesLinger, eval_time: 14m}
+      - {alertname: ShearpinProcessesLinger, eval_time: 29m}
+      - alertname: ShearpinProcessesLinger
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: m0}
+            exp_annotations:
+              summary: Code of dead processes still runs in m0
+              description: That is a bug. Please report it, with the file from shearpin collect.

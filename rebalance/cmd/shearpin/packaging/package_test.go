@@ -1,0 +1,124 @@
+package packaging
+
+import (
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// top is that of the repository.
+const top = "../../../../"
+
+// scratch has what several tests need.
+var scratch string
+
+func TestMain(m *testing.M) {
+	var err error
+	if scratch, err = os.MkdirTemp("", "shearpin-packaging-"); err != nil {
+		panic(err)
+	}
+	status := m.Run()
+	_ = os.RemoveAll(scratch)
+	os.Exit(status)
+}
+
+// run returns what a program prints. It must succeed.
+func run(t *testing.T, program string, args ...string) string {
+	t.Helper()
+	out, err := exec.CommandContext(t.Context(), program, args...).CombinedOutput()
+	t.Logf("$ %s %s\n%.2000s", program, strings.Join(args, " "), out)
+	require.NoError(t, err)
+	return string(out)
+}
+
+func read(t *testing.T, file string) string {
+	t.Helper()
+	text, err := os.ReadFile(file)
+	require.NoError(t, err)
+	return string(text)
+}
+
+// build makes the package once, and unpacks it into scratch.
+var build = sync.OnceValues(func() (deb string, err error) {
+	command := exec.Command("bash", "debian/build", scratch)
+	command.Stderr = os.Stderr
+	out, err := command.Output()
+	if deb = strings.TrimSpace(string(out)); err == nil {
+		err = exec.Command("dpkg-deb", "--extract", deb, scratch).Run()
+	}
+	return deb, err
+})
+
+// packaged returns the path of a file of the package.
+func packaged(t *testing.T, file string) string {
+	t.Helper()
+	_, err := build()
+	require.NoError(t, err)
+	return filepath.Join(scratch, file)
+}
+
+func TestThePackageLeavesNothingBehind(t *testing.T) {
+	deb, err := build()
+	require.NoError(t, err)
+	root, database := t.TempDir(), t.TempDir()
+	t.Setenv("PATH", os.Getenv("PATH")+":/usr/sbin:/sbin") // dpkg insists on programs that only root has in its own
+	dpkg := func(args ...string) string {
+		// An empty root has no shell for the scripts.
+		return run(t, "dpkg", append([]string{
+			"--root=" + root, "--admindir=" + database, "--log=/dev/null", "--force-script-chrootless", "--force-not-root",
+		}, args...)...)
+	}
+	files := func() (all []string) {
+		require.NoError(t, fs.WalkDir(os.DirFS(root), ".", func(path string, _ fs.DirEntry, err error) error {
+			all = append(all, path)
+			return err
+		}))
+		return all[1:]
+	}
+	dpkg("--install", deb)
+	assert.Subset(t, files(), []string{"lib/systemd/system/shearpin-agent.service", "usr/share/doc/shearpin/runbooks.md", "usr/share/shearpin/alerts.yaml"})
+	assert.Contains(t, run(t, filepath.Join(root, "usr/bin/shearpin"), "--version"), "commit")
+	dpkg("--install", deb) // as an upgrade
+	dpkg("--purge", "shearpin")
+	assert.Empty(t, files())
+
+	dpkg("--install", deb)
+	for _, file := range []string{"etc/shearpin/cluster.yaml", "var/lib/shearpin/shearpin.db"} {
+		require.NoError(t, os.MkdirAll(filepath.Dir(filepath.Join(root, file)), 0o700))
+		require.NoError(t, os.WriteFile(filepath.Join(root, file), nil, 0o600))
+	}
+	dpkg("--purge", "shearpin")
+	assert.Subset(t, files(), []string{"etc/shearpin/cluster.yaml", "var/lib/shearpin/shearpin.db"}, "what is not the package's stays")
+}
+
+func TestSystemdAcceptsTheUnits(t *testing.T) {
+	for _, name := range []string{"shearpin.service", "shearpin-agent.service"} {
+		// It looks for the programs.
+		unit := filepath.Join(t.TempDir(), name)
+		text := strings.NewReplacer("=/usr/bin/shearpin ", "="+packaged(t, "usr/bin/shearpin")+" ", "=/bin/kill ", "=/bin/sh ").Replace(read(t, "systemd/"+name))
+		require.NoError(t, os.WriteFile(unit, []byte(text), 0o644))
+		assert.NotContains(t, run(t, "systemd-analyze", "verify", "--man=no", unit), name, "a key that it ignores is only a warning")
+		run(t, "systemd-analyze", "security", "--offline=yes", "--threshold=15", unit)
+	}
+}
+
+func TestMandocAcceptsTheManPage(t *testing.T) {
+	page := packaged(t, "usr/share/man/man1/shearpin.1.gz")
+	assert.Empty(t, run(t, "mandoc", "-T", "lint", "-W", "warning", page))
+	assert.Contains(t, run(t, "mandoc", "-T", "html", page), "--bytes-per-second=RATE")
+}
+
+func TestTheConfigurationOfTheContainersIsValid(t *testing.T) {
+	dir := t.TempDir()
+	file := filepath.Join(dir, "cluster.yaml")
+	require.NoError(t, os.WriteFile(file, []byte(strings.ReplaceAll(read(t, "container/cluster.yaml"), "/var/lib/shearpin/", "")), 0o600))
+	t.Setenv("SHEARPIN_PASSWORD", "secret")
+	run(t, "go", "run", "-C", top, "./rebalance/cmd/shearpin", "serve", "--check", "--config", file)
+}
