@@ -26,8 +26,12 @@ import (
 const (
 	// attemptLimit is how long a request may stay unanswered before its connection is closed.
 	attemptLimit = 10 * time.Second
+	// fetchLimit is how long a node may take for its map before another one is asked. Connecting to it goes on meanwhile.
+	fetchLimit = 2 * time.Second
 	// defaultTimeout outlasts a few such attempts.
 	defaultTimeout = 30 * time.Second
+	// maxKey is the limit of KV engines, in bytes.
+	maxKey = 250
 )
 
 // Options say how to reach a bucket.
@@ -83,6 +87,16 @@ func (e *UnansweredError) Unwrap() error { return e.Err }
 
 // ErrClosed is returned by a closed [Client].
 var ErrClosed = errors.New("client is closed")
+
+// ErrBadKey refuses a key that no document can have.
+var ErrBadKey = fmt.Errorf("a key must have 1 to %d bytes", maxKey)
+
+func checkKey(length int) error {
+	if length < 1 || length > maxKey {
+		return fmt.Errorf("%w, not %d", ErrBadKey, length)
+	}
+	return nil
+}
 
 // New makes a client that connects on first use.
 func New(o Options) *Client {
@@ -144,6 +158,9 @@ func (c *Client) Do(ctx context.Context, key string, request func(ctx context.Co
 // If the active refuses and no newer map is known, the next attempt goes to the node that the vbucket is moving to. That one may have
 // taken over just when the manager was lost, which then can't publish it.
 func (c *Client) follow(ctx context.Context, key string, repeat bool, op func(context.Context, *kv.Client, uint16) error) error {
+	if err := checkKey(len(key)); err != nil {
+		return err
+	}
 	ctx, cancel := context.WithTimeoutCause(ctx, c.opts.Timeout, c.late)
 	defer cancel()
 	var pauses backoff.Pauses
@@ -248,6 +265,9 @@ func (c *Client) Batch(ctx context.Context, requests []mcbp.Packet) ([]mcbp.Fram
 	}
 	numbers := map[string][]int{} // of the requests, by node
 	for i := range requests {
+		if err := checkKey(len(requests[i].Key)); err != nil {
+			return nil, err
+		}
 		requests[i].VBucket = m.VBucketOf(string(requests[i].Key))
 		if addr, ok := m.Active(requests[i].VBucket); ok {
 			numbers[addr] = append(numbers[addr], i)
@@ -339,6 +359,8 @@ func (c *Client) refresh(ctx context.Context, old *Map, addr string) bool {
 
 // fetch asks a node for its map, unless there is a newer one than old by the time it is our turn.
 func (c *Client) fetch(ctx context.Context, old *Map, addr string) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, fetchLimit, fmt.Errorf("%s has not answered within %v", addr, fetchLimit))
+	defer cancel()
 	err := c.attempt(ctx, addr, func(ctx context.Context, node *kv.Client) error {
 		select {
 		case c.fetching <- struct{}{}:
@@ -364,7 +386,7 @@ func (c *Client) fetch(ctx context.Context, old *Map, addr string) error {
 // adopt keeps the map that the node at addr has sent, if it is newer.
 func (c *Client) adopt(raw []byte, addr string) error {
 	c.mu.Lock()
-	same := bytes.Equal(raw, c.raw)
+	same, outside := bytes.Equal(raw, c.raw), c.newest != nil && c.newest.outside
 	c.mu.Unlock()
 	switch {
 	case len(raw) == 0:
@@ -372,7 +394,7 @@ func (c *Client) adopt(raw []byte, addr string) error {
 	case same:
 		return nil
 	}
-	m, err := c.opts.parse(raw, addr)
+	m, err := c.opts.parse(raw, addr, outside)
 	if err != nil {
 		return err
 	}

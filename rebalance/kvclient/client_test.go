@@ -3,6 +3,8 @@ package kvclient_test
 import (
 	"context"
 	"fmt"
+	"net"
+	"strings"
 	"testing"
 	"time"
 
@@ -23,20 +25,20 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 var login = kv.Credentials{User: "u", Password: "p"}
 
-func startNode(t *testing.T, name string) (*kvnode.Node, rebalance.Node) {
+func startNode(t *testing.T, name string) rebalance.Node {
 	t.Helper()
 	node, err := kvnode.Start(kvnode.Options{Name: name, User: login.User, Password: login.Password})
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, node.Close()) })
-	return node, rebalance.Node{Name: name, Addr: node.Addr()}
+	return rebalance.Node{Name: name, Addr: node.Addr()}
 }
 
-func open(t *testing.T, replicas int, nodes ...rebalance.Node) *rebalance.Cluster {
+func open(t *testing.T, node rebalance.Node) *rebalance.Cluster {
 	t.Helper()
-	cluster, err := rebalance.Open(t.Context(), rebalance.Config{Nodes: nodes, Credentials: login})
+	cluster, err := rebalance.Open(t.Context(), rebalance.Config{Nodes: []rebalance.Node{node}, Credentials: login})
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, cluster.Close(context.Background())) })
-	require.NoError(t, cluster.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 8, Replicas: replicas}))
+	require.NoError(t, cluster.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 8}))
 	return cluster
 }
 
@@ -48,14 +50,20 @@ func connect(t *testing.T, o kvclient.Options) *kvclient.Client {
 }
 
 func TestDocumentsAreFoundAfterTheyHaveMoved(t *testing.T) {
-	_, first := startNode(t, "n0")
-	_, second := startNode(t, "n1")
-	cluster := open(t, 0, first)
-	client := connect(t, kvclient.Options{Bucket: "orders", Seeds: []string{"127.0.0.1:1", first.Addr}, Credentials: login})
+	first := startNode(t, "n0")
+	second := startNode(t, "n1")
+	cluster := open(t, first)
+	frozen, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer frozen.Close()
+	client := connect(t, kvclient.Options{
+		Bucket: "orders", Seeds: []string{"127.0.0.1:1", frozen.Addr().String(), first.Addr}, Credentials: login, Timeout: 9 * time.Second,
+	})
+	_, err = client.Get(t.Context(), strings.Repeat("k", 70_000))
+	require.ErrorIs(t, err, kvclient.ErrBadKey)
 	cas := map[string]uint64{}
 	for i := range 20 {
 		key := fmt.Sprint(i)
-		var err error
 		cas[key], err = client.Set(t.Context(), key, kv.Item{Value: []byte(key), Flags: 7})
 		require.NoError(t, err)
 	}
@@ -79,8 +87,8 @@ func TestDocumentsAreFoundAfterTheyHaveMoved(t *testing.T) {
 }
 
 func TestAClientThatCannotBeginSaysWhy(t *testing.T) {
-	_, node := startNode(t, "n0")
-	open(t, 0, node)
+	node := startNode(t, "n0")
+	open(t, node)
 	seeds := []string{node.Addr}
 	for want, o := range map[string]kvclient.Options{
 		"Seeds is empty":     {Bucket: "orders"},

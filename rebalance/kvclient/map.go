@@ -22,6 +22,8 @@ type Map struct {
 	chains [][]int
 	// forward are the chains that a rebalance is moving to; nil if none runs.
 	forward [][]int
+	// outside means that addrs are the external ones.
+	outside bool
 }
 
 // ErrNoMap means that a node has no vbucket map: no manager has given it one for this bucket.
@@ -47,8 +49,8 @@ type published struct {
 	} `json:"vBucketServerMap"`
 }
 
-// parse reads the configuration that the node at from has sent.
-func (o *Options) parse(raw []byte, from string) (*Map, error) {
+// parse reads the configuration that the node at from has sent. A client that is outside stays there, even when its seeds have left.
+func (o *Options) parse(raw []byte, from string, outside bool) (*Map, error) {
 	var doc published
 	if err := json.Unmarshal(raw, &doc); err != nil {
 		return nil, fmt.Errorf("cluster configuration: %w", err)
@@ -56,7 +58,8 @@ func (o *Options) parse(raw []byte, from string) (*Map, error) {
 	if len(doc.Map.Chains) == 0 {
 		return nil, ErrNoMap
 	}
-	m := &Map{Epoch: doc.RevEpoch, Rev: doc.Rev, addrs: o.addrs(&doc, from), chains: doc.Map.Chains, forward: doc.Map.Forward}
+	m := &Map{Epoch: doc.RevEpoch, Rev: doc.Rev, chains: doc.Map.Chains, forward: doc.Map.Forward}
+	m.addrs, m.outside = o.addrs(&doc, from, outside)
 	for _, chains := range [][][]int{m.chains, m.forward} {
 		for vb, chain := range chains {
 			for _, at := range chain {
@@ -70,7 +73,7 @@ func (o *Options) parse(raw []byte, from string) (*Map, error) {
 }
 
 // addrs lists the nodes by their external addresses if the seeds are such, else by their own.
-func (o *Options) addrs(doc *published, from string) []string {
+func (o *Options) addrs(doc *published, from string, outside bool) ([]string, bool) {
 	service := "kv"
 	if o.TLS != nil {
 		service = "kvSSL"
@@ -86,7 +89,6 @@ func (o *Options) addrs(doc *published, from string) []string {
 		return net.JoinHostPort(host, strconv.Itoa(port))
 	}
 	var own, external []string
-	outside := false
 	for _, node := range doc.NodesExt {
 		other := node.Alternate.External
 		inner := join(node.Hostname, node.Services[service])
@@ -95,9 +97,9 @@ func (o *Options) addrs(doc *published, from string) []string {
 		outside = outside || outer != inner && slices.Contains(o.Seeds, outer)
 	}
 	if outside {
-		return external
+		return external, true
 	}
-	return own
+	return own, false
 }
 
 // NewerThan reports whether m was published after old; nil is older than all.

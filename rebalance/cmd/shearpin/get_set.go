@@ -16,6 +16,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
@@ -47,11 +48,8 @@ type documentFlags struct {
 	JSON    bool          `name:"json" help:"Print the document as JSON, with its vbucket, node and CAS."`
 }
 
-// The limits of KV engines, in bytes.
-const (
-	maxKey   = 250
-	maxValue = 20 << 20
-)
+// maxValue is the limit of KV engines, in bytes.
+const maxValue = 20 << 20
 
 func (f *documentFlags) validate() error {
 	for _, addr := range f.Node {
@@ -62,8 +60,6 @@ func (f *documentFlags) validate() error {
 	switch {
 	case f.Bucket == "":
 		return errors.New("the name of the bucket is empty")
-	case f.Key == "" || len(f.Key) > maxKey:
-		return fmt.Errorf("the key has %d bytes; it must have 1 to %d", len(f.Key), maxKey)
 	case f.Timeout <= 0:
 		return &demo.FlagError{Flag: "--timeout", Value: f.Timeout.String(), Why: "must be more than 0"}
 	case f.User != "" && os.Getenv(passwordVariable) == "":
@@ -116,14 +112,16 @@ func configuredAccess(ctx context.Context, path string, seeds bool) (o kvclient.
 	if !seeds {
 		return o, nil
 	}
-	// Commands may have replaced the nodes of the file. If a manager answers, it knows which are up.
+	// Commands may have replaced the nodes of the file. If a manager answers, it knows which there are.
 	ctx, cancel := context.WithTimeout(ctx, membersLimit)
 	defer cancel()
 	if api, err := connectConfigured(file); err == nil {
 		defer api.Close()
 		members, _ := api.Nodes(ctx)
 		for _, member := range members {
-			o.Seeds = append(o.Seeds, member.Addr)
+			if member.Membership == rebalance.Active {
+				o.Seeds = append(o.Seeds, member.Addr)
+			}
 		}
 	}
 	for _, node := range c.Nodes {
@@ -147,7 +145,12 @@ type shownDocument struct {
 }
 
 // on runs one request on the document's active node, and returns the exit status.
-func (f *documentFlags) on(s streams, request func(context.Context, *kvclient.Client) (kv.Item, error), show func(shownDocument, []byte) error) int {
+func (f *documentFlags) on(
+	args []string, s streams, request func(context.Context, *kvclient.Client) (kv.Item, error), show func(shownDocument, []byte) error,
+) int {
+	if slices.ContainsFunc(args, func(arg string) bool { return !utf8.ValidString(arg) }) { // the parser has replaced those bytes
+		return fail(errors.New("arguments must be UTF-8; a value that is not can come from standard input"), exitUsage, s)
+	}
 	ctx, done := interruptible(s)
 	defer done()
 	report := &managerFlags{JSON: f.JSON}
@@ -174,9 +177,9 @@ func (f *documentFlags) on(s streams, request func(context.Context, *kvclient.Cl
 	return report.status(err, s)
 }
 
-func (c *getCommand) run(_ []string, s streams) int {
+func (c *getCommand) run(args []string, s streams) int {
 	get := func(ctx context.Context, bucket *kvclient.Client) (kv.Item, error) { return bucket.Get(ctx, c.Key) }
-	return c.on(s, get, func(doc shownDocument, value []byte) (err error) {
+	return c.on(args, s, get, func(doc shownDocument, value []byte) (err error) {
 		switch {
 		case c.JSON && utf8.Valid(value):
 			doc.Text = new(string(value))
@@ -193,8 +196,8 @@ func (c *getCommand) run(_ []string, s streams) int {
 	})
 }
 
-func (c *setCommand) run(_ []string, s streams) int {
-	return c.on(s, func(ctx context.Context, bucket *kvclient.Client) (item kv.Item, err error) {
+func (c *setCommand) run(args []string, s streams) int {
+	return c.on(args, s, func(ctx context.Context, bucket *kvclient.Client) (item kv.Item, err error) {
 		if item.Value, err = c.value(ctx, s); err != nil {
 			return item, err
 		}
