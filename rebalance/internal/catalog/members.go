@@ -387,7 +387,9 @@ func (t *Members) AnnounceMoves(ctx context.Context, buckets *store.Buckets) err
 		}
 	}
 	return t.Change(ctx, func(now *ClusterDocument) error {
-		now.Moved = lists.Exclude(now.Moved, doc.Moved...)
+		if slices.Equal(now.Members, doc.Members) { // otherwise one may have moved again, which is still to be announced
+			now.Moved = lists.Exclude(now.Moved, doc.Moved...)
+		}
 		return nil
 	})
 }

@@ -43,7 +43,7 @@ func (c *Control) EditNodes(ctx context.Context, edits map[string]cluster.NodeEd
 		if err := c.Members.Check(edited); err != nil {
 			return err
 		}
-		external = external || edited.External != member.External
+		external = external || edits[name].External != nil // even if it is the same: the last attempt may have failed halfway
 		if edited.Addr != member.Addr || edited.Agent != member.Agent {
 			moves = append(moves, nodeMove{member.Node, edited})
 		}
