@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"reflect"
 	"strings"
@@ -67,8 +68,7 @@ func (d *door) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // check says why a request is refused, or nil. Over the unix socket the Host header does not matter, unless a browser has sent the
 // request: ssh may have forwarded a port to the socket, where nobody needs a token, and any site can point its name at that port.
 func (d *door) check(r *http.Request) *client.Problem {
-	browser := r.Header.Get("Origin") != "" || strings.HasPrefix(r.UserAgent(), "Mozilla/")
-	if status, err := web.Check(r, web.Callers{AnyHost: d.anyHost || d.access == nil && !browser, OwnPage: true}); err != nil {
+	if status, err := web.Check(r, web.Callers{AnyHost: d.anyHost || d.access == nil && !fromBrowser(r), OwnPage: true}); err != nil {
 		p := &client.Problem{Code: client.CodeForbidden, Text: err.Error(), Field: err.Field, Value: fmt.Sprint(err.Value)}
 		if status == http.StatusUnsupportedMediaType {
 			p.Code = client.CodeNotJSON
@@ -76,6 +76,14 @@ func (d *door) check(r *http.Request) *client.Problem {
 		return p
 	}
 	return nil
+}
+
+// fromBrowser reports whether a request over the unix socket may be a browser's. A script can change the name of its browser, but not the
+// port in Host, nor Connection. Programs have no reason to name a port.
+func fromBrowser(r *http.Request) bool {
+	_, port, _ := net.SplitHostPort(r.Host)
+	return r.Header.Get("Origin") != "" || strings.HasPrefix(r.UserAgent(), "Mozilla/") ||
+		port != "" && strings.EqualFold(r.Header.Get("Connection"), "keep-alive")
 }
 
 // work answers a request. in and out are the types of the two bodies, to which a test holds openapi.json; in is nil if there is none.

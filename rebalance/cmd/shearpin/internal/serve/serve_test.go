@@ -183,9 +183,10 @@ func TestOnlyTheManagersOwnPageComesIn(t *testing.T) {
 	}
 
 	// ssh can forward a port to the socket, where nobody needs a token.
-	forwarded := &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+	forwarded := &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", s.manager.Socket())
 	}}
+	defer forwarded.CloseIdleConnections()
 	for _, c := range []struct {
 		host, origin, agent string
 		want                int
@@ -194,11 +195,12 @@ func TestOnlyTheManagersOwnPageComesIn(t *testing.T) {
 		{"localhost:8092", "http://localhost:3000", "Mozilla/5.0", http.StatusForbidden},
 		{"example.com:8092", "http://example.com:8092", "changed by the page", http.StatusForbidden},
 		{"example.com:8092", "", "Mozilla/5.0", http.StatusForbidden},
-		{"anything", "", "curl/8", http.StatusOK},
+		{"example.com:8092", "", "changed by the page", http.StatusForbidden},
+		{"anything", "", "python-requests/2", http.StatusOK},
 	} {
 		r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+c.host+"/api/v1/janitor", nil)
 		require.NoError(t, err)
-		r.Header = http.Header{"Origin": {c.origin}, "User-Agent": {c.agent}, "Content-Type": {"application/json"}}
+		r.Header = http.Header{"Origin": {c.origin}, "User-Agent": {c.agent}, "Connection": {"keep-alive"}, "Content-Type": {"application/json"}}
 		answer, err := forwarded.RoundTrip(r)
 		require.NoError(t, err)
 		require.NoError(t, answer.Body.Close())
