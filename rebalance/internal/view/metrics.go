@@ -57,6 +57,7 @@ var (
 		inProgressDesc, ratioDesc, stuckDesc, movesDesc, itemsDesc, movesTotalDesc, rebalancesDesc, janitorRunsDesc, janitorFixesDesc,
 		heldDesc, keptDesc, maintenanceDesc, autoFailoverDesc, failoversDesc, compactedDesc, reclaimedDesc,
 		nodeUpDesc, nodeProblemDesc, nodeInfoDesc, memoryUsedDesc, memoryQuotaDesc, diskUsedDesc, diskFreeDesc, agentConnectedDesc,
+		failedOverDesc,
 	}
 )
 
@@ -77,6 +78,7 @@ type meter struct {
 	maintenance *catalog.Maintenances
 	decided     func() *cluster.AutoFailoverDecision
 	nodes       func() []cluster.NodeStatus
+	failedOver  func() []cluster.Node
 	steps       *prometheus.HistogramVec
 
 	mu         sync.Mutex
@@ -91,9 +93,10 @@ type meter struct {
 
 func newMeter(
 	look func() control.View, m *catalog.Maintenances, decided func() *cluster.AutoFailoverDecision, nodes func() []cluster.NodeStatus,
+	failedOver func() []cluster.Node,
 ) *meter {
 	return &meter{
-		look: look, maintenance: m, decided: decided, nodes: nodes,
+		look: look, maintenance: m, decided: decided, nodes: nodes, failedOver: failedOver,
 		steps: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "shearpin_rebalance_move_step_duration_seconds", Help: "How long a step of a move took.",
 			Buckets: []float64{0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1, 5, 10, 30, 60, 300, 1800},
@@ -169,6 +172,9 @@ func (m *meter) Collect(out chan<- prometheus.Metric) {
 	collectProgress(out, now)
 	collectJanitor(out, now)
 	collectNodes(out, m.nodes())
+	for _, node := range m.failedOver() {
+		out <- prometheus.MustNewConstMetric(failedOverDesc, prometheus.GaugeValue, 1, metricLabel(node.Name))
+	}
 	maintained := 0.0
 	if m.maintenance.On() {
 		maintained = 1
@@ -234,6 +240,8 @@ var (
 		"Whether the node does its work. It is missing until the manager knows.", []string{"node"}, nil)
 	nodeProblemDesc = prometheus.NewDesc("shearpin_node_problem",
 		"What troubles the node, whether it is up or down; missing if nothing does.", []string{"node", "problem"}, nil)
+	failedOverDesc = prometheus.NewDesc("shearpin_node_failed_over",
+		"1 while the node is failed over; missing for all others.", []string{"node"}, nil)
 	nodeInfoDesc = prometheus.NewDesc("shearpin_node_info",
 		"The node's engine.", []string{"node", "version"}, nil)
 	memoryUsedDesc = prometheus.NewDesc("shearpin_node_memory_used_bytes",

@@ -22,7 +22,8 @@ type View struct {
 // New returns the view of a cluster. Its log keeps the last events, up to the given number.
 func New(c *control.Control, events int) *View {
 	v := &View{Control: c, Outlook: planner.NewOutlook(c.System), Log: newEventLog(events)}
-	v.Meter = newMeter(c.Snapshot.Look, c.Maintenance, func() *cluster.AutoFailoverDecision { return c.AutoFailover().Decision }, v.NodeStatuses)
+	v.Meter = newMeter(c.Snapshot.Look, c.Maintenance, func() *cluster.AutoFailoverDecision { return c.AutoFailover().Decision },
+		v.NodeStatuses, c.Members.FailedOver)
 	return v
 }
 

@@ -18,15 +18,21 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
+// meterOf is the meter of a cluster without nodes.
+func meterOf(look func() control.View) *meter {
+	return newMeter(look, new(catalog.Maintenances), func() *cluster.AutoFailoverDecision { return nil },
+		func() []cluster.NodeStatus { return nil }, func() []cluster.Node { return nil })
+}
+
 // The gauge stays 1 until something advances.
 func TestMetricsOfAStuckRebalance(t *testing.T) {
 	run, over := rebalancer.NewRunState(), false
-	m := newMeter(func() control.View {
+	m := meterOf(func() control.View {
 		if over {
 			return control.View{}
 		}
 		return control.View{Running: &control.Running{Progress: run.Look().Progress}}
-	}, new(catalog.Maintenances), func() *cluster.AutoFailoverDecision { return nil }, func() []cluster.NodeStatus { return nil })
+	})
 	stuck := func() float64 { return viewtest.Figures(t, m)["rebalance_stuck "] }
 	assert.Zero(t, stuck())
 	run.Show(cluster.Progress{Stuck: &cluster.Stuck{}})
@@ -43,7 +49,7 @@ func TestMetricsOfAStuckRebalance(t *testing.T) {
 // What the janitor leaves alone is counted by its reason, and is forgotten when it is repaired.
 func TestMetricsOfTheJanitor(t *testing.T) {
 	d := control.NewSnapshot()
-	m := newMeter(d.Look, new(catalog.Maintenances), func() *cluster.AutoFailoverDecision { return nil }, func() []cluster.NodeStatus { return nil })
+	m := meterOf(d.Look)
 	d.JanitorEnded(cluster.JanitorReport{Buckets: []cluster.JanitorBucketReport{{
 		Name: "orders",
 		Held: map[uint16]error{

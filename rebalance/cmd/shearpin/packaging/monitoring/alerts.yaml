@@ -19,14 +19,21 @@ groups:
           summary: No manager can be scraped
           description: Without agents, nothing is replicated. The alerts about nodes are blind.
       - alert: ShearpinNodeDown
-        expr: shearpin_node_up == 0
+        expr: shearpin_node_up == 0 unless on (node) shearpin_node_failed_over
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: 'Node {{ $labels.node }} is down'
           description: shearpin status says why, and whether a failover would lose data.
+      - alert: ShearpinNodeFailedOver
+        expr: shearpin_node_failed_over == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Node {{ $labels.node }} is still failed over'
+          description: Add it back or remove it. Until the next rebalance, replicas are missing.
       - alert: ShearpinNodeFull
-        expr: shearpin_node_problem{problem="full"} == 1
+        expr: shearpin_node_problem{problem="full"} == 1 unless on (node) shearpin_node_failed_over
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -47,7 +54,7 @@ groups:
           summary: 'The disk of node {{ $labels.node }} will be full within a day'
           description: Make room, or add a node.
       - alert: ShearpinAgentDisconnected
-        expr: shearpin_node_agent_connected == 0
+        expr: shearpin_node_agent_connected == 0 unless on (node) shearpin_node_failed_over
         for: 2m
         labels: {severity: critical}
         annotations:

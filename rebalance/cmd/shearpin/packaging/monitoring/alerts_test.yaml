@@ -28,6 +28,8 @@ tests:
               description: Without agents, nothing is replicated. The alerts about nodes are blind.
   - input_series:
       - {series: 'shearpin_node_up{node="n1"}', values: 1x10 0x1 1x17 0x60}
+      - {series: 'shearpin_node_up{node="n2"}', values: 0x90}
+      - {series: 'shearpin_node_failed_over{node="n2"}', values: 1x90}
     alert_rule_test:
       - {alertname: ShearpinNodeDown, eval_time: 12m}
       - {alertname: ShearpinNodeDown, eval_time: 29m}
@@ -38,6 +40,18 @@ tests:
             exp_annotations:
               summary: Node n1 is down
               description: shearpin status says why, and whether a failover would lose data.
+  - input_series:
+      - {series: 'shearpin_node_failed_over{node="n1"}', values: 1x14 stale _x14 1x60}
+    alert_rule_test:
+      - {alertname: ShearpinNodeFailedOver, eval_time: 14m}
+      - {alertname: ShearpinNodeFailedOver, eval_time: 29m}
+      - alertname: ShearpinNodeFailedOver
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, node: n1}
+            exp_annotations:
+              summary: Node n1 is still failed over
+              description: Add it back or remove it. Until the next rebalance, replicas are missing.
   - input_series:
       - {series: 'shearpin_node_problem{node="n1",problem="full"}', values: _x30 1x60}
       - {series: 'shearpin_node_problem{node="n2",problem="slow"}', values: 1x90}
@@ -80,6 +94,8 @@ tests:
               description: Make room, or add a node.
   - input_series:
       - {series: 'shearpin_node_agent_connected{node="n1"}', values: 1x10 0x1 1x17 0x60}
+      - {series: 'shearpin_node_agent_connected{node="n2"}', values: 0x90}
+      - {series: 'shearpin_node_failed_over{node="n2"}', values: 1x90}
     alert_rule_test:
       - {alertname: ShearpinAgentDisconnected, eval_time: 12m}
       - {alertname: ShearpinAgentDisconnected, eval_time: 29m}
