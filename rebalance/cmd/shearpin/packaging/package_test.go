@@ -100,6 +100,7 @@ func TestThePackageLeavesNothingBehind(t *testing.T) {
 
 func TestSystemdAcceptsTheUnits(t *testing.T) {
 	for _, name := range []string{"shearpin.service", "shearpin-agent.service"} {
+		assert.NotContains(t, read(t, "systemd/"+name), "RestartPrevent", "a panic has the exit status of a wrong configuration")
 		// It looks for the programs.
 		unit := filepath.Join(t.TempDir(), name)
 		text := strings.NewReplacer("=/usr/bin/shearpin ", "="+packaged(t, "usr/bin/shearpin")+" ", "=/bin/kill ", "=/bin/sh ").Replace(read(t, "systemd/"+name))
