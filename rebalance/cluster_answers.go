@@ -31,7 +31,12 @@ func (c *Cluster) VerifyReplicas(ctx context.Context, bucket string, request Ver
 
 // Replications returns a record of each replication, with its flight recorder. It waits at most Limits.Query for those that hang.
 func (c *Cluster) Replications(ctx context.Context) []ReplicationRecord {
-	return c.nodes.Replications(ctx)
+	return c.nodes.Replications(ctx, true)
+}
+
+// ReplicationStates is [Cluster.Replications] for those who ask often: without the flight recorders, which are nearly all of its cost.
+func (c *Cluster) ReplicationStates(ctx context.Context) []ReplicationRecord {
+	return c.nodes.Replications(ctx, false)
 }
 
 // NodeStats reads a group of a bucket's statistics from a node, under the engine's own names, and calls each for every entry. It waits

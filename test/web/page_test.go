@@ -12,12 +12,14 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
@@ -142,7 +144,23 @@ func TestThePageSaysWhatToDoAboutADeadNode(t *testing.T) {
 	_, err := s.api.Failover(t.Context(), cluster.FailoverRequest{Nodes: []string{"n1"}})
 	require.NoError(t, err)
 	p.shows("#findings", "n1 was failed over", "too few replicas")
+	var metrics strings.Builder
+	require.NoError(t, s.api.Metrics(t.Context(), &metrics))
+	assert.Contains(t, metrics.String(), `shearpin_node_failed_over{node="n1"} 1`, "alerts would go on, although the page has calmed down")
 	p.holds(`document.querySelector("#trouble").className === "warning"`)
+}
+
+// All nodes are up, and in a maintenance the janitor reports nothing.
+func TestThePageShowsABrokenReplication(t *testing.T) {
+	s := newSite(t, "shop")
+	p := s.page(adminToken)
+	_, err := s.api.StartMaintenance(t.Context(), time.Hour)
+	require.NoError(t, err)
+	cut, err := s.faults.Add(fault.Rule{Match: fault.Match{Role: fault.Consumer}, Do: fault.Cut{}})
+	require.NoError(t, err)
+	p.shows("#findings", "orders: the replication from n0 to n1 is", "replicas fall behind")
+	cut.Remove()
+	p.holds(`!document.querySelector("#findings").textContent.includes("fall behind")`)
 }
 
 // Old figures must not look like current ones.

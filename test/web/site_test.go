@@ -58,6 +58,8 @@ type site struct {
 	nodes []*kvnode.Node
 	// plan ends a stream too early, once it is armed.
 	plan *fault.Plan
+	// faults are those of n1.
+	faults *fault.Script
 
 	manager *exec.Cmd
 	addr    string
@@ -67,6 +69,7 @@ type site struct {
 func newSite(t *testing.T, name string) *site {
 	t.Helper()
 	s := &site{T: t, dir: t.TempDir(), plan: fault.New(fault.Options{Kind: fault.EarlyStreamEnd, VB: fault.AnyVBucket}), addr: "127.0.0.1:0"}
+	s.faults = fault.NewScript(1)
 	for i := range 4 {
 		s.startNode(fmt.Sprintf("n%d", i))
 	}
@@ -88,7 +91,11 @@ func newSite(t *testing.T, name string) *site {
 }
 
 func (s *site) startNode(name string) cluster.Node {
-	node, err := kvnode.Start(kvnode.Options{Name: name, Hooks: s.plan.For(name)})
+	options := kvnode.Options{Name: name, Hooks: s.plan.For(name)}
+	if name == "n1" {
+		options.Faults = s.faults
+	}
+	node, err := kvnode.Start(options)
 	require.NoError(s, err)
 	s.Cleanup(func() { assert.NoError(s, node.Close()) })
 	s.nodes = append(s.nodes, node)

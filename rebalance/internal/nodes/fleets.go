@@ -34,7 +34,7 @@ type Fleet interface {
 	Expect(bucket string, chains vbmap.Map)
 	// Heard returns when each node last sent something over a replication.
 	Heard() map[string]time.Time
-	Records(ctx context.Context) []agentd.Record
+	Records(ctx context.Context, flights bool) []agentd.Record
 }
 
 // Fleets has the agents of all nodes: a node's agents run in its remote agent if it has one, otherwise in this process. A node can switch
@@ -131,8 +131,8 @@ func (f *Fleets) Heard() map[string]time.Time {
 }
 
 // Records asks all agents about their replications.
-func (f *Fleets) Records(ctx context.Context) []agentd.Record {
-	return append(f.Local.Records(ctx), f.Remote.Records(ctx)...)
+func (f *Fleets) Records(ctx context.Context, flights bool) []agentd.Record {
+	return append(f.Local.Records(ctx, flights), f.Remote.Records(ctx, flights)...)
 }
 
 // Listen returns a function that opens connections for health checks.

@@ -297,7 +297,7 @@ func (f *Fleet) Heard() map[string]time.Time {
 }
 
 // Records asks all agents about their replications. If one does not answer, its records have the error.
-func (f *Fleet) Records(ctx context.Context) []agentd.Record {
+func (f *Fleet) Records(ctx context.Context, flights bool) []agentd.Record {
 	var (
 		all     sync.WaitGroup
 		mu      sync.Mutex
@@ -305,7 +305,7 @@ func (f *Fleet) Records(ctx context.Context) []agentd.Record {
 	)
 	for _, p := range f.all() {
 		all.Go(func() {
-			found := p.records(ctx)
+			found := p.records(ctx, flights)
 			mu.Lock()
 			defer mu.Unlock()
 			records = append(records, found...)

@@ -425,12 +425,12 @@ func sleep(ctx context.Context, d time.Duration, wake <-chan struct{}) {
 }
 
 // records asks the agent for the status of the replications into its node.
-func (p *peer) records(ctx context.Context) (records []agentd.Record) {
+func (p *peer) records(ctx context.Context, withFlights bool) (records []agentd.Record) {
 	limit := p.Limit(agent.Query{})
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	var told []wire.Record
-	if err := p.call(ctx, wire.RecordsRequest, "", nil, &told); err != nil {
+	if err := p.call(ctx, wire.RecordsRequest, "", wire.Records{Brief: !withFlights}, &told); err != nil {
 		for _, bucket := range p.wanted() {
 			records = append(records, agentd.Record{Bucket: bucket, Node: p.node, Err: p.public(err)})
 		}

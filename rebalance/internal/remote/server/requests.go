@@ -169,9 +169,13 @@ func (s *Server) handlers() map[string]Handler {
 			return nil, nil
 		}),
 		wire.LeaveRequest: change(s.leave),
-		wire.RecordsRequest: {Do: func(ctx context.Context, _ string, _ json.RawMessage) (any, error) {
+		wire.RecordsRequest: {Do: func(ctx context.Context, _ string, args json.RawMessage) (any, error) {
+			var asked wire.Records
+			if err := unmarshal(args, &asked); err != nil {
+				return nil, err
+			}
 			records := []wire.Record{}
-			for _, r := range s.Agents.Records(ctx) {
+			for _, r := range s.Agents.Records(ctx, !asked.Brief) {
 				records = append(records, wire.EncodeRecord(r.Bucket, r.Status, r.Flights, r.Err, s.Errors))
 			}
 			return records, nil

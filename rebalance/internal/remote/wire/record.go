@@ -7,6 +7,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/errdata"
 )
 
+// Records asks for a [Record] of each bucket.
+type Records struct {
+	// Brief leaves out the flight recorders. Older agents send them anyway.
+	Brief bool `json:"brief,omitempty"`
+}
+
 // Record is the status of a bucket's replications into an agent's node.
 type Record struct {
 	Bucket string `json:"bucket"`

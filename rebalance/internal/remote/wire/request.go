@@ -88,7 +88,7 @@ const (
 	DirectoryRequest = "directory" // Directory
 	StartRequest     = "start"     // Start, Started
 	EndRequest       = "end"       // End, Ended
-	RecordsRequest   = "records"   // none, []Record
+	RecordsRequest   = "records"   // Records, []Record
 	TreeRequest      = "tree"      // none, []Branch
 	CountRequest     = "count"     // Count
 	NodeRequest      = "node"      // NodeNews

@@ -15,10 +15,11 @@ import (
 
 // Source is the manager that the page shows.
 type Source struct {
-	Status   func(ctx context.Context) (client.Status, error)
-	Tree     func(ctx context.Context) (client.Process, error)
-	Map      func(ctx context.Context, bucket string) (vbmap.Map, error)
-	EventLog func(ctx context.Context, since uint64) ([]cluster.LoggedEvent, error)
+	Status       func(ctx context.Context) (client.Status, error)
+	Tree         func(ctx context.Context) (client.Process, error)
+	Map          func(ctx context.Context, bucket string) (vbmap.Map, error)
+	EventLog     func(ctx context.Context, since uint64) ([]cluster.LoggedEvent, error)
+	Replications func(ctx context.Context) []cluster.ReplicationRecord
 }
 
 // Live keeps pages up to date. It asks its source only while somebody looks, and no more often for many viewers than for one.
@@ -101,9 +102,13 @@ func (l *Live) enter(ctx context.Context) *showing {
 		ctx, end := context.WithCancel(context.WithoutCancel(ctx))
 		s := &showing{board: newBoard(), end: end}
 		var log notable
-		// The tree is asked for by itself: it waits for agents, and must not keep back the news that one is gone.
-		s.polls.Go(func() { poll(ctx, statusPause, func(ctx context.Context) { l.postStatus(ctx, s.board, &log) }) })
-		s.polls.Go(func() { poll(ctx, treePause, func(ctx context.Context) { l.postTree(ctx, s.board) }) })
+		var broken brokenLinks
+		// Trees and replications are asked for by themselves: they wait for agents, and must not keep back the news that one is gone.
+		s.polls.Go(func() {
+			poll(ctx, statusPause, func(ctx context.Context) { l.postStatus(ctx, s.board, &log, broken.now()) })
+		})
+		s.polls.Go(func() { poll(ctx, agentPause, func(ctx context.Context) { broken.see(l.source.Replications(ctx)) }) })
+		s.polls.Go(func() { poll(ctx, agentPause, func(ctx context.Context) { l.postTree(ctx, s.board) }) })
 		l.now = s
 	}
 	l.now.viewers++
@@ -127,7 +132,7 @@ func (l *Live) leave(s *showing) {
 
 const (
 	statusPause = 500 * time.Millisecond
-	treePause   = 2 * time.Second
+	agentPause  = 2 * time.Second
 	// longestPause is for clusters so large that a look takes long.
 	longestPause = 10 * time.Second
 	// lookLimit is when the page says that the manager hangs.

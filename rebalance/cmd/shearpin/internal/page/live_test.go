@@ -3,6 +3,7 @@ package page
 import (
 	"context"
 	"errors"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -37,9 +38,10 @@ func (m *manager) live() *Live {
 			s.Cluster.Name, s.Buckets = m.name.Load().(string), []cluster.BucketStatus{{Name: "orders"}}
 			return s, nil
 		},
-		Tree:     func(ctx context.Context) (client.Process, error) { <-ctx.Done(); return client.Process{}, ctx.Err() },
-		Map:      func(context.Context, string) (vbmap.Map, error) { return vbmap.Map{{"b", "a"}, {"a", ""}}, nil },
-		EventLog: func(context.Context, uint64) ([]cluster.LoggedEvent, error) { return nil, nil },
+		Tree:         func(ctx context.Context) (client.Process, error) { <-ctx.Done(); return client.Process{}, ctx.Err() },
+		Map:          func(context.Context, string) (vbmap.Map, error) { return vbmap.Map{{"b", "a"}, {"a", ""}}, nil },
+		Replications: func(context.Context) []cluster.ReplicationRecord { return nil },
+		EventLog:     func(context.Context, uint64) ([]cluster.LoggedEvent, error) { return nil, nil },
 	})
 }
 
@@ -128,6 +130,15 @@ func TestASlowViewerHoldsUpNobodyAndSkipsAhead(t *testing.T) {
 		assert.Contains(t, text, "third")
 		assert.NotContains(t, text, "second")
 	})
+}
+
+func TestAReplicationThatIsJustStartingIsNotBroken(t *testing.T) {
+	var links brokenLinks
+	look := func(state string, err error) int {
+		links.see([]cluster.ReplicationRecord{{Status: dcp.ReplicationStatus{State: state, LastError: err}}})
+		return len(links.now())
+	}
+	assert.Equal(t, []int{0, 1, 0, 1}, []int{look("starting", nil), look("connecting", nil), look("up", nil), look("down", io.EOF)})
 }
 
 func TestWhatIsRememberedIsBounded(t *testing.T) {

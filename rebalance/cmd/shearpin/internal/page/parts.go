@@ -5,8 +5,10 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
+	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
@@ -34,7 +36,7 @@ func (l *Live) postTree(ctx context.Context, b *board) {
 }
 
 // postStatus posts all parts that wait for no node.
-func (l *Live) postStatus(ctx context.Context, b *board, log *notable) {
+func (l *Live) postStatus(ctx context.Context, b *board, log *notable, broken []cluster.ReplicationRecord) {
 	b.post(slot{event: "moves"}, l.Recent.timeline(time.Now()))
 	b.post(slot{event: "crashes"}, l.Recent.lastCrashes())
 	if events, err := l.source.EventLog(ctx, log.last); err == nil { // otherwise the status fails too, and says why
@@ -53,7 +55,7 @@ func (l *Live) postStatus(ctx context.Context, b *board, log *notable) {
 		}
 	}
 	b.keep(buckets)
-	b.post(slot{event: "status"}, overviewOf(status))
+	b.post(slot{event: "status"}, overviewOf(status, broken))
 }
 
 // overview is the status with what is wrong, and without the lists that may name every vbucket.
@@ -62,14 +64,45 @@ type overview struct {
 	Trouble trouble.Report `json:"trouble"`
 }
 
-func overviewOf(s client.Status) overview {
-	o := overview{s, trouble.Of(s)}
+func overviewOf(s client.Status, broken []cluster.ReplicationRecord) overview {
+	o := overview{s, trouble.Of(s, broken)}
 	o.Unsafe, o.Buckets = nil, slices.Clone(s.Buckets)
 	for i := range o.Buckets {
 		b := &o.Buckets[i]
 		b.Held, b.Kept, b.Losses, b.Problems = nil, nil, nil, nil
 	}
 	return o
+}
+
+// brokenLinks are the replications that have failed, or were not up at the last two looks. The status only knows of them after a run of the
+// janitor, which may take a minute, and none runs in a maintenance.
+type brokenLinks struct {
+	notUp  map[dcp.Replication]bool
+	broken atomic.Pointer[[]cluster.ReplicationRecord]
+}
+
+// see takes the next look. Calls must not overlap.
+func (l *brokenLinks) see(records []cluster.ReplicationRecord) {
+	var broken []cluster.ReplicationRecord
+	notUp := map[dcp.Replication]bool{}
+	for _, r := range records {
+		if r.Err != nil || r.Status.State == "up" || r.Status.State == "stopping" { // the status tells of agents that don't answer
+			continue
+		}
+		link := dcp.Replication{Bucket: r.Bucket, Producer: r.Status.Producer, Consumer: r.Consumer, Conn: r.Status.Conn}
+		if notUp[link] = true; l.notUp[link] || r.Status.LastError != nil {
+			broken = append(broken, r)
+		}
+	}
+	l.notUp = notUp
+	l.broken.Store(&broken)
+}
+
+func (l *brokenLinks) now() []cluster.ReplicationRecord {
+	if broken := l.broken.Load(); broken != nil {
+		return *broken
+	}
+	return nil
 }
 
 // grid is a map in few bytes.

@@ -11,10 +11,11 @@ import (
 // newLive makes what keeps pages up to date. It may only be used once this manager leads.
 func (m *Manager) newLive() *page.Live {
 	return page.NewLive(page.Source{
-		Status:   func(ctx context.Context) (client.Status, error) { return m.status(ctx, nil) },
-		Tree:     func(ctx context.Context) (client.Process, error) { return m.tree(ctx, nil) },
-		Map:      m.cluster.Map,
-		EventLog: m.cluster.EventLog,
+		Status:       func(ctx context.Context) (client.Status, error) { return m.status(ctx, nil) },
+		Tree:         func(ctx context.Context) (client.Process, error) { return m.tree(ctx, nil) },
+		Map:          m.cluster.Map,
+		Replications: m.cluster.ReplicationStates,
+		EventLog:     m.cluster.EventLog,
 	})
 }
 

@@ -67,12 +67,13 @@ type Report struct {
 	Advice   []cluster.Remedy `json:"advice"`
 }
 
-// Of reads a whole status. It also puts into sentences what the terminal shows in tables.
-func Of(s client.Status) Report {
+// Of reads a whole status, and the replications that are not up. It also puts into sentences what the terminal shows in tables.
+func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 	r := Report{Findings: []Finding{}, Advice: append([]cluster.Remedy{}, s.Advice...)}
 	r.add(Outage(s.Status)...)
 	r.add(Contested(s.Contested)...)
 	r.nodes(s.Status)
+	r.replications(s.Status, broken)
 	r.rebalance(s.Status)
 	for _, b := range s.Buckets {
 		if b.Map.Lost > 0 {
@@ -131,6 +132,28 @@ func (r *Report) nodes(s cluster.Status) {
 	}
 }
 
+// shownReplications bounds their findings: a cluster has one for each bucket and pair of nodes.
+const shownReplications = 5
+
+// replications leaves out those of nodes that are down, which explains them.
+func (r *Report) replications(s cluster.Status, broken []cluster.ReplicationRecord) {
+	down := map[string]bool{}
+	for _, n := range s.Nodes {
+		down[n.Node] = n.State != cluster.NodeUp
+	}
+	broken = slices.DeleteFunc(slices.Clone(broken), func(b cluster.ReplicationRecord) bool { return down[b.Consumer] || down[b.Status.Producer] })
+	for _, b := range broken[:min(len(broken), shownReplications)] {
+		f := say(Warning, "%s: the replication from %s to %s is %s, so replicas fall behind", b.Bucket, b.Status.Producer, b.Consumer, b.Status.State)
+		if err := b.Status.LastError; err != nil {
+			f.Cause = cluster.Causes(err)
+		}
+		r.add(f)
+	}
+	if len(broken) > shownReplications {
+		r.add(say(Warning, "… %d replications in all are not up", len(broken)))
+	}
+}
+
 // rebalance says why vbuckets are not moving.
 func (r *Report) rebalance(s cluster.Status) {
 	if s.Progress != nil && s.Progress.Stuck != nil {
@@ -150,23 +173,29 @@ func (r *Report) rebalance(s cluster.Status) {
 	// Other advice comes first: a rebalance fails without its nodes.
 	free := len(r.Advice) == 0 && s.Retry == nil && !slices.ContainsFunc(r.Findings, func(f Finding) bool { return f.Level == Critical })
 	last := s.LastReport
-	// Nodes that it should have emptied would get vbuckets again from a rebalance that doesn't name them.
-	leaving := last != nil && last.Outcome != cluster.Complete && slices.ContainsFunc(s.Members, func(m cluster.Member) bool {
-		return m.Membership == cluster.Active && slices.Contains(last.Nodes.Eject, m.Name)
-	})
+	// Nodes that it should have emptied would get vbuckets again from a rebalance that doesn't name them. After a graceful failover
+	// they are only active if somebody has added them back.
+	var leaving []string
+	for _, m := range s.Members {
+		if last != nil && last.Failover == nil && m.Membership == cluster.Active && slices.Contains(last.Nodes.Eject, m.Name) {
+			leaving = append(leaving, m.Name)
+		}
+	}
 	switch {
-	case last != nil && last.Outcome != cluster.Complete && (moving > 0 || leaving):
+	case last != nil && last.Outcome != cluster.Complete && (moving > 0 || leaving != nil):
 		level := Warning
 		if last.Outcome == cluster.Stopped || last.Outcome == cluster.Partial {
 			level = Note
 		}
 		r.add(Finding{Level: level, Cause: last.Cause, Text: fmt.Sprintf("the last rebalance did not finish: %s at %s, after %d of %d moves",
 			last.Outcome, Stamp(last.Ended), last.Moves, last.MovesPlanned)})
-		if free && leaving {
-			r.advise(advice.Advice{Text: "To empty " + advice.And(last.Nodes.Eject) + ", enter the same command again"})
+		if free && leaving != nil {
+			r.advise(advice.Advice{Text: "To empty " + advice.And(leaving) + ", enter the same command again"})
 		} else if free {
 			r.advise(advice.Unfinished())
 		}
+	case leaving != nil:
+		r.add(say(Note, "the last rebalance has moved vbuckets off %s; one of all nodes would move them back", advice.And(leaving)))
 	case moving > 0 && free:
 		r.add(say(Note, "the cluster is not balanced: a rebalance would move %s", Count(moving, "vbucket")))
 		r.advise(advice.NotBalanced()...)

@@ -2,6 +2,7 @@ package trouble_test
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -10,11 +11,13 @@ import (
 	"github.com/cockroachdb/datadriven"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 )
 
-// Each case has the JSON of a status, as far as it differs from that of a healthy cluster.
+// Each case has the JSON of a status, as far as it differs from that of a healthy cluster. n0=n1 is a replication that is down.
 func TestWhatIsSaidOfAStatus(t *testing.T) {
 	const healthy = `{"state": "idle",
 		"members": [{"name": "n0", "membership": "active"}, {"name": "n1", "membership": "active"}],
@@ -28,7 +31,13 @@ func TestWhatIsSaidOfAStatus(t *testing.T) {
 		changes.DisallowUnknownFields()
 		require.NoError(t, changes.Decode(&status))
 		var b strings.Builder
-		report := trouble.Of(status)
+		var broken []cluster.ReplicationRecord
+		for _, link := range d.CmdArgs {
+			broken = append(broken, cluster.ReplicationRecord{
+				Bucket: "orders", Consumer: link.Vals[0], Status: dcp.ReplicationStatus{Producer: link.Key, State: "down", LastError: errors.New("refused")},
+			})
+		}
+		report := trouble.Of(status, broken)
 		for _, f := range report.Findings {
 			fmt.Fprintf(&b, "%s: %s\n", f.Level, strings.Join(append(append([]string{f.Text}, f.Cause...), f.Details...), "\n  "))
 			if f.Example != nil {
