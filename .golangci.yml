@@ -114,6 +114,7 @@ linters:
       locale: UK
       ignore-rules:
         # The names of APIs and of the field.
+        - analyze # systemd-analyze
         - color
         - leveler
         - behavior

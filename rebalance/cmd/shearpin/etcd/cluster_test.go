@@ -276,7 +276,7 @@ func (c *cluster) check(figures map[string]any) {
 	require.NoError(c, err)
 	restarts, err := c.Restarts(c.ctx)
 	require.NoError(c, err)
-	add(figures, "acked_writes", int(c.corpus.Ledger.AckedWrites()))
+	add(figures, "acked_writes", c.corpus.Ledger.AckedWrites())
 	for name, wrong := range map[string]int{
 		"lost_writes": len(losses), "two_actives": len(double), "replicas_that_differ": len(differ), "failed_clients": failed,
 		"replications_restarted": restarts,
