@@ -21,7 +21,7 @@ peer_tls:
   key: agent-n1.key
 
 # Remembers which manager leads.
-state: agent.state
+state: /var/lib/shearpin-agent/agent.state
 
 # /healthz and /metrics.
 monitoring:

@@ -20,7 +20,8 @@ func TestExampleForAnAgent(t *testing.T) {
 	a, err := config.LoadAgent(filepath.Join(examples, "agent.yaml"))
 	require.NoError(t, err)
 	assert.Equal(t, "n1", a.Node)
-	assert.Equal(t, filepath.Join(examples, "agent.state"), a.Resolve(a.State))
+	assert.Equal(t, filepath.Join(examples, "ca.pem"), a.Resolve(a.PeerTLS.CA))
+	assert.Equal(t, "/var/lib/shearpin-agent/agent.state", a.Resolve(a.State), "the service can write nowhere else")
 }
 
 // agentFolder has the certificates of a manager and two agents.
