@@ -274,6 +274,7 @@ func TestThePageOfTheDemo(t *testing.T) {
 	until("The cluster stays")
 	p.shows("#progress", "The last one: complete")
 	p.shows("#node-list", "connected")
+	assert.Empty(t, value[string](p, `document.querySelector("#findings").textContent`))
 	p.readable("demo")
 	require.NoError(t, demo.Process.Signal(os.Interrupt))
 	require.NoError(t, demo.Wait())

@@ -74,7 +74,13 @@ func (s *separate) start(ctx context.Context, name string) error {
 	if err != nil || s.manager == nil {
 		return err
 	}
-	_, err = s.client.AddNode(ctx, node.Member)
+	if _, err = s.client.AddNode(ctx, node.Member); err != nil || !s.opts.Page || s.managers != nil {
+		return err
+	}
+	// Otherwise the page would ask for the node to be added to the file.
+	if _, err = s.processes.ConfigureManager(s.manager.Name, processes.DefaultStore); err == nil {
+		_, err = s.client.Reload(ctx)
+	}
 	return err
 }
 
