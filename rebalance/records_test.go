@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/control"
@@ -90,8 +91,11 @@ func TestTheNextOrchestratorReportsTheInterruptedRebalance(t *testing.T) {
 		run := i.start()
 		synctest.Wait()
 		i.cluster.system.Whereis(control.Name).Kill()
-		_, err := run.Wait(t.Context())
-		require.Error(t, err)
+		if early, err := run.Wait(t.Context()); err == nil { // the successor was quicker than we were
+			assert.Equal(t, Interrupted, early.Outcome)
+		} else {
+			require.ErrorIs(t, err, actors.Killed)
+		}
 		i.world.setGate(nil)
 		require.NoError(t, after(t.Context(), time.Second), "let the supervisor restart it")
 		report, err := i.cluster.Report(t.Context(), run.ID())
