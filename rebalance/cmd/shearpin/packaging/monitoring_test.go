@@ -13,9 +13,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// promtool is built without the discovery of cloud services, which is more than half of its source. go tool takes no tags.
 func promtool(t *testing.T, args ...string) string {
 	t.Helper()
-	return run(t, "go", append([]string{"tool", "promtool"}, args...)...)
+	return run(t, "go", append([]string{"run", "-tags", "remove_all_sd", "github.com/prometheus/prometheus/cmd/promtool"}, args...)...)
 }
 
 func TestAlertsFireWhenTheyShould(t *testing.T) {
