@@ -240,6 +240,15 @@ func TestADialerThatGivesNothingIsAnError(t *testing.T) {
 	assert.Equal(t, kv.StepDial, step(t, err))
 }
 
+// Dialers that wrap a connection, or return a *tls.Conn, may give something that is not nil with their error.
+func TestWhatADialerGivesWithAnErrorIsNotTouched(t *testing.T) {
+	ep := kv.Endpoint{Node: "n0", Addr: "n0:11210", Dial: func(context.Context, string, string) (net.Conn, error) {
+		return struct{ net.Conn }{}, net.ErrClosed
+	}}
+	_, err := kv.Connect(t.Context(), ep, "")
+	assert.ErrorIs(t, err, net.ErrClosed)
+}
+
 func TestADialerThatComesTooLateFailsTheDialAndItsConnectionIsClosed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newServer(t)

@@ -112,16 +112,20 @@ func (h *handshake) validate(bucket string) error {
 // errNoConn means that the dialer returned neither a connection nor an error.
 var errNoConn = errors.New("the dialer returned no connection")
 
-func (h *handshake) dial(ctx context.Context) (err error) {
+func (h *handshake) dial(ctx context.Context) error {
 	dial := h.ep.Dial
 	if dial == nil {
 		dial = new(net.Dialer).DialContext
 	}
-	h.conn, err = dial(ctx, "tcp", h.ep.Addr)
-	if err == nil && h.conn == nil {
+	conn, err := dial(ctx, "tcp", h.ep.Addr)
+	if err != nil {
+		return err // conn may be a wrapper around nothing
+	}
+	if conn == nil {
 		return errNoConn
 	}
-	return err
+	h.conn = conn
+	return nil
 }
 
 func (h *handshake) selectBucket(bucket string) error {
