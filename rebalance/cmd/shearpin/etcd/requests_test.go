@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -66,11 +67,13 @@ func TestWhatEtcdRefuses(t *testing.T) {
 	}
 	require.ErrorIs(t, put("more than a message may have", 3<<20), store.ErrTooLarge)
 	require.ErrorIs(t, put("more than a request may have", 7<<18), store.ErrTooLarge)
-	err = nil
-	for i := 0; err == nil; i++ {
-		require.Less(t, i, 20)
-		err = put(fmt.Sprint(i), 1<<20)
-	}
+	// etcd sees how large it has become only when it commits, ten times a second: it may take more than its quota first.
+	written := 0
+	require.Eventually(t, func() bool {
+		written++
+		err = put(fmt.Sprint(written), 1<<20)
+		return err != nil
+	}, time.Minute, 10*time.Millisecond)
 	require.ErrorIs(t, err, rpctypes.ErrNoSpace)
 	require.NoError(t, s.Err(), "the manager goes on")
 	require.NoError(t, s.Close())
