@@ -204,12 +204,23 @@ func deleteLeader(t *testing.T, s size, runs int) map[string]any {
 	c := start(t, s, processes.InEtcd, processes.Options{})
 	for range runs {
 		id := c.begin()
+		// The others are frozen. A successor would change head, and that alone would end the leader.
+		for _, m := range c.managers {
+			if m != c.leader {
+				require.NoError(t, m.Freeze())
+			}
+		}
 		_, err := c.etcd(c.Members()...).Delete(t.Context(), "/shearpin/leader")
 		require.NoError(t, err)
 		select {
 		case <-c.leader.Ended():
 		case <-time.After(10 * time.Second):
 			t.Fatal("the leader goes on without its key")
+		}
+		for _, m := range c.managers {
+			if m != c.leader {
+				require.NoError(t, m.Thaw())
+			}
 		}
 		c.lead(c.leader)
 		c.finish(id)
