@@ -71,7 +71,11 @@ func TestWhatEtcdRefuses(t *testing.T) {
 	written := 0
 	require.Eventually(t, func() bool {
 		written++
-		err = put(fmt.Sprint(written), 1<<20)
+		size := 1 << 20
+		if written > 20 {
+			size = 1 // the quota is used up
+		}
+		err = put(fmt.Sprint(written), size)
 		return err != nil
 	}, time.Minute, 10*time.Millisecond)
 	require.ErrorIs(t, err, rpctypes.ErrNoSpace)
