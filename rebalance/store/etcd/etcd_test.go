@@ -486,12 +486,17 @@ func TestOptionsDoNotShowThePassword(t *testing.T) {
 }
 
 func TestOneCommitMayChangeAKeyTwice(t *testing.T) {
-	l := newLease(&link{fakeEtcd: newFakeEtcd()}, 0, "", wakeful.Now())
-	defer l.close()
-	d := &disk{lease: l, prefix: "/test/"}
-	require.NoError(t, d.Commit([]store.Change{{Key: "a", Value: []byte("1"), Revision: 1}, {Key: "a", Revision: 2}, {Key: "a", Value: []byte("3"), Revision: 3}}))
-	entries, revision, err := d.Load()
-	require.NoError(t, err)
-	assert.Equal(t, uint64(3), revision)
-	assert.Equal(t, []store.Entry{{Key: "a", Value: []byte("3"), Revision: 3}}, entries)
+	synctest.Test(t, func(t *testing.T) {
+		etcd := &link{fakeEtcd: newFakeEtcd()}
+		id, err := etcd.Grant(t.Context(), leaseTime)
+		require.NoError(t, err)
+		d := &disk{lease: newLease(etcd, id, "", wakeful.Now()), prefix: "/test/"}
+		defer d.lease.close()
+		synctest.Wait() // for the first renewal
+		require.NoError(t, d.Commit([]store.Change{{Key: "a", Value: []byte("1"), Revision: 1}, {Key: "a", Revision: 2}, {Key: "a", Value: []byte("3"), Revision: 3}}))
+		entries, revision, err := d.Load()
+		require.NoError(t, err)
+		assert.Equal(t, uint64(3), revision)
+		assert.Equal(t, []store.Entry{{Key: "a", Value: []byte("3"), Revision: 3}}, entries)
+	})
 }
