@@ -27,8 +27,8 @@ func freezeLeader(t *testing.T, s size, runs int) map[string]any {
 		pause(time.Until(began.Add(30 * time.Second)))
 
 		c.settle()
-		revision, changes := c.revision(), c.changes()
-		require.NoError(t, frozen.Thaw())
+		revision, obeyed := c.revision(), c.obeyed()
+		c.wake(frozen)
 		select {
 		case <-frozen.Ended():
 		case <-time.After(30 * time.Second):
@@ -40,15 +40,28 @@ func freezeLeader(t *testing.T, s size, runs int) map[string]any {
 		if len(written) > 0 {
 			t.Errorf("after waking, the first leader has written %q", written)
 		}
-		orders += c.changes() - changes
+		orders += c.obeyed() - obeyed
 		c.revive()
 	}
 	if orders > 0 {
-		t.Errorf("after waking, the first leader has commanded %d changes", orders)
+		t.Errorf("after waking, the first leader was obeyed %d times", orders)
 	}
 	figures := map[string]any{"runs": runs, "next_leader": within(t, 7*time.Second, times), "late_writes": writes, "late_orders": orders}
 	c.check(figures)
 	return figures
+}
+
+// wake thaws a manager while etcd stands still for a second. Otherwise etcd would refuse its first write, and it would end before it has
+// reached an agent.
+func (c *cluster) wake(frozen *processes.Manager) {
+	for _, m := range c.Members() {
+		require.NoError(c, m.Freeze())
+	}
+	require.NoError(c, frozen.Thaw())
+	pause(time.Second)
+	for _, m := range c.Members() {
+		require.NoError(c, m.Thaw())
+	}
 }
 
 // revision counts all changes in etcd. The renewal of a lease is none.
@@ -83,13 +96,19 @@ func (c *cluster) written(after int64) (all []string) {
 	return all
 }
 
-// changes counts what agents have changed on their nodes, by their logs.
-func (c *cluster) changes() (changes int) {
+// changes counts what agents have changed on their nodes.
+func (c *cluster) changes() int { return c.logged("agent_state_set") + c.logged("agent_copy_deleted") }
+
+// obeyed also counts how often an agent has taken a new leader, which ends all that the last one had begun.
+func (c *cluster) obeyed() int { return c.changes() + c.logged("manager_leads") }
+
+// logged counts an event in all logs. It must be there, or it may have been renamed.
+func (c *cluster) logged(event string) (count int) {
 	for _, line := range c.Logs() {
-		if bytes.Contains(line, []byte(`"agent_state_set"`)) || bytes.Contains(line, []byte(`"agent_copy_deleted"`)) {
-			changes++
+		if bytes.Contains(line, []byte(`"`+event+`"`)) {
+			count++
 		}
 	}
-	require.Positive(c, changes, "agents have logged nothing")
-	return changes
+	require.Positive(c, count, "nobody has logged %s", event)
+	return count
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-var mistakes = flag.Bool("mistakes", false, "make deliberate mistakes, and see that an experiment finds them; takes ten minutes")
+var mistakes = flag.Bool("mistakes", false, "make deliberate mistakes, and see that an experiment finds them; takes four minutes")
 
 // change replaces a piece of a file of the main module.
 type change struct{ file, old, new string }
@@ -44,7 +44,7 @@ func TestMistakes(t *testing.T) {
 		finds string
 	}{
 		{"the fences are enough", "freeze-leader", nil, ""},
-		{"agents accept an old term", "freeze-leader", []change{noTerm}, "after waking"},
+		{"agents accept an old term", "freeze-leader", []change{noTerm}, "the first leader was obeyed"},
 		{"the fences notice that leader is gone", "delete-leader", nil, ""},
 		{"nobody compares leader", "delete-leader", []change{uncompared("leader")}, "goes on without its key"},
 		{"the fences notice an old etcd", "swap-etcd", nil, ""},
