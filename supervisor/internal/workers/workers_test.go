@@ -158,9 +158,9 @@ func TestAnswer(t *testing.T) {
 	w := workers.Worker{Answer: errBoom}
 	byAPI, byMessage, byItself := add(t, sup, "a", w), add(t, sup, "b", w), add(t, sup, "c", w)
 	watch := workers.Monitor(t, sys, byAPI, byMessage, byItself)
+	require.NoError(t, supervisor.TerminateChild(t.Context(), sup, "a")) // first, because two deaths end the supervisor
 	byItself.Cast(workers.Die{})
 	byMessage.Send(workers.Stop{})
-	require.NoError(t, supervisor.TerminateChild(t.Context(), sup, "a"))
 	watch.Expect(t, errBoom, errBoom, workers.ErrDied)
 	require.Len(t, watch.Downs(), 3)
 }
