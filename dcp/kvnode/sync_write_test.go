@@ -184,9 +184,10 @@ func TestDurableWritesThatAreImpossible(t *testing.T) {
 	assert.Equal(t, mcbp.StatusSuccess, c.do(request()).Status(), "one is a majority of one")
 	assert.Equal(t, mcbp.StatusSuccess, login(t, n).do(request()).Status(), "it needs no feature")
 	c.topology(7, `[["n0","n1"]]`)
-	answer := c.begin(request())
 	admin := login(t, n, durableFeatures...)
-	eventually(t, "prepared", func() bool { return admin.stat("vbucket-seqno", 7, "high_prepared_seqno") != "1" })
+	before := statUint(t, admin, "vbucket-seqno", 7, "high_prepared_seqno")
+	answer := c.begin(request())
+	eventually(t, "prepared", func() bool { return statUint(t, admin, "vbucket-seqno", 7, "high_prepared_seqno") > before })
 	admin.topology(7, `[["n0",null]]`)
 	assert.Equal(t, mcbp.StatusSyncWriteAmbiguous, (<-answer).Status(), "it became impossible")
 }
