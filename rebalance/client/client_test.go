@@ -63,16 +63,15 @@ func TestAClientShowsItsTokenAndHidesIt(t *testing.T) {
 	}
 }
 
+// nowhere refuses connections. A port that was just closed may already belong to another test.
+const nowhere = "127.0.0.1:1"
+
 func TestNobodyAnswers(t *testing.T) {
-	listener, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	addr := listener.Addr().String()
-	require.NoError(t, listener.Close())
-	api := client.NewTCPClient(addr, token)
-	err = api.Do(t.Context(), http.MethodGet, "/", nil, nil)
+	api := client.NewTCPClient(nowhere, token)
+	err := api.Do(t.Context(), http.MethodGet, "/", nil, nil)
 	var unreachable *client.UnreachableError
 	require.ErrorAs(t, err, &unreachable)
-	assert.Equal(t, addr, unreachable.Where)
+	assert.Equal(t, nowhere, unreachable.Where)
 
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cancel(errEnough)
@@ -220,10 +219,8 @@ func TestTheManagerThatLeadsIsFound(t *testing.T) {
 			work(w, r)
 		}
 	}
-	away := httptest.NewServer(nil)
-	away.Close()
 	waits := answering(t, alive(0, refuses(client.CodeNotLeader)))
-	nobody := client.NewTCPClient(strings.TrimPrefix(away.URL, "http://"), token)
+	nobody := client.NewTCPClient(nowhere, token)
 	leads := answering(t, alive(1, says("fine")))
 	all := client.NewLeaderClient(waits, nobody, leads)
 	for range 2 {

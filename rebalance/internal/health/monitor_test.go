@@ -189,14 +189,11 @@ func TestReasonsOfRealConnections(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, client.CreateBucket(t.Context(), "b", "max_size=1000000"))
 	require.NoError(t, client.Close())
-	gone, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	require.NoError(t, gone.Close())
 
 	endpoints := map[string]kv.Endpoint{
 		"fine":     {Addr: node.Addr(), Credentials: right},
 		"password": {Addr: node.Addr(), Credentials: kv.Credentials{User: "u", Password: "wrong"}},
-		"gone":     {Addr: gone.Addr().String(), Credentials: right},
+		"gone":     {Addr: "127.0.0.1:1", Credentials: right},
 		"silent":   {Addr: listener(t, ""), Credentials: right},
 		"ssh":      {Addr: listener(t, "SSH-2.0-OpenSSH_9.9p1 and so on\r\n"), Credentials: right},
 		"unknown":  {Addr: "no-such-host.invalid:11210", Credentials: right},
