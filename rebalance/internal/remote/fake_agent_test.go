@@ -39,7 +39,7 @@ type fakeAgent struct {
 	features       []string
 
 	// goesOn means that it carries out the next request too, and answers both.
-	goesOn bool
+	goesOn atomic.Bool
 
 	mu       sync.Mutex
 	listener *pipes
@@ -205,7 +205,7 @@ func (a *fakeAgent) answer(name string, r wire.Request) []byte {
 	if answer.Digest = string(answer.Value); answer.Digest != "" && answer.Digest == r.Known {
 		answer.Value, answer.Unchanged = nil, true
 	}
-	if a.goesOn && err == nil && r.Next != nil {
+	if a.goesOn.Load() && err == nil && r.Next != nil {
 		next := r
 		next.ID, next.Args = wire.NextID(r.ID), r.Next.Args
 		value, err := a.handle(r.Next.Name, next)

@@ -96,14 +96,15 @@ func TestAnAgentIsToldWhatComesNext(t *testing.T) {
 			require.NoError(t, answer.Err)
 			return answer.Value.(agent.Seqnos).High
 		}
-		for _, n1.goesOn = range []bool{true, false} { // agents of the last release do not
+		for _, goesOn := range []bool{true, false} { // agents of the last release do not
+			n1.goesOn.Store(goesOn)
 			require.NoError(t, (<-w.ask("orders", "n1", agent.Ahead{Command: topology, Next: agent.ReadSeqno{VB: 7}})).Err)
 			first := seqno(7)
 			assert.Equal(t, first, uint64(len(ids)), "it is asked once")
 			assert.True(t, strings.HasSuffix(ids[first-1], wire.NextID("")), "as the next request")
 			assert.Equal(t, first+1, seqno(7), "an answer counts once")
 		}
-		n1.goesOn = true
+		n1.goesOn.Store(true)
 		require.NoError(t, (<-w.ask("orders", "n1", agent.Ahead{Command: topology, Next: agent.ReadSeqno{VB: 7}})).Err)
 		before := uint64(len(ids))
 		require.NoError(t, (<-w.ask("orders", "n1", topology)).Err)
@@ -117,7 +118,7 @@ func TestAnAgentIsToldWhatComesNext(t *testing.T) {
 func TestWhatWasDroppedAheadIsAskedForInTheNextSession(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1, asked := w.agents["n1"], 0
-		n1.goesOn = true
+		n1.goesOn.Store(true)
 		n1.on("read_seqno", func(r wire.Request) (any, error) {
 			if asked++; asked == 1 {
 				return nil, &wire.NoSession{Session: r.Session}
