@@ -127,9 +127,11 @@ func TestABulkOrderEndsWithItsEpoch(t *testing.T) {
 			ordered <- err
 		}()
 		<-reached
-		go i.prepared()
+		next := make(chan agent.Token, 1)
+		go func() { next <- i.prepared() }()
 		synctest.Wait()
 		close(release)
+		<-next
 		require.ErrorIs(t, <-ordered, dcp.ErrSuperseded)
 		assert.Equal(t, command.ParallelVBuckets, begun)
 	})

@@ -27,6 +27,7 @@ func (i *interrupted) reopened(nodes ...Node) error {
 	cluster, err := newCluster(config, buckets, i.world.network).start(i.t.Context())
 	if err == nil {
 		i.cluster = cluster
+		synctest.Wait() // for the replications to start again
 	}
 	return err
 }
