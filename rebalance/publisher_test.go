@@ -282,6 +282,7 @@ func TestPublishedMeansTheListOfNodesToo(t *testing.T) {
 		require.Len(t, failed.Failed, 1)
 		assert.Equal(t, "n2", failed.Failed[0].Node)
 		assert.Equal(t, i.revisions()["n0"], i.revisions()["n2"], "the bucket's map is there")
+		synctest.Wait() // a retry is due just now, and the next caller would be told of its failure
 		i.world.setGate(nil)
 		require.NoError(t, i.published())
 		require.NoError(t, after(t.Context(), 2*publish.RetryPause))
