@@ -136,6 +136,21 @@ func (t *Members) FailedOver() []cluster.Node {
 	return t.nodes(func(m cluster.Member) bool { return m.Membership == cluster.FailedOver })
 }
 
+// ByMembership returns the active and the failed-over nodes at one moment. With two calls, a node could be among both, or neither.
+func (t *Members) ByMembership() (active, failedOver []cluster.Node) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	for _, m := range t.list {
+		switch m.Membership {
+		case cluster.Active:
+			active = append(active, m.Node)
+		case cluster.FailedOver:
+			failedOver = append(failedOver, m.Node)
+		}
+	}
+	return active, failedOver
+}
+
 func (t *Members) nodes(which func(cluster.Member) bool) []cluster.Node {
 	t.mu.RLock()
 	defer t.mu.RUnlock()

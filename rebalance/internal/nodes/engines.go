@@ -199,7 +199,7 @@ func (g *Engines) NamesOf(engine string) (names []string) {
 	if engine == "" {
 		return nil
 	}
-	for _, node := range slices.Concat(g.Members.Active(), g.Members.FailedOver()) {
+	for _, node := range slices.Concat(g.Members.ByMembership()) {
 		if seen, ok := g.Said(node); ok && seen.Engine == engine {
 			names = append(names, node.Name)
 		}
@@ -349,7 +349,7 @@ const identityKey = "identity"
 // CheckNew refuses a new node if its engine is already a member, or belongs to another cluster. If the engine does not answer, this is
 // checked later. also is a further check for nodes that pass.
 func (g *Engines) CheckNew(ctx context.Context, node cluster.Node, also func(ctx context.Context, node cluster.Node) error) error {
-	members := slices.Concat(g.Members.Active(), g.Members.FailedOver())
+	members := slices.Concat(g.Members.ByMembership())
 	for _, known := range members {
 		if known.Addr == node.Addr {
 			return g.Same(node, known.Name)

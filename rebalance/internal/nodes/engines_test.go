@@ -1,11 +1,14 @@
 package nodes
 
 import (
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 )
 
@@ -19,4 +22,22 @@ func TestAFormerUUIDIsAcceptedFromFormerMembersOnly(t *testing.T) {
 	assert.Equal(t, &cluster.NodeTakenError{Node: "n9", Cluster: "production", UUID: "old"},
 		g.foreign("n9", publish.Identity{ClusterUUID: "old", ClusterName: "production"}))
 	assert.NotNil(t, g.foreign("n2", publish.Identity{ClusterUUID: "another"}))
+}
+
+// With two names for it, an engine is left alone, also by the failover.
+func TestANodeHasOneNameWhileItsMembershipChanges(t *testing.T) {
+	node := cluster.Node{Name: "n0", Addr: "n0:11210"}
+	members := catalog.NewMembers(cluster.Config{Nodes: []cluster.Node{node}})
+	g := &Engines{Nodes: &Nodes{Members: members}, seen: map[string]SeenEngine{"n0": {addr: node.Addr, Engine: "e"}}}
+	var changing sync.WaitGroup
+	t.Cleanup(changing.Wait)
+	changing.Go(func() {
+		memberships := []cluster.Membership{cluster.Active, cluster.FailedOver}
+		for revision := uint64(1); t.Context().Err() == nil; revision++ {
+			members.Follow([]cluster.Member{{Node: node, Membership: memberships[revision%2]}}, revision)
+		}
+	})
+	for range 50_000 {
+		require.Equal(t, []string{"n0"}, g.NamesOf("e"))
+	}
 }

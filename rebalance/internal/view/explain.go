@@ -45,8 +45,9 @@ func (v *View) Explain(ctx context.Context, bucket string, vb uint16) (*cluster.
 	if doc, err = v.Buckets.Get(ctx, bucket); err != nil { // the vbucket may have moved meanwhile
 		return nil, err
 	}
+	active, failedOver := v.Members.ByMembership()
 	is := vbucketFacts{
-		doc: doc, vb: vb, active: settings.NamesOf(v.Members.Active()), failedOver: settings.NamesOf(v.Members.FailedOver()),
+		doc: doc, vb: vb, active: settings.NamesOf(active), failedOver: settings.NamesOf(failedOver),
 		hold: v.Guard.Problem(nodes.Change, bucket, ""), manager: v.Snapshot.Look(), maintenance: v.Maintenance.On(),
 	}
 	docs, err := v.Buckets.List(ctx)
