@@ -1,8 +1,10 @@
 package rebalance
 
 import (
+	"context"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -99,5 +101,33 @@ func TestANodeThatHasNoCopiesDoesNotKeepTheBucket(t *testing.T) {
 		defer i.world.mu.Unlock()
 		assert.False(t, i.world.nodes["n3"].exists)
 		assert.True(t, i.world.nodes["n0"].exists)
+	})
+}
+
+// The restart of a node breaks off the janitor. Its next run finds the bucket that the first one has opened.
+func TestALookThatIsBrokenOffLeavesNoBucket(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		i.close()
+		for _, node := range []string{"n0", "n1", "n2", "n3"} {
+			i.world.restart(node)
+		}
+		ended := make(chan error, 10)
+		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+			if op.Node != "n3" || op.What != "query" {
+				return nil
+			}
+			<-ctx.Done()
+			ended <- ctx.Err()
+			return ctx.Err()
+		})
+		i.open(3)
+		synctest.Wait()
+		i.world.setGate(nil)
+		i.world.restart("n0")
+		require.ErrorIs(t, <-ended, context.Canceled)
+		require.NoError(t, i.janitor().Problem())
+		i.world.mu.Lock()
+		defer i.world.mu.Unlock()
+		assert.False(t, i.world.nodes["n3"].exists)
 	})
 }

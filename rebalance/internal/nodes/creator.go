@@ -49,9 +49,12 @@ func (n *Creator) deleteEmpty(ctx context.Context, bucket, node string) error {
 }
 
 // copiesLeftOn returns the copies of a bucket that are left on a node that is not one of its servers. It has to open the bucket to see
-// them, and deletes it again if there are none.
+// them, and deletes it again if there are none. If that is broken off, the next call deletes it.
 func (n *Creator) copiesLeftOn(ctx context.Context, node string, config cluster.BucketConfig) (map[uint16]kv.VBucketInfo, error) {
+	at := bucketOn{config.Name, node}
 	made, err := n.createOn(ctx, node, config)
+	made = made || n.Age.isOpened(at)
+	defer func() { n.Age.setOpened(at, made && ctx.Err() != nil) }()
 	if err != nil {
 		return nil, err
 	}

@@ -34,10 +34,12 @@ type StoreAge struct {
 	known map[string]*bucketAge
 	// ours are the nodes that were checked for another bucket with the same name, and have stayed connected since.
 	ours map[bucketOn]bool
+	// opened are the buckets that were created for a look at their copies, which was then broken off.
+	opened map[bucketOn]bool
 }
 
 func newStoreAge(n *Nodes) *StoreAge {
-	return &StoreAge{Nodes: n, known: map[string]*bucketAge{}, ours: map[bucketOn]bool{}}
+	return &StoreAge{Nodes: n, known: map[string]*bucketAge{}, ours: map[bucketOn]bool{}, opened: map[bucketOn]bool{}}
 }
 
 // bucketAge is what the nodes' answers say about one bucket.
@@ -256,6 +258,18 @@ func (a *StoreAge) activeElsewhere(ctx context.Context, doc store.BucketDoc) (ma
 	return active, nil
 }
 
+func (a *StoreAge) isOpened(at bucketOn) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.opened[at]
+}
+
+func (a *StoreAge) setOpened(at bucketOn, opened bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.opened[at] = opened
+}
+
 // bucketOn is a bucket on one node.
 type bucketOn struct{ bucket, node string }
 
@@ -305,6 +319,7 @@ func (a *StoreAge) forget(bucket string) {
 	defer a.mu.Unlock()
 	delete(a.known, bucket)
 	maps.DeleteFunc(a.ours, func(at bucketOn, _ bool) bool { return at.bucket == bucket })
+	maps.DeleteFunc(a.opened, func(at bucketOn, _ bool) bool { return at.bucket == bucket })
 }
 
 // Doubt makes the next check ask all nodes again, because another manager may have changed the map.
