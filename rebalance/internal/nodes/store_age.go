@@ -267,7 +267,11 @@ func (a *StoreAge) isOpened(at bucketOn) bool {
 func (a *StoreAge) setOpened(at bucketOn, opened bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.opened[at] = opened
+	if opened {
+		a.opened[at] = true
+	} else {
+		delete(a.opened, at)
+	}
 }
 
 // bucketOn is a bucket on one node.
