@@ -8,7 +8,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
-	"github.com/shearpin/shearpin/rebalance/internal/remote/host"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/nodeagent"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/supervisor"
 )
@@ -16,7 +16,7 @@ import (
 // Agent runs the replications into one KV node, in a process beside that node: data crosses the network once, and keeps flowing while
 // managers restart. A manager uses it if the node's [Node].Agent has its address. All methods may be called from any goroutine.
 type Agent struct {
-	host *host.Host
+	host *nodeagent.Host
 	// config has the current settings for reaching nodes and authenticating managers.
 	config atomic.Pointer[AgentConfig]
 }
@@ -33,7 +33,7 @@ func OpenAgent(ctx context.Context, config AgentConfig) (*Agent, error) {
 	}
 	a := &Agent{}
 	a.config.Store(&config)
-	options := host.Options{
+	options := nodeagent.Options{
 		Node: config.Node, Engine: config.Engine, Certificate: settings.AgentHasCertificate(&config),
 		Endpoint: func(node, addr string) kv.Endpoint { return settings.AgentEndpoint(a.config.Load(), node, addr) },
 		Listen:   config.Listen, Listener: config.Listener, State: config.State, Release: config.Release, Errors: &catalog.PeerErrors,
@@ -42,7 +42,7 @@ func OpenAgent(ctx context.Context, config AgentConfig) (*Agent, error) {
 	if config.Peers != nil {
 		options.Peers = func() (*tls.Config, error) { return a.config.Load().Peers() }
 	}
-	if a.host, err = host.Open(ctx, options); err != nil {
+	if a.host, err = nodeagent.Open(ctx, options); err != nil {
 		return nil, fmt.Errorf("rebalance: agent of node %s: %w", config.Node, err)
 	}
 	return a, nil

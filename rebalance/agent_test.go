@@ -13,22 +13,22 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 )
 
 // ask asks the agent of n1.
-func (i *interrupted) ask(r agent.Command) (any, error) {
+func (i *interrupted) ask(r agentcmd.Command) (any, error) {
 	return i.cluster.nodes.Agents.Ask(i.t.Context(), time.Hour, "orders", "n1", r)
 }
 
 // prepared makes the agent of n1 serve a new epoch.
-func (i *interrupted) prepared() agent.Token {
+func (i *interrupted) prepared() agentcmd.Token {
 	epoch, err := i.cluster.buckets.NextEpoch(i.t.Context())
 	require.NoError(i.t, err)
-	_, err = i.ask(agent.Prepare{Epoch: epoch})
+	_, err = i.ask(agentcmd.Prepare{Epoch: epoch})
 	require.NoError(i.t, err)
-	return agent.Token{Epoch: epoch, Owner: "test"}
+	return agentcmd.Token{Epoch: epoch, Owner: "test"}
 }
 
 // hang holds up operations of a kind on n1 until they are broken off, and says when one has come.
@@ -50,15 +50,15 @@ func TestAnAgentThatWasStartedAgainServesOnlyReads(t *testing.T) {
 		current := i.prepared()
 		i.cluster.fleet.Agent("orders", "n1").Kill()
 		synctest.Wait()
-		_, err := i.ask(agent.DeleteCopy{Token: current, VB: 0})
+		_, err := i.ask(agentcmd.DeleteCopy{Token: current, VB: 0})
 		var stale *dcp.StaleEpoch
 		require.ErrorAs(t, err, &stale)
 		assert.Zero(t, stale.Current)
-		value, err := i.ask(agent.Query{})
+		value, err := i.ask(agentcmd.Query{})
 		require.NoError(t, err)
-		assert.NotEmpty(t, value.(agent.Copies).Copies)
+		assert.NotEmpty(t, value.(agentcmd.Copies).Copies)
 		next := i.prepared()
-		_, err = i.ask(agent.Release{Token: next})
+		_, err = i.ask(agentcmd.Release{Token: next})
 		require.NoError(t, err)
 	})
 }
@@ -68,12 +68,12 @@ func TestAnOrderThatHangsHoldsUpItsOwnVBucketOnly(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		current := i.prepared()
 		reached := i.hang("state dead")
-		go func() { _, _ = i.ask(agent.SetState{Token: current, VB: 100, State: mcbp.VBucketDead}) }()
+		go func() { _, _ = i.ask(agentcmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead}) }()
 		<-reached
 		began := time.Now()
-		_, err := i.ask(agent.Query{})
+		_, err := i.ask(agentcmd.Query{})
 		require.NoError(t, err)
-		_, err = i.ask(agent.SetState{Token: current, VB: 101, State: mcbp.VBucketReplica})
+		_, err = i.ask(agentcmd.SetState{Token: current, VB: 101, State: mcbp.VBucketReplica})
 		require.NoError(t, err)
 		assert.Zero(t, time.Since(began))
 	})
@@ -87,7 +87,7 @@ func TestANewEpochWaitsForTheNodeAndThenClosesItsConnection(t *testing.T) {
 		reached := i.hang("state dead")
 		ordered := make(chan error, 1)
 		go func() {
-			_, err := i.ask(agent.SetState{Token: current, VB: 100, State: mcbp.VBucketDead})
+			_, err := i.ask(agentcmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead})
 			ordered <- err
 		}()
 		<-reached
@@ -110,16 +110,16 @@ func TestABulkOrderEndsWithItsEpoch(t *testing.T) {
 			}
 			i.world.mu.Lock()
 			begun++
-			if begun == command.ParallelVBuckets {
+			if begun == enginecmd.ParallelVBuckets {
 				close(reached)
 			}
 			i.world.mu.Unlock()
 			<-release
 			return nil
 		})
-		bulk := agent.ApplyStates{Token: current, Retain: i.world.replications["n1"].streams}
-		for vb := range uint16(10 * command.ParallelVBuckets) {
-			bulk.States = append(bulk.States, agent.CopyState{VB: 100 + vb, State: mcbp.VBucketDead})
+		bulk := agentcmd.ApplyStates{Token: current, Retain: i.world.replications["n1"].streams}
+		for vb := range uint16(10 * enginecmd.ParallelVBuckets) {
+			bulk.States = append(bulk.States, agentcmd.CopyState{VB: 100 + vb, State: mcbp.VBucketDead})
 		}
 		ordered := make(chan error, 1)
 		go func() {
@@ -127,13 +127,13 @@ func TestABulkOrderEndsWithItsEpoch(t *testing.T) {
 			ordered <- err
 		}()
 		<-reached
-		next := make(chan agent.Token, 1)
+		next := make(chan agentcmd.Token, 1)
 		go func() { next <- i.prepared() }()
 		synctest.Wait()
 		close(release)
 		<-next
 		require.ErrorIs(t, <-ordered, dcp.ErrSuperseded)
-		assert.Equal(t, command.ParallelVBuckets, begun)
+		assert.Equal(t, enginecmd.ParallelVBuckets, begun)
 	})
 }
 
@@ -146,7 +146,7 @@ func TestABulkOrderTellsEveryVBucketThatFailed(t *testing.T) {
 			}
 			return nil
 		})
-		_, err := i.ask(agent.ApplyStates{Token: current, Retain: i.world.replications["n1"].streams, States: []agent.CopyState{
+		_, err := i.ask(agentcmd.ApplyStates{Token: current, Retain: i.world.replications["n1"].streams, States: []agentcmd.CopyState{
 			{VB: 100, State: mcbp.VBucketDead}, {VB: 101, State: mcbp.VBucketDead}, {VB: 103, State: mcbp.VBucketDead},
 		}})
 		var apply *dcp.ApplyError
@@ -158,7 +158,7 @@ func TestABulkOrderTellsEveryVBucketThatFailed(t *testing.T) {
 func TestAnAgentRefusesWhatItDoesNotKnow(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		current := i.prepared()
-		_, err := i.ask(strangeOrder{agent.Release{Token: current}})
+		_, err := i.ask(strangeOrder{agentcmd.Release{Token: current}})
 		require.ErrorContains(t, err, "does not know")
 		_, err = i.ask(strangeRead{})
 		require.ErrorContains(t, err, "does not know")
@@ -168,8 +168,8 @@ func TestAnAgentRefusesWhatItDoesNotKnow(t *testing.T) {
 }
 
 type (
-	strangeOrder struct{ agent.Release }
-	strangeRead  struct{ agent.Query }
+	strangeOrder struct{ agentcmd.Release }
+	strangeRead  struct{ agentcmd.Query }
 )
 
 // Whoever asks an agent of a silent node hears what the agent has to say of it: its limit ends before his, whatever that is.
@@ -182,16 +182,16 @@ func TestTheInnerErrorComesFirst(t *testing.T) {
 			return silent
 		})
 		env := i.cluster
-		for _, r := range []agent.Command{
-			agent.Query{},
-			agent.ReadSeqno{VB: 1},
-			agent.ReadHistory{VB: 1},
-			agent.ReadBackfill{VB: 1, Consumer: "n2"},
-			agent.ReadDigest{VB: 1},
-			agent.SetState{Token: current, VB: 100, State: mcbp.VBucketDead},
-			agent.DeleteCopy{Token: current, VB: 101},
-			agent.ApplyStates{Token: current, Retain: i.world.replications["n1"].streams, States: []agent.CopyState{{VB: 100, State: mcbp.VBucketDead}}},
-			agent.EnableTraffic{Token: current},
+		for _, r := range []agentcmd.Command{
+			agentcmd.Query{},
+			agentcmd.ReadSeqno{VB: 1},
+			agentcmd.ReadHistory{VB: 1},
+			agentcmd.ReadBackfill{VB: 1, Consumer: "n2"},
+			agentcmd.ReadDigest{VB: 1},
+			agentcmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead},
+			agentcmd.DeleteCopy{Token: current, VB: 101},
+			agentcmd.ApplyStates{Token: current, Retain: i.world.replications["n1"].streams, States: []agentcmd.CopyState{{VB: 100, State: mcbp.VBucketDead}}},
+			agentcmd.EnableTraffic{Token: current},
 		} {
 			for _, limit := range []time.Duration{1, env.limits.Query} {
 				_, err := env.nodes.Agents.Ask(t.Context(), limit, "orders", "n1", r)
@@ -208,9 +208,9 @@ func TestAnAgentTellsTheErrorThatHappened(t *testing.T) {
 		crash := &dcp.CrashError{Role: dcp.RoleConsumer, Err: dcp.ErrSocketClosed, Flight: []dcp.FlightEvent{{To: "crashed"}}}
 		current := i.prepared()
 		i.world.setGate(func(context.Context, fakeOp) error { return crash })
-		_, err := i.ask(agent.Query{})
+		_, err := i.ask(agentcmd.Query{})
 		assert.Same(t, crash, err)
-		_, err = i.ask(agent.SetState{Token: current, VB: 100, State: mcbp.VBucketDead})
+		_, err = i.ask(agentcmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead})
 		assert.Same(t, crash, err)
 		i.world.setGate(nil)
 	})

@@ -13,25 +13,25 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/bucketagent"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/compaction"
-	"github.com/shearpin/shearpin/rebalance/internal/control"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/inspect"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/logs"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
-	"github.com/shearpin/shearpin/rebalance/internal/view"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/supervisor"
@@ -61,7 +61,7 @@ type Cluster struct {
 	supervisorEvents  *actors.Bus[supervisor.Event]
 	nodesReturned     *actors.Bus[nodes.NodeReturned]
 	nodesChanged      *actors.Bus[NodeChanged]
-	connections       *session.Connections
+	connections       *engineconn.Connections
 
 	members     *catalog.Members
 	health      *health.Monitor
@@ -75,8 +75,8 @@ type Cluster struct {
 	maintenance *catalog.Maintenances
 	planner     *planner.Planner
 	janitor     *janitor.Janitor
-	control     *control.Control
-	view        *view.View
+	control     *orchestrator.Control
+	view        *inspect.View
 
 	throttle atomic.Pointer[Throttle]
 	settings atomic.Pointer[settings.Live]
@@ -113,14 +113,14 @@ func Open(ctx context.Context, config Config) (*Cluster, error) {
 }
 
 // network returns the Dial and Replicate options with which agents reach their nodes. Tests have their own.
-type network func(c *Cluster) agentd.Options
+type network func(c *Cluster) bucketagent.Options
 
 // sockets is the real network.
-func (c *Cluster) sockets() agentd.Options {
+func (c *Cluster) sockets() bucketagent.Options {
 	c.health.Connect = func(ctx context.Context, node string) (health.Connection, error) {
 		return c.fleet.Listen(c.limits.Frozen)(ctx, node)
 	}
-	return agentd.Options{
+	return bucketagent.Options{
 		Dial: c.connections.Dial(func(node string) (func() kv.Endpoint, bool) {
 			endpoint, ok := c.members.EndpointSource(node)
 			return func() kv.Endpoint {
@@ -129,7 +129,7 @@ func (c *Cluster) sockets() agentd.Options {
 				return now
 			}, ok
 		}, c.logs.Logger),
-		Replicate: func(bucket, node string, s agentd.Settings) (child supervisor.ChildSpec, manager agentd.Replications, err error) {
+		Replicate: func(bucket, node string, s bucketagent.Settings) (child supervisor.ChildSpec, manager bucketagent.Replications, err error) {
 			child, err = dcp.Child("replications", dcp.Options{
 				Bucket: bucket, Consumer: node, Endpoints: c.members.Endpoint, Limits: s.Limits.Replication,
 				Connections: s.Connections, Log: c.logs.Logger, Events: c.replicationEvents,
@@ -151,7 +151,7 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 		nodesReturned:     actors.NewBus[nodes.NodeReturned](),
 		nodesChanged:      actors.NewBus[NodeChanged](),
 		members:           catalog.NewMembers(config),
-		connections:       new(session.Connections),
+		connections:       new(engineconn.Connections),
 	}
 	c.followSecrets()
 	c.settings.Store(settings.Of(&config))
@@ -170,12 +170,12 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	})
 	c.buckets = &catalog.Buckets{Buckets: documents, Events: c.events, Publisher: c.publisher}
 	c.planner = &planner.Planner{Members: c.members, Buckets: c.buckets, Agents: c.nodes.Agents, Nodes: &planner.Surveyor{Send: c.nodes.Guard.SendFor(nodes.Survey), Creator: c.nodes.Creator, Health: c.health, Settings: &c.settings}, Seed: config.Seed, Logs: c.logs}
-	snapshot := control.NewSnapshot()
+	snapshot := orchestrator.NewSnapshot()
 	c.janitor = janitor.New(&janitor.Parts{
 		Nodes: c.nodes, Buckets: c.buckets, Publisher: c.publisher, Events: c.events, Ended: snapshot.JanitorEnded,
 	})
 	c.compactor = c.newCompactor(documents)
-	c.control = control.New(&control.Parts{
+	c.control = orchestrator.New(&orchestrator.Parts{
 		Parts: rebalancer.Parts{
 			Nodes: c.nodes, Buckets: c.buckets, Planner: c.planner, Janitor: c.janitor,
 			Compactor: c.compactor, Events: c.events, ReplicationEvents: c.replicationEvents, NodesChanged: c.nodesChanged,
@@ -184,7 +184,7 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 		Publisher: c.publisher, Maintenance: c.maintenance, AutoFailoverSettings: catalog.KeepAutoFailover(c.store),
 		NodesReturned: c.nodesReturned, Snapshot: snapshot, Resumes: c.members.AllWithAgents, Seed: config.Seed,
 	})
-	c.view = view.New(c.control, config.EventLog)
+	c.view = inspect.New(c.control, config.EventLog)
 	return c
 }
 
@@ -202,31 +202,31 @@ func (c *Cluster) followSecrets() {
 }
 
 // newNodes sets up how nodes are reached, and the checks whether they may be touched.
-func (c *Cluster) newNodes(documents *store.Buckets, network agentd.Options) *nodes.Nodes {
+func (c *Cluster) newNodes(documents *store.Buckets, network bucketagent.Options) *nodes.Nodes {
 	local := c.newAgents(network)
 	c.leadership = &nodes.Leadership{Logs: logs.Logs{Logger: c.config.Log}, Buckets: documents, Manager: nodes.RandomHex(8), Supersede: c.config.Supersede}
 	c.fleet = &nodes.Fleets{Members: c.members, Local: local, Remote: c.newRemote(documents, local)}
 	c.members.Changed = c.fleet.Remote.Told
 	c.commands = &nodes.Commands{
 		Members: c.members, Call: c.fleet.Remote.Call, While: c.health.While,
-		Directly: command.NewEngines(network.Dial, func(node string) string {
+		Directly: enginecmd.NewEngines(network.Dial, func(node string) string {
 			at, _ := c.members.Endpoint(node)
 			return at.Addr
 		}),
 	}
 	return nodes.New(&nodes.Nodes{
 		System: c.system, Members: c.members, Buckets: documents, Store: c.store, Name: c.config.Name, Fleet: c.fleet, Leadership: c.leadership,
-		Health: c.health, Line: c.commands.Line, HangUp: c.commands.Directly.Forget, Turns: new(command.Turns), Limits: c.limits, Logs: c.logs,
+		Health: c.health, Line: c.commands.Line, HangUp: c.commands.Directly.Forget, Turns: new(enginecmd.Turns), Limits: c.limits, Logs: c.logs,
 	}, c.commands.Send)
 }
 
 // newAgents returns the agents in this process, for nodes that have none of their own.
-func (c *Cluster) newAgents(network agentd.Options) *agentd.Fleet {
-	return agentd.New(agentd.Options{
-		System: c.system, Dial: network.Dial, Replicate: network.Replicate, Settings: agentd.Settings{
+func (c *Cluster) newAgents(network bucketagent.Options) *bucketagent.Fleet {
+	return bucketagent.New(bucketagent.Options{
+		System: c.system, Dial: network.Dial, Replicate: network.Replicate, Settings: bucketagent.Settings{
 			Connections: c.config.Connections,
 			// A move's own watchdog gives a better error, so it has to fire first.
-			Limits: agentd.Limits{
+			Limits: bucketagent.Limits{
 				State: c.config.Limits.Move.State + c.config.Limits.Grace, Query: c.config.Limits.Query, Grace: c.config.Limits.Grace,
 				Replication: c.config.Limits.Replication,
 			},
@@ -236,7 +236,7 @@ func (c *Cluster) newAgents(network agentd.Options) *agentd.Fleet {
 }
 
 // newRemote returns the connections to the nodes' own agents. local has the limits for both.
-func (c *Cluster) newRemote(documents *store.Buckets, local *agentd.Fleet) *remote.Fleet {
+func (c *Cluster) newRemote(documents *store.Buckets, local *bucketagent.Fleet) *remote.Fleet {
 	var until func() time.Time
 	if leased, ok := c.store.(store.Leased); ok {
 		until = leased.Until
@@ -279,7 +279,7 @@ func (c *Cluster) newCompactor(documents *store.Buckets) *compaction.Compactor {
 	})
 }
 
-func (c *Cluster) stateSet(bucket, node string, s agent.CopyState) {
+func (c *Cluster) stateSet(bucket, node string, s agentcmd.CopyState) {
 	c.events.Publish(VBucketStateSet{Bucket: bucket, Node: node, VB: s.VB, State: s.State, Topology: s.Topology, At: time.Now()})
 }
 
@@ -340,8 +340,8 @@ func (c *Cluster) tree() supervisor.Spec {
 						return c.nodes.Watcher(c.publisher, c.maintenance, c.returned, c.nodesReturned)
 					}),
 					worker(janitor.Name, c.janitor.Process),
-					worker(control.Name, c.control.Process),
-					worker(control.AutoFailoverName, c.control.AutoFailoverProcess),
+					worker(orchestrator.Name, c.control.Process),
+					worker(orchestrator.AutoFailoverName, c.control.AutoFailoverProcess),
 					c.health.Child(), // last: the agents for all buckets exist by now, and tell it which buckets a node should have
 				),
 			}),

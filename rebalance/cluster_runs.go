@@ -6,7 +6,7 @@ import (
 	"iter"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/control"
+	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 )
 
@@ -95,9 +95,9 @@ func (c *Cluster) Report(ctx context.Context, id string) (*Report, error) {
 }
 
 // Run is the handle on one rebalance. Its methods may be called from any goroutine, and also after the rebalance has ended.
-type Run control.Run
+type Run orchestrator.Run
 
-func (r *Run) is() *control.Run { return (*control.Run)(r) }
+func (r *Run) is() *orchestrator.Run { return (*orchestrator.Run)(r) }
 
 // Started is when the rebalance was accepted.
 func (r *Run) Started() time.Time { return r.is().Started() }

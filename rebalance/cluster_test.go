@@ -12,8 +12,8 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
-	"github.com/shearpin/shearpin/rebalance/internal/control"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
+	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/supervisor"
@@ -113,7 +113,7 @@ func TestTheTreeShowsWhatRuns(t *testing.T) {
 			}
 		}
 		walk(tree)
-		for _, id := range []string{"members", "control", "publisher", janitor.Name, control.Name, "orders on n0", "orders on n2", "replications", "agent"} {
+		for _, id := range []string{"members", "control", "publisher", janitor.Name, orchestrator.Name, "orders on n0", "orders on n2", "replications", "agent"} {
 			assert.True(t, seen[id], id)
 		}
 		assert.False(t, seen["orders on n3"], "it holds nothing")
@@ -162,7 +162,7 @@ func TestAClusterWhoseRootWasKilledIsDone(t *testing.T) {
 func TestAClusterWhoseSupervisorsGaveUpSaysWhy(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		for i.cluster.root.Alive() {
-			i.cluster.system.Whereis(control.Name).Exit(actors.Killed)
+			i.cluster.system.Whereis(orchestrator.Name).Exit(actors.Killed)
 			synctest.Wait()
 		}
 		var gaveUp *supervisor.GaveUpError

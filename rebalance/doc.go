@@ -12,13 +12,13 @@
 //	}
 //	report, err := run.Wait(ctx)
 //
-// Each of these is a pure machine that decides, and a process that acts:
+// These processes do the work. Most leave their decisions to a pure state machine:
 //
 //   - the orchestrator takes requests, and lets the janitor run between two rebalances;
 //   - a rebalancer takes one bucket after another, starts its moves as the schedule allows, and ends them all at the first
 //     failure;
 //   - a move carries out the steps for one vbucket;
-//   - an agent, one per node and bucket, is the only one to change vbucket states there, and only in the epoch that it was
+//   - a bucket agent, one per node and bucket, is the only one to change vbucket states there, and only in the epoch that it was
 //     prepared for;
 //   - the janitor makes copies and streams match the map again, unless that would lose data;
 //   - the publisher hands the maps to the nodes, where clients find them.

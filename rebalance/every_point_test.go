@@ -18,7 +18,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
-	"github.com/shearpin/shearpin/rebalance/internal/control"
+	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -316,7 +316,7 @@ func TestAManagerThatDiesAtAnyPoint(t *testing.T) {
 // unless the process was not needed.
 func TestAProcessThatDiesAtAnyPoint(t *testing.T) {
 	t.Parallel()
-	for _, name := range []string{control.Name, "members", "agent/orders/n1"} {
+	for _, name := range []string{orchestrator.Name, "members", "agent/orders/n1"} {
 		t.Run(name, func(t *testing.T) {
 			everyPoint(t, func(t *testing.T, i *interrupted, at int) {
 				var victim *actors.PID

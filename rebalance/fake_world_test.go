@@ -12,9 +12,9 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd"
+	"github.com/shearpin/shearpin/rebalance/internal/bucketagent"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
 )
 
 // fakeWorld is the nodes of one bucket in memory: what engines do to vbuckets, as far as this package can see it. Every
@@ -312,11 +312,11 @@ func (w *fakeWorld) reconnected(node string) {
 	}
 }
 
-func (w *fakeWorld) network(*Cluster) agentd.Options {
-	return agentd.Options{Dial: w.connect, Replicate: w.replicate}
+func (w *fakeWorld) network(*Cluster) bucketagent.Options {
+	return bucketagent.Options{Dial: w.connect, Replicate: w.replicate}
 }
 
-func (w *fakeWorld) connect(node, bucket string) (session.KV, error) {
+func (w *fakeWorld) connect(node, bucket string) (engineconn.KV, error) {
 	k := &fakeKV{world: w, node: node, bucket: bucket}
 	k.Reset()
 	w.mu.Lock()

@@ -10,13 +10,13 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -104,8 +104,8 @@ func (p *clientPort) Engines(ctx context.Context, bucket string) (all []map[stri
 	if err != nil {
 		return nil, err
 	}
-	said, _ := session.Each(doc.Servers, func(node string) (map[string]string, error) {
-		all, err := command.Ask(ctx, p.nodes.Guard.SendFor(nodes.Look), enginesLimit, node, bucket, command.ReadStats{})
+	said, _ := engineconn.Each(doc.Servers, func(node string) (map[string]string, error) {
+		all, err := enginecmd.Ask(ctx, p.nodes.Guard.SendFor(nodes.Look), enginesLimit, node, bucket, enginecmd.ReadStats{})
 		found := map[string]string{}
 		for _, stat := range all {
 			found[stat[0]] = stat[1]

@@ -8,13 +8,13 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/shearpin/shearpin/rebalance/internal/view/viewtest"
+	"github.com/shearpin/shearpin/rebalance/internal/inspect/inspecttest"
 )
 
 // What a cluster does is seen in its metrics, while it does it and afterwards.
 func TestMetricsOfARebalance(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		now := func() map[string]float64 { return viewtest.Figures(t, i.cluster.view.Meter) }
+		now := func() map[string]float64 { return inspecttest.Figures(t, i.cluster.view.Meter) }
 		idle := now()
 		assert.Zero(t, idle["rebalance_in_progress "])
 		assert.Zero(t, idle["rebalance_progress_ratio "])

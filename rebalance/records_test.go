@@ -15,7 +15,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
-	"github.com/shearpin/shearpin/rebalance/internal/control"
+	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/progress"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -90,7 +90,7 @@ func TestTheNextOrchestratorReportsTheInterruptedRebalance(t *testing.T) {
 		})
 		run := i.start()
 		synctest.Wait()
-		i.cluster.system.Whereis(control.Name).Kill()
+		i.cluster.system.Whereis(orchestrator.Name).Kill()
 		if early, err := run.Wait(t.Context()); err == nil { // the successor was quicker than we were
 			assert.Equal(t, Interrupted, early.Outcome)
 		} else {

@@ -10,16 +10,16 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // agedStore is what is known of the age of a store with the bucket orders, over fake nodes, and the guard that asks for it.
-func agedStore(t *testing.T, world *fakeWorld, connect session.Dial) (*nodes.StoreAge, *nodes.Guard) {
+func agedStore(t *testing.T, world *fakeWorld, connect engineconn.Dial) (*nodes.StoreAge, *nodes.Guard) {
 	memory := store.NewMemory()
 	buckets, err := store.NewBuckets(t.Context(), memory)
 	require.NoError(t, err)
@@ -29,7 +29,7 @@ func agedStore(t *testing.T, world *fakeWorld, connect session.Dial) (*nodes.Sto
 	}
 	_, err = buckets.Create(t.Context(), store.BucketDoc{Name: "orders", UUID: "1", VBuckets: 1, Servers: []string{"n0"}, Map: vbmap.Map{{"n0"}}})
 	require.NoError(t, err)
-	n := nodes.New(&nodes.Nodes{Buckets: buckets, Members: catalog.NewMembers(config), Store: memory, Limits: &Limits{Query: time.Second}}, command.NewEngines(connect, func(string) string { return "" }).Send)
+	n := nodes.New(&nodes.Nodes{Buckets: buckets, Members: catalog.NewMembers(config), Store: memory, Limits: &Limits{Query: time.Second}}, enginecmd.NewEngines(connect, func(string) string { return "" }).Send)
 	return n.Age, n.Guard
 }
 
@@ -37,7 +37,7 @@ func agedStore(t *testing.T, world *fakeWorld, connect session.Dial) (*nodes.Sto
 func TestACheckOfAStoresAgeKeepsWhatWasComparedMeanwhile(t *testing.T) {
 	world := newFakeWorld(1)
 	var age *nodes.StoreAge
-	age, guard := agedStore(t, world, func(node, bucket string) (session.KV, error) {
+	age, guard := agedStore(t, world, func(node, bucket string) (engineconn.KV, error) {
 		age.Trust("orders", "n0")
 		return world.connect(node, bucket)
 	})

@@ -12,14 +12,15 @@ import (
 // states of vbuckets.
 func TestOnlyAgentsReachEngines(t *testing.T) {
 	for _, s := range goFiles(t) {
-		if s.test || !within(s.dir, "rebalance") || within(s.dir, "rebalance/internal/agentd") || within(s.dir, "rebalance/internal/remote") ||
-			s.dir == "rebalance/internal/session" {
+		if s.test || !within(s.dir, "rebalance") || within(s.dir, "rebalance/internal/bucketagent") || within(s.dir, "rebalance/internal/remote") ||
+			s.dir == "rebalance/internal/enginecmd" ||
+			s.dir == "rebalance/internal/engineconn" {
 			continue
 		}
 		ast.Inspect(s.ast, func(n ast.Node) bool {
 			if n, ok := n.(*ast.SelectorExpr); ok {
 				of, _ := n.X.(*ast.Ident)
-				connects := of != nil && of.Name == "session" && (n.Sel.Name == "KV" || n.Sel.Name == "Dial")
+				connects := of != nil && of.Name == "engineconn" && (n.Sel.Name == "KV" || n.Sel.Name == "Dial")
 				assert.Falsef(t, connects || n.Sel.Name == "SetVBucket", "%s uses %s: send a command instead", s.at(n), n.Sel.Name)
 			}
 			return true
@@ -33,8 +34,8 @@ var askedBy = map[string][]string{
 	"Engines.problem": {"rebalance/internal/nodes/guard.go"},
 	"Age.fact":        {"rebalance/internal/nodes/guard.go"},
 	"Eraser.Check":    {"rebalance/internal/nodes/guard.go", "rebalance/internal/nodes/store_age.go"},
-	"Engines.Said":    {"rebalance/internal/control/node_edit.go"},
-	"nodes.Adopt":     {"rebalance/internal/control/adopt.go"},
+	"Engines.Said":    {"rebalance/internal/orchestrator/node_edit.go"},
+	"nodes.Adopt":     {"rebalance/internal/orchestrator/adopt.go"},
 	"nodes.Publish":   {"rebalance/cluster.go"},
 	"commands.Send":   {"rebalance/cluster.go"},
 }

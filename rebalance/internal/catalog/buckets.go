@@ -11,8 +11,8 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -79,9 +79,9 @@ func (b *Buckets) Changed(bucket string) { b.Publisher.Changed(bucket) }
 // Published hands the map to all nodes now, and waits for that.
 func (b *Buckets) Published(ctx context.Context, bucket string) error {
 	err := b.Publisher.Publish(ctx, bucket)
-	var failed session.Failed
+	var failed engineconn.Failed
 	if errors.As(err, &failed) {
-		return session.NodesError("publishing the map", failed)
+		return engineconn.NodesError("publishing the map", failed)
 	}
 	return err
 }

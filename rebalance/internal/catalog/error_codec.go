@@ -5,11 +5,11 @@ import (
 	"slices"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd"
+	"github.com/shearpin/shearpin/rebalance/internal/bucketagent"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -21,7 +21,7 @@ var Errors = errdata.Codecs{
 
 // PeerErrors convert the errors that managers and agents send each other.
 var PeerErrors = errdata.Codecs{
-	Known:   slices.Concat(Errors.Known, wire.Refusals(), engine.Errors(), []errdata.Codec{errdata.Plain[*agentd.ActiveCopy]("agent_active_copy")}),
+	Known:   slices.Concat(Errors.Known, wire.Refusals(), engine.Errors(), []errdata.Codec{errdata.Plain[*bucketagent.ActiveCopy]("agent_active_copy")}),
 	Unknown: Errors.Unknown,
 }
 
@@ -84,7 +84,7 @@ func nodesCodec() errdata.Codec {
 			for _, cause := range causes {
 				failed, ok := cause.(*cluster.NodeError) //nolint:errorlint // the layer itself
 				if !ok {
-					return nil, session.ErrWrongAnswer
+					return nil, engineconn.ErrWrongAnswer
 				}
 				e.Failed = append(e.Failed, failed)
 			}

@@ -11,8 +11,8 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp/kv"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/supervisor"
 )
@@ -32,7 +32,7 @@ const (
 type Options struct {
 	System  *actors.System
 	Buckets *store.Buckets
-	Send    command.Send
+	Send    enginecmd.Send
 	// Limit is the timeout for a node's answer.
 	Limit time.Duration
 	// Default returns the current defaults for all buckets: whether compaction is disabled here, the percentage of a file that must be
@@ -213,8 +213,8 @@ func (p *process) findFiles(ctx context.Context) (all []found) {
 		if disabled {
 			continue
 		}
-		answers, failed := session.Each(doc.Servers, func(node string) (map[uint16]kv.FileSize, error) {
-			return command.Ask(ctx, p.Send, p.Limit, node, doc.Name, command.ReadFiles{})
+		answers, failed := engineconn.Each(doc.Servers, func(node string) (map[uint16]kv.FileSize, error) {
+			return enginecmd.Ask(ctx, p.Send, p.Limit, node, doc.Name, enginecmd.ReadFiles{})
 		})
 		if failed != nil {
 			p.Log.With("part", processName, "bucket", doc.Name).Debug("files_not_read", "err", failed)
@@ -250,7 +250,7 @@ func (p *process) compact(ctx context.Context, f compactFile) ended {
 		e.skipped, e.err = true, err
 		return e
 	}
-	is, err := command.Ask(ctx, p.Send, fileLimit, f.Node, f.Bucket, command.Compact{VB: f.VB, Purge: time.Now().Add(-deletionsKept)})
+	is, err := enginecmd.Ask(ctx, p.Send, fileLimit, f.Node, f.Bucket, enginecmd.Compact{VB: f.VB, Purge: time.Now().Add(-deletionsKept)})
 	e.before, e.after, e.err = is.Before, is.After, err
 	return e
 }

@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -19,9 +19,9 @@ import (
 // Options configure an [Eraser].
 type Options struct {
 	Buckets *store.Buckets
-	Send    command.Send
+	Send    enginecmd.Send
 	// Turns must be taken before a bucket is created or deleted on a node.
-	Turns *command.Turns
+	Turns *enginecmd.Turns
 	// Allowed returns why nothing may be deleted on a node now.
 	Allowed func(ctx context.Context, bucket, node string) error
 	Log     *slog.Logger
@@ -224,14 +224,14 @@ func (e *Eraser) carryOut(ctx context.Context, erasure store.Erasure, node strin
 	}
 	e.log(erasure.Bucket, node).Info("documents_erased", "copies", erased.Copies, "deleted", erasure.Deleted)
 	if erased.Admitted { // only now, because new documents must not be erased
-		return command.Tell(ctx, e.Send, 0, node, erasure.Bucket, command.Admit{})
+		return enginecmd.Tell(ctx, e.Send, 0, node, erasure.Bucket, enginecmd.Admit{})
 	}
 	return nil
 }
 
-func (e *Eraser) erase(ctx context.Context, erasure store.Erasure, node string) (is command.Erased, err error) {
+func (e *Eraser) erase(ctx context.Context, erasure store.Erasure, node string) (is enginecmd.Erased, err error) {
 	// A restarted engine has no buckets, but still has their files. It must open the bucket to delete them.
-	opened, err := command.CreateBucket(ctx, e.Send, node, command.Create{Bucket: erasure.Bucket, Config: erasure.Config})
+	opened, err := enginecmd.CreateBucket(ctx, e.Send, node, enginecmd.Create{Bucket: erasure.Bucket, Config: erasure.Config})
 	if err != nil {
 		return is, err
 	}
@@ -242,7 +242,7 @@ func (e *Eraser) erase(ctx context.Context, erasure store.Erasure, node string) 
 		return is, fmt.Errorf("the bucket is %s", opened.State)
 	}
 	// If the bucket was only opened to erase it, it is deleted again, and recreated when it is needed.
-	order := command.Erase{Bucket: erasure.Bucket, Delete: erasure.Deleted || !opened.Found, Deleted: erasure.Deleted}
+	order := enginecmd.Erase{Bucket: erasure.Bucket, Delete: erasure.Deleted || !opened.Found, Deleted: erasure.Deleted}
 	if !erasure.Deleted {
 		doc, err := e.Buckets.Get(ctx, erasure.Bucket)
 		if err != nil {
@@ -254,5 +254,5 @@ func (e *Eraser) erase(ctx context.Context, erasure store.Erasure, node string) 
 			}
 		}
 	}
-	return command.Ask(ctx, e.Send, 0, node, erasure.Bucket, order)
+	return enginecmd.Ask(ctx, e.Send, 0, node, erasure.Bucket, order)
 }

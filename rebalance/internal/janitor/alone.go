@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -170,7 +170,7 @@ func (a *aloneBuckets) find(ctx context.Context, bucket string, members []cluste
 			ask = append(ask, node.Name)
 		}
 	}
-	answers, err := session.OnNodes(ask, "asking for the map", func(node string) (aloneBucket, error) {
+	answers, err := engineconn.OnNodes(ask, "asking for the map", func(node string) (aloneBucket, error) {
 		published, err := a.Age.PublishedOn(ctx, node, bucket)
 		if err != nil || !published.Alone {
 			return aloneBucket{}, err

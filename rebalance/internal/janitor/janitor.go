@@ -10,7 +10,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
@@ -183,7 +183,7 @@ func (j *process) next(c *actors.Context) {
 	}
 	j.log.Log(c.Ctx(), level, "janitor_started", "reason", q.call.Reason)
 	j.Events.Publish(cluster.JanitorStarted{Reason: q.call.Reason, At: report.Started})
-	j.cancel = agent.Go(c, func(ctx context.Context) any {
+	j.cancel = agentcmd.Go(c, func(ctx context.Context) any {
 		j.Former.Tell(ctx)
 		j.Engines.Identify(ctx)
 		if docs, err := j.Buckets.List(ctx); err == nil { // otherwise the buckets report it

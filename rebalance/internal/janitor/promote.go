@@ -7,7 +7,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -37,7 +37,7 @@ func (j *Janitor) Promote(ctx context.Context, bucket string, vb uint16, node st
 	if _, err := j.Agents.Prepare(ctx, bucket, doc.Servers, epoch); err != nil {
 		return err
 	}
-	token := agent.Token{Epoch: epoch, Owner: "promotion"}
+	token := agentcmd.Token{Epoch: epoch, Owner: "promotion"}
 	// Users have not been told yet what would be lost with the other copies, so they have not agreed to it.
 	if err := j.Members.WithdrawDiscard(ctx, lists.Exclude(doc.Servers, node)); err != nil {
 		return err
@@ -70,13 +70,13 @@ func (j *Janitor) heldNow(ctx context.Context, bucket string, vb uint16) (held, 
 }
 
 // activateOnly makes one copy the active. It makes the others dead first, so that there are never more actives than before.
-func (j *Janitor) activateOnly(ctx context.Context, doc store.BucketDoc, vb uint16, node string, token agent.Token) error {
+func (j *Janitor) activateOnly(ctx context.Context, doc store.BucketDoc, vb uint16, node string, token agentcmd.Token) error {
 	answers, err := j.Agents.Query(ctx, doc.Name, doc.Servers)
 	if err != nil {
 		return err
 	}
 	set := func(on string, state mcbp.VBucketState, topology [][]string) error {
-		_, err := j.Agents.Ask(ctx, j.Limits.Apply, doc.Name, on, agent.SetState{Token: token, VB: vb, State: state, Topology: topology})
+		_, err := j.Agents.Ask(ctx, j.Limits.Apply, doc.Name, on, agentcmd.SetState{Token: token, VB: vb, State: state, Topology: topology})
 		if err != nil {
 			return &cluster.NodeError{Node: on, Err: err}
 		}

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
@@ -40,11 +40,11 @@ func (a repairAgents) Stop(ctx context.Context, bucket, node string) error {
 	return a.StopOn(ctx, bucket, node)
 }
 
-func (a repairAgents) Renew(ctx context.Context, bucket, node string) (agent.Confirmed, error) {
+func (a repairAgents) Renew(ctx context.Context, bucket, node string) (agentcmd.Confirmed, error) {
 	if peer, beside := a.parts.Fleet.Remote.Peer(node); beside && peer.State != remote.Connected {
 		return nil, peer.Err
 	}
-	confirmed, err := agent.WithTimeout(ctx, stopLimit, func(ctx context.Context) (agent.Confirmed, error) { return a.parts.Fleet.Stop(ctx, bucket, node) })
+	confirmed, err := agentcmd.WithTimeout(ctx, stopLimit, func(ctx context.Context) (agentcmd.Confirmed, error) { return a.parts.Fleet.Stop(ctx, bucket, node) })
 	return confirmed, errors.Join(err, a.StartOn(ctx, bucket, node))
 }
 
@@ -79,7 +79,7 @@ func (a repairAgents) Admit(ctx context.Context, bucket, node string) error {
 }
 
 func (a repairAgents) Newest(ctx context.Context, bucket, node string) (newest time.Time, err error) {
-	copies, err := command.Ask(ctx, a.parts.Guard.SendFor(nodes.Look), a.parts.Creator.Limits.Query, node, bucket, command.ReadCopies{Items: true})
+	copies, err := enginecmd.Ask(ctx, a.parts.Guard.SendFor(nodes.Look), a.parts.Creator.Limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
 	for _, is := range copies {
 		if is.Newest.After(newest) {
 			newest = is.Newest
@@ -94,7 +94,7 @@ type repairMaps struct {
 	parts *Parts
 }
 
-func (m repairMaps) Check(ctx context.Context, doc store.BucketDoc, copies map[string]agent.Copies) error {
+func (m repairMaps) Check(ctx context.Context, doc store.BucketDoc, copies map[string]agentcmd.Copies) error {
 	if copies == nil {
 		return m.parts.Age.Check(ctx, doc.Name)
 	}

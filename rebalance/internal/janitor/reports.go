@@ -8,9 +8,9 @@ import (
 
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/repair"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
 )
 
 // holdError tells users why a vbucket is left alone.
@@ -108,7 +108,7 @@ func repairErrors(problems []error) (errs []error) {
 func repairError(err error) error {
 	var failed *repair.Failed
 	if errors.As(err, &failed) {
-		return session.NodesError(failed.Doing, failed.Nodes)
+		return engineconn.NodesError(failed.Doing, failed.Nodes)
 	}
 	return err
 }

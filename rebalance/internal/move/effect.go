@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 )
 
 // Effect is something that a [Machine] wants done.
@@ -18,9 +18,9 @@ type (
 	Ask struct {
 		ID      int
 		Node    string
-		Command agent.Command
+		Command agentcmd.Command
 		// Next is the node's next command if this one succeeds, or nil if that is not known yet.
-		Next agent.Command
+		Next agentcmd.Command
 	}
 	// Commit puts the new chain into the map if the old one is still there. It is answered like an [Ask].
 	Commit struct{ ID int }

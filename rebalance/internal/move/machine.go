@@ -11,7 +11,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -53,37 +53,37 @@ func (m *Machine) commands() (asks []Effect) {
 // requests returns the commands that a step begins with, if they are known beforehand.
 func (m *Machine) requests(step cluster.Step) (all []request) {
 	p, vb := m.plan, m.plan.VB
-	each := func(nodes vbmap.Chain, c agent.Command) []request {
+	each := func(nodes vbmap.Chain, c agentcmd.Command) []request {
 		for _, node := range nodes {
 			all = append(all, request{node, c})
 		}
 		return all
 	}
-	replica := agent.SetState{Token: m.token, VB: vb, State: mcbp.VBucketReplica}
-	active := func(topology ...[]string) agent.Command {
-		return agent.SetState{Token: m.token, VB: vb, State: mcbp.VBucketActive, Topology: topology}
+	replica := agentcmd.SetState{Token: m.token, VB: vb, State: mcbp.VBucketReplica}
+	active := func(topology ...[]string) agentcmd.Command {
+		return agentcmd.SetState{Token: m.token, VB: vb, State: mcbp.VBucketActive, Topology: topology}
 	}
 	switch step {
 	case cluster.StepReplica:
 		return each(p.Build, replica)
 	case cluster.StepStream:
-		return each(p.Build, agent.SetStream{Token: m.token, VB: vb, Producer: p.From})
+		return each(p.Build, agentcmd.SetStream{Token: m.token, VB: vb, Producer: p.From})
 	case cluster.StepPersist, cluster.StepBarrier:
 		if len(p.Build) > 0 {
-			return each(vbmap.Chain{p.From}, agent.ReadSeqno{VB: vb})
+			return each(vbmap.Chain{p.From}, agentcmd.ReadSeqno{VB: vb})
 		}
 	case cluster.StepVerify:
 		if len(p.Build) > 0 {
-			return each(vbmap.Chain{p.From}, agent.ReadDigest{VB: vb, Data: m.comparison.data})
+			return each(vbmap.Chain{p.From}, agentcmd.ReadDigest{VB: vb, Data: m.comparison.data})
 		}
 	case cluster.StepTopology:
 		return each(vbmap.Chain{p.From}, active(p.Old, p.New))
 	case cluster.StepTakeover:
-		return each(vbmap.Chain{p.To}, agent.Takeover{Token: m.token, VB: vb, Producer: p.From})
+		return each(vbmap.Chain{p.To}, agentcmd.Takeover{Token: m.token, VB: vb, Producer: p.From})
 	case cluster.StepActivate:
 		return each(vbmap.Chain{p.To}, active(p.New))
 	case cluster.StepClose:
-		return each(p.Fed, agent.SetStream{Token: m.token, VB: vb})
+		return each(p.Fed, agentcmd.SetStream{Token: m.token, VB: vb})
 	case cluster.StepState:
 		if p.Creates() {
 			return each(p.Follow, replica)
@@ -93,14 +93,14 @@ func (m *Machine) requests(step cluster.Step) (all []request) {
 		}
 	case cluster.StepOpen:
 		// No owner: from now on the replication manager reopens these streams if they are lost. Open streams stay as they are.
-		return each(p.Follow, agent.SetStream{Token: agent.Token{Epoch: m.token.Epoch}, VB: vb, Producer: p.To})
+		return each(p.Follow, agentcmd.SetStream{Token: agentcmd.Token{Epoch: m.token.Epoch}, VB: vb, Producer: p.To})
 	case cluster.StepDelete:
-		return each(p.Drop, agent.DeleteCopy{Token: m.token, VB: vb})
+		return each(p.Drop, agentcmd.DeleteCopy{Token: m.token, VB: vb})
 	case cluster.StepUndoTopology:
 		return each(vbmap.Chain{p.From}, active(p.Old))
 	case cluster.StepUndoStreams:
 		for _, node := range p.Build {
-			back := agent.SetStream{Token: m.token, VB: vb}
+			back := agentcmd.SetStream{Token: m.token, VB: vb}
 			if p.Old.Contains(node) { // it was a replica before
 				back.Owner, back.Producer = "", p.From
 			}
@@ -122,7 +122,7 @@ var ahead = map[cluster.Step][]cluster.Step{
 }
 
 // next returns a node's next command after this step, or nil if that depends on other nodes.
-func (m *Machine) next(node string) agent.Command {
+func (m *Machine) next(node string) agentcmd.Command {
 	for _, step := range ahead[m.step()] {
 		for _, r := range m.requests(step) {
 			if r.node == node && slices.Contains(m.steps, step) {
@@ -136,7 +136,7 @@ func (m *Machine) next(node string) agent.Command {
 // Machine moves one vbucket. It undoes nothing when it fails: the janitor repairs what it leaves behind.
 type Machine struct {
 	plan   Plan
-	token  agent.Token
+	token  agentcmd.Token
 	limits Limits
 
 	steps []cluster.Step
@@ -159,7 +159,7 @@ type Machine struct {
 }
 
 // New creates the machine of one move. All limits must be set.
-func New(p Plan, t agent.Token, l Limits, v Verify) *Machine {
+func New(p Plan, t agentcmd.Token, l Limits, v Verify) *Machine {
 	return &Machine{
 		plan: p, token: t, limits: l, steps: stepsOf(p, v), at: -1,
 		comparison: comparison{data: v == VerifyData}, lost: map[string]error{}, reopen: map[string]bool{},
@@ -202,18 +202,18 @@ func (m *Machine) advance() (effects []Effect) {
 	}
 }
 
-func (m *Machine) ask(node string, c agent.Command) Effect {
+func (m *Machine) ask(node string, c agentcmd.Command) Effect {
 	m.lastID++
 	m.waits.open[m.lastID] = request{node, c}
 	return Ask{m.lastID, node, c, m.next(node)}
 }
 
 func (m *Machine) askBackfill(consumer string) Effect {
-	return m.ask(m.plan.From, agent.ReadBackfill{VB: m.plan.VB, Consumer: consumer})
+	return m.ask(m.plan.From, agentcmd.ReadBackfill{VB: m.plan.VB, Consumer: consumer})
 }
 
 func (m *Machine) askDigest(node string) Effect {
-	return m.ask(node, agent.ReadDigest{VB: m.plan.VB, Data: m.comparison.data})
+	return m.ask(node, agentcmd.ReadDigest{VB: m.plan.VB, Data: m.comparison.data})
 }
 
 // Answered handles the answer to an [Ask] or a [Commit]. It ignores answers that nothing waits for.
@@ -262,32 +262,32 @@ func (m *Machine) take(r request, value any) (more []Effect, progressed bool, fa
 	progressed = true
 	understood := true
 	switch c := r.command.(type) {
-	case agent.ReadBackfill:
-		var answer agent.Backfill
-		if answer, understood = value.(agent.Backfill); understood {
+	case agentcmd.ReadBackfill:
+		var answer agentcmd.Backfill
+		if answer, understood = value.(agentcmd.Backfill); understood {
 			b := m.waits.backfill(c.Consumer)
 			progressed, failure = b.observe(answer, m.limits)
 			if !b.done {
 				more = append(more, m.timer(Poll, c.Consumer, b.next()))
 			}
 		}
-	case agent.ReadSeqno:
-		var answer agent.Seqnos
-		if answer, understood = value.(agent.Seqnos); understood {
+	case agentcmd.ReadSeqno:
+		var answer agentcmd.Seqnos
+		if answer, understood = value.(agentcmd.Seqnos); understood {
 			for _, node := range m.plan.Build {
-				more = append(more, m.ask(node, agent.AwaitPersisted{VB: m.plan.VB, Seqno: answer.High}))
+				more = append(more, m.ask(node, agentcmd.AwaitPersisted{VB: m.plan.VB, Seqno: answer.High}))
 			}
 		}
-	case agent.AwaitPersisted:
-		var answer agent.Persisted
-		if answer, understood = value.(agent.Persisted); understood && answer.Again {
+	case agentcmd.AwaitPersisted:
+		var answer agentcmd.Persisted
+		if answer, understood = value.(agentcmd.Persisted); understood && answer.Again {
 			// This is not progress: otherwise the step would wait forever for a copy that receives nothing. Probes show whether
 			// its disk gets anywhere.
 			more, progressed = append(more, m.ask(r.node, c)), false
 		}
-	case agent.ReadDigest:
-		var answer agent.Digest
-		if answer, understood = value.(agent.Digest); understood {
+	case agentcmd.ReadDigest:
+		var answer agentcmd.Digest
+		if answer, understood = value.(agentcmd.Digest); understood {
 			more, failure = m.compared(r.node, answer)
 		}
 	}
@@ -298,7 +298,7 @@ func (m *Machine) take(r request, value any) (more []Effect, progressed bool, fa
 }
 
 // compared handles the digest of a copy. Each round begins with the active, and the last answer ends it.
-func (m *Machine) compared(node string, d agent.Digest) (more []Effect, failure *Failure) {
+func (m *Machine) compared(node string, d agentcmd.Digest) (more []Effect, failure *Failure) {
 	if node == m.plan.From {
 		m.comparison.begin(d)
 		for _, copied := range m.plan.Build {
@@ -342,7 +342,7 @@ func (m *Machine) probe() []Effect {
 	for _, node := range m.waits.nodes() {
 		m.lastID++
 		m.waits.probes[m.lastID] = node
-		effects = append(effects, Ask{ID: m.lastID, Node: node, Command: agent.ReadSeqno{VB: m.plan.VB}})
+		effects = append(effects, Ask{ID: m.lastID, Node: node, Command: agentcmd.ReadSeqno{VB: m.plan.VB}})
 	}
 	return effects
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -52,7 +52,7 @@ var testLimits = Limits{
 func newMachine(t require.TestingT, old, wanted vbmap.Chain) *Machine {
 	plan, ok := NewPlan(17, old, wanted)
 	require.True(t, ok)
-	return New(plan, agent.Token{Epoch: 5, Owner: "rebalance"}, testLimits, VerifyNothing)
+	return New(plan, agentcmd.Token{Epoch: 5, Owner: "rebalance"}, testLimits, VerifyNothing)
 }
 
 // conversation drives one machine and remembers what it asked for.
@@ -69,7 +69,7 @@ func newConversation(t *testing.T, d *datadriven.TestData) *conversation {
 	plan, ok := NewPlan(uint16(vb), scanChain(t, d, "old"), scanChain(t, d, "new"))
 	require.True(t, ok)
 	v := map[string]Verify{"seqnos": VerifySeqnos, "data": VerifyData}[verify]
-	return &conversation{machine: New(plan, agent.Token{Epoch: 5, Owner: "rebalance"}, testLimits, v)}
+	return &conversation{machine: New(plan, agentcmd.Token{Epoch: 5, Owner: "rebalance"}, testLimits, v)}
 }
 
 func scanChain(t *testing.T, d *datadriven.TestData, key string) vbmap.Chain {
@@ -118,7 +118,7 @@ func (c *conversation) command(t *testing.T, d *datadriven.TestData) string {
 		d.ScanArgs(t, "high", &high)
 		d.ScanArgs(t, "uuid", &uuid)
 		d.MaybeScanArgs(t, "digest", &digest)
-		return c.show(c.machine.Answered(id, agent.Digest{High: uint64(high), UUID: uint64(uuid), Digest: digest}, nil))
+		return c.show(c.machine.Answered(id, agentcmd.Digest{High: uint64(high), UUID: uint64(uuid), Digest: digest}, nil))
 	case "fire":
 		var kind, node, late string
 		d.ScanArgs(t, "timer", &kind)
@@ -204,12 +204,12 @@ func answerWell(m *Machine, effect Effect) []Effect {
 	case Ask:
 		var answer any
 		switch e.Command.(type) {
-		case agent.ReadSeqno:
-			answer = agent.Seqnos{High: 42, Persisted: 42}
-		case agent.ReadBackfill:
-			answer = agent.Backfill{Status: "in-memory"}
-		case agent.AwaitPersisted:
-			answer = agent.Persisted{}
+		case agentcmd.ReadSeqno:
+			answer = agentcmd.Seqnos{High: 42, Persisted: 42}
+		case agentcmd.ReadBackfill:
+			answer = agentcmd.Backfill{Status: "in-memory"}
+		case agentcmd.AwaitPersisted:
+			answer = agentcmd.Persisted{}
 		}
 		return m.Answered(e.ID, answer, nil)
 	}
@@ -228,11 +228,11 @@ func scanAnswer(t *testing.T, d *datadriven.TestData) (value any, err error) {
 		return nil, errors.New(text)
 	case d.HasArg("status"):
 		d.ScanArgs(t, "status", &text)
-		return agent.Backfill{Status: text, Items: uint64(items)}, nil
+		return agentcmd.Backfill{Status: text, Items: uint64(items)}, nil
 	case d.HasArg("again"):
-		return agent.Persisted{Again: true}, nil
+		return agentcmd.Persisted{Again: true}, nil
 	case d.HasArg("high"):
-		return agent.Seqnos{High: uint64(high), Persisted: uint64(persisted)}, nil
+		return agentcmd.Seqnos{High: uint64(high), Persisted: uint64(persisted)}, nil
 	}
 	return nil, nil
 }
@@ -255,7 +255,7 @@ func TestADiskThatStandsStillIsNoProgress(t *testing.T) {
 	for round := range uint64(1000) {
 		for _, effect := range m.Fired(Timer{Step: cluster.StepPersist, Kind: Probe}, 0) {
 			if ask, ok := effect.(Ask); ok {
-				require.Empty(t, m.Answered(ask.ID, agent.Seqnos{High: 10 + round, Persisted: 3}, nil))
+				require.Empty(t, m.Answered(ask.ID, agentcmd.Seqnos{High: 10 + round, Persisted: 3}, nil))
 			}
 		}
 	}
@@ -268,28 +268,28 @@ func TestAnAbortedMoveHandsItsStreamsBack(t *testing.T) {
 	runUntil(m, m.Begin(), cluster.StepPersist)
 	effects, possible := m.Abort()
 	require.True(t, possible)
-	streams := map[string]agent.Command{}
+	streams := map[string]agentcmd.Command{}
 	for _, effect := range effects {
 		if ask, ok := effect.(Ask); ok {
 			streams[ask.Node] = ask.Command
 		}
 	}
-	assert.Equal(t, map[string]agent.Command{
-		"n1": agent.SetStream{Token: agent.Token{Epoch: 5}, VB: 17, Producer: "n0"},
-		"n3": agent.SetStream{Token: agent.Token{Epoch: 5, Owner: "rebalance"}, VB: 17},
+	assert.Equal(t, map[string]agentcmd.Command{
+		"n1": agentcmd.SetStream{Token: agentcmd.Token{Epoch: 5}, VB: 17, Producer: "n0"},
+		"n3": agentcmd.SetStream{Token: agentcmd.Token{Epoch: 5, Owner: "rebalance"}, VB: 17},
 	}, streams)
 }
 
 // What a node is told to begin ahead is the next thing that it is asked for.
 func TestWhatIsToldAheadIsAskedForNext(t *testing.T) {
 	for _, chains := range [][2]vbmap.Chain{{{"n0", "n1"}, {"n3", "n1"}}, {{"n0", "n1"}, {"n1", "n0"}}, {{"n0", "n1"}, {"n0", "n2"}}, {{"n0", "n1"}, {"n2", "n0"}}} {
-		m, told := newMachine(t, chains[0], chains[1]), map[string]agent.Command{}
+		m, told := newMachine(t, chains[0], chains[1]), map[string]agentcmd.Command{}
 		ahead := 0
 		for effects := m.Begin(); len(effects) > 0; {
 			effect := effects[0]
 			effects = effects[1:]
 			if ask, ok := effect.(Ask); ok {
-				_, polls := ask.Command.(agent.ReadBackfill) // one for each new copy
+				_, polls := ask.Command.(agentcmd.ReadBackfill) // one for each new copy
 				if next := told[ask.Node]; next != nil && !polls {
 					assert.Equal(t, next, ask.Command, "%v", chains)
 					ahead++

@@ -9,10 +9,10 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/bucketagent"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -21,13 +21,13 @@ type Agents struct{ *Nodes }
 
 // Start starts the missing agents of a bucket. One that fails does not stop the others.
 func (a *Agents) Start(ctx context.Context, bucket string, servers []string) error {
-	failed := session.Failed{}
+	failed := engineconn.Failed{}
 	for _, node := range servers {
 		if err := a.StartOn(ctx, bucket, node); err != nil {
 			failed[node] = err
 		}
 	}
-	return session.NodesError("starting", failed)
+	return engineconn.NodesError("starting", failed)
 }
 
 // StartOn starts the agent of a bucket on a node unless it is already running or the node must be left alone.
@@ -73,7 +73,7 @@ func (a *Agents) LeaveAlone(ctx context.Context, docs []store.BucketDoc) {
 
 // Drop ends the agent on a node that has left the bucket. Its streams are closed first.
 func (a *Agents) Drop(ctx context.Context, bucket, node string) error {
-	if _, err := a.Ask(ctx, a.Limits.Replication.ShutTime(), bucket, node, agent.EndReplications{}); err != nil {
+	if _, err := a.Ask(ctx, a.Limits.Replication.ShutTime(), bucket, node, agentcmd.EndReplications{}); err != nil {
 		a.Logs.Part("agent", "bucket", bucket, "node", node).Info("agent_shut_failed", "err", err)
 	}
 	return a.Stop(ctx, bucket, node)
@@ -85,15 +85,15 @@ const answerTime = 2 * time.Second
 
 // Ask sends a command to an agent and waits for the answer: for limit or the agent's own timeout, whichever is longer, but not for a node
 // that is down. The agent itself still waits for changes that it has requested from the node. Do not call Ask from a process.
-func (a *Agents) Ask(ctx context.Context, limit time.Duration, bucket, node string, r agent.Command) (any, error) {
+func (a *Agents) Ask(ctx context.Context, limit time.Duration, bucket, node string, r agentcmd.Command) (any, error) {
 	if err := a.Guard.Pass(ctx, purposeOf(r), bucket, node); err != nil {
 		return nil, err
 	}
 	ctx, done := a.Health.While(ctx, node)
 	defer done()
 	limit = max(limit, a.Fleet.Limit(r)) + answerTime
-	return agent.WithTimeout(ctx, limit, func(ctx context.Context) (any, error) {
-		answer, err := actors.Call[agent.Answer](ctx, a.Fleet.Agent(bucket, node), r)
+	return agentcmd.WithTimeout(ctx, limit, func(ctx context.Context) (any, error) {
+		answer, err := actors.Call[agentcmd.Answer](ctx, a.Fleet.Agent(bucket, node), r)
 		var down *cluster.NodeDownError
 		if errors.As(err, &down) {
 			return nil, down // leave out which process was called
@@ -101,7 +101,7 @@ func (a *Agents) Ask(ctx context.Context, limit time.Duration, bucket, node stri
 		if err != nil {
 			return nil, err
 		}
-		if _, ok := r.(agent.EnableTraffic); ok && answer.Err == nil {
+		if _, ok := r.(agentcmd.EnableTraffic); ok && answer.Err == nil {
 			a.tellWatcher(clientsLetIn{bucket, node})
 		}
 		return answer.Value, PublicError(answer.Err)
@@ -110,7 +110,7 @@ func (a *Agents) Ask(ctx context.Context, limit time.Duration, bucket, node stri
 
 // PublicError turns an agent's error into its public type.
 func PublicError(err error) error {
-	var active *agentd.ActiveCopy
+	var active *bucketagent.ActiveCopy
 	if !errors.As(err, &active) {
 		return err
 	}
@@ -127,36 +127,36 @@ func PublicError(err error) error {
 
 // Prepare makes agents accept an epoch. The result has an entry for each that does.
 func (a *Agents) Prepare(ctx context.Context, bucket string, nodes []string, epoch uint64) (map[string]struct{}, error) {
-	return session.OnNodes(nodes, "preparing", func(node string) (struct{}, error) {
-		_, err := a.Ask(ctx, a.Limits.Prepare, bucket, node, agent.Prepare{Epoch: epoch})
+	return engineconn.OnNodes(nodes, "preparing", func(node string) (struct{}, error) {
+		_, err := a.Ask(ctx, a.Limits.Prepare, bucket, node, agentcmd.Prepare{Epoch: epoch})
 		return struct{}{}, err
 	})
 }
 
 // Release gives up an owner's claim on a bucket's streams.
-func (a *Agents) Release(ctx context.Context, bucket string, nodes []string, owner agent.Token) error {
-	_, err := session.OnNodes(nodes, "releasing", func(node string) (any, error) {
-		return a.Ask(ctx, a.Limits.Prepare, bucket, node, agent.Release{Token: owner})
+func (a *Agents) Release(ctx context.Context, bucket string, nodes []string, owner agentcmd.Token) error {
+	_, err := engineconn.OnNodes(nodes, "releasing", func(node string) (any, error) {
+		return a.Ask(ctx, a.Limits.Prepare, bucket, node, agentcmd.Release{Token: owner})
 	})
 	return err
 }
 
 // Query asks the agents of a bucket for their copies and streams.
-func (a *Agents) Query(ctx context.Context, bucket string, nodes []string) (map[string]agent.Copies, error) {
-	return a.queryAll(ctx, bucket, nodes, agent.Query{})
+func (a *Agents) Query(ctx context.Context, bucket string, nodes []string) (map[string]agentcmd.Copies, error) {
+	return a.queryAll(ctx, bucket, nodes, agentcmd.Query{})
 }
 
 // Counted is Query, but also counts the documents of each copy, which is expensive for the nodes.
-func (a *Agents) Counted(ctx context.Context, bucket string, nodes []string) (map[string]agent.Copies, error) {
-	return a.queryAll(ctx, bucket, nodes, agent.Query{Items: true})
+func (a *Agents) Counted(ctx context.Context, bucket string, nodes []string) (map[string]agentcmd.Copies, error) {
+	return a.queryAll(ctx, bucket, nodes, agentcmd.Query{Items: true})
 }
 
-func (a *Agents) queryAll(ctx context.Context, bucket string, nodes []string, q agent.Query) (map[string]agent.Copies, error) {
-	return session.OnNodes(nodes, "query", func(node string) (agent.Copies, error) {
+func (a *Agents) queryAll(ctx context.Context, bucket string, nodes []string, q agentcmd.Query) (map[string]agentcmd.Copies, error) {
+	return engineconn.OnNodes(nodes, "query", func(node string) (agentcmd.Copies, error) {
 		value, err := a.Ask(ctx, a.Limits.Query, bucket, node, q)
-		answer, ok := value.(agent.Copies)
+		answer, ok := value.(agentcmd.Copies)
 		if err == nil && !ok {
-			err = session.ErrWrongAnswer
+			err = engineconn.ErrWrongAnswer
 		}
 		return answer, err
 	})
@@ -164,9 +164,9 @@ func (a *Agents) queryAll(ctx context.Context, bucket string, nodes []string, q 
 
 // FurthestBehind returns, for each vbucket, the lowest seqnos among its new copies. A copy that does not exist yet counts as 0. Vbuckets
 // are left out if a node did not answer, because that says nothing about its copy.
-func (a *Agents) FurthestBehind(ctx context.Context, bucket string, wanted map[string][]uint16) map[uint16]agent.Seqnos {
+func (a *Agents) FurthestBehind(ctx context.Context, bucket string, wanted map[string][]uint16) map[uint16]agentcmd.Seqnos {
 	answers, _ := a.Query(ctx, bucket, lists.SortedKeys(wanted))
-	least, untold := map[uint16]agent.Seqnos{}, map[uint16]bool{}
+	least, untold := map[uint16]agentcmd.Seqnos{}, map[uint16]bool{}
 	for node, vbs := range wanted {
 		answer, told := answers[node]
 		for _, vb := range vbs {
@@ -174,9 +174,9 @@ func (a *Agents) FurthestBehind(ctx context.Context, bucket string, wanted map[s
 				untold[vb] = true
 				continue
 			}
-			seqnos := agent.Seqnos{High: answer.Copies[vb].HighSeqno, Persisted: answer.Copies[vb].Persisted}
+			seqnos := agentcmd.Seqnos{High: answer.Copies[vb].HighSeqno, Persisted: answer.Copies[vb].Persisted}
 			if known, ok := least[vb]; ok {
-				seqnos = agent.Seqnos{High: min(seqnos.High, known.High), Persisted: min(seqnos.Persisted, known.Persisted)}
+				seqnos = agentcmd.Seqnos{High: min(seqnos.High, known.High), Persisted: min(seqnos.Persisted, known.Persisted)}
 			}
 			least[vb] = seqnos
 		}

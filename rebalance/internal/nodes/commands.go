@@ -3,8 +3,8 @@ package nodes
 import (
 	"context"
 
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/released"
 )
@@ -14,13 +14,13 @@ type Commands struct {
 	Members *catalog.Members
 	// Call sends a request to a remote agent.
 	Call     engine.Caller
-	Directly *command.Engines
+	Directly *enginecmd.Engines
 	// While returns the context of a command, which ends when the node cannot be expected to answer.
 	While func(ctx context.Context, node string) (context.Context, context.CancelFunc)
 }
 
-// Send is a [command.Send].
-func (c *Commands) Send(ctx context.Context, node, bucket string, o command.Order) error {
+// Send is a [enginecmd.Send].
+func (c *Commands) Send(ctx context.Context, node, bucket string, o enginecmd.Order) error {
 	ctx, done := c.While(ctx, node)
 	defer done()
 	if _, beside := c.Members.AgentOf(node); beside {
@@ -30,7 +30,7 @@ func (c *Commands) Send(ctx context.Context, node, bucket string, o command.Orde
 }
 
 // Line returns a connection that shows whether a node's engine is up. It connects on first use.
-func (c *Commands) Line(node, bucket string) (command.Line, error) {
+func (c *Commands) Line(node, bucket string) (enginecmd.Line, error) {
 	if _, beside := c.Members.AgentOf(node); beside {
 		return engine.NewLine(func(ctx context.Context, node, request, bucket string, args, answer any) error {
 			ctx, done := c.While(ctx, node)
@@ -44,7 +44,7 @@ func (c *Commands) Line(node, bucket string) (command.Line, error) {
 
 // awaited is a line that does not wait for a node that cannot be expected to answer.
 type awaited struct {
-	command.Line
+	enginecmd.Line
 	commands *Commands
 	node     string
 }

@@ -13,9 +13,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -37,14 +37,14 @@ func (n *Creator) TakeBack(ctx context.Context, made []string, bucket string) {
 	if _, err := n.Buckets.Get(ctx, bucket); !errors.Is(err, store.ErrNotFound) {
 		return
 	}
-	_, _ = session.OnNodes(made, "deleting the bucket", func(node string) (struct{}, error) {
+	_, _ = engineconn.OnNodes(made, "deleting the bucket", func(node string) (struct{}, error) {
 		return struct{}{}, n.deleteEmpty(ctx, bucket, node)
 	})
 }
 
 func (n *Creator) deleteEmpty(ctx context.Context, bucket, node string) error {
 	return n.onTurn(ctx, bucket, node, func(ctx context.Context) error {
-		return command.Tell(ctx, n.send, n.Limits.Query, node, bucket, command.DeleteEmpty{Bucket: bucket})
+		return enginecmd.Tell(ctx, n.send, n.Limits.Query, node, bucket, enginecmd.DeleteEmpty{Bucket: bucket})
 	})
 }
 
@@ -70,7 +70,7 @@ func (n *Creator) TryOnAll(ctx context.Context, nodes []string, config cluster.B
 	ctx, giveUp := context.WithCancel(ctx)
 	defer giveUp()
 	var mu sync.Mutex
-	_, err = session.OnNodes(nodes, "creating the bucket", func(node string) (struct{}, error) {
+	_, err = engineconn.OnNodes(nodes, "creating the bucket", func(node string) (struct{}, error) {
 		isNew, err := n.createOn(ctx, node, config)
 		if isNew {
 			mu.Lock()
@@ -127,11 +127,11 @@ func (n *Creator) create(ctx context.Context, node string, config cluster.Bucket
 	if err != nil {
 		return false, err
 	}
-	order := command.Create{Bucket: config.Name, Config: oneWarmUpTaskPerShard + collections + EngineConfig(config)}
-	is, err := command.CreateBucket(ctx, n.send, node, order)
+	order := enginecmd.Create{Bucket: config.Name, Config: oneWarmUpTaskPerShard + collections + EngineConfig(config)}
+	is, err := enginecmd.CreateBucket(ctx, n.send, node, order)
 	if errors.Is(err, mcbp.StatusNotStored) { // engines 7.2 and older may refuse settings that they don't know
 		order.Config = collections + EngineConfig(config)
-		is, err = command.CreateBucket(ctx, n.send, node, order)
+		is, err = enginecmd.CreateBucket(ctx, n.send, node, order)
 	}
 	switch {
 	case is.State != "":
@@ -317,18 +317,18 @@ func (n *Creator) SetQuota(ctx context.Context, bucket, node string) error {
 	if err != nil {
 		return err
 	}
-	return command.Tell(ctx, n.send, n.Limits.Query, node, bucket, command.SetQuota{Bytes: config.QuotaBytes})
+	return enginecmd.Tell(ctx, n.send, n.Limits.Query, node, bucket, enginecmd.SetQuota{Bytes: config.QuotaBytes})
 }
 
 // QuotaOn returns a bucket's quota on a node, 0 if the node doesn't say.
 func (n *Creator) QuotaOn(ctx context.Context, node, bucket string) (quota int64, err error) {
-	all, err := command.Ask(ctx, n.send, n.Limits.Query, node, bucket, command.ReadStats{})
+	all, err := enginecmd.Ask(ctx, n.send, n.Limits.Query, node, bucket, enginecmd.ReadStats{})
 	for _, stat := range all {
 		if stat[0] == "ep_max_size" {
 			quota, _ = strconv.ParseInt(stat[1], 10, 64)
 		}
 	}
-	if session.NotOffered(err) {
+	if engineconn.NotOffered(err) {
 		err = nil
 	}
 	return quota, err
@@ -336,7 +336,7 @@ func (n *Creator) QuotaOn(ctx context.Context, node, bucket string) (quota int64
 
 // Used reports whether any vbucket of a bucket on a node has ever had a document.
 func (n *Creator) Used(ctx context.Context, node, bucket string) (bool, error) {
-	copies, err := command.Ask(ctx, n.send, n.Limits.Query, node, bucket, command.ReadCopies{Items: true})
+	copies, err := enginecmd.Ask(ctx, n.send, n.Limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
 	for _, is := range copies {
 		if is.HighSeqno > 0 {
 			return true, err
@@ -352,7 +352,7 @@ func (n *Creator) checkOwner(ctx context.Context, node, bucket string) error {
 	if !errors.As(err, &taken) {
 		return err
 	}
-	text, _ := command.Ask(ctx, n.send, 0, node, bucket, command.ReadMap{}) // it may have none
+	text, _ := enginecmd.Ask(ctx, n.send, 0, node, bucket, enginecmd.ReadMap{}) // it may have none
 	if m := publish.Parse(text, bucket); m.UUID != "" {
 		return &cluster.BucketTakenError{Bucket: bucket, Node: node, UUID: m.UUID, Cluster: taken.Cluster, Taken: taken}
 	}

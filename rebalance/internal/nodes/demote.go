@@ -9,10 +9,10 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -41,11 +41,11 @@ func (d *Demoter) Demote(ctx context.Context, bucket, node string, lost func(vb 
 	if _, beside := d.Members.AgentOf(node); beside && !slices.Contains(doc.Map.Nodes(), node) {
 		return d.demoteBeside(ctx, doc, node, lost)
 	}
-	_, err = agent.WithTimeout(ctx, demoteLimit, func(ctx context.Context) ([]uint16, error) {
+	_, err = agentcmd.WithTimeout(ctx, demoteLimit, func(ctx context.Context) ([]uint16, error) {
 		if err := d.Guard.Pass(ctx, demote, bucket, node); err != nil {
 			return nil, err
 		}
-		return command.Ask(ctx, d.send, 0, node, bucket, command.Demote{VBuckets: lostOf(doc, lost)})
+		return enginecmd.Ask(ctx, d.send, 0, node, bucket, enginecmd.Demote{VBuckets: lostOf(doc, lost)})
 	})
 	return err
 }
@@ -67,7 +67,7 @@ func (d *Demoter) demoteBeside(ctx context.Context, doc store.BucketDoc, node st
 	if err := d.Guard.Pass(ctx, demoteBeside, doc.Name, node); err != nil {
 		return err
 	}
-	answer, err := agent.WithTimeout(ctx, demoteLimit, func(ctx context.Context) (answer wire.Demoted, err error) {
+	answer, err := agentcmd.WithTimeout(ctx, demoteLimit, func(ctx context.Context) (answer wire.Demoted, err error) {
 		err = d.Fleet.Remote.Call(ctx, node, wire.DemoteRequest, doc.Name, wire.Demote{VBuckets: lostOf(doc, lost)}, &answer)
 		return answer, err
 	})
@@ -85,11 +85,11 @@ const quiescePause = 10 * time.Millisecond
 func (d *Demoter) Quiesce(
 	ctx context.Context, bucket, node string, enough func(context.Context, map[uint16]kv.VBucketInfo) bool,
 ) (stopped bool, err error) {
-	return agent.WithTimeout(ctx, demoteLimit, func(ctx context.Context) (bool, error) {
+	return agentcmd.WithTimeout(ctx, demoteLimit, func(ctx context.Context) (bool, error) {
 		if err := d.Guard.Pass(ctx, quiesce, bucket, node); err != nil {
 			return false, err
 		}
-		is, err := command.Ask(ctx, d.send, 0, node, bucket, command.Shut{})
+		is, err := enginecmd.Ask(ctx, d.send, 0, node, bucket, enginecmd.Shut{})
 		if err != nil || !is.Admitted {
 			return false, err
 		}
@@ -102,7 +102,7 @@ func (d *Demoter) Quiesce(
 			case <-ctx.Done():
 				return true, ctx.Err()
 			}
-			copies, err = command.Ask(ctx, d.send, 0, node, bucket, command.ReadCopies{})
+			copies, err = enginecmd.Ask(ctx, d.send, 0, node, bucket, enginecmd.ReadCopies{})
 		}
 	})
 }
@@ -119,7 +119,7 @@ func (d *Demoter) Admit(ctx context.Context, bucket, node string) error {
 			own = append(own, uint16(vb))
 		}
 	}
-	return command.Tell(ctx, d.send, demoteLimit, node, bucket, command.Admit{Own: own})
+	return enginecmd.Tell(ctx, d.send, demoteLimit, node, bucket, enginecmd.Admit{Own: own})
 }
 
 // LostBy reports which vbuckets have no copy on a node any more, according to the map.
@@ -134,7 +134,7 @@ func (d *Demoter) DemoteBefore(ctx context.Context, name string, docs []store.Bu
 	}
 	for _, doc := range docs {
 		err := d.Demote(ctx, doc.Name, name, LostBy(doc, name))
-		if err != nil && !session.WithoutBucket(err) { // without the bucket it serves no clients
+		if err != nil && !engineconn.WithoutBucket(err) { // without the bucket it serves no clients
 			return &cluster.NodeError{Node: name, Err: fmt.Errorf("its copies may still be active: %w", err)}
 		}
 	}
@@ -152,14 +152,14 @@ func (d *Demoter) DemoteFailedOver(ctx context.Context) {
 		return
 	}
 	for _, doc := range docs {
-		_, err := session.OnNodes(nodes, "demoting", func(node string) (struct{}, error) {
+		_, err := engineconn.OnNodes(nodes, "demoting", func(node string) (struct{}, error) {
 			err := d.Demote(ctx, doc.Name, node, LostBy(doc, node))
 			if err != nil || slices.Contains(doc.Map.Nodes(), node) { // a failover may have just stopped its writes
 				return struct{}{}, err
 			}
 			return struct{}{}, d.Admit(ctx, doc.Name, node)
 		})
-		if err != nil && !session.WithoutBucket(err) {
+		if err != nil && !engineconn.WithoutBucket(err) {
 			d.Logs.Part("janitor", "bucket", doc.Name).Debug("failed_over_node_not_calmed", "err", err)
 		}
 	}

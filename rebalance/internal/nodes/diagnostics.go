@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 )
 
 // Replications asks all agents for the status of their replications.
@@ -22,7 +22,7 @@ func (n *Nodes) Replications(ctx context.Context, flights bool) (records []clust
 
 // Stats calls each for every statistic of a group on a node.
 func (n *Nodes) Stats(ctx context.Context, node, bucket, group string, each func(key, value string)) error {
-	all, err := command.Ask(ctx, n.send, n.Limits.Query, node, bucket, command.ReadStats{Group: group})
+	all, err := enginecmd.Ask(ctx, n.send, n.Limits.Query, node, bucket, enginecmd.ReadStats{Group: group})
 	for _, stat := range all {
 		each(stat[0], stat[1])
 	}

@@ -13,10 +13,10 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -104,7 +104,7 @@ func (g *Engines) meetAll(ctx context.Context, nodes []cluster.Node) (given []cl
 	for _, node := range nodes {
 		byName[node.Name] = node
 	}
-	answers, _ := session.OnNodes(settings.NamesOf(nodes), "identifying", func(name string) (bool, error) { return g.Meet(ctx, byName[name]) })
+	answers, _ := engineconn.OnNodes(settings.NamesOf(nodes), "identifying", func(name string) (bool, error) { return g.Meet(ctx, byName[name]) })
 	for _, name := range lists.SortedKeys(answers) {
 		if answers[name] {
 			given = append(given, byName[name])
@@ -120,7 +120,7 @@ func (g *Engines) Meet(ctx context.Context, node cluster.Node) (given bool, err 
 
 // meetAs is Meet, but with claim it also takes over an engine from another cluster.
 func (g *Engines) meetAs(ctx context.Context, node cluster.Node, claim bool) (given bool, err error) {
-	return agent.WithTimeout(ctx, IdentifyLimit, func(ctx context.Context) (bool, error) {
+	return agentcmd.WithTimeout(ctx, IdentifyLimit, func(ctx context.Context) (bool, error) {
 		done, err := g.Turns.Take(ctx, publish.NodeList, node.Name)
 		if err != nil {
 			return false, err
@@ -211,7 +211,7 @@ func (g *Engines) NamesOf(engine string) (names []string) {
 // engine does not answer, it keeps the identity until it restarts.
 func (g *Engines) LetGo(ctx context.Context, node cluster.Node) {
 	name := node.Name
-	_, err := agent.WithTimeout(ctx, IdentifyLimit, func(ctx context.Context) (struct{}, error) {
+	_, err := agentcmd.WithTimeout(ctx, IdentifyLimit, func(ctx context.Context) (struct{}, error) {
 		done, err := g.Turns.Take(ctx, publish.NodeList, name)
 		if err != nil {
 			return struct{}{}, err
@@ -297,7 +297,7 @@ func (g *Engines) Claim(ctx context.Context, except []string) error {
 		return err
 	}
 	g.Identity.Store(&is)
-	_, err = session.OnNodes(nodes, "taking the node", func(name string) (bool, error) {
+	_, err = engineconn.OnNodes(nodes, "taking the node", func(name string) (bool, error) {
 		node, _ := g.Members.Get(name)
 		return g.meetAs(ctx, node, true)
 	})
@@ -309,8 +309,8 @@ const overtakePause = 100 * time.Millisecond
 
 // Overtake moves the members' remote agents from other clusters to ours. Until then they refuse our requests, so we can't see what their nodes have.
 func (g *Engines) Overtake(ctx context.Context, nodes []string) {
-	_, _ = session.OnNodes(nodes, "overtaking", func(name string) (struct{}, error) {
-		return agent.WithTimeout(ctx, IdentifyLimit, func(ctx context.Context) (struct{}, error) {
+	_, _ = engineconn.OnNodes(nodes, "overtaking", func(name string) (struct{}, error) {
+		return agentcmd.WithTimeout(ctx, IdentifyLimit, func(ctx context.Context) (struct{}, error) {
 			for {
 				var taken *cluster.NodeTakenError
 				err := g.meetAgain(ctx, name)
@@ -355,7 +355,7 @@ func (g *Engines) CheckNew(ctx context.Context, node cluster.Node, also func(ctx
 			return g.Same(node, known.Name)
 		}
 	}
-	_, _ = agent.WithTimeout(ctx, IdentifyLimit/2, func(ctx context.Context) (struct{}, error) {
+	_, _ = agentcmd.WithTimeout(ctx, IdentifyLimit/2, func(ctx context.Context) (struct{}, error) {
 		g.Identify(ctx) // a member that has lost its identity would look like a new engine
 		return struct{}{}, nil
 	})

@@ -10,8 +10,8 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/bucketagent"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
@@ -24,7 +24,7 @@ import (
 
 // Fleet has the agents of nodes, either in this process or on the nodes' machines.
 type Fleet interface {
-	agent.Agents
+	agentcmd.Agents
 	// Buckets returns the buckets that have an agent on a node, in no order.
 	Buckets(node string) []string
 	// Silent says that a node no longer answers, and Returned that it can be reached again.
@@ -34,13 +34,13 @@ type Fleet interface {
 	Expect(bucket string, chains vbmap.Map)
 	// Heard returns when each node last sent something over a replication.
 	Heard() map[string]time.Time
-	Records(ctx context.Context, flights bool) []agentd.Record
+	Records(ctx context.Context, flights bool) []bucketagent.Record
 }
 
 // Fleets has the agents of all nodes: a node's agents run in its remote agent if it has one, otherwise in this process. A node can switch
 // between the two at any time, once its agents have been stopped.
 type Fleets struct {
-	Local   *agentd.Fleet
+	Local   *bucketagent.Fleet
 	Remote  *remote.Fleet
 	Members *catalog.Members
 }
@@ -76,7 +76,7 @@ func (f *Fleets) Start(ctx context.Context, bucket, node string) error {
 }
 
 // Stop ends the agent of a bucket on a node, and returns what the node has confirmed.
-func (f *Fleets) Stop(ctx context.Context, bucket, node string) (agent.Confirmed, error) {
+func (f *Fleets) Stop(ctx context.Context, bucket, node string) (agentcmd.Confirmed, error) {
 	return f.of(node).Stop(ctx, bucket, node)
 }
 
@@ -84,7 +84,7 @@ func (f *Fleets) Stop(ctx context.Context, bucket, node string) (agent.Confirmed
 func (f *Fleets) Agent(bucket, node string) *actors.PID { return f.of(node).Agent(bucket, node) }
 
 // Limit returns the timeout of a command.
-func (f *Fleets) Limit(c agent.Command) time.Duration { return f.Local.Limit(c) }
+func (f *Fleets) Limit(c agentcmd.Command) time.Duration { return f.Local.Limit(c) }
 
 // Count sets the vbuckets whose traffic to a node counts as move traffic.
 func (f *Fleets) Count(bucket, node string, vbs []uint16) { f.of(node).Count(bucket, node, vbs) }
@@ -131,7 +131,7 @@ func (f *Fleets) Heard() map[string]time.Time {
 }
 
 // Records asks all agents about their replications.
-func (f *Fleets) Records(ctx context.Context, flights bool) []agentd.Record {
+func (f *Fleets) Records(ctx context.Context, flights bool) []bucketagent.Record {
 	return append(f.Local.Records(ctx, flights), f.Remote.Records(ctx, flights)...)
 }
 

@@ -4,8 +4,8 @@ import (
 	"context"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 )
 
@@ -46,8 +46,8 @@ func (g *Guard) Problem(p Purpose, bucket, node string) error {
 }
 
 // SendFor returns a function that sends commands, except to nodes that must be left alone.
-func (g *Guard) SendFor(p Purpose) command.Send {
-	return func(ctx context.Context, node, bucket string, o command.Order) error {
+func (g *Guard) SendFor(p Purpose) enginecmd.Send {
+	return func(ctx context.Context, node, bucket string, o enginecmd.Order) error {
 		if err := g.Problem(p, bucket, node); err != nil {
 			return err
 		}
@@ -87,11 +87,11 @@ func (g *Guard) erase(ctx context.Context, p Purpose, bucket, node string) error
 }
 
 // purposeOf returns the purpose of a command to an agent.
-func purposeOf(c agent.Command) Purpose {
+func purposeOf(c agentcmd.Command) Purpose {
 	switch c.(type) {
-	case agent.Prepare:
+	case agentcmd.Prepare:
 		return beginEpoch
-	case agent.EndReplications:
+	case agentcmd.EndReplications:
 		return endReplications
 	}
 	return changeCopies

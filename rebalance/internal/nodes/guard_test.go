@@ -5,7 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/erase"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -15,11 +15,11 @@ func TestCopiesThatAreToBeErasedAreNotAskedFor(t *testing.T) {
 	documents, err := store.NewBuckets(t.Context(), store.NewMemory())
 	require.NoError(t, err)
 	g := New(&Nodes{Buckets: documents}, nil).Guard
-	ask := func(node string, c agent.Command) error { return g.Pass(t.Context(), purposeOf(c), "orders", node) }
-	require.NoError(t, ask("n1", agent.Query{}))
+	ask := func(node string, c agentcmd.Command) error { return g.Pass(t.Context(), purposeOf(c), "orders", node) }
+	require.NoError(t, ask("n1", agentcmd.Query{}))
 	require.NoError(t, g.Eraser.Begin(t.Context(), store.Erasure{Bucket: "orders", UUID: "u", Nodes: []string{"n1"}}))
 	var left *erase.Error
-	require.ErrorAs(t, ask("n1", agent.Query{}), &left)
-	require.NoError(t, ask("n2", agent.Query{}))
-	require.NoError(t, ask("n1", agent.EndReplications{}))
+	require.ErrorAs(t, ask("n1", agentcmd.Query{}), &left)
+	require.NoError(t, ask("n2", agentcmd.Query{}))
+	require.NoError(t, ask("n1", agentcmd.EndReplications{}))
 }

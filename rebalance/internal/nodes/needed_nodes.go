@@ -13,10 +13,10 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
 )
 
 // When a node dies, a rebalance first sees a closed connection. That does not tell which end failed, or why. When a node freezes, it sees
@@ -81,7 +81,7 @@ func (n *NeededNodes) Why(err error) (wait func(ctx context.Context) error, expl
 		defer asking.Wait()
 		ctx, cancel := context.WithTimeout(ctx, whyLimit)
 		defer cancel()
-		if !session.WithoutBucket(err) { // without it, the engine is restarting
+		if !engineconn.WithoutBucket(err) { // without it, the engine is restarting
 			asking.Go(func() {
 				if n.alive(ctx, err) {
 					cancel()
@@ -116,7 +116,7 @@ func (n *NeededNodes) explain(err error) (explained error, final bool) { //nolin
 		case !slices.Contains(n.Names, name):
 		case is.State == cluster.NodeDown && !is.Starting():
 			return DownError(NodeStatus(is), err), true
-		case is.State == cluster.NodeUp && lostConnection(err), session.WithoutBucket(err): // an engine that restarts has no buckets
+		case is.State == cluster.NodeUp && lostConnection(err), engineconn.WithoutBucket(err): // an engine that restarts has no buckets
 			final = false
 		}
 	}
@@ -126,7 +126,7 @@ func (n *NeededNodes) explain(err error) (explained error, final bool) { //nolin
 // alive reports whether all nodes in an error accept a new connection. If so none of them is down, even if the last connection broke.
 func (n *NeededNodes) alive(ctx context.Context, err error) bool {
 	for _, name := range nodesIn(err) {
-		if command.Tell(ctx, n.send, whyLimit, name, "", command.Reach{}) != nil {
+		if enginecmd.Tell(ctx, n.send, whyLimit, name, "", enginecmd.Reach{}) != nil {
 			return false
 		}
 	}

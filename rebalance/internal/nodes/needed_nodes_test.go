@@ -12,7 +12,7 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 )
 
 func TestAFullNodeIsStuckWhenItWritesNothing(t *testing.T) {
@@ -31,7 +31,7 @@ func TestAFullNodeIsStuckWhenItWritesNothing(t *testing.T) {
 
 func TestTheNodesOfAnError(t *testing.T) {
 	refused := &kv.ConnectError{Node: "n3", Err: errors.New("refused")}
-	several := session.NodesError("query", map[string]error{"n2": refused, "n1": errors.New("no")})
+	several := engineconn.NodesError("query", map[string]error{"n2": refused, "n1": errors.New("no")})
 	assert.ElementsMatch(t, []string{"n1", "n2", "n3"}, nodesIn(&cluster.JanitorError{Bucket: "orders", Errs: []error{several}}))
 	assert.ElementsMatch(t, []string{"n1", "n2"}, nodesIn(&cluster.MoveError{Err: &dcp.ReplicationError{Producer: "n1", Consumer: "n2", Err: dcp.ErrSocketClosed}}))
 	assert.Empty(t, nodesIn(cluster.ErrStopped))

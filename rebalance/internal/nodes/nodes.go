@@ -6,8 +6,8 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/erase"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/logs"
@@ -27,11 +27,11 @@ type Nodes struct {
 	Leadership *Leadership
 	Health     *health.Monitor
 	// Line returns a connection that shows whether a node's engine is up.
-	Line func(node, bucket string) (command.Line, error)
+	Line func(node, bucket string) (enginecmd.Line, error)
 	// HangUp closes the connections to a former member.
 	HangUp func(node string)
 	// Turns must be taken to change an engine's list of nodes.
-	Turns  *command.Turns
+	Turns  *enginecmd.Turns
 	Limits *cluster.Limits
 	Logs   logs.Logs
 
@@ -46,14 +46,14 @@ type Nodes struct {
 	Former  *FormerAgents
 
 	// creating are the turns for creating, changing or deleting a whole bucket on a node.
-	creating *command.Turns
+	creating *enginecmd.Turns
 	// send sends commands to the engines. Other packages get it from [Guard.SendFor].
-	send command.Send
+	send enginecmd.Send
 }
 
 // New sets up the parts of n. send sends commands to the engines.
-func New(n *Nodes, send command.Send) *Nodes {
-	n.creating, n.send = new(command.Turns), send
+func New(n *Nodes, send enginecmd.Send) *Nodes {
+	n.creating, n.send = new(enginecmd.Turns), send
 	n.Engines = &Engines{Nodes: n, seen: map[string]SeenEngine{}, overtaken: map[string]string{}}
 	n.Guard, n.Age, n.Creator, n.Demoter, n.Agents = &Guard{n}, newStoreAge(n), &Creator{n}, &Demoter{n}, &Agents{n}
 	n.Durable, n.Former = &DurableReplicas{fewer: map[bucketOn]int{}}, &FormerAgents{Nodes: n, silent: map[string]time.Time{}}

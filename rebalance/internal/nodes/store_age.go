@@ -11,11 +11,11 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -54,9 +54,9 @@ type bucketAge struct {
 
 // PublishedOn returns the map of a bucket that a node gives to clients, a zero one if it has none.
 func (a *StoreAge) PublishedOn(ctx context.Context, node, bucket string) (publish.Published, error) {
-	return agent.WithTimeout(ctx, IdentifyLimit, func(ctx context.Context) (publish.Published, error) {
-		text, err := command.Ask(ctx, a.send, a.Limits.Query, node, bucket, command.ReadMap{})
-		if errors.Is(err, mcbp.StatusKeyNotFound) || session.WithoutBucket(err) {
+	return agentcmd.WithTimeout(ctx, IdentifyLimit, func(ctx context.Context) (publish.Published, error) {
+		text, err := enginecmd.Ask(ctx, a.send, a.Limits.Query, node, bucket, enginecmd.ReadMap{})
+		if errors.Is(err, mcbp.StatusKeyNotFound) || engineconn.WithoutBucket(err) {
 			return publish.Published{}, nil
 		}
 		return publish.Parse(text, bucket), err
@@ -65,7 +65,7 @@ func (a *StoreAge) PublishedOn(ctx context.Context, node, bucket string) (publis
 
 // CopiesOn returns the copies of a bucket that a node has.
 func (a *StoreAge) CopiesOn(ctx context.Context, node, bucket string) (map[uint16]kv.VBucketInfo, error) {
-	return command.Ask(ctx, a.send, a.Limits.Query, node, bucket, command.ReadCopies{Items: true})
+	return enginecmd.Ask(ctx, a.send, a.Limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
 }
 
 // fact returns why a bucket must be left alone, as far as is known. Before a node gets our map, that node itself must have said which one it has.
@@ -100,7 +100,7 @@ func (a *StoreAge) Check(ctx context.Context, bucket string) error {
 			ask = append(ask, node)
 		}
 	}
-	answers, _ := session.OnNodes(ask, "asking for the map", func(node string) (publish.Published, error) { return a.PublishedOn(ctx, node, bucket) })
+	answers, _ := engineconn.OnNodes(ask, "asking for the map", func(node string) (publish.Published, error) { return a.PublishedOn(ctx, node, bucket) })
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
@@ -192,7 +192,7 @@ func (age *bucketAge) problem() error {
 // before the janitor's first decision.
 //
 // It checks for engines with swapped addresses every time, because any restart can swap them.
-func (a *StoreAge) Compare(ctx context.Context, doc store.BucketDoc, answers map[string]agent.Copies) error {
+func (a *StoreAge) Compare(ctx context.Context, doc store.BucketDoc, answers map[string]agentcmd.Copies) error {
 	if hold := exchanged(doc, a.Members.All(), answers); hold != nil {
 		a.mu.Lock()
 		defer a.mu.Unlock()
@@ -242,7 +242,7 @@ func (a *StoreAge) activeElsewhere(ctx context.Context, doc store.BucketDoc) (ma
 		return nil, err
 	}
 	others := lists.Exclude(settings.NamesOf(a.Members.Active()), doc.Servers...)
-	active, err := session.OnNodes(others, "looking for copies", func(node string) (map[uint16]uint64, error) {
+	active, err := engineconn.OnNodes(others, "looking for copies", func(node string) (map[uint16]uint64, error) {
 		copies, err := a.Creator.copiesLeftOn(ctx, node, config)
 		found := map[uint16]uint64{}
 		for vb, is := range copies {
@@ -284,7 +284,7 @@ func (a *StoreAge) RefuseStrangers(ctx context.Context, doc store.BucketDoc, nod
 	if len(doc.Servers) < 2 {
 		return nil // there are no replicas to protect
 	}
-	answers, _ := session.OnNodes(nodes, "asking for the map", func(node string) (publish.Published, error) { return a.PublishedOn(ctx, node, doc.Name) })
+	answers, _ := engineconn.OnNodes(nodes, "asking for the map", func(node string) (publish.Published, error) { return a.PublishedOn(ctx, node, doc.Name) })
 	for _, node := range lists.SortedKeys(answers) {
 		if m := answers[node]; !m.Alone || m.UUID == doc.UUID {
 			continue

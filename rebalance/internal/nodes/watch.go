@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
 )
 
 // A restarted KV engine has no buckets, and does not let clients in when they are created again. To keep the outage short, a connection to
@@ -136,11 +136,11 @@ func (w *nodeWatch) run(ctx context.Context) {
 		// Read before the node is asked, because the janitor may let clients in for the first time meanwhile.
 		served = w.served.Swap(false) || served
 		lost, err := line.Connected(ctx)
-		var is command.Looked
+		var is enginecmd.Looked
 		if err == nil {
-			is, err = command.Ask(ctx, w.send, 0, w.node, w.bucket, command.Look{})
+			is, err = enginecmd.Ask(ctx, w.send, 0, w.node, w.bucket, enginecmd.Look{})
 		}
-		if session.WithoutBucket(err) {
+		if engineconn.WithoutBucket(err) {
 			// A node that gets the bucket for the first time has not lost it.
 			away, lostBucket = true, lostBucket || had || w.isServer(ctx)
 			err = w.createAgain(ctx)

@@ -7,12 +7,12 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
 	"github.com/shearpin/shearpin/rebalance/internal/capacity"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -62,7 +62,7 @@ func shortage(rooms []cluster.NodeRoom) error {
 
 // Surveyor asks nodes what they have of buckets, and how much more they can take.
 type Surveyor struct {
-	Send    command.Send
+	Send    enginecmd.Send
 	Creator *nodes.Creator
 	Health  *health.Monitor
 	// Settings has the disk sizes of engines.
@@ -71,9 +71,9 @@ type Surveyor struct {
 
 // survey asks all nodes at once. Those that are silent, down or another cluster's are missing in the answer.
 func (s *Surveyor) survey(ctx context.Context, bucket string, nodes []string) map[string]capacity.Node {
-	answers, _ := session.Each(nodes, func(node string) (has capacity.Node, err error) {
-		is, err := command.Ask(ctx, s.Send, surveyLimit, node, bucket, command.Survey{})
-		if session.WithoutBucket(err) {
+	answers, _ := engineconn.Each(nodes, func(node string) (has capacity.Node, err error) {
+		is, err := enginecmd.Ask(ctx, s.Send, surveyLimit, node, bucket, enginecmd.Survey{})
+		if engineconn.WithoutBucket(err) {
 			has.New = true
 			has.Usage.Disk.Free = s.FreeDisk(node, 0)
 			return has, nil

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/move"
 )
@@ -159,7 +159,7 @@ func (m *Machine) Told(vb uint16, waiting string, missing map[string]uint64, now
 
 // Seqnos records the lowest seqno among the new copies of each vbucket. Growth is progress. If it fell, the copy was started
 // again.
-func (m *Machine) Seqnos(found map[uint16]agent.Seqnos, now time.Time) {
+func (m *Machine) Seqnos(found map[uint16]agentcmd.Seqnos, now time.Time) {
 	for vb, seqnos := range found {
 		p := m.inFlight[vb]
 		if p == nil {

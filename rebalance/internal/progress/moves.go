@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/move"
 )
 
@@ -22,7 +22,7 @@ type moveProgress struct {
 	waiting string
 	copies  []copyProgress
 	// behind has the seqnos of the copy that is furthest behind.
-	behind agent.Seqnos
+	behind agentcmd.Seqnos
 	// furthest is the part of the move that is done, from 0 to 1. It never falls.
 	furthest float64
 }
@@ -234,7 +234,7 @@ type CopyNeed struct {
 
 // CopyNeeds returns how many documents each new copy lacks, if both nodes answered. Documents in existing copies are assumed to
 // be in the active too.
-func CopyNeeds(plans []move.Plan, answers map[string]agent.Copies) []CopyNeed {
+func CopyNeeds(plans []move.Plan, answers map[string]agentcmd.Copies) []CopyNeed {
 	var needs []CopyNeed
 	for _, plan := range plans {
 		active, has := answers[plan.From].Copies[plan.VB]

@@ -11,8 +11,8 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -113,8 +113,8 @@ func (p *Publisher) announce(ctx context.Context, doc store.BucketDoc) error {
 // Clients asks the servers of a bucket for their capabilities, and returns what clients should get besides the map. Servers that don't
 // answer are assumed to have the earlier capabilities.
 func (p *Publisher) Clients(ctx context.Context, bucket string, earlier, servers []string) store.ClientInfo {
-	answers, failed := session.Each(servers, func(node string) ([]string, error) {
-		agreed, err := command.Ask(ctx, p.Send, p.Limit, node, bucket, command.ReadFeatures{Want: capabilityFeatures()})
+	answers, failed := engineconn.Each(servers, func(node string) ([]string, error) {
+		agreed, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, bucket, enginecmd.ReadFeatures{Want: capabilityFeatures()})
 		return capabilitiesOf(agreed), err
 	})
 	if failed != nil {
@@ -136,7 +136,7 @@ func (p *Publisher) tellGuests(ctx context.Context, bucket string) {
 			guests = append(guests, node.Name)
 		}
 	}
-	_, failed := session.Each(guests, func(node string) (struct{}, error) {
+	_, failed := engineconn.Each(guests, func(node string) (struct{}, error) {
 		ctx, cancel := context.WithTimeout(ctx, 2*p.Limit)
 		defer cancel()
 		return struct{}{}, p.tellGuest(ctx, target{bucket, node})
@@ -158,13 +158,13 @@ func (p *Publisher) tellGuest(ctx context.Context, at target) error {
 	if err != nil || slices.Contains(ready.servers, at.node) {
 		return err
 	}
-	is, err := command.Ask(ctx, p.Send, 0, at.node, at.bucket, command.ReadGuest{Bucket: at.bucket})
+	is, err := enginecmd.Ask(ctx, p.Send, 0, at.node, at.bucket, enginecmd.ReadGuest{Bucket: at.bucket})
 	switch {
 	case err != nil:
 		return err
-	case is.State != "" && is.State != session.MapOnly:
+	case is.State != "" && is.State != engineconn.MapOnly:
 		return nil // a former server keeps the last map that lists it
-	case is.State == session.MapOnly && sayTheSame(is.Map, ready.config):
+	case is.State == engineconn.MapOnly && sayTheSame(is.Map, ready.config):
 		return nil
 	}
 	err = p.hand(ctx, at, true, ready)

@@ -16,8 +16,8 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -68,21 +68,21 @@ func Renumbered(m kv.Manifest, uid uint64) (kv.Manifest, error) {
 }
 
 // manifests asks nodes for their manifests.
-func (p *Publisher) manifests(ctx context.Context, doc store.BucketDoc, nodes []string) (found map[string]command.Manifest, unread session.Failed) {
+func (p *Publisher) manifests(ctx context.Context, doc store.BucketDoc, nodes []string) (found map[string]enginecmd.Manifest, unread engineconn.Failed) {
 	if end, limited := ctx.Deadline(); limited { // a node that hangs must leave time for the next steps
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, time.Until(end)/4)
 		defer cancel()
 	}
-	return session.Each(nodes, func(node string) (command.Manifest, error) {
+	return engineconn.Each(nodes, func(node string) (enginecmd.Manifest, error) {
 		if err := p.Guard.Node(node); err != nil {
-			return command.Manifest{}, err
+			return enginecmd.Manifest{}, err
 		}
-		ask := command.ReadManifest{}
+		ask := enginecmd.ReadManifest{}
 		if vb := activeOn(doc, node); vb >= 0 {
 			ask.Active = new(uint16(vb))
 		}
-		return command.Ask(ctx, p.Send, p.Limit, node, doc.Name, ask)
+		return enginecmd.Ask(ctx, p.Send, p.Limit, node, doc.Name, ask)
 	})
 }
 
@@ -116,7 +116,7 @@ func (p *Publisher) Manifest(ctx context.Context, doc store.BucketDoc) (kv.Manif
 
 // newestOf returns the newest manifest of the store and the servers. ahead is a server whose copies use an even newer one that all nodes
 // have lost; empty if there is none.
-func newestOf(newest kv.Manifest, found map[string]command.Manifest, servers []string) (_ kv.Manifest, ahead string) {
+func newestOf(newest kv.Manifest, found map[string]enginecmd.Manifest, servers []string) (_ kv.Manifest, ahead string) {
 	for _, node := range slices.Sorted(slices.Values(servers)) {
 		if m, answered := found[node]; answered && (m.UID > newest.UID || newest.Text == nil) {
 			newest = m.Manifest
@@ -146,7 +146,7 @@ func (p *Publisher) FirstManifest(ctx context.Context, bucket string, nodes []st
 		return nil, nil
 	}
 	first := DefaultManifest(highest + 1)
-	_, unset := session.Each(nodes, func(node string) (struct{}, error) { return struct{}{}, p.giveManifest(ctx, bucket, node, first) })
+	_, unset := engineconn.Each(nodes, func(node string) (struct{}, error) { return struct{}{}, p.giveManifest(ctx, bucket, node, first) })
 	if unset != nil {
 		return nil, unset
 	}
@@ -187,7 +187,7 @@ func (p *Publisher) shareManifest(ctx context.Context, bucket string, nodes []st
 	}
 	behind := slices.Sorted(maps.Keys(found))
 	behind = slices.DeleteFunc(behind, func(node string) bool { return SameManifest(found[node].Manifest, newest) })
-	_, unset := session.Each(behind, func(node string) (struct{}, error) { return struct{}{}, p.giveManifest(ctx, bucket, node, newest) })
+	_, unset := engineconn.Each(behind, func(node string) (struct{}, error) { return struct{}{}, p.giveManifest(ctx, bucket, node, newest) })
 	if len(behind) > 0 && unset == nil {
 		p.log(announcerName, "bucket", bucket).Info("collections_shared", "uid", newest.UID, "nodes", behind)
 	}
@@ -234,7 +234,7 @@ func (p *Publisher) keepManifest(ctx context.Context, doc store.BucketDoc, m kv.
 
 // giveManifest sets a node's manifest. It returns a *[ManifestRefusedError] only if the node itself refuses it.
 func (p *Publisher) giveManifest(ctx context.Context, bucket, node string, m kv.Manifest) error {
-	is, err := command.Ask(ctx, p.Send, p.Limit, node, bucket, command.SetManifest{Manifest: m})
+	is, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, bucket, enginecmd.SetManifest{Manifest: m})
 	switch {
 	case is.Newer:
 		return errNewerManifest
@@ -261,8 +261,8 @@ func (p *Publisher) replaceForeign(ctx context.Context, doc store.BucketDoc, our
 	if err != nil {
 		return err
 	}
-	_, failed := session.Each(slices.Sorted(maps.Keys(foreign)), func(node string) (struct{}, error) {
-		copies, err := command.Ask(ctx, p.Send, p.Limit, node, doc.Name, command.ReadCopies{})
+	_, failed := engineconn.Each(slices.Sorted(maps.Keys(foreign)), func(node string) (struct{}, error) {
+		copies, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, doc.Name, enginecmd.ReadCopies{})
 		for vb, is := range copies {
 			if is.State == mcbp.VBucketActive { // it would lose its documents
 				return struct{}{}, &ManifestRefusedError{Node: node, Err: fmt.Errorf("it has others, and vbucket %d is active there", vb)}
@@ -298,7 +298,7 @@ func (p *Publisher) recall(ctx context.Context, bucket, node string, vb uint16) 
 	}
 	uid, scopes, collections := uint64(0), map[string]*scope{}, map[string]*collection{}
 	prefix := fmt.Sprintf("vb_%d:", vb)
-	names, err := command.Ask(ctx, p.Send, p.Limit, node, bucket, command.ReadStats{Group: fmt.Sprintf("scopes-details %d", vb)})
+	names, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, bucket, enginecmd.ReadStats{Group: fmt.Sprintf("scopes-details %d", vb)})
 	if err != nil {
 		return kv.Manifest{}, err
 	}
@@ -307,7 +307,7 @@ func (p *Publisher) recall(ctx context.Context, bucket, node string, vb uint16) 
 			scopes[id] = &scope{Collections: []collection{}, Name: stat[1], UID: id}
 		}
 	}
-	details, err := command.Ask(ctx, p.Send, p.Limit, node, bucket, command.ReadStats{Group: fmt.Sprintf("collections-details %d", vb)})
+	details, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, bucket, enginecmd.ReadStats{Group: fmt.Sprintf("collections-details %d", vb)})
 	if err != nil {
 		return kv.Manifest{}, err
 	}

@@ -6,7 +6,7 @@ import (
 	"errors"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 )
 
 // Identity says which cluster a KV engine belongs to. The engine keeps it with its list of nodes until it restarts. The two fields of the
@@ -23,15 +23,15 @@ type List struct {
 	Identity
 	nodeListJSON
 	node string
-	send command.Send
+	send enginecmd.Send
 	// Refused means that we lack the privilege to read the list, and so to change it.
 	Refused bool `json:"-"`
 }
 
 // ReadList returns the list on an engine, an empty one if it has none. To change it afterwards, take the node's turn first.
-func ReadList(ctx context.Context, send command.Send, node string) (list List, err error) {
+func ReadList(ctx context.Context, send enginecmd.Send, node string) (list List, err error) {
 	list.node, list.send = node, send
-	published, err := command.Ask(ctx, send, 0, node, NodeList, command.ReadMap{})
+	published, err := enginecmd.Ask(ctx, send, 0, node, NodeList, enginecmd.ReadMap{})
 	switch {
 	case errors.Is(err, mcbp.StatusKeyNotFound):
 		return list, nil
@@ -71,7 +71,7 @@ func (l *List) set(ctx context.Context, content any) error {
 	if err != nil {
 		return err
 	}
-	return command.Tell(ctx, l.send, 0, l.node, NodeList, command.Publish{Epoch: l.Epoch, Revision: l.Revision, Config: config})
+	return enginecmd.Tell(ctx, l.send, 0, l.node, NodeList, enginecmd.Publish{Epoch: l.Epoch, Revision: l.Revision, Config: config})
 }
 
 // replace sends a newer list and keeps the identity.

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/session"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -60,7 +60,7 @@ type waiter struct {
 	answer   *pendingAnswer
 	revision int64
 	left     []string
-	failed   session.Failed
+	failed   engineconn.Failed
 }
 
 // pendingAnswer is sent to a caller when everything it waits for has ended.
@@ -394,7 +394,7 @@ func (m *machine) tell(pub *publication, node string, revision int64, err error)
 		w.left = slices.Delete(w.left, at, at+1)
 		if err != nil {
 			if w.failed == nil {
-				w.failed = session.Failed{}
+				w.failed = engineconn.Failed{}
 			}
 			w.failed[node] = err
 		}

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -24,8 +24,8 @@ type Options struct {
 	// Generation returns the store's generation.
 	Generation func() uint64
 	// Turns must be taken to change a configuration on a node.
-	Turns *command.Turns
-	Send  command.Send
+	Turns *enginecmd.Turns
+	Send  enginecmd.Send
 	// Limit is the timeout for a node's answer.
 	Limit time.Duration
 	// TLS means that nodes, and so clients, use TLS.
@@ -89,7 +89,7 @@ func (p *Publisher) Moved(node string) {
 }
 
 // Publish publishes a bucket's map and waits until all nodes have it. Nodes that cannot be reached are listed in a
-// [session.Failed] and get it later.
+// [engineconn.Failed] and get it later.
 func (p *Publisher) Publish(ctx context.Context, bucket string) error {
 	ctx, cancel := context.WithTimeout(ctx, publishedLimit)
 	defer cancel()
@@ -113,7 +113,7 @@ func (p *Publisher) hand(ctx context.Context, to target, guest bool, ready confi
 			err = p.Guard.Map(ctx, to.bucket, to.node)
 		}
 		if err == nil {
-			err = command.Tell(ctx, p.Send, 0, to.node, to.bucket, command.Publish{
+			err = enginecmd.Tell(ctx, p.Send, 0, to.node, to.bucket, enginecmd.Publish{
 				Bucket: to.bucket, Epoch: generation, Revision: ready.revision, Config: ready.config, Guest: guest,
 			})
 		}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/move"
 	"github.com/shearpin/shearpin/rebalance/internal/progress"
 )
@@ -26,7 +26,7 @@ type (
 	}
 	seqnosRead struct {
 		bucket string
-		found  map[uint16]agent.Seqnos
+		found  map[uint16]agentcmd.Seqnos
 	}
 )
 

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/move"
@@ -39,7 +39,7 @@ type bucketWork struct {
 
 	// kept is keep as it was when the work began. Nodes that are added later are left out.
 	kept  []cluster.Node
-	token agent.Token
+	token agentcmd.Token
 	// servers are the nodes that hold the bucket, or will.
 	servers []string
 	plans   []move.Plan
@@ -104,7 +104,7 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	w.token = agent.Token{Epoch: epoch, Owner: "rebalance " + w.run}
+	w.token = agentcmd.Token{Epoch: epoch, Owner: "rebalance " + w.run}
 	target, err := w.setTarget(ctx, w.kept)
 	if err != nil {
 		return err
@@ -304,7 +304,7 @@ func (w *bucketWork) verify(ctx context.Context, doc store.BucketDoc, leaving []
 		for _, plan := range w.plans {
 			for _, node := range plan.Drop {
 				if _, left := answers[node].Copies[plan.VB]; left && slices.Contains(leaving, node) {
-					_, _ = w.Agents.Ask(ctx, w.Limits.Query, w.name, node, agent.DeleteCopy{Token: w.token, VB: plan.VB})
+					_, _ = w.Agents.Ask(ctx, w.Limits.Query, w.name, node, agentcmd.DeleteCopy{Token: w.token, VB: plan.VB})
 				}
 			}
 		}

@@ -10,10 +10,10 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/move"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -74,7 +74,7 @@ type (
 	}
 )
 
-func newMove(parts *Parts, bucket string, plan move.Plan, token agent.Token, parent *actors.PID) *moveProcess {
+func newMove(parts *Parts, bucket string, plan move.Plan, token agentcmd.Token, parent *actors.PID) *moveProcess {
 	return &moveProcess{
 		Parts: parts, bucket: bucket, plan: plan, epoch: token.Epoch, parent: parent,
 		machine: move.New(plan, token, move.Limits(parts.Limits.Move), verificationOf(parts.Settings.Load().Verify)),
@@ -128,9 +128,9 @@ func responseOf(r actors.Response) (any, error) {
 	if r.Err != nil {
 		return nil, r.Err
 	}
-	answer, ok := r.Value.(agent.Answer)
+	answer, ok := r.Value.(agentcmd.Answer)
 	if !ok {
-		return nil, session.ErrWrongAnswer
+		return nil, engineconn.ErrWrongAnswer
 	}
 	return answer.Value, nodes.PublicError(answer.Err)
 }
@@ -143,7 +143,7 @@ func (m *moveProcess) perform(c *actors.Context, effects []move.Effect) error {
 		case move.Ask:
 			command := e.Command
 			if e.Next != nil {
-				command = agent.Ahead{Command: e.Command, Next: e.Next}
+				command = agentcmd.Ahead{Command: e.Command, Next: e.Next}
 			}
 			c.Request(m.Fleet.Agent(m.bucket, e.Node), requestBackstop, command, e.ID)
 		case move.Commit:

@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/move"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 )
@@ -21,7 +21,7 @@ type mover struct {
 	*Parts
 	account *account
 	bucket  string
-	token   agent.Token
+	token   agentcmd.Token
 	log     *slog.Logger
 
 	machine   *move.Mover
@@ -50,7 +50,7 @@ type abortCaller struct {
 // throttleDue means that it is time to check whether another move may start.
 type throttleDue struct{}
 
-func newMover(parts *Parts, account *account, bucket string, token agent.Token, plans []move.Plan) *mover {
+func newMover(parts *Parts, account *account, bucket string, token agentcmd.Token, plans []move.Plan) *mover {
 	return &mover{
 		Parts: parts, account: account, bucket: bucket, token: token, log: parts.Logs.Part("mover", "bucket", bucket, "epoch", token.Epoch),
 		machine: move.NewMover(plans, parts.Limits.Schedule), planned: len(plans),

@@ -8,7 +8,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/move"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
@@ -176,7 +176,7 @@ func (r *rebalancer) handle(c *actors.Context, msg any) error {
 }
 
 func (r *rebalancer) run(c *actors.Context, f func(ctx context.Context) any) {
-	r.cancel = agent.Go(c, f)
+	r.cancel = agentcmd.Go(c, f)
 }
 
 func (r *rebalancer) stop(c *actors.Context) {

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 )
 
@@ -36,7 +36,7 @@ func (p *peer) bucketOf(name string) *bucket {
 }
 
 // settle makes the agent start or end a bucket, whichever is wanted now. If the bucket is ended, it returns what the node has confirmed.
-func (p *peer) settle(ctx context.Context, name string) (agent.Confirmed, error) {
+func (p *peer) settle(ctx context.Context, name string) (agentcmd.Confirmed, error) {
 	p.mu.Lock()
 	b := p.bucketOf(name)
 	p.mu.Unlock()
@@ -144,27 +144,27 @@ type bucketProcess struct {
 	*peer
 	bucket string
 
-	queue  agent.Queue
+	queue  agentcmd.Queue
 	lastID int
 	asked  map[int]asked
 	// settling means that the bucket is being started, again that another start was requested meanwhile.
 	settling, again bool
 	// begun has the commands that were sent ahead with the one before, by vbucket.
 	begun sync.Map
-	// copies is the last answer to an [agent.Query] without document counts.
+	// copies is the last answer to an [agentcmd.Query] without document counts.
 	copies atomic.Pointer[knownAnswer]
 }
 
 // asked is a change that has not been sent yet.
 type asked struct {
 	from     actors.From
-	next     agent.Command
+	next     agentcmd.Command
 	instance string
 }
 
 // begun is a command that the agent may have started already, with its answer if there is one.
 type begun struct {
-	command      agent.Command
+	command      agentcmd.Command
 	id, instance string
 	answer       *wire.Answer
 }
@@ -184,17 +184,17 @@ func (b *bucketProcess) Init(c *actors.Context) error {
 }
 
 func (b *bucketProcess) HandleCall(c *actors.Context, from actors.From, msg any) error {
-	var next agent.Command
-	if ahead, ok := msg.(agent.Ahead); ok {
+	var next agentcmd.Command
+	if ahead, ok := msg.(agentcmd.Ahead); ok {
 		msg, next = ahead.Command, ahead.Next
 	}
 	switch m := msg.(type) {
-	case agent.Change:
+	case agentcmd.Change:
 		b.lastID++
 		b.asked[b.lastID] = asked{from, next, b.now().Instance}
 		b.queue.Add(b.lastID, m)
 		b.send(c)
-	case agent.Command:
+	case agentcmd.Command:
 		instance := b.now().Instance
 		c.Go(func(ctx context.Context) any {
 			b.answer(ctx, m, asked{from, next, instance})
@@ -244,14 +244,14 @@ func (b *bucketProcess) send(c *actors.Context) {
 	}
 }
 
-func (b *bucketProcess) answer(ctx context.Context, command agent.Command, asked asked) {
+func (b *bucketProcess) answer(ctx context.Context, command agentcmd.Command, asked asked) {
 	value, err := b.command(ctx, command, asked)
-	asked.from.Reply(agent.Answer{Value: value, Err: b.public(err)})
+	asked.from.Reply(agentcmd.Answer{Value: value, Err: b.public(err)})
 }
 
 // takeBegun reuses the ID and answer if the command was already sent ahead. Any other command that was sent ahead for the vbucket is forgotten.
-func (b *bucketProcess) takeBegun(command agent.Command, r *request) {
-	vb, all, known := agent.About(command)
+func (b *bucketProcess) takeBegun(command agentcmd.Command, r *request) {
+	vb, all, known := agentcmd.About(command)
 	if all {
 		b.begun.Clear()
 	}
@@ -267,14 +267,14 @@ func (b *bucketProcess) takeBegun(command agent.Command, r *request) {
 // spareTime is how much longer than the agent's own timeout a read waits. The caller waits even longer, so that it gets the specific error.
 const spareTime = time.Second
 
-func (b *bucketProcess) command(ctx context.Context, command agent.Command, asked asked) (any, error) {
+func (b *bucketProcess) command(ctx context.Context, command agentcmd.Command, asked asked) (any, error) {
 	name, args, err := wire.EncodeCommand(command)
 	if err != nil {
 		return nil, err
 	}
 	limit := b.Limit(command)
 	r := &request{name: name, bucket: b.bucket, args: args, instance: asked.instance, patience: limit, started: true}
-	if _, changes := command.(agent.Change); changes {
+	if _, changes := command.(agentcmd.Change); changes {
 		r.begin = limit
 	} else if limit > 0 {
 		var cancel context.CancelFunc
@@ -289,9 +289,9 @@ func (b *bucketProcess) command(ctx context.Context, command agent.Command, aske
 		}
 		r.next = &wire.Next{Name: name, Args: args}
 	}
-	vb, all, known := agent.About(command)
+	vb, all, known := agentcmd.About(command)
 	r.short = known && !all
-	regular := command == agent.Command(agent.Query{})
+	regular := command == agentcmd.Command(agentcmd.Query{})
 	if regular {
 		if r.known = b.copies.Load(); r.known == nil {
 			r.known = &knownAnswer{}

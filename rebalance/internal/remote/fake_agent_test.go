@@ -21,7 +21,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
@@ -362,10 +362,10 @@ func withFeatures(t *testing.T, features []string, test func(t *testing.T, w *wo
 			},
 			Name: func(node string) string { return node }, Former: func(string) []string { return nil },
 			Serves: func(context.Context, string, string) (bool, error) { return true, nil },
-			Public: func(_ string, err error) error { return err }, StateSet: func(string, string, agent.CopyState) {},
+			Public: func(_ string, err error) error { return err }, StateSet: func(string, string, agentcmd.CopyState) {},
 			Start: wire.Start{Connections: 1},
-			Limit: func(c agent.Command) time.Duration {
-				return map[bool]time.Duration{true: 3 * time.Second}[c == agent.Query{}]
+			Limit: func(c agentcmd.Command) time.Duration {
+				return map[bool]time.Duration{true: 3 * time.Second}[c == agentcmd.Query{}]
 			},
 			Errors: codecs, Events: bus, SupervisorEvents: actors.NewBus[supervisor.Event](),
 			Changed: func(p Peer) {
@@ -391,11 +391,11 @@ func withFeatures(t *testing.T, features []string, test func(t *testing.T, w *wo
 }
 
 // ask sends a command and returns where its answer arrives.
-func (w *world) ask(bucket, node string, c agent.Command) <-chan agent.Answer {
-	answered := make(chan agent.Answer, 1)
+func (w *world) ask(bucket, node string, c agentcmd.Command) <-chan agentcmd.Answer {
+	answered := make(chan agentcmd.Answer, 1)
 	pid := w.Agent(bucket, node)
 	go func() {
-		answer, err := actors.Call[agent.Answer](context.Background(), pid, c)
+		answer, err := actors.Call[agentcmd.Answer](context.Background(), pid, c)
 		if err != nil {
 			answer.Err = err
 		}

@@ -13,7 +13,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/supervisor"
@@ -46,7 +46,7 @@ type Options struct {
 	// Start has the number of connections and the limits for every bucket's replications.
 	Start wire.Start
 	// Limit returns an agent's timeout for a command, 0 for none.
-	Limit  func(agent.Command) time.Duration
+	Limit  func(agentcmd.Command) time.Duration
 	Errors *errdata.Codecs
 	// Public converts an agent's errors for the users of the fleet. It is applied to every error in answers, calls, events and peers, and
 	// returns nil for nil.
@@ -55,7 +55,7 @@ type Options struct {
 	// Events and SupervisorEvents receive the events of all agents. StateSet is called after a copy's state has changed.
 	Events           *actors.Bus[dcp.Event]
 	SupervisorEvents *actors.Bus[supervisor.Event]
-	StateSet         func(bucket, node string, s agent.CopyState)
+	StateSet         func(bucket, node string, s agentcmd.CopyState)
 	// Changed is called when an agent has connected, disconnected, restarted or refused this manager. It must not block.
 	Changed func(Peer)
 	Log     *slog.Logger

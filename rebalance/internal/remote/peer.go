@@ -17,8 +17,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/bucketagent"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 )
@@ -425,20 +425,20 @@ func sleep(ctx context.Context, d time.Duration, wake <-chan struct{}) {
 }
 
 // records asks the agent for the status of the replications into its node.
-func (p *peer) records(ctx context.Context, withFlights bool) (records []agentd.Record) {
-	limit := p.Limit(agent.Query{})
+func (p *peer) records(ctx context.Context, withFlights bool) (records []bucketagent.Record) {
+	limit := p.Limit(agentcmd.Query{})
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	var told []wire.Record
 	if err := p.call(ctx, wire.RecordsRequest, "", wire.Records{Brief: !withFlights}, &told); err != nil {
 		for _, bucket := range p.wanted() {
-			records = append(records, agentd.Record{Bucket: bucket, Node: p.node, Err: p.public(err)})
+			records = append(records, bucketagent.Record{Bucket: bucket, Node: p.node, Err: p.public(err)})
 		}
 		return records
 	}
 	for _, r := range told {
 		status, flights, err := r.Decode(p.Errors)
-		records = append(records, agentd.Record{Bucket: r.Bucket, Node: p.node, Status: status, Flights: flights, Err: p.public(err)})
+		records = append(records, bucketagent.Record{Bucket: r.Bucket, Node: p.node, Status: status, Flights: flights, Err: p.public(err)})
 	}
 	return records
 }

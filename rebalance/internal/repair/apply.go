@@ -9,8 +9,8 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -21,11 +21,11 @@ type phases struct {
 	decisions []Decision
 	// retained are the streams that the first phase keeps open, by node.
 	retained map[string]map[uint16]string
-	broken   session.Failed
+	broken   engineconn.Failed
 }
 
 func (l *look) phases(decisions []Decision) *phases {
-	return &phases{look: l, decisions: decisions, retained: map[string]map[uint16]string{}, broken: session.Failed{}}
+	return &phases{look: l, decisions: decisions, retained: map[string]map[uint16]string{}, broken: engineconn.Failed{}}
 }
 
 // closeStreams runs first: an engine that has lost its copy is about to get an empty one, and a stream restored from that would
@@ -37,8 +37,8 @@ func (p *phases) closeStreams(ctx context.Context) {
 	for _, d := range p.decisions {
 		p.retain(d)
 	}
-	_, failed := p.ask(ctx, p.Limits.Apply, p.ready, "closing streams", func(node string) agent.Command {
-		return agent.ApplyStates{Token: p.token, Retain: p.retained[node]}
+	_, failed := p.ask(ctx, p.Limits.Apply, p.ready, "closing streams", func(node string) agentcmd.Command {
+		return agentcmd.ApplyStates{Token: p.token, Retain: p.retained[node]}
 	})
 	maps.Copy(p.broken, failed)
 }
@@ -66,10 +66,10 @@ func (p *phases) retain(d Decision) {
 }
 
 func (p *phases) setStates(ctx context.Context) {
-	commands := map[string]*agent.ApplyStates{}
+	commands := map[string]*agentcmd.ApplyStates{}
 	for _, node := range p.ready {
 		if p.broken[node] == nil {
-			commands[node] = &agent.ApplyStates{Token: p.token, Retain: p.retained[node]}
+			commands[node] = &agentcmd.ApplyStates{Token: p.token, Retain: p.retained[node]}
 		}
 	}
 	for _, d := range p.decisions {
@@ -81,7 +81,7 @@ func (p *phases) setStates(ctx context.Context) {
 			if action.State == mcbp.VBucketMissing {
 				c.Delete = append(c.Delete, d.VB)
 			} else {
-				c.States = append(c.States, agent.CopyState{VB: d.VB, State: action.State, Topology: action.Topology})
+				c.States = append(c.States, agentcmd.CopyState{VB: d.VB, State: action.State, Topology: action.Topology})
 			}
 		}
 	}
@@ -101,17 +101,17 @@ func (p *phases) setStates(ctx context.Context) {
 
 // rememberPromotions records how much data each new active had if some of it was not on disk. If a copy has less by now, its
 // engine was restarted and has only what was on disk, so the engine's own failover log is right.
-func (p *phases) rememberPromotions(ctx context.Context, node string, states []agent.CopyState) {
+func (p *phases) rememberPromotions(ctx context.Context, node string, states []agentcmd.CopyState) {
 	for _, s := range states {
 		was := p.answers[node].Copies[s.VB]
 		if s.State != mcbp.VBucketActive || was.State == mcbp.VBucketActive || was.Persisted >= was.Complete {
 			continue
 		}
-		value, err := p.Agents.Ask(ctx, p.Limits.Query, p.bucket, node, agent.ReadHistory{VB: s.VB})
+		value, err := p.Agents.Ask(ctx, p.Limits.Query, p.bucket, node, agentcmd.ReadHistory{VB: s.VB})
 		if err != nil {
 			return // a hung node would cost this timeout for every vbucket, and a failover waits for this
 		}
-		if answer, ok := value.(agent.History); ok && len(answer.Entries) > 0 && answer.High >= was.Complete {
+		if answer, ok := value.(agentcmd.History); ok && len(answer.Entries) > 0 && answer.High >= was.Complete {
 			p.promotions.Remember(p.bucket, s.VB, kv.FailoverEntry{UUID: answer.Entries[0].UUID, Seqno: was.Complete})
 		}
 	}
@@ -191,7 +191,7 @@ func (s *streams) producer(vb uint16) string {
 
 func (p *phases) openOn(ctx context.Context, node string, s *streams) error {
 	var errs []error
-	for _, part := range []agent.OpenStreams{{Token: p.token, Streams: s.resume, Resume: true}, {Token: p.token, Streams: s.open}} {
+	for _, part := range []agentcmd.OpenStreams{{Token: p.token, Streams: s.resume, Resume: true}, {Token: p.token, Streams: s.open}} {
 		if len(part.Streams) == 0 {
 			continue
 		}
@@ -265,15 +265,15 @@ func (p *phases) admit(ctx context.Context) {
 	_, _ = each(p.run, slices.Sorted(maps.Keys(shut)), "letting clients in", func(node string) (any, error) {
 		if vbs := shut[node]; len(vbs) > 0 {
 			p.log("janitor").Warn("undecided_copies_made_dead", "node", node, "vbs", vbs)
-			dead := agent.ApplyStates{Token: p.token, Retain: p.retained[node]}
+			dead := agentcmd.ApplyStates{Token: p.token, Retain: p.retained[node]}
 			for _, vb := range vbs {
-				dead.States = append(dead.States, agent.CopyState{VB: vb, State: mcbp.VBucketDead})
+				dead.States = append(dead.States, agentcmd.CopyState{VB: vb, State: mcbp.VBucketDead})
 			}
 			if _, err := p.Agents.Ask(ctx, p.Limits.Apply, p.bucket, node, dead); err != nil {
 				return nil, err
 			}
 		}
-		if _, err := p.Agents.Ask(ctx, p.Limits.Query, p.bucket, node, agent.EnableTraffic{Token: p.token}); err != nil {
+		if _, err := p.Agents.Ask(ctx, p.Limits.Query, p.bucket, node, agentcmd.EnableTraffic{Token: p.token}); err != nil {
 			return nil, err
 		}
 		return nil, p.withGaps(ctx, p.doc, func(g *Gaps) bool { g.Admitted(node); return false })

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/session"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -102,7 +102,7 @@ func (r *run) createAgain(ctx context.Context) {
 	_, failed := r.query(ctx, r.doc.Servers)
 	var bare []string
 	for _, node := range slices.Sorted(maps.Keys(failed)) {
-		if session.WithoutBucket(failed[node]) {
+		if engineconn.WithoutBucket(failed[node]) {
 			bare = append(bare, node)
 		}
 	}

@@ -8,9 +8,9 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -88,7 +88,7 @@ func (f *failover) begin(ctx context.Context) bool {
 		f.failed(err)
 		return false
 	}
-	_, failed := session.Each(f.nodes, func(node string) (struct{}, error) {
+	_, failed := engineconn.Each(f.nodes, func(node string) (struct{}, error) {
 		return struct{}{}, f.Agents.Stop(ctx, f.bucket, node)
 	})
 	for node, err := range failed {
@@ -127,9 +127,9 @@ func (f *failover) expel(ctx context.Context) bool {
 		f.failed(context.Cause(ctx))
 		return false
 	}
-	answers, _ := each(f.run, f.ready, "ending takeovers", func(node string) (agent.Expelled, error) {
-		value, err := f.Agents.Ask(ctx, f.Limits.Query, f.bucket, node, agent.Expel{Consumers: f.beyond})
-		answer, _ := value.(agent.Expelled)
+	answers, _ := each(f.run, f.ready, "ending takeovers", func(node string) (agentcmd.Expelled, error) {
+		value, err := f.Agents.Ask(ctx, f.Limits.Query, f.bucket, node, agentcmd.Expel{Consumers: f.beyond})
+		answer, _ := value.(agentcmd.Expelled)
 		return answer, err
 	})
 	f.ready = slices.Sorted(maps.Keys(answers))
@@ -144,8 +144,8 @@ func (f *failover) expel(ctx context.Context) bool {
 func (f *failover) replace(ctx context.Context) {
 	// A survivor may still receive data until its streams from the nodes have ended. One that does not end them counts as not
 	// answering.
-	f.ready, _ = f.ask(ctx, f.Limits.Query, f.ready, "ending streams", func(string) agent.Command {
-		return agent.EndStreams{Token: f.token, Producers: f.nodes}
+	f.ready, _ = f.ask(ctx, f.Limits.Query, f.ready, "ending streams", func(string) agentcmd.Command {
+		return agentcmd.EndStreams{Token: f.token, Producers: f.nodes}
 	})
 	l := f.look(ctx, f.ready)
 	var err error
@@ -191,7 +191,7 @@ func (f *failover) dismiss(ctx context.Context, l *look) error {
 	if len(silent) == 0 {
 		return nil
 	}
-	confirmed, failed := session.Each(silent, func(node string) (agent.Confirmed, error) { return f.Agents.Renew(ctx, f.bucket, node) })
+	confirmed, failed := engineconn.Each(silent, func(node string) (agentcmd.Confirmed, error) { return f.Agents.Renew(ctx, f.bucket, node) })
 	if len(failed) > 0 {
 		f.log("failover").Info("confirmed_writes_unknown", "err", failed)
 	}
@@ -241,7 +241,7 @@ func (f *failover) account(d FailoverDecision) {
 // before other copies become active. It skips nodes that were already silent, and does not wait for one that doesn't answer at
 // once: the janitor demotes those when they answer again. Where it fails, clients must stay out.
 func (f *failover) demote(ctx context.Context, p *phases) {
-	_, failed := session.Each(lists.Exclude(f.nodes, f.silent...), func(node string) (struct{}, error) {
+	_, failed := engineconn.Each(lists.Exclude(f.nodes, f.silent...), func(node string) (struct{}, error) {
 		var lost []uint16
 		for _, d := range p.decisions {
 			if !f.doc.Map[d.VB].Contains(node) && !p.mayStream(d) {
@@ -301,8 +301,8 @@ func (r *Repairer) Check(
 
 // glance queries nodes that should be up.
 func (r *run) glance(ctx context.Context, nodes []string) (l *look, err error) {
-	l = &look{run: r, asked: time.Now(), histories: map[copyKey][]kv.FailoverEntry{}, silent: session.Failed{}}
-	l.answers, _ = agent.WithTimeout(ctx, checkLimit, func(ctx context.Context) (map[string]agent.Copies, error) {
+	l = &look{run: r, asked: time.Now(), histories: map[copyKey][]kv.FailoverEntry{}, silent: engineconn.Failed{}}
+	l.answers, _ = agentcmd.WithTimeout(ctx, checkLimit, func(ctx context.Context) (map[string]agentcmd.Copies, error) {
 		answers, _ := r.query(ctx, nodes)
 		return answers, nil
 	})

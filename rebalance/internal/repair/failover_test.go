@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -61,13 +61,13 @@ func TestTakeoversOfANodeOutOfReachEndBeforeAnybodyIsAsked(t *testing.T) {
 				began := time.Now()
 				var mu sync.Mutex
 				prepared, asked := map[string]bool{}, []string(nil)
-				agents := farAgents{until: began.Add(6 * time.Second), askAgents: func(node string, command agent.Command) (any, error) {
+				agents := farAgents{until: began.Add(6 * time.Second), askAgents: func(node string, command agentcmd.Command) (any, error) {
 					mu.Lock()
 					defer mu.Unlock()
 					switch command := command.(type) {
-					case agent.Prepare:
+					case agentcmd.Prepare:
 						prepared[node] = true
-					case agent.Expel:
+					case agentcmd.Expel:
 						assert.Equal(t, []string{"n3"}, command.Consumers)
 						assert.True(t, prepared[node])
 						assert.Equal(t, 6*time.Second, time.Since(began))
@@ -75,7 +75,7 @@ func TestTakeoversOfANodeOutOfReachEndBeforeAnybodyIsAsked(t *testing.T) {
 						if node == "n2" {
 							return nil, errors.New("one is left")
 						}
-						return agent.Expelled{Dead: []uint16{0}}, nil
+						return agentcmd.Expelled{Dead: []uint16{0}}, nil
 					}
 					return nil, nil
 				}}

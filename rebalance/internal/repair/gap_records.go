@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -97,12 +97,12 @@ func (r *run) observed(ctx context.Context, f func(*Gaps) (changed bool)) error 
 }
 
 // observe records what the answers to a query show about the copies, and returns the gaps.
-func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]agent.Copies) (gaps copyGaps, err error) {
+func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]agentcmd.Copies) (gaps copyGaps, err error) {
 	var aged []string
 	if err := r.observed(ctx, func(g *Gaps) bool { aged = g.aged(answers); return false }); err != nil {
 		return nil, err
 	}
-	newest, failed := session.Each(aged, func(node string) (time.Time, error) { return r.Agents.Newest(ctx, r.bucket, node) })
+	newest, failed := engineconn.Each(aged, func(node string) (time.Time, error) { return r.Agents.Newest(ctx, r.bucket, node) })
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx) // the next look has to query again
 	}
@@ -122,7 +122,7 @@ func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]a
 }
 
 // settle records that the chosen actives count as in sync from now on, and what may have been lost.
-func (r *run) settle(ctx context.Context, decisions []Decision, answers map[string]agent.Copies) error {
+func (r *run) settle(ctx context.Context, decisions []Decision, answers map[string]agentcmd.Copies) error {
 	now := time.Now().UTC().Round(0)
 	return r.withGaps(ctx, r.doc, func(g *Gaps) (changed bool) {
 		for _, d := range decisions {

@@ -12,7 +12,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -56,10 +56,10 @@ func TestUnreadableGapsBlockNothing(t *testing.T) {
 
 			run := r.begin("orders")
 			run.doc = doc
-			is := agent.Copy{State: mcbp.VBucketActive, HighSeqno: 9, Complete: 9, Persisted: 9}
-			answers := map[string]agent.Copies{"n1": {Admits: true, Copies: map[uint16]agent.Copy{0: is}}}
+			is := agentcmd.Copy{State: mcbp.VBucketActive, HighSeqno: 9, Complete: 9, Persisted: 9}
+			answers := map[string]agentcmd.Copies{"n1": {Admits: true, Copies: map[uint16]agentcmd.Copy{0: is}}}
 			is.State = mcbp.VBucketReplica
-			answers["n2"] = agent.Copies{Admits: true, Copies: map[uint16]agent.Copy{0: is}, Streams: map[uint16]string{0: "n1"}}
+			answers["n2"] = agentcmd.Copies{Admits: true, Copies: map[uint16]agentcmd.Copy{0: is}, Streams: map[uint16]string{0: "n1"}}
 			gaps, err := run.observe(t.Context(), time.Now(), answers)
 			require.NoError(t, err)
 			assert.Empty(t, gaps, "n2 has what n1 has, which serves")

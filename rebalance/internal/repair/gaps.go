@@ -7,7 +7,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -52,14 +52,14 @@ type Gaps struct {
 	// shut are the nodes that let no clients in when they last answered, because they had been restarted.
 	shut map[string]bool
 	// answers has the last answer of each node that let clients in.
-	answers map[string]agent.Copies
+	answers map[string]agentcmd.Copies
 	// silent are the nodes that did not answer at the last look, and were not heard by others either.
 	silent map[string]bool
 	// goals is what the actives had at the last look, for copies with a gap.
 	goals map[copyKey]goal
 	// confirmed is the most that each node can have confirmed, for nodes that have not answered since. Their agents report it
 	// only once.
-	confirmed map[string]agent.Confirmed
+	confirmed map[string]agentcmd.Confirmed
 }
 
 // goal is how far an active was at a look, and whether it may have been feeding the copy then.
@@ -70,8 +70,8 @@ type goal struct {
 
 func newGaps() *Gaps {
 	return &Gaps{
-		of: copyGaps{}, progress: map[string]progress{}, shut: map[string]bool{}, answers: map[string]agent.Copies{}, traces: map[string]trace{},
-		goals: map[copyKey]goal{}, silent: map[string]bool{}, confirmed: map[string]agent.Confirmed{},
+		of: copyGaps{}, progress: map[string]progress{}, shut: map[string]bool{}, answers: map[string]agentcmd.Copies{}, traces: map[string]trace{},
+		goals: map[copyKey]goal{}, silent: map[string]bool{}, confirmed: map[string]agentcmd.Confirmed{},
 	}
 }
 
@@ -117,7 +117,7 @@ const noteEvery = time.Minute
 
 // Observe takes the nodes' answers to a query sent at the time now, and reports whether the gaps have changed. Nodes in heard did
 // not answer, but may still replicate.
-func (g *Gaps) Observe(now time.Time, chains vbmap.Map, answers map[string]agent.Copies, heard []string) (changed bool) {
+func (g *Gaps) Observe(now time.Time, chains vbmap.Map, answers map[string]agentcmd.Copies, heard []string) (changed bool) {
 	traces := maps.Clone(g.traces)
 	restarts, changed := g.restarts(answers)
 	for node := range answers {
@@ -156,7 +156,7 @@ func (g *Gaps) Observe(now time.Time, chains vbmap.Map, answers map[string]agent
 
 // trustActives is for the first look after the gaps were lost. Actives that let clients in count as in sync: whatever they lacked
 // was given up before that.
-func (g *Gaps) trustActives(chains vbmap.Map, answers map[string]agent.Copies) {
+func (g *Gaps) trustActives(chains vbmap.Map, answers map[string]agentcmd.Copies) {
 	g.unknown = false
 	for vb, chain := range chains {
 		active := chain.Active()
@@ -170,7 +170,7 @@ func (g *Gaps) trustActives(chains vbmap.Map, answers map[string]agent.Copies) {
 type gapLook struct {
 	last     *Gaps
 	now      time.Time
-	answers  map[string]agent.Copies
+	answers  map[string]agentcmd.Copies
 	heard    []string
 	restarts map[string]restart
 	// traces are from the last look.
@@ -253,10 +253,10 @@ func (l *gapLook) covered(vb uint16, chain vbmap.Chain, serving bool, seqno uint
 
 // Dismiss is for a failover of the nodes in lost. confirmed has the most that other nodes, which do not answer, can have
 // confirmed; they can confirm nothing more. If an in-sync copy has all of that, the failover need not wait for them.
-func (g *Gaps) Dismiss(chains vbmap.Map, lost []string, answers map[string]agent.Copies, confirmed map[string]agent.Confirmed) (changed bool) {
+func (g *Gaps) Dismiss(chains vbmap.Map, lost []string, answers map[string]agentcmd.Copies, confirmed map[string]agentcmd.Confirmed) (changed bool) {
 	for node, seqnos := range confirmed {
 		if g.confirmed[node] == nil {
-			g.confirmed[node] = agent.Confirmed{}
+			g.confirmed[node] = agentcmd.Confirmed{}
 		}
 		for vb, seqno := range seqnos {
 			g.confirmed[node][vb] = max(g.confirmed[node][vb], seqno)
@@ -270,7 +270,7 @@ func (g *Gaps) Dismiss(chains vbmap.Map, lost []string, answers map[string]agent
 	return changed && g.used
 }
 
-func (g *Gaps) dismiss(vb uint16, chain vbmap.Chain, left []string, answers map[string]agent.Copies) (changed bool) {
+func (g *Gaps) dismiss(vb uint16, chain vbmap.Chain, left []string, answers map[string]agentcmd.Copies) (changed bool) {
 	inSync, silent, most := []string(nil), []string(nil), uint64(0)
 	for _, node := range left {
 		_, incomplete := g.of[copyKey{vb, node}]
@@ -337,7 +337,7 @@ func (g *Gaps) forget(vb uint16, node string) (changed bool) {
 
 // Settle takes the new chain of a vbucket, chosen by comparing the copies that answered. From then on its active counts as in
 // sync: what it lacks is gone. If that may include acknowledged changes, it is recorded as a loss, and since is when that began.
-func (g *Gaps) Settle(now time.Time, vb uint16, chain, updated vbmap.Chain, answers map[string]agent.Copies) (since time.Time, lost, changed bool) {
+func (g *Gaps) Settle(now time.Time, vb uint16, chain, updated vbmap.Chain, answers map[string]agentcmd.Copies) (since time.Time, lost, changed bool) {
 	key := copyKey{vb, updated.Active()}
 	if _, had := g.of[key]; (had || updated.Active() != chain.Active()) && len(chain.Members()) > 0 {
 		left := keep(chain.Members(), func(node string) bool { _, answered := answers[node]; return answered })
@@ -363,7 +363,7 @@ func (g *Gaps) Settle(now time.Time, vb uint16, chain, updated vbmap.Chain, answ
 // outrun records a gap for each replica in a new chain that does not have everything its active has. A durable write may have
 // been confirmed by a copy that has left the chain, and not by this one. If the active was lost, changes made after its last
 // answer may not have reached the replica.
-func (g *Gaps) outrun(vb uint16, before, chain vbmap.Chain, answers map[string]agent.Copies) (changed bool) {
+func (g *Gaps) outrun(vb uint16, before, chain vbmap.Chain, answers map[string]agentcmd.Copies) (changed bool) {
 	want := answers[chain.Active()].Copies[vb].Complete
 	for _, node := range chain.Replicas() {
 		key := copyKey{vb, node}

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 )
 
 // When a copy is found to lack something, it is too late to find out since when. So each look records how far the copies have
@@ -43,7 +43,7 @@ func (l *gapLook) save(vb uint16, node string, want uint64) {
 }
 
 // advance records the progress of the nodes that let clients in.
-func (g *Gaps) advance(now time.Time, answers map[string]agent.Copies, disks map[string]*disk) {
+func (g *Gaps) advance(now time.Time, answers map[string]agentcmd.Copies, disks map[string]*disk) {
 	for node, answer := range answers {
 		if !answer.Admits {
 			continue
@@ -103,7 +103,7 @@ type trace struct {
 	Seqnos   uint64 `json:"seqnos"`
 }
 
-func traceOf(answer agent.Copies) (t trace) {
+func traceOf(answer agentcmd.Copies) (t trace) {
 	for _, is := range answer.Copies {
 		t.Seqnos += is.HighSeqno
 		if is.State == mcbp.VBucketActive {
@@ -131,7 +131,7 @@ func (r restart) forgets(state mcbp.VBucketState) bool {
 }
 
 // restarts finds the nodes that were restarted since the last look, and records what all nodes have now.
-func (g *Gaps) restarts(answers map[string]agent.Copies) (found map[string]restart, changed bool) {
+func (g *Gaps) restarts(answers map[string]agentcmd.Copies) (found map[string]restart, changed bool) {
 	found = map[string]restart{}
 	for node, answer := range answers {
 		is := traceOf(answer)
@@ -151,7 +151,7 @@ func (g *Gaps) restarts(answers map[string]agent.Copies) (found map[string]resta
 
 // aged returns the restarted nodes that may have been given older files: a copy has less than was on its disk before, or this
 // manager does not know what was there.
-func (g *Gaps) aged(answers map[string]agent.Copies) (nodes []string) {
+func (g *Gaps) aged(answers map[string]agentcmd.Copies) (nodes []string) {
 	for node, answer := range answers {
 		if !g.used || answer.Admits || g.shut[node] {
 			continue
@@ -168,7 +168,7 @@ const notOnDisk = 10 * time.Second
 
 // backdate is for a node that may have been given older files. newest is when the last change in them was made. Engines 8.0 say
 // after a restart that this was when they started. If the files are older than at the last look, it is then unknown how old.
-func (g *Gaps) backdate(node string, newest time.Time, answer agent.Copies) {
+func (g *Gaps) backdate(node string, newest time.Time, answer agentcmd.Copies) {
 	if newest.After(g.progress[node].next) && g.older(node, answer) {
 		newest = time.Time{}
 	}
@@ -181,7 +181,7 @@ func (g *Gaps) backdate(node string, newest time.Time, answer agent.Copies) {
 }
 
 // older reports whether a node has less than was on its disk before.
-func (g *Gaps) older(node string, answer agent.Copies) bool {
+func (g *Gaps) older(node string, answer agentcmd.Copies) bool {
 	before := g.answers[node]
 	for vb, is := range answer.Copies {
 		if is.HighSeqno < before.Copies[vb].Persisted {
@@ -198,7 +198,7 @@ func earlier(a, b time.Time) time.Time {
 	return b
 }
 
-func hasDocuments(answers map[string]agent.Copies) bool {
+func hasDocuments(answers map[string]agentcmd.Copies) bool {
 	for _, answer := range answers {
 		for _, is := range answer.Copies {
 			if is.HighSeqno > 0 {

@@ -10,8 +10,8 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -20,11 +20,11 @@ import (
 type look struct {
 	*run
 	asked     time.Time
-	answers   map[string]agent.Copies
+	answers   map[string]agentcmd.Copies
 	histories map[copyKey][]kv.FailoverEntry
 	// silent are nodes that have stopped answering since. They are not queried again, and count as if they had never answered: if
 	// one was active, its answer may be outdated.
-	silent session.Failed
+	silent engineconn.Failed
 	// gaps are the gaps of the copies, updated with these answers.
 	gaps copyGaps
 }
@@ -35,10 +35,10 @@ type copyKey struct {
 }
 
 // query asks nodes for their copies.
-func (r *run) query(ctx context.Context, nodes []string) (map[string]agent.Copies, session.Failed) {
-	return session.Each(nodes, func(node string) (agent.Copies, error) {
-		value, err := r.Agents.Ask(ctx, r.Limits.Query, r.bucket, node, agent.Query{})
-		answer, ok := value.(agent.Copies)
+func (r *run) query(ctx context.Context, nodes []string) (map[string]agentcmd.Copies, engineconn.Failed) {
+	return engineconn.Each(nodes, func(node string) (agentcmd.Copies, error) {
+		value, err := r.Agents.Ask(ctx, r.Limits.Query, r.bucket, node, agentcmd.Query{})
+		answer, ok := value.(agentcmd.Copies)
 		if err == nil && !ok {
 			err = fmt.Errorf("the query is answered with a %T", value)
 		}
@@ -51,7 +51,7 @@ func (r *run) look(ctx context.Context, nodes []string) *look {
 	asked := time.Now()
 	answers, failed := r.query(ctx, nodes)
 	r.note("query", failed)
-	return &look{run: r, asked: asked, answers: answers, histories: map[copyKey][]kv.FailoverEntry{}, silent: session.Failed{}}
+	return &look{run: r, asked: asked, answers: answers, histories: map[copyKey][]kv.FailoverEntry{}, silent: engineconn.Failed{}}
 }
 
 func (l *look) caseOf(vb uint16) Case {
@@ -90,11 +90,11 @@ func (l *look) readMore(ctx context.Context, vb uint16, hold *Hold) (more bool) 
 // readHistory returns an empty log if it cannot be read. It also reads the seqnos of an active copy again: clients may have
 // written to it while the nodes were queried, so that other copies seem to be ahead.
 func (l *look) readHistory(ctx context.Context, vb uint16, node string) []kv.FailoverEntry {
-	value, err := l.Agents.Ask(ctx, l.Limits.Query, l.bucket, node, agent.ReadHistory{VB: vb})
+	value, err := l.Agents.Ask(ctx, l.Limits.Query, l.bucket, node, agentcmd.ReadHistory{VB: vb})
 	if unanswered(err) {
 		l.silent[node] = err
 	}
-	answer, ok := value.(agent.History)
+	answer, ok := value.(agentcmd.History)
 	if err != nil || !ok || answer.Entries == nil {
 		return []kv.FailoverEntry{}
 	}
@@ -141,7 +141,7 @@ func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []s
 	}
 	for _, node := range joining {
 		if err := l.silent[node]; err != nil {
-			return nil, &Failed{Doing: "query", Nodes: session.Failed{node: err}}
+			return nil, &Failed{Doing: "query", Nodes: engineconn.Failed{node: err}}
 		}
 	}
 	return changes, r.withGaps(ctx, doc, func(g *Gaps) (changed bool) {
@@ -154,7 +154,7 @@ func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []s
 
 // Differences lists where the copies differ from a map. Copies that no chain names count only on leaving nodes: elsewhere the
 // next repair deletes them.
-func Differences(wanted vbmap.Map, answers map[string]agent.Copies, leaving []string) []string {
+func Differences(wanted vbmap.Map, answers map[string]agentcmd.Copies, leaving []string) []string {
 	var problems []string
 	for vb, chain := range wanted {
 		for i, node := range chain {

@@ -7,9 +7,9 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -29,10 +29,10 @@ func (f *failover) quiesce(ctx context.Context) {
 		}
 		return false
 	})
-	stopped, failed := session.Each(serving, func(node string) (bool, error) {
+	stopped, failed := engineconn.Each(serving, func(node string) (bool, error) {
 		var last arrivals
 		stopped, err := f.Agents.Quiesce(ctx, f.bucket, node, func(ctx context.Context, actives map[uint16]kv.VBucketInfo) bool {
-			others, _ := agent.WithTimeout(ctx, stalled, func(ctx context.Context) (map[string]agent.Copies, error) {
+			others, _ := agentcmd.WithTimeout(ctx, stalled, func(ctx context.Context) (map[string]agentcmd.Copies, error) {
 				answers, _ := f.query(ctx, f.ready)
 				return answers, nil
 			})
@@ -57,7 +57,7 @@ func (f *failover) admit(ctx context.Context) {
 	told, cancel := context.WithTimeout(ctx, stalled)
 	f.Maps.Publish(told, f.bucket)
 	cancel()
-	_, failed := session.Each(f.stopped, func(node string) (struct{}, error) {
+	_, failed := engineconn.Each(f.stopped, func(node string) (struct{}, error) {
 		return struct{}{}, f.Agents.Admit(ctx, f.bucket, node)
 	})
 	if len(failed) > 0 {
@@ -67,7 +67,7 @@ func (f *failover) admit(ctx context.Context) {
 
 // lacking counts the changes to a node's active vbuckets that no replica has yet, plus one for each vbucket with an undecided
 // durable write. Replicas that do not stream from the node get nothing more, and are not waited for.
-func lacking(chains vbmap.Map, node string, actives map[uint16]kv.VBucketInfo, others map[string]agent.Copies) (count uint64) {
+func lacking(chains vbmap.Map, node string, actives map[uint16]kv.VBucketInfo, others map[string]agentcmd.Copies) (count uint64) {
 	for i, chain := range chains {
 		vb := uint16(i)
 		is := actives[vb]

@@ -11,8 +11,8 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -33,7 +33,7 @@ type Agents interface {
 	Stop(ctx context.Context, bucket, node string) error
 	// Renew replaces the agent of a bucket on a node that does not answer. All streams into the node end, and the new agent has
 	// none. Renew returns what the node had confirmed by then.
-	Renew(ctx context.Context, bucket, node string) (agent.Confirmed, error)
+	Renew(ctx context.Context, bucket, node string) (agentcmd.Confirmed, error)
 	// Heard reports whether a node that does not answer may still replicate, because others still hear from its engine.
 	Heard(node string) bool
 	// Dropped returns the time at which the agent of a node that could not be told to stop has dropped all work that it had not
@@ -51,7 +51,7 @@ type Agents interface {
 	// Newest returns when the newest change in a node's copies was made. The node has to open every file for that.
 	Newest(ctx context.Context, bucket, node string) (time.Time, error)
 	// Ask sends a command to an agent and returns the answer. It waits at least for limit.
-	Ask(ctx context.Context, limit time.Duration, bucket, node string, c agent.Command) (any, error)
+	Ask(ctx context.Context, limit time.Duration, bucket, node string, c agentcmd.Command) (any, error)
 }
 
 // Maps gives access to the documents of the buckets.
@@ -61,7 +61,7 @@ type Maps interface {
 	Claim(ctx context.Context, bucket string, epoch uint64) error
 	// Check returns an error if the map is older than what the nodes have. It is called once before anything is done, without
 	// copies, and then with the copies of each round.
-	Check(ctx context.Context, doc store.BucketDoc, copies map[string]agent.Copies) error
+	Check(ctx context.Context, doc store.BucketDoc, copies map[string]agentcmd.Copies) error
 	UpdateChains(ctx context.Context, bucket string, epoch uint64, changes ...store.ChainChange) error
 	UpdateClaimed(ctx context.Context, bucket string, epoch uint64, edit func(d *store.BucketDoc) error) (store.BucketDoc, error)
 	// Changed has the map sent to all nodes soon; Publish waits until that was tried.
@@ -104,7 +104,7 @@ type Result struct {
 // Failed is an operation that failed on some nodes.
 type Failed struct {
 	Doing string
-	Nodes session.Failed
+	Nodes engineconn.Failed
 }
 
 func (f *Failed) Error() string { return f.Doing + " failed: " + f.Nodes.Error() }
@@ -119,7 +119,7 @@ type run struct {
 	result Result
 
 	doc   store.BucketDoc
-	token agent.Token
+	token agentcmd.Token
 	// ready are the servers that serve the epoch.
 	ready []string
 	// unfenced are the nodes on which an abandoned takeover may still complete, by vbucket.
@@ -147,13 +147,13 @@ func (r *run) log(part string) *slog.Logger {
 }
 
 // each calls f for all nodes at once, and records where it failed.
-func each[T any](r *run, nodes []string, doing string, f func(node string) (T, error)) (map[string]T, session.Failed) {
-	values, failed := session.Each(nodes, f)
+func each[T any](r *run, nodes []string, doing string, f func(node string) (T, error)) (map[string]T, engineconn.Failed) {
+	values, failed := engineconn.Each(nodes, f)
 	r.note(doing, failed)
 	return values, failed
 }
 
-func (r *run) note(doing string, failed session.Failed) {
+func (r *run) note(doing string, failed engineconn.Failed) {
 	if len(failed) > 0 {
 		r.failed(&Failed{Doing: doing, Nodes: failed})
 	}
@@ -161,8 +161,8 @@ func (r *run) note(doing string, failed session.Failed) {
 
 // ask sends each node its command, and returns the nodes that carried it out.
 func (r *run) ask(
-	ctx context.Context, limit time.Duration, nodes []string, doing string, command func(node string) agent.Command,
-) (done []string, failed session.Failed) {
+	ctx context.Context, limit time.Duration, nodes []string, doing string, command func(node string) agentcmd.Command,
+) (done []string, failed engineconn.Failed) {
 	values, failed := each(r, nodes, doing, func(node string) (any, error) {
 		return r.Agents.Ask(ctx, limit, r.bucket, node, command(node))
 	})
@@ -178,12 +178,12 @@ func (r *run) claim(ctx context.Context, owner string) error {
 	if err := r.Maps.Claim(ctx, r.bucket, epoch); err != nil {
 		return err
 	}
-	r.result.Epoch, r.token = epoch, agent.Token{Epoch: epoch, Owner: owner}
+	r.result.Epoch, r.token = epoch, agentcmd.Token{Epoch: epoch, Owner: owner}
 	r.doc, err = r.Maps.Get(ctx, r.bucket)
 	return err
 }
 
-func (r *run) start(ctx context.Context, servers []string) session.Failed {
+func (r *run) start(ctx context.Context, servers []string) engineconn.Failed {
 	_, failed := each(r, servers, "starting", func(node string) (struct{}, error) {
 		return struct{}{}, r.Agents.Start(ctx, r.bucket, node)
 	})
@@ -193,8 +193,8 @@ func (r *run) start(ctx context.Context, servers []string) session.Failed {
 // prepare brings servers into the epoch. Where that fails, nothing is changed on the server, and vbuckets that depend on it are
 // left alone.
 func (r *run) prepare(ctx context.Context, servers []string) {
-	ready, failed := r.ask(ctx, r.Limits.Prepare, servers, "preparing", func(string) agent.Command {
-		return agent.Prepare{Epoch: r.token.Epoch}
+	ready, failed := r.ask(ctx, r.Limits.Prepare, servers, "preparing", func(string) agentcmd.Command {
+		return agentcmd.Prepare{Epoch: r.token.Epoch}
 	})
 	r.ready, r.unfenced = ready, map[uint16][]string{}
 	for _, node := range slices.Sorted(maps.Keys(failed)) {
@@ -208,12 +208,12 @@ func (r *run) prepare(ctx context.Context, servers []string) {
 }
 
 func (r *run) release(ctx context.Context) {
-	_, _ = r.ask(ctx, r.Limits.Prepare, r.ready, "releasing", func(string) agent.Command { return agent.Release{Token: r.token} })
+	_, _ = r.ask(ctx, r.Limits.Prepare, r.ready, "releasing", func(string) agentcmd.Command { return agentcmd.Release{Token: r.token} })
 }
 
 // commit writes the chains that the decisions change, and what their new actives may lack. It runs before any action, so that a
 // gap is on record before clients are let in to the copy.
-func (r *run) commit(ctx context.Context, decisions []Decision, answers map[string]agent.Copies) error {
+func (r *run) commit(ctx context.Context, decisions []Decision, answers map[string]agentcmd.Copies) error {
 	if err := r.settle(ctx, decisions, answers); err != nil {
 		return err
 	}

@@ -34,7 +34,7 @@ func uncompared(key string) change {
 	}
 }
 
-var noTerm = change{"rebalance/internal/remote/server/leadership.go", "case newer < 0:", "case newer < 0 && false:"}
+var noTerm = change{"rebalance/internal/remote/nodeagent/leadership.go", "case newer < 0:", "case newer < 0 && false:"}
 
 func TestMistakes(t *testing.T) {
 	for _, m := range []struct {

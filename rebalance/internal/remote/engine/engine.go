@@ -11,11 +11,11 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
 )
 
 // Caller sends a request to a node's agent and waits for the answer. Errors keep their types.
@@ -23,9 +23,12 @@ type Caller func(ctx context.Context, node, request, bucket string, args, answer
 
 // Handler handles one kind of request at the agent.
 type Handler struct {
-	// Changes means that it changes something, which only the leading manager may do.
+	// Changes means that only the leading manager may send the request. Its context ends when that manager's session ends or another
+	// manager takes over, but not with the connection: the same request may arrive again, and gets the same answer. The context of other
+	// requests also ends with the connection.
 	Changes bool
-	Do      func(ctx context.Context, bucket string, args json.RawMessage) (any, error)
+	// Do returns the answer, which is sent as JSON. Errors keep their types.
+	Do func(ctx context.Context, bucket string, args json.RawMessage) (any, error)
 }
 
 // Options configure an [Engine]. All are required.
@@ -37,7 +40,7 @@ type Options struct {
 	// Certificate means that the engine may authenticate the agent by its client certificate.
 	Certificate bool
 	// Dial opens the connections for requests.
-	Dial session.Dial
+	Dial engineconn.Dial
 	// Frozen is how long the engine may send nothing during a request before it counts as frozen.
 	Frozen time.Duration
 	Log    *slog.Logger
@@ -46,12 +49,12 @@ type Options struct {
 // Engine handles all managers' requests to the agent's engine.
 type Engine struct {
 	Options
-	connections *command.Pool
-	watched     command.Shelf[watched]
-	readers     command.Shelf[*reader]
+	connections *enginecmd.Pool
+	watched     enginecmd.Shelf[watched]
+	readers     enginecmd.Shelf[*reader]
 	pulse       pulse
 	// publishing must be taken to compare the engine's map with a new one and replace it.
-	publishing command.Turns
+	publishing enginecmd.Turns
 
 	life context.Context //nolint:containedctx // of all requests
 	end  context.CancelFunc
@@ -63,9 +66,9 @@ type Engine struct {
 func New(o Options) *Engine {
 	e := &Engine{
 		Options:     o,
-		connections: command.NewPool(func(bucket string) (session.KV, error) { return o.Dial(o.Node, bucket) }, true),
-		watched:     command.Shelf[watched]{Most: maxWatched, Discard: func(w watched) { _ = w.Close() }},
-		readers:     command.Shelf[*reader]{Most: maxReaders, Discard: func(r *reader) { r.end() }},
+		connections: enginecmd.NewPool(func(bucket string) (engineconn.KV, error) { return o.Dial(o.Node, bucket) }, true),
+		watched:     enginecmd.Shelf[watched]{Most: maxWatched, Discard: func(w watched) { _ = w.Close() }},
+		readers:     enginecmd.Shelf[*reader]{Most: maxReaders, Discard: func(r *reader) { r.end() }},
 	}
 	e.life, e.end = context.WithCancel(context.Background())
 	connect := health.Connector(func(string) (kv.Endpoint, bool) { return o.Endpoint(), true }, o.Frozen)
@@ -110,8 +113,8 @@ func (e *Engine) begin(ctx context.Context, limit time.Duration) (within context
 const longest = time.Hour
 
 // Do executes a command. An older map never replaces a newer one.
-func (e *Engine) Do(ctx context.Context, bucket string, runsAlone bool, do func(ctx context.Context, at command.Engine) error) error {
-	return e.connections.Do(ctx, bucket, runsAlone, func(ctx context.Context, at command.Engine) error {
+func (e *Engine) Do(ctx context.Context, bucket string, runsAlone bool, do func(ctx context.Context, at enginecmd.Engine) error) error {
+	return e.connections.Do(ctx, bucket, runsAlone, func(ctx context.Context, at enginecmd.Engine) error {
 		at.Publishing = &e.publishing
 		return do(ctx, at)
 	})
@@ -134,13 +137,13 @@ func (e *Engine) Handlers() map[string]Handler {
 		"documents":  Handle(e, false, e.documents),
 		"list_at":    Handle(e, false, e.listAt),
 	}
-	for _, k := range command.Kinds {
+	for _, k := range enginecmd.Kinds {
 		all[k.Name] = Handle(e, k.Changes, func(ctx context.Context, bucket string, o order[json.RawMessage]) (answer any, err error) {
 			do, err := k.Read(o.Command)
 			if err != nil {
 				return nil, malformed(err)
 			}
-			err = e.Do(ctx, bucket, k.RunsAlone, func(ctx context.Context, at command.Engine) (err error) {
+			err = e.Do(ctx, bucket, k.RunsAlone, func(ctx context.Context, at enginecmd.Engine) (err error) {
 				answer, err = do(ctx, at)
 				return err
 			})
@@ -176,6 +179,6 @@ func Errors() []errdata.Codec {
 		errdata.Sentinel("unknown_user", mgmt.ErrUnknownUser),
 		errdata.Sentinel("no_access", mgmt.ErrNoAccess),
 		errdata.Plain[*health.Trouble]("engine_trouble"),
-		errdata.Plain[*command.OldMapError]("old_map"),
+		errdata.Plain[*enginecmd.OldMapError]("old_map"),
 	}
 }

@@ -17,9 +17,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/errdata"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -51,7 +51,7 @@ func start(t *testing.T, o kvnode.Options) *beside {
 	b := &beside{node: node, waiting: make(chan struct{})}
 	b.engine = New(Options{
 		Node: "n1", Endpoint: b.endpoint, Frozen: 10 * time.Second, Log: slog.New(slog.DiscardHandler),
-		Dial: new(session.Connections).Dial(func(string) (func() kv.Endpoint, bool) { return b.endpoint, true }, nil),
+		Dial: new(engineconn.Connections).Dial(func(string) (func() kv.Endpoint, bool) { return b.endpoint, true }, nil),
 	})
 	t.Cleanup(func() { require.NoError(t, b.engine.Close()) })
 	require.NoError(t, b.direct(t, "").CreateBucket(t.Context(), "orders", "max_vbuckets=4"))
@@ -102,17 +102,17 @@ func (b *beside) call(ctx context.Context, node, request, bucket string, args, a
 	return json.Unmarshal(text, answer)
 }
 
-func (b *beside) direct(t *testing.T, bucket string) session.KV {
+func (b *beside) direct(t *testing.T, bucket string) engineconn.KV {
 	t.Helper()
-	server := session.New(b.endpoint, bucket, nil)
+	server := engineconn.New(b.endpoint, bucket, nil)
 	t.Cleanup(func() { require.NoError(t, server.Close()) })
 	return server
 }
 
 // ask returns what sends a command, and returns its answer.
-func ask[R any](c command.Command[R]) func(ctx context.Context, send command.Send) (any, error) {
-	return func(ctx context.Context, send command.Send) (any, error) {
-		return command.Ask(ctx, send, 0, "n1", "orders", c)
+func ask[R any](c enginecmd.Command[R]) func(ctx context.Context, send enginecmd.Send) (any, error) {
+	return func(ctx context.Context, send enginecmd.Send) (any, error) {
+		return enginecmd.Ask(ctx, send, 0, "n1", "orders", c)
 	}
 }
 
@@ -122,30 +122,30 @@ func TestEnginesAnswerTheSameThroughTheirAgents(t *testing.T) {
 	require.NoError(t, b.direct(t, "orders").SetVBucket(t.Context(), 1, mcbp.VBucketActive, [][]string{{"n1", ""}}))
 	manifest, err := kv.ParseManifest([]byte(`{"uid":"5","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0"}]}]}`))
 	require.NoError(t, err)
-	directly := command.NewEngines(func(_, bucket string) (session.KV, error) { return session.New(b.endpoint, bucket, nil), nil }, func(string) string { return "" })
+	directly := enginecmd.NewEngines(func(_, bucket string) (engineconn.KV, error) { return engineconn.New(b.endpoint, bucket, nil), nil }, func(string) string { return "" })
 	defer directly.Close()
 	asked := map[string]bool{}
-	for _, c := range []func(ctx context.Context, send command.Send) (any, error){
-		ask(command.ReadStats{Group: "vbucket"}), ask(command.ReadStats{Group: "no such group"}),
-		ask(command.ReadCopies{}), ask(command.ReadCopies{Items: true}), ask(command.ReadCopy{VB: 1}), ask(command.ReadCopy{VB: 2}),
-		ask(command.ReadPosition{VB: 1}), ask(command.ReadPosition{VB: 2}), ask(command.ReadFiles{}),
-		ask(command.ReadFeatures{Want: []mcbp.Feature{mcbp.FeatureCollections, 0x7fff}}),
-		ask(command.Publish{Bucket: "orders", Epoch: 1, Revision: 7, Config: []byte(`{"rev":7,"revEpoch":1}`)}), ask(command.ReadMap{}),
-		ask(command.ReadGuest{Bucket: "orders"}), ask(command.ReadGuest{Bucket: "none"}),
-		ask(command.SetManifest{Manifest: manifest}), ask(command.ReadManifest{Active: new(uint16(1))}),
-		ask(command.Create{Bucket: "orders"}), ask(command.SetQuota{Bytes: 200 << 20}), ask(command.Compact{VB: 1, Purge: time.Unix(1, 0)}),
-		ask(command.Admit{}), ask(command.Admit{Own: []uint16{2}}), ask(command.Look{}), ask(command.Reach{}),
-		ask(command.Demote{VBuckets: []uint16{3}}), ask(command.Survey{}),
-		func(ctx context.Context, send command.Send) (any, error) {
-			if err := command.Tell(ctx, send, 0, "n1", "orders", command.Admit{}); err != nil {
+	for _, c := range []func(ctx context.Context, send enginecmd.Send) (any, error){
+		ask(enginecmd.ReadStats{Group: "vbucket"}), ask(enginecmd.ReadStats{Group: "no such group"}),
+		ask(enginecmd.ReadCopies{}), ask(enginecmd.ReadCopies{Items: true}), ask(enginecmd.ReadCopy{VB: 1}), ask(enginecmd.ReadCopy{VB: 2}),
+		ask(enginecmd.ReadPosition{VB: 1}), ask(enginecmd.ReadPosition{VB: 2}), ask(enginecmd.ReadFiles{}),
+		ask(enginecmd.ReadFeatures{Want: []mcbp.Feature{mcbp.FeatureCollections, 0x7fff}}),
+		ask(enginecmd.Publish{Bucket: "orders", Epoch: 1, Revision: 7, Config: []byte(`{"rev":7,"revEpoch":1}`)}), ask(enginecmd.ReadMap{}),
+		ask(enginecmd.ReadGuest{Bucket: "orders"}), ask(enginecmd.ReadGuest{Bucket: "none"}),
+		ask(enginecmd.SetManifest{Manifest: manifest}), ask(enginecmd.ReadManifest{Active: new(uint16(1))}),
+		ask(enginecmd.Create{Bucket: "orders"}), ask(enginecmd.SetQuota{Bytes: 200 << 20}), ask(enginecmd.Compact{VB: 1, Purge: time.Unix(1, 0)}),
+		ask(enginecmd.Admit{}), ask(enginecmd.Admit{Own: []uint16{2}}), ask(enginecmd.Look{}), ask(enginecmd.Reach{}),
+		ask(enginecmd.Demote{VBuckets: []uint16{3}}), ask(enginecmd.Survey{}),
+		func(ctx context.Context, send enginecmd.Send) (any, error) {
+			if err := enginecmd.Tell(ctx, send, 0, "n1", "orders", enginecmd.Admit{}); err != nil {
 				return nil, err
 			}
-			return ask(command.Shut{})(ctx, send)
+			return ask(enginecmd.Shut{})(ctx, send)
 		},
-		ask(command.Shut{}), ask(command.Look{}), ask(command.Erase{Bucket: "orders"}), ask(command.DeleteEmpty{Bucket: "orders"}),
+		ask(enginecmd.Shut{}), ask(enginecmd.Look{}), ask(enginecmd.Erase{Bucket: "orders"}), ask(enginecmd.DeleteEmpty{Bucket: "orders"}),
 	} {
 		name := ""
-		got, err := c(t.Context(), func(ctx context.Context, node, bucket string, o command.Order) error {
+		got, err := c(t.Context(), func(ctx context.Context, node, bucket string, o enginecmd.Order) error {
 			name, asked[o.Name] = o.Name, true
 			return Send(b.call)(ctx, node, bucket, o)
 		})
@@ -154,7 +154,7 @@ func TestEnginesAnswerTheSameThroughTheirAgents(t *testing.T) {
 		assert.Equal(t, fmt.Sprint(wantErr), fmt.Sprint(err), name)
 		assert.Equal(t, errors.As(wantErr, new(*kv.StatusError)), errors.As(err, new(*kv.StatusError)), name)
 	}
-	for _, kind := range command.Kinds {
+	for _, kind := range enginecmd.Kinds {
 		assert.True(t, asked[kind.Name], kind.Name)
 	}
 }
@@ -164,21 +164,21 @@ func TestAnOlderMapReplacesNoNewerOne(t *testing.T) {
 	ctx, send := t.Context(), Send(b.call)
 	publish := func(epoch, revision int64) error {
 		text := fmt.Appendf(nil, `{"rev":%d,"nodes":[{"rev":90}],"revEpoch":%d}`, revision, epoch)
-		return command.Tell(ctx, send, 0, "n1", "orders", command.Publish{Bucket: "orders", Epoch: epoch, Revision: revision, Config: text})
+		return enginecmd.Tell(ctx, send, 0, "n1", "orders", enginecmd.Publish{Bucket: "orders", Epoch: epoch, Revision: revision, Config: text})
 	}
 	require.NoError(t, publish(2, 7))
 	require.NoError(t, publish(2, 7), "the same again")
-	var old *command.OldMapError
+	var old *enginecmd.OldMapError
 	require.ErrorAs(t, publish(2, 6), &old)
-	assert.Equal(t, &command.OldMapError{Bucket: "orders", Epoch: 2, Revision: 6, HasEpoch: 2, HasRevision: 7}, old)
+	assert.Equal(t, &enginecmd.OldMapError{Bucket: "orders", Epoch: 2, Revision: 6, HasEpoch: 2, HasRevision: 7}, old)
 	require.ErrorAs(t, publish(1, 90), &old)
-	config, err := command.Ask(ctx, send, 0, "n1", "orders", command.ReadMap{})
+	config, err := enginecmd.Ask(ctx, send, 0, "n1", "orders", enginecmd.ReadMap{})
 	require.NoError(t, err)
 	assert.JSONEq(t, `{"rev":7,"nodes":[{"rev":90}],"revEpoch":2}`, string(config))
 	require.NoError(t, publish(3, 1))
 
-	list := command.Publish{Epoch: 1, Revision: 1, Config: []byte(`{"rev":1,"revEpoch":1}`)}
-	require.NoError(t, command.Tell(ctx, send, 0, "n1", "", list), "the list of nodes has a revision of its own")
+	list := enginecmd.Publish{Epoch: 1, Revision: 1, Config: []byte(`{"rev":1,"revEpoch":1}`)}
+	require.NoError(t, enginecmd.Tell(ctx, send, 0, "n1", "", list), "the list of nodes has a revision of its own")
 }
 
 func (b *beside) line(t *testing.T) *Line {
@@ -215,14 +215,14 @@ func TestNobodyTakesClientsForAdmittedThatAnotherHasShutOut(t *testing.T) {
 	b := start(t, kvnode.Options{})
 	ctx, send := t.Context(), Send(b.call)
 	admits := func() bool {
-		is, err := command.Ask(ctx, send, 0, "n1", "orders", command.Look{})
+		is, err := enginecmd.Ask(ctx, send, 0, "n1", "orders", enginecmd.Look{})
 		require.NoError(t, err)
 		return is.Admits
 	}
-	require.NoError(t, command.Tell(ctx, send, 0, "n1", "orders", command.Admit{}))
+	require.NoError(t, enginecmd.Tell(ctx, send, 0, "n1", "orders", enginecmd.Admit{}))
 	assert.True(t, admits())
-	err := b.engine.Do(ctx, "orders", false, func(ctx context.Context, _ command.Engine) error { // which keeps the connection that remembers it
-		_, err := command.Ask(ctx, send, 0, "n1", "orders", command.Shut{})
+	err := b.engine.Do(ctx, "orders", false, func(ctx context.Context, _ enginecmd.Engine) error { // which keeps the connection that remembers it
+		_, err := enginecmd.Ask(ctx, send, 0, "n1", "orders", enginecmd.Shut{})
 		return err
 	})
 	require.NoError(t, err)
@@ -230,7 +230,7 @@ func TestNobodyTakesClientsForAdmittedThatAnotherHasShutOut(t *testing.T) {
 }
 
 // refusing is a connection to an engine that refuses the login.
-type refusing struct{ session.KV }
+type refusing struct{ engineconn.KV }
 
 func (refusing) Connected(context.Context) (<-chan struct{}, error) {
 	return nil, &kv.ConnectError{Step: kv.StepSASL, Err: mcbp.StatusAuthError}
@@ -244,7 +244,7 @@ func (refusing) Close() error { return nil }
 // A connection that could not be made waits before it tries again. So it must not be replaced by one that does not know.
 func TestAnEngineThatRefusesIsLeftInPeaceForAWhile(t *testing.T) {
 	dialled := 0
-	b := &beside{engine: New(Options{Frozen: time.Minute, Dial: func(string, string) (session.KV, error) {
+	b := &beside{engine: New(Options{Frozen: time.Minute, Dial: func(string, string) (engineconn.KV, error) {
 		dialled++
 		return refusing{}, nil
 	}})}
@@ -253,7 +253,7 @@ func TestAnEngineThatRefusesIsLeftInPeaceForAWhile(t *testing.T) {
 	for range 5 {
 		_, err := line.Connected(t.Context())
 		require.ErrorIs(t, err, mcbp.StatusAuthError)
-		_, err = command.Ask(t.Context(), Send(b.call), 0, "n1", "orders", command.ReadCopies{})
+		_, err = enginecmd.Ask(t.Context(), Send(b.call), 0, "n1", "orders", enginecmd.ReadCopies{})
 		require.ErrorIs(t, err, mcbp.StatusAuthError)
 	}
 	assert.Equal(t, 1, dialled)
@@ -280,17 +280,17 @@ func TestTheAgentGivesUpBeforeTheManager(t *testing.T) {
 		asked = args.(order[any])
 		return nil
 	})
-	require.NoError(t, command.Tell(t.Context(), send, time.Minute, "n1", "orders", command.SetQuota{Bytes: 1}))
+	require.NoError(t, enginecmd.Tell(t.Context(), send, time.Minute, "n1", "orders", enginecmd.SetQuota{Bytes: 1}))
 	assert.Positive(t, asked.Limit())
 	assert.Less(t, asked.Limit(), time.Minute-answerTime+time.Second)
-	require.NoError(t, command.Tell(t.Context(), send, 0, "n1", "orders", command.SetQuota{Bytes: 1}))
+	require.NoError(t, enginecmd.Tell(t.Context(), send, 0, "n1", "orders", enginecmd.SetQuota{Bytes: 1}))
 	assert.Zero(t, asked.Limit())
 }
 
 func TestAnEngineThatIsClosedAnswersNobody(t *testing.T) {
 	b := start(t, kvnode.Options{})
 	require.NoError(t, b.engine.Close())
-	require.ErrorIs(t, command.Tell(t.Context(), Send(b.call), 0, "n1", "orders", command.Reach{}), kv.ErrClosed)
+	require.ErrorIs(t, enginecmd.Tell(t.Context(), Send(b.call), 0, "n1", "orders", enginecmd.Reach{}), kv.ErrClosed)
 }
 
 func TestMalformedRequestsAreRefused(t *testing.T) {

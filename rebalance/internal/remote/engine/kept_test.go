@@ -4,7 +4,7 @@ import (
 	"encoding/json"
 	"testing"
 
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire/wiretest"
 )
@@ -19,6 +19,6 @@ func TestWhatWasSaidAboutEnginesIsUnderstood(t *testing.T) {
 		wiretest.Of("page", page{}),
 		wiretest.Of("usage", map[string]health.Usage{}),
 		wiretest.Of("engine_trouble", health.Trouble{}),
-		wiretest.Of("old_map", command.OldMapError{}),
+		wiretest.Of("old_map", enginecmd.OldMapError{}),
 	})
 }

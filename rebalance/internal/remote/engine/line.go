@@ -8,7 +8,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 )
 
-// Line is a [command.Line] through a node's agent. Its methods may be called from any goroutine.
+// Line is a [enginecmd.Line] through a node's agent. Its methods may be called from any goroutine.
 type Line struct {
 	call         Caller
 	node, bucket string

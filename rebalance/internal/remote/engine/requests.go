@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 )
 
 // order is a command in a request to an agent, encoded or not.
@@ -19,8 +19,8 @@ type order[C any] struct {
 func (o order[C]) Limit() time.Duration { return time.Duration(o.LimitMS) * time.Millisecond }
 
 // Send returns a function that sends commands to engines through their agents.
-func Send(call Caller) command.Send {
-	return func(ctx context.Context, node, bucket string, o command.Order) error {
+func Send(call Caller) enginecmd.Send {
+	return func(ctx context.Context, node, bucket string, o enginecmd.Order) error {
 		return call(ctx, node, o.Name, bucket, order[any]{LimitOf(ctx), o.Command}, o.Answer)
 	}
 }
@@ -48,7 +48,7 @@ const maxWatched = 1024
 
 // watched is such a connection.
 type watched struct {
-	session.KV
+	engineconn.KV
 	lost <-chan struct{}
 }
 

@@ -9,28 +9,28 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
 )
 
 // Send returns a function that sends commands to agents. If an agent of the last release does not know the command, it is executed here,
 // with single requests.
-func Send(call engine.Caller) command.Send {
+func Send(call engine.Caller) enginecmd.Send {
 	send := engine.Send(call)
-	return func(ctx context.Context, node, bucket string, o command.Order) error {
+	return func(ctx context.Context, node, bucket string, o enginecmd.Order) error {
 		err := send(ctx, node, bucket, o)
 		if !errors.As(err, new(*wire.UnknownRequest)) {
 			return err
 		}
-		return o.Do(ctx, command.Engine{
-			KV: connection{call, node, bucket}, Server: func() (session.KV, error) { return connection{call, node, ""}, nil },
+		return o.Do(ctx, enginecmd.Engine{
+			KV: connection{call, node, bucket}, Server: func() (engineconn.KV, error) { return connection{call, node, ""}, nil },
 		})
 	}
 }
 
-// connection implements [session.KV] with requests to a node's agent, which keeps the real connections.
+// connection implements [engineconn.KV] with requests to a node's agent, which keeps the real connections.
 type connection struct {
 	call         engine.Caller
 	node, bucket string

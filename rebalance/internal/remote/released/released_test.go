@@ -17,12 +17,12 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire/wiretest"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -41,7 +41,7 @@ func start(t *testing.T) (func() kv.Endpoint, engine.Caller) {
 	endpoint := func() kv.Endpoint { return kv.Endpoint{Node: "n1", Addr: node.Addr()} }
 	beside := engine.New(engine.Options{
 		Node: "n1", Endpoint: endpoint, Frozen: 10 * time.Second, Log: slog.New(slog.DiscardHandler),
-		Dial: func(_, bucket string) (session.KV, error) { return session.New(endpoint, bucket, nil), nil },
+		Dial: func(_, bucket string) (engineconn.KV, error) { return engineconn.New(endpoint, bucket, nil), nil },
 	})
 	t.Cleanup(func() { require.NoError(t, beside.Close()) })
 	handlers := Requests(beside)
@@ -73,69 +73,69 @@ func start(t *testing.T) (func() kv.Endpoint, engine.Caller) {
 // Whatever a manager asks an engine, the answer is the same through the agent as over a connection of its own.
 func TestEnginesAnswerTheSameThroughTheirAgents(t *testing.T) {
 	endpoint, call := start(t)
-	direct, through := session.New(endpoint, "orders", nil), connection{call, "n1", "orders"}
+	direct, through := engineconn.New(endpoint, "orders", nil), connection{call, "n1", "orders"}
 	defer func() { require.NoError(t, direct.Close()) }()
 	nothing := func(err error) (any, error) { return nil, err }
 	type request struct {
 		method string
-		do     func(ctx context.Context, s session.KV) (any, error)
+		do     func(ctx context.Context, s engineconn.KV) (any, error)
 	}
 	calls := []request{
-		{"SetVBucket", func(ctx context.Context, s session.KV) (any, error) {
+		{"SetVBucket", func(ctx context.Context, s engineconn.KV) (any, error) {
 			return nothing(s.SetVBucket(ctx, 1, mcbp.VBucketActive, [][]string{{"n1", ""}}))
 		}},
-		{"VBucketState", func(ctx context.Context, s session.KV) (any, error) { return s.VBucketState(ctx, 1) }},
-		{"VBucketState", func(ctx context.Context, s session.KV) (any, error) { return s.VBucketState(ctx, 9) }},
-		{"VBuckets", func(ctx context.Context, s session.KV) (any, error) { return s.VBuckets(ctx) }},
-		{"VBucketStates", func(ctx context.Context, s session.KV) (any, error) { return s.VBucketStates(ctx) }},
-		{"VBucketSeqno", func(ctx context.Context, s session.KV) (any, error) { return s.VBucketSeqno(ctx, 1) }},
-		{"VBucketSeqno", func(ctx context.Context, s session.KV) (any, error) { return s.VBucketSeqno(ctx, 2) }},
-		{"SeqnoPersistence", func(ctx context.Context, s session.KV) (any, error) { return nothing(s.SeqnoPersistence(ctx, 1, 0)) }},
-		{"TakeoverEstimate", func(ctx context.Context, s session.KV) (any, error) { return s.TakeoverEstimate(ctx, 1, "nobody") }},
-		{"FailoverLog", func(ctx context.Context, s session.KV) (any, error) { return s.FailoverLog(ctx, 1) }},
-		{"Stats", func(ctx context.Context, s session.KV) (any, error) {
+		{"VBucketState", func(ctx context.Context, s engineconn.KV) (any, error) { return s.VBucketState(ctx, 1) }},
+		{"VBucketState", func(ctx context.Context, s engineconn.KV) (any, error) { return s.VBucketState(ctx, 9) }},
+		{"VBuckets", func(ctx context.Context, s engineconn.KV) (any, error) { return s.VBuckets(ctx) }},
+		{"VBucketStates", func(ctx context.Context, s engineconn.KV) (any, error) { return s.VBucketStates(ctx) }},
+		{"VBucketSeqno", func(ctx context.Context, s engineconn.KV) (any, error) { return s.VBucketSeqno(ctx, 1) }},
+		{"VBucketSeqno", func(ctx context.Context, s engineconn.KV) (any, error) { return s.VBucketSeqno(ctx, 2) }},
+		{"SeqnoPersistence", func(ctx context.Context, s engineconn.KV) (any, error) { return nothing(s.SeqnoPersistence(ctx, 1, 0)) }},
+		{"TakeoverEstimate", func(ctx context.Context, s engineconn.KV) (any, error) { return s.TakeoverEstimate(ctx, 1, "nobody") }},
+		{"FailoverLog", func(ctx context.Context, s engineconn.KV) (any, error) { return s.FailoverLog(ctx, 1) }},
+		{"Stats", func(ctx context.Context, s engineconn.KV) (any, error) {
 			var all []string
 			err := s.Stats(ctx, "vbucket", func(key, value string) { all = append(all, key+"="+value) })
 			return all, err
 		}},
-		{"Stats", func(ctx context.Context, s session.KV) (any, error) {
+		{"Stats", func(ctx context.Context, s engineconn.KV) (any, error) {
 			return nothing(s.Stats(ctx, "no such group", func(string, string) {}))
 		}},
-		{"CreateBucket", func(ctx context.Context, s session.KV) (any, error) {
+		{"CreateBucket", func(ctx context.Context, s engineconn.KV) (any, error) {
 			return nothing(s.CreateBucket(ctx, "orders", ""))
 		}},
-		{"DeleteBucket", func(ctx context.Context, s session.KV) (any, error) { return nothing(s.DeleteBucket(ctx, "none")) }},
-		{"SetQuota", func(ctx context.Context, s session.KV) (any, error) { return nothing(s.SetQuota(ctx, 200<<20)) }},
-		{"BucketState", func(ctx context.Context, s session.KV) (any, error) { return s.BucketState(ctx, "orders") }},
-		{"BucketState", func(ctx context.Context, s session.KV) (any, error) { return s.BucketState(ctx, "none") }},
-		{"Warm", func(ctx context.Context, s session.KV) (any, error) { return s.Warm(ctx) }},
-		{"EnableTraffic", func(ctx context.Context, s session.KV) (any, error) { return nothing(s.EnableTraffic(ctx)) }},
-		{"Admits", func(ctx context.Context, s session.KV) (any, error) { return s.Admits(ctx) }},
-		{"DisableTraffic", func(ctx context.Context, s session.KV) (any, error) { return nothing(s.DisableTraffic(ctx)) }},
-		{"Admits", func(ctx context.Context, s session.KV) (any, error) { return s.Admits(ctx) }},
-		{"SetClusterConfig", func(ctx context.Context, s session.KV) (any, error) {
+		{"DeleteBucket", func(ctx context.Context, s engineconn.KV) (any, error) { return nothing(s.DeleteBucket(ctx, "none")) }},
+		{"SetQuota", func(ctx context.Context, s engineconn.KV) (any, error) { return nothing(s.SetQuota(ctx, 200<<20)) }},
+		{"BucketState", func(ctx context.Context, s engineconn.KV) (any, error) { return s.BucketState(ctx, "orders") }},
+		{"BucketState", func(ctx context.Context, s engineconn.KV) (any, error) { return s.BucketState(ctx, "none") }},
+		{"Warm", func(ctx context.Context, s engineconn.KV) (any, error) { return s.Warm(ctx) }},
+		{"EnableTraffic", func(ctx context.Context, s engineconn.KV) (any, error) { return nothing(s.EnableTraffic(ctx)) }},
+		{"Admits", func(ctx context.Context, s engineconn.KV) (any, error) { return s.Admits(ctx) }},
+		{"DisableTraffic", func(ctx context.Context, s engineconn.KV) (any, error) { return nothing(s.DisableTraffic(ctx)) }},
+		{"Admits", func(ctx context.Context, s engineconn.KV) (any, error) { return s.Admits(ctx) }},
+		{"SetClusterConfig", func(ctx context.Context, s engineconn.KV) (any, error) {
 			return nothing(s.SetClusterConfig(ctx, "orders", 1, 7, []byte(`{"rev":7,"revEpoch":1}`)))
 		}},
-		{"ClusterConfig", func(ctx context.Context, s session.KV) (any, error) { return s.ClusterConfig(ctx) }},
-		{"Features", func(ctx context.Context, s session.KV) (any, error) {
+		{"ClusterConfig", func(ctx context.Context, s engineconn.KV) (any, error) { return s.ClusterConfig(ctx) }},
+		{"Features", func(ctx context.Context, s engineconn.KV) (any, error) {
 			return s.Features(ctx, []mcbp.Feature{mcbp.FeatureCollections, 0x7fff})
 		}},
-		{"VBucketFiles", func(ctx context.Context, s session.KV) (any, error) { return s.VBucketFiles(ctx) }},
-		{"FileSize", func(ctx context.Context, s session.KV) (any, error) { return s.FileSize(ctx, 1) }},
-		{"Compact", func(ctx context.Context, s session.KV) (any, error) {
+		{"VBucketFiles", func(ctx context.Context, s engineconn.KV) (any, error) { return s.VBucketFiles(ctx) }},
+		{"FileSize", func(ctx context.Context, s engineconn.KV) (any, error) { return s.FileSize(ctx, 1) }},
+		{"Compact", func(ctx context.Context, s engineconn.KV) (any, error) {
 			return nothing(s.Compact(ctx, 1, time.Unix(1, 0)))
 		}},
-		{"Manifest", func(ctx context.Context, s session.KV) (any, error) { return s.Manifest(ctx) }},
-		{"SetManifest", func(ctx context.Context, s session.KV) (any, error) {
+		{"Manifest", func(ctx context.Context, s engineconn.KV) (any, error) { return s.Manifest(ctx) }},
+		{"SetManifest", func(ctx context.Context, s engineconn.KV) (any, error) {
 			m, err := kv.ParseManifest([]byte(`{"uid":"5","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0"}]}]}`))
 			require.NoError(t, err)
 			return nothing(s.SetManifest(ctx, m))
 		}},
-		{"Connected", func(ctx context.Context, s session.KV) (any, error) {
+		{"Connected", func(ctx context.Context, s engineconn.KV) (any, error) {
 			_, err := s.Connected(ctx)
 			return nothing(err)
 		}},
-		{"DeleteVBucket", func(ctx context.Context, s session.KV) (any, error) {
+		{"DeleteVBucket", func(ctx context.Context, s engineconn.KV) (any, error) {
 			return nothing(errors.Join(s.SetVBucket(ctx, 1, mcbp.VBucketDead, nil), s.DeleteVBucket(ctx, 1)))
 		}},
 	}
@@ -148,20 +148,20 @@ func TestEnginesAnswerTheSameThroughTheirAgents(t *testing.T) {
 		assert.Equal(t, fmt.Sprint(wantErr), fmt.Sprint(err), c.method)
 		assert.Equal(t, errors.As(wantErr, new(*kv.StatusError)), errors.As(err, new(*kv.StatusError)), c.method)
 	}
-	for i := range reflect.TypeFor[session.KV]().NumMethod() {
-		assert.Contains(t, tried, reflect.TypeFor[session.KV]().Method(i).Name)
+	for i := range reflect.TypeFor[engineconn.KV]().NumMethod() {
+		assert.Contains(t, tried, reflect.TypeFor[engineconn.KV]().Method(i).Name)
 	}
 }
 
 func TestAgentsThatKnowNoCommandsAreAskedForOneThingAfterAnother(t *testing.T) {
 	_, call := start(t)
-	is, err := command.CreateBucket(t.Context(), Send(call), "n1", command.Create{Bucket: "orders"})
+	is, err := enginecmd.CreateBucket(t.Context(), Send(call), "n1", enginecmd.Create{Bucket: "orders"})
 	require.NoError(t, err)
-	assert.Equal(t, command.Created{Found: true, VBuckets: 4}, is)
-	publish := command.Publish{Bucket: "orders", Epoch: 2, Revision: 7, Config: []byte(`{"rev":7,"revEpoch":2}`)}
-	require.NoError(t, command.Tell(t.Context(), Send(call), 0, "n1", "orders", publish))
+	assert.Equal(t, enginecmd.Created{Found: true, VBuckets: 4}, is)
+	publish := enginecmd.Publish{Bucket: "orders", Epoch: 2, Revision: 7, Config: []byte(`{"rev":7,"revEpoch":2}`)}
+	require.NoError(t, enginecmd.Tell(t.Context(), Send(call), 0, "n1", "orders", publish))
 	publish.Epoch = 1
-	require.ErrorAs(t, command.Tell(t.Context(), Send(call), 0, "n1", "orders", publish), new(*command.OldMapError))
+	require.ErrorAs(t, enginecmd.Tell(t.Context(), Send(call), 0, "n1", "orders", publish), new(*enginecmd.OldMapError))
 }
 
 func TestMalformedRequestsAreRefused(t *testing.T) {

@@ -7,9 +7,9 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentd/command"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
-	"github.com/shearpin/shearpin/rebalance/internal/session"
 )
 
 // question has the arguments of all requests. Each kind uses some of them.
@@ -38,8 +38,8 @@ var errIncomplete = errors.New("malformed request: an argument is missing")
 func Requests(e *engine.Engine) map[string]engine.Handler {
 	all := map[string]engine.Handler{
 		"publish": engine.Handle(e, true, func(ctx context.Context, bucket string, q question) (any, error) {
-			c := command.Publish{Bucket: q.Name, Guest: bucket != q.Name, Epoch: q.Epoch, Revision: q.Revision, Config: q.Config}
-			return nil, e.Do(ctx, q.Name, false, func(ctx context.Context, at command.Engine) error {
+			c := enginecmd.Publish{Bucket: q.Name, Guest: bucket != q.Name, Epoch: q.Epoch, Revision: q.Revision, Config: q.Config}
+			return nil, e.Do(ctx, q.Name, false, func(ctx context.Context, at enginecmd.Engine) error {
 				_, err := c.Do(ctx, at)
 				return err
 			})
@@ -47,7 +47,7 @@ func Requests(e *engine.Engine) map[string]engine.Handler {
 	}
 	for name, r := range requests {
 		all[name] = engine.Handle(e, r.changes, func(ctx context.Context, bucket string, q question) (answer any, err error) {
-			err = e.Do(ctx, bucket, false, func(ctx context.Context, at command.Engine) (err error) {
+			err = e.Do(ctx, bucket, false, func(ctx context.Context, at enginecmd.Engine) (err error) {
 				answer, err = r.do(ctx, at, q)
 				return err
 			})
@@ -60,59 +60,63 @@ func Requests(e *engine.Engine) map[string]engine.Handler {
 // request is a kind of request that needs only one connection to the engine.
 type request struct {
 	changes bool
-	do      func(ctx context.Context, server session.KV, q question) (any, error)
+	do      func(ctx context.Context, server engineconn.KV, q question) (any, error)
 }
 
 // stat is one statistic: its name and its value.
 type stat [2]string
 
-// requests are named after the methods of [session.KV].
+// requests are named after the methods of [engineconn.KV].
 var requests = map[string]request{
-	"set_vbucket": {true, func(ctx context.Context, s session.KV, q question) (any, error) {
+	"set_vbucket": {true, func(ctx context.Context, s engineconn.KV, q question) (any, error) {
 		return nil, s.SetVBucket(ctx, q.VB, q.State, q.Topology)
 	}},
-	"vbucket_state": {false, func(ctx context.Context, s session.KV, q question) (any, error) { return s.VBucketState(ctx, q.VB) }},
-	"delete_vbucket": {true, func(ctx context.Context, s session.KV, q question) (any, error) {
+	"vbucket_state": {false, func(ctx context.Context, s engineconn.KV, q question) (any, error) { return s.VBucketState(ctx, q.VB) }},
+	"delete_vbucket": {true, func(ctx context.Context, s engineconn.KV, q question) (any, error) {
 		return nil, s.DeleteVBucket(ctx, q.VB)
 	}},
-	"vbuckets":       {false, func(ctx context.Context, s session.KV, _ question) (any, error) { return s.VBuckets(ctx) }},
-	"vbucket_states": {false, func(ctx context.Context, s session.KV, _ question) (any, error) { return s.VBucketStates(ctx) }},
-	"vbucket_seqno":  {false, func(ctx context.Context, s session.KV, q question) (any, error) { return s.VBucketSeqno(ctx, q.VB) }},
-	"seqno_persistence": {false, func(ctx context.Context, s session.KV, q question) (any, error) {
+	"vbuckets":       {false, func(ctx context.Context, s engineconn.KV, _ question) (any, error) { return s.VBuckets(ctx) }},
+	"vbucket_states": {false, func(ctx context.Context, s engineconn.KV, _ question) (any, error) { return s.VBucketStates(ctx) }},
+	"vbucket_seqno":  {false, func(ctx context.Context, s engineconn.KV, q question) (any, error) { return s.VBucketSeqno(ctx, q.VB) }},
+	"seqno_persistence": {false, func(ctx context.Context, s engineconn.KV, q question) (any, error) {
 		return nil, s.SeqnoPersistence(ctx, q.VB, q.Seqno)
 	}},
-	"takeover_estimate": {false, func(ctx context.Context, s session.KV, q question) (any, error) {
+	"takeover_estimate": {false, func(ctx context.Context, s engineconn.KV, q question) (any, error) {
 		return s.TakeoverEstimate(ctx, q.VB, q.Name)
 	}},
-	"stats": {false, func(ctx context.Context, s session.KV, q question) (any, error) {
+	"stats": {false, func(ctx context.Context, s engineconn.KV, q question) (any, error) {
 		var all []stat
 		err := s.Stats(ctx, q.Name, func(key, value string) { all = append(all, stat{key, value}) })
 		return all, err
 	}},
-	"failover_log": {false, func(ctx context.Context, s session.KV, q question) (any, error) { return s.FailoverLog(ctx, q.VB) }},
+	"failover_log": {false, func(ctx context.Context, s engineconn.KV, q question) (any, error) { return s.FailoverLog(ctx, q.VB) }},
 
-	"create_bucket": {true, func(ctx context.Context, s session.KV, q question) (any, error) {
+	"create_bucket": {true, func(ctx context.Context, s engineconn.KV, q question) (any, error) {
 		return nil, s.CreateBucket(ctx, q.Name, string(q.Config))
 	}},
-	"delete_bucket": {true, func(ctx context.Context, s session.KV, q question) (any, error) {
+	"delete_bucket": {true, func(ctx context.Context, s engineconn.KV, q question) (any, error) {
 		return nil, s.DeleteBucket(ctx, q.Name)
 	}},
-	"set_quota":       {true, func(ctx context.Context, s session.KV, q question) (any, error) { return nil, s.SetQuota(ctx, q.Bytes) }},
-	"bucket_state":    {false, func(ctx context.Context, s session.KV, q question) (any, error) { return s.BucketState(ctx, q.Name) }},
-	"warm":            {false, func(ctx context.Context, s session.KV, _ question) (any, error) { return s.Warm(ctx) }},
-	"enable_traffic":  {true, func(ctx context.Context, s session.KV, _ question) (any, error) { return nil, s.EnableTraffic(ctx) }},
-	"disable_traffic": {true, func(ctx context.Context, s session.KV, _ question) (any, error) { return nil, s.DisableTraffic(ctx) }},
-	"admits":          {false, func(ctx context.Context, s session.KV, _ question) (any, error) { return s.Admits(ctx) }},
-	"cluster_config":  {false, func(ctx context.Context, s session.KV, _ question) (any, error) { return s.ClusterConfig(ctx) }},
-	"features":        {false, func(ctx context.Context, s session.KV, q question) (any, error) { return s.Features(ctx, q.Features) }},
+	"set_quota": {true, func(ctx context.Context, s engineconn.KV, q question) (any, error) {
+		return nil, s.SetQuota(ctx, q.Bytes)
+	}},
+	"bucket_state":    {false, func(ctx context.Context, s engineconn.KV, q question) (any, error) { return s.BucketState(ctx, q.Name) }},
+	"warm":            {false, func(ctx context.Context, s engineconn.KV, _ question) (any, error) { return s.Warm(ctx) }},
+	"enable_traffic":  {true, func(ctx context.Context, s engineconn.KV, _ question) (any, error) { return nil, s.EnableTraffic(ctx) }},
+	"disable_traffic": {true, func(ctx context.Context, s engineconn.KV, _ question) (any, error) { return nil, s.DisableTraffic(ctx) }},
+	"admits":          {false, func(ctx context.Context, s engineconn.KV, _ question) (any, error) { return s.Admits(ctx) }},
+	"cluster_config":  {false, func(ctx context.Context, s engineconn.KV, _ question) (any, error) { return s.ClusterConfig(ctx) }},
+	"features": {false, func(ctx context.Context, s engineconn.KV, q question) (any, error) {
+		return s.Features(ctx, q.Features)
+	}},
 
-	"vbucket_files": {false, func(ctx context.Context, s session.KV, _ question) (any, error) { return s.VBucketFiles(ctx) }},
-	"file_size":     {false, func(ctx context.Context, s session.KV, q question) (any, error) { return s.FileSize(ctx, q.VB) }},
-	"compact": {true, func(ctx context.Context, s session.KV, q question) (any, error) {
+	"vbucket_files": {false, func(ctx context.Context, s engineconn.KV, _ question) (any, error) { return s.VBucketFiles(ctx) }},
+	"file_size":     {false, func(ctx context.Context, s engineconn.KV, q question) (any, error) { return s.FileSize(ctx, q.VB) }},
+	"compact": {true, func(ctx context.Context, s engineconn.KV, q question) (any, error) {
 		return nil, s.Compact(ctx, q.VB, q.Purge)
 	}},
-	"manifest": {false, func(ctx context.Context, s session.KV, _ question) (any, error) { return s.Manifest(ctx) }},
-	"set_manifest": {true, func(ctx context.Context, s session.KV, q question) (any, error) {
+	"manifest": {false, func(ctx context.Context, s engineconn.KV, _ question) (any, error) { return s.Manifest(ctx) }},
+	"set_manifest": {true, func(ctx context.Context, s engineconn.KV, q question) (any, error) {
 		if q.Manifest == nil {
 			return nil, errIncomplete
 		}

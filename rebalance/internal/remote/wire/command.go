@@ -5,39 +5,39 @@ import (
 	"fmt"
 	"reflect"
 
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 )
 
-// command is a type of [agent.Command] with the type of its answer, nil for none.
+// command is a type of [agentcmd.Command] with the type of its answer, nil for none.
 type command struct {
 	name            string
 	command, answer any
 }
 
 var commands = []command{
-	{"prepare", agent.Prepare{}, nil},
-	{"set_state", agent.SetState{}, nil},
-	{"set_stream", agent.SetStream{}, nil},
-	{"takeover", agent.Takeover{}, nil},
-	{"delete_copy", agent.DeleteCopy{}, nil},
-	{"apply_states", agent.ApplyStates{}, nil},
-	{"open_streams", agent.OpenStreams{}, nil},
-	{"end_streams", agent.EndStreams{}, nil},
-	{"admit_clients", agent.EnableTraffic{}, nil},
-	{"release_owner", agent.Release{}, nil},
-	{"end_replications", agent.EndReplications{}, nil},
-	{"expel", agent.Expel{}, agent.Expelled{}},
-	{"read_seqno", agent.ReadSeqno{}, agent.Seqnos{}},
-	{"await_persisted", agent.AwaitPersisted{}, agent.Persisted{}},
-	{"read_estimate", agent.ReadBackfill{}, agent.Backfill{}},
-	{"read_digest", agent.ReadDigest{}, agent.Digest{}},
-	{"read_history", agent.ReadHistory{}, agent.History{}},
-	{"read_replication", agent.ReadReplication{}, agent.Replication{}},
-	{"query", agent.Query{}, agent.Copies{}},
+	{"prepare", agentcmd.Prepare{}, nil},
+	{"set_state", agentcmd.SetState{}, nil},
+	{"set_stream", agentcmd.SetStream{}, nil},
+	{"takeover", agentcmd.Takeover{}, nil},
+	{"delete_copy", agentcmd.DeleteCopy{}, nil},
+	{"apply_states", agentcmd.ApplyStates{}, nil},
+	{"open_streams", agentcmd.OpenStreams{}, nil},
+	{"end_streams", agentcmd.EndStreams{}, nil},
+	{"admit_clients", agentcmd.EnableTraffic{}, nil},
+	{"release_owner", agentcmd.Release{}, nil},
+	{"end_replications", agentcmd.EndReplications{}, nil},
+	{"expel", agentcmd.Expel{}, agentcmd.Expelled{}},
+	{"read_seqno", agentcmd.ReadSeqno{}, agentcmd.Seqnos{}},
+	{"await_persisted", agentcmd.AwaitPersisted{}, agentcmd.Persisted{}},
+	{"read_estimate", agentcmd.ReadBackfill{}, agentcmd.Backfill{}},
+	{"read_digest", agentcmd.ReadDigest{}, agentcmd.Digest{}},
+	{"read_history", agentcmd.ReadHistory{}, agentcmd.History{}},
+	{"read_replication", agentcmd.ReadReplication{}, agentcmd.Replication{}},
+	{"query", agentcmd.Query{}, agentcmd.Copies{}},
 }
 
 // EncodeCommand returns a command as a request: its name and arguments.
-func EncodeCommand(c agent.Command) (name string, args json.RawMessage, err error) {
+func EncodeCommand(c agentcmd.Command) (name string, args json.RawMessage, err error) {
 	for _, known := range commands {
 		if reflect.TypeOf(known.command) == reflect.TypeOf(c) {
 			args, err = json.Marshal(c)
@@ -48,21 +48,21 @@ func EncodeCommand(c agent.Command) (name string, args json.RawMessage, err erro
 }
 
 // DecodeCommand is the reverse of [EncodeCommand]. ok is false if the request is not a command.
-func DecodeCommand(name string, args json.RawMessage) (c agent.Command, ok bool, err error) {
+func DecodeCommand(name string, args json.RawMessage) (c agentcmd.Command, ok bool, err error) {
 	for _, known := range commands {
 		if known.name == name {
 			value, err := decodeAs(known.command, args)
 			if err != nil {
 				return nil, true, err
 			}
-			return value.(agent.Command), true, nil //nolint:forcetypeassert // the table has commands
+			return value.(agentcmd.Command), true, nil //nolint:forcetypeassert // the table has commands
 		}
 	}
 	return nil, false, nil
 }
 
 // DecodeValue decodes the answer to a command.
-func DecodeValue(c agent.Command, value json.RawMessage) (any, error) {
+func DecodeValue(c agentcmd.Command, value json.RawMessage) (any, error) {
 	for _, known := range commands {
 		if reflect.TypeOf(known.command) == reflect.TypeOf(c) && known.answer != nil {
 			return decodeAs(known.answer, value)

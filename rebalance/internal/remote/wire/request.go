@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp"
-	"github.com/shearpin/shearpin/rebalance/internal/agent"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/errdata"
 )
 
@@ -190,7 +190,7 @@ type End struct{}
 
 // Ended is the answer to [End]. Older agents leave it empty.
 type Ended struct {
-	Confirmed agent.Confirmed `json:"confirmed,omitempty"`
+	Confirmed agentcmd.Confirmed `json:"confirmed,omitempty"`
 }
 
 // Count sets the vbuckets whose traffic counts as move traffic.

@@ -1,0 +1,56 @@
+package agentcmd
+
+import (
+	"context"
+	"time"
+
+	"github.com/shearpin/shearpin/actors"
+)
+
+// Agents gives access to the agents of all buckets on all nodes, local or remote. The methods may be called from any goroutine.
+type Agents interface {
+	// Start starts the agent of a bucket on a node, and the replications that it controls, unless they are already running.
+	Start(ctx context.Context, bucket, node string) error
+	// Stop ends them, if they run, and returns what the node has confirmed over them. It closes the connections without sending the node anything.
+	Stop(ctx context.Context, bucket, node string) (Confirmed, error)
+	// Agent returns the process that answers a [Command] with an [Answer]. Reads are answered at any time, changes to the same vbucket run
+	// in the order they arrive. Calls fail if the agent does not run. The event of a crashed replication is published before any answer
+	// that results from the crash.
+	Agent(bucket, node string) *actors.PID
+	// Limit returns an agent's timeout for a command, 0 for none.
+	Limit(c Command) time.Duration
+
+	// Count sets the vbuckets whose traffic to a node counts as move traffic. Carried returns the total in bytes, which never decreases.
+	Count(bucket, node string, vbs []uint16)
+	// CountNothing stops counting move traffic.
+	CountNothing()
+	Carried() uint64
+}
+
+// Confirmed is, by vbucket, the highest seqno up to which a node can have acknowledged durable writes to the active. Missing ones are unknown.
+type Confirmed map[uint16]uint64
+
+// Answer is an agent's answer to any [Command]. Err is the original error with its type.
+type Answer struct {
+	Value any
+	Err   error
+}
+
+// WithTimeout runs f with a deadline.
+func WithTimeout[T any](ctx context.Context, limit time.Duration, f func(context.Context) (T, error)) (T, error) {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	return f(ctx)
+}
+
+// Go runs f in a goroutine of a process. Its context ends with the process, or when cancel is called.
+func Go(c *actors.Context, f func(ctx context.Context) any) (cancel context.CancelFunc) {
+	stopped, cancel := context.WithCancel(context.Background())
+	c.Go(func(ctx context.Context) any {
+		ctx, done := context.WithCancel(ctx)
+		defer done()
+		defer context.AfterFunc(stopped, done)()
+		return f(ctx)
+	})
+	return cancel
+}

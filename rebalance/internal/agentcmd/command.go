@@ -1,0 +1,337 @@
+// Package agentcmd defines the commands for the agent of a bucket on a node, and their answers. Both are plain data that survives JSON, so
+// that an agent can run in its own process.
+package agentcmd
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// Command is a change or a read.
+type Command interface {
+	// String completes "waited for n3: …".
+	String() string
+}
+
+// Change is a [Command] that changes something. An agent executes it only in the epoch that it was prepared for, and changes to the same
+// vbucket in the order they arrived.
+type Change interface {
+	Command
+	UnderEpoch() uint64
+}
+
+// Ahead is a command together with the next one for the same vbucket. A remote agent may start that as soon as the first has succeeded,
+// which saves a round trip. The caller still has to send the next one to get its answer.
+type Ahead struct {
+	Command
+	Next Command
+}
+
+// Token is the fencing token of a [Change].
+type Token struct {
+	// Epoch is taken from the store by each rebalance and janitor run.
+	Epoch uint64 `json:"epoch"`
+	// Owner controls the vbucket's stream until it is released. If empty, the replication manager does.
+	Owner string `json:"owner"`
+}
+
+// UnderEpoch makes every command with a token a [Change] of its epoch.
+func (t Token) UnderEpoch() uint64 { return t.Epoch }
+
+// SetState makes a copy active, replica or dead, and creates it if there is none.
+type SetState struct {
+	Token
+	VB    uint16            `json:"vb"`
+	State mcbp.VBucketState `json:"state"`
+	// Topology has the one or two chains that durable writes must satisfy. Only an active has one.
+	Topology [][]string `json:"topology,omitempty"`
+}
+
+// SetStream makes a copy replicate from Producer, or closes its stream if that is empty. The answer comes when the stream is up, or closed.
+// A stream that would roll the copy back is refused with a *dcp.RollbackRefused, because a producer that was killed may come back with less
+// data than its replicas.
+type SetStream struct {
+	Token
+	VB       uint16 `json:"vb"`
+	Producer string `json:"producer"`
+}
+
+// Takeover makes the node the active in place of Producer. It cannot be cancelled once started. Like [SetStream], it never rolls the copy back.
+type Takeover struct {
+	Token
+	VB       uint16 `json:"vb"`
+	Producer string `json:"producer"`
+}
+
+// DeleteCopy deletes a copy unless it is active. It succeeds if there is none.
+type DeleteCopy struct {
+	Token
+	VB uint16 `json:"vb"`
+}
+
+// ApplyStates does three things in this order: it closes all streams but those in Retain, sets states, and deletes copies.
+type ApplyStates struct {
+	Token
+	Retain map[uint16]string `json:"retain"`
+	States []CopyState       `json:"states"`
+	Delete []uint16          `json:"delete"`
+}
+
+// CopyState is what [ApplyStates] sets on one vbucket.
+type CopyState struct {
+	VB       uint16            `json:"vb"`
+	State    mcbp.VBucketState `json:"state"`
+	Topology [][]string        `json:"topology,omitempty"`
+}
+
+// OpenStreams opens streams that are not up yet: vbucket to producer.
+type OpenStreams struct {
+	Token
+	Streams map[uint16]string `json:"streams"`
+	// Resume refuses streams that would roll a copy back, with a *dcp.RollbackRefused. Without it, rollbacks are allowed on connections
+	// that have refused one before, because the copies have been compared since.
+	Resume bool `json:"resume,omitempty"`
+}
+
+// EndStreams ends all streams from some producers, even if these hang, and does not restore them. Once it has succeeded, no more data
+// arrives from them.
+type EndStreams struct {
+	Token
+	Producers []string `json:"producers"`
+}
+
+// EnableTraffic lets clients in. A restarted engine refuses them until then.
+type EnableTraffic struct{ Token }
+
+// Release hands the owner's vbuckets back to the replication manager.
+type Release struct{ Token }
+
+// Touches returns the vbucket that a change affects; all is true if it may be any.
+func Touches(c Change) (vb uint16, all bool) {
+	switch c := c.(type) {
+	case SetState:
+		return c.VB, false
+	case SetStream:
+		return c.VB, false
+	case Takeover:
+		return c.VB, false
+	case DeleteCopy:
+		return c.VB, false
+	}
+	return 0, true
+}
+
+// About returns the vbucket that a change, or a read for moves, is about; all is true if it may be any. known is false for all other reads.
+func About(c Command) (vb uint16, all, known bool) {
+	switch c := c.(type) {
+	case Change:
+		vb, all = Touches(c)
+		return vb, all, true
+	case Prepare:
+		return 0, true, true
+	case ReadSeqno:
+		return c.VB, false, true
+	case ReadBackfill:
+		return c.VB, false, true
+	case AwaitPersisted:
+		return c.VB, false, true
+	}
+	return 0, false, false
+}
+
+func (c SetState) String() string {
+	if len(c.Topology) == 0 {
+		return "state " + c.State.String()
+	}
+	return "state " + c.State.String() + " with " + TopologyText(c.Topology)
+}
+
+// TopologyText returns a topology as text, empty if there is none.
+func TopologyText(chains [][]string) string {
+	if len(chains) == 0 {
+		return ""
+	}
+	text := "topology"
+	for _, chain := range chains {
+		text += " " + vbmap.Chain(chain).String()
+	}
+	return text
+}
+
+func (c SetStream) String() string {
+	if c.Producer == "" {
+		return "close of its stream"
+	}
+	return "stream from " + c.Producer
+}
+
+func (c Takeover) String() string { return "takeover from " + c.Producer }
+func (DeleteCopy) String() string { return "deletion of its copy" }
+func (c ApplyStates) String() string {
+	return fmt.Sprintf("%d states, %d deletions", len(c.States), len(c.Delete))
+}
+func (c OpenStreams) String() string { return fmt.Sprintf("%d streams", len(c.Streams)) }
+func (c EndStreams) String() string {
+	return "end of the streams from " + strings.Join(c.Producers, ", ")
+}
+func (EnableTraffic) String() string { return "admission of clients" }
+func (c Release) String() string     { return "release by " + c.Owner }
+
+// Prepare makes an agent accept an epoch and refuse lower ones. The answer comes when everything from lower epochs has ended.
+type Prepare struct {
+	Epoch uint64 `json:"epoch"`
+}
+
+// EndReplications ends the replications into a node that no longer has any copies. It needs no epoch, since such a node is not prepared again.
+type EndReplications struct{}
+
+// Expel closes, on the node's own engine, the streams to consumers whose agents can't be reached: a takeover by one of them could still
+// change the state of a copy here. Ordinary replications reconnect by themselves. It needs no epoch, and is answered with [Expelled] once
+// no takeover by these consumers can change anything here.
+type Expel struct {
+	Consumers []string `json:"consumers"`
+}
+
+// Expelled has the copies that a takeover has left dead. One of the consumers has become active instead, or will when the last message reaches it.
+type Expelled struct {
+	Dead []uint16 `json:"dead,omitempty"`
+}
+
+func (c Prepare) String() string       { return fmt.Sprintf("preparation for epoch %d", c.Epoch) }
+func (EndReplications) String() string { return "the close of its streams" }
+func (c Expel) String() string {
+	return "the end of what " + strings.Join(c.Consumers, ", ") + " take over"
+}
+
+// Reads are answered at any time, in any epoch.
+type (
+	// ReadSeqno is answered with [Seqnos].
+	ReadSeqno struct {
+		VB uint16 `json:"vb"`
+	}
+	// AwaitPersisted waits until the copy has persisted Seqno, and is answered with [Persisted].
+	AwaitPersisted struct {
+		VB    uint16 `json:"vb"`
+		Seqno uint64 `json:"seqno"`
+	}
+	// ReadBackfill asks a producer how much it still has to send to Consumer, and is answered with [Backfill].
+	ReadBackfill struct {
+		VB       uint16 `json:"vb"`
+		Consumer string `json:"consumer"`
+	}
+	// ReadDigest is answered with [Digest].
+	ReadDigest struct {
+		VB uint16 `json:"vb"`
+		// Data asks for a digest of the documents, not just seqnos.
+		Data bool `json:"data"`
+	}
+	// ReadHistory is answered with [History].
+	ReadHistory struct {
+		VB uint16 `json:"vb"`
+	}
+	// ReadReplication asks which node the copy replicates from, and is answered with [Replication].
+	ReadReplication struct {
+		VB uint16 `json:"vb"`
+	}
+	// Query asks for all copies and streams, and is answered with [Copies]. To count Items, an engine opens every copy's file, so don't
+	// request them often.
+	Query struct {
+		Items bool `json:"items,omitempty"`
+	}
+)
+
+// Asks reports whether a command is a read. All others change something.
+func Asks(c Command) bool {
+	switch c.(type) {
+	case ReadSeqno, AwaitPersisted, ReadBackfill, ReadDigest, ReadHistory, ReadReplication, Query:
+		return true
+	}
+	return false
+}
+
+func (c ReadSeqno) String() string      { return "its seqno" }
+func (c AwaitPersisted) String() string { return fmt.Sprintf("persistence of seqno %d", c.Seqno) }
+func (c ReadBackfill) String() string   { return "the backfill of " + c.Consumer }
+func (c ReadDigest) String() string     { return "what its data come to" }
+func (ReadHistory) String() string      { return "its failover log" }
+func (ReadReplication) String() string  { return "its stream" }
+func (Query) String() string            { return "its vbucket states" }
+
+// Seqnos are the position of a copy.
+type Seqnos struct {
+	High      uint64 `json:"high"`
+	Persisted uint64 `json:"persisted"`
+}
+
+// Persisted has Again if the engine's own timeout ran out before the seqno was persisted. The engine is alive, so ask again.
+type Persisted struct {
+	Again bool `json:"again"`
+}
+
+// Backfill is what a producer says about a stream. Status is the engine's own word. Items is an estimate, and only valid with some statuses.
+type Backfill struct {
+	Status string `json:"status"`
+	Items  uint64 `json:"items"`
+}
+
+// Digest summarises a copy's data at one moment.
+type Digest struct {
+	High uint64 `json:"high"`
+	UUID uint64 `json:"uuid"`
+	// Digest is empty if the engine doesn't support digests.
+	Digest string `json:"digest,omitempty"`
+	// Inside means that the copy was in the middle of a snapshot, so its documents are not consistent at any seqno.
+	Inside bool `json:"inside,omitempty"`
+}
+
+// History is a copy's failover log.
+type History struct {
+	// Entries has the newest branch first.
+	Entries []kv.FailoverEntry `json:"entries"`
+	// High and HighPrepared were read after the log. They are 0 if the engine doesn't report them for this copy.
+	High         uint64 `json:"high,omitempty"`
+	HighPrepared uint64 `json:"high_prepared,omitempty"`
+}
+
+// Replication is the state of the stream into a copy.
+type Replication struct {
+	// Producer is where the live stream comes from, Wanted where it should come from. They are empty if there is no such stream.
+	Producer string `json:"producer,omitempty"`
+	Wanted   string `json:"wanted,omitempty"`
+	// Problem is why there is no live stream, if known. RetryAt is the time of the next attempt.
+	Problem string    `json:"problem,omitempty"`
+	RetryAt time.Time `json:"retry_at,omitzero"`
+}
+
+// Copies are all copies of a bucket on a node, and their streams.
+type Copies struct {
+	Copies map[uint16]Copy `json:"copies"`
+	// Streams has the streams that are up, Wanted those that should be: vbucket to producer.
+	Streams map[uint16]string `json:"streams"`
+	Wanted  map[uint16]string `json:"wanted"`
+	// Heard is how long ago other nodes last sent something over a replication into this one. It is in whole minutes, so that answers stay
+	// the same unless something has changed.
+	Heard map[string]time.Duration `json:"heard,omitempty"`
+	// Admits means that clients are let in.
+	Admits bool `json:"admits"`
+}
+
+// Copy is one vbucket on one node.
+type Copy struct {
+	State    mcbp.VBucketState `json:"state"`
+	Topology [][]string        `json:"topology,omitempty"`
+	// HighSeqno is the last change received. Complete is the seqno up to which nothing is missing. They differ in the middle of a snapshot.
+	HighSeqno    uint64 `json:"high_seqno"`
+	Complete     uint64 `json:"complete"`
+	HighPrepared uint64 `json:"high_prepared"`
+	// Visible is the last change that clients can read, 0 if the node doesn't say.
+	Visible   uint64 `json:"visible,omitempty"`
+	Persisted uint64 `json:"persisted"`
+	UUID      uint64 `json:"uuid"`
+	Items     uint64 `json:"items"`
+}

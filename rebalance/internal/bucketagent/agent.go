@@ -1,0 +1,169 @@
+package bucketagent
+
+import (
+	"context"
+
+	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+)
+
+// process is an agent. It alone changes the vbucket states and inbound streams of its bucket on its node. Its [machine] decides what may run when.
+// The work runs outside the mailbox loop, so the agent always responds. After a restart it only answers questions until it is prepared.
+type process struct {
+	actors.Base
+	worker
+
+	machine *machine
+	lastID  int
+	callers map[int]actors.From
+	// fence ends when a higher epoch begins or the manager is gone. Requests that have not been sent to a node by then are dropped.
+	fence    context.Context
+	endFence context.CancelCauseFunc
+}
+
+// The agent's own messages.
+type (
+	commandEnded struct {
+		id  int
+		err error
+	}
+	readEnded struct {
+		from  actors.From
+		value any
+		err   error
+	}
+	replicationsSettled struct {
+		epoch uint64
+		err   error
+	}
+	graceOver struct{ epoch uint64 }
+	// suspended says that the manager is gone.
+	suspended struct{}
+	// continued says that the same manager is back.
+	continued struct{}
+	// replaced says that another manager has taken over.
+	replaced struct{}
+)
+
+func newProcess(o Options, bucket, node string, r Replications) *process {
+	return &process{worker: worker{
+		Options: o, bucket: bucket, node: node, replications: r, log: o.Log.With("part", "agent", "bucket", bucket, "node", node),
+	}}
+}
+
+// Init opens the agent's own connections. They close with it, which ends any request that it still had in flight.
+func (a *process) Init(c *actors.Context) error {
+	connections := make([]engineconn.KV, 1+persistenceConnections)
+	for i := range connections {
+		connection, err := a.Dial(a.node, a.bucket)
+		if err != nil {
+			return err
+		}
+		connections[i] = connection
+		engineconn.CloseWith(c, connection) // not before the agent's end
+	}
+	a.nodes = nodeConnections{main: connections[0], persistence: newPersistenceWaits(connections[1:])}
+	a.machine = newMachine()
+	a.callers = map[int]actors.From{}
+	a.fence, a.endFence = context.WithCancelCause(c.Ctx())
+	return nil
+}
+
+func (a *process) HandleCast(c *actors.Context, msg any) error {
+	switch msg.(type) {
+	case suspended:
+		a.newFence(c, dcp.ErrSuspended)
+		a.perform(c, a.machine.suspend())
+	case continued:
+		a.machine.resume()
+	case replaced:
+		a.machine.replace()
+	default:
+		return a.Base.HandleCast(c, msg)
+	}
+	return nil
+}
+
+func (a *process) newFence(c *actors.Context, reason error) {
+	a.endFence(reason)
+	a.fence, a.endFence = context.WithCancelCause(c.Ctx())
+}
+
+func (a *process) HandleCall(c *actors.Context, from actors.From, msg any) error {
+	switch m := msg.(type) {
+	case agentcmd.Ahead: // starting the next command early saves nothing in the same process
+		return a.HandleCall(c, from, m.Command)
+	case agentcmd.Prepare:
+		a.perform(c, a.machine.prepare(a.remember(from), m.Epoch))
+	case agentcmd.Change:
+		a.perform(c, a.machine.submit(a.remember(from), m))
+	case agentcmd.Command:
+		c.Go(func(ctx context.Context) any {
+			value, err := a.read(ctx, m)
+			return readEnded{from, value, err}
+		})
+	default:
+		return a.Base.HandleCall(c, from, msg)
+	}
+	return nil
+}
+
+func (a *process) remember(from actors.From) int {
+	a.lastID++
+	a.callers[a.lastID] = from
+	return a.lastID
+}
+
+func (a *process) HandleInfo(c *actors.Context, msg any) error {
+	switch m := msg.(type) {
+	case commandEnded:
+		a.answer(m.id, m.err)
+		a.perform(c, a.machine.ended(m.id))
+	case readEnded:
+		m.from.Reply(agentcmd.Answer{Value: m.value, Err: m.err})
+	case replicationsSettled:
+		a.perform(c, a.machine.replicationsSettled(m.epoch, m.err))
+	case graceOver:
+		a.perform(c, a.machine.graceOver(m.epoch))
+	default:
+		return a.Base.HandleInfo(c, msg)
+	}
+	return nil
+}
+
+func (a *process) answer(id int, err error) {
+	a.callers[id].Reply(agentcmd.Answer{Err: err})
+	delete(a.callers, id)
+}
+
+func (a *process) perform(c *actors.Context, effects []effect) {
+	for _, effect := range effects {
+		switch e := effect.(type) {
+		case runCommand:
+			fence := a.fence
+			c.Go(func(ctx context.Context) any { return commandEnded{e.ID, a.run(ctx, fence, e.Command)} })
+		case answerCaller:
+			a.answer(e.ID, e.Err)
+		case settleReplications:
+			a.newFence(c, dcp.ErrSuperseded)
+			a.log.Debug("agent_preparing", "epoch", e.Epoch)
+			c.Go(func(ctx context.Context) any {
+				// Callers from older epochs have gone or will ask again. A persistence wait that the node never answers would block all others.
+				a.nodes.persistence.reset()
+				return replicationsSettled{e.Epoch, a.replications.Prepare(ctx, e.Epoch)}
+			})
+		case armGrace:
+			c.SendAfter(a.Limits.Grace, graceOver{e.Epoch})
+		case resetNode:
+			a.log.Warn("agent_reset_node", "err", "commands of an older epoch were not answered")
+			c.Go(func(context.Context) any {
+				a.nodes.main.Reset()
+				return nil
+			})
+		case nowServing:
+			a.log.Debug("agent_prepared", "epoch", e.Epoch)
+		}
+	}
+}

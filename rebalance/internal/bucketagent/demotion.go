@@ -1,0 +1,160 @@
+package bucketagent
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/supervisor"
+)
+
+// A node that was failed over while it hung still has active copies. They must be demoted as soon as it responds, before clients write much
+// to them. So the process next to it keeps trying.
+
+// Demotion is the progress of [Fleet.Demote].
+type Demotion struct {
+	// Active are the copies that were active before.
+	Active []uint16
+	// Trying means that some copies may still be active, and the attempts go on.
+	Trying bool
+}
+
+const (
+	// demoteWait is how long [Fleet.Demote] waits for the node. It is shorter than the managers' timeout for the agent.
+	demoteWait = 1500 * time.Millisecond
+	// demoteLimit is the timeout of one attempt, demotePause the time between two.
+	demoteLimit = 10 * time.Second
+	demotePause = 200 * time.Millisecond
+)
+
+// Demote sets a node's copies to dead after other nodes have taken over. First it stops the bucket's tree and all streams into the node's
+// engine, because a takeover still under way could make a copy active again. If the node does not answer in time, Demote keeps trying in
+// the background until it is called again, the tree is started, or the manager is gone.
+func (f *Fleet) Demote(ctx context.Context, bucket, node string, vbs []uint16) (Demotion, error) {
+	ended := f.endDemotion(ctx, bucket, node)
+	_, err := f.Stop(ctx, bucket, node)
+	if err := errors.Join(ended, err); err != nil {
+		return Demotion{}, err
+	}
+	_, replications, err := f.Replicate(bucket, node, f.Settings)
+	if err != nil {
+		return Demotion{}, err
+	}
+	d := &demotion{fleet: f, bucket: bucket, node: node, vbs: vbs, replications: replications, over: make(chan struct{}), asked: ctx.Err}
+	spec := supervisor.Worker(demotionName(bucket, node), func() actors.Process { return d }, actors.WithName(demotionName(bucket, node)), actors.WithKind("demotion"))
+	spec.Restart = supervisor.Temporary
+	f.mu.Lock()
+	f.demotions[demotionName(bucket, node)] = true // before it starts, so that endDemotion finds it
+	f.mu.Unlock()
+	if _, err := supervisor.StartChild(ctx, f.System.Whereis(fleetName), spec); err != nil {
+		return Demotion{}, err
+	}
+	select {
+	case <-d.over:
+		return Demotion{Active: d.active}, d.err
+	case <-time.After(demoteWait):
+	case <-ctx.Done():
+	}
+	return Demotion{Trying: true}, nil
+}
+
+func demotionName(bucket, node string) string { return "demotion/" + bucket + "/" + node }
+
+// endDemotion stops any attempts to demote a node.
+func (f *Fleet) endDemotion(ctx context.Context, bucket, node string) error {
+	name := demotionName(bucket, node)
+	f.mu.Lock()
+	known := f.demotions[name]
+	delete(f.demotions, name)
+	f.mu.Unlock()
+	if !known {
+		return nil
+	}
+	err := supervisor.TerminateChild(ctx, f.System.Whereis(fleetName), name)
+	if errors.Is(err, supervisor.ErrNotFound) {
+		return nil
+	}
+	return err
+}
+
+// demotion is the process that keeps trying.
+type demotion struct {
+	actors.Base
+	fleet        *Fleet
+	bucket, node string
+	vbs          []uint16
+	replications Replications
+	// asked returns an error if the caller has gone before the process starts.
+	asked func() error
+
+	// over is closed at the end. The fields below are valid from then on.
+	over   chan struct{}
+	active []uint16
+	err    error
+}
+
+type (
+	demoteDue struct{}
+	demoted   struct {
+		active []uint16
+		err    error
+	}
+)
+
+func (d *demotion) Init(c *actors.Context) error {
+	if err := d.asked(); err != nil {
+		return err
+	}
+	d.err = context.Canceled // unless an attempt completes
+	c.Send(c.Self(), demoteDue{})
+	return nil
+}
+
+func (d *demotion) HandleCast(c *actors.Context, msg any) error {
+	if _, ok := msg.(suspended); ok {
+		return actors.Normal
+	}
+	return d.Base.HandleCast(c, msg)
+}
+
+func (d *demotion) HandleInfo(c *actors.Context, msg any) error {
+	switch m := msg.(type) {
+	case demoteDue:
+		c.Go(func(ctx context.Context) any {
+			active, err := agentcmd.WithTimeout(ctx, demoteLimit, d.try)
+			return demoted{active, err}
+		})
+	case demoted:
+		d.active = append(d.active, m.active...) // later attempts only see the copies still active
+		slices.Sort(d.active)
+		d.active = slices.Compact(d.active)
+		if m.err == nil || engineconn.WithoutBucket(m.err) { // without the bucket it serves no clients
+			d.err = m.err
+			return actors.Normal
+		}
+		d.fleet.Log.Debug("node_not_demoted", "bucket", d.bucket, "node", d.node, "err", m.err)
+		c.SendAfter(demotePause, demoteDue{})
+	default:
+		return d.Base.HandleInfo(c, msg)
+	}
+	return nil
+}
+
+func (d *demotion) Terminate(*actors.Context, error) { close(d.over) }
+
+func (d *demotion) try(ctx context.Context) (stale []uint16, err error) {
+	if err := d.replications.Disconnect(ctx); err != nil {
+		return nil, err
+	}
+	connection, err := d.fleet.Dial(d.node, d.bucket)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = connection.Close() }()
+	return enginecmd.Demote{VBuckets: d.vbs}.Do(ctx, enginecmd.Engine{KV: connection})
+}

@@ -1,0 +1,171 @@
+package bucketagent
+
+import (
+	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+)
+
+// machine decides which commands of an agent may run, and when. A command runs only in the prepared epoch. Commands for the
+// same vbucket run in order, others at the same time. The machine has no goroutine, clock or socket.
+type machine struct {
+	// prepared is the current epoch, 0 if only reads are allowed.
+	prepared uint64
+	// preparing is the next epoch, which waits for older work to end; 0 if there is none.
+	preparing uint64
+	// settled means that the replications have accepted that epoch.
+	settled bool
+	waiting []int // callers waiting for the epoch that is being prepared
+	// suspended means that the manager that prepared the epoch is gone. Another one must prepare it again.
+	suspended bool
+	// replaced means that it will not come back.
+	replaced bool
+
+	// queue has the accepted commands by caller ID.
+	queue agentcmd.Queue
+}
+
+// effect is something that a [machine] wants done.
+type effect interface{ isAgentEffect() }
+
+type (
+	// runCommand runs a command. Its end is reported to machine.ended.
+	runCommand struct {
+		ID      int
+		Command agentcmd.Change
+	}
+	// answerCaller answers without running anything. A nil error means success.
+	answerCaller struct {
+		ID  int
+		Err error
+	}
+	// settleReplications makes the replications accept an epoch and no lower one. The result is reported to machine.replicationsSettled.
+	settleReplications struct{ Epoch uint64 }
+	// armGrace calls machine.graceOver for this epoch after [Limits.Grace].
+	armGrace struct{ Epoch uint64 }
+	// resetNode closes and reopens the connections to the node, which ends every command on them.
+	resetNode struct{}
+	// nowServing means that an epoch is prepared.
+	nowServing struct{ Epoch uint64 }
+)
+
+func (runCommand) isAgentEffect()         {}
+func (answerCaller) isAgentEffect()       {}
+func (settleReplications) isAgentEffect() {}
+func (armGrace) isAgentEffect()           {}
+func (resetNode) isAgentEffect()          {}
+func (nowServing) isAgentEffect()         {}
+
+func newMachine() *machine { return &machine{} }
+
+// newest returns the highest known epoch.
+func (m *machine) newest() uint64 { return max(m.prepared, m.preparing) }
+
+// submit accepts a command.
+func (m *machine) submit(id int, c agentcmd.Change) []effect {
+	if m.suspended && c.UnderEpoch() == m.prepared {
+		return []effect{answerCaller{ID: id, Err: &dcp.StaleEpoch{Got: m.prepared}}}
+	}
+	if m.preparing != 0 || c.UnderEpoch() != m.prepared || m.prepared == 0 {
+		return []effect{m.stale(id, c.UnderEpoch())}
+	}
+	m.queue.Add(id, c)
+	return m.start()
+}
+
+func (m *machine) stale(id int, epoch uint64) effect {
+	return answerCaller{ID: id, Err: &dcp.StaleEpoch{Got: epoch, Current: m.newest()}}
+}
+
+// start runs the commands that don't have to wait for an earlier one on the same vbucket.
+func (m *machine) start() (effects []effect) {
+	for _, next := range m.queue.Next() {
+		effects = append(effects, runCommand{ID: next.ID, Command: next.Change})
+	}
+	return effects
+}
+
+// ended handles the end of a command. The process answers the caller itself.
+func (m *machine) ended(id int) []effect {
+	m.queue.Ended(id)
+	return append(m.start(), m.finishPreparing()...)
+}
+
+// suspend fails commands that have not started and any unfinished preparation.
+func (m *machine) suspend() (effects []effect) {
+	m.suspended = true
+	for _, q := range m.queue.Drop() {
+		effects = append(effects, answerCaller{ID: q.ID, Err: dcp.ErrSuspended})
+	}
+	if m.preparing != 0 {
+		m.prepared, m.preparing = 0, 0
+	}
+	return append(effects, m.answerWaiting(dcp.ErrSuspended)...)
+}
+
+// replace requires a new preparation, even for the epoch that is already prepared.
+func (m *machine) replace() { m.suspended, m.replaced = true, true }
+
+// resume lets the manager that prepared the epoch go on.
+func (m *machine) resume() { m.suspended = m.replaced }
+
+// prepare accepts a request to switch to an epoch. It is answered once nothing of a lower epoch is running.
+func (m *machine) prepare(id int, epoch uint64) []effect {
+	switch {
+	case epoch == 0 || epoch < m.newest():
+		return []effect{m.stale(id, epoch)}
+	case epoch == m.preparing:
+		m.waiting = append(m.waiting, id)
+		return nil
+	case epoch == m.prepared && !m.suspended:
+		return []effect{answerCaller{ID: id}}
+	}
+	overtaken := m.preparing
+	m.preparing, m.settled, m.suspended, m.replaced = epoch, false, false, false
+	var effects []effect
+	for _, q := range m.queue.Drop() {
+		effects = append(effects, m.stale(q.ID, q.Change.UnderEpoch()))
+	}
+	for _, earlier := range m.waiting {
+		effects = append(effects, m.stale(earlier, overtaken))
+	}
+	m.waiting = []int{id}
+	return append(effects, settleReplications{Epoch: epoch}, armGrace{Epoch: epoch})
+}
+
+// replicationsSettled handles the result of settleReplications.
+func (m *machine) replicationsSettled(epoch uint64, err error) []effect {
+	if epoch != m.preparing {
+		return nil
+	}
+	if err == nil {
+		m.settled = true
+		return m.finishPreparing()
+	}
+	// Nothing may change until the next preparation, because the replications may still be working on lower epochs.
+	m.prepared, m.preparing = 0, 0
+	return m.answerWaiting(err)
+}
+
+// graceOver stops waiting for commands of lower epochs.
+func (m *machine) graceOver(epoch uint64) []effect {
+	if epoch != m.preparing || m.queue.Running() == 0 {
+		return nil
+	}
+	return []effect{resetNode{}}
+}
+
+func (m *machine) finishPreparing() []effect {
+	if m.preparing == 0 || !m.settled || m.queue.Running() > 0 {
+		return nil
+	}
+	m.prepared, m.preparing = m.preparing, 0
+	return append([]effect{nowServing{Epoch: m.prepared}}, m.answerWaiting(nil)...)
+}
+
+func (m *machine) answerWaiting(err error) (effects []effect) {
+	for _, id := range m.waiting {
+		effects = append(effects, answerCaller{ID: id, Err: err})
+	}
+	m.waiting = nil
+	return effects
+}

@@ -1,0 +1,99 @@
+package bucketagent
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/supervisor"
+)
+
+// Options configure a [Fleet].
+type Options struct {
+	System    *actors.System
+	Dial      engineconn.Dial
+	Replicate Replicate
+	// Settings are the defaults for trees that are started without their own.
+	Settings
+	Log              *slog.Logger
+	SupervisorEvents *actors.Bus[supervisor.Event]
+
+	// StateSet is called after a copy's state has changed.
+	StateSet func(bucket, node string, s agentcmd.CopyState)
+}
+
+// Settings are fixed while the tree of a bucket on a node runs.
+type Settings struct {
+	// Connections is the number of connections per replication.
+	Connections int
+	Limits      Limits
+}
+
+// Replicate returns the supervision tree of a bucket's streams into a node, and a handle to control them.
+type Replicate func(bucket, node string, s Settings) (supervisor.ChildSpec, Replications, error)
+
+// Replications is what an agent uses of the streams into its node. A *dcp.Manager implements it.
+type Replications interface {
+	Prepare(ctx context.Context, epoch uint64) error
+	Resume(ctx context.Context, epoch uint64, owner string, changes map[uint16]string) error
+	RollBack(ctx context.Context, epoch uint64, owner string, changes map[uint16]string) error
+	ResumeLater(ctx context.Context, epoch uint64, wanted map[uint16]string) error
+	Retain(ctx context.Context, epoch uint64, owner string, wanted map[uint16]string) error
+	Takeover(ctx context.Context, epoch uint64, owner string, vb uint16, producer string) error
+	Release(ctx context.Context, epoch uint64, owner string) error
+	Fence(ctx context.Context, vb uint16, producer string) error
+	Expel(ctx context.Context, consumers []string) error
+	Disconnect(ctx context.Context) error
+	Status(ctx context.Context) (dcp.Status, error)
+	Flight(ctx context.Context, producer string, conn int) ([]dcp.FlightEvent, error)
+	Shut(ctx context.Context) error
+	TrackTraffic(vbs []uint16)
+	TrafficBytes() uint64
+	Heard() map[string]time.Time
+	Seal() map[uint16]uint64
+	Silent(node string, reason error)
+	Returned(node string)
+	Expect(producers []string)
+	Suspend()
+	Continue()
+}
+
+var _ Replications = (*dcp.Manager)(nil)
+
+// Limits are timeouts for a node.
+type Limits struct {
+	// State is for changing a copy's state, Query for reads.
+	State, Query time.Duration
+	// Grace is how long commands of an older epoch may take to finish.
+	Grace time.Duration
+	// Replication are the replications' own limits.
+	Replication dcp.Limits
+}
+
+// Limit returns an agent's timeout for a command, 0 if it has none here: other commands to the replications have their own timeouts, and
+// waits for persistence have none.
+func (o Options) Limit(c agentcmd.Command) time.Duration {
+	switch c := c.(type) {
+	case agentcmd.Prepare:
+		return o.Limits.Replication.PrepareTime()
+	case agentcmd.OpenStreams:
+		limits := o.Limits.Replication
+		if c.Resume { // nothing is rolled back, so leave out the time for that
+			limits.AddAfterRollback = 1
+		}
+		return limits.OpenTime()
+	case agentcmd.ApplyStates: // it closes streams first
+		return o.Limits.Replication.ShutTime() + o.Limits.State
+	case agentcmd.SetState, agentcmd.DeleteCopy:
+		return o.Limits.State
+	case agentcmd.Expel: // plus the time to read the copies' states
+		return dcp.ExpelTime + o.Limits.Query
+	case agentcmd.ReadSeqno, agentcmd.ReadBackfill, agentcmd.ReadDigest, agentcmd.ReadHistory, agentcmd.ReadReplication, agentcmd.Query, agentcmd.EndStreams, agentcmd.EnableTraffic:
+		return o.Limits.Query
+	}
+	return 0
+}

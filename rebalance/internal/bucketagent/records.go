@@ -1,0 +1,66 @@
+package bucketagent
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+
+	"github.com/shearpin/shearpin/dcp"
+)
+
+// Record is the status of the replications of a bucket into a node.
+type Record struct {
+	Bucket, Node string
+	Status       dcp.Status
+	// Flights has the flight recorder of each of Status.Links. They are empty unless they were asked for.
+	Flights [][]dcp.FlightEvent
+	Err     error
+}
+
+// Records returns a record for each bucket on each of its nodes, sorted. All are queried in parallel, so hanging ones cost no more than one
+// query timeout, if there is one.
+func (f *Fleet) Records(ctx context.Context, flights bool) []Record {
+	var records []Record
+	var handles []Replications
+	f.each(func(at place, handle Replications) {
+		records, handles = append(records, Record{Bucket: at.bucket, Node: at.node}), append(handles, handle)
+	})
+	if limit := f.Limits.Query; limit > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeoutCause(ctx, limit, fmt.Errorf("no answer within %v", limit))
+		defer cancel()
+	}
+	var all sync.WaitGroup
+	for i, handle := range handles {
+		all.Go(func() { records[i].read(ctx, handle, flights) })
+	}
+	all.Wait()
+	slices.SortFunc(records, func(a, b Record) int { return cmp.Or(cmp.Compare(a.Bucket, b.Bucket), cmp.Compare(a.Node, b.Node)) })
+	return records
+}
+
+// Orphaned returns, by bucket, the vbuckets that have lost their stream and need their owner to restore it. Agents that do not answer
+// before ctx ends are left out.
+func (f *Fleet) Orphaned(ctx context.Context) map[string][]uint16 {
+	orphaned := map[string][]uint16{}
+	for _, record := range f.Records(ctx, false) {
+		if vbs := record.Status.Orphaned; len(vbs) > 0 {
+			orphaned[record.Bucket] = vbs
+		}
+	}
+	return orphaned
+}
+
+func (r *Record) read(ctx context.Context, handle Replications, flights bool) {
+	r.Status, r.Err = handle.Status(ctx)
+	r.Flights = make([][]dcp.FlightEvent, len(r.Status.Links))
+	if !flights {
+		return
+	}
+	for i, link := range r.Status.Links {
+		// A replication that is down has no recorder; its last error includes the recorded events.
+		r.Flights[i], _ = handle.Flight(ctx, link.Producer, link.Conn)
+	}
+}

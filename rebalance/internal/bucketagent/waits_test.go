@@ -1,0 +1,84 @@
+package bucketagent
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+)
+
+// waitingKV is a node that answers a wait for its disk when it is told to, and nothing else meanwhile.
+type waitingKV struct {
+	engineconn.KV
+	asked  []uint16
+	answer chan error
+	resets int
+}
+
+func (k *waitingKV) SeqnoPersistence(ctx context.Context, vb uint16, _ uint64) error {
+	k.asked = append(k.asked, vb)
+	select {
+	case err := <-k.answer:
+		return err
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+func (k *waitingKV) Reset() { k.resets++ }
+
+// A node that waits for its disk answers nothing else on that connection.
+func TestAWaitForTheDiskHoldsUpNoOther(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		slow, quick := &waitingKV{answer: make(chan error)}, &waitingKV{answer: make(chan error)}
+		w := newPersistenceWaits([]engineconn.KV{slow, quick})
+		ctx, giveUp := context.WithCancel(t.Context())
+		first := make(chan error, 1)
+		go func() { first <- w.wait(ctx, 1, 10) }()
+		synctest.Wait()
+		others := make(chan error, 3)
+		for vb := range uint16(3) {
+			go func() { others <- w.wait(t.Context(), 2+vb, 10) }()
+		}
+		for range 3 {
+			synctest.Wait()
+			quick.answer <- nil
+			require.NoError(t, <-others)
+		}
+		assert.Equal(t, []uint16{1}, slow.asked)
+		assert.ElementsMatch(t, []uint16{2, 3, 4}, quick.asked, "one at a time")
+
+		giveUp()
+		require.ErrorIs(t, <-first, context.Canceled)
+		assert.Equal(t, 1, slow.resets, "the node would hold up the next one")
+		refused := errors.New("refused")
+		go func() { first <- w.wait(t.Context(), 5, 10) }()
+		synctest.Wait()
+		quick.answer <- refused
+		require.ErrorIs(t, <-first, refused)
+		assert.Zero(t, quick.resets, "it has answered")
+	})
+}
+
+// A manager whose connection has broken asks again, while the node still waits.
+func TestTheSameWaitForTheDiskIsAskedForOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, other := &waitingKV{answer: make(chan error)}, &waitingKV{answer: make(chan error)}
+		w := newPersistenceWaits([]engineconn.KV{node, other})
+		outcomes := make(chan error, 2)
+		for range 2 {
+			go func() { outcomes <- w.wait(t.Context(), 1, 10) }()
+			synctest.Wait()
+		}
+		assert.Empty(t, other.asked)
+		node.answer <- nil
+		require.NoError(t, <-outcomes)
+		require.NoError(t, <-outcomes)
+		assert.Equal(t, []uint16{1}, node.asked)
+	})
+}

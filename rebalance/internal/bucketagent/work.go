@@ -1,0 +1,390 @@
+package bucketagent
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+)
+
+// worker does the agent's work on its node. It runs outside the mailbox loop and does not touch the process's state.
+type worker struct {
+	Options
+	bucket, node string
+	replications Replications
+	log          *slog.Logger
+	nodes        nodeConnections
+}
+
+// nodeConnections are an agent's connections to its node. Persistence waits have their own, because nodes answer in order.
+type nodeConnections struct {
+	main        engineconn.KV
+	persistence *persistenceWaits
+}
+
+// run executes a command. When fence ends, the next part of the command does not start. Requests already sent to the node are not
+// cancelled, because it may still act on them.
+func (a *worker) run(ctx, fence context.Context, command agentcmd.Change) error {
+	if fence.Err() != nil {
+		return context.Cause(fence)
+	}
+	switch r := command.(type) {
+	case agentcmd.SetState:
+		return a.setState(ctx, fence, agentcmd.CopyState{VB: r.VB, State: r.State, Topology: r.Topology})
+	case agentcmd.SetStream:
+		return ofVBucket(a.replications.Resume(ctx, r.Epoch, r.Owner, map[uint16]string{r.VB: r.Producer}), r.VB)
+	case agentcmd.Takeover:
+		return ofVBucket(a.replications.Takeover(ctx, r.Epoch, r.Owner, r.VB, r.Producer), r.VB)
+	case agentcmd.DeleteCopy:
+		return a.deleteCopy(ctx, fence, r.VB)
+	case agentcmd.ApplyStates:
+		return a.applyStates(ctx, fence, r)
+	case agentcmd.EndStreams:
+		return a.endStreams(ctx, fence, r)
+	case agentcmd.OpenStreams:
+		return a.openStreams(ctx, r)
+	case agentcmd.EnableTraffic:
+		return a.tell(ctx, fence, a.Limit(r), a.nodes.main.EnableTraffic)
+	case agentcmd.Release:
+		return a.replications.Release(ctx, r.Epoch, r.Owner)
+	}
+	return fmt.Errorf("%w: %T", errUnknownCommand, command)
+}
+
+var errUnknownCommand = errors.New("agent does not know the command")
+
+// ofVBucket extracts the error of the only vbucket in a request.
+func ofVBucket(err error, vb uint16) error {
+	var apply *dcp.ApplyError
+	if errors.As(err, &apply) && apply.ByVB[vb] != nil {
+		return apply.ByVB[vb]
+	}
+	return err
+}
+
+// until returns a context that also ends with another one, for the same reason.
+func until(ctx, other context.Context) (both context.Context, cancel func()) {
+	both, end := context.WithCancelCause(ctx)
+	stop := context.AfterFunc(other, func() { end(context.Cause(other)) })
+	return both, func() {
+		stop()
+		end(nil)
+	}
+}
+
+// tell calls f, which sends the node a request. If fence ends before the node is connected, nothing is sent.
+func (a *worker) tell(ctx, fence context.Context, limit time.Duration, f func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	connecting, done := until(ctx, fence)
+	defer done()
+	if _, err := a.nodes.main.Connected(connecting); err != nil {
+		return err
+	}
+	if fence.Err() != nil {
+		return context.Cause(fence)
+	}
+	return f(ctx)
+}
+
+func (a *worker) setState(ctx, fence context.Context, s agentcmd.CopyState) error {
+	err := a.tell(ctx, fence, a.Limits.State, func(ctx context.Context) error { return a.nodes.main.SetVBucket(ctx, s.VB, s.State, s.Topology) })
+	if err == nil {
+		a.log.Debug("agent_state_set", "vb", s.VB, "state", s.State)
+		a.StateSet(a.bucket, a.node, s)
+	}
+	return err
+}
+
+// deleteCopy never deletes an active copy, no matter who asks.
+func (a *worker) deleteCopy(ctx, fence context.Context, vb uint16) error {
+	err := a.tell(ctx, fence, a.Limits.State, func(ctx context.Context) error {
+		state, err := a.nodes.main.VBucketState(ctx, vb)
+		if err == nil && state == mcbp.VBucketActive {
+			err = &ActiveCopy{VB: vb}
+		}
+		if err == nil {
+			err = context.Cause(fence)
+		}
+		if err != nil {
+			return err
+		}
+		return a.nodes.main.DeleteVBucket(ctx, vb)
+	})
+	if err == nil {
+		a.log.Debug("agent_copy_deleted", "vb", vb)
+	}
+	return err
+}
+
+// applyStates is the janitor's first phase. It tries all states and returns the failures.
+func (a *worker) applyStates(ctx, fence context.Context, r agentcmd.ApplyStates) error {
+	if err := a.replications.Retain(ctx, r.Epoch, r.Owner, r.Retain); err != nil {
+		return err
+	}
+	err := enginecmd.EachVBucket(fence, r.States, func(s agentcmd.CopyState) (uint16, error) { return s.VB, a.setState(ctx, fence, s) })
+	if err != nil {
+		return err
+	}
+	return enginecmd.EachVBucket(fence, r.Delete, func(vb uint16) (uint16, error) { return vb, a.deleteCopy(ctx, fence, vb) })
+}
+
+// openStreams is the janitor's second phase. Vbuckets whose streams crash connections are in quarantine: their streams are requested, but
+// not waited for. A vbucket that would be rolled back is requested at once, because the refusal makes the janitor compare the copies again.
+// Rollbacks are never deferred, since the comparison could be out of date by then.
+func (a *worker) openStreams(ctx context.Context, r agentcmd.OpenStreams) error {
+	if !r.Resume {
+		return a.replications.RollBack(ctx, r.Epoch, r.Owner, r.Streams)
+	}
+	status, err := a.replications.Status(ctx)
+	if err != nil {
+		return err
+	}
+	now, apart := map[uint16]string{}, map[uint16]string{}
+	for vb, producer := range r.Streams {
+		_, kept := status.KeptApart[vb]
+		_, held := status.Held[vb]
+		if kept && !held {
+			apart[vb] = producer
+		} else {
+			now[vb] = producer
+		}
+	}
+	if err := a.replications.Resume(ctx, r.Epoch, r.Owner, now); err != nil || len(apart) == 0 {
+		return err
+	}
+	return a.replications.ResumeLater(ctx, r.Epoch, apart)
+}
+
+// read executes a command that changes nothing.
+func (a *worker) read(ctx context.Context, r agentcmd.Command) (any, error) {
+	if limit := a.Limit(r); limit > 0 {
+		return agentcmd.WithTimeout(ctx, limit, func(ctx context.Context) (any, error) { return a.readNode(ctx, r) })
+	}
+	return a.readNode(ctx, r)
+}
+
+func (a *worker) readNode(ctx context.Context, r agentcmd.Command) (any, error) {
+	switch r := r.(type) {
+	case agentcmd.ReadSeqno:
+		info, err := a.nodes.main.VBucketSeqno(ctx, r.VB)
+		return agentcmd.Seqnos{High: info.High, Persisted: info.Persisted}, err
+	case agentcmd.ReadBackfill:
+		connection := dcp.ConnectionName(a.node, r.Consumer, a.bucket, int(r.VB)%a.Connections)
+		estimate, err := a.nodes.main.TakeoverEstimate(ctx, r.VB, connection)
+		return agentcmd.Backfill{Status: estimate.Status, Items: estimate.Items}, err
+	case agentcmd.AwaitPersisted:
+		// No deadline, because engines decide how long to wait and the move watches the progress. The wait ends with the
+		// connection or the agent.
+		err := a.nodes.persistence.wait(ctx, r.VB, r.Seqno)
+		if errors.Is(err, mcbp.StatusTemporaryFailure) {
+			return agentcmd.Persisted{Again: true}, nil
+		}
+		return agentcmd.Persisted{}, err
+	case agentcmd.ReadDigest:
+		return a.readDigest(ctx, r)
+	case agentcmd.ReadHistory:
+		return a.readHistory(ctx, r)
+	case agentcmd.ReadReplication:
+		status, err := a.replications.Status(ctx)
+		return replicationOf(status, r.VB, int(r.VB)%a.Connections), err
+	case agentcmd.Query:
+		return a.query(ctx, r.Items)
+	case agentcmd.EndReplications:
+		return nil, a.replications.Shut(ctx)
+	case agentcmd.Expel:
+		return a.expel(ctx, r)
+	}
+	return nil, fmt.Errorf("%w: %T", errUnknownCommand, r)
+}
+
+// expel reads the copies' states last, when nothing changes them any more.
+func (a *worker) expel(ctx context.Context, r agentcmd.Expel) (any, error) {
+	if err := a.replications.Expel(ctx, r.Consumers); err != nil {
+		return agentcmd.Expelled{}, err
+	}
+	copies, err := a.nodes.main.VBucketStates(ctx)
+	answer := agentcmd.Expelled{}
+	for _, vb := range slices.Sorted(maps.Keys(copies)) {
+		if copies[vb].State == mcbp.VBucketDead {
+			answer.Dead = append(answer.Dead, vb)
+		}
+	}
+	return answer, err
+}
+
+// readHistory reads the log first, so that the seqnos belong to this log or a newer one.
+func (a *worker) readHistory(ctx context.Context, r agentcmd.ReadHistory) (any, error) {
+	entries, err := a.nodes.main.FailoverLog(ctx, r.VB)
+	if err != nil {
+		return agentcmd.History{}, err
+	}
+	now, err := a.nodes.main.VBucketSeqno(ctx, r.VB)
+	if errors.Is(err, mcbp.StatusNotMyVBucket) { // engines return this for a dead copy
+		err = nil
+	}
+	return agentcmd.History{Entries: entries, High: now.High, HighPrepared: now.HighPrepared}, err
+}
+
+// minutesSince rounds up, so that answers stay the same while replications are live.
+func minutesSince(last map[string]time.Time, now time.Time) map[string]time.Duration {
+	ago := make(map[string]time.Duration, len(last))
+	for node, at := range last {
+		ago[node] = now.Sub(at).Truncate(time.Minute) + time.Minute
+	}
+	return ago
+}
+
+func (a *worker) query(ctx context.Context, items bool) (any, error) {
+	admits, err := a.nodes.main.Admits(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if !admits { // while the bucket is being loaded from disk, its states may still change
+		if err := engineconn.WarmedUp(ctx, a.nodes.main); err != nil {
+			return nil, err
+		}
+	}
+	look := a.nodes.main.VBucketStates
+	if items {
+		look = a.nodes.main.VBuckets
+	}
+	infos, err := look(ctx)
+	if err != nil {
+		return nil, err
+	}
+	status, err := a.replications.Status(ctx)
+	if err != nil {
+		return nil, err
+	}
+	answer := agentcmd.Copies{
+		Copies: make(map[uint16]agentcmd.Copy, len(infos)), Streams: liveStreams(status), Wanted: status.Desired, Admits: admits,
+		Heard: minutesSince(a.replications.Heard(), time.Now()),
+	}
+	for vb, info := range infos {
+		answer.Copies[vb] = agentcmd.Copy{
+			State: info.State, Topology: info.Topology, HighSeqno: info.HighSeqno, Complete: info.CompleteSeqno,
+			HighPrepared: info.HighPreparedSeqno, Visible: info.VisibleSeqno, Persisted: info.PersistedSeqno,
+			UUID: info.UUID, Items: info.NumItems,
+		}
+	}
+	return answer, nil
+}
+
+// liveStreams maps each vbucket with a live stream to its producer.
+func liveStreams(status dcp.Status) map[uint16]string {
+	streams := map[uint16]string{}
+	for _, link := range status.Links {
+		for _, vb := range link.Streams {
+			streams[vb] = link.Producer
+		}
+	}
+	return streams
+}
+
+func (a *worker) readDigest(ctx context.Context, r agentcmd.ReadDigest) (any, error) {
+	if r.Data {
+		answer, err := digestOfCopy(ctx, a.nodes.main, r.VB)
+		if !engineconn.NotOffered(err) && !errors.Is(err, errNoDigest) {
+			return answer, err
+		}
+	}
+	info, err := a.nodes.main.VBucketSeqno(ctx, r.VB)
+	return agentcmd.Digest{High: info.High, UUID: info.UUID, Inside: info.SnapshotEnd > info.High}, err
+}
+
+var errNoDigest = errors.New("no digest")
+
+// digestOfCopy reads the node's statistic.
+func digestOfCopy(ctx context.Context, node engineconn.KV, vb uint16) (agentcmd.Digest, error) {
+	said, prefix := map[string]string{}, fmt.Sprintf("vb_%d:", vb)
+	err := node.Stats(ctx, fmt.Sprintf("vbucket-digest %d", vb), func(key, value string) { said[strings.TrimPrefix(key, prefix)] = value })
+	if err != nil {
+		return agentcmd.Digest{}, err
+	}
+	high, noHigh := strconv.ParseUint(said["high_seqno"], 10, 64)
+	uuid, noUUID := strconv.ParseUint(said["uuid"], 10, 64)
+	end, noEnd := strconv.ParseUint(cmp.Or(said["snap_end"], "0"), 10, 64) // older nodes don't have it
+	if unreadable := errors.Join(noHigh, noUUID, noEnd); unreadable != nil || said["digest"] == "" {
+		return agentcmd.Digest{}, errors.Join(errNoDigest, unreadable)
+	}
+	return agentcmd.Digest{High: high, UUID: uuid, Digest: said["digest"], Inside: end > high}, nil
+}
+
+// ActiveCopy refuses to delete a copy because it is active.
+type ActiveCopy struct{ VB uint16 }
+
+func (e *ActiveCopy) Error() string {
+	return fmt.Sprintf("refused to delete the copy of vb %d: it is active", e.VB)
+}
+
+// closeLimit is the timeout for closing streams, closeAttempts the number of attempts.
+const (
+	closeLimit    = 2 * time.Second
+	closeAttempts = 3
+)
+
+// endStreams closes the connections first, because closing a stream needs both nodes and a failed-over producer may not respond. Streams
+// that a live producer has restored meanwhile are closed properly.
+func (a *worker) endStreams(ctx, fence context.Context, r agentcmd.EndStreams) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, a.Limit(r))
+	defer cancel()
+	ctx, done := until(ctx, fence)
+	defer done()
+	for range closeAttempts {
+		if err = a.tryEndStreams(ctx, r); err == nil || ctx.Err() != nil {
+			break
+		}
+	}
+	return err
+}
+
+func (a *worker) tryEndStreams(ctx context.Context, r agentcmd.EndStreams) error {
+	from := func(producer string) bool { return slices.Contains(r.Producers, producer) }
+	status, err := a.replications.Status(ctx)
+	if err != nil {
+		return err
+	}
+	links := slices.DeleteFunc(status.Links, func(l dcp.ReplicationStatus) bool { return !from(l.Producer) })
+	if err := a.breakLinks(ctx, links); err != nil {
+		return err
+	}
+	if status, err = a.replications.Status(ctx); err != nil {
+		return err
+	}
+	retain := liveStreams(status)
+	maps.Copy(retain, status.Desired)
+	maps.DeleteFunc(retain, func(_ uint16, producer string) bool { return from(producer) })
+	ctx, cancel := context.WithTimeout(ctx, closeLimit)
+	defer cancel()
+	return a.replications.Retain(ctx, r.Epoch, r.Owner, retain)
+}
+
+// breakLinks closes the connections of replications. When it returns, the consumer's KV engine has ended their streams.
+func (a *worker) breakLinks(ctx context.Context, links []dcp.ReplicationStatus) error {
+	var group errgroup.Group
+	for _, l := range links {
+		group.Go(func() error {
+			// Any vbucket on that connection will do.
+			if err := a.replications.Fence(ctx, uint16(l.Conn), l.Producer); err != nil {
+				return fmt.Errorf("replication %s→%s/%d is not broken: %w", l.Producer, a.node, l.Conn, err)
+			}
+			return nil
+		})
+	}
+	return group.Wait()
+}

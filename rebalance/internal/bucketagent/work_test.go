@@ -1,0 +1,137 @@
+package bucketagent
+
+import (
+	"context"
+	"log/slog"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+)
+
+// askedStreams notes which streams are asked for, and how.
+type askedStreams struct {
+	Replications
+	status dcp.Status
+	asked  map[string]map[uint16]string
+}
+
+func (s *askedStreams) note(how string, streams map[uint16]string) error {
+	if len(streams) > 0 {
+		s.asked[how] = streams
+	}
+	return nil
+}
+
+func (s *askedStreams) Status(context.Context) (dcp.Status, error) { return s.status, nil }
+
+func (s *askedStreams) RollBack(_ context.Context, _ uint64, _ string, streams map[uint16]string) error {
+	return s.note("roll back", streams)
+}
+
+func (s *askedStreams) Resume(_ context.Context, _ uint64, _ string, streams map[uint16]string) error {
+	return s.note("resume", streams)
+}
+
+func (s *askedStreams) ResumeLater(_ context.Context, _ uint64, streams map[uint16]string) error {
+	return s.note("resume later", streams)
+}
+
+// Managers are only sent what has changed.
+func TestLiveReplicationsChangeNoAnswer(t *testing.T) {
+	t.Parallel()
+	now := time.Now()
+	before := minutesSince(map[string]time.Time{"n1": now, "n2": now.Add(-90 * time.Second)}, now)
+	now = now.Add(50 * time.Second)
+	after := minutesSince(map[string]time.Time{"n1": now.Add(-time.Second), "n2": now.Add(-140 * time.Second)}, now)
+	assert.Equal(t, before["n1"], after["n1"])
+	assert.Equal(t, 2*time.Minute, before["n2"])
+	assert.Equal(t, 3*time.Minute, after["n2"])
+}
+
+// Quarantined vbuckets (2 and 3) are not waited for. But if the last answer was a refused rollback (3), whoever compares the copies has
+// to hear of it.
+func TestStreamsThatAreResumedRollNothingBack(t *testing.T) {
+	streams := map[uint16]string{1: "n1", 2: "n1", 3: "n1"}
+	for _, test := range []struct {
+		name    string
+		command agentcmd.Change
+		want    map[string]map[uint16]string
+	}{
+		{"all, resumed", agentcmd.OpenStreams{Streams: streams, Resume: true}, map[string]map[uint16]string{
+			"resume": {1: "n1", 3: "n1"}, "resume later": {2: "n1"},
+		}},
+		{"all, compared", agentcmd.OpenStreams{Streams: streams}, map[string]map[uint16]string{"roll back": streams}},
+		{"the stream of a move", agentcmd.SetStream{VB: 2, Producer: "n1"}, map[string]map[uint16]string{"resume": {2: "n1"}}},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			s := &askedStreams{asked: map[string]map[uint16]string{}, status: dcp.Status{
+				KeptApart: map[uint16]time.Time{2: {}, 3: {}}, Held: map[uint16]uint64{3: 90},
+			}}
+			require.NoError(t, (&worker{replications: s}).run(t.Context(), t.Context(), test.command))
+			assert.Equal(t, test.want, s.asked)
+		})
+	}
+}
+
+// fencedNode ends the fence when it is asked for a state, and must not hear of any change afterwards. Everything else would panic.
+type fencedNode struct {
+	engineconn.KV
+	end     context.CancelCauseFunc
+	changes int
+}
+
+func (n *fencedNode) Connected(context.Context) (<-chan struct{}, error) { return nil, nil }
+
+func (n *fencedNode) VBucketState(context.Context, uint16) (mcbp.VBucketState, error) {
+	n.end(dcp.ErrSuspended)
+	return mcbp.VBucketReplica, nil
+}
+
+func (n *fencedNode) SetVBucket(context.Context, uint16, mcbp.VBucketState, [][]string) error {
+	n.changes++
+	return nil
+}
+
+func (n *fencedNode) DeleteVBucket(context.Context, uint16) error {
+	n.changes++
+	return nil
+}
+
+// An agent that was frozen wakes up with commands of a manager that has given its node up.
+func TestNothingBeginsBeyondTheFence(t *testing.T) {
+	for name, test := range map[string]struct {
+		command agentcmd.Change
+		ended   bool
+	}{
+		"a state":                  {agentcmd.SetState{State: mcbp.VBucketActive}, true},
+		"a stream":                 {agentcmd.SetStream{Producer: "n2"}, true},
+		"a takeover":               {agentcmd.Takeover{Producer: "n2"}, true},
+		"a copy":                   {agentcmd.DeleteCopy{}, true},
+		"a copy, after a question": {agentcmd.DeleteCopy{}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			fence, end := context.WithCancelCause(t.Context())
+			if test.ended {
+				end(dcp.ErrSuspended)
+			}
+			n := &fencedNode{end: end}
+			w := &worker{nodes: nodeConnections{main: n}, log: slog.New(slog.DiscardHandler)}
+			w.Limits.State, w.StateSet = time.Minute, func(string, string, agentcmd.CopyState) {}
+			require.ErrorIs(t, w.run(t.Context(), fence, test.command), dcp.ErrSuspended)
+			assert.Zero(t, n.changes)
+		})
+	}
+}
+
+// Whoever creates a bucket waits for its streams, at most for ten minutes in all. Only a rollback may take that long by itself.
+func TestStreamsWithoutARollbackAreNotWaitedForAsLongAsWithOne(t *testing.T) {
+	assert.Equal(t, time.Minute, Options{}.Limit(agentcmd.OpenStreams{Resume: true}))
+	assert.Greater(t, Options{}.Limit(agentcmd.OpenStreams{}), 10*time.Minute)
+}

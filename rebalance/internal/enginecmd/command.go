@@ -1,0 +1,128 @@
+// Package enginecmd defines the commands for a node's KV engine and executes them, either in the manager or in the node's agent.
+package enginecmd
+
+import (
+	"context"
+	"encoding/json"
+	"reflect"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+)
+
+// Command is a request to an engine, as plain data that survives JSON. R is the type of its answer.
+type Command[R any] interface {
+	// Do executes it on the engine.
+	Do(ctx context.Context, at Engine) (R, error)
+}
+
+// Engine is what a command runs on: a connection with the command's bucket selected, if it has one.
+type Engine struct {
+	engineconn.KV
+	// Server returns a connection without a selected bucket, to create and delete buckets.
+	Server func() (engineconn.KV, error)
+	// Publishing serialises changes to the maps that the engine gives clients, so that an older map never replaces a newer one. It is nil
+	// if only one manager can make them.
+	Publishing *Turns
+}
+
+// Order is a command in transit.
+type Order struct {
+	// Name identifies the command to agents. Answer is a pointer that receives the answer.
+	Name            string
+	Command, Answer any
+	// RunsAlone means that it waits until the last such command for the bucket has ended, even if the caller of that one has gone.
+	RunsAlone bool
+	// Do executes it in this process.
+	Do func(ctx context.Context, at Engine) error
+}
+
+// Send sends a command to a node's engine and waits for the answer. Errors keep their types.
+type Send func(ctx context.Context, node, bucket string, o Order) error
+
+// Ask runs a command on a node. A limit of 0 means no timeout. Ask does not queue behind other commands for the node.
+func Ask[R any](ctx context.Context, send Send, limit time.Duration, node, bucket string, c Command[R]) (answer R, err error) {
+	if limit > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, limit)
+		defer cancel()
+	}
+	err = send(ctx, node, bucket, Order{
+		Name: names[reflect.TypeOf(c)], Command: c, Answer: &answer, RunsAlone: runsAlone(c),
+		Do: func(ctx context.Context, at Engine) (err error) {
+			answer, err = c.Do(ctx, at)
+			return err
+		},
+	})
+	return answer, err
+}
+
+// Tell is [Ask] for a command without an answer.
+func Tell(ctx context.Context, send Send, limit time.Duration, node, bucket string, c Command[None]) error {
+	_, err := Ask(ctx, send, limit, node, bucket, c)
+	return err
+}
+
+// None is the answer type of commands without an answer.
+type None struct{}
+
+// Kind describes a type of command, for agents.
+type Kind struct {
+	Name string
+	// Changes means that it changes something, which only the leading manager may do.
+	Changes bool
+	// RunsAlone is as in [Order].
+	RunsAlone bool
+	// Read parses a command from JSON and returns a function that executes it.
+	Read       func(text json.RawMessage) (do func(ctx context.Context, at Engine) (any, error), err error)
+	of, answer reflect.Type
+}
+
+func kind[C Command[R], R any](name string, changes bool) Kind {
+	var none C
+	return Kind{Name: "command/" + name, Changes: changes, RunsAlone: runsAlone(none), of: reflect.TypeFor[C](), answer: reflect.TypeFor[R](), Read: func(text json.RawMessage) (func(context.Context, Engine) (any, error), error) {
+		var c C
+		err := json.Unmarshal(text, &c)
+		return func(ctx context.Context, at Engine) (any, error) { return c.Do(ctx, at) }, err
+	}}
+}
+
+func runsAlone(c any) bool {
+	_, alone := c.(interface{ runsAlone() })
+	return alone
+}
+
+// Kinds lists all types of commands.
+var Kinds = []Kind{
+	kind[ReadStats]("read_stats", false),
+	kind[ReadCopies]("read_copies", false),
+	kind[ReadCopy]("read_copy", false),
+	kind[ReadPosition]("read_position", false),
+	kind[ReadFiles]("read_files", false),
+	kind[ReadMap]("read_map", false),
+	kind[ReadManifest]("read_manifest", false),
+	kind[ReadFeatures]("read_features", false),
+	kind[ReadGuest]("read_guest", false),
+	kind[Survey]("survey", false),
+	kind[Look]("look", false),
+	kind[Reach]("reach", false),
+
+	kind[Publish]("publish", true),
+	kind[SetManifest]("set_manifest", true),
+	kind[Compact]("compact", true),
+	kind[Create]("create", true),
+	kind[DeleteEmpty]("delete_empty", true),
+	kind[SetQuota]("set_quota", true),
+	kind[Erase]("erase", true),
+	kind[Admit]("admit", true),
+	kind[Shut]("shut", true),
+	kind[Demote]("demote", true),
+}
+
+var names = func() map[reflect.Type]string {
+	all := map[reflect.Type]string{}
+	for _, k := range Kinds {
+		all[k.of] = k.Name
+	}
+	return all
+}()

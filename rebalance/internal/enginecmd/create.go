@@ -1,0 +1,206 @@
+package enginecmd
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+)
+
+// Create creates the bucket unless it exists. It does not let clients in: the vbuckets have their states from disk, so some may be active
+// although another node has taken over. [CreateBucket] waits until the bucket can be used.
+type Create struct {
+	alone
+	Bucket string `json:"bucket"`
+	Config string `json:"config"`
+}
+
+// Created is the answer to [Create].
+type Created struct {
+	// Found means that the bucket already existed.
+	Found bool `json:"found,omitempty"`
+	// Loading means that it is still being read from disk.
+	Loading bool `json:"loading,omitempty"`
+	// State is set if the bucket cannot be used. It is the engine's name for the bucket's state, such as paused.
+	State string `json:"state,omitempty"`
+	// VBuckets is the maximum number of vbuckets of an existing bucket, 0 if the engine doesn't say. Map is its last published map.
+	VBuckets int    `json:"vbuckets,omitempty"`
+	Map      []byte `json:"map,omitempty"`
+}
+
+const (
+	// createPause is the time between two attempts to create or select a bucket.
+	createPause = 50 * time.Millisecond
+	// createTime limits how long one command keeps trying, because the bucket may no longer be wanted.
+	createTime = time.Second
+)
+
+// CreateBucket creates a bucket on a node unless it exists, and returns when it has been loaded from disk.
+func CreateBucket(ctx context.Context, send Send, node string, c Create) (is Created, err error) {
+	var last error
+	for answered, found := false, false; ; {
+		is, err = Ask(ctx, send, 0, node, c.Bucket, c)
+		if err == nil && !answered { // later attempts always find it
+			answered, found = true, is.Found
+		}
+		is.Found = found
+		if err == nil && is.Loading {
+			err = engineconn.ErrLoading
+		}
+		switch {
+		case ctx.Err() == nil && errors.Is(err, mcbp.StatusTemporaryFailure):
+			last = err
+		case last != nil && ctx.Err() != nil && errors.Is(err, context.Cause(ctx)): // the last attempt was cut off
+			return is, last
+		default:
+			return is, err
+		}
+	}
+}
+
+// Do implements [Command].
+func (c Create) Do(ctx context.Context, at Engine) (is Created, err error) {
+	server, err := at.Server()
+	if err != nil {
+		return is, err
+	}
+	until := time.Now().Add(createTime)
+	if is.Found, err = create(ctx, server, c.Bucket, c.Config, until); err != nil {
+		return is, err
+	}
+	if !is.Found {
+		at.Reset() // a connection that was refused for lack of the bucket would pause before the next attempt
+	}
+	var state *stateError
+	switch err = usable(ctx, server, at, c.Bucket, until); {
+	case errors.As(err, &state):
+		is.State = state.state
+		return is, nil
+	case errors.Is(err, mcbp.StatusTemporaryFailure):
+		is.Loading = true
+		return is, nil
+	case err != nil || !is.Found:
+		return is, err
+	}
+	err = patiently(ctx, until, func() error { return is.read(ctx, at) })
+	return is, err
+}
+
+// read fetches what is needed to check that an existing bucket is the right one.
+func (is *Created) read(ctx context.Context, at Engine) error {
+	var unreadable error
+	err := at.Stats(ctx, "config", func(key, value string) {
+		if key == "ep_max_vbuckets" {
+			is.VBuckets, unreadable = strconv.Atoi(value)
+		}
+	})
+	if unreadable != nil {
+		return fmt.Errorf("number of vbuckets: %w", unreadable)
+	}
+	if err != nil && !engineconn.NotOffered(err) {
+		return err
+	}
+	is.Map, err = at.ClusterConfig(ctx)
+	if errors.As(err, new(mcbp.Status)) && !errors.Is(err, mcbp.StatusTemporaryFailure) { // it has none
+		err = nil
+	}
+	return err
+}
+
+// create reports whether the bucket already existed.
+func create(ctx context.Context, server engineconn.KV, name, config string, until time.Time) (found bool, err error) {
+	err = patiently(ctx, until, func() error { return server.CreateBucket(ctx, name, config) })
+	if errors.Is(err, mcbp.StatusKeyExists) {
+		return true, nil
+	}
+	return false, err
+}
+
+// patiently retries f while it fails temporarily, because the bucket is being created, deleted or loaded.
+func patiently(ctx context.Context, until time.Time, f func() error) error {
+	for {
+		err := f()
+		if !errors.Is(err, mcbp.StatusTemporaryFailure) || !time.Now().Before(until) {
+			return err
+		}
+		select {
+		case <-time.After(createPause):
+		case <-ctx.Done():
+			return err
+		}
+	}
+}
+
+// stateError means that a node has a bucket that cannot be used.
+type stateError struct{ state string }
+
+func (e *stateError) Error() string { return "the bucket is " + e.state }
+
+// usable returns nil if a bucket has been loaded from disk. Nodes give the same answer for a bucket that does not exist, is
+// being created, or is paused.
+func usable(ctx context.Context, server, bucket engineconn.KV, name string, until time.Time) error {
+	return patiently(ctx, until, func() error {
+		err := engineconn.WarmedUp(ctx, bucket)
+		if !engineconn.WithoutBucket(err) {
+			return err
+		}
+		state, unknown := server.BucketState(ctx, name)
+		switch {
+		case unknown != nil:
+			return unknown
+		case state == "", state == engineconn.MapOnly:
+			return err
+		case state == kv.BucketPaused, state == kv.BucketPausing:
+			return &stateError{state}
+		}
+		return fmt.Errorf("the bucket is %s: %w", state, mcbp.StatusTemporaryFailure)
+	})
+}
+
+// DeleteEmpty deletes the bucket if it has neither copies nor a map. A bucket that was opened from existing files is kept.
+type DeleteEmpty struct {
+	alone
+	Bucket string `json:"bucket"`
+}
+
+// Do implements [Command].
+func (c DeleteEmpty) Do(ctx context.Context, at Engine) (none None, err error) {
+	copies, err := at.VBucketStates(ctx)
+	if err != nil || len(copies) > 0 {
+		return none, err
+	}
+	published, err := at.ClusterConfig(ctx)
+	if err != nil && !errors.As(err, new(mcbp.Status)) || uuidOf(published, c.Bucket) != "" {
+		return none, err
+	}
+	server, err := at.Server()
+	if err != nil {
+		return none, err
+	}
+	return none, server.DeleteBucket(ctx, c.Bucket)
+}
+
+// uuidOf returns the UUID in a bucket's map, or "" if text is not the map of this bucket.
+func uuidOf(text []byte, bucket string) string {
+	var published struct{ Name, UUID string }
+	if json.Unmarshal(text, &published) != nil || published.Name != bucket {
+		return ""
+	}
+	return published.UUID
+}
+
+// SetQuota sets the bucket's memory quota in bytes.
+type SetQuota struct {
+	Bytes int64 `json:"bytes"`
+}
+
+// Do implements [Command].
+func (c SetQuota) Do(ctx context.Context, at Engine) (none None, err error) {
+	return none, at.SetQuota(ctx, c.Bytes)
+}

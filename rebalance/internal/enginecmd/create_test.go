@@ -1,0 +1,137 @@
+package enginecmd
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+)
+
+// fakeNode answers the few calls that creating a bucket needs.
+type fakeNode struct {
+	engineconn.KV
+	create func() error
+	warm   func() (bool, error)
+	state  string
+	noMap  error
+	// resets counts the calls of Reset, if it is set.
+	resets *int
+}
+
+func (n fakeNode) CreateBucket(context.Context, string, string) error { return n.create() }
+func (n fakeNode) Warm(context.Context) (bool, error)                 { return n.warm() }
+func (n fakeNode) Reset() {
+	if n.resets != nil {
+		*n.resets++
+	}
+}
+
+func (n fakeNode) BucketState(context.Context, string) (string, error) {
+	return n.state, nil
+}
+
+func (fakeNode) Stats(_ context.Context, _ string, each func(key, value string)) error {
+	each("ep_max_vbuckets", "1024")
+	return nil
+}
+
+func (n fakeNode) ClusterConfig(context.Context) ([]byte, error) { return []byte("map"), n.noMap }
+
+// send carries out commands on the node.
+func (n fakeNode) send(ctx context.Context, _, _ string, o Order) error {
+	return o.Do(ctx, Engine{KV: n, Server: func() (engineconn.KV, error) { return n, nil }})
+}
+
+// noBucket is the answer of a node without the bucket.
+func noBucket() error {
+	return &kv.ConnectError{Step: kv.StepSelectBucket, Err: mcbp.StatusKeyNotFound}
+}
+
+// after returns err a few times, and nil from then on.
+func after(times int, err error) func() error {
+	return func() error {
+		if times--; times >= 0 {
+			return err
+		}
+		return nil
+	}
+}
+
+func TestCreateBucket(t *testing.T) {
+	ready := func() (bool, error) { return true, nil }
+	for name, test := range map[string]struct {
+		node  fakeNode
+		is    Created
+		err   error
+		takes time.Duration
+	}{
+		"a new one":                    {node: fakeNode{create: after(0, nil), warm: ready}},
+		"it exists":                    {node: fakeNode{create: after(9, mcbp.StatusKeyExists), warm: ready}, is: Created{Found: true, VBuckets: 1024, Map: []byte("map")}},
+		"the old one is being deleted": {node: fakeNode{create: after(3, mcbp.StatusTemporaryFailure), warm: ready}, takes: 3 * createPause},
+		"the node refuses it":          {node: fakeNode{create: after(9, mcbp.StatusInvalid), warm: ready}, err: mcbp.StatusInvalid},
+		"it is paused": {
+			node: fakeNode{create: after(9, mcbp.StatusKeyExists), warm: without, state: kv.BucketPaused},
+			is:   Created{Found: true, State: kv.BucketPaused},
+		},
+		"it is gone again": {node: fakeNode{create: after(0, nil), warm: without}, err: mcbp.StatusKeyNotFound},
+		"it never finishes its warm-up": {
+			node: fakeNode{create: after(0, nil), warm: func() (bool, error) { return false, nil }},
+			err:  engineconn.ErrLoading, takes: time.Minute,
+		},
+		"it never tells its map": {
+			node: fakeNode{create: func() error { return mcbp.StatusKeyExists }, warm: ready, noMap: mcbp.StatusTemporaryFailure},
+			err:  mcbp.StatusTemporaryFailure, takes: time.Minute,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				defer cancel()
+				began := time.Now()
+				is, err := CreateBucket(ctx, test.node.send, "n1", Create{Bucket: "orders"})
+				require.ErrorIs(t, err, test.err)
+				assert.Equal(t, test.takes, time.Since(began))
+				if err == nil {
+					assert.Equal(t, test.is, is)
+				}
+			})
+		})
+	}
+}
+
+// Whoever asks for the bucket before it exists is refused, and its connection would then pause before the next attempt.
+func TestABucketThatWasJustCreatedIsUsedAtOnce(t *testing.T) {
+	for want, create := range map[int]error{1: nil, 0: mcbp.StatusKeyExists} {
+		resets := 0
+		node := fakeNode{create: func() error { return create }, warm: func() (bool, error) { return true, nil }, resets: &resets}
+		_, err := CreateBucket(t.Context(), node.send, "n1", Create{Bucket: "orders"})
+		require.NoError(t, err)
+		assert.Equal(t, want, resets)
+	}
+}
+
+func without() (bool, error) { return false, noBucket() }
+
+// Agents answer a little before the time is up, so that the last question is always cut off.
+func TestABucketThatLoadsForTooLongIsNotCalledSilent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node := fakeNode{create: after(0, nil), warm: func() (bool, error) { return false, nil }}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		_, err := CreateBucket(ctx, func(ctx context.Context, _, _ string, o Order) error {
+			if end, _ := ctx.Deadline(); time.Until(end) < createTime {
+				<-ctx.Done()
+				return context.Cause(ctx)
+			}
+			return node.send(ctx, "n1", "orders", o)
+		}, "n1", Create{Bucket: "orders"})
+		require.ErrorIs(t, err, engineconn.ErrLoading)
+	})
+}

@@ -1,0 +1,111 @@
+package enginecmd
+
+import (
+	"context"
+	"sync"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+)
+
+// Engines executes commands on the engines that this process connects to directly.
+type Engines struct {
+	dial engineconn.Dial
+	// addr returns the address of a node.
+	addr func(node string) string
+
+	mu     sync.Mutex
+	closed bool
+	pools  map[string]addressed
+}
+
+type addressed struct {
+	*Pool
+	addr string
+}
+
+// NewEngines returns Engines without connections.
+func NewEngines(dial engineconn.Dial, addr func(node string) string) *Engines {
+	return &Engines{dial: dial, addr: addr, pools: map[string]addressed{}}
+}
+
+// Send implements [Send].
+func (e *Engines) Send(ctx context.Context, node, bucket string, o Order) error {
+	pool, err := e.pool(node)
+	if err != nil {
+		return err
+	}
+	return pool.Do(ctx, bucket, o.RunsAlone, o.Do)
+}
+
+func (e *Engines) pool(node string) (*Pool, error) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.closed {
+		return nil, kv.ErrClosed
+	}
+	is, addr := e.pools[node], e.addr(node)
+	if is.Pool == nil || is.addr != addr {
+		e.forget(node)
+		is = addressed{NewPool(func(bucket string) (engineconn.KV, error) { return e.dial(node, bucket) }, false), addr}
+		e.pools[node] = is
+	}
+	return is.Pool, nil
+}
+
+// Forget closes the connections to a former member.
+func (e *Engines) Forget(node string) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.forget(node)
+}
+
+func (e *Engines) forget(node string) {
+	if is, known := e.pools[node]; known {
+		is.Close()
+		delete(e.pools, node)
+	}
+}
+
+// Close closes all connections.
+func (e *Engines) Close() {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.closed = true
+	for node := range e.pools {
+		e.forget(node)
+	}
+}
+
+// Line is a connection that shows whether an engine is up.
+type Line interface {
+	// Connected connects if necessary. lost is closed when the connection breaks.
+	Connected(ctx context.Context) (lost <-chan struct{}, err error)
+	Close() error
+}
+
+// Line returns a line to a node. It connects on first use.
+func (e *Engines) Line(node, bucket string) (Line, error) {
+	is, err := e.dial(node, bucket)
+	return &line{KV: is, engines: e, node: node}, err
+}
+
+// line makes later commands use new connections once its own was lost. The machine may have been replaced without closing the old ones:
+// idle connections do not notice that, and have cached what the last engine said.
+type line struct {
+	engineconn.KV
+	engines *Engines
+	node    string
+	lost    <-chan struct{}
+}
+
+func (l *line) Connected(ctx context.Context) (lost <-chan struct{}, err error) {
+	lost, err = l.KV.Connected(ctx)
+	if l.lost != nil && lost != l.lost {
+		if pool, closed := l.engines.pool(l.node); closed == nil {
+			pool.renewals.Add(1)
+		}
+	}
+	l.lost = lost
+	return lost, err
+}

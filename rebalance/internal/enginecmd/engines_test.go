@@ -1,0 +1,131 @@
+package enginecmd
+
+import (
+	"context"
+	"net"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+)
+
+// slowNode answers when it is told to.
+type slowNode struct {
+	engineconn.KV
+	answers chan struct{}
+	closed  *int
+}
+
+func (n slowNode) VBucketStates(context.Context) (map[uint16]kv.VBucketInfo, error) {
+	<-n.answers
+	return map[uint16]kv.VBucketInfo{1: {}}, nil
+}
+
+func (n slowNode) Close() error { *n.closed++; return nil }
+func (slowNode) Reset()         {}
+
+func TestWhatIsAboutAWholeBucketRunsAlone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		answers, dialled, closed := make(chan struct{}), 0, 0
+		engines := NewEngines(func(string, string) (engineconn.KV, error) {
+			dialled++
+			return slowNode{answers: answers, closed: &closed}, nil
+		}, func(string) string { return "" })
+		ended := make(chan error, 4)
+		abandoned, cancel := context.WithCancel(t.Context())
+		for _, ctx := range []context.Context{abandoned, t.Context()} {
+			go func() { ended <- Tell(ctx, engines.Send, 0, "n1", "orders", DeleteEmpty{Bucket: "orders"}) }()
+			synctest.Wait()
+		}
+		assert.Equal(t, 1, dialled, "the second one waits")
+		cancel()
+		synctest.Wait()
+		assert.Empty(t, ended, "also for one that nobody waits for any more")
+		go func() {
+			_, err := Ask(t.Context(), engines.Send, 0, "n1", "orders", ReadCopies{})
+			ended <- err
+		}()
+		synctest.Wait()
+		assert.Equal(t, 2, dialled, "a question does not wait")
+		for range 3 {
+			answers <- struct{}{}
+			require.NoError(t, <-ended)
+			synctest.Wait()
+		}
+		assert.Equal(t, 3, dialled)
+		assert.Equal(t, 1, closed, "one that was given up")
+		go func() { answers <- struct{}{} }()
+		_, err := Ask(t.Context(), engines.Send, 0, "n1", "orders", ReadCopies{})
+		require.NoError(t, err)
+		assert.Equal(t, 3, dialled, "connections are used again")
+		engines.Forget("n1")
+		assert.Equal(t, 3, closed)
+		engines.Close()
+		require.ErrorIs(t, Tell(t.Context(), engines.Send, 0, "n1", "orders", Reach{}), kv.ErrClosed)
+	})
+}
+
+// engineLine is a connection to an engine whose machine is replaced without a word.
+type engineLine struct {
+	engineconn.KV
+	lost *chan struct{}
+}
+
+func (l engineLine) Connected(context.Context) (<-chan struct{}, error) { return *l.lost, nil }
+func (engineLine) Admits(context.Context) (bool, error)                 { return true, nil }
+func (engineLine) EnableTraffic(context.Context) error                  { return nil }
+func (engineLine) Close() error                                         { return nil }
+
+// Idle connections do not notice it, and still know what the last engine has said.
+func TestWhoeverHasLostAnEngineUsesNewConnections(t *testing.T) {
+	lost, dialled := make(chan struct{}), 0
+	engines := NewEngines(func(string, string) (engineconn.KV, error) {
+		dialled++
+		return engineLine{lost: &lost}, nil
+	}, func(string) string { return "" })
+	defer engines.Close()
+	line, err := engines.Line("n1", "orders")
+	require.NoError(t, err)
+	use := func() int {
+		_, err := line.Connected(t.Context())
+		require.NoError(t, err)
+		require.NoError(t, Tell(t.Context(), engines.Send, 0, "n1", "orders", Admit{}))
+		return dialled
+	}
+	assert.Equal(t, 2, use())
+	assert.Equal(t, 2, use())
+	lost = make(chan struct{})
+	assert.Equal(t, 3, use())
+	assert.Equal(t, 3, use())
+}
+
+// Whoever asks a node that is back does not wait for an attempt to connect from before.
+func TestANodeThatIsBackIsAskedAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		away := true
+		endpoint := func() kv.Endpoint {
+			return kv.Endpoint{Node: "n1", Addr: "n1:1", Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
+				if away {
+					<-ctx.Done()
+					return nil, context.Cause(ctx)
+				}
+				return nil, syscall.ECONNREFUSED
+			}}
+		}
+		engines := NewEngines(func(_, bucket string) (engineconn.KV, error) { return engineconn.New(endpoint, bucket, nil), nil }, func(string) string { return "" })
+		defer engines.Close()
+		demote := func() error {
+			_, err := Ask(t.Context(), engines.Send, time.Second, "n1", "orders", Demote{})
+			return err
+		}
+		require.ErrorIs(t, demote(), context.DeadlineExceeded)
+		away = false
+		require.ErrorIs(t, demote(), syscall.ECONNREFUSED)
+	})
+}

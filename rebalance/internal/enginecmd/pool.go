@@ -1,0 +1,135 @@
+package enginecmd
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+)
+
+const (
+	// maxBusy is the maximum number of concurrent commands on the engine.
+	maxBusy = 64
+	// maxIdle is the maximum number of idle connections.
+	maxIdle = 256
+)
+
+// Pool has the connections for commands to one engine. Each connection runs one command at a time, since some take minutes.
+type Pool struct {
+	dial func(bucket string) (engineconn.KV, error)
+	// patient keeps connections that could not be made, so that their retry delay also applies to the next command.
+	patient bool
+	room    chan struct{}
+	idle    Shelf[idle]
+	turns   Turns
+	// renewals counts how often all connections were replaced.
+	renewals atomic.Int64
+}
+
+// idle is a connection that waits for the next command.
+type idle struct {
+	engineconn.KV
+	bucket   string
+	renewals int64
+	// failed means that the connection could not be made. It is kept for its retry delay.
+	failed bool
+}
+
+// NewPool returns a pool without connections. A patient one waits before it retries an engine that has refused a connection.
+func NewPool(dial func(bucket string) (engineconn.KV, error), patient bool) *Pool {
+	return &Pool{
+		dial: dial, patient: patient, room: make(chan struct{}, maxBusy),
+		idle: Shelf[idle]{Most: maxIdle, Discard: func(i idle) { _ = i.Close() }},
+	}
+}
+
+// Close closes all idle connections. The others are closed when they are returned.
+func (p *Pool) Close() { p.idle.Close() }
+
+// Do executes a command for a bucket, on connections that no other command uses meanwhile. For each bucket, only one command with runsAlone
+// runs at a time.
+func (p *Pool) Do(ctx context.Context, bucket string, runsAlone bool, do func(ctx context.Context, at Engine) error) (err error) {
+	if runsAlone {
+		done, err := p.turns.Take(ctx, bucket, "")
+		if err != nil {
+			return err
+		}
+		defer done()
+	}
+	select {
+	case p.room <- struct{}{}:
+		defer func() { <-p.room }()
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+	var used []idle
+	defer func() {
+		for _, is := range used {
+			switch {
+			case ctx.Err() == nil:
+			case p.patient:
+				is.Reset() // the engine may still be busy with the command, which would delay the next one
+			default:
+				_ = is.Close() // an attempt to connect to a machine that was down would delay it too
+				continue
+			}
+			p.leave(is, err)
+		}
+	}()
+	take := func(bucket string) (engineconn.KV, error) {
+		is, found := p.take(bucket, false)
+		if !found {
+			if is, err = p.takeNew(bucket); err != nil {
+				return nil, err
+			}
+		}
+		used = append(used, is)
+		return is, nil
+	}
+	selected, err := take(bucket)
+	if err != nil {
+		return err
+	}
+	return do(ctx, Engine{KV: selected, Server: func() (engineconn.KV, error) { return take("") }})
+}
+
+// take returns an idle connection. failed selects those that could not be made.
+func (p *Pool) take(bucket string, failed bool) (is idle, found bool) {
+	renewals := p.renewals.Load()
+	return p.idle.Take(func(i idle) bool { return i.bucket == bucket && i.renewals == renewals && i.failed == failed })
+}
+
+// takeNew returns a connection that is not connected yet.
+func (p *Pool) takeNew(bucket string) (idle, error) {
+	if is, found := p.take(bucket, true); found {
+		return is, nil
+	}
+	renewals := p.renewals.Load()
+	server, err := p.dial(bucket)
+	return idle{KV: server, bucket: bucket, renewals: renewals}, err
+}
+
+// leave returns a connection to the pool. err is the result of its last use.
+func (p *Pool) leave(is idle, err error) {
+	var failed *kv.ConnectError
+	if is.failed = errors.As(err, &failed); is.failed && !p.patient {
+		_ = is.Close()
+		return
+	}
+	_, _ = p.idle.Put(is)
+}
+
+// Connect opens a connection that only serves to notice when it breaks. lost is closed then.
+func (p *Pool) Connect(ctx context.Context, bucket string) (is engineconn.KV, lost <-chan struct{}, err error) {
+	fresh, err := p.takeNew(bucket)
+	if err != nil {
+		return nil, nil, err
+	}
+	if lost, err = fresh.Connected(ctx); err != nil {
+		p.leave(fresh, err)
+		return nil, nil, err
+	}
+	return fresh.KV, lost, nil
+}

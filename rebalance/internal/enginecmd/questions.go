@@ -1,0 +1,234 @@
+package enginecmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/verify"
+)
+
+// ReadStats asks for a group of statistics.
+type ReadStats struct {
+	Group string `json:"group,omitempty"`
+}
+
+// Stat is one statistic: its name and its value.
+type Stat [2]string
+
+// Do implements [Command].
+func (c ReadStats) Do(ctx context.Context, at Engine) (all []Stat, err error) {
+	err = at.Stats(ctx, c.Group, func(key, value string) { all = append(all, Stat{key, value}) })
+	return all, err
+}
+
+// ReadCopies asks for all copies of the bucket, by vbucket. With Items, the engine also counts documents and bytes, for which it opens
+// every copy's file.
+type ReadCopies struct {
+	Items bool `json:"items,omitempty"`
+}
+
+// Do implements [Command].
+func (c ReadCopies) Do(ctx context.Context, at Engine) (map[uint16]kv.VBucketInfo, error) {
+	if c.Items {
+		return at.VBuckets(ctx)
+	}
+	return at.VBucketStates(ctx)
+}
+
+// ReadCopy asks for the details of one copy, to show to users.
+type ReadCopy struct {
+	VB uint16 `json:"vb"`
+}
+
+// Copy is the answer to [ReadCopy]. If there is no copy, only State is set.
+type Copy struct {
+	State     mcbp.VBucketState  `json:"state"`
+	History   []kv.FailoverEntry `json:"history,omitempty"`
+	High      uint64             `json:"high,omitempty"`
+	Persisted uint64             `json:"persisted,omitempty"`
+}
+
+// Do implements [Command].
+func (c ReadCopy) Do(ctx context.Context, at Engine) (is Copy, err error) {
+	if is.State, err = at.VBucketState(ctx, c.VB); err != nil || is.State == mcbp.VBucketMissing {
+		return is, err
+	}
+	if is.History, err = at.FailoverLog(ctx, c.VB); err != nil {
+		return is, err
+	}
+	seqnos, err := at.VBucketSeqno(ctx, c.VB)
+	if errors.Is(err, mcbp.StatusNotMyVBucket) { // engines report a dead copy's seqnos only in the list of all copies
+		infos, err := at.VBuckets(ctx)
+		is.High, is.Persisted = infos[c.VB].HighSeqno, infos[c.VB].PersistedSeqno
+		return is, err
+	}
+	is.High, is.Persisted = seqnos.High, seqnos.Persisted
+	return is, err
+}
+
+// ReadPosition asks for the position of a readable copy.
+type ReadPosition struct {
+	VB uint16 `json:"vb"`
+}
+
+// Position is the answer to [ReadPosition]: its high seqno, and the highest seqno of a purged tombstone.
+type Position struct {
+	High   uint64 `json:"high"`
+	Purged uint64 `json:"purged,omitempty"`
+}
+
+// Do implements [Command].
+func (c ReadPosition) Do(ctx context.Context, at Engine) (is Position, err error) {
+	seqnos, err := at.VBucketSeqno(ctx, c.VB)
+	if err != nil {
+		return is, err
+	}
+	is.High = seqnos.High
+	return is, at.Stats(ctx, fmt.Sprintf("vbucket-seqno %d", c.VB), func(key, value string) {
+		if seqno, ok := verify.PurgeSeqno(c.VB, key, value); ok {
+			is.Purged = seqno
+		}
+	})
+}
+
+// ReadFiles asks for the sizes of the files that the engine does not compact on its own.
+type ReadFiles struct{}
+
+// Do implements [Command].
+func (ReadFiles) Do(ctx context.Context, at Engine) (map[uint16]kv.FileSize, error) {
+	return at.VBucketFiles(ctx)
+}
+
+// ReadMap asks for the bucket's last published map, or the list of nodes.
+type ReadMap struct{}
+
+// Do implements [Command].
+func (ReadMap) Do(ctx context.Context, at Engine) ([]byte, error) { return at.ClusterConfig(ctx) }
+
+// ReadGuest asks what a node has of a bucket that it may not serve.
+type ReadGuest struct {
+	Bucket string `json:"bucket"`
+}
+
+// Guest is the answer to [ReadGuest]. State is as in session.KV. Map is the published map if the node has nothing else of the bucket.
+type Guest struct {
+	State string `json:"state,omitempty"`
+	Map   []byte `json:"map,omitempty"`
+}
+
+// Do implements [Command].
+func (c ReadGuest) Do(ctx context.Context, at Engine) (is Guest, err error) {
+	is.State = engineconn.MapOnly
+	if c.Bucket != "" { // otherwise it is the list of nodes
+		server, err := at.Server()
+		if err != nil {
+			return is, err
+		}
+		if is.State, err = server.BucketState(ctx, c.Bucket); err != nil {
+			return is, err
+		}
+	}
+	if is.State == engineconn.MapOnly {
+		is.Map, _ = at.ClusterConfig(ctx) // without it, the node can still be sent one
+	}
+	return is, nil
+}
+
+// ReadFeatures asks which of these features the engine supports for the bucket.
+type ReadFeatures struct {
+	Want []mcbp.Feature `json:"want"`
+}
+
+// Do implements [Command].
+func (c ReadFeatures) Do(ctx context.Context, at Engine) ([]mcbp.Feature, error) {
+	return at.Features(ctx, c.Want)
+}
+
+// ReadManifest asks for the bucket's collections manifest, and for the uid of the one that an active copy uses.
+type ReadManifest struct {
+	// Active is the vbucket of an active copy, nil if there is none.
+	Active *uint16 `json:"active,omitempty"`
+}
+
+// Manifest is the answer to [ReadManifest].
+type Manifest struct {
+	kv.Manifest
+	// Copies is the manifest uid of the active copy, which survives a restart.
+	Copies uint64 `json:"copies,omitempty"`
+}
+
+// Do implements [Command].
+func (c ReadManifest) Do(ctx context.Context, at Engine) (m Manifest, err error) {
+	if m.Manifest, err = at.Manifest(ctx); err != nil || c.Active == nil {
+		return m, err
+	}
+	err = at.Stats(ctx, fmt.Sprintf("scopes-details %d", *c.Active), func(key, value string) {
+		if strings.HasSuffix(key, ":manifest:uid") {
+			m.Copies, _ = strconv.ParseUint(value, 10, 64)
+		}
+	})
+	if engineconn.NotOffered(err) || errors.Is(err, mcbp.StatusNotMyVBucket) {
+		err = nil
+	}
+	return m, err
+}
+
+// Survey asks for the bucket's copies and its memory and disk usage.
+type Survey struct{}
+
+// Surveyed is the answer to [Survey]. Usage is zero if the engine doesn't say.
+type Surveyed struct {
+	Copies map[uint16]kv.VBucketInfo `json:"copies"`
+	Usage  health.Usage              `json:"usage"`
+}
+
+// Do implements [Command].
+func (Survey) Do(ctx context.Context, at Engine) (is Surveyed, err error) {
+	if is.Copies, err = at.VBuckets(ctx); err == nil {
+		is.Usage, _ = health.ReadUsage(ctx, at)
+	}
+	return is, err
+}
+
+// Look asks whether clients are let in. If they are not, it fails unless the bucket has been loaded from disk.
+type Look struct{}
+
+// Looked is the answer to [Look].
+type Looked struct {
+	Admits bool `json:"admits"`
+	// DurableReplicas is the maximum number of replicas with which the engine accepts durable writes, 0 if it doesn't say.
+	DurableReplicas int `json:"durable_replicas,omitempty"`
+}
+
+// Do implements [Command].
+func (Look) Do(ctx context.Context, at Engine) (is Looked, err error) {
+	if is.Admits, err = at.Admits(ctx); err == nil && !is.Admits {
+		err = engineconn.WarmedUp(ctx, at)
+	}
+	if err != nil {
+		return is, err
+	}
+	_ = at.Stats(ctx, "config", func(key, value string) {
+		if key == "ep_sync_writes_max_allowed_replicas" {
+			is.DurableReplicas, _ = strconv.Atoi(value)
+		}
+	})
+	return is, nil
+}
+
+// Reach asks whether the engine accepts a new connection. If so it is not down, even if the last connection broke.
+type Reach struct{}
+
+// Do implements [Command].
+func (Reach) Do(ctx context.Context, at Engine) (none None, err error) {
+	at.Reset()
+	_, err = at.Connected(ctx)
+	return none, err
+}

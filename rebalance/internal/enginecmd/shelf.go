@@ -1,0 +1,129 @@
+package enginecmd
+
+import (
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+)
+
+// ErrBusy means that a [Shelf] is full.
+var ErrBusy = errors.New("the agent has too many connections to its engine")
+
+// idleTime is how long a [Shelf] keeps something unused.
+const idleTime = 30 * time.Second
+
+// Shelf keeps resources that a manager may use again in its next request. Unused ones are discarded after a while, since managers can
+// disappear without releasing them.
+type Shelf[T any] struct {
+	// Most is the maximum number of things it keeps.
+	Most    int
+	Discard func(T)
+
+	mu     sync.Mutex
+	closed bool
+	last   uint64
+	things map[uint64]*thing[T]
+}
+
+type thing[T any] struct {
+	is    T
+	users int
+	idle  *time.Timer
+}
+
+// Put stores something and returns its ID for [Shelf.Use]. If it cannot be kept, it is discarded.
+func (s *Shelf[T]) Put(is T) (id uint64, err error) {
+	s.mu.Lock()
+	switch {
+	case s.closed:
+		err = kv.ErrClosed
+	case len(s.things) >= s.Most:
+		err = ErrBusy
+	default:
+		if s.things == nil {
+			s.things = map[uint64]*thing[T]{}
+		}
+		s.last++
+		id = s.last
+		s.things[id] = &thing[T]{is: is, idle: time.AfterFunc(idleTime, func() { s.expire(id) })}
+	}
+	s.mu.Unlock()
+	if err != nil {
+		s.Discard(is)
+	}
+	return id, err
+}
+
+// Use keeps something from being discarded until done is called.
+func (s *Shelf[T]) Use(id uint64) (is T, done func(), found bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	t := s.things[id]
+	if t == nil {
+		return is, nil, false
+	}
+	t.users++
+	return t.is, func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if t.users--; t.users == 0 && s.things[id] != nil {
+			t.idle.Reset(idleTime)
+		}
+	}, true
+}
+
+// Take removes and returns something unused that fits, if there is any.
+func (s *Shelf[T]) Take(fits func(T) bool) (is T, found bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for id, t := range s.things {
+		if t.users == 0 && fits(t.is) {
+			t.idle.Stop()
+			delete(s.things, id)
+			return t.is, true
+		}
+	}
+	return is, false
+}
+
+// expire discards something unless it is in use.
+func (s *Shelf[T]) expire(id uint64) {
+	s.mu.Lock()
+	t := s.things[id]
+	unused := t != nil && t.users == 0
+	if unused {
+		delete(s.things, id)
+	}
+	s.mu.Unlock()
+	if unused {
+		s.Discard(t.is)
+	}
+}
+
+// Drop discards something that only the caller is using.
+func (s *Shelf[T]) Drop(id uint64) {
+	s.mu.Lock()
+	t := s.things[id]
+	delete(s.things, id)
+	s.mu.Unlock()
+	if t != nil {
+		t.idle.Stop()
+		s.Discard(t.is)
+	}
+}
+
+// Close discards everything. Nothing must be in use.
+func (s *Shelf[T]) Close() {
+	s.mu.Lock()
+	s.closed = true
+	s.mu.Unlock()
+	for {
+		is, found := s.Take(func(T) bool { return true })
+		if !found {
+			return
+		}
+		s.Discard(is)
+	}
+}

@@ -1,0 +1,177 @@
+package enginecmd
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+)
+
+// Demote sets the active ones among these copies to dead. The answer lists them.
+type Demote struct {
+	VBuckets []uint16 `json:"vbuckets"`
+}
+
+// Do implements [Command].
+func (c Demote) Do(ctx context.Context, at Engine) (active []uint16, err error) {
+	copies, err := at.VBucketStates(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, vb := range c.VBuckets {
+		if copies[vb].State == mcbp.VBucketActive {
+			active = append(active, vb)
+		}
+	}
+	return active, EachVBucket(ctx, active, func(vb uint16) (uint16, error) {
+		return vb, at.SetVBucket(ctx, vb, mcbp.VBucketDead, nil)
+	})
+}
+
+// ParallelVBuckets is how many vbuckets are changed at once.
+const ParallelVBuckets = 32
+
+// EachVBucket calls f for every item, up to [ParallelVBuckets] at a time, until fence ends. It returns failures as a *dcp.ApplyError.
+func EachVBucket[T any](fence context.Context, items []T, f func(T) (uint16, error)) error {
+	var (
+		group  errgroup.Group
+		mu     sync.Mutex
+		failed = map[uint16]error{}
+	)
+	group.SetLimit(ParallelVBuckets)
+	for _, item := range items {
+		group.Go(func() error {
+			if fence.Err() != nil {
+				return context.Cause(fence)
+			}
+			if vb, err := f(item); err != nil {
+				mu.Lock()
+				defer mu.Unlock()
+				failed[vb] = err
+			}
+			return nil
+		})
+	}
+	if err := group.Wait(); err != nil {
+		return err
+	}
+	if len(failed) > 0 {
+		return &dcp.ApplyError{ByVB: failed}
+	}
+	return nil
+}
+
+// Shut makes the engine refuse clients. After a restart it does so anyway, and nothing is changed.
+type Shut struct{}
+
+// HasShut is the answer to [Shut]: whether clients were let in before, and the copies if so.
+type HasShut struct {
+	Admitted bool                      `json:"admitted,omitempty"`
+	Copies   map[uint16]kv.VBucketInfo `json:"copies"`
+}
+
+// Do implements [Command].
+func (Shut) Do(ctx context.Context, at Engine) (is HasShut, err error) {
+	if is.Admitted, err = at.Admits(ctx); err != nil || !is.Admitted {
+		return is, err
+	}
+	if err := at.DisableTraffic(ctx); err != nil {
+		return HasShut{}, err
+	}
+	is.Copies, _ = at.VBucketStates(ctx) // the caller can ask for them again
+	return is, nil
+}
+
+// Admit lets clients in.
+type Admit struct {
+	// Own are the only vbuckets that clients may write to here, nil for any.
+	Own []uint16 `json:"own"`
+}
+
+// errStillActive means that clients could write to a copy that has been replaced.
+var errStillActive = errors.New("it may take writes for vbuckets that are active elsewhere")
+
+// Do implements [Command].
+func (c Admit) Do(ctx context.Context, at Engine) (none None, err error) {
+	if c.Own != nil {
+		copies, err := at.VBucketStates(ctx)
+		if err != nil {
+			return none, err
+		}
+		for vb, is := range copies {
+			if (is.State == mcbp.VBucketActive || is.State == mcbp.VBucketPending) && !slices.Contains(c.Own, vb) {
+				return none, errStillActive
+			}
+		}
+	}
+	return none, at.EnableTraffic(ctx)
+}
+
+// Erase deletes the documents of a bucket that was flushed or deleted. The bucket must be loaded. Clients are not let in afterwards.
+type Erase struct {
+	alone
+	Bucket string `json:"bucket"`
+	// Delete means that the bucket is also removed from this engine, Deleted that it was deleted from the cluster. After a flush the copies
+	// are created again, and those in Actives can be active.
+	Delete  bool     `json:"delete,omitempty"`
+	Deleted bool     `json:"deleted,omitempty"`
+	Actives []uint16 `json:"actives,omitempty"`
+}
+
+// Erased is the answer to [Erase].
+type Erased struct {
+	Copies int `json:"copies"`
+	// Admitted means that clients were let in before, and must be let in again.
+	Admitted bool `json:"admitted,omitempty"`
+}
+
+// Do implements [Command].
+func (c Erase) Do(ctx context.Context, at Engine) (is Erased, err error) {
+	if is, err = c.empty(ctx, at); err != nil || !c.Delete {
+		return is, err
+	}
+	server, err := at.Server()
+	if err != nil {
+		return is, err
+	}
+	if err = server.DeleteBucket(ctx, c.Bucket); errors.Is(err, mcbp.StatusKeyNotFound) {
+		err = nil
+	}
+	return is, err
+}
+
+// empty deletes all copies. Copies of a flushed bucket are created again in the same state, without documents.
+func (c Erase) empty(ctx context.Context, at Engine) (is Erased, err error) {
+	if !c.Deleted {
+		if is.Admitted, err = at.Admits(ctx); err != nil {
+			return is, err
+		}
+		if is.Admitted {
+			if err := at.DisableTraffic(ctx); err != nil {
+				return is, err
+			}
+		}
+	}
+	copies, err := at.VBucketStates(ctx)
+	if err != nil {
+		return is, err
+	}
+	is.Copies = len(copies)
+	return is, EachVBucket(ctx, slices.Sorted(maps.Keys(copies)), func(vb uint16) (uint16, error) {
+		if err := at.DeleteVBucket(ctx, vb); err != nil || c.Deleted {
+			return vb, err
+		}
+		was := copies[vb]
+		if was.State == mcbp.VBucketActive && !slices.Contains(c.Actives, vb) { // another node took over while this one was away
+			was.State, was.Topology = mcbp.VBucketDead, nil
+		}
+		return vb, at.SetVBucket(ctx, vb, was.State, was.Topology)
+	})
+}

@@ -1,0 +1,35 @@
+package engineconn
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+)
+
+// ErrLoading means that a bucket cannot be used yet.
+var ErrLoading = fmt.Errorf("the bucket is still being read from disk: %w", mcbp.StatusTemporaryFailure)
+
+// WarmedUp returns nil if a bucket has been loaded from disk, and a temporary failure otherwise.
+func WarmedUp(ctx context.Context, bucket KV) error {
+	warm, err := bucket.Warm(ctx)
+	if err == nil && !warm {
+		return ErrLoading
+	}
+	return err
+}
+
+// WithoutBucket reports whether a node answered but does not have the bucket, or has only its map.
+func WithoutBucket(err error) bool {
+	var refused *kv.ConnectError
+	return errors.As(err, &refused) && refused.Step == kv.StepSelectBucket && errors.Is(refused, mcbp.StatusKeyNotFound) ||
+		errors.Is(err, mcbp.StatusConfigOnly)
+}
+
+// NotOffered reports whether a node does not support a statistic.
+func NotOffered(err error) bool {
+	return errors.Is(err, mcbp.StatusKeyNotFound) || errors.Is(err, mcbp.StatusInvalid) ||
+		errors.Is(err, mcbp.StatusUnknownCommand) || errors.Is(err, mcbp.StatusNotSupported)
+}

@@ -1,0 +1,58 @@
+package engineconn
+
+import (
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+)
+
+// Connections keeps track of open connections, so that those to a node that is back can retry at once.
+type Connections struct {
+	// shut counts how often any node was made to refuse clients.
+	shut atomic.Int64
+	mu   sync.Mutex
+	// open has the node of each connection.
+	open map[*kv.Session]string
+}
+
+// Dial returns a [Dial] for the nodes that find returns. endpoint is called for each new connection.
+func (c *Connections) Dial(find func(node string) (endpoint func() kv.Endpoint, ok bool), log *slog.Logger) Dial {
+	return func(node, bucket string) (KV, error) {
+		endpoint, ok := find(node)
+		if !ok {
+			return nil, fmt.Errorf("%w %q", cluster.ErrUnknownNode, node)
+		}
+		return c.dial(node, endpoint, bucket, log), nil
+	}
+}
+
+func (c *Connections) dial(node string, endpoint func() kv.Endpoint, bucket string, log *slog.Logger) KV {
+	s := newSession(endpoint, bucket, &c.shut, log)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.open == nil {
+		c.open = map[*kv.Session]string{}
+	}
+	c.open[s.session] = node
+	s.closed = func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		delete(c.open, s.session)
+	}
+	return s
+}
+
+// Returned says that a node can be reached again, or has its buckets again. Connections that are waiting to retry do so now.
+func (c *Connections) Returned(node string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for s, to := range c.open {
+		if to == node {
+			s.Retry()
+		}
+	}
+}

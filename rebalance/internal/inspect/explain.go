@@ -1,0 +1,503 @@
+package inspect
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/janitor"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// explainLimit is how long a node may take to describe one copy. It is short, because a user is waiting.
+const explainLimit = 3 * time.Second
+
+// Explain implements Cluster.Explain.
+func (v *View) Explain(ctx context.Context, bucket string, vb uint16) (*cluster.Explanation, error) {
+	doc, err := v.Buckets.Get(ctx, bucket)
+	if err != nil {
+		return nil, err
+	}
+	if int(vb) >= len(doc.Map) {
+		return nil, &cluster.NoSuchVBucketError{Bucket: bucket, VB: vb, VBuckets: len(doc.Map)}
+	}
+	// Nodes that were failed over may have the only data.
+	names := lists.Union(doc.Map[vb].Members(), targetOf(doc, vb).Members(), doc.Servers, settings.NamesOf(v.Members.FailedOver()))
+	answers, silent := engineconn.Each(names, func(node string) (cluster.ExplainedCopy, error) { return v.ask(ctx, bucket, node, vb) })
+	if ctx.Err() != nil {
+		return nil, context.Cause(ctx)
+	}
+	if doc, err = v.Buckets.Get(ctx, bucket); err != nil { // the vbucket may have moved meanwhile
+		return nil, err
+	}
+	active, failedOver := v.Members.ByMembership()
+	is := vbucketFacts{
+		doc: doc, vb: vb, active: settings.NamesOf(active), failedOver: settings.NamesOf(failedOver),
+		hold: v.Guard.Problem(nodes.Change, bucket, ""), manager: v.Snapshot.Look(), maintenance: v.Maintenance.On(),
+	}
+	docs, err := v.Buckets.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	is.unsafe = func(nodes []string) bool {
+		unsafe, err := janitor.LossesWithout(docs, nodes, is.failedOver, v.Janitor.Failovers.AsSeenLast(ctx))
+		return err != nil || unsafe != nil
+	}
+	if reports, err := v.Reports(ctx); err == nil { // including reports from before the manager started
+		is.manager.Reports = reports
+	}
+	for _, node := range names {
+		if c, answered := answers[node]; answered {
+			is.copies = append(is.copies, c)
+		} else {
+			c := cluster.ExplainedCopy{Node: node, Error: causeText(silent[node])}
+			if is := v.Health.Node(node); is.State == cluster.NodeDown {
+				c.DownSince = is.Since
+			}
+			is.copies = append(is.copies, c)
+		}
+	}
+	return is.explain(), nil
+}
+
+// ask asks a node for its copy, and the node's agent for the stream. It uses a separate connection to the node, so that it does
+// not have to wait for anything else.
+func (v *View) ask(ctx context.Context, bucket, node string, vb uint16) (cluster.ExplainedCopy, error) {
+	is := cluster.ExplainedCopy{Node: node}
+	said, err := enginecmd.Ask(ctx, v.Guard.SendFor(nodes.Look), explainLimit, node, bucket, enginecmd.ReadCopy{VB: vb})
+	is.State, is.Seqno, is.Persisted = said.State.String(), said.High, said.Persisted
+	for _, entry := range said.History {
+		is.History = append(is.History, cluster.HistoryBranch{UUID: fmt.Sprintf("%x", entry.UUID), Seqno: entry.Seqno})
+	}
+	if engineconn.WithoutBucket(err) {
+		return is, errNoBucketThere
+	}
+	if err != nil || v.Agents.Fleet.Agent(bucket, node) == nil {
+		return is, err
+	}
+	value, err := v.Agents.Ask(ctx, explainLimit, bucket, node, agentcmd.ReadReplication{VB: vb})
+	if stream, ok := value.(agentcmd.Replication); ok && err == nil && stream.Producer+stream.Wanted != "" {
+		is.Stream = &cluster.ExplainedStream{From: stream.Wanted, Live: stream.Producer != "", Problem: stream.Problem, RetryAt: stream.RetryAt}
+		if is.Stream.Live {
+			is.Stream.From = stream.Producer
+		}
+	}
+	return is, nil // without the stream, the copy is still useful
+}
+
+var errNoBucketThere = errors.New("the node answers, but does not have the bucket, or is still loading it")
+
+// causeText returns the text of an error without the name of the node.
+func causeText(err error) string {
+	causes := cluster.Causes(err)
+	if len(causes) == 0 {
+		return "no answer"
+	}
+	return causes[len(causes)-1]
+}
+
+// Roles of an [ExplainedCopy].
+const (
+	roleActive  = "active"
+	roleReplica = "replica"
+)
+
+func roleIn(chain vbmap.Chain, node string) string {
+	switch slices.Index(chain, node) {
+	case -1:
+		return ""
+	case 0:
+		return roleActive
+	}
+	return roleReplica
+}
+
+// vbucketFacts is everything known about one vbucket. The findings are derived from that, without asking any node.
+type vbucketFacts struct {
+	doc store.BucketDoc
+	vb  uint16
+	// copies are as reported by the nodes.
+	copies []cluster.ExplainedCopy
+	// active and failedOver are the names of the active and the failed-over members.
+	active, failedOver []string
+	// unsafe reports whether a failover of nodes would lose anything, in any bucket.
+	unsafe func(nodes []string) bool
+	// hold is why the whole bucket is left alone.
+	hold    error
+	manager orchestrator.View
+	// maintenance means that the janitor does not run by itself.
+	maintenance bool
+}
+
+// targetOf returns the chain that a rebalance wants for a vbucket, or nil if the map has it already.
+func targetOf(doc store.BucketDoc, vb uint16) vbmap.Chain {
+	if int(vb) >= len(doc.Target) || doc.Target[vb].Equal(doc.Map[vb]) {
+		return nil
+	}
+	return doc.Target[vb]
+}
+
+func (f *vbucketFacts) explain() *cluster.Explanation {
+	e := &cluster.Explanation{Bucket: f.doc.Name, VB: f.vb, Chain: f.doc.Map[f.vb], Target: targetOf(f.doc, f.vb)}
+	for i := range f.copies {
+		f.copies[i].Role, f.copies[i].Next = roleIn(e.Chain, f.copies[i].Node), roleIn(e.Target, f.copies[i].Node)
+	}
+	active := f.on(e.Chain.Active())
+	e.Served = active != nil && active.State == mcbp.VBucketActive.String()
+	for _, c := range f.copies {
+		if e.Served && c.Node != active.Node && active.Seqno > c.Seqno {
+			c.Behind = active.Seqno - c.Seqno
+		}
+		if c.Role+c.Next != "" || copyExists(c) || slices.Contains(f.failedOver, c.Node) && c.Error != "" {
+			e.Copies = append(e.Copies, c)
+		}
+	}
+	if run := f.manager.Running; run != nil {
+		for _, m := range run.Progress.InFlight {
+			if m.Bucket == e.Bucket && m.VB == e.VB {
+				e.Move = &m
+			}
+		}
+	}
+	for _, find := range []func(*cluster.Explanation) []cluster.Finding{f.held, f.silent, f.states, f.streams, f.diverged, f.short, f.moves} {
+		e.Findings = append(e.Findings, find(e)...)
+	}
+	dropRepeated(e)
+	return e
+}
+
+// copyExists reports whether the node has a copy.
+func copyExists(c cluster.ExplainedCopy) bool {
+	return c.State != "" && c.State != mcbp.VBucketMissing.String()
+}
+
+// on returns the copy of a node.
+func (f *vbucketFacts) on(node string) *cluster.ExplainedCopy {
+	i := slices.IndexFunc(f.copies, func(c cluster.ExplainedCopy) bool { return c.Node == node })
+	if i < 0 {
+		return nil
+	}
+	return &f.copies[i]
+}
+
+// dropRepeated keeps only the first of several equal remedies.
+func dropRepeated(e *cluster.Explanation) {
+	said := map[string]bool{}
+	for i := range e.Findings {
+		e.Findings[i].Remedies = slices.DeleteFunc(e.Findings[i].Remedies, func(r cluster.Remedy) bool {
+			what := cmp.Or(r.Command, r.Text)
+			repeated := said[what]
+			said[what] = true
+			return repeated
+		})
+	}
+}
+
+// held says why the janitor leaves the vbucket alone.
+func (f *vbucketFacts) held(e *cluster.Explanation) (found []cluster.Finding) {
+	if f.hold != nil {
+		finding := cluster.Finding{Code: cluster.FoundBucketHeld, Text: "The whole bucket is left alone: " + f.hold.Error()}
+		var older *cluster.StoreOlderError
+		var unconfirmed *cluster.StoreUnconfirmedError
+		var exchanged *cluster.ExchangedNodesError
+		switch {
+		case errors.As(f.hold, &older):
+			finding.Remedies = remedies(advice.StoreOlder(e.Bucket))
+		case errors.As(f.hold, &exchanged):
+			finding.Remedies = remedies(advice.Exchanged(exchanged.Addrs))
+		case errors.As(f.hold, &unconfirmed):
+			finding.Remedies = remedies(advice.Silent(unconfirmed.Nodes), advice.StoreUnconfirmed(e.Bucket, unconfirmed.Nodes))
+		}
+		found = append(found, finding)
+	}
+	why := f.manager.Repairs[e.Bucket].Bucket.Held[e.VB]
+	switch {
+	case why != nil && !madeAnew(f.doc, e.VB, why):
+		found = append(found, cluster.Finding{Code: cluster.FoundHeld, Text: sentence(why.Error()), Remedies: f.release(why)})
+	case e.Chain.Active() == vbmap.Undefined:
+		found = append(found, cluster.Finding{Code: cluster.FoundLost, Text: "The map has no active for it: clients can neither read nor write it.", Remedies: f.recover()})
+	}
+	return found
+}
+
+// release returns how to end a hold.
+func (f *vbucketFacts) release(why error) []cluster.Remedy {
+	var (
+		waiting  *cluster.WaitingForNodes
+		history  *cluster.HistoryNeeded
+		unknown  *cluster.UnknownVBucket
+		conflict *cluster.Conflict
+		half     *cluster.HalfBuilt
+		orphaned *cluster.OrphanedData
+	)
+	switch {
+	case errors.As(why, &waiting):
+		return f.startOrFailOver(waiting.Nodes)
+	case errors.As(why, &history):
+		return f.startOrFailOver(history.Nodes)
+	case errors.As(why, &unknown):
+		return f.startOrFailOver(unknown.Nodes)
+	case errors.As(why, &conflict):
+		ways := make([]advice.Advice, len(conflict.Copies))
+		for i, kept := range conflict.Copies {
+			ways[i] = advice.Conflict(conflict.Bucket, conflict.VB, kept.Node, kept.HighSeqno)
+		}
+		return remedies(ways...)
+	case errors.As(why, &half):
+		return []cluster.Remedy{{Text: "Start a node that had all of it. Without one, its documents are lost in part"}}
+	case errors.As(why, &orphaned):
+		return []cluster.Remedy{{Text: "Start the nodes of its chain with the files that they had"}}
+	}
+	return f.recover()
+}
+
+// recover returns how to bring back a vbucket without any data.
+func (f *vbucketFacts) recover() []cluster.Remedy {
+	if len(f.failedOver) > 0 {
+		return remedies(advice.Lost(f.failedOver[0]), advice.GiveUp(f.failedOver[0]))
+	}
+	return remedies(advice.LostForGood())
+}
+
+func (f *vbucketFacts) startOrFailOver(nodes []string) []cluster.Remedy {
+	ways := remedies(advice.Silent(nodes))
+	nodes = lists.Exclude(nodes, lists.Exclude(f.failedOver, f.doc.Map.Nodes()...)...)
+	if len(nodes) > 0 && !f.unsafe(nodes) {
+		ways = append(ways, cluster.Remedy(advice.NoAnswer(nodes)))
+	}
+	return ways
+}
+
+// silent finds nodes that should have a copy, but did not report it.
+func (f *vbucketFacts) silent(e *cluster.Explanation) (found []cluster.Finding) {
+	var silent []string
+	others := false
+	for _, c := range e.Copies {
+		if c.Error != "" && c.Role+c.Next != "" {
+			silent = append(silent, c.Node)
+		}
+		others = others || c.Role != "" && copyExists(c)
+	}
+	for _, c := range e.Copies {
+		if !slices.Contains(silent, c.Node) {
+			continue
+		}
+		finding := cluster.Finding{Code: cluster.FoundSilent, Text: fmt.Sprintf("No word of its copy from %s: %s.", c.Node, strings.TrimSuffix(c.Error, "."))}
+		switch {
+		case c.Role != roleActive:
+		case others:
+			finding.Text += " It has the active, so clients can neither read nor write this vbucket."
+		default:
+			finding.Text += " No other copy answers: without this node, its documents are lost."
+		}
+		finding.Remedies = f.startOrFailOver(silent)
+		found = append(found, finding)
+	}
+	return found
+}
+
+// states finds copies that are not in the state that the map wants. During a move that is normal.
+func (f *vbucketFacts) states(e *cluster.Explanation) (found []cluster.Finding) {
+	if e.Move != nil {
+		return nil
+	}
+	for _, c := range e.Copies {
+		text := ""
+		switch {
+		case c.Error != "" || c.State == c.Role:
+		case c.Role != "":
+			text = fmt.Sprintf("%s should have the %s, but its copy is %s.", c.Node, c.Role, c.State)
+		case c.State == mcbp.VBucketActive.String():
+			text = fmt.Sprintf("%s has an active copy too, which no map shows.", c.Node)
+		}
+		if text != "" {
+			found = append(found, cluster.Finding{Code: cluster.FoundState, Text: text, Remedies: f.repair()})
+		}
+	}
+	return found
+}
+
+// repair returns how to get the janitor to repair the vbucket. There is no way if the janitor has left it alone: it would do so
+// again.
+func (f *vbucketFacts) repair() []cluster.Remedy {
+	if f.hold != nil || f.manager.Repairs[f.doc.Name].Bucket.Held[f.vb] != nil {
+		return nil
+	}
+	if f.manager.State != cluster.Idle {
+		return []cluster.Remedy{{Text: fmt.Sprintf("The janitor repairs that by itself once the manager is idle (now: %s)", f.manager.State)}}
+	}
+	if f.maintenance {
+		return remedies(advice.WrongInMaintenance()...)
+	}
+	return remedies(advice.Wrong())
+}
+
+// streams finds replicas that get no changes.
+func (f *vbucketFacts) streams(e *cluster.Explanation) (found []cluster.Finding) {
+	for _, c := range e.Copies {
+		if e.Move != nil || !e.Served || c.Role != roleReplica || c.State != roleReplica || c.Stream != nil && c.Stream.Live {
+			continue
+		}
+		text := fmt.Sprintf("%s gets no changes from %s", c.Node, e.Chain.Active())
+		if c.Stream != nil && c.Stream.Problem != "" {
+			text += ": " + strings.TrimSuffix(c.Stream.Problem, ".")
+		}
+		found = append(found, cluster.Finding{Code: cluster.FoundNoStream, Text: text + ".", Remedies: f.repair()})
+	}
+	return found
+}
+
+// diverged finds copies that are kept because of their data.
+func (f *vbucketFacts) diverged(e *cluster.Explanation) (found []cluster.Finding) {
+	for _, node := range f.manager.Repairs[e.Bucket].Bucket.Kept[e.VB] {
+		found = append(found, cluster.Finding{
+			Code: cluster.FoundDiverged, Text: fmt.Sprintf("%s has a copy that no chain needs, with data that the active lacks. It is kept, and no rebalance overwrites it.", node),
+			Remedies: remedies(advice.Diverged(node)),
+		})
+	}
+	return found
+}
+
+// short finds out why there are too few replicas.
+func (f *vbucketFacts) short(e *cluster.Explanation) []cluster.Finding {
+	has, wants := len(e.Chain.Replicas()), f.doc.Replicas
+	if has >= wants || e.Chain.Active() == vbmap.Undefined {
+		return nil
+	}
+	finding := cluster.Finding{Code: cluster.FoundShort, Text: fmt.Sprintf("It has %d of %d replicas.", has, wants)}
+	switch {
+	case len(f.active) > len(e.Chain.Members()):
+		finding.Remedies = remedies(advice.TooFewReplicas())
+	default:
+		finding.Text += " There is no other node for one."
+		finding.Remedies = remedies(advice.TooFewNodes(f.failedOver))
+	}
+	return []cluster.Finding{finding}
+}
+
+// moves explains whether and why a rebalance moves the vbucket. It always finds something.
+func (f *vbucketFacts) moves(e *cluster.Explanation) []cluster.Finding {
+	run := f.manager.Running
+	switch {
+	case e.Move != nil:
+		return []cluster.Finding{f.moving(e)}
+	case run != nil:
+		return []cluster.Finding{f.waiting(e, run.Progress)}
+	case e.Target != nil:
+		return []cluster.Finding{f.unmoved(e)}
+	}
+	next := remedies(advice.NotBalanced()...)
+	finding := cluster.Finding{Code: cluster.FoundInPlace, Text: "It is where the map wants it: no rebalance is running, and none has left it behind."}
+	if done := f.manager.Reports; len(done) > 0 && done[0].Outcome != cluster.Complete && done[0].Outcome != cluster.Partial {
+		finding.Text = fmt.Sprintf("It is where the map has it. But rebalance %s ended as %s, and the next one may move it.", done[0].ID, done[0].Outcome)
+		finding.Remedies = next
+	}
+	if joined := lists.Exclude(f.active, f.doc.Servers...); len(joined) > 0 {
+		finding.Text += fmt.Sprintf(" %s will get a share of the bucket with the next one.", advice.And(joined))
+		finding.Remedies = next
+	}
+	return []cluster.Finding{finding}
+}
+
+func (f *vbucketFacts) moving(e *cluster.Explanation) cluster.Finding {
+	m := e.Move
+	finding := cluster.Finding{Code: cluster.FoundMoving, Text: fmt.Sprintf("It is being moved to %v, and is at the step %s", e.Target, cmp.Or(string(m.Step), "before the first"))}
+	if m.WaitingFor != "" {
+		finding.Text += ", waiting for " + m.WaitingFor
+	}
+	finding.Text += "."
+	switch m.Step {
+	case "", cluster.StepReplica, cluster.StepStream, cluster.StepBackfill, cluster.StepPersist, cluster.StepTopology, cluster.StepBarrier, cluster.StepVerify:
+		finding.Remedies = remedies(advice.Moving(e.Bucket, e.VB))
+	}
+	return finding
+}
+
+// waiting explains why a running rebalance does not move the vbucket now.
+func (f *vbucketFacts) waiting(e *cluster.Explanation, p cluster.Progress) cluster.Finding {
+	switch {
+	case p.Bucket != e.Bucket && e.Target == nil:
+		text := "The running rebalance has not begun with its first bucket."
+		if p.Bucket != "" {
+			text = fmt.Sprintf("The running rebalance is busy with the bucket %s, number %d of %d, and wants nothing of this vbucket now.", p.Bucket, p.BucketNumber, p.Buckets)
+		}
+		return cluster.Finding{Code: cluster.FoundInPlace, Text: text}
+	case e.Target == nil:
+		return cluster.Finding{Code: cluster.FoundInPlace, Text: "The running rebalance leaves it where it is, or has moved it already."}
+	}
+	finding := cluster.Finding{Code: cluster.FoundWaiting, Text: fmt.Sprintf("It will move to %v, but its turn has not come: %d of %d moves are done", e.Target, p.MovesDone, p.MovesPlanned)}
+	nodes, busy := lists.Union(e.Chain.Members(), e.Target.Members()), 0
+	for _, m := range p.InFlight {
+		if slices.Contains(nodes, m.From) || slices.Contains(nodes, m.To) {
+			busy++
+		}
+	}
+	if busy > 0 {
+		finding.Text += fmt.Sprintf(", and its nodes take part in %d that are under way", busy)
+	}
+	finding.Text += "."
+	switch p.State {
+	case cluster.Paused:
+		finding.Text += " The rebalance is paused."
+		finding.Remedies = remedies(advice.Paused())
+	case cluster.Stopping:
+		finding.Text += " The rebalance is being stopped, so it will stay."
+	}
+	return finding
+}
+
+// unmoved explains why a rebalance has left the vbucket behind.
+func (f *vbucketFacts) unmoved(e *cluster.Explanation) cluster.Finding {
+	finding := cluster.Finding{
+		Code: cluster.FoundUnmoved, Text: fmt.Sprintf("A rebalance that has ended wanted it at %v", e.Target), Remedies: remedies(advice.Unfinished()),
+	}
+	if len(f.manager.Reports) > 0 {
+		last := &f.manager.Reports[0]
+		finding.Text = fmt.Sprintf("Rebalance %s wanted it at %v, but ended as %s", last.ID, e.Target, last.Outcome)
+		why := last.Cause
+		for _, b := range last.Buckets {
+			for _, v := range b.VBuckets {
+				if b.Name == e.Bucket && v.VB == e.VB && len(v.Cause) > 0 {
+					why = v.Cause
+				}
+			}
+		}
+		if len(why) > 0 {
+			finding.Text += ": " + strings.Join(why, ": ")
+		}
+	}
+	finding.Text += "."
+	if retry := f.manager.Retry; retry != nil {
+		finding.Text += " It will be retried by itself."
+	}
+	return finding
+}
+
+// remedies turns advice into the remedies of a finding.
+func remedies(ways ...advice.Advice) []cluster.Remedy {
+	remedies := make([]cluster.Remedy, len(ways))
+	for i, way := range ways {
+		remedies[i] = cluster.Remedy(way)
+	}
+	return remedies
+}
+
+// sentence turns the text of an error into a sentence.
+func sentence(text string) string {
+	return strings.ToUpper(text[:1]) + strings.TrimSuffix(text[1:], ".") + "."
+}

@@ -1,0 +1,172 @@
+package inspect
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/janitor"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
+	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// Status implements Cluster.Status.
+func (v *View) Status(ctx context.Context) (cluster.Status, error) {
+	now := v.Snapshot.Look()
+	status := cluster.Status{Maintenance: v.Maintenance.Now(), State: now.State, Cluster: v.Engines.Identity.Load().ClusterIdentity, Buckets: []cluster.BucketStatus{}}
+	if auto := v.AutoFailover(); auto.Mode != cluster.AutoFailoverOff {
+		status.AutoFailover = &auto
+	}
+	if run := now.Running; run != nil {
+		status.Run, status.Progress, status.Origin = run.ID, &run.Progress, &run.Origin
+	}
+	if now.Retry != nil {
+		retry := *now.Retry
+		retry.RetryAfter = cluster.Seconds(max(0, time.Until(retry.At).Seconds()))
+		status.Retry = &retry
+	}
+	doc, _, err := v.Members.Read(ctx)
+	if err != nil {
+		return status, err
+	}
+	status.Members = doc.Members
+	status.Nodes = v.NodeStatuses()
+	for _, member := range status.Members {
+		if err := v.Guard.Problem(nodes.Look, "", member.Name); err != nil {
+			status.Contested = append(status.Contested, cluster.ContestedMember{Node: member.Name, Reason: err.Error()})
+		}
+	}
+	status.Contested = append(status.Contested, v.Janitor.Alone.Contested()...)
+	for _, left := range v.Eraser.Left() {
+		nodes := slices.DeleteFunc(left.Nodes, func(name string) bool { _, member := v.Members.Get(name); return !member })
+		if len(nodes) > 0 { // a removed node's documents are erased if it is ever added again
+			status.Erasing = append(status.Erasing, cluster.Erasing{Bucket: left.Bucket, Deleted: left.Deleted, Nodes: nodes})
+		}
+	}
+	reports, err := v.Reports(ctx)
+	if err != nil {
+		return status, err
+	}
+	if len(reports) > 0 {
+		status.LastReport = summaryOf(reports[0])
+	}
+	docs, err := v.Buckets.List(ctx)
+	if err != nil {
+		return status, err
+	}
+	if status.Advice, status.Unsafe, err = janitor.WithoutNodes(docs, status.Members, status.Nodes, v.Janitor.Failovers.AsSeenLast(ctx)); err != nil {
+		return status, err
+	}
+	settled, held := now.State == cluster.Idle && now.Retry == nil, false
+	for _, doc := range docs {
+		settled = settled && v.Guard.Problem(nodes.Change, doc.Name, "") == nil
+		held = held || len(now.Repairs[doc.Name].Bucket.Held) > 0
+	}
+	if status.Advice == nil && settled {
+		status.Advice = janitor.MissingCopies(docs, status.Members, status.Nodes, held)
+	}
+	v.Outlook.Keep(docs)
+	planning, cancel := context.WithTimeout(ctx, planner.OutlookLimit)
+	defer cancel()
+	for _, doc := range docs {
+		bucket := bucketStatus(doc, now.Repairs[doc.Name])
+		if settings, err := v.Creator.Stored(ctx, doc.Name); err == nil {
+			bucket.QuotaBytes, bucket.Directory, bucket.Compaction = settings.QuotaBytes, settings.Directory, settings.Compaction
+		}
+		bucket.Limits = v.LimitsOf(doc)
+		if hold := v.Guard.Problem(nodes.Change, doc.Name, ""); hold != nil {
+			bucket.Hold = hold.Error()
+		}
+		losses, err := v.Janitor.Repairer.Losses(ctx, doc)
+		if err != nil {
+			return status, err
+		}
+		bucket.Losses = losses
+		bucket.Map.Moving, bucket.Map.Planning = v.toMove(planning, doc, now.Running)
+		status.Buckets = append(status.Buckets, bucket)
+	}
+	return status, nil
+}
+
+// toMove counts the vbuckets of a bucket that still have to move, in the running rebalance if there is one.
+func (v *View) toMove(ctx context.Context, doc store.BucketDoc, run *orchestrator.Running) (n int, planning bool) {
+	nodes := v.Members.Active()
+	if run != nil {
+		if doc.Target != nil {
+			return len(vbmap.Diff(doc.Map, doc.Target)), false
+		}
+		if kept, err := v.Members.TargetNodes(run.Keep); err == nil {
+			nodes = kept
+		}
+	}
+	n, known := v.Outlook.Moves(ctx, doc, nodes)
+	return n, !known
+}
+
+// summaryOf returns the report without its list of vbuckets.
+func summaryOf(r cluster.Report) *cluster.Report {
+	buckets := r.Buckets
+	r.Buckets = make([]cluster.BucketReport, len(buckets))
+	for i, b := range buckets {
+		b.VBuckets, b.Omitted = nil, len(b.VBuckets)+b.Omitted
+		r.Buckets[i] = b
+	}
+	return &r
+}
+
+func bucketStatus(doc store.BucketDoc, last orchestrator.Repair) cluster.BucketStatus {
+	s := cluster.BucketStatus{
+		Name: doc.Name, UUID: doc.UUID, VBuckets: doc.VBuckets, Replicas: doc.Replicas, Servers: doc.Servers,
+		Map: summarise(doc), Checked: last.Run.Ended, Kept: last.Bucket.Kept,
+	}
+	for _, err := range last.Bucket.Errs {
+		s.Problems = append(s.Problems, err.Error())
+	}
+	for _, vb := range lists.SortedKeys(last.Bucket.Held) {
+		err := last.Bucket.Held[vb]
+		if madeAnew(doc, vb, err) {
+			continue
+		}
+		s.Held = append(s.Held, cluster.HeldVBucket{VB: vb, Kind: janitor.KindOfHold(err), Reason: err.Error()})
+	}
+	return s
+}
+
+// madeAnew reports whether a hold is out of date, because a rebalance has created the lost vbucket again.
+func madeAnew(doc store.BucketDoc, vb uint16, held error) bool {
+	var lost *cluster.NoData
+	return errors.As(held, &lost) && int(vb) < len(doc.Map) && doc.Map[vb].Active() != vbmap.Undefined
+}
+
+func summarise(doc store.BucketDoc) cluster.MapSummary {
+	s := cluster.MapSummary{Epoch: doc.Epoch, Nodes: map[string]cluster.CopyCount{}}
+	for _, chain := range doc.Map {
+		replicas := 0
+		for i, node := range chain {
+			if node == vbmap.Undefined {
+				continue
+			}
+			count := s.Nodes[node]
+			if i == 0 {
+				count.Active++
+			} else {
+				count.Replica++
+				replicas++
+			}
+			s.Nodes[node] = count
+		}
+		if chain.Active() == vbmap.Undefined {
+			s.Lost++
+		}
+		if replicas < doc.Replicas {
+			s.Short++
+		}
+	}
+	return s
+}

@@ -1,0 +1,212 @@
+package orchestrator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/publish"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// restoring restores a bucket in the store from what its nodes have.
+type restoring struct {
+	*Control
+	log     *slog.Logger
+	bucket  string
+	without []string
+	// newest is the newest map, and from the node that has it.
+	newest publish.Published
+	from   string
+}
+
+// Adopt implements Cluster.Adopt. without are nodes that are gone for good.
+func (c *Control) Adopt(ctx context.Context, bucket string, without []string) error {
+	a := &restoring{Control: c, log: c.Logs.Part("orchestrator"), bucket: bucket, without: without}
+	return c.Exclusively(ctx, "adopt "+bucket, a.run)
+}
+
+func (a *restoring) run(ctx context.Context) error {
+	a.Engines.Overtake(ctx, lists.Exclude(settings.NamesOf(a.Members.WithAgents()), a.without...))
+	if err := a.find(ctx); err != nil {
+		return err
+	}
+	doc, err := a.document(ctx)
+	if err != nil {
+		return err
+	}
+	if err := a.Engines.Claim(ctx, a.without); err != nil {
+		return err
+	}
+	if err := a.Eraser.Forget(ctx, a.bucket); err != nil { // no outstanding erasure may delete what the nodes have
+		return err
+	}
+	if err := a.configure(ctx); err != nil {
+		return err
+	}
+	generation, err := a.Buckets.Renew(ctx, a.newest.Epoch)
+	if err != nil {
+		return err
+	}
+	a.Age.Generation.Store(generation)
+	if err := a.keep(ctx, doc); err != nil {
+		return err
+	}
+	if err := a.Buckets.Confirm(ctx, a.bucket); err != nil {
+		return err
+	}
+	a.Age.Trust(a.bucket, settings.NamesOf(a.Members.All())...)
+	a.Snapshot.forgetJanitor(a.bucket)
+	a.log.Warn("bucket_adopted", "bucket", a.bucket, "node", a.from, "generation", a.newest.Epoch, "revision", a.newest.Revision)
+	return a.Agents.Start(ctx, a.bucket, doc.Servers)
+}
+
+// find looks for the newest map.
+func (a *restoring) find(ctx context.Context) error {
+	copied, err := a.Buckets.Copied(ctx)
+	if err != nil {
+		return err
+	}
+	_, restored := copied[a.bucket]
+	ask := lists.Exclude(settings.NamesOf(a.Members.All()), a.without...)
+	answers, _ := engineconn.OnNodes(ask, "asking for the map", func(node string) (publish.Published, error) {
+		return a.Age.PublishedOn(ctx, node, a.bucket)
+	})
+	if silent := lists.Exclude(ask, lists.SortedKeys(answers)...); len(silent) > 0 {
+		return &cluster.AdoptIncompleteError{Bucket: a.bucket, Nodes: silent}
+	}
+	for _, node := range lists.SortedKeys(answers) {
+		m := answers[node]
+		if restored && m.Epoch == a.Age.Generation.Load() {
+			continue // this map was made from the store that has to be corrected
+		}
+		if m.Name != "" && !m.Alone && (a.from == "" || m.Version().Newer(a.newest.Version())) {
+			a.newest, a.from = m, node
+		}
+	}
+	return nil
+}
+
+// document returns the map as the store keeps it.
+func (a *restoring) document(ctx context.Context) (doc store.BucketDoc, err error) {
+	if a.from == "" {
+		return a.fromCopies(ctx)
+	}
+	return a.newest.Document(func(addr string) (string, error) {
+		i := slices.IndexFunc(a.Members.All(), func(n cluster.Node) bool { return n.Addr == addr })
+		if i < 0 {
+			return "", fmt.Errorf("the map of %q names %s, which is not a member: add it to the configuration, or with %s", a.bucket, addr, advice.UnknownAddr(addr).Command)
+		}
+		return a.Members.All()[i].Name, nil
+	})
+}
+
+// fromCopies corrects the store's own map from the active copies. It is used when all engines have restarted and lost their maps.
+// An engine still has the chain of each vbucket that it is active for.
+func (a *restoring) fromCopies(ctx context.Context) (doc store.BucketDoc, err error) {
+	doc, err = a.Buckets.Get(ctx, a.bucket)
+	if errors.Is(err, store.ErrNotFound) {
+		return doc, fmt.Errorf("bucket %q: %w", a.bucket, cluster.ErrNoPublishedMap)
+	}
+	if err != nil {
+		return doc, err
+	}
+	members := lists.Exclude(settings.NamesOf(a.Members.All()), a.without...)
+	answers, err := engineconn.OnNodes(members, "asking for copies", func(node string) (map[uint16]kv.VBucketInfo, error) {
+		copies, err := a.Age.CopiesOn(ctx, node, a.bucket)
+		if engineconn.WithoutBucket(err) {
+			return nil, nil
+		}
+		return copies, err
+	})
+	if err != nil {
+		return doc, err
+	}
+	for vb, chain := range doc.Map {
+		node := chain.Active()
+		for _, other := range members {
+			is, best := answers[other][uint16(vb)], answers[node][uint16(vb)]
+			if is.State == mcbp.VBucketActive &&
+				(best.State != mcbp.VBucketActive || node != chain.Active() && is.HighSeqno > best.HighSeqno) {
+				node = other
+			}
+		}
+		is := answers[node][uint16(vb)]
+		if is.State != mcbp.VBucketActive {
+			continue
+		}
+		var known vbmap.Chain
+		if len(is.Topology) > 0 {
+			known = is.Topology[0]
+		}
+		switch {
+		case known.Active() == node && len(lists.Exclude(known, members...)) == 0:
+			doc.Map[vb] = known.Aligned(doc.Replicas + 1)
+		case node != chain.Active():
+			doc.Map[vb] = vbmap.Chain{node}.Aligned(doc.Replicas + 1)
+		}
+	}
+	doc.Servers = lists.Union(doc.Servers, doc.Map.Nodes())
+	return doc, nil
+}
+
+// configure stores what other nodes need to create the bucket, unless the store has it. It asks the node with the newest
+// map.
+func (a *restoring) configure(ctx context.Context) error {
+	_, err := a.Creator.Config(ctx, a.bucket)
+	if !errors.Is(err, store.ErrNotFound) || a.from == "" {
+		return err
+	}
+	config, err := settings.CheckBucket(cluster.BucketConfig{
+		Name: a.bucket, VBuckets: len(a.newest.VBuckets.Map), Replicas: a.newest.VBuckets.Replicas,
+	})
+	if err != nil {
+		return err
+	}
+	said, err := enginecmd.Ask(ctx, a.Guard.SendFor(nodes.Adopt), a.Limits.Query, a.from, a.bucket, enginecmd.ReadStats{})
+	if err != nil && !engineconn.WithoutBucket(err) {
+		return err
+	}
+	for _, stat := range said {
+		switch key, value := stat[0], stat[1]; key {
+		case "ep_max_size":
+			_, _ = fmt.Sscan(value, &config.QuotaBytes)
+		case "ep_dbname":
+			if directory, ok := strings.CutSuffix(value, "/"+a.bucket); ok {
+				config.Directory = directory
+			}
+		}
+	}
+	return a.Creator.SaveConfig(ctx, config)
+}
+
+// keep stores the document, with a higher epoch than anything that still works on the old one.
+func (a *restoring) keep(ctx context.Context, doc store.BucketDoc) error {
+	epoch, err := a.Buckets.NextEpoch(ctx)
+	if err != nil {
+		return err
+	}
+	doc.Epoch = epoch
+	_, err = a.Buckets.Update(ctx, a.bucket, func(d *store.BucketDoc) error {
+		doc.Clients, doc.Collections = d.Clients, d.Collections
+		*d = doc.Clone()
+		return nil
+	})
+	if errors.Is(err, store.ErrNotFound) {
+		_, err = a.Buckets.Create(ctx, doc)
+	}
+	return err
+}

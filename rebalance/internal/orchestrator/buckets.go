@@ -1,0 +1,317 @@
+package orchestrator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/bits"
+	"strings"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// createBucket creates a bucket. The bucket exists once its document is stored: from then on the janitor completes what is
+// missing. If the call fails before that, a second call repeats the steps.
+func (c *Control) createBucket(ctx context.Context, config cluster.BucketConfig) error {
+	if err := c.idle(ctx); err != nil {
+		return err
+	}
+	taken, err := c.Janitor.Alone.TakeOrConfigure(ctx, config)
+	if err == nil && !taken {
+		err = c.createEverywhere(ctx, config)
+	}
+	if err != nil {
+		return err
+	}
+	report, err := c.repair(ctx, reasonCreated, config.Name)
+	if err != nil {
+		return err
+	}
+	if err := report.Problem(); err != nil {
+		return err
+	}
+	return c.Buckets.Published(ctx, config.Name)
+}
+
+// createEverywhere creates a bucket on all active members. If that fails, it is deleted from them again.
+func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketConfig) (err error) {
+	if config.VBuckets > settings.MaxVBuckets {
+		return settings.WrongBucketSize(config)
+	}
+	if err := settings.CheckNewBucket(config); err != nil {
+		return err
+	}
+	active := c.Members.Active()
+	names := settings.NamesOf(active)
+	first, err := vbmap.Generate(vbmap.Params{
+		VBuckets: config.VBuckets, Replicas: config.Replicas, Nodes: planner.Places(active), Seed: c.Seed,
+	})
+	if err != nil {
+		return err
+	}
+	if config.Directory, err = c.Creator.DirectoryAfter(ctx, config); err != nil {
+		return err
+	}
+	made, err := c.Creator.TryOnAll(ctx, names, config)
+	defer func() {
+		if err != nil {
+			c.Creator.TakeBack(context.WithoutCancel(ctx), made, config.Name)
+		}
+	}()
+	if err != nil {
+		return err
+	}
+	if err := c.idle(ctx); err != nil { // something may have begun while the nodes created the bucket
+		return err
+	}
+	if _, err := c.Members.TargetNodes(names); err != nil {
+		return err
+	}
+	collections, err := c.Publisher.FirstManifest(ctx, config.Name, names)
+	if err != nil {
+		return err
+	}
+	if err := c.Creator.SaveConfig(ctx, config); err != nil {
+		return err
+	}
+	doc, err := c.Buckets.Create(ctx, store.BucketDoc{
+		Collections: collections, Name: config.Name, UUID: nodes.NewUUID(), VBuckets: config.VBuckets, Replicas: config.Replicas, Servers: names, Map: first,
+		Clients: c.Publisher.Clients(ctx, config.Name, nil, names),
+	})
+	if err != nil {
+		return err
+	}
+	c.Planner.KeepMap(ctx, doc, first, active)
+	return c.Agents.Start(ctx, config.Name, names)
+}
+
+// CreateBucket implements Cluster.CreateBucket.
+func (c *Control) CreateBucket(ctx context.Context, config cluster.BucketConfig) error {
+	config, err := settings.CheckBucket(config)
+	if err != nil {
+		return err
+	}
+	err = c.createBucket(ctx, config)
+	if err == nil {
+		limits, _ := c.BucketLimits(ctx, config.Name)
+		c.logLimits(config.Name, limits)
+		c.Events.Publish(cluster.BucketCreated{Bucket: config.Name, At: time.Now()})
+	}
+	return err
+}
+
+// EditBucket implements Cluster.EditBucket.
+func (c *Control) EditBucket(ctx context.Context, bucket string, edit cluster.BucketEdit) (change cluster.BucketChange, err error) {
+	if err := settings.CheckEdit(edit); err != nil {
+		return change, err
+	}
+	doc, err := c.Buckets.Get(ctx, bucket)
+	if err != nil {
+		return change, err
+	}
+	err = c.Creator.Change(ctx, bucket, func(stored *nodes.TakenConfig) {
+		stored.TakenOver = false // the user has chosen the settings now
+		if edit.Replicas != nil {
+			stored.Replicas = *edit.Replicas
+		}
+		if edit.QuotaBytes != nil {
+			stored.QuotaBytes = *edit.QuotaBytes
+		}
+		if edit.Compaction != nil {
+			stored.Compaction = edit.Compaction
+		}
+	})
+	if err != nil {
+		return change, err
+	}
+	if edit.Replicas != nil && *edit.Replicas != doc.Replicas {
+		doc, err = c.Buckets.Update(ctx, bucket, func(doc *store.BucketDoc) error {
+			doc.Replicas = *edit.Replicas
+			return nil
+		})
+		if err != nil {
+			return change, err
+		}
+		c.Buckets.Changed(bucket)
+	}
+	if edit.QuotaBytes != nil {
+		_, err := engineconn.OnNodes(doc.Servers, "setting the quota", func(node string) (struct{}, error) {
+			return struct{}{}, c.Creator.SetQuota(ctx, bucket, node)
+		})
+		var failed *cluster.NodesError
+		if errors.As(err, &failed) { // the watcher sets it later
+			for _, node := range failed.Failed {
+				change.Waiting = append(change.Waiting, node.Node)
+				c.BringQuota(bucket, node.Node)
+			}
+			c.Logs.Part("orchestrator", "bucket", bucket).Warn("quota_not_set", "err", err)
+		}
+	}
+	if edit.Replicas != nil {
+		change.Limits = c.LimitsOf(doc)
+		c.logLimits(bucket, change.Limits)
+	}
+	c.Events.Publish(cluster.BucketEdited{Bucket: bucket, Edit: edit, At: time.Now()})
+	return change, nil
+}
+
+// Some bucket settings are allowed although clients or KV engines don't fully support them. Users are told so when they choose
+// them, and the status shows it for as long as it applies.
+
+// hashedVBuckets is how many vbuckets clients can tell apart: their hash of a key has 15 bits.
+const hashedVBuckets = 1 << 15
+
+// limitsOf returns what a bucket can't do, in one sentence each. strict are the nodes whose KV engines refuse durable writes with
+// that many replicas.
+func limitsOf(vbuckets, replicas int, strict []string) (limits []string) {
+	if bits.OnesCount(uint(vbuckets)) != 1 {
+		limits = append(limits, fmt.Sprintf(
+			"JVM clients (Java, Kotlin, Scala) and all others don't find each other's documents: %d vbuckets are not a power of two", vbuckets))
+	}
+	if vbuckets > hashedVBuckets {
+		limits = append(limits, fmt.Sprintf("only the first %d of %d vbuckets get documents", hashedVBuckets, vbuckets))
+	}
+	if len(strict) > 0 {
+		limits = append(limits, fmt.Sprintf("%s: durable writes to vbuckets with %d replicas are refused until the KV engine is restarted",
+			strings.Join(strict, ", "), replicas))
+	}
+	return limits
+}
+
+// BucketLimits implements Cluster.BucketLimits.
+func (c *Control) BucketLimits(ctx context.Context, bucket string) ([]string, error) {
+	doc, err := c.Buckets.Get(ctx, bucket)
+	if err != nil {
+		return nil, err
+	}
+	return c.LimitsOf(doc), nil
+}
+
+// LimitsOf is [Control.BucketLimits] for a bucket whose document has been read.
+func (c *Control) LimitsOf(doc store.BucketDoc) []string {
+	return limitsOf(doc.VBuckets, doc.Replicas, c.Durable.Strict(doc))
+}
+
+// logLimits logs a bucket's limits as warnings.
+func (c *Control) logLimits(bucket string, limits []string) {
+	for _, limit := range limits {
+		c.Logs.Part("orchestrator", "bucket", bucket).Warn("bucket_limited", "limit", limit)
+	}
+}
+
+// erasure is one flush or deletion.
+type erasure struct {
+	*Control
+	bucket  string
+	deletes bool
+	doc     store.BucketDoc
+}
+
+// Erase deletes the documents of a bucket, and with deletes also the bucket. If that is not confirmed, it only returns what would
+// be lost, as an error.
+func (c *Control) Erase(ctx context.Context, bucket string, deletes, confirmed bool) (change cluster.BucketChange, err error) {
+	e := &erasure{Control: c, bucket: bucket, deletes: deletes}
+	if e.doc, err = e.Buckets.Get(ctx, e.bucket); err != nil {
+		return change, err
+	}
+	documents, uncounted := e.count(ctx)
+	if !confirmed {
+		return change, &cluster.DocumentsLostError{Bucket: e.bucket, Deleted: e.deletes, Documents: documents, Uncounted: uncounted}
+	}
+	what := "flush "
+	if e.deletes {
+		what = "delete "
+	}
+	if err := e.Exclusively(ctx, what+e.bucket, e.erase); err != nil {
+		return change, err
+	}
+	if !e.deletes { // the replicas are empty, and have no streams yet; the status shows what cannot be repaired
+		_, err = c.repair(ctx, reasonFlushed, e.bucket)
+		if err != nil && !errors.Is(err, cluster.ErrRebalanceRunning) {
+			return change, err
+		}
+	}
+	change = cluster.BucketChange{Documents: documents}
+	for _, left := range e.Eraser.Left() {
+		if left.Bucket == e.bucket {
+			change.Waiting = lists.Union(change.Waiting, left.Nodes)
+		}
+	}
+	return change, nil
+}
+
+// count returns the number of documents, and how many vbuckets were not counted because no node answered for them.
+func (e *erasure) count(ctx context.Context) (documents uint64, uncounted int) {
+	answers, _ := e.Agents.Counted(ctx, e.bucket, e.doc.Servers)
+	for vb, chain := range e.doc.Map {
+		counted := false
+		for _, node := range chain.Members() { // the active comes first
+			if is, ok := answers[node].Copies[uint16(vb)]; ok {
+				documents += is.Items
+				counted = true
+				break
+			}
+		}
+		if !counted && len(chain.Members()) > 0 {
+			uncounted++
+		}
+	}
+	return documents, uncounted
+}
+
+// erase does the work. Nothing else may run meanwhile.
+func (e *erasure) erase(ctx context.Context) error {
+	if err := e.Guard.Pass(ctx, nodes.Erase, e.bucket, ""); err != nil {
+		return err
+	}
+	config, err := e.Creator.Config(ctx, e.bucket)
+	if err != nil {
+		return err
+	}
+	members := settings.NamesOf(e.Members.All()) // any of them may have old copies
+	err = e.Eraser.Begin(ctx, store.Erasure{
+		Bucket: e.bucket, UUID: e.doc.UUID, Deleted: e.deletes, Config: nodes.EngineConfig(config), Nodes: members,
+	})
+	if err != nil {
+		return err
+	}
+	_, err = engineconn.OnNodes(members, "stopping", func(node string) (struct{}, error) { // with all replications
+		return struct{}{}, e.Agents.StopOn(ctx, e.bucket, node)
+	})
+	if err == nil && e.deletes {
+		err = e.DropBucket(ctx, e.bucket, e.doc.UUID)
+	}
+	if err != nil {
+		return err
+	}
+	_, failed := engineconn.OnNodes(members, "deleting documents", func(node string) (struct{}, error) {
+		ctx, cancel := context.WithTimeout(ctx, e.Limits.Apply)
+		defer cancel()
+		return struct{}{}, e.Eraser.On(ctx, e.bucket, node)
+	})
+	log := e.Logs.Part("orchestrator", "bucket", e.bucket)
+	if failed != nil {
+		log.Warn("nodes_keep_documents", "err", failed)
+	}
+	if err := e.Janitor.Repairer.Forget(ctx, e.bucket); err != nil {
+		log.Warn("losses_not_forgotten", "err", err)
+	}
+	e.Snapshot.forgetJanitor(e.bucket)
+	if e.deletes {
+		e.Buckets.Changed(e.bucket)
+		log.Info("bucket_deleted")
+		e.Events.Publish(cluster.BucketDeleted{Bucket: e.bucket, At: time.Now()})
+		return nil
+	}
+	log.Info("bucket_flushed")
+	e.Events.Publish(cluster.BucketFlushed{Bucket: e.bucket, At: time.Now()})
+	return e.Agents.Start(ctx, e.bucket, e.doc.Servers)
+}

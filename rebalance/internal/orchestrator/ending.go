@@ -1,0 +1,124 @@
+package orchestrator
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/progress"
+)
+
+// A rebalance ends in up to four steps: ended takes the report, the nodes are failed over or removed if that was asked for, finish saves
+// the report, and tellEnd announces it. Only then can anything else start.
+
+// endStep is the next of these steps, after work outside the mailbox.
+type endStep struct {
+	step   func(c *actors.Context, report cluster.Report)
+	report cluster.Report
+}
+
+// ended takes the report of the rebalancer, or the one made in its place if it died.
+func (o *orchestrator) ended(c *actors.Context, report cluster.Report) {
+	if o.run == nil || o.run.id != report.ID || o.run.over {
+		return
+	}
+	switch request := o.run.request; {
+	case report.Outcome != cluster.Complete:
+		o.finish(c, report)
+	case len(request.Graceful) > 0:
+		o.beginFailover(c, report)
+	case len(request.Remove) > 0:
+		o.run.over = true
+		c.Go(func(ctx context.Context) any {
+			o.removeNodes(ctx, request.Remove)
+			return endStep{o.finish, report}
+		})
+	default:
+		o.finish(c, report)
+	}
+}
+
+// beginFailover starts the failover at the end of a graceful failover's rebalance, unless that was stopped in the meantime. The end of the
+// failover is an operationEnded, and leads to finish.
+func (o *orchestrator) beginFailover(c *actors.Context, report cluster.Report) {
+	id := o.callers.nobody()
+	effects, ok := o.machine.failoverAfter(id, report.ID)
+	if !ok {
+		report.Outcome, report.Err = cluster.Stopped, cluster.ErrStopped
+		progress.FinishReport(&report)
+		o.finish(c, report)
+		return
+	}
+	o.run.over, o.run.report = true, report
+	o.callers.failover(id, cluster.FailoverRequest{Nodes: o.run.request.Graceful, Who: report.Who, Reason: report.Reason})
+	o.perform(c, effects)
+}
+
+// removeLimit is how long a node may take to be removed. It is asked to forget the cluster.
+const removeLimit = 20 * time.Second
+
+// removeNodes removes nodes as far as possible.
+func (o *orchestrator) removeNodes(ctx context.Context, nodes []string) {
+	for _, name := range nodes {
+		_, err := agentcmd.WithTimeout(ctx, removeLimit, func(ctx context.Context) (struct{}, error) { return struct{}{}, o.removeNode(ctx, name) })
+		if err != nil && !errors.Is(err, cluster.ErrUnknownNode) {
+			o.log.Warn("node_not_removed", "node", name, "err", err)
+		}
+	}
+}
+
+// finish saves the report. Success is announced only after that. Otherwise, if the manager crashed in between, a rebalance that was
+// announced as complete would then be reported as interrupted. The same goes for a stop, if the next manager would continue the
+// rebalance. Everything else is announced at once.
+func (o *orchestrator) finish(c *actors.Context, report cluster.Report) {
+	report.RetryOf = o.run.retryOf
+	if report.Outcome == cluster.Stopped && o.run.stopped != nil {
+		report.Err = o.run.stopped
+		progress.FinishReport(&report)
+	}
+	if report.Outcome == cluster.Failed || report.Outcome == cluster.Stopped && !o.Resumes() {
+		o.tellEnd(c, report)
+		o.records.save(report, func() {})
+		return
+	}
+	o.run.over = true
+	self := c.Self()
+	o.records.save(report, func() { self.Send(endStep{o.tellEnd, report}) })
+}
+
+// tellEnd announces the report before anything else starts: in the snapshot, as an event, on the rebalance's handle and in
+// the log. The report can be read before the state is idle, and callers of Wait find it in the event log and the metrics.
+func (o *orchestrator) tellEnd(c *actors.Context, report cluster.Report) {
+	if o.run == nil || o.run.id != report.ID {
+		return
+	}
+	o.Snapshot.ended(report)
+	o.Events.Publish(cluster.RebalanceEnded{Report: report})
+	o.run.state.End(&report)
+	o.logEnd(report)
+	request := o.run.request
+	o.run = nil
+	o.perform(c, o.machine.ended(report.ID, report.Outcome))
+	o.retries.ended(c, request, report)
+}
+
+func (o *orchestrator) logEnd(report cluster.Report) {
+	log := o.log.With("rebalance_id", report.ID, "moves", report.Moves, "moves_planned", report.MovesPlanned)
+	switch report.Outcome {
+	case cluster.Complete:
+		log.Info("rebalance_complete")
+	case cluster.Partial:
+		log.Info("rebalance_partial", "err", report.Err)
+	case cluster.Stopped:
+		log.Info("rebalance_stopped")
+	default:
+		var down *cluster.NodeDownError
+		if errors.As(report.Err, &down) && down.Err != nil {
+			log = log.With("failed", down.Err)
+		}
+		log.Warn("rebalance_failed", "err", report.Err, "cause", report.Cause)
+	}
+}

@@ -1,0 +1,398 @@
+package orchestrator
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/janitor"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/publish"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// EditNode implements Cluster.EditNode.
+func (c *Control) EditNode(ctx context.Context, name string, edit cluster.NodeEdit) error {
+	return c.EditNodes(ctx, map[string]cluster.NodeEdit{name: edit})
+}
+
+// EditNodes implements Cluster.EditNodes.
+func (c *Control) EditNodes(ctx context.Context, edits map[string]cluster.NodeEdit) error {
+	var moves nodeMoves
+	external := false
+	for _, name := range lists.SortedKeys(edits) {
+		member, ok := c.Members.Member(name)
+		if !ok {
+			return fmt.Errorf("%w %q", cluster.ErrUnknownNode, name)
+		}
+		edited := editOf(edits[name], member.Node)
+		if err := c.Members.Check(edited); err != nil {
+			return err
+		}
+		external = external || edits[name].External != nil // even if it is the same: the last attempt may have failed halfway
+		if edited.Addr != member.Addr || edited.Agent != member.Agent {
+			moves = append(moves, nodeMove{member.Node, edited})
+		}
+	}
+	var err error
+	if len(moves) == 0 {
+		err = c.saveNodes(ctx, edits)
+	} else {
+		err = c.Exclusively(ctx, "move "+strings.Join(moves.names(), ", "), func(ctx context.Context) error {
+			return c.moveNodes(ctx, moves, edits)
+		})
+	}
+	if err != nil || !external {
+		return err
+	}
+	return c.republish(ctx)
+}
+
+// republish tells clients of new external addresses. Nothing else depends on them.
+func (c *Control) republish(ctx context.Context) error {
+	if err := c.Members.AnnounceMoves(ctx, c.Buckets.Buckets); err != nil {
+		return err
+	}
+	docs, err := c.Buckets.List(ctx)
+	for _, doc := range docs {
+		c.Buckets.Changed(doc.Name)
+	}
+	c.Publisher.Changed(publish.NodeList)
+	return err
+}
+
+// nodeMove is a node with another address, or another agent.
+type nodeMove struct{ from, to cluster.Node }
+
+// nodeMoves are carried out together.
+type nodeMoves []nodeMove
+
+func (m nodeMoves) names() (names []string) {
+	for _, move := range m {
+		names = append(names, move.from.Name)
+	}
+	return names
+}
+
+// instead returns the name of the node that moves to the address that another one leaves, or "".
+func (m nodeMoves) instead(left cluster.Node) string {
+	i := slices.IndexFunc(m, func(move nodeMove) bool { return move.from.Name != left.Name && move.to.Addr == left.Addr })
+	if i < 0 {
+		return ""
+	}
+	return m[i].from.Name
+}
+
+// editOf returns the edited node.
+func editOf(e cluster.NodeEdit, n cluster.Node) cluster.Node {
+	if e.Addr != "" {
+		n.Addr = e.Addr
+	}
+	if e.Group != nil {
+		n.Group = *e.Group
+	}
+	if e.Weight != nil {
+		n.Weight = *e.Weight
+	}
+	if e.Agent != nil {
+		n.Agent = *e.Agent
+	}
+	if e.External != nil {
+		n.External = *e.External
+	}
+	return n
+}
+
+func (c *Control) saveNodes(ctx context.Context, edits map[string]cluster.NodeEdit) error {
+	return c.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
+		for _, name := range lists.SortedKeys(edits) {
+			i, err := doc.Known(name)
+			if err != nil {
+				return err
+			}
+			doc.SetNode(i, editOf(edits[name], doc.Members[i].Node))
+		}
+		return nil
+	})
+}
+
+// moveNodes gives nodes other addresses, or other agents.
+func (c *Control) moveNodes(ctx context.Context, moves nodeMoves, edits map[string]cluster.NodeEdit) error {
+	if slices.ContainsFunc(moves, func(m nodeMove) bool { return m.to.Agent != "" }) {
+		if err := c.Leadership.Take(ctx); err != nil {
+			return err
+		}
+	}
+	for _, m := range moves {
+		if err := c.checkMoved(ctx, m.from, m.to, moves); err != nil {
+			if m.to.Agent == "" && errors.Is(err, mcbp.StatusNoAccess) && c.Members.Reach(m.to).Credentials.User == "" {
+				return &cluster.NodeError{Node: m.from.Name, Err: errNoLogin}
+			}
+			return err
+		}
+	}
+	docs, err := c.Buckets.List(ctx)
+	if err != nil {
+		return err
+	}
+	used := map[string][]string{} // the moving nodes of each bucket
+	for _, doc := range docs {
+		for _, m := range moves {
+			if !catalog.Needs(doc, m.from.Name) {
+				continue
+			}
+			used[doc.Name] = append(used[doc.Name], m.from.Name)
+			if err == nil { // two agents would end each other's replications for ever
+				err = c.endOn(ctx, doc.Name, m.from)
+			}
+		}
+	}
+	if err == nil {
+		err = c.saveNodes(ctx, edits)
+	}
+	if err == nil {
+		for _, m := range moves {
+			c.Engines.Forget(m.from.Name)
+			c.Publisher.Moved(m.from.Name)
+			c.Logs.Part("orchestrator").Info("node_moved", "node", m.from.Name, "from", m.from.Addr, "to", m.to.Addr, "agent", m.to.Agent)
+		}
+	}
+	c.Former.Tell(ctx)
+	for _, bucket := range lists.SortedKeys(used) {
+		err = errors.Join(err, c.Agents.Start(ctx, bucket, used[bucket]))
+	}
+	if err := errors.Join(err, c.Members.AnnounceMoves(ctx, c.Buckets.Buckets)); err != nil {
+		return err
+	}
+	for _, bucket := range lists.SortedKeys(used) {
+		c.Buckets.Changed(bucket)
+		if c.Guard.Problem(nodes.Change, bucket, "") != nil { // perhaps because of the old addresses
+			_, _ = c.Janitor.Run(ctx, janitor.Request{Reason: janitor.ReasonDemand, Buckets: []string{bucket}})
+		}
+	}
+	return nil
+}
+
+// errNoLogin refuses to remove a node's agent if only the agent could log in.
+var errNoLogin = errors.New("without an agent the manager needs a user and a password for it, and has none (Config.Credentials)")
+
+// endOn ends the replications of a bucket into a node that is about to move.
+func (c *Control) endOn(ctx context.Context, bucket string, node cluster.Node) error {
+	if node.Agent == "" {
+		return c.Agents.Stop(ctx, bucket, node.Name)
+	}
+	_, err := agentcmd.WithTimeout(ctx, nodes.LetGoLimit, func(ctx context.Context) (struct{}, error) { return struct{}{}, c.Agents.Stop(ctx, bucket, node.Name) })
+	if errors.Is(err, syscall.ECONNREFUSED) {
+		return nil // the agent has ended, and its replications with it
+	}
+	if err != nil {
+		err = fmt.Errorf("%w; it may still replicate into the node: end it first", err)
+	}
+	return err
+}
+
+// notThere returns why a node can't be reached at an address. The error names the node, not the name that was used to try the
+// address.
+func notThere(node string, err error) error {
+	var refused *kv.ConnectError
+	var beside *cluster.AgentError
+	switch {
+	case errors.As(err, &refused):
+		is := *refused
+		is.Node = node
+		return &is
+	case errors.As(err, &beside):
+		is := *beside
+		is.Node = node
+		return &is
+	}
+	return &cluster.NodeError{Node: node, Err: err}
+}
+
+// checkMoved returns an error if there is a different engine at the new address. It contacts that engine under another name,
+// because the node's own name still leads to the old address.
+func (c *Control) checkMoved(ctx context.Context, from, to cluster.Node, moves nodeMoves) error {
+	for _, other := range c.Members.All() {
+		for _, m := range moves { // they move at the same time
+			if m.from.Name == other.Name {
+				other = m.to
+			}
+		}
+		if other.Name != from.Name && other.Addr == to.Addr {
+			return c.Engines.Same(to, other.Name)
+		}
+	}
+	before, _ := c.Engines.Said(from)
+	_, silent := c.Engines.Meet(ctx, from)
+	now, _ := c.Engines.Said(from)
+	stays := silent == nil && moves.instead(from) == "" && (before.Engine == "" || before.Engine == now.Engine) // else another engine is there now
+	if stays {
+		before = now
+	}
+	trial := to
+	trial.Name = from.Name + "@" + cmp.Or(to.Agent, to.Addr)
+	defer c.Members.Try(trial, from.Name)()
+	defer c.Engines.Forget(trial.Name)
+	given, err := c.Engines.Meet(ctx, trial)
+	if err != nil {
+		return notThere(from.Name, err)
+	}
+	is, _ := c.Engines.Said(trial)
+	another := func(why string) error {
+		if given {
+			c.Engines.LetGo(ctx, trial)
+		}
+		return &cluster.AnotherEngineError{Node: from.Name, Addr: to.Addr, Why: why}
+	}
+	exchanged := moves.instead(from) != "" || slices.ContainsFunc(moves, func(m nodeMove) bool { return m.from.Name != from.Name && m.from.Addr == to.Addr })
+	others := lists.Exclude(c.Engines.NamesOf(is.Engine), moves.names()...)
+	astray, err := c.astray(ctx, trial)
+	if err != nil && from.Addr != to.Addr {
+		if given {
+			c.Engines.LetGo(ctx, trial)
+		}
+		return notThere(from.Name, err)
+	}
+	switch {
+	case astray != "":
+		return another(astray)
+	case is.Taken != nil:
+		return is.Taken
+	case len(others) > 0:
+		return c.Engines.Same(to, others[0])
+	case is.Engine != "" && is.Engine == before.Engine && !exchanged:
+		return nil
+	case stays && from.Addr != to.Addr:
+		return another("the node still answers at " + from.Addr)
+	case stays && before.Engine != "":
+		return another("its agent is beside another KV engine")
+	case !given && !exchanged && is.Engine != "" && before.Engine != "":
+		return another("it is another KV engine")
+	}
+	why, err := c.lacksCopies(ctx, from.Name, trial.Name, lists.Exclude(moves.names(), from.Name))
+	if err != nil {
+		if given { // else the next attempt would take it for another engine
+			c.Engines.LetGo(ctx, trial)
+		}
+		return &cluster.NodeError{Node: from.Name, Err: err}
+	}
+	if why != "" {
+		return another(why)
+	}
+	return nil
+}
+
+// astray returns why a node's address is wrong although its agent was reached, or "". The manager does not use that address, but
+// clients and the other nodes do.
+func (c *Control) astray(ctx context.Context, node cluster.Node) (why string, err error) {
+	if node.Agent == "" {
+		return "", nil
+	}
+	text, err := agentcmd.WithTimeout(ctx, nodes.IdentifyLimit, func(ctx context.Context) ([]byte, error) {
+		return engine.ListAt(ctx, c.Fleet.Remote.Call, node.Name, node.Addr)
+	})
+	if err != nil {
+		return "", err
+	}
+	var there publish.Identity
+	_ = json.Unmarshal(text, &there) // anything else has no identity
+	if is, _ := c.Engines.Said(node); is.Engine != "" && is.Engine != there.Engine {
+		return "its agent is beside another KV engine", nil
+	}
+	return "", nil
+}
+
+// checkAdded checks a new node that has answered. It accepts a node that can't be reached at its address: it may be there later.
+func (c *Control) checkAdded(ctx context.Context, node cluster.Node) error {
+	if err := c.Janitor.Alone.Check(ctx, node); err != nil {
+		return err
+	}
+	if why, _ := c.astray(ctx, node); why != "" {
+		return &cluster.AnotherEngineError{Node: node.Name, Addr: node.Addr, Why: why}
+	}
+	return nil
+}
+
+// lacksCopies returns which of a member's copies an engine lacks, or "". An engine that was restarted has to open its files
+// first. If the engine may also be one of the others, it is taken for the member whose states in the map fit its copies best.
+func (c *Control) lacksCopies(ctx context.Context, name, at string, others []string) (why string, err error) {
+	docs, err := c.Buckets.List(ctx)
+	if err != nil {
+		return "", err
+	}
+	fits := map[string]int{}
+	for _, doc := range docs {
+		if !slices.Contains(doc.Map.Nodes(), name) {
+			continue
+		}
+		copies, err := agentcmd.WithTimeout(ctx, c.Limits.Ready, func(ctx context.Context) (map[uint16]kv.VBucketInfo, error) { return c.copiesAt(ctx, doc, at) })
+		if err != nil {
+			return "", err
+		}
+		found := false
+		for vb, is := range copies {
+			if int(vb) >= len(doc.Map) {
+				continue
+			}
+			found = found || doc.Map[vb].Contains(name)
+			for _, node := range append(others, name) {
+				if wantedState(doc.Map[vb], node) == is.State {
+					fits[node]++
+				}
+			}
+		}
+		if !found {
+			return fmt.Sprintf("it has none of the node's copies of bucket %q", doc.Name), nil
+		}
+	}
+	for _, other := range others {
+		if fits[other] > fits[name] {
+			return "it has the copies of " + other, nil
+		}
+	}
+	return "", nil
+}
+
+// copiesAt asks an engine for its copies of a bucket. If the engine does not have the bucket, it is created for that, and deleted
+// again if it is empty.
+func (c *Control) copiesAt(ctx context.Context, doc store.BucketDoc, at string) (copies map[uint16]kv.VBucketInfo, err error) {
+	config, err := c.Creator.Config(ctx, doc.Name)
+	if err != nil {
+		return nil, err
+	}
+	send := c.Guard.SendFor(nodes.Look)
+	is, err := enginecmd.CreateBucket(ctx, send, at, enginecmd.Create{Bucket: doc.Name, Config: nodes.EngineConfig(config)})
+	if err != nil {
+		return nil, err
+	}
+	copies, err = enginecmd.Ask(ctx, send, 0, at, doc.Name, enginecmd.ReadCopies{})
+	if err == nil && !is.Found && len(copies) == 0 {
+		err = enginecmd.Tell(ctx, send, 0, at, doc.Name, enginecmd.DeleteEmpty{Bucket: doc.Name})
+	}
+	return copies, err
+}
+
+// wantedState returns the state that a node's copy should have according to a chain.
+func wantedState(chain vbmap.Chain, node string) mcbp.VBucketState {
+	switch slices.Index(chain, node) {
+	case -1:
+		return mcbp.VBucketMissing
+	case 0:
+		return mcbp.VBucketActive
+	}
+	return mcbp.VBucketReplica
+}

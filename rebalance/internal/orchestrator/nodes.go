@@ -1,0 +1,274 @@
+package orchestrator
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/janitor"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// AddNode implements Cluster.AddNode.
+func (c *Control) AddNode(ctx context.Context, node cluster.Node) error {
+	if err := c.Members.Check(node); err != nil {
+		return err
+	}
+	if node.Agent != "" {
+		if err := c.Leadership.Take(ctx); err != nil {
+			return err
+		}
+	}
+	if _, known := c.Members.Get(node.Name); !known {
+		if err := catalog.CheckNewName(node.Name); err != nil { // before its engine is told that it is ours
+			return err
+		}
+		if err := c.Engines.CheckNew(ctx, node, c.checkAdded); err != nil {
+			return err
+		}
+	}
+	added := false
+	err := c.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
+		added = false
+		for _, known := range doc.Members {
+			if known.Node == node {
+				return nil
+			}
+			if known.Name == node.Name {
+				return fmt.Errorf("node name %q is taken by %s", node.Name, known.Addr)
+			}
+		}
+		if err := catalog.CheckNewName(node.Name); err != nil {
+			return err
+		}
+		doc.Members = append(doc.Members, cluster.Member{Node: node, Membership: cluster.Active})
+		doc.SetAgent(node.Name, "", node.Agent)
+		added = true
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	if added {
+		c.Logs.Part("orchestrator").Info("node_added", "node", node.Name, "addr", node.Addr)
+		if len(c.Engines.AloneOn(node.Name)) > 0 { // if the janitor cannot run now, it does later
+			_, _ = c.repair(ctx, janitor.ReasonDemand)
+		}
+	}
+	return nil
+}
+
+// RemoveNode implements Cluster.RemoveNode.
+func (c *Control) RemoveNode(ctx context.Context, name string) error {
+	return c.Exclusively(ctx, "remove "+name, func(ctx context.Context) error {
+		return c.removeNode(ctx, name)
+	})
+}
+
+// AddBack implements Cluster.AddBack.
+func (c *Control) AddBack(ctx context.Context, name string, edit func(*cluster.Member)) error {
+	return c.Exclusively(ctx, "add back "+name, func(ctx context.Context) error {
+		return c.addBack(ctx, name, edit)
+	})
+}
+
+func (c *Control) addBack(ctx context.Context, name string, edit func(*cluster.Member)) error {
+	docs, err := c.Buckets.List(ctx)
+	if err != nil {
+		return err
+	}
+	if err := c.Demoter.DemoteBefore(ctx, name, docs); err != nil {
+		return err
+	}
+	returns := false
+	err = c.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
+		i, err := doc.Known(name)
+		if err != nil {
+			return err
+		}
+		member := doc.Members[i]
+		returns = member.Membership != cluster.Active
+		member.Membership = cluster.Active
+		edit(&member)
+		doc.Members[i] = member
+		if member.DiscardDiverged {
+			doc.Discard(i, true)
+		}
+		return nil
+	})
+	if err != nil || !returns {
+		return err
+	}
+	c.Logs.Part("orchestrator").Info("node_added_back", "node", name)
+	// If its failover was refused for some vbuckets of a bucket, the node is still one of the bucket's servers.
+	for _, doc := range docs {
+		if slices.Contains(doc.Servers, name) {
+			err = errors.Join(err, c.Agents.Start(ctx, doc.Name, []string{name}))
+		}
+	}
+	return err
+}
+
+var errNothingToFailOver = errors.New("rebalance: no nodes to fail over")
+
+// Failover implements Cluster.Failover.
+func (c *Control) Failover(ctx context.Context, request cluster.FailoverRequest) (*cluster.FailoverReport, error) {
+	request.Nodes = lists.Union(request.Nodes)
+	if err := c.checkSuccessors(ctx, request); err != nil {
+		return nil, err
+	}
+	origin := cluster.OriginOf(ctx, request.Who, request.Reason)
+	request.Who, request.Reason = origin.Who, origin.Reason
+	if err := c.Janitor.Failovers.Check(ctx, request); err != nil { // before anything is stopped for it
+		return nil, err
+	}
+	return actors.Call[*cluster.FailoverReport](ctx, c.orchestrator(), failoverCall{request: request})
+}
+
+// CheckFailover implements Cluster.CheckFailover.
+func (c *Control) CheckFailover(ctx context.Context, request cluster.FailoverRequest) (*cluster.FailoverReport, error) {
+	request.Nodes = lists.Union(request.Nodes)
+	if err := c.checkSuccessors(ctx, request); err != nil {
+		return nil, err
+	}
+	if state, err := c.State(ctx); err != nil || state == cluster.FailingOver {
+		return nil, cmp.Or(err, cluster.ErrFailoverRunning)
+	}
+	return c.Janitor.Failovers.Foretell(ctx, request)
+}
+
+// checkSuccessors refuses a failover without nodes, with unknown ones, or to nodes that are full.
+func (c *Control) checkSuccessors(ctx context.Context, request cluster.FailoverRequest) error {
+	if len(request.Nodes) == 0 {
+		return errNothingToFailOver
+	}
+	if _, err := c.Members.Named(request.Nodes); err != nil || request.Force {
+		return err
+	}
+	docs, err := c.Buckets.List(ctx)
+	if err != nil {
+		return err
+	}
+	return planner.CheckSuccessors(docs, request.Nodes, func(node string) cluster.NodeStatus { return nodes.NodeStatus(c.Health.Node(node)) })
+}
+
+// GracefulFailover implements Cluster.GracefulFailover.
+func (c *Control) GracefulFailover(ctx context.Context, nodes []string) (*Run, error) {
+	nodes = lists.Union(nodes)
+	if len(nodes) == 0 {
+		return nil, errNothingToFailOver
+	}
+	if err := c.Janitor.Failovers.Check(ctx, cluster.FailoverRequest{Nodes: nodes}); err != nil {
+		return nil, err
+	}
+	return c.run(ctx, rebalancer.Order{Graceful: nodes})
+}
+
+// Promote implements Cluster.Promote.
+func (c *Control) Promote(ctx context.Context, bucket string, vb uint16, node string) error {
+	return c.Exclusively(ctx, fmt.Sprintf("promote %s for vb %d of %s", node, vb, bucket), func(ctx context.Context) error {
+		return c.Janitor.Promote(ctx, bucket, vb, node)
+	})
+}
+
+// removeNode removes a node from the cluster. Nothing else may be going on.
+func (c *Control) removeNode(ctx context.Context, name string) error {
+	if err := c.giveUpName(ctx, name); err != nil {
+		return err
+	}
+	docs, err := c.Buckets.List(ctx)
+	if err != nil {
+		return err
+	}
+	if i := slices.IndexFunc(docs, func(doc store.BucketDoc) bool { return catalog.Needs(doc, name) }); i >= 0 {
+		return &cluster.NodeInUseError{Node: name, Bucket: docs[i].Name}
+	}
+	if node, ok := c.Members.Get(name); ok && c.Guard.Problem(nodes.Leave, "", name) == nil {
+		c.Engines.LetGo(ctx, node)
+	}
+	err = c.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
+		i, err := doc.Known(name)
+		if err != nil {
+			return err
+		}
+		doc.SetAgent(name, doc.Members[i].Agent, "")
+		doc.Members = slices.Delete(doc.Members, i, i+1)
+		return nil
+	})
+	if err == nil {
+		c.Former.Tell(ctx)
+		c.Engines.Forget(name)
+		c.Logs.Part("orchestrator").Info("node_removed", "node", name)
+	}
+	return err
+}
+
+// giveUpName removes a node's name from all buckets if its KV engine is also a member under another name.
+func (c *Control) giveUpName(ctx context.Context, name string) error {
+	var names *cluster.TwoNamesError
+	if !errors.As(c.Guard.Problem(nodes.Look, "", name), &names) {
+		return nil
+	}
+	stays := lists.Exclude(names.Nodes, name)[0]
+	if member, _ := c.Members.Member(stays); member.Membership != cluster.Active {
+		return nil
+	}
+	docs, err := c.Buckets.List(ctx)
+	if err != nil {
+		return err
+	}
+	for _, doc := range docs {
+		if catalog.Needs(doc, name) {
+			if err := c.mergeNames(ctx, doc.Name, name, stays); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// mergeNames replaces a member with another one that is the same KV engine.
+func (c *Control) mergeNames(ctx context.Context, bucket, gone, stays string) error {
+	_, err := c.Buckets.Update(ctx, bucket, func(doc *store.BucketDoc) error {
+		rename := func(node string) string {
+			if node == gone {
+				return stays
+			}
+			return node
+		}
+		var servers []string
+		for _, server := range doc.Servers {
+			servers = lists.Union(servers, []string{rename(server)})
+		}
+		doc.Servers = servers
+		for _, m := range []vbmap.Map{doc.Map, doc.Target} {
+			for vb, chain := range m {
+				if !chain.Contains(gone) {
+					continue
+				}
+				merged := vbmap.Chain{rename(chain.Active())}
+				for _, replica := range chain.Replicas() {
+					if replica = rename(replica); !merged.Contains(replica) {
+						merged = append(merged, replica)
+					}
+				}
+				m[vb] = merged.Aligned(len(chain))
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return c.Agents.Stop(ctx, bucket, gone)
+}

@@ -1,0 +1,366 @@
+package orchestrator
+
+import (
+	"slices"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/janitor"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+)
+
+// orchestratorMachine decides what the cluster does next: one rebalance, failover or change of members at a time, and the
+// janitor only in between. It has no goroutine, clock or logger.
+type orchestratorMachine struct {
+	state cluster.State
+	// run is the current rebalance.
+	run string
+
+	janitorRunning bool
+	// thisRunFor are answered by the janitor's current run, nextRunFor by the next one.
+	thisRunFor, nextRunFor []int
+	// rerun is why the janitor has to run once more, or empty. rerunOf are the buckets for that run; nil means all.
+	rerun   string
+	rerunOf []string
+	// maintained means that a maintenance is on, and the janitor does not run automatically.
+	maintained bool
+
+	// operation is the current failover or change of members. It begins when the janitor has stopped.
+	operation operation
+	begun     bool
+	// waiting is the failover that starts next. Its ID is 0 if there is none.
+	waiting operation
+}
+
+// orchestratorEffect is something that an [orchestratorMachine] wants done.
+type orchestratorEffect interface{ isOrchestratorEffect() }
+
+type (
+	// startRebalance starts the rebalance. Its end goes to orchestratorMachine.ended.
+	startRebalance struct{ Run string }
+	// stopRebalance stops it, and calls orchestratorMachine.stopOverdue if that takes too long.
+	stopRebalance struct{ Run string }
+	// killRebalance kills it.
+	killRebalance struct{ Run string }
+	// runJanitor starts a janitor run. Its end goes to orchestratorMachine.janitorDone.
+	runJanitor struct {
+		Reason string
+		// Buckets are the only ones to check; nil means all.
+		Buckets []string
+	}
+	// breakOffJanitor cancels the current run so that the next one can start. It ends like any other.
+	breakOffJanitor struct{}
+	// answerCaller answers a caller. If the caller asked for the janitor, the answer is its last report.
+	answerCaller struct {
+		ID  int
+		Err error
+	}
+)
+
+func (startRebalance) isOrchestratorEffect()  {}
+func (stopRebalance) isOrchestratorEffect()   {}
+func (killRebalance) isOrchestratorEffect()   {}
+func (runJanitor) isOrchestratorEffect()      {}
+func (breakOffJanitor) isOrchestratorEffect() {}
+func (answerCaller) isOrchestratorEffect()    {}
+
+// More reasons for a janitor run.
+const (
+	reasonFailed      = "rebalance failed"
+	reasonStopped     = "rebalance stopped"
+	reasonAborted     = "moves aborted"
+	reasonCrashed     = "link lost"
+	reasonStart       = "start"
+	reasonCreated     = "bucket created"
+	reasonFlushed     = "bucket flushed"
+	reasonFailover    = "failover"
+	reasonMembers     = "members changed"
+	reasonMaintenance = "maintenance ended"
+	reasonInterrupted = "rebalance interrupted"
+)
+
+// automatic reports whether a janitor run was neither requested nor follows from something that was.
+func automatic(reason string) bool {
+	return reason == janitor.ReasonPeriodic || reason == reasonCrashed || reason == reasonStart || reason == janitor.ReasonReturned
+}
+
+// maintain handles the beginning and the end of a maintenance. At the end the janitor runs, to catch up on everything it has
+// missed.
+func (m *orchestratorMachine) maintain(on bool) []orchestratorEffect {
+	m.maintained = on
+	if !on {
+		return m.wantJanitor(0, reasonMaintenance)
+	}
+	if automatic(m.rerun) {
+		m.rerun = ""
+	}
+	return nil
+}
+
+func newOrchestratorMachine() *orchestratorMachine { return &orchestratorMachine{state: cluster.Idle} }
+
+// start handles a request for a rebalance, and reports whether it is accepted. It is accepted even while the janitor runs: the
+// rebalance then waits for the janitor.
+func (m *orchestratorMachine) start(caller int, run string) (effects []orchestratorEffect, accepted bool) {
+	if m.state != cluster.Idle {
+		return []orchestratorEffect{answerCaller{ID: caller, Err: m.busy()}}, false
+	}
+	m.state, m.run, m.rerun = cluster.Rebalancing, run, ""
+	effects = []orchestratorEffect{startRebalance{run}, answerCaller{ID: caller}}
+	for _, late := range m.nextRunFor {
+		effects = append(effects, answerCaller{ID: late, Err: cluster.ErrRebalanceRunning})
+	}
+	m.nextRunFor = nil
+	return effects, true
+}
+
+// stop handles a request to stop a rebalance. A rebalance that has ended counts as stopped.
+func (m *orchestratorMachine) stop(caller int, run string) []orchestratorEffect {
+	effects := []orchestratorEffect{answerCaller{ID: caller}}
+	if m.moving() && m.run == run {
+		m.state = cluster.Stopping
+		effects = append(effects, stopRebalance{run})
+	}
+	return effects
+}
+
+// stopOverdue kills a rebalance that takes too long to stop.
+func (m *orchestratorMachine) stopOverdue(run string) []orchestratorEffect {
+	if m.state == cluster.Stopping && m.run == run {
+		return []orchestratorEffect{killRebalance{run}}
+	}
+	return nil
+}
+
+// ended handles the end of the rebalance.
+func (m *orchestratorMachine) ended(run string, outcome cluster.Outcome) []orchestratorEffect {
+	if m.state == cluster.Idle || m.run != run {
+		return nil
+	}
+	if m.operation.ID != 0 && m.operation.Run == run {
+		return m.operationEnded(m.operation.ID) // a graceful failover is at its end
+	}
+	m.state, m.run = cluster.Idle, ""
+	if m.waiting.ID != 0 {
+		return m.beginWaiting()
+	}
+	switch outcome {
+	case cluster.Failed:
+		return m.wantJanitor(0, reasonFailed)
+	case cluster.Stopped:
+		return m.wantJanitor(0, reasonStopped)
+	case cluster.Partial:
+		return m.wantJanitor(0, reasonAborted)
+	}
+	return m.next()
+}
+
+// busy returns why something cannot be done now, or nil in [cluster.Idle].
+func (m *orchestratorMachine) busy() error {
+	switch m.state {
+	case cluster.Idle:
+		return nil
+	case cluster.FailingOver:
+		return cluster.ErrFailoverRunning
+	case cluster.ChangingMembers:
+		return cluster.ErrMembersChanging
+	}
+	return cluster.ErrRebalanceRunning
+}
+
+// wantJanitor asks for a janitor run. caller is 0 if no caller waits. buckets are the only ones to check; none means all. If the
+// janitor is running, it runs once more afterwards, because things may have changed where it had already looked.
+func (m *orchestratorMachine) wantJanitor(caller int, reason string, buckets ...string) []orchestratorEffect {
+	if caller == 0 && m.maintained && automatic(reason) {
+		return nil
+	}
+	if reason == janitor.ReasonOutdated && m.rerun != "" {
+		return nil // every run does that
+	}
+	if m.state != cluster.Idle {
+		if caller == 0 {
+			if reason == janitor.ReasonReturned || reason == reasonMaintenance || reason == janitor.ReasonOutdated { // nothing else looks at that node
+				m.runOnceMore(reason, nil)
+			}
+			return nil
+		}
+		return []orchestratorEffect{answerCaller{ID: caller, Err: m.busy()}}
+	}
+	if caller != 0 {
+		m.nextRunFor = append(m.nextRunFor, caller)
+	}
+	if m.janitorRunning && reason == janitor.ReasonPeriodic {
+		return nil
+	}
+	m.runOnceMore(reason, buckets)
+	return m.next()
+}
+
+// runOnceMore adds a reason for the next run, which then covers the buckets of all reasons.
+func (m *orchestratorMachine) runOnceMore(reason string, buckets []string) {
+	switch {
+	case m.rerun == "":
+	case buckets == nil || m.rerunOf == nil:
+		buckets = nil
+	default:
+		buckets = lists.Union(m.rerunOf, buckets)
+	}
+	m.rerun, m.rerunOf = reason, buckets
+}
+
+// returned handles the return of a node. If its KV engine was restarted, clients are waiting, so a current janitor run is
+// cancelled. Its callers get the report of the next one.
+func (m *orchestratorMachine) returned(restarted bool) []orchestratorEffect {
+	effects := m.wantJanitor(0, janitor.ReasonReturned)
+	if restarted && m.state == cluster.Idle && m.rerun == janitor.ReasonReturned {
+		m.nextRunFor, m.thisRunFor = append(m.thisRunFor, m.nextRunFor...), nil
+		effects = append(effects, breakOffJanitor{})
+	}
+	return effects
+}
+
+// janitorDone handles the end of a janitor run.
+func (m *orchestratorMachine) janitorDone(err error) (effects []orchestratorEffect) {
+	for _, caller := range m.thisRunFor {
+		effects = append(effects, answerCaller{ID: caller, Err: err})
+	}
+	m.janitorRunning, m.thisRunFor = false, nil
+	return append(effects, m.next()...)
+}
+
+func (m *orchestratorMachine) next() []orchestratorEffect {
+	if m.state != cluster.Idle || m.janitorRunning || m.rerun == "" {
+		return nil
+	}
+	run := runJanitor{m.rerun, m.rerunOf}
+	m.janitorRunning, m.rerun = true, ""
+	m.thisRunFor, m.nextRunFor = slices.Clone(m.nextRunFor), nil
+	return []orchestratorEffect{run}
+}
+
+// A failover comes first: it stops a rebalance and interrupts the janitor, which may be waiting for the very nodes that are
+// being failed over. A change of members only happens when nothing else does.
+
+// operation is a failover or a change of members, with the ID of its caller.
+type operation struct {
+	ID    int
+	State cluster.State // FailingOver or ChangingMembers
+	// Run is the graceful failover that this one completes, if any.
+	Run string
+}
+
+type (
+	// interruptJanitor stops the janitor if it runs. In any case orchestratorMachine.janitorInterrupted is called next.
+	interruptJanitor struct{}
+	// startOperation starts a failover or a change of members, and answers its caller at the end. The end goes to
+	// orchestratorMachine.operationEnded.
+	startOperation struct{ Operation operation }
+)
+
+func (interruptJanitor) isOrchestratorEffect() {}
+func (startOperation) isOrchestratorEffect()   {}
+
+// failover handles a request for a failover. Only one can run at a time.
+func (m *orchestratorMachine) failover(caller int) []orchestratorEffect {
+	wanted := operation{ID: caller, State: cluster.FailingOver}
+	if m.state == cluster.FailingOver || m.waiting.ID != 0 {
+		return []orchestratorEffect{answerCaller{ID: caller, Err: cluster.ErrFailoverRunning}}
+	}
+	if m.state == cluster.Idle {
+		return m.begin(wanted)
+	}
+	m.waiting = wanted
+	if !m.moving() {
+		return nil
+	}
+	m.state = cluster.Stopping
+	return []orchestratorEffect{stopRebalance{m.run}}
+}
+
+// failoverAfter handles the end of a graceful failover's rebalance, and starts the failover of its nodes. It returns false if the
+// rebalance was stopped meanwhile.
+func (m *orchestratorMachine) failoverAfter(caller int, run string) ([]orchestratorEffect, bool) {
+	if !m.moving() || m.run != run {
+		return nil, false
+	}
+	return m.begin(operation{ID: caller, State: cluster.FailingOver, Run: run}), true
+}
+
+// change handles a request for a change of members.
+func (m *orchestratorMachine) change(caller int) []orchestratorEffect {
+	if m.state != cluster.Idle {
+		return []orchestratorEffect{answerCaller{ID: caller, Err: m.busy()}}
+	}
+	return m.begin(operation{ID: caller, State: cluster.ChangingMembers})
+}
+
+// begin stops the janitor first. The janitor's callers wait for its next run.
+func (m *orchestratorMachine) begin(o operation) []orchestratorEffect {
+	m.state, m.operation = o.State, o
+	if m.janitorRunning {
+		m.nextRunFor = append(m.thisRunFor, m.nextRunFor...)
+		m.thisRunFor = nil
+	}
+	m.rerun, m.rerunOf = reasonFailover, nil
+	if o.State == cluster.ChangingMembers {
+		m.rerun = reasonMembers
+	}
+	return []orchestratorEffect{interruptJanitor{}}
+}
+
+func (m *orchestratorMachine) beginWaiting() []orchestratorEffect {
+	o := m.waiting
+	m.waiting = operation{}
+	return m.begin(o)
+}
+
+// janitorInterrupted is called when the janitor has stopped.
+func (m *orchestratorMachine) janitorInterrupted() []orchestratorEffect {
+	if m.operation.ID == 0 || m.begun {
+		return nil
+	}
+	m.begun = true
+	return []orchestratorEffect{startOperation{m.operation}}
+}
+
+// operationEnded handles the end of a failover or change.
+func (m *orchestratorMachine) operationEnded(id int) []orchestratorEffect {
+	if m.operation.ID == 0 || m.operation.ID != id {
+		return nil
+	}
+	m.state, m.run, m.operation, m.begun = cluster.Idle, "", operation{}, false
+	if m.waiting.ID != 0 {
+		return m.beginWaiting()
+	}
+	return m.next()
+}
+
+// A running rebalance can be paused and resumed, and single moves can be aborted. The commands are passed on to the rebalancer,
+// which runs the moves. A paused rebalance still counts as running: no other can start, and the janitor does not run.
+
+// controlRebalance passes a command to the rebalance and the answer to the caller.
+type controlRebalance struct {
+	ID      int
+	Command rebalancer.Command
+}
+
+func (controlRebalance) isOrchestratorEffect() {}
+
+// moving reports whether a rebalance is running and not being stopped.
+func (m *orchestratorMachine) moving() bool {
+	return m.state == cluster.Rebalancing || m.state == cluster.Paused
+}
+
+// control passes a command to a rebalance, unless that is being stopped.
+func (m *orchestratorMachine) control(caller int, run string, command rebalancer.Command) []orchestratorEffect {
+	if !m.moving() || m.run != run {
+		return []orchestratorEffect{answerCaller{ID: caller, Err: cluster.ErrNotRunning}}
+	}
+	if pause, ok := command.(rebalancer.PauseMoves); ok {
+		m.state = cluster.Rebalancing
+		if pause.Paused {
+			m.state = cluster.Paused
+		}
+	}
+	return []orchestratorEffect{controlRebalance{ID: caller, Command: command}}
+}

@@ -1,0 +1,443 @@
+package orchestrator
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/errdata"
+	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/internal/progress"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// The store keeps the last reports, and a record while a rebalance runs. If an orchestrator finds such a record when it starts,
+// that rebalance is no longer running, and the record becomes a report.
+
+const (
+	reportPrefix = "reports/"
+	runningKey   = "running"
+
+	recordSchema = 1
+)
+
+// storedReport is a report together with its error, which its JSON lacks.
+type storedReport struct {
+	Schema int            `json:"schema"`
+	Report cluster.Report `json:"report"`
+	Err    *errdata.Data  `json:"err,omitempty"`
+}
+
+// runningRecord is the record of a running rebalance, with what was known beforehand.
+type runningRecord struct {
+	Schema int            `json:"schema"`
+	Report cluster.Report `json:"report"`
+	// Unfinished has what the next manager needs to continue the rebalance, if that is possible.
+	Unfinished *unfinished `json:"unfinished,omitempty"`
+}
+
+// reportKey sorts by the time at which the rebalance began.
+func reportKey(r cluster.Report) string {
+	return fmt.Sprintf("%s%020d-%s", reportPrefix, r.Started.UnixNano(), r.ID)
+}
+
+// records are the reports and the running rebalance in the store. Reports are saved in the background, so that no process waits
+// for a disk, and saving goes on if a process ends.
+type records struct {
+	*Parts
+	saving sync.WaitGroup
+}
+
+// save stores a report, deletes the record of the running rebalance, and calls then. Wait for saving before the store is
+// closed.
+func (r *records) save(report cluster.Report, then func()) {
+	r.saving.Go(func() {
+		defer then()
+		ctx, cancel := context.WithTimeout(context.Background(), catalog.RecordLimit)
+		defer cancel()
+		if err := r.saveEnd(ctx, report); err != nil {
+			r.Logs.Part("recorder", "rebalance_id", report.ID).Warn("report_not_saved", "err", err)
+		}
+	})
+}
+
+// saveEnd saves the report of a rebalance that will not be continued.
+func (r *records) saveEnd(ctx context.Context, report cluster.Report) error {
+	if err := r.saveReport(ctx, report); err != nil {
+		return err
+	}
+	return r.clearRunning(ctx, report.ID)
+}
+
+// saveReport leaves out the single moves if they are too many for the store. Without a report, the next manager would take the rebalance for
+// interrupted.
+func (r *records) saveReport(ctx context.Context, report cluster.Report) error {
+	put := func(report cluster.Report) error {
+		value, err := json.Marshal(storedReport{Schema: recordSchema, Report: report, Err: catalog.Errors.Encode(report.Err)})
+		if err != nil {
+			return err
+		}
+		return r.put(ctx, reportKey(report), value)
+	}
+	err := put(report)
+	if errors.Is(err, store.ErrTooLarge) {
+		report.Buckets = slices.Clone(report.Buckets)
+		for i := range report.Buckets {
+			b := &report.Buckets[i]
+			b.VBuckets, b.Omitted = nil, b.Omitted+len(b.VBuckets)
+		}
+		err = put(report)
+	}
+	if err != nil {
+		return err
+	}
+	entries, err := r.Store.List(ctx, reportPrefix)
+	if err != nil {
+		return err
+	}
+	for _, old := range entries[:max(len(entries)-keptReports, 0)] {
+		if err := r.Store.Delete(ctx, old.Key, old.Revision); err != nil && !errors.Is(err, store.ErrConflict) {
+			return err
+		}
+	}
+	return nil
+}
+
+// put writes a value no matter what was there.
+func (r *records) put(ctx context.Context, key string, value []byte) error {
+	for {
+		_, revision, err := r.Store.Get(ctx, key)
+		if err != nil && !errors.Is(err, store.ErrNotFound) {
+			return err
+		}
+		if _, err = r.Store.CompareAndSet(ctx, key, value, revision); !errors.Is(err, store.ErrConflict) {
+			return err
+		}
+	}
+}
+
+// reports returns the last reports, newest first: this process's own, then those in the store. Unreadable ones are skipped,
+// since nothing depends on them.
+func (r *records) reports(ctx context.Context) ([]cluster.Report, error) {
+	reports := r.Snapshot.Look().Reports
+	entries, err := r.Store.List(ctx, reportPrefix)
+	if err != nil {
+		return nil, err
+	}
+	for _, entry := range entries {
+		var stored storedReport
+		if json.Unmarshal(entry.Value, &stored) != nil || stored.Schema != recordSchema {
+			continue
+		}
+		if slices.ContainsFunc(reports, func(r cluster.Report) bool { return r.ID == stored.Report.ID }) {
+			continue
+		}
+		stored.Report.Err = catalog.Errors.Decode(stored.Err)
+		reports = append(reports, stored.Report)
+	}
+	slices.SortStableFunc(reports, func(a, b cluster.Report) int { return b.Started.Compare(a.Started) })
+	return reports[:min(len(reports), keptReports)], nil
+}
+
+// saveRunning records that a rebalance runs. next is nil if another manager could not continue it.
+func (r *records) saveRunning(ctx context.Context, report cluster.Report, next *unfinished) error {
+	value, err := json.Marshal(runningRecord{Schema: recordSchema, Report: report, Unfinished: next})
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
+	defer cancel()
+	return r.put(ctx, runningKey, value)
+}
+
+// Begin records that a rebalance runs. If the next manager would continue it, it also records what that needs.
+func (r *records) Begin(ctx context.Context, request rebalancer.Order, report cluster.Report) (err error) {
+	var next *unfinished
+	if r.Resumes() {
+		next = newUnfinished(request, report, retryCheck{})
+		next.Throttle = r.Settings.Load().Commanded(r.Throttle.Load())
+		if next.Check, err = checkCluster(ctx, r.Members, r.Buckets, next.request(report)); err != nil {
+			return err
+		}
+	}
+	return r.saveRunning(ctx, report, next)
+}
+
+// Update updates the report in that record. If it is gone, the rebalance has ended.
+func (r *records) Update(ctx context.Context, report cluster.Report) error {
+	return r.editRunning(ctx, report.ID, func(record *runningRecord) { record.Report = report })
+}
+
+// order records a command to the rebalance, so that the next manager follows it too.
+func (r *records) order(ctx context.Context, id string, set func(*unfinished)) error {
+	return r.editRunning(ctx, id, func(record *runningRecord) {
+		if record.Unfinished != nil {
+			set(record.Unfinished)
+		}
+	})
+}
+
+func (r *records) editRunning(ctx context.Context, id string, edit func(*runningRecord)) error {
+	ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
+	defer cancel()
+	for {
+		before, revision, err := r.Store.Get(ctx, runningKey)
+		if err != nil {
+			return err
+		}
+		var record runningRecord
+		if json.Unmarshal(before, &record) != nil || record.Report.ID != id {
+			return store.ErrConflict
+		}
+		edit(&record)
+		value, err := json.Marshal(record)
+		if err != nil {
+			return err
+		}
+		if _, err = r.Store.CompareAndSet(ctx, runningKey, value, revision); !errors.Is(err, store.ErrConflict) {
+			return err
+		}
+	}
+}
+
+// running returns the record of the running rebalance.
+func (r *records) running(ctx context.Context) (record runningRecord, ok bool, err error) {
+	value, _, err := r.Store.Get(ctx, runningKey)
+	if errors.Is(err, store.ErrNotFound) {
+		return record, false, nil
+	}
+	if err != nil {
+		return record, false, err
+	}
+	if err := json.Unmarshal(value, &record); err != nil {
+		return runningRecord{}, false, &store.CorruptError{Key: runningKey, Err: err}
+	}
+	if record.Schema != recordSchema {
+		return runningRecord{}, false, &store.SchemaError{Key: runningKey, Found: record.Schema}
+	}
+	return record, true, nil
+}
+
+// forget deletes the record of a rebalance that will not be continued after all.
+func (r *records) forget(id string) {
+	r.saving.Go(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), catalog.RecordLimit)
+		defer cancel()
+		if err := r.clearRunning(ctx, id); err != nil {
+			r.Logs.Part("recorder", "rebalance_id", id).Warn("record_not_deleted", "err", err)
+		}
+	})
+}
+
+// clearRunning deletes the record of this rebalance, but no other's.
+func (r *records) clearRunning(ctx context.Context, id string) error {
+	for {
+		value, revision, err := r.Store.Get(ctx, runningKey)
+		if errors.Is(err, store.ErrNotFound) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		var record runningRecord
+		if json.Unmarshal(value, &record) == nil && record.Report.ID != id {
+			return nil
+		}
+		if err = r.Store.Delete(ctx, runningKey, revision); !errors.Is(err, store.ErrConflict) {
+			return err
+		}
+	}
+}
+
+// interrupted turns the record of a rebalance that the last orchestrator left behind into a report. This has to happen first:
+// after the janitor's run, the maps no longer show how far the rebalance got. next is what to continue, or nil if the rebalance
+// should not be continued. found is false if there is nothing new to report.
+func (r *records) interrupted(ctx context.Context, now time.Time) (report cluster.Report, next *unfinished, found bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
+	defer cancel()
+	record, recorded, err := r.running(ctx)
+	if err != nil {
+		return report, nil, false, err
+	}
+	known, err := r.reports(ctx)
+	if err != nil {
+		return report, nil, false, err
+	}
+	ended := func(id string) int { return slices.IndexFunc(known, func(r cluster.Report) bool { return r.ID == id }) }
+	if i := ended(record.Report.ID); recorded && i >= 0 {
+		if known[i].Outcome == cluster.Interrupted && record.Unfinished != nil && !record.Unfinished.Stopping && r.Resumes() {
+			return known[i], record.Unfinished, false, nil // a manager has reported it, and was lost before it could continue it
+		}
+		// It ended properly, and only the record was left.
+		if err := r.clearRunning(ctx, record.Report.ID); err != nil {
+			return report, nil, false, err
+		}
+		recorded, record = false, runningRecord{}
+	}
+	// One accepted by this process may not be on record yet.
+	if current := r.Snapshot.now(); !recorded && current != nil && ended(current.id) < 0 {
+		record.Report, recorded = cluster.Report{ID: current.id, Started: current.started}, true
+	}
+	if !recorded {
+		return report, nil, false, nil
+	}
+	report, next = record.Report, record.Unfinished
+	report.Buckets = slices.Clone(report.Buckets)
+	report.Outcome, report.Ended = cluster.Interrupted, now
+	report.Err = &cluster.RebalanceError{Err: cluster.ErrInterrupted}
+	report.Moves = 0
+	for i := range report.Buckets {
+		b := &report.Buckets[i]
+		target, left, err := r.chainsLeft(ctx, b.Name)
+		if err != nil {
+			return report, nil, false, err
+		}
+		b.Moves = max(b.MovesPlanned-left, 0)
+		report.Moves += b.Moves
+		if next != nil {
+			next.decided(b.Name, target)
+		}
+	}
+	progress.FinishReport(&report)
+	if next == nil || !r.Resumes() || !next.goesOn(report) {
+		return report, nil, true, r.saveEnd(ctx, report)
+	}
+	if err := r.saveRunning(ctx, record.Report, next); err != nil {
+		return report, nil, false, err
+	}
+	return report, next, true, r.saveReport(ctx, report)
+}
+
+// chainsLeft returns the map that a rebalance was moving a bucket to, and how many chains still differ from it. target is nil if
+// the bucket was complete.
+func (r *records) chainsLeft(ctx context.Context, bucket string) (target vbmap.Map, left int, err error) {
+	doc, err := r.Buckets.Get(ctx, bucket)
+	switch {
+	case errors.Is(err, store.ErrNotFound):
+		return nil, 0, nil
+	case err != nil:
+		return nil, 0, err
+	case doc.Target == nil:
+		return nil, 0, nil
+	}
+	return doc.Target, len(vbmap.Diff(doc.Map, doc.Target)), nil
+}
+
+// If every node has an agent beside it, replication does not end with the manager, and neither does a rebalance: the next manager
+// on the store starts it again. What it needs for that is in the record of the running rebalance.
+
+// unfinished is a rebalance as the next manager would start it.
+type unfinished struct {
+	// Keep, Buckets, Graceful and Remove are as in [rebalancer.Order]. Keep names the nodes, because others may have been added
+	// since.
+	Keep     []string `json:"keep,omitempty"`
+	Buckets  []string `json:"buckets,omitempty"`
+	Graceful []string `json:"graceful,omitempty"`
+	Remove   []string `json:"remove,omitempty"`
+	// Targets are the maps to move to, by bucket, if they have been decided.
+	Targets map[string]vbmap.Map `json:"targets,omitempty"`
+	// First is the ID of the first rebalance that this one continues or retries.
+	First string `json:"first,omitempty"`
+	// Fruitless counts the managers in a row that were lost before a single move was done.
+	Fruitless int `json:"fruitless,omitempty"`
+	// Stopping means that the rebalance was told to stop.
+	Stopping bool `json:"stopping,omitempty"`
+	// Throttle was set by a command; nil means the configured one.
+	Throttle *cluster.Throttle `json:"throttle,omitempty"`
+	// Paused means that no move begins until the rebalance is resumed.
+	Paused bool `json:"paused,omitempty"`
+	// Check is the state of the cluster when it began.
+	Check retryCheck `json:"check"`
+}
+
+// maxFruitless is how many managers may be lost in a row without any progress before the rebalance itself is assumed to be the
+// cause.
+const maxFruitless = 3
+
+// newUnfinished describes a rebalance that has just begun.
+func newUnfinished(request rebalancer.Order, report cluster.Report, check retryCheck) *unfinished {
+	u := &unfinished{
+		Keep: request.Keep, Buckets: request.Buckets, Graceful: request.Graceful, Remove: request.Remove, Targets: maps.Clone(request.Targets),
+		First: request.First, Fruitless: request.Fruitless, Paused: request.Paused, Check: check,
+	}
+	if plan := request.Plan; plan != nil {
+		u.Buckets, u.Targets = planner.BucketNames(plan), map[string]vbmap.Map{}
+		for _, bucket := range plan.Buckets {
+			u.Targets[bucket.Name] = bucket.Target
+		}
+	}
+	if len(u.Keep) == 0 && len(u.Graceful) == 0 {
+		u.Keep = report.Nodes.Keep
+	}
+	return u
+}
+
+// request returns the order that starts the rebalance again.
+func (u *unfinished) request(report cluster.Report) rebalancer.Order {
+	return rebalancer.Order{
+		Request:  cluster.Request{Keep: u.Keep, Buckets: u.Buckets, Remove: u.Remove, Who: report.Who, Reason: report.Reason},
+		Graceful: u.Graceful, Targets: u.Targets, Fruitless: u.Fruitless, Paused: u.Paused,
+	}
+}
+
+// decided adds the map that the rebalance was moving a bucket to.
+func (u *unfinished) decided(bucket string, target vbmap.Map) {
+	if target == nil || len(u.Graceful) > 0 { // the target of a graceful failover follows from the map
+		return
+	}
+	if u.Targets == nil {
+		u.Targets = map[string]vbmap.Map{}
+	}
+	u.Targets[bucket] = target
+}
+
+// goesOn reports whether the next manager should start the rebalance again. report says how far it has come.
+func (u *unfinished) goesOn(report cluster.Report) bool {
+	u.Fruitless++
+	if report.Moves > 0 {
+		u.Fruitless = 0
+	}
+	return !u.Stopping && u.Fruitless < maxFruitless
+}
+
+// checkCluster reads what must not change between the end of a rebalance and the next try.
+func checkCluster(ctx context.Context, nodes *catalog.Members, docs *catalog.Buckets, request rebalancer.Order) (check retryCheck, err error) {
+	now, _, err := nodes.Read(ctx)
+	if err != nil {
+		return check, err
+	}
+	var failed, groups, members []string
+	for _, m := range now.Members {
+		members = append(members, m.Name)
+		if m.Membership == cluster.FailedOver {
+			failed = append(failed, m.Name)
+		}
+		if slices.Contains(request.Keep, m.Name) {
+			groups = append(groups, fmt.Sprintf("%s in %s weighs %d", m.Name, m.Group, m.Weight))
+		}
+	}
+	list, err := docs.List(ctx)
+	if err != nil {
+		return check, err
+	}
+	var buckets []string
+	for _, doc := range list {
+		buckets = append(buckets, fmt.Sprintf("%s %s %d", doc.Name, doc.UUID, doc.Replicas))
+	}
+	text := func(list []string) string { return strings.Join(slices.Sorted(slices.Values(list)), "; ") }
+	check = retryCheck{Failed: text(failed), Groups: text(groups), Buckets: text(buckets)}
+	if len(request.Graceful) > 0 {
+		check.Members = text(members)
+	}
+	return check, nil
+}

@@ -1,0 +1,110 @@
+package orchestrator
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// recordsIn are those in a new store.
+func recordsIn(t *testing.T) *records {
+	t.Helper()
+	kept := store.NewMemory()
+	t.Cleanup(func() { assert.NoError(t, kept.Close()) })
+	buckets, err := store.NewBuckets(t.Context(), kept)
+	require.NoError(t, err)
+	return &records{Parts: &Parts{
+		Parts:    rebalancer.Parts{Nodes: &nodes.Nodes{Store: kept}, Buckets: &catalog.Buckets{Buckets: buckets}},
+		Snapshot: NewSnapshot(), Resumes: func() bool { return false },
+	}}
+}
+
+// The record of the rebalance before may be there yet when an orchestrator dies at the beginning of the next.
+func TestARecordThatIsLeftHidesNoInterruptedRebalance(t *testing.T) {
+	r := recordsIn(t)
+	before := cluster.Report{ID: "r1", Outcome: cluster.Complete, Started: time.Now()}
+	require.NoError(t, r.saveReport(t.Context(), before))
+	require.NoError(t, r.saveRunning(t.Context(), before, nil))
+	next := newRun(nil)
+	next.started = time.Now()
+	r.Snapshot.began(next)
+	report, _, found, err := r.interrupted(t.Context(), time.Now())
+	require.NoError(t, err)
+	require.True(t, found)
+	assert.Equal(t, next.ID(), report.ID)
+	assert.Equal(t, cluster.Interrupted, report.Outcome)
+	_, left, err := r.running(t.Context())
+	require.NoError(t, err)
+	assert.False(t, left)
+	_, _, found, err = r.interrupted(t.Context(), time.Now())
+	require.NoError(t, err)
+	assert.False(t, found, "once")
+}
+
+// A store that does not say what is left has not said that nothing is.
+func TestMovesThatCannotBeCountedAreNotDone(t *testing.T) {
+	r := recordsIn(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	_, _, err := r.chainsLeft(ctx, "orders")
+	require.ErrorIs(t, err, context.Canceled)
+	_, left, err := r.chainsLeft(t.Context(), "nobody")
+	require.NoError(t, err)
+	assert.Zero(t, left)
+}
+
+// The rebalance of somebody else is not taken away with one's own.
+func TestTheRecordOfAnotherRebalanceStays(t *testing.T) {
+	r := recordsIn(t)
+	require.NoError(t, r.saveRunning(t.Context(), cluster.Report{ID: "other"}, nil))
+	require.NoError(t, r.clearRunning(t.Context(), "mine"))
+	require.ErrorIs(t, r.Update(t.Context(), cluster.Report{ID: "mine"}), store.ErrConflict)
+	left, found, err := r.running(t.Context())
+	require.NoError(t, err)
+	require.True(t, found)
+	assert.Equal(t, "other", left.Report.ID)
+	require.NoError(t, r.clearRunning(t.Context(), "other"))
+	require.ErrorIs(t, r.Update(t.Context(), cluster.Report{ID: "other"}), store.ErrNotFound, "it has ended")
+}
+
+// The record counts the moves of earlier buckets already.
+func TestAnInterruptedRebalanceCountsNoMoveTwice(t *testing.T) {
+	r := recordsIn(t)
+	left := cluster.Report{ID: "r1", MovesPlanned: 5, Moves: 5, Buckets: []cluster.BucketReport{{Name: "done", MovesPlanned: 5, Moves: 5}}}
+	require.NoError(t, r.saveRunning(t.Context(), left, nil))
+	report, _, found, err := r.interrupted(t.Context(), time.Now())
+	require.NoError(t, err)
+	require.True(t, found)
+	assert.Equal(t, 5, report.Moves)
+}
+
+// smallStore takes no value of more than 1000 bytes.
+type smallStore struct{ store.Store }
+
+func (s smallStore) CompareAndSet(ctx context.Context, key string, value []byte, expected uint64) (uint64, error) {
+	if len(value) > 1000 {
+		return 0, store.ErrTooLarge
+	}
+	return s.Store.CompareAndSet(ctx, key, value, expected)
+}
+
+func TestAReportThatIsTooLargeIsKeptWithoutItsMoves(t *testing.T) {
+	r := recordsIn(t)
+	r.Store = smallStore{r.Store}
+	report := cluster.Report{ID: "r1", Buckets: []cluster.BucketReport{{Name: "b", Omitted: 1, VBuckets: make([]cluster.VBucketReport, 20)}}}
+	require.NoError(t, r.saveEnd(t.Context(), report))
+	kept, err := r.reports(t.Context())
+	require.NoError(t, err)
+	require.Len(t, kept, 1)
+	assert.Equal(t, 21, kept[0].Buckets[0].Omitted)
+	assert.Len(t, report.Buckets[0].VBuckets, 20, "the caller's is as before")
+}

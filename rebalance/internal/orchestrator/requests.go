@@ -1,0 +1,239 @@
+// Package orchestrator handles all requests that change a cluster, and decides what may happen at the same time: one rebalance,
+// failover or change of members, and repairs in between. It keeps records of rebalances, so that the next manager can report or
+// continue them.
+package orchestrator
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+
+	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/janitor"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/internal/publish"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+)
+
+// Parts are what a manager controls, and what it needs for that.
+type Parts struct {
+	rebalancer.Parts
+	Publisher   *publish.Publisher
+	Maintenance *catalog.Maintenances
+	// AutoFailoverSettings are nil until a command has set them.
+	AutoFailoverSettings *catalog.Kept[cluster.AutoFailoverSettings]
+	NodesReturned        *actors.Bus[nodes.NodeReturned]
+	Snapshot             *Snapshot
+	// Resumes reports whether the next manager continues a rebalance that this one leaves behind.
+	Resumes func() bool
+	// Seed decides between equally good maps.
+	Seed uint64
+}
+
+// Control handles all requests to a cluster.
+type Control struct {
+	*Parts
+	records *records
+	// decision is the last one about an automatic failover.
+	decision atomic.Pointer[cluster.AutoFailoverDecision]
+}
+
+// New returns the control of a cluster. Its process must be started separately.
+func New(parts *Parts) *Control {
+	c := &Control{Parts: parts, records: &records{Parts: parts}}
+	parts.Records = c.records
+	return c
+}
+
+// Process returns the process that takes the requests.
+func (c *Control) Process() actors.Process {
+	log := c.Logs.Part("orchestrator")
+	return &orchestrator{Control: c, log: log, retries: &retries{Control: c, log: log, machine: newRetryMachine(c.Settings.Load().Retry)}}
+}
+
+// orchestrator returns the process. It has another PID after a restart.
+func (c *Control) orchestrator() *actors.PID { return c.System.Whereis(Name) }
+
+// Close waits until all reports are saved.
+func (c *Control) Close() { c.records.saving.Wait() } // bounded by catalog.RecordLimit
+
+// Exclusively makes a change while nothing else runs. It fails if something does.
+func (c *Control) Exclusively(ctx context.Context, what string, change func(ctx context.Context) error) error {
+	_, err := c.orchestrator().Call(ctx, changeCall{what: what, change: change})
+	return err
+}
+
+// SettingsChanged applies new settings.
+func (c *Control) SettingsChanged(ctx context.Context) error {
+	_, err := c.orchestrator().Call(ctx, settingsChanged{})
+	return err
+}
+
+// MaintenanceChanged must be called when a maintenance has begun, changed or ended.
+func (c *Control) MaintenanceChanged(ctx context.Context) error {
+	_, err := c.orchestrator().Call(ctx, maintenanceChanged{})
+	return err
+}
+
+// Rebalance implements Cluster.Rebalance.
+func (c *Control) Rebalance(ctx context.Context, request cluster.Request) (*Run, error) {
+	if err := planner.CheckRequest(request); err != nil {
+		return nil, err
+	}
+	if request.Plan != nil {
+		if err := c.Planner.Check(ctx, request.Plan); err != nil {
+			return nil, err
+		}
+	}
+	if _, err := c.Members.TargetNodes(request.Keep); err != nil {
+		return nil, err
+	}
+	if len(request.Buckets) > 0 {
+		if _, err := c.Buckets.Choose(ctx, request.Buckets); err != nil {
+			return nil, err
+		}
+	}
+	if err := c.idle(ctx); err != nil {
+		return nil, err
+	}
+	if err := c.Planner.CheckRoom(ctx, request); err != nil {
+		return nil, err
+	}
+	return c.run(ctx, rebalancer.Order{Request: request})
+}
+
+// run starts a rebalance. ctx says who asked for it, or else order does.
+func (c *Control) run(ctx context.Context, order rebalancer.Order) (*Run, error) {
+	origin := cluster.OriginOf(ctx, order.Who, order.Reason)
+	order.Who, order.Reason = origin.Who, origin.Reason
+	run := c.NewRun()
+	if err := c.Start(ctx, run, order); err != nil {
+		return nil, err
+	}
+	if c.Resumes() {
+		run.awaitRecord(ctx) // once the caller is told that it runs, the next manager must be able to continue it
+	}
+	return run, nil
+}
+
+// NewRun returns the handle on a rebalance that has not been started.
+func (c *Control) NewRun() *Run { return newRun(c.orchestrator()) }
+
+// Start starts a rebalance without checking whether there is room for it.
+func (c *Control) Start(ctx context.Context, run *Run, order rebalancer.Order) error {
+	_, err := c.orchestrator().Call(ctx, startCall{run: run, request: order})
+	return err
+}
+
+// Repair implements Cluster.Janitor.
+func (c *Control) Repair(ctx context.Context) (cluster.JanitorReport, error) {
+	return c.repair(ctx, janitor.ReasonDemand)
+}
+
+// repair runs the janitor on some buckets, or on all if none are given.
+func (c *Control) repair(ctx context.Context, reason string, buckets ...string) (cluster.JanitorReport, error) {
+	return actors.Call[cluster.JanitorReport](ctx, c.orchestrator(), janitor.Request{Reason: reason, Buckets: buckets})
+}
+
+// State implements Cluster.State.
+func (c *Control) State(ctx context.Context) (cluster.State, error) {
+	return actors.Call[cluster.State](ctx, c.orchestrator(), stateCall{})
+}
+
+// SetThrottle implements Cluster.SetThrottle.
+func (c *Control) SetThrottle(ctx context.Context, throttle cluster.Throttle) error {
+	if err := settings.CheckThrottle(throttle); err != nil {
+		return fmt.Errorf("rebalance: %w", err)
+	}
+	c.Throttle.Store(&throttle)
+	_, err := c.orchestrator().Call(ctx, throttleChanged{})
+	return err
+}
+
+// Plan implements Cluster.Plan.
+func (c *Control) Plan(ctx context.Context, request cluster.Request) (*cluster.Plan, error) {
+	if err := planner.CheckRequest(request); err != nil {
+		return nil, err
+	}
+	if request.Plan != nil {
+		return request.Plan, c.Planner.Check(ctx, request.Plan)
+	}
+	if err := c.idle(ctx); err != nil {
+		return nil, err
+	}
+	return c.Planner.Make(ctx, request)
+}
+
+// PendingRetry implements Cluster.PendingRetry.
+func (c *Control) PendingRetry(ctx context.Context) (*cluster.PendingRetry, error) {
+	return actors.Call[*cluster.PendingRetry](ctx, c.orchestrator(), pendingRetryCall{})
+}
+
+// CancelRetry implements Cluster.CancelRetry.
+func (c *Control) CancelRetry(ctx context.Context) error {
+	_, err := c.orchestrator().Call(ctx, cancelRetryCall{})
+	return err
+}
+
+// idle returns an error while a rebalance, a failover or a change of members is running.
+func (c *Control) idle(ctx context.Context) error {
+	_, err := c.orchestrator().Call(ctx, idleCall{})
+	return err
+}
+
+// KeepThrottle implements Cluster.KeepThrottle.
+func (c *Control) KeepThrottle(ctx context.Context, throttle cluster.Throttle) error {
+	if err := settings.CheckThrottle(throttle); err != nil {
+		return fmt.Errorf("rebalance: %w", err)
+	}
+	configured := c.Settings.Load().Throttle
+	err := c.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
+		doc.Throttle = nil
+		if throttle != configured {
+			doc.Throttle = &catalog.KeptThrottle{Throttle: throttle, Instead: configured}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return c.SetThrottle(ctx, throttle)
+}
+
+// ResumeThrottle restores the throttle that a command has set under an earlier manager.
+func (c *Control) ResumeThrottle(ctx context.Context) error {
+	doc, _, err := c.Members.Read(ctx)
+	if err == nil && doc.Throttle != nil && doc.Throttle.Instead == c.Settings.Load().Throttle {
+		c.Throttle.Store(&doc.Throttle.Throttle)
+	}
+	return err
+}
+
+// CurrentRun implements Cluster.CurrentRun.
+func (c *Control) CurrentRun() *Run { return c.Snapshot.now() }
+
+// Run implements Cluster.Run.
+func (c *Control) Run(id string) *Run {
+	var again *Run
+	for _, run := range c.Snapshot.handles() {
+		if run.id == id {
+			if report := run.state.Look().Report; again != nil && report != nil && report.Outcome == cluster.Interrupted {
+				return again
+			}
+			return run
+		}
+		if again == nil && run.retryOf == id {
+			again = run
+		}
+	}
+	return again
+}
+
+// Reports implements Cluster.Reports.
+func (c *Control) Reports(ctx context.Context) ([]cluster.Report, error) {
+	return c.records.reports(ctx)
+}

@@ -1,0 +1,212 @@
+package orchestrator
+
+import (
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+)
+
+// retryMachine decides whether and when a failed rebalance is retried: after a pause, and only if the cluster has not
+// changed since. Only one can be pending. The machine has no goroutine, clock or logger.
+type retryMachine struct {
+	config cluster.RetryConfig
+	state  cluster.RetryState
+	// wanted is the operation to retry, run its current run.
+	wanted retryOperation
+	run    string
+	// timer numbers the pauses, so that an outdated one is ignored.
+	timer int
+	// checking means that the state of the cluster is being read, either to note it with the failure or to compare it.
+	checking retryChecking
+}
+
+// retryOperation is a rebalance to retry.
+type retryOperation struct {
+	// First is the first failed rebalance, Attempts the number of retries so far.
+	First    string
+	Attempts int
+	Request  rebalancer.Order
+	Type     cluster.RebalanceType
+	Check    retryCheck
+	// Interrupted means that the rebalance did not fail: its manager was lost.
+	Interrupted bool
+}
+
+// retryCheck is what must not change between a failure and the retry, as text.
+type retryCheck struct {
+	// Failed are the failed-over members, Groups the server groups of the nodes that stay, Buckets the names, UUIDs and
+	// replica counts of all buckets. Members are all members, and only count for a graceful failover.
+	Failed  string `json:"failed,omitempty"`
+	Groups  string `json:"groups,omitempty"`
+	Buckets string `json:"buckets,omitempty"`
+	Members string `json:"members,omitempty"`
+}
+
+type retryChecking uint8
+
+const (
+	notChecking retryChecking = iota
+	checkingFailure
+	checkingRetry
+)
+
+// retryEffect is something that a [retryMachine] wants done.
+type retryEffect interface{ isRetryEffect() }
+
+type (
+	// readRetryCheck reads the state of the cluster. The result goes to retryMachine.checked.
+	readRetryCheck struct{ Request rebalancer.Order }
+	// armRetry calls retryMachine.due after the pause.
+	armRetry struct {
+		After time.Duration
+		Timer int
+	}
+	// startRetry starts the rebalance again. The result goes to retryMachine.started or refused.
+	startRetry struct{ Operation retryOperation }
+	// retryGivenUp reports that there will be no further retry.
+	retryGivenUp struct {
+		First string
+		Why   string
+	}
+)
+
+func (readRetryCheck) isRetryEffect() {}
+func (armRetry) isRetryEffect()       {}
+func (startRetry) isRetryEffect()     {}
+func (retryGivenUp) isRetryEffect()   {}
+
+// Reasons for no further retry.
+const (
+	retryExhausted = "exhausted"
+	retryCancelled = "cancelled"
+	retryChanged   = "the cluster has changed"
+	retryUnknown   = "the state of the cluster could not be read"
+	retryRefused   = "refused"
+)
+
+func newRetryMachine(config cluster.RetryConfig) *retryMachine {
+	return &retryMachine{config: config, state: cluster.RetryNotPending}
+}
+
+// ended handles the end of a rebalance.
+func (m *retryMachine) ended(run string, outcome cluster.Outcome, request rebalancer.Order, kind cluster.RebalanceType) []retryEffect {
+	mine := m.state == cluster.RetryInProgress && run == m.run
+	if outcome != cluster.Failed || request.Plan != nil || !m.config.Enabled {
+		if mine {
+			m.forget()
+		}
+		return nil
+	}
+	if !mine {
+		effects := m.cancel()
+		m.wanted = retryOperation{First: run, Request: request, Type: kind}
+		m.checking = checkingFailure
+		return append(effects, readRetryCheck{request})
+	}
+	if m.wanted.Attempts >= m.config.MaxAttempts {
+		return m.drop(retryExhausted)
+	}
+	return m.pause()
+}
+
+// interrupted handles a rebalance that the last manager left behind. It starts again without a pause, even if failed rebalances
+// are not retried. This does not count as an attempt.
+func (m *retryMachine) interrupted(o retryOperation) []retryEffect {
+	m.wanted, m.state = o, cluster.RetryPending
+	m.wanted.Interrupted = true
+	m.timer++
+	return []retryEffect{armRetry{Timer: m.timer}}
+}
+
+func (m *retryMachine) pause() []retryEffect {
+	m.timer++
+	m.state, m.run = cluster.RetryPending, ""
+	return []retryEffect{armRetry{After: m.config.After, Timer: m.timer}}
+}
+
+// checked handles the state of the cluster, either at the failure or before the retry.
+func (m *retryMachine) checked(check retryCheck, err error) []retryEffect {
+	checking := m.checking
+	m.checking = notChecking
+	switch {
+	case checking == notChecking:
+		return nil
+	case err != nil:
+		return m.drop(retryUnknown)
+	case checking == checkingFailure:
+		m.wanted.Check = check
+		return m.pause()
+	case check != m.wanted.Check:
+		return m.drop(retryChanged)
+	}
+	if !m.wanted.Interrupted {
+		m.wanted.Attempts++
+	}
+	now := m.wanted
+	m.wanted.Interrupted, m.wanted.Request.Paused = false, false // these were only for the interrupted one
+	return []retryEffect{startRetry{now}}
+}
+
+// due handles the end of a pause.
+func (m *retryMachine) due(timer int) []retryEffect {
+	if m.state != cluster.RetryPending || timer != m.timer || m.checking != notChecking {
+		return nil
+	}
+	m.checking = checkingRetry
+	return []retryEffect{readRetryCheck{m.wanted.Request}}
+}
+
+// retrying records which run retries the operation.
+func (m *retryMachine) retrying(run string) { m.state, m.run = cluster.RetryInProgress, run }
+
+// refused handles a retry that could not start.
+func (m *retryMachine) refused() []retryEffect { return m.drop(retryRefused) }
+
+// started handles the start of another rebalance or failover, which cancels the retry.
+func (m *retryMachine) started(run string) []retryEffect {
+	if m.state == cluster.RetryInProgress && run == m.run {
+		return nil
+	}
+	return m.cancel()
+}
+
+// configure takes a new configuration. If that turns retries off, a pending one is dropped.
+func (m *retryMachine) configure(config cluster.RetryConfig) []retryEffect {
+	m.config = config
+	if config.Enabled || m.wanted.Interrupted {
+		return nil
+	}
+	return m.cancel()
+}
+
+// cancel drops the pending retry. If it is already running it goes on, but is not retried again.
+func (m *retryMachine) cancel() []retryEffect {
+	if m.state == cluster.RetryNotPending && m.checking == notChecking {
+		return nil
+	}
+	return m.drop(retryCancelled)
+}
+
+func (m *retryMachine) drop(why string) []retryEffect {
+	first := m.wanted.First
+	m.forget()
+	return []retryEffect{retryGivenUp{First: first, Why: why}}
+}
+
+func (m *retryMachine) forget() {
+	m.timer++
+	m.state, m.run, m.wanted, m.checking = cluster.RetryNotPending, "", retryOperation{}, notChecking
+}
+
+// pending returns the pending retry, nil if there is none. The orchestrator fills in when it is due.
+func (m *retryMachine) pending() *cluster.PendingRetry {
+	if m.state == cluster.RetryNotPending {
+		return nil
+	}
+	return &cluster.PendingRetry{
+		State: m.state, RebalanceID: m.wanted.First, Type: m.wanted.Type,
+		AttemptsRemaining: max(0, m.config.MaxAttempts-m.wanted.Attempts),
+		Keep:              m.wanted.Request.Keep, Buckets: m.wanted.Request.Buckets, Nodes: m.wanted.Request.Graceful,
+	}
+}

@@ -1,0 +1,185 @@
+package orchestrator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"time"
+
+	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/progress"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+)
+
+// Run is the handle on one rebalance. Its methods may be called from any goroutine, and also after the rebalance has ended.
+type Run struct {
+	id           string
+	orchestrator *actors.PID
+	state        *rebalancer.RunState
+	started      time.Time      // set before the handle is given away
+	retryOf      string         // as in [cluster.Report]
+	origin       cluster.Origin // like started
+}
+
+func newRun(orchestrator *actors.PID) *Run {
+	return &Run{id: nodes.RandomHex(8), orchestrator: orchestrator, state: rebalancer.NewRunState()}
+}
+
+// Started is when the rebalance was accepted.
+func (r *Run) Started() time.Time { return r.started }
+
+// ID identifies the rebalance in its report and in every line of its log.
+func (r *Run) ID() string { return r.id }
+
+// Progress yields the progress each time it changes, until the rebalance ends. A slow consumer skips outdated values, but
+// always gets the last one.
+func (r *Run) Progress() iter.Seq[cluster.Progress] {
+	return func(yield func(cluster.Progress) bool) {
+		for seen := 0; ; {
+			over := !r.orchestrator.Alive() // checked before the state is read, so that the last change is not missed
+			view := r.state.Look()
+			if view.Version != seen {
+				seen = view.Version
+				if !yield(view.Progress) {
+					return
+				}
+			}
+			if over || view.Report != nil {
+				return
+			}
+			select {
+			case <-view.Changed:
+			case <-r.orchestrator.Done():
+			}
+		}
+	}
+}
+
+// Wait returns the report once the rebalance has ended, no matter how. It fails only if ctx ends, or with the
+// orchestrator's exit reason if that died.
+func (r *Run) Wait(ctx context.Context) (*cluster.Report, error) {
+	for {
+		view := r.state.Look()
+		if view.Report != nil {
+			return view.Report, nil
+		}
+		select {
+		case <-view.Changed:
+		case <-r.orchestrator.Done():
+			if view := r.state.Look(); view.Report != nil {
+				return view.Report, nil
+			}
+			return nil, fmt.Errorf("rebalance %s: orchestrator died: %w", r.id, r.orchestrator.Reason())
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		}
+	}
+}
+
+// Stop stops the rebalance and waits until it has ended. Moves whose switch has begun complete first. It is no error if the
+// rebalance had already ended; the report says how.
+func (r *Run) Stop(ctx context.Context) error {
+	if r.state.Look().Report != nil {
+		return nil
+	}
+	if _, err := r.orchestrator.Call(ctx, stopCall{run: r.id}); err != nil {
+		return err
+	}
+	_, err := r.Wait(ctx)
+	return err
+}
+
+// awaitRecord waits until the rebalance is recorded in the store. It gives up if the rebalance, the orchestrator or ctx has
+// ended.
+func (r *Run) awaitRecord(ctx context.Context) {
+	for {
+		view := r.state.Look()
+		if view.Recorded || view.Report != nil {
+			return
+		}
+		select {
+		case <-view.Changed:
+		case <-r.orchestrator.Done():
+			return
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// stopCall asks the orchestrator to stop a rebalance.
+type stopCall struct{ run string }
+
+// Steer passes on a command. It fails with [cluster.ErrNotRunning] if the rebalance has ended.
+func (r *Run) Steer(ctx context.Context, command rebalancer.Command) error {
+	if r.state.Look().Report != nil {
+		return cluster.ErrNotRunning
+	}
+	_, err := r.orchestrator.Call(ctx, controlCall{run: r.id, command: command})
+	return err
+}
+
+// controlCall asks the orchestrator to pass on a command to the rebalance.
+type controlCall struct {
+	run     string
+	command rebalancer.Command
+}
+
+// controlTag is the tag of the answer to such a command.
+type controlTag struct{ id int }
+
+// controlResult is the result of a command to a process that may have ended before it got there.
+func controlResult(r actors.Response) error {
+	if errors.Is(r.Err, actors.NoProcess) || errors.Is(r.Err, actors.Normal) {
+		return fmt.Errorf("%w: %w", cluster.ErrNotRunning, r.Err)
+	}
+	return r.Err
+}
+
+// runningRebalance is the current rebalance.
+type runningRebalance struct {
+	*Run
+	request rebalancer.Order
+	pid     *actors.PID
+	// over means that it has ended and its report is being saved.
+	over bool
+	// stopped is why it was stopped, if not by [Run.Stop].
+	stopped error
+	// report is the report so far of a graceful failover while its nodes are being failed over.
+	report cluster.Report
+}
+
+// broken completes the report of a rebalance that died.
+func (r *runningRebalance) broken(reason error, stopping bool, now time.Time) cluster.Report {
+	view := r.state.Look()
+	report, last := view.Draft, view.Progress
+	report.ID, report.Started, report.Ended = r.id, r.started, now
+	report.Who, report.Reason = r.request.Who, r.request.Reason
+	report.Outcome, report.Err = cluster.Failed, &cluster.RebalanceError{Err: reason}
+	if stopping {
+		report.Outcome, report.Err = cluster.Stopped, cluster.ErrStopped
+	}
+	report.MovesPlanned, report.Moves, report.Fraction = last.MovesPlanned, last.MovesDone, last.Fraction
+	report.Items, report.Bytes = last.Items, last.Bytes
+	progress.FinishReport(&report)
+	return report
+}
+
+// failedOver completes the report of a graceful failover.
+func (r *runningRebalance) failedOver(m operationEnded, now time.Time) cluster.Report {
+	report := r.report
+	report.Failover, _ = m.value.(*cluster.FailoverReport)
+	err := m.err
+	if report.Failover != nil {
+		err = report.Failover.Err
+	}
+	if err != nil {
+		report.Outcome, report.Err = cluster.Failed, &cluster.RebalanceError{Err: err}
+	}
+	report.Ended = now
+	progress.FinishReport(&report)
+	return report
+}

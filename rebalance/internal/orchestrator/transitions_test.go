@@ -1,0 +1,58 @@
+package orchestrator
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/cockroachdb/datadriven"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// transitions are a machine M with effects E: how it comes to each state in which something can happen, and everything that can
+// happen to it.
+type transitions[M, E any] struct {
+	begin  func() M
+	states map[string]func(m M)
+	events []transition[M, E]
+	effect func(e E) string
+	state  func(m M) string
+}
+
+type transition[M, E any] struct {
+	name string
+	do   func(m M) []E
+}
+
+// check compares a file with what the machine does. It has a case for each state, and in it a line for each event that does
+// something, with the new state if it is another.
+func (all transitions[M, E]) check(t *testing.T, file string) {
+	told := map[string]bool{}
+	datadriven.RunTest(t, file, func(t *testing.T, d *datadriven.TestData) string {
+		name := d.Cmd
+		for _, arg := range d.CmdArgs {
+			name += " " + arg.Key
+		}
+		require.Contains(t, all.states, name)
+		told[name] = true
+		var table strings.Builder
+		for _, event := range all.events {
+			m := all.begin()
+			all.states[name](m)
+			before := all.state(m)
+			var did []string
+			for _, effect := range event.do(m) {
+				did = append(did, all.effect(effect))
+			}
+			if after := all.state(m); after != before {
+				did = append(did, "now "+after)
+			}
+			if len(did) > 0 {
+				fmt.Fprintf(&table, "%s: %s\n", event.name, strings.Join(did, ", "))
+			}
+		}
+		return table.String()
+	})
+	assert.Len(t, told, len(all.states), "states without a case")
+}

@@ -1,0 +1,13 @@
+package nodeagent
+
+import (
+	"time"
+
+	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/rebalance/internal/wakeful"
+)
+
+// wakefulClock goes on while the machine is suspended. Otherwise a session would outlive its manager's lease.
+type wakefulClock struct{ actors.RealClock }
+
+func (wakefulClock) Now() time.Time { return wakeful.Now() }

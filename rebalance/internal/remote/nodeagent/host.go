@@ -1,0 +1,311 @@
+// Package nodeagent is "shearpin agent": the process beside a KV node that runs the replications into that node.
+//
+// It accepts commands from one manager at a time, as long as that manager renews its session, and changes nothing by itself. Package
+// bucketagent decides which commands run, and in which order.
+package nodeagent
+
+import (
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/bucketagent"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/errdata"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/released"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/supervisor"
+	"github.com/shearpin/shearpin/supervisor/metrics"
+)
+
+// Options configure a [Host].
+type Options struct {
+	// Node is the node's name, Engine the host:port of its engine as seen from this machine.
+	Node, Engine string
+	// Endpoint returns how to connect to a node at this address. It is called for each connection.
+	Endpoint func(node, addr string) kv.Endpoint
+	// Certificate means that engines may authenticate us by our client certificate.
+	Certificate bool
+	// Listen is the address for managers, unless there is a Listener. Peers returns the TLS configuration for their connections; nil means no TLS.
+	Listen   string
+	Listener net.Listener
+	Peers    func() (*tls.Config, error)
+	// State and Release are as in [serverOptions].
+	State, Release string
+	Errors         *errdata.Codecs
+	Log            *slog.Logger
+	// Metrics registers all metrics while the host is open; nil means none.
+	Metrics prometheus.Registerer
+}
+
+// Host is a running agent. Its methods may be called from any goroutine.
+type Host struct {
+	Options
+	system *actors.System
+	root   *actors.PID
+
+	replicationEvents *actors.Bus[dcp.Event]
+	supervisorEvents  *actors.Bus[supervisor.Event]
+	nodes             *nodes
+	connections       *engineconn.Connections
+	dial              engineconn.Dial
+	fleet             *bucketagent.Fleet
+	// server handles managers' requests. It is nil while it restarts.
+	server atomic.Pointer[server]
+
+	listener net.Listener
+	http     *http.Server
+	serving  sync.WaitGroup
+	metrics  []prometheus.Collector
+}
+
+// Open starts an agent. It does not wait for a manager or the engine.
+func Open(ctx context.Context, o Options) (*Host, error) {
+	h := &Host{
+		Options: o, system: actors.NewSystem(actors.Options{Logger: o.Log}),
+		replicationEvents: actors.NewBus[dcp.Event](), supervisorEvents: actors.NewBus[supervisor.Event](),
+		nodes: &nodes{own: o.Node, engine: o.Engine, endpoint: o.Endpoint}, connections: new(engineconn.Connections),
+	}
+	h.dial = h.connections.Dial(func(node string) (func() kv.Endpoint, bool) {
+		_, ok := h.nodes.find(node)
+		return func() kv.Endpoint {
+			endpoint, _ := h.nodes.find(node)
+			return endpoint
+		}, ok
+	}, o.Log)
+	h.fleet = bucketagent.New(bucketagent.Options{
+		System: h.system, Dial: h.dial, Replicate: h.replicate, Log: o.Log, SupervisorEvents: h.supervisorEvents,
+		StateSet: func(bucket, node string, s agentcmd.CopyState) {
+			if now := h.server.Load(); now != nil {
+				now.StateSet(bucket, node, s)
+			}
+		},
+	})
+	if err := h.start(ctx); err != nil {
+		return nil, errors.Join(err, h.Close(ctx))
+	}
+	return h, nil
+}
+
+func (h *Host) start(ctx context.Context) error {
+	var err error
+	if h.Listener != nil {
+		h.listener, err = transport.Secure(h.Listener, h.Peers)
+	} else {
+		h.listener, err = transport.Listen(ctx, h.Listen, h.Peers)
+	}
+	if err != nil {
+		return err
+	}
+	if err := h.measure(ctx); err != nil {
+		return err
+	}
+	var failed *supervisor.StartError
+	h.root, err = h.system.Start(ctx, supervisor.New(h.tree()), actors.WithKind("supervisor"))
+	if errors.As(err, &failed) {
+		return failed.Err // users don't need to know which process failed
+	}
+	if err != nil {
+		return err
+	}
+	h.http = transport.Server(h, h.Peers)
+	h.http.ErrorLog = slog.NewLogLogger(h.Log.With("part", "port").Handler(), slog.LevelDebug)
+	h.serving.Go(func() { //nolint:contextcheck // it serves until Close
+		if err := h.http.Serve(h.listener); !errors.Is(err, http.ErrServerClosed) {
+			_ = h.root.Stop(context.Background(), fmt.Errorf("the port for managers: %w", err)) // bounded by the children's limits
+		}
+	})
+	return nil
+}
+
+// tree is the supervision tree. If the fleet restarts, it has lost its replications, so the server restarts too: managers then treat it
+// like a new process and restore them.
+func (h *Host) tree() supervisor.Spec {
+	return supervisor.Spec{
+		Name: "agent of " + h.Node, Strategy: supervisor.RestForOne, Intensity: 3, Log: h.Log, Events: h.supervisorEvents,
+		Children: []supervisor.ChildSpec{
+			h.fleet.Child(),
+			supervisor.Worker("server", func() actors.Process { return &serving{host: h} }, actors.WithKind("server")),
+			h.newWatch().Child(),
+		},
+	}
+}
+
+func (h *Host) replicate(bucket, node string, s bucketagent.Settings) (child supervisor.ChildSpec, manager bucketagent.Replications, err error) {
+	child, err = dcp.Child("replications", dcp.Options{
+		Bucket: bucket, Consumer: node, Endpoints: h.nodes.find, Limits: s.Limits.Replication, Connections: s.Connections, Log: h.Log,
+		Events: h.replicationEvents, SupervisorEvents: h.supervisorEvents, Metrics: h.Metrics,
+	}, func(m *dcp.Manager) { manager = m })
+	return child, manager, err
+}
+
+// demote answers a [wire.DemoteRequest].
+func (h *Host) demote(ctx context.Context, bucket string, args json.RawMessage) (any, error) {
+	var order wire.Demote
+	if err := json.Unmarshal(args, &order); err != nil {
+		return nil, err
+	}
+	done, err := h.fleet.Demote(ctx, bucket, h.Node, order.VBuckets)
+	return wire.Demoted(done), err
+}
+
+// treeLimit is how long supervisors have to answer. The manager waits longer, so that it hears which of them hangs.
+const treeLimit = time.Second
+
+// describe answers a [wire.TreeRequest].
+func (h *Host) describe(ctx context.Context, _ string, _ json.RawMessage) (any, error) {
+	ctx, cancel := context.WithTimeout(ctx, treeLimit)
+	defer cancel()
+	root, err := supervisor.Tree(ctx, h.root)
+	return wire.EncodeTree(root, h.Errors), err
+}
+
+// ServeHTTP handles managers' requests.
+func (h *Host) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if now := h.server.Load(); now != nil {
+		now.ServeHTTP(w, r)
+		return
+	}
+	http.Error(w, "the agent is starting or ending", http.StatusServiceUnavailable)
+}
+
+// measure registers the metrics.
+func (h *Host) measure(ctx context.Context) error {
+	if h.Metrics == nil {
+		return nil
+	}
+	processes, err := metrics.New(ctx, h.system, h.supervisorEvents)
+	if err != nil {
+		return err
+	}
+	for _, collector := range []prometheus.Collector{processes, &collector{h.Status}} {
+		if err := h.Metrics.Register(collector); err != nil {
+			return fmt.Errorf("metrics: %w", err)
+		}
+		h.metrics = append(h.metrics, collector)
+	}
+	return nil
+}
+
+// Close shuts the agent down. It returns when that is done or ctx ends.
+func (h *Host) Close(ctx context.Context) error {
+	var errs []error
+	if h.root != nil {
+		if err := h.root.Stop(ctx, actors.Shutdown); err != nil && !errors.Is(err, actors.NoProcess) {
+			errs = append(errs, err)
+		}
+	}
+	if h.http != nil {
+		// Managers whose requests are cut off repeat them at the next process, as after a crash. A graceful HTTP/2 shutdown would take a second.
+		_ = h.http.Close()
+		h.serving.Wait()
+	} else if h.listener != nil {
+		_ = h.listener.Close()
+	}
+	for _, collector := range h.metrics {
+		h.Metrics.Unregister(collector)
+	}
+	return errors.Join(append(errs, h.system.Close(ctx))...)
+}
+
+// Addr is the host:port at which managers reach the agent.
+func (h *Host) Addr() string { return h.listener.Addr().String() }
+
+// Root is the top of the supervision tree.
+func (h *Host) Root() *actors.PID { return h.root }
+
+// Status returns the state of the agent and its manager. It is empty while the server restarts.
+func (h *Host) Status() Status {
+	if now := h.server.Load(); now != nil {
+		return now.Status()
+	}
+	return Status{}
+}
+
+// serving is the process that keeps a [server] open.
+type serving struct {
+	actors.Base
+	host   *Host
+	engine *engine.Engine
+	server *server
+}
+
+func (s *serving) Init(c *actors.Context) error {
+	c.TrapExits() // so that Terminate closes the state file before the next server opens it
+	h := s.host
+	s.engine = engine.New(engine.Options{
+		Node: h.Node, Certificate: h.Certificate, Dial: h.dial, Frozen: frozen, Log: h.Log,
+		Endpoint: func() kv.Endpoint { return h.Endpoint(h.Node, h.Engine) },
+	})
+	requests := map[string]engine.Handler{wire.DemoteRequest: {Changes: true, Do: h.demote}, wire.TreeRequest: {Do: h.describe}}
+	maps.Copy(requests, s.engine.Handlers())
+	maps.Copy(requests, released.Requests(s.engine))
+	for _, bucket := range h.fleet.Buckets(h.Node) {
+		if h.fleet.Agent(bucket, h.Node) == nil {
+			_, _ = h.fleet.Stop(c.Ctx(), bucket, h.Node) // it ended with the last supervisor, but is still listed
+		}
+	}
+	var err error
+	s.server, err = newServer(serverOptions{
+		Node: h.Node, Release: h.Release, Engine: h.Engine, Agents: h.fleet, Directory: h.nodes.follow, Requests: requests, State: h.State,
+		Returned: h.connections.Returned, Errors: h.Errors, Events: h.replicationEvents, SupervisorEvents: h.supervisorEvents, Log: h.Log.With("part", "server"),
+	})
+	if err != nil {
+		return errors.Join(err, s.engine.Close())
+	}
+	h.server.Store(s.server)
+	c.SendAfter(reminderPause, remind{})
+	return nil
+}
+
+// frozen is how long the engine may send nothing before it counts as frozen.
+const frozen = 5 * time.Second
+
+func (s *serving) Terminate(*actors.Context, error) {
+	s.host.server.Store(nil)
+	_ = errors.Join(s.server.Close(), s.engine.Close()) // the next server reports what is wrong
+}
+
+// reminderPause is the time between two log messages about a missing manager.
+const reminderPause = time.Minute
+
+type remind struct{}
+
+func (s *serving) HandleInfo(c *actors.Context, msg any) error {
+	if _, ok := msg.(remind); !ok {
+		return s.Base.HandleInfo(c, msg)
+	}
+	c.SendAfter(reminderPause, remind{})
+	s.remind()
+	return nil
+}
+
+// remind logs that the agent has no manager. The node keeps working, so there may be no other sign of it.
+func (s *serving) remind() {
+	is := s.server.Status()
+	if is.Silence == 0 {
+		return
+	}
+	orphaned := 0
+	for _, vbs := range is.Orphaned {
+		orphaned += len(vbs)
+	}
+	s.host.Log.Warn("no_manager", "part", "server", "node", s.host.Node, "silence", is.Silence.Round(time.Second), "orphaned_vbuckets", orphaned)
+}

@@ -1,0 +1,94 @@
+package nodeagent
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/internal/errdata"
+)
+
+// quiet is a listener to which nobody connects.
+type quiet struct{ closed chan struct{} }
+
+func (q quiet) Accept() (net.Conn, error) {
+	<-q.closed
+	return nil, net.ErrClosed
+}
+
+func (q quiet) Close() error {
+	close(q.closed)
+	return nil
+}
+
+func (q quiet) Addr() net.Addr {
+	one, _ := net.Pipe()
+	return one.LocalAddr()
+}
+
+// open starts an agent whose node is not there.
+func open(t *testing.T, state string, log *slog.Logger) (*Host, error) {
+	t.Helper()
+	return Open(t.Context(), Options{
+		Node: "n1", Engine: "127.0.0.1:1", Listener: quiet{make(chan struct{})}, State: state, Log: log, Errors: &errdata.Codecs{},
+		Endpoint: func(node, addr string) kv.Endpoint {
+			return kv.Endpoint{Node: node, Addr: addr, Dial: func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("not there") }}
+		},
+	})
+}
+
+func discard() *slog.Logger { return slog.New(slog.DiscardHandler) }
+
+// Managers have to start everything again that went with the fleet, so the agent has to look like another process.
+func TestAnAgentThatHasLostItsReplicationsCountsAsRestarted(t *testing.T) {
+	state := filepath.Join(t.TempDir(), "agent.state")
+	synctest.Test(t, func(t *testing.T) {
+		h, err := open(t, state, discard())
+		require.NoError(t, err)
+		before := h.Status().Instance
+		require.NotEmpty(t, before)
+		h.system.Whereis("members").Exit(actors.Killed)
+		synctest.Wait()
+		assert.NotEmpty(t, h.Status().Instance)
+		assert.NotEqual(t, before, h.Status().Instance)
+		require.NoError(t, h.Close(t.Context()))
+	})
+}
+
+func TestOneAgentPerNode(t *testing.T) {
+	state := filepath.Join(t.TempDir(), "agent.state")
+	synctest.Test(t, func(t *testing.T) {
+		h, err := open(t, state, discard())
+		require.NoError(t, err)
+		_, err = open(t, state, discard())
+		require.ErrorIs(t, err, ErrStateInUse)
+		var where *StateError
+		require.ErrorAs(t, err, &where)
+		assert.EqualError(t, err, where.Error(), "which process has failed is no news")
+		require.NoError(t, h.Close(t.Context()))
+	})
+}
+
+func TestAnAgentWithoutAManagerSaysSoOnceAMinute(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var said bytes.Buffer
+		h, err := open(t, "", slog.New(slog.NewTextHandler(&said, nil)))
+		require.NoError(t, err)
+		actortest.Elapse(3*time.Minute + time.Second)
+		require.NoError(t, h.Close(t.Context()))
+		assert.Equal(t, 3, bytes.Count(said.Bytes(), []byte("no_manager")))
+		assert.Contains(t, said.String(), "msg=no_manager part=server node=n1 silence=3m0s orphaned_vbuckets=0")
+	})
+}

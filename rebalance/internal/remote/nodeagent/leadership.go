@@ -1,0 +1,113 @@
+package nodeagent
+
+import (
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+)
+
+// leader is the manager with the highest term so far. It may be gone.
+type leader struct {
+	// Cluster is empty if the agent belongs to none.
+	Cluster string    `json:"cluster,omitempty"`
+	Term    wire.Term `json:"term,omitzero"`
+	Manager string    `json:"manager,omitempty"`
+}
+
+// leadership decides which manager's requests are accepted. It is pure.
+//
+// Only the leader may change something, and only during its session, which it has to renew regularly. A manager that froze and was replaced
+// can do no harm when it resumes, because its session has expired.
+type leadership struct {
+	node, instance string
+	// leader is stored on disk before its session begins.
+	leader
+	// session is the current session's ID, empty if there is none. It ends at until.
+	session string
+	until   time.Time
+	// alone is when the last session ended.
+	alone time.Time
+}
+
+// longestLease is the longest lease that a manager can get.
+const longestLease = 30 * time.Second
+
+var errNobody = errors.New("the request does not say which cluster and manager it is from")
+
+// hello returns the new leader and the protocol to use, or why the manager is refused.
+func (l *leadership) hello(r *wire.Request, h *wire.Hello) (next leader, protocol int, err error) {
+	next = leader{r.Cluster, r.Term, r.Manager}
+	changesSides := slices.Contains(h.Former, l.Cluster)
+	switch {
+	case r.Cluster == "" || r.Manager == "":
+		err = errNobody
+	case h.Node != l.node:
+		err = &wire.WrongNode{Wanted: h.Node, Is: l.node}
+	case l.Cluster == "" || changesSides && l.Cluster != r.Cluster:
+	default:
+		err = l.recognise(r)
+	}
+	for _, one := range wire.Protocols() {
+		if slices.Contains(h.Protocols, one) {
+			protocol = one
+		}
+	}
+	if err == nil && protocol == 0 {
+		err = &wire.NoCommonProtocol{Manager: h.Protocols, Agent: wire.Protocols()}
+	}
+	return next, protocol, err
+}
+
+// recognise refuses requests from other clusters and from managers that were replaced.
+func (l *leadership) recognise(r *wire.Request) error {
+	switch newer := r.Term.Compare(l.Term); {
+	case r.Cluster != l.Cluster:
+		return &wire.WrongCluster{Node: l.node, Cluster: l.Cluster}
+	case newer < 0:
+		return &wire.OldTerm{Got: r.Term, Current: l.Term}
+	case newer == 0 && r.Manager != l.Manager:
+		return &wire.TermTaken{Term: r.Term}
+	}
+	return nil
+}
+
+// admit returns an error if a request may not start now. The time only matters for changes.
+func (l *leadership) admit(r *wire.Request, changes bool, now time.Time) error {
+	if err := l.recognise(r); err != nil {
+		return err
+	}
+	if r.Instance != l.instance {
+		return &wire.AgentRestarted{Node: l.node, Was: r.Instance, Is: l.instance}
+	}
+	if changes && (l.session == "" || r.Session != l.session || r.Term != l.Term || !now.Before(l.until)) {
+		return &wire.NoSession{Session: r.Session}
+	}
+	return nil
+}
+
+// begin opens a session, and ends the previous one.
+func (l *leadership) begin(next leader, session string, arrived time.Time, lease time.Duration) {
+	l.leader, l.session, l.until = next, session, time.Time{}
+	l.beat(arrived, lease)
+}
+
+// beat extends the session to lease after the beat's arrival. It never shortens it.
+func (l *leadership) beat(arrived time.Time, lease time.Duration) {
+	if until := arrived.Add(min(max(lease, 0), longestLease)); until.After(l.until) {
+		l.until = until
+	}
+}
+
+// leave makes the agent belong to no cluster.
+func (l *leadership) leave(now time.Time) { l.leader, l.session, l.alone = leader{}, "", now }
+
+// expire ends the session if its lease has run out, and reports whether it did.
+func (l *leadership) expire(now time.Time) bool {
+	if l.session == "" || now.Before(l.until) {
+		return false
+	}
+	l.session, l.alone = "", l.until
+	return true
+}

@@ -1,0 +1,82 @@
+package nodeagent
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"sync"
+
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+)
+
+// news numbers the agent's events, and keeps the latest for managers whose connection was interrupted.
+type news struct {
+	mu sync.Mutex
+	// lines are events as JSON. last is the number of the last one.
+	lines [][]byte
+	last  uint64
+	// size is the total size of the lines in bytes. It is at most max, unless there is only one line.
+	size, max int
+	// more is closed and replaced when there are new events, or readers have to check the leader again.
+	more chan struct{}
+}
+
+// maxNews is how many bytes are kept. A manager that has missed more gets a [wire.Gap].
+const maxNews = 4 << 20
+
+// newsAtOnce is the maximum number of lines that a reader gets at a time.
+const newsAtOnce = 256
+
+func newNews() *news { return &news{max: maxNews, more: make(chan struct{})} }
+
+// add gives an event the next number. It does not block.
+func (n *news) add(e wire.Event) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.last++
+	e.Number = n.last
+	line, err := json.Marshal(e)
+	if err != nil { // the number is already used, and readers skip unknown kinds
+		line = fmt.Appendf(nil, `{"number":%d,"kind":"unreadable"}`, n.last)
+	}
+	line = append(line, '\n')
+	n.lines = append(n.lines, line)
+	n.size += len(line)
+	for n.size > n.max && len(n.lines) > 1 {
+		n.size -= len(n.lines[0])
+		n.lines[0] = nil
+		n.lines = n.lines[1:]
+	}
+	n.wake()
+}
+
+// look makes all readers check again whether they may go on.
+func (n *news) look() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.wake()
+}
+
+func (n *news) wake() {
+	close(n.more)
+	n.more = make(chan struct{})
+}
+
+// number returns the number of the last event.
+func (n *news) number() uint64 {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.last
+}
+
+// after returns the first lines after a number, if there are any, and a channel that is closed when there are more.
+func (n *news) after(number uint64) (lines [][]byte, more <-chan struct{}, err error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	first := n.last - uint64(len(n.lines)) + 1
+	if number+1 < first || number > n.last {
+		return nil, nil, &wire.Gap{First: first}
+	}
+	lines = n.lines[number+1-first:]
+	return slices.Clone(lines[:min(len(lines), newsAtOnce)]), n.more, nil
+}

@@ -1,0 +1,85 @@
+package nodeagent
+
+import (
+	"time"
+
+	"github.com/shearpin/shearpin/dcp"
+)
+
+// orders keeps requests for changes and their answers. A manager whose connection breaks repeats its requests, because it can't know
+// whether they have arrived. They must not be executed twice: a second takeover of a vbucket would fail.
+type orders struct {
+	byID map[orderID]*order
+	// running is the number of orders without an answer.
+	running int
+	// answered has the orders with an answer, oldest first. size is the memory that they take.
+	answered []*order
+	size     int
+}
+
+// orderID identifies a request. IDs are unique per manager.
+type orderID struct{ manager, id string }
+
+type order struct {
+	id orderID
+	// done is closed when there is an answer.
+	done   chan struct{}
+	answer []byte
+	at     time.Time
+}
+
+const (
+	// orderMemory is how long an answer is kept. Managers repeat requests for 30 s.
+	orderMemory = time.Minute
+	// maxOrders is the maximum number of running orders, maxAnswers the maximum size of all stored answers in bytes.
+	maxOrders  = 1 << 14
+	maxAnswers = 16 << 20
+	// orderOverhead is roughly the memory that an order takes besides its answer.
+	orderOverhead = 256
+)
+
+func newOrders() orders { return orders{byID: map[orderID]*order{}} }
+
+// find returns the order with an ID, or nil. Requests without an ID are not stored.
+func (o *orders) find(id orderID) *order { return o.byID[id] }
+
+// begin adds a new order.
+func (o *orders) begin(id orderID) (*order, error) {
+	if o.running >= maxOrders {
+		return nil, &dcp.OverloadedError{What: "requests", Limit: maxOrders}
+	}
+	one := &order{id: id, done: make(chan struct{})}
+	o.running++
+	if id.id != "" {
+		o.byID[id] = one
+	}
+	return one, nil
+}
+
+// end sets the answer of an order. An order that was not executed is removed, so that the request can be repeated.
+func (o *orders) end(one *order, answer []byte, carriedOut bool, now time.Time) {
+	one.answer, one.at = answer, now
+	close(one.done)
+	o.running--
+	if !carriedOut || one.id.id == "" {
+		delete(o.byID, one.id)
+		return
+	}
+	o.answered = append(o.answered, one)
+	o.size += len(answer) + orderOverhead
+	o.forget(now)
+}
+
+// forget drops expired answers, and the oldest ones if they take too much memory.
+func (o *orders) forget(now time.Time) {
+	for len(o.answered) > 0 && (o.size > maxAnswers || now.Sub(o.answered[0].at) >= orderMemory) {
+		oldest := o.answered[0]
+		o.answered[0] = nil
+		o.answered = o.answered[1:]
+		o.size -= len(oldest.answer) + orderOverhead
+		delete(o.byID, oldest.id)
+	}
+	if len(o.answered) == 0 {
+		o.answered = nil
+	}
+}

@@ -1,0 +1,244 @@
+package nodeagent
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/bucketagent"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+)
+
+// hello opens a session, after storing the new leader on disk.
+func (s *server) hello(ctx context.Context, r *wire.Request, addr string, arrived time.Time) (any, error) {
+	var h wire.Hello
+	if err := unmarshal(r.Args, &h); err != nil {
+		return nil, err
+	}
+	done, err := s.change(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer done()
+	s.mu.Lock()
+	next, protocol, err := s.leadership.hello(r, &h)
+	s.mu.Unlock()
+	if err == nil {
+		err = s.file.keep(next)
+	}
+	if err != nil {
+		if refused := (refusal{r.Manager, err.Error()}); refused != s.refused { // log it once, because the manager keeps trying
+			s.refused = refused
+			s.Log.Warn("manager_refused", "addr", addr, "manager", r.Manager, "term", r.Term.String(), "err", err)
+		}
+		return nil, err
+	}
+	session, err := s.begin(next, arrived, time.Duration(h.LeaseMS)*time.Millisecond)
+	if err != nil {
+		return nil, err
+	}
+	return wire.Welcome{
+		Node: s.Node, Release: s.Release, Instance: s.leadership.instance, Session: session, Protocol: protocol, Features: wire.Features,
+		Engine: s.Engine, Buckets: s.buckets(), Event: s.news.number(), ClockMS: s.clockMS(),
+	}, nil
+}
+
+// refusal is a refused manager and the reason.
+type refusal struct{ manager, reason string }
+
+// change waits for exclusive access to change the leader.
+func (s *server) change(ctx context.Context) (done func(), err error) {
+	select {
+	case s.changing <- struct{}{}:
+		return func() { <-s.changing }, nil
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
+}
+
+// begin opens a session. If the same manager already has one, its requests go on, but the new session does not last longer than the old
+// one: if this answer gets lost, the manager still counts from the last answered beat.
+func (s *server) begin(next leader, arrived time.Time, lease time.Duration) (session string, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closed {
+		return "", errClosed
+	}
+	now, l := s.Clock.Now(), &s.leadership
+	s.expire(now)
+	last, interrupted := l.leader, l.session == ""
+	if next != last {
+		if !interrupted {
+			s.dismiss(&wire.OldTerm{Got: last.Term, Current: next.Term})
+		}
+		s.Agents.Replace()
+		s.Agents.CountNothing()
+		s.directory = 0
+		s.Log.Info("manager_leads", "term", next.Term.String(), "manager", next.Manager, "cluster", next.Cluster)
+	} else if interrupted {
+		s.Agents.Continue()
+		s.Log.Info("manager_returned", "term", next.Term.String(), "manager", next.Manager)
+	}
+	if next != last || interrupted {
+		s.led, s.endLed = context.WithCancelCause(s.ctx)
+	}
+	if next == last && !interrupted {
+		lease = min(lease, l.until.Sub(arrived))
+	}
+	session = rand.Text()
+	l.begin(next, session, arrived, lease)
+	s.schedule(now)
+	s.news.look() // so that the last leader's streams end
+	return session, nil
+}
+
+// beat renews the session.
+func (s *server) beat(r *wire.Request, arrived time.Time) (any, error) {
+	var b wire.Beat
+	if err := unmarshal(r.Args, &b); err != nil {
+		return nil, err
+	}
+	s.mu.Lock()
+	err := s.leadership.admit(r, true, s.Clock.Now())
+	if err == nil {
+		lease := time.Duration(b.LeaseMS) * time.Millisecond
+		if b.UntilMS != 0 { // the beat may have been delayed
+			lease = min(lease, s.started.Add(time.Duration(b.UntilMS)*time.Millisecond).Sub(arrived))
+		}
+		s.leadership.beat(arrived, lease)
+	}
+	s.expire(s.Clock.Now())
+	s.mu.Unlock()
+	if err != nil {
+		return nil, err
+	}
+	report := wire.Report{ClockMS: s.clockMS(), Carried: s.Agents.Carried(), Buckets: s.buckets(), Heard: map[string]int64{}}
+	for node, at := range s.Agents.Heard() {
+		report.Heard[node] = time.Since(at).Milliseconds()
+	}
+	return report, nil
+}
+
+// clockMS is never 0.
+func (s *server) clockMS() int64 { return s.Clock.Now().Sub(s.started).Milliseconds() + 1 }
+
+func (s *server) buckets() []string { return slices.Sorted(slices.Values(s.Agents.Buckets(s.Node))) }
+
+// handlers returns the handlers for requests about replications, and those from the options.
+func (s *server) handlers() map[string]engine.Handler {
+	own := map[string]engine.Handler{
+		wire.DirectoryRequest: change(func(_ context.Context, _ string, d wire.Directory) (any, error) {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			if d.Revision > s.directory {
+				s.directory = d.Revision
+				s.Directory(d)
+			}
+			return nil, nil
+		}),
+		wire.StartRequest: change(s.start),
+		wire.EndRequest: change(func(ctx context.Context, bucket string, _ wire.End) (any, error) {
+			s.Agents.Drop(bucket, s.Node) // now, because Stop may have to wait for other buckets
+			confirmed, err := s.Agents.Stop(ctx, bucket, s.Node)
+			return wire.Ended{Confirmed: confirmed}, err
+		}),
+		wire.CountRequest: change(func(_ context.Context, bucket string, c wire.Count) (any, error) {
+			if bucket == "" {
+				s.Agents.CountNothing()
+			} else {
+				s.Agents.Count(bucket, s.Node, c.VBuckets)
+			}
+			return nil, nil
+		}),
+		wire.NodeRequest: change(func(_ context.Context, _ string, n wire.NodeNews) (any, error) {
+			if n.Silent != nil {
+				s.Agents.Silent(n.Node, s.Errors.Decode(n.Silent))
+				return nil, nil
+			}
+			s.Agents.Returned(n.Node)
+			s.Returned(n.Node)
+			return nil, nil
+		}),
+		wire.ExpectRequest: change(func(_ context.Context, bucket string, e wire.Expect) (any, error) {
+			s.Agents.ExpectFrom(bucket, s.Node, e.Producers)
+			return nil, nil
+		}),
+		wire.LeaveRequest: change(s.leave),
+		wire.RecordsRequest: {Do: func(ctx context.Context, _ string, args json.RawMessage) (any, error) {
+			var asked wire.Records
+			if err := unmarshal(args, &asked); err != nil {
+				return nil, err
+			}
+			records := []wire.Record{}
+			for _, r := range s.Agents.Records(ctx, !asked.Brief) {
+				records = append(records, wire.EncodeRecord(r.Bucket, r.Status, r.Flights, r.Err, s.Errors))
+			}
+			return records, nil
+		}},
+	}
+	maps.Copy(own, s.Requests)
+	return own
+}
+
+// change returns a handler for a change, which decodes the arguments.
+func change[T any](do func(ctx context.Context, bucket string, args T) (any, error)) engine.Handler {
+	return engine.Handler{Changes: true, Do: func(ctx context.Context, bucket string, args json.RawMessage) (any, error) {
+		var known T
+		if err := unmarshal(args, &known); err != nil {
+			return nil, err
+		}
+		return do(ctx, bucket, known)
+	}}
+}
+
+// unmarshal leaves value as it is if there are no arguments.
+func unmarshal(args json.RawMessage, value any) error {
+	if len(args) == 0 {
+		return nil
+	}
+	if err := json.Unmarshal(args, value); err != nil {
+		return fmt.Errorf("the request's arguments: %w", err)
+	}
+	return nil
+}
+
+var errNoBucket = errors.New("the request names no bucket")
+
+func (s *server) start(ctx context.Context, bucket string, args wire.Start) (any, error) {
+	if bucket == "" {
+		return nil, errNoBucket
+	}
+	running, err := s.Agents.StartWith(ctx, bucket, s.Node, bucketagent.Settings{
+		Connections: args.Connections,
+		Limits:      bucketagent.Limits{State: args.State, Query: args.Query, Grace: args.Grace, Replication: args.Replication},
+	})
+	return wire.Started{Running: running}, err
+}
+
+// leave ends all replications and makes the agent leave the cluster.
+func (s *server) leave(ctx context.Context, _ string, _ struct{}) (any, error) {
+	done, err := s.change(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer done()
+	for _, bucket := range s.buckets() {
+		if _, err := s.Agents.Stop(ctx, bucket, s.Node); err != nil {
+			return nil, err
+		}
+	}
+	if err := s.file.keep(leader{}); err != nil {
+		return nil, err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.Log.Info("cluster_left", "cluster", s.leadership.Cluster)
+	s.leadership.leave(s.Clock.Now())
+	return nil, nil
+}

@@ -1,0 +1,380 @@
+package nodeagent
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+)
+
+const (
+	// maxBody is the maximum size of one request, maxBodies of all requests being read. The states of 65,536 vbuckets take about 10 MB.
+	maxBody   = 32 << 20
+	maxBodies = 2 * maxBody
+	// bodyTime is how long a request may take to arrive.
+	bodyTime = 30 * time.Second
+	// maxID limits the length of a request's IDs, which are kept in memory.
+	maxID = 256
+)
+
+// ServeHTTP answers a request of package wire.
+func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	name, ok := strings.CutPrefix(r.URL.Path, "/v1/")
+	switch {
+	case !ok:
+		http.NotFound(w, r)
+		return
+	case r.Method != http.MethodPost:
+		w.Header().Set("Allow", http.MethodPost)
+		http.Error(w, "requests are sent by POST", http.StatusMethodNotAllowed)
+		return
+	}
+	ctx, cancel := context.WithCancelCause(r.Context())
+	defer cancel(nil)
+	defer context.AfterFunc(s.ctx, func() { cancel(errClosed) })() //nolint:contextcheck // it ends with whichever is first
+	if name == wire.ExchangeRequest {
+		s.exchange(ctx, w, r)
+		return
+	}
+	request, status, err := s.read(ctx, w, r)
+	if err != nil {
+		http.Error(w, err.Error(), status)
+		return
+	}
+	if name == wire.EventsRequest {
+		s.stream(ctx, w, request, nil)
+		return
+	}
+	answer := s.answer(ctx, name, request, r.RemoteAddr)
+	if answer == nil {
+		http.Error(w, context.Cause(ctx).Error(), http.StatusServiceUnavailable)
+		return
+	}
+	w.Header().Set("Content-Type", "application/json")
+	_, _ = w.Write(answer) // if it fails, the manager asks again
+}
+
+// read returns a request, or an HTTP status and the reason.
+func (s *server) read(ctx context.Context, w http.ResponseWriter, r *http.Request) (*wire.Request, int, error) {
+	size := r.ContentLength
+	switch {
+	case size < 0:
+		return nil, http.StatusLengthRequired, errors.New("the length of the request is missing")
+	case size > maxBody:
+		return nil, http.StatusRequestEntityTooLarge, fmt.Errorf("the request has more than %d bytes", maxBody)
+	}
+	ctx, cancel := context.WithTimeout(ctx, bodyTime)
+	defer cancel()
+	if err := s.bodies.Acquire(ctx, size); err != nil {
+		return nil, http.StatusServiceUnavailable, errors.New("too many large requests at the same time")
+	}
+	defer s.bodies.Release(size)
+	control := http.NewResponseController(w)
+	_ = control.SetReadDeadline(time.Now().Add(bodyTime)) // if that is not supported, the connection's own timeouts apply
+	text := make([]byte, size)
+	if _, err := io.ReadFull(r.Body, text); err != nil {
+		return nil, http.StatusBadRequest, fmt.Errorf("the request is not complete: %w", err)
+	}
+	_ = control.SetReadDeadline(time.Time{})
+	order, err := decode(text, wire.Order{})
+	return &order.Request, http.StatusBadRequest, err
+}
+
+// decode reads a request. What it lacks is as in sender.
+func decode(text []byte, sender wire.Order) (order wire.Order, err error) {
+	order = sender
+	if err = json.Unmarshal(text, &order); err == nil && len(order.ID)+len(order.Manager)+len(order.Cluster) > maxID {
+		err = errors.New("the request's ids are too long")
+	}
+	return order, err
+}
+
+// work is the execution of a request.
+type work struct {
+	changes bool
+	// led means that it is cancelled when the leading manager is gone. Commands to agents are not, because agents handle that themselves.
+	led bool
+	// begin starts the work without blocking. The function that it returns waits for the result.
+	begin func() func(ctx context.Context) (any, error)
+}
+
+// find returns the work for a request.
+func (s *server) find(name string, r *wire.Request) (work, error) {
+	command, ok, err := wire.DecodeCommand(name, r.Args)
+	if err != nil {
+		return work{}, fmt.Errorf("%s: %w", name, err)
+	}
+	if ok {
+		return work{changes: !agentcmd.Asks(command), begin: func() func(context.Context) (any, error) {
+			answered := s.Agents.Agent(r.Bucket, s.Node).SendRequest(command)
+			return func(ctx context.Context) (any, error) {
+				value, err := answered.Wait(ctx)
+				if err != nil {
+					answered.Abandon()
+					return nil, err
+				}
+				answer, _ := value.(agentcmd.Answer)
+				return answer.Value, answer.Err
+			}
+		}}, nil
+	}
+	handler, ok := s.requests[name]
+	if !ok {
+		return work{}, &wire.UnknownRequest{Request: name}
+	}
+	return work{changes: handler.Changes, led: true, begin: func() func(context.Context) (any, error) {
+		return func(ctx context.Context) (any, error) { return handler.Do(ctx, r.Bucket, r.Args) }
+	}}, nil
+}
+
+// answer executes a request and returns the encoded answer, or nil if ctx ends first.
+func (s *server) answer(ctx context.Context, name string, r *wire.Request, addr string) []byte {
+	switch name {
+	case wire.HelloRequest:
+		return s.encode(s.hello(ctx, r, addr, s.Clock.Now()))
+	case wire.BeatRequest:
+		return s.encode(s.beat(r, s.Clock.Now()))
+	}
+	w, err := s.find(name, r)
+	if err != nil {
+		return s.encode(nil, err)
+	}
+	if !w.changes {
+		return s.withNext(ctx, r, s.ask(ctx, r, w))
+	}
+	one, err := s.order(name, r, w, s.Clock.Now()) //nolint:contextcheck // it goes on when the connection ends
+	if err != nil {
+		return s.encode(nil, err)
+	}
+	select {
+	case <-one.done:
+		return s.withNext(ctx, r, one.answer)
+	case <-ctx.Done():
+		return nil
+	}
+}
+
+// beginNext starts the request that was sent ahead with a successful one. If that fails, the manager gets the error when it sends the
+// request itself.
+func (s *server) beginNext(r *wire.Request) {
+	if r.Next == nil || r.ID == "" {
+		return
+	}
+	next := *r
+	next.ID, next.Args, next.Next = wire.NextID(r.ID), r.Next.Args, nil
+	if w, err := s.find(r.Next.Name, &next); err == nil {
+		_, _ = s.order(r.Next.Name, &next, w, s.Clock.Now())
+	}
+}
+
+// nextTime is how long an answer waits for that to the next request, to save a round trip.
+const nextTime = 50 * time.Millisecond
+
+// withNext appends the answer to the next request, if that was started and takes no longer than nextTime.
+func (s *server) withNext(ctx context.Context, r *wire.Request, answer []byte) []byte {
+	if r.Next == nil || answer == nil {
+		return answer
+	}
+	s.mu.Lock()
+	next := s.orders.find(orderID{r.Manager, wire.NextID(r.ID)})
+	s.mu.Unlock()
+	if next == nil {
+		return answer
+	}
+	timer := time.NewTimer(nextTime)
+	defer timer.Stop()
+	select {
+	case <-next.done:
+		return slices.Concat(answer, next.answer)
+	case <-timer.C:
+	case <-ctx.Done():
+	}
+	return answer
+}
+
+// ask executes a request that changes nothing. It ends with the connection.
+func (s *server) ask(ctx context.Context, r *wire.Request, w work) []byte {
+	s.mu.Lock()
+	err := s.leadership.admit(r, false, time.Time{})
+	s.mu.Unlock()
+	if err != nil {
+		return s.encode(nil, err)
+	}
+	value, err := s.carryOut(ctx, w.begin())
+	if ctx.Err() != nil {
+		return nil
+	}
+	if err == nil {
+		s.beginNext(r) //nolint:contextcheck // it goes on when the connection ends
+	}
+	answer := s.result(value, err)
+	shorten(&answer, r.Known)
+	return s.text(answer)
+}
+
+// order starts a request for a change, unless it has already arrived before.
+func (s *server) order(name string, r *wire.Request, w work, arrived time.Time) (*order, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now := s.Clock.Now()
+	s.expire(now)
+	id := orderID{r.Manager, r.ID}
+	if known := s.orders.find(id); known != nil {
+		return known, nil
+	}
+	if s.closed {
+		return nil, errClosed
+	}
+	if err := s.leadership.admit(r, true, now); err != nil {
+		return nil, err
+	}
+	if limit := time.Duration(r.BeginMS) * time.Millisecond; limit > 0 && now.Sub(arrived) > limit {
+		return nil, &wire.TooLate{Request: name}
+	}
+	one, err := s.orders.begin(id)
+	if err != nil {
+		return nil, err
+	}
+	// It starts under the lock, so that the end of the session comes after it, also in the agent's mailbox.
+	outcome, led := w.begin(), s.led
+	s.running.Go(func() {
+		ctx := s.ctx //nolint:contextcheck // the same
+		if w.led {
+			ctx = led
+		}
+		value, err := s.carryOut(ctx, outcome)
+		if err == nil {
+			s.beginNext(r)
+		}
+		s.end(one, r, value, err, errors.Is(err, dcp.ErrSuspended) || err != nil && ctx.Err() != nil)
+	})
+	return one, nil
+}
+
+// end sets the answer of an order. If the order was dropped, it is refused as if it had arrived after the end of the session.
+func (s *server) end(one *order, r *wire.Request, value any, err error, dropped bool) {
+	if dropped {
+		s.mu.Lock()
+		if err = s.leadership.admit(r, true, s.Clock.Now()); err == nil {
+			err = &wire.NoSession{Session: r.Session} // the manager is back with a new session
+		}
+		s.mu.Unlock()
+	}
+	answer := s.encode(value, err)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now := s.Clock.Now()
+	s.orders.end(one, answer, !dropped, now)
+	s.schedule(now)
+}
+
+// carryOut calls f and recovers from panics, so that a bug in one request does not end the process and all replications.
+func (s *server) carryOut(ctx context.Context, f func(context.Context) (any, error)) (value any, err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			s.Log.Error("request_panicked", "panic", p, "stack", string(debug.Stack()))
+			err = fmt.Errorf("the agent has failed: %v", p)
+		}
+	}()
+	return f(ctx)
+}
+
+// encode returns an answer as JSON, with the number of the last event before it.
+func (s *server) encode(value any, err error) []byte { return s.text(s.result(value, err)) }
+
+func (s *server) result(value any, err error) wire.Answer {
+	answer := wire.Answer{Error: s.Errors.Encode(err), Event: s.news.number(), Carried: s.Agents.Carried()}
+	if err == nil && value != nil {
+		if answer.Value, err = json.Marshal(value); err != nil {
+			answer.Error = s.Errors.Encode(err)
+		}
+	}
+	return answer
+}
+
+func (s *server) text(answer wire.Answer) []byte {
+	text, err := json.Marshal(answer)
+	if err != nil { // an error has fields that can't be encoded
+		s.Log.Error("answer_unreadable", "err", err)
+		text = fmt.Appendf(nil, `{"error":{"text":"the answer cannot be written as JSON"},"event":%d}`, answer.Event)
+	}
+	return text
+}
+
+// large is the minimum size of values that are left out if the manager already has them.
+const large = 4 << 10
+
+// shorten removes a large value if the manager already has it.
+func shorten(answer *wire.Answer, known string) {
+	if len(answer.Value) < large {
+		return
+	}
+	hash := sha256.Sum256(answer.Value)
+	answer.Digest = base64.RawStdEncoding.EncodeToString(hash[:])
+	if answer.Digest == known {
+		answer.Value, answer.Unchanged = nil, true
+	}
+}
+
+const (
+	// signOfLife is the time without events after which a keepalive is sent, to notice when the reader is gone.
+	signOfLife = 10 * time.Second
+	// readTime is the timeout for writing to a reader.
+	readTime = 30 * time.Second
+)
+
+// stream sends all events after a number, then new ones as they occur, and answers. It ends when another manager leads, or the reader is
+// too slow.
+func (s *server) stream(ctx context.Context, w http.ResponseWriter, r *wire.Request, answers <-chan []byte) {
+	var answered [][]byte
+	var from wire.Events
+	malformed := unmarshal(r.Args, &from)
+	w.Header().Set("Content-Type", "application/x-ndjson")
+	control := http.NewResponseController(w)
+	for silent := true; ctx.Err() == nil; {
+		s.mu.Lock()
+		refused := s.leadership.admit(r, false, time.Time{})
+		s.mu.Unlock()
+		for range len(answers) {
+			answered = append(answered, <-answers)
+		}
+		lines, more, gap := s.news.after(from.After)
+		if err := cmp.Or(malformed, refused, gap); err != nil {
+			_, _ = w.Write(append(s.encode(nil, err), '\n'))
+			return
+		}
+		if len(lines)+len(answered) == 0 && !silent {
+			select {
+			case <-more:
+			case answer := <-answers:
+				answered = append(answered, answer)
+			case <-time.After(signOfLife):
+				silent = true
+			case <-ctx.Done():
+			}
+			continue
+		}
+		from.After += uint64(len(lines))
+		_ = control.SetWriteDeadline(time.Now().Add(readTime)) // if that is not supported, the connection's own timeouts apply
+		if _, err := w.Write(append(bytes.Join(append(lines, answered...), nil), '\n')); err != nil || control.Flush() != nil {
+			return
+		}
+		answered = nil
+		_ = control.SetWriteDeadline(time.Time{})
+		silent = false
+	}
+}

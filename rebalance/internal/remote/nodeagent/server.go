@@ -1,0 +1,221 @@
+package nodeagent
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"log/slog"
+	"net/http"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/semaphore"
+
+	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/bucketagent"
+	"github.com/shearpin/shearpin/rebalance/internal/errdata"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/supervisor"
+)
+
+// serverOptions configure a [server].
+type serverOptions struct {
+	// Node is the name of the node.
+	Node string
+	// Release is the agent's release, for display only. Engine is the address at which the agent reaches its KV engine.
+	Release, Engine string
+	// Agents has the trees of this node's buckets only.
+	Agents *bucketagent.Fleet
+	// Directory is called when the nodes' addresses have changed, and Returned when another node can be reached again. They must not block.
+	Directory func(wire.Directory)
+	Returned  func(node string)
+	// Requests are handlers for further requests, by name.
+	Requests map[string]engine.Handler
+	// State is the path of the file that stores which manager leads; empty for none. Only one server can have it open.
+	State  string
+	Errors *errdata.Codecs
+
+	// Events and SupervisorEvents are forwarded to the manager.
+	Events           *actors.Bus[dcp.Event]
+	SupervisorEvents *actors.Bus[supervisor.Event]
+	Log              *slog.Logger
+	// Clock measures the manager's lease. Nil means a clock that keeps running while the machine is suspended.
+	Clock actors.Clock
+}
+
+// server handles managers' requests. It is an http.Handler.
+type server struct {
+	serverOptions
+	requests map[string]engine.Handler
+	// started is the zero point of the clock in answers to managers.
+	started time.Time
+	file    *stateFile
+	news    *news
+	deaf    []func()
+	// bodies limits the memory for requests that are being read.
+	bodies *semaphore.Weighted
+	// ctx ends with Close.
+	ctx   context.Context
+	close context.CancelCauseFunc
+	// running tracks the goroutines of orders.
+	running sync.WaitGroup
+	// changing is held while the leader is being changed, which may have to wait for the disk.
+	changing chan struct{}
+	// refused is the last refusal of a manager. It is guarded by changing.
+	refused refusal
+
+	mu         sync.Mutex
+	leadership leadership
+	orders     orders
+	// led ends with the leader's session, or when another one takes over.
+	led    context.Context
+	endLed context.CancelCauseFunc
+	// directory is the revision of the leader's last directory.
+	directory uint64
+	timer     actors.Stopper
+	closed    bool
+}
+
+var _ http.Handler = (*server)(nil)
+
+var errClosed = errors.New("the agent is ending")
+
+// newServer opens the state file. It fails with [ErrStateInUse] if another server has it open.
+func newServer(o serverOptions) (*server, error) {
+	file, err := openState(o.State, o.Node)
+	if err != nil {
+		return nil, err
+	}
+	if o.Clock == nil {
+		o.Clock = wakefulClock{}
+	}
+	s := &server{
+		serverOptions: o, started: o.Clock.Now(), file: file, news: newNews(), bodies: semaphore.NewWeighted(maxBodies), changing: make(chan struct{}, 1), orders: newOrders(),
+		leadership: leadership{node: o.Node, instance: rand.Text(), leader: file.slot.leader, alone: o.Clock.Now()},
+	}
+	s.requests = s.handlers()
+	s.ctx, s.close = context.WithCancelCause(context.Background())
+	s.led, s.endLed = context.WithCancelCause(s.ctx)
+	s.endLed(errClosed) // nobody leads yet
+	s.deaf = []func(){
+		o.Events.Hear(func(e dcp.Event) { s.tell(e) }),
+		o.SupervisorEvents.Hear(func(e supervisor.Event) { s.tell(e) }),
+	}
+	return s, nil
+}
+
+// Close ends all requests, and drops commands that have not started. It does not end the agents.
+func (s *server) Close() error {
+	s.mu.Lock()
+	already := s.closed
+	s.closed = true
+	if s.timer != nil {
+		s.timer.Stop()
+	}
+	s.mu.Unlock()
+	if already {
+		return nil
+	}
+	for _, stop := range s.deaf {
+		stop()
+	}
+	s.close(errClosed)
+	s.Agents.Suspend()
+	s.running.Wait()
+	return s.file.close()
+}
+
+// StateSet reports to the manager that a copy's state was set. It is for [bucketagent.Options].
+func (s *server) StateSet(bucket, node string, c agentcmd.CopyState) {
+	s.tell(wire.StateSet{Bucket: bucket, Node: node, CopyState: c, At: time.Now()})
+}
+
+func (s *server) tell(event any) {
+	if line, ok := wire.EncodeEvent(event, s.Errors); ok {
+		s.news.add(line)
+	}
+}
+
+// Status is the state of an agent and its manager.
+type Status struct {
+	// Cluster is the UUID of the cluster that the agent belongs to, empty for none.
+	Cluster string
+	// Instance is a random number for each start.
+	Instance string
+	// Silence is how long the agent has been without a manager, 0 if it has one.
+	Silence time.Duration
+	// Orphaned are the vbuckets that were being moved when the manager went away, by bucket. They are not replicated until there is a manager again.
+	Orphaned map[string][]uint16
+}
+
+// statusTime is how long Status waits for the agents. They answer at once, unless the machine is overloaded.
+const statusTime = time.Second
+
+// Status returns the current state. It may be called from any goroutine.
+func (s *server) Status() Status {
+	s.mu.Lock()
+	now, l := s.Clock.Now(), &s.leadership
+	s.expire(now)
+	status := Status{Cluster: l.Cluster, Instance: l.instance}
+	if l.session == "" {
+		status.Silence = max(now.Sub(l.alone), 1)
+	}
+	s.mu.Unlock()
+	if status.Silence > 0 {
+		ctx, cancel := context.WithTimeout(s.ctx, statusTime)
+		defer cancel()
+		status.Orphaned = s.Agents.Orphaned(ctx)
+	}
+	return status
+}
+
+// Led reports whether the agent has a manager now. It does not block.
+func (s *server) Led() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.expire(s.Clock.Now())
+	return s.leadership.session != ""
+}
+
+// tick drops the session and answers if they have expired.
+func (s *server) tick() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now := s.Clock.Now()
+	s.timer = nil
+	s.expire(now)
+	s.orders.forget(now)
+	s.schedule(now)
+}
+
+// schedule sets the timer for the next tick, if one is needed. Timers stop while the machine is suspended, so it is always short. s.mu must
+// be held.
+func (s *server) schedule(now time.Time) {
+	if s.timer != nil || s.closed || s.leadership.session == "" && len(s.orders.answered) == 0 {
+		return
+	}
+	pause := time.Second
+	if s.leadership.session != "" {
+		pause = min(pause, max(s.leadership.until.Sub(now), 0))
+	}
+	s.timer = s.Clock.AfterFunc(pause, s.tick)
+}
+
+// expire ends the session if its lease has run out. s.mu must be held.
+func (s *server) expire(now time.Time) {
+	session := s.leadership.session
+	if !s.leadership.expire(now) {
+		return
+	}
+	s.Log.Warn("manager_silent", "term", s.leadership.Term.String(), "manager", s.leadership.Manager)
+	s.dismiss(&wire.NoSession{Session: session})
+}
+
+// dismiss drops the leader's requests that have not been sent to a node. s.mu must be held.
+func (s *server) dismiss(reason error) {
+	s.endLed(reason)
+	s.Agents.Suspend()
+}

@@ -1,0 +1,693 @@
+package nodeagent
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/bucketagent"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/errdata"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/supervisor"
+)
+
+var errs = &errdata.Codecs{
+	Known: append(wire.Refusals(), errdata.Common()...),
+	Unknown: func(text string, causes []error) error {
+		return errors.Join(append([]error{errors.New(text)}, causes...)...)
+	},
+}
+
+// fakeEngine is a KV node that says what it is told, and may take its time.
+type fakeEngine struct {
+	engineconn.KV
+	mu   sync.Mutex
+	told []string
+	// slow holds back the answers for a vbucket until it is closed. away is closed when the node can be connected to.
+	slow map[uint16]chan struct{}
+	away chan struct{}
+	// hears is called when it is told something.
+	hears func(vb uint16)
+}
+
+// leave makes the node unreachable until it comes back.
+func (e *fakeEngine) leave() {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	select {
+	case <-e.away:
+		e.away = make(chan struct{})
+	default:
+	}
+}
+
+func (e *fakeEngine) come() {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	select {
+	case <-e.away:
+	default:
+		close(e.away)
+	}
+}
+
+func (e *fakeEngine) Connected(ctx context.Context) (<-chan struct{}, error) {
+	e.mu.Lock()
+	away := e.away
+	e.mu.Unlock()
+	select {
+	case <-away:
+		return nil, nil
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
+}
+
+func (e *fakeEngine) SetVBucket(_ context.Context, vb uint16, state mcbp.VBucketState, _ [][]string) error {
+	e.mu.Lock()
+	e.told = append(e.told, fmt.Sprintf("%d %v", vb, state))
+	slow := e.slow[vb]
+	if e.hears != nil {
+		e.hears(vb)
+	}
+	e.mu.Unlock()
+	if slow != nil {
+		<-slow
+	}
+	return nil
+}
+
+func (e *fakeEngine) heard() []string {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return append([]string{}, e.told...)
+}
+
+func (e *fakeEngine) Close() error { return nil }
+func (e *fakeEngine) Reset()       {}
+
+// replications are those of an agent that is only asked about states.
+type replications struct {
+	bucketagent.Replications
+	prepared *atomic.Int64
+}
+
+func (r replications) Prepare(context.Context, uint64) error { r.prepared.Add(1); return nil }
+func (replications) Status(context.Context) (dcp.Status, error) {
+	return dcp.Status{Orphaned: []uint16{7}}, nil
+}
+func (replications) TrackTraffic([]uint16)       {}
+func (replications) Seal() map[uint16]uint64     { return nil }
+func (replications) TrafficBytes() uint64        { return 0 }
+func (replications) Heard() map[string]time.Time { return map[string]time.Time{"n2": time.Now()} }
+func (replications) Suspend()                    {}
+func (replications) Continue()                   {}
+
+// site is an agent in a bubble, with its server and its engine.
+type site struct {
+	t      *testing.T
+	server *server
+	engine *fakeEngine
+	events *actors.Bus[dcp.Event]
+	// prepared counts how often the replications were prepared.
+	prepared atomic.Int64
+	system   *actors.System
+	path     string
+	ids      int
+	// busy holds up the start of the bucket "slow" until it is closed, and with it all that begins or ends later.
+	busy chan struct{}
+}
+
+func onSite(t *testing.T, path string, f func(t *testing.T, s *site)) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &site{t: t, engine: &fakeEngine{slow: map[uint16]chan struct{}{}, away: make(chan struct{})}, events: actors.NewBus[dcp.Event](), path: path, busy: make(chan struct{})}
+		s.engine.come()
+		log := slog.New(slog.DiscardHandler)
+		s.system = actors.NewSystem(actors.Options{Logger: log})
+		fleet := bucketagent.New(bucketagent.Options{
+			System: s.system, Log: log, Dial: func(string, string) (engineconn.KV, error) { return s.engine, nil },
+			Replicate: func(bucket, _ string, _ bucketagent.Settings) (supervisor.ChildSpec, bucketagent.Replications, error) {
+				return supervisor.Worker("replications", func() actors.Process {
+					if bucket == "slow" {
+						<-s.busy
+					}
+					return &actors.Base{}
+				}), replications{prepared: &s.prepared}, nil
+			},
+			StateSet: func(bucket, node string, c agentcmd.CopyState) { s.server.StateSet(bucket, node, c) },
+		})
+		_, err := s.system.Start(t.Context(), supervisor.New(supervisor.Spec{Name: "top", Log: log, Children: []supervisor.ChildSpec{fleet.Child()}}))
+		require.NoError(t, err)
+		s.open(fleet)
+		defer func() {
+			assert.NoError(t, s.server.Close())
+			assert.NoError(t, s.system.Close(context.Background()))
+		}()
+		f(t, s)
+	})
+}
+
+func (s *site) open(fleet *bucketagent.Fleet) {
+	var err error
+	s.server, err = newServer(serverOptions{
+		Node: "n1", Agents: fleet, State: s.path, Errors: errs, Events: s.events, Log: slog.New(slog.DiscardHandler), Clock: actors.RealClock{},
+		Requests: map[string]engine.Handler{
+			"wait": {Changes: true, Do: func(ctx context.Context, _ string, _ json.RawMessage) (any, error) {
+				<-ctx.Done()
+				return nil, context.Cause(ctx)
+			}},
+			"panic": {Do: func(context.Context, string, json.RawMessage) (any, error) { panic("a mistake") }},
+		},
+	})
+	require.NoError(s.t, err)
+}
+
+// manager is one start of a manager.
+type manager struct {
+	*site
+	request wire.Request
+}
+
+func (s *site) manager(name string, revision uint64) *manager {
+	return &manager{s, wire.Request{Cluster: "c", Manager: name, Term: wire.Term{Revision: revision}}}
+}
+
+// post sends a request and returns its answer.
+func (s *site) post(ctx context.Context, name string, r wire.Request) (wire.Answer, error) {
+	body, err := json.Marshal(r)
+	require.NoError(s.t, err)
+	w := httptest.NewRecorder()
+	s.server.ServeHTTP(w, httptest.NewRequestWithContext(ctx, http.MethodPost, "/v1/"+name, strings.NewReader(string(body))))
+	if w.Code != http.StatusOK {
+		return wire.Answer{}, fmt.Errorf("status %d: %s", w.Code, w.Body)
+	}
+	var answer wire.Answer
+	require.NoError(s.t, json.NewDecoder(w.Body).Decode(&answer))
+	return answer, errs.Decode(answer.Error)
+}
+
+// ask sends a request with an ID of its own.
+func (m *manager) ask(name string, args any) (wire.Answer, error) {
+	m.ids++
+	return m.send(fmt.Sprint(m.ids), name, args)
+}
+
+func (m *manager) send(id, name string, args any) (wire.Answer, error) {
+	r := m.request
+	r.ID, r.Bucket = id, "orders"
+	var err error
+	r.Args, err = json.Marshal(args)
+	require.NoError(m.t, err)
+	return m.post(m.t.Context(), name, r)
+}
+
+func (m *manager) hello() error {
+	answer, err := m.ask(wire.HelloRequest, wire.Hello{Node: "n1", Protocols: []int{wire.Protocol}, LeaseMS: 5000})
+	if err != nil {
+		return err
+	}
+	var welcome wire.Welcome
+	require.NoError(m.t, json.Unmarshal(answer.Value, &welcome))
+	m.request.Session, m.request.Instance = welcome.Session, welcome.Instance
+	return nil
+}
+
+// leads says hello and prepares an epoch.
+func (m *manager) leads(epoch uint64) {
+	require.NoError(m.t, m.hello())
+	_, err := m.ask(wire.StartRequest, wire.Start{Connections: 1, State: time.Minute, Query: time.Second, Grace: time.Second})
+	require.NoError(m.t, err)
+	require.NoError(m.t, m.command(agentcmd.Prepare{Epoch: epoch}))
+}
+
+func (m *manager) command(c agentcmd.Command) error {
+	m.ids++
+	return m.commandAs(fmt.Sprint(m.ids), c)
+}
+
+func (m *manager) commandAs(id string, c agentcmd.Command) error {
+	name, _, err := wire.EncodeCommand(c)
+	require.NoError(m.t, err)
+	_, err = m.send(id, name, c)
+	return err
+}
+
+// later gives a command and returns its outcome.
+func (m *manager) later(id string, c agentcmd.Command) <-chan error {
+	return begun(func() error { return m.commandAs(id, c) })
+}
+
+// begun calls f in a goroutine, waits until nothing more happens, and returns where its outcome comes.
+func begun(f func() error) <-chan error {
+	outcome := make(chan error, 1)
+	go func() { outcome <- f() }()
+	synctest.Wait()
+	return outcome
+}
+
+func activate(epoch uint64, vb uint16) agentcmd.Command {
+	return agentcmd.SetState{Token: agentcmd.Token{Epoch: epoch}, VB: vb, State: mcbp.VBucketActive}
+}
+
+func TestAManagerCommandsAnAgent(t *testing.T) {
+	onSite(t, "", func(t *testing.T, s *site) {
+		m := s.manager("m1", 1)
+		m.leads(3)
+		require.NoError(t, m.command(activate(3, 7)))
+		assert.Equal(t, []string{"7 active"}, s.engine.heard())
+		require.ErrorAs(t, m.command(activate(2, 7)), new(*dcp.StaleEpoch))
+		_, err := m.ask("unheard_of", nil)
+		require.ErrorAs(t, err, new(*wire.UnknownRequest))
+		_, err = m.ask("panic", nil)
+		require.ErrorContains(t, err, "a mistake")
+		answer, err := m.ask(wire.BeatRequest, wire.Beat{LeaseMS: 5000})
+		require.NoError(t, err)
+		assert.JSONEq(t, `{"heard_ms": {"n2": 0}, "carried": 0, "buckets": ["orders"], "clock_ms": 1}`, string(answer.Value))
+	})
+}
+
+func TestARequestThatArrivesAgainIsCarriedOutOnce(t *testing.T) {
+	onSite(t, "", func(t *testing.T, s *site) {
+		m := s.manager("m1", 1)
+		m.leads(3)
+		slow := make(chan struct{})
+		s.engine.slow[7] = slow
+		first := m.later("x", activate(3, 7))
+		again := m.later("x", activate(3, 7))
+		require.NoError(t, m.hello(), "the connection broke")
+		third := m.later("x", activate(3, 7))
+		close(slow)
+		for _, outcome := range []<-chan error{first, again, third} {
+			require.NoError(t, <-outcome)
+		}
+		require.NoError(t, m.commandAs("x", activate(3, 7)))
+		assert.Equal(t, []string{"7 active"}, s.engine.heard())
+	})
+}
+
+func TestTheNextRequestBeginsWhenTheFirstHasSucceeded(t *testing.T) {
+	onSite(t, "", func(t *testing.T, s *site) {
+		m := s.manager("m1", 1)
+		m.leads(3)
+		with := func(id string, first, next agentcmd.Command) <-chan error {
+			name, args, err := wire.EncodeCommand(next)
+			require.NoError(t, err)
+			m.request.Next = &wire.Next{Name: name, Args: args}
+			defer func() { m.request.Next = nil }()
+			return m.later(id, first)
+		}
+		require.NoError(t, <-with("x", activate(3, 7), activate(3, 8)))
+		assert.Equal(t, []string{"7 active", "8 active"}, s.engine.heard())
+		require.NoError(t, m.commandAs(wire.NextID("x"), activate(3, 8)))
+		assert.Len(t, s.engine.heard(), 2, "it is carried out once")
+
+		require.ErrorAs(t, <-with("y", activate(2, 7), activate(3, 8)), new(*dcp.StaleEpoch))
+		assert.Len(t, s.engine.heard(), 2, "the first has failed")
+
+		slow := make(chan struct{})
+		s.engine.slow[9] = slow
+		require.NoError(t, <-with("z", activate(3, 7), activate(3, 9)), "the first answer does not wait for long")
+		next := m.later(wire.NextID("z"), activate(3, 9))
+		close(slow)
+		require.NoError(t, <-next)
+		assert.Equal(t, []string{"7 active", "9 active"}, s.engine.heard()[2:])
+	})
+}
+
+func TestTheOrdersOfAManagerThatWasReplacedAreRefused(t *testing.T) {
+	onSite(t, filepath.Join(t.TempDir(), "agent.state"), func(t *testing.T, s *site) {
+		old, next := s.manager("m1", 1), s.manager("m2", 2)
+		old.leads(3)
+		require.NoError(t, next.hello())
+		require.ErrorAs(t, old.command(activate(3, 7)), new(*wire.OldTerm))
+		require.ErrorAs(t, old.hello(), new(*wire.OldTerm))
+		assert.Empty(t, s.engine.heard())
+
+		require.NoError(t, s.server.Close())
+		s.open(s.server.Agents)
+		require.ErrorAs(t, old.hello(), new(*wire.OldTerm), "a restart of the agent does not help")
+		require.ErrorAs(t, next.command(activate(3, 7)), new(*wire.AgentRestarted))
+		require.NoError(t, next.hello())
+	})
+}
+
+// A manager may come with an epoch that the one before it has used.
+func TestEachManagerHasToPrepareTheAgents(t *testing.T) {
+	onSite(t, "", func(t *testing.T, s *site) {
+		s.manager("m1", 1).leads(3)
+		next := s.manager("m2", 2)
+		require.NoError(t, next.hello())
+		require.ErrorAs(t, next.command(activate(3, 7)), new(*dcp.StaleEpoch))
+		prepared := s.prepared.Load()
+		require.NoError(t, next.command(agentcmd.Prepare{Epoch: 3}))
+		assert.Equal(t, prepared+1, s.prepared.Load(), "the replications hear of it too")
+		require.NoError(t, next.command(activate(3, 7)))
+		require.NoError(t, next.command(agentcmd.Prepare{Epoch: 3}))
+		assert.Equal(t, prepared+1, s.prepared.Load())
+	})
+}
+
+// A manager that was frozen for a minute wakes up with orders in its sockets.
+func TestASessionEndsWithoutBeats(t *testing.T) {
+	onSite(t, "", func(t *testing.T, s *site) {
+		m := s.manager("m1", 1)
+		m.leads(3)
+		waits := begun(func() error {
+			_, err := m.ask("wait", nil)
+			return err
+		})
+		actortest.Elapse(4 * time.Second)
+		_, err := m.ask(wire.BeatRequest, wire.Beat{LeaseMS: 5000})
+		require.NoError(t, err)
+		actortest.Elapse(4 * time.Second)
+		require.NoError(t, m.command(activate(3, 6)))
+		assert.Zero(t, s.server.Status().Silence)
+		actortest.Elapse(time.Minute)
+		require.ErrorAs(t, <-waits, new(*wire.NoSession))
+		require.ErrorAs(t, m.command(activate(3, 7)), new(*wire.NoSession))
+		assert.Equal(t, []string{"6 active"}, s.engine.heard())
+		status := s.server.Status()
+		assert.Equal(t, 59*time.Second, status.Silence)
+		assert.Equal(t, map[string][]uint16{"orders": {7}}, status.Orphaned)
+
+		require.NoError(t, m.hello(), "only its network was away")
+		require.NoError(t, m.command(activate(3, 7)))
+	})
+}
+
+func TestWhatHasNotReachedTheNodeEndsWithTheSession(t *testing.T) {
+	onSite(t, "", func(t *testing.T, s *site) {
+		m := s.manager("m1", 1)
+		m.leads(3)
+		slow := make(chan struct{})
+		s.engine.slow[7] = slow
+		heard, queued := m.later("1st", activate(3, 7)), m.later("2nd", activate(3, 7))
+		s.engine.leave()
+		unsent := m.later("3rd", activate(3, 8))
+		actortest.Elapse(6 * time.Second)
+		require.ErrorAs(t, <-queued, new(*wire.NoSession))
+		require.ErrorAs(t, <-unsent, new(*wire.NoSession))
+		s.engine.come()
+		close(slow)
+		require.NoError(t, <-heard, "it comes to its end")
+		assert.Equal(t, []string{"7 active"}, s.engine.heard())
+
+		require.NoError(t, m.hello())
+		require.NoError(t, m.commandAs("3rd", activate(3, 8)), "it is sent again, and begins only now")
+		assert.Equal(t, []string{"7 active", "8 active"}, s.engine.heard())
+	})
+}
+
+// The answer to a hello may get lost. Whoever gives a node up counts from the last beat that was answered.
+func TestAHelloDoesNotProlongWhatWasAskedForBefore(t *testing.T) {
+	onSite(t, "", func(t *testing.T, s *site) {
+		m := s.manager("m1", 1)
+		m.leads(3)
+		s.engine.leave()
+		unsent := m.later("1st", activate(3, 7))
+		actortest.Elapse(4 * time.Second)
+		require.NoError(t, m.hello())
+		actortest.Elapse(2 * time.Second)
+		s.engine.come()
+		require.ErrorAs(t, <-unsent, new(*wire.NoSession))
+		assert.Empty(t, s.engine.heard())
+		require.NoError(t, m.hello())
+		actortest.Elapse(4 * time.Second)
+		require.NoError(t, m.commandAs("1st", activate(3, 7)), "a session that continues none has its whole time")
+	})
+}
+
+// A manager whose first session was interrupted has not prepared anything yet. The orders of the one before it may still be under way.
+func TestAnInterruptionPreparesNoAgent(t *testing.T) {
+	onSite(t, "", func(t *testing.T, s *site) {
+		old, next := s.manager("m1", 1), s.manager("m2", 2)
+		old.leads(3)
+		slow := make(chan struct{})
+		s.engine.slow[7] = slow
+		heard := old.later("1st", activate(3, 7))
+		require.NoError(t, next.hello())
+		actortest.Elapse(6 * time.Second)
+		require.NoError(t, next.hello())
+		require.ErrorAs(t, next.command(activate(3, 8)), new(*dcp.StaleEpoch))
+		prepared := next.later("2nd", agentcmd.Prepare{Epoch: 3})
+		select {
+		case err := <-prepared:
+			assert.Fail(t, "an order of the last manager is under way", "%v", err)
+		default:
+		}
+		close(slow)
+		require.NoError(t, <-heard)
+		require.NoError(t, <-prepared)
+		require.NoError(t, next.command(activate(3, 8)))
+	})
+}
+
+// A node that is given up must not begin anything once it was told to end, even if that has to wait for another bucket.
+func TestWhatIsToEndBeginsNothing(t *testing.T) {
+	onSite(t, "", func(t *testing.T, s *site) {
+		m := s.manager("m1", 1)
+		m.leads(3)
+		s.engine.leave()
+		unsent := m.later("1st", activate(3, 7))
+		begun(func() error { return s.server.Agents.Start(context.Background(), "slow", "n1") })
+		ended := begun(func() error {
+			_, err := m.ask(wire.EndRequest, wire.End{})
+			return err
+		})
+		s.engine.come()
+		synctest.Wait()
+		assert.Empty(t, s.engine.heard())
+		close(s.busy)
+		require.NoError(t, <-ended)
+		require.Error(t, <-unsent)
+	})
+}
+
+func TestTooLate(t *testing.T) {
+	onSite(t, "", func(t *testing.T, s *site) {
+		m := s.manager("m1", 1)
+		m.leads(3)
+		m.request.BeginMS = 100
+		r, w := m.request, work{changes: true}
+		_, err := s.server.order("takeover", &r, w, time.Now().Add(-time.Second))
+		assert.Equal(t, &wire.TooLate{Request: "takeover"}, err)
+	})
+}
+
+// reader reads a stream of news.
+type reader struct {
+	http.ResponseWriter
+	*io.PipeWriter
+}
+
+func (r reader) Write(text []byte) (int, error) { return r.PipeWriter.Write(text) }
+func (r reader) Flush()                         {}
+
+// news reads the news after a number, line by line. The channel is closed at their end.
+func (m *manager) news(ctx context.Context, after uint64) <-chan string {
+	return m.exchange(ctx, wire.EventsRequest, after, strings.NewReader(""))
+}
+
+// exchange is news, but also sends orders.
+func (m *manager) exchange(ctx context.Context, name string, after uint64, orders io.Reader) <-chan string {
+	args, err := json.Marshal(wire.Events{After: after})
+	require.NoError(m.t, err)
+	r := m.request
+	r.Args = args
+	body, err := json.Marshal(r)
+	require.NoError(m.t, err)
+	out, in := io.Pipe()
+	go func() {
+		request := httptest.NewRequestWithContext(ctx, http.MethodPost, "/v1/"+name, io.MultiReader(strings.NewReader(string(body)+"\n"), orders))
+		request.ContentLength = int64(len(body))
+		m.server.ServeHTTP(reader{httptest.NewRecorder(), in}, request)
+		_ = in.Close()
+	}()
+	lines := make(chan string)
+	go func() {
+		defer close(lines)
+		for text := bufio.NewScanner(out); text.Scan(); {
+			if text.Text() != "" {
+				lines <- text.Text()
+			}
+		}
+	}()
+	return lines
+}
+
+func TestNewsComeBeforeTheAnswersThatTheyExplain(t *testing.T) {
+	onSite(t, "", func(t *testing.T, s *site) {
+		m := s.manager("m1", 1)
+		m.leads(3)
+		ctx, leave := context.WithCancel(t.Context())
+		lines := m.news(ctx, 0)
+		s.events.Publish(dcp.StreamEnded{VB: 1})
+		assert.Contains(t, <-lines, `"number":1,"kind":"stream_ended"`)
+		actortest.Elapse(time.Minute)
+		answer, err := m.ask("set_state", activate(3, 7))
+		require.ErrorAs(t, err, new(*wire.NoSession))
+		assert.EqualValues(t, 1, answer.Event)
+		require.NoError(t, m.hello())
+		answer, err = m.ask("set_state", activate(3, 7))
+		require.NoError(t, err)
+		assert.EqualValues(t, 2, answer.Event)
+		assert.Contains(t, <-lines, `"number":2,"kind":"state_set"`)
+		leave()
+		_, open := <-lines
+		assert.False(t, open)
+
+		last := m.news(t.Context(), 1)
+		assert.Contains(t, <-last, `"number":2`)
+		require.NoError(t, s.manager("m2", 2).hello())
+		assert.Contains(t, <-last, "old_term")
+		_, open = <-last
+		assert.False(t, open)
+	})
+}
+
+func TestOrdersAreAnsweredAmongTheNews(t *testing.T) {
+	onSite(t, "", func(t *testing.T, s *site) {
+		m := s.manager("m1", 1)
+		m.leads(3)
+		slow := make(chan struct{})
+		s.engine.slow[7] = slow
+		orders, in := io.Pipe()
+		lines := m.exchange(t.Context(), wire.ExchangeRequest, 0, orders)
+		for vb := range uint16(3) {
+			name, args, err := wire.EncodeCommand(activate(3, 7+vb))
+			require.NoError(t, err)
+			order := wire.Order{Name: name, Request: wire.Request{ID: fmt.Sprint("x", vb), Bucket: "orders", Args: args}}
+			if vb == 2 {
+				order.Session = "another"
+			}
+			text, err := json.Marshal(order)
+			require.NoError(t, err)
+			_, err = in.Write(append(text, '\n'))
+			require.NoError(t, err)
+			synctest.Wait()
+		}
+		var answers []string
+		for len(answers) < 3 {
+			if line := <-lines; line[0] == 'x' {
+				answers = append(answers, line)
+			} else if strings.Contains(line, `"vb":8`) {
+				close(slow) // others need not wait for the first
+			}
+		}
+		slices.Sort(answers)
+		assert.Regexp(t, `^x0 {"event":\d}$`, answers[0])
+		assert.Regexp(t, `^x1 {"event":\d}$`, answers[1])
+		assert.Contains(t, answers[2], "no_session")
+		_, err := in.Write([]byte("nonsense\n"))
+		require.NoError(t, err)
+		_, open := <-lines
+		assert.False(t, open)
+	})
+}
+
+func TestNewsAreBounded(t *testing.T) {
+	n := newNews()
+	n.max = 1000
+	for range 3 {
+		n.add(wire.Event{Kind: strings.Repeat("x", n.max/2)})
+	}
+	assert.Len(t, n.lines, 1)
+	_, _, err := n.after(1)
+	assert.Equal(t, &wire.Gap{First: 3}, err)
+	_, _, err = n.after(4)
+	assert.Error(t, err, "that is somebody else's number")
+	lines, _, err := n.after(2)
+	require.NoError(t, err)
+	assert.Len(t, lines, 1)
+	lines, more, err := n.after(3)
+	require.NoError(t, err)
+	assert.Empty(t, lines)
+	n.add(wire.Event{})
+	<-more
+}
+
+func TestAnswersAreForgotten(t *testing.T) {
+	o := newOrders()
+	for i := range 3 {
+		one, err := o.begin(orderID{"m1", fmt.Sprint(i)})
+		require.NoError(t, err)
+		o.end(one, make([]byte, maxAnswers/2), true, start)
+	}
+	assert.Nil(t, o.find(orderID{"m1", "0"}), "too much")
+	assert.NotNil(t, o.find(orderID{"m1", "2"}))
+	o.forget(start.Add(orderMemory))
+	assert.Empty(t, o.byID)
+	assert.Zero(t, o.size)
+
+	var err error
+	for begun := 0; err == nil; begun++ {
+		if begun > maxOrders {
+			t.Fatal("there is no limit")
+		}
+		_, err = o.begin(orderID{"m1", ""})
+	}
+	assert.Equal(t, &dcp.OverloadedError{What: "requests", Limit: maxOrders}, err)
+}
+
+func TestRequestsThatAreNone(t *testing.T) {
+	onSite(t, "", func(t *testing.T, s *site) {
+		for _, c := range []struct {
+			method, path, body string
+			length             int64
+			status             int
+		}{
+			{http.MethodPost, "/", "{}", 2, http.StatusNotFound},
+			{http.MethodGet, "/v1/query", "", 0, http.StatusMethodNotAllowed},
+			{http.MethodPost, "/v1/query", "nonsense", 8, http.StatusBadRequest},
+			{http.MethodPost, "/v1/query", "{}", 3, http.StatusBadRequest},
+			{http.MethodPost, "/v1/query", "{}", -1, http.StatusLengthRequired},
+			{http.MethodPost, "/v1/exchange", "nonsense", -1, http.StatusBadRequest},
+			{http.MethodPost, "/v1/exchange", "", -1, http.StatusBadRequest},
+			{http.MethodPost, "/v1/query", "{}", maxBody + 1, http.StatusRequestEntityTooLarge},
+			{http.MethodPost, "/v1/query", `{"id": "` + strings.Repeat("x", maxID+1) + `"}`, maxID + 11, http.StatusBadRequest},
+		} {
+			r := httptest.NewRequestWithContext(t.Context(), c.method, c.path, strings.NewReader(c.body))
+			r.ContentLength = c.length
+			w := httptest.NewRecorder()
+			s.server.ServeHTTP(w, r)
+			assert.Equal(t, c.status, w.Code, "%s: %s", c.path, w.Body)
+		}
+	})
+}
+
+func TestALargeValueIsLeftOutIfItIsKnown(t *testing.T) {
+	answer := func(size int) *wire.Answer { return &wire.Answer{Value: make(json.RawMessage, size)} }
+	first, again, other, small := answer(large), answer(large), answer(large+1), answer(large-1)
+	shorten(first, "")
+	shorten(again, first.Digest)
+	shorten(other, first.Digest)
+	shorten(small, "")
+	assert.Len(t, first.Value, large)
+	assert.Equal(t, &wire.Answer{Digest: first.Digest, Unchanged: true}, again)
+	assert.Len(t, other.Value, large+1)
+	assert.Equal(t, answer(large-1), small)
+}

@@ -1,0 +1,206 @@
+package nodeagent
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"runtime"
+	"sync"
+)
+
+// stateFile stores which manager leads, so that a replaced manager is still refused after the agent restarts. It has two slots of the same
+// size, written in turn: if a write is interrupted, the other slot is intact. All of its space is allocated when it is created, because a
+// full disk must not prevent the repair of a node.
+//
+// A slot is a line of JSON, padded with spaces, and its checksum in hexadecimal.
+type stateFile struct {
+	path string
+	mu   sync.Mutex
+	// file is nil if nothing is stored.
+	file *os.File
+	slot slot
+}
+
+// slot is the content of the file's newer slot.
+type slot struct {
+	// Format is the version of the file. Write grows by one with each write.
+	Format int    `json:"format"`
+	Write  uint64 `json:"write"`
+	Node   string `json:"node"`
+	leader
+}
+
+const (
+	stateFormat  = 1
+	slotSize     = 2 << 10
+	checksumSize = 10 // a space, eight digits, a newline
+)
+
+// StateError means that the file cannot be used.
+type StateError struct {
+	Path string
+	Err  error
+}
+
+func (e *StateError) Error() string { return fmt.Sprintf("agent state %s: %v", e.Path, e.Err) }
+func (e *StateError) Unwrap() error { return e.Err }
+
+func stateError(path string, err error) error {
+	var same *fs.PathError
+	if errors.As(err, &same) && same.Path == path {
+		err = same.Err // the path is in StateError already
+	}
+	return &StateError{path, err}
+}
+
+// Reasons why a state file cannot be used.
+var (
+	ErrStateInUse  = errors.New("another agent has it open: there can be only one for each node")
+	errUnreadable  = errors.New("it is damaged, or no agent has written it; remove it if no manager that was replaced can still be running")
+	errStateNewer  = errors.New("a newer release has written it")
+	errStateTooBig = errors.New("the names are too long")
+)
+
+// openState opens the file of a node's agent, and creates it if there is none. With an empty path nothing is stored.
+func openState(path, node string) (*stateFile, error) {
+	s := &stateFile{path: path, slot: slot{Format: stateFormat, Node: node}}
+	if path == "" {
+		return s, nil
+	}
+	file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
+	if err != nil {
+		return nil, stateError(path, err)
+	}
+	s.file = file
+	if err := s.open(); err != nil {
+		_ = file.Close()
+		return nil, stateError(path, err)
+	}
+	return s, nil
+}
+
+func (s *stateFile) open() error {
+	if err := lock(s.file); err != nil {
+		return err
+	}
+	text, err := io.ReadAll(io.LimitReader(s.file, 2*slotSize))
+	if err != nil {
+		return err
+	}
+	if len(bytes.Trim(text, "\x00")) == 0 { // new, or the power failed while it was created
+		for range 2 {
+			if err := s.put(s.slot.leader); err != nil {
+				return err
+			}
+		}
+		return syncDirectory(filepath.Dir(s.path))
+	}
+	found := false
+	for i := range 2 {
+		read, ok, err := readSlot(text[min(len(text), i*slotSize):min(len(text), (i+1)*slotSize)])
+		if err != nil {
+			return err
+		}
+		if ok && (!found || read.Write > s.slot.Write) {
+			if read.Node != s.slot.Node {
+				return fmt.Errorf("it belongs to the agent of %s", read.Node)
+			}
+			s.slot, found = read, true
+		}
+	}
+	if !found {
+		return errUnreadable
+	}
+	return nil
+}
+
+// readSlot returns the content of a slot. ok is false if the slot is damaged or incomplete.
+func readSlot(text []byte) (read slot, ok bool, err error) {
+	if len(text) != slotSize {
+		return read, false, nil
+	}
+	content := text[:slotSize-checksumSize]
+	whole := string(text[slotSize-checksumSize:]) == checksum(content) && json.Unmarshal(content, &read) == nil
+	if !whole {
+		return read, false, nil
+	}
+	if read.Format > stateFormat {
+		return read, false, errStateNewer
+	}
+	return read, true, nil
+}
+
+func checksum(content []byte) string {
+	return fmt.Sprintf(" %08x\n", crc32.Checksum(content, crc32.MakeTable(crc32.Castagnoli)))
+}
+
+// keep stores the leader, and returns once it is on disk.
+func (s *stateFile) keep(l leader) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.slot.leader == l {
+		return nil
+	}
+	if s.file == nil {
+		s.slot.leader = l
+		return nil
+	}
+	if err := s.put(l); err != nil {
+		return stateError(s.path, err)
+	}
+	return nil
+}
+
+// put overwrites the older slot.
+func (s *stateFile) put(l leader) error {
+	next := s.slot
+	next.Write++
+	next.leader = l
+	text, err := json.Marshal(next)
+	if err != nil {
+		return err
+	}
+	if len(text) > slotSize-checksumSize {
+		return errStateTooBig
+	}
+	text = append(text, bytes.Repeat([]byte(" "), slotSize-checksumSize-len(text))...)
+	text = append(text, checksum(text)...)
+	if _, err := s.file.WriteAt(text, int64(next.Write%2)*slotSize); err != nil {
+		return err
+	}
+	if err := s.file.Sync(); err != nil {
+		return err
+	}
+	s.slot = next
+	return nil
+}
+
+// close closes the file, so that the next agent can open it.
+func (s *stateFile) close() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.file == nil {
+		return nil
+	}
+	file := s.file
+	s.file = nil
+	return file.Close()
+}
+
+// syncDirectory makes sure that a new file still exists after a power failure.
+func syncDirectory(dir string) error {
+	if runtime.GOOS == "windows" {
+		return nil // not possible there, and not needed
+	}
+	opened, err := os.Open(dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(opened.Sync(), opened.Close())
+}

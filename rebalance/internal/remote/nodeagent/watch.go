@@ -1,0 +1,39 @@
+package nodeagent
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
+)
+
+// newWatch returns a monitor for the nodes that this one replicates from, which only works while no manager leads. If such a node freezes
+// or loses its network, its connections would otherwise look alive for minutes.
+func (h *Host) newWatch() *health.Monitor {
+	return health.New(health.Options{
+		Nodes: func() []string {
+			if now := h.server.Load(); now == nil || now.Led() {
+				return nil
+			}
+			return append(slices.Sorted(maps.Keys(h.fleet.Heard())), h.Node)
+		},
+		Buckets: func(string) []string { return nil },
+		Heard:   func() map[string]time.Time { return h.fleet.Heard() },
+		Connect: health.Connector(h.nodes.find, frozen), Frozen: frozen, Silent: silent, Changed: h.nodeChanged, Log: h.Log,
+	})
+}
+
+func silent(n health.Node) error { return fmt.Errorf("node %s is silent (%s)", n.Name, n.Problem) }
+
+func (h *Host) nodeChanged(is health.Change) {
+	switch {
+	case is.After.Gone():
+		h.fleet.Silent(is.After.Name, silent(is.After))
+	case is.Before.State == cluster.NodeDown:
+		h.connections.Returned(is.After.Name)
+		h.fleet.Returned(is.After.Name)
+	}
+}
