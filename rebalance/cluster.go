@@ -5,19 +5,15 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
-	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
-	"github.com/shearpin/shearpin/rebalance/internal/bucketagent"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/compaction"
-	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/inspect"
@@ -28,9 +24,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
-	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
-	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -76,7 +70,7 @@ type Cluster struct {
 	planner     *planner.Planner
 	janitor     *janitor.Janitor
 	control     *orchestrator.Control
-	view        *inspect.View
+	inspector   *inspect.Inspector
 
 	throttle atomic.Pointer[Throttle]
 	settings atomic.Pointer[settings.Live]
@@ -110,173 +104,6 @@ func Open(ctx context.Context, config Config) (*Cluster, error) {
 		return nil, errors.Join(err, c.system.Close(ctx), c.closeStore())
 	}
 	return c.start(ctx)
-}
-
-// network returns the Dial and Replicate options with which agents reach their nodes. Tests have their own.
-type network func(c *Cluster) bucketagent.Options
-
-// sockets is the real network.
-func (c *Cluster) sockets() bucketagent.Options {
-	c.health.Connect = func(ctx context.Context, node string) (health.Connection, error) {
-		return c.fleet.Listen(c.limits.Frozen)(ctx, node)
-	}
-	return bucketagent.Options{
-		Dial: c.connections.Dial(func(node string) (func() kv.Endpoint, bool) {
-			endpoint, ok := c.members.EndpointSource(node)
-			return func() kv.Endpoint {
-				now := endpoint()
-				now.Dial = c.health.Listen(node, now.Dial)
-				return now
-			}, ok
-		}, c.logs.Logger),
-		Replicate: func(bucket, node string, s bucketagent.Settings) (child supervisor.ChildSpec, manager bucketagent.Replications, err error) {
-			child, err = dcp.Child("replications", dcp.Options{
-				Bucket: bucket, Consumer: node, Endpoints: c.members.Endpoint, Limits: s.Limits.Replication,
-				Connections: s.Connections, Log: c.logs.Logger, Events: c.replicationEvents,
-				SupervisorEvents: c.supervisorEvents, Metrics: c.config.Metrics,
-			}, func(m *dcp.Manager) { manager = m })
-			return child, manager, err
-		},
-	}
-}
-
-// newCluster creates the parts and gives each what it uses.
-func newCluster(config Config, documents *store.Buckets, connect network) *Cluster {
-	c := &Cluster{
-		config: &config, limits: &config.Limits, logs: logs.Logs{Logger: config.Log}, store: config.Store,
-		system:            actors.NewSystem(actors.Options{Logger: config.Log}),
-		events:            actors.NewBus[Event](),
-		replicationEvents: actors.NewBus[dcp.Event](),
-		supervisorEvents:  actors.NewBus[supervisor.Event](),
-		nodesReturned:     actors.NewBus[nodes.NodeReturned](),
-		nodesChanged:      actors.NewBus[NodeChanged](),
-		members:           catalog.NewMembers(config),
-		connections:       new(engineconn.Connections),
-	}
-	c.followSecrets()
-	c.settings.Store(settings.Of(&config))
-	c.throttle.Store(&config.Throttle)
-	c.health = health.New(health.Options{
-		Nodes:   func() []string { return settings.NamesOf(c.members.All()) },
-		Buckets: func(node string) []string { return c.fleet.Buckets(node) }, Heard: func() map[string]time.Time { return c.fleet.Heard() },
-		Frozen: c.limits.Frozen, Log: config.Log,
-		Silent: func(is health.Node) error { return nodes.DownError(nodes.NodeStatus(is), nil) }, Changed: c.nodeChanged,
-	})
-	c.nodes = c.newNodes(documents, connect(c))
-	c.maintenance = catalog.KeepMaintenance(c.store)
-	c.publisher = publish.New(publish.Options{
-		System: c.system, Buckets: documents, Nodes: c.members.ClientNodes, Guard: c.nodes.Guard.ForPublisher(), Generation: c.nodes.Age.Generation.Load,
-		Turns: c.nodes.Turns, Send: c.nodes.Guard.SendFor(nodes.Publish), Limit: config.Limits.Query, TLS: settings.Encrypted(&config), Log: config.Log,
-	})
-	c.buckets = &catalog.Buckets{Buckets: documents, Events: c.events, Publisher: c.publisher}
-	c.planner = &planner.Planner{Members: c.members, Buckets: c.buckets, Agents: c.nodes.Agents, Nodes: &planner.Surveyor{Send: c.nodes.Guard.SendFor(nodes.Survey), Creator: c.nodes.Creator, Health: c.health, Settings: &c.settings}, Seed: config.Seed, Logs: c.logs}
-	snapshot := orchestrator.NewSnapshot()
-	c.janitor = janitor.New(&janitor.Parts{
-		Nodes: c.nodes, Buckets: c.buckets, Publisher: c.publisher, Events: c.events, Ended: snapshot.JanitorEnded,
-	})
-	c.compactor = c.newCompactor(documents)
-	c.control = orchestrator.New(&orchestrator.Parts{
-		Parts: rebalancer.Parts{
-			Nodes: c.nodes, Buckets: c.buckets, Planner: c.planner, Janitor: c.janitor,
-			Compactor: c.compactor, Events: c.events, ReplicationEvents: c.replicationEvents, NodesChanged: c.nodesChanged,
-			Throttle: &c.throttle, Settings: &c.settings,
-		},
-		Publisher: c.publisher, Maintenance: c.maintenance, AutoFailoverSettings: catalog.KeepAutoFailover(c.store),
-		NodesReturned: c.nodesReturned, Snapshot: snapshot, Resumes: c.members.AllWithAgents, Seed: config.Seed,
-	})
-	c.view = inspect.New(c.control, config.EventLog)
-	return c
-}
-
-// followSecrets takes the credentials out of the configuration, and lets [Cluster.Reconfigure] replace certificates.
-func (c *Cluster) followSecrets() {
-	c.config.Credentials = kv.Credentials{}
-	if settings.Encrypted(c.config) {
-		c.encryption.Store(new(settings.Encryption(c.config)))
-		c.config.TLS, c.config.TLSSource = nil, func() (*tls.Config, error) { return (*c.encryption.Load())() }
-	}
-	if c.config.Peers != nil {
-		c.peers.Store(new(c.config.Peers))
-		c.config.Peers = func() (*tls.Config, error) { return (*c.peers.Load())() }
-	}
-}
-
-// newNodes sets up how nodes are reached, and the checks whether they may be touched.
-func (c *Cluster) newNodes(documents *store.Buckets, network bucketagent.Options) *nodes.Nodes {
-	local := c.newAgents(network)
-	c.leadership = &nodes.Leadership{Logs: logs.Logs{Logger: c.config.Log}, Buckets: documents, Manager: nodes.RandomHex(8), Supersede: c.config.Supersede}
-	c.fleet = &nodes.Fleets{Members: c.members, Local: local, Remote: c.newRemote(documents, local)}
-	c.members.Changed = c.fleet.Remote.Told
-	c.commands = &nodes.Commands{
-		Members: c.members, Call: c.fleet.Remote.Call, While: c.health.While,
-		Directly: enginecmd.NewEngines(network.Dial, func(node string) string {
-			at, _ := c.members.Endpoint(node)
-			return at.Addr
-		}),
-	}
-	return nodes.New(&nodes.Nodes{
-		System: c.system, Members: c.members, Buckets: documents, Store: c.store, Name: c.config.Name, Fleet: c.fleet, Leadership: c.leadership,
-		Health: c.health, Line: c.commands.Line, HangUp: c.commands.Directly.Forget, Turns: new(enginecmd.Turns), Limits: c.limits, Logs: c.logs,
-	}, c.commands.Send)
-}
-
-// newAgents returns the agents in this process, for nodes that have none of their own.
-func (c *Cluster) newAgents(network bucketagent.Options) *bucketagent.Fleet {
-	return bucketagent.New(bucketagent.Options{
-		System: c.system, Dial: network.Dial, Replicate: network.Replicate, Settings: bucketagent.Settings{
-			Connections: c.config.Connections,
-			// A move's own watchdog gives a better error, so it has to fire first.
-			Limits: bucketagent.Limits{
-				State: c.config.Limits.Move.State + c.config.Limits.Grace, Query: c.config.Limits.Query, Grace: c.config.Limits.Grace,
-				Replication: c.config.Limits.Replication,
-			},
-		},
-		Log: c.config.Log, SupervisorEvents: c.supervisorEvents, StateSet: c.stateSet,
-	})
-}
-
-// newRemote returns the connections to the nodes' own agents. local has the limits for both.
-func (c *Cluster) newRemote(documents *store.Buckets, local *bucketagent.Fleet) *remote.Fleet {
-	var until func() time.Time
-	if leased, ok := c.store.(store.Leased); ok {
-		until = leased.Until
-	}
-	return remote.New(remote.Options{
-		System: c.system, Peer: c.members.AgentOf, Name: c.members.OwnName, TLS: c.config.Peers, Dial: c.config.Dial,
-		Cluster: func() string { return c.nodes.Engines.Identity.Load().UUID }, Term: c.leadership.Now, Manager: c.leadership.Manager,
-		Until:  until,
-		Former: func(node string) []string { return c.nodes.Engines.Former(node) }, Directory: c.members.Directory,
-		Serves: func(ctx context.Context, bucket, node string) (bool, error) {
-			doc, err := documents.Get(ctx, bucket)
-			if errors.Is(err, store.ErrNotFound) {
-				err = nil
-			}
-			return slices.Contains(doc.Servers, node), err
-		},
-		Start: wire.Start{
-			Connections: c.config.Connections, State: local.Limits.State, Query: local.Limits.Query, Grace: local.Limits.Grace,
-			Replication: local.Limits.Replication,
-		},
-		Limit: local.Limit, Errors: &catalog.PeerErrors, Public: nodes.Refusal,
-		Events: c.replicationEvents, SupervisorEvents: c.supervisorEvents, StateSet: c.stateSet,
-		Changed: c.agentChanged, Log: c.config.Log,
-	})
-}
-
-func (c *Cluster) newCompactor(documents *store.Buckets) *compaction.Compactor {
-	return compaction.New(compaction.Options{
-		System: c.system, Buckets: documents, Send: c.nodes.Guard.SendFor(nodes.Compact), Limit: c.config.Limits.Query, Log: c.config.Log,
-		Default: func() (disabled bool, threshold, perNode int) {
-			now := c.settings.Load().Compaction
-			return now.Disabled || c.maintenance.On(), now.Threshold, now.PerNode
-		},
-		Settings: c.nodes.Creator.Compaction,
-		Compacted: func(r compaction.Result) {
-			c.events.Publish(FilesCompacted{
-				Bucket: r.Bucket, Node: r.Node, Files: r.Files, Failed: r.Failed, Before: r.Before, After: r.After, At: time.Now(),
-			})
-		},
-	})
 }
 
 func (c *Cluster) stateSet(bucket, node string, s agentcmd.CopyState) {
@@ -334,7 +161,7 @@ func (c *Cluster) tree() supervisor.Spec {
 				Children: append(c.publisher.Children(),
 					c.compactor.Child(),
 					worker(planner.OutlookName, func() actors.Process {
-						return &planner.OutlookProcess{Outlook: c.view.Outlook, Planner: c.planner, Log: c.logs.Part("planner")}
+						return &planner.OutlookProcess{Outlook: c.inspector.Outlook, Planner: c.planner, Log: c.logs.Part("planner")}
 					}),
 					worker(nodes.WatcherName, func() actors.Process {
 						return c.nodes.Watcher(c.publisher, c.maintenance, c.returned, c.nodesReturned)
@@ -378,7 +205,7 @@ func (c *Cluster) start(ctx context.Context) (*Cluster, error) {
 		err = c.nodes.ResumeErasures(ctx)
 	}
 	if err == nil {
-		err = c.view.Observe(ctx)
+		err = c.inspector.Observe(ctx)
 	}
 	if err == nil {
 		err = c.measure(ctx)
@@ -419,7 +246,7 @@ func (c *Cluster) measure(ctx context.Context) error {
 	if err := registerer.Register(collector); err != nil {
 		return fmt.Errorf("rebalance: Config.Metrics: %w", err)
 	}
-	if err := registerer.Register(c.view.Meter); err != nil {
+	if err := registerer.Register(c.inspector.Meter); err != nil {
 		registerer.Unregister(collector)
 		return fmt.Errorf("rebalance: Config.Metrics: %w", err)
 	}
@@ -430,7 +257,7 @@ func (c *Cluster) measure(ctx context.Context) error {
 func (c *Cluster) unmeasure() {
 	if c.processes != nil {
 		c.config.Metrics.Unregister(c.processes)
-		c.config.Metrics.Unregister(c.view.Meter)
+		c.config.Metrics.Unregister(c.inspector.Meter)
 	}
 }
 

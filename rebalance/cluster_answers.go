@@ -9,7 +9,7 @@ import (
 // asked for their copies; one that does not answer within 3 seconds is named in the result. It fails with a *[NoSuchVBucketError], or
 // with an error that wraps store.ErrNotFound if there is no such bucket. To find the vbucket of a document, use vbmap.VBucketOf.
 func (c *Cluster) Explain(ctx context.Context, bucket string, vb uint16) (*Explanation, error) {
-	explanation, err := c.view.Explain(ctx, bucket, vb)
+	explanation, err := c.inspector.Explain(ctx, bucket, vb)
 	return explanation, c.closedError(err)
 }
 
@@ -25,7 +25,7 @@ func (c *Cluster) AwaitNode(ctx context.Context, name string) error {
 // statistics per node each time that it checks. Replicas that could not be compared are listed as differences. It fails with an error
 // that wraps store.ErrNotFound if there is no such bucket, and with a *[NoSuchVBucketError].
 func (c *Cluster) VerifyReplicas(ctx context.Context, bucket string, request VerifyRequest) (*VerifyReport, error) {
-	report, err := c.view.VerifyReplicas(ctx, bucket, request)
+	report, err := c.inspector.VerifyReplicas(ctx, bucket, request)
 	return report, c.closedError(err)
 }
 
@@ -50,18 +50,18 @@ func (c *Cluster) Status(ctx context.Context) (Status, error) {
 	if !c.root.Alive() {
 		return Status{}, ErrClosed
 	}
-	status, err := c.view.Status(ctx)
+	status, err := c.inspector.Status(ctx)
 	return status, c.closedError(err)
 }
 
 // NodeStatuses returns the status of all known nodes, in the order in which they were added. It never waits.
-func (c *Cluster) NodeStatuses() []NodeStatus { return c.view.NodeStatuses() }
+func (c *Cluster) NodeStatuses() []NodeStatus { return c.nodes.NodeStatuses() }
 
 // EventLog returns the events after number sinceSeq, oldest first; 0 means from the beginning. Events that are no longer
 // kept are missing, which shows in the number of the first one. It fails only if ctx ends, and also works after the cluster
 // was closed.
 func (c *Cluster) EventLog(ctx context.Context, sinceSeq uint64) ([]LoggedEvent, error) {
-	events, _ := c.view.Log.Since(sinceSeq)
+	events, _ := c.inspector.Log.Since(sinceSeq)
 	return events, context.Cause(ctx)
 }
 
@@ -69,5 +69,5 @@ func (c *Cluster) EventLog(ctx context.Context, sinceSeq uint64) ([]LoggedEvent,
 // closed. A reader that falls behind by no more than Config.EventLog loses nothing; one that falls further behind sees a
 // gap in the numbers.
 func (c *Cluster) FollowEventLog(ctx context.Context, sinceSeq uint64) iter.Seq[LoggedEvent] {
-	return c.view.Log.Follow(ctx, c.root, sinceSeq)
+	return c.inspector.Log.Follow(ctx, c.root, sinceSeq)
 }

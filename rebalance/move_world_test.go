@@ -93,7 +93,7 @@ func (w *moveWorld) startMove(wanted vbmap.Chain) (ended chan movesEnd) {
 	doc, err := env.buckets.Get(ctx, "orders")
 	require.NoError(w.t, err)
 	ended = make(chan movesEnd, 1)
-	mover, err := rebalancer.MoveOnly(&env.control.Parts.Parts, doc, agentcmd.Token{Epoch: epoch, Owner: "rebalance r1"}, func(leftovers []string, err error) {
+	mover, err := rebalancer.MoveOnly(env.control.Rebalances, doc, agentcmd.Token{Epoch: epoch, Owner: "rebalance r1"}, func(leftovers []string, err error) {
 		ended <- movesEnd{leftovers, err}
 	})
 	require.NoError(w.t, err)

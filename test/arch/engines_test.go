@@ -36,8 +36,8 @@ var askedBy = map[string][]string{
 	"Eraser.Check":    {"rebalance/internal/nodes/guard.go", "rebalance/internal/nodes/store_age.go"},
 	"Engines.Said":    {"rebalance/internal/orchestrator/node_edit.go"},
 	"nodes.Adopt":     {"rebalance/internal/orchestrator/adopt.go"},
-	"nodes.Publish":   {"rebalance/cluster.go"},
-	"commands.Send":   {"rebalance/cluster.go"},
+	"nodes.Publish":   {"rebalance/cluster_parts.go"},
+	"commands.Send":   {"rebalance/cluster_parts.go"},
 }
 
 func TestOnlyTheGateDecidesWhetherANodeMayBeTouched(t *testing.T) {

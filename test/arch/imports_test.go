@@ -1,6 +1,8 @@
 package arch
 
 import (
+	"go/ast"
+	"go/types"
 	"slices"
 	"strings"
 	"testing"
@@ -95,4 +97,23 @@ func TestOnlyOneFileTouchesProtoActor(t *testing.T) {
 		}
 	}
 	assert.Equal(t, []string{"actors/system.go"}, users)
+}
+
+// A struct that embeds a part of the manager from another package hands all of that part's fields and methods to its own users.
+func TestNoPackageEmbedsAnother(t *testing.T) {
+	for _, s := range goFiles(t) {
+		if s.test || !within(s.dir, "rebalance/internal") {
+			continue
+		}
+		ast.Inspect(s.ast, func(n ast.Node) bool {
+			if n, ok := n.(*ast.StructType); ok {
+				for _, field := range n.Fields.List {
+					from, _, foreign := strings.Cut(strings.TrimPrefix(types.ExprString(field.Type), "*"), ".")
+					embeds := field.Names == nil && foreign && layer("rebalance/internal/"+from) >= layer("rebalance/internal/nodes")
+					assert.Falsef(t, embeds, "%s: name the parts of package %s that are used", s.at(field), from)
+				}
+			}
+			return true
+		})
+	}
 }

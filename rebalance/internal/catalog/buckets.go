@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -100,3 +101,12 @@ func Needs(doc store.BucketDoc, node string) bool {
 
 // RecordLimit bounds each access to the store. A store that hangs must not hold up the outcome forever.
 const RecordLimit = 5 * time.Second
+
+// InMaps returns those of the nodes that a map names. A failed-over node is among them if it could not be replaced for all vbuckets.
+func InMaps(docs []store.BucketDoc, nodes []string) []string {
+	var all []string
+	for _, doc := range docs {
+		all = lists.Union(all, doc.Map.Nodes())
+	}
+	return lists.Intersect(nodes, all)
+}

@@ -12,10 +12,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
-	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
@@ -28,8 +26,8 @@ import (
 const explainLimit = 3 * time.Second
 
 // Explain implements Cluster.Explain.
-func (v *View) Explain(ctx context.Context, bucket string, vb uint16) (*cluster.Explanation, error) {
-	doc, err := v.Buckets.Get(ctx, bucket)
+func (in *Inspector) Explain(ctx context.Context, bucket string, vb uint16) (*cluster.Explanation, error) {
+	doc, err := in.Buckets.Get(ctx, bucket)
 	if err != nil {
 		return nil, err
 	}
@@ -37,28 +35,28 @@ func (v *View) Explain(ctx context.Context, bucket string, vb uint16) (*cluster.
 		return nil, &cluster.NoSuchVBucketError{Bucket: bucket, VB: vb, VBuckets: len(doc.Map)}
 	}
 	// Nodes that were failed over may have the only data.
-	names := lists.Union(doc.Map[vb].Members(), targetOf(doc, vb).Members(), doc.Servers, settings.NamesOf(v.Members.FailedOver()))
-	answers, silent := engineconn.Each(names, func(node string) (cluster.ExplainedCopy, error) { return v.ask(ctx, bucket, node, vb) })
+	names := lists.Union(doc.Map[vb].Members(), targetOf(doc, vb).Members(), doc.Servers, settings.NamesOf(in.Members.FailedOver()))
+	answers, silent := engineconn.Each(names, func(node string) (cluster.ExplainedCopy, error) { return in.ask(ctx, bucket, node, vb) })
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
-	if doc, err = v.Buckets.Get(ctx, bucket); err != nil { // the vbucket may have moved meanwhile
+	if doc, err = in.Buckets.Get(ctx, bucket); err != nil { // the vbucket may have moved meanwhile
 		return nil, err
 	}
-	active, failedOver := v.Members.ByMembership()
+	active, failedOver := in.Members.ByMembership()
 	is := vbucketFacts{
 		doc: doc, vb: vb, active: settings.NamesOf(active), failedOver: settings.NamesOf(failedOver),
-		hold: v.Guard.Problem(nodes.Change, bucket, ""), manager: v.Snapshot.Look(), maintenance: v.Maintenance.On(),
+		hold: in.Guard.Problem(nodes.Change, bucket, ""), manager: in.Snapshot(), maintenance: in.Maintenance.On(),
 	}
-	docs, err := v.Buckets.List(ctx)
+	docs, err := in.Buckets.List(ctx)
 	if err != nil {
 		return nil, err
 	}
 	is.unsafe = func(nodes []string) bool {
-		unsafe, err := janitor.LossesWithout(docs, nodes, is.failedOver, v.Janitor.Failovers.AsSeenLast(ctx))
+		unsafe, err := in.FailoverLosses(ctx, docs, nodes)
 		return err != nil || unsafe != nil
 	}
-	if reports, err := v.Reports(ctx); err == nil { // including reports from before the manager started
+	if reports, err := in.Orchestrator.Reports(ctx); err == nil { // including reports from before the manager started
 		is.manager.Reports = reports
 	}
 	for _, node := range names {
@@ -66,7 +64,7 @@ func (v *View) Explain(ctx context.Context, bucket string, vb uint16) (*cluster.
 			is.copies = append(is.copies, c)
 		} else {
 			c := cluster.ExplainedCopy{Node: node, Error: causeText(silent[node])}
-			if is := v.Health.Node(node); is.State == cluster.NodeDown {
+			if is := in.Health.Node(node); is.State == cluster.NodeDown {
 				c.DownSince = is.Since
 			}
 			is.copies = append(is.copies, c)
@@ -77,9 +75,9 @@ func (v *View) Explain(ctx context.Context, bucket string, vb uint16) (*cluster.
 
 // ask asks a node for its copy, and the node's agent for the stream. It uses a separate connection to the node, so that it does
 // not have to wait for anything else.
-func (v *View) ask(ctx context.Context, bucket, node string, vb uint16) (cluster.ExplainedCopy, error) {
+func (in *Inspector) ask(ctx context.Context, bucket, node string, vb uint16) (cluster.ExplainedCopy, error) {
 	is := cluster.ExplainedCopy{Node: node}
-	said, err := enginecmd.Ask(ctx, v.Guard.SendFor(nodes.Look), explainLimit, node, bucket, enginecmd.ReadCopy{VB: vb})
+	said, err := enginecmd.Ask(ctx, in.Engines, explainLimit, node, bucket, enginecmd.ReadCopy{VB: vb})
 	is.State, is.Seqno, is.Persisted = said.State.String(), said.High, said.Persisted
 	for _, entry := range said.History {
 		is.History = append(is.History, cluster.HistoryBranch{UUID: fmt.Sprintf("%x", entry.UUID), Seqno: entry.Seqno})
@@ -87,11 +85,10 @@ func (v *View) ask(ctx context.Context, bucket, node string, vb uint16) (cluster
 	if engineconn.WithoutBucket(err) {
 		return is, errNoBucketThere
 	}
-	if err != nil || v.Agents.Fleet.Agent(bucket, node) == nil {
+	if err != nil {
 		return is, err
 	}
-	value, err := v.Agents.Ask(ctx, explainLimit, bucket, node, agentcmd.ReadReplication{VB: vb})
-	if stream, ok := value.(agentcmd.Replication); ok && err == nil && stream.Producer+stream.Wanted != "" {
+	if stream, err := in.Agents.Replication(ctx, explainLimit, bucket, node, vb); err == nil && stream.Producer+stream.Wanted != "" {
 		is.Stream = &cluster.ExplainedStream{From: stream.Wanted, Live: stream.Producer != "", Problem: stream.Problem, RetryAt: stream.RetryAt}
 		if is.Stream.Live {
 			is.Stream.From = stream.Producer

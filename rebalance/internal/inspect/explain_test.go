@@ -6,7 +6,6 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -25,10 +24,7 @@ func factsOf() *vbucketFacts {
 		},
 		active: []string{"n0", "n 1"}, manager: orchestrator.View{State: cluster.Idle, Repairs: map[string]orchestrator.Repair{}},
 	}
-	f.unsafe = func(nodes []string) bool {
-		unsafe, _ := janitor.LossesWithout([]store.BucketDoc{f.doc}, nodes, f.failedOver, func(store.BucketDoc, []string) ([]cluster.PossibleLoss, error) { return nil, nil })
-		return unsafe != nil
-	}
+	f.unsafe = func(nodes []string) bool { return withoutCopies([]store.BucketDoc{f.doc}, nodes) != nil }
 	return f
 }
 

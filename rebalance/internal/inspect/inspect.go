@@ -1,30 +1,98 @@
-// Package inspect shows the state of a cluster, and changes nothing.
+// Package inspect shows the state of a cluster: status, explanations, metrics and the event log. It is given no means to change anything.
 package inspect
 
 import (
 	"context"
+	"time"
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
+	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// View shows a cluster.
-type View struct {
-	*orchestrator.Control
+// Parts are the sources that an [Inspector] reads.
+type Parts struct {
+	System            *actors.System
+	Events            *actors.Bus[cluster.Event]
+	ReplicationEvents *actors.Bus[dcp.Event]
+
+	Members interface {
+		Read(ctx context.Context) (doc *catalog.ClusterDocument, revision uint64, err error)
+		Get(name string) (cluster.Node, bool)
+		ByMembership() (active, failedOver []cluster.Node)
+		Active() []cluster.Node
+		FailedOver() []cluster.Node
+		TargetNodes(keep []string) ([]cluster.Node, error)
+	}
+	Buckets interface {
+		Get(ctx context.Context, bucket string) (store.BucketDoc, error)
+		List(ctx context.Context) ([]store.BucketDoc, error)
+	}
+	Maintenance Maintenance
+	// BucketConfig returns the stored settings of a bucket.
+	BucketConfig func(ctx context.Context, bucket string) (nodes.TakenConfig, error)
+
+	Agents interface {
+		Query(ctx context.Context, bucket string, nodes []string) (map[string]agentcmd.Copies, error)
+		Replication(ctx context.Context, limit time.Duration, bucket, node string, vb uint16) (agentcmd.Replication, error)
+	}
+	Guard interface {
+		Problem(p nodes.Purpose, bucket, node string) error
+	}
+	Health interface {
+		Node(name string) health.Node
+	}
+	// Engines is only used for queries.
+	Engines      enginecmd.Send
+	Access       func(node string, certificate bool) (engine.Access, bool)
+	Identity     func() cluster.ClusterIdentity
+	NodeStatuses func() []cluster.NodeStatus
+	// Erasures are the flushes and deletions that some nodes have yet to carry out.
+	Erasures func() []store.Erasure
+
+	Orchestrator interface {
+		AutoFailover() cluster.AutoFailover
+		LimitsOf(doc store.BucketDoc) []string
+		Reports(ctx context.Context) ([]cluster.Report, error)
+	}
+	Snapshot func() orchestrator.View
+	// Contested are the members whose standalone buckets can't be taken over.
+	Contested func() []cluster.ContestedMember
+	// Losses are changes that may be missing already. FailoverLosses are those that a failover would give up.
+	Losses         func(ctx context.Context, doc store.BucketDoc) ([]cluster.PossibleLoss, error)
+	FailoverLosses func(ctx context.Context, docs []store.BucketDoc, nodes []string) (*cluster.UnsafeFailover, error)
+}
+
+// Maintenance reports the current maintenance window.
+type Maintenance interface {
+	Now() *cluster.Maintenance
+	On() bool
+}
+
+// Inspector shows a cluster.
+type Inspector struct {
+	Parts
 	Outlook *planner.Outlook
 	Meter   *meter
 	Log     *eventLog
 }
 
-// New returns the view of a cluster. Its log keeps the last events, up to the given number.
-func New(c *orchestrator.Control, events int) *View {
-	v := &View{Control: c, Outlook: planner.NewOutlook(c.System), Log: newEventLog(events)}
-	v.Meter = newMeter(c.Snapshot.Look, c.Maintenance, func() *cluster.AutoFailoverDecision { return c.AutoFailover().Decision },
-		v.NodeStatuses, c.Members.FailedOver)
-	return v
+// New returns an inspector whose log keeps the last events, up to the given number.
+func New(p Parts, events int) *Inspector {
+	decision := func() *cluster.AutoFailoverDecision { return p.Orchestrator.AutoFailover().Decision }
+	return &Inspector{
+		Parts: p, Outlook: planner.NewOutlook(p.System), Log: newEventLog(events),
+		Meter: newMeter(p.Snapshot, p.Maintenance, decision, p.NodeStatuses, p.Members.FailedOver),
+	}
 }
 
 // observer keeps the event log and the metrics subscribed as long as it runs. It gets no messages: events are recorded right when
@@ -32,21 +100,21 @@ func New(c *orchestrator.Control, events int) *View {
 type observer struct{ actors.Base }
 
 // Observe starts to record the cluster's events.
-func (v *View) Observe(ctx context.Context) error {
-	pid, err := v.System.Start(ctx, &observer{}, actors.WithKind("observer"))
+func (in *Inspector) Observe(ctx context.Context) error {
+	pid, err := in.System.Start(ctx, &observer{}, actors.WithKind("observer"))
 	if err != nil {
 		return err
 	}
-	v.Events.Forward(pid, func(event cluster.Event) any {
+	in.Events.Forward(pid, func(event cluster.Event) any {
 		for _, entry := range logged(event) {
-			v.Log.add(entry)
+			in.Log.add(entry)
 		}
-		v.Meter.event(event)
+		in.Meter.event(event)
 		return nil
 	})
-	v.ReplicationEvents.Forward(pid, func(event dcp.Event) any {
+	in.ReplicationEvents.Forward(pid, func(event dcp.Event) any {
 		for _, entry := range loggedReplication(event) {
-			v.Log.add(entry)
+			in.Log.add(entry)
 		}
 		return nil
 	})

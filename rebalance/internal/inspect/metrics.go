@@ -8,7 +8,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/progress"
@@ -75,7 +74,7 @@ var (
 // meter collects the metrics of a cluster. Its methods may be called from any goroutine.
 type meter struct {
 	look        func() orchestrator.View
-	maintenance *catalog.Maintenances
+	maintenance Maintenance
 	decided     func() *cluster.AutoFailoverDecision
 	nodes       func() []cluster.NodeStatus
 	failedOver  func() []cluster.Node
@@ -92,7 +91,7 @@ type meter struct {
 }
 
 func newMeter(
-	look func() orchestrator.View, m *catalog.Maintenances, decided func() *cluster.AutoFailoverDecision, nodes func() []cluster.NodeStatus,
+	look func() orchestrator.View, m Maintenance, decided func() *cluster.AutoFailoverDecision, nodes func() []cluster.NodeStatus,
 	failedOver func() []cluster.Node,
 ) *meter {
 	return &meter{

@@ -17,10 +17,10 @@ import (
 )
 
 // Status implements Cluster.Status.
-func (v *View) Status(ctx context.Context) (cluster.Status, error) {
-	now := v.Snapshot.Look()
-	status := cluster.Status{Maintenance: v.Maintenance.Now(), State: now.State, Cluster: v.Engines.Identity.Load().ClusterIdentity, Buckets: []cluster.BucketStatus{}}
-	if auto := v.AutoFailover(); auto.Mode != cluster.AutoFailoverOff {
+func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
+	now := in.Snapshot()
+	status := cluster.Status{Maintenance: in.Maintenance.Now(), State: now.State, Cluster: in.Identity(), Buckets: []cluster.BucketStatus{}}
+	if auto := in.Orchestrator.AutoFailover(); auto.Mode != cluster.AutoFailoverOff {
 		status.AutoFailover = &auto
 	}
 	if run := now.Running; run != nil {
@@ -31,81 +31,82 @@ func (v *View) Status(ctx context.Context) (cluster.Status, error) {
 		retry.RetryAfter = cluster.Seconds(max(0, time.Until(retry.At).Seconds()))
 		status.Retry = &retry
 	}
-	doc, _, err := v.Members.Read(ctx)
+	doc, _, err := in.Members.Read(ctx)
 	if err != nil {
 		return status, err
 	}
 	status.Members = doc.Members
-	status.Nodes = v.NodeStatuses()
+	status.Nodes = in.NodeStatuses()
 	for _, member := range status.Members {
-		if err := v.Guard.Problem(nodes.Look, "", member.Name); err != nil {
+		if err := in.Guard.Problem(nodes.Look, "", member.Name); err != nil {
 			status.Contested = append(status.Contested, cluster.ContestedMember{Node: member.Name, Reason: err.Error()})
 		}
 	}
-	status.Contested = append(status.Contested, v.Janitor.Alone.Contested()...)
-	for _, left := range v.Eraser.Left() {
-		nodes := slices.DeleteFunc(left.Nodes, func(name string) bool { _, member := v.Members.Get(name); return !member })
+	status.Contested = append(status.Contested, in.Contested()...)
+	for _, left := range in.Erasures() {
+		nodes := slices.DeleteFunc(left.Nodes, func(name string) bool { _, member := in.Members.Get(name); return !member })
 		if len(nodes) > 0 { // a removed node's documents are erased if it is ever added again
 			status.Erasing = append(status.Erasing, cluster.Erasing{Bucket: left.Bucket, Deleted: left.Deleted, Nodes: nodes})
 		}
 	}
-	reports, err := v.Reports(ctx)
+	reports, err := in.Orchestrator.Reports(ctx)
 	if err != nil {
 		return status, err
 	}
 	if len(reports) > 0 {
 		status.LastReport = summaryOf(reports[0])
 	}
-	docs, err := v.Buckets.List(ctx)
+	docs, err := in.Buckets.List(ctx)
 	if err != nil {
 		return status, err
 	}
-	if status.Advice, status.Unsafe, err = janitor.WithoutNodes(docs, status.Members, status.Nodes, v.Janitor.Failovers.AsSeenLast(ctx)); err != nil {
+	losses := func(nodes []string) (*cluster.UnsafeFailover, error) { return in.FailoverLosses(ctx, docs, nodes) }
+	if status.Advice, status.Unsafe, err = adviceForNodesDown(docs, status.Members, status.Nodes, losses); err != nil {
 		return status, err
 	}
 	settled, held := now.State == cluster.Idle && now.Retry == nil, false
 	for _, doc := range docs {
-		settled = settled && v.Guard.Problem(nodes.Change, doc.Name, "") == nil
+		settled = settled && in.Guard.Problem(nodes.Change, doc.Name, "") == nil
 		held = held || len(now.Repairs[doc.Name].Bucket.Held) > 0
 	}
 	if status.Advice == nil && settled {
-		status.Advice = janitor.MissingCopies(docs, status.Members, status.Nodes, held)
+		status.Advice = adviceForMissingCopies(docs, status.Members, status.Nodes, held)
 	}
-	v.Outlook.Keep(docs)
+	in.Outlook.Keep(docs)
 	planning, cancel := context.WithTimeout(ctx, planner.OutlookLimit)
 	defer cancel()
 	for _, doc := range docs {
 		bucket := bucketStatus(doc, now.Repairs[doc.Name])
-		if settings, err := v.Creator.Stored(ctx, doc.Name); err == nil {
+		if settings, err := in.BucketConfig(ctx, doc.Name); err == nil {
 			bucket.QuotaBytes, bucket.Directory, bucket.Compaction = settings.QuotaBytes, settings.Directory, settings.Compaction
 		}
-		bucket.Limits = v.LimitsOf(doc)
-		if hold := v.Guard.Problem(nodes.Change, doc.Name, ""); hold != nil {
+		bucket.Limits = in.Orchestrator.LimitsOf(doc)
+		if hold := in.Guard.Problem(nodes.Change, doc.Name, ""); hold != nil {
 			bucket.Hold = hold.Error()
 		}
-		losses, err := v.Janitor.Repairer.Losses(ctx, doc)
+		losses, err := in.Losses(ctx, doc)
 		if err != nil {
 			return status, err
 		}
 		bucket.Losses = losses
-		bucket.Map.Moving, bucket.Map.Planning = v.toMove(planning, doc, now.Running)
+		bucket.Map.Moving, bucket.Map.Planning = in.toMove(planning, doc, now.Running)
 		status.Buckets = append(status.Buckets, bucket)
 	}
 	return status, nil
 }
 
 // toMove counts the vbuckets of a bucket that still have to move, in the running rebalance if there is one.
-func (v *View) toMove(ctx context.Context, doc store.BucketDoc, run *orchestrator.Running) (n int, planning bool) {
-	nodes := v.Members.Active()
+func (in *Inspector) toMove(ctx context.Context, doc store.BucketDoc, run *orchestrator.Running) (n int, planning bool) {
+	nodes := in.Members.Active()
 	if run != nil {
 		if doc.Target != nil {
 			return len(vbmap.Diff(doc.Map, doc.Target)), false
 		}
-		if kept, err := v.Members.TargetNodes(run.Keep); err == nil {
+		if kept, err := in.Members.TargetNodes(run.Keep); err == nil {
 			nodes = kept
 		}
 	}
-	n, known := v.Outlook.Moves(ctx, doc, nodes)
+	n, known := in.Outlook.Moves(ctx, doc, nodes)
 	return n, !known
 }
 

@@ -13,14 +13,13 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
-	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/verify"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // replicaVerifier compares the replicas of a bucket with their actives. It changes nothing.
-type replicaVerifier struct{ *View }
+type replicaVerifier struct{ *Inspector }
 
 const (
 	// verifyPatience is how long a replica may be behind without making progress.
@@ -38,8 +37,8 @@ const (
 )
 
 // VerifyReplicas implements Cluster.VerifyReplicas.
-func (v *View) VerifyReplicas(ctx context.Context, bucket string, request cluster.VerifyRequest) (*cluster.VerifyReport, error) {
-	return replicaVerifier{v}.verify(ctx, bucket, request)
+func (in *Inspector) VerifyReplicas(ctx context.Context, bucket string, request cluster.VerifyRequest) (*cluster.VerifyReport, error) {
+	return replicaVerifier{in}.verify(ctx, bucket, request)
 }
 
 func (v replicaVerifier) verify(ctx context.Context, bucket string, request cluster.VerifyRequest) (*cluster.VerifyReport, error) {
@@ -237,11 +236,11 @@ func (v replicaVerifier) compare(ctx context.Context, of copiesOfBucket, r verif
 
 // read opens a stream of a copy's documents, up to the newest one there is now.
 func (v replicaVerifier) read(ctx context.Context, of copiesOfBucket, node string, vb uint16) (docs verify.Documents, done func(), err error) {
-	now, err := enginecmd.Ask(ctx, v.Guard.SendFor(nodes.Look), explainLimit, node, of.bucket, enginecmd.ReadPosition{VB: vb})
+	now, err := enginecmd.Ask(ctx, v.Engines, explainLimit, node, of.bucket, enginecmd.ReadPosition{VB: vb})
 	if err != nil {
 		return docs, nil, err
 	}
-	copies, known := v.Fleet.Access(node, false)
+	copies, known := v.Access(node, false)
 	if !known {
 		return docs, nil, fmt.Errorf("%w %q", cluster.ErrUnknownNode, node)
 	}

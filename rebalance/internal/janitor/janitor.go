@@ -1,4 +1,4 @@
-// Package janitor repairs a cluster: it makes copies and streams match the maps again, carries out failovers, adds nodes to
+// Package janitor repairs a cluster: it makes copies and streams match the maps again, adds nodes to
 // buckets, and takes over buckets that members have served alone. Package repair decides which copy of a vbucket becomes active.
 package janitor
 
@@ -12,17 +12,37 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/erase"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/logs"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/repair"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // Parts are what a janitor works with.
 type Parts struct {
-	*nodes.Nodes
-	Buckets   *catalog.Buckets
+	System  *actors.System
+	Limits  *cluster.Limits
+	Logs    logs.Logs
+	Members *catalog.Members
+	Buckets *catalog.Buckets
+
+	Age     *nodes.StoreAge
+	Agents  *nodes.Agents
+	Creator *nodes.Creator
+	Demoter *nodes.Demoter
+	Engines *nodes.Engines
+	Eraser  *erase.Eraser
+	Fleet   *nodes.Fleets
+	Former  *nodes.FormerAgents
+	Guard   *nodes.Guard
+	Health  *health.Monitor
+	Needed  nodes.NeededNodes
+
 	Publisher *publish.Publisher
 	Events    *actors.Bus[cluster.Event]
 	// Ended is called with the report of each run that was not interrupted.
@@ -32,20 +52,18 @@ type Parts struct {
 // Janitor makes the copies and streams of buckets match their maps again, if that loses no data.
 type Janitor struct {
 	*Parts
-	Repairer  *repair.Repairer
-	Alone     *aloneBuckets
-	Failovers *Failovers
-	runs      atomic.Int64
+	Repairer *repair.Repairer
+	Alone    *aloneBuckets
+	runs     atomic.Int64
 }
 
 // New returns a janitor. Its process must be started separately.
 func New(parts *Parts) *Janitor {
 	j := &Janitor{Parts: parts, Alone: &aloneBuckets{Parts: parts}}
 	j.Repairer = repair.New(repair.Env{
-		Agents: repairAgents{parts.Agents, parts}, Maps: repairMaps{parts.Buckets, parts},
+		Agents: repairAgents{parts}, Maps: repairMaps{parts.Buckets, parts},
 		Limits: repair.Limits{Prepare: parts.Limits.Prepare, Query: parts.Limits.Query, Apply: parts.Limits.Apply}, Log: parts.Logs.Logger,
 	})
-	j.Failovers = &Failovers{Parts: parts, repairer: j.Repairer}
 	return j
 }
 
@@ -55,6 +73,11 @@ func (j *Janitor) Runs() int { return int(j.runs.Load()) }
 // Run makes the janitor run, and waits for its report.
 func (j *Janitor) Run(ctx context.Context, request Request) (cluster.JanitorReport, error) {
 	return actors.Call[cluster.JanitorReport](ctx, j.System.Whereis(Name), request)
+}
+
+// Moved records that a move has brought the copies in a vbucket's new chain up to date.
+func (j *Janitor) Moved(ctx context.Context, bucket string, vb uint16, chain vbmap.Chain) error {
+	return j.Repairer.Moved(ctx, bucket, vb, chain)
 }
 
 // Process returns the process, which does one run at a time.
@@ -192,7 +215,7 @@ func (j *process) next(c *actors.Context) {
 		demoted := make(chan struct{}) // in parallel, because nothing in the buckets depends on it
 		go func() {
 			defer close(demoted)
-			j.Guard.Eraser.Try(ctx)
+			j.Eraser.Try(ctx)
 			j.Demoter.DemoteFailedOver(ctx)
 		}()
 		defer func() { <-demoted }()
@@ -211,13 +234,12 @@ func (j *process) next(c *actors.Context) {
 			}
 			buckets = all
 		}
-		nodes := nodes.NeededNodes{Nodes: j.Nodes}
 		for _, bucket := range buckets {
 			// A periodic run must not write to the store each time.
 			options := repair.Options{OnlyIfNeeded: q.call.Reason == ReasonPeriodic, Discard: q.call.Discard}
 			done := janitorReport(bucket, j.Repairer.Bucket(ctx, bucket, options))
 			for i, err := range done.Errs {
-				done.Errs[i] = nodes.ExplainFull(err)
+				done.Errs[i] = j.Needed.ExplainFull(err)
 			}
 			report.Buckets = append(report.Buckets, done)
 			if doc, err := j.Buckets.Get(ctx, bucket); err == nil {
@@ -330,5 +352,5 @@ func (j *Janitor) readmit(ctx context.Context, doc store.BucketDoc, joining []st
 		return nil, err
 	}
 	changes, err := j.Repairer.Readmit(ctx, doc, joining)
-	return changes, repairError(err)
+	return changes, repair.PublicError(err)
 }

@@ -18,13 +18,14 @@ import (
 )
 
 // repairAgents implements [repair.Agents].
-type repairAgents struct {
-	*nodes.Agents
-	parts *Parts
+type repairAgents struct{ parts *Parts }
+
+func (a repairAgents) Ask(ctx context.Context, limit time.Duration, bucket, node string, c agentcmd.Command) (any, error) {
+	return a.parts.Agents.Ask(ctx, limit, bucket, node, c)
 }
 
 func (a repairAgents) Start(ctx context.Context, bucket, node string) error {
-	return a.StartOn(ctx, bucket, node)
+	return a.parts.Agents.StartOn(ctx, bucket, node)
 }
 
 // stopLimit is how long an agent beside a node may take to end the replications of a bucket. A running agent needs a few
@@ -32,12 +33,12 @@ func (a repairAgents) Start(ctx context.Context, bucket, node string) error {
 const stopLimit = 2 * time.Second
 
 func (a repairAgents) Stop(ctx context.Context, bucket, node string) error {
-	if _, beside := a.Members.AgentOf(node); beside {
+	if _, beside := a.parts.Members.AgentOf(node); beside {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, stopLimit)
 		defer cancel()
 	}
-	return a.StopOn(ctx, bucket, node)
+	return a.parts.Agents.StopOn(ctx, bucket, node)
 }
 
 func (a repairAgents) Renew(ctx context.Context, bucket, node string) (agentcmd.Confirmed, error) {
@@ -45,13 +46,13 @@ func (a repairAgents) Renew(ctx context.Context, bucket, node string) (agentcmd.
 		return nil, peer.Err
 	}
 	confirmed, err := agentcmd.WithTimeout(ctx, stopLimit, func(ctx context.Context) (agentcmd.Confirmed, error) { return a.parts.Fleet.Stop(ctx, bucket, node) })
-	return confirmed, errors.Join(err, a.StartOn(ctx, bucket, node))
+	return confirmed, errors.Join(err, a.parts.Agents.StartOn(ctx, bucket, node))
 }
 
-func (a repairAgents) Heard(node string) bool { return !a.Health.Node(node).Gone() }
+func (a repairAgents) Heard(node string) bool { return !a.parts.Health.Node(node).Gone() }
 
 func (a repairAgents) Dropped(node string, err error) (at time.Time, ok bool) {
-	if _, beside := a.Members.AgentOf(node); !beside {
+	if _, beside := a.parts.Members.AgentOf(node); !beside {
 		return at, false
 	}
 	if errors.Is(err, syscall.ECONNREFUSED) { // the agent does not run
@@ -79,7 +80,7 @@ func (a repairAgents) Admit(ctx context.Context, bucket, node string) error {
 }
 
 func (a repairAgents) Newest(ctx context.Context, bucket, node string) (newest time.Time, err error) {
-	copies, err := enginecmd.Ask(ctx, a.parts.Guard.SendFor(nodes.Look), a.parts.Creator.Limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
+	copies, err := enginecmd.Ask(ctx, a.parts.Guard.SendFor(nodes.Look), a.parts.Limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
 	for _, is := range copies {
 		if is.Newest.After(newest) {
 			newest = is.Newest

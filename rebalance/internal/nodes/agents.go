@@ -17,7 +17,7 @@ import (
 )
 
 // Agents sends commands to the agents of all buckets. It leaves members alone whose KV engine is not ours.
-type Agents struct{ *Nodes }
+type Agents struct{ nodes *Nodes }
 
 // Start starts the missing agents of a bucket. One that fails does not stop the others.
 func (a *Agents) Start(ctx context.Context, bucket string, servers []string) error {
@@ -32,16 +32,16 @@ func (a *Agents) Start(ctx context.Context, bucket string, servers []string) err
 
 // StartOn starts the agent of a bucket on a node unless it is already running or the node must be left alone.
 func (a *Agents) StartOn(ctx context.Context, bucket, node string) error {
-	if a.Guard.Problem(startAgent, bucket, node) != nil {
+	if a.nodes.Guard.Problem(startAgent, bucket, node) != nil {
 		return nil //nolint:nilerr // whoever asks the agent is told why it does not run
 	}
-	if _, known := a.Members.Get(node); !known {
+	if _, known := a.nodes.Members.Get(node); !known {
 		return fmt.Errorf("%w %q", cluster.ErrUnknownNode, node)
 	}
-	if err := a.Fleet.Start(ctx, bucket, node); err != nil {
+	if err := a.nodes.Fleet.Start(ctx, bucket, node); err != nil {
 		return err
 	}
-	a.tellWatcher(watchNode{bucket, node})
+	a.nodes.tellWatcher(watchNode{bucket, node})
 	return nil
 }
 
@@ -55,8 +55,8 @@ func (a *Agents) Stop(ctx context.Context, bucket, node string) error {
 
 // StopOn is Stop without the node in the error. It also ends all replications of the bucket into the node.
 func (a *Agents) StopOn(ctx context.Context, bucket, node string) error {
-	a.tellWatcher(forgetNode{bucket, node})
-	_, err := a.Fleet.Stop(ctx, bucket, node)
+	a.nodes.tellWatcher(forgetNode{bucket, node})
+	_, err := a.nodes.Fleet.Stop(ctx, bucket, node)
 	return err
 }
 
@@ -64,7 +64,7 @@ func (a *Agents) StopOn(ctx context.Context, bucket, node string) error {
 func (a *Agents) LeaveAlone(ctx context.Context, docs []store.BucketDoc) {
 	for _, doc := range docs {
 		for _, node := range doc.Servers {
-			if a.Guard.Problem(startAgent, doc.Name, node) != nil {
+			if a.nodes.Guard.Problem(startAgent, doc.Name, node) != nil {
 				_ = a.Stop(ctx, doc.Name, node) // it only fails if the agent is being stopped already
 			}
 		}
@@ -73,8 +73,8 @@ func (a *Agents) LeaveAlone(ctx context.Context, docs []store.BucketDoc) {
 
 // Drop ends the agent on a node that has left the bucket. Its streams are closed first.
 func (a *Agents) Drop(ctx context.Context, bucket, node string) error {
-	if _, err := a.Ask(ctx, a.Limits.Replication.ShutTime(), bucket, node, agentcmd.EndReplications{}); err != nil {
-		a.Logs.Part("agent", "bucket", bucket, "node", node).Info("agent_shut_failed", "err", err)
+	if _, err := a.Ask(ctx, a.nodes.Limits.Replication.ShutTime(), bucket, node, agentcmd.EndReplications{}); err != nil {
+		a.nodes.Logs.Part("agent", "bucket", bucket, "node", node).Info("agent_shut_failed", "err", err)
 	}
 	return a.Stop(ctx, bucket, node)
 }
@@ -86,14 +86,14 @@ const answerTime = 2 * time.Second
 // Ask sends a command to an agent and waits for the answer: for limit or the agent's own timeout, whichever is longer, but not for a node
 // that is down. The agent itself still waits for changes that it has requested from the node. Do not call Ask from a process.
 func (a *Agents) Ask(ctx context.Context, limit time.Duration, bucket, node string, r agentcmd.Command) (any, error) {
-	if err := a.Guard.Pass(ctx, purposeOf(r), bucket, node); err != nil {
+	if err := a.nodes.Guard.Pass(ctx, purposeOf(r), bucket, node); err != nil {
 		return nil, err
 	}
-	ctx, done := a.Health.While(ctx, node)
+	ctx, done := a.nodes.Health.While(ctx, node)
 	defer done()
-	limit = max(limit, a.Fleet.Limit(r)) + answerTime
+	limit = max(limit, a.nodes.Fleet.Limit(r)) + answerTime
 	return agentcmd.WithTimeout(ctx, limit, func(ctx context.Context) (any, error) {
-		answer, err := actors.Call[agentcmd.Answer](ctx, a.Fleet.Agent(bucket, node), r)
+		answer, err := actors.Call[agentcmd.Answer](ctx, a.nodes.Fleet.Agent(bucket, node), r)
 		var down *cluster.NodeDownError
 		if errors.As(err, &down) {
 			return nil, down // leave out which process was called
@@ -102,7 +102,7 @@ func (a *Agents) Ask(ctx context.Context, limit time.Duration, bucket, node stri
 			return nil, err
 		}
 		if _, ok := r.(agentcmd.EnableTraffic); ok && answer.Err == nil {
-			a.tellWatcher(clientsLetIn{bucket, node})
+			a.nodes.tellWatcher(clientsLetIn{bucket, node})
 		}
 		return answer.Value, PublicError(answer.Err)
 	})
@@ -128,7 +128,7 @@ func PublicError(err error) error {
 // Prepare makes agents accept an epoch. The result has an entry for each that does.
 func (a *Agents) Prepare(ctx context.Context, bucket string, nodes []string, epoch uint64) (map[string]struct{}, error) {
 	return engineconn.OnNodes(nodes, "preparing", func(node string) (struct{}, error) {
-		_, err := a.Ask(ctx, a.Limits.Prepare, bucket, node, agentcmd.Prepare{Epoch: epoch})
+		_, err := a.Ask(ctx, a.nodes.Limits.Prepare, bucket, node, agentcmd.Prepare{Epoch: epoch})
 		return struct{}{}, err
 	})
 }
@@ -136,7 +136,7 @@ func (a *Agents) Prepare(ctx context.Context, bucket string, nodes []string, epo
 // Release gives up an owner's claim on a bucket's streams.
 func (a *Agents) Release(ctx context.Context, bucket string, nodes []string, owner agentcmd.Token) error {
 	_, err := engineconn.OnNodes(nodes, "releasing", func(node string) (any, error) {
-		return a.Ask(ctx, a.Limits.Prepare, bucket, node, agentcmd.Release{Token: owner})
+		return a.Ask(ctx, a.nodes.Limits.Prepare, bucket, node, agentcmd.Release{Token: owner})
 	})
 	return err
 }
@@ -146,6 +146,16 @@ func (a *Agents) Query(ctx context.Context, bucket string, nodes []string) (map[
 	return a.queryAll(ctx, bucket, nodes, agentcmd.Query{})
 }
 
+// Replication returns the state of the stream into a copy. It is empty if the bucket has no agent on the node.
+func (a *Agents) Replication(ctx context.Context, limit time.Duration, bucket, node string, vb uint16) (agentcmd.Replication, error) {
+	if a.nodes.Fleet.Agent(bucket, node) == nil {
+		return agentcmd.Replication{}, nil
+	}
+	value, err := a.Ask(ctx, limit, bucket, node, agentcmd.ReadReplication{VB: vb})
+	stream, _ := value.(agentcmd.Replication)
+	return stream, err
+}
+
 // Counted is Query, but also counts the documents of each copy, which is expensive for the nodes.
 func (a *Agents) Counted(ctx context.Context, bucket string, nodes []string) (map[string]agentcmd.Copies, error) {
 	return a.queryAll(ctx, bucket, nodes, agentcmd.Query{Items: true})
@@ -153,7 +163,7 @@ func (a *Agents) Counted(ctx context.Context, bucket string, nodes []string) (ma
 
 func (a *Agents) queryAll(ctx context.Context, bucket string, nodes []string, q agentcmd.Query) (map[string]agentcmd.Copies, error) {
 	return engineconn.OnNodes(nodes, "query", func(node string) (agentcmd.Copies, error) {
-		value, err := a.Ask(ctx, a.Limits.Query, bucket, node, q)
+		value, err := a.Ask(ctx, a.nodes.Limits.Query, bucket, node, q)
 		answer, ok := value.(agentcmd.Copies)
 		if err == nil && !ok {
 			err = engineconn.ErrWrongAnswer

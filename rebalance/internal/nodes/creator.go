@@ -23,7 +23,7 @@ import (
 // although another node has taken over. So creating a bucket does not let clients in. The janitor does that once it has checked the states.
 
 // Creator creates buckets on nodes, and stores their settings.
-type Creator struct{ *Nodes }
+type Creator struct{ nodes *Nodes }
 
 // CreateOnAll creates a bucket on several nodes at once. It waits for nodes that are still loading the bucket, unless another node fails.
 func (n *Creator) CreateOnAll(ctx context.Context, nodes []string, config cluster.BucketConfig) error {
@@ -34,7 +34,7 @@ func (n *Creator) CreateOnAll(ctx context.Context, nodes []string, config cluste
 // TakeBack cleans up after a failed creation: it deletes the bucket from the nodes in made, so that the next attempt does not find it. A
 // bucket that is in the store is kept.
 func (n *Creator) TakeBack(ctx context.Context, made []string, bucket string) {
-	if _, err := n.Buckets.Get(ctx, bucket); !errors.Is(err, store.ErrNotFound) {
+	if _, err := n.nodes.Buckets.Get(ctx, bucket); !errors.Is(err, store.ErrNotFound) {
 		return
 	}
 	_, _ = engineconn.OnNodes(made, "deleting the bucket", func(node string) (struct{}, error) {
@@ -44,7 +44,7 @@ func (n *Creator) TakeBack(ctx context.Context, made []string, bucket string) {
 
 func (n *Creator) deleteEmpty(ctx context.Context, bucket, node string) error {
 	return n.onTurn(ctx, bucket, node, func(ctx context.Context) error {
-		return enginecmd.Tell(ctx, n.send, n.Limits.Query, node, bucket, enginecmd.DeleteEmpty{Bucket: bucket})
+		return enginecmd.Tell(ctx, n.nodes.send, n.nodes.Limits.Query, node, bucket, enginecmd.DeleteEmpty{Bucket: bucket})
 	})
 }
 
@@ -53,12 +53,12 @@ func (n *Creator) deleteEmpty(ctx context.Context, bucket, node string) error {
 func (n *Creator) copiesLeftOn(ctx context.Context, node string, config cluster.BucketConfig) (map[uint16]kv.VBucketInfo, error) {
 	at := bucketOn{config.Name, node}
 	made, err := n.createOn(ctx, node, config)
-	made = made || n.Age.isOpened(at)
-	defer func() { n.Age.setOpened(at, made && ctx.Err() != nil) }()
+	made = made || n.nodes.Age.isOpened(at)
+	defer func() { n.nodes.Age.setOpened(at, made && ctx.Err() != nil) }()
 	if err != nil {
 		return nil, err
 	}
-	copies, err := n.Age.CopiesOn(ctx, node, config.Name)
+	copies, err := n.nodes.Age.CopiesOn(ctx, node, config.Name)
 	if err == nil && made && len(copies) == 0 {
 		_ = n.deleteEmpty(ctx, config.Name, node) // an empty bucket does no harm
 	}
@@ -108,9 +108,9 @@ func (n *Creator) createOn(ctx context.Context, node string, config cluster.Buck
 
 // onTurn calls f once no other attempt to create, change or delete the bucket on the node is running.
 func (n *Creator) onTurn(ctx context.Context, bucket, node string, f func(ctx context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, n.Limits.Ready)
+	ctx, cancel := context.WithTimeout(ctx, n.nodes.Limits.Ready)
 	defer cancel()
-	done, err := n.creating.Take(ctx, bucket, node)
+	done, err := n.nodes.creating.Take(ctx, bucket, node)
 	if err != nil {
 		return err
 	}
@@ -128,10 +128,10 @@ func (n *Creator) create(ctx context.Context, node string, config cluster.Bucket
 		return false, err
 	}
 	order := enginecmd.Create{Bucket: config.Name, Config: oneWarmUpTaskPerShard + collections + EngineConfig(config)}
-	is, err := enginecmd.CreateBucket(ctx, n.send, node, order)
+	is, err := enginecmd.CreateBucket(ctx, n.nodes.send, node, order)
 	if errors.Is(err, mcbp.StatusNotStored) { // engines 7.2 and older may refuse settings that they don't know
 		order.Config = collections + EngineConfig(config)
-		is, err = enginecmd.CreateBucket(ctx, n.send, node, order)
+		is, err = enginecmd.CreateBucket(ctx, n.nodes.send, node, order)
 	}
 	switch {
 	case is.State != "":
@@ -164,7 +164,7 @@ const oneWarmUpTaskPerShard = "warmup_backfill_task_shard_ratio=1.0;"
 // collections returns the parameter for CREATE_BUCKET that lists the bucket's collections. Engines from 8.0 on don't store the list on
 // disk, and older ones ignore ours.
 func (n *Creator) collections(ctx context.Context, bucket string) (string, error) {
-	doc, err := n.Buckets.Get(ctx, bucket)
+	doc, err := n.nodes.Buckets.Get(ctx, bucket)
 	if errors.Is(err, store.ErrNotFound) {
 		err = nil
 	}
@@ -212,11 +212,11 @@ func (n *Creator) SaveTaken(ctx context.Context, config cluster.BucketConfig, ta
 	if err != nil {
 		return err
 	}
-	_, revision, err := n.Store.Get(ctx, configKey(config.Name))
+	_, revision, err := n.nodes.Store.Get(ctx, configKey(config.Name))
 	if err != nil && !errors.Is(err, store.ErrNotFound) {
 		return err
 	}
-	_, err = n.Store.CompareAndSet(ctx, configKey(config.Name), value, revision)
+	_, err = n.nodes.Store.CompareAndSet(ctx, configKey(config.Name), value, revision)
 	return err
 }
 
@@ -237,7 +237,7 @@ func (n *Creator) Taken(ctx context.Context, bucket string) (bool, error) {
 
 // Stored returns a bucket's stored settings. It fails with store.ErrNotFound if there are none.
 func (n *Creator) Stored(ctx context.Context, bucket string) (config TakenConfig, err error) {
-	value, _, err := n.Store.Get(ctx, configKey(bucket))
+	value, _, err := n.nodes.Store.Get(ctx, configKey(bucket))
 	if err != nil {
 		return config, err
 	}
@@ -284,7 +284,7 @@ func (n *Creator) Compaction(ctx context.Context, bucket string) (disabled bool,
 // Change edits the stored settings. If they were changed concurrently, edit is called again with the new ones.
 func (n *Creator) Change(ctx context.Context, bucket string, edit func(c *TakenConfig)) error {
 	for {
-		value, revision, err := n.Store.Get(ctx, configKey(bucket))
+		value, revision, err := n.nodes.Store.Get(ctx, configKey(bucket))
 		if err != nil {
 			return err
 		}
@@ -296,7 +296,7 @@ func (n *Creator) Change(ctx context.Context, bucket string, edit func(c *TakenC
 		if value, err = json.Marshal(config); err != nil {
 			return err
 		}
-		_, err = n.Store.CompareAndSet(ctx, configKey(bucket), value, revision)
+		_, err = n.nodes.Store.CompareAndSet(ctx, configKey(bucket), value, revision)
 		if !errors.Is(err, store.ErrConflict) {
 			return err
 		}
@@ -306,9 +306,9 @@ func (n *Creator) Change(ctx context.Context, bucket string, edit func(c *TakenC
 // SetQuota sets the bucket's memory quota on a node. It reads the quota while it holds the node's turn, so that an older one never
 // overwrites a newer one.
 func (n *Creator) SetQuota(ctx context.Context, bucket, node string) error {
-	ctx, cancel := context.WithTimeout(ctx, n.Limits.Query)
+	ctx, cancel := context.WithTimeout(ctx, n.nodes.Limits.Query)
 	defer cancel()
-	done, err := n.creating.Take(ctx, bucket, node)
+	done, err := n.nodes.creating.Take(ctx, bucket, node)
 	if err != nil {
 		return err
 	}
@@ -317,12 +317,12 @@ func (n *Creator) SetQuota(ctx context.Context, bucket, node string) error {
 	if err != nil {
 		return err
 	}
-	return enginecmd.Tell(ctx, n.send, n.Limits.Query, node, bucket, enginecmd.SetQuota{Bytes: config.QuotaBytes})
+	return enginecmd.Tell(ctx, n.nodes.send, n.nodes.Limits.Query, node, bucket, enginecmd.SetQuota{Bytes: config.QuotaBytes})
 }
 
 // QuotaOn returns a bucket's quota on a node, 0 if the node doesn't say.
 func (n *Creator) QuotaOn(ctx context.Context, node, bucket string) (quota int64, err error) {
-	all, err := enginecmd.Ask(ctx, n.send, n.Limits.Query, node, bucket, enginecmd.ReadStats{})
+	all, err := enginecmd.Ask(ctx, n.nodes.send, n.nodes.Limits.Query, node, bucket, enginecmd.ReadStats{})
 	for _, stat := range all {
 		if stat[0] == "ep_max_size" {
 			quota, _ = strconv.ParseInt(stat[1], 10, 64)
@@ -336,7 +336,7 @@ func (n *Creator) QuotaOn(ctx context.Context, node, bucket string) (quota int64
 
 // Used reports whether any vbucket of a bucket on a node has ever had a document.
 func (n *Creator) Used(ctx context.Context, node, bucket string) (bool, error) {
-	copies, err := enginecmd.Ask(ctx, n.send, n.Limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
+	copies, err := enginecmd.Ask(ctx, n.nodes.send, n.nodes.Limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
 	for _, is := range copies {
 		if is.HighSeqno > 0 {
 			return true, err
@@ -347,12 +347,12 @@ func (n *Creator) Used(ctx context.Context, node, bucket string) (bool, error) {
 
 // checkOwner refuses a node that must be left alone, before anything is changed there.
 func (n *Creator) checkOwner(ctx context.Context, node, bucket string) error {
-	err := n.Guard.Pass(ctx, create, bucket, node)
+	err := n.nodes.Guard.Pass(ctx, create, bucket, node)
 	var taken *cluster.NodeTakenError
 	if !errors.As(err, &taken) {
 		return err
 	}
-	text, _ := enginecmd.Ask(ctx, n.send, 0, node, bucket, enginecmd.ReadMap{}) // it may have none
+	text, _ := enginecmd.Ask(ctx, n.nodes.send, 0, node, bucket, enginecmd.ReadMap{}) // it may have none
 	if m := publish.Parse(text, bucket); m.UUID != "" {
 		return &cluster.BucketTakenError{Bucket: bucket, Node: node, UUID: m.UUID, Cluster: taken.Cluster, Taken: taken}
 	}
@@ -366,7 +366,7 @@ func (n *Creator) checkPublisher(ctx context.Context, published publish.Publishe
 	if uuid == "" {
 		return nil
 	}
-	doc, err := n.Buckets.Get(ctx, bucket)
+	doc, err := n.nodes.Buckets.Get(ctx, bucket)
 	if err != nil && !errors.Is(err, store.ErrNotFound) {
 		return err
 	}

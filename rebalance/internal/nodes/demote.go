@@ -23,29 +23,29 @@ import (
 // data, and a bucket lost in a restart is not created again.
 
 // Demoter sets copies to dead that have been replaced on other nodes.
-type Demoter struct{ *Nodes }
+type Demoter struct{ nodes *Nodes }
 
 // demoteLimit is the timeout for a failed-over node. It can be short, since a failover does not depend on the answer.
 const demoteLimit = 2 * time.Second
 
 // Demote sets a node's active copies to dead if they are among the lost vbuckets.
 func (d *Demoter) Demote(ctx context.Context, bucket, node string, lost func(vb uint16) bool) error {
-	if err := d.Guard.Pass(ctx, demote, bucket, ""); err != nil {
+	if err := d.nodes.Guard.Pass(ctx, demote, bucket, ""); err != nil {
 		return err // an outdated map could demote a copy that serves clients
 	}
-	doc, err := d.Buckets.Get(ctx, bucket)
+	doc, err := d.nodes.Buckets.Get(ctx, bucket)
 	if err != nil {
 		return err
 	}
 	// A remote agent would also end the replications into the node, which a partly failed-over node still needs.
-	if _, beside := d.Members.AgentOf(node); beside && !slices.Contains(doc.Map.Nodes(), node) {
+	if _, beside := d.nodes.Members.AgentOf(node); beside && !slices.Contains(doc.Map.Nodes(), node) {
 		return d.demoteBeside(ctx, doc, node, lost)
 	}
 	_, err = agentcmd.WithTimeout(ctx, demoteLimit, func(ctx context.Context) ([]uint16, error) {
-		if err := d.Guard.Pass(ctx, demote, bucket, node); err != nil {
+		if err := d.nodes.Guard.Pass(ctx, demote, bucket, node); err != nil {
 			return nil, err
 		}
-		return enginecmd.Ask(ctx, d.send, 0, node, bucket, enginecmd.Demote{VBuckets: lostOf(doc, lost)})
+		return enginecmd.Ask(ctx, d.nodes.send, 0, node, bucket, enginecmd.Demote{VBuckets: lostOf(doc, lost)})
 	})
 	return err
 }
@@ -64,11 +64,11 @@ var errDemoting = errors.New("its engine does not answer yet")
 
 // demoteBeside lets the node's remote agent demote the copies. It keeps trying if the engine hangs.
 func (d *Demoter) demoteBeside(ctx context.Context, doc store.BucketDoc, node string, lost func(vb uint16) bool) error {
-	if err := d.Guard.Pass(ctx, demoteBeside, doc.Name, node); err != nil {
+	if err := d.nodes.Guard.Pass(ctx, demoteBeside, doc.Name, node); err != nil {
 		return err
 	}
 	answer, err := agentcmd.WithTimeout(ctx, demoteLimit, func(ctx context.Context) (answer wire.Demoted, err error) {
-		err = d.Fleet.Remote.Call(ctx, node, wire.DemoteRequest, doc.Name, wire.Demote{VBuckets: lostOf(doc, lost)}, &answer)
+		err = d.nodes.Fleet.Remote.Call(ctx, node, wire.DemoteRequest, doc.Name, wire.Demote{VBuckets: lostOf(doc, lost)}, &answer)
 		return answer, err
 	})
 	if err == nil && answer.Trying {
@@ -86,10 +86,10 @@ func (d *Demoter) Quiesce(
 	ctx context.Context, bucket, node string, enough func(context.Context, map[uint16]kv.VBucketInfo) bool,
 ) (stopped bool, err error) {
 	return agentcmd.WithTimeout(ctx, demoteLimit, func(ctx context.Context) (bool, error) {
-		if err := d.Guard.Pass(ctx, quiesce, bucket, node); err != nil {
+		if err := d.nodes.Guard.Pass(ctx, quiesce, bucket, node); err != nil {
 			return false, err
 		}
-		is, err := enginecmd.Ask(ctx, d.send, 0, node, bucket, enginecmd.Shut{})
+		is, err := enginecmd.Ask(ctx, d.nodes.send, 0, node, bucket, enginecmd.Shut{})
 		if err != nil || !is.Admitted {
 			return false, err
 		}
@@ -102,14 +102,14 @@ func (d *Demoter) Quiesce(
 			case <-ctx.Done():
 				return true, ctx.Err()
 			}
-			copies, err = enginecmd.Ask(ctx, d.send, 0, node, bucket, enginecmd.ReadCopies{})
+			copies, err = enginecmd.Ask(ctx, d.nodes.send, 0, node, bucket, enginecmd.ReadCopies{})
 		}
 	})
 }
 
 // Admit lets clients in again after Quiesce, unless they could write to copies that have been replaced.
 func (d *Demoter) Admit(ctx context.Context, bucket, node string) error {
-	doc, err := d.Buckets.Get(ctx, bucket)
+	doc, err := d.nodes.Buckets.Get(ctx, bucket)
 	if err != nil {
 		return err
 	}
@@ -119,7 +119,7 @@ func (d *Demoter) Admit(ctx context.Context, bucket, node string) error {
 			own = append(own, uint16(vb))
 		}
 	}
-	return enginecmd.Tell(ctx, d.send, demoteLimit, node, bucket, enginecmd.Admit{Own: own})
+	return enginecmd.Tell(ctx, d.nodes.send, demoteLimit, node, bucket, enginecmd.Admit{Own: own})
 }
 
 // LostBy reports which vbuckets have no copy on a node any more, according to the map.
@@ -129,7 +129,7 @@ func LostBy(doc store.BucketDoc, node string) func(vb uint16) bool {
 
 // DemoteBefore demotes a failed-over member before it is added back, because the janitor only demotes failed-over members.
 func (d *Demoter) DemoteBefore(ctx context.Context, name string, docs []store.BucketDoc) error {
-	if !slices.Contains(settings.NamesOf(d.Members.FailedOver()), name) {
+	if !slices.Contains(settings.NamesOf(d.nodes.Members.FailedOver()), name) {
 		return nil
 	}
 	for _, doc := range docs {
@@ -143,11 +143,11 @@ func (d *Demoter) DemoteBefore(ctx context.Context, name string, docs []store.Bu
 
 // DemoteFailedOver demotes all failed-over members in all buckets. The janitor does it in each run.
 func (d *Demoter) DemoteFailedOver(ctx context.Context) {
-	nodes := settings.NamesOf(d.Members.FailedOver())
+	nodes := settings.NamesOf(d.nodes.Members.FailedOver())
 	if len(nodes) == 0 {
 		return
 	}
-	docs, err := d.Buckets.List(ctx)
+	docs, err := d.nodes.Buckets.List(ctx)
 	if err != nil {
 		return
 	}
@@ -160,7 +160,7 @@ func (d *Demoter) DemoteFailedOver(ctx context.Context) {
 			return struct{}{}, d.Admit(ctx, doc.Name, node)
 		})
 		if err != nil && !engineconn.WithoutBucket(err) {
-			d.Logs.Part("janitor", "bucket", doc.Name).Debug("failed_over_node_not_calmed", "err", err)
+			d.nodes.Logs.Part("janitor", "bucket", doc.Name).Debug("failed_over_node_not_calmed", "err", err)
 		}
 	}
 }

@@ -39,7 +39,7 @@ const IdentifyLimit = 5 * time.Second
 // Engines tracks which KV engine is behind each member's name, and which cluster it belongs to. Its methods may be called from any
 // goroutine.
 type Engines struct {
-	*Nodes
+	nodes *Nodes
 	// Identity is the cluster's own.
 	Identity atomic.Pointer[knownIdentity]
 
@@ -62,7 +62,7 @@ func (g *Engines) Forget(name string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	delete(g.seen, name)
-	g.HangUp(name)
+	g.nodes.HangUp(name)
 }
 
 func (g *Engines) note(name string, seen SeenEngine) {
@@ -81,7 +81,7 @@ func (g *Engines) Said(node cluster.Node) (SeenEngine, bool) {
 
 // meetAgain identifies an engine that may have restarted, and returns why it is not exclusively ours.
 func (g *Engines) meetAgain(ctx context.Context, name string) error {
-	node, ok := g.Members.Get(name)
+	node, ok := g.nodes.Members.Get(name)
 	if !ok {
 		return fmt.Errorf("%w %q", cluster.ErrUnknownNode, name)
 	}
@@ -93,7 +93,7 @@ func (g *Engines) meetAgain(ctx context.Context, name string) error {
 
 // Identify asks all members' engines for their identity, and gives one to those without.
 func (g *Engines) Identify(ctx context.Context) {
-	nodes := g.Members.All()
+	nodes := g.nodes.Members.All()
 	given := g.meetAll(ctx, nodes)
 	g.meetAll(ctx, given) // if two names lead to one engine, it was given two identities and kept the last
 }
@@ -121,12 +121,12 @@ func (g *Engines) Meet(ctx context.Context, node cluster.Node) (given bool, err 
 // meetAs is Meet, but with claim it also takes over an engine from another cluster.
 func (g *Engines) meetAs(ctx context.Context, node cluster.Node, claim bool) (given bool, err error) {
 	return agentcmd.WithTimeout(ctx, IdentifyLimit, func(ctx context.Context) (bool, error) {
-		done, err := g.Turns.Take(ctx, publish.NodeList, node.Name)
+		done, err := g.nodes.Turns.Take(ctx, publish.NodeList, node.Name)
 		if err != nil {
 			return false, err
 		}
 		defer done()
-		list, err := publish.ReadList(ctx, g.send, node.Name)
+		list, err := publish.ReadList(ctx, g.nodes.send, node.Name)
 		if err != nil {
 			return false, err
 		}
@@ -164,7 +164,7 @@ func (g *Engines) foreign(node string, is publish.Identity) *cluster.NodeTakenEr
 // problem returns why a member's engine is not exclusively ours: a *[cluster.NodeTakenError], a *[cluster.TwoNamesError], or
 // errNotIdentified if it has not answered yet.
 func (g *Engines) problem(name string) error {
-	node, ok := g.Members.Get(name)
+	node, ok := g.nodes.Members.Get(name)
 	if !ok {
 		return fmt.Errorf("%w %q", cluster.ErrUnknownNode, name)
 	}
@@ -199,7 +199,7 @@ func (g *Engines) NamesOf(engine string) (names []string) {
 	if engine == "" {
 		return nil
 	}
-	for _, node := range slices.Concat(g.Members.ByMembership()) {
+	for _, node := range slices.Concat(g.nodes.Members.ByMembership()) {
 		if seen, ok := g.Said(node); ok && seen.Engine == engine {
 			names = append(names, node.Name)
 		}
@@ -212,26 +212,26 @@ func (g *Engines) NamesOf(engine string) (names []string) {
 func (g *Engines) LetGo(ctx context.Context, node cluster.Node) {
 	name := node.Name
 	_, err := agentcmd.WithTimeout(ctx, IdentifyLimit, func(ctx context.Context) (struct{}, error) {
-		done, err := g.Turns.Take(ctx, publish.NodeList, name)
+		done, err := g.nodes.Turns.Take(ctx, publish.NodeList, name)
 		if err != nil {
 			return struct{}{}, err
 		}
 		defer done()
-		list, err := publish.ReadList(ctx, g.send, node.Name)
+		list, err := publish.ReadList(ctx, g.nodes.send, node.Name)
 		if err != nil || list.Engine == "" || g.foreign(name, list.Identity) != nil {
 			return struct{}{}, err
 		}
 		return struct{}{}, list.LetGo(ctx)
 	})
 	if err != nil {
-		g.Logs.Part("orchestrator").Info("node_keeps_identity", "node", name, "err", err)
+		g.nodes.Logs.Part("orchestrator").Info("node_keeps_identity", "node", name, "err", err)
 	}
 }
 
 // Load reads the cluster's identity from the store, or creates it.
 func (g *Engines) Load(ctx context.Context) error {
 	for {
-		value, revision, err := g.Store.Get(ctx, identityKey)
+		value, revision, err := g.nodes.Store.Get(ctx, identityKey)
 		if err != nil && !errors.Is(err, store.ErrNotFound) {
 			return err
 		}
@@ -242,8 +242,8 @@ func (g *Engines) Load(ctx context.Context) error {
 			}
 		}
 		was := is.ClusterIdentity
-		if g.Name != "" {
-			is.Name = g.Name
+		if g.nodes.Name != "" {
+			is.Name = g.nodes.Name
 		}
 		if is.Name == "" {
 			is.Name = "cluster-" + is.UUID[:min(8, len(is.UUID))]
@@ -252,7 +252,7 @@ func (g *Engines) Load(ctx context.Context) error {
 			if value, err = json.Marshal(is); err != nil {
 				return err
 			}
-			_, err := g.Store.CompareAndSet(ctx, identityKey, value, revision)
+			_, err := g.nodes.Store.CompareAndSet(ctx, identityKey, value, revision)
 			if errors.Is(err, store.ErrConflict) {
 				continue
 			}
@@ -268,11 +268,11 @@ func (g *Engines) Load(ctx context.Context) error {
 // Claim takes over the members' engines under a new cluster UUID. Any other manager that uses them, even one with a copy of our store, then
 // sees that they no longer belong to it and leaves them alone.
 func (g *Engines) Claim(ctx context.Context, except []string) error {
-	_, revision, err := g.Store.Get(ctx, identityKey)
+	_, revision, err := g.nodes.Store.Get(ctx, identityKey)
 	if err != nil {
 		return err
 	}
-	members := settings.NamesOf(g.Members.All())
+	members := settings.NamesOf(g.nodes.Members.All())
 	nodes := lists.Exclude(members, except...)
 	was := g.Identity.Load()
 	is := knownIdentity{
@@ -293,12 +293,12 @@ func (g *Engines) Claim(ctx context.Context, except []string) error {
 	if err != nil {
 		return err
 	}
-	if _, err := g.Store.CompareAndSet(ctx, identityKey, value, revision); err != nil {
+	if _, err := g.nodes.Store.CompareAndSet(ctx, identityKey, value, revision); err != nil {
 		return err
 	}
 	g.Identity.Store(&is)
 	_, err = engineconn.OnNodes(nodes, "taking the node", func(name string) (bool, error) {
-		node, _ := g.Members.Get(name)
+		node, _ := g.nodes.Members.Get(name)
 		return g.meetAs(ctx, node, true)
 	})
 	return err
@@ -314,7 +314,7 @@ func (g *Engines) Overtake(ctx context.Context, nodes []string) {
 			for {
 				var taken *cluster.NodeTakenError
 				err := g.meetAgain(ctx, name)
-				if _, remote := g.Members.AgentOf(name); !remote || !errors.As(err, &taken) || taken.Cluster != "" {
+				if _, remote := g.nodes.Members.AgentOf(name); !remote || !errors.As(err, &taken) || taken.Cluster != "" {
 					return struct{}{}, err
 				}
 				g.mu.Lock()
@@ -349,7 +349,7 @@ const identityKey = "identity"
 // CheckNew refuses a new node if its engine is already a member, or belongs to another cluster. If the engine does not answer, this is
 // checked later. also is a further check for nodes that pass.
 func (g *Engines) CheckNew(ctx context.Context, node cluster.Node, also func(ctx context.Context, node cluster.Node) error) error {
-	members := slices.Concat(g.Members.ByMembership())
+	members := slices.Concat(g.nodes.Members.ByMembership())
 	for _, known := range members {
 		if known.Addr == node.Addr {
 			return g.Same(node, known.Name)
@@ -359,7 +359,7 @@ func (g *Engines) CheckNew(ctx context.Context, node cluster.Node, also func(ctx
 		g.Identify(ctx) // a member that has lost its identity would look like a new engine
 		return struct{}{}, nil
 	})
-	defer g.Members.Try(node, node.Name)()
+	defer g.nodes.Members.Try(node, node.Name)()
 	if _, err := g.Meet(ctx, node); err != nil {
 		g.Forget(node.Name)
 		return nil // nodes can be added before they run
@@ -388,7 +388,7 @@ func (g *Engines) CheckNew(ctx context.Context, node cluster.Node, also func(ctx
 
 // Same returns the error for a node whose engine is already a member under another name.
 func (g *Engines) Same(node cluster.Node, member string) error {
-	known, _ := g.Members.Member(member)
+	known, _ := g.nodes.Members.Member(member)
 	return &cluster.SameEngineError{Node: node.Name, Member: known}
 }
 

@@ -11,26 +11,26 @@ import (
 // deletes them before they are used for anything else.
 
 // DropBucket removes a deleted bucket from the store, if it is still there.
-func (n *Nodes) DropBucket(ctx context.Context, bucket, uuid string) error {
+func (n *Creator) DropBucket(ctx context.Context, bucket, uuid string) error {
 	for {
-		doc, err := n.Buckets.Get(ctx, bucket)
+		doc, err := n.nodes.Buckets.Get(ctx, bucket)
 		if errors.Is(err, store.ErrNotFound) || err == nil && doc.UUID != uuid {
 			break
 		}
 		if err == nil {
-			err = n.Creator.forget(ctx, bucket, uuid)
+			err = n.forget(ctx, bucket, uuid)
 		}
 		if err == nil {
-			err = n.Buckets.Confirm(ctx, bucket)
+			err = n.nodes.Buckets.Confirm(ctx, bucket)
 		}
 		if err == nil {
-			err = n.Buckets.Delete(ctx, doc)
+			err = n.nodes.Buckets.Delete(ctx, doc)
 		}
 		if err != nil && !errors.Is(err, store.ErrConflict) {
 			return err
 		}
 	}
-	n.Age.forget(bucket)
+	n.nodes.Age.forget(bucket)
 	return nil
 }
 
@@ -43,7 +43,7 @@ func (n *Nodes) ResumeErasures(ctx context.Context) error {
 	for _, left := range n.Eraser.Left() {
 		n.Logs.Part("orchestrator", "bucket", left.Bucket).Info("erasure_resumed", "deleted", left.Deleted, "nodes", left.Nodes)
 		if left.Deleted {
-			if err := n.DropBucket(ctx, left.Bucket, left.UUID); err != nil {
+			if err := n.Creator.DropBucket(ctx, left.Bucket, left.UUID); err != nil {
 				return err
 			}
 		}

@@ -22,8 +22,8 @@ import (
 
 // FormerAgents tells remote agents that they are no longer used.
 type FormerAgents struct {
-	*Nodes
-	mu sync.Mutex
+	nodes *Nodes
+	mu    sync.Mutex
 	// silent has the time of the last attempt for agents that have not answered.
 	silent map[string]time.Time
 }
@@ -37,12 +37,12 @@ const (
 
 // Tell tells the former agents that can be reached. The others are tried again later.
 func (f *FormerAgents) Tell(ctx context.Context) {
-	doc, _, err := f.Members.Read(ctx)
+	doc, _, err := f.nodes.Members.Read(ctx)
 	if err != nil || len(doc.FormerAgents) == 0 {
 		return
 	}
-	if err := f.Leadership.Take(ctx); err != nil {
-		f.Logs.Part("agents").Warn("former_agents_not_told", "err", err)
+	if err := f.nodes.Leadership.Take(ctx); err != nil {
+		f.nodes.Logs.Part("agents").Warn("former_agents_not_told", "err", err)
 		return
 	}
 	byName := map[string]catalog.FormerAgent{}
@@ -55,12 +55,12 @@ func (f *FormerAgents) Tell(ctx context.Context) {
 		return agentcmd.WithTimeout(ctx, LetGoLimit, func(ctx context.Context) (struct{}, error) { return struct{}{}, f.letGo(ctx, name, byName[name]) })
 	})
 	for name, err := range silent {
-		f.Logs.Part("agents").Warn("former_agent_not_told", "node", byName[name].Node, "agent", byName[name].Agent, "err", err)
+		f.nodes.Logs.Part("agents").Warn("former_agent_not_told", "node", byName[name].Node, "agent", byName[name].Agent, "err", err)
 	}
 	if len(told) == 0 {
 		return
 	}
-	err = f.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
+	err = f.nodes.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
 		doc.FormerAgents = slices.DeleteFunc(doc.FormerAgents, func(former catalog.FormerAgent) bool {
 			_, done := told[former.Node+"@"+former.Agent]
 			return done
@@ -73,7 +73,7 @@ func (f *FormerAgents) Tell(ctx context.Context) {
 	}
 	f.mu.Unlock()
 	if err != nil && ctx.Err() == nil {
-		f.Logs.Part("agents").Warn("former_agents_not_noted", "err", err)
+		f.nodes.Logs.Part("agents").Warn("former_agents_not_noted", "err", err)
 	}
 }
 
@@ -90,7 +90,7 @@ func (f *FormerAgents) due(name string) bool {
 
 // letGo makes an agent stop replicating into its node. It returns nil once the agent no longer does that for this cluster.
 func (f *FormerAgents) letGo(ctx context.Context, name string, former catalog.FormerAgent) error {
-	conn, err := transport.Dial(ctx, f.Fleet.Remote.Dial, former.Agent)
+	conn, err := transport.Dial(ctx, f.nodes.Fleet.Remote.Dial, former.Agent)
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, fs.ErrNotExist):
 		return nil // it has ended
@@ -98,8 +98,8 @@ func (f *FormerAgents) letGo(ctx context.Context, name string, former catalog.Fo
 		return err
 	}
 	_ = conn.Close()
-	defer f.Members.Try(cluster.Node{Name: name, Agent: former.Agent}, former.Node)()
-	err = f.Fleet.Remote.Leave(ctx, name)
+	defer f.nodes.Members.Try(cluster.Node{Name: name, Agent: former.Agent}, former.Node)()
+	err = f.nodes.Fleet.Remote.Leave(ctx, name)
 	var refused *cluster.AgentError
 	var taken *cluster.NodeTakenError
 	if errors.As(err, &refused) && refused.Refused || errors.As(err, &taken) {

@@ -10,7 +10,7 @@ import (
 )
 
 // Guard decides whether a node may be used. All code that sends something to a node asks it first. Its methods may be called from any goroutine.
-type Guard struct{ *Nodes }
+type Guard struct{ nodes *Nodes }
 
 // Pass returns why a node must be left alone, and asks nodes for whatever is not known yet. Without a node it checks all nodes of a bucket.
 //
@@ -21,13 +21,13 @@ func (g *Guard) Pass(ctx context.Context, p Purpose, bucket, node string) error 
 		next, err := gate(p, is)
 		switch next {
 		case askEngine:
-			is.engine = fact{g.Engines.meetAgain(ctx, node), true}
+			is.engine = fact{g.nodes.Engines.meetAgain(ctx, node), true}
 		case askNodes:
-			is.store = fact{g.Age.ask(ctx, bucket), true}
+			is.store = fact{g.nodes.Age.ask(ctx, bucket), true}
 		case eraseFirst:
 			is.left = fact{g.erase(ctx, p, bucket, node), true}
 		case lookForStranger:
-			is.stranger = fact{g.Age.refuseStranger(ctx, bucketOn{bucket, node}), true}
+			is.stranger = fact{g.nodes.Age.refuseStranger(ctx, bucketOn{bucket, node}), true}
 		case decided:
 			return err
 		}
@@ -51,7 +51,7 @@ func (g *Guard) SendFor(p Purpose) enginecmd.Send {
 		if err := g.Problem(p, bucket, node); err != nil {
 			return err
 		}
-		return g.send(ctx, node, bucket, o)
+		return g.nodes.send(ctx, node, bucket, o)
 	}
 }
 
@@ -60,18 +60,18 @@ func (g *Guard) known(p Purpose, bucket, node string) (is known) {
 	all := node == ""
 	is.engine.asked, is.stranger.asked = all, all
 	if p.up {
-		if status := NodeStatus(g.Health.Node(node)); status.State == cluster.NodeDown {
+		if status := NodeStatus(g.nodes.Health.Node(node)); status.State == cluster.NodeDown {
 			is.down = DownError(status, nil)
 		}
 	}
 	if p.engine != anyEngine && !all {
-		is.engine.err = g.Engines.problem(node)
+		is.engine.err = g.nodes.Engines.problem(node)
 	}
 	if p.store != anyStore {
-		is.store = g.Age.fact(bucket, node, p.stranger && !all)
+		is.store = g.nodes.Age.fact(bucket, node, p.stranger && !all)
 	}
 	if p.left != anyLeft {
-		is.left.err = g.Eraser.Check(bucket, node)
+		is.left.err = g.nodes.Eraser.Check(bucket, node)
 	}
 	return is
 }
@@ -79,11 +79,11 @@ func (g *Guard) known(p Purpose, bucket, node string) (is known) {
 // erase runs a node's outstanding erasures.
 func (g *Guard) erase(ctx context.Context, p Purpose, bucket, node string) error {
 	if p.left == erasedOnTurn {
-		return g.Eraser.OnTurn(ctx, bucket, node)
+		return g.nodes.Eraser.OnTurn(ctx, bucket, node)
 	}
-	ctx, cancel := context.WithTimeout(ctx, g.Limits.Prepare)
+	ctx, cancel := context.WithTimeout(ctx, g.nodes.Limits.Prepare)
 	defer cancel()
-	return g.Eraser.On(ctx, bucket, node)
+	return g.nodes.Eraser.On(ctx, bucket, node)
 }
 
 // purposeOf returns the purpose of a command to an agent.
@@ -106,7 +106,7 @@ func (g *Guard) ForPublisher() publish.Guard { return publisherGuard{g} }
 func (g publisherGuard) Node(node string) error { return g.Problem(publishElse, "", node) }
 
 func (g publisherGuard) Engine(node string, is publish.Identity) error {
-	if taken := g.Engines.foreign(node, is); taken != nil {
+	if taken := g.nodes.Engines.foreign(node, is); taken != nil {
 		return taken
 	}
 	return nil

@@ -17,7 +17,7 @@ func TestCopiesThatAreToBeErasedAreNotAskedFor(t *testing.T) {
 	g := New(&Nodes{Buckets: documents}, nil).Guard
 	ask := func(node string, c agentcmd.Command) error { return g.Pass(t.Context(), purposeOf(c), "orders", node) }
 	require.NoError(t, ask("n1", agentcmd.Query{}))
-	require.NoError(t, g.Eraser.Begin(t.Context(), store.Erasure{Bucket: "orders", UUID: "u", Nodes: []string{"n1"}}))
+	require.NoError(t, g.nodes.Eraser.Begin(t.Context(), store.Erasure{Bucket: "orders", UUID: "u", Nodes: []string{"n1"}}))
 	var left *erase.Error
 	require.ErrorAs(t, ask("n1", agentcmd.Query{}), &left)
 	require.NoError(t, ask("n2", agentcmd.Query{}))

@@ -24,13 +24,18 @@ import (
 
 // NeededNodes checks the nodes that a rebalance needs.
 type NeededNodes struct {
-	*Nodes
+	nodes *Nodes
 	Names []string
-	// Changed has the changes of the nodes' states, for [NeededNodes.Why].
-	Changed *actors.Bus[cluster.NodeChanged]
+	// changed has the changes of the nodes' states, for [NeededNodes.Why].
+	changed *actors.Bus[cluster.NodeChanged]
 	// Patience is how long a node may be down before the first move, since it may be restarting, and how long a full node may persist
 	// nothing new, since it may be making room.
 	Patience time.Duration
+}
+
+// Needed returns the checks for a rebalance, which sets Names in its own copy.
+func (n *Nodes) Needed(changed *actors.Bus[cluster.NodeChanged]) NeededNodes {
+	return NeededNodes{nodes: n, changed: changed, Patience: n.Limits.Frozen}
 }
 
 // DownError returns the error for work that needs a node that is down. err is its cause, if there is one.
@@ -52,7 +57,7 @@ const (
 // Judge decides what to do about a node, and returns the error if the rebalance has to end. If the node only refuses new connections, moves
 // go on over the existing ones.
 func (n *NeededNodes) Judge(name string, moving bool) (Verdict, error) {
-	is := n.Health.Node(name)
+	is := n.nodes.Health.Node(name)
 	err := DownError(NodeStatus(is), nil)
 	switch {
 	case !slices.Contains(n.Names, name), is.State != cluster.NodeDown, is.Starting(), moving && !is.Gone():
@@ -69,7 +74,7 @@ const whyLimit = 3 * time.Second
 // Why adds to an error which node is down, if that is its cause. If that is not known yet, it returns wait, which returns the explained
 // error within 3 s.
 func (n *NeededNodes) Why(err error) (wait func(ctx context.Context) error, explained error) {
-	news := n.Changed.Subscribe(1)
+	news := n.changed.Subscribe(1)
 	explained, final := n.explain(err)
 	if final {
 		news.Close()
@@ -112,7 +117,7 @@ func (n *NeededNodes) explain(err error) (explained error, final bool) { //nolin
 	}
 	final = true
 	for _, name := range nodesIn(err) {
-		switch is := n.Health.Node(name); {
+		switch is := n.nodes.Health.Node(name); {
 		case !slices.Contains(n.Names, name):
 		case is.State == cluster.NodeDown && !is.Starting():
 			return DownError(NodeStatus(is), err), true
@@ -126,7 +131,7 @@ func (n *NeededNodes) explain(err error) (explained error, final bool) { //nolin
 // alive reports whether all nodes in an error accept a new connection. If so none of them is down, even if the last connection broke.
 func (n *NeededNodes) alive(ctx context.Context, err error) bool {
 	for _, name := range nodesIn(err) {
-		if enginecmd.Tell(ctx, n.send, whyLimit, name, "", enginecmd.Reach{}) != nil {
+		if enginecmd.Tell(ctx, n.nodes.send, whyLimit, name, "", enginecmd.Reach{}) != nil {
 			return false
 		}
 	}
@@ -140,14 +145,16 @@ func (n *NeededNodes) ExplainFull(err error) error {
 	}
 	for _, name := range nodesIn(err) {
 		if n.Full(name) {
-			return DownError(NodeStatus(n.Health.Node(name)), err)
+			return DownError(NodeStatus(n.nodes.Health.Node(name)), err)
 		}
 	}
 	return err
 }
 
 // Full reports whether the node is out of memory or disk space.
-func (n *NeededNodes) Full(name string) bool { return n.Health.Node(name).Problem == cluster.NodeFull }
+func (n *NeededNodes) Full(name string) bool {
+	return n.nodes.Health.Node(name).Problem == cluster.NodeFull
+}
 
 // FullNode tracks whether a full node still makes progress.
 type FullNode struct {

@@ -14,7 +14,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Nodes has what all parts of this package share: their dependencies, and each other.
+// Nodes has what the parts of this package share: their dependencies, and each other. Other packages are given only the parts that they use.
+//
+// Guard, StoreAge and Creator depend on each other. The guard asks whether the store is older than the nodes. To find out, StoreAge may have
+// to create a bucket on a node, so that the engine loads its copies. And creating a bucket has to pass the guard.
 type Nodes struct {
 	System  *actors.System
 	Members *catalog.Members
@@ -54,9 +57,9 @@ type Nodes struct {
 // New sets up the parts of n. send sends commands to the engines.
 func New(n *Nodes, send enginecmd.Send) *Nodes {
 	n.creating, n.send = new(enginecmd.Turns), send
-	n.Engines = &Engines{Nodes: n, seen: map[string]SeenEngine{}, overtaken: map[string]string{}}
+	n.Engines = &Engines{nodes: n, seen: map[string]SeenEngine{}, overtaken: map[string]string{}}
 	n.Guard, n.Age, n.Creator, n.Demoter, n.Agents = &Guard{n}, newStoreAge(n), &Creator{n}, &Demoter{n}, &Agents{n}
-	n.Durable, n.Former = &DurableReplicas{fewer: map[bucketOn]int{}}, &FormerAgents{Nodes: n, silent: map[string]time.Time{}}
+	n.Durable, n.Former = &DurableReplicas{fewer: map[bucketOn]int{}}, &FormerAgents{nodes: n, silent: map[string]time.Time{}}
 	n.Eraser = erase.New(erase.Options{Buckets: n.Buckets, Send: n.send, Turns: n.creating, Allowed: n.Guard.mayErase, Log: n.Logs.Logger})
 	return n
 }

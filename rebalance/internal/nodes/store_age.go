@@ -26,7 +26,7 @@ import (
 
 // StoreAge finds out whether the nodes have something newer than the store. Its methods may be called from any goroutine.
 type StoreAge struct {
-	*Nodes
+	nodes *Nodes
 	// Generation is the store's generation.
 	Generation atomic.Uint64
 
@@ -39,7 +39,7 @@ type StoreAge struct {
 }
 
 func newStoreAge(n *Nodes) *StoreAge {
-	return &StoreAge{Nodes: n, known: map[string]*bucketAge{}, ours: map[bucketOn]bool{}, opened: map[bucketOn]bool{}}
+	return &StoreAge{nodes: n, known: map[string]*bucketAge{}, ours: map[bucketOn]bool{}, opened: map[bucketOn]bool{}}
 }
 
 // bucketAge is what the nodes' answers say about one bucket.
@@ -55,7 +55,7 @@ type bucketAge struct {
 // PublishedOn returns the map of a bucket that a node gives to clients, a zero one if it has none.
 func (a *StoreAge) PublishedOn(ctx context.Context, node, bucket string) (publish.Published, error) {
 	return agentcmd.WithTimeout(ctx, IdentifyLimit, func(ctx context.Context) (publish.Published, error) {
-		text, err := enginecmd.Ask(ctx, a.send, a.Limits.Query, node, bucket, enginecmd.ReadMap{})
+		text, err := enginecmd.Ask(ctx, a.nodes.send, a.nodes.Limits.Query, node, bucket, enginecmd.ReadMap{})
 		if errors.Is(err, mcbp.StatusKeyNotFound) || engineconn.WithoutBucket(err) {
 			return publish.Published{}, nil
 		}
@@ -65,7 +65,7 @@ func (a *StoreAge) PublishedOn(ctx context.Context, node, bucket string) (publis
 
 // CopiesOn returns the copies of a bucket that a node has.
 func (a *StoreAge) CopiesOn(ctx context.Context, node, bucket string) (map[uint16]kv.VBucketInfo, error) {
-	return enginecmd.Ask(ctx, a.send, a.Limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
+	return enginecmd.Ask(ctx, a.nodes.send, a.nodes.Limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
 }
 
 // fact returns why a bucket must be left alone, as far as is known. Before a node gets our map, that node itself must have said which one it has.
@@ -95,8 +95,8 @@ var ErrNobodyAnswered = errors.New("none of its nodes has answered yet, and they
 func (a *StoreAge) Check(ctx context.Context, bucket string) error {
 	age, before := a.soFar(bucket)
 	var ask []string
-	for _, node := range settings.NamesOf(a.Members.All()) {
-		if !age.told[node] && a.Guard.Problem(Look, bucket, node) == nil {
+	for _, node := range settings.NamesOf(a.nodes.Members.All()) {
+		if !age.told[node] && a.nodes.Guard.Problem(Look, bucket, node) == nil {
 			ask = append(ask, node)
 		}
 	}
@@ -109,13 +109,13 @@ func (a *StoreAge) Check(ctx context.Context, bucket string) error {
 		return err
 	}
 	for node, m := range answers {
-		if m.UUID != is.uuid && (m.Alone || a.Eraser.Check(bucket, node) != nil) {
+		if m.UUID != is.uuid && (m.Alone || a.nodes.Eraser.Check(bucket, node) != nil) {
 			answers[node] = publish.Published{} // not ours: the node lost our map in a restart, or never had it
 		}
 	}
 	age.judge(is, ask, answers, before)
 	if age.hold == nil && is.restored && age.compared {
-		if err := a.Buckets.Confirm(ctx, bucket); err != nil {
+		if err := a.nodes.Buckets.Confirm(ctx, bucket); err != nil {
 			return err
 		}
 	}
@@ -142,11 +142,11 @@ func (a *StoreAge) soFar(bucket string) (age *bucketAge, before *cluster.StoreOl
 
 // stored returns what the store knows about a bucket's map.
 func (a *StoreAge) stored(ctx context.Context, bucket string) (is storedMap, err error) {
-	doc, err := a.Buckets.Get(ctx, bucket)
+	doc, err := a.nodes.Buckets.Get(ctx, bucket)
 	if err != nil {
 		return is, err
 	}
-	copied, err := a.Buckets.Copied(ctx)
+	copied, err := a.nodes.Buckets.Copied(ctx)
 	is = storedMap{bucket: bucket, uuid: doc.UUID, generation: a.Generation.Load()}
 	if is.version, is.restored = copied[bucket]; !is.restored {
 		is.version = store.Version{Generation: is.generation, Revision: doc.Revision}
@@ -193,7 +193,7 @@ func (age *bucketAge) problem() error {
 //
 // It checks for engines with swapped addresses every time, because any restart can swap them.
 func (a *StoreAge) Compare(ctx context.Context, doc store.BucketDoc, answers map[string]agentcmd.Copies) error {
-	if hold := exchanged(doc, a.Members.All(), answers); hold != nil {
+	if hold := exchanged(doc, a.nodes.Members.All(), answers); hold != nil {
 		a.mu.Lock()
 		defer a.mu.Unlock()
 		if age := a.known[doc.Name]; age != nil {
@@ -218,7 +218,7 @@ func (a *StoreAge) Compare(ctx context.Context, doc store.BucketDoc, answers map
 	}
 	hold := strayActive(doc, active)
 	if hold == nil {
-		if err := a.Buckets.Confirm(ctx, doc.Name); err != nil {
+		if err := a.nodes.Buckets.Confirm(ctx, doc.Name); err != nil {
 			return err
 		}
 	}
@@ -237,13 +237,13 @@ func (a *StoreAge) Compare(ctx context.Context, doc store.BucketDoc, answers map
 // servers after the store was copied. An engine only shows the files of buckets that it has, so this creates the bucket there, and deletes
 // it again if there are no copies.
 func (a *StoreAge) activeElsewhere(ctx context.Context, doc store.BucketDoc) (map[string]map[uint16]uint64, error) {
-	config, err := a.Creator.Config(ctx, doc.Name)
+	config, err := a.nodes.Creator.Config(ctx, doc.Name)
 	if err != nil {
 		return nil, err
 	}
-	others := lists.Exclude(settings.NamesOf(a.Members.Active()), doc.Servers...)
+	others := lists.Exclude(settings.NamesOf(a.nodes.Members.Active()), doc.Servers...)
 	active, err := engineconn.OnNodes(others, "looking for copies", func(node string) (map[uint16]uint64, error) {
-		copies, err := a.Creator.copiesLeftOn(ctx, node, config)
+		copies, err := a.nodes.Creator.copiesLeftOn(ctx, node, config)
 		found := map[uint16]uint64{}
 		for vb, is := range copies {
 			if is.State == mcbp.VBucketActive {
@@ -253,7 +253,7 @@ func (a *StoreAge) activeElsewhere(ctx context.Context, doc store.BucketDoc) (ma
 		return found, err
 	})
 	if err != nil { // don't wait for the node: it may be gone for good
-		a.Logs.Part("janitor", "bucket", doc.Name).Warn("copies_not_compared", "err", err)
+		a.nodes.Logs.Part("janitor", "bucket", doc.Name).Warn("copies_not_compared", "err", err)
 	}
 	return active, nil
 }
@@ -289,7 +289,7 @@ func (a *StoreAge) RefuseStrangers(ctx context.Context, doc store.BucketDoc, nod
 		if m := answers[node]; !m.Alone || m.UUID == doc.UUID {
 			continue
 		}
-		if err := a.Creator.CreateAgain(ctx, doc.Name, node); err != nil {
+		if err := a.nodes.Creator.CreateAgain(ctx, doc.Name, node); err != nil {
 			return err
 		}
 	}
@@ -307,7 +307,7 @@ func (a *StoreAge) refuseStranger(ctx context.Context, at bucketOn) error {
 	if known {
 		return nil
 	}
-	doc, err := a.Buckets.Get(ctx, at.bucket)
+	doc, err := a.nodes.Buckets.Get(ctx, at.bucket)
 	if err == nil {
 		err = a.RefuseStrangers(ctx, doc, at.node)
 	}

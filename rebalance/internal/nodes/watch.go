@@ -30,19 +30,19 @@ type (
 )
 
 // BringQuota makes the watcher set the bucket's memory quota on a node.
-func (n *Nodes) BringQuota(bucket, node string) { n.tellWatcher(quotaMissing{bucket, node}) }
+func (n *Creator) BringQuota(bucket, node string) { n.nodes.tellWatcher(quotaMissing{bucket, node}) }
 
 func (n *Nodes) tellWatcher(msg any) { n.System.Whereis(WatcherName).Cast(msg) }
 
 // Watcher returns the process that watches the nodes.
 func (n *Nodes) Watcher(p *publish.Publisher, m *catalog.Maintenances, back func(node string), returned *actors.Bus[NodeReturned]) actors.Process {
-	return &watcher{Nodes: n, publisher: p, maintenance: m, back: back, returned: returned}
+	return &watcher{nodes: n, publisher: p, maintenance: m, back: back, returned: returned}
 }
 
 // watcher has a goroutine for each bucket on each of its nodes. After a crash, the next run of the janitor starts them again.
 type watcher struct {
 	actors.Base
-	*Nodes
+	nodes     *Nodes
 	publisher *publish.Publisher
 	// maintenance stops buckets from being created again.
 	maintenance *catalog.Maintenances
@@ -76,7 +76,7 @@ func (w *watcher) HandleCast(c *actors.Context, msg any) error {
 		if watch := w.watches[watchNode(m)]; watch != nil {
 			watch.cancel()
 			delete(w.watches, watchNode(m))
-			w.Durable.forget(bucketOn(m))
+			w.nodes.Durable.forget(bucketOn(m))
 		}
 	case clientsLetIn:
 		if watch := w.watches[watchNode(m)]; watch != nil {
@@ -112,7 +112,7 @@ func (w *watcher) begin(c *actors.Context, at watchNode) {
 		w.watches = map[watchNode]*nodeWatch{}
 	}
 	ctx, cancel := context.WithCancel(c.Ctx())
-	watch := &nodeWatch{watcher: w, watchNode: at, log: w.Logs.Part("watcher", "bucket", at.bucket, "node", at.node), cancel: cancel, quota: make(chan struct{}, 1)}
+	watch := &nodeWatch{watcher: w, watchNode: at, log: w.nodes.Logs.Part("watcher", "bucket", at.bucket, "node", at.node), cancel: cancel, quota: make(chan struct{}, 1)}
 	w.watches[at] = watch
 	c.Go(func(context.Context) any {
 		defer cancel()
@@ -125,7 +125,7 @@ func (w *watcher) begin(c *actors.Context, at watchNode) {
 const watchPause = 200 * time.Millisecond
 
 func (w *nodeWatch) run(ctx context.Context) {
-	line, err := w.Line(w.node, w.bucket)
+	line, err := w.nodes.Line(w.node, w.bucket)
 	if err != nil {
 		w.log.Info("node_not_watched", "err", err) // it is no longer a member
 		return
@@ -138,7 +138,7 @@ func (w *nodeWatch) run(ctx context.Context) {
 		lost, err := line.Connected(ctx)
 		var is enginecmd.Looked
 		if err == nil {
-			is, err = enginecmd.Ask(ctx, w.send, 0, w.node, w.bucket, enginecmd.Look{})
+			is, err = enginecmd.Ask(ctx, w.nodes.send, 0, w.node, w.bucket, enginecmd.Look{})
 		}
 		if engineconn.WithoutBucket(err) {
 			// A node that gets the bucket for the first time has not lost it.
@@ -150,7 +150,7 @@ func (w *nodeWatch) run(ctx context.Context) {
 		}
 		if err != nil {
 			away = true
-			w.Age.away(bucketOn(w.watchNode))
+			w.nodes.Age.away(bucketOn(w.watchNode))
 			select {
 			case <-time.After(watchPause):
 			case <-ctx.Done():
@@ -161,7 +161,7 @@ func (w *nodeWatch) run(ctx context.Context) {
 			w.served.Store(true)
 		}
 		had = true
-		w.Durable.note(bucketOn(w.watchNode), is.DurableReplicas)
+		w.nodes.Durable.note(bucketOn(w.watchNode), is.DurableReplicas)
 		restarted := (lostBucket || served) && !is.Admits && !w.served.Load()
 		served = false
 		if away || restarted {
@@ -173,7 +173,7 @@ func (w *nodeWatch) run(ctx context.Context) {
 		}
 		w.stay(ctx, lost)
 		if ctx.Err() == nil {
-			w.Age.away(bucketOn(w.watchNode))
+			w.nodes.Age.away(bucketOn(w.watchNode))
 		}
 	}
 }
@@ -186,7 +186,7 @@ const quotaPause = 5 * time.Second
 func (w *nodeWatch) stay(ctx context.Context, lost <-chan struct{}) {
 	next := make(<-chan time.Time)
 	for said := false; ; {
-		err := w.Creator.SetQuota(ctx, w.bucket, w.node)
+		err := w.nodes.Creator.SetQuota(ctx, w.bucket, w.node)
 		if err != nil && !said && ctx.Err() == nil {
 			said = true
 			w.log.Info("quota_not_set", "err", err)
@@ -206,7 +206,7 @@ func (w *nodeWatch) stay(ctx context.Context, lost <-chan struct{}) {
 }
 
 func (w *nodeWatch) isServer(ctx context.Context) bool {
-	doc, err := w.Buckets.Get(ctx, w.bucket)
+	doc, err := w.nodes.Buckets.Get(ctx, w.bucket)
 	return err == nil && slices.Contains(doc.Servers, w.node)
 }
 
@@ -217,7 +217,7 @@ func (w *nodeWatch) createAgain(ctx context.Context) error {
 	if w.maintenance.On() {
 		return errMaintained
 	}
-	if err := w.Creator.CreateAgain(ctx, w.bucket, w.node); err != nil {
+	if err := w.nodes.Creator.CreateAgain(ctx, w.bucket, w.node); err != nil {
 		w.log.Debug("bucket_not_created_again", "err", err) // the janitor logs this too
 		return err
 	}

@@ -150,7 +150,7 @@ func (c *Control) EditBucket(ctx context.Context, bucket string, edit cluster.Bu
 		if errors.As(err, &failed) { // the watcher sets it later
 			for _, node := range failed.Failed {
 				change.Waiting = append(change.Waiting, node.Node)
-				c.BringQuota(bucket, node.Node)
+				c.Creator.BringQuota(bucket, node.Node)
 			}
 			c.Logs.Part("orchestrator", "bucket", bucket).Warn("quota_not_set", "err", err)
 		}
@@ -287,7 +287,7 @@ func (e *erasure) erase(ctx context.Context) error {
 		return struct{}{}, e.Agents.StopOn(ctx, e.bucket, node)
 	})
 	if err == nil && e.deletes {
-		err = e.DropBucket(ctx, e.bucket, e.doc.UUID)
+		err = e.Creator.DropBucket(ctx, e.bucket, e.doc.UUID)
 	}
 	if err != nil {
 		return err

@@ -5,13 +5,13 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/janitor"
+	"github.com/shearpin/shearpin/rebalance/internal/failover"
 )
 
 // callers has the callers that wait for an answer from the orchestrator, by number. A request for a failover or a change of
 // members comes with the work to do, which starts when the orchestrator's machine says so.
 type callers struct {
-	failovers *janitor.Failovers
+	failovers *failover.Failovers
 	last      int
 	waiting   map[int]actors.From
 	work      map[int]operationWork
@@ -37,7 +37,7 @@ type (
 	}
 )
 
-func newCallers(f *janitor.Failovers) *callers {
+func newCallers(f *failover.Failovers) *callers {
 	return &callers{failovers: f, waiting: map[int]actors.From{}, work: map[int]operationWork{}, failing: map[int][]string{}}
 }
 
@@ -56,7 +56,7 @@ func (a *callers) nobody() int {
 
 func (a *callers) failover(id int, request cluster.FailoverRequest) {
 	a.failing[id] = request.Nodes
-	a.work[id] = func(ctx context.Context) (any, error) { return a.failovers.FailOver(ctx, request) }
+	a.work[id] = func(ctx context.Context) (any, error) { return a.failovers.Run(ctx, request) }
 }
 
 func (a *callers) change(id int, change func(ctx context.Context) error) {

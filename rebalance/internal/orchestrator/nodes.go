@@ -13,7 +13,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
-	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -119,17 +118,12 @@ func (c *Control) addBack(ctx context.Context, name string, edit func(*cluster.M
 	return err
 }
 
-var errNothingToFailOver = errors.New("rebalance: no nodes to fail over")
-
 // Failover implements Cluster.Failover.
 func (c *Control) Failover(ctx context.Context, request cluster.FailoverRequest) (*cluster.FailoverReport, error) {
 	request.Nodes = lists.Union(request.Nodes)
-	if err := c.checkSuccessors(ctx, request); err != nil {
-		return nil, err
-	}
 	origin := cluster.OriginOf(ctx, request.Who, request.Reason)
 	request.Who, request.Reason = origin.Who, origin.Reason
-	if err := c.Janitor.Failovers.Check(ctx, request); err != nil { // before anything is stopped for it
+	if err := c.Failovers.Check(ctx, request); err != nil { // before anything is stopped for it
 		return nil, err
 	}
 	return actors.Call[*cluster.FailoverReport](ctx, c.orchestrator(), failoverCall{request: request})
@@ -138,37 +132,17 @@ func (c *Control) Failover(ctx context.Context, request cluster.FailoverRequest)
 // CheckFailover implements Cluster.CheckFailover.
 func (c *Control) CheckFailover(ctx context.Context, request cluster.FailoverRequest) (*cluster.FailoverReport, error) {
 	request.Nodes = lists.Union(request.Nodes)
-	if err := c.checkSuccessors(ctx, request); err != nil {
-		return nil, err
-	}
 	if state, err := c.State(ctx); err != nil || state == cluster.FailingOver {
 		return nil, cmp.Or(err, cluster.ErrFailoverRunning)
 	}
-	return c.Janitor.Failovers.Foretell(ctx, request)
-}
-
-// checkSuccessors refuses a failover without nodes, with unknown ones, or to nodes that are full.
-func (c *Control) checkSuccessors(ctx context.Context, request cluster.FailoverRequest) error {
-	if len(request.Nodes) == 0 {
-		return errNothingToFailOver
-	}
-	if _, err := c.Members.Named(request.Nodes); err != nil || request.Force {
-		return err
-	}
-	docs, err := c.Buckets.List(ctx)
-	if err != nil {
-		return err
-	}
-	return planner.CheckSuccessors(docs, request.Nodes, func(node string) cluster.NodeStatus { return nodes.NodeStatus(c.Health.Node(node)) })
+	return c.Failovers.DryRun(ctx, request)
 }
 
 // GracefulFailover implements Cluster.GracefulFailover.
 func (c *Control) GracefulFailover(ctx context.Context, nodes []string) (*Run, error) {
 	nodes = lists.Union(nodes)
-	if len(nodes) == 0 {
-		return nil, errNothingToFailOver
-	}
-	if err := c.Janitor.Failovers.Check(ctx, cluster.FailoverRequest{Nodes: nodes}); err != nil {
+	// Force skips the check for full nodes, which are a matter for the rebalance.
+	if err := c.Failovers.Check(ctx, cluster.FailoverRequest{Nodes: nodes, Force: true}); err != nil {
 		return nil, err
 	}
 	return c.run(ctx, rebalancer.Order{Graceful: nodes})

@@ -91,7 +91,7 @@ func (o *orchestrator) Init(c *actors.Context) error {
 		}
 		return nil
 	})
-	o.machine, o.callers = newOrchestratorMachine(), newCallers(o.Janitor.Failovers)
+	o.machine, o.callers = newOrchestratorMachine(), newCallers(o.Failovers)
 	docs, err := o.Buckets.List(c.Ctx())
 	if err != nil {
 		return err
@@ -287,7 +287,7 @@ func (o *orchestrator) HandleInfo(c *actors.Context, msg any) error {
 			c.Send(o.run.pid, m)
 		}
 		o.perform(c, o.machine.returned(m.Restarted))
-		if o.maintained != nil && (len(o.Members.FailedOver()) > 0 || len(o.Agents.Guard.Eraser.Left()) > 0) {
+		if o.maintained != nil && (len(o.Members.FailedOver()) > 0 || len(o.Eraser.Left()) > 0) {
 			o.perform(c, o.machine.wantJanitor(0, janitor.ReasonOutdated))
 		}
 	case replicationsCrashed:
@@ -386,7 +386,7 @@ func (o *orchestrator) startRebalance(c *actors.Context) {
 	o.Snapshot.began(run.Run)
 	o.log.Info("rebalance_started", "rebalance_id", run.id, "keep", run.request.Keep)
 	o.Events.Publish(cluster.RebalanceStarted{ID: run.id, RetryOf: run.retryOf, At: run.started, Who: run.request.Who, Reason: run.request.Reason})
-	pid, err := c.StartLink(rebalancer.New(&o.Parts.Parts, run.id, run.request, c.Self(), run.state), actors.WithKind("rebalancer"))
+	pid, err := c.StartLink(rebalancer.New(o.Rebalances, run.id, run.request, c.Self(), run.state), actors.WithKind("rebalancer"))
 	if err != nil {
 		o.ended(c, run.broken(err, o.machine.state == cluster.Stopping, c.Clock().Now()))
 		return

@@ -10,8 +10,6 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
-	"github.com/shearpin/shearpin/rebalance/internal/nodes"
-	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -23,7 +21,7 @@ func recordsIn(t *testing.T) *records {
 	buckets, err := store.NewBuckets(t.Context(), kept)
 	require.NoError(t, err)
 	return &records{Parts: &Parts{
-		Parts:    rebalancer.Parts{Nodes: &nodes.Nodes{Store: kept}, Buckets: &catalog.Buckets{Buckets: buckets}},
+		Store: kept, Buckets: &catalog.Buckets{Buckets: buckets},
 		Snapshot: NewSnapshot(), Resumes: func() bool { return false },
 	}}
 }

@@ -9,19 +9,54 @@ import (
 	"sync/atomic"
 
 	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/erase"
+	"github.com/shearpin/shearpin/rebalance/internal/failover"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
+	"github.com/shearpin/shearpin/rebalance/internal/logs"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // Parts are what a manager controls, and what it needs for that.
 type Parts struct {
-	rebalancer.Parts
+	System   *actors.System
+	Limits   *cluster.Limits
+	Logs     logs.Logs
+	Settings *atomic.Pointer[settings.Live]
+	Throttle *atomic.Pointer[cluster.Throttle]
+	Store    store.Store
+	Members  *catalog.Members
+	Buckets  *catalog.Buckets
+
+	Age          *nodes.StoreAge
+	Agents       *nodes.Agents
+	Creator      *nodes.Creator
+	Demoter      *nodes.Demoter
+	Durable      *nodes.DurableReplicas
+	Engines      *nodes.Engines
+	Eraser       *erase.Eraser
+	Fleet        *nodes.Fleets
+	Former       *nodes.FormerAgents
+	Guard        *nodes.Guard
+	Leadership   *nodes.Leadership
+	NodeStatuses func() []cluster.NodeStatus
+
+	Events            *actors.Bus[cluster.Event]
+	ReplicationEvents *actors.Bus[dcp.Event]
+	NodesChanged      *actors.Bus[cluster.NodeChanged]
+
+	// Rebalances is passed to each rebalance. [New] sets its Records.
+	Rebalances  *rebalancer.Parts
+	Planner     *planner.Planner
+	Janitor     *janitor.Janitor
+	Failovers   *failover.Failovers
 	Publisher   *publish.Publisher
 	Maintenance *catalog.Maintenances
 	// AutoFailoverSettings are nil until a command has set them.
@@ -45,7 +80,7 @@ type Control struct {
 // New returns the control of a cluster. Its process must be started separately.
 func New(parts *Parts) *Control {
 	c := &Control{Parts: parts, records: &records{Parts: parts}}
-	parts.Records = c.records
+	parts.Rebalances.Records = c.records
 	return c
 }
 

@@ -10,29 +10,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
-	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
-
-// A failover is urgent: it is refused only if it takes writes away from clients who have them.
-func TestAFailoverToFullNodes(t *testing.T) {
-	docs := []store.BucketDoc{{Name: "orders", Map: vbmap.Map{{"works", "full"}, {"works", "full", "free"}, {"dead", "full"}, {"full", "works"}}}}
-	status := func(node string) cluster.NodeStatus {
-		switch node {
-		case "dead":
-			return cluster.NodeStatus{Node: node, State: cluster.NodeDown, Problem: cluster.NodeRefused}
-		case "full", "fuller":
-			return cluster.NodeStatus{Node: node, State: cluster.NodeUp, Problem: cluster.NodeFull, Reason: "no memory"}
-		}
-		return cluster.NodeStatus{Node: node, State: cluster.NodeUp}
-	}
-	assert.EqualError(t, CheckSuccessors(docs, []string{"works"}, status),
-		"writes accepted by works would go to full nodes, which refuse them: full (no memory); make room there, or force it")
-	assert.NoError(t, CheckSuccessors(docs, []string{"dead"}, status), "it takes no writes now")
-	assert.NoError(t, CheckSuccessors(docs, []string{"full"}, status), "nor does this one")
-	docs[0].Map = docs[0].Map[1:2]
-	assert.NoError(t, CheckSuccessors(docs, []string{"works"}, status), "one has room")
-}
 
 // KV engines do not tell what their disks have left; then the configuration may.
 func TestTheConfigurationSaysWhatDisksHold(t *testing.T) {

@@ -2,7 +2,6 @@ package planner
 
 import (
 	"context"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -11,40 +10,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
-
-// CheckSuccessors returns a *[FullNodesError] if a failover would make vbuckets read-only that can be written to now.
-func CheckSuccessors(docs []store.BucketDoc, leaving []string, status func(node string) cluster.NodeStatus) error {
-	refused := &cluster.FullNodesError{}
-	full := map[string]cluster.NodeStatus{}
-	for _, doc := range docs {
-		for _, chain := range doc.Map {
-			successors := lists.Exclude(chain.Members(), leaving...)
-			active := status(chain.Active())
-			takesWrites := active.State == cluster.NodeUp && active.Problem == ""
-			if !slices.Contains(leaving, active.Node) || !takesWrites || len(successors) == 0 ||
-				slices.ContainsFunc(successors, func(node string) bool { return status(node).Problem != cluster.NodeFull }) {
-				continue
-			}
-			refused.Nodes = lists.Union(refused.Nodes, []string{active.Node})
-			for _, node := range successors {
-				full[node] = status(node)
-			}
-		}
-	}
-	for _, node := range lists.SortedKeys(full) {
-		refused.Full = append(refused.Full, full[node])
-	}
-	if len(full) > 0 {
-		return refused
-	}
-	return nil
-}
 
 // shortage returns a *NoRoomError if any node is short.
 func shortage(rooms []cluster.NodeRoom) error {

@@ -66,7 +66,7 @@ func newAccount(parts *Parts, id string, state *RunState) account {
 // beginAccount starts the account.
 func (a *account) beginAccount(c *actors.Context) {
 	now := c.Clock().Now()
-	a.report.Started, a.asked, a.carriedBefore = now, now, a.Agents.Fleet.Carried()
+	a.report.Started, a.asked, a.carriedBefore = now, now, a.Fleet.Carried()
 	a.machine = progress.New(a.Limits.Stuck, now)
 	c.SendAfter(tickPause, progressTick{})
 }
@@ -152,7 +152,7 @@ func (a *account) tick(c *actors.Context, now time.Time) {
 }
 
 // countTraffic notes how much the moves have transferred.
-func (a *account) countTraffic() { a.machine.Carry(a.Agents.Fleet.Carried() - a.carriedBefore) }
+func (a *account) countTraffic() { a.machine.Carry(a.Fleet.Carried() - a.carriedBefore) }
 
 // tellStuck reports that the rebalance got stuck, or no longer is.
 func (a *account) tellStuck(now time.Time) {

@@ -182,12 +182,12 @@ func (m *moveProcess) stepped(c *actors.Context, step cluster.Step) {
 // commit writes the new chain into the map and has it published.
 func (m *moveProcess) commit(c *actors.Context, id int) {
 	change := store.ChainChange{VB: int(m.plan.VB), Old: m.plan.Old, New: m.plan.New}
-	buckets, repairer, log, bucket, epoch := m.Buckets, m.Janitor.Repairer, m.log, m.bucket, m.epoch
+	buckets, janitor, log, bucket, epoch := m.Buckets, m.Janitor, m.log, m.bucket, m.epoch
 	c.Go(func(ctx context.Context) any {
 		err := buckets.UpdateChains(ctx, bucket, epoch, change)
 		if err == nil {
 			buckets.Changed(bucket)
-			if err := repairer.Moved(ctx, bucket, uint16(change.VB), change.New); err != nil { // not fatal: the map is what counts
+			if err := janitor.Moved(ctx, bucket, uint16(change.VB), change.New); err != nil { // not fatal: the map is what counts
 				log.Info("gaps_not_stored", "err", err)
 			}
 		}

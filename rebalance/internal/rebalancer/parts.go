@@ -12,7 +12,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/compaction"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
+	"github.com/shearpin/shearpin/rebalance/internal/logs"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
@@ -21,10 +23,19 @@ import (
 
 // Parts are what rebalances work with.
 type Parts struct {
-	*nodes.Nodes
-	Buckets           *catalog.Buckets
+	Limits  *cluster.Limits
+	Logs    logs.Logs
+	Members *catalog.Members
+	Buckets *catalog.Buckets
+
+	Agents *nodes.Agents
+	Fleet  *nodes.Fleets
+	Guard  *nodes.Guard
+	Health *health.Monitor
+	Needed nodes.NeededNodes
+
 	Planner           *planner.Planner
-	Janitor           *janitor.Janitor
+	Janitor           Janitor
 	Compactor         *compaction.Compactor
 	Records           Records
 	Events            *actors.Bus[cluster.Event]
@@ -32,6 +43,13 @@ type Parts struct {
 	NodesChanged      *actors.Bus[cluster.NodeChanged]
 	Throttle          *atomic.Pointer[cluster.Throttle]
 	Settings          *atomic.Pointer[settings.Live]
+}
+
+// Janitor prepares a bucket for its moves, and keeps track of which copies are in sync.
+type Janitor interface {
+	Run(ctx context.Context, request janitor.Request) (cluster.JanitorReport, error)
+	Join(ctx context.Context, bucket string, names []string, readmit bool) error
+	Moved(ctx context.Context, bucket string, vb uint16, chain vbmap.Chain) error
 }
 
 // Records stores what the next manager needs to know about a running rebalance.
@@ -97,9 +115,7 @@ type (
 func New(parts *Parts, id string, order Order, parent *actors.PID, state *RunState) actors.Process {
 	r := &rebalancer{
 		Parts: parts, request: order, parent: parent, account: newAccount(parts, id, state),
-		needed: nodes.NeededNodes{
-			Nodes: parts.Nodes, Changed: parts.NodesChanged, Patience: parts.Limits.Frozen,
-		},
+		needed: parts.Needed,
 	}
 	r.report.Who, r.report.Reason = order.Who, order.Reason
 	return r

@@ -13,7 +13,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/move"
-	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/schedule"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -75,7 +74,7 @@ func TestTheBoardShowsTheReportOnce(t *testing.T) {
 func TestARebalanceLeavesTheReportOfTheJanitorAsItIs(t *testing.T) {
 	lost := &cluster.NoData{VB: 3}
 	report := cluster.JanitorReport{Buckets: []cluster.JanitorBucketReport{{Name: "orders", Held: map[uint16]error{3: lost}}}}
-	w := &bucketWork{name: "orders", Parts: &Parts{Nodes: &nodes.Nodes{Members: catalog.NewMembers(cluster.Config{})}}}
+	w := &bucketWork{name: "orders", Parts: &Parts{Members: catalog.NewMembers(cluster.Config{})}}
 	require.NoError(t, w.repaired(report), "it is made anew")
 	assert.Equal(t, map[uint16]error{3: lost}, report.Buckets[0].Held)
 }

@@ -40,9 +40,9 @@ func (r *Repairer) Failover(ctx context.Context, bucket string, nodes []string, 
 	return f.result
 }
 
-// Foretell returns what [Repairer.Failover] would do now, and changes nothing. It doesn't wait for nodes that are down or slow: their
+// DryRun returns what [Repairer.Failover] would do now, and changes nothing. It doesn't wait for nodes that are down or slow: their
 // vbuckets are held, although a failover may find out that they aren't needed.
-func (r *Repairer) Foretell(ctx context.Context, doc store.BucketDoc, nodes []string, allowUnsafe bool, up func(node string) bool) FailoverResult {
+func (r *Repairer) DryRun(ctx context.Context, doc store.BucketDoc, nodes []string, allowUnsafe bool, up func(node string) bool) FailoverResult {
 	f := r.failover(doc.Name, nodes, allowUnsafe)
 	f.doc = doc
 	f.forecast = true
@@ -274,9 +274,9 @@ func (f *failover) end(ctx context.Context) {
 // checkLimit is how long a check waits for nodes that should be up. A failover must not wait for a node that has just frozen.
 const checkLimit = 2 * time.Second
 
-// Check returns what may be lost if nodes are failed over, even though other copies are left. It queries only nodes that are up,
+// PossibleLosses returns what may be lost if nodes are failed over, even though other copies are left. It queries only nodes that are up,
 // and changes nothing on them. Without a forecast, it records what the copies have, for the failover that follows.
-func (r *Repairer) Check(
+func (r *Repairer) PossibleLosses(
 	ctx context.Context, doc store.BucketDoc, nodes []string, up func(node string) bool, forecast bool,
 ) ([]cluster.PossibleLoss, error) {
 	run := r.begin(doc.Name)

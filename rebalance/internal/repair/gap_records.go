@@ -177,8 +177,8 @@ func (r *Repairer) Losses(ctx context.Context, doc store.BucketDoc) (losses []cl
 	return losses, err
 }
 
-// Foresee is [Repairer.Check] without querying any node.
-func (r *Repairer) Foresee(ctx context.Context, doc store.BucketDoc, nodes []string, up func(node string) bool) (losses []cluster.PossibleLoss, err error) {
+// KnownLosses is [Repairer.PossibleLosses] without querying any node.
+func (r *Repairer) KnownLosses(ctx context.Context, doc store.BucketDoc, nodes []string, up func(node string) bool) (losses []cluster.PossibleLoss, err error) {
 	err = r.withGaps(ctx, doc, func(g *Gaps) bool {
 		losses = g.of.without(nodes, doc.Map, up)
 		return false

@@ -48,7 +48,7 @@ func TestUnreadableGapsBlockNothing(t *testing.T) {
 			maps := keptGaps{of: map[string]string{"orders": text}}
 			r := New(Env{Agents: askAgents(nil), Maps: maps, Log: slog.New(slog.NewTextHandler(&log, nil))})
 			down := func(string) bool { return true }
-			losses, err := r.Foresee(t.Context(), doc, []string{"n1"}, down)
+			losses, err := r.KnownLosses(t.Context(), doc, []string{"n1"}, down)
 			require.NoError(t, err)
 			assert.Equal(t, []cluster.PossibleLoss{{Since: cluster.Unwatched, VBuckets: []uint16{0}}}, losses, "n2 may lack anything")
 			assert.Contains(t, log.String(), "level=ERROR msg=gaps_unreadable")

@@ -1,13 +1,13 @@
-package janitor
+package inspect
 
 import (
-	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -53,11 +53,8 @@ func TestWhatToDoAboutNodesThatAreDown(t *testing.T) {
 			}
 			statuses = append(statuses, is)
 		}
-		ways, unsafe, err := WithoutNodes(docs, members, statuses, func(doc store.BucketDoc, nodes []string) (losses []cluster.PossibleLoss, err error) {
-			if doc.Name == "orders" && slices.Contains(nodes, "n2") && slices.Contains(nodes, "n3") && len(nodes) == 2 {
-				losses = []cluster.PossibleLoss{{VBuckets: []uint16{1, 2}}}
-			}
-			return losses, nil
+		ways, unsafe, err := adviceForNodesDown(docs, members, statuses, func(nodes []string) (*cluster.UnsafeFailover, error) {
+			return withoutCopies(docs, nodes), nil
 		})
 		require.NoError(t, err)
 		assert.Equal(t, c.want, ways, "%v", c.down)
@@ -98,10 +95,26 @@ func TestWhatToDoAboutMissingCopies(t *testing.T) {
 				statuses = append(statuses, cluster.NodeStatus{Node: "n9", State: c.failed})
 			}
 			got := ""
-			for _, way := range MissingCopies([]store.BucketDoc{{Name: "orders", Replicas: 1, Map: c.chains}}, members, statuses, c.held) {
+			for _, way := range adviceForMissingCopies([]store.BucketDoc{{Name: "orders", Replicas: 1, Map: c.chains}}, members, statuses, c.held) {
 				got += way.Command
 			}
 			assert.Equal(t, c.want, got)
 		})
 	}
+}
+
+// withoutCopies returns the vbuckets that only nodes have, or nil.
+func withoutCopies(docs []store.BucketDoc, nodes []string) *cluster.UnsafeFailover {
+	lost := map[string][]uint16{}
+	for _, doc := range docs {
+		for vb, chain := range doc.Map {
+			if chain.Active() != vbmap.Undefined && len(lists.Exclude(chain, nodes...)) == 0 {
+				lost[doc.Name] = append(lost[doc.Name], uint16(vb))
+			}
+		}
+	}
+	if len(lost) == 0 {
+		return nil
+	}
+	return &cluster.UnsafeFailover{Nodes: nodes, Lost: lost}
 }

@@ -1,0 +1,237 @@
+package rebalance
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/internal/bucketagent"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/compaction"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/failover"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/inspect"
+	"github.com/shearpin/shearpin/rebalance/internal/janitor"
+	"github.com/shearpin/shearpin/rebalance/internal/logs"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
+	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/internal/publish"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/internal/remote"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/supervisor"
+)
+
+// This file creates the parts of a cluster, and gives each part what it uses of the others.
+
+// network returns the Dial and Replicate options with which agents reach their nodes. Tests have their own.
+type network func(c *Cluster) bucketagent.Options
+
+// sockets is the real network.
+func (c *Cluster) sockets() bucketagent.Options {
+	c.health.Connect = func(ctx context.Context, node string) (health.Connection, error) {
+		return c.fleet.Listen(c.limits.Frozen)(ctx, node)
+	}
+	return bucketagent.Options{
+		Dial: c.connections.Dial(func(node string) (func() kv.Endpoint, bool) {
+			endpoint, ok := c.members.EndpointSource(node)
+			return func() kv.Endpoint {
+				now := endpoint()
+				now.Dial = c.health.Listen(node, now.Dial)
+				return now
+			}, ok
+		}, c.logs.Logger),
+		Replicate: func(bucket, node string, s bucketagent.Settings) (child supervisor.ChildSpec, manager bucketagent.Replications, err error) {
+			child, err = dcp.Child("replications", dcp.Options{
+				Bucket: bucket, Consumer: node, Endpoints: c.members.Endpoint, Limits: s.Limits.Replication,
+				Connections: s.Connections, Log: c.logs.Logger, Events: c.replicationEvents,
+				SupervisorEvents: c.supervisorEvents, Metrics: c.config.Metrics,
+			}, func(m *dcp.Manager) { manager = m })
+			return child, manager, err
+		},
+	}
+}
+
+func newCluster(config Config, documents *store.Buckets, connect network) *Cluster {
+	c := &Cluster{
+		config: &config, limits: &config.Limits, logs: logs.Logs{Logger: config.Log}, store: config.Store,
+		system:            actors.NewSystem(actors.Options{Logger: config.Log}),
+		events:            actors.NewBus[Event](),
+		replicationEvents: actors.NewBus[dcp.Event](),
+		supervisorEvents:  actors.NewBus[supervisor.Event](),
+		nodesReturned:     actors.NewBus[nodes.NodeReturned](),
+		nodesChanged:      actors.NewBus[NodeChanged](),
+		members:           catalog.NewMembers(config),
+		connections:       new(engineconn.Connections),
+	}
+	c.followSecrets()
+	c.settings.Store(settings.Of(&config))
+	c.throttle.Store(&config.Throttle)
+	c.health = health.New(health.Options{
+		Nodes:   func() []string { return settings.NamesOf(c.members.All()) },
+		Buckets: func(node string) []string { return c.fleet.Buckets(node) }, Heard: func() map[string]time.Time { return c.fleet.Heard() },
+		Frozen: c.limits.Frozen, Log: config.Log,
+		Silent: func(is health.Node) error { return nodes.DownError(nodes.NodeStatus(is), nil) }, Changed: c.nodeChanged,
+	})
+	c.nodes = c.newNodes(documents, connect(c))
+	c.maintenance = catalog.KeepMaintenance(c.store)
+	c.publisher = publish.New(publish.Options{
+		System: c.system, Buckets: documents, Nodes: c.members.ClientNodes, Guard: c.nodes.Guard.ForPublisher(), Generation: c.nodes.Age.Generation.Load,
+		Turns: c.nodes.Turns, Send: c.nodes.Guard.SendFor(nodes.Publish), Limit: config.Limits.Query, TLS: settings.Encrypted(&config), Log: config.Log,
+	})
+	c.buckets = &catalog.Buckets{Buckets: documents, Events: c.events, Publisher: c.publisher}
+	c.planner = &planner.Planner{Members: c.members, Buckets: c.buckets, Agents: c.nodes.Agents, Nodes: &planner.Surveyor{Send: c.nodes.Guard.SendFor(nodes.Survey), Creator: c.nodes.Creator, Health: c.health, Settings: &c.settings}, Seed: config.Seed, Logs: c.logs}
+	snapshot := orchestrator.NewSnapshot()
+	c.janitor = c.newJanitor(snapshot)
+	c.compactor = c.newCompactor(documents)
+	c.control = c.newControl(snapshot)
+	c.inspector = c.newInspector(snapshot)
+	return c
+}
+
+// followSecrets takes the credentials out of the configuration, and lets [Cluster.Reconfigure] replace certificates.
+func (c *Cluster) followSecrets() {
+	c.config.Credentials = kv.Credentials{}
+	if settings.Encrypted(c.config) {
+		c.encryption.Store(new(settings.Encryption(c.config)))
+		c.config.TLS, c.config.TLSSource = nil, func() (*tls.Config, error) { return (*c.encryption.Load())() }
+	}
+	if c.config.Peers != nil {
+		c.peers.Store(new(c.config.Peers))
+		c.config.Peers = func() (*tls.Config, error) { return (*c.peers.Load())() }
+	}
+}
+
+// newNodes sets up how nodes are reached, and the checks whether they may be touched.
+func (c *Cluster) newNodes(documents *store.Buckets, network bucketagent.Options) *nodes.Nodes {
+	local := c.newAgents(network)
+	c.leadership = &nodes.Leadership{Logs: logs.Logs{Logger: c.config.Log}, Buckets: documents, Manager: nodes.RandomHex(8), Supersede: c.config.Supersede}
+	c.fleet = &nodes.Fleets{Members: c.members, Local: local, Remote: c.newRemote(documents, local)}
+	c.members.Changed = c.fleet.Remote.Told
+	c.commands = &nodes.Commands{
+		Members: c.members, Call: c.fleet.Remote.Call, While: c.health.While,
+		Directly: enginecmd.NewEngines(network.Dial, func(node string) string {
+			at, _ := c.members.Endpoint(node)
+			return at.Addr
+		}),
+	}
+	return nodes.New(&nodes.Nodes{
+		System: c.system, Members: c.members, Buckets: documents, Store: c.store, Name: c.config.Name, Fleet: c.fleet, Leadership: c.leadership,
+		Health: c.health, Line: c.commands.Line, HangUp: c.commands.Directly.Forget, Turns: new(enginecmd.Turns), Limits: c.limits, Logs: c.logs,
+	}, c.commands.Send)
+}
+
+// newAgents returns the agents in this process, for nodes that have none of their own.
+func (c *Cluster) newAgents(network bucketagent.Options) *bucketagent.Fleet {
+	return bucketagent.New(bucketagent.Options{
+		System: c.system, Dial: network.Dial, Replicate: network.Replicate, Settings: bucketagent.Settings{
+			Connections: c.config.Connections,
+			// A move's own watchdog gives a better error, so it has to fire first.
+			Limits: bucketagent.Limits{
+				State: c.config.Limits.Move.State + c.config.Limits.Grace, Query: c.config.Limits.Query, Grace: c.config.Limits.Grace,
+				Replication: c.config.Limits.Replication,
+			},
+		},
+		Log: c.config.Log, SupervisorEvents: c.supervisorEvents, StateSet: c.stateSet,
+	})
+}
+
+// newRemote returns the connections to the nodes' own agents. local has the limits for both.
+func (c *Cluster) newRemote(documents *store.Buckets, local *bucketagent.Fleet) *remote.Fleet {
+	var until func() time.Time
+	if leased, ok := c.store.(store.Leased); ok {
+		until = leased.Until
+	}
+	return remote.New(remote.Options{
+		System: c.system, Peer: c.members.AgentOf, Name: c.members.OwnName, TLS: c.config.Peers, Dial: c.config.Dial,
+		Cluster: func() string { return c.nodes.Engines.Identity.Load().UUID }, Term: c.leadership.Now, Manager: c.leadership.Manager,
+		Until:  until,
+		Former: func(node string) []string { return c.nodes.Engines.Former(node) }, Directory: c.members.Directory,
+		Serves: func(ctx context.Context, bucket, node string) (bool, error) {
+			doc, err := documents.Get(ctx, bucket)
+			if errors.Is(err, store.ErrNotFound) {
+				err = nil
+			}
+			return slices.Contains(doc.Servers, node), err
+		},
+		Start: wire.Start{
+			Connections: c.config.Connections, State: local.Limits.State, Query: local.Limits.Query, Grace: local.Limits.Grace,
+			Replication: local.Limits.Replication,
+		},
+		Limit: local.Limit, Errors: &catalog.PeerErrors, Public: nodes.Refusal,
+		Events: c.replicationEvents, SupervisorEvents: c.supervisorEvents, StateSet: c.stateSet,
+		Changed: c.agentChanged, Log: c.config.Log,
+	})
+}
+
+func (c *Cluster) newCompactor(documents *store.Buckets) *compaction.Compactor {
+	return compaction.New(compaction.Options{
+		System: c.system, Buckets: documents, Send: c.nodes.Guard.SendFor(nodes.Compact), Limit: c.config.Limits.Query, Log: c.config.Log,
+		Default: func() (disabled bool, threshold, perNode int) {
+			now := c.settings.Load().Compaction
+			return now.Disabled || c.maintenance.On(), now.Threshold, now.PerNode
+		},
+		Settings: c.nodes.Creator.Compaction,
+		Compacted: func(r compaction.Result) {
+			c.events.Publish(FilesCompacted{
+				Bucket: r.Bucket, Node: r.Node, Files: r.Files, Failed: r.Failed, Before: r.Before, After: r.After, At: time.Now(),
+			})
+		},
+	})
+}
+
+func (c *Cluster) newJanitor(snapshot *orchestrator.Snapshot) *janitor.Janitor {
+	n := c.nodes
+	return janitor.New(&janitor.Parts{
+		System: c.system, Limits: c.limits, Logs: c.logs, Members: c.members, Buckets: c.buckets,
+		Age: n.Age, Agents: n.Agents, Creator: n.Creator, Demoter: n.Demoter, Engines: n.Engines, Eraser: n.Eraser, Fleet: c.fleet,
+		Former: n.Former, Guard: n.Guard, Health: c.health, Needed: n.Needed(c.nodesChanged),
+		Publisher: c.publisher, Events: c.events, Ended: snapshot.JanitorEnded,
+	})
+}
+
+func (c *Cluster) newControl(snapshot *orchestrator.Snapshot) *orchestrator.Control {
+	n := c.nodes
+	return orchestrator.New(&orchestrator.Parts{
+		System: c.system, Limits: c.limits, Logs: c.logs, Settings: &c.settings, Throttle: &c.throttle, Store: c.store,
+		Members: c.members, Buckets: c.buckets,
+		Age: n.Age, Agents: n.Agents, Creator: n.Creator, Demoter: n.Demoter, Durable: n.Durable, Engines: n.Engines, Eraser: n.Eraser,
+		Fleet: c.fleet, Former: n.Former, Guard: n.Guard, Leadership: c.leadership, NodeStatuses: n.NodeStatuses,
+		Events: c.events, ReplicationEvents: c.replicationEvents, NodesChanged: c.nodesChanged, NodesReturned: c.nodesReturned,
+		Rebalances: &rebalancer.Parts{
+			Limits: c.limits, Logs: c.logs, Settings: &c.settings, Throttle: &c.throttle, Members: c.members, Buckets: c.buckets,
+			Agents: n.Agents, Fleet: c.fleet, Guard: n.Guard, Health: c.health, Needed: n.Needed(c.nodesChanged),
+			Planner: c.planner, Janitor: c.janitor, Compactor: c.compactor,
+			Events: c.events, ReplicationEvents: c.replicationEvents, NodesChanged: c.nodesChanged,
+		},
+		Failovers: &failover.Failovers{
+			Limits: c.limits, Logs: c.logs, Members: c.members, Buckets: c.buckets, Guard: n.Guard, Fleet: c.fleet, Health: c.health,
+			Repairer: c.janitor.Repairer, Events: c.events,
+		},
+		Planner: c.planner, Janitor: c.janitor, Publisher: c.publisher, Maintenance: c.maintenance,
+		AutoFailoverSettings: catalog.KeepAutoFailover(c.store), Snapshot: snapshot, Resumes: c.members.AllWithAgents, Seed: c.config.Seed,
+	})
+}
+
+func (c *Cluster) newInspector(snapshot *orchestrator.Snapshot) *inspect.Inspector {
+	n := c.nodes
+	return inspect.New(inspect.Parts{
+		System: c.system, Events: c.events, ReplicationEvents: c.replicationEvents,
+		Members: c.members, Buckets: c.buckets, Maintenance: c.maintenance, BucketConfig: n.Creator.Stored,
+		Agents: n.Agents, Guard: n.Guard, Health: c.health, Engines: n.Guard.SendFor(nodes.Look), Access: c.fleet.Access,
+		Identity:     func() ClusterIdentity { return n.Engines.Identity.Load().ClusterIdentity },
+		NodeStatuses: n.NodeStatuses, Erasures: n.Eraser.Left,
+		Orchestrator: c.control, Snapshot: snapshot.Look, Contested: c.janitor.Alone.Contested,
+		Losses: c.janitor.Repairer.Losses, FailoverLosses: c.control.Failovers.KnownLosses,
+	}, c.config.EventLog)
+}

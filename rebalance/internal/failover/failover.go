@@ -1,0 +1,136 @@
+// Package failover decides whether nodes may be failed over, and fails them over in all buckets. Package repair chooses the new active of
+// each vbucket, and the orchestrator sees to it that nothing else runs meanwhile.
+package failover
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/logs"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/repair"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// Failovers checks and runs failovers. All fields are required.
+type Failovers struct {
+	Limits   *cluster.Limits
+	Logs     logs.Logs
+	Members  *catalog.Members
+	Buckets  *catalog.Buckets
+	Guard    *nodes.Guard
+	Fleet    *nodes.Fleets
+	Health   *health.Monitor
+	Repairer *repair.Repairer
+	Events   *actors.Bus[cluster.Event]
+}
+
+// Run carries out a failover, outside the orchestrator's mailbox. The failover is recorded in the store before anything
+// changes, so that it can be resumed.
+func (f *Failovers) Run(ctx context.Context, request cluster.FailoverRequest) (*cluster.FailoverReport, error) {
+	if err := f.safe(ctx, request, false); err != nil {
+		return nil, err
+	}
+	report := &cluster.FailoverReport{
+		ID: nodes.RandomHex(8), Nodes: request.Nodes, AllowUnsafe: request.AllowUnsafe, Who: request.Who, Reason: request.Reason, Started: time.Now(),
+	}
+	log := f.Logs.Part("failover", "failover_id", report.ID)
+	log.Info("failover_started", "nodes", request.Nodes, "allow_unsafe", request.AllowUnsafe)
+	if err := f.Members.RecordFailover(ctx, request); err != nil {
+		return nil, err
+	}
+	f.Events.Publish(cluster.FailoverStarted{ID: report.ID, Nodes: request.Nodes, At: report.Started, Who: request.Who, Reason: request.Reason})
+	report.Err = f.eachBucket(ctx, report, func(doc store.BucketDoc) repair.FailoverResult {
+		return f.Repairer.Failover(ctx, doc.Name, settings.NamesOf(f.Members.FailedOver()), request.AllowUnsafe)
+	})
+	if report.Err == nil {
+		report.Err = f.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
+			doc.Failover = nil
+			return nil
+		})
+	}
+	if report.Err == nil {
+		report.Err = report.Problem()
+	}
+	report.Ended, report.Cause = time.Now(), cluster.Causes(report.Err)
+	for _, b := range report.Buckets {
+		f.Logs.Part("failover", "bucket", b.Name, "epoch", b.Epoch).Info("bucket_failed_over",
+			"promoted", len(b.Promoted), "shortened", b.Shortened, "lost", len(b.Lost), "refused", len(b.Refused), "errors", len(b.Errs))
+	}
+	if report.Err != nil {
+		log.Warn("failover_incomplete", "err", report.Err)
+	} else {
+		log.Info("failover_complete")
+	}
+	f.Events.Publish(cluster.FailoverEnded{Report: *report})
+	return report, nil
+}
+
+// DryRun returns the report that a failover would have now, and changes nothing. It fails if [Failovers.Check] refuses the failover.
+func (f *Failovers) DryRun(ctx context.Context, request cluster.FailoverRequest) (*cluster.FailoverReport, error) {
+	if err := f.Check(ctx, request); err != nil {
+		return nil, err
+	}
+	report := &cluster.FailoverReport{Nodes: request.Nodes, AllowUnsafe: request.AllowUnsafe, Started: time.Now()}
+	gone := lists.Union(request.Nodes, settings.NamesOf(f.Members.FailedOver()))
+	err := f.eachBucket(ctx, report, func(doc store.BucketDoc) repair.FailoverResult {
+		return f.Repairer.DryRun(ctx, doc, gone, request.AllowUnsafe, f.up)
+	})
+	if err != nil {
+		return nil, err
+	}
+	report.Err, report.Ended = report.Problem(), time.Now()
+	report.Cause = cluster.Causes(report.Err)
+	return report, nil
+}
+
+// parallelBuckets is how many buckets are failed over at a time.
+const parallelBuckets = 8
+
+// eachBucket only fails if the buckets could not be read. The report has the result for each bucket.
+func (f *Failovers) eachBucket(ctx context.Context, report *cluster.FailoverReport, do func(doc store.BucketDoc) repair.FailoverResult) error {
+	docs, err := f.Buckets.List(ctx)
+	if err != nil {
+		return err
+	}
+	docs = slices.DeleteFunc(docs, func(doc store.BucketDoc) bool {
+		return !slices.ContainsFunc(report.Nodes, func(node string) bool { return catalog.Needs(doc, node) })
+	})
+	report.Buckets = make([]cluster.BucketFailover, len(docs))
+	var group errgroup.Group
+	group.SetLimit(parallelBuckets)
+	for i, doc := range docs {
+		group.Go(func() error {
+			report.Buckets[i] = bucketReport(doc.Name, do(doc))
+			return nil
+		})
+	}
+	_ = group.Wait() // failures are in the report
+	return ctx.Err()
+}
+
+func bucketReport(bucket string, r repair.FailoverResult) cluster.BucketFailover {
+	report := cluster.BucketFailover{
+		Name: bucket, Epoch: r.Epoch, Promoted: r.Promoted, Shortened: r.Shortened, Lost: r.Lost, Overruled: r.Overruled, HalfBuilt: r.HalfBuilt,
+		Losses: r.Losses, Refused: r.HeldErrors(bucket), Errs: r.Errors(),
+	}
+	for vb, err := range report.Refused {
+		if report.Reasons == nil {
+			report.Reasons = map[uint16]string{}
+		}
+		report.Reasons[vb] = err.Error()
+	}
+	for _, err := range report.Errs {
+		report.Problems = append(report.Problems, err.Error())
+	}
+	return report
+}

@@ -1,0 +1,93 @@
+package inspect
+
+import (
+	"slices"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// adviceForNodesDown returns what to do about nodes that are down but still named in maps. A node that may have the only copy of
+// something has to be started: a failover would give that up.
+func adviceForNodesDown(
+	docs []store.BucketDoc, members []cluster.Member, statuses []cluster.NodeStatus, losses func(nodes []string) (*cluster.UnsafeFailover, error),
+) (ways []cluster.Remedy, unsafe *cluster.UnsafeFailover, err error) {
+	var down []string
+	for _, m := range members {
+		i := slices.IndexFunc(statuses, func(n cluster.NodeStatus) bool { return n.Node == m.Name })
+		if i >= 0 && statuses[i].Gone() {
+			down = append(down, m.Name)
+		}
+	}
+	down = catalog.InMaps(docs, down)
+	if len(down) == 0 {
+		return nil, nil, nil
+	}
+	unsafe, err = losses(down)
+	if err != nil {
+		return nil, nil, err
+	}
+	if unsafe == nil {
+		return []cluster.Remedy{cluster.Remedy(advice.NodesDown(down))}, nil, nil
+	}
+	needed := lists.Intersect(down, neededFor(unsafe, docs))
+	ways = append(ways, cluster.Remedy(advice.NeededNodesDown(needed, unsafe.Losses())))
+	if others := lists.Exclude(down, needed...); len(others) > 0 {
+		if lost, err := losses(others); err == nil && lost == nil {
+			ways = append(ways, cluster.Remedy(advice.NodesDown(others)))
+		}
+	}
+	return ways, unsafe, nil
+}
+
+// neededFor returns the nodes that have what would be lost.
+func neededFor(e *cluster.UnsafeFailover, docs []store.BucketDoc) (nodes []string) {
+	for _, doc := range docs {
+		vbs := slices.Clone(e.Lost[doc.Name])
+		for _, loss := range e.Incomplete[doc.Name] {
+			vbs = append(vbs, loss.VBuckets...)
+		}
+		for _, vb := range vbs {
+			nodes = lists.Union(nodes, doc.Map[vb].Members())
+		}
+	}
+	return lists.Intersect(e.Nodes, nodes)
+}
+
+// adviceForMissingCopies returns how to bring back failed-over nodes and missing replicas, when all nodes named in maps are up. held means
+// that vbuckets are left alone: what happens to them must be decided before a rebalance.
+func adviceForMissingCopies(docs []store.BucketDoc, members []cluster.Member, statuses []cluster.NodeStatus, held bool) (ways []cluster.Remedy) {
+	var active, failedOver []string
+	for _, m := range members {
+		if m.Membership == cluster.Active {
+			active = append(active, m.Name)
+			continue
+		}
+		failedOver = append(failedOver, m.Name)
+		if slices.ContainsFunc(statuses, func(n cluster.NodeStatus) bool { return n.Node == m.Name && n.State == cluster.NodeUp }) {
+			ways = append(ways, cluster.Remedy(advice.FailedOver(m.Name)))
+		}
+	}
+	short, room, lost := false, false, false
+	for _, doc := range docs {
+		for _, chain := range doc.Map {
+			lost = lost || chain.Active() == vbmap.Undefined
+			if len(chain.Replicas()) < doc.Replicas {
+				short, room = true, room || len(active) > len(chain.Members())
+			}
+		}
+	}
+	switch {
+	case len(ways) == 0 && lost && len(failedOver) > 0:
+		return []cluster.Remedy{cluster.Remedy(advice.Lost(failedOver[0])), cluster.Remedy(advice.GiveUp(failedOver[0]))}
+	case len(ways) > 0 || held || lost || !short:
+		return ways
+	case room:
+		return []cluster.Remedy{cluster.Remedy(advice.TooFewReplicas())}
+	}
+	return []cluster.Remedy{cluster.Remedy(advice.TooFewNodes(failedOver))}
+}

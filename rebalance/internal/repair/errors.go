@@ -1,0 +1,71 @@
+package repair
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+)
+
+// HeldErrors returns, in the public error types, why vbuckets were left alone.
+func (r Result) HeldErrors(bucket string) map[uint16]error {
+	errs := make(map[uint16]error, len(r.Held))
+	for vb, hold := range r.Held {
+		errs[vb] = holdError(bucket, vb, hold)
+	}
+	return errs
+}
+
+// Errors returns the problems in the public error types.
+func (r Result) Errors() (errs []error) {
+	for _, problem := range r.Problems {
+		errs = append(errs, PublicError(problem))
+	}
+	return errs
+}
+
+// PublicError turns a [*Failed] into its public type.
+func PublicError(err error) error {
+	var failed *Failed
+	if errors.As(err, &failed) {
+		return engineconn.NodesError(failed.Doing, failed.Nodes)
+	}
+	return err
+}
+
+// holdError tells users why a vbucket is left alone.
+func holdError(bucket string, vb uint16, h *Hold) error {
+	switch h.Why {
+	case NoAnswer:
+		return &cluster.WaitingForNodes{VB: vb, Nodes: h.Nodes}
+	case UnfencedTakeover:
+		return &cluster.UnknownVBucket{VB: vb, Nodes: h.Nodes}
+	case HistoryNeeded:
+		return &cluster.HistoryNeeded{VB: vb, Nodes: h.Nodes}
+	case OrphanedData:
+		return &cluster.OrphanedData{VB: vb, Nodes: h.Nodes}
+	case HalfBuilt:
+		return &cluster.HalfBuilt{VB: vb, Nodes: h.Nodes}
+	case Incomplete:
+		return &cluster.IncompleteCopies{VB: vb, Nodes: h.Nodes, Since: h.Since}
+	case NoData:
+		return &cluster.NoData{VB: vb}
+	case StillFed:
+		return &cluster.StillReplicating{VB: vb, Consumer: h.Nodes[0], Producer: h.Nodes[1]}
+	case Conflict:
+		e := &cluster.Conflict{Bucket: bucket, VB: vb}
+		slices.SortStableFunc(h.Nodes, func(a, b string) int { // following the first advice loses the least
+			x, y := h.Copies[a], h.Copies[b]
+			return cmp.Or(cmp.Compare(y.HighPrepared, x.HighPrepared), cmp.Compare(y.HighSeqno, x.HighSeqno))
+		})
+		for _, node := range h.Nodes {
+			c := h.Copies[node]
+			e.Copies = append(e.Copies, cluster.ConflictingCopy{Node: node, State: c.State, HighSeqno: c.HighSeqno, UUID: c.UUID, FailoverLog: c.FailoverLog})
+		}
+		return e
+	}
+	return fmt.Errorf("vb %d is left alone: %v", vb, h)
+}
