@@ -10,6 +10,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/bucketagent"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/compaction"
@@ -137,7 +138,7 @@ func (c *Cluster) newAgents(network bucketagent.Options) *bucketagent.Fleet {
 		System: c.system, Dial: network.Dial, Replicate: network.Replicate, Settings: bucketagent.Settings{
 			Connections: c.config.Connections,
 			// A move's own watchdog gives a better error, so it has to fire first.
-			Limits: bucketagent.Limits{
+			Limits: agentcmd.Limits{
 				State: c.config.Limits.Move.State + c.config.Limits.Grace, Query: c.config.Limits.Query, Grace: c.config.Limits.Grace,
 				Replication: c.config.Limits.Replication,
 			},

@@ -14,7 +14,7 @@ import (
 // What a cluster does is seen in its metrics, while it does it and afterwards.
 func TestMetricsOfARebalance(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		now := func() map[string]float64 { return inspecttest.Figures(t, i.cluster.view.Meter) }
+		now := func() map[string]float64 { return inspecttest.Figures(t, i.cluster.inspector.Meter) }
 		idle := now()
 		assert.Zero(t, idle["rebalance_in_progress "])
 		assert.Zero(t, idle["rebalance_progress_ratio "])

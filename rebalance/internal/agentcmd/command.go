@@ -111,39 +111,6 @@ type EnableTraffic struct{ Token }
 // Release hands the owner's vbuckets back to the replication manager.
 type Release struct{ Token }
 
-// Touches returns the vbucket that a change affects; all is true if it may be any.
-func Touches(c Change) (vb uint16, all bool) {
-	switch c := c.(type) {
-	case SetState:
-		return c.VB, false
-	case SetStream:
-		return c.VB, false
-	case Takeover:
-		return c.VB, false
-	case DeleteCopy:
-		return c.VB, false
-	}
-	return 0, true
-}
-
-// About returns the vbucket that a change, or a read for moves, is about; all is true if it may be any. known is false for all other reads.
-func About(c Command) (vb uint16, all, known bool) {
-	switch c := c.(type) {
-	case Change:
-		vb, all = Touches(c)
-		return vb, all, true
-	case Prepare:
-		return 0, true, true
-	case ReadSeqno:
-		return c.VB, false, true
-	case ReadBackfill:
-		return c.VB, false, true
-	case AwaitPersisted:
-		return c.VB, false, true
-	}
-	return 0, false, false
-}
-
 func (c SetState) String() string {
 	if len(c.Topology) == 0 {
 		return "state " + c.State.String()
@@ -244,15 +211,6 @@ type (
 		Items bool `json:"items,omitempty"`
 	}
 )
-
-// Asks reports whether a command is a read. All others change something.
-func Asks(c Command) bool {
-	switch c.(type) {
-	case ReadSeqno, AwaitPersisted, ReadBackfill, ReadDigest, ReadHistory, ReadReplication, Query:
-		return true
-	}
-	return false
-}
 
 func (c ReadSeqno) String() string      { return "its seqno" }
 func (c AwaitPersisted) String() string { return fmt.Sprintf("persistence of seqno %d", c.Seqno) }

@@ -61,7 +61,8 @@ type blocks struct {
 }
 
 func (b *blocks) add(c Change) {
-	vb, all := Touches(c)
+	scope, vb := ScopeOf(c)
+	all := scope != OneVBucket
 	b.some = true
 	b.all = b.all || all
 	if b.vbs == nil {
@@ -71,6 +72,7 @@ func (b *blocks) add(c Change) {
 }
 
 func (b *blocks) has(c Change) bool {
-	vb, all := Touches(c)
+	scope, vb := ScopeOf(c)
+	all := scope != OneVBucket
 	return b.all || (all && b.some) || (!all && b.vbs[vb])
 }

@@ -193,9 +193,11 @@ func (h *agentHistory) perform(effects []effect) {
 			h.serving = e.Epoch
 		case runCommand:
 			require.Equal(h.t, h.serving, e.Command.UnderEpoch())
-			vb, all := agentcmd.Touches(e.Command)
+			scope, vb := agentcmd.ScopeOf(e.Command)
+			all := scope == agentcmd.WholeBucket
 			for id, other := range h.running {
-				otherVB, otherAll := agentcmd.Touches(other)
+				otherScope, otherVB := agentcmd.ScopeOf(other)
+				otherAll := otherScope == agentcmd.WholeBucket
 				require.False(h.t, all || otherAll || vb == otherVB, "overlaps")
 				if !all && vb == otherVB {
 					require.Less(h.t, id, e.ID)

@@ -30,7 +30,7 @@ type Options struct {
 type Settings struct {
 	// Connections is the number of connections per replication.
 	Connections int
-	Limits      Limits
+	Limits      agentcmd.Limits
 }
 
 // Replicate returns the supervision tree of a bucket's streams into a node, and a handle to control them.
@@ -64,36 +64,5 @@ type Replications interface {
 
 var _ Replications = (*dcp.Manager)(nil)
 
-// Limits are timeouts for a node.
-type Limits struct {
-	// State is for changing a copy's state, Query for reads.
-	State, Query time.Duration
-	// Grace is how long commands of an older epoch may take to finish.
-	Grace time.Duration
-	// Replication are the replications' own limits.
-	Replication dcp.Limits
-}
-
-// Limit returns an agent's timeout for a command, 0 if it has none here: other commands to the replications have their own timeouts, and
-// waits for persistence have none.
-func (o Options) Limit(c agentcmd.Command) time.Duration {
-	switch c := c.(type) {
-	case agentcmd.Prepare:
-		return o.Limits.Replication.PrepareTime()
-	case agentcmd.OpenStreams:
-		limits := o.Limits.Replication
-		if c.Resume { // nothing is rolled back, so leave out the time for that
-			limits.AddAfterRollback = 1
-		}
-		return limits.OpenTime()
-	case agentcmd.ApplyStates: // it closes streams first
-		return o.Limits.Replication.ShutTime() + o.Limits.State
-	case agentcmd.SetState, agentcmd.DeleteCopy:
-		return o.Limits.State
-	case agentcmd.Expel: // plus the time to read the copies' states
-		return dcp.ExpelTime + o.Limits.Query
-	case agentcmd.ReadSeqno, agentcmd.ReadBackfill, agentcmd.ReadDigest, agentcmd.ReadHistory, agentcmd.ReadReplication, agentcmd.Query, agentcmd.EndStreams, agentcmd.EnableTraffic:
-		return o.Limits.Query
-	}
-	return 0
-}
+// Limit returns an agent's timeout for a command, 0 for none.
+func (o Options) Limit(c agentcmd.Command) time.Duration { return o.Limits.Timeout(c) }

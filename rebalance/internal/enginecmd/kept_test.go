@@ -13,5 +13,5 @@ func TestWhatWasSaidInCommandsIsUnderstood(t *testing.T) {
 	for _, k := range Kinds {
 		messages = append(messages, wiretest.Of(k.Name, reflect.Zero(k.of).Interface()), wiretest.Of(k.Name+"/answer", reflect.Zero(k.answer).Interface()))
 	}
-	wiretest.Check(t, "../../../testdata/protocol/1/commands.txt", messages)
+	wiretest.Check(t, "../../testdata/protocol/1/commands.txt", messages)
 }

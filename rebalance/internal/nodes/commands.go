@@ -6,7 +6,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
-	"github.com/shearpin/shearpin/rebalance/internal/remote/released"
 )
 
 // Commands sends commands to the engines of all nodes: through the node's remote agent if it has one, otherwise directly.
@@ -24,7 +23,7 @@ func (c *Commands) Send(ctx context.Context, node, bucket string, o enginecmd.Or
 	ctx, done := c.While(ctx, node)
 	defer done()
 	if _, beside := c.Members.AgentOf(node); beside {
-		return released.Send(c.Call)(ctx, node, bucket, o)
+		return engine.Send(c.Call)(ctx, node, bucket, o)
 	}
 	return c.Directly.Send(ctx, node, bucket, o)
 }

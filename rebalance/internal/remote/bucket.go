@@ -251,11 +251,11 @@ func (b *bucketProcess) answer(ctx context.Context, command agentcmd.Command, as
 
 // takeBegun reuses the ID and answer if the command was already sent ahead. Any other command that was sent ahead for the vbucket is forgotten.
 func (b *bucketProcess) takeBegun(command agentcmd.Command, r *request) {
-	vb, all, known := agentcmd.About(command)
-	if all {
+	scope, vb := agentcmd.ScopeOf(command)
+	if scope == agentcmd.WholeBucket {
 		b.begun.Clear()
 	}
-	if !known || all {
+	if scope != agentcmd.OneVBucket {
 		return
 	}
 	found, _ := b.begun.LoadAndDelete(vb)
@@ -289,8 +289,8 @@ func (b *bucketProcess) command(ctx context.Context, command agentcmd.Command, a
 		}
 		r.next = &wire.Next{Name: name, Args: args}
 	}
-	vb, all, known := agentcmd.About(command)
-	r.short = known && !all
+	scope, vb := agentcmd.ScopeOf(command)
+	r.short = scope == agentcmd.OneVBucket
 	regular := command == agentcmd.Command(agentcmd.Query{})
 	if regular {
 		if r.known = b.copies.Load(); r.known == nil {
@@ -304,7 +304,7 @@ func (b *bucketProcess) command(ctx context.Context, command agentcmd.Command, a
 	if regular {
 		b.copies.Store(r.known)
 	}
-	if known && asked.next != nil {
+	if scope != agentcmd.Unordered && asked.next != nil {
 		b.begun.Store(vb, begun{asked.next, wire.NextID(r.id), r.instance, r.begun})
 	}
 	return wire.DecodeValue(command, value)

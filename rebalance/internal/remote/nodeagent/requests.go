@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/bucketagent"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
@@ -216,7 +217,7 @@ func (s *server) start(ctx context.Context, bucket string, args wire.Start) (any
 	}
 	running, err := s.Agents.StartWith(ctx, bucket, s.Node, bucketagent.Settings{
 		Connections: args.Connections,
-		Limits:      bucketagent.Limits{State: args.State, Query: args.Query, Grace: args.Grace, Replication: args.Replication},
+		Limits:      agentcmd.Limits{State: args.State, Query: args.Query, Grace: args.Grace, Replication: args.Replication},
 	})
 	return wire.Started{Running: running}, err
 }

@@ -119,7 +119,7 @@ func (s *server) find(name string, r *wire.Request) (work, error) {
 		return work{}, fmt.Errorf("%s: %w", name, err)
 	}
 	if ok {
-		return work{changes: !agentcmd.Asks(command), begin: func() func(context.Context) (any, error) {
+		return work{changes: !agentcmd.SpecOf(command).Read, begin: func() func(context.Context) (any, error) {
 			answered := s.Agents.Agent(r.Bucket, s.Node).SendRequest(command)
 			return func(ctx context.Context) (any, error) {
 				value, err := answered.Wait(ctx)

@@ -1,3 +1,4 @@
+// Package released serves managers that send a KV engine single requests instead of commands, as those of 36fa969 do.
 package released
 
 import (
@@ -27,14 +28,10 @@ type question struct {
 	Manifest *kv.Manifest   `json:"manifest,omitempty"`
 }
 
-func named(name string) engine.Question { return engine.Question{Name: name} }
-
-func of(vb uint16) engine.Question { return engine.Question{VB: vb} }
-
 // errIncomplete means that a request lacks an argument.
 var errIncomplete = errors.New("malformed request: an argument is missing")
 
-// Requests returns the handlers for managers of the last release, by name.
+// Requests returns the handlers by name.
 func Requests(e *engine.Engine) map[string]engine.Handler {
 	all := map[string]engine.Handler{
 		"publish": engine.Handle(e, true, func(ctx context.Context, bucket string, q question) (any, error) {

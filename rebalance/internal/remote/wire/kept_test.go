@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire/wiretest"
 )
@@ -35,10 +36,10 @@ func TestWhatOlderReleasesSayIsUnderstood(t *testing.T) {
 			messages = append(messages, wiretest.Of(constant[1]+[]string{"", "_answer"}[i], like))
 		}
 	}
-	for _, c := range commands {
-		messages = append(messages, wiretest.Of(c.name, c.command))
-		if c.answer != nil {
-			messages = append(messages, wiretest.Of(c.name+"_answer", c.answer))
+	for _, c := range agentcmd.Specs {
+		messages = append(messages, wiretest.Of(c.Name, c.Command))
+		if c.Answer != nil {
+			messages = append(messages, wiretest.Of(c.Name+"_answer", c.Answer))
 		}
 	}
 	for _, codec := range errs.Known {

@@ -27,8 +27,8 @@ var errs = &errdata.Codecs{
 
 func TestCommandsCrossTheWire(t *testing.T) {
 	names := map[string]bool{}
-	for _, known := range commands {
-		sent := wiretest.Of(known.name, known.command).Example.(agentcmd.Command)
+	for _, known := range agentcmd.Specs {
+		sent := wiretest.Of(known.Name, known.Command).Example.(agentcmd.Command)
 		name, args, err := EncodeCommand(sent)
 		require.NoError(t, err)
 		assert.False(t, names[name], "%s is there twice", name)
@@ -37,8 +37,8 @@ func TestCommandsCrossTheWire(t *testing.T) {
 		require.NoError(t, err)
 		assert.True(t, ok)
 		assert.Equal(t, sent, got)
-		if known.answer != nil {
-			answer := wiretest.Of(name, known.answer).Example
+		if known.Answer != nil {
+			answer := wiretest.Of(name, known.Answer).Example
 			text, err := json.Marshal(answer)
 			require.NoError(t, err)
 			value, err := DecodeValue(sent, text)

@@ -1,10 +1,7 @@
-// Package released supports managers and agents of the last release, which send a KV engine single requests instead of commands. Delete it
-// one release later, with the code that uses it.
 package released
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
@@ -12,28 +9,22 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
-	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 )
 
-// Send returns a function that sends commands to agents. If an agent of the last release does not know the command, it is executed here,
-// with single requests.
-func Send(call engine.Caller) enginecmd.Send {
-	send := engine.Send(call)
+// send sends commands as a manager that executes them itself, with single requests.
+func send(call engine.Caller) enginecmd.Send {
 	return func(ctx context.Context, node, bucket string, o enginecmd.Order) error {
-		err := send(ctx, node, bucket, o)
-		if !errors.As(err, new(*wire.UnknownRequest)) {
-			return err
-		}
 		return o.Do(ctx, enginecmd.Engine{
-			KV: connection{call, node, bucket}, Server: func() (engineconn.KV, error) { return connection{call, node, ""}, nil },
+			KV: connection{nil, call, node, bucket}, Server: func() (engineconn.KV, error) { return connection{nil, call, node, ""}, nil },
 		})
 	}
 }
 
 // connection implements [engineconn.KV] with requests to a node's agent, which keeps the real connections.
 type connection struct {
-	call         engine.Caller
-	node, bucket string
+	engineconn.KV // nil: methods that were added later have no request
+	call          engine.Caller
+	node, bucket  string
 }
 
 func (c connection) ask(ctx context.Context, name string, q question, answer any) error {
@@ -163,3 +154,7 @@ func (c connection) Connected(ctx context.Context) (<-chan struct{}, error) {
 func (connection) Reset() {}
 
 func (connection) Close() error { return nil }
+
+func named(name string) engine.Question { return engine.Question{Name: name} }
+
+func of(vb uint16) engine.Question { return engine.Question{VB: vb} }

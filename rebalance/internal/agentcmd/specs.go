@@ -1,0 +1,113 @@
+package agentcmd
+
+import (
+	"reflect"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp"
+)
+
+// Spec describes a type of command to the code that sends, orders and times it.
+type Spec struct {
+	// Name identifies the command between managers and agents, and must never change.
+	Name string
+	// Command and Answer are zero values of their types. Answer is nil if success is all that the agent reports.
+	Command Command
+	Answer  any
+	// Read means that the command changes nothing, so that any manager may send it.
+	Read    bool
+	Scope   Scope
+	timeout func(Limits, Command) time.Duration
+}
+
+// Scope says which other commands a command has to keep its order with.
+type Scope int
+
+const (
+	// WholeBucket commands keep their order with all others.
+	WholeBucket Scope = iota
+	// OneVBucket commands keep their order with those for the vbucket in their field VB.
+	OneVBucket
+	// Unordered commands are not part of a move.
+	Unordered
+)
+
+const read, change = true, false
+
+// Specs has a row for each command.
+var Specs = []Spec{
+	{"prepare", Prepare{}, nil, change, WholeBucket, prepareTimeout},
+	{"set_state", SetState{}, nil, change, OneVBucket, stateTimeout},
+	{"set_stream", SetStream{}, nil, change, OneVBucket, timedByReplication},
+	{"takeover", Takeover{}, nil, change, OneVBucket, timedByReplication},
+	{"delete_copy", DeleteCopy{}, nil, change, OneVBucket, stateTimeout},
+	{"apply_states", ApplyStates{}, nil, change, WholeBucket, applyTimeout},
+	{"open_streams", OpenStreams{}, nil, change, WholeBucket, openTimeout},
+	{"end_streams", EndStreams{}, nil, change, WholeBucket, queryTimeout},
+	{"admit_clients", EnableTraffic{}, nil, change, WholeBucket, queryTimeout},
+	{"release_owner", Release{}, nil, change, WholeBucket, timedByReplication},
+	{"end_replications", EndReplications{}, nil, change, Unordered, timedByReplication},
+	{"expel", Expel{}, Expelled{}, change, Unordered, expelTimeout},
+	{"read_seqno", ReadSeqno{}, Seqnos{}, read, OneVBucket, queryTimeout},
+	{"await_persisted", AwaitPersisted{}, Persisted{}, read, OneVBucket, timedByEngine},
+	{"read_estimate", ReadBackfill{}, Backfill{}, read, OneVBucket, queryTimeout},
+	{"read_digest", ReadDigest{}, Digest{}, read, Unordered, queryTimeout},
+	{"read_history", ReadHistory{}, History{}, read, Unordered, queryTimeout},
+	{"read_replication", ReadReplication{}, Replication{}, read, Unordered, queryTimeout},
+	{"query", Query{}, Copies{}, read, Unordered, queryTimeout},
+}
+
+// SpecOf returns the row of a command. Its Name is empty if there is none.
+func SpecOf(c Command) Spec {
+	for _, spec := range Specs {
+		if reflect.TypeOf(spec.Command) == reflect.TypeOf(c) {
+			return spec
+		}
+	}
+	return Spec{}
+}
+
+// ScopeOf returns the scope of a command, and its vbucket if that is [OneVBucket].
+func ScopeOf(c Command) (scope Scope, vb uint16) {
+	if scope = SpecOf(c).Scope; scope == OneVBucket {
+		vb = uint16(reflect.ValueOf(c).FieldByName("VB").Uint())
+	}
+	return scope, vb
+}
+
+// Limits are timeouts for a node.
+type Limits struct {
+	// State is for changing a copy's state, Query for reads.
+	State, Query time.Duration
+	// Grace is how long commands of an older epoch may take to finish.
+	Grace time.Duration
+	// Replication are the replications' own limits.
+	Replication dcp.Limits
+}
+
+// Timeout returns an agent's timeout for a command. It is 0 if the replication or the engine has one of its own.
+func (l Limits) Timeout(c Command) time.Duration {
+	if timeout := SpecOf(c).timeout; timeout != nil {
+		return timeout(l, c)
+	}
+	return 0
+}
+
+func timedByReplication(Limits, Command) time.Duration { return 0 }
+func timedByEngine(Limits, Command) time.Duration      { return 0 }
+func stateTimeout(l Limits, _ Command) time.Duration   { return l.State }
+func queryTimeout(l Limits, _ Command) time.Duration   { return l.Query }
+func prepareTimeout(l Limits, _ Command) time.Duration { return l.Replication.PrepareTime() }
+
+// applyTimeout includes the time to close streams first.
+func applyTimeout(l Limits, _ Command) time.Duration { return l.Replication.ShutTime() + l.State }
+
+// expelTimeout includes the time to read the copies' states.
+func expelTimeout(l Limits, _ Command) time.Duration { return dcp.ExpelTime + l.Query }
+
+func openTimeout(l Limits, c Command) time.Duration {
+	if open, _ := c.(OpenStreams); open.Resume { // nothing is rolled back, so leave out the time for that
+		l.Replication.AddAfterRollback = 1
+	}
+	return l.Replication.OpenTime()
+}
