@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"runtime"
+	"sync"
 	"testing"
 	"time"
 
@@ -340,4 +341,21 @@ func TestFaultyWrapEndsItsSubscriber(t *testing.T) {
 			require.Equal(t, []any{1, 2}, good.Received())
 		})
 	}
+}
+
+// A subscriber dies while an event is being published, so that it can't be removed from the bus yet.
+func TestTheWrapOfADeadSubscriberIsNotCalled(t *testing.T) {
+	bus := actors.NewBus[int]()
+	_, pid := start(t, newSystem(t), true)
+	var killing sync.WaitGroup
+	defer killing.Wait()
+	bus.Hear(func(int) {
+		killing.Go(pid.Kill)
+		require.Eventually(t, func() bool { return !pid.Alive() }, time.Minute, time.Millisecond)
+	})
+	bus.Forward(pid, func(int) any {
+		t.Error("wrap was called")
+		return nil
+	})
+	bus.Publish(1)
 }

@@ -128,6 +128,9 @@ func (b *Bus[T]) Forward(pid *PID, wrap func(T) any) (cancel func()) {
 }
 
 func (f *forward[T]) deliver(event T) {
+	if !f.pid.Alive() { // others can see its death before it has left the bus
+		return
+	}
 	if f.wrap == nil {
 		f.pid.Send(event)
 		return
