@@ -15,6 +15,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/test/seeds"
 )
 
 // Each test here takes one rule of doc.go and lets everybody who could break it act at the same moment, again and
@@ -38,7 +39,7 @@ func attack(rng *rand.Rand, fs ...func()) {
 	wg.Wait()
 }
 
-func seeded() *rand.Rand { return rand.New(rand.NewPCG(7, 11)) }
+func seeded() *rand.Rand { return seeds.Rand() }
 
 // yields yields a few times, inside a callback.
 func yields(n int) {

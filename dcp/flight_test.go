@@ -18,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/dcp/relay"
+	_ "github.com/shearpin/shearpin/test/seeds" // seeds rapid
 )
 
 var flightStart = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)

@@ -33,9 +33,13 @@ func (a agents) beside(t *testing.T) worldOption {
 // start returns the address of a new agent.
 func (a agents) start(t *testing.T, node rebalance.Node) string {
 	t.Helper()
-	agent, err := rebalance.OpenAgent(t.Context(), rebalance.AgentConfig{
+	config := rebalance.AgentConfig{
 		Node: node.Name, Engine: node.Addr, Listen: "127.0.0.1:0", Credentials: admin, Log: testLog().With("agent", node.Name),
-	})
+	}
+	if network := networkOf(t); network != nil {
+		config.Listen, config.Listener, config.Dial = "", network.Listen(node.Name+":11299"), network.Dialer("agent-"+node.Name)
+	}
+	agent, err := rebalance.OpenAgent(t.Context(), config)
 	require.NoError(t, err)
 	a[node.Name] = agent
 	t.Cleanup(func() {
@@ -65,16 +69,18 @@ func TestAgentsDoAllThatAManagerDoes(t *testing.T) {
 }
 
 func TestTheManagerShowsTheTreesOfItsAgents(t *testing.T) {
-	a := agents{}
-	w := newWorld(t, 3, 3, orders, noFault, a.beside(t))
-	require.NoError(t, a["n1"].Close(w.ctx))
-	trees := w.cluster.AgentTrees(w.ctx)
-	require.Len(t, trees, 3)
-	assert.Equal(t, "agent of n0", trees[0].ID)
-	assert.Contains(t, fmt.Sprint(trees[0]), "replicator")
-	assert.Equal(t, "agent of n1", trees[1].ID)
-	assert.Error(t, trees[1].Err)
-	assert.NoError(t, trees[2].Err)
+	inVirtualTime(t, func(t *testing.T) {
+		a := agents{}
+		w := newWorld(t, 3, 3, orders, noFault, a.beside(t))
+		require.NoError(t, a["n1"].Close(w.ctx))
+		trees := w.cluster.AgentTrees(w.ctx)
+		require.Len(t, trees, 3)
+		assert.Equal(t, "agent of n0", trees[0].ID)
+		assert.Contains(t, fmt.Sprint(trees[0]), "replicator")
+		assert.Equal(t, "agent of n1", trees[1].ID)
+		assert.Error(t, trees[1].Err)
+		assert.NoError(t, trees[2].Err)
+	})
 }
 
 // incarnations tells replications from those that have taken their places.
@@ -251,39 +257,43 @@ func TestAnAddressLeadsToTheEngineOfTheAgent(t *testing.T) {
 
 // The next manager's configuration has no agents any more: it replicates itself, and those that still run let go.
 func TestAManagerTakesAllNodesBackFromTheirAgents(t *testing.T) {
-	a := agents{}
-	var config rebalance.Config
-	w := newWorld(t, 2, 2, orders, noFault, a.beside(t), func(c *rebalance.Config) { config = *c })
-	written := w.write(50, "")
-	require.NoError(t, w.cluster.Close(w.ctx))
-	config.Nodes = slices.Clone(config.Nodes)
-	for i := range config.Nodes {
-		config.Nodes[i].Agent = ""
-	}
-	config.Credentials = admin
-	next, err := rebalance.Open(w.ctx, config)
-	require.NoError(t, err)
-	defer func() { assert.NoError(t, next.Close(w.ctx)) }()
-	w.cluster = next
-	report, err := next.Janitor(w.ctx)
-	require.NoError(t, err)
-	require.NoError(t, report.Problem())
-	w.requireAll(written)
-	w.requireClean()
-	for node, agent := range a {
-		require.Eventually(t, func() bool { return agent.Status().Cluster == "" }, 10*time.Second, 10*time.Millisecond, node)
-	}
+	inVirtualTime(t, func(t *testing.T) {
+		a := agents{}
+		var config rebalance.Config
+		w := newWorld(t, 2, 2, orders, noFault, a.beside(t), func(c *rebalance.Config) { config = *c })
+		written := w.write(50, "")
+		require.NoError(t, w.cluster.Close(w.ctx))
+		config.Nodes = slices.Clone(config.Nodes)
+		for i := range config.Nodes {
+			config.Nodes[i].Agent = ""
+		}
+		config.Credentials = admin
+		next, err := rebalance.Open(w.ctx, config)
+		require.NoError(t, err)
+		defer func() { assert.NoError(t, next.Close(w.ctx)) }()
+		w.cluster = next
+		report, err := next.Janitor(w.ctx)
+		require.NoError(t, err)
+		require.NoError(t, report.Problem())
+		w.requireAll(written)
+		w.requireClean()
+		for node, agent := range a {
+			require.Eventually(t, func() bool { return agent.Status().Cluster == "" }, 10*time.Second, 10*time.Millisecond, node)
+		}
+	})
 }
 
 // A node whose agent has ended goes back to the manager.
 func TestANodeLeavesADeadAgent(t *testing.T) {
-	a := agents{}
-	w := newWorld(t, 2, 2, orders, noFault, a.beside(t), func(c *rebalance.Config) { c.Credentials = admin })
-	written := w.write(50, "")
-	require.NoError(t, a["n0"].Close(w.ctx))
-	require.NoError(t, w.cluster.EditNode(w.ctx, "n0", rebalance.NodeEdit{Agent: new("")}))
-	report, err := w.cluster.Janitor(w.ctx)
-	require.NoError(t, err)
-	require.NoError(t, report.Problem())
-	w.requireAll(written)
+	inVirtualTime(t, func(t *testing.T) {
+		a := agents{}
+		w := newWorld(t, 2, 2, orders, noFault, a.beside(t), func(c *rebalance.Config) { c.Credentials = admin })
+		written := w.write(50, "")
+		require.NoError(t, a["n0"].Close(w.ctx))
+		require.NoError(t, w.cluster.EditNode(w.ctx, "n0", rebalance.NodeEdit{Agent: new("")}))
+		report, err := w.cluster.Janitor(w.ctx)
+		require.NoError(t, err)
+		require.NoError(t, report.Problem())
+		w.requireAll(written)
+	})
 }

@@ -173,8 +173,8 @@ func (w *world) setSomewhere(bucket string, vb uint16, key, value string) error 
 }
 
 func (w *world) bucketClient(node, bucket string) (*kv.Client, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+	w.connecting <- struct{}{}
+	defer func() { <-w.connecting }()
 	if client := w.clients[node+"/"+bucket]; client != nil {
 		return client, nil
 	}

@@ -32,9 +32,9 @@ func damageOne(t *testing.T, replicas int) (w *world, written map[string]string,
 	broken := bytes.ReplaceAll(whole, []byte(written[key]), bytes.ToUpper([]byte(written[key])))
 	require.NotEqual(t, whole, broken)
 	require.NoError(t, os.WriteFile(file, broken, 0o600))
-	w.mu.Lock()
+	w.connecting <- struct{}{}
 	delete(w.clients, node)
-	w.mu.Unlock()
+	<-w.connecting
 	require.NoError(t, w.nodes[node].Restart())
 	return w, written, key
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strconv"
 	"strings"
@@ -21,6 +20,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/seeds"
 )
 
 // These tests interrupt a rebalance at its operations, one after another: every state change, stream, question, takeover and
@@ -389,7 +389,7 @@ func pointsOf(t *testing.T, operations []fakeOp) []int {
 		}
 	case "sample":
 		seen := map[string]bool{}
-		for _, i := range rand.Perm(len(operations)) {
+		for _, i := range seeds.Rand().Perm(len(operations)) {
 			if op := operations[i]; !seen[op.What] {
 				seen[op.What] = true
 				chosen = append(chosen, op.Number)

@@ -18,6 +18,7 @@ func TestANodeThatDiesAtAnyPointOfARebalanceIsFailedOver(t *testing.T) {
 	t.Parallel()
 	for _, victim := range []string{"n0", "n1", "n3"} {
 		t.Run(victim, func(t *testing.T) {
+			broken := 0
 			everyPoint(t, func(t *testing.T, i *interrupted, at int) {
 				reached := make(chan struct{})
 				i.world.setGate(func(_ context.Context, op fakeOp) error {
@@ -37,8 +38,12 @@ func TestANodeThatDiesAtAnyPointOfARebalanceIsFailedOver(t *testing.T) {
 				if report.Outcome == Stopped {
 					assert.Equal(t, &StoppedByFailover{Nodes: []string{victim}}, report.Err)
 				}
+				if report.Outcome != Complete {
+					broken++
+				}
 				i.balancedWithout(victim)
 			})
+			assertOften(t, broken)
 		})
 	}
 }

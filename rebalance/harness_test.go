@@ -9,7 +9,6 @@ import (
 	"os"
 	"runtime/pprof"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -24,7 +23,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// world is a cluster of embedded nodes, over real sockets, under management.
+// world is a cluster of embedded nodes under management. It uses real sockets, unless the test runs [inVirtualTime].
 type world struct {
 	t       *testing.T
 	ctx     context.Context
@@ -32,9 +31,10 @@ type world struct {
 	cluster *rebalance.Cluster
 	faults  *fault.Plan
 
-	mu      sync.Mutex
-	clients map[string]*kv.Client
-	bucket  rebalance.BucketConfig
+	// connecting guards clients. Virtual time would stand still while a goroutine waits for a mutex.
+	connecting chan struct{}
+	clients    map[string]*kv.Client
+	bucket     rebalance.BucketConfig
 }
 
 var admin = kv.Credentials{User: "manager", Password: "secret"}
@@ -55,19 +55,26 @@ func newWorldOf(
 	t *testing.T, nodes, known int, bucket rebalance.BucketConfig, kind fault.Kind, tune func(*kvnode.Options), options ...worldOption,
 ) *world {
 	t.Helper()
-	t.Parallel()
-	noGoroutineStays(t)
+	network := networkOf(t)
+	if network == nil {
+		t.Parallel()
+		noGoroutineStays(t)
+	}
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	t.Cleanup(cancel)
-	w := &world{t: t, ctx: ctx, nodes: map[string]*kvnode.Node{}, clients: map[string]*kv.Client{}, bucket: bucket}
+	w := &world{t: t, ctx: ctx, nodes: map[string]*kvnode.Node{}, connecting: make(chan struct{}, 1), clients: map[string]*kv.Client{}, bucket: bucket}
 	log := testLog()
 	if kind != noFault {
 		w.faults = fault.New(fault.Options{Kind: kind, VB: fault.AnyVBucket, Log: log})
 	}
-	config := rebalance.Config{Credentials: admin, Log: log, JanitorInterval: time.Hour}
+	config := rebalance.Config{Credentials: admin, Log: log, JanitorInterval: time.Hour, Dial: dialer(t, "manager")}
+	config.Management.Disabled = network != nil // it needs a socket
 	for i := range nodes {
 		name := fmt.Sprintf("n%d", i)
 		options := kvnode.Options{Name: name, User: admin.User, Password: admin.Password, Log: log}
+		if network != nil {
+			options.Listener = network.Listen(name + ":11210")
+		}
 		if w.faults != nil {
 			options.Hooks = w.faults.For(name)
 		}
@@ -130,12 +137,12 @@ func (w *world) node(name string) rebalance.Node {
 }
 
 func (w *world) client(node string) *kv.Client {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+	w.connecting <- struct{}{}
+	defer func() { <-w.connecting }()
 	if client := w.clients[node]; client != nil {
 		return client
 	}
-	client, err := kv.Connect(w.ctx, kv.Endpoint{Node: node, Addr: w.nodes[node].Addr(), Credentials: admin}, w.bucket.Name)
+	client, err := kv.Connect(w.ctx, kv.Endpoint{Node: node, Addr: w.nodes[node].Addr(), Credentials: admin, Dial: dialer(w.t, "client")}, w.bucket.Name)
 	if errors.Is(err, mcbp.StatusKeyNotFound) {
 		return nil // the bucket is not there
 	}

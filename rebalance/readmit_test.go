@@ -135,11 +135,9 @@ func TestADivergedCopyIsKept(t *testing.T) {
 		i.back("n0")
 		require.NoError(t, i.cluster.RemoveNode(t.Context(), "n3"))
 		report := i.onAll() // three nodes: n0 is to have it again
-		if report.Err != nil {
-			var kept *DivergedCopies
-			require.ErrorAs(t, report.Err, &kept)
-			assert.Equal(t, map[uint16][]string{vb: {"n0"}}, kept.ByVB)
-		}
+		var kept *DivergedCopies
+		require.ErrorAs(t, report.Err, &kept)
+		assert.Equal(t, map[uint16][]string{vb: {"n0"}}, kept.ByVB)
 		assert.Same(t, diverged, i.world.nodes["n0"].copies[vb])
 		assert.EqualValues(t, 105, diverged.high)
 		assert.Equal(t, map[uint16][]string{vb: {"n0"}}, i.janitor().Buckets[0].Kept)
@@ -175,10 +173,7 @@ func TestLostVBucketsComeBackWithTheirNode(t *testing.T) {
 		i.world.setDown("n0", false)
 		require.Error(t, i.janitor().Problem())
 		i.back("n0")
-		report2 := i.onAll()
-		if report2.Err != nil {
-			require.ErrorAs(t, report2.Err, &refused, "n1 may have some")
-		}
+		require.NoError(t, i.onAll().Err, "n0 has all that were lost")
 		i.world.setDown("n1", false)
 		i.janitor()
 		i.back("n1")

@@ -129,33 +129,35 @@ func TestALateStreamEndOfAnEarlierStreamDisturbsNothing(t *testing.T) {
 // A link that crashes too often is ended by its supervisor, and started again after a pause. Neither costs a rebalance the cause,
 // nor keeps the next one from running.
 func TestEachCrashOfALinkThatGivesUpIsTheCause(t *testing.T) {
-	script := fault.NewScript(1)
-	w := newWorldOf(t, 3, 3, orders, noFault, func(o *kvnode.Options) { o.Faults = script })
-	news := w.cluster.ReplicationEvents().Subscribe(1000)
-	defer news.Close()
-	leave := rebalance.Request{Keep: []string{"n0", "n1"}}
-	for gaveUp := 0; gaveUp < 2; {
-		janitor, err := w.cluster.Janitor(w.ctx) // the fault is for the rebalance
-		require.NoError(t, err)
-		require.NoError(t, janitor.Problem())
-		_, err = script.Add(fault.Rule{
-			Match: fault.Match{
-				Connection: "replication:n2->n0:orders", Role: fault.Producer, Direction: fault.Sent,
-				Frames: fault.Answers, Opcodes: []mcbp.Opcode{mcbp.OpDCPStreamReq},
-			},
-			Times: 1, Do: fault.EndStream{Before: true, Reason: mcbp.EndStateChanged},
-		})
-		require.NoError(t, err)
-		var ended *dcp.UnexpectedStreamEnd
-		require.ErrorAs(t, w.rebalance(leave).Err, &ended)
-		for len(news.C()) > 0 {
-			if e, ok := (<-news.C()).(dcp.ReplicationGaveUp); ok {
-				gaveUp++
-				require.ErrorAs(t, e.Reason, &ended)
+	inVirtualTime(t, func(t *testing.T) {
+		script := fault.NewScript(1)
+		w := newWorldOf(t, 3, 3, orders, noFault, func(o *kvnode.Options) { o.Faults = script })
+		news := w.cluster.ReplicationEvents().Subscribe(1000)
+		defer news.Close()
+		leave := rebalance.Request{Keep: []string{"n0", "n1"}}
+		for gaveUp := 0; gaveUp < 2; {
+			janitor, err := w.cluster.Janitor(w.ctx) // the fault is for the rebalance
+			require.NoError(t, err)
+			require.NoError(t, janitor.Problem())
+			_, err = script.Add(fault.Rule{
+				Match: fault.Match{
+					Connection: "replication:n2->n0:orders", Role: fault.Producer, Direction: fault.Sent,
+					Frames: fault.Answers, Opcodes: []mcbp.Opcode{mcbp.OpDCPStreamReq},
+				},
+				Times: 1, Do: fault.EndStream{Before: true, Reason: mcbp.EndStateChanged},
+			})
+			require.NoError(t, err)
+			var ended *dcp.UnexpectedStreamEnd
+			require.ErrorAs(t, w.rebalance(leave).Err, &ended)
+			for len(news.C()) > 0 {
+				if e, ok := (<-news.C()).(dcp.ReplicationGaveUp); ok {
+					gaveUp++
+					require.ErrorAs(t, e.Reason, &ended)
+				}
 			}
 		}
-	}
-	_, err := w.cluster.Janitor(w.ctx)
-	require.NoError(t, err)
-	require.NoError(t, w.rebalance(leave).Err)
+		_, err := w.cluster.Janitor(w.ctx)
+		require.NoError(t, err)
+		require.NoError(t, w.rebalance(leave).Err)
+	})
 }

@@ -23,6 +23,7 @@ import (
 // The leader is lost at every step of a rebalance. Whoever takes over its store finds the rebalance interrupted, says so in
 // a report, and can rebalance.
 func TestHistory_25(t *testing.T) {
+	unfinished := 0
 	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
 		reached := i.hangAt(at)
 		run := i.start()
@@ -40,6 +41,7 @@ func TestHistory_25(t *testing.T) {
 		require.NoError(t, err)
 		require.NotEmpty(t, report.Message)
 		if report.Outcome != Complete { // it may take fewer operations this time
+			unfinished++
 			require.Equal(t, Interrupted, report.Outcome)
 			require.ErrorIs(t, report.Err, ErrInterrupted)
 			require.Equal(t, run.Started().UnixNano(), report.Started.UnixNano())
@@ -49,6 +51,7 @@ func TestHistory_25(t *testing.T) {
 		require.False(t, i.records(), "the residual state is gone")
 		i.repaired()
 	})
+	assertOften(t, unfinished)
 }
 
 // The same without any bucket: the clean-up is not the business of a bucket's janitor.

@@ -25,11 +25,11 @@ func (w *world) restart(nodes ...string) {
 	for _, name := range nodes {
 		require.NoError(w.t, w.nodes[name].Stop())
 	}
-	w.mu.Lock()
+	w.connecting <- struct{}{}
 	for _, name := range nodes {
 		delete(w.clients, name)
 	}
-	w.mu.Unlock()
+	<-w.connecting
 	for _, name := range nodes {
 		require.NoError(w.t, w.nodes[name].Restart())
 	}

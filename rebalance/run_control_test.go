@@ -148,6 +148,7 @@ func TestACrashEndsAPausedRebalance(t *testing.T) {
 
 // Paused at each of its operations and resumed later, a rebalance completes as if nothing had been.
 func TestARebalanceThatIsPausedAtAnyPoint(t *testing.T) {
+	pauses := 0
 	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
 		run := (*Run)(i.cluster.control.NewRun())
 		paused := make(chan error, 1)
@@ -161,8 +162,9 @@ func TestARebalanceThatIsPausedAtAnyPoint(t *testing.T) {
 		actortest.Elapse(time.Minute)
 		select {
 		case err := <-paused:
-			if err == nil {
-				require.NoError(t, ignoreEnded(run.Resume(t.Context())))
+			require.NoError(t, ignoreEnded(err))
+			if err == nil && run.Resume(t.Context()) == nil {
+				pauses++
 			}
 		default: // it took fewer operations this time
 		}
@@ -171,6 +173,7 @@ func TestARebalanceThatIsPausedAtAnyPoint(t *testing.T) {
 		require.NoError(t, report.Err)
 		i.repaired()
 	})
+	assertOften(t, pauses)
 }
 
 // ignoreEnded lets pass that a rebalance had ended before it was steered.

@@ -2,7 +2,6 @@ package rebalance_test
 
 import (
 	"encoding/json"
-	"errors"
 	"slices"
 	"strings"
 	"testing"
@@ -17,28 +16,30 @@ import (
 
 // Over real nodes: nothing moves in a pause, clients go on, and afterwards all are moved.
 func TestAPauseOverRealNodes(t *testing.T) {
-	w := newWorld(t, 4, 3, orders, noFault)
-	w.write(100, "first ")
-	require.NoError(t, w.cluster.AddNode(t.Context(), w.node("n3")))
-	events := w.cluster.Events().Subscribe(1000)
-	defer events.Close()
-	run, err := w.cluster.Rebalance(w.ctx, rebalance.Request{})
-	require.NoError(t, err)
-	require.NoError(t, run.Pause(w.ctx))
-	state, err := w.cluster.State(w.ctx)
-	require.NoError(t, err)
-	assert.Equal(t, rebalance.Paused, state)
-	begun := started(events)
-	written := w.write(100, "second ")
-	assert.Zero(t, started(events), "a move began in the pause")
-	require.NoError(t, run.Resume(w.ctx))
-	report, err := run.Wait(w.ctx)
-	require.NoError(t, err)
-	require.NoError(t, report.Err)
-	assert.Equal(t, report.MovesPlanned, report.Moves)
-	assert.Equal(t, report.MovesPlanned, begun+started(events))
-	w.requireAll(written)
-	w.requireClean()
+	inVirtualTime(t, func(t *testing.T) {
+		w := newWorld(t, 4, 3, orders, noFault)
+		w.write(100, "first ")
+		require.NoError(t, w.cluster.AddNode(t.Context(), w.node("n3")))
+		events := w.cluster.Events().Subscribe(1000)
+		defer events.Close()
+		run, err := w.cluster.Rebalance(w.ctx, rebalance.Request{})
+		require.NoError(t, err)
+		require.NoError(t, run.Pause(w.ctx))
+		state, err := w.cluster.State(w.ctx)
+		require.NoError(t, err)
+		assert.Equal(t, rebalance.Paused, state)
+		begun := started(events)
+		written := w.write(100, "second ")
+		assert.Zero(t, started(events), "a move began in the pause")
+		require.NoError(t, run.Resume(w.ctx))
+		report, err := run.Wait(w.ctx)
+		require.NoError(t, err)
+		require.NoError(t, report.Err)
+		assert.Equal(t, report.MovesPlanned, report.Moves)
+		assert.Equal(t, report.MovesPlanned, begun+started(events))
+		w.requireAll(written)
+		w.requireClean()
+	})
 }
 
 // started counts the moves that have begun since it was called last.
@@ -55,65 +56,59 @@ func started(events *actors.Subscription[rebalance.Event]) (count int) {
 	}
 }
 
-// Over real nodes: every other move is aborted as soon as it has begun. Each abort says truly whether it was in time; the rest
-// is moved, no document is lost, and a node that was to leave stays as long as it holds something.
+// Over real nodes: every other move is aborted as soon as it has begun. The others are carried out,
+// no document is lost, and a node that was to leave stays as long as it holds something.
 func TestAbortsOverRealNodes(t *testing.T) {
-	w := newWorld(t, 4, 4, orders, noFault)
-	written := w.write(200, "first ")
-	before := w.activeMap()
-	events := w.cluster.Events().Subscribe(1000)
-	defer events.Close()
-	run, err := w.cluster.Rebalance(w.ctx, rebalance.Request{Keep: []string{"n0", "n1", "n2"}})
-	require.NoError(t, err)
-	ended := make(chan *rebalance.Report, 1)
-	go func() {
-		report, _ := run.Wait(w.ctx)
-		ended <- report
-	}()
-	var report *rebalance.Report
-	aborted, begun := []uint16{}, 0
-	for report == nil {
-		select {
-		case event := <-events.C():
-			move, ok := event.(rebalance.MoveStarted)
-			if begun++; !ok || begun%2 > 0 {
-				continue
+	inVirtualTime(t, func(t *testing.T) {
+		w := newWorld(t, 4, 4, orders, noFault)
+		written := w.write(200, "first ")
+		before := w.activeMap()
+		events := w.cluster.Events().Subscribe(1000)
+		defer events.Close()
+		run, err := w.cluster.Rebalance(w.ctx, rebalance.Request{Keep: []string{"n0", "n1", "n2"}})
+		require.NoError(t, err)
+		ended := make(chan *rebalance.Report, 1)
+		go func() {
+			report, _ := run.Wait(w.ctx)
+			ended <- report
+		}()
+		var report *rebalance.Report
+		aborted, begun := []uint16{}, 0
+		for report == nil {
+			select {
+			case event := <-events.C():
+				move, ok := event.(rebalance.MoveStarted)
+				if !ok {
+					continue
+				}
+				if begun++; begun%2 == 0 { // no time has passed since the event, so the move can't have got far
+					require.NoError(t, run.AbortMove(w.ctx, "orders", move.VB))
+					aborted = append(aborted, move.VB)
+				}
+			case report = <-ended:
 			}
-			err := run.AbortMove(w.ctx, "orders", move.VB)
-			if err == nil {
-				aborted = append(aborted, move.VB)
-				continue
-			}
-			var refused *rebalance.AbortRefused
-			if !errors.As(err, &refused) {
-				require.ErrorIs(t, err, rebalance.ErrNotRunning)
-			}
-		case report = <-ended:
 		}
-	}
-	require.NotNil(t, report)
-	slices.Sort(aborted)
-	outcome := rebalance.Complete
-	if len(aborted) > 0 {
-		outcome = rebalance.Partial
+		require.NotNil(t, report)
+		slices.Sort(aborted)
+		require.NotEmpty(t, aborted)
 		assert.Equal(t, aborted, report.Buckets[0].Aborted)
-	}
-	assert.Equal(t, outcome, report.Outcome, report.Err)
-	assert.Equal(t, report.MovesPlanned, report.Moves+len(aborted))
-	for _, vb := range aborted {
-		assert.Equal(t, before[vb], w.activeMap()[vb])
-	}
-	janitor, err := w.cluster.Janitor(w.ctx)
-	require.NoError(t, err)
-	require.NoError(t, janitor.Problem())
-	w.requireAll(written)
-	w.requireClean()
+		assert.Equal(t, rebalance.Partial, report.Outcome, report.Err)
+		assert.Equal(t, report.MovesPlanned, report.Moves+len(aborted))
+		for _, vb := range aborted {
+			assert.Equal(t, before[vb], w.activeMap()[vb])
+		}
+		janitor, err := w.cluster.Janitor(w.ctx)
+		require.NoError(t, err)
+		require.NoError(t, janitor.Problem())
+		w.requireAll(written)
+		w.requireClean()
 
-	second := w.rebalance(rebalance.Request{Keep: []string{"n0", "n1", "n2"}})
-	require.NoError(t, second.Err)
-	assert.True(t, w.activeMap().Balanced("n0", "n1", "n2"))
-	w.requireAll(written)
-	w.requireClean()
+		second := w.rebalance(rebalance.Request{Keep: []string{"n0", "n1", "n2"}})
+		require.NoError(t, second.Err)
+		assert.True(t, w.activeMap().Balanced("n0", "n1", "n2"))
+		w.requireAll(written)
+		w.requireClean()
+	})
 }
 
 // Over real nodes: with a limit far below the size of a vbucket, one moves and the others wait until the limit is lifted. What

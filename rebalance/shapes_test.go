@@ -115,34 +115,35 @@ func TestProgressNeverFallsAndEndsWithTheRun(t *testing.T) {
 
 // A rebalance is stopped after each number of moves; it ends in time, the janitor repairs, and another one goes on.
 func TestStopAtAnyPoint(t *testing.T) {
+	t.Parallel()
 	for _, moves := range []int{0, 1, 3} {
 		t.Run(fmt.Sprint(moves), func(t *testing.T) {
-			w := newWorld(t, 4, 3, orders, noFault)
-			written := w.write(100, "first ")
-			require.NoError(t, w.cluster.AddNode(t.Context(), w.node("n3")))
-			run, err := w.cluster.Rebalance(w.ctx, rebalance.Request{})
-			require.NoError(t, err)
-			for p := range run.Progress() {
-				if p.MovesDone >= moves {
-					break
+			inVirtualTime(t, func(t *testing.T) {
+				w := newWorld(t, 4, 3, orders, noFault)
+				written := w.write(100, "first ")
+				require.NoError(t, w.cluster.AddNode(t.Context(), w.node("n3")))
+				run, err := w.cluster.Rebalance(w.ctx, rebalance.Request{})
+				require.NoError(t, err)
+				for p := range run.Progress() {
+					if p.MovesDone >= moves {
+						break
+					}
 				}
-			}
-			ctx, cancel := context.WithTimeout(w.ctx, 10*time.Second)
-			defer cancel()
-			require.NoError(t, run.Stop(ctx))
-			report, err := run.Wait(ctx)
-			require.NoError(t, err)
-			if report.Outcome != rebalance.Complete {
+				ctx, cancel := context.WithTimeout(w.ctx, 10*time.Second)
+				defer cancel()
+				require.NoError(t, run.Stop(ctx))
+				report, err := run.Wait(ctx)
+				require.NoError(t, err)
 				assert.Equal(t, rebalance.Stopped, report.Outcome)
 				require.ErrorIs(t, report.Err, rebalance.ErrStopped)
-			}
-			janitor, err := w.cluster.Janitor(w.ctx)
-			require.NoError(t, err)
-			require.NoError(t, janitor.Problem())
-			w.requireAll(written)
-			w.requireClean()
-			require.NoError(t, w.rebalance(rebalance.Request{}).Err)
-			w.requireAll(written)
+				janitor, err := w.cluster.Janitor(w.ctx)
+				require.NoError(t, err)
+				require.NoError(t, janitor.Problem())
+				w.requireAll(written)
+				w.requireClean()
+				require.NoError(t, w.rebalance(rebalance.Request{}).Err)
+				w.requireAll(written)
+			})
 		})
 	}
 }
@@ -175,28 +176,30 @@ func TestSeveralBuckets(t *testing.T) {
 // A node that dies in the middle ends the rebalance; the janitor says whom it waits for, and repairs when it is asked
 // about what does not depend on the node.
 func TestANodeThatDiesInTheMiddle(t *testing.T) {
-	w := newWorld(t, 4, 3, rebalance.BucketConfig{Name: "orders", VBuckets: 64, Replicas: 1}, noFault)
-	require.NoError(t, w.cluster.AddNode(w.ctx, w.node("n3")))
-	run, err := w.cluster.Rebalance(w.ctx, rebalance.Request{})
-	require.NoError(t, err)
-	for p := range run.Progress() {
-		if p.MovesDone > 0 {
-			break
+	inVirtualTime(t, func(t *testing.T) {
+		w := newWorld(t, 4, 3, rebalance.BucketConfig{Name: "orders", VBuckets: 64, Replicas: 1}, noFault)
+		require.NoError(t, w.cluster.AddNode(w.ctx, w.node("n3")))
+		run, err := w.cluster.Rebalance(w.ctx, rebalance.Request{})
+		require.NoError(t, err)
+		for p := range run.Progress() {
+			if p.MovesDone > 0 {
+				break
+			}
 		}
-	}
-	require.NoError(t, w.nodes["n1"].Close())
-	report, err := run.Wait(w.ctx)
-	require.NoError(t, err)
-	require.Equal(t, rebalance.Failed, report.Outcome)
-	janitor, err := w.cluster.Janitor(w.ctx)
-	require.NoError(t, err)
-	var waiting *rebalance.WaitingForNodes
-	require.ErrorAs(t, janitor.Problem(), &waiting)
-	assert.Equal(t, []string{"n1"}, waiting.Nodes)
-	for vb, chain := range w.activeMap() {
-		if !chain.Contains("n1") {
-			_, err := w.client(chain.Active()).Get(w.ctx, uint16(vb), "no such key")
-			require.ErrorIs(t, err, mcbp.StatusKeyNotFound, "vb %d is served", vb)
+		require.NoError(t, w.nodes["n1"].Close())
+		report, err := run.Wait(w.ctx)
+		require.NoError(t, err)
+		require.Equal(t, rebalance.Failed, report.Outcome)
+		janitor, err := w.cluster.Janitor(w.ctx)
+		require.NoError(t, err)
+		var waiting *rebalance.WaitingForNodes
+		require.ErrorAs(t, janitor.Problem(), &waiting)
+		assert.Equal(t, []string{"n1"}, waiting.Nodes)
+		for vb, chain := range w.activeMap() {
+			if !chain.Contains("n1") {
+				_, err := w.client(chain.Active()).Get(w.ctx, uint16(vb), "no such key")
+				require.ErrorIs(t, err, mcbp.StatusKeyNotFound, "vb %d is served", vb)
+			}
 		}
-	}
+	})
 }

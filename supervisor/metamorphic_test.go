@@ -13,11 +13,13 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/test/seeds"
 )
 
 var (
 	trees = flag.Int("trees", 300, "how many random trees TestMetamorphic tells stories of")
-	seed  = flag.Uint64("seed", 1, "the seed of the first tree; each of the others has that of the one before plus one")
+	seed  = flag.Uint64("seed", seeds.First(), "the seed of the first tree; each of the others has that of the one before plus one")
 )
 
 // TestMetamorphic plays random stories with random trees on real supervisors. Half of the stories are plain ones, which

@@ -3,7 +3,6 @@ package kvnode_test
 import (
 	"encoding/base64"
 	"fmt"
-	"math/rand/v2"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -11,6 +10,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/seeds"
 )
 
 // withCollections makes a manifest with these collections, numbers 8, 9 and so on, in the default scope.
@@ -59,9 +59,7 @@ func TestAReplicaLosesWhatWasInACollectionBefore(t *testing.T) {
 
 // Whatever happens to collections and copies, a node finds on its disk what it has written there.
 func TestCollectionsAndRollbacksLeaveTheDiskWhole(t *testing.T) {
-	seed := rand.Uint64()
-	t.Log("seed", seed)
-	random := rand.New(rand.NewPCG(seed, 0))
+	random := seeds.Rand()
 	chance := func(n int) bool { return random.IntN(n) == 0 }
 	nodes := []*kvnode.Node{startNode(t, "n0", onDisks(t)), startNode(t, "n1", onDisks(t))}
 	a, b := login(t, nodes[0], mcbp.FeatureCollections), login(t, nodes[1], mcbp.FeatureCollections)

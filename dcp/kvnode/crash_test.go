@@ -18,12 +18,10 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/seeds"
 )
 
-var (
-	crashes   = flag.Int("crashes", 10, "how often TestCrashes takes nodes down")
-	crashSeed = flag.Uint64("crashseed", 0, "the seed of TestCrashes; 0 draws one")
-)
+var crashes = flag.Int("crashes", 10, "how often TestCrashes takes nodes down")
 
 // version is a version of a document, as known to its writer or from a stream.
 type version struct {
@@ -415,11 +413,7 @@ func (k *crashing) compare(vb int, how []string) {
 // Nodes that are killed at any moment lose nothing that they reported as persisted, nor what a durable write's level
 // guarantees, and no replica differs from its active where both claim the same history.
 func TestCrashes(t *testing.T) {
-	seed := *crashSeed
-	if seed == 0 {
-		seed = rand.Uint64()
-	}
-	t.Logf("-crashseed=%d", seed)
+	seed := seeds.First()
 	k := &crashing{t: t, rng: rand.New(rand.NewPCG(seed, 0))}
 	for i := range 3 {
 		n := startNode(t, fmt.Sprintf("n%d", i), func(o *kvnode.Options) {

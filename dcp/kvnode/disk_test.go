@@ -22,6 +22,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/seeds"
 )
 
 // onDisk gives a node a directory.
@@ -577,10 +578,7 @@ func TestCompactionFreesWhatDeletedDocumentsLeave(t *testing.T) {
 	assert.Equal(t, expected, []string{c.stat("vbucket-digest", 1, "digest"), c.stat("vbucket-digest", 2, "digest")})
 }
 
-var (
-	damages    = flag.Int("damages", 20, "how many files TestDamageShows damages")
-	damageSeed = flag.Uint64("damageseed", 0, "the seed of TestDamageShows; 0 draws one")
-)
+var damages = flag.Int("damages", 20, "how many files TestDamageShows damages")
 
 // damaged is the directory of a node that is damaged between its runs. The bucket has 8 vbuckets.
 type damaged struct {
@@ -777,11 +775,7 @@ func TestALostTransactionIsNamed(t *testing.T) {
 
 // Wherever a file is damaged, no document is missing from a copy that is served, and none is an older version.
 func TestDamageShows(t *testing.T) {
-	seed := *damageSeed
-	if seed == 0 {
-		seed = rand.Uint64()
-	}
-	t.Logf("-damageseed=%d", seed)
+	seed := seeds.First()
 	rng := rand.New(rand.NewPCG(seed, 0))
 	d := newDamaged(t)
 	unreadable, holes := 0, 0

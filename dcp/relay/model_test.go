@@ -13,6 +13,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/dcp/relay"
+	_ "github.com/shearpin/shearpin/test/seeds" // seeds rapid
 )
 
 // The model: a frame passes unless its CAS is dropCAS. Injected frames have their own opaques.

@@ -5,6 +5,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
+
+	_ "github.com/shearpin/shearpin/test/seeds" // seeds rapid
 )
 
 // Started a few at a time, the moves have the same order as all at once.

@@ -20,12 +20,10 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/seeds"
 )
 
-var (
-	kills    = flag.Int("kills", 20, "how often TestKilledWriters kills the process that writes")
-	killSeed = flag.Uint64("kills.seed", 0, "seed of the moments at which TestKilledWriters kills; 0 takes any")
-)
+var kills = flag.Int("kills", 20, "how often TestKilledWriters kills the process that writes")
 
 // writerEnv names the file that this test binary, started as a child, writes to until it is killed.
 const writerEnv = "SHEARPIN_STORE_TEST_WRITES_TO"
@@ -131,11 +129,7 @@ func (a *acknowledged) hear(t *testing.T, line string) {
 
 // A writing process is killed at random moments, including its first ones, and restarted.
 func TestKilledWriters(t *testing.T) {
-	seed := *killSeed
-	if seed == 0 {
-		seed = rand.Uint64()
-	}
-	t.Logf("-kills.seed=%d", seed)
+	seed := seeds.First()
 	moments := rand.New(rand.NewPCG(seed, 0))
 	path := filepath.Join(t.TempDir(), "store")
 	known := &acknowledged{set: map[string]uint64{}, deleted: map[string]bool{}}

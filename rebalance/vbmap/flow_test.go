@@ -5,6 +5,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
+
+	_ "github.com/shearpin/shearpin/test/seeds" // seeds rapid
 )
 
 // dumbFlow finds the cheapest flow by sending one unit at a time along the shortest path, found with Bellman-Ford.

@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"flag"
 	"go/format"
-	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -13,10 +12,12 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/test/seeds"
 )
 
 var (
-	mistakes = flag.Int("mistakes", 0, "make this many of the deliberate mistakes in testdata/mistakes, others each time, and see that they are found")
+	mistakes = flag.Int("mistakes", 0, "make this many of the deliberate mistakes in testdata/mistakes, chosen by the seed, and see that they are found")
 	ask      = flag.String("explore.ask", "", "ask for one promise only, by its sentence")
 )
 
@@ -99,7 +100,7 @@ func (m mistake) apply(t *testing.T) map[string][]byte {
 
 func TestMistakes(t *testing.T) {
 	all := readMistakes(t)
-	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
+	seeds.Rand().Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	for i, m := range all {
 		t.Run(m.name, func(t *testing.T) {
 			require.Contains(t, invariantNames, m.finds)

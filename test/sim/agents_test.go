@@ -13,13 +13,14 @@ import (
 
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/seeds"
 )
 
 // startAgent starts the agent beside a node, again at the same address.
 func (w *world) startAgent(n *simNode) {
 	n.agentAddr, n.metrics = n.name+":11299", prometheus.NewRegistry()
 	agent, err := rebalance.OpenAgent(context.Background(), rebalance.AgentConfig{
-		Node: n.name, Engine: n.addr(), Listener: w.net.listen(n.agentAddr), Dial: w.net.dialer(n.agentName()),
+		Node: n.name, Engine: n.addr(), Listener: w.net.Listen(n.agentAddr), Dial: w.net.Dialer(n.agentName()),
 		State: filepath.Join(w.state, n.name+".state"), Log: w.log.With("agent", n.name), Metrics: n.metrics,
 	})
 	require.NoError(w.t, err)
@@ -32,13 +33,13 @@ func (n *simNode) agentName() string { return "agent-" + n.name }
 // killAgent ends an agent that has lost all of its connections.
 func (w *world) killAgent(n *simNode) {
 	for _, way := range w.waysOfAgent(n) {
-		w.net.forbid(way[0], way[1], true)
+		w.net.Forbid(way[0], way[1], true)
 	}
 	ctx, cancel := context.WithTimeout(w.t.Context(), bound)
 	defer cancel()
 	require.NoError(w.t, n.agent.Close(ctx), "an agent does not end")
 	for _, way := range w.waysOfAgent(n) {
-		w.net.forbid(way[0], way[1], false)
+		w.net.Forbid(way[0], way[1], false)
 	}
 }
 
@@ -73,7 +74,7 @@ func TestSimulationsWithAgents(t *testing.T) {
 		return
 	}
 	for seed := range uint64(*sims) / 4 {
-		simulate(t, seed+1, true)
+		simulate(t, seeds.First()+seed, true)
 	}
 }
 
@@ -125,12 +126,12 @@ func TestReplicationGoesOnWithoutAManager(t *testing.T) {
 		assert.InDelta(t, away.Seconds(), silence/float64(agents), 10)
 
 		from, to := w.nodes[0], w.nodes[1]
-		w.net.reset(to.agentName(), from.addr())
+		w.net.Reset(to.agentName(), from.addr())
 		actortest.Elapse(10 * time.Second)
 		assert.Zero(t, w.down(), "a connection that broke is back")
 		broken := w.restarts()
 		assert.Greater(t, broken, before)
-		w.net.lose(to.agentName(), from.addr())
+		w.net.Lose(to.agentName(), from.addr())
 		actortest.Elapse(10 * time.Second)
 		assert.Zero(t, w.down(), "so is one over which nothing arrives any more")
 		assert.Greater(t, w.restarts(), broken)

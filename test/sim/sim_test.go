@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/seeds"
 )
 
 var (
@@ -29,7 +30,7 @@ func TestSimulations(t *testing.T) {
 		return
 	}
 	for seed := range uint64(*sims) {
-		simulate(t, seed+1, false)
+		simulate(t, seeds.First()+seed, false)
 	}
 }
 
@@ -41,7 +42,7 @@ func simulate(t *testing.T, seed uint64, agents bool) {
 			for range 5 + w.dice.IntN(8) {
 				most := 30 * time.Second
 				if w.happen() && w.dice.IntN(4) > 0 {
-					most = 50 * w.net.latency // while it is moving vbuckets
+					most = 50 * w.latency // while it is moving vbuckets
 				}
 				w.elapse(w.pause(most))
 			}
@@ -70,25 +71,25 @@ func (w *world) happen() (moves bool) {
 		w.stopRebalance()
 	case 4:
 		w.log.Info("sim: connections reset", "node", n.name)
-		w.net.reset(way[0], way[1])
+		w.net.Reset(way[0], way[1])
 	case 5:
 		w.log.Info("sim: connections stall", "node", n.name, "for", long)
-		w.net.stall(way[0], way[1], true)
-		w.later(long, func() { w.net.stall(way[0], way[1], false) })
+		w.net.Stall(way[0], way[1], true)
+		w.later(long, func() { w.net.Stall(way[0], way[1], false) })
 	case 6:
 		w.log.Info("sim: node paused", "node", n.name, "for", long)
 		w.pauseNode(n, long)
 	case 7:
 		w.log.Info("sim: nobody connects", "node", n.name, "for", long)
-		w.net.forbid(way[0], way[1], true)
-		w.later(long, func() { w.net.forbid(way[0], way[1], false) })
+		w.net.Forbid(way[0], way[1], true)
+		w.later(long, func() { w.net.Forbid(way[0], way[1], false) })
 	case 8:
 		w.log.Info("sim: another manager", "generation", w.generation+1)
 		w.bury()
 		w.open()
 	case 9:
 		for _, l := range w.ledgers {
-			w.net.reset(l.name, n.addr())
+			w.net.Reset(l.name, n.addr())
 		}
 	case 10:
 		w.giveUp(n, long)
@@ -134,11 +135,11 @@ func (w *world) giveUp(n *simNode, isolated time.Duration) {
 		ways = append(ways, [2]string{l.name, n.addr()})
 	}
 	for _, way := range ways {
-		w.net.forbid(way[0], way[1], true)
+		w.net.Forbid(way[0], way[1], true)
 	}
 	w.later(isolated, func() {
 		for _, way := range ways {
-			w.net.forbid(way[0], way[1], false)
+			w.net.Forbid(way[0], way[1], false)
 		}
 	})
 	cluster, buried := w.cluster, w.buried
@@ -324,7 +325,7 @@ func (w *world) end() {
 	w.close()
 	actortest.Elapse(time.Second) // connections may wait for a last answer that is in transit
 	for _, n := range w.nodes {
-		require.Empty(w.t, w.net.between(w.manager(), n.agentAddr), "the manager is still connected with the agent of %s", n.name)
+		require.Zero(w.t, w.net.Connections(w.manager(), n.agentAddr), "the manager is still connected with the agent of %s", n.name)
 		if n.agent != nil {
 			require.NoError(w.t, n.agent.Close(w.t.Context()))
 		}

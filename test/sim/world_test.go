@@ -21,6 +21,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/memnet"
 )
 
 const (
@@ -29,16 +30,17 @@ const (
 	// bound is the limit, in virtual time, for anything that has to end.
 	bound = time.Hour
 	// observer is the client that checks the nodes. Faults of the network do not affect it.
-	observer = "observer"
+	observer = memnet.Observer
 )
 
 // world is a simulation.
 type world struct {
-	t    *testing.T
-	dice *rand.Rand
-	net  *network
-	log  *slog.Logger
-	said *lines
+	t       *testing.T
+	dice    *rand.Rand
+	net     *memnet.Network
+	latency time.Duration
+	log     *slog.Logger
+	said    *lines
 
 	store   store.Store
 	buckets *store.Buckets
@@ -120,7 +122,8 @@ func newWorld(t *testing.T, seed uint64, agents bool) *world {
 			t.Logf("the end of the log:\n%s", w.said.tail(400))
 		}
 	})
-	w.net = newNetwork(seed, []time.Duration{time.Millisecond, 5 * time.Millisecond, 50 * time.Millisecond}[w.dice.IntN(3)])
+	w.latency = []time.Duration{time.Millisecond, 5 * time.Millisecond, 50 * time.Millisecond}[w.dice.IntN(3)]
+	w.net = memnet.New(seed, w.latency)
 	buckets, err := store.NewBuckets(t.Context(), w.store)
 	require.NoError(t, err)
 	w.buckets = buckets
@@ -136,7 +139,7 @@ func newWorld(t *testing.T, seed uint64, agents bool) *world {
 }
 
 func (w *world) startNode(name string) {
-	node, err := kvnode.Start(kvnode.Options{Name: name, Listener: w.net.listen(name + ":11210")})
+	node, err := kvnode.Start(kvnode.Options{Name: name, Listener: w.net.Listen(name + ":11210")})
 	require.NoError(w.t, err)
 	n := &simNode{name: name, node: node}
 	w.nodes = append(w.nodes, n)
@@ -154,7 +157,7 @@ func (w *world) manager() string { return fmt.Sprintf("manager-%d", w.generation
 func (w *world) open() {
 	w.generation++
 	config := rebalance.Config{
-		Dial: w.net.dialer(w.manager()), Store: w.store, Log: w.log, Seed: w.dice.Uint64(),
+		Dial: w.net.Dialer(w.manager()), Store: w.store, Log: w.log, Seed: w.dice.Uint64(),
 		Management: rebalance.Management{Disabled: true}, // there is only the simulated network
 	}
 	for _, n := range w.nodes[:w.known] {
@@ -168,8 +171,8 @@ func (w *world) open() {
 // bury ends a manager that has lost all of its connections, as if its machine had died.
 func (w *world) bury() {
 	for _, n := range w.nodes {
-		w.net.forbid(w.manager(), n.addr(), true)
-		w.net.forbid(w.manager(), n.agentAddr, true)
+		w.net.Forbid(w.manager(), n.addr(), true)
+		w.net.Forbid(w.manager(), n.agentAddr, true)
 	}
 	w.close()
 	w.run = nil
@@ -184,7 +187,7 @@ func (w *world) close() {
 
 // client connects somebody to a node.
 func (w *world) client(ctx context.Context, who string, n *simNode) (*kv.Client, error) {
-	return kv.Connect(ctx, kv.Endpoint{Node: n.name, Addr: n.addr(), Dial: w.net.dialer(who)}, bucket)
+	return kv.Connect(ctx, kv.Endpoint{Node: n.name, Addr: n.addr(), Dial: w.net.Dialer(who)}, bucket)
 }
 
 func (w *world) named(name string) *simNode {

@@ -19,12 +19,10 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
+	"github.com/shearpin/shearpin/test/seeds"
 )
 
-var (
-	nodeKills    = flag.Int("kills", 3, "how often TestAKilledNodeHasWhatItPersisted kills its node")
-	nodeKillSeed = flag.Uint64("killseed", 0, "the seed of TestAKilledNodeHasWhatItPersisted; 0 draws one")
-)
+var nodeKills = flag.Int("kills", 3, "how often TestAKilledNodeHasWhatItPersisted kills its node")
 
 const (
 	killedVBuckets = 8
@@ -154,11 +152,7 @@ func (w *killedWriter) compare(t *testing.T, c *kv.Client) {
 // A node that is killed at random moments, also while it starts, comes back with every write that it acknowledged as
 // persisted: durable ones, those before a SEQNO_PERSISTENCE, and those that OBSERVE_SEQNO called persisted.
 func TestAKilledNodeHasWhatItPersisted(t *testing.T) {
-	seed := *nodeKillSeed
-	if seed == 0 {
-		seed = rand.Uint64()
-	}
-	t.Logf("-killseed=%d", seed)
+	seed := seeds.First()
 	moments := rand.New(rand.NewPCG(seed, 0))
 	var writers []*killedWriter
 	for i := range killedWriters {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	_ "github.com/shearpin/shearpin/test/seeds" // seeds rapid
 )
 
 func changeOf(epoch uint64, vb uint16) agentcmd.Change {

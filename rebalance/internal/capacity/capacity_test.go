@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
+	_ "github.com/shearpin/shearpin/test/seeds" // seeds rapid
 )
 
 const size = 100

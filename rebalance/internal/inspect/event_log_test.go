@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
+	_ "github.com/shearpin/shearpin/test/seeds" // seeds rapid
 )
 
 func TestAFollowerOfTheEventLogSeesTheGap(t *testing.T) {

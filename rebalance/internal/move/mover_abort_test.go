@@ -10,6 +10,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/schedule"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
+	_ "github.com/shearpin/shearpin/test/seeds" // seeds rapid
 )
 
 // Whatever else happens, everybody who asks for the abort of a move is answered once, and truly: a move is either done or

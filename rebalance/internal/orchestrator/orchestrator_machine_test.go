@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	_ "github.com/shearpin/shearpin/test/seeds" // seeds rapid
 )
 
 // starting is what comes of a request for a rebalance.

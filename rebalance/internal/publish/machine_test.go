@@ -12,6 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/shearpin/shearpin/rebalance/store"
+	_ "github.com/shearpin/shearpin/test/seeds" // seeds rapid
 )
 
 var errInjected = errors.New("injected")

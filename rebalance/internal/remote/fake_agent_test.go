@@ -26,6 +26,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/supervisor"
+	"github.com/shearpin/shearpin/test/memnet"
 )
 
 var codecs = &errdata.Codecs{
@@ -41,10 +42,10 @@ type fakeAgent struct {
 	// goesOn means that it carries out the next request too, and answers both.
 	goesOn atomic.Bool
 
-	mu       sync.Mutex
-	listener *pipes
-	server   *http.Server
-	session  string
+	mu      sync.Mutex
+	network *memnet.Network
+	server  *http.Server
+	session string
 	// answers has the answers to requests that are not about the session itself, by name. The others are answered with nothing.
 	answers map[string]func(r wire.Request) (any, error)
 	asked   []string
@@ -76,29 +77,6 @@ func (a *fakeAgent) now() agentState {
 	return now
 }
 
-// pipes is a listener without sockets.
-type pipes struct {
-	conns chan net.Conn
-	done  chan struct{}
-	once  sync.Once
-}
-
-func (p *pipes) Accept() (net.Conn, error) {
-	select {
-	case c := <-p.conns:
-		return c, nil
-	case <-p.done:
-		return nil, net.ErrClosed
-	}
-}
-
-func (p *pipes) Close() error {
-	p.once.Do(func() { close(p.done) })
-	return nil
-}
-
-func (p *pipes) Addr() net.Addr { return &net.UnixAddr{Name: "agent", Net: "unix"} }
-
 // start lets managers in. A restarted agent is another process: it has nothing.
 func (a *fakeAgent) start(instance string) {
 	a.mu.Lock()
@@ -109,9 +87,11 @@ func (a *fakeAgent) start(instance string) {
 }
 
 func (a *fakeAgent) listen() {
-	a.listener = &pipes{conns: make(chan net.Conn), done: make(chan struct{})}
+	if a.network == nil {
+		a.network = memnet.New(1, 0)
+	}
 	a.server = transport.Server(a, nil)
-	go func(server *http.Server, listener net.Listener) { _ = server.Serve(listener) }(a.server, a.listener)
+	go func(server *http.Server, listener net.Listener) { _ = server.Serve(listener) }(a.server, a.network.Listen(a.node))
 }
 
 // stop kills the agent, or cuts it off.
@@ -131,18 +111,7 @@ func (a *fakeAgent) cut() {
 }
 
 func (a *fakeAgent) dial(ctx context.Context) (net.Conn, error) {
-	a.mu.Lock()
-	listener := a.listener
-	a.mu.Unlock()
-	ours, theirs := net.Pipe()
-	select {
-	case listener.conns <- theirs:
-		return ours, nil
-	case <-listener.done:
-		return nil, syscall.ECONNREFUSED
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
+	return a.network.Dialer("manager")(ctx, "tcp", a.node)
 }
 
 func (a *fakeAgent) publish(news any) {

@@ -3,7 +3,6 @@ package remote
 import (
 	"context"
 	"errors"
-	"net"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -200,10 +199,7 @@ func TestACommandOutlivesAFailedConnectionAttempt(t *testing.T) {
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
 		synctest.Wait()
 		n1.stop()
-		hangs := &pipes{conns: make(chan net.Conn), done: make(chan struct{})}
-		n1.mu.Lock()
-		n1.listener = hangs
-		n1.mu.Unlock()
+		hangs := n1.network.Listen("n1") // and accepts nobody
 		actortest.Elapse(time.Second)
 		answered := w.ask("orders", "n1", agentcmd.SetStream{Token: token, VB: 1, Producer: "n0"})
 		n1.mu.Lock()
@@ -293,7 +289,7 @@ func TestAnAgentThatIsAwayHoldsUpNobodyElse(t *testing.T) {
 		began := time.Now()
 		var away *UnreachableError
 		require.ErrorAs(t, (<-question).Err, &away)
-		assert.Equal(t, "the agent of n1 does not answer: connection refused", away.Error())
+		assert.Equal(t, "the agent of n1 does not answer: dial memnet n1: connection refused", away.Error())
 		assert.Equal(t, w.Limit(agentcmd.Query{}), time.Since(began), "sooner than whoever has asked gives up")
 		require.ErrorAs(t, (<-change).Err, &away)
 		assert.Equal(t, retryTime, time.Since(began))

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"iter"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"testing"
 
@@ -17,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
+	"github.com/shearpin/shearpin/test/seeds"
 )
 
 // Decisions must be right in states that nobody has thought of. So all states of three nodes can be tried, and with fewer
@@ -164,7 +164,7 @@ func janitorCases(number int) iter.Seq[int] {
 		stride = 1
 	}
 	return func(yield func(int) bool) {
-		for i := rand.IntN(stride); i < number; i += stride {
+		for i := seeds.Rand().IntN(stride); i < number; i += stride {
 			if !yield(i) {
 				return
 			}

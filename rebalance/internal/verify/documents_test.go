@@ -10,6 +10,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
+
+	_ "github.com/shearpin/shearpin/test/seeds" // seeds rapid
 )
 
 func listed(docs []Document) iter.Seq2[Document, error] {

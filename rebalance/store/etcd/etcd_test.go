@@ -421,9 +421,7 @@ func TestLargeValuesAndManyAreKept(t *testing.T) {
 		etcd := newFakeEtcd()
 		s := lead(t, &link{fakeEtcd: etcd}, "m1")
 		random := make([]byte, largeValue+1)
-		for i := range random {
-			random[i] = byte(rand.Uint32())
-		}
+		_, _ = rand.NewChaCha8([32]byte{}).Read(random) // incompressible
 		wanted := map[string]string{"zeros": string(make([]byte, 2<<20)), "random": string(random), "edge": strings.Repeat("x", largeValue)}
 		for i := range 3 * pageSize {
 			wanted[fmt.Sprint("key ", i)] = fmt.Sprint(i)

@@ -13,6 +13,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	_ "github.com/shearpin/shearpin/test/seeds" // seeds rapid
 )
 
 // Mutate edits text. The model does the same to decoded values, where nothing can go wrong with commas.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	_ "github.com/shearpin/shearpin/test/seeds" // seeds rapid
 )
 
 // A few stories are tried by default, and more with -rapid.checks.

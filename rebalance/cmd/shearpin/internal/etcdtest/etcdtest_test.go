@@ -51,9 +51,7 @@ func TestAnotherEndpointIsAskedIfOneFails(t *testing.T) {
 	server := start(t)
 	o := etcd.Options{Endpoints: []string{"http://" + broken.Addr().String(), server.URL()}, Prefix: "/test"}
 	value := make([]byte, 100_000)
-	for i := range value {
-		value[i] = byte(rand.Uint32())
-	}
+	_, _ = rand.NewChaCha8([32]byte{}).Read(value) // incompressible
 	for _, expected := range []uint64{0, 1} {
 		s, err := etcd.OpenNow(t.Context(), o)
 		require.NoError(t, err)

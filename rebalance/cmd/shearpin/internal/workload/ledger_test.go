@@ -8,6 +8,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
+	_ "github.com/shearpin/shearpin/test/seeds" // seeds rapid
 )
 
 func version(v uint32) workload.Found { return workload.Found{Exists: true, Known: true, Version: v} }

@@ -1,4 +1,6 @@
-package sim
+// Package memnet is an in-memory network for tests. It works in the virtual time of testing/synctest, and its connections can be slow, stall
+// and break.
+package memnet
 
 import (
 	"context"
@@ -15,8 +17,11 @@ import (
 // window is how many bytes may be in transit in one direction of a connection.
 const window = 256 << 10
 
-// network connects dialers with listeners, by address. Connections have the given latency, except for the observer's.
-type network struct {
+// Observer is the name of a dialer whose connections have no latency.
+const Observer = "observer"
+
+// Network connects dialers with listeners, by address. A dialer has a name, so that a fault can affect only its connections.
+type Network struct {
 	latency time.Duration // from 0 to this, random for each write
 
 	mu        sync.Mutex
@@ -28,8 +33,9 @@ type network struct {
 	stalled map[[2]string]bool
 }
 
-func newNetwork(seed uint64, latency time.Duration) *network {
-	return &network{
+// New returns a network that delays each write by a random time up to latency.
+func New(seed uint64, latency time.Duration) *Network {
+	return &Network{
 		latency: latency, dice: rand.New(rand.NewPCG(seed, 1)), listeners: map[string]*listener{},
 		conns: map[*conn]struct{}{}, closed: map[[2]string]bool{}, stalled: map[[2]string]bool{},
 	}
@@ -40,8 +46,8 @@ type address string
 func (address) Network() string  { return "pipe" } // no other machine can be at the end of it
 func (a address) String() string { return string(a) }
 
-// listen makes a node's listener.
-func (n *network) listen(addr string) net.Listener {
+// Listen returns a listener for an address, in place of any earlier one.
+func (n *Network) Listen(addr string) net.Listener {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	l := &listener{network: n, addr: addr, arrived: make(chan net.Conn), gone: make(chan struct{})}
@@ -49,17 +55,17 @@ func (n *network) listen(addr string) net.Listener {
 	return l
 }
 
-// dialer makes connections for somebody.
-func (n *network) dialer(who string) func(ctx context.Context, network, addr string) (net.Conn, error) {
+// Dialer returns the dial function of who.
+func (n *Network) Dialer(who string) func(ctx context.Context, network, addr string) (net.Conn, error) {
 	return func(ctx context.Context, _, addr string) (net.Conn, error) {
 		n.mu.Lock()
 		l, way := n.listeners[addr], [2]string{who, addr}
 		if l == nil || n.closed[way] {
 			n.mu.Unlock()
-			return nil, &net.OpError{Op: "dial", Net: "sim", Addr: address(addr), Err: syscall.ECONNREFUSED}
+			return nil, &net.OpError{Op: "dial", Net: "memnet", Addr: address(addr), Err: syscall.ECONNREFUSED}
 		}
 		late := n.late
-		if who == observer {
+		if who == Observer {
 			late = time.Now
 		}
 		there, back := newHalf(late), newHalf(late)
@@ -75,7 +81,7 @@ func (n *network) dialer(who string) func(ctx context.Context, network, addr str
 			return ours, nil
 		case <-l.gone:
 			_ = ours.Close()
-			return nil, &net.OpError{Op: "dial", Net: "sim", Addr: address(addr), Err: syscall.ECONNREFUSED}
+			return nil, &net.OpError{Op: "dial", Net: "memnet", Addr: address(addr), Err: syscall.ECONNREFUSED}
 		case <-ctx.Done():
 			_ = ours.Close()
 			return nil, context.Cause(ctx)
@@ -84,31 +90,31 @@ func (n *network) dialer(who string) func(ctx context.Context, network, addr str
 }
 
 // late is when something sent now arrives.
-func (n *network) late() time.Time {
+func (n *Network) late() time.Time {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return time.Now().Add(time.Duration(n.dice.Int64N(int64(n.latency) + 1)))
 }
 
-// reset breaks all connections between somebody and an address.
-func (n *network) reset(who, addr string) {
+// Reset breaks all connections from who to an address.
+func (n *Network) Reset(who, addr string) {
 	for _, c := range n.between(who, addr) {
 		c.reset()
 	}
 }
 
-// forbid resets them, and blocks new ones until it is undone.
-func (n *network) forbid(who, addr string, forbidden bool) {
+// Forbid resets these connections, and refuses new ones until it is undone.
+func (n *Network) Forbid(who, addr string, forbidden bool) {
 	n.mu.Lock()
 	n.closed[[2]string{who, addr}] = forbidden
 	n.mu.Unlock()
 	if forbidden {
-		n.reset(who, addr)
+		n.Reset(who, addr)
 	}
 }
 
-// stall holds everything in transit until it is undone.
-func (n *network) stall(who, addr string, stalled bool) {
+// Stall holds everything in transit until it is undone.
+func (n *Network) Stall(who, addr string, stalled bool) {
 	n.mu.Lock()
 	n.stalled[[2]string{who, addr}] = stalled
 	n.mu.Unlock()
@@ -117,14 +123,17 @@ func (n *network) stall(who, addr string, stalled bool) {
 	}
 }
 
-// lose holds what is in transit for ever, as a firewall does that has forgotten the connections. New ones work.
-func (n *network) lose(who, addr string) {
+// Lose holds what is in transit for ever, as a firewall does that has forgotten the connections. New ones work.
+func (n *Network) Lose(who, addr string) {
 	for _, c := range n.between(who, addr) {
 		c.stall(true)
 	}
 }
 
-func (n *network) between(who, addr string) (found []*conn) {
+// Connections counts the connections that who has open to an address.
+func (n *Network) Connections(who, addr string) int { return len(n.between(who, addr)) }
+
+func (n *Network) between(who, addr string) (found []*conn) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for c := range n.conns {
@@ -135,9 +144,8 @@ func (n *network) between(who, addr string) (found []*conn) {
 	return found
 }
 
-// listener is a node's end of the network.
 type listener struct {
-	network *network
+	network *Network
 	addr    string
 	arrived chan net.Conn
 	gone    chan struct{}
@@ -166,7 +174,7 @@ func (l *listener) Close() error {
 
 // conn is one end of a connection. The network keeps the dialer's.
 type conn struct {
-	network       *network
+	network       *Network
 	way           [2]string
 	in, out       *half
 	local, remote address

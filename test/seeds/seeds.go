@@ -1,0 +1,33 @@
+// Package seeds gives all random tests their seed. It is fixed, so that "go test" tries the same cases each time, unless the environment
+// variable SHEARPIN_SEED has another. Importing the package also seeds the property tests of pgregory.net/rapid.
+package seeds
+
+import (
+	"cmp"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"strconv"
+
+	_ "pgregory.net/rapid" // registers the flag that init sets
+)
+
+func init() { //nolint:gochecknoinits // rapid has no other way to set a default
+	if err := flag.Set("rapid.seed", strconv.FormatUint(First(), 10)); err != nil {
+		panic(err)
+	}
+}
+
+// First returns the seed. A test that needs several counts up from it.
+func First() uint64 {
+	text := cmp.Or(os.Getenv("SHEARPIN_SEED"), "1")
+	seed, err := strconv.ParseUint(text, 10, 64)
+	if err != nil || seed == 0 {
+		panic(fmt.Sprintf("SHEARPIN_SEED is %q, must be a positive number", text))
+	}
+	return seed
+}
+
+// Rand returns a new generator with that seed.
+func Rand() *rand.Rand { return rand.New(rand.NewPCG(First(), 0)) }
