@@ -1,15 +1,17 @@
 // Package compat tests backward compatibility: programs, commands and data from the release must still work as they
 // did.
 //
-//   - testdata/api.txt lists everything that the public packages of both releases exported, with its type, and testdata/examples.txt
+//   - testdata/api.txt lists everything that the public packages of the releases exported, with its type, and testdata/examples.txt
 //     what the documentation's examples print.
 //   - testdata/session are sessions with the shearpin command: what was typed and sent, and the exit statuses, HTTP
 //     statuses and JSON that came back.
 //   - testdata/stored are archives of what a manager and its nodes had stored; testdata/json are plans, reports and
 //     events that programs keep. Today's code has to find everything in them.
+//   - testdata/settings has a store with settings that only commands can make.
 //   - testdata/agents is a session whose manager and agents may be of different releases.
 //
-// All but the last was recorded at the release, 77dd991. Do not adapt it to a change: if it fails, programs and clusters in
+// Files named after d72830a were recorded at that release, the others but the last at 77dd991. Configuration keys and the layout in etcd
+// are recorded beside their packages. Do not adapt a recording to a change: if it fails, programs and clusters in
 // use would fail too. The only exception is the correction of a wrong result; say so in the commit.
 //
 // # Recording

@@ -18,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/memnet"
 )
 
 // keys are the documents of the session that made the archives, including deleted ones, by bucket and vbucket.
@@ -222,4 +223,19 @@ func checkDocuments(ctx context.Context, t *testing.T, cluster *rebalance.Cluste
 			}
 		}
 	}
+}
+
+// The archive has the store of the session d72830a.
+func TestAutoFailoverSettingsAreKept(t *testing.T) {
+	t.Parallel()
+	kept, err := store.OpenFile(filepath.Join(unpack(t, "testdata/settings/d72830a.tar.gz"), "store.db"))
+	require.NoError(t, err)
+	defer kept.Close()
+	cluster, err := rebalance.Open(t.Context(), rebalance.Config{
+		Store: kept, Dial: memnet.New(1, 0).Dialer("manager"), Management: rebalance.Management{Disabled: true}, // the nodes are gone
+	})
+	require.NoError(t, err)
+	want := rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverWatch, After: 45, MaxNodes: 2}
+	assert.Equal(t, want, cluster.AutoFailover().AutoFailoverSettings)
+	require.NoError(t, cluster.Close(t.Context()))
 }

@@ -3,10 +3,12 @@ package etcd
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"os"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -497,4 +499,19 @@ func TestOneCommitMayChangeAKeyTwice(t *testing.T) {
 		assert.Equal(t, uint64(3), revision)
 		assert.Equal(t, []store.Entry{{Key: "a", Value: []byte("3"), Revision: 3}}, entries)
 	})
+}
+
+// The file has etcd's keys and values as the release wrote them.
+func TestWhatAReleaseStoredIsRead(t *testing.T) {
+	text, err := os.ReadFile("testdata/d72830a.json")
+	require.NoError(t, err)
+	var stored map[string][]byte
+	require.NoError(t, json.Unmarshal(text, &stored))
+	etcd := newFakeEtcd()
+	for key, value := range stored {
+		etcd.values[key] = string(value)
+	}
+	s := lead(t, &link{fakeEtcd: etcd}, "m1")
+	assert.Equal(t, map[string]string{"small": `{"a":1}`, "large": strings.Repeat("vbucket ", 1000)}, content(t, s))
+	require.NoError(t, s.Close())
 }
