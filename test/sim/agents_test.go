@@ -69,6 +69,7 @@ func (n *simNode) member() rebalance.Node {
 }
 
 func TestSimulationsWithAgents(t *testing.T) {
+	t.Parallel()
 	if *only != 0 {
 		simulate(t, *only, true)
 		return

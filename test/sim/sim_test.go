@@ -25,6 +25,7 @@ var (
 )
 
 func TestSimulations(t *testing.T) {
+	t.Parallel()
 	if *only != 0 {
 		simulate(t, *only, false)
 		return
@@ -36,6 +37,7 @@ func TestSimulations(t *testing.T) {
 
 func simulate(t *testing.T, seed uint64, agents bool) {
 	t.Run(fmt.Sprint(seed), func(t *testing.T) {
+		t.Parallel()
 		synctest.Test(t, func(t *testing.T) {
 			w := newWorld(t, seed, agents)
 			w.startWriters()
