@@ -44,6 +44,8 @@ type durability struct {
 	active bool
 	// copies is the most that a chain may have; 0 for no limit.
 	copies uint64
+	// abortsOldest is [Options].AbortsWrongWrites.
+	abortsOldest bool
 	// chains has one or two chains, each of which needs a majority. Without any, durable writes are impossible.
 	chains []chain
 	// queue has the undecided writes, by seqno.
@@ -188,9 +190,13 @@ func (d *durability) commits() (ends []completion) {
 func (d *durability) aborts(now time.Time) (ends []completion) {
 	possible := d.possible()
 	for _, w := range d.queue {
-		if !w.deadline.IsZero() && (!possible || !now.Before(w.deadline)) {
-			ends = append(ends, completion{w, false})
+		if w.deadline.IsZero() || possible && now.Before(w.deadline) {
+			continue
 		}
+		if d.abortsOldest && !possible {
+			w = d.queue[len(ends)]
+		}
+		ends = append(ends, completion{w, false})
 	}
 	return ends
 }

@@ -319,3 +319,17 @@ func TestAReplicaSaysWhatItHas(t *testing.T) {
 		})
 	})
 }
+
+// With the bug of engine 8.0.1, a topology without a majority aborts an inherited write in place of a client's.
+func TestWhichWriteIsAbortedWithoutAMajority(t *testing.T) {
+	for bug, aborted := range map[bool]uint64{false: 2, true: 1} {
+		d := newDurability("a")
+		d.abortsOldest = bug
+		d.prepare(preparedWrite{seqno: 1, level: mcbp.DurabilityMajority})
+		d.assume(true, []chain{{"a", "b"}})
+		d.prepare(preparedWrite{seqno: 2, level: mcbp.DurabilityMajority, deadline: someday})
+		d.reached(2, 2)
+		d.assume(true, []chain{{"a", ""}})
+		require.Equal(t, aborted, d.decide(someday.Add(-1))[0].seqno)
+	}
+}

@@ -70,6 +70,10 @@ type Options struct {
 	// DiskNoSync skips fsync: persisted data then survives the end of the process, but not of the machine. For tests.
 	DiskNoSync bool
 
+	// AbortsWrongWrites reproduces a bug of engine 8.0.1. When a vbucket gets a topology without a majority, the node aborts its oldest
+	// durable writes instead of those that clients wait for. The oldest may be inherited from an active that has acknowledged them.
+	AbortsWrongWrites bool
+
 	// PersistenceTimeout limits how long a SEQNO_PERSISTENCE waits before it gets a temporary failure. The default is
 	// 30 s, as in real engines.
 	PersistenceTimeout time.Duration

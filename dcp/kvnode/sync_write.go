@@ -20,6 +20,7 @@ const defaultDurabilityTimeout = 30 * time.Second
 func (b *bucket) newDurability() durability {
 	d := newDurability(b.member())
 	d.copies = b.DurableCopies
+	d.abortsOldest = b.node != nil && b.node.opts.AbortsWrongWrites
 	return d
 }
 

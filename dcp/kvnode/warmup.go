@@ -35,8 +35,8 @@ type warmup struct {
 	clean     bool
 	shortened error
 
-	// reading lets one reader at a time wait for a disk with a limited rate.
-	reading sync.Mutex
+	// reading lets one reader at a time wait for a disk with a limited rate. With a mutex, virtual time would stand still meanwhile.
+	reading chan struct{}
 	// loaded is the number of documents loaded so far, expected that on disk; negative if that is not known.
 	loaded, expected atomic.Int64
 	reported         atomic.Int64
@@ -47,7 +47,7 @@ type warmup struct {
 }
 
 func newWarmup(file *disk.File) *warmup {
-	return &warmup{file: file, quit: make(chan struct{}), done: make(chan struct{})}
+	return &warmup{file: file, quit: make(chan struct{}), done: make(chan struct{}), reading: make(chan struct{}, 1)}
 }
 
 func (w *warmup) cut() { w.once.Do(func() { close(w.quit) }) }
@@ -171,9 +171,9 @@ func (b *bucket) loadOne(w *warmup, id uint16) bool {
 		h, items = h.lost(w.damage(err), newUUID()), nil
 	}
 	found := batch{write: items}
-	w.reading.Lock()
+	w.reading <- struct{}{}
 	alive := b.flusher.pace.wait(found.size(), w.quit)
-	w.reading.Unlock()
+	<-w.reading
 	if !alive || w.interrupted() {
 		return false
 	}
