@@ -2,6 +2,7 @@ package rebalance
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"time"
 
@@ -162,8 +163,11 @@ func TestARebalanceThatIsPausedAtAnyPoint(t *testing.T) {
 		actortest.Elapse(time.Minute)
 		select {
 		case err := <-paused:
-			require.NoError(t, ignoreEnded(err))
-			if err == nil && run.Resume(t.Context()) == nil {
+			if err == nil {
+				err = run.Resume(t.Context())
+			}
+			if !errors.Is(err, ErrNotRunning) { // the last operations come after the last move
+				require.NoError(t, err)
 				pauses++
 			}
 		default: // it took fewer operations this time
@@ -174,14 +178,6 @@ func TestARebalanceThatIsPausedAtAnyPoint(t *testing.T) {
 		i.repaired()
 	})
 	assertOften(t, pauses)
-}
-
-// ignoreEnded lets pass that a rebalance had ended before it was steered.
-func ignoreEnded(err error) error {
-	if err == nil || ErrNotRunning.Error() == err.Error() {
-		return nil
-	}
-	return err
 }
 
 // The report of a rebalance that was stopped says of every move that was under way what became of it, of the last one too.

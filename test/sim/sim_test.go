@@ -295,6 +295,9 @@ func (w *world) settle() {
 	}
 	for _, n := range w.nodes {
 		require.NoError(w.t, w.cluster.AddNode(w.t.Context(), n.member()))
+		ctx, cancel := context.WithTimeout(w.t.Context(), bound)
+		require.NoError(w.t, w.cluster.AwaitNode(ctx, n.name)) // its health check may not have seen it yet
+		cancel()
 	}
 	w.known = len(w.nodes)
 	w.begin(nil)
