@@ -39,6 +39,12 @@ func TestANodeThatServesAloneAgainTakesNothingAway(t *testing.T) {
 		require.ErrorAs(t, w.janitor().Problem(), &separate)
 		assert.Equal(t, &rebalance.SeparateBucketsError{Bucket: stock.Name, Nodes: []string{"n1"}, Exists: true}, separate)
 	}
-	w.failOver("n1")
+	request := rebalance.FailoverRequest{Nodes: []string{"n1"}}
+	_, err = cluster.Failover(w.ctx, request)
+	require.ErrorAs(t, err, new(*rebalance.UnsafeFailover), "n1 may have taken writes while no manager replicated them")
+	request.AllowUnsafe = true
+	report, err := cluster.Failover(w.ctx, request)
+	require.NoError(t, err)
+	require.NoError(t, report.Err)
 	w.requireAll(written)
 }

@@ -86,7 +86,7 @@ func (c *Cluster) GracefulFailover(ctx context.Context, nodes []string) (*Run, e
 	return (*Run)(run), c.closedError(err)
 }
 
-// Promote resolves the [Conflict] of a vbucket by making the copy on one node the active. Writes that only other copies have are given
+// Promote resolves a vbucket's [Conflict] or [OrphanedData] by making the copy on one node the active. Writes that only other copies have are given
 // up, but these copies are kept, unused, until [DiscardDiverged] allows a rebalance to delete them. The next rebalance builds the
 // replicas. Unlike a failover of the other nodes, this affects no other vbuckets.
 //

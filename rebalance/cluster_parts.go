@@ -233,6 +233,6 @@ func (c *Cluster) newInspector(snapshot *orchestrator.Snapshot) *inspect.Inspect
 		Identity:     func() ClusterIdentity { return n.Engines.Identity.Load().ClusterIdentity },
 		NodeStatuses: n.NodeStatuses, Erasures: n.Eraser.Left,
 		Orchestrator: c.control, Snapshot: snapshot.Look, Contested: c.janitor.Alone.Contested,
-		Losses: c.janitor.Repairer.Losses, FailoverLosses: c.control.Failovers.KnownLosses,
+		Safety: c.janitor.Repairer.Safety, FailoverLosses: c.control.Failovers.KnownLosses,
 	}, c.config.EventLog)
 }

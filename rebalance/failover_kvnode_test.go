@@ -367,3 +367,20 @@ func TestACopyThatMissedWritesIsNotPromoted(t *testing.T) {
 		w.requireAll(written)
 	})
 }
+
+// An operator adds a node back as soon as its engine has started.
+func TestAddingBackWaitsForTheWarmUp(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
+		w := newDiskWorld(t, 3, orders)
+		w.requireAll(w.write(200, ""))
+		w.killed("n0")
+		require.NoError(t, w.failOver("n0").Err)
+		w.nodes["n0"].SetDiskRate(kvnode.DiskStalled)
+		require.NoError(t, w.nodes["n0"].Restart())
+		require.Eventually(t, func() bool { return !w.cluster.NodeStatuses()[0].Gone() }, time.Minute, 100*time.Millisecond)
+		began := time.Now()
+		time.AfterFunc(10*time.Second, func() { w.nodes["n0"].SetDiskRate(0) })
+		require.NoError(t, w.cluster.AddBack(w.ctx, "n0"))
+		assert.GreaterOrEqual(t, time.Since(began), 10*time.Second, "the node was not loading")
+	})
+}

@@ -159,7 +159,7 @@ const (
 
 // Gone reports whether the node is down and may never return. Other problems need a corrected setting, or just a little time.
 func (s NodeStatus) Gone() bool {
-	return s.State == NodeDown && (s.Problem == NodeRefused || s.Problem == NodeUnreachable || s.Problem == NodeFrozen)
+	return s.State == NodeDown && (s.Problem == NodeRefused || s.Problem == NodeUnreachable || s.Problem == NodeFrozen || s.Problem == NodeNoAgent)
 }
 
 // NodeAgent describes the agent beside a node.

@@ -28,6 +28,8 @@ type JanitorBucketReport struct {
 	States    int `json:"states"`
 	Deletions int `json:"deletions"`
 	Streams   int `json:"streams"`
+	// CatchingUp counts the replicas that are up but not in sync yet. The janitor runs again soon if there are any.
+	CatchingUp int `json:"catching_up,omitempty"`
 	// Held says why a vbucket was left alone.
 	Held map[uint16]error `json:"-"`
 	// Kept lists, by vbucket, nodes with copies that no chain needs but that have data the active lacks.
@@ -123,6 +125,8 @@ type BucketFailover struct {
 	Promoted map[uint16]string `json:"promoted,omitempty"`
 	// Shortened counts the vbuckets that only lost a replica.
 	Shortened int `json:"shortened"`
+	// NotDurable counts the vbuckets that are left with too few copies for durable writes, until a rebalance.
+	NotDurable int `json:"not_durable,omitempty"`
 	// Lost are the vbuckets without a surviving copy, sorted. They have no active until a node with their data is added
 	// back, or a rebalance recreates them empty.
 	Lost []uint16 `json:"lost,omitempty"`

@@ -90,6 +90,10 @@ type MapSummary struct {
 	// Lost counts the vbuckets without an active, Short those with too few replicas.
 	Lost  int `json:"lost"`
 	Short int `json:"short"`
+	// NotDurable counts the vbuckets whose active works but can't take durable writes, because less than a majority of their chain is up.
+	NotDurable int `json:"not_durable,omitempty"`
+	// OutOfSync counts the vbuckets with a replica that is up, but may lack acknowledged changes. It is as of the janitor's last run.
+	OutOfSync int `json:"out_of_sync,omitempty"`
 	// Moving counts the vbuckets that the current rebalance still has to move or, if none is running, that a rebalance of all nodes
 	// would move. It is 0 while Planning is set, because the number is still being worked out.
 	Moving   int  `json:"moving"`

@@ -65,6 +65,19 @@ var stories = map[string]func(t *testing.T){
 		assert.NotContains(t, c.chains().Nodes(), "n1")
 		c.requireDocuments()
 	},
+	"a node returns after a part of its failover": func(t *testing.T) {
+		c := newTroubled(t, 3, 3, 1)
+		require.NoError(t, c.nodes[1].Stop())
+		require.NoError(t, c.nodes[2].Stop())
+		c.says("shearpin status", "Without n1 and n2")
+		_, err := c.run("shearpin failover n1")
+		require.Error(t, err)
+		require.NoError(t, c.nodes[1].Restart())
+		require.NoError(t, c.nodes[2].Restart())
+		c.follow(c.says("shearpin status", "failover of n1 is incomplete"), advice.PartlyFailedOver("n1"))
+		assert.NotContains(t, c.chains().Nodes(), "n1")
+		c.requireDocuments()
+	},
 	"all nodes are down": func(t *testing.T) {
 		c := newTroubled(t, 2, 2, 1)
 		require.NoError(t, c.nodes[0].Stop()) // with everything on disk
@@ -101,7 +114,7 @@ var stories = map[string]func(t *testing.T){
 		c.require("shearpin failover n1 --allow-unsafe")
 		require.NoError(t, c.nodes[1].Restart())
 		c.follow(c.says("shearpin explain orders "+vb, "add-back"), advice.Lost("n1"))
-		c.require("shearpin rebalance")
+		c.follow(c.says("shearpin status", "nodes that were added back"), advice.LostReturned())
 		c.requireDocuments()
 
 		vb = c.activeOn("n1")

@@ -20,7 +20,7 @@ import (
 type waitCommand struct {
 	managerFlags
 
-	Healthy  bool          `help:"Wait until all active nodes are up and every vbucket has its active and all replicas."`
+	Healthy  bool          `help:"Wait until all active nodes are up and every vbucket has its active and all replicas, in sync."`
 	Balanced bool          `help:"Wait until no rebalance is running or pending, and none would move anything."`
 	Buckets  []string      `placeholder:"BUCKET" help:"Wait until these buckets exist and serve clients."`
 	Timeout  time.Duration `default:"5m" help:"Give up after this time (${default})."`
@@ -140,6 +140,7 @@ func unhealthy(status rebalance.Status) (missing []string) {
 		if b.Map.Short > 0 {
 			missing = append(missing, fmt.Sprintf("%s: %d vbuckets have too few replicas%s", b.Name, b.Map.Short, scarce(b, status.Members)))
 		}
+		missing = append(missing, trouble.Texts(trouble.Replicas(b))...)
 		if len(b.Held) > 0 {
 			missing = append(missing, fmt.Sprintf("%s: %d vbuckets are held: %s", b.Name, len(b.Held), b.Held[0].Reason))
 		}

@@ -66,6 +66,11 @@ func GiveUp(failedOver string) Advice {
 	return Advice{"Or give that data up: once no such node is left, a rebalance makes lost vbuckets anew, empty", command("nodes remove", failedOver)}
 }
 
+// LostReturned is for vbuckets without any data, when nodes have been added back that may have it.
+func LostReturned() Advice {
+	return Advice{"Take the lost vbuckets from the nodes that were added back; those that no node has are recreated empty", command("rebalance")}
+}
+
 // LostForGood is for a vbucket whose data cannot be on any node.
 func LostForGood() Advice { return Advice{"Make it anew, empty", command("rebalance")} }
 
@@ -187,6 +192,11 @@ func SettingDiffers(kind, name, key, configured string) Advice {
 // FailedOver is for a node that was failed over, and is running again or being added again.
 func FailedOver(node string) Advice {
 	return Advice{"Bring " + node + " back, then rebalance", command("add-back", node)}
+}
+
+// PartlyFailedOver is for a node that still has vbuckets, because its failover was refused for them.
+func PartlyFailedOver(node string) Advice {
+	return Advice{"The failover of " + node + " is incomplete. Repeat it", failover([]string{node})}
 }
 
 // Added is for a node that has just become a member.

@@ -275,6 +275,8 @@ type Copies struct {
 	// Heard is how long ago other nodes last sent something over a replication into this one. It is in whole minutes, so that answers stay
 	// the same unless something has changed.
 	Heard map[string]time.Duration `json:"heard,omitempty"`
+	// Silent is Heard in seconds, for nodes that have been silent for longer than a working replication ever is.
+	Silent map[string]time.Duration `json:"silent,omitempty"`
 	// Admits means that clients are let in.
 	Admits bool `json:"admits"`
 }

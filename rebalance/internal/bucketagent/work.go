@@ -249,6 +249,17 @@ func minutesSince(last map[string]time.Time, now time.Time) map[string]time.Dura
 	return ago
 }
 
+// silentSince leaves out nodes whose NOOPs arrive, which is every second.
+func silentSince(last map[string]time.Time, now time.Time) (ago map[string]time.Duration) {
+	ago = map[string]time.Duration{}
+	for node, at := range last {
+		if silence := now.Sub(at); silence >= 2*time.Second {
+			ago[node] = silence.Round(100 * time.Millisecond)
+		}
+	}
+	return ago
+}
+
 func (a *worker) query(ctx context.Context, items bool) (any, error) {
 	admits, err := a.nodes.main.Admits(ctx)
 	if err != nil {
@@ -271,9 +282,10 @@ func (a *worker) query(ctx context.Context, items bool) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	heard, now := a.replications.Heard(), time.Now()
 	answer := agentcmd.Copies{
 		Copies: make(map[uint16]agentcmd.Copy, len(infos)), Streams: liveStreams(status), Wanted: status.Desired, Admits: admits,
-		Heard: minutesSince(a.replications.Heard(), time.Now()),
+		Heard: minutesSince(heard, now), Silent: silentSince(heard, now),
 	}
 	for vb, info := range infos {
 		answer.Copies[vb] = agentcmd.Copy{

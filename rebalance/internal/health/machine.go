@@ -341,6 +341,11 @@ func (m *machine) judge(n *node, now time.Time) []effect {
 	if is.State != before.State {
 		n.Since = is.Since
 	}
+	if !is.Gone() {
+		n.lastHeard = time.Time{}
+	} else if before.State == cluster.NodeUp {
+		n.lastHeard = n.heard
+	}
 	n.State, n.Problem, n.Reason = is.State, is.Problem, is.Reason
 	if n.Node == n.shown {
 		return nil

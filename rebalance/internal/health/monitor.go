@@ -73,6 +73,16 @@ func (m *Monitor) Node(name string) Node {
 	return Node{Name: name, State: cluster.NodeUnknown}
 }
 
+// LastHeard returns when a node last sent something, if it is up or has gone while it was up. Otherwise it returns zero.
+func (m *Monitor) LastHeard(name string) time.Time {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if n := m.known[name]; n.State != cluster.NodeUp {
+		return n.lastHeard
+	}
+	return m.heard[name]
+}
+
 // Listen wraps a dialer to record when the node sends something.
 func (m *Monitor) Listen(node string, dial func(ctx context.Context, network, addr string) (net.Conn, error)) func(ctx context.Context, network, addr string) (net.Conn, error) {
 	if dial == nil {
@@ -181,6 +191,7 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 			_ = old.Close()
 		}
 		p.connections[m.name] = m.connection
+		p.hear(m.name)
 		p.perform(c, p.machine.opened(m.name, m.version, now))
 	case inspected:
 		if p.connections[m.name] != m.on {
@@ -191,6 +202,7 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		}
 		p.perform(c, p.machine.inspected(m.name, m.unready, m.usage, m.err, now))
 	case answered:
+		p.hear(m.name)
 		p.perform(c, p.machine.answered(m.name, now))
 	case ended:
 		switch {

@@ -59,8 +59,8 @@ func neededFor(e *cluster.UnsafeFailover, docs []store.BucketDoc) (nodes []strin
 }
 
 // adviceForMissingCopies returns how to bring back failed-over nodes and missing replicas, when all nodes named in maps are up. held means
-// that vbuckets are left alone: what happens to them must be decided before a rebalance.
-func adviceForMissingCopies(docs []store.BucketDoc, members []cluster.Member, statuses []cluster.NodeStatus, held bool) (ways []cluster.Remedy) {
+// that vbuckets are left alone: what happens to them must be decided before a rebalance. safe reports whether a node can be failed over.
+func adviceForMissingCopies(docs []store.BucketDoc, members []cluster.Member, statuses []cluster.NodeStatus, held bool, safe func(node string) bool) (ways []cluster.Remedy) {
 	var active, failedOver []string
 	for _, m := range members {
 		if m.Membership == cluster.Active {
@@ -68,14 +68,19 @@ func adviceForMissingCopies(docs []store.BucketDoc, members []cluster.Member, st
 			continue
 		}
 		failedOver = append(failedOver, m.Name)
+		if len(catalog.InMaps(docs, []string{m.Name})) > 0 && safe(m.Name) {
+			ways = append(ways, cluster.Remedy(advice.PartlyFailedOver(m.Name)))
+		}
 		if slices.ContainsFunc(statuses, func(n cluster.NodeStatus) bool { return n.Node == m.Name && n.State == cluster.NodeUp }) {
 			ways = append(ways, cluster.Remedy(advice.FailedOver(m.Name)))
 		}
 	}
-	short, room, lost := false, false, false
+	short, room, lost, returned := false, false, false, false
 	for _, doc := range docs {
 		for _, chain := range doc.Map {
-			lost = lost || chain.Active() == vbmap.Undefined
+			if chain.Active() == vbmap.Undefined {
+				lost, returned = true, returned || len(lists.Exclude(active, doc.Servers...)) > 0
+			}
 			if len(chain.Replicas()) < doc.Replicas {
 				short, room = true, room || len(active) > len(chain.Members())
 			}
@@ -84,6 +89,8 @@ func adviceForMissingCopies(docs []store.BucketDoc, members []cluster.Member, st
 	switch {
 	case len(ways) == 0 && lost && len(failedOver) > 0:
 		return []cluster.Remedy{cluster.Remedy(advice.Lost(failedOver[0])), cluster.Remedy(advice.GiveUp(failedOver[0]))}
+	case len(ways) == 0 && returned:
+		return []cluster.Remedy{cluster.Remedy(advice.LostReturned())}
 	case len(ways) > 0 || held || lost || !short:
 		return ways
 	case room:

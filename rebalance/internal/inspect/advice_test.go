@@ -81,6 +81,8 @@ func TestWhatToDoAboutMissingCopies(t *testing.T) {
 		"there is no node for them":           {short, []string{"n0"}, "", false, "shearpin nodes add NAME=HOST:PORT"},
 		"there is none but the one that went": {short, []string{"n0"}, cluster.NodeDown, false, "shearpin add-back n9"},
 		"a rebalance would be refused":        {lost, []string{"n0", "n1"}, "", true, ""},
+		"the node was added back":             {lost, []string{"n0", "n1", "n2"}, "", true, "shearpin rebalance"},
+		"its failover is incomplete":          {vbmap.Map{{"n9", "n0"}}, []string{"n0", "n1"}, cluster.NodeUp, false, "shearpin failover n9shearpin add-back n9"},
 		"the node may have what is lost":      {lost, []string{"n0", "n1"}, cluster.NodeDown, true, "shearpin add-back n9shearpin nodes remove n9"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -95,7 +97,7 @@ func TestWhatToDoAboutMissingCopies(t *testing.T) {
 				statuses = append(statuses, cluster.NodeStatus{Node: "n9", State: c.failed})
 			}
 			got := ""
-			for _, way := range adviceForMissingCopies([]store.BucketDoc{{Name: "orders", Replicas: 1, Map: c.chains}}, members, statuses, c.held) {
+			for _, way := range adviceForMissingCopies([]store.BucketDoc{{Name: "orders", Replicas: 1, Map: c.chains, Servers: []string{"n0", "n1"}}}, members, statuses, c.held, func(string) bool { return true }) {
 				got += way.Command
 			}
 			assert.Equal(t, c.want, got)

@@ -258,9 +258,22 @@ func (f *vbucketFacts) release(why error) []cluster.Remedy {
 	case errors.As(why, &half):
 		return []cluster.Remedy{{Text: "Start a node that had all of it. Without one, its documents are lost in part"}}
 	case errors.As(why, &orphaned):
-		return []cluster.Remedy{{Text: "Start the nodes of its chain with the files that they had"}}
+		return f.chooseAmong(orphaned.Nodes)
 	}
 	return f.recover()
+}
+
+// chooseAmong returns what to do if only nodes outside the chain have data. The copy with the most comes first.
+func (f *vbucketFacts) chooseAmong(nodes []string) (ways []cluster.Remedy) {
+	if len(f.doc.Map[f.vb].Members()) > 0 {
+		ways = []cluster.Remedy{{Text: "Start the nodes of its chain with the files that they had"}}
+	}
+	copies := slices.DeleteFunc(slices.Clone(f.copies), func(c cluster.ExplainedCopy) bool { return !slices.Contains(nodes, c.Node) })
+	slices.SortStableFunc(copies, func(a, b cluster.ExplainedCopy) int { return cmp.Compare(b.Seqno, a.Seqno) })
+	for _, kept := range copies {
+		ways = append(ways, cluster.Remedy(advice.Conflict(f.doc.Name, f.vb, kept.Node, kept.Seqno)))
+	}
+	return ways
 }
 
 // recover returns how to bring back a vbucket without any data.

@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
+	"github.com/shearpin/shearpin/rebalance/internal/repair"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -67,8 +68,8 @@ type Parts struct {
 	Snapshot func() orchestrator.View
 	// Contested are the members whose standalone buckets can't be taken over.
 	Contested func() []cluster.ContestedMember
-	// Losses are changes that may be missing already. FailoverLosses are those that a failover would give up.
-	Losses         func(ctx context.Context, doc store.BucketDoc) ([]cluster.PossibleLoss, error)
+	Safety    func(ctx context.Context, doc store.BucketDoc, up func(node string) bool) (repair.Safety, error)
+	// FailoverLosses are the changes that a failover would give up.
 	FailoverLosses func(ctx context.Context, docs []store.BucketDoc, nodes []string) (*cluster.UnsafeFailover, error)
 }
 
@@ -89,10 +90,12 @@ type Inspector struct {
 // New returns an inspector whose log keeps the last events, up to the given number.
 func New(p Parts, events int) *Inspector {
 	decision := func() *cluster.AutoFailoverDecision { return p.Orchestrator.AutoFailover().Decision }
-	return &Inspector{
+	in := &Inspector{
 		Parts: p, Outlook: planner.NewOutlook(p.System), Log: newEventLog(events),
 		Meter: newMeter(p.Snapshot, p.Maintenance, decision, p.NodeStatuses, p.Members.FailedOver),
 	}
+	in.Meter.buckets = in.collectBuckets
+	return in
 }
 
 // observer keeps the event log and the metrics subscribed as long as it runs. It gets no messages: events are recorded right when

@@ -56,7 +56,7 @@ var (
 		inProgressDesc, ratioDesc, stuckDesc, movesDesc, itemsDesc, movesTotalDesc, rebalancesDesc, janitorRunsDesc, janitorFixesDesc,
 		heldDesc, keptDesc, maintenanceDesc, autoFailoverDesc, failoversDesc, compactedDesc, reclaimedDesc,
 		nodeUpDesc, nodeProblemDesc, nodeInfoDesc, memoryUsedDesc, memoryQuotaDesc, diskUsedDesc, diskFreeDesc, agentConnectedDesc,
-		failedOverDesc,
+		failedOverDesc, vbucketsDesc, lagDesc,
 	}
 )
 
@@ -78,6 +78,7 @@ type meter struct {
 	decided     func() *cluster.AutoFailoverDecision
 	nodes       func() []cluster.NodeStatus
 	failedOver  func() []cluster.Node
+	buckets     func(out chan<- prometheus.Metric)
 	steps       *prometheus.HistogramVec
 
 	mu         sync.Mutex
@@ -95,7 +96,7 @@ func newMeter(
 	failedOver func() []cluster.Node,
 ) *meter {
 	return &meter{
-		look: look, maintenance: m, decided: decided, nodes: nodes, failedOver: failedOver,
+		look: look, maintenance: m, decided: decided, nodes: nodes, failedOver: failedOver, buckets: func(chan<- prometheus.Metric) {},
 		steps: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "shearpin_rebalance_move_step_duration_seconds", Help: "How long a step of a move took.",
 			Buckets: []float64{0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1, 5, 10, 30, 60, 300, 1800},
@@ -171,6 +172,7 @@ func (m *meter) Collect(out chan<- prometheus.Metric) {
 	collectProgress(out, now)
 	collectJanitor(out, now)
 	collectNodes(out, m.nodes())
+	m.buckets(out)
 	for _, node := range m.failedOver() {
 		out <- prometheus.MustNewConstMetric(failedOverDesc, prometheus.GaugeValue, 1, metricLabel(node.Name))
 	}

@@ -70,7 +70,10 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 		held = held || len(now.Repairs[doc.Name].Bucket.Held) > 0
 	}
 	if status.Advice == nil && settled {
-		status.Advice = adviceForMissingCopies(docs, status.Members, status.Nodes, held)
+		status.Advice = adviceForMissingCopies(docs, status.Members, status.Nodes, held, func(node string) bool {
+			unsafe, err := losses([]string{node})
+			return err == nil && unsafe == nil
+		})
 	}
 	in.Outlook.Keep(docs)
 	planning, cancel := context.WithTimeout(ctx, planner.OutlookLimit)
@@ -84,11 +87,11 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 		if hold := in.Guard.Problem(nodes.Change, doc.Name, ""); hold != nil {
 			bucket.Hold = hold.Error()
 		}
-		losses, err := in.Losses(ctx, doc)
+		is, err := in.conditionOf(ctx, doc, status.Nodes)
 		if err != nil {
 			return status, err
 		}
-		bucket.Losses = losses
+		bucket.Losses, bucket.Map.OutOfSync, bucket.Map.NotDurable = is.Losses, is.OutOfSync, is.notDurable
 		bucket.Map.Moving, bucket.Map.Planning = in.toMove(planning, doc, now.Running)
 		status.Buckets = append(status.Buckets, bucket)
 	}

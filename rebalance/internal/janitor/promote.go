@@ -19,8 +19,7 @@ func (j *Janitor) Promote(ctx context.Context, bucket string, vb uint16, node st
 	if err != nil {
 		return err
 	}
-	var conflict *cluster.Conflict
-	if !errors.As(held, &conflict) || !slices.ContainsFunc(conflict.Copies, func(c cluster.ConflictingCopy) bool { return c.Node == node }) {
+	if !slices.Contains(candidates(held), node) {
 		return &cluster.NoConflictError{Bucket: bucket, VB: vb, Node: node, Held: held}
 	}
 	epoch, err := j.Buckets.NextEpoch(ctx)
@@ -46,9 +45,24 @@ func (j *Janitor) Promote(ctx context.Context, bucket string, vb uint16, node st
 	if err := errors.Join(err, j.Agents.Release(ctx, bucket, doc.Servers, token)); err != nil {
 		return err
 	}
-	j.Logs.Part("orchestrator", "bucket", bucket).Warn("copy_promoted", "vb", vb, "node", node, "conflict", conflict)
+	j.Logs.Part("orchestrator", "bucket", bucket).Warn("copy_promoted", "vb", vb, "node", node, "conflict", held)
 	held, err = j.heldNow(ctx, bucket, vb)
 	return errors.Join(err, held)
+}
+
+// candidates returns the nodes among whose copies an operator has to choose.
+func candidates(held error) (nodes []string) {
+	var orphaned *cluster.OrphanedData
+	if errors.As(held, &orphaned) {
+		return orphaned.Nodes
+	}
+	var conflict *cluster.Conflict
+	if errors.As(held, &conflict) {
+		for _, c := range conflict.Copies {
+			nodes = append(nodes, c.Node)
+		}
+	}
+	return nodes
 }
 
 // heldNow runs the janitor on a bucket, and returns why it leaves a vbucket alone.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
@@ -51,6 +52,8 @@ func (a repairAgents) Renew(ctx context.Context, bucket, node string) (agentcmd.
 
 func (a repairAgents) Heard(node string) bool { return !a.parts.Health.Node(node).Gone() }
 
+func (a repairAgents) LastHeard(node string) time.Time { return a.parts.Health.LastHeard(node) }
+
 func (a repairAgents) Dropped(node string, err error) (at time.Time, ok bool) {
 	if _, beside := a.parts.Members.AgentOf(node); !beside {
 		return at, false
@@ -82,7 +85,7 @@ func (a repairAgents) Admit(ctx context.Context, bucket, node string) error {
 func (a repairAgents) Newest(ctx context.Context, bucket, node string) (newest time.Time, err error) {
 	copies, err := enginecmd.Ask(ctx, a.parts.Guard.SendFor(nodes.Look), a.parts.Limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
 	for _, is := range copies {
-		if is.Newest.After(newest) {
+		if is.State == mcbp.VBucketActive && is.Newest.After(newest) { // replicas may have caught up already
 			newest = is.Newest
 		}
 	}

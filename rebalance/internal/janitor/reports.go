@@ -38,7 +38,7 @@ func KindOfHold(err error) cluster.HoldKind {
 // janitorReport returns what users are told about a repair.
 func janitorReport(bucket string, r repair.Result) cluster.JanitorBucketReport {
 	return cluster.JanitorBucketReport{
-		Name: bucket, Epoch: r.Epoch, Chains: r.Chains, States: r.States, Deletions: r.Deletions, Streams: r.Streams,
+		Name: bucket, Epoch: r.Epoch, Chains: r.Chains, States: r.States, Deletions: r.Deletions, Streams: r.Streams, CatchingUp: r.CatchingUp,
 		Held: r.HeldErrors(bucket), Kept: r.Kept, Discarded: r.Discarded, Losses: r.Losses, Errs: withRival(r.Errors()),
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
@@ -61,6 +62,11 @@ func lostOf(doc store.BucketDoc, lost func(vb uint16) bool) (vbs []uint16) {
 
 // errDemoting means that the agent keeps trying.
 var errDemoting = errors.New("its engine does not answer yet")
+
+// MayBeWarmingUp reports whether a demotion may have failed only because the engine is still loading a bucket.
+func MayBeWarmingUp(err error) bool {
+	return errors.Is(err, mcbp.StatusTemporaryFailure) || errors.Is(err, errDemoting)
+}
 
 // demoteBeside lets the node's remote agent demote the copies. It keeps trying if the engine hangs.
 func (d *Demoter) demoteBeside(ctx context.Context, doc store.BucketDoc, node string, lost func(vb uint16) bool) error {

@@ -150,7 +150,8 @@ func standing(members []string, statuses []cluster.NodeStatus, hearing func(node
 		case !slices.Contains(members, is.Node):
 		case is.State == cluster.NodeUp:
 			up = append(up, is.Node)
-		case is.Gone(), is.Problem == cluster.NodeWarmingUp, is.Problem == cluster.NodeNoBucket, is.Problem == cluster.NodeNoAgent && hearing(is.Node):
+		case is.Problem == cluster.NodeNoAgent && !hearing(is.Node):
+		case is.Gone(), is.Problem == cluster.NodeWarmingUp, is.Problem == cluster.NodeNoBucket:
 			if is.State == cluster.NodeDown {
 				down = append(down, is.Node)
 			}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -74,11 +75,23 @@ func (c *Control) RemoveNode(ctx context.Context, name string) error {
 	})
 }
 
-// AddBack implements Cluster.AddBack.
+// warmUpInterval is the time between two attempts to add back a node that is loading its buckets.
+const warmUpInterval = 500 * time.Millisecond
+
+// AddBack implements Cluster.AddBack. Other operations can run while it waits for the node's warm-up.
 func (c *Control) AddBack(ctx context.Context, name string, edit func(*cluster.Member)) error {
-	return c.Exclusively(ctx, "add back "+name, func(ctx context.Context) error {
-		return c.addBack(ctx, name, edit)
-	})
+	for deadline := time.Now().Add(c.Limits.Ready); ; {
+		err := c.Exclusively(ctx, "add back "+name, func(ctx context.Context) error { return c.addBack(ctx, name, edit) })
+		gone := slices.ContainsFunc(c.NodeStatuses(), func(n cluster.NodeStatus) bool { return n.Node == name && n.Gone() })
+		if !nodes.MayBeWarmingUp(err) || gone || time.Now().After(deadline) {
+			return err
+		}
+		select {
+		case <-time.After(warmUpInterval):
+		case <-ctx.Done():
+			return errors.Join(err, context.Cause(ctx))
+		}
+	}
 }
 
 func (c *Control) addBack(ctx context.Context, name string, edit func(*cluster.Member)) error {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
@@ -400,6 +401,10 @@ func (o *orchestrator) rebalancerDied(c *actors.Context, exit actors.Exit) {
 	}
 }
 
+// catchUpInterval is the longest time between two runs of the janitor while replicas catch up. Only a run can prove that they have, and
+// until then the cluster is not healthy.
+const catchUpInterval = 2 * time.Second
+
 // answered handles answers from the janitor and the rebalancer.
 func (o *orchestrator) answered(c *actors.Context, r actors.Response) {
 	if tag, ok := r.Tag.(controlTag); ok {
@@ -415,6 +420,11 @@ func (o *orchestrator) answered(c *actors.Context, r actors.Response) {
 	}
 	if report, ok := r.Value.(cluster.JanitorReport); ok {
 		o.janitorReport = report
+		catchingUp := slices.ContainsFunc(report.Buckets, func(b cluster.JanitorBucketReport) bool { return b.CatchingUp > 0 })
+		if catchingUp && catchUpInterval < o.Settings.Load().JanitorInterval {
+			o.janitorTimer.Stop()
+			o.janitorTimer = c.SendAfter(catchUpInterval, janitorTick{})
+		}
 	}
 	o.perform(c, o.machine.janitorDone(r.Err))
 }

@@ -192,7 +192,7 @@ const looksToCatchUp = 3
 func (r *run) watchCopiesCatchUp(ctx context.Context) {
 	for look := range looksToCatchUp {
 		again := look == 0 && r.result.States > 0
-		if err := r.withGaps(ctx, r.doc, func(g *Gaps) bool { again = again || len(g.of) > 0; return false }); err != nil || !again {
+		if err := r.withGaps(ctx, r.doc, func(g *Gaps) bool { again = again || len(g.of)+len(g.inherited) > 0; return false }); err != nil || !again {
 			return
 		}
 		asked := time.Now()

@@ -130,8 +130,8 @@ func (v *view) pickMember(candidates, holders []string) (string, *Hold) {
 	if hold != nil || best != vbmap.Undefined {
 		return best, hold
 	}
-	inSync := keep(candidates, v.inSync)
-	return v.pick(inSync, keep(holders, func(node string) bool { return !v.sealed(node) }))
+	synced := keep(candidates, v.inSync)
+	return v.pick(synced, keep(holders, func(node string) bool { return !v.sealed(node) }))
 }
 
 // decideOneActive keeps the active and finds the chain that fits it, unless the active has lost data that other copies have.

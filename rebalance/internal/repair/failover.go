@@ -23,6 +23,8 @@ type FailoverResult struct {
 	Promoted, Overruled, HalfBuilt map[uint16]string
 	// Shortened counts the other vbuckets that lost a replica.
 	Shortened int
+	// NotDurable counts the vbuckets whose new chain has no majority.
+	NotDurable int
 	// Lost are the vbuckets without any copy.
 	Lost []uint16
 }
@@ -211,6 +213,9 @@ func (f *failover) decide(ctx context.Context, l *look, vb uint16) FailoverDecis
 				c.Fed[node] = producer
 			}
 		}
+		if since, endangered := l.inherited.endangered(vb, c.Chain, lists.Exclude(c.Chain, f.nodes...)); endangered && !f.allowUnsafe {
+			return FailoverDecision{Decision: Decision{VB: vb, Chain: c.Chain.Clone(), Hold: &Hold{Why: Incomplete, Nodes: c.Chain[:1], Since: since}}}
+		}
 		if d := DecideFailover(c); !l.readMore(ctx, vb, d.Hold) {
 			return d
 		}
@@ -228,6 +233,9 @@ func (f *failover) account(d FailoverDecision) {
 		f.result.Promoted[d.VB] = d.Chain.Active()
 	default:
 		f.result.Shortened++
+	}
+	if d.Hold == nil && !d.Lost && !majority(len(d.Chain.Members()), len(d.Chain)) {
+		f.result.NotDurable++
 	}
 	if d.Overruled {
 		f.result.Overruled[d.VB] = d.Chain.Active()
@@ -301,6 +309,7 @@ func (r *Repairer) PossibleLosses(
 
 // glance queries nodes that should be up.
 func (r *run) glance(ctx context.Context, nodes []string) (l *look, err error) {
+	r.checking = true
 	l = &look{run: r, asked: time.Now(), histories: map[copyKey][]kv.FailoverEntry{}, silent: engineconn.Failed{}}
 	l.answers, _ = agentcmd.WithTimeout(ctx, checkLimit, func(ctx context.Context) (map[string]agentcmd.Copies, error) {
 		answers, _ := r.query(ctx, nodes)
@@ -312,5 +321,5 @@ func (r *run) glance(ctx context.Context, nodes []string) (l *look, err error) {
 
 // without returns what the copies that have answered may lack if nodes are gone.
 func (l *look) without(nodes []string) []cluster.PossibleLoss {
-	return l.gaps.without(nodes, l.doc.Map, func(node string) bool { _, answered := l.answers[node]; return answered })
+	return l.gaps.without(nodes, l.doc.Map, l.inherited, func(node string) bool { _, answered := l.answers[node]; return answered })
 }

@@ -111,11 +111,26 @@ func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]a
 	}
 	heard := keep(r.doc.Servers, func(node string) bool { _, answered := answers[node]; return !answered && r.Agents.Heard(node) })
 	err = r.observed(ctx, func(g *Gaps) bool {
+		for _, node := range r.doc.Servers {
+			_, answered := answers[node]
+			if mayServe := slices.Contains(heard, node); !answered && (r.checking || !mayServe) {
+				g.lastHeard(node, r.Agents.LastHeard(node).UTC().Round(0))
+				if mayServe {
+					g.mayServe(node, asked.UTC().Round(0))
+				}
+			}
+		}
 		for node, at := range newest {
 			g.backdate(node, at.UTC(), answers[node])
 		}
 		changed := g.Observe(asked.UTC().Round(0), r.doc.Map, answers, heard)
-		gaps = maps.Clone(g.of)
+		r.result.CatchingUp = 0
+		for key := range g.goals {
+			if _, answered := answers[key.node]; answered {
+				r.result.CatchingUp++
+			}
+		}
+		gaps, r.inherited = maps.Clone(g.of), maps.Clone(g.inherited)
 		return changed
 	})
 	return gaps, err
@@ -162,25 +177,51 @@ func (r *Repairer) Moved(ctx context.Context, bucket string, vb uint16, chain vb
 		for _, node := range chain {
 			delete(g.of, copyKey{vb, node})
 		}
-		return len(g.of) < before
+		_, inherited := g.inherited[vb]
+		delete(g.inherited, vb)
+		return len(g.of) < before || inherited
 	})
 }
 
-// Losses returns what may be missing from all copies of a bucket, oldest first.
-func (r *Repairer) Losses(ctx context.Context, doc store.BucketDoc) (losses []cluster.PossibleLoss, err error) {
+// Safety is what the last look has shown about the copies of a bucket.
+type Safety struct {
+	// Losses may be missing from all copies, oldest first.
+	Losses []cluster.PossibleLoss
+	// OutOfSync counts the vbuckets with a replica that is not in sync, and Lag the changes that replicas had yet to receive.
+	OutOfSync int
+	Lag       uint64
+}
+
+// Safety queries no node. It leaves out replicas that are down, or whose active is.
+func (r *Repairer) Safety(ctx context.Context, doc store.BucketDoc, up func(node string) bool) (s Safety, err error) {
 	err = r.withGaps(ctx, doc, func(g *Gaps) bool {
 		for _, loss := range g.Losses {
-			losses = append(losses, cluster.PossibleLoss{Since: loss.Since, Found: loss.Found, VBuckets: slices.Clone(loss.VBuckets)})
+			s.Losses = append(s.Losses, cluster.PossibleLoss{Since: loss.Since, Found: loss.Found, VBuckets: slices.Clone(loss.VBuckets)})
+		}
+		for i, chain := range doc.Map {
+			if !up(chain.Active()) {
+				continue
+			}
+			vb, replicas := uint16(i), keep(chain.Replicas(), up)
+			if len(g.of.at(vb, replicas)) > 0 {
+				s.OutOfSync++
+			}
+			high := g.answers[chain.Active()].Copies[vb].HighSeqno
+			for _, node := range replicas {
+				if is, seen := g.answers[node].Copies[vb]; seen { // a move may have built it since
+					s.Lag += high - min(high, is.HighSeqno)
+				}
+			}
 		}
 		return false
 	})
-	return losses, err
+	return s, err
 }
 
 // KnownLosses is [Repairer.PossibleLosses] without querying any node.
 func (r *Repairer) KnownLosses(ctx context.Context, doc store.BucketDoc, nodes []string, up func(node string) bool) (losses []cluster.PossibleLoss, err error) {
 	err = r.withGaps(ctx, doc, func(g *Gaps) bool {
-		losses = g.of.without(nodes, doc.Map, up)
+		losses = g.of.without(nodes, doc.Map, g.inherited, up)
 		return false
 	})
 	return losses, err
@@ -195,6 +236,8 @@ type gapDocument struct {
 	Nodes  map[string]nodeRecord  `json:"nodes,omitempty"`
 	Gaps   []gapGroup             `json:"gaps,omitempty"`
 	Losses []cluster.PossibleLoss `json:"losses,omitempty"`
+	// Inherited is keyed by vbucket.
+	Inherited inheritances `json:"inherited,omitempty"`
 }
 
 // nodeRecord is what one node had. Until is as in [progress].
@@ -234,10 +277,16 @@ func decodeGaps(bucket store.BucketDoc, value []byte) (*Gaps, error) {
 	if doc.UUID != bucket.UUID {
 		return g, nil // an earlier bucket of this name
 	}
-	g.used, g.noted, g.Losses = true, doc.Noted, doc.Losses
+	g.used, g.noted, g.lags.unwatched, g.Losses = true, doc.Noted, doc.Noted, doc.Losses
+	for vb, is := range doc.Inherited {
+		if int(vb) < len(bucket.Map) {
+			g.inherited[vb] = is
+		}
+	}
 	for node, is := range doc.Nodes {
 		g.traces[node], g.silent[node], g.progress[node] = is.trace, is.Silent, progress{until: is.Until}
 	}
+	g.lags.gone = maps.Clone(g.silent)
 	for _, group := range doc.Gaps {
 		for _, part := range group.VBuckets {
 			for vb := int(part[0]); vb <= int(part[1]); vb++ {
@@ -249,7 +298,7 @@ func decodeGaps(bucket store.BucketDoc, value []byte) (*Gaps, error) {
 }
 
 func (g *Gaps) encode(uuid string) ([]byte, error) {
-	doc := gapDocument{Schema: store.SchemaVersion, UUID: uuid, Noted: g.noted, Nodes: map[string]nodeRecord{}, Losses: g.Losses}
+	doc := gapDocument{Schema: store.SchemaVersion, UUID: uuid, Noted: g.noted, Nodes: map[string]nodeRecord{}, Losses: g.Losses, Inherited: g.inherited}
 	for node, is := range g.traces {
 		doc.Nodes[node] = nodeRecord{is, g.progress[node].until, g.silent[node]}
 	}

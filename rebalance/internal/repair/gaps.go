@@ -37,7 +37,8 @@ type Gaps struct {
 	// used means that the bucket has had a document. Until then, its copies can't lack anything.
 	used bool
 	// unknown means that the gaps were lost, and the copies have not been looked at since.
-	unknown bool
+	unknown   bool
+	inherited inheritances
 	// Losses are changes that may be missing from all copies, oldest first.
 	Losses []cluster.PossibleLoss
 
@@ -60,6 +61,7 @@ type Gaps struct {
 	// confirmed is the most that each node can have confirmed, for nodes that have not answered since. Their agents report it
 	// only once.
 	confirmed map[string]agentcmd.Confirmed
+	lags      lags
 }
 
 // goal is how far an active was at a look, and whether it may have been feeding the copy then.
@@ -72,6 +74,7 @@ func newGaps() *Gaps {
 	return &Gaps{
 		of: copyGaps{}, progress: map[string]progress{}, shut: map[string]bool{}, answers: map[string]agentcmd.Copies{}, traces: map[string]trace{},
 		goals: map[copyKey]goal{}, silent: map[string]bool{}, confirmed: map[string]agentcmd.Confirmed{},
+		inherited: inheritances{}, lags: newLags(),
 	}
 }
 
@@ -80,6 +83,7 @@ func (g *Gaps) clone() *Gaps {
 	c := *g
 	c.of, c.progress, c.shut, c.answers = maps.Clone(g.of), maps.Clone(g.progress), maps.Clone(g.shut), maps.Clone(g.answers)
 	c.traces, c.goals, c.silent, c.confirmed = maps.Clone(g.traces), maps.Clone(g.goals), maps.Clone(g.silent), maps.Clone(g.confirmed)
+	c.inherited, c.lags = maps.Clone(g.inherited), g.lags.clone()
 	return &c
 }
 
@@ -123,6 +127,8 @@ func (g *Gaps) Observe(now time.Time, chains vbmap.Map, answers map[string]agent
 	for node := range answers {
 		delete(g.confirmed, node)
 	}
+	g.lags.listen(now, answers)
+	defer g.lags.remark(now, answers)
 	if !g.used {
 		if !hasDocuments(answers) {
 			for node := range answers { // empty copies lack nothing
@@ -151,7 +157,7 @@ func (g *Gaps) Observe(now time.Time, chains vbmap.Map, answers map[string]agent
 		g.noted = now
 	}
 	g.of, g.goals, g.silent = l.gaps, l.goals, silent
-	return changed
+	return g.recommitted(chains, answers) || changed
 }
 
 // trustActives is for the first look after the gaps were lost. Actives that let clients in count as in sync: whatever they lacked
@@ -164,91 +170,6 @@ func (g *Gaps) trustActives(chains vbmap.Map, answers map[string]agentcmd.Copies
 			delete(g.of, copyKey{uint16(vb), active})
 		}
 	}
-}
-
-// gapLook is one look at all copies.
-type gapLook struct {
-	last     *Gaps
-	now      time.Time
-	answers  map[string]agentcmd.Copies
-	heard    []string
-	restarts map[string]restart
-	// traces are from the last look.
-	traces map[string]trace
-
-	// gaps and goals replace those of the last look.
-	gaps  copyGaps
-	goals map[copyKey]goal
-	disks map[string]*disk
-}
-
-func (l *gapLook) vbucket(vb uint16, chain vbmap.Chain) {
-	source := chain.Active()
-	active := l.answers[source].Copies[vb]
-	serving := l.answers[source].Admits && active.State == mcbp.VBucketActive
-	for _, node := range chain {
-		if node == vbmap.Undefined {
-			continue
-		}
-		answer, answered := l.answers[node]
-		fed := serving && answer.Streams[vb] == source
-		if l.copy(vb, node, chain, serving, fed) || !answered {
-			continue
-		}
-		want := answer.Copies[vb].HighSeqno
-		if fed {
-			want = active.HighSeqno
-		}
-		l.save(vb, node, want)
-	}
-}
-
-// copy reports whether a copy has a gap, and records it. serving means that clients can write to the chain's active, and fed that
-// the copy streams from it.
-func (l *gapLook) copy(vb uint16, node string, chain vbmap.Chain, serving, fed bool) (incomplete bool) {
-	source, key := chain.Active(), copyKey{vb, node}
-	answer, answered := l.answers[node]
-	is, high := answer.Copies[vb], l.answers[source].Copies[vb].HighSeqno
-	gap, had := l.last.of[key]
-	_, outdated := l.last.of[copyKey{vb, source}]
-	last, pursued := l.last.goals[key]
-	forgot := answered && (is.State == mcbp.VBucketMissing || l.restarts[node].forgets(is.State))
-	if fed && (had || forgot) && !outdated && (is.Complete >= high || pursued && is.Complete >= last.seqno) {
-		return false // it has caught up
-	}
-	mayBeFed := fed || slices.Contains(l.heard, node)
-	if serving && (had || forgot || !fed) && node != source {
-		l.goals[key] = goal{high, mayBeFed}
-	}
-	switch {
-	case had:
-		gap.Forgot = gap.Forgot || forgot
-		gap.Sealed = gap.Sealed && !mayBeFed && l.watched()
-		kept := gap.Covered && l.watched() && (!answered || l.covered(vb, chain, serving, is.HighSeqno))
-		gap.Covered = !mayBeFed && (kept || serving && !outdated && pursued && !last.fed && l.covered(vb, chain, serving, max(last.seqno, is.HighSeqno)))
-	case forgot || serving && !fed && node != source:
-		gap = Gap{Since: l.last.inSyncUntil(node), Forgot: forgot}
-	case answered && !serving && node != source:
-		since, outdated := l.unwatched(vb, node, source)
-		if !outdated {
-			return false
-		}
-		gap = Gap{Since: since}
-	default:
-		return false
-	}
-	l.gaps[key] = gap
-	return true
-}
-
-// covered reports whether all replicas without a gap have everything up to a seqno. If the active is serving, they must also
-// stream from it.
-func (l *gapLook) covered(vb uint16, chain vbmap.Chain, serving bool, seqno uint64) bool {
-	return all(chain.Replicas(), func(node string) bool {
-		_, incomplete := l.last.of[copyKey{vb, node}]
-		follows := !serving || l.answers[node].Streams[vb] == chain.Active()
-		return incomplete || follows && l.answers[node].Copies[vb].Complete >= seqno
-	})
 }
 
 // Dismiss is for a failover of the nodes in lost. confirmed has the most that other nodes, which do not answer, can have
@@ -271,16 +192,16 @@ func (g *Gaps) Dismiss(chains vbmap.Map, lost []string, answers map[string]agent
 }
 
 func (g *Gaps) dismiss(vb uint16, chain vbmap.Chain, left []string, answers map[string]agentcmd.Copies) (changed bool) {
-	inSync, silent, most := []string(nil), []string(nil), uint64(0)
+	synced, silent, most := []string(nil), []string(nil), uint64(0)
 	for _, node := range left {
 		_, incomplete := g.of[copyKey{vb, node}]
 		if answer, answered := answers[node]; !answered {
 			silent = append(silent, node)
 		} else if !incomplete {
-			inSync, most = append(inSync, node), max(most, answer.Copies[vb].Complete)
+			synced, most = append(synced, node), max(most, answer.Copies[vb].Complete)
 		}
 	}
-	want, needed := uint64(0), len(inSync) == 0
+	want, needed := uint64(0), len(synced) == 0
 	for _, node := range silent {
 		gap := g.of[copyKey{vb, node}]
 		seqno, known := g.confirmed[node][vb]
@@ -295,7 +216,7 @@ func (g *Gaps) dismiss(vb uint16, chain vbmap.Chain, left []string, answers map[
 		return changed
 	}
 	since := g.inSyncUntil(chain.Active())
-	for _, node := range inSync {
+	for _, node := range synced {
 		if answers[node].Copies[vb].Complete < want {
 			g.of[copyKey{vb, node}], changed = Gap{Since: earlier(since, g.inSyncUntil(node))}, true
 		}
@@ -336,13 +257,13 @@ func (g *Gaps) forget(vb uint16, node string) (changed bool) {
 }
 
 // Settle takes the new chain of a vbucket, chosen by comparing the copies that answered. From then on its active counts as in
-// sync: what it lacks is gone. If that may include acknowledged changes, it is recorded as a loss, and since is when that began.
-func (g *Gaps) Settle(now time.Time, vb uint16, chain, updated vbmap.Chain, answers map[string]agentcmd.Copies) (since time.Time, lost, changed bool) {
+// sync: what it lacks is gone. If that may include acknowledged changes, it is recorded as a loss, and lostSince is when that began.
+func (g *Gaps) Settle(now time.Time, vb uint16, chain, updated vbmap.Chain, answers map[string]agentcmd.Copies) (lostSince time.Time, lost, changed bool) {
 	key := copyKey{vb, updated.Active()}
 	if _, had := g.of[key]; (had || updated.Active() != chain.Active()) && len(chain.Members()) > 0 {
 		left := keep(chain.Members(), func(node string) bool { _, answered := answers[node]; return answered })
-		if since, lost = lacks(chain, left, g.of.at(vb, chain)); lost {
-			g.lose(now, since, vb)
+		if lostSince, lost = lacks(chain, left, g.of.at(vb, chain)); lost {
+			g.lose(now, lostSince, vb)
 		}
 		delete(g.of, key)
 		changed = had || lost
@@ -353,11 +274,16 @@ func (g *Gaps) Settle(now time.Time, vb uint16, chain, updated vbmap.Chain, answ
 			}
 		}
 	}
+	if since, endangered := g.inherited.endangered(vb, chain, updated.Members()); endangered && !lost {
+		g.lose(now, since, vb)
+		lostSince, lost, changed = since, true, true
+	}
+	changed = g.inherit(vb, chain, answers[updated.Active()]) || changed
 	changed = g.Joined(vb, chain, updated) || changed
 	if !updated.Equal(chain) {
 		changed = g.outrun(vb, chain, updated, answers) || changed
 	}
-	return since, lost, changed
+	return lostSince, lost, changed
 }
 
 // outrun records a gap for each replica in a new chain that does not have everything its active has. A durable write may have

@@ -15,10 +15,12 @@ const (
 	lossKeptFor = 7 * 24 * time.Hour
 )
 
-// lose records a loss. Only the latest loss of a vbucket counts.
+// lose records a loss. It replaces the earlier losses of the vbucket that it includes.
 func (g *Gaps) lose(now, since time.Time, vb uint16) {
-	for i := range g.Losses {
-		g.Losses[i].VBuckets = slices.DeleteFunc(g.Losses[i].VBuckets, func(known uint16) bool { return known == vb })
+	for i, before := range g.Losses {
+		if !since.IsZero() && !since.After(before.Since) {
+			g.Losses[i].VBuckets = slices.DeleteFunc(before.VBuckets, func(known uint16) bool { return known == vb })
+		}
 	}
 	g.Losses = addLoss(g.Losses, now, since, vb)
 	g.Losses = slices.DeleteFunc(g.Losses, func(l cluster.PossibleLoss) bool { return len(l.VBuckets) == 0 || now.Sub(l.Found) > lossKeptFor })
@@ -37,10 +39,14 @@ func addLoss(losses []cluster.PossibleLoss, found, since time.Time, vb uint16) [
 
 // without returns what may be lost if nodes are given up although other copies are left, because each of these may lack
 // something. It skips vbuckets with a copy on another node that is down: that copy may have everything.
-func (g copyGaps) without(nodes []string, chains vbmap.Map, up func(node string) bool) (losses []cluster.PossibleLoss) {
+func (g copyGaps) without(nodes []string, chains vbmap.Map, inherited inheritances, up func(node string) bool) (losses []cluster.PossibleLoss) {
 	for i, chain := range chains {
 		vb, left := uint16(i), lists.Exclude(chain, nodes...)
 		gaps := g.at(vb, chain)
+		if since, endangered := inherited.endangered(vb, chain, left); endangered {
+			losses = addLoss(losses, time.Time{}, since, vb)
+			continue
+		}
 		if len(left) == len(chain.Members()) || len(left) == 0 || !all(left, func(node string) bool { return up(node) || gaps[node].Covered }) {
 			continue
 		}
@@ -64,7 +70,7 @@ func all(nodes []string, has func(node string) bool) bool {
 // A chain with N places acknowledges a durable write once ⌊N/2⌋+1 copies have confirmed it. If D copies can have confirmed it,
 // any D−⌊N/2⌋ of them include at least one that did.
 func lacks(chain vbmap.Chain, left []string, gaps map[string]Gap) (since time.Time, lacking bool) {
-	copies, confirmed, inSync := 0, 0, false
+	copies, confirmed, synced := 0, 0, false
 	for _, node := range chain.Members() {
 		gap, incomplete := gaps[node]
 		if !gap.Covered {
@@ -79,14 +85,14 @@ func lacks(chain vbmap.Chain, left []string, gaps map[string]Gap) (since time.Ti
 		if incomplete {
 			since = later(since, gap.Since)
 		} else {
-			inSync = true
+			synced = true
 		}
 	}
 	switch {
-	case inSync:
+	case synced:
 		since = time.Time{}
 	case since.IsZero():
 		since = cluster.Unwatched
 	}
-	return since, !inSync || confirmed < max(1, copies-len(chain)/2)
+	return since, !synced || confirmed < max(1, copies-len(chain)/2)
 }

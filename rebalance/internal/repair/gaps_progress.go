@@ -1,10 +1,13 @@
 package repair
 
 import (
+	"slices"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // When a copy is found to lack something, it is too late to find out since when. So each look records how far the copies have
@@ -101,6 +104,10 @@ type trace struct {
 	// Branches is the sum of the actives' branch UUIDs, Seqnos the sum of all high seqnos.
 	Branches uint64 `json:"branches"`
 	Seqnos   uint64 `json:"seqnos"`
+	// Written is the sum of the actives' high seqnos, and Saved the sum of those on disk. Started is Written at the engine's last start.
+	Written uint64 `json:"written,omitempty"`
+	Saved   uint64 `json:"saved,omitempty"`
+	Started uint64 `json:"started,omitempty"`
 }
 
 func traceOf(answer agentcmd.Copies) (t trace) {
@@ -108,6 +115,8 @@ func traceOf(answer agentcmd.Copies) (t trace) {
 		t.Seqnos += is.HighSeqno
 		if is.State == mcbp.VBucketActive {
 			t.Branches += is.UUID
+			t.Written += is.HighSeqno
+			t.Saved += is.Persisted
 		}
 	}
 	return t
@@ -122,7 +131,26 @@ const (
 	restartedUnseen
 	// wasKilled means that the engine was not stopped properly, or was given older files.
 	wasKilled
+	// cameBackUnchanged means that the engine was stopped properly, and has what it had at its last start. Either nobody has written to it
+	// since, or it was given a copy of those files.
+	cameBackUnchanged
 )
+
+// forgot reports whether a copy may have lost what it had confirmed.
+func (l *gapLook) forgot(vb uint16, node string, chain vbmap.Chain) bool {
+	damaged := func(node string) bool {
+		is := l.answers[node].Copies[vb] // missing if the node has not answered
+		return is.State == mcbp.VBucketMissing || l.restarts[node].forgets(is.State)
+	}
+	if l.restarts[node] != cameBackUnchanged || len(chain) == 1 {
+		return damaged(node)
+	}
+	// If there were later writes, the other copies have them. That takes all of them as witnesses.
+	others := lists.Exclude(chain.Members(), node)
+	return damaged(node) || len(others) == 0 || slices.ContainsFunc(others, func(other string) bool {
+		return damaged(other) || l.answers[other].Copies[vb].HighSeqno > l.answers[node].Copies[vb].HighSeqno
+	})
+}
 
 // forgets reports whether a copy may have lost what it had confirmed. An active is assumed complete if it is not known what it
 // had before.
@@ -136,14 +164,20 @@ func (g *Gaps) restarts(answers map[string]agentcmd.Copies) (found map[string]re
 	for node, answer := range answers {
 		is := traceOf(answer)
 		was, known := g.traces[node]
-		properly := is.Branches > 0 && is.Branches == was.Branches && is.Seqnos >= was.Seqnos
-		if !answer.Admits && !g.shut[node] && !properly {
+		properly := is.Branches > 0 && is.Branches == was.Branches && is.Seqnos >= was.Seqnos && is.Written >= was.Written
+		switch {
+		case answer.Admits, g.shut[node] && is.Written >= was.Written:
+		case !known:
 			found[node] = restartedUnseen
-			if known {
-				found[node] = wasKilled
-			}
+		case !properly || g.older(node, answer):
+			found[node] = wasKilled
+		case is.Written == was.Started:
+			found[node] = cameBackUnchanged
 		}
-		changed = changed || !known || is.Branches != was.Branches
+		if is.Started = was.Started; !answer.Admits {
+			is.Started = is.Written
+		}
+		changed = changed || !known || is.Branches != was.Branches || is.Started != was.Started
 		g.traces[node], g.shut[node] = is, !answer.Admits
 	}
 	return found, changed
@@ -182,7 +216,10 @@ func (g *Gaps) backdate(node string, newest time.Time, answer agentcmd.Copies) {
 
 // older reports whether a node has less than was on its disk before.
 func (g *Gaps) older(node string, answer agentcmd.Copies) bool {
-	before := g.answers[node]
+	before, seen := g.answers[node]
+	if !seen {
+		return traceOf(answer).Written < g.traces[node].Saved
+	}
 	for vb, is := range answer.Copies {
 		if is.HighSeqno < before.Copies[vb].Persisted {
 			return true

@@ -23,8 +23,11 @@ import (
 //
 //	bucket map=(A, B)                a new story, with this chain
 //	look NODE=(COPY)...             what the nodes answer; a minute passes between two looks, with 100 changes
+//	look soon NODE=(COPY)...        the same, only a second later
 //	look NODE=(heard)               it does not answer, but others still hear it
 //	choose [map=(A, B)]             the repair decides on this chain, or on the old one
+//	gone A                           A sends its last byte
+//	serving A                        a failover is checked, and A is not known to be gone
 //	admit A                         A lets clients in
 //	lose A                          what a failover of A would say
 //	dismiss A C=100                 A is failed over; C does not answer, and has confirmed 100 at most
@@ -33,8 +36,8 @@ import (
 //	damage                          it cannot read that
 //
 // A copy is a state and the high seqno, and any of these: "from B", its live stream; "disk 90", how far it has been written to the disk, if
-// not all of it; "shut", its node lets no clients in; "uuid 2"; "heard A 30", the minutes since its node last heard A; "newest now", its node
-// says that its newest change was made just now, although the seqno is older.
+// not all of it; "shut", its node lets no clients in; "uuid 2"; "heard A 30", the minutes since its node last heard A; "silent A 9s", the
+// same more exactly; "newest now", its node says that its newest change was made just now, although the seqno is older.
 func TestGaps(t *testing.T) {
 	var (
 		g     *Gaps
@@ -49,7 +52,11 @@ func TestGaps(t *testing.T) {
 			g, chain, now = newGaps(), newChain(d.CmdArgs[0].Vals), time.Time{}
 			return ""
 		case "look":
-			now = now.Add(time.Minute)
+			if d.HasArg("soon") {
+				now, d.CmdArgs = now.Add(time.Second), d.CmdArgs[1:]
+			} else {
+				now = now.Add(time.Minute)
+			}
 			last = map[string]agentcmd.Copies{}
 			newest := map[string]time.Time{}
 			var heard []string
@@ -76,6 +83,10 @@ func TestGaps(t *testing.T) {
 			g.Settle(now, 0, before, chain, last)
 		case "wait":
 			now = now.Add(minutes(t, d.CmdArgs[0].Key))
+		case "gone":
+			g.lastHeard(d.CmdArgs[0].Key, now)
+		case "serving":
+			g.mayServe(d.CmdArgs[0].Key, now)
 		case "admit":
 			g.Admitted(d.CmdArgs[0].Key)
 		case "lose":
@@ -135,6 +146,11 @@ func newAnswer(t *testing.T, words []string) agentcmd.Copies {
 		case "heard":
 			node, ago, _ := strings.Cut(value, " ")
 			answer.Heard = map[string]time.Duration{node: minutes(t, ago)}
+		case "silent":
+			node, ago, _ := strings.Cut(value, " ")
+			silence, err := time.ParseDuration(ago)
+			require.NoError(t, err)
+			answer.Heard, answer.Silent = map[string]time.Duration{node: time.Minute}, map[string]time.Duration{node: silence}
 		case "uuid":
 			is.UUID, err = strconv.ParseUint(value, 10, 64)
 			require.NoError(t, err)

@@ -36,6 +36,8 @@ type Agents interface {
 	Renew(ctx context.Context, bucket, node string) (agentcmd.Confirmed, error)
 	// Heard reports whether a node that does not answer may still replicate, because others still hear from its engine.
 	Heard(node string) bool
+	// LastHeard returns when a node last sent something, zero if that is unknown.
+	LastHeard(node string) time.Time
 	// Dropped returns the time at which the agent of a node that could not be told to stop has dropped all work that it had not
 	// started. The time is zero if the agent cannot do anything, and ok is false if the time is unknown.
 	Dropped(node string, err error) (at time.Time, ok bool)
@@ -48,7 +50,7 @@ type Agents interface {
 	Quiesce(ctx context.Context, bucket, node string, enough func(context.Context, map[uint16]kv.VBucketInfo) bool) (stopped bool, err error)
 	// Admit undoes Quiesce.
 	Admit(ctx context.Context, bucket, node string) error
-	// Newest returns when the newest change in a node's copies was made. The node has to open every file for that.
+	// Newest returns when the newest change in a node's active copies was made, zero if it has none. The node has to open every file for that.
 	Newest(ctx context.Context, bucket, node string) (time.Time, error)
 	// Ask sends a command to an agent and returns the answer. It waits at least for limit.
 	Ask(ctx context.Context, limit time.Duration, bucket, node string, c agentcmd.Command) (any, error)
@@ -91,6 +93,8 @@ type Result struct {
 	Epoch uint64
 	// Chains, States, Deletions and Streams count the changes.
 	Chains, States, Deletions, Streams int
+	// CatchingUp counts the replicas that have answered and are not in sync, although their active serves clients.
+	CatchingUp int
 	// Held has the vbuckets that were left alone, and why.
 	Held map[uint16]*Hold
 	// Kept and Discarded have the nodes for each vbucket, as in [Decision].
@@ -131,6 +135,10 @@ type run struct {
 	// those nodes are not queried. foreseen are the gaps so far.
 	forecast bool
 	foreseen *Gaps
+	// checking means that no failover has ended any streams yet, so that all links should work.
+	checking bool
+	// inherited is as of the last look.
+	inherited inheritances
 }
 
 func (r *Repairer) begin(bucket string) *run {

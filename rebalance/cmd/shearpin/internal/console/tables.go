@@ -158,6 +158,13 @@ func (c *Console) failover(f client.Failover, nothing, bucket string) {
 	}
 	for _, b := range f.Buckets {
 		c.Step(fmt.Sprintf(bucket, b.Name, len(b.Promoted), b.Shortened, len(b.Lost)))
+		for _, loss := range b.Losses {
+			c.Step("  " + loss.String())
+		}
+		if b.NotDurable > 0 {
+			c.Step(fmt.Sprintf("  until the next rebalance, durable writes to %s are impossible, and keys with one in flight can't be read",
+				trouble.Count(b.NotDurable, "vbucket")))
+		}
 		for _, problem := range alike(f.Problems[b.Name]) {
 			c.Step("  " + problem)
 		}

@@ -86,7 +86,7 @@ func Bucket(b cluster.BucketStatus) (found []Finding) {
 			found = append(found, say(Warning, "%s: %s", b.Name, problem))
 		}
 	}
-	found = append(found, held(b)...)
+	found = append(append(found, Replicas(b)...), held(b)...)
 	if len(b.Kept) > 0 {
 		kept := say(Warning, "%s: %d vbuckets have copies with data missing on the active; those copies are kept", b.Name, len(b.Kept))
 		kept.Example = &VBucket{b.Name, slices.Min(slices.Collect(maps.Keys(b.Kept)))}
@@ -94,6 +94,17 @@ func Bucket(b cluster.BucketStatus) (found []Finding) {
 	}
 	for _, loss := range b.Losses {
 		found = append(found, say(Warning, "%s: %s (found at %s: each node that had them was killed, got older files or was given up)", b.Name, loss, Stamp(loss.Found)))
+	}
+	return found
+}
+
+// Replicas says what missing replicas, and those that are not in sync, mean for clients.
+func Replicas(b cluster.BucketStatus) (found []Finding) {
+	if n := b.Map.NotDurable; n > 0 {
+		found = append(found, say(Critical, "%s: %s can take no durable writes, because too few copies are up", b.Name, Count(n, "vbucket")))
+	}
+	if n := b.Map.OutOfSync; n > 0 {
+		found = append(found, say(Warning, "%s: %s with a replica that is not in sync; a failover may be refused", b.Name, Count(n, "vbucket")))
 	}
 	return found
 }

@@ -32,6 +32,41 @@ groups:
         annotations:
           summary: 'Node {{ $labels.node }} is still failed over'
           description: Add it back or remove it. Until the next rebalance, replicas are missing.
+      - alert: ShearpinVBucketsWithoutActive
+        expr: shearpin_bucket_vbuckets{problem="no_active"} > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Vbuckets of {{ $labels.bucket }} have no active'
+          description: Clients can neither read nor write them. shearpin status says what to do.
+      - alert: ShearpinDurableWritesImpossible
+        expr: shearpin_bucket_vbuckets{problem="not_durable"} > 0
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Vbuckets of {{ $labels.bucket }} take no durable writes'
+          description: Less than a majority of their copies is up. Start the nodes, or rebalance.
+      - alert: ShearpinReplicasMissing
+        expr: shearpin_bucket_vbuckets{problem="too_few_replicas"} > 0
+        for: 20m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Vbuckets of {{ $labels.bucket }} have too few replicas'
+          description: A rebalance builds them.
+      - alert: ShearpinReplicasOutOfSync
+        expr: shearpin_bucket_vbuckets{problem="out_of_sync"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Replicas of {{ $labels.bucket }} are not in sync'
+          description: A failover may be refused. shearpin status says why.
+      - alert: ShearpinPossibleLoss
+        expr: shearpin_bucket_vbuckets{problem="possible_loss"} > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.bucket }} may have lost acknowledged writes'
+          description: shearpin status has the vbuckets and the time.
       - alert: ShearpinNodeFull
         expr: shearpin_node_problem{problem="full"} == 1 unless on (node) shearpin_node_failed_over
         for: 1m

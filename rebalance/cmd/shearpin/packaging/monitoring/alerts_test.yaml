@@ -242,3 +242,58 @@ tests:
             exp_annotations:
               summary: Code of dead processes still runs in m0
               description: That is a bug. Please report it, with the file from shearpin collect.
+  - input_series:
+      - {series: 'shearpin_bucket_vbuckets{bucket="orders",problem="no_active"}', values: 0x29 8x60}
+    alert_rule_test:
+      - {alertname: ShearpinVBucketsWithoutActive, eval_time: 29m}
+      - alertname: ShearpinVBucketsWithoutActive
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: critical, bucket: orders, problem: no_active}
+            exp_annotations:
+              summary: Vbuckets of orders have no active
+              description: Clients can neither read nor write them. shearpin status says what to do.
+  - input_series:
+      - {series: 'shearpin_bucket_vbuckets{bucket="orders",problem="not_durable"}', values: 0x29 8x60}
+    alert_rule_test:
+      - {alertname: ShearpinDurableWritesImpossible, eval_time: 29m}
+      - alertname: ShearpinDurableWritesImpossible
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: critical, bucket: orders, problem: not_durable}
+            exp_annotations:
+              summary: Vbuckets of orders take no durable writes
+              description: Less than a majority of their copies is up. Start the nodes, or rebalance.
+  - input_series:
+      - {series: 'shearpin_bucket_vbuckets{bucket="orders",problem="too_few_replicas"}', values: 0x29 8x60}
+    alert_rule_test:
+      - {alertname: ShearpinReplicasMissing, eval_time: 29m}
+      - alertname: ShearpinReplicasMissing
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, bucket: orders, problem: too_few_replicas}
+            exp_annotations:
+              summary: Vbuckets of orders have too few replicas
+              description: A rebalance builds them.
+  - input_series:
+      - {series: 'shearpin_bucket_vbuckets{bucket="orders",problem="out_of_sync"}', values: 0x29 8x60}
+    alert_rule_test:
+      - {alertname: ShearpinReplicasOutOfSync, eval_time: 29m}
+      - alertname: ShearpinReplicasOutOfSync
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, bucket: orders, problem: out_of_sync}
+            exp_annotations:
+              summary: Replicas of orders are not in sync
+              description: A failover may be refused. shearpin status says why.
+  - input_series:
+      - {series: 'shearpin_bucket_vbuckets{bucket="orders",problem="possible_loss"}', values: 0x29 8x60}
+    alert_rule_test:
+      - {alertname: ShearpinPossibleLoss, eval_time: 29m}
+      - alertname: ShearpinPossibleLoss
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, bucket: orders, problem: possible_loss}
+            exp_annotations:
+              summary: orders may have lost acknowledged writes
+              description: shearpin status has the vbuckets and the time.

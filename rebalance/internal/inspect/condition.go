@@ -1,0 +1,82 @@
+package inspect
+
+import (
+	"context"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/repair"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// condition is what clients can do with a bucket, and how safe their data is.
+type condition struct {
+	repair.Safety
+	// noActive counts the vbuckets without an active that is up, and notDurable the others that can't take durable writes.
+	noActive, notDurable int
+}
+
+func (in *Inspector) conditionOf(ctx context.Context, doc store.BucketDoc, statuses []cluster.NodeStatus) (is condition, err error) {
+	running := map[string]bool{}
+	for _, n := range statuses {
+		running[n.Node] = n.State != cluster.NodeDown
+	}
+	for _, chain := range doc.Map {
+		up := 0
+		for _, node := range chain {
+			if running[node] {
+				up++
+			}
+		}
+		if !running[chain.Active()] {
+			is.noActive++
+		} else if up <= len(chain)/2 { // engines count the empty places too
+			is.notDurable++
+		}
+	}
+	is.Safety, err = in.Safety(ctx, doc, func(node string) bool { return running[node] })
+	return is, err
+}
+
+var (
+	vbucketsDesc = prometheus.NewDesc("shearpin_bucket_vbuckets",
+		"VBuckets by problem: no_active, not_durable, too_few_replicas, out_of_sync, possible_loss.", []string{"bucket", "problem"}, nil)
+	lagDesc = prometheus.NewDesc("shearpin_bucket_replication_lag",
+		"Changes that replicas had yet to receive at the janitor's last run.", []string{"bucket"}, nil)
+)
+
+// collectTimeout bounds a scrape. It may have to read from the store.
+const collectTimeout = 5 * time.Second
+
+// collectBuckets fails the scrape if the store can't be read, because missing series would look like good news.
+func (in *Inspector) collectBuckets(out chan<- prometheus.Metric) {
+	ctx, cancel := context.WithTimeout(context.Background(), collectTimeout)
+	defer cancel()
+	docs, err := in.Buckets.List(ctx)
+	if err != nil {
+		out <- prometheus.NewInvalidMetric(vbucketsDesc, err)
+	}
+	statuses := in.NodeStatuses()
+	for _, doc := range docs {
+		is, err := in.conditionOf(ctx, doc, statuses)
+		if err != nil {
+			out <- prometheus.NewInvalidMetric(vbucketsDesc, err)
+			return
+		}
+		lost := map[uint16]bool{}
+		for _, loss := range is.Losses {
+			for _, vb := range loss.VBuckets {
+				lost[vb] = true
+			}
+		}
+		for problem, n := range map[string]int{
+			"no_active": is.noActive, "not_durable": is.notDurable, "too_few_replicas": summarise(doc).Short, "out_of_sync": is.OutOfSync,
+			"possible_loss": len(lost),
+		} {
+			out <- prometheus.MustNewConstMetric(vbucketsDesc, prometheus.GaugeValue, float64(n), metricLabel(doc.Name), problem)
+		}
+		out <- prometheus.MustNewConstMetric(lagDesc, prometheus.GaugeValue, float64(is.Lag), metricLabel(doc.Name))
+	}
+}

@@ -1,0 +1,135 @@
+package repair
+
+import (
+	"maps"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+)
+
+// A stream that is up proves nothing: its link may hang, or its consumer may take no data. And once an active is lost, nothing shows how much
+// its replicas have missed. So a replica only stays in sync with proof that it kept up for as long as the active served clients.
+
+// maxLag is how far a replica may be behind its active. It is more than the time between two NOOPs on a working link. Because an active's end
+// is only known to the second, a failover may give up plain writes of a slightly longer time.
+const maxLag = 3 * time.Second
+
+// link is the replication from one node to another.
+type link struct{ producer, consumer string }
+
+// mark is what a node had at some time.
+type mark struct {
+	at     time.Time
+	copies map[uint16]agentcmd.Copy
+}
+
+// lags has the evidence. It is not stored: for the next manager it would be out of date.
+type lags struct {
+	// working is the last time at which each link is known to have worked.
+	working map[link]time.Time
+	// serving is the last time at which each node is known to have let clients in.
+	serving map[string]time.Time
+	// marks has what each node had at an earlier look.
+	marks map[string]mark
+	// unwatched is when the last manager last stored the gaps, zero if there was none.
+	unwatched time.Time
+	// gone are the nodes that it had lost by then.
+	gone map[string]bool
+}
+
+func newLags() lags {
+	return lags{working: map[link]time.Time{}, serving: map[string]time.Time{}, marks: map[string]mark{}}
+}
+
+func (l lags) clone() lags {
+	return lags{maps.Clone(l.working), maps.Clone(l.serving), maps.Clone(l.marks), l.unwatched, l.gone}
+}
+
+// lastHeard records when a node that has not answered last sent something.
+func (g *Gaps) lastHeard(node string, at time.Time) {
+	if !at.IsZero() && !g.shut[node] {
+		g.lags.serving[node] = later(g.lags.serving[node], at)
+	}
+}
+
+// mayServe is for a node that is not known to be gone. If nothing at all is known about it, it may be serving clients now.
+func (g *Gaps) mayServe(node string, now time.Time) {
+	if _, seen := g.lags.serving[node]; !seen && !g.lags.gone[node] {
+		g.lastHeard(node, now)
+	}
+}
+
+// listen takes the evidence from the answers to a query.
+func (l lags) listen(now time.Time, answers map[string]agentcmd.Copies) {
+	for node, answer := range answers {
+		if answer.Admits {
+			l.serving[node] = now
+		}
+		for _, producer := range answer.Streams {
+			if _, timed := answer.Heard[producer]; !timed { // then the stream is all that we know
+				l.working[link{producer, node}] = now
+			}
+		}
+		for producer, minutes := range answer.Heard {
+			silence := max(answer.Silent[producer], minutes-time.Minute) // agents of the last release only have minutes, rounded up
+			l.working[link{producer, node}] = later(l.working[link{producer, node}], now.Add(-silence))
+		}
+	}
+}
+
+// remark replaces the marks that replicas have been compared with.
+func (l lags) remark(now time.Time, answers map[string]agentcmd.Copies) {
+	for node, answer := range answers {
+		if answer.Admits && now.Sub(l.marks[node].at) > maxLag {
+			l.marks[node] = mark{now, answer.Copies}
+		}
+	}
+}
+
+// behind reports whether a replica lacks changes that its active had more than maxLag ago.
+func (l *gapLook) behind(vb uint16, node, source string) bool {
+	earlier := l.last.lags.marks[source]
+	had := earlier.copies[vb]
+	is, answered := l.answers[source].Copies[vb]
+	sameHistory := had.State == mcbp.VBucketActive && (!answered || is.UUID == had.UUID)
+	return sameHistory && l.now.Sub(earlier.at) > maxLag && l.answers[node].Copies[vb].Complete < had.HighSeqno
+}
+
+// cutOff reports whether an active has served clients for more than maxLag after its link to a replica last worked, which was at the time
+// since.
+func (l *gapLook) cutOff(vb uint16, node, source string) (since time.Time, cut bool) {
+	is, answered := l.answers[source]
+	if answered && is.Copies[vb].State == mcbp.VBucketDead || l.last.answers[source].Copies[vb].State == mcbp.VBucketDead && !answered {
+		return since, false
+	}
+	since, known := l.last.lags.working[link{source, node}]
+	if !known {
+		since = l.last.noted
+		if _, queried := l.last.answers[source]; !queried && !l.last.lags.unwatched.IsZero() {
+			since = l.last.lags.unwatched // this manager's own looks say nothing about the link
+		}
+	}
+	end, seen := l.last.lags.serving[source]
+	if !seen {
+		intact := answered && !l.restarts[source].forgets(is.Copies[vb].State)
+		if intact || l.last.lags.gone[source] || l.last.noted.IsZero() {
+			return since, false // the active still has everything, or the last manager has seen it go
+		}
+		end = l.endOf(source)
+	}
+	return since, end.Sub(since) > maxLag
+}
+
+// endOf returns when a node was lost that this manager has never seen. Only agents can tell: without them it may have been just now.
+func (l *gapLook) endOf(source string) (end time.Time) {
+	for at, worked := range l.last.lags.working {
+		if at.producer == source && at.consumer != source {
+			end = later(end, worked)
+		}
+	}
+	if end.IsZero() {
+		return l.now
+	}
+	return end
+}

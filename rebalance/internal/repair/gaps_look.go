@@ -1,0 +1,191 @@
+package repair
+
+import (
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// Each look at a bucket finds one event for each copy. The event decides whether the copy is in sync:
+//
+//	state \ event   noNews   fellBehind   lostData   caughtUp
+//	inSync          inSync   behind       forgot     inSync
+//	behind          behind   behind       forgot     inSync
+//	forgot          forgot   forgot       forgot     inSync
+//
+// Between looks, a copy that joins a chain or is rolled back goes to forgot. A copy that a move has built goes to inSync, and so does one that
+// is made the active: whatever it lacks is recorded as a loss.
+
+// syncState is what a copy is known to have.
+type syncState uint8
+
+const (
+	// inSync has every acknowledged change, except those of the last [maxLag].
+	inSync syncState = iota
+	// behind has every change that it has confirmed, but may lack others.
+	behind
+	// forgot may even lack changes that it has confirmed.
+	forgot
+)
+
+// syncEvent is what a look shows about a copy.
+type syncEvent uint8
+
+const (
+	// noNews means that the copy keeps up with its active, or that neither can have changed.
+	noNews syncEvent = iota
+	// fellBehind means that its active has served clients without proof that the copy kept up.
+	fellBehind
+	// lostData means that its engine was killed, or may have been given older files or none.
+	lostData
+	// caughtUp means that it streams from an active that is in sync, and has all that the active had at this look or the last one.
+	caughtUp
+)
+
+// after is the table above.
+func (s syncState) after(e syncEvent) syncState {
+	return [...][4]syncState{
+		inSync: {noNews: inSync, fellBehind: behind, lostData: forgot, caughtUp: inSync},
+		behind: {noNews: behind, fellBehind: behind, lostData: forgot, caughtUp: inSync},
+		forgot: {noNews: forgot, fellBehind: forgot, lostData: forgot, caughtUp: inSync},
+	}[s][e]
+}
+
+func (g copyGaps) state(key copyKey) syncState {
+	switch gap, has := g[key]; {
+	case !has:
+		return inSync
+	case gap.Forgot:
+		return forgot
+	}
+	return behind
+}
+
+// gapLook is one look at all copies.
+type gapLook struct {
+	last     *Gaps
+	now      time.Time
+	answers  map[string]agentcmd.Copies
+	heard    []string
+	restarts map[string]restart
+	// traces are from the last look.
+	traces map[string]trace
+
+	// gaps and goals replace those of the last look.
+	gaps  copyGaps
+	goals map[copyKey]goal
+	disks map[string]*disk
+}
+
+func (l *gapLook) vbucket(vb uint16, chain vbmap.Chain) {
+	source := chain.Active()
+	active := l.answers[source].Copies[vb]
+	serving := l.answers[source].Admits && active.State == mcbp.VBucketActive
+	for _, node := range chain {
+		if node == vbmap.Undefined {
+			continue
+		}
+		answer, answered := l.answers[node]
+		fed := serving && answer.Streams[vb] == source
+		if l.update(seenCopy{copyKey{vb, node}, chain, serving, fed}) != inSync || !answered {
+			continue
+		}
+		want := answer.Copies[vb].HighSeqno
+		if fed {
+			want = active.HighSeqno
+		}
+		l.save(vb, node, want)
+	}
+}
+
+// seenCopy is a copy at one look. serving means that clients can write to the chain's active, and fed that the copy streams from it.
+type seenCopy struct {
+	copyKey
+	chain        vbmap.Chain
+	serving, fed bool
+}
+
+func (c seenCopy) active() copyKey { return copyKey{c.vb, c.chain.Active()} }
+
+// update applies the event of this look to a copy, and records its gap.
+func (l *gapLook) update(c seenCopy) syncState {
+	before := l.last.of.state(c.copyKey)
+	event, since := l.event(c)
+	state := before.after(event)
+	if state == inSync {
+		return state
+	}
+	mayBeFed := c.fed || slices.Contains(l.heard, c.node)
+	gap := Gap{Since: since}
+	if before != inSync {
+		gap = l.reassess(c, mayBeFed)
+		if event == lostData {
+			gap.Since = earlier(gap.Since, since)
+		}
+	}
+	gap.Forgot = state == forgot
+	l.gaps[c.copyKey] = gap
+	if c.serving && c.copyKey != c.active() {
+		l.goals[c.copyKey] = goal{l.answers[c.chain.Active()].Copies[c.vb].HighSeqno, mayBeFed}
+	}
+	return state
+}
+
+// event returns what has happened to a copy, and when the first change may have been made that it lacks because of that.
+func (l *gapLook) event(c seenCopy) (event syncEvent, since time.Time) {
+	source := c.chain.Active()
+	answer, answered := l.answers[c.node]
+	is, replica := answer.Copies[c.vb], c.node != source
+	since = l.last.inSyncUntil(c.node)
+	worked, cut := l.cutOff(c.vb, c.node, source)
+	// A silent replica may bring proof later. But not about a restarted active that this manager has never seen serve: by then it does.
+	_, seen := l.last.lags.serving[source]
+	_, back := l.answers[source]
+	lagging := replica && (cut && (answered || back && !seen) || answered && l.behind(c.vb, c.node, source))
+	goal, hasGoal := l.last.goals[c.copyKey]
+	reached := is.Complete >= l.answers[source].Copies[c.vb].HighSeqno || hasGoal && is.Complete >= goal.seqno
+	switch {
+	case c.fed && reached && !lagging && l.last.of.state(c.active()) == inSync:
+		return caughtUp, since
+	case answered && is.State == mcbp.VBucketMissing:
+		return lostData, time.Time{}
+	case answered && l.forgot(c.vb, c.node, c.chain):
+		return lostData, since
+	case replica && c.serving && !c.fed:
+		return fellBehind, since
+	}
+	if outdated, unwatched := l.unwatched(c.vb, c.node, source); unwatched && answered && replica && !c.serving {
+		return fellBehind, outdated
+	}
+	if lagging {
+		return fellBehind, earlier(worked, since)
+	}
+	return noNews, since
+}
+
+// reassess returns the gap that a copy had before, and whether it still is, or now is, [Gap].Covered and Sealed. Neither holds once the copy
+// may have received more.
+func (l *gapLook) reassess(c seenCopy, mayBeFed bool) Gap {
+	gap := l.last.of[c.copyKey]
+	answer, answered := l.answers[c.node]
+	high := answer.Copies[c.vb].HighSeqno
+	goal, hasGoal := l.last.goals[c.copyKey]
+	still := gap.Covered && l.watched() && (!answered || l.covered(c.vb, c.chain, c.serving, high))
+	// It got nothing since the last look, and the others now have all that the active had then.
+	now := c.serving && l.last.of.state(c.active()) == inSync && hasGoal && !goal.fed && l.covered(c.vb, c.chain, c.serving, max(goal.seqno, high))
+	gap.Covered, gap.Sealed = !mayBeFed && (still || now), !mayBeFed && gap.Sealed && l.watched()
+	return gap
+}
+
+// covered reports whether all replicas without a gap have everything up to a seqno. If the active is serving, they must also
+// stream from it.
+func (l *gapLook) covered(vb uint16, chain vbmap.Chain, serving bool, seqno uint64) bool {
+	return all(chain.Replicas(), func(node string) bool {
+		_, incomplete := l.last.of[copyKey{vb, node}]
+		follows := !serving || l.answers[node].Streams[vb] == chain.Active()
+		return incomplete || follows && l.answers[node].Copies[vb].Complete >= seqno
+	})
+}
