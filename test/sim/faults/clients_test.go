@@ -1,0 +1,118 @@
+package faults
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/memnet"
+)
+
+const (
+	requestTimeout = time.Second
+	writeInterval  = 400 * time.Millisecond
+)
+
+// client sends requests to the active that the current map names. Faults of the network don't affect it.
+type client struct {
+	*world
+	connections map[[2]string]*kv.Client
+}
+
+func (w *world) newClient() *client { return &client{w, map[[2]string]*kv.Client{}} }
+
+func (c *client) close() {
+	for _, connection := range c.connections {
+		_ = connection.Close()
+	}
+}
+
+func (w *world) activeOf(at vbucket) string {
+	doc, err := w.maps.Get(context.Background(), at.bucket)
+	assert.NoError(w.t, err)
+	return doc.Map[at.vb].Active()
+}
+
+// do returns the node that has answered.
+func (c *client) do(at vbucket, request *mcbp.Packet) (node string, err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
+	defer cancel()
+	node = c.activeOf(at)
+	to := [2]string{node, at.bucket}
+	connection := c.connections[to]
+	if connection == nil {
+		connection, err = kv.Connect(ctx, kv.Endpoint{Node: node, Addr: node + ":11210", Dial: c.net.Dialer(memnet.Observer)}, at.bucket)
+		if err != nil {
+			return node, errors.New(err.Error()) // a missing bucket has the status of a missing document
+		}
+		c.connections[to] = connection
+	}
+	answer, err := connection.Do(ctx, request)
+	if err != nil {
+		_ = connection.Close()
+		delete(c.connections, to)
+		return node, err
+	}
+	if answer.Status() != mcbp.StatusSuccess {
+		return node, answer.Status()
+	}
+	return node, nil
+}
+
+func (c *client) get(at vbucket, key string) error {
+	_, err := c.do(at, &mcbp.Packet{Opcode: mcbp.OpGet, VBucket: at.vb, Key: []byte(key)})
+	return err
+}
+
+// write writes a new document, and enters it in the ledger if that is acknowledged. Level 0 is a plain write.
+func (c *client) write(at vbucket, level mcbp.DurabilityLevel) error {
+	key := c.ledger.newKey()
+	request := &mcbp.Packet{Opcode: mcbp.OpSet, VBucket: at.vb, Extras: make([]byte, 8), Key: []byte(key), Value: []byte("value")}
+	if level != 0 {
+		request.Magic, request.FramingExtras = mcbp.MagicFramingRequest, mcbp.Durability{Level: level}.AppendInfo(nil)
+	}
+	node, err := c.do(at, request)
+	// A frozen node that wakes up after its failover still takes plain writes, until it is demoted. The manual says so.
+	if err == nil && (level != 0 || c.activeOf(at) == node) {
+		c.ledger.acknowledged(at, write{key: key, node: node, durable: level != 0, at: time.Now()})
+	}
+	return err
+}
+
+// startWriters starts one writer for plain writes, and one for each of two durability levels.
+func (w *world) startWriters() (stop func()) {
+	ctx, cancel := context.WithCancel(w.t.Context())
+	var writers sync.WaitGroup
+	for _, level := range []mcbp.DurabilityLevel{0, mcbp.DurabilityMajority, mcbp.DurabilityPersistToMajority} {
+		writers.Go(func() {
+			c, all := w.newClient(), allVBuckets()
+			defer c.close()
+			ticker := time.NewTicker(writeInterval)
+			defer ticker.Stop()
+			for turn := 0; ctx.Err() == nil; turn++ {
+				_ = c.write(all[turn%len(all)], level) // a failed write promises nothing
+				<-ticker.C
+			}
+		})
+	}
+	return func() {
+		cancel()
+		writers.Wait()
+	}
+}
+
+// writeLast makes a durable write to one of a node's actives, and returns as soon as it is acknowledged.
+func (w *world) writeLast(m *machine) {
+	actives := slices.DeleteFunc(allVBuckets(), func(at vbucket) bool { return w.activeOf(at) != m.name })
+	if len(actives) > 0 {
+		c := w.newClient()
+		defer c.close()
+		_ = c.write(actives[w.dice.IntN(len(actives))], mcbp.DurabilityMajority) // it may be impossible
+	}
+}

@@ -1,0 +1,276 @@
+package faults
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/dcp/kvnode"
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/memnet"
+)
+
+const vbuckets = 4
+
+var buckets = []string{"orders", "stock"}
+
+// shape is the kind of cluster.
+type shape struct {
+	nodes, replicas int
+	// agents means that nodes have agents, and that the managers' store has a lease.
+	agents bool
+}
+
+// world is the machines of one simulation.
+type world struct {
+	shape
+	t    *testing.T
+	dice *rand.Rand
+	net  *memnet.Network
+	log  *slog.Logger
+
+	machines map[string]*machine
+	names    []string
+	store    store.Store
+	maps     *store.Buckets
+	// manager is nil while none runs. endLease takes its store away.
+	manager  *rebalance.Cluster
+	endLease func()
+
+	ledger *ledger
+	// afterwards identifies the losses that failovers have reported when it was too late.
+	afterwards []time.Time
+	counts     *counts
+}
+
+// machine has an engine and maybe an agent. Both are nil while they don't run.
+type machine struct {
+	name, dir string
+	engine    *kvnode.Node
+	agent     *rebalance.Agent
+	frozen    bool
+	// saved is a folder with an earlier copy of the engine's files.
+	saved string
+}
+
+func (m *machine) addr() string      { return m.name + ":11210" }
+func (m *machine) agentAddr() string { return m.name + ":11299" }
+
+// newWorld returns a healthy cluster. Its log is shown if the test fails.
+func newWorld(t *testing.T, s shape, seed uint64, counts *counts) *world {
+	w := &world{
+		shape: s, t: t, dice: rand.New(rand.NewPCG(seed, 2)), net: memnet.New(seed, time.Millisecond), machines: map[string]*machine{},
+		store: store.NewMemory(), ledger: newLedger(), counts: counts,
+	}
+	var log bytes.Buffer
+	w.log = slog.New(slog.NewTextHandler(&log, nil))
+	t.Cleanup(func() {
+		w.close()
+		if t.Failed() {
+			t.Logf("the log:\n%s", &log)
+		}
+	})
+	var err error
+	w.maps, err = store.NewBuckets(t.Context(), w.store)
+	require.NoError(t, err)
+	for i := range s.nodes {
+		m := &machine{name: fmt.Sprint("n", i), dir: t.TempDir()}
+		w.machines[m.name], w.names = m, append(w.names, m.name)
+		w.startEngine(m)
+		w.startAgent(m)
+	}
+	w.startManager()
+	for _, name := range buckets {
+		require.NoError(t, w.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: name, VBuckets: vbuckets, Replicas: s.replicas}))
+	}
+	return w
+}
+
+func (w *world) close() {
+	w.stopManager()
+	for _, m := range w.machines {
+		w.killAgent(m)
+		if m.engine != nil {
+			assert.NoError(w.t, m.engine.Close())
+		}
+	}
+	assert.NoError(w.t, w.store.Close())
+	actortest.Elapse(5 * time.Second) // connections may wait for a last answer
+}
+
+func (w *world) startEngine(m *machine) {
+	if m.engine != nil {
+		return
+	}
+	engine, err := kvnode.Start(kvnode.Options{
+		Name: m.name, Listener: w.net.Listen(m.addr()), Dir: filepath.Join(m.dir, "data"), DiskNoSync: true, BucketsOnDemand: true,
+		AbortsWrongWrites: true,
+	})
+	require.NoError(w.t, err)
+	m.engine = engine
+}
+
+// stopEngine shuts an engine down cleanly.
+func (w *world) stopEngine(m *machine) {
+	if m.engine == nil {
+		return
+	}
+	w.ledger.failed(m.name)
+	require.NoError(w.t, m.engine.Close())
+	m.engine, m.frozen = nil, false
+}
+
+// killEngine kills an engine at the worst moment: its disk lags, and it has just acknowledged a durable write whose commit is still in transit.
+func (w *world) killEngine(m *machine) {
+	if m.engine == nil {
+		return
+	}
+	if !m.frozen {
+		m.engine.SetDiskRate(kvnode.DiskStalled)
+		actortest.Elapse(time.Duration(w.dice.Int64N(int64(time.Second))))
+		w.writeLast(m)
+	}
+	for _, who := range w.relays() {
+		w.net.Reset(who, m.addr())
+	}
+	m.engine.Kill()
+	w.counts.kills.Add(1)
+	w.stopEngine(m)
+}
+
+// relays are the names under which replications connect to engines.
+func (w *world) relays() (names []string) {
+	for _, name := range w.names {
+		names = append(names, "agent-"+name)
+	}
+	return append(names, "manager")
+}
+
+// saveFiles copies an engine's files, whether it runs or not.
+func (w *world) saveFiles(m *machine) {
+	synctest.Wait()
+	m.saved = w.t.TempDir()
+	require.NoError(w.t, os.CopyFS(m.saved, os.DirFS(filepath.Join(m.dir, "data"))))
+}
+
+// replaceFiles gives an engine that is down the files in a folder, or none.
+func (w *world) replaceFiles(m *machine, from string) {
+	if m.engine != nil {
+		return
+	}
+	data := filepath.Join(m.dir, "data")
+	require.NoError(w.t, os.RemoveAll(data))
+	if from != "" {
+		require.NoError(w.t, os.CopyFS(data, os.DirFS(from)))
+	}
+}
+
+func (w *world) freeze(m *machine, frozen bool) {
+	switch {
+	case m.engine == nil:
+		return
+	case frozen:
+		w.ledger.failed(m.name)
+		m.engine.Pause()
+	default:
+		m.engine.Resume()
+	}
+	m.frozen = frozen
+}
+
+// hang stalls the links over which a node's agent replicates from the other nodes.
+func (w *world) hang(m *machine, hangs bool) {
+	for _, other := range w.machines {
+		if other != m {
+			w.net.Stall("agent-"+m.name, other.addr(), hangs)
+		}
+	}
+}
+
+func (w *world) startAgent(m *machine) {
+	if !w.agents || m.agent != nil {
+		return
+	}
+	agent, err := rebalance.OpenAgent(w.t.Context(), rebalance.AgentConfig{
+		Node: m.name, Engine: m.addr(), Listener: w.net.Listen(m.agentAddr()), Dial: w.net.Dialer("agent-" + m.name),
+		State: filepath.Join(m.dir, "agent.state"), Log: w.log.With("agent", m.name),
+	})
+	require.NoError(w.t, err)
+	m.agent = agent
+}
+
+func (w *world) killAgent(m *machine) {
+	if m.agent != nil {
+		w.kill("agent-"+m.name, m.agent.Close)
+		m.agent = nil
+	}
+}
+
+// kill ends a program that can send nothing any more.
+func (w *world) kill(who string, end func(context.Context) error) {
+	forbid := func(forbidden bool) {
+		for _, m := range w.machines {
+			w.net.Forbid(who, m.addr(), forbidden)
+			w.net.Forbid(who, m.agentAddr(), forbidden)
+		}
+	}
+	forbid(true)
+	defer forbid(false)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Hour)
+	defer cancel()
+	assert.NoError(w.t, end(ctx), "%s does not end", who)
+}
+
+var errLeaseLost = errors.New("the lease has ended")
+
+// leased is a manager's hold on the store.
+type leased struct {
+	store.Store
+	lost chan struct{}
+}
+
+func (leased) Until() time.Time        { return time.Now().Add(5 * time.Second) }
+func (l leased) Lost() <-chan struct{} { return l.lost }
+func (leased) Err() error              { return errLeaseLost }
+
+func (w *world) startManager() {
+	if w.manager != nil {
+		return
+	}
+	lease := leased{w.store, make(chan struct{})}
+	config := rebalance.Config{Dial: w.net.Dialer("manager"), Store: w.store, Log: w.log, Seed: 1, Management: rebalance.Management{Disabled: true}}
+	for _, name := range w.names {
+		node := rebalance.Node{Name: name, Addr: w.machines[name].addr()}
+		if w.agents {
+			node.Agent, config.Store = w.machines[name].agentAddr(), lease
+		}
+		config.Nodes = append(config.Nodes, node)
+	}
+	manager, err := rebalance.Open(w.t.Context(), config)
+	require.NoError(w.t, err)
+	w.manager, w.endLease = manager, func() { close(lease.lost) }
+}
+
+func (w *world) stopManager() {
+	if w.manager == nil {
+		return
+	}
+	w.kill("manager", func(ctx context.Context) error {
+		w.endLease()
+		return w.manager.Close(ctx)
+	})
+	w.manager = nil
+}

@@ -1,0 +1,17 @@
+// Package faults simulates clusters that suffer several faults in a row, and checks that no acknowledged write is lost in silence. It has only
+// tests.
+//
+// Engines are killed, stopped and frozen, and come back with their own files, older ones or none. Agents and managers stop, and links hang.
+// Meanwhile clients write, and an operator follows the advice of the status. A ledger knows every acknowledged write, and judges:
+//
+//   - If a durable write is missing, a warning named its vbucket and a time no later than the write. The warning came before the command
+//     that gave the write up.
+//   - The same holds for a plain write, unless its node failed within 5 s.
+//   - After a single fault, with all replicas in sync, no failover is refused.
+//
+// testdata/stories has sequences that once lost writes. To try random ones:
+//
+//	go test ./test/sim/faults -sims 1000 -v
+//
+// A failure prints its steps, which can be pasted into that file.
+package faults

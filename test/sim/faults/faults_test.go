@@ -1,0 +1,178 @@
+package faults
+
+import (
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cockroachdb/datadriven"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/test/seeds"
+)
+
+var sims = flag.Int("sims", 2, "how many random sequences of faults to try")
+
+// counts add up what happened in all simulations. named are lost writes that a warning had named.
+type counts struct{ kills, failovers, refusals, named atomic.Int64 }
+
+// step carries out one line of a story, and returns the outcome of a command.
+//
+//	stop, kill, start, freeze, thaw NODE    its engine
+//	save, restore, wipe NODE                its files; the last two only while the engine is down
+//	kill-agent, start-agent NODE
+//	hang, unhang NODE                       the replications into it
+//	stop-manager, start-manager
+//	wait DURATION
+//	advice                                  enter the command that the status recommends
+//	shearpin ...                            enter this command
+func (w *world) step(line string) (outcome string) {
+	w.log.Info("sim: step", "line", line)
+	words := strings.Fields(line)
+	m := w.machines[words[len(words)-1]]
+	switch words[0] {
+	case "stop":
+		w.stopEngine(m)
+	case "kill":
+		w.killEngine(m)
+	case "start":
+		w.startEngine(m)
+	case "freeze", "thaw":
+		w.freeze(m, words[0] == "freeze")
+	case "save":
+		w.saveFiles(m)
+	case "restore":
+		w.replaceFiles(m, m.saved)
+	case "wipe":
+		w.replaceFiles(m, "")
+	case "kill-agent":
+		w.killAgent(m)
+	case "start-agent":
+		w.startAgent(m)
+	case "hang", "unhang":
+		w.hang(m, words[0] == "hang")
+	case "stop-manager":
+		w.check()
+		w.stopManager()
+	case "start-manager":
+		w.startManager()
+	case "wait":
+		d, err := time.ParseDuration(words[1])
+		require.NoError(w.t, err)
+		actortest.Elapse(d)
+	case "advice":
+		w.startManager()
+		return w.followAdvice()
+	case "shearpin":
+		w.startManager()
+		return line + ": " + w.enter(words[1:])
+	default:
+		require.Fail(w.t, "no such step", line)
+	}
+	return ""
+}
+
+// simulate tells a story to a cluster that clients write to, and returns the outcomes of its commands.
+func simulate(t *testing.T, s shape, seed uint64, story []string, counts *counts) (outcomes []string) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, s, seed, counts)
+		defer w.startWriters()()
+		actortest.Elapse(11 * time.Second)
+		for _, line := range story {
+			if outcome := w.step(line); outcome != "" {
+				outcomes = append(outcomes, outcome)
+			}
+		}
+		w.recover()
+	})
+	return outcomes
+}
+
+func TestStories(t *testing.T) {
+	t.Parallel()
+	top := t
+	datadriven.RunTest(t, "testdata/stories", func(t *testing.T, d *datadriven.TestData) string {
+		s, seed := shape{agents: d.HasArg("agents")}, uint64(1)
+		d.ScanArgs(t, "nodes", &s.nodes)
+		d.ScanArgs(t, "replicas", &s.replicas)
+		d.MaybeScanArgs(t, "seed", &seed)
+		story, expected := strings.Split(strings.ReplaceAll(d.Input, "\n", ", "), ", "), strings.TrimSpace(d.Expected)
+		top.Run(d.Cmd, func(t *testing.T) {
+			t.Parallel()
+			if outcomes := simulate(t, s, seed, story, new(counts)); expected != "anything" {
+				assert.Equal(t, expected, strings.Join(outcomes, "\n"))
+			}
+		})
+		return d.Expected
+	})
+}
+
+func TestRandomFaults(t *testing.T) {
+	t.Parallel()
+	var all counts
+	t.Cleanup(func() {
+		t.Logf("%d simulations: %d kills, %d failovers, %d refusals, %d lost writes that were named first",
+			*sims, all.kills.Load(), all.failovers.Load(), all.refusals.Load(), all.named.Load())
+	})
+	for i := range uint64(*sims) {
+		seed := seeds.First() + i
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Parallel()
+			s, story, single := randomStory(rand.New(rand.NewPCG(seed, 0)))
+			defer func() {
+				if t.Failed() {
+					t.Logf("story nodes=%d replicas=%d seed=%d%s\n%s", s.nodes, s.replicas, seed, map[bool]string{true: " agents"}[s.agents], strings.Join(story, ", "))
+				}
+			}()
+			outcomes := simulate(t, s, seed, story, &all)
+			if single && !t.Failed() {
+				assert.Regexp(t, `^shearpin failover \w+: ok$`, outcomes[0], "after a single fault")
+			}
+		})
+	}
+}
+
+// randomStory returns three or four faults. single means that the first is the loss of a node, followed by the advice of the status.
+func randomStory(dice *rand.Rand) (s shape, story []string, single bool) {
+	s = shape{nodes: 3 + dice.IntN(2), replicas: 1 + dice.IntN(2), agents: dice.IntN(2) == 0}
+	pick := func(texts ...string) string { return texts[dice.IntN(len(texts))] }
+	add := func(node, steps string) {
+		story = append(story, strings.Split(strings.ReplaceAll(steps, "N", node), ", ")...)
+	}
+	node := func() string { return fmt.Sprint("n", dice.IntN(s.nodes)) }
+	losses := []string{"kill N", "kill N, kill-agent N", "freeze N", "stop N"}
+	faults := slices.Concat(losses, []string{
+		"kill N, start N", "stop N, start N", "kill N, wipe N, start N", "stop N, restore N, start N", "stop-manager",
+		"stop N, save N, start N, wait 3s",
+	})
+	if s.agents {
+		faults = append(faults, "kill-agent N", "hang N")
+	}
+	for i := range s.nodes {
+		add(fmt.Sprint("n", i), "save N")
+	}
+	var troubled []string
+	for i := range 3 + dice.IntN(2) {
+		n := node()
+		troubled = append(troubled, n)
+		if i == 0 && dice.IntN(3) == 0 {
+			single = true
+			add(n, pick(losses...)+", wait 8s, advice")
+			continue
+		}
+		add(n, pick(faults...)+", wait "+pick("10ms", "1s", "4s", "8s", "8s", "20s"))
+		add(pick(troubled...), pick(
+			"wait 1ms", "wait 1ms", "advice", "advice", "advice", "shearpin failover N", "shearpin failover N --allow-unsafe", "start-manager",
+			"start N, thaw N, unhang N, start-agent N, wait 1s",
+		))
+	}
+	return s, append(story, "start-manager", "wait 8s", "advice"), single
+}

@@ -1,0 +1,141 @@
+package faults
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+)
+
+// lastMoments is how long before its node fails a plain write may be lost without a warning.
+const lastMoments = 5 * time.Second
+
+// vbucket names a vbucket.
+type vbucket struct {
+	bucket string
+	vb     uint16
+}
+
+// write is an acknowledged write of a new document.
+type write struct {
+	key, node string
+	durable   bool
+	at        time.Time
+}
+
+// ledger knows the truth: all acknowledged writes, when nodes failed, and what the operator was told.
+type ledger struct {
+	mu       sync.Mutex
+	keys     int
+	writes   map[vbucket][]write
+	failures map[string][]time.Time
+	// warnings has the Since of each [rebalance.PossibleLoss].
+	warnings map[vbucket][]time.Time
+}
+
+func newLedger() *ledger {
+	return &ledger{writes: map[vbucket][]write{}, failures: map[string][]time.Time{}, warnings: map[vbucket][]time.Time{}}
+}
+
+func (l *ledger) newKey() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.keys++
+	return fmt.Sprint("key-", l.keys)
+}
+
+func (l *ledger) acknowledged(in vbucket, w write) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.writes[in] = append(l.writes[in], w)
+}
+
+func (l *ledger) in(at vbucket) []write {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.Clone(l.writes[at])
+}
+
+func (l *ledger) failed(node string) { l.failures[node] = append(l.failures[node], time.Now()) }
+
+func (l *ledger) warned(bucket string, losses ...rebalance.PossibleLoss) {
+	for _, loss := range losses {
+		for _, vb := range loss.VBuckets {
+			l.warnings[vbucket{bucket, vb}] = append(l.warnings[vbucket{bucket, vb}], loss.Since)
+		}
+	}
+}
+
+// warnedOfAll records a warning that any document of some vbuckets may be lost.
+func (l *ledger) warnedOfAll(bucket string, vbs ...uint16) {
+	l.warned(bucket, rebalance.PossibleLoss{Since: cluster.Unwatched, VBuckets: vbs})
+}
+
+// missing takes a write out of the ledger. It reports whether a warning had named the write, and whether one had to.
+func (l *ledger) missing(in vbucket, w write) (named, promised bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.writes[in] = slices.DeleteFunc(l.writes[in], func(other write) bool { return other.key == w.key })
+	last := slices.ContainsFunc(l.failures[w.node], func(at time.Time) bool { return at.Sub(w.at).Abs() <= lastMoments })
+	named = slices.ContainsFunc(l.warnings[in], func(since time.Time) bool {
+		if since.IsZero() {
+			return last
+		}
+		return !since.After(w.at)
+	})
+	return named, w.durable || !last
+}
+
+// findMissing looks for every acknowledged write as a client would. It also returns the vbuckets that it could not read.
+func (w *world) findMissing() (missing map[vbucket][]write, unread []vbucket) {
+	c := w.newClient()
+	defer c.close()
+	missing = map[vbucket][]write{}
+	for _, at := range allVBuckets() {
+		if m := w.machines[w.activeOf(at)]; m == nil || m.frozen {
+			unread = append(unread, at)
+			continue
+		}
+		for _, written := range w.ledger.in(at) {
+			if err := c.get(at, written.key); errors.Is(err, mcbp.StatusKeyNotFound) {
+				missing[at] = append(missing[at], written)
+			} else if err != nil {
+				unread = append(unread, at)
+				break
+			}
+		}
+	}
+	return missing, unread
+}
+
+// judge fails the test for writes that are lost in silence.
+func (w *world) judge(missing map[vbucket][]write) {
+	for at, writes := range missing {
+		var silent []string
+		for _, lost := range writes {
+			if named, promised := w.ledger.missing(at, lost); named {
+				w.counts.named.Add(1)
+			} else if promised {
+				silent = append(silent, fmt.Sprintf("%s on %s (durable: %v)", lost.at.Format("15:04:05.000"), lost.node, lost.durable))
+			}
+		}
+		if len(silent) > 0 {
+			w.t.Errorf("at %s, %d writes to %v are lost in silence, from %s to %s; warnings since %v",
+				time.Now().Format(time.TimeOnly), len(silent), at, silent[0], silent[len(silent)-1], w.ledger.warnings[at])
+		}
+	}
+}
+
+func allVBuckets() (all []vbucket) {
+	for vb := range uint16(vbuckets) {
+		for _, bucket := range buckets {
+			all = append(all, vbucket{bucket, vb})
+		}
+	}
+	return all
+}

@@ -1,0 +1,183 @@
+package faults
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance"
+)
+
+// commandTimeout is far more than any command may take.
+const commandTimeout = 30 * time.Minute
+
+// status reads the status, with its warnings about changes that may be lost already.
+func (w *world) status() rebalance.Status {
+	status, err := w.manager.Status(w.t.Context())
+	require.NoError(w.t, err)
+	for _, b := range status.Buckets {
+		for _, loss := range b.Losses {
+			if !slices.ContainsFunc(w.afterwards, loss.Found.Equal) {
+				w.ledger.warned(b.Name, loss)
+			}
+		}
+	}
+	return status
+}
+
+// check audits the ledger. Losses that no command caused are in the status before clients are let in, so it is read first.
+func (w *world) check() (unread []vbucket) {
+	missing, unread := w.findMissing()
+	if w.manager != nil {
+		w.status()
+	}
+	w.judge(missing)
+	return unread
+}
+
+// followAdvice enters the first command that is recommended for a vbucket that needs a decision, or else for the cluster. It returns the outcome.
+func (w *world) followAdvice() string {
+	status := w.status()
+	var advice []rebalance.Remedy
+	for _, b := range status.Buckets {
+		for _, held := range b.Held {
+			if held.Kind == rebalance.HeldConflict || held.Kind == rebalance.HeldOrphaned {
+				explanation, err := w.manager.Explain(w.t.Context(), b.Name, held.VB)
+				require.NoError(w.t, err)
+				for _, finding := range explanation.Findings {
+					advice = append(advice, finding.Remedies...)
+				}
+			}
+		}
+	}
+	for _, a := range append(advice, status.Advice...) {
+		if a.Command != "" {
+			return a.Command + ": " + w.enter(strings.Fields(a.Command)[1:])
+		}
+	}
+	return "no command is advised"
+}
+
+// enter runs a command line of shearpin, and returns "ok", "refused" or "failed".
+func (w *world) enter(words []string) string {
+	w.check()
+	defer w.check()
+	ctx, cancel := context.WithTimeout(w.t.Context(), commandTimeout)
+	defer cancel()
+	var err error
+	switch flagged := strings.HasPrefix(words[len(words)-1], "--"); {
+	case words[0] == "failover" && flagged:
+		err = w.failOverUnsafely(ctx, words[1:len(words)-1])
+	case words[0] == "failover":
+		err = w.failOver(ctx, rebalance.FailoverRequest{Nodes: words[1:]})
+	case words[0] == "add-back" && flagged:
+		err = w.manager.AddBack(ctx, words[1], rebalance.DiscardDiverged())
+	case words[0] == "add-back":
+		err = w.manager.AddBack(ctx, words[1])
+	case words[0] == "promote":
+		vb, _ := strconv.Atoi(words[2])
+		w.ledger.warnedOfAll(words[1], uint16(vb)) // the advice says that it gives up what only the other copies have
+		err = w.manager.Promote(ctx, words[1], uint16(vb), words[3])
+	case words[0] == "rebalance":
+		err = w.rebalance(ctx)
+	default:
+		require.Fail(w.t, "the operator doesn't know the command", "%q", words)
+	}
+	w.log.Info("sim: entered", "command", words, "err", err)
+	require.NoError(w.t, ctx.Err(), "%q does not end", words)
+	switch {
+	case err == nil:
+		return "ok"
+	case errors.As(err, new(*rebalance.UnsafeFailover)):
+		w.counts.refusals.Add(1)
+		return "refused"
+	}
+	return "failed"
+}
+
+func (w *world) failOver(ctx context.Context, request rebalance.FailoverRequest) error {
+	report, err := w.manager.Failover(ctx, request)
+	if err != nil {
+		return err
+	}
+	w.counts.failovers.Add(1)
+	for _, b := range report.Buckets {
+		for _, loss := range b.Losses {
+			w.afterwards = append(w.afterwards, loss.Found)
+		}
+	}
+	return report.Err
+}
+
+// failOverUnsafely first reads what the failover would lose.
+func (w *world) failOverUnsafely(ctx context.Context, nodes []string) error {
+	request := rebalance.FailoverRequest{Nodes: nodes, AllowUnsafe: true}
+	forecast, err := w.manager.CheckFailover(ctx, request)
+	if err != nil {
+		return err
+	}
+	if forecast.Err != nil {
+		return forecast.Err // it doesn't say what would be lost in the vbuckets that it can't decide on
+	}
+	for _, b := range forecast.Buckets {
+		w.ledger.warned(b.Name, b.Losses...)
+		w.ledger.warnedOfAll(b.Name, slices.Concat(b.Lost, slices.Collect(maps.Keys(b.Overruled)), slices.Collect(maps.Keys(b.HalfBuilt)))...)
+	}
+	return w.failOver(ctx, request)
+}
+
+// rebalance discards diverged copies if they are in its way, as its error advises.
+func (w *world) rebalance(ctx context.Context) error {
+	run, err := w.manager.Rebalance(ctx, rebalance.Request{})
+	if err != nil {
+		return err
+	}
+	report, err := run.Wait(ctx)
+	if err != nil {
+		return err
+	}
+	var diverged *rebalance.DivergedCopies
+	if errors.As(report.Err, &diverged) {
+		for _, nodes := range diverged.ByVB {
+			require.NoError(w.t, w.manager.AddBack(ctx, nodes[0], rebalance.DiscardDiverged()))
+		}
+	}
+	return report.Err
+}
+
+// recover ends all faults and follows the advice, until every document can be read and every vbucket takes durable writes.
+func (w *world) recover() {
+	for _, name := range w.names {
+		m := w.machines[name]
+		w.startEngine(m)
+		w.freeze(m, false)
+		w.hang(m, false)
+		w.startAgent(m)
+	}
+	w.startManager()
+	for range 30 {
+		actortest.Elapse(6 * time.Second)
+		outcome := w.followAdvice()
+		if outcome == "no command is advised" && len(w.check()) == 0 && w.takesDurableWrites() {
+			return
+		}
+	}
+	status, err := json.Marshal(w.status())
+	require.NoError(w.t, err)
+	w.t.Errorf("the advice does not lead to a working cluster: %s", status)
+}
+
+func (w *world) takesDurableWrites() bool {
+	c := w.newClient()
+	defer c.close()
+	return !slices.ContainsFunc(allVBuckets(), func(at vbucket) bool { return c.write(at, mcbp.DurabilityMajority) != nil })
+}
