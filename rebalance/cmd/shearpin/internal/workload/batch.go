@@ -32,7 +32,10 @@ func bulk(ctx context.Context, clients []*kvclient.Client, corpus *Corpus, progr
 	if err != nil {
 		return err
 	}
-	docs := corpus.byVBucket(config.VBuckets())
+	docs, err := corpus.byVBucket(ctx, config.VBuckets())
+	if err != nil {
+		return err
+	}
 	step := min(max(batchBytes/corpus.Content.size, 1), batchDocs)
 	var next, done atomic.Int64
 	group, ctx := errgroup.WithContext(ctx)
@@ -65,13 +68,16 @@ func bulk(ctx context.Context, clients []*kvclient.Client, corpus *Corpus, progr
 	return err
 }
 
-// byVBucket lists the numbers of all documents, those of a vbucket together.
-func (c *Corpus) byVBucket(vbuckets int) []int32 {
+// byVBucket lists the numbers of all documents, those of a vbucket together. With millions of documents that takes seconds.
+func (c *Corpus) byVBucket(ctx context.Context, vbuckets int) ([]int32, error) {
 	// Neighbours often have the same active node, so this jumps from one vbucket to a distant one.
 	const jump = 619
 	place := func(doc int) int { return int(vbmap.VBucketOf(c.Content.Key(doc), vbuckets)) * jump % vbuckets }
 	next := make([]int32, vbuckets+1) // where the next document of each place goes
 	for doc := range c.Ledger.Docs() {
+		if ctx.Err() != nil {
+			return nil, context.Cause(ctx)
+		}
 		next[place(doc)+1]++
 	}
 	for i := range vbuckets {
@@ -79,9 +85,12 @@ func (c *Corpus) byVBucket(vbuckets int) []int32 {
 	}
 	docs := make([]int32, c.Ledger.Docs())
 	for doc := range docs {
+		if ctx.Err() != nil {
+			return nil, context.Cause(ctx)
+		}
 		at := &next[place(doc)]
 		docs[*at] = int32(doc)
 		*at++
 	}
-	return docs
+	return docs, nil
 }
