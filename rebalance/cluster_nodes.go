@@ -95,6 +95,16 @@ func (c *Cluster) Promote(ctx context.Context, bucket string, vb uint16, node st
 	return c.closedError(c.control.Promote(ctx, bucket, vb, node))
 }
 
+// PromoteKept makes copies active that the janitor has kept because they have changes which their actives lack, and returns them. Use it when
+// a node that was added back has more than the nodes that replaced it. The former actives are kept in turn, as after [Cluster.Promote].
+//
+// Without request.Confirm nothing changes, and a *[PromotionNotConfirmedError] says what each side has. The error is a *[NoKeptCopyError] if
+// there is nothing to promote. PromoteKept is refused like [Cluster.RemoveNode].
+func (c *Cluster) PromoteKept(ctx context.Context, bucket string, request KeptPromotion) (Divergence, error) {
+	copies, err := c.control.PromoteKept(ctx, bucket, request)
+	return copies, c.closedError(err)
+}
+
 // EditNode changes the settings of a member. Its name never changes.
 //
 // At a new address, the same KV engine has to answer; replications and clients then follow it there. An engine that was restarted

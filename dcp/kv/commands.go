@@ -127,15 +127,20 @@ type Warmup struct {
 	Complete bool
 	// State is the engine's name for the current phase; may be empty.
 	State string
+	// OutOfMemory means that the engine has stopped loading keys because they don't fit the quota. Until it is restarted, it would tell clients
+	// that the other documents don't exist.
+	OutOfMemory bool
 }
 
 // Warmup returns the warm-up progress of the selected bucket. A bucket that stores nothing on disk is always complete.
 func (c *Client) Warmup(ctx context.Context) (Warmup, error) {
 	var w Warmup
-	told := map[string]bool{}
+	told, counts := map[string]bool{}, map[string]uint64{}
 	err := c.Stats(ctx, "warmup", func(key, value string) {
 		told[key] = true
 		switch key {
+		case "ep_warmup_oom", "ep_warmup_key_count", "ep_warmup_estimated_key_count":
+			counts[key], _ = strconv.ParseUint(value, 10, 64) // the estimate may be "unknown"
 		case "ep_warmup_thread":
 			w.Complete = value == "complete"
 		case "ep_warmup_state":
@@ -144,6 +149,15 @@ func (c *Client) Warmup(ctx context.Context) (Warmup, error) {
 	})
 	if errors.Is(err, mcbp.StatusKeyNotFound) {
 		return Warmup{Complete: true}, nil
+	}
+	// Values that didn't fit are counted too, but they are read from disk when needed. So are keys, with full eviction.
+	if err == nil && counts["ep_warmup_oom"] > 0 && counts["ep_warmup_key_count"] < counts["ep_warmup_estimated_key_count"] {
+		w.OutOfMemory = true
+		err = c.Stats(ctx, "config", func(key, value string) {
+			if key == "ep_item_eviction_policy" && value == "full_eviction" {
+				w.OutOfMemory = false
+			}
+		})
 	}
 	if err != nil {
 		return w, err

@@ -370,6 +370,16 @@ func TestTheBucketsOfANode(t *testing.T) {
 	w, err = c.Warmup(t.Context())
 	require.NoError(t, err)
 	assert.Equal(t, kv.Warmup{Complete: true}, w)
+	for _, test := range []struct {
+		oom, keys, eviction string
+		short               bool
+	}{{"3", "70", "value_only", true}, {"3", "100", "value_only", false}, {"3", "70", "full_eviction", false}, {"0", "70", "value_only", false}} {
+		s.on(mcbp.OpStat, stats("ep_warmup_thread", "complete", "ep_warmup_oom", test.oom, "ep_warmup_key_count", test.keys,
+			"ep_warmup_estimated_key_count", "100", "ep_item_eviction_policy", test.eviction))
+		w, err = c.Warmup(t.Context())
+		require.NoError(t, err)
+		assert.Equal(t, kv.Warmup{Complete: true, OutOfMemory: test.short}, w, test)
+	}
 	s.on(mcbp.OpStat, status(mcbp.StatusKeyNotFound))
 	w, err = c.Warmup(t.Context())
 	require.NoError(t, err)

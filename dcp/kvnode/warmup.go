@@ -255,6 +255,7 @@ func statWarmup(b *bucket, s stats, args []string) mcbp.Status {
 	s.add("ep_warmup", "enabled")
 	s.add("ep_warmup_thread", thread)
 	s.add("ep_warmup_state", state)
+	s.add("ep_warmup_oom", "0") // everything is loaded, whatever the quota
 	for _, key := range []string{"ep_warmup_key_count", "ep_warmup_value_count"} {
 		s.add(key, strconv.FormatInt(w.loaded.Load(), 10))
 	}

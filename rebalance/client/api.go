@@ -125,6 +125,8 @@ type AddedBack struct {
 	Was cluster.Membership `json:"was,omitempty"`
 	// DiscardDiverged means that the next rebalance may delete copies with data that their active lacks.
 	DiscardDiverged bool `json:"discard_diverged,omitempty"`
+	// Diverged says how much such copies have, in the buckets in which a rebalance has compared them. The status has the figures.
+	Diverged string `json:"diverged,omitempty"`
 }
 
 // MaintenanceRequest begins a maintenance, or changes when it ends.

@@ -252,6 +252,11 @@ func (c *Client) Adopt(ctx context.Context, bucket string, request Adopt) (clust
 	return call[cluster.BucketStatus](ctx, c, http.MethodPost, path("/buckets", bucket, "adopt"), request)
 }
 
+// PromoteKept makes kept copies active, and returns them. Without confirmation it fails with [CodeNotConfirmed], and says what each side has.
+func (c *Client) PromoteKept(ctx context.Context, bucket string, promotion cluster.KeptPromotion) (cluster.Divergence, error) {
+	return call[cluster.Divergence](ctx, c, http.MethodPost, path("/buckets", bucket, "promote-kept"), promotion)
+}
+
 // Promote ends the conflict of a vbucket: the copy on one node becomes the active.
 func (c *Client) Promote(ctx context.Context, bucket string, promotion Promotion) (Promotion, error) {
 	return call[Promotion](ctx, c, http.MethodPost, path("/buckets", bucket, "promote"), promotion)

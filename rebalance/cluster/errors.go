@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
 	"net"
 	"os"
 	"slices"
@@ -273,32 +272,6 @@ func (e *ActiveCopy) Error() string {
 type Leftovers struct {
 	// Problems has one line per difference, sorted.
 	Problems []string
-}
-
-// DivergedCopies means that a rebalance would delete or overwrite copies with data that no active has. An operator has to
-// decide what happens to them.
-type DivergedCopies struct {
-	Bucket string
-	// ByVB maps each vbucket to the nodes with such a copy.
-	ByVB map[uint16][]string
-}
-
-func (e *DivergedCopies) Error() string {
-	var copies []string
-	for _, vb := range slices.Sorted(maps.Keys(e.ByVB)) {
-		if len(copies) == describedProblems {
-			copies = append(copies, "…")
-			break
-		}
-		copies = append(copies, fmt.Sprintf("vb %d on %s", vb, strings.Join(e.ByVB[vb], ", ")))
-	}
-	var ways []string
-	for _, node := range lists.Union(slices.Collect(maps.Values(e.ByVB))...) {
-		ways = append(ways, advice.Diverged(node).Command)
-	}
-	slices.Sort(ways)
-	return fmt.Sprintf("%d vbuckets of %q have copies with data that their active lacks: %s; to have the next rebalance delete them: %s",
-		len(e.ByVB), e.Bucket, strings.Join(copies, "; "), strings.Join(ways, ", "))
 }
 
 func (e *Leftovers) Error() string {

@@ -121,8 +121,14 @@ const (
 	// NodeNoBucket means that the node lacks a bucket that it should have. This is normal after a restart, until the manager has
 	// created the bucket again.
 	NodeNoBucket NodeProblem = "no_bucket"
-	// NodeFull means that the node has no memory or disk left for more data. It counts as up.
+	// NodeFull means that the node has no memory or disk left for more data, or that writes to its disk fail or hang. It counts as up.
 	NodeFull NodeProblem = "full"
+	// NodeWarmupOOM means that the keys of a bucket did not fit its quota when the node loaded them from disk. No clients are let in.
+	NodeWarmupOOM NodeProblem = "warmup_oom"
+	// NodeDiskFailing means that reads from the node's disk fail or hang. It counts as up.
+	NodeDiskFailing NodeProblem = "disk"
+	// NodeFlapping means that the node is up, but has gone down again and again.
+	NodeFlapping NodeProblem = "flapping"
 	// NodeOther is any other problem.
 	NodeOther NodeProblem = "other"
 )

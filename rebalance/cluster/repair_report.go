@@ -36,6 +36,9 @@ type JanitorBucketReport struct {
 	Kept map[uint16][]string `json:"kept,omitempty"`
 	// Discarded lists such copies that were deleted, as allowed by rebalance.DiscardDiverged.
 	Discarded map[uint16][]string `json:"discarded,omitempty"`
+	// KeptChanges and DiscardedChanges say how much these copies have, or had.
+	KeptChanges      Divergence `json:"kept_changes,omitempty"`
+	DiscardedChanges Divergence `json:"discarded_changes,omitempty"`
 	// Losses are changes that may be missing because every node that had them was killed and restarted, or had its files replaced by
 	// older ones.
 	Losses []PossibleLoss `json:"losses,omitempty"`

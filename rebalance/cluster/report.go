@@ -106,6 +106,8 @@ type BucketReport struct {
 	Took         Seconds   `json:"took_s"`
 	// Nodes is the share of each node's moves that were done, from 0 to 1.
 	Nodes map[string]float64 `json:"nodes,omitempty"`
+	// Discarded are the diverged copies that were deleted, as allowed by rebalance.DiscardDiverged.
+	Discarded Divergence `json:"discarded,omitempty"`
 	// Leftovers are copies that could not be deleted. The janitor deletes them later.
 	Leftovers []string `json:"leftovers,omitempty"`
 	// Aborted are the vbuckets whose moves were aborted on request, sorted. They are as before, so the nodes in their

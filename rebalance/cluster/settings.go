@@ -72,7 +72,7 @@ type BucketChange struct {
 	Documents uint64 `json:"documents,omitempty"`
 	// Waiting are the nodes that have not answered, sorted. The change is made there when they return.
 	Waiting []string `json:"waiting,omitempty"`
-	// Limits say what the bucket can't do with the new number of replicas, as in [BucketStatus].
+	// Limits say what the bucket can't do with the new number of replicas, as in [BucketStatus], and where the new quota is too low for its data.
 	Limits []string `json:"limits,omitempty"`
 }
 

@@ -77,6 +77,8 @@ type BucketStatus struct {
 	Held []HeldVBucket `json:"held,omitempty"`
 	// Kept lists, by vbucket, nodes with copies that no chain needs but that have data the active lacks.
 	Kept map[uint16][]string `json:"kept,omitempty"`
+	// KeptChanges says how much these copies have.
+	KeptChanges Divergence `json:"kept_changes,omitempty"`
 	// Losses are acknowledged changes that may be missing, from the last few days.
 	Losses []PossibleLoss `json:"losses,omitempty"`
 }

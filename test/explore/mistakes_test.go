@@ -32,6 +32,9 @@ type mistake struct {
 	changes []change
 }
 
+// inSyncRules is the search of package repair. The others are configurations of this package.
+const inSyncRules = "in-sync"
+
 // change replaces a piece of a file.
 type change struct{ file, old, new string }
 
@@ -103,7 +106,9 @@ func TestMistakes(t *testing.T) {
 	seeds.Rand().Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	for i, m := range all {
 		t.Run(m.name, func(t *testing.T) {
-			require.Contains(t, invariantNames, m.finds)
+			if m.search != inSyncRules {
+				require.Contains(t, invariantNames, m.finds)
+			}
 			require.NotEmpty(t, m.about)
 			changed := m.apply(t)
 			if i >= *mistakes {
@@ -135,8 +140,11 @@ func (m mistake) make(t *testing.T, changed map[string][]byte) (string, error) {
 	require.NoError(t, err)
 	file := filepath.Join(dir, "overlay.json")
 	require.NoError(t, os.WriteFile(file, overlay, 0o600))
-	cmd := exec.CommandContext(t.Context(), "go", "test", "-overlay", file, "-run", "^TestExploration$", "-count=1", ".",
-		"-explore.config="+m.search, "-explore.ask="+m.finds)
+	search := []string{".", "-run=^TestExploration$", "-explore.config=" + m.search, "-explore.ask=" + m.finds}
+	if m.search == inSyncRules {
+		search = []string{"../../rebalance/internal/repair", "-run=^TestInSyncRules$", "-sync.depth=5", "-sync.walks=10000", "-failfast"}
+	}
+	cmd := exec.CommandContext(t.Context(), "go", append([]string{"test", "-overlay", file, "-count=1"}, search...)...)
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }
@@ -152,6 +160,8 @@ func storyOf(out string) string {
 			in = true
 			lines = append(lines, strings.TrimSpace(message))
 		case strings.Contains(line, "_test.go:"):
+			in = strings.Contains(line, "explore_test.go:") && strings.HasSuffix(line, ": \n") // a story of the in-sync rules follows
+		case strings.HasPrefix(line, "FAIL"), strings.Contains(line, "--- FAIL"):
 			in = false
 		case in:
 			lines = append(lines, strings.TrimRight(strings.TrimPrefix(line, "        \t            \t"), "\n"))

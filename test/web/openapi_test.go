@@ -75,7 +75,7 @@ func (s *site) checked() *client.Client {
 }
 
 // refusedOnly are operations that would need a conflict, or a move at the right moment. They answer with their request, which is checked.
-var refusedOnly = map[string]bool{"promote": true, "abortMove": true}
+var refusedOnly = map[string]bool{"promote": true, "promoteKept": true, "abortMove": true}
 
 func (s *site) checkAnswer(request *openapi3filter.RequestValidationInput, answer *httptest.ResponseRecorder) {
 	at := request.Request.URL

@@ -152,6 +152,42 @@ var stories = map[string]func(t *testing.T){
 		assert.NotContains(t, c.says("shearpin explain orders 0", "orders"), "that the active lacks")
 		c.requireDocuments()
 	},
+	"a node that was failed over has the last full copy": func(t *testing.T) {
+		c := newTroubled(t, 2, 2, 1)
+		require.NoError(t, c.nodes[0].Stop())
+		c.says("shearpin status", "Without n0")
+		c.require("shearpin failover n0")
+		addr := c.nodes[1].Addr()
+		require.NoError(t, c.nodes[1].Close())
+		c.require("rm -r n1")
+		c.nodes[1] = c.startNode(1, addr)
+		c.says("shearpin janitor; shearpin status", "8 vbuckets (0-7) may lack changes")
+		c.set(1, 0, 1)
+		c.set(1, 1, 500)
+		require.NoError(t, c.nodes[0].Restart())
+		c.require("shearpin add-back n0")
+
+		text, err := c.run("shearpin rebalance")
+		require.Error(t, err)
+		assert.Regexp(t, `in 8 vbuckets \(0-7\), up to [24]00 changes are only on n0, and up to 501 only on the active`, text)
+		promote := advice.KeptHasMore("orders", "n0")
+		c.reads(text, promote)
+		text, err = c.run(promote.Command)
+		require.Error(t, err)
+		assert.Regexp(t, `7 vbuckets \(0, 2-7\), .* up to 1 only on the active; --yes does it`, text)
+		c.require(promote.Command + " --yes")
+
+		promote = advice.Kept("orders", 1, "n0")
+		c.reads(c.says("shearpin explain orders 1", "lacks up to 500 of the active's"), promote)
+		c.says(promote.Command+",2 --yes", "no kept copy of vb 2")
+		c.require(promote.Command + " --yes")
+		c.requireDocuments()
+
+		c.says(advice.Diverged("n1").Command, "in 2 vbuckets (0-1), up to 501 changes are only on n1")
+		c.says("shearpin rebalance", "deleted diverged copies of orders: in 2 vbuckets (0-1), up to 501 changes")
+		c.healthy()
+		c.requireDocuments()
+	},
 	"a copy in the wrong state": func(t *testing.T) {
 		c := newTroubled(t, 2, 2, 1)
 		spoil := func() string {

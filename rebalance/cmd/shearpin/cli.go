@@ -59,6 +59,7 @@ type commandLine struct {
 	Failover     failoverCommand     `cmd:"" help:"Fail over nodes: replicas elsewhere become active."`
 	AddBack      addBackCommand      `cmd:"" help:"Add back a node that was failed over."`
 	Promote      promoteCommand      `cmd:"" help:"End the conflict of a vbucket: make one of its copies the active."`
+	PromoteKept  promoteKeptCommand  `cmd:"" help:"Make copies active that were kept because they have changes which their actives lack."`
 	Nodes        nodesCommand        `cmd:"" help:"List, add and remove nodes."`
 	Buckets      bucketsCommand      `cmd:"" help:"List, create, edit, flush, delete and adopt buckets; show their maps."`
 	Store        storeCommand        `cmd:"" help:"Back up and restore the manager's store."`

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -101,7 +102,8 @@ func addedBack(node string, done client.AddedBack) string {
 		text = node + " was active already"
 	}
 	if done.DiscardDiverged {
-		text += "; the next rebalance deletes its copies that hold data missing on the active"
+		text += "; the next rebalance deletes its copies that hold data missing on the active; " +
+			cmp.Or(done.Diverged, "none are known yet, and its report will say how much it has deleted")
 	}
 	return text
 }
@@ -119,6 +121,29 @@ func (c *promoteCommand) run(_ []string, s streams) int {
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.Promotion, error) {
 		return api.Promote(ctx, c.Bucket, client.Promotion{VB: c.VB, Node: c.Node})
 	}, saying[client.Promotion]("vb %d of %s is active on %s; %s builds its replicas", c.VB, c.Bucket, c.Node, advice.TooFewReplicas().Command))
+}
+
+// promoteKeptCommand makes kept copies active.
+type promoteKeptCommand struct {
+	managerFlags
+	confirmation
+
+	Bucket   string   `arg:"" help:"The bucket."`
+	Node     string   `arg:"" help:"The node with the kept copies. The present actives are kept in turn."`
+	VBuckets []uint16 `name:"vbuckets" help:"Promote the copies of these vbuckets, instead of all that have more changes of their own than their active."`
+}
+
+func (c *promoteKeptCommand) run(_ []string, s streams) int {
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (copies rebalance.Divergence, err error) {
+		err = c.confirmation.ask(ctx, c.Bucket, c.JSON, s, func(confirmed bool) (err error) {
+			copies, err = api.PromoteKept(ctx, c.Bucket, rebalance.KeptPromotion{Node: c.Node, VBuckets: c.VBuckets, Confirm: confirmed})
+			return err
+		})
+		return copies, err
+	}, func(screen *console.Console, copies rebalance.Divergence) {
+		screen.Step(fmt.Sprintf("before: %s", copies))
+		screen.Step(fmt.Sprintf("these vbuckets of %s are now active on %s; %s builds their replicas", c.Bucket, c.Node, advice.TooFewReplicas().Command))
+	})
 }
 
 // Commands that control a running rebalance or its retry.

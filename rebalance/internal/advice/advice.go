@@ -56,6 +56,16 @@ func Diverged(node string) Advice {
 	return Advice{"Let the next rebalance delete it", command("add-back", node, "--discard-diverged")}
 }
 
+// KeptHasMore is the alternative to [Diverged] if some of these copies have more changes of their own than their actives.
+func KeptHasMore(bucket, node string) Advice {
+	return Advice{"Make the copies on " + node + " active that have more than their actives; this asks first", command("promote-kept", bucket, node)}
+}
+
+// Kept is the alternative to [Diverged] for one vbucket.
+func Kept(bucket string, vb uint16, node string) Advice {
+	return Advice{"Make it the active, and give up what only the active has", command("promote-kept", bucket, node, "--vbuckets", fmt.Sprint(vb))}
+}
+
 // Lost is for a vbucket without any data: a node that was failed over may have it.
 func Lost(failedOver string) Advice {
 	return Advice{"Take back a node that was failed over and may have the lost data", command("add-back", failedOver)}

@@ -96,6 +96,9 @@ type OpenStreams struct {
 	// Resume refuses streams that would roll a copy back, with a *dcp.RollbackRefused. Without it, rollbacks are allowed on connections
 	// that have refused one before, because the copies have been compared since.
 	Resume bool `json:"resume,omitempty"`
+	// Patience, unless 0, is how long to wait for resumed streams. Those that are not up by then are opened in the background, and are no
+	// failure. Agents of earlier releases ignore it.
+	Patience time.Duration `json:"patience,omitempty"`
 }
 
 // EndStreams ends all streams from some producers, even if these hang, and does not restore them. Once it has succeeded, no more data

@@ -164,7 +164,17 @@ func (a *worker) openStreams(ctx context.Context, r agentcmd.OpenStreams) error 
 			now[vb] = producer
 		}
 	}
-	if err := a.replications.Resume(ctx, r.Epoch, r.Owner, now); err != nil || len(apart) == 0 {
+	waiting := ctx
+	if r.Patience > 0 {
+		var cancel context.CancelFunc
+		waiting, cancel = context.WithTimeout(ctx, r.Patience)
+		defer cancel()
+	}
+	err = a.replications.Resume(waiting, r.Epoch, r.Owner, now)
+	if waiting.Err() != nil && ctx.Err() == nil {
+		err = nil
+	}
+	if err != nil || len(apart) == 0 {
 		return err
 	}
 	return a.replications.ResumeLater(ctx, r.Epoch, apart)

@@ -3,6 +3,7 @@ package capacity
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -196,3 +197,18 @@ func (d *disk) room(node string) cluster.NodeRoom {
 	}
 	return r
 }
+
+// QuotaWarning says why a quota is too low for the data that a node has now, or returns "".
+func QuotaWarning(m health.Memory, quota uint64) string {
+	percent := 100 * m.Documents / max(quota, 1)
+	switch {
+	case m.Ejects == health.EjectsValues && percent > keysShare:
+		return fmt.Sprintf("its keys alone take %d%% of it, and if they don't fit after a restart, no clients are let in", percent)
+	case m.Documents > quota:
+		return fmt.Sprintf("its documents take %d%% of it, so it refuses writes", percent)
+	}
+	return ""
+}
+
+// keysShare is the percentage of a quota that keys may take. Engines need the rest for hash tables, checkpoints and values.
+const keysShare = 50

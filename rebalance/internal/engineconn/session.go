@@ -172,6 +172,9 @@ func (s sessionKV) BucketState(ctx context.Context, name string) (string, error)
 
 func (s sessionKV) Warm(ctx context.Context) (bool, error) {
 	warmup, err := through(ctx, s, func(ctx context.Context, c *kv.Client) (kv.Warmup, error) { return c.Warmup(ctx) })
+	if warmup.OutOfMemory {
+		return false, ErrWarmupOOM
+	}
 	return warmup.Complete, err
 }
 

@@ -130,6 +130,9 @@ func (c *connection) Unready(ctx context.Context, buckets []string) (map[string]
 			warmup, err = client.Warmup(ctx)
 		}
 		switch {
+		case err == nil && warmup.OutOfMemory:
+			return nil, &Trouble{cluster.NodeWarmupOOM, fmt.Sprintf(
+				"the keys of bucket %q did not fit its quota, so clients would be told that documents don't exist: raise the quota, then restart the engine", name)}
 		case err == nil && !warmup.Complete:
 			loading[name] = true
 		case errors.Is(err, mcbp.StatusKeyNotFound), errors.Is(err, mcbp.StatusConfigOnly):

@@ -1,6 +1,7 @@
 package health
 
 import (
+	"errors"
 	"maps"
 	"slices"
 	"strconv"
@@ -22,9 +23,7 @@ const (
 	connecting = 32
 	// lookInterval is the time between two checks of a node's buckets. looking is how many start at once: with a thousand nodes they take turns.
 	lookInterval = 2 * time.Second
-	// writesFail is how long a failed disk write counts as a problem. Engines retry constantly.
-	writesFail = 10 * time.Second
-	looking    = 4
+	looking      = 4
 	// loadTime is how long a bucket may be missing before the node counts as down. New buckets take a moment to load.
 	loadTime = 3 * time.Second
 )
@@ -62,6 +61,7 @@ type node struct {
 	failure  Trouble
 	failures int
 	look     look
+	outages  outages
 	// shown is the last published state.
 	shown Node
 }
@@ -74,14 +74,10 @@ type look struct {
 	next time.Time
 	// unready are the buckets that the node does not serve, since when.
 	unready map[string]unready
-	// writes are the failed disk writes, by bucket.
-	writes map[string]failedWrites
-}
-
-// failedWrites counts failed disk writes. last is when the count last grew.
-type failedWrites struct {
-	count uint64
-	last  time.Time
+	// unloadable is set if a bucket could not be loaded completely.
+	unloadable Trouble
+	// signs are the signs of ill health, by bucket.
+	signs map[string]signs
 }
 
 type unready struct {
@@ -289,9 +285,13 @@ func (m *machine) inspected(name string, found map[string]bool, usage map[string
 	}
 	first := !n.look.done
 	n.look.under, n.look.done, n.look.next = false, true, now.Add(lookInterval)
+	if failure := new(Trouble); errors.As(err, &failure) && failure.Problem == cluster.NodeWarmupOOM {
+		n.look.unloadable = *failure
+	}
 	if err != nil {
 		return m.judge(n, now)
 	}
+	n.look.unloadable = Trouble{}
 	was := n.look.unready
 	n.look.unready = map[string]unready{}
 	for bucket, loading := range found {
@@ -310,28 +310,10 @@ func (m *machine) inspected(name string, found map[string]bool, usage map[string
 		n.look.next = now
 	}
 	if usage != nil {
-		n.look.writesFailed(usage, now)
-		n.Resources = Total(usage)
+		n.Resources = total(usage)
+		n.look.signs, n.Full, n.Unreadable = readSigns(n.look.signs, usage, now)
 	}
 	return m.judge(n, now)
-}
-
-// writesFailed records new failures. They are the only sign that an engine's disk is full.
-func (l *look) writesFailed(usage map[string]Usage, now time.Time) {
-	writes := map[string]failedWrites{}
-	for bucket, u := range usage {
-		before, known := l.writes[bucket]
-		is := failedWrites{u.Disk.Failures, before.last}
-		if known && is.count > before.count {
-			is.last = now
-		}
-		writes[bucket] = is
-		if u.Disk.Error == "" && !is.last.IsZero() && now.Sub(is.last) < writesFail {
-			u.Disk.Error = "writes fail"
-			usage[bucket] = u
-		}
-	}
-	l.writes = writes
 }
 
 // judge updates the state of a node, and returns an effect if it has changed.
@@ -340,6 +322,9 @@ func (m *machine) judge(n *node, now time.Time) []effect {
 	is := m.verdict(n, now)
 	if is.State != before.State {
 		n.Since = is.Since
+	}
+	if before.State == cluster.NodeUp && is.State == cluster.NodeDown {
+		n.outages.add(now)
 	}
 	if !is.Gone() {
 		n.lastHeard = time.Time{}
@@ -416,6 +401,12 @@ func (m *machine) verdict(n *node, now time.Time) Node {
 	if n.Full != "" {
 		return Node{State: cluster.NodeUp, Problem: cluster.NodeFull, Reason: n.Full, Since: now}
 	}
+	if n.Unreadable != "" {
+		return Node{State: cluster.NodeUp, Problem: cluster.NodeDiskFailing, Reason: n.Unreadable, Since: now}
+	}
+	if reason := n.outages.flapping(now); reason != "" {
+		return Node{State: cluster.NodeUp, Problem: cluster.NodeFlapping, Reason: reason, Since: now}
+	}
 	return Node{State: cluster.NodeUp, Since: now}
 }
 
@@ -432,6 +423,8 @@ func (l look) trouble(now time.Time) Trouble {
 		}
 	}
 	switch {
+	case l.unloadable.Problem != "":
+		return l.unloadable
 	case loading != nil:
 		return Trouble{cluster.NodeWarmingUp, "it is loading from disk: " + strings.Join(loading, ", ")}
 	case missing != nil:

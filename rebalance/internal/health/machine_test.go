@@ -17,11 +17,10 @@ type clinic struct {
 	// asked and changes are what the machine has said.
 	asked   map[string]int
 	changes []Change
-	// unready and memory are what the node says of its buckets.
+	// unready, memory and disk are what the node says of its buckets.
 	unready map[string]bool
 	memory  Memory
-	// failures counts failed writes to the disk.
-	failures uint64
+	disk    Disk
 }
 
 func newClinic() *clinic {
@@ -34,7 +33,7 @@ func (c *clinic) take(effects []effect) {
 		case ask:
 			c.asked[e.Name]++
 		case inspect:
-			c.take(c.inspected(e.Name, c.unready, map[string]Usage{"b": {Memory: c.memory, Disk: Disk{Failures: c.failures}}}, nil, c.now))
+			c.take(c.inspected(e.Name, c.unready, map[string]Usage{"b": {Memory: c.memory, Disk: c.disk}}, nil, c.now))
 		case changed:
 			c.changes = append(c.changes, e.Change)
 		}
@@ -272,21 +271,4 @@ func TestManyDeadNodesDoNotKeepOthersFromTheirTurn(t *testing.T) {
 		}
 	}
 	assert.Len(t, c.asked, len(names))
-}
-
-func TestNodeWhoseWritesToTheDiskFailIsFull(t *testing.T) {
-	c := newClinic()
-	c.failures = 7 // long ago
-	c.pass(time.Minute, c.answers)
-	c.is(t, cluster.NodeUp, "")
-	c.pass(time.Minute, func() {
-		c.answers()
-		c.failures++
-	})
-	c.is(t, cluster.NodeUp, cluster.NodeFull)
-	assert.Contains(t, c.nodes["n1"].Reason, "writes fail")
-	c.pass(writesFail/2, c.answers)
-	c.is(t, cluster.NodeUp, cluster.NodeFull)
-	c.pass(writesFail, c.answers)
-	c.is(t, cluster.NodeUp, "")
 }

@@ -18,7 +18,7 @@ type Connection interface {
 	// Noop returns when the node has answered.
 	Noop(ctx context.Context) error
 	Version(ctx context.Context) (string, error)
-	// Unready returns the buckets that the node does not serve, and whether it is loading them.
+	// Unready returns the buckets that the node does not serve, and whether it is loading them. If one can't be loaded, the error is a *[Trouble].
 	Unready(ctx context.Context, buckets []string) (loading map[string]bool, err error)
 	// Usage returns the buckets' memory and disk usage.
 	Usage(ctx context.Context, buckets []string) (map[string]Usage, error)

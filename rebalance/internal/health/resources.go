@@ -4,10 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
@@ -18,30 +17,20 @@ type Resources struct {
 	DiskUsed, DiskFree      uint64
 	// TellsFree means that DiskFree is known.
 	TellsFree bool
-	// Full says which resource is exhausted, empty if none is.
-	Full string
+	// Full says why the node takes no more data, and Unreadable why it can't read its disk. They are empty if all is well.
+	Full, Unreadable string
 }
 
-// Total adds up the usage of a node's buckets.
-func Total(buckets map[string]Usage) (r Resources) {
-	var full []string
-	for _, name := range slices.Sorted(maps.Keys(buckets)) {
-		u := buckets[name]
+// total adds up the usage of a node's buckets.
+func total(buckets map[string]Usage) (r Resources) {
+	for _, u := range buckets {
 		r.MemoryUsed += u.Memory.Used
 		r.MemoryQuota += u.Memory.Quota
 		r.DiskUsed += u.Disk.Used
-		if u.Disk.Free != nil {
+		if u.Disk.Free != nil && (!r.TellsFree || *u.Disk.Free < r.DiskFree) {
 			r.DiskFree, r.TellsFree = *u.Disk.Free, true // buckets share the file system
 		}
-		if u.Memory.Full > 0 && u.Memory.Used > u.Memory.Full {
-			full = append(full, fmt.Sprintf("bucket %q has used up its memory", name))
-		}
-		if u.Disk.Error != "" {
-			full = append(full, "the disk takes nothing: "+u.Disk.Error)
-		}
 	}
-	slices.Sort(full)
-	r.Full = strings.Join(slices.Compact(full), "; ")
 	return r
 }
 
@@ -60,6 +49,8 @@ type Memory struct {
 	Documents, Items uint64
 	// Ejects is what the node ejects from memory to make room.
 	Ejects Ejection
+	// Accepted counts the clients' writes since the bucket was loaded, and Refused those that failed for lack of memory.
+	Accepted, Refused uint64 `json:",omitempty"`
 }
 
 // Ejection is what a node can eject from memory, because it is on disk or because the bucket is a cache.
@@ -83,6 +74,10 @@ type Disk struct {
 	Free *uint64
 	// Failures counts the failed writes since the bucket was loaded. It grows every second while the disk is full.
 	Failures uint64
+	// FailedReads counts the failed reads.
+	FailedReads uint64 `json:",omitempty"`
+	// PendingWrite and PendingRead are how long the oldest unfinished operations have taken so far.
+	PendingWrite, PendingRead time.Duration `json:",omitempty"`
 	// Error is why writes to the disk currently fail. Only embedded nodes report it.
 	Error string
 }
@@ -112,7 +107,7 @@ func ReadUsage(ctx context.Context, bucket Stats) (Usage, error) {
 type figures map[string]string
 
 func (f figures) note(key, value string) {
-	if strings.HasPrefix(key, "ep_") || key == "mem_used" || key == "curr_items_tot" || strings.HasPrefix(key, "disk_") {
+	if strings.HasPrefix(key, "ep_") || key == "mem_used" || key == "curr_items_tot" || strings.HasPrefix(key, "disk_") || strings.HasPrefix(key, "vb_active_ops_") {
 		f[key] = value
 	}
 }
@@ -139,7 +134,14 @@ func (f figures) usage() (u Usage, err error) {
 			m.Full = uint64(ratio * float64(m.Quota))
 		}
 	}
-	u = Usage{Memory: m, Disk: Disk{Used: number("ep_db_file_size"), Data: number("ep_db_data_size"), Failures: number("ep_data_write_failed"), Error: f["disk_error"]}}
+	u = Usage{Memory: m, Disk: Disk{Used: number("ep_db_file_size"), Data: number("ep_db_data_size"), Error: f["disk_error"]}}
+	u.Memory.Accepted = number("vb_active_ops_create") + number("vb_active_ops_update")
+	u.Memory.Refused = number("ep_tmp_oom_errors") + number("ep_oom_errors")
+	// A compaction can fail on a disk that still takes writes, because it needs room for a whole file.
+	failed := number("ep_data_write_failed")
+	u.Disk.Failures, u.Disk.FailedReads = failed-min(failed, number("ep_compaction_failed")), number("ep_data_read_failed")
+	u.Disk.PendingWrite = time.Duration(number("ep_pending_disk_write_max_time")) * time.Microsecond
+	u.Disk.PendingRead = time.Duration(number("ep_pending_disk_read_max_time")) * time.Microsecond
 	u.Disk.Reusable = max(u.Disk.Used, u.Disk.Data) - u.Disk.Data
 	if _, told := f["disk_reusable"]; told {
 		u.Disk.Reusable = number("disk_reusable")

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"maps"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -102,8 +103,9 @@ func TestTotal(t *testing.T) {
 	free := uint64(7000)
 	a := Usage{Memory: Memory{Used: 300, Quota: 1000, Full: 900}, Disk: Disk{Used: 10, Free: &free}}
 	b := Usage{Memory: Memory{Used: 950, Quota: 1000, Full: 900}, Disk: Disk{Used: 20, Free: &free}}
-	assert.Equal(t, Resources{MemoryUsed: 1250, MemoryQuota: 2000, DiskUsed: 30, DiskFree: 7000, TellsFree: true, Full: `bucket "b" has used up its memory`}, Total(map[string]Usage{"a": a, "b": b}))
+	assert.Equal(t, Resources{MemoryUsed: 1250, MemoryQuota: 2000, DiskUsed: 30, DiskFree: 7000, TellsFree: true}, total(map[string]Usage{"a": a, "b": b}))
 	a.Disk.Error, b.Disk.Error = "disk is full", "disk is full"
-	assert.Equal(t, `bucket "b" has used up its memory; the disk takes nothing: disk is full`, Total(map[string]Usage{"a": a, "b": b}).Full)
-	assert.Equal(t, Resources{}, Total(nil))
+	_, full, _ := readSigns(nil, map[string]Usage{"a": a, "b": b}, time.Now())
+	assert.Equal(t, `bucket "b" has used up its memory; the disk takes nothing: disk is full`, full)
+	assert.Equal(t, Resources{}, total(nil))
 }

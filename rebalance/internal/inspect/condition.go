@@ -32,7 +32,7 @@ func (in *Inspector) conditionOf(ctx context.Context, doc store.BucketDoc, statu
 		}
 		if !running[chain.Active()] {
 			is.noActive++
-		} else if up <= len(chain)/2 { // engines count the empty places too
+		} else if !repair.Majority(up, len(chain)) {
 			is.notDurable++
 		}
 	}

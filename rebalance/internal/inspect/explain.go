@@ -374,11 +374,18 @@ func (f *vbucketFacts) streams(e *cluster.Explanation) (found []cluster.Finding)
 
 // diverged finds copies that are kept because of their data.
 func (f *vbucketFacts) diverged(e *cluster.Explanation) (found []cluster.Finding) {
-	for _, node := range f.manager.Repairs[e.Bucket].Bucket.Kept[e.VB] {
-		found = append(found, cluster.Finding{
-			Code: cluster.FoundDiverged, Text: fmt.Sprintf("%s has a copy that no chain needs, with data that the active lacks. It is kept, and no rebalance overwrites it.", node),
-			Remedies: remedies(advice.Diverged(node)),
-		})
+	for _, c := range f.manager.Repairs[e.Bucket].Bucket.KeptChanges {
+		if c.VB != e.VB {
+			continue
+		}
+		ways := remedies(advice.Diverged(c.Node), advice.Kept(e.Bucket, e.VB, c.Node))
+		if c.Changes > c.Missing { // following the first advice loses the least
+			slices.Reverse(ways)
+		}
+		found = append(found, cluster.Finding{Code: cluster.FoundDiverged, Remedies: ways, Text: fmt.Sprintf(
+			"%s has a copy that no chain needs, with up to %d changes that the active lacks. It lacks up to %d of the active's. It is kept, and no rebalance overwrites it.",
+			c.Node, c.Changes, c.Missing,
+		)})
 	}
 	return found
 }

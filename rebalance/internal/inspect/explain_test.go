@@ -106,9 +106,9 @@ func TestWhatAnOperatorIsToldOfAVBucket(t *testing.T) {
 		"an old copy has more": {
 			is: func(f *vbucketFacts) {
 				f.copies = append(f.copies, cluster.ExplainedCopy{Node: "n2", State: "replica", Seqno: 11})
-				f.manager.Repairs["my orders"] = orchestrator.Repair{Bucket: cluster.JanitorBucketReport{Kept: map[uint16][]string{1: {"n2"}}}}
+				f.manager.Repairs["my orders"] = orchestrator.Repair{Bucket: cluster.JanitorBucketReport{KeptChanges: cluster.Divergence{{VB: 1, Node: "n2", Changes: 1, Missing: 3}}}}
 			},
-			found: map[cluster.FindingCode][]string{cluster.FoundDiverged: {"shearpin add-back n2 --discard-diverged"}, cluster.FoundInPlace: nil},
+			found: map[cluster.FindingCode][]string{cluster.FoundDiverged: {"shearpin add-back n2 --discard-diverged", "shearpin promote-kept 'my orders' n2 --vbuckets 1"}, cluster.FoundInPlace: nil},
 		},
 		"too few nodes": {
 			is: func(f *vbucketFacts) {

@@ -67,7 +67,9 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	settled, held := now.State == cluster.Idle && now.Retry == nil, false
 	for _, doc := range docs {
 		settled = settled && in.Guard.Problem(nodes.Change, doc.Name, "") == nil
-		held = held || len(now.Repairs[doc.Name].Bucket.Held) > 0
+		for _, why := range now.Repairs[doc.Name].Bucket.Held {
+			held = held || janitor.KindOfHold(why) != cluster.HeldWaiting // the nodes that it waited for are up or failed over by now
+		}
 	}
 	if status.Advice == nil && settled {
 		status.Advice = adviceForMissingCopies(docs, status.Members, status.Nodes, held, func(node string) bool {
@@ -127,7 +129,7 @@ func summaryOf(r cluster.Report) *cluster.Report {
 func bucketStatus(doc store.BucketDoc, last orchestrator.Repair) cluster.BucketStatus {
 	s := cluster.BucketStatus{
 		Name: doc.Name, UUID: doc.UUID, VBuckets: doc.VBuckets, Replicas: doc.Replicas, Servers: doc.Servers,
-		Map: summarise(doc), Checked: last.Run.Ended, Kept: last.Bucket.Kept,
+		Map: summarise(doc), Checked: last.Run.Ended, Kept: last.Bucket.Kept, KeptChanges: last.Bucket.KeptChanges,
 	}
 	for _, err := range last.Bucket.Errs {
 		s.Problems = append(s.Problems, err.Error())

@@ -1,6 +1,7 @@
 package janitor
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -22,6 +23,53 @@ func (j *Janitor) Promote(ctx context.Context, bucket string, vb uint16, node st
 	if !slices.Contains(candidates(held), node) {
 		return &cluster.NoConflictError{Bucket: bucket, VB: vb, Node: node, Held: held}
 	}
+	if err := j.promote(ctx, bucket, node, vb); err != nil {
+		return err
+	}
+	j.Logs.Part("orchestrator", "bucket", bucket).Warn("copy_promoted", "vb", vb, "node", node, "conflict", held)
+	held, err = j.heldNow(ctx, bucket, vb)
+	return errors.Join(err, held)
+}
+
+// PromoteKept makes kept copies active, and returns them. Nothing else may run meanwhile.
+func (j *Janitor) PromoteKept(ctx context.Context, bucket string, request cluster.KeptPromotion) (cluster.Divergence, error) {
+	if _, err := j.Buckets.Get(ctx, bucket); err != nil {
+		return nil, err
+	}
+	report, err := j.repairNow(ctx, bucket)
+	if err != nil {
+		return nil, err
+	}
+	chosen := slices.DeleteFunc(report.KeptChanges.On(request.Node), func(c cluster.DivergedCopy) bool {
+		if len(request.VBuckets) > 0 {
+			return !slices.Contains(request.VBuckets, c.VB)
+		}
+		return c.Changes <= c.Missing
+	})
+	var vbs []uint16
+	for _, c := range chosen {
+		vbs = append(vbs, c.VB)
+	}
+	absent := slices.DeleteFunc(slices.Sorted(slices.Values(request.VBuckets)), func(vb uint16) bool { return slices.Contains(vbs, vb) })
+	switch {
+	case len(vbs) == 0 || len(absent) > 0:
+		return nil, cmp.Or(errors.Join(report.Errs...), error(&cluster.NoKeptCopyError{Bucket: bucket, Node: request.Node, VBuckets: absent}))
+	case !request.Confirm:
+		return nil, &cluster.PromotionNotConfirmedError{Bucket: bucket, Copies: chosen}
+	}
+	if err := j.promote(ctx, bucket, request.Node, vbs...); err != nil {
+		return nil, err
+	}
+	j.Logs.Part("orchestrator", "bucket", bucket).Warn("kept_copies_promoted", "copies", chosen.String())
+	report, err = j.repairNow(ctx, bucket)
+	for _, vb := range vbs {
+		err = cmp.Or(err, report.Held[vb])
+	}
+	return chosen, err
+}
+
+// promote makes the copies on a node active, each in a chain of its own.
+func (j *Janitor) promote(ctx context.Context, bucket, node string, vbs ...uint16) error {
 	epoch, err := j.Buckets.NextEpoch(ctx)
 	if err != nil {
 		return err
@@ -41,13 +89,11 @@ func (j *Janitor) Promote(ctx context.Context, bucket string, vb uint16, node st
 	if err := j.Members.WithdrawDiscard(ctx, lists.Exclude(doc.Servers, node)); err != nil {
 		return err
 	}
-	err = j.activateOnly(ctx, doc, vb, node, token)
-	if err := errors.Join(err, j.Agents.Release(ctx, bucket, doc.Servers, token)); err != nil {
-		return err
+	answers, err := j.Agents.Query(ctx, doc.Name, doc.Servers)
+	for i := 0; i < len(vbs) && err == nil; i++ {
+		err = j.activateOnly(ctx, doc, answers, vbs[i], node, token)
 	}
-	j.Logs.Part("orchestrator", "bucket", bucket).Warn("copy_promoted", "vb", vb, "node", node, "conflict", held)
-	held, err = j.heldNow(ctx, bucket, vb)
-	return errors.Join(err, held)
+	return errors.Join(err, j.Agents.Release(ctx, bucket, doc.Servers, token))
 }
 
 // candidates returns the nodes among whose copies an operator has to choose.
@@ -74,21 +120,22 @@ func (j *Janitor) heldNow(ctx context.Context, bucket string, vb uint16) (held, 
 	if int(vb) >= len(doc.Map) {
 		return nil, &cluster.NoSuchVBucketError{Bucket: bucket, VB: vb, VBuckets: len(doc.Map)}
 	}
+	report, err := j.repairNow(ctx, bucket)
+	return report.Held[vb], err
+}
+
+func (j *Janitor) repairNow(ctx context.Context, bucket string) (cluster.JanitorBucketReport, error) {
 	report, err := j.Run(ctx, Request{Reason: ReasonDemand, Buckets: []string{bucket}})
 	for _, b := range report.Buckets {
 		if b.Name == bucket {
-			held = b.Held[vb]
+			return b, err
 		}
 	}
-	return held, err
+	return cluster.JanitorBucketReport{}, err
 }
 
 // activateOnly makes one copy the active. It makes the others dead first, so that there are never more actives than before.
-func (j *Janitor) activateOnly(ctx context.Context, doc store.BucketDoc, vb uint16, node string, token agentcmd.Token) error {
-	answers, err := j.Agents.Query(ctx, doc.Name, doc.Servers)
-	if err != nil {
-		return err
-	}
+func (j *Janitor) activateOnly(ctx context.Context, doc store.BucketDoc, answers map[string]agentcmd.Copies, vb uint16, node string, token agentcmd.Token) error {
 	set := func(on string, state mcbp.VBucketState, topology [][]string) error {
 		_, err := j.Agents.Ask(ctx, j.Limits.Apply, doc.Name, on, agentcmd.SetState{Token: token, VB: vb, State: state, Topology: topology})
 		if err != nil {

@@ -1,6 +1,7 @@
 package orchestrator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -60,10 +62,19 @@ type autoFailover struct {
 	actors.Base
 	*Control
 	machine autoFailoverMachine
+	// probes has the nodes whose agent is silent, and that no other node replicates from.
+	probes map[string]*probe
 }
 
+// probe is what other agents have found when they tried the engine of a node.
+type probe struct{ running, gone bool }
+
 type (
-	frameDue        struct{}
+	frameDue struct{}
+	probed   struct {
+		probe *probe
+		gone  bool
+	}
 	failoverChecked struct {
 		nodes []string
 		err   error
@@ -88,6 +99,8 @@ func (a *autoFailover) HandleInfo(c *actors.Context, msg any) error {
 		} else if nodes := a.machine.see(a.frame(c), *s); nodes != nil {
 			c.Go(func(ctx context.Context) any { return failoverChecked{nodes, a.check(ctx, nodes)} })
 		}
+	case probed:
+		*m.probe = probe{gone: m.gone}
 	case failoverChecked:
 		a.machine.answered(m.nodes, m.err)
 	default:
@@ -115,8 +128,46 @@ func (a *autoFailover) frame(c *actors.Context) frame {
 	f := frame{At: c.Clock().Now(), Members: settings.NamesOf(a.Members.Active()), Maintenance: a.Maintenance.On()}
 	_, f.HalfIsEnough = a.Store.(store.Leased) // it has chosen one of several managers
 	statuses := a.NodeStatuses()
-	f.Up, f.Down = standing(f.Members, statuses, func(node string) bool { return a.hearing(c.Ctx(), node, f.Members, statuses) })
+	probes := map[string]*probe{}
+	f.Up, f.Down = standing(f.Members, statuses, func(node string) bool {
+		if a.hearing(c.Ctx(), node, f.Members, statuses) {
+			return true
+		}
+		p := cmp.Or(a.probes[node], new(probe))
+		if probes[node] = p; !p.running {
+			p.running = true
+			c.Go(func(ctx context.Context) any { return probed{p, a.gone(ctx, node, statuses)} })
+		}
+		return p.gone
+	})
+	a.probes = probes
 	return f
+}
+
+// Each probe asks up to witnesses agents, and waits probeTimeout for each.
+const (
+	witnesses    = 2
+	probeTimeout = 3 * time.Second
+)
+
+// gone reports whether other agents confirm that the engine of a node doesn't answer. One that reaches it is enough to deny that.
+func (a *autoFailover) gone(ctx context.Context, node string, statuses []cluster.NodeStatus) bool {
+	confirmed := 0
+	for _, is := range statuses {
+		if confirmed == witnesses || is.Node == node || is.Agent == nil || is.Agent.State != cluster.AgentConnected {
+			continue
+		}
+		gone, err := agentcmd.WithTimeout(ctx, probeTimeout, func(ctx context.Context) (bool, error) { return a.Fleet.Remote.Probe(ctx, is.Node, node) })
+		switch {
+		case err != nil:
+			a.Logs.Part(AutoFailoverName).Debug("no_witness", "node", node, "witness", is.Node, "err", err)
+		case !gone:
+			return false
+		default:
+			confirmed++
+		}
+	}
+	return confirmed > 0
 }
 
 // hearing reports whether another node, whose agent answers, replicates from a node.

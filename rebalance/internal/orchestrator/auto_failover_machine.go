@@ -142,16 +142,16 @@ func (m *autoFailoverMachine) decide(nodes []string, refused cluster.AutoFailove
 	m.decision = &cluster.AutoFailoverDecision{Nodes: nodes, Refused: refused, Reason: strings.TrimPrefix(reason, "rebalance: "), At: m.last.At}
 }
 
-// standing sorts the active members into those that are up and those that are down. A node whose agent is silent is down only if another
-// node would still hear its engine, because it replicates from it.
-func standing(members []string, statuses []cluster.NodeStatus, hearing func(node string) bool) (up, down []string) {
+// standing sorts the active members into those that are up and those that are down. A node whose agent is silent is down only if
+// another node's agent confirms that its engine is silent too.
+func standing(members []string, statuses []cluster.NodeStatus, confirmed func(node string) bool) (up, down []string) {
 	for _, is := range statuses {
 		switch {
 		case !slices.Contains(members, is.Node):
 		case is.State == cluster.NodeUp:
 			up = append(up, is.Node)
-		case is.Problem == cluster.NodeNoAgent && !hearing(is.Node):
-		case is.Gone(), is.Problem == cluster.NodeWarmingUp, is.Problem == cluster.NodeNoBucket:
+		case is.Problem == cluster.NodeNoAgent && !confirmed(is.Node):
+		case is.Gone(), is.Problem == cluster.NodeWarmingUp, is.Problem == cluster.NodeNoBucket, is.Problem == cluster.NodeWarmupOOM:
 			if is.State == cluster.NodeDown {
 				down = append(down, is.Node)
 			}

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/capacity"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
@@ -143,6 +145,7 @@ func (c *Control) EditBucket(ctx context.Context, bucket string, edit cluster.Bu
 		c.Buckets.Changed(bucket)
 	}
 	if edit.QuotaBytes != nil {
+		change.Limits = c.quotaWarnings(ctx, doc, uint64(*edit.QuotaBytes))
 		_, err := engineconn.OnNodes(doc.Servers, "setting the quota", func(node string) (struct{}, error) {
 			return struct{}{}, c.Creator.SetQuota(ctx, bucket, node)
 		})
@@ -156,11 +159,24 @@ func (c *Control) EditBucket(ctx context.Context, bucket string, edit cluster.Bu
 		}
 	}
 	if edit.Replicas != nil {
-		change.Limits = c.LimitsOf(doc)
-		c.logLimits(bucket, change.Limits)
+		change.Limits = append(change.Limits, c.LimitsOf(doc)...)
 	}
+	c.logLimits(bucket, change.Limits)
 	c.Events.Publish(cluster.BucketEdited{Bucket: bucket, Edit: edit, At: time.Now()})
 	return change, nil
+}
+
+// quotaWarnings says on which nodes a quota is too low for the data. It leaves out nodes that don't answer.
+func (c *Control) quotaWarnings(ctx context.Context, doc store.BucketDoc, quota uint64) (warnings []string) {
+	answers, _ := engineconn.Each(doc.Servers, func(node string) (enginecmd.Surveyed, error) {
+		return enginecmd.Ask(ctx, c.Guard.SendFor(nodes.Look), c.Limits.Query, node, doc.Name, enginecmd.Survey{})
+	})
+	for _, node := range lists.SortedKeys(answers) {
+		if warning := capacity.QuotaWarning(answers[node].Usage.Memory, quota); warning != "" {
+			warnings = append(warnings, "the quota is too low for "+node+": "+warning)
+		}
+	}
+	return warnings
 }
 
 // Some bucket settings are allowed although clients or KV engines don't fully support them. Users are told so when they choose

@@ -168,6 +168,20 @@ func (c *Control) Promote(ctx context.Context, bucket string, vb uint16, node st
 	})
 }
 
+// PromoteKept implements Cluster.PromoteKept.
+func (c *Control) PromoteKept(ctx context.Context, bucket string, request cluster.KeptPromotion) (cluster.Divergence, error) {
+	promoted := make(chan cluster.Divergence, 1) // the work goes on if ctx ends
+	err := c.Exclusively(ctx, fmt.Sprintf("promote the kept copies of %s on %s", bucket, request.Node), func(ctx context.Context) error {
+		copies, err := c.Janitor.PromoteKept(ctx, bucket, request)
+		promoted <- copies
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return <-promoted, nil
+}
+
 // removeNode removes a node from the cluster. Nothing else may be going on.
 func (c *Control) removeNode(ctx context.Context, name string) error {
 	if err := c.giveUpName(ctx, name); err != nil {

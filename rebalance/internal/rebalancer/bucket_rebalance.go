@@ -42,9 +42,13 @@ type bucketWork struct {
 	token agentcmd.Token
 	// servers are the nodes that hold the bucket, or will.
 	servers []string
-	plans   []move.Plan
+	// former is the target that an earlier rebalance has left, if any.
+	former vbmap.Map
+	plans  []move.Plan
 	// aborted are the vbuckets whose moves were aborted. They are no longer in plans.
 	aborted []uint16
+	// discarded are the diverged copies that the preparation has deleted.
+	discarded cluster.Divergence
 }
 
 // resolve decides which nodes should hold the bucket.
@@ -97,6 +101,11 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	for _, b := range report.Buckets {
+		if b.Name == w.name {
+			w.discarded = b.DiscardedChanges
+		}
+	}
 	if err := w.repaired(report); err != nil {
 		return err
 	}
@@ -115,7 +124,15 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 	if err := w.plan(target); err != nil {
 		return err
 	}
-	return w.refuseDataLoss(report, lists.Exclude(target.Servers, names...))
+	refusal := w.refuseDataLoss(report, lists.Exclude(target.Servers, names...))
+	if refusal == nil {
+		return nil
+	}
+	// Nothing has moved. With the target, the janitor would take the kept copies for parts of unfinished moves.
+	if _, err := w.Buckets.UpdateClaimed(ctx, w.name, w.token.Epoch, func(d *store.BucketDoc) error { d.Target = w.former; return nil }); err != nil {
+		return errors.Join(refusal, err)
+	}
+	return refusal
 }
 
 // checkPlan refuses a plan that does not fit, before anything changes.
@@ -157,17 +174,10 @@ func (w *bucketWork) refuseDataLoss(report cluster.JanitorReport, leaving []stri
 		if b.Name != w.name {
 			continue
 		}
-		for vb, nodes := range b.Kept {
-			endangered := slices.Clone(leaving)
-			for _, plan := range w.plans {
-				if plan.VB == vb {
-					endangered = append(endangered, plan.Build...)
-				}
-			}
-			for _, node := range nodes {
-				if slices.Contains(endangered, node) {
-					lost.ByVB[vb] = append(lost.ByVB[vb], node)
-				}
+		for _, c := range b.KeptChanges {
+			rebuilt := slices.ContainsFunc(w.plans, func(plan move.Plan) bool { return plan.VB == c.VB && slices.Contains(plan.Build, c.Node) })
+			if rebuilt || slices.Contains(leaving, c.Node) {
+				lost.ByVB[c.VB], lost.Copies = append(lost.ByVB[c.VB], c.Node), append(lost.Copies, c)
 			}
 		}
 	}
@@ -202,7 +212,7 @@ func (w *bucketWork) setTarget(ctx context.Context, kept []cluster.Node) (store.
 				return err
 			}
 		}
-		d.Target = target
+		w.former, d.Target = d.Target, target
 		return nil
 	})
 }

@@ -332,6 +332,7 @@ func (r *rebalancer) complete(c *actors.Context) error {
 }
 
 func (r *rebalancer) prepared(c *actors.Context, m bucketPrepared) error {
+	r.bucketReport().Discarded = append(r.bucketReport().Discarded, m.work.discarded...)
 	if r.restarted != "" && !r.stopping {
 		if r.restarts++; r.restarts == preparations {
 			return r.end(c, &cluster.NodeRestartedError{Node: r.restarted})

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
@@ -22,6 +23,8 @@ type phases struct {
 	// retained are the streams that the first phase keeps open, by node.
 	retained map[string]map[uint16]string
 	broken   engineconn.Failed
+	// patience is as in [agentcmd.OpenStreams].
+	patience time.Duration
 }
 
 func (l *look) phases(decisions []Decision) *phases {
@@ -191,7 +194,7 @@ func (s *streams) producer(vb uint16) string {
 
 func (p *phases) openOn(ctx context.Context, node string, s *streams) error {
 	var errs []error
-	for _, part := range []agentcmd.OpenStreams{{Token: p.token, Streams: s.resume, Resume: true}, {Token: p.token, Streams: s.open}} {
+	for _, part := range []agentcmd.OpenStreams{{Token: p.token, Streams: s.resume, Resume: true, Patience: p.patience}, {Token: p.token, Streams: s.open}} {
 		if len(part.Streams) == 0 {
 			continue
 		}

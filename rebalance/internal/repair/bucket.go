@@ -5,8 +5,8 @@ import (
 	"errors"
 	"maps"
 	"slices"
-	"time"
 
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -60,7 +60,7 @@ func (r *run) repair(ctx context.Context, o Options) (err error) {
 		r.failed(errNotSettled)
 	}
 	if len(r.result.Discarded) > 0 {
-		r.log("janitor").Warn("copies_discarded", "copies", r.result.Discarded)
+		r.log("janitor").Warn("copies_discarded", "copies", r.result.Discarded, "changes", r.result.DiscardedChanges.String())
 	}
 	r.end(ctx)
 	return nil
@@ -69,7 +69,7 @@ func (r *run) repair(ctx context.Context, o Options) (err error) {
 // allWell reports whether there is nothing to do. It records gaps only if all copies match the map: otherwise they may be other
 // nodes' copies, which only the first round detects.
 func (r *run) allWell(ctx context.Context) bool {
-	asked := time.Now()
+	asked := r.now()
 	answers, failed := r.query(ctx, r.doc.Servers)
 	if len(failed) > 0 || r.doc.Target != nil {
 		return false
@@ -129,6 +129,7 @@ func (r *run) round(ctx context.Context, discard []string) (again bool) {
 	}
 	clear(r.result.Held)
 	clear(r.result.Kept)
+	r.result.KeptChanges = nil
 	decisions := make([]Decision, len(r.doc.Map))
 	for i := range decisions {
 		d := l.decide(ctx, uint16(i), discard)
@@ -137,9 +138,11 @@ func (r *run) round(ctx context.Context, discard []string) (again bool) {
 		}
 		if len(d.Kept) > 0 {
 			r.result.Kept[d.VB] = d.Kept
+			r.result.KeptChanges = append(r.result.KeptChanges, l.divergence(d, d.Kept)...)
 		}
-		if len(d.Discarded) > 0 {
+		if len(d.Discarded) > 0 && r.result.Discarded[d.VB] == nil {
 			r.result.Discarded[d.VB] = d.Discarded
+			r.result.DiscardedChanges = append(r.result.DiscardedChanges, l.divergence(d, d.Discarded)...)
 		}
 		again = again || d.Again
 		decisions[i] = d
@@ -164,6 +167,17 @@ func (l *look) decide(ctx context.Context, vb uint16, discard []string) Decision
 			return d
 		}
 	}
+}
+
+// divergence compares the copies on some nodes with the active.
+func (l *look) divergence(d Decision, nodes []string) (all cluster.Divergence) {
+	copies := l.caseOf(d.VB).Copies
+	active := copies[d.Chain.Active()]
+	for _, node := range nodes {
+		shared := fork(active, copies[node])
+		all = append(all, cluster.DivergedCopy{VB: d.VB, Node: node, Changes: copies[node].content() - shared, Missing: active.content() - shared})
+	}
+	return all
 }
 
 // end releases the bucket. If nothing is left to repair, the target of the last rebalance no longer matters and is cleared.
@@ -195,7 +209,7 @@ func (r *run) watchCopiesCatchUp(ctx context.Context) {
 		if err := r.withGaps(ctx, r.doc, func(g *Gaps) bool { again = again || len(g.of)+len(g.inherited) > 0; return false }); err != nil || !again {
 			return
 		}
-		asked := time.Now()
+		asked := r.now()
 		answers, _ := r.query(ctx, r.ready)
 		if _, err := r.observe(ctx, asked, answers); err != nil {
 			return

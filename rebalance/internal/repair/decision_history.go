@@ -115,6 +115,20 @@ func common(whole, part Copy) (seqno uint64, shared bool) {
 	return 0, false
 }
 
+// fork returns the seqno up to which two copies have the same history. Their failover logs must have been read.
+func fork(a, b Copy) uint64 {
+	if a.UUID == b.UUID && a.UUID != 0 {
+		return min(a.content(), b.content())
+	}
+	for _, entry := range a.FailoverLog {
+		if end, shared := branchEnd(b, entry.UUID); shared {
+			own, _ := branchEnd(a, entry.UUID)
+			return min(end, own)
+		}
+	}
+	return 0
+}
+
 // writtenBranch returns the newest branch with writes. A branch begins at the last seqno of the one before, so a branch that
 // begins at the end of the content is empty.
 func writtenBranch(c Copy) (uuid uint64, ok bool) {

@@ -172,11 +172,16 @@ func (f *failover) replace(ctx context.Context) {
 		f.account(d)
 	}
 	p := l.phases(plain)
+	p.patience = streamPatience
 	p.closeStreams(ctx)
 	f.demote(ctx, p)
 	p.setStates(ctx)
 	p.openStreams(ctx) // the next repair takes care of refused streams
 }
+
+// streamPatience is how long a failover waits for the streams from its new actives. Clients are served by then, and a link that hangs must not
+// hold up the other buckets or the next failover.
+const streamPatience = time.Second
 
 // dismiss finds out whether the failover must wait for survivors that do not answer. Only a move could have given them more than
 // they have confirmed, so it does nothing if there may have been one.
@@ -234,7 +239,7 @@ func (f *failover) account(d FailoverDecision) {
 	default:
 		f.result.Shortened++
 	}
-	if d.Hold == nil && !d.Lost && !majority(len(d.Chain.Members()), len(d.Chain)) {
+	if d.Hold == nil && !d.Lost && !Majority(len(d.Chain.Members()), len(d.Chain)) {
 		f.result.NotDurable++
 	}
 	if d.Overruled {
@@ -310,7 +315,7 @@ func (r *Repairer) PossibleLosses(
 // glance queries nodes that should be up.
 func (r *run) glance(ctx context.Context, nodes []string) (l *look, err error) {
 	r.checking = true
-	l = &look{run: r, asked: time.Now(), histories: map[copyKey][]kv.FailoverEntry{}, silent: engineconn.Failed{}}
+	l = &look{run: r, asked: r.now(), histories: map[copyKey][]kv.FailoverEntry{}, silent: engineconn.Failed{}}
 	l.answers, _ = agentcmd.WithTimeout(ctx, checkLimit, func(ctx context.Context) (map[string]agentcmd.Copies, error) {
 		answers, _ := r.query(ctx, nodes)
 		return answers, nil

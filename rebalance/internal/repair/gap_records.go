@@ -10,9 +10,11 @@ import (
 	"sync"
 	"time"
 
+	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -99,9 +101,11 @@ func (r *run) observed(ctx context.Context, f func(*Gaps) (changed bool)) error 
 // observe records what the answers to a query show about the copies, and returns the gaps.
 func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]agentcmd.Copies) (gaps copyGaps, err error) {
 	var aged []string
-	if err := r.observed(ctx, func(g *Gaps) bool { aged = g.aged(answers); return false }); err != nil {
+	var samples map[string]sample
+	if err := r.observed(ctx, func(g *Gaps) bool { aged, samples = g.aged(answers), g.unproven(answers); return false }); err != nil {
 		return nil, err
 	}
+	continued, _ := engineconn.Each(lists.SortedKeys(samples), func(node string) (bool, error) { return r.hasBranch(ctx, node, samples[node]), nil })
 	newest, failed := engineconn.Each(aged, func(node string) (time.Time, error) { return r.Agents.Newest(ctx, r.bucket, node) })
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx) // the next look has to query again
@@ -123,6 +127,11 @@ func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]a
 		for node, at := range newest {
 			g.backdate(node, at.UTC(), answers[node])
 		}
+		for node, proven := range continued {
+			if !proven {
+				g.backdate(node, time.Time{}, answers[node])
+			}
+		}
 		changed := g.Observe(asked.UTC().Round(0), r.doc.Map, answers, heard)
 		r.result.CatchingUp = 0
 		for key := range g.goals {
@@ -136,9 +145,16 @@ func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]a
 	return gaps, err
 }
 
+// hasBranch reports whether a node's history is known to contain a branch.
+func (r *run) hasBranch(ctx context.Context, node string, s sample) bool {
+	value, err := r.Agents.Ask(ctx, r.Limits.Query, r.bucket, node, agentcmd.ReadHistory{VB: s.VB})
+	history, _ := value.(agentcmd.History)
+	return err == nil && slices.ContainsFunc(history.Entries, func(e kv.FailoverEntry) bool { return e.UUID == s.UUID })
+}
+
 // settle records that the chosen actives count as in sync from now on, and what may have been lost.
 func (r *run) settle(ctx context.Context, decisions []Decision, answers map[string]agentcmd.Copies) error {
-	now := time.Now().UTC().Round(0)
+	now := r.now().UTC().Round(0)
 	return r.withGaps(ctx, r.doc, func(g *Gaps) (changed bool) {
 		for _, d := range decisions {
 			if !g.used || d.Hold != nil || d.Again || d.Chain.Active() == vbmap.Undefined {
@@ -195,9 +211,7 @@ type Safety struct {
 // Safety queries no node. It leaves out replicas that are down, or whose active is.
 func (r *Repairer) Safety(ctx context.Context, doc store.BucketDoc, up func(node string) bool) (s Safety, err error) {
 	err = r.withGaps(ctx, doc, func(g *Gaps) bool {
-		for _, loss := range g.Losses {
-			s.Losses = append(s.Losses, cluster.PossibleLoss{Since: loss.Since, Found: loss.Found, VBuckets: slices.Clone(loss.VBuckets)})
-		}
+		s.Losses = g.losses()
 		for i, chain := range doc.Map {
 			if !up(chain.Active()) {
 				continue

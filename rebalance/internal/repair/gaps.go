@@ -78,12 +78,12 @@ func newGaps() *Gaps {
 	}
 }
 
-// clone returns gaps for which [Gaps.Observe] leaves the original as it is.
+// clone returns gaps that can be changed without changing the original.
 func (g *Gaps) clone() *Gaps {
 	c := *g
 	c.of, c.progress, c.shut, c.answers = maps.Clone(g.of), maps.Clone(g.progress), maps.Clone(g.shut), maps.Clone(g.answers)
 	c.traces, c.goals, c.silent, c.confirmed = maps.Clone(g.traces), maps.Clone(g.goals), maps.Clone(g.silent), maps.Clone(g.confirmed)
-	c.inherited, c.lags = maps.Clone(g.inherited), g.lags.clone()
+	c.inherited, c.lags, c.Losses = maps.Clone(g.inherited), g.lags.clone(), g.losses()
 	return &c
 }
 
@@ -262,11 +262,9 @@ func (g *Gaps) Settle(now time.Time, vb uint16, chain, updated vbmap.Chain, answ
 	key := copyKey{vb, updated.Active()}
 	if _, had := g.of[key]; (had || updated.Active() != chain.Active()) && len(chain.Members()) > 0 {
 		left := keep(chain.Members(), func(node string) bool { _, answered := answers[node]; return answered })
-		if lostSince, lost = lacks(chain, left, g.of.at(vb, chain)); lost {
-			g.lose(now, lostSince, vb)
-		}
+		lostSince, lost = lacks(chain, left, g.of.at(vb, chain))
 		delete(g.of, key)
-		changed = had || lost
+		changed = had
 		if had { // others may have confirmed what it lacks
 			for node, gap := range g.of.at(vb, updated) {
 				gap.Sealed = false
@@ -274,9 +272,12 @@ func (g *Gaps) Settle(now time.Time, vb uint16, chain, updated vbmap.Chain, answ
 			}
 		}
 	}
-	if since, endangered := g.inherited.endangered(vb, chain, updated.Members()); endangered && !lost {
-		g.lose(now, since, vb)
-		lostSince, lost, changed = since, true, true
+	if since, endangered := g.inherited.endangered(vb, chain, updated.Members()); endangered {
+		lostSince, lost = widen(lostSince, lost, since), true
+	}
+	if lost {
+		g.lose(now, lostSince, vb)
+		changed = true
 	}
 	changed = g.inherit(vb, chain, answers[updated.Active()]) || changed
 	changed = g.Joined(vb, chain, updated) || changed

@@ -12,7 +12,7 @@ import (
 
 // A copy that becomes active inherits durable writes whose commit it never got. They may have been acknowledged, and are committed again once
 // a majority of the chain has them. If the chain loses its majority before that, engine 8.0.1 may abort them in place of its clients' pending
-// writes. No topology avoids that, since a move needs the short chain too. So such a failover counts as a possible loss.
+// writes. So such a failover counts as a possible loss.
 
 // inheritance says that an active may have uncommitted writes up to Seqno, which may have been acknowledged after Since.
 type inheritance struct {
@@ -23,8 +23,8 @@ type inheritance struct {
 // inheritances is keyed by vbucket.
 type inheritances map[uint16]inheritance
 
-// majority reports whether enough of a chain's places are filled for durable writes.
-func majority(members, places int) bool { return members > places/2 }
+// Majority reports whether enough of a chain's places are filled for durable writes. Engines count the empty places too.
+func Majority(members, places int) bool { return members > places/2 }
 
 // endangered reports whether inherited writes may be lost if only the nodes in left remain of a chain, and since when.
 func (all inheritances) endangered(vb uint16, chain vbmap.Chain, left []string) (since time.Time, endangered bool) {
@@ -32,7 +32,7 @@ func (all inheritances) endangered(vb uint16, chain vbmap.Chain, left []string) 
 	if is.Since.IsZero() {
 		is.Since = cluster.Unwatched
 	}
-	return is.Since, inherits && slices.Contains(left, chain.Active()) && majority(len(chain.Members()), len(chain)) && !majority(len(left), len(chain))
+	return is.Since, inherits && slices.Contains(left, chain.Active()) && Majority(len(chain.Members()), len(chain)) && !Majority(len(left), len(chain))
 }
 
 // inherit records what an active inherits, if it is new or was restarted. before is the chain so far, and answer is from the active.
@@ -59,7 +59,7 @@ func (g *Gaps) recommitted(chains vbmap.Map, answers map[string]agentcmd.Copies)
 			_, gap := g.of[copyKey{vb, node}]
 			return !gap && answers[node].Streams[vb] == chain.Active() && answers[node].Copies[vb].HighPrepared >= min(is.Seqno, active.Copies[vb].HighPrepared)
 		})
-		if active.Admits && active.Copies[vb].State == mcbp.VBucketActive && majority(1+len(confirming), len(chain)) {
+		if active.Admits && active.Copies[vb].State == mcbp.VBucketActive && Majority(1+len(confirming), len(chain)) {
 			delete(g.inherited, vb)
 			changed = true
 		}

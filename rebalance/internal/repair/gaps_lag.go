@@ -116,15 +116,16 @@ func (l *gapLook) cutOff(vb uint16, node, source string) (since time.Time, cut b
 		if intact || l.last.lags.gone[source] || l.last.noted.IsZero() {
 			return since, false // the active still has everything, or the last manager has seen it go
 		}
-		end = l.endOf(source)
+		end = l.endOf(source, node)
 	}
 	return since, end.Sub(since) > maxLag
 }
 
-// endOf returns when a node was lost that this manager has never seen. Only agents can tell: without them it may have been just now.
-func (l *gapLook) endOf(source string) (end time.Time) {
+// endOf returns when a node was lost that this manager has never seen. Only the agents of third nodes can tell, because the link to
+// replica may have hung before that. Without them it may have been just now.
+func (l *gapLook) endOf(source, replica string) (end time.Time) {
 	for at, worked := range l.last.lags.working {
-		if at.producer == source && at.consumer != source {
+		if at.producer == source && at.consumer != source && at.consumer != replica {
 			end = later(end, worked)
 		}
 	}

@@ -98,6 +98,9 @@ func (l *gapLook) vbucket(vb uint16, chain vbmap.Chain) {
 			want = active.HighSeqno
 		}
 		l.save(vb, node, want)
+		if node != source && !serving { // the copy may never have got its active's last changes
+			l.disk(node).late = true
+		}
 	}
 }
 

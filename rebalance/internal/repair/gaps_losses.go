@@ -27,6 +27,15 @@ func (g *Gaps) lose(now, since time.Time, vb uint16) {
 	g.Losses = g.Losses[max(0, len(g.Losses)-keptLosses):]
 }
 
+// losses returns a deep copy of the losses.
+func (g *Gaps) losses() []cluster.PossibleLoss {
+	losses := slices.Clone(g.Losses)
+	for i := range losses {
+		losses[i].VBuckets = slices.Clone(losses[i].VBuckets)
+	}
+	return losses
+}
+
 // addLoss adds a vbucket to the loss with the same times, or adds a new loss. Vbuckets must be added in order.
 func addLoss(losses []cluster.PossibleLoss, found, since time.Time, vb uint16) []cluster.PossibleLoss {
 	i := slices.IndexFunc(losses, func(l cluster.PossibleLoss) bool { return l.Since.Equal(since) && l.Found.Equal(found) })
@@ -42,22 +51,38 @@ func addLoss(losses []cluster.PossibleLoss, found, since time.Time, vb uint16) [
 func (g copyGaps) without(nodes []string, chains vbmap.Map, inherited inheritances, up func(node string) bool) (losses []cluster.PossibleLoss) {
 	for i, chain := range chains {
 		vb, left := uint16(i), lists.Exclude(chain, nodes...)
-		gaps := g.at(vb, chain)
-		if since, endangered := inherited.endangered(vb, chain, left); endangered {
-			losses = addLoss(losses, time.Time{}, since, vb)
-			continue
+		since, lacking := g.lackedBy(vb, chain, left, up)
+		if inheritedSince, endangered := inherited.endangered(vb, chain, left); endangered {
+			since, lacking = widen(since, lacking, inheritedSince), true
 		}
-		if len(left) == len(chain.Members()) || len(left) == 0 || !all(left, func(node string) bool { return up(node) || gaps[node].Covered }) {
-			continue
-		}
-		if _, outdated := gaps[chain.Active()]; left[0] == chain.Active() && !outdated {
-			continue // the active stays, and has everything
-		}
-		if since, lacking := lacks(chain, left, gaps); lacking {
+		if lacking {
 			losses = addLoss(losses, time.Time{}, since, vb)
 		}
 	}
 	return losses
+}
+
+// widen returns the beginning of a loss that also covers everything since other. A zero time, for only the last changes, is the latest.
+func widen(since time.Time, lacking bool, other time.Time) time.Time {
+	if !lacking || since.IsZero() {
+		return other
+	}
+	return earlier(since, other)
+}
+
+// lackedBy is [lacks] for the cases in which a failover would choose among the copies in left.
+func (g copyGaps) lackedBy(vb uint16, chain vbmap.Chain, left []string, up func(node string) bool) (since time.Time, lacking bool) {
+	gaps := g.at(vb, chain)
+	if len(left) == len(chain.Members()) || len(left) == 0 || !all(left, func(node string) bool { return up(node) || gaps[node].Covered }) {
+		return since, false
+	}
+	if _, outdated := gaps[chain.Active()]; left[0] == chain.Active() && !outdated {
+		return since, false // the active stays, and has everything
+	}
+	if answering := keep(left, up); len(answering) > 0 { // only these can become active
+		left = answering
+	}
+	return lacks(chain, left, gaps)
 }
 
 func all(nodes []string, has func(node string) bool) bool {

@@ -27,6 +27,15 @@ type progress struct {
 type disk struct {
 	unsaved map[uint16]uint64
 	late    bool
+	// caughtUp are the beginnings of gaps that have just ended, but only in memory.
+	caughtUp []time.Time
+}
+
+func (l *gapLook) disk(node string) *disk {
+	if l.disks[node] == nil {
+		l.disks[node] = &disk{unsaved: map[uint16]uint64{}}
+	}
+	return l.disks[node]
 }
 
 // save notes the seqno up to which a copy should be on disk, if it is not there yet.
@@ -36,10 +45,9 @@ func (l *gapLook) save(vb uint16, node string, want uint64) {
 	if saved >= want {
 		return
 	}
-	d := l.disks[node]
-	if d == nil {
-		d = &disk{unsaved: map[uint16]uint64{}}
-		l.disks[node] = d
+	d := l.disk(node)
+	if gap, had := l.last.of[copyKey{vb, node}]; had {
+		d.caughtUp = append(d.caughtUp, gap.Since)
 	}
 	d.unsaved[vb] = want
 	d.late = d.late || saved < min(want, l.last.progress[node].goals[vb])
@@ -55,6 +63,8 @@ func (g *Gaps) advance(now time.Time, answers map[string]agentcmd.Copies, disks 
 		switch d := disks[node]; {
 		case d == nil:
 			g.progress[node] = progress{until: now, next: now}
+		case len(d.caughtUp) > 0:
+			g.progress[node] = progress{until: earlier(g.inSyncUntil(node), slices.MinFunc(d.caughtUp, time.Time.Compare)), next: now, goals: d.unsaved}
 		case !d.late:
 			g.progress[node] = progress{until: later(g.inSyncUntil(node), g.progress[node].next), next: now, goals: d.unsaved}
 		}
@@ -104,15 +114,49 @@ type trace struct {
 	// Branches is the sum of the actives' branch UUIDs, Seqnos the sum of all high seqnos.
 	Branches uint64 `json:"branches"`
 	Seqnos   uint64 `json:"seqnos"`
+	// OnDisk is the sum of all persisted seqnos.
+	OnDisk uint64 `json:"on_disk,omitempty"`
 	// Written is the sum of the actives' high seqnos, and Saved the sum of those on disk. Started is Written at the engine's last start.
 	Written uint64 `json:"written,omitempty"`
 	Saved   uint64 `json:"saved,omitempty"`
 	Started uint64 `json:"started,omitempty"`
+	// Sample is the newest branch of one copy. Files whose history lacks it are not the node's last ones, whatever their seqnos.
+	Sample sample `json:"sample,omitzero"`
+}
+
+type sample struct {
+	VB   uint16 `json:"vb"`
+	UUID uint64 `json:"uuid"`
+}
+
+// sampleOf takes the first active, or else the first copy.
+func sampleOf(answer agentcmd.Copies) (s sample) {
+	for _, vb := range lists.SortedKeys(answer.Copies) {
+		if is := answer.Copies[vb]; is.State == mcbp.VBucketActive {
+			return sample{vb, is.UUID}
+		} else if s.UUID == 0 && is.HighSeqno > 0 {
+			s = sample{vb, is.UUID}
+		}
+	}
+	return s
+}
+
+// unproven returns the samples to look for in the histories of restarted nodes.
+func (g *Gaps) unproven(answers map[string]agentcmd.Copies) map[string]sample {
+	samples := map[string]sample{}
+	for node, answer := range answers {
+		s := g.traces[node].Sample
+		if is, has := answer.Copies[s.VB]; g.used && !answer.Admits && has && s.UUID != 0 && s.UUID != is.UUID {
+			samples[node] = s
+		}
+	}
+	return samples
 }
 
 func traceOf(answer agentcmd.Copies) (t trace) {
 	for _, is := range answer.Copies {
 		t.Seqnos += is.HighSeqno
+		t.OnDisk += is.Persisted
 		if is.State == mcbp.VBucketActive {
 			t.Branches += is.UUID
 			t.Written += is.HighSeqno
@@ -145,10 +189,10 @@ func (l *gapLook) forgot(vb uint16, node string, chain vbmap.Chain) bool {
 	if l.restarts[node] != cameBackUnchanged || len(chain) == 1 {
 		return damaged(node)
 	}
-	// If there were later writes, the other copies have them. That takes all of them as witnesses.
+	// If there were later writes, the other copies have them. That takes all of them as witnesses, in sync.
 	others := lists.Exclude(chain.Members(), node)
 	return damaged(node) || len(others) == 0 || slices.ContainsFunc(others, func(other string) bool {
-		return damaged(other) || l.answers[other].Copies[vb].HighSeqno > l.answers[node].Copies[vb].HighSeqno
+		return damaged(other) || l.last.of.state(copyKey{vb, other}) != inSync || l.answers[other].Copies[vb].HighSeqno > l.answers[node].Copies[vb].HighSeqno
 	})
 }
 
@@ -166,7 +210,7 @@ func (g *Gaps) restarts(answers map[string]agentcmd.Copies) (found map[string]re
 		was, known := g.traces[node]
 		properly := is.Branches > 0 && is.Branches == was.Branches && is.Seqnos >= was.Seqnos && is.Written >= was.Written
 		switch {
-		case answer.Admits, g.shut[node] && is.Written >= was.Written:
+		case answer.Admits, g.stillShut(node, is):
 		case !known:
 			found[node] = restartedUnseen
 		case !properly || g.older(node, answer):
@@ -177,17 +221,24 @@ func (g *Gaps) restarts(answers map[string]agentcmd.Copies) (found map[string]re
 		if is.Started = was.Started; !answer.Admits {
 			is.Started = is.Written
 		}
-		changed = changed || !known || is.Branches != was.Branches || is.Started != was.Started
+		is.Sample = sampleOf(answer)
+		changed = changed || !known || is.Branches != was.Branches || is.Started != was.Started || was.Written == was.Started && is.Written != is.Started
 		g.traces[node], g.shut[node] = is, !answer.Admits
 	}
 	return found, changed
+}
+
+// stillShut reports whether a node that lets no clients in is as it was at the last look, rather than restarted again with less data.
+func (g *Gaps) stillShut(node string, is trace) bool {
+	was := g.traces[node]
+	return g.shut[node] && is.Written >= was.Written && is.Seqnos >= was.Seqnos
 }
 
 // aged returns the restarted nodes that may have been given older files: a copy has less than was on its disk before, or this
 // manager does not know what was there.
 func (g *Gaps) aged(answers map[string]agentcmd.Copies) (nodes []string) {
 	for node, answer := range answers {
-		if !g.used || answer.Admits || g.shut[node] {
+		if !g.used || answer.Admits || g.stillShut(node, traceOf(answer)) {
 			continue
 		}
 		if _, known := g.answers[node]; !known && len(answer.Copies) > 0 || g.older(node, answer) {
@@ -217,8 +268,8 @@ func (g *Gaps) backdate(node string, newest time.Time, answer agentcmd.Copies) {
 // older reports whether a node has less than was on its disk before.
 func (g *Gaps) older(node string, answer agentcmd.Copies) bool {
 	before, seen := g.answers[node]
-	if !seen {
-		return traceOf(answer).Written < g.traces[node].Saved
+	if is, was := traceOf(answer), g.traces[node]; !seen || g.shut[node] {
+		return is.Written < was.Saved || is.Seqnos < was.OnDisk
 	}
 	for vb, is := range answer.Copies {
 		if is.HighSeqno < before.Copies[vb].Persisted {

@@ -48,7 +48,7 @@ func (r *run) query(ctx context.Context, nodes []string) (map[string]agentcmd.Co
 
 // look queries nodes, and reports the ones that did not answer as a problem.
 func (r *run) look(ctx context.Context, nodes []string) *look {
-	asked := time.Now()
+	asked := r.now()
 	answers, failed := r.query(ctx, nodes)
 	r.note("query", failed)
 	return &look{run: r, asked: asked, answers: answers, histories: map[copyKey][]kv.FailoverEntry{}, silent: engineconn.Failed{}}

@@ -82,10 +82,12 @@ type Repairer struct {
 	Env
 	promotions Promotions
 	gaps       gapRecords
+	// now is the clock for everything that is recorded about copies.
+	now func() time.Time
 }
 
 // New returns a repairer. All fields of e must be set.
-func New(e Env) *Repairer { return &Repairer{Env: e} }
+func New(e Env) *Repairer { return &Repairer{Env: e, now: time.Now} }
 
 // Result is what was done to one bucket.
 type Result struct {
@@ -99,6 +101,8 @@ type Result struct {
 	Held map[uint16]*Hold
 	// Kept and Discarded have the nodes for each vbucket, as in [Decision].
 	Kept, Discarded map[uint16][]string
+	// KeptChanges and DiscardedChanges say how much these copies have.
+	KeptChanges, DiscardedChanges cluster.Divergence
 	// Losses are changes that may be missing now, because no better copy was left.
 	Losses []cluster.PossibleLoss
 	// Problems are errors that affect the whole bucket, and errors of type [*Failed].

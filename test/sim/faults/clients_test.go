@@ -47,7 +47,7 @@ func (c *client) do(at vbucket, request *mcbp.Packet) (node string, err error) {
 	to := [2]string{node, at.bucket}
 	connection := c.connections[to]
 	if connection == nil {
-		connection, err = kv.Connect(ctx, kv.Endpoint{Node: node, Addr: node + ":11210", Dial: c.net.Dialer(memnet.Observer)}, at.bucket)
+		connection, err = kv.Connect(ctx, kv.Endpoint{Node: node, Addr: node + ":11210", Dial: c.net.Dialer(memnet.Observer), Credentials: credentials()}, at.bucket)
 		if err != nil {
 			return node, errors.New(err.Error()) // a missing bucket has the status of a missing document
 		}

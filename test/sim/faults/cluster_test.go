@@ -10,16 +10,15 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/engine/daemon"
 	"github.com/shearpin/shearpin/test/memnet"
 )
 
@@ -51,6 +50,10 @@ type world struct {
 	endLease func()
 
 	ledger *ledger
+	// discards means that the operator gives up diverged copies that are in the way of a rebalance.
+	discards bool
+	// took is how long the last command took.
+	took time.Duration
 	// afterwards identifies the losses that failovers have reported when it was too late.
 	afterwards []time.Time
 	counts     *counts
@@ -59,11 +62,13 @@ type world struct {
 // machine has an engine and maybe an agent. Both are nil while they don't run.
 type machine struct {
 	name, dir string
-	engine    *kvnode.Node
+	engine    engine
 	agent     *rebalance.Agent
 	frozen    bool
 	// saved is a folder with an earlier copy of the engine's files.
 	saved string
+	// daemon says how to start a real engine.
+	daemon *daemon.Node
 }
 
 func (m *machine) addr() string      { return m.name + ":11210" }
@@ -108,19 +113,13 @@ func (w *world) close() {
 		}
 	}
 	assert.NoError(w.t, w.store.Close())
-	actortest.Elapse(5 * time.Second) // connections may wait for a last answer
+	elapse(5 * time.Second) // connections may wait for a last answer
 }
 
 func (w *world) startEngine(m *machine) {
-	if m.engine != nil {
-		return
+	if m.engine == nil {
+		m.engine = w.newEngine(m)
 	}
-	engine, err := kvnode.Start(kvnode.Options{
-		Name: m.name, Listener: w.net.Listen(m.addr()), Dir: filepath.Join(m.dir, "data"), DiskNoSync: true, BucketsOnDemand: true,
-		AbortsWrongWrites: true,
-	})
-	require.NoError(w.t, err)
-	m.engine = engine
 }
 
 // stopEngine shuts an engine down cleanly.
@@ -139,8 +138,10 @@ func (w *world) killEngine(m *machine) {
 		return
 	}
 	if !m.frozen {
-		m.engine.SetDiskRate(kvnode.DiskStalled)
-		actortest.Elapse(time.Duration(w.dice.Int64N(int64(time.Second))))
+		if embedded, ok := m.engine.(*kvnode.Node); ok {
+			embedded.SetDiskRate(kvnode.DiskStalled)
+		}
+		elapse(time.Duration(w.dice.Int64N(int64(time.Second))))
 		w.writeLast(m)
 	}
 	for _, who := range w.relays() {
@@ -161,7 +162,11 @@ func (w *world) relays() (names []string) {
 
 // saveFiles copies an engine's files, whether it runs or not.
 func (w *world) saveFiles(m *machine) {
-	synctest.Wait()
+	elapse(0)
+	if m.engine != nil && !m.frozen { // so that all files are of one moment
+		m.engine.Pause()
+		defer m.engine.Resume()
+	}
 	m.saved = w.t.TempDir()
 	require.NoError(w.t, os.CopyFS(m.saved, os.DirFS(filepath.Join(m.dir, "data"))))
 }
@@ -206,7 +211,7 @@ func (w *world) startAgent(m *machine) {
 	}
 	agent, err := rebalance.OpenAgent(w.t.Context(), rebalance.AgentConfig{
 		Node: m.name, Engine: m.addr(), Listener: w.net.Listen(m.agentAddr()), Dial: w.net.Dialer("agent-" + m.name),
-		State: filepath.Join(m.dir, "agent.state"), Log: w.log.With("agent", m.name),
+		State: filepath.Join(m.dir, "agent.state"), Log: w.log.With("agent", m.name), Credentials: credentials(),
 	})
 	require.NoError(w.t, err)
 	m.agent = agent
@@ -252,6 +257,7 @@ func (w *world) startManager() {
 	}
 	lease := leased{w.store, make(chan struct{})}
 	config := rebalance.Config{Dial: w.net.Dialer("manager"), Store: w.store, Log: w.log, Seed: 1, Management: rebalance.Management{Disabled: true}}
+	config.Credentials = credentials()
 	for _, name := range w.names {
 		node := rebalance.Node{Name: name, Addr: w.machines[name].addr()}
 		if w.agents {

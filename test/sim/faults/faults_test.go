@@ -8,14 +8,13 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/datadriven"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
@@ -24,7 +23,7 @@ var sims = flag.Int("sims", 2, "how many random sequences of faults to try")
 // counts add up what happened in all simulations. named are lost writes that a warning had named.
 type counts struct{ kills, failovers, refusals, named atomic.Int64 }
 
-// step carries out one line of a story, and returns the outcome of a command.
+// step carries out one line of a story, and returns the outcome of a command. A NODE is a name, or "without-actives".
 //
 //	stop, kill, start, freeze, thaw NODE    its engine
 //	save, restore, wipe NODE                its files; the last two only while the engine is down
@@ -34,10 +33,17 @@ type counts struct{ kills, failovers, refusals, named atomic.Int64 }
 //	wait DURATION
 //	advice                                  enter the command that the status recommends
 //	shearpin ...                            enter this command
+//	timed shearpin ...                      also say whether it was quick
+//	watch                                   switch on the watch for automatic failover
+//	status                                  say what the status shows
+//	found BUCKET NODE                       say whether the node's durable writes that were lost are back
 func (w *world) step(line string) (outcome string) {
 	w.log.Info("sim: step", "line", line)
 	words := strings.Fields(line)
 	m := w.machines[words[len(words)-1]]
+	if words[len(words)-1] == "without-actives" {
+		m = w.withoutActives()
+	}
 	switch words[0] {
 	case "stop":
 		w.stopEngine(m)
@@ -67,25 +73,42 @@ func (w *world) step(line string) (outcome string) {
 	case "wait":
 		d, err := time.ParseDuration(words[1])
 		require.NoError(w.t, err)
-		actortest.Elapse(d)
+		elapse(d)
 	case "advice":
 		w.startManager()
 		return w.followAdvice()
 	case "shearpin":
 		w.startManager()
 		return line + ": " + w.enter(words[1:])
+	case "timed":
+		outcome = w.step(strings.Join(words[1:], " "))
+		return fmt.Sprintf("%s, within 5 s: %v", outcome, w.took <= 5*time.Second)
+	case "watch":
+		require.NoError(w.t, w.manager.SetAutoFailover(w.t.Context(), rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverWatch, After: 5, MaxNodes: 1}))
+	case "status":
+		return w.describe()
+	case "found":
+		return w.found(words[1], m.name)
 	default:
 		require.Fail(w.t, "no such step", line)
 	}
 	return ""
 }
 
+func (w *world) withoutActives() *machine {
+	i := slices.IndexFunc(w.names, func(name string) bool {
+		return !slices.ContainsFunc(allVBuckets(), func(at vbucket) bool { return w.activeOf(at) == name })
+	})
+	require.GreaterOrEqual(w.t, i, 0, "each node has an active")
+	return w.machines[w.names[i]]
+}
+
 // simulate tells a story to a cluster that clients write to, and returns the outcomes of its commands.
 func simulate(t *testing.T, s shape, seed uint64, story []string, counts *counts) (outcomes []string) {
-	synctest.Test(t, func(t *testing.T) {
+	inTime(t, func(t *testing.T) {
 		w := newWorld(t, s, seed, counts)
 		defer w.startWriters()()
-		actortest.Elapse(11 * time.Second)
+		elapse(11 * time.Second)
 		for _, line := range story {
 			if outcome := w.step(line); outcome != "" {
 				outcomes = append(outcomes, outcome)

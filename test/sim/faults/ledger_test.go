@@ -30,16 +30,18 @@ type write struct {
 
 // ledger knows the truth: all acknowledged writes, when nodes failed, and what the operator was told.
 type ledger struct {
-	mu       sync.Mutex
-	keys     int
-	writes   map[vbucket][]write
+	mu     sync.Mutex
+	keys   int
+	writes map[vbucket][]write
+	// lost are the writes that were found missing.
+	lost     map[vbucket][]write
 	failures map[string][]time.Time
 	// warnings has the Since of each [rebalance.PossibleLoss].
 	warnings map[vbucket][]time.Time
 }
 
 func newLedger() *ledger {
-	return &ledger{writes: map[vbucket][]write{}, failures: map[string][]time.Time{}, warnings: map[vbucket][]time.Time{}}
+	return &ledger{writes: map[vbucket][]write{}, lost: map[vbucket][]write{}, failures: map[string][]time.Time{}, warnings: map[vbucket][]time.Time{}}
 }
 
 func (l *ledger) newKey() string {
@@ -81,6 +83,7 @@ func (l *ledger) missing(in vbucket, w write) (named, promised bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.writes[in] = slices.DeleteFunc(l.writes[in], func(other write) bool { return other.key == w.key })
+	l.lost[in] = append(l.lost[in], w)
 	last := slices.ContainsFunc(l.failures[w.node], func(at time.Time) bool { return at.Sub(w.at).Abs() <= lastMoments })
 	named = slices.ContainsFunc(l.warnings[in], func(since time.Time) bool {
 		if since.IsZero() {
@@ -111,6 +114,25 @@ func (w *world) findMissing() (missing map[vbucket][]write, unread []vbucket) {
 		}
 	}
 	return missing, unread
+}
+
+// found says whether the lost durable writes that a node had acknowledged can be read again. It leaves out the node's last moments.
+func (w *world) found(bucket, node string) string {
+	c := w.newClient()
+	defer c.close()
+	back, missing := 0, 0
+	for at, writes := range w.ledger.lost {
+		for _, lost := range writes {
+			switch {
+			case at.bucket != bucket || lost.node != node || !lost.durable || w.ledger.failures[node][0].Sub(lost.at) < lastMoments:
+			case c.get(at, lost.key) == nil:
+				back++
+			default:
+				missing++
+			}
+		}
+	}
+	return fmt.Sprintf("lost writes are back: %v, missing: %v", back > 0, missing > 0)
 }
 
 // judge fails the test for writes that are lost in silence.

@@ -1,9 +1,11 @@
 package faults
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strconv"
@@ -12,7 +14,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 )
@@ -74,6 +75,7 @@ func (w *world) enter(words []string) string {
 	ctx, cancel := context.WithTimeout(w.t.Context(), commandTimeout)
 	defer cancel()
 	var err error
+	began := time.Now()
 	switch flagged := strings.HasPrefix(words[len(words)-1], "--"); {
 	case words[0] == "failover" && flagged:
 		err = w.failOverUnsafely(ctx, words[1:len(words)-1])
@@ -87,11 +89,14 @@ func (w *world) enter(words []string) string {
 		vb, _ := strconv.Atoi(words[2])
 		w.ledger.warnedOfAll(words[1], uint16(vb)) // the advice says that it gives up what only the other copies have
 		err = w.manager.Promote(ctx, words[1], uint16(vb), words[3])
+	case words[0] == "promote-kept":
+		err = w.promoteKept(ctx, words[1], words[2])
 	case words[0] == "rebalance":
 		err = w.rebalance(ctx)
 	default:
 		require.Fail(w.t, "the operator doesn't know the command", "%q", words)
 	}
+	w.took = time.Since(began)
 	w.log.Info("sim: entered", "command", words, "err", err)
 	require.NoError(w.t, ctx.Err(), "%q does not end", words)
 	switch {
@@ -135,7 +140,44 @@ func (w *world) failOverUnsafely(ctx context.Context, nodes []string) error {
 	return w.failOver(ctx, request)
 }
 
-// rebalance discards diverged copies if they are in its way, as its error advises.
+// promoteKept first reads what it would give up.
+func (w *world) promoteKept(ctx context.Context, bucket, node string) error {
+	var question *rebalance.PromotionNotConfirmedError
+	if _, err := w.manager.PromoteKept(ctx, bucket, rebalance.KeptPromotion{Node: node}); !errors.As(err, &question) {
+		return err
+	}
+	for _, c := range question.Copies {
+		w.ledger.warnedOfAll(bucket, c.VB)
+	}
+	_, err := w.manager.PromoteKept(ctx, bucket, rebalance.KeptPromotion{Node: node, Confirm: true})
+	return err
+}
+
+// describe sums up the status.
+func (w *world) describe() string {
+	status := w.status()
+	var found []string
+	for _, n := range status.Nodes {
+		if n.Problem != "" {
+			found = append(found, fmt.Sprintf("%s is %s (%s)", n.Node, n.State, n.Problem))
+		}
+	}
+	m := status.Buckets[0].Map
+	for i, count := range []int{m.OutOfSync, m.NotDurable, m.Short} {
+		if count > 0 {
+			found = append(found, []string{"out of sync", "no durable writes", "too few replicas"}[i])
+		}
+	}
+	if auto := status.AutoFailover; auto != nil && auto.Decision != nil {
+		found = append(found, fmt.Sprintf("would fail over %v: %s", auto.Decision.Nodes, cmp.Or(string(auto.Decision.Refused), "yes")))
+	}
+	for _, a := range status.Advice {
+		found = append(found, "advice: "+cmp.Or(a.Command, "no command"))
+	}
+	return "status: " + cmp.Or(strings.Join(found, "; "), "fine")
+}
+
+// rebalance may discard diverged copies if they are in its way, as its error advises.
 func (w *world) rebalance(ctx context.Context) error {
 	run, err := w.manager.Rebalance(ctx, rebalance.Request{})
 	if err != nil {
@@ -146,7 +188,7 @@ func (w *world) rebalance(ctx context.Context) error {
 		return err
 	}
 	var diverged *rebalance.DivergedCopies
-	if errors.As(report.Err, &diverged) {
+	if errors.As(report.Err, &diverged) && w.discards {
 		for _, nodes := range diverged.ByVB {
 			require.NoError(w.t, w.manager.AddBack(ctx, nodes[0], rebalance.DiscardDiverged()))
 		}
@@ -164,8 +206,9 @@ func (w *world) recover() {
 		w.startAgent(m)
 	}
 	w.startManager()
+	w.discards = true
 	for range 30 {
-		actortest.Elapse(6 * time.Second)
+		elapse(6 * time.Second)
 		outcome := w.followAdvice()
 		if outcome == "no command is advised" && len(w.check()) == 0 && w.takesDurableWrites() {
 			return

@@ -28,6 +28,15 @@ func TestAlertsFireWhenTheyShould(t *testing.T) {
 	}
 }
 
+func TestEachAlertLinksToTheManual(t *testing.T) {
+	link := regexp.MustCompile(`runbook_url: \S+/(docs/\w+\.md)#(\S+)`)
+	for _, alert := range strings.Split(read(t, "monitoring/alerts.yaml"), "- alert:")[1:] {
+		found := link.FindStringSubmatch(alert)
+		require.NotNil(t, found, alert)
+		assert.Regexp(t, `(?im)^#+ `+strings.ReplaceAll(found[2], "-", " ")+`\??$`, read(t, top+found[1]), alert)
+	}
+}
+
 // queries are those of the dashboard's panels.
 func queries(t *testing.T) (all []string) {
 	var dashboard struct {

@@ -254,7 +254,9 @@ func (s *serving) Init(c *actors.Context) error {
 		Node: h.Node, Certificate: h.Certificate, Dial: h.dial, Frozen: frozen, Log: h.Log,
 		Endpoint: func() kv.Endpoint { return h.Endpoint(h.Node, h.Engine) },
 	})
-	requests := map[string]engine.Handler{wire.DemoteRequest: {Changes: true, Do: h.demote}, wire.TreeRequest: {Do: h.describe}}
+	requests := map[string]engine.Handler{
+		wire.DemoteRequest: {Changes: true, Do: h.demote}, wire.TreeRequest: {Do: h.describe}, wire.ProbeRequest: {Do: h.probe},
+	}
 	maps.Copy(requests, s.engine.Handlers())
 	maps.Copy(requests, released.Requests(s.engine))
 	for _, bucket := range h.fleet.Buckets(h.Node) {

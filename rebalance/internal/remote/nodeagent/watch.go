@@ -1,6 +1,8 @@
 package nodeagent
 
 import (
+	"context"
+	"encoding/json"
 	"fmt"
 	"maps"
 	"slices"
@@ -8,6 +10,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 )
 
 // newWatch returns a monitor for the nodes that this one replicates from, which only works while no manager leads. If such a node freezes
@@ -36,4 +39,22 @@ func (h *Host) nodeChanged(is health.Change) {
 		h.connections.Returned(is.After.Name)
 		h.fleet.Returned(is.After.Name)
 	}
+}
+
+// probeTimeout is how long another node's engine may take to accept a login.
+const probeTimeout = 2 * time.Second
+
+// probe answers a [wire.ProbeRequest]. It only tries members of the cluster.
+func (h *Host) probe(ctx context.Context, _ string, args json.RawMessage) (any, error) {
+	var asked wire.Probe
+	if err := unmarshal(args, &asked); err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	connection, err := health.Connector(h.nodes.find, probeTimeout)(ctx, asked.Node)
+	if err == nil {
+		return wire.Probed{}, connection.Close()
+	}
+	return wire.Probed{Gone: health.Node{State: cluster.NodeDown, Problem: health.Diagnose(err).Problem}.Gone()}, nil
 }

@@ -94,11 +94,22 @@ const (
 	NodeRequest      = "node"      // NodeNews
 	ExpectRequest    = "expect"    // Expect
 	DemoteRequest    = "demote"    // Demote, Demoted
+	ProbeRequest     = "probe"     // Probe, Probed
 	LeaveRequest     = "leave"     // none; the agent ends all replications and leaves the cluster
 )
 
 // Features are the requests that were added after the first release with agents.
-var Features = []string{ExchangeRequest, TreeRequest}
+var Features = []string{ExchangeRequest, TreeRequest, ProbeRequest}
+
+// Probe asks an agent to try the engine of another node.
+type Probe struct {
+	Node string `json:"node"`
+}
+
+// Probed is the answer to a [Probe]. Gone means that the engine has refused the connection, or has not answered in time.
+type Probed struct {
+	Gone bool `json:"gone"`
+}
 
 // Hello opens a session. A manager may only send it while it leads.
 type Hello struct {

@@ -152,6 +152,11 @@ func stepOf(m rebalance.MoveStatus) string {
 func (c *Console) Report(r *rebalance.Report) {
 	var b strings.Builder
 	fmt.Fprintf(&b, "Rebalance %s %s: %d of %d moves in %.2f s\n", r.ID, r.Outcome, r.Moves, r.MovesPlanned, float64(r.Took))
+	for _, bucket := range r.Buckets {
+		if len(bucket.Discarded) > 0 {
+			fmt.Fprintf(&b, "  deleted diverged copies of %s: %s\n", bucket.Name, bucket.Discarded)
+		}
+	}
 	for _, cause := range Because(r.Cause) {
 		fmt.Fprintf(&b, "  %s\n", cause)
 	}

@@ -118,6 +118,7 @@ func (m *Manager) routes() []route {
 		change("POST", "/buckets/{name}/flush", long, m.eraseBucket((*rebalance.Cluster).FlushBucket)),
 		change("POST", "/buckets/{name}/adopt", long, reading(m.adopt)),
 		change("POST", "/buckets/{name}/promote", long, reading(m.promote)),
+		change("POST", "/buckets/{name}/promote-kept", long, reading(m.promoteKept)),
 		stream("/store/backup", admin, m.backup),
 		change("POST", "/janitor", long, giving(m.janitor)),
 	}

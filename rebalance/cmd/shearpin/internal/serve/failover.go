@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance"
@@ -80,6 +81,11 @@ func (m *Manager) promote(ctx context.Context, r *http.Request, in client.Promot
 	return in, m.cluster.Promote(ctx, r.PathValue("name"), in.VB, in.Node)
 }
 
+// promoteKept makes kept copies active.
+func (m *Manager) promoteKept(ctx context.Context, r *http.Request, in rebalance.KeptPromotion) (rebalance.Divergence, error) {
+	return m.cluster.PromoteKept(ctx, r.PathValue("name"), in)
+}
+
 // addBack adds back a node that was failed over.
 func (m *Manager) addBack(ctx context.Context, r *http.Request, in client.AddBack) (client.AddedBack, error) {
 	var options []rebalance.AddBackOption
@@ -112,7 +118,19 @@ func (m *Manager) addBack(ctx context.Context, r *http.Request, in client.AddBac
 		return client.AddedBack{}, err
 	}
 	after, err := m.member(ctx, name)
-	return client.AddedBack{Was: before.Membership, DiscardDiverged: after.DiscardDiverged}, err
+	done := client.AddedBack{Was: before.Membership, DiscardDiverged: after.DiscardDiverged}
+	if err != nil || !done.DiscardDiverged {
+		return done, err
+	}
+	status, err := m.cluster.Status(ctx)
+	var diverged []string
+	for _, b := range status.Buckets {
+		if copies := b.KeptChanges.On(name); len(copies) > 0 {
+			diverged = append(diverged, b.Name+": "+copies.String())
+		}
+	}
+	done.Diverged = strings.Join(diverged, "; ")
+	return done, err
 }
 
 // member looks a node up in the store; the zero Member if it is unknown.

@@ -89,6 +89,9 @@ func Bucket(b cluster.BucketStatus) (found []Finding) {
 	found = append(append(found, Replicas(b)...), held(b)...)
 	if len(b.Kept) > 0 {
 		kept := say(Warning, "%s: %d vbuckets have copies with data missing on the active; those copies are kept", b.Name, len(b.Kept))
+		if len(b.KeptChanges) > 0 {
+			kept.Text += ": " + b.KeptChanges.String()
+		}
 		kept.Example = &VBucket{b.Name, slices.Min(slices.Collect(maps.Keys(b.Kept)))}
 		found = append(found, kept)
 	}

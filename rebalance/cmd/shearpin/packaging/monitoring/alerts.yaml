@@ -11,6 +11,7 @@ groups:
         annotations:
           summary: No manager leads
           description: Clients and replication go on, but nothing is repaired. shearpin status says why.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#a-lost-manager
       - alert: ShearpinNoManager
         expr: absent(shearpin_leader)
         for: 2m
@@ -18,6 +19,7 @@ groups:
         annotations:
           summary: No manager can be scraped
           description: Without agents, nothing is replicated. The alerts about nodes are blind.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#a-lost-manager
       - alert: ShearpinNodeDown
         expr: shearpin_node_up == 0 unless on (node) shearpin_node_failed_over
         for: 2m
@@ -25,6 +27,7 @@ groups:
         annotations:
           summary: 'Node {{ $labels.node }} is down'
           description: shearpin status says why, and whether a failover would lose data.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#replace-a-node-that-is-down
       - alert: ShearpinNodeFailedOver
         expr: shearpin_node_failed_over == 1
         for: 30m
@@ -32,6 +35,7 @@ groups:
         annotations:
           summary: 'Node {{ $labels.node }} is still failed over'
           description: Add it back or remove it. Until the next rebalance, replicas are missing.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#after-a-failover
       - alert: ShearpinVBucketsWithoutActive
         expr: shearpin_bucket_vbuckets{problem="no_active"} > 0
         for: 2m
@@ -39,6 +43,7 @@ groups:
         annotations:
           summary: 'Vbuckets of {{ $labels.bucket }} have no active'
           description: Clients can neither read nor write them. shearpin status says what to do.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#replace-a-node-that-is-down
       - alert: ShearpinDurableWritesImpossible
         expr: shearpin_bucket_vbuckets{problem="not_durable"} > 0
         for: 10m
@@ -46,6 +51,7 @@ groups:
         annotations:
           summary: 'Vbuckets of {{ $labels.bucket }} take no durable writes'
           description: Less than a majority of their copies is up. Start the nodes, or rebalance.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#after-a-failover
       - alert: ShearpinReplicasMissing
         expr: shearpin_bucket_vbuckets{problem="too_few_replicas"} > 0
         for: 20m
@@ -53,6 +59,7 @@ groups:
         annotations:
           summary: 'Vbuckets of {{ $labels.bucket }} have too few replicas'
           description: A rebalance builds them.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#after-a-failover
       - alert: ShearpinReplicasOutOfSync
         expr: shearpin_bucket_vbuckets{problem="out_of_sync"} > 0
         for: 5m
@@ -60,6 +67,7 @@ groups:
         annotations:
           summary: 'Replicas of {{ $labels.bucket }} are not in sync'
           description: A failover may be refused. shearpin status says why.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#which-copies-may-lack-changes
       - alert: ShearpinPossibleLoss
         expr: shearpin_bucket_vbuckets{problem="possible_loss"} > 0
         for: 1m
@@ -67,6 +75,7 @@ groups:
         annotations:
           summary: '{{ $labels.bucket }} may have lost acknowledged writes'
           description: shearpin status has the vbuckets and the time.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#copies-that-have-diverged
       - alert: ShearpinNodeFull
         expr: shearpin_node_problem{problem="full"} == 1 unless on (node) shearpin_node_failed_over
         for: 1m
@@ -74,6 +83,14 @@ groups:
         annotations:
           summary: 'Node {{ $labels.node }} is full'
           description: Writes fail, or its replicas fall behind.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#a-full-disk
+      - alert: ShearpinNodeUnreliable
+        expr: max by (node, problem) (max_over_time(shearpin_node_problem{problem=~"flapping|disk"}[5m])) == 1 unless on (node) shearpin_node_failed_over
+        labels: {severity: warning}
+        annotations:
+          summary: 'Node {{ $labels.node }} is unreliable: {{ $labels.problem }}'
+          description: It keeps going down, or can't read its disk. The log of its engine says why.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#replace-a-node-that-works
       - alert: ShearpinNodeMemoryLow
         expr: shearpin_node_memory_used_bytes / (shearpin_node_memory_quota_bytes > 0) > 0.85
         for: 15m
@@ -81,6 +98,7 @@ groups:
         annotations:
           summary: 'Node {{ $labels.node }} uses most of its quota'
           description: It will soon be full. Raise the quota, or add a node.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#buckets
       - alert: ShearpinNodeDiskFilling
         expr: predict_linear(shearpin_node_disk_free_bytes[6h], 86400) < 0
         for: 15m
@@ -88,6 +106,7 @@ groups:
         annotations:
           summary: 'The disk of node {{ $labels.node }} will be full within a day'
           description: Make room, or add a node.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#a-full-disk
       - alert: ShearpinAgentDisconnected
         expr: shearpin_node_agent_connected == 0 unless on (node) shearpin_node_failed_over
         for: 2m
@@ -95,6 +114,7 @@ groups:
         annotations:
           summary: 'The agent of node {{ $labels.node }} takes no commands'
           description: If it isn't running, nothing is replicated into its node.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#runbooks
       - alert: ShearpinAgentWithoutManager
         expr: shearpin_agent_manager_silence_seconds > 60
         for: 1m
@@ -102,6 +122,7 @@ groups:
         annotations:
           summary: 'No manager commands the agent {{ $labels.instance }}'
           description: Replication goes on, but nothing is repaired.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#a-lost-manager
       - alert: ShearpinReplicationDown
         expr: shearpin_replication_link_up == 0
         for: 5m
@@ -109,6 +130,7 @@ groups:
         annotations:
           summary: '{{ $labels.bucket }} is not replicated from {{ $labels.producer }} to {{ $labels.consumer }}'
           description: Replicas fall behind. shearpin tree has the last error.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#are-the-replicas-complete
       - alert: ShearpinStreamsNotComingUp
         expr: shearpin_replication_streams{state="adding"} > 0 unless on () shearpin_rebalance_in_progress == 1
         for: 10m
@@ -116,6 +138,7 @@ groups:
         annotations:
           summary: 'Streams of {{ $labels.bucket }} from {{ $labels.producer }} to {{ $labels.consumer }} do not come up'
           description: Replicas fall behind. shearpin explain says what a vbucket waits for.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#are-the-replicas-complete
       - alert: ShearpinConnectionOutOfStep
         expr: |
           increase(shearpin_replication_restarts_total{reason!~"fenced|socket_closed"}[30m]) > 0
@@ -124,12 +147,14 @@ groups:
         annotations:
           summary: 'A connection of {{ $labels.bucket }} into {{ $labels.consumer }} has crashed with {{ $labels.reason }}'
           description: It was restarted. The manager's page has its last frames.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#when-a-connection-has-crashed
       - alert: ShearpinRebalanceStuck
         expr: shearpin_rebalance_stuck == 1
         labels: {severity: warning}
         annotations:
           summary: The rebalance makes no progress
           description: shearpin status says what each vbucket waits for.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#progress
       - alert: ShearpinRebalanceFailed
         expr: |
           increase(shearpin_rebalance_total{outcome=~"failed|interrupted"}[1h]) > 0
@@ -138,6 +163,7 @@ groups:
         annotations:
           summary: 'A rebalance has ended as {{ $labels.outcome }}'
           description: shearpin reports has the cause.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#a-rebalance-that-failed
       - alert: ShearpinDataNeedsDecision
         expr: shearpin_janitor_held_vbuckets{reason=~"conflict|stray|lost"} > 0
         for: 1m
@@ -145,6 +171,7 @@ groups:
         annotations:
           summary: 'Vbuckets of {{ $labels.bucket }} are held: {{ $labels.reason }}'
           description: Somebody has to decide what happens to their data. shearpin explain lists the choices.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#copies-that-have-diverged
       - alert: ShearpinCopiesKept
         expr: shearpin_janitor_kept_vbuckets > 0
         for: 1m
@@ -152,6 +179,7 @@ groups:
         annotations:
           summary: 'Extra copies of {{ $labels.bucket }} have data that their actives lack'
           description: They stay until somebody decides. shearpin explain lists the choices.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#copies-that-have-diverged
       - alert: ShearpinVBucketsWaitForNodes
         expr: shearpin_janitor_held_vbuckets{reason=~"unknown|waiting"} > 0
         for: 10m
@@ -159,6 +187,7 @@ groups:
         annotations:
           summary: 'Vbuckets of {{ $labels.bucket }} cannot be repaired'
           description: Nodes that they depend on do not answer.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#replace-a-node-that-is-down
       - alert: ShearpinRepairsDoNotSettle
         expr: sum without (kind) (increase(shearpin_janitor_fixes_total[5m])) > 0
         for: 20m
@@ -166,6 +195,7 @@ groups:
         annotations:
           summary: The janitor repairs again and again
           description: Something keeps breaking what it repairs. shearpin events says what.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#the-event-log
       - alert: ShearpinProcessesLinger
         expr: shearpin_actor_lingering > 0
         for: 5m
@@ -173,3 +203,4 @@ groups:
         annotations:
           summary: 'Code of dead processes still runs in {{ $labels.instance }}'
           description: That is a bug. Please report it, with the file from shearpin collect.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/reference.md#bug-reports

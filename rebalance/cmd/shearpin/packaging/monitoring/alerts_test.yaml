@@ -14,6 +14,7 @@ tests:
             exp_annotations:
               summary: No manager leads
               description: Clients and replication go on, but nothing is repaired. shearpin status says why.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#a-lost-manager
   - input_series:
       - {series: 'shearpin_leader', values: 1x29 stale}
     alert_rule_test:
@@ -26,6 +27,7 @@ tests:
             exp_annotations:
               summary: No manager can be scraped
               description: Without agents, nothing is replicated. The alerts about nodes are blind.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#a-lost-manager
   - input_series:
       - {series: 'shearpin_node_up{node="n1"}', values: 1x10 0x1 1x17 0x60}
       - {series: 'shearpin_node_up{node="n2"}', values: 0x90}
@@ -40,6 +42,7 @@ tests:
             exp_annotations:
               summary: Node n1 is down
               description: shearpin status says why, and whether a failover would lose data.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#replace-a-node-that-is-down
   - input_series:
       - {series: 'shearpin_node_failed_over{node="n1"}', values: 1x14 stale _x14 1x60}
     alert_rule_test:
@@ -52,6 +55,7 @@ tests:
             exp_annotations:
               summary: Node n1 is still failed over
               description: Add it back or remove it. Until the next rebalance, replicas are missing.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#after-a-failover
   - input_series:
       - {series: 'shearpin_node_problem{node="n1",problem="full"}', values: _x30 1x60}
       - {series: 'shearpin_node_problem{node="n2",problem="slow"}', values: 1x90}
@@ -65,6 +69,7 @@ tests:
             exp_annotations:
               summary: Node n1 is full
               description: Writes fail, or its replicas fall behind.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#a-full-disk
   - input_series:
       - {series: 'shearpin_node_memory_used_bytes{node="n1"}', values: 80x30 90x60}
       - {series: 'shearpin_node_memory_quota_bytes{node="n1"}', values: 100x90}
@@ -80,6 +85,7 @@ tests:
             exp_annotations:
               summary: Node n1 uses most of its quota
               description: It will soon be full. Raise the quota, or add a node.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#buckets
   - input_series:
       - {series: 'shearpin_node_disk_free_bytes{node="n1"}', values: 10000x30 10000-100x60}
     alert_rule_test:
@@ -92,6 +98,7 @@ tests:
             exp_annotations:
               summary: The disk of node n1 will be full within a day
               description: Make room, or add a node.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#a-full-disk
   - input_series:
       - {series: 'shearpin_node_agent_connected{node="n1"}', values: 1x10 0x1 1x17 0x60}
       - {series: 'shearpin_node_agent_connected{node="n2"}', values: 0x90}
@@ -106,6 +113,7 @@ tests:
             exp_annotations:
               summary: The agent of node n1 takes no commands
               description: If it isn't running, nothing is replicated into its node.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#runbooks
   - input_series:
       - {series: 'shearpin_agent_manager_silence_seconds{instance="a1"}', values: 0x10 50 0x18 0+60x60}
     alert_rule_test:
@@ -118,6 +126,7 @@ tests:
             exp_annotations:
               summary: No manager commands the agent a1
               description: Replication goes on, but nothing is repaired.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#a-lost-manager
   - input_series:
       - {series: 'shearpin_replication_link_up{bucket="orders",producer="n0",consumer="n1"}', values: 1x10 0x3 1x15 0x60}
     alert_rule_test:
@@ -130,6 +139,7 @@ tests:
             exp_annotations:
               summary: orders is not replicated from n0 to n1
               description: Replicas fall behind. shearpin tree has the last error.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#are-the-replicas-complete
   - input_series:
       - {series: 'shearpin_replication_streams{bucket="orders",producer="n0",consumer="n1",state="adding"}', values: 3x90}
       - {series: 'shearpin_rebalance_in_progress', values: 1x30 0x60}
@@ -143,6 +153,7 @@ tests:
             exp_annotations:
               summary: Streams of orders from n0 to n1 do not come up
               description: Replicas fall behind. shearpin explain says what a vbucket waits for.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#are-the-replicas-complete
   - input_series:
       - {series: 'shearpin_replication_restarts_total{bucket="orders",consumer="n1",reason="unknown_opaque"}', values: _x35 1x60}
       - {series: 'shearpin_replication_restarts_total{bucket="orders",consumer="n1",reason="fenced"}', values: 0+1x90}
@@ -156,6 +167,7 @@ tests:
             exp_annotations:
               summary: A connection of orders into n1 has crashed with unknown_opaque
               description: It was restarted. The manager's page has its last frames.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#when-a-connection-has-crashed
   - input_series:
       - {series: 'shearpin_rebalance_stuck', values: 0x30 1x60}
     alert_rule_test:
@@ -168,6 +180,7 @@ tests:
             exp_annotations:
               summary: The rebalance makes no progress
               description: shearpin status says what each vbucket waits for.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#progress
   - input_series:
       - {series: 'shearpin_rebalance_total{outcome="failed"}', values: 0x30 1x60}
       - {series: 'shearpin_rebalance_total{outcome="complete"}', values: 0+1x90}
@@ -181,6 +194,7 @@ tests:
             exp_annotations:
               summary: A rebalance has ended as failed
               description: shearpin reports has the cause.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#a-rebalance-that-failed
   - input_series:
       - {series: 'shearpin_janitor_held_vbuckets{bucket="orders",reason="conflict"}', values: 0x30 2x60}
       - {series: 'shearpin_janitor_held_vbuckets{bucket="orders",reason="waiting"}', values: 5x90}
@@ -194,6 +208,7 @@ tests:
             exp_annotations:
               summary: 'Vbuckets of orders are held: conflict'
               description: Somebody has to decide what happens to their data. shearpin explain lists the choices.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#copies-that-have-diverged
   - input_series:
       - {series: 'shearpin_janitor_kept_vbuckets{bucket="orders"}', values: 0x30 2x60}
     alert_rule_test:
@@ -206,6 +221,7 @@ tests:
             exp_annotations:
               summary: Extra copies of orders have data that their actives lack
               description: They stay until somebody decides. shearpin explain lists the choices.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#copies-that-have-diverged
   - input_series:
       - {series: 'shearpin_janitor_held_vbuckets{bucket="orders",reason="waiting"}', values: 0x10 4x5 0x13 4x60}
     alert_rule_test:
@@ -218,6 +234,7 @@ tests:
             exp_annotations:
               summary: Vbuckets of orders cannot be repaired
               description: Nodes that they depend on do not answer.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#replace-a-node-that-is-down
   - input_series:
       - {series: 'shearpin_janitor_fixes_total{kind="state"}', values: 0x5 50x24 50+1x60}
     alert_rule_test:
@@ -230,6 +247,7 @@ tests:
             exp_annotations:
               summary: The janitor repairs again and again
               description: Something keeps breaking what it repairs. shearpin events says what.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#the-event-log
   - input_series:
       - {series: 'shearpin_actor_lingering{instance="m0"}', values: 0x10 1x2 0x16 1x60}
     alert_rule_test:
@@ -242,6 +260,7 @@ tests:
             exp_annotations:
               summary: Code of dead processes still runs in m0
               description: That is a bug. Please report it, with the file from shearpin collect.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/reference.md#bug-reports
   - input_series:
       - {series: 'shearpin_bucket_vbuckets{bucket="orders",problem="no_active"}', values: 0x29 8x60}
     alert_rule_test:
@@ -253,6 +272,7 @@ tests:
             exp_annotations:
               summary: Vbuckets of orders have no active
               description: Clients can neither read nor write them. shearpin status says what to do.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#replace-a-node-that-is-down
   - input_series:
       - {series: 'shearpin_bucket_vbuckets{bucket="orders",problem="not_durable"}', values: 0x29 8x60}
     alert_rule_test:
@@ -264,6 +284,7 @@ tests:
             exp_annotations:
               summary: Vbuckets of orders take no durable writes
               description: Less than a majority of their copies is up. Start the nodes, or rebalance.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#after-a-failover
   - input_series:
       - {series: 'shearpin_bucket_vbuckets{bucket="orders",problem="too_few_replicas"}', values: 0x29 8x60}
     alert_rule_test:
@@ -275,6 +296,7 @@ tests:
             exp_annotations:
               summary: Vbuckets of orders have too few replicas
               description: A rebalance builds them.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#after-a-failover
   - input_series:
       - {series: 'shearpin_bucket_vbuckets{bucket="orders",problem="out_of_sync"}', values: 0x29 8x60}
     alert_rule_test:
@@ -286,6 +308,7 @@ tests:
             exp_annotations:
               summary: Replicas of orders are not in sync
               description: A failover may be refused. shearpin status says why.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#which-copies-may-lack-changes
   - input_series:
       - {series: 'shearpin_bucket_vbuckets{bucket="orders",problem="possible_loss"}', values: 0x29 8x60}
     alert_rule_test:
@@ -297,3 +320,17 @@ tests:
             exp_annotations:
               summary: orders may have lost acknowledged writes
               description: shearpin status has the vbuckets and the time.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#copies-that-have-diverged
+  - input_series:
+      - {series: 'shearpin_node_problem{node="n1",problem="flapping"}', values: _x30 1x27 stale}
+    alert_rule_test:
+      - {alertname: ShearpinNodeUnreliable, eval_time: 12m}
+      - {alertname: ShearpinNodeUnreliable, eval_time: 29m}
+      - alertname: ShearpinNodeUnreliable
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, node: n1, problem: flapping}
+            exp_annotations:
+              summary: 'Node n1 is unreliable: flapping'
+              description: It keeps going down, or can't read its disk. The log of its engine says why.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#replace-a-node-that-works

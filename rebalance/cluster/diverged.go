@@ -1,0 +1,115 @@
+package cluster
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+)
+
+// DivergedCopy is a copy outside the chain that has changes which its active lacks. The numbers are upper bounds, counted in seqnos: a
+// durable write takes two.
+type DivergedCopy struct {
+	VB   uint16 `json:"vb"`
+	Node string `json:"node"`
+	// Changes is how many changes only this copy has, and Missing how many only the active has.
+	Changes uint64 `json:"changes"`
+	Missing uint64 `json:"missing"`
+}
+
+// Divergence lists diverged copies of one bucket, sorted by vbucket.
+type Divergence []DivergedCopy
+
+// On returns the copies on one node.
+func (d Divergence) On(node string) Divergence {
+	return slices.DeleteFunc(slices.Clone(d), func(c DivergedCopy) bool { return c.Node != node })
+}
+
+// String says for each node what its copies have and lack.
+func (d Divergence) String() string {
+	var texts []string
+	for _, node := range d.nodes() {
+		var vbs []uint16
+		var changes, missing uint64
+		for _, c := range d.On(node) {
+			vbs, changes, missing = append(vbs, c.VB), changes+c.Changes, missing+c.Missing
+		}
+		texts = append(texts, fmt.Sprintf("in %s, up to %d changes are only on %s, and up to %d only on the active", vbucketList(vbs), changes, node, missing))
+	}
+	return strings.Join(texts, "; ")
+}
+
+func (d Divergence) nodes() (nodes []string) {
+	for _, c := range d {
+		nodes = lists.Union(nodes, []string{c.Node})
+	}
+	slices.Sort(nodes)
+	return nodes
+}
+
+// KeptPromotion says which kept copies become active.
+type KeptPromotion struct {
+	// Node has the copies.
+	Node string `json:"node"`
+	// VBuckets selects some of them. If it is empty, all are selected that have more changes of their own than their active.
+	VBuckets []uint16 `json:"vbuckets,omitempty"`
+	// Confirm is needed, because clients no longer see the changes that only the present actives have.
+	Confirm bool `json:"confirm,omitempty"`
+}
+
+// PromotionNotConfirmedError says what a [KeptPromotion] would do.
+type PromotionNotConfirmedError struct {
+	Bucket string
+	Copies Divergence
+}
+
+func (e *PromotionNotConfirmedError) Error() string {
+	return fmt.Sprintf("promoting kept copies of %q gives up what only the active has: %s", e.Bucket, e.Copies)
+}
+
+// NoKeptCopyError refuses a [KeptPromotion] that selects nothing, or a vbucket of which the node has no kept copy.
+type NoKeptCopyError struct {
+	Bucket, Node string
+	// VBuckets were selected but have no such copy.
+	VBuckets []uint16
+}
+
+func (e *NoKeptCopyError) Error() string {
+	if len(e.VBuckets) > 0 {
+		return fmt.Sprintf("%s has no kept copy of %s of %q", e.Node, vbucketList(e.VBuckets), e.Bucket)
+	}
+	return fmt.Sprintf("%s has no kept copy of %q with more changes of its own than its active; name the vbuckets to promote others", e.Node, e.Bucket)
+}
+
+// DivergedCopies means that a rebalance would delete or overwrite copies with data that no active has. An operator has to
+// decide what happens to them.
+type DivergedCopies struct {
+	Bucket string
+	// ByVB maps each vbucket to the nodes with such a copy.
+	ByVB map[uint16][]string
+	// Copies says how much they have. It is empty in reports of older releases.
+	Copies Divergence `json:",omitempty"`
+}
+
+func (e *DivergedCopies) Error() string {
+	copies := e.Copies.String()
+	var discard, promote []string
+	nodes := slices.Sorted(slices.Values(lists.Union(slices.Collect(maps.Values(e.ByVB))...)))
+	for _, node := range nodes {
+		discard = append(discard, advice.Diverged(node).Command)
+		if slices.ContainsFunc(e.Copies.On(node), func(c DivergedCopy) bool { return c.Changes > c.Missing }) {
+			promote = append(promote, advice.KeptHasMore(e.Bucket, node).Command)
+		}
+	}
+	if copies == "" {
+		copies = vbucketList(lists.SortedKeys(e.ByVB)) + " on " + advice.And(nodes)
+	}
+	if len(promote) > 0 {
+		copies += "; to make those active that have more: " + strings.Join(promote, ", ")
+	}
+	return fmt.Sprintf("%d vbuckets of %q have copies with data that their active lacks: %s; to have the next rebalance delete them: %s",
+		len(e.ByVB), e.Bucket, copies, strings.Join(discard, ", "))
+}

@@ -1,0 +1,106 @@
+package health
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+)
+
+// A node can answer every health check and still be of no use to clients. Engines only show that in counters, so these are compared from one
+// check to the next.
+
+const (
+	// failureLasts is how long a failed read or write counts as a problem. Engines retry writes constantly.
+	failureLasts = 10 * time.Second
+	// diskHangs is how long a disk operation may take. A disk that hangs fails nothing.
+	diskHangs = 10 * time.Second
+)
+
+// signs are the counters of one bucket, and when each last showed a failure.
+type signs struct {
+	Usage
+	writeFailed, readFailed, refusedAll time.Time
+}
+
+// after returns the signs after the next check.
+func (s signs) after(u Usage, now time.Time) signs {
+	if u.Disk.Failures > s.Disk.Failures {
+		s.writeFailed = now
+	}
+	if u.Disk.FailedReads > s.Disk.FailedReads {
+		s.readFailed = now
+	}
+	if u.Memory.Accepted != s.Memory.Accepted { // refusing some writes is ordinary back pressure
+		s.refusedAll = time.Time{}
+	} else if u.Memory.Refused > s.Memory.Refused {
+		s.refusedAll = now
+	}
+	s.Usage = u
+	return s
+}
+
+// full returns why the bucket takes no more data, or "".
+func (s signs) full(bucket string, now time.Time) string {
+	switch {
+	case s.Disk.Error != "":
+		return "the disk takes nothing: " + s.Disk.Error
+	case now.Sub(s.writeFailed) < failureLasts:
+		return "the disk takes nothing: writes fail"
+	case s.Disk.PendingWrite >= diskHangs:
+		return "the disk takes nothing: a write hangs"
+	case now.Sub(s.refusedAll) < failureLasts:
+		return fmt.Sprintf("bucket %q refuses all writes for lack of memory", bucket)
+	}
+	return ""
+}
+
+// readSigns takes the usage of all buckets. It returns their new signs, why the node takes no more data, and why it can't read its disk.
+func readSigns(before map[string]signs, usage map[string]Usage, now time.Time) (all map[string]signs, full, unreadable string) {
+	all = map[string]signs{}
+	var reasons []string
+	for _, bucket := range slices.Sorted(maps.Keys(usage)) {
+		is := signs{Usage: usage[bucket]}
+		if was, known := before[bucket]; known {
+			is = was.after(usage[bucket], now)
+		}
+		all[bucket] = is
+		if is.Memory.Full > 0 && is.Memory.Used > is.Memory.Full {
+			reasons = append(reasons, fmt.Sprintf("bucket %q has used up its memory", bucket))
+		}
+		if reason := is.full(bucket, now); reason != "" {
+			reasons = append(reasons, reason)
+		}
+		if now.Sub(is.readFailed) < failureLasts {
+			unreadable = "reads from its disk fail"
+		} else if is.Disk.PendingRead >= diskHangs {
+			unreadable = "a read from its disk hangs"
+		}
+	}
+	slices.Sort(reasons)
+	return all, strings.Join(slices.Compact(reasons), "; "), unreadable
+}
+
+// A node is flapping after its third outage within flapWindow. It is trusted again when twice the longest time between these has passed.
+const (
+	flapWindow = 10 * time.Minute
+	flapsFor   = 30 * time.Second // at least
+)
+
+// outages are the last times at which a node went down, oldest first.
+type outages [3]time.Time
+
+func (o *outages) add(at time.Time) { *o = outages{o[1], o[2], at} }
+
+// flapping returns why the node can't be trusted yet, or "".
+func (o *outages) flapping(now time.Time) string {
+	if o[0].IsZero() || o[2].Sub(o[0]) > flapWindow {
+		return ""
+	}
+	until := o[2].Add(max(flapsFor, 2*o[1].Sub(o[0]), 2*o[2].Sub(o[1])))
+	if !now.Before(until) {
+		return ""
+	}
+	return fmt.Sprintf("it has gone down three times since %s, and counts as stable again if it stays up until %s", clock(o[0]), clock(until))
+}

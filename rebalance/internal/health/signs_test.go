@@ -1,0 +1,75 @@
+package health
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+)
+
+func TestSignsOfIllHealth(t *testing.T) {
+	for name, test := range map[string]struct {
+		fault   func(c *clinic)
+		problem cluster.NodeProblem
+		reason  string
+	}{
+		"writes fail":             {func(c *clinic) { c.disk.Failures++ }, cluster.NodeFull, "writes fail"},
+		"a write hangs":           {func(c *clinic) { c.disk.PendingWrite += tickTime }, cluster.NodeFull, "a write hangs"},
+		"writes are slow":         {func(c *clinic) { c.disk.PendingWrite = time.Second }, "", ""},
+		"reads fail":              {func(c *clinic) { c.disk.FailedReads++ }, cluster.NodeDiskFailing, "reads from its disk fail"},
+		"a read hangs":            {func(c *clinic) { c.disk.PendingRead += tickTime }, cluster.NodeDiskFailing, "a read from its disk hangs"},
+		"all writes are refused":  {func(c *clinic) { c.memory.Refused++ }, cluster.NodeFull, "refuses all writes"},
+		"some writes are refused": {func(c *clinic) { c.memory.Refused++; c.memory.Accepted++ }, "", ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newClinic()
+			c.disk.Failures, c.disk.FailedReads, c.memory.Refused = 7, 7, 7 // long ago
+			c.pass(time.Minute, c.answers)
+			require.Len(t, c.changes, 1)
+			c.is(t, cluster.NodeUp, "")
+			c.pass(time.Minute, func() {
+				c.answers()
+				test.fault(c)
+			})
+			c.is(t, cluster.NodeUp, test.problem)
+			assert.Contains(t, c.nodes["n1"].Reason, test.reason)
+			c.pass(failureLasts/2, c.answers)
+			c.is(t, cluster.NodeUp, test.problem)
+			c.disk.PendingWrite, c.disk.PendingRead = 0, 0
+			c.pass(failureLasts, c.answers)
+			c.is(t, cluster.NodeUp, "")
+		})
+	}
+}
+
+func TestAFailedCompactionIsNoFailedWrite(t *testing.T) {
+	u, err := ReadUsage(t.Context(), engine(map[string]string{
+		"ep_data_write_failed": "7", "ep_compaction_failed": "5", "ep_data_read_failed": "3", "ep_pending_disk_write_max_time": "2000000",
+		"ep_tmp_oom_errors": "40", "ep_oom_errors": "2", "vb_active_ops_create": "100", "vb_active_ops_update": "11",
+	}))
+	require.NoError(t, err)
+	assert.Equal(t, []uint64{2, 3, 42, 111}, []uint64{u.Disk.Failures, u.Disk.FailedReads, u.Memory.Refused, u.Memory.Accepted})
+	assert.Equal(t, 2*time.Second, u.Disk.PendingWrite)
+}
+
+func TestANodeThatKeepsCrashingIsNotFineInBetween(t *testing.T) {
+	c := newClinic()
+	crash := func(upFor time.Duration) {
+		c.lost("n1", c.now)
+		c.pass(2*time.Second, c.refuses)
+		c.is(t, cluster.NodeDown, cluster.NodeRefused)
+		c.pass(upFor, c.answers)
+	}
+	c.pass(time.Minute, c.answers)
+	crash(flapWindow)
+	crash(2 * time.Minute)
+	crash(2 * time.Minute)
+	c.is(t, cluster.NodeUp, "")
+	crash(3 * time.Minute)
+	c.is(t, cluster.NodeUp, cluster.NodeFlapping)
+	c.pass(2*time.Minute, c.answers)
+	c.is(t, cluster.NodeUp, "")
+}

@@ -1,0 +1,266 @@
+package repair
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// The model of engines for explore_test.go. There is one vbucket, and each change takes one seqno. Agents never fail.
+
+// modelChange is an acknowledged write. No two have the same time.
+type modelChange struct {
+	at      time.Time
+	durable bool
+}
+
+// engineCopy is a copy, in memory or on disk. Its slices are shared between states, and never changed in place.
+type engineCopy struct {
+	state    mcbp.VBucketState
+	topology [][]string
+	changes  []modelChange
+	history  []kv.FailoverEntry
+	// clean means that these files are from a clean stop.
+	clean bool
+}
+
+func (c engineCopy) high() uint64 { return uint64(len(c.changes)) }
+
+func (c engineCopy) prepared() (seqno uint64) {
+	for i, change := range c.changes {
+		if change.durable {
+			seqno = uint64(i + 1)
+		}
+	}
+	return seqno
+}
+
+// engineNode is an engine and its agent.
+type engineNode struct {
+	engineCopy
+	disk, backup engineCopy
+	up, admits   bool
+	// stopped is when the engine last went down.
+	stopped time.Time
+	// wanted is the producer that the agent keeps a stream from, and live means that the stream is up.
+	wanted string
+	live   bool
+	// confirmed is the most that the agent has seen the node confirm, nil if it has had no stream since it was started.
+	confirmed agentcmd.Confirmed
+	// hangs means that the links into the node carry nothing. heard is when each last did, by producer.
+	hangs bool
+	heard [3]time.Time
+}
+
+var engineNames = []string{"a", "b", "c"}
+
+func (m *model) node(name string) *engineNode { return &m.nodes[slices.Index(engineNames, name)] }
+
+// receives reports whether changes can get from a producer to a node.
+func (n *engineNode) receives(producer string) bool {
+	return n.live && !n.hangs && n.wanted == producer
+}
+
+func (n *engineNode) receive(changes []modelChange) {
+	n.changes = changes
+	n.confirmed = agentcmd.Confirmed{0: max(n.confirmed[0], n.prepared())}
+}
+
+// branch begins a new branch of a copy's history.
+func (m *model) branch(n *engineNode) {
+	m.branches++
+	n.history = slices.Concat([]kv.FailoverEntry{{UUID: m.branches, Seqno: n.high()}}, n.history)
+}
+
+var errModelDown = errors.New("the engine is down")
+
+// connect opens the stream that a node wants.
+func (m *model) connect(n *engineNode, rollBack bool) error {
+	if n.live || n.wanted == "" {
+		return nil
+	}
+	from := m.node(n.wanted)
+	if !n.up || !from.up || n.hangs || from.state != mcbp.VBucketActive || n.state != mcbp.VBucketReplica {
+		return errModelDown
+	}
+	shared := 0
+	for shared < min(len(n.changes), len(from.changes)) && n.changes[shared] == from.changes[shared] {
+		shared++
+	}
+	if shared < len(n.changes) && !rollBack {
+		return &dcp.ApplyError{ByVB: map[uint16]error{0: &dcp.RollbackRefused{}}}
+	}
+	n.receive(n.changes)
+	n.live, n.history, n.changes = true, from.history, n.changes[:shared]
+	n.disk.changes, n.disk.history = n.disk.changes[:min(shared, len(n.disk.changes))], n.history
+	n.heard[slices.Index(engineNames, n.wanted)] = m.now
+	return nil
+}
+
+// cut ends the streams from and into a node.
+func (m *model) cut(name string) {
+	m.node(name).live = false
+	for i := range m.nodes {
+		if m.nodes[i].wanted == name {
+			m.nodes[i].live = false
+		}
+	}
+}
+
+// setState is on disk at once.
+func (m *model) setState(name string, s agentcmd.CopyState) {
+	n := m.node(name)
+	if n.state != s.State {
+		m.cut(name)
+		if s.State == mcbp.VBucketActive || n.history == nil {
+			m.branch(n)
+		}
+	}
+	n.state, n.topology = s.State, s.Topology
+	n.disk = n.engineCopy
+}
+
+func (m *model) answer(n *engineNode) agentcmd.Copies {
+	answer := agentcmd.Copies{
+		Admits: n.admits, Copies: map[uint16]agentcmd.Copy{}, Streams: map[uint16]string{}, Wanted: map[uint16]string{},
+		Heard: map[string]time.Duration{}, Silent: map[string]time.Duration{},
+	}
+	if n.state != mcbp.VBucketMissing {
+		answer.Copies[0] = agentcmd.Copy{
+			State: n.state, Topology: n.topology, HighSeqno: n.high(), Complete: n.high(), HighPrepared: n.prepared(), Persisted: n.disk.high(), UUID: n.history[0].UUID,
+		}
+	}
+	if n.wanted != "" {
+		answer.Wanted[0] = n.wanted
+	}
+	if n.live {
+		answer.Streams[0] = n.wanted
+	}
+	for i, at := range n.heard {
+		if silence := m.now.Sub(at); !at.IsZero() {
+			answer.Heard[engineNames[i]] = silence.Truncate(time.Minute) + time.Minute
+			if silence >= 2*time.Second {
+				answer.Silent[engineNames[i]] = silence
+			}
+		}
+	}
+	return answer
+}
+
+// modelAgents implements [Agents] and modelMaps [Maps].
+type (
+	modelAgents struct{ *locked }
+	modelMaps   struct{ *locked }
+)
+
+func (a modelAgents) Ask(_ context.Context, _ time.Duration, _, node string, c agentcmd.Command) (any, error) {
+	a.Lock()
+	defer a.Unlock()
+	n := a.node(node)
+	if !n.up {
+		return nil, errModelDown
+	}
+	switch c := c.(type) {
+	case agentcmd.Query:
+		return a.answer(n), nil
+	case agentcmd.ReadHistory:
+		return agentcmd.History{Entries: n.history, High: n.high(), HighPrepared: n.prepared()}, nil
+	case agentcmd.EnableTraffic:
+		n.admits = true
+	case agentcmd.EndStreams:
+		if slices.Contains(c.Producers, n.wanted) {
+			n.wanted, n.live = "", false
+		}
+	case agentcmd.ApplyStates:
+		if c.Retain[0] != n.wanted {
+			n.wanted, n.live = "", false
+		}
+		for _, s := range c.States {
+			a.setState(node, s)
+		}
+		if len(c.Delete) > 0 {
+			n.engineCopy, n.disk = engineCopy{}, engineCopy{}
+		}
+	case agentcmd.OpenStreams:
+		n.wanted, n.live = c.Streams[0], n.live && n.wanted == c.Streams[0]
+		return nil, a.connect(n, !c.Resume)
+	}
+	return nil, nil //nolint:nilnil // the other commands have no answer
+}
+
+func (a modelAgents) Stop(ctx context.Context, bucket, node string) error {
+	_, err := a.Renew(ctx, bucket, node)
+	return err
+}
+
+func (a modelAgents) Renew(_ context.Context, _, node string) (confirmed agentcmd.Confirmed, _ error) {
+	a.Lock()
+	defer a.Unlock()
+	n := a.node(node)
+	confirmed, n.confirmed, n.wanted = n.confirmed, nil, ""
+	return confirmed, nil
+}
+
+func (a modelAgents) LastHeard(node string) time.Time {
+	if n := a.node(node); !n.stopped.Before(a.managerSince) {
+		return n.stopped
+	}
+	return time.Time{}
+}
+
+// Newest answers as engines 8.0 do after a restart.
+func (a modelAgents) Newest(context.Context, string, string) (time.Time, error) {
+	return a.now.Add(1), nil
+}
+
+func (a modelAgents) Heard(node string) bool                               { return a.node(node).up }
+func (modelAgents) Start(context.Context, string, string) error            { return nil }
+func (modelAgents) Create(context.Context, string, string) error           { return nil }
+func (modelAgents) Admit(context.Context, string, string) error            { return errModelDown }
+func (modelAgents) Demote(context.Context, string, string, []uint16) error { return errModelDown }
+func (modelAgents) Dropped(string, error) (time.Time, bool)                { return time.Time{}, true }
+
+func (modelAgents) Quiesce(context.Context, string, string, func(context.Context, map[uint16]kv.VBucketInfo) bool) (bool, error) {
+	return false, errModelDown
+}
+
+func (m modelMaps) Get(context.Context, string) (store.BucketDoc, error) { return m.doc(), nil }
+
+func (m modelMaps) UpdateChains(_ context.Context, _ string, _ uint64, changes ...store.ChainChange) error {
+	m.chain = changes[0].New
+	return nil
+}
+
+func (m modelMaps) UpdateClaimed(_ context.Context, _ string, _ uint64, edit func(*store.BucketDoc) error) (store.BucketDoc, error) {
+	doc := m.doc()
+	err := edit(&doc)
+	m.servers = doc.Servers
+	return doc, err
+}
+
+func (m modelMaps) KeepGaps(_ context.Context, _ string, value []byte) error {
+	m.stored = string(value)
+	return nil
+}
+
+func (m modelMaps) Gaps(context.Context, string) ([]byte, error) {
+	if m.stored == "" {
+		return nil, nil
+	}
+	return []byte(m.stored), nil
+}
+
+func (modelMaps) Check(context.Context, store.BucketDoc, map[string]agentcmd.Copies) error {
+	return nil
+}
+func (modelMaps) NextEpoch(context.Context) (uint64, error)   { return 1, nil }
+func (modelMaps) Claim(context.Context, string, uint64) error { return nil }
+func (modelMaps) Changed(string)                              {}
+func (modelMaps) Publish(context.Context, string)             {}

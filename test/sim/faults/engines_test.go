@@ -1,0 +1,154 @@
+package faults
+
+import (
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kvnode"
+	"github.com/shearpin/shearpin/test/engine/daemon"
+)
+
+var (
+	program    = flag.String("engine", "", "run real engines, in real time: the path of their daemon, memcached")
+	programEtc = flag.String("engine.etc", "", "the folder that holds its kv/error_maps; ../etc/couchbase beside the daemon by default")
+)
+
+// engine is a running KV engine. Close ends it cleanly unless it was killed.
+type engine interface {
+	Close() error
+	Kill()
+	Pause()
+	Resume()
+}
+
+// inTime runs a test in virtual time, unless the engines are real.
+func inTime(t *testing.T, test func(*testing.T)) {
+	if *program != "" {
+		test(t)
+	} else {
+		synctest.Test(t, test)
+	}
+}
+
+func elapse(d time.Duration) {
+	if *program != "" {
+		<-time.After(d)
+	} else {
+		actortest.Elapse(d)
+	}
+}
+
+const user, password = "@ns_server", "password"
+
+func credentials() kv.Credentials {
+	if *program == "" {
+		return kv.Credentials{}
+	}
+	return kv.Credentials{User: user, Password: password}
+}
+
+// newEngine starts an engine whose files are in the machine's folder "data".
+func (w *world) newEngine(m *machine) engine {
+	if *program != "" {
+		return w.startDaemon(m)
+	}
+	node, err := kvnode.Start(kvnode.Options{
+		Name: m.name, Listener: w.net.Listen(m.addr()), Dir: filepath.Join(m.dir, "data"), DiskNoSync: true, BucketsOnDemand: true,
+		AbortsWrongWrites: true,
+	})
+	require.NoError(w.t, err)
+	return node
+}
+
+// realEngine is a daemon on loopback. Connections reach it through the simulated network, so that the same faults can be made.
+type realEngine struct {
+	t        *testing.T
+	process  *exec.Cmd
+	listener net.Listener
+	relays   sync.WaitGroup
+	killed   bool
+}
+
+func (w *world) startDaemon(m *machine) *realEngine {
+	t := w.t
+	if m.daemon == nil {
+		var err error
+		m.daemon, err = daemon.Prepare(*program, *programEtc, m.dir, 0, user, password)
+		require.NoError(t, err)
+	}
+	require.NoError(t, os.RemoveAll(m.daemon.Ready))
+	e := &realEngine{t: t, process: exec.Command(m.daemon.Command[0], m.daemon.Command[1:]...)} //nolint:noctx // Close ends it
+	e.process.Dir, e.process.Env = m.dir, append(os.Environ(), m.daemon.Env...)
+	require.NoError(t, e.process.Start())
+	var listening struct{ Ports []struct{ Port int } }
+	require.Eventually(t, func() bool {
+		text, err := os.ReadFile(m.daemon.Ready)
+		return err == nil && json.Unmarshal(text, &listening) == nil && len(listening.Ports) > 0
+	}, time.Minute, 10*time.Millisecond, "the daemon does not start")
+	e.listener = w.net.Listen(m.addr())
+	e.relays.Go(func() {
+		for {
+			conn, err := e.listener.Accept()
+			if err != nil {
+				return
+			}
+			e.relays.Go(func() { e.relay(conn, fmt.Sprint("127.0.0.1:", listening.Ports[0].Port)) })
+		}
+	})
+	return e
+}
+
+// relay ends when either side does. Errors are part of the faults.
+func (e *realEngine) relay(client net.Conn, addr string) {
+	defer client.Close()
+	server, err := net.Dial("tcp", addr) //nolint:noctx // loopback answers at once
+	if err != nil {
+		return
+	}
+	e.relays.Go(func() {
+		defer server.Close()
+		_, _ = io.Copy(server, client)
+	})
+	_, _ = io.Copy(client, server)
+}
+
+func (e *realEngine) signal(name string) {
+	assert.NoError(e.t, exec.Command("kill", "-"+name, fmt.Sprint(e.process.Process.Pid)).Run()) //nolint:noctx // it doesn't wait
+}
+
+func (e *realEngine) Pause()  { e.signal("STOP") }
+func (e *realEngine) Resume() { e.signal("CONT") }
+
+func (e *realEngine) Kill() {
+	e.killed = true
+	e.signal("KILL")
+}
+
+func (e *realEngine) Close() error {
+	closed := e.listener.Close()
+	if !e.killed {
+		e.Resume()
+		e.signal("TERM")
+	}
+	defer time.AfterFunc(time.Minute, func() { _ = e.process.Process.Kill() }).Stop() // Wait reports it
+	if err := e.process.Wait(); err != nil && !e.killed {
+		return errors.Join(closed, fmt.Errorf("the daemon has not ended cleanly: %w", err))
+	}
+	return closed
+}
