@@ -34,6 +34,8 @@ func (k *call) settle(v any, err error) bool {
 	switch {
 	case k.request == nil:
 		k.ready <- struct{}{} // never blocks: there is only one outcome
+	case k.request.respond != nil:
+		k.request.respond(v, err)
 	case k.request.pending != nil:
 		k.request.pending.arrive()
 	default:
@@ -234,7 +236,8 @@ func (p *PID) replyLast() {
 type request struct {
 	call
 	atOwner node[owned]
-	pending *Pending // if nil, tag and timer are used
+	pending *Pending                   // if nil, tag and timer are used
+	respond func(value any, err error) // for a request from Proto.Actor; called with locks held
 	tag     any
 	timer   Stopper // guarded by the owner's lock until set
 }

@@ -104,14 +104,19 @@ func (c *Context) TrapExits() {
 // fn runs concurrently with the callbacks: it must not touch their state or their Context. It may use PIDs, and may
 // call its own process.
 func (c *Context) Go(fn func(ctx context.Context) any) {
-	p := c.self
-	ctx := p.lifetime()
+	c.self.launch(c.self.lifetime(), fn)
+}
+
+// launch reports false, and does not run fn, if p is dead.
+func (p *PID) launch(ctx context.Context, fn func(ctx context.Context) any) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.Alive() {
-		p.helpers++
-		p.assist(ctx, fn)
+	if !p.Alive() {
+		return false
 	}
+	p.helpers++
+	p.assist(ctx, fn)
+	return true
 }
 
 func (p *PID) help(ctx context.Context, fn func(ctx context.Context) any) {

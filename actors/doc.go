@@ -1,5 +1,5 @@
 // Package actors provides processes in the sense of Erlang/OTP: each has its own state, receives messages, dies with a
-// reason, and can be watched by others. They run on Proto.Actor's mailboxes.
+// reason, and can be watched by others. They run on Proto.Actor's mailboxes, and are actors to a program that is written on it.
 //
 // This page has the rules. docs/actors.md is the manual of this package and package supervisor, and docs/otp.md says
 // for each feature of OTP what it is called here, or why it is missing.
@@ -66,6 +66,20 @@
 // they may be secret; the reason is logged, so keep secrets out of it. Messages and processes that implement
 // slog.LogValuer, and processes that implement [StatusFormatter], decide themselves what is shown. [GetStatus] shows
 // the same of a running process; [Inspect] and [Replace] reach its value, for tests and for emergencies.
+//
+// # Proto.Actor
+//
+// Give [Options] your *actor.ActorSystem. [PID.Actor] is then the address of one incarnation. A registered name, after
+// Options.NamePrefix, is an ID that leads to whichever process has the name now.
+//
+//   - Send arrives in HandleInfo, and Request and RequestFuture in HandleCall, in the order in which they were sent. The
+//     response is the reply, or an error as a value: that of From.Fail or, at once, the exit reason.
+//   - Poison ends the process with [Shutdown] after the messages before it. Stop does so before them. Both run Terminate.
+//   - A watcher gets exactly one Terminated, and [ExitReason] says why.
+//   - Messages to a dead process become dead letters. Those that were waiting when it died are dropped, as in Proto.Actor.
+//   - The EventStream gets a [Crashed] for each crash, and the events of supervisors.
+//
+// In the other direction, [FromProps] runs an actor as a process, and [Context.MonitorActor] monitors any actor.
 //
 // # Guarantees
 //

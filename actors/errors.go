@@ -33,6 +33,8 @@ var (
 	ErrInCollection error = &sentinel{"request is in a collection already"}
 	// ErrNoRequests is returned by an empty [Collection].
 	ErrNoRequests error = &sentinel{"no requests in the collection"}
+	// ErrActorTerminated is in the [Down] for an actor that has ended without a known reason: see [Context.MonitorActor].
+	ErrActorTerminated error = &sentinel{"actor terminated"}
 	// ErrGoexit is the exit reason if a callback, or a function given to [Context.Go], called runtime.Goexit, as
 	// testing's FailNow does.
 	ErrGoexit error = &sentinel{"runtime.Goexit in a process"}
@@ -41,7 +43,8 @@ var (
 // AlreadyStartedError is the error of a start under a name that a living process has.
 type AlreadyStartedError struct {
 	Name string
-	PID  *PID
+	// PID is nil if something else has the name in the ActorSystem.
+	PID *PID
 }
 
 func (e *AlreadyStartedError) Error() string { return fmt.Sprintf("name %q is taken", e.Name) }

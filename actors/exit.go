@@ -71,6 +71,10 @@ func (p *PID) rest(last *PID) *PID {
 		l.cancel(p.reason)
 	}
 
+	if b := p.sys.bridge.Load(); b != nil && !unstarted {
+		b.died(p)
+	}
+
 	// Nothing is added to these lists any more, but others may still remove their entries.
 	for w, ok := next(p, &p.watchers); ok; w, ok = next(p, &p.watchers) {
 		w.down(p, p.reason)
@@ -300,7 +304,8 @@ type Ref struct{ m *monitor }
 type monitor struct {
 	owner, target *PID
 	reason        error
-	dropped       bool // by Demonitor; only the owner's callbacks read it
+	dropped       bool   // by Demonitor; only the owner's callbacks read it
+	unwatch       func() // set if the target is an actor of Proto.Actor
 	atTarget      node[watcher]
 	atOwner       node[owned]
 }
@@ -354,6 +359,9 @@ func (m *monitor) down(_ *PID, reason error) {
 }
 
 func (m *monitor) abandon() {
+	if m.unwatch != nil {
+		m.unwatch()
+	}
 	if m.target == nil {
 		return
 	}

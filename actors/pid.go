@@ -50,6 +50,8 @@ const (
 	dead                         // reason is set and final
 	lingering                    // dead, but a callback is still running
 	trapping                     // exit signals arrive as messages
+	halting                      // Proto.Actor's Stop has come, and overtakes the mailbox
+	standIn                      // the process is a *foreign
 )
 
 // life is the process's context.

@@ -3,7 +3,7 @@ package actors
 import "runtime"
 
 // Messages of this package itself: boot, *stopOrder, *monitor (a Down), *exitSignal, *timer, *request (a Response),
-// *debugRequest and helperCrash.
+// *debugRequest, helperCrash and halted.
 
 // boot is the first message of every process.
 type boot struct{}
@@ -39,7 +39,15 @@ func (i *invoker) InvokeUserMessage(any) {
 	c := &p.context
 	throughput := p.sys.dispatcher.Throughput()
 	for batch := p.inbox.take(nil); len(batch) > 0; batch = p.inbox.take(batch) {
-		for n := 0; n < len(batch) && p.Alive(); n++ {
+		for n := range batch {
+			if state := p.state.Load(); state&dead != 0 {
+				break
+			} else if state&halting != 0 && c.started {
+				if reason = p.halt(); reason != nil {
+					inHand, returned = nil, true
+					return
+				}
+			}
 			it := &batch[n]
 			inHand = it
 			if it.kind != ours {
@@ -99,6 +107,8 @@ func (p *PID) handleOurs(m any) error {
 		return m.reason
 	case boot:
 		return p.boot()
+	case halted:
+		return nil
 	}
 	c.interrupt()
 	return p.impl.HandleInfo(c, m.(informing).info())

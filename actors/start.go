@@ -99,10 +99,13 @@ func (s *System) start(ctx context.Context, parent *PID, m *monitor, impl Proces
 	p.parent.Store(parent)
 	p.context.self = p
 	p.queue = s.newQueue(p)
+	if _, ok := impl.(*foreign); ok {
+		p.state.Store(standIn)
+	}
 	if err := p.tieToStarter(m); err != nil {
 		return nil, err
 	}
-	if err := s.register(p); err != nil {
+	if err := s.enrol(p); err != nil {
 		p.exit(err)
 		return nil, err
 	}
@@ -134,6 +137,18 @@ func (s *System) start(ctx context.Context, parent *PID, m *monitor, impl Proces
 	default:
 		return nil, err
 	}
+}
+
+// enrol registers a process in the system, and its name in the ActorSystem too.
+func (s *System) enrol(p *PID) error {
+	if !p.announce() {
+		return &AlreadyStartedError{Name: s.prefix + p.name}
+	}
+	err := s.register(p)
+	if err == nil {
+		p.announce() // an ActorSystem may have been made meanwhile
+	}
+	return err
 }
 
 // tieToStarter links or monitors a process that nobody knows yet. It fails if the starter is dead.

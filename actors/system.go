@@ -11,10 +11,9 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 )
 
-// Only this file uses Proto.Actor. We take from it the mailbox, which runs the callbacks of a process one after the
-// other in a goroutine while there is work. A process has a mailbox instead of being spawned as an actor: an actor's context,
-// parent, children, watchers, lifecycle messages and restarts cannot express Erlang's rules, and would only cost memory or
-// interfere. Nor is there an ActorSystem, whose registry would cost some milliseconds and megabytes.
+// A process has one of Proto.Actor's mailboxes, which runs its callbacks one after the other in a goroutine while there is
+// work. It is not spawned as an actor: an actor's context, parent, children, watchers, lifecycle messages and restarts cannot
+// express Erlang's rules. The files proto*.go make it look like one from outside.
 
 // Dispatcher runs the mailboxes of a system. Schedule must return before fn runs: senders call it with locks held.
 // Throughput is the number of messages after which a mailbox yields.
@@ -32,6 +31,11 @@ type Options struct {
 	// Dispatcher runs the mailboxes. Nil runs each mailbox that has messages in a goroutine, and keeps a few goroutines
 	// for reuse until the system is closed.
 	Dispatcher Dispatcher
+	// ActorSystem is the program's Proto.Actor system. Processes then have addresses in it, and events appear on its EventStream.
+	// Nil means that one is made when [System.ActorSystem] or anything else first needs it.
+	ActorSystem *actor.ActorSystem
+	// NamePrefix comes before the names of processes in the ActorSystem, so that several systems can share it.
+	NamePrefix string
 }
 
 // System is a set of processes with their names and clock. A process belongs to one system; systems are independent of
@@ -42,6 +46,10 @@ type System struct {
 	resumer    Resumer // the dispatcher, if it is a Resumer
 	clock      Clock
 	log        *slog.Logger
+
+	prefix   string
+	bridge   atomic.Pointer[bridge] // nil until there is an ActorSystem
+	bridging sync.Once
 
 	lastID atomic.Uint64
 
@@ -62,6 +70,7 @@ func NewSystem(o Options) *System {
 		clock:      o.Clock,
 		log:        o.Logger,
 		dispatcher: o.Dispatcher,
+		prefix:     o.NamePrefix,
 		names:      make(map[string]*PID),
 		emptied:    make(chan struct{}),
 		// This queue allocates per message but keeps nothing when empty, and it only carries wake-ups. The alternative,
@@ -81,6 +90,9 @@ func NewSystem(o Options) *System {
 		runtime.AddCleanup(s, func(p *pool) { p.close() }, p)
 	}
 	s.resumer, _ = s.dispatcher.(Resumer)
+	if o.ActorSystem != nil {
+		s.bridge.Store(newBridge(s, o.ActorSystem))
+	}
 	return s
 }
 
@@ -156,7 +168,7 @@ func (s *System) Lingering() int {
 }
 
 // Close kills every process, refuses further starts, and waits until nothing of the system is running, including
-// goroutines started by [Context.Go]. If ctx ends first, it returns a *CloseError and may be called again. Do not call
+// goroutines started by [Context.Go] and the delivery of events. If ctx ends first, it returns a *CloseError and may be called again. Do not call
 // it from a process of the system. Close does not stop a supervision tree in order; stop its top supervisor first.
 func (s *System) Close(ctx context.Context) error {
 	s.mu.Lock()
@@ -175,7 +187,7 @@ func (s *System) Close(ctx context.Context) error {
 		return &CloseError{s.Lingering(), context.Cause(ctx)}
 	}
 	s.endPool()
-	return nil
+	return s.bridge.Load().flush(ctx)
 }
 
 // register adds p to the system, registers its name if it has one, and starts it. Its first message is in the mailbox

@@ -52,6 +52,11 @@
 //
 // Such children have no ID; [TerminateChild], [WhichChild] and [GetChildSpec] take the process instead.
 //
+// # Actors of Proto.Actor
+//
+// [Actor] makes a child of any *actor.Props. It gets all of the above, which Proto.Actor lacks: RestForOne, ordered start
+// and stop, a restart limit that escalates, a shutdown timeout, and its panic as the exit reason.
+//
 // # What differs from OTP
 //
 //   - The zero value of Intensity means OTP's default of one restart; use [Never] for none.

@@ -6,6 +6,8 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/asynkron/protoactor-go/actor"
+
 	"github.com/shearpin/shearpin/actors"
 )
 
@@ -110,7 +112,7 @@ type Spec struct {
 	Children []ChildSpec
 	// Log gets a line per event; nil means the actor system's logger.
 	Log *slog.Logger
-	// Events receives the events; may be nil.
+	// Events receives the events; may be nil. If the system has an ActorSystem, they also appear on its EventStream.
 	Events *actors.Bus[Event]
 }
 
@@ -141,6 +143,12 @@ func Worker(id string, fresh func() actors.Process, opts ...actors.StartOption) 
 	return ChildSpec{ID: id, Start: func(c *actors.Context) (*actors.PID, error) {
 		return c.StartLink(fresh(), opts...)
 	}}
+}
+
+// Actor describes a permanent child that is an actor of Proto.Actor. Each start spawns a new one, with an empty mailbox: see [actors.FromProps].
+// Give it a name to reach it across restarts.
+func Actor(id string, props *actor.Props, opts ...actors.StartOption) ChildSpec {
+	return Worker(id, func() actors.Process { return actors.FromProps(props) }, append([]actors.StartOption{actors.WithKind("actor")}, opts...)...)
 }
 
 // Sub describes a permanent child that is itself a supervisor. A restart begins with the children of the spec; those

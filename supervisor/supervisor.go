@@ -199,7 +199,7 @@ func (s *supervisor) perform(c *actors.Context, a *action) error {
 		}
 		answer(a.caller.(actors.From), nil, err)
 	case doPublish:
-		s.publish(&a.event)
+		s.publish(c, &a.event)
 	case doExit:
 		return a.err
 	}
@@ -323,7 +323,8 @@ func (s *supervisor) info(c *child) ChildInfo {
 }
 
 // publish publishes and logs an event.
-func (s *supervisor) publish(e *Event) {
+func (s *supervisor) publish(c *actors.Context, e *Event) {
+	actors.Publish(c.System(), *e)
 	if s.spec.Events != nil {
 		s.spec.Events.Publish(*e)
 	}

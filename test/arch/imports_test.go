@@ -84,21 +84,6 @@ func TestImportsGoOneWay(t *testing.T) {
 	}
 }
 
-// Proto.Actor only runs the mailboxes. Everything about Erlang's processes is implemented by us, in one place.
-func TestOnlyOneFileTouchesProtoActor(t *testing.T) {
-	const protoActor = "github.com/asynkron/protoactor-go"
-	var users []string
-	for _, s := range goFiles(t) {
-		for _, imported := range s.imports() {
-			if within(imported, protoActor) && !within(s.dir, "test") {
-				users = append(users, s.file)
-				assert.Equalf(t, protoActor+"/actor", imported, "%s: only the package actor is used", s.file)
-			}
-		}
-	}
-	assert.Equal(t, []string{"actors/system.go"}, users)
-}
-
 // A struct that embeds a part of the manager from another package hands all of that part's fields and methods to its own users.
 func TestNoPackageEmbedsAnother(t *testing.T) {
 	for _, s := range goFiles(t) {

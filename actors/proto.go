@@ -1,0 +1,238 @@
+package actors
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"strconv"
+	"sync"
+
+	"github.com/asynkron/protoactor-go/actor"
+)
+
+// A bridge connects a system with an ActorSystem of Proto.Actor. A system without one pays an atomic load for each start and exit.
+
+// ActorSystem returns [Options].ActorSystem. If there was none, the first call makes one, which takes some milliseconds and 3 MB.
+func (s *System) ActorSystem() *actor.ActorSystem { return s.bridged().actors }
+
+// Actor returns the address of this incarnation in the system's [System.ActorSystem], also after its death; nil for a nil PID. See the
+// package documentation for what can be sent to it.
+func (p *PID) Actor() *actor.PID {
+	if p == nil {
+		return nil
+	}
+	b := p.sys.bridged()
+	b.expose(p)
+	return b.actors.NewLocalPID(b.idOf(p))
+}
+
+// Crashed appears on the EventStream when a process has exited for a reason that is not [IsNormal].
+type Crashed struct {
+	PID    *PID
+	Reason error
+}
+
+// Publish puts an event on the EventStream of the system's ActorSystem, if it has one. It doesn't wait: subscribers get the events of a system
+// in order, in a goroutine of its own. If they fall 65,536 events behind, newer ones are dropped, and that is logged.
+func Publish[T any](s *System, event T) {
+	if b := s.bridge.Load(); b != nil {
+		b.publish(event)
+	}
+}
+
+type bridge struct {
+	sys    *System
+	actors *actor.ActorSystem
+	shared *shared
+	// id sets the addresses of this system's processes apart from those of other systems.
+	id string
+	// Answers and events wait in different queues, so that a subscriber may wait for an answer.
+	answers, events outbox
+
+	// mu is taken before the lock of a process.
+	mu    sync.Mutex
+	doors map[*PID]*door
+	// names has the doors with each name. An old incarnation may still have its door when the next one starts.
+	names map[string][]*door
+}
+
+const maxEvents = 1 << 16
+
+func newBridge(s *System, actors *actor.ActorSystem) *bridge {
+	return &bridge{
+		sys: s, actors: actors, shared: sharedIn(actors), id: actors.ProcessRegistry.NextId(),
+		answers: outbox{log: s.log}, events: outbox{log: s.log, limit: maxEvents}, doors: map[*PID]*door{}, names: map[string][]*door{},
+	}
+}
+
+// bridged returns the system's bridge, which it makes on first use.
+func (s *System) bridged() *bridge {
+	s.bridging.Do(func() {
+		if s.bridge.Load() != nil {
+			return
+		}
+		b := newBridge(s, actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return s.log })))
+		s.bridge.Store(b)
+		for _, p := range s.Processes() {
+			p.announce()
+		}
+	})
+	return s.bridge.Load()
+}
+
+// announce registers the name of p in the ActorSystem, if there is one. It reports false if something else has that name there.
+func (p *PID) announce() bool {
+	b := p.sys.bridge.Load()
+	return b == nil || p.name == "" || b.expose(p) != nil || !p.Alive()
+}
+
+func (b *bridge) idOf(p *PID) string { return p.kind + b.id + "." + strconv.FormatUint(p.id, 10) }
+
+// expose returns the door of a process, which it registers on first use. It is nil if the process is dead, or its name is taken.
+func (b *bridge) expose(p *PID) *door {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if d := b.doors[p]; d != nil {
+		return d
+	}
+	registry, d := b.actors.ProcessRegistry, &door{bridge: b, process: p}
+	if !p.watch(&d.at, d) {
+		b.shared.record(b.idOf(p), p.Reason())
+		return nil
+	}
+	if p.name != "" {
+		if _, free := registry.Add(alias{b, p.name}, b.sys.prefix+p.name); !free && b.names[p.name] == nil {
+			p.unwatch(&d.at)
+			return nil
+		}
+		b.names[p.name] = append(b.names[p.name], d)
+	}
+	registry.Add(d, b.idOf(p))
+	b.doors[p] = d
+	return d
+}
+
+// withdraw undoes expose, and returns who watches the process. The exit reason is recorded before any of them can ask for it.
+func (b *bridge) withdraw(d *door, reason error) []watching {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	p, registry := d.process, b.actors.ProcessRegistry
+	if b.doors[p] != d {
+		return nil
+	}
+	delete(b.doors, p)
+	b.shared.record(b.idOf(p), reason)
+	registry.Remove(b.actors.NewLocalPID(b.idOf(p)))
+	if p.name == "" {
+		return d.watchers
+	}
+	if taken := new(AlreadyStartedError); !errors.As(reason, &taken) || taken.Name != p.name { // otherwise it never had the name
+		b.shared.record(b.sys.prefix+p.name, reason)
+	}
+	b.names[p.name] = slices.DeleteFunc(b.names[p.name], func(other *door) bool { return other == d })
+	if len(b.names[p.name]) == 0 {
+		delete(b.names, p.name)
+		registry.Remove(b.actors.NewLocalPID(b.sys.prefix + p.name))
+	}
+	return d.watchers
+}
+
+func (b *bridge) publish(event any) { b.events.add(func() { b.actors.EventStream.Publish(event) }) }
+
+// died is called for each exit.
+func (b *bridge) died(p *PID) {
+	b.sys.mu.Lock()
+	closing := b.sys.closed
+	b.sys.mu.Unlock()
+	if !IsNormal(p.reason) && !closing {
+		b.publish(Crashed{p, p.reason})
+	}
+}
+
+// process finds the receiver of a message, which may be the dead letter process.
+func (b *bridge) process(pid *actor.PID) actor.Process {
+	process, _ := b.actors.ProcessRegistry.Get(pid)
+	return process
+}
+
+// flush waits until all answers and events have been delivered.
+func (b *bridge) flush(ctx context.Context) error {
+	if b == nil {
+		return nil
+	}
+	return errors.Join(b.answers.flush(ctx), b.events.flush(ctx))
+}
+
+// outbox runs functions in order, in a goroutine that only exists while there are any. They call code of the program, which must not run
+// under our locks, nor interrupt an exit.
+type outbox struct {
+	log *slog.Logger
+	// limit bounds the queue unless it is 0.
+	limit int
+
+	mu      sync.Mutex
+	queue   []func()
+	dropped int
+	// idle is closed when the goroutine ends. It is nil while there is none.
+	idle chan struct{}
+}
+
+func (o *outbox) add(f func()) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.limit > 0 && len(o.queue) >= o.limit {
+		o.dropped++
+		return
+	}
+	o.queue = append(o.queue, f)
+	if o.idle == nil {
+		o.idle = make(chan struct{})
+		go o.run()
+	}
+}
+
+func (o *outbox) run() {
+	returned := false
+	defer func() {
+		if !returned {
+			o.log.Warn("subscriber_crashed", slog.String("part", "process"), slog.Any("err", crash(recover())))
+			go o.run()
+		}
+	}()
+	for f := o.next(); f != nil; f = o.next() {
+		f()
+	}
+	returned = true
+}
+
+func (o *outbox) next() (f func()) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if len(o.queue) > 0 {
+		f, o.queue[0], o.queue = o.queue[0], nil, o.queue[1:]
+		return f
+	}
+	if dropped := o.dropped; dropped > 0 {
+		o.dropped = 0
+		return func() { o.log.Warn("events_dropped", slog.String("part", "process"), slog.Int("events", dropped)) }
+	}
+	close(o.idle)
+	o.queue, o.idle = nil, nil
+	return nil
+}
+
+func (o *outbox) flush(ctx context.Context) error {
+	o.mu.Lock()
+	idle := o.idle
+	o.mu.Unlock()
+	if idle == nil {
+		return nil
+	}
+	select {
+	case <-idle:
+		return nil
+	case <-ctx.Done():
+		return &CloseError{1, context.Cause(ctx)}
+	}
+}

@@ -1,0 +1,89 @@
+package actors
+
+import (
+	"sync"
+
+	"github.com/asynkron/protoactor-go/actor"
+)
+
+// ExitReasons is the ID of an actor in each ActorSystem that is used with this package. It is for programs on other machines: it answers a
+// request that is an *actor.PID as [ExitReason] would. The answer is the reason, which reaches them as a *wrapperspb.StringValue.
+const ExitReasons = "shearpin/exits"
+
+// keptExits is how many exit reasons each ActorSystem remembers.
+const keptExits = 4096
+
+// ExitReason returns why a process has exited, for whoever has got a Terminated. For a registered name, that is the last process that had it.
+// It returns nil if the reason is unknown: the process is alive, it is an ordinary actor, or thousands of others have exited since.
+func ExitReason(system *actor.ActorSystem, pid *actor.PID) error {
+	if pid == nil || pid.Address != system.Address() {
+		return nil
+	}
+	if process, _ := system.ProcessRegistry.GetLocal(pid.Id); process != nil {
+		if d, ok := process.(*door); ok {
+			return d.process.Reason()
+		}
+	}
+	s := sharedIn(system)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if i, known := s.places[pid.Id]; known {
+		return s.exits[i].reason
+	}
+	return nil
+}
+
+// shared is what all systems in one ActorSystem have in common. It lives in the registry, so that there is no global state.
+type shared struct {
+	system *actor.ActorSystem
+
+	mu sync.Mutex
+	// exits is a ring, and next its oldest entry once it is full. places has the newest entry for each ID.
+	exits  []recordedExit
+	next   int
+	places map[string]int
+	// children are the actors that run as processes, by ID.
+	children sync.Map
+}
+
+type recordedExit struct {
+	id     string
+	reason error
+}
+
+func sharedIn(system *actor.ActorSystem) *shared {
+	process, found := system.ProcessRegistry.GetLocal(ExitReasons)
+	if !found {
+		system.ProcessRegistry.Add(&shared{system: system, places: map[string]int{}}, ExitReasons)
+		process, _ = system.ProcessRegistry.GetLocal(ExitReasons) // another system may have been faster
+	}
+	return process.(*shared)
+}
+
+func (s *shared) record(id string, reason error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.exits) < keptExits {
+		s.exits = append(s.exits, recordedExit{})
+	} else if oldest := s.exits[s.next].id; s.places[oldest] == s.next {
+		delete(s.places, oldest)
+	}
+	s.exits[s.next], s.places[id] = recordedExit{id, reason}, s.next
+	s.next = (s.next + 1) % keptExits
+}
+
+// SendUserMessage implements actor.Process.
+func (s *shared) SendUserMessage(to *actor.PID, message any) {
+	_, msg, sender := actor.UnwrapEnvelope(message)
+	if pid, ok := msg.(*actor.PID); ok && sender != nil {
+		if reason := ExitReason(s.system, pid); reason != nil {
+			respond(s.system, sender, reason)
+			return
+		}
+	}
+	s.system.DeadLetter.SendUserMessage(to, message)
+}
+
+// SendSystemMessage and Stop implement actor.Process. This one never ends.
+func (*shared) SendSystemMessage(*actor.PID, any) {}
+func (*shared) Stop(*actor.PID)                   {}
