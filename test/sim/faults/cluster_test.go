@@ -82,6 +82,7 @@ func newWorld(t *testing.T, s shape, seed uint64, counts *counts) *world {
 	}
 	var log bytes.Buffer
 	w.log = slog.New(slog.NewTextHandler(&log, nil))
+	dir := t.TempDir() // so that it is removed after the engines have ended
 	t.Cleanup(func() {
 		w.close()
 		if t.Failed() {
@@ -92,7 +93,8 @@ func newWorld(t *testing.T, s shape, seed uint64, counts *counts) *world {
 	w.maps, err = store.NewBuckets(t.Context(), w.store)
 	require.NoError(t, err)
 	for i := range s.nodes {
-		m := &machine{name: fmt.Sprint("n", i), dir: t.TempDir()}
+		m := &machine{name: fmt.Sprint("n", i), dir: filepath.Join(dir, fmt.Sprint(i))}
+		require.NoError(t, os.Mkdir(m.dir, 0o700))
 		w.machines[m.name], w.names = m, append(w.names, m.name)
 		w.startEngine(m)
 		w.startAgent(m)
