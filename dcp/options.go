@@ -16,7 +16,7 @@ import (
 
 // Options configure the replications of one bucket into one node.
 type Options struct {
-	// System runs the processes. Only [Start] needs it.
+	// System runs the processes. Only [Start] needs it. With [actors.Options].ActorSystem, they are actors of a Proto.Actor program.
 	System *actors.System
 	Bucket string
 	// Consumer is the node that receives the data: its name in replication topologies, which is also its DCP consumer

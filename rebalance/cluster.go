@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/asynkron/protoactor-go/actor"
+
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
@@ -311,12 +313,17 @@ func (c *Cluster) Map(ctx context.Context, bucket string) (vbmap.Map, error) {
 }
 
 // Nodes returns all known nodes, including failed-over ones, in the order in which they were added.
+// To tell which are failed over, use [Cluster.Members]; for their health, [Cluster.NodeStatuses].
 func (c *Cluster) Nodes() []Node { return c.members.All() }
 
 // ManagementAddr returns the host:port that clients are given for [Management], empty if it is disabled.
 func (c *Cluster) ManagementAddr() string { return c.publisher.Management }
 
+// ActorSystem returns [Config].ActorSystem. If there was none, the first call makes one, which has the cluster's processes and events from then on.
+func (c *Cluster) ActorSystem() *actor.ActorSystem { return c.system.ActorSystem() }
+
 // Events returns the bus for the events of the cluster.
+// A subscriber only gets new ones. To read earlier ones too, use [Cluster.FollowEventLog].
 func (c *Cluster) Events() *actors.Bus[Event] { return c.events }
 
 // ReplicationEvents returns the bus for the events of all replications.

@@ -30,6 +30,7 @@ func (c *Cluster) VerifyReplicas(ctx context.Context, bucket string, request Ver
 }
 
 // Replications returns a record of each replication, with its flight recorder. It waits at most Limits.Query for those that hang.
+// To poll, use [Cluster.ReplicationStates], which leaves the recorders out.
 func (c *Cluster) Replications(ctx context.Context) []ReplicationRecord {
 	return c.nodes.Replications(ctx, true)
 }
@@ -46,6 +47,7 @@ func (c *Cluster) NodeStats(ctx context.Context, node, bucket, group string, eac
 }
 
 // Status describes the cluster. It reads the store but asks no node and no process, so it answers even while nodes hang.
+// If you only need to know whether a rebalance or failover is running, use [Cluster.State].
 func (c *Cluster) Status(ctx context.Context) (Status, error) {
 	if !c.root.Alive() {
 		return Status{}, ErrClosed
@@ -55,11 +57,13 @@ func (c *Cluster) Status(ctx context.Context) (Status, error) {
 }
 
 // NodeStatuses returns the status of all known nodes, in the order in which they were added. It never waits.
+// For their settings, use [Cluster.Members]; for buckets and advice too, [Cluster.Status].
 func (c *Cluster) NodeStatuses() []NodeStatus { return c.nodes.NodeStatuses() }
 
 // EventLog returns the events after number sinceSeq, oldest first; 0 means from the beginning. Events that are no longer
 // kept are missing, which shows in the number of the first one. It fails only if ctx ends, and also works after the cluster
 // was closed.
+// To wait for more, use [Cluster.FollowEventLog].
 func (c *Cluster) EventLog(ctx context.Context, sinceSeq uint64) ([]LoggedEvent, error) {
 	events, _ := c.inspector.Log.Since(sinceSeq)
 	return events, context.Cause(ctx)
@@ -68,6 +72,7 @@ func (c *Cluster) EventLog(ctx context.Context, sinceSeq uint64) ([]LoggedEvent,
 // FollowEventLog yields the events after number sinceSeq, and new ones as they happen, until ctx ends or the cluster is
 // closed. A reader that falls behind by no more than Config.EventLog loses nothing; one that falls further behind sees a
 // gap in the numbers.
+// [Cluster.EventLog] doesn't wait, and [Cluster.Events] has new events as Go values.
 func (c *Cluster) FollowEventLog(ctx context.Context, sinceSeq uint64) iter.Seq[LoggedEvent] {
 	return c.inspector.Log.Follow(ctx, c.root, sinceSeq)
 }

@@ -3,6 +3,7 @@ package rebalance
 import "context"
 
 // Members returns the nodes of the cluster as the store has them, in the order in which they were added.
+// [Cluster.Nodes] is the same without their membership, and [Cluster.NodeStatuses] has their health.
 func (c *Cluster) Members(ctx context.Context) ([]Member, error) {
 	doc, _, err := c.members.Read(ctx)
 	return doc.Members, c.closedError(err)
@@ -64,6 +65,7 @@ func (c *Cluster) AddBack(ctx context.Context, name string, options ...AddBackOp
 // request, with more nodes if need be, to complete it.
 //
 // A failover goes on if ctx ends. After a crash the next [Open] completes it.
+// For nodes that still work, [Cluster.GracefulFailover] loses nothing. [Cluster.CheckFailover] only says what would happen.
 func (c *Cluster) Failover(ctx context.Context, request FailoverRequest) (*FailoverReport, error) {
 	report, err := c.control.Failover(ctx, request)
 	return report, c.closedError(err)
@@ -91,6 +93,7 @@ func (c *Cluster) GracefulFailover(ctx context.Context, nodes []string) (*Run, e
 // replicas. Unlike a failover of the other nodes, this affects no other vbuckets.
 //
 // Without such a conflict the error is a *[NoConflictError], and nothing changes. Promote is refused like [Cluster.RemoveNode].
+// If the vbucket has an active, and another copy is only kept, use [Cluster.PromoteKept].
 func (c *Cluster) Promote(ctx context.Context, bucket string, vb uint16, node string) error {
 	return c.closedError(c.control.Promote(ctx, bucket, vb, node))
 }
@@ -113,6 +116,7 @@ func (c *Cluster) PromoteKept(ctx context.Context, bucket string, request KeptPr
 // new address is refused like [Cluster.RemoveNode] while something else is going on.
 //
 // The change stays until the node's entry in [Config.Nodes] changes.
+// To change several nodes together, use [Cluster.EditNodes].
 func (c *Cluster) EditNode(ctx context.Context, name string, edit NodeEdit) error {
 	return c.closedError(c.control.EditNode(ctx, name, edit))
 }

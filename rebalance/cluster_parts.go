@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"path"
 	"slices"
 	"time"
 
@@ -66,7 +67,7 @@ func (c *Cluster) sockets() bucketagent.Options {
 func newCluster(config Config, documents *store.Buckets, connect network) *Cluster {
 	c := &Cluster{
 		config: &config, limits: &config.Limits, logs: logs.Logs{Logger: config.Log}, store: config.Store,
-		system:            actors.NewSystem(actors.Options{Logger: config.Log}),
+		system:            actors.NewSystem(actors.Options{Logger: config.Log, ActorSystem: config.ActorSystem, NamePrefix: path.Join("shearpin", config.Name) + "/"}),
 		events:            actors.NewBus[Event](),
 		replicationEvents: actors.NewBus[dcp.Event](),
 		supervisorEvents:  actors.NewBus[supervisor.Event](),
@@ -75,6 +76,8 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 		members:           catalog.NewMembers(config),
 		connections:       new(engineconn.Connections),
 	}
+	c.events.Hear(func(e Event) { actors.Publish(c.system, e) })
+	c.replicationEvents.Hear(func(e dcp.Event) { actors.Publish(c.system, e) })
 	c.followSecrets()
 	c.settings.Store(settings.Of(&config))
 	c.throttle.Store(&config.Throttle)

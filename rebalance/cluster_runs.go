@@ -28,6 +28,7 @@ func (c *Cluster) Janitor(ctx context.Context) (JanitorReport, error) {
 }
 
 // State returns what the cluster is doing.
+// It is one word, and cheap to poll. For nodes, buckets and advice, use [Cluster.Status].
 func (c *Cluster) State(ctx context.Context) (State, error) {
 	state, err := c.control.State(ctx)
 	return state, c.closedError(err)
@@ -35,6 +36,7 @@ func (c *Cluster) State(ctx context.Context) (State, error) {
 
 // SetThrottle throttles rebalances from now on, including the current one, until the cluster is closed. Moves under way are
 // not affected.
+// Use [Cluster.KeepThrottle] if the throttle should also apply after the next [Open].
 func (c *Cluster) SetThrottle(ctx context.Context, throttle Throttle) error {
 	return c.closedError(c.control.SetThrottle(ctx, throttle))
 }
@@ -62,15 +64,18 @@ func (c *Cluster) CancelRetry(ctx context.Context) error {
 
 // KeepThrottle is [Cluster.SetThrottle] for operators: the throttle also applies after a restart of the manager, until the one in the
 // configuration changes.
+// It writes to the store, so a program that adjusts the throttle often should use SetThrottle.
 func (c *Cluster) KeepThrottle(ctx context.Context, throttle Throttle) error {
 	return c.closedError(c.control.KeepThrottle(ctx, throttle))
 }
 
 // CurrentRun returns the handle on the current rebalance, or nil.
+// For one that has ended, use [Cluster.Run].
 func (c *Cluster) CurrentRun() *Run { return (*Run)(c.control.CurrentRun()) }
 
 // Run returns the handle on the current rebalance, or on a recent one since the cluster was opened. It returns nil for any other, even
 // if that still has a report. For an interrupted rebalance that was started again, it returns the new one.
+// [Cluster.CurrentRun] needs no ID, and [Cluster.Report] also knows rebalances of earlier managers.
 func (c *Cluster) Run(id string) *Run { return (*Run)(c.control.Run(id)) }
 
 // Reports returns up to five reports, newest first, including those from before the cluster was opened. A report can be

@@ -1,28 +1,37 @@
-// Package rebalance moves vbuckets between KV nodes, and keeps them replicated and repaired.
+// Package rebalance manages a cluster of KV nodes: it keeps their vbuckets replicated and repaired, and moves them between nodes.
 //
-// A [Cluster] is opened on a store and a list of nodes. It creates buckets, runs the replications between the nodes, and
-// moves vbuckets to other nodes on request:
-//
-//	cluster, err := rebalance.Open(ctx, rebalance.Config{Nodes: nodes, Credentials: admin})
+//	maps, err := store.OpenFile("cluster.db")
+//	cluster, err := rebalance.Open(ctx, rebalance.Config{Nodes: nodes, Credentials: admin, Store: maps})
 //	err = cluster.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", Replicas: 1})
 //	err = cluster.AddNode(ctx, rebalance.Node{Name: "n3", Addr: "10.0.0.4:11210"})
 //	run, err := cluster.Rebalance(ctx, rebalance.Request{})
-//	for p := range run.Progress() {
-//		fmt.Printf("%3.0f %%\n", 100*p.Fraction)
-//	}
 //	report, err := run.Wait(ctx)
 //
-// These processes do the work. Most leave their decisions to a pure state machine:
+// # Start
 //
-//   - the orchestrator takes requests, and lets the janitor run between two rebalances;
-//   - a rebalancer takes one bucket after another, starts its moves as the schedule allows, and ends them all at the first
-//     failure;
-//   - a move carries out the steps for one vbucket;
-//   - a bucket agent, one per node and bucket, is the only one to change vbucket states there, and only in the epoch that it was
-//     prepared for;
-//   - the janitor makes copies and streams match the map again, unless that would lose data;
-//   - the publisher hands the maps to the nodes, where clients find them.
+// [Open] takes a [Config] with each [Node], and returns a [Cluster]. Replication runs until [Cluster.Close]. Give it a store from package
+// [store], so that the next Open continues where this one has ended. [Cluster.CreateBucket] creates a bucket.
 //
-// A rebalance that fails says why at once: [Report].Cause names every layer down to the frame. Nothing is undone. The
-// janitor repairs, and the next rebalance continues from the current map.
+// # Grow and shrink
+//
+// [Cluster.AddNode] adds an empty node. [Cluster.Rebalance] moves vbuckets as a [Request] says, also off nodes that are to leave. It returns a
+// [Run], which has the [Progress] and, at the end, the [Report]. [Cluster.Plan] says beforehand what would move.
+//
+// A rebalance that fails says why at once. Nothing is undone: the janitor repairs the cluster, and the next rebalance continues from there.
+//
+// # Lose a node
+//
+// [Cluster.Failover] makes replicas active in place of nodes that are down, or refuses with an [UnsafeFailover] if that may lose data. A
+// rebalance then rebuilds the replicas. [Cluster.AddBack] takes a node back.
+//
+// # Look
+//
+// [Cluster.Status] describes everything and gives advice. [Cluster.Explain] is about one vbucket. [Cluster.Events] has each [Event].
+//
+// # Other packages
+//
+// Below github.com/shearpin/shearpin, dcp/kv has the type for credentials, dcp/kvnode an embedded node to try all this without an engine, and
+// rebalance/kvclient a client for documents. A program on Proto.Actor sets Config.ActorSystem: see the example, and package [actors].
+//
+// Most types here are aliases for those of package [cluster], whose documentation lists all fields.
 package rebalance

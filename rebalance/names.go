@@ -6,17 +6,17 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-//nolint:revive // package cluster explains them
+// Details of reports, events and errors. Package [cluster] defines and explains them under the same names, for example:
+//
+//	go doc github.com/shearpin/shearpin/rebalance/cluster MoveError
+//
+//nolint:revive // one comment for all
 type (
-	Request                    = cluster.Request
 	MoveLimits                 = cluster.MoveLimits
 	ManagementError            = cluster.ManagementError
 	Management                 = cluster.Management
 	Compaction                 = cluster.Compaction
 	RetryConfig                = cluster.RetryConfig
-	Limits                     = cluster.Limits
-	Config                     = cluster.Config
-	AgentConfig                = cluster.AgentConfig
 	AbortRefused               = cluster.AbortRefused
 	ActiveCopy                 = cluster.ActiveCopy
 	AdoptIncompleteError       = cluster.AdoptIncompleteError
@@ -36,10 +36,8 @@ type (
 	AutoFailoverSettings       = cluster.AutoFailoverSettings
 	BucketChange               = cluster.BucketChange
 	BucketCompaction           = cluster.BucketCompaction
-	BucketConfig               = cluster.BucketConfig
 	BucketCreated              = cluster.BucketCreated
 	BucketDeleted              = cluster.BucketDeleted
-	BucketEdit                 = cluster.BucketEdit
 	BucketEdited               = cluster.BucketEdited
 	BucketFailover             = cluster.BucketFailover
 	BucketFlushed              = cluster.BucketFlushed
@@ -49,7 +47,6 @@ type (
 	BucketReport               = cluster.BucketReport
 	BucketSizeError            = cluster.BucketSizeError
 	BucketStateError           = cluster.BucketStateError
-	BucketStatus               = cluster.BucketStatus
 	BucketTakenError           = cluster.BucketTakenError
 	ChainChanged               = cluster.ChainChanged
 	ClusterIdentity            = cluster.ClusterIdentity
@@ -68,15 +65,11 @@ type (
 	DocumentsLostError         = cluster.DocumentsLostError
 	Erasing                    = cluster.Erasing
 	EstimateError              = cluster.EstimateError
-	Event                      = cluster.Event
 	ExchangedNodesError        = cluster.ExchangedNodesError
 	ExplainedCopy              = cluster.ExplainedCopy
 	ExplainedStream            = cluster.ExplainedStream
-	Explanation                = cluster.Explanation
 	FailoverEnded              = cluster.FailoverEnded
 	FailoverError              = cluster.FailoverError
-	FailoverReport             = cluster.FailoverReport
-	FailoverRequest            = cluster.FailoverRequest
 	FailoverStarted            = cluster.FailoverStarted
 	FilesCompacted             = cluster.FilesCompacted
 	Finding                    = cluster.Finding
@@ -100,8 +93,6 @@ type (
 	Maintenance                = cluster.Maintenance
 	MaintenanceEnded           = cluster.MaintenanceEnded
 	MaintenanceStarted         = cluster.MaintenanceStarted
-	MapSummary                 = cluster.MapSummary
-	Member                     = cluster.Member
 	Membership                 = cluster.Membership
 	MoveEnded                  = cluster.MoveEnded
 	MoveError                  = cluster.MoveError
@@ -116,9 +107,7 @@ type (
 	NoData                     = cluster.NoData
 	NoRoomError                = cluster.NoRoomError
 	NoSuchVBucketError         = cluster.NoSuchVBucketError
-	Node                       = cluster.Node
 	NodeAgent                  = cluster.NodeAgent
-	NodeChanged                = cluster.NodeChanged
 	NodeDisk                   = cluster.NodeDisk
 	NodeDownError              = cluster.NodeDownError
 	NodeEdit                   = cluster.NodeEdit
@@ -132,23 +121,17 @@ type (
 	NodeRestartedError         = cluster.NodeRestartedError
 	NodeRoom                   = cluster.NodeRoom
 	NodeState                  = cluster.NodeState
-	NodeStatus                 = cluster.NodeStatus
 	NodeTakenError             = cluster.NodeTakenError
 	NodesError                 = cluster.NodesError
 	NotActiveError             = cluster.NotActiveError
 	Origin                     = cluster.Origin
 	OrphanedData               = cluster.OrphanedData
-	Outcome                    = cluster.Outcome
 	PendingRetry               = cluster.PendingRetry
-	Plan                       = cluster.Plan
 	PlanChangedError           = cluster.PlanChangedError
 	PlannedMove                = cluster.PlannedMove
 	PlannedNode                = cluster.PlannedNode
-	PossibleLoss               = cluster.PossibleLoss
-	Progress                   = cluster.Progress
 	Rate                       = cluster.Rate
 	RebalanceBegan             = cluster.RebalanceBegan
-	RebalanceEnded             = cluster.RebalanceEnded
 	RebalanceError             = cluster.RebalanceError
 	RebalanceStarted           = cluster.RebalanceStarted
 	RebalanceStuck             = cluster.RebalanceStuck
@@ -159,7 +142,6 @@ type (
 	ReplacedError              = cluster.ReplacedError
 	ReplicaDifference          = cluster.ReplicaDifference
 	ReplicationRecord          = cluster.ReplicationRecord
-	Report                     = cluster.Report
 	ReportNodes                = cluster.ReportNodes
 	RetryState                 = cluster.RetryState
 	RoomVerdict                = cluster.RoomVerdict
@@ -167,8 +149,6 @@ type (
 	Seconds                    = cluster.Seconds
 	SeparateBucketsError       = cluster.SeparateBucketsError
 	Stage                      = cluster.Stage
-	State                      = cluster.State
-	Status                     = cluster.Status
 	Step                       = cluster.Step
 	StepSummary                = cluster.StepSummary
 	StepTime                   = cluster.StepTime
@@ -183,10 +163,8 @@ type (
 	Stuck                      = cluster.Stuck
 	TargetReset                = cluster.TargetReset
 	TargetSet                  = cluster.TargetSet
-	Throttle                   = cluster.Throttle
 	TwoNamesError              = cluster.TwoNamesError
 	UnknownVBucket             = cluster.UnknownVBucket
-	UnsafeFailover             = cluster.UnsafeFailover
 	VBucketReport              = cluster.VBucketReport
 	VBucketStateSet            = cluster.VBucketStateSet
 	Verification               = cluster.Verification

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 
+	"github.com/asynkron/protoactor-go/actor"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/shearpin/shearpin/dcp/kv"
@@ -42,6 +43,8 @@ type AgentConfig struct {
 
 	// Release is the version reported to managers, for display only.
 	Release string
+	// ActorSystem is as in [Config]. Named processes are "shearpin-agent/NODE/…".
+	ActorSystem *actor.ActorSystem
 	// Log gets one line per state change; nil discards them.
 	Log *slog.Logger
 	// Metrics registers the metrics of docs/monitoring.md while the agent is open; nil means none.

@@ -8,6 +8,7 @@ import (
 	"net"
 	"time"
 
+	"github.com/asynkron/protoactor-go/actor"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/shearpin/shearpin/dcp"
@@ -58,6 +59,10 @@ type Config struct {
 	// Metrics registers the metrics of docs/monitoring.md while the cluster is open; nil means none. Clusters that share a
 	// registerer need prometheus.WrapRegistererWith to tell them apart.
 	Metrics prometheus.Registerer
+	// ActorSystem is the program's Proto.Actor system, if it has one. The cluster's processes are then actors in it, and the events of
+	// the cluster, its replications and its supervisors appear on its EventStream. Named processes are "shearpin/NAME/…", so clusters
+	// that share a system need different names.
+	ActorSystem *actor.ActorSystem
 	// Limits bound how long things may take and how many may run at once.
 	Limits Limits
 	// Connections is the number of DCP connections per pair of nodes and bucket, 1 to 64; 0 means 1.

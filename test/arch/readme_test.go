@@ -2,6 +2,7 @@ package arch
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -16,17 +17,24 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // grow adds a node to a cluster and moves its share of the vbuckets to it.
 func grow(ctx context.Context, out io.Writer, nodes []rebalance.Node, added rebalance.Node, admin kv.Credentials) error {
-	cluster, err := rebalance.Open(ctx, rebalance.Config{Nodes: nodes, Credentials: admin})
+	maps, err := store.OpenFile("cluster.db") // without it, the next run would find nodes that belong to another manager
+	if err != nil {
+		return err
+	}
+	defer maps.Close()
+	cluster, err := rebalance.Open(ctx, rebalance.Config{Nodes: nodes, Credentials: admin, Store: maps})
 	if err != nil {
 		return err
 	}
 	defer cluster.Close(context.WithoutCancel(ctx)) // replication runs as long as the cluster is open
 
-	if err := cluster.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 128, Replicas: 1}); err != nil {
+	err = cluster.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 128, Replicas: 1})
+	if err != nil && !errors.Is(err, store.ErrConflict) { // an earlier run has created it
 		return err
 	}
 	if err := cluster.AddNode(ctx, added); err != nil {
@@ -43,8 +51,8 @@ func grow(ctx context.Context, out io.Writer, nodes []rebalance.Node, added reba
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(out, "%s: %s\n", report.Outcome, strings.Join(report.Cause, "\n  because "))
-	return report.Err
+	fmt.Fprintf(out, "%s after %d moves\n", report.Outcome, report.Moves)
+	return report.Err // it names every cause, down to the frame
 }
 
 // The README's example is the code above, and it works.
@@ -68,7 +76,10 @@ func TestReadmeExample(t *testing.T) {
 		defer node.Close()
 		nodes = append(nodes, rebalance.Node{Name: name, Addr: node.Addr()})
 	}
-	var out strings.Builder
-	require.NoError(t, grow(t.Context(), &out, nodes[:2], nodes[2], admin))
-	assert.Contains(t, out.String(), "complete: ")
+	t.Chdir(t.TempDir())
+	for _, moves := range []string{`[1-9]\d*`, "0"} { // a second run finds everything done
+		var out strings.Builder
+		require.NoError(t, grow(t.Context(), &out, nodes[:2], nodes[2], admin))
+		assert.Regexp(t, "complete after "+moves+" moves\n$", out.String())
+	}
 }

@@ -18,6 +18,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/asynkron/protoactor-go/actor"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/shearpin/shearpin/actors"
@@ -53,6 +54,8 @@ type Options struct {
 	Log            *slog.Logger
 	// Metrics registers all metrics while the host is open; nil means none.
 	Metrics prometheus.Registerer
+	// ActorSystem is as in [actors.Options].
+	ActorSystem *actor.ActorSystem
 }
 
 // Host is a running agent. Its methods may be called from any goroutine.
@@ -79,10 +82,11 @@ type Host struct {
 // Open starts an agent. It does not wait for a manager or the engine.
 func Open(ctx context.Context, o Options) (*Host, error) {
 	h := &Host{
-		Options: o, system: actors.NewSystem(actors.Options{Logger: o.Log}),
+		Options: o, system: actors.NewSystem(actors.Options{Logger: o.Log, ActorSystem: o.ActorSystem, NamePrefix: "shearpin-agent/" + o.Node + "/"}),
 		replicationEvents: actors.NewBus[dcp.Event](), supervisorEvents: actors.NewBus[supervisor.Event](),
 		nodes: &nodes{own: o.Node, engine: o.Engine, endpoint: o.Endpoint}, connections: new(engineconn.Connections),
 	}
+	h.replicationEvents.Hear(func(e dcp.Event) { actors.Publish(h.system, e) })
 	h.dial = h.connections.Dial(func(node string) (func() kv.Endpoint, bool) {
 		_, ok := h.nodes.find(node)
 		return func() kv.Endpoint {

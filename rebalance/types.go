@@ -1,0 +1,158 @@
+package rebalance
+
+import "github.com/shearpin/shearpin/rebalance/cluster"
+
+// The types that most programs use. They are aliases, for which go doc shows no fields, so their comments name the important ones.
+
+// Config is what [Open] needs. Most programs set these fields:
+//
+//   - [cluster.Config.Nodes]: the first nodes, as a []Node. [Cluster.AddNode] adds more.
+//   - [cluster.Config.Credentials]: the manager's user on the nodes, as a kv.Credentials{User, Password}.
+//   - [cluster.Config.Store]: where maps are kept, from store.OpenFile. Without one, the next Open finds nodes that belong to another manager.
+//   - [cluster.Config.TLS], [cluster.Config.Log], [cluster.Config.Metrics] and [cluster.Config.ActorSystem].
+//
+// All others have defaults.
+//
+// The definition is [cluster.Config].
+type Config = cluster.Config
+
+// Node is a KV node. [cluster.Node.Name] identifies it for ever, and [cluster.Node.Addr] is its host:port. Replicas avoid the
+// [cluster.Node.Group] of their active. With [cluster.Node.Agent], an [Agent] replicates into it instead of this process.
+//
+// The definition is [cluster.Node].
+type Node = cluster.Node
+
+// BucketConfig is for [Cluster.CreateBucket]: [cluster.BucketConfig.Name], the number of [cluster.BucketConfig.VBuckets] (1024) and of
+// [cluster.BucketConfig.Replicas] (0), and [cluster.BucketConfig.QuotaBytes] of memory on each node.
+//
+// The definition is [cluster.BucketConfig].
+type BucketConfig = cluster.BucketConfig
+
+// BucketEdit is for [Cluster.EditBucket]. Its fields, such as [cluster.BucketEdit.Replicas], are pointers: nil leaves a setting as it is.
+//
+// The definition is [cluster.BucketEdit].
+type BucketEdit = cluster.BucketEdit
+
+// Request is for [Cluster.Rebalance]. The zero value spreads all buckets over all active nodes. [cluster.Request.Keep] names the nodes that
+// have data afterwards, [cluster.Request.Remove] those that then leave the cluster, and [cluster.Request.Buckets] limits it to some buckets.
+//
+// The definition is [cluster.Request].
+type Request = cluster.Request
+
+// Plan is what a rebalance would do, from [Cluster.Plan]. [cluster.Plan.Buckets] has the moves. Put it into [cluster.Request.Plan] to carry
+// out exactly that.
+//
+// The definition is [cluster.Plan].
+type Plan = cluster.Plan
+
+// Progress is how far a rebalance has come, from [Run.Progress]: [cluster.Progress.Fraction] from 0 to 1, and [cluster.Progress.MovesDone] of
+// [cluster.Progress.MovesPlanned].
+//
+// The definition is [cluster.Progress].
+type Progress = cluster.Progress
+
+// Report is how a rebalance has ended, from [Run.Wait]. [cluster.Report.Outcome] sums it up, and [cluster.Report.Moves] counts the moves. Unless
+// it is [Complete], [cluster.Report.Err] is the error, and [cluster.Report.Cause] the same as text, a line for each layer.
+//
+// The definition is [cluster.Report].
+type Report = cluster.Report
+
+// Outcome is how a rebalance has ended: [Complete], [Partial], [Failed], [Stopped] or [Interrupted].
+//
+// The definition is [cluster.Outcome].
+type Outcome = cluster.Outcome
+
+// Throttle slows rebalances down, by [cluster.Throttle.MovesPerNode] or [cluster.Throttle.BytesPerSecond]. See [Cluster.SetThrottle].
+//
+// The definition is [cluster.Throttle].
+type Throttle = cluster.Throttle
+
+// Status describes the whole cluster, from [Cluster.Status]: [cluster.Status.Nodes] is a []NodeStatus, [cluster.Status.Buckets] a []BucketStatus,
+// and [cluster.Status.Advice] says what to do if something is wrong.
+//
+// The definition is [cluster.Status].
+type Status = cluster.Status
+
+// State is what the cluster is doing, from [Cluster.State]: [Idle], [Rebalancing], [Paused], [Stopping], [FailingOver] or [ChangingMembers].
+//
+// The definition is [cluster.State].
+type State = cluster.State
+
+// NodeStatus is the health of the node [cluster.NodeStatus.Node]. Its [cluster.NodeStatus.State] is [NodeUp], [NodeDown] or [NodeUnknown].
+// [cluster.NodeStatus.Problem] is empty if all is well, and [cluster.NodeStatus.Reason] describes it.
+//
+// The definition is [cluster.NodeStatus].
+type NodeStatus = cluster.NodeStatus
+
+// BucketStatus describes the bucket [cluster.BucketStatus.Name]. [cluster.BucketStatus.Map] is a [MapSummary], [cluster.BucketStatus.Held] has the
+// vbuckets that can't be repaired, and [cluster.BucketStatus.Losses] the changes that may be lost.
+//
+// The definition is [cluster.BucketStatus].
+type BucketStatus = cluster.BucketStatus
+
+// MapSummary counts vbuckets: [cluster.MapSummary.Lost] have no active, [cluster.MapSummary.Short] too few replicas, and
+// [cluster.MapSummary.NotDurable] take no durable writes. [cluster.MapSummary.Nodes] counts the copies on each node.
+//
+// The definition is [cluster.MapSummary].
+type MapSummary = cluster.MapSummary
+
+// Member is a [Node] and its [cluster.Member.Membership], [Active] or [FailedOver]. See [Cluster.Members].
+//
+// The definition is [cluster.Member].
+type Member = cluster.Member
+
+// FailoverRequest is for [Cluster.Failover]. [cluster.FailoverRequest.Nodes] names all nodes that are down, as a []string. A failover that
+// may lose data needs [cluster.FailoverRequest.AllowUnsafe].
+//
+// The definition is [cluster.FailoverRequest].
+type FailoverRequest = cluster.FailoverRequest
+
+// FailoverReport says what a failover has done in each of the [cluster.FailoverReport.Buckets]. Check [cluster.FailoverReport.Err]: it is
+// what could not be done.
+//
+// The definition is [cluster.FailoverReport].
+type FailoverReport = cluster.FailoverReport
+
+// UnsafeFailover is the error of a failover that would lose data. [cluster.UnsafeFailover.Lost] has the vbuckets without another copy, and
+// [cluster.UnsafeFailover.Incomplete] those whose other copies may lack changes.
+//
+// The definition is [cluster.UnsafeFailover].
+type UnsafeFailover = cluster.UnsafeFailover
+
+// PossibleLoss says that [cluster.PossibleLoss.VBuckets] may lack acknowledged changes made after [cluster.PossibleLoss.Since].
+//
+// The definition is [cluster.PossibleLoss].
+type PossibleLoss = cluster.PossibleLoss
+
+// Event is something that has happened, from [Cluster.Events]. Use a type switch: the main ones are [RebalanceStarted], [MoveEnded],
+// [RebalanceEnded], [NodeChanged], [FailoverEnded] and [JanitorEnded], as values.
+//
+// The definition is [cluster.Event].
+type Event = cluster.Event
+
+// RebalanceEnded is the [Event] at the end of a rebalance, with its [cluster.RebalanceEnded.Report].
+//
+// The definition is [cluster.RebalanceEnded].
+type RebalanceEnded = cluster.RebalanceEnded
+
+// NodeChanged is the [Event] for a node whose health has changed. [cluster.NodeChanged.Before] and [cluster.NodeChanged.After] are each a
+// [NodeStatus].
+//
+// The definition is [cluster.NodeChanged].
+type NodeChanged = cluster.NodeChanged
+
+// Explanation says where one vbucket is, from [Cluster.Explain]. [cluster.Explanation.Findings] say what is wrong with it, and what to do.
+//
+// The definition is [cluster.Explanation].
+type Explanation = cluster.Explanation
+
+// Limits are the timeouts in [cluster.Config.Limits]. Zero means the default. [cluster.Limits.Frozen] is how soon a silent node counts as down.
+//
+// The definition is [cluster.Limits].
+type Limits = cluster.Limits
+
+// AgentConfig is what [OpenAgent] needs: the name of its [cluster.AgentConfig.Node], the address of that node's [cluster.AgentConfig.Engine],
+// where to [cluster.AgentConfig.Listen] for managers, and a file for its [cluster.AgentConfig.State].
+//
+// The definition is [cluster.AgentConfig].
+type AgentConfig = cluster.AgentConfig
