@@ -72,12 +72,12 @@
 // Give [Options] your *actor.ActorSystem. [PID.Actor] is then the address of one incarnation. A registered name, after
 // Options.NamePrefix, is an ID that leads to whichever process has the name now.
 //
-//   - Send arrives in HandleInfo, and Request and RequestFuture in HandleCall, in the order in which they were sent. The
-//     response is the reply, or an error as a value: that of From.Fail or, at once, the exit reason.
+//   - A message without a sender arrives in HandleInfo, and a request in HandleCall, in the order in which they were sent.
+//     The response is the reply, or an error as a value: that of From.Fail or, at once, the exit reason.
 //   - Poison ends the process with [Shutdown] after the messages before it. Stop does so before them. Both run Terminate.
 //   - A watcher gets exactly one Terminated, and [ExitReason] says why.
 //   - Messages to a dead process become dead letters. Those that were waiting when it died are dropped, as in Proto.Actor.
-//   - The EventStream gets a [Crashed] for each crash, and the events of supervisors.
+//   - The EventStream gets a [Crashed] for each crash after a successful start, and the events of supervisors.
 //
 // In the other direction, [FromProps] runs an actor as a process, and [Context.MonitorActor] monitors any actor.
 //

@@ -27,7 +27,7 @@ func (p *PID) Actor() *actor.PID {
 	return b.actors.NewLocalPID(b.idOf(p))
 }
 
-// Crashed appears on the EventStream when a process has exited for a reason that is not [IsNormal].
+// Crashed appears on the EventStream when a process that had started has exited for a reason that is not [IsNormal].
 type Crashed struct {
 	PID    *PID
 	Reason error
@@ -97,6 +97,9 @@ func (b *bridge) expose(p *PID) *door {
 		return d
 	}
 	registry, d := b.actors.ProcessRegistry, &door{bridge: b, process: p}
+	if p.state.Load()&standIn != 0 {
+		d.askers = map[*actor.PID]int{}
+	}
 	if !p.watch(&d.at, d) {
 		b.shared.record(b.idOf(p), p.Reason())
 		return nil
@@ -113,19 +116,19 @@ func (b *bridge) expose(p *PID) *door {
 	return d
 }
 
-// withdraw undoes expose, and returns who watches the process. The exit reason is recorded before any of them can ask for it.
-func (b *bridge) withdraw(d *door, reason error) []watching {
+// withdraw undoes expose, and reports whether there was anything to undo. The exit reason is recorded before any watcher can ask for it.
+func (b *bridge) withdraw(d *door, reason error) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	p, registry := d.process, b.actors.ProcessRegistry
 	if b.doors[p] != d {
-		return nil
+		return false
 	}
 	delete(b.doors, p)
 	b.shared.record(b.idOf(p), reason)
 	registry.Remove(b.actors.NewLocalPID(b.idOf(p)))
 	if p.name == "" {
-		return d.watchers
+		return true
 	}
 	if taken := new(AlreadyStartedError); !errors.As(reason, &taken) || taken.Name != p.name { // otherwise it never had the name
 		b.shared.record(b.sys.prefix+p.name, reason)
@@ -135,7 +138,7 @@ func (b *bridge) withdraw(d *door, reason error) []watching {
 		delete(b.names, p.name)
 		registry.Remove(b.actors.NewLocalPID(b.sys.prefix + p.name))
 	}
-	return d.watchers
+	return true
 }
 
 func (b *bridge) publish(event any) { b.events.add(func() { b.actors.EventStream.Publish(event) }) }

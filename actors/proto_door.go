@@ -13,8 +13,11 @@ type door struct {
 	*bridge
 	process *PID
 	at      node[watcher]
-	// watchers is guarded by the bridge's lock.
+
+	// The bridge's lock guards the rest.
 	watchers []watching
+	// askers counts, for a stand-in, the requests of each sender that its actor has not handled yet. It is nil if nobody would report that.
+	askers map[*actor.PID]int
 }
 
 // watching is an actor that watches a process under one of its addresses.
@@ -42,6 +45,9 @@ func (d *door) deliver(to *actor.PID, message any) (alive bool) {
 	case poison:
 		p.post(ours, &stopOrder{Shutdown})
 	case p.state.Load()&standIn != 0:
+		if sender != nil && !d.count(sender, 1) {
+			return false
+		}
 		p.post(plain, message) // with its sender and header
 	case touch && sender != nil:
 		d.answer(sender, &actor.Touched{Who: to})
@@ -63,6 +69,19 @@ func (d *door) deliver(to *actor.PID, message any) (alive bool) {
 	return true
 }
 
+// count adds to a sender's unhandled requests. It reports false if the process has gone.
+func (d *door) count(sender *actor.PID, n int) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	open := d.doors[d.process] == d
+	if open && d.askers != nil {
+		if d.askers[sender] += n; d.askers[sender] <= 0 {
+			delete(d.askers, sender)
+		}
+	}
+	return open
+}
+
 // answer may be called with locks held.
 func (b *bridge) answer(to *actor.PID, value any) {
 	b.answers.add(func() { respond(b.actors, to, value) })
@@ -70,11 +89,16 @@ func (b *bridge) answer(to *actor.PID, value any) {
 
 // respond sends the answer to a request. Only protocol buffers can go to another machine, so an error goes there as its text.
 func respond(system *actor.ActorSystem, to *actor.PID, value any) {
-	if err, failed := value.(error); failed && to.Address != system.Address() {
+	if err, failed := value.(error); failed && !local(system, to) {
 		value = wrapperspb.String(err.Error())
 	}
 	process, _ := system.ProcessRegistry.Get(to)
 	process.SendUserMessage(to, &actor.MessageEnvelope{Message: value}) // a mailbox would take a bare nil for its end
+}
+
+// local is also true for an address from before the system was opened to other machines.
+func local(system *actor.ActorSystem, pid *actor.PID) bool {
+	return pid.Address == system.Address() || pid.Address == "nonhost"
 }
 
 // SendSystemMessage implements actor.Process.
@@ -113,7 +137,15 @@ func (d *door) tell(w watching) {
 }
 
 func (d *door) down(_ *PID, reason error) {
-	for _, w := range d.withdraw(d, reason) {
+	if !d.withdraw(d, reason) { // nothing changes the door after that
+		return
+	}
+	for sender, n := range d.askers {
+		for range n {
+			d.answer(sender, reason)
+		}
+	}
+	for _, w := range d.watchers {
 		d.tell(w)
 	}
 }
@@ -162,6 +194,10 @@ func (a alias) current() actor.Process {
 		if !d.process.Alive() { // its watchers have to wait until its exit reason is recorded
 			return d
 		}
+	}
+	// PIDs keep a pointer to this alias, even if a later system has registered the name.
+	if successor, found := a.actors.ProcessRegistry.GetLocal(a.sys.prefix + a.name); found && successor != actor.Process(a) {
+		return successor
 	}
 	return a.actors.DeadLetter
 }

@@ -16,7 +16,7 @@ const keptExits = 4096
 // ExitReason returns why a process has exited, for whoever has got a Terminated. For a registered name, that is the last process that had it.
 // It returns nil if the reason is unknown: the process is alive, it is an ordinary actor, or thousands of others have exited since.
 func ExitReason(system *actor.ActorSystem, pid *actor.PID) error {
-	if pid == nil || pid.Address != system.Address() {
+	if pid == nil || !local(system, pid) {
 		return nil
 	}
 	if process, _ := system.ProcessRegistry.GetLocal(pid.Id); process != nil {

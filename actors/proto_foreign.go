@@ -17,6 +17,7 @@ import (
 // to kill the process stops it. The actor supervises its own children as usual.
 //
 // Messages to the process go to the actor, those of Proto.Actor with their sender. A call is a request, and an error as the response fails it.
+// If the actor ends, requests that it has not handled are answered with the exit reason, and so is the one at which it has panicked.
 // The actor runs on its own dispatcher, so it can't be part of a simulation.
 func FromProps(props *actor.Props) Process {
 	return &foreign{props: props, started: make(chan struct{}), stopped: make(chan struct{})}
@@ -28,10 +29,13 @@ type foreign struct {
 	*bridge
 	props *actor.Props
 	pid   *actor.PID
+	// door is nil if the process was killed at once.
+	door *door
 	// started and stopped are closed by the actor's goroutine. failure is its first panic.
 	started, stopped chan struct{}
 	stopping         sync.Once
 	failure          atomic.Pointer[error]
+	failedToStart    atomic.Bool
 	// calls are the receivers for responses that have not come yet.
 	calls sync.Map
 
@@ -44,6 +48,7 @@ type actorStopped struct{}
 
 func (f *foreign) Init(c *Context) error {
 	f.bridge = c.System().bridged()
+	f.door = f.expose(c.self)
 	c.TrapExits()
 	pid := f.actors.NewLocalPID(f.actors.ProcessRegistry.NextId())
 	f.pid = pid
@@ -54,10 +59,17 @@ func (f *foreign) Init(c *Context) error {
 			f.shared.children.Store(pid.Id, f)
 		}
 	}))
-	if _, err := f.actors.Root.Copy().WithGuardian(f.shared).SpawnNamed(props, pid.Id); err != nil {
+	if _, err := actor.NewRootContext(f.actors, nil).WithGuardian(f.shared).SpawnNamed(props, pid.Id); err != nil {
 		return err
 	}
 	if !intercepted {
+		if f.door != nil {
+			f.mu.Lock()
+			if f.doors[c.self] == f.door {
+				f.door.askers = nil
+			}
+			f.mu.Unlock()
+		}
 		close(f.started)
 		f.watch(pid, func(*actor.Terminated) { f.end() })
 	}
@@ -68,13 +80,13 @@ func (f *foreign) Init(c *Context) error {
 	defer c.Resumed()
 	select {
 	case <-f.started:
-		if f.failure.Load() == nil {
-			return nil
-		}
-		select { // a failed start leaves nothing behind
-		case <-f.stopped:
-		case <-life.Done():
-		}
+	case <-f.stopped:
+	case <-life.Done():
+	}
+	if !f.failedToStart.Load() {
+		return nil // if it has ended already, that is an exit
+	}
+	select { // a failed start leaves nothing behind
 	case <-f.stopped:
 	case <-life.Done():
 	}
@@ -122,6 +134,9 @@ func (f *foreign) intercept(next actor.ReceiverFunc) actor.ReceiverFunc {
 		}()
 		next(ctx, envelope)
 		returned = true
+		if envelope.Sender != nil && f.door != nil {
+			f.door.count(envelope.Sender, -1)
+		}
 	}
 }
 
@@ -133,18 +148,23 @@ func (s *shared) HandleFailure(system *actor.ActorSystem, parent actor.Superviso
 		actor.DefaultSupervisorStrategy().HandleFailure(system, parent, child, rs, reason, message)
 		return
 	}
-	_, stuck := message.(*actor.Stop) // it would ignore a second one
-	f.(*foreign).fail(NewPanicError(reason), stuck)
+	_, stopping := message.(*actor.Stop)
+	_, registered := system.ProcessRegistry.GetLocal(child.Id)
+	f.(*foreign).fail(NewPanicError(reason), stopping || !registered) // an actor that has begun to stop ignores another Stop
 }
 
 // fail stops the actor, or gives it up if it is stuck.
 func (f *foreign) fail(reason error, stuck bool) {
 	f.failure.CompareAndSwap(nil, &reason)
+	select {
+	case <-f.started:
+	default:
+		f.failedToStart.Store(true)
+	}
+	f.actors.Root.Stop(f.pid)
 	if stuck {
 		f.actors.ProcessRegistry.Remove(f.pid)
 		f.end()
-	} else {
-		f.actors.Root.Stop(f.pid)
 	}
 }
 
@@ -203,7 +223,10 @@ func (f *foreign) HandleCall(_ *Context, from From, msg any) error {
 	r := f.newReceiver(func(r *receiver, response any) {
 		f.calls.Delete(r)
 		switch response := response.(type) {
-		case *actor.DeadLetterResponse: // the exit reason is about to be the answer
+		case *actor.DeadLetterResponse:
+			if _, alive := f.actors.ProcessRegistry.GetLocal(f.pid.Id); alive { // otherwise the exit reason is about to be the answer
+				from.Fail(actor.ErrDeadLetter)
+			}
 		case error:
 			from.Fail(response)
 		default:

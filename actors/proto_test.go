@@ -226,6 +226,13 @@ func TestANameLeadsToTheCurrentIncarnation(t *testing.T) {
 			pid.Kill()
 			require.ErrorIs(t, p.Root.RequestFuture(name, i, time.Hour).Wait(), actor.ErrDeadLetter)
 		}
+		require.NoError(t, p.sys.Close(t.Context()))
+		p.sys = actortest.NewSystem(t, actors.Options{ActorSystem: p.ActorSystem, NamePrefix: "ours/"})
+		pid, log := p.echo(actors.WithName("echo"))
+		p.Root.Send(name, "in the next system")
+		assert.Equal(t, []any{"in the next system"}, log.take())
+		pid.Kill()
+
 		_, err := p.Root.SpawnNamed(actor.PropsFromFunc(func(actor.Context) {}), "ours/echo")
 		require.NoError(t, err, "the name is free")
 		_, err = p.sys.Start(t.Context(), echo{}, actors.WithName("echo"))

@@ -10,7 +10,7 @@
 // # Start
 //
 // [Open] takes a [Config] with each [Node], and returns a [Cluster]. Replication runs until [Cluster.Close]. Give it a store from package
-// [store], so that the next Open continues where this one has ended. [Cluster.CreateBucket] creates a bucket.
+// rebalance/store, so that the next Open continues where this one has ended. [Cluster.CreateBucket] creates a bucket.
 //
 // # Grow and shrink
 //
@@ -30,8 +30,12 @@
 //
 // # Other packages
 //
-// Below github.com/shearpin/shearpin, dcp/kv has the type for credentials, dcp/kvnode an embedded node to try all this without an engine, and
-// rebalance/kvclient a client for documents. A program on Proto.Actor sets Config.ActorSystem: see the example, and package [actors].
+// All are below github.com/shearpin/shearpin:
 //
-// Most types here are aliases for those of package [cluster], whose documentation lists all fields.
+//	rebalance/cluster    defines most types of this package, and lists their fields
+//	rebalance/store      keeps the maps
+//	rebalance/kvclient   reads and writes documents
+//	dcp/kv               has the type for credentials
+//	dcp/kvnode           is an embedded node, to try all this without an engine
+//	actors, supervisor   are the processes and their supervisors, also for a program on Proto.Actor: see Config.ActorSystem
 package rebalance

@@ -79,12 +79,14 @@ type Status = cluster.Status
 type State = cluster.State
 
 // NodeStatus is the health of the node [cluster.NodeStatus.Node]. Its [cluster.NodeStatus.State] is [NodeUp], [NodeDown] or [NodeUnknown].
-// [cluster.NodeStatus.Problem] is empty if all is well, and [cluster.NodeStatus.Reason] describes it.
+// [cluster.NodeStatus.Problem] is empty if all is well, and [cluster.NodeStatus.Reason] describes it. A node that has died counts as up for about
+// a second, a frozen one for [cluster.Limits.Frozen]. A failover changes its [Member], not its health.
 //
 // The definition is [cluster.NodeStatus].
 type NodeStatus = cluster.NodeStatus
 
-// BucketStatus describes the bucket [cluster.BucketStatus.Name]. [cluster.BucketStatus.Map] is a [MapSummary], [cluster.BucketStatus.Held] has the
+// BucketStatus describes the bucket [cluster.BucketStatus.Name]. [cluster.BucketStatus.Map] is a [MapSummary] with the missing
+// replicas, [cluster.BucketStatus.Held] has the
 // vbuckets that can't be repaired, and [cluster.BucketStatus.Losses] the changes that may be lost.
 //
 // The definition is [cluster.BucketStatus].
@@ -107,8 +109,8 @@ type Member = cluster.Member
 // The definition is [cluster.FailoverRequest].
 type FailoverRequest = cluster.FailoverRequest
 
-// FailoverReport says what a failover has done in each of the [cluster.FailoverReport.Buckets]. Check [cluster.FailoverReport.Err]: it is
-// what could not be done.
+// FailoverReport says what a failover has done in each of the [cluster.FailoverReport.Buckets]. Check the field
+// [cluster.FailoverReport.Err]: it is what could not be done, and is not part of the error that [Cluster.Failover] returns.
 //
 // The definition is [cluster.FailoverReport].
 type FailoverReport = cluster.FailoverReport

@@ -93,6 +93,17 @@ func on[M any](do func(actor.Context)) func(actor.Context) {
 	}
 }
 
+func panicsAt[M any]() actor.PropsOption {
+	return actor.WithReceiverMiddleware(func(next actor.ReceiverFunc) actor.ReceiverFunc {
+		return func(c actor.ReceiverContext, envelope *actor.MessageEnvelope) {
+			if _, ok := envelope.Message.(M); ok {
+				panic(errActor)
+			}
+			next(c, envelope)
+		}
+	})
+}
+
 func TestActorsStartAndStopInOrderUnderRestForOne(t *testing.T) {
 	inHousehold(t, func(t *testing.T, f *household) {
 		f.EventStream.Subscribe(func(event any) {
@@ -150,14 +161,6 @@ func TestAnActorThatDoesNotStopIsKilledAfterItsTimeout(t *testing.T) {
 
 func TestEveryEndOfAnActorIsAnExitReason(t *testing.T) {
 	stop := func(c actor.Context) { c.Stop(c.Self()) }
-	outer := actor.WithReceiverMiddleware(func(next actor.ReceiverFunc) actor.ReceiverFunc {
-		return func(c actor.ReceiverContext, envelope *actor.MessageEnvelope) {
-			if _, stopping := envelope.Message.(*actor.Stopping); stopping {
-				panic(errActor)
-			}
-			next(c, envelope)
-		}
-	})
 	escalating := actor.WithSupervisor(actor.NewOneForOneStrategy(1, time.Second, func(any) actor.Directive { return actor.EscalateDirective }))
 	for name, test := range map[string]struct {
 		before, do func(actor.Context)
@@ -169,7 +172,11 @@ func TestEveryEndOfAnActorIsAnExitReason(t *testing.T) {
 		"Goexit":                {do: func(actor.Context) { runtime.Goexit() }, want: actors.ErrGoexit},
 		"a panic in Stopping":   {before: on[*actor.Stopping](panics), do: stop, want: errActor},
 		"a panic in Stopped":    {before: on[*actor.Stopped](panics), do: stop, want: errActor},
-		"a panic in middleware": {opts: []actor.PropsOption{outer}, do: stop, want: errActor},
+		"a panic in middleware": {opts: []actor.PropsOption{panicsAt[*actor.Stopping]()}, do: stop, want: errActor},
+		"a panic in middleware, after its children": {opts: []actor.PropsOption{panicsAt[*actor.Stopped]()}, want: errActor, do: func(c actor.Context) {
+			c.Spawn(actor.PropsFromFunc(func(actor.Context) {}))
+			stop(c)
+		}},
 		"a child escalates": {opts: []actor.PropsOption{escalating}, want: errActor, do: func(c actor.Context) {
 			c.Spawn(actor.PropsFromFunc(on[*actor.Started](panics)))
 		}},
@@ -179,6 +186,7 @@ func TestEveryEndOfAnActorIsAnExitReason(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inHousehold(t, func(t *testing.T, f *household) {
+				f.Root.WithSpawnMiddleware(func(next actor.SpawnFunc) actor.SpawnFunc { return next }) // it would drop a guardian
 				child := f.child("a", test.before, test.opts...)
 				child.Restart = supervisor.Temporary
 				f.start(supervisor.Spec{Children: []supervisor.ChildSpec{child}})
@@ -210,6 +218,40 @@ func TestStopOvertakesTheMailboxOfASupervisedActor(t *testing.T) {
 		synctest.Wait()
 		require.NoError(t, f.Root.StopFuture(f.NewLocalPID("a")).Wait())
 		assert.Equal(t, []string{"start a", "stop a", "start a"}, f.noted())
+	})
+}
+
+func TestRequestsToAnActorThatCrashesGetTheReason(t *testing.T) {
+	inHousehold(t, func(t *testing.T, f *household) {
+		f.start(supervisor.Spec{Children: []supervisor.ChildSpec{f.child("a", nil)}})
+		var futures []*actor.Future
+		for _, msg := range []any{"first", func(actor.Context) { <-time.After(time.Millisecond); panic(errActor) }, "queued"} {
+			futures = append(futures, f.Root.RequestFuture(f.NewLocalPID("a"), msg, time.Hour))
+		}
+		for i, future := range futures {
+			answer, err := future.Result()
+			require.NoError(t, err)
+			if reason, _ := answer.(error); i > 0 {
+				require.ErrorIs(t, reason, errActor)
+			} else {
+				assert.Equal(t, "a says first", answer)
+			}
+		}
+		f.noted()
+		_, err := f.sys.Whereis("a").Call(t.Context(), func(c actor.Context) { c.Forward(f.NewLocalPID("nobody")) })
+		require.ErrorIs(t, err, actor.ErrDeadLetter)
+	})
+}
+
+func TestAnActorThatEndsAtOnceHasStarted(t *testing.T) {
+	inHousehold(t, func(t *testing.T, f *household) {
+		job := actor.PropsFromFunc(on[*actor.Started](func(c actor.Context) { c.Stop(c.Self()) }))
+		for range 500 {
+			pid, err := f.sys.Start(t.Context(), actors.FromProps(job))
+			require.NoError(t, err)
+			<-pid.Done()
+			require.Equal(t, actors.Normal, pid.Reason())
+		}
 	})
 }
 

@@ -146,7 +146,7 @@ func Worker(id string, fresh func() actors.Process, opts ...actors.StartOption) 
 }
 
 // Actor describes a permanent child that is an actor of Proto.Actor. Each start spawns a new one, with an empty mailbox: see [actors.FromProps].
-// Give it a name to reach it across restarts.
+// To reach it across restarts, add [actors.WithName] and send to ActorSystem.NewLocalPID(NamePrefix + name).
 func Actor(id string, props *actor.Props, opts ...actors.StartOption) ChildSpec {
 	return Worker(id, func() actors.Process { return actors.FromProps(props) }, append([]actors.StartOption{actors.WithKind("actor")}, opts...)...)
 }

@@ -60,8 +60,9 @@ type Config struct {
 	// registerer need prometheus.WrapRegistererWith to tell them apart.
 	Metrics prometheus.Registerer
 	// ActorSystem is the program's Proto.Actor system, if it has one. The cluster's processes are then actors in it, and the events of
-	// the cluster, its replications and its supervisors appear on its EventStream. Named processes are "shearpin/NAME/…", so clusters
-	// that share a system need different names.
+	// the cluster, its replications and its supervisors appear on its EventStream, as values. To watch a process, take its
+	// PID.Actor from a supervisor.Event or from rebalance.Cluster.Tree. Some have names, such as "shearpin/NAME/orchestrator", so
+	// clusters that share a system need different names.
 	ActorSystem *actor.ActorSystem
 	// Limits bound how long things may take and how many may run at once.
 	Limits Limits

@@ -64,6 +64,7 @@ type BucketStatus struct {
 	Compaction *BucketCompaction `json:"compaction,omitempty"`
 	// Servers are the nodes that hold it now, including those that are joining or leaving.
 	Servers []string   `json:"servers"`
+	// Map counts the vbuckets that lack an active or replicas, and the copies on each node.
 	Map     MapSummary `json:"map"`
 	// Limits say what it can't do because of its settings, in a sentence each.
 	Limits []string `json:"limits,omitempty"`

@@ -180,7 +180,7 @@ func (f *failover) replace(ctx context.Context) {
 }
 
 // streamPatience is how long a failover waits for the streams from its new actives. Clients are served by then, and a link that hangs must not
-// hold up the other buckets or the next failover.
+// make the failover slow or incomplete.
 const streamPatience = time.Second
 
 // dismiss finds out whether the failover must wait for survivors that do not answer. Only a move could have given them more than

@@ -238,7 +238,7 @@ func (g *Gaps) stillShut(node string, is trace) bool {
 // manager does not know what was there.
 func (g *Gaps) aged(answers map[string]agentcmd.Copies) (nodes []string) {
 	for node, answer := range answers {
-		if !g.used || answer.Admits || g.stillShut(node, traceOf(answer)) {
+		if !g.used || answer.Admits || g.shut[node] && !g.older(node, answer) {
 			continue
 		}
 		if _, known := g.answers[node]; !known && len(answer.Copies) > 0 || g.older(node, answer) {
@@ -268,7 +268,9 @@ func (g *Gaps) backdate(node string, newest time.Time, answer agentcmd.Copies) {
 // older reports whether a node has less than was on its disk before.
 func (g *Gaps) older(node string, answer agentcmd.Copies) bool {
 	before, seen := g.answers[node]
-	if is, was := traceOf(answer), g.traces[node]; !seen || g.shut[node] {
+	if is, was := traceOf(answer), g.traces[node]; g.shut[node] { // the janitor may have demoted its actives since
+		return is.Seqnos < was.OnDisk
+	} else if !seen {
 		return is.Written < was.Saved || is.Seqnos < was.OnDisk
 	}
 	for vb, is := range answer.Copies {
