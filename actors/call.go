@@ -35,7 +35,7 @@ func (k *call) settle(v any, err error) bool {
 	case k.request == nil:
 		k.ready <- struct{}{} // never blocks: there is only one outcome
 	case k.request.respond != nil:
-		k.request.respond(v, err)
+		(*k.request.respond)(v, err)
 	case k.request.pending != nil:
 		k.request.pending.arrive()
 	default:
@@ -236,8 +236,9 @@ func (p *PID) replyLast() {
 type request struct {
 	call
 	atOwner node[owned]
-	pending *Pending                   // if nil, tag and timer are used
-	respond func(value any, err error) // for a request from Proto.Actor; called with locks held
+	pending *Pending // if nil, tag and timer are used
+	// respond is for a request from Proto.Actor, and is called with locks held. It is a pointer so that [Pending] stays comparable.
+	respond *func(value any, err error)
 	tag     any
 	timer   Stopper // guarded by the owner's lock until set
 }

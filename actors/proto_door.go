@@ -54,12 +54,12 @@ func (d *door) deliver(to *actor.PID, message any) (alive bool) {
 	case sender == nil:
 		p.post(plain, msg)
 	default:
-		r := &request{call: call{callee: p, msg: msg}, respond: func(value any, err error) {
+		r := &request{call: call{callee: p, msg: msg}, respond: new(func(value any, err error) {
 			if err != nil {
 				value = err
 			}
 			d.answer(sender, value)
-		}}
+		})}
 		r.call.request = r
 		if !p.watch(&r.at, &r.call) {
 			return false

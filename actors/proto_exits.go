@@ -19,10 +19,9 @@ func ExitReason(system *actor.ActorSystem, pid *actor.PID) error {
 	if pid == nil || !local(system, pid) {
 		return nil
 	}
-	if process, _ := system.ProcessRegistry.GetLocal(pid.Id); process != nil {
-		if d, ok := process.(*door); ok {
-			return d.process.Reason()
-		}
+	process, _ := system.ProcessRegistry.GetLocal(pid.Id)
+	if d, ok := process.(*door); ok {
+		return d.process.Reason()
 	}
 	s := sharedIn(system)
 	s.mu.Lock()
