@@ -5,17 +5,16 @@
 package kvclient
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
@@ -26,8 +25,6 @@ import (
 const (
 	// attemptLimit is how long a request may stay unanswered before its connection is closed.
 	attemptLimit = 10 * time.Second
-	// fetchLimit is how long a node may take for its map before another one is asked. Connecting to it goes on meanwhile.
-	fetchLimit = 2 * time.Second
 	// defaultTimeout outlasts a few such attempts.
 	defaultTimeout = 30 * time.Second
 	// maxKey is the limit of KV engines, in bytes.
@@ -37,8 +34,8 @@ const (
 // Options say how to reach a bucket.
 type Options struct {
 	Bucket string
-	// Seeds are the host:port of some nodes; one that answers is enough. If they are the nodes' external addresses, so are all that the
-	// client uses.
+	// Seeds are the host:port of some nodes; one that answers is enough. As with SDKs, the client uses the nodes' external addresses, if
+	// there are any, unless a seed is a node's own address.
 	Seeds []string
 	// Credentials, TLS, Mechanisms, AllowPlainAuth and Dial are as in [kv.Endpoint].
 	Credentials    kv.Credentials
@@ -71,12 +68,25 @@ type Client struct {
 	// newest is the newest map seen, raw its text; nil before the first.
 	newest *Map
 	raw    []byte
-	nodes  map[string]*kv.Session
+	nodes  map[string]*session
 	closed bool
 
 	// fetching admits one goroutine at a time to fetch a map.
 	fetching chan struct{}
+	// closing ends polling, which begins with the first map.
+	closing chan struct{}
+	polling sync.WaitGroup
 }
+
+// session keeps the connection to one node.
+type session struct {
+	*kv.Session
+	// checked is the last connection over which the node was asked for its map.
+	checked atomic.Pointer[kv.Client]
+}
+
+// errNewMap means that a request was not sent, because the map that routed it is outdated.
+var errNewMap = errors.New("the map has changed")
 
 // UnansweredError is a write that was sent but not answered: it may have been executed, may still be, or may be lost.
 type UnansweredError struct{ Err error }
@@ -98,18 +108,21 @@ func checkKey(length int) error {
 	return nil
 }
 
-// New makes a client that connects on first use.
+// New makes a client that connects on first use. From then on it fetches the map every 2.5 s, until [Client.Close].
 func New(o Options) *Client {
 	o.Seeds, o.Timeout = slices.Clone(o.Seeds), cmp.Or(o.Timeout, defaultTimeout)
 	return &Client{
 		opts: &o, late: fmt.Errorf("%w after %v", context.DeadlineExceeded, o.Timeout),
-		nodes: map[string]*kv.Session{}, fetching: make(chan struct{}, 1),
+		nodes: map[string]*session{}, fetching: make(chan struct{}, 1), closing: make(chan struct{}),
 	}
 }
 
 // Close closes all connections. Requests in flight fail.
 func (c *Client) Close() {
 	c.mu.Lock()
+	if !c.closed {
+		close(c.closing)
+	}
 	c.closed = true
 	nodes := c.nodes
 	c.nodes = nil
@@ -117,6 +130,7 @@ func (c *Client) Close() {
 	for _, node := range nodes {
 		_ = node.Close() // never fails
 	}
+	c.polling.Wait()
 }
 
 // Get reads a document.
@@ -179,7 +193,7 @@ func (c *Client) follow(ctx context.Context, key string, repeat bool, op func(co
 		}
 		refused = false
 		if ok {
-			err = c.attempt(ctx, addr, func(ctx context.Context, node *kv.Client) error { return op(ctx, node, vb) })
+			err = c.attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) error { return op(ctx, node, vb) })
 		} else {
 			err = fmt.Errorf("vbucket %d has no active", vb)
 		}
@@ -188,6 +202,8 @@ func (c *Client) follow(ctx context.Context, key string, repeat bool, op func(co
 		switch {
 		case err == nil, errors.Is(err, ErrClosed), errors.As(err, &unanswered) && !repeat:
 			return err
+		case errors.Is(err, errNewMap):
+			continue
 		case unanswered != nil:
 			err = unanswered.Err
 		case errors.As(err, new(*kv.ConnectError)), !errors.As(err, &status):
@@ -218,11 +234,17 @@ func gaveUp(ctx context.Context, what string, last error) error {
 	return fmt.Errorf("%s: %w; the last answer: %w", what, context.Cause(ctx), last)
 }
 
-// attempt runs op on a node. If op fails without an answer, the error is an *[UnansweredError].
-func (c *Client) attempt(ctx context.Context, addr string, op func(context.Context, *kv.Client) error) error {
+// attempt runs op on a node. If op fails without an answer, the error is an *[UnansweredError]. routed is the map that chose the
+// node, or nil.
+func (c *Client) attempt(ctx context.Context, routed *Map, addr string, op func(context.Context, *kv.Client) error) error {
 	session, err := c.session(addr)
 	if err != nil {
 		return err
+	}
+	resetIfSilent := func(limited context.Context) {
+		if limited.Err() != nil && ctx.Err() == nil {
+			session.Reset()
+		}
 	}
 	connecting, cancel := context.WithTimeout(ctx, attemptLimit)
 	defer cancel()
@@ -230,27 +252,37 @@ func (c *Client) attempt(ctx context.Context, addr string, op func(context.Conte
 	if err != nil {
 		return err
 	}
+	// Deleting a bucket closes its connections. If it was created again, nothing else may show that keys now belong to other vbuckets.
+	if routed != nil && session.checked.Load() != node {
+		raw, err := node.ClusterConfig(connecting)
+		if err != nil && !errors.As(err, new(*kv.StatusError)) {
+			resetIfSilent(connecting)
+			return err
+		}
+		_ = c.adopt(raw, addr) // a node need not have a map
+		if session.checked.Store(node); c.passed(routed) {
+			return errNewMap
+		}
+	}
 	asking, cancel := context.WithTimeout(ctx, attemptLimit)
 	defer cancel()
 	if err = op(asking, node); err == nil || errors.As(err, new(*kv.StatusError)) {
 		return err
 	}
-	if asking.Err() != nil && ctx.Err() == nil {
-		session.Reset()
-	}
+	resetIfSilent(asking)
 	return &UnansweredError{Err: err}
 }
 
-func (c *Client) session(addr string) (*kv.Session, error) {
+func (c *Client) session(addr string) (*session, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
 		return nil, ErrClosed
 	}
 	if o := c.opts; c.nodes[addr] == nil {
-		c.nodes[addr] = kv.NewSession(kv.Endpoint{
+		c.nodes[addr] = &session{Session: kv.NewSession(kv.Endpoint{
 			Node: addr, Addr: addr, Credentials: o.Credentials, TLS: o.TLS, Mechanisms: o.Mechanisms, AllowPlainAuth: o.AllowPlainAuth, Dial: o.Dial,
-		}, o.Bucket, o.Log)
+		}, o.Bucket, o.Log)}
 	}
 	return c.nodes[addr], nil
 }
@@ -279,7 +311,7 @@ func (c *Client) Batch(ctx context.Context, requests []mcbp.Packet) ([]mcbp.Fram
 		for at, i := range mine {
 			some[at] = requests[i]
 		}
-		_ = c.attempt(ctx, addr, func(ctx context.Context, node *kv.Client) error { // the answers stay nil
+		_ = c.attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) error { // the answers stay nil
 			all, err := node.DoAll(ctx, some)
 			for at, answer := range all {
 				answers[mine[at]] = answer
@@ -291,117 +323,4 @@ func (c *Client) Batch(ctx context.Context, requests []mcbp.Packet) ([]mcbp.Fram
 		})
 	}
 	return answers, nil
-}
-
-// Map returns the newest map that the client has seen. It fails at once if no seed will ever give it the first one, as with a wrong
-// password.
-func (c *Client) Map(ctx context.Context) (*Map, error) {
-	if m, err := c.latest(); m != nil || err != nil {
-		return m, err
-	}
-	if len(c.opts.Seeds) == 0 {
-		return nil, errors.New("kvclient: Options.Seeds is empty")
-	}
-	ctx, cancel := context.WithTimeoutCause(ctx, c.opts.Timeout, c.late)
-	defer cancel()
-	var pauses backoff.Pauses
-	var last error
-	for ; ctx.Err() == nil; pauses.Wait(ctx) {
-		hopeless := true
-		for _, seed := range c.opts.Seeds {
-			err := c.fetch(ctx, nil, seed)
-			if m, err := c.latest(); m != nil || err != nil {
-				return m, err
-			}
-			hopeless = hopeless && errors.As(err, new(*kv.ConnectError)) && !kv.MayReturn(err)
-			if ctx.Err() == nil && (last == nil || !isDial(err)) { // a node that answers says more than one that doesn't
-				last = err
-			}
-		}
-		if hopeless {
-			return nil, last
-		}
-	}
-	return nil, gaveUp(ctx, fmt.Sprintf("the map of bucket %q", c.opts.Bucket), last)
-}
-
-func isDial(err error) bool {
-	var failed *kv.ConnectError
-	return errors.As(err, &failed) && failed.Step == kv.StepDial
-}
-
-func (c *Client) latest() (*Map, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.closed {
-		return nil, ErrClosed
-	}
-	return c.newest, nil
-}
-
-// passed reports whether there is a newer map than old.
-func (c *Client) passed(old *Map) bool {
-	m, _ := c.latest() // a closed client has none
-	return m != nil && m.NewerThan(old)
-}
-
-// anyNode picks a random node, which may know a newer map. All nodes of an old one may be gone, so the seeds count too.
-func (c *Client) anyNode(m *Map) string {
-	addrs := append(m.Addrs(), c.opts.Seeds...)
-	return addrs[rand.IntN(len(addrs))]
-}
-
-// refresh asks a node for its map, and reports whether there is now a newer one than old. If not, the caller tries again anyway.
-func (c *Client) refresh(ctx context.Context, old *Map, addr string) bool {
-	_ = c.fetch(ctx, old, addr)
-	return c.passed(old)
-}
-
-// fetch asks a node for its map, unless there is a newer one than old by the time it is our turn.
-func (c *Client) fetch(ctx context.Context, old *Map, addr string) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, fetchLimit, fmt.Errorf("%s has not answered within %v", addr, fetchLimit))
-	defer cancel()
-	err := c.attempt(ctx, addr, func(ctx context.Context, node *kv.Client) error {
-		select {
-		case c.fetching <- struct{}{}:
-			defer func() { <-c.fetching }()
-		case <-ctx.Done():
-			return nil // the connection is not to blame
-		}
-		if c.passed(old) {
-			return nil
-		}
-		raw, err := node.ClusterConfig(ctx)
-		if err != nil {
-			return err
-		}
-		return c.adopt(raw, addr)
-	})
-	if unanswered := (*UnansweredError)(nil); errors.As(err, &unanswered) {
-		return unanswered.Err
-	}
-	return err
-}
-
-// adopt keeps the map that the node at addr has sent, if it is newer.
-func (c *Client) adopt(raw []byte, addr string) error {
-	c.mu.Lock()
-	same, outside := bytes.Equal(raw, c.raw), c.newest != nil && c.newest.outside
-	c.mu.Unlock()
-	switch {
-	case len(raw) == 0:
-		return ErrNoMap
-	case same:
-		return nil
-	}
-	m, err := c.opts.parse(raw, addr, outside)
-	if err != nil {
-		return err
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if m.NewerThan(c.newest) {
-		c.newest, c.raw = m, raw
-	}
-	return nil
 }

@@ -16,6 +16,8 @@ import (
 type Map struct {
 	// Epoch and Rev order maps, Epoch first.
 	Epoch, Rev int64
+	// uuid tells a bucket from a deleted one of the same name.
+	uuid string
 	// addrs are the nodes' addresses, indexed as in chains; "" if a node has no data service.
 	addrs []string
 	// chains has one chain per vbucket: indexes into addrs, -1 for undefined, the active first.
@@ -31,8 +33,9 @@ var ErrNoMap = errors.New("the node has no map of the bucket")
 
 // published has the keys of a cluster configuration that matter here.
 type published struct {
-	Rev      int64 `json:"rev"`
-	RevEpoch int64 `json:"revEpoch"`
+	Rev      int64  `json:"rev"`
+	RevEpoch int64  `json:"revEpoch"`
+	UUID     string `json:"uuid"`
 	NodesExt []struct {
 		Hostname  string         `json:"hostname"`
 		Services  map[string]int `json:"services"`
@@ -49,8 +52,8 @@ type published struct {
 	} `json:"vBucketServerMap"`
 }
 
-// parse reads the configuration that the node at from has sent. A client that is outside stays there, even when its seeds have left.
-func (o *Options) parse(raw []byte, from string, outside bool) (*Map, error) {
+// parse reads the configuration that the node at from has sent. before is the client's map so far, or nil.
+func (o *Options) parse(raw []byte, from string, before *Map) (*Map, error) {
 	var doc published
 	if err := json.Unmarshal(raw, &doc); err != nil {
 		return nil, fmt.Errorf("cluster configuration: %w", err)
@@ -58,8 +61,8 @@ func (o *Options) parse(raw []byte, from string, outside bool) (*Map, error) {
 	if len(doc.Map.Chains) == 0 {
 		return nil, ErrNoMap
 	}
-	m := &Map{Epoch: doc.RevEpoch, Rev: doc.Rev, chains: doc.Map.Chains, forward: doc.Map.Forward}
-	m.addrs, m.outside = o.addrs(&doc, from, outside)
+	m := &Map{Epoch: doc.RevEpoch, Rev: doc.Rev, uuid: doc.UUID, chains: doc.Map.Chains, forward: doc.Map.Forward}
+	m.addrs, m.outside = o.addrs(&doc, from, before)
 	for _, chains := range [][][]int{m.chains, m.forward} {
 		for vb, chain := range chains {
 			for _, at := range chain {
@@ -72,8 +75,10 @@ func (o *Options) parse(raw []byte, from string, outside bool) (*Map, error) {
 	return m, nil
 }
 
-// addrs lists the nodes by their external addresses if the seeds are such, else by their own.
-func (o *Options) addrs(doc *published, from string, outside bool) ([]string, bool) {
+// addrs lists the nodes by their external addresses if a seed is one of these, or if the first map has no seed among the nodes' own
+// addresses. The choice outlasts the seeds, whose nodes may leave.
+func (o *Options) addrs(doc *published, from string, before *Map) (addrs []string, outside bool) {
+	outside = before != nil && before.outside
 	service := "kv"
 	if o.TLS != nil {
 		service = "kvSSL"
@@ -96,7 +101,8 @@ func (o *Options) addrs(doc *published, from string, outside bool) ([]string, bo
 		own, external = append(own, inner), append(external, outer)
 		outside = outside || outer != inner && slices.Contains(o.Seeds, outer)
 	}
-	if outside {
+	inside := slices.ContainsFunc(o.Seeds, func(seed string) bool { return slices.Contains(own, seed) })
+	if outside || before == nil && !inside && !slices.Equal(own, external) {
 		return external, true
 	}
 	return own, false
@@ -105,6 +111,12 @@ func (o *Options) addrs(doc *published, from string, outside bool) ([]string, bo
 // NewerThan reports whether m was published after old; nil is older than all.
 func (m *Map) NewerThan(old *Map) bool {
 	return old == nil || cmp.Or(cmp.Compare(m.Epoch, old.Epoch), cmp.Compare(m.Rev, old.Rev)) > 0
+}
+
+// replaces reports whether m, which the node at from has sent, takes the place of old. The revisions of a bucket that was created again
+// with a new store say nothing: then one of the old map's nodes has to confirm that the old bucket is gone.
+func (m *Map) replaces(old *Map, from string) bool {
+	return m.NewerThan(old) || m.uuid != old.uuid && slices.Contains(old.addrs, from)
 }
 
 // VBuckets is the number of vbuckets.

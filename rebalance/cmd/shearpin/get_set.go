@@ -144,6 +144,16 @@ type shownDocument struct {
 	Bytes []byte  `json:"value_base64,omitempty"`
 }
 
+// lacksBucket reports whether the nodes deny having the bucket. The client would wait until somebody creates it, but on a command line
+// a mistyped name is more likely.
+func lacksBucket(ctx context.Context, bucket *kvclient.Client) bool {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	_, err := bucket.Map(ctx)
+	var failed *kv.ConnectError
+	return errors.As(err, &failed) && failed.Step == kv.StepSelectBucket && errors.Is(failed, mcbp.StatusKeyNotFound)
+}
+
 // on runs one request on the document's active node, and returns the exit status.
 func (f *documentFlags) on(
 	args []string, s streams, request func(context.Context, *kvclient.Client) (kv.Item, error), show func(shownDocument, []byte) error,
@@ -161,6 +171,9 @@ func (f *documentFlags) on(
 	}
 	bucket := kvclient.New(options)
 	defer bucket.Close()
+	if lacksBucket(ctx, bucket) {
+		return report.status(fmt.Errorf("no node that answers has a bucket %q", f.Bucket), s)
+	}
 	item, err := request(ctx, bucket)
 	if errors.Is(err, mcbp.StatusKeyNotFound) && !errors.As(err, new(*kv.ConnectError)) && !errors.Is(err, context.DeadlineExceeded) {
 		err = &client.Problem{Code: client.CodeNotFound, Text: fmt.Sprintf("bucket %q has no document %q", f.Bucket, f.Key)}

@@ -141,6 +141,7 @@ func TestClientFollowsTheMapThatComesWithTheRefusal(t *testing.T) {
 	vb := vbmap.VBucketOf("k", vbuckets)
 	c.set(0, vb, mcbp.VBucketDead)
 	c.set(1, vb, mcbp.VBucketActive)
+	c.tap.blind.Store(true)
 	c.publish(0)
 	_, err = client.Set(c.ctx(), "k", kv.Item{Value: []byte("2")})
 	require.NoError(t, err)
@@ -150,7 +151,6 @@ func TestClientFollowsTheMapThatComesWithTheRefusal(t *testing.T) {
 	item, err := c.manager[1].Get(c.ctx(), vb, "k")
 	require.NoError(t, err)
 	assert.Equal(t, "2", string(item.Value))
-	assert.EqualValues(t, 1, c.tap.configs.Load(), "only the first map was asked for")
 }
 
 func TestClientFindsATakeoverThatNobodyPublishes(t *testing.T) {
@@ -168,11 +168,10 @@ func TestClientFindsATakeoverThatNobodyPublishes(t *testing.T) {
 	assert.Equal(t, "1", string(item.Value))
 }
 
-// tap makes connections on which it counts requests for a configuration. If it is told to, it loses the next answer to a SET: the node has
-// executed it, but the client never knows.
+// tap makes connections with faults. With blind, requests for the map are refused. With lose, the next answer to a SET is lost: the
+// node has executed it, but the client never knows.
 type tap struct {
-	configs atomic.Int64
-	lose    atomic.Bool
+	blind, lose atomic.Bool
 }
 
 func (t *tap) dial(ctx context.Context, network, addr string) (net.Conn, error) {
@@ -189,7 +188,10 @@ type tappedConn struct {
 func (c *tappedConn) Write(b []byte) (int, error) {
 	switch mcbp.Frame(b).Opcode() {
 	case mcbp.OpGetClusterConfig:
-		c.tap.configs.Add(1)
+		if c.tap.blind.Load() {
+			b = slices.Clone(b)
+			b[23] = 1 // a CAS makes the request invalid
+		}
 	case mcbp.OpSet:
 		if c.tap.lose.CompareAndSwap(true, false) {
 			c.lost.Store(true)

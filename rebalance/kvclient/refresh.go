@@ -1,0 +1,178 @@
+package kvclient
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/internal/backoff"
+)
+
+const (
+	// fetchLimit is how long a node may take for its map before another one is asked. Connecting to it goes on meanwhile.
+	fetchLimit = 2 * time.Second
+	// pollInterval is that of Couchbase's SDKs.
+	pollInterval = 2500 * time.Millisecond
+)
+
+// Map returns the newest map that the client has seen. It fails at once if no seed will ever give it the first one, as with a wrong
+// password.
+func (c *Client) Map(ctx context.Context) (*Map, error) {
+	if m, err := c.latest(); m != nil || err != nil {
+		return m, err
+	}
+	if len(c.opts.Seeds) == 0 {
+		return nil, errors.New("kvclient: Options.Seeds is empty")
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, c.opts.Timeout, c.late)
+	defer cancel()
+	var pauses backoff.Pauses
+	var last error
+	for ; ctx.Err() == nil; pauses.Wait(ctx) {
+		hopeless := true
+		for _, seed := range c.opts.Seeds {
+			err := c.fetch(ctx, nil, seed)
+			if m, err := c.latest(); m != nil || err != nil {
+				return m, err
+			}
+			hopeless = hopeless && errors.As(err, new(*kv.ConnectError)) && !kv.MayReturn(err)
+			if ctx.Err() == nil && (last == nil || !isDial(err)) { // a node that answers says more than one that doesn't
+				last = err
+			}
+		}
+		if hopeless {
+			return nil, last
+		}
+	}
+	return nil, gaveUp(ctx, fmt.Sprintf("the map of bucket %q", c.opts.Bucket), last)
+}
+
+func isDial(err error) bool {
+	var failed *kv.ConnectError
+	return errors.As(err, &failed) && failed.Step == kv.StepDial
+}
+
+func (c *Client) latest() (*Map, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed {
+		return nil, ErrClosed
+	}
+	return c.newest, nil
+}
+
+// passed reports whether there is a newer map than old.
+func (c *Client) passed(old *Map) bool {
+	m, _ := c.latest() // a closed client has none
+	return m != nil && m != old
+}
+
+// known lists the nodes that may have a newer map than m. All nodes of an old map may be gone, so the seeds count too.
+func (c *Client) known(m *Map) []string {
+	return slices.Compact(slices.Sorted(slices.Values(append(m.Addrs(), c.opts.Seeds...))))
+}
+
+func (c *Client) anyNode(m *Map) string {
+	addrs := c.known(m)
+	return addrs[rand.IntN(len(addrs))]
+}
+
+// refresh asks a node for its map, and reports whether there is now a newer one than old. If not, the caller tries again anyway.
+func (c *Client) refresh(ctx context.Context, old *Map, addr string) bool {
+	_ = c.fetch(ctx, old, addr)
+	return c.passed(old)
+}
+
+// fetch asks a node for its map, unless there is a newer one than old by the time it is our turn.
+func (c *Client) fetch(ctx context.Context, old *Map, addr string) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, fetchLimit, fmt.Errorf("%s has not answered within %v", addr, fetchLimit))
+	defer cancel()
+	err := c.attempt(ctx, nil, addr, func(ctx context.Context, node *kv.Client) error {
+		select {
+		case c.fetching <- struct{}{}:
+			defer func() { <-c.fetching }()
+		case <-ctx.Done():
+			return nil // the connection is not to blame
+		}
+		if c.passed(old) {
+			return nil
+		}
+		return c.readMap(ctx, node, addr)
+	})
+	if unanswered := (*UnansweredError)(nil); errors.As(err, &unanswered) {
+		return unanswered.Err
+	}
+	return err
+}
+
+// adopt keeps the map that the node at addr has sent, if it is newer.
+func (c *Client) adopt(raw []byte, addr string) error {
+	c.mu.Lock()
+	same, before := bytes.Equal(raw, c.raw), c.newest
+	c.mu.Unlock()
+	switch {
+	case len(raw) == 0:
+		return ErrNoMap
+	case same:
+		return nil
+	}
+	m, err := c.opts.parse(raw, addr, before)
+	if err != nil {
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.newest == nil && !c.closed {
+		c.polling.Go(c.poll)
+	}
+	if m.replaces(c.newest, addr) {
+		c.newest, c.raw = m, raw
+	}
+	return nil
+}
+
+// poll fetches the map until the client is closed. Errors alone would not reveal every change: a node that only the manager can't reach
+// goes on accepting writes after its failover. Each round asks two nodes, because one of them may be that node.
+func (c *Client) poll() {
+	ticker := time.NewTicker(pollInterval)
+	defer ticker.Stop()
+	for turn := rand.IntN(1 << 16); ; turn += 2 {
+		select {
+		case <-ticker.C:
+		case <-c.closing:
+			return
+		}
+		m, err := c.latest()
+		if err != nil {
+			return
+		}
+		addrs := c.known(m)
+		var round sync.WaitGroup
+		for i := range min(2, len(addrs)) {
+			addr := addrs[(turn+i)%len(addrs)]
+			round.Go(func() {
+				ctx, cancel := context.WithTimeout(context.Background(), fetchLimit)
+				defer cancel()
+				_ = c.attempt(ctx, nil, addr, func(ctx context.Context, node *kv.Client) error { // the next round asks others
+					return c.readMap(ctx, node, addr)
+				})
+			})
+		}
+		round.Wait()
+	}
+}
+
+// readMap asks a node for its map, and keeps the map if it is newer.
+func (c *Client) readMap(ctx context.Context, node *kv.Client, addr string) error {
+	raw, err := node.ClusterConfig(ctx)
+	if err != nil {
+		return err
+	}
+	return c.adopt(raw, addr)
+}
