@@ -1,17 +1,18 @@
 package etcd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"iter"
+	"sync"
 	"sync/atomic"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -20,6 +21,10 @@ import (
 
 // calls is all that we ask of etcd. Errors are those of its client.
 type calls interface {
+	// Agree finds out which etcd cluster the endpoints belong to. Answers from other clusters are errors from then on.
+	Agree(ctx context.Context) error
+	// Members asks each endpoint how it is.
+	Members(ctx context.Context) []Member
 	// Read returns the first keys, at most limit, from a key on and before another. Whatever was written before is seen.
 	Read(ctx context.Context, from, before string, limit int) ([]pair, error)
 	// Write makes all changes if all conditions hold, else none. Then it returns what the keys of the conditions have.
@@ -39,62 +44,110 @@ type change struct {
 	lease  int64
 }
 
-// client makes the calls with etcd's own client. It keeps to one endpoint until a call fails. By itself, etcd's client takes all in turn,
-// and would come back to one that hangs for ten seconds.
+// client makes the calls. It keeps to one member until a call fails. By itself, etcd's client takes all in turn, and would come back to
+// one that hangs for ten seconds.
 type client struct {
-	*clientv3.Client
-	endpoints []string
-	failures  atomic.Int64
+	members  []*member
+	failures atomic.Int64
+	// cluster is the ID that the members have agreed on.
+	cluster atomic.Uint64
+
+	life context.Context //nolint:containedctx // ends when the client is closed
+	// asking counts the goroutines that ask several members at once. Their caller may not wait for the slowest.
+	asking sync.WaitGroup
 }
 
-// dial returns a client that connects by itself, again and again. With a password it logs in first, and fails if nobody answers.
+// dial returns a client that connects by itself, again and again.
 func dial(o Options) (calls, func() error, error) {
-	c, err := clientv3.New(clientv3.Config{
-		Endpoints: o.Endpoints, TLS: o.TLS, Username: o.User, Password: o.Password,
-		DialTimeout: callTime, DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: callTime,
-		MaxUnaryRetries: 2, // the second is for a new token; we try again ourselves
-		Logger:          zap.NewNop(),
-		DialOptions: []grpc.DialOption{
-			// By default, the client would look for an etcd that was away for long only every two minutes.
-			grpc.WithConnectParams(grpc.ConnectParams{
-				Backoff:           backoff.Config{BaseDelay: pause, Multiplier: 1.6, Jitter: 0.2, MaxDelay: callTime},
-				MinConnectTimeout: callTime,
-			}),
-			// If there is no connection, we want to know why, not only that time has passed.
-			grpc.WithChainUnaryInterceptor(func(
-				ctx context.Context, method string, request, reply any, to *grpc.ClientConn, invoke grpc.UnaryInvoker, o ...grpc.CallOption,
-			) error {
-				return invoke(ctx, method, request, reply, to, append(o, grpc.WaitForReady(false))...)
-			}),
-		},
-	})
-	if err != nil {
-		return nil, nil, err
+	if len(o.Endpoints) == 0 {
+		return nil, nil, clientv3.ErrNoAvailableEndpoints
 	}
-	c.SetEndpoints(o.Endpoints[0])
-	return &client{Client: c, endpoints: o.Endpoints}, c.Close, nil
+	life, end := context.WithCancel(context.Background())
+	c := &client{life: life}
+	for _, endpoint := range o.Endpoints {
+		c.members = append(c.members, &member{options: &o, endpoint: endpoint, life: life})
+	}
+	return c, func() error {
+		end()
+		for _, m := range c.members {
+			m.close()
+		}
+		c.asking.Wait()
+		return nil
+	}, nil
 }
 
-// do makes a call. If it fails, the next endpoint gets the next one.
-func (c *client) do(call func() error) error {
+// do makes a call. If it fails, the next member gets the next one.
+func (c *client) do(request call) error {
 	before := c.failures.Load()
-	err := call()
-	if err != nil && c.failures.CompareAndSwap(before, before+1) {
-		c.SetEndpoints(c.endpoints[int(before+1)%len(c.endpoints)])
+	m := c.members[int(before)%len(c.members)]
+	cluster, err := m.do(request)
+	if err == nil {
+		err = c.stranger(m, cluster)
+	}
+	if err != nil {
+		c.failures.CompareAndSwap(before, before+1)
 	}
 	return err
 }
 
+// each asks all members at once, and yields their answers as they come, until ctx ends. The questions don't end with ctx but after
+// callTime, so a member that is only a little slower than the others keeps its stream.
+func each[T any](ctx context.Context, c *client, ask func(context.Context, *member) T) iter.Seq[T] {
+	return func(yield func(T) bool) {
+		answers := make(chan T, len(c.members))
+		for _, m := range c.members {
+			c.asking.Go(func() { //nolint:contextcheck // see above
+				ctx, cancel := context.WithTimeout(c.life, callTime)
+				defer cancel()
+				answers <- ask(ctx, m)
+			})
+		}
+		for range c.members {
+			select {
+			case answer := <-answers:
+				if !yield(answer) {
+					return
+				}
+			case <-ctx.Done():
+				return
+			}
+		}
+	}
+}
+
+// KeepAliveOnce asks all members, because trying one after the other takes too long if etcd's leader hangs: the others pass the
+// renewal on to it, and hang too until they have elected a new one.
+func (c *client) KeepAliveOnce(ctx context.Context, lease int64) error {
+	var failure error
+	for err := range each(ctx, c, func(ctx context.Context, m *member) error {
+		cluster, alive, err := m.renew(ctx, lease)
+		if err == nil {
+			err = c.stranger(m, cluster)
+		}
+		if err == nil && !alive {
+			err = rpctypes.ErrLeaseNotFound
+		}
+		return err
+	}) {
+		if err == nil || errors.Is(err, rpctypes.ErrLeaseNotFound) {
+			return err
+		}
+		failure = cmp.Or(failure, err)
+	}
+	return cmp.Or(failure, ctx.Err())
+}
+
 func (c *client) Read(ctx context.Context, from, before string, limit int) (found []pair, err error) {
-	err = c.do(func() error {
+	err = c.do(func(c *clientv3.Client) (*pb.ResponseHeader, error) {
 		response, err := c.Get(ctx, from, clientv3.WithRange(before), clientv3.WithLimit(int64(limit)))
 		if err != nil {
-			return err
+			return nil, err
 		}
 		for _, kv := range response.Kvs {
 			found = append(found, pair{string(kv.Key), string(kv.Value)})
 		}
-		return nil
+		return response.Header, nil
 	})
 	return found, err
 }
@@ -119,11 +172,13 @@ func (c *client) Write(ctx context.Context, conditions []pair, changes []change)
 			write = append(write, clientv3.OpPut(change.key, change.value, clientv3.WithLease(clientv3.LeaseID(change.lease))))
 		}
 	}
-	err = c.do(func() error {
+	err = c.do(func(c *clientv3.Client) (*pb.ResponseHeader, error) {
 		response, err := c.Txn(ctx).If(compare...).Then(write...).Else(read...).Commit()
-		if err != nil || response.Succeeded {
-			held = err == nil
-			return err
+		if err != nil {
+			return nil, err
+		}
+		if held = response.Succeeded; held {
+			return response.Header, nil
 		}
 		for _, r := range response.Responses {
 			value := ""
@@ -132,37 +187,35 @@ func (c *client) Write(ctx context.Context, conditions []pair, changes []change)
 			}
 			found = append(found, value)
 		}
-		return nil
+		return response.Header, nil
 	})
-	return held, found, err
+	return held && err == nil, found, err
 }
 
 func (c *client) Grant(ctx context.Context, life time.Duration) (lease int64, err error) {
-	err = c.do(func() error {
-		response, err := c.Client.Grant(ctx, int64(life/time.Second))
-		if err == nil {
-			lease = int64(response.ID)
+	err = c.do(func(c *clientv3.Client) (*pb.ResponseHeader, error) {
+		response, err := c.Grant(ctx, int64(life/time.Second))
+		if err != nil {
+			return nil, err
 		}
-		return err
+		lease = int64(response.ID)
+		return response.ResponseHeader, nil
 	})
 	return lease, err
 }
 
-func (c *client) KeepAliveOnce(ctx context.Context, lease int64) error {
-	return c.do(func() error {
-		_, err := c.Client.KeepAliveOnce(ctx, clientv3.LeaseID(lease))
-		return err
-	})
-}
-
 func (c *client) Revoke(ctx context.Context, lease int64) error {
-	return c.do(func() error {
-		_, err := c.Client.Revoke(ctx, clientv3.LeaseID(lease))
-		return err
+	return c.do(func(c *clientv3.Client) (*pb.ResponseHeader, error) {
+		response, err := c.Revoke(ctx, clientv3.LeaseID(lease))
+		if err != nil {
+			return nil, err
+		}
+		return response.Header, nil
 	})
 }
 
-// refusal returns why etcd has not done a write, and would not do it if it were sent again; nil if that isn't known.
+// refusal returns why etcd would not do a write if it were sent again; nil if that isn't known. The write that fills etcd is done all
+// the same.
 func refusal(err error) error {
 	switch {
 	case errors.Is(err, rpctypes.ErrNoSpace):

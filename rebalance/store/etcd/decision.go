@@ -15,8 +15,9 @@ type answer struct {
 	// held means that the conditions held, so all was written. Otherwise leader and head are what is there.
 	held         bool
 	leader, head string
-	// refused means that nothing was written because etcd is full, or the request too large; failed that it is not known whether.
-	refused, failed bool
+	// refused means that the request is too large, or that etcd is full; failed that it is not known whether anything was written. Nor is
+	// that known if etcd is full: it checks its space before it applies a write, and reports the result afterwards.
+	refused, full, failed bool
 }
 
 type verdict string
@@ -34,7 +35,7 @@ func (t attempt) decide(a answer) verdict {
 	switch {
 	case a.failed:
 		return again
-	case a.refused && t.unanswered:
+	case a.refused && (t.unanswered || a.full):
 		return look
 	case a.refused, a.held && t.looking:
 		return rejected

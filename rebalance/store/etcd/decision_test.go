@@ -22,6 +22,7 @@ func TestWhatAnAnswerMeans(t *testing.T) {
 		{first, answer{leader: "other", head: "next"}, replaced},
 		{first, answer{}, replaced},
 		{first, answer{refused: true}, rejected},
+		{first, answer{refused: true, full: true}, look},
 		{first, answer{failed: true}, again},
 
 		{unanswered, answer{held: true}, written},

@@ -12,12 +12,15 @@ import (
 	"strings"
 	"sync"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // Under the prefix are:
 //
 //	leader        who has the store, in JSON; it has a lease
+//	standbys/ID   a manager that waits, in JSON; it has a lease
 //	head          the last revision, and a random text for each commit: "17 5MX2…"
 //	entries/KEY   revision and value of an entry: "12 {…}", or "12z " and the compressed value
 const (
@@ -25,7 +28,9 @@ const (
 	headKey    = "head"
 	entriesKey = "entries/"
 	// afterEntries is the first key behind all entries.
-	afterEntries = "entries0"
+	afterEntries  = "entries0"
+	standbysKey   = "standbys/"
+	afterStandbys = "standbys0"
 
 	// largeValue is from where on values are compressed.
 	largeValue = 4 << 10
@@ -119,7 +124,7 @@ func (d *disk) Commit(changes []store.Change) error {
 		}
 		held, found, err := d.calls.Write(ctx, conditions, send)
 		why := refusal(err)
-		a := answer{held: held, refused: why != nil, failed: err != nil && why == nil}
+		a := answer{held: held, refused: why != nil, full: errors.Is(why, rpctypes.ErrNoSpace), failed: err != nil && why == nil}
 		if a.refused {
 			refused = why
 		}

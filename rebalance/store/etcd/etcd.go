@@ -25,10 +25,16 @@ type Options struct {
 	TLS       *tls.Config
 	User      string // with a Password; or none, if certificates are enough
 	Password  string
-	Name      string // of this manager, for people
-	Log       *slog.Logger
+	// Secrets replaces TLS and Password if they may change. It is called for each new connection.
+	Secrets func() (*tls.Config, string, error)
+	Name    string // of this manager, for people
+	URL     string // of this manager, for those who look for the leader; it may be empty
+	Log     *slog.Logger
 	// Waiting is called when what this manager waits for changes: another leader, or an etcd that can't be used.
 	Waiting func(Wait)
+	// Fitness returns why this manager could not do a leader's work, or nil. If it is set, the leader lists this manager among its
+	// [Store.Standbys] while it waits, and an unfit one lets the others go first. It is called twice a second.
+	Fitness func() error
 }
 
 // Format leaves out the password.
@@ -39,6 +45,7 @@ func (o Options) Format(f fmt.State, _ rune) {
 // Wait is what a manager waits for.
 type Wait struct {
 	Leader string    // name of the manager that leads, empty if none is known
+	URL    string    // of that manager, if it has one
 	Err    error     // why etcd can't be used now
 	Since  time.Time // since when Err has been so
 }
@@ -49,6 +56,7 @@ type Wait struct {
 type Store struct {
 	store.Store
 	*lease
+	prefix string
 }
 
 // Close implements [store.Store]. Another manager can lead at once.
@@ -81,6 +89,11 @@ type waiter struct {
 	failures  int       // in a row
 	since     time.Time // of the first of them
 	told      Wait
+	// worked means that etcd has let us in once. A password that stops working later is probably being changed.
+	worked bool
+	// vacant is since when nobody leads, zero if somebody does.
+	vacant       time.Time
+	announcement announcement
 }
 
 // candidate is the last lease with which we have tried to lead. The answer may have been lost.
@@ -101,6 +114,7 @@ func (w *waiter) open(ctx context.Context) (*Store, error) {
 		s, err := w.try(ctx)
 		if s != nil || err != nil {
 			if err != nil && w.hangUp != nil {
+				w.withdraw(ctx)
 				_ = w.hangUp()
 			}
 			return s, err
@@ -111,7 +125,11 @@ func (w *waiter) open(ctx context.Context) (*Store, error) {
 
 // try opens the store if nobody has it. It returns neither store nor error if we have to wait.
 func (w *waiter) try(ctx context.Context) (*Store, error) {
-	leader, err := w.elect(ctx)
+	var unfit error
+	if w.Fitness != nil {
+		unfit = w.Fitness()
+	}
+	leader, err := w.elect(ctx, unfit != nil)
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
@@ -119,7 +137,7 @@ func (w *waiter) try(ctx context.Context) (*Store, error) {
 		if w.failures++; w.failures == 1 {
 			w.since = time.Now()
 		}
-		if hopeless(err) || w.hurry && w.failures == maxFailures {
+		if hopeless(err) && !w.worked || w.hurry && w.failures == maxFailures {
 			return nil, w.failed(err)
 		}
 		if w.failures >= maxFailures {
@@ -127,14 +145,23 @@ func (w *waiter) try(ctx context.Context) (*Store, error) {
 		}
 		return nil, nil
 	}
-	w.failures = 0
-	if leader == w.candidate.leader {
+	w.failures, w.worked = 0, true
+	switch leader {
+	case "":
+		return nil, nil
+	case w.candidate.leader:
+		w.withdraw(ctx)
 		return w.lead(ctx)
 	}
 	if w.hurry {
-		return nil, w.failed(fmt.Errorf("%w: %s", store.ErrInUse, nameOf(leader)))
+		return nil, w.failed(fmt.Errorf("%w: %s", store.ErrInUse, leaderOf(leader).Name))
 	}
-	w.tell(Wait{Leader: nameOf(leader)})
+	w.tell(Wait{Leader: leaderOf(leader).Name, URL: leaderOf(leader).URL})
+	if w.Fitness != nil {
+		if err := w.announce(ctx, unfit); err != nil { // the leader misses this standby meanwhile, and says so
+			w.Log.Debug("standby_not_announced", "err", err)
+		}
+	}
 	return nil, nil
 }
 
@@ -156,10 +183,16 @@ func (w *waiter) tell(now Wait) {
 	}
 }
 
-// elect returns who leads. If nobody does, we try to.
-func (w *waiter) elect(ctx context.Context) (leader string, err error) {
-	if w.calls == nil {
+// elect returns who leads. If nobody does, we try to, unless we are unfit and others may still come.
+func (w *waiter) elect(ctx context.Context, unfit bool) (leader string, err error) {
+	fresh := w.calls == nil
+	if fresh {
 		if w.calls, w.hangUp, err = w.dial(*w.Options); err != nil {
+			return "", err
+		}
+	}
+	if fresh || w.failures > 0 {
+		if err := within(ctx, w.calls.Agree); err != nil {
 			return "", err
 		}
 	}
@@ -172,12 +205,19 @@ func (w *waiter) elect(ctx context.Context) (leader string, err error) {
 		return err
 	})
 	if err != nil || leader != "" {
+		w.vacant = time.Time{}
 		return leader, err
+	}
+	if w.vacant.IsZero() {
+		w.vacant = time.Now()
+	}
+	if unfit && !w.hurry && time.Since(w.vacant) < courtesy {
+		return "", nil
 	}
 	sent := wakeful.Now()
 	err = within(ctx, func(ctx context.Context) error {
 		id, err := w.calls.Grant(ctx, leaseTime)
-		value, _ := json.Marshal(leaderDocument{ID: rand.Text(), Name: w.Name}) // texts never fail
+		value, _ := json.Marshal(leaderDocument{ID: rand.Text(), Name: w.Name, URL: w.URL}) // texts never fail
 		w.candidate = candidate{id: id, leader: string(value), sent: sent}
 		return err
 	})
@@ -216,7 +256,7 @@ func (w *waiter) lead(ctx context.Context) (*Store, error) {
 		return nil, ctx.Err()
 	case err == nil:
 		w.Log.Info("leading", "name", w.Name)
-		return &Store{Store: s, lease: l}, nil
+		return &Store{Store: s, lease: l, prefix: w.Prefix}, nil
 	case l.Err() != nil && !w.hurry:
 		w.tell(Wait{Err: err, Since: time.Now()})
 		return nil, nil
@@ -228,17 +268,17 @@ func (w *waiter) lead(ctx context.Context) (*Store, error) {
 type leaderDocument struct {
 	ID   string `json:"id"`
 	Name string `json:"name"`
+	URL  string `json:"url,omitempty"`
 }
 
-func nameOf(leader string) string {
-	var d leaderDocument
+func leaderOf(leader string) (d leaderDocument) {
 	_ = json.Unmarshal([]byte(leader), &d) // if somebody wrote something else, it has no name
-	return d.Name
+	return d
 }
 
 func replacedBy(leader string) error {
 	if leader == "" {
 		return errors.New("this manager leads no longer")
 	}
-	return fmt.Errorf("manager %q leads", nameOf(leader))
+	return fmt.Errorf("manager %q leads", leaderOf(leader).Name)
 }

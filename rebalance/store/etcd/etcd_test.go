@@ -42,10 +42,13 @@ type manager struct {
 }
 
 // start lets a manager wait for the store.
-func start(t *testing.T, c calls, name string, hurry bool) *manager {
+func start(t *testing.T, c calls, name string, hurry bool, tune ...func(*Options)) *manager {
 	t.Helper()
 	m := &manager{opened: make(chan *Store, 1)}
 	w := newWaiter(Options{Prefix: "/test", Name: name, Waiting: func(w Wait) { m.waits = append(m.waits, w) }}, hurry)
+	for _, change := range tune {
+		change(w.Options)
+	}
 	w.dial = func(Options) (calls, func() error, error) { return c, func() error { return nil }, nil }
 	ctx, cancel := context.WithCancel(t.Context())
 	m.cancel = cancel
@@ -291,8 +294,8 @@ func TestAFullEtcdCostsTheWriteAndNothingElse(t *testing.T) {
 		etcd := newFakeEtcd()
 		l := &link{fakeEtcd: etcd}
 		s := lead(t, l, "m1")
-		require.NoError(t, put(t, s, "key", "1"))
-		etcd.edit(func() { etcd.full = true })
+		etcd.edit(func() { etcd.filling = true })
+		require.NoError(t, put(t, s, "key", "1"), "etcd has applied the write that filled it")
 		err := put(t, s, "key", "2")
 		require.ErrorIs(t, err, rpctypes.ErrNoSpace)
 		var failed *store.FileError
@@ -514,4 +517,42 @@ func TestWhatAReleaseStoredIsRead(t *testing.T) {
 	s := lead(t, &link{fakeEtcd: etcd}, "m1")
 	assert.Equal(t, map[string]string{"small": `{"a":1}`, "large": strings.Repeat("vbucket ", 1000)}, content(t, s))
 	require.NoError(t, s.Close())
+}
+
+func TestTheLeaderKnowsItsStandbysAndAFitOneFollows(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		etcd := newFakeEtcd()
+		s := lead(t, &link{fakeEtcd: etcd}, "m1")
+		fitness := func(err error) func(*Options) { return func(o *Options) { o.Fitness = func() error { return err } } }
+		standbys := func(s *Store) []Standby {
+			actortest.Elapse(2 * leaseTime)
+			all, err := s.Standbys(t.Context())
+			require.NoError(t, err)
+			return all
+		}
+		unfit := start(t, &link{fakeEtcd: etcd}, "m2", false, fitness(errors.New("expired")))
+		actortest.Elapse(lookTime / 2) // so it is the first to notice that the leader has gone
+		l := &link{fakeEtcd: etcd}
+		fit := start(t, l, "m3", false, fitness(nil))
+		both := []Standby{{Name: "m2", Unfit: "expired"}, {Name: "m3"}}
+		assert.ElementsMatch(t, both, standbys(s))
+		l.set(func() { l.cut = true })
+		assert.Equal(t, both[:1], standbys(s))
+		l.set(func() { l.cut = false })
+		assert.ElementsMatch(t, both, standbys(s))
+
+		require.NoError(t, s.Close())
+		s = <-fit.opened
+		assert.Equal(t, both[:1], standbys(s))
+		require.NoError(t, s.Close())
+		s = <-unfit.opened // better than none
+		assert.Empty(t, standbys(s))
+		require.NoError(t, s.Close())
+	})
+}
+
+func TestOutdatedVersions(t *testing.T) {
+	for version, old := range map[string]bool{"": false, "3.5.21": true, "3.6.4": true, "3.6.5": false, "3.6.10": false, "3.7.0-rc.1": false} {
+		assert.Equal(t, old, Member{Version: version}.Outdated(), version)
+	}
 }

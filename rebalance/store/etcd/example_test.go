@@ -2,7 +2,7 @@ package etcd_test
 
 import (
 	"context"
-	"log"
+	"fmt"
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
@@ -13,7 +13,7 @@ func Example() { //nolint:testableexamples // see above
 	ctx := context.Background()
 	s, err := etcd.Open(ctx, etcd.Options{Endpoints: []string{"http://127.0.0.1:2379"}, Prefix: "/shearpin/shop", Name: "m1"})
 	if err != nil {
-		log.Println(err)
+		fmt.Println(err)
 		return
 	}
 	defer s.Close()
@@ -21,10 +21,10 @@ func Example() { //nolint:testableexamples // see above
 		Store: s, Nodes: []rebalance.Node{{Name: "n0", Addr: "127.0.0.1:11210", Agent: "127.0.0.1:11299"}},
 	})
 	if err != nil {
-		log.Println(err)
+		fmt.Println(err)
 		return
 	}
 	defer cluster.Close(ctx)
 	<-cluster.Done() // another manager may lead by now, so the process has to end
-	log.Println(cluster.Err())
+	fmt.Println(cluster.Err())
 }

@@ -20,6 +20,8 @@ type fakeEtcd struct {
 	last   int64
 	// full means that there is no space, away that there is no quorum.
 	full, away bool
+	// filling means that the next write fills etcd. It is applied, and answered with an error.
+	filling bool
 }
 
 func newFakeEtcd() *fakeEtcd {
@@ -92,6 +94,10 @@ func (e *fakeEtcd) write(conditions []pair, changes []change) (held bool, found 
 		if c.lease != 0 {
 			e.owned[c.key] = c.lease
 		}
+	}
+	if e.filling {
+		e.filling, e.full = false, true
+		return false, nil, rpctypes.ErrNoSpace
 	}
 	return true, nil, nil
 }
@@ -209,3 +215,7 @@ func (l *link) Revoke(ctx context.Context, id int64) error {
 		return nil
 	})
 }
+
+func (l *link) Agree(context.Context) error { return nil }
+
+func (l *link) Members(context.Context) []Member { return nil }

@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -87,7 +88,9 @@ func (c *cluster) written(after int64) (all []string) {
 	for answer := range c.etcd(c.Members()...).Watch(c.ctx, "/", clientv3.WithPrefix(), clientv3.WithRev(after+1)) {
 		require.NoError(c, answer.Err())
 		for _, event := range answer.Events {
-			all = append(all, fmt.Sprintf("%s %.60s", event.Kv.Key, event.Kv.Value))
+			if !strings.Contains(string(event.Kv.Key), "/standbys/") { // which anybody may write
+				all = append(all, fmt.Sprintf("%s %.60s", event.Kv.Key, event.Kv.Value))
+			}
 		}
 		if answer.Header.Revision >= c.revision() {
 			break

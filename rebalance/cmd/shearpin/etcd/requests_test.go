@@ -3,16 +3,21 @@ package main
 import (
 	"bufio"
 	"context"
+	"crypto/tls"
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"net/http"
+	"regexp"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
@@ -81,4 +86,52 @@ func TestWhatEtcdRefuses(t *testing.T) {
 	require.ErrorIs(t, err, rpctypes.ErrNoSpace)
 	require.NoError(t, s.Err(), "the manager goes on")
 	require.NoError(t, s.Close())
+}
+
+// A leader with a password must not log in for each renewal, and must go on when the password is changed.
+func TestAPasswordIsUsedSparinglyAndMayChange(t *testing.T) {
+	url := member(t)
+	admin, err := clientv3.New(clientv3.Config{Endpoints: []string{url}})
+	require.NoError(t, err)
+	defer admin.Close()
+	must := func(_ any, err error) { require.NoError(t, err) }
+	must(admin.UserAdd(t.Context(), "root", "first"))
+	must(admin.UserGrantRole(t.Context(), "root", "root"))
+	must(admin.AuthEnable(t.Context()))
+	var password atomic.Value
+	password.Store("first")
+	s, err := etcd.Open(t.Context(), etcd.Options{
+		Endpoints: []string{url}, Prefix: "/test", User: "root",
+		Secrets: func() (*tls.Config, string, error) { return nil, password.Load().(string), nil },
+	})
+	require.NoError(t, err)
+	defer func() { assert.NoError(t, s.Close()) }()
+	renewed := func() {
+		from := s.Until()
+		require.Eventually(t, func() bool { return s.Until().Sub(from) > 2500*time.Millisecond }, time.Minute, 10*time.Millisecond)
+	}
+	logins := func() string {
+		answer, err := http.Get(url + "/metrics")
+		require.NoError(t, err)
+		defer answer.Body.Close()
+		text, err := io.ReadAll(answer.Body)
+		require.NoError(t, err)
+		return regexp.MustCompile(`(?m)^grpc_server_started_total\{grpc_method="Authenticate".*$`).FindString(string(text))
+	}
+	renewed()
+	before := logins()
+	require.NotEmpty(t, before)
+	renewed()
+	assert.Equal(t, before, logins())
+
+	root, err := clientv3.New(clientv3.Config{Endpoints: []string{url}, Username: "root", Password: "first"})
+	require.NoError(t, err)
+	defer root.Close()
+	password.Store("second")
+	must(root.UserChangePassword(t.Context(), "root", "second"))
+	must(s.CompareAndSet(t.Context(), "key", []byte("value"), 0))
+	renewed()
+	members := s.Members(t.Context())
+	require.NoError(t, members[0].Err)
+	assert.NotEmpty(t, members[0].Version)
 }

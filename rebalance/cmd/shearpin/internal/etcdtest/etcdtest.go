@@ -21,6 +21,7 @@ import (
 type Server struct {
 	pb.UnimplementedKVServer
 	pb.UnimplementedLeaseServer
+	pb.UnimplementedMaintenanceServer
 
 	addr string
 	grpc *grpc.Server
@@ -30,6 +31,15 @@ type Server struct {
 	revision int64
 	entries  map[string]*mvccpb.KeyValue
 	leases   map[int64]lease
+	is       Identity
+	streams  int
+}
+
+// Identity is what a server says about itself.
+type Identity struct {
+	Cluster uint64
+	Version string
+	Alarms  []string
 }
 
 type lease struct {
@@ -49,6 +59,7 @@ func Start(options ...grpc.ServerOption) (*Server, error) {
 	}
 	pb.RegisterKVServer(s.grpc, s)
 	pb.RegisterLeaseServer(s.grpc, s)
+	pb.RegisterMaintenanceServer(s.grpc, s)
 	go func() {
 		defer close(s.done)
 		_ = s.grpc.Serve(listener) // until Close
@@ -90,7 +101,27 @@ func (s *Server) revoke(id int64) {
 	maps.DeleteFunc(s.entries, func(_ string, e *mvccpb.KeyValue) bool { return e.Lease == id })
 }
 
-func (s *Server) header() *pb.ResponseHeader { return &pb.ResponseHeader{Revision: s.revision} }
+func (s *Server) header() *pb.ResponseHeader {
+	return &pb.ResponseHeader{Revision: s.revision, ClusterId: s.is.Cluster}
+}
+
+// Become changes what the server says about itself.
+func (s *Server) Become(is Identity) {
+	defer s.lock()()
+	s.is = is
+}
+
+// Streams counts the streams of renewals so far. A client with a password logs in for each.
+func (s *Server) Streams() int {
+	defer s.lock()()
+	return s.streams
+}
+
+// Status implements [pb.MaintenanceServer].
+func (s *Server) Status(context.Context, *pb.StatusRequest) (*pb.StatusResponse, error) {
+	defer s.lock()()
+	return &pb.StatusResponse{Header: s.header(), Version: s.is.Version, Errors: s.is.Alarms}, nil
+}
 
 // Range implements [pb.KVServer].
 func (s *Server) Range(_ context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
@@ -177,6 +208,9 @@ func (s *Server) LeaseRevoke(_ context.Context, r *pb.LeaseRevokeRequest) (*pb.L
 
 // LeaseKeepAlive implements [pb.LeaseServer].
 func (s *Server) LeaseKeepAlive(stream grpc.BidiStreamingServer[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse]) error {
+	s.mu.Lock()
+	s.streams++
+	s.mu.Unlock()
 	for {
 		r, err := stream.Recv()
 		if errors.Is(err, io.EOF) {

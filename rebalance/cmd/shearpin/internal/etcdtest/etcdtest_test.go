@@ -2,13 +2,21 @@ package etcdtest_test
 
 import (
 	"bytes"
+	"crypto/tls"
+	"crypto/x509"
 	"math/rand/v2"
 	"net"
+	"net/http/httptest"
+	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/etcdtest"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -63,4 +71,64 @@ func TestAnotherEndpointIsAskedIfOneFails(t *testing.T) {
 		require.NoError(t, s.Close())
 	}
 	assert.Equal(t, []string{"/test/entries/key", "/test/head"}, server.Keys())
+}
+
+func TestAWipedMemberIsNamedAndNotUsed(t *testing.T) {
+	good, wiped := start(t), start(t)
+	good.Become(etcdtest.Identity{Cluster: 0xa})
+	wiped.Become(etcdtest.Identity{Cluster: 0xb})
+	again := strings.Replace(good.URL(), "127.0.0.1", "localhost", 1) // another member of the same cluster
+	_, err := etcd.OpenNow(t.Context(), etcd.Options{Endpoints: []string{wiped.URL(), good.URL()}, Prefix: "/test"})
+	require.ErrorContains(t, err, "different etcd clusters")
+	require.ErrorContains(t, err, wiped.URL()+" to b")
+
+	o := etcd.Options{Endpoints: []string{wiped.URL(), good.URL(), again}, Prefix: "/test"}
+	s, err := etcd.OpenNow(t.Context(), o)
+	require.NoError(t, err)
+	_, err = etcd.OpenNow(t.Context(), o)
+	require.ErrorIs(t, err, store.ErrInUse)
+	members := s.Members(t.Context())
+	require.ErrorContains(t, members[0].Err, wiped.URL()+" belongs to etcd cluster b, the other members to a")
+	require.NoError(t, members[1].Err)
+	require.NoError(t, s.Close())
+	assert.Empty(t, wiped.Keys())
+}
+
+func TestRenewalsGoThroughAllMembersOnOneStreamEach(t *testing.T) {
+	frozen, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer frozen.Close()
+	server := start(t)
+	again := strings.Replace(server.URL(), "127.0.0.1", "localhost", 1)
+	s, err := etcd.OpenNow(t.Context(), etcd.Options{Endpoints: []string{server.URL(), again, "http://" + frozen.Addr().String()}, Prefix: "/test"})
+	require.NoError(t, err)
+	first := s.Until()
+	require.Eventually(t, func() bool { return s.Until().Sub(first) > 1500*time.Millisecond }, time.Minute, 10*time.Millisecond)
+	assert.Equal(t, 2, server.Streams())
+	require.NoError(t, s.Close())
+}
+
+func TestSecretsAreReadAgainAfterAFailure(t *testing.T) {
+	site := httptest.NewTLSServer(nil) // for its certificate
+	site.Close()
+	server, err := etcdtest.Start(grpc.Creds(credentials.NewServerTLSFromCert(&site.TLS.Certificates[0])))
+	require.NoError(t, err)
+	defer server.Close()
+	var renewed atomic.Bool
+	s, err := etcd.Open(t.Context(), etcd.Options{
+		Endpoints: []string{"https://" + server.Addr()}, Prefix: "/test",
+		Waiting: func(w etcd.Wait) {
+			assert.ErrorContains(t, w.Err, "unknown authority")
+			renewed.Store(true)
+		},
+		Secrets: func() (*tls.Config, string, error) {
+			trusted := x509.NewCertPool()
+			if renewed.Load() {
+				trusted.AddCert(site.Certificate())
+			}
+			return &tls.Config{RootCAs: trusted}, "", nil
+		},
+	})
+	require.NoError(t, err)
+	require.NoError(t, s.Close())
 }

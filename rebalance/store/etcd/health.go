@@ -1,0 +1,116 @@
+package etcd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// Member is how an endpoint of etcd is.
+type Member struct {
+	Endpoint string
+	// Version is empty if the member doesn't tell this user.
+	Version string
+	// Err is why the member can't be used: it doesn't answer, belongs to another etcd cluster, or has an alarm. Full means the alarm
+	// that etcd has no space left.
+	Err  error
+	Full bool
+}
+
+// OldestVersion is the first version of etcd that is known to work.
+const OldestVersion = "3.6.5"
+
+// Outdated reports whether the member is older than [OldestVersion].
+func (m Member) Outdated() bool {
+	numbers := func(version string) []int {
+		n := make([]int, 3)
+		_, _ = fmt.Sscanf(version, "%d.%d.%d", &n[0], &n[1], &n[2]) // the rest stay 0
+		return n
+	}
+	return m.Version != "" && slices.Compare(numbers(m.Version), numbers(OldestVersion)) < 0
+}
+
+// Members asks all endpoints how they are, for up to a second.
+func (s *Store) Members(ctx context.Context) []Member { return s.calls.Members(ctx) }
+
+func (c *client) Members(ctx context.Context) []Member {
+	answers := slices.Collect(each(ctx, c, c.examine))
+	all := make([]Member, len(c.members))
+	for i, m := range c.members {
+		all[i] = Member{Endpoint: m.endpoint, Err: ctx.Err()}
+		if at := slices.IndexFunc(answers, func(a Member) bool { return a.Endpoint == m.endpoint }); at >= 0 {
+			all[i] = answers[at]
+		}
+	}
+	return all
+}
+
+func (c *client) examine(ctx context.Context, m *member) Member {
+	is := Member{Endpoint: m.endpoint}
+	cluster, err := m.identify(ctx)
+	if is.Err = cmp.Or(err, c.stranger(m, cluster)); is.Err != nil {
+		return is
+	}
+	// Some versions only answer an administrator. Without the answer, the first failed write shows that etcd is full.
+	_, _ = m.do(func(c *clientv3.Client) (*pb.ResponseHeader, error) {
+		status, err := pb.NewMaintenanceClient(c.ActiveConnection()).Status(ctx, &pb.StatusRequest{})
+		if problems := strings.Join(status.GetErrors(), "; "); problems != "" {
+			is.Err, is.Full = fmt.Errorf("it reports: %s", strings.TrimSpace(problems)), strings.Contains(problems, pb.AlarmType_NOSPACE.String())
+		}
+		is.Version = status.GetVersion()
+		return status.GetHeader(), err
+	})
+	return is
+}
+
+// stranger returns an error if a member's answer came from another etcd cluster than the agreed one.
+func (c *client) stranger(m *member, cluster uint64) error {
+	if agreed := c.cluster.Load(); cluster != agreed {
+		return fmt.Errorf("%s belongs to etcd cluster %x, the other members to %x: it may have been wiped and started anew", m.endpoint, cluster, agreed)
+	}
+	return nil
+}
+
+// Agree chooses the cluster of a majority of the endpoints, or else the only one that answers. A member that was wiped may have started a
+// cluster of its own, whose empty store would have no leader.
+func (c *client) Agree(ctx context.Context) error {
+	type vote struct {
+		endpoint string
+		cluster  uint64
+		err      error
+	}
+	votes := map[uint64]int{}
+	var heard []string
+	var failure error
+	var last uint64
+	for v := range each(ctx, c, func(ctx context.Context, m *member) vote {
+		cluster, err := m.identify(ctx)
+		return vote{m.endpoint, cluster, err}
+	}) {
+		if v.err != nil {
+			failure = cmp.Or(failure, v.err)
+			continue
+		}
+		last, heard = v.cluster, append(heard, fmt.Sprintf("%s to %x", v.endpoint, v.cluster))
+		if votes[last]++; 2*votes[last] > len(c.members) {
+			c.cluster.Store(last)
+			return nil
+		}
+	}
+	switch {
+	case len(heard) == 0:
+		return cmp.Or(failure, ctx.Err())
+	case len(votes) == 1 && len(c.members) > 1 && c.cluster.Load() != 0 && c.cluster.Load() != last:
+		return fmt.Errorf("etcd cluster %x does not answer, and only a minority of the endpoints belongs to another: %s", c.cluster.Load(), strings.Join(heard, ", "))
+	case len(votes) > 1:
+		slices.Sort(heard)
+		return fmt.Errorf("the endpoints belong to different etcd clusters: %s", strings.Join(heard, ", "))
+	}
+	c.cluster.Store(last)
+	return nil
+}

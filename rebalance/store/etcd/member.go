@@ -1,0 +1,145 @@
+package etcd
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// member is the connection to one endpoint. It is made on first use, and again after it has failed, each time with the current
+// certificates and password.
+type member struct {
+	options  *Options
+	endpoint string
+	// life ends when the client is closed.
+	life context.Context //nolint:containedctx // of the connections
+
+	mu     sync.Mutex
+	client *clientv3.Client
+
+	// renewing guards the stream of renewals. It stays open, because etcd's client logs in again for every stream.
+	renewing    sync.Mutex
+	renewals    pb.Lease_LeaseKeepAliveClient
+	endRenewals context.CancelFunc
+}
+
+func (m *member) connect() (*clientv3.Client, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.client != nil {
+		return m.client, nil
+	}
+	encryption, password := m.options.TLS, m.options.Password
+	err := m.life.Err()
+	if err == nil && m.options.Secrets != nil {
+		encryption, password, err = m.options.Secrets()
+	}
+	if err != nil {
+		return nil, err
+	}
+	m.client, err = clientv3.New(clientv3.Config{ // with a password it logs in first, and fails if nobody answers
+		Endpoints: []string{m.endpoint}, TLS: encryption, Username: m.options.User, Password: password, Context: m.life,
+		DialTimeout: callTime, DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: callTime,
+		MaxUnaryRetries: 2, // the second is for a new token; we try again ourselves
+		Logger:          zap.NewNop(),
+		DialOptions: []grpc.DialOption{
+			// By default, the client would look for an etcd that was away for long only every two minutes.
+			grpc.WithConnectParams(grpc.ConnectParams{
+				Backoff:           backoff.Config{BaseDelay: pause, Multiplier: 1.6, Jitter: 0.2, MaxDelay: callTime},
+				MinConnectTimeout: callTime,
+			}),
+			// If there is no connection, we want to know why, not only that time has passed.
+			grpc.WithChainUnaryInterceptor(func(
+				ctx context.Context, method string, request, reply any, to *grpc.ClientConn, invoke grpc.UnaryInvoker, o ...grpc.CallOption,
+			) error {
+				return invoke(ctx, method, request, reply, to, append(o, grpc.WaitForReady(false))...)
+			}),
+		},
+	})
+	return m.client, err
+}
+
+// call is a request to a member. It returns the header of the answer.
+type call func(*clientv3.Client) (*pb.ResponseHeader, error)
+
+// do makes a call, and returns the ID of the etcd cluster that has answered.
+func (m *member) do(request call) (cluster uint64, err error) {
+	client, err := m.connect()
+	if err != nil {
+		return 0, err
+	}
+	header, err := request(client)
+	if status.Code(err) == codes.Unavailable || errors.Is(rpctypes.Error(err), rpctypes.ErrAuthFailed) {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		if m.client == client {
+			m.client = nil
+			_ = client.Close() // it only says that its context has ended
+		}
+	}
+	return header.GetClusterId(), err
+}
+
+// identify asks which cluster the member belongs to. It needs no quorum.
+func (m *member) identify(ctx context.Context) (cluster uint64, err error) {
+	return m.do(func(c *clientv3.Client) (*pb.ResponseHeader, error) {
+		response, err := c.Get(ctx, m.options.Prefix+leaderKey, clientv3.WithSerializable())
+		if err != nil {
+			return nil, err
+		}
+		return response.Header, nil
+	})
+}
+
+var errStillRenewing = errors.New("the last renewal has not been answered")
+
+// renew renews a lease, and reports whether the cluster still has it.
+func (m *member) renew(ctx context.Context, lease int64) (cluster uint64, alive bool, err error) {
+	if !m.renewing.TryLock() {
+		return 0, false, errStillRenewing
+	}
+	defer m.renewing.Unlock()
+	cluster, err = m.do(func(c *clientv3.Client) (header *pb.ResponseHeader, err error) {
+		var stream context.Context
+		if m.renewals == nil {
+			stream, m.endRenewals = context.WithCancel(m.life)
+		}
+		stop := context.AfterFunc(ctx, m.endRenewals)
+		defer func() {
+			// After a failure, a late answer could pass for that of the next renewal.
+			if !stop() || err != nil {
+				m.endRenewals()
+				m.renewals = nil
+			}
+		}()
+		if m.renewals == nil {
+			if m.renewals, err = pb.NewLeaseClient(c.ActiveConnection()).LeaseKeepAlive(stream); err != nil { //nolint:contextcheck // the stream outlasts the call
+				return nil, err
+			}
+		}
+		_ = m.renewals.Send(&pb.LeaseKeepAliveRequest{ID: lease}) // if it fails, Recv says why
+		response, err := m.renewals.Recv()
+		alive = response.GetTTL() > 0
+		return response.GetHeader(), err
+	})
+	return cluster, alive, clientv3.ContextError(ctx, err)
+}
+
+func (m *member) close() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.client != nil {
+		_ = m.client.Close() // it only says that its context has ended
+		m.client = nil
+	}
+}

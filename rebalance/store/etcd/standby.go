@@ -1,0 +1,83 @@
+package etcd
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+)
+
+// Standby is a manager that waits to lead.
+type Standby struct {
+	Name string `json:"name"`
+	URL  string `json:"url,omitempty"`
+	// Unfit is why it could not do a leader's work; empty if it could.
+	Unfit string `json:"unfit,omitempty"`
+}
+
+const (
+	// maxStandbys bounds the answer of [Store.Standbys].
+	maxStandbys = 32
+	// courtesy is how long an unfit standby lets the others go first.
+	courtesy = 3 * time.Second
+)
+
+// Standbys lists the managers that wait for this store and have an [Options.Fitness]. One that has died is listed for 5 s more.
+func (s *Store) Standbys(ctx context.Context) (all []Standby, err error) {
+	err = within(ctx, func(ctx context.Context) error {
+		found, err := s.calls.Read(ctx, s.prefix+standbysKey, s.prefix+afterStandbys, maxStandbys)
+		for _, one := range found {
+			var standby Standby
+			if json.Unmarshal([]byte(one.value), &standby) == nil { // or somebody else has written it
+				all = append(all, standby)
+			}
+		}
+		return err
+	})
+	return all, err
+}
+
+// announcement is a standby's key in etcd.
+type announcement struct {
+	key   string
+	lease int64
+	said  *Standby // nil unless etcd has it
+}
+
+// announce tells the leader about this standby.
+func (w *waiter) announce(ctx context.Context, unfit error) error {
+	a, is := &w.announcement, Standby{Name: w.Name, URL: w.URL}
+	if unfit != nil {
+		is.Unfit = unfit.Error()
+	}
+	return within(ctx, func(ctx context.Context) (err error) {
+		if a.lease != 0 {
+			if err = w.calls.KeepAliveOnce(ctx, a.lease); errors.Is(err, rpctypes.ErrLeaseNotFound) {
+				a.lease = 0
+			}
+		}
+		if a.lease == 0 {
+			*a = announcement{key: w.Prefix + standbysKey + rand.Text()}
+			a.lease, err = w.calls.Grant(ctx, leaseTime)
+		}
+		if err != nil || a.said != nil && *a.said == is {
+			return err
+		}
+		value, _ := json.Marshal(is) // texts never fail
+		if _, _, err = w.calls.Write(ctx, nil, []change{{pair: pair{a.key, string(value)}, lease: a.lease}}); err == nil {
+			a.said = &is
+		}
+		return err
+	})
+}
+
+// withdraw removes the announcement. If etcd doesn't hear of it, the lease ends by itself.
+func (w *waiter) withdraw(ctx context.Context) {
+	if lease := w.announcement.lease; lease != 0 {
+		w.announcement = announcement{}
+		_ = within(context.WithoutCancel(ctx), func(ctx context.Context) error { return w.calls.Revoke(ctx, lease) })
+	}
+}
