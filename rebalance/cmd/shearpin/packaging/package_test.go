@@ -1,10 +1,12 @@
 package packaging
 
 import (
+	"debug/buildinfo"
 	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -122,4 +124,33 @@ func TestTheConfigurationOfTheContainersIsValid(t *testing.T) {
 	require.NoError(t, os.WriteFile(file, []byte(strings.ReplaceAll(read(t, "container/cluster.yaml"), "/var/lib/shearpin/", "")), 0o600))
 	t.Setenv("SHEARPIN_PASSWORD", "secret")
 	run(t, "go", "run", "-C", top, "./rebalance/cmd/shearpin", "serve", "--check", "--config", file)
+}
+
+func TestLintianFindsNoError(t *testing.T) {
+	deb, err := build()
+	require.NoError(t, err)
+	run(t, "lintian", "--fail-on", "error", "--suppress-tags", "bogus-mail-host,bogus-mail-host-in-debian-changelog", deb) // the last committer's
+}
+
+func TestThePackageHasTheLicencesOfItsModules(t *testing.T) {
+	licences := run(t, "zgrep", "^==> ", packaged(t, "usr/share/doc/shearpin/third-party-licences.gz"))
+	info, err := buildinfo.ReadFile(packaged(t, "usr/bin/shearpin"))
+	require.NoError(t, err)
+	require.NotEmpty(t, info.Deps)
+	for _, module := range info.Deps {
+		assert.Contains(t, licences, "==> "+module.Path+": ")
+	}
+}
+
+func TestThePackagedManualHasNoDeadLinks(t *testing.T) {
+	dir := packaged(t, "usr/share/doc/shearpin")
+	pages, err := filepath.Glob(filepath.Join(dir, "*.md"))
+	require.NoError(t, err)
+	require.NotEmpty(t, pages)
+	for _, page := range pages {
+		for _, link := range regexp.MustCompile(`\]\(([^\s:#)]+)[#)]`).FindAllStringSubmatch(read(t, page), -1) {
+			_, err := os.Stat(filepath.Join(dir, link[1]))
+			assert.NoError(t, err, filepath.Base(page))
+		}
+	}
 }
