@@ -65,7 +65,9 @@ func (c *Cluster) sockets() bucketagent.Options {
 }
 
 func newCluster(config Config, documents *store.Buckets, connect network) *Cluster {
-	c := &Cluster{
+	var c *Cluster
+	config.Log = health.Quiet(config.Log, func(node string) bool { return c.health.Node(node).Gone() })
+	c = &Cluster{
 		config: &config, limits: &config.Limits, logs: logs.Logs{Logger: config.Log}, store: config.Store,
 		system:            actors.NewSystem(actors.Options{Logger: config.Log, ActorSystem: config.ActorSystem, NamePrefix: path.Join("shearpin", config.Name) + "/"}),
 		events:            actors.NewBus[Event](),

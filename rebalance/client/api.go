@@ -158,6 +158,38 @@ type Readiness struct {
 type Status struct {
 	cluster.Status
 	Configuration Configuration `json:"configuration"`
+	// Managers is nil unless the store is in etcd.
+	Managers *Managers `json:"managers,omitempty"`
+}
+
+// Managers describes the managers of a cluster, and their etcd. It may be two seconds old.
+type Managers struct {
+	Leader   Manager   `json:"leader"`
+	Standbys []Manager `json:"standbys"`
+	// Missing is how many of the configuration's managers neither lead nor stand by.
+	Missing int          `json:"missing,omitempty"`
+	Etcd    []EtcdMember `json:"etcd"`
+	// EmptyStore means that etcd had no store, although agents already follow another leader.
+	EmptyStore bool `json:"empty_store,omitempty"`
+}
+
+// Manager is a leader or a standby.
+type Manager struct {
+	Name string `json:"name"`
+	// URL is its entry in the configuration's managers; empty if it has not found one with an address of its machine.
+	URL string `json:"url,omitempty"`
+	// Unfit is why it can't do a leader's work, such as an expired certificate.
+	Unfit string `json:"unfit,omitempty"`
+}
+
+// EtcdMember is one of the endpoints of etcd.
+type EtcdMember struct {
+	Endpoint string `json:"endpoint"`
+	Version  string `json:"version,omitempty"`
+	// Problem is why it can't be used. Full means that etcd has no space left, Outdated that it is older than the manual demands.
+	Problem  string `json:"problem,omitempty"`
+	Full     bool   `json:"full,omitempty"`
+	Outdated bool   `json:"outdated,omitempty"`
 }
 
 // Configuration is the manager's configuration file.
@@ -167,6 +199,8 @@ type Configuration struct {
 	Read time.Time `json:"read"`
 	// Errors are the mistakes for which the file was refused later, or what the cluster did not take over from it.
 	Errors []string `json:"errors,omitempty"`
+	// Expiring has a sentence for each certificate that has expired, or will within two weeks.
+	Expiring []string `json:"expiring,omitempty"`
 	// Restart are the keys that have changed since the manager was started and need a restart.
 	Restart []string `json:"restart,omitempty"`
 	// Missing are buckets that the manager has yet to create.
@@ -246,6 +280,8 @@ type Problem struct {
 	Documents *uint64 `json:"documents,omitempty"`
 	// Unsafe is what a refused failover would lose. Text may name only the first of the vbuckets.
 	Unsafe *cluster.UnsafeFailover `json:"unsafe,omitempty"`
+	// Leader is the URL of the manager that leads, if a standby knows it.
+	Leader string `json:"leader,omitempty"`
 	// Field and Value are what was wrong in the request.
 	Field string `json:"field,omitempty"`
 	Value string `json:"value,omitempty"`

@@ -63,9 +63,11 @@ type BucketStatus struct {
 	Directory  string            `json:"directory,omitempty"`
 	Compaction *BucketCompaction `json:"compaction,omitempty"`
 	// Servers are the nodes that hold it now, including those that are joining or leaving.
-	Servers []string   `json:"servers"`
+	Servers []string `json:"servers"`
 	// Map counts the vbuckets that lack an active or replicas, and the copies on each node.
-	Map     MapSummary `json:"map"`
+	Map MapSummary `json:"map"`
+	// Documents is how many there are, as of some seconds ago. It is nil unless all nodes with actives have told.
+	Documents *uint64 `json:"documents,omitempty"`
 	// Limits say what it can't do because of its settings, in a sentence each.
 	Limits []string `json:"limits,omitempty"`
 	// Checked is when the janitor last looked at the bucket, zero if it has not yet. Problems are the nodes and steps that

@@ -166,10 +166,11 @@ func readBackup(r io.Reader) (entries []Entry, err error) {
 	lines := bufio.NewReader(transform.NewReader(r, unicode.BOMOverride(transform.Nop)))
 	for number := 1; ; number++ {
 		line, err := lines.ReadBytes('\n')
-		if errors.Is(err, io.EOF) {
+		// The last line needs no line end: its checksum shows that the backup is complete.
+		if errors.Is(err, io.EOF) && !json.Valid(line) {
 			return nil, &BackupError{fmt.Sprintf("it ends in line %d", number)}
 		}
-		if err != nil {
+		if err != nil && !errors.Is(err, io.EOF) {
 			return nil, err
 		}
 		if bytes.HasSuffix(line, []byte("\r\n")) {

@@ -92,9 +92,10 @@ func TestABackupIsRestoredHoweverItWasSaved(t *testing.T) {
 	utf16, err := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().Bytes(text)
 	require.NoError(t, err)
 	for name, saved := range map[string][]byte{
-		"byte-order mark": append([]byte("\uFEFF"), text...),
-		"CRLF":            bytes.ReplaceAll(text, []byte("\n"), []byte("\r\n")),
-		"UTF-16":          utf16,
+		"byte-order mark":  append([]byte("\uFEFF"), text...),
+		"CRLF":             bytes.ReplaceAll(text, []byte("\n"), []byte("\r\n")),
+		"UTF-16":           utf16,
+		"no final newline": bytes.TrimSpace(text),
 	} {
 		s := store.NewMemory()
 		require.NoError(t, store.Restore(t.Context(), bytes.NewReader(saved), s), name)

@@ -15,7 +15,7 @@ func Example() {
 	ctx := context.Background()
 	dir, err := os.MkdirTemp("", "example")
 	check(err)
-	defer os.RemoveAll(dir)
+	defer func() { check(os.RemoveAll(dir)) }()
 
 	s, err := store.OpenFile(filepath.Join(dir, "cluster.db"))
 	check(err)

@@ -3,6 +3,7 @@ package arch
 import (
 	"context"
 	"log/slog"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -80,6 +81,8 @@ func TestMonitoringListsTheMetrics(t *testing.T) {
 	agent, err := rebalance.OpenAgent(t.Context(), rebalance.AgentConfig{Node: "n1", Engine: "127.0.0.1:1", Listen: "127.0.0.1:0", Metrics: of})
 	require.NoError(t, err)
 	require.NoError(t, agent.Close(t.Context()))
-	registered.names["shearpin_leader"] = "" // of the command
+	maps.Copy(registered.names, map[string]string{ // of the command
+		"shearpin_leader": "", "shearpin_standbys_lost": "", "shearpin_etcd_members_failing": "", "shearpin_certificate_expiry_timestamp_seconds": "key",
+	})
 	assert.Equal(t, registered.names, documented)
 }

@@ -153,12 +153,18 @@ func (p *tab) readable(name string) {
 			assert.LessOrEqualf(p, value[int64](p, "document.documentElement.scrollWidth"), width, "%s scrolls sideways", name)
 			assert.GreaterOrEqualf(p, value[float64](p, faintest), 4.5, "contrast of %s, %s", name, scheme)
 			assert.Equal(p, scheme == "dark", value[bool](p, `getComputedStyle(document.body).backgroundColor.match(/\d+/)[0] < 100`))
-			if *screenshots != "" {
-				picture, err := chromedp.Run(p.ctx, chromedp.FullScreenshot(100))
-				require.NoError(p, err)
-				require.NoError(p, os.WriteFile(filepath.Join(*screenshots, fmt.Sprintf("%s-%d-%s.png", name, width, scheme)), picture, 0o600))
-			}
+			p.picture(fmt.Sprintf("%s-%d-%s", name, width, scheme))
 		}
+	}
+}
+
+// picture saves a screenshot, if they are wanted.
+func (p *tab) picture(name string) {
+	p.Helper()
+	if *screenshots != "" {
+		picture, err := chromedp.Run(p.ctx, chromedp.FullScreenshot(100))
+		require.NoError(p, err)
+		require.NoError(p, os.WriteFile(filepath.Join(*screenshots, name+".png"), picture, 0o600))
 	}
 }
 

@@ -47,6 +47,10 @@ func (s *site) checked() *client.Client {
 			AuthenticationFunc: openapi3filter.NoopAuthenticationFunc, IncludeResponseStatus: true,
 		}}
 		assert.NoError(s, openapi3filter.ValidateRequest(r.Context(), request), r.URL)
+		// Generated clients name no type if the operation has no body, and may name a charset if it has one.
+		if r.Header.Set("Content-Type", "application/json; charset=utf-8"); route.Operation.RequestBody == nil {
+			r.Header.Del("Content-Type")
+		}
 		answer := httptest.NewRecorder()
 		manager.ServeHTTP(answer, r)
 		s.checkAnswer(request, answer)

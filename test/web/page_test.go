@@ -41,6 +41,7 @@ func TestThePageFollowsARebalance(t *testing.T) {
 	s := newSite(t, "shop")
 	p := s.page(adminToken)
 	p.shows("#progress", "There has been none")
+	p.shows("#bucket-list", "orders", "2,000")
 	p.holds(painted(2, "active") + "&&" + painted(2, "replica"))
 
 	id := s.grow(30<<10, "n3 is new")
@@ -56,7 +57,7 @@ func TestThePageFollowsARebalance(t *testing.T) {
 	require.Equal(t, cluster.Complete, s.finish(id).Outcome)
 	p.shows("#progress", "The last one: complete", "64 of 64 moves")
 	p.shows("#heat-nodes", "n3\n32+32")
-	p.shows("#event-list", "rebalanceEnd")
+	p.shows("#event-list", "The rebalance has ended: complete; moves: 64")
 	p.shows("#headline", "All is well")
 
 	_, err := s.api.DeleteBucket(t.Context(), "orders", client.Erase{Confirm: true})
@@ -101,7 +102,7 @@ func TestThePageIsSteeredByKeyboard(t *testing.T) {
 	p.tabTo("#reason")
 	p.press("too slow & late", kb.Enter)
 	assert.Equal(t, cluster.Stopped, s.finish(id).Outcome)
-	p.shows("#event-list", "reason too slow & late", "/stop")
+	p.shows("#event-list", "/stop: too slow & late")
 	p.shows("#findings", "the last rebalance did not finish: stopped", "Go on with the rebalance")
 
 	const members = `#tree [data-fold$="/members"]`
@@ -130,15 +131,15 @@ func TestThePageSaysWhatToDoAboutADeadNode(t *testing.T) {
 	s := newSite(t, "shop")
 	p := s.page(adminToken)
 	require.NoError(t, s.nodes[1].Close())
-	p.shows("#findings li", "Critical", "Without n1 clients cannot use 43 vbuckets")
+	p.shows("#findings .finding", "Critical", "Without n1 clients cannot use 43 vbuckets")
 	p.shows(".advice", "shearpin failover n1")
 	p.shows("#node-list", "down, refused")
 	p.shows("#tree", "restart")
 	p.shows("#findings", "are held (waiting)")
-	p.holds(painted(1, "broken") + "&& !" + painted(0, "broken"))
+	p.holds(painted(0, "broken") + "&& !" + painted(1, "broken"))
 	p.do(chromedp.Click(chromedp.CSS("#findings a")))
 	p.shows("#explanation", "n1")
-	p.holds(`/^\d+ problems · shop/.test(document.title)`)
+	p.holds(`/^1 problem · shop/.test(document.title)`)
 	p.readable("dead-node")
 
 	_, err := s.api.Failover(t.Context(), cluster.FailoverRequest{Nodes: []string{"n1"}})
@@ -278,4 +279,32 @@ func TestThePageOfTheDemo(t *testing.T) {
 	p.readable("demo")
 	require.NoError(t, demo.Process.Signal(os.Interrupt))
 	require.NoError(t, demo.Wait())
+}
+
+// With more nodes than the window has room for, the map scrolls, and its rows must stay beside their labels.
+func TestThePageOfALargeClusterBlamesTheRightNode(t *testing.T) {
+	s := &site{T: t, dir: t.TempDir(), addr: "127.0.0.1:0", plan: fault.New(fault.Options{Kind: fault.EarlyStreamEnd}), members: 40, buckets: 20}
+	for i := range s.members {
+		s.startNode(fmt.Sprintf("kv%d", i))
+	}
+	s.open("shop")
+	p := open(t, "http://"+s.addr+"/#token="+readerToken)
+	p.shows("#verdict", "All is well", "40 nodes, 20 buckets")
+	p.look(1440, "light")
+	p.picture("large")
+	require.NoError(t, s.nodes[33].Close())
+	p.shows("#findings", "Without kv33", "20 buckets are affected", "the janitor can't repair")
+	p.shows("#headline", "1 problem")
+	p.shows("#node-list tbody tr", "kv33", "down", "was")
+	for row := range s.members {
+		if value[bool](p, painted(row, "broken")) {
+			assert.Equal(t, "kv33", value[string](p, fmt.Sprintf(`(() => {
+				const box = document.querySelector("#heat-cells canvas").getBoundingClientRect(), y = box.top + box.height * (%d + 0.5) / 40;
+				return [...document.querySelectorAll("#heat-nodes div")].find((label) => label.getBoundingClientRect().bottom > y).firstChild.textContent;
+			})()`, row)))
+		}
+	}
+	p.holds(painted(0, "broken"))
+	assert.True(t, value[bool](p, `document.querySelector("#heat-cells canvas").clientHeight === document.querySelector("#heat-nodes").scrollHeight`))
+	p.picture("large-dead-node")
 }

@@ -61,6 +61,9 @@ type site struct {
 	// faults are those of n1.
 	faults *fault.Script
 
+	// members and buckets are how many its configuration has.
+	members, buckets int
+
 	manager *exec.Cmd
 	addr    string
 	api     *client.Client
@@ -68,18 +71,12 @@ type site struct {
 
 func newSite(t *testing.T, name string) *site {
 	t.Helper()
-	s := &site{T: t, dir: t.TempDir(), plan: fault.New(fault.Options{Kind: fault.EarlyStreamEnd, VB: fault.AnyVBucket}), addr: "127.0.0.1:0"}
+	s := &site{T: t, dir: t.TempDir(), plan: fault.New(fault.Options{Kind: fault.EarlyStreamEnd, VB: fault.AnyVBucket}), addr: "127.0.0.1:0", members: 3, buckets: 1}
 	s.faults = fault.NewScript(1)
 	for i := range 4 {
 		s.startNode(fmt.Sprintf("n%d", i))
 	}
-	s.write("admin.token", adminToken)
-	s.write("reader.token", readerToken)
-	s.start(name)
-	require.EventuallyWithT(t, func(c *assert.CollectT) {
-		_, err := s.api.Ready(t.Context())
-		assert.NoError(c, err)
-	}, patience, often)
+	s.open(name)
 
 	orders := kvclient.New(kvclient.Options{Bucket: "orders", Seeds: []string{s.nodes[0].Addr()}})
 	defer orders.Close()
@@ -88,6 +85,17 @@ func newSite(t *testing.T, name string) *site {
 		require.NoError(t, err)
 	}
 	return s
+}
+
+// open starts the manager for the first time.
+func (s *site) open(name string) {
+	s.write("admin.token", adminToken)
+	s.write("reader.token", readerToken)
+	s.start(name)
+	require.EventuallyWithT(s, func(c *assert.CollectT) {
+		_, err := s.api.Ready(s.Context())
+		assert.NoError(c, err)
+	}, patience, often)
 }
 
 func (s *site) startNode(name string) cluster.Node {
@@ -113,9 +121,17 @@ func (s *site) write(name, text string) {
 // start starts the manager of the cluster with this name; the second time, at the same address.
 func (s *site) start(name string) {
 	type object = map[string]any
+	var nodes []cluster.Node
+	for i := range s.members {
+		nodes = append(nodes, s.node(i))
+	}
+	buckets := []object{{"name": "orders", "vbuckets": 128}}
+	for i := 1; i < s.buckets; i++ {
+		buckets = append(buckets, object{"name": fmt.Sprint("shard", i), "vbuckets": 40})
+	}
 	text, err := json.Marshal(object{ // JSON is YAML too
-		"name": name, "nodes": []cluster.Node{s.node(0), s.node(1), s.node(2)}, "store": "store.db",
-		"buckets": []object{{"name": "orders", "vbuckets": 128}},
+		"name": name, "nodes": nodes, "store": "store.db",
+		"buckets": buckets,
 		"control": object{"listen": s.addr, "token_file": "admin.token", "tokens": []object{{"name": "oncall", "role": "read", "file": "reader.token"}}},
 	})
 	require.NoError(s, err)
@@ -127,6 +143,9 @@ func (s *site) start(name string) {
 	require.NoError(s, manager.Start())
 	s.Cleanup(func() {
 		kill(manager)
+		if *screenshots != "" {
+			assert.NoError(s, os.WriteFile(filepath.Join(*screenshots, s.Name()+".log"), []byte(log.String()), 0o600))
+		}
 		if s.Failed() {
 			s.Log(log.String()[max(0, log.Len()-4000):])
 		}

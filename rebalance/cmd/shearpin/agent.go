@@ -50,11 +50,10 @@ func (c *agentCommand) run(_ []string, s streams) int {
 		debug.SetGCPercent(50) // it stands on the machine of a database, and documents leave no garbage
 	}
 	file, err := config.LoadAgent(c.Config)
-	return work(file, err, s, func() error {
-		level := new(slog.LevelVar)
-		level.Set(file.Log.Level.Slog())
-		return c.replicate(file, logOf(file.Log, level, s.err), level, s)
-	})
+	if err != nil {
+		return fail(err, exitUsage, s)
+	}
+	return work(file, file.Log, s, func(log *slog.Logger, level *slog.LevelVar) error { return c.replicate(file, log, level, s) })
 }
 
 func (c *agentCommand) replicate(file *config.Agent, log *slog.Logger, level *slog.LevelVar, s streams) error {
@@ -67,7 +66,7 @@ func (c *agentCommand) replicate(file *config.Agent, log *slog.Logger, level *sl
 		return err
 	}
 	registry := prometheus.NewRegistry()
-	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), config.ExpiryMetric(file.Expiries))
 	options.Metrics, options.Release = registry, thisBuild().release()
 	path, private := transport.Socket(file.Listen)
 	if private {

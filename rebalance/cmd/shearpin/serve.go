@@ -41,21 +41,25 @@ func (c *serveCommand) run(_ []string, s streams) int {
 		return checked(c.Config, warnings, err, s)
 	}
 	file, err := config.Load(c.Config)
-	return work(file, err, s, func() error {
-		level := new(slog.LevelVar)
-		level.Set(file.Log.Level.Slog())
-		return c.serve(file, logOf(file.Log, level, s.err), level, s)
-	})
+	if err != nil {
+		return fail(err, exitUsage, s)
+	}
+	return work(file, file.Log, s, func(log *slog.Logger, level *slog.LevelVar) error { return c.serve(file, log, level, s) })
 }
 
-// work runs a manager or an agent with a configuration that was loaded, if what the file names can be used.
-func work(file interface{ CheckFiles() (config.Errors, error) }, loaded error, s streams, run func() error) int {
-	if loaded != nil {
-		return fail(loaded, exitUsage, s)
-	}
-	_, err := file.CheckFiles()
+// work runs a manager or an agent with a configuration that was loaded, if the files that it names can be used.
+func work(file interface{ CheckFiles() (config.Errors, error) }, logging config.Log, s streams, run func(*slog.Logger, *slog.LevelVar) error) int {
+	warnings, err := file.CheckFiles()
 	if err == nil {
-		err = run()
+		level := new(slog.LevelVar)
+		level.Set(logging.Level.Slog())
+		log := logOf(logging, level, s.err)
+		for _, w := range warnings {
+			if w.Field != "store" && w.Field != "listen" && w.Field != "credentials.password" { // a new store is normal; the others have their own lines
+				log.Warn("configuration_doubtful", "part", "serve", "file", w.File, "line", w.Line, "field", w.Field, "text", w.Why)
+			}
+		}
+		err = run(log, level)
 	}
 	if err != nil {
 		return fail(err, exitFailed, s)

@@ -106,6 +106,11 @@ func (c *waitCommand) look(ctx context.Context, api *client.Client) (status clie
 	}
 	if c.Healthy {
 		missing = append(missing, unhealthy(status.Status)...)
+		for _, f := range trouble.Managers(status.Managers) {
+			if f.Level == trouble.Critical { // a rolling upgrade waits for health while a manager is away
+				missing = append(missing, f.Text)
+			}
+		}
 	}
 	if c.Balanced {
 		missing = append(missing, unbalanced(status)...)

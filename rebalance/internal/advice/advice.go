@@ -21,7 +21,7 @@ type Advice struct {
 
 // NodesDown is for nodes whose vbuckets have copies elsewhere.
 func NodesDown(nodes []string) Advice {
-	return Advice{"If that takes too long, make replicas active", failover(nodes)}
+	return Advice{"Start " + And(nodes) + " again. If that takes too long, make replicas active", failover(nodes)}
 }
 
 // NeededNodesDown is for nodes whose data may be nowhere else, so that a failover would give it up.

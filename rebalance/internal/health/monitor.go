@@ -53,6 +53,8 @@ type Monitor struct {
 
 	mu    sync.Mutex
 	known map[string]Node
+	// usage is the last that each node has told, by bucket.
+	usage map[string]map[string]Usage
 	heard map[string]time.Time
 	// patience is shared by all requests to a node.
 	patience map[string]patience
@@ -60,7 +62,7 @@ type Monitor struct {
 
 // New returns a monitor. All nodes are unknown until its [Monitor.Child] runs.
 func New(o Options) *Monitor {
-	return &Monitor{Options: o, known: map[string]Node{}, heard: map[string]time.Time{}, patience: map[string]patience{}}
+	return &Monitor{Options: o, known: map[string]Node{}, usage: map[string]map[string]Usage{}, heard: map[string]time.Time{}, patience: map[string]patience{}}
 }
 
 // Node returns the state of a node. It is [cluster.NodeUnknown] if the node has not answered yet, or is not a member.
@@ -71,6 +73,16 @@ func (m *Monitor) Node(name string) Node {
 		return n
 	}
 	return Node{Name: name, State: cluster.NodeUnknown}
+}
+
+// Documents returns how many documents the active copies of a bucket on a node have. It is nil if the node is not up, or has not told.
+func (m *Monitor) Documents(node, bucket string) *uint64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.known[node].State != cluster.NodeUp {
+		return nil
+	}
+	return m.usage[node][bucket].Active
 }
 
 // LastHeard returns when a node last sent something, if it is up or has gone while it was up. Otherwise it returns zero.
@@ -200,6 +212,11 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		if m.err != nil {
 			p.log.Debug("buckets_not_seen", "node", m.name, "err", m.err)
 		}
+		if m.usage != nil {
+			p.mu.Lock()
+			p.usage[m.name] = m.usage
+			p.mu.Unlock()
+		}
 		p.perform(c, p.machine.inspected(m.name, m.unready, m.usage, m.err, now))
 	case answered:
 		p.hear(m.name)
@@ -235,6 +252,7 @@ func (p *process) forget(names []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	maps.DeleteFunc(p.known, func(name string, _ Node) bool { return !there[name] })
+	maps.DeleteFunc(p.usage, func(name string, _ map[string]Usage) bool { return !there[name] })
 	maps.DeleteFunc(p.heard, func(name string, _ time.Time) bool { return !there[name] })
 	maps.DeleteFunc(p.patience, func(name string, _ patience) bool { return !there[name] })
 }
@@ -262,7 +280,11 @@ func (p *process) perform(c *actors.Context, effects []effect) {
 			p.show(e.Node)
 		case changed:
 			p.show(e.After)
-			p.log.Info("node_changed", "node", e.After.Name, "state", string(e.After.State), "problem", string(e.After.Problem), "reason", e.After.Reason)
+			level := slog.LevelInfo
+			if e.After.State == cluster.NodeDown {
+				level = slog.LevelWarn
+			}
+			p.log.Log(context.Background(), level, "node_changed", "node", e.After.Name, "state", string(e.After.State), "problem", string(e.After.Problem), "reason", e.After.Reason)
 			p.Changed(e.Change)
 		}
 	}

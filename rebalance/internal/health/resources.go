@@ -38,6 +38,8 @@ func total(buckets map[string]Usage) (r Resources) {
 type Usage struct {
 	Memory Memory
 	Disk   Disk
+	// Active counts the documents in the node's active copies.
+	Active *uint64 `json:",omitempty"`
 }
 
 // Memory is a bucket's memory usage on a node.
@@ -107,7 +109,7 @@ func ReadUsage(ctx context.Context, bucket Stats) (Usage, error) {
 type figures map[string]string
 
 func (f figures) note(key, value string) {
-	if strings.HasPrefix(key, "ep_") || key == "mem_used" || key == "curr_items_tot" || strings.HasPrefix(key, "disk_") || strings.HasPrefix(key, "vb_active_ops_") {
+	if strings.HasPrefix(key, "ep_") || key == "mem_used" || key == "curr_items" || key == "curr_items_tot" || strings.HasPrefix(key, "disk_") || strings.HasPrefix(key, "vb_active_ops_") {
 		f[key] = value
 	}
 }
@@ -135,6 +137,9 @@ func (f figures) usage() (u Usage, err error) {
 		}
 	}
 	u = Usage{Memory: m, Disk: Disk{Used: number("ep_db_file_size"), Data: number("ep_db_data_size"), Error: f["disk_error"]}}
+	if _, told := f["curr_items"]; told {
+		u.Active = new(number("curr_items"))
+	}
 	u.Memory.Accepted = number("vb_active_ops_create") + number("vb_active_ops_update")
 	u.Memory.Refused = number("ep_tmp_oom_errors") + number("ep_oom_errors")
 	// A compaction can fail on a disk that still takes writes, because it needs room for a whole file.

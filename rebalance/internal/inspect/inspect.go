@@ -51,6 +51,7 @@ type Parts struct {
 	}
 	Health interface {
 		Node(name string) health.Node
+		Documents(node, bucket string) *uint64
 	}
 	// Engines is only used for queries.
 	Engines      enginecmd.Send

@@ -85,6 +85,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 		if settings, err := in.BucketConfig(ctx, doc.Name); err == nil {
 			bucket.QuotaBytes, bucket.Directory, bucket.Compaction = settings.QuotaBytes, settings.Directory, settings.Compaction
 		}
+		bucket.Documents = in.documents(bucket)
 		bucket.Limits = in.Orchestrator.LimitsOf(doc)
 		if hold := in.Guard.Problem(nodes.Change, doc.Name, ""); hold != nil {
 			bucket.Hold = hold.Error()
@@ -98,6 +99,22 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 		status.Buckets = append(status.Buckets, bucket)
 	}
 	return status, nil
+}
+
+// documents adds up what the nodes have last told. It is nil if one of them is missing.
+func (in *Inspector) documents(b cluster.BucketStatus) *uint64 {
+	var sum uint64
+	for node, copies := range b.Map.Nodes {
+		if copies.Active == 0 {
+			continue
+		}
+		n := in.Health.Documents(node, b.Name)
+		if n == nil {
+			return nil
+		}
+		sum += *n
+	}
+	return &sum
 }
 
 // toMove counts the vbuckets of a bucket that still have to move, in the running rebalance if there is one.

@@ -25,3 +25,6 @@ func Text(text string) string {
 	}
 	return b.String()
 }
+
+// Line is [Text] for one line: line breaks and tabs are escaped too, so the text can't pass for more output.
+func Line(text string) string { return Text(strings.NewReplacer("\n", `\n`, "\t", `\t`).Replace(text)) }

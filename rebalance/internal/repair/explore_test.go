@@ -348,6 +348,7 @@ func (s *story) shortened() *story {
 }
 
 func TestInSyncRules(t *testing.T) {
+	t.Parallel()
 	for _, replicas := range []int{1, 2} {
 		t.Run(fmt.Sprint(replicas, " replicas"), func(t *testing.T) {
 			t.Parallel()

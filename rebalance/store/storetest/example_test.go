@@ -1,3 +1,4 @@
+//nolint:testableexamples // a test prints times
 package storetest_test
 
 import (
@@ -16,6 +17,6 @@ func checkMyStore(t *testing.T) {
 }
 
 // In a test file, name the function TestMyStore instead.
-func Example() { //nolint:testableexamples // a test prints times
+func Example() {
 	testing.Main(func(string, string) (bool, error) { return true, nil }, []testing.InternalTest{{Name: "TestMyStore", F: checkMyStore}}, nil, nil)
 }

@@ -93,7 +93,7 @@ func (w *world) startDaemon(m *machine) *realEngine {
 		require.NoError(t, err)
 	}
 	require.NoError(t, os.RemoveAll(m.daemon.Ready))
-	e := &realEngine{t: t, process: exec.Command(m.daemon.Command[0], m.daemon.Command[1:]...)} //nolint:noctx // Close ends it
+	e := &realEngine{t: t, process: exec.Command(m.daemon.Command[0], m.daemon.Command[1:]...)}
 	e.process.Dir, e.process.Env = m.dir, append(os.Environ(), m.daemon.Env...)
 	require.NoError(t, e.process.Start())
 	var listening struct{ Ports []struct{ Port int } }
@@ -117,7 +117,7 @@ func (w *world) startDaemon(m *machine) *realEngine {
 // relay ends when either side does. Errors are part of the faults.
 func (e *realEngine) relay(client net.Conn, addr string) {
 	defer client.Close()
-	server, err := net.Dial("tcp", addr) //nolint:noctx // loopback answers at once
+	server, err := net.Dial("tcp", addr)
 	if err != nil {
 		return
 	}
@@ -129,7 +129,7 @@ func (e *realEngine) relay(client net.Conn, addr string) {
 }
 
 func (e *realEngine) signal(name string) {
-	assert.NoError(e.t, exec.Command("kill", "-"+name, fmt.Sprint(e.process.Process.Pid)).Run()) //nolint:noctx // it doesn't wait
+	assert.NoError(e.t, exec.Command("kill", "-"+name, fmt.Sprint(e.process.Process.Pid)).Run())
 }
 
 func (e *realEngine) Pause()  { e.signal("STOP") }

@@ -129,6 +129,7 @@ func (a *Agent) CheckFiles() (warnings Errors, err error) {
 	}
 	k.kept("state", a.State)
 	k.identity(transport.Agent(a.Node))
+	k.expiries()
 	return k.result()
 }
 

@@ -2,7 +2,11 @@ package config_test
 
 import (
 	"bytes"
+	"crypto/ed25519"
+	"crypto/rand"
 	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
 	"fmt"
 	"log/slog"
 	"os"
@@ -508,9 +512,12 @@ func TestEtcdIsReachedAsConfigured(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, []string{"http://localhost:2379"}, options.Endpoints)
 	assert.Equal(t, "/shearpin/prod", options.Prefix)
-	assert.Equal(t, "battery", options.Password)
-	assert.Nil(t, options.TLS)
 	assert.Contains(t, c.Secrets(), "battery")
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "p"), []byte("staple\n"), 0o600))
+	encryption, password, err := options.Secrets()
+	require.NoError(t, err)
+	assert.Equal(t, "staple", password)
+	assert.Nil(t, encryption)
 }
 
 func TestEtcdMayWantCertificates(t *testing.T) {
@@ -534,5 +541,43 @@ func TestEtcdMayWantCertificates(t *testing.T) {
 		if accepted {
 			require.NoError(t, kept.Close())
 		}
+	}
+}
+
+func TestDeepNestingIsRefusedBeforeItIsParsed(t *testing.T) {
+	for _, level := range []string{"[", "{a: ", "- ", "? "} {
+		_, err := config.Parse("c.yaml", []byte("nodes:\n  "+strings.Repeat(level, 10_000)))
+		assert.ErrorContains(t, err, "nested more than 32 levels deep", level)
+	}
+}
+
+func TestSettingsThatWorkBadlyAreWarnedOf(t *testing.T) {
+	c, err := config.Parse(filepath.Join(t.TempDir(), "c.yaml"), []byte(`nodes: [{name: n0, addr: "h:1", agent: "127.0.0.1:2", disk: 500}]
+etcd: {endpoints: ["https://127.0.0.1:1", "http://127.0.0.1:2"], prefix: /p, ca: old.pem}
+control: {listen: "127.0.0.1:0", token_file: token, tls: {certificate: old.pem, key: old.key}}
+buckets: [{name: b, quota: 256}]
+throttle: {bytes_per_second: 20}
+`))
+	require.NoError(t, err)
+	public, private, err := ed25519.GenerateKey(nil)
+	require.NoError(t, err)
+	old := &x509.Certificate{NotAfter: time.Date(2001, 2, 3, 12, 0, 0, 0, time.UTC)}
+	certificate, err := x509.CreateCertificate(rand.Reader, old, old, public, private)
+	require.NoError(t, err)
+	key, err := x509.MarshalPKCS8PrivateKey(private)
+	require.NoError(t, err)
+	for name, content := range map[string][]byte{
+		"old.pem": pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate}),
+		"old.key": pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}), "token": []byte("a-token-that-is-long-enough"),
+	} {
+		require.NoError(t, os.WriteFile(c.Resolve(name), content, 0o600))
+	}
+	warnings, err := c.CheckFiles()
+	require.NoError(t, err)
+	for _, want := range []string{
+		"nodes[0].disk: is 500 bytes", "mixes http and https", "etcd.ca: has expired on 2001-02-03", "control.tls.certificate: has expired",
+		"has no host name", "write 256MiB", "write 20MiB/s",
+	} {
+		assert.ErrorContains(t, warnings, want)
 	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/goccy/go-yaml"
 	"github.com/goccy/go-yaml/ast"
+	"github.com/goccy/go-yaml/lexer"
 	"github.com/goccy/go-yaml/parser"
 	"github.com/goccy/go-yaml/token"
 
@@ -37,7 +38,12 @@ func (d *decoder) read(data []byte, to any) bool {
 		return false
 	}
 	into := reflect.ValueOf(to).Elem()
-	file, err := parser.ParseBytes(plainBlanks(text), 0)
+	tokens := lexer.Tokenize(string(plainBlanks(text)))
+	if at := tooDeep(tokens); at != nil {
+		d.errors = Errors{{File: d.file, Line: at.Line, Column: at.Column, Why: fmt.Sprintf("is nested more than %d levels deep", maxDepth)}}
+		return false
+	}
+	file, err := parser.Parse(tokens, 0)
 	if err != nil {
 		d.syntax(err, allKeys(into.Type()))
 		return false
@@ -59,6 +65,36 @@ func (d *decoder) read(data []byte, to any) bool {
 		d.wrong("", bodies[1], "must be a single document; this is the second")
 		return false
 	}
+}
+
+// maxDepth bounds how deeply lists and mappings are nested. The parser's memory grows with the square of the depth.
+const maxDepth = 32
+
+// tooDeep returns where the nesting exceeds maxDepth, or nil.
+func tooDeep(tokens token.Tokens) *token.Position {
+	brackets := 0
+	var indents []int // of the open blocks
+	for _, t := range tokens {
+		switch t.Type { //nolint:exhaustive // no others open or close a level
+		case token.SequenceStartType, token.MappingStartType:
+			brackets++
+		case token.SequenceEndType, token.MappingEndType:
+			brackets = max(0, brackets-1)
+		case token.SequenceEntryType, token.MappingKeyType, token.MappingValueType:
+			if brackets > 0 {
+				break
+			}
+			column := t.Position.Column
+			if t.Type == token.MappingValueType && t.Prev != nil {
+				column = t.Prev.Position.Column // of the key
+			}
+			indents = append(slices.DeleteFunc(indents, func(open int) bool { return open >= column }), column)
+		}
+		if brackets+len(indents) > maxDepth {
+			return t.Position
+		}
+	}
+	return nil
 }
 
 var quoted = regexp.MustCompile(`"[^"]*"|'[^']{2,}'`)

@@ -86,6 +86,9 @@ func (k *checker) url(field, text string) *url.URL {
 
 func (k *checker) etcdFiles() {
 	e := k.c.Etcd
+	if plain := slices.DeleteFunc(slices.Clone(e.Endpoints), encrypted); len(plain) > 0 && len(plain) < len(e.Endpoints) {
+		k.doubtf("etcd.endpoints", "mixes http and https: the store is sent unencrypted to %s", strings.Join(plain, ", "))
+	}
 	k.authority("etcd.ca", e.CA)
 	k.certificate("etcd", e.Certificate, e.Key)
 	if e.PasswordFile == "" {
@@ -97,16 +100,26 @@ func (k *checker) etcdFiles() {
 	k.secret("etcd.password_file", e.PasswordFile)
 }
 
-// EtcdOptions turns the section into etcd.Options. It reads the password and the certificates.
+// EtcdOptions turns the section into etcd.Options. The password and the certificates are read now, and again for each connection.
 func (c *Config) EtcdOptions(log *slog.Logger) (etcd.Options, error) {
 	e := c.Etcd
 	host, err := os.Hostname()
 	out := etcd.Options{Endpoints: e.Endpoints, Prefix: e.Prefix, User: e.User, Name: fmt.Sprintf("%s (pid %d)", host, os.Getpid()), Log: log}
-	if err == nil && e.PasswordFile != "" {
-		out.Password, err = readSecret(c.Resolve(e.PasswordFile))
+	var files *kv.TLSFiles
+	if err == nil && slices.ContainsFunc(e.Endpoints, encrypted) {
+		files, err = kv.NewTLSFiles(kv.TLSPaths{CA: c.Resolve(e.CA), Certificate: c.Resolve(e.Certificate), Key: c.Resolve(e.Key)}, log)
 	}
-	if err == nil && slices.ContainsFunc(e.Endpoints, func(at string) bool { return strings.HasPrefix(at, "https:") }) {
-		out.TLS, err = c.etcdTLS(log)
+	out.Secrets = func() (config *tls.Config, password string, err error) {
+		if e.PasswordFile != "" {
+			password, err = readSecret(c.Resolve(e.PasswordFile))
+		}
+		if err == nil && files != nil {
+			config, err = files.Config()
+		}
+		return config, password, err
+	}
+	if err == nil {
+		_, _, err = out.Secrets()
 	}
 	if err != nil {
 		err = fmt.Errorf("%s: etcd: %w", c.Path, err)
@@ -114,19 +127,4 @@ func (c *Config) EtcdOptions(log *slog.Logger) (etcd.Options, error) {
 	return out, err
 }
 
-// etcdTLS shows etcd the current certificate whenever the client connects.
-func (c *Config) etcdTLS(log *slog.Logger) (*tls.Config, error) {
-	e := c.Etcd
-	files, err := kv.NewTLSFiles(kv.TLSPaths{CA: c.Resolve(e.CA), Certificate: c.Resolve(e.Certificate), Key: c.Resolve(e.Key)}, log)
-	if err != nil {
-		return nil, err
-	}
-	config, err := files.Config()
-	if len(config.Certificates) > 0 {
-		config.Certificates, config.GetClientCertificate = nil, func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			now, err := files.Config()
-			return &now.Certificates[0], err
-		}
-	}
-	return config, err
-}
+func encrypted(endpoint string) bool { return strings.HasPrefix(endpoint, "https:") }

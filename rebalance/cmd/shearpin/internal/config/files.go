@@ -7,10 +7,10 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -28,6 +28,7 @@ func (c *Config) CheckFiles() (warnings Errors, err error) {
 	k.tokens()
 	if t := c.Control.TLS; t != nil {
 		k.certificate("control.tls", t.Certificate, t.Key)
+		k.hostNames(t.Certificate)
 	}
 	if c.Etcd != nil {
 		k.etcdFiles()
@@ -36,6 +37,8 @@ func (c *Config) CheckFiles() (warnings Errors, err error) {
 	}
 	k.socket()
 	k.names()
+	k.sizes()
+	k.expiries()
 	return k.result()
 }
 
@@ -73,6 +76,23 @@ func (k *checker) names() {
 		if err := kv.CheckBucketName(b.Name); err != nil && b.Name != "" {
 			k.doubtf(fmt.Sprintf("buckets[%d].name", i), "%v, unless the bucket exists", err)
 		}
+	}
+}
+
+// sizes warns of numbers whose unit was forgotten.
+func (k *checker) sizes() {
+	for i, b := range k.c.Buckets {
+		if b.Quota > 0 && b.Quota < settings.MinQuota {
+			k.doubtf(fmt.Sprintf("buckets[%d].quota", i), "is %d bytes, too little to create the bucket: write %[1]dMiB, for example", b.Quota)
+		}
+	}
+	for i, n := range k.c.Nodes {
+		if n.Disk > 0 && n.Disk < 1<<20 {
+			k.doubtf(fmt.Sprintf("nodes[%d].disk", i), "is %d bytes, so rebalances find no room: write %[1]dGiB, for example", n.Disk)
+		}
+	}
+	if rate := k.c.Throttle.BytesPerSecond; rate > 0 && rate < 1<<10 {
+		k.doubtf("throttle.bytes_per_second", "is %d bytes per second, so rebalances hardly move: write %[1]dMiB/s, for example", rate)
 	}
 }
 
@@ -133,9 +153,6 @@ func (k *checker) authority(field, path string) {
 	}
 }
 
-// soon is how long before its end a certificate is worth a warning.
-const soon = 14 * 24 * time.Hour
-
 func (k *checker) certificate(section, certificate, key string) {
 	if certificate == "" || key == "" {
 		return
@@ -145,17 +162,8 @@ func (k *checker) certificate(section, certificate, key string) {
 		return
 	}
 	k.secret(section+".key", key)
-	files, err := kv.NewTLSFiles(paths, nil)
-	if err != nil {
+	if _, err := kv.NewTLSFiles(paths, nil); err != nil {
 		k.wrongf(section+".certificate", "does not work with key %s: %v", key, err)
-		return
-	}
-	config, _ := files.Config() // it never fails
-	end := config.Certificates[0].Leaf.NotAfter
-	if left := time.Until(end); left < 0 {
-		k.doubtf(section+".certificate", "has expired on %s", end.Format(time.DateOnly))
-	} else if left < soon {
-		k.doubtf(section+".certificate", "expires on %s", end.Format(time.DateOnly))
 	}
 }
 

@@ -9,7 +9,7 @@ import (
 
 // ManagerStatus prints the status of the cluster, and last what is wrong with its configuration.
 func (c *Console) ManagerStatus(s client.Status) {
-	c.Status(s.Status)
+	c.status(s.Status, s.Managers)
 	for _, finding := range trouble.Configuration(s) {
 		c.Step(finding.Text)
 		c.list(finding.Details)
@@ -19,6 +19,9 @@ func (c *Console) ManagerStatus(s client.Status) {
 // ManagerBuckets prints the buckets, and those that do not exist yet.
 func (c *Console) ManagerBuckets(s client.Status) {
 	c.buckets(s.Status)
+	for _, outage := range trouble.Outage(s.Status) {
+		c.lines(outage.Details)
+	}
 	for _, b := range s.Configuration.Missing {
 		c.Step(b.String())
 	}

@@ -2,7 +2,6 @@ package console
 
 import (
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 
@@ -18,22 +17,27 @@ func (c *Console) Nodes(members []rebalance.Member, statuses []rebalance.NodeSta
 		known[n.Node] = n
 	}
 	agents := slices.ContainsFunc(members, func(m rebalance.Member) bool { return m.Agent != "" })
-	c.table(func(w io.Writer) {
-		fmt.Fprint(w, "NODE\tADDRESS\tGROUP\tMEMBERSHIP\tSTATE\tMEMORY\tDISK\tENGINE\tSINCE")
-		if agents {
-			fmt.Fprint(w, "\tAGENT")
-		}
-		fmt.Fprintln(w)
-		for _, m := range members {
-			n := known[m.Name]
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s",
-				m.Name, m.Addr, nobody(m.Group), m.Membership, state(n), memory(n.Memory), disk(n.Disk), nobody(n.Version), trouble.Stamp(n.Since))
-			if agents {
-				fmt.Fprint(w, "\t"+agent(n.Agent))
+	rows := [][]string{{"NODE", "ADDRESS", "GROUP", "MEMBERSHIP", "STATE", "MEMORY", "DISK", "ENGINE", "SINCE"}}
+	if agents {
+		rows[0] = append(rows[0], "AGENT")
+	}
+	for _, m := range trouble.WorstFirst(members, statuses) {
+		n := known[m.Name]
+		figure := func(text string) string {
+			if n.State == rebalance.NodeDown && text != "-" {
+				return "was " + text
 			}
-			fmt.Fprintln(w)
+			return text
 		}
-	})
+		row := []string{
+			m.Name, m.Addr, nobody(m.Group), string(m.Membership), state(n), figure(memory(n.Memory)), figure(disk(n.Disk)), nobody(n.Version), trouble.Stamp(n.Since),
+		}
+		if agents {
+			row = append(row, agent(n.Agent))
+		}
+		rows = append(rows, row)
+	}
+	c.narrowed(rows, "ENGINE", "GROUP", "AGENT", "SINCE", "DISK", "ADDRESS", "MEMORY")
 	c.lines(trouble.Texts(trouble.Nodes(statuses)))
 }
 
@@ -64,9 +68,13 @@ func (c *Console) Removed(nodes []string, buckets []rebalance.BucketStatus) {
 
 // Down says what nodes that do not run mean for clients, and what to do about them or else about missing copies.
 func (c *Console) Down(s rebalance.Status) {
-	c.lines(trouble.Texts(trouble.Outage(s)))
+	outages := trouble.Outage(s)
+	c.lines(trouble.Texts(outages))
 	for _, remedy := range s.Advice {
 		c.Step(way(remedy))
+	}
+	for _, outage := range outages {
+		c.list(outage.Details)
 	}
 }
 

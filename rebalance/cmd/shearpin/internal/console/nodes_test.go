@@ -43,8 +43,8 @@ func TestStatusSaysWhatIsWrong(t *testing.T) {
 	assert.Equal(t, `State    idle
 Cluster  
 NODE  ADDRESS  GROUP  MEMBERSHIP   STATE            MEMORY          DISK               ENGINE  SINCE
-n1    h1:1     -      active       up               1 MiB of 2 MiB  5 MiB, 3 GiB free  8.0.1   -
 n2    h2:1     g      active       down, no bucket  -               -                  -       -
+n1    h1:1     -      active       up               1 MiB of 2 MiB  5 MiB, 3 GiB free  8.0.1   -
 n3    h3:1     -      failed over  unknown          -               -                  -       -
 n2 is down: it has no bucket "b"
 BUCKET  VBUCKETS  REPLICAS  QUOTA    WITHOUT ACTIVE  TOO FEW REPLICAS  TO MOVE  ACTIVE+REPLICA BY NODE
@@ -150,4 +150,27 @@ node n1 belongs to another cluster: remove it there; the same for n2 and n3
 n4 and n5 are the same KV engine
 BUCKET`)
 	assert.Contains(t, out.String(), "\nbucket \"b\" does not exist yet\nbucket \"c\" does not exist yet: there is a maintenance\n")
+}
+
+func TestTheStatusOfALargeClusterFitsATerminal(t *testing.T) {
+	var s rebalance.Status
+	copies := map[string]rebalance.CopyCount{}
+	for i := range 40 {
+		name := fmt.Sprint("kv", i)
+		s.Members = append(s.Members, rebalance.Member{Node: rebalance.Node{Name: name, Addr: name + ".example.com:11210"}, Membership: rebalance.Active})
+		s.Nodes = append(s.Nodes, rebalance.NodeStatus{Node: name, State: rebalance.NodeUp, Since: time.Now(), Memory: rebalance.NodeMemory{Used: 1 << 30, Quota: 4 << 30}})
+		copies[name] = rebalance.CopyCount{Active: 25, Replica: 26}
+	}
+	s.Nodes[33].State, s.Nodes[33].Problem, s.Nodes[33].Reason = rebalance.NodeDown, rebalance.NodeRefused, "nothing listens"
+	for i := range 20 {
+		s.Buckets = append(s.Buckets, rebalance.BucketStatus{Name: fmt.Sprint("b", i), Map: rebalance.MapSummary{Nodes: copies, NotDurable: 26}})
+	}
+	var out strings.Builder
+	New(&out, true).Status(s)
+	assert.Regexp(t, `(?s)Without kv33.*  520 vbuckets can take no durable writes.*\nNODE[^\n]*\nkv33 [^\n]*was 1(.0)? GiB`, out.String())
+	lines := strings.Split(out.String(), "\n")
+	assert.Less(t, len(lines), 40+20+10+1)
+	for _, line := range lines {
+		assert.LessOrEqual(t, len([]rune(line)), usualColumns, line)
+	}
 }

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 	"text/tabwriter"
+	"unicode/utf8"
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
@@ -17,75 +18,44 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
+// padding separates columns.
+const padding = 2
+
 // table aligns rows whose cells are separated by tabs.
 func (c *Console) table(write func(w io.Writer)) {
 	c.aside(func() {
 		var rows strings.Builder
-		w := tabwriter.NewWriter(&rows, 0, 0, 2, ' ', 0)
+		w := tabwriter.NewWriter(&rows, 0, 0, padding, ' ', 0)
 		write(w)
 		_ = w.Flush()
 		fmt.Fprint(c.out, printable.Text(rows.String()))
 	})
 }
 
-// Status prints what the manager is doing and the state of its buckets.
-func (c *Console) Status(s rebalance.Status) {
-	c.table(func(w io.Writer) {
-		if s.Maintenance != nil {
-			fmt.Fprintf(w, "Maintenance\t%s\n", trouble.Maintenance(*s.Maintenance))
-		}
-		if s.AutoFailover != nil {
-			fmt.Fprintf(w, "Auto-failover\t%s\n", trouble.AutoFailover(*s.AutoFailover))
-		}
-		fmt.Fprintf(w, "State\t%s\n", s.State)
-		fmt.Fprintf(w, "Cluster\t%s\n", s.Cluster.Name)
-		if p := s.Progress; p != nil {
-			fmt.Fprintf(w, "Rebalance\t%s: %.0f %%, %s\n", s.Run, p.Fraction*100, describe(*p))
-			if s.Origin != nil && *s.Origin != (rebalance.Origin{}) {
-				fmt.Fprintf(w, "\t%s\n", askedFor(s.Origin.Who, s.Origin.Reason))
+// narrowed prints a table. On a terminal it leaves out the optional columns, the first of them first, until the rest fits.
+func (c *Console) narrowed(rows [][]string, optional ...string) {
+	width := func() (all int) {
+		for column := range rows[0] {
+			widest := 0
+			for _, row := range rows {
+				widest = max(widest, utf8.RuneCountInString(row[column]))
 			}
-			for _, m := range p.InFlight {
-				fmt.Fprintf(w, "  moves\t%s vb %d %s→%s: %s\n", m.Bucket, m.VB, nobody(m.From), m.To, stepOf(m))
-			}
+			all += widest + padding
 		}
-		if r := s.LastReport; r != nil {
-			fmt.Fprintf(w, "Last rebalance\t%s %s at %s: %d of %d moves\n", r.ID, r.Outcome, trouble.Stamp(r.Ended), r.Moves, r.MovesPlanned)
-			for _, cause := range Because(r.Cause) {
-				fmt.Fprintf(w, "\t%s\n", cause)
-			}
-		}
-	})
-	c.Nodes(s.Members, s.Nodes)
-	c.Down(s)
-	c.lines(trouble.Texts(trouble.Contested(s.Contested)))
-	c.buckets(s)
-	c.lines(trouble.Texts(trouble.Erasing(s.Erasing)))
-}
-
-// Buckets prints buckets and their problems, without regard to nodes.
-func (c *Console) Buckets(buckets []rebalance.BucketStatus) {
-	c.buckets(rebalance.Status{Buckets: buckets})
-}
-
-func (c *Console) buckets(s rebalance.Status) {
-	c.table(func(w io.Writer) {
-		fmt.Fprint(w, "BUCKET\tVBUCKETS\tREPLICAS\tQUOTA\tWITHOUT ACTIVE\tTOO FEW REPLICAS\tTO MOVE\tACTIVE+REPLICA BY NODE\n")
-		for _, b := range s.Buckets {
-			var copies []string
-			for _, node := range slices.Sorted(maps.Keys(b.Map.Nodes)) {
-				copies = append(copies, fmt.Sprintf("%s %d+%d", node, b.Map.Nodes[node].Active, b.Map.Nodes[node].Replica))
-			}
-			moving := strconv.Itoa(b.Map.Moving)
-			if b.Map.Planning {
-				moving = "?" // it is being worked out
-			}
-			fmt.Fprintf(w, "%s\t%d\t%d\t%s\t%d\t%d\t%s\t%s\n", b.Name, b.VBuckets, b.Replicas, size(b.QuotaBytes), b.Map.Lost+trouble.Unreachable(s, b), b.Map.Short, moving, strings.Join(copies, ", "))
-		}
-	})
-	for _, b := range s.Buckets {
-		c.Limits(b.Name, b.Limits)
-		c.lines(trouble.Texts(trouble.Bucket(b)))
+		return all - padding
 	}
+	for _, title := range optional {
+		if column := slices.Index(rows[0], title); column >= 0 && c.terminal && width() > c.columns() {
+			for i := range rows {
+				rows[i] = slices.Delete(rows[i], column, column+1)
+			}
+		}
+	}
+	c.table(func(w io.Writer) {
+		for _, row := range rows {
+			fmt.Fprintln(w, strings.Join(row, "\t"))
+		}
+	})
 }
 
 // Limits prints what a bucket can't do.

@@ -167,8 +167,8 @@ func TestWhatIsRememberedIsBounded(t *testing.T) {
 
 	var log notable
 	for seq := range uint64(1000) {
-		log.add([]cluster.LoggedEvent{{Seq: 2*seq + 1, Type: "audit"}, {Seq: 2*seq + 2, Type: "vbucketMoveDone", HasVB: true}})
+		log.add([]cluster.LoggedEvent{{Seq: 2*seq + 1, Type: "audit", At: at(int(seq))}, {Seq: 2*seq + 2, Type: "vbucketMoveDone", HasVB: true}})
 	}
 	require.Len(t, log.events, shownEvents)
-	assert.Equal(t, []uint64{1999, 2000}, []uint64{log.events[shownEvents-1].Seq, log.last})
+	assert.Equal(t, []any{at(999), uint64(2000)}, []any{log.events[shownEvents-1].At, log.last})
 }

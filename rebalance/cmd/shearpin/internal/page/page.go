@@ -6,8 +6,10 @@ package page
 
 import (
 	"embed"
+	"fmt"
 	"net/http"
 	"path"
+	"strings"
 )
 
 //go:embed static
@@ -16,9 +18,9 @@ var static embed.FS
 // Patterns are those of an [http.ServeMux] for [Files].
 var Patterns = []string{"GET /{$}", "GET /page/{file}"}
 
-// policy allows the page its own files and its own manager, and nothing else. With trusted types the browser refuses to turn any text
+// policy allows the page its own files and the cluster's managers, and nothing else. With trusted types the browser refuses to turn any text
 // into markup, so a name stays text even if a script has a mistake.
-const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
+const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'%s; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
 
 // kinds does not depend on the machine's own list, which may call scripts plain text.
@@ -26,8 +28,14 @@ var kinds = map[string]string{
 	".html": "text/html; charset=utf-8", ".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml",
 }
 
-// Files serves the page and what it consists of.
-func Files(w http.ResponseWriter, r *http.Request) {
+// Files serves the page and what it consists of. The page may ask whether the managers run, to follow a takeover.
+func Files(managers []string, w http.ResponseWriter, r *http.Request) {
+	others := ""
+	for _, manager := range managers {
+		if !strings.ContainsAny(manager, "[;, ") { // a policy has no way to name an IPv6 address
+			others += " " + manager
+		}
+	}
 	name := r.PathValue("file")
 	if name == "" {
 		name = "index.html"
@@ -39,7 +47,7 @@ func Files(w http.ResponseWriter, r *http.Request) {
 	}
 	h := w.Header()
 	h.Set("Content-Type", kinds[path.Ext(name)])
-	h.Set("Content-Security-Policy", policy)
+	h.Set("Content-Security-Policy", fmt.Sprintf(policy, others))
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("Referrer-Policy", "no-referrer")
 	h.Set("Cache-Control", "no-store") // after an upgrade, old scripts must not meet a new manager

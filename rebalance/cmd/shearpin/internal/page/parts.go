@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -66,6 +65,7 @@ type overview struct {
 
 func overviewOf(s client.Status, broken []cluster.ReplicationRecord) overview {
 	o := overview{s, trouble.Of(s, broken)}
+	o.Members = trouble.WorstFirst(s.Members, s.Nodes)
 	o.Unsafe, o.Buckets = nil, slices.Clone(s.Buckets)
 	for i := range o.Buckets {
 		b := &o.Buckets[i]
@@ -141,26 +141,6 @@ func gridOf(bucket cluster.BucketStatus, chains vbmap.Map) grid {
 		}
 	}
 	return g
-}
-
-// notable is the end of the event log, without the twenty events of each move that went well: they would push out all others in a second.
-type notable struct {
-	last   uint64
-	events []cluster.LoggedEvent
-}
-
-const shownEvents = 100
-
-// add takes the next events of the log, and returns the last notable ones, oldest first.
-func (n *notable) add(events []cluster.LoggedEvent) []cluster.LoggedEvent {
-	for _, e := range events {
-		n.last = e.Seq
-		if !e.HasVB || len(e.Cause) > 0 || strings.HasPrefix(e.Type, "dcpStream") {
-			n.events = append(n.events, e)
-		}
-	}
-	n.events = append([]cluster.LoggedEvent{}, tail(n.events, shownEvents)...)
-	return n.events
 }
 
 // tail returns the last n of a list.

@@ -133,7 +133,7 @@ func (m *Manager) handler() http.Handler {
 		mux.HandleFunc(route.pattern, m.only(route.role, route.serve))
 	}
 	for _, pattern := range page.Patterns {
-		mux.HandleFunc(pattern, page.Files)
+		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) { page.Files(m.config.Managers, w, r) })
 	}
 	mux.HandleFunc("/", m.only(reader, func(w http.ResponseWriter, r *http.Request) {
 		refuse(w, &client.Problem{Code: client.CodeNotFound, Text: fmt.Sprintf("there is no %s %s", r.Method, r.URL.Path)})

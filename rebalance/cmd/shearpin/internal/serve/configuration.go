@@ -54,10 +54,11 @@ func (m *Manager) status(ctx context.Context, _ *http.Request) (client.Status, e
 	file, is := m.configuration.look()
 	is.Differences = file.Compare(status.Members, status.Buckets)
 	is.Missing = m.missingBuckets(file, status.Buckets)
+	is.Expiring = m.expiring()
 	if m.isCreating() {
 		is.Differences = slices.DeleteFunc(is.Differences, missingBucket)
 	}
-	return client.Status{Status: status, Configuration: is}, err
+	return client.Status{Status: status, Configuration: is, Managers: m.managers.Load()}, err
 }
 
 // Reload reads the configuration again and applies what can change while the manager runs, for a signal. A file with mistakes

@@ -24,13 +24,21 @@ func follow(run *rebalance.Run) *follower {
 	return &follower{run: run, changed: make(chan struct{})}
 }
 
-// watch returns when the rebalance or ctx has ended.
-func (f *follower) watch(ctx context.Context) {
+// watch returns when the rebalance or ctx has ended. lost reports whether the manager has lost its store.
+func (f *follower) watch(ctx context.Context, lost func() bool) {
 	for progress := range f.run.Progress() {
 		f.show(client.Update{Progress: &progress})
 	}
 	// The rebalance has ended, or its orchestrator has; either way Wait returns at once.
 	report, err := f.run.Wait(ctx)
+	f.end(report, err, lost())
+}
+
+// end shows the last update.
+func (f *follower) end(report *rebalance.Report, err error, lost bool) {
+	if lost { // this manager no longer decides how the rebalance ends: the next leader resumes it, or has its report
+		err = &client.Problem{Code: client.CodeNotLeader, Text: "the manager has lost its store"}
+	}
 	if err != nil {
 		_, problem := NewProblem(err)
 		f.show(client.Update{Problem: problem})

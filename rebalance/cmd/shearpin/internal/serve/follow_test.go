@@ -42,3 +42,12 @@ func TestAStreamRepeatsItselfRatherThanBeingSilent(t *testing.T) {
 		}
 	})
 }
+
+// The client takes this problem for a reason to ask the next leader, and a failed report for the end.
+func TestARebalanceDoesNotFailWithTheStoreOfItsManager(t *testing.T) {
+	f := follow(nil)
+	f.end(&rebalance.Report{Outcome: rebalance.Failed}, nil, true)
+	last, _ := f.look()
+	assert.Nil(t, last.Report)
+	assert.Equal(t, client.CodeNotLeader, last.Problem.Code)
+}

@@ -20,7 +20,7 @@ const (
 	// maxBody bounds a request, in bytes, and maxPlan an admin's request with a plan: the largest bucket makes some 20 MiB.
 	maxBody = 1 << 20
 	maxPlan = 64 << 20
-	// maxRequests bounds concurrent requests on one address, streams included.
+	// maxRequests bounds the concurrent requests of each share of an address.
 	maxRequests = 64
 )
 
@@ -31,13 +31,16 @@ type door struct {
 	access *atomic.Pointer[access]
 	// anyHost accepts requests whose Host header names another machine.
 	anyHost bool
-	// room has an entry for each request in progress.
-	room chan struct{}
+	// room has an entry for each request in progress. Streams last long, so they have a share of their own; and so have admins, whom
+	// readers must not lock out.
+	room, streams, admins chan struct{}
 }
 
 // newDoor is the door of one address. Each has room of its own, so that callers over TCP cannot lock out those on the unix socket.
 func newDoor(inside http.Handler) *door {
-	return &door{inside: inside, room: make(chan struct{}, maxRequests)}
+	return &door{
+		inside: inside, room: make(chan struct{}, maxRequests), streams: make(chan struct{}, maxRequests), admins: make(chan struct{}, maxRequests),
+	}
 }
 
 func (d *door) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -50,15 +53,23 @@ func (d *door) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			r = r.WithContext(withCaller(r.Context(), c))
 		}
 	}
+	path, isAdmin := strings.TrimPrefix(r.URL.Path, client.Prefix), callerOf(r.Context()).role == admin
+	share := d.room
+	switch {
+	case path == "/live", path == "/events" && r.URL.Query().Has("follow"):
+		share = d.streams
+	case isAdmin:
+		share = d.admins
+	}
 	select {
-	case d.room <- struct{}{}:
-		defer func() { <-d.room }()
+	case share <- struct{}{}:
+		defer func() { <-share }()
 	default:
 		refuse(w, &client.Problem{Code: client.CodeBusy, Text: "too many requests at the same time"})
 		return
 	}
 	limit := int64(maxBody)
-	if path := strings.TrimPrefix(r.URL.Path, client.Prefix); callerOf(r.Context()).role == admin && (path == "/rebalances" || path == "/plan") {
+	if isAdmin && (path == "/rebalances" || path == "/plan") {
 		limit = maxPlan
 	}
 	r.Body = http.MaxBytesReader(w, r.Body, limit)
@@ -72,6 +83,9 @@ func (d *door) check(r *http.Request) *client.Problem {
 		p := &client.Problem{Code: client.CodeForbidden, Text: err.Error(), Field: err.Field, Value: fmt.Sprint(err.Value)}
 		if status == http.StatusUnsupportedMediaType {
 			p.Code = client.CodeNotJSON
+		}
+		if err.Field == "Host" && d.access != nil {
+			p.Text += "; behind a proxy, set control.anywhere: true"
 		}
 		return p
 	}

@@ -3,6 +3,8 @@ package serve
 import (
 	"context"
 	"net/http"
+	"net/http/httptest"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 
@@ -17,8 +19,35 @@ import (
 func TestABodyThatDoesNotComeIsGivenUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		inside := (&Manager{}).answer(quick, http.StatusOK, reading(func(_ context.Context, _ *http.Request, in client.Move) (any, error) { return in, nil }))
-		status := webtest.Ask(t, web.NewServer(&door{room: make(chan struct{}, 1), inside: inside}),
+		status := webtest.Ask(t, web.NewServer(newDoor(inside)),
 			"POST / HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\nContent-Length: 20\r\n\r\n{")
 		assert.Equal(t, http.StatusBadRequest, status)
 	})
+}
+
+func TestOpenPagesLeaveRoomForOtherRequests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDoor(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == client.Prefix+"/live" {
+				<-r.Context().Done()
+			}
+		}))
+		get := func(path string) int {
+			w := httptest.NewRecorder()
+			d.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, client.Prefix+path, nil))
+			return w.Code
+		}
+		for range maxRequests {
+			go get("/live")
+		}
+		synctest.Wait()
+		assert.Equal(t, http.StatusServiceUnavailable, get("/live"))
+		assert.Equal(t, http.StatusOK, get("/status"))
+	})
+}
+
+func TestARefusedHostIsToldTheKeyThatHelps(t *testing.T) {
+	d := newDoor(nil)
+	d.access = new(atomic.Pointer[access])
+	assert.ErrorContains(t, d.check(httptest.NewRequestWithContext(t.Context(), http.MethodGet, "http://proxy.test/", nil)), "control.anywhere")
 }

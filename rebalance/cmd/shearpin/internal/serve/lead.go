@@ -11,6 +11,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
@@ -31,10 +32,11 @@ func (m *Manager) startWaiting(ctx context.Context, log *slog.Logger) error {
 	if err != nil {
 		return err
 	}
+	options.URL, options.Fitness = ownURL(ctx, m.config), m.fitness
 	options.Waiting = func(w etcd.Wait) {
-		now := &obstacle{text: w.Leader + " leads the cluster"}
+		now := &obstacle{text: w.Leader + " leads the cluster", leader: w.URL}
 		if w.Err != nil {
-			now = &obstacle{"the store is unavailable", w.Since, w.Err}
+			now = &obstacle{text: "the store is unavailable", since: w.Since, err: w.Err}
 		}
 		m.obstacle.Store(now)
 	}
@@ -60,6 +62,8 @@ type obstacle struct {
 	since time.Time
 	// err has details for those who may read the status; nil if there are none.
 	err error
+	// leader is the URL of the manager that leads, if that is known.
+	leader string
 }
 
 // lead waits for the store, and then opens the cluster. It returns why that is not possible.
@@ -79,9 +83,13 @@ func (m *Manager) lead(o etcd.Options, log *slog.Logger) error {
 		case <-m.life.Done():
 		}
 	})
-	if err := m.openLeased(ctx, kept, log); err != nil {
+	m.lost = func() bool { return kept.Err() != nil || time.Now().After(kept.Until()) }
+	if err := m.openLeased(ctx, kept, client.Manager{Name: o.Name, URL: o.URL}, log); err != nil {
+		if errors.Is(err, nodes.ErrForeignStore) { // the cluster's own managers must not wait
+			return errors.Join(err, kept.Close())
+		}
 		m.log.Error("cluster_not_opened", "err", err)
-		m.obstacle.Store(&obstacle{"it could not open the cluster", time.Now(), err})
+		m.obstacle.Store(&obstacle{text: "it could not open the cluster", since: time.Now(), err: err})
 		select {
 		case <-time.After(openAgain):
 		case <-ctx.Done():
@@ -92,12 +100,15 @@ func (m *Manager) lead(o etcd.Options, log *slog.Logger) error {
 }
 
 // openLeased opens the cluster with the latest configuration.
-func (m *Manager) openLeased(ctx context.Context, kept store.Leased, log *slog.Logger) error {
+func (m *Manager) openLeased(ctx context.Context, kept *etcd.Store, self client.Manager, log *slog.Logger) error {
 	m.configuration.reloading.Lock()
 	defer m.configuration.reloading.Unlock()
 	file, _ := m.configuration.look()
 	options, err := file.Cluster(log)
 	if err != nil {
+		return err
+	}
+	if err := nodes.CheckOwner(ctx, kept, options.Name, options.Nodes); err != nil {
 		return err
 	}
 	untouched, err := store.Untouched(ctx, kept)
@@ -117,9 +128,11 @@ func (m *Manager) openLeased(ctx context.Context, kept store.Leased, log *slog.L
 	}
 	m.cluster, m.closeCluster = cluster, closer(cluster, kept)
 	m.filled = func(ctx context.Context) error { return store.SetFilling(ctx, kept, false) }
+	m.managers.Store(&client.Managers{Leader: self, Standbys: []client.Manager{}, Etcd: []client.EtcdMember{}})
 	m.manage(ctx, buckets)
+	m.work.Go(func() { m.watchManagers(kept) })
 	m.work.Go(func() {
-		if err := (proof{m.cluster.State, m.cluster.NodeStatuses}).watch(m.life); err != nil {
+		if err := (proof{m.cluster.State, m.cluster.NodeStatuses, m.fitness, m.hasRelief}).watch(m.life); err != nil {
 			m.giveUp(err)
 		}
 	})
@@ -156,7 +169,7 @@ func (m *Manager) onlyLeader(next http.HandlerFunc) http.HandlerFunc {
 
 // notLeader says why this manager does not lead. Details may have addresses, which are not for everybody.
 func (m *Manager) notLeader(details bool) error {
-	text := "this manager is about to lead the cluster"
+	text, leader := "this manager is about to lead the cluster", ""
 	if h := m.obstacle.Load(); h != nil {
 		text = "this manager does not lead: " + h.text
 		if !h.since.IsZero() {
@@ -165,51 +178,15 @@ func (m *Manager) notLeader(details bool) error {
 		if details && h.err != nil {
 			text += ": " + h.err.Error()
 		}
-	}
-	return &client.Problem{Code: client.CodeNotLeader, Text: text}
-}
-
-// proof watches whether a leader does its work. Renewing a lease takes little: it would go on while everything else hangs.
-type proof struct {
-	state func(context.Context) (rebalance.State, error)
-	nodes func() []rebalance.NodeStatus
-}
-
-// idle is how long a leader may do nothing before it makes way for another.
-const idle = 10 * time.Second
-
-var (
-	errStuck  = fmt.Errorf("the orchestrator has not answered for %v: another manager may do better", idle)
-	errCutOff = fmt.Errorf("no agent has been reached for %v: another manager may do better", idle)
-)
-
-// watch returns why this manager must not lead any longer, nil when ctx ends.
-func (p proof) watch(ctx context.Context) error {
-	var reached time.Time // when an agent was last connected
-	ticker := time.NewTicker(time.Second)
-	defer ticker.Stop()
-	for {
-		asked, cancel := context.WithTimeoutCause(ctx, idle, errStuck)
-		_, err := p.state(asked)
-		stuck := err != nil && context.Cause(asked) == errStuck //nolint:errorlint // it is this very one
-		cancel()
-		connected := slices.ContainsFunc(p.nodes(), func(n rebalance.NodeStatus) bool {
-			return n.Agent != nil && n.Agent.State == rebalance.AgentConnected
-		})
-		switch {
-		case ctx.Err() != nil:
-			return nil
-		case stuck:
-			return errStuck
-		case connected:
-			reached = time.Now()
-		case !reached.IsZero() && time.Since(reached) >= idle:
-			return errCutOff
-		}
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-			return nil
+		if file, _ := m.configuration.look(); details && slices.Contains(file.Managers, h.leader) { // the page takes its token there
+			leader = h.leader
 		}
 	}
+	if unfit := m.fitness(); unfit != nil {
+		text += "; it is not fit to lead"
+		if details {
+			text += ": " + unfit.Error()
+		}
+	}
+	return &client.Problem{Code: client.CodeNotLeader, Text: text, Leader: leader}
 }

@@ -186,3 +186,37 @@ func TestAManagerThatWaitsCanEnd(t *testing.T) {
 	assert.Contains(t, s.refuses(api, http.MethodGet, client.Prefix+"/status"), "127.0.0.1")
 	s.close(manager)
 }
+
+func TestTheLeaderReportsStandbysAndEtcd(t *testing.T) {
+	s := newSeveral(t)
+	leader, api := s.start("m1", "orders")
+	s.ready(leader)
+	standby, _ := s.start("m2", "orders")
+	s.etcd.Become(etcdtest.Identity{Version: "3.5.1", Alarms: []string{"memberID:1 alarm:NOSPACE"}})
+	require.EventuallyWithT(t, func(c *assert.CollectT) {
+		status, err := api.Status(t.Context())
+		require.NoError(c, err)
+		assert.Len(c, status.Managers.Standbys, 1)
+		assert.Equal(c, []client.EtcdMember{
+			{Endpoint: s.etcd.URL(), Version: "3.5.1", Problem: "it reports: memberID:1 alarm:NOSPACE", Full: true, Outdated: true},
+		}, status.Managers.Etcd)
+	}, within, 10*time.Millisecond)
+	s.close(standby)
+	s.close(leader)
+}
+
+func TestTheStoreOfAnotherClusterIsRefused(t *testing.T) {
+	s := newSeveral(t)
+	nodes := s.text
+	for _, name := range []string{"shop", "renamed"} {
+		s.text = nodes + "name: " + name + "\n"
+		own, _ := s.start("m1", "orders")
+		s.ready(own)
+		s.close(own)
+	}
+	other := newSeveral(t)
+	other.text = strings.Replace(other.text, other.etcd.URL(), s.etcd.URL(), 1) + "name: billing\n"
+	stranger, _ := other.start("m1", "orders")
+	require.ErrorContains(t, <-stranger.Failed(), `if this is the right store, write name: "renamed"`)
+	other.close(stranger)
+}

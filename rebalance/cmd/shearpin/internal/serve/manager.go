@@ -18,9 +18,11 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/page"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
@@ -47,6 +49,11 @@ type Manager struct {
 	// over means that another manager leads or should lead. grown means that nodes and buckets of the configuration no longer count.
 	over  atomic.Bool
 	grown bool
+	// lost reports whether the store is lost, which a rebalance may notice before over is set.
+	lost func() bool
+	// managers is nil unless this manager leads, with its store in etcd.
+	managers atomic.Pointer[client.Managers]
+	files    ownFiles
 	// filled tells the next leader that the buckets of the configuration have all been created.
 	filled func(ctx context.Context) error
 
@@ -87,8 +94,8 @@ func Start(ctx context.Context, c *config.Config, log *slog.Logger, level *slog.
 	m := &Manager{
 		config: c, configuration: newConfiguration(c), log: log.With("part", "serve"), registry: prometheus.NewRegistry(), failed: make(chan error, 3),
 		level: level, tail: tail, diagnosing: make(chan struct{}, 4),
-		filled: func(context.Context) error { return nil },
-		leads:  make(chan struct{}), closing: make(chan struct{}), ready: make(chan struct{}), followers: map[string]*follower{},
+		filled: func(context.Context) error { return nil }, lost: func() bool { return false },
+		leads: make(chan struct{}), closing: make(chan struct{}), ready: make(chan struct{}), followers: map[string]*follower{},
 	}
 	m.life, m.end = context.WithCancel(context.WithoutCancel(ctx))
 	if err := m.start(ctx, log); err != nil {
@@ -99,6 +106,7 @@ func Start(ctx context.Context, c *config.Config, log *slog.Logger, level *slog.
 
 func (m *Manager) start(ctx context.Context, log *slog.Logger) error {
 	m.registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), m.leaderMetric())
+	m.registry.MustRegister(append(m.managerMetrics(), config.ExpiryMetric(m.expiries))...)
 	if m.config.Etcd != nil {
 		return m.startWaiting(ctx, log)
 	}
@@ -168,6 +176,9 @@ func openStore(ctx context.Context, c *config.Config, log *slog.Logger) (options
 	}
 	if kept, err = OpenStore(ctx, c, log); err != nil {
 		return options, nil, fmt.Errorf("store: %w", err)
+	}
+	if err := nodes.CheckOwner(ctx, kept, options.Name, options.Nodes); err != nil {
+		return options, nil, errors.Join(err, kept.Close())
 	}
 	if c.Etcd != nil {
 		untouched, err := store.Untouched(ctx, kept)

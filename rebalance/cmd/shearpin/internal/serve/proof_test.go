@@ -2,6 +2,7 @@ package serve
 
 import (
 	"context"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -23,9 +24,12 @@ func TestALeaderHasToWork(t *testing.T) {
 		want    error
 		after   time.Duration
 	}{
-		"all is well":                 {time.Hour, connected(0, time.Hour), nil, time.Minute},
-		"it has never reached any":    {time.Hour, connected(0, 0), nil, time.Minute},
-		"it is away for a while":      {time.Hour, func(now time.Duration) bool { return now%(9*time.Second) == 0 }, nil, time.Minute},
+		"all is well":                 {time.Hour, connected(0, time.Hour), nil, 2 * time.Minute},
+		"it has never reached any":    {time.Hour, connected(0, 0), nil, 2 * time.Minute},
+		"unfit, and alone":            {time.Hour, connected(0, 0), nil, 2 * time.Minute},
+		"unfit, with a standby":       {time.Hour, connected(0, 0), errNeverReached, idle},
+		"a standby may do better":     {time.Hour, connected(0, 0), errNeverReached, benefitOfDoubt},
+		"it is away for a while":      {time.Hour, func(now time.Duration) bool { return now%(9*time.Second) == 0 }, nil, 2 * time.Minute},
 		"the network is gone":         {time.Hour, connected(5*time.Second, 20*time.Second), errCutOff, 29 * time.Second},
 		"the orchestrator hangs":      {20 * time.Second, connected(0, time.Hour), errStuck, 30 * time.Second},
 		"it hangs from the beginning": {0, connected(0, 0), errStuck, 10 * time.Second},
@@ -33,9 +37,16 @@ func TestALeaderHasToWork(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				began := time.Now()
-				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 				defer cancel()
 				err := proof{
+					relief: func() bool { return strings.Contains(name, "standby") },
+					fitness: func() error {
+						if strings.Contains(name, "unfit") {
+							return assert.AnError
+						}
+						return nil
+					},
 					state: func(ctx context.Context) (rebalance.State, error) {
 						if time.Since(began) >= c.hangs {
 							<-ctx.Done()

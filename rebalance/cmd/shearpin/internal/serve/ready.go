@@ -43,6 +43,9 @@ func (m *Manager) readyz(ctx context.Context, _ *http.Request) (client.Readiness
 	if shutOut(nodes) {
 		return client.Readiness{}, unready("no node lets the manager in", down(nodes))
 	}
+	if m.config.Etcd != nil && !reachesAgent(nodes) && m.fitness() != nil {
+		return client.Readiness{}, unready("this manager is not fit to lead, and reaches no agent", nil)
+	}
 	return client.Readiness{Status: "ready", Missing: down(nodes)}, nil
 }
 

@@ -118,7 +118,7 @@ func (m *Manager) follower(run *rebalance.Run) *follower {
 		f = follow(run)
 		m.followers[run.ID()] = f
 		m.work.Go(func() {
-			f.watch(m.life)
+			f.watch(m.life, m.lost)
 			m.mu.Lock()
 			delete(m.followers, run.ID()) // a later request gets a new one, which ends at once
 			m.mu.Unlock()

@@ -31,42 +31,6 @@ func Nodes(statuses []cluster.NodeStatus) (found []Finding) {
 	return each(Warning, advice.Once(names, lines))
 }
 
-// Outage says what nodes that do not run mean for clients.
-func Outage(s cluster.Status) []Finding {
-	var names []string
-	for _, name := range gone(s) {
-		if slices.ContainsFunc(s.Buckets, func(b cluster.BucketStatus) bool { return b.Map.Nodes[name] != (cluster.CopyCount{}) }) {
-			names = append(names, name)
-		}
-	}
-	if len(names) == 0 {
-		return nil
-	}
-	actives := 0
-	for _, b := range s.Buckets {
-		actives += Unreachable(s, b)
-	}
-	return []Finding{say(Critical, "Without %s clients cannot use %s, and rebalances fail.", advice.And(names), Count(actives, "vbucket"))}
-}
-
-// gone are the nodes that do not run. Maps can name one that was failed over too: some of its vbuckets may have been refused.
-func gone(s cluster.Status) (names []string) {
-	for _, n := range s.Nodes {
-		if n.Gone() {
-			names = append(names, n.Node)
-		}
-	}
-	return names
-}
-
-// Unreachable counts the vbuckets of a bucket whose active is on a node that does not run.
-func Unreachable(s cluster.Status, b cluster.BucketStatus) (vbuckets int) {
-	for _, name := range gone(s) {
-		vbuckets += b.Map.Nodes[name].Active
-	}
-	return vbuckets
-}
-
 // Contested says why members are left alone.
 func Contested(members []cluster.ContestedMember) []Finding {
 	names, reasons := make([]string, len(members)), make([]string, len(members))
@@ -104,10 +68,10 @@ func Bucket(b cluster.BucketStatus) (found []Finding) {
 // Replicas says what missing replicas, and those that are not in sync, mean for clients.
 func Replicas(b cluster.BucketStatus) (found []Finding) {
 	if n := b.Map.NotDurable; n > 0 {
-		found = append(found, say(Critical, "%s: %s can take no durable writes, because too few copies are up", b.Name, Count(n, "vbucket")))
+		found = append(found, counted(Critical, b.Name, n, "can take no durable writes, because too few copies are up"))
 	}
 	if n := b.Map.OutOfSync; n > 0 {
-		found = append(found, say(Warning, "%s: %s with a replica that is not in sync; a failover may be refused", b.Name, Count(n, "vbucket")))
+		found = append(found, counted(Warning, b.Name, n, "with a replica that is not in sync; a failover may be refused"))
 	}
 	return found
 }
@@ -177,6 +141,9 @@ func Configuration(s client.Status) (found []Finding) {
 	if len(is.Errors) > 0 {
 		found = append(found, Finding{Level: Warning, Text: is.File + " was not taken over as it is now:", Details: is.Errors})
 	}
+	for _, warning := range is.Expiring {
+		found = append(found, say(Warning, "%s: %s", is.File, warning))
+	}
 	if len(is.Restart) > 0 {
 		found = append(found, say(Note, "%s: changed, but needs a restart: %s", is.File, strings.Join(is.Restart, ", ")))
 	}
@@ -192,4 +159,18 @@ func saidOfNodes(s cluster.Status, reason string) bool {
 		slices.ContainsFunc(s.Nodes, func(n cluster.NodeStatus) bool {
 			return n.Agent != nil && n.Agent.Reason != "" && strings.Contains(reason, n.Agent.Reason)
 		})
+}
+
+// WorstFirst returns the members with those that are down first, then those that have a problem.
+func WorstFirst(members []cluster.Member, statuses []cluster.NodeStatus) []cluster.Member {
+	rank := map[string]int{}
+	for _, n := range statuses {
+		switch {
+		case n.State == cluster.NodeDown:
+			rank[n.Node] = -2
+		case n.Problem != "", n.Agent != nil && n.Agent.Reason != "":
+			rank[n.Node] = -1
+		}
+	}
+	return slices.SortedStableFunc(slices.Values(members), func(a, b cluster.Member) int { return rank[a.Name] - rank[b.Name] })
 }

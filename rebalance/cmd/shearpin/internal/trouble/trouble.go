@@ -34,6 +34,10 @@ type Finding struct {
 	Details []string `json:"details,omitempty"`
 	// Example is one of the vbuckets that it is about, whose explanation says what to do.
 	Example *VBucket `json:"example,omitempty"`
+
+	// vbuckets and condition are set if Text only counts vbuckets of a bucket, so that it can be added to those of other buckets.
+	vbuckets  int
+	condition string
 }
 
 // VBucket names a vbucket.
@@ -44,6 +48,38 @@ type VBucket struct {
 
 func say(level Level, format string, args ...any) Finding {
 	return Finding{Level: level, Text: fmt.Sprintf(format, args...)}
+}
+
+// counted is a finding about some vbuckets of a bucket.
+func counted(level Level, bucket string, vbuckets int, condition string) Finding {
+	f := say(level, "%s: %s %s", bucket, Count(vbuckets, "vbucket"), condition)
+	f.vbuckets, f.condition = vbuckets, condition
+	return f
+}
+
+// Buckets collects the findings of all buckets, except for the consequences of the [Outage]. A condition that many buckets share has
+// one cause, such as a failover, and becomes one finding.
+func Buckets(s cluster.Status, of func(cluster.BucketStatus) []Finding) (found []Finding) {
+	var all []Finding
+	buckets, vbuckets := map[string]int{}, map[string]int{}
+	for _, b := range s.Buckets {
+		all = append(all, of(apart(s, b))...)
+	}
+	for _, f := range all {
+		buckets[f.condition]++
+		vbuckets[f.condition] += f.vbuckets
+	}
+	said := map[string]bool{}
+	for _, f := range all {
+		switch n := buckets[f.condition]; {
+		case f.condition == "" || n <= namedBuckets:
+			found = append(found, f)
+		case !said[f.condition]:
+			said[f.condition] = true
+			found = append(found, counted(f.Level, Count(n, "bucket"), vbuckets[f.condition], f.condition))
+		}
+	}
+	return found
 }
 
 func each(level Level, texts []string) (found []Finding) {
@@ -70,20 +106,26 @@ type Report struct {
 // Of reads a whole status, and the replications that are not up. It also puts into sentences what the terminal shows in tables.
 func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 	r := Report{Findings: []Finding{}, Advice: append([]cluster.Remedy{}, s.Advice...)}
-	r.add(Outage(s.Status)...)
+	down, others := missed(s.Status), s.Status
+	others.Nodes = slices.DeleteFunc(slices.Clone(s.Nodes), func(n cluster.NodeStatus) bool { return slices.Contains(down, n.Node) })
+	for _, outage := range Outage(s.Status) {
+		why := Nodes(slices.DeleteFunc(slices.Clone(s.Nodes), func(n cluster.NodeStatus) bool { return !slices.Contains(down, n.Node) }))
+		outage.Details = append(Texts(why), outage.Details...)
+		r.add(outage)
+	}
 	r.add(Contested(s.Contested)...)
-	r.nodes(s.Status)
+	r.nodes(others)
 	r.replications(s.Status, broken)
 	r.rebalance(s.Status)
-	for _, b := range s.Buckets {
+	r.add(Buckets(s.Status, func(b cluster.BucketStatus) (found []Finding) {
 		if b.Map.Lost > 0 {
-			r.add(say(Critical, "%s: %s without an active", b.Name, Count(b.Map.Lost, "vbucket")))
+			found = append(found, counted(Critical, b.Name, b.Map.Lost, "without an active"))
 		}
 		if b.Map.Short > 0 {
-			r.add(say(Warning, "%s: %s with too few replicas", b.Name, Count(b.Map.Short, "vbucket")))
+			found = append(found, counted(Warning, b.Name, b.Map.Short, "with too few replicas"))
 		}
-		r.add(Bucket(b)...)
-	}
+		return append(found, Bucket(b)...)
+	})...)
 	if s.Maintenance != nil {
 		r.add(say(Note, "maintenance %s", Maintenance(*s.Maintenance)))
 	}
@@ -91,6 +133,7 @@ func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 		r.add(say(Note, "automatic failover %s", AutoFailover(*s.AutoFailover)))
 	}
 	r.add(Erasing(s.Erasing)...)
+	r.add(Managers(s.Managers)...)
 	r.add(Configuration(s)...)
 	slices.SortStableFunc(r.Findings, func(a, b Finding) int {
 		return slices.Index(mostUrgentFirst, a.Level) - slices.Index(mostUrgentFirst, b.Level)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
 // Stamp formats a time, and shows - for none. It is in the time zone of this machine and has its offset, like those of the log: an answer
@@ -43,7 +44,7 @@ func Maintenance(m cluster.Maintenance) string {
 	var why []string
 	for _, part := range []string{m.Who, m.Reason} {
 		if part != "" {
-			why = append(why, part)
+			why = append(why, printable.Line(part))
 		}
 	}
 	if why != nil {

@@ -2,13 +2,16 @@
 package web
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"mime"
 	"net"
 	"net/http"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/loopback"
@@ -88,6 +91,7 @@ type Callers struct {
 func Check(r *http.Request, allowed Callers) (status int, err *FieldError) {
 	origin, kind := r.Header.Get("Origin"), r.Header.Get("Content-Type")
 	reads := r.Method == http.MethodGet || r.Method == http.MethodHead
+	media, parameters, _ := mime.ParseMediaType(kind) // media is empty if that fails
 	switch {
 	case !allowed.AnyHost && !loopback.Is(r.Host):
 		return http.StatusForbidden, &FieldError{"Host", r.Host, "is not this machine"}
@@ -95,7 +99,8 @@ func Check(r *http.Request, allowed Callers) (status int, err *FieldError) {
 		return http.StatusForbidden, &FieldError{"Origin", origin, "pages in browsers are not served"}
 	case origin != "" && origin != "https://"+r.Host && (origin != "http://"+r.Host || r.TLS != nil): // a proxy may have ended TLS
 		return http.StatusForbidden, &FieldError{"Origin", origin, "pages of other sites are not served"}
-	case !reads && kind != "application/json":
+	case reads, kind == "" && r.ContentLength == 0 && !strings.HasPrefix(r.UserAgent(), "Mozilla/"): // generated clients name no type without a body
+	case media != "application/json" || !strings.EqualFold(cmp.Or(parameters["charset"], "utf-8"), "utf-8"):
 		return http.StatusUnsupportedMediaType, &FieldError{"Content-Type", strconv.Quote(kind), "must be application/json"}
 	}
 	return http.StatusOK, nil

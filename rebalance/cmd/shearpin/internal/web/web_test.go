@@ -4,7 +4,9 @@ import (
 	"bufio"
 	"errors"
 	"net/http"
+	"net/http/httptest"
 	"os"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -45,4 +47,25 @@ func TestSilentConnectionsAreLimited(t *testing.T) {
 		actortest.Elapse(5 * time.Second)
 		assert.Equal(t, 299, closed())
 	})
+}
+
+func TestWhichContentTypesAreJSON(t *testing.T) {
+	for _, c := range []struct {
+		kind, body, agent string
+		accepted          bool
+	}{
+		{"application/json", "{}", "", true},
+		{"Application/JSON; charset=UTF-8", "{}", "", true},
+		{"", "", "OpenAPI-Generator/1.0.0/go", true},
+		{"", "", "Mozilla/5.0", false},
+		{"", "{}", "", false},
+		{"application/json; charset=utf-16", "{}", "", false},
+		{"text/plain; application/json", "{}", "", false},
+	} {
+		r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "http://localhost/", strings.NewReader(c.body))
+		r.Header.Set("Content-Type", c.kind)
+		r.Header.Set("User-Agent", c.agent)
+		_, err := web.Check(r, web.Callers{})
+		assert.Equal(t, c.accepted, err == nil, "%+v", c)
+	}
 }

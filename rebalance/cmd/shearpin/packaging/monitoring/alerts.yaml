@@ -204,3 +204,27 @@ groups:
           summary: 'Code of dead processes still runs in {{ $labels.instance }}'
           description: That is a bug. Please report it, with the file from shearpin collect.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/reference.md#bug-reports
+      - alert: ShearpinStandbyLost
+        expr: shearpin_standbys_lost > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A standby is missing or not fit to lead
+          description: The leader may have no successor. shearpin status says more.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/managers.md#trouble
+      - alert: ShearpinEtcdFailing
+        expr: shearpin_etcd_members_failing > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A member of etcd cannot be used
+          description: It is down, full, or belongs to another etcd cluster. shearpin status says which.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/managers.md#trouble
+      - alert: ShearpinCertificateExpires
+        expr: shearpin_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A certificate expires within two weeks, or has expired
+          description: The label key says which one. Replace its file.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/reference.md#changes

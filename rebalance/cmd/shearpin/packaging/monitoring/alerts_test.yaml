@@ -334,3 +334,39 @@ tests:
               summary: 'Node n1 is unreliable: flapping'
               description: It keeps going down, or can't read its disk. The log of its engine says why.
               runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#replace-a-node-that-works
+  - input_series:
+      - {series: 'shearpin_standbys_lost', values: 0x30 1x60}
+    alert_rule_test:
+      - {alertname: ShearpinStandbyLost, eval_time: 29m}
+      - alertname: ShearpinStandbyLost
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: A standby is missing or not fit to lead
+              description: The leader may have no successor. shearpin status says more.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/managers.md#trouble
+  - input_series:
+      - {series: 'shearpin_etcd_members_failing', values: 0x30 1x60}
+    alert_rule_test:
+      - {alertname: ShearpinEtcdFailing, eval_time: 29m}
+      - alertname: ShearpinEtcdFailing
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: A member of etcd cannot be used
+              description: It is down, full, or belongs to another etcd cluster. shearpin status says which.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/managers.md#trouble
+  - input_series:
+      - {series: 'shearpin_certificate_expiry_timestamp_seconds', values: 9999999x30 100000x60}
+    alert_rule_test:
+      - {alertname: ShearpinCertificateExpires, eval_time: 29m}
+      - alertname: ShearpinCertificateExpires
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: A certificate expires within two weeks, or has expired
+              description: The label key says which one. Replace its file.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/reference.md#changes

@@ -12,9 +12,10 @@ export const token = {
 
 // Refusal is an error that the manager has answered with.
 export class Refusal extends Error {
-  constructor({ code, text }) {
+  constructor({ code, text, leader }) {
     super(text);
     this.code = code;
+    this.leader = leader;
   }
 }
 
@@ -57,3 +58,10 @@ export async function listen(stop, hear, alive) {
     end();
   }
 }
+
+// linkTo is the address of another manager's page. All managers know the same tokens. With follow, a standby passes the browser on.
+export const linkTo = (manager, follow) => `${manager}/#token=${encodeURIComponent(token.get() ?? "")}${follow ? "&follow" : ""}`;
+
+// answers reports whether another manager runs. The browser hides its answer.
+export const answers = (manager) =>
+  fetch(`${manager}/healthz`, { mode: "no-cors", cache: "no-store", signal: AbortSignal.timeout(2000) }).then(() => true, () => false);

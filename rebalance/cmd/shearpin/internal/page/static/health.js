@@ -14,11 +14,11 @@ export function showTrouble({ trouble: { findings, advice }, members, buckets, s
   show($("summary"), `${count(members.length, "node")}, ${count(buckets.length, "bucket")}`,
     state !== "idle" && [", ", h("a", { href: "#rebalance" }, state, progress && ` at ${Math.floor(100 * progress.fraction)} %`)]);
   show($("findings"),
+    advice.length > 0 && h("div.advice", h("h3", "What to do"), remedies(advice)),
     findings.length > 0 && h("ul.findings", findings.map(({ level, text, cause, details = [], example }) =>
       h(`li.finding.${level}`, h("b", words[level]), h("div",
         h("p", text, example && [" ", h("a", { href: "#vbuckets", "data-bucket": example.bucket, "data-vb": example.vb }, `Explain vb ${example.vb}`)]),
-        causes(cause), details.map((line) => h("p.muted", line)))))),
-    advice.length > 0 && h("div.advice", h("h3", "What to do"), remedies(advice)));
+        causes(cause), details.map((line) => h("p.muted", line)))))));
   return headline;
 }
 
@@ -31,20 +31,46 @@ export function showNodes({ members, nodes, buckets }) {
     ["Address", (m) => m.addr],
     members.some((m) => m.group) && ["Group", (m) => name(m.group)],
     ["Active + replica", (m) => `${number(copies(m.name, "active"))} + ${number(copies(m.name, "replica"))}`],
-    ["Memory", (m, n) => memory(n.memory)],
-    nodes.some((n) => disk(n.disk) !== "–") && ["Disk", (m, n) => disk(n.disk)],
+    ["Memory", (m, n) => lastKnown(n, memory(n.memory))],
+    nodes.some((n) => disk(n.disk) !== "–") && ["Disk", (m, n) => lastKnown(n, disk(n.disk))],
     members.some((m) => m.agent) && ["Agent", (m, { agent }) => (agent ? badge(agent.state, agent.state === "connected" ? "fine" : "warning") : "–")],
     ["Engine", (m, n) => n.version || "–"],
   ].filter(Boolean);
-  const row = (member) => {
-    const node = statuses.get(member.name) ?? { state: "unknown", since: 0, memory: {}, disk: {} };
-    return h("tr", h("th", { scope: "row" }, name(member.name)),
-      columns.map(([title, cell]) => h("td", { "data-title": title }, h("span", cell(member, node)))));
-  };
-  show($("node-list"), h("table",
-    h("thead", h("tr", ["Node", ...columns.map(([title]) => title)].map((title) => h("th", { scope: "col" }, title)))),
-    h("tbody", members.map(row))));
+  const statusOf = (member) => statuses.get(member.name) ?? { state: "unknown", since: 0, memory: {}, disk: {} };
+  show($("node-list"), table("Node", columns, members.map((member) => [member.name, member, statusOf(member)])));
 }
+
+export function showBucketList({ buckets }) {
+  show($("bucket-list"), buckets.length > 0 && table("Bucket", [
+    ["Documents", (b) => (b.documents === undefined ? h("span.muted", "unknown") : number(b.documents))],
+    ["Vbuckets", (b) => number(b.vbuckets)],
+    ["Replicas", (b) => number(b.replicas)],
+    ["Quota per node", (b) => (b.quota_bytes ? size(b.quota_bytes) : "–")],
+    ["Too few replicas", (b) => number(b.map.short)],
+    ["No durable writes", (b) => number(b.map.not_durable ?? 0)],
+  ], buckets.map((bucket) => [bucket.name, bucket])));
+}
+
+export function showManagers({ managers }) {
+  $("managers").hidden = !managers;
+  if (!managers) return;
+  const manager = (role) => (m) => [m.name, role, m.unfit, m.url ?? "–"];
+  show($("manager-list"), table("Name", [
+    ["Role", (role) => role],
+    ["State", (role, problem) => (problem ? [badge("problem", "warning"), ` ${problem}`] : badge("fine", "fine"))],
+    ["Address or version", (role, problem, more) => more],
+  ], [manager("leader")(managers.leader), ...managers.standbys.map(manager("standby")),
+    ...managers.etcd.map((member) => [member.endpoint, "etcd", member.problem, member.version ?? "–"])]));
+}
+
+// table has columns of a title and a function. A row is its name, and the arguments for these functions.
+const table = (first, columns, rows) =>
+  h("table", h("thead", h("tr", [first, ...columns.map(([title]) => title)].map((title) => h("th", { scope: "col" }, title)))),
+    h("tbody", rows.map(([key, ...values]) => h("tr", h("th", { scope: "row" }, name(key)),
+      columns.map(([title, cell]) => h("td", { "data-title": title }, h("span", cell(...values))))))));
+
+// lastKnown marks the figures of a node that is down.
+const lastKnown = (node, figure) => (node.state === "down" && figure !== "–" ? h("span.old", "was ", figure) : figure);
 
 const badge = (text, level) => h(`span.badge.${level}`, text);
 

@@ -1,10 +1,10 @@
 // Keeps the page connected, and hands each event to the sections that show it.
 
-import { Refusal, listen, token } from "./api.js";
+import { Refusal, answers, linkTo, listen, token } from "./api.js";
 import { $, h, name, show } from "./dom.js";
 import { time } from "./format.js";
 import { showEvents } from "./events.js";
-import { showNodes, showTrouble } from "./health.js";
+import { showBucketList, showManagers, showNodes, showTrouble } from "./health.js";
 import { showCrashes, showTree } from "./processes.js";
 import { allowSteering, showProgress, showTimeline } from "./rebalance.js";
 import { showBuckets, showMap } from "./vbuckets.js";
@@ -23,7 +23,11 @@ const sections = {
     enter(true);
     show($("cluster"), name(status.cluster.name));
     document.title = `${showTrouble(status)} · ${status.cluster.name} · Shearpin`;
+    following = true;
+    standbys = (status.managers?.standbys ?? []).map(({ url }) => url).filter(Boolean);
     showNodes(status);
+    showManagers(status);
+    showBucketList(status);
     showBuckets(status);
     showProgress(status);
   },
@@ -36,12 +40,16 @@ const sections = {
 
 // shown is the last time at which the page was known to be right; null while it is empty.
 let shown = null;
+// following means that the reader wants the leader, wherever it is. standbys are the addresses of those who may take over.
+let following = false;
+let standbys = [];
 let connection = new AbortController();
 
 // warn says that the page is not up to date, or with nothing that it is. Old figures must never look like current ones.
-function warn(text) {
+function warn(text, link) {
   $("connection").hidden = !text;
-  show($("connection"), text, text && shown && ` What you see is from ${time(shown)}.`);
+  show($("connection"), text, text && shown && ` What you see is from ${time(shown)}.`,
+    link && [" ", h("a", { href: link }, "Go to the leader")]);
   document.body.classList.toggle("stale", Boolean(text));
   if (text) document.title = "No connection · Shearpin";
 }
@@ -75,8 +83,14 @@ async function connect() {
     } catch (error) {
       if (signal.aborted) return;
       if (error.code === "unauthorised") return askForToken();
-      if (error instanceof Refusal) warn(`The manager says: ${error.message}.`);
+      if (error.leader && following && new URL(error.leader).origin !== location.origin && (await answers(error.leader))) {
+        return location.replace(linkTo(error.leader, true));
+      }
+      if (error instanceof Refusal) warn(`The manager says: ${error.message}.`, error.leader && linkTo(error.leader));
       else warn("The manager does not answer. The page keeps trying.");
+      if (!(error instanceof Refusal) && failures > 0) {
+        for (const standby of standbys) if (await answers(standby)) return location.replace(linkTo(standby, true));
+      }
     }
     await new Promise((resolve) => setTimeout(resolve, failures && retryPause));
   }
@@ -85,7 +99,9 @@ async function connect() {
 // A link may bring a token, after a # so that it is sent nowhere. It does not stay in the address bar.
 function takeToken() {
   if (!location.hash.startsWith("#token=")) return false;
-  token.set(new URLSearchParams(location.hash.slice(1).replaceAll("+", "%2B")).get("token"));
+  const given = new URLSearchParams(location.hash.slice(1).replaceAll("+", "%2B"));
+  token.set(given.get("token"));
+  following = given.has("follow");
   history.replaceState(null, "", location.pathname);
   return true;
 }

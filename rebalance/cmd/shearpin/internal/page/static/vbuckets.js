@@ -36,6 +36,7 @@ function draw() {
   show($("bucket-facts"), bucket ? facts(bucket) : "There is no bucket yet.");
   if (!grid?.copies.length) return;
   const nodes = status.members.map((member) => member.name);
+  $("heat").classList.toggle("many", nodes.length > 12);
   const held = (node) => (bucket.map.nodes && Object.hasOwn(bucket.map.nodes, node) ? bucket.map.nodes[node] : { active: 0, replica: 0 });
   show($("heat-nodes"), nodes.map((node) => h("div", name(node), h("span.muted", `${held(node).active}+${held(node).replica}`))));
   paint(grid, nodes, bucket.vbuckets);

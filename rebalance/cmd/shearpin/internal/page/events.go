@@ -1,0 +1,121 @@
+package page
+
+import (
+	"cmp"
+	"fmt"
+	"os/user"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+)
+
+// notable is the end of the event log, without the twenty events of each move that went well: they would push out all others in a second.
+type notable struct {
+	last   uint64
+	events []sentence
+}
+
+// sentence is an event as the page shows it.
+type sentence struct {
+	At    time.Time `json:"at"`
+	Text  string    `json:"text"`
+	Cause []string  `json:"cause,omitempty"`
+	// More counts the later events of the same type that it stands for.
+	More int `json:"more,omitempty"`
+	kind string
+}
+
+const shownEvents = 100
+
+// add takes the next events of the log, and returns the last notable ones, oldest first.
+func (n *notable) add(events []cluster.LoggedEvent) []sentence {
+	for _, e := range events {
+		n.last = e.Seq
+		routine := e.HasVB && len(e.Cause) == 0 && !strings.HasPrefix(e.Type, "dcpStream") || e.Type == "dcpReplicatorStart"
+		if !routine && !n.fold(e) {
+			n.events = append(n.events, sentence{At: e.At, Text: sentenceOf(e), Cause: e.Cause, kind: e.Type})
+		}
+	}
+	n.events = append([]sentence{}, tail(n.events, shownEvents)...)
+	return slices.Clone(n.events)
+}
+
+// fold counts an event of a replication under a recent one of its type. One dead node causes hundreds of them.
+func (n *notable) fold(e cluster.LoggedEvent) bool {
+	if !strings.HasPrefix(e.Type, "dcp") {
+		return false
+	}
+	for i, before := range slices.Backward(n.events) {
+		if !strings.HasPrefix(before.kind, "dcp") || e.At.Sub(before.At) > time.Minute {
+			break
+		}
+		if before.kind == e.Type && (len(before.Cause) > 0) == (len(e.Cause) > 0) {
+			n.events[i].More++
+			return true
+		}
+	}
+	return false
+}
+
+// sentences has one for each type of event. A part in brackets is left out if its field is empty.
+var sentences = map[string]string{
+	"agentStateChanged":      "The agent of {node} is {state}[: {reason}]",
+	"audit":                  "{who} asked for {what}[: {reason}]",
+	"autoFailoverDecided":    "Automatic failover has decided about {nodes}[: refused, {state}][: {reason}]",
+	"bucketFailoverEnded":    "The failover of {bucket} has ended: {reason}",
+	"bucketRebalanceEnded":   "The rebalance of {bucket} has ended",
+	"bucketRebalanceStarted": "The rebalance of {bucket} has started",
+	"createBucket":           "Bucket {bucket} was created",
+	"dcpReplicatorTerminate": "The replication of {bucket} from {producer} to {node} has ended[: {reason}]",
+	"dcpReplicatorUp":        "The replication of {bucket} from {producer} to {node} is up",
+	"dcpStreamEnd":           "{producer} has ended the stream of {bucket} vb {vb} to {node}[: {reason}]",
+	"dcpStreamHeld":          "The stream of {bucket} vb {vb} to {node} is held, because the copy would be rolled back[: {reason}]",
+	"dcpStreamLost":          "The stream of {bucket} vb {vb} from {producer} to {node} was lost[: {reason}]",
+	"deleteBucket":           "Bucket {bucket} was deleted",
+	"editBucket":             "Bucket {bucket} was changed: {reason}",
+	"failover":               "The failover of {nodes} has ended",
+	"failoverStarted":        "The failover of {nodes} has started[, for {who}][: {reason}]",
+	"filesCompacted":         "Files of {bucket} on {node} were compacted: {reason}",
+	"flushBucket":            "Bucket {bucket} was flushed",
+	"janitorRun":             "The janitor has run ({reason}); changes: {count}",
+	"maintenanceEnded":       "The maintenance has ended",
+	"maintenanceStarted":     "A maintenance has started, {what}[, for {who}][: {reason}]",
+	"nodeStateChanged":       "{node} is {state}[: {reason}]",
+	"rebalanceAccepted":      "A rebalance was accepted[, for {who}][: {reason}]",
+	"rebalanceEnd":           "The rebalance has ended: {reason}; moves: {count}",
+	"rebalanceStart":         "The rebalance has started",
+	"rebalanceStuck":         "The rebalance makes no progress: {reason}",
+	"rebalanceUnstuck":       "The rebalance makes progress again",
+	"resetFastForwardMap":    "Clients were told that {bucket} is no longer moving",
+	"updateFastForwardMap":   "Clients were told where {bucket} is moving",
+	"vbucketMoverTerminate":  "The move of {bucket} vb {vb} was not completed",
+}
+
+var placeholder = regexp.MustCompile(`\[([^{]*)\{(\w+)\}\]|\{(\w+)\}`)
+
+func sentenceOf(e cluster.LoggedEvent) string {
+	fields := map[string]string{
+		"bucket": e.Bucket, "vb": fmt.Sprint(e.VB), "node": e.Node, "producer": e.Producer, "nodes": strings.Join(e.Nodes, ", "),
+		"state": e.State, "reason": e.Reason, "count": fmt.Sprint(e.Count), "who": person(e.Who), "what": e.What,
+	}
+	return placeholder.ReplaceAllStringFunc(cmp.Or(sentences[e.Type], e.Type+"[ in {bucket}][: {reason}]"), func(match string) string {
+		parts := placeholder.FindStringSubmatch(match)
+		if value := fields[parts[2]+parts[3]]; value != "" {
+			return parts[1] + value
+		}
+		return ""
+	})
+}
+
+// person replaces "uid 0", which is all that a unix socket tells of a caller, with the name of that user.
+func person(who string) string {
+	if id, ok := strings.CutPrefix(who, "uid "); ok {
+		if u, err := user.LookupId(id); err == nil {
+			return u.Username
+		}
+	}
+	return who
+}

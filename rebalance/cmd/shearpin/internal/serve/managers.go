@@ -1,0 +1,177 @@
+package serve
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
+	"github.com/shearpin/shearpin/rebalance/store/etcd"
+)
+
+// surveyInterval separates two looks at the standbys and etcd, or at this manager's own files.
+const surveyInterval = 2 * time.Second
+
+// watchManagers keeps m.managers up to date while this manager leads, and logs new problems.
+func (m *Manager) watchManagers(kept *etcd.Store) {
+	ticker := time.NewTicker(surveyInterval)
+	defer ticker.Stop()
+	var said []string
+	for {
+		now := m.survey(m.life, kept)
+		if m.life.Err() != nil {
+			return
+		}
+		m.managers.Store(now)
+		problems := trouble.Texts(trouble.Managers(now))
+		for _, problem := range problems {
+			if !slices.Contains(said, problem) {
+				m.log.Warn("managers_have_problem", "problem", problem)
+			}
+		}
+		said = problems
+		select {
+		case <-ticker.C:
+		case <-m.life.Done():
+			return
+		}
+	}
+}
+
+func (m *Manager) survey(ctx context.Context, kept *etcd.Store) *client.Managers {
+	before := m.managers.Load()
+	file, _ := m.configuration.look()
+	now := &client.Managers{Leader: client.Manager{Name: before.Leader.Name, URL: before.Leader.URL}, Standbys: before.Standbys}
+	if unfit := m.fitness(); unfit != nil {
+		now.Leader.Unfit = unfit.Error()
+	}
+	if standbys, err := kept.Standbys(ctx); err == nil { // otherwise the members say why
+		now.Standbys = []client.Manager{}
+		for _, s := range standbys {
+			if !slices.Contains(file.Managers, s.URL) { // the page takes its token there
+				s.URL = ""
+			}
+			now.Standbys = append(now.Standbys, client.Manager(s))
+		}
+		slices.SortFunc(now.Standbys, func(a, b client.Manager) int { return strings.Compare(a.Name, b.Name) })
+	}
+	now.Missing = max(0, len(file.Managers)-1-len(now.Standbys))
+	for _, member := range kept.Members(ctx) {
+		is := client.EtcdMember{Endpoint: member.Endpoint, Version: member.Version, Full: member.Full, Outdated: member.Outdated()}
+		if member.Err != nil {
+			is.Problem = member.Err.Error()
+		}
+		now.Etcd = append(now.Etcd, is)
+	}
+	nodes := m.cluster.NodeStatuses()
+	now.EmptyStore = !m.grown && !reachesAgent(nodes) && slices.ContainsFunc(nodes, func(n rebalance.NodeStatus) bool {
+		return n.Agent != nil && n.Agent.State == rebalance.AgentRefused
+	})
+	return now
+}
+
+// hasRelief reports whether a standby could lead instead.
+func (m *Manager) hasRelief() bool {
+	return slices.ContainsFunc(m.managers.Load().Standbys, func(s client.Manager) bool { return s.Unfit == "" })
+}
+
+// managerMetrics are 0 unless this manager leads, with its store in etcd.
+func (m *Manager) managerMetrics() (all []prometheus.Collector) {
+	gauge := func(name, help string, count func(*client.Managers) int) {
+		all = append(all, prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 {
+			if now := m.managers.Load(); now != nil {
+				return float64(count(now))
+			}
+			return 0
+		}))
+	}
+	gauge("shearpin_standbys_lost", "Managers that are missing, or not fit to lead.", func(now *client.Managers) int {
+		return now.Missing + len(slices.DeleteFunc(slices.Clone(now.Standbys), func(s client.Manager) bool { return s.Unfit == "" }))
+	})
+	gauge("shearpin_etcd_members_failing", "Endpoints of etcd that can't be used.", func(now *client.Managers) int {
+		return len(slices.DeleteFunc(slices.Clone(now.Etcd), func(e client.EtcdMember) bool { return e.Problem == "" }))
+	})
+	return all
+}
+
+// ownFiles is the last look at the passwords and certificates that the configuration names.
+type ownFiles struct {
+	mu       sync.Mutex
+	read     time.Time
+	expiries []config.Expiry
+	unfit    error
+}
+
+func (m *Manager) lookAtFiles() ([]config.Expiry, error) {
+	f := &m.files
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if time.Since(f.read) < surveyInterval {
+		return f.expiries, f.unfit
+	}
+	file, _ := m.configuration.look()
+	f.read, f.expiries = time.Now(), file.Expiries()
+	_, f.unfit = file.Cluster(slog.New(slog.DiscardHandler))
+	for _, e := range f.expiries {
+		// A leader needs these to reach agents and engines.
+		if needed := strings.HasPrefix(e.Key, "peer_tls.") || strings.HasPrefix(e.Key, "tls."); needed && f.unfit == nil && f.read.After(e.At) {
+			f.unfit = errors.New(e.Key + " " + e.Warning())
+		}
+	}
+	return f.expiries, f.unfit
+}
+
+// fitness returns why this manager could not do a leader's work.
+func (m *Manager) fitness() error {
+	_, unfit := m.lookAtFiles()
+	return unfit
+}
+
+func (m *Manager) expiries() []config.Expiry {
+	expiries, _ := m.lookAtFiles()
+	return expiries
+}
+
+// expiring has a sentence for each certificate that has expired, or soon will.
+func (m *Manager) expiring() (warnings []string) {
+	for _, e := range m.expiries() {
+		if warning := e.Warning(); warning != "" {
+			warnings = append(warnings, fmt.Sprintf("%s %s", e.Key, warning))
+		}
+	}
+	return warnings
+}
+
+// ownURL returns the entry of managers with the port of the control API and an address of this machine, or "".
+func ownURL(ctx context.Context, c *config.Config) string {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	host, port, _ := net.SplitHostPort(c.Control.Listen)
+	own, _ := net.InterfaceAddrs() // without them, nothing links to this manager
+	isOwn := func(ip net.IP) bool {
+		if bound := net.ParseIP(host); bound != nil && !bound.IsUnspecified() {
+			return ip.Equal(bound)
+		}
+		return ip.IsLoopback() || slices.ContainsFunc(own, func(a net.Addr) bool { n, ok := a.(*net.IPNet); return ok && n.IP.Equal(ip) })
+	}
+	for _, entry := range c.Managers {
+		if at, err := url.Parse(entry); err == nil && at.Port() == port {
+			if ips, err := net.DefaultResolver.LookupIP(ctx, "ip", at.Hostname()); err == nil && slices.ContainsFunc(ips, isOwn) {
+				return entry
+			}
+		}
+	}
+	return ""
+}

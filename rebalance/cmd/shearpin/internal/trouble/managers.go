@@ -1,0 +1,39 @@
+package trouble
+
+import (
+	"slices"
+
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/store/etcd"
+)
+
+// Managers says what is wrong with the managers and their etcd. m may be nil.
+func Managers(m *client.Managers) (found []Finding) {
+	if m == nil {
+		return nil
+	}
+	if m.EmptyStore {
+		found = append(found, say(Critical, "etcd had no store, but the agents refuse this manager: the cluster may already have a leader. "+
+			"Before you adopt anything, check etcd.endpoints and etcd.prefix, and that no member of etcd was wiped"))
+	}
+	if slices.ContainsFunc(m.Etcd, func(e client.EtcdMember) bool { return e.Full }) {
+		found = append(found, say(Critical, "etcd is full, so nothing can be changed, and no other manager could take over: compact it, defragment it and disarm its alarm"))
+	}
+	for _, e := range m.Etcd {
+		if e.Problem != "" && !e.Full {
+			found = append(found, say(Warning, "etcd member %s can't be used: %s", e.Endpoint, e.Problem))
+		}
+		if e.Outdated {
+			found = append(found, say(Warning, "etcd member %s has version %s: upgrade it to %s or later", e.Endpoint, e.Version, etcd.OldestVersion))
+		}
+	}
+	if m.Missing > 0 {
+		found = append(found, say(Warning, "standbys are missing: %d of %d managers run", 1+len(m.Standbys), 1+len(m.Standbys)+m.Missing))
+	}
+	for _, one := range append([]client.Manager{m.Leader}, m.Standbys...) {
+		if one.Unfit != "" {
+			found = append(found, say(Warning, "manager %s is not fit to lead: %s", one.Name, one.Unfit))
+		}
+	}
+	return found
+}

@@ -1,0 +1,118 @@
+package trouble
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+)
+
+// Outage says what nodes that do not run mean for clients. Its details are the consequences in the buckets.
+func Outage(s cluster.Status) []Finding {
+	names := missed(s)
+	if len(names) == 0 {
+		return nil
+	}
+	actives := 0
+	for _, b := range s.Buckets {
+		actives += Unreachable(s, b)
+	}
+	f := say(Critical, "Without %s clients cannot use %s, and rebalances fail.", advice.And(names), Count(actives, "vbucket"))
+	f.Details, f.Example = consequences(s, names)
+	return []Finding{f}
+}
+
+// gone are the nodes that do not run. Maps can name one that was failed over too: some of its vbuckets may have been refused.
+func gone(s cluster.Status) (names []string) {
+	for _, n := range s.Nodes {
+		if n.Gone() {
+			names = append(names, n.Node)
+		}
+	}
+	return names
+}
+
+// Unreachable counts the vbuckets of a bucket whose active is on a node that does not run.
+func Unreachable(s cluster.Status, b cluster.BucketStatus) (vbuckets int) {
+	for _, name := range gone(s) {
+		vbuckets += b.Map.Nodes[name].Active
+	}
+	return vbuckets
+}
+
+// missed are the nodes that do not run and have copies.
+func missed(s cluster.Status) []string {
+	return slices.DeleteFunc(gone(s), func(name string) bool {
+		return !slices.ContainsFunc(s.Buckets, func(b cluster.BucketStatus) bool { return b.Map.Nodes[name] != (cluster.CopyCount{}) })
+	})
+}
+
+// apart returns a bucket without the problems that the [Outage] has as its consequences.
+func apart(s cluster.Status, b cluster.BucketStatus) cluster.BucketStatus {
+	_, rest := split(b, missed(s))
+	return rest
+}
+
+// split divides the problems of a bucket into those that nodes explain by being down, and the rest.
+func split(b cluster.BucketStatus, down []string) (explained, rest cluster.BucketStatus) {
+	explained, rest = cluster.BucketStatus{Name: b.Name}, b
+	if len(down) == 0 {
+		return explained, rest
+	}
+	names := func(text string) bool {
+		words := strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune(" ,:;()", r) })
+		return slices.ContainsFunc(words, func(word string) bool { return slices.Contains(down, word) })
+	}
+	rest.Problems, rest.Held = nil, nil
+	for _, problem := range b.Problems {
+		if problem != b.Hold && names(problem) {
+			explained.Problems = append(explained.Problems, problem)
+		} else {
+			rest.Problems = append(rest.Problems, problem)
+		}
+	}
+	for _, held := range b.Held {
+		if Passes(held.Kind) && names(held.Reason) {
+			explained.Held = append(explained.Held, held)
+		} else {
+			rest.Held = append(rest.Held, held)
+		}
+	}
+	if slices.ContainsFunc(down, func(name string) bool { return b.Map.Nodes[name] != (cluster.CopyCount{}) }) {
+		explained.Map.NotDurable, rest.Map.NotDurable = b.Map.NotDurable, 0
+	}
+	return explained, rest
+}
+
+// namedBuckets is up to how many buckets the same problem is listed one by one.
+const namedBuckets = 2
+
+// consequences says what follows in the buckets from nodes being down.
+func consequences(s cluster.Status, down []string) (lines []string, example *VBucket) {
+	var buckets, notDurable, held int
+	for _, b := range s.Buckets {
+		explained, _ := split(b, down)
+		found := Bucket(explained)
+		if len(found) == 0 {
+			continue
+		}
+		if example == nil && len(explained.Held) > 0 {
+			example = &VBucket{b.Name, explained.Held[0].VB}
+		}
+		lines = append(lines, Texts(found)...)
+		buckets, notDurable, held = buckets+1, notDurable+explained.Map.NotDurable, held+len(explained.Held)
+	}
+	if buckets <= namedBuckets {
+		return lines, example
+	}
+	lines = []string{fmt.Sprintf("%d buckets are affected", buckets)}
+	if notDurable > 0 {
+		lines = append(lines, Count(notDurable, "vbucket")+" can take no durable writes, because too few copies are up")
+	}
+	if held > 0 {
+		lines = append(lines, "the janitor can't repair "+Count(held, "vbucket")+" meanwhile")
+	}
+	return lines, example
+}
