@@ -148,8 +148,6 @@ const (
 	existingVBuckets = MaxVBuckets + 1
 
 	MaxReplicas = 3
-	// MinQuota is far below what any bucket needs. Whoever wants less has forgotten the unit.
-	MinQuota = 1 << 20
 )
 
 // CheckBucket checks the settings of a bucket and fills in its defaults.
@@ -173,13 +171,10 @@ func WrongBucketSize(b cluster.BucketConfig) error {
 	return invalidSetting(fmt.Sprintf("bucket %q: %d vbuckets, must be 1 to %d", b.Name, b.VBuckets, MaxVBuckets))
 }
 
-// CheckNewBucket refuses a name or a quota that engines can't use. Embedded nodes may accept them, and have such a bucket already.
+// CheckNewBucket refuses a name that engines don't accept. Embedded nodes may accept it, and have such a bucket already.
 func CheckNewBucket(b cluster.BucketConfig) error {
 	if err := kv.CheckBucketName(b.Name); err != nil {
 		return invalidSetting(fmt.Sprintf("bucket %q: %v", b.Name, err))
-	}
-	if b.QuotaBytes < MinQuota {
-		return invalidSetting(fmt.Sprintf("bucket %q: a quota of %d bytes, must be 1 MiB or more", b.Name, b.QuotaBytes))
 	}
 	return nil
 }
@@ -199,8 +194,8 @@ func CheckEdit(e cluster.BucketEdit) error {
 	switch {
 	case e.Replicas != nil && (*e.Replicas < 0 || *e.Replicas > MaxReplicas):
 		return invalidSetting(fmt.Sprintf("%d replicas, must be 0 to %d", *e.Replicas, MaxReplicas))
-	case e.QuotaBytes != nil && *e.QuotaBytes < MinQuota:
-		return invalidSetting(fmt.Sprintf("a quota of %d bytes, must be 1 MiB or more", *e.QuotaBytes))
+	case e.QuotaBytes != nil && *e.QuotaBytes <= 0:
+		return invalidSetting(fmt.Sprintf("a quota of %d bytes, must be more than 0", *e.QuotaBytes))
 	case e.Compaction != nil && (e.Compaction.Threshold < 0 || e.Compaction.Threshold > 100):
 		return invalidSetting(fmt.Sprintf("compaction at %d %% fragmentation, must be 0 to 100", e.Compaction.Threshold))
 	}

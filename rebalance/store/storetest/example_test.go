@@ -1,5 +1,4 @@
-//nolint:testableexamples // a test prints times
-package storetest_test
+package storetest_test //nolint:testableexamples // a test prints times
 
 import (
 	"testing"

@@ -10,7 +10,6 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
-	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -82,7 +81,7 @@ func (k *checker) names() {
 // sizes warns of numbers whose unit was forgotten.
 func (k *checker) sizes() {
 	for i, b := range k.c.Buckets {
-		if b.Quota > 0 && b.Quota < settings.MinQuota {
+		if b.Quota > 0 && b.Quota < MinQuota {
 			k.doubtf(fmt.Sprintf("buckets[%d].quota", i), "is %d bytes, too little to create the bucket: write %[1]dMiB, for example", b.Quota)
 		}
 	}

@@ -9,8 +9,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-
-	"github.com/shearpin/shearpin/rebalance/internal/settings"
 )
 
 // Values with a text format of their own, in files and flags. Their errors say what the text must be.
@@ -44,13 +42,16 @@ func (b *Bytes) UnmarshalText(text []byte) error {
 // Quota is the memory of a bucket on each node, as a flag.
 type Quota Bytes
 
+// MinQuota is far below what any bucket needs. Whoever wants less has forgotten the unit.
+const MinQuota = 1 << 20
+
 // UnmarshalText parses a size that is large enough.
 func (q *Quota) UnmarshalText(text []byte) error {
 	var size Bytes
 	if err := size.UnmarshalText(text); err != nil {
 		return err
 	}
-	if size < settings.MinQuota {
+	if size < MinQuota {
 		if strings.Trim(string(text), "0123456789. ") != "" {
 			return fmt.Errorf("%s is too little for a bucket: it needs 1MiB or more", text)
 		}

@@ -9,6 +9,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -18,6 +19,9 @@ func (m *Manager) buckets(ctx context.Context, _ *http.Request) ([]rebalance.Buc
 }
 
 func (m *Manager) createBucket(ctx context.Context, _ *http.Request, b client.Bucket) (client.NewBucket, error) {
+	if err := checkQuota(b.QuotaBytes); err != nil {
+		return client.NewBucket{}, err
+	}
 	if b.Replicas == nil {
 		b.Replicas = new(config.DefaultReplicas)
 	}
@@ -34,8 +38,21 @@ func (m *Manager) createBucket(ctx context.Context, _ *http.Request, b client.Bu
 	return client.NewBucket{Bucket: b, Limits: limits}, nil
 }
 
+// checkQuota refuses a quota whose unit was forgotten.
+func checkQuota(bytes int64) error {
+	if bytes > 0 && bytes < config.MinQuota {
+		return &web.FieldError{Field: "quota_bytes", Value: bytes, Why: "is too little for a bucket: it needs 1 MiB or more"}
+	}
+	return nil
+}
+
 // editBucket changes the settings of a bucket.
 func (m *Manager) editBucket(ctx context.Context, r *http.Request, edit rebalance.BucketEdit) (rebalance.BucketChange, error) {
+	if edit.QuotaBytes != nil {
+		if err := checkQuota(*edit.QuotaBytes); err != nil {
+			return rebalance.BucketChange{}, err
+		}
+	}
 	return m.cluster.EditBucket(ctx, r.PathValue("name"), edit)
 }
 

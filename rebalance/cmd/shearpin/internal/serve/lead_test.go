@@ -220,3 +220,17 @@ func TestTheStoreOfAnotherClusterIsRefused(t *testing.T) {
 	require.ErrorContains(t, <-stranger.Failed(), `if this is the right store, write name: "renamed"`)
 	other.close(stranger)
 }
+
+func TestAQuotaWithoutItsUnitCreatesNoBucket(t *testing.T) {
+	s := newSeveral(t)
+	manager, api := s.start("m1", "orders", "carts, quota: 256")
+	require.Eventually(t, func() bool {
+		status, err := api.Status(t.Context())
+		return err == nil && strings.Contains(fmt.Sprint(status.Configuration.Missing), "256: is too little")
+	}, within, time.Millisecond)
+	_, err := api.CreateBucket(t.Context(), client.Bucket{Name: "returns", QuotaBytes: 256})
+	require.ErrorContains(t, err, "too little")
+	_, err = api.EditBucket(t.Context(), "orders", rebalance.BucketEdit{QuotaBytes: new(int64(256))})
+	require.ErrorContains(t, err, "too little")
+	s.close(manager)
+}

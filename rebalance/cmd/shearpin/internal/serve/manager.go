@@ -330,14 +330,18 @@ const (
 // errMaintenance means that nothing is created without being asked for.
 var errMaintenance = errors.New("there is a maintenance")
 
-// createBucketOf creates a bucket of the configuration. One that exists is fine during a maintenance too.
+// createBucketOf creates a bucket of the configuration. One that exists is fine, even if it could not be created now.
 func (m *Manager) createBucketOf(ctx context.Context, bucket rebalance.BucketConfig) error {
-	if m.cluster.Maintenance() == nil {
+	obstacle := checkQuota(bucket.QuotaBytes)
+	if m.cluster.Maintenance() != nil {
+		obstacle = errMaintenance
+	}
+	if obstacle == nil {
 		return m.cluster.CreateBucket(ctx, bucket)
 	}
 	_, err := m.cluster.Map(ctx, bucket.Name)
 	if errors.Is(err, store.ErrNotFound) {
-		return errMaintenance
+		return obstacle
 	}
 	return err
 }
