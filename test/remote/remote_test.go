@@ -47,15 +47,15 @@ func watch(replicator *actor.PID) {
 		case *actor.Started:
 			c.Request(replicator, wrapperspb.String("a request that it doesn't know"))
 		case *actor.Touched:
-			fmt.Println("watching")
+			fmt.Fprintln(os.Stdout, "watching")
 		case *actor.Terminated:
-			fmt.Println("terminated", msg.Who.Id)
+			fmt.Fprintln(os.Stdout, "terminated", msg.Who.Id)
 			reason, err := c.RequestFuture(actor.NewPID(replicator.Address, actors.ExitReasons), msg.Who, time.Minute).Result()
 			text, _ := reason.(*wrapperspb.StringValue)
-			fmt.Println("reason", text.GetValue(), err)
+			fmt.Fprintln(os.Stdout, "reason", text.GetValue(), err)
 			close(done)
 		case *wrapperspb.StringValue:
-			fmt.Println("answer", msg.GetValue())
+			fmt.Fprintln(os.Stdout, "answer", msg.GetValue())
 			c.Watch(replicator)
 			c.Request(replicator, &actor.Touch{}) // it arrives after the watch
 		}

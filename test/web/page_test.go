@@ -147,8 +147,9 @@ func TestThePageSaysWhatToDoAboutADeadNode(t *testing.T) {
 	p.shows("#findings", "n1 was failed over", "too few replicas")
 	var metrics strings.Builder
 	require.NoError(t, s.api.Metrics(t.Context(), &metrics))
-	assert.Contains(t, metrics.String(), `shearpin_node_failed_over{node="n1"} 1`, "alerts would go on, although the page has calmed down")
-	p.holds(`document.querySelector("#trouble").className === "warning"`)
+	assert.Contains(t, metrics.String(), `shearpin_node_failed_over{node="n1"} 1`, "alerts would go on, although the node was given up")
+	p.shows("#findings .finding", "Critical", "can take no durable writes")
+	assert.NotContains(t, value[string](p, `document.querySelector("#findings").textContent`), "Without n1")
 }
 
 // All nodes are up, and in a maintenance the janitor reports nothing.
