@@ -199,10 +199,7 @@ func (m *model) stop(name string, cleanly bool) {
 	n := m.node(name)
 	if n == m.serving() {
 		// If several links fall silent while no manager runs, and none is left, that is taken for the end of the active.
-		isolated := !m.managed && len(m.chain.Replicas()) > 1 && all(m.chain.Replicas(), func(replica string) bool {
-			r := m.node(replica) // a link that has only just been mended has carried nothing yet
-			return !r.receives(name) || m.now.Sub(r.heard[slices.Index(engineNames, name)]) > graceTime
-		})
+		isolated := !m.managed && len(m.chain.Replicas()) > 1 && all(m.chain.Replicas(), func(replica string) bool { return !m.node(replica).receives(name) })
 		m.release(func(c modelChange) bool { return !c.durable && (isolated || m.now.Sub(c.at) <= graceTime) })
 	}
 	if cleanly {
