@@ -221,6 +221,9 @@ func (m *machine) heard(name string, at time.Time) {
 // opened handles a new connection and the node's first answer.
 func (m *machine) opened(name, version string, now time.Time) []effect {
 	n := m.nodes[name]
+	if n.State == cluster.NodeUp { // a quick restart shows no other way
+		n.interrupted = n.heard
+	}
 	n.connected, n.since, n.Version = true, now, version
 	n.failure, n.failures = Trouble{}, 0
 	n.look = look{next: now}
@@ -329,7 +332,7 @@ func (m *machine) judge(n *node, now time.Time) []effect {
 	if !is.Gone() {
 		n.lastHeard = time.Time{}
 	} else if before.State == cluster.NodeUp {
-		n.lastHeard = n.heard
+		n.lastHeard, n.interrupted = n.heard, n.heard
 	}
 	n.State, n.Problem, n.Reason = is.State, is.Problem, is.Reason
 	if n.Node == n.shown {

@@ -95,6 +95,10 @@ func (m *Monitor) LastHeard(name string) time.Time {
 	return m.heard[name]
 }
 
+// Interrupted returns when a node last sent something before its last outage or reconnection, or zero. If its engine was restarted, it served
+// clients until about then.
+func (m *Monitor) Interrupted(name string) time.Time { return m.Node(name).interrupted }
+
 // Listen wraps a dialer to record when the node sends something.
 func (m *Monitor) Listen(node string, dial func(ctx context.Context, network, addr string) (net.Conn, error)) func(ctx context.Context, network, addr string) (net.Conn, error) {
 	if dial == nil {

@@ -15,6 +15,8 @@ type Node struct {
 	Since time.Time
 	// lastHeard is when the node last sent something, if it is [Node.Gone] and was up before.
 	lastHeard time.Time
+	// interrupted is when the node last sent something before its last outage or reconnection.
+	interrupted time.Time
 	// Problem is why the node is down, or a problem of a node that is up. Reason describes it in a sentence.
 	Problem cluster.NodeProblem
 	Reason  string

@@ -54,6 +54,8 @@ func (a repairAgents) Heard(node string) bool { return !a.parts.Health.Node(node
 
 func (a repairAgents) LastHeard(node string) time.Time { return a.parts.Health.LastHeard(node) }
 
+func (a repairAgents) Interrupted(node string) time.Time { return a.parts.Health.Interrupted(node) }
+
 func (a repairAgents) Dropped(node string, err error) (at time.Time, ok bool) {
 	if _, beside := a.parts.Members.AgentOf(node); !beside {
 		return at, false

@@ -47,6 +47,7 @@ func (askAgents) Admit(context.Context, string, string) error                   
 func (askAgents) Renew(context.Context, string, string) (agentcmd.Confirmed, error) { return nil, nil }
 func (askAgents) Heard(string) bool                                                 { return false }
 func (askAgents) LastHeard(string) time.Time                                        { return time.Time{} }
+func (askAgents) Interrupted(string) time.Time                                      { return time.Time{} }
 
 func (askAgents) Dropped(string, error) (time.Time, bool) { return time.Time{}, false }
 

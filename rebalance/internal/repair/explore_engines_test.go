@@ -215,6 +215,8 @@ func (a modelAgents) LastHeard(node string) time.Time {
 	return time.Time{}
 }
 
+func (a modelAgents) Interrupted(node string) time.Time { return a.LastHeard(node) }
+
 // Newest answers as engines 8.0 do after a restart.
 func (a modelAgents) Newest(context.Context, string, string) (time.Time, error) {
 	return a.now.Add(1), nil

@@ -182,9 +182,8 @@ func (m *model) wait() {
 	m.now = m.now.Add(modelWait)
 	for i := range m.nodes {
 		n := &m.nodes[i]
-		if m.connect(n, false) == nil && n.receives(n.wanted) {
-			n.receive(m.node(n.wanted).changes)
-			n.heard[slices.Index(engineNames, n.wanted)] = m.now
+		if m.connect(n, false) == nil {
+			m.deliver(n)
 		}
 		if n.up {
 			n.disk = n.engineCopy
@@ -193,6 +192,20 @@ func (m *model) wait() {
 	if m.managed {
 		m.janitor()
 	}
+}
+
+// deliver passes on everything that waits in a node's link, if that works.
+func (m *model) deliver(n *engineNode) {
+	if n.receives(n.wanted) {
+		n.receive(m.node(n.wanted).changes)
+		n.heard[slices.Index(engineNames, n.wanted)] = m.now
+	}
+}
+
+// mend ends the hang of a node's links. A link that has carried nothing yet can't be told from one that still hangs.
+func (m *model) mend(n *engineNode) {
+	n.hangs = false
+	m.deliver(n)
 }
 
 func (m *model) stop(name string, cleanly bool) {
@@ -259,7 +272,7 @@ func (m *model) steps() (all []step) {
 		add(n.up && fault, "kill "+name, func(m *model) { m.stop(name, false) })
 		add(n == active && fault, "stop "+name, func(m *model) { m.stop(name, true) })
 		add(n.live && !n.hangs && fault, "hang the links into "+name, func(m *model) { m.node(name).hangs, m.faults = true, m.faults+1 })
-		add(n.hangs, "mend the links into "+name, func(m *model) { m.node(name).hangs = false })
+		add(n.hangs, "mend the links into "+name, func(m *model) { m.mend(m.node(name)) })
 		if n.up || !m.managed { // an engine only gets its bucket from a manager
 			continue
 		}

@@ -116,7 +116,10 @@ func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]a
 	heard := keep(r.doc.Servers, func(node string) bool { _, answered := answers[node]; return !answered && r.Agents.Heard(node) })
 	err = r.observed(ctx, func(g *Gaps) bool {
 		for _, node := range r.doc.Servers {
-			_, answered := answers[node]
+			answer, answered := answers[node]
+			if answered && !answer.Admits { // it may have served clients long after the last look
+				g.lastHeard(node, r.Agents.Interrupted(node).UTC().Round(0))
+			}
 			if mayServe := slices.Contains(heard, node); !answered && (r.checking || !mayServe) {
 				g.lastHeard(node, r.Agents.LastHeard(node).UTC().Round(0))
 				if mayServe {

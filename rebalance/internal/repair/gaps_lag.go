@@ -46,7 +46,7 @@ func (l lags) clone() lags {
 	return lags{maps.Clone(l.working), maps.Clone(l.serving), maps.Clone(l.marks), l.unwatched, l.gone}
 }
 
-// lastHeard records when a node that has not answered last sent something.
+// lastHeard records when a node last sent something before it went down.
 func (g *Gaps) lastHeard(node string, at time.Time) {
 	if !at.IsZero() && !g.shut[node] {
 		g.lags.serving[node] = later(g.lags.serving[node], at)

@@ -38,6 +38,8 @@ type Agents interface {
 	Heard(node string) bool
 	// LastHeard returns when a node last sent something, zero if that is unknown.
 	LastHeard(node string) time.Time
+	// Interrupted returns when a node that answers again last sent something before its outage, zero if that is unknown.
+	Interrupted(node string) time.Time
 	// Dropped returns the time at which the agent of a node that could not be told to stop has dropped all work that it had not
 	// started. The time is zero if the agent cannot do anything, and ok is false if the time is unknown.
 	Dropped(node string, err error) (at time.Time, ok bool)

@@ -129,7 +129,7 @@ func (w *world) stopEngine(m *machine) {
 	if m.engine == nil {
 		return
 	}
-	w.ledger.failed(m.name)
+	w.ledger.failed(m.name, time.Now())
 	require.NoError(w.t, m.engine.Close())
 	m.engine, m.frozen = nil, false
 }
@@ -190,7 +190,7 @@ func (w *world) freeze(m *machine, frozen bool) {
 	case m.engine == nil:
 		return
 	case frozen:
-		w.ledger.failed(m.name)
+		w.ledger.failed(m.name, time.Now())
 		m.engine.Pause()
 	default:
 		m.engine.Resume()

@@ -63,7 +63,7 @@ func (l *ledger) in(at vbucket) []write {
 	return slices.Clone(l.writes[at])
 }
 
-func (l *ledger) failed(node string) { l.failures[node] = append(l.failures[node], time.Now()) }
+func (l *ledger) failed(node string, at time.Time) { l.failures[node] = append(l.failures[node], at) }
 
 func (l *ledger) warned(bucket string, losses ...rebalance.PossibleLoss) {
 	for _, loss := range losses {

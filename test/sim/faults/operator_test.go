@@ -110,9 +110,13 @@ func (w *world) enter(words []string) string {
 }
 
 func (w *world) failOver(ctx context.Context, request rebalance.FailoverRequest) error {
+	began := time.Now()
 	report, err := w.manager.Failover(ctx, request)
 	if err != nil {
 		return err
+	}
+	for _, node := range request.Nodes { // for a node that is alive, the hard failover is the fault
+		w.ledger.failed(node, began)
 	}
 	w.counts.failovers.Add(1)
 	for _, b := range report.Buckets {
