@@ -47,7 +47,8 @@ type bridge struct {
 	shared *shared
 	// id sets the addresses of this system's processes apart from those of other systems.
 	id string
-	// Answers and events wait in different queues, so that a subscriber may wait for an answer.
+	// Answers and events wait in different queues, so that a subscriber may wait for an answer. Answers are never dropped: there is at
+	// most one for each request that the program has made.
 	answers, events outbox
 
 	// mu is taken before the lock of a process.

@@ -169,7 +169,7 @@ type Managers struct {
 	// Missing is how many of the configuration's managers neither lead nor stand by.
 	Missing int          `json:"missing,omitempty"`
 	Etcd    []EtcdMember `json:"etcd"`
-	// EmptyStore means that etcd had no store, although agents already follow another leader.
+	// EmptyStore means that the store has no buckets, although the agents already follow another leader.
 	EmptyStore bool `json:"empty_store,omitempty"`
 }
 

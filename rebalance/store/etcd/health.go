@@ -3,11 +3,13 @@ package etcd
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
@@ -56,8 +58,7 @@ func (c *client) examine(ctx context.Context, m *member) Member {
 	if is.Err = cmp.Or(err, c.stranger(m, cluster)); is.Err != nil {
 		return is
 	}
-	// Some versions only answer an administrator. Without the answer, the first failed write shows that etcd is full.
-	_, _ = m.do(func(c *clientv3.Client) (*pb.ResponseHeader, error) {
+	_, err = m.do(func(c *clientv3.Client) (*pb.ResponseHeader, error) {
 		status, err := pb.NewMaintenanceClient(c.ActiveConnection()).Status(ctx, &pb.StatusRequest{})
 		if problems := strings.Join(status.GetErrors(), "; "); problems != "" {
 			is.Err, is.Full = fmt.Errorf("it reports: %s", strings.TrimSpace(problems)), strings.Contains(problems, pb.AlarmType_NOSPACE.String())
@@ -65,7 +66,24 @@ func (c *client) examine(ctx context.Context, m *member) Member {
 		is.Version = status.GetVersion()
 		return status.GetHeader(), err
 	})
+	if err != nil { // some versions only answer an administrator
+		is.Err = m.tryWrite(ctx)
+		is.Full = errors.Is(is.Err, rpctypes.ErrNoSpace)
+	}
 	return is
+}
+
+// tryWrite sends a write whose condition never holds. A full etcd refuses it before it looks at the condition.
+func (m *member) tryWrite(ctx context.Context) error {
+	key := m.options.Prefix + leaderKey
+	_, err := m.do(func(c *clientv3.Client) (*pb.ResponseHeader, error) {
+		response, err := c.Txn(ctx).If(clientv3.Compare(clientv3.Version(key), "<", 0)).Then(clientv3.OpPut(key, "")).Commit()
+		if err != nil {
+			return nil, err
+		}
+		return response.Header, nil
+	})
+	return err
 }
 
 // stranger returns an error if a member's answer came from another etcd cluster than the agreed one.

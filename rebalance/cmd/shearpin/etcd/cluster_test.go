@@ -252,10 +252,14 @@ func (c *cluster) follow(id string) (*rebalance.Report, error) {
 // shearpin runs a command, in the folder of the configurations.
 func (c *cluster) shearpin(args ...string) {
 	c.Helper()
+	said, err := c.command(args...).CombinedOutput()
+	require.NoError(c, err, "shearpin %v: %s", args, said)
+}
+
+func (c *cluster) command(args ...string) *exec.Cmd {
 	command := exec.CommandContext(c.ctx, filepath.Join(programs, "shearpin"), args...)
 	command.Dir, command.Env = c.Dir(), append(os.Environ(), "SHEARPIN_PASSWORD="+login.Password)
-	said, err := command.CombinedOutput()
-	require.NoError(c, err, "shearpin %v: %s", args, said)
+	return command
 }
 
 // check stops the writers and reads everything back. What is wrong is in the figures, and has to be 0.

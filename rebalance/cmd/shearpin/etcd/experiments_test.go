@@ -44,6 +44,10 @@ var experiments = []struct {
 	{"cost", cost},
 	{"swap-etcd", swapEtcd},
 	{"delete-leader", deleteLeader},
+	{"freeze-etcd-leader", freezeEtcdLeader},
+	{"wipe-member", wipeMember},
+	{"empty-etcd", emptyEtcd},
+	{"follow-rebalance", followRebalance},
 }
 
 // Without -experiments, the leader is killed once, in a small cluster.

@@ -88,6 +88,24 @@ func TestWhatEtcdRefuses(t *testing.T) {
 	require.NoError(t, s.Close())
 }
 
+// Members may refuse to tell their status to a user who is no administrator.
+func TestAFullEtcdRefusesAWriteThatWouldChangeNothing(t *testing.T) {
+	url := member(t, "--quota-backend-bytes", "1000000")
+	admin, err := clientv3.New(clientv3.Config{Endpoints: []string{url}})
+	require.NoError(t, err)
+	defer admin.Close()
+	try := func() error {
+		_, err := admin.Txn(t.Context()).If(clientv3.Compare(clientv3.Version("key"), "<", 0)).Then(clientv3.OpPut("key", "")).Commit()
+		return err
+	}
+	require.NoError(t, try())
+	require.Eventually(t, func() bool {
+		_, err := admin.Put(t.Context(), "filler", strings.Repeat("x", 200_000))
+		return err != nil
+	}, time.Minute, 10*time.Millisecond)
+	require.ErrorIs(t, try(), rpctypes.ErrNoSpace)
+}
+
 // A leader with a password must not log in for each renewal, and must go on when the password is changed.
 func TestAPasswordIsUsedSparinglyAndMayChange(t *testing.T) {
 	url := member(t)

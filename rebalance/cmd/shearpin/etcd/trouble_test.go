@@ -124,6 +124,9 @@ func fullEtcd(t *testing.T, s size, runs int) map[string]any {
 		}
 		pause(10 * time.Second)
 		assert.True(t, c.leads(c.leader), "the leader goes on while etcd is full")
+		said, err := c.command("wait", "--healthy", "--timeout", "1s", "--config", c.leader.Name+".yaml").CombinedOutput()
+		require.Error(t, err)
+		assert.Contains(t, string(said), "etcd is full")
 		c.leader.Kill()
 		c.revive()
 		for end := time.Now().Add(15 * time.Second); time.Now().Before(end); pause(time.Second) {

@@ -14,6 +14,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 )
 
@@ -40,6 +41,8 @@ type Identity struct {
 	Cluster uint64
 	Version string
 	Alarms  []string
+	// Secretive refuses to tell its status, and Full refuses transactions.
+	Secretive, Full bool
 }
 
 type lease struct {
@@ -120,6 +123,9 @@ func (s *Server) Streams() int {
 // Status implements [pb.MaintenanceServer].
 func (s *Server) Status(context.Context, *pb.StatusRequest) (*pb.StatusResponse, error) {
 	defer s.lock()()
+	if s.is.Secretive {
+		return nil, rpctypes.ErrGRPCPermissionDenied
+	}
 	return &pb.StatusResponse{Header: s.header(), Version: s.is.Version, Errors: s.is.Alarms}, nil
 }
 
@@ -152,6 +158,9 @@ func (s *Server) find(r *pb.RangeRequest) *pb.RangeResponse {
 // Txn implements [pb.KVServer].
 func (s *Server) Txn(_ context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
 	defer s.lock()()
+	if s.is.Full {
+		return nil, rpctypes.ErrGRPCNoSpace
+	}
 	holds := !slices.ContainsFunc(r.Compare, func(c *pb.Compare) bool { return !s.holds(c) })
 	todo := r.Failure
 	if holds {
@@ -187,7 +196,7 @@ func (s *Server) holds(c *pb.Compare) bool {
 	if c.Target == pb.Compare_VALUE {
 		return is != nil && bytes.Equal(is.Value, c.GetValue())
 	}
-	return is == nil
+	return is == nil && c.Result == pb.Compare_EQUAL
 }
 
 // LeaseGrant implements [pb.LeaseServer].

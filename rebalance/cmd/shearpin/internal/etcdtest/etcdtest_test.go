@@ -94,6 +94,17 @@ func TestAWipedMemberIsNamedAndNotUsed(t *testing.T) {
 	assert.Empty(t, wiped.Keys())
 }
 
+func TestAMemberThatKeepsItsStatusSecretMayBeFull(t *testing.T) {
+	server := start(t)
+	s, err := etcd.OpenNow(t.Context(), etcd.Options{Endpoints: []string{server.URL()}, Prefix: "/test"})
+	require.NoError(t, err)
+	server.Become(etcdtest.Identity{Secretive: true, Full: true})
+	assert.True(t, s.Members(t.Context())[0].Full)
+	server.Become(etcdtest.Identity{Secretive: true})
+	assert.Equal(t, []etcd.Member{{Endpoint: server.URL()}}, s.Members(t.Context()))
+	require.NoError(t, s.Close())
+}
+
 func TestRenewalsGoThroughAllMembersOnOneStreamEach(t *testing.T) {
 	frozen, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)

@@ -3,6 +3,7 @@ package processes
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"golang.org/x/sync/errgroup"
@@ -57,6 +58,12 @@ func (s *Site) StartMembers(ctx context.Context, members ...*Member) error {
 		})
 	}
 	return group.Wait()
+}
+
+// Isolate makes a member start as a cluster of its own the next time, if its folder is empty.
+func (m *Member) Isolate() {
+	at := func(flag string) *string { return &m.args[slices.Index(m.args, flag)+1] }
+	*at("--initial-cluster") = *at("--name") + "=" + *at("--listen-peer-urls")
 }
 
 // Members are those of etcd.

@@ -75,11 +75,18 @@ func (m *Manager) survey(ctx context.Context, kept *etcd.Store) *client.Managers
 		}
 		now.Etcd = append(now.Etcd, is)
 	}
-	nodes := m.cluster.NodeStatuses()
-	now.EmptyStore = !m.grown && !reachesAgent(nodes) && slices.ContainsFunc(nodes, func(n rebalance.NodeStatus) bool {
+	if allRefuse(m.cluster.NodeStatuses()) {
+		status, err := m.cluster.Status(ctx)
+		now.EmptyStore = err == nil && len(status.Buckets) == 0
+	}
+	return now
+}
+
+// allRefuse reports whether some agents answer, and all of those refuse this manager.
+func allRefuse(nodes []rebalance.NodeStatus) bool {
+	return !reachesAgent(nodes) && slices.ContainsFunc(nodes, func(n rebalance.NodeStatus) bool {
 		return n.Agent != nil && n.Agent.State == rebalance.AgentRefused
 	})
-	return now
 }
 
 // hasRelief reports whether a standby could lead instead.

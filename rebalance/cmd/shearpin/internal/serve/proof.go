@@ -34,8 +34,7 @@ var (
 
 // watch returns why this manager must not lead any longer, nil when ctx ends.
 func (p proof) watch(ctx context.Context) error {
-	began := time.Now()
-	var reached time.Time // when an agent was last connected
+	record := workRecord{began: time.Now()}
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
 	for {
@@ -48,14 +47,9 @@ func (p proof) watch(ctx context.Context) error {
 			return nil
 		case stuck:
 			return errStuck
-		case reachesAgent(p.nodes()):
-			reached = time.Now()
-		case !reached.IsZero() && time.Since(reached) >= idle:
-			return errCutOff
-		case reached.IsZero() && time.Since(began) >= idle && p.relief():
-			if unfit := p.fitness(); unfit != nil || time.Since(began) >= benefitOfDoubt {
-				return errors.Join(errNeverReached, unfit)
-			}
+		}
+		if err := record.judge(time.Now(), reachesAgent(p.nodes()), p.relief(), p.fitness()); err != nil {
+			return err
 		}
 		select {
 		case <-ticker.C:
@@ -63,6 +57,25 @@ func (p proof) watch(ctx context.Context) error {
 			return nil
 		}
 	}
+}
+
+// workRecord has when a manager began to lead, and when it last had a connection to an agent.
+type workRecord struct{ began, reached time.Time }
+
+// judge returns why the leader should step down now, or nil.
+func (r *workRecord) judge(now time.Time, reachesAgent, relief bool, unfit error) error {
+	led := now.Sub(r.began)
+	switch {
+	case reachesAgent:
+		r.reached = now
+	case !r.reached.IsZero():
+		if now.Sub(r.reached) >= idle {
+			return errCutOff
+		}
+	case relief && (led >= benefitOfDoubt || led >= idle && unfit != nil):
+		return errors.Join(errNeverReached, unfit)
+	}
+	return nil
 }
 
 func reachesAgent(nodes []rebalance.NodeStatus) bool {

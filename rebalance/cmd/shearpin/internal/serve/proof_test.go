@@ -2,7 +2,6 @@ package serve
 
 import (
 	"context"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -23,16 +22,18 @@ func TestALeaderHasToWork(t *testing.T) {
 		reaches func(time.Duration) bool
 		want    error
 		after   time.Duration
+		standby bool
+		unfit   error
 	}{
-		"all is well":                 {time.Hour, connected(0, time.Hour), nil, 2 * time.Minute},
-		"it has never reached any":    {time.Hour, connected(0, 0), nil, 2 * time.Minute},
-		"unfit, and alone":            {time.Hour, connected(0, 0), nil, 2 * time.Minute},
-		"unfit, with a standby":       {time.Hour, connected(0, 0), errNeverReached, idle},
-		"a standby may do better":     {time.Hour, connected(0, 0), errNeverReached, benefitOfDoubt},
-		"it is away for a while":      {time.Hour, func(now time.Duration) bool { return now%(9*time.Second) == 0 }, nil, 2 * time.Minute},
-		"the network is gone":         {time.Hour, connected(5*time.Second, 20*time.Second), errCutOff, 29 * time.Second},
-		"the orchestrator hangs":      {20 * time.Second, connected(0, time.Hour), errStuck, 30 * time.Second},
-		"it hangs from the beginning": {0, connected(0, 0), errStuck, 10 * time.Second},
+		"all is well":                 {time.Hour, connected(0, time.Hour), nil, 2 * time.Minute, true, nil},
+		"it has never reached any":    {time.Hour, connected(0, 0), nil, 2 * time.Minute, false, nil},
+		"unfit, and alone":            {time.Hour, connected(0, 0), nil, 2 * time.Minute, false, assert.AnError},
+		"unfit, with a standby":       {time.Hour, connected(0, 0), errNeverReached, idle, true, assert.AnError},
+		"a standby may do better":     {time.Hour, connected(0, 0), errNeverReached, benefitOfDoubt, true, nil},
+		"it is away for a while":      {time.Hour, func(now time.Duration) bool { return now%(9*time.Second) == 0 }, nil, 2 * time.Minute, true, nil},
+		"the network is gone":         {time.Hour, connected(5*time.Second, 20*time.Second), errCutOff, 29 * time.Second, false, nil},
+		"the orchestrator hangs":      {20 * time.Second, connected(0, time.Hour), errStuck, 30 * time.Second, false, nil},
+		"it hangs from the beginning": {0, connected(0, 0), errStuck, 10 * time.Second, false, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -40,13 +41,8 @@ func TestALeaderHasToWork(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 				defer cancel()
 				err := proof{
-					relief: func() bool { return strings.Contains(name, "standby") },
-					fitness: func() error {
-						if strings.Contains(name, "unfit") {
-							return assert.AnError
-						}
-						return nil
-					},
+					relief:  func() bool { return c.standby },
+					fitness: func() error { return c.unfit },
 					state: func(ctx context.Context) (rebalance.State, error) {
 						if time.Since(began) >= c.hangs {
 							<-ctx.Done()

@@ -12,8 +12,11 @@ func Managers(m *client.Managers) (found []Finding) {
 	if m == nil {
 		return nil
 	}
+	if len(m.Etcd) == 0 {
+		found = append(found, say(Warning, "etcd and the standbys have not been checked yet"))
+	}
 	if m.EmptyStore {
-		found = append(found, say(Critical, "etcd had no store, but the agents refuse this manager: the cluster may already have a leader. "+
+		found = append(found, say(Critical, "the store in etcd has no buckets, but the agents refuse this manager: the cluster may already have a leader. "+
 			"Before you adopt anything, check etcd.endpoints and etcd.prefix, and that no member of etcd was wiped"))
 	}
 	if slices.ContainsFunc(m.Etcd, func(e client.EtcdMember) bool { return e.Full }) {

@@ -1,0 +1,137 @@
+package main
+
+import (
+	"bytes"
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
+)
+
+// freezeEtcdLeader freezes etcd's leader for longer than a lease. It is the last of the endpoints.
+func freezeEtcdLeader(t *testing.T, s size, runs int) map[string]any {
+	c := start(t, s, processes.InEtcd, processes.Options{})
+	last, lost := c.Members()[2], 0
+	status, err := c.etcd(last).Status(c.ctx, last.Client)
+	require.NoError(t, err)
+	for range runs {
+		_, err := c.etcd(c.etcdLeader()).MoveLeader(c.ctx, status.Header.MemberId)
+		require.NoError(t, err)
+		pause(time.Duration(c.draw.IntN(1000)) * time.Millisecond)
+		require.NoError(t, last.Freeze())
+		pause(7 * time.Second)
+		require.NoError(t, last.Thaw())
+		if !c.leads(c.leader) {
+			lost++
+			c.lead(c.leader)
+			c.revive()
+		}
+	}
+	assert.Zero(t, lost, "leases that were lost")
+	figures := map[string]any{"runs": runs, "lost_leases": lost}
+	c.check(figures)
+	return figures
+}
+
+// wipeMember starts the first of the endpoints as an empty cluster of its own, and then restarts all managers.
+func wipeMember(t *testing.T, s size, runs int) map[string]any {
+	c := start(t, s, processes.InEtcd, processes.Options{})
+	wiped := c.Members()[0]
+	wiped.Kill()
+	require.NoError(t, os.RemoveAll(filepath.Join(c.Dir(), wiped.Name)))
+	wiped.Isolate()
+	require.NoError(t, c.StartMembers(c.ctx, wiped))
+	var said string
+	for range runs {
+		c.dismiss()
+		c.manage(processes.InEtcd)
+		said = c.awaitProblem(wiped.Client + " belongs to etcd cluster")
+		for _, m := range c.managers {
+			assert.Equal(t, m == c.leader, c.leads(m), "whether %s leads", m.Name)
+		}
+		c.finish(c.begin())
+	}
+	figures := map[string]any{"runs": runs, "said": said}
+	c.check(figures)
+	return figures
+}
+
+// emptyEtcd gives the managers an empty etcd, several times, and then the old one back.
+func emptyEtcd(t *testing.T, s size, runs int) map[string]any {
+	c := start(t, s, processes.InEtcd, processes.Options{Debug: true})
+	c.dismiss()
+	c.restartEtcd(func(data string) error { return os.Rename(data, data+".old") })
+	changes, said := c.changes(), ""
+	for range runs {
+		c.manage(processes.InEtcd)
+		said = c.awaitProblem("the cluster may already have a leader")
+		c.dismiss()
+	}
+	assert.Equal(t, changes, c.changes(), "a manager with the empty store has changed a bucket")
+	c.restartEtcd(restore)
+	c.manage(processes.InEtcd)
+	c.finish(c.begin())
+	figures := map[string]any{"runs": runs, "said": said}
+	c.check(figures)
+	return figures
+}
+
+// awaitProblem returns the problem that `shearpin wait --healthy` names with a text.
+func (c *cluster) awaitProblem(text string) string {
+	var said []byte
+	for range 20 {
+		said, _ = c.command("wait", "--healthy", "--timeout", "1s", "--config", c.leader.Name+".yaml").CombinedOutput()
+		for line := range strings.Lines(string(said)) {
+			if strings.Contains(line, text) {
+				assert.NotContains(c, string(said), "buckets adopt")
+				return strings.TrimSpace(line)
+			}
+		}
+		pause(500 * time.Millisecond)
+	}
+	require.Fail(c, "the problem is not named", "%q is not in: %s", text, said)
+	return ""
+}
+
+// followRebalance takes the store from the leader while `shearpin rebalance` waits for its report.
+func followRebalance(t *testing.T, s size, runs int) map[string]any {
+	c := start(t, s, processes.InEtcd, processes.Options{Page: true})
+	for i := range runs {
+		var urls []string
+		for _, m := range c.managers {
+			url, _, _ := strings.Cut(m.Page, "/#")
+			urls = append(urls, url)
+		}
+		file, err := json.Marshal(map[string]any{
+			"managers": urls, "control": map[string]any{"socket": "m0.sock", "listen": "127.0.0.1:1", "token_file": "admin.token"},
+		})
+		require.NoError(t, err)
+		require.NoError(t, os.WriteFile(filepath.Join(c.Dir(), "commands.yaml"), file, 0o600))
+		var said bytes.Buffer
+		command := c.command("rebalance", "--config", "commands.yaml", "--keep", []string{"n0,n1,n2", "n0,n1,n2,n3"}[i%2])
+		command.Stdout, command.Stderr = &said, &said
+		require.NoError(t, command.Start())
+		require.Eventually(t, func() bool {
+			status, err := c.commands.Status(c.ctx)
+			return err == nil && status.State == rebalance.Rebalancing
+		}, time.Minute, 20*time.Millisecond)
+		pause(time.Duration(c.draw.IntN(1500)) * time.Millisecond)
+		_, err = c.etcd(c.Members()...).Delete(c.ctx, "/shearpin/leader")
+		require.NoError(t, err)
+		require.NoError(t, command.Wait(), "%s", &said)
+		<-c.leader.Ended()
+		c.lead(c.leader)
+		c.revive()
+	}
+	figures := map[string]any{"runs": runs}
+	c.check(figures)
+	return figures
+}
