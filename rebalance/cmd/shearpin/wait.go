@@ -107,7 +107,8 @@ func (c *waitCommand) look(ctx context.Context, api *client.Client) (status clie
 	if c.Healthy {
 		missing = append(missing, unhealthy(status.Status)...)
 		for _, f := range trouble.Managers(status.Managers) {
-			if f.Level == trouble.Critical { // a rolling upgrade waits for health while a manager is away
+			// A rolling upgrade waits for health while a manager is away, so warnings only count until etcd has been checked.
+			if f.Level == trouble.Critical || len(status.Managers.Etcd) == 0 {
 				missing = append(missing, f.Text)
 			}
 		}

@@ -67,6 +67,7 @@ func wipeMember(t *testing.T, s size, runs int) map[string]any {
 // emptyEtcd gives the managers an empty etcd, several times, and then the old one back.
 func emptyEtcd(t *testing.T, s size, runs int) map[string]any {
 	c := start(t, s, processes.InEtcd, processes.Options{Debug: true})
+	c.finish(c.begin())
 	c.dismiss()
 	c.restartEtcd(func(data string) error { return os.Rename(data, data+".old") })
 	changes, said := c.changes(), ""
@@ -84,11 +85,11 @@ func emptyEtcd(t *testing.T, s size, runs int) map[string]any {
 	return figures
 }
 
-// awaitProblem returns the problem that `shearpin wait --healthy` names with a text.
+// awaitProblem returns the problem that `shearpin status` names with a text.
 func (c *cluster) awaitProblem(text string) string {
 	var said []byte
 	for range 20 {
-		said, _ = c.command("wait", "--healthy", "--timeout", "1s", "--config", c.leader.Name+".yaml").CombinedOutput()
+		said, _ = c.command("status", "--config", c.leader.Name+".yaml").CombinedOutput()
 		for line := range strings.Lines(string(said)) {
 			if strings.Contains(line, text) {
 				assert.NotContains(c, string(said), "buckets adopt")
