@@ -16,10 +16,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
 )
 
-// freezeEtcdLeader freezes etcd's leader for longer than a lease. It is the last of the endpoints.
+// freezeEtcdLeader freezes etcd's leader for longer than a lease. It is the last of the endpoints. When it wakes up, it may
+// find that the lease has expired by its own clock, and revoke it before it learns that it no longer leads. No client can prevent that.
 func freezeEtcdLeader(t *testing.T, s size, runs int) map[string]any {
 	c := start(t, s, processes.InEtcd, processes.Options{})
-	last, lost := c.Members()[2], 0
+	last, lost, revoked := c.Members()[2], 0, 0
 	status, err := c.etcd(last).Status(c.ctx, last.Client)
 	require.NoError(t, err)
 	for range runs {
@@ -28,15 +29,22 @@ func freezeEtcdLeader(t *testing.T, s size, runs int) map[string]any {
 		pause(time.Duration(c.draw.IntN(1000)) * time.Millisecond)
 		require.NoError(t, last.Freeze())
 		pause(7 * time.Second)
+		kept := c.leads(c.leader)
 		require.NoError(t, last.Thaw())
-		if !c.leads(c.leader) {
-			lost++
+		select {
+		case <-c.leader.Ended():
+			if kept {
+				revoked++
+			} else {
+				lost++
+			}
 			c.lead(c.leader)
 			c.revive()
+		case <-time.After(3 * time.Second):
 		}
 	}
-	assert.Zero(t, lost, "leases that were lost")
-	figures := map[string]any{"runs": runs, "lost_leases": lost}
+	assert.Zero(t, lost, "leases that were lost during the freeze")
+	figures := map[string]any{"runs": runs, "lost_leases": lost, "revoked_on_waking": revoked}
 	c.check(figures)
 	return figures
 }
@@ -54,6 +62,9 @@ func wipeMember(t *testing.T, s size, runs int) map[string]any {
 		c.dismiss()
 		c.manage(processes.InEtcd)
 		said = c.awaitProblem(wiped.Client + " belongs to etcd cluster")
+		status, err := c.command("status", "--config", c.leader.Name+".yaml").CombinedOutput()
+		require.NoError(t, err)
+		assert.NotContains(t, string(status), "adopt")
 		for _, m := range c.managers {
 			assert.Equal(t, m == c.leader, c.leads(m), "whether %s leads", m.Name)
 		}
@@ -92,7 +103,6 @@ func (c *cluster) awaitProblem(text string) string {
 		said, _ = c.command("status", "--config", c.leader.Name+".yaml").CombinedOutput()
 		for line := range strings.Lines(string(said)) {
 			if strings.Contains(line, text) {
-				assert.NotContains(c, string(said), "buckets adopt")
 				return strings.TrimSpace(line)
 			}
 		}
