@@ -144,10 +144,11 @@ func (l *gapLook) event(c seenCopy) (event syncEvent, since time.Time) {
 	is, replica := answer.Copies[c.vb], c.node != source
 	since = l.last.inSyncUntil(c.node)
 	worked, cut := l.cutOff(c.vb, c.node, source)
-	// A silent replica may bring proof later. But not about a restarted active that this manager has never seen serve: by then it does.
+	// A silent replica may bring proof later. But not about an active that was restarted, or that this manager has never seen serve: by
+	// then it serves again, or its copy is dead.
 	_, seen := l.last.lags.serving[source]
 	_, back := l.answers[source]
-	lagging := replica && (cut && (answered || back && !seen) || answered && l.behind(c.vb, c.node, source))
+	lagging := replica && (cut && (answered || back && (!seen || l.restarts[source] != 0)) || answered && l.behind(c.vb, c.node, source))
 	goal, hasGoal := l.last.goals[c.copyKey]
 	reached := is.Complete >= l.answers[source].Copies[c.vb].HighSeqno || hasGoal && is.Complete >= goal.seqno
 	switch {
