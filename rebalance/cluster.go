@@ -14,6 +14,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/autofailover"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/compaction"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
@@ -73,6 +74,8 @@ type Cluster struct {
 	janitor     *janitor.Janitor
 	control     *orchestrator.Control
 	inspector   *inspect.Inspector
+
+	autoFailover *autofailover.Service
 
 	throttle atomic.Pointer[Throttle]
 	settings atomic.Pointer[settings.Live]
@@ -170,7 +173,7 @@ func (c *Cluster) tree() supervisor.Spec {
 					}),
 					worker(janitor.Name, c.janitor.Process),
 					worker(orchestrator.Name, c.control.Process),
-					worker(orchestrator.AutoFailoverName, c.control.AutoFailoverProcess),
+					worker(autofailover.Name, c.autoFailover.Process),
 					c.health.Child(), // last: the agents for all buckets exist by now, and tell it which buckets a node should have
 				),
 			}),
@@ -190,7 +193,7 @@ func (c *Cluster) start(ctx context.Context) (*Cluster, error) {
 		err = c.maintenance.Load(ctx)
 	}
 	if err == nil {
-		err = c.control.AutoFailoverSettings.Load(ctx)
+		err = c.autoFailover.Load(ctx)
 	}
 	if err == nil && len(c.members.WithAgents()) > 0 {
 		err = c.leadership.Take(ctx)

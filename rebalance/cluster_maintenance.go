@@ -53,11 +53,3 @@ func (c *Cluster) setMaintenance(ctx context.Context, next Maintenance) error {
 
 // Maintenance returns the current maintenance, nil if there is none.
 func (c *Cluster) Maintenance() *Maintenance { return c.maintenance.Now() }
-
-// SetAutoFailover changes the conditions for automatic failovers. Every node must have an agent.
-func (c *Cluster) SetAutoFailover(ctx context.Context, s AutoFailoverSettings) error {
-	return c.closedError(c.control.SetAutoFailover(ctx, s))
-}
-
-// AutoFailover returns the conditions, and whether nodes would be failed over now. Nothing is done about them.
-func (c *Cluster) AutoFailover() AutoFailover { return c.control.AutoFailover() }

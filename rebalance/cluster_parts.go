@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/autofailover"
 	"github.com/shearpin/shearpin/rebalance/internal/bucketagent"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/compaction"
@@ -101,6 +102,7 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	c.janitor = c.newJanitor(snapshot)
 	c.compactor = c.newCompactor(documents)
 	c.control = c.newControl(snapshot)
+	c.autoFailover = c.newAutoFailover(snapshot)
 	c.inspector = c.newInspector(snapshot)
 	return c
 }
@@ -225,8 +227,18 @@ func (c *Cluster) newControl(snapshot *orchestrator.Snapshot) *orchestrator.Cont
 			Repairer: c.janitor.Repairer, Events: c.events,
 		},
 		Planner: c.planner, Janitor: c.janitor, Publisher: c.publisher, Maintenance: c.maintenance,
-		AutoFailoverSettings: catalog.KeepAutoFailover(c.store), Snapshot: snapshot, Resumes: c.members.AllWithAgents, Seed: c.config.Seed,
+		Snapshot: snapshot, Resumes: c.members.AllWithAgents, Seed: c.config.Seed,
 	})
+}
+
+func (c *Cluster) newAutoFailover(snapshot *orchestrator.Snapshot) *autofailover.Service {
+	_, shared := c.store.(store.Leased)
+	return &autofailover.Service{Parts: autofailover.Parts{
+		Limits: c.limits, Logs: c.logs, Settings: &c.settings, Events: c.events,
+		Members: c.members, Buckets: c.buckets, Maintenance: c.maintenance, Commanded: catalog.KeepAutoFailover(c.store), Shared: shared,
+		Health: c.health, Agents: c.fleet.Remote, Guard: c.nodes.Guard,
+		Orchestrator: c.control, Snapshot: snapshot.Look, Failovers: c.control.Failovers, Planner: c.planner,
+	}}
 }
 
 func (c *Cluster) newInspector(snapshot *orchestrator.Snapshot) *inspect.Inspector {
@@ -237,7 +249,7 @@ func (c *Cluster) newInspector(snapshot *orchestrator.Snapshot) *inspect.Inspect
 		Agents: n.Agents, Guard: n.Guard, Health: c.health, Engines: n.Guard.SendFor(nodes.Look), Access: c.fleet.Access,
 		Identity:     func() ClusterIdentity { return n.Engines.Identity.Load().ClusterIdentity },
 		NodeStatuses: n.NodeStatuses, Erasures: n.Eraser.Left,
-		Orchestrator: c.control, Snapshot: snapshot.Look, Contested: c.janitor.Alone.Contested,
+		Orchestrator: c.control, AutoFailover: c.autoFailover, Snapshot: snapshot.Look, Contested: c.janitor.Alone.Contested,
 		Safety: c.janitor.Repairer.Safety, FailoverLosses: c.control.Failovers.KnownLosses,
 	}, c.config.EventLog)
 }

@@ -34,7 +34,7 @@ func TestEveryOptionOfConnectingReachesTheEndpoints(t *testing.T) {
 	table := catalog.NewMembers(config)
 	added := Member{Node: Node{Name: "n1", Addr: "127.0.0.1:11210"}, Membership: Active}
 	require.NoError(t, table.Check(added.Node))
-	table.Follow([]Member{{Node: config.Nodes[0], Membership: Active}, added}, 1)
+	table.Follow(&catalog.ClusterDocument{Members: []Member{{Node: config.Nodes[0], Membership: Active}, added}}, 1)
 	for name, addr := range map[string]string{"n0": "[::1]:11210", "n1": "127.0.0.1:11210"} {
 		ep, ok := table.Endpoint(name)
 		require.True(t, ok)

@@ -178,6 +178,7 @@ type (
 const (
 	AutoFailoverOff       = cluster.AutoFailoverOff
 	AutoFailoverWatch     = cluster.AutoFailoverWatch
+	AutoFailoverOn        = cluster.AutoFailoverOn
 	RefusedMaintenance    = cluster.RefusedMaintenance
 	RefusedNoMajority     = cluster.RefusedNoMajority
 	RefusedMaxNodes       = cluster.RefusedMaxNodes

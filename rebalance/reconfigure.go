@@ -13,7 +13,7 @@ import (
 // Reconfigure applies a changed configuration while the cluster is open. A configuration that [Open] would refuse changes nothing.
 //
 // New credentials, certificates, Mechanisms and AllowPlainAuth apply to new connections to nodes, and Peers to new connections to
-// agents. Throttle, Compaction, JanitorInterval, Retry, Verify and DiskSpace apply from now on. Nodes are added and changed as by
+// agents. Throttle, AutoFailover, Compaction, JanitorInterval, Retry, Verify and DiskSpace apply from now on. Nodes are added and changed as by
 // [Cluster.AddNode] and [Cluster.EditNode]; the error lists the refused ones, and everything else is still applied.
 //
 // restart lists the changed fields that need another [Open]. Store, Log, Metrics, ActorSystem and Dial are ignored.
@@ -29,6 +29,9 @@ func (c *Cluster) Reconfigure(ctx context.Context, config Config) (restart []str
 	}
 	before := c.settings.Swap(settings.Of(&config))
 	if err := c.control.SettingsChanged(ctx); err != nil {
+		return restart, c.closedError(err)
+	}
+	if err := c.autoFailover.Configured(ctx); err != nil {
 		return restart, c.closedError(err)
 	}
 	if config.Throttle != before.Throttle { // otherwise, keep what a command has set

@@ -210,12 +210,27 @@ func (c *Client) AddBack(ctx context.Context, name string, request AddBack) (Add
 	return call[AddedBack](ctx, c, http.MethodPost, path("/nodes", name, "add-back"), request)
 }
 
-// AutoFailover returns the conditions for automatic failovers, and whether nodes would be failed over now.
+// AutoFailover returns the conditions for automatic failovers, and the decision about the nodes that are down now.
 func (c *Client) AutoFailover(ctx context.Context) (cluster.AutoFailover, error) {
 	return get[cluster.AutoFailover](ctx, c, "/auto-failover")
 }
 
-// SetAutoFailover begins, changes or ends the watch for nodes that stay down.
+// ResetAutoFailover sets the count of automatic failovers to 0.
+func (c *Client) ResetAutoFailover(ctx context.Context) (cluster.AutoFailover, error) {
+	return call[cluster.AutoFailover](ctx, c, http.MethodPost, "/auto-failover/reset", nil)
+}
+
+// CancelRebuild leaves the replicas that an automatic failover has cost to the next rebalance, unless they are being rebuilt already.
+func (c *Client) CancelRebuild(ctx context.Context) (cluster.AutoFailover, error) {
+	return call[cluster.AutoFailover](ctx, c, http.MethodDelete, "/auto-failover/rebuild", nil)
+}
+
+// Incidents returns the last automatic failovers and refusals, newest first.
+func (c *Client) Incidents(ctx context.Context) ([]cluster.Incident, error) {
+	return get[[]cluster.Incident](ctx, c, "/auto-failover/incidents")
+}
+
+// SetAutoFailover changes the conditions for automatic failovers. Zero fields keep their value.
 func (c *Client) SetAutoFailover(ctx context.Context, settings cluster.AutoFailoverSettings) (cluster.AutoFailover, error) {
 	return call[cluster.AutoFailover](ctx, c, http.MethodPut, "/auto-failover", settings)
 }

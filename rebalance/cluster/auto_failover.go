@@ -13,15 +13,32 @@ const (
 	AutoFailoverOff AutoFailoverMode = "off"
 	// AutoFailoverWatch only says whether they would be failed over.
 	AutoFailoverWatch AutoFailoverMode = "watch"
+	// AutoFailoverOn fails them over if that is safe, and later rebuilds the replicas.
+	AutoFailoverOn AutoFailoverMode = "on"
 )
 
-// AutoFailoverSettings are the conditions for an automatic failover.
+// Never turns off [AutoFailoverSettings].RebuildAfter or DiskPeriod.
+const Never Seconds = -1
+
+// AutoFailoverSettings are the conditions for an automatic failover. A zero field means its default or, in
+// rebalance.Cluster.SetAutoFailover, its current value.
 type AutoFailoverSettings struct {
+	// Mode is off by default.
 	Mode AutoFailoverMode `json:"mode"`
-	// After is how long nodes must have been down.
+	// After is how long nodes must have been down, counted from their last answer: 1 s to 1 h, by default 2 min.
 	After Seconds `json:"after_s"`
-	// MaxNodes is the maximum number of nodes.
+	// MaxNodes is how many nodes may be failed over until the count is reset: 1 to 100, by default 1.
 	MaxNodes int `json:"max_nodes"`
+	// RebuildAfter is the time from an automatic failover until the missing replicas are rebuilt: 1 s to 24 h, by default 1 min, or
+	// [Never], which is -1.
+	RebuildAfter Seconds `json:"rebuild_after_s,omitempty"`
+	// KeepDurable refuses a failover unless enough copies are left to be sure of every durable write. It is true by default.
+	KeepDurable *bool `json:"keep_durable,omitempty"`
+	// StopRebalance stops a running rebalance for a failover, instead of waiting for its end. It is true by default.
+	StopRebalance *bool `json:"stop_rebalance,omitempty"`
+	// DiskPeriod makes a node count as down if its disk has failed during 60 % of such a period, or has hung for a whole one: 5 s to 1 h.
+	// The default is [Never].
+	DiskPeriod Seconds `json:"disk_period_s,omitempty"`
 }
 
 // AutoFailover has the settings, and the decision about the nodes that are down now.
@@ -29,12 +46,42 @@ type AutoFailover struct {
 	AutoFailoverSettings
 	// Decision is nil if no node has been down for too long.
 	Decision *AutoFailoverDecision `json:"decision,omitempty"`
+	// Count is how many nodes were failed over automatically since the count was reset.
+	Count int `json:"count,omitempty"`
+	// Rebuild is nil unless replicas are waiting to be rebuilt, or are being rebuilt.
+	Rebuild *Rebuild `json:"rebuild,omitempty"`
 }
 
-// AutoFailoverDecision says whether nodes would be failed over.
+// Rebuild is the rebalance that replaces the replicas that an automatic failover has cost.
+type Rebuild struct {
+	// At is the earliest time at which it starts.
+	At      time.Time `json:"at"`
+	Running bool      `json:"running,omitempty"`
+	// Obstacle is why it has not started although it is due.
+	Obstacle string `json:"obstacle,omitempty"`
+}
+
+// Incident tells the story of an automatic failover, or of its refusal.
+type Incident struct {
+	Nodes []string `json:"nodes"`
+	// Refused is the last refusal, and empty if the nodes were failed over.
+	Refused AutoFailoverRefusal `json:"refused,omitempty"`
+	// Steps are in the order of their times.
+	Steps []IncidentStep `json:"steps"`
+	// ToDo says what is left for a person to do. It is empty if the incident is over.
+	ToDo string `json:"to_do,omitempty"`
+}
+
+// IncidentStep is one sentence of an [Incident].
+type IncidentStep struct {
+	At   time.Time `json:"at"`
+	Text string    `json:"text"`
+}
+
+// AutoFailoverDecision says whether nodes are failed over, or would be in the mode watch.
 type AutoFailoverDecision struct {
 	Nodes []string `json:"nodes"`
-	// Refused is empty if they would be.
+	// Refused is empty if they are.
 	Refused AutoFailoverRefusal `json:"refused,omitempty"`
 	// Reason explains Refused.
 	Reason string    `json:"reason,omitempty"`
@@ -49,21 +96,29 @@ type AutoFailoverRefusal string
 const (
 	// RefusedMaintenance means that nothing happens by itself now.
 	RefusedMaintenance AutoFailoverRefusal = "maintenance"
+	// RefusedHeld means that a bucket is held, because its nodes have a newer map than the store.
+	RefusedHeld AutoFailoverRefusal = "held"
 	// RefusedNoMajority means that not more nodes are up than down, so the manager may be the one that is cut off.
 	RefusedNoMajority AutoFailoverRefusal = "no_majority"
 	// RefusedMaxNodes means that more nodes are down than may be failed over.
 	RefusedMaxNodes AutoFailoverRefusal = "max_nodes"
 	// RefusedNoCopy means that no other node has a copy of some vbuckets.
 	RefusedNoCopy AutoFailoverRefusal = "no_copy"
-	// RefusedIncompleteCopy means that the other copies may lack acknowledged changes.
+	// RefusedDurableMajority means that a durable write may be only on the nodes that are down.
+	RefusedDurableMajority AutoFailoverRefusal = "durable_majority"
+	// RefusedIncompleteCopy means that the other copies are not known to have ever been complete.
 	RefusedIncompleteCopy AutoFailoverRefusal = "incomplete_copy"
+	// RefusedStaleCopy means that the other copies have fallen behind.
+	RefusedStaleCopy AutoFailoverRefusal = "stale_copy"
+	// RefusedFull means that the nodes with the other copies can't take writes either.
+	RefusedFull AutoFailoverRefusal = "full"
 	// RefusedConflict means that each of the other copies has something that the others lack.
 	RefusedConflict AutoFailoverRefusal = "conflict"
 	// RefusedCopiesSilent means that nodes with the other copies don't answer.
 	RefusedCopiesSilent AutoFailoverRefusal = "copies_silent"
-	// RefusedBusy means that a failover or change of members is running.
+	// RefusedBusy means that a failover or change of members is running, or a rebalance that may not be stopped.
 	RefusedBusy AutoFailoverRefusal = "busy"
-	// RefusedOther is any other reason, such as full nodes, or a bucket that is left alone.
+	// RefusedOther is any other reason.
 	RefusedOther AutoFailoverRefusal = "other"
 )
 
@@ -75,7 +130,11 @@ func RefusalOf(err error) AutoFailoverRefusal {
 		return ""
 	case errors.As(err, &unsafe) && len(unsafe.Lost) > 0, errors.Is(err, ErrNoNodesLeft), errors.As(err, new(*NoData)):
 		return RefusedNoCopy
-	case unsafe != nil, errors.As(err, new(*IncompleteCopies)), errors.As(err, new(*HalfBuilt)):
+	case unsafe != nil:
+		return unsafe.refusal()
+	case errors.As(err, new(*FullNodesError)):
+		return RefusedFull
+	case errors.As(err, new(*IncompleteCopies)), errors.As(err, new(*HalfBuilt)):
 		return RefusedIncompleteCopy
 	case errors.As(err, new(*Conflict)), errors.As(err, new(*OrphanedData)):
 		return RefusedConflict
@@ -85,4 +144,19 @@ func RefusalOf(err error) AutoFailoverRefusal {
 		return RefusedBusy
 	}
 	return RefusedOther
+}
+
+// refusal names the worst of the possible losses.
+func (e *UnsafeFailover) refusal() AutoFailoverRefusal {
+	worst := RefusedDurableMajority
+	for _, losses := range e.Incomplete {
+		for _, loss := range losses {
+			if loss.Since.Equal(Unwatched) {
+				return RefusedIncompleteCopy
+			} else if !loss.Since.IsZero() {
+				worst = RefusedStaleCopy
+			}
+		}
+	}
+	return worst
 }

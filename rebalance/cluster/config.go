@@ -80,6 +80,9 @@ type Config struct {
 	JanitorInterval time.Duration
 	// Retry restarts failed rebalances automatically.
 	Retry RetryConfig
+	// AutoFailover says whether nodes that stay down are failed over. Every node needs an agent for that. Settings from
+	// rebalance.Cluster.SetAutoFailover take precedence until these change.
+	AutoFailover AutoFailoverSettings
 	// EventLog is how many events rebalance.Cluster.EventLog keeps, up to 1 000 000; 0 means 20 000, which take about 10 MB.
 	EventLog int
 	// Seed makes generated maps reproducible.

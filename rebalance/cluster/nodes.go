@@ -146,6 +146,8 @@ type NodeStatus struct {
 	Version string     `json:"version,omitempty"`
 	Memory  NodeMemory `json:"memory"`
 	Disk    NodeDisk   `json:"disk"`
+	// OpsPerSecond counts the clients' reads, writes and deletions, as of some seconds ago.
+	OpsPerSecond uint64 `json:"ops_per_second,omitempty"`
 	// Agent is the state of the node's agent, nil if the node has none: this process then replicates into it.
 	Agent *NodeAgent `json:"agent,omitempty"`
 }

@@ -92,6 +92,8 @@ type FailoverRequest struct {
 	Reason string `json:"reason,omitempty"`
 	// Force fails over working nodes even if the nodes that would take over are full and refuse writes.
 	Force bool `json:"force,omitempty"`
+	// RiskDurable accepts that the last durable writes may have been only on the nodes. Each vbucket still needs a copy that is in sync.
+	RiskDurable bool `json:"risk_durable,omitempty"`
 }
 
 // FailoverReport says what a failover did.

@@ -34,6 +34,8 @@ const (
 	SwapRebalance   RebalanceType = "swap_rebalance"
 	// GracefulFailoverType ends with a failover of the removed nodes.
 	GracefulFailoverType RebalanceType = "graceful_failover"
+	// RebuildType only builds the replicas that an automatic failover has cost.
+	RebuildType RebalanceType = "rebuild"
 )
 
 // Seconds is a duration in seconds.

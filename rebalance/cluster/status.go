@@ -14,6 +14,9 @@ type Status struct {
 	// AutoFailover is nil if it is off.
 	AutoFailover *AutoFailover `json:"auto_failover,omitempty"`
 
+	// Incidents are the automatic failovers and refusals of the last day, and older ones with something left to do, newest first.
+	Incidents []Incident `json:"incidents,omitempty"`
+
 	State State `json:"state"`
 	// Cluster identifies this cluster to other managers.
 	Cluster ClusterIdentity `json:"cluster"`

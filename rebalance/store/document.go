@@ -104,7 +104,7 @@ type SchemaError struct {
 func (e *SchemaError) Error() string {
 	supported := fmt.Sprint(SchemaVersion)
 	if e.Key == schemaKey { // the whole store's
-		supported = fmt.Sprintf("%d to %d", SchemaVersion, agentsFormat)
+		supported = fmt.Sprintf("%d to %d", SchemaVersion, autoFailoverFormat)
 	}
 	return fmt.Sprintf("store: %q has schema version %d, this program supports %s", e.Key, e.Found, supported)
 }

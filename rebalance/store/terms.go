@@ -11,6 +11,9 @@ const (
 	replacedKey = "replaced"
 	// agentsFormat is the schema version of a store whose nodes have had agents. Older programs would replicate into these nodes too.
 	agentsFormat = 4
+	// autoFailoverFormat is the schema version of a store in which automatic failover has been on. Older programs would only watch, and
+	// would drop the count.
+	autoFailoverFormat = 5
 )
 
 // NextTerm takes a new term, larger than all terms taken from this store before. Agents obey only the manager with the latest one.
@@ -19,6 +22,11 @@ func (b *Buckets) NextTerm(ctx context.Context) (uint64, error) {
 		return 0, err
 	}
 	return b.next(ctx, termKey)
+}
+
+// RequireAutoFailover keeps programs that can't fail over automatically from opening the store.
+func (b *Buckets) RequireAutoFailover(ctx context.Context) error {
+	return setCounter(ctx, b.store, schemaKey, autoFailoverFormat)
 }
 
 // Replaced is a term that has ended because agents obey another manager.
@@ -71,4 +79,4 @@ func (b *Buckets) Replaced(ctx context.Context) (*Replaced, error) {
 }
 
 // supported reports whether a store's format is known. The later ones only add to the first.
-func supported(format uint64) bool { return format >= SchemaVersion && format <= agentsFormat }
+func supported(format uint64) bool { return format >= SchemaVersion && format <= autoFailoverFormat }

@@ -37,7 +37,7 @@ var layers = [][]string{
 	{"~failover", "~janitor", "~planner"},
 	{"~rebalancer"},
 	{"~orchestrator"},
-	{"~inspect"},
+	{"~autofailover", "~inspect"},
 	{"rebalance"},
 }
 

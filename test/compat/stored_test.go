@@ -225,6 +225,28 @@ func checkDocuments(ctx context.Context, t *testing.T, cluster *rebalance.Cluste
 	}
 }
 
+// The archive has the store of `shearpin demo --fault kill-node --docs 100 --vbuckets 8 --hold`.
+func TestAStoreKeepsItsAutomaticFailover(t *testing.T) {
+	t.Parallel()
+	kept, err := store.OpenFile(filepath.Join(unpack(t, "testdata/settings/format5.tar.gz"), "store.db"))
+	require.NoError(t, err)
+	defer kept.Close()
+	format, _, err := kept.Get(t.Context(), "schema")
+	require.NoError(t, err)
+	require.Equal(t, "5", string(format))
+	cluster, err := rebalance.Open(t.Context(), rebalance.Config{
+		Store: kept, Dial: memnet.New(1, 0).Dialer("manager"), Management: rebalance.Management{Disabled: true}, // the nodes are gone
+	})
+	require.NoError(t, err)
+	is := cluster.AutoFailover()
+	assert.Equal(t, []any{rebalance.AutoFailoverOn, rebalance.Seconds(2), 1}, []any{is.Mode, is.RebuildAfter, is.Count})
+	incidents := cluster.Incidents()
+	require.Len(t, incidents, 1)
+	assert.Equal(t, []string{"n3"}, incidents[0].Nodes)
+	assert.Len(t, incidents[0].Steps, 6)
+	require.NoError(t, cluster.Close(t.Context()))
+}
+
 // The archive has the store of the session d72830a.
 func TestAutoFailoverSettingsAreKept(t *testing.T) {
 	t.Parallel()
@@ -235,7 +257,7 @@ func TestAutoFailoverSettingsAreKept(t *testing.T) {
 		Store: kept, Dial: memnet.New(1, 0).Dialer("manager"), Management: rebalance.Management{Disabled: true}, // the nodes are gone
 	})
 	require.NoError(t, err)
-	want := rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverWatch, After: 45, MaxNodes: 2}
-	assert.Equal(t, want, cluster.AutoFailover().AutoFailoverSettings)
+	is := cluster.AutoFailover()
+	assert.Equal(t, []any{rebalance.AutoFailoverWatch, rebalance.Seconds(45), 2}, []any{is.Mode, is.After, is.MaxNodes})
 	require.NoError(t, cluster.Close(t.Context()))
 }

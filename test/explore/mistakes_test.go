@@ -32,7 +32,7 @@ type mistake struct {
 	changes []change
 }
 
-// inSyncRules is the search of package repair. The others are configurations of this package.
+// inSyncRules is the search of package repair. The others are configurations of this package, or "./PACKAGE TEST".
 const inSyncRules = "in-sync"
 
 // change replaces a piece of a file.
@@ -106,7 +106,7 @@ func TestMistakes(t *testing.T) {
 	seeds.Rand().Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	for i, m := range all {
 		t.Run(m.name, func(t *testing.T) {
-			if m.search != inSyncRules {
+			if m.search != inSyncRules && !strings.HasPrefix(m.search, "./") {
 				require.Contains(t, invariantNames, m.finds)
 			}
 			require.NotEmpty(t, m.about)
@@ -143,6 +143,9 @@ func (m mistake) make(t *testing.T, changed map[string][]byte) (string, error) {
 	search := []string{".", "-run=^TestExploration$", "-explore.config=" + m.search, "-explore.ask=" + m.finds}
 	if m.search == inSyncRules {
 		search = []string{"../../rebalance/internal/repair", "-run=^TestInSyncRules$", "-sync.depth=5", "-sync.walks=10000", "-failfast"}
+	}
+	if pkg, test, is := strings.Cut(m.search, " "); is {
+		search = []string{"../../" + pkg, "-run=^" + test + "$"}
 	}
 	cmd := exec.CommandContext(t.Context(), "go", append([]string{"test", "-overlay", file, "-count=1"}, search...)...)
 	out, err := cmd.CombinedOutput()

@@ -127,6 +127,7 @@ func TestRealAnswersAreAsOpenAPISays(t *testing.T) {
 		ok(api.PendingRetry(ctx))
 		ok(api.Maintenance(ctx))
 		ok(api.AutoFailover(ctx))
+		ok(api.Incidents(ctx))
 	}
 
 	look()
@@ -138,6 +139,8 @@ func TestRealAnswersAreAsOpenAPISays(t *testing.T) {
 	ok(api.Janitor(ctx))
 	ok(api.Adopt(ctx, "orders", client.Adopt{}))
 	ok(api.SetAutoFailover(ctx, cluster.AutoFailoverSettings{Mode: cluster.AutoFailoverOff}))
+	ok(api.ResetAutoFailover(ctx))
+	ok(api.CancelRebuild(ctx))
 	ok(api.StartMaintenance(ctx, time.Hour))
 	look()
 	ok(api.EndMaintenance(ctx))

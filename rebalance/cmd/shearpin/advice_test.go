@@ -78,6 +78,32 @@ var stories = map[string]func(t *testing.T){
 		assert.NotContains(t, c.chains().Nodes(), "n1")
 		c.requireDocuments()
 	},
+	"a node is failed over automatically": func(t *testing.T) {
+		c := newTroubled(t, 4, 4, 1)
+		c.startAgents()
+		c.require("shearpin auto-failover on --after 1s --rebuild-after 1s")
+		require.NoError(t, c.nodes[1].Stop())
+		text := c.says("shearpin status", "all vbuckets have their replicas again")
+		c.reads(c.says("shearpin reports", "Automatic failover of n1"), advice.Healed([]string{"n1"}))
+		c.follow(text, advice.NoFailoversLeft())
+		c.says("shearpin auto-failover", "0 of 1 used")
+		c.requireDocuments()
+
+		c.require("shearpin buckets create single --vbuckets 8 --replicas 0")
+		require.NoError(t, c.nodes[2].Stop())
+		refused := advice.Refused([]string{"n2"})
+		c.reads(c.says("shearpin status", "was refused (no_copy)"), refused)
+		printed, err := c.run(refused.Command)
+		require.Error(t, err)
+		assert.Contains(t, printed, `no other node has a copy`)
+		require.NoError(t, c.nodes[2].Restart())
+		c.says("shearpin reports", "n2 came back")
+		require.NoError(t, c.nodes[1].Restart())
+		c.follow(c.says("shearpin status", "Bring n1 back"), advice.FailedOver("n1"))
+		c.follow(text, advice.Healed([]string{"n1"}))
+		c.healthy()
+		c.requireDocuments()
+	},
 	"all nodes are down": func(t *testing.T) {
 		c := newTroubled(t, 2, 2, 1)
 		require.NoError(t, c.nodes[0].Stop()) // with everything on disk

@@ -2,46 +2,71 @@ package main
 
 import (
 	"context"
-	"time"
+	"errors"
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 )
 
-// autoFailoverCommand says which nodes would be failed over.
 type (
 	autoFailoverCommand struct {
-		Show  autoFailoverShowCommand  `cmd:"" default:"withargs" help:"Show the conditions, and whether nodes would be failed over now."`
-		Watch autoFailoverWatchCommand `cmd:"" help:"Tell in the status, events and metrics which nodes would be failed over, or why not."`
-		Off   autoFailoverOffCommand   `cmd:"" help:"End the watch."`
+		Show  autoFailoverShowCommand  `cmd:"" default:"withargs" help:"Show the conditions, and the decision about the nodes that are down now."`
+		On    autoFailoverOnCommand    `cmd:"" help:"Fail over nodes that stay down if that is safe, and rebuild their replicas. Conditions that are not given stay as they are."`
+		Watch autoFailoverWatchCommand `cmd:"" help:"Only tell in the status, events and metrics which nodes would be failed over, or why not."`
+		Off   autoFailoverOffCommand   `cmd:"" help:"Leave failovers to people."`
+		Reset autoFailoverResetCommand `cmd:"" help:"Set the count of automatic failovers to 0, so that there can be more."`
 	}
 	autoFailoverShowCommand  struct{ managerFlags }
-	autoFailoverWatchCommand struct {
-		managerFlags
-
-		After    time.Duration `default:"2m" help:"How long nodes must have been down; 5s to 1h (${default})."`
-		MaxNodes int           `default:"1" help:"The maximum number of nodes; at most 100 (${default})."`
-	}
-	autoFailoverOffCommand struct{ managerFlags }
+	autoFailoverOnCommand    struct{ conditionFlags }
+	autoFailoverWatchCommand struct{ conditionFlags }
+	autoFailoverOffCommand   struct{ managerFlags }
+	autoFailoverResetCommand struct{ managerFlags }
 )
+
+type conditionFlags struct {
+	managerFlags
+
+	After         config.Duration `placeholder:"T" help:"How long nodes must have been down: 1s to 1h. At first 2m."`
+	MaxNodes      *int            `placeholder:"N" help:"How many nodes may be failed over until the count is reset: 1 to 100. At first 1."`
+	RebuildAfter  config.Period   `placeholder:"T" help:"The time from a failover until the replicas are rebuilt: 1s to 24h, or never. At first 1m."`
+	KeepDurable   *bool           `negatable:"" help:"Refuse if a durable write may be only on the nodes that are down. At first on."`
+	StopRebalance *bool           `negatable:"" help:"Stop a running rebalance for a failover. At first on."`
+	DiskPeriod    config.Period   `placeholder:"T" help:"Count a node as down if its disk fails for 60 % of this time, or hangs for all of it: 5s to 1h. At first never."`
+}
+
+func (f *conditionFlags) validate() error {
+	if f.MaxNodes != nil && *f.MaxNodes == 0 { // the manager would take it for missing
+		return errors.New("--max-nodes 0: must be 1 to 100")
+	}
+	return f.managerFlags.validate()
+}
 
 func (c *autoFailoverShowCommand) run(_ []string, s streams) int {
 	return call(&c.managerFlags, s, (*client.Client).AutoFailover, (*console.Console).AutoFailover)
 }
 
-func (c *autoFailoverWatchCommand) run(_ []string, s streams) int {
-	return c.conditions(rebalance.AutoFailoverSettings{
-		Mode: rebalance.AutoFailoverWatch, After: rebalance.Seconds(c.After.Seconds()), MaxNodes: c.MaxNodes,
-	}, s)
-}
+func (c *autoFailoverOnCommand) run(_ []string, s streams) int { return c.set("on", s) }
+
+func (c *autoFailoverWatchCommand) run(_ []string, s streams) int { return c.set("watch", s) }
 
 func (c *autoFailoverOffCommand) run(_ []string, s streams) int {
-	return c.conditions(rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverOff}, s)
+	return (&conditionFlags{managerFlags: c.managerFlags}).set("off", s)
 }
 
-func (f *managerFlags) conditions(wanted rebalance.AutoFailoverSettings, s streams) int {
-	return call(f, s, func(api *client.Client, ctx context.Context) (rebalance.AutoFailover, error) {
-		return api.SetAutoFailover(ctx, wanted)
+func (c *autoFailoverResetCommand) run(_ []string, s streams) int {
+	return call(&c.managerFlags, s, (*client.Client).ResetAutoFailover, (*console.Console).AutoFailover)
+}
+
+func (f *conditionFlags) set(mode string, s streams) int {
+	wanted := config.AutoFailover{
+		Mode: mode, After: f.After, RebuildAfter: f.RebuildAfter, KeepDurable: f.KeepDurable, StopRebalance: f.StopRebalance, DiskPeriod: f.DiskPeriod,
+	}
+	if f.MaxNodes != nil {
+		wanted.MaxNodes = *f.MaxNodes
+	}
+	return call(&f.managerFlags, s, func(api *client.Client, ctx context.Context) (rebalance.AutoFailover, error) {
+		return api.SetAutoFailover(ctx, wanted.Settings())
 	}, (*console.Console).AutoFailover)
 }

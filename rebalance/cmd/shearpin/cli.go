@@ -54,7 +54,7 @@ type commandLine struct {
 	Resume       resumeCommand       `cmd:"" help:"Resume a paused rebalance."`
 	AbortMove    abortMoveCommand    `cmd:"" help:"Abort the move of one vbucket before its takeover; the others continue."`
 	Retry        retryCommand        `cmd:"" help:"Show or cancel the pending retry of a failed rebalance."`
-	AutoFailover autoFailoverCommand `cmd:"" help:"Show whether nodes that stay down would be failed over, or begin or end that watch. Nothing is done about them."`
+	AutoFailover autoFailoverCommand `cmd:"" help:"Show or change whether nodes that stay down are failed over automatically."`
 	Maintenance  maintenanceCommand  `cmd:"" help:"Show, begin or end a time in which nothing happens by itself."`
 	Failover     failoverCommand     `cmd:"" help:"Fail over nodes: replicas elsewhere become active."`
 	AddBack      addBackCommand      `cmd:"" help:"Add back a node that was failed over."`
@@ -111,7 +111,7 @@ func (c *demoCommand) validate() error {
 	if err := checkPath("--trace", c.Trace); err != nil {
 		return err
 	}
-	c.Agents = c.Agents || c.Page // only a manager of its own has a control API
+	c.Agents = c.Agents || c.Page || c.Fault == demo.KillNode // these need a control API
 	return c.Check()
 }
 

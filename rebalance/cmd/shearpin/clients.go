@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
@@ -183,9 +185,22 @@ func (c *statusCommand) read(api *client.Client) (status client.Status, raw stri
 }
 
 func (c *stopCommand) run(_ []string, s streams) int {
-	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (*rebalance.Report, error) {
-		return api.Stop(ctx, client.Current)
-	}, (*console.Console).Report)
+	return c.ask(s, func(ctx context.Context, api *client.Client) error {
+		if is, err := api.AutoFailover(ctx); err == nil && is.Rebuild != nil && !is.Rebuild.Running { // otherwise Stop says what is wrong
+			if is, err = api.CancelRebuild(ctx); err != nil {
+				return err
+			}
+			if status, err := api.Status(ctx); err == nil && status.Run == "" {
+				shown(&c.managerFlags, s, is, (*console.Console).RebuildCancelled)
+				return nil
+			}
+		}
+		report, err := api.Stop(ctx, client.Current)
+		if err == nil {
+			shown(&c.managerFlags, s, report, (*console.Console).Report)
+		}
+		return err
+	})
 }
 
 func (c *janitorCommand) run(_ []string, s streams) int {
@@ -206,11 +221,26 @@ func (c *treeCommand) run(_ []string, s streams) int {
 
 func (c *reportsCommand) run(_ []string, s streams) int {
 	if c.ID == "" {
-		return call(&c.managerFlags, s, (*client.Client).Reports, (*console.Console).Reports)
+		var incidents []cluster.Incident
+		return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (_ []rebalance.Report, err error) {
+			if incidents, err = api.Incidents(ctx); err != nil && !unknownRoute(err) {
+				return nil, err
+			}
+			return api.Reports(ctx)
+		}, func(screen *console.Console, reports []rebalance.Report) {
+			screen.Reports(reports)
+			screen.Incidents(incidents)
+		})
 	}
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (*rebalance.Report, error) {
 		return api.Report(ctx, c.ID)
 	}, func(screen *console.Console, report *rebalance.Report) { screen.WholeReport(*report) })
+}
+
+// unknownRoute reports whether the manager is of an earlier release, which doesn't know a request.
+func unknownRoute(err error) bool {
+	var refused *client.Problem
+	return errors.As(err, &refused) && refused.Code == client.CodeNotFound
 }
 
 func (c *bucketsListCommand) run(_ []string, s streams) int {

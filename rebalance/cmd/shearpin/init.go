@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"text/template"
@@ -15,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
@@ -22,6 +24,7 @@ import (
 type initCommand struct {
 	Config string   `default:"cluster.yaml" placeholder:"FILE" help:"The file to write (${default}). An existing one is not replaced."`
 	Node   []string `sep:"none" placeholder:"NAME=ADDR[,GROUP]" help:"A KV node; may be repeated. Default: three embedded nodes on this machine."`
+	Agent  []string `sep:"none" placeholder:"NAME=ADDR" help:"The agent of such a node; may be repeated. If all have one, automatic failover is on."`
 	Bucket string   `default:"default" placeholder:"NAME" help:"The first bucket (${default})."`
 	System bool     `help:"For the systemd unit: the store goes to /var/lib/shearpin, the socket to /run/shearpin, and the folder's group may read the token."`
 
@@ -41,6 +44,14 @@ func (c *initCommand) validate() error {
 			return err
 		}
 		c.nodes = append(c.nodes, node)
+	}
+	for _, text := range c.Agent {
+		name, addr, _ := strings.Cut(text, "=")
+		i := slices.IndexFunc(c.nodes, func(n rebalance.Node) bool { return n.Name == name })
+		if i < 0 || addr == "" {
+			return &demo.FlagError{Flag: "--agent", Value: text, Why: "must be NAME=HOST:PORT, with the name of a --node"}
+		}
+		c.nodes[i].Agent = addr
 	}
 	return checkPath("--config", c.Config)
 }
@@ -72,7 +83,11 @@ func (c *initCommand) text() ([]byte, error) {
 		return nil, err
 	}
 	var text strings.Builder
-	err = form.Execute(&text, map[string]any{"Nodes": c.nodes, "Bucket": c.Bucket, "System": c.System})
+	err = form.Execute(&text, map[string]any{
+		"Nodes": c.nodes, "Bucket": c.Bucket, "System": c.System,
+		"Peers": slices.ContainsFunc(c.nodes, func(n rebalance.Node) bool { return n.Agent != "" && !strings.HasPrefix(n.Agent, "unix:") }),
+		"Heals": len(c.Agent) > 0 && !slices.ContainsFunc(c.nodes, func(n rebalance.Node) bool { return n.Agent == "" }),
+	})
 	return []byte(text.String()), err
 }
 

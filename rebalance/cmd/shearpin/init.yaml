@@ -7,7 +7,7 @@
 # The KV nodes. They must be running, and no other manager may control them. Replicas go to other groups than their active.
 nodes:
 {{- range .Nodes}}
-  - {name: {{quote .Name}}, addr: {{quote .Addr}}{{with .Group}}, group: {{quote .}}{{end}}}
+  - {name: {{quote .Name}}, addr: {{quote .Addr}}{{with .Agent}}, agent: {{quote .}}{{end}}{{with .Group}}, group: {{quote .}}{{end}}}
 {{- end}}
 {{- else -}}
 # The KV nodes. These are embedded ones, for a trial. Start each in a shell of its own:
@@ -30,6 +30,20 @@ nodes:
 #tls:
 #  ca: ca.pem
 
+{{if .Peers -}}
+# Encrypts the connections to the agents. shearpin certificates peers --manager m1 --agent NAME... makes these files.
+peer_tls: {ca: peers/ca.pem, certificate: peers/manager-m1.pem, key: peers/manager-m1.key}
+
+{{end -}}
+{{if .Heals -}}
+# Fails over nodes that stay down if that is safe, and then rebuilds their replicas. shearpin auto-failover changes it at any time.
+auto_failover:
+  mode: "on" # or watch, or off
+  after: 2m
+  max_nodes: 1 # until a rebalance is complete
+  rebuild_after: 1m
+
+{{end -}}
 # Buckets are created if they are missing. To change one later, use shearpin buckets edit.
 buckets:
   - name: {{quote .Bucket}}

@@ -25,6 +25,18 @@ func TestEveryKeyThatInitCommentsOutCanBeUsed(t *testing.T) {
 	assert.NotZero(t, file.Throttle.BytesPerSecond)
 }
 
+func TestInitTurnsAutomaticFailoverOnIfAllNodesHaveAgents(t *testing.T) {
+	for agents, mode := range map[string]string{"": "", "a=a:2": "", "a=a:2 b=b:2": "on"} {
+		command := &initCommand{Config: "cluster.yaml", Bucket: "orders", Node: []string{"a=a:1", "b=b:1"}, Agent: strings.Fields(agents)}
+		require.NoError(t, command.validate())
+		text, err := command.text()
+		require.NoError(t, err)
+		file, err := config.Parse("cluster.yaml", text)
+		require.NoError(t, err, "%s", text)
+		assert.Equal(t, mode, file.AutoFailover.Mode, agents)
+	}
+}
+
 func TestInitReplacesNothing(t *testing.T) {
 	dir := t.TempDir()
 	initialise := func(file string, args ...string) (status int, said string) {

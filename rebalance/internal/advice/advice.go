@@ -17,6 +17,14 @@ type Advice struct {
 	Command string
 }
 
+// String ends with the command, so that it can be marked and copied.
+func (a Advice) String() string {
+	if a.Command == "" {
+		return a.Text
+	}
+	return a.Text + ":  " + a.Command
+}
+
 // Nodes that do not answer.
 
 // NodesDown is for nodes whose vbuckets have copies elsewhere.
@@ -40,6 +48,26 @@ func NoAnswer(nodes []string) Advice {
 }
 
 func failover(nodes []string) string { return command("failover", nodes...) }
+
+// Automatic failover.
+
+// Refused is for nodes that were not failed over automatically, because data might be lost.
+func Refused(nodes []string) Advice {
+	return Advice{"Start " + And(nodes) + ". If you can't, find out what a failover would lose", failover(nodes) + " --check"}
+}
+
+// NoFailoversLeft is for a count that has reached its limit.
+func NoFailoversLeft() Advice {
+	return Advice{"Allow more automatic failovers", command("auto-failover reset")}
+}
+
+// Healed is for a cluster whose nodes have been failed over automatically. nodes are those that have not been added back or removed since.
+func Healed(nodes []string) Advice {
+	if len(nodes) == 0 {
+		return Advice{"Rebalance, which also resets the count", command("rebalance")}
+	}
+	return Advice{"Repair " + And(nodes) + " and add it back, or remove it. Then rebalance, which also resets the count", command("rebalance")}
+}
 
 // Copies of a vbucket.
 

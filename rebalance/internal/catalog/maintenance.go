@@ -60,11 +60,6 @@ func (k *Kept[T]) Save(ctx context.Context, next T) error {
 	}
 }
 
-// KeepAutoFailover returns the settings of automatic failover.
-func KeepAutoFailover(s store.Store) *Kept[cluster.AutoFailoverSettings] {
-	return &Kept[cluster.AutoFailoverSettings]{store: s, key: "auto_failover"}
-}
-
 // Maintenances keeps the last maintenance, which may be over.
 type Maintenances struct{ Kept[cluster.Maintenance] }
 

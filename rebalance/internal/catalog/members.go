@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -38,7 +39,8 @@ type Members struct {
 	// tried are nodes that may soon be members, and members with settings that they may soon have, under a temporary name. They can be
 	// reached already.
 	tried map[string]triedNode
-	// revision is the revision of the latest document seen.
+	// latest is the latest document seen, and revision its revision.
+	latest   *ClusterDocument
 	revision uint64
 	// keepRemoved is as in the configuration.
 	keepRemoved bool
@@ -93,12 +95,19 @@ func (t *Members) reachable(node cluster.Node) error {
 	return nil
 }
 
-// Follow takes over the members of a document unless a newer one was seen.
-func (t *Members) Follow(members []cluster.Member, revision uint64) {
+// Latest returns the document as this manager has last read or written it for a change. It must not be modified.
+func (t *Members) Latest() *ClusterDocument {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return cmp.Or(t.latest, &ClusterDocument{})
+}
+
+// Follow takes over a document unless a newer one was seen.
+func (t *Members) Follow(doc *ClusterDocument, revision uint64) {
 	t.mu.Lock()
 	newer := revision > t.revision
 	if newer {
-		t.list, t.revision = slices.Clone(members), revision
+		t.list, t.latest, t.revision = slices.Clone(doc.Members), doc, revision
 	}
 	t.mu.Unlock()
 	if newer {
@@ -272,9 +281,13 @@ func (t *Members) EndpointSource(name string) (func() kv.Endpoint, bool) {
 	}, ok
 }
 
-// RecordFailover marks the nodes as failed over, and records the failover so that it can be resumed.
-func (t *Members) RecordFailover(ctx context.Context, request cluster.FailoverRequest) error {
+// RecordFailover marks the nodes as failed over, and records the failover so that it can be resumed. also is nil, or makes another change
+// in the same write.
+func (t *Members) RecordFailover(ctx context.Context, request cluster.FailoverRequest, also func(*Healing)) error {
 	return t.Change(ctx, func(doc *ClusterDocument) error {
+		if also != nil {
+			also(&doc.Healing)
+		}
 		for _, name := range request.Nodes {
 			i, err := doc.Known(name)
 			if err != nil {
@@ -459,6 +472,7 @@ type ClusterDocument struct {
 	FormerAgents []FormerAgent `json:"former_agents,omitempty"`
 	// Throttle is nil unless a command has set one.
 	Throttle *KeptThrottle `json:"throttle,omitempty"`
+	Healing  Healing       `json:"healing,omitzero"`
 }
 
 // discarded is a bucket on one member.
@@ -578,7 +592,7 @@ func (t *Members) Change(ctx context.Context, edit func(doc *ClusterDocument) er
 				return err
 			}
 		}
-		t.Follow(edited.Members, revision)
+		t.Follow(edited, revision)
 		return nil
 	}
 }

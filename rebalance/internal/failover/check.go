@@ -18,6 +18,20 @@ var errNoNodes = errors.New("rebalance: no nodes to fail over")
 
 // Check returns why a failover must not start. It changes nothing.
 func (f *Failovers) Check(ctx context.Context, request cluster.FailoverRequest) error {
+	return f.check(ctx, request, f.query(ctx, true))
+}
+
+// lossFinder returns what the remaining copies of a bucket may lack if some nodes are gone.
+type lossFinder func(doc store.BucketDoc, gone []string) ([]cluster.PossibleLoss, error)
+
+// query asks the nodes. Unless this is a dry run, it records what the copies have.
+func (f *Failovers) query(ctx context.Context, dryRun bool) lossFinder {
+	return func(doc store.BucketDoc, gone []string) ([]cluster.PossibleLoss, error) {
+		return f.Repairer.PossibleLosses(ctx, doc, gone, f.up, dryRun)
+	}
+}
+
+func (f *Failovers) check(ctx context.Context, request cluster.FailoverRequest, missing lossFinder) error {
 	if len(request.Nodes) == 0 {
 		return errNoNodes
 	}
@@ -30,7 +44,7 @@ func (f *Failovers) Check(ctx context.Context, request cluster.FailoverRequest) 
 			return err
 		}
 	}
-	return f.safe(ctx, request, true)
+	return f.safe(ctx, request, missing)
 }
 
 // checkSuccessors returns a *[cluster.FullNodesError] if a failover would make vbuckets read-only that can be written to now.
@@ -61,9 +75,8 @@ func checkSuccessors(docs []store.BucketDoc, leaving []string, status func(node 
 	return nil
 }
 
-// safe is the part of Check that protects data, and is repeated when the failover runs. Unless this is a dry run, it records what the copies
-// have.
-func (f *Failovers) safe(ctx context.Context, request cluster.FailoverRequest, dryRun bool) error {
+// safe is the part of Check that protects data, and is repeated when the failover runs.
+func (f *Failovers) safe(ctx context.Context, request cluster.FailoverRequest, missing lossFinder) error {
 	if _, err := f.Members.Named(request.Nodes); err != nil {
 		return err
 	}
@@ -83,7 +96,8 @@ func (f *Failovers) safe(ctx context.Context, request cluster.FailoverRequest, d
 		return nil
 	}
 	unsafe, err := f.losses(docs, request.Nodes, func(doc store.BucketDoc, gone []string) ([]cluster.PossibleLoss, error) {
-		return f.Repairer.PossibleLosses(ctx, doc, gone, f.up, dryRun)
+		losses, err := missing(doc, gone)
+		return slices.DeleteFunc(losses, func(l cluster.PossibleLoss) bool { return request.RiskDurable && l.Since.IsZero() }), err
 	})
 	if err != nil {
 		return err
@@ -101,11 +115,8 @@ func (f *Failovers) KnownLosses(ctx context.Context, docs []store.BucketDoc, nod
 	})
 }
 
-// losses includes the nodes of incomplete earlier failovers, which would be completed too. missing returns what the remaining copies of a
-// bucket may lack.
-func (f *Failovers) losses(
-	docs []store.BucketDoc, nodes []string, missing func(doc store.BucketDoc, gone []string) ([]cluster.PossibleLoss, error),
-) (*cluster.UnsafeFailover, error) {
+// losses includes the nodes of incomplete earlier failovers, which would be completed too.
+func (f *Failovers) losses(docs []store.BucketDoc, nodes []string, missing lossFinder) (*cluster.UnsafeFailover, error) {
 	failedOver := settings.NamesOf(f.Members.FailedOver())
 	nodes = lists.Union(nodes, catalog.InMaps(docs, failedOver))
 	unsafe := &cluster.UnsafeFailover{Nodes: nodes, Lost: map[string][]uint16{}, Incomplete: map[string][]cluster.PossibleLoss{}}

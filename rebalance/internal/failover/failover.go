@@ -3,6 +3,7 @@
 package failover
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -34,10 +35,20 @@ type Failovers struct {
 	Events   *actors.Bus[cluster.Event]
 }
 
+// Confirm has the last word on an automatic failover. vetted is why the failover is unsafe, or would leave vbuckets as they are; Confirm must then
+// return an error. The function that it returns may be nil, and adds to the write that records the failover.
+type Confirm func(ctx context.Context, vetted error) (also func(*catalog.Healing), err error)
+
 // Run carries out a failover, outside the orchestrator's mailbox. The failover is recorded in the store before anything
-// changes, so that it can be resumed.
-func (f *Failovers) Run(ctx context.Context, request cluster.FailoverRequest) (*cluster.FailoverReport, error) {
-	if err := f.safe(ctx, request, false); err != nil {
+// changes, so that it can be resumed. confirm is nil unless the failover is automatic.
+func (f *Failovers) Run(ctx context.Context, request cluster.FailoverRequest, confirm Confirm) (_ *cluster.FailoverReport, err error) {
+	var also func(*catalog.Healing)
+	if confirm == nil {
+		err = f.safe(ctx, request, f.query(ctx, false))
+	} else {
+		also, err = confirm(ctx, f.vet(ctx, request))
+	}
+	if err != nil {
 		return nil, err
 	}
 	report := &cluster.FailoverReport{
@@ -45,12 +56,12 @@ func (f *Failovers) Run(ctx context.Context, request cluster.FailoverRequest) (*
 	}
 	log := f.Logs.Part("failover", "failover_id", report.ID)
 	log.Info("failover_started", "nodes", request.Nodes, "allow_unsafe", request.AllowUnsafe)
-	if err := f.Members.RecordFailover(ctx, request); err != nil {
+	if err := f.Members.RecordFailover(ctx, request, also); err != nil {
 		return nil, err
 	}
 	f.Events.Publish(cluster.FailoverStarted{ID: report.ID, Nodes: request.Nodes, At: report.Started, Who: request.Who, Reason: request.Reason})
 	report.Err = f.eachBucket(ctx, report, func(doc store.BucketDoc) repair.FailoverResult {
-		return f.Repairer.Failover(ctx, doc.Name, settings.NamesOf(f.Members.FailedOver()), request.AllowUnsafe)
+		return f.Repairer.Failover(ctx, doc.Name, settings.NamesOf(f.Members.FailedOver()), repair.RiskOf(request))
 	})
 	if report.Err == nil {
 		report.Err = f.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
@@ -80,10 +91,37 @@ func (f *Failovers) DryRun(ctx context.Context, request cluster.FailoverRequest)
 	if err := f.Check(ctx, request); err != nil {
 		return nil, err
 	}
+	return f.rehearse(ctx, request, true)
+}
+
+// vet does the checks of [Failovers.DryRun] and of a failover. Clients are waiting, so if all is well it asks each node only once.
+func (f *Failovers) vet(ctx context.Context, request cluster.FailoverRequest) error {
+	report, err := f.rehearse(ctx, request, false)
+	if err != nil {
+		return err
+	}
+	if report.Err == nil {
+		return f.check(ctx, request, func(doc store.BucketDoc, _ []string) (losses []cluster.PossibleLoss, _ error) {
+			for _, b := range report.Buckets {
+				if b.Name == doc.Name {
+					losses = b.Losses
+				}
+			}
+			return losses, nil
+		})
+	}
+	// The usual check has the better reason, and gives replicas time to catch up.
+	if report, err = f.DryRun(ctx, request); err != nil {
+		return err
+	}
+	return cmp.Or(report.Err, f.safe(ctx, request, f.query(ctx, false)))
+}
+
+func (f *Failovers) rehearse(ctx context.Context, request cluster.FailoverRequest, forecast bool) (*cluster.FailoverReport, error) {
 	report := &cluster.FailoverReport{Nodes: request.Nodes, AllowUnsafe: request.AllowUnsafe, Started: time.Now()}
 	gone := lists.Union(request.Nodes, settings.NamesOf(f.Members.FailedOver()))
 	err := f.eachBucket(ctx, report, func(doc store.BucketDoc) repair.FailoverResult {
-		return f.Repairer.DryRun(ctx, doc, gone, request.AllowUnsafe, f.up)
+		return f.Repairer.DryRun(ctx, doc, gone, repair.RiskOf(request), f.up, forecast)
 	})
 	if err != nil {
 		return nil, err
@@ -94,7 +132,7 @@ func (f *Failovers) DryRun(ctx context.Context, request cluster.FailoverRequest)
 }
 
 // parallelBuckets is how many buckets are failed over at a time.
-const parallelBuckets = 8
+const parallelBuckets = 32
 
 // eachBucket only fails if the buckets could not be read. The report has the result for each bucket.
 func (f *Failovers) eachBucket(ctx context.Context, report *cluster.FailoverReport, do func(doc store.BucketDoc) repair.FailoverResult) error {

@@ -315,6 +315,7 @@ func (m *machine) inspected(name string, found map[string]bool, usage map[string
 	if usage != nil {
 		n.Resources = total(usage)
 		n.look.signs, n.Full, n.Unreadable = readSigns(n.look.signs, usage, now)
+		n.DiskFails, n.OpsPerSecond = activity(n.look.signs)
 	}
 	return m.judge(n, now)
 }
@@ -330,9 +331,9 @@ func (m *machine) judge(n *node, now time.Time) []effect {
 		n.outages.add(now)
 	}
 	if !is.Gone() {
-		n.lastHeard = time.Time{}
+		n.LastHeard = time.Time{}
 	} else if before.State == cluster.NodeUp {
-		n.lastHeard, n.interrupted = n.heard, n.heard
+		n.LastHeard, n.interrupted = n.heard, n.heard
 	}
 	n.State, n.Problem, n.Reason = is.State, is.Problem, is.Reason
 	if n.Node == n.shown {

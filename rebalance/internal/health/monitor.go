@@ -90,7 +90,7 @@ func (m *Monitor) LastHeard(name string) time.Time {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if n := m.known[name]; n.State != cluster.NodeUp {
-		return n.lastHeard
+		return n.LastHeard
 	}
 	return m.heard[name]
 }

@@ -13,8 +13,8 @@ type Node struct {
 	State cluster.NodeState
 	// Since is when State began. For a node that stopped responding, it is when it last sent something.
 	Since time.Time
-	// lastHeard is when the node last sent something, if it is [Node.Gone] and was up before.
-	lastHeard time.Time
+	// LastHeard is when the node last sent something, if it is [Node.Gone] and was up before.
+	LastHeard time.Time
 	// interrupted is when the node last sent something before its last outage or reconnection.
 	interrupted time.Time
 	// Problem is why the node is down, or a problem of a node that is up. Reason describes it in a sentence.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -19,6 +20,11 @@ type Resources struct {
 	TellsFree bool
 	// Full says why the node takes no more data, and Unreadable why it can't read its disk. They are empty if all is well.
 	Full, Unreadable string
+	// DiskFails means that reads or writes have failed since the check before. DiskWaits is the age of the oldest unfinished one.
+	DiskFails bool
+	DiskWaits time.Duration
+	// OpsPerSecond counts the clients' requests between the last two checks.
+	OpsPerSecond uint64
 }
 
 // total adds up the usage of a node's buckets.
@@ -27,6 +33,7 @@ func total(buckets map[string]Usage) (r Resources) {
 		r.MemoryUsed += u.Memory.Used
 		r.MemoryQuota += u.Memory.Quota
 		r.DiskUsed += u.Disk.Used
+		r.DiskWaits = max(r.DiskWaits, u.Disk.PendingRead, u.Disk.PendingWrite)
 		if u.Disk.Free != nil && (!r.TellsFree || *u.Disk.Free < r.DiskFree) {
 			r.DiskFree, r.TellsFree = *u.Disk.Free, true // buckets share the file system
 		}
@@ -40,6 +47,8 @@ type Usage struct {
 	Disk   Disk
 	// Active counts the documents in the node's active copies.
 	Active *uint64 `json:",omitempty"`
+	// Operations counts the clients' reads, writes and deletions since the bucket was loaded.
+	Operations uint64 `json:",omitempty"`
 }
 
 // Memory is a bucket's memory usage on a node.
@@ -108,8 +117,11 @@ func ReadUsage(ctx context.Context, bucket Stats) (Usage, error) {
 // figures are a node's statistics, by name.
 type figures map[string]string
 
+// wantedFigures are the prefixes of the statistics that are read.
+var wantedFigures = []string{"ep_", "mem_used", "curr_items", "disk_", "vb_active_ops_", "cmd_", "delete_hits"}
+
 func (f figures) note(key, value string) {
-	if strings.HasPrefix(key, "ep_") || key == "mem_used" || key == "curr_items" || key == "curr_items_tot" || strings.HasPrefix(key, "disk_") || strings.HasPrefix(key, "vb_active_ops_") {
+	if slices.ContainsFunc(wantedFigures, func(prefix string) bool { return strings.HasPrefix(key, prefix) }) {
 		f[key] = value
 	}
 }
@@ -140,6 +152,7 @@ func (f figures) usage() (u Usage, err error) {
 	if _, told := f["curr_items"]; told {
 		u.Active = new(number("curr_items"))
 	}
+	u.Operations = number("cmd_get") + number("cmd_set") + number("delete_hits")
 	u.Memory.Accepted = number("vb_active_ops_create") + number("vb_active_ops_update")
 	u.Memory.Refused = number("ep_tmp_oom_errors") + number("ep_oom_errors")
 	// A compaction can fail on a disk that still takes writes, because it needs room for a whole file.

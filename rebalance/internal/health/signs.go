@@ -3,6 +3,7 @@ package health
 import (
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -22,6 +23,9 @@ const (
 type signs struct {
 	Usage
 	writeFailed, readFailed, refusedAll time.Time
+	// checked is the time of the last check, and rate the operations per second since the one before.
+	checked time.Time
+	rate    float64
 }
 
 // after returns the signs after the next check.
@@ -37,7 +41,10 @@ func (s signs) after(u Usage, now time.Time) signs {
 	} else if u.Memory.Refused > s.Memory.Refused {
 		s.refusedAll = now
 	}
-	s.Usage = u
+	if took := now.Sub(s.checked); took > 0 {
+		s.rate = float64(u.Operations-min(u.Operations, s.Operations)) / took.Seconds()
+	}
+	s.Usage, s.checked = u, now
 	return s
 }
 
@@ -61,7 +68,7 @@ func readSigns(before map[string]signs, usage map[string]Usage, now time.Time) (
 	all = map[string]signs{}
 	var reasons []string
 	for _, bucket := range slices.Sorted(maps.Keys(usage)) {
-		is := signs{Usage: usage[bucket]}
+		is := signs{Usage: usage[bucket], checked: now}
 		if was, known := before[bucket]; known {
 			is = was.after(usage[bucket], now)
 		}
@@ -80,6 +87,16 @@ func readSigns(before map[string]signs, usage map[string]Usage, now time.Time) (
 	}
 	slices.Sort(reasons)
 	return all, strings.Join(slices.Compact(reasons), "; "), unreadable
+}
+
+// activity returns whether a disk has failed at the last check, and the operations per second in all buckets.
+func activity(all map[string]signs) (diskFails bool, opsPerSecond uint64) {
+	var rate float64
+	for _, s := range all {
+		diskFails = diskFails || s.Disk.Error != "" || s.writeFailed.Equal(s.checked) || s.readFailed.Equal(s.checked)
+		rate += s.rate
+	}
+	return diskFails, uint64(math.Round(rate))
 }
 
 // A node is flapping after its third outage within flapWindow. It is trusted again when twice the longest time between these has passed.

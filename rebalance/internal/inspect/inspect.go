@@ -62,9 +62,12 @@ type Parts struct {
 	Erasures func() []store.Erasure
 
 	Orchestrator interface {
-		AutoFailover() cluster.AutoFailover
 		LimitsOf(doc store.BucketDoc) []string
 		Reports(ctx context.Context) ([]cluster.Report, error)
+	}
+	AutoFailover interface {
+		Status() cluster.AutoFailover
+		Incidents() []cluster.Incident
 	}
 	Snapshot func() orchestrator.View
 	// Contested are the members whose standalone buckets can't be taken over.
@@ -90,10 +93,9 @@ type Inspector struct {
 
 // New returns an inspector whose log keeps the last events, up to the given number.
 func New(p Parts, events int) *Inspector {
-	decision := func() *cluster.AutoFailoverDecision { return p.Orchestrator.AutoFailover().Decision }
 	in := &Inspector{
 		Parts: p, Outlook: planner.NewOutlook(p.System), Log: newEventLog(events),
-		Meter: newMeter(p.Snapshot, p.Maintenance, decision, p.NodeStatuses, p.Members.FailedOver),
+		Meter: newMeter(p.Snapshot, p.Maintenance, p.AutoFailover.Status, p.NodeStatuses, p.Members.FailedOver),
 	}
 	in.Meter.buckets = in.collectBuckets
 	return in

@@ -1,7 +1,6 @@
 package inspect
 
 import (
-	"cmp"
 	"strings"
 	"sync"
 
@@ -43,8 +42,6 @@ var (
 		"VBuckets of which a copy that no chain needs has data that the active lacks.", []string{"bucket"}, nil)
 	maintenanceDesc = prometheus.NewDesc("shearpin_maintenance",
 		"Whether nothing happens by itself, because of a maintenance.", nil, nil)
-	autoFailoverDesc = prometheus.NewDesc("shearpin_auto_failover_nodes",
-		"Nodes that have been down for too long, by what an automatic failover would do: fail_over, or the reason why not.", []string{"decision"}, nil)
 	failoversDesc = prometheus.NewDesc("shearpin_failover_total",
 		"Failovers that have ended, by outcome: complete, incomplete.", []string{"outcome"}, nil)
 	compactedDesc = prometheus.NewDesc("shearpin_compaction_files_total",
@@ -56,7 +53,7 @@ var (
 		inProgressDesc, ratioDesc, stuckDesc, movesDesc, itemsDesc, movesTotalDesc, rebalancesDesc, janitorRunsDesc, janitorFixesDesc,
 		heldDesc, keptDesc, maintenanceDesc, autoFailoverDesc, failoversDesc, compactedDesc, reclaimedDesc,
 		nodeUpDesc, nodeProblemDesc, nodeInfoDesc, memoryUsedDesc, memoryQuotaDesc, diskUsedDesc, diskFreeDesc, agentConnectedDesc,
-		failedOverDesc, vbucketsDesc, lagDesc,
+		failedOverDesc, vbucketsDesc, lagDesc, refusedDesc, countDesc, leftDesc, rebuildDesc,
 	}
 )
 
@@ -75,7 +72,7 @@ var (
 type meter struct {
 	look        func() orchestrator.View
 	maintenance Maintenance
-	decided     func() *cluster.AutoFailoverDecision
+	auto        func() cluster.AutoFailover
 	nodes       func() []cluster.NodeStatus
 	failedOver  func() []cluster.Node
 	buckets     func(out chan<- prometheus.Metric)
@@ -92,11 +89,11 @@ type meter struct {
 }
 
 func newMeter(
-	look func() orchestrator.View, m Maintenance, decided func() *cluster.AutoFailoverDecision, nodes func() []cluster.NodeStatus,
+	look func() orchestrator.View, m Maintenance, auto func() cluster.AutoFailover, nodes func() []cluster.NodeStatus,
 	failedOver func() []cluster.Node,
 ) *meter {
 	return &meter{
-		look: look, maintenance: m, decided: decided, nodes: nodes, failedOver: failedOver, buckets: func(chan<- prometheus.Metric) {},
+		look: look, maintenance: m, auto: auto, nodes: nodes, failedOver: failedOver, buckets: func(chan<- prometheus.Metric) {},
 		steps: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "shearpin_rebalance_move_step_duration_seconds", Help: "How long a step of a move took.",
 			Buckets: []float64{0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1, 5, 10, 30, 60, 300, 1800},
@@ -181,10 +178,7 @@ func (m *meter) Collect(out chan<- prometheus.Metric) {
 		maintained = 1
 	}
 	out <- prometheus.MustNewConstMetric(maintenanceDesc, prometheus.GaugeValue, maintained)
-	if is := m.decided(); is != nil {
-		decision := cmp.Or(string(is.Refused), "fail_over")
-		out <- prometheus.MustNewConstMetric(autoFailoverDesc, prometheus.GaugeValue, float64(len(is.Nodes)), decision)
-	}
+	collectAutoFailover(out, m.auto())
 	m.steps.Collect(out)
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
@@ -20,8 +21,13 @@ import (
 func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	now := in.Snapshot()
 	status := cluster.Status{Maintenance: in.Maintenance.Now(), State: now.State, Cluster: in.Identity(), Buckets: []cluster.BucketStatus{}}
-	if auto := in.Orchestrator.AutoFailover(); auto.Mode != cluster.AutoFailoverOff {
+	if auto := in.AutoFailover.Status(); auto.Mode != cluster.AutoFailoverOff {
 		status.AutoFailover = &auto
+	}
+	for _, incident := range in.AutoFailover.Incidents() {
+		if incident.ToDo != "" || time.Since(incident.Steps[len(incident.Steps)-1].At) < 24*time.Hour {
+			status.Incidents = append(status.Incidents, incident)
+		}
 	}
 	if run := now.Running; run != nil {
 		status.Run, status.Progress, status.Origin = run.ID, &run.Progress, &run.Origin
@@ -76,6 +82,9 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 			unsafe, err := losses([]string{node})
 			return err == nil && unsafe == nil
 		})
+	}
+	if auto := status.AutoFailover; auto != nil && auto.Rebuild != nil && auto.Rebuild.Obstacle == "" { // it happens by itself
+		status.Advice = slices.DeleteFunc(status.Advice, func(r cluster.Remedy) bool { return r == cluster.Remedy(advice.TooFewReplicas()) })
 	}
 	in.Outlook.Keep(docs)
 	planning, cancel := context.WithTimeout(ctx, planner.OutlookLimit)

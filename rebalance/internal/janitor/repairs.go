@@ -9,6 +9,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
@@ -35,8 +36,12 @@ const stopLimit = 2 * time.Second
 
 func (a repairAgents) Stop(ctx context.Context, bucket, node string) error {
 	if _, beside := a.parts.Members.AgentOf(node); beside {
+		limit := stopLimit
+		if is := a.parts.Health.Node(node); is.Gone() && is.Problem == cluster.NodeNoAgent {
+			limit = stopLimit / 20 // it has been silent for seconds, and clients are waiting
+		}
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, stopLimit)
+		ctx, cancel = context.WithTimeout(ctx, limit)
 		defer cancel()
 	}
 	return a.parts.Agents.StopOn(ctx, bucket, node)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
@@ -147,9 +148,12 @@ func (d *Demoter) DemoteBefore(ctx context.Context, name string, docs []store.Bu
 	return nil
 }
 
-// DemoteFailedOver demotes all failed-over members in all buckets. The janitor does it in each run.
+// DemoteFailedOver demotes all failed-over members in all buckets. The janitor does it in each run. It skips engines that don't run, because
+// they let no clients in when they start.
 func (d *Demoter) DemoteFailedOver(ctx context.Context) {
-	nodes := settings.NamesOf(d.nodes.Members.FailedOver())
+	nodes := slices.DeleteFunc(settings.NamesOf(d.nodes.Members.FailedOver()), func(node string) bool {
+		return d.nodes.Health.Node(node).Problem == cluster.NodeRefused
+	})
 	if len(nodes) == 0 {
 		return
 	}
@@ -157,16 +161,22 @@ func (d *Demoter) DemoteFailedOver(ctx context.Context) {
 	if err != nil {
 		return
 	}
+	var buckets sync.WaitGroup // at once, because each waits for a frozen engine
 	for _, doc := range docs {
-		_, err := engineconn.OnNodes(nodes, "demoting", func(node string) (struct{}, error) {
-			err := d.Demote(ctx, doc.Name, node, LostBy(doc, node))
-			if err != nil || slices.Contains(doc.Map.Nodes(), node) { // a failover may have just stopped its writes
-				return struct{}{}, err
-			}
-			return struct{}{}, d.Admit(ctx, doc.Name, node)
-		})
-		if err != nil && !engineconn.WithoutBucket(err) {
-			d.nodes.Logs.Part("janitor", "bucket", doc.Name).Debug("failed_over_node_not_calmed", "err", err)
+		buckets.Go(func() { d.demoteIn(ctx, doc, nodes) })
+	}
+	buckets.Wait()
+}
+
+func (d *Demoter) demoteIn(ctx context.Context, doc store.BucketDoc, nodes []string) {
+	_, err := engineconn.OnNodes(nodes, "demoting", func(node string) (struct{}, error) {
+		err := d.Demote(ctx, doc.Name, node, LostBy(doc, node))
+		if err != nil || slices.Contains(doc.Map.Nodes(), node) { // a failover may have just stopped its writes
+			return struct{}{}, err
 		}
+		return struct{}{}, d.Admit(ctx, doc.Name, node)
+	})
+	if err != nil && !engineconn.WithoutBucket(err) {
+		d.nodes.Logs.Part("janitor", "bucket", doc.Name).Debug("failed_over_node_not_calmed", "err", err)
 	}
 }

@@ -34,7 +34,7 @@ func TestANodeHasOneNameWhileItsMembershipChanges(t *testing.T) {
 	changing.Go(func() {
 		memberships := []cluster.Membership{cluster.Active, cluster.FailedOver}
 		for revision := uint64(1); t.Context().Err() == nil; revision++ {
-			members.Follow([]cluster.Member{{Node: node, Membership: memberships[revision%2]}}, revision)
+			members.Follow(&catalog.ClusterDocument{Members: []cluster.Member{{Node: node, Membership: memberships[revision%2]}}}, revision)
 		}
 	})
 	for range 50_000 {

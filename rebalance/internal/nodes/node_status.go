@@ -27,6 +27,9 @@ func NodeStatus(n health.Node) cluster.NodeStatus {
 		Node: n.Name, State: n.State, Since: n.Since, Problem: n.Problem, Reason: n.Reason, Version: n.Version,
 		Memory: cluster.NodeMemory{Used: n.MemoryUsed, Quota: n.MemoryQuota}, Disk: cluster.NodeDisk{Used: n.DiskUsed},
 	}
+	if n.State == cluster.NodeUp {
+		is.OpsPerSecond = n.OpsPerSecond
+	}
 	if n.TellsFree {
 		is.Disk.Free = &n.DiskFree
 	}

@@ -24,7 +24,11 @@ type operationWork func(ctx context.Context) (any, error)
 
 type (
 	// failoverCall asks for a failover. The answer is a *[cluster.FailoverReport].
-	failoverCall struct{ request cluster.FailoverRequest }
+	failoverCall struct {
+		request cluster.FailoverRequest
+		// confirm is nil unless the failover is automatic.
+		confirm failover.Confirm
+	}
 	// changeCall asks for a change of members, during which nothing else may happen.
 	changeCall struct {
 		what   string
@@ -54,9 +58,9 @@ func (a *callers) nobody() int {
 	return a.last
 }
 
-func (a *callers) failover(id int, request cluster.FailoverRequest) {
-	a.failing[id] = request.Nodes
-	a.work[id] = func(ctx context.Context) (any, error) { return a.failovers.Run(ctx, request) }
+func (a *callers) failover(id int, call failoverCall) {
+	a.failing[id] = call.request.Nodes
+	a.work[id] = func(ctx context.Context) (any, error) { return a.failovers.Run(ctx, call.request, call.confirm) }
 }
 
 func (a *callers) change(id int, change func(ctx context.Context) error) {

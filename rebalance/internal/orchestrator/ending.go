@@ -8,6 +8,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/progress"
 )
 
@@ -53,7 +54,7 @@ func (o *orchestrator) beginFailover(c *actors.Context, report cluster.Report) {
 		return
 	}
 	o.run.over, o.run.report = true, report
-	o.callers.failover(id, cluster.FailoverRequest{Nodes: o.run.request.Graceful, Who: report.Who, Reason: report.Reason})
+	o.callers.failover(id, failoverCall{request: cluster.FailoverRequest{Nodes: o.run.request.Graceful, Who: report.Who, Reason: report.Reason}})
 	o.perform(c, effects)
 }
 
@@ -102,7 +103,9 @@ func (o *orchestrator) tellEnd(c *actors.Context, report cluster.Report) {
 	request := o.run.request
 	o.run = nil
 	o.perform(c, o.machine.ended(report.ID, report.Outcome))
-	o.retries.ended(c, request, report)
+	if request.Rebuild == planner.NoRebuild { // a rebuild has its own retries
+		o.retries.ended(c, request, report)
+	}
 }
 
 func (o *orchestrator) logEnd(report cluster.Report) {

@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/failover"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
@@ -110,6 +111,9 @@ func (c *Control) addBack(ctx context.Context, name string, edit func(*cluster.M
 		}
 		member := doc.Members[i]
 		returns = member.Membership != cluster.Active
+		if returns {
+			doc.Healing.EndRebuild(time.Now(), name+" was added back, so the replicas are left to the next rebalance")
+		}
 		member.Membership = cluster.Active
 		edit(&member)
 		doc.Members[i] = member
@@ -140,6 +144,11 @@ func (c *Control) Failover(ctx context.Context, request cluster.FailoverRequest)
 		return nil, err
 	}
 	return actors.Call[*cluster.FailoverReport](ctx, c.orchestrator(), failoverCall{request: request})
+}
+
+// FailoverIf stops whatever runs, and fails over nodes unless confirm then returns an error.
+func (c *Control) FailoverIf(ctx context.Context, request cluster.FailoverRequest, confirm failover.Confirm) (*cluster.FailoverReport, error) {
+	return actors.Call[*cluster.FailoverReport](ctx, c.orchestrator(), failoverCall{request, confirm})
 }
 
 // CheckFailover implements Cluster.CheckFailover.

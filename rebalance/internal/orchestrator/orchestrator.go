@@ -183,7 +183,7 @@ func (o *orchestrator) HandleCall(c *actors.Context, from actors.From, msg any) 
 		o.perform(c, o.machine.wantJanitor(o.callers.add(from), m.Reason, m.Buckets...))
 	case failoverCall:
 		id := o.callers.add(from)
-		o.callers.failover(id, m.request)
+		o.callers.failover(id, m)
 		o.perform(c, o.machine.failover(id))
 	case changeCall:
 		id := o.callers.add(from)
@@ -449,7 +449,7 @@ func (o *orchestrator) startOperation(c *actors.Context, op operation) {
 // resumeFailover continues a failover that an earlier orchestrator did not complete.
 func (o *orchestrator) resumeFailover(c *actors.Context, request cluster.FailoverRequest) {
 	id := o.callers.nobody()
-	o.callers.failover(id, request)
+	o.callers.failover(id, failoverCall{request: request})
 	o.log.Warn("failover_resumed", "nodes", request.Nodes)
 	o.perform(c, o.machine.failover(id))
 }

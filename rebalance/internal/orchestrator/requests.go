@@ -53,16 +53,14 @@ type Parts struct {
 	NodesChanged      *actors.Bus[cluster.NodeChanged]
 
 	// Rebalances is passed to each rebalance. [New] sets its Records.
-	Rebalances  *rebalancer.Parts
-	Planner     *planner.Planner
-	Janitor     *janitor.Janitor
-	Failovers   *failover.Failovers
-	Publisher   *publish.Publisher
-	Maintenance *catalog.Maintenances
-	// AutoFailoverSettings are nil until a command has set them.
-	AutoFailoverSettings *catalog.Kept[cluster.AutoFailoverSettings]
-	NodesReturned        *actors.Bus[nodes.NodeReturned]
-	Snapshot             *Snapshot
+	Rebalances    *rebalancer.Parts
+	Planner       *planner.Planner
+	Janitor       *janitor.Janitor
+	Failovers     *failover.Failovers
+	Publisher     *publish.Publisher
+	Maintenance   *catalog.Maintenances
+	NodesReturned *actors.Bus[nodes.NodeReturned]
+	Snapshot      *Snapshot
 	// Resumes reports whether the next manager continues a rebalance that this one leaves behind.
 	Resumes func() bool
 	// Seed decides between equally good maps.
@@ -73,8 +71,6 @@ type Parts struct {
 type Control struct {
 	*Parts
 	records *records
-	// decision is the last one about an automatic failover.
-	decision atomic.Pointer[cluster.AutoFailoverDecision]
 }
 
 // New returns the control of a cluster. Its process must be started separately.

@@ -30,6 +30,8 @@ type bucketWork struct {
 	keep []string
 	// graceful are the nodes of a graceful failover. They keep their copies, but none stays active.
 	graceful []string
+	// rebuild is as in [Order].
+	rebuild planner.Rebuild
 	// planned is the plan to execute, nil if there is none.
 	planned *cluster.Plan
 	// targets are as in [Order].
@@ -51,12 +53,15 @@ type bucketWork struct {
 	discarded cluster.Divergence
 }
 
+// balances reports whether the bucket gets a balanced map. Otherwise it keeps its servers.
+func (w *bucketWork) balances() bool { return len(w.graceful) == 0 && w.rebuild == planner.NoRebuild }
+
 // resolve decides which nodes should hold the bucket.
 func (w *bucketWork) resolve(ctx context.Context) (err error) {
 	switch {
 	case w.planned != nil:
 		w.kept, err = w.Planner.NodesOf(w.planned)
-	case len(w.graceful) > 0:
+	case !w.balances():
 		var doc store.BucketDoc
 		if doc, err = w.Buckets.Get(ctx, w.name); err == nil {
 			w.kept, err = w.Members.Named(doc.Servers)
@@ -85,7 +90,7 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 		return err
 	}
 	names := settings.NamesOf(w.kept)
-	if err := w.Janitor.Join(ctx, w.name, names, w.planned == nil); err != nil {
+	if err := w.Janitor.Join(ctx, w.name, names, w.planned == nil && w.rebuild == planner.NoRebuild); err != nil {
 		return err
 	}
 	if w.repairAll {
@@ -93,9 +98,11 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 			return err
 		}
 	}
-	discard, err := w.Members.Discarding(ctx, w.name)
-	if err != nil {
-		return err
+	var discard []string
+	if w.rebuild == planner.NoRebuild { // a rebuild must not carry out what a person has prepared
+		if discard, err = w.Members.Discarding(ctx, w.name); err != nil {
+			return err
+		}
 	}
 	report, err := w.Janitor.Run(ctx, janitor.Request{Reason: "rebalance", Buckets: []string{w.name}, Discard: discard})
 	if err != nil {
@@ -157,6 +164,9 @@ func (w *bucketWork) target(ctx context.Context, doc store.BucketDoc, kept []clu
 	if len(w.graceful) > 0 {
 		return planner.GracefulTarget(doc, w.graceful)
 	}
+	if w.rebuild != planner.NoRebuild {
+		return planner.Fill(doc.Map, kept, w.rebuild), nil
+	}
 	if target, ok := givenTarget(w.targets, doc, kept); ok {
 		return target, nil
 	}
@@ -203,7 +213,7 @@ func (w *bucketWork) setTarget(ctx context.Context, kept []cluster.Node) (store.
 	if err != nil {
 		return doc, err
 	}
-	if len(w.graceful) == 0 { // a map that only prepares nodes for a failover is not balanced
+	if w.balances() {
 		w.Planner.KeepMap(ctx, doc, target, kept)
 	}
 	return w.Buckets.UpdateClaimed(ctx, w.name, w.token.Epoch, func(d *store.BucketDoc) error {

@@ -214,7 +214,7 @@ func (r *rebalancer) next(c *actors.Context) error {
 func (r *rebalancer) prepare(c *actors.Context, name string) {
 	r.at = &bucketWork{
 		Parts: r.Parts, name: name, run: r.report.ID, keep: r.request.Keep, graceful: r.request.Graceful, planned: r.request.Plan, targets: r.request.Targets,
-		repairAll: r.restarted != "",
+		rebuild: r.request.Rebuild, repairAll: r.restarted != "",
 	}
 	r.restarted = ""
 	work, report := r.at, r.report
@@ -314,7 +314,7 @@ func (r *rebalancer) fullLooked(c *actors.Context, m fullLooked) error {
 // complete ends a rebalance that has done everything.
 func (r *rebalancer) complete(c *actors.Context) error {
 	used := lists.Union(r.report.Nodes.Keep, r.report.Nodes.Eject)
-	if !r.Members.MayDiscard(used) {
+	if r.request.Rebuild != planner.NoRebuild || !r.Members.MayDiscard(used) {
 		return r.end(c, nil)
 	}
 	var done []string
@@ -523,13 +523,15 @@ func (p *Parts) recordStart(ctx context.Context, report cluster.Report, request 
 	switch {
 	case request.Plan != nil:
 		kept = planner.NodeNames(request.Plan)
-	case len(request.Graceful) > 0:
+	case len(request.Graceful) > 0, request.Rebuild != planner.NoRebuild:
 		kept = lists.Exclude(servers, request.Graceful...)
 	}
 	report.Nodes.Failed = settings.NamesOf(p.Members.FailedOver())
 	progress.DescribeNodes(&report, servers, kept)
 	if len(request.Graceful) > 0 {
 		report.Type = cluster.GracefulFailoverType
+	} else if request.Rebuild != planner.NoRebuild {
+		report.Type = cluster.RebuildType
 	}
 	return names, report, p.Records.Begin(ctx, request, report)
 }

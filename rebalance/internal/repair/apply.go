@@ -25,6 +25,8 @@ type phases struct {
 	broken   engineconn.Failed
 	// patience is as in [agentcmd.OpenStreams].
 	patience time.Duration
+	// closeOnlyIfNeeded saves the round trip to nodes that have no stream to close.
+	closeOnlyIfNeeded bool
 }
 
 func (l *look) phases(decisions []Decision) *phases {
@@ -40,10 +42,24 @@ func (p *phases) closeStreams(ctx context.Context) {
 	for _, d := range p.decisions {
 		p.retain(d)
 	}
-	_, failed := p.ask(ctx, p.Limits.Apply, p.ready, "closing streams", func(node string) agentcmd.Command {
+	closing := keep(p.ready, func(node string) bool { return !p.closeOnlyIfNeeded || !p.retainsAll(node) })
+	_, failed := p.ask(ctx, p.Limits.Apply, closing, "closing streams", func(node string) agentcmd.Command {
 		return agentcmd.ApplyStates{Token: p.token, Retain: p.retained[node]}
 	})
 	maps.Copy(p.broken, failed)
+}
+
+// retainsAll reports whether a node has answered, and may keep all of its streams.
+func (p *phases) retainsAll(node string) bool {
+	answer, answered := p.answers[node]
+	for _, streams := range []map[uint16]string{answer.Streams, answer.Wanted} {
+		for vb, producer := range streams {
+			if p.retained[node][vb] != producer {
+				return false
+			}
+		}
+	}
+	return answered
 }
 
 // retain keeps the wanted streams. If a vbucket is on hold, it keeps the streams that are up or being restored.

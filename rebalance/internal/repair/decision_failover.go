@@ -16,6 +16,8 @@ type FailoverCase struct {
 	Case
 	// AllowUnsafe accepts data loss.
 	AllowUnsafe bool
+	// RiskDurable accepts the loss of the last durable writes, if a survivor is in sync.
+	RiskDurable bool
 	// Fed has the survivors that still replicate the vbucket from a failed-over node, and which node that is.
 	Fed map[string]string
 }
@@ -61,7 +63,7 @@ func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
 			return FailoverDecision{}, &Hold{Why: StillFed, Nodes: []string{node, producer}}
 		}
 	}
-	if since, lacking := c.lacks(v); lacking && !c.AllowUnsafe {
+	if since, lacking := c.lacks(v); lacking && !c.AllowUnsafe && (!c.RiskDurable || !since.IsZero()) {
 		return FailoverDecision{}, &Hold{Why: Incomplete, Nodes: sorted(v.chain.Members()), Since: since}
 	}
 	if len(c.Unfenced) > 0 || len(v.silent(v.members())) > 0 || len(v.inState(mcbp.VBucketActive)) > 0 {

@@ -139,7 +139,7 @@ func (m *model) failOver(node string, unsafe bool) {
 	single := m.faults == 1
 	m.manage(func(ctx context.Context, r *Repairer) {
 		if unsafe {
-			forecast := r.DryRun(ctx, m.doc(), []string{node}, true, up)
+			forecast := r.DryRun(ctx, m.doc(), []string{node}, RiskAll, up, true)
 			if len(forecast.Held) > 0 {
 				return
 			}
@@ -150,7 +150,7 @@ func (m *model) failOver(node string, unsafe bool) {
 		} else if losses, err := r.PossibleLosses(ctx, m.doc(), []string{node}, up, false); err != nil || len(losses) > 0 {
 			return
 		}
-		r.Failover(ctx, "b", []string{node}, unsafe)
+		r.Failover(ctx, "b", []string{node}, RiskOf(cluster.FailoverRequest{AllowUnsafe: unsafe}))
 	})
 	if single && m.chain.Contains(node) {
 		m.broken = overcautious

@@ -29,9 +29,32 @@ type FailoverResult struct {
 	Lost []uint16
 }
 
+// Risk is what a failover may lose.
+type Risk uint8
+
+const (
+	// RiskNothing only gives up the plain writes of the last moments.
+	RiskNothing Risk = iota
+	// RiskDurable may also give up the last durable writes.
+	RiskDurable
+	// RiskAll may lose anything.
+	RiskAll
+)
+
+// RiskOf returns what a request allows.
+func RiskOf(r cluster.FailoverRequest) Risk {
+	switch {
+	case r.AllowUnsafe:
+		return RiskAll
+	case r.RiskDurable:
+		return RiskDurable
+	}
+	return RiskNothing
+}
+
 // Failover replaces nodes in all chains of a bucket. It does not need the nodes themselves to respond.
-func (r *Repairer) Failover(ctx context.Context, bucket string, nodes []string, allowUnsafe bool) FailoverResult {
-	f := r.failover(bucket, nodes, allowUnsafe)
+func (r *Repairer) Failover(ctx context.Context, bucket string, nodes []string, risk Risk) FailoverResult {
+	f := r.failover(bucket, nodes, risk)
 	if f.begin(ctx) {
 		f.quiesce(ctx)
 		f.replace(ctx)
@@ -43,11 +66,10 @@ func (r *Repairer) Failover(ctx context.Context, bucket string, nodes []string, 
 }
 
 // DryRun returns what [Repairer.Failover] would do now, and changes nothing. It doesn't wait for nodes that are down or slow: their
-// vbuckets are held, although a failover may find out that they aren't needed.
-func (r *Repairer) DryRun(ctx context.Context, doc store.BucketDoc, nodes []string, allowUnsafe bool, up func(node string) bool) FailoverResult {
-	f := r.failover(doc.Name, nodes, allowUnsafe)
-	f.doc = doc
-	f.forecast = true
+// vbuckets are held, although a failover may find out that they aren't needed. Without a forecast, it records what the copies have.
+func (r *Repairer) DryRun(ctx context.Context, doc store.BucketDoc, nodes []string, risk Risk, up func(node string) bool, forecast bool) FailoverResult {
+	f := r.failover(doc.Name, nodes, risk)
+	f.doc, f.forecast = doc, forecast
 	l, err := f.glance(ctx, keep(lists.Exclude(doc.Servers, nodes...), up))
 	if err != nil {
 		f.failed(err)
@@ -65,18 +87,18 @@ func (r *Repairer) DryRun(ctx context.Context, doc store.BucketDoc, nodes []stri
 	return f.result
 }
 
-func (r *Repairer) failover(bucket string, nodes []string, allowUnsafe bool) *failover {
+func (r *Repairer) failover(bucket string, nodes []string, risk Risk) *failover {
 	return &failover{
-		run: r.begin(bucket), nodes: nodes, allowUnsafe: allowUnsafe,
+		run: r.begin(bucket), nodes: nodes, risk: risk,
 		result: FailoverResult{Promoted: map[uint16]string{}, Overruled: map[uint16]string{}, HalfBuilt: map[uint16]string{}},
 	}
 }
 
 type failover struct {
 	*run
-	nodes       []string
-	allowUnsafe bool
-	result      FailoverResult
+	nodes  []string
+	risk   Risk
+	result FailoverResult
 	// stopped are the nodes that take no new writes because we told them so, silent those that did not answer that request.
 	stopped, silent []string
 	// beyond are the nodes whose agents could not be told to stop. From the time dropped on, these agents start nothing new.
@@ -173,6 +195,7 @@ func (f *failover) replace(ctx context.Context) {
 	}
 	p := l.phases(plain)
 	p.patience = streamPatience
+	p.closeOnlyIfNeeded = true
 	p.closeStreams(ctx)
 	f.demote(ctx, p)
 	p.setStates(ctx)
@@ -211,14 +234,14 @@ func (f *failover) dismiss(ctx context.Context, l *look) error {
 
 func (f *failover) decide(ctx context.Context, l *look, vb uint16) FailoverDecision {
 	for {
-		c := FailoverCase{Case: l.caseOf(vb), AllowUnsafe: f.allowUnsafe, Fed: map[string]string{}}
+		c := FailoverCase{Case: l.caseOf(vb), AllowUnsafe: f.risk == RiskAll, RiskDurable: f.risk == RiskDurable, Fed: map[string]string{}}
 		c.FailedOver = f.nodes
 		for node, answer := range l.answers {
 			if producer := answer.Streams[vb]; slices.Contains(f.nodes, producer) {
 				c.Fed[node] = producer
 			}
 		}
-		if since, endangered := l.inherited.endangered(vb, c.Chain, lists.Exclude(c.Chain, f.nodes...)); endangered && !f.allowUnsafe {
+		if since, endangered := l.inherited.endangered(vb, c.Chain, lists.Exclude(c.Chain, f.nodes...)); endangered && f.risk != RiskAll {
 			return FailoverDecision{Decision: Decision{VB: vb, Chain: c.Chain.Clone(), Hold: &Hold{Why: Incomplete, Nodes: c.Chain[:1], Since: since}}}
 		}
 		if d := DecideFailover(c); !l.readMore(ctx, vb, d.Hold) {

@@ -244,6 +244,19 @@ func (r *Repairer) KnownLosses(ctx context.Context, doc store.BucketDoc, nodes [
 	return losses, err
 }
 
+// Seqnos returns the high seqnos of a vbucket's copies when each last answered. It leaves out those that this manager has never seen.
+func (r *Repairer) Seqnos(ctx context.Context, doc store.BucketDoc, vb uint16) (map[string]uint64, error) {
+	seqnos := map[string]uint64{}
+	return seqnos, r.withGaps(ctx, doc, func(g *Gaps) bool {
+		for _, node := range doc.Map[vb] {
+			if is, seen := g.answers[node].Copies[vb]; seen {
+				seqnos[node] = is.HighSeqno
+			}
+		}
+		return false
+	})
+}
+
 // gapDocument is the stored form of [Gaps]. A bucket that never had a document has none.
 type gapDocument struct {
 	Schema int       `json:"schema"`

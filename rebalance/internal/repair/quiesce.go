@@ -20,8 +20,8 @@ import (
 
 // quiesce never holds up the failover of a dead or hung node.
 func (f *failover) quiesce(ctx context.Context) {
-	f.silent = f.beyond
-	serving := keep(lists.Exclude(f.nodes, f.beyond...), func(node string) bool {
+	f.silent = lists.Union(f.beyond, keep(f.nodes, func(node string) bool { return !f.Agents.Heard(node) }))
+	serving := keep(lists.Exclude(f.nodes, f.silent...), func(node string) bool {
 		for _, chain := range f.doc.Map {
 			if chain.Active() == node {
 				return true

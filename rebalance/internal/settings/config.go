@@ -122,6 +122,9 @@ func Check(c cluster.Config) (cluster.Config, error) {
 	if err := CheckThrottle(c.Throttle); err != nil {
 		return c, fmt.Errorf("rebalance: Config.%w", err)
 	}
+	if err := checkAutoFailover(&c); err != nil {
+		return c, fmt.Errorf("rebalance: Config.AutoFailover: %w", err)
+	}
 	if c.Connections < 0 || c.Connections > 64 {
 		return c, fmt.Errorf("rebalance: Config.Connections is %d, must be 0 to 64", c.Connections)
 	}

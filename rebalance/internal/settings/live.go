@@ -16,6 +16,8 @@ type Live struct {
 	// Throttle is the configured one; a command may have set another since.
 	Throttle  cluster.Throttle
 	DiskSpace map[string]int64
+	// AutoFailover is as configured, with defaults; a command may have set other conditions since.
+	AutoFailover cluster.AutoFailoverSettings
 }
 
 // Commanded returns the throttle if a command has set it, else nil.
@@ -30,6 +32,6 @@ func (s *Live) Commanded(throttle *cluster.Throttle) *cluster.Throttle {
 func Of(c *cluster.Config) *Live {
 	return &Live{
 		JanitorInterval: c.JanitorInterval, Retry: c.Retry, Verify: c.Verify, Compaction: c.Compaction, Throttle: c.Throttle,
-		DiskSpace: maps.Clone(c.DiskSpace),
+		DiskSpace: maps.Clone(c.DiskSpace), AutoFailover: MergeAutoFailover(c.AutoFailover, c.AutoFailover),
 	}
 }

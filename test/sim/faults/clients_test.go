@@ -1,6 +1,7 @@
 package faults
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -23,9 +24,13 @@ const (
 type client struct {
 	*world
 	connections map[[2]string]*kv.Client
+	// only is the node to ask whatever the map says, or empty.
+	only string
 }
 
-func (w *world) newClient() *client { return &client{w, map[[2]string]*kv.Client{}} }
+func (w *world) newClient() *client {
+	return &client{world: w, connections: map[[2]string]*kv.Client{}}
+}
 
 func (c *client) close() {
 	for _, connection := range c.connections {
@@ -43,7 +48,7 @@ func (w *world) activeOf(at vbucket) string {
 func (c *client) do(at vbucket, request *mcbp.Packet) (node string, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 	defer cancel()
-	node = c.activeOf(at)
+	node = cmp.Or(c.only, c.activeOf(at))
 	to := [2]string{node, at.bucket}
 	connection := c.connections[to]
 	if connection == nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/kvnode"
+	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/engine/daemon"
@@ -49,6 +50,11 @@ type world struct {
 	manager  *rebalance.Cluster
 	endLease func()
 
+	// autoFailover is in the configuration of each manager.
+	autoFailover rebalance.AutoFailoverSettings
+	// hear gets the events of each manager. It may be nil.
+	hear func(rebalance.Event)
+
 	ledger *ledger
 	// discards means that the operator gives up diverged copies that are in the way of a rebalance.
 	discards bool
@@ -65,6 +71,11 @@ type machine struct {
 	engine    engine
 	agent     *rebalance.Agent
 	frozen    bool
+	// isolated means that only clients reach the machine.
+	isolated bool
+	// faults are those of an embedded engine. badDisk is one of them, or nil.
+	faults  *fault.Script
+	badDisk *fault.Fault
 	// saved is a folder with an earlier copy of the engine's files.
 	saved string
 	// daemon says how to start a real engine.
@@ -85,7 +96,7 @@ func newWorld(t *testing.T, s shape, seed uint64, counts *counts) *world {
 	dir := t.TempDir() // so that it is removed after the engines have ended
 	t.Cleanup(func() {
 		w.close()
-		if t.Failed() {
+		if t.Failed() || *showLogs {
 			t.Logf("the log:\n%s", &log)
 		}
 	})
@@ -93,7 +104,7 @@ func newWorld(t *testing.T, s shape, seed uint64, counts *counts) *world {
 	w.maps, err = store.NewBuckets(t.Context(), w.store)
 	require.NoError(t, err)
 	for i := range s.nodes {
-		m := &machine{name: fmt.Sprint("n", i), dir: filepath.Join(dir, fmt.Sprint(i))}
+		m := &machine{name: fmt.Sprint("n", i), dir: filepath.Join(dir, fmt.Sprint(i)), faults: fault.NewScript(seed)}
 		require.NoError(t, os.Mkdir(m.dir, 0o700))
 		w.machines[m.name], w.names = m, append(w.names, m.name)
 		w.startEngine(m)
@@ -207,6 +218,30 @@ func (w *world) hang(m *machine, hangs bool) {
 	}
 }
 
+// cut makes a machine fall silent for the manager and all other nodes, or ends that.
+func (w *world) cut(m *machine, cut bool) {
+	if m.isolated == cut {
+		return
+	}
+	m.isolated = cut
+	w.ledger.isolated(m.name, cut)
+	w.hang(m, cut)
+	w.net.Stall("manager", m.agentAddr(), cut)
+	for _, who := range w.relays() {
+		if who != "agent-"+m.name {
+			w.net.Stall(who, m.addr(), cut)
+		}
+	}
+}
+
+func (w *world) failDisk(m *machine) {
+	require.Empty(w.t, *program, "only embedded nodes have disks that fail on demand: skip this test")
+	w.ledger.failed(m.name, time.Now())
+	var err error
+	m.badDisk, err = m.faults.Add(fault.Rule{Do: fault.FullDisk{}})
+	require.NoError(w.t, err)
+}
+
 func (w *world) startAgent(m *machine) {
 	if !w.agents || m.agent != nil {
 		return
@@ -259,7 +294,7 @@ func (w *world) startManager() {
 	}
 	lease := leased{w.store, make(chan struct{})}
 	config := rebalance.Config{Dial: w.net.Dialer("manager"), Store: w.store, Log: w.log, Seed: 1, Management: rebalance.Management{Disabled: true}}
-	config.Credentials = credentials()
+	config.Credentials, config.AutoFailover = credentials(), w.autoFailover
 	for _, name := range w.names {
 		node := rebalance.Node{Name: name, Addr: w.machines[name].addr()}
 		if w.agents {
@@ -270,6 +305,9 @@ func (w *world) startManager() {
 	manager, err := rebalance.Open(w.t.Context(), config)
 	require.NoError(w.t, err)
 	w.manager, w.endLease = manager, func() { close(lease.lost) }
+	if w.hear != nil {
+		manager.Events().Hear(w.hear)
+	}
 }
 
 func (w *world) stopManager() {

@@ -18,7 +18,10 @@ import (
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
-var sims = flag.Int("sims", 2, "how many random sequences of faults to try")
+var (
+	sims     = flag.Int("sims", 2, "how many random sequences of faults to try")
+	showLogs = flag.Bool("logs", false, "with -v, print the logs of simulations that pass too")
+)
 
 // counts add up what happened in all simulations. named are lost writes that a warning had named.
 type counts struct{ kills, failovers, refusals, named atomic.Int64 }
@@ -29,12 +32,16 @@ type counts struct{ kills, failovers, refusals, named atomic.Int64 }
 //	save, restore, wipe NODE                its files; the last two only while the engine is down
 //	kill-agent, start-agent NODE
 //	hang, unhang NODE                       the replications into it
+//	cut, join NODE                          its machine from the manager and all other nodes, but not from clients
+//	fail-disk NODE                          its engine must be an embedded one
 //	stop-manager, start-manager
 //	wait DURATION
 //	advice                                  enter the command that the status recommends
 //	shearpin ...                            enter this command
 //	timed shearpin ...                      also say whether it was quick
 //	watch                                   switch on the watch for automatic failover
+//	auto KEY=VALUE...                       switch automatic failover on, with settings as in its JSON
+//	incidents                               say what it has done, without the details
 //	status                                  say what the status shows
 //	found BUCKET NODE                       say whether the node's durable writes that were lost are back
 func (w *world) step(line string) (outcome string) {
@@ -65,6 +72,14 @@ func (w *world) step(line string) (outcome string) {
 		w.startAgent(m)
 	case "hang", "unhang":
 		w.hang(m, words[0] == "hang")
+	case "cut", "join":
+		w.cut(m, words[0] == "cut")
+	case "fail-disk":
+		w.failDisk(m)
+	case "auto":
+		w.automate(words[1:])
+	case "incidents":
+		return w.incidents()
 	case "stop-manager":
 		w.check()
 		w.stopManager()
@@ -122,7 +137,7 @@ func simulate(t *testing.T, s shape, seed uint64, story []string, counts *counts
 func TestStories(t *testing.T) {
 	t.Parallel()
 	top := t
-	datadriven.RunTest(t, "testdata/stories", func(t *testing.T, d *datadriven.TestData) string {
+	tell := func(t *testing.T, d *datadriven.TestData) string {
 		s, seed := shape{agents: d.HasArg("agents")}, uint64(1)
 		d.ScanArgs(t, "nodes", &s.nodes)
 		d.ScanArgs(t, "replicas", &s.replicas)
@@ -135,7 +150,9 @@ func TestStories(t *testing.T) {
 			}
 		})
 		return d.Expected
-	})
+	}
+	datadriven.RunTest(t, "testdata/stories", tell)
+	datadriven.RunTest(t, "testdata/healing", tell)
 }
 
 func TestRandomFaults(t *testing.T) {

@@ -36,12 +36,14 @@ type ledger struct {
 	// lost are the writes that were found missing.
 	lost     map[vbucket][]write
 	failures map[string][]time.Time
+	// cuts has the beginnings and ends of the times in which each node was cut off, in turns.
+	cuts map[string][]time.Time
 	// warnings has the Since of each [rebalance.PossibleLoss].
 	warnings map[vbucket][]time.Time
 }
 
 func newLedger() *ledger {
-	return &ledger{writes: map[vbucket][]write{}, lost: map[vbucket][]write{}, failures: map[string][]time.Time{}, warnings: map[vbucket][]time.Time{}}
+	return &ledger{writes: map[vbucket][]write{}, lost: map[vbucket][]write{}, failures: map[string][]time.Time{}, warnings: map[vbucket][]time.Time{}, cuts: map[string][]time.Time{}}
 }
 
 func (l *ledger) newKey() string {
@@ -65,6 +67,23 @@ func (l *ledger) in(at vbucket) []write {
 
 func (l *ledger) failed(node string, at time.Time) { l.failures[node] = append(l.failures[node], at) }
 
+func (l *ledger) isolated(node string, cut bool) {
+	if l.cuts[node] = append(l.cuts[node], time.Now()); cut {
+		l.failed(node, time.Now())
+	}
+}
+
+// lastMoments reports whether a write was acknowledged just before or after a failure of its node.
+func (l *ledger) lastMoments(w write) bool {
+	return slices.ContainsFunc(l.failures[w.node], func(at time.Time) bool { return at.Sub(w.at).Abs() <= lastMoments })
+}
+
+// cutOff reports whether the node of a write was cut off at the time. Such a write came after the fault.
+func (l *ledger) cutOff(w write) bool {
+	before, _ := slices.BinarySearchFunc(l.cuts[w.node], w.at, time.Time.Compare)
+	return before%2 == 1
+}
+
 func (l *ledger) warned(bucket string, losses ...rebalance.PossibleLoss) {
 	for _, loss := range losses {
 		for _, vb := range loss.VBuckets {
@@ -84,14 +103,14 @@ func (l *ledger) missing(in vbucket, w write) (named, promised bool) {
 	defer l.mu.Unlock()
 	l.writes[in] = slices.DeleteFunc(l.writes[in], func(other write) bool { return other.key == w.key })
 	l.lost[in] = append(l.lost[in], w)
-	last := slices.ContainsFunc(l.failures[w.node], func(at time.Time) bool { return at.Sub(w.at).Abs() <= lastMoments })
+	last := l.lastMoments(w)
 	named = slices.ContainsFunc(l.warnings[in], func(since time.Time) bool {
 		if since.IsZero() {
 			return last
 		}
 		return !since.After(w.at)
 	})
-	return named, w.durable || !last
+	return named, w.durable || !last && !l.cutOff(w)
 }
 
 // findMissing looks for every acknowledged write as a client would. It also returns the vbuckets that it could not read.

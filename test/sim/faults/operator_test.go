@@ -91,6 +91,10 @@ func (w *world) enter(words []string) string {
 		err = w.manager.Promote(ctx, words[1], uint16(vb), words[3])
 	case words[0] == "promote-kept":
 		err = w.promoteKept(ctx, words[1], words[2])
+	case words[0] == "auto-failover":
+		err = w.manager.ResetAutoFailover(ctx)
+	case words[0] == "stop":
+		err = w.manager.CancelRebuild(ctx)
 	case words[0] == "rebalance":
 		err = w.rebalance(ctx)
 	default:
@@ -175,6 +179,9 @@ func (w *world) describe() string {
 	if auto := status.AutoFailover; auto != nil && auto.Decision != nil {
 		found = append(found, fmt.Sprintf("would fail over %v: %s", auto.Decision.Nodes, cmp.Or(string(auto.Decision.Refused), "yes")))
 	}
+	if auto := status.AutoFailover; auto != nil && auto.Mode == rebalance.AutoFailoverOn {
+		found = append(found, fmt.Sprintf("count %d, rebuild pending: %v", auto.Count, auto.Rebuild != nil))
+	}
 	for _, a := range status.Advice {
 		found = append(found, "advice: "+cmp.Or(a.Command, "no command"))
 	}
@@ -206,7 +213,11 @@ func (w *world) recover() {
 		m := w.machines[name]
 		w.startEngine(m)
 		w.freeze(m, false)
+		w.cut(m, false)
 		w.hang(m, false)
+		if m.badDisk != nil {
+			m.badDisk.Remove()
+		}
 		w.startAgent(m)
 	}
 	w.startManager()

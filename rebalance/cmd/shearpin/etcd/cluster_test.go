@@ -82,9 +82,27 @@ type size struct{ vbuckets, docs int }
 // start starts a cluster. Its managers have their store in store.
 func start(t *testing.T, s size, store string, options processes.Options) *cluster {
 	t.Helper()
+	c := startNodes(t, 4, options)
+	c.size = s
+	c.manage(store)
+	c.createBucket(1)
+	c.corpus = workload.NewCorpus(workload.NewContent(1, 256), s.docs)
+	require.NoError(t, workload.Load(c.ctx, c.clients, c.corpus, func(int) {}))
+	c.writers = workload.StartWriters(c.ctx, c.clients[:2], c.corpus, 1)
+	c.referee = workload.StartReferee(c.ctx, c.nodes(), login, bucket)
+	return c
+}
+
+func (c *cluster) createBucket(replicas int) {
+	c.do(http.MethodPost, "/buckets", client.Bucket{Name: bucket, VBuckets: c.size.vbuckets, Replicas: &replicas, QuotaBytes: 1 << 30}, nil)
+}
+
+// startNodes starts everything but the managers.
+func startNodes(t *testing.T, nodes int, options processes.Options) *cluster {
+	t.Helper()
 	require.NoError(t, build())
 	options.Program, options.Agents, options.Credentials = filepath.Join(programs, "shearpin"), true, &login
-	c := &cluster{T: t, ctx: t.Context(), size: s, draw: rand.New(rand.NewPCG(1, 2)), keep: []string{"n0", "n1", "n2"}}
+	c := &cluster{T: t, ctx: t.Context(), draw: rand.New(rand.NewPCG(1, 2)), keep: []string{"n0", "n1", "n2"}}
 	var err error
 	c.Site, err = processes.New(options)
 	require.NoError(t, err)
@@ -98,23 +116,16 @@ func start(t *testing.T, s size, store string, options processes.Options) *clust
 	})
 	require.NoError(t, c.StartEtcd(c.ctx, filepath.Join(programs, "etcd"), 3))
 	var seeds []string
-	for i := range 4 {
+	for i := range nodes {
 		node, err := c.StartNode(c.ctx, fmt.Sprintf("n%d", i))
 		require.NoError(t, err)
 		seeds = append(seeds, node.Member.Addr)
 	}
-	c.manage(store)
-	c.do(http.MethodPost, "/buckets", client.Bucket{Name: bucket, VBuckets: s.vbuckets, Replicas: new(1), QuotaBytes: 1 << 30}, nil)
-
-	c.corpus = workload.NewCorpus(workload.NewContent(1, 256), s.docs)
 	for range 4 {
 		client := kvclient.New(kvclient.Options{Bucket: bucket, Credentials: login, Seeds: seeds})
 		t.Cleanup(client.Close)
 		c.clients = append(c.clients, client)
 	}
-	require.NoError(t, workload.Load(c.ctx, c.clients, c.corpus, func(int) {}))
-	c.writers = workload.StartWriters(c.ctx, c.clients[:2], c.corpus, 1)
-	c.referee = workload.StartReferee(c.ctx, c.nodes(), login, bucket)
 	return c
 }
 

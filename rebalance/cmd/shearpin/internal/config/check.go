@@ -185,6 +185,7 @@ func (k *checker) check() {
 		k.wrongf("retry.after", "%v must be 5s to 1h", after)
 	}
 	k.within("retry.max_attempts", c.Retry.MaxAttempts, 1, 3)
+	k.autoFailover()
 	if v := rebalance.Verification(c.Verify); v != rebalance.VerifyNothing && v != rebalance.VerifySeqnos && v != rebalance.VerifyData {
 		k.wrongf("verify", "%q must be %s or %s", c.Verify, rebalance.VerifySeqnos, rebalance.VerifyData)
 	}

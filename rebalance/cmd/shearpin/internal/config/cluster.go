@@ -15,7 +15,7 @@ import (
 // gets a line when changed certificates take effect, and a warning if the password is in the file itself.
 func (c *Config) Cluster(log *slog.Logger) (rebalance.Config, error) {
 	out := rebalance.Config{
-		Name: c.Name, KeepRemoved: true,
+		Name: c.Name, KeepRemoved: true, AutoFailover: c.AutoFailover.Settings(),
 		AllowPlainAuth: c.AllowPlainAuth, Connections: c.Connections, JanitorInterval: c.JanitorInterval.Of(),
 		Seed: c.Seed, Verify: rebalance.Verification(c.Verify), Limits: c.limits(), Log: log,
 		Compaction: rebalance.Compaction{

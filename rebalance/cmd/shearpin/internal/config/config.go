@@ -45,6 +45,8 @@ type Config struct {
 	Throttle Throttle `yaml:"throttle"`
 	Limits   Limits   `yaml:"limits"`
 
+	AutoFailover AutoFailover `yaml:"auto_failover"`
+
 	Control    Control    `yaml:"control"`
 	Management Management `yaml:"management"`
 	Compaction Compaction `yaml:"compaction"`

@@ -2,10 +2,31 @@ package console
 
 import (
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
-// AutoFailover says whether nodes would be failed over.
+// AutoFailover prints the conditions, and what is going on.
 func (c *Console) AutoFailover(a rebalance.AutoFailover) {
 	c.Step("automatic failover " + trouble.AutoFailover(a))
+	c.lines(trouble.Texts(trouble.Healing(rebalance.Status{AutoFailover: &a})))
+}
+
+// RebuildCancelled confirms that.
+func (c *Console) RebuildCancelled(rebalance.AutoFailover) {
+	c.Step("the rebuild is cancelled: the replicas stay missing until the next rebalance")
+}
+
+// Incidents tells the stories of automatic failovers and refusals.
+func (c *Console) Incidents(all []cluster.Incident) {
+	for _, incident := range all {
+		c.Step(trouble.Title(incident) + ":")
+		for _, step := range incident.Steps {
+			c.Step("  " + trouble.Stamp(step.At) + "  " + printable.Line(step.Text))
+		}
+		if incident.ToDo != "" {
+			c.Step("  Left to do: " + incident.ToDo)
+		}
+	}
 }

@@ -78,13 +78,7 @@ func (c *Console) Down(s rebalance.Status) {
 	}
 }
 
-// way ends with the command, so that it can be marked and copied.
-func way(r rebalance.Remedy) string {
-	if r.Command == "" {
-		return r.Text
-	}
-	return r.Text + ":  " + r.Command
-}
+func way(r rebalance.Remedy) string { return advice.Advice(r).String() }
 
 // state is a word or two: up, down: refused.
 func state(n rebalance.NodeStatus) string {

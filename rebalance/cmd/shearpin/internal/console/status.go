@@ -44,11 +44,16 @@ func (c *Console) status(s rebalance.Status, managers *client.Managers) {
 		}
 	})
 	c.Down(s)
+	c.lines(trouble.Texts(trouble.Healing(s)))
 	c.lines(trouble.Texts(trouble.Managers(managers)))
 	c.Nodes(s.Members, s.Nodes)
 	c.lines(trouble.Texts(trouble.Contested(s.Contested)))
 	c.buckets(s)
 	c.lines(trouble.Texts(trouble.Erasing(s.Erasing)))
+	c.Incidents(s.Incidents[:min(len(s.Incidents), 1)])
+	if more := len(s.Incidents) - 1; more > 0 {
+		c.Step(fmt.Sprintf("the reports have %s before that", trouble.Count(more, "more incident")))
+	}
 }
 
 func managerRows(w io.Writer, m *client.Managers) {

@@ -37,6 +37,10 @@ func (c *Console) Summary(r *demo.Result) {
 		}
 		b.WriteString("\n")
 	}
+	if h := r.Healing; h != nil {
+		fmt.Fprintf(&b, "Outage        after the death of %s, plain writes for %.1f s, durable writes for %.1f s\n", h.Node, h.PlainSeconds, h.DurableSeconds)
+		fmt.Fprintf(&b, "Meanwhile     %d durable writes acknowledged, %d lost; %d plain ones, %d lost\n", h.DurableWrites, h.DurableLost, h.PlainWrites, h.PlainLost)
+	}
 	if r.Interrupted {
 		fmt.Fprintf(&b, "Writes        %d acknowledged, not checked\n", r.AckedWrites)
 		if r.Error != nil {

@@ -155,6 +155,11 @@ func (d *Demo) run(ctx context.Context, seen *observations) error {
 	if err := d.disturbed(ctx, seen); err != nil {
 		return err
 	}
+	if s, ok := d.site.(*separate); ok && d.opts.Fault == KillNode {
+		if err := d.killNode(ctx, seen, s); err != nil {
+			return err
+		}
+	}
 	return d.verify(ctx, seen)
 }
 
@@ -240,6 +245,7 @@ func result(seen *observations, took time.Duration) *Result {
 		ConnectionRestarts: seen.restarts,
 		JanitorRuns:        seen.janitorRuns,
 		Seconds:            Seconds(took),
+		Healing:            seen.healing,
 	}
 	if len(r.Failures) > 0 {
 		r.Status = StatusFailed

@@ -26,6 +26,8 @@ type observations struct {
 	reported time.Time
 	// replaced is how the manager was replaced; nil unless it was.
 	replaced *replacement
+	// healing is nil unless a node was killed, and the cluster has got over it.
+	healing *Healing
 	// double are the vbuckets that had two actives. Only runs that lose processes look for them.
 	double []workload.TwoActives
 	// abort is the time from the fault to the failed rebalance; nil unless both were seen.
@@ -131,7 +133,10 @@ func (o *observations) failures() []string {
 		o.mustHold(must)
 		return failed
 	}
-	if o.opts.Fault != NoFault {
+	if o.opts.Fault == KillNode {
+		must(o.healing != nil, "the cluster has not got over the loss of a node")
+		must(o.healing == nil || o.healing.broken == 0, "writes are lost that were durable, or older than %v", lastMoments)
+	} else if o.opts.Fault != NoFault {
 		must(o.fault != nil, "fault %s: no chance to inject it came up", o.opts.Fault)
 		if o.fault != nil {
 			want = expectations[o.fault.Kind]

@@ -22,7 +22,7 @@ type Options struct {
 	ValueSize  int           `default:"256" placeholder:"BYTES" help:"Size of each value (${default})."`
 	Writers    int           `default:"2" placeholder:"N" help:"Clients that keep updating documents (${default})."`
 	Seed       uint64        `default:"1" placeholder:"N" help:"Random seed for values, order of writes and map (${default})."`
-	Fault      string        `default:"none" placeholder:"KIND" help:"Fault to inject into the first rebalance: none, ${faults} (${default})."`
+	Fault      string        `default:"none" placeholder:"KIND" help:"Fault to inject into the first rebalance: none, ${faults} (${default}). kill-node comes after it, and implies --agents."`
 	FaultVB    int           `name:"fault-vb" default:"-1" placeholder:"VB" help:"The vbucket to inject it into; -1 is the first that fits (${default})."`
 	AddTimeout time.Duration `default:"2s" placeholder:"T" help:"Time limit for an ADD_STREAM without progress (${default})."`
 	Agents     bool          `help:"Run each engine, an agent beside it, and the manager as processes of their own. Default: everything in this process."`
@@ -83,7 +83,7 @@ func Faults() []string {
 	for _, kind := range fault.Kinds() {
 		names = append(names, kind.String())
 	}
-	return append(names, KillAgent, KillManager, FreezeManager, KillLeader)
+	return append(names, KillAgent, KillManager, FreezeManager, KillLeader, KillNode)
 }
 
 // ofManager reports whether a fault is one of the manager itself.
@@ -159,9 +159,14 @@ func (o *Options) combinations() FlagErrors {
 		never(o.FaultVB != -1, "--fault-vb", o.FaultVB, "needs --fault")
 		return found
 	}
-	if o.Fault == KillAgent || ofManager(o.Fault) {
+	if o.Fault == KillAgent || o.Fault == KillNode || ofManager(o.Fault) {
 		never(!o.Agents, "--fault", o.Fault, "needs --agents: otherwise there is only this process")
 		never(o.FaultVB != -1, "--fault-vb", o.FaultVB, "does not go with --fault %s", o.Fault)
+	}
+	if o.Fault == KillNode {
+		never(o.Replicas == 0, "--fault", o.Fault, "needs --replicas")
+		never(left < max(3, o.Replicas+2), "--fault", o.Fault, "needs at least %d nodes after the rebalance", max(3, o.Replicas+2))
+		return found
 	}
 	never(o.Fault == KillLeader && o.Agents && o.Managers == 1, "--fault", o.Fault, "needs --managers: nobody else could lead")
 	never((o.Fault == KillManager || o.Fault == FreezeManager) && o.Managers > 1, "--fault", o.Fault,

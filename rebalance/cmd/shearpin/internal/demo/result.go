@@ -11,8 +11,7 @@ const (
 	StatusFailed   = "failed"
 )
 
-// Result is the outcome of a run as --json prints it. Every field is always present; what did not happen is null, 0 or
-// an empty list.
+// Result is the outcome of a run as --json prints it. What did not happen is null, 0 or an empty list.
 type Result struct {
 	// Status is complete if and only if every expectation was met.
 	Status string `json:"status"`
@@ -23,6 +22,8 @@ type Result struct {
 	// Rebalances are in the order in which they ran.
 	Rebalances []Rebalance `json:"rebalances"`
 	Fault      *Fault      `json:"fault"`
+	// Healing is missing unless a node was killed.
+	Healing *Healing `json:"healing,omitempty"`
 	// AckedWrites counts the initial documents and the writers' updates.
 	AckedWrites int `json:"acked_writes"`
 	LostWrites  int `json:"lost_writes"`

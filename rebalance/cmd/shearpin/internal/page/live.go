@@ -27,6 +27,8 @@ type Live struct {
 	source Source
 	// Recent has to hear what happens from the start, because nobody looks until something is wrong.
 	Recent Recent
+	// History has to hear the same, and to record.
+	History *History
 
 	mu sync.Mutex
 	// now is nil without viewers.
@@ -42,7 +44,7 @@ type showing struct {
 }
 
 // NewLive makes a Live without viewers.
-func NewLive(source Source) *Live { return &Live{source: source} }
+func NewLive(source Source) *Live { return &Live{source: source, History: newHistory()} }
 
 // Viewer is whoever has opened the page.
 type Viewer struct {

@@ -37,6 +37,7 @@ func (l *Live) postTree(ctx context.Context, b *board) {
 // postStatus posts all parts that wait for no node.
 func (l *Live) postStatus(ctx context.Context, b *board, log *notable, broken []cluster.ReplicationRecord) {
 	b.post(slot{event: "moves"}, l.Recent.timeline(time.Now()))
+	b.post(slot{event: "history"}, l.History.graphs(time.Now()))
 	b.post(slot{event: "crashes"}, l.Recent.lastCrashes())
 	if events, err := l.source.EventLog(ctx, log.last); err == nil { // otherwise the status fails too, and says why
 		b.post(slot{event: "events"}, log.add(events))

@@ -34,6 +34,8 @@ type Options struct {
 	Credentials *kv.Credentials
 	// Engine has further flags for each engine.
 	Engine []string
+	// Faults gives each engine a disk, and an address at which faults can be injected.
+	Faults bool
 	// Manager has further keys for the configuration of each manager.
 	Manager map[string]any
 	// Etcd has further flags for each member of etcd.
@@ -131,6 +133,8 @@ type Node struct {
 	// Agent is nil if the site has none. Monitoring is where its metrics are.
 	Agent      *Process
 	Monitoring string
+	// Faults is where its engine takes faults, if the options ask for that.
+	Faults string
 }
 
 // StartNode starts a new node.
@@ -139,6 +143,11 @@ func (s *Site) StartNode(ctx context.Context, name string) (*Node, error) {
 	var err error
 	if n.Member.Addr, err = FreeAddress(ctx); err != nil {
 		return nil, err
+	}
+	if s.opts.Faults {
+		if n.Faults, err = FreeAddress(ctx); err != nil {
+			return nil, err
+		}
 	}
 	if err := s.StartEngine(ctx, n); err != nil {
 		return nil, err
@@ -182,6 +191,9 @@ func (s *Site) StartEngine(ctx context.Context, n *Node) (err error) {
 	args := append([]string{"kvnode", "--name", n.Member.Name, "--listen", n.Member.Addr}, s.opts.Engine...)
 	if login := s.opts.Credentials; login != nil {
 		args = append(args, "--user", login.User)
+	}
+	if n.Faults != "" {
+		args = append(args, "--admin", n.Faults, "--data", "engine-"+n.Member.Name)
 	}
 	n.Engine, err = s.start(ctx, "engine-"+n.Member.Name, s.program, args...)
 	return err

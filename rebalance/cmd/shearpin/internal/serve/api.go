@@ -14,6 +14,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/page"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
@@ -94,6 +95,9 @@ func (m *Manager) routes() []route {
 			return m.cluster.AutoFailover(), nil
 		})),
 		change("PUT", "/auto-failover", quick, reading(m.setAutoFailover)),
+		change("POST", "/auto-failover/reset", quick, m.autoFailoverAfter((*rebalance.Cluster).ResetAutoFailover)),
+		change("DELETE", "/auto-failover/rebuild", quick, m.autoFailoverAfter((*rebalance.Cluster).CancelRebuild)),
+		get("/auto-failover/incidents", giving(func(context.Context, *http.Request) ([]cluster.Incident, error) { return m.cluster.Incidents(), nil })),
 		get("/retry", giving(m.pendingRetry)),
 		change("DELETE", "/retry", quick, giving(m.cancelRetry)),
 

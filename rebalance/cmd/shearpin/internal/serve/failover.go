@@ -143,3 +143,11 @@ func (m *Manager) member(ctx context.Context, name string) (rebalance.Member, er
 	}
 	return rebalance.Member{}, err
 }
+
+// autoFailoverAfter carries out a command, and answers with the state of automatic failover.
+func (m *Manager) autoFailoverAfter(command func(*rebalance.Cluster, context.Context) error) work {
+	return giving(func(ctx context.Context, _ *http.Request) (rebalance.AutoFailover, error) {
+		err := command(m.cluster, ctx)
+		return m.cluster.AutoFailover(), err
+	})
+}

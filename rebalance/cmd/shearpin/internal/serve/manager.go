@@ -137,6 +137,8 @@ func (m *Manager) manage(ctx context.Context, buckets []rebalance.BucketConfig) 
 	m.live = m.newLive()
 	m.cluster.Events().Hear(m.live.Recent.Hear) // for as long as there is the cluster
 	m.cluster.ReplicationEvents().Hear(m.live.Recent.HearReplication)
+	m.cluster.Events().Hear(m.live.History.Hear)
+	m.work.Go(func() { m.live.History.Record(m.life, m.cluster.Status, m.cluster.NodeStatuses) })
 	close(m.leads)
 	m.logDifferences(ctx)
 	m.create(buckets) //nolint:contextcheck // it goes on afterwards

@@ -52,17 +52,3 @@ func Maintenance(m cluster.Maintenance) string {
 	}
 	return text
 }
-
-// AutoFailover says whether nodes would be failed over.
-func AutoFailover(a cluster.AutoFailover) string {
-	if a.Mode == cluster.AutoFailoverOff {
-		return string(a.Mode)
-	}
-	text := fmt.Sprintf("%s: after %v, at most %d nodes; nothing is done", a.Mode, a.After.Duration(), a.MaxNodes)
-	if d := a.Decision; d != nil && d.Refused == "" {
-		text += fmt.Sprintf("; would fail over %s since %s", strings.Join(d.Nodes, ", "), Stamp(d.At))
-	} else if d != nil {
-		text += fmt.Sprintf("; would not fail over %s (%s): %s", strings.Join(d.Nodes, ", "), d.Refused, d.Reason)
-	}
-	return text
-}

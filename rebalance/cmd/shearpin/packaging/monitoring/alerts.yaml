@@ -36,6 +36,35 @@ groups:
           summary: 'Node {{ $labels.node }} is still failed over'
           description: Add it back or remove it. Until the next rebalance, replicas are missing.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#after-a-failover
+      - alert: ShearpinFailedOverAutomatically
+        expr: shearpin_auto_failover_count > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A node was failed over automatically
+          description: shearpin status tells what happened, and what is left to do.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/auto-failover.md#the-morning-after
+      - alert: ShearpinAutoFailoverRefused
+        expr: shearpin_auto_failover_refused{reason!="maintenance"} == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: 'Automatic failover is refused: {{ $labels.reason }}'
+          description: Nodes are down, and a person has to decide. shearpin status says why.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/auto-failover.md#refusals
+      - alert: ShearpinNoAutoFailoversLeft
+        expr: shearpin_auto_failover_left == 0
+        labels: {severity: warning}
+        annotations:
+          summary: No automatic failovers are left
+          description: The next node that fails stays down. A complete rebalance resets the count.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/auto-failover.md#the-morning-after
+      - alert: ShearpinWaitingForRebuild
+        expr: sum(shearpin_bucket_vbuckets{problem="not_durable"}) > 0 and on () shearpin_rebuild_start_time_seconds
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $value }} vbuckets take no durable writes until their replicas are rebuilt'
+          description: 'The rebuild is due at {{ with query "shearpin_rebuild_start_time_seconds" }}{{ . | first | value | humanizeTimestamp }}{{ end }}.'
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/auto-failover.md#the-rebuild
       - alert: ShearpinVBucketsWithoutActive
         expr: shearpin_bucket_vbuckets{problem="no_active"} > 0
         for: 2m

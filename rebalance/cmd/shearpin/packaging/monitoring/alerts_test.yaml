@@ -370,3 +370,57 @@ tests:
               summary: A certificate expires within two weeks, or has expired
               description: The label key says which one. Replace its file.
               runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/reference.md#changes
+  - input_series:
+      - {series: 'shearpin_auto_failover_count', values: 0x30 1x60}
+    alert_rule_test:
+      - {alertname: ShearpinFailedOverAutomatically, eval_time: 12m}
+      - {alertname: ShearpinFailedOverAutomatically, eval_time: 29m}
+      - alertname: ShearpinFailedOverAutomatically
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: A node was failed over automatically
+              description: shearpin status tells what happened, and what is left to do.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/auto-failover.md#the-morning-after
+  - input_series:
+      - {series: 'shearpin_auto_failover_refused{reason="maintenance"}', values: 1x90}
+      - {series: 'shearpin_auto_failover_refused{reason="no_copy"}', values: _x30 1x60}
+    alert_rule_test:
+      - {alertname: ShearpinAutoFailoverRefused, eval_time: 12m}
+      - {alertname: ShearpinAutoFailoverRefused, eval_time: 29m}
+      - alertname: ShearpinAutoFailoverRefused
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: critical, reason: no_copy}
+            exp_annotations:
+              summary: 'Automatic failover is refused: no_copy'
+              description: Nodes are down, and a person has to decide. shearpin status says why.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/auto-failover.md#refusals
+  - input_series:
+      - {series: 'shearpin_auto_failover_left', values: 1x30 0x60}
+    alert_rule_test:
+      - {alertname: ShearpinNoAutoFailoversLeft, eval_time: 12m}
+      - {alertname: ShearpinNoAutoFailoversLeft, eval_time: 29m}
+      - alertname: ShearpinNoAutoFailoversLeft
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: No automatic failovers are left
+              description: The next node that fails stays down. A complete rebalance resets the count.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/auto-failover.md#the-morning-after
+  - input_series:
+      - {series: 'shearpin_bucket_vbuckets{bucket="a",problem="not_durable"}', values: 0x20 512x70}
+      - {series: 'shearpin_rebuild_start_time_seconds', values: _x30 7200x60}
+    alert_rule_test:
+      - {alertname: ShearpinWaitingForRebuild, eval_time: 12m}
+      - {alertname: ShearpinWaitingForRebuild, eval_time: 29m}
+      - alertname: ShearpinWaitingForRebuild
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: 512 vbuckets take no durable writes until their replicas are rebuilt
+              description: The rebuild is due at 1970-01-01 02:00:00 +0000 UTC.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/auto-failover.md#the-rebuild

@@ -5,6 +5,7 @@ import { $, h, name, show } from "./dom.js";
 import { time } from "./format.js";
 import { showEvents } from "./events.js";
 import { showBucketList, showManagers, showNodes, showTrouble } from "./health.js";
+import { showHistory, showIncidents } from "./history.js";
 import { showCrashes, showTree } from "./processes.js";
 import { allowSteering, showProgress, showTimeline } from "./rebalance.js";
 import { showBuckets, showMap } from "./vbuckets.js";
@@ -25,12 +26,14 @@ const sections = {
     document.title = `${showTrouble(status)} · ${status.cluster.name} · Shearpin`;
     following = true;
     standbys = (status.managers?.standbys ?? []).map(({ url }) => url).filter(Boolean);
+    showIncidents(status);
     showNodes(status);
     showManagers(status);
     showBucketList(status);
     showBuckets(status);
     showProgress(status);
   },
+  history: showHistory,
   map: showMap,
   moves: showTimeline,
   tree: showTree,

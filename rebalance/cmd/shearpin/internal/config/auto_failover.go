@@ -1,0 +1,72 @@
+package config
+
+import (
+	"errors"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+)
+
+// AutoFailover says whether nodes that stay down are failed over.
+type AutoFailover struct {
+	Mode          string   `yaml:"mode"`
+	After         Duration `yaml:"after"`
+	MaxNodes      int      `yaml:"max_nodes"`
+	RebuildAfter  Period   `yaml:"rebuild_after"`
+	KeepDurable   *bool    `yaml:"keep_durable"`
+	StopRebalance *bool    `yaml:"stop_rebalance"`
+	DiskPeriod    Period   `yaml:"disk_period"`
+}
+
+// Period is a [Duration], or "never".
+type Period cluster.Seconds
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (p *Period) UnmarshalText(text []byte) error {
+	if string(text) == "never" {
+		*p = Period(cluster.Never)
+		return nil
+	}
+	d, err := time.ParseDuration(string(text))
+	if err != nil || d <= 0 {
+		return errors.New("must be a duration such as 30s or 5m, or never")
+	}
+	*p = Period(d.Seconds())
+	return nil
+}
+
+// Settings converts the section.
+func (a AutoFailover) Settings() cluster.AutoFailoverSettings {
+	return cluster.AutoFailoverSettings{
+		Mode: cluster.AutoFailoverMode(a.Mode), After: cluster.Seconds(a.After.Of().Seconds()), MaxNodes: a.MaxNodes,
+		RebuildAfter: cluster.Seconds(a.RebuildAfter), KeepDurable: a.KeepDurable, StopRebalance: a.StopRebalance, DiskPeriod: cluster.Seconds(a.DiskPeriod),
+	}
+}
+
+func (k *checker) autoFailover() {
+	a := k.c.AutoFailover
+	for _, one := range []struct {
+		key string
+		AutoFailover
+	}{
+		{"mode", AutoFailover{Mode: a.Mode}},
+		{"after", AutoFailover{After: a.After}},
+		{"max_nodes", AutoFailover{MaxNodes: a.MaxNodes}},
+		{"rebuild_after", AutoFailover{RebuildAfter: a.RebuildAfter}},
+		{"disk_period", AutoFailover{DiskPeriod: a.DiskPeriod}},
+	} {
+		if err := settings.CheckAutoFailover(one.Settings()); err != nil {
+			k.wrongf("auto_failover."+one.key, "%v", err)
+		}
+	}
+	if a.Mode == "" && a != (AutoFailover{}) {
+		k.wrongf("auto_failover", "needs a mode: on, watch or off")
+	}
+	for _, node := range k.c.Nodes {
+		if mode := a.Settings().Mode; node.Agent == "" && (mode == cluster.AutoFailoverOn || mode == cluster.AutoFailoverWatch) {
+			k.wrongf("auto_failover.mode", "%v, and %s has none", settings.ErrNoWitness, node.Name)
+			return
+		}
+	}
+}

@@ -1,0 +1,114 @@
+package demo
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
+)
+
+// KillNode kills an engine after the rebalance, and leaves the rest to automatic failover.
+const KillNode = "kill-node"
+
+// healing are the demo's settings, which are much shorter than the defaults.
+var healing = rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverOn, After: 1, RebuildAfter: 2}
+
+// lastMoments is how long before the kill a plain write may have been acknowledged, and still be lost.
+const lastMoments = time.Second
+
+// Healing is how the cluster got over the loss of a node.
+type Healing struct {
+	Node string `json:"node"`
+	// PlainSeconds and DurableSeconds are the times from the kill until every vbucket had acknowledged a write of that kind.
+	PlainSeconds   Decimal `json:"plain_seconds"`
+	DurableSeconds Decimal `json:"durable_seconds"`
+	// DurableWrites and PlainWrites count those that were acknowledged around the kill, and the other two those of them that are gone.
+	DurableWrites int `json:"durable_writes"`
+	DurableLost   int `json:"durable_lost"`
+	PlainWrites   int `json:"plain_writes"`
+	PlainLost     int `json:"plain_lost"`
+
+	// broken counts the lost writes that should have survived.
+	broken int
+}
+
+// killNode returns when the replicas have been rebuilt.
+func (d *Demo) killNode(ctx context.Context, seen *observations, s *separate) error {
+	d.step("turning automatic failover on: after %v, and a rebuild %v later", healing.After.Duration(), healing.RebuildAfter.Duration())
+	if _, err := s.client.SetAutoFailover(ctx, healing); err != nil {
+		return err
+	}
+	var journal workload.Journal
+	stop := journal.Start(ctx, d.clients[0])
+	defer stop()
+	if err := journal.Sweep(ctx, d.clients[1], true); err != nil { // so every replica has all that was written before
+		return err
+	}
+	kept, nodes := d.opts.kept(), s.processes.Nodes()
+	s.killed = nodes[slices.IndexFunc(nodes, func(n *processes.Node) bool { return n.Member.Name == kept[len(kept)-1] })]
+	h := &Healing{Node: s.killed.Member.Name}
+	d.step("killing the engine of %s under plain and durable writes", h.Node)
+	killed := time.Now()
+	s.killed.Engine.Kill()
+	var sweeps errgroup.Group
+	for i, took := range []*Decimal{&h.PlainSeconds, &h.DurableSeconds} {
+		sweeps.Go(func() error {
+			err := journal.Sweep(ctx, d.clients[1+i], took == &h.DurableSeconds)
+			*took = Seconds(time.Since(killed))
+			return err
+		})
+	}
+	if err := sweeps.Wait(); err != nil {
+		return err
+	}
+	if err := d.awaitRebuild(ctx, s, killed); err != nil {
+		return err
+	}
+	stop()
+	all, lost, err := journal.Audit(ctx, d.clients[0])
+	if err == nil {
+		h.count(all, lost, killed)
+		seen.healing = h
+	}
+	return err
+}
+
+func (h *Healing) count(all, lost []workload.Entry, killed time.Time) {
+	durable := func(entries []workload.Entry) int {
+		return len(slices.DeleteFunc(slices.Clone(entries), func(e workload.Entry) bool { return !e.Durable }))
+	}
+	h.DurableWrites, h.DurableLost = durable(all), durable(lost)
+	h.PlainWrites, h.PlainLost = len(all)-h.DurableWrites, len(lost)-h.DurableLost
+	for _, e := range lost {
+		if e.Durable || e.At.Sub(killed).Abs() > lastMoments {
+			h.broken++
+		}
+	}
+}
+
+// awaitRebuild waits until the manager has nothing left to do, and then tells its story.
+func (d *Demo) awaitRebuild(ctx context.Context, s *separate, killed time.Time) error {
+	for {
+		status, err := s.client.Status(ctx)
+		if err != nil {
+			return err
+		}
+		if status.AutoFailover.Rebuild == nil && len(status.Incidents) > 0 {
+			for _, step := range status.Incidents[0].Steps {
+				d.report.Step(fmt.Sprintf("%5.1f s  %s", max(0, step.At.Sub(killed).Seconds()), step.Text))
+			}
+			return nil
+		}
+		select {
+		case <-time.After(repairPause):
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+}

@@ -1,0 +1,162 @@
+package page
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+)
+
+// The graphs show the last historyLength, with one point for each sampleEvery.
+const (
+	historyLength = 15 * time.Minute
+	sampleEvery   = 5 * time.Second
+)
+
+// History keeps the figures for the page's graphs. It records even while nobody looks, because people open the page afterwards.
+type History struct {
+	// changed means that the vbuckets have to be counted again.
+	changed chan struct{}
+
+	mu      sync.Mutex
+	samples []sample
+	marks   []mark
+}
+
+// sample has the highest figures within sampleEvery, so that short outages show. At is in milliseconds since 1970.
+type sample struct {
+	At       int64  `json:"at"`
+	Ops      uint64 `json:"ops"`
+	NoActive int    `json:"no_active"`
+	Missing  int    `json:"missing"`
+}
+
+// mark is an event that the graphs point out.
+type mark struct {
+	At   int64  `json:"at"`
+	Text string `json:"text"`
+}
+
+const keptMarks = 50
+
+func newHistory() *History { return &History{changed: make(chan struct{}, 1)} }
+
+// Hear takes an event of the cluster. It never blocks.
+func (h *History) Hear(event cluster.Event) {
+	switch e := event.(type) {
+	case cluster.NodeChanged:
+		if e.After.State == cluster.NodeDown && e.Before.State != cluster.NodeDown {
+			h.mark(e.At, e.After.Node+" is down")
+		}
+	case cluster.AutoFailoverDecision:
+		if e.Refused != "" {
+			h.mark(e.At, "automatic failover refused: "+string(e.Refused))
+		}
+	case cluster.FailoverEnded:
+		h.mark(e.Report.Ended, advice.And(e.Report.Nodes)+" failed over")
+	case cluster.RebalanceStarted:
+		h.mark(e.At, "rebalance started")
+	case cluster.RebalanceEnded:
+		h.mark(e.Report.Ended, "rebalance "+string(e.Report.Outcome))
+	case cluster.MoveEnded, cluster.BucketCreated, cluster.BucketDeleted, cluster.BucketEdited:
+	case cluster.JanitorEnded:
+		if e.Report.Fixes() == 0 {
+			return
+		}
+	default:
+		return
+	}
+	select {
+	case h.changed <- struct{}{}:
+	default:
+	}
+}
+
+func (h *History) mark(at time.Time, text string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.marks = tail(append(h.marks, mark{at.UnixMilli(), text}), keptMarks)
+}
+
+// Record takes samples until ctx ends. It only asks for the whole status after a change, and at most once a second.
+func (h *History) Record(ctx context.Context, status func(context.Context) (cluster.Status, error), nodes func() []cluster.NodeStatus) {
+	ticker := time.NewTicker(time.Second)
+	defer ticker.Stop()
+	var now sample
+	for stale := true; ; {
+		if stale {
+			limited, cancel := context.WithTimeout(ctx, lookLimit)
+			is, err := status(limited)
+			if stale = err != nil; !stale {
+				now.NoActive, now.Missing = shortfall(is)
+			}
+			cancel()
+		}
+		now.At, now.Ops = time.Now().Truncate(sampleEvery).UnixMilli(), 0
+		for _, n := range nodes() {
+			now.Ops += n.OpsPerSecond
+		}
+		if !stale { // otherwise the graphs have a gap
+			h.add(now)
+		}
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return
+		}
+		select {
+		case <-h.changed:
+			stale = true
+		default:
+		}
+	}
+}
+
+// shortfall counts the vbuckets without an active that runs, and the replicas that are missing or on nodes that don't run.
+func shortfall(s cluster.Status) (noActive, missing int) {
+	for _, b := range s.Buckets {
+		noActive += b.Map.Lost + trouble.Unreachable(s, b)
+		replicas := 0
+		for _, n := range s.Nodes {
+			if !n.Gone() {
+				replicas += b.Map.Nodes[n.Node].Replica
+			}
+		}
+		missing += max(0, b.VBuckets*b.Replicas-replicas)
+	}
+	return noActive, missing
+}
+
+func (h *History) add(s sample) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if n := len(h.samples); n > 0 && h.samples[n-1].At == s.At {
+		last := h.samples[n-1]
+		h.samples[n-1] = sample{s.At, max(last.Ops, s.Ops), max(last.NoActive, s.NoActive), max(last.Missing, s.Missing)}
+		return
+	}
+	h.samples = tail(append(h.samples, s), int(historyLength/sampleEvery))
+}
+
+// graphs is the part for the page. All times are in milliseconds.
+type graphs struct {
+	From    int64    `json:"from"`
+	Until   int64    `json:"until"`
+	Step    int64    `json:"step"`
+	Samples []sample `json:"samples"`
+	Marks   []mark   `json:"marks"`
+}
+
+func (h *History) graphs(now time.Time) graphs {
+	until := now.Truncate(sampleEvery).Add(sampleEvery)
+	g := graphs{From: until.Add(-historyLength).UnixMilli(), Until: until.UnixMilli(), Step: sampleEvery.Milliseconds()}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	g.Samples = slices.DeleteFunc(append([]sample{}, h.samples...), func(s sample) bool { return s.At < g.From })
+	g.Marks = slices.DeleteFunc(append([]mark{}, h.marks...), func(m mark) bool { return m.At < g.From })
+	return g
+}

@@ -1,0 +1,96 @@
+package trouble
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+)
+
+// AutoFailover sums up the conditions.
+func AutoFailover(a cluster.AutoFailover) string {
+	if a.Mode == cluster.AutoFailoverOff {
+		return string(a.Mode)
+	}
+	if a.Mode == cluster.AutoFailoverWatch {
+		return fmt.Sprintf("watch: after %v, at most %s%s; nothing is done", a.After.Duration(), Count(a.MaxNodes, "node"), unusual(a.AutoFailoverSettings))
+	}
+	rebuild := "no rebuild"
+	if a.RebuildAfter != cluster.Never {
+		rebuild = fmt.Sprint("rebuild after ", a.RebuildAfter.Duration())
+	}
+	return fmt.Sprintf("on: after %v, %d of %d used, %s%s", a.After.Duration(), a.Count, a.MaxNodes, rebuild, unusual(a.AutoFailoverSettings))
+}
+
+// unusual names the rarely changed conditions that are not at their defaults.
+func unusual(s cluster.AutoFailoverSettings) (text string) {
+	if s.DiskPeriod > 0 {
+		text += fmt.Sprint(", disks over ", s.DiskPeriod.Duration())
+	}
+	if s.KeepDurable != nil && !*s.KeepDurable {
+		text += ", may lose durable writes"
+	}
+	if s.StopRebalance != nil && !*s.StopRebalance {
+		text += ", waits for rebalances"
+	}
+	return text
+}
+
+// Healing says what automatic failover is doing, or why not.
+func Healing(s cluster.Status) (found []Finding) {
+	a := s.AutoFailover
+	if a == nil {
+		return nil
+	}
+	on := a.Mode == cluster.AutoFailoverOn
+	if d := a.Decision; d != nil {
+		switch nodes := strings.Join(d.Nodes, ", "); {
+		case on && d.Refused == "":
+			found = append(found, say(Note, "automatic failover is failing over %s", nodes))
+		case on:
+			found = append(found, say(Critical, "automatic failover does not fail over %s (%s): %s", nodes, d.Refused, d.Reason))
+		case d.Refused == "":
+			found = append(found, say(Note, "automatic failover would fail over %s since %s", nodes, Stamp(d.At)))
+		default:
+			found = append(found, say(Note, "automatic failover would not fail over %s (%s): %s", nodes, d.Refused, d.Reason))
+		}
+	}
+	if a.Rebuild != nil {
+		found = append(found, rebuild(s))
+	}
+	if on && a.Count >= a.MaxNodes {
+		found = append(found, say(Warning, "no automatic failovers are left until a rebalance is complete. %v", advice.NoFailoversLeft()))
+	}
+	return found
+}
+
+func rebuildPending(s cluster.Status) bool {
+	return s.AutoFailover != nil && s.AutoFailover.Rebuild != nil
+}
+
+func rebuild(s cluster.Status) Finding {
+	is := s.AutoFailover.Rebuild
+	f := say(Note, "the replicas will be rebuilt at %s", Stamp(is.At))
+	if is.Running {
+		f = say(Note, "the replicas are being rebuilt")
+	} else if is.Obstacle != "" {
+		f = say(Warning, "the rebuild of the replicas has been waiting since %s: %s", Stamp(is.At), is.Obstacle)
+	}
+	notDurable := 0
+	for _, b := range s.Buckets {
+		notDurable += b.Map.NotDurable
+	}
+	if notDurable > 0 {
+		f.Text += fmt.Sprintf("; meanwhile %s can take no durable writes", Count(notDurable, "vbucket"))
+	}
+	return f
+}
+
+// Title names an incident.
+func Title(i cluster.Incident) string {
+	if i.Refused != "" {
+		return "Refused automatic failover of " + advice.And(i.Nodes)
+	}
+	return "Automatic failover of " + advice.And(i.Nodes)
+}

@@ -1,0 +1,144 @@
+package workload
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/kvclient"
+)
+
+// Journal writes new documents, plainly or durably, and remembers those that were acknowledged. Unlike [Writers] it goes on through the loss of a
+// node: no key is written twice, so a write without an answer does no harm. The zero value is ready, and may be used from any goroutine.
+type Journal struct {
+	keys atomic.Int64
+
+	mu      sync.Mutex
+	entries []Entry
+}
+
+// Entry is an acknowledged write.
+type Entry struct {
+	Key     string
+	Durable bool
+	At      time.Time
+}
+
+func (j *Journal) newKey() string { return fmt.Sprint("journal-", j.keys.Add(1)) }
+
+// attemptLimit bounds one write, so that a frozen node holds up no writer for long.
+const attemptLimit = time.Second
+
+func (j *Journal) write(ctx context.Context, client *kvclient.Client, key string, durable bool) error {
+	ctx, cancel := context.WithTimeout(ctx, attemptLimit)
+	defer cancel()
+	err := client.Do(ctx, key, func(ctx context.Context, node *kv.Client, vb uint16) error {
+		request := &mcbp.Packet{Opcode: mcbp.OpSet, VBucket: vb, Extras: make([]byte, 8), Key: []byte(key), Value: []byte(key)}
+		if durable {
+			request.Magic, request.FramingExtras = mcbp.MagicFramingRequest, mcbp.Durability{Level: mcbp.DurabilityMajority}.AppendInfo(nil)
+		}
+		answer, err := node.Do(ctx, request)
+		if err == nil && answer.Status() != mcbp.StatusSuccess {
+			return answer.Status()
+		}
+		return err
+	})
+	if err == nil {
+		j.mu.Lock()
+		defer j.mu.Unlock()
+		j.entries = append(j.entries, Entry{key, durable, time.Now()})
+	}
+	return err
+}
+
+// Start starts a plain and a durable writer.
+func (j *Journal) Start(ctx context.Context, client *kvclient.Client) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var writers sync.WaitGroup
+	for _, durable := range []bool{false, true} {
+		writers.Go(func() {
+			ticks := time.NewTicker(5 * pace)
+			defer ticks.Stop()
+			for ctx.Err() == nil {
+				_ = j.write(ctx, client, j.newKey(), durable) // a failed write promises nothing
+				<-ticks.C
+			}
+		})
+	}
+	return func() {
+		cancel()
+		writers.Wait()
+	}
+}
+
+// A sweep has sweepers writes in flight, and repeats a failed one after sweepPause.
+const (
+	sweepers   = 16
+	sweepPause = 50 * time.Millisecond
+)
+
+// Sweep returns when each vbucket has acknowledged a new write.
+func (j *Journal) Sweep(ctx context.Context, client *kvclient.Client, durable bool) error {
+	m, err := client.Map(ctx)
+	if err != nil {
+		return err
+	}
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(sweepers)
+	for seen := map[uint16]bool{}; len(seen) < m.VBuckets(); {
+		key := j.newKey()
+		if vb := m.VBucketOf(key); !seen[vb] {
+			seen[vb] = true
+			group.Go(func() error { return j.insist(ctx, client, key, durable) })
+		}
+	}
+	return group.Wait()
+}
+
+func (j *Journal) insist(ctx context.Context, client *kvclient.Client, key string, durable bool) error {
+	for {
+		err := j.write(ctx, client, key, durable)
+		if err == nil {
+			return nil
+		}
+		select {
+		case <-time.After(sweepPause):
+		case <-ctx.Done():
+			return fmt.Errorf("%w: %w", context.Cause(ctx), err)
+		}
+	}
+}
+
+// Audit reads all acknowledged writes back. It returns them, and those that are gone. An error means that not everything could be read.
+func (j *Journal) Audit(ctx context.Context, client *kvclient.Client) (all, lost []Entry, err error) {
+	j.mu.Lock()
+	all = slices.Clone(j.entries)
+	j.mu.Unlock()
+	gone := make([]bool, len(all))
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(sweepers)
+	for i, entry := range all {
+		group.Go(func() error {
+			_, err := client.Get(ctx, entry.Key)
+			if gone[i] = errors.Is(err, mcbp.StatusKeyNotFound); gone[i] {
+				return nil
+			}
+			return err
+		})
+	}
+	err = group.Wait()
+	for i, entry := range all {
+		if gone[i] {
+			lost = append(lost, entry)
+		}
+	}
+	return all, lost, err
+}

@@ -1,0 +1,149 @@
+package autofailover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+)
+
+// These run outside the mailbox of the process.
+
+// attempt is a failover to check and, in the mode on, to carry out.
+type attempt struct {
+	nodes []string
+	// basis is the frame that the attempt was decided on, and seen what that has shown of the nodes.
+	basis frame
+	seen  []cluster.IncidentStep
+	// gentle means that the copies are checked before anything is stopped for the failover, and not only after that.
+	gentle bool
+	// decided is called just before the failover begins.
+	decided func()
+}
+
+func (a *attempt) request() cluster.FailoverRequest {
+	var why []string
+	for _, step := range a.seen {
+		why = append(why, step.Text)
+	}
+	return cluster.FailoverRequest{Nodes: a.nodes, Who: who, Reason: strings.Join(why, "; "), RiskDurable: !*a.basis.Settings.KeepDurable}
+}
+
+// try returns why the nodes were not failed over, or in the mode watch would not be.
+func (s *Service) try(ctx context.Context, a *attempt) error {
+	if acts := a.basis.Settings.Mode == cluster.AutoFailoverOn; !acts || a.gentle {
+		if err := s.check(ctx, a); err != nil || !acts {
+			return err
+		}
+	}
+	_, err := s.Orchestrator.FailoverIf(ctx, a.request(), func(ctx context.Context, vetted error) (func(*catalog.Healing), error) {
+		return s.confirm(ctx, a, vetted)
+	})
+	return err
+}
+
+// checkTimeout bounds a check of the copies. Each of its queries has a shorter limit.
+const checkTimeout = time.Minute
+
+// check asks the nodes whether they have everything.
+func (s *Service) check(ctx context.Context, a *attempt) error {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	report, err := s.Failovers.DryRun(ctx, a.request())
+	if err == nil {
+		return report.Err
+	}
+	return s.withSeqnos(ctx, a, err)
+}
+
+// withSeqnos adds to a refusal how far the copies of one stale vbucket are apart.
+func (s *Service) withSeqnos(ctx context.Context, a *attempt, refusal error) error {
+	var unsafe *cluster.UnsafeFailover
+	if !errors.As(refusal, &unsafe) || cluster.RefusalOf(refusal) != cluster.RefusedStaleCopy {
+		return refusal
+	}
+	for _, doc := range a.basis.Buckets {
+		if losses := unsafe.Incomplete[doc.Name]; len(losses) > 0 {
+			vb := losses[0].VBuckets[0]
+			seqnos, err := s.Failovers.Repairer.Seqnos(ctx, doc, vb)
+			var each []string
+			for _, node := range lists.SortedKeys(seqnos) {
+				each = append(each, fmt.Sprintf("%d on %s", seqnos[node], node))
+			}
+			if err == nil && len(each) > 0 { // the refusal holds without them
+				return fmt.Errorf("%w; the last known seqnos of vb %d are %s", refusal, vb, strings.Join(each, ", "))
+			}
+		}
+	}
+	return refusal
+}
+
+// errRecovered ends an attempt whose reason has gone.
+var errRecovered = errors.New("a node has come back, or the settings have changed")
+
+// confirm checks all rules again, when nothing else can change the cluster. The frame comes after the answers of the nodes, which take time.
+func (s *Service) confirm(ctx context.Context, a *attempt, vetted error) (func(*catalog.Healing), error) {
+	f, err := s.frame(ctx, time.Now())
+	if err != nil {
+		return nil, err
+	}
+	if err := f.confirms(a); err != nil {
+		return nil, err
+	}
+	if vetted != nil {
+		return nil, s.withSeqnos(ctx, a, vetted)
+	}
+	a.decided()
+	if len(a.seen) == 0 { // it completes a failover that has been counted
+		return nil, nil //nolint:nilnil // nothing to add
+	}
+	return func(h *catalog.Healing) { tellFailover(h, a.nodes, a.seen, f) }, nil
+}
+
+// confirms checks an attempt against a later frame. That takes from the attempt's frame what only the process knows.
+func (f *frame) confirms(a *attempt) error {
+	f.Unfinished = a.basis.Unfinished
+	for i, n := range f.Nodes {
+		if j := slices.IndexFunc(a.basis.Nodes, func(was node) bool { return was.Name == n.Name }); j >= 0 {
+			f.Nodes[i].Witnesses, f.Nodes[i].BadDisk = a.basis.Nodes[j].Witnesses, a.basis.Nodes[j].BadDisk
+		}
+	}
+	if f.Settings.Mode != cluster.AutoFailoverOn || len(lists.Exclude(a.nodes, lists.Union(f.names(node.down), f.Unfinished)...)) > 0 {
+		return errRecovered
+	}
+	return f.refusal(a.nodes)
+}
+
+// rebuild starts the next part of a rebuild, or ends the rebuild if no more replicas can be built.
+func (s *Service) rebuild(ctx context.Context, f *frame) error {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	which, buckets := planner.NextRebuild(f.Buckets, s.Members.Active())
+	if which == planner.NoRebuild {
+		return s.edit(ctx, func(h *catalog.Healing) {
+			if h.Rebuild != nil && *h.Rebuild == *f.Rebuild {
+				h.EndRebuild(f.At, rebuilt(f.Buckets))
+			}
+		})
+	}
+	if err := s.Planner.CheckRebuildRoom(ctx, f.Buckets, which); err != nil {
+		return err
+	}
+	now, err := s.frame(ctx, time.Now()) // somebody may have stepped in meanwhile
+	if err != nil || !now.rebuildDue() {
+		return err
+	}
+	if err := now.rebuildObstacle(); err != nil {
+		return err
+	}
+	request := cluster.Request{Buckets: buckets, Who: who, Reason: "to rebuild the replicas"}
+	return s.Orchestrator.Start(ctx, s.Orchestrator.NewRun(), rebalancer.Order{Request: request, Rebuild: which})
+}

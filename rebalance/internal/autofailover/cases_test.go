@@ -1,0 +1,328 @@
+package autofailover
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/datadriven"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// The files in testdata have a cluster, a script of what happens to it, and all decisions with their times. The pure parts are real. What
+// the nodes would answer to a check comes from the script; test/sim/faults has the same with engines.
+func TestCases(t *testing.T) {
+	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
+		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
+			acting, watching := play(t, d, cluster.AutoFailoverOn), play(t, d, cluster.AutoFailoverWatch)
+			// Until something is done, the watch has to come to the same decisions.
+			if !d.HasArg("acts") {
+				assert.Equal(t, untilFailover(acting), untilFailover(watching), d.Cmd)
+			}
+			return cmp.Or(strings.Join(acting, "\n"), "nothing")
+		})
+	})
+}
+
+func untilFailover(said []string) (decisions []string) {
+	for _, line := range said {
+		if !strings.HasPrefix(line, "|") {
+			decisions = append(decisions, line)
+		}
+		if strings.Contains(line, "s: fail over") {
+			break
+		}
+	}
+	return decisions
+}
+
+var origin = time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
+
+// stage is a cluster as its manager sees it.
+type stage struct {
+	t *testing.T
+	frame
+	members []cluster.Node
+	machine machine
+	// pending are problems that the manager has not noticed yet, and flapping has the nodes that come and go, with their period.
+	pending  map[string]health.Node
+	flapping map[string]int
+	// asleep means that no manager runs. answer is that of the nodes to a check, and meanwhile a line that happens just before it is repeated.
+	asleep            bool
+	answer, meanwhile string
+	// rebuilds is how each rebuild ends.
+	rebuilds cluster.Outcome
+
+	told     *cluster.AutoFailoverDecision
+	obstacle string
+	said     []string
+}
+
+func play(t *testing.T, d *datadriven.TestData, mode cluster.AutoFailoverMode) []string {
+	number := func(key string, usual int) int {
+		d.MaybeScanArgs(t, key, &usual)
+		return usual
+	}
+	s := &stage{t: t, pending: map[string]health.Node{}, flapping: map[string]int{}, rebuilds: cluster.Complete}
+	s.frame = frame{At: origin, State: cluster.Idle, HalfIsEnough: !d.HasArg("file"), Frozen: 5 * time.Second}
+	s.Settings = settings.MergeAutoFailover(cluster.AutoFailoverSettings{
+		Mode: mode, After: cluster.Seconds(number("after", 30)), MaxNodes: number("max", 1), RebuildAfter: cluster.Seconds(number("rebuild", -1)),
+		KeepDurable: new(!d.HasArg("risk-durable")), StopRebalance: new(!d.HasArg("keep-rebalance")), DiskPeriod: cluster.Seconds(number("disk", -1)),
+	}, s.Settings)
+	s.Count = number("count", 0)
+	for i := range number("nodes", 5) {
+		s.join(fmt.Sprint("n", i+1), fmt.Sprint(i%number("groups", 100)))
+	}
+	s.create("a", number("replicas", 1), s.members[:len(s.members)-number("spare", 0)])
+	if d.HasArg("b") {
+		s.create("b", number("b", 0), s.members)
+	}
+	script := strings.Split(strings.TrimSpace(d.Input), "\n")
+	for second := range number("for", 100) {
+		s.At = origin.Add(time.Duration(second) * time.Second)
+		for len(script) > 0 && strings.HasPrefix(script[0], fmt.Sprint(second, " ")) {
+			s.happen(strings.Fields(script[0])[1:])
+			script = script[1:]
+		}
+		s.notice(second)
+		if !s.asleep {
+			s.look()
+		}
+	}
+	require.Empty(t, script)
+	if d.HasArg("story") {
+		s.tell()
+	}
+	return s.said
+}
+
+func (s *stage) say(format string, args ...any) {
+	s.said = append(s.said, fmt.Sprintf("%.0f s: ", s.At.Sub(origin).Seconds())+fmt.Sprintf(format, args...))
+}
+
+func (s *stage) join(name, group string) {
+	s.members = append(s.members, cluster.Node{Name: name, Group: group})
+	s.Nodes = append(s.Nodes, node{Node: health.Node{Name: name, State: cluster.NodeUp}, HasAgent: true, Connected: true})
+}
+
+func (s *stage) create(name string, replicas int, on []cluster.Node) {
+	m, err := vbmap.Generate(vbmap.Params{VBuckets: 128, Replicas: replicas, Nodes: planner.Places(on)})
+	require.NoError(s.t, err)
+	s.Buckets = append(s.Buckets, store.BucketDoc{Name: name, Map: m})
+}
+
+// happen carries out a line of the script: a word about the cluster, or nodes and their new condition.
+func (s *stage) happen(words []string) {
+	what := words[len(words)-1]
+	switch words[0] {
+	case "maintenance":
+		s.Maintenance = what == "on"
+	case "held":
+		s.Held = errors.New("the bucket is held")
+	case "manager":
+		if s.asleep = what == "frozen" || what == "dead"; what == "new" {
+			s.machine = machine{}
+		}
+	case "state":
+		s.State = cluster.State(strings.Join(words[1:], " "))
+	case "reset":
+		s.Count = 0
+	case "answer":
+		s.answer = what
+	case "meanwhile":
+		s.meanwhile = strings.Join(words[1:], " ")
+	case "delete":
+		s.Buckets = slices.DeleteFunc(s.Buckets, func(doc store.BucketDoc) bool { return doc.Name == what })
+	case "join":
+		s.join(what, what)
+	case "failover":
+		s.failOver(words[1:])
+	case "rebalanced":
+		s.Rebuild = nil
+		rebalanceEnded(&s.Healing, &cluster.Report{Outcome: cluster.Outcome(what), Ended: s.At}, len(s.names(node.up)) == len(s.Nodes))
+		s.say("the count is %d", s.Count)
+	case "rebuilds":
+		s.rebuilds = cluster.Outcome(what)
+	default:
+		for _, name := range words[:len(words)-1] {
+			s.set(name, what)
+		}
+	}
+}
+
+func (s *stage) node(name string) *node {
+	if i := slices.IndexFunc(s.Nodes, func(n node) bool { return n.Name == name }); i >= 0 {
+		return &s.Nodes[i]
+	}
+	return new(node) // it was failed over
+}
+
+func (s *stage) set(name, what string) {
+	n := s.node(name)
+	delete(s.pending, name)
+	is := health.Node{Name: name, State: cluster.NodeUp, Since: s.At}
+	switch period, flaps := strings.CutPrefix(what, "flaps="); {
+	case flaps:
+		s.flapping[name], _ = strconv.Atoi(period)
+	case what == "up":
+	case what == "agent-dead":
+		is.Problem = cluster.NodeNoAgent
+	case what == "full", what == "disk-fails", what == "disk-hangs":
+		is.Problem, is.Full, is.DiskFails, is.DiskWaits = cluster.NodeFull, "writes fail", what == "disk-fails", map[string]time.Duration{"disk-hangs": 1}[what]
+	case what == "machine-dead", what == "unconfirmed":
+		is.State, is.Problem = cluster.NodeDown, cluster.NodeNoAgent
+	default:
+		is.State, is.Problem, is.Reason = cluster.NodeDown, cluster.NodeProblem(what), "it is "+what
+	}
+	n.Witnesses, n.Connected = map[string][]string{"machine-dead": {"n1"}}[what], is.Problem != cluster.NodeNoAgent
+	if is.Silent() {
+		s.pending[name] = is
+	} else {
+		n.Node = is
+	}
+}
+
+// notice does what the health checks do.
+func (s *stage) notice(second int) {
+	for name, period := range s.flapping {
+		if second%period == 0 {
+			s.set(name, []string{"refused", "up"}[second/period%2])
+		}
+	}
+	for i, n := range s.Nodes {
+		if is, silent := s.pending[n.Name]; silent && s.At.Sub(is.Since) >= s.Frozen {
+			s.Nodes[i].Node = is
+		}
+		if n.DiskWaits > 0 {
+			s.Nodes[i].DiskWaits = 1 + s.At.Sub(n.Since)
+		}
+	}
+}
+
+func (s *stage) snapshot() *frame {
+	f := s.frame
+	f.Nodes = slices.Clone(f.Nodes)
+	return &f
+}
+
+// look does what the process does.
+func (s *stage) look() {
+	f := s.snapshot()
+	if nodes := s.machine.see(f); nodes != nil {
+		s.try(&attempt{nodes: nodes, basis: *f, seen: s.machine.sightings(nodes)})
+	}
+	if d := s.machine.decision; d != s.told && d != nil && d.Refused != "" {
+		s.say("not %s: %s", strings.Join(d.Nodes, " "), d.Refused)
+		tellRefusal(&s.Healing, d, s.machine.sightings(d.Nodes))
+	} else if d != s.told && d != nil {
+		s.say("fail over %s", strings.Join(d.Nodes, " "))
+	}
+	s.told = s.machine.decision
+	if why := s.refusalOver(); why != "" {
+		endRefusal(&s.Healing, s.At, why)
+	}
+	if s.rebuildDue() {
+		s.rebuild()
+	}
+}
+
+func (s *stage) try(a *attempt) {
+	err := s.check(a.nodes)
+	if err == nil && s.Settings.Mode == cluster.AutoFailoverOn {
+		if s.meanwhile != "" {
+			s.happen(strings.Fields(s.meanwhile))
+		}
+		if err = s.snapshot().confirms(a); errors.Is(err, errRecovered) {
+			s.machine.checking = false
+			return
+		}
+		if err == nil && len(a.seen) > 0 {
+			tellFailover(&s.Healing, a.nodes, a.seen, &s.frame)
+		}
+		if err == nil {
+			s.failOver(a.nodes)
+		}
+	}
+	s.machine.answered(a.nodes, err, s.At)
+}
+
+// check stands for the answers of the nodes.
+func (s *stage) check(nodes []string) error {
+	loss := func(since time.Time) error {
+		return &cluster.UnsafeFailover{Nodes: nodes, Incomplete: map[string][]cluster.PossibleLoss{"a": {{Since: since, VBuckets: []uint16{7}}}}}
+	}
+	for _, chain := range s.Buckets[0].Map {
+		if copies := chain.Members(); *s.Settings.KeepDurable && len(lists.Exclude(copies, nodes...)) < len(copies)-len(chain)/2 {
+			return loss(time.Time{})
+		}
+	}
+	return map[string]error{"half-built": loss(cluster.Unwatched), "stale": loss(origin), "conflict": &cluster.Conflict{}}[s.answer]
+}
+
+func (s *stage) failOver(nodes []string) {
+	s.Nodes = slices.DeleteFunc(slices.Clone(s.Nodes), func(n node) bool { return slices.Contains(nodes, n.Name) })
+	s.State, s.Unfinished, s.Buckets = cluster.Idle, nil, slices.Clone(s.Buckets)
+	if s.answer == "survivor-dies" {
+		s.Unfinished, s.answer = nodes, ""
+		s.set("n1", "refused")
+		return
+	}
+	for i := range s.Buckets {
+		s.Buckets[i].Map = vbmap.Failover(s.Buckets[i].Map, nodes...)
+	}
+}
+
+func (s *stage) rebuild() {
+	if err := s.rebuildObstacle(); err != nil {
+		if err.Error() != s.obstacle {
+			s.obstacle = err.Error()
+			s.say("no rebuild: %s", err)
+		}
+		return
+	}
+	which, buckets := planner.NextRebuild(s.Buckets, s.members)
+	if which == planner.NoRebuild {
+		s.say("%s; the count is %d", rebuilt(s.Buckets), s.Count)
+		s.EndRebuild(s.At, rebuilt(s.Buckets))
+		return
+	}
+	report := &cluster.Report{ID: "r", Who: who, Outcome: s.rebuilds, Ended: s.At, Err: errors.New("no luck")}
+	for i, doc := range s.Buckets {
+		if filled := planner.Fill(doc.Map, s.members, which); s.rebuilds == cluster.Complete {
+			report.Moves, s.Buckets[i].Map = report.Moves+len(vbmap.Diff(doc.Map, filled)), filled
+		}
+	}
+	s.say("rebuild of %s for %s: %s", strings.Join(buckets, " "), []string{planner.RebuildDurable: "durable writes", planner.RebuildAll: "the rest"}[which], s.rebuilds)
+	rebalanceEnded(&s.Healing, report, true)
+}
+
+// tell adds the incidents.
+func (s *stage) tell() {
+	doc := &catalog.ClusterDocument{Healing: s.Healing}
+	for _, m := range s.members {
+		if s.node(m.Name).Name == "" {
+			doc.Members = append(doc.Members, cluster.Member{Node: m, Membership: cluster.FailedOver})
+		}
+	}
+	for _, incident := range incidents(doc) {
+		for _, step := range incident.Steps {
+			s.said = append(s.said, fmt.Sprintf("| %s %s", step.At.Format("04:05"), step.Text))
+		}
+		s.said = append(s.said, "| to do: "+cmp.Or(incident.ToDo, "nothing"))
+	}
+}

@@ -1,0 +1,47 @@
+package autofailover
+
+import (
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+)
+
+// failingShare is the part of a period during which a disk must have failed.
+const failingShare = 0.6
+
+// disks has the times during which each node's disk has failed, within the last period.
+type disks struct {
+	seen     time.Time
+	failures map[string][]span
+}
+
+type span struct{ from, until time.Time }
+
+// see sets BadDisk for the nodes of a frame.
+func (d *disks) see(f *frame) {
+	if f.Settings.DiskPeriod == cluster.Never {
+		return
+	}
+	period, failures := f.Settings.DiskPeriod.Duration(), map[string][]span{}
+	start := f.At.Add(-period)
+	for i, n := range f.Nodes {
+		if n.State != cluster.NodeUp { // its figures are old
+			continue
+		}
+		spans := slices.DeleteFunc(d.failures[n.Name], func(s span) bool { return s.until.Before(start) })
+		switch last := len(spans) - 1; {
+		case !n.DiskFails || d.seen.IsZero():
+		case last >= 0 && spans[last].until.Equal(d.seen):
+			spans[last].until = f.At
+		default:
+			spans = append(spans, span{d.seen, f.At})
+		}
+		var failed time.Duration
+		for _, s := range spans {
+			failed += s.until.Sub(latest(s.from, start))
+		}
+		failures[n.Name], f.Nodes[i].BadDisk = spans, failed.Seconds() >= failingShare*period.Seconds() || n.DiskWaits >= period
+	}
+	d.seen, d.failures = f.At, failures
+}

@@ -1,0 +1,89 @@
+package autofailover
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/remote"
+)
+
+// frame takes a frame, without Witnesses and BadDisk. It asks no node.
+func (s *Service) frame(ctx context.Context, now time.Time) (*frame, error) {
+	doc, view := s.Members.Latest(), s.Snapshot()
+	f := &frame{
+		At: now, Settings: s.current(), Healing: doc.Healing, Maintenance: s.Maintenance.On(), HalfIsEnough: s.Shared, Frozen: s.Limits.Frozen,
+		State: view.State, Rebuilding: rebuilding(view), Retrying: view.Retry != nil,
+	}
+	var failedOver []string
+	for _, m := range doc.Members {
+		if m.Membership == cluster.Active {
+			peer, _ := s.Agents.Peer(m.Name)
+			f.Nodes = append(f.Nodes, node{Node: s.Health.Node(m.Name), HasAgent: m.Agent != "", Connected: peer.State == remote.Connected})
+		} else if slices.ContainsFunc(f.Incidents, func(i cluster.Incident) bool { return i.Refused == "" && slices.Contains(i.Nodes, m.Name) }) {
+			failedOver = append(failedOver, m.Name)
+		}
+	}
+	well := !slices.ContainsFunc(f.Nodes, func(n node) bool { return n.Problem != "" || !n.Connected || n.DiskFails || n.DiskWaits > 0 })
+	if f.Settings.Mode == cluster.AutoFailoverOff || well && len(failedOver) == 0 && f.Rebuild == nil {
+		return f, nil
+	}
+	var err error
+	if f.Buckets, err = s.Buckets.List(ctx); err != nil {
+		return nil, err
+	}
+	if f.Settings.Mode == cluster.AutoFailoverOn && f.State != cluster.FailingOver && len(failedOver) > 0 {
+		f.Unfinished = catalog.InMaps(f.Buckets, lists.Union(failedOver))
+	}
+	for _, doc := range f.Buckets {
+		if err := s.Guard.Problem(nodes.Change, doc.Name, ""); err != nil && f.Held == nil {
+			f.Held = fmt.Errorf("bucket %q is held: %w", doc.Name, err)
+		}
+	}
+	return f, nil
+}
+
+// hearers returns the nodes whose agents answer and replicate from a node. They would have heard its engine.
+func (f *frame) hearers(name string) (hearers []string) {
+	connected := f.names(func(n node) bool { return n.Connected })
+	for _, doc := range f.Buckets {
+		for _, chain := range doc.Map {
+			if chain.Active() == name {
+				hearers = lists.Union(hearers, lists.Intersect(chain.Replicas(), connected))
+			}
+		}
+	}
+	return hearers
+}
+
+// A probe asks probers agents at once, and waits probeTimeout for them.
+const (
+	probers      = 3
+	probeTimeout = 3 * time.Second
+)
+
+// probe has some agents try the engine of a node, and returns those that found it gone. It returns none if one of them has reached it.
+func (s *Service) probe(ctx context.Context, name string, agents []string) []string {
+	for some := range slices.Chunk(agents, probers) {
+		gone, failed := engineconn.Each(some, func(agent string) (bool, error) {
+			return agentcmd.WithTimeout(ctx, probeTimeout, func(ctx context.Context) (bool, error) { return s.Agents.Probe(ctx, agent, name) })
+		})
+		switch {
+		case len(gone) == 0:
+			s.Logs.Part(Name).Debug("no_witness", "node", name, "err", failed)
+		case slices.Contains(slices.Collect(maps.Values(gone)), false):
+			return nil
+		default:
+			return lists.SortedKeys(gone)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,187 @@
+package autofailover
+
+import (
+	"cmp"
+	"reflect"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+)
+
+const (
+	// frameEvery is the usual time between two frames. After more than frameGap, the manager may have been suspended.
+	frameEvery = time.Second
+	frameGap   = 3 * time.Second
+	// steady is how long no other node may have gone down or come back, so that nodes that fail together are decided on together.
+	steady = 5 * time.Second
+	// checkAgain is the longest time between two checks of the same nodes. The first pause is frameEvery, and each doubles.
+	checkAgain = 10 * time.Second
+)
+
+// machine decides which nodes have been down for long enough, and when to check whether they can be failed over.
+type machine struct {
+	last frame
+	// began is when all times last began afresh.
+	began time.Time
+	// since is when each suspect node last worked.
+	since map[string]time.Time
+	// down are those that are confirmed and have copies, and changed is when that set last changed.
+	down    []string
+	changed time.Time
+	// returned is when a node last came back that had been down for long enough.
+	returned time.Time
+	// cutOff means that the times begin afresh when there is a majority again.
+	cutOff bool
+	disks  disks
+
+	// checking means that a check is under way. checked are the nodes of the last one, and next is when they are checked again, after pause.
+	checking bool
+	checked  []string
+	next     time.Time
+	pause    time.Duration
+	// decision is nil if no node has been down for too long.
+	decision *cluster.AutoFailoverDecision
+}
+
+// see takes the next frame, and marks its bad disks. It returns the nodes whose failover must be checked now, or nil. The result of the check goes
+// to answered.
+func (m *machine) see(f *frame) (check []string) {
+	if m.afresh(f) {
+		*m = machine{began: f.At, checking: m.checking}
+	}
+	m.disks.see(f)
+	m.last = *f
+	if m.cutOff && !f.majority() {
+		return nil
+	}
+	if m.cutOff {
+		m.began, m.since, m.cutOff = f.At, nil, false
+	}
+	m.follow(f)
+	nodes := m.due()
+	if nodes == nil && !f.majority() { // nobody may be left to confirm anything
+		nodes = f.names(func(n node) bool { return n.suspect() && f.At.Sub(m.since[n.Name]) >= f.Settings.After.Duration() })
+	}
+	if len(nodes) == 0 {
+		nodes = f.Unfinished
+	}
+	switch {
+	case m.checking:
+		return nil
+	case len(nodes) == 0:
+		m.checked, m.decision = nil, nil
+		return nil
+	}
+	if err := cmp.Or(f.refusal(nodes), f.busy()); err != nil {
+		m.checked, m.cutOff = nil, kindOf(err) == cluster.RefusedNoMajority
+		m.decide(nodes, err)
+		return nil
+	}
+	switch {
+	case !slices.Equal(nodes, m.checked):
+		m.pause = frameEvery
+	case f.At.Before(m.next):
+		return nil
+	}
+	m.checking, m.checked = true, nodes
+	return nodes
+}
+
+// afresh reports whether the times so far no longer count. A failover leaves the times of the remaining members as they are, because they have been
+// down all the same.
+func (m *machine) afresh(f *frame) bool {
+	all := func(node) bool { return true }
+	joined := len(lists.Exclude(f.names(all), m.last.names(all)...)) > 0
+	return f.At.Sub(m.last.At) > frameGap || joined || !reflect.DeepEqual(f.Settings, m.last.Settings) ||
+		m.last.Maintenance && !f.Maintenance || f.Count < m.last.Count
+}
+
+// follow updates the times of the nodes that are down.
+func (m *machine) follow(f *frame) {
+	since := map[string]time.Time{}
+	for _, n := range f.Nodes {
+		at, known := m.since[n.Name]
+		switch {
+		case !n.suspect():
+		case known:
+			since[n.Name] = at
+		case n.Silent(): // it took a while to be sure
+			since[n.Name] = latest(m.began, n.Since, f.At.Add(-f.Frozen))
+		case !n.LastHeard.IsZero():
+			since[n.Name] = latest(m.began, n.LastHeard, f.At.Add(-f.Frozen))
+		default:
+			since[n.Name] = f.At
+		}
+	}
+	down := f.names(node.down)
+	if len(down) > 0 {
+		down = catalog.InMaps(f.Buckets, down) // nothing is gained by failing over a node without copies
+	}
+	for _, name := range lists.Exclude(m.down, down...) {
+		if m.changed = f.At; f.At.Sub(m.since[name]) >= f.Settings.After.Duration() {
+			m.returned = f.At
+		}
+	}
+	for _, name := range lists.Exclude(down, m.down...) {
+		m.changed = latest(m.changed, since[name])
+	}
+	m.since, m.down = since, down
+}
+
+func latest(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }
+
+// dueAt returns when the nodes that are down are decided on. It waits for those that went down later, but for no longer than the same time again.
+func (m *machine) dueAt() time.Time {
+	after := m.last.Settings.After.Duration()
+	first, all := m.last.At, m.changed.Add(min(steady, after))
+	for _, name := range m.down {
+		first, all = slices.MinFunc([]time.Time{first, m.since[name]}, time.Time.Compare), latest(all, m.since[name].Add(after))
+	}
+	if limit := first.Add(2 * after); limit.Before(all) {
+		return latest(limit, m.returned.Add(min(steady, after)))
+	}
+	return all
+}
+
+// due returns the nodes to decide on, or nil.
+func (m *machine) due() (nodes []string) {
+	for _, name := range m.down {
+		if !m.last.At.Before(m.dueAt()) && m.last.At.Sub(m.since[name]) >= m.last.Settings.After.Duration() {
+			nodes = append(nodes, name)
+		}
+	}
+	return nodes
+}
+
+// wait returns the time until the next frame is needed.
+func (m *machine) wait() time.Duration {
+	if left := m.dueAt().Sub(m.last.At); len(m.down) > 0 && left > 0 {
+		return min(left, frameEvery)
+	}
+	return frameEvery
+}
+
+// answered takes the result of a check, which in the mode on includes the failover. It ignores one from before the times began afresh.
+func (m *machine) answered(nodes []string, err error, now time.Time) {
+	m.checking = false
+	if slices.Equal(nodes, m.checked) {
+		m.next, m.pause = now.Add(m.pause), min(2*m.pause, checkAgain)
+		m.decide(nodes, err)
+	}
+}
+
+// decide keeps the time of a decision that stays the same, so that it is told once.
+func (m *machine) decide(nodes []string, err error) {
+	kind, reason := kindOf(err), ""
+	if d := m.decision; d != nil && d.Refused == kind && slices.Equal(d.Nodes, nodes) {
+		return
+	}
+	if err != nil {
+		reason = strings.TrimPrefix(err.Error(), "rebalance: ")
+	}
+	m.decision = &cluster.AutoFailoverDecision{Nodes: nodes, Refused: kind, Reason: reason, At: m.last.At}
+}

@@ -1,0 +1,253 @@
+package autofailover
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+)
+
+// Name is the name of the process.
+const Name = "auto_failover"
+
+// Process returns the process, which acts as its machine decides.
+func (s *Service) Process() actors.Process { return &process{Service: s, log: s.Logs.Part(Name)} }
+
+type process struct {
+	actors.Base
+	*Service
+	log     *slog.Logger
+	machine machine
+	timer   actors.Timer
+	// probes has the nodes whose agent is silent, and that no other node replicates from.
+	probes map[string]*probe
+	// edits wait to be stored. The first of them are being stored.
+	edits []func(*catalog.Healing)
+	// nextRebuild is when a rebuild may be tried again. starting means that an attempt is under way.
+	nextRebuild time.Time
+	starting    bool
+}
+
+// probe is what other agents have found when they tried the engine of a node.
+type probe struct {
+	running   bool
+	witnesses []string
+}
+
+// The messages of the process. It also takes some events of the cluster.
+type (
+	frameDue struct{}
+	probed   struct {
+		probe     *probe
+		witnesses []string
+	}
+	// decided means that the failover of nodes begins, and tried that an attempt is over.
+	decided struct{ nodes []string }
+	tried   struct {
+		nodes []string
+		err   error
+	}
+	rebuildTried struct{ err error }
+	// edited means that the first edits have been stored, or have failed.
+	edited struct {
+		edits int
+		err   error
+	}
+)
+
+func (p *process) Init(c *actors.Context) error {
+	p.decision.Store(nil)
+	p.Events.Forward(c.Self(), func(e cluster.Event) any {
+		switch e.(type) {
+		case cluster.NodeChanged:
+			return frameDue{}
+		case cluster.FailoverEnded, cluster.RebalanceStarted, cluster.RebalanceEnded:
+			return e
+		}
+		return nil
+	})
+	p.timer = c.SendAfter(0, frameDue{})
+	return nil
+}
+
+func (p *process) HandleInfo(c *actors.Context, msg any) error {
+	now := c.Clock().Now()
+	switch m := msg.(type) {
+	case frameDue:
+		p.look(c, now)
+	case probed:
+		news := !slices.Equal(m.probe.witnesses, m.witnesses)
+		if *m.probe = (probe{witnesses: m.witnesses}); news {
+			p.look(c, now)
+		}
+	case decided:
+		p.machine.decide(m.nodes, nil)
+	case tried:
+		if errors.Is(m.err, errRecovered) {
+			p.machine.checking = false
+		} else {
+			p.machine.answered(m.nodes, m.err, now)
+		}
+		if m.err == nil {
+			p.announce(c) // before the next frame ends the decision
+			p.look(c, now)
+		}
+	case rebuildTried:
+		if p.starting = false; m.err != nil {
+			p.nextRebuild = now.Add(checkAgain)
+		}
+		p.hinder(m.err)
+	case edited:
+		if m.err != nil {
+			p.log.Warn("incident_not_saved", "err", m.err)
+			p.nextRebuild = now.Add(checkAgain) // a failure may not have been counted
+		}
+		p.edits = p.edits[m.edits:]
+		p.save(c)
+	case cluster.Event:
+		p.hear(c, m)
+	default:
+		return p.Base.HandleInfo(c, msg)
+	}
+	p.announce(c)
+	return nil
+}
+
+// look takes a frame, and starts whatever is due.
+func (p *process) look(c *actors.Context, now time.Time) {
+	p.timer.Stop()
+	defer func() { p.timer = c.SendAfter(p.machine.wait(), frameDue{}) }()
+	f, err := p.frame(c.Ctx(), now)
+	if err != nil {
+		p.log.Warn("buckets_unreadable", "err", err)
+		return
+	}
+	if f.Settings.Mode == cluster.AutoFailoverOff {
+		p.machine = machine{checking: p.machine.checking}
+	} else {
+		p.findWitnesses(c, f)
+		if nodes := p.machine.see(f); nodes != nil {
+			p.begin(c, f, nodes)
+		}
+	}
+	if len(p.edits) > 0 {
+		return // the frame may not have them yet
+	}
+	if why := f.refusalOver(); why != "" {
+		p.record(c, func(h *catalog.Healing) { endRefusal(h, now, why) })
+	}
+	switch {
+	case !f.rebuildDue():
+		p.hinder(nil)
+	case p.starting || p.machine.checking || now.Before(p.nextRebuild):
+	case f.rebuildObstacle() != nil:
+		p.hinder(f.rebuildObstacle())
+	default:
+		p.starting = true
+		c.Go(func(ctx context.Context) any { return rebuildTried{p.rebuild(ctx, f)} })
+	}
+}
+
+// findWitnesses sets the witnesses of nodes whose agents are silent. Probes begin before such a node counts as down, because they take time.
+func (p *process) findWitnesses(c *actors.Context, f *frame) {
+	probes := map[string]*probe{}
+	for i, n := range f.Nodes {
+		if n.Connected && n.Problem != cluster.NodeNoAgent || !n.HasAgent {
+			continue
+		}
+		if f.Nodes[i].Witnesses = f.hearers(n.Name); len(f.Nodes[i].Witnesses) > 0 || f.Buckets == nil {
+			continue
+		}
+		is := cmp.Or(p.probes[n.Name], new(probe))
+		probes[n.Name], f.Nodes[i].Witnesses = is, is.witnesses
+		if !is.running {
+			is.running = true
+			agents := f.names(func(other node) bool { return other.Connected && other.Name != n.Name })
+			c.Go(func(ctx context.Context) any { return probed{is, p.probe(ctx, n.Name, agents)} })
+		}
+	}
+	p.probes = probes
+}
+
+func (p *process) begin(c *actors.Context, f *frame, nodes []string) {
+	self := c.Self()
+	a := &attempt{
+		nodes: nodes, basis: *f, seen: p.machine.sightings(nodes), decided: func() { self.Send(decided{nodes}) },
+		gentle: f.State != cluster.Idle || f.Retrying || p.machine.decision != nil,
+	}
+	c.Go(func(ctx context.Context) any { return tried{nodes, p.try(ctx, a)} })
+}
+
+// announce tells of a new decision.
+func (p *process) announce(c *actors.Context) {
+	d := p.machine.decision
+	if d == p.decision.Swap(d) || d == nil {
+		return
+	}
+	p.log.Warn("auto_failover_decided", "nodes", d.Nodes, "refused", string(d.Refused), "reason", d.Reason)
+	p.Events.Publish(*d)
+	if seen := p.machine.sightings(d.Nodes); d.Refused != "" && p.machine.last.Settings.Mode == cluster.AutoFailoverOn {
+		p.record(c, func(h *catalog.Healing) { tellRefusal(h, d, seen) })
+	}
+}
+
+// hinder shows why the rebuild waits.
+func (p *process) hinder(err error) {
+	if err == nil {
+		p.obstacle.Store(nil)
+	} else if before := p.obstacle.Swap(new(err.Error())); before == nil || *before != err.Error() {
+		p.log.Warn("rebuild_waits", "reason", err.Error())
+	}
+}
+
+// hear follows what the orchestrator does.
+func (p *process) hear(c *actors.Context, event cluster.Event) {
+	switch e := event.(type) {
+	case cluster.FailoverEnded:
+		if e.Report.Who == who {
+			p.record(c, func(h *catalog.Healing) { h.TellFailover(e.Report.Ended, outcome(&e.Report)) })
+		}
+	case cluster.RebalanceStarted:
+		p.record(c, func(h *catalog.Healing) {
+			if e.Who == who {
+				h.TellFailover(e.At, "rebalance "+e.ID+" has begun to rebuild the replicas")
+			} else {
+				h.EndRebuild(e.At, "an operator has started a rebalance, which replaces the rebuild")
+			}
+		})
+	case cluster.RebalanceEnded:
+		docs, err := p.Buckets.List(c.Ctx())
+		allWell := err == nil && len(e.Report.Buckets) >= len(docs) &&
+			!slices.ContainsFunc(p.Members.Active(), func(n cluster.Node) bool { return p.Health.Node(n.Name).State != cluster.NodeUp })
+		p.record(c, func(h *catalog.Healing) { rebalanceEnded(h, &e.Report, allWell) })
+	}
+}
+
+// record stores an edit in the background, after those before it.
+func (p *process) record(c *actors.Context, edit func(*catalog.Healing)) {
+	if p.edits = append(p.edits, edit); len(p.edits) == 1 {
+		p.save(c)
+	}
+}
+
+func (p *process) save(c *actors.Context) {
+	edits := slices.Clone(p.edits)
+	if len(edits) == 0 {
+		return
+	}
+	c.Go(func(ctx context.Context) any {
+		ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
+		defer cancel()
+		return edited{len(edits), p.edit(ctx, func(h *catalog.Healing) {
+			for _, edit := range edits {
+				edit(h)
+			}
+		})}
+	})
+}

@@ -1,0 +1,163 @@
+package autofailover
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// frame is what is known about the cluster at one time.
+type frame struct {
+	At       time.Time
+	Settings cluster.AutoFailoverSettings
+	// Nodes are the active members.
+	Nodes []node
+	// Unfinished are nodes whose automatic failover has left some vbuckets as they were.
+	Unfinished []string
+	// Buckets are left out while all is well.
+	Buckets []store.BucketDoc
+	catalog.Healing
+
+	Maintenance bool
+	// Held is why a bucket is held, or nil.
+	Held error
+	// State is the orchestrator's. Rebuilding means that its rebalance is a rebuild, and Retrying that a failed one waits for its retry.
+	State                cluster.State
+	Rebuilding, Retrying bool
+	// HalfIsEnough means that etcd has decided which half of the cluster leads.
+	HalfIsEnough bool
+	// Frozen is how long a node must be silent before it counts as down.
+	Frozen time.Duration
+}
+
+// node is an active member.
+type node struct {
+	health.Node
+	// HasAgent means that it has an agent, and Connected that the agent answers.
+	HasAgent, Connected bool
+	// Witnesses are the other nodes whose agents confirm that its engine is silent, if its own agent doesn't answer.
+	Witnesses []string
+	// BadDisk means that its disk has failed for long enough to count.
+	BadDisk bool
+}
+
+// suspect reports whether a node has a problem that a failover would solve. A wrong password or certificate is not one: it hits many nodes at once.
+func (n node) suspect() bool {
+	return n.BadDisk || n.Gone() || n.Starting() || n.State == cluster.NodeDown && n.Problem == cluster.NodeWarmupOOM
+}
+
+// down reports whether that is confirmed. If the agent is silent, only the manager may be unable to reach the node.
+func (n node) down() bool {
+	return n.suspect() && (n.Problem != cluster.NodeNoAgent || len(n.Witnesses) > 0)
+}
+
+func (n node) up() bool { return n.State == cluster.NodeUp && !n.BadDisk }
+
+func (f *frame) names(which func(node) bool) (names []string) {
+	for _, n := range f.Nodes {
+		if which(n) {
+			names = append(names, n.Name)
+		}
+	}
+	return lists.Union(names)
+}
+
+// majority reports whether enough nodes are up. Otherwise it may be the manager that is cut off.
+func (f *frame) majority() bool {
+	up, down := len(f.names(node.up)), len(f.names(node.suspect))
+	return up > down || up == down && f.HalfIsEnough
+}
+
+// refusal is why nodes are not failed over.
+type refusal struct {
+	kind   cluster.AutoFailoverRefusal
+	reason string
+}
+
+func (r *refusal) Error() string { return r.reason }
+
+func refuse(kind cluster.AutoFailoverRefusal, format string, args ...any) error {
+	return &refusal{kind, fmt.Sprintf(format, args...)}
+}
+
+// kindOf sorts the result of a check.
+func kindOf(err error) cluster.AutoFailoverRefusal {
+	if r := new(refusal); errors.As(err, &r) {
+		return r.kind
+	}
+	return cluster.RefusalOf(err)
+}
+
+// refusal returns why nodes must not be failed over, going by the frame alone.
+func (f *frame) refusal(nodes []string) error {
+	added := len(lists.Exclude(nodes, f.Unfinished...))
+	switch {
+	case f.Maintenance:
+		return refuse(cluster.RefusedMaintenance, "nothing happens by itself during a maintenance")
+	case f.Held != nil:
+		return refuse(cluster.RefusedHeld, "%v", f.Held)
+	case slices.ContainsFunc(f.Nodes, func(n node) bool { return !n.HasAgent }):
+		return refuse(cluster.RefusedOther, "%v", settings.ErrNoWitness)
+	case !f.majority():
+		return refuse(cluster.RefusedNoMajority, "%d nodes are down and %d are up, so the manager may be cut off", len(f.names(node.suspect)), len(f.names(node.up)))
+	case added > 0 && f.Count > 0 && f.Count+added > f.Settings.MaxNodes:
+		return refuse(cluster.RefusedMaxNodes, "the count of automatic failovers is %d, and %d more would exceed the limit of %d", f.Count, added, f.Settings.MaxNodes)
+	case added > f.Settings.MaxNodes:
+		return refuse(cluster.RefusedMaxNodes, "%d nodes are down, and at most %d may be failed over", added, f.Settings.MaxNodes)
+	}
+	return f.otherCopies(nodes)
+}
+
+// otherCopies refuses a failover unless each vbucket that it concerns has other copies, and all of them are up.
+func (f *frame) otherCopies(nodes []string) error {
+	up, gone := f.names(node.up), lists.Union(nodes, f.Unfinished)
+	readable := f.names(func(n node) bool { return n.State == cluster.NodeUp })
+	full := f.names(func(n node) bool { return n.Problem == cluster.NodeFull })
+	var silent, successors []string
+	for _, doc := range f.Buckets {
+		for vb, chain := range doc.Map {
+			if !slices.ContainsFunc(nodes, chain.Contains) {
+				continue
+			}
+			left := lists.Exclude(chain.Members(), gone...)
+			if len(left) == 0 {
+				return refuse(cluster.RefusedNoCopy, "no other node has a copy of vb %d of %q", vb, doc.Name)
+			}
+			silent = lists.Union(silent, lists.Exclude(left, up...))
+			// A node with a bad disk still serves reads.
+			if slices.Contains(readable, chain.Active()) && slices.Contains(nodes, chain.Active()) && len(lists.Exclude(left, full...)) == 0 {
+				successors = lists.Union(successors, left)
+			}
+		}
+	}
+	switch {
+	case len(successors) > 0:
+		return refuse(cluster.RefusedFull, "%s would take over, but can't take writes either", advice.And(successors))
+	case len(silent) > 0:
+		return refuse(cluster.RefusedCopiesSilent, "other copies are on nodes that are not up: %s", strings.Join(silent, ", "))
+	}
+	return nil
+}
+
+// busy returns why a failover has to wait for the orchestrator.
+func (f *frame) busy() error {
+	switch {
+	case f.State == cluster.FailingOver:
+		return refuse(cluster.RefusedBusy, "another failover is running")
+	case f.State == cluster.ChangingMembers:
+		return refuse(cluster.RefusedBusy, "the members are being changed")
+	case (f.State == cluster.Rebalancing || f.State == cluster.Paused) && !f.Rebuilding && !*f.Settings.StopRebalance:
+		return refuse(cluster.RefusedBusy, "a rebalance is running, and stop_rebalance is off")
+	}
+	return nil
+}

@@ -1,0 +1,167 @@
+package autofailover
+
+import (
+	"context"
+	"fmt"
+	"reflect"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/failover"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/logs"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
+	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/internal/remote"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+)
+
+// Parts are what automatic failover works with.
+type Parts struct {
+	Limits   *cluster.Limits
+	Logs     logs.Logs
+	Settings *atomic.Pointer[settings.Live]
+	Events   *actors.Bus[cluster.Event]
+
+	Members     *catalog.Members
+	Buckets     *catalog.Buckets
+	Maintenance *catalog.Maintenances
+	Commanded   *catalog.Kept[catalog.CommandedAutoFailover]
+	// Shared means that the store chooses one of several managers.
+	Shared bool
+
+	Health *health.Monitor
+	Agents *remote.Fleet
+	Guard  *nodes.Guard
+
+	Orchestrator *orchestrator.Control
+	Snapshot     func() orchestrator.View
+	Failovers    *failover.Failovers
+	Planner      *planner.Planner
+}
+
+// Service takes the commands about automatic failover. Its methods may be called from any goroutine.
+type Service struct {
+	Parts
+	// changing is held while the settings change.
+	changing sync.Mutex
+	// decision and obstacle are the latest of the process.
+	decision atomic.Pointer[cluster.AutoFailoverDecision]
+	obstacle atomic.Pointer[string]
+}
+
+// Load reads the settings that a command has set under an earlier manager.
+func (s *Service) Load(ctx context.Context) error {
+	if err := s.Commanded.Load(ctx); err != nil {
+		return err
+	}
+	return s.Configured(ctx)
+}
+
+// Configured must be called when the configuration may have changed. If it has, the settings from a command no longer apply.
+func (s *Service) Configured(ctx context.Context) error {
+	s.changing.Lock()
+	defer s.changing.Unlock()
+	if last := s.Commanded.Last(); last != nil && last.Mode != "" && !s.applies(last) {
+		if err := s.Commanded.Save(ctx, catalog.CommandedAutoFailover{}); err != nil {
+			return err
+		}
+	}
+	return s.prepare(ctx, s.current())
+}
+
+func (s *Service) applies(c *catalog.CommandedAutoFailover) bool {
+	return c != nil && c.Mode != "" && reflect.DeepEqual(settings.MergeAutoFailover(c.Instead, c.Instead), s.Settings.Load().AutoFailover)
+}
+
+// current returns the settings in force, with their defaults.
+func (s *Service) current() cluster.AutoFailoverSettings {
+	is := s.Settings.Load().AutoFailover
+	if last := s.Commanded.Last(); s.applies(last) {
+		is = last.AutoFailoverSettings
+	}
+	return settings.MergeAutoFailover(is, is)
+}
+
+// prepare makes the store fit for some settings.
+func (s *Service) prepare(ctx context.Context, next cluster.AutoFailoverSettings) error {
+	if next.Mode == cluster.AutoFailoverOn {
+		return s.Buckets.RequireAutoFailover(ctx)
+	}
+	return s.edit(ctx, func(h *catalog.Healing) {
+		h.EndRebuild(time.Now(), "automatic failover was turned off, so the replicas are left to the next rebalance")
+	})
+}
+
+// Set implements Cluster.SetAutoFailover.
+func (s *Service) Set(ctx context.Context, wanted cluster.AutoFailoverSettings) error {
+	s.changing.Lock()
+	defer s.changing.Unlock()
+	next := settings.MergeAutoFailover(wanted, s.current())
+	if err := settings.CheckAutoFailover(next); err != nil {
+		return fmt.Errorf("rebalance: %w", err)
+	}
+	if next.Mode != cluster.AutoFailoverOff && !s.Members.AllWithAgents() {
+		return fmt.Errorf("rebalance: %w", settings.ErrNoWitness)
+	}
+	if err := s.prepare(ctx, next); err != nil {
+		return err
+	}
+	return s.Commanded.Save(ctx, catalog.CommandedAutoFailover{AutoFailoverSettings: next, Instead: s.Settings.Load().AutoFailover})
+}
+
+// Reset implements Cluster.ResetAutoFailover.
+func (s *Service) Reset(ctx context.Context) error {
+	return s.edit(ctx, func(h *catalog.Healing) {
+		if h.Count > 0 {
+			h.Count = 0
+			h.TellFailover(time.Now(), "the count was reset")
+		}
+	})
+}
+
+// CancelRebuild implements Cluster.CancelRebuild.
+func (s *Service) CancelRebuild(ctx context.Context) error {
+	return s.edit(ctx, func(h *catalog.Healing) {
+		h.EndRebuild(time.Now(), "the rebuild was cancelled, so the replicas are left to the next rebalance")
+	})
+}
+
+func (s *Service) edit(ctx context.Context, edit func(*catalog.Healing)) error {
+	return s.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
+		edit(&doc.Healing)
+		return nil
+	})
+}
+
+// Status implements Cluster.AutoFailover.
+func (s *Service) Status() cluster.AutoFailover {
+	is := cluster.AutoFailover{AutoFailoverSettings: s.current()}
+	if is.Mode == cluster.AutoFailoverOff {
+		return cluster.AutoFailover{AutoFailoverSettings: cluster.AutoFailoverSettings{Mode: is.Mode}}
+	}
+	healing := s.Members.Latest().Healing
+	is.Decision, is.Count = s.decision.Load(), healing.Count
+	if at := rebuildAt(is.AutoFailoverSettings, healing.Rebuild); !at.IsZero() {
+		is.Rebuild = &cluster.Rebuild{At: at, Running: rebuilding(s.Snapshot())}
+		if obstacle := s.obstacle.Load(); obstacle != nil && !is.Rebuild.Running {
+			is.Rebuild.Obstacle = *obstacle
+		}
+	}
+	return is
+}
+
+// Incidents implements Cluster.Incidents.
+func (s *Service) Incidents() []cluster.Incident { return incidents(s.Members.Latest()) }
+
+// who is the origin of automatic failovers and rebuilds.
+const who = "automatic failover"
+
+func rebuilding(now orchestrator.View) bool {
+	return now.Running != nil && now.Running.Origin.Who == who
+}

@@ -1,0 +1,198 @@
+package autofailover
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+func count(n int, noun string) string {
+	if n == 1 {
+		return "1 " + noun
+	}
+	return fmt.Sprintf("%d %ss", n, noun)
+}
+
+// sighting says what was seen of a node, and by whom.
+func sighting(n node) string {
+	switch {
+	case n.BadDisk:
+		return fmt.Sprintf("the disk of %s counts as failed. Its engine reports: %s", n.Name, strings.Trim(n.Full+"; "+n.Unreadable, "; "))
+	case n.Problem == cluster.NodeNoAgent:
+		if len(n.Witnesses) == 0 {
+			return fmt.Sprintf("the agent of %s stopped answering", n.Name)
+		}
+		return fmt.Sprintf("%s and its agent stopped answering. %s can't reach its engine either", n.Name, advice.And(n.Witnesses[:min(len(n.Witnesses), 3)]))
+	}
+	return fmt.Sprintf("%s went down. Its agent reports: %s", n.Name, n.Reason)
+}
+
+// sightings has a step for each of the nodes, at the time at which it went down.
+func (m *machine) sightings(nodes []string) (steps []cluster.IncidentStep) {
+	for _, n := range m.last.Nodes {
+		if at := n.Since; slices.Contains(nodes, n.Name) {
+			if n.BadDisk {
+				at = m.since[n.Name]
+			}
+			steps = append(steps, cluster.IncidentStep{At: at, Text: sighting(n)})
+		}
+	}
+	return steps
+}
+
+// incidentOf returns the refusal that is going on for any of the nodes, or else begins an incident.
+func incidentOf(h *catalog.Healing, nodes []string, seen []cluster.IncidentStep) int {
+	i := len(h.Incidents) - 1
+	if i < 0 || h.Incidents[i].ToDo == "" || len(lists.Intersect(h.Incidents[i].Nodes, nodes)) == 0 {
+		endRefusal(h, time.Time{}, "")
+		i = h.Begin(nodes)
+	}
+	for _, step := range seen {
+		if !slices.ContainsFunc(h.Incidents[i].Steps, func(told cluster.IncidentStep) bool { return told.Text == step.Text }) {
+			h.Tell(i, step.At, step.Text)
+		}
+	}
+	h.Incidents = slices.Clone(h.Incidents)
+	h.Incidents[i].Nodes = nodes
+	return i
+}
+
+// tellRefusal records a refusal, unless it is the one that was told last, perhaps by another manager. Without sightings it is about an
+// unfinished failover, whose story already says why it waits.
+func tellRefusal(h *catalog.Healing, d *cluster.AutoFailoverDecision, seen []cluster.IncidentStep) {
+	if len(seen) == 0 {
+		return
+	}
+	if last := len(h.Incidents) - 1; last >= 0 && h.Incidents[last].ToDo != "" && h.Incidents[last].Refused == d.Refused && slices.Equal(h.Incidents[last].Nodes, d.Nodes) {
+		return
+	}
+	i := incidentOf(h, d.Nodes, seen)
+	h.Tell(i, d.At, fmt.Sprintf("the automatic failover of %s was refused (%s): %s", advice.And(d.Nodes), d.Refused, d.Reason))
+	h.Incidents[i].Refused, h.Incidents[i].ToDo = d.Refused, remedy(d)
+}
+
+func remedy(d *cluster.AutoFailoverDecision) string {
+	switch d.Refused {
+	case cluster.RefusedMaintenance:
+		return "Start " + advice.And(d.Nodes) + ", or end the maintenance"
+	case cluster.RefusedMaxNodes:
+		return "Start " + advice.And(d.Nodes) + ", fail over by hand, or raise max_nodes or reset the count"
+	case cluster.RefusedNoMajority:
+		return "Check the manager's network, and start the nodes that are down"
+	case cluster.RefusedBusy:
+		return "Wait for the running operation, or stop it"
+	}
+	return advice.Refused(d.Nodes).String()
+}
+
+// endRefusal ends the refusal that is going on, if any, with a last step unless text is empty.
+func endRefusal(h *catalog.Healing, at time.Time, text string) {
+	last := len(h.Incidents) - 1
+	if last < 0 || h.Incidents[last].ToDo == "" {
+		return
+	}
+	if text != "" {
+		h.Tell(last, at, text)
+	}
+	h.Incidents = slices.Clone(h.Incidents)
+	h.Incidents[last].ToDo = ""
+}
+
+// refusalOver returns why the refusal that is going on no longer matters, or "".
+func (f *frame) refusalOver() string {
+	last := len(f.Incidents) - 1
+	if last < 0 || f.Incidents[last].ToDo == "" {
+		return ""
+	}
+	nodes := f.Incidents[last].Nodes
+	switch members := lists.Intersect(nodes, f.names(func(node) bool { return true })); {
+	case f.Settings.Mode != cluster.AutoFailoverOn:
+		return "automatic failover was turned off"
+	case len(members) == 0:
+		return "an operator has failed over " + advice.And(nodes)
+	case len(lists.Exclude(members, f.names(node.up)...)) == 0:
+		return advice.And(members) + " came back"
+	}
+	return ""
+}
+
+// tellFailover counts a failover that is about to begin, and schedules the rebuild.
+func tellFailover(h *catalog.Healing, nodes []string, seen []cluster.IncidentStep, f *frame) {
+	i := incidentOf(h, nodes, seen)
+	h.Incidents[i].Refused, h.Incidents[i].ToDo = "", ""
+	h.Count += len(nodes)
+	h.Rebuild = &catalog.PendingRebuild{Since: f.At.UTC().Round(0)}
+	h.Tell(i, f.At, fmt.Sprintf("the manager decided to fail over %s: every vbucket has another copy that is in sync. That makes %d of at most %s",
+		advice.And(nodes), h.Count, count(f.Settings.MaxNodes, "automatic failover")))
+}
+
+// outcome says what a failover has done, and what clients have lost.
+func outcome(r *cluster.FailoverReport) string {
+	promoted, notDurable, left := 0, 0, 0
+	var losses []string
+	for _, b := range r.Buckets {
+		promoted, notDurable, left = promoted+len(b.Promoted), notDurable+b.NotDurable, left+len(b.Refused)
+		for _, loss := range b.Losses {
+			losses = append(losses, fmt.Sprintf("In %q, %s", b.Name, loss))
+		}
+	}
+	sentences := []string{"other nodes have taken over " + count(promoted, "vbucket")}
+	if len(losses) == 0 {
+		losses = []string{"No acknowledged durable write was lost"}
+	}
+	sentences = append(sentences, losses...)
+	if promoted > 0 {
+		sentences = append(sentences, fmt.Sprintf("Plain writes that %s took in the last 5 s before the outage, or during it, may be missing", advice.And(r.Nodes)))
+	}
+	if notDurable > 0 {
+		sentences = append(sentences, "Until there are replicas again, "+count(notDurable, "vbucket")+" can take no durable writes")
+	}
+	if r.Err != nil {
+		sentences = append(sentences, fmt.Sprintf("It is not complete, and has left %s for later: %v", count(left, "vbucket"), r.Err))
+	}
+	return strings.Join(sentences, ". ")
+}
+
+// rebuilt says how the buckets are when no more replicas can be built.
+func rebuilt(docs []store.BucketDoc) string {
+	short := 0
+	for _, doc := range docs {
+		for _, chain := range doc.Map {
+			if len(chain.Members()) < len(chain) {
+				short++
+			}
+		}
+	}
+	if short > 0 {
+		return "too few nodes are left for the replicas of " + count(short, "vbucket")
+	}
+	return "all vbuckets have their replicas again"
+}
+
+// incidents returns them newest first, with what is left to do about each failover.
+func incidents(doc *catalog.ClusterDocument) []cluster.Incident {
+	var failedOver []string
+	for _, m := range doc.Members {
+		if m.Membership == cluster.FailedOver {
+			failedOver = append(failedOver, m.Name)
+		}
+	}
+	all, counted := []cluster.Incident{}, doc.Healing.Count > 0
+	for _, incident := range slices.Backward(doc.Healing.Incidents) {
+		if incident.Refused == "" {
+			if nodes := lists.Intersect(incident.Nodes, failedOver); len(nodes) > 0 || counted {
+				incident.ToDo = advice.Healed(nodes).String()
+			}
+			failedOver, counted = lists.Exclude(failedOver, incident.Nodes...), false
+		}
+		all = append(all, incident)
+	}
+	return all
+}

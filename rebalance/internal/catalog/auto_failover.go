@@ -1,0 +1,79 @@
+package catalog
+
+import (
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// CommandedAutoFailover are the settings that a command has set. They apply until the configured ones are no longer Instead.
+type CommandedAutoFailover struct {
+	cluster.AutoFailoverSettings
+
+	Instead cluster.AutoFailoverSettings `json:"instead,omitzero"`
+}
+
+// KeepAutoFailover returns the commanded settings of a store.
+func KeepAutoFailover(s store.Store) *Kept[CommandedAutoFailover] {
+	return &Kept[CommandedAutoFailover]{store: s, key: "auto_failover"}
+}
+
+// Healing is the state of automatic failover. It is in the cluster document, so that a failover is counted in the write that records it.
+type Healing struct {
+	// Count is how many nodes were failed over since it was reset.
+	Count int `json:"count,omitempty"`
+	// Rebuild is nil unless replicas are still to be rebuilt.
+	Rebuild *PendingRebuild `json:"rebuild,omitempty"`
+	// Incidents are the last ones, oldest first.
+	Incidents []cluster.Incident `json:"incidents,omitempty"`
+}
+
+// PendingRebuild says when replicas are due to be rebuilt.
+type PendingRebuild struct {
+	// Since is the time of the failover, or of the last of Failures rebuilds that have failed.
+	Since    time.Time `json:"since"`
+	Failures int       `json:"failures,omitempty"`
+}
+
+// An incident that goes on for long keeps its first and last steps.
+const (
+	keptIncidents = 10
+	keptSteps     = 20
+)
+
+// Tell adds a step to an incident. It changes no slice in place, because documents share them.
+func (h *Healing) Tell(incident int, at time.Time, text string) {
+	h.Incidents = slices.Clone(h.Incidents)
+	steps := append(slices.Clone(h.Incidents[incident].Steps), cluster.IncidentStep{At: at.UTC().Round(0), Text: text})
+	slices.SortStableFunc(steps, func(a, b cluster.IncidentStep) int { return a.At.Compare(b.At) })
+	if len(steps) > keptSteps {
+		steps = slices.Delete(steps, keptSteps/2, keptSteps/2+1)
+	}
+	h.Incidents[incident].Steps = steps
+}
+
+// Begin adds an incident, and returns its index.
+func (h *Healing) Begin(nodes []string) int {
+	h.Incidents = append(slices.Clone(h.Incidents[max(0, len(h.Incidents)-keptIncidents+1):]), cluster.Incident{Nodes: nodes})
+	return len(h.Incidents) - 1
+}
+
+// TellFailover adds a step to the last incident in which nodes were failed over.
+func (h *Healing) TellFailover(at time.Time, text string) {
+	for i, incident := range slices.Backward(h.Incidents) {
+		if incident.Refused == "" {
+			h.Tell(i, at, text)
+			return
+		}
+	}
+}
+
+// EndRebuild ends a pending rebuild, if there is one, and records why.
+func (h *Healing) EndRebuild(at time.Time, why string) {
+	if h.Rebuild != nil {
+		h.Rebuild = nil
+		h.TellFailover(at, why)
+	}
+}

@@ -1,0 +1,89 @@
+package planner
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/capacity"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/repair"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// Rebuild says which chains a rebuild fills.
+type Rebuild uint8
+
+const (
+	// NoRebuild is an ordinary rebalance.
+	NoRebuild Rebuild = iota
+	// RebuildDurable fills the chains that are too short for durable writes.
+	RebuildDurable
+	// RebuildAll fills all chains.
+	RebuildAll
+)
+
+// Fill returns a map whose empty places are filled as far as there are nodes. Nothing else changes, and only nodes that already have copies get
+// more. Each place goes to a group that the chain lacks if possible, and there to the node with the fewest copies for its weight.
+func Fill(m vbmap.Map, members []cluster.Node, which Rebuild) vbmap.Map {
+	copies, groups := map[string]int{}, map[string]string{}
+	for _, chain := range m {
+		for _, node := range chain.Members() {
+			copies[node]++
+		}
+	}
+	members = slices.DeleteFunc(slices.Clone(members), func(n cluster.Node) bool { return copies[n.Name] == 0 })
+	for _, n := range members {
+		groups[n.Name] = n.Group
+	}
+	filled := m.Clone()
+	for _, chain := range filled {
+		has := len(chain.Members())
+		if has == 0 || which == RebuildDurable && repair.Majority(has, len(chain)) {
+			continue
+		}
+		crowd := func(n cluster.Node) int {
+			return len(slices.DeleteFunc(chain.Members(), func(other string) bool { return n.Group == "" || groups[other] != n.Group }))
+		}
+		for place := has; place < len(chain); place++ {
+			free := slices.DeleteFunc(slices.Clone(members), func(n cluster.Node) bool { return chain.Contains(n.Name) })
+			if len(free) == 0 {
+				break
+			}
+			best := slices.MinFunc(free, func(a, b cluster.Node) int {
+				return cmp.Or(cmp.Compare(crowd(a), crowd(b)), cmp.Compare(copies[a.Name]*max(1, b.Weight), copies[b.Name]*max(1, a.Weight)))
+			})
+			chain[place] = best.Name
+			copies[best.Name]++
+		}
+	}
+	return filled
+}
+
+// NextRebuild returns which chains to fill next, and in which buckets. Those that take no durable writes come first. It returns [NoRebuild] if no
+// place can be filled.
+func NextRebuild(docs []store.BucketDoc, members []cluster.Node) (which Rebuild, buckets []string) {
+	for _, which := range []Rebuild{RebuildDurable, RebuildAll} {
+		for _, doc := range docs {
+			if len(vbmap.Diff(doc.Map, Fill(doc.Map, members, which))) > 0 {
+				buckets = append(buckets, doc.Name)
+			}
+		}
+		if buckets != nil {
+			return which, buckets
+		}
+	}
+	return NoRebuild, nil
+}
+
+// CheckRebuildRoom returns a *[cluster.NoRoomError] if nodes certainly lack memory or disk for a rebuild.
+func (p *Planner) CheckRebuildRoom(ctx context.Context, docs []store.BucketDoc, which Rebuild) error {
+	var judged []capacity.Bucket
+	for _, doc := range docs {
+		has := p.Nodes.survey(ctx, doc.Name, lists.Union(doc.Servers))
+		judged = append(judged, p.Nodes.judged(ctx, doc, Fill(doc.Map, p.Members.Active(), which), has))
+	}
+	return cmp.Or(ctx.Err(), shortage(capacity.Judge(judged)))
+}

@@ -1,0 +1,54 @@
+package planner
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+	"github.com/shearpin/shearpin/test/seeds"
+)
+
+func TestFillOnlyAddsReplicas(t *testing.T) {
+	dice := seeds.Rand()
+	for range 100 {
+		var members []cluster.Node
+		replicas, groups := 1+dice.IntN(2), 3+dice.IntN(2)
+		for i := range 2 * groups {
+			members = append(members, cluster.Node{Name: fmt.Sprint("n", i), Group: fmt.Sprint(i % groups)})
+		}
+		m, err := vbmap.Generate(vbmap.Params{VBuckets: 256, Replicas: replicas, Nodes: Places(members), Seed: dice.Uint64()})
+		require.NoError(t, err)
+		m = vbmap.Failover(m, "n0")
+		before := m.Clone()
+		filled := Fill(m, append(members[1:], cluster.Node{Name: "new", Group: "new"}), RebuildAll)
+		require.Equal(t, before, m)
+		copies := map[string]int{}
+		for vb, chain := range filled {
+			had := m[vb].Members()
+			require.Equal(t, had, chain.Members()[:len(had)])
+			used := map[string]bool{}
+			for _, name := range chain {
+				i := slices.IndexFunc(members, func(n cluster.Node) bool { return n.Name == name })
+				require.Positive(t, i, "%q is no remaining member with copies", name)
+				used[members[i].Group] = true
+				copies[name]++
+			}
+			require.Len(t, used, replicas+1, "the groups of %v", chain)
+		}
+		if counts := slices.Collect(maps.Values(copies)); replicas+1 < groups { // otherwise the rest of n0's group has to take everything
+			assert.LessOrEqual(t, slices.Max(counts)-slices.Min(counts), 4, copies)
+		}
+	}
+}
+
+func TestFillBeginsWithChainsThatTakeNoDurableWrites(t *testing.T) {
+	members := []cluster.Node{{Name: "a"}, {Name: "b"}, {Name: "c", Weight: 9}, {Name: "d"}}
+	m := vbmap.Map{{"a", "", ""}, {"b", "c", ""}, {"", "", ""}, {"d", "c", "b"}}
+	assert.Equal(t, vbmap.Map{{"a", "c", "d"}, {"b", "c", ""}, {"", "", ""}, {"d", "c", "b"}}, Fill(m, members, RebuildDurable))
+}

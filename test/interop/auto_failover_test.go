@@ -1,0 +1,261 @@
+package interop
+
+import (
+	"context"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"log/slog"
+	"os"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/couchbase/gocb/v2"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/kvclient"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+var (
+	failoverNodes    = flag.Int("failover.nodes", 4, "nodes in BenchmarkAutomaticFailover")
+	failoverBuckets  = flag.Int("failover.buckets", 1, "its buckets")
+	failoverVBuckets = flag.Int("failover.vbuckets", 1024, "the vbuckets of each")
+	failoverAfter    = flag.Duration("failover.after", time.Second, "how long a node must be down")
+)
+
+// BenchmarkAutomaticFailover measures the time from a fault until the manager begins the failover (s-decided), until the other nodes have the new map
+// and every new active has taken a write (s-serving), and until an unmodified SDK has written to the node's vbuckets again (s-sdk). The figures are
+// medians: -benchtime 9x makes nine rounds.
+func BenchmarkAutomaticFailover(b *testing.B) {
+	for _, fault := range []struct {
+		name       string
+		begin, end func(engine, agent *process)
+	}{
+		{"engine", func(e, _ *process) { e.kill() }, func(e, _ *process) { e.start() }},
+		{"frozen", func(e, _ *process) { e.signal("STOP") }, func(e, _ *process) { e.signal("CONT") }},
+		{"machine", func(e, a *process) { a.signal("STOP"); e.signal("STOP") }, func(e, a *process) { e.kill(); a.kill(); e.start(); a.start() }},
+	} {
+		b.Run(fault.name, func(b *testing.B) {
+			s := newHealingSite(b)
+			times := map[string][]time.Duration{}
+			for b.Loop() {
+				if len(times) > 0 {
+					fault.end(s.victim, s.agent)
+					s.addBack()
+				}
+				for unit, took := range s.outage(func() { fault.begin(s.victim, s.agent) }) {
+					times[unit] = append(times[unit], took)
+				}
+			}
+			b.ReportMetric(0, "ns/op")
+			for unit, took := range times {
+				slices.Sort(took)
+				b.ReportMetric(took[len(took)/2].Seconds(), unit)
+			}
+			b.ReportMetric(slices.Max(times["s-serving"]).Seconds(), "s-serving-at-worst")
+		})
+	}
+}
+
+// healingSite has nodes and agents as processes, and a manager in this one. The last node is the one in trouble.
+type healingSite struct {
+	*site
+	cluster       *rebalance.Cluster
+	buckets       []string
+	victim, agent *process
+	sdk           *gocb.Collection
+	// connections are by bucket and node. They are made before the fault, because logins take time.
+	connections map[[2]string]*kv.Client
+}
+
+func newHealingSite(b *testing.B) *healingSite {
+	s := &healingSite{site: &site{t: b, dir: b.TempDir()}, buckets: []string{bucketName}, connections: map[[2]string]*kv.Client{}}
+	s.build()
+	kept, err := store.OpenFile(s.path("store.db"))
+	require.NoError(b, err)
+	b.Cleanup(func() { require.NoError(b, kept.Close()) })
+	config := rebalance.Config{Credentials: kv.Credentials{User: user, Password: password}, Store: kept}
+	if testing.Verbose() { // to see where the time goes
+		config.Log = slog.New(slog.NewTextHandler(os.Stderr, nil))
+	}
+	for i := range *failoverNodes {
+		node := rebalance.Node{Name: fmt.Sprint("n", i), Addr: freeAddress(b), Agent: "unix:" + s.path(fmt.Sprint(i, ".sock"))}
+		s.victim = s.node(node.Name, node.Addr)
+		s.victim.addr = node.Addr
+		s.victim.start()
+		file := s.path("agent-" + node.Name + ".yaml")
+		require.NoError(b, os.WriteFile(file, fmt.Appendf(nil, "{node: %s, engine: %q, listen: %q, state: %[1]s.state, credentials: {user: %[4]q, password_env: SHEARPIN_PASSWORD}}",
+			node.Name, node.Addr, node.Agent, user), 0o600))
+		s.agent = s.shearpin("agent-"+node.Name, "agent", "--config", file)
+		s.agent.start()
+		s.nodes, config.Nodes = append(s.nodes, s.victim), append(config.Nodes, node)
+	}
+	s.cluster, err = rebalance.Open(b.Context(), config)
+	require.NoError(b, err)
+	b.Cleanup(func() { require.NoError(b, s.cluster.Close(context.Background())) })
+	for i := 1; i < *failoverBuckets; i++ {
+		s.buckets = append(s.buckets, fmt.Sprint("more-", i))
+	}
+	for _, name := range s.buckets {
+		require.NoError(b, s.cluster.CreateBucket(b.Context(), rebalance.BucketConfig{Name: name, VBuckets: *failoverVBuckets, Replicas: 1}))
+	}
+	s.sdk = s.connect(gocb.TimeoutsConfig{}).DefaultCollection()
+	return s
+}
+
+// outage makes a fault in a healthy cluster, and returns the times.
+func (s *healingSite) outage(fault func()) map[string]time.Duration {
+	ctx, maps := s.t.Context(), map[string]vbmap.Map{}
+	for _, name := range s.buckets {
+		var err error
+		maps[name], err = s.cluster.Map(ctx, name)
+		require.NoError(s.t, err)
+		s.connectToSuccessors(name, maps[name])
+	}
+	keys := s.victimsKeys()
+	s.sdkWrites(keys)
+	s.eventually("all replicas are in sync", func() error {
+		report, err := s.cluster.CheckFailover(ctx, rebalance.FailoverRequest{Nodes: []string{s.victim.name}})
+		if err != nil {
+			return err
+		}
+		return report.Err
+	})
+	require.NoError(s.t, s.cluster.SetAutoFailover(ctx, rebalance.AutoFailoverSettings{
+		Mode: rebalance.AutoFailoverOn, After: rebalance.Seconds(failoverAfter.Seconds()),
+	}))
+	<-time.After(time.Second + time.Duration(time.Now().Nanosecond())) // so that the fault comes anywhere between two health checks
+
+	var sdk sync.WaitGroup
+	var sdkTook time.Duration
+	began := time.Now()
+	fault()
+	sdk.Go(func() {
+		<-time.After(100 * time.Millisecond) // a signal takes a moment
+		s.sdkWrites(keys)
+		sdkTook = time.Since(began)
+	})
+	s.eventually("the failover begins", func() error {
+		if s.cluster.AutoFailover().Count == 0 {
+			return fmt.Errorf("%+v", s.cluster.AutoFailover().Decision)
+		}
+		return nil
+	})
+	decided := time.Since(began)
+	var serving sync.WaitGroup
+	for name, m := range maps {
+		serving.Go(func() { s.awaitService(name, m) })
+	}
+	serving.Wait()
+	served := time.Since(began)
+	sdk.Wait()
+	return map[string]time.Duration{"s-decided": decided, "s-serving": served, "s-sdk": sdkTook}
+}
+
+func (s *healingSite) connectToSuccessors(bucket string, m vbmap.Map) {
+	for _, n := range s.nodes {
+		at := [2]string{bucket, n.name}
+		if s.connections[at] == nil && slices.ContainsFunc(m, func(c vbmap.Chain) bool { return c.Equal(vbmap.Chain{s.victim.name, n.name}) }) {
+			client, err := kv.Connect(s.t.Context(), kv.Endpoint{Node: n.name, Addr: n.addr, Credentials: kv.Credentials{User: user, Password: password}}, bucket)
+			require.NoError(s.t, err)
+			s.t.Cleanup(func() { _ = client.Close() })
+			s.connections[at] = client
+		}
+	}
+}
+
+// victimsKeys returns a key in each of some vbuckets that the victim serves.
+func (s *healingSite) victimsKeys() (keys []string) {
+	client := kvclient.New(kvclient.Options{Bucket: bucketName, Seeds: []string{s.nodes[0].addr}, Credentials: kv.Credentials{User: user, Password: password}})
+	defer client.Close()
+	m, err := client.Map(s.t.Context())
+	require.NoError(s.t, err)
+	for i := 0; len(keys) < 8; i++ {
+		if active, _ := m.Active(m.VBucketOf(fmt.Sprint("key-", i))); active == s.victim.addr {
+			keys = append(keys, fmt.Sprint("key-", i))
+		}
+	}
+	return keys
+}
+
+// sdkWrites writes all keys at once, and repeats those that time out, as an application would.
+func (s *healingSite) sdkWrites(keys []string) {
+	var writers sync.WaitGroup
+	for _, key := range keys {
+		writers.Go(func() {
+			assert.Eventually(s.t, func() bool { _, err := s.sdk.Upsert(key, "value", nil); return err == nil }, killPatience, 10*time.Millisecond)
+		})
+	}
+	writers.Wait()
+}
+
+// awaitService returns when each replica of the victim's actives has taken a write, and has a map without the victim.
+func (s *healingSite) awaitService(bucket string, before vbmap.Map) {
+	successors := map[string][]uint16{}
+	for vb, chain := range before {
+		if chain.Active() == s.victim.name {
+			successors[chain[1]] = append(successors[chain[1]], uint16(vb))
+		}
+	}
+	var nodes sync.WaitGroup
+	for _, n := range s.nodes {
+		if successors[n.name] == nil {
+			continue
+		}
+		nodes.Go(func() {
+			client := s.connections[[2]string{bucket, n.name}]
+			for _, vb := range successors[n.name] {
+				s.poll(func() bool { _, err := client.Set(s.t.Context(), vb, "probe", nil, 0, 0, 0); return err == nil })
+			}
+			s.poll(func() bool { return s.published(client, successors[n.name][0]) })
+		})
+	}
+	nodes.Wait()
+}
+
+func (s *healingSite) poll(done func() bool) {
+	if !done() {
+		assert.Eventually(s.t, done, killPatience, 20*time.Millisecond)
+	}
+}
+
+// published reports whether a node's map no longer has the victim as the active of a vbucket.
+func (s *healingSite) published(client *kv.Client, vb uint16) bool {
+	answer, err := client.Do(s.t.Context(), &mcbp.Packet{Opcode: mcbp.OpGetClusterConfig})
+	var config struct {
+		VBucketServerMap struct {
+			ServerList []string
+			VBucketMap [][]int
+		}
+	}
+	if err != nil || json.Unmarshal(answer.Value(), &config) != nil {
+		return false
+	}
+	m := config.VBucketServerMap
+	return m.VBucketMap[vb][0] >= 0 && m.ServerList[m.VBucketMap[vb][0]] != s.victim.addr
+}
+
+func (s *healingSite) addBack() {
+	ctx := s.t.Context()
+	s.eventually("the node is added back", func() error { return s.cluster.AddBack(ctx, s.victim.name, rebalance.DiscardDiverged()) })
+	s.eventually("the cluster is balanced", func() error {
+		run, err := s.cluster.Rebalance(ctx, rebalance.Request{})
+		if err != nil {
+			return err
+		}
+		report, err := run.Wait(ctx)
+		if err != nil {
+			return err
+		}
+		return report.Err
+	})
+	require.NoError(s.t, s.cluster.ResetAutoFailover(ctx))
+}
