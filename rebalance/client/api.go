@@ -11,19 +11,19 @@ import (
 // Prefix starts all paths of this version, except those of probes and metrics.
 const Prefix = "/api/v1"
 
-// ReasonKey is the query parameter that says why something is changed.
+// ReasonKey is the query parameter that gives the reason for a change.
 const ReasonKey = "reason"
 
-// IncompleteHeader is in answers that lack something, with the reason as a quoted string in ASCII.
+// IncompleteHeader marks an incomplete response. Its value is the reason, as a quoted ASCII string.
 const IncompleteHeader = "Shearpin-Incomplete"
 
 // Current stands for the ID of the running rebalance.
 const Current = "current"
 
-// Heartbeat is the longest that a stream stays silent. A client may give up after several of them without a byte.
+// Heartbeat is the longest that a stream stays silent. A client may give up after several heartbeats without any data.
 const Heartbeat = 2 * time.Second
 
-// Longest is the manager's limit for a request that it answers only when the nodes have done something.
+// Longest is the manager's timeout for requests that have to wait for the nodes.
 const Longest = 10 * time.Minute
 
 // RebalanceRequest starts a rebalance.
@@ -287,10 +287,10 @@ type Problem struct {
 	Value string `json:"value,omitempty"`
 }
 
-// Error is for a screen.
+// Error returns Text in a form that is safe to print on a terminal.
 func (p *Problem) Error() string { return printable.Text(p.Text) }
 
-// The codes.
+// The values of [Problem].Code.
 const (
 	CodeBadRequest   = "bad_request"
 	CodeUnauthorised = "unauthorised"

@@ -20,7 +20,7 @@ import (
 	"time"
 )
 
-// Client talks to a manager, or to the one of several that leads. Safe for concurrent use.
+// Client talks to one manager, or to the leader among several. Safe for concurrent use.
 type Client struct {
 	managers []manager
 	// last is the one that was asked last.
@@ -83,14 +83,15 @@ func NewTCPClient(addr, token string) *Client {
 	return newClient("http://"+addr, addr, token, (&net.Dialer{Timeout: patience}).DialContext)
 }
 
-// NewTLSClient is [NewTCPClient] for a manager that encrypts. config says which certificates are trusted.
+// NewTLSClient is [NewTCPClient] for a manager that uses TLS. config says which certificates are trusted.
 func NewTLSClient(addr, token string, config *tls.Config) *Client {
 	c := newClient("https://"+addr, addr, token, (&net.Dialer{Timeout: patience}).DialContext)
 	c.managers[0].http.Transport.(*http.Transport).TLSClientConfig = config
 	return c
 }
 
-// NewLeaderClient talks to the one of these managers that leads. It only asks where it was told to, because it shows its token there.
+// NewLeaderClient returns a client that talks to whichever of the given managers is the leader. It never contacts any other address,
+// because its requests carry the token.
 func NewLeaderClient(clients ...*Client) *Client {
 	all := &Client{last: new(atomic.Int64)}
 	for _, c := range clients {
@@ -107,8 +108,8 @@ func newClient(base, where, token string, dial func(ctx context.Context, network
 	}}}}
 }
 
-// WithReason returns a client that gives this reason for what it changes. The manager keeps it in its log, its event log and its
-// reports. Both clients share their connections.
+// WithReason returns a client that sends this reason with every change. The manager records the reason in its log, its event log and its
+// reports. The new client shares its connections with c.
 func (c *Client) WithReason(reason string) *Client {
 	with := *c
 	with.reason = reason
@@ -122,7 +123,7 @@ func (c *Client) Close() {
 	}
 }
 
-// Do sends any request, such as one that only a newer manager knows. It decodes the answer into out, unless that is nil.
+// Do sends any request, such as one that only a newer manager supports. It decodes the response into out, unless out is nil.
 func (c *Client) Do(ctx context.Context, method, path string, in, out any) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, Longest+patience, errSilent)
 	defer cancel()
@@ -144,12 +145,12 @@ func (c *Client) Do(ctx context.Context, method, path string, in, out any) error
 	return nil
 }
 
-// IncompleteError means that the manager has sent what it could, and could not get the rest.
+// IncompleteError means that the response is partial, because the manager could not collect all of the data.
 type IncompleteError struct{ Why string }
 
 func (e *IncompleteError) Error() string { return e.Why }
 
-// Copy writes the answer of any GET request to w, as it is. It returns an *[IncompleteError] if the answer says that it lacks something.
+// Copy writes the response to any GET request to w, unchanged. It returns an *[IncompleteError] if the response is marked as incomplete.
 func (c *Client) Copy(ctx context.Context, path string, w io.Writer) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, Longest+patience, errSilent)
 	defer cancel()

@@ -31,8 +31,8 @@ func (c *Client) Follow(ctx context.Context, id string) iter.Seq2[Update, error]
 	}
 }
 
-// FollowOn is [Client.Follow] for a rebalance that does not end with its manager. It waits for the next manager, which goes on with it, and
-// calls waiting first. [Started].Resumes says which of the two fits.
+// FollowOn is [Client.Follow] for a rebalance that survives the loss of its manager. If the manager is lost, FollowOn calls waiting, then
+// waits for the next manager to resume the rebalance. Use it instead of Follow if [Started].Resumes is set.
 func (c *Client) FollowOn(ctx context.Context, id string, waiting func(why error)) iter.Seq2[Update, error] {
 	return func(yield func(Update, error) bool) {
 		answered, told := time.Now(), false

@@ -9,9 +9,9 @@ import (
 type AutoFailoverMode string
 
 const (
-	// AutoFailoverOff leaves them to people.
+	// AutoFailoverOff leaves such nodes to the operator.
 	AutoFailoverOff AutoFailoverMode = "off"
-	// AutoFailoverWatch only says whether they would be failed over.
+	// AutoFailoverWatch only reports whether they would be failed over.
 	AutoFailoverWatch AutoFailoverMode = "watch"
 	// AutoFailoverOn fails them over if that is safe, and later rebuilds the replicas.
 	AutoFailoverOn AutoFailoverMode = "on"
@@ -94,17 +94,17 @@ func (AutoFailoverDecision) clusterEvent() {}
 type AutoFailoverRefusal string
 
 const (
-	// RefusedMaintenance means that nothing happens by itself now.
+	// RefusedMaintenance means that a maintenance window is in effect, so the manager takes no automatic action.
 	RefusedMaintenance AutoFailoverRefusal = "maintenance"
 	// RefusedHeld means that a bucket is held, because its nodes have a newer map than the store.
 	RefusedHeld AutoFailoverRefusal = "held"
-	// RefusedNoMajority means that not more nodes are up than down, so the manager may be the one that is cut off.
+	// RefusedNoMajority means that at least half of the nodes are down, so the manager may be the one that is cut off.
 	RefusedNoMajority AutoFailoverRefusal = "no_majority"
 	// RefusedMaxNodes means that more nodes are down than may be failed over.
 	RefusedMaxNodes AutoFailoverRefusal = "max_nodes"
 	// RefusedNoCopy means that no other node has a copy of some vbuckets.
 	RefusedNoCopy AutoFailoverRefusal = "no_copy"
-	// RefusedDurableMajority means that a durable write may be only on the nodes that are down.
+	// RefusedDurableMajority means that a durable write may exist only on the nodes that are down.
 	RefusedDurableMajority AutoFailoverRefusal = "durable_majority"
 	// RefusedIncompleteCopy means that the other copies are not known to have ever been complete.
 	RefusedIncompleteCopy AutoFailoverRefusal = "incomplete_copy"
@@ -112,7 +112,7 @@ const (
 	RefusedStaleCopy AutoFailoverRefusal = "stale_copy"
 	// RefusedFull means that the nodes with the other copies can't take writes either.
 	RefusedFull AutoFailoverRefusal = "full"
-	// RefusedConflict means that each of the other copies has something that the others lack.
+	// RefusedConflict means that each of the other copies has changes that the others lack.
 	RefusedConflict AutoFailoverRefusal = "conflict"
 	// RefusedCopiesSilent means that nodes with the other copies don't answer.
 	RefusedCopiesSilent AutoFailoverRefusal = "copies_silent"
@@ -122,7 +122,7 @@ const (
 	RefusedOther AutoFailoverRefusal = "other"
 )
 
-// RefusalOf sorts the reason why a failover would be refused, or could not be completed.
+// RefusalOf classifies an error that says why a failover would be refused, or could not be completed.
 func RefusalOf(err error) AutoFailoverRefusal {
 	var unsafe *UnsafeFailover
 	switch {

@@ -8,7 +8,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// ErrNoPublishedMap means that no node has a map of a bucket, and neither has the store.
+// ErrNoPublishedMap means that neither the store nor any node has a map of the bucket.
 var ErrNoPublishedMap = errors.New("no node has a map of it")
 
 // AdoptIncompleteError means that a bucket was not adopted because a node that may have a newer map does not answer.
@@ -27,7 +27,7 @@ type DocumentsLostError struct {
 	Bucket string
 	// Deleted means that the bucket would be deleted, and not just its documents.
 	Deleted bool
-	// Documents is how many there are, except in the Uncounted vbuckets, whose nodes do not answer.
+	// Documents is the number of documents. Uncounted is the number of vbuckets left out of that count, because their nodes do not answer.
 	Documents uint64
 	Uncounted int
 }
@@ -47,7 +47,7 @@ func (e *DocumentsLostError) Error() string {
 // BucketSizeError means that a node has a bucket of the same name with too few vbuckets.
 type BucketSizeError struct {
 	Bucket string
-	// Has is the number of vbuckets there, Needed ours.
+	// Has is the number of vbuckets on the node, and Needed the number that this cluster needs.
 	Has, Needed int
 	// Documents means that the bucket could be taken over with its documents if the numbers were the same.
 	Documents bool
@@ -72,13 +72,13 @@ func (e *BucketStateError) Error() string {
 	return fmt.Sprintf("bucket %q is %s on the node", e.Bucket, e.State)
 }
 
-// BucketTakenError means that a node has the bucket already and another manager publishes its map. Two managers with
-// different stores would undo each other's work. It also happens to a manager that has lost its store.
+// BucketTakenError means that a node has the bucket already and another manager publishes its map. Two managers with different stores would
+// undo each other's work. A manager that has lost its store also gets this error.
 type BucketTakenError struct {
 	Bucket, Node string
-	// UUID is the bucket's UUID there.
+	// UUID is the bucket's UUID on that node.
 	UUID string
-	// Cluster is the name of the cluster that has the node, empty if it has none.
+	// Cluster is the name of the cluster that owns the node, empty if there is none.
 	Cluster string
 	// Taken is the owner that the engine reports, nil if it reports none.
 	Taken *NodeTakenError
@@ -103,13 +103,13 @@ func (e *BucketTakenError) Unwrap() error {
 	return e.Taken
 }
 
-// SeparateBucketsError means that nodes have documents of their own in a bucket that they served without a manager, and that there are
-// other buckets of that name. All are left as they are.
+// SeparateBucketsError means that nodes have their own documents in a bucket that they served without a manager, and that other buckets of
+// the same name exist. None of the buckets is changed.
 type SeparateBucketsError struct {
 	Bucket string
-	// Nodes have documents of their own.
+	// Nodes are the nodes that have their own documents.
 	Nodes []string
-	// Exists means that the cluster has a bucket of this name without them.
+	// Exists means that the cluster has a bucket of this name that does not include those nodes.
 	Exists bool
 }
 
@@ -138,7 +138,7 @@ type NoConflictError struct {
 	Bucket string
 	VB     uint16
 	Node   string
-	// Held is why the vbucket is left alone, nil if it is not.
+	// Held is why the vbucket is held, nil if it is not.
 	Held error
 }
 

@@ -24,11 +24,11 @@ type Config struct {
 	// Nodes are added to those in the store. If a node is in both, whichever changed last wins: the configuration, or
 	// rebalance.Cluster.EditNode. There must be at least one node in total; rebalance.Cluster.AddNode adds more.
 	Nodes []Node
-	// KeepRemoved keeps out nodes that were removed with rebalance.Cluster.RemoveNode but are still in Nodes, unless their entry has
-	// changed. Without it, they are added again.
+	// KeepRemoved ignores nodes that were removed with rebalance.Cluster.RemoveNode but are still in Nodes, unless their entry has changed.
+	// Without it, they are added again.
 	KeepRemoved bool
-	// DiskSpace is how many bytes each node has for the files of its buckets, by node name. KV engines don't report this, and without
-	// it there is no telling whether a rebalance fits on their disks.
+	// DiskSpace is how many bytes each node has for the files of its buckets, by node name. KV engines don't report this, and without it
+	// the manager cannot tell whether a rebalance fits on their disks.
 	DiskSpace map[string]int64
 	// Credentials are the manager's user and password on every node.
 	Credentials kv.Credentials
@@ -46,13 +46,13 @@ type Config struct {
 	AllowPlainAuth bool
 	// Dial opens all connections; nil means a net.Dialer.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
-	// Store keeps maps and epochs. The caller closes it. Nil means an in-memory store that is lost when the cluster is closed. That is
-	// not enough for nodes with agents: they accept a new manager only if it has the state of the last one. With a [store.Leased] every
-	// node needs an agent, and the cluster ends when the store is lost.
+	// Store keeps maps and epochs. The caller closes it. Nil means an in-memory store that is lost when the cluster is closed. That is not
+	// enough for nodes with agents: they accept a new manager only if it has the state of the last one. With a [store.Leased] every node
+	// needs an agent, and the cluster shuts down when the lease is lost.
 	Store store.Store
-	// Supersede makes the nodes' agents follow this manager even if its store may be older than the last manager's, for example
-	// because it is a copy of the file. As after store.Restore, buckets are left alone until their nodes have been asked for newer
-	// maps; see rebalance.Cluster.Adopt.
+	// Supersede makes the nodes' agents follow this manager even if its store may be older than the last manager's, for example because it
+	// is a copy of the file. As after store.Restore, buckets are held until their nodes have been asked for newer maps; see
+	// rebalance.Cluster.Adopt.
 	Supersede bool
 	// Log gets one line per state change; nil discards them.
 	Log *slog.Logger
@@ -64,7 +64,7 @@ type Config struct {
 	// PID.Actor from a supervisor.Event or from rebalance.Cluster.Tree. Some have names, such as "shearpin/NAME/orchestrator", so
 	// clusters that share a system need different names.
 	ActorSystem *actor.ActorSystem
-	// Limits bound how long things may take and how many may run at once.
+	// Limits sets timeouts and concurrency limits.
 	Limits Limits
 	// Connections is the number of DCP connections per pair of nodes and bucket, 1 to 64; 0 means 1.
 	Connections int
@@ -81,7 +81,7 @@ type Config struct {
 	// Retry restarts failed rebalances automatically.
 	Retry RetryConfig
 	// AutoFailover says whether nodes that stay down are failed over. Every node needs an agent for that. Settings from
-	// rebalance.Cluster.SetAutoFailover take precedence until these change.
+	// rebalance.Cluster.SetAutoFailover take precedence until this field changes.
 	AutoFailover AutoFailoverSettings
 	// EventLog is how many events rebalance.Cluster.EventLog keeps, up to 1 000 000; 0 means 20 000, which take about 10 MB.
 	EventLog int
@@ -108,7 +108,7 @@ func (c Config) Format(f fmt.State, _ rune) { fmt.Fprint(f, c.String()) }
 // LogValue is [Config.String], for log records.
 func (c Config) LogValue() slog.Value { return slog.StringValue(c.String()) }
 
-// Limits are the deadlines and bounds of a cluster. A zero field means its default.
+// Limits are the timeouts and concurrency limits of a cluster. A zero field means its default.
 type Limits struct {
 	// Replication are the limits of the connections and their streams.
 	Replication dcp.Limits
@@ -116,10 +116,9 @@ type Limits struct {
 	Move MoveLimits
 	// Schedule bounds how many moves run at once.
 	Schedule schedule.Limits
-	// Grace is how long a new epoch waits for answers to commands of older ones before it closes their connections. Default
-	// 5 s.
+	// Grace is how long a new epoch waits for the commands of older epochs to be answered before their connections are closed. Default 5 s.
 	Grace time.Duration
-	// Prepare is how long all agents together may take to accept a new epoch. Default 30 s. Abandoned takeovers always get the time
+	// Prepare is how long all bucket workers together may take to accept a new epoch. Default 30 s. Abandoned takeovers always get the time
 	// they need: see [dcp.Limits.PrepareTime].
 	Prepare time.Duration
 	// Query is how long a node may take to report the states of its vbuckets. Default 10 s.
@@ -133,15 +132,15 @@ type Limits struct {
 	// Frozen is how long a node may leave requests unanswered and send nothing on any connection before it counts as down.
 	// Default 5 s, at least 1 s, and 3 s for nodes with agents.
 	Frozen time.Duration
-	// Stuck is how long a rebalance may make no progress before it is reported as stuck. It keeps running, unless a step exceeds its
-	// own limit. Default 30 min.
+	// Stuck is how long a rebalance may make no progress before it is reported as stuck. It keeps running, unless a step exceeds its own
+	// timeout. Default 30 min.
 	Stuck time.Duration
 }
 
 // RetryConfig restarts failed rebalances and graceful failovers automatically, but not those that were stopped or ran from a plan.
 // Pending retries are lost when the manager stops.
 type RetryConfig struct {
-	// Enabled turns it on.
+	// Enabled turns retries on.
 	Enabled bool
 	// After is how long to wait before each retry, 5 s to 1 h; 0 means 5 min.
 	After time.Duration
@@ -152,7 +151,7 @@ type RetryConfig struct {
 // Compaction tells nodes when to compact vbucket files. Engines append every change, and most never compact on their own,
 // so the files would grow forever.
 type Compaction struct {
-	// Disabled turns this off, because something else compacts the files.
+	// Disabled turns compaction off, for when something else compacts the files.
 	Disabled bool
 	// Threshold is the percentage of a file that must be unused before it is compacted; 0 means 30.
 	Threshold int
@@ -167,10 +166,9 @@ type Compaction struct {
 // Clients reject a map without such a port, so every map lists the manager as an extra node without data.
 type Management struct {
 	// Listen is the host:port to listen on. Empty means a free port on 127.0.0.1, the same as last time if possible. Clients on other
-	// machines cannot reach that, but only those that wait for the whole cluster to be ready, rather than for a bucket, need it.
+	// machines cannot reach that port, but they need it only if they wait for the whole cluster to be ready, rather than for a bucket.
 	Listen string
-	// Advertise is the host:port that clients are given, if it differs from Listen. It is required if Listen means all
-	// addresses.
+	// Advertise is the host:port that clients are given, if it differs from Listen. It is required if Listen is a wildcard address.
 	Advertise string
 	// TLS has the certificate for this port. Nil means the one in the nodes' TLS configuration, if there is one. It is used only if
 	// the nodes use TLS.
@@ -178,7 +176,8 @@ type Management struct {
 	// Disabled opens no port. Maps then name port 8091 of each node, and 18091 with TLS, where something else has to
 	// answer.
 	Disabled bool
-	// External is the host:port for clients that use the external addresses of the nodes; empty means the one that all others get.
+	// External is the host:port for clients that use the external addresses of the nodes; empty means the same address as for other
+	// clients.
 	External string
 }
 
@@ -202,13 +201,13 @@ type MoveLimits struct {
 	Backfill time.Duration
 	// Persistence counts a higher persisted seqno as progress. Default 2 min.
 	Persistence time.Duration
-	// Takeover counts a higher seqno on the new active as progress. The replication itself has a stricter limit; this one only catches
-	// a lost answer. Default 2 min.
+	// Takeover counts a higher seqno on the new active as progress. The replication itself has a stricter timeout; this one only catches a
+	// lost response. Default 2 min.
 	Takeover time.Duration
-	// State is for the answer to a state change, a deletion, or the commit of a chain. Default 2 min.
+	// State is the timeout for a state change, a deletion, or the commit of a chain. Default 2 min.
 	State time.Duration
-	// Stream is for the answer to opening or closing a stream. The replication itself has stricter limits; this one only catches a
-	// lost answer. Default 11 min.
+	// Stream is the timeout for opening or closing a stream. The replication itself has stricter timeouts; this one only catches a lost
+	// response. Default 11 min.
 	Stream time.Duration
 	// Missing is how long a producer may report that a connection or stream does not exist, as happens right after connecting. Default
 	// 10 s.

@@ -28,7 +28,7 @@ func (d Divergence) On(node string) Divergence {
 	return slices.DeleteFunc(slices.Clone(d), func(c DivergedCopy) bool { return c.Node != node })
 }
 
-// String says for each node what its copies have and lack.
+// String reports, for each node, how many changes only its copies have, and how many only the actives have.
 func (d Divergence) String() string {
 	var texts []string
 	for _, node := range d.nodes() {
@@ -90,7 +90,7 @@ type DivergedCopies struct {
 	Bucket string
 	// ByVB maps each vbucket to the nodes with such a copy.
 	ByVB map[uint16][]string
-	// Copies says how much they have. It is empty in reports of older releases.
+	// Copies says how far each copy has diverged. It is empty in reports of older releases.
 	Copies Divergence `json:",omitempty"`
 }
 

@@ -16,7 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// RemoteError stands for an error whose type was not kept.
+// RemoteError stands in for an error whose original type was not preserved.
 type RemoteError struct {
 	// Text is the whole error text, including the causes.
 	Text   string
@@ -88,13 +88,13 @@ func (e *MoveError) Error() string {
 
 func (e *MoveError) Unwrap() error { return e.Err }
 
-// StepTimeout means that a step of a move made no progress within its limit.
+// StepTimeout means that a step of a move made no progress within its timeout.
 type StepTimeout struct {
 	VB   uint16
 	Step Step
-	// WaitedFor says what was missing, and from which node.
+	// WaitedFor says what the step was waiting for, and from which node.
 	WaitedFor string
-	// Limit is how long nothing happened.
+	// Limit is how long the step went without progress.
 	Limit time.Duration
 }
 
@@ -106,7 +106,7 @@ func (e *StepTimeout) Error() string {
 type StepUnanswered struct {
 	VB   uint16
 	Step Step
-	// WaitedFor says what was missing, and from which node.
+	// WaitedFor says what the step was waiting for, and from which node.
 	WaitedFor string
 	Err       error
 }
@@ -148,7 +148,7 @@ type AgentError struct {
 	Node string
 	// Problem says why, such as "does not answer".
 	Problem string
-	// Refused means that the agent rejects this manager's commands, and will until something is changed.
+	// Refused means that the agent rejects this manager's commands, and will keep doing so until the cause is fixed.
 	Refused bool
 	// Err is the cause, if there is one.
 	Err error
@@ -177,11 +177,11 @@ func (e *AgentRestartedError) Error() string {
 // about is for [names].
 func (e *AgentRestartedError) about() string { return e.Node }
 
-// ReplacedError means that the agents now follow another manager. This one has stopped and makes no more changes.
+// ReplacedError means that the agents now follow another manager. This manager has stopped and makes no more changes.
 type ReplacedError struct {
 	// Node is the node whose agent reported it.
 	Node string
-	// Copied means that the other manager works on a copy of this one's store.
+	// Copied means that the other manager works on a copy of this manager's store.
 	Copied bool
 }
 
@@ -227,7 +227,7 @@ type EstimateError struct {
 	Producer, Consumer string
 	// Status is as the producer reported it.
 	Status string
-	// Waited is how long the status was given to improve; 0 if it never does.
+	// Waited is how long the move waited for the status to change; 0 for a status that is permanent.
 	Waited time.Duration
 }
 
@@ -261,7 +261,7 @@ func (e *NoActive) Error() string {
 	return fmt.Sprintf("vb %d has no active in its chain %v", e.VB, e.Chain)
 }
 
-// ActiveCopy refuses to delete an active copy. No part of a rebalance asks for that.
+// ActiveCopy is the error for an attempt to delete an active copy. A rebalance never makes such an attempt.
 type ActiveCopy struct{ VB uint16 }
 
 func (e *ActiveCopy) Error() string {
@@ -290,11 +290,11 @@ var ErrMoveAborted = errors.New("aborted on request")
 var (
 	// ErrNotMoving means that the vbucket is neither being moved nor waiting for its turn in the current bucket.
 	ErrNotMoving = errors.New("it is not being moved")
-	// ErrSwitchBegun means that the new active may be active already, so the move has to finish. It will soon.
+	// ErrSwitchBegun means that the new active may be active already, so the move has to finish, which will not take long.
 	ErrSwitchBegun = errors.New("its switch has begun")
 )
 
-// AbortRefused is returned by rebalance.Run.AbortMove if it left a move alone.
+// AbortRefused is returned by rebalance.Run.AbortMove if it did not abort the move.
 type AbortRefused struct {
 	Bucket string
 	VB     uint16
@@ -333,7 +333,7 @@ func (e *MovesAborted) Error() string {
 func (e *MovesAborted) Unwrap() error { return ErrMoveAborted }
 
 // Causes splits an error into its layers, outermost first, each without the text of its cause. If a layer has several causes, only the
-// first is followed; in this module's errors, that is the first node's or vbucket's. The result is empty for nil.
+// first is followed; in this module's errors, that is the error of the first node or vbucket. The result is empty for nil.
 func Causes(err error) []string {
 	var causes []string
 	for err != nil {

@@ -25,7 +25,7 @@ type LoggedEvent struct {
 	VB    uint16
 	// Node is where it happened. For a replication, Node is the consumer and Producer the other side.
 	Node, Producer string
-	// Nodes lists all that are involved.
+	// Nodes lists all nodes involved.
 	Nodes []string
 	// Keep, Eject, Failed and Delta are the nodes of a rebalance as in [ReportNodes].
 	Keep, Eject, Failed, Delta []string
@@ -41,7 +41,7 @@ type LoggedEvent struct {
 	Cause  []string
 	// Count is a number whose meaning depends on the type.
 	Count int
-	// Who asked for a change and From where, and What the command was. Reason says why.
+	// Who is the caller that asked for a change, From is where the command came from, and What is the command. Reason says why.
 	Who, From, What string
 }
 
@@ -103,8 +103,8 @@ func (e *LoggedEvent) UnmarshalJSON(text []byte) error {
 	return nil
 }
 
-// Event is something that happened in a cluster. Events are published on rebalance.Cluster.Events. A slow subscriber misses events
-// but holds up nothing.
+// Event is something that happened in a cluster. Events are published on rebalance.Cluster.Events. A slow subscriber misses events but
+// never blocks the cluster.
 type Event interface{ clusterEvent() }
 
 type (
@@ -133,13 +133,13 @@ type (
 		Err    error
 		At     time.Time
 	}
-	// RebalanceStuck is published when nothing has advanced for Limits.Stuck.
+	// RebalanceStuck is published when a rebalance has made no progress for Limits.Stuck.
 	RebalanceStuck struct {
 		ID    string
 		Stuck Stuck
 		At    time.Time
 	}
-	// RebalanceUnstuck is published when something advances again. The rebalance may end first.
+	// RebalanceUnstuck is published when a stuck rebalance makes progress again. The rebalance may end first.
 	RebalanceUnstuck struct {
 		ID     string
 		Bucket string
@@ -148,7 +148,7 @@ type (
 	// FilesCompacted is published when a node has compacted a bucket's files.
 	FilesCompacted struct {
 		Bucket, Node string
-		// Files is how many were compacted, from Before bytes to After, and Failed how many could not be.
+		// Files counts the compacted files, and Failed those that could not be compacted. Before and After are the sizes in bytes.
 		Files, Failed int
 		Before, After uint64
 		At            time.Time
@@ -160,16 +160,16 @@ type (
 	}
 	// JanitorEnded is published when the run ends.
 	JanitorEnded struct{ Report JanitorReport }
-	// MaintenanceStarted is published when maintenance begins or is changed, and when a manager starts during one.
+	// MaintenanceStarted is published when a maintenance window begins or is changed, and when a manager starts during one.
 	MaintenanceStarted struct{ Maintenance Maintenance }
-	// MaintenanceEnded is published when maintenance is over.
+	// MaintenanceEnded is published when a maintenance window ends.
 	MaintenanceEnded struct{ At time.Time }
 	// Audit is one entry of the audit log: a command to change something, after it has been carried out or refused. The program that
 	// accepts commands for the cluster publishes it, to get it into the event log.
 	Audit struct {
-		// Who gave the command and From where. What is the command itself.
+		// Who is the caller, From is where the command came from, and What is the command itself.
 		Who, From, What string
-		// Reason is why, as given with the command.
+		// Reason is the reason given with the command.
 		Reason string
 		// Err is why the command was refused or failed.
 		Err error
@@ -209,12 +209,12 @@ type (
 		Nodes   ReportNodes
 		At      time.Time
 	}
-	// BucketRebalanceStarted is published when a bucket's turn comes.
+	// BucketRebalanceStarted is published when the rebalance starts on a bucket.
 	BucketRebalanceStarted struct {
 		ID, Bucket string
 		At         time.Time
 	}
-	// BucketRebalanceEnded is published when the bucket is done. Err is nil if everything was.
+	// BucketRebalanceEnded is published when the bucket is done. Err is nil on success.
 	BucketRebalanceEnded struct {
 		ID, Bucket string
 		Err        error
@@ -228,12 +228,12 @@ type (
 		From, To string
 		Build    []string
 		Step     Step
-		// Previous is the last step, empty at first, and Took how long it took.
+		// Previous is the step before this one, empty at the first step. Took is how long Previous took.
 		Previous Step
 		Took     time.Duration
 		At       time.Time
 	}
-	// ChainChanged is published when a vbucket's chain changes in the map that is in force.
+	// ChainChanged is published when a vbucket's chain changes in the current map.
 	ChainChanged struct {
 		Bucket        string
 		VB            uint16

@@ -82,16 +82,16 @@ type Remedy struct {
 // FindingCode is a [Finding] in a word.
 type FindingCode string
 
-// The codes.
+// The values of [FindingCode].
 const (
-	// FoundBucketHeld and FoundHeld: the bucket, or the vbucket, is left alone because anything else could lose data.
+	// FoundBucketHeld and FoundHeld: the bucket, or the vbucket, is held, because any change could lose data.
 	FoundBucketHeld FindingCode = "bucket_held"
 	FoundHeld       FindingCode = "held"
-	// FoundLost: the map has no active for it.
+	// FoundLost: the map has no active for the vbucket.
 	FoundLost FindingCode = "lost"
-	// FoundSilent: a node that should have a copy does not answer for it.
+	// FoundSilent: a node that should have a copy does not report on it.
 	FoundSilent FindingCode = "no_answer"
-	// FoundState: a copy is not what the map wants it to be.
+	// FoundState: a copy is not in the state that the map requires.
 	FoundState FindingCode = "wrong_state"
 	// FoundNoStream: a replica gets no changes.
 	FoundNoStream FindingCode = "no_stream"
@@ -99,10 +99,10 @@ const (
 	FoundDiverged FindingCode = "diverged"
 	// FoundShort: the map has fewer replicas than the bucket should have.
 	FoundShort FindingCode = "too_few_replicas"
-	// FoundMoving, FoundWaiting and FoundUnmoved: a rebalance is moving it, has not moved it yet, or ended without moving it.
+	// FoundMoving, FoundWaiting and FoundUnmoved: a rebalance is moving the vbucket, has not moved it yet, or ended without moving it.
 	FoundMoving  FindingCode = "moving"
 	FoundWaiting FindingCode = "waiting_to_move"
 	FoundUnmoved FindingCode = "not_moved"
-	// FoundInPlace: no rebalance wants it anywhere else.
+	// FoundInPlace: no rebalance plans to move the vbucket.
 	FoundInPlace FindingCode = "in_place"
 )

@@ -35,9 +35,9 @@ func (e *UnknownVBucket) Error() string {
 // IncompleteCopies means that a failover would leave only copies that may lack acknowledged changes.
 type IncompleteCopies struct {
 	VB uint16
-	// Nodes have these copies, sorted.
+	// Nodes are the nodes with these copies, sorted.
 	Nodes []string
-	// Since is when the first of the changes may have been made, zero if that is not known.
+	// Since is when the first missing change may have been made, zero if that is not known.
 	Since time.Time
 }
 
@@ -61,7 +61,7 @@ func (e *HistoryNeeded) Error() string {
 type Conflict struct {
 	Bucket string
 	VB     uint16
-	// Copies contradict each other. The one with the most durable writes comes first, then with the most writes.
+	// Copies are the conflicting copies, ordered by most durable writes, then by most writes.
 	Copies []ConflictingCopy
 }
 
@@ -95,7 +95,7 @@ func (c ConflictingCopy) String() string {
 	return fmt.Sprintf("%s (%v, seqno %d, history%s)", c.Node, c.State, c.HighSeqno, history)
 }
 
-// OrphanedData means that the only data of a vbucket is on nodes outside its chain. It is not replaced by an empty active.
+// OrphanedData means that the only data of a vbucket is on nodes outside its chain. The vbucket is not recreated empty.
 type OrphanedData struct {
 	VB uint16
 	// Nodes is sorted.
@@ -106,8 +106,8 @@ func (e *OrphanedData) Error() string {
 	return fmt.Sprintf("vb %d is left alone: its only data is on %s, which is not in its chain", e.VB, strings.Join(e.Nodes, ", "))
 }
 
-// HalfBuilt means that the only copies left were still receiving their first snapshot. Documents are missing, and there is
-// no telling which. To accept that, fail over the nodes that had the data, with [FailoverRequest].AllowUnsafe.
+// HalfBuilt means that the only copies left were still receiving their first snapshot. Documents are missing, and it is impossible to tell
+// which. To accept that, fail over the nodes that had the data, with [FailoverRequest].AllowUnsafe.
 type HalfBuilt struct {
 	VB uint16
 	// Nodes is sorted.
@@ -130,7 +130,7 @@ func (e *NoData) Error() string {
 // HoldKind is why a vbucket was left alone, in a word.
 type HoldKind string
 
-// The kinds. Each belongs to an error with the details: [Conflict], [UnknownVBucket], [WaitingForNodes], [OrphanedData] and [NoData].
+// The kinds of holds. The details are in the matching error: [Conflict], [UnknownVBucket], [WaitingForNodes], [OrphanedData] and [NoData].
 const (
 	HeldConflict HoldKind = "conflict"
 	HeldUnknown  HoldKind = "unknown"

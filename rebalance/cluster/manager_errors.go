@@ -50,7 +50,7 @@ func (e *SameEngineError) Error() string {
 	return text
 }
 
-// TwoNamesError means that several members are the same KV engine. It is left alone until all names but one are removed with
+// TwoNamesError means that several members are the same KV engine. The engine is not managed until all names but one are removed with
 // rebalance.Cluster.RemoveNode. The buckets stay under the remaining name.
 type TwoNamesError struct {
 	// Nodes are in the order in which they were added.
@@ -62,7 +62,7 @@ func (e *TwoNamesError) Error() string {
 		strings.Join(e.Nodes, " and "), advice.TwoNames(e.Nodes[len(e.Nodes)-1]).Command)
 }
 
-// AnotherManagerError means that another manager replicates the same bucket, so the two keep ending each other's replications.
+// AnotherManagerError means that another manager replicates the same bucket, so the two keep closing each other's replications.
 type AnotherManagerError struct {
 	// Nodes are those that closed our connections in favour of the other manager's, sorted.
 	Nodes []string
@@ -77,12 +77,12 @@ func (e *AnotherManagerError) Error() string {
 
 func (e *AnotherManagerError) Unwrap() error { return e.Err }
 
-// StoreOlderError means that a bucket is left alone because its nodes have newer state than the store. rebalance.Cluster.Adopt brings
-// the store up to date.
+// StoreOlderError means that a bucket is held because its nodes have newer state than the store. rebalance.Cluster.Adopt brings the store
+// up to date.
 type StoreOlderError struct {
 	Bucket, Node string
-	// Published is the version of the map on the node, Stored the version in the store. Published is zero if it is the node's copy of
-	// VB that shows the store to be older.
+	// Published is the version of the map on the node, Stored the version in the store. Published is zero if the evidence is not a map, but
+	// the node's copy of vbucket VB.
 	Published, Stored store.Version
 	VB                uint16
 	// Rival means that another manager replicates the bucket.
@@ -102,10 +102,10 @@ func (e *StoreOlderError) Error() string {
 	return text + "; the bucket is left alone until you run " + advice.StoreOlder(e.Bucket).Command
 }
 
-// StoreUnconfirmedError means that a bucket of a restored store is left alone until all nodes have reported which map they have.
+// StoreUnconfirmedError means that a bucket of a restored store is held until all nodes have reported which map they have.
 type StoreUnconfirmedError struct {
 	Bucket string
-	// Nodes did not answer.
+	// Nodes are the nodes that did not answer.
 	Nodes []string
 }
 
@@ -114,7 +114,7 @@ func (e *StoreUnconfirmedError) Error() string {
 		strings.Join(e.Nodes, ", "), e.Bucket, advice.StoreUnconfirmed(e.Bucket, e.Nodes).Command)
 }
 
-// ExchangedNodesError means that a bucket is left alone because KV engines are at each other's addresses. rebalance.Cluster.EditNodes corrects that.
+// ExchangedNodesError means that a bucket is held because KV engines have swapped addresses. rebalance.Cluster.EditNodes corrects that.
 type ExchangedNodesError struct {
 	Bucket string
 	// Addrs are the nodes' actual addresses, by node name, empty for a node that was not found.

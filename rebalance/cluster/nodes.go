@@ -31,7 +31,7 @@ func (e *NodeNotReadyError) Error() string {
 	return fmt.Sprintf("node %s is not ready: %v", e.Node, e.Missing)
 }
 
-// Unwrap returns what was missing.
+// Unwrap returns the reason why the node was not ready.
 func (e *NodeNotReadyError) Unwrap() error { return e.Missing }
 
 // Membership is a node's role in the cluster.
@@ -41,7 +41,7 @@ type Membership string
 const (
 	// Active members may hold data.
 	Active Membership = "active"
-	// FailedOver members get no documents: no map has them, and no rebalance moves anything to them until rebalance.Cluster.AddBack.
+	// FailedOver members get no documents: no map includes them, and no rebalance moves anything to them until rebalance.Cluster.AddBack.
 	FailedOver Membership = "failed over"
 )
 
@@ -76,7 +76,7 @@ type NodeEdit struct {
 	External *string `json:"external,omitempty"`
 }
 
-// AnotherEngineError refuses a new address because the KV engine there is not this node's.
+// AnotherEngineError refuses a new address because a different node's KV engine is at that address.
 type AnotherEngineError struct{ Node, Addr, Why string }
 
 func (e *AnotherEngineError) Error() string {
@@ -114,7 +114,7 @@ const (
 	// NodeNoAgent means that the node's agent does not answer, or refuses this manager. The node counts as up while its engine still
 	// talks to other nodes.
 	NodeNoAgent NodeProblem = "no_agent"
-	// NodeSlow means that the node has answered no request for that long, but still sends something. It counts as up.
+	// NodeSlow means that the node has answered no request for Limits.Frozen, but still sends something. It counts as up.
 	NodeSlow NodeProblem = "slow"
 	// NodeWarmingUp means that the node is loading a bucket from disk.
 	NodeWarmingUp NodeProblem = "warming_up"
@@ -123,11 +123,12 @@ const (
 	NodeNoBucket NodeProblem = "no_bucket"
 	// NodeFull means that the node has no memory or disk left for more data, or that writes to its disk fail or hang. It counts as up.
 	NodeFull NodeProblem = "full"
-	// NodeWarmupOOM means that the keys of a bucket did not fit its quota when the node loaded them from disk. No clients are let in.
+	// NodeWarmupOOM means that the keys of a bucket did not fit its quota when the node loaded them from disk. The bucket accepts no
+	// clients.
 	NodeWarmupOOM NodeProblem = "warmup_oom"
 	// NodeDiskFailing means that reads from the node's disk fail or hang. It counts as up.
 	NodeDiskFailing NodeProblem = "disk"
-	// NodeFlapping means that the node is up, but has gone down again and again.
+	// NodeFlapping means that the node is up, but has gone down repeatedly.
 	NodeFlapping NodeProblem = "flapping"
 	// NodeOther is any other problem.
 	NodeOther NodeProblem = "other"
@@ -225,7 +226,7 @@ type NodeDownError struct {
 	// Problem and Reason are as in the node's [NodeStatus].
 	Problem NodeProblem
 	Reason  string
-	// Err is what failed because of that, nil if nothing was tried. The error's text leaves it out.
+	// Err is the resulting failure, nil if nothing was tried. It is not part of the error's text.
 	Err error
 }
 

@@ -21,7 +21,7 @@ func WithOrigin(ctx context.Context, origin Origin) context.Context {
 	return context.WithValue(ctx, originKey{}, origin)
 }
 
-// OriginOf returns the origin of ctx. Who and reason fill in what it lacks.
+// OriginOf returns the origin of ctx. The arguments who and reason are the defaults for its empty fields.
 func OriginOf(ctx context.Context, who, reason string) Origin {
 	origin, _ := ctx.Value(originKey{}).(Origin)
 	return Origin{Who: cmp.Or(origin.Who, who), Reason: cmp.Or(origin.Reason, reason)}

@@ -83,11 +83,11 @@ type NodePlan struct {
 	Dropped int `json:"dropped"`
 }
 
-// PlanChangedError means that a plan no longer fits. Nothing has been moved.
+// PlanChangedError means that the cluster has changed since the plan was made. Nothing has been moved.
 type PlanChangedError struct {
 	// Bucket is the one that changed, empty if the nodes did.
 	Bucket string
-	// What says what changed.
+	// What describes the change.
 	What string
 }
 

@@ -47,7 +47,7 @@ type Progress struct {
 // State is what the cluster is doing.
 type State string
 
-// The states. The janitor runs by itself only in [Idle].
+// The states. The janitor runs automatically only in [Idle].
 const (
 	Idle        State = "idle"
 	Rebalancing State = "rebalancing"
@@ -70,7 +70,7 @@ const (
 	StagePreparing Stage = "preparing"
 	// StageMoving moves vbuckets.
 	StageMoving Stage = "moving"
-	// StageFinishing checks the result and removes nodes that no longer hold anything of the bucket.
+	// StageFinishing checks the result and removes nodes that no longer have any of the bucket's vbuckets.
 	StageFinishing Stage = "finishing"
 )
 
@@ -82,13 +82,13 @@ type Amount struct {
 	Known Knowledge `json:"known"`
 }
 
-// Left is what remains to be done.
+// Left returns the amount that remains to be done.
 func (a Amount) Left() uint64 { return a.Total - min(a.Done, a.Total) }
 
 // Knowledge says how much of an [Amount] was counted.
 type Knowledge string
 
-// The numbers of an uncounted amount mean nothing. Those of a partly counted one are too low.
+// The numbers in an Amount are meaningless if it is Uncounted, and too low if it is PartlyCounted.
 const (
 	Uncounted     Knowledge = "no"
 	PartlyCounted Knowledge = "partly"
@@ -155,21 +155,21 @@ func (s Stuck) String() string {
 // Step is one stage of a vbucket's move.
 type Step string
 
-// The steps, in order. If the active stays, there is no takeover and no state, and activate comes after commit. A vbucket that has no
-// copy yet starts with activate.
+// The steps, in order. If the active stays, the takeover and state steps are skipped, and activate comes after commit. A vbucket that has
+// no copy yet starts with activate.
 const (
-	// StepReplica creates the new copies, as replicas: only those can be filled.
+	// StepReplica creates the new copies, as replicas, because only replicas can be backfilled.
 	StepReplica Step = "replica"
 	// StepStream opens their streams from the old active.
 	StepStream Step = "stream"
 	// StepBackfill waits until they have nearly all data, so that the takeover is short.
 	StepBackfill Step = "backfill"
-	// StepPersist waits until they have persisted what the active has. The next backfill may start only then, so that the disks can
+	// StepPersist waits until they have persisted all of the active's data. The next backfill may start only then, so that the disks can
 	// keep up.
 	StepPersist Step = "persist"
 	// StepTopology makes durable writes wait for the old and the new chain.
 	StepTopology Step = "topology"
-	// StepBarrier waits until the new copies have persisted what only the old chain has acknowledged.
+	// StepBarrier waits until the new copies have persisted the writes that only the old chain has acknowledged.
 	StepBarrier Step = "barrier"
 	// StepVerify, if Config.Verify asks for it, compares the new copies with the active.
 	StepVerify Step = "verify"
@@ -185,10 +185,10 @@ const (
 	StepState Step = "state"
 	// StepOpen opens the streams from the new active.
 	StepOpen Step = "open"
-	// StepDelete deletes the copies that are in no chain any more.
+	// StepDelete deletes the copies that are no longer in any chain.
 	StepDelete Step = "delete"
-	// StepUndoTopology makes durable writes wait for the old chain alone again, when a move is aborted. It comes first, so that none waits for
-	// a copy whose stream is closed.
+	// StepUndoTopology makes durable writes wait for the old chain alone again, when a move is aborted. It comes first, so that no write
+	// waits for a copy whose stream is closed.
 	StepUndoTopology Step = "undo-topology"
 	// StepUndoStreams closes the streams to the new copies, when a move is aborted. The copies stay, for the janitor to decide on.
 	StepUndoStreams Step = "undo-streams"

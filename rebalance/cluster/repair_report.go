@@ -113,7 +113,7 @@ type FailoverReport struct {
 	Cause []string `json:"cause,omitempty"`
 }
 
-// Problem returns what was not done in the first bucket with a problem.
+// Problem returns the error of the first bucket whose failover is incomplete, or nil.
 func (r *FailoverReport) Problem() error {
 	var err error
 	for i := range r.Buckets {
@@ -153,7 +153,7 @@ type BucketFailover struct {
 	Problems []string          `json:"problems,omitempty"`
 }
 
-// Problem returns what was not done, nil if everything was.
+// Problem returns a *[FailoverError] if the bucket's failover is incomplete, or nil.
 func (b *BucketFailover) Problem() error {
 	if problems := allProblems(b.Errs, b.Refused); len(problems) > 0 {
 		return &FailoverError{Bucket: b.Name, Errs: problems}
@@ -213,7 +213,7 @@ type PossibleLoss struct {
 	VBuckets []uint16 `json:"vbuckets"`
 }
 
-// Unwatched means an unknown time in a [PossibleLoss].
+// Unwatched stands for an unknown time in a [PossibleLoss].
 var Unwatched = time.Unix(0, 0).UTC()
 
 // String returns a text such as "341 vbuckets (0-340) may lack changes made since 2026-12-21 03:12:05".

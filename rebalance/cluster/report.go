@@ -34,7 +34,7 @@ const (
 	SwapRebalance   RebalanceType = "swap_rebalance"
 	// GracefulFailoverType ends with a failover of the removed nodes.
 	GracefulFailoverType RebalanceType = "graceful_failover"
-	// RebuildType only builds the replicas that an automatic failover has cost.
+	// RebuildType only builds the replicas that were lost in an automatic failover.
 	RebuildType RebalanceType = "rebuild"
 )
 
@@ -44,7 +44,7 @@ type Seconds float64
 // MarshalJSON implements [json.Marshaler]. It rounds to microseconds.
 func (s Seconds) MarshalJSON() ([]byte, error) { return json.Marshal(math.Round(float64(s)*1e6) / 1e6) }
 
-// Duration converts to Go's type.
+// Duration converts s to a [time.Duration].
 func (s Seconds) Duration() time.Duration { return time.Duration(float64(s) * float64(time.Second)) }
 
 // Report says what a rebalance did. testdata/report.json is one in JSON.
@@ -147,7 +147,7 @@ const (
 	MoveStopped MoveOutcome = "stopped"
 	// MoveAborted was aborted on request.
 	MoveAborted MoveOutcome = "aborted"
-	// MoveUnfinished was under way when the rebalance ended. The janitor sorts it out.
+	// MoveUnfinished was under way when the rebalance ended. The janitor cleans up after it.
 	MoveUnfinished MoveOutcome = "unfinished"
 )
 

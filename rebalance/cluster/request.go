@@ -10,11 +10,11 @@ type Request struct {
 	// changed since rebalance.Cluster.Plan, the rebalance is refused, or fails before the bucket's first move, with a
 	// *[PlanChangedError].
 	Plan *Plan
-	// Who and Reason say who asked for the rebalance, and why, unless the context does: see [WithOrigin].
+	// Who and Reason say who asked for the rebalance, and why, unless the context overrides them: see [WithOrigin].
 	Who, Reason string
-	// Force starts the rebalance even if nodes lack memory or disk for what they get.
+	// Force starts the rebalance even if nodes lack memory or disk for the copies that they would receive.
 	Force bool
-	// Remove lists nodes to remove from the cluster once the rebalance is complete, as rebalance.Cluster.RemoveNode does. Keep must be
-	// set, without them. A node that is still needed, because only some buckets were rebalanced, stays.
+	// Remove lists nodes to remove from the cluster once the rebalance is complete, as rebalance.Cluster.RemoveNode does. Keep must be set,
+	// and must not include these nodes. A node that is still needed, because only some buckets were rebalanced, stays.
 	Remove []string
 }

@@ -34,16 +34,16 @@ type RoomVerdict string
 const (
 	// RoomEnough means that everything fits.
 	RoomEnough RoomVerdict = "fits"
-	// RoomEjects means that everything fits, but not all of it in memory: the node ejects documents, which it then reads from
-	// disk when they are asked for. A cache loses them.
+	// RoomEjects means that everything fits, but not all of it in memory: the node ejects documents, which it then reads from disk when
+	// they are asked for. A cache bucket loses the ejected documents.
 	RoomEjects RoomVerdict = "ejects"
 	// RoomShort means that the copies cannot be built.
 	RoomShort RoomVerdict = "short"
-	// RoomUnknown means that a node does not answer, or does not report what it has left. Most engines don't report free disk space.
+	// RoomUnknown means that a node does not answer, or does not report its free space. Most engines don't report free disk space.
 	RoomUnknown RoomVerdict = "unknown"
 )
 
-// String says it in a sentence.
+// String describes the verdict in a sentence.
 func (r NodeRoom) String() string {
 	what := "on disk"
 	if r.Resource == MemoryResource {
@@ -78,7 +78,7 @@ func size(bytes uint64) string {
 // NoRoomError refuses a rebalance because nodes have too little memory or disk for the copies that they would get. Nothing
 // has changed. [Request].Force starts it anyway.
 type NoRoomError struct {
-	// Short lists the nodes that have too little, with the verdict [RoomShort]. It is not empty.
+	// Short lists the nodes that have too little room, with the verdict [RoomShort]. It is not empty.
 	Short []NodeRoom
 }
 

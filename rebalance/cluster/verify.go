@@ -6,7 +6,7 @@ import (
 
 // VerifyRequest says how to compare replicas with their actives.
 type VerifyRequest struct {
-	// VBuckets are those to compare; nil means all.
+	// VBuckets are the vbuckets to compare; nil means all.
 	VBuckets []uint16
 	// Documents also compares each document: key, seqno, CAS, revision, flags and expiry. For that, the nodes read all copies from
 	// disk, two vbuckets at a time.
@@ -33,7 +33,7 @@ type VerifyReport struct {
 	Differences []ReplicaDifference `json:"differences,omitempty"`
 }
 
-// What [VerifyReport].Compared says.
+// The values of [VerifyReport].Compared.
 const (
 	ComparedSeqnos    = "history and seqnos"
 	ComparedDocuments = "history, seqnos and all documents without their values"
@@ -59,11 +59,11 @@ type DifferenceKind string
 
 // The kinds.
 const (
-	// DiffersBehind means that the replica lacks changes that its active had when it was first asked.
+	// DiffersBehind means that the replica lacks changes that its active had when the active was first queried.
 	DiffersBehind DifferenceKind = "behind"
 	// DiffersHistory means that the replica has changes that its active lacks, or was written under another branch of history.
 	DiffersHistory DifferenceKind = "history"
-	// DiffersDocuments means that the replica has other documents at the same seqno.
+	// DiffersDocuments means that the replica has different documents at the same seqno.
 	DiffersDocuments DifferenceKind = "documents"
 	// DiffersMissing means that there is no replica.
 	DiffersMissing DifferenceKind = "missing"

@@ -1,7 +1,7 @@
-// Package kvclient reads and writes the documents of a bucket, each on the node that is active for it. It follows the map that the
-// manager publishes on the nodes, so it needs no manager, and goes on through rebalances and failovers.
+// Package kvclient reads and writes the documents of a bucket, each on the node that is active for it. It follows the map that the manager
+// publishes on the nodes, so it needs no manager, and keeps working through rebalances and failovers.
 //
-// It is small: documents of the default collection, with plain writes. For more, use [Client.Do] or one of Couchbase's SDKs.
+// It supports only the default collection and plain (non-durable) writes. For more, use [Client.Do] or one of Couchbase's SDKs.
 package kvclient
 
 import (
@@ -45,7 +45,7 @@ type Options struct {
 	Dial           func(ctx context.Context, network, addr string) (net.Conn, error)
 	// Timeout limits each operation with all its attempts; 0 means 30 s.
 	Timeout time.Duration
-	// Log hears of connections that are made and lost; nil discards that.
+	// Log records when connections are opened and lost; nil disables logging.
 	Log *slog.Logger
 }
 
@@ -56,7 +56,7 @@ func (o Options) Format(f fmt.State, _ rune) {
 
 // Client has one connection per node. Safe for concurrent use.
 //
-// An operation is tried again as long as nodes say that they have not executed it, or cannot be reached. If a node refuses it for good,
+// An operation is retried as long as nodes report that they have not executed it, or cannot be reached. If a node rejects it permanently,
 // errors.Is finds the status, such as [mcbp.StatusKeyNotFound].
 type Client struct {
 	opts *Options // has the password; a pointer, because formatting does not follow it
@@ -98,7 +98,7 @@ func (e *UnansweredError) Unwrap() error { return e.Err }
 // ErrClosed is returned by a closed [Client].
 var ErrClosed = errors.New("client is closed")
 
-// ErrBadKey refuses a key that no document can have.
+// ErrBadKey means that a key is empty or too long.
 var ErrBadKey = fmt.Errorf("a key must have 1 to %d bytes", maxKey)
 
 func checkKey(length int) error {
@@ -142,7 +142,7 @@ func (c *Client) Get(ctx context.Context, key string) (item kv.Item, err error) 
 	return item, err
 }
 
-// Set writes a document and returns its new CAS. If item.CAS is not 0, the document must still have it.
+// Set writes a document and returns its new CAS. If item.CAS is not 0, it must match the document's current CAS.
 func (c *Client) Set(ctx context.Context, key string, item kv.Item) (cas uint64, err error) {
 	err = c.Do(ctx, key, func(ctx context.Context, node *kv.Client, vb uint16) error {
 		token, err := node.Set(ctx, vb, key, item.Value, item.CAS, item.Flags, 0)
@@ -152,7 +152,7 @@ func (c *Client) Set(ctx context.Context, key string, item kv.Item) (cas uint64,
 	return cas, err
 }
 
-// Delete deletes a document. If cas is not 0, the document must still have it.
+// Delete deletes a document. If cas is not 0, it must match the document's current CAS.
 func (c *Client) Delete(ctx context.Context, key string, cas uint64) error {
 	return c.Do(ctx, key, func(ctx context.Context, node *kv.Client, vb uint16) error {
 		_, err := node.Delete(ctx, vb, key, cas)
@@ -160,8 +160,8 @@ func (c *Client) Delete(ctx context.Context, key string, cas uint64) error {
 	})
 }
 
-// Do runs one request about a document on its active node. It never repeats a request that may have been executed: then it fails with
-// an *[UnansweredError], as Set and Delete do.
+// Do runs one request on the node that is active for key. It never repeats a request that may have been executed. In that case it fails
+// with an *[UnansweredError], as Set and Delete do.
 func (c *Client) Do(ctx context.Context, key string, request func(ctx context.Context, node *kv.Client, vb uint16) error) error {
 	return c.follow(ctx, key, false, request)
 }
@@ -287,9 +287,9 @@ func (c *Client) session(addr string) (*session, error) {
 	return c.nodes[addr], nil
 }
 
-// Batch sends requests of the same command, each to the active node of its key, and returns the answers in the same order. That costs a
-// fraction of as many single operations, but nothing is tried again: an answer may be NOT_MY_VBUCKET, and one that did not come is nil.
-// It sets the vbuckets of the requests.
+// Batch sends requests of the same command, each to the active node of its key, and returns the answers in the same order. This is much
+// cheaper than sending them one by one, but nothing is retried: an answer may be NOT_MY_VBUCKET, and a missing answer is nil. Batch sets
+// the VBucket field of each request.
 func (c *Client) Batch(ctx context.Context, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	m, err := c.Map(ctx)
 	if err != nil {

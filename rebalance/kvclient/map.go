@@ -12,9 +12,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Map says where the active of each vbucket is, as a node has published it. It never changes.
+// Map says where the active of each vbucket is, as published by a node. A Map is immutable.
 type Map struct {
-	// Epoch and Rev order maps, Epoch first.
+	// Epoch and Rev are the map's version. Maps are ordered by Epoch, then by Rev.
 	Epoch, Rev int64
 	// uuid tells a bucket from a deleted one of the same name.
 	uuid string
@@ -108,7 +108,7 @@ func (o *Options) addrs(doc *published, from string, before *Map) (addrs []strin
 	return own, false
 }
 
-// NewerThan reports whether m was published after old; nil is older than all.
+// NewerThan reports whether m was published after old; every map is newer than nil.
 func (m *Map) NewerThan(old *Map) bool {
 	return old == nil || cmp.Or(cmp.Compare(m.Epoch, old.Epoch), cmp.Compare(m.Rev, old.Rev)) > 0
 }

@@ -21,8 +21,8 @@ const (
 	pollInterval = 2500 * time.Millisecond
 )
 
-// Map returns the newest map that the client has seen. It fails at once if no seed will ever give it the first one, as with a wrong
-// password.
+// Map returns the newest map that the client has seen. If the client has no map yet and every seed fails permanently, as with a wrong
+// password, Map fails at once.
 func (c *Client) Map(ctx context.Context) (*Map, error) {
 	if m, err := c.latest(); m != nil || err != nil {
 		return m, err

@@ -47,7 +47,7 @@ func (e *BackupError) Error() string { return "store: not a backup: " + e.Why }
 // ErrNotEmpty means that a store cannot be restored because it is not empty.
 var ErrNotEmpty = errors.New("store: not empty")
 
-// Backup writes everything in a store, as of one moment. The store may be in use.
+// Backup writes a consistent snapshot of the whole store to w. The store may be in use.
 func Backup(ctx context.Context, s Store, w io.Writer) error {
 	entries, err := s.List(ctx, "")
 	if err != nil {
@@ -67,8 +67,8 @@ func Backup(ctx context.Context, s Store, w io.Writer) error {
 	return json.NewEncoder(w).Encode(backupEnd{&count, hex.EncodeToString(sum.Sum(nil))})
 }
 
-// Restore fills an empty store from a backup. The store starts a new generation, and each of its buckets is left alone until its nodes
-// have been asked for newer maps. Nothing is written unless the backup is complete.
+// Restore fills an empty store from a backup. The store starts a new generation, and each of its buckets is held until its nodes have been
+// asked for newer maps. Nothing is written unless the backup is complete.
 func Restore(ctx context.Context, r io.Reader, s Store) error {
 	entries, err := readBackup(r)
 	if err != nil {

@@ -34,14 +34,14 @@ type balancedStored struct {
 	Map     [][]int      `json:"map"`
 }
 
-// Balanced returns the maps kept for the bucket with this UUID, newest first; maybe none.
+// Balanced returns the saved balanced maps of the bucket with this UUID, newest first. There may be none.
 func (b *Buckets) Balanced(ctx context.Context, bucket, uuid string) ([]vbmap.Past, error) {
 	past, _, err := b.balanced(ctx, bucket, uuid)
 	return past, err
 }
 
-// KeepBalanced adds a map as the newest. It replaces one for the same nodes. Of the others the last two are kept, or
-// none if they cannot be read.
+// KeepBalanced saves m as the newest balanced map, replacing any saved map for the same nodes. The two most recent other maps are kept,
+// unless they cannot be read.
 func (b *Buckets) KeepBalanced(ctx context.Context, bucket, uuid string, m vbmap.Past) error {
 	if err := vbmap.Validate(m.Map, vbmap.Rules{}); err != nil {
 		return fmt.Errorf("bucket %q: %w", bucket, err)

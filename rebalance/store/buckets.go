@@ -29,8 +29,8 @@ type Buckets struct {
 	lines map[string]*commitLine // by bucket
 }
 
-// NewBuckets opens a store. It marks an empty one with our schema version, and refuses one with another version with a
-// *[SchemaError].
+// NewBuckets opens a store. It marks an empty store with the current schema version, and returns a *[SchemaError] if the store has an
+// unsupported one.
 func NewBuckets(ctx context.Context, s Store) (*Buckets, error) {
 	if err := checkSchema(ctx, s); err != nil {
 		return nil, err
@@ -66,8 +66,8 @@ func checkSchema(ctx context.Context, s Store) error {
 	return nil
 }
 
-// Untouched reports whether a store is still to be filled from a configuration: no manager has ever looked after a bucket with it, or
-// [SetFilling] says that some of the first buckets may be missing.
+// Untouched reports whether a store still has to be populated from a configuration: either no manager has ever managed a bucket with it, or
+// [SetFilling] has recorded that some of the initial buckets may be missing.
 func Untouched(ctx context.Context, s Store) (bool, error) {
 	filling, err := counter(ctx, s, fillingKey)
 	if err != nil || filling.revision > 0 {
@@ -144,7 +144,7 @@ func (b *Buckets) Get(ctx context.Context, bucket string) (BucketDoc, error) {
 	return doc.Clone(), err
 }
 
-// Look is Get for callers that do not modify the document. It copies no maps.
+// Look is like Get, for callers that do not modify the document. It copies no maps.
 func (b *Buckets) Look(ctx context.Context, bucket string) (BucketDoc, error) {
 	key := bucketPrefix + bucket
 	value, revision, err := b.store.Get(ctx, key)
@@ -179,7 +179,7 @@ func (b *Buckets) Delete(ctx context.Context, doc BucketDoc) error {
 	return b.store.Delete(ctx, bucketPrefix+doc.Name, doc.Revision)
 }
 
-// Watch reports changes of a bucket. Read it with Get after each; [Store] says what a slow receiver misses.
+// Watch reports changes of a bucket. Call Get after each change; [Store] says what a slow receiver misses.
 func (b *Buckets) Watch(ctx context.Context, bucket string) (<-chan Change, error) {
 	return b.store.Watch(ctx, bucketPrefix+bucket)
 }

@@ -38,9 +38,8 @@ func (b *Buckets) UpdateChain(ctx context.Context, bucket string, vb int, old, u
 	return b.UpdateChains(ctx, bucket, 0, ChainChange{VB: vb, Old: old, New: updated})
 }
 
-// UpdateChains changes all given chains of a bucket's map from Old to New, or none. A chain that is already New counts
-// as changed, so a call can be repeated if its answer was lost. If a chain is neither, the error is a
-// *[ChainConflictError].
+// UpdateChains changes all given chains of a bucket's map from Old to New, or none. A chain that is already New counts as changed, so a
+// call can be repeated if its answer was lost. If a chain is neither Old nor New, the error is a *[ChainConflictError].
 //
 // It also claims the bucket for epoch, as [Buckets.Claim] does; 0 claims nothing and is never refused.
 func (b *Buckets) UpdateChains(ctx context.Context, bucket string, epoch uint64, changes ...ChainChange) error {

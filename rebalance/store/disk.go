@@ -7,13 +7,14 @@ import (
 	"sync"
 )
 
-// Disk keeps the content of a store that [New] has made. Only one goroutine at a time calls it.
+// Disk is the persistent backend of a store created by [New]. Only one goroutine at a time calls it.
 type Disk interface {
-	// Load returns everything on the disk, and the revision of the last write, which may have been a delete. It is called once, first.
+	// Load returns everything on the disk, and the revision of the last write, which may have been a delete. It is called once, before any
+	// other method.
 	Load() (entries []Entry, revision uint64, err error)
 	// Commit makes all changes or none. When it returns nil, they survive any crash.
 	Commit(changes []Change) error
-	// Close lets others have the disk.
+	// Close releases the disk, so that others can open it.
 	Close() error
 }
 
@@ -32,7 +33,7 @@ type diskStore struct {
 
 var _ Store = (*diskStore)(nil)
 
-// New returns the store on a disk. It closes the disk together with the store, or at once if nothing can be loaded.
+// New returns a store backed by d. The disk is closed when the store is closed, or at once if loading fails.
 func New(d Disk) (Store, error) {
 	s := &diskStore{
 		disk: d, kept: NewMemory(),

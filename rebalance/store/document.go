@@ -28,8 +28,8 @@ type BucketDoc struct {
 	Map vbmap.Map
 	// Target is the fast-forward map: the goal of the running or interrupted rebalance. Nil if there is none.
 	Target vbmap.Map
-	// Clients is other information for clients. It is stored here so that it gets a new revision when it changes:
-	// clients ignore a configuration with a known revision.
+	// Clients is additional information for clients. It is stored here so that a change gives the document a new revision: clients ignore a
+	// configuration whose revision they have already seen.
 	Clients ClientInfo
 	// Collections is the newest manifest of the bucket's scopes and collections, as JSON. Nil until a client has changed them.
 	Collections []byte
@@ -39,13 +39,13 @@ type BucketDoc struct {
 	Revision uint64
 }
 
-// ClientInfo is what clients are told about a bucket besides its map.
+// ClientInfo is the information about a bucket that is advertised to clients along with its map.
 type ClientInfo struct {
-	// Capabilities are those that all servers of the bucket have, sorted; nil until they have been asked.
+	// Capabilities are those that all servers of the bucket support, sorted; nil until the servers have been queried.
 	Capabilities []string `json:"capabilities,omitempty"`
 	// Management is the host:port at which a manager serves clients; empty if none does.
 	Management string `json:"management,omitempty"`
-	// External is the same for clients in another network; empty if there is no difference.
+	// External is the host:port for clients in another network; empty if it is the same as Management.
 	External string `json:"external,omitempty"`
 }
 

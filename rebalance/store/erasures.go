@@ -16,16 +16,16 @@ const (
 	erasuresFormat = 3
 )
 
-// Erasure is what nodes still have to delete.
+// Erasure is a flush or deletion of a bucket that some nodes still have to carry out.
 type Erasure struct {
 	Bucket string `json:"bucket"`
 	// UUID is the bucket's UUID.
 	UUID string `json:"uuid"`
 	// Deleted means that the bucket itself is deleted, and not just its documents.
 	Deleted bool `json:"deleted,omitempty"`
-	// Config is what nodes need to find the bucket's files: the parameters of CREATE_BUCKET.
+	// Config has the parameters of CREATE_BUCKET, which nodes need to find the bucket's files.
 	Config string `json:"config"`
-	// Nodes have not done it yet.
+	// Nodes are the nodes that have not carried out the erasure yet.
 	Nodes []string `json:"nodes"`
 }
 
@@ -56,8 +56,8 @@ func (b *Buckets) erasures(ctx context.Context) (doc erasuresDocument, revision 
 	return doc, revision, err
 }
 
-// ChangeErasures edits the list, drops erasures that no node still has to carry out, and returns the rest. If the list is changed
-// concurrently, edit is called again with the new one.
+// ChangeErasures edits the list, drops erasures that all nodes have carried out, and returns the rest. If the list is changed concurrently,
+// edit is called again with the new one.
 func (b *Buckets) ChangeErasures(ctx context.Context, edit func([]Erasure) []Erasure) ([]Erasure, error) {
 	for {
 		doc, revision, err := b.erasures(ctx)

@@ -9,7 +9,7 @@ import (
 // they change.
 const gapsPrefix = "gaps/"
 
-// Gaps returns what [Buckets.KeepGaps] last stored for a bucket, nil if there is nothing.
+// Gaps returns the record that [Buckets.KeepGaps] last stored for a bucket, nil if there is none.
 func (b *Buckets) Gaps(ctx context.Context, bucket string) ([]byte, error) {
 	value, _, err := b.store.Get(ctx, gapsPrefix+bucket)
 	if errors.Is(err, ErrNotFound) {
@@ -18,7 +18,7 @@ func (b *Buckets) Gaps(ctx context.Context, bucket string) ([]byte, error) {
 	return value, err
 }
 
-// KeepGaps stores what the copies of a bucket may lack; nil deletes the record.
+// KeepGaps stores a record of the changes that a bucket's copies may be missing; nil deletes the record.
 func (b *Buckets) KeepGaps(ctx context.Context, bucket string, value []byte) error {
 	for {
 		_, revision, err := b.store.Get(ctx, gapsPrefix+bucket)

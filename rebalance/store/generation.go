@@ -62,7 +62,7 @@ func copiedVersions(ctx context.Context, s Store) (copied map[string]Version, re
 	return copied, revision, err
 }
 
-// Confirm records that a bucket's document is the newest version there is.
+// Confirm records that a bucket's document is the newest version in the cluster.
 func (b *Buckets) Confirm(ctx context.Context, bucket string) error {
 	return changeCopied(ctx, b.store, func(copied map[string]Version) { delete(copied, bucket) })
 }
@@ -89,8 +89,8 @@ func changeCopied(ctx context.Context, s Store, change func(copied map[string]Ve
 	}
 }
 
-// Renew starts a generation that is higher than all others, including the published map's, if there is one. It first records the
-// buckets' current versions.
+// Renew starts a generation that is higher than all earlier ones, and higher than published, the generation of the map on the nodes (if
+// any). It first records the buckets' current versions.
 func (b *Buckets) Renew(ctx context.Context, published uint64) (uint64, error) {
 	old, err := b.Generation(ctx)
 	if err != nil {

@@ -2,12 +2,12 @@ package store
 
 import "time"
 
-// Leased is a store that its manager can lose to another one.
+// Leased is a store that a manager uses under a lease, and can lose to another manager.
 type Leased interface {
 	Store
-	// Until is when the store is lost unless the lease is renewed, as of now.
+	// Until returns the time at which the lease will expire unless it is renewed.
 	Until() time.Time
-	// Lost is closed when it is lost, and Err says why.
+	// Lost returns a channel that is closed when the lease is lost. Err then says why.
 	Lost() <-chan struct{}
 	Err() error
 }

@@ -56,17 +56,16 @@ type Change struct {
 type Store interface {
 	// Get returns the value of key and its revision, or [ErrNotFound].
 	Get(ctx context.Context, key string) (value []byte, revision uint64, err error)
-	// CompareAndSet writes value only if the revision of key is expected; 0 means that there must be no value. It
-	// returns the new revision, or a *[ConflictError]. If several writers expect the same revision, at most one
-	// succeeds.
+	// CompareAndSet writes value only if the revision of key equals expected; 0 means that there must be no value. It returns the new
+	// revision, or a *[ConflictError]. If several writers expect the same revision, at most one succeeds.
 	CompareAndSet(ctx context.Context, key string, value []byte, expected uint64) (revision uint64, err error)
-	// Delete deletes the value of key only if its revision is expected, which must not be 0. It fails like CompareAndSet.
+	// Delete deletes the value of key only if its revision equals expected, which must not be 0. It fails like CompareAndSet.
 	Delete(ctx context.Context, key string, expected uint64) error
-	// List returns all entries whose keys start with prefix, sorted by key, as of one moment.
+	// List returns all entries whose keys start with prefix, sorted by key, as a consistent snapshot.
 	List(ctx context.Context, prefix string) ([]Entry, error)
-	// Watch reports every change of keys that start with prefix, from when it returns, in the order of revisions. A
-	// slow receiver gets only the last change of each key, so that memory is bounded by the number of keys. The channel
-	// is closed when ctx ends or the store is closed.
+	// Watch reports every change of keys that start with prefix, from the moment Watch returns, in revision order. A slow receiver gets
+	// only the last change of each key, so that memory is bounded by the number of keys. The channel is closed when ctx ends or the store
+	// is closed.
 	Watch(ctx context.Context, prefix string) (<-chan Change, error)
 	// Close ends all watches and makes further calls fail. It may be called more than once.
 	Close() error

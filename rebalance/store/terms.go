@@ -24,7 +24,7 @@ func (b *Buckets) NextTerm(ctx context.Context) (uint64, error) {
 	return b.next(ctx, termKey)
 }
 
-// RequireAutoFailover keeps programs that can't fail over automatically from opening the store.
+// RequireAutoFailover prevents programs that don't support automatic failover from opening the store.
 func (b *Buckets) RequireAutoFailover(ctx context.Context) error {
 	return setCounter(ctx, b.store, schemaKey, autoFailoverFormat)
 }
@@ -54,7 +54,8 @@ func (b *Buckets) NoteReplaced(ctx context.Context, r Replaced) error {
 	}
 }
 
-// Replaced returns the last term taken from this store if a manager with another, newer store has ended it, else nil.
+// Replaced returns the last term taken from this store if that term was ended by a manager with a different, newer store. Otherwise it
+// returns nil.
 func (b *Buckets) Replaced(ctx context.Context) (*Replaced, error) {
 	value, _, err := b.store.Get(ctx, replacedKey)
 	if errors.Is(err, ErrNotFound) {
