@@ -256,20 +256,38 @@ func TestThePageOfAnotherSiteChangesNothing(t *testing.T) {
 }
 
 // The demo has agents, so restarts and flight recorders come from other processes.
-func TestThePageOfTheDemo(t *testing.T) {
-	demo := exec.Command(program, "demo", "--page", "--vbuckets", "64", "--docs", "500", "--writers", "0", "--fault", "early-stream-end")
+// startDemo returns the demo, and a function that reads its output until it finds a pattern.
+func startDemo(t *testing.T, fault string) (demo *exec.Cmd, until func(pattern string) string) {
+	demo = exec.Command(program, "demo", "--page", "--vbuckets", "64", "--docs", "500", "--writers", "0", "--fault", fault)
 	out, err := demo.StdoutPipe()
 	require.NoError(t, err)
 	require.NoError(t, demo.Start())
 	t.Cleanup(func() { kill(demo) })
 	lines := bufio.NewScanner(out)
-	until := func(pattern string) (found string) {
+	return demo, func(pattern string) (found string) {
 		for found == "" {
 			require.True(t, lines.Scan(), "the demo has ended before %s", pattern)
 			found = regexp.MustCompile(pattern).FindString(lines.Text())
 		}
 		return found
 	}
+}
+
+func TestThePageTellsOfAnAutomaticFailover(t *testing.T) {
+	demo, until := startDemo(t, "kill-node")
+	p := open(t, until(`http://\S+`))
+	until("The cluster stays")
+	p.shows("#incident-list", "Failed over: n3", "n3 went down", "No acknowledged durable write was lost", "all vbuckets have their replicas again", "Left to do")
+	p.shows("#marks", "n3 is down", "n3 failed over", "rebalance complete")
+	p.shows(`[data-series="missing"]`, "at most 32")
+	p.holds(`document.querySelectorAll('[data-series="ops"] u').length >= 4`)
+	p.readable("healed")
+	require.NoError(t, demo.Process.Signal(os.Interrupt))
+	require.NoError(t, demo.Wait())
+}
+
+func TestThePageOfTheDemo(t *testing.T) {
+	demo, until := startDemo(t, "early-stream-end")
 	p := open(t, until(`http://\S+`))
 	p.shows("#crashes", "unexpected_stream_end", "DCP_STREAM_END")
 	p.shows("#tree", "agent of n0", "agent of n3")

@@ -30,6 +30,14 @@ func runDemo(t *testing.T, args ...string) demo.Result {
 	return r
 }
 
+func TestTheDemoHealsItself(t *testing.T) {
+	r := runDemo(t, "--fault", "kill-node", "--vbuckets", "16", "--docs", "500")
+	require.NotNil(t, r.Healing)
+	assert.Positive(t, r.Healing.DurableWrites)
+	assert.Zero(t, r.Healing.DurableLost)
+	assert.Greater(t, r.Healing.DurableSeconds, demo.Decimal(2), "durable writes need the rebuild")
+}
+
 var number = regexp.MustCompile(`=[0-9a-f]+|\d+`)
 
 // The cause of a failed rebalance arrives whole, whether the replication that crashed runs in the manager or in an agent.

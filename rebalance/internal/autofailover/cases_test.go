@@ -111,7 +111,7 @@ func play(t *testing.T, d *datadriven.TestData, mode cluster.AutoFailoverMode) [
 	return s.said
 }
 
-func (s *stage) say(format string, args ...any) {
+func (s *stage) sayf(format string, args ...any) {
 	s.said = append(s.said, fmt.Sprintf("%.0f s: ", s.At.Sub(origin).Seconds())+fmt.Sprintf(format, args...))
 }
 
@@ -155,7 +155,7 @@ func (s *stage) happen(words []string) {
 	case "rebalanced":
 		s.Rebuild = nil
 		rebalanceEnded(&s.Healing, &cluster.Report{Outcome: cluster.Outcome(what), Ended: s.At}, len(s.names(node.up)) == len(s.Nodes))
-		s.say("the count is %d", s.Count)
+		s.sayf("the count is %d", s.Count)
 	case "rebuilds":
 		s.rebuilds = cluster.Outcome(what)
 	default:
@@ -227,10 +227,10 @@ func (s *stage) look() {
 		s.try(&attempt{nodes: nodes, basis: *f, seen: s.machine.sightings(nodes)})
 	}
 	if d := s.machine.decision; d != s.told && d != nil && d.Refused != "" {
-		s.say("not %s: %s", strings.Join(d.Nodes, " "), d.Refused)
+		s.sayf("not %s: %s", strings.Join(d.Nodes, " "), d.Refused)
 		tellRefusal(&s.Healing, d, s.machine.sightings(d.Nodes))
 	} else if d != s.told && d != nil {
-		s.say("fail over %s", strings.Join(d.Nodes, " "))
+		s.sayf("fail over %s", strings.Join(d.Nodes, " "))
 	}
 	s.told = s.machine.decision
 	if why := s.refusalOver(); why != "" {
@@ -291,13 +291,13 @@ func (s *stage) rebuild() {
 	if err := s.rebuildObstacle(); err != nil {
 		if err.Error() != s.obstacle {
 			s.obstacle = err.Error()
-			s.say("no rebuild: %s", err)
+			s.sayf("no rebuild: %s", err)
 		}
 		return
 	}
 	which, buckets := planner.NextRebuild(s.Buckets, s.members)
 	if which == planner.NoRebuild {
-		s.say("%s; the count is %d", rebuilt(s.Buckets), s.Count)
+		s.sayf("%s; the count is %d", rebuilt(s.Buckets), s.Count)
 		s.EndRebuild(s.At, rebuilt(s.Buckets))
 		return
 	}
@@ -307,7 +307,7 @@ func (s *stage) rebuild() {
 			report.Moves, s.Buckets[i].Map = report.Moves+len(vbmap.Diff(doc.Map, filled)), filled
 		}
 	}
-	s.say("rebuild of %s for %s: %s", strings.Join(buckets, " "), []string{planner.RebuildDurable: "durable writes", planner.RebuildAll: "the rest"}[which], s.rebuilds)
+	s.sayf("rebuild of %s for %s: %s", strings.Join(buckets, " "), []string{planner.RebuildDurable: "durable writes", planner.RebuildAll: "the rest"}[which], s.rebuilds)
 	rebalanceEnded(&s.Healing, report, true)
 }
 

@@ -46,7 +46,7 @@ func (askAgents) Demote(context.Context, string, string, []uint16) error        
 func (askAgents) Admit(context.Context, string, string) error                       { return nil }
 func (askAgents) Renew(context.Context, string, string) (agentcmd.Confirmed, error) { return nil, nil }
 func (askAgents) Heard(string) bool                                                 { return false }
-func (askAgents) LastHeard(string) time.Time { return time.Time{} }
+func (askAgents) LastHeard(string) time.Time                                        { return time.Time{} }
 
 func (askAgents) Interrupted(string) time.Time { return time.Time{} }
 

@@ -233,7 +233,8 @@ func (c *chaos) script() {
 			return
 		}
 	}
-	status, _ := json.Marshal(c.status())
+	status, err := json.Marshal(c.status())
+	require.NoError(c.t, err)
 	require.Fail(c.t, "the cluster does not heal", "%s", status)
 }
 

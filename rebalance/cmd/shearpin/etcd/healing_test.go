@@ -148,7 +148,7 @@ var healingCases = []struct {
 }
 
 // Without -healing, only the first case runs.
-func TestHealing(t *testing.T) {
+func TestHealing(t *testing.T) { //nolint:tparallel // other experiments would disturb its times
 	cases := healingCases
 	if *healingAfter == 0 {
 		cases, *healingAfter = cases[:1], 5*time.Second
@@ -244,6 +244,7 @@ func (h *healing) failedOver(at time.Duration, nodes ...string) api.Incident {
 		return !slices.ContainsFunc(nodes, func(node string) bool { return s.Buckets[0].Map.Nodes[node] != api.CopyCount{} })
 	})
 	h.took = time.Since(h.struck)
+	h.Logf("fault at %v: %+v", h.struck, status.Incidents)
 	assert.Greater(h, h.took, at-2*time.Second, "too early") // a node's last answer may be a second before the fault
 	assert.Equal(h, len(nodes), status.AutoFailover.Count)
 	assert.Zero(h, status.Buckets[0].Map.Lost)
