@@ -46,6 +46,8 @@ type conn struct {
 	out    *outbox
 	bucket atomic.Pointer[bucket]
 	dcp    atomic.Pointer[dcpEnd]
+	// streamer is set if a user other than the node's own account has opened a DCP connection.
+	streamer atomic.Pointer[streamer]
 	// wake tells the pump that there may be something to do.
 	wake chan struct{}
 	// done is closed by close.
@@ -57,8 +59,10 @@ type conn struct {
 
 	// The fields below belong to the reader.
 	authenticated bool
-	login         *login
-	features      featureSet
+	// user is empty for the node's own account.
+	user     string
+	login    *login
+	features featureSet
 	// asked belongs to the request in hand.
 	asked asked
 	// sent is the last cluster configuration that the peer got.

@@ -47,7 +47,10 @@ func (o *Options) offers(mechanism string) bool {
 // SASL message.
 type login struct {
 	mechanism string
-	steps     *scram.ServerConversation
+	// steps has a conversation for each valid password. They share their salt and nonce, so the client sees only one.
+	steps []*scram.ServerConversation
+	// user is empty for the node's own account.
+	user string
 }
 
 // saslList answers SASL_LIST_MECHS.
@@ -75,12 +78,15 @@ func (c *conn) authPlain(f mcbp.Frame) *mcbp.Packet {
 	if len(parts) != 3 {
 		return c.authFailed(f)
 	}
+	if other := c.node.hashesOf(string(parts[1])); other != nil && other.accepts(parts[2]) {
+		return c.letIn(string(parts[1]), mcbp.Response(f, mcbp.StatusSuccess))
+	}
 	user := subtle.ConstantTimeCompare(parts[1], []byte(c.node.opts.User))
 	password := subtle.ConstantTimeCompare(parts[2], []byte(c.node.opts.Password))
-	if user != 1 && !c.node.opts.open() || password != 1 {
+	if user != 1 && !c.node.opts.open() || password != 1 || c.node.opts.onlyFiles() {
 		return c.authFailed(f)
 	}
-	return c.letIn(mcbp.Response(f, mcbp.StatusSuccess))
+	return c.letIn("", mcbp.Response(f, mcbp.StatusSuccess))
 }
 
 // authScram answers SCRAM's first message with a challenge.
@@ -89,15 +95,30 @@ func (c *conn) authScram(mechanism string, f mcbp.Frame) *mcbp.Packet {
 	if account == nil {
 		return c.authFailed(f)
 	}
-	steps, err := account.conversation()
-	if err != nil {
-		return c.authFailed(f)
+	l, nonce, challenge := &login{mechanism: mechanism}, rand.Text(), ""
+	var others []scram.StoredCredentials
+	lookup := func(name string) (scram.StoredCredentials, error) {
+		if hashes := c.node.hashesOf(name); hashes != nil && others == nil {
+			others = hashes.scram(mechanism)
+		}
+		if len(others) == 0 {
+			return account.lookup(name)
+		}
+		l.user = name
+		return others[len(l.steps)], nil
 	}
-	challenge, err := steps.Step(string(f.Value()))
-	if err != nil {
-		return c.authFailed(f)
+	for len(l.steps) < max(1, len(others)) { // the first step tells the user's name
+		server, err := account.mechanism.server.NewServer(lookup)
+		if err != nil {
+			return c.authFailed(f)
+		}
+		steps := server.WithNonceGenerator(func() string { return nonce }).NewConversation()
+		if challenge, err = steps.Step(string(f.Value())); err != nil {
+			return c.authFailed(f)
+		}
+		l.steps = append(l.steps, steps)
 	}
-	c.login = &login{mechanism, steps}
+	c.login = l
 	p := mcbp.Response(f, mcbp.StatusAuthContinue)
 	p.Value = []byte(challenge)
 	return p
@@ -110,18 +131,20 @@ func (c *conn) saslStep(f mcbp.Frame) *mcbp.Packet {
 	if l == nil || string(f.Key()) != l.mechanism || f.ExtrasLen() != 0 || len(f.Value()) > maxSASLMessage {
 		return c.authFailed(f)
 	}
-	final, err := l.steps.Step(string(f.Value()))
-	other := l.steps.AuthzID() != "" && l.steps.AuthzID() != l.steps.Username()
-	stranger := !c.node.opts.open() && l.steps.Username() != c.node.opts.User
-	if err != nil || !l.steps.Valid() || other || stranger {
-		return c.authFailed(f)
+	for _, steps := range l.steps {
+		final, err := steps.Step(string(f.Value()))
+		other := steps.AuthzID() != "" && steps.AuthzID() != steps.Username()
+		known := l.user != "" || c.node.opts.open() || steps.Username() == c.node.opts.User && !c.node.opts.onlyFiles()
+		if err == nil && steps.Valid() && !other && known {
+			return c.letIn(l.user, success(f, []byte(final)))
+		}
 	}
-	return c.letIn(success(f, []byte(final)))
+	return c.authFailed(f)
 }
 
 // letIn answers a client that has logged in, before any announcement.
-func (c *conn) letIn(answer *mcbp.Packet) *mcbp.Packet {
-	c.authenticated = true
+func (c *conn) letIn(user string, answer *mcbp.Packet) *mcbp.Packet {
+	c.authenticated, c.user = true, user
 	c.reply(answer)
 	c.announce()
 	return nil
@@ -165,7 +188,10 @@ type scramAccount struct {
 }
 
 // open reports whether the node has no account.
-func (o *Options) open() bool { return o.User == "" && o.Password == "" }
+func (o *Options) open() bool { return o.User == "" && o.Password == "" && o.PasswordFile == "" }
+
+// onlyFiles reports whether all accounts of the node are in its files.
+func (o *Options) onlyFiles() bool { return o.User == "" && o.Password == "" && o.PasswordFile != "" }
 
 // newScramAccounts makes the account for each mechanism that the node offers.
 func newScramAccounts(o Options) map[string]*scramAccount {
@@ -210,15 +236,6 @@ func keyed(newHash func() hash.Hash, key []byte, text string) []byte {
 	mac := hmac.New(newHash, key)
 	mac.Write([]byte(text))
 	return mac.Sum(nil)
-}
-
-// conversation starts the server's side.
-func (a *scramAccount) conversation() (*scram.ServerConversation, error) {
-	server, err := a.mechanism.server.NewServer(a.lookup)
-	if err != nil {
-		return nil, err
-	}
-	return server.NewConversation(), nil
 }
 
 // lookup returns the keys for a name, known or not. A node without an account accepts logins with an empty password,

@@ -8,7 +8,6 @@ import (
 	"net"
 	"os"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -26,6 +25,9 @@ type Node struct {
 	config atomic.Pointer[clusterConfig]
 	// scram has the account's data for each SCRAM mechanism.
 	scram map[string]*scramAccount
+	// hashes and rights belong to the other users, by name.
+	hashes atomic.Pointer[map[string]*hashes]
+	rights atomic.Pointer[map[string]rights]
 	// disk is nil without a directory; pace is its speed.
 	disk *disk.Dir
 	pace *pace
@@ -242,10 +244,10 @@ func (n *Node) bucket(name string) *bucket {
 	return n.buckets[name]
 }
 
-func (n *Node) bucketNames() string {
+func (n *Node) bucketNames() []string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return strings.Join(slices.Sorted(maps.Keys(n.buckets)), " ")
+	return slices.Sorted(maps.Keys(n.buckets))
 }
 
 // selectBucket selects a bucket for a connection. It returns false if there is none of that name.
@@ -493,6 +495,9 @@ func (n *Node) takeDown(flush bool) error {
 
 // bringUp reads what is on disk and starts serving. The node must be down; the caller holds life.
 func (n *Node) bringUp() error {
+	if err := n.readUsers(); err != nil {
+		return err
+	}
 	buckets, unreadable, err := n.findBuckets()
 	if err != nil {
 		return err

@@ -29,8 +29,12 @@ type Options struct {
 	// the login. It is cloned.
 	TLS *tls.Config
 
-	// User and Password are the only account, for SASL PLAIN and SCRAM. If both are empty, clients need not log in.
+	// User and Password are the node's own account, for SASL PLAIN and SCRAM. If both are empty and there is no PasswordFile, clients need not log in.
 	User, Password string
+
+	// PasswordFile and RBACFile have further users, in the formats of engines 7.6 and later. They are read at each start, and again on ISASL_REFRESH
+	// and RBAC_REFRESH. Privileges apply to whole buckets; those for system attributes and system collections are not checked.
+	PasswordFile, RBACFile string
 
 	// Mechanisms are the supported SASL mechanisms: SCRAM-SHA512, SCRAM-SHA256, SCRAM-SHA1, PLAIN. Empty means all.
 	// Without PLAIN the password is never sent.
@@ -132,6 +136,9 @@ func (o *Options) validate() error {
 	}
 	if err := validTLS(o.TLS); err != nil {
 		return err
+	}
+	if (o.PasswordFile == "") != (o.RBACFile == "") {
+		return errors.New("kvnode: Options.PasswordFile and RBACFile must be given together")
 	}
 	if o.Version > Version72 {
 		return fmt.Errorf("kvnode: unsupported version %v", o.Version)

@@ -1,6 +1,7 @@
 package kvnode
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -51,6 +52,8 @@ var commands = func() (all [256]command) {
 		mcbp.OpDeleteBucket:     {layout: &layout{extras: none, key: must, value: may, cas: may}, node: (*conn).deleteBucket},
 		mcbp.OpSetClusterConfig: {layout: &layout{extras: 1 << clusterConfigExtras, key: may, value: must, datatype: mcbp.DatatypeJSON}, node: (*conn).setClusterConfig},
 		mcbp.OpGetClusterConfig: {layout: &layout{extras: none | 1<<clusterConfigExtras}, node: (*conn).getClusterConfig},
+		opRefreshPasswords:      {layout: bare, node: (*conn).refresh},
+		opRefreshRBAC:           {layout: bare, node: (*conn).refresh},
 
 		mcbp.OpGet:          {layout: read, bucket: get((*vbucket).read)},
 		mcbp.OpGetK:         {layout: read, bucket: get((*vbucket).read)},
@@ -143,7 +146,8 @@ func (c *conn) version(f mcbp.Frame) *mcbp.Packet {
 }
 
 func (c *conn) listBuckets(f mcbp.Frame) *mcbp.Packet {
-	return success(f, []byte(c.node.bucketNames()))
+	names := slices.DeleteFunc(c.node.bucketNames(), func(name string) bool { return !c.maySelect(name) })
+	return success(f, []byte(strings.Join(names, " ")))
 }
 
 func (c *conn) setTraffic(b *bucket, f mcbp.Frame) *mcbp.Packet {
@@ -177,7 +181,9 @@ func (c *conn) selectBucket(f mcbp.Frame) *mcbp.Packet {
 		return c.answer(f, mcbp.StatusInvalid)
 	}
 	status := mcbp.StatusSuccess
-	if !c.node.selectBucket(c, string(f.Key())) {
+	if !c.maySelect(string(f.Key())) {
+		status = mcbp.StatusNoAccess
+	} else if !c.node.selectBucket(c, string(f.Key())) {
 		status = mcbp.StatusKeyNotFound
 	}
 	return c.answer(f, status)
@@ -322,9 +328,9 @@ func onlyLen(info mcbp.FrameInfo, n int) mcbp.Status {
 }
 
 // actFor decides whether a request may be carried out for another user. For the cluster manager, whose name begins with
-// an @, that changes nothing. Any other account is the only user there is; a caret marks those of an external directory.
+// an @, that changes nothing. Any other user may only act for itself; a caret marks those of an external directory.
 func (c *conn) actFor(user string) mcbp.Status {
-	own := c.node.opts.User
+	own := cmp.Or(c.user, c.node.opts.User)
 	switch {
 	case user == "" || user == "^":
 		return mcbp.StatusInvalid
@@ -510,7 +516,7 @@ func (v Version) privilegeFor(f mcbp.Frame) string {
 		return v.choose("BucketManagement", "NodeSupervisor")
 	case mcbp.OpEnableTraffic, mcbp.OpDisableTraffic, mcbp.OpSeqnoPersistence, mcbp.OpCompactDB:
 		return v.choose("NodeManagement", "NodeSupervisor")
-	case mcbp.OpSetClusterConfig:
+	case mcbp.OpSetClusterConfig, opRefreshPasswords, opRefreshRBAC:
 		return v.choose("SecurityManagement", "NodeSupervisor")
 	case mcbp.OpSetParam:
 		return v.choose("NodeManagement", "Administrator")
@@ -532,15 +538,16 @@ func (v Version) privilegeFor(f mcbp.Frame) string {
 	return ""
 }
 
-// permitted reports whether the account has the privilege for a request, and answers if not. An error closes the
+// permitted reports whether the user has the privileges for a request, and answers if not. An error closes the
 // connection, as engines do for peers that have not asked for extended errors.
 func (c *conn) permitted(f mcbp.Frame) (bool, error) {
-	lacked := c.node.opts.WithoutPrivileges
-	if len(lacked) == 0 || !c.authenticated {
-		return true, nil
+	needed := ""
+	if lacked := c.node.opts.WithoutPrivileges; c.user != "" {
+		needed = c.lacks(f)
+	} else if len(lacked) > 0 && c.authenticated && slices.Contains(lacked, c.node.opts.Version.privilegeFor(f)) {
+		needed = c.node.opts.Version.privilegeFor(f)
 	}
-	needed := c.node.opts.Version.privilegeFor(f)
-	if !slices.Contains(lacked, needed) {
+	if needed == "" {
 		return true, nil
 	}
 	if !c.features.has(mcbp.FeatureXerror) {
