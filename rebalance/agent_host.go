@@ -37,7 +37,7 @@ func OpenAgent(ctx context.Context, config AgentConfig) (*Agent, error) {
 		Node: config.Node, Engine: config.Engine, Certificate: settings.AgentHasCertificate(&config),
 		Endpoint: func(node, addr string) kv.Endpoint { return settings.AgentEndpoint(a.config.Load(), node, addr) },
 		Listen:   config.Listen, Listener: config.Listener, State: config.State, Release: config.Release, Errors: &catalog.PeerErrors,
-		Log: config.Log, Metrics: config.Metrics, ActorSystem: config.ActorSystem,
+		Log: config.Log, Metrics: config.Metrics, ActorSystem: config.ActorSystem, SetUsers: config.SetUsers,
 	}
 	if config.Peers != nil {
 		options.Peers = func() (*tls.Config, error) { return a.config.Load().Peers() }
@@ -50,7 +50,7 @@ func OpenAgent(ctx context.Context, config AgentConfig) (*Agent, error) {
 
 // Reconfigure applies a changed configuration while the agent is open. New credentials, certificates, Mechanisms and AllowPlainAuth
 // apply to new connections. A configuration that [OpenAgent] would refuse changes nothing. restart lists the changed fields that need
-// another [OpenAgent]. Release, Log, Metrics, ActorSystem and Dial are ignored.
+// another [OpenAgent]. Release, Log, Metrics, ActorSystem, SetUsers and Dial are ignored.
 func (a *Agent) Reconfigure(config AgentConfig) (restart []string, err error) {
 	if config, err = settings.CheckAgent(config); err != nil {
 		return nil, err

@@ -29,6 +29,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/users"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/supervisor"
@@ -76,6 +77,7 @@ type Cluster struct {
 	inspector   *inspect.Inspector
 
 	autoFailover *autofailover.Service
+	users        *users.Service
 
 	throttle atomic.Pointer[Throttle]
 	settings atomic.Pointer[settings.Live]
@@ -105,7 +107,7 @@ func Open(ctx context.Context, config Config) (*Cluster, error) {
 	}
 	c := newCluster(config, documents, (*Cluster).sockets)
 	c.own, c.leadership.Forgetful = own, own != nil
-	if c.management, err = (&clientPort{c.config, c.buckets, c.publisher, c.nodes}).open(ctx); err != nil {
+	if c.management, err = (&clientPort{c.config, c.buckets, c.publisher, c.nodes, c.users}).open(ctx); err != nil {
 		return nil, errors.Join(err, c.system.Close(ctx), c.closeStore())
 	}
 	return c.start(ctx)
@@ -174,6 +176,7 @@ func (c *Cluster) tree() supervisor.Spec {
 					worker(janitor.Name, c.janitor.Process),
 					worker(orchestrator.Name, c.control.Process),
 					worker(autofailover.Name, c.autoFailover.Process),
+					worker(users.Name, c.users.Process),
 					c.health.Child(), // last: the agents for all buckets exist by now, and tell it which buckets a node should have
 				),
 			}),
@@ -194,6 +197,9 @@ func (c *Cluster) start(ctx context.Context) (*Cluster, error) {
 	}
 	if err == nil {
 		err = c.autoFailover.Load(ctx)
+	}
+	if err == nil {
+		err = c.users.Load(ctx)
 	}
 	if err == nil && len(c.members.WithAgents()) > 0 {
 		err = c.leadership.Take(ctx)

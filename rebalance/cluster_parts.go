@@ -31,6 +31,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/users"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/supervisor"
 )
@@ -91,6 +92,8 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 		Silent: func(is health.Node) error { return nodes.DownError(nodes.NodeStatus(is), nil) }, Changed: c.nodeChanged,
 	})
 	c.nodes = c.newNodes(documents, connect(c))
+	c.users = c.newUsers()
+	c.nodes.BeforeClients = c.users.BeforeClients
 	c.maintenance = catalog.KeepMaintenance(c.store)
 	c.publisher = publish.New(publish.Options{
 		System: c.system, Buckets: documents, Nodes: c.members.ClientNodes, Guard: c.nodes.Guard.ForPublisher(), Generation: c.nodes.Age.Generation.Load,
@@ -182,6 +185,18 @@ func (c *Cluster) newRemote(documents *store.Buckets, local *bucketagent.Fleet) 
 	})
 }
 
+func (c *Cluster) newUsers() *users.Service {
+	return &users.Service{
+		Stored: catalog.Keep[users.List](c.store, users.Name), Members: c.members, Agents: c.fleet.Remote, Manager: c.leadership.Manager,
+		Log: c.logs.Part(users.Name),
+		Delivered: func() {
+			if c.management != nil {
+				c.management.ForgetLogins()
+			}
+		},
+	}
+}
+
 func (c *Cluster) newCompactor(documents *store.Buckets) *compaction.Compactor {
 	return compaction.New(compaction.Options{
 		System: c.system, Buckets: documents, Send: c.nodes.Guard.SendFor(nodes.Compact), Limit: c.config.Limits.Query, Log: c.config.Log,
@@ -248,7 +263,7 @@ func (c *Cluster) newInspector(snapshot *orchestrator.Snapshot) *inspect.Inspect
 		Members: c.members, Buckets: c.buckets, Maintenance: c.maintenance, BucketConfig: n.Creator.Stored,
 		Agents: n.Agents, Guard: n.Guard, Health: c.health, Engines: n.Guard.SendFor(nodes.Look), Access: c.fleet.Access,
 		Identity:     func() ClusterIdentity { return n.Engines.Identity.Load().ClusterIdentity },
-		NodeStatuses: n.NodeStatuses, Erasures: n.Eraser.Left,
+		NodeStatuses: n.NodeStatuses, Erasures: n.Eraser.Left, UsersBehind: c.users.Behind,
 		Orchestrator: c.control, AutoFailover: c.autoFailover, Snapshot: snapshot.Look, Contested: c.janitor.Alone.Contested,
 		Safety: c.janitor.Repairer.Safety, FailoverLosses: c.control.Failovers.KnownLosses,
 	}, c.config.EventLog)

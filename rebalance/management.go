@@ -18,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/users"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -27,6 +28,7 @@ type clientPort struct {
 	buckets   *catalog.Buckets
 	publisher *publish.Publisher
 	nodes     *nodes.Nodes
+	users     *users.Service
 }
 
 // open starts to answer clients. It returns nil if the nodes use TLS and there is no certificate.
@@ -293,8 +295,12 @@ func (p *clientPort) takeBack(ctx context.Context, bucket string, refused, befor
 	return nil
 }
 
-// MayChange implements [mgmt.Collections]. A user may change the manifest if a node would accept its current manifest from that user.
+// MayChange implements [mgmt.Collections]. A user may change the manifest with the role for that, or if a node would accept its current
+// manifest from that user.
 func (p *clientPort) MayChange(ctx context.Context, user, password, bucket string) error {
+	if p.users.MayChangeCollections(user, password, bucket) {
+		return nil
+	}
 	doc, err := p.buckets.Get(ctx, bucket)
 	if err != nil {
 		return err

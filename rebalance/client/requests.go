@@ -189,7 +189,27 @@ func (c *Client) RemoveNode(ctx context.Context, name string) error {
 	return c.Do(ctx, http.MethodDelete, Prefix+path("/nodes", name), nil, nil)
 }
 
-// Failover gives nodes up, and makes copies on other nodes active. The answer says what was left undone.
+// Users returns the accounts of applications, and the nodes that don't have the latest change yet. The requests that change users return the same.
+func (c *Client) Users(ctx context.Context) (cluster.Users, error) {
+	return get[cluster.Users](ctx, c, "/users")
+}
+
+// AddUser creates an account for an application.
+func (c *Client) AddUser(ctx context.Context, user cluster.NewUser) (cluster.Users, error) {
+	return call[cluster.Users](ctx, c, http.MethodPost, "/users", user)
+}
+
+// EditUser changes the roles or passwords of a user.
+func (c *Client) EditUser(ctx context.Context, name string, edit cluster.UserEdit) (cluster.Users, error) {
+	return call[cluster.Users](ctx, c, http.MethodPatch, path("/users", name), edit)
+}
+
+// RemoveUser deletes an account.
+func (c *Client) RemoveUser(ctx context.Context, name string) (cluster.Users, error) {
+	return call[cluster.Users](ctx, c, http.MethodDelete, path("/users", name), nil)
+}
+
+// Failover fails over nodes, and makes copies on other nodes active. The answer says what was left undone.
 func (c *Client) Failover(ctx context.Context, request cluster.FailoverRequest) (Failover, error) {
 	return call[Failover](ctx, c, http.MethodPost, "/failover", request)
 }

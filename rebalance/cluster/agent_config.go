@@ -41,6 +41,11 @@ type AgentConfig struct {
 	AllowPlainAuth bool
 	Dial           func(ctx context.Context, network, addr string) (net.Conn, error)
 
+	// SetUsers gives the engine the accounts of applications, as JSON objects in the formats of its password file and its RBAC file. They
+	// replace those of the last call, and don't include the engine's own users. It must not return nil before the engine uses them. Calls don't
+	// overlap, and often repeat the last one. Nil means that the engine's users are managed elsewhere.
+	SetUsers func(ctx context.Context, passwords, privileges []byte) error
+
 	// Release is the version reported to managers, for display only.
 	Release string
 	// ActorSystem is as in [Config]. Named processes are "shearpin-agent/NODE/…".

@@ -64,11 +64,11 @@ type Rebuild struct {
 // Incident tells the story of an automatic failover, or of its refusal.
 type Incident struct {
 	Nodes []string `json:"nodes"`
-	// Refused is the last refusal, and empty if the nodes were failed over.
+	// Refused is the reason for the latest refusal. It is empty if the nodes were failed over.
 	Refused AutoFailoverRefusal `json:"refused,omitempty"`
 	// Steps are in the order of their times.
 	Steps []IncidentStep `json:"steps"`
-	// ToDo says what is left for a person to do. It is empty if the incident is over.
+	// The steps that an operator still has to take, or empty if the incident is over.
 	ToDo string `json:"to_do,omitempty"`
 }
 

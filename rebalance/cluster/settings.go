@@ -38,7 +38,7 @@ type BucketConfig struct {
 	Directory string
 }
 
-// ErrInvalidSetting means that a bucket setting has an invalid value.
+// ErrInvalidSetting means that a setting has an invalid value.
 var ErrInvalidSetting = errors.New("invalid setting")
 
 // BucketEdit is what rebalance.Cluster.EditBucket changes. Nil fields change nothing.

@@ -34,6 +34,8 @@ type Status struct {
 	// Contested are members that are left alone because their KV engine belongs to another cluster, has two names, or has documents of
 	// its own in a bucket that it served without a manager.
 	Contested []ContestedMember `json:"contested,omitempty"`
+	// UsersBehind is as in [Users].Behind.
+	UsersBehind map[string]string `json:"users_behind,omitempty"`
 	// Erasing are flushes and deletions of buckets that some nodes have not carried out yet.
 	Erasing []Erasing `json:"erasing,omitempty"`
 	// Advice says what to do about nodes that are not running or, if all are, about failed-over nodes and missing replicas. Each entry

@@ -31,7 +31,7 @@ var layers = [][]string{
 	{"~enginecmd", "~capacity", "~progress", "~repair"},
 	{"~bucketagent", "~compaction", "~publish", "~remote/engine"},
 	{"~catalog", "~erase", "~remote", "~remote/released"},
-	{"~nodes", "~remote/nodeagent"},
+	{"~nodes", "~remote/nodeagent", "~users"},
 
 	// Work on the whole cluster.
 	{"~failover", "~janitor", "~planner"},

@@ -353,6 +353,11 @@ var stories = map[string]func(t *testing.T){
 		c.reads(c.says("shearpin init --config other.yaml", "wrote"), next)
 		c.require(next.Command + " --check") // testdata/script/documents.txtar runs such a manager
 	},
+	"the files of a cluster have been written": func(t *testing.T) {
+		c := newTroubled(t, 1, 1, 0)
+		assert.Contains(t, c.says("shearpin init --host n0=db0.example.com", "scp"), advice.Started().Command)
+		c.require(advice.Started().Command)
+	},
 	"the configuration differs": func(t *testing.T) {
 		c := newTroubled(t, 3, 2, 1)
 		c.rest = strings.Replace(c.rest, "replicas: 1", "replicas: 0", 1)
@@ -407,7 +412,7 @@ func TestAllAdviceIsTested(t *testing.T) {
 		return true
 	})
 	for _, d := range parse(filepath.Join("..", "..", "internal", "advice", "advice.go")).Decls {
-		if f, ok := d.(*ast.FuncDecl); ok && f.Recv == nil && f.Name.IsExported() && !slices.Contains([]string{"And", "Once"}, f.Name.Name) {
+		if f, ok := d.(*ast.FuncDecl); ok && f.Recv == nil && f.Name.IsExported() && !slices.Contains([]string{"And", "Once", "Word"}, f.Name.Name) {
 			assert.True(t, followed[f.Name.Name], "advice.%s needs a story", f.Name.Name)
 		}
 	}

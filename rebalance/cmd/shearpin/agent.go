@@ -17,6 +17,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/daemon"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 )
@@ -78,6 +79,11 @@ func (c *agentCommand) replicate(file *config.Agent, log *slog.Logger, level *sl
 	} else if file.Open() {
 		log.Warn("agent_open_to_all_users", "part", "agent", "listen", file.Listen, "instead", "listen: unix:/PATH, or peer_tls")
 	}
+	keeper, stopKeeping, err := keepDaemon(file, &options)
+	if err != nil {
+		return err
+	}
+	defer stopKeeping()
 	agent, err := rebalance.OpenAgent(context.Background(), options)
 	if err != nil {
 		return err
@@ -94,7 +100,7 @@ func (c *agentCommand) replicate(file *config.Agent, log *slog.Logger, level *sl
 	for waiting := err == nil; waiting; {
 		select {
 		case <-hangups:
-			c.reload(file, agent, log, level)
+			c.reload(file, agent, keeper, log, level)
 		case <-s.signals:
 			log.Info("interrupted", "part", "agent")
 			waiting = false
@@ -108,7 +114,7 @@ func (c *agentCommand) replicate(file *config.Agent, log *slog.Logger, level *sl
 
 // reload reads the configuration again and applies what can change while the agent runs. A file with mistakes changes nothing. first is the
 // configuration that the agent was started with.
-func (c *agentCommand) reload(first *config.Agent, agent *rebalance.Agent, log *slog.Logger, level *slog.LevelVar) {
+func (c *agentCommand) reload(first *config.Agent, agent *rebalance.Agent, keeper *daemon.Keeper, log *slog.Logger, level *slog.LevelVar) {
 	log = log.With("part", "agent", "file", c.Config)
 	file, _, err := config.CheckAgent(c.Config)
 	if err != nil {
@@ -116,12 +122,19 @@ func (c *agentCommand) reload(first *config.Agent, agent *rebalance.Agent, log *
 		return
 	}
 	options, err := file.Config(log)
+	var engine *daemon.Config
+	if err == nil && keeper != nil && file.Daemon != nil {
+		engine, err = file.DaemonConfig()
+	}
 	if err == nil {
 		_, err = agent.Reconfigure(options)
 	}
 	if err != nil {
 		log.Warn("configuration_refused", "errors", []string{err.Error()})
 		return
+	}
+	if engine != nil {
+		keeper.Reconfigure(engine)
 	}
 	level.Set(file.Log.Level.Slog())
 	_, restart := first.Changes(file)

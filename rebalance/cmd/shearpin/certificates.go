@@ -4,9 +4,11 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 )
 
@@ -15,8 +17,11 @@ type certificatesCommand struct {
 	Folder   string   `arg:"" help:"Where they are made. The authority in it, ca.pem and ca.key, is made if there is none."`
 	Managers []string `name:"manager" placeholder:"NAME" help:"A manager: makes manager-NAME.pem and .key. Any name will do."`
 	Agents   []string `name:"agent" placeholder:"NODE" help:"A node's agent, by the name of the node: makes agent-NODE.pem and .key."`
+	Engines  []string `name:"engine" sep:"none" placeholder:"NODE=HOST,..." help:"A node's engine, with the names and addresses under which clients reach it: makes engine-NODE.pem and .key."`
 	Days     int      `default:"1825" placeholder:"N" help:"How long the certificates are valid (${default})."`
 	Renew    bool     `help:"Make new certificates for those that have one. Their keys stay, and need not be in the folder any more."`
+
+	servers map[string][]string
 }
 
 // maxDays is 100 years.
@@ -26,9 +31,16 @@ func (c *certificatesCommand) validate() error {
 	if slices.Contains(slices.Concat(c.Managers, c.Agents), "") {
 		return errors.New("--manager and --agent need a name")
 	}
+	c.servers = map[string][]string{}
+	for _, text := range c.Engines {
+		node, hosts, _ := strings.Cut(text, "=")
+		if c.servers["engine-"+node] = strings.Split(hosts, ","); node == "" || slices.ContainsFunc(c.servers["engine-"+node], func(host string) bool { return !layout.IsHost(host) }) {
+			return &demo.FlagError{Flag: "--engine", Value: text, Why: "must be NODE=HOST, or several hosts with commas between, without ports"}
+		}
+	}
 	switch {
-	case len(c.Managers)+len(c.Agents) == 0:
-		return errors.New("say whom the certificates are for: --manager NAME, --agent NODE, each as often as you like")
+	case len(c.Managers)+len(c.Agents)+len(c.Engines) == 0:
+		return errors.New("say whom the certificates are for: --manager NAME, --agent NODE, --engine NODE=HOST, each as often as you like")
 	case c.Days < 1 || c.Days > maxDays:
 		return &demo.FlagError{Flag: "--days", Value: fmt.Sprint(c.Days), Why: fmt.Sprintf("must be 1 to %d", maxDays)}
 	}
@@ -37,7 +49,7 @@ func (c *certificatesCommand) validate() error {
 
 func (c *certificatesCommand) run(_ []string, s streams) int {
 	written, err := transport.Issue(c.Folder, transport.Pairs{
-		Managers: c.Managers, Agents: c.Agents, Valid: time.Duration(c.Days) * 24 * time.Hour, Renew: c.Renew,
+		Managers: c.Managers, Agents: c.Agents, Servers: c.servers, Valid: time.Duration(c.Days) * 24 * time.Hour, Renew: c.Renew,
 	})
 	for _, path := range written {
 		fmt.Fprintln(s.out, path)

@@ -36,48 +36,51 @@ type streams struct {
 
 // commandLine is the grammar that kong parses into.
 type commandLine struct {
-	Demo   demoCommand   `cmd:"" name:"demo" help:"Rebalance a cluster of embedded nodes under load, optionally with a fault, and check that nothing was lost."`
-	Kvnode kvnodeCommand `cmd:"" name:"kvnode" help:"Run one embedded KV node until interrupted; inject faults over HTTP."`
-	Serve  serveCommand  `cmd:"" name:"serve" help:"Run the manager until interrupted: replication, janitor, and the control API that the commands below use."`
+	Demo         demoCommand         `cmd:"" group:"Start" help:"Rebalance a trial cluster under load, and check its data."`
+	Init         initCommand         `cmd:"" group:"Start" help:"Write the configuration of a manager, or of a whole cluster."`
+	Certificates certificatesCommand `cmd:"" group:"Start" help:"Make certificates for managers, agents and engines."`
 
-	Agent agentCommand `cmd:"" name:"agent" help:"Run the agent of a KV node until interrupted: the replications into it, for managers on other machines."`
+	Serve  serveCommand  `cmd:"" group:"Run" help:"Run a manager."`
+	Agent  agentCommand  `cmd:"" group:"Run" help:"Run the agent of a node, which replicates into it."`
+	Engine engineCommand `cmd:"" group:"Run" help:"Run an installed KV engine."`
+	Kvnode kvnodeCommand `cmd:"" group:"Run" help:"Run an embedded KV node, for trials and tests."`
+	Reload reloadCommand `cmd:"" group:"Run" help:"Make the manager read its configuration again."`
 
-	Rebalance    rebalanceCommand    `cmd:"" help:"Rebalance the vbuckets across the nodes and show progress until done."`
-	Plan         planCommand         `cmd:"" help:"Show what a rebalance would do, without doing it."`
-	Status       statusCommand       `cmd:"" help:"Show what the manager is doing and the health of each bucket."`
-	Explain      explainCommand      `cmd:"" help:"Explain where a vbucket is, why it is held or does not move, and what to do."`
-	Verify       verifyCommand       `cmd:"" help:"Compare the replicas of a bucket with their actives, without holding up anybody."`
-	Wait         waitCommand         `cmd:"" help:"Wait until the cluster is healthy, balanced, or serves a bucket; for scripts."`
-	Reload       reloadCommand       `cmd:"" help:"Read the configuration again and apply what can change while the manager runs."`
-	Stop         stopCommand         `cmd:"" help:"Stop the running rebalance."`
-	Pause        pauseCommand        `cmd:"" help:"Pause the running rebalance: moves in progress finish, no new ones start."`
-	Resume       resumeCommand       `cmd:"" help:"Resume a paused rebalance."`
-	AbortMove    abortMoveCommand    `cmd:"" help:"Abort the move of one vbucket before its takeover; the others continue."`
-	Retry        retryCommand        `cmd:"" help:"Show or cancel the pending retry of a failed rebalance."`
-	AutoFailover autoFailoverCommand `cmd:"" help:"Show or change whether nodes that stay down are failed over automatically."`
-	Maintenance  maintenanceCommand  `cmd:"" help:"Show, begin or end a time in which nothing happens by itself."`
-	Failover     failoverCommand     `cmd:"" help:"Fail over nodes: replicas elsewhere become active."`
-	AddBack      addBackCommand      `cmd:"" help:"Add back a node that was failed over."`
-	Promote      promoteCommand      `cmd:"" help:"End the conflict of a vbucket: make one of its copies the active."`
-	PromoteKept  promoteKeptCommand  `cmd:"" help:"Make copies active that were kept because they have changes which their actives lack."`
-	Nodes        nodesCommand        `cmd:"" help:"List, add and remove nodes."`
-	Buckets      bucketsCommand      `cmd:"" help:"List, create, edit, flush, delete and adopt buckets; show their maps."`
-	Store        storeCommand        `cmd:"" help:"Back up and restore the manager's store."`
-	Janitor      janitorCommand      `cmd:"" help:"Run the janitor on all buckets now."`
-	Tree         treeCommand         `cmd:"" help:"Show the supervision tree."`
-	Collect      collectCommand      `cmd:"" help:"Collect everything for a bug report in one file, as far as the manager and the nodes answer."`
-	Reports      reportsCommand      `cmd:"" help:"Show the reports of recent rebalances."`
+	Status  statusCommand  `cmd:"" group:"Inspect" help:"Show the health of nodes and buckets, and what to do."`
+	Wait    waitCommand    `cmd:"" group:"Inspect" help:"Wait until the cluster is healthy or balanced."`
+	Explain explainCommand `cmd:"" group:"Inspect" help:"Explain where a vbucket is, and why it is held."`
+	Verify  verifyCommand  `cmd:"" group:"Inspect" help:"Compare the replicas of a bucket with their actives."`
+	Reports reportsCommand `cmd:"" group:"Inspect" help:"Show recent rebalances and automatic failovers."`
+	Events  eventsCommand  `cmd:"" group:"Inspect" help:"Show the event log."`
+	Tree    treeCommand    `cmd:"" group:"Inspect" help:"Show the supervision tree."`
+	Collect collectCommand `cmd:"" group:"Inspect" help:"Collect everything for a bug report in one file."`
 
-	Certificates certificatesCommand `cmd:"" help:"Make certificates for managers and agents, so that they trust each other."`
+	Nodes   nodesCommand   `cmd:"" group:"Nodes, buckets, users and documents" help:"List, add, edit and remove nodes."`
+	Buckets bucketsCommand `cmd:"" group:"Nodes, buckets, users and documents" help:"List, create, edit, flush, delete and adopt buckets."`
+	Users   usersCommand   `cmd:"" group:"Nodes, buckets, users and documents" help:"List, add, edit and remove the users of applications."`
+	Get     getCommand     `cmd:"" group:"Nodes, buckets, users and documents" help:"Print the value of a document."`
+	Set     setCommand     `cmd:"" group:"Nodes, buckets, users and documents" help:"Create or replace a document."`
 
-	Events   eventsCommand   `cmd:"" help:"Show the event log, one event per line."`
-	Throttle throttleCommand `cmd:"" help:"Show or change the limits that slow rebalances down."`
+	Plan      planCommand      `cmd:"" group:"Rebalance" help:"Show what a rebalance would do."`
+	Rebalance rebalanceCommand `cmd:"" group:"Rebalance" help:"Spread the vbuckets over the nodes."`
+	Pause     pauseCommand     `cmd:"" group:"Rebalance" help:"Pause the rebalance once its running moves have ended."`
+	Resume    resumeCommand    `cmd:"" group:"Rebalance" help:"Resume a paused rebalance."`
+	Stop      stopCommand      `cmd:"" group:"Rebalance" help:"Stop the rebalance, or cancel a pending rebuild."`
+	AbortMove abortMoveCommand `cmd:"" group:"Rebalance" help:"Abort the move of one vbucket."`
+	Throttle  throttleCommand  `cmd:"" group:"Rebalance" help:"Show or change the limits that slow rebalances down."`
+	Retry     retryCommand     `cmd:"" group:"Rebalance" help:"Show or cancel the retry of a failed rebalance."`
 
-	Init       initCommand       `cmd:"" help:"Write a configuration to start from, with comments, and a token for the page."`
-	Get        getCommand        `cmd:"" help:"Print the value of a document."`
-	Set        setCommand        `cmd:"" help:"Create or replace a document."`
-	Completion completionCommand `cmd:"" help:"Print the script that completes commands, flags, nodes and buckets in a shell."`
-	Man        manCommand        `cmd:"" help:"Print the man page."`
+	Failover     failoverCommand     `cmd:"" group:"Recover" help:"Fail over nodes: their replicas become active."`
+	AutoFailover autoFailoverCommand `cmd:"" group:"Recover" help:"Show or change automatic failover."`
+	AddBack      addBackCommand      `cmd:"" group:"Recover" help:"Add back a node that was failed over."`
+	Promote      promoteCommand      `cmd:"" group:"Recover" help:"Choose the active of a vbucket whose copies conflict."`
+	PromoteKept  promoteKeptCommand  `cmd:"" group:"Recover" help:"Make copies active that have changes which their actives lack."`
+	Janitor      janitorCommand      `cmd:"" group:"Recover" help:"Compare all copies with their maps now, and repair them."`
+	Maintenance  maintenanceCommand  `cmd:"" group:"Recover" help:"Show, begin or end a maintenance window."`
+	Store        storeCommand        `cmd:"" group:"Recover" help:"Back up or restore the store of the manager."`
+
+	Completion completionCommand `cmd:"" group:"Shell" help:"Print the completion script for a shell."`
+	Man        manCommand        `cmd:"" group:"Shell" help:"Print the man page."`
 
 	Version kong.VersionFlag `help:"Print the version, its commit and that commit's date, and exit."`
 
@@ -272,11 +275,20 @@ func grammar(cmd any, s streams, exit func(code int), more ...kong.Option) (*kon
 	return kong.New(cmd, append(more,
 		kong.Name("shearpin"),
 		kong.Description("Supervised vbucket replication and rebalance for Couchbase-compatible KV nodes."),
+		kong.Help(help),
 		kong.Writers(s.out, s.err),
 		kong.Exit(exit),
 		kong.WithHyphenPrefixedParameters(true),
 		kong.Vars{"version": thisBuild().String(), "faults": strings.Join(demo.Faults(), ", ")},
 	)...)
+}
+
+// help lists the top-level commands by task, one on each line. The help of a command has its subcommands and flags.
+func help(options kong.HelpOptions, ctx *kong.Context) error {
+	if ctx.Selected() == nil {
+		options.Compact, options.NoExpandSubcommands = true, true
+	}
+	return kong.DefaultHelpPrinter(options, ctx)
 }
 
 // usageError reports a bad command line. The demo's can be reported as JSON.

@@ -155,7 +155,7 @@ func TestBadCommandLines(t *testing.T) {
 func TestNoCommand(t *testing.T) {
 	var out, errs bytes.Buffer
 	assert.Equal(t, exitUsage, run(nil, streams{out: &out, err: &errs}))
-	assert.Equal(t, "shearpin: expected one of \"demo\", \"kvnode\", \"serve\", \"agent\", \"rebalance\", ...\nTry: shearpin --help\n", errs.String())
+	assert.Equal(t, "shearpin: expected one of \"demo\", \"init\", \"certificates\", \"serve\", \"agent\", ...\nTry: shearpin --help\n", errs.String())
 	assert.Empty(t, out.String())
 }
 

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"crypto/rand"
 	_ "embed"
 	"errors"
@@ -28,11 +29,16 @@ type initCommand struct {
 	Bucket string   `default:"default" placeholder:"NAME" help:"The first bucket (${default})."`
 	System bool     `help:"For the systemd unit: the store goes to /var/lib/shearpin, the socket to /run/shearpin, and the folder's group may read the token."`
 
+	hostFlags `group:"For a whole cluster of real engines"`
+
 	nodes []rebalance.Node
 }
 
 //go:embed init.yaml
 var initTemplate string
+
+// defaultBucket is the default of --bucket.
+const defaultBucket = "default"
 
 // tokenFile is as in init.yaml.
 const tokenFile = "admin.token"
@@ -53,10 +59,13 @@ func (c *initCommand) validate() error {
 		}
 		c.nodes[i].Agent = addr
 	}
-	return checkPath("--config", c.Config)
+	return cmp.Or(checkPath("--config", c.Config), c.validateHosts())
 }
 
 func (c *initCommand) run(_ []string, s streams) int {
+	if c.wholeCluster() {
+		return c.writeCluster(s)
+	}
 	text, err := c.text()
 	if err == nil {
 		_, err = config.Parse(c.Config, text) // so that a bad name is noticed now

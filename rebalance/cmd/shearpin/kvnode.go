@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"crypto/subtle"
 	"errors"
 	"fmt"
@@ -18,6 +19,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/alone"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
@@ -25,6 +27,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/hooks"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/loopback"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
+	"github.com/shearpin/shearpin/rebalance/internal/users"
 )
 
 // passwordVariable holds the password of --user: anybody on the machine can read command lines.
@@ -32,22 +35,25 @@ const passwordVariable = "SHEARPIN_PASSWORD"
 
 // kvnodeCommand runs one embedded node as a process.
 type kvnodeCommand struct {
-	Listen     string   `default:"127.0.0.1:11210" placeholder:"ADDR" help:"Address for clients (${default}); port 0 picks a free one."`
-	Name       string   `default:"n0" placeholder:"NAME" help:"The node's name in vbucket maps (${default})."`
-	Data       string   `placeholder:"DIR" help:"Directory for the buckets. Default: in memory only."`
-	Bucket     []string `placeholder:"NAME:VBUCKETS[:QUOTA]" sep:"none" help:"Create this bucket at start and serve it until a manager takes the node over; may be repeated. QUOTA is its memory, such as 2GiB (256MiB)."`
-	User       string   `placeholder:"NAME" help:"Require this user, with the password in the environment variable SHEARPIN_PASSWORD. Default: no authentication."`
-	Engine     string   `default:"8.0" enum:"8.0,7.2" placeholder:"VERSION" help:"Engine version to behave like: ${enum} (${default})."`
-	OnDemand   bool     `help:"After a restart, bring a bucket back only when a manager creates it again, as engines do."`
-	Management string   `placeholder:"ADDR" help:"Address for the HTTP requests of client libraries, with --bucket. Default: a free port on the host of --listen."`
-	Admin      string   `placeholder:"ADDR" help:"Address of the HTTP API for injecting faults. Default: none. Whoever can reach it can break the node."`
-	Anywhere   bool     `help:"Allow --admin on an address that other machines can reach."`
-	Seed       uint64   `default:"1" placeholder:"N" help:"Random seed of fault rules that have a probability (${default})."`
-	Ready      string   `placeholder:"FILE" help:"Also write the node's addresses, one line of JSON, to FILE."`
-	TLS        tlsFlags `embed:""`
-	Hooks      string   `hidden:"" placeholder:"SOCKET" help:"Ask the process at this socket what to do with control frames."`
+	Listen     string         `default:"127.0.0.1:11210" placeholder:"ADDR" help:"Address for clients (${default}); port 0 picks a free one."`
+	Name       string         `default:"n0" placeholder:"NAME" help:"The node's name in vbucket maps (${default})."`
+	Data       string         `placeholder:"DIR" help:"Directory for the buckets. Default: in memory only."`
+	Bucket     []string       `placeholder:"NAME:VBUCKETS[:QUOTA]" sep:"none" help:"Create this bucket at start and serve it until a manager takes the node over; may be repeated. QUOTA is its memory, such as 2GiB (256MiB)."`
+	User       string         `placeholder:"NAME" help:"Require this user, with the password in the environment variable SHEARPIN_PASSWORD. Default: no authentication."`
+	Role       []cluster.Role `placeholder:"ROLE:BUCKET" help:"Limit --user to this role, to test an application; may be repeated. Default: the user may do everything."`
+	Engine     string         `default:"8.0" enum:"8.0,7.2" placeholder:"VERSION" help:"Engine version to behave like: ${enum} (${default})."`
+	OnDemand   bool           `help:"After a restart, bring a bucket back only when a manager creates it again, as engines do."`
+	Management string         `placeholder:"ADDR" help:"Address for the HTTP requests of client libraries, with --bucket. Default: a free port on the host of --listen."`
+	Admin      string         `placeholder:"ADDR" help:"Address of the HTTP API for injecting faults. Default: none. Whoever can reach it can break the node."`
+	Anywhere   bool           `help:"Allow --admin on an address that other machines can reach."`
+	Seed       uint64         `default:"1" placeholder:"N" help:"Random seed of fault rules that have a probability (${default})."`
+	Ready      string         `placeholder:"FILE" help:"Also write the node's addresses, one line of JSON, to FILE."`
+	TLS        tlsFlags       `embed:""`
+	Hooks      string         `hidden:"" placeholder:"SOCKET" help:"Ask the process at this socket what to do with control frames."`
 
 	buckets []alone.Bucket
+	// limited has --user if there is a --role.
+	limited users.List
 }
 
 func (c *kvnodeCommand) validate() error {
@@ -80,6 +86,15 @@ func (c *kvnodeCommand) validate() error {
 	}
 	if (c.User == "") != (os.Getenv(passwordVariable) == "") {
 		return &demo.FlagError{Flag: "--user", Value: strconv.Quote(c.User), Why: "needs a name and a password in " + passwordVariable + ", or neither"}
+	}
+	if len(c.Role) > 0 {
+		if c.User == "" || len(c.buckets) == 0 {
+			return errors.New("--role needs --user and --bucket")
+		}
+		var err error
+		if c.limited, err = (users.List{}).Add(cluster.NewUser{Name: c.User, Roles: c.Role, Password: os.Getenv(passwordVariable)}); err != nil {
+			return fmt.Errorf("--role: %w", err)
+		}
 	}
 	if _, _, err := net.SplitHostPort(c.Listen); err != nil {
 		return &demo.FlagError{Flag: "--listen", Value: c.Listen, Why: "must be HOST:PORT"}
@@ -173,11 +188,26 @@ func (c *kvnodeCommand) start(script *fault.Script, s streams) (*kvnode.Node, er
 			return nil, fmt.Errorf("--hooks: %w", err)
 		}
 	}
-	return kvnode.Start(kvnode.Options{
+	options := kvnode.Options{
 		Name: c.Name, Addr: c.Listen, TLS: secured, Dir: c.Data, User: c.User, Password: os.Getenv(passwordVariable), Faults: script, Hooks: asks,
 		Version: c.version(), BucketsOnDemand: c.OnDemand,
 		Log: slog.New(slog.NewTextHandler(s.err, nil)),
-	})
+	}
+	if c.limited == nil {
+		return kvnode.Start(options)
+	}
+	hashes, privileges, err := c.limited.Files()
+	if err != nil {
+		return nil, err
+	}
+	options.User, options.Password = "@nobody", rand.Text()
+	node, err := kvnode.Start(options)
+	if err == nil {
+		if err = node.SetUsers(hashes, privileges); err != nil {
+			err = errors.Join(err, node.Close())
+		}
+	}
+	return node, err
 }
 
 // serveClients lets clients use the buckets without a manager. It returns nil if there are none.
@@ -206,7 +236,8 @@ func (c *kvnodeCommand) serveClients(node *kvnode.Node, s streams) (*alone.Serve
 	}
 	clients, err := alone.Start(alone.Options{
 		Node: node, Buckets: c.buckets, Listen: listen, TLS: secured, Accepts: c.accepts,
-		Log: slog.New(slog.NewTextHandler(s.err, nil)).With("part", "management"),
+		Forbids: func(bucket string) bool { return c.limited != nil && !users.MayChangeCollections(c.Role, bucket) },
+		Log:     slog.New(slog.NewTextHandler(s.err, nil)).With("part", "management"),
 	})
 	if err != nil {
 		return nil, fmt.Errorf("--management: %w", err)

@@ -336,15 +336,15 @@ func (s *site) onNode(m *machine, command string) {
 	s.t.Helper()
 	s.t.Logf("%s$ %s", m.name, command)
 	switch command {
-	case "systemctl stop kv":
+	case "systemctl stop shearpin-engine":
 		m.kv.end(os.Interrupt)
-	case "systemctl start kv":
+	case "systemctl start shearpin-engine":
 		s.startNode(m)
 	case "systemctl start shearpin-agent":
 		s.startAgent(m)
 	case "systemctl stop shearpin-agent":
 		m.agent.end(os.Interrupt)
-	case "systemctl restart kv":
+	case "systemctl restart shearpin-engine":
 		m.kv.end(os.Interrupt)
 		s.startNode(m)
 	case "apt-get install -y kv":

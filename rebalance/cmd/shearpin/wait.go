@@ -141,6 +141,7 @@ func unhealthy(status rebalance.Status) (missing []string) {
 		}
 	}
 	missing = append(missing, trouble.Texts(trouble.Contested(status.Contested))...)
+	missing = append(missing, trouble.Texts(trouble.UsersBehind(status.UsersBehind))...)
 	for _, b := range status.Buckets {
 		missing = append(missing, unserving(status, b)...)
 		if b.Map.Short > 0 {

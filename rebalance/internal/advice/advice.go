@@ -178,9 +178,9 @@ func Exchanged(addrs map[string]string) Advice {
 	for _, name := range slices.Sorted(maps.Keys(addrs)) {
 		addr := "HOST:PORT"
 		if addrs[name] != "" {
-			addr = word(addrs[name])
+			addr = Word(addrs[name])
 		}
-		line += " " + word(name) + "=" + addr
+		line += " " + Word(name) + "=" + addr
 	}
 	return Advice{"Say where the nodes are now", line}
 }
@@ -204,7 +204,7 @@ func Replaced() Advice {
 
 // UnknownAddr is for a map that names a node which is no member.
 func UnknownAddr(addr string) Advice {
-	return Advice{"Add it to the configuration, or here", command("nodes add") + " NAME=" + word(addr)}
+	return Advice{"Add it to the configuration, or here", command("nodes add") + " NAME=" + Word(addr)}
 }
 
 // NotMember is for a node that is only in the configuration. group, agent and external may be empty.
@@ -212,12 +212,12 @@ func NotMember(name, addr, group, agent, external string) Advice {
 	if group != "" {
 		addr += "," + group
 	}
-	line := command("nodes add") + " " + word(name) + "=" + word(addr)
+	line := command("nodes add") + " " + Word(name) + "=" + Word(addr)
 	if agent != "" {
-		line += " --agent " + word(agent)
+		line += " --agent " + Word(agent)
 	}
 	if external != "" {
-		line += " --external " + word(external)
+		line += " --external " + Word(external)
 	}
 	return Advice{"Remove it from the configuration, or add it", line}
 }
@@ -258,6 +258,9 @@ func Configured(file string) Advice {
 	return Advice{"Start the nodes that it names, then the manager", command("serve", "--config", file)}
 }
 
+// Started is for a cluster whose services have just been started.
+func Started() Advice { return Advice{"Wait until the cluster works", command("wait", "--healthy")} }
+
 // NoCertificates is for managers and agents without certificates for each other.
 func NoCertificates() Advice {
 	return Advice{"Make them", command("certificates") + " FOLDER --manager NAME --agent NODE"}
@@ -297,13 +300,13 @@ func Once(nodes, texts []string) (lines []string) {
 func command(name string, args ...string) string {
 	line := "shearpin " + name
 	for _, arg := range args {
-		line += " " + word(arg)
+		line += " " + Word(arg)
 	}
 	return line
 }
 
-// word returns a name as one word of a shell command, quoted if necessary.
-func word(name string) string {
+// Word returns a name as one word of a shell command, quoted if necessary.
+func Word(name string) string {
 	if strings.Trim(name, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.:/@%+,") == "" && name != "" {
 		return name
 	}

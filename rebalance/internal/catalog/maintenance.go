@@ -18,6 +18,9 @@ type Kept[T any] struct {
 	last  atomic.Pointer[T]
 }
 
+// Keep returns the document with a key.
+func Keep[T any](s store.Store, key string) *Kept[T] { return &Kept[T]{store: s, key: key} }
+
 // Last returns the document, nil if there is none.
 func (k *Kept[T]) Last() *T { return k.last.Load() }
 

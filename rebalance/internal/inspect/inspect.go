@@ -58,6 +58,7 @@ type Parts struct {
 	Access       func(node string, certificate bool) (engine.Access, bool)
 	Identity     func() cluster.ClusterIdentity
 	NodeStatuses func() []cluster.NodeStatus
+	UsersBehind  func() map[string]string
 	// Erasures are the flushes and deletions that some nodes have yet to carry out.
 	Erasures func() []store.Erasure
 

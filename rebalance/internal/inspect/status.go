@@ -42,7 +42,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 		return status, err
 	}
 	status.Members = doc.Members
-	status.Nodes = in.NodeStatuses()
+	status.Nodes, status.UsersBehind = in.NodeStatuses(), in.UsersBehind()
 	for _, member := range status.Members {
 		if err := in.Guard.Problem(nodes.Look, "", member.Name); err != nil {
 			status.Contested = append(status.Contested, cluster.ContestedMember{Node: member.Name, Reason: err.Error()})

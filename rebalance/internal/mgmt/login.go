@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -29,6 +30,8 @@ type logins struct {
 	// strangers has an entry for each request that waits for the check of its login.
 	strangers chan struct{}
 	salt      [16]byte
+	// generation is part of each key, so that a check that began before the users changed is not remembered after that.
+	generation atomic.Uint64
 
 	mu   sync.Mutex
 	good map[[sha256.Size]byte]time.Time // until when
@@ -39,6 +42,9 @@ func (l *logins) init(source Source) {
 	l.strangers = make(chan struct{}, maxStrangers)
 	_, _ = rand.Read(l.salt[:]) // it never fails
 }
+
+// ForgetLogins makes the server check all logins again, because the users have changed.
+func (s *Server) ForgetLogins() { s.logins.generation.Add(1) }
 
 // errCrowd means that there are too many concurrent logins.
 var errCrowd = errors.New("too many logins at the same time")
@@ -75,7 +81,7 @@ func (l *logins) check(ctx context.Context, user, password, bucket string) error
 }
 
 func (l *logins) digest(parts ...string) [sha256.Size]byte {
-	text := l.salt[:]
+	text := binary.BigEndian.AppendUint64(l.salt[:], l.generation.Load())
 	for _, part := range parts {
 		text = binary.BigEndian.AppendUint64(text, uint64(len(part)))
 		text = append(text, part...)

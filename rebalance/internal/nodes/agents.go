@@ -91,6 +91,12 @@ func (a *Agents) Ask(ctx context.Context, limit time.Duration, bucket, node stri
 	}
 	ctx, done := a.nodes.Health.While(ctx, node)
 	defer done()
+	_, admits := r.(agentcmd.EnableTraffic)
+	if admits {
+		if err := a.nodes.BeforeClients(ctx, node); err != nil {
+			return nil, err
+		}
+	}
 	limit = max(limit, a.nodes.Fleet.Limit(r)) + answerTime
 	return agentcmd.WithTimeout(ctx, limit, func(ctx context.Context) (any, error) {
 		answer, err := actors.Call[agentcmd.Answer](ctx, a.nodes.Fleet.Agent(bucket, node), r)
@@ -101,7 +107,7 @@ func (a *Agents) Ask(ctx context.Context, limit time.Duration, bucket, node stri
 		if err != nil {
 			return nil, err
 		}
-		if _, ok := r.(agentcmd.EnableTraffic); ok && answer.Err == nil {
+		if admits && answer.Err == nil {
 			a.nodes.tellWatcher(clientsLetIn{bucket, node})
 		}
 		return answer.Value, PublicError(answer.Err)

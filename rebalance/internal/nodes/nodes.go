@@ -2,6 +2,7 @@
 package nodes
 
 import (
+	"context"
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
@@ -33,6 +34,8 @@ type Nodes struct {
 	Line func(node, bucket string) (enginecmd.Line, error)
 	// HangUp closes the connections to a former member.
 	HangUp func(node string)
+	// BeforeClients must succeed before clients are let in on a node.
+	BeforeClients func(ctx context.Context, node string) error
 	// Turns must be taken to change an engine's list of nodes.
 	Turns  *enginecmd.Turns
 	Limits *cluster.Limits

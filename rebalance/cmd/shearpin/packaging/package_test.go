@@ -101,11 +101,11 @@ func TestThePackageLeavesNothingBehind(t *testing.T) {
 }
 
 func TestSystemdAcceptsTheUnits(t *testing.T) {
-	for _, name := range []string{"shearpin.service", "shearpin-agent.service"} {
+	for _, name := range []string{"shearpin.service", "shearpin-agent.service", "shearpin-engine.service", "shearpin-etcd.service"} {
 		assert.NotContains(t, read(t, "systemd/"+name), "RestartPrevent", "a panic has the exit status of a wrong configuration")
 		// It looks for the programs.
 		unit := filepath.Join(t.TempDir(), name)
-		text := strings.NewReplacer("=/usr/bin/shearpin ", "="+packaged(t, "usr/bin/shearpin")+" ", "=/bin/kill ", "=/bin/sh ").Replace(read(t, "systemd/"+name))
+		text := strings.NewReplacer("=/usr/bin/shearpin ", "="+packaged(t, "usr/bin/shearpin")+" ", "=/bin/kill ", "=/bin/sh ", "=etcd ", "=/bin/sh ").Replace(read(t, "systemd/"+name))
 		require.NoError(t, os.WriteFile(unit, []byte(text), 0o644))
 		assert.NotContains(t, run(t, "systemd-analyze", "verify", "--man=no", unit), name, "a key that it ignores is only a warning")
 		run(t, "systemd-analyze", "security", "--offline=yes", "--threshold=15", unit)

@@ -56,6 +56,8 @@ type Options struct {
 	Metrics prometheus.Registerer
 	// ActorSystem is as in [actors.Options].
 	ActorSystem *actor.ActorSystem
+	// SetUsers is as in cluster.AgentConfig.
+	SetUsers func(ctx context.Context, passwords, privileges []byte) error
 }
 
 // Host is a running agent. Its methods may be called from any goroutine.
@@ -70,6 +72,7 @@ type Host struct {
 	connections       *engineconn.Connections
 	dial              engineconn.Dial
 	fleet             *bucketagent.Fleet
+	users             *users
 	// server handles managers' requests. It is nil while it restarts.
 	server atomic.Pointer[server]
 
@@ -85,6 +88,7 @@ func Open(ctx context.Context, o Options) (*Host, error) {
 		Options: o, system: actors.NewSystem(actors.Options{Logger: o.Log, ActorSystem: o.ActorSystem, NamePrefix: "shearpin-agent/" + o.Node + "/"}),
 		replicationEvents: actors.NewBus[dcp.Event](), supervisorEvents: actors.NewBus[supervisor.Event](),
 		nodes: &nodes{own: o.Node, engine: o.Engine, endpoint: o.Endpoint}, connections: new(engineconn.Connections),
+		users: &users{apply: o.SetUsers, turn: make(chan struct{}, 1)},
 	}
 	h.replicationEvents.Hear(func(e dcp.Event) { actors.Publish(h.system, e) })
 	h.dial = h.connections.Dial(func(node string) (func() kv.Endpoint, bool) {
@@ -260,6 +264,7 @@ func (s *serving) Init(c *actors.Context) error {
 	})
 	requests := map[string]engine.Handler{
 		wire.DemoteRequest: {Changes: true, Do: h.demote}, wire.TreeRequest: {Do: h.describe}, wire.ProbeRequest: {Do: h.probe},
+		wire.UsersRequest: change(h.users.set),
 	}
 	maps.Copy(requests, s.engine.Handlers())
 	maps.Copy(requests, released.Requests(s.engine))

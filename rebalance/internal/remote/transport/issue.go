@@ -12,9 +12,12 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
+	"net"
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 )
 
@@ -22,6 +25,10 @@ import (
 type Pairs struct {
 	// Managers are only used in file names, because all managers have the same identity. Agents are names of nodes.
 	Managers, Agents []string
+	// Servers are certificates for host names and addresses, by the name of their files. They are neither a manager's nor an agent's.
+	Servers map[string][]string
+	// Mutual lets those servers also use their certificates as clients.
+	Mutual bool
 	// Valid is how long the certificates are valid, but never longer than the CA.
 	Valid time.Duration
 	// Renew replaces existing certificates with new ones for the same keys. The key files are not needed for that. Otherwise existing
@@ -48,10 +55,13 @@ func Issue(dir string, pairs Pairs) (written []string, err error) {
 		return i.written, err
 	}
 	for _, name := range pairs.Managers {
-		err = errors.Join(err, i.issue("manager-", name, Manager, x509.ExtKeyUsageClientAuth))
+		err = errors.Join(err, i.issuePeer("manager-", name, Manager, x509.ExtKeyUsageClientAuth))
 	}
 	for _, name := range pairs.Agents {
-		err = errors.Join(err, i.issue("agent-", name, Agent(name), x509.ExtKeyUsageServerAuth))
+		err = errors.Join(err, i.issuePeer("agent-", name, Agent(name), x509.ExtKeyUsageServerAuth))
+	}
+	for _, name := range slices.Sorted(maps.Keys(pairs.Servers)) {
+		err = errors.Join(err, i.issueServer(name, pairs.Servers[name]))
 	}
 	return i.written, err
 }
@@ -111,21 +121,36 @@ func (i *issuer) found() error {
 	return i.sign("ca", template, key.Public())
 }
 
-// issue creates a certificate and its key, or a new certificate for the old one's key.
-func (i *issuer) issue(kind, name string, id Identity, usage x509.ExtKeyUsage) error {
+func (i *issuer) issuePeer(kind, name string, id Identity, usage x509.ExtKeyUsage) error {
 	uri, err := url.Parse(string(id))
 	if err != nil {
 		return err
 	}
-	template := &x509.Certificate{
-		Subject: pkix.Name{CommonName: name}, URIs: []*url.URL{uri},
-		NotBefore: i.now.Add(-lateClock), NotAfter: i.now.Add(i.pairs.Valid),
-		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{usage}, BasicConstraintsValid: true,
+	return i.issue(kind+url.PathEscape(name), &x509.Certificate{Subject: pkix.Name{CommonName: name}, URIs: []*url.URL{uri}, ExtKeyUsage: []x509.ExtKeyUsage{usage}})
+}
+
+func (i *issuer) issueServer(name string, hosts []string) error {
+	template := &x509.Certificate{Subject: pkix.Name{CommonName: name}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}}
+	if i.pairs.Mutual {
+		template.ExtKeyUsage = append(template.ExtKeyUsage, x509.ExtKeyUsageClientAuth)
 	}
+	for _, host := range hosts {
+		if ip := net.ParseIP(host); ip != nil {
+			template.IPAddresses = append(template.IPAddresses, ip)
+		} else {
+			template.DNSNames = append(template.DNSNames, host)
+		}
+	}
+	return i.issue(url.PathEscape(name), template)
+}
+
+// issue creates a certificate and its key, or a new certificate for the old one's key. It completes the template.
+func (i *issuer) issue(file string, template *x509.Certificate) error {
+	template.NotBefore, template.NotAfter = i.now.Add(-lateClock), i.now.Add(i.pairs.Valid)
+	template.KeyUsage, template.BasicConstraintsValid = x509.KeyUsageDigitalSignature, true
 	if template.NotAfter.After(i.authority.NotAfter) {
 		template.NotAfter = i.authority.NotAfter
 	}
-	file := kind + url.PathEscape(name)
 	old, err := readCertificate(i.certificatePath(file))
 	switch {
 	case err == nil && i.pairs.Renew:

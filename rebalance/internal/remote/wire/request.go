@@ -95,11 +95,26 @@ const (
 	ExpectRequest    = "expect"    // Expect
 	DemoteRequest    = "demote"    // Demote, Demoted
 	ProbeRequest     = "probe"     // Probe, Probed
+	UsersRequest     = "users"     // Users, UsersSet
 	LeaveRequest     = "leave"     // none; the agent ends all replications and leaves the cluster
 )
 
 // Features are the requests that were added after the first release with agents.
-var Features = []string{ExchangeRequest, TreeRequest, ProbeRequest}
+var Features = []string{ExchangeRequest, TreeRequest, ProbeRequest, UsersRequest}
+
+// Users gives an engine the accounts of applications, in the formats of its two files. A request may be delayed, so an agent ignores one with a
+// lower Revision than the last from the same Sender.
+type Users struct {
+	Sender     string          `json:"sender"`
+	Revision   uint64          `json:"revision"`
+	Hashes     json.RawMessage `json:"hashes"`
+	Privileges json.RawMessage `json:"privileges"`
+}
+
+// UsersSet is the answer to [Users]. Unmanaged means that the agent does not manage the users of its engine.
+type UsersSet struct {
+	Unmanaged bool `json:"unmanaged,omitempty"`
+}
 
 // Probe asks an agent to try the engine of another node.
 type Probe struct {

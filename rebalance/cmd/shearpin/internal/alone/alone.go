@@ -32,6 +32,8 @@ type Options struct {
 	TLS *tls.Config
 	// Accepts reports whether the node would let a user in.
 	Accepts func(user, password string) bool
+	// Forbids reports whether that user may not change the collections of a bucket.
+	Forbids func(bucket string) bool
 	Log     *slog.Logger
 }
 
@@ -201,6 +203,9 @@ var errAskTheManager = errors.New("a cluster manager uses the bucket: ask that o
 func (s source) MayChange(_ context.Context, _, _, bucket string) error {
 	if !publish.Parse(s.Node.ClusterConfig(bucket), bucket).Alone {
 		return errAskTheManager
+	}
+	if s.Forbids != nil && s.Forbids(bucket) {
+		return mgmt.ErrNoAccess
 	}
 	return nil
 }

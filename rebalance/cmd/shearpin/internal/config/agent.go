@@ -34,6 +34,9 @@ type Agent struct {
 	Mechanisms     []string     `yaml:"mechanisms"`
 	AllowPlainAuth bool         `yaml:"allow_plain_auth"`
 
+	// Daemon is nil if something else runs the engine.
+	Daemon *Daemon `yaml:"daemon"`
+
 	Monitoring Monitoring `yaml:"monitoring"`
 	Log        Log        `yaml:"log"`
 }
@@ -81,6 +84,9 @@ func (a *Agent) check(k *checker) {
 	k.toNodes()
 	k.peers()
 	k.log()
+	if a.Daemon != nil {
+		a.checkDaemon(k)
+	}
 	if a.Node == "" {
 		k.wrongf("node", "is missing: the name of the node that the agent stands beside, as in the manager's configuration")
 	}
@@ -127,9 +133,12 @@ func (a *Agent) CheckFiles() (warnings Errors, err error) {
 	if a.Open() {
 		k.doubtf("listen", "every user of this machine can command the agent: use unix:/PATH, which only its owner can open, or peer_tls")
 	}
+	if a.Daemon != nil {
+		a.checkDaemonFiles(k)
+	}
 	k.kept("state", a.State)
 	k.identity(transport.Agent(a.Node))
-	k.expiries()
+	k.expiries(a.Expiries())
 	return k.result()
 }
 

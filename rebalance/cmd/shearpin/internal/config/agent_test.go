@@ -71,7 +71,7 @@ func TestMistakesInAnAgentsFile(t *testing.T) {
 		"node: n1\n": `:1:1: engine: is missing
 F:1:1: state: is missing: the file that remembers which manager leads
 F:1:1: listen: is missing`,
-		whole + "nodes: []\n": ":5:1: nodes: unknown key; valid keys are node, engine, listen, peer_tls, state, credentials, tls, mechanisms, allow_plain_auth, monitoring, log",
+		whole + "nodes: []\n": ":5:1: nodes: unknown key; valid keys are node, engine, listen, peer_tls, state, credentials, tls, mechanisms, allow_plain_auth, daemon, monitoring, log",
 		"node: n1\nengine: 127.0.0.1:11210\nlisten: 0.0.0.0:11299\nstate: agent.state\n": `:3:9: listen: "0.0.0.0:11299" can be reached from other machines, which needs peer_tls`,
 		whole + "monitoring: {listen: \"0.0.0.0:9\"}\n":                                  `:5:22: monitoring.listen: "0.0.0.0:9" can be reached from other machines, which needs monitoring.anywhere: true`,
 		whole + "peer_tls: {ca: ca.pem}\n":                                               ":5:12: peer_tls: needs ca, certificate and key; shearpin certificates FOLDER --manager NAME --agent NODE makes them",

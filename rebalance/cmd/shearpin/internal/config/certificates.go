@@ -66,7 +66,15 @@ func (c *Config) Expiries() (all []Expiry) {
 }
 
 // Expiries is [Config.Expiries] for an agent's file.
-func (a *Agent) Expiries() []Expiry { return a.shared().Expiries() }
+func (a *Agent) Expiries() []Expiry {
+	all := a.shared().Expiries()
+	if a.Daemon != nil {
+		if chain := a.shared().certificates(a.Daemon.Certificate); len(chain) > 0 {
+			all = append(all, Expiry{"daemon.certificate", chain[0].NotAfter})
+		}
+	}
+	return all
+}
 
 // certificates returns those in a PEM file. [Config.CheckFiles] reports files that can't be used.
 func (c *Config) certificates(name string) (all []*x509.Certificate) {
@@ -89,8 +97,8 @@ func (c *Config) certificates(name string) (all []*x509.Certificate) {
 	return all
 }
 
-func (k *checker) expiries() {
-	for _, e := range k.c.Expiries() {
+func (k *checker) expiries(all []Expiry) {
+	for _, e := range all {
 		if warning := e.Warning(); warning != "" {
 			k.doubtf(e.Key, "%s", warning)
 		}

@@ -28,8 +28,8 @@ func (c Credentials) Format(f fmt.State, _ rune) { fmt.Fprint(f, c.String()) }
 // maxSecret bounds a file with a password or a token, in bytes.
 const maxSecret = 4096
 
-// readSecret reads a file with one line. Its errors never quote the content.
-func readSecret(path string) (string, error) {
+// ReadSecret reads a file with one line. Its errors never quote the content.
+func ReadSecret(path string) (string, error) {
 	text, err := textfile.Read(path, maxSecret)
 	if err != nil {
 		return "", err
@@ -55,7 +55,7 @@ func (c *Config) login() (kv.Credentials, error) {
 	var err error
 	switch {
 	case from.PasswordFile != "":
-		login.Password, err = readSecret(c.Resolve(from.PasswordFile))
+		login.Password, err = ReadSecret(c.Resolve(from.PasswordFile))
 	case from.PasswordEnv != "":
 		if login.Password = os.Getenv(from.PasswordEnv); login.Password == "" {
 			err = errors.New("the environment variable is empty")
@@ -69,7 +69,7 @@ const minToken = 16
 
 // ReadToken reads a token from its file. Whitespace around it is dropped: no HTTP header could carry it.
 func ReadToken(path string) (string, error) {
-	token, err := readSecret(path)
+	token, err := ReadSecret(path)
 	token = strings.TrimSpace(token)
 	if err == nil && len(token) < minToken {
 		err = fmt.Errorf("%s has fewer than %d characters", path, minToken)

@@ -94,7 +94,7 @@ func (k *checker) etcdFiles() {
 	if e.PasswordFile == "" {
 		return
 	}
-	if _, err := readSecret(k.c.Resolve(e.PasswordFile)); err != nil {
+	if _, err := ReadSecret(k.c.Resolve(e.PasswordFile)); err != nil {
 		k.wrongf("etcd.password_file", "%v", err)
 	}
 	k.secret("etcd.password_file", e.PasswordFile)
@@ -111,7 +111,7 @@ func (c *Config) EtcdOptions(log *slog.Logger) (etcd.Options, error) {
 	}
 	out.Secrets = func() (config *tls.Config, password string, err error) {
 		if e.PasswordFile != "" {
-			password, err = readSecret(c.Resolve(e.PasswordFile))
+			password, err = ReadSecret(c.Resolve(e.PasswordFile))
 		}
 		if err == nil && files != nil {
 			config, err = files.Config()

@@ -37,7 +37,7 @@ func (c *Config) CheckFiles() (warnings Errors, err error) {
 	k.socket()
 	k.names()
 	k.sizes()
-	k.expiries()
+	k.expiries(k.c.Expiries())
 	return k.result()
 }
 

@@ -10,7 +10,8 @@ import (
 // appears or disappears.
 var reloadable = []string{
 	"nodes", "buckets", "managers", "credentials", "mechanisms", "allow_plain_auth", "tls.", "janitor_interval", "verify", "retry", "throttle", "compaction",
-	"auto_failover", "control.token_file", "control.tokens", "control.tls.", "log.level",
+	"auto_failover", "daemon.second_password_file", "daemon.settings_file",
+	"control.token_file", "control.tokens", "control.tls.", "log.level",
 }
 
 // Changes lists the keys that another configuration has differently, lists as a whole. restart are those that cannot change

@@ -38,7 +38,7 @@ func (c *Config) Secrets() (secrets []string) {
 		secrets = append(secrets, login.Password)
 	}
 	if c.Etcd != nil {
-		if password, err := readSecret(c.Resolve(c.Etcd.PasswordFile)); err == nil {
+		if password, err := ReadSecret(c.Resolve(c.Etcd.PasswordFile)); err == nil {
 			secrets = append(secrets, password)
 		}
 	}

@@ -81,11 +81,11 @@ func (c *Console) Map(m vbmap.Map) {
 // Plan prints what a rebalance would do.
 func (c *Console) Plan(p *rebalance.Plan) {
 	for _, b := range p.Buckets {
-		items := "an unknown number of"
+		items := "an unknown number of documents"
 		if b.Items != nil {
-			items = fmt.Sprint(*b.Items)
+			items = trouble.Count(int(*b.Items), "document")
 		}
-		c.Step(fmt.Sprintf("%s: %d of %d vbuckets move; the new copies have %s documents", b.Name, len(b.Moves), len(b.Target), items))
+		c.Step(fmt.Sprintf("%s: %d of %d vbuckets move; the new copies have %s", b.Name, len(b.Moves), len(b.Target), items))
 		c.table(func(w io.Writer) {
 			fmt.Fprint(w, "NODE\tACTIVE\tREPLICA\tBUILT\tDROPPED\n")
 			for _, node := range slices.Sorted(maps.Keys(b.ByNode)) {

@@ -110,6 +110,11 @@ func (m *Manager) routes() []route {
 		change("POST", "/failover", long, reading(m.failover)),
 		ask("POST", "/failover/check", long, reading(m.checkFailover)),
 
+		get("/users", giving(func(context.Context, *http.Request) (cluster.Users, error) { return m.cluster.Users(), nil })),
+		create("/users", quick, reading(m.addUser)),
+		change("PATCH", "/users/{name}", quick, reading(m.editUser)),
+		change("DELETE", "/users/{name}", quick, giving(m.removeUser)),
+
 		get("/buckets", giving(m.buckets)),
 		create("/buckets", long, reading(m.createBucket)),
 		get("/buckets/{name}/map", giving(func(ctx context.Context, r *http.Request) (vbmap.Map, error) {

@@ -127,6 +127,9 @@ func read[T any](r *http.Request) (in T, err error) {
 	defer func() {
 		if body, audited := r.Body.(*notedBody); audited {
 			body.understood = err == nil
+			if _, hides := any(in).(fmt.Formatter); hides { // such types have a password
+				body.start = fmt.Append(nil, in)
+			}
 		}
 	}()
 	decoder := json.NewDecoder(r.Body)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -33,6 +34,8 @@ var kinds = []struct {
 	{as[*rebalance.NoConflictError], http.StatusConflict, client.CodeConflict},
 	{is(rebalance.ErrMapChanged), http.StatusConflict, client.CodeConflict},
 	{is(rebalance.ErrNoReport), http.StatusNotFound, client.CodeNotFound},
+	{is(cluster.ErrUnknownUser), http.StatusNotFound, client.CodeNotFound},
+	{is(cluster.ErrUserExists), http.StatusConflict, client.CodeExists},
 	{is(store.ErrNotFound), http.StatusNotFound, client.CodeNotFound},
 	{is(store.ErrConflict), http.StatusConflict, client.CodeConflict},
 	{is(context.DeadlineExceeded), http.StatusGatewayTimeout, client.CodeTimeout},

@@ -40,6 +40,16 @@ func Contested(members []cluster.ContestedMember) []Finding {
 	return each(Critical, advice.Once(names, reasons))
 }
 
+// UsersBehind says which nodes lack the latest change of the users, and why.
+func UsersBehind(reasons map[string]string) []Finding {
+	names := slices.Sorted(maps.Keys(reasons))
+	lines := make([]string, len(names))
+	for i, name := range names {
+		lines[i] = fmt.Sprintf("%s has not confirmed the latest change of the users: %s", name, reasons[name])
+	}
+	return each(Warning, advice.Once(names, lines))
+}
+
 // Bucket has what the janitor has found, and could not repair.
 func Bucket(b cluster.BucketStatus) (found []Finding) {
 	if b.Hold != "" {

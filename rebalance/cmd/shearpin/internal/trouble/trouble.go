@@ -130,6 +130,7 @@ func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 		r.add(say(Note, "maintenance %s", Maintenance(*s.Maintenance)))
 	}
 	r.add(Healing(s.Status)...)
+	r.add(UsersBehind(s.UsersBehind)...)
 	r.add(Erasing(s.Erasing)...)
 	r.add(Managers(s.Managers)...)
 	r.add(Configuration(s)...)

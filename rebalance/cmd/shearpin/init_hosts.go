@@ -1,0 +1,112 @@
+package main
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"path/filepath"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+)
+
+// hostFlags make init write the files of a whole cluster.
+type hostFlags struct {
+	Host     []string `sep:"none" placeholder:"NAME=ADDRESS[,GROUP]" help:"A machine for a real engine and its agent; may be repeated. A later call adds more."`
+	Folder   string   `placeholder:"DIR" help:"Where the files of all machines go (cluster)."`
+	Managers int      `placeholder:"N" help:"How many of the first machines also run a manager: 1, or 3 with etcd. Default: 3 if there are that many."`
+	Daemon   string   `placeholder:"PATH" help:"The engine's program on the machines (/opt/couchbase/bin/memcached), or embedded for a trial."`
+	Renew    bool     `help:"Renew the certificates of all machines."`
+
+	hosts []layout.Host
+}
+
+func (c *initCommand) wholeCluster() bool { return len(c.Host) > 0 || c.Renew }
+
+func (c *initCommand) validateHosts() error {
+	switch {
+	case !c.wholeCluster() && (c.Folder != "" || c.Managers != 0 || c.Daemon != ""):
+		return errors.New("--folder, --managers and --daemon need --host")
+	case !c.wholeCluster():
+		return nil
+	case len(c.Node)+len(c.Agent) > 0 || c.System || c.Config != defaultConfig:
+		return errors.New("--node, --agent, --system and --config are for a single file, and cannot be combined with --host or --renew")
+	}
+	for _, text := range c.Host {
+		host, err := layout.ParseHost(text)
+		if err != nil {
+			return &demo.FlagError{Flag: "--host", Value: text, Why: err.Error()}
+		}
+		c.hosts = append(c.hosts, host)
+	}
+	if err := kv.CheckBucketName(c.Bucket); err != nil {
+		return &demo.FlagError{Flag: "--bucket", Value: c.Bucket, Why: err.Error()}
+	}
+	c.Folder = cmp.Or(c.Folder, "cluster")
+	return checkPath("--folder", c.Folder)
+}
+
+// described returns the cluster so far. A new one has no hosts yet.
+func (c *initCommand) described() (*layout.Cluster, error) {
+	known, err := layout.Read(c.Folder)
+	switch {
+	case err != nil:
+		return nil, err
+	case known == nil && c.Renew:
+		return nil, fmt.Errorf("%s has no cluster whose certificates could be renewed", c.Folder)
+	case known == nil:
+		managers := 1
+		if len(c.hosts) >= 3 {
+			managers = 3
+		}
+		return &layout.Cluster{Managers: cmp.Or(c.Managers, managers), Daemon: cmp.Or(c.Daemon, "/opt/couchbase/bin/memcached"), Bucket: c.Bucket}, nil
+	case cmp.Or(c.Managers, known.Managers) != known.Managers, c.Bucket != defaultBucket && c.Bucket != known.Bucket:
+		return nil, fmt.Errorf("%s has a cluster already, whose --managers and --bucket cannot change", c.Folder)
+	}
+	known.Daemon = cmp.Or(c.Daemon, known.Daemon)
+	return known, nil
+}
+
+// writeCluster writes the folders, and prints the commands that come next.
+func (c *initCommand) writeCluster(s streams) int {
+	cluster, err := c.described()
+	if err != nil {
+		return fail(err, exitUsage, s)
+	}
+	running := cluster.Hosts
+	added, err := cluster.Add(c.hosts)
+	if err != nil {
+		return fail(err, exitUsage, s)
+	}
+	if err := cluster.Write(c.Folder, c.Renew); err != nil {
+		return fail(err, exitFailed, s)
+	}
+	section := func(title string, hosts []layout.Host, command func(layout.Host) string) {
+		if len(hosts) > 0 {
+			fmt.Fprintf(s.out, "# %s\n", title)
+		}
+		for _, h := range hosts {
+			fmt.Fprintln(s.out, command(h))
+		}
+	}
+	fmt.Fprintf(s.err, "The files are in %s. Keep that folder safe: it gives control of the cluster.\n", c.Folder)
+	if c.Renew {
+		section("Replace the certificates. Nothing has to be restarted.", running, func(h layout.Host) string { return cluster.Renew(c.Folder, h) })
+	}
+	section("Copy the files and start the services. Each machine needs Shearpin's package and the engine.", added, func(h layout.Host) string {
+		return cluster.Start(c.Folder, h)
+	})
+	switch {
+	case len(running) == 0:
+		fmt.Fprintf(s.out, "# Wait until the cluster works.\n%s\n", cluster.OnManager(advice.Started().Command))
+		fmt.Fprintf(s.out, "# The page is at %s, and its token in %q.\n", cluster.Page(), filepath.Join(c.Folder, added[0].Name, tokenFile))
+	case len(added) > 0:
+		section("Add the nodes, and move vbuckets to them.", added, func(h layout.Host) string { return cluster.OnManager(h.Join()) })
+		fmt.Fprintln(s.out, cluster.OnManager(advice.Started().Command+" && "+advice.Added().Command))
+	case !c.Renew:
+		fmt.Fprintln(s.err, "It has all of these hosts already.")
+	}
+	return exitComplete
+}

@@ -1,0 +1,118 @@
+package config
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/daemon"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/loopback"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
+)
+
+// Daemon is the KV engine that `shearpin engine` runs, and that the agent keeps up to date.
+type Daemon struct {
+	Command string `yaml:"command"`
+	Folder  string `yaml:"folder"`
+	Listen  string `yaml:"listen"`
+	Local   string `yaml:"local"`
+	// Certificate and Key turn on TLS for Listen.
+	Certificate string `yaml:"certificate"`
+	Key         string `yaml:"key"`
+	// SecondFile has another password that the engine accepts for the user in the credentials, during a rotation.
+	SecondFile string `yaml:"second_password_file"`
+	// SettingsFile has further keys for the daemon's own configuration, as JSON.
+	SettingsFile string `yaml:"settings_file"`
+}
+
+const defaultLocal = "127.0.0.1:11209"
+
+func (a *Agent) checkDaemon(k *checker) {
+	d := a.Daemon
+	if d.Command == "" {
+		k.wrongf("daemon.command", "is missing: the engine's program, such as /opt/couchbase/bin/memcached, or embedded")
+	}
+	if d.Command == daemon.Embedded && d.SettingsFile != "" {
+		k.wrongf("daemon.settings_file", "is only for real engines")
+	}
+	if d.Folder == "" {
+		k.wrongf("daemon.folder", "is missing: where the engine keeps its buckets and logs")
+	}
+	k.address("daemon.listen", d.Listen)
+	if d.Local != "" && (AddrProblem(d.Local) != "" || !loopback.Is(d.Local)) {
+		k.wrongf("daemon.local", "%q must be host:port on the loopback interface, because it is not encrypted", d.Local)
+	}
+	switch encrypted := d.Certificate != ""; {
+	case encrypted != (d.Key != ""):
+		k.wrongf("daemon", "needs both certificate and key, or neither")
+	case encrypted && (a.TLS == nil || a.TLS.CA == ""):
+		k.wrongf("daemon.certificate", "needs tls.ca, because the agent must trust it")
+	case !encrypted && a.TLS != nil:
+		k.wrongf("daemon.certificate", "is missing, but the agent connects with TLS")
+	}
+	if a.Credentials == nil || a.Credentials.User == "" {
+		k.wrongf("credentials", "is missing: the daemon needs a user for managers and agents")
+	}
+}
+
+func (a *Agent) checkDaemonFiles(k *checker) {
+	d := a.Daemon
+	k.certificate("daemon", d.Certificate, d.Key)
+	if d.SecondFile != "" {
+		k.secret("daemon.second_password_file", d.SecondFile)
+	}
+	if _, err := k.c.login(); err != nil || d.Command == "" { // that has been reported
+		return
+	}
+	c, err := a.DaemonConfig()
+	if err != nil {
+		k.wrongf("daemon", "%v", err)
+	} else if err := c.Check(context.Background()); err != nil {
+		k.wrongf("daemon.command", "%v", err)
+	}
+}
+
+// DaemonConfig turns the section into a daemon.Config. It reads the passwords and the settings.
+func (a *Agent) DaemonConfig() (*daemon.Config, error) {
+	d := a.Daemon
+	if d == nil {
+		return nil, errors.New("the section daemon is missing: it says which program to run")
+	}
+	login, err := a.shared().login()
+	if err != nil {
+		return nil, fmt.Errorf("credentials: %w", err)
+	}
+	c := &daemon.Config{
+		Command: d.Command, Folder: d.Folder, Listen: d.Listen, Local: cmp.Or(d.Local, defaultLocal), Certificate: d.Certificate, Key: d.Key,
+		User: login.User, Passwords: []string{login.Password},
+	}
+	if a.TLS != nil {
+		c.CA = a.TLS.CA
+	}
+	for _, path := range []*string{&c.Command, &c.Folder, &c.CA, &c.Certificate, &c.Key} {
+		if *path == "" || path == &c.Command && *path == daemon.Embedded {
+			continue
+		}
+		if *path, err = filepath.Abs(a.Resolve(*path)); err != nil { // the daemon runs in another folder
+			return nil, err
+		}
+	}
+	if d.SecondFile != "" {
+		second, err := ReadSecret(a.Resolve(d.SecondFile))
+		if err != nil {
+			return nil, fmt.Errorf("second_password_file: %w", err)
+		}
+		c.Passwords = append(c.Passwords, second)
+	}
+	if d.SettingsFile != "" {
+		if c.Settings, err = textfile.Read(a.Resolve(d.SettingsFile), maxFile); err == nil {
+			err = daemon.CheckSettings(c.Settings)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("settings_file: %w", err)
+		}
+	}
+	return c, nil
+}

@@ -1,0 +1,120 @@
+// Package daemon runs the daemon of a real KV engine, which the user has installed. It writes the daemon's files, replaces this process with it, and
+// keeps a running daemon up to date.
+//
+// The agent is never the daemon's parent. The service manager is, so nothing that happens to an agent stops its engine.
+package daemon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"time"
+)
+
+// Config describes a daemon. All paths are absolute.
+type Config struct {
+	// Command is the daemon's program or [Embedded], and Folder has its settings, logs and buckets.
+	Command, Folder string
+	// Listen is the host:port for clients, managers and other nodes. It uses TLS if there is a Certificate.
+	Listen string
+	// Local is a port on the loopback interface, without TLS. It is how the daemon gets its certificate.
+	Local                string
+	CA, Certificate, Key string
+	// Settings are further keys for the daemon's configuration, as a JSON object, or nil.
+	Settings []byte
+	// User may do everything, and logs in with any of Passwords.
+	User      string
+	Passwords []string
+}
+
+// Format keeps fmt away from the passwords.
+func (c *Config) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "daemon in %s", c.Folder) }
+
+// root returns the folder of the installation, such as /opt/couchbase.
+func (c *Config) root() string {
+	command, err := filepath.EvalSymlinks(c.Command)
+	if err != nil { // Check reports it
+		command = c.Command
+	}
+	return filepath.Dir(filepath.Dir(command))
+}
+
+// oldest is the first version whose password file we can write.
+var oldest = []int{7, 6}
+
+var versionLine = regexp.MustCompile(`^\S+ (\d+)\.(\d+)\.`)
+
+// Check returns why the program can't be used.
+func (c *Config) Check(ctx context.Context) error {
+	if c.Command == Embedded {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+	said, err := exec.CommandContext(ctx, c.Command, "-h").CombinedOutput() //nolint:gosec // the operator has named it
+	found := versionLine.FindSubmatch(said)
+	switch {
+	case found == nil && err != nil:
+		return fmt.Errorf("%s does not run: %w: %.200q", c.Command, err, said)
+	case found == nil:
+		return fmt.Errorf("%s is not the daemon of a KV engine: -h prints %.60q", c.Command, said)
+	}
+	major, _ := strconv.Atoi(string(found[1])) // too large is not too old
+	minor, _ := strconv.Atoi(string(found[2]))
+	if slices.Compare([]int{major, minor}, oldest) < 0 {
+		return fmt.Errorf("%s has version %d.%d, and must have %d.%d or later", c.Command, major, minor, oldest[0], oldest[1])
+	}
+	if _, err := os.Stat(filepath.Join(c.root(), "etc", "couchbase", "kv", "error_maps", "error_map_v2.json")); err != nil {
+		return fmt.Errorf("the installation of %s is incomplete: %w", c.Command, err)
+	}
+	return nil
+}
+
+// errLocked means that another process holds a lock.
+var errLocked = errors.New("it is locked")
+
+// unlock releases a lock. Nothing has been written to its file, so closing it cannot lose anything.
+func unlock(lock *os.File) { _ = lock.Close() }
+
+// prepare locks the folder and writes the files. They are checked at each start, because the daemon hangs for ever if its password file is
+// damaged.
+func (c *Config) prepare() (running *os.File, err error) {
+	if err := os.MkdirAll(c.path("log"), 0o700); err != nil {
+		return nil, err
+	}
+	// A second daemon would share the port and the buckets' files without any error.
+	running, err = lock(c.path("daemon.lock"), false)
+	if errors.Is(err, errLocked) {
+		return nil, fmt.Errorf("an engine is already running in %s", c.Folder)
+	} else if err != nil {
+		return nil, err
+	}
+	if err := c.write(nil); err != nil {
+		return nil, errors.Join(err, running.Close())
+	}
+	return running, nil
+}
+
+// Become replaces this process with the daemon, which keeps the lock on its folder. It only returns if that fails.
+func (c *Config) Become(ctx context.Context) error {
+	if err := c.Check(ctx); err != nil {
+		return err
+	}
+	running, err := c.prepare()
+	if err != nil {
+		return err
+	}
+	defer unlock(running)
+	if err := os.Chdir(c.Folder); err != nil { // buckets are in folders below it
+		return err
+	}
+	return replaceProcess([]string{c.Command, "-C", c.path(settingsFile)}, append(os.Environ(), "CBSASL_PWFILE="+c.path(passwordsFile)), running)
+}
+
+func (c *Config) path(name string) string { return filepath.Join(c.Folder, name) }

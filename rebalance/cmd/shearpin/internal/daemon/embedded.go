@@ -1,0 +1,97 @@
+package daemon
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"log/slog"
+	"net"
+	"sync"
+
+	"github.com/shearpin/shearpin/dcp/kvnode"
+)
+
+// Embedded is the [Config].Command that stands for the embedded node, for trials without a real engine.
+const Embedded = "embedded"
+
+// RunEmbedded runs the embedded node with the daemon's files and ports, until ctx ends.
+func (c *Config) RunEmbedded(ctx context.Context, name string, log *slog.Logger) error {
+	running, err := c.prepare()
+	if err != nil {
+		return err
+	}
+	defer unlock(running)
+	public, err := new(net.ListenConfig).Listen(ctx, "tcp", c.Listen)
+	if err != nil {
+		return err
+	}
+	local, err := new(net.ListenConfig).Listen(ctx, "tcp", c.Local)
+	if err != nil {
+		return errors.Join(err, public.Close())
+	}
+	if c.Certificate != "" {
+		public = tls.NewListener(public, &tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
+			pair, err := tls.LoadX509KeyPair(c.Certificate, c.Key) // it may have been renewed
+			return &pair, err
+		}})
+	}
+	node, err := kvnode.Start(kvnode.Options{
+		Name: name, Listener: merge(public, local), Dir: c.path("data"), BucketsOnDemand: true, Log: log,
+		PasswordFile: c.path(passwordsFile), RBACFile: c.path(privilegesFile),
+	})
+	if err != nil {
+		return err
+	}
+	<-ctx.Done()
+	return node.Close()
+}
+
+// merged accepts connections from two listeners.
+type merged struct {
+	net.Listener
+	second   net.Listener
+	accepted chan acceptance
+	closed   chan struct{}
+	working  sync.WaitGroup
+}
+
+type acceptance struct {
+	conn net.Conn
+	err  error
+}
+
+func merge(first, second net.Listener) net.Listener {
+	m := &merged{Listener: first, second: second, accepted: make(chan acceptance), closed: make(chan struct{})}
+	m.working.Go(func() { m.forward(first) })
+	m.working.Go(func() { m.forward(second) })
+	return m
+}
+
+func (m *merged) forward(from net.Listener) {
+	for {
+		conn, err := from.Accept()
+		select {
+		case m.accepted <- acceptance{conn, err}:
+		case <-m.closed:
+			if err == nil {
+				_ = conn.Close() // nothing has been sent
+			}
+			return
+		}
+	}
+}
+
+func (m *merged) Accept() (net.Conn, error) {
+	select {
+	case next := <-m.accepted:
+		return next.conn, next.err
+	case <-m.closed:
+		return nil, net.ErrClosed
+	}
+}
+
+func (m *merged) Close() error {
+	close(m.closed)
+	defer m.working.Wait()
+	return errors.Join(m.Listener.Close(), m.second.Close())
+}

@@ -1,0 +1,190 @@
+package daemon
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"net"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/internal/users"
+)
+
+// The files in the daemon's folder.
+const (
+	settingsFile   = "memcached.json"
+	passwordsFile  = "passwords.json"
+	privilegesFile = "rbac.json"
+	keeperFile     = "keeper.password"
+	usersFile      = "users.json"
+)
+
+// keeperUser is how the agent logs in on the local port. Its password never changes, so that no mistake in the configuration can lock it out.
+const keeperUser = "@shearpin-keeper"
+
+type object = map[string]any
+
+// write writes the daemon's files. Both the engine's command and the agent call it. received replaces usersFile, unless it is nil.
+func (c *Config) write(received []byte) error {
+	writing, err := lock(c.path("files.lock"), true)
+	if err != nil {
+		return err
+	}
+	defer unlock(writing)
+	keeperPassword, err := c.keeperPassword()
+	if err != nil {
+		return err
+	}
+	settings, err := c.settings()
+	if err != nil {
+		return err
+	}
+	if received != nil {
+		if err := replace(c.path(usersFile), received); err != nil {
+			return err
+		}
+	}
+	all, err := c.readUsers()
+	if err != nil {
+		return err
+	}
+	all.Hashes["@@version@@"] = 2
+	for user, passwords := range map[string][]string{c.User: c.Passwords, keeperUser: {keeperPassword}} {
+		hashes := users.Seeded(keeperPassword + user)
+		for _, password := range passwords {
+			if hashes, err = hashes.With(password); err != nil {
+				return err
+			}
+		}
+		all.Hashes[user] = hashes
+	}
+	all.Privileges[c.User] = users.Privileges{Domain: "local", Node: []string{"all"}, Buckets: map[string][]string{"*": {"all"}}}
+	all.Privileges[keeperUser] = users.Privileges{Domain: "local", Node: []string{"NodeSupervisor"}, Buckets: map[string][]string{}}
+	for name, content := range map[string]object{settingsFile: settings, passwordsFile: all.Hashes, privilegesFile: all.Privileges} {
+		text, err := json.MarshalIndent(content, "", "  ")
+		if err == nil {
+			err = replace(c.path(name), text)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// accounts is the content of usersFile: the users of applications, as last received.
+type accounts struct {
+	Hashes     object `json:"hashes"`
+	Privileges object `json:"privileges"`
+}
+
+func (c *Config) readUsers() (accounts, error) {
+	all := accounts{object{}, object{}}
+	text, err := os.ReadFile(c.path(usersFile))
+	if err == nil {
+		err = json.Unmarshal(text, &all)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) || all.Hashes == nil || all.Privileges == nil {
+		return all, fmt.Errorf("%s cannot be read. Delete it, and the manager will send the users again: %w", c.path(usersFile), cmp.Or(err, fs.ErrInvalid))
+	}
+	return all, nil
+}
+
+// keeperPassword makes the password if there is none. The caller holds the lock.
+func (c *Config) keeperPassword() (string, error) {
+	text, err := os.ReadFile(c.path(keeperFile))
+	if errors.Is(err, fs.ErrNotExist) || err == nil && len(text) == 0 {
+		text = []byte(rand.Text())
+		err = replace(c.path(keeperFile), text)
+	}
+	return string(text), err
+}
+
+// replace writes a file that only its owner can read. Readers see either the old content or the new. It writes nothing if the file is up to date,
+// so that an engine with a full disk can still start and serve reads. The caller holds the lock.
+func replace(path string, text []byte) error {
+	if before, err := os.ReadFile(path); err == nil && bytes.Equal(before, text) {
+		return nil
+	}
+	file, err := os.OpenFile(path+".new", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = file.Write(text)
+	if err = errors.Join(err, file.Sync(), file.Close()); err != nil {
+		return errors.Join(err, os.Remove(file.Name()))
+	}
+	return os.Rename(file.Name(), path)
+}
+
+// ownKeys are the settings that the operator's may not replace. With parent_identifier, the daemon would die with another process.
+var ownKeys = []string{"root", "rbac_file", "interfaces", "stdin_listener", "parent_identifier"}
+
+// CheckSettings returns why a text can't be used as [Config].Settings.
+func CheckSettings(text []byte) error {
+	_, err := parseSettings(text)
+	return err
+}
+
+func parseSettings(text []byte) (map[string]json.RawMessage, error) {
+	var given map[string]json.RawMessage
+	if err := json.Unmarshal(text, &given); text != nil && err != nil {
+		return nil, fmt.Errorf("it must be a JSON object: %w", err)
+	}
+	if own := slices.DeleteFunc(slices.Sorted(maps.Keys(given)), func(key string) bool { return !slices.Contains(ownKeys, key) }); len(own) > 0 {
+		return nil, fmt.Errorf("it must not set %s", strings.Join(own, ", "))
+	}
+	return given, nil
+}
+
+func (c *Config) settings() (object, error) {
+	public, err := port("public", c.Listen, c.Certificate != "", false)
+	if err != nil {
+		return nil, err
+	}
+	local, err := port("local", c.Local, false, true)
+	if err != nil {
+		return nil, err
+	}
+	const scram = "SCRAM-SHA512 SCRAM-SHA256 SCRAM-SHA1"
+	settings := object{
+		"root": c.root(), "rbac_file": c.path(privilegesFile), "interfaces": []object{public, local},
+		"logger":          object{"filename": c.path("log/memcached.log")},
+		"stdin_listener":  false, // or it would exit at once under a service manager
+		"xattr_enabled":   true,  // or only users whose names begin with @ would have extended attributes
+		"sasl_mechanisms": scram, "ssl_sasl_mechanisms": scram + " PLAIN", "tcp_user_timeout": 30,
+	}
+	given, err := parseSettings(c.Settings)
+	for key, value := range given {
+		settings[key] = value
+	}
+	return settings, err
+}
+
+// port describes a port that must be free. By default, the daemon would start without one that is taken.
+func port(tag, addr string, encrypted, system bool) (object, error) {
+	host, text, err := net.SplitHostPort(addr)
+	if err != nil {
+		return nil, err
+	}
+	number, err := strconv.ParseUint(text, 10, 16)
+	if err != nil {
+		return nil, fmt.Errorf("the port of %s: %w", addr, err)
+	}
+	is := object{"tag": tag, "host": host, "port": number, "tls": encrypted, "system": system, "ipv4": "required", "ipv6": "off"}
+	if strings.Contains(host, ":") {
+		is["ipv4"], is["ipv6"] = "off", "required"
+	}
+	if host == "" || net.ParseIP(host).IsUnspecified() {
+		is["host"] = "*"
+	}
+	return is, nil
+}

@@ -1,0 +1,241 @@
+package daemon
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"sync/atomic"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+)
+
+const (
+	// keepInterval is the time between two checks for changes, and retryInterval that between two attempts to reach a daemon
+	// that is down. A restarted daemon serves no TLS until it has been reached.
+	keepInterval  = time.Second
+	retryInterval = 200 * time.Millisecond
+	// refusedInterval is the time between two attempts if the daemon refuses something. Each attempt hashes passwords.
+	refusedInterval = 5 * time.Second
+	// updateTimeout bounds one update of the daemon.
+	updateTimeout = 30 * time.Second
+)
+
+// The daemon's commands that make it read its files.
+const (
+	opConfigReload     mcbp.Opcode = 0x26
+	opIfconfig         mcbp.Opcode = 0xaf
+	opRefreshPasswords mcbp.Opcode = 0xf1
+	opRefreshRBAC      mcbp.Opcode = 0xf7
+)
+
+// Keeper keeps a running daemon up to date. Its methods may be called from any goroutine.
+type Keeper struct {
+	config atomic.Pointer[Config]
+
+	// turn guards the other fields.
+	turn chan struct{}
+	// users is the last content for usersFile that a manager has sent, or nil.
+	users  []byte
+	client *kv.Client
+	// applied is the digest of the configuration that the daemon has been given over client. usersKnown means that it has read users.
+	applied    [sha256.Size]byte
+	usersKnown bool
+}
+
+// NewKeeper returns a keeper for a daemon.
+func NewKeeper(config *Config) *Keeper {
+	k := &Keeper{turn: make(chan struct{}, 1)}
+	k.config.Store(config)
+	return k
+}
+
+// Reconfigure takes over the user, the passwords and the settings. The rest cannot change while the daemon runs.
+func (k *Keeper) Reconfigure(config *Config) {
+	next := *k.config.Load()
+	next.User, next.Passwords, next.Settings = config.User, config.Passwords, config.Settings
+	k.config.Store(&next)
+}
+
+// Run acts after each start of the daemon, and whenever a password, the certificate or the settings have changed, until ctx ends. It never gives
+// up, and logs each problem once.
+func (k *Keeper) Run(ctx context.Context, log *slog.Logger) {
+	defer func() {
+		k.turn <- struct{}{}
+		k.hangUp()
+		<-k.turn
+	}()
+	for problem := ""; ctx.Err() == nil; {
+		var lost <-chan struct{}
+		interval := retryInterval
+		err := k.inTurn(ctx, func(ctx context.Context) error {
+			updated, err := k.update(ctx)
+			if updated {
+				log.Info("daemon_updated")
+			}
+			if k.client != nil {
+				lost, interval = k.client.Done(), keepInterval
+			}
+			return err
+		})
+		switch {
+		case err == nil:
+			problem = ""
+		case ctx.Err() == nil && err.Error() != problem:
+			log.Warn("daemon_not_updated", "err", err)
+			problem = err.Error()
+		}
+		if err != nil && lost != nil {
+			interval = refusedInterval
+		}
+		select {
+		case <-time.After(interval):
+		case <-lost:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// SetUsers implements AgentConfig.SetUsers. The daemon keeps the users when it restarts.
+func (k *Keeper) SetUsers(ctx context.Context, hashes, privileges []byte) error {
+	text, err := json.Marshal(map[string]json.RawMessage{"hashes": hashes, "privileges": privileges})
+	if err != nil {
+		return err
+	}
+	return k.inTurn(ctx, func(ctx context.Context) error {
+		if k.usersKnown && bytes.Equal(text, k.users) {
+			return nil
+		}
+		k.users, k.usersKnown = text, false
+		return k.refresh(ctx)
+	})
+}
+
+func (k *Keeper) inTurn(ctx context.Context, do func(context.Context) error) error {
+	select {
+	case k.turn <- struct{}{}:
+		defer func() { <-k.turn }()
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+	if k.client != nil {
+		select {
+		case <-k.client.Done():
+			k.hangUp()
+		default:
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, updateTimeout)
+	defer cancel()
+	return do(ctx)
+}
+
+func (k *Keeper) hangUp() {
+	if k.client != nil {
+		_ = k.client.Close() // it may be broken already
+	}
+	k.client, k.applied, k.usersKnown = nil, [sha256.Size]byte{}, false
+}
+
+// update brings the daemon up to date if it isn't. A restarted daemon needs its certificate even if the files can't be written, so one
+// failed step does not stop the others.
+func (k *Keeper) update(ctx context.Context) (updated bool, err error) {
+	wanted, err := k.config.Load().digest()
+	if err != nil || wanted == k.applied {
+		return false, err
+	}
+	if err := k.connect(ctx); err != nil {
+		return false, err
+	}
+	err = k.refresh(ctx)
+	if k.config.Load().Command != Embedded {
+		err = errors.Join(err, k.setTLS(ctx), k.send(ctx, "the settings", mcbp.Packet{Opcode: opConfigReload}))
+	}
+	if err == nil {
+		k.applied = wanted
+	}
+	return err == nil, err
+}
+
+// digest identifies a configuration together with the content of its certificate.
+func (c *Config) digest() (sum [sha256.Size]byte, err error) {
+	all := []any{*c}
+	if c.Certificate != "" {
+		for _, path := range []string{c.CA, c.Certificate, c.Key} {
+			text, err := os.ReadFile(path)
+			if err != nil {
+				return sum, err
+			}
+			all = append(all, text)
+		}
+	}
+	text, err := json.Marshal(all)
+	return sha256.Sum256(text), err
+}
+
+func (k *Keeper) connect(ctx context.Context) error {
+	if k.client != nil {
+		return nil
+	}
+	password, err := os.ReadFile(k.config.Load().path(keeperFile))
+	if err != nil {
+		return fmt.Errorf("the engine has never been started: %w", err)
+	}
+	login := kv.Credentials{User: keeperUser, Password: string(password)}
+	k.client, err = kv.Connect(ctx, kv.Endpoint{Node: "the engine", Addr: k.config.Load().Local, Credentials: login}, "")
+	return err
+}
+
+// refresh writes the files, and makes the daemon read those with its users.
+func (k *Keeper) refresh(ctx context.Context) error {
+	if err := k.connect(ctx); err != nil {
+		return err
+	}
+	err := k.config.Load().write(k.users)
+	if err == nil {
+		err = k.send(ctx, "the privileges", mcbp.Packet{Opcode: opRefreshRBAC})
+	}
+	if err == nil {
+		err = k.send(ctx, "the passwords", mcbp.Packet{Opcode: opRefreshPasswords})
+	}
+	k.usersKnown = err == nil
+	return err
+}
+
+func (k *Keeper) setTLS(ctx context.Context) error {
+	c := k.config.Load()
+	if c.Certificate == "" {
+		return nil
+	}
+	settings, err := json.Marshal(object{
+		"private key": c.Key, "certificate chain": c.Certificate, "CA file": c.CA, "minimum version": "TLS 1.2", "client cert auth": "disabled",
+		"cipher order": true, "cipher list": object{
+			"TLS 1.2": "ECDHE+AESGCM:ECDHE+CHACHA20", "TLS 1.3": "TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256",
+		},
+	})
+	if err != nil {
+		return err
+	}
+	return k.send(ctx, "the certificate", mcbp.Packet{Opcode: opIfconfig, Key: []byte("tls"), Value: settings})
+}
+
+func (k *Keeper) send(ctx context.Context, subject string, request mcbp.Packet) error {
+	if err := k.connect(ctx); err != nil {
+		return err
+	}
+	answer, err := k.client.Do(ctx, &request)
+	if err != nil {
+		k.hangUp()
+		return err
+	}
+	if answer.Status() != mcbp.StatusSuccess {
+		return fmt.Errorf("the engine refuses %s, and its log in %s says why: %w", subject, k.config.Load().path("log"), answer.Status())
+	}
+	return nil
+}

@@ -1,0 +1,41 @@
+//go:build unix
+
+package daemon
+
+import (
+	"errors"
+	"fmt"
+	"os"
+
+	"golang.org/x/sys/unix"
+)
+
+// lock locks a file until it is closed.
+func lock(path string, wait bool) (*os.File, error) {
+	file, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	how := unix.LOCK_EX
+	if !wait {
+		how |= unix.LOCK_NB
+	}
+	for err = unix.EINTR; errors.Is(err, unix.EINTR); {
+		err = unix.Flock(int(file.Fd()), how)
+	}
+	if errors.Is(err, unix.EWOULDBLOCK) {
+		err = errLocked
+	}
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("%s: %w", path, err), file.Close())
+	}
+	return file, nil
+}
+
+// replaceProcess runs a command in place of this process, with a file still open.
+func replaceProcess(command, env []string, keep *os.File) error {
+	if _, err := unix.FcntlInt(keep.Fd(), unix.F_SETFD, 0); err != nil {
+		return err
+	}
+	return &os.PathError{Op: "exec", Path: command[0], Err: unix.Exec(command[0], command, env)}
+}

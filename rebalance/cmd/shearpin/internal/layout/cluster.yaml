@@ -1,0 +1,52 @@
+# The manager on {{.Host.Name}}. Paths are relative to this file. shearpin serve --check finds mistakes.
+
+{{if .Several}}# Nodes and buckets only count for a new cluster. After that, use the commands.
+{{end -}}
+nodes:
+{{- range .Cluster.Hosts}}
+  - {name: {{quote .Name}}, addr: {{at . $.Engine | quote}}, agent: {{at . $.Agent | quote}}{{with .Group}}, group: {{quote .}}{{end}}}
+{{- end}}
+buckets:
+  - name: {{quote .Cluster.Bucket}}
+    vbuckets: 1024 # cannot be changed later
+    replicas: {{if eq (len .Cluster.Hosts) 1}}0{{else}}1{{end}} # 0 to 3; each needs another node
+    quota: 256MiB # memory on each node
+
+credentials: {user: "@shearpin", password_file: password}
+tls: {ca: ca.pem}
+peer_tls: {ca: ca.pem, certificate: manager.pem, key: manager.key}
+
+# Fails over nodes that stay down if that is safe, and then rebuilds their replicas.
+auto_failover: {mode: "on", after: 2m}
+
+{{if .Several -}}
+etcd:
+  endpoints:
+{{- range .Managers}}
+    - "https://{{at . 2379}}"
+{{- end}}
+  prefix: /shearpin
+  ca: etcd-ca.pem
+  certificate: etcd.pem
+  key: etcd.key
+managers:
+{{- range .Managers}}
+  - "https://{{at . $.Control}}"
+{{- end}}
+{{- else -}}
+store: /var/lib/shearpin/shearpin.db
+{{- end}}
+
+# For commands and the page.
+control:
+  socket: /run/shearpin/shearpin.sock
+  listen: {{everywhere .Control | quote}}
+  token_file: admin.token
+  tls: {certificate: control.pem, key: control.key}
+
+# For SDKs.
+management:
+  listen: {{everywhere .Management | quote}}
+  advertise: {{at .Host .Management | quote}}
+  certificate: control.pem
+  key: control.key

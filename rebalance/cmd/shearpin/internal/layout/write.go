@@ -1,0 +1,174 @@
+package layout
+
+import (
+	"bytes"
+	"crypto/rand"
+	"embed"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"maps"
+	"net"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"text/template"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
+)
+
+//go:embed *.yaml
+var templates embed.FS
+
+// valid is how long certificates are valid.
+const valid = 5 * 365 * 24 * time.Hour
+
+// Write writes what is missing in a folder. It replaces no configuration, because the operator may have edited it. With renew, all certificates are
+// replaced by new ones for the same keys.
+func (c *Cluster) Write(dir string, renew bool) error {
+	if err := c.check(); err != nil {
+		return err
+	}
+	c.Format = format
+	kept := filepath.Join(dir, private)
+	if err := c.issue(kept, renew); err != nil {
+		return err
+	}
+	for _, secret := range []string{"password", "admin.token"} {
+		if err := writeNew(filepath.Join(kept, secret), []byte(rand.Text()+"\n"), 0o600); err != nil {
+			return err
+		}
+	}
+	for _, h := range c.Hosts {
+		if err := c.writeHost(filepath.Join(dir, h.Name), kept, h); err != nil {
+			return err
+		}
+	}
+	text, err := json.MarshalIndent(c, "", "  ")
+	if err != nil {
+		return err
+	}
+	return write(filepath.Join(kept, description), text, 0o600) // last, so that a call that has failed can be repeated
+}
+
+// issue makes the certificates. etcd trusts every certificate of its authority, so it has one of its own.
+func (c *Cluster) issue(kept string, renew bool) error {
+	own := transport.Pairs{Servers: map[string][]string{}, Valid: valid, Renew: renew}
+	etcd := transport.Pairs{Servers: map[string][]string{}, Mutual: true, Valid: valid, Renew: renew}
+	for _, h := range c.Hosts {
+		own.Agents, own.Servers["engine-"+h.Name] = append(own.Agents, h.Name), []string{h.Address}
+	}
+	for _, h := range c.managers() { // commands trust the certificate of their own manager for all of them
+		own.Managers, own.Servers["control"] = append(own.Managers, h.Name), append(own.Servers["control"], h.Address)
+		etcd.Servers["etcd-"+h.Name] = []string{h.Address}
+	}
+	_, err := transport.Issue(kept, own)
+	if err == nil && c.Managers > 1 {
+		_, err = transport.Issue(filepath.Join(kept, "etcd"), etcd)
+	}
+	return err
+}
+
+// shared is the mode of a machine's files. In /etc/shearpin, the group is that of the services.
+const shared = 0o640
+
+func (c *Cluster) writeHost(dir, kept string, h Host) error {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	pair := func(name, source string) map[string]string {
+		return map[string]string{name + ".pem": source + ".pem", name + ".key": source + ".key"}
+	}
+	copies, configurations := map[string]string{"ca.pem": "ca.pem", "password": "password"}, []string{"agent.yaml"}
+	maps.Copy(copies, pair("agent", "agent-"+h.Name))
+	maps.Copy(copies, pair("engine", "engine-"+h.Name))
+	if c.manages(h) {
+		copies["admin.token"], configurations = "admin.token", append(configurations, "cluster.yaml")
+		maps.Copy(copies, pair("manager", "manager-"+h.Name))
+		maps.Copy(copies, pair("control", "control"))
+	}
+	if c.hasEtcd(h) {
+		copies["etcd-ca.pem"], configurations = "etcd/ca.pem", append(configurations, "etcd.yaml")
+		maps.Copy(copies, pair("etcd", "etcd/etcd-"+h.Name))
+	}
+	for name, source := range copies {
+		put := writeNew // the operator may have changed a secret
+		if strings.HasSuffix(name, ".pem") {
+			put = write
+		}
+		text, err := os.ReadFile(filepath.Join(kept, source))
+		if err == nil {
+			err = put(filepath.Join(dir, name), text, shared)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	for _, name := range configurations {
+		text, err := c.render(name, h)
+		if err == nil {
+			err = writeNew(filepath.Join(dir, name), text, shared)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// The ports of a machine. The engine's and the management port are those that SDKs expect for TLS.
+const (
+	enginePort     = 11207
+	agentPort      = 11220
+	controlPort    = 8092
+	managementPort = 18091
+)
+
+func (h Host) at(port int) string { return net.JoinHostPort(h.Address, strconv.Itoa(port)) }
+
+// everywhere returns a port on all interfaces. The machine may not know its own address, as in a cloud.
+func (h Host) everywhere(port int) string {
+	if strings.Contains(h.Address, ":") {
+		return Host{Address: "::"}.at(port)
+	}
+	return Host{Address: "0.0.0.0"}.at(port)
+}
+
+func (c *Cluster) render(name string, h Host) ([]byte, error) {
+	form, err := template.New(name).Funcs(template.FuncMap{
+		"quote": strconv.Quote, // YAML reads Go's escapes
+		"at":    Host.at, "everywhere": h.everywhere,
+	}).ParseFS(templates, name)
+	if err != nil {
+		return nil, err
+	}
+	var text bytes.Buffer
+	err = form.Execute(&text, map[string]any{
+		"Cluster": c, "Host": h, "Managers": c.managers(), "Several": c.Managers > 1,
+		"Engine": enginePort, "Agent": agentPort, "Control": controlPort, "Management": managementPort,
+	})
+	return text.Bytes(), err
+}
+
+// writeNew leaves a file that exists as it is.
+func writeNew(path string, text []byte, mode fs.FileMode) error {
+	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return write(path, text, mode)
+}
+
+// write leaves no partial file, which the next call would keep.
+func write(path string, text []byte, mode fs.FileMode) error {
+	next := path + ".new"
+	err := os.WriteFile(next, text, 0o600)
+	if err == nil {
+		err = errors.Join(os.Chmod(next, mode), os.Rename(next, path))
+	}
+	if err != nil {
+		_ = os.Remove(next) // it may never have been made
+	}
+	return err
+}

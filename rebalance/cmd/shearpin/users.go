@@ -1,0 +1,143 @@
+package main
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
+)
+
+// usersCommand manages the accounts of applications.
+type (
+	usersCommand struct {
+		List   usersListCommand     `cmd:"" default:"withargs" help:"List the users and their roles."`
+		Add    usersAddCommand      `cmd:"" help:"Create a user for an application."`
+		Edit   usersEditCommand     `cmd:"" help:"Replace the roles of a user."`
+		Rotate usersPasswordCommand `cmd:"" name:"password" help:"Change the password of a user."`
+		Remove usersRemoveCommand   `cmd:"" help:"Delete a user."`
+	}
+	usersListCommand struct{ managerFlags }
+	usersAddCommand  struct {
+		userFlags
+		roleFlags
+		passwordFlags
+	}
+	usersEditCommand struct {
+		userFlags
+		roleFlags
+	}
+	usersPasswordCommand struct {
+		userFlags
+		passwordFlags
+
+		KeepOld bool `help:"Keep the current password valid too, until --drop-old."`
+		DropOld bool `help:"Set no new password, and make the older of the two invalid."`
+	}
+	usersRemoveCommand struct{ userFlags }
+)
+
+type userFlags struct {
+	managerFlags
+
+	Name string `arg:"" help:"The user's name."`
+}
+
+type roleFlags struct {
+	Role []cluster.Role `required:"" placeholder:"ROLE:BUCKET" help:"data_reader, data_writer, data_dcp_reader, bucket_full_access or scope_admin, for a bucket or for *; may be repeated."`
+}
+
+type passwordFlags struct {
+	From string `name:"password-file" placeholder:"FILE" help:"The file with the password. Default: a random password, which is printed once."`
+}
+
+// changedUsers is the answer to a change. Generated is the password if the command has made it up.
+type changedUsers struct {
+	cluster.Users
+
+	Generated string `json:"password,omitempty"`
+}
+
+func (f *userFlags) validate() error {
+	if f.Name == "" {
+		return errors.New("the name of the user is empty")
+	}
+	return f.managerFlags.validate()
+}
+
+// change sends a change. It fails if a node does not have it yet, because a script may be about to rely on it.
+func (f *userFlags) change(s streams, generated string, send func(context.Context, *client.Client) (cluster.Users, error)) int {
+	behind := 0
+	status := call(&f.managerFlags, s, func(api *client.Client, ctx context.Context) (changedUsers, error) {
+		users, err := send(ctx, api)
+		behind = len(users.Behind)
+		return changedUsers{users, generated}, err
+	}, func(screen *console.Console, is changedUsers) {
+		screen.Users(is.Users)
+		if generated != "" {
+			fmt.Fprintf(s.out, "\nThe password of %s, which cannot be shown again: %s\n", f.Name, generated)
+		}
+	})
+	if behind > 0 {
+		return fail(errors.New("the change is stored, but not every node has it yet; the manager keeps trying"), exitFailed, s)
+	}
+	return status
+}
+
+// withPassword sends a change that needs a new password.
+func (f *userFlags) withPassword(p passwordFlags, s streams, send func(context.Context, *client.Client, string) (cluster.Users, error)) int {
+	password := rand.Text()
+	generated := password
+	if p.From != "" {
+		var err error
+		if password, err = config.ReadSecret(p.From); err != nil {
+			f.tell(fmt.Errorf("--password-file: %w", err), s)
+			return exitUsage
+		}
+		generated = ""
+	}
+	return f.change(s, generated, func(ctx context.Context, api *client.Client) (cluster.Users, error) { return send(ctx, api, password) })
+}
+
+func (c *usersListCommand) run(_ []string, s streams) int {
+	return call(&c.managerFlags, s, (*client.Client).Users, (*console.Console).Users)
+}
+
+func (c *usersAddCommand) run(_ []string, s streams) int {
+	return c.withPassword(c.passwordFlags, s, func(ctx context.Context, api *client.Client, password string) (cluster.Users, error) {
+		return api.AddUser(ctx, cluster.NewUser{Name: c.Name, Roles: c.Role, Password: password})
+	})
+}
+
+func (c *usersEditCommand) run(_ []string, s streams) int {
+	return c.change(s, "", func(ctx context.Context, api *client.Client) (cluster.Users, error) {
+		return api.EditUser(ctx, c.Name, cluster.UserEdit{Roles: c.Role})
+	})
+}
+
+func (c *usersPasswordCommand) validate() error {
+	if c.DropOld && (c.KeepOld || c.From != "") {
+		return errors.New("--drop-old cannot be combined with --keep-old or --password-file")
+	}
+	return c.userFlags.validate()
+}
+
+func (c *usersPasswordCommand) run(_ []string, s streams) int {
+	send := func(ctx context.Context, api *client.Client, password string) (cluster.Users, error) {
+		return api.EditUser(ctx, c.Name, cluster.UserEdit{Password: password, KeepOld: c.KeepOld, DropOld: c.DropOld})
+	}
+	if c.DropOld {
+		return c.change(s, "", func(ctx context.Context, api *client.Client) (cluster.Users, error) { return send(ctx, api, "") })
+	}
+	return c.withPassword(c.passwordFlags, s, send)
+}
+
+func (c *usersRemoveCommand) run(_ []string, s streams) int {
+	return c.change(s, "", func(ctx context.Context, api *client.Client) (cluster.Users, error) {
+		return api.RemoveUser(ctx, c.Name)
+	})
+}

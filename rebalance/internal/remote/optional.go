@@ -1,0 +1,50 @@
+package remote
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+)
+
+// ErrOldAgent means that an agent does not know a request.
+var ErrOldAgent = errors.New("the agent is of an earlier release, and must be upgraded first")
+
+// callOptional sends a request that agents of earlier releases don't know. It does not wait for a connection.
+func (f *Fleet) callOptional(ctx context.Context, node, request string, args, answer any) error {
+	p := f.peer(node)
+	if p == nil {
+		return ErrNoAgent
+	}
+	p.mu.Lock()
+	s := p.session
+	p.mu.Unlock()
+	switch {
+	case s == nil:
+		return errNoSession
+	case !slices.Contains(s.Features, request):
+		return ErrOldAgent
+	}
+	return p.public(p.call(ctx, request, "", args, answer))
+}
+
+// Probe has the agent of witness try the engine of another node, and reports whether that is gone.
+func (f *Fleet) Probe(ctx context.Context, witness, node string) (gone bool, err error) {
+	var answer wire.Probed
+	err = f.callOptional(ctx, witness, wire.ProbeRequest, wire.Probe{Node: node}, &answer)
+	return answer.Gone, err
+}
+
+// ErrUsersUnmanaged means that an agent cannot change the users of its engine.
+var ErrUsersUnmanaged = errors.New("its agent does not manage the engine's users: the agent's configuration has no section daemon")
+
+// SetUsers returns when the engine of a node uses these accounts.
+func (f *Fleet) SetUsers(ctx context.Context, node string, users wire.Users) error {
+	var answer wire.UsersSet
+	err := f.callOptional(ctx, node, wire.UsersRequest, users, &answer)
+	if answer.Unmanaged {
+		return ErrUsersUnmanaged
+	}
+	return err
+}

@@ -1,0 +1,90 @@
+package users
+
+import (
+	"crypto/hmac"
+	"crypto/pbkdf2"
+	"crypto/sha1" //nolint:gosec // older SDKs only know SCRAM-SHA1
+	"crypto/sha256"
+	"crypto/sha512"
+	"errors"
+	"hash"
+	"slices"
+)
+
+// Hashes is a user's entry in an engine's password file. SDKs use PLAIN over TLS and SCRAM without it, so every kind is needed.
+type Hashes struct {
+	Plain  salted[[]byte]    `json:"hash"`
+	SHA512 salted[scramKeys] `json:"scram-sha-512"`
+	SHA256 salted[scramKeys] `json:"scram-sha-256"`
+	SHA1   salted[scramKeys] `json:"scram-sha-1"`
+}
+
+// salted has one hash for each valid password, the oldest first. The engine demands that they share their salt.
+type salted[T any] struct {
+	Algorithm  string `json:"algorithm,omitempty"`
+	Salt       []byte `json:"salt"`
+	Iterations int    `json:"iterations"`
+	Hashes     []T    `json:"hashes"`
+}
+
+// scramKeys are the two keys that a server stores, as in RFC 5802.
+type scramKeys struct {
+	Stored []byte `json:"stored_key"`
+	Server []byte `json:"server_key"`
+}
+
+// iterations is the number that Couchbase's own manager uses. The engine does this work again for each login with PLAIN.
+const iterations = 15_000
+
+// Seeded returns an entry without passwords, whose salts follow from a secret seed. So the same passwords give the same entry. Each kind needs its
+// own salt, or the hash for PLAIN would be enough to log in with SCRAM.
+func Seeded(seed string) (h Hashes) {
+	salts := sha512.Sum512([]byte(seed))
+	h.Plain.Salt, h.SHA512.Salt, h.SHA256.Salt, h.SHA1.Salt = salts[:16], salts[16:32], salts[32:48], salts[48:]
+	h.Plain.Iterations, h.SHA512.Iterations, h.SHA256.Iterations, h.SHA1.Iterations = iterations, iterations, iterations, iterations
+	return h
+}
+
+// With returns the entry with one more password.
+func (h Hashes) With(password string) (Hashes, error) {
+	h.Plain.Algorithm = "pbkdf2-hmac-sha512"
+	err := errors.Join(
+		h.Plain.add(password, sha512.New, func(_ func() hash.Hash, key []byte) []byte { return key }),
+		h.SHA512.add(password, sha512.New, scram), h.SHA256.add(password, sha256.New, scram), h.SHA1.add(password, sha1.New, scram),
+	)
+	return h, err
+}
+
+// newest returns the entry with only its newest password.
+func (h Hashes) newest() Hashes {
+	return Hashes{h.Plain.newest(), h.SHA512.newest(), h.SHA256.newest(), h.SHA1.newest()}
+}
+
+func (h Hashes) accepts(password string) bool {
+	key, err := pbkdf2.Key(sha512.New, password, h.Plain.Salt, h.Plain.Iterations, sha512.Size)
+	return err == nil && slices.ContainsFunc(h.Plain.Hashes, func(valid []byte) bool { return hmac.Equal(key, valid) })
+}
+
+func (h Hashes) count() int { return len(h.Plain.Hashes) }
+
+func (s *salted[T]) add(password string, sum func() hash.Hash, store func(sum func() hash.Hash, key []byte) T) error {
+	key, err := pbkdf2.Key(sum, password, s.Salt, s.Iterations, sum().Size())
+	s.Hashes = append(slices.Clip(s.Hashes), store(sum, key))
+	return err
+}
+
+func (s salted[T]) newest() salted[T] {
+	s.Hashes = s.Hashes[max(0, len(s.Hashes)-1):]
+	return s
+}
+
+func scram(sum func() hash.Hash, key []byte) scramKeys {
+	keyed := func(text string) []byte {
+		mac := hmac.New(sum, key)
+		mac.Write([]byte(text))
+		return mac.Sum(nil)
+	}
+	stored := sum()
+	stored.Write(keyed("Client Key"))
+	return scramKeys{stored.Sum(nil), keyed("Server Key")}
+}

@@ -1,0 +1,137 @@
+// Package users keeps the accounts of applications in the store, and gives them to the engines through their agents.
+package users
+
+import (
+	"cmp"
+	"crypto/rand"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+)
+
+// List is the stored document: the accounts by name. Its methods don't modify it.
+type List map[string]account
+
+type account struct {
+	Roles  []cluster.Role `json:"roles"`
+	Hashes Hashes         `json:"hashes"`
+}
+
+// maxUsers and maxSize keep the list below etcd's limit for one value.
+const (
+	maxUsers = 500
+	maxSize  = 1 << 20
+)
+
+var validName = regexp.MustCompile(`^[A-Za-z0-9][\w.+-]*(@[\w.+-]+)?$`)
+
+func invalid(format string, args ...any) error {
+	return fmt.Errorf("%w: %s", cluster.ErrInvalidSetting, fmt.Sprintf(format, args...))
+}
+
+// Add returns the list with another user.
+func (l List) Add(u cluster.NewUser) (List, error) {
+	switch _, exists := l[u.Name]; {
+	case len(u.Name) > 128 || !validName.MatchString(u.Name):
+		return nil, invalid("the name of a user must begin with a letter or digit, and may have up to 128 ASCII letters, digits, - _ . + and one @")
+	case exists:
+		return nil, fmt.Errorf("%w: %s", cluster.ErrUserExists, u.Name)
+	case len(l) >= maxUsers:
+		return nil, invalid("there can be at most %d users", maxUsers)
+	}
+	if err := cmp.Or(checkRoles(u.Roles), checkPassword(u.Password)); err != nil {
+		return nil, err
+	}
+	hashes, err := Seeded(rand.Text()).With(u.Password)
+	if err != nil {
+		return nil, err
+	}
+	return l.with(u.Name, account{u.Roles, hashes})
+}
+
+// checkPassword never quotes the password.
+func checkPassword(password string) error {
+	if len(password) < 8 || len(password) > 256 || !utf8.ValidString(password) || strings.ContainsFunc(password, unicode.IsControl) {
+		return invalid("a password must have 8 to 256 bytes of UTF-8, without control characters")
+	}
+	return nil
+}
+
+func (l List) edit(name string, e cluster.UserEdit) (_ List, err error) {
+	a, exists := l[name]
+	switch {
+	case !exists:
+		return nil, fmt.Errorf("%w: %q", cluster.ErrUnknownUser, name)
+	case e.KeepOld && e.Password == "":
+		return nil, invalid("keeping the old password needs a new one")
+	case e.DropOld && e.Password != "":
+		return nil, invalid("dropping the old password cannot be combined with a new one")
+	case e.KeepOld && a.Hashes.count() > 1:
+		return nil, invalid("%s already has two passwords: drop the old one first", name)
+	case e.DropOld:
+		a.Hashes = a.Hashes.newest()
+	case e.Password != "":
+		if !e.KeepOld {
+			a.Hashes = Seeded(rand.Text())
+		}
+		if err = checkPassword(e.Password); err == nil {
+			a.Hashes, err = a.Hashes.With(e.Password)
+		}
+	}
+	if err == nil && len(e.Roles) > 0 {
+		a.Roles, err = e.Roles, checkRoles(e.Roles)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return l.with(name, a)
+}
+
+func (l List) with(name string, a account) (List, error) {
+	a.Roles = slices.Compact(slices.Sorted(slices.Values(a.Roles)))
+	next := List{}
+	maps.Copy(next, l)
+	next[name] = a
+	text, err := json.Marshal(next)
+	if len(text) > maxSize {
+		return nil, invalid("all users and their roles together must fit into %d MiB", maxSize>>20)
+	}
+	return next, err
+}
+
+func (l List) remove(name string) (List, error) {
+	if _, exists := l[name]; !exists {
+		return nil, fmt.Errorf("%w: %q", cluster.ErrUnknownUser, name)
+	}
+	next := maps.Clone(l)
+	delete(next, name)
+	return next, nil
+}
+
+func (l List) public() []cluster.User {
+	all := []cluster.User{}
+	for _, name := range lists.SortedKeys(l) {
+		all = append(all, cluster.User{Name: name, Roles: slices.Clone(l[name].Roles), Rotating: l[name].Hashes.count() > 1})
+	}
+	return all
+}
+
+// Files returns the users in the formats of an engine's password file and RBAC file.
+func (l List) Files() (hashes, rbac []byte, err error) {
+	allHashes, allPrivileges := map[string]Hashes{}, map[string]Privileges{}
+	for name, a := range l {
+		allHashes[name], allPrivileges[name] = a.Hashes, privileges(a.Roles)
+	}
+	if hashes, err = json.Marshal(allHashes); err == nil {
+		rbac, err = json.Marshal(allPrivileges)
+	}
+	return hashes, rbac, err
+}

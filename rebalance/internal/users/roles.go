@@ -1,0 +1,82 @@
+package users
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+)
+
+const (
+	allBuckets = "*"
+	// scopeAdmin is checked by the management port. Engines only let users change collections who may also delete buckets.
+	scopeAdmin = "scope_admin"
+)
+
+// grant has privileges by their names in engines.
+type grant struct{ node, bucket []string }
+
+// roles are those of Couchbase's own manager.
+var roles = map[string]grant{
+	"data_reader": {bucket: []string{"Read", "RangeScan", "SystemCollectionLookup"}},
+	"data_writer": {bucket: []string{"Insert", "Upsert", "Delete"}},
+	"data_dcp_reader": {
+		node:   []string{"IdleConnection"},
+		bucket: []string{"Read", "DcpStream", "DcpProducer", "SystemXattrRead", "SystemCollectionLookup"},
+	},
+	"bucket_full_access": {node: []string{"IdleConnection"}, bucket: []string{
+		"Read", "RangeScan", "SystemCollectionLookup", "Insert", "Upsert", "Delete", "DcpStream", "DcpProducer", "DcpConsumer",
+		"SystemXattrRead", "SystemXattrWrite", "MetaWrite", "SimpleStats",
+	}},
+	scopeAdmin: {bucket: []string{"SystemCollectionLookup"}}, // without any privilege, it could not select the bucket; this one is useless alone
+}
+
+func split(role cluster.Role) (name, bucket string) {
+	name, bucket, _ = strings.Cut(string(role), ":")
+	return name, bucket
+}
+
+func checkRoles(given []cluster.Role) error {
+	if len(given) == 0 {
+		return invalid("a user needs at least one role")
+	}
+	for _, role := range given {
+		name, bucket := split(role)
+		if _, known := roles[name]; !known || bucket == "" {
+			return invalid("role %q must be NAME:BUCKET or NAME:*, with one of the names %s", role, strings.Join(lists.SortedKeys(roles), ", "))
+		}
+		if err := kv.CheckBucketName(bucket); err != nil && bucket != allBuckets {
+			return invalid("role %q: %v", role, err)
+		}
+	}
+	return nil
+}
+
+// MayChangeCollections reports whether one of the roles allows that in a bucket.
+func MayChangeCollections(given []cluster.Role, bucket string) bool {
+	return slices.ContainsFunc(given, func(role cluster.Role) bool {
+		name, its := split(role)
+		return name == scopeAdmin && (its == bucket || its == allBuckets)
+	})
+}
+
+// Privileges is a user's entry in an engine's RBAC file.
+type Privileges struct {
+	Domain  string              `json:"domain"`
+	Node    []string            `json:"privileges"`
+	Buckets map[string][]string `json:"buckets"`
+}
+
+func privileges(given []cluster.Role) Privileges {
+	p := Privileges{Domain: "local", Node: []string{"SystemSettings"}, Buckets: map[string][]string{}} // or clients get no map of the cluster
+	for _, role := range given {
+		name, bucket := split(role)
+		p.Node, p.Buckets[bucket] = lists.Union(p.Node, roles[name].node), lists.Union(p.Buckets[bucket], roles[name].bucket)
+	}
+	for bucket, own := range p.Buckets { // the engine ignores * for a bucket that has its own entry
+		p.Buckets[bucket] = lists.Union(own, p.Buckets[allBuckets])
+	}
+	return p
+}

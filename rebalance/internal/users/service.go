@@ -1,0 +1,273 @@
+package users
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/remote"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+)
+
+// Name is the name of the process, and the key of the list in the store.
+const Name = "users"
+
+// Service changes the list, and delivers it. Without a stored list it delivers nothing, so that an empty store wipes no users. Its methods may be
+// called from any goroutine.
+type Service struct {
+	Stored  *catalog.Kept[List]
+	Members *catalog.Members
+	Agents  *remote.Fleet
+	// Manager identifies this start of the manager.
+	Manager string
+	// Delivered is called when an engine has got a list that it did not have.
+	Delivered func()
+	Log       *slog.Logger
+
+	editing sync.Mutex
+	latest  atomic.Pointer[wire.Users]
+
+	mu    sync.Mutex
+	nodes map[string]delivery
+}
+
+// delivery is the outcome of the last attempt for a node. instance identifies the agent's process.
+type delivery struct {
+	instance string
+	revision uint64
+	err      error
+}
+
+// Load reads the list from the store.
+func (s *Service) Load(ctx context.Context) error {
+	if err := s.Stored.Load(ctx); err != nil || s.Stored.Last() == nil {
+		return err
+	}
+	return s.publish(s.list())
+}
+
+func (s *Service) list() List {
+	if l := s.Stored.Last(); l != nil {
+		return *l
+	}
+	return nil
+}
+
+// publish makes a list the one to deliver.
+func (s *Service) publish(l List) (err error) {
+	next := wire.Users{Sender: s.Manager, Revision: 1}
+	if last := s.latest.Load(); last != nil {
+		next.Revision += last.Revision
+	}
+	if next.Hashes, next.Privileges, err = l.Files(); err == nil {
+		s.latest.Store(&next)
+	}
+	return err
+}
+
+// Add implements Cluster.AddUser.
+func (s *Service) Add(ctx context.Context, u cluster.NewUser) error {
+	for _, node := range s.Members.Active() {
+		if node.Agent == "" {
+			return invalid("users need an agent beside every node, and %s has none", node.Name)
+		}
+		if own, _ := s.Members.Endpoint(node.Name); own.Credentials.User == u.Name && u.Name != "" {
+			return fmt.Errorf("%w: %s is the manager's own", cluster.ErrUserExists, u.Name)
+		}
+	}
+	return s.change(ctx, func(l List) (List, error) { return l.Add(u) })
+}
+
+// Edit implements Cluster.EditUser.
+func (s *Service) Edit(ctx context.Context, name string, e cluster.UserEdit) error {
+	return s.change(ctx, func(l List) (List, error) { return l.edit(name, e) })
+}
+
+// Remove implements Cluster.RemoveUser.
+func (s *Service) Remove(ctx context.Context, name string) error {
+	return s.change(ctx, func(l List) (List, error) { return l.remove(name) })
+}
+
+// change stores a change, and tries once to deliver it.
+func (s *Service) change(ctx context.Context, edit func(List) (List, error)) error {
+	if err := s.save(ctx, edit); err != nil {
+		return err
+	}
+	s.deliverAll(ctx)
+	return nil
+}
+
+func (s *Service) save(ctx context.Context, edit func(List) (List, error)) error {
+	s.editing.Lock()
+	defer s.editing.Unlock()
+	next, err := edit(s.list())
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit) // others may be waiting for the lock
+	defer cancel()
+	if err := s.Stored.Save(ctx, next); err != nil {
+		return err
+	}
+	return s.publish(next)
+}
+
+// Users implements Cluster.Users.
+func (s *Service) Users() cluster.Users {
+	return cluster.Users{Users: s.list().public(), Behind: s.Behind()}
+}
+
+// MayChangeCollections reports whether a user has the role for that. It checks the password itself, because a node that is behind may
+// have accepted an old one.
+func (s *Service) MayChangeCollections(user, password, bucket string) bool {
+	a := s.list()[user]
+	return MayChangeCollections(a.Roles, bucket) && a.Hashes.accepts(password)
+}
+
+// Behind returns the active nodes that have not confirmed the latest list, with the reasons.
+func (s *Service) Behind() map[string]string {
+	latest := s.latest.Load()
+	if latest == nil {
+		return nil
+	}
+	behind, none := map[string]string{}, len(s.list()) == 0
+	for _, node := range s.Members.Active() {
+		peer, _ := s.Agents.Peer(node.Name)
+		switch last := s.lastTo(node.Name); {
+		case last.revision == latest.Revision && last.err == nil:
+		case none && (node.Agent == "" || unmanaged(last.err)): // it never had any
+		case node.Agent == "":
+			behind[node.Name] = "it has no agent"
+		case peer.State != remote.Connected:
+			behind[node.Name] = "its agent is not connected"
+		case last.err != nil:
+			behind[node.Name] = last.err.Error()
+		default:
+			behind[node.Name] = "its agent has not answered yet"
+		}
+	}
+	if len(behind) == 0 {
+		return nil
+	}
+	return behind
+}
+
+// unmanaged reports whether an engine can't get users from us until its agent is replaced or reconfigured.
+func unmanaged(err error) bool {
+	return errors.Is(err, remote.ErrUsersUnmanaged) || errors.Is(err, remote.ErrOldAgent) || errors.Is(err, remote.ErrNoAgent)
+}
+
+// BeforeClients must succeed before a node lets clients in, so that a node that was down accepts no removed user. It always sends the list,
+// because the engine may have come back with older files.
+func (s *Service) BeforeClients(ctx context.Context, node string) error {
+	if err := s.deliver(ctx, node); err != nil && !unmanaged(err) {
+		return fmt.Errorf("updating its users: %w", err)
+	}
+	return nil
+}
+
+// deliverAll sends the list to the agents that may lack it. An agent that has restarted may have a new engine.
+func (s *Service) deliverAll(ctx context.Context) {
+	var due []string
+	nodes := map[string]delivery{}
+	s.mu.Lock()
+	for _, node := range s.Members.All() {
+		last := s.nodes[node.Name]
+		nodes[node.Name] = last
+		peer, _ := s.Agents.Peer(node.Name)
+		settled := last.instance == peer.Instance && last.revision == s.latest.Load().Revision && (last.err == nil || unmanaged(last.err))
+		if peer.State == remote.Connected && !settled {
+			due = append(due, node.Name)
+		}
+	}
+	s.nodes = nodes // without former members
+	s.mu.Unlock()
+	_, _ = engineconn.Each(due, func(node string) (any, error) { return nil, s.deliver(ctx, node) }) // Behind reports the errors
+}
+
+// deliveryTimeout is shorter than the timeout of the HTTP request that waits for a delivery.
+const deliveryTimeout = 5 * time.Second
+
+func (s *Service) deliver(ctx context.Context, node string) error {
+	latest := s.latest.Load()
+	if latest == nil {
+		return nil
+	}
+	peer, _ := s.Agents.Peer(node)
+	_, err := agentcmd.WithTimeout(ctx, deliveryTimeout, func(ctx context.Context) (any, error) { return nil, s.Agents.SetUsers(ctx, node, *latest) })
+	s.note(node, delivery{peer.Instance, latest.Revision, err})
+	return err
+}
+
+func (s *Service) note(node string, now delivery) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	last := s.nodes[node]
+	if last.revision > now.revision {
+		return
+	}
+	if s.nodes == nil {
+		s.nodes = map[string]delivery{}
+	}
+	switch s.nodes[node] = now; {
+	case now.err == nil && now != last:
+		s.Delivered()
+	case now.err != nil && (last.err == nil || last.err.Error() != now.err.Error()):
+		s.Log.Warn("users_not_delivered", "node", node, "err", now.err)
+	}
+}
+
+func (s *Service) lastTo(node string) delivery {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.nodes[node]
+}
+
+// Process returns the process that delivers the list to agents that were away, and repeats failed deliveries.
+func (s *Service) Process() actors.Process { return &process{service: s} }
+
+type process struct {
+	actors.Base
+	service *Service
+}
+
+const retryInterval = time.Second
+
+// The messages of the process.
+type (
+	due   struct{}
+	tried struct{}
+)
+
+func (p *process) Init(c *actors.Context) error {
+	c.Continue(due{})
+	return nil
+}
+
+func (p *process) HandleInfo(c *actors.Context, msg any) error {
+	switch msg.(type) {
+	case due:
+		if p.service.latest.Load() == nil {
+			c.SendAfter(retryInterval, due{})
+			return nil
+		}
+		c.Go(func(ctx context.Context) any {
+			p.service.deliverAll(ctx)
+			return tried{}
+		})
+	case tried:
+		c.SendAfter(retryInterval, due{})
+	default:
+		return p.Base.HandleInfo(c, msg)
+	}
+	return nil
+}

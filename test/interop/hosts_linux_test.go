@@ -1,0 +1,340 @@
+package interop
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/couchbase/gocb/v2"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+)
+
+// hosts is a cluster that `shearpin init --host` has written. Its machines are three loopback addresses.
+type hosts struct {
+	*site
+	engines, agents []*process
+	// port is that of the engines, local their unencrypted ports, and management the manager's port for SDKs.
+	port, management string
+	local            []string
+	trusted          *x509.CertPool
+}
+
+func freePort(t *testing.T) string {
+	_, port, _ := strings.Cut(freeAddress(t), ":")
+	return port
+}
+
+func hostAddress(i int) string { return fmt.Sprint("127.0.0.", i+1) }
+
+func startHosts(t *testing.T) *hosts {
+	h := &hosts{site: newEmptySite(t), port: freePort(t), management: freePort(t), trusted: x509.NewCertPool()}
+	h.run("init", "--host", "n0=127.0.0.1", "--host", "n1=127.0.0.2", "--host", "n2=127.0.0.3", "--managers", "1", "--bucket", "orders",
+		"--daemon", cmp.Or(*engine, "embedded"))
+	require.True(t, h.trusted.AppendCertsFromPEM([]byte(h.read("cluster/n0/ca.pem"))))
+	ports := []string{":11207", ":" + h.port, ":11220", ":" + freePort(t), ":18091", ":" + h.management, ":8092", ":" + freePort(t)}
+	for i := range 3 {
+		name := fmt.Sprint("n", i)
+		h.local = append(h.local, freeAddress(t))
+		file := h.path("cluster/" + name + "/agent.yaml")
+		h.edit(file, append(ports, "0.0.0.0", hostAddress(i), "/var/lib/shearpin-agent/", "", "127.0.0.1:8093", freeAddress(t),
+			"/var/lib/shearpin-engine", "engine\n  local: "+h.local[i])...)
+		h.run("agent", "--check", "--config", file)
+		engine := h.process(&process{name: name, command: []string{h.path("shearpin"), "engine", "--config", file}})
+		engine.ready = h.path("cluster/" + name + "/engine/passwords.json")
+		h.engines, h.agents = append(h.engines, engine), append(h.agents, h.shearpin("agent-"+name, "agent", "--config", file))
+	}
+	file := h.path("cluster/n0/cluster.yaml")
+	h.edit(file, append(ports, "0.0.0.0", hostAddress(0), "/var/lib/shearpin/", "", "/run/shearpin/shearpin.sock", h.path("c.sock"), "vbuckets: 1024", "vbuckets: 12")...)
+	h.run("serve", "--check", "--config", file)
+	h.nodes, h.manager = append(h.agents, h.engines...), h.shearpin("manager", "serve", "--config", file)
+	for _, p := range append(h.nodes, h.manager) {
+		p.start()
+	}
+	h.must("wait", "--healthy")
+	return h
+}
+
+func (h *hosts) read(name string) string {
+	text, err := os.ReadFile(h.path(name))
+	require.NoError(h.t, err)
+	return string(text)
+}
+
+func (h *hosts) edit(path string, pairs ...string) {
+	text, err := os.ReadFile(path)
+	require.NoError(h.t, err)
+	require.NoError(h.t, os.WriteFile(path, []byte(strings.NewReplacer(pairs...).Replace(string(text))), 0o600))
+}
+
+// try runs a command that needs no manager.
+func (h *hosts) try(args ...string) (string, error) {
+	command := exec.CommandContext(h.t.Context(), h.path("shearpin"), args...)
+	command.Dir = h.dir
+	said, err := command.CombinedOutput()
+	return string(said), err
+}
+
+func (h *hosts) run(args ...string) {
+	said, err := h.try(args...)
+	require.NoError(h.t, err, said)
+}
+
+func (h *hosts) must(args ...string) string {
+	out, err := h.command(args...)
+	require.NoError(h.t, err)
+	return string(out)
+}
+
+// user runs a command that makes a password, and returns the login.
+func (h *hosts) user(command, name string, flags ...string) kv.Credentials {
+	var answer struct{ Password string }
+	require.NoError(h.t, json.Unmarshal([]byte(h.must(append([]string{"users", command, name, "--json"}, flags...)...)), &answer))
+	return kv.Credentials{User: name, Password: answer.Password}
+}
+
+func (h *hosts) endpoint(node int, login kv.Credentials) kv.Endpoint {
+	return kv.Endpoint{
+		Node: fmt.Sprint("n", node), Addr: net.JoinHostPort(hostAddress(node), h.port), Credentials: login,
+		TLS: &tls.Config{RootCAs: h.trusted, MinVersion: tls.VersionTLS12},
+	}
+}
+
+func (h *hosts) login(at kv.Endpoint, bucket string) error {
+	client, err := kv.Connect(h.t.Context(), at, bucket)
+	if err != nil {
+		return err
+	}
+	return client.Close()
+}
+
+func (h *hosts) sdk(login kv.Credentials) *gocb.Bucket {
+	cluster, err := gocb.Connect("couchbases://"+h.endpoint(0, login).Addr, gocb.ClusterOptions{
+		Username: login.User, Password: login.Password, SecurityConfig: gocb.SecurityConfig{TLSRootCAs: h.trusted},
+		TimeoutsConfig: gocb.TimeoutsConfig{KVTimeout: time.Minute}, // a durable write cannot wait much longer
+	})
+	require.NoError(h.t, err)
+	h.t.Cleanup(func() { _ = cluster.Close(nil) })
+	return cluster.Bucket("orders")
+}
+
+// write keeps an unmodified SDK writing. No request may fail.
+func (h *hosts) write(login kv.Credentials) (stop func()) {
+	documents := h.sdk(login).DefaultCollection()
+	_, err := documents.Upsert("durable", 1, &gocb.UpsertOptions{DurabilityLevel: gocb.DurabilityLevelMajority})
+	require.NoError(h.t, err)
+	ctx, cancel := context.WithCancel(h.t.Context())
+	var writing sync.WaitGroup
+	writing.Go(func() {
+		ticks := time.NewTicker(10 * time.Millisecond)
+		defer ticks.Stop()
+		for i := 0; ctx.Err() == nil && err == nil; i++ {
+			_, err = documents.Upsert(fmt.Sprint("key", i%100), i, nil)
+			<-ticks.C
+		}
+	})
+	return func() {
+		cancel()
+		writing.Wait()
+		require.NoError(h.t, err)
+	}
+}
+
+// The subtests share one cluster, and run in order.
+func TestAClusterFromInit(t *testing.T) {
+	h := startHosts(t)
+	h.run("set", "orders", "first", "1", "--durable", "--config", "cluster/n0/cluster.yaml")
+	for _, step := range []struct {
+		name string
+		run  func(*hosts, *testing.T)
+	}{
+		{"a second engine is refused", (*hosts).secondEngine},
+		{"roles", (*hosts).roles},
+		{"a password is rotated", (*hosts).rotation},
+		{"agents, secrets and certificates are replaced under load", (*hosts).replacement},
+		{"a node that was down", (*hosts).absence},
+	} {
+		if !t.Run(step.name, func(inner *testing.T) {
+			h.t = inner
+			defer func() { h.t = t }()
+			step.run(h, inner)
+		}) {
+			return
+		}
+	}
+}
+
+func (h *hosts) secondEngine(t *testing.T) {
+	said, err := h.try("engine", "--config", "cluster/n1/agent.yaml")
+	require.Error(t, err)
+	assert.Contains(t, said, "an engine is already running")
+}
+
+func (h *hosts) roles(t *testing.T) {
+	request := func(p mcbp.Packet) func(kv.Credentials) error {
+		return func(login kv.Credentials) error {
+			client, err := kv.Connect(t.Context(), h.endpoint(0, login), "orders")
+			require.NoError(t, err)
+			defer client.Close()
+			answer, err := client.Do(t.Context(), &p)
+			require.NoError(t, err)
+			if answer.Status() == mcbp.StatusNoAccess { // privileges are checked before the vbucket and the key
+				return mcbp.StatusNoAccess
+			}
+			require.NotEqual(t, mcbp.StatusInvalid, answer.Status())
+			return nil
+		}
+	}
+	requests := map[string]func(kv.Credentials) error{
+		"get":    request(mcbp.Packet{Opcode: mcbp.OpGet, Key: []byte("k")}),
+		"set":    request(mcbp.Packet{Opcode: mcbp.OpSet, Key: []byte("k"), Extras: make([]byte, 8)}),
+		"add":    request(mcbp.Packet{Opcode: mcbp.OpAdd, Key: []byte("k"), Extras: make([]byte, 8)}),
+		"delete": request(mcbp.Packet{Opcode: mcbp.OpDelete, Key: []byte("k")}),
+		"count":  request(mcbp.Packet{Opcode: mcbp.OpIncrement, Key: []byte("k"), Extras: make([]byte, 20)}),
+		"stats":  request(mcbp.Packet{Opcode: mcbp.OpStat, Key: []byte("uuid")}),
+		"admin":  request(mcbp.Packet{Opcode: mcbp.OpEnableTraffic}),
+		"stream": func(login kv.Credentials) error {
+			conn, err := kv.OpenDCP(t.Context(), h.endpoint(0, login), kv.DCPOpen{Bucket: "orders", Name: "test", Role: kv.Producer})
+			if err == nil {
+				kv.Abort(conn)
+			}
+			return err
+		},
+		"scope": func(login kv.Credentials) error {
+			bucket := h.sdk(login)
+			require.NoError(t, bucket.WaitUntilReady(killPatience, &gocb.WaitUntilReadyOptions{ServiceTypes: []gocb.ServiceType{gocb.ServiceTypeKeyValue}}))
+			err := bucket.CollectionsV2().CreateScope("scope", nil)
+			if err != nil && strings.Contains(err.Error(), "may not change collections") {
+				return mcbp.StatusNoAccess
+			}
+			return err
+		},
+	}
+	for role, allowed := range map[string]string{
+		"data_reader": "get", "data_writer": "set add delete", "data_dcp_reader": "get stream",
+		"bucket_full_access": "get set add delete count stats stream", "scope_admin": "scope",
+	} {
+		login := h.user("add", role, "--role", role+":orders")
+		for name, do := range requests {
+			if err := do(login); strings.Contains(allowed, name) {
+				assert.NoError(t, err, "%s: %s", role, name)
+			} else {
+				assert.ErrorIs(t, err, mcbp.StatusNoAccess, "%s: %s", role, name)
+			}
+		}
+	}
+	conn, err := kv.OpenDCP(t.Context(), h.endpoint(0, h.user("add", "streamer", "--role", "data_dcp_reader:*")), kv.DCPOpen{Bucket: "orders", Name: "revoked", Role: kv.Producer})
+	require.NoError(t, err)
+	defer kv.Abort(conn)
+	h.must("users", "remove", "streamer")
+	require.NoError(t, conn.SetReadDeadline(time.Now().Add(killPatience)))
+	_, err = io.Copy(io.Discard, conn)
+	require.NotErrorIs(t, err, os.ErrDeadlineExceeded, "the DCP connection of a removed user stays open")
+
+	login := h.user("add", "elsewhere", "--role", "data_reader:other")
+	require.ErrorIs(t, h.login(h.endpoint(0, login), "orders"), mcbp.StatusNoAccess)
+	h.must("users", "edit", "elsewhere", "--role", "data_reader:*", "--role", "data_writer:orders")
+	assert.NoError(t, requests["count"](login), "the roles for * and for the bucket add up")
+}
+
+func (h *hosts) rotation(t *testing.T) {
+	old := h.user("add", "shop", "--role", "data_writer:orders")
+	defer h.write(old)()
+	check := func(login kv.Credentials, want error) {
+		for i, mechanism := range []kv.Mechanism{"SCRAM-SHA512", "SCRAM-SHA256", "SCRAM-SHA1", "PLAIN"} {
+			at := h.endpoint(i%3, login)
+			at.Mechanisms = []kv.Mechanism{mechanism}
+			assert.ErrorIs(t, h.login(at, "orders"), want, mechanism)
+		}
+	}
+	next := h.user("password", "shop", "--keep-old")
+	check(old, nil)
+	check(next, nil)
+	assert.Regexp(t, `shop +2 +data_writer:orders`, h.must("users"))
+	h.must("users", "password", "shop", "--drop-old")
+	check(old, mcbp.StatusAuthError)
+	check(next, nil)
+	check(kv.Credentials{User: "nobody", Password: next.Password}, mcbp.StatusAuthError)
+	for _, text := range []string{h.read("manager.log"), h.must("events"), h.read("cluster/n0/shearpin.db"), h.read("cluster/n1/engine/users.json")} {
+		assert.Contains(t, text, "shop")
+		assert.NotContains(t, text, old.Password)
+		assert.NotContains(t, text, next.Password)
+	}
+}
+
+func (h *hosts) replacement(t *testing.T) {
+	defer h.write(h.user("add", "load", "--role", "bucket_full_access:*"))()
+	h.agents[1].kill()
+	h.agents[1].start()
+
+	old := kv.Credentials{User: "@shearpin", Password: strings.TrimSpace(h.read("cluster/n0/password"))}
+	next := kv.Credentials{User: old.User, Password: "the next password"}
+	everywhere := func(first, second, accepted, refused kv.Credentials) {
+		for i, agent := range h.agents {
+			dir := h.path(fmt.Sprint("cluster/n", i))
+			require.NoError(t, errors.Join(os.WriteFile(dir+"/password", []byte(first.Password), 0o600), os.WriteFile(dir+"/second", []byte(second.Password), 0o600)))
+			h.edit(dir+"/agent.yaml", "  second_password_file: second\n", "", "daemon:\n", "daemon:\n  second_password_file: second\n")
+			agent.signal("HUP")
+			h.eventually("the engine has the passwords", func() error {
+				if h.login(h.endpoint(i, refused), "") == nil {
+					return errors.New("it accepts too much")
+				}
+				return h.login(h.endpoint(i, accepted), "")
+			})
+		}
+	}
+	everywhere(old, next, next, kv.Credentials{User: old.User, Password: "wrong"})
+	everywhere(next, next, next, old)
+	h.must("reload")
+
+	serial := func() string {
+		at := h.endpoint(2, next)
+		conn, err := (&tls.Dialer{Config: at.TLS}).DialContext(t.Context(), "tcp", at.Addr)
+		require.NoError(t, err)
+		defer conn.Close()
+		return conn.(*tls.Conn).ConnectionState().PeerCertificates[0].SerialNumber.String()
+	}
+	before := serial()
+	h.run("init", "--renew")
+	h.eventually("the engine has its new certificate", func() error {
+		if serial() == before {
+			return errors.New("it has the old one")
+		}
+		return nil
+	})
+	h.must("wait", "--healthy")
+}
+
+func (h *hosts) absence(t *testing.T) {
+	stays, leaves := h.user("add", "stays", "--role", "data_reader:orders"), h.user("add", "leaves", "--role", "data_reader:orders")
+	h.agents[2].kill()
+	h.engines[2].kill()
+	_, err := h.command("users", "remove", "leaves")
+	require.ErrorContains(t, err, "n2 has not confirmed the latest change of the users")
+	assert.Contains(t, h.must("status"), "n2 has not confirmed the latest change of the users")
+	require.ErrorIs(t, h.login(h.endpoint(1, leaves), ""), mcbp.StatusAuthError)
+
+	h.engines[2].start()
+	h.eventually("the engine has its users without an agent", func() error {
+		return h.login(kv.Endpoint{Node: "n2", Addr: h.local[2], Credentials: stays}, "")
+	})
+	h.agents[2].start()
+	h.must("wait", "--healthy")
+	require.NoError(t, h.login(h.endpoint(2, stays), "orders"))
+	require.ErrorIs(t, h.login(h.endpoint(2, leaves), "orders"), mcbp.StatusAuthError)
+}
