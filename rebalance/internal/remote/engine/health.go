@@ -180,11 +180,13 @@ func (e *Engine) look(ctx context.Context, q Question, at func(health.Connection
 func Health(call Caller, frozen time.Duration) func(ctx context.Context, node string) (health.Connection, error) {
 	return func(ctx context.Context, node string) (health.Connection, error) { //nolint:contextcheck // the connection outlives the call
 		c := &listener{call: call, node: node, patience: frozen / 4, done: make(chan struct{})}
-		is, err := c.ask(ctx, "health_connect")
+		err := c.connect(ctx)
+		if broken := new(health.Trouble); errors.As(err, &broken) && *broken == *errBroken { // only a new attempt shows the cause
+			err = c.connect(ctx)
+		}
 		if err != nil {
 			return nil, err
 		}
-		c.number, c.version = is.Connection, is.Version
 		var listening context.Context
 		listening, c.end = context.WithCancel(context.Background())
 		go func() {
@@ -204,6 +206,16 @@ type listener struct {
 	version  string
 	done     chan struct{}
 	end      context.CancelFunc
+}
+
+// connect returns when the engine has answered. The agent may offer a connection that it opened before the engine froze, which proves nothing.
+func (c *listener) connect(ctx context.Context) error {
+	is, err := c.ask(ctx, "health_connect")
+	if err != nil {
+		return err
+	}
+	c.number, c.version = is.Connection, is.Version
+	return c.Noop(ctx)
 }
 
 // ask repeats a request until the engine has answered. The agent must answer within the patience, even if the engine does not.
