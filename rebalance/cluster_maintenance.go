@@ -23,7 +23,7 @@ const maxMaintenance = 7 * 24 * time.Hour
 // Maintenance survives a restart of the manager. The reason may also come with ctx: see [WithOrigin].
 func (c *Cluster) StartMaintenance(ctx context.Context, length time.Duration, reason string) (Maintenance, error) {
 	if length <= 0 || length > maxMaintenance {
-		return Maintenance{}, fmt.Errorf("rebalance: a maintenance of %v, must be more than 0 and at most %v", length, maxMaintenance)
+		return Maintenance{}, fmt.Errorf("rebalance: the maintenance window is %v, must be more than 0 and at most %v", length, maxMaintenance)
 	}
 	origin, now := cluster.OriginOf(ctx, "", reason), time.Now().UTC().Round(0)
 	next := Maintenance{Since: now, Until: now.Add(length), Who: origin.Who, Reason: origin.Reason}

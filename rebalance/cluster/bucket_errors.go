@@ -9,7 +9,7 @@ import (
 )
 
 // ErrNoPublishedMap means that neither the store nor any node has a map of the bucket.
-var ErrNoPublishedMap = errors.New("no node has a map of it")
+var ErrNoPublishedMap = errors.New("no node has a map of the bucket")
 
 // AdoptIncompleteError means that a bucket was not adopted because a node that may have a newer map does not answer.
 type AdoptIncompleteError struct {

@@ -79,7 +79,7 @@ func (e *Conflict) Error() string {
 	for i, kept := range e.Copies {
 		sides[i], ways[i] = kept.String(), advice.Conflict(e.Bucket, e.VB, kept.Node, kept.HighSeqno).Command
 	}
-	return fmt.Sprintf("vb %d is in conflict and left alone: %s; keep one of them, and give up what only the others have: %s",
+	return fmt.Sprintf("vb %d is in conflict and left alone: %s; keep one of them, and lose the changes that only other copies have: %s",
 		e.VB, strings.Join(sides, " against "), strings.Join(ways, ", or "))
 }
 

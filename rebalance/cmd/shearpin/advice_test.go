@@ -150,7 +150,7 @@ var stories = map[string]func(t *testing.T){
 		text := c.says("shearpin status", "one that was failed over may have it")
 		c.reads(text, advice.Lost("n1"))
 		c.reads(text, advice.GiveUp("n1"))
-		c.follow(c.says("shearpin explain orders "+vb, "give that data up"), advice.GiveUp("n1"))
+		c.follow(c.says("shearpin explain orders "+vb, "accept the loss"), advice.GiveUp("n1"))
 		c.follow(c.says("shearpin explain orders "+vb, "Make it anew"), advice.LostForGood())
 		c.healthy()
 	},

@@ -43,9 +43,9 @@ type verifyCommand struct {
 	managerFlags
 
 	Bucket    string `arg:"" help:"The bucket."`
-	Documents bool   `help:"Also compare each document, but not its value. The nodes read all copies from disk."`
-	Values    bool   `help:"Also compare each document with its value, which the nodes have to send."`
-	VBuckets  string `name:"vbuckets" placeholder:"RANGES" help:"Compare only these, such as 0-99,512."`
+	Documents bool   `help:"Also compare the keys and metadata of all documents. The nodes read all copies from disk."`
+	Values    bool   `help:"Like --documents, but also compare the values. The nodes send every value over the network."`
+	VBuckets  string `name:"vbuckets" placeholder:"RANGES" help:"Compare only these vbuckets, such as 0-99,512."`
 	request   rebalance.VerifyRequest
 }
 

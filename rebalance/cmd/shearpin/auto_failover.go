@@ -12,11 +12,11 @@ import (
 
 type (
 	autoFailoverCommand struct {
-		Show  autoFailoverShowCommand  `cmd:"" default:"withargs" help:"Show the conditions, and the decision about the nodes that are down now."`
-		On    autoFailoverOnCommand    `cmd:"" help:"Fail over nodes that stay down if that is safe, and rebuild their replicas. Conditions that are not given stay as they are."`
-		Watch autoFailoverWatchCommand `cmd:"" help:"Only tell in the status, events and metrics which nodes would be failed over, or why not."`
+		Show  autoFailoverShowCommand  `cmd:"" default:"withargs" help:"Show the settings, and the decision about the nodes that are down now."`
+		On    autoFailoverOnCommand    `cmd:"" help:"Fail over nodes that stay down if that is safe, and rebuild their replicas. Settings that you leave out keep their values."`
+		Watch autoFailoverWatchCommand `cmd:"" help:"Only report in the status, events and metrics which nodes would be failed over, or why not."`
 		Off   autoFailoverOffCommand   `cmd:"" help:"Leave failovers to people."`
-		Reset autoFailoverResetCommand `cmd:"" help:"Set the count of automatic failovers to 0, so that there can be more."`
+		Reset autoFailoverResetCommand `cmd:"" help:"Set the count of automatic failovers to 0, to allow further ones."`
 	}
 	autoFailoverShowCommand  struct{ managerFlags }
 	autoFailoverOnCommand    struct{ conditionFlags }
@@ -28,12 +28,12 @@ type (
 type conditionFlags struct {
 	managerFlags
 
-	After         config.Duration `placeholder:"T" help:"How long nodes must have been down: 1s to 1h. At first 2m."`
-	MaxNodes      *int            `placeholder:"N" help:"How many nodes may be failed over until the count is reset: 1 to 100. At first 1."`
-	RebuildAfter  config.Period   `placeholder:"T" help:"The time from a failover until the replicas are rebuilt: 1s to 24h, or never. At first 1m."`
-	KeepDurable   *bool           `negatable:"" help:"Refuse if a durable write may be only on the nodes that are down. At first on."`
-	StopRebalance *bool           `negatable:"" help:"Stop a running rebalance for a failover. At first on."`
-	DiskPeriod    config.Period   `placeholder:"T" help:"Count a node as down if its disk fails for 60 % of this time, or hangs for all of it: 5s to 1h. At first never."`
+	After         config.Duration `placeholder:"T" help:"How long nodes must have been down: 1s to 1h. Initially 2m."`
+	MaxNodes      *int            `placeholder:"N" help:"How many nodes may be failed over until the count is reset: 1 to 100. Initially 1."`
+	RebuildAfter  config.Period   `placeholder:"T" help:"The time from a failover until the replicas are rebuilt: 1s to 24h, or never. Initially 1m."`
+	KeepDurable   *bool           `negatable:"" help:"Refuse the failover if a durable write might exist only on the nodes that are down. Initially on."`
+	StopRebalance *bool           `negatable:"" help:"Stop a running rebalance for a failover. Initially on."`
+	DiskPeriod    config.Period   `placeholder:"T" help:"Count a node as down if its disk fails for 60 % of this time, or hangs for all of it: 5s to 1h. Initially never."`
 }
 
 func (f *conditionFlags) validate() error {

@@ -20,7 +20,7 @@ type bucketsEditCommand struct {
 	Name       string            `arg:"" help:"The bucket."`
 	Replicas   *int              `help:"Number of replicas, 0 to 3. The next rebalance builds or deletes copies."`
 	Quota      *config.Quota     `placeholder:"SIZE" help:"Memory quota per node, such as 512MiB or 2GiB."`
-	Compaction *compactionChoice `placeholder:"PERCENT" help:"Compact files of which this much is unused; off for never, default for the cluster's setting."`
+	Compaction *compactionChoice `placeholder:"PERCENT" help:"Compact a file when this percentage of it is unused. off disables compaction, and default uses the cluster's setting."`
 }
 
 // compactionChoice is a flag for a bucket's own compaction.

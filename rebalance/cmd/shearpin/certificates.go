@@ -14,12 +14,12 @@ import (
 
 // certificatesCommand makes what managers and agents need to trust each other.
 type certificatesCommand struct {
-	Folder   string   `arg:"" help:"Where they are made. The authority in it, ca.pem and ca.key, is made if there is none."`
+	Folder   string   `arg:"" help:"The folder for the files. If it has no certificate authority (ca.pem and ca.key), one is created."`
 	Managers []string `name:"manager" placeholder:"NAME" help:"A manager: makes manager-NAME.pem and .key. Any name will do."`
 	Agents   []string `name:"agent" placeholder:"NODE" help:"A node's agent, by the name of the node: makes agent-NODE.pem and .key."`
 	Engines  []string `name:"engine" sep:"none" placeholder:"NODE=HOST,..." help:"A node's engine, with the names and addresses under which clients reach it: makes engine-NODE.pem and .key."`
 	Days     int      `default:"1825" placeholder:"N" help:"How long the certificates are valid (${default})."`
-	Renew    bool     `help:"Make new certificates for those that have one. Their keys stay, and need not be in the folder any more."`
+	Renew    bool     `help:"Replace existing certificates with new ones for the same keys. The key files are not needed for that."`
 
 	servers map[string][]string
 }
@@ -40,7 +40,7 @@ func (c *certificatesCommand) validate() error {
 	}
 	switch {
 	case len(c.Managers)+len(c.Agents)+len(c.Engines) == 0:
-		return errors.New("say whom the certificates are for: --manager NAME, --agent NODE, --engine NODE=HOST, each as often as you like")
+		return errors.New("name at least one --manager NAME, --agent NODE or --engine NODE=HOST")
 	case c.Days < 1 || c.Days > maxDays:
 		return &demo.FlagError{Flag: "--days", Value: fmt.Sprint(c.Days), Why: fmt.Sprintf("must be 1 to %d", maxDays)}
 	}

@@ -74,7 +74,7 @@ type commandLine struct {
 	AutoFailover autoFailoverCommand `cmd:"" group:"Recover" help:"Show or change automatic failover."`
 	AddBack      addBackCommand      `cmd:"" group:"Recover" help:"Add back a node that was failed over."`
 	Promote      promoteCommand      `cmd:"" group:"Recover" help:"Choose the active of a vbucket whose copies conflict."`
-	PromoteKept  promoteKeptCommand  `cmd:"" group:"Recover" help:"Make copies active that have changes which their actives lack."`
+	PromoteKept  promoteKeptCommand  `cmd:"" group:"Recover" help:"Make diverged copies active."`
 	Janitor      janitorCommand      `cmd:"" group:"Recover" help:"Compare all copies with their maps now, and repair them."`
 	Maintenance  maintenanceCommand  `cmd:"" group:"Recover" help:"Show, begin or end a maintenance window."`
 	Store        storeCommand        `cmd:"" group:"Recover" help:"Back up or restore the store of the manager."`
@@ -105,7 +105,7 @@ const demoName = "demo"
 type demoCommand struct {
 	demo.Options
 
-	JSON  bool   `name:"json" help:"Print the result as one JSON object on standard output; progress and the line of --hold go to standard error."`
+	JSON  bool   `name:"json" help:"Print the result as one JSON object on standard output; progress and the addresses from --hold go to standard error."`
 	Trace string `placeholder:"FILE" help:"Write a trace to FILE: JSON lines, timed in monotonic nanoseconds (t_ns)."`
 	Hold  bool   `help:"When done, keep nodes and replication running until interrupted. Prints a JSON line with their addresses and a file of every acknowledged key and value."`
 }

@@ -37,7 +37,7 @@ type (
 	reportsCommand struct {
 		managerFlags
 
-		ID string `arg:"" optional:"" help:"Show the full report of this rebalance. Default: one line for each report kept."`
+		ID string `arg:"" optional:"" help:"Show the full report of this rebalance. Default: one line for each stored report."`
 	}
 	bucketsCommand struct {
 		List   bucketsListCommand   `cmd:"" default:"withargs" help:"Show the buckets and where their copies are."`
@@ -75,8 +75,8 @@ type (
 		managerFlags
 
 		Node     string `arg:"" placeholder:"NAME=ADDR[,GROUP]" help:"The node: NAME=ADDR[,GROUP]."`
-		Agent    string `placeholder:"HOST:PORT" help:"The agent beside the node. Without one the manager replicates into it."`
-		External string `placeholder:"HOST:PORT" help:"Its address for clients that cannot reach the other one, such as those outside its containers."`
+		Agent    string `placeholder:"HOST:PORT" help:"The address of the node's agent. Without an agent, the manager replicates into the node."`
+		External string `placeholder:"HOST:PORT" help:"The node's address for clients that cannot reach its internal one, for example from outside its container network."`
 		node     rebalance.Node
 	}
 	nodesRemoveCommand struct {

@@ -42,7 +42,7 @@ func (c *eventsCommand) run(_ []string, s streams) int {
 type throttleCommand struct {
 	managerFlags
 
-	MovesPerNode   *int         `placeholder:"N" help:"Moves that may involve one node at the same time; 0 means the limits of the configuration."`
+	MovesPerNode   *int         `placeholder:"N" help:"Maximum number of concurrent moves per node; 0 uses the configured limits."`
 	BytesPerSecond *config.Rate `placeholder:"RATE" help:"Average replication traffic that moves may cause, such as 20MiB/s; 0 means no limit."`
 }
 

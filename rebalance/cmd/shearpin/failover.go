@@ -21,8 +21,8 @@ type failoverCommand struct {
 	Nodes       []string `arg:"" name:"node" help:"The nodes to fail over. Name all that are down in one command."`
 	Check       bool     `help:"Say what the failover would do, or why it would be refused. Nothing changes."`
 	Graceful    bool     `help:"Move their vbuckets away first, so that nothing is lost. The nodes must be up."`
-	AllowUnsafe bool     `help:"Fail over even if vbuckets without a copy elsewhere lose their data."`
-	Force       bool     `help:"Fail over nodes that work even if all that could take over are full and refuse writes."`
+	AllowUnsafe bool     `help:"Fail over even if that loses data, because some vbuckets have no complete copy on other nodes."`
+	Force       bool     `help:"Fail over working nodes even if all nodes that could take over are full and refuse writes."`
 }
 
 func (c *failoverCommand) validate() error {
@@ -65,7 +65,7 @@ type addBackCommand struct {
 
 	Node            string        `arg:"" help:"The node."`
 	DiscardDiverged bool          `help:"Let the next rebalance delete copies on this node that hold writes never replicated before the failover. Without this flag, such a rebalance is refused."`
-	Timeout         time.Duration `default:"2m" help:"Wait this long until the node answers and does its work (${default})."`
+	Timeout         time.Duration `default:"2m" help:"Wait this long for the node to answer and its copies to be ready (${default})."`
 	NoWait          bool          `help:"Fail at once if the node does not answer, and do not wait for its copies."`
 }
 
@@ -114,7 +114,7 @@ type promoteCommand struct {
 
 	Bucket string `arg:"" help:"The bucket."`
 	VB     uint16 `arg:"" name:"vbucket" help:"The vbucket."`
-	Node   string `arg:"" help:"The node whose copy counts. Writes that only others have are given up; their copies stay until a rebalance is allowed to delete them."`
+	Node   string `arg:"" help:"The node whose copy becomes active. Clients lose writes that only other copies have. Those copies are kept until you let a rebalance delete them."`
 }
 
 func (c *promoteCommand) run(_ []string, s streams) int {
@@ -129,8 +129,8 @@ type promoteKeptCommand struct {
 	confirmation
 
 	Bucket   string   `arg:"" help:"The bucket."`
-	Node     string   `arg:"" help:"The node with the kept copies. The present actives are kept in turn."`
-	VBuckets []uint16 `name:"vbuckets" help:"Promote the copies of these vbuckets, instead of all that have more changes of their own than their active."`
+	Node     string   `arg:"" help:"The node with the diverged copies. The current actives are kept as diverged copies."`
+	VBuckets []uint16 `name:"vbuckets" help:"Promote only the copies of these vbuckets. Default: each copy that has had more changes than its active since the two diverged."`
 }
 
 func (c *promoteKeptCommand) run(_ []string, s streams) int {

@@ -161,7 +161,7 @@ func (f *documentFlags) on(
 	args []string, s streams, request func(context.Context, *kvclient.Client) (kv.Item, error), show func(shownDocument, []byte) error,
 ) int {
 	if slices.ContainsFunc(args, func(arg string) bool { return !utf8.ValidString(arg) }) { // the parser has replaced those bytes
-		return fail(errors.New("arguments must be UTF-8; a value that is not can come from standard input"), exitUsage, s)
+		return fail(errors.New("arguments must be UTF-8; pass binary values on standard input"), exitUsage, s)
 	}
 	ctx, done := interruptible(s)
 	defer done()

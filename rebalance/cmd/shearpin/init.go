@@ -25,7 +25,7 @@ import (
 type initCommand struct {
 	Config string   `default:"cluster.yaml" placeholder:"FILE" help:"The file to write (${default}). An existing one is not replaced."`
 	Node   []string `sep:"none" placeholder:"NAME=ADDR[,GROUP]" help:"A KV node; may be repeated. Default: three embedded nodes on this machine."`
-	Agent  []string `sep:"none" placeholder:"NAME=ADDR" help:"The agent of such a node; may be repeated. If all have one, automatic failover is on."`
+	Agent  []string `sep:"none" placeholder:"NAME=ADDR" help:"The agent of a --node; may be repeated. If all nodes have agents, automatic failover is turned on."`
 	Bucket string   `default:"default" placeholder:"NAME" help:"The first bucket (${default})."`
 	System bool     `help:"For the systemd unit: the store goes to /var/lib/shearpin, the socket to /run/shearpin, and the folder's group may read the token."`
 

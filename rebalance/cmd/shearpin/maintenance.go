@@ -12,15 +12,15 @@ import (
 // maintenanceCommand keeps the manager from doing anything by itself.
 type (
 	maintenanceCommand struct {
-		Show maintenanceShowCommand `cmd:"" default:"withargs" help:"Show whether there is a maintenance."`
-		On   maintenanceOnCommand   `cmd:"" help:"For some time, do nothing without being told: no janitor, retries, compactions or new buckets. Replication goes on."`
-		Off  maintenanceOffCommand  `cmd:"" help:"End it now, and catch up on everything."`
+		Show maintenanceShowCommand `cmd:"" default:"withargs" help:"Show whether a maintenance window is open."`
+		On   maintenanceOnCommand   `cmd:"" help:"Begin a maintenance window: no janitor runs, automatic failovers, retries, compactions or new buckets. Replication continues."`
+		Off  maintenanceOffCommand  `cmd:"" help:"End the maintenance window now, and resume automatic work."`
 	}
 	maintenanceShowCommand struct{ managerFlags }
 	maintenanceOnCommand   struct {
 		managerFlags
 
-		For time.Duration `required:"" placeholder:"TIME" help:"When it ends by itself, such as 30m or 2h; at most 168h."`
+		For time.Duration `required:"" placeholder:"TIME" help:"The length of the window, such as 30m or 2h; at most 168h."`
 	}
 	maintenanceOffCommand struct{ managerFlags }
 )

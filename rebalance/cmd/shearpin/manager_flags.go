@@ -28,7 +28,7 @@ type managerFlags struct {
 	Control string `placeholder:"WHERE" env:"SHEARPIN_CONTROL" help:"The manager's control API, used without --config: the path of a socket, http://HOST:PORT or https://HOST:PORT."`
 	Token   string `name:"token-file" placeholder:"FILE" env:"SHEARPIN_TOKEN_FILE" help:"File with the token for the control API over TCP."`
 	CA      string `name:"ca" placeholder:"FILE" env:"SHEARPIN_CA" help:"Certificates that are trusted for --control https://…, as PEM. Default: those of the system."`
-	Reason  string `placeholder:"TEXT" help:"Why you do this. The manager keeps it in its log, its event log, and its reports."`
+	Reason  string `placeholder:"TEXT" help:"The reason for this command. The manager records it in its log, its event log, and its reports."`
 	JSON    bool   `name:"json" help:"Print the answer as JSON on standard output."`
 
 	// typed are the flags on the command line, as opposed to the environment.

@@ -16,11 +16,11 @@ import (
 type nodesEditCommand struct {
 	managerFlags
 
-	Names    []string `arg:"" name:"name" help:"The node. Without flags, NAME=HOST:PORT for each node that has moved: all are changed at once, so that they can exchange their addresses."`
+	Names    []string `arg:"" name:"name" help:"The node's name. Or, without flags, NAME=HOST:PORT for each node that has a new address. All change at once, so nodes can swap addresses."`
 	Addr     string   `placeholder:"HOST:PORT" help:"Where the node is now. It must be up, with the same data."`
 	Group    *string  `help:"Its server group; empty for none. The next rebalance moves copies."`
 	Weight   *int     `help:"Its share of the copies relative to other nodes. The next rebalance moves copies."`
-	Agent    *string  `placeholder:"HOST:PORT" help:"The agent beside the node, which replicates into it from now on; empty for the manager itself."`
+	Agent    *string  `placeholder:"HOST:PORT" help:"The address of the node's agent. If it is empty, the manager replicates into the node."`
 	External *string  `placeholder:"HOST:PORT" help:"Its address for clients that cannot reach --addr; empty for none."`
 
 	// moved are the nodes without flags.

@@ -18,7 +18,7 @@ import (
 // choice selects nodes and buckets for a rebalance or a plan.
 type choice struct {
 	Keep   []string `placeholder:"NODE" help:"Nodes that should hold data afterwards, comma-separated. Default: all that the manager knows."`
-	Remove []string `placeholder:"NODE" help:"Nodes to move all data off, comma-separated. They leave the cluster afterwards, unless --bucket leaves some there."`
+	Remove []string `placeholder:"NODE" help:"Nodes to move all data off, comma-separated. They then leave the cluster, unless they still have buckets that --bucket has left out."`
 	Bucket []string `placeholder:"BUCKET" help:"Buckets to rebalance, comma-separated, in this order. Default: all."`
 }
 
@@ -39,7 +39,7 @@ type rebalanceCommand struct {
 
 	Add        []string `sep:"none" placeholder:"NAME=ADDR[,GROUP]" help:"Add this node to the cluster first; may be repeated."`
 	Plan       string   `placeholder:"FILE" help:"Execute the plan in FILE, written by shearpin plan --out, exactly as it is."`
-	Force      bool     `help:"Start even if nodes lack memory or disk for what they get."`
+	Force      bool     `help:"Start even if nodes lack memory or disk space for their new copies."`
 	Detach     bool     `help:"Print the ID of the rebalance and return at once."`
 	Standalone bool     `help:"Work without a running manager: open the store of --config, rebalance, and close it. Replication stops at the end."`
 

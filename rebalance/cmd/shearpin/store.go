@@ -37,7 +37,7 @@ type (
 		managerFlags
 
 		Name       string   `arg:"" help:"The bucket."`
-		Without    []string `placeholder:"NODE" help:"Nodes that are gone for good. If one of them has the newest map, that map is lost."`
+		Without    []string `placeholder:"NODE" help:"Nodes that are gone for good. If only they had the newest map, an older one is adopted."`
 		Standalone bool     `help:"Work without a running manager: open the store of --config."`
 	}
 )

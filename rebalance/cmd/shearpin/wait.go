@@ -28,7 +28,7 @@ type waitCommand struct {
 
 func (c *waitCommand) validate() error {
 	if !c.Healthy && !c.Balanced && len(c.Buckets) == 0 {
-		return errors.New("wait for what? --healthy, --balanced or --buckets")
+		return errors.New("say what to wait for: --healthy, --balanced or --buckets")
 	}
 	if c.Timeout <= 0 {
 		return &demo.FlagError{Flag: "--timeout", Value: c.Timeout.String(), Why: "must be more than 0"}

@@ -29,7 +29,7 @@ func (a Advice) String() string {
 
 // NodesDown is for nodes whose vbuckets have copies elsewhere.
 func NodesDown(nodes []string) Advice {
-	return Advice{"Start " + And(nodes) + " again. If that takes too long, make replicas active", failover(nodes)}
+	return Advice{"Start " + And(nodes) + " again. If that takes too long, fail over to the replicas", failover(nodes)}
 }
 
 // NeededNodesDown is for nodes whose data may be nowhere else, so that a failover would give it up.
@@ -44,7 +44,7 @@ func Silent(nodes []string) Advice {
 
 // NoAnswer is the alternative to [Silent], if other nodes have copies.
 func NoAnswer(nodes []string) Advice {
-	return Advice{"Or make other copies active, if that takes too long", failover(nodes)}
+	return Advice{"Or, if that takes too long, fail over to other copies", failover(nodes)}
 }
 
 func failover(nodes []string) string { return command("failover", nodes...) }
@@ -74,7 +74,7 @@ func Healed(nodes []string) Advice {
 // Conflict is for copies that contradict each other. Each copy gets its own Advice.
 func Conflict(bucket string, vb uint16, kept string, seqno uint64) Advice {
 	return Advice{
-		fmt.Sprintf("Keep the copy of %s, at seqno %d, and give up what only the others have", kept, seqno),
+		fmt.Sprintf("Keep the copy of %s, at seqno %d, and lose the changes that only other copies have", kept, seqno),
 		command("promote", bucket, fmt.Sprint(vb), kept),
 	}
 }
@@ -91,17 +91,17 @@ func KeptHasMore(bucket, node string) Advice {
 
 // Kept is the alternative to [Diverged] for one vbucket.
 func Kept(bucket string, vb uint16, node string) Advice {
-	return Advice{"Make it the active, and give up what only the active has", command("promote-kept", bucket, node, "--vbuckets", fmt.Sprint(vb))}
+	return Advice{"Make this copy active; clients lose the changes that only the current active has", command("promote-kept", bucket, node, "--vbuckets", fmt.Sprint(vb))}
 }
 
 // Lost is for a vbucket without any data: a node that was failed over may have it.
 func Lost(failedOver string) Advice {
-	return Advice{"Take back a node that was failed over and may have the lost data", command("add-back", failedOver)}
+	return Advice{"Add back a node that was failed over and may have the lost data", command("add-back", failedOver)}
 }
 
 // GiveUp is the alternative to [Lost].
 func GiveUp(failedOver string) Advice {
-	return Advice{"Or give that data up: once no such node is left, a rebalance makes lost vbuckets anew, empty", command("nodes remove", failedOver)}
+	return Advice{"Or accept the loss: after you have removed those nodes, a rebalance recreates the lost vbuckets empty", command("nodes remove", failedOver)}
 }
 
 // LostReturned is for vbuckets without any data, when nodes have been added back that may have it.
@@ -114,14 +114,14 @@ func LostForGood() Advice { return Advice{"Make it anew, empty", command("rebala
 
 // Wrong is for what the janitor repairs.
 func Wrong() Advice {
-	return Advice{"The janitor repairs that by itself. To have it look now", command("janitor")}
+	return Advice{"The janitor repairs that by itself. To run it now", command("janitor")}
 }
 
 // WrongInMaintenance is for what the janitor would repair if there were no maintenance.
 func WrongInMaintenance() []Advice {
 	return []Advice{
-		{"Nothing is repaired by itself during the maintenance. End it", command("maintenance off")},
-		{"Or have only the janitor run now", command("janitor")},
+		{"Nothing is repaired automatically during the maintenance window. End the window", command("maintenance off")},
+		{"Or run the janitor once", command("janitor")},
 	}
 }
 
@@ -131,7 +131,7 @@ func TooFewReplicas() Advice { return Advice{"Have the missing replicas built", 
 // TooFewNodes is for a replica that no node is left for.
 func TooFewNodes(failedOver []string) Advice {
 	if len(failedOver) > 0 {
-		return Advice{"Take back a node that was failed over, and rebalance", command("add-back", failedOver[0])}
+		return Advice{"Add back a node that was failed over, and rebalance", command("add-back", failedOver[0])}
 	}
 	return Advice{"Add a node for the missing replicas, and rebalance", command("nodes add") + " NAME=HOST:PORT"}
 }
@@ -145,7 +145,7 @@ func NotBalanced() []Advice {
 
 // Moving is for a vbucket that is being moved and can still stay.
 func Moving(bucket string, vb uint16) Advice {
-	return Advice{"To leave it where it is, and move the others", command("abort-move", bucket, fmt.Sprint(vb))}
+	return Advice{"To leave this vbucket where it is, and move the others", command("abort-move", bucket, fmt.Sprint(vb))}
 }
 
 // Paused is for a paused rebalance.
@@ -168,7 +168,7 @@ func StoreOlder(bucket string) Advice {
 
 // StoreUnconfirmed is for a bucket whose newest map may be on nodes that do not answer and cannot be started.
 func StoreUnconfirmed(bucket string, nodes []string) Advice {
-	return Advice{"Or do without them, if they are gone for good", command("buckets adopt", bucket, "--without", strings.Join(nodes, ","))}
+	return Advice{"Or continue without those nodes, if they are gone for good", command("buckets adopt", bucket, "--without", strings.Join(nodes, ","))}
 }
 
 // Exchanged is for nodes whose KV engines have swapped addresses. addrs maps names to addresses, which may be empty. Buckets need not
@@ -182,7 +182,7 @@ func Exchanged(addrs map[string]string) Advice {
 		}
 		line += " " + Word(name) + "=" + addr
 	}
-	return Advice{"Say where the nodes are now", line}
+	return Advice{"Enter the current addresses of the nodes", line}
 }
 
 // NodeTaken is for a node that belongs to another cluster, or to this one before its store was lost.
@@ -197,14 +197,14 @@ func BucketTaken(bucket string) Advice {
 
 // Replaced is for a manager that has stopped because the agents follow another one.
 func Replaced() Advice {
-	return Advice{"If none runs any more, this store is older than the cluster", command("buckets adopt") + " BUCKET --standalone"}
+	return Advice{"If no other manager is running, this store is older than the cluster", command("buckets adopt") + " BUCKET --standalone"}
 }
 
 // Members.
 
 // UnknownAddr is for a map that names a node which is no member.
 func UnknownAddr(addr string) Advice {
-	return Advice{"Add it to the configuration, or here", command("nodes add") + " NAME=" + Word(addr)}
+	return Advice{"Add the node to the configuration, or with a command", command("nodes add") + " NAME=" + Word(addr)}
 }
 
 // NotMember is for a node that is only in the configuration. group, agent and external may be empty.
@@ -219,7 +219,7 @@ func NotMember(name, addr, group, agent, external string) Advice {
 	if external != "" {
 		line += " --external " + Word(external)
 	}
-	return Advice{"Remove it from the configuration, or add it", line}
+	return Advice{"Remove the node from the configuration, or add it to the cluster", line}
 }
 
 // SettingDiffers is for a setting of a node or bucket that differs from the configuration. kind is "nodes" or "buckets".

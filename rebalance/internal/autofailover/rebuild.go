@@ -38,7 +38,7 @@ func (f *frame) rebuildObstacle() error {
 	unwell := f.names(func(n node) bool { return !n.up() || !n.Connected })
 	switch {
 	case f.Maintenance:
-		return errors.New("nothing happens by itself during a maintenance")
+		return errors.New("a maintenance window is open")
 	case f.Held != nil:
 		return f.Held
 	case len(unwell) > 0:

@@ -103,7 +103,7 @@ func (f *frame) refusal(nodes []string) error {
 	added := len(lists.Exclude(nodes, f.Unfinished...))
 	switch {
 	case f.Maintenance:
-		return refuse(cluster.RefusedMaintenance, "nothing happens by itself during a maintenance")
+		return refuse(cluster.RefusedMaintenance, "a maintenance window is open")
 	case f.Held != nil:
 		return refuse(cluster.RefusedHeld, "%v", f.Held)
 	case slices.ContainsFunc(f.Nodes, func(n node) bool { return !n.HasAgent }):

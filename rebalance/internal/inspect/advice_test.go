@@ -27,12 +27,12 @@ func TestWhatToDoAboutNodesThatAreDown(t *testing.T) {
 		{map[string]cluster.NodeProblem{"n5": cluster.NodeRefused}, nil},
 		{
 			map[string]cluster.NodeProblem{"n1": cluster.NodeFrozen, "n3": cluster.NodeRefused},
-			[]cluster.Remedy{{Text: "Start n1 and n3 again. If that takes too long, make replicas active", Command: "shearpin failover n1 n3"}},
+			[]cluster.Remedy{{Text: "Start n1 and n3 again. If that takes too long, fail over to the replicas", Command: "shearpin failover n1 n3"}},
 		},
 		{map[string]cluster.NodeProblem{"n4": cluster.NodeRefused}, []cluster.Remedy{{Text: `Start n4: no other node has a copy of vb 0 of "carts"`}}},
 		{
 			map[string]cluster.NodeProblem{"n0": cluster.NodeRefused, "n2": cluster.NodeUnreachable, "n4": cluster.NodeRefused},
-			[]cluster.Remedy{{Text: `Start n4: no other node has a copy of vb 0 of "carts"`}, {Text: "Start n0 and n2 again. If that takes too long, make replicas active", Command: "shearpin failover n0 n2"}},
+			[]cluster.Remedy{{Text: `Start n4: no other node has a copy of vb 0 of "carts"`}, {Text: "Start n0 and n2 again. If that takes too long, fail over to the replicas", Command: "shearpin failover n0 n2"}},
 		},
 		{
 			map[string]cluster.NodeProblem{"n0": cluster.NodeRefused, "n1": cluster.NodeRefused, "n2": cluster.NodeRefused, "n3": cluster.NodeRefused},

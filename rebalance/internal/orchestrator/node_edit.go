@@ -200,7 +200,7 @@ func (c *Control) endOn(ctx context.Context, bucket string, node cluster.Node) e
 		return nil // the agent has ended, and its replications with it
 	}
 	if err != nil {
-		err = fmt.Errorf("%w; it may still replicate into the node: end it first", err)
+		err = fmt.Errorf("%w; it may still replicate into the node: stop it first", err)
 	}
 	return err
 }

@@ -42,7 +42,7 @@ func (e *ManifestRefusedError) Unwrap() error { return e.Err }
 var (
 	// errNewerManifest means that a node has got a newer manifest meanwhile.
 	errNewerManifest = errors.New("the node has newer collections")
-	errKept          = errors.New("the store has it, or a newer one")
+	errKept          = errors.New("the store already has this manifest or a newer one")
 )
 
 // shareRounds is the maximum number of rounds. Another one is needed if a node has got a newer manifest, or one from another bucket was replaced.
@@ -253,7 +253,7 @@ func (p *Publisher) replaceForeign(ctx context.Context, doc store.BucketDoc, our
 	uid := ours.UID
 	for node, m := range foreign {
 		if m.UID > maxForeignUID {
-			return &ManifestRefusedError{Node: node, Err: fmt.Errorf("it has those of another bucket, with the uid %x", m.UID)}
+			return &ManifestRefusedError{Node: node, Err: fmt.Errorf("it has the collections of another bucket, with the uid %x", m.UID)}
 		}
 		uid = max(uid, m.UID)
 	}
@@ -265,7 +265,7 @@ func (p *Publisher) replaceForeign(ctx context.Context, doc store.BucketDoc, our
 		copies, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, doc.Name, enginecmd.ReadCopies{})
 		for vb, is := range copies {
 			if is.State == mcbp.VBucketActive { // it would lose its documents
-				return struct{}{}, &ManifestRefusedError{Node: node, Err: fmt.Errorf("it has others, and vbucket %d is active there", vb)}
+				return struct{}{}, &ManifestRefusedError{Node: node, Err: fmt.Errorf("it has other collections, and vbucket %d is active there", vb)}
 			}
 		}
 		if err != nil {
@@ -348,7 +348,7 @@ func (p *Publisher) recall(ctx context.Context, bucket, node string, vb uint16) 
 		in.Collections = append(in.Collections, *c)
 	}
 	if scopes["0"] == nil {
-		return kv.Manifest{}, errors.New("the node does not say which scopes they have")
+		return kv.Manifest{}, errors.New("the node does not report the scopes of its collections")
 	}
 	list := make([]*scope, 0, len(scopes))
 	for _, id := range slices.Sorted(maps.Keys(scopes)) {

@@ -159,7 +159,7 @@ func (p *peer) beat(ctx context.Context, s *session, d time.Duration) error {
 }
 
 // errReleased means that no session is opened until the agent has dropped the requests that it has not started.
-var errReleased = errors.New("the agent is about to drop what it has not begun")
+var errReleased = errors.New("the agent is about to drop the commands that it has not started")
 
 // errStoreLost means that another manager may have the store by now.
 var errStoreLost = errors.New("the manager has lost its store")

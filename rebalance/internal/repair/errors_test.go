@@ -21,7 +21,7 @@ func TestWhyAVBucketIsLeftAlone(t *testing.T) {
 		"vb 7 is left alone: no active node has a copy; one that was failed over may have it": {Why: NoData},
 		"vb 7 is left alone: B still streams from F":                                          {Why: StillFed, Nodes: []string{"B", "F"}},
 		"vb 7 is in conflict and left alone: B (replica, seqno 60, history 1) against A (dead, seqno 55, history 2@50 1@0); " +
-			"keep one of them, and give up what only the others have: shearpin promote orders 7 B, or shearpin promote orders 7 A": {
+			"keep one of them, and lose the changes that only other copies have: shearpin promote orders 7 B, or shearpin promote orders 7 A": {
 			Why: Conflict, Nodes: []string{"B", "A"}, Copies: map[string]Copy{
 				"A": {State: mcbp.VBucketDead, HighSeqno: 55, UUID: 2, FailoverLog: log},
 				"B": {State: mcbp.VBucketReplica, HighSeqno: 60, UUID: 1},

@@ -28,7 +28,7 @@ const (
 )
 
 // errStoodStill explains why the time has passed without a call that failed.
-var errStoodStill = errors.New("this process or its machine stood still")
+var errStoodStill = errors.New("this process or its machine was paused for too long")
 
 // lease is our time as the leader. It is renewed until it is lost or closed.
 type lease struct {

@@ -62,7 +62,7 @@ func stateError(path string, err error) error {
 // Reasons why a state file cannot be used.
 var (
 	ErrStateInUse  = errors.New("another agent has it open: there can be only one for each node")
-	errUnreadable  = errors.New("it is damaged, or no agent has written it; remove it if no manager that was replaced can still be running")
+	errUnreadable  = errors.New("it is damaged, or is not an agent's state file; make sure that all former leaders have stopped, then remove it")
 	errStateNewer  = errors.New("a newer release has written it")
 	errStateTooBig = errors.New("the names are too long")
 )

@@ -91,7 +91,7 @@ func (i *issuer) open() error {
 	}
 	pair, err := tls.LoadX509KeyPair(path, keyPath)
 	if errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("%w: only who has the key of %s can issue certificates", err, path)
+		return fmt.Errorf("%w: issuing certificates needs the private key of %s", err, path)
 	} else if err != nil {
 		return fmt.Errorf("%s, %s: %w", path, keyPath, err)
 	}
@@ -217,7 +217,7 @@ func readKey(path string) (crypto.Signer, error) {
 			}
 		}
 	}
-	return nil, fmt.Errorf("%s is no private key that can be used", path)
+	return nil, fmt.Errorf("%s is not a usable private key", path)
 }
 
 // sign writes a certificate atomically: readers see either the old one or the new one.

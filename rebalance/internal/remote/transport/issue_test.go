@@ -95,7 +95,7 @@ func TestNoKeyIsReplaced(t *testing.T) {
 		file, text, want string
 	}{
 		"an authority whose key is elsewhere": {"ca.pem", "", "ca.key: no such file or directory: only who has the key"},
-		"a key that is none":                  {"agent-n1.key", "my novel", "agent-n1.key is no private key that can be used"},
+		"a key that is none":                  {"agent-n1.key", "my novel", "agent-n1.key is not a usable private key"},
 		"a certificate that is none":          {"agent-n1.pem", "my novel", "agent-n1.pem contains no certificate"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -198,7 +198,7 @@ func (s source) SetManifest(_ context.Context, bucket string, manifest []byte) e
 	return err
 }
 
-var errAskTheManager = errors.New("a cluster manager uses the bucket: ask that one")
+var errAskTheManager = errors.New("this bucket belongs to a cluster: make the change through the cluster's manager")
 
 func (s source) MayChange(_ context.Context, _, _, bucket string) error {
 	if !publish.Parse(s.Node.ClusterConfig(bucket), bucket).Alone {

@@ -88,7 +88,7 @@ func (a *Agent) check(k *checker) {
 		a.checkDaemon(k)
 	}
 	if a.Node == "" {
-		k.wrongf("node", "is missing: the name of the node that the agent stands beside, as in the manager's configuration")
+		k.wrongf("node", "is missing: the name of the agent's node, as in the manager's configuration")
 	}
 	if why := AddrProblem(a.Engine); why != "" {
 		k.wrongf("engine", "%s", why)

@@ -350,7 +350,7 @@ c.yaml:9:61: control.token_file: notes has fewer than 16 characters`, text)
 	write("no-password.yaml", small+"credentials: {user: u}\n")
 	_, none, _ := config.Check(filepath.Join(dir, "no-password.yaml"))
 	assert.NotContains(t, none.Error(), "is safer in a file", "there is none")
-	assert.Contains(t, warnings.Error(), "ends with a blank")
+	assert.Contains(t, warnings.Error(), "ends with a space")
 	assert.Contains(t, warnings.Error(), "7:18: buckets[0].name: the name may only contain A to Z, a to z, digits and _ - . %, unless the bucket exists")
 	assert.NotContains(t, warnings.Error(), "battery")
 }

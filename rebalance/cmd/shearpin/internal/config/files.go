@@ -53,13 +53,13 @@ func (k *checker) password() {
 	case from.PasswordEnv != "":
 		field += "_env"
 	case from.Password != "":
-		k.doubtf(field, "is safer in a file of its own or in a variable: password_file, password_env")
+		k.doubtf(field, "is safer in a file of its own or in a variable: use password_file or password_env")
 	}
 	login, err := k.c.login()
 	if err != nil {
 		k.wrongf(field, "%v", err)
 	} else if strings.TrimSpace(login.Password) != login.Password {
-		k.doubtf(field, "the password begins or ends with a blank: is that right?")
+		k.doubtf(field, "the password begins or ends with a space, which may be a mistake")
 	}
 	switch {
 	case from.PasswordFile != "":
@@ -87,7 +87,7 @@ func (k *checker) sizes() {
 	}
 	for i, n := range k.c.Nodes {
 		if n.Disk > 0 && n.Disk < 1<<20 {
-			k.doubtf(fmt.Sprintf("nodes[%d].disk", i), "is %d bytes, so rebalances find no room: write %[1]dGiB, for example", n.Disk)
+			k.doubtf(fmt.Sprintf("nodes[%d].disk", i), "is %d bytes, so rebalances are refused for lack of space: write %[1]dGiB, for example", n.Disk)
 		}
 	}
 	if rate := k.c.Throttle.BytesPerSecond; rate > 0 && rate < 1<<10 {
@@ -201,7 +201,7 @@ func (k *checker) store() {
 	case errors.Is(err, store.ErrNoCopy): // a manager needs none
 		k.doubtf("store", "was not checked: %v", err)
 	case errors.Is(err, fs.ErrNotExist):
-		k.doubtf("store", "%s does not exist; the manager will begin with an empty one", path)
+		k.doubtf("store", "%s does not exist; the manager will begin with an empty store", path)
 	case err != nil:
 		k.wrongf("store", "%s", strings.TrimPrefix(err.Error(), "store: "))
 	}

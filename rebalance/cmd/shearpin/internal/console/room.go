@@ -21,9 +21,9 @@ func (c *Console) room(rooms []rebalance.NodeRoom) {
 		}
 	}
 	if len(untold) > 0 {
-		c.Step("free disk space unknown: " + strings.Join(untold, ", ") + "; nodes[].disk in the configuration says how much engines have")
+		c.Step("free disk space unknown: " + strings.Join(untold, ", ") + "; nodes[].disk in the configuration tells the manager the size of a disk")
 	}
 	if short {
-		c.Step("a rebalance like this is refused, unless with --force")
+		c.Step("this rebalance will be refused unless you use --force")
 	}
 }

@@ -132,7 +132,7 @@ func (c *Console) failover(f client.Failover, nothing, bucket string) {
 			c.Step("  " + loss.String())
 		}
 		if b.NotDurable > 0 {
-			c.Step(fmt.Sprintf("  until the next rebalance, durable writes to %s are impossible, and keys with one in flight can't be read",
+			c.Step(fmt.Sprintf("  until the next rebalance, durable writes to %s are impossible, and keys with a pending durable write can't be read",
 				trouble.Count(b.NotDurable, "vbucket")))
 		}
 		for _, problem := range alike(f.Problems[b.Name]) {

@@ -23,11 +23,11 @@ type Options struct {
 	Writers    int           `default:"2" placeholder:"N" help:"Clients that keep updating documents (${default})."`
 	Seed       uint64        `default:"1" placeholder:"N" help:"Random seed for values, order of writes and map (${default})."`
 	Fault      string        `default:"none" placeholder:"KIND" help:"Fault to inject into the first rebalance: none, ${faults} (${default}). kill-node comes after it, and implies --agents."`
-	FaultVB    int           `name:"fault-vb" default:"-1" placeholder:"VB" help:"The vbucket to inject it into; -1 is the first that fits (${default})."`
+	FaultVB    int           `name:"fault-vb" default:"-1" placeholder:"VB" help:"The vbucket to inject the fault into; -1 picks the first suitable one (${default})."`
 	AddTimeout time.Duration `default:"2s" placeholder:"T" help:"Time limit for an ADD_STREAM without progress (${default})."`
 	Agents     bool          `help:"Run each engine, an agent beside it, and the manager as processes of their own. Default: everything in this process."`
-	Managers   int           `default:"1" placeholder:"N" help:"Managers, of which one leads (${default}). More than one need --agents and etcd."`
-	Etcd       string        `placeholder:"PATH" help:"The program etcd, for several managers. Default: built from this checkout."`
+	Managers   int           `default:"1" placeholder:"N" help:"Number of managers (${default}). Several managers need --agents and etcd."`
+	Etcd       string        `placeholder:"PATH" help:"The path of etcd, for several managers. Default: built from this checkout."`
 	Page       bool          `help:"Print a link to the manager's web page, rebalance slowly enough to watch it there, and keep the cluster until interrupted. Implies --agents."`
 	Timeout    time.Duration `default:"5m" placeholder:"T" help:"Time limit for the whole run, without --hold (${default})."`
 }

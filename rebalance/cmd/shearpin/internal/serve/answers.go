@@ -40,7 +40,7 @@ func (m *Manager) explain(ctx context.Context, r *http.Request) (*rebalance.Expl
 // verifyLimit leaves time to answer, whatever could not be compared by then.
 const verifyLimit = long - 30*time.Second
 
-var errVerifyLimit = fmt.Errorf("%v were not enough: compare fewer vbuckets at a time", verifyLimit)
+var errVerifyLimit = fmt.Errorf("timed out after %v: compare fewer vbuckets at a time", verifyLimit)
 
 // verify compares the replicas of a bucket with their actives.
 func (m *Manager) verify(ctx context.Context, r *http.Request) (*rebalance.VerifyReport, error) {

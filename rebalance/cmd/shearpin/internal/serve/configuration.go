@@ -104,7 +104,7 @@ func (m *Manager) readAgain(ctx context.Context) (client.Reloaded, error) {
 }
 
 // errNotSeeded says why a change has no effect.
-var errNotSeeded = errors.New("nodes and buckets: with etcd a reload leaves these as they are; use commands to change them")
+var errNotSeeded = errors.New("nodes and buckets: with etcd, a reload does not change these; use commands to change them")
 
 // apply makes a configuration count as far as possible, and says what was refused.
 func (m *Manager) apply(ctx context.Context, before, file *config.Config) (errs []string) {

@@ -89,7 +89,7 @@ func newSocketFile(ctx context.Context, path string, put func(from, to string) e
 }
 
 // errReplaced means that something else has the path of the socket.
-var errReplaced = errors.New("something else is there now, perhaps another manager's socket")
+var errReplaced = errors.New("the file has been replaced, perhaps by another manager's socket")
 
 // restore creates the path again if somebody has deleted it. What somebody else has put there stays, and is an error.
 // Connections that are open are not affected.

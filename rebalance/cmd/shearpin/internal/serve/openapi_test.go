@@ -81,7 +81,7 @@ var parameters = map[string]struct {
 	"follow":    {false, "Go on with new events."},
 	"vb":        {uint16(0), "A vbucket. To explain, give either this or key. To verify, repeat it, or leave it out for all."},
 	"key":       {"", "The key of a document."},
-	"documents": {false, "Also compare each document, but not its value."},
+	"documents": {false, "Also compare the keys and metadata of all documents."},
 	"values":    {false, "Also compare each document with its value."},
 }
 

@@ -70,7 +70,7 @@ func Bucket(b cluster.BucketStatus) (found []Finding) {
 		found = append(found, kept)
 	}
 	for _, loss := range b.Losses {
-		found = append(found, say(Warning, "%s: %s (found at %s: each node that had them was killed, got older files or was given up)", b.Name, loss, Stamp(loss.Found)))
+		found = append(found, say(Warning, "%s: %s (found at %s: each node that had these changes was killed, restarted with older files, or failed over)", b.Name, loss, Stamp(loss.Found)))
 	}
 	return found
 }
@@ -134,7 +134,7 @@ func Erasing(all []cluster.Erasing) (found []Finding) {
 		if e.Deleted {
 			what = "copies of it although it was deleted"
 		}
-		found = append(found, say(Note, "%s: %s still has %s; they go when it returns", e.Bucket, strings.Join(e.Nodes, ", "), what))
+		found = append(found, say(Note, "%s: %s still has %s; they are deleted when the node returns", e.Bucket, strings.Join(e.Nodes, ", "), what))
 	}
 	return found
 }

@@ -237,7 +237,7 @@ func (r *Report) rebalance(s cluster.Status) {
 			r.advise(advice.Unfinished())
 		}
 	case leaving != nil:
-		r.add(say(Note, "the last rebalance has moved vbuckets off %s; one of all nodes would move them back", advice.And(leaving)))
+		r.add(say(Note, "the last rebalance has moved vbuckets off %s; a rebalance that includes all nodes would move them back", advice.And(leaving)))
 	case moving > 0 && free:
 		r.add(say(Note, "the cluster is not balanced: a rebalance would move %s", Count(moving, "vbucket")))
 		r.advise(advice.NotBalanced()...)
