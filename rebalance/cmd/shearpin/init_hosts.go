@@ -15,7 +15,7 @@ import (
 // hostFlags make init write the files of a whole cluster.
 type hostFlags struct {
 	Host     []string `sep:"none" placeholder:"NAME=ADDRESS[,GROUP]" help:"A machine for a real engine and its agent; may be repeated. A later call adds more."`
-	Folder   string   `placeholder:"DIR" help:"Where the files of all machines go (cluster)."`
+	Folder   string   `placeholder:"DIR" help:"The folder for the files of all machines. Default: ./cluster."`
 	Managers int      `placeholder:"N" help:"How many of the first machines also run a manager: 1, or 3 with etcd. Default: 3 if there are that many."`
 	Daemon   string   `placeholder:"PATH" help:"The engine's program on the machines (/opt/couchbase/bin/memcached), or embedded for a trial."`
 	Renew    bool     `help:"Renew the certificates of all machines."`

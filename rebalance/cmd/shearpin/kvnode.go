@@ -49,7 +49,7 @@ type kvnodeCommand struct {
 	Seed       uint64         `default:"1" placeholder:"N" help:"Random seed of fault rules that have a probability (${default})."`
 	Ready      string         `placeholder:"FILE" help:"Also write the node's addresses, one line of JSON, to FILE."`
 	TLS        tlsFlags       `embed:""`
-	Hooks      string         `hidden:"" placeholder:"SOCKET" help:"Ask the process at this socket what to do with control frames."`
+	Hooks      string         `hidden:"" placeholder:"SOCKET" help:"For tests: the process on this socket decides how the node handles each DCP control frame."`
 
 	buckets []alone.Bucket
 	// limited has --user if there is a --role.

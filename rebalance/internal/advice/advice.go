@@ -224,7 +224,7 @@ func NotMember(name, addr, group, agent, external string) Advice {
 
 // SettingDiffers is for a setting of a node or bucket that differs from the configuration. kind is "nodes" or "buckets".
 func SettingDiffers(kind, name, key, configured string) Advice {
-	return Advice{"Change the configuration, or the cluster", command(kind+" edit", name, "--"+key, configured)}
+	return Advice{"Edit the configuration to match the cluster, or apply the configured value", command(kind+" edit", name, "--"+key, configured)}
 }
 
 // FailedOver is for a node that was failed over, and is running again or being added again.

@@ -94,7 +94,7 @@ func TestNoKeyIsReplaced(t *testing.T) {
 	for name, c := range map[string]struct {
 		file, text, want string
 	}{
-		"an authority whose key is elsewhere": {"ca.pem", "", "ca.key: no such file or directory: only who has the key"},
+		"an authority whose key is elsewhere": {"ca.pem", "", "ca.key: no such file or directory: issuing certificates needs the private key"},
 		"a key that is none":                  {"agent-n1.key", "my novel", "agent-n1.key is not a usable private key"},
 		"a certificate that is none":          {"agent-n1.pem", "my novel", "agent-n1.pem contains no certificate"},
 	} {

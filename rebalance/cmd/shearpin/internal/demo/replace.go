@@ -149,7 +149,7 @@ func (s *separate) until(ctx context.Context, id string, share float64, shown fu
 	})
 	switch {
 	case report != nil:
-		return at, fmt.Errorf("the rebalance ended before the fault: %s", report.Message)
+		return at, fmt.Errorf("the rebalance ended before the fault could be injected: %s", report.Message)
 	case ctx.Err() == nil && following.Err() != nil:
 		return at, nil
 	}
