@@ -2,6 +2,7 @@ package web
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"io"
 	"net/http"
@@ -18,6 +19,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
@@ -186,4 +188,18 @@ func TestRealAnswersAreAsOpenAPISays(t *testing.T) {
 	for event, err := range api.Events(ctx, 0, false) {
 		ok(event, err)
 	}
+
+	members, err := api.Nodes(ctx)
+	require.NoError(t, err)
+	for _, member := range members { // users need agents
+		agent, err := rebalance.OpenAgent(ctx, rebalance.AgentConfig{Node: member.Name, Engine: member.Addr, Listen: "127.0.0.1:0"})
+		require.NoError(t, err)
+		t.Cleanup(func() { assert.NoError(t, agent.Close(context.WithoutCancel(ctx))) })
+		ok(api.EditNode(ctx, member.Name, cluster.NodeEdit{Agent: new(agent.Addr())}))
+	}
+	ok(api.AddUser(ctx, cluster.NewUser{Name: "shop", Roles: []cluster.Role{"data_reader:orders"}, Password: "the first password"}))
+	ok(api.EditUser(ctx, "shop", cluster.UserEdit{Password: "the second password", KeepOld: true}))
+	ok(api.Users(ctx))
+	ok(api.RemoveUser(ctx, "shop"))
+	refused(api.RemoveUser(ctx, "shop"))
 }
