@@ -49,6 +49,10 @@ type Client struct {
 	wg   sync.WaitGroup
 	// redact redacts the error that ended reading.
 	redact func(error) error
+	// bucket was selected when connecting. It, engineTLS and noDownload are for [Client.DownloadSnapshot].
+	bucket     string
+	engineTLS  TLSPaths
+	noDownload error
 
 	mu        sync.Mutex
 	calls     map[mcbp.Opaque]*call
@@ -91,6 +95,7 @@ func Connect(ctx context.Context, ep Endpoint, bucket string) (*Client, error) {
 		calls: make(map[mcbp.Opaque]*call),
 		// A func, so that formatting the client cannot print the secrets.
 		redact: h.secrets.redact,
+		bucket: bucket, engineTLS: ep.EngineTLS, noDownload: ep.checkDownload(),
 	}
 	c.wg.Go(func() { c.fail(c.read()) })
 	c.wg.Go(func() { c.fail(c.write()) })

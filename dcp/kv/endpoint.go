@@ -32,6 +32,9 @@ type Endpoint struct {
 	// new connections and do not disturb open ones. It must be safe for concurrent use and must not block. If it
 	// returns an error or nil, connecting fails; it never falls back to plain TCP. See [TLSFiles].
 	TLSSource func() (*tls.Config, error)
+	// EngineTLS are files on the node's own disk, with which its engine connects to other engines. Only [Client.DownloadSnapshot]
+	// needs them, and only with TLS. ServerName is not used.
+	EngineTLS TLSPaths
 	// Credentials are the user's. Without a user name there is no SASL step: for nodes that identify us by client
 	// certificate, or have no users.
 	Credentials Credentials

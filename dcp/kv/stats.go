@@ -99,6 +99,9 @@ type VBucketInfo struct {
 	// MemoryBytes is what the documents take in memory now, and DiskBytes what they take on disk, from [Client.VBuckets] and
 	// [Client.VBucketDetails]; 0 if the engine does not tell.
 	MemoryBytes, DiskBytes uint64
+	// FileBytes is the size of the copy's file, and NonResident the number of documents that are only on disk. They come from the same
+	// methods.
+	FileBytes, NonResident uint64 `json:",omitempty"`
 }
 
 // VBuckets describes every vbucket of the selected bucket on this node. The engine opens every data file for that, so
@@ -217,6 +220,10 @@ func (c *Client) vbucketInfos(ctx context.Context, group string, vb uint16) (map
 			info.MemoryBytes, err = parseNumber(value)
 		case "db_data_size":
 			info.DiskBytes, err = parseNumber(value)
+		case "db_file_size":
+			info.FileBytes, err = parseNumber(value)
+		case "num_non_resident":
+			info.NonResident, err = parseNumber(value)
 		default:
 			return nil
 		}

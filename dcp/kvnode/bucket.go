@@ -48,9 +48,10 @@ type bucket struct {
 	// ephemeral buckets have no file, whatever the node has.
 	ephemeral bool
 	// flusher writes changes to disk; nil without one. warmup is the loading after a restart; nil in a new bucket.
-	flusher *flusher
-	warmup  *warmup
-	scans   rangeScans
+	flusher   *flusher
+	warmup    *warmup
+	scans     rangeScans
+	snapshots snapshots
 	documentSettings
 
 	operations operations
@@ -297,6 +298,8 @@ type documentSettings struct {
 	MaxItem int `json:"max_item_size,omitempty"`
 	// Inflate stores compressed values uncompressed.
 	Inflate bool `json:"inflate,omitempty"`
+	// FullEviction only matters for snapshots: the node keeps all documents in memory anyway.
+	FullEviction bool `json:"full_eviction,omitempty"`
 	// DurableCopies is the most copies, the active included, that a chain may have for durable writes; 0 for no limit. As in
 	// engines, each CREATE_BUCKET sets it anew.
 	DurableCopies uint64 `json:"-"`
@@ -365,6 +368,8 @@ func parseBucketConfig(config string) (bucketSettings, bool) {
 			s.MaxItem = int(size)
 		case "compression_mode":
 			s.Inflate = value == "off"
+		case "item_eviction_policy":
+			s.FullEviction = value == "full_eviction"
 		case "max_ttl":
 			var seconds uint64
 			seconds, err = strconv.ParseUint(value, 10, 31)

@@ -113,7 +113,7 @@ func (v *vbucket) read(key string, now time.Time) (*item, mcbp.Status) {
 
 // newest returns the newest version of a key, which may be a deletion or have expired.
 func (v *vbucket) newest(key string, now time.Time) (*item, mcbp.Status) {
-	return v.readVersion(key, now, func() *item { return v.items.get(key) })
+	return v.readVersion(key, now, func() *item { return v.known(key) })
 }
 
 func (v *vbucket) readVersion(key string, now time.Time, get func() *item) (*item, mcbp.Status) {
@@ -272,7 +272,7 @@ func (v *vbucket) accepts(op mcbp.Opcode, it *item, cas uint64, now time.Time) m
 	if v.pending(it.key) != nil {
 		return mcbp.StatusSyncWriteInProgress
 	}
-	old := v.items.get(it.key)
+	old := v.known(it.key)
 	exists := old != nil && !old.deleted && !old.expiredAt(now)
 	held := v.lockOn(it.key, now)
 	switch {
@@ -523,7 +523,7 @@ func (it *item) expiredAt(now time.Time) bool {
 // live returns the document of a key as clients see it, or nil. It turns an expired one into a deletion, unless the end
 // of a takeover blocks new changes. The copy must be active; the caller holds mu.
 func (v *vbucket) live(key string, now time.Time) *item {
-	it := v.items.get(key)
+	it := v.known(key)
 	if it == nil || it.deleted {
 		return nil
 	}

@@ -31,6 +31,8 @@ type Node struct {
 	// disk is nil without a directory; pace is its speed.
 	disk *disk.Dir
 	pace *pace
+	// aux has a token for each AuxIO thread that is busy.
+	aux chan struct{}
 	// gone is closed by Close, which ends accepting. Goroutines that end whenever the node goes down are in wg, and
 	// halted is closed for them. Each restart makes a new halted channel, so only they may read it.
 	gone      chan struct{}
@@ -75,6 +77,7 @@ func Start(opts Options) (node *Node, err error) {
 		log:     opts.Log.With("part", "node", "node", opts.Name),
 		scram:   newScramAccounts(opts),
 		pace:    newPace(opts.DiskRate),
+		aux:     make(chan struct{}, auxThreads),
 		gone:    make(chan struct{}),
 		down:    true,
 		buckets: map[string]*bucket{},

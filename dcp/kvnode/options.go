@@ -2,6 +2,7 @@ package kvnode
 
 import (
 	"cmp"
+	"context"
 	"crypto/tls"
 	"encoding/json"
 	"errors"
@@ -24,6 +25,9 @@ type Options struct {
 	// Listener replaces Addr, for example with an in-memory listener for tests in virtual time. The node closes it,
 	// even if the start fails.
 	Listener net.Listener
+
+	// Dial connects to another node, to download a vbucket's file from it. The default is a [net.Dialer].
+	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
 
 	// TLS makes the node accept only TLS. It needs a certificate. With ClientAuth, clients need one too, in addition to
 	// the login. It is cloned.
@@ -176,6 +180,9 @@ func (o *Options) validate() error {
 	o.TakeoverMaxTime = cmp.Or(o.TakeoverMaxTime, defaultTakeoverMaxTime)
 	o.ExpiryInterval = cmp.Or(o.ExpiryInterval, defaultExpiryInterval)
 	o.CheckpointItems = cmp.Or(o.CheckpointItems, defaultCheckpointItems)
+	if o.Dial == nil {
+		o.Dial = new(net.Dialer).DialContext
+	}
 	if o.Now == nil {
 		o.Now = time.Now
 	}

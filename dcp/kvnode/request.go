@@ -92,6 +92,10 @@ var commands = func() (all [256]command) {
 		mcbp.OpRangeScanCreate:     {layout: &layout{extras: none, value: must, datatype: mcbp.DatatypeJSON}, bucket: (*conn).createScan},
 		mcbp.OpRangeScanContinue:   {layout: &layout{extras: 1 << scanContinueExtras}, bucket: (*conn).continueScan},
 		mcbp.OpRangeScanCancel:     {layout: &layout{extras: 1 << scanIDLen}, bucket: (*conn).cancelScan},
+		mcbp.OpPrepareSnapshot:     {layout: bare, bucket: onSnapshots(true, (*conn).prepareSnapshot)},
+		mcbp.OpReleaseSnapshot:     {layout: bare, bucket: onSnapshots(true, (*conn).releaseSnapshot)},
+		mcbp.OpDownloadSnapshot:    {layout: &layout{extras: none, value: must, datatype: mcbp.DatatypeJSON}, bucket: onSnapshots(false, (*conn).downloadSnapshot)},
+		mcbp.OpGetFileFragment:     {layout: &layout{extras: none, key: must, value: must, datatype: mcbp.DatatypeJSON}, bucket: onSnapshots(true, (*conn).getFragment)},
 		mcbp.OpDCPOpen:             {bucket: (*conn).openDCP},
 	} {
 		all[op] = c
@@ -116,6 +120,8 @@ func (c *conn) command(f mcbp.Frame) *mcbp.Packet {
 	}
 	b := c.bucket.Load()
 	switch {
+	case f.Opcode() == mcbp.OpStat && string(f.Key()) == threadsGroup:
+		return c.statThreads(f)
 	case b == nil:
 		return c.answer(f, mcbp.StatusNoBucket)
 	case b.warming() && !(f.Opcode() == mcbp.OpStat && string(f.Key()) == warmupGroup):
@@ -518,10 +524,10 @@ func (v Version) privilegeFor(f mcbp.Frame) string {
 		return v.choose("NodeManagement", "NodeSupervisor")
 	case mcbp.OpSetClusterConfig, opRefreshPasswords, opRefreshRBAC:
 		return v.choose("SecurityManagement", "NodeSupervisor")
-	case mcbp.OpSetParam:
+	case mcbp.OpSetParam, mcbp.OpPrepareSnapshot, mcbp.OpReleaseSnapshot, mcbp.OpDownloadSnapshot, mcbp.OpGetFileFragment:
 		return v.choose("NodeManagement", "Administrator")
 	case mcbp.OpStat:
-		if strings.HasPrefix(string(f.Key()), bucketDetailsGroup) {
+		if strings.HasPrefix(string(f.Key()), bucketDetailsGroup) || string(f.Key()) == threadsGroup {
 			return "Stats"
 		}
 		return "SimpleStats"

@@ -54,6 +54,8 @@ var statGroups = map[string]statGroup{
 	"scopes-byid":              statScopeByID,
 	"diskinfo":                 statDiskInfo,
 	"disk-failures":            statDiskFailures,
+	"snapshot-status":          snapshotStats(statSnapshotStatus),
+	"snapshot-details":         snapshotStats(statSnapshotDetails),
 	warmupGroup:                statWarmup,
 }
 
@@ -111,14 +113,14 @@ func (v *vbucket) statPrefix() string { return "vb_" + strconv.Itoa(int(v.id)) }
 
 // vbucketStats are the numbers of a copy, from one moment.
 type vbucketStats struct {
-	state     mcbp.VBucketState
-	topology  string
-	high      uint64
-	persisted uint64
-	uuid      uint64
-	cas       uint64
-	documents int
-	size      int64
+	state                  mcbp.VBucketState
+	topology               string
+	high                   uint64
+	persisted              uint64
+	uuid                   uint64
+	cas                    uint64
+	documents, nonResident int
+	size                   int64
 	// end is the end of the snapshot being received; high if there is none.
 	end uint64
 	// diskStart and diskEnd are the snapshot that contains persisted.
@@ -131,7 +133,7 @@ func (v *vbucket) stats() vbucketStats {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	st := vbucketStats{state: v.state, topology: "null", high: v.high, persisted: v.persisted(), uuid: v.log.uuid(), cas: v.lastCAS}
-	st.documents, st.size = v.items.documents, v.items.size
+	st.documents, st.nonResident, st.size = v.items.documents, min(v.nonResident, v.items.documents), v.items.size
 	st.visible, st.prepared, st.completed = v.visible, v.durability.highPrepared, v.durability.highCompleted
 	st.diskStart, st.diskEnd = v.persistedSnapshot()
 	if v.topology != nil {
@@ -165,6 +167,8 @@ func statDetails(v *vbucket, s stats, prefix string) {
 	s.addUint(prefix+":ht_item_memory", uint64(st.size))
 	if v.bucket.flusher != nil {
 		s.addUint(prefix+":db_data_size", uint64(st.size))
+		s.addUint(prefix+":db_file_size", uint64(st.size))
+		s.addUint(prefix+":num_non_resident", uint64(st.nonResident))
 	}
 	s.add(prefix+":topology", st.topology)
 	s.addUint(prefix+":high_prepared_seqno", st.prepared)
@@ -306,6 +310,7 @@ func statGeneral(b *bucket, s stats, _ []string) mcbp.Status {
 	s.addUint("curr_items", documents[mcbp.VBucketActive])
 	s.addUint("curr_items_tot", all)
 	s.addUint("ep_queue_size", unpersisted)
+	s.addUint("ep_snapshot_read_bytes", b.snapshots.read.Load())
 
 	hits, misses := b.operations.hits.Load(), b.operations.misses.Load()
 	s.addUint("cmd_get", hits+misses)

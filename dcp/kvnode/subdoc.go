@@ -133,7 +133,7 @@ func (v *vbucket) newestReplica(key string, now time.Time) (*item, mcbp.Status) 
 	if v.deleted || v.state != mcbp.VBucketReplica {
 		return nil, mcbp.StatusNotMyVBucket
 	}
-	it := v.items.get(key)
+	it := v.known(key)
 	if it == nil || it.expiredAt(now) {
 		return nil, mcbp.StatusKeyNotFound
 	}

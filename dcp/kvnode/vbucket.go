@@ -51,6 +51,9 @@ type vbucket struct {
 	// durability decides on durable writes. writers are the waiting clients, by the seqno of the prepare.
 	durability durability
 	writers    map[uint64]*syncWrite
+	// nonResident is the number of documents that came in a snapshot, which an engine would not have in memory. For unknownUpTo see known.
+	nonResident int
+	unknownUpTo uint64
 	// locks has the locked documents by key; nil until there is one.
 	locks map[string]lock
 }
@@ -206,7 +209,7 @@ func (v *vbucket) rollback(seqno uint64) uint64 {
 	}
 	v.disk.rolledBack(v.high, lost)
 	v.durability.rolledBack(v.high)
-	v.snapCompleted, v.damage = 0, nil
+	v.snapCompleted, v.damage, v.unknownUpTo = 0, nil, min(v.unknownUpTo, v.high)
 	v.changed()
 	return v.high
 }
@@ -218,6 +221,12 @@ func (c *conn) setVBucket(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	state := mcbp.VBucketState(f.Extras()[0])
 	if !ok || state < mcbp.VBucketActive || state > mcbp.VBucketDead {
 		return c.answer(f, mcbp.StatusInvalid)
+	}
+	var meta struct {
+		Snapshot string `json:"use_snapshot"`
+	}
+	if json.Unmarshal(f.Value(), &meta) == nil && meta.Snapshot != "" && c.node.opts.Version != Version72 {
+		return onSnapshots(false, (*conn).loadSnapshot)(c, b, f)
 	}
 	status := b.managed()
 	if status == mcbp.StatusSuccess {

@@ -312,38 +312,51 @@ func (n *Node) Warm(ctx context.Context) error {
 }
 
 // readCopy returns a vbucket's header and its items, oldest first. With an error, it returns the header if that is intact.
-func readCopy(f *disk.File, id uint16) (h header, items []*item, err error) {
-	var list []item
-	err = f.Read(id, &h, func(key string, record []byte) error {
-		it, err := decodeItem(key, record)
-		if err == nil && it.seqno > h.High {
-			err = disk.ErrContent
+func readCopy(f *disk.File, id uint16) (header, []*item, error) {
+	var c storedCopy
+	if err := f.Read(id, &c.header, c.add, func() { copyValues(c.list) }); err != nil {
+		if !c.Valid() {
+			c.header = header{}
 		}
-		list = append(list, it)
-		return err
-	}, func() { copyValues(list) })
-	if err != nil {
-		if !h.Valid() {
-			h = header{}
-		}
-		return h, nil, err
+		return c.header, nil, err
 	}
-	items = make([]*item, len(list))
-	for i := range list {
-		items[i] = &list[i]
+	items, err := c.items(id, func(what string, cause error) error { return f.Corrupt(id, what, cause) })
+	return c.header, items, err
+}
+
+// storedCopy is a vbucket that is being read from a file.
+type storedCopy struct {
+	header
+	list []item
+}
+
+func (c *storedCopy) add(key string, record []byte) error {
+	it, err := decodeItem(key, record)
+	if err == nil && it.seqno > c.High {
+		err = disk.ErrContent
+	}
+	c.list = append(c.list, it)
+	return err
+}
+
+// items checks that the items are complete, and returns them oldest first.
+func (c *storedCopy) items(id uint16, corrupt func(what string, cause error) error) ([]*item, error) {
+	items := make([]*item, len(c.list))
+	for i := range c.list {
+		items[i] = &c.list[i]
 	}
 	slices.SortFunc(items, func(a, b *item) int { return cmp.Compare(a.seqno, b.seqno) })
 	there := tally{VBucket: id}
 	for i, it := range items {
 		if i > 0 && it.seqno == items[i-1].seqno {
-			return h, nil, f.Corrupt(id, fmt.Sprintf("document %q", plainKey(it.key)), disk.ErrContent)
+			return nil, corrupt(fmt.Sprintf("document %q", plainKey(it.key)), disk.ErrContent)
 		}
 		there.add(it.seqno)
 	}
-	if h.Tally != nil && there != *h.Tally {
-		return h, nil, f.Corrupt(id, "documents", fmt.Errorf("%+v instead of %+v", there, *h.Tally))
+	if c.Tally != nil && there != *c.Tally {
+		return nil, corrupt("documents", fmt.Errorf("%+v instead of %+v", there, *c.Tally))
 	}
-	return h, items, nil
+	return items, nil
 }
 
 // copyValues copies the items' values, which are part of the mapped file, to one place: a vbucket has thousands of them.

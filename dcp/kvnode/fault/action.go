@@ -358,6 +358,19 @@ func (a Garbage) sent(t *tap, f *Fault, s *sight) error {
 	return t.s.Write(scrap)
 }
 
+// Damage inverts the last byte of a frame, such as the data in an answer to GET_FILE_FRAGMENT.
+type Damage struct{ sending }
+
+func (Damage) String() string { return "damage" }
+
+func (Damage) check(m Match) error { return only(m, Sent) }
+
+func (Damage) sent(t *tap, _ *Fault, s *sight) error {
+	damaged := slices.Clone(s.frame)
+	damaged[len(damaged)-1] ^= 0xff
+	return t.passAs(s, damaged)
+}
+
 // Truncate sends the first bytes of a frame, and then closes the stream.
 type Truncate struct {
 	sending

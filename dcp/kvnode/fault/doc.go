@@ -24,7 +24,7 @@
 //
 //	on a frame          Delay, Drop, Duplicate, Hold until another frame has passed, Opaque, StaleOpaque
 //	on a request        Answer with a status, NoAnswer
-//	on a frame's bytes  Trickle, Garbage, Truncate, HugeLength
+//	on a frame's bytes  Trickle, Garbage, Damage, Truncate, HugeLength
 //	on a connection     Close with FIN, RST or one half, StopReading, Cut
 //	on a replication    EndStream before or after any frame, RefuseRollback
 //	on a whole node     Pause, SlowDisk, FullDisk, Seqnos that are wrong

@@ -166,7 +166,7 @@ func (d *Dir) Wipe() error {
 	for _, f := range files {
 		err = errors.Join(err, d.Remove(f))
 	}
-	return err
+	return errors.Join(err, os.RemoveAll(filepath.Join(d.dir, snapshotsFolder)))
 }
 
 // Finish completes or removes what the end of a process has left unfinished. A replacement is complete if the damaged

@@ -226,6 +226,7 @@ var actions = map[string]func(fields []byte) (fault.Action, error){
 		return fault.Trickle{Bytes: a.Bytes, Every: d}, err
 	}),
 	"garbage":     of(func(a struct{ Bytes int }) (fault.Action, error) { return fault.Garbage{Bytes: a.Bytes}, nil }),
+	"damage":      of(func(struct{}) (fault.Action, error) { return fault.Damage{}, nil }),
 	"truncate":    of(func(a struct{ Bytes int }) (fault.Action, error) { return fault.Truncate{Bytes: a.Bytes}, nil }),
 	"huge-length": of(func(a struct{ Body uint32 }) (fault.Action, error) { return fault.HugeLength{Body: a.Body}, nil }),
 	"opaque": of(func(a struct{ To uint32 }) (fault.Action, error) {
