@@ -1,6 +1,6 @@
 package dcp
 
-// Old names; Link is in events.go.
+// Deprecated aliases. The alias Link is declared in events.go.
 type (
 	// LinkUp is a [ReplicationUp].
 	//

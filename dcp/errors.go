@@ -12,24 +12,24 @@ import (
 
 // Errors to test for with errors.Is.
 var (
-	// ErrSuperseded fails calls of an older epoch once a newer one begins.
+	// ErrSuperseded is returned by calls of an older epoch once a newer epoch begins.
 	ErrSuperseded = errors.New("superseded by a newer epoch")
-	// ErrSuspended fails calls that no node has seen yet when [Manager.Suspend] is called, and new ones until
-	// [Manager.Continue].
+	// ErrSuspended is returned by calls that had not reached a node when [Manager.Suspend] was called, and by new
+	// calls until [Manager.Continue].
 	ErrSuspended = errors.New("dropped before it began: its caller is gone")
-	// ErrShut fails calls made during or after a planned stop.
+	// ErrShut is returned by calls made during or after a planned stop.
 	ErrShut = errors.New("replication was shut down")
 	// ErrSocketClosed means that a peer closed its socket.
 	ErrSocketClosed = errors.New("socket closed")
-	// ErrFenced is the exit reason of a connection that was closed so that its name can be opened again.
+	// ErrFenced is the exit reason of a connection that was closed in order to open a new one with the same name.
 	ErrFenced = errors.New("connection fenced")
-	// ErrStreamOpen refuses a takeover of a vbucket whose stream is still open.
+	// ErrStreamOpen means that a takeover was refused because the vbucket's stream is still open.
 	ErrStreamOpen = errors.New("takeover of a vbucket with an open stream")
 	// ErrNoReplication means that no replication with that producer and number is running.
 	ErrNoReplication = errors.New("no such replication")
 	// ErrUnknownNode means that [Options].Endpoints does not know the node.
 	ErrUnknownNode = errors.New("unknown node")
-	// ErrDeadline fails a call that ran out of time before its replication was connected.
+	// ErrDeadline means that a call timed out before its replication was connected.
 	ErrDeadline = errors.New("deadline exceeded")
 )
 
@@ -42,17 +42,17 @@ func (e *SocketClosedError) Unwrap() error { return e.Err }
 // Is makes the error match [ErrSocketClosed].
 func (e *SocketClosedError) Is(target error) bool { return target == ErrSocketClosed }
 
-// NotConnectedError fails a call whose replication did not connect in time. No engine has seen the call.
+// NotConnectedError means that a call failed because its replication did not connect in time. No engine has seen the call.
 type NotConnectedError struct{ Err error }
 
 func (e *NotConnectedError) Error() string { return fmt.Sprintf("not connected: %v", e.Err) }
 func (e *NotConnectedError) Unwrap() error { return e.Err }
 
-// NameInUseError means that another manager uses a replication's connection name. Engines close a connection when its
-// name is opened again, and this happened to ours several times in a row, right after we had opened it. The replication
-// is paused for a while.
+// NameInUseError means that another manager uses a replication's connection name. Engines close a connection when its name
+// is opened again, and our connection was closed right after opening, several times in a row. The replication is paused for
+// a while.
 type NameInUseError struct {
-	// Name is the DCP connection name, Node the peer that closed it, and Kicks how often it did.
+	// Name is the DCP connection name, Node is the peer that closed the connection, and Kicks is how many times it did so.
 	Name, Node string
 	Kicks      int
 	Err        error
@@ -64,7 +64,7 @@ func (e *NameInUseError) Error() string {
 
 func (e *NameInUseError) Unwrap() error { return e.Err }
 
-// OverloadedError refuses whatever exceeds a bound in [Limits].
+// OverloadedError means that a request was refused because it would exceed a bound in [Limits].
 type OverloadedError struct {
 	What  string
 	Limit int
@@ -74,8 +74,8 @@ func (e *OverloadedError) Error() string {
 	return fmt.Sprintf("too many %s, the limit is %d", e.What, e.Limit)
 }
 
-// UnfencedError refuses a new epoch: failed takeovers may still be running in the consumer's engine because its
-// connection could not be reopened. Until it has been, it is unknown which node is active for these vbuckets.
+// UnfencedError means that a new epoch was refused because failed takeovers may still be running in the consumer's engine: the
+// connection could not be reopened to fence them. Until it is reopened, it is unknown which node is active for these vbuckets.
 type UnfencedError struct {
 	VBs []uint16
 	Err error
@@ -100,7 +100,7 @@ func (e *TakeoversLeftError) Error() string {
 
 func (e *TakeoversLeftError) Unwrap() error { return e.Err }
 
-// ReplicationError adds the replication on which an error occurred.
+// ReplicationError wraps an error with the replication on which it occurred.
 type ReplicationError struct {
 	Producer, Consumer string
 	Conn               int
@@ -128,22 +128,22 @@ const (
 	RoleProducer = "producer"
 )
 
-// CrashError is the exit reason of a connection process that could not go on.
+// CrashError is the exit reason of a connection process that crashed.
 type CrashError struct {
 	// Role is [RoleConsumer] or [RoleProducer].
 	Role string
 	Err  error
 	// Flight holds the last control events of the connection, oldest first: at most [Limits].Flight of them, and never
-	// document data. It is not part of the error text. An agent only sends its end, with the event of the crash. A
-	// connection process that panicked has none; its exit reason has the stack.
+	// document data. It is not part of the error text. An agent sends only the newest events, together with the crash
+	// event. After a panic there is no flight record; the exit reason has the stack instead.
 	Flight []FlightEvent
 }
 
 func (e *CrashError) Error() string { return fmt.Sprintf("%s connection crashed: %v", e.Role, e.Err) }
 func (e *CrashError) Unwrap() error { return e.Err }
 
-// UnexpectedStreamEnd is a crash because the producer ended a stream before the consumer had answered its ADD_STREAM.
-// From then on the two ends disagree about whether there is a stream.
+// UnexpectedStreamEnd is the crash reason when the producer ended a stream before the consumer had answered its
+// ADD_STREAM. From then on the two ends disagree about whether there is a stream.
 type UnexpectedStreamEnd struct {
 	VB        uint16
 	AddOpaque mcbp.Opaque
@@ -157,8 +157,8 @@ func (e *UnexpectedStreamEnd) Error() string {
 		e.Reason, e.VB, e.AddOpaque, e.StreamOpaque, uint32(e.Reason))
 }
 
-// AddStreamTimeout is a crash because ADD_STREAMs made no progress within their limit. The slices are parallel and
-// sorted by vbucket; StreamOpaques is nil where no STREAM_REQ was seen.
+// AddStreamTimeout is the crash reason when ADD_STREAMs made no progress before their timeout. The slices are parallel
+// and sorted by vbucket; StreamOpaques is nil where no STREAM_REQ was seen.
 type AddStreamTimeout struct {
 	VBs           []uint16
 	AddOpaques    []mcbp.Opaque
@@ -169,14 +169,14 @@ func (e *AddStreamTimeout) Error() string {
 	return "add_stream_timeout: ADD_STREAM made no progress: " + describePending(e.VBs, e.AddOpaques, e.StreamOpaques)
 }
 
-// CloseStreamTimeout is a crash because CLOSE_STREAMs were not answered within their limit.
+// CloseStreamTimeout is the crash reason when CLOSE_STREAMs were not answered in time.
 type CloseStreamTimeout struct{ VBs []uint16 }
 
 func (e *CloseStreamTimeout) Error() string {
 	return fmt.Sprintf("close_stream_timeout: CLOSE_STREAM was not answered: vb=%s", joinVBs(e.VBs))
 }
 
-// TakeoverTimeout is a crash because an accepted takeover made no progress within its limit.
+// TakeoverTimeout is the crash reason when an accepted takeover made no progress before its timeout.
 type TakeoverTimeout struct{ VBs []uint16 }
 
 func (e *TakeoverTimeout) Error() string {
@@ -220,7 +220,7 @@ func joinVBs(vbs []uint16) string {
 	return strings.Join(parts, ",")
 }
 
-// UnknownOpaque is a crash because a node answered a request that was never sent.
+// UnknownOpaque is the crash reason when a node answered a request that was never sent.
 type UnknownOpaque struct {
 	Opcode mcbp.Opcode
 	Opaque mcbp.Opaque
@@ -243,7 +243,7 @@ func (e *UnknownOpaque) Error() string {
 		e.Role, e.Opcode, vb, e.Opaque, suspects)
 }
 
-// MalformedFrame is a crash because of a frame with an invalid layout.
+// MalformedFrame is the crash reason when a frame has an invalid layout.
 type MalformedFrame struct {
 	Role   string
 	Header [mcbp.HeaderLen]byte
@@ -254,8 +254,8 @@ func (e *MalformedFrame) Error() string {
 	return fmt.Sprintf("malformed frame from %s: %s (header %x)", e.Role, e.Why, e.Header)
 }
 
-// FeatureMismatch is a crash because the two nodes agreed to different features. The next incarnation asks only for
-// what both support.
+// FeatureMismatch is the crash reason when the two nodes negotiated different features. The next connection asks only
+// for features that both support.
 type FeatureMismatch struct {
 	Feature mcbp.Feature
 	// Producer supports the feature, Consumer does not.
@@ -275,8 +275,8 @@ type StreamStatusError struct {
 	// Privilege is what the manager's user lacks on that node, if the status is mcbp.StatusNoAccess and the privilege
 	// is known.
 	Privilege string
-	// Gone means that the stream ended although this CLOSE_STREAM was refused: the other node closed it, or the
-	// producer ended it. [Manager.Apply] then leaves the vbucket desired as before, but without a stream.
+	// Gone means that the stream ended although this CLOSE_STREAM was refused: the other node closed it, or the producer
+	// ended it. [Manager.Apply] then leaves the vbucket's desired producer unchanged, although it has no stream.
 	Gone bool
 }
 
@@ -290,10 +290,9 @@ func (e *StreamStatusError) Error() string {
 
 func (e *StreamStatusError) Unwrap() error { return e.Status }
 
-// RollbackRefused means that a stream was not restored or resumed, or a takeover not begun, because the producer wanted the
-// copy rolled back to Seqno. The producer has less data than the copy, or a different history: it may have restarted without its last
-// writes, or with older files. Someone who can compare the copies must decide: [Manager.Apply] and [Manager.Want] allow
-// the rollback.
+// RollbackRefused means that a stream was not restored or resumed, or a takeover not begun, because the producer wanted the copy
+// rolled back to Seqno. The producer has less data than the copy, or a different history: it may have restarted without its last
+// writes, or with older files. Compare the copies before you decide; [Manager.Apply] and [Manager.Want] allow the rollback.
 type RollbackRefused struct {
 	VB    uint16
 	Seqno uint64
@@ -303,8 +302,8 @@ func (e *RollbackRefused) Error() string {
 	return fmt.Sprintf("stream of vb %d not opened: the producer wants the copy rolled back to seqno %d", e.VB, e.Seqno)
 }
 
-// StreamEndedError fails a call whose stream came up but ended before the call was answered, or whose takeover stream
-// ended before the consumer became active.
+// StreamEndedError means that a stream came up but ended before the call was answered, or that a takeover stream ended
+// before the consumer became active.
 type StreamEndedError struct {
 	VB     uint16
 	Reason mcbp.EndReason
@@ -314,7 +313,7 @@ func (e *StreamEndedError) Error() string {
 	return fmt.Sprintf("stream of vb %d ended: %v (code %d)", e.VB, e.Reason, uint32(e.Reason))
 }
 
-// ApplyError holds the vbuckets of a call that failed, with the reasons. The others are as requested.
+// ApplyError lists the vbuckets for which a call failed, with the reasons. The call succeeded for all other vbuckets.
 type ApplyError struct{ ByVB map[uint16]error }
 
 func (e *ApplyError) Error() string {
@@ -338,8 +337,8 @@ func (e *ApplyError) Unwrap() []error {
 	return errs
 }
 
-// StaleEpoch refuses a request that does not carry the current epoch. Current is the highest epoch requested so far. It
-// is 0 if there is none, or if the request carries the right epoch but its Prepare has not succeeded.
+// StaleEpoch means that a request was refused because it does not carry the current epoch. Current is the highest epoch
+// requested so far. It is 0 if there is none, or if the request carries the right epoch but its Prepare has not succeeded.
 type StaleEpoch struct{ Got, Current uint64 }
 
 func (e *StaleEpoch) Error() string {

@@ -18,7 +18,7 @@ type Replication struct {
 	Conn int
 }
 
-// Link is the old name of [Replication]. The events embed it, so that their field Link stays.
+// Link is the old name of [Replication]. Events embed it under this name, so that their Link field keeps working.
 //
 // Deprecated: use Replication.
 type Link = Replication
@@ -81,8 +81,8 @@ func shortNode(name string, common int) string {
 	return name[start:min(len(name), start+keptNodeName)]
 }
 
-// Event is news about a replication, published on [Options].Events. Incarnations of a replication's consumer connection
-// are numbered from 1; ignore events of an incarnation older than the newest one seen.
+// Event reports a change in a replication. Events are published on [Options].Events. Incarnations of a replication's
+// consumer connection are numbered from 1; ignore events of an incarnation older than the newest one seen.
 type Event interface{ replicationEvent() }
 
 type (
@@ -108,8 +108,8 @@ type (
 		VBs []uint16
 		At  time.Time
 	}
-	// ReplicationFenced is published when a replication's connections were closed so that the consumer's can be
-	// reopened. All its streams are gone; those without an owner are restored automatically.
+	// ReplicationFenced is published when a replication's connections were closed in order to reopen the consumer
+	// connection. All its streams are gone; those without an owner are restored automatically.
 	ReplicationFenced struct {
 		Link
 		Incarnation uint64
@@ -129,8 +129,8 @@ type (
 		Reason mcbp.EndReason
 		At     time.Time
 	}
-	// StreamLost is published when a vbucket with an owner at work loses its stream unexpectedly. The owner decides
-	// whether to open it again.
+	// StreamLost is published when a vbucket unexpectedly loses its stream while it has an owner (see [Manager.Apply]).
+	// The owner decides whether to reopen the stream.
 	StreamLost struct {
 		Link
 		VB    uint16
@@ -164,7 +164,7 @@ type FlightKind uint8
 const (
 	// FlightRead is a control frame read from a node, with the verdict on it.
 	FlightRead FlightKind = iota
-	// FlightInjected is a frame of our own, queued for a node.
+	// FlightInjected is a frame that the connection process created and queued for a node.
 	FlightInjected
 	// FlightVBucket is a state change of a vbucket on the connection.
 	FlightVBucket
@@ -174,7 +174,7 @@ const (
 
 // FlightEvent is one control event of a replication connection, as plain data.
 type FlightEvent struct {
-	// At is when the connection process picked up the event. Whatever it did in response has the same time.
+	// At is when the connection process picked up the event. The actions that it took in response have the same timestamp.
 	At   time.Time
 	Kind FlightKind
 	// Role is the end that the frame came from or goes to: [RoleConsumer] or [RoleProducer].
@@ -182,7 +182,7 @@ type FlightEvent struct {
 	Opcode   mcbp.Opcode
 	Response bool
 	// VB is the vbucket, or -1 if unknown. Responses don't name one; they get the vbucket of the last request with the
-	// same opaque, if that is still in the record.
+	// same opaque, if that request is still in the flight record.
 	VB int
 	// Opaque is the frame's opaque, as sent.
 	Opaque mcbp.Opaque

@@ -10,8 +10,8 @@ import (
 )
 
 // The flight recorder keeps the last control events of a connection for its crash report. It sees only the frames that
-// the connection process decides about, never a document, and of those frames it keeps header fields and one number,
-// never a key or value.
+// the relay passes to the connection process, never a document. From those frames it keeps header fields and one
+// number, never a key or value.
 
 // flightRecorder is a ring buffer of events. The connection process writes it; any goroutine may read it, even while a
 // peer hangs. Documents never pass through here, so the lock is cheap.

@@ -33,7 +33,7 @@ func newManager(opts Options) *Manager {
 	return &Manager{opts: opts, traffic: t, metrics: newMetrics(opts.Metrics, opts.Bucket, opts.Consumer, t)}
 }
 
-// Start runs the replications under a supervisor of their own in opts.System. Stop ends them.
+// Start runs the replications under a supervisor of their own in opts.System. [Manager.Stop] stops them.
 func Start(ctx context.Context, opts Options) (*Manager, error) {
 	opts, err := opts.validate()
 	if err != nil {
@@ -100,7 +100,7 @@ func (m *Manager) spec() supervisor.Spec {
 	}
 }
 
-// Stop ends what [Start] started without talking to any node. For a planned stop see [Manager.Shut].
+// Stop stops the processes that [Start] started, without contacting any node. For a planned stop, see [Manager.Shut].
 func (m *Manager) Stop(ctx context.Context) error {
 	if m.top == nil {
 		return errors.New("dcp: Stop: the manager belongs to another supervisor")
@@ -130,11 +130,11 @@ func (m *Manager) ask(ctx context.Context, msg any) (any, error) {
 	return pid.Call(ctx, msg)
 }
 
-// Prepare begins a new epoch. Calls of lower epochs fail with [ErrSuperseded] at once. Prepare returns when nothing
-// they asked for is on the wire any more: after Limits.Grace it resets the connections of unfinished work, and it
-// fences failed takeovers. If that is impossible it fails with [UnfencedError], and no states may be set on this node
-// until a later Prepare succeeds. The first Prepare also ends the connections left by an earlier manager, and fails if
-// it can't. A lower epoch than the highest one requested is refused with [StaleEpoch].
+// Prepare begins a new epoch. Calls of lower epochs fail with [ErrSuperseded] at once. Prepare returns once none of their
+// requests is in flight: after Limits.Grace it resets connections that still have unfinished work, and it fences failed
+// takeovers. If fencing is impossible, it fails with [UnfencedError], and no vbucket states may be set on this node until
+// a later Prepare succeeds. The first Prepare also closes connections left by an earlier manager, and fails if it can't. A
+// lower epoch than the highest one requested is refused with [StaleEpoch].
 func (m *Manager) Prepare(ctx context.Context, epoch uint64) error {
 	return m.request(ctx, func(p *managerProcess, id callID, now time.Time) {
 		p.checkAddresses()
@@ -142,10 +142,10 @@ func (m *Manager) Prepare(ctx context.Context, epoch uint64) error {
 	})
 }
 
-// Apply changes the desired streams of some vbuckets: vbucket to producer, or "" to close the stream. It returns when
-// all of them are live or closed. Failures are in an [ApplyError]; a vbucket that failed is desired as before. owner
-// names the work that these vbuckets are part of; "" means none. If a stream with an owner is lost, the manager reports
-// it and does not restore it.
+// Apply changes the desired streams of some vbuckets. changes maps each vbucket to its producer, or to "" to close the
+// stream. Apply returns when all these streams are live or closed. Failures are reported in an [ApplyError]; a vbucket that
+// failed keeps its previous desired producer. owner names the operation, such as a move, that is working on these vbuckets;
+// "" means none. If a stream with an owner is lost, the manager reports the loss and does not restore the stream.
 func (m *Manager) Apply(ctx context.Context, epoch uint64, owner string, changes map[uint16]string) error {
 	return m.apply(ctx, epoch, owner, changes, opAdd)
 }
@@ -163,16 +163,16 @@ func (m *Manager) Resume(ctx context.Context, epoch uint64, owner string, change
 	return m.apply(ctx, epoch, owner, changes, opResume)
 }
 
-// RollBack is [Manager.Resume] for vbuckets that failed with [RollbackRefused], once somebody has compared their
-// copies. It allows the rollback, but only on the connection that refused it. If that was lost in the meantime, the
-// producer may have lost more data, and the vbucket fails with [RollbackRefused] again.
+// RollBack is [Manager.Resume] for vbuckets that failed with [RollbackRefused], once the caller has compared their
+// copies. It allows the rollback, but only on the connection that refused it. If that connection was lost in the
+// meantime, the producer may have lost more data, and the vbucket fails with [RollbackRefused] again.
 func (m *Manager) RollBack(ctx context.Context, epoch uint64, owner string, changes map[uint16]string) error {
 	return m.apply(ctx, epoch, owner, changes, opRollBack)
 }
 
-// Want sets the desired producers of some vbuckets and returns at once. The manager opens the streams on its own,
-// quarantined vbuckets (Status.KeptApart) last, one at a time. Vbuckets that already have a stream or are being worked
-// on stay as they are.
+// Want sets the desired producers of some vbuckets and returns at once. The manager opens the streams in the background.
+// Quarantined vbuckets (Status.KeptApart) come last, one at a time. Vbuckets that already have a stream or are being
+// worked on stay as they are.
 func (m *Manager) Want(ctx context.Context, epoch uint64, wanted map[uint16]string) error {
 	return m.want(ctx, epoch, wanted, true)
 }
@@ -188,22 +188,22 @@ func (m *Manager) ResumeLater(ctx context.Context, epoch uint64, wanted map[uint
 	return m.want(ctx, epoch, wanted, false)
 }
 
-// Retain closes every stream that is not in wanted, and removes it from the desired ones. It opens none. A vbucket that
-// is being worked on counts as not wanted, so that no stream opens behind the caller's back; see [Manager.Want].
+// Retain closes every stream that is not in wanted, and removes it from the desired streams. It never opens a stream. A
+// vbucket that is being worked on counts as not wanted, so that no stream opens behind the caller's back; see [Manager.Want].
 func (m *Manager) Retain(ctx context.Context, epoch uint64, owner string, wanted map[uint16]string) error {
 	wanted = maps.Clone(wanted)
 	return m.request(ctx, func(p *managerProcess, id callID, now time.Time) { p.machine.retain(id, epoch, owner, wanted, now) })
 }
 
-// Takeover makes this node active for a vbucket. It closes the vbucket's replica stream, then a takeover stream from
-// producer transfers the last changes and the active state. It returns nil once this node's engine has acknowledged the
-// active state. If the producer wants the copy rolled back, it has lost data that the copy has: nothing is transferred, and
+// Takeover makes this node active for a vbucket. It closes the vbucket's replica stream, then a takeover stream from producer
+// transfers the last changes and the active state. It returns nil once this node's engine has acknowledged the active state. If the
+// producer wants the copy rolled back, the producer has lost data that the copy still has. In that case nothing is transferred, and
 // the vbucket fails with [RollbackRefused]. After any other outcome it is unknown which node is active: see [Manager.Fence].
 func (m *Manager) Takeover(ctx context.Context, epoch uint64, owner string, vb uint16, producer string) error {
 	return m.apply(ctx, epoch, owner, map[uint16]string{vb: producer}, opResumeTakeover)
 }
 
-// Release says that owner is done. From now on the manager restores the streams of its vbuckets after a crash.
+// Release tells the manager that owner has finished. From then on, the manager restores the streams of that owner's vbuckets after a crash.
 func (m *Manager) Release(ctx context.Context, epoch uint64, owner string) error {
 	return m.request(ctx, func(p *managerProcess, id callID, _ time.Time) { p.machine.release(id, epoch, owner) })
 }
@@ -215,9 +215,10 @@ func (m *Manager) Fence(ctx context.Context, vb uint16, producer string) error {
 	return m.request(ctx, func(p *managerProcess, id callID, _ time.Time) { p.machine.fence(id, vb, producer) })
 }
 
-// Expel ends what this node's engine sends to some consumers, without their help. Once it returns nil, no takeover by them can change the
-// state of a vbucket here. A vbucket that is dead by then has been handed over: the consumer is active, or becomes active when the last
-// message reaches it. Ordinary replications may come back at any time, which does no harm.
+// Expel closes the DCP connections from this node's engine to the given consumers, without contacting the consumers. Once it returns nil,
+// no takeover by those consumers can change the state of a vbucket on this node. A vbucket that is in the dead state by then has been
+// handed over: the consumer is active, or becomes active when the last message reaches it. Ordinary replications may reconnect at any time,
+// which is harmless.
 func (m *Manager) Expel(ctx context.Context, consumers []string) error {
 	ctx, cancel := context.WithTimeout(ctx, ExpelTime)
 	defer cancel()
@@ -231,44 +232,45 @@ func (m *Manager) Disconnect(ctx context.Context) error {
 	return err
 }
 
-// Refresh applies changes to what [Options].Endpoints returns: certificates, credentials, features. It returns at once.
-// Open connections are replaced one replication after another, each when none of its vbuckets is being worked on; until
-// then ReplicationStatus.Outdated is true.
+// Refresh picks up changed settings from [Options].Endpoints: certificates, credentials, features. It returns at once. Open
+// connections are replaced one replication at a time, as soon as none of its vbuckets is being worked on; until then
+// ReplicationStatus.Outdated is true.
 func (m *Manager) Refresh(ctx context.Context) error {
 	return m.request(ctx, func(p *managerProcess, id callID, _ time.Time) { p.machine.refresh(id) })
 }
 
-// Shut is the planned stop: it closes the streams of every replication at the consumer, then ends the replications.
-// Each has Limits.Close for this. Later calls fail with [ErrShut].
+// Shut is the planned stop: it closes the streams of every replication at the consumer, then ends the replications. The
+// timeout for each replication is Limits.Close. Later calls fail with [ErrShut].
 func (m *Manager) Shut(ctx context.Context) error {
 	return m.request(ctx, func(p *managerProcess, id callID, now time.Time) { p.machine.shut(id, now) })
 }
 
-// Suspend says that everybody who could ask for changes is gone, such as a remote manager whose connection broke. Requests that no node
-// has seen fail with [ErrSuspended], because they may be outdated by the time a node gets them. So do new ones, until [Manager.Continue] or
-// the next [Manager.Prepare]. Work in progress is finished, and lost streams are restored. Suspend never blocks.
+// Suspend tells the manager that all its callers are gone, for example because the connection to a remote manager broke. Requests that have
+// not reached a node yet fail with [ErrSuspended], because they may be outdated by the time they would arrive. New requests fail too, until
+// [Manager.Continue] or the next [Manager.Prepare]. Work in progress is finished, and lost streams are restored. Suspend never blocks.
 func (m *Manager) Suspend() { m.tell((*managerMachine).suspend) }
 
-// Continue ends [Manager.Suspend]. It never blocks.
+// Continue undoes [Manager.Suspend]. It never blocks.
 func (m *Manager) Continue() { m.tell(func(m *managerMachine, _ time.Time) { m.suspended = false }) }
 
-// Silent says that a node no longer answers. A frozen node keeps its sockets open, so its replications would look alive for minutes. Its
-// connections are closed, and calls that need it fail at once. Replications keep trying to reconnect. Silent never blocks.
+// Silent tells the manager that a node has stopped responding. A frozen node keeps its sockets open, so its replications would look alive
+// for minutes. The manager closes the node's connections, and calls that need the node fail at once. Replications keep trying to reconnect.
+// Silent never blocks.
 func (m *Manager) Silent(node string, reason error) {
 	m.tell(func(m *managerMachine, _ time.Time) { m.silent(node, reason) })
 }
 
-// Returned says that a node can be reached again, or has its bucket again. Replications that are pausing before a retry connect at once.
-// Returned never blocks.
+// Returned tells the manager that a node is reachable again, or has its bucket again. Replications that are waiting to retry connect at
+// once. Returned never blocks.
 func (m *Manager) Returned(node string) {
 	m.tell(func(m *managerMachine, now time.Time) { m.returned(node, now) })
 }
 
-// Expect sets the producers that should have a replication into this node. The metrics show those without one as down. Expect changes
-// nothing else, and never blocks.
+// Expect sets the producers that should have a replication into this node. The metrics show an expected producer as down if it has no
+// replication. Expect changes nothing else, and never blocks.
 func (m *Manager) Expect(producers []string) { m.metrics.expect(slices.Clone(producers)) }
 
-// Status returns what the manager knows, at once, even while peers hang.
+// Status returns a snapshot of the manager's state. It answers at once, even while peers hang.
 func (m *Manager) Status(ctx context.Context) (Status, error) {
 	answer, err := m.ask(ctx, statusRequest{})
 	if err != nil {
@@ -281,8 +283,8 @@ func (m *Manager) Status(ctx context.Context) (Status, error) {
 	return status, nil
 }
 
-// Flight returns the last control events of a replication's current connections, oldest first. Those before a crash are
-// in the [CrashError]. It fails with [ErrNoReplication] if the replication isn't running.
+// Flight returns the last control events of a replication's current connections, oldest first. The events that led up to a
+// crash are in the [CrashError]. It fails with [ErrNoReplication] if the replication isn't running.
 func (m *Manager) Flight(ctx context.Context, producer string, conn int) ([]FlightEvent, error) {
 	answer, err := m.ask(ctx, flightRequest{key: replicationKey{producer: producer, conn: conn}})
 	events, _ := answer.([]FlightEvent)
@@ -294,7 +296,7 @@ func (m *Manager) ConnectionFor(producer string, vb uint16) string {
 	return ConnectionName(producer, m.opts.Consumer, m.opts.Bucket, int(vb)%m.opts.Connections)
 }
 
-// Heard is Status.Heard, but never blocks.
+// Heard returns the same times as Status.Heard, but never blocks.
 func (m *Manager) Heard() map[string]time.Time { return m.traffic.heard(m.opts.Consumer) }
 
 // TrackTraffic sets the vbuckets whose bytes [Manager.TrafficBytes] counts. An empty set costs nothing. It never
@@ -302,10 +304,10 @@ func (m *Manager) Heard() map[string]time.Time { return m.traffic.heard(m.opts.C
 func (m *Manager) TrackTraffic(vbs []uint16) { m.traffic.track(vbs) }
 
 // TrafficBytes returns how many bytes producers have sent for tracked vbuckets since [Manager.TrackTraffic] was first
-// called. It never falls, not even across restarts, and never blocks.
+// called. It never decreases, not even across restarts, and never blocks.
 func (m *Manager) TrafficBytes() uint64 { return m.traffic.trackedBytes() }
 
-// Seal returns, for each vbucket, up to which seqno this node may have confirmed durable writes to the active. Vbuckets
-// for which that is unknown are missing. From then on nothing more is confirmed, so stop the replications. Seal never
-// blocks.
+// Seal returns, for each vbucket, the highest seqno up to which this node may have acknowledged durable writes to the
+// active. Vbuckets for which that is unknown are left out. After Seal, no more acknowledgements get through, so the caller
+// should stop the replications. Seal never blocks.
 func (m *Manager) Seal() map[uint16]uint64 { return m.traffic.confirmed.Seal() }

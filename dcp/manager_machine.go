@@ -520,16 +520,16 @@ func (m *managerMachine) finish(w *work, err error, now time.Time) {
 // shutPause is how long to wait before a producer that lets no clients in is asked again.
 const shutPause = time.Second
 
-// Lost streams are restored, and only those. That a vbucket had a stream is not enough reason to open one: its owner
-// may have closed it, and engines accept streams for any replica.
+// Only streams that were lost are restored. It is not enough that a vbucket once had a stream: its owner may have closed
+// it, and engines accept streams for any replica.
 //
 // A restored stream must not roll the copy back. An engine that was killed comes back without its last writes, and an
-// engine may have been given older files. A stream from it would delete that data from the copy before anybody could
-// compare.
+// engine may have been given older files. A stream from such an engine would delete the missing data from the copy before
+// anybody could compare.
 //
-// Nor is a stream restored from an engine that lets no clients in, because it was restarted. Its actives may be outdated,
-// and would commit old durable writes as soon as a replica acknowledges them. That looks like a write of a client, which
-// the other copies lack.
+// Nor is a stream restored from an engine that has restarted and does not accept clients yet. Its actives may be outdated,
+// and would commit old durable writes as soon as a replica acknowledges them. Such a commit would look like a client's write
+// that the other copies lack.
 
 // lostStreams forgets the streams of a replication that lost its connections.
 func (m *managerMachine) lostStreams(key replicationKey, now time.Time) {
@@ -734,10 +734,10 @@ const (
 	staleGone
 )
 
-// A takeover can't be cancelled, only fenced. When one fails, the message that makes the consumer active may already be
-// in its socket, so it is unknown which node is active. Reopening the connection under the same name settles that: when
-// the engine answers, it has ended the streams of the old connection. No epoch is prepared before that. The same goes
-// for connections that an earlier manager has left behind.
+// A takeover can't be cancelled, only fenced. When one fails, the message that makes the consumer active may already be in
+// its socket, so it is unknown which node is active. Reopening the connection under the same name settles that: when the
+// engine answers, it has ended the streams of the old connection. Prepare does not succeed until then. The same goes for
+// connections that an earlier manager has left behind.
 
 // prepare begins a new epoch. Calls of older epochs fail at once, and what they had not started is dropped. Requests
 // that have reached an engine must finish, because a stream that is being added can't be cancelled. After the grace
@@ -956,7 +956,7 @@ func (m *managerMachine) fence(id callID, vb uint16, producer string) {
 	m.emit(fenceReplication{call: id, key: key, byName: !s.runs()})
 }
 
-// Status is what a manager knows about its replications and vbuckets.
+// Status is a snapshot of a manager's replications and vbuckets.
 type Status struct {
 	Bucket, Consumer string
 	Epoch            uint64
@@ -966,25 +966,26 @@ type Status struct {
 	// KeptApart are the quarantined vbuckets, which crashed a connection or could not be restored, with the time of the
 	// next attempt.
 	KeptApart map[uint16]time.Time
-	// Held are the vbuckets whose stream is not restored because their copy would be rolled back to this seqno: see
-	// [RollbackRefused].
+	// Held maps each vbucket whose stream is not restored, to avoid a rollback, to the seqno that it would roll back
+	// to. See [RollbackRefused].
 	Held map[uint16]uint64
-	// Orphaned are the vbuckets without their desired stream that are left to an owner, sorted: see [Manager.Apply].
+	// Orphaned are the vbuckets, sorted, that lack their desired stream and whose owner is responsible for reopening it. See
+	// [Manager.Apply].
 	Orphaned []uint16
 	// Heard is when each node last sent a byte over a replication of this bucket. It shows that the node's engine is
-	// alive, even if nothing else can reach it: idle connections carry a NOOP about every second. A node is listed as
-	// long as it has a replication and has been heard from. Times never go back.
+	// alive, even if it is otherwise unreachable: idle connections carry a NOOP about every second. A node is listed as
+	// long as it has a replication and has been heard from. The times never decrease.
 	Heard map[string]time.Time
 }
 
-// ReplicationStatus is what a manager knows about one replication.
+// ReplicationStatus is a snapshot of one replication.
 type ReplicationStatus struct {
 	Producer string
 	Conn     int
 	// State is starting, connecting, up, stopping or down.
 	State       string
 	Incarnation uint64
-	// Streams are the vbuckets with a live stream, sorted, without those being closed.
+	// Streams are the vbuckets with a live stream, sorted. Streams that are being closed are left out.
 	Streams []uint16
 	// LastError is why the replication is not up, or nil.
 	LastError error

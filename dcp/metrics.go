@@ -13,9 +13,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// Metrics are counted when replications and streams change, never per document; the relays' byte counts are read during
-// a scrape. All managers that share a registerer share one collector, which is registered as long as at least one of
-// them is running. Labels are bucket and node names and words from fixed sets, never vbuckets.
+// Metrics are updated when replications and streams change, never per document; the relays' byte counts are read during a
+// scrape. All managers that share a registerer share one collector, which is registered as long as at least one of them is
+// running. Label values are bucket names, node names and fixed keywords, never vbuckets.
 
 // Metric descriptions.
 var (

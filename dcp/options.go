@@ -16,10 +16,11 @@ import (
 
 // Options configure the replications of one bucket into one node.
 type Options struct {
-	// System runs the processes. Only [Start] needs it. With [actors.Options].ActorSystem, they are actors of a Proto.Actor program.
+	// System runs the processes. Only [Start] needs it. If [actors.Options].ActorSystem is set, the processes also appear as actors
+	// in that Proto.Actor system.
 	System *actors.System
 	Bucket string
-	// Consumer is the node that receives the data: its name in replication topologies, which is also its DCP consumer
+	// Consumer is the node that receives the data. The name is used in replication topologies and as the DCP consumer
 	// name.
 	Consumer string
 	// Endpoints looks up how to reach a node. It must be safe for concurrent use.
@@ -28,8 +29,8 @@ type Options struct {
 	// Connections is the number of replications per producer, 1 to 64. Vbucket vb uses number vb mod Connections. The
 	// default is 1.
 	Connections int
-	// Jitter returns a random duration from 0 to its argument, which is added to a pause. The default is random. It
-	// must be safe for concurrent use.
+	// Jitter returns a duration from 0 to its argument, which is added to a retry delay. The default picks one at
+	// random. It must be safe for concurrent use.
 	Jitter func(time.Duration) time.Duration
 	// Log gets one line per state change. The default discards them.
 	Log *slog.Logger
@@ -37,8 +38,8 @@ type Options struct {
 	Events *actors.Bus[Event]
 	// SupervisorEvents receives the starts and exits of all processes below the manager, if set.
 	SupervisorEvents *actors.Bus[supervisor.Event]
-	// Metrics is where the replications register their metrics while they run, if set. Several managers may share one.
-	// If it rejects them, the start fails with a [MetricsError].
+	// Metrics is where the replications register their metrics while they run, if set. Several managers may share a
+	// registerer. If it rejects the metrics, the start fails with a [MetricsError].
 	Metrics prometheus.Registerer
 }
 
@@ -72,8 +73,8 @@ func (o Options) validate() (Options, error) {
 }
 
 // Limits are the timeouts and bounds for the replications of one bucket into one node. Unless stated otherwise, a
-// timeout runs only while there is no progress. Whatever exceeds a bound is refused with an [OverloadedError]. Zero
-// fields have their defaults. Timeouts are capped at 30 days.
+// timeout runs only while there is no progress. A request that would exceed a bound is refused with an
+// [OverloadedError]. A zero field means the default. Timeouts are capped at 30 days.
 type Limits struct {
 	// Add limits the wait for the answer to an ADD_STREAM. CONTROL frames on the connection and frames of the vbucket's
 	// stream count as progress. Default 30 s.
@@ -83,7 +84,7 @@ type Limits struct {
 	// Close limits the wait for the answers to a CLOSE_STREAM, and for an engine to end a stream left over from an
 	// earlier connection. Default 30 s.
 	Close time.Duration
-	// Takeover limits the state changes that follow the answer to a takeover's ADD_STREAM. Default 90 s.
+	// Takeover limits the wait for a takeover's state changes, once its ADD_STREAM has been answered. Default 90 s.
 	Takeover time.Duration
 	// Connect limits each step of a handshake, unless the node's kv.Endpoint says otherwise. Default 10 s.
 	Connect time.Duration
@@ -101,11 +102,11 @@ type Limits struct {
 	// Backlog is the maximum number of unanswered vbucket operations per replication. Default 131072, two for every
 	// possible vbucket.
 	Backlog int
-	// Suspects is the maximum number of quarantined vbuckets per replication. A crash that names more vbuckets is not
-	// caused by one of them; the rest are restored with the healthy ones. Default 64.
+	// Suspects is the maximum number of quarantined vbuckets per replication. If a crash names more vbuckets than this,
+	// no single one is to blame, and the excess vbuckets are restored along with the healthy ones. Default 64.
 	Suspects int
-	// Flight is how many control events a connection remembers for its crash report and [Manager.Flight]. At 32 bytes
-	// each, at most 65 536. Default 256.
+	// Flight is how many control events a connection remembers for its crash report and [Manager.Flight]. Each takes 32
+	// bytes. The maximum is 65,536. Default 256.
 	Flight int
 }
 

@@ -9,8 +9,8 @@ import (
 )
 
 // RawConsumer is the connection machine without its process. It makes every decision about one replication connection
-// but has no socket, goroutine or clock: events go in with their time, and out comes what to do, in order. It is the
-// machine used in production, not a copy.
+// but has no socket, goroutine or clock: each method takes an event and its time, and returns the effects to carry out,
+// in order. It is the machine used in production, not a copy.
 //
 // RawConsumer and [RawReplicator] exist for exhaustive tests and for programs with their own I/O. They are not safe for
 // concurrent use.
@@ -32,17 +32,17 @@ const (
 	RawTakeover = opTakeover
 )
 
-// RawEffect is something for the machine's owner to do.
+// RawEffect is an action that the caller must carry out.
 type RawEffect interface{ rawEffect() }
 
 // Effects of a [RawConsumer].
 type (
-	// RawInject writes a frame to one of the sockets, between two frames of the peers.
+	// RawInject writes a frame to one of the sockets, at a frame boundary in the relayed traffic.
 	RawInject struct {
 		To    relay.Side
 		Frame mcbp.Frame
 	}
-	// RawAnswer answers a call. Vbuckets that are not in Errs are as requested.
+	// RawAnswer answers a call. The call succeeded for every vbucket that is not in Errs.
 	RawAnswer struct {
 		Call RawCall
 		Errs map[uint16]error
@@ -58,7 +58,7 @@ type (
 	// RawCrash ends the connection. Close both sockets and fail every open call with the reason. The machine accepts no
 	// more events.
 	RawCrash struct{ Reason error }
-	// RawShutDone answers a planned stop.
+	// RawShutDone reports that a planned stop has finished.
 	RawShutDone struct{ Call RawCall }
 )
 
@@ -69,11 +69,11 @@ func (RawWatch) rawEffect()       {}
 func (RawCrash) rawEffect()       {}
 func (RawShutDone) rawEffect()    {}
 
-// RawTraffic is what a tick needs to know about the sockets.
+// RawTraffic gives [RawConsumer.Tick] the state of the sockets.
 type RawTraffic struct {
 	// Progress returns a number that grows with CONTROL frames and with the vbucket's stream frames.
 	Progress func(vb uint16) uint64
-	// Unwritten reports whether injected frames still wait for the socket.
+	// Unwritten reports whether injected frames are still waiting to be written to that side's socket.
 	Unwritten func(side relay.Side) bool
 }
 
@@ -83,7 +83,7 @@ func (t RawTraffic) unwritten(side relay.Side) bool { return t.Unwritten(side) }
 // NewRawConsumer returns the machine of a connection whose sockets are not connected to each other yet.
 func NewRawConsumer(limits Limits) *RawConsumer { return &RawConsumer{newConsumerMachine(limits)} }
 
-// Opened says that the sockets are connected to each other.
+// Opened tells the machine that the sockets are connected to each other.
 func (c *RawConsumer) Opened(now time.Time) []RawEffect {
 	c.machine.opened(now)
 	return c.machine.take()
@@ -101,7 +101,7 @@ func (c *RawConsumer) Shut(call RawCall, now time.Time) []RawEffect {
 	return c.machine.take()
 }
 
-// Frame decides what happens to a frame that [relay.DefaultTable] asks about. Frames of one socket must come in the
+// Frame decides what happens to a frame that [relay.DefaultTable] asks about. Pass the frames of each socket in the
 // order in which they were read.
 func (c *RawConsumer) Frame(from relay.Side, f mcbp.Frame, now time.Time) (relay.Verdict, []RawEffect) {
 	verdict := c.machine.frame(from, f, now)
@@ -114,7 +114,7 @@ func (c *RawConsumer) Tick(now time.Time, seen RawTraffic) []RawEffect {
 	return c.machine.take()
 }
 
-// Awaits reports whether an answer from a node is missing.
+// Awaits reports whether the machine is waiting for an answer from a node.
 func (c *RawConsumer) Awaits() bool { return c.machine.awaits() }
 
 // Streams returns the vbuckets with a live stream, sorted.
@@ -176,13 +176,13 @@ func (r *RawReplicator) Refused(err error) []RawEffect {
 	return r.machine.take()
 }
 
-// Opened says that a connection has opened its socket for DCP.
+// Opened reports that a connection has opened its socket for DCP.
 func (r *RawReplicator) Opened(role string, conn *RawConn, now time.Time) []RawEffect {
 	r.machine.opened(role, conn.pid, now)
 	return r.machine.take()
 }
 
-// Down reports the end of a connection.
+// Down reports that a connection process has exited.
 func (r *RawReplicator) Down(role string, conn *RawConn, reason error, now time.Time) []RawEffect {
 	r.machine.down(role, conn.pid, reason, now)
 	return r.machine.take()
@@ -200,25 +200,25 @@ func (r *RawReplicator) Answered(call RawCall, errs map[uint16]error) []RawEffec
 	return r.machine.take()
 }
 
-// CancelWaiting fails the calls that no connection has seen.
+// CancelWaiting fails the calls that have not been forwarded to a connection yet.
 func (r *RawReplicator) CancelWaiting(err error) []RawEffect {
 	r.machine.cancelWaiting(err)
 	return r.machine.take()
 }
 
-// Fence is answered by a [RawReply] when the consumer connection has been reopened.
+// Fence requests a fence. It is answered by a [RawReply] once the consumer connection has been reopened.
 func (r *RawReplicator) Fence(call RawCall) []RawEffect {
 	r.machine.fence(call)
 	return r.machine.take()
 }
 
-// FenceAfter is a fence for the streams of one incarnation: opening any later one will do.
+// FenceAfter fences the streams of one incarnation. It is answered once any later incarnation has been opened.
 func (r *RawReplicator) FenceAfter(call RawCall, incarnation uint64) []RawEffect {
 	r.machine.fenceAfter(call, incarnation)
 	return r.machine.take()
 }
 
-// BeginShut refuses later calls.
+// BeginShut begins the planned stop: later calls are refused.
 func (r *RawReplicator) BeginShut() []RawEffect {
 	r.machine.beginShut()
 	return r.machine.take()
@@ -230,7 +230,7 @@ func (r *RawReplicator) Tick(now time.Time) []RawEffect {
 	return r.machine.take()
 }
 
-// Waits reports whether a call waits for the sockets.
+// Waits reports whether a call is waiting for the sockets to be connected.
 func (r *RawReplicator) Waits() bool { return r.machine.waits() }
 
 // Joined reports whether the sockets are connected to each other.

@@ -10,7 +10,7 @@ import (
 )
 
 // RawNames gives short names to values that the machines compare but never interpret, so that states that differ only
-// in these values are written alike. A negative name means that the value can't occur anywhere else.
+// in these values have the same encoding. A negative name means that the value can't occur anywhere else.
 type RawNames struct {
 	Opaque func(mcbp.Opaque) int
 	Call   func(RawCall) int
@@ -20,11 +20,11 @@ type RawNames struct {
 type RawVBucket struct {
 	// State is none, adding, live, closing or takeover.
 	State string
-	// Known means that Stream is the opaque of the current stream or add, as shown by a STREAM_REQ.
+	// Known means that Stream is the opaque of the current stream, or of the one being added, taken from its STREAM_REQ.
 	Known  bool
 	Stream mcbp.Opaque
-	// Born means that the call that opened the live stream is unanswered, Held that some unanswered call depends on the
-	// stream.
+	// Born means that the call that opened the live stream is still unanswered. Held means that some unanswered call
+	// depends on the stream.
 	Born, Held bool
 	// Busy means that an operation is in progress; Queued is the number waiting behind it.
 	Busy   bool
@@ -60,15 +60,15 @@ func (c *RawConsumer) VBucket(vb uint16) RawVBucket {
 // Phase is connecting, open, shutting, shut or crashed.
 func (c *RawConsumer) Phase() string { return c.machine.phase.String() }
 
-// Tolerated counts harmless surprises: ends of earlier streams, answers that came twice, and ends of streams never
-// heard of.
+// Tolerated counts the unexpected but harmless frames: STREAM_ENDs of earlier streams, duplicate answers, and
+// STREAM_ENDs of unknown streams.
 func (c *RawConsumer) Tolerated() (staleEnds, lateAnswers, unknownEnds uint64) {
 	n := c.machine.counts
 	return n.StaleEnds, n.LateAnswers, n.UnknownEnds
 }
 
-// AppendState appends everything that can influence what the machine does next, in the same form for all states that
-// behave alike: times as ages, opaques and calls as names.
+// AppendState appends everything that can influence what the machine does next. States that behave the same have the
+// same encoding: times are written as ages, and opaques and calls as their [RawNames].
 func (c *RawConsumer) AppendState(b []byte, now time.Time, seen RawTraffic, names RawNames) []byte {
 	w := stateWriter{b: b, now: now, names: names}
 	m := c.machine

@@ -13,7 +13,7 @@ type Open struct {
 	Name string
 	// Flags are OpenFlag values. [OpenFlagProducer] makes the receiver the producer.
 	Flags uint32
-	// Sequence is what some clients send in the reserved bytes. Engines ignore it.
+	// Sequence is a value that some clients send in the reserved bytes. Engines ignore it.
 	Sequence uint32
 	// ConsumerName is the node name that a consumer sends in the JSON value; if empty, no value is sent.
 	ConsumerName string
@@ -57,7 +57,8 @@ func ParseOpen(f Frame) (Open, error) {
 	return m, nil
 }
 
-// Append appends the encoding of m to b. Its own JSON has a space after the colon, as cluster managers write it.
+// Append appends the encoding of m to b. If Append generates the JSON value, it puts a space after the colon, as
+// cluster managers do.
 func (m Open) Append(b []byte) []byte {
 	var extras [8]byte
 	binary.BigEndian.PutUint32(extras[:], m.Sequence)
@@ -77,7 +78,7 @@ func (m Open) Append(b []byte) []byte {
 	return p.Append(b)
 }
 
-// BufferAck tells a producer how many bytes the consumer has processed since the last one. It has no answer.
+// BufferAck tells a producer how many bytes the consumer has processed since the previous BufferAck. It has no answer.
 type BufferAck struct {
 	Opaque Opaque
 	Bytes  uint32
@@ -100,9 +101,10 @@ func (m BufferAck) Append(b []byte) []byte {
 	return (&Packet{Opcode: OpDCPBufferAck, Opaque: m.Opaque, Extras: extras[:]}).Append(b)
 }
 
-// FlowControlCost is the number of bytes that f counts for in flow control: what the producer adds to its outstanding
-// bytes, and the consumer acknowledges. That is the size of the frame, but 0 for responses, CONTROL and NOOP, and two
-// more for a PREPARE. Both ends must count exactly alike. f must go from a producer to a consumer.
+// FlowControlCost returns the number of bytes that f counts for in flow control: the producer adds them to its
+// outstanding bytes, and the consumer acknowledges them. The cost is the size of the frame, except that it is 0 for
+// responses, CONTROL and NOOP, and the size plus 2 for a PREPARE. Both ends must count exactly the same way. f must be
+// a frame from a producer to a consumer.
 func FlowControlCost(f Frame) uint32 {
 	if f.IsResponse() {
 		return 0
@@ -138,7 +140,7 @@ func (m Control) Append(b []byte) []byte {
 	return (&Packet{Opcode: OpDCPControl, Opaque: m.Opaque, Key: []byte(m.Key), Value: []byte(m.Value)}).Append(b)
 }
 
-// Noop asks a consumer whether it is alive. It must answer at once, with a bare header and the same opaque.
+// Noop asks a consumer whether it is alive. The consumer must answer at once, with a bare header and the same opaque.
 type Noop struct{ Opaque Opaque }
 
 var noopShape = shape{opcode: OpDCPNoop, scope: ofConnection, extras: noExtras}
@@ -218,16 +220,17 @@ func (m AddStream) Append(b []byte) []byte {
 	return (&Packet{Opcode: OpDCPAddStream, VBucket: m.VBucket, Opaque: m.Opaque, Extras: extras[:]}).Append(b)
 }
 
-// AddStreamAnswer is the consumer's answer. It comes when its STREAM_REQ has been answered, or at once if it refuses.
+// AddStreamAnswer is the consumer's answer to an ADD_STREAM. It is sent once the consumer's STREAM_REQ has been
+// answered, or at once if the consumer refuses.
 type AddStreamAnswer struct {
 	Opaque Opaque
 	Status Status
 	// Requested means that a STREAM_REQ was sent; otherwise the answer has no extras.
 	Requested bool
-	// Stream is the counter that the consumer made the stream's opaque from. It is in network byte order here, but not
+	// Stream is the counter from which the consumer derived the stream's opaque. It is in network byte order here, but not
 	// in the headers of the stream, so never compare the two.
 	Stream uint32
-	// Text is what an engine may add to a refusal. It aliases the parsed frame.
+	// Text is the engine's optional explanation of a refusal. It aliases the parsed frame.
 	Text Text
 }
 
@@ -235,7 +238,7 @@ var addStreamAnswerShape = shape{
 	opcode: OpDCPAddStream, response: true, extras: []int{0, 4}, value: optional, datatype: datatypeAny,
 }
 
-// ParseAddStreamAnswer decodes the answer to an ADD_STREAM. A success must name the stream.
+// ParseAddStreamAnswer decodes the answer to an ADD_STREAM. A successful answer must identify the stream.
 func ParseAddStreamAnswer(f Frame) (AddStreamAnswer, error) {
 	if err := addStreamAnswerShape.check(f); err != nil {
 		return AddStreamAnswer{}, err
@@ -302,8 +305,7 @@ type StreamRequest struct {
 	SnapStart, SnapEnd uint64
 	// Value is an optional JSON filter, which is not decoded. It aliases the parsed frame.
 	Value []byte
-	// Unmarked means that the datatype does not say JSON although there is a value. Some clients send that, and engines
-	// accept it.
+	// Unmarked means that there is a value but its datatype is not JSON. Some clients send that, and engines accept it.
 	Unmarked bool
 }
 
@@ -352,7 +354,7 @@ func (m StreamRequest) Append(b []byte) []byte {
 	return p.Append(b)
 }
 
-// StreamRequestAnswer is the producer's answer. Status decides which of Log, Rollback and Text is used.
+// StreamRequestAnswer is the producer's answer to a STREAM_REQ. Status decides which of Log, Rollback and Text is used.
 type StreamRequestAnswer struct {
 	Opaque Opaque
 	Status Status
@@ -360,7 +362,7 @@ type StreamRequestAnswer struct {
 	Log []FailoverEntry
 	// Rollback is the seqno to roll back to, with [StatusRollback].
 	Rollback uint64
-	// Text is what an engine may add to any other status. It aliases the parsed frame.
+	// Text is the engine's optional explanation of any other status. It aliases the parsed frame.
 	Text Text
 }
 
@@ -415,7 +417,7 @@ func (m StreamRequestAnswer) Append(b []byte) []byte {
 // StreamEnd is a producer's last message on a stream. It has no answer.
 type StreamEnd struct {
 	VBucket uint16
-	// Opaque is that of the stream, never that of an ADD_STREAM.
+	// Opaque is the stream's opaque, never the ADD_STREAM's.
 	Opaque Opaque
 	// StreamID identifies one of several streams for the vbucket; 0 if there is only one.
 	StreamID uint16
@@ -424,7 +426,8 @@ type StreamEnd struct {
 
 var streamEndShape = shape{opcode: OpDCPStreamEnd, scope: ofStream, extras: []int{4}}
 
-// ParseStreamEnd decodes a STREAM_END. Unknown reasons are accepted: they are failures, not bad frames.
+// ParseStreamEnd decodes a STREAM_END. Unknown reasons are accepted: they mean that the stream failed, not that the
+// frame is malformed.
 func ParseStreamEnd(f Frame) (StreamEnd, error) {
 	if err := streamEndShape.check(f); err != nil {
 		return StreamEnd{}, err
@@ -712,8 +715,8 @@ const (
 	DeletionByExpiry
 )
 
-// Deletion says that a document was deleted or has expired. Key and Value alias the parsed frame. A value has extended
-// attributes only.
+// Deletion says that a document was deleted or has expired. Key and Value alias the parsed frame. The value, if any,
+// holds only extended attributes.
 type Deletion struct {
 	VBucket uint16
 	Opaque  Opaque
@@ -1017,8 +1020,8 @@ func (m *SystemEvent) Append(b []byte) []byte {
 	return p.appendInStream(b, m.StreamID)
 }
 
-// PackedEvent is a decoded packed value. Collection is 0 in events of scopes. MaxTTL, in seconds, is only sent by
-// version 1.
+// PackedEvent is a decoded packed value. Collection is 0 in scope events. MaxTTL, in seconds, is only sent by version
+// 1.
 type PackedEvent struct {
 	Manifest   uint64
 	Scope      uint32
@@ -1165,7 +1168,7 @@ func (r *CacheRecord) Append(b []byte) []byte {
 	return append(b, r.Value...)
 }
 
-// CacheTransferEnd says that the stream continues with what is not in the cache.
+// CacheTransferEnd says that the stream continues with the documents that were not in the cache.
 type CacheTransferEnd struct {
 	VBucket uint16
 	Opaque  Opaque

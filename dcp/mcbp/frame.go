@@ -18,7 +18,8 @@ const DefaultMaxBody = 64 << 20
 // Magic is the first byte of a frame.
 type Magic byte
 
-// The magics. Those with framing have one-byte key lengths, and framing extras before the extras.
+// The magics. Frames with a framing magic have a one-byte key length and carry framing extras before the ordinary
+// extras.
 const (
 	MagicRequest         Magic = 0x80
 	MagicResponse        Magic = 0x81
@@ -84,8 +85,8 @@ func malformed(b []byte, why string) error {
 	return e
 }
 
-// Frame is a whole frame. For the header accessors the header is enough. Validate it with [FrameLen] or [Parse] first:
-// the other accessors trust the lengths in the header.
+// Frame is a whole frame. The header accessors need only the header. Validate the frame with [FrameLen] or [Parse]
+// first: the other accessors trust the lengths in the header.
 type Frame []byte
 
 // Parse splits b into its first frame, which aliases b, and the rest. Errors are those of [FrameLen]. If the body is
@@ -104,8 +105,8 @@ func Parse(b []byte, maxBody uint32) (Frame, []byte, error) {
 // Magic is byte 0.
 func (f Frame) Magic() Magic { return Magic(f[0]) }
 
-// Opcode is byte 1. Requests from servers and their answers (0x82, 0x83) have their own set of opcodes, which is not
-// defined here.
+// Opcode is byte 1. Server-initiated requests and their answers (0x82, 0x83) have their own set of opcodes, which is
+// not defined here.
 func (f Frame) Opcode() Opcode { return Opcode(f[1]) }
 
 // IsResponse reports whether the frame answers a request.
@@ -322,8 +323,8 @@ const (
 	MaxFrameInfoLen = frameInfoEscape + math.MaxUint8
 )
 
-// FramingError means that framing extras are not a sequence of frame infos, or that a frame info has the wrong content
-// for its id.
+// FramingError means that the framing extras are not a sequence of frame infos, or that a frame info has the wrong
+// content for its id.
 type FramingError struct {
 	// At is the offset of the frame info in the parsed bytes.
 	At  int
@@ -447,7 +448,7 @@ func (l DurabilityLevel) known() bool {
 // Durability is the durability requirement of a write.
 type Durability struct {
 	Level DurabilityLevel
-	// Timeout is the limit for the write, in whole milliseconds from 1 to 65 534; 0 means the engine's default.
+	// Timeout is the timeout of the write, in whole milliseconds from 1 to 65 534; 0 means the engine's default.
 	Timeout time.Duration
 }
 

@@ -142,8 +142,8 @@ func checkJSON(f Frame) error {
 var noExtras = []int{0}
 
 // CheckLayout checks a whole frame against the layout of its opcode and direction. known is false if we have no layout
-// for it: for most document commands of clients, those of file-based rebalance, new opcodes, requests from servers, and
-// responses with framing extras. The error is a *[LayoutError].
+// for it. That applies to most client document commands, file-based rebalance commands, new opcodes, server-initiated
+// requests, and responses with framing extras. The error is a *[LayoutError].
 func CheckLayout(f Frame) (known bool, err error) {
 	switch f.Magic() {
 	case MagicServerRequest, MagicServerResponse, MagicFramingResponse:
@@ -400,7 +400,7 @@ var (
 	dcpFailoverLogShape = shape{opcode: OpDCPGetFailoverLog, extras: noExtras}
 )
 
-// ParseFailoverLogRequest decodes either GET_FAILOVER_LOG.
+// ParseFailoverLogRequest decodes a GET_FAILOVER_LOG with either opcode.
 func ParseFailoverLogRequest(f Frame) (FailoverLogRequest, error) {
 	s := &failoverLogShape
 	if f.Opcode() == OpDCPGetFailoverLog {
@@ -427,7 +427,7 @@ type FailoverLogAnswer struct {
 	Text Text
 }
 
-// ParseFailoverLogAnswer decodes the answer to either GET_FAILOVER_LOG.
+// ParseFailoverLogAnswer decodes the answer to a GET_FAILOVER_LOG with either opcode.
 func ParseFailoverLogAnswer(f Frame) (FailoverLogAnswer, error) {
 	s := shape{opcode: OpGetFailoverLog, response: true, extras: noExtras, value: optional, datatype: datatypeAny}
 	if f.Opcode() == OpDCPGetFailoverLog {
@@ -462,8 +462,8 @@ func (m FailoverLogAnswer) Append(b []byte) []byte {
 	return p.Append(b)
 }
 
-// Text is what an engine adds to a status other than success: an explanation or, with [StatusNotMyVBucket], the cluster
-// map. It is informational.
+// Text is the body that an engine sends with a status other than success: an explanation or, with [StatusNotMyVBucket],
+// the cluster map. It is informational.
 type Text struct {
 	Datatype Datatype
 	Value    []byte
@@ -493,7 +493,7 @@ type StatusAnswer struct {
 	Opcode Opcode
 	Opaque Opaque
 	Status Status
-	// Text is what an engine may add to a refusal. It aliases the parsed frame.
+	// Text is the engine's optional explanation of a refusal. It aliases the parsed frame.
 	Text Text
 }
 
@@ -526,7 +526,7 @@ func (m StatusAnswer) Append(b []byte) []byte {
 var noPrivilege = regexp.MustCompile(`without the ([A-Za-z]{1,64}) privilege`)
 
 // MissingPrivilege returns the name of the privilege that the user lacks, if f is an answer with [StatusNoAccess] that
-// names it. Without [FeatureXerror] an engine sends no such answer, but closes the socket.
+// names it. Without [FeatureXerror] an engine sends no such answer, and closes the socket instead.
 func MissingPrivilege(f Frame) string {
 	if !f.IsResponse() || f.Status() != StatusNoAccess {
 		return ""

@@ -113,7 +113,7 @@ const (
 
 var vbucketStateNames = [...]string{"missing", "active", "replica", "pending", "dead"}
 
-// String is the engines' name for the state in statistics.
+// String returns the name that engines use for the state in their statistics.
 func (s VBucketState) String() string {
 	if int(s) < len(vbucketStateNames) {
 		return vbucketStateNames[s]
@@ -121,7 +121,7 @@ func (s VBucketState) String() string {
 	return fmt.Sprintf("state %d", byte(s))
 }
 
-// ParseVBucketState parses the engines' name for a state in statistics.
+// ParseVBucketState parses a state name as it appears in an engine's statistics.
 func ParseVBucketState(word string) (VBucketState, error) {
 	for i, name := range vbucketStateNames {
 		if name == word {
@@ -131,7 +131,7 @@ func ParseVBucketState(word string) (VBucketState, error) {
 	return VBucketMissing, fmt.Errorf("mcbp: unknown vbucket state %q", word)
 }
 
-// EndReason says why a producer ended a stream. There are more values than those named here; they are failures.
+// EndReason says why a producer ended a stream. Any value that is not named here means that the stream failed.
 type EndReason uint32
 
 // The reasons of a STREAM_END.
@@ -421,8 +421,8 @@ func (o Opcode) String() string {
 	return fmt.Sprintf("opcode %#02x", byte(o))
 }
 
-// Status is the outcome in a response. It is an error, so that errors.Is finds it in a chain of causes. [StatusSuccess]
-// is never returned as an error.
+// Status is the outcome in a response. It implements error, so that errors.Is can find it in a chain of causes.
+// [StatusSuccess] is never returned as an error.
 type Status uint16
 
 // Statuses that matter to replication and rebalance.
@@ -469,13 +469,13 @@ const (
 	StatusRateLimitedConnections Status = 0x32
 	StatusRateLimitedCommands    Status = 0x33
 
-	// The bucket accepts no writes until somebody makes room.
+	// The bucket accepts no writes until space is freed.
 	StatusBucketTooLarge        Status = 0x35
 	StatusResidentRatioTooLow   Status = 0x36
 	StatusBucketDataTooLarge    Status = 0x37
 	StatusBucketDiskSpaceTooLow Status = 0x38
 
-	// Parts of documents.
+	// Sub-document operations.
 	StatusXattrInvalid                  Status = 0x87
 	StatusSubdocPathNotFound            Status = 0xc0
 	StatusSubdocPathMismatch            Status = 0xc1
@@ -509,7 +509,7 @@ const (
 	StatusSyncWriteAmbiguous          Status = 0xa3
 	StatusSyncWriteRecommitInProgress Status = 0xa4
 
-	// Range scans. The last is for a snapshot of another history.
+	// Range scans. StatusVBUUIDNotEqual means that the requested snapshot belongs to a different vbucket history.
 	StatusRangeScanCancelled Status = 0xa5
 	StatusRangeScanMore      Status = 0xa6
 	StatusRangeScanComplete  Status = 0xa7
@@ -609,9 +609,9 @@ func (s Status) String() string {
 	return fmt.Sprintf("status %#02x", uint16(s))
 }
 
-// Temporary reports whether the same request may soon succeed without anybody doing anything: the node is busy,
-// starting or throttling, or somebody else is doing the same. A lack of disk space, of the bucket's data or of
-// privileges is not temporary in this sense.
+// Temporary reports whether a retry of the same request may soon succeed without intervention: the node is busy,
+// starting or throttling, or a durable write to the same key is in progress. A full disk, missing bucket data and
+// missing privileges are not temporary in this sense.
 func (s Status) Temporary() bool {
 	switch s {
 	case StatusTemporaryFailure, StatusBusy, StatusNoMemory, StatusBucketPaused, StatusNotInitialized, StatusWouldThrottle,
@@ -622,18 +622,18 @@ func (s Status) Temporary() bool {
 	return false
 }
 
-// Error is String, so that a status can be a cause.
+// Error returns the same text as String, so that a status can be wrapped as an error.
 func (s Status) Error() string { return s.String() }
 
 // SubdocPathFlags belong to one path of a sub-document command.
 type SubdocPathFlags byte
 
 const (
-	// SubdocCreatePath adds objects that are missing on the way.
+	// SubdocCreatePath creates any missing parent objects in the path.
 	SubdocCreatePath SubdocPathFlags = 0x01
 	// SubdocXattr means that the path leads to an extended attribute, not into the body.
 	SubdocXattr SubdocPathFlags = 0x04
-	// SubdocExpandMacros replaces a value like "${Mutation.CAS}" by what it stands for.
+	// SubdocExpandMacros expands macros such as "${Mutation.CAS}" in the value.
 	SubdocExpandMacros SubdocPathFlags = 0x10
 	// SubdocBinary means that the value of an extended attribute is not JSON.
 	SubdocBinary SubdocPathFlags = 0x20
@@ -643,12 +643,12 @@ const (
 type SubdocFlags byte
 
 const (
-	// SubdocCreate creates the document if there is none, SubdocAdd only works if there is none.
+	// SubdocCreate creates the document if it doesn't exist. SubdocAdd fails if it already exists.
 	SubdocCreate SubdocFlags = 0x01
 	SubdocAdd    SubdocFlags = 0x02
 	// SubdocAccessDeleted also finds deleted documents, which may have extended attributes.
 	SubdocAccessDeleted SubdocFlags = 0x04
-	// SubdocCreateAsDeleted creates a document that is deleted from the start, SubdocRevive brings a deleted one back.
+	// SubdocCreateAsDeleted creates the document as a tombstone. SubdocRevive undeletes a document.
 	SubdocCreateAsDeleted SubdocFlags = 0x08
 	SubdocRevive          SubdocFlags = 0x10
 	// SubdocReplica reads from a replica.

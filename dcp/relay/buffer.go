@@ -2,9 +2,9 @@ package relay
 
 import "sync"
 
-// MaxBuffer is the largest buffer of a direction, in bytes. The more one call writes, the longer are the runs in which TCP
-// sends and acknowledges, until the bytes no longer fit into the processor's caches. An injected frame may have to wait for
-// as many bytes.
+// MaxBuffer is the maximum buffer size for one direction, in bytes. Larger writes let TCP send and acknowledge in larger
+// batches, which helps until the data no longer fits in the CPU caches. An injected frame may have to wait behind this many
+// bytes.
 const MaxBuffer = 4 << 20
 
 // maxAssembled is the longest frame that is assembled in a buffer. Buffers up to this size are always available.

@@ -21,25 +21,25 @@ const (
 
 // Config describes a relay. Only the two sockets are required.
 type Config struct {
-	// Consumer and Producer are the sockets after DCP_OPEN, with nothing read after its answer. Writes to one must not
-	// block writes to the other. The relay closes both.
+	// Consumer and Producer are sockets on which DCP_OPEN has been answered and nothing further has been read. Writes to
+	// one must not block writes to the other. The relay closes both.
 	Consumer, Producer net.Conn
-	// Decider decides on asked frames; nil passes them all.
+	// Decider decides what happens to frames marked [ActionAsk]; nil passes them all.
 	Decider Decider
 	// ConsumerTable and ProducerTable say what to do with frames read from that side; nil means [DefaultTable]. They
 	// are copied.
 	ConsumerTable, ProducerTable *Table
 	// MaxBody limits the body of a frame, in bytes; a longer one is a protocol error. 0 means [mcbp.DefaultMaxBody].
 	MaxBody uint32
-	// Stall is how long a socket may accept no bytes while some are waiting. It is noticed at most an eighth later. 0
-	// means [DefaultStall].
+	// Stall is how long a socket may accept no bytes while data is waiting to be written. A stall is detected at most
+	// Stall/8 late. 0 means [DefaultStall].
 	Stall time.Duration
 	// InjectLimit bounds the injected bytes waiting for one socket. 0 means [DefaultInjectLimit].
 	InjectLimit int
-	// Confirmed notes what the consumer confirms; nil notes nothing.
+	// Confirmed records which durable writes the consumer acknowledges; nil records nothing.
 	Confirmed *Confirmed
-	// Log gets a line when the relay starts, and one when it fails or is cancelled. Attributes such as part and link
-	// are the caller's. nil discards them.
+	// Log gets a line when the relay starts, and one when it fails or is cancelled. The caller adds attributes such as
+	// "part" and "link". nil discards the lines.
 	Log *slog.Logger
 }
 
@@ -236,27 +236,28 @@ const (
 // Action is what a relay does with frames of one magic and opcode.
 type Action uint8
 
-// The actions. The zero value passes frames on unseen.
+// The actions. The zero value forwards frames without inspecting them.
 const (
 	ActionPass Action = iota
 	ActionDrop
 	ActionAsk
 )
 
-// MaxAskBody is the largest body, in bytes, that a [Decider] gets. All bodies that it needs are short; the longest is a
-// failover log of 25 entries. Only refusals may be longer, because NOT_MY_VBUCKET comes with the map of the whole
-// cluster: of those the decider gets just the header. Any other longer frame is a protocol error.
+// MaxAskBody is the largest body, in bytes, that a [Decider] gets. All the bodies that a decider needs are short; the
+// longest is a failover log of 25 entries. Only refusals may be longer, because NOT_MY_VBUCKET comes with the map of
+// the whole cluster: for such a refusal the decider gets just the header. Any other [ActionAsk] frame with a longer
+// body is a protocol error.
 const MaxAskBody = 64 << 10
 
-// Decider decides on the frames for which a [Table] has [ActionAsk].
+// Decider decides what happens to the frames that a [Table] marks [ActionAsk].
 type Decider interface {
-	// Decide decides on a batch of consecutive asked frames read from one side. It sets verdicts[i] for frames[i]; all
+	// Decide handles a batch of consecutive [ActionAsk] frames read from one side. It sets verdicts[i] for frames[i]; all
 	// start as Pass. Everything read before the batch has been written to the other side. A refusal with a body longer
-	// than [MaxAskBody] comes alone, as a bare header; the verdict applies to the whole frame.
+	// than [MaxAskBody] comes in a batch of its own, as a bare header; the verdict applies to the whole frame.
 	//
-	// The frames are only valid during the call. If it returns an error, though, they and the verdicts are never
-	// reused, because a process that was asked may still be reading them. Calls for the two sides come from two
-	// goroutines and may overlap; those for one side come in order. An error stops the relay with that error, and
+	// The frames are only valid during the call. If Decide returns an error, however, the relay never reuses the frames
+	// or the verdicts, because a process that Decide called may still be reading them. Calls for the two sides come from
+	// two goroutines and may overlap; those for one side come in order. An error stops the relay with that error, and
 	// nothing of the batch is passed on. Decide must return when ctx ends, which happens as soon as the relay fails.
 	Decide(ctx context.Context, side Side, frames []mcbp.Frame, verdicts []Verdict) error
 }
@@ -314,10 +315,10 @@ func (t *Table) marked(confirm bool) *Table {
 	return &c
 }
 
-// DefaultTable asks about what a replication has to decide on among the frames from side: the answers to ADD_STREAM and
-// CLOSE_STREAM, which we requested ourselves; STREAM_REQ and its answer, which have a stream's opaque and its rollback;
-// STREAM_END; and SET_VBUCKET_STATE and its answer, the steps of a takeover. Everything else passes, including frames
-// with framing extras and unknown opcodes.
+// DefaultTable returns the table that a replication uses for frames from side. It marks these frames [ActionAsk]: the
+// answers to ADD_STREAM and CLOSE_STREAM, which we sent ourselves; STREAM_REQ and its answer, which carry a stream's
+// opaque and any rollback; STREAM_END; and SET_VBUCKET_STATE and its answer, the steps of a takeover. Everything else
+// passes, including frames with framing extras and unknown opcodes.
 func DefaultTable(side Side) *Table {
 	t := new(Table)
 	t.Set(mcbp.MagicResponse, mcbp.OpDCPAddStream, ActionAsk)

@@ -9,7 +9,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Traffic is what was read from one side.
+// Traffic counts the data read from one side.
 type Traffic struct {
 	// Bytes and Frames include dropped frames. A frame counts once its header has been read.
 	Bytes, Frames uint64
@@ -17,7 +17,7 @@ type Traffic struct {
 	Last time.Time
 }
 
-// Stats is the traffic of a relay. Each figure is exact, but they are not from the same instant.
+// Stats is the traffic of a relay. Each figure is exact, but the figures are not read at the same instant.
 type Stats struct {
 	FromConsumer, FromProducer Traffic
 }
@@ -50,7 +50,7 @@ func (r *Relay) Stats() Stats {
 }
 
 // Controls is the number of CONTROL requests and answers seen in both directions. While a connection is being
-// negotiated, its growth shows progress. It may be called by any goroutine.
+// negotiated, a rising count shows progress. It may be called by any goroutine.
 func (r *Relay) Controls() uint64 { return r.controls.Load() }
 
 // tallySet is a set of vbuckets, as bits. It is immutable, so that counting needs no lock.
@@ -84,8 +84,8 @@ func (s tallySet) weigh(f mcbp.Frame) uint64 {
 // called by any goroutine.
 func (r *Relay) Tally(vbs []uint16) { r.tallySet.Store(newTallySet(vbs)) }
 
-// Tallied is the number of bytes in requests from the producer about vbuckets that were in the set of [Relay.Tally] at
-// the time. NOOPs do not count. A frame counts once its header has been read. The number never falls.
+// Tallied is the number of bytes in requests from the producer about vbuckets that were in the set of [Relay.Tally] at the
+// time. NOOPs do not count. A frame counts once its header has been read. The number never decreases.
 func (r *Relay) Tallied() uint64 { return r.tallied.Load() }
 
 // watchSet is the set of vbuckets whose frames are counted. It is immutable except for the counters, so that counting
@@ -151,8 +151,8 @@ func (r *Relay) Watch(vbs []uint16) {
 	r.watched.Store(r.watched.Load().with(vbs))
 }
 
-// Seen is the number of requests from the producer for a watched vbucket, without NOOPs; 0 if the vbucket is not
-// watched. Only its growth is meaningful: counting may have begun before the latest Watch.
+// Seen is the number of requests from the producer for a watched vbucket, excluding NOOPs; 0 if the vbucket is not
+// watched. Only differences between readings are meaningful: counting may have begun before the latest Watch.
 func (r *Relay) Seen(vb uint16) uint64 {
 	if c := r.watched.Load().counter(vb); c != nil {
 		return c.Load()
@@ -160,8 +160,8 @@ func (r *Relay) Seen(vb uint16) uint64 {
 	return 0
 }
 
-// Confirmed records, for each vbucket, up to which seqno a consumer may have confirmed durable writes. All relays of a
-// consumer share one, so it outlives their connections. The zero value is empty.
+// Confirmed records, for each vbucket, the highest seqno up to which a consumer may have acknowledged durable writes. All
+// relays of a consumer share one, so it outlives their connections. The zero value is empty.
 type Confirmed struct {
 	// pages have the seqnos plus one, 256 vbuckets each, since 0 stands for an unknown one. A page exists only if it is needed.
 	pages  [256]atomic.Pointer[[256]atomic.Uint64]
@@ -203,8 +203,8 @@ func (c *Confirmed) raise(vb uint16, seqno uint64) {
 	}
 }
 
-// Seal returns the seqnos of all known vbuckets. From then on, a relay fails when the consumer tries to confirm
-// anything.
+// Seal returns the seqnos of all known vbuckets. From then on, a relay fails when the consumer tries to acknowledge
+// a durable write.
 func (c *Confirmed) Seal() map[uint16]uint64 {
 	c.sealed.Store(true)
 	all := map[uint16]uint64{}

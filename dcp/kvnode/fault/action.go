@@ -17,7 +17,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Action is what a rule does to the frames that it strikes. All actions are types of this package.
+// Action is what a rule does to the frames that trigger it. All actions are types of this package.
 type Action interface {
 	fmt.Stringer
 	// check reports whether the action makes sense for the frames of a match.
@@ -73,7 +73,7 @@ func atMost(field string, n, most int) error {
 	return nil
 }
 
-// Drop loses a frame: the node ignores it, or does not send it although it believes so.
+// Drop loses a frame: the node ignores an incoming frame, or believes that it sent an outgoing frame that never went out.
 type Drop struct{}
 
 func (Drop) String() string { return "drop" }
@@ -107,9 +107,9 @@ func (d Duplicate) sent(t *tap, _ *Fault, s *sight) error {
 	return nil
 }
 
-// Hold holds a frame, and everything behind it in the same direction, until a frame that matches Until has passed on
-// any connection of any node of the script. The first held frame waits for the first such frame since the rule was
-// added, the second for the second, and so on; if that has already passed, the frame is not held.
+// Hold holds a frame, and everything behind it in the same direction, until a frame that matches Until has passed on any
+// connection of any node of the script. The first held frame waits for the first such frame since the rule was added,
+// the second for the second, and so on; if the awaited frame has already passed, the frame is not held.
 type Hold struct {
 	Until Match
 	// AtMost limits the wait; then the frame continues anyway. 0 means 30 s.
@@ -183,8 +183,8 @@ func only(m Match, way Direction) error {
 }
 
 // Pause pauses the whole node, as [kvnode.Node.Pause] does, before it handles a frame or after it has sent one. The
-// node continues after For, if that is not 0, when somebody resumes it, or when the rule is removed. A node that is
-// already paused stays as it is.
+// node continues after For, if that is not 0, when it is resumed explicitly, or when the rule is removed. A node that
+// is already paused stays as it is.
 type Pause struct {
 	For time.Duration
 }
@@ -230,8 +230,8 @@ func (p Pause) sent(t *tap, f *Fault, s *sight) error {
 	return err
 }
 
-// Answer refuses a request with a status instead of handling it. For an answer of the node, it replaces the content by
-// the status: the node has handled the request, but denies it.
+// Answer refuses a request with a status instead of handling it. Applied to one of the node's answers, it replaces the
+// answer with the status: the node has handled the request, but reports a failure.
 type Answer struct {
 	Status mcbp.Status
 }
@@ -302,7 +302,7 @@ type Trickle struct {
 	sending
 	// Bytes is how many are sent at a time; 0 means 1.
 	Bytes int
-	// Every is the time in between; 0 means 1 ms.
+	// Every is the interval between writes; 0 means 1 ms.
 	Every time.Duration
 }
 
@@ -327,10 +327,10 @@ func (a Trickle) sent(t *tap, f *Fault, s *sight) error {
 	return t.passAs(s, rest)
 }
 
-// Garbage sends random bytes instead of a frame, the same in every run of a script.
+// Garbage sends random bytes instead of a frame. The bytes are the same in every run of a script.
 type Garbage struct {
 	sending
-	// Bytes is how many; 0 means the length of the frame.
+	// Bytes is how many bytes to send; 0 means the length of the frame.
 	Bytes int
 }
 
@@ -437,8 +437,8 @@ func withOpaque(f mcbp.Frame, o mcbp.Opaque) mcbp.Frame {
 }
 
 // StaleOpaque replaces a frame's opaque by the previous one: for a message of a stream, that of the vbucket's previous
-// stream; for any other frame, that of the previous frame with the same opcode. It does not strike until there has been
-// one since the rule was added.
+// stream; for any other frame, that of the previous frame with the same opcode. The rule does not fire until it has seen
+// such a previous opaque.
 type StaleOpaque struct{}
 
 func (StaleOpaque) String() string { return "stale opaque" }
@@ -513,7 +513,7 @@ func (c Close) received(t *tap, _ *Fault, s *sight) error {
 func (c Close) sent(t *tap, _ *Fault, _ *sight) error { return c.close(t) }
 
 // Cut resets every matching connection at once, and every new one as soon as it matches, until the rule is removed. The
-// match must not say anything about frames.
+// rule's Match must not have conditions on frames.
 type Cut struct{}
 
 func (Cut) String() string { return "cut" }
@@ -550,9 +550,9 @@ func (s *sight) connection() Strike {
 	}
 }
 
-// EndStream makes a producer end the stream of a frame's vbucket, with a STREAM_END right after the frame, or before
-// it. Nothing more of the stream is sent. The vbucket's state does not change. If there is no stream, nothing happens,
-// but it still counts as a strike.
+// EndStream makes a producer end the stream of a frame's vbucket, with a STREAM_END right after the frame, or before it.
+// Nothing more of the stream is sent. The vbucket's state does not change. If there is no stream, nothing happens, but the
+// rule still counts as having fired.
 type EndStream struct {
 	Reason mcbp.EndReason
 	// Before sends the STREAM_END before the frame. If the frame belongs to the stream, it is then not sent at all.
@@ -768,7 +768,7 @@ func (SlowDisk) received(t *tap, _ *Fault, s *sight) error { return t.pass(s) }
 
 func (SlowDisk) sent(t *tap, _ *Fault, s *sight) error { return t.pass(s) }
 
-// FullDisk makes a node's writes to disk fail for lack of space until the rule is removed. What they should write waits in
+// FullDisk makes a node's writes to disk fail for lack of space until the rule is removed. The unwritten data stays in
 // memory. The rule's Match may only name nodes and buckets.
 type FullDisk struct{}
 

@@ -18,7 +18,7 @@
 //	err = ends.Wait(ctx, 1) // it has happened
 //
 // Tests need no sleeps: [Fault.Wait] returns when the fault has happened, [Script.Strikes] lists what happened where,
-// in order, and [Fault.Remove] releases whatever a rule holds up. The same seed gives the same random choices.
+// in order, and [Fault.Remove] releases anything that a rule is blocking. The same seed gives the same random choices.
 //
 // The actions:
 //
@@ -29,8 +29,8 @@
 //	on a replication    EndStream before or after any frame, RefuseRollback
 //	on a whole node     Pause, SlowDisk, FullDisk, Seqnos that are wrong
 //
-// Rules see the frames on the wire, of ordinary and DCP connections alike. A rule only costs the connections that it
-// matches, one table look-up per frame there; once it has struck as often as it may, it costs nothing.
+// Rules see the frames on the wire, of ordinary and DCP connections alike. A rule costs one table lookup per frame, and
+// only on the connections that it matches. Once it has reached its Times limit, it costs nothing.
 //
 // # Plans
 //
@@ -45,5 +45,5 @@
 //	<-plan.Happened()
 //	record, _ := plan.Record()
 //
-// It strikes the first matching stream after Arm, once. A node can have both a plan and a script.
+// A plan fires once, on the first matching stream after Arm. A node can have both a plan and a script.
 package fault

@@ -12,13 +12,13 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// AnyVBucket lets a plan strike the first vbucket that comes along.
+// AnyVBucket makes a plan fire on the first stream of any vbucket.
 const AnyVBucket = -1
 
 // Options describe the fault.
 type Options struct {
 	Kind Kind
-	// VB is the vbucket to strike, or [AnyVBucket].
+	// VB is the vbucket to inject the fault into, or [AnyVBucket].
 	VB int
 	// Log gets one line, fault_injected, just before the faulty frame is sent. The default discards it.
 	Log *slog.Logger
@@ -32,11 +32,11 @@ type Record struct {
 	Producer, Consumer string
 	// Connection is the name of both DCP connections.
 	Connection string
-	// At is just before the faulty frame was sent, the ADD_STREAM ignored, or the socket closed. It has a monotonic
-	// reading.
+	// At is the time just before the faulty frame was sent, the ADD_STREAM ignored, or the socket closed. It includes a
+	// monotonic clock reading.
 	At time.Time
-	// AddOpaque is that of the ADD_STREAM. StreamOpaque is the stream's, if Requested; for [StaleStreamEnd], that of
-	// the closed stream.
+	// AddOpaque is the opaque of the ADD_STREAM. StreamOpaque is the opaque of the stream, and is valid only if
+	// Requested is true. For [StaleStreamEnd], it is the opaque of the closed stream.
 	AddOpaque    mcbp.Opaque
 	StreamOpaque mcbp.Opaque
 	Requested    bool
@@ -104,20 +104,20 @@ func New(opts Options) *Plan {
 	}
 }
 
-// For is the interceptor for the node of that name.
+// For returns the interceptor for the named node.
 func (p *Plan) For(node string) kvnode.Interceptor { return &interceptor{plan: p, node: node} }
 
-// Arm lets the fault strike from now on. It strikes only once, however often it is armed.
+// Arm enables the fault. It fires only once, no matter how often Arm is called.
 func (p *Plan) Arm() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.armed = true
 }
 
-// Happened returns a channel that is closed when the fault has struck.
+// Happened returns a channel that is closed when the fault has fired.
 func (p *Plan) Happened() <-chan struct{} { return p.happened }
 
-// Record describes what happened; false if nothing has yet.
+// Record describes what happened. It returns false if the fault has not fired yet.
 func (p *Plan) Record() (Record, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -186,8 +186,8 @@ func (p *Plan) makeUp() mcbp.Opaque {
 type Kind uint8
 
 const (
-	// EarlyStreamEnd: the producer accepts the STREAM_REQ and ends the stream at once, with "state changed" although
-	// nothing has; the consumer never answers the ADD_STREAM.
+	// EarlyStreamEnd: the producer accepts the STREAM_REQ and ends the stream at once, with the reason "state changed"
+	// although the state has not changed; the consumer never answers the ADD_STREAM.
 	EarlyStreamEnd Kind = iota + 1
 	// LateAnswer is EarlyStreamEnd, except that the consumer answers the ADD_STREAM with success after the STREAM_END
 	// has arrived.

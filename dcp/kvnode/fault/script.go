@@ -40,7 +40,7 @@ var (
 	_ kvnode.DiskErrors = (*Script)(nil)
 )
 
-// NewScript makes a script without rules. The seed determines which frames are struck by rules with a probability.
+// NewScript makes a script without rules. The seed determines which frames trigger the rules that have a Probability.
 func NewScript(seed uint64) *Script {
 	s := &Script{seed: seed, taps: map[*tap]struct{}{}}
 	s.rules.Store(&ruleset{})
@@ -69,8 +69,8 @@ type Fault struct {
 	undo map[string]func()
 }
 
-// Add adds a rule. If a frame matches several rules, the first one that is due strikes it, in the order in which they
-// were added, and the others do not count the frame. The error is a *[RuleError].
+// Add adds a rule. If a frame matches several rules, they are tried in the order in which they were added. The first
+// one that is due fires, and the others do not count the frame. The error is a *[RuleError].
 func (s *Script) Add(r Rule) (*Fault, error) {
 	if err := r.check(); err != nil {
 		return nil, err
@@ -106,8 +106,8 @@ func prepared(r Rule) Match {
 	return m
 }
 
-// Remove removes the rule: it strikes no more, everything it holds up continues, and nodes that it paused resume,
-// unless somebody has resumed them already. Other effects stay. A second Remove does nothing.
+// Remove removes the rule: it no longer fires, everything that it was blocking continues, and nodes that it paused
+// resume, unless they were resumed already. Its other effects are not undone. A second Remove does nothing.
 func (f *Fault) Remove() {
 	s := f.script
 	s.mu.Lock()
@@ -123,15 +123,15 @@ func (f *Fault) Remove() {
 	}
 }
 
-// Count is how often the fault has struck.
+// Count returns how many times the fault has fired.
 func (f *Fault) Count() int {
 	f.script.mu.Lock()
 	defer f.script.mu.Unlock()
 	return f.struck
 }
 
-// Wait waits until the fault has struck so many times. The error wraps the context's, or says that the rule was removed
-// first.
+// Wait waits until the fault has fired the given number of times. The error wraps the context's, or says that the rule
+// was removed first.
 func (f *Fault) Wait(ctx context.Context, times int) error {
 	for {
 		f.script.mu.Lock()
@@ -191,7 +191,8 @@ func (s *Script) happened(r Strike) {
 	s.strikes = append(s.strikes, r)
 }
 
-// Strikes lists what has happened, in order. If there were too many, the oldest are missing; their numbers show it.
+// Strikes lists the injected faults, in order. If there were too many, the oldest are dropped, and the first Seq is
+// greater than 1.
 func (s *Script) Strikes() []Strike {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -260,12 +261,12 @@ type Rule struct {
 	Name string
 	// Match selects frames. The zero value matches every frame of every connection.
 	Match Match
-	// After is how many matching frames pass first.
+	// After is how many matching frames to let through before the rule starts firing.
 	After int
-	// Times is how often the rule strikes at most; 0 means no limit.
+	// Times is the maximum number of times that the rule fires; 0 means no limit.
 	Times int
-	// Probability is the chance that a matching frame is struck; 0 means always. The choices depend on the script's
-	// seed: the n-th matching frame of the n-th rule is treated the same in every run.
+	// Probability is the chance that a matching frame triggers the rule; 0 means always. The choices depend on the
+	// script's seed: the n-th matching frame of the n-th rule is treated the same in every run.
 	Probability float64
 	Do          Action
 }
@@ -289,10 +290,10 @@ type Match struct {
 	Direction Direction
 	Frames    Frames
 	Opcodes   []mcbp.Opcode
-	// VBuckets are those that the frame is about. An answer is about its request's vbucket. Frames about none, such as
-	// HELLO, do not match, nor do answers to requests from before the rule was added.
+	// VBuckets matches frames that refer to one of these vbuckets. An answer refers to the vbucket of its request. Frames
+	// without a vbucket, such as HELLO, do not match, and neither do answers to requests sent before the rule was added.
 	VBuckets []uint16
-	// Statuses are those of answers; requests do not match.
+	// Statuses matches answers with one of these statuses; requests do not match.
 	Statuses []mcbp.Status
 	// Where, if set, makes the final decision. It must not block or keep the frame, and must be safe for concurrent
 	// use.
@@ -350,7 +351,7 @@ func nameOf[T ~uint8](names []string, v T) string {
 	return fmt.Sprintf("unknown (%d)", uint8(v))
 }
 
-// RuleError is a rule that makes no sense.
+// RuleError reports an invalid rule.
 type RuleError struct {
 	// Field is the path of the field in [Rule], such as "Match.Direction".
 	Field string
@@ -464,28 +465,29 @@ func wild(pattern, name string) bool {
 type Strike struct {
 	// Seq numbers the faults of a script from 1.
 	Seq uint64
-	// At is just before the fault took effect. It has a monotonic reading.
+	// At is the time just before the fault took effect. It includes a monotonic clock reading.
 	At time.Time
 	// Rule and Name are the rule's number and name.
 	Rule   uint64
 	Name   string
 	Action Action
 
-	// Where it happened.
+	// The node and connection on which the fault was injected.
 	Node, Bucket, Connection, Peer string
 	Role                           Role
 
-	// What was struck: a frame; if Direction is Either, a connection; or the disk, if Disk says how it was accessed.
+	// The target of the fault: a frame, a connection (if Direction is Either), or the disk (if Disk is set to the kind of
+	// access).
 	Direction Direction
 	Opcode    mcbp.Opcode
 	Answer    bool
-	// VBucket is -1 if the frame is about none.
+	// VBucket is -1 if the frame does not refer to a vbucket.
 	VBucket int
 	Opaque  mcbp.Opaque
 	Disk    string
 }
 
-// String is the record on one line.
+// String formats the record on one line.
 func (r Strike) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%d %v: node %s", r.Seq, r.Action, r.Node)

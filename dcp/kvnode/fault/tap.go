@@ -340,8 +340,8 @@ func aboutVBucket(f mcbp.Frame) bool {
 	return true
 }
 
-// Limits for what is remembered about one connection. Beyond them the oldest, or all, is forgotten, and rules may miss
-// a frame.
+// Limits for what is remembered about one connection. When a limit is exceeded, the oldest entries or all of them are
+// dropped, and rules may miss a frame.
 const (
 	maxRequests = 4096
 	maxOpaques  = 4096
