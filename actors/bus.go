@@ -6,8 +6,8 @@ import (
 )
 
 // Bus delivers typed events to all subscribers, in the same order to each. Publishing never blocks: a subscription that
-// is read too slowly drops events and counts them; only a process that events are forwarded to gets all of them. The
-// zero Bus is ready to use, and a nil *Bus discards everything. Safe for concurrent use.
+// is read too slowly drops events and counts them. Use [Bus.Forward] to deliver every event to a process without loss.
+// The zero Bus is ready to use, and a nil *Bus discards everything. Safe for concurrent use.
 type Bus[T any] struct {
 	mu   sync.Mutex
 	subs []subscriber[T]
@@ -87,7 +87,8 @@ func (s *Subscription[T]) Close() {
 	}
 }
 
-// Hear calls f with every event until cancel is called. The publisher calls it, so f must not block or use the bus.
+// Hear calls f with every event until cancel is called. f runs in the publisher's goroutine, so it must not block or
+// use the bus.
 func (b *Bus[T]) Hear(f func(T)) (cancel func()) {
 	if b == nil {
 		return func() {}
@@ -112,8 +113,8 @@ type forward[T any] struct {
 // Forward sends every event to pid as a plain message, lossless and in order, until cancel is called or pid dies. A
 // message sent before cancel may still arrive after it. wrap turns an event into the message, or drops it by returning
 // nil; without wrap the event is the message. The publisher calls wrap, which must not block or use the bus. If wrap
-// panics or calls runtime.Goexit, pid ends, as it would for a function given to Go. Goexit ends the publisher's
-// goroutine too; Go has no way to stop that.
+// panics or calls runtime.Goexit, pid exits, as it would for a function passed to [Context.Go]. Goexit ends the
+// publisher's goroutine too; Go has no way to stop that.
 func (b *Bus[T]) Forward(pid *PID, wrap func(T) any) (cancel func()) {
 	f := &forward[T]{bus: b, pid: pid, wrap: wrap}
 	b.add(f)

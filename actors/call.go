@@ -69,9 +69,9 @@ func (k *call) answer(v any, err error) {
 	}
 }
 
-// From identifies the caller, for the answer. It may be kept and used later, by any process or goroutine. Only the
-// first answer counts, and none does once the caller has given up or the called process is dead. The zero From has no
-// caller.
+// From identifies a caller and is used to answer it. It may be kept and used later, by any process or goroutine. Only the
+// first answer counts, and answers are dropped once the caller has given up or the called process is dead. The zero From
+// has no caller.
 type From struct{ call *call }
 
 // Reply answers with a value.
@@ -96,10 +96,10 @@ func (f From) PID() *PID {
 	return f.call.from
 }
 
-// Call sends msg to HandleCall and waits for the answer. If the callee answers with Fail, that is the error. If it dies
-// before answering, Call fails at once with its exit reason (as an *UnansweredError if that is Normal), or with
-// NoProcess if it was already dead. It fails with a *WaitError when ctx ends, and with ErrCallingSelf in the callee's
-// own callbacks. A ctx without a deadline is fine: the call ends with the callee at the latest.
+// Call sends msg to HandleCall and waits for the answer. If the callee answers with Fail, Call returns that error. If the
+// callee dies before answering, Call fails at once with the callee's exit reason (as an *UnansweredError if that is
+// Normal), or with NoProcess if it was already dead. It fails with a *WaitError when ctx ends, and with ErrCallingSelf in
+// the callee's own callbacks. A ctx without a deadline is fine: the call returns at the latest when the callee dies.
 func (p *PID) Call(ctx context.Context, msg any) (any, error) {
 	from := callerOf(ctx)
 	k := newCall(from, p, msg)
@@ -213,10 +213,10 @@ type finalReply struct {
 }
 
 // ReplyLast answers a call when this process ends, like OTP's {stop, Reason, Reply, State}: Terminate runs, then the
-// answer is sent, then the process exits. Use it in a HandleCall that then returns the exit reason. The caller knows
-// that Terminate has run, but the process may still be alive, and have its name, for a moment. The answer is sent even
-// if Terminate crashes. If the process keeps running instead, the caller waits until it ends; if it is killed or dies
-// of an exit signal, the caller gets that reason. Several answers are sent in order.
+// answer is sent, then the process exits. Use it in a HandleCall that then returns the exit reason. The caller knows that
+// Terminate has run, but the process may still be alive, and still hold its name, for a moment. The answer is sent even if
+// Terminate crashes. If the process keeps running instead, the caller waits until it ends; if it is killed or dies of an
+// exit signal, the caller gets that reason. Several answers are sent in order.
 func (c *Context) ReplyLast(from From, v any) {
 	l := c.forLater()
 	l.replies = append(l.replies, finalReply{from, v})
@@ -245,7 +245,7 @@ type request struct {
 
 // Request calls pid without waiting. Exactly one [Response] with tag arrives in HandleInfo: with the answer, with the
 // reason of pid's death (NoProcess if it was already dead), or after timeout with a *WaitError that wraps
-// context.DeadlineExceeded. Later answers are dropped.
+// context.DeadlineExceeded. An answer that arrives after that is dropped.
 func (c *Context) Request(pid *PID, timeout time.Duration, msg, tag any) {
 	p := c.self
 	r := &request{call: call{from: p, callee: pid, msg: msg}, tag: tag}
@@ -297,7 +297,8 @@ func (r *request) abandon() {
 // Pending is a call whose outcome can be fetched later: OTP's request id. It gets exactly one outcome and keeps it: the
 // answer, or an error as from PID.Call. Safe for concurrent use.
 //
-// The called process remembers an unanswered request until it dies, so abandon what you no longer need.
+// The called process remembers an unanswered request until it dies, so call [Pending.Abandon] on requests that you no longer
+// need.
 type Pending struct {
 	request request
 	done    chan struct{}
@@ -326,8 +327,8 @@ func (p *PID) SendRequest(msg any) *Pending {
 	return k
 }
 
-// SendRequest is PID.SendRequest from this process: if it dies, the outcome is a *WaitError with its exit reason. A
-// process may send a request to itself. To get the outcome as a message, use [Context.Request].
+// SendRequest is PID.SendRequest with this process as the caller. If the caller dies, the outcome is a *WaitError with the
+// caller's exit reason. A process may send a request to itself. To get the outcome as a message, use [Context.Request].
 func (c *Context) SendRequest(pid *PID, msg any) *Pending {
 	p := c.self
 	k := newPending(p, pid, msg)
@@ -353,7 +354,7 @@ func (k *Pending) PID() *PID { return k.request.callee }
 func (k *Pending) Done() <-chan struct{} { return k.done }
 
 // Wait waits for the outcome. If ctx ends first, it returns a *WaitError and the request continues: Wait may be called
-// again. It returns ErrCallingSelf if ctx is that of the called process, which would wait for itself.
+// again. It returns ErrCallingSelf if ctx belongs to the called process, which would wait for itself.
 func (k *Pending) Wait(ctx context.Context) (any, error) {
 	if v, done, err := k.Check(); done {
 		return v, err
@@ -383,7 +384,7 @@ func (k *Pending) Check() (v any, done bool, err error) {
 	}
 }
 
-// Abandon gives up on the request: without an outcome so far, it is now ErrAbandoned, and a later answer is dropped.
+// Abandon gives up on the request. If it has no outcome yet, the outcome becomes ErrAbandoned, and a later answer is dropped.
 func (k *Pending) Abandon() { k.giveUp(ErrAbandoned) }
 
 func (k *Pending) giveUp(err error) {
@@ -459,7 +460,7 @@ func (c *Collection) Len() int {
 
 // Receive waits for the next outcome and removes it. If ctx ends first, it returns a *WaitError, abandons all remaining
 // requests, so that their answers are dropped, and empties the collection. ErrNoRequests means that the collection is
-// empty. ErrCallingSelf, as from Wait, empties it too.
+// empty. Receive returns ErrCallingSelf in the same case as Wait, and then also empties the collection.
 func (c *Collection) Receive(ctx context.Context) (Outcome, error) {
 	o, err := c.Wait(ctx)
 	if err != nil && err != ErrNoRequests { // with ErrNoRequests, there may only be requests added since
@@ -468,9 +469,9 @@ func (c *Collection) Receive(ctx context.Context) (Outcome, error) {
 	return o, err
 }
 
-// Wait waits for the next outcome and removes it. If ctx ends first, it returns a *WaitError and the requests continue:
-// a later Wait gets their outcomes. ErrNoRequests means that the collection is empty. ErrCallingSelf means that ctx is
-// that of a process and all remaining requests are to that process, which would wait for itself.
+// Wait waits for the next outcome and removes it. If ctx ends first, it returns a *WaitError and the requests continue: a
+// later Wait gets their outcomes. ErrNoRequests means that the collection is empty. ErrCallingSelf means that ctx belongs
+// to a process and all remaining requests are to that process, which would wait for itself.
 func (c *Collection) Wait(ctx context.Context) (Outcome, error) {
 	for {
 		o, ok, left := c.take()

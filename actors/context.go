@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// Context is how a process acts: whatever goes through its Context comes from that process. It is valid only inside the
-// callbacks of its process. Once the process is dead, which a running callback may not know yet, nothing done through
-// it has any effect: what was sent before the death arrives, what is sent after it does not.
+// Context is a process's handle on the system: everything sent or started through it has that process as its origin. It
+// is valid only inside the callbacks of that process. Once the process is dead, which a running callback may not know
+// yet, its Context has no effect: messages sent before the death are delivered, and later ones are not.
 type Context struct {
 	self    *PID
 	log     *slog.Logger
@@ -26,7 +26,7 @@ func (c *Context) System() *System { return c.self.sys }
 // Clock returns the system's clock.
 func (c *Context) Clock() Clock { return c.self.sys.clock }
 
-// Log returns the system's logger, with the name of this process.
+// Log returns the system's logger, with the name of this process as an attribute.
 func (c *Context) Log() *slog.Logger {
 	if c.log == nil {
 		c.log = c.self.sys.log.With("process", c.self)
@@ -35,9 +35,9 @@ func (c *Context) Log() *slog.Logger {
 }
 
 // Ctx returns a context that ends when the process dies; context.Cause then gives the exit reason. Use it for blocking
-// work in a callback. It identifies the process: a call made with it, or with a context derived from it, is a call by
-// this process, and is refused if it goes to the process itself. For goroutines that outlive the callback, use Go and
-// the context that it passes.
+// work in a callback. The context also identifies the process: a call made with it, or with a context derived from it,
+// is a call by this process, and is refused if it goes to the process itself. For goroutines that outlive the callback,
+// use Go and the context that it passes.
 func (c *Context) Ctx() context.Context { return identity{c.self.lifetime(), c.self} }
 
 // identity is the context of a process, from which callerOf finds the process.
@@ -84,12 +84,12 @@ func (c *Context) Call(ctx context.Context, pid *PID, msg any) (any, error) {
 	return k.exchange(ctx, called, k)
 }
 
-// Exit is PID.Exit from this process. Sent to itself, any reason but Killed arrives as a message if it traps exits, and
-// ends it if not.
+// Exit is PID.Exit from this process. If a process signals itself with any reason but Killed, it gets an Exit message
+// if it traps exits, and exits otherwise.
 func (c *Context) Exit(pid *PID, reason error) { signal(c.self, pid, reason) }
 
-// TrapExits turns exit signals into Exit messages. Killed, sent as a signal, still ends the process. So does a signal
-// from its parent, but in its turn in the mailbox, and Terminate runs.
+// TrapExits turns exit signals into Exit messages. Killed, sent as a signal, still ends the process. A signal from its
+// parent also ends it, but only after the earlier messages in the mailbox, and Terminate runs.
 func (c *Context) TrapExits() {
 	p := c.self
 	p.mu.Lock()
@@ -98,8 +98,9 @@ func (c *Context) TrapExits() {
 }
 
 // Go runs fn in a goroutine that belongs to this process, for blocking work. Its result, unless nil, arrives in
-// HandleInfo. If fn panics or calls runtime.Goexit, the process ends, with Terminate, when that message's turn comes.
-// ctx ends when the process dies; fn must return soon afterwards and counts as lingering until it does.
+// HandleInfo. If fn panics or calls runtime.Goexit, the process handles the messages already in its mailbox, then runs
+// Terminate and exits. ctx ends when the process dies; fn must return soon afterwards and counts as lingering until it
+// does.
 //
 // fn runs concurrently with the callbacks: it must not touch their state or their Context. It may use PIDs, and may
 // call its own process.
@@ -139,7 +140,7 @@ func (p *PID) help(ctx context.Context, fn func(ctx context.Context) any) {
 	returned = true
 }
 
-// Timer is a message that a process will send to itself. The zero Timer is none.
+// Timer is a message that a process will send to itself. The zero value means no timer.
 type Timer struct{ t *timer }
 
 // timer is one such message. Whether it is handled depends on this object alone, so no generation counter is needed.
@@ -213,7 +214,7 @@ func (c *Context) forLater() *later {
 }
 
 // Continue queues msg before everything in the mailbox: HandleInfo gets it right after the current callback has
-// returned nil. Several are handled in order.
+// returned nil. Messages from several Continue calls are handled in order.
 func (c *Context) Continue(msg any) {
 	l := c.forLater()
 	l.continued = append(l.continued, msg)

@@ -12,7 +12,7 @@ import (
 
 // Errors of this package that are not exit reasons.
 var (
-	// ErrIgnore is returned by an Init that decides that its process is not needed. The start fails with ErrIgnore; a
+	// ErrIgnore can be returned by Init to say that the process is not needed. The start fails with ErrIgnore; a
 	// supervisor treats that as success without a process.
 	ErrIgnore error = &sentinel{"start ignored"}
 	// ErrInitTimeout is the error of a start whose Init took too long. The process has been killed.
@@ -25,25 +25,26 @@ var (
 	ErrSystemClosed error = &sentinel{"actor system is closed"}
 	// ErrNoState is returned by [Replace] if its function returned nil.
 	ErrNoState error = &sentinel{"the new value is nil"}
-	// ErrStatusHidden replaces the state in a [Status] or crash report if FormatStatus crashed.
+	// ErrStatusHidden takes the place of the state in a [Status] or crash report if FormatStatus crashed.
 	ErrStatusHidden error = &sentinel{"FormatStatus crashed"}
-	// ErrAbandoned is the outcome of a [Pending] that was abandoned first.
+	// ErrAbandoned is the outcome of a [Pending] that was abandoned before it was answered.
 	ErrAbandoned error = &sentinel{"request abandoned"}
 	// ErrInCollection is returned by [Collection.Add] for a request that was already added to a collection.
 	ErrInCollection error = &sentinel{"request is in a collection already"}
 	// ErrNoRequests is returned by an empty [Collection].
 	ErrNoRequests error = &sentinel{"no requests in the collection"}
-	// ErrActorTerminated is in the [Down] for an actor that has ended without a known reason: see [Context.MonitorActor].
+	// ErrActorTerminated is wrapped by the reason in the [Down] for an actor that has ended without a known reason: see
+	// [Context.MonitorActor].
 	ErrActorTerminated error = &sentinel{"actor terminated"}
 	// ErrGoexit is the exit reason if a callback, or a function given to [Context.Go], called runtime.Goexit, as
 	// testing's FailNow does.
 	ErrGoexit error = &sentinel{"runtime.Goexit in a process"}
 )
 
-// AlreadyStartedError is the error of a start under a name that a living process has.
+// AlreadyStartedError means that a start failed because a running process already has the name.
 type AlreadyStartedError struct {
 	Name string
-	// PID is nil if something else has the name in the ActorSystem.
+	// PID is nil if the name is taken in the ActorSystem by something other than a process of this system.
 	PID *PID
 }
 
@@ -56,7 +57,7 @@ type WaitError struct {
 	Op string
 	// PID is the process that was waited for; nil for a Collection.
 	PID *PID
-	// Err is the cause of the context's end (context.DeadlineExceeded for a request), or the caller's exit reason.
+	// Err is the context's cancellation cause (context.DeadlineExceeded for a request), or the caller's exit reason.
 	Err error
 }
 
@@ -70,8 +71,8 @@ func (e *WaitError) Error() string {
 func (e *WaitError) Unwrap() error { return e.Err }
 
 // UnansweredError is the outcome of a call whose callee ended with Normal before answering. errors.Is(err, Normal) is
-// true, but a process that returns this error has still failed: the normal end was the callee's, not its own. OTP's
-// reason would be {normal, {gen_server, call, …}}.
+// true, but a process that returns this error has still failed: it was the callee that exited normally, not the caller.
+// OTP's reason would be {normal, {gen_server, call, …}}.
 type UnansweredError struct{ PID *PID }
 
 func (e *UnansweredError) Error() string {
@@ -80,7 +81,7 @@ func (e *UnansweredError) Error() string {
 
 func (e *UnansweredError) Unwrap() error { return Normal }
 
-// ReplyTypeError is returned by [Call] when the reply has another type than requested.
+// ReplyTypeError is returned by [Call] when the reply is not of the requested type.
 type ReplyTypeError struct {
 	PID   *PID
 	Reply any
@@ -90,11 +91,11 @@ func (e *ReplyTypeError) Error() string {
 	return fmt.Sprintf("call of %v: unexpected reply of type %T", e.PID, e.Reply)
 }
 
-// CloseError is returned by [System.Close] when its context ended first.
+// CloseError is returned by [System.Close] when its context ends before everything has stopped.
 type CloseError struct {
 	// Lingering is the number of callbacks and goroutines still running.
 	Lingering int
-	// Err is the cause of the context's end.
+	// Err is the context's cancellation cause.
 	Err error
 }
 
@@ -140,8 +141,8 @@ func (r *ShutdownReason) Is(target error) bool { return target == Shutdown }
 
 func (r *ShutdownReason) Unwrap() error { return r.Detail }
 
-// IsNormal reports whether reason is that of an orderly end: normal, shutdown, or shutdown with a detail. Any other
-// reason is logged as a crash and makes a supervisor restart a transient child.
+// IsNormal reports whether reason means an orderly exit: normal, shutdown, or shutdown with a detail. Any other reason
+// is logged as a crash and makes a supervisor restart a transient child.
 func IsNormal(reason error) bool {
 	switch {
 	case reason == nil, reason == Normal, errors.Is(reason, Shutdown):
@@ -181,7 +182,7 @@ func (e *PanicError) Unwrap() error {
 }
 
 // Stack formats the stack of the panic, innermost function first. That is the function that panicked, or the runtime
-// function that did it for it.
+// function that panicked on its behalf.
 func (e *PanicError) Stack() string {
 	var b strings.Builder
 	frames := runtime.CallersFrames(e.pcs)

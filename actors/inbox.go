@@ -30,7 +30,8 @@ const (
 	ours               // a message of this package, see handleOurs
 )
 
-// The capacity, in messages, that a process keeps when idle, and when busy; while busy, it keeps more if it uses more.
+// The mailbox capacity, in messages, that a process keeps when idle and when busy. A busy process that needs more
+// keeps more.
 const (
 	restRoom = 16
 	busyRoom = 1024

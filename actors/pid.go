@@ -9,11 +9,11 @@ import (
 	"sync/atomic"
 )
 
-// PID identifies a process, also after its death. A restarted process has a new PID, so comparing two *PID compares
+// PID identifies a process, even after its death. A restarted process has a new PID, so comparing two *PID compares
 // incarnations. Safe for concurrent use. A nil *PID behaves like a dead process.
 //
-// What is sent with the methods of PID has no sender. Inside a callback, use those of [Context], which stop working the
-// moment the process dies.
+// Messages sent with the methods of PID have no sender. Inside a callback, use the methods of [Context], which stop
+// working the moment the process dies.
 type PID struct {
 	sys    *System
 	id     uint64
@@ -119,7 +119,8 @@ func (p *PID) Reason() error {
 	return p.reason
 }
 
-// MailboxLen returns the number of waiting messages, including those taken in one batch with the message being handled.
+// MailboxLen returns the number of waiting messages, including those that were dequeued in the same batch as the
+// current message.
 func (p *PID) MailboxLen() int {
 	if !p.Alive() {
 		return 0
@@ -167,10 +168,10 @@ func (p *PID) lifetime() context.Context {
 	return p.life.ctx
 }
 
-// Send sends msg to HandleInfo. To a dead process it does nothing.
+// Send sends msg to HandleInfo. It does nothing if the process is dead.
 func (p *PID) Send(msg any) { p.post(plain, msg) }
 
-// Cast sends msg to HandleCast. To a dead process it does nothing.
+// Cast sends msg to HandleCast. It does nothing if the process is dead.
 func (p *PID) Cast(msg any) { p.post(casted, msg) }
 
 // Exit sends an exit signal without a sender.
@@ -178,17 +179,18 @@ func (p *PID) Cast(msg any) { p.post(casted, msg) }
 //   - Killed ends the process at once, whatever it is doing and whether it traps exits or not.
 //   - If the process does not trap exits, any other reason also ends it at once, except Normal (or nil), which is
 //     ignored.
-//   - If it traps exits, the signal waits its turn in the mailbox. A process without a parent then ends with Terminate
-//     (or HandleStop); one with a parent gets Exit{PID: nil} in HandleInfo.
+//   - If it traps exits, the signal waits its turn in the mailbox. A process without a parent then runs Terminate (or
+//     HandleStop) and exits; one with a parent gets Exit{PID: nil} in HandleInfo.
 func (p *PID) Exit(reason error) { signal(nil, p, reason) }
 
 // Kill is Exit(Killed). When Kill returns, nothing that the process still does has any effect; see the package
 // documentation.
 func (p *PID) Kill() { p.Exit(Killed) }
 
-// Stop ends the process in an orderly way: it handles what was sent before, runs Terminate (or HandleStop) and exits
-// with reason. Stop returns nil once it is dead with that reason. Otherwise it returns the actual exit reason,
-// NoProcess if it was already dead, or a *WaitError if ctx ended. A nil reason means Normal.
+// Stop ends the process in an orderly way: the process handles the messages already queued, runs Terminate (or
+// HandleStop) and exits with reason. Stop returns nil once the process has exited with that reason. Otherwise it
+// returns the actual exit reason, NoProcess if it was already dead, or a *WaitError if ctx ended. A nil reason means
+// Normal.
 func (p *PID) Stop(ctx context.Context, reason error) error {
 	return stop(ctx, callerOf(ctx), p, reason)
 }

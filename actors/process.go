@@ -6,8 +6,8 @@ import "log/slog"
 // concurrently, and each sees the effects of the ones before it, so a process needs no locks for its own state.
 //
 // A callback that returns nil keeps the process running. One that returns an error ends it: Terminate is called with
-// that error, and the process exits with it as the reason ([Normal] for an end without a fault). A callback that panics
-// or calls runtime.Goexit ends the process the same way, with a [*PanicError] or [ErrGoexit].
+// that error, and the process exits with it as the reason ([Normal] for a clean exit). A callback that panics or calls
+// runtime.Goexit ends the process the same way, with a [*PanicError] or [ErrGoexit].
 //
 // Every callback gets the same Context, which is only valid inside callbacks.
 type Process interface {
@@ -15,16 +15,16 @@ type Process interface {
 	// with that error (ErrIgnore: the process is not needed), Terminate is not called, and the name is free again when
 	// the start returns.
 	Init(c *Context) error
-	// HandleCall handles a Call, Request or SendRequest. Answer with from.Reply or from.Fail, now or later, here or in
-	// another process or goroutine; or with Context.ReplyLast if the process ends with this call. A caller that is
-	// never answered waits until its deadline or this process's death.
+	// HandleCall handles a Call, Request or SendRequest. Answer with from.Reply or from.Fail, now or later, from this
+	// process or from another process or goroutine; or with Context.ReplyLast if the process ends with this call. A caller
+	// that is never answered waits until its deadline or this process's death.
 	HandleCall(c *Context, from From, msg any) error
 	HandleCast(c *Context, msg any) error
 	// HandleInfo handles everything else: plain messages, Down, Exit (if trapping), timers, the results of Go and
 	// Request, and messages given to Continue and SetIdleTimeout.
 	HandleInfo(c *Context, msg any) error
-	// Terminate runs last, when the process ends by an error or panic, by Stop, or by its parent's exit while trapping
-	// exits. It does not run if the process is killed, or dies of an exit signal that it does not trap. If Terminate
+	// Terminate runs last, when the process ends by an error or panic, by Stop, or because its parent exited while it
+	// traps exits. It does not run if the process is killed, or dies of an exit signal that it does not trap. If Terminate
 	// panics, that becomes the exit reason.
 	Terminate(c *Context, reason error)
 }
@@ -71,8 +71,8 @@ type Down struct {
 	Reason error
 }
 
-// Exit says that a linked process has died, or that an exit signal was sent, to a process that traps exits. PID is nil
-// if a plain goroutine sent the signal. It arrives in HandleInfo, in order with other messages from that sender.
+// Exit tells a process that traps exits that a linked process has died or that an exit signal was sent to it. PID is
+// nil if a plain goroutine sent the signal. Exit arrives in HandleInfo, in order with other messages from that sender.
 type Exit struct {
 	PID    *PID
 	Reason error

@@ -11,12 +11,13 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 )
 
-// A bridge connects a system with an ActorSystem of Proto.Actor. A system without one pays an atomic load for each start and exit.
+// A bridge connects a system with an ActorSystem of Proto.Actor. In a system without a bridge, the only cost is an atomic load on each start
+// and exit.
 
-// ActorSystem returns [Options].ActorSystem. If there was none, the first call makes one, which takes some milliseconds and 3 MB.
+// ActorSystem returns [Options].ActorSystem. If there was none, the first call makes one, which takes a few milliseconds and 3 MB.
 func (s *System) ActorSystem() *actor.ActorSystem { return s.bridged().actors }
 
-// Actor returns the address of this incarnation in the system's [System.ActorSystem], also after its death; nil for a nil PID. See the
+// Actor returns the address of this incarnation in the system's [System.ActorSystem], even after its death; nil for a nil PID. See the
 // package documentation for what can be sent to it.
 func (p *PID) Actor() *actor.PID {
 	if p == nil {
@@ -34,7 +35,7 @@ type Crashed struct {
 }
 
 // Publish puts an event on the EventStream of the system's ActorSystem, if it has one. It doesn't wait: subscribers get the events of a system
-// in order, in a goroutine of its own. If they fall 65,536 events behind, newer ones are dropped, and that is logged.
+// in order, from a dedicated goroutine. If they fall 65,536 events behind, newer ones are dropped, and that is logged.
 func Publish[T any](s *System, event T) {
 	if b := s.bridge.Load(); b != nil {
 		b.publish(event)

@@ -6,15 +6,16 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 )
 
-// ExitReasons is the ID of an actor in each ActorSystem that is used with this package. It is for programs on other machines: it answers a
-// request that is an *actor.PID as [ExitReason] would. The answer is the reason, which reaches them as a *wrapperspb.StringValue.
+// ExitReasons is the ID of an actor in each ActorSystem that is used with this package. It is for programs on other machines: send it an
+// *actor.PID as a request, and it answers with the result of [ExitReason]. A remote caller receives the reason as a *wrapperspb.StringValue.
 const ExitReasons = "shearpin/exits"
 
 // keptExits is how many exit reasons each ActorSystem remembers.
 const keptExits = 4096
 
-// ExitReason returns why a process has exited, for whoever has got a Terminated. For a registered name, that is the last process that had it.
-// It returns nil if the reason is unknown: the process is alive, it is an ordinary actor, or thousands of others have exited since.
+// ExitReason returns why a process has exited, for use by a watcher that has received Terminated. For a registered name, it reports on the
+// last process that had the name. It returns nil if the reason is unknown: the process is alive, it is an ordinary actor, or thousands of
+// others have exited since.
 func ExitReason(system *actor.ActorSystem, pid *actor.PID) error {
 	if pid == nil || !local(system, pid) {
 		return nil

@@ -13,12 +13,12 @@ import (
 // supervised like any other. Start each such value once.
 //
 // The start returns when the actor has handled Started. Proto.Actor never restarts it: a panic, also in Started, Stopping or Stopped, stops the
-// actor and becomes the exit reason, as a [*PanicError]. If it stops itself, the reason is [Normal]. To end the process poisons the actor, and
-// to kill the process stops it. The actor supervises its own children as usual.
+// actor and becomes the exit reason, as a [*PanicError]. If it stops itself, the reason is [Normal]. Stopping the process sends the actor
+// Poison, and killing the process sends it Stop. The actor supervises its own children as usual.
 //
-// Messages to the process go to the actor, those of Proto.Actor with their sender. A call is a request, and an error as the response fails it.
-// If the actor ends, requests that it has not handled are answered with the exit reason, and so is the one at which it has panicked.
-// The actor runs on its own dispatcher, so it can't be part of a simulation.
+// Messages to the process are forwarded to the actor; those sent through Proto.Actor keep their sender. A call becomes a request, and fails if
+// the response is an error. If the actor stops, its unhandled requests are answered with the exit reason, and so is a request that made it
+// panic. The actor runs on its own dispatcher, so it can't be part of a simulation.
 func FromProps(props *actor.Props) Process {
 	return &foreign{props: props, started: make(chan struct{}), stopped: make(chan struct{})}
 }
@@ -243,8 +243,8 @@ func (f *foreign) HandleCall(_ *Context, from From, msg any) error {
 	return nil
 }
 
-// MonitorActor is [Context.Monitor] for any actor of the system's [System.ActorSystem], also on another machine. The PID in the [Down] is nil.
-// Proto.Actor has no exit reasons, so unless [ExitReason] knows one, it is [NoProcess] if there was no such actor, or else wraps
+// MonitorActor is [Context.Monitor] for any actor of the system's [System.ActorSystem], including a remote one. The PID in the [Down] is nil.
+// Proto.Actor has no exit reasons, so unless [ExitReason] knows one, the reason is [NoProcess] if there was no such actor, or else wraps
 // [ErrActorTerminated].
 func (c *Context) MonitorActor(pid *actor.PID) Ref {
 	p, b := c.self, c.System().bridged()

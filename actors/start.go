@@ -6,10 +6,10 @@ import (
 	"time"
 )
 
-// DefaultInitTimeout is the limit for Init if neither WithInitTimeout nor the process sets another.
+// DefaultInitTimeout is the timeout for Init if neither WithInitTimeout nor the process sets another.
 const DefaultInitTimeout = time.Minute
 
-// NoInitTimeout removes the limit. Use it only if everything that Init waits for has a limit of its own.
+// NoInitTimeout disables the timeout. Use it only if everything that Init waits for has its own timeout.
 const NoInitTimeout time.Duration = -1
 
 // InitTimeouter is implemented by a process that knows how long its Init may take. WithInitTimeout takes precedence.
@@ -30,14 +30,14 @@ func WithName(name string) StartOption { return func(o *startOptions) { o.name =
 // WithKind sets what kind of process this is, for lists, logs and errors.
 func WithKind(kind string) StartOption { return func(o *startOptions) { o.kind = kind } }
 
-// WithInitTimeout limits Init; after that the process is killed and the start fails with ErrInitTimeout. Zero means the
-// default.
+// WithInitTimeout sets the timeout for Init. When it expires, the process is killed and the start fails with
+// ErrInitTimeout. Zero means the default.
 func WithInitTimeout(d time.Duration) StartOption { return func(o *startOptions) { o.initTimeout = d } }
 
-// Start starts a process without a link, and returns when its Init has. Errors are the one that Init returned (such as
-// ErrIgnore), *PanicError or ErrGoexit if it crashed, ErrInitTimeout, *AlreadyStartedError, ErrSystemClosed, Killed or
-// another reason if an exit signal ended it, or a *WaitError if ctx ended. ctx only matters until Start returns. A
-// failed start leaves nothing behind: the name is free when Start returns.
+// Start starts a process without a link, and returns once its Init has returned. The possible errors are the one that
+// Init returned (such as ErrIgnore), *PanicError or ErrGoexit if it crashed, ErrInitTimeout, *AlreadyStartedError,
+// ErrSystemClosed, Killed or another reason if an exit signal ended it, or a *WaitError if ctx ended. ctx only matters
+// until Start returns. A failed start leaves nothing behind: the name is free when Start returns.
 func (s *System) Start(ctx context.Context, impl Process, opts ...StartOption) (*PID, error) {
 	return s.start(ctx, nil, nil, impl, opts)
 }
@@ -51,15 +51,15 @@ func (c *Context) Start(impl Process, opts ...StartOption) (*PID, error) {
 	return c.start(nil, impl, opts)
 }
 
-// StartLink starts a process that is linked from its first moment, so that no death can be missed. This process becomes
-// its parent. If the start fails, the error says so: no Exit arrives, and this process does not die.
+// StartLink starts a process and links to it atomically, so that no death can be missed. This process becomes its
+// parent. If the start fails, only the error reports it: no Exit arrives, and this process does not die.
 func (c *Context) StartLink(impl Process, opts ...StartOption) (*PID, error) {
 	return c.self.sys.start(c.Ctx(), c.self, nil, impl, opts)
 }
 
-// StartMonitor starts a process that is monitored from its first moment, so that no death can be missed: exactly one
-// Down with the Ref says what it died of, never NoProcess. If the start fails, the error says so: no Down arrives, and
-// the Ref is zero.
+// StartMonitor starts a process and monitors it atomically, so that no death can be missed: exactly one Down with the
+// Ref reports its exit reason, which is never NoProcess. If the start fails, only the error reports it: no Down
+// arrives, and the Ref is zero.
 func (c *Context) StartMonitor(impl Process, opts ...StartOption) (*PID, Ref, error) {
 	m := &monitor{owner: c.self}
 	pid, err := c.start(m, impl, opts)

@@ -7,7 +7,7 @@ import (
 	"reflect"
 )
 
-// Status is what a process reveals about itself, in GetStatus and in its crash report.
+// Status describes a process, in GetStatus and in its crash report.
 type Status struct {
 	PID *PID
 	// Parent is the process that started it with StartLink, or nil.
@@ -29,10 +29,11 @@ type Status struct {
 
 // StatusFormatter is implemented by a process that decides what others may see of it (OTP's format_status).
 // FormatStatus is called between two callbacks for GetStatus, and after the last one for the crash report. It fills in
-// State, which is empty, and may change Message and Reason. It changes only what is shown, not what happens. Others
-// read State while the process continues, so it must be a copy. If FormatStatus panics, none of the three is shown.
+// State, which starts out empty, and may change Message and Reason. It changes only what is shown, not what happens.
+// Others read State while the process continues, so State must be a copy. If FormatStatus panics, none of the three is
+// shown.
 //
-// Without it, state and messages show only what their LogValue returns.
+// Without a StatusFormatter, the state and the messages are shown only through their LogValue methods.
 type StatusFormatter interface{ FormatStatus(s Status) Status }
 
 // GetStatus returns the status of a process (OTP's sys:get_status). The process answers between two callbacks, after
@@ -122,11 +123,11 @@ func contained(f func()) (err error) {
 	return err
 }
 
-// Inspect calls look with the value of a process: inside the process, between two callbacks, after everything sent
-// before has been handled (OTP's sys:get_state). look must not modify or keep the value, nor call the process. If it
-// panics or calls runtime.Goexit, that is returned as an error and does not hurt the process. Errors are a
-// *StateTypeError if the process is not a P, *PanicError, ErrGoexit, or those of PID.Call. After a *WaitError, look may
-// still be running.
+// Inspect calls look with a process's state, the value that implements [Process]. look runs inside the process, between
+// two callbacks, after everything sent before has been handled (OTP's sys:get_state). look must not modify or keep the
+// value, nor call the process. If it panics or calls runtime.Goexit, that is returned as an error and does not hurt the
+// process. Errors are a *StateTypeError if the process is not a P, *PanicError, ErrGoexit, or those of PID.Call. After
+// a *WaitError, look may still be running.
 func Inspect[P Process](ctx context.Context, pid *PID, look func(P)) error {
 	_, err := debug(ctx, pid, func(p *PID) (any, error) {
 		state, ok := p.impl.(P)
@@ -138,10 +139,10 @@ func Inspect[P Process](ctx context.Context, pid *PID, look func(P)) error {
 	return err
 }
 
-// Replace replaces the value of a process by what f returns for it, at the same point as Inspect (OTP's
-// sys:replace_state). The next callback runs on the new value; the process, its mailbox and its links stay the same. f
-// must not modify the old value, but return a new one, usually a changed copy. If f panics, calls runtime.Goexit or
-// returns nil, the process keeps the old value. Errors are those of Inspect, and ErrNoState for nil.
+// Replace replaces a process's state with the result of f, at the same point as Inspect (OTP's sys:replace_state). The
+// next callback runs on the new value; the process, its mailbox and its links stay the same. f must not modify the old
+// value; it must return a new one, usually a changed copy. If f panics, calls runtime.Goexit or returns nil, the
+// process keeps the old value. Errors are those of Inspect, and ErrNoState for nil.
 func Replace[P Process](ctx context.Context, pid *PID, f func(P) P) error {
 	_, err := debug(ctx, pid, func(p *PID) (any, error) {
 		state, ok := p.impl.(P)
@@ -164,7 +165,7 @@ func Replace[P Process](ctx context.Context, pid *PID, f func(P) P) error {
 // StateTypeError is returned by [Inspect] and [Replace] if the process is not of the requested type.
 type StateTypeError struct {
 	PID *PID
-	// Is and Want are type names.
+	// Is and Want are the names of the actual and the requested type.
 	Is, Want string
 }
 

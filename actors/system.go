@@ -31,10 +31,10 @@ type Options struct {
 	// Dispatcher runs the mailboxes. Nil runs each mailbox that has messages in a goroutine, and keeps a few goroutines
 	// for reuse until the system is closed.
 	Dispatcher Dispatcher
-	// ActorSystem is the program's Proto.Actor system. Processes then have addresses in it, and events appear on its EventStream.
-	// Nil means that one is made when [System.ActorSystem] or anything else first needs it.
+	// ActorSystem is the program's Proto.Actor system. Processes then have addresses in it, and events appear on its EventStream. Nil
+	// means that one is made on first use, for example by [System.ActorSystem].
 	ActorSystem *actor.ActorSystem
-	// NamePrefix comes before the names of processes in the ActorSystem, so that several systems can share it.
+	// NamePrefix is prepended to process names in the ActorSystem, so that several systems can share one ActorSystem.
 	NamePrefix string
 }
 
@@ -167,9 +167,9 @@ func (s *System) Lingering() int {
 	return s.lingering
 }
 
-// Close kills every process, refuses further starts, and waits until nothing of the system is running, including
-// goroutines started by [Context.Go] and the delivery of events. If ctx ends first, it returns a *CloseError and may be called again. Do not call
-// it from a process of the system. Close does not stop a supervision tree in order; stop its top supervisor first.
+// Close kills every process, refuses further starts, and waits until nothing in the system is running, including goroutines started by
+// [Context.Go] and the delivery of events. If ctx ends first, it returns a *CloseError and may be called again. Do not call it from a process of
+// the system. Close does not stop a supervision tree in order; stop its top supervisor first.
 func (s *System) Close(ctx context.Context) error {
 	s.mu.Lock()
 	s.closed = true
@@ -333,7 +333,7 @@ type Clock interface {
 
 // Stopper stops a timer of a Clock.
 type Stopper interface {
-	// Stop cancels the timer and reports whether it was in time.
+	// Stop cancels the timer and reports whether it did so before the timer fired.
 	Stop() bool
 }
 
@@ -346,10 +346,10 @@ func (RealClock) Now() time.Time { return time.Now() }
 // AfterFunc is time.AfterFunc.
 func (RealClock) AfterFunc(d time.Duration, f func()) Stopper { return time.AfterFunc(d, f) }
 
-// Resumer is a Dispatcher that decides who runs, one at a time, as a simulation does. Code that has waited in this
-// package, for an answer or a start, calls Resume and continues when Resume returns. who identifies it, the same in
-// every run with the same order: a process, or a function started by [Context.Go]; 0 is a plain goroutine. Functions
-// given to Go are scheduled by such a dispatcher too.
+// Resumer is a Dispatcher that runs one goroutine at a time and chooses which, as a simulation does. After blocking in
+// this package, for an answer or a start, a goroutine calls Resume and continues when Resume returns. The argument who
+// identifies the process, or the function started by [Context.Go], and is the same in every run with the same schedule;
+// 0 means a plain goroutine. A Resumer also schedules the functions passed to Go.
 //
 // A callback that waits on anything else calls [Context.Resumed]. actortest.Simulation is a Resumer.
 type Resumer interface {

@@ -64,8 +64,8 @@ func StartChildWith(ctx context.Context, sup *actors.PID, arg any) (*actors.PID,
 
 // TerminateChild stops a child and returns when it is dead. The child is not restarted. Its spec stays, unless it is
 // temporary or dynamic. A child that is down, or whose restarts keep failing, stays down; a dead dynamic child is not
-// an error. Errors: ErrNotFound, also for the process of a child that has an ID; ErrSimpleOneForOne for an ID under
-// SimpleOneForOne; or those of PID.Call.
+// an error. Errors: ErrNotFound, including when a child that has an ID is specified by its PID; ErrSimpleOneForOne for
+// an ID under SimpleOneForOne; or those of PID.Call.
 func TerminateChild[K Key](ctx context.Context, sup *actors.PID, child K) error {
 	_, err := sup.Call(ctx, adminRequest{kind: evTerminate, key: keyOf(child)})
 	return err

@@ -1,10 +1,11 @@
 // Package supervisor keeps processes running the way OTP's supervisors do. A process can then be written for the normal
-// case: when something goes wrong it crashes, and its supervisor starts a fresh one. docs/actors.md shows how to write
-// a tree, and docs/otp.md where to find what you know from OTP.
+// case: when something goes wrong it crashes, and its supervisor starts a fresh one. docs/actors.md shows how to write a
+// tree, and docs/otp.md maps OTP's features to this API.
 //
 // # A tree
 //
-// A [Spec] describes a supervisor, and a [ChildSpec] each of its children. [Worker] and [Sub] make the usual ones:
+// A [Spec] describes a supervisor, and a [ChildSpec] each of its children. [Worker] and [Sub] build the common kinds of
+// ChildSpec:
 //
 //	spec := supervisor.Spec{
 //		Name:     "replication",
@@ -32,10 +33,10 @@
 //	shutdown     restarted   stays down, spec kept    gone
 //	other        restarted   restarted                gone
 //
-// The [Strategy] says which siblings are restarted with it. A failed restart is retried, by a message that the
-// supervisor sends to itself: in between it answers requests, and each attempt counts as a restart. Under OneForAll a
-// retry begins with the first child, under RestForOne with the one that failed. A [Backoff], which OTP does not have,
-// delays restarts.
+// The [Strategy] says which siblings are restarted with it. A failed restart is retried, by a message that the supervisor
+// sends to itself: it answers requests between attempts, and each attempt counts as a restart. Under OneForAll a retry
+// begins with the first child, under RestForOne with the one that failed. A [Backoff], which OTP does not have, delays
+// restarts.
 //
 // # Dynamic children
 //
@@ -54,18 +55,18 @@
 //
 // # Actors of Proto.Actor
 //
-// [Actor] makes a child of any *actor.Props. It gets all of the above, which Proto.Actor lacks: RestForOne, ordered start
+// [Actor] makes a child of any *actor.Props. The actor then gets features that Proto.Actor lacks: RestForOne, ordered start
 // and stop, a restart limit that escalates, a shutdown timeout, and its panic as the exit reason.
 //
 // # What differs from OTP
 //
 //   - The zero value of Intensity means OTP's default of one restart; use [Never] for none.
-//   - A start function returns a process or an error. There is no {ok, Pid, Extra}: a Go closure can pass on anything
-//     else itself.
+//   - A start function returns a process or an error. There is no {ok, Pid, Extra}: in Go, a closure can capture any
+//     extra result.
 //   - While a supervisor waits for a child to stop, it still answers [WhichChildren], [CountChildren] and [Tree].
-//     Everything that changes something waits, as in OTP.
-//   - A supervisor that gives up exits with a shutdown, as in OTP; here the reason also says which child it gave up on,
-//     and why. The same goes for a failed start.
+//     Requests that make changes have to wait, as in OTP.
+//   - A supervisor that gives up exits with reason Shutdown, as in OTP; here the reason also says which child it gave up
+//     on, and why. The same goes for a failed start.
 //   - A supervisor that is told to end in the middle of a restart does not finish the restart first.
-//   - Only a death counts as one: an exit signal from a child that is still alive is ignored.
+//   - An exit signal from a child that is still alive is ignored; it does not count as the child's death.
 package supervisor

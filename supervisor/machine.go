@@ -721,15 +721,15 @@ func (m *machine) killAll() {
 	}
 }
 
-// Backoff delays restarts, which OTP does not: the first restart of a child waits for Min, and each further one twice
-// as long as the one before, up to Max. Once a child has lived for Max, the next delay is Min again. The zero value
-// means no delay.
+// Backoff delays restarts; OTP has no equivalent. The first restart of a child waits for Min, and each further one
+// twice as long as the one before, up to Max. Once a child has lived for Max, the next delay is Min again. The zero
+// value means no delay.
 //
-// A child that waits is listed as restarting, with the time of the next attempt; under OneForAll and RestForOne its
-// siblings are already stopped. The supervisor keeps serving requests meanwhile. TerminateChild cancels the restart;
-// the siblings then stay down until RestartChild or a later restart of the group starts them. Delayed restarts count
-// towards the intensity like any others. There is no jitter, so that a run can be repeated; connections, which should
-// not all come back at once, add their own.
+// A child that is waiting for its restart is listed as restarting, with the time of the next attempt; under OneForAll
+// and RestForOne its siblings are already stopped. The supervisor keeps serving requests meanwhile. TerminateChild
+// cancels the restart; the siblings then stay down until RestartChild or a later restart of the group starts them.
+// Delayed restarts count towards the intensity like any others. There is no jitter, so that a run can be repeated;
+// children that should not all reconnect at once must add their own.
 type Backoff struct {
 	// Min is the first delay. It must be positive if Max is.
 	Min time.Duration

@@ -22,8 +22,8 @@ const (
 	// RestForOne does the same, but only with the child that died and those started after it.
 	RestForOne
 	// SimpleOneForOne is OneForOne for any number of similar children, started from a template by StartChildWith.
-	// Spec.Children has exactly the template. Children are identified by their process, not by an ID. One that ends and
-	// is not restarted is forgotten, whatever its restart type. All are stopped at once.
+	// Spec.Children must contain only the template. Children are identified by their process, not by an ID. One that ends
+	// and is not restarted is forgotten, whatever its restart type. All are stopped at once.
 	SimpleOneForOne
 )
 
@@ -37,9 +37,9 @@ type Restart uint8
 const (
 	// Permanent always restarts the child.
 	Permanent Restart = iota
-	// Transient restarts the child unless its end was normal (actors.IsNormal). The spec stays.
+	// Transient restarts the child unless it exited normally (actors.IsNormal). The spec stays.
 	Transient
-	// Temporary never restarts the child. Its spec goes with it.
+	// Temporary never restarts the child. Its spec is removed when it exits.
 	Temporary
 )
 
@@ -63,8 +63,8 @@ const (
 	AutoShutdownNever AutoShutdown = iota
 	// AnySignificant ends the supervisor when the first such child has ended.
 	AnySignificant
-	// AllSignificant ends it when the last one has. As in OTP, a child that is down because of a sibling does not
-	// count, while one that waits for its own restart does.
+	// AllSignificant ends the supervisor when the last such child has ended. As in OTP, a child that was stopped
+	// because of a sibling does not keep the supervisor alive, but a child that is waiting for its own restart does.
 	AllSignificant
 )
 
@@ -87,7 +87,7 @@ func After(d time.Duration) Shutdown { return Shutdown(max(d, 1)) }
 // defaultShutdown is OTP's 5000 ms.
 const defaultShutdown = Shutdown(5 * time.Second)
 
-// Never, as the Intensity, allows no restarts: the first death that would need one ends the supervisor.
+// Never, as the Intensity, allows no restarts: the supervisor exits the first time that a child needs a restart.
 const Never = -1
 
 // Spec describes a supervisor. The zero value is a one_for_one supervisor without children that allows one restart in 5
@@ -103,9 +103,9 @@ type Spec struct {
 	Intensity int
 	// Period is 5 s if zero.
 	Period time.Duration
-	// Backoff delays restarts. The zero value does not, as in OTP.
+	// Backoff delays restarts. The zero value means no delay, as in OTP.
 	Backoff Backoff
-	// AutoShutdown is AutoShutdownNever by default, and must be under SimpleOneForOne.
+	// AutoShutdown defaults to AutoShutdownNever, the only value allowed under SimpleOneForOne.
 	AutoShutdown AutoShutdown
 	// Children are started in this order and stopped in reverse. If one fails to start, the others are stopped and the
 	// supervisor's start fails with a *StartError.
@@ -121,9 +121,9 @@ type ChildSpec struct {
 	// ID identifies the child within its supervisor. It must not be empty. In events and logs, a template's ID stands
 	// for all of its children.
 	ID string
-	// Start starts the child in the supervisor, the first time and at every restart. It must use c.StartLink, and
-	// should return soon: the supervisor waits for it. actors.ErrIgnore means that the child is not needed now. Any
-	// other error, a panic, or a process that is already a child counts as a failed start.
+	// Start starts the child. It runs in the supervisor's process, for the first start and for every restart. It must
+	// use c.StartLink, and should return soon: the supervisor waits for it. actors.ErrIgnore means that the child is
+	// not needed now. Any other error, a panic, or a process that is already a child counts as a failed start.
 	Start func(c *actors.Context) (*actors.PID, error)
 	// StartWith replaces Start in the template of a SimpleOneForOne supervisor, and only there. arg is the argument of
 	// StartChildWith, which the supervisor keeps for restarts.
@@ -266,7 +266,7 @@ func name[T ~uint8](v T, names ...string) string {
 
 // SpecError says what is wrong with a Spec or ChildSpec.
 type SpecError struct {
-	// Supervisor is Spec.Name, Child the child's ID, or empty if the mistake is in the supervisor's own fields.
+	// Supervisor is Spec.Name. Child is the child's ID, or empty if the mistake is in the supervisor's own fields.
 	Supervisor, Child string
 	Problem           string
 }
@@ -278,14 +278,14 @@ func (e *SpecError) Error() string {
 	return fmt.Sprintf("supervisor %q: child %q: %s", e.Supervisor, e.Child, e.Problem)
 }
 
-// Errors of child administration.
+// Errors of the functions that manage children.
 var (
 	ErrNotFound       = errors.New("no such child")
 	ErrRunning        = errors.New("child is running")
 	ErrRestarting     = errors.New("child is restarting")
 	ErrAlreadyPresent = errors.New("child is present but not running")
-	// ErrSimpleOneForOne refuses an operation that needs children with IDs; ErrNotSimpleOneForOne refuses
-	// StartChildWith if they have IDs.
+	// ErrSimpleOneForOne means that the operation needs children with IDs. ErrNotSimpleOneForOne is returned
+	// by StartChildWith if the supervisor is not SimpleOneForOne.
 	ErrSimpleOneForOne    = errors.New("supervisor is simple_one_for_one")
 	ErrNotSimpleOneForOne = errors.New("supervisor is not simple_one_for_one")
 )
@@ -310,7 +310,7 @@ func (e *StartError) Error() string {
 
 func (e *StartError) Unwrap() error { return e.Err }
 
-// GaveUpError says which child needed more restarts than allowed, and how it died or failed to start last.
+// GaveUpError says which child needed more restarts than allowed, and gives the reason for its last exit or failed start.
 type GaveUpError struct {
 	Supervisor, ID string
 	Err            error
@@ -324,7 +324,7 @@ func (e *GaveUpError) Unwrap() error { return e.Err }
 
 // ArgumentError means that the argument of StartChildWith is not of the template's type.
 type ArgumentError struct {
-	// ID is the template's.
+	// ID is the template's ID.
 	ID  string
 	Arg any
 }
@@ -339,7 +339,7 @@ type EventKind uint8
 const (
 	// ChildStarted reports a successful start. Incarnation is 1 the first time.
 	ChildStarted EventKind = iota
-	// ChildExited reports the end of a child and its reason, whatever caused it.
+	// ChildExited reports a child's exit and the reason, whatever caused it.
 	ChildExited
 	// ChildRestarting reports the decision to restart. Reason says why; Incarnation is the one that ended.
 	ChildRestarting

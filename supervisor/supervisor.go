@@ -37,8 +37,9 @@ func New(spec Spec) actors.Process {
 	return NewFunc(func(*actors.Context) (Spec, error) { return spec, nil })
 }
 
-// NewFunc is New with a spec that makeSpec returns, in the supervisor, at every start and restart: OTP's Module:init.
-// An error or panic there fails the start; actors.ErrIgnore means that the supervisor is not needed.
+// NewFunc is New with a spec that is computed by makeSpec, like OTP's Module:init. makeSpec runs in the supervisor's
+// process at every start and restart. An error or panic in it fails the start; actors.ErrIgnore means that the
+// supervisor is not needed.
 func NewFunc(makeSpec func(c *actors.Context) (Spec, error)) actors.Process {
 	return &supervisor{makeSpec: makeSpec, waiting: make(map[*actors.PID]wait)}
 }
@@ -240,7 +241,8 @@ func startChild(c *actors.Context, k *child) (pid *actors.PID, err error) {
 	return pid, nil
 }
 
-// Start functions that return no error, but no process either, or one that cannot be told from another child.
+// Errors for start functions that report success but return no process, the supervisor itself, or another child's
+// process.
 var (
 	errNoPID   = errors.New("start function returned no process")
 	errOwnPID  = errors.New("start function returned the supervisor")

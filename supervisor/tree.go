@@ -23,7 +23,7 @@ type ChildInfo struct {
 	Since time.Time
 	// RetryAt is when the next attempt is due, if the child is restarting.
 	RetryAt time.Time
-	// Incarnation counts successful starts, Restarts those of them that were automatic.
+	// Incarnation counts successful starts. Restarts counts the automatic restarts among them.
 	Incarnation, Restarts int
 	// LastExit is the reason of its last exit; nil if there was none.
 	LastExit error
@@ -34,14 +34,15 @@ type ChildInfo struct {
 	Lingering int
 }
 
-// SupervisorInfo is what a supervisor says about itself.
+// SupervisorInfo describes the supervisor itself.
 type SupervisorInfo struct {
 	Strategy     Strategy
 	AutoShutdown AutoShutdown
-	// Restarts is the number of restarts within the last Period. The supervisor ends when it exceeds Intensity.
+	// Restarts is the number of restarts within the last Period. The supervisor gives up when Restarts exceeds
+	// Intensity.
 	Restarts, Intensity int
 	Period              time.Duration
-	// Lingering counts processes of forgotten children that are still running.
+	// Lingering counts dead processes of removed children that still have callbacks or goroutines running.
 	Lingering int
 }
 
@@ -62,7 +63,7 @@ type Node struct {
 	ChildInfo
 	// Supervisor is nil for a worker, and for a supervisor that did not answer.
 	Supervisor *SupervisorInfo
-	// Err says why nothing is known about a supervisor's children.
+	// Err says why a supervisor's children could not be listed.
 	Err error
 	// Children are in the order of their start.
 	Children []Node

@@ -18,10 +18,10 @@ type Clock struct {
 
 var _ actors.Clock = (*Clock)(nil)
 
-// NewClock returns a clock that shows now.
+// NewClock returns a clock that is set to now.
 func NewClock(now time.Time) *Clock { return &Clock{now: now} }
 
-// Now returns the time that the clock shows.
+// Now returns the clock's current time.
 func (c *Clock) Now() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -12,12 +12,12 @@ import (
 )
 
 // Probe is a process that records its messages. A call is recorded as [Called] and answered with its own message, a
-// cast as [Casted], the end as [Terminated], and everything else as it is. A [Func] is run instead of recorded, however
-// it was sent. Set the fields before the start.
+// cast as [Casted], its exit as [Terminated], and everything else as it is. A [Func] is run instead of recorded,
+// however it was sent. Set the fields before the start.
 type Probe struct {
 	// Trap makes the probe trap exits.
 	Trap bool
-	// OnInit runs in Init and decides its error.
+	// OnInit runs in Init, which returns its error.
 	OnInit func(c *actors.Context) error
 	// OnTerminate runs in Terminate.
 	OnTerminate func(c *actors.Context, reason error)
@@ -68,8 +68,7 @@ func (p *Probe) Await(t testing.TB, msg any) {
 	}, "awaiting", msg)
 }
 
-// Expect waits until as many messages are recorded as want has, and fails the test unless they are equal, in the same
-// order.
+// Expect waits until len(want) messages have been recorded, and fails the test unless they equal want, in order.
 func (p *Probe) Expect(t testing.TB, want ...any) {
 	t.Helper()
 	Eventually(t, func() bool { return len(p.Received()) >= len(want) }, "expecting", want)

@@ -15,8 +15,8 @@ import (
 // that every goroutine is blocked.
 //
 // Nothing runs by itself. [Simulation.Run] runs the processes until all are idle or waiting, and [Simulation.Do] runs a
-// function among them, as a plain goroutine that may start, call and stop processes. Take the time from a [Clock] and
-// advance it between runs, because timers of the bubble that are due at the same moment fire in random order. If
+// function alongside them, as a plain goroutine that may start, call and stop processes. Take the time from a [Clock]
+// and advance it between runs, because timers of the bubble that are due at the same moment fire in random order. If
 // processes wait for each other outside package actors, on a channel for example, they must say so: see
 // actors.Context.Resumed.
 //
@@ -117,7 +117,7 @@ func (s *Simulation) pick() (turn, bool) {
 	return next, true
 }
 
-// Do runs f among the processes and returns when nothing can run any more; f must have returned by then.
+// Do runs f alongside the processes and returns when nothing can run any more; f must have returned by then.
 func (s *Simulation) Do(f func()) {
 	done := false
 	s.Schedule(func() {
@@ -130,7 +130,7 @@ func (s *Simulation) Do(f func()) {
 	}
 }
 
-// Steps counts the turns so far.
+// Steps returns the number of scheduling steps so far.
 func (s *Simulation) Steps() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -7,8 +7,8 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// State runs look on the value of a process, between two callbacks, and returns its result, which should be a copy. The
-// test fails if the process is dead, busy for too long, or not a P. See actors.Inspect.
+// State runs look on a process's state, between two callbacks, and returns its result, which should be a copy. The test
+// fails if the process is dead, busy for too long, or not a P. See actors.Inspect.
 func State[P actors.Process, T any](t testing.TB, pid *actors.PID, look func(P) T) T {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
@@ -20,7 +20,7 @@ func State[P actors.Process, T any](t testing.TB, pid *actors.PID, look func(P) 
 	return seen
 }
 
-// Replace replaces the value of a process, or fails the test. See actors.Replace.
+// Replace replaces a process's state, or fails the test. See actors.Replace.
 func Replace[P actors.Process](t testing.TB, pid *actors.PID, f func(P) P) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), patience)

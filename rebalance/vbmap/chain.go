@@ -56,7 +56,7 @@ func (c Chain) Aligned(copies int) Chain {
 }
 
 // Without returns the chain after a hard failover of nodes: the remaining members keep their order and move forward,
-// and the end is filled with undefined ones.
+// and the end is padded with [Undefined].
 func (c Chain) Without(nodes ...string) Chain {
 	left := make(Chain, 0, len(c))
 	for _, node := range c {

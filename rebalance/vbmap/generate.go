@@ -22,8 +22,8 @@ type Node struct {
 type Params struct {
 	// VBuckets is the number of chains, 1 to [MaxVBuckets].
 	VBuckets int
-	// Replicas is the number of replicas of each vbucket, 0 to [MaxReplicas]. If there are too few nodes, the rest is
-	// undefined.
+	// Replicas is the number of replicas of each vbucket, 0 to [MaxReplicas]. If there are too few nodes, the remaining
+	// positions are [Undefined].
 	Replicas int
 	// MaxSlaves is the maximum number of replica nodes: how many nodes may hold replicas of one node's actives. 0 means
 	// [DefaultMaxReplicaNodes], [NoLimit] any number. It must be at least Replicas.
@@ -33,23 +33,23 @@ type Params struct {
 	// Current is the current map, from which the new one should differ as little as possible; nil if there is none. Its
 	// chains may have any length and members.
 	Current Map
-	// Past are earlier maps of the bucket, newest first, used as hints. If one of them is as good as a new map for
-	// these parameters, with the nodes that are gone replaced by others, and costs no more to get to, it is used. A
+	// Past are earlier maps of the bucket, newest first, used as hints. A past map is reused if, after replacing the
+	// nodes that are gone with others, it is as good as a new map for these parameters and costs no more to reach. A
 	// node that is in a past map but not in the current one is assumed to have kept its data, and gets the same copies
-	// again if that makes no other difference. Maps that do not fit are ignored.
+	// again, all else being equal. Maps that do not fit are ignored.
 	Past []Past
-	// Sizes is the amount of data in each vbucket, in bytes or any proportional unit; nil means that all are equal.
-	// With it, nodes get about their share of the data, as long as that costs no extra copies or changes of actives and
-	// keeps the counts balanced.
+	// Sizes is the amount of data in each vbucket, in bytes or any proportional unit; nil means that all are equal. If
+	// it is set, each node gets roughly its share of the data, as long as that costs no extra copies or changes of
+	// actives and keeps the counts balanced.
 	Sizes []int64
-	// Seed decides between equally good maps. Equal parameters give equal maps.
+	// Seed breaks ties between equally good maps. Equal parameters give equal maps.
 	Seed uint64
 }
 
 const (
-	// MaxVBuckets is the limit of the protocol.
+	// MaxVBuckets is the most vbuckets that the protocol allows.
 	MaxVBuckets = 1 << 16
-	// MaxReplicas is the limit of KV nodes.
+	// MaxReplicas is the most replicas that KV nodes support.
 	MaxReplicas = 3
 	// DefaultMaxReplicaNodes is the default of Params.MaxSlaves.
 	DefaultMaxReplicaNodes = 10
@@ -68,13 +68,13 @@ var ErrParams = errors.New("vbmap: unusable parameters")
 //
 //   - The numbers of actives on nodes of equal weight differ by at most 1. So do those of replicas, unless groups or
 //     MaxSlaves prevent it; then they are as even as possible.
-//   - No node is twice in a chain. Members are undefined only at the end, and only if there are fewer nodes than
-//     copies.
-//   - Replicas are in other groups than the active, and than each other, as long as there are enough groups.
+//   - No node appears twice in a chain. Members are undefined only at the end, and only if there are fewer nodes
+//     than copies.
+//   - Each copy of a vbucket is in a different group, as long as there are enough groups.
 //   - The replicas of one node's actives are on at most MaxSlaves other nodes.
-//   - Within these limits, it takes few new copies and few changes of actives to get there from the current map
-//     ([Cost]), and no node has much more to do for that than the others. If the current map already has all these
-//     properties, it is returned unchanged.
+//   - Within these limits, getting there from the current map takes few new copies and few changes of actives
+//     ([Cost]), and that work is spread evenly over the nodes. If the current map already has all these properties,
+//     it is returned unchanged.
 //
 // The error wraps [ErrParams].
 func Generate(p Params) (Map, error) {

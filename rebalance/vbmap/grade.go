@@ -15,7 +15,8 @@ const (
 )
 
 // With groups, saving the last few copies can take two changes of actives each, for vbuckets that could otherwise stay.
-// So there a copy is worth slightly less than two such changes; without groups it is worth more than all of them.
+// So with groups, a new copy costs slightly less than two such changes; without groups, it costs more than all such
+// changes together.
 const (
 	copyInGroups, handoverInGroups = 9, 5
 	copyAlone, handoverAlone       = 1 << 20, 1

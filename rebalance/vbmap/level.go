@@ -2,9 +2,9 @@ package vbmap
 
 import "slices"
 
-// The replica nodes are chosen before it is known how the replicas will fit. If few are allowed, and few vbuckets have
-// to be spread, they sometimes do not fit well. Then single replicas, or all that a node has of one active node, are
-// moved afterwards.
+// The replica nodes are chosen before the replicas are placed. With few replica nodes and few vbuckets, the result is
+// sometimes uneven. It is then corrected by moving single replicas, or all the replicas that a node holds for one
+// active node.
 
 // level evens out the replicas as far as single changes can, within each group and the limit of replica nodes.
 func (p *plan) level() {

@@ -62,8 +62,8 @@ type Change struct {
 	Old, New Chain
 }
 
-// Diff lists the vbuckets whose chains differ, by number. If only one map has a vbucket, its chain in the other counts
-// as empty. The chains are not copied.
+// Diff lists the vbuckets whose chains differ, in vbucket order. If only one map has a vbucket, its chain in the other
+// counts as empty. The chains are not copied.
 func Diff(old, updated Map) []Change {
 	var changes []Change
 	for vb := range max(len(old), len(updated)) {
@@ -98,8 +98,8 @@ func (c Cost) Less(other Cost) bool {
 	return c.ActiveChanges < other.ActiveChanges
 }
 
-// Moving is the cost of getting from old to updated, which must have the same number of vbuckets. A nil old means a
-// bucket without copies.
+// Moving returns the cost of getting from old to updated, which must have the same number of vbuckets. A nil old means
+// a bucket without copies.
 func Moving(old, updated Map) Cost {
 	var cost Cost
 	for _, change := range Diff(old, updated) {
@@ -125,8 +125,8 @@ func Failover(m Map, nodes ...string) Map {
 	return left
 }
 
-// GracefulFailover returns the map for taking the actives away from nodes, where another copy can take over: each chain
-// has first the other members, then these nodes, both in their old order, then undefined members.
+// GracefulFailover returns the map that moves the actives off the given nodes wherever another copy can take over. Each
+// chain lists the other members first, then the given nodes, both in their old order, then undefined members.
 func GracefulFailover(m Map, nodes ...string) Map {
 	ordered := make(Map, len(m))
 	for vb, chain := range m {
@@ -144,7 +144,7 @@ type Stream struct {
 }
 
 // WantedStreams lists the replica streams that a map needs: from every defined active to each of its defined replicas,
-// by vbucket and position.
+// sorted by vbucket and position.
 func WantedStreams(m Map) []Stream {
 	var streams []Stream
 	for vb, chain := range m {

@@ -164,7 +164,7 @@ func (p *plan) pairGroups(then map[string]string) map[string]int {
 	return paired
 }
 
-// Costs for pairing nodes; each is worth more than all smaller ones together.
+// Costs for pairing nodes; each outweighs all smaller ones together.
 const (
 	pairActive = 1
 	// Building a copy from nothing instead of from an old one.

@@ -2,9 +2,10 @@ package vbmap
 
 import "slices"
 
-// If a node may have few replica nodes, or there are many vbuckets, replicas are placed in two steps. First each pair
-// of active node and replica node gets a number of replicas; that does not depend on the number of vbuckets. Then, for
-// one active node after the other, vbuckets are chosen: many small flows instead of a large one.
+// If only a few replica nodes are allowed, or there are many vbuckets, replicas are placed in two steps. First each
+// pair of active node and replica node gets a number of replicas; that does not depend on the number of vbuckets.
+// Then, vbuckets are chosen for one active node at a time, which gives many small flow problems instead of one large
+// one.
 
 // shareReplicas gives every vbucket its replicas, like [plan.placeReplicas].
 func (p *plan) shareReplicas() {

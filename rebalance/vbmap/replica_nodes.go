@@ -5,9 +5,9 @@ import (
 	"slices"
 )
 
-// The fewer replica nodes an active node has, the fewer connections there are, and the fewer pairs of nodes whose
-// failure loses data. So the replicas of a node's actives are placed only on its replica nodes. These are chosen here,
-// with regard to existing replicas.
+// The fewer replica nodes an active node has, the fewer connections there are, and the fewer pairs of nodes whose failure
+// loses data. So the replicas of a node's actives are placed only on its replica nodes. These are chosen here, taking
+// existing replicas into account.
 
 // mostCandidates bounds vbuckets × replica nodes if there is no limit, and so the work of placing replicas.
 const mostCandidates = 1 << 22

@@ -2,8 +2,7 @@ package vbmap
 
 import "slices"
 
-// Costs of a unit of flow when replicas are placed. Each is worth more than all smaller ones that a single change can
-// save.
+// Costs of a unit of flow when replicas are placed. Each outweighs all the smaller costs that a single change can save.
 const (
 	// Building more copies on a replica node than an even spread would, or giving the surplus replica to a node that
 	// has a surplus active.

@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// Costs of a unit of flow when all copies are placed together. Each is worth more than all smaller ones that a single
+// Costs of a unit of flow when all copies are placed together. Each outweighs all the smaller costs that a single
 // change can save.
 const (
 	// Doing several things for one vbucket when fewer would be enough.

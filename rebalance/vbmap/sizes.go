@@ -7,8 +7,8 @@ import (
 )
 
 // Nodes with the same number of copies hold equal amounts of data only if all vbuckets are equally large. If not,
-// copies are swapped: a large vbucket on a node with much data for a smaller one on a node with less, if that costs no
-// extra copy or change of an active. Counts do not change.
+// copies are swapped: a large vbucket on a node with a lot of data for a smaller one on a node with less, if that costs
+// no extra copy or change of an active. Counts do not change.
 
 const (
 	// sizeTolerance: a node may deviate from its share of the data by one in so many before anything is done.

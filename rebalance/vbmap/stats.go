@@ -1,16 +1,16 @@
 package vbmap
 
-// Load is the number of copies of one node.
+// Load is the number of copies on one node.
 type Load struct {
 	Actives, Replicas int
 }
 
-// Total is the number of all copies.
+// Total is the number of actives plus replicas.
 func (l Load) Total() int { return l.Actives + l.Replicas }
 
 // Stats sums up the copies in a map.
 type Stats struct {
-	// Nodes has an entry for every node that was asked for or has a copy.
+	// Nodes has an entry for every node that was passed to [Map.Stats] or has a copy.
 	Nodes map[string]Load
 	// Lost is the number of vbuckets without an active.
 	Lost int

@@ -6,13 +6,13 @@ import (
 	"slices"
 )
 
-// What can be wrong with a map; errors.Is finds these in the error of [Validate].
+// Errors that [Validate] wraps. Test for them with errors.Is.
 var (
 	// ErrVBuckets: the map has a different number of vbuckets than the bucket.
 	ErrVBuckets = errors.New("wrong number of vbuckets")
-	// ErrLength: a chain has a different number of members than the bucket has copies.
+	// ErrLength: a chain's length differs from the bucket's number of copies.
 	ErrLength = errors.New("wrong chain length")
-	// ErrTwice: a node is twice in a chain.
+	// ErrTwice: a node appears twice in a chain.
 	ErrTwice = errors.New("node twice in a chain")
 	// ErrGap: an undefined member comes before a defined one.
 	ErrGap = errors.New("undefined member before a defined one")
@@ -30,7 +30,7 @@ var (
 type ChainError struct {
 	VB    int
 	Chain Chain
-	// Position is the wrong member, from 0; -1 means the whole chain.
+	// Position is the index of the invalid member; -1 means the whole chain.
 	Position int
 	// Err is ErrLength, ErrTwice, ErrGap, ErrUnknownNode or ErrUndefined.
 	Err error
@@ -60,9 +60,9 @@ type Rules struct {
 	Complete bool
 }
 
-// Validate checks that no node is twice in a chain, that undefined members come last, and the given rules. It returns
-// nil, or an error that joins one *[ChainError] for each wrong chain, with the first mistake in it. At most 16 chains
-// are reported.
+// Validate checks that no node appears twice in a chain, that undefined members come last, and that the map meets the
+// given rules. It returns nil, or an error that joins one *[ChainError] for each invalid chain, with the first
+// mistake in it. At most 16 chains are reported.
 func Validate(m Map, rules Rules) error {
 	var errs []error
 	if rules.VBuckets != 0 && len(m) != rules.VBuckets {

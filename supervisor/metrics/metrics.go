@@ -1,5 +1,6 @@
 // Package metrics exports the processes and supervisors of a system to Prometheus: how many processes of each kind are
-// alive, how often supervisors restarted one or gave up, and how much dead processes still have running.
+// alive, how often supervisors restarted one or gave up, and how many callbacks and goroutines of dead processes are
+// still running.
 //
 // It is a separate package so that programs without Prometheus do not depend on it.
 //
@@ -43,8 +44,8 @@ type Collector struct {
 	giveUps  uint64
 }
 
-// New starts counting what supervisors publish on events. It adds a process of kind "metrics" to the system. The kinds
-// given to actors.WithKind become label values, so use only a few different ones.
+// New starts counting the supervisor events published on the events bus. It adds a process of kind "metrics" to the
+// system. The kinds given to actors.WithKind become label values, so use only a few different ones.
 func New(ctx context.Context, system *actors.System, events *actors.Bus[supervisor.Event]) (*Collector, error) {
 	c := &Collector{system: system, restarts: map[string]uint64{}}
 	// The process gets no messages. Counting happens in the publisher's goroutine, so nothing is lost or delayed.

@@ -1,22 +1,22 @@
-// Package compat tests backward compatibility: programs, commands and data from the release must still work as they
-// did.
+// Package compat tests backward compatibility: programs, commands and data from earlier releases must still work as
+// they did.
 //
 //   - testdata/api.txt lists everything that the public packages of the releases exported, with its type, and testdata/examples.txt
 //     what the documentation's examples print.
-//   - testdata/session are sessions with the shearpin command: what was typed and sent, and the exit statuses, HTTP
-//     statuses and JSON that came back.
+//   - testdata/session holds recorded sessions with the shearpin command: what was typed and sent, and the exit
+//     statuses, HTTP statuses and JSON that came back.
 //   - testdata/stored are archives of what a manager and its nodes had stored; testdata/json are plans, reports and
-//     events that programs keep. Today's code has to find everything in them.
+//     events that programs keep. The current code must be able to read everything in them.
 //   - testdata/settings has a store with settings that only commands can make.
 //   - testdata/agents is a session whose manager and agents may be of different releases.
 //
-// Files named after d72830a were recorded at that release, the others but the last at 77dd991. Configuration keys and the layout in etcd
-// are recorded beside their packages. Do not adapt a recording to a change: if it fails, programs and clusters in
+// Files named after d72830a were recorded at that release, and the others, except the last item above, at 77dd991. Configuration keys
+// and the layout in etcd are recorded beside their packages. Do not adapt a recording to a change: if it fails, programs and clusters in
 // use would fail too. The only exception is the correction of a wrong result; say so in the commit.
 //
 // # Recording
 //
-// What a release exports is added from a worktree of it:
+// To add a release's exported names, use a worktree of that release:
 //
 //	go test ./test/compat -run TestExportedNamesAreKept -released ../released
 //
@@ -30,8 +30,8 @@
 //
 //	go test ./test/compat -run TestSessions/stored -shearpin /tmp/shearpin -keep testdata/stored/format1.tar.gz
 //
-// The archive of format 2 is that of format 1 with the manager's store recreated by store.Backup and store.Restore. In that of format 4,
-// which is made from format 3, the nodes had agents that have ended.
+// The format 2 archive is the format 1 archive with the manager's store recreated by store.Backup and store.Restore. The format 4
+// archive is made from format 3; its nodes had agents, which have since exited.
 //
 // The text file beside an archive lists what its nodes hold. To record it, copy this folder into the released source
 // and run TestNodes there.

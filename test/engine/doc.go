@@ -1,5 +1,5 @@
-// Package engine tests what Shearpin relies on in a KV engine, one test per rule. The tests use only the sockets of a
-// node, so the same tests check the embedded node and a real engine:
+// Package engine tests the KV engine behavior that Shearpin relies on, one test per rule. The tests use only the
+// sockets of a node, so the same tests check the embedded node and a real engine:
 //
 //	go test ./test/engine                                             # the embedded node
 //	go test ./test/engine -v -engine /opt/couchbase/bin/memcached     # that daemon: a node is started on loopback

@@ -46,7 +46,7 @@ type address string
 func (address) Network() string  { return "pipe" } // no other machine can be at the end of it
 func (a address) String() string { return string(a) }
 
-// Listen returns a listener for an address, in place of any earlier one.
+// Listen returns a listener for an address, replacing any earlier listener.
 func (n *Network) Listen(addr string) net.Listener {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -55,7 +55,7 @@ func (n *Network) Listen(addr string) net.Listener {
 	return l
 }
 
-// Dialer returns the dial function of who.
+// Dialer returns a dial function for the dialer named who.
 func (n *Network) Dialer(who string) func(ctx context.Context, network, addr string) (net.Conn, error) {
 	return func(ctx context.Context, _, addr string) (net.Conn, error) {
 		n.mu.Lock()
@@ -103,7 +103,7 @@ func (n *Network) Reset(who, addr string) {
 	}
 }
 
-// Forbid resets these connections, and refuses new ones until it is undone.
+// Forbid resets the connections from who to addr, and refuses new ones until it is called with forbidden set to false.
 func (n *Network) Forbid(who, addr string, forbidden bool) {
 	n.mu.Lock()
 	n.closed[[2]string{who, addr}] = forbidden
@@ -113,7 +113,7 @@ func (n *Network) Forbid(who, addr string, forbidden bool) {
 	}
 }
 
-// Stall holds everything in transit until it is undone.
+// Stall holds up all data between who and addr until it is called with stalled set to false.
 func (n *Network) Stall(who, addr string, stalled bool) {
 	n.mu.Lock()
 	n.stalled[[2]string{who, addr}] = stalled
@@ -123,7 +123,8 @@ func (n *Network) Stall(who, addr string, stalled bool) {
 	}
 }
 
-// Lose holds what is in transit for ever, as a firewall does that has forgotten the connections. New ones work.
+// Lose holds up the data of the open connections from who to addr forever, like a firewall that has dropped their state. New connections
+// work.
 func (n *Network) Lose(who, addr string) {
 	for _, c := range n.between(who, addr) {
 		c.stall(true)

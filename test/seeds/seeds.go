@@ -1,5 +1,5 @@
 // Package seeds gives all random tests their seed. It is fixed, so that "go test" tries the same cases each time, unless the environment
-// variable SHEARPIN_SEED has another. Importing the package also seeds the property tests of pgregory.net/rapid.
+// variable SHEARPIN_SEED overrides it. Importing the package also seeds the property tests of pgregory.net/rapid.
 package seeds
 
 import (

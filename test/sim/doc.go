@@ -1,4 +1,4 @@
-// Package sim runs whole clusters as they are shipped, in virtual time: embedded nodes, a manager with all its
+// Package sim runs whole clusters on production code, in virtual time: embedded nodes, a manager with all its
 // processes, writers, and between them an in-memory network that is slow, stalls and breaks. A seed determines the
 // faults and their times; hours of simulated time take a second. It has only tests.
 //
@@ -9,10 +9,10 @@
 //
 // These must hold at all times, and are checked whenever nothing is moving:
 //
-//   - no vbucket has two actives, whoever can be reached or not, except on nodes that were failed over;
+//   - no vbucket has two actives, whether or not the nodes are reachable, except on nodes that were failed over;
 //   - every rebalance, stop and failover ends within a limit, with an outcome, and with a cause if it failed.
 //
-// After the faults are over, failed-over nodes are members again, and the janitor has had its time:
+// After the faults are over, failed-over nodes are members again, and the janitor has had time to make its repairs:
 //
 //   - a rebalance over all nodes completes;
 //   - every document has the value acknowledged last, or one that was tried later; if nodes are failed over, a write

@@ -23,21 +23,21 @@ type Node struct {
 	Addr string
 	// Dir is the working directory.
 	Dir string
-	// Command is the program and its arguments, Env its additions to the usual environment.
+	// Command is the program and its arguments. Env holds extra environment variables.
 	Command, Env []string
 	// Ready is a file that exists and is not empty once the daemon listens. Remove it before each start.
 	Ready string
 }
 
-// Without returns the user that has everything a cluster manager needs except one privilege, given by its name in the
-// engine's role files.
+// Without returns the name of a user that has every privilege a cluster manager needs except the given one, named as
+// in the engine's role files.
 func Without(privilege string) string { return "@without" + privilege }
 
 // privileges are those that a user can lack.
 var privileges = []string{"NodeSupervisor", "SimpleStats", "DcpConsumer", "DcpProducer", "DcpStream"}
 
-// Prepare fills dir for a daemon on a loopback port. etc is the folder with kv/error_maps, by default etc/couchbase
-// next to the program's folder. The user may do everything; all users have the same password.
+// Prepare writes into dir the files for a daemon on a loopback port. etc is the folder with kv/error_maps, by default
+// etc/couchbase next to the program's folder. The user may do everything; all users have the same password.
 func Prepare(program, etc, dir string, port int, user, password string) (*Node, error) {
 	program, err := filepath.Abs(program)
 	if err != nil {

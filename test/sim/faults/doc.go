@@ -1,11 +1,12 @@
-// Package faults simulates clusters that suffer several faults in a row, and checks that no acknowledged write is lost in silence. It has only
+// Package faults simulates clusters that suffer several faults in a row, and checks that no acknowledged write is lost silently. It has only
 // tests.
 //
 // Engines are killed, stopped and frozen, and come back with their own files, older ones or none. Agents and managers stop, and links hang.
-// Meanwhile clients write, and an operator follows the advice of the status. A ledger knows every acknowledged write, and judges:
+// Meanwhile clients write, and an operator follows the advice of the status. A ledger records every acknowledged write, and checks these
+// rules:
 //
-//   - If a durable write is missing, a warning named its vbucket and a time no later than the write. The warning came before the command
-//     that gave the write up.
+//   - If a durable write is missing, there must have been a warning that named its vbucket and a time no later than the write. The warning
+//     must have come before the command that discarded the write.
 //   - The same holds for a plain write, unless its node failed within 5 s.
 //   - After a single fault, with all replicas in sync, no failover is refused.
 //
