@@ -145,7 +145,7 @@ func (c *Cluster) newNodes(documents *store.Buckets, network bucketagent.Options
 // newAgents returns the agents in this process, for nodes that have none of their own.
 func (c *Cluster) newAgents(network bucketagent.Options) *bucketagent.Fleet {
 	return bucketagent.New(bucketagent.Options{
-		System: c.system, Dial: network.Dial, Replicate: network.Replicate, Settings: bucketagent.Settings{
+		System: c.system, Dial: network.Dial, Replicate: network.Replicate, Endpoint: c.members.Endpoint, Settings: bucketagent.Settings{
 			Connections: c.config.Connections,
 			// A move's own watchdog gives a better error, so it has to fire first.
 			Limits: agentcmd.Limits{

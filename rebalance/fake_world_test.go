@@ -638,6 +638,8 @@ func (k *fakeKV) Manifest(context.Context) (kv.Manifest, error) {
 	return kv.Manifest{}, errDown
 }
 
+func (*fakeKV) Client(context.Context) (*kv.Client, error) { return nil, mcbp.StatusNotSupported }
+
 func (k *fakeKV) SetManifest(ctx context.Context, m kv.Manifest) error {
 	if err := k.pass(ctx, "manifest", 0); err != nil {
 		return err

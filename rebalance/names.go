@@ -36,6 +36,8 @@ type (
 	AutoFailoverSettings       = cluster.AutoFailoverSettings
 	BucketChange               = cluster.BucketChange
 	BucketCompaction           = cluster.BucketCompaction
+	CopyMethod                 = cluster.CopyMethod
+	Eviction                   = cluster.Eviction
 	BucketCreated              = cluster.BucketCreated
 	BucketDeleted              = cluster.BucketDeleted
 	BucketEdited               = cluster.BucketEdited
@@ -267,6 +269,10 @@ const (
 	RetryPending          = cluster.RetryPending
 	RoomEjects            = cluster.RoomEjects
 	RoomEnough            = cluster.RoomEnough
+	CopyDCP               = cluster.CopyDCP
+	CopyFiles             = cluster.CopyFiles
+	FullEviction          = cluster.FullEviction
+	ValueEviction         = cluster.ValueEviction
 	RoomShort             = cluster.RoomShort
 	RoomUnknown           = cluster.RoomUnknown
 	StageFinishing        = cluster.StageFinishing
@@ -278,6 +284,7 @@ const (
 	StepClose             = cluster.StepClose
 	StepCommit            = cluster.StepCommit
 	StepDelete            = cluster.StepDelete
+	StepFiles             = cluster.StepFiles
 	StepOpen              = cluster.StepOpen
 	StepPersist           = cluster.StepPersist
 	StepReplica           = cluster.StepReplica

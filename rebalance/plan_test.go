@@ -286,8 +286,9 @@ func TestAnyPlanSurvivesJSON(t *testing.T) {
 				items[uint16(vb)] = rapid.Uint64Max(1<<40).Draw(t, "items")
 			}
 		}
-		bucket, err := planner.OfBucket(doc, target, items)
+		moves, err := planner.Moves(doc.Map, target)
 		require.NoError(t, err)
+		bucket := planner.OfBucket(doc, target, moves, items)
 		plan := &Plan{Version: planner.Version, Nodes: []PlannedNode{{Name: "n0", Group: "g"}}, Buckets: []BucketPlan{bucket}}
 		read := throughJSON(t, plan)
 		require.Equal(t, plan, read)

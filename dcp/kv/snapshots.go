@@ -8,6 +8,7 @@ import (
 	"net"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
@@ -37,6 +38,8 @@ type Snapshot struct {
 	Bytes uint64
 	// Reason is the node's explanation of a failed download.
 	Reason string
+	// Encrypted means that the files can only be read with the keys of the node that wrote them.
+	Encrypted bool
 }
 
 // SnapshotStatus returns the state of a vbucket's file snapshot. It is cheap enough for polling.
@@ -66,6 +69,8 @@ func (c *Client) Snapshots(ctx context.Context) (map[uint16]Snapshot, error) {
 			var download struct{ Error string }
 			err = json.Unmarshal([]byte(value), &download)
 			snapshot.Reason = download.Error
+		default:
+			snapshot.Encrypted = snapshot.Encrypted || strings.HasPrefix(name, "dek")
 		}
 		all[vb] = snapshot
 		return err

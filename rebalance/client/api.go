@@ -65,6 +65,9 @@ type Bucket struct {
 	Replicas   *int   `json:"replicas"`
 	QuotaBytes int64  `json:"quota_bytes,omitempty"`
 	Directory  string `json:"directory,omitempty"`
+	// Eviction is value_only (the default) or full_eviction. Copy is dcp (the default) or files.
+	Eviction cluster.Eviction   `json:"eviction,omitempty"`
+	Copy     cluster.CopyMethod `json:"copy,omitempty"`
 }
 
 // NewBucket is a bucket that was created.

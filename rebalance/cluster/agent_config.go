@@ -40,6 +40,9 @@ type AgentConfig struct {
 	Mechanisms     []kv.Mechanism
 	AllowPlainAuth bool
 	Dial           func(ctx context.Context, network, addr string) (net.Conn, error)
+	// EngineTLS are the files with which the node's engine connects to other engines, as in [kv.Endpoint]. With TLS and without these
+	// files, copies on this node are never built from files.
+	EngineTLS kv.TLSPaths
 
 	// SetUsers gives the engine the accounts of applications, as JSON objects in the formats of its password file and its RBAC file. They
 	// replace those of the last call, and don't include the engine's own users. It must not return nil before the engine uses them. Calls don't

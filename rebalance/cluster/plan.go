@@ -70,6 +70,10 @@ type PlannedMove struct {
 	New  vbmap.Chain `json:"new"`
 	// Items counts the documents in the active, nil if its node did not answer.
 	Items *uint64 `json:"items,omitempty"`
+	// Files are the nodes whose new copies will be copied as files. If the bucket asks for files, NoFiles says for each other new copy why it
+	// will use DCP. The rebalance checks both again when it reaches the bucket.
+	Files   []string          `json:"files,omitempty"`
+	NoFiles map[string]string `json:"no_files,omitempty"`
 }
 
 // NodePlan counts the copies on one node.

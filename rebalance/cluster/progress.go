@@ -158,6 +158,8 @@ type Step string
 // The steps, in order. If the active stays, the takeover and state steps are skipped, and activate comes after commit. A vbucket that has
 // no copy yet starts with activate.
 const (
+	// StepFiles copies the vbucket's file to new copies, in buckets with [CopyFiles]. The later steps then have only recent writes to stream.
+	StepFiles Step = "files"
 	// StepReplica creates the new copies, as replicas, because only replicas can be backfilled.
 	StepReplica Step = "replica"
 	// StepStream opens their streams from the old active.

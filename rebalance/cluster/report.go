@@ -181,4 +181,10 @@ type StepTime struct {
 type CopyReport struct {
 	Node  string `json:"node"`
 	Items Amount `json:"items"`
+	// By is how the copy was built. It is empty if the node already had a copy.
+	By CopyMethod `json:"by,omitempty"`
+	// Bytes is the size of the files, if the copy was built from files.
+	Bytes uint64 `json:"bytes,omitempty"`
+	// NoFiles is why DCP was used although the bucket asks for files.
+	NoFiles string `json:"no_files,omitempty"`
 }

@@ -36,7 +36,32 @@ type BucketConfig struct {
 	// Directory is where each node keeps the bucket's files, a path on that node. Empty means "data". Embedded nodes ignore
 	// it.
 	Directory string
+	// Eviction never changes. Empty means [ValueEviction].
+	Eviction Eviction `json:",omitempty"`
+	// Copy is how rebalances build new copies. Empty means [CopyDCP].
+	Copy CopyMethod `json:",omitempty"`
 }
+
+// Eviction is what engines remove from memory when a bucket reaches its quota. Embedded nodes keep everything in memory.
+type Eviction string
+
+const (
+	// ValueEviction keeps all keys in memory, so the keys must fit into the quota.
+	ValueEviction Eviction = "value_only"
+	// FullEviction removes keys too. It allows far more documents, but looking up a missing key may need a disk read.
+	FullEviction Eviction = "full_eviction"
+)
+
+// CopyMethod is how a new copy of a vbucket gets its documents.
+type CopyMethod string
+
+const (
+	// CopyDCP streams every document.
+	CopyDCP CopyMethod = "dcp"
+	// CopyFiles copies the vbucket's file between the engines, and streams only later writes. It needs [FullEviction] and engines 8.0.
+	// Copies for which that is impossible or fails are built by DCP; [PlannedMove] and [CopyReport] say why.
+	CopyFiles CopyMethod = "files"
+)
 
 // ErrInvalidSetting means that a setting has an invalid value.
 var ErrInvalidSetting = errors.New("invalid setting")
@@ -49,6 +74,8 @@ type BucketEdit struct {
 	QuotaBytes *int64 `json:"quota_bytes,omitempty"`
 	// Compaction replaces the bucket's own settings. The zero value means the cluster's settings.
 	Compaction *BucketCompaction `json:"compaction,omitempty"`
+	// Copy is how later rebalances build new copies.
+	Copy *CopyMethod `json:"copy,omitempty"`
 }
 
 // String says what changes.
@@ -62,6 +89,9 @@ func (e BucketEdit) String() string {
 	}
 	if e.Compaction != nil {
 		changes = append(changes, "compaction "+e.Compaction.String())
+	}
+	if e.Copy != nil {
+		changes = append(changes, "copy "+string(*e.Copy))
 	}
 	return strings.Join(changes, ", ")
 }

@@ -67,6 +67,9 @@ type BucketStatus struct {
 	QuotaBytes int64             `json:"quota_bytes,omitempty"`
 	Directory  string            `json:"directory,omitempty"`
 	Compaction *BucketCompaction `json:"compaction,omitempty"`
+	// Eviction and Copy are as in [BucketConfig].
+	Eviction Eviction   `json:"eviction,omitempty"`
+	Copy     CopyMethod `json:"copy,omitempty"`
 	// Servers are the nodes that hold it now, including those that are joining or leaving.
 	Servers []string `json:"servers"`
 	// Map counts the vbuckets that lack an active or replicas, and the copies on each node.

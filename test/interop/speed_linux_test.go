@@ -136,7 +136,7 @@ func (c *contestant) run(b *testing.B, act func(c *gocb.Collection, key string) 
 }
 
 // ticks is the CPU time that the program has used so far, in the kernel's units. The shell around it has only one child.
-func (p *process) ticks(b *testing.B) int64 {
+func (p *process) ticks(b testing.TB) int64 {
 	shell := strconv.Itoa(p.cmd.Process.Pid)
 	children, err := os.ReadFile("/proc/" + shell + "/task/" + shell + "/children")
 	require.NoError(b, err)

@@ -21,6 +21,8 @@ type bucketsEditCommand struct {
 	Replicas   *int              `help:"Number of replicas, 0 to 3. The next rebalance builds or deletes copies."`
 	Quota      *config.Quota     `placeholder:"SIZE" help:"Memory quota per node, such as 512MiB or 2GiB."`
 	Compaction *compactionChoice `placeholder:"PERCENT" help:"Compact a file when this percentage of it is unused. off disables compaction, and default uses the cluster's setting."`
+
+	Copy *rebalance.CopyMethod `placeholder:"METHOD" help:"How rebalances build new copies: dcp, or files, which needs full_eviction."`
 }
 
 // compactionChoice is a flag for a bucket's own compaction.
@@ -43,7 +45,7 @@ func (c *compactionChoice) UnmarshalText(text []byte) error {
 }
 
 func (c *bucketsEditCommand) edit() (edit rebalance.BucketEdit) {
-	edit.Replicas = c.Replicas
+	edit.Replicas, edit.Copy = c.Replicas, c.Copy
 	if c.Quota != nil {
 		edit.QuotaBytes = new(int64(*c.Quota))
 	}
@@ -55,7 +57,7 @@ func (c *bucketsEditCommand) edit() (edit rebalance.BucketEdit) {
 
 func (c *bucketsEditCommand) validate() error {
 	if c.edit() == (rebalance.BucketEdit{}) {
-		return errors.New("nothing to change: use --replicas, --quota or --compaction")
+		return errors.New("nothing to change: use --replicas, --quota, --compaction or --copy")
 	}
 	return c.managerFlags.validate()
 }

@@ -63,6 +63,9 @@ type (
 		Quota     config.Quota `placeholder:"SIZE" help:"Memory quota per node, such as 512MiB or 2GiB (256MiB)."`
 		QuotaMiB  int64        `name:"quota-mib" hidden:"" help:"The same in MiB."`
 		Directory string       `placeholder:"DIR" help:"Where each node stores the bucket, as a path on that node."`
+
+		Eviction rebalance.Eviction   `placeholder:"POLICY" help:"value_only (the default) keeps all keys in memory, and full_eviction doesn't. Cannot be changed later."`
+		Copy     rebalance.CopyMethod `placeholder:"METHOD" help:"How rebalances build new copies: dcp (the default), or files, which needs full_eviction."`
 	}
 	nodesCommand struct {
 		List   nodesListCommand   `cmd:"" default:"withargs" help:"Show the nodes of the cluster."`
@@ -271,7 +274,9 @@ func (c *bucketsCreateCommand) validate() error {
 }
 
 func (c *bucketsCreateCommand) run(_ []string, s streams) int {
-	bucket := client.Bucket{Name: c.Name, VBuckets: c.VBuckets, Replicas: &c.Replicas, QuotaBytes: int64(c.Quota), Directory: c.Directory}
+	bucket := client.Bucket{
+		Name: c.Name, VBuckets: c.VBuckets, Replicas: &c.Replicas, QuotaBytes: int64(c.Quota), Directory: c.Directory, Eviction: c.Eviction, Copy: c.Copy,
+	}
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.NewBucket, error) {
 		return api.CreateBucket(ctx, bucket)
 	}, func(screen *console.Console, made client.NewBucket) {

@@ -26,8 +26,9 @@ type process struct {
 // The agent's own messages.
 type (
 	commandEnded struct {
-		id  int
-		err error
+		id    int
+		value any
+		err   error
 	}
 	readEnded struct {
 		from  actors.From
@@ -55,7 +56,7 @@ func newProcess(o Options, bucket, node string, r Replications) *process {
 
 // Init opens the agent's own connections. They close with it, which ends any request that it still had in flight.
 func (a *process) Init(c *actors.Context) error {
-	connections := make([]engineconn.KV, 1+persistenceConnections)
+	connections := make([]engineconn.KV, 2+persistenceConnections)
 	for i := range connections {
 		connection, err := a.Dial(a.node, a.bucket)
 		if err != nil {
@@ -64,7 +65,7 @@ func (a *process) Init(c *actors.Context) error {
 		connections[i] = connection
 		engineconn.CloseWith(c, connection) // not before the agent's end
 	}
-	a.nodes = nodeConnections{main: connections[0], persistence: newPersistenceWaits(connections[1:])}
+	a.nodes = nodeConnections{main: connections[0], files: newDownloads(connections[1]), persistence: newPersistenceWaits(connections[2:])}
 	a.machine = newMachine()
 	a.callers = map[int]actors.From{}
 	a.fence, a.endFence = context.WithCancelCause(c.Ctx())
@@ -119,7 +120,7 @@ func (a *process) remember(from actors.From) int {
 func (a *process) HandleInfo(c *actors.Context, msg any) error {
 	switch m := msg.(type) {
 	case commandEnded:
-		a.answer(m.id, m.err)
+		a.answer(m.id, agentcmd.Answer{Value: m.value, Err: m.err})
 		a.perform(c, a.machine.ended(m.id))
 	case readEnded:
 		m.from.Reply(agentcmd.Answer{Value: m.value, Err: m.err})
@@ -133,8 +134,8 @@ func (a *process) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-func (a *process) answer(id int, err error) {
-	a.callers[id].Reply(agentcmd.Answer{Err: err})
+func (a *process) answer(id int, answer agentcmd.Answer) {
+	a.callers[id].Reply(answer)
 	delete(a.callers, id)
 }
 
@@ -143,9 +144,12 @@ func (a *process) perform(c *actors.Context, effects []effect) {
 		switch e := effect.(type) {
 		case runCommand:
 			fence := a.fence
-			c.Go(func(ctx context.Context) any { return commandEnded{e.ID, a.run(ctx, fence, e.Command)} })
+			c.Go(func(ctx context.Context) any {
+				value, err := a.run(ctx, fence, e.Command)
+				return commandEnded{e.ID, value, err}
+			})
 		case answerCaller:
-			a.answer(e.ID, e.Err)
+			a.answer(e.ID, agentcmd.Answer{Err: e.Err})
 		case settleReplications:
 			a.newFence(c, dcp.ErrSuperseded)
 			a.log.Debug("agent_preparing", "epoch", e.Epoch)
@@ -160,6 +164,7 @@ func (a *process) perform(c *actors.Context, effects []effect) {
 			a.log.Warn("agent_reset_node", "err", "commands of an older epoch were not answered")
 			c.Go(func(context.Context) any {
 				a.nodes.main.Reset()
+				a.nodes.files.conn.Reset()
 				return nil
 			})
 		case nowServing:

@@ -7,6 +7,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/supervisor"
@@ -17,6 +18,8 @@ type Options struct {
 	System    *actors.System
 	Dial      engineconn.Dial
 	Replicate Replicate
+	// Endpoint returns how to connect to a node, for engines that download files from it.
+	Endpoint func(node string) (kv.Endpoint, bool)
 	// Settings are the defaults for trees that are started without their own.
 	Settings
 	Log              *slog.Logger

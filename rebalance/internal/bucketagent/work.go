@@ -34,14 +34,23 @@ type worker struct {
 type nodeConnections struct {
 	main        engineconn.KV
 	persistence *persistenceWaits
+	files       *downloads
 }
 
 // run executes a command. When fence ends, the next part of the command does not start. Requests already sent to the node are not
 // cancelled, because it may still act on them.
-func (a *worker) run(ctx, fence context.Context, command agentcmd.Change) error {
+func (a *worker) run(ctx, fence context.Context, command agentcmd.Change) (answer any, err error) {
 	if fence.Err() != nil {
-		return context.Cause(fence)
+		return nil, context.Cause(fence)
 	}
+	if r, ok := command.(agentcmd.DownloadFiles); ok {
+		return a.downloadFiles(ctx, fence, r)
+	}
+	return nil, a.change(ctx, fence, command)
+}
+
+// change executes a command whose only answer is success or failure.
+func (a *worker) change(ctx, fence context.Context, command agentcmd.Change) error {
 	switch r := command.(type) {
 	case agentcmd.SetState:
 		return a.setState(ctx, fence, agentcmd.CopyState{VB: r.VB, State: r.State, Topology: r.Topology})
@@ -51,6 +60,10 @@ func (a *worker) run(ctx, fence context.Context, command agentcmd.Change) error 
 		return ofVBucket(a.replications.Takeover(ctx, r.Epoch, r.Owner, r.VB, r.Producer), r.VB)
 	case agentcmd.DeleteCopy:
 		return a.deleteCopy(ctx, fence, r.VB)
+	case agentcmd.ReleaseFiles:
+		return a.releaseFiles(ctx, fence, r)
+	case agentcmd.LoadFiles:
+		return a.loadFiles(ctx, fence, r)
 	case agentcmd.ApplyStates:
 		return a.applyStates(ctx, fence, r)
 	case agentcmd.EndStreams:
@@ -58,14 +71,14 @@ func (a *worker) run(ctx, fence context.Context, command agentcmd.Change) error 
 	case agentcmd.OpenStreams:
 		return a.openStreams(ctx, r)
 	case agentcmd.EnableTraffic:
-		return a.tell(ctx, fence, a.Limit(r), a.nodes.main.EnableTraffic)
+		return tell(ctx, fence, a.nodes.main, a.Limit(r), a.nodes.main.EnableTraffic)
 	case agentcmd.Release:
 		return a.replications.Release(ctx, r.Epoch, r.Owner)
 	}
 	return fmt.Errorf("%w: %T", errUnknownCommand, command)
 }
 
-var errUnknownCommand = errors.New("agent does not know the command")
+var errUnknownCommand = errors.New("the bucket worker does not know the command")
 
 // ofVBucket extracts the error of the only vbucket in a request.
 func ofVBucket(err error, vb uint16) error {
@@ -87,12 +100,12 @@ func until(ctx, other context.Context) (both context.Context, cancel func()) {
 }
 
 // tell calls f, which sends the node a request. If fence ends before the node is connected, nothing is sent.
-func (a *worker) tell(ctx, fence context.Context, limit time.Duration, f func(context.Context) error) error {
+func tell(ctx, fence context.Context, node engineconn.KV, limit time.Duration, f func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	connecting, done := until(ctx, fence)
 	defer done()
-	if _, err := a.nodes.main.Connected(connecting); err != nil {
+	if _, err := node.Connected(connecting); err != nil {
 		return err
 	}
 	if fence.Err() != nil {
@@ -102,7 +115,7 @@ func (a *worker) tell(ctx, fence context.Context, limit time.Duration, f func(co
 }
 
 func (a *worker) setState(ctx, fence context.Context, s agentcmd.CopyState) error {
-	err := a.tell(ctx, fence, a.Limits.State, func(ctx context.Context) error { return a.nodes.main.SetVBucket(ctx, s.VB, s.State, s.Topology) })
+	err := tell(ctx, fence, a.nodes.main, a.Limits.State, func(ctx context.Context) error { return a.nodes.main.SetVBucket(ctx, s.VB, s.State, s.Topology) })
 	if err == nil {
 		a.log.Debug("agent_state_set", "vb", s.VB, "state", s.State)
 		a.StateSet(a.bucket, a.node, s)
@@ -112,7 +125,7 @@ func (a *worker) setState(ctx, fence context.Context, s agentcmd.CopyState) erro
 
 // deleteCopy never deletes an active copy, no matter who asks.
 func (a *worker) deleteCopy(ctx, fence context.Context, vb uint16) error {
-	err := a.tell(ctx, fence, a.Limits.State, func(ctx context.Context) error {
+	err := tell(ctx, fence, a.nodes.main, a.Limits.State, func(ctx context.Context) error {
 		state, err := a.nodes.main.VBucketState(ctx, vb)
 		if err == nil && state == mcbp.VBucketActive {
 			err = &ActiveCopy{VB: vb}
@@ -205,6 +218,8 @@ func (a *worker) readNode(ctx context.Context, r agentcmd.Command) (any, error) 
 			return agentcmd.Persisted{Again: true}, nil
 		}
 		return agentcmd.Persisted{}, err
+	case agentcmd.ReadDownload:
+		return a.readDownload(ctx, r.VB)
 	case agentcmd.ReadDigest:
 		return a.readDigest(ctx, r)
 	case agentcmd.ReadHistory:

@@ -74,7 +74,7 @@ func TestStreamsThatAreResumedRollNothingBack(t *testing.T) {
 			s := &askedStreams{asked: map[string]map[uint16]string{}, status: dcp.Status{
 				KeptApart: map[uint16]time.Time{2: {}, 3: {}}, Held: map[uint16]uint64{3: 90},
 			}}
-			require.NoError(t, (&worker{replications: s}).run(t.Context(), t.Context(), test.command))
+			require.NoError(t, (&worker{replications: s}).change(t.Context(), t.Context(), test.command))
 			assert.Equal(t, test.want, s.asked)
 		})
 	}
@@ -124,7 +124,7 @@ func TestNothingBeginsBeyondTheFence(t *testing.T) {
 			n := &fencedNode{end: end}
 			w := &worker{nodes: nodeConnections{main: n}, log: slog.New(slog.DiscardHandler)}
 			w.Limits.State, w.StateSet = time.Minute, func(string, string, agentcmd.CopyState) {}
-			require.ErrorIs(t, w.run(t.Context(), fence, test.command), dcp.ErrSuspended)
+			require.ErrorIs(t, w.change(t.Context(), fence, test.command), dcp.ErrSuspended)
 			assert.Zero(t, n.changes)
 		})
 	}

@@ -32,7 +32,11 @@ type Node struct {
 }
 
 // Size is the size of a copy, in bytes where it says so.
-type Size struct{ Items, MemoryBytes, DiskBytes uint64 }
+type Size struct {
+	Items, MemoryBytes, DiskBytes uint64
+	// FileBytes includes space that a compaction would free. NonResident counts the documents that are only on disk.
+	FileBytes, NonResident uint64
+}
 
 // Judge compares what the nodes will need once everything has moved with what they have room for. Nodes that need no more than now are
 // left out, even if they are full: the rebalance doesn't make them worse. The result is sorted.

@@ -106,6 +106,8 @@ var Kinds = []Kind{
 	kind[Survey]("survey", false),
 	kind[Look]("look", false),
 	kind[Reach]("reach", false),
+	kind[ReadFileSupport]("read_file_support", false),
+	kind[CountDownloads]("count_downloads", false),
 
 	kind[Publish]("publish", true),
 	kind[SetManifest]("set_manifest", true),
@@ -117,6 +119,7 @@ var Kinds = []Kind{
 	kind[Admit]("admit", true),
 	kind[Shut]("shut", true),
 	kind[Demote]("demote", true),
+	kind[ReleaseSnapshots]("release_snapshots", true),
 }
 
 var names = func() map[reflect.Type]string {

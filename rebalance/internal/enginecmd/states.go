@@ -163,6 +163,9 @@ func (c Erase) empty(ctx context.Context, at Engine) (is Erased, err error) {
 	if err != nil {
 		return is, err
 	}
+	if _, err := (ReleaseSnapshots{}).Do(ctx, at); err != nil && !errors.Is(err, mcbp.StatusNoAccess) { // without the privilege, none were made
+		return is, err
+	}
 	is.Copies = len(copies)
 	return is, EachVBucket(ctx, slices.Sorted(maps.Keys(copies)), func(vb uint16) (uint16, error) {
 		if err := at.DeleteVBucket(ctx, vb); err != nil || c.Deleted {

@@ -58,6 +58,8 @@ type KV interface {
 	// Manifest and SetManifest are about the bucket's collections.
 	Manifest(ctx context.Context) (kv.Manifest, error)
 	SetManifest(ctx context.Context, m kv.Manifest) error
+	// Client returns the current connection, for a sequence of commands that must not continue on a restarted engine.
+	Client(ctx context.Context) (*kv.Client, error)
 	// Reset closes the connection, so that every call on it fails.
 	Reset()
 	Close() error
@@ -250,6 +252,8 @@ func (s sessionKV) Manifest(ctx context.Context) (kv.Manifest, error) {
 func (s sessionKV) SetManifest(ctx context.Context, m kv.Manifest) error {
 	return s.do(ctx, func(ctx context.Context, c *kv.Client) error { return c.SetManifest(ctx, m) })
 }
+
+func (s sessionKV) Client(ctx context.Context) (*kv.Client, error) { return s.session.Client(ctx) }
 
 func (s sessionKV) Reset() { s.session.Reset() }
 

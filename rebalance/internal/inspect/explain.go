@@ -439,7 +439,7 @@ func (f *vbucketFacts) moving(e *cluster.Explanation) cluster.Finding {
 	}
 	finding.Text += "."
 	switch m.Step {
-	case "", cluster.StepReplica, cluster.StepStream, cluster.StepBackfill, cluster.StepPersist, cluster.StepTopology, cluster.StepBarrier, cluster.StepVerify:
+	case "", cluster.StepFiles, cluster.StepReplica, cluster.StepStream, cluster.StepBackfill, cluster.StepPersist, cluster.StepTopology, cluster.StepBarrier, cluster.StepVerify:
 		finding.Remedies = remedies(advice.Moving(e.Bucket, e.VB))
 	}
 	return finding

@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -93,6 +94,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 		bucket := bucketStatus(doc, now.Repairs[doc.Name])
 		if settings, err := in.BucketConfig(ctx, doc.Name); err == nil {
 			bucket.QuotaBytes, bucket.Directory, bucket.Compaction = settings.QuotaBytes, settings.Directory, settings.Compaction
+			bucket.Eviction, bucket.Copy = cmp.Or(settings.Eviction, cluster.ValueEviction), cmp.Or(settings.Copy, cluster.CopyDCP)
 		}
 		bucket.Documents = in.documents(bucket)
 		bucket.Limits = in.Orchestrator.LimitsOf(doc)

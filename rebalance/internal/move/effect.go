@@ -24,6 +24,14 @@ type (
 	}
 	// Commit puts the new chain into the map if the old one is still there. It is answered like an [Ask].
 	Commit struct{ ID int }
+	// Downloading reports that a target of the step files has received more bytes.
+	Downloading struct{}
+	// Copied reports the end of the step files for a node: the size of the files that it has loaded, or why it will use DCP.
+	Copied struct {
+		Node    string
+		Bytes   uint64
+		Failure string
+	}
 	// BackfillDone reports that the new copies have their data, so that another backfill may start.
 	BackfillDone struct{}
 	// SetTimer sets a timer for [Machine.Fired]. It replaces one of the same kind and node.
@@ -43,6 +51,15 @@ func (e Ask) String() string        { return fmt.Sprintf("ask %d %s: %s", e.ID, 
 func (e Commit) String() string     { return fmt.Sprintf("commit %d", e.ID) }
 func (BackfillDone) String() string { return "filled" }
 func (e SetTimer) String() string   { return fmt.Sprintf("timer %s %v", e.Timer, e.After) }
+
+func (Downloading) String() string { return "downloading" }
+
+func (e Copied) String() string {
+	if e.Failure != "" {
+		return fmt.Sprintf("DCP for %s: %s", e.Node, e.Failure)
+	}
+	return fmt.Sprintf("copied %d bytes to %s", e.Bytes, e.Node)
+}
 
 func (e Finished) String() string {
 	text := "finished"

@@ -17,7 +17,7 @@ type Limits struct {
 
 func (l Limits) of(s cluster.Step) time.Duration {
 	switch s {
-	case cluster.StepBackfill:
+	case cluster.StepFiles, cluster.StepBackfill:
 		return l.Backfill
 	case cluster.StepPersist, cluster.StepBarrier, cluster.StepVerify:
 		return l.Persistence

@@ -21,7 +21,9 @@ func stepsOf(p Plan, v Verify) []cluster.Step {
 	if p.Creates() {
 		return []cluster.Step{cluster.StepActivate, cluster.StepCommit, cluster.StepState, cluster.StepOpen}
 	}
-	steps := []cluster.Step{cluster.StepReplica, cluster.StepStream, cluster.StepBackfill, cluster.StepPersist, cluster.StepTopology, cluster.StepBarrier}
+	steps := []cluster.Step{
+		cluster.StepFiles, cluster.StepReplica, cluster.StepStream, cluster.StepBackfill, cluster.StepPersist, cluster.StepTopology, cluster.StepBarrier,
+	}
 	if v != VerifyNothing {
 		steps = append(steps, cluster.StepVerify)
 	}
@@ -34,6 +36,8 @@ func stepsOf(p Plan, v Verify) []cluster.Step {
 // commands returns the first commands of the current step. A step without any is skipped.
 func (m *Machine) commands() (asks []Effect) {
 	switch m.step() {
+	case cluster.StepFiles:
+		return m.beginFiles()
 	case cluster.StepBackfill:
 		for _, node := range m.plan.Build {
 			m.waits.backfills = append(m.waits.backfills, &backfill{producer: m.plan.From, consumer: node})
@@ -146,6 +150,8 @@ type Machine struct {
 	lastID     int
 	waits      waits
 	comparison comparison
+	// downloads are by target.
+	downloads map[string]*download
 	// lost has the streams that ended before the answer to their setup arrived, by consumer.
 	lost map[string]error
 	// reopen are the consumers whose stream ended before the step that opens it: they may have opened it early.
@@ -230,6 +236,8 @@ func (m *Machine) Answered(id int, value any, err error) []Effect {
 	}
 	delete(m.waits.open, id)
 	switch {
+	case m.step() == cluster.StepFiles:
+		return m.filesAnswered(r, value, err)
 	case err == nil:
 	case m.step() == cluster.StepDelete:
 		m.leave(Failure{Why: Refused, Node: r.node, Err: err})
@@ -347,10 +355,13 @@ func (m *Machine) probe() []Effect {
 	return effects
 }
 
-// stuck fails the move because a step makes no progress. But if only copies are left to delete, it reports them as leftovers and
-// goes on.
+// stuck fails the move because a step makes no progress. The move goes on if DCP can replace files, or if only copies
+// are left to delete; it reports those as leftovers.
 func (m *Machine) stuck() []Effect {
 	after := m.limits.of(m.step())
+	if m.step() == cluster.StepFiles {
+		return m.skipFiles(fmt.Sprintf("no progress for %v; waited for %s", after, &m.waits))
+	}
 	if m.step() != cluster.StepDelete {
 		return m.fail(Failure{Why: Stuck, Detail: m.waits.String(), After: after})
 	}

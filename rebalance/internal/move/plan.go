@@ -20,6 +20,9 @@ type Plan struct {
 	Follow vbmap.Chain
 	// Drop are the nodes that lose their copy.
 	Drop vbmap.Chain
+	// Files are the new copies that start from the old active's file. If the bucket asks for files, NoFiles says why each of the others doesn't.
+	Files   []string
+	NoFiles map[string]string
 }
 
 // NewPlan returns false if there would be no active, or if there are copies but none is active: nothing may become active

@@ -56,7 +56,7 @@ func (c *comparison) differs(replica agentcmd.Digest) (how string) {
 	last := c.round >= verifyRounds
 	switch {
 	case level && digests && c.active.Digest != replica.Digest:
-		return fmt.Sprintf("at seqno %d its documents come to %s, not %s", c.active.High, replica.Digest, c.active.Digest)
+		return fmt.Sprintf("at seqno %d its documents have the digest %s, not %s", c.active.High, replica.Digest, c.active.Digest)
 	case level:
 	case digests && !last:
 		c.again = true

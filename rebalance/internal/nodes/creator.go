@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"cmp"
 	"context"
 	"encoding/base64"
 	"encoding/json"
@@ -181,10 +182,10 @@ func EngineConfig(b cluster.BucketConfig) string {
 	// NOOPs a second over every replication, which would be half of the manager's load on an idle cluster. Values that may contain a user's
 	// semicolon come last, because 8.0 engines end the value there.
 	return fmt.Sprintf("max_size=%d;backend=couchdb;max_vbuckets=%d;"+
-		"data_traffic_enabled=false;bucket_type=persistent;item_eviction_policy=value_only;compression_mode=passive;"+
+		"data_traffic_enabled=false;bucket_type=persistent;item_eviction_policy=%s;compression_mode=passive;"+
 		"conflict_resolution_type=seqno;failpartialwarmup=false;sync_writes_max_allowed_replicas=3;dcp_noop_tx_interval=1;ht_locks=47;max_num_shards=4;max_num_workers=3;"+
 		"couch_bucket=%s;dbname=%s;alog_path=%s/access.log",
-		b.QuotaBytes, b.VBuckets, kv.EscapeConfig(b.Name), directory, directory)
+		b.QuotaBytes, b.VBuckets, cmp.Or(b.Eviction, cluster.ValueEviction), kv.EscapeConfig(b.Name), directory, directory)
 }
 
 // configKey is the store's key for the settings that other nodes need to create the bucket.

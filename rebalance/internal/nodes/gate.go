@@ -32,7 +32,7 @@ var (
 	Adopt = Purpose{}
 	// Publish is for the publisher, which checks each map and list itself: see [Guard.ForPublisher].
 	Publish = Purpose{}
-	// Compact has an engine compact its files.
+	// Compact has an engine compact its files, or delete those that it no longer needs.
 	Compact = Purpose{engine: unlessForeign}
 	// await waits until a node is fully in service.
 	await = Purpose{engine: ifStillOurs}

@@ -184,6 +184,10 @@ func (a *restoring) configure(ctx context.Context) error {
 		switch key, value := stat[0], stat[1]; key {
 		case "ep_max_size":
 			_, _ = fmt.Sscan(value, &config.QuotaBytes)
+		case "ep_item_eviction_policy":
+			if value == string(cluster.FullEviction) {
+				config.Eviction = cluster.FullEviction
+			}
 		case "ep_dbname":
 			if directory, ok := strings.CutSuffix(value, "/"+a.bucket); ok {
 				config.Directory = directory

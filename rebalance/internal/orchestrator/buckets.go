@@ -130,6 +130,9 @@ func (c *Control) EditBucket(ctx context.Context, bucket string, edit cluster.Bu
 		if edit.Compaction != nil {
 			stored.Compaction = edit.Compaction
 		}
+		if edit.Copy != nil {
+			stored.Copy = *edit.Copy
+		}
 	})
 	if err != nil {
 		return change, err

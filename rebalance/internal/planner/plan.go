@@ -128,20 +128,28 @@ func whatChanged(p *cluster.BucketPlan, doc store.BucketDoc, moves []vbmap.Chang
 	return "its number of replicas is another"
 }
 
-// OfBucket returns the plan that leads from a bucket's map to the target.
-func OfBucket(doc store.BucketDoc, target vbmap.Map, items map[uint16]uint64) (cluster.BucketPlan, error) {
+// Moves returns the moves that lead from one map to another.
+func Moves(from, to vbmap.Map) (plans []move.Plan, err error) {
+	for _, change := range vbmap.Diff(from, to) {
+		plan, err := OfMove(uint16(change.VB), change.Old, change.New)
+		if err != nil {
+			return nil, err
+		}
+		plans = append(plans, plan)
+	}
+	return plans, nil
+}
+
+// OfBucket describes the moves that lead from a bucket's map to the target.
+func OfBucket(doc store.BucketDoc, target vbmap.Map, moves []move.Plan, items map[uint16]uint64) cluster.BucketPlan {
 	plan := cluster.BucketPlan{
 		Name: doc.Name, UUID: doc.UUID, Digest: digestOf(doc), Servers: slices.Clone(doc.Servers), Target: target.Clone(),
 		ByNode: countCopies(doc, target),
 	}
 	total, known := uint64(0), true
-	for _, change := range vbmap.Diff(doc.Map, target) {
-		move, err := OfMove(uint16(change.VB), change.Old, change.New)
-		if err != nil {
-			return plan, err
-		}
-		planned := cluster.PlannedMove{VB: move.VB, Kind: kindOf(move), Old: change.Old.Clone(), New: change.New.Clone()}
-		built := uint64(len(lists.Exclude(move.Build, change.Old...)))
+	for _, move := range moves {
+		planned := cluster.PlannedMove{VB: move.VB, Kind: kindOf(move), Old: move.Old.Clone(), New: move.New.Clone(), Files: move.Files, NoFiles: move.NoFiles}
+		built := uint64(len(move.NewCopies()))
 		if count, ok := items[move.VB]; ok {
 			planned.Items = &count
 			total += built * count
@@ -153,7 +161,7 @@ func OfBucket(doc store.BucketDoc, target vbmap.Map, items map[uint16]uint64) (c
 	if known {
 		plan.Items = &total
 	}
-	return plan, nil
+	return plan
 }
 
 func kindOf(p move.Plan) cluster.MoveKind {

@@ -77,6 +77,11 @@ const maxItems = 1 << 40
 
 // Make says what a rebalance would do.
 func (p *Planner) Make(ctx context.Context, request cluster.Request) (*cluster.Plan, error) {
+	return p.make(ctx, request, true)
+}
+
+// make only finds out which copies will be files if files is set.
+func (p *Planner) make(ctx context.Context, request cluster.Request, files bool) (*cluster.Plan, error) {
 	names, err := p.Buckets.Choose(ctx, request.Buckets)
 	if err != nil {
 		return nil, err
@@ -102,11 +107,14 @@ func (p *Planner) Make(ctx context.Context, request cluster.Request) (*cluster.P
 		if err != nil {
 			return nil, err
 		}
-		bucket, err := OfBucket(doc, target, items)
+		moves, err := Moves(doc.Map, target)
 		if err != nil {
 			return nil, err
 		}
-		plan.Buckets = append(plan.Buckets, bucket)
+		if files {
+			p.ChooseFiles(ctx, name, moves)
+		}
+		plan.Buckets = append(plan.Buckets, OfBucket(doc, target, moves, items))
 		judged = append(judged, p.Nodes.judged(ctx, doc, target, has))
 	}
 	plan.Room = capacity.Judge(judged)
@@ -129,7 +137,7 @@ func (p *Planner) CheckRoom(ctx context.Context, request cluster.Request) error 
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	if request.Plan == nil {
-		plan, err := p.Make(ctx, request)
+		plan, err := p.make(ctx, request, false)
 		if err != nil {
 			return nil
 		}

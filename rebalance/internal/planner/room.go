@@ -53,7 +53,9 @@ func (s *Surveyor) survey(ctx context.Context, bucket string, nodes []string) ma
 		}
 		has.Usage, has.Copies = is.Usage, map[uint16]capacity.Size{}
 		for vb, info := range is.Copies {
-			has.Copies[vb] = capacity.Size{Items: info.NumItems, MemoryBytes: info.MemoryBytes, DiskBytes: info.DiskBytes}
+			has.Copies[vb] = capacity.Size{
+				Items: info.NumItems, MemoryBytes: info.MemoryBytes, DiskBytes: info.DiskBytes, FileBytes: info.FileBytes, NonResident: info.NonResident,
+			}
 		}
 		if has.Usage.Disk.Free == nil {
 			has.Usage.Disk.Free = s.FreeDisk(node, has.Usage.Disk.Used)

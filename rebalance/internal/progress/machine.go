@@ -157,6 +157,24 @@ func (m *Machine) Told(vb uint16, waiting string, missing map[string]uint64, now
 	m.work(p, now)
 }
 
+// Downloading records that a move's files are making progress.
+func (m *Machine) Downloading(vb uint16, now time.Time) {
+	if p := m.inFlight[vb]; p != nil {
+		p.advanced, m.advanced = now, now
+	}
+}
+
+// Copied records whether a new copy has got the vbucket's files.
+func (m *Machine) Copied(vb uint16, e move.Copied) {
+	if p := m.inFlight[vb]; p != nil {
+		c := p.copy(e.Node)
+		c.fileBytes, c.noFiles = e.Bytes, e.Failure
+		if e.Failure != "" {
+			c.by = cluster.CopyDCP
+		}
+	}
+}
+
 // Seqnos records the lowest seqno among the new copies of each vbucket. Growth is progress. If it fell, the copy was started
 // again.
 func (m *Machine) Seqnos(found map[uint16]agentcmd.Seqnos, now time.Time) {

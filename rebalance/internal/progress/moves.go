@@ -34,12 +34,22 @@ type copyProgress struct {
 	// least is the lowest number of missing documents that the producer has reported. heard means that it has reported any.
 	least uint64
 	heard bool
+	// by, fileBytes and noFiles are as in [cluster.CopyReport].
+	by        cluster.CopyMethod
+	fileBytes uint64
+	noFiles   string
 }
 
 func newMoveProgress(plan move.Plan) *moveProgress {
 	p := &moveProgress{plan: plan}
 	for _, node := range plan.Build {
-		p.copies = append(p.copies, copyProgress{node: node, items: itemCount{copies: 1}})
+		c := copyProgress{node: node, items: itemCount{copies: 1}, noFiles: plan.NoFiles[node]}
+		if slices.Contains(plan.Files, node) {
+			c.by = cluster.CopyFiles
+		} else if !plan.Old.Contains(node) {
+			c.by = cluster.CopyDCP
+		}
+		p.copies = append(p.copies, c)
 	}
 	return p
 }
@@ -82,7 +92,7 @@ func (p *moveProgress) end(err error, now time.Time) {
 // filled reports whether the backfill is over.
 func (p *moveProgress) filled() bool {
 	switch p.step() {
-	case "", cluster.StepReplica, cluster.StepStream, cluster.StepBackfill:
+	case "", cluster.StepFiles, cluster.StepReplica, cluster.StepStream, cluster.StepBackfill:
 		return false
 	}
 	return true
@@ -182,7 +192,7 @@ func (p *moveProgress) report(cause error, now time.Time) cluster.VBucketReport 
 		v.Cause = cluster.Causes(cause)
 	}
 	for _, c := range p.copies {
-		v.Copies = append(v.Copies, cluster.CopyReport{Node: c.node, Items: c.items.amount()})
+		v.Copies = append(v.Copies, cluster.CopyReport{Node: c.node, Items: c.items.amount(), By: c.by, Bytes: c.fileBytes, NoFiles: c.noFiles})
 	}
 	return v
 }

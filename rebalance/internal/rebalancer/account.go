@@ -47,8 +47,8 @@ type account struct {
 	report cluster.Report
 
 	machine *progress.Machine
-	// carriedBefore is the traffic of earlier moves.
-	carriedBefore uint64
+	// carriedBefore is the traffic of earlier moves. fileBytes is what engines have copied as files, which no replication sees.
+	carriedBefore, fileBytes uint64
 	// inMoves means that vbuckets are being moved.
 	inMoves bool
 	// shown is when the moves were last shown; due means that an update is scheduled.
@@ -80,6 +80,11 @@ func (a *account) observe(c *actors.Context, msg any) bool {
 		machine.Stepped(m.vb, m.step, m.waiting, m.at)
 	case moveWaits:
 		machine.Told(m.vb, m.waiting, m.missing, now)
+	case moveDownloads:
+		machine.Downloading(m.vb, now)
+	case moveCopied:
+		a.fileBytes += m.Bytes
+		machine.Copied(m.vb, m.Copied)
 	case itemsCounted:
 		if m.bucket == machine.Bucket {
 			machine.Counted(m.needs)
@@ -152,7 +157,10 @@ func (a *account) tick(c *actors.Context, now time.Time) {
 }
 
 // countTraffic notes how much the moves have transferred.
-func (a *account) countTraffic() { a.machine.Carry(a.Fleet.Carried() - a.carriedBefore) }
+func (a *account) countTraffic() { a.machine.Carry(a.carried() - a.carriedBefore) }
+
+// carried returns a counter of the bytes that moves have transferred.
+func (a *account) carried() uint64 { return a.Fleet.Carried() + a.fileBytes }
 
 // tellStuck reports that the rebalance got stuck, or no longer is.
 func (a *account) tellStuck(now time.Time) {

@@ -133,6 +133,7 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 	}
 	refusal := w.refuseDataLoss(report, lists.Exclude(target.Servers, names...))
 	if refusal == nil {
+		w.Planner.ChooseFiles(ctx, w.name, w.plans)
 		return nil
 	}
 	// Nothing has moved. With the target, the janitor would take the kept copies for parts of unfinished moves.
@@ -227,17 +228,11 @@ func (w *bucketWork) setTarget(ctx context.Context, kept []cluster.Node) (store.
 	})
 }
 
-func (w *bucketWork) plan(doc store.BucketDoc) error {
-	changes := vbmap.Diff(doc.Map, doc.Target)
-	w.Events.Publish(cluster.TargetSet{Bucket: w.name, Moves: len(changes), At: time.Now()})
-	for _, change := range changes {
-		plan, err := planner.OfMove(uint16(change.VB), change.Old, change.New)
-		if err != nil {
-			return err
-		}
-		w.plans = append(w.plans, plan)
+func (w *bucketWork) plan(doc store.BucketDoc) (err error) {
+	if w.plans, err = planner.Moves(doc.Map, doc.Target); err == nil {
+		w.Events.Publish(cluster.TargetSet{Bucket: w.name, Moves: len(w.plans), At: time.Now()})
 	}
-	return nil
+	return err
 }
 
 // verifyTime is how long a bucket may take to match its map. Streams that were just opened do so at once.

@@ -148,6 +148,13 @@ func (m *moveProcess) perform(c *actors.Context, effects []move.Effect) error {
 			c.Request(m.Fleet.Agent(m.bucket, e.Node), requestBackstop, command, e.ID)
 		case move.Commit:
 			m.commit(c, e.ID)
+		case move.Downloading:
+			c.Send(m.parent, moveDownloads{m.plan.VB})
+		case move.Copied:
+			if e.Failure != "" {
+				m.log.Warn("files_not_copied", "node", e.Node, "err", e.Failure, "instead", "DCP")
+			}
+			c.Send(m.parent, moveCopied{m.plan.VB, e})
 		case move.BackfillDone:
 			c.Send(m.parent, backfillDone{m.plan.VB})
 		case move.SetTimer:
@@ -223,6 +230,11 @@ type (
 		step    cluster.Step
 		waiting string
 		at      time.Time
+	}
+	moveDownloads struct{ vb uint16 }
+	moveCopied    struct {
+		vb uint16
+		move.Copied
 	}
 	moveWaits struct {
 		vb      uint16

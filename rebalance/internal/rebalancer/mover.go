@@ -61,7 +61,7 @@ func newMover(parts *Parts, account *account, bucket string, token agentcmd.Toke
 // begin starts the first moves unless the rebalance is paused.
 func (m *mover) begin(c *actors.Context, paused bool) {
 	m.Fleet.CountNothing() // a rebalance that was killed has not turned its counting off
-	m.carriedBefore = m.Fleet.Carried()
+	m.carriedBefore = m.account.carried()
 	m.log.Info("mover_started", "moves", m.planned)
 	m.applyThrottle(c)
 	m.perform(c, m.machine.Begin(paused))
@@ -265,7 +265,7 @@ func (m *mover) end(c *actors.Context) {
 
 // measure tells the machine the traffic so far.
 func (m *mover) measure(c *actors.Context) {
-	m.machine.Carried(m.Fleet.Carried()-m.carriedBefore, c.Clock().Now())
+	m.machine.Carried(m.account.carried()-m.carriedBefore, c.Clock().Now())
 }
 
 // applyThrottle applies the cluster's throttle to moves that have not started.

@@ -16,7 +16,7 @@ import (
 func AgentEndpoint(c *cluster.AgentConfig, node, addr string) kv.Endpoint {
 	return kv.Endpoint{
 		Node: node, Addr: addr, TLS: c.TLS, TLSSource: c.TLSSource, Credentials: c.Credentials,
-		Mechanisms: c.Mechanisms, AllowPlainAuth: c.AllowPlainAuth, Dial: c.Dial,
+		Mechanisms: c.Mechanisms, AllowPlainAuth: c.AllowPlainAuth, Dial: c.Dial, EngineTLS: c.EngineTLS,
 	}
 }
 

@@ -165,9 +165,15 @@ func CheckBucket(b cluster.BucketConfig) (cluster.BucketConfig, error) {
 		return b, invalidSetting(fmt.Sprintf("bucket %q: %d replicas, must be 0 to %d", b.Name, b.Replicas, MaxReplicas))
 	case b.QuotaBytes < 0:
 		return b, invalidSetting(fmt.Sprintf("bucket %q: a quota of %d bytes", b.Name, b.QuotaBytes))
+	case !slices.Contains([]cluster.Eviction{"", cluster.ValueEviction, cluster.FullEviction}, b.Eviction):
+		return b, invalidSetting(fmt.Sprintf("bucket %q: eviction %q, must be %s or %s", b.Name, b.Eviction, cluster.ValueEviction, cluster.FullEviction))
+	case b.Copy != "" && !knownMethod(b.Copy):
+		return b, invalidSetting(fmt.Sprintf("bucket %q: copy %q, must be %s or %s", b.Name, b.Copy, cluster.CopyDCP, cluster.CopyFiles))
 	}
 	return b, nil
 }
+
+func knownMethod(m cluster.CopyMethod) bool { return m == cluster.CopyDCP || m == cluster.CopyFiles }
 
 // WrongBucketSize returns the error for an impossible number of vbuckets.
 func WrongBucketSize(b cluster.BucketConfig) error {
@@ -201,6 +207,8 @@ func CheckEdit(e cluster.BucketEdit) error {
 		return invalidSetting(fmt.Sprintf("a quota of %d bytes, must be more than 0", *e.QuotaBytes))
 	case e.Compaction != nil && (e.Compaction.Threshold < 0 || e.Compaction.Threshold > 100):
 		return invalidSetting(fmt.Sprintf("compaction at %d %% fragmentation, must be 0 to 100", e.Compaction.Threshold))
+	case e.Copy != nil && !knownMethod(*e.Copy):
+		return invalidSetting(fmt.Sprintf("copy %q, must be %s or %s", *e.Copy, cluster.CopyDCP, cluster.CopyFiles))
 	}
 	return nil
 }

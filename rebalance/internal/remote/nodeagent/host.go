@@ -99,7 +99,7 @@ func Open(ctx context.Context, o Options) (*Host, error) {
 		}, ok
 	}, o.Log)
 	h.fleet = bucketagent.New(bucketagent.Options{
-		System: h.system, Dial: h.dial, Replicate: h.replicate, Log: o.Log, SupervisorEvents: h.supervisorEvents,
+		System: h.system, Dial: h.dial, Replicate: h.replicate, Endpoint: h.nodes.find, Log: o.Log, SupervisorEvents: h.supervisorEvents,
 		StateSet: func(bucket, node string, s agentcmd.CopyState) {
 			if now := h.server.Load(); now != nil {
 				now.StateSet(bucket, node, s)

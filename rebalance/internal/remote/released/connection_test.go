@@ -142,6 +142,8 @@ func (c connection) Manifest(ctx context.Context) (kv.Manifest, error) {
 	return answered[kv.Manifest](ctx, c, "manifest", question{})
 }
 
+func (connection) Client(context.Context) (*kv.Client, error) { return nil, mcbp.StatusNotSupported }
+
 func (c connection) SetManifest(ctx context.Context, m kv.Manifest) error {
 	return c.ask(ctx, "set_manifest", question{Manifest: &m}, nil)
 }

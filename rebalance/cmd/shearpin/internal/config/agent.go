@@ -6,6 +6,7 @@ import (
 
 	"github.com/goccy/go-yaml/token"
 
+	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/loopback"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
@@ -154,10 +155,18 @@ func (a *Agent) Config(log *slog.Logger) (rebalance.AgentConfig, error) {
 	if err != nil {
 		return rebalance.AgentConfig{}, err
 	}
+	var engineTLS kv.TLSPaths
+	if a.Daemon != nil {
+		engine, err := a.DaemonConfig()
+		if err != nil {
+			return rebalance.AgentConfig{}, err
+		}
+		engineTLS = kv.TLSPaths{CA: engine.CA, Certificate: engine.Certificate, Key: engine.Key}
+	}
 	return rebalance.AgentConfig{
 		Node: a.Node, Engine: a.Engine, Listen: a.Listen, Peers: shared.Peers, State: a.Resolve(a.State),
 		Credentials: shared.Credentials, TLSSource: shared.TLSSource, Mechanisms: shared.Mechanisms, AllowPlainAuth: shared.AllowPlainAuth,
-		Log: log,
+		EngineTLS: engineTLS, Log: log,
 	}, nil
 }
 

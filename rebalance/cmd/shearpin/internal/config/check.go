@@ -320,6 +320,12 @@ func (k *checker) buckets() {
 		if b.Replicas != nil {
 			k.within(field+".replicas", *b.Replicas, 0, 3)
 		}
+		if b.Eviction != "" && b.Eviction != rebalance.ValueEviction && b.Eviction != rebalance.FullEviction {
+			k.wrongf(field+".eviction", "%q must be %s or %s", b.Eviction, rebalance.ValueEviction, rebalance.FullEviction)
+		}
+		if b.Copy != "" && b.Copy != rebalance.CopyDCP && b.Copy != rebalance.CopyFiles {
+			k.wrongf(field+".copy", "%q must be %s or %s", b.Copy, rebalance.CopyDCP, rebalance.CopyFiles)
+		}
 	}
 }
 

@@ -114,7 +114,7 @@ func (c *Config) BucketConfigs() []rebalance.BucketConfig {
 			replicas = *b.Replicas
 		}
 		buckets[i] = rebalance.BucketConfig{
-			Name: b.Name, VBuckets: b.VBuckets, Replicas: replicas, QuotaBytes: int64(b.Quota), Directory: b.Directory,
+			Name: b.Name, VBuckets: b.VBuckets, Replicas: replicas, QuotaBytes: int64(b.Quota), Directory: b.Directory, Eviction: b.Eviction, Copy: b.Copy,
 		}
 	}
 	return buckets

@@ -94,6 +94,12 @@ func (d *comparison) bucket(field string, bucket Bucket, buckets []rebalance.Buc
 	if bucket.Quota != 0 && int64(bucket.Quota) != is.QuotaBytes {
 		d.edit("buckets", field, "quota", bucket.Name, bucket.Quota.String(), Bytes(is.QuotaBytes).String())
 	}
+	if bucket.Eviction != "" && bucket.Eviction != is.Eviction {
+		d.fixed(field, "eviction", bucket.Name, string(bucket.Eviction), string(is.Eviction))
+	}
+	if bucket.Copy != "" && bucket.Copy != is.Copy {
+		d.edit("buckets", field, "copy", bucket.Name, string(bucket.Copy), string(is.Copy))
+	}
 	if bucket.Directory != "" && bucket.Directory != is.Directory {
 		d.fixed(field, "directory", bucket.Name, bucket.Directory, is.Directory)
 	}

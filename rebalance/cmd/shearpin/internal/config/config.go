@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/goccy/go-yaml/token"
+
+	"github.com/shearpin/shearpin/rebalance"
 )
 
 // Config is the content of a file. Paths are as written; [Config.Resolve] makes them relative to the file.
@@ -93,6 +95,9 @@ type Bucket struct {
 	Replicas  *int   `yaml:"replicas"`
 	Quota     Bytes  `yaml:"quota"`
 	Directory string `yaml:"directory"`
+	// Eviction and Copy are empty if the key is missing.
+	Eviction rebalance.Eviction   `yaml:"eviction"`
+	Copy     rebalance.CopyMethod `yaml:"copy"`
 }
 
 // DefaultReplicas is how many replicas a new bucket has if nobody says otherwise.

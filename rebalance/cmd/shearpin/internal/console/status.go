@@ -87,7 +87,16 @@ func (c *Console) buckets(s rebalance.Status) {
 			strconv.Itoa(b.Map.Lost + trouble.Unreachable(s, b)), strconv.Itoa(b.Map.Short), moving, copies(b.Map.Nodes),
 		})
 	}
-	c.narrowed(rows, "ACTIVE+REPLICA BY NODE", "QUOTA", "VBUCKETS", "REPLICAS")
+	if slices.ContainsFunc(s.Buckets, func(b rebalance.BucketStatus) bool {
+		return b.Eviction == rebalance.FullEviction || b.Copy == rebalance.CopyFiles
+	}) {
+		const afterQuota = 4
+		rows[0] = slices.Insert(rows[0], afterQuota, "EVICTION", "COPY")
+		for i, b := range s.Buckets {
+			rows[i+1] = slices.Insert(rows[i+1], afterQuota, string(b.Eviction), string(b.Copy))
+		}
+	}
+	c.narrowed(rows, "ACTIVE+REPLICA BY NODE", "COPY", "EVICTION", "QUOTA", "VBUCKETS", "REPLICAS")
 	for _, b := range s.Buckets {
 		c.Limits(b.Name, b.Limits)
 	}

@@ -93,8 +93,26 @@ func (c *Console) Plan(p *rebalance.Plan) {
 				fmt.Fprintf(w, "%s\t%d → %d\t%d → %d\t%d\t%d\n", node, n.ActivesBefore, n.ActivesAfter, n.ReplicasBefore, n.ReplicasAfter, n.Built, n.Dropped)
 			}
 		})
+		c.files(b)
 	}
 	c.room(p.Room)
+}
+
+// files says how many new copies of a bucket will be files, and why the others won't. It prints nothing unless the bucket asks for files.
+func (c *Console) files(b rebalance.BucketPlan) {
+	files, others, reasons := 0, 0, map[string]int{}
+	for _, move := range b.Moves {
+		files, others = files+len(move.Files), others+len(move.NoFiles)
+		for _, why := range move.NoFiles {
+			reasons[why]++
+		}
+	}
+	if files+others > 0 {
+		c.Step(fmt.Sprintf("%s: %d of %d new copies will be copied as files", b.Name, files, files+others))
+	}
+	for _, why := range slices.Sorted(maps.Keys(reasons)) {
+		c.Step(fmt.Sprintf("%s: %d will use DCP: %s", b.Name, reasons[why], why))
+	}
 }
 
 // Janitor prints the result of a janitor run.

@@ -26,7 +26,7 @@ func (m *Manager) createBucket(ctx context.Context, _ *http.Request, b client.Bu
 		b.Replicas = new(config.DefaultReplicas)
 	}
 	err := m.cluster.CreateBucket(ctx, rebalance.BucketConfig{
-		Name: b.Name, VBuckets: b.VBuckets, Replicas: *b.Replicas, QuotaBytes: b.QuotaBytes, Directory: b.Directory,
+		Name: b.Name, VBuckets: b.VBuckets, Replicas: *b.Replicas, QuotaBytes: b.QuotaBytes, Directory: b.Directory, Eviction: b.Eviction, Copy: b.Copy,
 	})
 	if errors.Is(err, store.ErrConflict) {
 		err = &client.Problem{Code: client.CodeExists, Text: fmt.Sprintf("bucket %q exists", b.Name), Field: "name", Value: b.Name}

@@ -46,6 +46,7 @@ export function showBucketList({ buckets }) {
     ["Vbuckets", (b) => number(b.vbuckets)],
     ["Replicas", (b) => number(b.replicas)],
     ["Quota per node", (b) => (b.quota_bytes ? size(b.quota_bytes) : "–")],
+    ["Eviction", (b) => (b.eviction === "full_eviction" ? "full" : "values")],
     ["Too few replicas", (b) => number(b.map.short)],
     ["No durable writes", (b) => number(b.map.not_durable ?? 0)],
   ], buckets.map((bucket) => [bucket.name, bucket])));

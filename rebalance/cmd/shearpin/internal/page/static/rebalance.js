@@ -4,10 +4,10 @@ import { request } from "./api.js";
 import { $, causes, h, name, show } from "./dom.js";
 import { count, duration, number, size, time } from "./format.js";
 
-// Fourteen steps would be too many colours. They have those of their phases.
+// Fifteen steps would be too many colours. They have those of their phases.
 const phases = {
   prepare: ["replica", "stream"],
-  copy: ["backfill"],
+  copy: ["files", "backfill"],
   persist: ["persist", "topology", "barrier", "verify"],
   switch: ["takeover", "activate", "commit"],
   tidy: ["close", "state", "open", "delete"],

@@ -1,0 +1,191 @@
+package bucketagent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+)
+
+// downloads copies vbuckets as files. The rules that protect an engine are enforced here, by asking the engine itself, so they also hold for
+// downloads that an earlier manager has left running.
+type downloads struct {
+	// conn is not the worker's main connection: if these commands hang, the move must be able to go on with DCP.
+	conn engineconn.KV
+	// turn is held from counting the running downloads until one more has been started.
+	turn chan struct{}
+	// ended wakes the holder of the turn.
+	ended chan struct{}
+}
+
+func newDownloads(conn engineconn.KV) *downloads {
+	return &downloads{conn: conn, turn: make(chan struct{}, 1), ended: make(chan struct{}, 1)}
+}
+
+// Most downloads take milliseconds. The interval between two polls grows with the wait, from shortestPoll to longestPoll.
+const (
+	shortestPoll = 3 * time.Millisecond
+	longestPoll  = 100 * time.Millisecond
+)
+
+// longPoll is how long a command waits for a download before it answers anyway.
+func (a *worker) longPoll() time.Duration { return min(time.Second, a.Limits.Query/2) }
+
+// onFiles calls f with the connection for files, unless fence has ended by the time it is connected.
+func (a *worker) onFiles(ctx, fence context.Context, c agentcmd.Command, f func(context.Context, *kv.Client) error) error {
+	err := tell(ctx, fence, a.nodes.files.conn, a.Limit(c), func(ctx context.Context) error {
+		engine, err := a.nodes.files.conn.Client(ctx)
+		if err != nil {
+			return err
+		}
+		return f(ctx, engine)
+	})
+	if errors.Is(err, context.DeadlineExceeded) {
+		return fmt.Errorf("%w; if the engine serves documents, its AuxIO threads may be deadlocked, and only a restart of the engine helps", err)
+	}
+	return err
+}
+
+var errStillDownloading = errors.New("an earlier download of the vbucket is still running")
+
+// release never releases a running download: it would go on unseen, and a second one would write into the same file.
+func release(ctx context.Context, engine *kv.Client, vb uint16) error {
+	switch status, err := engine.SnapshotStatus(ctx, vb); {
+	case err != nil || status == kv.SnapshotNone:
+		return err
+	case status == kv.SnapshotRunning:
+		return errStillDownloading
+	}
+	return engine.ReleaseSnapshot(ctx, vb)
+}
+
+func (a *worker) releaseFiles(ctx, fence context.Context, r agentcmd.ReleaseFiles) error {
+	return a.onFiles(ctx, fence, r, func(ctx context.Context, engine *kv.Client) error {
+		if err := release(ctx, engine, r.VB); err != nil || r.MaxBytes == 0 {
+			return err
+		}
+		size, err := engine.FileSize(ctx, r.VB)
+		if size > r.MaxBytes {
+			return fmt.Errorf("the file has grown to more than %d MiB", r.MaxBytes>>20)
+		}
+		return err
+	})
+}
+
+func (a *worker) downloadFiles(ctx, fence context.Context, r agentcmd.DownloadFiles) (answer agentcmd.Download, err error) {
+	source, known := a.Endpoint(r.Producer)
+	if !known {
+		return answer, fmt.Errorf("%w %q", cluster.ErrUnknownNode, r.Producer)
+	}
+	err = a.onFiles(ctx, fence, r, func(ctx context.Context, engine *kv.Client) error {
+		if state, err := engine.VBucketState(ctx, r.VB); err != nil {
+			return err
+		} else if state != mcbp.VBucketMissing {
+			return errors.New("the node already has a copy of the vbucket")
+		}
+		if err := release(ctx, engine, r.VB); err != nil { // an old snapshot would be taken for the download
+			return err
+		}
+		waiting, cancel := context.WithTimeout(fence, a.longPoll())
+		defer cancel()
+		started, err := a.nodes.files.start(ctx, waiting, engine, r.VB, source)
+		if answer.Status = kv.SnapshotRunning; !started && err == nil {
+			answer.Status = agentcmd.DownloadQueued
+			answer.Received, err = received(ctx, engine)
+		}
+		return err
+	})
+	return answer, err
+}
+
+// start starts a download as soon as the engine can take another one, unless waiting ends first.
+func (d *downloads) start(ctx, waiting context.Context, engine *kv.Client, vb uint16, source kv.Endpoint) (started bool, err error) {
+	select {
+	case d.turn <- struct{}{}:
+		defer func() { <-d.turn }()
+	case <-waiting.Done():
+		return false, nil
+	}
+	limit, err := engineconn.DownloadLimit(ctx, engine)
+	for err == nil {
+		var running int
+		if running, err = engineconn.RunningDownloads(ctx, engine); err != nil || waiting.Err() != nil {
+			break
+		}
+		if running < limit {
+			return true, engine.DownloadSnapshot(ctx, vb, source)
+		}
+		select {
+		case <-d.ended:
+		case <-time.After(longestPoll):
+		case <-waiting.Done():
+		}
+	}
+	return false, err
+}
+
+func (a *worker) readDownload(ctx context.Context, vb uint16) (answer agentcmd.Download, err error) {
+	engine, err := a.nodes.files.conn.Client(ctx)
+	if err != nil {
+		return answer, err
+	}
+	for began := time.Now(); ; {
+		if answer.Status, err = engine.SnapshotStatus(ctx, vb); err != nil {
+			return answer, err
+		}
+		if answer.Status != kv.SnapshotRunning {
+			break
+		}
+		if time.Since(began) >= a.longPoll() {
+			answer.Received, err = received(ctx, engine)
+			return answer, err
+		}
+		select {
+		case <-time.After(min(max(time.Since(began)/8, shortestPoll), longestPoll)):
+		case <-ctx.Done():
+			return answer, context.Cause(ctx)
+		}
+	}
+	select {
+	case a.nodes.files.ended <- struct{}{}:
+	default:
+	}
+	all, err := engine.Snapshots(ctx)
+	if all[vb].Encrypted {
+		return agentcmd.Download{Status: kv.SnapshotFailed, Reason: "the files are encrypted"}, err
+	}
+	answer.Bytes, answer.Reason = all[vb].Bytes, all[vb].Reason
+	return answer, err
+}
+
+// received is too expensive for polling, because the engine sends all of its statistics.
+func received(ctx context.Context, engine *kv.Client) (bytes uint64, err error) {
+	err = engine.Stats(ctx, "", func(key, value string) {
+		if key == "ep_snapshot_read_bytes" {
+			bytes, _ = strconv.ParseUint(value, 10, 64) // 0 is no progress
+		}
+	})
+	return bytes, err
+}
+
+// loadFiles uses the main connection, so that it keeps its order with other changes of state even after a timeout.
+func (a *worker) loadFiles(ctx, fence context.Context, r agentcmd.LoadFiles) error {
+	err := tell(ctx, fence, a.nodes.main, a.Limit(r), func(ctx context.Context) error {
+		engine, err := a.nodes.main.Client(ctx)
+		if err != nil {
+			return err
+		}
+		return engine.LoadSnapshot(ctx, r.VB)
+	})
+	if err == nil {
+		a.StateSet(a.bucket, a.node, agentcmd.CopyState{VB: r.VB, State: mcbp.VBucketReplica})
+	}
+	return err
+}

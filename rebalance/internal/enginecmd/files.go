@@ -1,0 +1,99 @@
+package enginecmd
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+)
+
+// ReadFileSupport asks whether vbuckets can be copied as files from and to an engine. Bucket means that one is selected.
+type ReadFileSupport struct {
+	Bucket bool `json:"bucket,omitempty"`
+}
+
+// FileSupport is the answer to [ReadFileSupport]: why the engine can't take part at all, and why it can't download. Empty means that it can.
+type FileSupport struct {
+	NoFiles     string `json:"no_files,omitempty"`
+	NoDownloads string `json:"no_downloads,omitempty"`
+}
+
+// Do implements [Command].
+func (c ReadFileSupport) Do(ctx context.Context, at Engine) (is FileSupport, err error) {
+	engine, err := at.Client(ctx)
+	if err != nil {
+		return is, err
+	}
+	version, err := engine.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpVersion})
+	if err != nil {
+		return is, err
+	}
+	if !strings.HasPrefix(string(version.Value()), "8.0.") { // the next generation has changed the commands
+		return FileSupport{NoFiles: fmt.Sprintf("the engine has version %.40q, and 8.0 is needed", version.Value())}, nil
+	}
+	if c.Bucket {
+		config := map[string]string{}
+		if err := engine.Stats(ctx, "config", func(key, value string) { config[key] = value }); err != nil {
+			return is, err
+		}
+		switch {
+		case config["ep_bucket_type"] != "persistent" || config["ep_backend"] != "couchdb":
+			return FileSupport{NoFiles: "the bucket has no Couchstore files"}, nil
+		case config["ep_item_eviction_policy"] != string(cluster.FullEviction):
+			return FileSupport{NoFiles: "the engine does not use full eviction for the bucket"}, nil
+		}
+	}
+	if refusal := engine.CheckDownload(); refusal != nil {
+		return FileSupport{NoDownloads: refusal.Error()}, nil
+	}
+	limit, err := engineconn.DownloadLimit(ctx, engine)
+	if limit == 0 {
+		is.NoDownloads = "the engine has fewer than two AuxIO threads"
+	}
+	return is, err
+}
+
+// CountDownloads asks how many files of the bucket an engine is downloading.
+type CountDownloads struct{}
+
+// Do implements [Command].
+func (CountDownloads) Do(ctx context.Context, at Engine) (int, error) {
+	engine, err := at.Client(ctx)
+	if err != nil {
+		return 0, err
+	}
+	n, err := engineconn.RunningDownloads(ctx, engine)
+	if engineconn.NotOffered(err) {
+		err = nil
+	}
+	return n, err
+}
+
+// ReleaseSnapshots deletes the bucket's file snapshots, except for running downloads. It is answered with their number.
+type ReleaseSnapshots struct{}
+
+// Do implements [Command].
+func (ReleaseSnapshots) Do(ctx context.Context, at Engine) (released int, err error) {
+	var all map[uint16]kv.Snapshot
+	engine, err := at.Client(ctx)
+	if err == nil {
+		all, err = engine.Snapshots(ctx)
+	}
+	if engineconn.NotOffered(err) {
+		return 0, nil
+	}
+	for vb, snapshot := range all {
+		if snapshot.Status == kv.SnapshotRunning {
+			continue
+		}
+		if err := engine.ReleaseSnapshot(ctx, vb); err != nil {
+			return released, err
+		}
+		released++
+	}
+	return released, err
+}

@@ -1,0 +1,33 @@
+package janitor
+
+import (
+	"context"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// releaseSnapshots deletes the file snapshots that interrupted moves have left behind. The janitor never runs during moves, so none is needed.
+// A failure only wastes disk space until the next run, and is no reason to refuse a rebalance.
+func (j *process) releaseSnapshots(ctx context.Context, doc store.BucketDoc) {
+	if config, err := j.Creator.Config(ctx, doc.Name); err != nil || config.Eviction != cluster.FullEviction { // Copy may have been changed since
+		return
+	}
+	released, failed := engineconn.Each(doc.Servers, func(node string) (int, error) {
+		if j.Health.Node(node).Gone() {
+			return 0, nil
+		}
+		return enginecmd.Ask(ctx, j.Guard.SendFor(nodes.Compact), j.Limits.Query, node, doc.Name, enginecmd.ReleaseSnapshots{})
+	})
+	for node, n := range released {
+		if n > 0 {
+			j.log.Info("snapshots_released", "bucket", doc.Name, "node", node, "snapshots", n)
+		}
+	}
+	if failed != nil && ctx.Err() == nil {
+		j.log.Warn("snapshots_not_released", "bucket", doc.Name, "err", failed)
+	}
+}

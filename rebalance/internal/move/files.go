@@ -1,0 +1,125 @@
+package move
+
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+)
+
+// The step files gives new copies the old active's file:
+//
+//  1. The source releases any old snapshot.
+//  2. Each target downloads a fresh one, loads it as a replica, and releases it.
+//  3. The source releases the snapshot when all targets are done, because they share it.
+//
+// Nothing in this step fails the move. The later steps are the same for all copies: they create those that are missing, and stream whatever
+// the copies lack. The janitor releases any snapshots that are left.
+
+// MaxFileBytes is the size of the largest file that is copied. The source can't persist a vbucket while it hashes its file, and a download of
+// more than 2 GiB never ends.
+const MaxFileBytes = 512 << 20
+
+// maxStalls is how often in a row a download may be queued behind others that receive nothing. Each wait takes a second.
+const maxStalls = 10
+
+// download is the progress of one target.
+type download struct {
+	// received is the node's counter from its last answer, and stalls how often it has not grown since.
+	received uint64
+	stalls   int
+	bytes    uint64
+	// reported means that its [Copied] has been returned.
+	reported bool
+}
+
+// beginFiles returns the first command of the step, if any node gets files.
+func (m *Machine) beginFiles() []Effect {
+	if len(m.plan.Files) == 0 {
+		return nil
+	}
+	m.downloads = map[string]*download{}
+	for _, node := range m.plan.Files {
+		m.downloads[node] = &download{}
+	}
+	return []Effect{m.ask(m.plan.From, agentcmd.ReleaseFiles{Token: m.token, VB: m.plan.VB, MaxBytes: MaxFileBytes})}
+}
+
+// filesAnswered handles any answer in the step.
+func (m *Machine) filesAnswered(r request, value any, err error) (effects []Effect) {
+	if r.node != m.plan.From {
+		if effects = m.targetAnswered(r, value, err); len(m.waits.open) == 0 {
+			effects = append(effects, m.watchdog(), m.release(m.plan.From))
+		}
+		return effects
+	}
+	switch first := r.command.(agentcmd.ReleaseFiles).MaxBytes > 0; { //nolint:forcetypeassert // the source gets no other command
+	case !first:
+		return m.advance()
+	case err != nil:
+		return m.skipFiles(fmt.Sprintf("%s: %v", r.node, err))
+	}
+	effects = []Effect{m.watchdog()}
+	for _, node := range m.plan.Files {
+		effects = append(effects, m.ask(node, agentcmd.DownloadFiles{Token: m.token, VB: m.plan.VB, Producer: m.plan.From}))
+	}
+	return effects
+}
+
+// targetAnswered returns the next command for a target, if it has one.
+func (m *Machine) targetAnswered(r request, value any, err error) []Effect {
+	d := m.downloads[r.node]
+	done := func(why string) []Effect { return []Effect{m.copied(r.node, why), m.watchdog(), m.release(r.node)} }
+	switch _, loaded := r.command.(agentcmd.LoadFiles); {
+	case d.reported:
+		return nil
+	case err != nil:
+		return done(fmt.Sprintf("%s: %v", r.node, err))
+	case loaded:
+		return done("")
+	}
+	var effects []Effect
+	answer, _ := value.(agentcmd.Download)
+	if d.stalls++; answer.Received > d.received {
+		d.received, d.stalls = answer.Received, 0
+		effects = []Effect{Downloading{}, m.watchdog()}
+	}
+	switch answer.Status {
+	case agentcmd.DownloadQueued:
+		if d.stalls >= maxStalls {
+			return done(r.node + ": other downloads to the node make no progress")
+		}
+		return append(effects, m.ask(r.node, r.command))
+	case kv.SnapshotRunning:
+		return append(effects, m.ask(r.node, agentcmd.ReadDownload{VB: m.plan.VB}))
+	case kv.SnapshotAvailable:
+		d.bytes = answer.Bytes
+		return []Effect{m.watchdog(), m.ask(r.node, agentcmd.LoadFiles{Token: m.token, VB: m.plan.VB})}
+	}
+	return done(fmt.Sprintf("%s: the download has failed: %s", r.node, cmp.Or(answer.Reason, fmt.Sprintf("its status is %q", answer.Status))))
+}
+
+func (m *Machine) release(node string) Effect {
+	return m.ask(node, agentcmd.ReleaseFiles{Token: m.token, VB: m.plan.VB})
+}
+
+// copied reports the outcome for a target. why is empty if it has the files.
+func (m *Machine) copied(node, why string) Effect {
+	d := m.downloads[node]
+	d.reported = true
+	if why != "" {
+		return Copied{Node: node, Failure: why}
+	}
+	return Copied{Node: node, Bytes: d.bytes}
+}
+
+// skipFiles ends the step. Targets that are not done get their documents by DCP.
+func (m *Machine) skipFiles(why string) (effects []Effect) {
+	for _, node := range m.plan.Files {
+		if !m.downloads[node].reported {
+			effects = append(effects, m.copied(node, why))
+		}
+	}
+	return append(effects, m.advance()...)
+}

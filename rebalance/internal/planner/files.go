@@ -1,0 +1,133 @@
+package planner
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/capacity"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/move"
+)
+
+// ChooseFiles sets Files and NoFiles in the moves of a bucket that asks for files. Whatever can't be found out is a reason for DCP.
+func (p *Planner) ChooseFiles(ctx context.Context, bucket string, plans []move.Plan) {
+	config, err := p.Nodes.Creator.Config(ctx, bucket)
+	if err != nil || config.Copy != cluster.CopyFiles { // DCP needs no settings
+		return
+	}
+	facts := fileFacts{eviction: config.Eviction}
+	if config.Eviction == cluster.FullEviction {
+		var nodes []string
+		for _, plan := range plans {
+			if copies := plan.NewCopies(); len(copies) > 0 {
+				nodes = lists.Union(nodes, copies, []string{plan.From})
+			}
+		}
+		others := p.othersWithFiles(ctx, bucket)
+		facts.has = p.Nodes.survey(ctx, bucket, nodes)
+		facts.support, _ = engineconn.Each(nodes, func(node string) (enginecmd.FileSupport, error) { // errors are part of the answers
+			return p.Nodes.fileSupport(ctx, node, bucket, others), nil
+		})
+	}
+	facts.choose(plans)
+}
+
+// othersWithFiles returns the other buckets that may have downloads.
+func (p *Planner) othersWithFiles(ctx context.Context, bucket string) []string {
+	all, _ := p.Buckets.Choose(ctx, nil) // the store has just been read
+	return slices.DeleteFunc(all, func(other string) bool {
+		config, err := p.Nodes.Creator.Config(ctx, other)
+		return other == bucket || err == nil && config.Eviction != cluster.FullEviction
+	})
+}
+
+// fileSupport asks a node whether it can copy a bucket's files. Buckets share an engine's threads, but a bucket worker only counts the
+// downloads of its own bucket, so the node must have no download of the others.
+func (s *Surveyor) fileSupport(ctx context.Context, node, bucket string, others []string) enginecmd.FileSupport {
+	is, err := enginecmd.Ask(ctx, s.Send, surveyLimit, node, bucket, enginecmd.ReadFileSupport{Bucket: true})
+	if engineconn.WithoutBucket(err) {
+		is, err = enginecmd.Ask(ctx, s.Send, surveyLimit, node, "", enginecmd.ReadFileSupport{})
+	}
+	if err != nil {
+		return enginecmd.FileSupport{NoFiles: err.Error()}
+	}
+	for _, other := range others {
+		if is != (enginecmd.FileSupport{}) {
+			break
+		}
+		switch running, err := enginecmd.Ask(ctx, s.Send, surveyLimit, node, other, enginecmd.CountDownloads{}); {
+		case running > 0:
+			is.NoDownloads = fmt.Sprintf("a download for bucket %q is still running", other)
+		case err != nil && !engineconn.WithoutBucket(err):
+			is.NoDownloads = err.Error()
+		}
+	}
+	return is
+}
+
+// fileFacts is everything that decides which copies of a bucket are files. The maps are by node.
+type fileFacts struct {
+	eviction cluster.Eviction
+	has      map[string]capacity.Node
+	support  map[string]enginecmd.FileSupport
+}
+
+func (f fileFacts) choose(plans []move.Plan) {
+	incoming := map[string]uint64{}
+	for _, plan := range plans {
+		for _, node := range plan.NewCopies() {
+			incoming[node] += f.has[plan.From].Copies[plan.VB].FileBytes
+		}
+	}
+	for i := range plans {
+		plan := &plans[i]
+		for _, node := range plan.NewCopies() {
+			why := f.obstacle(*plan, node, incoming[node])
+			if why == "" {
+				plan.Files = append(plan.Files, node)
+				continue
+			}
+			if plan.NoFiles == nil {
+				plan.NoFiles = map[string]string{}
+			}
+			plan.NoFiles[node] = why
+		}
+	}
+}
+
+// obstacle returns why a new copy must use DCP, or "". incoming is the size of all files that its node could get.
+func (f fileFacts) obstacle(plan move.Plan, node string, incoming uint64) string {
+	active, sized := f.has[plan.From].Copies[plan.VB]
+	target, answered := f.has[node]
+	_, hasCopy := target.Copies[plan.VB]
+	switch from, to := f.support[plan.From], f.support[node]; {
+	case f.eviction != cluster.FullEviction:
+		return fmt.Sprintf("the bucket has eviction %s, and files need %s", cluster.ValueEviction, cluster.FullEviction)
+	case from.NoFiles != "":
+		return plan.From + ": " + from.NoFiles
+	case to != enginecmd.FileSupport{}:
+		return node + ": " + cmp.Or(to.NoFiles, to.NoDownloads)
+	case !sized:
+		return plan.From + " has not reported the size of the file"
+	case !answered:
+		return node + " has not reported its copies"
+	case hasCopy:
+		return node + " still has an earlier copy of the vbucket"
+	case target.Usage.Disk.Free == nil: // a disk that fills up during a download crashes the engine
+		return "the free disk space of " + node + " is unknown: set nodes[].disk in the configuration"
+	case *target.Usage.Disk.Free/2 < incoming:
+		return "the new copies would take more than half of the free disk space of " + node
+	case active.Items == 0:
+		return "the vbucket is empty"
+	case active.FileBytes > move.MaxFileBytes:
+		return fmt.Sprintf("the file is larger than %d MiB", move.MaxFileBytes>>20)
+	case node == plan.To && 4*(active.Items-min(active.NonResident, active.Items)) > active.Items: // reading them back would cost more than DCP
+		return "the copy will be active, and more than a quarter of the documents are in memory"
+	}
+	return ""
+}
