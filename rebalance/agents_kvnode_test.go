@@ -248,7 +248,7 @@ func TestAnAddressLeadsToTheEngineOfTheAgent(t *testing.T) {
 	var another *rebalance.AnotherEngineError
 	require.ErrorAs(t, w.cluster.AddNode(w.ctx, n2), &another)
 	require.ErrorAs(t, w.cluster.EditNode(w.ctx, "n1", rebalance.NodeEdit{Addr: n2.Addr}), &another)
-	assert.Equal(t, "its agent is beside another KV engine", another.Why)
+	assert.Equal(t, "its agent is connected to a different KV engine", another.Why)
 	require.Error(t, w.cluster.EditNode(w.ctx, "n1", rebalance.NodeEdit{Addr: "127.0.0.1:1"}), "nobody is there")
 	assert.Equal(t, n1, w.cluster.Nodes()[1])
 	n2.Addr = w.node("n2").Addr

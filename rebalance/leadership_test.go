@@ -84,22 +84,22 @@ func TestAReplacementIsNotMissed(t *testing.T) {
 
 // What an agent refuses, users read as one sentence that says whose agent it is. It survives the store.
 func TestRefusalsOfAgentsAreUnderstood(t *testing.T) {
-	const older = "; if none runs any more, this store is older than the cluster: shearpin buckets adopt BUCKET --standalone"
+	const older = "; if no other manager is running, this store is out of date, so run: shearpin buckets adopt BUCKET --standalone"
 	for want, err := range map[string]error{
-		"another manager leads the cluster: the agent of node n1 follows it" + older:                                &wire.OldTerm{},
-		"another manager leads the cluster, on a copy of this one's store: the agent of node n1 follows it" + older: &wire.TermTaken{},
+		"another manager leads the cluster: the agent of node n1 follows it" + older:                                       &wire.OldTerm{},
+		"another manager leads the cluster, using a copy of this manager's store: the agent of node n1 follows it" + older: &wire.TermTaken{},
 		"the agent of node n1 was restarted":        &wire.AgentRestarted{Node: "n1"},
 		"the agent of node n1 does not answer: EOF": &remote.UnreachableError{Node: "n1", Err: io.EOF},
 		"the agent of node n1 cannot be trusted: tls: failed to verify certificate: x509: certificate signed by unknown authority": &remote.UnreachableError{
 			Node: "n1", Err: &tls.CertificateVerificationError{Err: x509.UnknownAuthorityError{}},
 		},
-		"the agent of node n1 does not answer":                                                                &remote.UnreachableError{Node: "n1"},
-		"the agent of node n1 cannot be at its address: the agent there is that of n2":                        &wire.WrongNode{Wanted: "n1", Is: "n2"},
-		`the agent of node n1 is too old for "expel": upgrade it`:                                             &wire.UnknownRequest{Request: "expel"},
-		`the agent of node n1 could not begin "takeover" in time`:                                             &wire.TooLate{Request: "takeover"},
-		"the agent of node n1 has ended this manager's session":                                               &wire.NoSession{},
-		"the agent of node n1 is no longer used":                                                              remote.ErrNoAgent,
-		"the agent of node n1 has lost touch: nobody knows what has become of the replications into the node": &remote.UnreachableError{Node: "n1", Err: &remote.LostNewsError{Node: "n1"}},
+		"the agent of node n1 does not answer":                                                            &remote.UnreachableError{Node: "n1"},
+		"the agent of node n1 has the wrong address: the agent at that address belongs to n2":             &wire.WrongNode{Wanted: "n1", Is: "n2"},
+		`the agent of node n1 is too old for "expel": upgrade it`:                                         &wire.UnknownRequest{Request: "expel"},
+		`the agent of node n1 could not begin "takeover" in time`:                                         &wire.TooLate{Request: "takeover"},
+		"the agent of node n1 has ended this manager's session":                                           &wire.NoSession{},
+		"the agent of node n1 is no longer used":                                                          remote.ErrNoAgent,
+		"the agent of node n1 has lost contact: the state of the node's incoming replications is unknown": &remote.UnreachableError{Node: "n1", Err: &remote.LostNewsError{Node: "n1"}},
 		"the agent of node n1 cannot be trusted: the certificate is for shearpin:agent:n2, not for shearpin:agent:n1": &remote.UnreachableError{
 			Node: "n1", Err: &transport.IdentityError{Wanted: transport.Agent("n1"), Is: []transport.Identity{transport.Agent("n2")}},
 		},

@@ -49,10 +49,10 @@ func TestStatusSaysHowNodesAre(t *testing.T) {
 	assert.Contains(t, down.Reason, w.nodes["n1"].Addr())
 	w.waitForNode(events.C(), "n0", rebalance.NodeUp)
 	assert.NoError(t, testutil.GatherAndCompare(registry, strings.NewReader(`
-# HELP shearpin_node_problem What troubles the node, whether it is up or down; missing if nothing does.
+# HELP shearpin_node_problem The node's problem, whether it is up or down; missing if it has none.
 # TYPE shearpin_node_problem gauge
 shearpin_node_problem{node="n1",problem="refused"} 1
-# HELP shearpin_node_up Whether the node does its work. It is missing until the manager knows.
+# HELP shearpin_node_up Whether the node is up. It is missing until the manager knows.
 # TYPE shearpin_node_up gauge
 shearpin_node_up{node="n0"} 1
 shearpin_node_up{node="n1"} 0

@@ -170,7 +170,7 @@ func TestAPlanThatDoesNotFitIsRefused(t *testing.T) {
 		}, "it has UUID another, had "},
 		{"replicas", func(i *interrupted, _ *Plan) {
 			edit(i, func(d *store.BucketDoc) { d.Replicas = 2 })
-		}, "its number of replicas is another"},
+		}, "it has a different number of replicas"},
 		{"servers", func(i *interrupted, _ *Plan) {
 			edit(i, func(d *store.BucketDoc) { d.Servers = append(d.Servers, "n3") })
 		}, "its servers are n0, n1, n2, n3, were n0, n1, n2"},
@@ -209,14 +209,14 @@ func TestAPlanThatDoesNotFitIsRefused(t *testing.T) {
 // A plan that somebody has edited so that it makes no sense is refused too.
 func TestAPlanThatMakesNoSenseIsRefused(t *testing.T) {
 	for want, edit := range map[string]func(r *Request){
-		"rebalance: Request.Keep and Request.Plan exclude each other: the plan says which nodes are kept":       func(r *Request) { r.Keep = []string{"n1"} },
-		"rebalance: Request.Buckets and Request.Plan exclude each other: the plan says which buckets are moved": func(r *Request) { r.Buckets = []string{"orders"} },
-		"rebalance: Request.Plan.Version is 2, must be 1":                                                       func(r *Request) { r.Plan.Version = 2 },
-		"rebalance: Request.Plan has no nodes":                                                                  func(r *Request) { r.Plan.Nodes = nil },
+		"rebalance: Request.Keep and Request.Plan are mutually exclusive: the plan says which nodes are kept":       func(r *Request) { r.Keep = []string{"n1"} },
+		"rebalance: Request.Buckets and Request.Plan are mutually exclusive: the plan says which buckets are moved": func(r *Request) { r.Buckets = []string{"orders"} },
+		"rebalance: Request.Plan.Version is 2, must be 1":                                                           func(r *Request) { r.Plan.Version = 2 },
+		"rebalance: Request.Plan has no nodes":                                                                      func(r *Request) { r.Plan.Nodes = nil },
 		`rebalance: Request.Plan has bucket "orders" twice`: func(r *Request) {
 			r.Plan.Buckets = append(r.Plan.Buckets, r.Plan.Buckets[0])
 		},
-		`rebalance: Request.Plan: the moves of "orders" are not those that lead to its target`: func(r *Request) {
+		`rebalance: Request.Plan: the moves of "orders" do not match its target map`: func(r *Request) {
 			r.Plan.Buckets[0].Moves = r.Plan.Buckets[0].Moves[1:]
 		},
 		`rebalance: Request.Plan: target of "orders": vb 0 [n1 n0]: unknown node in a chain: "n0" at position 1`: func(r *Request) {

@@ -60,7 +60,7 @@ func TestNoClientsAreLetInToABucketWhoseKeysDidNotFit(t *testing.T) {
 		assert.Equal(t, rebalance.NodeDown, is.State)
 		assert.Equal(t, rebalance.NodeWarmupOOM, is.Problem)
 		assert.Contains(t, is.Reason, "raise the quota")
-		require.ErrorContains(t, w.janitor().Problem(), "did not fit its quota")
+		require.ErrorContains(t, w.janitor().Problem(), "did not fit in its memory quota")
 		_, err := w.client("n0").Set(w.ctx, 0, "key", []byte("value"), 0, 0, 0)
 		require.ErrorIs(t, err, mcbp.StatusTemporaryFailure)
 

@@ -55,7 +55,7 @@ func (e *UnreachableError) Error() string {
 		return fmt.Sprintf("the certificate at %s is not trusted: %v", e.Where, certificate.Err)
 	}
 	if errors.Is(e.Err, fs.ErrPermission) { // the manager may well run, so nobody should start another
-		text := fmt.Sprintf("you may not open the manager's socket %s", e.Where)
+		text := fmt.Sprintf("no permission to open the manager's socket %s", e.Where)
 		if owner := ownerOf(e.Where); owner != "" {
 			text += ", which belongs to " + owner
 		}
@@ -179,7 +179,7 @@ func (c *Client) send(ctx context.Context, method, path string, in any) (*http.R
 	case strings.Contains(names, "//") || len(names) > 1 && strings.HasSuffix(names, "/"): // a script with an unset variable
 		return nil, &Problem{Code: CodeBadRequest, Text: "a name is empty"}
 	case len(c.managers) == 0:
-		return nil, errors.New("the client was given no manager")
+		return nil, errors.New("the client has no manager address")
 	case len(c.managers) == 1:
 		return c.ask(ctx, c.managers[0], method, path, in)
 	}

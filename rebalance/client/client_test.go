@@ -84,7 +84,7 @@ func TestASocketOfSomebodyElseIsNotAMissingManager(t *testing.T) {
 	err := &client.UnreachableError{Where: path, Err: &net.OpError{Op: "dial", Net: "unix", Err: os.NewSyscallError("connect", syscall.EACCES)}}
 	me, failed := user.Current()
 	require.NoError(t, failed)
-	require.EqualError(t, err, "you may not open the manager's socket "+path+", which belongs to "+me.Username)
+	require.EqualError(t, err, "no permission to open the manager's socket "+path+", which belongs to "+me.Username)
 }
 
 var errEnough = errors.New("enough")

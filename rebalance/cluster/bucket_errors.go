@@ -87,7 +87,7 @@ type BucketTakenError struct {
 func (e *BucketTakenError) Error() string {
 	text := fmt.Sprintf("bucket %q is on node %s already and belongs to another manager, or to another store (uuid %s)", e.Bucket, e.Node, e.UUID)
 	if e.Cluster != "" {
-		text += fmt.Sprintf(": to the cluster %q; if this manager has lost its store: %s", e.Cluster, advice.BucketTaken(e.Bucket).Command)
+		text += fmt.Sprintf(": it is part of the cluster %q; if this manager has lost its store: %s", e.Cluster, advice.BucketTaken(e.Bucket).Command)
 	}
 	return text
 }
@@ -115,7 +115,7 @@ type SeparateBucketsError struct {
 
 func (e *SeparateBucketsError) Error() string {
 	if e.Exists {
-		return fmt.Sprintf("the cluster has a bucket %q, and %s has served another of that name without a manager: copy its documents and start it with an empty --data, or leave the node out",
+		return fmt.Sprintf("the cluster has a bucket %q, and %s has served a standalone bucket of the same name: copy its documents and start it with an empty --data, or leave the node out",
 			e.Bucket, strings.Join(e.Nodes, ", "))
 	}
 	return fmt.Sprintf("%s have served different buckets %q without a manager: copy the documents to one of them and start the others with an empty --data, or leave the others out",
@@ -143,7 +143,7 @@ type NoConflictError struct {
 }
 
 func (e *NoConflictError) Error() string {
-	text := fmt.Sprintf("vb %d of %q has no conflict that the copy of %s is part of", e.VB, e.Bucket, e.Node)
+	text := fmt.Sprintf("vb %d of %q has no conflict that involves the copy on %s", e.VB, e.Bucket, e.Node)
 	if e.Held != nil {
 		text += ": " + e.Held.Error()
 	}

@@ -67,7 +67,7 @@ type PromotionNotConfirmedError struct {
 }
 
 func (e *PromotionNotConfirmedError) Error() string {
-	return fmt.Sprintf("promoting kept copies of %q gives up what only the active has: %s", e.Bucket, e.Copies)
+	return fmt.Sprintf("promoting kept copies of %q loses the changes that only the current actives have: %s", e.Bucket, e.Copies)
 }
 
 // NoKeptCopyError refuses a [KeptPromotion] that selects nothing, or a vbucket of which the node has no kept copy.
@@ -81,7 +81,7 @@ func (e *NoKeptCopyError) Error() string {
 	if len(e.VBuckets) > 0 {
 		return fmt.Sprintf("%s has no kept copy of %s of %q", e.Node, vbucketList(e.VBuckets), e.Bucket)
 	}
-	return fmt.Sprintf("%s has no kept copy of %q with more changes of its own than its active; name the vbuckets to promote others", e.Node, e.Bucket)
+	return fmt.Sprintf("%s has no kept copy of %q with more changes of its own than its active; to promote other copies, name their vbuckets", e.Node, e.Bucket)
 }
 
 // DivergedCopies means that a rebalance would delete or overwrite copies with data that no active has. An operator has to
@@ -108,7 +108,7 @@ func (e *DivergedCopies) Error() string {
 		copies = vbucketList(lists.SortedKeys(e.ByVB)) + " on " + advice.And(nodes)
 	}
 	if len(promote) > 0 {
-		copies += "; to make those active that have more: " + strings.Join(promote, ", ")
+		copies += "; to promote the copies with more changes than their actives: " + strings.Join(promote, ", ")
 	}
 	return fmt.Sprintf("%d vbuckets of %q have copies with data that their active lacks: %s; to have the next rebalance delete them: %s",
 		len(e.ByVB), e.Bucket, copies, strings.Join(discard, ", "))

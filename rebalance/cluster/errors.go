@@ -35,7 +35,7 @@ var (
 	// ErrFailoverRunning means that a failover has to end first.
 	ErrFailoverRunning = errors.New("a failover is running")
 	// ErrMembersChanging means that a change of members has to end first.
-	ErrMembersChanging = errors.New("the members of the cluster are being changed")
+	ErrMembersChanging = errors.New("a change of cluster membership is in progress")
 	// ErrNoNodesLeft means that a failover would leave no node that can hold data.
 	ErrNoNodesLeft = errors.New("no node would be left")
 	// ErrStopped is the cause in the report of a rebalance that was stopped on request.
@@ -188,9 +188,9 @@ type ReplacedError struct {
 func (e *ReplacedError) Error() string {
 	store := ""
 	if e.Copied {
-		store = ", on a copy of this one's store"
+		store = ", using a copy of this manager's store"
 	}
-	return fmt.Sprintf("another manager leads the cluster%s: the agent of node %s follows it; if none runs any more, this store is older than the cluster: %s",
+	return fmt.Sprintf("another manager leads the cluster%s: the agent of node %s follows it; if no other manager is running, this store is out of date, so run: %s",
 		store, e.Node, advice.Replaced().Command)
 }
 
@@ -475,5 +475,5 @@ type NodeInUseError struct {
 }
 
 func (e *NodeInUseError) Error() string {
-	return fmt.Sprintf("node %q is in use by bucket %q: rebalance without it, or fail it over, first", e.Node, e.Bucket)
+	return fmt.Sprintf("node %q is in use by bucket %q: first rebalance it out or fail it over", e.Node, e.Bucket)
 }

@@ -71,7 +71,7 @@ type AnotherManagerError struct {
 }
 
 func (e *AnotherManagerError) Error() string {
-	return fmt.Sprintf("another manager replicates this bucket too, probably with a copy of this one's store: it took the connections to %s from this one; stop one of the two managers",
+	return fmt.Sprintf("another manager replicates this bucket too, probably with a copy of this manager's store: it has taken over the connections to %s; stop one of the two managers",
 		advice.And(e.Nodes))
 }
 
@@ -91,10 +91,10 @@ type StoreOlderError struct {
 
 func (e *StoreOlderError) Error() string {
 	if e.Rival {
-		return fmt.Sprintf("another manager has taken over: node %s has revision %d.%d of the map of %q, this one's store %d.%d; stop this manager, or stop the other one and run %s",
+		return fmt.Sprintf("another manager has taken over: node %s has revision %d.%d of the map of %q, but this manager's store has %d.%d; stop this manager, or stop the other one and run %s",
 			e.Node, e.Published.Generation, e.Published.Revision, e.Bucket, e.Stored.Generation, e.Stored.Revision, advice.StoreOlder(e.Bucket).Command)
 	}
-	text := fmt.Sprintf("the store is older than the cluster: node %s has revision %d.%d of the map of %q, the store %d.%d",
+	text := fmt.Sprintf("the store is older than the cluster: node %s has revision %d.%d of the map of %q, but the store has %d.%d",
 		e.Node, e.Published.Generation, e.Published.Revision, e.Bucket, e.Stored.Generation, e.Stored.Revision)
 	if e.Published == (store.Version{}) {
 		text = fmt.Sprintf("the store is older than the cluster: node %s has an active of vb %d of %q that the store does not know", e.Node, e.VB, e.Bucket)

@@ -222,9 +222,9 @@ func (l PossibleLoss) String() string { return vbucketList(l.VBuckets) + " may l
 func (l PossibleLoss) changes() string {
 	switch {
 	case l.Since.IsZero():
-		return "the changes that were acknowledged last"
+		return "the most recently acknowledged changes"
 	case l.Since.Equal(Unwatched):
-		return "changes, and nobody knows since when"
+		return "changes made since an unknown time"
 	}
 	return "changes made since " + l.Since.Local().Format(time.DateTime)
 }
@@ -263,7 +263,7 @@ func vbucketList(vbs []uint16) string {
 type StillServing struct{ Nodes []string }
 
 func (e *StillServing) Error() string {
-	return fmt.Sprintf("failover of %s would lose data: clients are still served there, and nobody can end that while the agent beside the engine does not answer; start the agent, or end the engine",
+	return fmt.Sprintf("failover of %s would lose data: the engine still serves clients, and the manager cannot block them while the node's agent does not answer; start the agent, or stop the engine",
 		strings.Join(e.Nodes, ", "))
 }
 

@@ -53,9 +53,9 @@ func (r NodeRoom) String() string {
 	case RoomShort:
 		return fmt.Sprintf("%s lacks %s %s: it needs %s more and has %s left", r.Node, size(r.Needs-r.Left), what, size(r.Needs), size(r.Left))
 	case RoomEjects:
-		return fmt.Sprintf("%s will not keep all documents of %q in memory: it gets %s more and has %s left", r.Node, r.Bucket, size(r.Needs), size(r.Left))
+		return fmt.Sprintf("%s will not keep all documents of %q in memory: it will receive %s more and has %s left", r.Node, r.Bucket, size(r.Needs), size(r.Left))
 	case RoomUnknown:
-		return fmt.Sprintf("%s needs %s more %s; what it has left is unknown", r.Node, size(r.Needs), what)
+		return fmt.Sprintf("%s needs %s more %s; how much it has left is unknown", r.Node, size(r.Needs), what)
 	}
 	return fmt.Sprintf("%s needs %s more %s and has %s left", r.Node, size(r.Needs), what, size(r.Left))
 }
@@ -87,7 +87,7 @@ func (e *NoRoomError) Error() string {
 	for i, room := range e.Short {
 		texts[i] = room.String()
 	}
-	return strings.Join(texts, "; ") + "; add nodes, give them more, or force it"
+	return strings.Join(texts, "; ") + "; add nodes, add memory or disk space, or force the rebalance"
 }
 
 // FullNodesError refuses to fail over working nodes, because all nodes that could take over are full and would refuse the writes that
@@ -103,6 +103,6 @@ func (e *FullNodesError) Error() string {
 	for i, node := range e.Full {
 		texts[i] = fmt.Sprintf("%s (%s)", node.Node, node.Reason)
 	}
-	return fmt.Sprintf("writes accepted by %s would go to full nodes, which refuse them: %s; make room there, or force it",
+	return fmt.Sprintf("writes accepted by %s would go to full nodes, which refuse them: %s; make room there, or force the failover",
 		strings.Join(e.Nodes, ", "), strings.Join(texts, ", "))
 }

@@ -99,7 +99,7 @@ func (e *UnansweredError) Unwrap() error { return e.Err }
 var ErrClosed = errors.New("client is closed")
 
 // ErrBadKey means that a key is empty or too long.
-var ErrBadKey = fmt.Errorf("a key must have 1 to %d bytes", maxKey)
+var ErrBadKey = fmt.Errorf("a key must be 1 to %d bytes long", maxKey)
 
 func checkKey(length int) error {
 	if length < 1 || length > maxKey {

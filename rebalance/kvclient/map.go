@@ -67,7 +67,7 @@ func (o *Options) parse(raw []byte, from string, before *Map) (*Map, error) {
 		for vb, chain := range chains {
 			for _, at := range chain {
 				if at < -1 || at >= len(m.addrs) {
-					return nil, fmt.Errorf("cluster configuration: vbucket %d names node %d of %d", vb, at, len(m.addrs))
+					return nil, fmt.Errorf("cluster configuration: vbucket %d refers to node index %d, but there are %d nodes", vb, at, len(m.addrs))
 				}
 			}
 		}

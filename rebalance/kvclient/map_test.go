@@ -29,7 +29,7 @@ func TestAMapThatCannotBeUsed(t *testing.T) {
 	_, err := new(Options).parse([]byte(`{"rev":3,"nodesExt":[]}`), "h:1", nil)
 	assert.ErrorIs(t, err, ErrNoMap)
 	_, err = new(Options).parse([]byte(`{"rev":3,"nodesExt":[{}],"vBucketServerMap":{"vBucketMap":[[0],[1]]}}`), "h:1", nil)
-	assert.ErrorContains(t, err, "vbucket 1 names node 1 of 1")
+	assert.ErrorContains(t, err, "vbucket 1 refers to node index 1, but there are 1 nodes")
 	_, err = new(Options).parse([]byte(`<html>`), "h:1", nil)
 	assert.ErrorContains(t, err, "cluster configuration")
 }

@@ -100,7 +100,7 @@ func TestBalancedMapsThatCannotBeReadAreNamed(t *testing.T) {
 		`nonsense`:     "cannot be read",
 		`{"schema":9}`: "schema version 9",
 		`{"schema":1,"uuid":"u","maps":[{"map":[[0]]}]}`:                   "node number 0 of 0",
-		`{"schema":1,"uuid":"u","maps":[{"members":["a"],"map":[[0,0]]}]}`: "node twice",
+		`{"schema":1,"uuid":"u","maps":[{"members":["a"],"map":[[0,0]]}]}`: "appears twice",
 	} {
 		s := store.NewMemory()
 		buckets, err := store.NewBuckets(t.Context(), s)

@@ -39,7 +39,7 @@ func NewBuckets(ctx context.Context, s Store) (*Buckets, error) {
 }
 
 // errUnfinished means that the store has something, but not the schema, which [Restore] writes last.
-var errUnfinished = errors.New("a restore was interrupted: repeat it")
+var errUnfinished = errors.New("a restore was interrupted: run the restore again")
 
 func checkSchema(ctx context.Context, s Store) error {
 	found, err := counter(ctx, s, schemaKey)

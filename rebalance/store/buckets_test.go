@@ -108,13 +108,13 @@ func TestAnyDocumentSurvivesTheStore(t *testing.T) {
 func TestBucketsRefuseDocumentsThatMakeNoSense(t *testing.T) {
 	buckets, memory := openBuckets(t)
 	for want, edit := range map[string]func(*store.BucketDoc){
-		`bucket "": bucket without a name`:                                              func(d *store.BucketDoc) { d.Name = "" },
-		`bucket "a/b": the name must not contain a slash`:                               func(d *store.BucketDoc) { d.Name = "a/b" },
-		`bucket "orders": 0 vbuckets`:                                                   func(d *store.BucketDoc) { d.VBuckets = 0 },
-		`bucket "orders": -1 replicas`:                                                  func(d *store.BucketDoc) { d.Replicas = -1 },
-		`bucket "orders": map: wrong number of vbuckets: 3, not 4`:                      func(d *store.BucketDoc) { d.Map = d.Map[:3] },
-		`bucket "orders": map: vb 0 [n0 n0]: node twice in a chain: "n0" at position 1`: func(d *store.BucketDoc) { d.Map[0][1] = "n0" },
-		`bucket "orders": target: wrong number of vbuckets: 1, not 4`:                   func(d *store.BucketDoc) { d.Target = d.Map[:1] },
+		`bucket "": bucket without a name`:                                                               func(d *store.BucketDoc) { d.Name = "" },
+		`bucket "a/b": the name must not contain a slash`:                                                func(d *store.BucketDoc) { d.Name = "a/b" },
+		`bucket "orders": 0 vbuckets`:                                                                    func(d *store.BucketDoc) { d.VBuckets = 0 },
+		`bucket "orders": -1 replicas`:                                                                   func(d *store.BucketDoc) { d.Replicas = -1 },
+		`bucket "orders": map: wrong number of vbuckets: 3, not 4`:                                       func(d *store.BucketDoc) { d.Map = d.Map[:3] },
+		`bucket "orders": map: vb 0 [n0 n0]: the same node appears twice in a chain: "n0" at position 1`: func(d *store.BucketDoc) { d.Map[0][1] = "n0" },
+		`bucket "orders": target: wrong number of vbuckets: 1, not 4`:                                    func(d *store.BucketDoc) { d.Target = d.Map[:1] },
 	} {
 		doc := orders()
 		edit(&doc)
@@ -341,7 +341,7 @@ func TestDocumentsThatCannotBeReadAreNamed(t *testing.T) {
 		`{"schema":9}`: `store: "buckets/x" has schema version 9, this program supports 1`,
 		`{"schema":1,"name":"x","vbuckets":1,"nodes":["n0"],"map":[[1]]}`:      `store: "buckets/x" cannot be read: map: vb 0: node number 1 of 1`,
 		`{"schema":1,"name":"x","vbuckets":1,"nodes":["n0"],"servers":[-2]}`:   `store: "buckets/x" cannot be read: servers: node number -2 of 1`,
-		`{"schema":1,"name":"x","vbuckets":1,"nodes":["n0"],"target":[[0,0]]}`: `store: "buckets/x" cannot be read: target: vb 0 [n0 n0]: node twice in a chain: "n0" at position 1`,
+		`{"schema":1,"name":"x","vbuckets":1,"nodes":["n0"],"target":[[0,0]]}`: `store: "buckets/x" cannot be read: target: vb 0 [n0 n0]: the same node appears twice in a chain: "n0" at position 1`,
 	} {
 		_, revision, err := memory.Get(t.Context(), "buckets/x")
 		if err != nil {

@@ -89,7 +89,7 @@ func TestABadCommitFailsAlone(t *testing.T) {
 		gate.pass <- struct{}{}
 		require.NoError(t, <-first)
 		require.ErrorIs(t, <-unknown, ErrNotFound)
-		require.EqualError(t, <-invalid, `bucket "orders": vb 1 [b b]: node twice in a chain: "b" at position 1`)
+		require.EqualError(t, <-invalid, `bucket "orders": vb 1 [b b]: the same node appears twice in a chain: "b" at position 1`)
 		require.NoError(t, <-good)
 		assert.Equal(t, vbmap.Map{{"b", "a"}, {"a", "b"}, {"b", "a"}, {"a", "b"}, {"a", "b"}}, chainsIn(t, buckets))
 	})

@@ -170,7 +170,7 @@ func (d *fileDisk) Load() (loaded []Entry, last uint64, err error) {
 			err = entries.ForEach(func(key, record []byte) error {
 				entry, checksum, err := decodeRecord(key, record)
 				if err == nil && entry.Revision > revision {
-					err = fmt.Errorf("revision %d is later than the file's last, %d", entry.Revision, revision)
+					err = fmt.Errorf("revision %d is newer than the file's latest revision, %d", entry.Revision, revision)
 				}
 				if err != nil {
 					return d.corrupt(fmt.Errorf("entry %q: %w", key, err))
@@ -180,7 +180,7 @@ func (d *fileDisk) Load() (loaded []Entry, last uint64, err error) {
 				return nil
 			})
 			if err == nil && d.sum != sum {
-				err = d.corrupt(fmt.Errorf("its %d entries do not match the last write", len(loaded)))
+				err = d.corrupt(fmt.Errorf("the checksum of the file's %d entries does not match the one saved by the last write", len(loaded)))
 			}
 			last = revision
 			return err

@@ -11,7 +11,7 @@ import (
 const readAttempts = 10
 
 // ErrNoCopy means that [ReadFile] could not make its temporary copy. The file itself may be fine.
-var ErrNoCopy = errors.New("no temporary copy of the file could be made")
+var ErrNoCopy = errors.New("cannot make a temporary copy of the file")
 
 // ReadFile returns the content of a store's file, in memory. The file is neither changed nor locked, and may be in use by a manager.
 // Errors are as for [OpenFile], except that the error wraps fs.ErrNotExist if there is no file.

@@ -135,10 +135,10 @@ func TestValidate(t *testing.T) {
 		text     string
 	}{
 		{Chain{"a", "b"}, -1, ErrLength, `vb 0 [a b]: wrong chain length: 2 members`},
-		{Chain{"a", "b", "a"}, 2, ErrTwice, `vb 0 [a b a]: node twice in a chain: "a" at position 2`},
-		{Chain{"a", Undefined, "b"}, 1, ErrGap, `vb 0 [a - b]: undefined member before a defined one: position 1`},
+		{Chain{"a", "b", "a"}, 2, ErrTwice, `vb 0 [a b a]: the same node appears twice in a chain: "a" at position 2`},
+		{Chain{"a", Undefined, "b"}, 1, ErrGap, `vb 0 [a - b]: the chain has an empty slot before an assigned node: position 1`},
 		{Chain{"a", "x", "b"}, 1, ErrUnknownNode, `vb 0 [a x b]: unknown node in a chain: "x" at position 1`},
-		{Chain{"a", "b", Undefined}, 2, ErrUndefined, `vb 0 [a b -]: undefined member although there are enough nodes: position 2`},
+		{Chain{"a", "b", Undefined}, 2, ErrUndefined, `vb 0 [a b -]: the chain has an empty slot, although there are enough nodes to fill it: position 2`},
 	} {
 		err := Validate(Map{test.chain}, rules)
 		require.EqualError(t, err, test.text)
@@ -150,7 +150,7 @@ func TestValidate(t *testing.T) {
 	}
 	err := Validate(Map{{"a", "a", "b"}, {"a", "b", "c"}, {"b", "b", "c"}}, rules)
 	require.EqualError(t, err, "wrong number of vbuckets: 3, not 1\n"+
-		"vb 0 [a a b]: node twice in a chain: \"a\" at position 1\nvb 2 [b b c]: node twice in a chain: \"b\" at position 1")
+		"vb 0 [a a b]: the same node appears twice in a chain: \"a\" at position 1\nvb 2 [b b c]: the same node appears twice in a chain: \"b\" at position 1")
 	require.ErrorIs(t, err, ErrVBuckets)
 }
 

@@ -13,9 +13,9 @@ var (
 	// ErrLength: a chain's length differs from the bucket's number of copies.
 	ErrLength = errors.New("wrong chain length")
 	// ErrTwice: a node appears twice in a chain.
-	ErrTwice = errors.New("node twice in a chain")
+	ErrTwice = errors.New("the same node appears twice in a chain")
 	// ErrGap: an undefined member comes before a defined one.
-	ErrGap = errors.New("undefined member before a defined one")
+	ErrGap = errors.New("the chain has an empty slot before an assigned node")
 	// ErrUnknownNode: a member is not a known node.
 	ErrUnknownNode = errors.New("unknown node in a chain")
 	// ErrStranger is the former name of ErrUnknownNode.
@@ -23,7 +23,7 @@ var (
 	// Deprecated: use ErrUnknownNode.
 	ErrStranger = ErrUnknownNode
 	// ErrUndefined: a member is undefined although there are enough nodes.
-	ErrUndefined = errors.New("undefined member although there are enough nodes")
+	ErrUndefined = errors.New("the chain has an empty slot, although there are enough nodes to fill it")
 )
 
 // ChainError says what is wrong with the chain of a vbucket.

@@ -325,8 +325,8 @@ func (h *hosts) absence(t *testing.T) {
 	h.agents[2].kill()
 	h.engines[2].kill()
 	_, err := h.command("users", "remove", "leaves")
-	require.ErrorContains(t, err, "n2 has not confirmed the latest change of the users")
-	assert.Contains(t, h.must("status"), "n2 has not confirmed the latest change of the users")
+	require.ErrorContains(t, err, "n2 has not confirmed the latest user changes")
+	assert.Contains(t, h.must("status"), "n2 has not confirmed the latest user changes")
 	require.ErrorIs(t, h.login(h.endpoint(1, leaves), ""), mcbp.StatusAuthError)
 
 	h.engines[2].start()

@@ -24,7 +24,7 @@ var stories = map[string]func(t *testing.T){
 	"a node is down": func(t *testing.T) {
 		c := newTroubled(t, 4, 3, 1)
 		c.nodes[1].Kill()
-		c.follow(c.says("shearpin status", "Without n1"), advice.NodesDown([]string{"n1"}))
+		c.follow(c.says("shearpin status", "With n1 down"), advice.NodesDown([]string{"n1"}))
 		c.requireDocuments()
 		c.reads(c.says("shearpin explain orders 0", "replicas"), advice.TooFewReplicas())
 		c.follow(c.says("shearpin status", "failed over"), advice.TooFewReplicas())
@@ -41,7 +41,7 @@ var stories = map[string]func(t *testing.T){
 
 		vb := c.activeOn("n2")
 		c.nodes[2].Kill()
-		c.says("shearpin status", "Without n2")
+		c.says("shearpin status", "With n2 down")
 		text = c.says("shearpin explain orders "+vb, "down since")
 		c.reads(text, advice.Silent([]string{"n2"}))
 		c.follow(text, advice.NoAnswer([]string{"n2"}))
@@ -53,13 +53,13 @@ var stories = map[string]func(t *testing.T){
 	"a node hangs in the middle of a failover": func(t *testing.T) {
 		c := newTroubled(t, 3, 3, 1)
 		c.nodes[1].Kill()
-		c.says("shearpin status", "Without n1")
+		c.says("shearpin status", "With n1 down")
 		c.nodes[2].Pause()
 		printed, err := c.run("shearpin failover n1")
 		require.Error(t, err)
 		require.Contains(t, printed, "no answer from n2")
 		c.nodes[2].Resume()
-		text := c.says("shearpin status", "Without n1 clients cannot use")
+		text := c.says("shearpin status", "With n1 down, clients cannot use")
 		c.reads(c.says("shearpin explain orders "+c.activeOn("n1"), "no answer from n1"), advice.NoAnswer([]string{"n1"}))
 		c.follow(text, advice.NodesDown([]string{"n1"}))
 		assert.NotContains(t, c.chains().Nodes(), "n1")
@@ -69,7 +69,7 @@ var stories = map[string]func(t *testing.T){
 		c := newTroubled(t, 3, 3, 1)
 		require.NoError(t, c.nodes[1].Stop())
 		require.NoError(t, c.nodes[2].Stop())
-		c.says("shearpin status", "Without n1 and n2")
+		c.says("shearpin status", "With n1 and n2 down")
 		_, err := c.run("shearpin failover n1")
 		require.Error(t, err)
 		require.NoError(t, c.nodes[1].Restart())
@@ -108,7 +108,7 @@ var stories = map[string]func(t *testing.T){
 		c := newTroubled(t, 2, 2, 1)
 		require.NoError(t, c.nodes[0].Stop()) // with everything on disk
 		require.NoError(t, c.nodes[1].Stop())
-		text := c.says("shearpin status", "Without n0 and n1")
+		text := c.says("shearpin status", "With n0 and n1 down")
 		c.reads(text, advice.NeededNodesDown([]string{"n0", "n1"}, `no other node has a copy of 8 vbuckets (0-7) of "orders"`))
 		assert.NotContains(t, text, "shearpin failover")
 		assert.NotContains(t, c.says("shearpin explain orders 0", "Start "), "shearpin failover")
@@ -120,14 +120,14 @@ var stories = map[string]func(t *testing.T){
 	"too few nodes": func(t *testing.T) {
 		c := newTroubled(t, 3, 2, 1)
 		c.nodes[1].Kill()
-		c.says("shearpin status", "Without n1")
+		c.says("shearpin status", "With n1 down")
 		c.require("shearpin failover n1")
 		require.NoError(t, c.nodes[1].Restart())
-		c.follow(c.says("shearpin explain orders 0", "no other node"), advice.TooFewNodes([]string{"n1"}))
+		c.follow(c.says("shearpin explain orders 0", "no node left"), advice.TooFewNodes([]string{"n1"}))
 		c.require("shearpin rebalance")
 		c.healthy()
 		c.require("shearpin buckets edit orders --replicas 2")
-		c.follow(c.says("shearpin explain orders 0", "no other node"), advice.TooFewNodes(nil), "NAME=HOST:PORT", "n2="+c.nodes[2].Addr())
+		c.follow(c.says("shearpin explain orders 0", "no node left"), advice.TooFewNodes(nil), "NAME=HOST:PORT", "n2="+c.nodes[2].Addr())
 		c.require("shearpin rebalance")
 		c.healthy()
 		c.requireDocuments()
@@ -136,7 +136,7 @@ var stories = map[string]func(t *testing.T){
 		c := newTroubled(t, 3, 3, 0)
 		vb := c.activeOn("n1")
 		require.NoError(t, c.nodes[1].Stop()) // with everything on disk
-		c.says("shearpin status", "Without n1")
+		c.says("shearpin status", "With n1 down")
 		c.require("shearpin failover n1 --allow-unsafe")
 		require.NoError(t, c.nodes[1].Restart())
 		c.follow(c.says("shearpin explain orders "+vb, "add-back"), advice.Lost("n1"))
@@ -145,13 +145,13 @@ var stories = map[string]func(t *testing.T){
 
 		vb = c.activeOn("n1")
 		require.NoError(t, c.nodes[1].Stop()) // with everything on disk
-		c.says("shearpin status", "Without n1")
+		c.says("shearpin status", "With n1 down")
 		c.require("shearpin failover n1 --allow-unsafe")
 		text := c.says("shearpin status", "one that was failed over may have it")
 		c.reads(text, advice.Lost("n1"))
 		c.reads(text, advice.GiveUp("n1"))
 		c.follow(c.says("shearpin explain orders "+vb, "accept the loss"), advice.GiveUp("n1"))
-		c.follow(c.says("shearpin explain orders "+vb, "Make it anew"), advice.LostForGood())
+		c.follow(c.says("shearpin explain orders "+vb, "Recreate the vbucket"), advice.LostForGood())
 		c.healthy()
 	},
 	"a conflict": func(t *testing.T) {
@@ -181,7 +181,7 @@ var stories = map[string]func(t *testing.T){
 	"a node that was failed over has the last full copy": func(t *testing.T) {
 		c := newTroubled(t, 2, 2, 1)
 		require.NoError(t, c.nodes[0].Stop())
-		c.says("shearpin status", "Without n0")
+		c.says("shearpin status", "With n0 down")
 		c.require("shearpin failover n0")
 		addr := c.nodes[1].Addr()
 		require.NoError(t, c.nodes[1].Close())
@@ -204,7 +204,7 @@ var stories = map[string]func(t *testing.T){
 		c.require(promote.Command + " --yes")
 
 		promote = advice.Kept("orders", 1, "n0")
-		c.reads(c.says("shearpin explain orders 1", "lacks up to 500 of the active's"), promote)
+		c.reads(c.says("shearpin explain orders 1", "The active has up to 500 changes that this copy lacks"), promote)
 		c.says(promote.Command+",2 --yes", "no kept copy of vb 2")
 		c.require(promote.Command + " --yes")
 		c.requireDocuments()

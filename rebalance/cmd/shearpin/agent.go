@@ -24,8 +24,8 @@ import (
 
 // agentCommand runs the agent of a KV node.
 type agentCommand struct {
-	Config string `default:"agent.yaml" placeholder:"FILE" help:"The configuration (${default}); docs/reference.md describes it."`
-	Ready  string `placeholder:"FILE" help:"Also write the agent's addresses, one line of JSON, to FILE."`
+	Config string `default:"agent.yaml" placeholder:"FILE" help:"The configuration file (${default}), described in docs/reference.md."`
+	Ready  string `placeholder:"FILE" help:"Also write the agent's addresses to FILE, as one line of JSON."`
 	Check  bool   `help:"Only check the configuration and the files that it names, and report all mistakes. Starts nothing."`
 }
 
@@ -105,7 +105,7 @@ func (c *agentCommand) replicate(file *config.Agent, log *slog.Logger, level *sl
 			log.Info("interrupted", "part", "agent")
 			waiting = false
 		case <-agent.Done():
-			err, waiting = fmt.Errorf("the agent's supervision tree has ended: %w", agent.Err()), false
+			err, waiting = fmt.Errorf("the agent stopped because its top-level supervisor exited: %w", agent.Err()), false
 		}
 	}
 	endMonitoring()

@@ -19,12 +19,12 @@ type explainCommand struct {
 
 	Bucket string  `arg:"" help:"The bucket."`
 	VB     *uint16 `arg:"" optional:"" name:"vbucket" help:"The vbucket."`
-	Key    *string `placeholder:"KEY" help:"Explain the vbucket that has the document with this key."`
+	Key    *string `placeholder:"KEY" help:"Explain the vbucket that this document key belongs to."`
 }
 
 func (c *explainCommand) validate() error {
 	if (c.VB == nil) == (c.Key == nil) {
-		return &demo.FlagError{Flag: "explain", Value: c.Bucket, Why: "needs the number of a vbucket, or --key with that of a document"}
+		return &demo.FlagError{Flag: "explain", Value: c.Bucket, Why: "needs a vbucket number, or --key with a document key"}
 	}
 	return c.managerFlags.validate()
 }

@@ -12,11 +12,11 @@ import (
 
 type (
 	autoFailoverCommand struct {
-		Show  autoFailoverShowCommand  `cmd:"" default:"withargs" help:"Show the settings, and the decision about the nodes that are down now."`
-		On    autoFailoverOnCommand    `cmd:"" help:"Fail over nodes that stay down if that is safe, and rebuild their replicas. Settings that you leave out keep their values."`
-		Watch autoFailoverWatchCommand `cmd:"" help:"Only report in the status, events and metrics which nodes would be failed over, or why not."`
+		Show  autoFailoverShowCommand  `cmd:"" default:"withargs" help:"Show the settings, and whether nodes that are down now will be failed over."`
+		On    autoFailoverOnCommand    `cmd:"" help:"Turn on automatic failover: nodes that stay down are failed over when it is safe, and their replicas are rebuilt. Settings that you leave out keep their values."`
+		Watch autoFailoverWatchCommand `cmd:"" help:"Dry run: fail nothing over, but report each decision and its reason in the status, events and metrics."`
 		Off   autoFailoverOffCommand   `cmd:"" help:"Leave failovers to people."`
-		Reset autoFailoverResetCommand `cmd:"" help:"Set the count of automatic failovers to 0, to allow further ones."`
+		Reset autoFailoverResetCommand `cmd:"" help:"Reset the count of automatic failovers to 0, so that more are allowed."`
 	}
 	autoFailoverShowCommand  struct{ managerFlags }
 	autoFailoverOnCommand    struct{ conditionFlags }
@@ -28,12 +28,12 @@ type (
 type conditionFlags struct {
 	managerFlags
 
-	After         config.Duration `placeholder:"T" help:"How long nodes must have been down: 1s to 1h. Initially 2m."`
-	MaxNodes      *int            `placeholder:"N" help:"How many nodes may be failed over until the count is reset: 1 to 100. Initially 1."`
-	RebuildAfter  config.Period   `placeholder:"T" help:"The time from a failover until the replicas are rebuilt: 1s to 24h, or never. Initially 1m."`
+	After         config.Duration `placeholder:"T" help:"How long a node must be down before it is failed over: 1s to 1h. Initially 2m."`
+	MaxNodes      *int            `placeholder:"N" help:"How many nodes may be failed over before the count must be reset: 1 to 100. Initially 1."`
+	RebuildAfter  config.Period   `placeholder:"T" help:"How long to wait after a failover before rebuilding replicas: 1s to 24h, or never. Initially 1m."`
 	KeepDurable   *bool           `negatable:"" help:"Refuse the failover if a durable write might exist only on the nodes that are down. Initially on."`
-	StopRebalance *bool           `negatable:"" help:"Stop a running rebalance for a failover. Initially on."`
-	DiskPeriod    config.Period   `placeholder:"T" help:"Count a node as down if its disk fails for 60 % of this time, or hangs for all of it: 5s to 1h. Initially never."`
+	StopRebalance *bool           `negatable:"" help:"Let an automatic failover stop a running rebalance. Initially on."`
+	DiskPeriod    config.Period   `placeholder:"T" help:"Treat a node as down if its disk has errors for 60 % of this period, or hangs for the whole period: 5s to 1h. Initially never."`
 }
 
 func (f *conditionFlags) validate() error {

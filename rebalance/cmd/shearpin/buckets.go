@@ -20,7 +20,7 @@ type bucketsEditCommand struct {
 	Name       string            `arg:"" help:"The bucket."`
 	Replicas   *int              `help:"Number of replicas, 0 to 3. The next rebalance builds or deletes copies."`
 	Quota      *config.Quota     `placeholder:"SIZE" help:"Memory quota per node, such as 512MiB or 2GiB."`
-	Compaction *compactionChoice `placeholder:"PERCENT" help:"Compact a file when this percentage of it is unused. off disables compaction, and default uses the cluster's setting."`
+	Compaction *compactionChoice `placeholder:"PERCENT" help:"Compact a file when this percentage of it is unused. Use off to disable compaction, or default for the cluster's setting."`
 
 	Copy *rebalance.CopyMethod `placeholder:"METHOD" help:"How rebalances build new copies: dcp, or files, which needs full_eviction."`
 }
@@ -78,7 +78,7 @@ func (c *bucketsEditCommand) run(_ []string, s streams) int {
 // waiting says which nodes have yet to do their part.
 func waiting(screen *console.Console, nodes []string) {
 	if len(nodes) > 0 {
-		screen.Step("still to do, as soon as they answer: " + strings.Join(nodes, ", "))
+		screen.Step("still pending on these nodes, until they answer: " + strings.Join(nodes, ", "))
 	}
 }
 

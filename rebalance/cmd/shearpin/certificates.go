@@ -15,9 +15,9 @@ import (
 // certificatesCommand makes what managers and agents need to trust each other.
 type certificatesCommand struct {
 	Folder   string   `arg:"" help:"The folder for the files. If it has no certificate authority (ca.pem and ca.key), one is created."`
-	Managers []string `name:"manager" placeholder:"NAME" help:"A manager: makes manager-NAME.pem and .key. Any name will do."`
-	Agents   []string `name:"agent" placeholder:"NODE" help:"A node's agent, by the name of the node: makes agent-NODE.pem and .key."`
-	Engines  []string `name:"engine" sep:"none" placeholder:"NODE=HOST,..." help:"A node's engine, with the names and addresses under which clients reach it: makes engine-NODE.pem and .key."`
+	Managers []string `name:"manager" placeholder:"NAME" help:"Create a manager's certificate: manager-NAME.pem and .key. Any name will do."`
+	Agents   []string `name:"agent" placeholder:"NODE" help:"Create the certificate for this node's agent: agent-NODE.pem and .key."`
+	Engines  []string `name:"engine" sep:"none" placeholder:"NODE=HOST,..." help:"Create the certificate for this node's engine: engine-NODE.pem and .key. List the host names and addresses that clients connect to."`
 	Days     int      `default:"1825" placeholder:"N" help:"How long the certificates are valid (${default})."`
 	Renew    bool     `help:"Replace existing certificates with new ones for the same keys. The key files are not needed for that."`
 
@@ -35,7 +35,7 @@ func (c *certificatesCommand) validate() error {
 	for _, text := range c.Engines {
 		node, hosts, _ := strings.Cut(text, "=")
 		if c.servers["engine-"+node] = strings.Split(hosts, ","); node == "" || slices.ContainsFunc(c.servers["engine-"+node], func(host string) bool { return !layout.IsHost(host) }) {
-			return &demo.FlagError{Flag: "--engine", Value: text, Why: "must be NODE=HOST, or several hosts with commas between, without ports"}
+			return &demo.FlagError{Flag: "--engine", Value: text, Why: "must be NODE=HOST, or several comma-separated hosts, without ports"}
 		}
 	}
 	switch {
@@ -58,7 +58,7 @@ func (c *certificatesCommand) run(_ []string, s streams) int {
 	case err != nil:
 		return fail(err, exitFailed, s)
 	case len(written) == 0:
-		fmt.Fprintln(s.err, "They are all there already. --renew makes new certificates for the same keys.")
+		fmt.Fprintln(s.err, "All of these certificates already exist. --renew makes new certificates for the same keys.")
 	}
 	return exitComplete
 }

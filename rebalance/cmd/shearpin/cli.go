@@ -41,14 +41,14 @@ type commandLine struct {
 	Certificates certificatesCommand `cmd:"" group:"Start" help:"Make certificates for managers, agents and engines."`
 
 	Serve  serveCommand  `cmd:"" group:"Run" help:"Run a manager."`
-	Agent  agentCommand  `cmd:"" group:"Run" help:"Run the agent of a node, which replicates into it."`
+	Agent  agentCommand  `cmd:"" group:"Run" help:"Run a node's agent, which handles its incoming replication."`
 	Engine engineCommand `cmd:"" group:"Run" help:"Run an installed KV engine."`
 	Kvnode kvnodeCommand `cmd:"" group:"Run" help:"Run an embedded KV node, for trials and tests."`
 	Reload reloadCommand `cmd:"" group:"Run" help:"Make the manager read its configuration again."`
 
-	Status  statusCommand  `cmd:"" group:"Inspect" help:"Show the health of nodes and buckets, and what to do."`
+	Status  statusCommand  `cmd:"" group:"Inspect" help:"Show node and bucket health, and suggest fixes."`
 	Wait    waitCommand    `cmd:"" group:"Inspect" help:"Wait until the cluster is healthy or balanced."`
-	Explain explainCommand `cmd:"" group:"Inspect" help:"Explain where a vbucket is, and why it is held."`
+	Explain explainCommand `cmd:"" group:"Inspect" help:"Show where a vbucket is and what is wrong with it."`
 	Verify  verifyCommand  `cmd:"" group:"Inspect" help:"Compare the replicas of a bucket with their actives."`
 	Reports reportsCommand `cmd:"" group:"Inspect" help:"Show recent rebalances and automatic failovers."`
 	Events  eventsCommand  `cmd:"" group:"Inspect" help:"Show the event log."`
@@ -57,7 +57,7 @@ type commandLine struct {
 
 	Nodes   nodesCommand   `cmd:"" group:"Nodes, buckets, users and documents" help:"List, add, edit and remove nodes."`
 	Buckets bucketsCommand `cmd:"" group:"Nodes, buckets, users and documents" help:"List, create, edit, flush, delete and adopt buckets."`
-	Users   usersCommand   `cmd:"" group:"Nodes, buckets, users and documents" help:"List, add, edit and remove the users of applications."`
+	Users   usersCommand   `cmd:"" group:"Nodes, buckets, users and documents" help:"List, add, edit and remove application users."`
 	Get     getCommand     `cmd:"" group:"Nodes, buckets, users and documents" help:"Print the value of a document."`
 	Set     setCommand     `cmd:"" group:"Nodes, buckets, users and documents" help:"Create or replace a document."`
 
@@ -65,7 +65,7 @@ type commandLine struct {
 	Rebalance rebalanceCommand `cmd:"" group:"Rebalance" help:"Spread the vbuckets over the nodes."`
 	Pause     pauseCommand     `cmd:"" group:"Rebalance" help:"Pause the rebalance once its running moves have ended."`
 	Resume    resumeCommand    `cmd:"" group:"Rebalance" help:"Resume a paused rebalance."`
-	Stop      stopCommand      `cmd:"" group:"Rebalance" help:"Stop the rebalance, or cancel a pending rebuild."`
+	Stop      stopCommand      `cmd:"" group:"Rebalance" help:"Stop the rebalance, or cancel a pending replica rebuild."`
 	AbortMove abortMoveCommand `cmd:"" group:"Rebalance" help:"Abort the move of one vbucket."`
 	Throttle  throttleCommand  `cmd:"" group:"Rebalance" help:"Show or change the limits that slow rebalances down."`
 	Retry     retryCommand     `cmd:"" group:"Rebalance" help:"Show or cancel the retry of a failed rebalance."`
@@ -73,16 +73,16 @@ type commandLine struct {
 	Failover     failoverCommand     `cmd:"" group:"Recover" help:"Fail over nodes: their replicas become active."`
 	AutoFailover autoFailoverCommand `cmd:"" group:"Recover" help:"Show or change automatic failover."`
 	AddBack      addBackCommand      `cmd:"" group:"Recover" help:"Add back a node that was failed over."`
-	Promote      promoteCommand      `cmd:"" group:"Recover" help:"Choose the active of a vbucket whose copies conflict."`
+	Promote      promoteCommand      `cmd:"" group:"Recover" help:"Choose which of a vbucket's conflicting copies becomes active."`
 	PromoteKept  promoteKeptCommand  `cmd:"" group:"Recover" help:"Make diverged copies active."`
-	Janitor      janitorCommand      `cmd:"" group:"Recover" help:"Compare all copies with their maps now, and repair them."`
+	Janitor      janitorCommand      `cmd:"" group:"Recover" help:"Check all vbuckets against the map now, and repair them."`
 	Maintenance  maintenanceCommand  `cmd:"" group:"Recover" help:"Show, begin or end a maintenance window."`
-	Store        storeCommand        `cmd:"" group:"Recover" help:"Back up or restore the store of the manager."`
+	Store        storeCommand        `cmd:"" group:"Recover" help:"Back up or restore the manager's store."`
 
 	Completion completionCommand `cmd:"" group:"Shell" help:"Print the completion script for a shell."`
 	Man        manCommand        `cmd:"" group:"Shell" help:"Print the man page."`
 
-	Version kong.VersionFlag `help:"Print the version, its commit and that commit's date, and exit."`
+	Version kong.VersionFlag `help:"Print the version, commit and commit date, and exit."`
 
 	// chosen is the command on the line, as far as it could be parsed, and name what it is called: "nodes add". Both
 	// may be empty.
@@ -106,8 +106,8 @@ type demoCommand struct {
 	demo.Options
 
 	JSON  bool   `name:"json" help:"Print the result as one JSON object on standard output; progress and the addresses from --hold go to standard error."`
-	Trace string `placeholder:"FILE" help:"Write a trace to FILE: JSON lines, timed in monotonic nanoseconds (t_ns)."`
-	Hold  bool   `help:"When done, keep nodes and replication running until interrupted. Prints a JSON line with their addresses and a file of every acknowledged key and value."`
+	Trace string `placeholder:"FILE" help:"Write a trace to FILE as JSON lines, with monotonic timestamps in nanoseconds (t_ns)."`
+	Hold  bool   `help:"When done, keep nodes and replication running until interrupted. Prints a JSON line with the node addresses and the path of a file that lists every acknowledged key and value."`
 }
 
 func (c *demoCommand) validate() error {

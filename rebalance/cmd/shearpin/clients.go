@@ -43,10 +43,10 @@ type (
 		List   bucketsListCommand   `cmd:"" default:"withargs" help:"Show the buckets and where their copies are."`
 		Create bucketsCreateCommand `cmd:"" help:"Create a bucket."`
 		Edit   bucketsEditCommand   `cmd:"" help:"Change the replicas, memory quota or compaction of a bucket that is in use."`
-		Flush  bucketsFlushCommand  `cmd:"" help:"Delete all documents of a bucket. Asks first."`
-		Delete bucketsDeleteCommand `cmd:"" help:"Delete a bucket with all its documents. Asks first."`
-		Adopt  bucketsAdoptCommand  `cmd:"" help:"Adopt the newest map that the nodes have of a bucket, when the store is older or was lost."`
-		Map    bucketsMapCommand    `cmd:"" help:"Show the chain of every vbucket of a bucket."`
+		Flush  bucketsFlushCommand  `cmd:"" help:"Delete all documents in a bucket. Asks for confirmation."`
+		Delete bucketsDeleteCommand `cmd:"" help:"Delete a bucket with all its documents. Asks for confirmation."`
+		Adopt  bucketsAdoptCommand  `cmd:"" help:"Recover a bucket's newest map from the nodes, if the manager's store is out of date or lost."`
+		Map    bucketsMapCommand    `cmd:"" help:"Show the active and replica nodes of every vbucket in a bucket."`
 	}
 	bucketsListCommand struct{ managerFlags }
 	bucketsMapCommand  struct {
@@ -78,7 +78,7 @@ type (
 		managerFlags
 
 		Node     string `arg:"" placeholder:"NAME=ADDR[,GROUP]" help:"The node: NAME=ADDR[,GROUP]."`
-		Agent    string `placeholder:"HOST:PORT" help:"The address of the node's agent. Without an agent, the manager replicates into the node."`
+		Agent    string `placeholder:"HOST:PORT" help:"The address of the node's agent. Without an agent, the manager runs the node's incoming replication."`
 		External string `placeholder:"HOST:PORT" help:"The node's address for clients that cannot reach its internal one, for example from outside its container network."`
 		node     rebalance.Node
 	}

@@ -56,7 +56,7 @@ func (c *collectCommand) run(_ []string, s streams) int {
 	for _, m := range missing {
 		screen.Step("missing: " + m.String())
 	}
-	screen.Step(fmt.Sprintf("wrote %s; it has no passwords, tokens or documents, but names and addresses of nodes and names of buckets", c.File))
+	screen.Step(fmt.Sprintf("wrote %s; it contains node names, node addresses and bucket names, but no passwords, tokens or documents", c.File))
 	return exitComplete
 }
 
@@ -105,7 +105,7 @@ func (c *collectCommand) collect(ctx context.Context, w io.Writer) ([]collect.Mi
 
 // hello returns an error if the manager shows no sign of life, or does not know us.
 func hello(ctx context.Context, api *client.Client) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, helloLimit, fmt.Errorf("the manager hangs: no answer within %v", helloLimit))
+	ctx, cancel := context.WithTimeoutCause(ctx, helloLimit, fmt.Errorf("the manager is not responding: no answer within %v", helloLimit))
 	defer cancel()
 	_, err := api.Throttle(ctx) // needs no node, but a token
 	return err

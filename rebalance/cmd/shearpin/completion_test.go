@@ -71,7 +71,7 @@ func TestTheVersionTellsCommitAndDate(t *testing.T) {
 		"shearpin v0.0.0-20260102030405-abcdef012345, commit abcdef012345 of 2026-01-02": {
 			Main: debug.Module{Version: "v0.0.0-20260102030405-abcdef012345"},
 		},
-		"shearpin (devel), commit unknown: only go build in a clone notes it": {Main: debug.Module{Version: "(devel)"}},
+		"shearpin (devel), commit unknown: it is only recorded by go build in a git clone": {Main: debug.Module{Version: "(devel)"}},
 	} {
 		assert.Equal(t, want, buildOf(info).String())
 	}

@@ -13,7 +13,7 @@ import (
 
 // engineCommand becomes the daemon of a real KV engine, or runs the embedded node in its place.
 type engineCommand struct {
-	Config string `default:"agent.yaml" placeholder:"FILE" help:"The agent's configuration (${default}). Its section daemon describes the engine."`
+	Config string `default:"agent.yaml" placeholder:"FILE" help:"The agent's configuration (${default}). Its daemon section describes the engine."`
 }
 
 func (c *engineCommand) validate() error { return checkPath("--config", c.Config) }

@@ -21,8 +21,8 @@ type failoverCommand struct {
 	Nodes       []string `arg:"" name:"node" help:"The nodes to fail over. Name all that are down in one command."`
 	Check       bool     `help:"Say what the failover would do, or why it would be refused. Nothing changes."`
 	Graceful    bool     `help:"Move their vbuckets away first, so that nothing is lost. The nodes must be up."`
-	AllowUnsafe bool     `help:"Fail over even if that loses data, because some vbuckets have no complete copy on other nodes."`
-	Force       bool     `help:"Fail over working nodes even if all nodes that could take over are full and refuse writes."`
+	AllowUnsafe bool     `help:"Fail over even if some vbuckets have no complete copy on other nodes. This loses data."`
+	Force       bool     `help:"Fail over healthy nodes even if the nodes that could replace them are all full and refusing writes."`
 }
 
 func (c *failoverCommand) validate() error {
@@ -64,7 +64,7 @@ type addBackCommand struct {
 	managerFlags
 
 	Node            string        `arg:"" help:"The node."`
-	DiscardDiverged bool          `help:"Let the next rebalance delete copies on this node that hold writes never replicated before the failover. Without this flag, such a rebalance is refused."`
+	DiscardDiverged bool          `help:"Let the next rebalance delete this node's diverged copies, which hold writes that were not replicated before the failover. Without this flag, such a rebalance is refused."`
 	Timeout         time.Duration `default:"2m" help:"Wait this long for the node to answer and its copies to be ready (${default})."`
 	NoWait          bool          `help:"Fail at once if the node does not answer, and do not wait for its copies."`
 }
@@ -130,7 +130,7 @@ type promoteKeptCommand struct {
 
 	Bucket   string   `arg:"" help:"The bucket."`
 	Node     string   `arg:"" help:"The node with the diverged copies. The current actives are kept as diverged copies."`
-	VBuckets []uint16 `name:"vbuckets" help:"Promote only the copies of these vbuckets. Default: each copy that has had more changes than its active since the two diverged."`
+	VBuckets []uint16 `name:"vbuckets" help:"Promote only the copies of these vbuckets. Default: every copy that has more changes than its active, counted from where they diverged."`
 }
 
 func (c *promoteKeptCommand) run(_ []string, s streams) int {

@@ -32,7 +32,7 @@ type (
 	setCommand struct {
 		documentFlags
 
-		Value   *string `arg:"" optional:"" help:"Its new value. Default: standard input."`
+		Value   *string `arg:"" optional:"" help:"The document's new value. Default: standard input."`
 		Durable bool    `help:"Wait until a majority of the copies have the document."`
 	}
 )
@@ -42,10 +42,10 @@ type documentFlags struct {
 	Bucket string `arg:"" help:"The bucket."`
 	Key    string `arg:"" help:"The document's key, in the default collection."`
 
-	Config  string        `placeholder:"FILE" help:"The manager's configuration, which has the nodes, their TLS and a user (cluster.yaml, unless there is --node)."`
+	Config  string        `placeholder:"FILE" help:"The manager's configuration file, for node addresses, TLS settings and credentials (cluster.yaml, unless --node is given)."`
 	Node    []string      `placeholder:"HOST:PORT" help:"Nodes to ask for the map, instead of the configured ones."`
 	User    string        `placeholder:"NAME" help:"Log in as this user, with the password in SHEARPIN_PASSWORD."`
-	CA      string        `name:"ca" placeholder:"FILE" help:"Use TLS, and trust these certificates, as PEM."`
+	CA      string        `name:"ca" placeholder:"FILE" help:"Use TLS, and trust the certificates in this PEM file."`
 	Timeout time.Duration `default:"10s" help:"Give up after this time (${default})."`
 	JSON    bool          `name:"json" help:"Print the document as JSON, with its vbucket, node and CAS."`
 }
@@ -174,7 +174,7 @@ func (f *documentFlags) on(
 	bucket := kvclient.New(options)
 	defer bucket.Close()
 	if lacksBucket(ctx, bucket) {
-		return report.status(fmt.Errorf("no node that answers has a bucket %q", f.Bucket), s)
+		return report.status(fmt.Errorf("none of the reachable nodes has the bucket %q", f.Bucket), s)
 	}
 	item, err := request(ctx, bucket)
 	if errors.Is(err, mcbp.StatusKeyNotFound) && !errors.As(err, new(*kv.ConnectError)) && !errors.Is(err, context.DeadlineExceeded) {
@@ -276,7 +276,7 @@ func (c *setCommand) value(ctx context.Context, s streams) ([]byte, error) {
 		case len(value) == 0:
 			return nil, errors.New(`standard input is empty; for an empty document, give "" as the value`)
 		case len(value) > maxValue:
-			return nil, fmt.Errorf("standard input has more than %d MiB, the most that a document can have", maxValue>>20)
+			return nil, fmt.Errorf("standard input exceeds the maximum document size of %d MiB", maxValue>>20)
 		}
 		return value, nil
 	}

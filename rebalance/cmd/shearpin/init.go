@@ -27,7 +27,7 @@ type initCommand struct {
 	Node   []string `sep:"none" placeholder:"NAME=ADDR[,GROUP]" help:"A KV node; may be repeated. Default: three embedded nodes on this machine."`
 	Agent  []string `sep:"none" placeholder:"NAME=ADDR" help:"The agent of a --node; may be repeated. If all nodes have agents, automatic failover is turned on."`
 	Bucket string   `default:"default" placeholder:"NAME" help:"The first bucket (${default})."`
-	System bool     `help:"For the systemd unit: the store goes to /var/lib/shearpin, the socket to /run/shearpin, and the folder's group may read the token."`
+	System bool     `help:"Set up for the systemd unit: put the store in /var/lib/shearpin and the socket in /run/shearpin, and make the token readable by the folder's group."`
 
 	hostFlags `group:"For a whole cluster of real engines"`
 
@@ -78,7 +78,7 @@ func (c *initCommand) run(_ []string, s streams) int {
 		return fail(err, exitFailed, s)
 	}
 	screen := console.New(s.out, false)
-	screen.Step(fmt.Sprintf("wrote %s; the token for the page is in %s", c.Config, token))
+	screen.Step(fmt.Sprintf("wrote %s; the token for the web page is in %s", c.Config, token))
 	if !c.System {
 		next := advice.Configured(c.Config)
 		screen.Step(next.Text + ":  " + next.Command)

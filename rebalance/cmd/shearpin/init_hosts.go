@@ -14,10 +14,10 @@ import (
 
 // hostFlags make init write the files of a whole cluster.
 type hostFlags struct {
-	Host     []string `sep:"none" placeholder:"NAME=ADDRESS[,GROUP]" help:"A machine for a real engine and its agent; may be repeated. A later call adds more."`
+	Host     []string `sep:"none" placeholder:"NAME=ADDRESS[,GROUP]" help:"A machine that will run a real engine and its agent; may be repeated. Run init again to add more machines."`
 	Folder   string   `placeholder:"DIR" help:"The folder for the files of all machines. Default: ./cluster."`
-	Managers int      `placeholder:"N" help:"How many of the first machines also run a manager: 1, or 3 with etcd. Default: 3 if there are that many."`
-	Daemon   string   `placeholder:"PATH" help:"The engine's program on the machines (/opt/couchbase/bin/memcached), or embedded for a trial."`
+	Managers int      `placeholder:"N" help:"Number of managers: 1, or 3 with etcd. They run on the first machines listed. Default: 3 if there are at least 3 machines."`
+	Daemon   string   `placeholder:"PATH" help:"Path of the engine binary on the machines (/opt/couchbase/bin/memcached). For a trial, use the value embedded."`
 	Renew    bool     `help:"Renew the certificates of all machines."`
 
 	hosts []layout.Host
@@ -55,7 +55,7 @@ func (c *initCommand) described() (*layout.Cluster, error) {
 	case err != nil:
 		return nil, err
 	case known == nil && c.Renew:
-		return nil, fmt.Errorf("%s has no cluster whose certificates could be renewed", c.Folder)
+		return nil, fmt.Errorf("cannot renew certificates: %s contains no cluster", c.Folder)
 	case known == nil:
 		managers := 1
 		if len(c.hosts) >= 3 {
@@ -63,7 +63,7 @@ func (c *initCommand) described() (*layout.Cluster, error) {
 		}
 		return &layout.Cluster{Managers: cmp.Or(c.Managers, managers), Daemon: cmp.Or(c.Daemon, "/opt/couchbase/bin/memcached"), Bucket: c.Bucket}, nil
 	case cmp.Or(c.Managers, known.Managers) != known.Managers, c.Bucket != defaultBucket && c.Bucket != known.Bucket:
-		return nil, fmt.Errorf("%s has a cluster already, whose --managers and --bucket cannot change", c.Folder)
+		return nil, fmt.Errorf("%s already contains a cluster; --managers and --bucket cannot be changed", c.Folder)
 	}
 	known.Daemon = cmp.Or(c.Daemon, known.Daemon)
 	return known, nil
@@ -106,7 +106,7 @@ func (c *initCommand) writeCluster(s streams) int {
 		section("Add the nodes, and move vbuckets to them.", added, func(h layout.Host) string { return cluster.OnManager(h.Join()) })
 		fmt.Fprintln(s.out, cluster.OnManager(advice.Started().Command+" && "+advice.Added().Command))
 	case !c.Renew:
-		fmt.Fprintln(s.err, "It has all of these hosts already.")
+		fmt.Fprintln(s.err, "The cluster already has all of these hosts.")
 	}
 	return exitComplete
 }

@@ -38,16 +38,16 @@ type kvnodeCommand struct {
 	Listen     string         `default:"127.0.0.1:11210" placeholder:"ADDR" help:"Address for clients (${default}); port 0 picks a free one."`
 	Name       string         `default:"n0" placeholder:"NAME" help:"The node's name in vbucket maps (${default})."`
 	Data       string         `placeholder:"DIR" help:"Directory for the buckets. Default: in memory only."`
-	Bucket     []string       `placeholder:"NAME:VBUCKETS[:QUOTA]" sep:"none" help:"Create this bucket at start and serve it until a manager takes the node over; may be repeated. QUOTA is its memory, such as 2GiB (256MiB)."`
+	Bucket     []string       `placeholder:"NAME:VBUCKETS[:QUOTA]" sep:"none" help:"Create this bucket at startup and serve it until a manager takes over the node; may be repeated. QUOTA is its memory quota, such as 2GiB (256MiB)."`
 	User       string         `placeholder:"NAME" help:"Require this user, with the password in the environment variable SHEARPIN_PASSWORD. Default: no authentication."`
 	Role       []cluster.Role `placeholder:"ROLE:BUCKET" help:"Limit --user to this role, to test an application; may be repeated. Default: the user may do everything."`
-	Engine     string         `default:"8.0" enum:"8.0,7.2" placeholder:"VERSION" help:"Engine version to behave like: ${enum} (${default})."`
-	OnDemand   bool           `help:"After a restart, bring a bucket back only when a manager creates it again, as engines do."`
-	Management string         `placeholder:"ADDR" help:"Address for the HTTP requests of client libraries, with --bucket. Default: a free port on the host of --listen."`
+	Engine     string         `default:"8.0" enum:"8.0,7.2" placeholder:"VERSION" help:"Engine version to emulate: ${enum} (${default})."`
+	OnDemand   bool           `help:"After a restart, do not load a bucket until a manager creates it again, like a real engine."`
+	Management string         `placeholder:"ADDR" help:"Address for HTTP requests from client SDKs; used with --bucket. Default: a free port on the host of --listen."`
 	Admin      string         `placeholder:"ADDR" help:"Address of the HTTP API for injecting faults. Default: none. Whoever can reach it can break the node."`
 	Anywhere   bool           `help:"Allow --admin on an address that other machines can reach."`
-	Seed       uint64         `default:"1" placeholder:"N" help:"Random seed of fault rules that have a probability (${default})."`
-	Ready      string         `placeholder:"FILE" help:"Also write the node's addresses, one line of JSON, to FILE."`
+	Seed       uint64         `default:"1" placeholder:"N" help:"Random seed for probabilistic fault rules (${default})."`
+	Ready      string         `placeholder:"FILE" help:"Also write the node's addresses to FILE, as one line of JSON."`
 	TLS        tlsFlags       `embed:""`
 	Hooks      string         `hidden:"" placeholder:"SOCKET" help:"For tests: the process on this socket decides how the node handles each DCP control frame."`
 
@@ -311,7 +311,7 @@ func stop(node *kvnode.Node, closeAdmin func(), signals <-chan os.Signal) error 
 	case <-signals:
 		return fmt.Errorf("%w twice: quit without cleaning up", errInterrupted)
 	case <-limit.C:
-		return fmt.Errorf("the node did not close within %v", overtime)
+		return fmt.Errorf("the node did not shut down within %v", overtime)
 	}
 }
 

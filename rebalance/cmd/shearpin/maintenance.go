@@ -13,7 +13,7 @@ import (
 type (
 	maintenanceCommand struct {
 		Show maintenanceShowCommand `cmd:"" default:"withargs" help:"Show whether a maintenance window is open."`
-		On   maintenanceOnCommand   `cmd:"" help:"Begin a maintenance window: no janitor runs, automatic failovers, retries, compactions or new buckets. Replication continues."`
+		On   maintenanceOnCommand   `cmd:"" help:"Begin a maintenance window: suspend the janitor, automatic failover, retries, compaction and automatic bucket creation. Replication continues."`
 		Off  maintenanceOffCommand  `cmd:"" help:"End the maintenance window now, and resume automatic work."`
 	}
 	maintenanceShowCommand struct{ managerFlags }

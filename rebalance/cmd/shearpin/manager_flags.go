@@ -25,9 +25,9 @@ const defaultConfig = "cluster.yaml"
 // managerFlags say which manager to ask and how to print its answer.
 type managerFlags struct {
 	Config  string `placeholder:"FILE" help:"The manager's configuration, which has the address of its control API (cluster.yaml)."`
-	Control string `placeholder:"WHERE" env:"SHEARPIN_CONTROL" help:"The manager's control API, used without --config: the path of a socket, http://HOST:PORT or https://HOST:PORT."`
+	Control string `placeholder:"WHERE" env:"SHEARPIN_CONTROL" help:"The address of the manager's control API, instead of --config: the path of a socket, http://HOST:PORT or https://HOST:PORT."`
 	Token   string `name:"token-file" placeholder:"FILE" env:"SHEARPIN_TOKEN_FILE" help:"File with the token for the control API over TCP."`
-	CA      string `name:"ca" placeholder:"FILE" env:"SHEARPIN_CA" help:"Certificates that are trusted for --control https://…, as PEM. Default: those of the system."`
+	CA      string `name:"ca" placeholder:"FILE" env:"SHEARPIN_CA" help:"PEM file with the certificates to trust for --control https://…. Default: the system's certificates."`
 	Reason  string `placeholder:"TEXT" help:"The reason for this command. The manager records it in its log, its event log, and its reports."`
 	JSON    bool   `name:"json" help:"Print the answer as JSON on standard output."`
 
@@ -59,7 +59,7 @@ func (f *managerFlags) validate() error {
 	case !strings.Contains(f.Control, "://"):
 		if host, port, err := net.SplitHostPort(f.Control); err == nil && !strings.Contains(host, "/") {
 			if _, err := strconv.ParseUint(port, 10, 16); err == nil {
-				return &demo.FlagError{Flag: "--control", Value: f.Control, Why: "write http:// or https:// in front of an address; if it is a socket, ./"}
+				return &demo.FlagError{Flag: "--control", Value: f.Control, Why: "write http:// or https:// in front of an address; for a socket, write ./ in front of the path"}
 			}
 		}
 		if why := loopback.SocketProblem(f.Control); why != "" {

@@ -16,12 +16,12 @@ import (
 type nodesEditCommand struct {
 	managerFlags
 
-	Names    []string `arg:"" name:"name" help:"The node's name. Or, without flags, NAME=HOST:PORT for each node that has a new address. All change at once, so nodes can swap addresses."`
-	Addr     string   `placeholder:"HOST:PORT" help:"Where the node is now. It must be up, with the same data."`
-	Group    *string  `help:"Its server group; empty for none. The next rebalance moves copies."`
-	Weight   *int     `help:"Its share of the copies relative to other nodes. The next rebalance moves copies."`
-	Agent    *string  `placeholder:"HOST:PORT" help:"The address of the node's agent. If it is empty, the manager replicates into the node."`
-	External *string  `placeholder:"HOST:PORT" help:"Its address for clients that cannot reach --addr; empty for none."`
+	Names    []string `arg:"" name:"name" help:"The node's name. To change several addresses, give NAME=HOST:PORT for each node and no flags. The addresses change together, so nodes can swap them."`
+	Addr     string   `placeholder:"HOST:PORT" help:"The node's new address. The node must be up there, with the same data."`
+	Group    *string  `help:"The node's server group; empty for none. Takes effect with the next rebalance."`
+	Weight   *int     `help:"The node's share of the vbuckets, relative to other nodes. Takes effect with the next rebalance."`
+	Agent    *string  `placeholder:"HOST:PORT" help:"The address of the node's agent. If it is empty, the manager runs the node's incoming replication."`
+	External *string  `placeholder:"HOST:PORT" help:"The node's address for clients that cannot reach --addr; empty for none."`
 
 	// moved are the nodes without flags.
 	moved map[string]rebalance.NodeEdit
@@ -37,7 +37,7 @@ func (c *nodesEditCommand) validate() error {
 	}
 	if c.edit() != (rebalance.NodeEdit{}) {
 		if len(c.Names) > 1 {
-			return errors.New("--addr, --external, --group, --weight and --agent are for one node; use NAME=HOST:PORT to move several")
+			return errors.New("--addr, --external, --group, --weight and --agent apply to a single node; use NAME=HOST:PORT to change the addresses of several")
 		}
 		return c.managerFlags.validate()
 	}

@@ -17,8 +17,8 @@ import (
 
 // choice selects nodes and buckets for a rebalance or a plan.
 type choice struct {
-	Keep   []string `placeholder:"NODE" help:"Nodes that should hold data afterwards, comma-separated. Default: all that the manager knows."`
-	Remove []string `placeholder:"NODE" help:"Nodes to move all data off, comma-separated. They then leave the cluster, unless they still have buckets that --bucket has left out."`
+	Keep   []string `placeholder:"NODE" help:"Nodes that should hold data afterwards, comma-separated. Default: all nodes that the manager knows."`
+	Remove []string `placeholder:"NODE" help:"Nodes to rebalance out, comma-separated. They then leave the cluster, unless they still hold buckets that were not listed in --bucket."`
 	Bucket []string `placeholder:"BUCKET" help:"Buckets to rebalance, comma-separated, in this order. Default: all."`
 }
 
@@ -41,7 +41,7 @@ type rebalanceCommand struct {
 	Plan       string   `placeholder:"FILE" help:"Execute the plan in FILE, written by shearpin plan --out, exactly as it is."`
 	Force      bool     `help:"Start even if nodes lack memory or disk space for their new copies."`
 	Detach     bool     `help:"Print the ID of the rebalance and return at once."`
-	Standalone bool     `help:"Work without a running manager: open the store of --config, rebalance, and close it. Replication stops at the end."`
+	Standalone bool     `help:"Work without a running manager: open the store named in the --config file, rebalance, and close it. Replication stops at the end."`
 
 	add  []rebalance.Node
 	plan *rebalance.Plan
@@ -135,7 +135,7 @@ func (f *managerFlags) follow(start func(*client.Client, context.Context) (clien
 				return api.Follow(ctx, started.ID)
 			}
 			return api.FollowOn(ctx, started.ID, func(why error) {
-				fmt.Fprintf(s.err, "shearpin: %v; the rebalance goes on when a manager is back\n", why)
+				fmt.Fprintf(s.err, "shearpin: %v; the rebalance will resume when a manager is back\n", why)
 			})
 		},
 		stop: func(ctx context.Context) error {

@@ -19,8 +19,8 @@ import (
 
 // serveCommand runs the manager.
 type serveCommand struct {
-	Config string `default:"cluster.yaml" placeholder:"FILE" help:"The configuration (${default}); docs/reference.md describes it."`
-	Ready  string `placeholder:"FILE" help:"Also write the address of the control API, one line of JSON, to FILE."`
+	Config string `default:"cluster.yaml" placeholder:"FILE" help:"The configuration file (${default}), described in docs/reference.md."`
+	Ready  string `placeholder:"FILE" help:"Also write the address of the control API to FILE, as one line of JSON."`
 	Check  bool   `help:"Only check the configuration and the files that it names, and report all mistakes. Starts nothing."`
 }
 

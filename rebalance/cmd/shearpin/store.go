@@ -21,8 +21,8 @@ import (
 // Commands for the manager's store, and for a bucket whose map in the store is out of date.
 type (
 	storeCommand struct {
-		Backup  storeBackupCommand  `cmd:"" help:"Write the manager's whole store to a file, while the manager runs."`
-		Restore storeRestoreCommand `cmd:"" help:"Create the store from a backup, while no manager runs."`
+		Backup  storeBackupCommand  `cmd:"" help:"Back up the whole store of a running manager to a file."`
+		Restore storeRestoreCommand `cmd:"" help:"Restore the store from a backup. No manager may be running."`
 	}
 	storeBackupCommand struct {
 		managerFlags
@@ -38,7 +38,7 @@ type (
 
 		Name       string   `arg:"" help:"The bucket."`
 		Without    []string `placeholder:"NODE" help:"Nodes that are gone for good. If no other node has the newest map, an older map is adopted."`
-		Standalone bool     `help:"Work without a running manager: open the store of --config."`
+		Standalone bool     `help:"Work without a running manager: open the store named in the --config file."`
 	}
 )
 
@@ -130,7 +130,7 @@ func restoreEtcd(backup string, file *config.Config, log *slog.Logger) error {
 	}
 	switch {
 	case errors.Is(err, store.ErrNotEmpty):
-		return fmt.Errorf("etcd has a store under %s; delete its keys first, or use another prefix", file.Etcd.Prefix)
+		return fmt.Errorf("etcd already has a store under %s; delete its keys first, or use another prefix", file.Etcd.Prefix)
 	case err != nil:
 		return fmt.Errorf("%s: %w", backup, err)
 	}

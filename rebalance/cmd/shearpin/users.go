@@ -36,7 +36,7 @@ type (
 		passwordFlags
 
 		KeepOld bool `help:"Keep the current password valid too, until --drop-old."`
-		DropOld bool `help:"Set no new password, and make the older of the two invalid."`
+		DropOld bool `help:"Revoke the older of the user's two passwords, without setting a new one."`
 	}
 	usersRemoveCommand struct{ userFlags }
 )

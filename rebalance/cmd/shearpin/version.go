@@ -50,7 +50,7 @@ func (b build) release() string { return "shearpin " + cmp.Or(b.version, "(unkno
 // String is what --version prints.
 func (b build) String() string {
 	if b.commit == "" {
-		return b.release() + ", commit unknown: only go build in a clone notes it"
+		return b.release() + ", commit unknown: it is only recorded by go build in a git clone"
 	}
 	text := fmt.Sprintf("%s, commit %s of %s", b.release(), b.commit, b.date.UTC().Format(time.DateOnly))
 	if b.modified {

@@ -21,7 +21,7 @@ type waitCommand struct {
 	managerFlags
 
 	Healthy  bool          `help:"Wait until all active nodes are up and every vbucket has its active and all replicas, in sync."`
-	Balanced bool          `help:"Wait until no rebalance is running or pending, and none would move anything."`
+	Balanced bool          `help:"Wait until no rebalance is running or pending, and a new one would have nothing to move."`
 	Buckets  []string      `placeholder:"BUCKET" help:"Wait until these buckets exist and serve clients."`
 	Timeout  time.Duration `default:"5m" help:"Give up after this time (${default})."`
 }
@@ -187,7 +187,7 @@ func unbalanced(status client.Status) (missing []string) {
 	}
 	for _, b := range status.Buckets {
 		if b.Map.Planning {
-			missing = append(missing, b.Name+": what has to move is being worked out")
+			missing = append(missing, b.Name+": the moves are still being calculated")
 		}
 		if b.Map.Moving > 0 {
 			missing = append(missing, fmt.Sprintf("%s: %d vbuckets have to move", b.Name, b.Map.Moving))
@@ -251,6 +251,6 @@ func (c *waitCommand) show(w waited, achieved string, s streams) {
 	case w.Done:
 		fmt.Fprintln(s.out, achieved)
 	default:
-		fmt.Fprintf(s.err, "shearpin: not so after %v:\n  %s\n", c.Timeout, printable.Text(strings.Join(w.Missing, "\n  ")))
+		fmt.Fprintf(s.err, "shearpin: timed out after %v:\n  %s\n", c.Timeout, printable.Text(strings.Join(w.Missing, "\n  ")))
 	}
 }

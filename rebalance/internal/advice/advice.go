@@ -39,7 +39,7 @@ func NeededNodesDown(nodes []string, losses string) Advice {
 
 // Silent is for nodes that are needed for a decision about a vbucket.
 func Silent(nodes []string) Advice {
-	return Advice{Text: "Start " + And(nodes) + ", or mend the connection"}
+	return Advice{Text: "Start " + And(nodes) + ", or fix the connection"}
 }
 
 // NoAnswer is the alternative to [Silent], if other nodes have copies.
@@ -64,9 +64,9 @@ func NoFailoversLeft() Advice {
 // Healed is for a cluster whose nodes have been failed over automatically. nodes are those that have not been added back or removed since.
 func Healed(nodes []string) Advice {
 	if len(nodes) == 0 {
-		return Advice{"Rebalance, which also resets the count", command("rebalance")}
+		return Advice{"Run a rebalance, which also resets the automatic failover count", command("rebalance")}
 	}
-	return Advice{"Repair " + And(nodes) + " and add it back, or remove it. Then rebalance, which also resets the count", command("rebalance")}
+	return Advice{"Repair " + And(nodes) + " and add it back, or remove it. Then rebalance, which also resets the automatic failover count", command("rebalance")}
 }
 
 // Copies of a vbucket.
@@ -74,19 +74,19 @@ func Healed(nodes []string) Advice {
 // Conflict is for copies that contradict each other. Each copy gets its own Advice.
 func Conflict(bucket string, vb uint16, kept string, seqno uint64) Advice {
 	return Advice{
-		fmt.Sprintf("Keep the copy of %s, at seqno %d, and lose the changes that only other copies have", kept, seqno),
+		fmt.Sprintf("Keep the copy on %s, at seqno %d, and lose the changes that only other copies have", kept, seqno),
 		command("promote", bucket, fmt.Sprint(vb), kept),
 	}
 }
 
 // Diverged is for a node with copies that no chain needs, but that have data which the actives lack.
 func Diverged(node string) Advice {
-	return Advice{"Let the next rebalance delete it", command("add-back", node, "--discard-diverged")}
+	return Advice{"Let the next rebalance delete the diverged copy", command("add-back", node, "--discard-diverged")}
 }
 
 // KeptHasMore is the alternative to [Diverged] if some of these copies have more changes of their own than their actives.
 func KeptHasMore(bucket, node string) Advice {
-	return Advice{"Make the copies on " + node + " active that have more than their actives; this asks first", command("promote-kept", bucket, node)}
+	return Advice{"Promote the copies on " + node + " that have more changes than their actives; this asks for confirmation", command("promote-kept", bucket, node)}
 }
 
 // Kept is the alternative to [Diverged] for one vbucket.
@@ -101,20 +101,20 @@ func Lost(failedOver string) Advice {
 
 // GiveUp is the alternative to [Lost].
 func GiveUp(failedOver string) Advice {
-	return Advice{"Or accept the loss: after you have removed those nodes, a rebalance recreates the lost vbuckets empty", command("nodes remove", failedOver)}
+	return Advice{"Or accept the loss: remove the failed-over nodes, and the next rebalance recreates the lost vbuckets empty", command("nodes remove", failedOver)}
 }
 
 // LostReturned is for vbuckets without any data, when nodes have been added back that may have it.
 func LostReturned() Advice {
-	return Advice{"Take the lost vbuckets from the nodes that were added back; those that no node has are recreated empty", command("rebalance")}
+	return Advice{"Recover the lost vbuckets from the nodes that were added back; any that are not found are recreated empty", command("rebalance")}
 }
 
 // LostForGood is for a vbucket whose data cannot be on any node.
-func LostForGood() Advice { return Advice{"Make it anew, empty", command("rebalance")} }
+func LostForGood() Advice { return Advice{"Recreate the vbucket, empty", command("rebalance")} }
 
 // Wrong is for what the janitor repairs.
 func Wrong() Advice {
-	return Advice{"The janitor repairs that by itself. To run it now", command("janitor")}
+	return Advice{"The janitor will repair this automatically. To run it now", command("janitor")}
 }
 
 // WrongInMaintenance is for what the janitor would repair if there were no maintenance.
@@ -126,7 +126,7 @@ func WrongInMaintenance() []Advice {
 }
 
 // TooFewReplicas is for a replica that no rebalance has built yet.
-func TooFewReplicas() Advice { return Advice{"Have the missing replicas built", command("rebalance")} }
+func TooFewReplicas() Advice { return Advice{"Build the missing replicas", command("rebalance")} }
 
 // TooFewNodes is for a replica that no node is left for.
 func TooFewNodes(failedOver []string) Advice {
@@ -145,25 +145,25 @@ func NotBalanced() []Advice {
 
 // Moving is for a vbucket that is being moved and can still stay.
 func Moving(bucket string, vb uint16) Advice {
-	return Advice{"To leave this vbucket where it is, and move the others", command("abort-move", bucket, fmt.Sprint(vb))}
+	return Advice{"To skip this vbucket and let the other moves continue", command("abort-move", bucket, fmt.Sprint(vb))}
 }
 
 // Paused is for a paused rebalance.
-func Paused() Advice { return Advice{"Go on", command("resume")} }
+func Paused() Advice { return Advice{"Resume the rebalance", command("resume")} }
 
 // Unfinished is for a rebalance that ended early.
-func Unfinished() Advice { return Advice{"Go on with the rebalance", command("rebalance")} }
+func Unfinished() Advice { return Advice{"Continue the rebalance", command("rebalance")} }
 
 // NotEmptied is for a node that should be empty but isn't, after a rebalance of some buckets only.
 func NotEmptied(node string) Advice {
-	return Advice{"To move that too", command("rebalance", "--remove", node)}
+	return Advice{"To move that data too", command("rebalance", "--remove", node)}
 }
 
 // A manager whose store is outdated or lost.
 
 // StoreOlder is for a bucket whose nodes have newer state than the store.
 func StoreOlder(bucket string) Advice {
-	return Advice{"Take the newest map from the nodes", command("buckets adopt", bucket)}
+	return Advice{"Recover the newest map from the nodes", command("buckets adopt", bucket)}
 }
 
 // StoreUnconfirmed is for a bucket whose newest map may be on nodes that do not answer and cannot be started.
@@ -187,24 +187,24 @@ func Exchanged(addrs map[string]string) Advice {
 
 // NodeTaken is for a node that belongs to another cluster, or to this one before its store was lost.
 func NodeTaken() Advice {
-	return Advice{"If this manager has lost its store", command("buckets adopt") + " BUCKET"}
+	return Advice{"If this manager has lost its store, recover the maps from the nodes", command("buckets adopt") + " BUCKET"}
 }
 
 // BucketTaken is for a new bucket that a node has already.
 func BucketTaken(bucket string) Advice {
-	return Advice{"If this manager has lost its store", command("buckets adopt", bucket, "--standalone")}
+	return Advice{"If this manager has lost its store, recover the map from the nodes", command("buckets adopt", bucket, "--standalone")}
 }
 
 // Replaced is for a manager that has stopped because the agents follow another one.
 func Replaced() Advice {
-	return Advice{"If no other manager is running, this store is older than the cluster", command("buckets adopt") + " BUCKET --standalone"}
+	return Advice{"If no other manager is running, this store is out of date. Recover the maps from the nodes", command("buckets adopt") + " BUCKET --standalone"}
 }
 
 // Members.
 
 // UnknownAddr is for a map that names a node which is no member.
 func UnknownAddr(addr string) Advice {
-	return Advice{"Add the node to the configuration, or with a command", command("nodes add") + " NAME=" + Word(addr)}
+	return Advice{"Add the node to the configuration, or run", command("nodes add") + " NAME=" + Word(addr)}
 }
 
 // NotMember is for a node that is only in the configuration. group, agent and external may be empty.
@@ -255,7 +255,7 @@ func NoConfiguration() Advice { return Advice{"Write one to start from", command
 
 // Configured is for a file that has just been written.
 func Configured(file string) Advice {
-	return Advice{"Start the nodes that it names, then the manager", command("serve", "--config", file)}
+	return Advice{"Start the nodes listed in the file, then the manager", command("serve", "--config", file)}
 }
 
 // Started is for a cluster whose services have just been started.

@@ -129,7 +129,7 @@ func tellFailover(h *catalog.Healing, nodes []string, seen []cluster.IncidentSte
 	h.Incidents[i].Refused, h.Incidents[i].ToDo = "", ""
 	h.Count += len(nodes)
 	h.Rebuild = &catalog.PendingRebuild{Since: f.At.UTC().Round(0)}
-	h.Tell(i, f.At, fmt.Sprintf("the manager decided to fail over %s: every vbucket has another copy that is in sync. That makes %d of at most %s",
+	h.Tell(i, f.At, fmt.Sprintf("the manager decided to fail over %s: every vbucket has another copy that is in sync. The count is now %d, and the limit is %s",
 		advice.And(nodes), h.Count, count(f.Settings.MaxNodes, "automatic failover")))
 }
 
@@ -149,13 +149,13 @@ func outcome(r *cluster.FailoverReport) string {
 	}
 	sentences = append(sentences, losses...)
 	if promoted > 0 {
-		sentences = append(sentences, fmt.Sprintf("Plain writes that %s took in the last 5 s before the outage, or during it, may be missing", advice.And(r.Nodes)))
+		sentences = append(sentences, fmt.Sprintf("Non-durable writes that %s accepted in the last 5 s before the outage, or during it, may be missing", advice.And(r.Nodes)))
 	}
 	if notDurable > 0 {
-		sentences = append(sentences, "Until there are replicas again, "+count(notDurable, "vbucket")+" can take no durable writes")
+		sentences = append(sentences, "Until there are replicas again, "+count(notDurable, "vbucket")+" cannot accept durable writes")
 	}
 	if r.Err != nil {
-		sentences = append(sentences, fmt.Sprintf("It is not complete, and has left %s for later: %v", count(left, "vbucket"), r.Err))
+		sentences = append(sentences, fmt.Sprintf("The failover is incomplete, with %s still to do: %v", count(left, "vbucket"), r.Err))
 	}
 	return strings.Join(sentences, ". ")
 }

@@ -96,7 +96,7 @@ type Admit struct {
 }
 
 // errStillActive means that clients could write to a copy that has been replaced.
-var errStillActive = errors.New("it may take writes for vbuckets that are active elsewhere")
+var errStillActive = errors.New("the node might accept writes for vbuckets that are active on other nodes")
 
 // Do implements [Command].
 func (c Admit) Do(ctx context.Context, at Engine) (none None, err error) {

@@ -13,7 +13,7 @@ import (
 var ErrLoading = fmt.Errorf("the bucket is still being read from disk: %w", mcbp.StatusTemporaryFailure)
 
 // ErrWarmupOOM keeps clients away from a bucket that lacks keys, as in [kv.Warmup].OutOfMemory.
-var ErrWarmupOOM = errors.New("the bucket's keys did not fit its quota when it was loaded from disk")
+var ErrWarmupOOM = errors.New("the bucket's keys did not fit in its memory quota when it was loaded from disk")
 
 // WarmedUp returns nil if a bucket has been loaded from disk, and a temporary failure otherwise.
 func WarmedUp(ctx context.Context, bucket KV) error {

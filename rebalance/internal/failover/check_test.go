@@ -23,7 +23,7 @@ func TestAFailoverToFullNodes(t *testing.T) {
 		return cluster.NodeStatus{Node: node, State: cluster.NodeUp}
 	}
 	assert.EqualError(t, checkSuccessors(docs, []string{"works"}, status),
-		"writes accepted by works would go to full nodes, which refuse them: full (no memory); make room there, or force it")
+		"writes accepted by works would go to full nodes, which refuse them: full (no memory); make room there, or force the failover")
 	assert.NoError(t, checkSuccessors(docs, []string{"dead"}, status), "it takes no writes now")
 	assert.NoError(t, checkSuccessors(docs, []string{"full"}, status), "nor does this one")
 	docs[0].Map = docs[0].Map[1:2]

@@ -212,17 +212,17 @@ func Diagnose(err error) Trouble {
 	case errors.As(cause, &name):
 		return Trouble{cluster.NodeUnreachable, fmt.Sprintf("the address %s is unknown: %v", at, name)}
 	case refused.Step == kv.StepDial && timeout:
-		return Trouble{cluster.NodeUnreachable, fmt.Sprintf("nobody answers at %s: the machine is down, or a firewall is in the way", at)}
+		return Trouble{cluster.NodeUnreachable, fmt.Sprintf("no answer from %s: the machine is down, or a firewall is in the way", at)}
 	case refused.Step == kv.StepDial:
 		return Trouble{cluster.NodeUnreachable, fmt.Sprintf("%s cannot be reached: %v", at, cause)}
 	case timeout:
 		return Trouble{cluster.NodeFrozen, ""} // the machine adds since when
 	case errors.As(cause, &malformed) && greeting(malformed) != "":
-		return Trouble{cluster.NodeForeign, fmt.Sprintf("what listens on %s is no KV engine: it says %q", at, greeting(malformed))}
+		return Trouble{cluster.NodeForeign, fmt.Sprintf("the service on %s is not a KV engine: it says %q", at, greeting(malformed))}
 	case errors.As(cause, &malformed), errors.As(cause, &protocol):
-		return Trouble{cluster.NodeForeign, fmt.Sprintf("what listens on %s is no KV engine: %v", at, cause)}
+		return Trouble{cluster.NodeForeign, fmt.Sprintf("the service on %s is not a KV engine: %v", at, cause)}
 	case refused.Step != kv.StepTLS && kv.MayReturn(err) && !errors.As(cause, new(mcbp.Status)):
-		return Trouble{cluster.NodeRefused, fmt.Sprintf("%s closes connections: the engine is starting or ending", at)}
+		return Trouble{cluster.NodeRefused, fmt.Sprintf("%s closes connections: the engine is starting or shutting down", at)}
 	case refused.Step == kv.StepTLS:
 		return Trouble{cluster.NodeTLS, fmt.Sprintf("no TLS with %s: %v", at, cause)}
 	case errors.As(cause, &login) && errors.Is(cause, mcbp.StatusAuthError):

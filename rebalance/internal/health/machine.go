@@ -381,16 +381,16 @@ func (m *machine) verdict(n *node, now time.Time) Node {
 		refused := n.failure.Problem != "" && !n.failure.silent()
 		switch {
 		case now.Sub(last) < m.frozen && now.Sub(n.asked) >= m.frozen && n.failure.Problem == cluster.NodeNoAgent:
-			return Node{State: cluster.NodeUp, Problem: cluster.NodeNoAgent, Reason: n.failure.Reason + ". Other nodes still hear its engine", Since: now}
+			return Node{State: cluster.NodeUp, Problem: cluster.NodeNoAgent, Reason: n.failure.Reason + ". Other nodes still receive traffic from its engine", Since: now}
 		case now.Sub(last) < m.frozen && now.Sub(n.asked) >= m.frozen && !refused:
 			return Node{State: cluster.NodeUp, Problem: cluster.NodeSlow, Reason: "it has not answered since " + clock(n.asked) + ", but still sends something", Since: now}
 		case now.Sub(last) < m.frozen: // it may still answer in time
 		case n.failure.Problem == cluster.NodeUnreachable:
 			return down(n.failure, last)
 		case n.failure.Problem == cluster.NodeNoAgent:
-			return down(Trouble{cluster.NodeNoAgent, n.failure.Reason + ", and no other node hears its engine"}, last)
+			return down(Trouble{cluster.NodeNoAgent, n.failure.Reason + ", and no other node receives traffic from its engine"}, last)
 		default:
-			return down(Trouble{cluster.NodeFrozen, "it has sent nothing since " + clock(last) + ", on no connection: its process or machine is frozen"}, last)
+			return down(Trouble{cluster.NodeFrozen, "it has sent nothing since " + clock(last) + " on any connection: its process or machine is frozen"}, last)
 		}
 	}
 	if n.failure.Problem != "" && !n.failure.silent() {

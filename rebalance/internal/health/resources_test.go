@@ -106,6 +106,6 @@ func TestTotal(t *testing.T) {
 	assert.Equal(t, Resources{MemoryUsed: 1250, MemoryQuota: 2000, DiskUsed: 30, DiskFree: 7000, TellsFree: true}, total(map[string]Usage{"a": a, "b": b}))
 	a.Disk.Error, b.Disk.Error = "disk is full", "disk is full"
 	_, full, _ := readSigns(nil, map[string]Usage{"a": a, "b": b}, time.Now())
-	assert.Equal(t, `bucket "b" has used up its memory; the disk takes nothing: disk is full`, full)
+	assert.Equal(t, `bucket "b" has used up its memory; its disk accepts no writes: disk is full`, full)
 	assert.Equal(t, Resources{}, total(nil))
 }

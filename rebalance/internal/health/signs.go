@@ -52,11 +52,11 @@ func (s signs) after(u Usage, now time.Time) signs {
 func (s signs) full(bucket string, now time.Time) string {
 	switch {
 	case s.Disk.Error != "":
-		return "the disk takes nothing: " + s.Disk.Error
+		return "its disk accepts no writes: " + s.Disk.Error
 	case now.Sub(s.writeFailed) < failureLasts:
-		return "the disk takes nothing: writes fail"
+		return "writes to its disk fail"
 	case s.Disk.PendingWrite >= diskHangs:
-		return "the disk takes nothing: a write hangs"
+		return "a write to its disk hangs"
 	case now.Sub(s.refusedAll) < failureLasts:
 		return fmt.Sprintf("bucket %q refuses all writes for lack of memory", bucket)
 	}

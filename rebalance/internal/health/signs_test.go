@@ -16,8 +16,8 @@ func TestSignsOfIllHealth(t *testing.T) {
 		problem cluster.NodeProblem
 		reason  string
 	}{
-		"writes fail":             {func(c *clinic) { c.disk.Failures++ }, cluster.NodeFull, "writes fail"},
-		"a write hangs":           {func(c *clinic) { c.disk.PendingWrite += tickTime }, cluster.NodeFull, "a write hangs"},
+		"writes fail":             {func(c *clinic) { c.disk.Failures++ }, cluster.NodeFull, "writes to its disk fail"},
+		"a write hangs":           {func(c *clinic) { c.disk.PendingWrite += tickTime }, cluster.NodeFull, "a write to its disk hangs"},
 		"writes are slow":         {func(c *clinic) { c.disk.PendingWrite = time.Second }, "", ""},
 		"reads fail":              {func(c *clinic) { c.disk.FailedReads++ }, cluster.NodeDiskFailing, "reads from its disk fail"},
 		"a read hangs":            {func(c *clinic) { c.disk.PendingRead += tickTime }, cluster.NodeDiskFailing, "a read from its disk hangs"},

@@ -256,7 +256,7 @@ func (f *vbucketFacts) release(why error) []cluster.Remedy {
 		}
 		return remedies(ways...)
 	case errors.As(why, &half):
-		return []cluster.Remedy{{Text: "Start a node that had all of it. Without one, its documents are lost in part"}}
+		return []cluster.Remedy{{Text: "Start a node that had a complete copy. Otherwise some of the vbucket's documents are lost"}}
 	case errors.As(why, &orphaned):
 		return f.chooseAmong(orphaned.Nodes)
 	}
@@ -307,7 +307,7 @@ func (f *vbucketFacts) silent(e *cluster.Explanation) (found []cluster.Finding) 
 		if !slices.Contains(silent, c.Node) {
 			continue
 		}
-		finding := cluster.Finding{Code: cluster.FoundSilent, Text: fmt.Sprintf("No word of its copy from %s: %s.", c.Node, strings.TrimSuffix(c.Error, "."))}
+		finding := cluster.Finding{Code: cluster.FoundSilent, Text: fmt.Sprintf("%s did not report on its copy: %s.", c.Node, strings.TrimSuffix(c.Error, "."))}
 		switch {
 		case c.Role != roleActive:
 		case others:
@@ -349,7 +349,7 @@ func (f *vbucketFacts) repair() []cluster.Remedy {
 		return nil
 	}
 	if f.manager.State != cluster.Idle {
-		return []cluster.Remedy{{Text: fmt.Sprintf("The janitor repairs that by itself once the manager is idle (now: %s)", f.manager.State)}}
+		return []cluster.Remedy{{Text: fmt.Sprintf("The janitor will repair this automatically once the manager is idle (now: %s)", f.manager.State)}}
 	}
 	if f.maintenance {
 		return remedies(advice.WrongInMaintenance()...)
@@ -383,7 +383,7 @@ func (f *vbucketFacts) diverged(e *cluster.Explanation) (found []cluster.Finding
 			slices.Reverse(ways)
 		}
 		found = append(found, cluster.Finding{Code: cluster.FoundDiverged, Remedies: ways, Text: fmt.Sprintf(
-			"%s has a copy that no chain needs, with up to %d changes that the active lacks. It lacks up to %d of the active's. It is kept, and no rebalance overwrites it.",
+			"%s has a copy that no chain needs, with up to %d changes that the active lacks. The active has up to %d changes that this copy lacks. The copy is kept, and no rebalance overwrites it.",
 			c.Node, c.Changes, c.Missing,
 		)})
 	}
@@ -401,7 +401,7 @@ func (f *vbucketFacts) short(e *cluster.Explanation) []cluster.Finding {
 	case len(f.active) > len(e.Chain.Members()):
 		finding.Remedies = remedies(advice.TooFewReplicas())
 	default:
-		finding.Text += " There is no other node for one."
+		finding.Text += " There is no node left to hold another replica."
 		finding.Remedies = remedies(advice.TooFewNodes(f.failedOver))
 	}
 	return []cluster.Finding{finding}
@@ -419,13 +419,13 @@ func (f *vbucketFacts) moves(e *cluster.Explanation) []cluster.Finding {
 		return []cluster.Finding{f.unmoved(e)}
 	}
 	next := remedies(advice.NotBalanced()...)
-	finding := cluster.Finding{Code: cluster.FoundInPlace, Text: "It is where the map wants it: no rebalance is running, and none has left it behind."}
+	finding := cluster.Finding{Code: cluster.FoundInPlace, Text: "The vbucket is where it should be: no rebalance is running, and none has left its move unfinished."}
 	if done := f.manager.Reports; len(done) > 0 && done[0].Outcome != cluster.Complete && done[0].Outcome != cluster.Partial {
-		finding.Text = fmt.Sprintf("It is where the map has it. But rebalance %s ended as %s, and the next one may move it.", done[0].ID, done[0].Outcome)
+		finding.Text = fmt.Sprintf("The vbucket is where the map says. But rebalance %s ended as %s, and the next one may move it.", done[0].ID, done[0].Outcome)
 		finding.Remedies = next
 	}
 	if joined := lists.Exclude(f.active, f.doc.Servers...); len(joined) > 0 {
-		finding.Text += fmt.Sprintf(" %s will get a share of the bucket with the next one.", advice.And(joined))
+		finding.Text += fmt.Sprintf(" %s will get a share of the bucket in the next rebalance.", advice.And(joined))
 		finding.Remedies = next
 	}
 	return []cluster.Finding{finding}
@@ -449,9 +449,9 @@ func (f *vbucketFacts) moving(e *cluster.Explanation) cluster.Finding {
 func (f *vbucketFacts) waiting(e *cluster.Explanation, p cluster.Progress) cluster.Finding {
 	switch {
 	case p.Bucket != e.Bucket && e.Target == nil:
-		text := "The running rebalance has not begun with its first bucket."
+		text := "The running rebalance has not started on its first bucket yet."
 		if p.Bucket != "" {
-			text = fmt.Sprintf("The running rebalance is busy with the bucket %s, number %d of %d, and wants nothing of this vbucket now.", p.Bucket, p.BucketNumber, p.Buckets)
+			text = fmt.Sprintf("The running rebalance is busy with the bucket %s, number %d of %d, and is not moving this vbucket now.", p.Bucket, p.BucketNumber, p.Buckets)
 		}
 		return cluster.Finding{Code: cluster.FoundInPlace, Text: text}
 	case e.Target == nil:
@@ -465,7 +465,7 @@ func (f *vbucketFacts) waiting(e *cluster.Explanation, p cluster.Progress) clust
 		}
 	}
 	if busy > 0 {
-		finding.Text += fmt.Sprintf(", and its nodes take part in %d that are under way", busy)
+		finding.Text += fmt.Sprintf(", and its nodes are busy with %d of the running moves", busy)
 	}
 	finding.Text += "."
 	switch p.State {
@@ -481,11 +481,11 @@ func (f *vbucketFacts) waiting(e *cluster.Explanation, p cluster.Progress) clust
 // unmoved explains why a rebalance has left the vbucket behind.
 func (f *vbucketFacts) unmoved(e *cluster.Explanation) cluster.Finding {
 	finding := cluster.Finding{
-		Code: cluster.FoundUnmoved, Text: fmt.Sprintf("A rebalance that has ended wanted it at %v", e.Target), Remedies: remedies(advice.Unfinished()),
+		Code: cluster.FoundUnmoved, Text: fmt.Sprintf("An earlier rebalance planned to move it to %v", e.Target), Remedies: remedies(advice.Unfinished()),
 	}
 	if len(f.manager.Reports) > 0 {
 		last := &f.manager.Reports[0]
-		finding.Text = fmt.Sprintf("Rebalance %s wanted it at %v, but ended as %s", last.ID, e.Target, last.Outcome)
+		finding.Text = fmt.Sprintf("Rebalance %s planned to move it to %v, but ended as %s", last.ID, e.Target, last.Outcome)
 		why := last.Cause
 		for _, b := range last.Buckets {
 			for _, v := range b.VBuckets {
@@ -500,7 +500,7 @@ func (f *vbucketFacts) unmoved(e *cluster.Explanation) cluster.Finding {
 	}
 	finding.Text += "."
 	if retry := f.manager.Retry; retry != nil {
-		finding.Text += " It will be retried by itself."
+		finding.Text += " The rebalance will be retried automatically."
 	}
 	return finding
 }

@@ -20,13 +20,13 @@ var (
 	inProgressDesc = prometheus.NewDesc("shearpin_rebalance_in_progress",
 		"Whether a rebalance has begun and not ended.", nil, nil)
 	ratioDesc = prometheus.NewDesc("shearpin_rebalance_progress_ratio",
-		"How far the rebalance is that has not ended, or the last one was, 0 to 1.", nil, nil)
+		"Progress of the current rebalance, or else of the last one, 0 to 1.", nil, nil)
 	stuckDesc = prometheus.NewDesc("shearpin_rebalance_stuck",
-		"Whether a rebalance runs in which nothing has advanced for too long.", nil, nil)
+		"Whether the running rebalance has made no progress for too long.", nil, nil)
 	movesDesc = prometheus.NewDesc("shearpin_rebalance_moves",
-		"Moves of the rebalance that has not ended, by state: waiting, running, done.", []string{"state"}, nil)
+		"Moves of the current rebalance, by state: waiting, running, done.", []string{"state"}, nil)
 	itemsDesc = prometheus.NewDesc("shearpin_rebalance_items",
-		"Documents that the new copies of the rebalance need that has not ended, as far as they are counted: left, done.", []string{"state"}, nil)
+		"Documents that the current rebalance has to copy, as far as they have been counted: left, done.", []string{"state"}, nil)
 	movesTotalDesc = prometheus.NewDesc("shearpin_rebalance_moves_total",
 		"Moves that have ended, by outcome: done, failed, stopped, aborted.", []string{"outcome"}, nil)
 	rebalancesDesc = prometheus.NewDesc("shearpin_rebalance_total",
@@ -39,15 +39,15 @@ var (
 		"VBuckets that the janitor left alone when it last looked, by reason: conflict, unknown, waiting, stray, lost, other.",
 		[]string{"bucket", "reason"}, nil)
 	keptDesc = prometheus.NewDesc("shearpin_janitor_kept_vbuckets",
-		"VBuckets of which a copy that no chain needs has data that the active lacks.", []string{"bucket"}, nil)
+		"VBuckets with a diverged copy: one outside the chain that has data which the active lacks.", []string{"bucket"}, nil)
 	maintenanceDesc = prometheus.NewDesc("shearpin_maintenance",
-		"Whether nothing happens by itself, because of a maintenance.", nil, nil)
+		"Whether a maintenance window is open, which suspends automatic actions.", nil, nil)
 	failoversDesc = prometheus.NewDesc("shearpin_failover_total",
 		"Failovers that have ended, by outcome: complete, incomplete.", []string{"outcome"}, nil)
 	compactedDesc = prometheus.NewDesc("shearpin_compaction_files_total",
 		"Files of vbuckets that nodes were told to compact, by outcome: done, failed.", []string{"outcome"}, nil)
 	reclaimedDesc = prometheus.NewDesc("shearpin_compaction_reclaimed_bytes_total",
-		"Bytes by which files have become smaller.", nil, nil)
+		"Bytes freed by compaction.", nil, nil)
 
 	clusterDescs = []*prometheus.Desc{
 		inProgressDesc, ratioDesc, stuckDesc, movesDesc, itemsDesc, movesTotalDesc, rebalancesDesc, janitorRunsDesc, janitorFixesDesc,
@@ -232,9 +232,9 @@ func collectJanitor(out chan<- prometheus.Metric, now orchestrator.View) {
 // Descriptions of the nodes' metrics. The series of a node stay until it is removed, so that no alert resolves itself.
 var (
 	nodeUpDesc = prometheus.NewDesc("shearpin_node_up",
-		"Whether the node does its work. It is missing until the manager knows.", []string{"node"}, nil)
+		"Whether the node is up. It is missing until the manager knows.", []string{"node"}, nil)
 	nodeProblemDesc = prometheus.NewDesc("shearpin_node_problem",
-		"What troubles the node, whether it is up or down; missing if nothing does.", []string{"node", "problem"}, nil)
+		"The node's problem, whether it is up or down; missing if it has none.", []string{"node", "problem"}, nil)
 	failedOverDesc = prometheus.NewDesc("shearpin_node_failed_over",
 		"1 while the node is failed over; missing for all others.", []string{"node"}, nil)
 	nodeInfoDesc = prometheus.NewDesc("shearpin_node_info",
@@ -246,9 +246,9 @@ var (
 	diskUsedDesc = prometheus.NewDesc("shearpin_node_disk_used_bytes",
 		"Size of the node's files.", []string{"node"}, nil)
 	diskFreeDesc = prometheus.NewDesc("shearpin_node_disk_free_bytes",
-		"Disk space that the node has left, if it tells.", []string{"node"}, nil)
+		"Disk space that the node has left, if it reports that.", []string{"node"}, nil)
 	agentConnectedDesc = prometheus.NewDesc("shearpin_node_agent_connected",
-		"Whether the agent beside the node takes commands. It is missing if the node has none.", []string{"node"}, nil)
+		"Whether the node's agent accepts commands. It is missing if the node has none.", []string{"node"}, nil)
 )
 
 func collectNodes(out chan<- prometheus.Metric, nodes []cluster.NodeStatus) {

@@ -133,18 +133,18 @@ func missingReplicas(r *cluster.VerifyReport, vb uint16, chain vbmap.Chain, repl
 	}
 }
 
-const mayBeEqual = "it may be equal or not"
+const mayBeEqual = "it may or may not match its active"
 
 // differenceOf says what a verdict means.
 func differenceOf(v verify.Verdict) cluster.ReplicaDifference {
 	d := cluster.ReplicaDifference{VB: v.VB, Active: v.Active, Replica: v.Node, Behind: v.Behind, Kind: cluster.NotCompared}
 	switch v.Why {
 	case verify.Behind:
-		d.Kind, d.Text = cluster.DiffersBehind, fmt.Sprintf("%d changes behind, and getting no further", v.Behind)
+		d.Kind, d.Text = cluster.DiffersBehind, fmt.Sprintf("%d changes behind, and not catching up", v.Behind)
 		if v.Streaming {
 			d.Text = fmt.Sprintf("%d changes behind after %v", v.Behind, verifyPatience)
 		}
-		d.Consequence = fmt.Sprintf("they are lost if %s is lost now", v.Active)
+		d.Consequence = fmt.Sprintf("these changes are lost if %s fails now", v.Active)
 	case verify.OtherHistory:
 		d.Kind, d.Text = cluster.DiffersHistory, "it has a history that its active does not have"
 		d.Consequence = "some of its changes are not in the active: the janitor decides which copy has everything, or reports a conflict"
@@ -152,11 +152,11 @@ func differenceOf(v verify.Verdict) cluster.ReplicaDifference {
 		d.Kind, d.Text = cluster.DiffersMissing, "there is no replica on the node"
 		d.Consequence = "the janitor builds it"
 	case verify.NoActive:
-		d.Text, d.Consequence = "its active is not there", "clients can neither read nor write this vbucket"
+		d.Text, d.Consequence = "the active copy is unavailable", "clients can neither read nor write this vbucket"
 	case verify.NoAnswer:
 		d.Text, d.Consequence = fmt.Sprintf("%s does not answer: %s", v.Silent, causeText(v.Err)), mayBeEqual
 	default:
-		d.Text, d.Consequence = "it was written too fast to compare", mayBeEqual
+		d.Text, d.Consequence = "it changed too fast to be compared", mayBeEqual
 	}
 	return d
 }
@@ -184,7 +184,7 @@ func (v replicaVerifier) documents(ctx context.Context, of copiesOfBucket, repli
 				d.Kind, d.Text, d.Consequence = cluster.NotCompared, "its documents were not compared: "+err.Error(), mayBeEqual
 			case len(found) > 0:
 				d.Kind, d.Text = cluster.DiffersDocuments, describeDocuments(found)
-				d.Consequence = fmt.Sprintf("if it becomes active, clients read other data. To have it built anew, rebalance %s out of the cluster and in again", r.Node)
+				d.Consequence = fmt.Sprintf("if it becomes active, clients will read different data. To rebuild it, rebalance %s out of the cluster and in again", r.Node)
 			default:
 				equal = append(equal, r)
 				return nil

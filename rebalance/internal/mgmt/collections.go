@@ -27,7 +27,7 @@ var (
 	// ErrManifestChanged means that the manifest was changed concurrently.
 	ErrManifestChanged = errors.New("the collections were changed meanwhile")
 	// ErrIncomplete means that some nodes don't have the manifest yet. They get it later.
-	ErrIncomplete = errors.New("not all nodes have the collections yet")
+	ErrIncomplete = errors.New("not all nodes have the collections manifest yet")
 )
 
 // RefusedError means that a node refuses a change of the collections.

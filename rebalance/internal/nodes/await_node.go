@@ -75,7 +75,7 @@ func (n *Nodes) missing(ctx context.Context, name string) error {
 			return err
 		}
 		if there := countThere(wanted, answers[name]); there < len(wanted) {
-			return fmt.Errorf("%d of its %d copies of %q are in place", there, len(wanted), doc.Name)
+			return fmt.Errorf("only %d of its %d vbuckets of %q are ready", there, len(wanted), doc.Name)
 		}
 	}
 	return nil

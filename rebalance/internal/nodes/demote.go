@@ -62,7 +62,7 @@ func lostOf(doc store.BucketDoc, lost func(vb uint16) bool) (vbs []uint16) {
 }
 
 // errDemoting means that the agent keeps trying.
-var errDemoting = errors.New("its engine does not answer yet")
+var errDemoting = errors.New("the node's engine is not answering yet")
 
 // MayBeWarmingUp reports whether a demotion may have failed only because the engine is still loading a bucket.
 func MayBeWarmingUp(err error) bool {
@@ -142,7 +142,7 @@ func (d *Demoter) DemoteBefore(ctx context.Context, name string, docs []store.Bu
 	for _, doc := range docs {
 		err := d.Demote(ctx, doc.Name, name, LostBy(doc, name))
 		if err != nil && !engineconn.WithoutBucket(err) { // without the bucket it serves no clients
-			return &cluster.NodeError{Node: name, Err: fmt.Errorf("its copies may still be active: %w", err)}
+			return &cluster.NodeError{Node: name, Err: fmt.Errorf("the node's vbuckets may still be active: %w", err)}
 		}
 	}
 	return nil

@@ -195,9 +195,9 @@ func Refusal(node string, err error) error {
 	case errors.As(err, &wrong):
 		return &cluster.NodeTakenError{Node: node, UUID: wrong.Cluster}
 	case errors.As(err, &other):
-		return problem(true, nil, "cannot be at its address: the agent there is that of %s", other.Is)
+		return problem(true, nil, "has the wrong address: the agent at that address belongs to %s", other.Is)
 	case errors.As(err, &protocol):
-		return problem(true, protocol, "has another release")
+		return problem(true, protocol, "runs an incompatible release")
 	case errors.As(err, &identity):
 		return problem(true, identity, "cannot be trusted")
 	case errors.As(err, &plain):
@@ -205,7 +205,7 @@ func Refusal(node string, err error) error {
 	case errors.As(err, &certificate): // from another CA, or expired; not final, because a renewed one will be accepted
 		return problem(false, certificate, "cannot be trusted")
 	case errors.As(err, &lost):
-		return problem(false, nil, "has lost touch: nobody knows what has become of the replications into the node")
+		return problem(false, nil, "has lost contact: the state of the node's incoming replications is unknown")
 	case errors.As(err, &unreachable):
 		return problem(false, unreachable.Err, "does not answer")
 	case errors.As(err, &unknown):

@@ -114,7 +114,7 @@ type fact struct {
 }
 
 // errNotIdentified means that a member's engine has not answered since the manager started.
-var errNotIdentified = errors.New("its KV engine has not said yet which cluster it belongs to")
+var errNotIdentified = errors.New("the node's KV engine has not yet reported which cluster it belongs to")
 
 // step is what must be done before gate can decide.
 type step int

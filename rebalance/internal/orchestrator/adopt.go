@@ -108,7 +108,7 @@ func (a *restoring) document(ctx context.Context) (doc store.BucketDoc, err erro
 	return a.newest.Document(func(addr string) (string, error) {
 		i := slices.IndexFunc(a.Members.All(), func(n cluster.Node) bool { return n.Addr == addr })
 		if i < 0 {
-			return "", fmt.Errorf("the map of %q names %s, which is not a member: add it to the configuration, or with %s", a.bucket, addr, advice.UnknownAddr(addr).Command)
+			return "", fmt.Errorf("the map of %q names %s, which is not a member: add it to the configuration, or run %s", a.bucket, addr, advice.UnknownAddr(addr).Command)
 		}
 		return a.Members.All()[i].Name, nil
 	})

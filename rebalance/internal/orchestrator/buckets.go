@@ -193,7 +193,7 @@ const hashedVBuckets = 1 << 15
 func limitsOf(vbuckets, replicas int, strict []string) (limits []string) {
 	if bits.OnesCount(uint(vbuckets)) != 1 {
 		limits = append(limits, fmt.Sprintf(
-			"JVM clients (Java, Kotlin, Scala) and all others don't find each other's documents: %d vbuckets are not a power of two", vbuckets))
+			"JVM clients (Java, Kotlin, Scala) and other clients won't find each other's documents: the number of vbuckets, %d, is not a power of two", vbuckets))
 	}
 	if vbuckets > hashedVBuckets {
 		limits = append(limits, fmt.Sprintf("only the first %d of %d vbuckets get documents", hashedVBuckets, vbuckets))

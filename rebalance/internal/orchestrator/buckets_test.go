@@ -8,7 +8,7 @@ import (
 
 func TestWhatABucketCannotDo(t *testing.T) {
 	const (
-		apart  = "JVM clients (Java, Kotlin, Scala) and all others don't find each other's documents: "
+		apart  = "JVM clients (Java, Kotlin, Scala) and other clients won't find each other's documents: "
 		strict = "n1, n2: durable writes to vbuckets with 3 replicas are refused until the KV engine is restarted"
 	)
 	for _, c := range []struct {
@@ -20,9 +20,9 @@ func TestWhatABucketCannotDo(t *testing.T) {
 		{vbuckets: 128},
 		{vbuckets: 1024},
 		{vbuckets: 32768},
-		{vbuckets: 1000, limits: []string{apart + "1000 vbuckets are not a power of two"}},
+		{vbuckets: 1000, limits: []string{apart + "the number of vbuckets, 1000, is not a power of two"}},
 		{vbuckets: 65535, limits: []string{
-			apart + "65535 vbuckets are not a power of two", "only the first 32768 of 65535 vbuckets get documents",
+			apart + "the number of vbuckets, 65535, is not a power of two", "only the first 32768 of 65535 vbuckets get documents",
 		}},
 		{vbuckets: 65536, limits: []string{"only the first 32768 of 65536 vbuckets get documents"}},
 		{vbuckets: 1024, strict: []string{"n1", "n2"}, limits: []string{strict}},

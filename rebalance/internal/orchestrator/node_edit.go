@@ -188,7 +188,7 @@ func (c *Control) moveNodes(ctx context.Context, moves nodeMoves, edits map[stri
 }
 
 // errNoLogin refuses to remove a node's agent if only the agent could log in.
-var errNoLogin = errors.New("without an agent the manager needs a user and a password for it, and has none (Config.Credentials)")
+var errNoLogin = errors.New("without an agent, the manager has to log in to the node itself, but no user and password are configured (Config.Credentials)")
 
 // endOn ends the replications of a bucket into a node that is about to move.
 func (c *Control) endOn(ctx context.Context, bucket string, node cluster.Node) error {
@@ -200,7 +200,7 @@ func (c *Control) endOn(ctx context.Context, bucket string, node cluster.Node) e
 		return nil // the agent has ended, and its replications with it
 	}
 	if err != nil {
-		err = fmt.Errorf("%w; it may still replicate into the node: stop it first", err)
+		err = fmt.Errorf("%w; the old agent may still be replicating to the node: stop that agent first", err)
 	}
 	return err
 }
@@ -279,7 +279,7 @@ func (c *Control) checkMoved(ctx context.Context, from, to cluster.Node, moves n
 	case stays && from.Addr != to.Addr:
 		return another("the node still answers at " + from.Addr)
 	case stays && before.Engine != "":
-		return another("its agent is beside another KV engine")
+		return another("its agent is connected to a different KV engine")
 	case !given && !exchanged && is.Engine != "" && before.Engine != "":
 		return another("it is another KV engine")
 	}
@@ -311,7 +311,7 @@ func (c *Control) astray(ctx context.Context, node cluster.Node) (why string, er
 	var there publish.Identity
 	_ = json.Unmarshal(text, &there) // anything else has no identity
 	if is, _ := c.Engines.Said(node); is.Engine != "" && is.Engine != there.Engine {
-		return "its agent is beside another KV engine", nil
+		return "its agent is connected to a different KV engine", nil
 	}
 	return "", nil
 }

@@ -59,13 +59,13 @@ func BucketNames(p *cluster.Plan) []string {
 func CheckRequest(r cluster.Request) error {
 	switch {
 	case len(r.Remove) > 0 && (len(r.Keep) == 0 || slices.ContainsFunc(r.Remove, func(node string) bool { return slices.Contains(r.Keep, node) })):
-		return errors.New("rebalance: Request.Remove needs a Request.Keep with other nodes")
+		return errors.New("rebalance: Request.Remove needs a non-empty Request.Keep, and no node may be in both")
 	case r.Plan == nil:
 		return nil
 	case len(r.Keep) > 0:
-		return errors.New("rebalance: Request.Keep and Request.Plan exclude each other: the plan says which nodes are kept")
+		return errors.New("rebalance: Request.Keep and Request.Plan are mutually exclusive: the plan says which nodes are kept")
 	case len(r.Buckets) > 0:
-		return errors.New("rebalance: Request.Buckets and Request.Plan exclude each other: the plan says which buckets are moved")
+		return errors.New("rebalance: Request.Buckets and Request.Plan are mutually exclusive: the plan says which buckets are moved")
 	case r.Plan.Version != Version:
 		return fmt.Errorf("rebalance: Request.Plan.Version is %d, must be %d", r.Plan.Version, Version)
 	}
@@ -103,7 +103,7 @@ func CheckSameMap(p *cluster.BucketPlan, doc store.BucketDoc, nodes []string) er
 	if !slices.EqualFunc(moves, p.Moves, func(c vbmap.Change, m cluster.PlannedMove) bool {
 		return c.VB == int(m.VB) && c.Old.Equal(m.Old) && c.New.Equal(m.New)
 	}) {
-		return fmt.Errorf("rebalance: Request.Plan: the moves of %q are not those that lead to its target", p.Name)
+		return fmt.Errorf("rebalance: Request.Plan: the moves of %q do not match its target map", p.Name)
 	}
 	return nil
 }
@@ -125,7 +125,7 @@ func whatChanged(p *cluster.BucketPlan, doc store.BucketDoc, moves []vbmap.Chang
 			return fmt.Sprintf("vb %d has chain %v, had %v", move.VB, move.Old, move.New)
 		}
 	}
-	return "its number of replicas is another"
+	return "it has a different number of replicas"
 }
 
 // Moves returns the moves that lead from one map to another.

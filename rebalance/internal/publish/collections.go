@@ -253,7 +253,7 @@ func (p *Publisher) replaceForeign(ctx context.Context, doc store.BucketDoc, our
 	uid := ours.UID
 	for node, m := range foreign {
 		if m.UID > maxForeignUID {
-			return &ManifestRefusedError{Node: node, Err: fmt.Errorf("it has the collections of another bucket, with the uid %x", m.UID)}
+			return &ManifestRefusedError{Node: node, Err: fmt.Errorf("the node has another bucket's collections manifest, with uid %x", m.UID)}
 		}
 		uid = max(uid, m.UID)
 	}
@@ -265,7 +265,7 @@ func (p *Publisher) replaceForeign(ctx context.Context, doc store.BucketDoc, our
 		copies, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, doc.Name, enginecmd.ReadCopies{})
 		for vb, is := range copies {
 			if is.State == mcbp.VBucketActive { // it would lose its documents
-				return struct{}{}, &ManifestRefusedError{Node: node, Err: fmt.Errorf("it has other collections, and vbucket %d is active there", vb)}
+				return struct{}{}, &ManifestRefusedError{Node: node, Err: fmt.Errorf("the node has a different collections manifest, which cannot be replaced while vbucket %d is active there", vb)}
 			}
 		}
 		if err != nil {

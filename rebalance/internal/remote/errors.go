@@ -10,7 +10,7 @@ import (
 )
 
 // ErrNoAgent means that a node has no agent, or no longer has one.
-var ErrNoAgent = errors.New("the node has no agent of its own")
+var ErrNoAgent = errors.New("the node has no agent")
 
 // UnreachableError means that a node's agent does not answer. It may still have executed the request.
 type UnreachableError struct {

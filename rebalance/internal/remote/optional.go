@@ -9,7 +9,7 @@ import (
 )
 
 // ErrOldAgent means that an agent does not know a request.
-var ErrOldAgent = errors.New("the agent is of an earlier release, and must be upgraded first")
+var ErrOldAgent = errors.New("the agent runs an older release and must be upgraded first")
 
 // callOptional sends a request that agents of earlier releases don't know. It does not wait for a connection.
 func (f *Fleet) callOptional(ctx context.Context, node, request string, args, answer any) error {
@@ -37,7 +37,7 @@ func (f *Fleet) Probe(ctx context.Context, witness, node string) (gone bool, err
 }
 
 // ErrUsersUnmanaged means that an agent cannot change the users of its engine.
-var ErrUsersUnmanaged = errors.New("its agent does not manage the engine's users: the agent's configuration has no section daemon")
+var ErrUsersUnmanaged = errors.New("its agent does not manage the engine's users: the agent's configuration has no daemon section")
 
 // SetUsers returns when the engine of a node uses these accounts.
 func (f *Fleet) SetUsers(ctx context.Context, node string, users wire.Users) error {

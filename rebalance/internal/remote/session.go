@@ -159,10 +159,10 @@ func (p *peer) beat(ctx context.Context, s *session, d time.Duration) error {
 }
 
 // errReleased means that no session is opened until the agent has dropped the requests that it has not started.
-var errReleased = errors.New("the agent is about to drop the commands that it has not started")
+var errReleased = errors.New("no new session can be opened until the agent has dropped its queued commands")
 
 // errStoreLost means that another manager may have the store by now.
-var errStoreLost = errors.New("the manager has lost its store")
+var errStoreLost = errors.New("the manager has lost access to its store")
 
 // leads is how long a session may last from now on: no longer than the manager has its store.
 func (p *peer) leads() time.Duration {

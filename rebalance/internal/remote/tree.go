@@ -17,7 +17,7 @@ const treeLimit = 2 * time.Second
 
 var (
 	errNoSession = errors.New("the agent is not connected")
-	errNoTree    = errors.New("the agent is of an older release, which does not show its processes")
+	errNoTree    = errors.New("the agent runs an older release, which cannot report its supervision tree")
 )
 
 // Trees asks all agents for their supervision trees, sorted by node. That of an agent which does not answer only has an ID and Err.

@@ -24,7 +24,7 @@ type Options struct {
 // first.
 const maxRounds = 4
 
-var errNotSettled = errors.New("vbuckets still change after several rounds")
+var errNotSettled = errors.New("the vbuckets are still changing after several rounds of repair")
 
 // Bucket repairs a bucket. It does nothing if the bucket is gone or still being created.
 func (r *Repairer) Bucket(ctx context.Context, bucket string, o Options) Result {

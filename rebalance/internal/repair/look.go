@@ -40,7 +40,7 @@ func (r *run) query(ctx context.Context, nodes []string) (map[string]agentcmd.Co
 		value, err := r.Agents.Ask(ctx, r.Limits.Query, r.bucket, node, agentcmd.Query{})
 		answer, ok := value.(agentcmd.Copies)
 		if err == nil && !ok {
-			err = fmt.Errorf("the query is answered with a %T", value)
+			err = fmt.Errorf("the reply to the query has the unexpected type %T", value)
 		}
 		return answer, err
 	})

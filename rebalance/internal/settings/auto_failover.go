@@ -44,7 +44,7 @@ func CheckAutoFailover(s cluster.AutoFailoverSettings) error {
 }
 
 // ErrNoWitness refuses automatic failover without agents: only they can tell a dead node from one that the manager alone can't reach.
-var ErrNoWitness error = invalidSetting("automatic failover needs an agent beside every node")
+var ErrNoWitness error = invalidSetting("automatic failover needs an agent on every node")
 
 func checkAutoFailover(c *cluster.Config) error {
 	for _, node := range c.Nodes {

@@ -269,7 +269,7 @@ func checkManagement(m cluster.Management, encrypted bool) error {
 		return nil
 	}
 	if m.TLS != nil && !encrypted {
-		return wrong("TLS", errors.New("is set, but the nodes are reached without TLS, and so is this port"))
+		return wrong("TLS", errors.New("is set, but this port can only use TLS if the connections to the nodes do"))
 	}
 	if m.Listen != "" {
 		host, _, err := net.SplitHostPort(m.Listen)
@@ -299,13 +299,13 @@ func checkTold(addr string) error {
 		return err
 	}
 	if n, err := strconv.ParseUint(port, 10, 16); host == "" || err != nil || n == 0 {
-		return fmt.Errorf("%q is not a host and a port from 1 to 65535", addr)
+		return fmt.Errorf("%q must be HOST:PORT, with a port from 1 to 65535", addr)
 	}
 	return nil
 }
 
 // ErrNoCertificate means that clients could not be served over TLS.
-var ErrNoCertificate = errors.New("there is no certificate to show to clients")
+var ErrNoCertificate = errors.New("there is no TLS certificate to present to clients")
 
 // ManagementTLS returns the configuration for answering clients, nil for plain TCP. Its certificate may change at any time, like the
 // one for the nodes.

@@ -78,7 +78,7 @@ func (s *Service) publish(l List) (err error) {
 func (s *Service) Add(ctx context.Context, u cluster.NewUser) error {
 	for _, node := range s.Members.Active() {
 		if node.Agent == "" {
-			return invalid("users need an agent beside every node, and %s has none", node.Name)
+			return invalid("users need an agent on every node, and %s has none", node.Name)
 		}
 		if own, _ := s.Members.Endpoint(node.Name); own.Credentials.User == u.Name && u.Name != "" {
 			return fmt.Errorf("%w: %s is the manager's own", cluster.ErrUserExists, u.Name)

@@ -41,7 +41,7 @@ type Documents struct {
 const maxOpen = 200_000
 
 // ErrTooMany means that too many documents differed at the same time to tell which differences are real.
-var ErrTooMany = errors.New("too many documents differ, or are written too fast")
+var ErrTooMany = errors.New("too many documents differ, or they change too fast to be compared")
 
 // half is a version that has been read from only one of the copies so far.
 type half struct {

@@ -71,7 +71,7 @@ func (d *disk) Load() (entries []store.Entry, revision uint64, err error) {
 			from = strings.TrimPrefix(found.key, d.prefix) + "\x00"
 			entry, err := decode(found.value)
 			if err == nil && entry.Revision > revision {
-				err = fmt.Errorf("revision %d is later than the last, %d", entry.Revision, revision)
+				err = fmt.Errorf("revision %d is newer than the store's latest revision, %d", entry.Revision, revision)
 			}
 			if err != nil {
 				return nil, 0, d.corrupt(strings.TrimPrefix(found.key, d.prefix), err)
@@ -140,7 +140,7 @@ func (d *disk) Commit(changes []store.Change) error {
 		case replaced:
 			return true, d.lose(replacedBy(a.leader))
 		case altered:
-			return true, d.lose(errors.New("somebody has restored or edited etcd"))
+			return true, d.lose(errors.New("the data in etcd was restored or edited outside this manager"))
 		case look:
 			try.looking = true
 		case again:

@@ -278,7 +278,7 @@ func leaderOf(leader string) (d leaderDocument) {
 
 func replacedBy(leader string) error {
 	if leader == "" {
-		return errors.New("this manager leads no longer")
+		return errors.New("this manager is no longer the leader")
 	}
 	return fmt.Errorf("manager %q leads", leaderOf(leader).Name)
 }

@@ -256,7 +256,7 @@ func TestAManagerWhoseEtcdWasChangedEnds(t *testing.T) {
 		change  func(values, older map[string]string)
 		because string
 	}{
-		"leader deleted":  {func(values, _ map[string]string) { delete(values, "/test/leader") }, "leads no longer"},
+		"leader deleted":  {func(values, _ map[string]string) { delete(values, "/test/leader") }, "no longer the leader"},
 		"leader replaced": {func(values, _ map[string]string) { values["/test/leader"] = `{"name":"m9"}` }, `"m9" leads`},
 		"head edited":     {func(values, _ map[string]string) { values["/test/head"] = "7 mine" }, "restored or edited"},
 		"head deleted":    {func(values, _ map[string]string) { delete(values, "/test/head") }, "restored or edited"},

@@ -89,7 +89,7 @@ func (m *member) tryWrite(ctx context.Context) error {
 // stranger returns an error if a member's answer came from another etcd cluster than the agreed one.
 func (c *client) stranger(m *member, cluster uint64) error {
 	if agreed := c.cluster.Load(); cluster != agreed {
-		return fmt.Errorf("%s belongs to etcd cluster %x, the other members to %x: it may have been wiped and started anew", m.endpoint, cluster, agreed)
+		return fmt.Errorf("%s belongs to etcd cluster %x, but the other members belong to %x: it may have been wiped and restarted as a new cluster", m.endpoint, cluster, agreed)
 	}
 	return nil
 }
@@ -114,7 +114,7 @@ func (c *client) Agree(ctx context.Context) error {
 			failure = cmp.Or(failure, v.err)
 			continue
 		}
-		last, heard = v.cluster, append(heard, fmt.Sprintf("%s to %x", v.endpoint, v.cluster))
+		last, heard = v.cluster, append(heard, fmt.Sprintf("%s belongs to %x", v.endpoint, v.cluster))
 		if votes[last]++; 2*votes[last] > len(c.members) {
 			c.cluster.Store(last)
 			return nil
@@ -124,7 +124,7 @@ func (c *client) Agree(ctx context.Context) error {
 	case len(heard) == 0:
 		return cmp.Or(failure, ctx.Err())
 	case len(votes) == 1 && len(c.members) > 1 && c.cluster.Load() != 0 && c.cluster.Load() != last:
-		return fmt.Errorf("etcd cluster %x does not answer, and only a minority of the endpoints belongs to another: %s", c.cluster.Load(), strings.Join(heard, ", "))
+		return fmt.Errorf("etcd cluster %x does not answer, and the endpoints that do answer belong to a different cluster and are not a majority: %s", c.cluster.Load(), strings.Join(heard, ", "))
 	case len(votes) > 1:
 		slices.Sort(heard)
 		return fmt.Errorf("the endpoints belong to different etcd clusters: %s", strings.Join(heard, ", "))

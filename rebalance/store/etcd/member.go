@@ -101,7 +101,7 @@ func (m *member) identify(ctx context.Context) (cluster uint64, err error) {
 	})
 }
 
-var errStillRenewing = errors.New("the last renewal has not been answered")
+var errStillRenewing = errors.New("etcd has not answered the previous lease renewal")
 
 // renew renews a lease, and reports whether the cluster still has it.
 func (m *member) renew(ctx context.Context, lease int64) (cluster uint64, alive bool, err error) {

@@ -191,7 +191,7 @@ func (h *Host) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		now.ServeHTTP(w, r)
 		return
 	}
-	http.Error(w, "the agent is starting or ending", http.StatusServiceUnavailable)
+	http.Error(w, "the agent is starting or shutting down", http.StatusServiceUnavailable)
 }
 
 // measure registers the metrics.

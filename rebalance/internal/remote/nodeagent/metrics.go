@@ -8,9 +8,9 @@ import (
 
 var (
 	silenceDesc = prometheus.NewDesc("shearpin_agent_manager_silence_seconds",
-		"For how long no manager has commanded the agent; 0 while one does.", nil, nil)
+		"How long the agent has been without a manager; 0 while it has one.", nil, nil)
 	orphanedDesc = prometheus.NewDesc("shearpin_agent_orphaned_vbuckets",
-		"VBuckets that a move had when its manager went. The next manager restores their replication.", []string{"bucket"}, nil)
+		"VBuckets that were being moved when the manager was lost. The next manager restores their replication.", []string{"bucket"}, nil)
 )
 
 // collector reads the agent's state for each scrape.

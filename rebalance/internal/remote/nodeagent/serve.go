@@ -73,9 +73,9 @@ func (s *server) read(ctx context.Context, w http.ResponseWriter, r *http.Reques
 	size := r.ContentLength
 	switch {
 	case size < 0:
-		return nil, http.StatusLengthRequired, errors.New("the length of the request is missing")
+		return nil, http.StatusLengthRequired, errors.New("the request has no Content-Length")
 	case size > maxBody:
-		return nil, http.StatusRequestEntityTooLarge, fmt.Errorf("the request has more than %d bytes", maxBody)
+		return nil, http.StatusRequestEntityTooLarge, fmt.Errorf("the request is larger than %d bytes", maxBody)
 	}
 	ctx, cancel := context.WithTimeout(ctx, bodyTime)
 	defer cancel()
@@ -98,7 +98,7 @@ func (s *server) read(ctx context.Context, w http.ResponseWriter, r *http.Reques
 func decode(text []byte, sender wire.Order) (order wire.Order, err error) {
 	order = sender
 	if err = json.Unmarshal(text, &order); err == nil && len(order.ID)+len(order.Manager)+len(order.Cluster) > maxID {
-		err = errors.New("the request's ids are too long")
+		err = errors.New("the request, manager and cluster IDs are too long")
 	}
 	return order, err
 }

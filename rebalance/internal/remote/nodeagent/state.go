@@ -61,9 +61,9 @@ func stateError(path string, err error) error {
 
 // Reasons why a state file cannot be used.
 var (
-	ErrStateInUse  = errors.New("another agent has it open: there can be only one for each node")
-	errUnreadable  = errors.New("it is damaged, or is not an agent's state file; make sure that all former leaders have stopped, then remove it")
-	errStateNewer  = errors.New("a newer release has written it")
+	ErrStateInUse  = errors.New("another agent has the file open: only one agent can run per node")
+	errUnreadable  = errors.New("the file is damaged, or is not an agent's state file; make sure that all managers that used to be the leader have stopped, then remove the file")
+	errStateNewer  = errors.New("the file was written by a newer release")
 	errStateTooBig = errors.New("the names are too long")
 )
 
@@ -109,7 +109,7 @@ func (s *stateFile) open() error {
 		}
 		if ok && (!found || read.Write > s.slot.Write) {
 			if read.Node != s.slot.Node {
-				return fmt.Errorf("it belongs to the agent of %s", read.Node)
+				return fmt.Errorf("the file belongs to the agent of %s", read.Node)
 			}
 			s.slot, found = read, true
 		}

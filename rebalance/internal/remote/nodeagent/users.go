@@ -34,4 +34,4 @@ func (u *users) set(ctx context.Context, _ string, given wire.Users) (any, error
 	return wire.UsersSet{}, u.apply(ctx, given.Hashes, given.Privileges)
 }
 
-var errOutdatedUsers = errors.New("the users have been changed again")
+var errOutdatedUsers = errors.New("the agent already has a newer list of users")

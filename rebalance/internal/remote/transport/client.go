@@ -229,7 +229,7 @@ func explained(err error) error {
 	)
 	hungUp := errors.Is(err, io.EOF) || errors.As(err, &broken) && broken.Op == "read" && !broken.Timeout()
 	if hungUp || errors.As(err, &noTLS) {
-		return fmt.Errorf("the agent may lack its certificates (peer_tls): %w", err)
+		return fmt.Errorf("the agent may have no TLS certificates configured (peer_tls): %w", err)
 	}
 	return err
 }

@@ -54,8 +54,8 @@ func (id Identity) check(certificate *x509.Certificate) error {
 
 var (
 	errNoConfig      = errors.New("there is no TLS configuration for managers and agents")
-	errNoAuthority   = errors.New("managers and agents need a certificate authority of their own")
-	errNoCertificate = errors.New("managers and agents need a certificate and its key")
+	errNoAuthority   = errors.New("TLS between managers and agents needs a dedicated certificate authority")
+	errNoCertificate = errors.New("TLS between managers and agents needs a certificate and its key")
 )
 
 // Check returns an error unless the process's TLS configuration is complete, and its certificate is for id and signed by the configured CA.

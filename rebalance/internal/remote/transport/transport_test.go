@@ -136,7 +136,7 @@ func TestWhoeverIsSomebodyElseIsNotSpokenTo(t *testing.T) {
 		"an agent in place of a manager":          {peers("agent-n2"), peers("agent-n1"), refused},
 		"a manager without TLS":                   {nil, peers("agent-n1"), func(t *testing.T, err error) { require.Error(t, err) }},
 		"an agent without TLS": {peers("manager-m1"), nil, func(t *testing.T, err error) {
-			require.ErrorContains(t, err, "the agent may lack its certificates")
+			require.ErrorContains(t, err, "the agent may have no TLS certificates")
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {

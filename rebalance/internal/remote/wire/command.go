@@ -11,7 +11,7 @@ import (
 // EncodeCommand returns a command as a request: its name and arguments.
 func EncodeCommand(c agentcmd.Command) (name string, args json.RawMessage, err error) {
 	if name = agentcmd.SpecOf(c).Name; name == "" {
-		return "", nil, fmt.Errorf("%T is not a command for agents", c)
+		return "", nil, fmt.Errorf("%T is not a command that can be sent to an agent", c)
 	}
 	args, err = json.Marshal(c)
 	return name, args, err

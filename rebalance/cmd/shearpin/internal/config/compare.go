@@ -46,7 +46,7 @@ func (d *comparison) add(field, name, configured, is, what string) {
 func (d *comparison) node(field string, node Node, members []rebalance.Member) {
 	i := slices.IndexFunc(members, func(m rebalance.Member) bool { return m.Name == node.Name })
 	if i < 0 {
-		d.add(field, node.Name, node.Addr, "", "is in the configuration, but no member: remove it there, or run "+
+		d.add(field, node.Name, node.Addr, "", "is in the configuration, but not a member: remove it there, or run "+
 			advice.NotMember(node.Name, node.Addr, node.Group, node.Agent, node.External).Command)
 		return
 	}
@@ -75,7 +75,7 @@ func (d *comparison) edit(kind, field, key, name, configured, is string) {
 
 // fixed notes a setting that never changes.
 func (d *comparison) fixed(field, key, name, configured, is string) {
-	d.add(field+"."+key, name, configured, is, fmt.Sprintf("has %s %s for life, but %s in the configuration: change it there", key, cmp.Or(is, none), cmp.Or(configured, none)))
+	d.add(field+"."+key, name, configured, is, fmt.Sprintf("has %s %s, which cannot be changed, but %s in the configuration: change it there", key, cmp.Or(is, none), cmp.Or(configured, none)))
 }
 
 func (d *comparison) bucket(field string, bucket Bucket, buckets []rebalance.BucketStatus) {

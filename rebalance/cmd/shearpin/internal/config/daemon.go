@@ -78,7 +78,7 @@ func (a *Agent) checkDaemonFiles(k *checker) {
 func (a *Agent) DaemonConfig() (*daemon.Config, error) {
 	d := a.Daemon
 	if d == nil {
-		return nil, errors.New("the section daemon is missing: it says which program to run")
+		return nil, errors.New("the daemon section is missing: it names the engine binary to run")
 	}
 	login, err := a.shared().login()
 	if err != nil {

@@ -82,7 +82,7 @@ func (k *checker) names() {
 func (k *checker) sizes() {
 	for i, b := range k.c.Buckets {
 		if b.Quota > 0 && b.Quota < MinQuota {
-			k.doubtf(fmt.Sprintf("buckets[%d].quota", i), "is %d bytes, too little to create the bucket: write %[1]dMiB, for example", b.Quota)
+			k.doubtf(fmt.Sprintf("buckets[%d].quota", i), "is %d bytes, too small to create the bucket: write %[1]dMiB, for example", b.Quota)
 		}
 	}
 	for i, n := range k.c.Nodes {

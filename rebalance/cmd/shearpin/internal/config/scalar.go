@@ -53,9 +53,9 @@ func (q *Quota) UnmarshalText(text []byte) error {
 	}
 	if size < MinQuota {
 		if strings.Trim(string(text), "0123456789. ") != "" {
-			return fmt.Errorf("%s is too little for a bucket: it needs 1MiB or more", text)
+			return fmt.Errorf("%s is too small for a bucket: it needs 1MiB or more", text)
 		}
-		return fmt.Errorf("without a unit %s means bytes; write %sMiB, for example", text, text)
+		return fmt.Errorf("%s has no unit, so it means bytes; write %sMiB, for example", text, text)
 	}
 	*q = Quota(size)
 	return nil

@@ -24,11 +24,11 @@ func (c *Console) Explanation(e rebalance.Explanation) {
 		}
 		served := "yes"
 		if !e.Served {
-			served = "NO: its active is not there"
+			served = "NO: the active copy is unavailable"
 		}
 		fmt.Fprintf(w, "Serves clients\t%s\n", served)
 		if m := e.Move; m != nil {
-			fmt.Fprintf(w, "Move\tat %s since %s, last progress at %s\n", m.Step, trouble.Stamp(m.Since), trouble.Stamp(m.Advanced))
+			fmt.Fprintf(w, "Move\tin step %s since %s, last progress at %s\n", m.Step, trouble.Stamp(m.Since), trouble.Stamp(m.Advanced))
 		}
 	})
 	c.table(func(w io.Writer) {
@@ -92,7 +92,7 @@ func (c *Console) Verified(r rebalance.VerifyReport) {
 		c.Step(r.Bucket + " has no replicas, so there is nothing to compare")
 		return
 	}
-	c.Step(fmt.Sprintf("%s: %d of %d replicas equal their actives, by %s", r.Bucket, r.EqualReplicas, r.Replicas, r.Compared))
+	c.Step(fmt.Sprintf("%s: %d of %d replicas equal their actives; compared %s", r.Bucket, r.EqualReplicas, r.Replicas, r.Compared))
 	// What has the same reason is one line.
 	type group struct {
 		kind      rebalance.DifferenceKind

@@ -45,7 +45,7 @@ func (c *Console) Reloaded(r client.Reloaded) {
 		c.Step("nothing has changed in the file; passwords, tokens and certificates were read again")
 	}
 	if len(r.Errors) > 0 {
-		c.Step("not taken over:")
+		c.Step("not applied:")
 		c.list(r.Errors)
 	}
 }

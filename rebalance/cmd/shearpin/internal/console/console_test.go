@@ -83,7 +83,7 @@ Rebalance 1   failed: 2 of 9 moves in 1.50 s
               └ because move of vb 17 n0→n3
                 └ because crash
 Rebalance 2   complete: 7 of 7 moves in 2.00 s
-Fault         early-stream-end on vb 17, n0→n3; the rebalance was reported failed 0.80 ms later
+Fault         early-stream-end on vb 17, n0→n3; the rebalance was reported as failed 0.80 ms later
 Writes        100 acknowledged, 1 lost
 Replicas      0 differ from their active
 Supervision   1 restart of consumer connections, 2 janitor runs

@@ -58,7 +58,7 @@ func (c *Console) Removed(nodes []string, buckets []rebalance.BucketStatus) {
 			}
 		}
 		if len(left) > 0 {
-			c.Step(fmt.Sprintf("%s stays in the cluster: it still has data of %s. %s",
+			c.Step(fmt.Sprintf("%s stays in the cluster: it still holds data for %s. %s",
 				node, strings.Join(left, ", "), way(rebalance.Remedy(advice.NotEmptied(node)))))
 			continue
 		}

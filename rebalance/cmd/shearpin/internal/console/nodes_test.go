@@ -61,7 +61,7 @@ func TestAnAgentThatIsAwayIsReportedOnce(t *testing.T) {
 		Node: "n1", State: rebalance.NodeUp, Problem: rebalance.NodeNoAgent, Reason: "its agent does not answer",
 		Agent: &rebalance.NodeAgent{State: rebalance.AgentConnecting, Reason: "connection refused"},
 	}}})
-	assert.Contains(t, out.String(), "the agent of n1 does not answer, so nothing is replicated into the node unless the agent runs: connection refused\n")
+	assert.Contains(t, out.String(), "the agent of n1 does not answer; if it is not running, nothing is replicated to that node: connection refused\n")
 	assert.NotContains(t, out.String(), "n1 is up:")
 }
 
@@ -81,7 +81,7 @@ func TestStatusSaysWhatToDoAboutNodesThatAreDown(t *testing.T) {
 	s.Advice = []rebalance.Remedy{{Text: "Start n1"}, {Text: "Make replicas active", Command: "shearpin failover n3"}}
 	var out strings.Builder
 	New(&out, false).Down(s)
-	assert.Equal(t, "Without n1, n3 and n4 clients cannot use 48 vbuckets, and rebalances fail.\n"+
+	assert.Equal(t, "With n1, n3 and n4 down, clients cannot use 48 vbuckets, and rebalances fail.\n"+
 		"Start n1\nMake replicas active:  shearpin failover n3\n", out.String())
 }
 
@@ -92,7 +92,7 @@ func TestANodeThatHasDataOfOtherBucketsHasNotLeft(t *testing.T) {
 		{Name: "orders", Map: rebalance.MapSummary{Nodes: map[string]rebalance.CopyCount{"n3": {Active: 1}}}},
 		{Name: "carts", Map: rebalance.MapSummary{Nodes: map[string]rebalance.CopyCount{"n1": {Replica: 1}}}},
 	})
-	assert.Equal(t, `n1 stays in the cluster: it still has data of carts. To move that too:  shearpin rebalance --remove n1
+	assert.Equal(t, `n1 stays in the cluster: it still holds data for carts. To move that data too:  shearpin rebalance --remove n1
 n2: holds no data any more and has left the cluster. Remove it from the configuration too.
 `, out.String())
 }
@@ -167,7 +167,7 @@ func TestTheStatusOfALargeClusterFitsATerminal(t *testing.T) {
 	}
 	var out strings.Builder
 	New(&out, true).Status(s)
-	assert.Regexp(t, `(?s)Without kv33.*  520 vbuckets can take no durable writes.*\nNODE[^\n]*\nkv33 [^\n]*was 1(.0)? GiB`, out.String())
+	assert.Regexp(t, `(?s)With kv33.*  520 vbuckets cannot accept durable writes.*\nNODE[^\n]*\nkv33 [^\n]*was 1(.0)? GiB`, out.String())
 	lines := strings.Split(out.String(), "\n")
 	assert.Less(t, len(lines), 40+20+10+1)
 	for _, line := range lines {

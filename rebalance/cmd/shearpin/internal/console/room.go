@@ -21,7 +21,7 @@ func (c *Console) room(rooms []rebalance.NodeRoom) {
 		}
 	}
 	if len(untold) > 0 {
-		c.Step("free disk space unknown: " + strings.Join(untold, ", ") + "; nodes[].disk in the configuration tells the manager the size of a disk")
+		c.Step("free disk space unknown: " + strings.Join(untold, ", ") + "; set the disk size with nodes[].disk in the configuration")
 	}
 	if short {
 		c.Step("this rebalance will be refused unless you use --force")

@@ -21,11 +21,11 @@ func (c *Console) Summary(r *demo.Result) {
 		}
 	}
 	if f := r.Fault; f != nil && len(f.Leaders) == 2 {
-		fmt.Fprintf(&b, "Fault         %s; %s led, then nobody for %.1f s, then %s, which went on with the rebalance\n",
+		fmt.Fprintf(&b, "Fault         %s; %s was the leader; after %.1f s without a leader, %s took over and resumed the rebalance\n",
 			f.Kind, f.Leaders[0], float64(*f.LeaderlessMS)/1000, f.Leaders[1])
-		fmt.Fprintf(&b, "Vbuckets      %d had two actives at any time\n", f.TwoActives)
+		fmt.Fprintf(&b, "Vbuckets      %d were seen active on two nodes at once\n", f.TwoActives)
 	} else if f != nil && f.ResumeMS != nil {
-		fmt.Fprintf(&b, "Fault         %s; a second manager went on with the rebalance %.0f ms later\n", f.Kind, float64(*f.ResumeMS))
+		fmt.Fprintf(&b, "Fault         %s; a second manager resumed the rebalance %.0f ms later\n", f.Kind, float64(*f.ResumeMS))
 	} else if f != nil {
 		where := fmt.Sprintf("on vb %d, %s→%s", f.VB, f.Producer, f.Consumer)
 		if f.VB < 0 {
@@ -33,13 +33,13 @@ func (c *Console) Summary(r *demo.Result) {
 		}
 		fmt.Fprintf(&b, "Fault         %s %s", f.Kind, where)
 		if f.AbortMS != nil {
-			fmt.Fprintf(&b, "; the rebalance was reported failed %.2f ms later", float64(*f.AbortMS))
+			fmt.Fprintf(&b, "; the rebalance was reported as failed %.2f ms later", float64(*f.AbortMS))
 		}
 		b.WriteString("\n")
 	}
 	if h := r.Healing; h != nil {
-		fmt.Fprintf(&b, "Outage        after the death of %s, plain writes for %.1f s, durable writes for %.1f s\n", h.Node, h.PlainSeconds, h.DurableSeconds)
-		fmt.Fprintf(&b, "Meanwhile     %d durable writes acknowledged, %d lost; %d plain ones, %d lost\n", h.DurableWrites, h.DurableLost, h.PlainWrites, h.PlainLost)
+		fmt.Fprintf(&b, "Outage        after %s died, non-durable writes were unavailable for %.1f s, durable writes for %.1f s\n", h.Node, h.PlainSeconds, h.DurableSeconds)
+		fmt.Fprintf(&b, "Meanwhile     %d durable writes acknowledged, %d lost; %d non-durable writes acknowledged, %d lost\n", h.DurableWrites, h.DurableLost, h.PlainWrites, h.PlainLost)
 	}
 	if r.Interrupted {
 		fmt.Fprintf(&b, "Writes        %d acknowledged, not checked\n", r.AckedWrites)

@@ -85,7 +85,7 @@ func (c *Console) Plan(p *rebalance.Plan) {
 		if b.Items != nil {
 			items = trouble.Count(int(*b.Items), "document")
 		}
-		c.Step(fmt.Sprintf("%s: %d of %d vbuckets move; the new copies have %s", b.Name, len(b.Moves), len(b.Target), items))
+		c.Step(fmt.Sprintf("%s: %d of %d vbuckets move; the new copies will hold %s", b.Name, len(b.Moves), len(b.Target), items))
 		c.table(func(w io.Writer) {
 			fmt.Fprint(w, "NODE\tACTIVE\tREPLICA\tBUILT\tDROPPED\n")
 			for _, node := range slices.Sorted(maps.Keys(b.ByNode)) {
@@ -118,7 +118,7 @@ func (c *Console) files(b rebalance.BucketPlan) {
 // Janitor prints the result of a janitor run.
 func (c *Console) Janitor(j client.Janitor) {
 	for _, b := range j.Buckets {
-		c.Step(fmt.Sprintf("%s: %d chains, %d states, %d streams changed, %d copies deleted", b.Name, b.Chains, b.States, b.Streams, b.Deletions))
+		c.Step(fmt.Sprintf("%s: changed %d chains, %d vbucket states and %d streams; deleted %d copies", b.Name, b.Chains, b.States, b.Streams, b.Deletions))
 		for _, problem := range alike(j.Problems[b.Name]) {
 			c.Step("  " + problem)
 		}
@@ -132,12 +132,12 @@ func (c *Console) Janitor(j client.Janitor) {
 
 // Failover prints the result of a failover.
 func (c *Console) Failover(f client.Failover) {
-	c.failover(f, "failed over; no bucket had copies there", "%s: %d vbuckets have a new active, %d have one replica less, %d are lost")
+	c.failover(f, "failed over; these nodes held no vbuckets", "%s: %d vbuckets have a new active, %d have one replica fewer, %d are lost")
 }
 
 // ForetoldFailover prints what a failover would do.
 func (c *Console) ForetoldFailover(f client.Failover) {
-	c.failover(f, "no bucket has copies there", "%s: %d vbuckets would get a new active, %d would have one replica less, %d would be lost")
+	c.failover(f, "these nodes hold no vbuckets", "%s: %d vbuckets would get a new active, %d would have one replica fewer, %d would be lost")
 }
 
 func (c *Console) failover(f client.Failover, nothing, bucket string) {

@@ -63,12 +63,12 @@ func (c *Config) Check(ctx context.Context) error {
 	case found == nil && err != nil:
 		return fmt.Errorf("%s does not run: %w: %.200q", c.Command, err, said)
 	case found == nil:
-		return fmt.Errorf("%s is not the daemon of a KV engine: -h prints %.60q", c.Command, said)
+		return fmt.Errorf("%s is not a KV engine binary: with -h it prints %.60q", c.Command, said)
 	}
 	major, _ := strconv.Atoi(string(found[1])) // too large is not too old
 	minor, _ := strconv.Atoi(string(found[2]))
 	if slices.Compare([]int{major, minor}, oldest) < 0 {
-		return fmt.Errorf("%s has version %d.%d, and must have %d.%d or later", c.Command, major, minor, oldest[0], oldest[1])
+		return fmt.Errorf("%s is version %d.%d, but %d.%d or later is required", c.Command, major, minor, oldest[0], oldest[1])
 	}
 	if _, err := os.Stat(filepath.Join(c.root(), "etc", "couchbase", "kv", "error_maps", "error_map_v2.json")); err != nil {
 		return fmt.Errorf("the installation of %s is incomplete: %w", c.Command, err)

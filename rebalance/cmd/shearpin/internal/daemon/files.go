@@ -137,7 +137,7 @@ func CheckSettings(text []byte) error {
 func parseSettings(text []byte) (map[string]json.RawMessage, error) {
 	var given map[string]json.RawMessage
 	if err := json.Unmarshal(text, &given); text != nil && err != nil {
-		return nil, fmt.Errorf("it must be a JSON object: %w", err)
+		return nil, fmt.Errorf("the engine settings must be a JSON object: %w", err)
 	}
 	if own := slices.DeleteFunc(slices.Sorted(maps.Keys(given)), func(key string) bool { return !slices.Contains(ownKeys, key) }); len(own) > 0 {
 		return nil, fmt.Errorf("it must not set %s", strings.Join(own, ", "))

@@ -235,7 +235,7 @@ func (k *Keeper) send(ctx context.Context, subject string, request mcbp.Packet) 
 		return err
 	}
 	if answer.Status() != mcbp.StatusSuccess {
-		return fmt.Errorf("the engine refuses %s, and its log in %s says why: %w", subject, k.config.Load().path("log"), answer.Status())
+		return fmt.Errorf("the engine rejected %s; see its log in %s for the reason: %w", subject, k.config.Load().path("log"), answer.Status())
 	}
 	return nil
 }

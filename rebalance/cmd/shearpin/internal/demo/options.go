@@ -13,23 +13,23 @@ import (
 
 // Options are the flags of the demo; kong reads the tags.
 type Options struct {
-	Nodes      int           `default:"3" placeholder:"N" help:"Embedded nodes at the start (${default})."`
-	Add        int           `default:"1" placeholder:"N" help:"Nodes added before the rebalance (${default})."`
-	Remove     int           `default:"0" placeholder:"N" help:"Initial nodes that the rebalance removes (${default})."`
+	Nodes      int           `default:"3" placeholder:"N" help:"Number of embedded nodes to start with (${default})."`
+	Add        int           `default:"1" placeholder:"N" help:"Number of nodes to add before the rebalance (${default})."`
+	Remove     int           `default:"0" placeholder:"N" help:"Number of initial nodes that the rebalance removes (${default})."`
 	VBuckets   int           `name:"vbuckets" default:"1024" placeholder:"N" help:"Number of vbuckets (${default})."`
 	Replicas   int           `default:"1" placeholder:"N" help:"Replicas of each vbucket (${default})."`
 	Docs       int           `default:"100000" placeholder:"N" help:"Documents loaded before the rebalance (${default})."`
 	ValueSize  int           `default:"256" placeholder:"BYTES" help:"Size of each value (${default})."`
 	Writers    int           `default:"2" placeholder:"N" help:"Clients that keep updating documents (${default})."`
-	Seed       uint64        `default:"1" placeholder:"N" help:"Random seed for values, order of writes and map (${default})."`
-	Fault      string        `default:"none" placeholder:"KIND" help:"Fault to inject into the first rebalance: none, ${faults} (${default}). kill-node comes after it, and implies --agents."`
+	Seed       uint64        `default:"1" placeholder:"N" help:"Random seed for the values, the write order and the vbucket map (${default})."`
+	Fault      string        `default:"none" placeholder:"KIND" help:"Fault to inject into the first rebalance: none, ${faults} (${default}). kill-node is injected after that rebalance, and implies --agents."`
 	FaultVB    int           `name:"fault-vb" default:"-1" placeholder:"VB" help:"The vbucket to inject the fault into; -1 picks the first suitable one (${default})."`
-	AddTimeout time.Duration `default:"2s" placeholder:"T" help:"Time limit for an ADD_STREAM without progress (${default})."`
-	Agents     bool          `help:"Run each engine, an agent beside it, and the manager as processes of their own. Default: everything in this process."`
+	AddTimeout time.Duration `default:"2s" placeholder:"T" help:"Timeout for a DCP ADD_STREAM that makes no progress (${default})."`
+	Agents     bool          `help:"Run the engines, their agents and the manager as separate processes. Default: run everything in this process."`
 	Managers   int           `default:"1" placeholder:"N" help:"Number of managers (${default}). Several managers need --agents and etcd."`
-	Etcd       string        `placeholder:"PATH" help:"The path of etcd, for several managers. Default: built from this checkout."`
+	Etcd       string        `placeholder:"PATH" help:"Path of the etcd binary, used with more than one manager. Default: built from this checkout."`
 	Page       bool          `help:"Print a link to the manager's web page, rebalance slowly enough to watch it there, and keep the cluster until interrupted. Implies --agents."`
-	Timeout    time.Duration `default:"5m" placeholder:"T" help:"Time limit for the whole run, without --hold (${default})."`
+	Timeout    time.Duration `default:"5m" placeholder:"T" help:"Timeout for the whole run, not counting --hold (${default})."`
 }
 
 // NoFault is the default of Options.Fault.

@@ -210,7 +210,7 @@ func (s *separate) resumed(ctx context.Context, id string, shown func(rebalance.
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	late := time.AfterFunc(resumeLimit, func() {
-		cancel(fmt.Errorf("the second manager did not go on with the rebalance within %v", resumeLimit))
+		cancel(fmt.Errorf("the second manager did not resume the rebalance within %v", resumeLimit))
 	})
 	defer late.Stop()
 	for {

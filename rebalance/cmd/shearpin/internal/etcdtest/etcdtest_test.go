@@ -80,7 +80,7 @@ func TestAWipedMemberIsNamedAndNotUsed(t *testing.T) {
 	again := strings.Replace(good.URL(), "127.0.0.1", "localhost", 1) // another member of the same cluster
 	_, err := etcd.OpenNow(t.Context(), etcd.Options{Endpoints: []string{wiped.URL(), good.URL()}, Prefix: "/test"})
 	require.ErrorContains(t, err, "different etcd clusters")
-	require.ErrorContains(t, err, wiped.URL()+" to b")
+	require.ErrorContains(t, err, wiped.URL()+" belongs to b")
 
 	o := etcd.Options{Endpoints: []string{wiped.URL(), good.URL(), again}, Prefix: "/test"}
 	s, err := etcd.OpenNow(t.Context(), o)
@@ -88,7 +88,7 @@ func TestAWipedMemberIsNamedAndNotUsed(t *testing.T) {
 	_, err = etcd.OpenNow(t.Context(), o)
 	require.ErrorIs(t, err, store.ErrInUse)
 	members := s.Members(t.Context())
-	require.ErrorContains(t, members[0].Err, wiped.URL()+" belongs to etcd cluster b, the other members to a")
+	require.ErrorContains(t, members[0].Err, wiped.URL()+" belongs to etcd cluster b, but the other members belong to a")
 	require.NoError(t, members[1].Err)
 	require.NoError(t, s.Close())
 	assert.Empty(t, wiped.Keys())

@@ -75,7 +75,7 @@ func Read(dir string) (*Cluster, error) {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	if c.Format != format {
-		return nil, fmt.Errorf("%s has format %d, and this program only knows %d", path, c.Format, format)
+		return nil, fmt.Errorf("%s has format version %d, but this program only supports version %d", path, c.Format, format)
 	}
 	return &c, nil
 }
@@ -90,7 +90,7 @@ func (c *Cluster) Add(hosts []Host) (added []Host, err error) {
 		case i < 0:
 			c.Hosts, added = append(c.Hosts, h), append(added, h)
 		case c.Hosts[i] != h:
-			return nil, fmt.Errorf("%s=%s contradicts %s=%s: each host needs a name and an address of its own, and neither can change", h.Name, h.Address, c.Hosts[i].Name, c.Hosts[i].Address)
+			return nil, fmt.Errorf("%s=%s conflicts with %s=%s: host names and addresses must be unique, and cannot be changed", h.Name, h.Address, c.Hosts[i].Name, c.Hosts[i].Address)
 		}
 	}
 	return added, nil
@@ -105,7 +105,7 @@ func (c *Cluster) check() error {
 	case c.Managers > len(c.Hosts):
 		return fmt.Errorf("%d managers need as many hosts", c.Managers)
 	case !strings.HasPrefix(c.Daemon, "/") && c.Daemon != daemon.Embedded:
-		return fmt.Errorf("--daemon must be an absolute path or embedded, not %q", c.Daemon)
+		return fmt.Errorf("--daemon must be an absolute path or the word embedded, not %q", c.Daemon)
 	}
 	return nil
 }

@@ -89,7 +89,7 @@ func (m *Manager) loadAccess(c *config.Config) error {
 		return err
 	}
 	if before := m.access.Load(); before != nil && (before.encrypt == nil) != (encrypt == nil) {
-		return fmt.Errorf("%s: control.tls: switching TLS on or off takes a restart", c.Path)
+		return fmt.Errorf("%s: control.tls: switching TLS on or off requires a restart", c.Path)
 	}
 	m.access.Store(&access{callers, encrypt})
 	return nil

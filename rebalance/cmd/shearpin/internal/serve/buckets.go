@@ -41,7 +41,7 @@ func (m *Manager) createBucket(ctx context.Context, _ *http.Request, b client.Bu
 // checkQuota refuses a quota whose unit was forgotten.
 func checkQuota(bytes int64) error {
 	if bytes > 0 && bytes < config.MinQuota {
-		return &web.FieldError{Field: "quota_bytes", Value: bytes, Why: "is too little for a bucket: it needs 1 MiB or more"}
+		return &web.FieldError{Field: "quota_bytes", Value: bytes, Why: "is too small for a bucket: it needs 1 MiB or more"}
 	}
 	return nil
 }

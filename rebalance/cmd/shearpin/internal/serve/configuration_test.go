@@ -82,9 +82,9 @@ buckets: [{name: orders, vbuckets: 8, replicas: 2, quota: 1GiB}, {name: invoices
 		texts = append(texts, fmt.Sprintf("%d %s: %s", d.Line, d.Field, d.Text))
 	}
 	assert.Equal(t, []string{
-		"4 nodes[2]: n6 is in the configuration, but no member: remove it there, or run shearpin nodes add n6=127.0.0.1:1",
+		"4 nodes[2]: n6 is in the configuration, but not a member: remove it there, or run shearpin nodes add n6=127.0.0.1:1",
 		"2 nodes: n7 is a member, but not in the configuration: add it there",
-		"8 buckets[0].vbuckets: orders has vbuckets 4 for life, but 8 in the configuration: change it there",
+		"8 buckets[0].vbuckets: orders has vbuckets 4, which cannot be changed, but 8 in the configuration: change it there",
 		"8 buckets[0].replicas: orders has replicas 1, but 2 in the configuration: change it there, or run shearpin buckets edit orders --replicas 2",
 		"8 buckets[0].quota: orders has quota 256MiB, but 1GiB in the configuration: change it there, or run shearpin buckets edit orders --quota 1GiB",
 	}, texts)

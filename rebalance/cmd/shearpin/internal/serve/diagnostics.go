@@ -58,7 +58,7 @@ func (m *Manager) diagnose(w http.ResponseWriter, r *http.Request) {
 	case m.diagnosing <- struct{}{}:
 		defer func() { <-m.diagnosing }()
 	case <-ctx.Done():
-		refuse(w, &client.Problem{Code: client.CodeBusy, Text: "others are collecting for bug reports"})
+		refuse(w, &client.Problem{Code: client.CodeBusy, Text: "other requests are already collecting diagnostics"})
 		return
 	}
 	var text bytes.Buffer
@@ -80,7 +80,7 @@ func (m *Manager) diagnose(w http.ResponseWriter, r *http.Request) {
 func Version(w io.Writer) error {
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
-		return errors.New("this program was built without its version")
+		return errors.New("this program was built without version information")
 	}
 	_, err := fmt.Fprintf(w, "%s/%s, %d processors, %s\n%s", runtime.GOOS, runtime.GOARCH, runtime.GOMAXPROCS(0), time.Now().Format(time.RFC3339), info)
 	return err

@@ -37,7 +37,7 @@ func (f *follower) watch(ctx context.Context, lost func() bool) {
 // end shows the last update.
 func (f *follower) end(report *rebalance.Report, err error, lost bool) {
 	if lost { // this manager no longer decides how the rebalance ends: the next leader resumes it, or has its report
-		err = &client.Problem{Code: client.CodeNotLeader, Text: "the manager has lost its store"}
+		err = &client.Problem{Code: client.CodeNotLeader, Text: "the manager has lost access to its store"}
 	}
 	if err != nil {
 		_, problem := NewProblem(err)

@@ -226,11 +226,11 @@ func TestAQuotaWithoutItsUnitCreatesNoBucket(t *testing.T) {
 	manager, api := s.start("m1", "orders", "carts, quota: 256")
 	require.Eventually(t, func() bool {
 		status, err := api.Status(t.Context())
-		return err == nil && strings.Contains(fmt.Sprint(status.Configuration.Missing), "256: is too little")
+		return err == nil && strings.Contains(fmt.Sprint(status.Configuration.Missing), "256: is too small")
 	}, within, time.Millisecond)
 	_, err := api.CreateBucket(t.Context(), client.Bucket{Name: "returns", QuotaBytes: 256})
-	require.ErrorContains(t, err, "too little")
+	require.ErrorContains(t, err, "too small")
 	_, err = api.EditBucket(t.Context(), "orders", rebalance.BucketEdit{QuotaBytes: new(int64(256))})
-	require.ErrorContains(t, err, "too little")
+	require.ErrorContains(t, err, "too small")
 	s.close(manager)
 }

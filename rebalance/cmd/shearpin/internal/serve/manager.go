@@ -318,7 +318,7 @@ func (m *Manager) Addr() string {
 func (m *Manager) watchCluster() {
 	select {
 	case <-m.cluster.Done():
-		m.fail(fmt.Errorf("the cluster's supervision tree has ended: %w", m.cluster.Err()))
+		m.fail(fmt.Errorf("the manager stopped because its top-level supervisor exited: %w", m.cluster.Err()))
 	case <-m.closing:
 	}
 }

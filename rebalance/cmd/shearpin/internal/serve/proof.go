@@ -27,9 +27,9 @@ const idle = 10 * time.Second
 const benefitOfDoubt = time.Minute
 
 var (
-	errStuck        = fmt.Errorf("the orchestrator has not answered for %v: another manager may do better", idle)
-	errNeverReached = errors.New("this manager has reached no agent since it began to lead: a standby may do better")
-	errCutOff       = fmt.Errorf("no agent has been reached for %v: another manager may do better", idle)
+	errStuck        = fmt.Errorf("the orchestrator has not answered for %v: stepping down so that another manager can take over", idle)
+	errNeverReached = errors.New("this manager has not reached any agent since it became leader: stepping down so that a standby can take over")
+	errCutOff       = fmt.Errorf("this manager has not reached any agent for %v: stepping down so that another manager can take over", idle)
 )
 
 // watch returns why this manager must not lead any longer, nil when ctx ends.

@@ -23,7 +23,7 @@ func (m *Manager) readyz(ctx context.Context, _ *http.Request) (client.Readiness
 	case !closed(m.leads):
 		return client.Readiness{}, m.notLeader(false)
 	case closed(m.cluster.Done()): // some of its processes may still answer
-		return client.Readiness{}, unready("the cluster's supervision tree has ended", nil)
+		return client.Readiness{}, unready("the manager's top-level supervisor has exited", nil)
 	case !closed(m.ready):
 		text := "some nodes have not answered yet"
 		if now := m.creating.Load(); now != nil {
@@ -41,10 +41,10 @@ func (m *Manager) readyz(ctx context.Context, _ *http.Request) (client.Readiness
 	}
 	nodes := active(members, m.cluster.NodeStatuses())
 	if shutOut(nodes) {
-		return client.Readiness{}, unready("no node lets the manager in", down(nodes))
+		return client.Readiness{}, unready("no node accepts the manager's connection", down(nodes))
 	}
 	if m.config.Etcd != nil && !reachesAgent(nodes) && m.fitness() != nil {
-		return client.Readiness{}, unready("this manager is not fit to lead, and reaches no agent", nil)
+		return client.Readiness{}, unready("this manager is not fit to lead, and cannot reach any agent", nil)
 	}
 	return client.Readiness{Status: "ready", Missing: down(nodes)}, nil
 }

@@ -424,7 +424,7 @@ func TestAManagerWhoseClusterHasDiedSaysSo(t *testing.T) {
 	select {
 	case err := <-s.manager.Failed():
 		require.ErrorIs(t, err, actors.Killed)
-		require.ErrorContains(t, err, "the cluster's supervision tree has ended")
+		require.ErrorContains(t, err, "the manager stopped because its top-level supervisor exited")
 	case <-time.After(within):
 		require.Fail(t, "it goes on as if nothing had happened")
 	}

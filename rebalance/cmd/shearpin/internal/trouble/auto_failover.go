@@ -14,7 +14,7 @@ func AutoFailover(a cluster.AutoFailover) string {
 		return string(a.Mode)
 	}
 	if a.Mode == cluster.AutoFailoverWatch {
-		return fmt.Sprintf("watch: after %v, at most %s%s; nothing is done", a.After.Duration(), Count(a.MaxNodes, "node"), unusual(a.AutoFailoverSettings))
+		return fmt.Sprintf("watch: after %v, at most %s%s; dry run, no node is failed over", a.After.Duration(), Count(a.MaxNodes, "node"), unusual(a.AutoFailoverSettings))
 	}
 	rebuild := "no rebuild"
 	if a.RebuildAfter != cluster.Never {
@@ -26,7 +26,7 @@ func AutoFailover(a cluster.AutoFailover) string {
 // unusual names the rarely changed conditions that are not at their defaults.
 func unusual(s cluster.AutoFailoverSettings) (text string) {
 	if s.DiskPeriod > 0 {
-		text += fmt.Sprint(", disks over ", s.DiskPeriod.Duration())
+		text += fmt.Sprint(", disk failure period ", s.DiskPeriod.Duration())
 	}
 	if s.KeepDurable != nil && !*s.KeepDurable {
 		text += ", may lose durable writes"
@@ -49,18 +49,18 @@ func Healing(s cluster.Status) (found []Finding) {
 		case on && d.Refused == "":
 			found = append(found, say(Note, "automatic failover is failing over %s", nodes))
 		case on:
-			found = append(found, say(Critical, "automatic failover does not fail over %s (%s): %s", nodes, d.Refused, d.Reason))
+			found = append(found, say(Critical, "automatic failover of %s is refused (%s): %s", nodes, d.Refused, d.Reason))
 		case d.Refused == "":
-			found = append(found, say(Note, "automatic failover would fail over %s since %s", nodes, Stamp(d.At)))
+			found = append(found, say(Note, "automatic failover would have failed over %s at %s", nodes, Stamp(d.At)))
 		default:
-			found = append(found, say(Note, "automatic failover would not fail over %s (%s): %s", nodes, d.Refused, d.Reason))
+			found = append(found, say(Note, "automatic failover of %s would be refused (%s): %s", nodes, d.Refused, d.Reason))
 		}
 	}
 	if a.Rebuild != nil {
 		found = append(found, rebuild(s))
 	}
 	if on && a.Count >= a.MaxNodes {
-		found = append(found, say(Warning, "no automatic failovers are left until a rebalance is complete. %v", advice.NoFailoversLeft()))
+		found = append(found, say(Warning, "the limit of automatic failovers has been reached; a complete rebalance resets the count. %v", advice.NoFailoversLeft()))
 	}
 	return found
 }
@@ -75,14 +75,14 @@ func rebuild(s cluster.Status) Finding {
 	if is.Running {
 		f = say(Note, "the replicas are being rebuilt")
 	} else if is.Obstacle != "" {
-		f = say(Warning, "the rebuild of the replicas has been waiting since %s: %s", Stamp(is.At), is.Obstacle)
+		f = say(Warning, "the replica rebuild has been blocked since %s: %s", Stamp(is.At), is.Obstacle)
 	}
 	notDurable := 0
 	for _, b := range s.Buckets {
 		notDurable += b.Map.NotDurable
 	}
 	if notDurable > 0 {
-		f.Text += fmt.Sprintf("; meanwhile %s can take no durable writes", Count(notDurable, "vbucket"))
+		f.Text += fmt.Sprintf("; meanwhile %s cannot accept durable writes", Count(notDurable, "vbucket"))
 	}
 	return f
 }

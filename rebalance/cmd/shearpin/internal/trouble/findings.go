@@ -21,7 +21,7 @@ func Nodes(statuses []cluster.NodeStatus) (found []Finding) {
 		case n.Agent.State == cluster.AgentRefused:
 			say(n.Node, n.Agent.Reason)
 		default:
-			say(n.Node, fmt.Sprintf("the agent of %s does not answer, so nothing is replicated into the node unless the agent runs: %s", n.Node, n.Agent.Reason))
+			say(n.Node, fmt.Sprintf("the agent of %s does not answer; if it is not running, nothing is replicated to that node: %s", n.Node, n.Agent.Reason))
 		}
 		explained := n.State == cluster.NodeUp && n.Problem == cluster.NodeNoAgent && n.Agent != nil && n.Agent.Reason != ""
 		if n.Problem != "" && !explained {
@@ -45,7 +45,7 @@ func UsersBehind(reasons map[string]string) []Finding {
 	names := slices.Sorted(maps.Keys(reasons))
 	lines := make([]string, len(names))
 	for i, name := range names {
-		lines[i] = fmt.Sprintf("%s has not confirmed the latest change of the users: %s", name, reasons[name])
+		lines[i] = fmt.Sprintf("%s has not confirmed the latest user changes: %s", name, reasons[name])
 	}
 	return each(Warning, advice.Once(names, lines))
 }
@@ -62,7 +62,7 @@ func Bucket(b cluster.BucketStatus) (found []Finding) {
 	}
 	found = append(append(found, Replicas(b)...), held(b)...)
 	if len(b.Kept) > 0 {
-		kept := say(Warning, "%s: %d vbuckets have copies with data missing on the active; those copies are kept", b.Name, len(b.Kept))
+		kept := say(Warning, "%s: %d vbuckets have diverged copies, with data that the active lacks; those copies are kept", b.Name, len(b.Kept))
 		if len(b.KeptChanges) > 0 {
 			kept.Text += ": " + b.KeptChanges.String()
 		}
@@ -70,7 +70,7 @@ func Bucket(b cluster.BucketStatus) (found []Finding) {
 		found = append(found, kept)
 	}
 	for _, loss := range b.Losses {
-		found = append(found, say(Warning, "%s: %s (found at %s: each node that had these changes was killed, restarted with older files, or failed over)", b.Name, loss, Stamp(loss.Found)))
+		found = append(found, say(Warning, "%s: %s (detected at %s; every node that had these changes was killed, restarted with older files, or failed over)", b.Name, loss, Stamp(loss.Found)))
 	}
 	return found
 }
@@ -78,7 +78,7 @@ func Bucket(b cluster.BucketStatus) (found []Finding) {
 // Replicas says what missing replicas, and those that are not in sync, mean for clients.
 func Replicas(b cluster.BucketStatus) (found []Finding) {
 	if n := b.Map.NotDurable; n > 0 {
-		found = append(found, counted(Critical, b.Name, n, "can take no durable writes, because too few copies are up"))
+		found = append(found, counted(Critical, b.Name, n, "cannot accept durable writes, because too few copies are up"))
 	}
 	if n := b.Map.OutOfSync; n > 0 {
 		found = append(found, counted(Warning, b.Name, n, "with a replica that is not in sync; a failover may be refused"))
@@ -111,7 +111,7 @@ func held(b cluster.BucketStatus) (found []Finding) {
 	}
 	for i, is := range reasons {
 		if i == shownReasons {
-			return append(found, say(Warning, "%s: … %d vbuckets in all are held", b.Name, len(b.Held)))
+			return append(found, say(Warning, "%s: … %d vbuckets are held in total", b.Name, len(b.Held)))
 		}
 		level, which := Critical, vbs[is]
 		if Passes(is.kind) {
@@ -130,11 +130,11 @@ func held(b cluster.BucketStatus) (found []Finding) {
 // Erasing says which nodes still have documents that were deleted.
 func Erasing(all []cluster.Erasing) (found []Finding) {
 	for _, e := range all {
-		what := "documents from before its flush"
+		what := "documents from before the flush"
 		if e.Deleted {
-			what = "copies of it although it was deleted"
+			what = "copies of this deleted bucket"
 		}
-		found = append(found, say(Note, "%s: %s still has %s; they are deleted when the node returns", e.Bucket, strings.Join(e.Nodes, ", "), what))
+		found = append(found, say(Note, "%s: %s still has %s; they will be deleted when the node returns", e.Bucket, strings.Join(e.Nodes, ", "), what))
 	}
 	return found
 }
@@ -149,7 +149,7 @@ func Configuration(s client.Status) (found []Finding) {
 		found = append(found, say(Warning, "%s", b))
 	}
 	if len(is.Errors) > 0 {
-		found = append(found, Finding{Level: Warning, Text: is.File + " was not taken over as it is now:", Details: is.Errors})
+		found = append(found, Finding{Level: Warning, Text: is.File + " has changes that were not applied:", Details: is.Errors})
 	}
 	for _, warning := range is.Expiring {
 		found = append(found, say(Warning, "%s: %s", is.File, warning))

@@ -16,8 +16,8 @@ func Managers(m *client.Managers) (found []Finding) {
 		found = append(found, say(Warning, "etcd and the standbys have not been checked yet"))
 	}
 	if m.EmptyStore {
-		found = append(found, say(Critical, "the store in etcd has no buckets, but the agents refuse this manager: the cluster may already have a leader. "+
-			"Before you adopt anything, check etcd.endpoints and etcd.prefix, and that no member of etcd was wiped"))
+		found = append(found, say(Critical, "the store in etcd has no buckets, but the agents reject this manager: the cluster may already have a leader. "+
+			"Before you adopt any bucket, check etcd.endpoints and etcd.prefix, and make sure that no etcd member was wiped"))
 	}
 	if slices.ContainsFunc(m.Etcd, func(e client.EtcdMember) bool { return e.Full }) {
 		found = append(found, say(Critical, "etcd is full, so nothing can be changed, and no other manager could take over: compact it, defragment it and disarm its alarm"))
@@ -31,7 +31,7 @@ func Managers(m *client.Managers) (found []Finding) {
 		}
 	}
 	if m.Missing > 0 {
-		found = append(found, say(Warning, "standbys are missing: %d of %d managers run", 1+len(m.Standbys), 1+len(m.Standbys)+m.Missing))
+		found = append(found, say(Warning, "standbys are missing: %d of %d managers are running", 1+len(m.Standbys), 1+len(m.Standbys)+m.Missing))
 	}
 	for _, one := range append([]client.Manager{m.Leader}, m.Standbys...) {
 		if one.Unfit != "" {

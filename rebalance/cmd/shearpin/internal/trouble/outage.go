@@ -19,7 +19,7 @@ func Outage(s cluster.Status) []Finding {
 	for _, b := range s.Buckets {
 		actives += Unreachable(s, b)
 	}
-	f := say(Critical, "Without %s clients cannot use %s, and rebalances fail.", advice.And(names), Count(actives, "vbucket"))
+	f := say(Critical, "With %s down, clients cannot use %s, and rebalances fail.", advice.And(names), Count(actives, "vbucket"))
 	f.Details, f.Example = consequences(s, names)
 	return []Finding{f}
 }
@@ -109,7 +109,7 @@ func consequences(s cluster.Status, down []string) (lines []string, example *VBu
 	}
 	lines = []string{fmt.Sprintf("%d buckets are affected", buckets)}
 	if notDurable > 0 {
-		lines = append(lines, Count(notDurable, "vbucket")+" can take no durable writes, because too few copies are up")
+		lines = append(lines, Count(notDurable, "vbucket")+" cannot accept durable writes, because too few copies are up")
 	}
 	if held > 0 {
 		lines = append(lines, "the janitor can't repair "+Count(held, "vbucket")+" meanwhile")

@@ -192,7 +192,7 @@ func (r *Report) replications(s cluster.Status, broken []cluster.ReplicationReco
 		r.add(f)
 	}
 	if len(broken) > shownReplications {
-		r.add(say(Warning, "… %d replications in all are not up", len(broken)))
+		r.add(say(Warning, "… %d replications in total are not up", len(broken)))
 	}
 }
 
@@ -237,12 +237,12 @@ func (r *Report) rebalance(s cluster.Status) {
 			r.advise(advice.Unfinished())
 		}
 	case leaving != nil:
-		r.add(say(Note, "the last rebalance has moved vbuckets off %s; a rebalance that includes all nodes would move them back", advice.And(leaving)))
+		r.add(say(Note, "the last rebalance moved vbuckets off %s; a rebalance that includes all nodes would move them back", advice.And(leaving)))
 	case moving > 0 && free:
 		r.add(say(Note, "the cluster is not balanced: a rebalance would move %s", Count(moving, "vbucket")))
 		r.advise(advice.NotBalanced()...)
 	}
 	if s.Retry != nil && s.Retry.State == cluster.RetryPending {
-		r.add(say(Note, "the rebalance starts again by itself at %s", Stamp(s.Retry.At)))
+		r.add(say(Note, "the rebalance will be retried automatically at %s", Stamp(s.Retry.At)))
 	}
 }

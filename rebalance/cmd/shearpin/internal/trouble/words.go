@@ -40,7 +40,7 @@ func FirstOf(vbs []string) string {
 
 // Maintenance says until when there is one, and why.
 func Maintenance(m cluster.Maintenance) string {
-	text := "until " + Stamp(m.Until) + ": nothing happens by itself"
+	text := "until " + Stamp(m.Until) + ": automatic actions are suspended"
 	var why []string
 	for _, part := range []string{m.Who, m.Reason} {
 		if part != "" {
