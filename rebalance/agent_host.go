@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// Agent runs the replications into one KV node, in a process beside that node: data crosses the network once, and keeps flowing while
+// Agent runs the replications into one KV node, in a process on that node's machine: data crosses the network once, and keeps flowing while
 // managers restart. A manager uses it if the node's [Node].Agent has its address. All methods may be called from any goroutine.
 type Agent struct {
 	host *nodeagent.Host
@@ -21,7 +21,7 @@ type Agent struct {
 	config atomic.Pointer[AgentConfig]
 }
 
-// OpenAgent starts an agent. It waits neither for its node nor for a manager, and changes nothing until a manager commands it.
+// OpenAgent starts an agent. It does not wait for its node or for a manager, and changes nothing until a manager sends a command.
 func OpenAgent(ctx context.Context, config AgentConfig) (*Agent, error) {
 	listener := config.Listener
 	config, err := settings.CheckAgent(config)
@@ -49,8 +49,8 @@ func OpenAgent(ctx context.Context, config AgentConfig) (*Agent, error) {
 }
 
 // Reconfigure applies a changed configuration while the agent is open. New credentials, certificates, Mechanisms and AllowPlainAuth
-// apply to new connections. A configuration that [OpenAgent] would refuse changes nothing. restart lists the changed fields that need
-// another [OpenAgent]. Release, Log, Metrics, ActorSystem, SetUsers and Dial are ignored.
+// apply to new connections. A configuration that [OpenAgent] would refuse changes nothing. restart lists the changed fields that take effect
+// only with the next [OpenAgent]. Release, Log, Metrics, ActorSystem, SetUsers and Dial are ignored.
 func (a *Agent) Reconfigure(config AgentConfig) (restart []string, err error) {
 	if config, err = settings.CheckAgent(config); err != nil {
 		return nil, err
@@ -68,8 +68,8 @@ func (a *Agent) Reconfigure(config AgentConfig) (restart []string, err error) {
 	}
 }
 
-// Close ends the replications into the node, and everything else that the agent is doing. The node stays as it is. Close returns when
-// everything has ended, or with ctx.
+// Close stops the replications into the node, and all other work of the agent. The node itself is not changed. Close returns when
+// everything has stopped, or when ctx is done.
 func (a *Agent) Close(ctx context.Context) error { return a.host.Close(ctx) }
 
 // Addr is the host:port at which managers reach the agent.
@@ -79,7 +79,7 @@ func (a *Agent) Addr() string { return a.host.Addr() }
 // supervisors allow.
 func (a *Agent) Done() <-chan struct{} { return a.host.Root().Done() }
 
-// Err returns why the agent has ended. It is nil until then, and after [Agent.Close].
+// Err returns the error that stopped the agent. It is nil while the agent runs, and after [Agent.Close].
 func (a *Agent) Err() error { return whyEnded(a.host.Root()) }
 
 // Tree returns the current supervision tree.
@@ -87,7 +87,7 @@ func (a *Agent) Tree(ctx context.Context) (supervisor.Node, error) {
 	return supervisor.Tree(ctx, a.host.Root())
 }
 
-// Status returns what is known now.
+// Status returns the agent's current status.
 func (a *Agent) Status() AgentStatus {
 	is := a.host.Status()
 	return AgentStatus{Node: a.host.Node, Cluster: is.Cluster, Silence: is.Silence, Orphaned: is.Orphaned}

@@ -89,8 +89,8 @@ type Cluster struct {
 	peers atomic.Pointer[func() (*tls.Config, error)]
 }
 
-// Open starts to manage a cluster. It resumes the buckets in the store: their replications start, and the janitor repairs
-// what differs from their maps. Open does not wait for that, nor for any node.
+// Open starts managing a cluster. It resumes the buckets in the store: their replications start, and the janitor repairs
+// any differences from their maps. Open does not wait for the repairs, or for any node.
 func Open(ctx context.Context, config Config) (*Cluster, error) {
 	config, err := settings.Check(config)
 	if err != nil {
@@ -285,11 +285,11 @@ func (c *Cluster) closeStore() error {
 }
 
 // ResumesRebalances reports whether the next manager on the store will resume a rebalance that is running when this one is closed or
-// lost. That is so while all active nodes have agents of their own. RetryOf in the new rebalance's report is the old one.
+// lost. This is the case if every active node has an agent. In the report of the resumed rebalance, RetryOf names the original one.
 func (c *Cluster) ResumesRebalances() bool { return c.control.Resumes() }
 
 // Close stops managing the cluster: it ends a running rebalance and closes all connections, and with them the replications.
-// It returns when every process and goroutine has ended, or with ctx. The nodes stay as they are, and the next Open on the
+// It returns when every process and goroutine has ended, or when ctx is done. The nodes stay as they are, and the next Open on the
 // same store continues from there.
 func (c *Cluster) Close(ctx context.Context) error {
 	err := c.root.Stop(ctx, actors.Shutdown)
@@ -312,7 +312,7 @@ func (c *Cluster) closedError(err error) error {
 	return err
 }
 
-// JanitorRuns returns how often the janitor has run, for whatever reason.
+// JanitorRuns returns how many times the janitor has run, for whatever reason.
 func (c *Cluster) JanitorRuns() int { return c.janitor.Runs() }
 
 // Map returns the current map of a bucket.
@@ -328,7 +328,8 @@ func (c *Cluster) Nodes() []Node { return c.members.All() }
 // ManagementAddr returns the host:port that clients are given for [Management], empty if it is disabled.
 func (c *Cluster) ManagementAddr() string { return c.publisher.Management }
 
-// ActorSystem returns [Config].ActorSystem. If there was none, the first call makes one, which has the cluster's processes and events from then on.
+// ActorSystem returns [Config].ActorSystem. If none was configured, the first call creates one, and the cluster's processes and
+// events are available in it from then on.
 func (c *Cluster) ActorSystem() *actor.ActorSystem { return c.system.ActorSystem() }
 
 // Events returns the bus for the events of the cluster.
@@ -346,15 +347,15 @@ func (c *Cluster) Tree(ctx context.Context) (supervisor.Node, error) {
 	return supervisor.Tree(ctx, c.root)
 }
 
-// AgentTrees returns the supervision trees of the agents beside the nodes, without PIDs. It takes at most two seconds: the root of an
-// agent that does not answer has Err and no children.
+// AgentTrees returns the supervision trees of the nodes' agents, without PIDs. It takes at most two seconds. If an agent
+// does not answer, the root of its tree has Err set and no children.
 func (c *Cluster) AgentTrees(ctx context.Context) []supervisor.Node { return c.fleet.Remote.Trees(ctx) }
 
 // Done is closed when the cluster is no longer managed: after [Cluster.Close], or because processes failed more often than their
 // supervisors allow. By then the replications have ended too, and the Cluster can no longer be used.
 func (c *Cluster) Done() <-chan struct{} { return c.root.Done() }
 
-// Err returns why the cluster is no longer managed. It is nil until then, and after [Cluster.Close].
+// Err returns the error that stopped the manager. It is nil while the manager runs, and after [Cluster.Close].
 func (c *Cluster) Err() error { return whyEnded(c.root) }
 
 // Throttle returns the current throttle.

@@ -20,33 +20,33 @@ func (c *Cluster) AwaitNode(ctx context.Context, name string) error {
 	return c.closedError(c.nodes.AwaitNode(ctx, c.root.Done(), name))
 }
 
-// VerifyReplicas checks whether the replicas of a bucket equal their actives. Clients can keep writing: each replica has to reach what
-// its active had when it was first asked. Nothing is changed or held up. Comparing seqnos takes at most a minute, and reads two
-// statistics per node each time that it checks. Replicas that could not be compared are listed as differences. It fails with an error
-// that wraps store.ErrNotFound if there is no such bucket, and with a *[NoSuchVBucketError].
+// VerifyReplicas checks whether the replicas of a bucket equal their actives. Clients can keep writing: each replica only has to reach
+// the seqno that its active had at the start of the check. Nothing is changed or blocked. Comparing seqnos takes at most a minute, and
+// each poll reads two statistics per node. Replicas that could not be compared are listed as differences. It fails with an error
+// that wraps store.ErrNotFound if there is no such bucket, and with a *[NoSuchVBucketError] if there is no such vbucket.
 func (c *Cluster) VerifyReplicas(ctx context.Context, bucket string, request VerifyRequest) (*VerifyReport, error) {
 	report, err := c.inspector.VerifyReplicas(ctx, bucket, request)
 	return report, c.closedError(err)
 }
 
-// Replications returns a record of each replication, with its flight recorder. It waits at most Limits.Query for those that hang.
+// Replications returns a record of each replication, with its flight recorder. It waits at most Limits.Query for a replication that hangs.
 // To poll, use [Cluster.ReplicationStates], which leaves the recorders out.
 func (c *Cluster) Replications(ctx context.Context) []ReplicationRecord {
 	return c.nodes.Replications(ctx, true)
 }
 
-// ReplicationStates is [Cluster.Replications] for those who ask often: without the flight recorders, which are nearly all of its cost.
+// ReplicationStates is like [Cluster.Replications], but cheap enough to poll: it omits the flight recorders, which are nearly all of the cost.
 func (c *Cluster) ReplicationStates(ctx context.Context) []ReplicationRecord {
 	return c.nodes.Replications(ctx, false)
 }
 
-// NodeStats reads a group of a bucket's statistics from a node, under the engine's own names, and calls each for every entry. It waits
-// at most Limits.Query.
+// NodeStats reads one group of a bucket's statistics from a node, and calls the function each for every entry. The names are the engine's
+// own. It waits at most Limits.Query.
 func (c *Cluster) NodeStats(ctx context.Context, node, bucket, group string, each func(key, value string)) error {
 	return c.nodes.Stats(ctx, node, bucket, group, each)
 }
 
-// Status describes the cluster. It reads the store but asks no node and no process, so it answers even while nodes hang.
+// Status describes the cluster. It reads the store but queries no node or process, so it returns even while nodes hang.
 // If you only need to know whether a rebalance or failover is running, use [Cluster.State].
 func (c *Cluster) Status(ctx context.Context) (Status, error) {
 	if !c.root.Alive() {
@@ -61,8 +61,8 @@ func (c *Cluster) Status(ctx context.Context) (Status, error) {
 func (c *Cluster) NodeStatuses() []NodeStatus { return c.nodes.NodeStatuses() }
 
 // EventLog returns the events after number sinceSeq, oldest first; 0 means from the beginning. Events that are no longer
-// kept are missing, which shows in the number of the first one. It fails only if ctx ends, and also works after the cluster
-// was closed.
+// kept are skipped; you can tell from the number of the first event returned. It fails only if ctx ends, and also works after the
+// cluster was closed.
 // To wait for more, use [Cluster.FollowEventLog].
 func (c *Cluster) EventLog(ctx context.Context, sinceSeq uint64) ([]LoggedEvent, error) {
 	events, _ := c.inspector.Log.Since(sinceSeq)

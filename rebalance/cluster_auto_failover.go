@@ -6,22 +6,22 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// SetAutoFailover changes the conditions for automatic failovers; zero fields keep their value. Every node must have an agent. The settings outlast
-// this manager, and apply until [Config].AutoFailover changes.
+// SetAutoFailover changes the automatic failover settings; zero fields keep their value. Every node must have an agent. The settings survive
+// a restart of the manager, and apply until [Config].AutoFailover changes.
 func (c *Cluster) SetAutoFailover(ctx context.Context, s AutoFailoverSettings) error {
 	return c.closedError(c.autoFailover.Set(ctx, s))
 }
 
-// AutoFailover returns the conditions, the decision about the nodes that are down now, and when replicas will be rebuilt.
+// AutoFailover returns the settings, whether nodes that are down now will be failed over, and when replicas will be rebuilt.
 func (c *Cluster) AutoFailover() AutoFailover { return c.autoFailover.Status() }
 
-// ResetAutoFailover sets the count of automatic failovers to 0, so that there can be more. A complete rebalance of all buckets does that too.
+// ResetAutoFailover sets the count of automatic failovers to 0, so that more are allowed. A complete rebalance of all buckets does that too.
 func (c *Cluster) ResetAutoFailover(ctx context.Context) error {
 	return c.closedError(c.autoFailover.Reset(ctx))
 }
 
-// CancelRebuild leaves the replicas that an automatic failover has cost to the next rebalance. A rebuild that is already running is a rebalance,
-// and ends with [Run.Stop].
+// CancelRebuild cancels the pending rebuild of replicas after an automatic failover; they stay missing until the next rebalance. A rebuild
+// that is already running is an ordinary rebalance: stop it with [Run.Stop].
 func (c *Cluster) CancelRebuild(ctx context.Context) error {
 	return c.closedError(c.autoFailover.CancelRebuild(ctx))
 }

@@ -8,11 +8,11 @@ import (
 )
 
 // CreateBucket creates a bucket on all active members, with a balanced map. It returns when all copies exist, replication
-// runs, and the nodes hand out the map to clients. It fails with [ErrRebalanceRunning] or a similar error while something
-// else is going on, with a *[NotActiveError] if a member is failed over meanwhile, and with an error that wraps
+// runs, and the nodes hand out the map to clients. It fails with [ErrRebalanceRunning] or a similar error while another
+// operation is running, with a *[NotActiveError] if a member is failed over meanwhile, and with an error that wraps
 // store.ErrConflict if the bucket exists.
 //
-// If a member with documents has served a bucket of this name without a manager, the cluster takes the bucket over from there, and the
+// If a member already has documents in a standalone bucket of this name, the cluster takes over that bucket, and the
 // next rebalance builds the replicas. The number of vbuckets has to be the same, or the error is a *[BucketSizeError]. If there are
 // several such members, the error is a *[SeparateBucketsError].
 //
@@ -21,8 +21,8 @@ func (c *Cluster) CreateBucket(ctx context.Context, config BucketConfig) error {
 	return c.closedError(c.control.CreateBucket(ctx, config))
 }
 
-// EditBucket changes the settings of a bucket while it is in use, also during a rebalance. The next rebalance builds missing
-// replicas and deletes surplus ones; until then [MapSummary].Short counts the vbuckets that lack some. A lower quota takes
+// EditBucket changes the settings of a bucket while it is in use, even during a rebalance. The next rebalance builds missing
+// replicas and deletes surplus ones; until then [MapSummary].Short counts the vbuckets that lack replicas. A lower quota takes
 // effect as soon as the node has freed the memory. It fails with an error that wraps store.ErrNotFound if there is no such
 // bucket.
 func (c *Cluster) EditBucket(ctx context.Context, bucket string, edit BucketEdit) (BucketChange, error) {
@@ -30,7 +30,7 @@ func (c *Cluster) EditBucket(ctx context.Context, bucket string, edit BucketEdit
 	return change, c.closedError(err)
 }
 
-// BucketLimits says what a bucket can't do because of its settings, in a sentence each. The result is usually empty. It asks no node.
+// BucketLimits lists the restrictions that follow from a bucket's settings, one sentence each. The list is usually empty. No node is queried.
 func (c *Cluster) BucketLimits(ctx context.Context, bucket string) ([]string, error) {
 	limits, err := c.control.BucketLimits(ctx, bucket)
 	return limits, c.closedError(err)
@@ -45,12 +45,13 @@ func DiscardDocuments() EraseOption { return func(e *erasing) { e.confirmed = tr
 // erasing has the values of the options.
 type erasing struct{ confirmed bool }
 
-// FlushBucket deletes all documents of a bucket. Its settings, map and collections stay, and clients stay connected; until it
-// is done, they may be refused with a temporary failure. Without [DiscardDocuments] nothing is done, and the error is a
+// FlushBucket deletes all documents of a bucket. Its settings, map and collections stay, and clients stay connected; during the
+// flush, their requests may get a temporary failure. Without [DiscardDocuments] nothing is done, and the error is a
 // *[DocumentsLostError].
 //
 // Once begun, a flush is completed even if ctx ends or the manager dies. Nodes that do not answer are listed in the result; their
-// documents are deleted when they return, before clients can see them. It is refused like [Cluster.RemoveNode].
+// documents are deleted when they return, before clients can see them. Like [Cluster.RemoveNode], it fails while another
+// operation is running.
 func (c *Cluster) FlushBucket(ctx context.Context, bucket string, options ...EraseOption) (BucketChange, error) {
 	return c.erase(ctx, bucket, false, options)
 }
@@ -73,7 +74,7 @@ func (c *Cluster) erase(ctx context.Context, bucket string, deletes bool, option
 // AdoptOption is an option of [Cluster.Adopt].
 type AdoptOption func(*adoption)
 
-// AdoptWithout goes ahead without nodes that are gone for good. If one of them had the newest map, that map is lost.
+// AdoptWithout lets Adopt proceed without nodes that are gone for good. If one of them had the newest map, that map is lost.
 func AdoptWithout(nodes ...string) AdoptOption { return func(a *adoption) { a.without = nodes } }
 
 // adoption has the values of the options.
@@ -81,7 +82,7 @@ type adoption struct{ without []string }
 
 // Adopt replaces a bucket's entry in the store with the newest map that its nodes hand out, for use when the store is outdated or
 // lost. All members have to answer, except those in [AdoptWithout]. The members' KV engines then belong to this cluster, and any other
-// manager that uses them stops doing so as soon as it notices. Adopt is refused like [Cluster.RemoveNode].
+// manager stops using them as soon as it notices. Like [Cluster.RemoveNode], Adopt fails while another operation is running.
 func (c *Cluster) Adopt(ctx context.Context, bucket string, options ...AdoptOption) error {
 	var a adoption
 	for _, option := range options {

@@ -11,16 +11,16 @@ import (
 // maxMaintenance is longer than any real maintenance takes, and short enough for a forgotten one to be noticed.
 const maxMaintenance = 7 * 24 * time.Hour
 
-// StartMaintenance stops everything that the cluster does on its own, for the given time: periodic and other automatic runs of the
+// StartMaintenance opens a maintenance window, which suspends all automatic work for the given time: automatic runs of the
 // janitor, retries of failed rebalances, compactions, and recreating buckets on nodes that have lost them. Work that has begun is
-// finished, and replication continues. Afterwards, the cluster catches up on the rest. A second call changes the time.
+// finished, and replication continues. Afterwards, the suspended work resumes. A second call changes when the window ends.
 //
 // Commands work as usual. A rebalance or failover includes the repairs that it needs before and afterwards.
 //
 // A KV engine that is restarted during maintenance serves no clients until the maintenance is over, or until [Cluster.Janitor] is
 // called.
 //
-// Maintenance survives a restart of the manager. The reason may also come with ctx: see [WithOrigin].
+// Maintenance survives a restart of the manager. The reason can also be passed in ctx: see [WithOrigin].
 func (c *Cluster) StartMaintenance(ctx context.Context, length time.Duration, reason string) (Maintenance, error) {
 	if length <= 0 || length > maxMaintenance {
 		return Maintenance{}, fmt.Errorf("rebalance: the maintenance window is %v, must be more than 0 and at most %v", length, maxMaintenance)
@@ -33,7 +33,7 @@ func (c *Cluster) StartMaintenance(ctx context.Context, length time.Duration, re
 	return next, c.setMaintenance(ctx, next)
 }
 
-// EndMaintenance ends maintenance early. It is no error if there is none.
+// EndMaintenance ends the maintenance window early. It is not an error if no window is open.
 func (c *Cluster) EndMaintenance(ctx context.Context) error {
 	running := c.maintenance.Now()
 	if running == nil {
@@ -51,5 +51,5 @@ func (c *Cluster) setMaintenance(ctx context.Context, next Maintenance) error {
 	return c.closedError(c.control.MaintenanceChanged(ctx))
 }
 
-// Maintenance returns the current maintenance, nil if there is none.
+// Maintenance returns the current maintenance window, or nil if there is none.
 func (c *Cluster) Maintenance() *Maintenance { return c.maintenance.Now() }

@@ -2,8 +2,8 @@ package rebalance
 
 import "context"
 
-// Members returns the nodes of the cluster as the store has them, in the order in which they were added.
-// [Cluster.Nodes] is the same without their membership, and [Cluster.NodeStatuses] has their health.
+// Members returns the nodes of the cluster as recorded in the store, in the order in which they were added.
+// [Cluster.Nodes] returns them without their membership state, and [Cluster.NodeStatuses] returns their health.
 func (c *Cluster) Members(ctx context.Context) ([]Member, error) {
 	doc, _, err := c.members.Read(ctx)
 	return doc.Members, c.closedError(err)
@@ -14,9 +14,9 @@ func (c *Cluster) Members(ctx context.Context) ([]Member, error) {
 //
 // AddNode refuses names with blanks, and names that are in use with another address or group. It also refuses a KV engine that is
 // already a member under another name, with a *[SameEngineError], and one that belongs to another cluster, with a *[NodeTakenError]. A
-// node that does not answer is added, and left alone if it turns out to be one of these.
+// node that does not answer is added, but is not used if one of these cases later turns out to apply.
 //
-// A node that has served buckets without a manager brings them with it. If the cluster has a bucket of the same name and
+// A node keeps any standalone buckets that it has served without a manager. If the cluster has a bucket of the same name and
 // both have documents, the node is refused with a *[SeparateBucketsError].
 func (c *Cluster) AddNode(ctx context.Context, node Node) error {
 	return c.closedError(c.control.AddNode(ctx, node))
@@ -24,10 +24,10 @@ func (c *Cluster) AddNode(ctx context.Context, node Node) error {
 
 // RemoveNode removes a node from the cluster and deletes nothing on it. It fails with a *[NodeInUseError] while a bucket
 // needs the node, with [ErrUnknownNode] if there is no such node, and with [ErrRebalanceRunning] or a similar error while
-// something else is going on.
+// another operation is running.
 //
-// A node that is also in [Config.Nodes] comes back with the next [Open], unless [Config].KeepRemoved is set. If a KV engine has
-// several names, all but one can be removed; its data stays under the remaining one.
+// A node that is also in [Config.Nodes] comes back with the next [Open], unless [Config].KeepRemoved is set. If one KV engine is
+// a member under several names, all but one of the names can be removed; its data stays under the remaining name.
 func (c *Cluster) RemoveNode(ctx context.Context, name string) error {
 	return c.closedError(c.control.RemoveNode(ctx, name))
 }
@@ -41,10 +41,10 @@ type AddBackOption func(*Member)
 func DiscardDiverged() AddBackOption { return func(m *Member) { m.DiscardDiverged = true } }
 
 // AddBack makes a failed-over node active again. It holds nothing until the next rebalance, which reuses its old copies
-// where their histories allow. For an active node only the options count, so [DiscardDiverged] can be given later.
+// where their histories allow. If the node is already active, only the options are applied, so [DiscardDiverged] can be given later.
 //
 // The node has to answer, because it may not have been told yet that it was failed over; otherwise the error is a *[NodeError].
-// AddBack is refused like [Cluster.RemoveNode].
+// Like [Cluster.RemoveNode], AddBack fails while another operation is running.
 func (c *Cluster) AddBack(ctx context.Context, name string, options ...AddBackOption) error {
 	return c.closedError(c.control.AddBack(ctx, name, func(member *Member) {
 		for _, option := range options {
@@ -53,7 +53,7 @@ func (c *Cluster) AddBack(ctx context.Context, name string, options ...AddBackOp
 	}))
 }
 
-// Failover removes nodes from all maps at once, whatever they are doing. For each vbucket that loses its active, the
+// Failover removes nodes from all maps at once, whether they are up or down. For each vbucket that loses its active, the
 // surviving copy with all the data takes over. Nothing is deleted, and the nodes stay members, as [FailedOver]. It returns
 // when the new maps are in force and the new actives serve clients. A running rebalance is stopped first and ends as
 // [Stopped].
@@ -64,7 +64,7 @@ func (c *Cluster) AddBack(ctx context.Context, name string, options ...AddBackOp
 // else [ErrUnknownNode] or [ErrFailoverRunning]. In all other cases, [FailoverReport].Err says what could not be done. Repeat the
 // request, with more nodes if need be, to complete it.
 //
-// A failover goes on if ctx ends. After a crash the next [Open] completes it.
+// A failover continues even if ctx ends. After a crash the next [Open] completes it.
 // For nodes that still work, [Cluster.GracefulFailover] loses nothing. [Cluster.CheckFailover] only says what would happen.
 func (c *Cluster) Failover(ctx context.Context, request FailoverRequest) (*FailoverReport, error) {
 	report, err := c.control.Failover(ctx, request)
@@ -72,37 +72,38 @@ func (c *Cluster) Failover(ctx context.Context, request FailoverRequest) (*Failo
 }
 
 // CheckFailover returns the report that [Cluster.Failover] would return now, and changes nothing. It fails with the same errors if the
-// failover would be refused as a whole. Vbuckets that depend on a survivor that doesn't answer are reported as refused, although a failover
-// may find out that the survivor isn't needed.
+// failover would be refused as a whole. If a surviving node doesn't answer, the vbuckets that depend on it are reported as
+// refused, although a real failover may find that it doesn't need that node.
 func (c *Cluster) CheckFailover(ctx context.Context, request FailoverRequest) (*FailoverReport, error) {
 	report, err := c.control.CheckFailover(ctx, request)
 	return report, c.closedError(err)
 }
 
 // GracefulFailover fails over nodes without losing anything. A rebalance first makes other copies active; then the nodes,
-// which hold only replicas by then, are failed over. It returns at once, and the run's report includes the failover. It is
-// refused like [Cluster.Failover], with *[UnsafeFailover] also if the nodes have the only copy, and with
-// [ErrRebalanceRunning].
+// which hold only replicas by then, are failed over. It returns at once, and the run's report includes the failover. It fails
+// with the same errors as [Cluster.Failover], including *[UnsafeFailover] if the nodes have the only copy of a vbucket, and with
+// [ErrRebalanceRunning] during a rebalance.
 func (c *Cluster) GracefulFailover(ctx context.Context, nodes []string) (*Run, error) {
 	run, err := c.control.GracefulFailover(ctx, nodes)
 	return (*Run)(run), c.closedError(err)
 }
 
-// Promote resolves a vbucket's [Conflict] or [OrphanedData] by making the copy on one node the active. Writes that only other copies have are given
-// up, but these copies are kept, unused, until [DiscardDiverged] allows a rebalance to delete them. The next rebalance builds the
-// replicas. Unlike a failover of the other nodes, this affects no other vbuckets.
+// Promote resolves a vbucket's [Conflict] or [OrphanedData] by making the copy on one node the active. Clients lose the writes that only other
+// copies have, but these copies are kept, unused, until [DiscardDiverged] allows a rebalance to delete them. The next rebalance
+// builds the replicas. Unlike a failover of the other nodes, this affects no other vbuckets.
 //
-// Without such a conflict the error is a *[NoConflictError], and nothing changes. Promote is refused like [Cluster.RemoveNode].
-// If the vbucket has an active, and another copy is only kept, use [Cluster.PromoteKept].
+// Without such a conflict the error is a *[NoConflictError], and nothing changes. Like [Cluster.RemoveNode], Promote fails while another
+// operation is running. If the vbucket has an active and you want a diverged copy instead, use [Cluster.PromoteKept].
 func (c *Cluster) Promote(ctx context.Context, bucket string, vb uint16, node string) error {
 	return c.closedError(c.control.Promote(ctx, bucket, vb, node))
 }
 
-// PromoteKept makes copies active that the janitor has kept because they have changes which their actives lack, and returns them. Use it when
-// a node that was added back has more than the nodes that replaced it. The former actives are kept in turn, as after [Cluster.Promote].
+// PromoteKept makes diverged copies active, and returns them. The janitor keeps such copies because they have changes that their actives lack.
+// Use it when a node that was added back has more data than the nodes that replaced it. The former actives are then kept as diverged
+// copies, as after [Cluster.Promote].
 //
-// Without request.Confirm nothing changes, and a *[PromotionNotConfirmedError] says what each side has. The error is a *[NoKeptCopyError] if
-// there is nothing to promote. PromoteKept is refused like [Cluster.RemoveNode].
+// Without request.Confirm nothing changes, and a *[PromotionNotConfirmedError] says how many changes each side has. The error is a *[NoKeptCopyError] if
+// there is nothing to promote. Like [Cluster.RemoveNode], PromoteKept fails while another operation is running.
 func (c *Cluster) PromoteKept(ctx context.Context, bucket string, request KeptPromotion) (Divergence, error) {
 	copies, err := c.control.PromoteKept(ctx, bucket, request)
 	return copies, c.closedError(err)
@@ -112,8 +113,8 @@ func (c *Cluster) PromoteKept(ctx context.Context, bucket string, request KeptPr
 //
 // At a new address, the same KV engine has to answer; replications and clients then follow it there. An engine that was restarted
 // along the way has lost its identity, and is recognised by its copies. If it is another engine, the error is an
-// *[AnotherEngineError]. A node that has lost its data counts as another one: fail it over, and add the new one under another name. A
-// new address is refused like [Cluster.RemoveNode] while something else is going on.
+// *[AnotherEngineError]. A node that has lost its data counts as a different engine: fail it over, and add it under a new name.
+// Like [Cluster.RemoveNode], a change of address fails while another operation is running.
 //
 // The change stays until the node's entry in [Config.Nodes] changes.
 // To change several nodes together, use [Cluster.EditNodes].

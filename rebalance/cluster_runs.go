@@ -10,11 +10,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 )
 
-// Rebalance starts to spread the buckets evenly over the requested nodes, and does not wait for the end. It fails with
+// Rebalance starts spreading the buckets evenly over the requested nodes, and returns without waiting. It fails with
 // [ErrRebalanceRunning] if a rebalance is running, with a *[PlanChangedError] if the request has a plan that no longer fits, with a
 // *[NotActiveError] if it names a failed-over node, and with an error that wraps store.ErrNotFound if it names an unknown bucket.
 // Unless [Request].Force is set, it fails with a *[NoRoomError] if nodes lack memory or disk space for it. Nodes have 5 s to report
-// what they have left.
+// their free memory and disk space.
 func (c *Cluster) Rebalance(ctx context.Context, request Request) (*Run, error) {
 	run, err := c.control.Rebalance(ctx, request)
 	return (*Run)(run), c.closedError(err)
@@ -28,7 +28,7 @@ func (c *Cluster) Janitor(ctx context.Context) (JanitorReport, error) {
 }
 
 // State returns what the cluster is doing.
-// It is one word, and cheap to poll. For nodes, buckets and advice, use [Cluster.Status].
+// The result is a single word, and cheap to poll. For nodes, buckets and advice, use [Cluster.Status].
 func (c *Cluster) State(ctx context.Context) (State, error) {
 	state, err := c.control.State(ctx)
 	return state, c.closedError(err)
@@ -44,7 +44,7 @@ func (c *Cluster) SetThrottle(ctx context.Context, throttle Throttle) error {
 // Plan returns what [Cluster.Rebalance] would do with the same request, and changes nothing. Nodes are only asked to count
 // their documents; if one does not answer, the estimates are incomplete. A bucket that needs repair is planned from its
 // current map, so the plan no longer fits if the repair changes that. Plan fails with [ErrRebalanceRunning] or a similar
-// error while something else is going on, and with a *[NoActive] for a vbucket that cannot be moved.
+// error while another operation is running, and with a *[NoActive] for a vbucket that cannot be moved.
 func (c *Cluster) Plan(ctx context.Context, request Request) (*Plan, error) {
 	plan, err := c.control.Plan(ctx, request)
 	return plan, c.closedError(err)
@@ -56,13 +56,13 @@ func (c *Cluster) PendingRetry(ctx context.Context) (*PendingRetry, error) {
 	return pending, c.closedError(err)
 }
 
-// CancelRetry cancels the retry of a failed rebalance. One that is already running goes on, but is not retried again.
-// Starting another rebalance or a failover has the same effect. It is no error if there is nothing to cancel.
+// CancelRetry cancels the retry of a failed rebalance. A retry that is already running continues, but is not retried again.
+// Starting another rebalance or a failover has the same effect. It is not an error if there is nothing to cancel.
 func (c *Cluster) CancelRetry(ctx context.Context) error {
 	return c.closedError(c.control.CancelRetry(ctx))
 }
 
-// KeepThrottle is [Cluster.SetThrottle] for operators: the throttle also applies after a restart of the manager, until the one in the
+// KeepThrottle is like [Cluster.SetThrottle], but the throttle survives a restart of the manager. It applies until the throttle in the
 // configuration changes.
 // It writes to the store, so a program that adjusts the throttle often should use SetThrottle.
 func (c *Cluster) KeepThrottle(ctx context.Context, throttle Throttle) error {
@@ -73,13 +73,13 @@ func (c *Cluster) KeepThrottle(ctx context.Context, throttle Throttle) error {
 // For one that has ended, use [Cluster.Run].
 func (c *Cluster) CurrentRun() *Run { return (*Run)(c.control.CurrentRun()) }
 
-// Run returns the handle on the current rebalance, or on a recent one since the cluster was opened. It returns nil for any other, even
-// if that still has a report. For an interrupted rebalance that was started again, it returns the new one.
+// Run returns the handle on the current rebalance, or on a recent one that ran since the cluster was opened. It returns nil for any other ID,
+// even if a report with that ID still exists. For an interrupted rebalance that was restarted, it returns the new run.
 // [Cluster.CurrentRun] needs no ID, and [Cluster.Report] also knows rebalances of earlier managers.
 func (c *Cluster) Run(id string) *Run { return (*Run)(c.control.Run(id)) }
 
-// Reports returns up to five reports, newest first, including those from before the cluster was opened. A report can be
-// read before State says that its rebalance is over.
+// Reports returns up to five reports, newest first, including those from before the cluster was opened. A report may appear
+// here before State shows that its rebalance is over.
 func (c *Cluster) Reports(ctx context.Context) ([]Report, error) {
 	reports, err := c.control.Reports(ctx)
 	return reports, c.closedError(err)
@@ -115,15 +115,15 @@ func (r *Run) ID() string { return r.is().ID() }
 func (r *Run) Progress() iter.Seq[Progress] { return r.is().Progress() }
 
 // Wait returns the report once the rebalance has ended, no matter how. It fails only if ctx ends, or with the
-// orchestrator's exit reason if that died.
+// orchestrator's exit reason if the orchestrator died.
 func (r *Run) Wait(ctx context.Context) (*Report, error) { return r.is().Wait(ctx) }
 
-// Stop stops the rebalance and waits until it has ended. Moves whose switch has begun are finished first. It is no error if
-// the rebalance had ended already; the report says how.
+// Stop stops the rebalance and waits until it has ended. Moves that are already switching to their new chain finish first. It is not an error
+// if the rebalance has already ended; the report has the outcome.
 func (r *Run) Stop(ctx context.Context) error { return r.is().Stop(ctx) }
 
 // Pause keeps the rebalance from starting more moves, in this bucket and the next ones. Moves under way are finished. When
-// Pause returns, no further move will start. Pausing twice is no error.
+// Pause returns, no further move will start. Pausing twice is not an error.
 //
 // A pause lasts until [Run.Resume] or the end of the rebalance, which can still be stopped or fail. The janitor does not
 // run meanwhile. It fails with [ErrNotRunning] if the rebalance has ended or is being stopped.
@@ -131,7 +131,7 @@ func (r *Run) Pause(ctx context.Context) error {
 	return r.is().Steer(ctx, rebalancer.PauseMoves{Paused: true})
 }
 
-// Resume ends a pause. If there is none, that is no error. It fails like [Run.Pause].
+// Resume resumes a paused rebalance. It is not an error if the rebalance is not paused. It fails with the same errors as [Run.Pause].
 func (r *Run) Resume(ctx context.Context) error {
 	return r.is().Steer(ctx, rebalancer.PauseMoves{Paused: false})
 }
@@ -140,8 +140,8 @@ func (r *Run) Resume(ctx context.Context) error {
 // it was: same chain, same streams, same topology. The janitor deletes unfinished copies after the rebalance. The other
 // moves go on, and the rebalance ends as [Partial].
 //
-// It returns when the move has ended. It fails with an *[AbortRefused] if the vbucket is not being moved or its switch has
-// begun, and with [ErrNotRunning] if the rebalance has ended. Aborting a move twice is no error.
+// It returns when the move has ended. It fails with an *[AbortRefused] if the vbucket is not being moved or is already switching
+// to its new chain, and with [ErrNotRunning] if the rebalance has ended. Aborting a move twice is not an error.
 func (r *Run) AbortMove(ctx context.Context, bucket string, vb uint16) error {
 	return r.is().Steer(ctx, rebalancer.AbortMove{Bucket: bucket, VB: vb})
 }

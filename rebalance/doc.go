@@ -10,23 +10,23 @@
 // # Start
 //
 // [Open] takes a [Config] with each [Node], and returns a [Cluster]. Replication runs until [Cluster.Close]. Give it a store from package
-// rebalance/store, so that the next Open continues where this one has ended. [Cluster.CreateBucket] creates a bucket.
+// rebalance/store, so that the next Open continues where this one left off. [Cluster.CreateBucket] creates a bucket.
 //
 // # Grow and shrink
 //
-// [Cluster.AddNode] adds an empty node. [Cluster.Rebalance] moves vbuckets as a [Request] says, also off nodes that are to leave. It returns a
+// [Cluster.AddNode] adds an empty node. [Cluster.Rebalance] moves vbuckets as a [Request] specifies, and can empty nodes. It returns a
 // [Run], which has the [Progress] and, at the end, the [Report]. [Cluster.Plan] says beforehand what would move.
 //
-// A rebalance that fails says why at once. Nothing is undone: the janitor repairs the cluster, and the next rebalance continues from there.
+// A failed rebalance reports its cause at once. Nothing is rolled back: the janitor repairs the cluster, and the next rebalance continues from there.
 //
 // # Lose a node
 //
 // [Cluster.Failover] makes replicas active in place of nodes that are down, or refuses with an [UnsafeFailover] if that may lose data. A
 // rebalance then rebuilds the replicas. [Cluster.AddBack] takes a node back.
 //
-// # Look
+// # Inspect
 //
-// [Cluster.Status] describes everything and gives advice. [Cluster.Explain] is about one vbucket. [Cluster.Events] has each [Event].
+// [Cluster.Status] describes everything and gives advice. [Cluster.Explain] diagnoses one vbucket. [Cluster.Events] delivers each [Event].
 //
 // # Other packages
 //
@@ -37,5 +37,5 @@
 //	rebalance/kvclient   reads and writes documents
 //	dcp/kv               has the type for credentials
 //	dcp/kvnode           is an embedded node, to try all this without an engine
-//	actors, supervisor   are the processes and their supervisors, also for a program on Proto.Actor: see Config.ActorSystem
+//	actors, supervisor   run the processes and their supervisors; to share a Proto.Actor system, see Config.ActorSystem
 package rebalance

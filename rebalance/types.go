@@ -8,7 +8,8 @@ import "github.com/shearpin/shearpin/rebalance/cluster"
 //
 //   - [cluster.Config.Nodes]: the first nodes, as a []Node. [Cluster.AddNode] adds more.
 //   - [cluster.Config.Credentials]: the manager's user on the nodes, as a kv.Credentials{User, Password}.
-//   - [cluster.Config.Store]: where maps are kept, from store.OpenFile. Without one, the next Open finds nodes that belong to another manager.
+//   - [cluster.Config.Store]: where maps are kept, from store.OpenFile. Without a store, the next Open sees the nodes as belonging to
+//     another manager.
 //   - [cluster.Config.TLS], [cluster.Config.Log], [cluster.Config.Metrics] and [cluster.Config.ActorSystem].
 //
 // All others have defaults.
@@ -16,8 +17,9 @@ import "github.com/shearpin/shearpin/rebalance/cluster"
 // The definition is [cluster.Config].
 type Config = cluster.Config
 
-// Node is a KV node. [cluster.Node.Name] identifies it for ever, and [cluster.Node.Addr] is its host:port. Replicas avoid the
-// [cluster.Node.Group] of their active. With [cluster.Node.Agent], an [Agent] replicates into it instead of this process.
+// Node is a KV node. [cluster.Node.Name] identifies it permanently, and [cluster.Node.Addr] is its host:port. Replicas are placed outside the
+// [cluster.Node.Group] of their active if possible. If [cluster.Node.Agent] is set, that [Agent] runs the node's incoming replication
+// instead of this process.
 //
 // The definition is [cluster.Node].
 type Node = cluster.Node
@@ -39,8 +41,8 @@ type BucketEdit = cluster.BucketEdit
 // The definition is [cluster.Request].
 type Request = cluster.Request
 
-// Plan is what a rebalance would do, from [Cluster.Plan]. [cluster.Plan.Buckets] has the moves. Put it into [cluster.Request.Plan] to carry
-// out exactly that.
+// Plan is what a rebalance would do, from [Cluster.Plan]. [cluster.Plan.Buckets] has the moves. Pass it in [cluster.Request.Plan] to execute
+// exactly these moves.
 //
 // The definition is [cluster.Plan].
 type Plan = cluster.Plan
@@ -52,7 +54,7 @@ type Plan = cluster.Plan
 type Progress = cluster.Progress
 
 // Report is how a rebalance has ended, from [Run.Wait]. [cluster.Report.Outcome] sums it up, and [cluster.Report.Moves] counts the moves. Unless
-// it is [Complete], [cluster.Report.Err] is the error, and [cluster.Report.Cause] the same as text, a line for each layer.
+// the outcome is [Complete], [cluster.Report.Err] is the error, and [cluster.Report.Cause] has its chain of causes as text, one per line.
 //
 // The definition is [cluster.Report].
 type Report = cluster.Report
@@ -78,22 +80,22 @@ type Status = cluster.Status
 // The definition is [cluster.State].
 type State = cluster.State
 
-// NodeStatus is the health of the node [cluster.NodeStatus.Node]. Its [cluster.NodeStatus.State] is [NodeUp], [NodeDown] or [NodeUnknown].
-// [cluster.NodeStatus.Problem] is empty if all is well, and [cluster.NodeStatus.Reason] describes it. A node that has died counts as up for about
-// a second, a frozen one for [cluster.Limits.Frozen]. A failover changes its [Member], not its health.
+// NodeStatus is the health of the node named in [cluster.NodeStatus.Node]. Its [cluster.NodeStatus.State] is [NodeUp], [NodeDown] or [NodeUnknown].
+// [cluster.NodeStatus.Problem] is empty if all is well, and [cluster.NodeStatus.Reason] describes the problem. A dead node still shows as up for about
+// a second, a frozen one for [cluster.Limits.Frozen]. A failover changes the node's [Member] entry, not its health.
 //
 // The definition is [cluster.NodeStatus].
 type NodeStatus = cluster.NodeStatus
 
-// BucketStatus describes the bucket [cluster.BucketStatus.Name]. [cluster.BucketStatus.Map] is a [MapSummary] with the missing
-// replicas, [cluster.BucketStatus.Held] has the
-// vbuckets that can't be repaired, and [cluster.BucketStatus.Losses] the changes that may be lost.
+// BucketStatus describes the bucket named in [cluster.BucketStatus.Name]. [cluster.BucketStatus.Map] is a [MapSummary] that counts missing
+// replicas, [cluster.BucketStatus.Held] lists the vbuckets that can't be repaired,
+// and [cluster.BucketStatus.Losses] the changes that may be lost.
 //
 // The definition is [cluster.BucketStatus].
 type BucketStatus = cluster.BucketStatus
 
 // MapSummary counts vbuckets: [cluster.MapSummary.Lost] have no active, [cluster.MapSummary.Short] too few replicas, and
-// [cluster.MapSummary.NotDurable] take no durable writes. [cluster.MapSummary.Nodes] counts the copies on each node.
+// [cluster.MapSummary.NotDurable] cannot accept durable writes. [cluster.MapSummary.Nodes] counts the copies on each node.
 //
 // The definition is [cluster.MapSummary].
 type MapSummary = cluster.MapSummary
@@ -110,7 +112,7 @@ type Member = cluster.Member
 type FailoverRequest = cluster.FailoverRequest
 
 // FailoverReport says what a failover has done in each of the [cluster.FailoverReport.Buckets]. Check the field
-// [cluster.FailoverReport.Err]: it is what could not be done, and is not part of the error that [Cluster.Failover] returns.
+// [cluster.FailoverReport.Err]: it reports any work that could not be done, and is not part of the error that [Cluster.Failover] returns.
 //
 // The definition is [cluster.FailoverReport].
 type FailoverReport = cluster.FailoverReport
@@ -148,7 +150,8 @@ type NodeChanged = cluster.NodeChanged
 // The definition is [cluster.Explanation].
 type Explanation = cluster.Explanation
 
-// Limits are the timeouts in [cluster.Config.Limits]. Zero means the default. [cluster.Limits.Frozen] is how soon a silent node counts as down.
+// Limits are the timeouts in [cluster.Config.Limits]. Zero means the default. [cluster.Limits.Frozen] is how long a node may be silent before it
+// counts as down.
 //
 // The definition is [cluster.Limits].
 type Limits = cluster.Limits

@@ -8,7 +8,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
-// Prefix starts all paths of this version, except those of probes and metrics.
+// Prefix is the path prefix of this API version. Probes and metrics are outside it.
 const Prefix = "/api/v1"
 
 // ReasonKey is the query parameter that gives the reason for a change.
@@ -36,16 +36,16 @@ type RebalanceRequest struct {
 	Remove []string `json:"remove,omitempty"`
 	// Buckets are the buckets to rebalance, in this order; empty means all.
 	Buckets []string `json:"buckets,omitempty"`
-	// Plan is executed as it is. All other fields but Force must be empty then.
+	// Plan is executed as it is. If it is set, all other fields except Force must be empty.
 	Plan *cluster.Plan `json:"plan,omitempty"`
-	// Force starts the rebalance even if nodes lack memory or disk for what they get.
+	// Force starts the rebalance even if nodes lack memory or disk space for their new copies.
 	Force bool `json:"force,omitempty"`
 }
 
 // Started has the ID of a new rebalance.
 type Started struct {
 	ID string `json:"id"`
-	// Resumes means that the next manager goes on with it if this one is lost. It is found under the same ID there.
+	// Resumes means that if this manager is lost, the next one resumes the rebalance, which can still be found under this ID.
 	Resumes bool `json:"resumes,omitempty"`
 }
 
@@ -61,7 +61,7 @@ type Update struct {
 type Bucket struct {
 	Name     string `json:"name"`
 	VBuckets int    `json:"vbuckets,omitempty"`
-	// Replicas is 1 if it is missing.
+	// Replicas defaults to 1.
 	Replicas   *int   `json:"replicas"`
 	QuotaBytes int64  `json:"quota_bytes,omitempty"`
 	Directory  string `json:"directory,omitempty"`
@@ -73,17 +73,17 @@ type Bucket struct {
 // NewBucket is a bucket that was created.
 type NewBucket struct {
 	Bucket
-	// Limits say what it can't do because of its settings, in a sentence each.
+	// Limits lists the restrictions that follow from the bucket's settings, one sentence each.
 	Limits []string `json:"limits,omitempty"`
 }
 
 // Erase flushes or deletes a bucket.
 type Erase struct {
-	// Confirm is needed, because the documents are deleted for good. Without it, the answer says how many there are.
+	// Confirm is required, because the documents are deleted for good. Without it, the answer says how many would be deleted.
 	Confirm bool `json:"confirm,omitempty"`
 }
 
-// Promotion ends the conflict of a vbucket.
+// Promotion resolves a conflict between the copies of a vbucket.
 type Promotion struct {
 	VB uint16 `json:"vb"`
 	// Node has the copy that becomes the active.
@@ -93,23 +93,23 @@ type Promotion struct {
 // Janitor is the result of a janitor run.
 type Janitor struct {
 	cluster.JanitorReport
-	// Problems is what could not be repaired: messages by bucket.
+	// Problems describes, for each bucket, what could not be repaired.
 	Problems map[string][]string `json:"problems,omitempty"`
 }
 
 // FailoverRequest says which nodes to fail over.
 type FailoverRequest struct {
 	cluster.FailoverRequest
-	// Graceful moves their vbuckets away first. The answer is then [Started].
+	// Graceful moves the nodes' vbuckets away first. The answer is then [Started].
 	Graceful bool `json:"graceful,omitempty"`
 }
 
 // Failover is the result of a failover.
 type Failover struct {
 	*cluster.FailoverReport
-	// Problems is what was not done: messages by bucket.
+	// Problems describes, for each bucket, what could not be done.
 	Problems map[string][]string `json:"problems,omitempty"`
-	// Short is what the nodes that are left lack for the copies that the next rebalance would give them.
+	// Short lists the remaining nodes that lack memory or disk space for the copies that the next rebalance would give them.
 	Short []cluster.NodeRoom `json:"short,omitempty"`
 }
 
@@ -117,28 +117,29 @@ type Failover struct {
 type AddBack struct {
 	// DiscardDiverged lets the next rebalance delete copies with data that their active lacks.
 	DiscardDiverged bool `json:"discard_diverged,omitempty"`
-	// WaitSeconds is how long to wait until the node answers, is added back, and does its work. Without it, a node that does not
+	// WaitSeconds is how long to wait until the node answers, is added back, and is ready. Without it, a node that does not
 	// answer is refused at once.
 	WaitSeconds float64 `json:"wait_s,omitempty"`
 }
 
 // AddedBack is the result of adding a node back.
 type AddedBack struct {
-	// Was is the node's membership before. For a node that was active already, only DiscardDiverged is applied.
+	// Was is the node's previous membership. For a node that was active already, only DiscardDiverged is applied.
 	Was cluster.Membership `json:"was,omitempty"`
 	// DiscardDiverged means that the next rebalance may delete copies with data that their active lacks.
 	DiscardDiverged bool `json:"discard_diverged,omitempty"`
-	// Diverged says how much such copies have, in the buckets in which a rebalance has compared them. The status has the figures.
+	// Diverged describes, as text, how many changes only the diverged copies have. It covers the buckets in which a rebalance has
+	// compared the copies. The status has the same numbers as fields.
 	Diverged string `json:"diverged,omitempty"`
 }
 
-// MaintenanceRequest begins a maintenance, or changes when it ends.
+// MaintenanceRequest begins a maintenance window, or changes when it ends.
 type MaintenanceRequest struct {
-	// For is how long it lasts from now on, in seconds.
+	// For is how long the window lasts from now on, in seconds.
 	For cluster.Seconds `json:"for_s"`
 }
 
-// Maintenance is the current maintenance, if there is one.
+// Maintenance is the current maintenance window, if there is one.
 type Maintenance struct {
 	On bool `json:"on"`
 	*cluster.Maintenance
@@ -153,11 +154,11 @@ type Adopt struct {
 type Readiness struct {
 	// Status is "ready".
 	Status string `json:"status"`
-	// Missing is what is not as it should be, such as nodes that are down.
+	// Missing lists the remaining problems, such as nodes that are down.
 	Missing []string `json:"missing,omitempty"`
 }
 
-// Status is the status of the cluster, and how its configuration relates to it.
+// Status is the status of the cluster, and how the cluster compares with its configuration file.
 type Status struct {
 	cluster.Status
 	Configuration Configuration `json:"configuration"`
@@ -165,11 +166,11 @@ type Status struct {
 	Managers *Managers `json:"managers,omitempty"`
 }
 
-// Managers describes the managers of a cluster, and their etcd. It may be two seconds old.
+// Managers describes the managers of a cluster, and their etcd. The data may be up to two seconds old.
 type Managers struct {
 	Leader   Manager   `json:"leader"`
 	Standbys []Manager `json:"standbys"`
-	// Missing is how many of the configuration's managers neither lead nor stand by.
+	// Missing is the number of configured managers that are neither the leader nor a standby.
 	Missing int          `json:"missing,omitempty"`
 	Etcd    []EtcdMember `json:"etcd"`
 	// EmptyStore means that the store has no buckets, although the agents already follow another leader.
@@ -179,9 +180,9 @@ type Managers struct {
 // Manager is a leader or a standby.
 type Manager struct {
 	Name string `json:"name"`
-	// URL is its entry in the configuration's managers; empty if it has not found one with an address of its machine.
+	// URL is this manager's entry in the configured list of managers. It is empty if no entry has an address of the manager's machine.
 	URL string `json:"url,omitempty"`
-	// Unfit is why it can't do a leader's work, such as an expired certificate.
+	// Unfit is the reason why this manager can't act as leader, such as an expired certificate.
 	Unfit string `json:"unfit,omitempty"`
 }
 
@@ -189,7 +190,8 @@ type Manager struct {
 type EtcdMember struct {
 	Endpoint string `json:"endpoint"`
 	Version  string `json:"version,omitempty"`
-	// Problem is why it can't be used. Full means that etcd has no space left, Outdated that it is older than the manual demands.
+	// Problem is why the member can't be used. Full means that etcd has no space left, Outdated that its version is older than the oldest
+	// supported one.
 	Problem  string `json:"problem,omitempty"`
 	Full     bool   `json:"full,omitempty"`
 	Outdated bool   `json:"outdated,omitempty"`
@@ -200,7 +202,7 @@ type Configuration struct {
 	File string `json:"file"`
 	// Read is when the configuration in force was read.
 	Read time.Time `json:"read"`
-	// Errors are the mistakes for which the file was refused later, or what the cluster did not take over from it.
+	// Errors are the mistakes that made the last reload reject the file, or the settings from it that could not be applied.
 	Errors []string `json:"errors,omitempty"`
 	// Expiring has a sentence for each certificate that has expired, or will within two weeks.
 	Expiring []string `json:"expiring,omitempty"`
@@ -208,11 +210,11 @@ type Configuration struct {
 	Restart []string `json:"restart,omitempty"`
 	// Missing are buckets that the manager has yet to create.
 	Missing []MissingBucket `json:"missing_buckets,omitempty"`
-	// Differences are the points in which the cluster is not as the configuration says.
+	// Differences lists where the cluster differs from the configuration.
 	Differences []Difference `json:"differences,omitempty"`
 }
 
-// MissingBucket is a bucket of the configuration that does not exist yet. Reason is empty as long as nothing has failed.
+// MissingBucket is a configured bucket that does not exist yet. Reason is empty as long as nothing has failed.
 type MissingBucket struct {
 	Name   string `json:"name"`
 	Reason string `json:"reason,omitempty"`
@@ -226,25 +228,25 @@ func (b MissingBucket) String() string {
 	return text
 }
 
-// Difference is one point in which a cluster is not as its configuration says.
+// Difference is one setting in which a cluster differs from its configuration.
 type Difference struct {
-	// Field is the key, such as nodes[2].addr, and Line where it is. Name is the node or bucket.
+	// Field is the key, such as nodes[2].addr, and Line its line in the file. Name is the node or bucket.
 	Field string `json:"field"`
 	Line  int    `json:"line,omitempty"`
 	Name  string `json:"name"`
-	// Configured and Cluster are the two values, empty if it is not there.
+	// Configured and Cluster are the values in the file and in the cluster; a missing value is empty.
 	Configured string `json:"configured,omitempty"`
 	Cluster    string `json:"cluster,omitempty"`
-	// Text says it in a sentence, with what to do.
+	// Text describes the difference and how to resolve it.
 	Text string `json:"text"`
 }
 
 // Reloaded is the result of reading the configuration again.
 type Reloaded struct {
-	// Changed are the keys that have changed and count from now on. Restart are those that need a restart.
+	// Changed are the keys that have changed and are now in effect. Restart are those that need a restart.
 	Changed []string `json:"changed"`
 	Restart []string `json:"restart,omitempty"`
-	// Errors are what the cluster did not take over, such as a node of another cluster.
+	// Errors are the changes that could not be applied, such as adding a node that belongs to another cluster.
 	Errors []string `json:"errors,omitempty"`
 }
 
@@ -268,24 +270,24 @@ type Process struct {
 	// Error says why nothing is known about the children.
 	Error    string    `json:"error,omitempty"`
 	Children []Process `json:"children,omitempty"`
-	// Agents are the trees of the agents beside the nodes. Only the root has them.
+	// Agents are the trees of the nodes' agents. Only the root has them.
 	Agents []Process `json:"agents,omitempty"`
 }
 
 // Problem says why a request was refused or failed.
 type Problem struct {
-	// Code is for programs.
+	// Code identifies the problem for programs.
 	Code string `json:"code"`
-	// Text is for people. Cause has the same, layer by layer, outermost first.
+	// Text is the message for people. Cause is the same message split into its chain of causes, outermost first.
 	Text  string   `json:"text"`
 	Cause []string `json:"cause,omitempty"`
-	// Documents is how many a request would delete that has to be confirmed.
+	// Documents is the number of documents that an unconfirmed request would delete.
 	Documents *uint64 `json:"documents,omitempty"`
-	// Unsafe is what a refused failover would lose. Text may name only the first of the vbuckets.
+	// Unsafe is what a refused failover would lose. Text may list only the first few of these vbuckets.
 	Unsafe *cluster.UnsafeFailover `json:"unsafe,omitempty"`
 	// Leader is the URL of the manager that leads, if a standby knows it.
 	Leader string `json:"leader,omitempty"`
-	// Field and Value are what was wrong in the request.
+	// Field and Value identify the invalid part of the request.
 	Field string `json:"field,omitempty"`
 	Value string `json:"value,omitempty"`
 }

@@ -78,7 +78,7 @@ var parameters = map[string]struct {
 	"part":      {"", "The part."},
 	"reason":    {"", "Why you do this, for the audit and the reports; at most 1000 bytes."},
 	"since":     {uint64(0), "Start after the event with this number."},
-	"follow":    {false, "Go on with new events."},
+	"follow":    {false, "Keep streaming new events."},
 	"vb":        {uint16(0), "A vbucket. To explain, give either this or key. To verify, repeat it, or leave it out for all."},
 	"key":       {"", "The key of a document."},
 	"documents": {false, "Also compare the keys and metadata of all documents."},
