@@ -62,7 +62,7 @@ func TestThePageFollowsATakeover(t *testing.T) {
 		assert.NoError(c, err)
 	}, patience, often)
 	p := open(t, "http://"+first+"/#token="+url.QueryEscape(adminToken))
-	p.shows("#findings", "1 of 2 managers run")
+	p.shows("#findings", "1 of 2 managers are running")
 	manage("second.yaml", second)
 	p.shows("#manager-list", "standby", second, endpoint)
 	p.shows("#headline", "All is well")
@@ -72,5 +72,5 @@ func TestThePageFollowsATakeover(t *testing.T) {
 
 	kill(leader)
 	p.holds(fmt.Sprintf(`location.host === %q`, second))
-	p.shows("#findings", "1 of 2 managers run")
+	p.shows("#findings", "1 of 2 managers are running")
 }

@@ -40,7 +40,7 @@ const slowly = 2 << 10
 func TestThePageFollowsARebalance(t *testing.T) {
 	s := newSite(t, "shop")
 	p := s.page(adminToken)
-	p.shows("#progress", "There has been none")
+	p.shows("#progress", "No rebalance has run yet")
 	p.shows("#bucket-list", "orders", "2,000")
 	p.holds(painted(2, "active") + "&&" + painted(2, "replica"))
 
@@ -55,7 +55,7 @@ func TestThePageFollowsARebalance(t *testing.T) {
 
 	s.throttle(0)
 	require.Equal(t, cluster.Complete, s.finish(id).Outcome)
-	p.shows("#progress", "The last one: complete", "64 of 64 moves")
+	p.shows("#progress", "Last rebalance: complete", "64 of 64 moves")
 	p.shows("#heat-nodes", "n3\n32+32")
 	p.shows("#event-list", "The rebalance has ended: complete; moves: 64")
 	p.shows("#headline", "All is well")
@@ -103,7 +103,7 @@ func TestThePageIsSteeredByKeyboard(t *testing.T) {
 	p.press("too slow & late", kb.Enter)
 	assert.Equal(t, cluster.Stopped, s.finish(id).Outcome)
 	p.shows("#event-list", "/stop: too slow & late")
-	p.shows("#findings", "the last rebalance did not finish: stopped", "Go on with the rebalance")
+	p.shows("#findings", "the last rebalance did not finish: stopped", "Continue the rebalance")
 
 	const members = `#tree [data-fold$="/members"]`
 	p.tabTo(members)
@@ -123,7 +123,7 @@ func TestThePageExplainsACrash(t *testing.T) {
 	p := open(t, "http://"+s.addr+"/#token="+readerToken) // only now, as an operator would
 	p.shows("#findings", "the last rebalance did not finish: failed", "because consumer connection crashed", "unexpected_stream_end", "shearpin rebalance")
 	p.shows("#crashes", "replication of orders", "unexpected_stream_end", "DCP_STREAM_END", "open → crashed")
-	p.shows("#timeline", "ended in")
+	p.shows("#timeline", "ended at step")
 	p.readable("crash")
 }
 
@@ -131,7 +131,7 @@ func TestThePageSaysWhatToDoAboutADeadNode(t *testing.T) {
 	s := newSite(t, "shop")
 	p := s.page(adminToken)
 	require.NoError(t, s.nodes[1].Close())
-	p.shows("#findings .finding", "Critical", "Without n1 clients cannot use 43 vbuckets")
+	p.shows("#findings .finding", "Critical", "With n1 down, clients cannot use 43 vbuckets")
 	p.shows(".advice", "shearpin failover n1")
 	p.shows("#node-list", "down, refused")
 	p.shows("#tree", "restart")
@@ -148,8 +148,8 @@ func TestThePageSaysWhatToDoAboutADeadNode(t *testing.T) {
 	var metrics strings.Builder
 	require.NoError(t, s.api.Metrics(t.Context(), &metrics))
 	assert.Contains(t, metrics.String(), `shearpin_node_failed_over{node="n1"} 1`, "alerts would go on, although the node was given up")
-	p.shows("#findings .finding", "Critical", "can take no durable writes")
-	assert.NotContains(t, value[string](p, `document.querySelector("#findings").textContent`), "Without n1")
+	p.shows("#findings .finding", "Critical", "cannot accept durable writes")
+	assert.NotContains(t, value[string](p, `document.querySelector("#findings").textContent`), "With n1 down")
 }
 
 // All nodes are up, and in a maintenance the janitor reports nothing.
@@ -170,7 +170,7 @@ func TestThePageSaysWhenItsManagerIsGone(t *testing.T) {
 	s := newSite(t, "shop")
 	p := s.page(adminToken)
 	require.NoError(t, s.manager.Process.Signal(syscall.SIGSTOP))
-	p.shows("#connection", "The manager does not answer", "What you see is from")
+	p.shows("#connection", "The manager does not answer", "The data shown is from")
 	assert.Equal(t, "No connection · Shearpin", value[string](p, "document.title"))
 	require.NoError(t, s.manager.Process.Signal(syscall.SIGCONT))
 	p.shows("#connection", "(hidden)")
@@ -279,7 +279,7 @@ func TestThePageTellsOfAnAutomaticFailover(t *testing.T) {
 	until("The cluster stays")
 	p.shows("#incident-list", "Failed over: n3", "n3 went down", "No acknowledged durable write was lost", "all vbuckets have their replicas again", "Left to do")
 	p.shows("#marks", "n3 is down", "n3 failed over", "rebalance complete")
-	p.shows(`[data-series="missing"]`, "at most 32")
+	p.shows(`[data-series="missing"]`, "peak 32")
 	p.holds(`document.querySelectorAll('[data-series="ops"] u').length >= 4`)
 	p.readable("healed")
 	require.NoError(t, demo.Process.Signal(os.Interrupt))
@@ -292,7 +292,7 @@ func TestThePageOfTheDemo(t *testing.T) {
 	p.shows("#crashes", "unexpected_stream_end", "DCP_STREAM_END")
 	p.shows("#tree", "agent of n0", "agent of n3")
 	until("The cluster stays")
-	p.shows("#progress", "The last one: complete")
+	p.shows("#progress", "Last rebalance: complete")
 	p.shows("#node-list", "connected")
 	assert.Empty(t, value[string](p, `document.querySelector("#findings").textContent`))
 	p.readable("demo")
@@ -312,7 +312,7 @@ func TestThePageOfALargeClusterBlamesTheRightNode(t *testing.T) {
 	p.look(1440, "light")
 	p.picture("large")
 	require.NoError(t, s.nodes[33].Close())
-	p.shows("#findings", "Without kv33", "20 buckets are affected", "the janitor can't repair")
+	p.shows("#findings", "With kv33", "20 buckets are affected", "the janitor can't repair")
 	p.shows("#headline", "1 problem")
 	p.shows("#node-list tbody tr", "kv33", "down", "was")
 	for row := range s.members {

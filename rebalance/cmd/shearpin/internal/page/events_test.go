@@ -18,7 +18,7 @@ func TestEventsReadAsSentences(t *testing.T) {
 	assert.Equal(t, []sentence{
 		{Text: "The replication of orders from n0 to n1 is up", More: 2, kind: up.Type},
 		{Text: "n1 is down", kind: "nodeStateChanged"},
-		{Text: "A rebalance was accepted, for " + me.Username + ": {node} [is new]", kind: "rebalanceAccepted"},
+		{Text: "A rebalance was accepted, requested by " + me.Username + ": {node} [is new]", kind: "rebalanceAccepted"},
 	}, log.add([]cluster.LoggedEvent{
 		up,
 		{Type: "dcpReplicatorStart"},

@@ -15,8 +15,8 @@ export function showHistory({ from, until, step, samples, marks }) {
     const top = Math.max(0, ...samples.map((sample) => sample[key]));
     const now = samples.at(-1)?.[key] ?? 0;
     return h(`figure.${level}`, { "data-series": key },
-      h("figcaption", title, " ", h("b", number(now)), h("span.muted", ` at most ${number(top)}`)),
-      h("div.plot", { role: "img", "aria-label": `${title}: now ${number(now)}, at most ${number(top)}` },
+      h("figcaption", title, " ", h("b", number(now)), h("span.muted", ` peak ${number(top)}`)),
+      h("div.plot", { role: "img", "aria-label": `${title}: now ${number(now)}, peak ${number(top)}` },
         samples.map((sample) => h("i", {
           style: `left:${percent(sample.at - from)};width:${percent(step)};height:${(100 * sample[key]) / (top || 1)}%`,
         })),

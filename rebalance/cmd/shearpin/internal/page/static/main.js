@@ -18,7 +18,7 @@ const sections = {
     allowSteering(viewer.admin);
   },
   status(status) {
-    warn(status.error && `The manager cannot say how the cluster is: ${status.error}.`);
+    warn(status.error && `The manager cannot report the cluster's status: ${status.error}.`);
     if (status.error) return;
     shown = new Date();
     enter(true);
@@ -51,7 +51,7 @@ let connection = new AbortController();
 // warn says that the page is not up to date, or with nothing that it is. Old figures must never look like current ones.
 function warn(text, link) {
   $("connection").hidden = !text;
-  show($("connection"), text, text && shown && ` What you see is from ${time(shown)}.`,
+  show($("connection"), text, text && shown && ` The data shown is from ${time(shown)}.`,
     link && [" ", h("a", { href: link }, "Go to the leader")]);
   document.body.classList.toggle("stale", Boolean(text));
   if (text) document.title = "No connection · Shearpin";

@@ -13,7 +13,7 @@ const treeFolds = new Folds($("tree"), () => showTree(tree));
 
 export function showCrashes(latest) {
   crashes = latest;
-  show($("crashes"), h("h3", "Last crashes"),
+  show($("crashes"), h("h3", "Recent crashes"),
     crashes.length ? h("ul.crashes", crashes.map(crash)) : h("p.muted", "No connection has crashed since this manager started."));
 }
 
@@ -23,7 +23,7 @@ function crash({ at, bucket, producer, consumer, cause, flight }, i) {
   return h("li", crashFolds.button(key, open, `${time(at)} replication of `, name(bucket), ", ", name(producer), " → ", name(consumer)),
     open && h("div", causes(cause),
       flight.length > 0 && [
-        h("p.muted", "Flight recorder: the last frames before it. ",
+        h("p.muted", "Flight recorder: the last frames before the crash. ",
           flight.length > shortFlight && crashFolds.button(`${key} flight`, whole, `All ${flight.length}`)),
         h("pre", { tabindex: 0, role: "group", "aria-label": "Flight recorder" }, flight.slice(whole ? 0 : -shortFlight).join("\n")),
       ]));

@@ -28,9 +28,9 @@ export function showProgress(latest) {
   show($("pause"), status.state === "paused" ? "Resume" : "Pause");
   for (const button of [$("pause"), $("stop")]) {
     button.disabled = !admin || status.state === "stopping";
-    button.title = admin ? "" : "This needs a token with the role admin";
+    button.title = admin ? "" : "This needs a token with the admin role";
   }
-  show($("progress"), status.progress ? running(status) : status.last_report ? ended(status.last_report) : h("p.muted", "There has been none."));
+  show($("progress"), status.progress ? running(status) : status.last_report ? ended(status.last_report) : h("p.muted", "No rebalance has run yet."));
 }
 
 function running({ state, progress: p, origin }) {
@@ -54,7 +54,7 @@ function running({ state, progress: p, origin }) {
 const askedFor = (origin) => origin?.who && ["asked for by ", name(origin.who), origin.reason && [": ", name(origin.reason)]];
 
 const ended = (report) => [
-  h("p.lead", "The last one: ", h(["failed", "interrupted"].includes(report.outcome) ? "b.bad" : "b", report.outcome), ` at ${time(report.ended)}`),
+  h("p.lead", "Last rebalance: ", h(["failed", "interrupted"].includes(report.outcome) ? "b.bad" : "b", report.outcome), ` at ${time(report.ended)}`),
   h("ul.facts", [`${number(report.moves)} of ${count(report.moves_planned, "move")}`, duration(1000 * report.took_s), askedFor(report)]
     .filter(Boolean).map((fact) => h("li", fact))),
   causes(report.cause),
@@ -87,7 +87,7 @@ export function showTimeline({ moves, until, more }) {
     return h("li",
       h("span.what", `vb ${move.vb} `, h("span.muted", name(move.from), " → ", name(move.to))),
       h("span.bars", { role: "img", "aria-label": bars.map((bar) => bar.title).join(", ") }, bars),
-      move.unfinished ? h("span.bad", `ended in ${last.step}`)
+      move.unfinished ? h("span.bad", `ended at step ${last.step}`)
         : move.ended ? h("span.muted", `done in ${duration(end - move.steps[0].began)}`)
         : h("span", `${last.step}, ${duration(Math.max(0, end - last.began))}`),
       !move.ended && waitsFor && end - last.began > 2000 && h("span.waits.muted", `waiting for ${waitsFor}`));
