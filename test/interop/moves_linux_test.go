@@ -35,6 +35,7 @@ func BenchmarkMoves(b *testing.B) {
 			s.fill()
 			var costs figures
 			for round := 0; b.Loop(); round++ {
+				s.settle()
 				costs.add("", s.measure(func() *rebalance.Report { return s.rebalance([]string{"n0,n1,n3", "n0,n1,n2"}[round%2]) }))
 			}
 			costs.report(b)
@@ -77,6 +78,7 @@ func BenchmarkFiles(b *testing.B) {
 						s.rebalance("")
 						s.edit("--replicas", "1")
 					}
+					s.settle()
 					stop := s.work(*movesWrites)
 					cost := s.measure(func() *rebalance.Report { return s.builtBy(method, s.rebalance(keep)) })
 					cost["slowest-read-ms"], cost["slowest-write-ms"] = stop()
@@ -219,7 +221,7 @@ func (s *movingSite) builtBy(method rebalance.CopyMethod, report *rebalance.Repo
 	return report
 }
 
-// fill writes the documents, which can't be compressed, and waits until all copies have them on disk.
+// fill writes the documents, which can't be compressed, and waits until the engines have replicated and flushed them.
 func (s *movingSite) fill() {
 	random := rand.NewChaCha8([32]byte{})
 	for first := 0; first < s.documents; first += 1000 {
@@ -235,10 +237,6 @@ func (s *movingSite) fill() {
 			require.Equal(s.t, mcbp.StatusSuccess, answer.Status())
 		}
 	}
-	s.eventually("the documents are on disk", func() error {
-		_, err := s.command("verify", bucketName)
-		return err
-	})
 	s.settle()
 }
 
@@ -265,7 +263,6 @@ func cpu(t testing.TB, processes []*process) (seconds float64) {
 
 // measure returns the costs of a rebalance.
 func (s *movingSite) measure(run func() *rebalance.Report) map[string]float64 {
-	s.settle()
 	engines, ours := cpu(s.t, s.nodes), cpu(s.t, s.ours)
 	report := run()
 	engines, ours = cpu(s.t, s.nodes)-engines, cpu(s.t, s.ours)-ours
