@@ -14,8 +14,8 @@ import (
 var (
 	// ErrSuperseded is returned by calls of an older epoch once a newer epoch begins.
 	ErrSuperseded = errors.New("superseded by a newer epoch")
-	// ErrSuspended is returned by calls that had not reached a node when [Manager.Suspend] was called, and by new
-	// calls until [Manager.Continue].
+	// ErrSuspended is returned by calls that had not reached a node when [Manager.Suspend] was called, and by new calls until [Manager.Continue] is
+	// called.
 	ErrSuspended = errors.New("dropped before it began: its caller is gone")
 	// ErrShut is returned by calls made during or after a planned stop.
 	ErrShut = errors.New("replication was shut down")
@@ -48,9 +48,8 @@ type NotConnectedError struct{ Err error }
 func (e *NotConnectedError) Error() string { return fmt.Sprintf("not connected: %v", e.Err) }
 func (e *NotConnectedError) Unwrap() error { return e.Err }
 
-// NameInUseError means that another manager uses a replication's connection name. Engines close a connection when its name
-// is opened again, and our connection was closed right after opening, several times in a row. The replication is paused for
-// a while.
+// NameInUseError means that another manager uses a replication's connection name. Engines close a connection when its name is opened again, and the
+// replication's connection was closed right after opening, several times in a row. The replication is paused for a while.
 type NameInUseError struct {
 	// Name is the DCP connection name, Node is the peer that closed the connection, and Kicks is how many times it did so.
 	Name, Node string
@@ -74,8 +73,8 @@ func (e *OverloadedError) Error() string {
 	return fmt.Sprintf("too many %s, the limit is %d", e.What, e.Limit)
 }
 
-// UnfencedError means that a new epoch was refused because failed takeovers may still be running in the consumer's engine: the
-// connection could not be reopened to fence them. Until it is reopened, it is unknown which node is active for these vbuckets.
+// UnfencedError means that a new epoch was refused because failed takeovers may still be running in the consumer's engine: the connection could not
+// be reopened to fence them. Until the connection is reopened, nobody knows which node is active for these vbuckets.
 type UnfencedError struct {
 	VBs []uint16
 	Err error
@@ -87,7 +86,7 @@ func (e *UnfencedError) Error() string {
 
 func (e *UnfencedError) Unwrap() error { return e.Err }
 
-// TakeoversLeftError means that consumers may still take vbuckets over from a node.
+// TakeoversLeftError means that takeovers from a node may still be running, so consumers may still become active for its vbuckets.
 type TakeoversLeftError struct {
 	// Names are the DCP names of the connections.
 	Names []string
@@ -133,9 +132,9 @@ type CrashError struct {
 	// Role is [RoleConsumer] or [RoleProducer].
 	Role string
 	Err  error
-	// Flight holds the last control events of the connection, oldest first: at most [Limits].Flight of them, and never
-	// document data. It is not part of the error text. An agent sends only the newest events, together with the crash
-	// event. After a panic there is no flight record; the exit reason has the stack instead.
+	// Flight holds the last control events of the connection, oldest first: at most [Limits].Flight of them, and never document data. The events are
+	// not part of the error text. If the crash happened in an agent, the manager gets only the newest events. After a panic there is no flight
+	// record; the exit reason has the stack instead.
 	Flight []FlightEvent
 }
 
@@ -157,8 +156,8 @@ func (e *UnexpectedStreamEnd) Error() string {
 		e.Reason, e.VB, e.AddOpaque, e.StreamOpaque, uint32(e.Reason))
 }
 
-// AddStreamTimeout is the crash reason when ADD_STREAMs made no progress before their timeout. The slices are parallel
-// and sorted by vbucket; StreamOpaques is nil where no STREAM_REQ was seen.
+// AddStreamTimeout is the crash reason when ADD_STREAMs made no progress before their timeout. The slices are parallel and sorted by vbucket; an
+// entry of StreamOpaques is nil if no STREAM_REQ was seen for that vbucket.
 type AddStreamTimeout struct {
 	VBs           []uint16
 	AddOpaques    []mcbp.Opaque
@@ -258,7 +257,7 @@ func (e *MalformedFrame) Error() string {
 // for features that both support.
 type FeatureMismatch struct {
 	Feature mcbp.Feature
-	// Producer supports the feature, Consumer does not.
+	// Producer and Consumer are the two nodes. The producer supports the feature, and the consumer does not.
 	Producer, Consumer string
 }
 
@@ -272,11 +271,11 @@ type StreamStatusError struct {
 	VB     uint16
 	Role   string
 	Status mcbp.Status
-	// Privilege is what the manager's user lacks on that node, if the status is mcbp.StatusNoAccess and the privilege
+	// Privilege names the privilege that the manager's user lacks on that node. It is set only if the status is mcbp.StatusNoAccess and the privilege
 	// is known.
 	Privilege string
-	// Gone means that the stream ended although this CLOSE_STREAM was refused: the other node closed it, or the producer
-	// ended it. [Manager.Apply] then leaves the vbucket's desired producer unchanged, although it has no stream.
+	// Gone means that the stream ended although this CLOSE_STREAM was refused: the other node closed it, or the producer ended it. [Manager.Apply]
+	// then leaves the vbucket's desired producer unchanged, although the vbucket has no stream.
 	Gone bool
 }
 
@@ -290,9 +289,9 @@ func (e *StreamStatusError) Error() string {
 
 func (e *StreamStatusError) Unwrap() error { return e.Status }
 
-// RollbackRefused means that a stream was not restored or resumed, or a takeover not begun, because the producer wanted the copy
-// rolled back to Seqno. The producer has less data than the copy, or a different history: it may have restarted without its last
-// writes, or with older files. Compare the copies before you decide; [Manager.Apply] and [Manager.Want] allow the rollback.
+// RollbackRefused means that the producer asked the copy to roll back to Seqno, so the manager did not restore or resume the stream, or did not begin
+// the takeover. The producer has less data than the copy, or a different history: it may have restarted without its last writes, or with older files.
+// Compare the copies before you decide; [Manager.Apply] and [Manager.Want] allow the rollback.
 type RollbackRefused struct {
 	VB    uint16
 	Seqno uint64
@@ -337,15 +336,15 @@ func (e *ApplyError) Unwrap() []error {
 	return errs
 }
 
-// StaleEpoch means that a request was refused because it does not carry the current epoch. Current is the highest epoch
-// requested so far. It is 0 if there is none, or if the request carries the right epoch but its Prepare has not succeeded.
+// StaleEpoch means that a request was refused because it does not carry the current epoch. Current is the highest epoch requested so far. Current is
+// 0 if no epoch has been requested, or if the request has the right epoch but Prepare has not succeeded for that epoch.
 type StaleEpoch struct{ Got, Current uint64 }
 
 func (e *StaleEpoch) Error() string {
 	return fmt.Sprintf("stale epoch %d, current is %d", e.Got, e.Current)
 }
 
-// MetricsError means that [Options].Metrics rejected our collector.
+// MetricsError means that [Options].Metrics rejected the manager's collector.
 type MetricsError struct{ Err error }
 
 func (e *MetricsError) Error() string { return fmt.Sprintf("dcp: Options.Metrics: %v", e.Err) }

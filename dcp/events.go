@@ -46,8 +46,8 @@ const (
 	keptBucketName = 60
 )
 
-// ConnectionName returns the DCP name of replication conn (the first is 0) of a bucket from producer to consumer.
-// ns_server names its replications the same way, to the byte. The name is at most 200 bytes long.
+// ConnectionName returns the DCP connection name for a replication of a bucket from producer to consumer. conn numbers the replications between the
+// two nodes, starting at 0. The name is exactly the one that ns_server would use, and is at most 200 bytes long.
 func ConnectionName(producer, consumer, bucket string, conn int) string {
 	suffix := ""
 	if conn > 0 {
@@ -108,8 +108,8 @@ type (
 		VBs []uint16
 		At  time.Time
 	}
-	// ReplicationFenced is published when a replication's connections were closed in order to reopen the consumer
-	// connection. All its streams are gone; those without an owner are restored automatically.
+	// ReplicationFenced is published when a replication's connections were closed in order to reopen the consumer connection. All its streams are
+	// gone; streams without an owner (see [Manager.Apply]) are restored automatically.
 	ReplicationFenced struct {
 		Link
 		Incarnation uint64
@@ -162,7 +162,7 @@ func (StreamHeld) replicationEvent()         {}
 type FlightKind uint8
 
 const (
-	// FlightRead is a control frame read from a node, with the verdict on it.
+	// FlightRead is a control frame that was read from a node. The event's Verdict says what happened to the frame.
 	FlightRead FlightKind = iota
 	// FlightInjected is a frame that the connection process created and queued for a node.
 	FlightInjected
@@ -181,8 +181,8 @@ type FlightEvent struct {
 	Role     string
 	Opcode   mcbp.Opcode
 	Response bool
-	// VB is the vbucket, or -1 if unknown. Responses don't name one; they get the vbucket of the last request with the
-	// same opaque, if that request is still in the flight record.
+	// VB is the vbucket, or -1 if unknown. Responses have no vbucket field, so VB is taken from the last request with the same opaque, if that
+	// request is still in the flight record.
 	VB int
 	// Opaque is the frame's opaque, as sent.
 	Opaque mcbp.Opaque

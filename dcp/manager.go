@@ -130,11 +130,12 @@ func (m *Manager) ask(ctx context.Context, msg any) (any, error) {
 	return pid.Call(ctx, msg)
 }
 
-// Prepare begins a new epoch. Calls of lower epochs fail with [ErrSuperseded] at once. Prepare returns once none of their
-// requests is in flight: after Limits.Grace it resets connections that still have unfinished work, and it fences failed
-// takeovers. If fencing is impossible, it fails with [UnfencedError], and no vbucket states may be set on this node until
-// a later Prepare succeeds. The first Prepare also closes connections left by an earlier manager, and fails if it can't. A
-// lower epoch than the highest one requested is refused with [StaleEpoch].
+// Prepare begins a new epoch. Pending calls of lower epochs fail with [ErrSuperseded] at once, and Prepare returns when none of their requests is in
+// flight. To get there, it resets connections that still have unfinished work after Limits.Grace, and it fences failed takeovers. If fencing is
+// impossible, Prepare fails with [UnfencedError], and no vbucket states may be set on this node until a later Prepare succeeds.
+//
+// The first Prepare also closes connections left by an earlier manager, and fails if it can't. An epoch lower than the highest one requested so far
+// is refused with [StaleEpoch].
 func (m *Manager) Prepare(ctx context.Context, epoch uint64) error {
 	return m.request(ctx, func(p *managerProcess, id callID, now time.Time) {
 		p.checkAddresses()
@@ -170,9 +171,8 @@ func (m *Manager) RollBack(ctx context.Context, epoch uint64, owner string, chan
 	return m.apply(ctx, epoch, owner, changes, opRollBack)
 }
 
-// Want sets the desired producers of some vbuckets and returns at once. The manager opens the streams in the background.
-// Quarantined vbuckets (Status.KeptApart) come last, one at a time. Vbuckets that already have a stream or are being
-// worked on stay as they are.
+// Want sets the desired producers of some vbuckets and returns at once. The manager opens the streams in the background. Quarantined vbuckets
+// (Status.KeptApart) come last, one at a time. Vbuckets that already have a stream or an operation in progress stay as they are.
 func (m *Manager) Want(ctx context.Context, epoch uint64, wanted map[uint16]string) error {
 	return m.want(ctx, epoch, wanted, true)
 }
@@ -188,17 +188,17 @@ func (m *Manager) ResumeLater(ctx context.Context, epoch uint64, wanted map[uint
 	return m.want(ctx, epoch, wanted, false)
 }
 
-// Retain closes every stream that is not in wanted, and removes it from the desired streams. It never opens a stream. A
-// vbucket that is being worked on counts as not wanted, so that no stream opens behind the caller's back; see [Manager.Want].
+// Retain closes every stream that is not in wanted, and removes those streams from the desired streams. It never opens a stream. A vbucket with an
+// operation in progress is treated as not wanted, so that the operation cannot open a stream unexpectedly; see [Manager.Want].
 func (m *Manager) Retain(ctx context.Context, epoch uint64, owner string, wanted map[uint16]string) error {
 	wanted = maps.Clone(wanted)
 	return m.request(ctx, func(p *managerProcess, id callID, now time.Time) { p.machine.retain(id, epoch, owner, wanted, now) })
 }
 
-// Takeover makes this node active for a vbucket. It closes the vbucket's replica stream, then a takeover stream from producer
-// transfers the last changes and the active state. It returns nil once this node's engine has acknowledged the active state. If the
-// producer wants the copy rolled back, the producer has lost data that the copy still has. In that case nothing is transferred, and
-// the vbucket fails with [RollbackRefused]. After any other outcome it is unknown which node is active: see [Manager.Fence].
+// Takeover makes this node active for a vbucket. It closes the vbucket's replica stream, then a takeover stream from producer transfers the last
+// changes and the active state. It returns nil once this node's engine has acknowledged the active state. If the producer wants the copy rolled back,
+// the producer has lost data that the copy still has. In that case nothing is transferred, and the vbucket fails with [RollbackRefused]. After any
+// other error, either node may be active: see [Manager.Fence].
 func (m *Manager) Takeover(ctx context.Context, epoch uint64, owner string, vb uint16, producer string) error {
 	return m.apply(ctx, epoch, owner, map[uint16]string{vb: producer}, opResumeTakeover)
 }
@@ -225,22 +225,22 @@ func (m *Manager) Expel(ctx context.Context, consumers []string) error {
 	return engines{opts: m.opts}.expel(ctx, consumers)
 }
 
-// Disconnect ends every replication of the bucket into this node's engine, including those left by another process. Use it only while this
-// manager's own replications are stopped: they would reconnect.
+// Disconnect ends every replication of the bucket into this node's engine, including those left by another process. Use it only while this manager's
+// own replications are stopped, because running ones would reconnect.
 func (m *Manager) Disconnect(ctx context.Context) error {
 	_, err := engines{opts: m.opts, log: m.opts.Log}.nukeAll(ctx, nil)
 	return err
 }
 
-// Refresh picks up changed settings from [Options].Endpoints: certificates, credentials, features. It returns at once. Open
-// connections are replaced one replication at a time, as soon as none of its vbuckets is being worked on; until then
+// Refresh picks up changed settings from [Options].Endpoints: certificates, credentials, features. It returns at once. The replications then
+// reconnect one at a time, each as soon as none of its vbuckets has an operation in progress. Until a replication has reconnected, its
 // ReplicationStatus.Outdated is true.
 func (m *Manager) Refresh(ctx context.Context) error {
 	return m.request(ctx, func(p *managerProcess, id callID, _ time.Time) { p.machine.refresh(id) })
 }
 
-// Shut is the planned stop: it closes the streams of every replication at the consumer, then ends the replications. The
-// timeout for each replication is Limits.Close. Later calls fail with [ErrShut].
+// Shut stops the replications gracefully: it closes the streams of every replication at the consumer, then ends the replications. The timeout for
+// each replication is Limits.Close. Later calls fail with [ErrShut].
 func (m *Manager) Shut(ctx context.Context) error {
 	return m.request(ctx, func(p *managerProcess, id callID, now time.Time) { p.machine.shut(id, now) })
 }
@@ -253,8 +253,8 @@ func (m *Manager) Suspend() { m.tell((*managerMachine).suspend) }
 // Continue undoes [Manager.Suspend]. It never blocks.
 func (m *Manager) Continue() { m.tell(func(m *managerMachine, _ time.Time) { m.suspended = false }) }
 
-// Silent tells the manager that a node has stopped responding. A frozen node keeps its sockets open, so its replications would look alive
-// for minutes. The manager closes the node's connections, and calls that need the node fail at once. Replications keep trying to reconnect.
+// Silent tells the manager that a node has stopped responding. A frozen node keeps its sockets open, so without this call its replications would look
+// alive for minutes. The manager closes the node's connections, and calls that need the node fail at once. Replications keep trying to reconnect.
 // Silent never blocks.
 func (m *Manager) Silent(node string, reason error) {
 	m.tell(func(m *managerMachine, _ time.Time) { m.silent(node, reason) })
@@ -307,7 +307,6 @@ func (m *Manager) TrackTraffic(vbs []uint16) { m.traffic.track(vbs) }
 // called. It never decreases, not even across restarts, and never blocks.
 func (m *Manager) TrafficBytes() uint64 { return m.traffic.trackedBytes() }
 
-// Seal returns, for each vbucket, the highest seqno up to which this node may have acknowledged durable writes to the
-// active. Vbuckets for which that is unknown are left out. After Seal, no more acknowledgements get through, so the caller
-// should stop the replications. Seal never blocks.
+// Seal returns, for each vbucket, the highest seqno up to which this node may have acknowledged durable writes to the active. Vbuckets for which that
+// is unknown are left out. After Seal, no further acknowledgements reach the active, so the caller should stop the replications. Seal never blocks.
 func (m *Manager) Seal() map[uint16]uint64 { return m.traffic.confirmed.Seal() }

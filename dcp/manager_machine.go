@@ -963,14 +963,13 @@ type Status struct {
 	Links            []ReplicationStatus
 	// Desired is the desired producer of each vbucket.
 	Desired map[uint16]string
-	// KeptApart are the quarantined vbuckets, which crashed a connection or could not be restored, with the time of the
-	// next attempt.
+	// KeptApart maps each quarantined vbucket to the time of the next attempt to open its stream. A vbucket is quarantined if it crashed a connection
+	// or its stream could not be restored.
 	KeptApart map[uint16]time.Time
-	// Held maps each vbucket whose stream is not restored, to avoid a rollback, to the seqno that it would roll back
-	// to. See [RollbackRefused].
+	// Held lists the vbuckets whose streams are not restored because the copy would have to roll back. Each value is the seqno that the copy would
+	// roll back to. See [RollbackRefused].
 	Held map[uint16]uint64
-	// Orphaned are the vbuckets, sorted, that lack their desired stream and whose owner is responsible for reopening it. See
-	// [Manager.Apply].
+	// Orphaned lists the vbuckets whose desired stream is missing and has to be reopened by the vbucket's owner, sorted. See [Manager.Apply].
 	Orphaned []uint16
 	// Heard is when each node last sent a byte over a replication of this bucket. It shows that the node's engine is
 	// alive, even if it is otherwise unreachable: idle connections carry a NOOP about every second. A node is listed as

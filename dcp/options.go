@@ -26,13 +26,13 @@ type Options struct {
 	// Endpoints looks up how to reach a node. It must be safe for concurrent use.
 	Endpoints func(node string) (kv.Endpoint, bool)
 	Limits    Limits
-	// Connections is the number of replications per producer, 1 to 64. Vbucket vb uses number vb mod Connections. The
+	// Connections is the number of replications per producer, 1 to 64. Vbucket vb uses the replication with the number vb mod Connections. The
 	// default is 1.
 	Connections int
 	// Jitter returns a duration from 0 to its argument, which is added to a retry delay. The default picks one at
 	// random. It must be safe for concurrent use.
 	Jitter func(time.Duration) time.Duration
-	// Log gets one line per state change. The default discards them.
+	// Log gets one line per state change. By default, nothing is logged.
 	Log *slog.Logger
 	// Events receives the events of all replications, if set.
 	Events *actors.Bus[Event]
@@ -97,13 +97,13 @@ type Limits struct {
 
 	// Links is the maximum number of replications. Default 4096.
 	Links int
-	// Calls is the maximum number of unanswered calls, and of fences per replication. Default 65536.
+	// Calls is the maximum number of unanswered calls. It also limits the pending fences of each replication. Default 65536.
 	Calls int
 	// Backlog is the maximum number of unanswered vbucket operations per replication. Default 131072, two for every
 	// possible vbucket.
 	Backlog int
-	// Suspects is the maximum number of quarantined vbuckets per replication. If a crash names more vbuckets than this,
-	// no single one is to blame, and the excess vbuckets are restored along with the healthy ones. Default 64.
+	// Suspects is the maximum number of quarantined vbuckets per replication. If a crash names more vbuckets than this, the crash is unlikely to be
+	// the fault of any one vbucket, so the excess vbuckets are restored along with the healthy ones. Default 64.
 	Suspects int
 	// Flight is how many control events a connection remembers for its crash report and [Manager.Flight]. Each takes 32
 	// bytes. The maximum is 65,536. Default 256.

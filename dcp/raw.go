@@ -8,9 +8,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// RawConsumer is the connection machine without its process. It makes every decision about one replication connection
-// but has no socket, goroutine or clock: each method takes an event and its time, and returns the effects to carry out,
-// in order. It is the machine used in production, not a copy.
+// RawConsumer is the state machine of a replication connection, without the process that normally runs it. It makes every decision about one
+// replication connection but has no socket, goroutine or clock: each method takes an event and its time, and returns the effects to carry out, in
+// order. It is the machine used in production, not a copy.
 //
 // RawConsumer and [RawReplicator] exist for exhaustive tests and for programs with their own I/O. They are not safe for
 // concurrent use.
@@ -120,7 +120,7 @@ func (c *RawConsumer) Awaits() bool { return c.machine.awaits() }
 // Streams returns the vbuckets with a live stream, sorted.
 func (c *RawConsumer) Streams() []uint16 { return c.machine.streams() }
 
-// RawReplicator is the replicator's machine without its process. It takes the calls of one replication, forwards them
+// RawReplicator is the state machine of a replicator, without the process that normally runs it. It takes the calls of one replication, forwards them
 // to the connection, and makes sure that each is answered. See [RawConsumer] for its purpose.
 type RawReplicator struct{ machine *replicatorMachine }
 

@@ -9,8 +9,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// RawNames gives short names to values that the machines compare but never interpret, so that states that differ only
-// in these values have the same encoding. A negative name means that the value can't occur anywhere else.
+// RawNames gives short names to values that the state machines compare but never interpret, such as opaques and calls. Two states that differ only in
+// these values then have the same encoding. A negative name means that the value can't occur anywhere else.
 type RawNames struct {
 	Opaque func(mcbp.Opaque) int
 	Call   func(RawCall) int
@@ -20,7 +20,7 @@ type RawNames struct {
 type RawVBucket struct {
 	// State is none, adding, live, closing or takeover.
 	State string
-	// Known means that Stream is the opaque of the current stream, or of the one being added, taken from its STREAM_REQ.
+	// Known means that Stream is valid. Stream is the opaque from the STREAM_REQ of the current stream, or of the stream being added.
 	Known  bool
 	Stream mcbp.Opaque
 	// Born means that the call that opened the live stream is still unanswered. Held means that some unanswered call
@@ -32,12 +32,13 @@ type RawVBucket struct {
 	// Settled means that the call already has the result of the operation in progress.
 	Settled bool
 
-	// For an add or takeover: whether the producer accepted the STREAM_REQ or asked for a rollback, and which answers
-	// have come. Requested is the last state that the producer asked for and the consumer has not acknowledged.
+	// Accepted, RolledBack, Answered and Active track an add or a takeover. Accepted means that the producer accepted the STREAM_REQ, and RolledBack
+	// that it asked for a rollback. Answered means that the consumer answered the ADD_STREAM, and Active that it acknowledged the active state.
+	// Requested is the last state that the producer asked for and the consumer has not acknowledged.
 	Accepted, RolledBack, Answered, Active bool
 	Requested                              mcbp.VBucketState
 
-	// For a close: which nodes have answered, and whether the stream is known to be gone.
+	// ConsumerDone, ProducerDone and Closed track a close: whether each of the two nodes has answered, and whether the stream is known to be gone.
 	ConsumerDone, ProducerDone, Closed bool
 }
 

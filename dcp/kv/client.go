@@ -38,9 +38,9 @@ var clientFeatures = hello{
 // Client is a connection for commands. Safe for concurrent use: requests are pipelined, and answers are matched by
 // opaque.
 //
-// Every call ends when its context does. The request may have been sent by then, and may still be executed; its late
-// answer is dropped, and its opaque is not reused before that. When the connection breaks or is closed, all calls fail
-// at once with an error that wraps [ErrClosed] and the cause. A client does not reconnect; a [Session] does.
+// Every call returns when its context ends. The request may have been sent by then, and may still be executed. The late answer is dropped, and the
+// request's opaque is not reused until that answer has arrived. When the connection breaks or is closed, all calls fail at once with an error that
+// wraps [ErrClosed] and the cause. A client does not reconnect; a [Session] does.
 type Client struct {
 	node string
 	conn net.Conn
@@ -112,7 +112,7 @@ func (c *Client) Close() error {
 // Done returns a channel that is closed when the connection has ended.
 func (c *Client) Done() <-chan struct{} { return c.done }
 
-// Err says why the connection has ended, in an error that wraps [ErrClosed]; nil while it is open.
+// Err returns nil while the connection is open. Afterwards it returns an error that wraps [ErrClosed] and says why the connection ended.
 func (c *Client) Err() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -142,10 +142,9 @@ func (c *Client) Do(ctx context.Context, p *mcbp.Packet) (mcbp.Frame, error) {
 	return answers[0], nil
 }
 
-// DoAll sends requests of the same command together, and returns their answers in the same order, whatever the
-// statuses. It sets the opaques. For many small requests this costs a fraction of as many calls of [Client.Do]. After
-// an error, each of them may have been executed or not; [ErrBacklog] means that the answers have more than 64 MiB. Use it
-// only for commands with exactly one answer.
+// DoAll pipelines requests that all have the same opcode, and returns their answers in the same order, whatever the statuses. It sets the opaques.
+// For many small requests, this is much cheaper than calling [Client.Do] for each. After an error, any of the requests may or may not have been
+// executed. The error is [ErrBacklog] if the answers exceed 64 MiB in total. Use DoAll only for commands with exactly one answer.
 func (c *Client) DoAll(ctx context.Context, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	if len(requests) == 0 {
 		return nil, nil

@@ -17,14 +17,14 @@ import (
 // engine is the storage engine of the buckets that we create.
 const engine = "ep.so"
 
-// EscapeConfig escapes a value for the `key=value;…` list that [Client.CreateBucket] takes, so that semicolons,
-// backslashes and spaces at its ends survive. Engines from 8.0 on parse the list twice, which undoes the escaping: with
-// them a semicolon or backslash ends the value anyway, so put such values last.
+// EscapeConfig escapes a value for the `key=value;…` list that [Client.CreateBucket] takes. It protects semicolons, backslashes, and leading and
+// trailing spaces. Engines 8.0 and later parse the list twice, which undoes the escaping. On those engines, a semicolon or backslash still ends the
+// value, so put values that contain one last.
 func EscapeConfig(value string) string { return configEscaper.Replace(value) }
 
 var configEscaper = strings.NewReplacer(`\`, `\\`, `;`, `\;`, " ", `\ `, "\t", "\\\t", "\n", "\\\n", "\r", "\\\r", "\v", "\\\v", "\f", "\\\f")
 
-// CheckBucketName returns why engines would refuse to create a bucket of that name, or nil.
+// CheckBucketName returns an error if engines would refuse to create a bucket with this name.
 func CheckBucketName(name string) error {
 	foreign := func(r rune) bool {
 		return !strings.ContainsRune("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_-.%", r)
@@ -40,9 +40,9 @@ func CheckBucketName(name string) error {
 	return nil
 }
 
-// CreateBucket creates a bucket. config is the engine's `key=value;…` list; escape arbitrary values with
-// [EscapeConfig]. If the bucket exists, it returns a [StatusError] with mcbp.StatusKeyExists; with
-// mcbp.StatusTemporaryFailure if one of that name is being created or deleted: try again then.
+// CreateBucket creates a bucket. config is the engine's `key=value;…` list; escape arbitrary values with [EscapeConfig]. If the bucket exists, the
+// error is a [StatusError] with mcbp.StatusKeyExists. If a bucket of that name is being created or deleted, the status is
+// mcbp.StatusTemporaryFailure, and the caller should retry.
 func (c *Client) CreateBucket(ctx context.Context, name, config string) error {
 	_, err := c.request(ctx, &mcbp.Packet{
 		Opcode: mcbp.OpCreateBucket, Key: []byte(name), Value: []byte(engine + "\x00" + config),
@@ -56,8 +56,8 @@ func (c *Client) SelectBucket(ctx context.Context, name string) error {
 	return err
 }
 
-// Buckets lists the node's buckets that the user can access. Some may not be selectable because they are being created,
-// deleted or paused; [Client.BucketDetails] tells.
+// Buckets lists the node's buckets that the user can access. Some may not be selectable because they are being created, deleted or paused;
+// [Client.BucketDetails] reports their state.
 func (c *Client) Buckets(ctx context.Context) ([]string, error) {
 	f, err := c.request(ctx, &mcbp.Packet{Opcode: mcbp.OpListBuckets})
 	if err != nil {
@@ -76,14 +76,14 @@ const (
 	BucketDestroying   = "destroying"
 )
 
-// BucketDetails is what a node says about a bucket without opening it.
+// BucketDetails is the information about a bucket that a node reports without the bucket being selected.
 type BucketDetails struct {
 	Name string `json:"name"`
 	// State is one of the Bucket constants.
 	State string `json:"state"`
 	// Type is "Couchbase" for a bucket with data, and "ClusterConfigOnly" if the node only has its map.
 	Type string `json:"type"`
-	// Clients is the number of connections that have selected it.
+	// Clients is the number of connections that have selected the bucket.
 	Clients int `json:"clients"`
 }
 
@@ -165,8 +165,8 @@ func (c *Client) Warmup(ctx context.Context) (Warmup, error) {
 	return w, missingStat("warmup", told, "ep_warmup_thread")
 }
 
-// SetQuota changes the memory quota of the selected bucket, in bytes, until it is next created. Engines free memory before a
-// lower quota takes effect.
+// SetQuota changes the memory quota of the selected bucket, in bytes. The change lasts until the bucket is created again. Engines free memory before
+// a lower quota takes effect.
 func (c *Client) SetQuota(ctx context.Context, bytes int64) error {
 	const flush = 1 // the category of the setting
 	_, err := c.request(ctx, &mcbp.Packet{
@@ -175,9 +175,9 @@ func (c *Client) SetQuota(ctx context.Context, bytes int64) error {
 	return err
 }
 
-// DeleteBucket deletes a bucket, with the writes that are not on disk yet, and waits until it is gone. It closes the
-// connections that have selected the bucket. Engines leave its files on disk; delete the vbuckets first to remove them. If
-// there is no such bucket, the error is a [StatusError] with mcbp.StatusKeyNotFound.
+// DeleteBucket deletes a bucket and waits until it is gone. Writes that are not on disk yet are lost, and connections that have selected the bucket
+// are closed. Engines leave the bucket's files on disk; to remove the files too, delete the vbuckets first. If there is no such bucket, the error is
+// a [StatusError] with mcbp.StatusKeyNotFound.
 func (c *Client) DeleteBucket(ctx context.Context, name string) error {
 	p := &mcbp.Packet{Opcode: mcbp.OpDeleteBucket, Key: []byte(name), Value: []byte(`{"force":true}`)}
 	_, err := c.request(ctx, p)
@@ -188,14 +188,14 @@ func (c *Client) DeleteBucket(ctx context.Context, name string) error {
 	return err
 }
 
-// EnableTraffic lets clients in. During warm-up it fails with a [StatusError] with mcbp.StatusTemporaryFailure.
+// EnableTraffic opens the selected bucket to client traffic. During warm-up it fails with a [StatusError] with mcbp.StatusTemporaryFailure.
 func (c *Client) EnableTraffic(ctx context.Context) error {
 	_, err := c.request(ctx, &mcbp.Packet{Opcode: mcbp.OpEnableTraffic})
 	return err
 }
 
-// DisableTraffic refuses writes with mcbp.StatusTemporaryFailure until traffic is enabled again. Durable writes that were accepted before
-// still commit, and replication goes on. Engines keep accepting deletes.
+// DisableTraffic makes the selected bucket refuse writes with mcbp.StatusTemporaryFailure until traffic is enabled again. Durable writes that were
+// accepted before still commit, and replication goes on. Engines keep accepting deletes.
 func (c *Client) DisableTraffic(ctx context.Context) error {
 	_, err := c.request(ctx, &mcbp.Packet{Opcode: mcbp.OpDisableTraffic})
 	return err
@@ -212,7 +212,7 @@ func (c *Client) SetClusterConfig(ctx context.Context, bucket string, epoch, rev
 	return err
 }
 
-// ClusterConfig returns the cluster map that the node got last.
+// ClusterConfig returns the cluster map that was last set on the node.
 func (c *Client) ClusterConfig(ctx context.Context) ([]byte, error) {
 	f, err := c.request(ctx, &mcbp.Packet{Opcode: mcbp.OpGetClusterConfig})
 	if err != nil {
@@ -271,7 +271,7 @@ func (c *Client) VBucketState(ctx context.Context, vb uint16) (mcbp.VBucketState
 	return mcbp.VBucketState(state), nil
 }
 
-// DeleteVBucket deletes a vbucket; it may be missing already. The node answers before the files are gone.
+// DeleteVBucket deletes a vbucket. It succeeds if the vbucket is already missing. The node answers before the files are gone.
 func (c *Client) DeleteVBucket(ctx context.Context, vb uint16) error {
 	_, err := c.request(ctx, &mcbp.Packet{Opcode: mcbp.OpDelVBucket, VBucket: vb})
 	if errors.Is(err, mcbp.StatusNotMyVBucket) {
@@ -280,8 +280,8 @@ func (c *Client) DeleteVBucket(ctx context.Context, vb uint16) error {
 	return err
 }
 
-// SeqnoPersistence waits until everything up to seqno is on the node's disk. If the node stops waiting first, the error
-// is a [StatusError] with mcbp.StatusTemporaryFailure: just ask again.
+// SeqnoPersistence waits until everything up to seqno is on the node's disk. If the node times out first, the error is a [StatusError] with
+// mcbp.StatusTemporaryFailure, and the caller should retry.
 func (c *Client) SeqnoPersistence(ctx context.Context, vb uint16, seqno uint64) error {
 	_, err := c.request(ctx, &mcbp.Packet{
 		Opcode: mcbp.OpSeqnoPersistence, VBucket: vb, Extras: binary.BigEndian.AppendUint64(nil, seqno),
@@ -289,7 +289,7 @@ func (c *Client) SeqnoPersistence(ctx context.Context, vb uint16, seqno uint64) 
 	return err
 }
 
-// FailoverEntry is one branch of a vbucket's history: from Seqno on, it was written under UUID.
+// FailoverEntry is one branch of a vbucket's history: the changes from Seqno on were written under UUID.
 type FailoverEntry = mcbp.FailoverEntry
 
 // FailoverLog returns a vbucket's failover log, newest entry first.
@@ -305,8 +305,8 @@ func (c *Client) FailoverLog(ctx context.Context, vb uint16) ([]FailoverEntry, e
 	return log, nil
 }
 
-// AllVBSeqnos returns the high seqno of every active, replica or pending vbucket of the node. It does not use
-// GET_ALL_VB_SEQNOS, which on a connection without collections covers only the default one.
+// AllVBSeqnos returns the high seqno of every active, replica or pending vbucket of the node. It does not use GET_ALL_VB_SEQNOS, because that command
+// covers only the default collection unless the connection has enabled collections.
 func (c *Client) AllVBSeqnos(ctx context.Context) (map[uint16]uint64, error) {
 	infos, err := c.vbucketInfos(ctx, "vbucket-durability-state", 0)
 	if err != nil {
@@ -419,7 +419,7 @@ func (c *Client) Manifest(ctx context.Context) (Manifest, error) {
 	return m, nil
 }
 
-// ParseManifest finds the UID in the text of a manifest, and keeps the text.
+// ParseManifest reads the UID from a manifest's JSON, and returns a Manifest with that UID and the unchanged text.
 func ParseManifest(text []byte) (m Manifest, err error) {
 	var parsed struct {
 		UID string `json:"uid"`
@@ -443,8 +443,8 @@ type FileSize struct{ File, Data uint64 }
 // couchstore is the only storage backend that must be told to compact; engines call it by this name.
 const couchstore = "couchdb"
 
-// VBucketFiles returns the files of the selected bucket's vbuckets, if they have to be compacted from outside: the map
-// is empty if the storage backend does that itself or has no files. The node opens every file to answer.
+// VBucketFiles returns the file sizes of the selected bucket's vbuckets, for deciding which files to compact. The map is empty if the storage backend
+// compacts on its own or has no files. The node opens every file to answer.
 func (c *Client) VBucketFiles(ctx context.Context) (map[uint16]FileSize, error) {
 	backend := ""
 	err := c.Stats(ctx, "config", func(key, value string) {
@@ -487,8 +487,8 @@ func (c *Client) FileSize(ctx context.Context, vb uint16) (size uint64, err erro
 	return size, err
 }
 
-// Compact makes the node rewrite a vbucket's file with its live data only. Tombstones of documents deleted before purge
-// are dropped. The answer comes when it is done, and holds up other answers on this connection.
+// Compact makes the node rewrite a vbucket's file with its live data only. Tombstones of documents deleted before purge are dropped. The node answers
+// only when the compaction is done, and other answers on this connection wait until then.
 func (c *Client) Compact(ctx context.Context, vb uint16, purge time.Time) error {
 	extras := binary.BigEndian.AppendUint64(nil, uint64(max(purge.Unix(), 0)))
 	extras = append(extras, make([]byte, 8+2)...) // no limit by seqno; keep younger tombstones

@@ -23,39 +23,37 @@ type Endpoint struct {
 	Node string
 	// Addr is host:port. An IPv6 address needs brackets: [::1]:11210.
 	Addr string
-	// TLS encrypts the connection; nil means plain TCP, unless TLSSource is set. Without a ServerName, the host of Addr
-	// is verified. With InsecureSkipVerify nothing is verified, but the connection still counts as encrypted. TLS 1.2
-	// is the minimum, whatever MinVersion says. The configuration is not modified, and must not be while the endpoint
-	// is in use.
+	// TLS encrypts the connection; nil means plain TCP, unless TLSSource is set. Without a ServerName, the host of Addr is verified. With
+	// InsecureSkipVerify nothing is verified, but the connection still counts as encrypted. TLS 1.2 is the minimum, whatever MinVersion says. This
+	// package does not modify the configuration, and the caller must not modify it while the endpoint is in use.
 	TLS *tls.Config
-	// TLSSource returns the configuration instead of TLS, and is called for each connection: new certificates apply to
-	// new connections and do not disturb open ones. It must be safe for concurrent use and must not block. If it
-	// returns an error or nil, connecting fails; it never falls back to plain TCP. See [TLSFiles].
+	// TLSSource, if set, is used instead of the TLS field. It is called for each connection, so new certificates apply to new connections and do not
+	// disturb open ones. It must be safe for concurrent use and must not block. If it returns an error or nil, connecting fails; it never falls back
+	// to plain TCP. See [TLSFiles].
 	TLSSource func() (*tls.Config, error)
-	// EngineTLS are files on the node's own disk, with which its engine connects to other engines. Only [Client.DownloadSnapshot]
-	// needs them, and only with TLS. ServerName is not used.
+	// EngineTLS names the TLS files that the node's engine uses to connect to other engines. The paths are on the node's own disk. Only
+	// [Client.DownloadSnapshot] needs them, and only with TLS. ServerName is not used.
 	EngineTLS TLSPaths
-	// Credentials are the user's. Without a user name there is no SASL step: for nodes that identify us by client
-	// certificate, or have no users.
+	// Credentials are the user name and password to log in with. An empty user name skips SASL, which suits nodes that identify clients by
+	// certificate or have no users.
 	Credentials Credentials
-	// Mechanisms are the allowed SASL mechanisms in order of preference; the first that the node supports is used. A
-	// single one is used without asking the node. Empty means [DefaultMechanisms].
+	// Mechanisms are the allowed SASL mechanisms in order of preference; the first that the node supports is used. If only one is listed, it is used
+	// without asking the node for its list. Empty means [DefaultMechanisms].
 	//
 	// Engines store some accounts with a hash that works only with [Plain]: those of external users and, depending on
 	// the version, some internal ones. If the node refuses a login, there is no second try with a weaker mechanism.
 	Mechanisms []Mechanism
-	// AllowPlainAuth allows sending the password over a connection that is not encrypted, if the node supports no
-	// mechanism preferred to [Plain]. Whoever listens at Addr gets it, on this machine too.
+	// AllowPlainAuth allows sending the password over an unencrypted connection, if [Plain] is the most preferred mechanism that the node supports.
+	// Any process that listens at Addr then gets the password, even if Addr is on this machine.
 	AllowPlainAuth bool
-	// Dial opens the connection; nil means a net.Dialer. It must return when its context ends. The connection must
-	// support deadlines at least for writes; one that supports none is closed when the first step times out.
+	// Dial opens the connection; nil means a net.Dialer. It must return when its context ends. The connection must support at least write deadlines.
+	// A connection without any deadlines is closed when the first step times out.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
-	// StepTimeout limits each step of connecting as a whole, even if the peer keeps sending. 0 means
-	// [DefaultStepTimeout].
+	// StepTimeout limits the total time of each step of connecting, even if the peer keeps sending. 0 means [DefaultStepTimeout].
 	StepTimeout time.Duration
 }
 
-// Validate checks the endpoint without connecting; connecting does so too. Errors are *[EndpointError].
+// Validate checks the endpoint without connecting. Connecting runs the same checks. Errors are *[EndpointError].
 func (e *Endpoint) Validate() error {
 	if err := validateAddr(e.Addr); err != nil {
 		return &EndpointError{Field: "Addr", Err: err}
@@ -131,8 +129,8 @@ func (e Endpoint) String() string {
 // GoString is [Endpoint.String], for %#v.
 func (e Endpoint) GoString() string { return e.String() }
 
-// Format is [Endpoint.String] for every verb. With one that does not suit a pointer, fmt would print the fields without
-// calling their methods.
+// Format prints [Endpoint.String] for every verb. Otherwise, for a verb that does not suit a pointer, fmt would print the fields without calling
+// their methods.
 func (e Endpoint) Format(f fmt.State, _ rune) { fmt.Fprint(f, e.String()) }
 
 // LogValue is [Endpoint.String], for log records.
@@ -143,9 +141,8 @@ func (e Endpoint) MarshalText() ([]byte, error) { return []byte(e.String()), nil
 
 // Credentials are a user's name and password. Formatting, logging or encoding them never shows the password.
 //
-// That works only where formatting finds the methods: package fmt does not call them on unexported fields, nor on any
-// field if the verb does not fit. So a struct that contains credentials should hold a pointer to them, or have its own
-// Format method.
+// This protection relies on the methods of Credentials. Package fmt does not call methods on unexported fields, nor on any field if the verb does not
+// fit. So a struct that contains credentials should hold a pointer to them, or have its own Format method.
 type Credentials struct {
 	User     string
 	Password string
@@ -159,7 +156,7 @@ func (c Credentials) String() string { return c.User + ":" + redacted }
 // GoString is [Credentials.String], for %#v.
 func (c Credentials) GoString() string { return c.String() }
 
-// Format is [Credentials.String] for every verb; package fmt calls String only for those that suit a string.
+// Format prints [Credentials.String] for every verb. Package fmt itself calls String only for verbs that suit a string.
 func (c Credentials) Format(f fmt.State, _ rune) { fmt.Fprint(f, c.String()) }
 
 // LogValue is [Credentials.String], for log records.

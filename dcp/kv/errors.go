@@ -32,12 +32,12 @@ var (
 	// ErrPlainRefused means that the password was not sent, because the connection is not encrypted and
 	// Endpoint.AllowPlainAuth is not set.
 	ErrPlainRefused = errors.New("the password was not sent, because SASL PLAIN would show it to whoever listens there: use TLS, or set allow_plain_auth to send it anyway")
-	// ErrServerUnproven means that the node did not prove, as SCRAM requires, that it knows the password: it is not the
-	// node it pretends to be, or does not implement SCRAM.
+	// ErrServerUnproven means that the node did not prove, as SCRAM requires, that it knows the password. The node is either an impostor or does not
+	// implement SCRAM.
 	ErrServerUnproven = errors.New("the node did not prove that it knows the password")
 	// ErrNukeUnanswered means that [Nuke] sent its OPEN but got no answer: the old connection may or may not be gone.
 	ErrNukeUnanswered = errors.New("DCP_OPEN was not answered: the old connection may or may not be gone")
-	// ErrBacklog means that the answers to a call arrived faster than the caller read them, and were too many to keep.
+	// ErrBacklog means that the answers to a call arrived faster than the caller read them, and overflowed the buffer.
 	ErrBacklog = errors.New("too many unread answers")
 )
 
@@ -64,9 +64,8 @@ func (e *ConnectError) Error() string {
 // Unwrap returns the cause.
 func (e *ConnectError) Unwrap() error { return e.Err }
 
-// MayReturn reports whether err, from an attempt to connect, means that the node is down, frozen or starting, or does
-// not have the bucket at the moment. Try again soon. Other failures, such as a refused password, last until somebody
-// fixes the cause.
+// MayReturn reports whether a connection error is temporary: the node is down, frozen or starting, or does not have the bucket at the moment. In that
+// case, try again soon. Other failures, such as a refused password, last until somebody fixes the cause.
 func MayReturn(err error) bool {
 	var (
 		failed  *ConnectError
@@ -98,7 +97,7 @@ func lost(err error) bool {
 	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.As(err, &socket) && (socket.Op == "read" || socket.Op == "write")
 }
 
-// EndpointError is an invalid field of an [Endpoint].
+// EndpointError reports an invalid field of an [Endpoint].
 type EndpointError struct {
 	Field string
 	Err   error
@@ -109,7 +108,7 @@ func (e *EndpointError) Error() string { return fmt.Sprintf("Endpoint.%s: %v", e
 // Unwrap returns the cause.
 func (e *EndpointError) Unwrap() error { return e.Err }
 
-// TLSFileError is a file of [TLSFiles] that cannot be used.
+// TLSFileError reports that one of the files of a [TLSFiles] cannot be used.
 type TLSFileError struct {
 	File string
 	Err  error
@@ -124,7 +123,7 @@ func (e *TLSFileError) Unwrap() error { return e.Err }
 type MechanismError struct {
 	// Allowed are the mechanisms allowed on this connection.
 	Allowed []Mechanism
-	// Listed are those that the node supports, as far as we know them.
+	// Listed are the mechanisms that the node supports, without any that this package does not know.
 	Listed []Mechanism
 	// PlainRefused means that the login would have worked over an encrypted connection. errors.Is then finds
 	// [ErrPlainRefused].
@@ -174,10 +173,10 @@ func (e *FeatureError) Error() string {
 	return "features refused: " + strings.Join(names, ", ")
 }
 
-// ProtocolError is an answer that matches no request, or lacks what was asked for: the two ends disagree about the
-// state of the connection.
+// ProtocolError reports an answer that matches no request, or that lacks the requested data. The two ends then disagree about the state of the
+// connection.
 type ProtocolError struct {
-	// Answer describes the frame's header, or what was asked for.
+	// Answer describes the offending frame's header, or names the statistic that was requested.
 	Answer string
 	Why    string
 }
@@ -211,10 +210,11 @@ type StatusError struct {
 	Status mcbp.Status
 	// Message is the node's explanation; often empty.
 	Message string
-	// Privilege is what the user lacks, such as DcpConsumer, if the status is mcbp.StatusNoAccess and the node says so.
+	// Privilege names the privilege that the user lacks, such as DcpConsumer. It is set only if the status is mcbp.StatusNoAccess and the node names
+	// the privilege.
 	Privilege string
-	// Config is the cluster configuration that came with NOT_MY_VBUCKET; often empty. Errors of a connection share it,
-	// so do not modify it.
+	// Config is the cluster configuration that came with NOT_MY_VBUCKET; often empty. Errors from the same connection share the slice, so do not
+	// modify it.
 	Config []byte
 }
 

@@ -233,8 +233,8 @@ func readFrame(r io.Reader, maxBody uint32) (mcbp.Frame, error) {
 	}
 }
 
-// Features asks the node which of these features it grants for the session's bucket. Granted features change how a
-// connection works, so it uses a separate one and closes it. Errors are *[ConnectError].
+// Features asks the node which of these features it grants for the session's bucket. Granted features change how a connection works, so Features
+// opens a separate connection and closes it afterwards. Errors are *[ConnectError].
 func (s *Session) Features(ctx context.Context, want []mcbp.Feature) ([]mcbp.Feature, error) {
 	endpoint := s.endpoint()
 	h, err := connect(ctx, &endpoint, s.bucket, clientFeatures)
@@ -272,14 +272,14 @@ func (r Role) String() string {
 // DCPOpen describes a DCP connection to open.
 type DCPOpen struct {
 	Bucket string
-	// Name is the connection's name, 1 to [mcbp.MaxConnectionNameLen] bytes. If the node already has a connection of
-	// that name, it closes the old one, and ends its streams, before it answers.
+	// Name is the connection's name, 1 to [mcbp.MaxConnectionNameLen] bytes. If the node already has a connection of that name, the node closes the
+	// old connection and ends its streams before answering.
 	Name string
 	Role Role
-	// WithoutSnappy does not ask for compression. Both ends of a replication must use the same.
+	// WithoutSnappy turns off the request for Snappy compression. Both ends of a replication must use the same setting.
 	WithoutSnappy bool
-	// ConsumerName is sent with the role Consumer: the node's name in topologies, under which its acknowledgements of
-	// durable writes are counted. Empty leaves it out.
+	// ConsumerName is the node's name in topologies, under which the producer counts the node's acknowledgements of durable writes. It is sent only
+	// with the role Consumer, and only if it is not empty.
 	ConsumerName string
 	// WithoutValues, with the role Producer, has the node send documents without their values.
 	WithoutValues bool
@@ -297,8 +297,8 @@ type Granted struct {
 	Snappy bool
 }
 
-// OpenDCP connects and opens a DCP connection. Nothing after the answer to DCP_OPEN has been read from the returned
-// connection, and it has no deadline. Errors are *[ConnectError]; nothing stays open then.
+// OpenDCP connects and opens a DCP connection. Nothing after the answer to DCP_OPEN has been read from the returned connection, and it has no
+// deadline. Errors are *[ConnectError], and leave no connection open.
 func OpenDCP(ctx context.Context, ep Endpoint, open DCPOpen) (net.Conn, error) {
 	conn, _, err := NegotiateDCP(ctx, ep, open)
 	return conn, err
@@ -350,13 +350,12 @@ func (h *handshake) openDCP(open DCPOpen) error {
 	return err
 }
 
-// Nuke makes the node drop the DCP connection of that name, with all its streams, whoever uses it. It opens a consumer
-// of the same name, which makes the node close the old connection before it answers, and then closes the new one.
+// Nuke makes the node drop the named DCP connection and all its streams, no matter who opened it. To do so, Nuke opens a consumer with the same name,
+// which makes the node close the old connection before answering. Nuke then closes its own connection.
 //
-// Nil means that the old connection can no longer do anything. If the OPEN was sent but not answered, for example
-// because another client opened the name at the same time, the error wraps [ErrNukeUnanswered]: without an answer there
-// is no proof. Nuke does not retry, because the client that has the name by then may be its rightful owner. Errors wrap
-// a *[ConnectError].
+// A nil error means that the old connection can no longer do anything. If the OPEN was sent but not answered, for example because another client
+// opened the name at the same time, the error wraps [ErrNukeUnanswered]: without an answer there is no proof. Nuke does not retry, because the client
+// that has the name by then may be its rightful owner. Errors wrap a *[ConnectError].
 func Nuke(ctx context.Context, ep Endpoint, bucket, name string) error {
 	conn, err := OpenDCP(ctx, ep, DCPOpen{Bucket: bucket, Name: name, Role: Consumer})
 	if err != nil {

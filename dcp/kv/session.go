@@ -54,9 +54,8 @@ func NewSession(ep Endpoint, bucket string, log *slog.Logger) *Session {
 	return NewSessionFrom(func() Endpoint { return ep }, bucket, log)
 }
 
-// NewSessionFrom is [NewSession] for an endpoint that may change. It is asked for before each connection, so a new address
-// or password applies to the next one and does not disturb the live one. The node's name must stay the same. endpoint must
-// not block.
+// NewSessionFrom is [NewSession] for an endpoint that may change. The session calls endpoint before each connection, so a new address or password
+// applies to the next connection and does not disturb the current one. The node's name must stay the same. endpoint must not block.
 func NewSessionFrom(endpoint func() Endpoint, bucket string, log *slog.Logger) *Session {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
@@ -67,15 +66,14 @@ func NewSessionFrom(endpoint func() Endpoint, bucket string, log *slog.Logger) *
 	return s
 }
 
-// Format shows the node and the bucket for every verb, and keeps fmt away from the fields.
+// Format prints the node and the bucket for every verb, so that fmt never reads the fields.
 func (s *Session) Format(f fmt.State, _ rune) {
 	fmt.Fprintf(f, "session with %v of %q", s.endpoint(), s.bucket)
 }
 
-// Client returns the live client, or makes one attempt to connect, which concurrent callers share. After a failure, the
-// attempt first waits, with jitter: from 100 ms, doubling up to 10 s, or only to 1 s if [MayReturn] says that the node
-// may be back at any moment. When ctx ends, the attempt continues for the next caller. After [Session.Close] the error
-// wraps [ErrClosed].
+// Client returns the connected client. If there is none, it makes one attempt to connect, which concurrent callers share. If the previous attempt
+// failed, the new one starts after a backoff with jitter. The backoff starts at 100 ms and doubles up to 10 s, or only up to 1 s if [MayReturn] is
+// true for the failure. If ctx ends, the attempt continues for the next caller. After [Session.Close], the error wraps [ErrClosed].
 func (s *Session) Client(ctx context.Context) (*Client, error) {
 	s.mu.Lock()
 	if s.closed {
@@ -172,8 +170,7 @@ func (s *Session) connect(a *attempt, wait time.Duration) {
 	}
 }
 
-// Retry says that the node may be back. A waiting attempt begins at once, and later pauses start from the shortest
-// again.
+// Retry resets the backoff, so that a delayed attempt to connect starts at once. Call it when the node may be back.
 func (s *Session) Retry() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

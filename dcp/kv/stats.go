@@ -14,8 +14,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Stats reads a stat group and calls fn for each entry, in the node's order and in the calling goroutine. If fn is too
-// slow for what the node sends, the call fails with [ErrBacklog]; other calls are not held up.
+// Stats reads a stat group and calls fn for each entry, in the node's order and in the calling goroutine. If fn cannot keep up with the node, the
+// call fails with [ErrBacklog]; other calls are not held up.
 func (c *Client) Stats(ctx context.Context, group string, fn func(key, value string)) error {
 	return c.stats(ctx, &mcbp.Packet{Opcode: mcbp.OpStat, Key: []byte(group)}, func(key, value string) error {
 		fn(key, value)
@@ -79,28 +79,29 @@ type VBucketInfo struct {
 	Topology [][]string
 	// HighSeqno is the newest seqno received.
 	HighSeqno uint64
-	// SnapshotEnd is the end of a partly received snapshot, from [Client.VBucketStates]; otherwise 0. Such a copy may
-	// lack documents that a complete one with a lower HighSeqno has.
+	// SnapshotEnd is the end seqno of a partly received snapshot, or 0 if there is none. Only [Client.VBucketStates] sets it. A copy with a partial
+	// snapshot may lack documents that a complete copy has, even if the complete copy has a lower HighSeqno.
 	SnapshotEnd uint64
-	// CompleteSeqno is the seqno up to which the copy is known to lack nothing, from [Client.VBucketStates]. It is
-	// HighSeqno unless SnapshotEnd is set.
+	// CompleteSeqno is the seqno up to which the copy is known to be complete. It equals HighSeqno unless SnapshotEnd is set. Only
+	// [Client.VBucketStates] sets it.
 	CompleteSeqno     uint64
 	PersistedSeqno    uint64
 	HighPreparedSeqno uint64
-	// HighCompletedSeqno is the seqno of the newest durable write that was committed or aborted, from [Client.VBucketStates].
+	// HighCompletedSeqno is the seqno of the newest durable write that was committed or aborted. Only [Client.VBucketStates] sets it.
 	HighCompletedSeqno uint64
-	// VisibleSeqno is the seqno of the newest change that clients can read, from [Client.VBucketStates]; 0 if the engine does
-	// not tell. Later ones are durable writes that were not committed, or were aborted.
+	// VisibleSeqno is the seqno of the newest change that clients can read, or 0 if the engine does not report it. Any later changes are durable
+	// writes that are uncommitted or aborted. Only [Client.VBucketStates] sets it.
 	VisibleSeqno uint64
 	UUID         uint64
 	NumItems     uint64
-	// Newest is when the newest change was made, by its CAS, from [Client.VBuckets] and [Client.VBucketDetails]; zero if there is none.
+	// Newest is the time of the newest change, derived from its CAS, or zero if there is no change. [Client.VBuckets] and [Client.VBucketDetails] set
+	// it.
 	Newest time.Time
-	// MemoryBytes is what the documents take in memory now, and DiskBytes what they take on disk, from [Client.VBuckets] and
-	// [Client.VBucketDetails]; 0 if the engine does not tell.
+	// MemoryBytes and DiskBytes are the current size of the documents in memory and on disk, or 0 if the engine does not report it. [Client.VBuckets]
+	// and [Client.VBucketDetails] set them.
 	MemoryBytes, DiskBytes uint64
-	// FileBytes is the size of the copy's file, and NonResident the number of documents that are only on disk. They come from the same
-	// methods.
+	// FileBytes is the size of the copy's file, and NonResident the number of documents that are only on disk. [Client.VBuckets] and
+	// [Client.VBucketDetails] set them.
 	FileBytes, NonResident uint64 `json:",omitempty"`
 }
 
@@ -110,9 +111,8 @@ func (c *Client) VBuckets(ctx context.Context) (map[uint16]VBucketInfo, error) {
 	return c.vbucketInfos(ctx, "vbucket-details", 0)
 }
 
-// VBucketStates is [Client.VBuckets] without NumItems and sizes, and cheap for the node, which has the rest in memory. It takes
-// two requests, between which data may arrive, so a busy copy can seem to have received part of a snapshot when it has
-// not.
+// VBucketStates is like [Client.VBuckets], but leaves out NumItems and the sizes. That makes it cheap, because the node answers from memory. It sends
+// two requests, and data may arrive between them, so a busy copy can wrongly appear to have a partial snapshot.
 func (c *Client) VBucketStates(ctx context.Context) (map[uint16]VBucketInfo, error) {
 	infos, err := c.vbucketInfos(ctx, "vbucket-durability-state", 0)
 	if err != nil {
@@ -244,8 +244,8 @@ type SeqnoInfo struct {
 	SnapshotEnd uint64
 }
 
-// VBucketSeqno returns the progress of one vbucket. If it is dead or not on the node, the error is a [StatusError] with
-// mcbp.StatusNotMyVBucket. If the answer lacks High or Persisted, it is a [ProtocolError].
+// VBucketSeqno returns the progress of one vbucket. If it is dead or not on the node, the error is a [StatusError] with mcbp.StatusNotMyVBucket. If
+// the answer lacks High or Persisted, the error is a [ProtocolError].
 func (c *Client) VBucketSeqno(ctx context.Context, vb uint16) (SeqnoInfo, error) {
 	var info SeqnoInfo
 	numbers := map[string]*uint64{
@@ -304,15 +304,14 @@ func missingStat(group string, told map[string]bool, names ...string) error {
 
 // Estimate is how much a DCP connection still has to send of a vbucket.
 type Estimate struct {
-	// Status is the node's word for the state of the stream. Items only means something while it names a live one: for
-	// a connection or stream that does not exist, the node also says 0.
+	// Status is the state of the stream, as the node names it. Items is only meaningful while Status shows a live stream, because the node also
+	// reports 0 items for a connection or stream that does not exist.
 	Status string
 	Items  uint64
 }
 
-// TakeoverEstimate asks the producer how much the DCP connection conn still has to send of vb. If the node does not
-// have the vbucket, the error is a [StatusError] with mcbp.StatusNotMyVBucket. If the answer lacks either value, it is
-// a [ProtocolError].
+// TakeoverEstimate asks the producer how much the DCP connection conn still has to send of vb. If the node does not have the vbucket, the error is a
+// [StatusError] with mcbp.StatusNotMyVBucket. If the answer lacks the item count or the status, the error is a [ProtocolError].
 func (c *Client) TakeoverEstimate(ctx context.Context, vb uint16, conn string) (Estimate, error) {
 	var e Estimate
 	group, told := fmt.Sprintf("dcp-vbtakeover %d %s", vb, conn), map[string]bool{}
@@ -360,9 +359,9 @@ func (c *Client) DCPConnections(ctx context.Context) ([]DCPConnection, error) {
 	return list, nil
 }
 
-// DCPTakeovers returns the DCP connections over which the node is giving vbuckets of the selected bucket to others: their names, with the
-// vbuckets. Connections that the node has decided to close are left out, unless there is another one of the same name: then nobody can tell
-// whose streams they are.
+// DCPTakeovers returns the takeovers in which this node is handing vbuckets of the selected bucket to other nodes, as a map from connection name to
+// vbuckets. It leaves out connections that the node has decided to close. The exception is a closing connection that shares its name with another
+// connection, because their streams cannot be told apart.
 func (c *Client) DCPTakeovers(ctx context.Context) (map[string][]uint16, error) {
 	open, takeovers := map[string]bool{}, map[string][]uint16{}
 	var unreadable error

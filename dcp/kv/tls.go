@@ -80,7 +80,7 @@ func refusedTLS(err error) bool {
 	return errors.As(err, &alert) && alert.Op == "remote error"
 }
 
-// Abort closes conn at once. It skips TLS' closing message, which a peer that does not read could hold up.
+// Abort closes conn at once. It skips the TLS close_notify alert, because sending it can block if the peer is not reading.
 func Abort(conn net.Conn) {
 	if t, ok := conn.(*tls.Conn); ok {
 		_ = t.NetConn().Close()
@@ -93,17 +93,17 @@ const maxTLSFile = 1 << 20
 
 // TLSPaths are the PEM files of a [TLSFiles].
 type TLSPaths struct {
-	// CA has the certificate authorities that verify the nodes. Empty means the system's.
+	// CA is the file with the certificate authorities that verify the nodes. If it is empty, the system's authorities are used.
 	CA string
-	// Certificate and Key are our client certificate, for nodes that ask for one: the chain, our own certificate first,
-	// and its unencrypted private key. Set both or neither.
+	// Certificate and Key are the files of the client certificate, for nodes that ask for one. Certificate has the chain, leaf first, and Key has the
+	// unencrypted private key. Set both or neither.
 	Certificate, Key string
 	// ServerName is verified instead of the host in an endpoint's address. Usually empty.
 	ServerName string
 }
 
-// TLSFiles is a TLS configuration that follows its files: replace them to renew certificates. New connections use the
-// new files; open ones continue. Use its Config as the TLSSource of endpoints. Safe for concurrent use.
+// TLSFiles is a TLS configuration that is reloaded when its files change. To renew certificates, replace the files. New connections use the new
+// files; open ones continue. Use its Config as the TLSSource of endpoints. Safe for concurrent use.
 //
 // Files that cannot be used, because of a mistake or because they are just being replaced, do not take effect: the last
 // good ones stay in use, and one line is logged.

@@ -476,8 +476,8 @@ func (n *Node) describeBuckets() map[string]bucketDetails {
 // clientShare is the part of the quota that clients may fill, in per cent.
 const clientShare = 93
 
-// QuotaFor is the quota, in bytes, that a bucket needs on a node with so many documents, if the key and value of each have
-// size bytes together.
+// QuotaFor returns the quota, in bytes, that a bucket needs on one node to hold the given number of documents. size is the length of one document's
+// key plus its value.
 func QuotaFor(documents, size int) int64 {
 	return int64(documents)*itemSize(1, size)*100/clientShare + 1
 }

@@ -176,15 +176,16 @@ func announcement(b *bucket, config *clusterConfig) *mcbp.Packet {
 // for clients itself. That ends for good when a manager uses the bucket, because from then on others may have newer
 // copies. The bucket's file says so before the manager gets its answer, so no restart brings back what has moved.
 
-// ErrManaged means that a node cannot serve a bucket alone, because a cluster manager uses it or has used it. The bucket
-// was created by CREATE_BUCKET or [Node.CreateBucket], or a manager has sent SET_VBUCKET, DEL_VBUCKET or
-// SET_CLUSTER_CONFIG, or other nodes have replicated it.
+// ErrManaged means that a node cannot serve a bucket standalone, because a cluster manager uses the bucket or has used it. That is the case if the
+// bucket was created by CREATE_BUCKET or [Node.CreateBucket], if a manager has sent SET_VBUCKET, DEL_VBUCKET or SET_CLUSTER_CONFIG, or if other nodes
+// have replicated the bucket.
 var ErrManaged = errors.New("the bucket belongs to a cluster manager")
 
-// ServeAlone creates a bucket as [Node.CreateBucket] does, with all vbuckets active, or continues with the one that is
-// there. It returns when the bucket can be used, with a UUID that stays the same as long as the bucket exists. Clients
-// also need a map: see [Node.TellAlone]. If the error is [ErrManaged], nothing was changed. Vbuckets that are damaged on the
-// disk stay dead: see [Node.Warm].
+// ServeAlone serves a bucket standalone, without a cluster manager. If the bucket does not exist yet, ServeAlone creates it as [Node.CreateBucket]
+// does, with all vbuckets active. It waits until the bucket is usable and returns the bucket's UUID, which never changes. Clients also need a map:
+// see [Node.TellAlone].
+//
+// If the error is [ErrManaged], nothing was changed. Vbuckets that are damaged on disk stay dead: see [Node.Warm].
 func (n *Node) ServeAlone(ctx context.Context, name string, vbuckets int) (uuid string, err error) {
 	created, err := newBucket(n, name, vbuckets, 0, true)
 	if err != nil {
@@ -245,9 +246,9 @@ func (n *Node) aloneBucket(name string) (b *bucket, release func(), err error) {
 	return b, b.admin.Unlock, nil
 }
 
-// TellAlone sets the configuration that clients of a bucket get, as long as the node serves it alone; otherwise the error
-// is [ErrManaged]. An empty name stands for clients without a bucket; theirs is only set if there is none yet. The epoch is
-// 0, so clients take whatever a manager publishes for newer.
+// TellAlone sets the cluster configuration that the node advertises to clients of a standalone bucket. If the bucket is not standalone, the error is
+// [ErrManaged]. An empty name sets the configuration for clients that have not selected a bucket, but only if the node has no such configuration yet.
+// The configuration has epoch 0, so clients treat any configuration from a manager as newer.
 func (n *Node) TellAlone(name string, revision int64, config []byte) error {
 	told := &clusterConfig{revision: revision, json: config}
 	if name == "" {
@@ -267,8 +268,8 @@ func (n *Node) TellAlone(name string, revision int64, config []byte) error {
 	return nil
 }
 
-// ClusterConfig returns the configuration that clients of a bucket get now, or with an empty name those without one. It is
-// nil if there is none. It must not be modified.
+// ClusterConfig returns the cluster configuration that the node currently advertises for a bucket, or nil if there is none. An empty name selects the
+// configuration for clients that have not selected a bucket. The caller must not modify the result.
 func (n *Node) ClusterConfig(bucket string) []byte {
 	b := n.bucket(bucket)
 	if b == nil && bucket != "" {
@@ -280,7 +281,7 @@ func (n *Node) ClusterConfig(bucket string) []byte {
 	return nil
 }
 
-// Features returns what the node agrees to in HELLO, in ascending order.
+// Features returns the HELLO features that the node accepts, in ascending order.
 func (n *Node) Features() []mcbp.Feature { return offered.list() }
 
 // fillAlone makes the missing vbuckets active. The node is their only member, so durable writes are possible; it may have

@@ -67,8 +67,8 @@ func (n *Node) Manifest(bucket string) (manifest []byte, ok bool) {
 	return b.currentManifest().text, true
 }
 
-// SetManifest changes the scopes and collections of a bucket, as the command of a cluster manager does. It returns a
-// [mcbp.Status] as the error: [mcbp.StatusManifestAhead] if the bucket has a newer manifest.
+// SetManifest changes the scopes and collections of a bucket, as if a cluster manager had sent the manifest. The error is a [mcbp.Status], such as
+// [mcbp.StatusManifestAhead] if the bucket already has a newer manifest.
 func (n *Node) SetManifest(bucket string, manifest []byte) error {
 	b := n.bucket(bucket)
 	status, why := mcbp.StatusNoBucket, ""

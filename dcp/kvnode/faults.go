@@ -11,34 +11,35 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Faults injects faults into a node. Package fault has a scriptable implementation; a node without one does not pay for
-// it. Safe for concurrent use by several nodes.
+// Faults injects faults into a node. Package fault has a scriptable implementation. A node without Faults has no overhead. Implementations must be
+// safe for concurrent use by several nodes.
 type Faults interface {
-	// Accepted is called for every connection before anything is read from it. The returned Tap stands between node and
-	// socket; nil leaves the connection alone.
+	// Accepted is called for every new connection, before the node reads from it. All frames of the connection then pass through the returned Tap.
+	// Return nil to leave the connection untapped.
 	Accepted(s *Session) Tap
 
-	// Disk is called before each disk access, in the goroutine that does it and without locks. The access happens when
-	// it returns. It must return soon after done is closed.
+	// Disk is called before each disk access, in the goroutine that makes the access, with no locks held. The access waits until Disk returns. Disk
+	// must return soon after done is closed.
 	Disk(op DiskOp, done <-chan struct{})
 }
 
-// DiskErrors is for [Faults] that can also make writes fail.
+// DiskErrors is an optional interface that a [Faults] can implement to make disk writes fail.
 type DiskErrors interface {
-	// DiskError is called before each write to disk, after Disk and like it. The node treats an error as the disk's own.
+	// DiskError is called after Disk, under the same conditions, before each write to disk. If it returns an error, the node behaves as if the write
+	// had failed with that error.
 	DiskError(op DiskOp) error
 }
 
-// Tap stands between a connection's frames and the node. Receive is never called together with Accepted, nor Send
-// concurrently with itself, but Receive and Send may run at the same time. The node holds no lock during the calls.
-// Both may block: only this connection stalls, as on a slow network. They must return once [Session.Done] is closed.
+// Tap intercepts the frames between a connection's socket and the node. Receive never runs concurrently with Accepted, and calls of Send never
+// overlap, but Receive and Send may run at the same time. The node holds no lock during these calls, so both may block: only this connection stalls,
+// as on a slow network. Both must return once [Session.Done] is closed.
 type Tap interface {
-	// Receive gets each whole frame in order, and passes it on with [Session.Act], or not. To keep a frame, copy it. An
-	// error closes the connection.
+	// Receive is called with each incoming frame, in order. The node handles the frame only if Receive passes it to [Session.Act]. To keep a frame,
+	// copy it. Returning an error closes the connection.
 	Receive(f mcbp.Frame) error
 
-	// Send gets one or more whole frames to send, and writes them with [Session.Write], or not. An error closes the
-	// connection. It may modify the bytes, but not keep them.
+	// Send is called with one or more complete outgoing frames. They are sent only if Send passes them to [Session.Write]. Send may modify the bytes,
+	// but must not keep them. Returning an error closes the connection.
 	Send(frames []byte) error
 
 	// Closed is called once, when the connection has ended.
@@ -48,8 +49,8 @@ type Tap interface {
 // DiskKind is a kind of disk access.
 type DiskKind uint8
 
-// The kinds. During warm-up a node reads one vbucket at a time. It writes changes in batches, each of which survives a
-// crash once written. Without a disk, the only writes are those that a SEQNO_PERSISTENCE would wait for.
+// The kinds of disk access. During warm-up, a node reads one vbucket at a time. It writes changes in batches, and a batch survives a crash once it is
+// written. A node without a disk reports only the writes that a SEQNO_PERSISTENCE would wait for.
 const (
 	DiskRead DiskKind = iota
 	DiskWrite
@@ -88,8 +89,8 @@ func (n *Node) diskError(bucket string) error {
 	return nil
 }
 
-// Session is a connection in the hands of a [Tap]. Safe for concurrent use, except that only Receive may call Act and
-// Settle, and only Send may call Write.
+// Session is the handle through which a [Tap] controls its connection. It is safe for concurrent use, except that only Tap.Receive may call Act and
+// Settle, and only Tap.Send may call Write.
 type Session struct{ c *conn }
 
 // Node is the node's name.
@@ -101,17 +102,17 @@ func (s *Session) Peer() string { return s.c.socket.RemoteAddr().String() }
 // Done is closed when the connection has ended.
 func (s *Session) Done() <-chan struct{} { return s.c.done }
 
-// Act makes the node handle a frame as if it had just been read, once there is room for the answer.
+// Act makes the node handle a frame as if it had just been read from the socket. It first waits until the connection has room for the response.
 func (s *Session) Act(f mcbp.Frame) error {
 	s.c.node.waitResumed(s.c.done)
 	s.c.relieve()
 	return s.c.handle(f)
 }
 
-// Settle sends the answers to everything handled so far. Call it in Receive before blocking.
+// Settle flushes the responses to all frames that the node has handled so far. Call it before blocking in Tap.Receive.
 func (s *Session) Settle() { s.c.settle() }
 
-// Write sends bytes. After HalfClose or Finish they are silently discarded.
+// Write writes b to the socket. After HalfClose or Finish, the bytes are silently discarded.
 func (s *Session) Write(b []byte) error {
 	_, err := socketWriter{s.c}.Write(b)
 	return err
@@ -128,8 +129,8 @@ func (s *Session) HalfClose() {
 	}
 }
 
-// Finish closes the connection so that everything written arrives: the peer reads the end of the stream after it. What
-// it still sends is read and discarded, for ten seconds at most.
+// Finish closes the connection gracefully: the peer receives everything written so far, and then EOF. Anything that the peer still sends is read and
+// discarded, for ten seconds at most.
 func (s *Session) Finish() {
 	s.c.finishing.Store(true)
 	s.HalfClose()
@@ -144,8 +145,8 @@ func (s *Session) Reset() {
 	s.c.close()
 }
 
-// DropStream makes a producer forget a vbucket's stream without a STREAM_END, and returns the stream's opaque. It
-// returns false if there is no such stream. Frames already on their way to Send still arrive there.
+// DropStream makes a producer forget a vbucket's stream without a STREAM_END, and returns the stream's opaque. It returns false if there is no such
+// stream. Frames that are already queued still reach Tap.Send.
 func (s *Session) DropStream(vb uint16) (mcbp.Opaque, bool) {
 	if p, ok := s.c.end().(*producer); ok {
 		return p.dropStream(vb)
@@ -153,8 +154,8 @@ func (s *Session) DropStream(vb uint16) (mcbp.Opaque, bool) {
 	return mcbp.Opaque{}, false
 }
 
-// Sent corrects a producer's count of unacknowledged bytes, for frames that were sent without its knowledge, or not
-// sent after all.
+// Sent adds bytes to a producer's flow control count of unacknowledged bytes. Pass a positive number for frames that the Tap has injected, and a
+// negative number for frames that it has dropped.
 func (s *Session) Sent(bytes int64) {
 	if p, ok := s.c.end().(*producer); ok {
 		p.outstanding.Add(bytes)
@@ -261,15 +262,14 @@ func (c *conn) linger() {
 // errInjectedFinish ends the reader of a finished connection.
 var errInjectedFinish = errors.New("kvnode: finished by a fault")
 
-// Interceptor changes how a node handles the control frames of its DCP connections: OPEN, ADD_STREAM, CLOSE_STREAM,
-// STREAM_REQ, STREAM_END and SET_VBUCKET_STATE, requests and answers alike. It never sees documents, and a node without
-// one does not pay for it.
+// Interceptor changes how a node handles the control frames of its DCP connections: OPEN, ADD_STREAM, CLOSE_STREAM, STREAM_REQ, STREAM_END and
+// SET_VBUCKET_STATE, requests and answers alike. It never sees documents. A node without an Interceptor has no overhead.
 //
-// Both methods are called concurrently for different connections, and in frame order per connection and direction. The
-// locks of that connection's end are held, so they must not block or call a node. To keep a frame, copy it.
+// Both methods are called concurrently for different connections, and in frame order per connection and direction. The node holds the locks of the
+// producer or consumer during the call, so the methods must not block or call any node. To keep a frame, copy it.
 type Interceptor interface {
-	// Received is called before the node handles a frame; for an ADD_STREAM, only if the consumer would go on to
-	// request the stream. vb is the vbucket that the frame is about, even if the frame itself does not say.
+	// Received is called before the node handles a frame. For an ADD_STREAM, it is called only if the consumer would go on to request the stream. vb
+	// is the vbucket that the frame refers to, even if the frame has no vbucket field.
 	Received(c Connection, vb uint16, f mcbp.Frame) Action
 
 	// Sending is called before a frame is sent.
@@ -278,11 +278,11 @@ type Interceptor interface {
 
 // Action is an [Interceptor]'s decision. The zero value changes nothing.
 type Action struct {
-	// Drop makes the node ignore the frame, or not send it.
+	// Drop makes the node ignore an incoming frame, or discard an outgoing one.
 	Drop bool
-	// Send has whole frames to send on this connection first.
+	// Send lists complete frames that the node sends on this connection before it deals with the intercepted frame.
 	Send []mcbp.Frame
-	// Close closes the connection's socket; nothing else happens with the frame.
+	// Close closes the connection's socket. The frame is neither handled nor sent.
 	Close bool
 	// End makes a producer end the frame's stream with Reason, right after it has accepted the STREAM_REQ. The
 	// vbucket's state does not change.
@@ -290,7 +290,7 @@ type Action struct {
 	Reason mcbp.EndReason
 }
 
-// Role is an end of a replication.
+// Role says whether a connection is the producer or the consumer end of a replication.
 type Role uint8
 
 const (
@@ -308,7 +308,7 @@ func (r Role) String() string {
 
 // Connection identifies the DCP connection that an [Interceptor] is called for.
 type Connection struct {
-	// Node is the name of the node that calls.
+	// Node is the name of the node that calls the Interceptor.
 	Node   string
 	Bucket string
 	// Name is the connection's name from its OPEN, the same at both ends of a replication.

@@ -547,7 +547,7 @@ func (v *vbucket) size() uint64 {
 	return uint64(v.items.size)
 }
 
-// DiskStalled is the rate of a disk that hangs.
+// DiskStalled is the value of [Options].DiskRate that makes the disk hang.
 const DiskStalled = -1
 
 // pace limits the speed of a disk.

@@ -60,9 +60,9 @@ type Node struct {
 	handedOver map[string]bool
 }
 
-// Start starts a node, which serves until Close. If the options name a directory, its buckets are there again; they may
-// still be warming up, see [Node.Warm], which also tells what cannot be read any more. Errors are about the options, the
-// listener or the disk, such as [ErrDirectoryInUse].
+// Start starts a node, which serves until [Node.Close]. If the options name a directory, the node loads the buckets stored there. They may still be
+// warming up when Start returns: [Node.Warm] waits for them and reports unreadable data. Start fails if the options are invalid, if the node cannot
+// listen, or with a disk error such as [ErrDirectoryInUse].
 func Start(opts Options) (node *Node, err error) {
 	defer func() {
 		if err != nil && opts.Listener != nil {
@@ -126,7 +126,7 @@ func (n *Node) Addr() string { return n.listener.Addr().String() }
 // Name is the node's name.
 func (n *Node) Name() string { return n.opts.Name }
 
-// Format shows the node and its address for every verb, and keeps fmt away from the fields.
+// Format prints the node's name and address for every verb, so that fmt never reads the fields.
 func (n *Node) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "node %s (%s)", n.Name(), n.Addr()) }
 
 // Close stops the node for good: like [Node.Stop], but it also stops listening and releases the directory. It returns
@@ -150,8 +150,8 @@ func (n *Node) Close() error {
 	return err
 }
 
-// CreateBucket creates a bucket with the default quota that accepts traffic at once; over the wire, CREATE_BUCKET does
-// this. It fails if the bucket exists, the node is down, or the disk has a problem.
+// CreateBucket creates a bucket with the default quota, like the CREATE_BUCKET command. The bucket accepts traffic at once. CreateBucket fails if the
+// bucket exists, if the node is down, or on a disk error.
 func (n *Node) CreateBucket(name string, vbuckets int) error {
 	b, err := newBucket(n, name, vbuckets, 0, true)
 	if err != nil {
@@ -394,26 +394,28 @@ func (n *Node) dcpConns() []*conn {
 // ErrRunning is returned by operations that need the node to be down.
 var ErrRunning = errors.New("kvnode: the node is running")
 
-// Stop takes the node down cleanly: connections close, everything in memory goes to disk, and Stop returns when all
-// goroutines but the listener's have ended. Restart brings the node up again. Without a directory the buckets are lost.
-// The error is the disk's. On a node that is down it does nothing.
+// Stop shuts the node down cleanly: it closes all connections and flushes everything in memory to disk. It returns when all goroutines except the
+// listener's have exited. An error means that a disk operation failed. If the node is already down, Stop does nothing.
+//
+// [Node.Restart] brings the node up again. A node without a directory loses its buckets.
 func (n *Node) Stop() error {
 	n.life.Lock()
 	defer n.life.Unlock()
 	return n.takeDown(true)
 }
 
-// Kill takes the node down as if its process had died: whatever is not on disk at this moment is lost, and connections
-// close the way the operating system closes those of a dead process. Restart finds what is on disk; without a
-// directory, nothing. On a node that is down it does nothing.
+// Kill takes the node down as if its process had died. Data that is not on disk yet is lost, and connections close the way the operating system
+// closes those of a dead process. [Node.Restart] recovers the data on disk; a node without a directory comes back empty. If the node is already down,
+// Kill does nothing.
 func (n *Node) Kill() {
 	n.life.Lock()
 	defer n.life.Unlock()
 	_ = n.takeDown(false) // errors while closing do not matter here
 }
 
-// Restart brings a node that is down up again, at the same address. It returns when the node listens; buckets may still
-// be warming up, see [Node.Warm]. The error is [ErrRunning], [net.ErrClosed], or the disk's; the node then stays down.
+// Restart starts a stopped or killed node again, at the same address. It returns when the node is listening; buckets may still be warming up, see
+// [Node.Warm]. It fails with [ErrRunning] if the node is already up, and with [net.ErrClosed] if the node was closed. After a disk error, the node
+// stays down.
 func (n *Node) Restart() error {
 	n.life.Lock()
 	defer n.life.Unlock()
@@ -430,7 +432,7 @@ func (n *Node) Restart() error {
 	return nil
 }
 
-// Wipe deletes all buckets of a node that is down from the disk. The error is [ErrRunning] or the disk's.
+// Wipe deletes all of the node's buckets from disk. The node must be down; otherwise the error is [ErrRunning]. Any other error is a disk error.
 func (n *Node) Wipe() error {
 	n.life.Lock()
 	defer n.life.Unlock()
@@ -443,8 +445,7 @@ func (n *Node) Wipe() error {
 	return n.disk.Wipe()
 }
 
-// SetDiskRate changes the speed of the disk, as in [Options], also for writes in progress. Without a directory it has
-// no effect.
+// SetDiskRate changes [Options].DiskRate. The new rate also applies to writes in progress. It has no effect on a node without a directory.
 func (n *Node) SetDiskRate(bytesPerSecond int64) { n.pace.set(max(bytesPerSecond, DiskStalled)) }
 
 func (n *Node) isDown() bool {
@@ -690,10 +691,9 @@ type pauseGate struct {
 	shut chan struct{}
 }
 
-// Pause makes the node behave like a process that got SIGSTOP: only the kernel accepts connections, frames are neither
-// handled nor sent, nothing is written to disk, and the node's clocks stand still, until Resume, even across a restart.
-// Frames already being handled are finished. A paused node can be stopped, killed and closed. A second Pause does
-// nothing.
+// Pause makes the node behave like a process that got SIGSTOP. The kernel still accepts connections, but the node handles and sends no frames, writes
+// nothing to disk, and its clocks stand still. Frames that are already being handled are finished. The pause lasts until [Node.Resume], even across a
+// restart. A paused node can be stopped, killed and closed. A second Pause does nothing.
 func (n *Node) Pause() { n.pause() }
 
 // pause returns a function that ends this pause only. It returns nil if the node was already paused.

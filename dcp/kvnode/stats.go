@@ -339,8 +339,8 @@ func (s stats) storage(b *bucket) {
 	s.add("ep_backend", "couchdb")
 }
 
-// Statistics returns what a STAT without a group answers about a bucket or, for the empty name, about the node alone. It is nil if there is
-// no such bucket.
+// Statistics returns the default STAT group of a bucket, or only the node's own statistics if the name is empty. It returns nil if there is no such
+// bucket.
 func (n *Node) Statistics(bucket string) map[string]string {
 	found := map[string]string{}
 	all := stats(func(key, value string) { found[key] = value })

@@ -22,8 +22,8 @@ const (
 	opRefreshRBAC      mcbp.Opcode = 0xf7
 )
 
-// SetUsers replaces all users but [Options].User, as if the node had read [Options].PasswordFile and RBACFile with these contents. The node
-// keeps them when it restarts, unless it has such files.
+// SetUsers replaces all users except [Options].User. The arguments are the contents of a password file and an RBAC file, as in [Options].PasswordFile
+// and RBACFile. The users survive a restart, unless the options name such files.
 func (n *Node) SetUsers(passwords, privileges []byte) error {
 	if n.opts.open() {
 		return errors.New("kvnode: a node without an account lets everybody in, and can have no users")

@@ -289,9 +289,9 @@ func (w *warmup) problem() error {
 	return w.shortened
 }
 
-// Warm waits until every bucket has been loaded after a start or restart. It returns nil if all can be used completely.
-// Otherwise the error joins, for each bucket, what is wrong: a [DamagedError] if vbuckets could not be read, a [CorruptError]
-// if the newest writes may be missing, or the reason why the bucket cannot be used at all; or it wraps the context's error.
+// Warm waits until every bucket has been loaded after a start or restart, and returns nil if all buckets are fully usable. Otherwise it returns the
+// joined errors of the buckets: a [DamagedError] if vbuckets could not be read, a [CorruptError] if the newest writes may be missing, or another
+// error if the bucket cannot be used at all. If ctx ends first, the error wraps the context's error.
 func (n *Node) Warm(ctx context.Context) error {
 	err := n.unreadableBuckets()
 	for _, b := range n.allBuckets() {
@@ -397,21 +397,21 @@ func countItems(f *disk.File, ids []uint16) (items int64) {
 // All that could be read goes to a new file. The damaged one is kept, and never deleted, in case somebody wants to
 // rescue documents from it.
 
-// ErrDirectoryInUse means that another running node, in this process or another, has the directory of [Options].
+// ErrDirectoryInUse means that another running node, in this or another process, is using [Options].Dir.
 var ErrDirectoryInUse = disk.ErrInUse
 
 // CorruptError means that a file in the node's directory has invalid content.
 type CorruptError = disk.CorruptError
 
-// DamagedError means that vbuckets of a bucket could not be read from disk. The bucket serves the others.
+// DamagedError means that some vbuckets of a bucket could not be read from disk. The bucket still serves its other vbuckets.
 type DamagedError struct {
 	Bucket string
-	// VBuckets are the damaged ones, in ascending order. Their copies are empty and not active. One is no longer damaged once
-	// it has been made active or was filled from another copy.
+	// VBuckets lists the damaged vbuckets in ascending order. Their copies on this node are empty and not active. A vbucket stops counting as damaged
+	// once it is made active or is filled from another copy.
 	VBuckets []uint16
-	// File has all that was on disk.
+	// File is the path of the damaged file, which is kept with its full contents.
 	File string
-	// Cause is what is wrong with the first of them, a [CorruptError].
+	// Cause is the [CorruptError] of the first damaged vbucket.
 	Cause error
 }
 

@@ -227,8 +227,8 @@ type AddStreamAnswer struct {
 	Status Status
 	// Requested means that a STREAM_REQ was sent; otherwise the answer has no extras.
 	Requested bool
-	// Stream is the counter from which the consumer derived the stream's opaque. It is in network byte order here, but not
-	// in the headers of the stream, so never compare the two.
+	// Stream is the counter from which the consumer derived the stream's opaque. Never compare it with the opaque in the stream's frames: this field
+	// is in network byte order, but the opaque is not.
 	Stream uint32
 	// Text is the engine's optional explanation of a refusal. It aliases the parsed frame.
 	Text Text
@@ -358,9 +358,9 @@ func (m StreamRequest) Append(b []byte) []byte {
 type StreamRequestAnswer struct {
 	Opaque Opaque
 	Status Status
-	// Log is the producer's failover log, with [StatusSuccess].
+	// Log is the producer's failover log. It is used if Status is [StatusSuccess].
 	Log []FailoverEntry
-	// Rollback is the seqno to roll back to, with [StatusRollback].
+	// Rollback is the seqno to roll back to. It is used if Status is [StatusRollback].
 	Rollback uint64
 	// Text is the engine's optional explanation of any other status. It aliases the parsed frame.
 	Text Text
@@ -491,8 +491,7 @@ func (m SetVBucketState) Append(b []byte) []byte {
 // MarkerVersion is the layout of a SNAPSHOT_MARKER.
 type MarkerVersion uint8
 
-// The marker layouts. V1 has everything in its extras; the V2 family has a version byte there, and the rest in its
-// value.
+// The marker layouts. V1 has all fields in the extras. The V2 layouts have only a version byte in the extras, and the fields in the value.
 const (
 	MarkerV1 MarkerVersion = iota
 	MarkerV20
@@ -520,7 +519,7 @@ type SnapshotMarker struct {
 	// Start and End are the first and last seqno of the snapshot, both inclusive.
 	Start, End uint64
 	Flags      uint32
-	// The V2 family sends MaxVisible and HighCompleted; only [MarkerV22] sends Purge and HighPrepared.
+	// MaxVisible and HighCompleted are sent by all V2 layouts. Purge and HighPrepared are sent only by [MarkerV22].
 	MaxVisible, HighCompleted, Purge, HighPrepared uint64
 }
 
@@ -608,8 +607,8 @@ const (
 	OSOEnd   OSOPhase = 2
 )
 
-// OSOSnapshot marks the start or end of a snapshot whose documents are not in seqno order. A consumer that loses the
-// connection in between must resume from the highest seqno that it had before the start.
+// OSOSnapshot marks the start or end of a snapshot whose documents are not in seqno order. A consumer that loses the connection during such a
+// snapshot must resume from the highest seqno that it had before the snapshot began.
 type OSOSnapshot struct {
 	VBucket uint16
 	Opaque  Opaque
@@ -979,8 +978,8 @@ var packedLen = map[EventID][2]int{
 	EventScopeDrop:       {12, 0},
 }
 
-// ParseSystemEvent decodes a SYSTEM_EVENT. Unknown events and versions are an error, and so is a packed value of the
-// wrong length, or a name in an event that has none.
+// ParseSystemEvent decodes a SYSTEM_EVENT. It rejects unknown events and versions, a packed value of the wrong length, and a name in an event that
+// should have none.
 func ParseSystemEvent(f Frame) (SystemEvent, error) {
 	if err := systemEventShape.check(f); err != nil {
 		return SystemEvent{}, err
@@ -1113,8 +1112,8 @@ func (m CacheTransfer) Append(b []byte) []byte {
 	return p.appendInStream(b, m.StreamID)
 }
 
-// NextCacheRecord decodes the first record of a parsed [CacheTransfer], and returns it with the remaining ones. records
-// must not be empty.
+// NextCacheRecord decodes the first record of a parsed [CacheTransfer], and returns that record and the bytes of the remaining records. records must
+// not be empty.
 func NextCacheRecord(records []byte) (r CacheRecord, rest []byte, err error) {
 	r, rest, why := cutCacheRecord(records)
 	if why != "" {

@@ -29,7 +29,7 @@ const (
 	MagicFramingResponse Magic = 0x18
 )
 
-// Known reports whether m starts a frame that we can parse.
+// Known reports whether m starts a frame that this package can parse.
 func (m Magic) Known() bool {
 	switch m {
 	case MagicRequest, MagicResponse, MagicServerRequest, MagicServerResponse, MagicFramingRequest, MagicFramingResponse:
@@ -213,8 +213,8 @@ func (p *Packet) Len() int {
 
 // Append appends the encoding of p to b.
 //
-// It panics if a part is too long for its length field (extras and framing extras 255 bytes; key 65 535, or 255 with
-// framing extras; body 4 GiB). These lengths must come from our own code, never from a peer.
+// It panics if a part is too long for its length field (extras and framing extras 255 bytes; key 65 535, or 255 with framing extras; body 4 GiB).
+// These lengths must come from the program itself, never from a peer.
 func (p *Packet) Append(b []byte) []byte {
 	magic := p.Magic
 	if magic == 0 {
@@ -278,8 +278,7 @@ type Opaque [4]byte
 // String returns eight hex digits, in the order on the wire.
 func (o Opaque) String() string { return hex.EncodeToString(o[:]) }
 
-// Uint32 reads the opaque in network byte order. Use it only for opaques that we made ourselves: peers use an unknown
-// byte order.
+// Uint32 reads the opaque in network byte order. Use it only for opaques that this program created, because a peer's byte order is unknown.
 func (o Opaque) Uint32() uint32 { return binary.BigEndian.Uint32(o[:]) }
 
 // OpaqueFromUint32 encodes v in network byte order.

@@ -141,9 +141,9 @@ func checkJSON(f Frame) error {
 
 var noExtras = []int{0}
 
-// CheckLayout checks a whole frame against the layout of its opcode and direction. known is false if we have no layout
-// for it. That applies to most client document commands, file-based rebalance commands, new opcodes, server-initiated
-// requests, and responses with framing extras. The error is a *[LayoutError].
+// CheckLayout checks a whole frame against the layout of its opcode and direction. known is false if this package has no layout for the frame. That
+// applies to most client document commands, file-based rebalance commands, new opcodes, server-initiated requests, and responses with framing extras.
+// The error is a *[LayoutError].
 func CheckLayout(f Frame) (known bool, err error) {
 	switch f.Magic() {
 	case MagicServerRequest, MagicServerResponse, MagicFramingResponse:
@@ -357,7 +357,7 @@ func ParseVBSeqnos(value []byte) ([]VBSeqno, error) {
 	return seqnos, nil
 }
 
-// FailoverEntry is an entry of a vbucket's failover log: the history called UUID starts after Seqno.
+// FailoverEntry is an entry of a vbucket's failover log: the branch of history identified by UUID starts after Seqno.
 type FailoverEntry struct {
 	UUID  uint64
 	Seqno uint64
@@ -462,8 +462,8 @@ func (m FailoverLogAnswer) Append(b []byte) []byte {
 	return p.Append(b)
 }
 
-// Text is the body that an engine sends with a status other than success: an explanation or, with [StatusNotMyVBucket],
-// the cluster map. It is informational.
+// Text is the body that an engine sends with a status other than success: an explanation or, with [StatusNotMyVBucket], the cluster map. It is for
+// information only.
 type Text struct {
 	Datatype Datatype
 	Value    []byte

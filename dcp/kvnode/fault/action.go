@@ -73,7 +73,7 @@ func atMost(field string, n, most int) error {
 	return nil
 }
 
-// Drop loses a frame: the node ignores an incoming frame, or believes that it sent an outgoing frame that never went out.
+// Drop discards a frame. The node never sees a dropped incoming frame, and believes that it has sent a dropped outgoing frame.
 type Drop struct{}
 
 func (Drop) String() string { return "drop" }
@@ -107,12 +107,14 @@ func (d Duplicate) sent(t *tap, _ *Fault, s *sight) error {
 	return nil
 }
 
-// Hold holds a frame, and everything behind it in the same direction, until a frame that matches Until has passed on any
-// connection of any node of the script. The first held frame waits for the first such frame since the rule was added,
-// the second for the second, and so on; if the awaited frame has already passed, the frame is not held.
+// Hold blocks a frame, and everything behind it in the same direction, until a frame that matches Until passes on any connection of any of the
+// script's nodes.
+//
+// Each frame that matches Until releases one held frame: the nth held frame waits for the nth match, counted from when the rule was added. If that
+// match has already happened, the frame is not blocked at all.
 type Hold struct {
 	Until Match
-	// AtMost limits the wait; then the frame continues anyway. 0 means 30 s.
+	// AtMost is the timeout for the wait, after which the frame is released anyway. 0 means 30 s.
 	AtMost time.Duration
 }
 
@@ -157,8 +159,8 @@ func (f *Fault) hold(turn int, atMost time.Duration, done <-chan struct{}) {
 	}
 }
 
-// StopReading makes the node stop reading from a connection, starting with the frame, until the rule is removed. The
-// node still sends.
+// StopReading makes the node stop reading from a connection until the rule is removed. The matching frame is not handled until then either. The node
+// still sends.
 type StopReading struct{}
 
 func (StopReading) String() string { return "stop reading" }
@@ -182,9 +184,9 @@ func only(m Match, way Direction) error {
 	return nil
 }
 
-// Pause pauses the whole node, as [kvnode.Node.Pause] does, before it handles a frame or after it has sent one. The
-// node continues after For, if that is not 0, when it is resumed explicitly, or when the rule is removed. A node that
-// is already paused stays as it is.
+// Pause pauses the whole node, as [kvnode.Node.Pause] does. The pause begins before the node handles an incoming frame, or after it has sent an
+// outgoing one. The pause ends when For has elapsed (unless For is 0), when the node is resumed explicitly, or when the rule is removed. A node that
+// is already paused is not affected.
 type Pause struct {
 	For time.Duration
 }
@@ -230,8 +232,8 @@ func (p Pause) sent(t *tap, f *Fault, s *sight) error {
 	return err
 }
 
-// Answer refuses a request with a status instead of handling it. Applied to one of the node's answers, it replaces the
-// answer with the status: the node has handled the request, but reports a failure.
+// Answer makes the node refuse a request with Status instead of handling it. If the rule matches one of the node's answers instead, that answer is
+// replaced: the node has handled the request, but reports a failure.
 type Answer struct {
 	Status mcbp.Status
 }
@@ -300,7 +302,7 @@ func (sending) received(t *tap, _ *Fault, s *sight) error { return t.pass(s) }
 // Trickle sends a frame a few bytes at a time.
 type Trickle struct {
 	sending
-	// Bytes is how many are sent at a time; 0 means 1.
+	// Bytes is the number of bytes per write; 0 means 1.
 	Bytes int
 	// Every is the interval between writes; 0 means 1 ms.
 	Every time.Duration
@@ -371,10 +373,10 @@ func (Damage) sent(t *tap, _ *Fault, s *sight) error {
 	return t.passAs(s, damaged)
 }
 
-// Truncate sends the first bytes of a frame, and then closes the stream.
+// Truncate sends the first bytes of a frame, and then closes the connection.
 type Truncate struct {
 	sending
-	// Bytes is how many are sent, at most the whole frame. 0 means all but the last.
+	// Bytes is the number of bytes to send, at most the whole frame. 0 means all but the last byte.
 	Bytes int
 }
 
@@ -436,9 +438,8 @@ func withOpaque(f mcbp.Frame, o mcbp.Opaque) mcbp.Frame {
 	return f
 }
 
-// StaleOpaque replaces a frame's opaque by the previous one: for a message of a stream, that of the vbucket's previous
-// stream; for any other frame, that of the previous frame with the same opcode. The rule does not fire until it has seen
-// such a previous opaque.
+// StaleOpaque replaces a frame's opaque with an outdated one. A stream message gets the opaque of the vbucket's previous stream. Any other frame gets
+// the opaque of the previous frame with the same opcode. The rule does not fire until it has seen such an earlier opaque.
 type StaleOpaque struct{}
 
 func (StaleOpaque) String() string { return "stale opaque" }
@@ -460,12 +461,12 @@ var errClosed = errors.New("fault: closed by a rule")
 type How uint8
 
 const (
-	// FIN: the peer reads everything sent before, and then the end of the stream.
+	// FIN closes the connection gracefully: the peer reads everything sent before, and then EOF.
 	FIN How = iota
-	// RST: the peer reads an error, and may lose what was sent before.
+	// RST resets the connection: the peer reads an error, and may lose data that was sent before.
 	RST
-	// Half: the peer reads the end of the stream, but may keep writing, and the node keeps reading. What the node sends
-	// from then on is lost.
+	// Half closes only the node's sending side: the peer reads EOF but may keep writing, and the node keeps reading. Anything that the node sends
+	// afterwards is lost.
 	Half
 )
 
@@ -550,12 +551,12 @@ func (s *sight) connection() Strike {
 	}
 }
 
-// EndStream makes a producer end the stream of a frame's vbucket, with a STREAM_END right after the frame, or before it.
-// Nothing more of the stream is sent. The vbucket's state does not change. If there is no stream, nothing happens, but the
-// rule still counts as having fired.
+// EndStream makes a producer end the stream of the matching frame's vbucket. The STREAM_END comes right after the frame, unless Before is set, and is
+// the last message of the stream. The vbucket's state does not change. If there is no stream, nothing happens, but the rule still counts as having
+// fired.
 type EndStream struct {
 	Reason mcbp.EndReason
-	// Before sends the STREAM_END before the frame. If the frame belongs to the stream, it is then not sent at all.
+	// Before sends the STREAM_END before the frame. If the frame belongs to the stream, the frame is then not sent at all.
 	Before bool
 }
 
@@ -639,9 +640,9 @@ func (a RefuseRollback) received(t *tap, _ *Fault, s *sight) error {
 
 func (RefuseRollback) sent(t *tap, _ *Fault, s *sight) error { return t.pass(s) }
 
-// Seqnos makes a node lie about seqnos: By is added to those in its answers to GET_ALL_VB_SEQNOS, STAT and
-// GET_FAILOVER_LOG, and in the failover logs that answer a STREAM_REQ. Results below 0 become 0. In an answer about
-// many vbuckets only those of the rule are changed; an answer without any of them does not match.
+// Seqnos makes a node report wrong seqnos. It adds By to the seqnos in answers to GET_ALL_VB_SEQNOS, STAT and GET_FAILOVER_LOG, and in the failover
+// logs that answer a STREAM_REQ. Results below 0 become 0. If an answer covers many vbuckets, only the vbuckets that the rule matches are changed. An
+// answer that covers none of those vbuckets does not match.
 type Seqnos struct {
 	By int64
 }

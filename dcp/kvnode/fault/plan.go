@@ -20,7 +20,7 @@ type Options struct {
 	Kind Kind
 	// VB is the vbucket to inject the fault into, or [AnyVBucket].
 	VB int
-	// Log gets one line, fault_injected, just before the faulty frame is sent. The default discards it.
+	// Log gets one line, fault_injected, just before the faulty frame is sent. By default, nothing is logged.
 	Log *slog.Logger
 }
 
@@ -32,8 +32,8 @@ type Record struct {
 	Producer, Consumer string
 	// Connection is the name of both DCP connections.
 	Connection string
-	// At is the time just before the faulty frame was sent, the ADD_STREAM ignored, or the socket closed. It includes a
-	// monotonic clock reading.
+	// At is the time just before the fault took effect: before the node sent the faulty frame, ignored the ADD_STREAM, or closed the socket. It
+	// includes a monotonic clock reading.
 	At time.Time
 	// AddOpaque is the opaque of the ADD_STREAM. StreamOpaque is the opaque of the stream, and is valid only if
 	// Requested is true. For [StaleStreamEnd], it is the opaque of the closed stream.
@@ -186,24 +186,24 @@ func (p *Plan) makeUp() mcbp.Opaque {
 type Kind uint8
 
 const (
-	// EarlyStreamEnd: the producer accepts the STREAM_REQ and ends the stream at once, with the reason "state changed"
-	// although the state has not changed; the consumer never answers the ADD_STREAM.
+	// EarlyStreamEnd makes the producer accept the STREAM_REQ and end the stream at once, with the reason "state changed" although the state has not
+	// changed. The consumer never answers the ADD_STREAM.
 	EarlyStreamEnd Kind = iota + 1
 	// LateAnswer is EarlyStreamEnd, except that the consumer answers the ADD_STREAM with success after the STREAM_END
 	// has arrived.
 	LateAnswer
-	// NoAddResponse: the consumer ignores the ADD_STREAM.
+	// NoAddResponse makes the consumer ignore the ADD_STREAM.
 	NoAddResponse
-	// UnknownOpaque: the consumer answers the ADD_STREAM with an opaque that nobody has used.
+	// UnknownOpaque makes the consumer answer the ADD_STREAM with an opaque that nobody has used.
 	UnknownOpaque
-	// DropConsumer: the consumer's node closes the socket instead of handling the ADD_STREAM.
+	// DropConsumer makes the consumer's node close the socket instead of handling the ADD_STREAM.
 	DropConsumer
-	// DropProducer: the producer's node closes the socket instead of answering the STREAM_REQ.
+	// DropProducer makes the producer's node close the socket instead of answering the STREAM_REQ.
 	DropProducer
-	// AddError: the consumer refuses the ADD_STREAM with "not my vbucket".
+	// AddError makes the consumer refuse the ADD_STREAM with "not my vbucket".
 	AddError
-	// StaleStreamEnd: the STREAM_END of a closed stream arrives late, after a takeover of the same vbucket was
-	// requested on the same connection. Real engines do this, and it is not an error.
+	// StaleStreamEnd delays the STREAM_END of a closed stream until a takeover of the same vbucket has been requested on the same connection. Real
+	// engines do this, and it is not an error.
 	StaleStreamEnd
 )
 

@@ -18,8 +18,8 @@ import (
 // maxStrikes is how many records a script keeps; older ones are forgotten.
 const maxStrikes = 4096
 
-// Script is a set of rules for any number of nodes; give it to each as [kvnode.Options.Faults]. Rules can be added and
-// removed at any time. Safe for concurrent use, but not from a [Match.Where].
+// Script is a set of rules for any number of nodes; pass it to each node as [kvnode.Options.Faults]. Rules can be added and removed at any time. A
+// Script is safe for concurrent use, but a [Match.Where] function must not call its methods.
 type Script struct {
 	seed uint64
 	// rules has the faults that may still strike, in the order of Add.
@@ -69,8 +69,8 @@ type Fault struct {
 	undo map[string]func()
 }
 
-// Add adds a rule. If a frame matches several rules, they are tried in the order in which they were added. The first
-// one that is due fires, and the others do not count the frame. The error is a *[RuleError].
+// Add adds a rule. If a frame matches several rules, they are tried in the order in which they were added. The first rule whose After, Times and
+// Probability allow it fires, and later rules do not count the frame. The error is a *[RuleError].
 func (s *Script) Add(r Rule) (*Fault, error) {
 	if err := r.check(); err != nil {
 		return nil, err
@@ -106,8 +106,8 @@ func prepared(r Rule) Match {
 	return m
 }
 
-// Remove removes the rule: it no longer fires, everything that it was blocking continues, and nodes that it paused
-// resume, unless they were resumed already. Its other effects are not undone. A second Remove does nothing.
+// Remove removes the rule, so that it no longer fires. Everything that the rule was blocking continues, and nodes that it paused resume, unless they
+// were resumed already. The rule's other effects are not undone. A second Remove does nothing.
 func (f *Fault) Remove() {
 	s := f.script
 	s.mu.Lock()
@@ -130,8 +130,8 @@ func (f *Fault) Count() int {
 	return f.struck
 }
 
-// Wait waits until the fault has fired the given number of times. The error wraps the context's, or says that the rule
-// was removed first.
+// Wait waits until the fault has fired the given number of times. It fails if the rule is removed first, or with an error that wraps the context's
+// error if ctx ends.
 func (f *Fault) Wait(ctx context.Context, times int) error {
 	for {
 		f.script.mu.Lock()
@@ -280,8 +280,8 @@ type Match struct {
 	Node string
 	// Bucket is the bucket that the connection has selected.
 	Bucket string
-	// Connection is the connection's name: for DCP the one in its OPEN, which both ends of a replication share; for
-	// others the client's name in its HELLO.
+	// Connection is the connection's name. For a DCP connection, that is the name in its OPEN, which both ends of a replication share. For other
+	// connections, it is the client's name from HELLO.
 	Connection string
 	// Peer is the address of the other end, such as "127.0.0.1:40123".
 	Peer string
@@ -295,8 +295,7 @@ type Match struct {
 	VBuckets []uint16
 	// Statuses matches answers with one of these statuses; requests do not match.
 	Statuses []mcbp.Status
-	// Where, if set, makes the final decision. It must not block or keep the frame, and must be safe for concurrent
-	// use.
+	// Where, if set, is an additional condition, which is checked last. It must not block or keep the frame, and must be safe for concurrent use.
 	Where func(f mcbp.Frame) bool
 }
 
@@ -472,12 +471,12 @@ type Strike struct {
 	Name   string
 	Action Action
 
-	// The node and connection on which the fault was injected.
+	// Node, Bucket, Connection and Peer identify the node and the connection on which the fault was injected.
 	Node, Bucket, Connection, Peer string
 	Role                           Role
 
-	// The target of the fault: a frame, a connection (if Direction is Either), or the disk (if Disk is set to the kind of
-	// access).
+	// Direction is the direction of the affected frame, or Either if the fault affected a whole connection. If the fault affected the disk, Disk is
+	// set to the kind of access.
 	Direction Direction
 	Opcode    mcbp.Opcode
 	Answer    bool
