@@ -13,8 +13,8 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// Agent runs the replications into one KV node, in a process on that node's machine: data crosses the network once, and keeps flowing while
-// managers restart. A manager uses it if the node's [Node].Agent has its address. All methods may be called from any goroutine.
+// Agent runs the replications into one KV node, in a process on that node's machine: data crosses the network once, and keeps flowing while managers
+// restart. A manager uses the agent if [Node].Agent is set to the agent's address. All methods may be called from any goroutine.
 type Agent struct {
 	host *nodeagent.Host
 	// config has the current settings for reaching nodes and authenticating managers.

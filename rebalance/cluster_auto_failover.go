@@ -20,7 +20,7 @@ func (c *Cluster) ResetAutoFailover(ctx context.Context) error {
 	return c.closedError(c.autoFailover.Reset(ctx))
 }
 
-// CancelRebuild cancels the pending rebuild of replicas after an automatic failover; they stay missing until the next rebalance. A rebuild
+// CancelRebuild cancels the pending rebuild of replicas after an automatic failover; the replicas stay missing until the next rebalance. A rebuild
 // that is already running is an ordinary rebalance: stop it with [Run.Stop].
 func (c *Cluster) CancelRebuild(ctx context.Context) error {
 	return c.closedError(c.autoFailover.CancelRebuild(ctx))

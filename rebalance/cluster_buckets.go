@@ -21,10 +21,9 @@ func (c *Cluster) CreateBucket(ctx context.Context, config BucketConfig) error {
 	return c.closedError(c.control.CreateBucket(ctx, config))
 }
 
-// EditBucket changes the settings of a bucket while it is in use, even during a rebalance. The next rebalance builds missing
-// replicas and deletes surplus ones; until then [MapSummary].Short counts the vbuckets that lack replicas. A lower quota takes
-// effect as soon as the node has freed the memory. It fails with an error that wraps store.ErrNotFound if there is no such
-// bucket.
+// EditBucket changes the settings of a bucket while it is in use, even during a rebalance. The next rebalance builds missing replicas and deletes
+// surplus ones; until then [MapSummary].Short counts the vbuckets that lack replicas. A lower quota takes effect as soon as the node has freed the
+// memory. EditBucket fails with an error that wraps store.ErrNotFound if there is no such bucket.
 func (c *Cluster) EditBucket(ctx context.Context, bucket string, edit BucketEdit) (BucketChange, error) {
 	change, err := c.control.EditBucket(ctx, bucket, edit)
 	return change, c.closedError(err)
@@ -49,9 +48,8 @@ type erasing struct{ confirmed bool }
 // flush, their requests may get a temporary failure. Without [DiscardDocuments] nothing is done, and the error is a
 // *[DocumentsLostError].
 //
-// Once begun, a flush is completed even if ctx ends or the manager dies. Nodes that do not answer are listed in the result; their
-// documents are deleted when they return, before clients can see them. Like [Cluster.RemoveNode], it fails while another
-// operation is running.
+// Once begun, a flush is completed even if ctx ends or the manager dies. Nodes that do not answer are listed in the result; their documents are
+// deleted when they return, before clients can see them. Like [Cluster.RemoveNode], FlushBucket fails while another operation is running.
 func (c *Cluster) FlushBucket(ctx context.Context, bucket string, options ...EraseOption) (BucketChange, error) {
 	return c.erase(ctx, bucket, false, options)
 }

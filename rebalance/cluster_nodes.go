@@ -9,8 +9,8 @@ func (c *Cluster) Members(ctx context.Context) ([]Member, error) {
 	return doc.Members, c.closedError(err)
 }
 
-// AddNode adds a node to the cluster. It holds no data until the next rebalance. Adding a node again changes nothing: if it
-// was failed over, it needs [Cluster.AddBack].
+// AddNode adds a node to the cluster. The node holds no data until the next rebalance. Adding a node again changes nothing; to bring back a
+// failed-over node, use [Cluster.AddBack].
 //
 // AddNode refuses names with blanks, and names that are in use with another address or group. It also refuses a KV engine that is
 // already a member under another name, with a *[SameEngineError], and one that belongs to another cluster, with a *[NodeTakenError]. A
@@ -35,13 +35,12 @@ func (c *Cluster) RemoveNode(ctx context.Context, name string) error {
 // AddBackOption is an option of [Cluster.AddBack].
 type AddBackOption func(*Member)
 
-// DiscardDiverged allows the next rebalance to delete copies on the node whose data the active lacks: writes that were
-// acknowledged but not replicated before the failover. Without it such a rebalance fails with *[DivergedCopies], and the copies
-// stay.
+// DiscardDiverged allows the next rebalance to delete copies on the node that have data which their actives lack. That data consists of writes that
+// were acknowledged but not replicated before the failover. Without this option, such a rebalance fails with *[DivergedCopies], and the copies stay.
 func DiscardDiverged() AddBackOption { return func(m *Member) { m.DiscardDiverged = true } }
 
-// AddBack makes a failed-over node active again. It holds nothing until the next rebalance, which reuses its old copies
-// where their histories allow. If the node is already active, only the options are applied, so [DiscardDiverged] can be given later.
+// AddBack makes a failed-over node active again. The node serves no vbuckets until the next rebalance, which reuses its old copies where their
+// histories allow. If the node is already active, only the options are applied, so [DiscardDiverged] can be given later.
 //
 // The node has to answer, because it may not have been told yet that it was failed over; otherwise the error is a *[NodeError].
 // Like [Cluster.RemoveNode], AddBack fails while another operation is running.
@@ -53,16 +52,14 @@ func (c *Cluster) AddBack(ctx context.Context, name string, options ...AddBackOp
 	}))
 }
 
-// Failover removes nodes from all maps at once, whether they are up or down. For each vbucket that loses its active, the
-// surviving copy with all the data takes over. Nothing is deleted, and the nodes stay members, as [FailedOver]. It returns
-// when the new maps are in force and the new actives serve clients. A running rebalance is stopped first and ends as
-// [Stopped].
+// Failover removes nodes from all maps at once, whether they are up or down. For each vbucket that loses its active, the surviving copy with all the
+// data takes over. Nothing is deleted, and the nodes stay members, as [FailedOver]. Failover returns when the new maps are in force and the new
+// actives serve clients. A running rebalance is stopped first and ends as [Stopped].
 //
-// A failover can be refused as a whole, with nothing changed or stopped, and no report. The error is an *[UnsafeFailover] if vbuckets
-// have no other copy, or none that is known to have every acknowledged change, and the request does not allow that. It is a
-// *[FullNodesError] if the failover would only replace working nodes with full ones, [ErrNoNodesLeft] if no node would be left, or
-// else [ErrUnknownNode] or [ErrFailoverRunning]. In all other cases, [FailoverReport].Err says what could not be done. Repeat the
-// request, with more nodes if need be, to complete it.
+// A failover can be refused as a whole, with nothing changed or stopped, and no report. The error is an *[UnsafeFailover] if vbuckets have no other
+// copy, or none that is known to have every acknowledged change, and the request does not allow that. It is a *[FullNodesError] if the failover would
+// only replace working nodes with full ones, [ErrNoNodesLeft] if no node would be left, or else [ErrUnknownNode] or [ErrFailoverRunning]. In all
+// other cases, [FailoverReport].Err says what could not be done. To complete the failover, repeat the request, with more nodes if necessary.
 //
 // A failover continues even if ctx ends. After a crash the next [Open] completes it.
 // For nodes that still work, [Cluster.GracefulFailover] loses nothing. [Cluster.CheckFailover] only says what would happen.
@@ -79,10 +76,9 @@ func (c *Cluster) CheckFailover(ctx context.Context, request FailoverRequest) (*
 	return report, c.closedError(err)
 }
 
-// GracefulFailover fails over nodes without losing anything. A rebalance first makes other copies active; then the nodes,
-// which hold only replicas by then, are failed over. It returns at once, and the run's report includes the failover. It fails
-// with the same errors as [Cluster.Failover], including *[UnsafeFailover] if the nodes have the only copy of a vbucket, and with
-// [ErrRebalanceRunning] during a rebalance.
+// GracefulFailover fails over nodes without losing anything. A rebalance first makes other copies active; then the nodes, which hold only replicas by
+// then, are failed over. GracefulFailover returns at once, and the run's report includes the failover. It fails with the same errors as
+// [Cluster.Failover], including *[UnsafeFailover] if the nodes have the only copy of a vbucket, and with [ErrRebalanceRunning] during a rebalance.
 func (c *Cluster) GracefulFailover(ctx context.Context, nodes []string) (*Run, error) {
 	run, err := c.control.GracefulFailover(ctx, nodes)
 	return (*Run)(run), c.closedError(err)
@@ -98,9 +94,9 @@ func (c *Cluster) Promote(ctx context.Context, bucket string, vb uint16, node st
 	return c.closedError(c.control.Promote(ctx, bucket, vb, node))
 }
 
-// PromoteKept makes diverged copies active, and returns them. The janitor keeps such copies because they have changes that their actives lack.
-// Use it when a node that was added back has more data than the nodes that replaced it. The former actives are then kept as diverged
-// copies, as after [Cluster.Promote].
+// PromoteKept makes diverged copies active, and returns them. The janitor keeps such copies because they have changes that their actives lack. Use
+// PromoteKept when a node that was added back has more data than the nodes that replaced it. The former actives are then kept as diverged copies, as
+// after [Cluster.Promote].
 //
 // Without request.Confirm nothing changes, and a *[PromotionNotConfirmedError] says how many changes each side has. The error is a *[NoKeptCopyError] if
 // there is nothing to promote. Like [Cluster.RemoveNode], PromoteKept fails while another operation is running.
@@ -111,10 +107,10 @@ func (c *Cluster) PromoteKept(ctx context.Context, bucket string, request KeptPr
 
 // EditNode changes the settings of a member. Its name never changes.
 //
-// At a new address, the same KV engine has to answer; replications and clients then follow it there. An engine that was restarted
-// along the way has lost its identity, and is recognised by its copies. If it is another engine, the error is an
-// *[AnotherEngineError]. A node that has lost its data counts as a different engine: fail it over, and add it under a new name.
-// Like [Cluster.RemoveNode], a change of address fails while another operation is running.
+// At a new address, the same KV engine has to answer; replications and clients then follow it there. If the engine was restarted during the change,
+// it no longer reports its identity, and the manager recognises it by its vbuckets instead. If a different engine answers, the error is an
+// *[AnotherEngineError]. A node that has lost its data counts as a different engine: fail it over, and add it under a new name. Like
+// [Cluster.RemoveNode], a change of address fails while another operation is running.
 //
 // The change stays until the node's entry in [Config.Nodes] changes.
 // To change several nodes together, use [Cluster.EditNodes].

@@ -10,11 +10,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 )
 
-// Rebalance starts spreading the buckets evenly over the requested nodes, and returns without waiting. It fails with
-// [ErrRebalanceRunning] if a rebalance is running, with a *[PlanChangedError] if the request has a plan that no longer fits, with a
-// *[NotActiveError] if it names a failed-over node, and with an error that wraps store.ErrNotFound if it names an unknown bucket.
-// Unless [Request].Force is set, it fails with a *[NoRoomError] if nodes lack memory or disk space for it. Nodes have 5 s to report
-// their free memory and disk space.
+// Rebalance starts spreading the buckets evenly over the requested nodes, and returns without waiting. It fails with [ErrRebalanceRunning] if a
+// rebalance is running, with a *[PlanChangedError] if the request has a plan that no longer fits, with a *[NotActiveError] if it names a failed-over
+// node, and with an error that wraps store.ErrNotFound if it names an unknown bucket. Unless [Request].Force is set, it fails with a *[NoRoomError]
+// if nodes lack memory or disk space for the new copies. Nodes have 5 s to report their free memory and disk space.
 func (c *Cluster) Rebalance(ctx context.Context, request Request) (*Run, error) {
 	run, err := c.control.Rebalance(ctx, request)
 	return (*Run)(run), c.closedError(err)
@@ -41,10 +40,10 @@ func (c *Cluster) SetThrottle(ctx context.Context, throttle Throttle) error {
 	return c.closedError(c.control.SetThrottle(ctx, throttle))
 }
 
-// Plan returns what [Cluster.Rebalance] would do with the same request, and changes nothing. Nodes are only asked to count
-// their documents; if one does not answer, the estimates are incomplete. A bucket that needs repair is planned from its
-// current map, so the plan no longer fits if the repair changes that. Plan fails with [ErrRebalanceRunning] or a similar
-// error while another operation is running, and with a *[NoActive] for a vbucket that cannot be moved.
+// Plan returns what [Cluster.Rebalance] would do with the same request, and changes nothing. Nodes are only asked to count their documents; if one
+// does not answer, the estimates are incomplete. A bucket that needs repair is planned from its current map, so the plan no longer fits if the repair
+// changes that map. Plan fails with [ErrRebalanceRunning] or a similar error while another operation is running, and with a *[NoActive] for a vbucket
+// that cannot be moved.
 func (c *Cluster) Plan(ctx context.Context, request Request) (*Plan, error) {
 	plan, err := c.control.Plan(ctx, request)
 	return plan, c.closedError(err)
@@ -62,9 +61,8 @@ func (c *Cluster) CancelRetry(ctx context.Context) error {
 	return c.closedError(c.control.CancelRetry(ctx))
 }
 
-// KeepThrottle is like [Cluster.SetThrottle], but the throttle survives a restart of the manager. It applies until the throttle in the
-// configuration changes.
-// It writes to the store, so a program that adjusts the throttle often should use SetThrottle.
+// KeepThrottle is like [Cluster.SetThrottle], but the throttle survives a restart of the manager. The throttle applies until the one in the
+// configuration changes. KeepThrottle writes to the store, so a program that adjusts the throttle often should use SetThrottle.
 func (c *Cluster) KeepThrottle(ctx context.Context, throttle Throttle) error {
 	return c.closedError(c.control.KeepThrottle(ctx, throttle))
 }
@@ -73,9 +71,9 @@ func (c *Cluster) KeepThrottle(ctx context.Context, throttle Throttle) error {
 // For one that has ended, use [Cluster.Run].
 func (c *Cluster) CurrentRun() *Run { return (*Run)(c.control.CurrentRun()) }
 
-// Run returns the handle on the current rebalance, or on a recent one that ran since the cluster was opened. It returns nil for any other ID,
-// even if a report with that ID still exists. For an interrupted rebalance that was restarted, it returns the new run.
-// [Cluster.CurrentRun] needs no ID, and [Cluster.Report] also knows rebalances of earlier managers.
+// Run returns the handle on the current rebalance, or on a recent one that ran since the cluster was opened. It returns nil for any other ID, even if
+// a report with that ID still exists. For an interrupted rebalance that was restarted, it returns the new run. To get the current rebalance without
+// an ID, use [Cluster.CurrentRun]. For rebalances of earlier managers, use [Cluster.Report].
 func (c *Cluster) Run(id string) *Run { return (*Run)(c.control.Run(id)) }
 
 // Reports returns up to five reports, newest first, including those from before the cluster was opened. A report may appear
@@ -125,8 +123,8 @@ func (r *Run) Stop(ctx context.Context) error { return r.is().Stop(ctx) }
 // Pause keeps the rebalance from starting more moves, in this bucket and the next ones. Moves under way are finished. When
 // Pause returns, no further move will start. Pausing twice is not an error.
 //
-// A pause lasts until [Run.Resume] or the end of the rebalance, which can still be stopped or fail. The janitor does not
-// run meanwhile. It fails with [ErrNotRunning] if the rebalance has ended or is being stopped.
+// A pause lasts until [Run.Resume] is called or the rebalance ends: a paused rebalance can still be stopped, or fail. The janitor does not run during
+// a pause. Pause fails with [ErrNotRunning] if the rebalance has ended or is being stopped.
 func (r *Run) Pause(ctx context.Context) error {
 	return r.is().Steer(ctx, rebalancer.PauseMoves{Paused: true})
 }
@@ -140,8 +138,8 @@ func (r *Run) Resume(ctx context.Context) error {
 // it was: same chain, same streams, same topology. The janitor deletes unfinished copies after the rebalance. The other
 // moves go on, and the rebalance ends as [Partial].
 //
-// It returns when the move has ended. It fails with an *[AbortRefused] if the vbucket is not being moved or is already switching
-// to its new chain, and with [ErrNotRunning] if the rebalance has ended. Aborting a move twice is not an error.
+// AbortMove returns when the move has ended. It fails with an *[AbortRefused] if the vbucket is not being moved or is already switching to its new
+// chain, and with [ErrNotRunning] if the rebalance has ended. Aborting a move twice is not an error.
 func (r *Run) AbortMove(ctx context.Context, bucket string, vb uint16) error {
 	return r.is().Steer(ctx, rebalancer.AbortMove{Bucket: bucket, VB: vb})
 }

@@ -11,18 +11,18 @@ func (c *Cluster) Users() cluster.Users { return c.users.Users() }
 
 // AddUser creates an account for an application. Every node needs an agent that manages its engine's users: see [AgentConfig].SetUsers.
 //
-// Like [Cluster.EditUser] and [Cluster.RemoveUser], it stores the change and then waits a few seconds at most for the nodes. Those that it
-// does not reach are listed by [Cluster.Users], and get the change as soon as possible. A restarted engine gets it before it serves clients.
+// Like [Cluster.EditUser] and [Cluster.RemoveUser], AddUser stores the change and then waits a few seconds at most for the nodes. Nodes that it does
+// not reach are listed by [Cluster.Users], and get the change as soon as possible. A restarted engine gets the change before it serves clients.
 func (c *Cluster) AddUser(ctx context.Context, user cluster.NewUser) error {
 	return c.closedError(c.users.Add(ctx, user))
 }
 
-// EditUser changes the roles or passwords of a user. New roles also apply to open connections. A new password only applies to new ones.
+// EditUser changes the roles or passwords of a user. New roles also apply to open connections. A new password only applies to new connections.
 func (c *Cluster) EditUser(ctx context.Context, name string, edit cluster.UserEdit) error {
 	return c.closedError(c.users.Edit(ctx, name, edit))
 }
 
-// RemoveUser deletes an account. Engines keep its connections open and refuse their requests, until the name is given to a new user.
+// RemoveUser deletes an account. Engines keep the user's connections open and refuse their requests, until the name is given to a new user.
 func (c *Cluster) RemoveUser(ctx context.Context, name string) error {
 	return c.closedError(c.users.Remove(ctx, name))
 }

@@ -176,7 +176,7 @@ type (
 	WaitingForNodes            = cluster.WaitingForNodes
 )
 
-// Values of these types.
+// Constants of the types above. Package [cluster] explains them under the same names.
 const (
 	AutoFailoverOff       = cluster.AutoFailoverOff
 	AutoFailoverWatch     = cluster.AutoFailoverWatch
@@ -304,7 +304,7 @@ const (
 	VerifySeqnos          = cluster.VerifySeqnos
 )
 
-// Errors that errors.Is finds, and others.
+// Sentinel errors and other variables. Package [cluster] explains them under the same names.
 var (
 	ErrClosed           = cluster.ErrClosed
 	ErrFailoverRunning  = cluster.ErrFailoverRunning

@@ -24,8 +24,8 @@ type Config = cluster.Config
 // The definition is [cluster.Node].
 type Node = cluster.Node
 
-// BucketConfig is for [Cluster.CreateBucket]: [cluster.BucketConfig.Name], the number of [cluster.BucketConfig.VBuckets] (1024) and of
-// [cluster.BucketConfig.Replicas] (0), and [cluster.BucketConfig.QuotaBytes] of memory on each node.
+// BucketConfig describes a bucket for [Cluster.CreateBucket]. Its main fields are [cluster.BucketConfig.Name], [cluster.BucketConfig.VBuckets]
+// (default 1024), [cluster.BucketConfig.Replicas] (default 0) and [cluster.BucketConfig.QuotaBytes], the memory quota on each node.
 //
 // The definition is [cluster.BucketConfig].
 type BucketConfig = cluster.BucketConfig
@@ -35,8 +35,8 @@ type BucketConfig = cluster.BucketConfig
 // The definition is [cluster.BucketEdit].
 type BucketEdit = cluster.BucketEdit
 
-// Request is for [Cluster.Rebalance]. The zero value spreads all buckets over all active nodes. [cluster.Request.Keep] names the nodes that
-// have data afterwards, [cluster.Request.Remove] those that then leave the cluster, and [cluster.Request.Buckets] limits it to some buckets.
+// Request is for [Cluster.Rebalance]. The zero value spreads all buckets over all active nodes. [cluster.Request.Keep] names the nodes that have data
+// afterwards, [cluster.Request.Remove] those that then leave the cluster, and [cluster.Request.Buckets] limits the rebalance to some buckets.
 //
 // The definition is [cluster.Request].
 type Request = cluster.Request
@@ -94,8 +94,8 @@ type NodeStatus = cluster.NodeStatus
 // The definition is [cluster.BucketStatus].
 type BucketStatus = cluster.BucketStatus
 
-// MapSummary counts vbuckets: [cluster.MapSummary.Lost] have no active, [cluster.MapSummary.Short] too few replicas, and
-// [cluster.MapSummary.NotDurable] cannot accept durable writes. [cluster.MapSummary.Nodes] counts the copies on each node.
+// MapSummary sums up a bucket's map. [cluster.MapSummary.Lost] counts the vbuckets without an active, [cluster.MapSummary.Short] those with too few
+// replicas, and [cluster.MapSummary.NotDurable] those that cannot accept durable writes. [cluster.MapSummary.Nodes] counts the copies on each node.
 //
 // The definition is [cluster.MapSummary].
 type MapSummary = cluster.MapSummary
@@ -156,8 +156,9 @@ type Explanation = cluster.Explanation
 // The definition is [cluster.Limits].
 type Limits = cluster.Limits
 
-// AgentConfig is what [OpenAgent] needs: the name of its [cluster.AgentConfig.Node], the address of that node's [cluster.AgentConfig.Engine],
-// where to [cluster.AgentConfig.Listen] for managers, and a file for its [cluster.AgentConfig.State].
+// AgentConfig is the configuration for [OpenAgent]. [cluster.AgentConfig.Node] is the name of the agent's node, and [cluster.AgentConfig.Engine] the
+// address of that node's KV engine. [cluster.AgentConfig.Listen] is where the agent listens for managers, and [cluster.AgentConfig.State] is its
+// state file.
 //
 // The definition is [cluster.AgentConfig].
 type AgentConfig = cluster.AgentConfig

@@ -28,7 +28,7 @@ const Longest = 10 * time.Minute
 
 // RebalanceRequest starts a rebalance.
 type RebalanceRequest struct {
-	// Add are nodes to add to the cluster first.
+	// Add lists nodes to add to the cluster before the rebalance starts.
 	Add []cluster.Node `json:"add,omitempty"`
 	// Keep are the nodes that should hold data afterwards. Remove are those that should not; they leave the cluster
 	// once the rebalance is complete. Set at most one of the two; with neither, all nodes of the cluster hold data.
@@ -49,8 +49,8 @@ type Started struct {
 	Resumes bool `json:"resumes,omitempty"`
 }
 
-// Update is one line in the stream of a rebalance. The last one has the report, or a problem if the outcome will never
-// be known; the others have progress.
+// Update is one line in the stream of a rebalance. Every update except the last has the progress. The last has the report, or a problem if the
+// outcome will never be known.
 type Update struct {
 	Progress *cluster.Progress `json:"progress,omitempty"`
 	Report   *cluster.Report   `json:"report,omitempty"`
@@ -77,16 +77,16 @@ type NewBucket struct {
 	Limits []string `json:"limits,omitempty"`
 }
 
-// Erase flushes or deletes a bucket.
+// Erase is the body of a request to flush or delete a bucket.
 type Erase struct {
-	// Confirm is required, because the documents are deleted for good. Without it, the answer says how many would be deleted.
+	// Confirm is required, because the documents are deleted for good. Without it, the answer says how many documents would be deleted.
 	Confirm bool `json:"confirm,omitempty"`
 }
 
 // Promotion resolves a conflict between the copies of a vbucket.
 type Promotion struct {
 	VB uint16 `json:"vb"`
-	// Node has the copy that becomes the active.
+	// Node is the node whose copy becomes the active.
 	Node string `json:"node"`
 }
 
@@ -117,8 +117,8 @@ type Failover struct {
 type AddBack struct {
 	// DiscardDiverged lets the next rebalance delete copies with data that their active lacks.
 	DiscardDiverged bool `json:"discard_diverged,omitempty"`
-	// WaitSeconds is how long to wait until the node answers, is added back, and is ready. Without it, a node that does not
-	// answer is refused at once.
+	// WaitSeconds is how long to wait until the node answers, is added back, and is ready. If it is 0, a node that does not answer is refused at
+	// once.
 	WaitSeconds float64 `json:"wait_s,omitempty"`
 }
 
@@ -145,7 +145,7 @@ type Maintenance struct {
 	*cluster.Maintenance
 }
 
-// Adopt names nodes that need not answer when a bucket's map is adopted.
+// Adopt is the body of a request to adopt a bucket's map from its nodes. It names the nodes that do not have to answer.
 type Adopt struct {
 	Without []string `json:"without,omitempty"`
 }
@@ -173,7 +173,7 @@ type Managers struct {
 	// Missing is the number of configured managers that are neither the leader nor a standby.
 	Missing int          `json:"missing,omitempty"`
 	Etcd    []EtcdMember `json:"etcd"`
-	// EmptyStore means that the store has no buckets, although the agents already follow another leader.
+	// EmptyStore means that the store has no buckets and all agents reject this manager, so the cluster may already have another leader.
 	EmptyStore bool `json:"empty_store,omitempty"`
 }
 
@@ -202,7 +202,7 @@ type Configuration struct {
 	File string `json:"file"`
 	// Read is when the configuration in force was read.
 	Read time.Time `json:"read"`
-	// Errors are the mistakes that made the last reload reject the file, or the settings from it that could not be applied.
+	// Errors lists why the last reload rejected the file, or which of the file's settings could not be applied.
 	Errors []string `json:"errors,omitempty"`
 	// Expiring has a sentence for each certificate that has expired, or will within two weeks.
 	Expiring []string `json:"expiring,omitempty"`
@@ -267,7 +267,7 @@ type Process struct {
 	Restarts   int       `json:"restarts"`
 	LastExit   string    `json:"last_exit,omitempty"`
 	Mailbox    int       `json:"mailbox"`
-	// Error says why nothing is known about the children.
+	// Error says why the process's children could not be listed.
 	Error    string    `json:"error,omitempty"`
 	Children []Process `json:"children,omitempty"`
 	// Agents are the trees of the nodes' agents. Only the root has them.

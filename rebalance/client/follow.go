@@ -17,8 +17,8 @@ const (
 	askAgain = 100 * time.Millisecond
 )
 
-// Follow yields the updates of a rebalance until it has ended; the last one has its report or a problem. An error is
-// the last thing it yields; what happened afterwards is unknown.
+// Follow yields the updates of a rebalance until it has ended; the last one has its report or a problem. If Follow yields an error, the sequence ends
+// there, and the outcome of the rebalance is unknown.
 func (c *Client) Follow(ctx context.Context, id string) iter.Seq2[Update, error] {
 	return func(yield func(Update, error) bool) {
 		for update, err := range stream[Update](ctx, c, path("/rebalances", id, "progress")) {

@@ -44,7 +44,7 @@ func (c *Client) Alive(ctx context.Context) error {
 	return c.Do(ctx, http.MethodGet, "/healthz", nil, nil)
 }
 
-// Ready succeeds if the manager leads, the configured buckets exist, and some node accepts its password. It needs no token.
+// Ready succeeds if the manager is the leader, the configured buckets exist, and at least one node accepts the manager's password. It needs no token.
 func (c *Client) Ready(ctx context.Context) (ready Readiness, err error) {
 	err = c.Do(ctx, http.MethodGet, "/readyz", nil, &ready)
 	return ready, err
@@ -53,7 +53,7 @@ func (c *Client) Ready(ctx context.Context) (ready Readiness, err error) {
 // Metrics writes the metrics, in the text format of Prometheus.
 func (c *Client) Metrics(ctx context.Context, w io.Writer) error { return c.Copy(ctx, "/metrics", w) }
 
-// Status returns what the manager is doing, and the health of nodes and buckets. It waits for no node.
+// Status returns what the manager is doing, and the health of nodes and buckets. The manager answers without waiting for any node.
 func (c *Client) Status(ctx context.Context) (Status, error) { return get[Status](ctx, c, "/status") }
 
 // Reload makes the manager read its configuration again. A file with mistakes changes nothing.
@@ -64,18 +64,18 @@ func (c *Client) Reload(ctx context.Context) (Reloaded, error) {
 // Tree returns the supervision trees of the manager and of the agents.
 func (c *Client) Tree(ctx context.Context) (Process, error) { return get[Process](ctx, c, "/tree") }
 
-// Events yields the event log after event since. With follow it goes on with new events, until ctx ends or the manager
-// closes. An error is the last thing it yields; what happened afterwards is unknown.
+// Events yields the logged events whose Seq is greater than since. If follow is set, it then yields new events until ctx ends or the manager shuts
+// down. If Events yields an error, the sequence ends there, and later events are not reported.
 func (c *Client) Events(ctx context.Context, since uint64, follow bool) iter.Seq2[cluster.LoggedEvent, error] {
 	return stream[cluster.LoggedEvent](ctx, c, fmt.Sprintf("/events?since=%d&follow=%t", since, follow))
 }
 
-// Diagnostics writes a part of a bug report: configuration, goroutines, log, nodes, replications or version.
+// Diagnostics writes one part of a bug report to w. part is configuration, goroutines, log, nodes, replications or version.
 func (c *Client) Diagnostics(ctx context.Context, part string, w io.Writer) error {
 	return c.Copy(ctx, Prefix+path("/diagnostics", part), w)
 }
 
-// Backup writes the manager's whole store. Only admins may ask.
+// Backup writes a backup of the manager's whole store to w. It requires admin access.
 func (c *Client) Backup(ctx context.Context, w io.Writer) error {
 	return c.Copy(ctx, Prefix+"/store/backup", w)
 }
@@ -85,17 +85,17 @@ func (c *Client) Janitor(ctx context.Context) (Janitor, error) {
 	return call[Janitor](ctx, c, http.MethodPost, "/janitor", nil)
 }
 
-// Maintenance returns the current maintenance, if there is one.
+// Maintenance returns the current maintenance window, if there is one.
 func (c *Client) Maintenance(ctx context.Context) (Maintenance, error) {
 	return get[Maintenance](ctx, c, "/maintenance")
 }
 
-// StartMaintenance keeps the manager from doing anything by itself, for up to a week from now.
+// StartMaintenance starts a maintenance window, during which the manager takes no automatic action. length counts from now, and is at most a week.
 func (c *Client) StartMaintenance(ctx context.Context, length time.Duration) (Maintenance, error) {
 	return call[Maintenance](ctx, c, http.MethodPut, "/maintenance", MaintenanceRequest{For: cluster.Seconds(length.Seconds())})
 }
 
-// EndMaintenance ends the maintenance now.
+// EndMaintenance ends the maintenance window now.
 func (c *Client) EndMaintenance(ctx context.Context) (Maintenance, error) {
 	return call[Maintenance](ctx, c, http.MethodDelete, "/maintenance", nil)
 }
@@ -117,7 +117,7 @@ func (c *Client) Stop(ctx context.Context, id string) (*cluster.Report, error) {
 	return call[*cluster.Report](ctx, c, http.MethodPost, path("/rebalances", id, "stop"), nil)
 }
 
-// Pause lets the moves under way finish, and starts no more.
+// Pause pauses a rebalance: running moves finish, but no new moves start.
 func (c *Client) Pause(ctx context.Context, id string) (Started, error) {
 	return call[Started](ctx, c, http.MethodPost, path("/rebalances", id, "pause"), nil)
 }
@@ -127,7 +127,8 @@ func (c *Client) Resume(ctx context.Context, id string) (Started, error) {
 	return call[Started](ctx, c, http.MethodPost, path("/rebalances", id, "resume"), nil)
 }
 
-// AbortMove leaves one vbucket where it is, while the others move. It is refused once the vbucket's switch has begun.
+// AbortMove aborts the move of one vbucket, and lets the rest of the rebalance continue. It is refused once the vbucket has begun to switch to its
+// new chain.
 func (c *Client) AbortMove(ctx context.Context, id string, move Move) (Move, error) {
 	return call[Move](ctx, c, http.MethodPost, path("/rebalances", id, "abort-move"), move)
 }
@@ -147,12 +148,12 @@ func (c *Client) Throttle(ctx context.Context) (cluster.Throttle, error) {
 	return get[cluster.Throttle](ctx, c, "/throttle")
 }
 
-// SetThrottle replaces the limits that slow rebalances down, for a running one too.
+// SetThrottle replaces the limits that slow rebalances down, and also applies them to a running rebalance.
 func (c *Client) SetThrottle(ctx context.Context, throttle cluster.Throttle) (cluster.Throttle, error) {
 	return call[cluster.Throttle](ctx, c, http.MethodPut, "/throttle", throttle)
 }
 
-// PendingRetry says whether a failed rebalance will start again.
+// PendingRetry returns the pending retry of a failed rebalance, or nil if there is none.
 func (c *Client) PendingRetry(ctx context.Context) (*cluster.PendingRetry, error) {
 	return get[*cluster.PendingRetry](ctx, c, "/retry")
 }
@@ -164,7 +165,7 @@ func (c *Client) CancelRetry(ctx context.Context) error {
 
 // Nodes.
 
-// Nodes returns the members of the cluster. The status has their health.
+// Nodes returns the members of the cluster. For their health, see [Client.Status].
 func (c *Client) Nodes(ctx context.Context) ([]cluster.Member, error) {
 	return get[[]cluster.Member](ctx, c, "/nodes")
 }
@@ -184,12 +185,13 @@ func (c *Client) EditNodes(ctx context.Context, edits map[string]cluster.NodeEdi
 	return call[[]cluster.Member](ctx, c, http.MethodPatch, "/nodes", edits)
 }
 
-// RemoveNode removes a node that holds nothing.
+// RemoveNode removes a node that holds no data.
 func (c *Client) RemoveNode(ctx context.Context, name string) error {
 	return c.Do(ctx, http.MethodDelete, Prefix+path("/nodes", name), nil, nil)
 }
 
-// Users returns the accounts of applications, and the nodes that don't have the latest change yet. The requests that change users return the same.
+// Users returns the accounts of applications, and the nodes that don't have the latest change yet. AddUser, EditUser and RemoveUser return the same
+// information.
 func (c *Client) Users(ctx context.Context) (cluster.Users, error) {
 	return get[cluster.Users](ctx, c, "/users")
 }
@@ -225,7 +227,7 @@ func (c *Client) CheckFailover(ctx context.Context, request cluster.FailoverRequ
 	return call[Failover](ctx, c, http.MethodPost, "/failover/check", request)
 }
 
-// AddBack takes back a node that was failed over.
+// AddBack returns a failed-over node to the cluster.
 func (c *Client) AddBack(ctx context.Context, name string, request AddBack) (AddedBack, error) {
 	return call[AddedBack](ctx, c, http.MethodPost, path("/nodes", name, "add-back"), request)
 }
@@ -240,7 +242,8 @@ func (c *Client) ResetAutoFailover(ctx context.Context) (cluster.AutoFailover, e
 	return call[cluster.AutoFailover](ctx, c, http.MethodPost, "/auto-failover/reset", nil)
 }
 
-// CancelRebuild leaves the replicas that an automatic failover has cost to the next rebalance, unless they are being rebuilt already.
+// CancelRebuild cancels the automatic rebuild of the replicas lost in an automatic failover, unless the rebuild has already started. The next
+// rebalance builds those replicas instead.
 func (c *Client) CancelRebuild(ctx context.Context) (cluster.AutoFailover, error) {
 	return call[cluster.AutoFailover](ctx, c, http.MethodDelete, "/auto-failover/rebuild", nil)
 }
@@ -262,7 +265,7 @@ func (c *Client) Buckets(ctx context.Context) ([]cluster.BucketStatus, error) {
 	return get[[]cluster.BucketStatus](ctx, c, "/buckets")
 }
 
-// CreateBucket creates a bucket, and returns when it is replicated.
+// CreateBucket creates a bucket, and returns once its replicas are set up.
 func (c *Client) CreateBucket(ctx context.Context, bucket Bucket) (NewBucket, error) {
 	return call[NewBucket](ctx, c, http.MethodPost, "/buckets", bucket)
 }
@@ -282,17 +285,18 @@ func (c *Client) DeleteBucket(ctx context.Context, bucket string, request Erase)
 	return call[cluster.BucketChange](ctx, c, http.MethodDelete, path("/buckets", bucket), request)
 }
 
-// Adopt takes the newest map of a bucket from the nodes, if the store is older or was lost.
+// Adopt copies the newest map of a bucket from the nodes into the store. Use it if the store is out of date or was lost.
 func (c *Client) Adopt(ctx context.Context, bucket string, request Adopt) (cluster.BucketStatus, error) {
 	return call[cluster.BucketStatus](ctx, c, http.MethodPost, path("/buckets", bucket, "adopt"), request)
 }
 
-// PromoteKept makes kept copies active, and returns them. Without confirmation it fails with [CodeNotConfirmed], and says what each side has.
+// PromoteKept promotes kept diverged copies to active, and returns those copies. Without promotion.Confirm, it fails with [CodeNotConfirmed], and the
+// error says how many changes only the kept copies have and how many only the actives have.
 func (c *Client) PromoteKept(ctx context.Context, bucket string, promotion cluster.KeptPromotion) (cluster.Divergence, error) {
 	return call[cluster.Divergence](ctx, c, http.MethodPost, path("/buckets", bucket, "promote-kept"), promotion)
 }
 
-// Promote ends the conflict of a vbucket: the copy on one node becomes the active.
+// Promote resolves a conflict between the copies of a vbucket, by making the copy on the given node the active.
 func (c *Client) Promote(ctx context.Context, bucket string, promotion Promotion) (Promotion, error) {
 	return call[Promotion](ctx, c, http.MethodPost, path("/buckets", bucket, "promote"), promotion)
 }
@@ -302,7 +306,7 @@ func (c *Client) Map(ctx context.Context, bucket string) (vbmap.Map, error) {
 	return get[vbmap.Map](ctx, c, path("/buckets", bucket, "map"))
 }
 
-// Explain says where a vbucket is, why it is held or does not move, and what helps.
+// Explain says where a vbucket's copies are, why the manager is not repairing or moving it, and how to fix that.
 func (c *Client) Explain(ctx context.Context, bucket string, vb uint16) (*cluster.Explanation, error) {
 	return get[*cluster.Explanation](ctx, c, fmt.Sprintf("%s?vb=%d", path("/buckets", bucket, "explain"), vb))
 }

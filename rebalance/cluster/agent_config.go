@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 )
 
-// AgentConfig describes an agent to [OpenAgent].
+// AgentConfig is the configuration of an agent, for rebalance.OpenAgent.
 type AgentConfig struct {
 	// Node is the name that managers use for the agent's KV node.
 	Node string
@@ -24,12 +24,12 @@ type AgentConfig struct {
 	// Listener replaces Listen, for example with a socket that another process has opened, or an in-memory one for tests. The agent
 	// closes it, even if it fails to start.
 	Listener net.Listener
-	// Peers returns the agent's certificate and the CA that must have signed the managers' certificates. It is called for each
-	// connection. Without it, the agent uses neither TLS nor passwords, so it listens only on loopback addresses, where any local user
-	// can command it, or on a unix socket given as Listener.
+	// Peers returns the agent's certificate and the CA that must have signed the managers' certificates. It is called for each connection. If Peers
+	// is nil, the agent uses neither TLS nor passwords. It then listens only on a unix socket given as Listener, or on a loopback address, where any
+	// local user can send it commands.
 	Peers func() (*tls.Config, error)
-	// State is the file in which the agent records its cluster and its current manager, so that it still refuses a replaced manager
-	// after a restart. It also keeps a second agent for the same node from starting. Empty means none.
+	// State is the file in which the agent records its cluster and its current manager, so that it still refuses a replaced manager after a restart.
+	// The file also prevents a second agent for the same node from starting. Empty means no file.
 	State string
 
 	// Credentials are the agent's user and password on its own node, and on the nodes that it replicates from.
@@ -40,13 +40,14 @@ type AgentConfig struct {
 	Mechanisms     []kv.Mechanism
 	AllowPlainAuth bool
 	Dial           func(ctx context.Context, network, addr string) (net.Conn, error)
-	// EngineTLS are the files with which the node's engine connects to other engines, as in [kv.Endpoint]. With TLS and without these
-	// files, copies on this node are never built from files.
+	// EngineTLS names the TLS files that the node's engine uses to connect to other engines, as in [kv.Endpoint]. If TLS is in use and EngineTLS is
+	// not set, copies on this node are never built from files.
 	EngineTLS kv.TLSPaths
 
-	// SetUsers gives the engine the accounts of applications, as JSON objects in the formats of its password file and its RBAC file. They
-	// replace those of the last call, and don't include the engine's own users. It must not return nil before the engine uses them. Calls don't
-	// overlap, and often repeat the last one. Nil means that the engine's users are managed elsewhere.
+	// SetUsers installs the application accounts in the engine. The arguments are JSON objects in the formats of the engine's password file and RBAC
+	// file. They replace the accounts of the previous call, and don't include the engine's own users. SetUsers must not return nil until the engine
+	// uses the new accounts. Calls never overlap, and often have the same arguments as the previous call. Leave SetUsers nil if the engine's users
+	// are managed elsewhere.
 	SetUsers func(ctx context.Context, passwords, privileges []byte) error
 
 	// Release is the version reported to managers, for display only.

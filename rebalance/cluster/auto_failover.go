@@ -17,7 +17,7 @@ const (
 	AutoFailoverOn AutoFailoverMode = "on"
 )
 
-// Never turns off [AutoFailoverSettings].RebuildAfter or DiskPeriod.
+// Never turns a feature off when used as [AutoFailoverSettings].RebuildAfter or DiskPeriod.
 const Never Seconds = -1
 
 // AutoFailoverSettings are the conditions for an automatic failover. A zero field means its default or, in
@@ -27,21 +27,21 @@ type AutoFailoverSettings struct {
 	Mode AutoFailoverMode `json:"mode"`
 	// After is how long nodes must have been down, counted from their last answer: 1 s to 1 h, by default 2 min.
 	After Seconds `json:"after_s"`
-	// MaxNodes is how many nodes may be failed over until the count is reset: 1 to 100, by default 1.
+	// MaxNodes is how many nodes may be failed over automatically before an operator has to reset the count: 1 to 100, by default 1.
 	MaxNodes int `json:"max_nodes"`
 	// RebuildAfter is the time from an automatic failover until the missing replicas are rebuilt: 1 s to 24 h, by default 1 min, or
 	// [Never], which is -1.
 	RebuildAfter Seconds `json:"rebuild_after_s,omitempty"`
-	// KeepDurable refuses a failover unless enough copies are left to be sure of every durable write. It is true by default.
+	// KeepDurable refuses a failover unless enough copies are left to guarantee that no durable write is lost. It is true by default.
 	KeepDurable *bool `json:"keep_durable,omitempty"`
 	// StopRebalance stops a running rebalance for a failover, instead of waiting for its end. It is true by default.
 	StopRebalance *bool `json:"stop_rebalance,omitempty"`
-	// DiskPeriod makes a node count as down if its disk has failed during 60 % of such a period, or has hung for a whole one: 5 s to 1 h.
-	// The default is [Never].
+	// DiskPeriod makes a node count as down if its disk has been failing for 60 % of this period, or hanging for all of it. The range is 5 s to 1 h,
+	// and the default is [Never].
 	DiskPeriod Seconds `json:"disk_period_s,omitempty"`
 }
 
-// AutoFailover has the settings, and the decision about the nodes that are down now.
+// AutoFailover is the state of automatic failover: its settings, and the current decision about the nodes that are down.
 type AutoFailover struct {
 	AutoFailoverSettings
 	// Decision is nil if no node has been down for too long.
@@ -52,23 +52,23 @@ type AutoFailover struct {
 	Rebuild *Rebuild `json:"rebuild,omitempty"`
 }
 
-// Rebuild is the rebalance that replaces the replicas that an automatic failover has cost.
+// Rebuild is the rebalance that replaces the replicas lost in an automatic failover.
 type Rebuild struct {
-	// At is the earliest time at which it starts.
+	// At is the earliest time at which the rebuild can start.
 	At      time.Time `json:"at"`
 	Running bool      `json:"running,omitempty"`
-	// Obstacle is why it has not started although it is due.
+	// Obstacle says why the rebuild has not started although it is due.
 	Obstacle string `json:"obstacle,omitempty"`
 }
 
-// Incident tells the story of an automatic failover, or of its refusal.
+// Incident is the timeline of an automatic failover, or of one that was refused.
 type Incident struct {
 	Nodes []string `json:"nodes"`
 	// Refused is the reason for the latest refusal. It is empty if the nodes were failed over.
 	Refused AutoFailoverRefusal `json:"refused,omitempty"`
-	// Steps are in the order of their times.
+	// Steps are in chronological order.
 	Steps []IncidentStep `json:"steps"`
-	// The steps that an operator still has to take, or empty if the incident is over.
+	// ToDo describes the steps that an operator still has to take. It is empty if the incident is over.
 	ToDo string `json:"to_do,omitempty"`
 }
 
@@ -78,10 +78,10 @@ type IncidentStep struct {
 	Text string    `json:"text"`
 }
 
-// AutoFailoverDecision says whether nodes are failed over, or would be in the mode watch.
+// AutoFailoverDecision says whether the nodes that are down get failed over. In watch mode, it says whether they would be.
 type AutoFailoverDecision struct {
 	Nodes []string `json:"nodes"`
-	// Refused is empty if they are.
+	// Refused is the reason for not failing the nodes over. It is empty if the failover is allowed.
 	Refused AutoFailoverRefusal `json:"refused,omitempty"`
 	// Reason explains Refused.
 	Reason string    `json:"reason,omitempty"`
@@ -90,33 +90,33 @@ type AutoFailoverDecision struct {
 
 func (AutoFailoverDecision) clusterEvent() {}
 
-// AutoFailoverRefusal is why there would be no automatic failover.
+// AutoFailoverRefusal is a reason for refusing an automatic failover.
 type AutoFailoverRefusal string
 
 const (
 	// RefusedMaintenance means that a maintenance window is in effect, so the manager takes no automatic action.
 	RefusedMaintenance AutoFailoverRefusal = "maintenance"
-	// RefusedHeld means that a bucket is held, because its nodes have a newer map than the store.
+	// RefusedHeld means that the manager refuses to change a bucket, because its nodes have a newer map than the store.
 	RefusedHeld AutoFailoverRefusal = "held"
 	// RefusedNoMajority means that at least half of the nodes are down, so the manager may be the one that is cut off.
 	RefusedNoMajority AutoFailoverRefusal = "no_majority"
 	// RefusedMaxNodes means that more nodes are down than may be failed over.
 	RefusedMaxNodes AutoFailoverRefusal = "max_nodes"
-	// RefusedNoCopy means that no other node has a copy of some vbuckets.
+	// RefusedNoCopy means that some vbuckets have no copy on any other node.
 	RefusedNoCopy AutoFailoverRefusal = "no_copy"
 	// RefusedDurableMajority means that a durable write may exist only on the nodes that are down.
 	RefusedDurableMajority AutoFailoverRefusal = "durable_majority"
-	// RefusedIncompleteCopy means that the other copies are not known to have ever been complete.
+	// RefusedIncompleteCopy means that the copies on the remaining nodes may never have been built completely.
 	RefusedIncompleteCopy AutoFailoverRefusal = "incomplete_copy"
-	// RefusedStaleCopy means that the other copies have fallen behind.
+	// RefusedStaleCopy means that the copies on the remaining nodes have fallen behind.
 	RefusedStaleCopy AutoFailoverRefusal = "stale_copy"
-	// RefusedFull means that the nodes with the other copies can't take writes either.
+	// RefusedFull means that the nodes with the remaining copies can't take writes either.
 	RefusedFull AutoFailoverRefusal = "full"
-	// RefusedConflict means that each of the other copies has changes that the others lack.
+	// RefusedConflict means that the copies on the remaining nodes conflict: each has changes that the others lack.
 	RefusedConflict AutoFailoverRefusal = "conflict"
-	// RefusedCopiesSilent means that nodes with the other copies don't answer.
+	// RefusedCopiesSilent means that nodes with the remaining copies don't answer.
 	RefusedCopiesSilent AutoFailoverRefusal = "copies_silent"
-	// RefusedBusy means that a failover or change of members is running, or a rebalance that may not be stopped.
+	// RefusedBusy means that another operation is running: a failover, a membership change, or a rebalance that may not be stopped.
 	RefusedBusy AutoFailoverRefusal = "busy"
 	// RefusedOther is any other reason.
 	RefusedOther AutoFailoverRefusal = "other"

@@ -22,7 +22,7 @@ func (e *AdoptIncompleteError) Error() string {
 		strings.Join(e.Nodes, ", "), e.Bucket, advice.StoreUnconfirmed(e.Bucket, e.Nodes).Command)
 }
 
-// DocumentsLostError refuses to flush or delete a bucket until that is confirmed with rebalance.DiscardDocuments.
+// DocumentsLostError means that a bucket was not flushed or deleted, because the caller did not confirm the loss with rebalance.DiscardDocuments.
 type DocumentsLostError struct {
 	Bucket string
 	// Deleted means that the bucket would be deleted, and not just its documents.
@@ -49,7 +49,7 @@ type BucketSizeError struct {
 	Bucket string
 	// Has is the number of vbuckets on the node, and Needed the number that this cluster needs.
 	Has, Needed int
-	// Documents means that the bucket could be taken over with its documents if the numbers were the same.
+	// Documents means that the node's bucket has documents, and could have been taken over with them if it had the right number of vbuckets.
 	Documents bool
 }
 
@@ -103,8 +103,8 @@ func (e *BucketTakenError) Unwrap() error {
 	return e.Taken
 }
 
-// SeparateBucketsError means that nodes have their own documents in a bucket that they served without a manager, and that other buckets of
-// the same name exist. None of the buckets is changed.
+// SeparateBucketsError means that buckets of the same name cannot be merged: some nodes have served the bucket standalone and have their own
+// documents in it. None of the buckets is changed.
 type SeparateBucketsError struct {
 	Bucket string
 	// Nodes are the nodes that have their own documents.
@@ -133,12 +133,13 @@ func (e *NoSuchVBucketError) Error() string {
 	return fmt.Sprintf("bucket %q has no vb %d: they are numbered from 0 to %d", e.Bucket, e.VB, e.VBuckets-1)
 }
 
-// NoConflictError refuses to resolve a conflict: there is none, or the chosen node has none of the conflicting copies.
+// NoConflictError means that a request to resolve a conflict was refused: either there is no conflict, or the chosen node has none of the conflicting
+// copies.
 type NoConflictError struct {
 	Bucket string
 	VB     uint16
 	Node   string
-	// Held is why the vbucket is held, nil if it is not.
+	// Held is the reason why the janitor leaves the vbucket unchanged, or nil if the vbucket is not held.
 	Held error
 }
 

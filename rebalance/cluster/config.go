@@ -17,15 +17,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Config describes a cluster to [Open].
+// Config is the configuration of a cluster, for rebalance.Open.
 type Config struct {
 	// Name is the cluster's name, shown to other managers that try to use its nodes. If empty, it is derived from the cluster's UUID.
 	Name string
 	// Nodes are added to those in the store. If a node is in both, whichever changed last wins: the configuration, or
 	// rebalance.Cluster.EditNode. There must be at least one node in total; rebalance.Cluster.AddNode adds more.
 	Nodes []Node
-	// KeepRemoved ignores nodes that were removed with rebalance.Cluster.RemoveNode but are still in Nodes, unless their entry has changed.
-	// Without it, they are added again.
+	// KeepRemoved keeps a node out of the cluster after rebalance.Cluster.RemoveNode, even if Nodes still lists it, until its entry in Nodes changes.
+	// Without KeepRemoved, such nodes are added again.
 	KeepRemoved bool
 	// DiskSpace is how many bytes each node has for the files of its buckets, by node name. KV engines don't report this, and without it
 	// the manager cannot tell whether a rebalance fits on their disks.
@@ -46,12 +46,12 @@ type Config struct {
 	AllowPlainAuth bool
 	// Dial opens all connections; nil means a net.Dialer.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
-	// Store keeps maps and epochs. The caller closes it. Nil means an in-memory store that is lost when the cluster is closed. That is not
-	// enough for nodes with agents: they accept a new manager only if it has the state of the last one. With a [store.Leased] every node
-	// needs an agent, and the cluster shuts down when the lease is lost.
+	// Store keeps maps and epochs. The caller closes it. Nil means an in-memory store that is lost when the cluster is closed. An in-memory store is
+	// not enough for nodes with agents, because agents accept a new manager only if it has the previous manager's state. With a [store.Leased] every
+	// node needs an agent, and the cluster shuts down when the lease is lost.
 	Store store.Store
-	// Supersede makes the nodes' agents follow this manager even if its store may be older than the last manager's, for example because it
-	// is a copy of the file. As after store.Restore, buckets are held until their nodes have been asked for newer maps; see
+	// Supersede makes the nodes' agents follow this manager even if its store may be older than the last manager's, for example because it is a copy
+	// of the file. As after store.Restore, the manager changes no bucket until it has checked whether the bucket's nodes have a newer map; see
 	// rebalance.Cluster.Adopt.
 	Supersede bool
 	// Log gets one line per state change; nil discards them.
@@ -59,10 +59,10 @@ type Config struct {
 	// Metrics registers the metrics of docs/monitoring.md while the cluster is open; nil means none. Clusters that share a
 	// registerer need prometheus.WrapRegistererWith to tell them apart.
 	Metrics prometheus.Registerer
-	// ActorSystem is the program's Proto.Actor system, if it has one. The cluster's processes are then actors in it, and the events of
-	// the cluster, its replications and its supervisors appear on its EventStream, as values. To watch a process, take its
-	// PID.Actor from a supervisor.Event or from rebalance.Cluster.Tree. Some have names, such as "shearpin/NAME/orchestrator", so
-	// clusters that share a system need different names.
+	// ActorSystem is the program's Proto.Actor system, if it has one. The cluster's processes are then actors in it, and the events of the cluster,
+	// its replications and its supervisors appear on its EventStream, as values. To watch a process, take its PID.Actor from a supervisor.Event or
+	// from rebalance.Cluster.Tree. Some processes have names, such as "shearpin/NAME/orchestrator", so clusters that share a system need different
+	// cluster names.
 	ActorSystem *actor.ActorSystem
 	// Limits sets timeouts and concurrency limits.
 	Limits Limits
@@ -110,16 +110,17 @@ func (c Config) LogValue() slog.Value { return slog.StringValue(c.String()) }
 
 // Limits are the timeouts and concurrency limits of a cluster. A zero field means its default.
 type Limits struct {
-	// Replication are the limits of the connections and their streams.
+	// Replication has the limits for DCP connections and their streams.
 	Replication dcp.Limits
-	// Move are the limits of the steps of a move.
+	// Move has the timeouts for the steps of a move.
 	Move MoveLimits
 	// Schedule bounds how many moves run at once.
 	Schedule schedule.Limits
-	// Grace is how long a new epoch waits for the commands of older epochs to be answered before their connections are closed. Default 5 s.
+	// Grace is how long a new epoch waits for outstanding commands of older epochs. After that, the connections of those commands are closed. Default
+	// 5 s.
 	Grace time.Duration
-	// Prepare is how long all bucket workers together may take to accept a new epoch. Default 30 s. Abandoned takeovers always get the time
-	// they need: see [dcp.Limits.PrepareTime].
+	// Prepare is how long all bucket workers together may take to accept a new epoch. Default 30 s. The actual timeout is never less than
+	// [dcp.Limits.PrepareTime], so that abandoned takeovers can be fenced.
 	Prepare time.Duration
 	// Query is how long a node may take to report the states of its vbuckets. Default 10 s.
 	Query time.Duration
@@ -127,13 +128,13 @@ type Limits struct {
 	Apply time.Duration
 	// Ready is how long a node may take to create a bucket and load it. Default 60 s.
 	Ready time.Duration
-	// Stop is how long a rebalance that is being stopped may wait for moves whose switch has begun. Default 8 s.
+	// Stop is how long a rebalance that is being stopped may wait for moves that have already begun to switch to the new chain. Default 8 s.
 	Stop time.Duration
-	// Frozen is how long a node may leave requests unanswered and send nothing on any connection before it counts as down.
-	// Default 5 s, at least 1 s, and 3 s for nodes with agents.
+	// Frozen is how long a node may leave requests unanswered and send nothing on any connection before it counts as down. Default 5 s. The minimum
+	// is 1 s, or 3 s for nodes with agents.
 	Frozen time.Duration
-	// Stuck is how long a rebalance may make no progress before it is reported as stuck. It keeps running, unless a step exceeds its own
-	// timeout. Default 30 min.
+	// Stuck is how long a rebalance may make no progress before it is reported as stuck. A stuck rebalance keeps running, unless a step exceeds its
+	// own timeout. Default 30 min.
 	Stuck time.Duration
 }
 
@@ -159,9 +160,9 @@ type Compaction struct {
 	PerNode int
 }
 
-// Management is the HTTP port that clients call mgmt. They use it to check whether the cluster is ready, and some also to follow the
-// map or manage collections. It accepts the same users as the nodes, with the same permissions for collections. It uses TLS if the
-// nodes do.
+// Management configures the manager's HTTP port for SDK clients, which cluster maps list as "mgmt". Clients use it to check whether the cluster is
+// ready, and some also to follow the map or manage collections. It accepts the same users as the nodes, with the same permissions for collections. It
+// uses TLS if the nodes do.
 //
 // Clients reject a map without such a port, so every map lists the manager as an extra node without data.
 type Management struct {
@@ -170,11 +171,10 @@ type Management struct {
 	Listen string
 	// Advertise is the host:port that clients are given, if it differs from Listen. It is required if Listen is a wildcard address.
 	Advertise string
-	// TLS has the certificate for this port. Nil means the one in the nodes' TLS configuration, if there is one. It is used only if
-	// the nodes use TLS.
+	// TLS has the certificate for this port. If it is nil, the port uses the certificate in the TLS configuration for the nodes, if there is one. The
+	// port uses TLS only if the nodes do.
 	TLS *tls.Config
-	// Disabled opens no port. Maps then name port 8091 of each node, and 18091 with TLS, where something else has to
-	// answer.
+	// Disabled turns the port off. Maps then advertise port 8091 on each node (18091 with TLS), and another program has to serve that port.
 	Disabled bool
 	// External is the host:port for clients that use the external addresses of the nodes; empty means the same address as for other
 	// clients.
@@ -197,12 +197,13 @@ func (e *ManagementError) Unwrap() error { return e.Err }
 
 // MoveLimits are how long a step of a move may go without progress. A zero field means its default.
 type MoveLimits struct {
-	// Backfill counts a change of the estimate, its status or a seqno as progress. Default 2 min.
+	// Backfill is the timeout for a backfill. Any change of the producer's estimate, of the estimate's status or of a seqno counts as progress.
+	// Default 2 min.
 	Backfill time.Duration
-	// Persistence counts a higher persisted seqno as progress. Default 2 min.
+	// Persistence is the timeout for persisting a new copy. A higher persisted seqno counts as progress. Default 2 min.
 	Persistence time.Duration
-	// Takeover counts a higher seqno on the new active as progress. The replication itself has a stricter timeout; this one only catches a
-	// lost response. Default 2 min.
+	// Takeover is the timeout for a takeover. A higher seqno on the new active counts as progress. The replication itself has a stricter timeout;
+	// this one only catches a lost response. Default 2 min.
 	Takeover time.Duration
 	// State is the timeout for a state change, a deletion, or the commit of a chain. Default 2 min.
 	State time.Duration

@@ -10,8 +10,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 )
 
-// DivergedCopy is a copy outside the chain that has changes which its active lacks. The numbers are upper bounds, counted in seqnos: a
-// durable write takes two.
+// DivergedCopy is a copy outside the chain that has changes which its active lacks. The counts are upper bounds, because they count seqnos, and a
+// durable write uses two.
 type DivergedCopy struct {
 	VB   uint16 `json:"vb"`
 	Node string `json:"node"`
@@ -50,17 +50,17 @@ func (d Divergence) nodes() (nodes []string) {
 	return nodes
 }
 
-// KeptPromotion says which kept copies become active.
+// KeptPromotion is a request to make kept copies active. A kept copy is a diverged copy outside its vbucket's chain that the janitor has not deleted.
 type KeptPromotion struct {
-	// Node has the copies.
+	// Node is the node that has the kept copies.
 	Node string `json:"node"`
-	// VBuckets selects some of them. If it is empty, all are selected that have more changes of their own than their active.
+	// VBuckets selects the copies to promote. If it is empty, a copy is selected if it has more unique changes than its active does.
 	VBuckets []uint16 `json:"vbuckets,omitempty"`
-	// Confirm is needed, because clients no longer see the changes that only the present actives have.
+	// Confirm must be set, because the promotion hides from clients all changes that only the current actives have.
 	Confirm bool `json:"confirm,omitempty"`
 }
 
-// PromotionNotConfirmedError says what a [KeptPromotion] would do.
+// PromotionNotConfirmedError is returned for a [KeptPromotion] without Confirm. It describes what the promotion would do.
 type PromotionNotConfirmedError struct {
 	Bucket string
 	Copies Divergence
@@ -70,10 +70,10 @@ func (e *PromotionNotConfirmedError) Error() string {
 	return fmt.Sprintf("promoting kept copies of %q loses the changes that only the current actives have: %s", e.Bucket, e.Copies)
 }
 
-// NoKeptCopyError refuses a [KeptPromotion] that selects nothing, or a vbucket of which the node has no kept copy.
+// NoKeptCopyError means that a [KeptPromotion] selects no copy at all, or names a vbucket of which the node has no kept copy.
 type NoKeptCopyError struct {
 	Bucket, Node string
-	// VBuckets were selected but have no such copy.
+	// VBuckets lists the selected vbuckets of which the node has no kept copy.
 	VBuckets []uint16
 }
 

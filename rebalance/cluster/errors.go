@@ -198,7 +198,7 @@ func (e *ReplacedError) Error() string {
 type NodesError struct {
 	// Doing is what the nodes were asked to do.
 	Doing string
-	// Failed is not empty and sorted by node.
+	// Failed is sorted by node, and is never empty.
 	Failed []*NodeError
 }
 
@@ -251,7 +251,7 @@ func (e *StreamLost) Error() string {
 
 func (e *StreamLost) Unwrap() error { return e.Err }
 
-// NoActive means that a vbucket cannot be moved: it has copies, but none may become active without losing data.
+// NoActive means that a vbucket cannot be moved: it has copies, but none of them can become active without losing data.
 type NoActive struct {
 	VB    uint16
 	Chain vbmap.Chain
@@ -290,7 +290,8 @@ var ErrMoveAborted = errors.New("aborted on request")
 var (
 	// ErrNotMoving means that the vbucket is neither being moved nor waiting for its turn in the current bucket.
 	ErrNotMoving = errors.New("it is not being moved")
-	// ErrSwitchBegun means that the new active may be active already, so the move has to finish, which will not take long.
+	// ErrSwitchBegun means that the move is already switching to the new chain, so the new copy may be active. The move has to finish, which will not
+	// take long.
 	ErrSwitchBegun = errors.New("its switch has begun")
 )
 
@@ -416,7 +417,7 @@ func listed(errs []error) string {
 	return strings.Join(texts, "; ")
 }
 
-// VerifyError means that a new copy differs from its active. The switch has not begun, so nothing is lost.
+// VerifyError means that a new copy differs from its active. The vbucket has not switched to the new chain, so nothing is lost.
 type VerifyError struct {
 	VB             uint16
 	Active, Copied string
@@ -431,7 +432,7 @@ func (e *VerifyError) Error() string {
 // ErrInterrupted is the cause in the report of a rebalance whose manager stopped while it was running.
 var ErrInterrupted = errors.New("the manager stopped during the rebalance")
 
-// NodeRestartedError means that a KV engine was restarted during a rebalance. It serves no clients until the janitor has checked its
+// NodeRestartedError means that a KV engine was restarted during a rebalance. The engine serves no clients until the janitor has checked its
 // vbuckets, and the janitor cannot do that until the rebalance has ended.
 type NodeRestartedError struct{ Node string }
 
@@ -439,8 +440,8 @@ func (e *NodeRestartedError) Error() string {
 	return fmt.Sprintf("the engine of node %q was restarted", e.Node)
 }
 
-// LostVBuckets means that a rebalance would recreate vbuckets empty while failed-over nodes may still have their data. Add
-// those nodes back, or remove them, first.
+// LostVBuckets means that a rebalance would recreate vbuckets empty while failed-over nodes may still have their data. First add those nodes back, or
+// remove them from the cluster.
 type LostVBuckets struct {
 	Bucket string
 	// VBs is sorted and not empty.
@@ -456,7 +457,7 @@ func (e *LostVBuckets) Error() string {
 // StoppedByFailover is the cause in the report of a rebalance that was stopped to make way for a failover. errors.Is finds
 // [ErrStopped] in it.
 type StoppedByFailover struct {
-	// Nodes were failed over.
+	// Nodes are the nodes that were failed over.
 	Nodes []string
 }
 

@@ -14,7 +14,7 @@ import (
 type LoggedEvent struct {
 	// Seq numbers the events of this cluster from 1. If a reader sees a gap, it was too slow.
 	Seq uint64
-	// Type is what happened. It uses ns_server's name for it, if there is one.
+	// Type names the kind of event. It is the name that ns_server uses, if ns_server has such an event.
 	Type string
 	At   time.Time
 	// Run is the rebalance that the event belongs to.
@@ -23,20 +23,20 @@ type LoggedEvent struct {
 	// HasVB means that the event is about one vbucket.
 	HasVB bool
 	VB    uint16
-	// Node is where it happened. For a replication, Node is the consumer and Producer the other side.
+	// Node is the node on which the event happened. For a replication, Node is the consumer and Producer the other side.
 	Node, Producer string
 	// Nodes lists all nodes involved.
 	Nodes []string
 	// Keep, Eject, Failed and Delta are the nodes of a rebalance as in [ReportNodes].
 	Keep, Eject, Failed, Delta []string
-	// Before and After are chains.
+	// Before and After are a vbucket's old and new chain.
 	Before, After vbmap.Chain
 	Step          Step
 	// State is the state of a vbucket.
 	State string
 	// Connection is the name of a DCP connection.
 	Connection string
-	// Reason is a word or a sentence. Cause is an error, one text per layer, outermost first.
+	// Reason says why the event happened, in a word or a sentence. Cause is the text of an error, one entry per wrapped error, outermost first.
 	Reason string
 	Cause  []string
 	// Count is a number whose meaning depends on the type.
@@ -114,7 +114,7 @@ type (
 		// RetryOf is as in [Report].
 		RetryOf string
 		At      time.Time
-		// Who asked for it, and why.
+		// Who and Reason say who asked for the rebalance, and why.
 		Who, Reason string
 	}
 	// RebalanceEnded is published when the report is complete.
@@ -139,7 +139,7 @@ type (
 		Stuck Stuck
 		At    time.Time
 	}
-	// RebalanceUnstuck is published when a stuck rebalance makes progress again. The rebalance may end first.
+	// RebalanceUnstuck is published when a stuck rebalance makes progress again. It is not published if the rebalance ends while it is stuck.
 	RebalanceUnstuck struct {
 		ID     string
 		Bucket string
@@ -164,8 +164,8 @@ type (
 	MaintenanceStarted struct{ Maintenance Maintenance }
 	// MaintenanceEnded is published when a maintenance window ends.
 	MaintenanceEnded struct{ At time.Time }
-	// Audit is one entry of the audit log: a command to change something, after it has been carried out or refused. The program that
-	// accepts commands for the cluster publishes it, to get it into the event log.
+	// Audit is one entry of the audit log: a command to change something, after it has been carried out or refused. The program that accepts commands
+	// for the cluster publishes an Audit to add the command to the event log.
 	Audit struct {
 		// Who is the caller, From is where the command came from, and What is the command itself.
 		Who, From, What string
@@ -312,7 +312,7 @@ type (
 		ID    string
 		Nodes []string
 		At    time.Time
-		// Who asked for it, and why.
+		// Who and Reason say who asked for the failover, and why.
 		Who, Reason string
 	}
 	// FailoverEnded is published when the report is complete.

@@ -127,7 +127,7 @@ func (e *NoData) Error() string {
 	return fmt.Sprintf("vb %d is left alone: no active node has a copy; one that was failed over may have it", e.VB)
 }
 
-// HoldKind is why a vbucket was left alone, in a word.
+// HoldKind is a short code for the reason why the janitor left a vbucket unchanged.
 type HoldKind string
 
 // The kinds of holds. The details are in the matching error: [Conflict], [UnknownVBucket], [WaitingForNodes], [OrphanedData] and [NoData].

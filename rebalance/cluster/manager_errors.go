@@ -64,9 +64,9 @@ func (e *TwoNamesError) Error() string {
 
 // AnotherManagerError means that another manager replicates the same bucket, so the two keep closing each other's replications.
 type AnotherManagerError struct {
-	// Nodes are those that closed our connections in favour of the other manager's, sorted.
+	// Nodes are the nodes that closed this manager's connections in favour of the other manager's, sorted.
 	Nodes []string
-	// Err is the first of those failures.
+	// Err is the error of the first connection that was closed in this way.
 	Err error
 }
 
@@ -77,12 +77,12 @@ func (e *AnotherManagerError) Error() string {
 
 func (e *AnotherManagerError) Unwrap() error { return e.Err }
 
-// StoreOlderError means that a bucket is held because its nodes have newer state than the store. rebalance.Cluster.Adopt brings the store
-// up to date.
+// StoreOlderError means that the manager refuses to change a bucket, because its nodes have newer state than the store. rebalance.Cluster.Adopt
+// brings the store up to date.
 type StoreOlderError struct {
 	Bucket, Node string
-	// Published is the version of the map on the node, Stored the version in the store. Published is zero if the evidence is not a map, but
-	// the node's copy of vbucket VB.
+	// Published is the version of the map on the node, and Stored the version in the store. Published is zero if it was the node's copy of vbucket
+	// VB, rather than a map, that showed the store to be out of date.
 	Published, Stored store.Version
 	VB                uint16
 	// Rival means that another manager replicates the bucket.
@@ -102,7 +102,8 @@ func (e *StoreOlderError) Error() string {
 	return text + "; the bucket is left alone until you run " + advice.StoreOlder(e.Bucket).Command
 }
 
-// StoreUnconfirmedError means that a bucket of a restored store is held until all nodes have reported which map they have.
+// StoreUnconfirmedError means that the store was restored from a backup, and the manager refuses to change a bucket until all its nodes have reported
+// which map they have.
 type StoreUnconfirmedError struct {
 	Bucket string
 	// Nodes are the nodes that did not answer.
@@ -114,7 +115,8 @@ func (e *StoreUnconfirmedError) Error() string {
 		strings.Join(e.Nodes, ", "), e.Bucket, advice.StoreUnconfirmed(e.Bucket, e.Nodes).Command)
 }
 
-// ExchangedNodesError means that a bucket is held because KV engines have swapped addresses. rebalance.Cluster.EditNodes corrects that.
+// ExchangedNodesError means that the manager refuses to change a bucket, because KV engines have swapped addresses. rebalance.Cluster.EditNodes
+// corrects that.
 type ExchangedNodesError struct {
 	Bucket string
 	// Addrs are the nodes' actual addresses, by node name, empty for a node that was not found.

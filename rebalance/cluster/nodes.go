@@ -41,7 +41,8 @@ type Membership string
 const (
 	// Active members may hold data.
 	Active Membership = "active"
-	// FailedOver members get no documents: no map includes them, and no rebalance moves anything to them until rebalance.Cluster.AddBack.
+	// FailedOver members get no documents: no map includes them, and no rebalance moves anything to them until they are added back with
+	// rebalance.Cluster.AddBack.
 	FailedOver Membership = "failed over"
 )
 
@@ -63,20 +64,21 @@ func (e *NotActiveError) Error() string {
 	return fmt.Sprintf("node %q is %s: add it back first", e.Node, e.Membership)
 }
 
-// NodeEdit is what rebalance.Cluster.EditNode changes. Empty and nil fields change nothing.
+// NodeEdit describes the changes for rebalance.Cluster.EditNode. Empty and nil fields change nothing.
 type NodeEdit struct {
-	// Addr is the new host:port of its KV service.
+	// Addr is the new host:port of the node's KV service.
 	Addr string `json:"addr,omitempty"`
 	// Group and Weight are as in [Node]. The next rebalance takes them into account.
 	Group  *string `json:"group,omitempty"`
 	Weight *int    `json:"weight,omitempty"`
-	// Agent is as in [Node]. Changing it restarts the replications into the node at the new agent. Empty moves them into this process.
+	// Agent is as in [Node]. Changing it restarts the replications into the node at the new agent. An empty string moves those replications into the
+	// manager's process.
 	Agent *string `json:"agent,omitempty"`
-	// External is as in [Node]. Empty removes it.
+	// External is as in [Node]. An empty string removes the external address.
 	External *string `json:"external,omitempty"`
 }
 
-// AnotherEngineError refuses a new address because a different node's KV engine is at that address.
+// AnotherEngineError means that a node's new address was refused, because a different node's KV engine listens there.
 type AnotherEngineError struct{ Node, Addr, Why string }
 
 func (e *AnotherEngineError) Error() string {
@@ -88,7 +90,7 @@ type NodeState string
 
 // The states of a node.
 const (
-	// NodeUnknown means that it is too early to tell: the manager has just started, or the node is new to it.
+	// NodeUnknown means that it is too early to tell: the manager has just started, or the node has just been added.
 	NodeUnknown NodeState = "unknown"
 	NodeUp      NodeState = "up"
 	NodeDown    NodeState = "down"
@@ -147,9 +149,9 @@ type NodeStatus struct {
 	Version string     `json:"version,omitempty"`
 	Memory  NodeMemory `json:"memory"`
 	Disk    NodeDisk   `json:"disk"`
-	// OpsPerSecond counts the clients' reads, writes and deletions, as of some seconds ago.
+	// OpsPerSecond is the rate of client reads, writes and deletions. It may be a few seconds old.
 	OpsPerSecond uint64 `json:"ops_per_second,omitempty"`
-	// Agent is the state of the node's agent, nil if the node has none: this process then replicates into it.
+	// Agent is the state of the node's agent. It is nil if the node has no agent, in which case the manager's process replicates into the node.
 	Agent *NodeAgent `json:"agent,omitempty"`
 }
 
@@ -166,14 +168,14 @@ const (
 	AgentRefused AgentState = "refused"
 )
 
-// Gone reports whether the node is down and may never return. Other problems need a corrected setting, or just a little time.
+// Gone reports whether the node is down and may never return. It is false for problems that only need a corrected setting or a little time.
 func (s NodeStatus) Gone() bool {
 	return s.State == NodeDown && (s.Problem == NodeRefused || s.Problem == NodeUnreachable || s.Problem == NodeFrozen || s.Problem == NodeNoAgent)
 }
 
-// NodeAgent describes the agent beside a node.
+// NodeAgent describes a node's agent.
 type NodeAgent struct {
-	// Addr is the host:port at which the manager looks for it.
+	// Addr is the host:port at which the manager connects to the agent.
 	Addr  string     `json:"addr"`
 	State AgentState `json:"state"`
 	// Since is when State began.
@@ -206,7 +208,7 @@ type NodeDisk struct {
 	Free *uint64 `json:"free_bytes,omitempty"`
 }
 
-// ContestedMember is a member that is left alone until the conflict is resolved.
+// ContestedMember is a member that the manager leaves unchanged until a conflict over its KV engine is resolved. See [Status].Contested.
 type ContestedMember struct {
 	Node   string `json:"node"`
 	Reason string `json:"reason"`
@@ -220,7 +222,7 @@ type NodeChanged struct {
 
 func (NodeChanged) clusterEvent() {}
 
-// NodeDownError means that an operation needs a node that is down, or too full for it.
+// NodeDownError means that an operation needs a node that is down, or that has too little memory or disk space.
 type NodeDownError struct {
 	Node string
 	// Problem and Reason are as in the node's [NodeStatus].

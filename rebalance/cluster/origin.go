@@ -15,8 +15,8 @@ type Origin struct {
 
 type originKey struct{}
 
-// WithOrigin returns a context for calling methods of rebalance.Cluster on someone else's behalf. It takes precedence over Who and
-// Reason of a [Request] or [FailoverRequest].
+// WithOrigin returns a context for calling methods of rebalance.Cluster on someone else's behalf. The origin takes precedence over Who and Reason of
+// a [Request] or [FailoverRequest].
 func WithOrigin(ctx context.Context, origin Origin) context.Context {
 	return context.WithValue(ctx, originKey{}, origin)
 }

@@ -14,15 +14,16 @@ type Plan struct {
 	Version int `json:"version"`
 	// Made is when the plan was made.
 	Made time.Time `json:"made"`
-	// Nodes should hold data afterwards. They are sorted by name.
+	// Nodes are the nodes that should hold data afterwards, sorted by name.
 	Nodes []PlannedNode `json:"nodes"`
 	// Buckets are in the order in which they are moved.
 	Buckets []BucketPlan `json:"buckets"`
-	// Room says whether the nodes have the memory and disk for what they get. Nodes that need no more than now are left out.
+	// Room says whether the nodes have enough memory and disk space for the copies that they will receive. It leaves out nodes whose usage will not
+	// grow.
 	Room []NodeRoom `json:"room,omitempty"`
 }
 
-// PlannedNode is a node as the plan assumes it. Its address may change before the plan is executed.
+// PlannedNode describes a node as it was when the plan was made. Its address may change before the plan is executed.
 type PlannedNode struct {
 	Name  string `json:"name"`
 	Group string `json:"group,omitempty"`
@@ -70,8 +71,8 @@ type PlannedMove struct {
 	New  vbmap.Chain `json:"new"`
 	// Items counts the documents in the active, nil if its node did not answer.
 	Items *uint64 `json:"items,omitempty"`
-	// Files are the nodes whose new copies will be copied as files. If the bucket asks for files, NoFiles says for each other new copy why it
-	// will use DCP. The rebalance checks both again when it reaches the bucket.
+	// Files lists the nodes whose new copies will be built by copying files. If the bucket is set to [CopyFiles], NoFiles gives the reason for each
+	// new copy that will use DCP instead. The rebalance decides again when it reaches the bucket.
 	Files   []string          `json:"files,omitempty"`
 	NoFiles map[string]string `json:"no_files,omitempty"`
 }
@@ -89,7 +90,7 @@ type NodePlan struct {
 
 // PlanChangedError means that the cluster has changed since the plan was made. Nothing has been moved.
 type PlanChangedError struct {
-	// Bucket is the one that changed, empty if the nodes did.
+	// Bucket is the bucket that changed. It is empty if the change concerns the nodes.
 	Bucket string
 	// What describes the change.
 	What string

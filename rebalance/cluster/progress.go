@@ -10,33 +10,33 @@ import (
 type Progress struct {
 	// State is Idle once the rebalance has ended.
 	State State `json:"state"`
-	// Stage is what is being done with the current bucket. It is empty before the first and after the last.
+	// Stage is the stage of the current bucket. It is empty before the first bucket and after the last.
 	Stage Stage `json:"stage,omitempty"`
-	// Fraction goes from 0 to 1 and never falls. All buckets count the same, and so do all moves of a bucket.
+	// Fraction goes from 0 to 1 and never falls. All buckets have equal weight, as do all moves within a bucket.
 	Fraction float64 `json:"fraction"`
 	// MovesDone and MovesPlanned count vbuckets. A bucket's moves are planned when its turn comes.
 	MovesDone    int `json:"moves_done"`
 	MovesPlanned int `json:"moves_planned"`
-	// Bucket is the current one, empty before the first. BucketNumber counts from 1. Buckets is the total, 0 until it is
-	// known.
+	// Bucket is the bucket being rebalanced, empty before the first one starts. BucketNumber is its position, counting from 1. Buckets is the number
+	// of buckets, 0 until it is known.
 	Bucket       string `json:"bucket,omitempty"`
 	BucketNumber int    `json:"bucket_number"`
 	Buckets      int    `json:"buckets"`
-	// Nodes is the share of each node's moves of that bucket that are done, from 0 to 1.
+	// Nodes gives, for each node, the completed fraction of its moves in the current bucket, from 0 to 1.
 	Nodes map[string]float64 `json:"nodes,omitempty"`
-	// Items are the documents for the new copies of all moves planned so far.
+	// Items counts the documents to be copied by all moves planned so far.
 	Items Amount `json:"items"`
 	// Bytes is the traffic of the moves so far. Engines do not say how large a vbucket is, so Total equals Done, and Known
 	// is never Counted.
 	Bytes Amount `json:"bytes"`
 	// Rate covers the last two minutes, or the last twenty moves if they took longer.
 	Rate Rate `json:"rate"`
-	// Remaining is the estimated time until all moves are done, going by moves or by items, whichever takes longer. It is valid only
-	// if RemainingKnown is set: not at the start, during a pause, after two minutes without progress, or before all buckets are
-	// planned.
+	// Remaining is the estimated time until all moves are done. It is the longer of two estimates, one from the rate of moves and one from the rate
+	// of items. It is valid only if RemainingKnown is set. RemainingKnown is false at the start, during a pause, after two minutes without progress,
+	// and until all buckets are planned.
 	Remaining      time.Duration `json:"remaining_ns"`
 	RemainingKnown bool          `json:"remaining_known"`
-	// Throttle is what slows the moves down, nil if nothing does.
+	// Throttle is the throttle in effect, or nil if the moves are not throttled.
 	Throttle *Throttle `json:"throttle,omitempty"`
 	// InFlight are the running moves, by vbucket. Their WaitingFor is up to a second old.
 	InFlight []MoveStatus `json:"in_flight,omitempty"`
@@ -57,7 +57,7 @@ const (
 	Stopping State = "stopping"
 	// FailingOver is a failover. It cannot be stopped.
 	FailingOver State = "failing over"
-	// ChangingMembers is a change of members during which nothing else can run.
+	// ChangingMembers is a membership change, during which nothing else can run.
 	ChangingMembers State = "changing members"
 )
 
@@ -109,7 +109,7 @@ type MoveStatus struct {
 	// From is the old active, empty if there is none. To is the new active, or the first new replica if the active stays.
 	From string `json:"from"`
 	To   string `json:"to"`
-	// Step is the current one, empty before the first. Since is when it began.
+	// Step is the move's current step, empty before the first one. Since is when that step began.
 	Step  Step      `json:"step"`
 	Since time.Time `json:"since"`
 	// WaitingFor describes what the move is waiting for, and from which node.
@@ -117,7 +117,7 @@ type MoveStatus struct {
 	// Started is when the move began, Advanced when it last made progress.
 	Started  time.Time `json:"started"`
 	Advanced time.Time `json:"advanced"`
-	// Items are the documents for its new copies.
+	// Items counts the documents to be copied to the move's new copies.
 	Items Amount `json:"items"`
 }
 
@@ -130,7 +130,7 @@ func (m MoveStatus) String() string {
 type Stuck struct {
 	// Since is when something last advanced.
 	Since time.Time `json:"since"`
-	// Stage and Bucket are the current ones. Moves are those under way.
+	// Stage and Bucket say where the rebalance is stuck. Moves are the running moves.
 	Stage  Stage        `json:"stage"`
 	Bucket string       `json:"bucket,omitempty"`
 	Moves  []MoveStatus `json:"moves"`
@@ -162,11 +162,11 @@ const (
 	StepFiles Step = "files"
 	// StepReplica creates the new copies, as replicas, because only replicas can be backfilled.
 	StepReplica Step = "replica"
-	// StepStream opens their streams from the old active.
+	// StepStream opens streams from the old active to the new copies.
 	StepStream Step = "stream"
-	// StepBackfill waits until they have nearly all data, so that the takeover is short.
+	// StepBackfill waits until the new copies have nearly all data, so that the takeover is short.
 	StepBackfill Step = "backfill"
-	// StepPersist waits until they have persisted all of the active's data. The next backfill may start only then, so that the disks can
+	// StepPersist waits until the new copies have persisted all of the active's data. The next backfill may start only then, so that the disks can
 	// keep up.
 	StepPersist Step = "persist"
 	// StepTopology makes durable writes wait for the old and the new chain.
@@ -177,21 +177,22 @@ const (
 	StepVerify Step = "verify"
 	// StepTakeover makes the new active take over from the old one. From here on a move cannot be stopped or aborted.
 	StepTakeover Step = "takeover"
-	// StepActivate makes durable writes wait for the new chain alone.
+	// StepActivate makes durable writes wait only for the new chain.
 	StepActivate Step = "activate"
 	// StepCommit writes the new chain into the map.
 	StepCommit Step = "commit"
-	// StepClose closes the streams from the old active, since a copy can have only one.
+	// StepClose closes the streams from the old active, since a copy can have only one incoming stream.
 	StepClose Step = "close"
-	// StepState makes the old active a replica, if it stays.
+	// StepState makes the old active a replica, if it stays in the chain.
 	StepState Step = "state"
 	// StepOpen opens the streams from the new active.
 	StepOpen Step = "open"
 	// StepDelete deletes the copies that are no longer in any chain.
 	StepDelete Step = "delete"
-	// StepUndoTopology makes durable writes wait for the old chain alone again, when a move is aborted. It comes first, so that no write
-	// waits for a copy whose stream is closed.
+	// StepUndoTopology is the first step of aborting a move: durable writes again wait only for the old chain. It precedes closing the streams, so
+	// that no write waits for a copy whose stream is closed.
 	StepUndoTopology Step = "undo-topology"
-	// StepUndoStreams closes the streams to the new copies, when a move is aborted. The copies stay, for the janitor to decide on.
+	// StepUndoStreams closes the streams to the new copies, when a move is aborted. The copies are not deleted; the janitor decides what to do with
+	// them.
 	StepUndoStreams Step = "undo-streams"
 )

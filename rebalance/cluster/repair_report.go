@@ -30,13 +30,14 @@ type JanitorBucketReport struct {
 	Streams   int `json:"streams"`
 	// CatchingUp counts the replicas that are up but not in sync yet. The janitor runs again soon if there are any.
 	CatchingUp int `json:"catching_up,omitempty"`
-	// Held says why a vbucket was left alone.
+	// Held gives the reason for each vbucket that the janitor left unchanged.
 	Held map[uint16]error `json:"-"`
-	// Kept lists, by vbucket, nodes with copies that no chain needs but that have data the active lacks.
+	// Kept lists, by vbucket, the nodes with a diverged copy: one that is outside the chain, but was not deleted because it has data that the active
+	// lacks.
 	Kept map[uint16][]string `json:"kept,omitempty"`
-	// Discarded lists such copies that were deleted, as allowed by rebalance.DiscardDiverged.
+	// Discarded lists the diverged copies that were deleted, as allowed by rebalance.DiscardDiverged.
 	Discarded map[uint16][]string `json:"discarded,omitempty"`
-	// KeptChanges and DiscardedChanges say how much these copies have, or had.
+	// KeptChanges and DiscardedChanges count the changes by which the kept and the discarded copies diverge from their actives.
 	KeptChanges      Divergence `json:"kept_changes,omitempty"`
 	DiscardedChanges Divergence `json:"discarded_changes,omitempty"`
 	// Losses are changes that may be missing because every node that had them was killed and restarted, or had its files replaced by
@@ -81,18 +82,19 @@ func (e *JanitorError) Unwrap() []error { return e.Errs }
 
 // FailoverRequest says which nodes to fail over.
 type FailoverRequest struct {
-	// Nodes must include every node that does not answer. A survivor that does not answer may have more data than the
-	// others, so vbuckets that may depend on it are left alone.
+	// Nodes must include every node that does not answer. If such a node is left out, it may have more data than the other survivors, so the failover
+	// skips the vbuckets that may depend on it.
 	Nodes []string `json:"nodes"`
-	// AllowUnsafe accepts data loss: vbuckets with no copy elsewhere, or only copies that may be incomplete, and surviving copies that
-	// conflict.
+	// AllowUnsafe accepts data loss. The failover then goes ahead even if a vbucket has no copy on another node, has only copies that may be
+	// incomplete, or has surviving copies that conflict.
 	AllowUnsafe bool `json:"allow_unsafe,omitempty"`
-	// Who and Reason say who asked for the failover, and why, unless the context does: see [WithOrigin].
+	// Who and Reason say who asked for the failover, and why, unless the context overrides them: see [WithOrigin].
 	Who    string `json:"who,omitempty"`
 	Reason string `json:"reason,omitempty"`
 	// Force fails over working nodes even if the nodes that would take over are full and refuse writes.
 	Force bool `json:"force,omitempty"`
-	// RiskDurable accepts that the last durable writes may have been only on the nodes. Each vbucket still needs a copy that is in sync.
+	// RiskDurable accepts the risk that the latest durable writes exist only on the nodes being failed over. Each vbucket still needs a copy that is
+	// in sync.
 	RiskDurable bool `json:"risk_durable,omitempty"`
 }
 
@@ -101,14 +103,15 @@ type FailoverReport struct {
 	ID          string   `json:"id"`
 	Nodes       []string `json:"nodes"`
 	AllowUnsafe bool     `json:"allow_unsafe"`
-	// Who asked for it, and why.
+	// Who and Reason say who asked for the failover, and why.
 	Who     string    `json:"who,omitempty"`
 	Reason  string    `json:"reason,omitempty"`
 	Started time.Time `json:"started"`
 	Ended   time.Time `json:"ended"`
 	// Buckets are the buckets that the nodes served, sorted by name.
 	Buckets []BucketFailover `json:"buckets"`
-	// Err is what could not be done, nil if everything was. Cause is the same as text, one entry per layer.
+	// Err describes the parts of the failover that could not be done, and is nil if it is complete. Cause is the text of Err, one entry per wrapped
+	// error.
 	Err   error    `json:"-"`
 	Cause []string `json:"cause,omitempty"`
 }
@@ -135,16 +138,16 @@ type BucketFailover struct {
 	// Lost are the vbuckets without a surviving copy, sorted. They have no active until a node with their data is added
 	// back, or a rebalance recreates them empty.
 	Lost []uint16 `json:"lost,omitempty"`
-	// Overruled are the vbuckets whose surviving copies conflict, each with the node whose copy was chosen because the request allowed
-	// it. The other copies keep their data.
+	// Overruled maps each vbucket whose surviving copies conflict to the node whose copy was made active, as the request allowed. The other copies
+	// keep their data.
 	Overruled map[uint16]string `json:"overruled,omitempty"`
 	// HalfBuilt are the vbuckets that had only an incomplete copy left. It became active, with documents missing, because the request
 	// allowed it.
 	HalfBuilt map[uint16]string `json:"half_built,omitempty"`
-	// Losses are changes that may be missing now, because the request allowed it.
+	// Losses are changes that may have been lost in the failover. The request had accepted that risk.
 	Losses []PossibleLoss `json:"losses,omitempty"`
-	// Refused says why a vbucket was left as it was: *[WaitingForNodes], *[UnknownVBucket], *[Conflict], *[OrphanedData],
-	// *[HalfBuilt], *[IncompleteCopies] or *[StillReplicating]. The node stays in its chain.
+	// Refused says why a vbucket was left as it was: *[WaitingForNodes], *[UnknownVBucket], *[Conflict], *[OrphanedData], *[HalfBuilt],
+	// *[IncompleteCopies] or *[StillReplicating]. The failed-over node stays in the chain of such a vbucket.
 	Refused map[uint16]error `json:"-"`
 	// Errs are failures of individual nodes and steps. The janitor completes what they left undone.
 	Errs []error `json:"-"`
@@ -175,7 +178,7 @@ func (e *FailoverError) Error() string {
 // Unwrap returns the individual problems.
 func (e *FailoverError) Unwrap() []error { return e.Errs }
 
-// UnsafeFailover refuses a whole failover before anything changes, because data would be lost.
+// UnsafeFailover means that a failover was refused because it would lose data. Nothing has changed.
 type UnsafeFailover struct {
 	Nodes []string `json:"nodes"`
 	// Lost lists the vbuckets without a copy on another node, by bucket, sorted.
@@ -188,7 +191,7 @@ func (e *UnsafeFailover) Error() string {
 	return fmt.Sprintf("failover of %s would lose data: %s", strings.Join(e.Nodes, ", "), e.Losses())
 }
 
-// Losses says what would be lost.
+// Losses describes the data that would be lost.
 func (e *UnsafeFailover) Losses() string {
 	var texts []string
 	for _, bucket := range lists.SortedKeys(e.Lost) {
@@ -204,8 +207,8 @@ func (e *UnsafeFailover) Losses() string {
 
 // PossibleLoss says that acknowledged changes may be missing from all copies of vbuckets.
 type PossibleLoss struct {
-	// Since is when the first missing change may have been made: [Unwatched], the beginning of 1970, if that is unknown, and zero if
-	// only changes made just before the copies were lost can be missing.
+	// Since is the earliest time at which a missing change may have been made. It is [Unwatched] (the Unix epoch) if that time is unknown. It is zero
+	// if only changes made just before the copies were lost can be missing.
 	Since time.Time `json:"since,omitzero"`
 	// Found is when the loss was noticed, zero if it can still be avoided.
 	Found time.Time `json:"found,omitzero"`
@@ -257,9 +260,8 @@ func vbucketList(vbs []uint16) string {
 	return fmt.Sprintf("%d vbuckets (%s)", len(vbs), strings.Join(ranges, ", "))
 }
 
-// StillServing refuses a whole failover before anything changes, because some of the nodes still serve clients and cannot be told to
-// stop: their agents do not answer, but their engines still talk to other nodes. Anything that clients write there after a failover
-// would be lost.
+// StillServing means that a failover was refused, with nothing changed, because some of the nodes still serve clients and cannot be told to stop.
+// Their agents do not answer, but their engines still talk to other nodes. Anything that clients wrote to these nodes after a failover would be lost.
 type StillServing struct{ Nodes []string }
 
 func (e *StillServing) Error() string {
@@ -267,8 +269,7 @@ func (e *StillServing) Error() string {
 		strings.Join(e.Nodes, ", "))
 }
 
-// StillReplicating means that a copy was not promoted because its stream from a failed-over node could not be ended, so it
-// may still change.
+// StillReplicating means that a copy was not promoted because its stream from a failed-over node could not be ended, so the copy may still change.
 type StillReplicating struct {
 	VB                 uint16
 	Producer, Consumer string

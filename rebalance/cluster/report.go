@@ -16,8 +16,8 @@ const (
 	Complete Outcome = "complete"
 	Stopped  Outcome = "stopped"
 	Failed   Outcome = "failed"
-	// Partial is complete except for moves that were aborted on request. Nodes that should be empty may still hold vbuckets: check
-	// [BucketReport.Aborted] before you switch one off.
+	// Partial means that the rebalance is complete except for moves that were aborted on request. Nodes that should be empty may still hold vbuckets:
+	// check [BucketReport.Aborted] before you shut such a node down.
 	Partial Outcome = "partial"
 	// Interrupted means that the manager or its orchestrator died, so it is unknown how far the rebalance got.
 	Interrupted Outcome = "interrupted"
@@ -47,52 +47,54 @@ func (s Seconds) MarshalJSON() ([]byte, error) { return json.Marshal(math.Round(
 // Duration converts s to a [time.Duration].
 func (s Seconds) Duration() time.Duration { return time.Duration(float64(s) * float64(time.Second)) }
 
-// Report says what a rebalance did. testdata/report.json is one in JSON.
+// Report says what a rebalance did. testdata/report.json is an example in JSON.
 type Report struct {
 	ID      string        `json:"id"`
 	Outcome Outcome       `json:"outcome"`
 	Type    RebalanceType `json:"type"`
-	// Who asked for it, and why. A retry repeats what the first rebalance had.
+	// Who and Reason say who asked for the rebalance, and why. A retry keeps the values of the original rebalance.
 	Who    string `json:"who,omitempty"`
 	Reason string `json:"reason,omitempty"`
 	// Message is the outcome in one sentence.
 	Message string `json:"completion_message"`
-	// MovesPlanned counts the vbuckets to be moved, Moves those that were.
+	// MovesPlanned counts the vbuckets to be moved, and Moves the vbuckets that were moved.
 	MovesPlanned int `json:"moves_planned"`
 	Moves        int `json:"moves"`
 	// Fraction is how far the rebalance got, from 0 to 1.
 	Fraction float64 `json:"fraction"`
-	// Items are the documents for new copies, if they were counted.
+	// Items is the number of documents that the new copies need, if they were counted.
 	Items Amount `json:"items"`
 	// Bytes is as in [Progress].
 	Bytes Amount `json:"bytes"`
-	// Started and Ended are zero if that did not happen. An interrupted rebalance ends when that is discovered.
+	// Started and Ended are zero if the rebalance has not started or not ended. For an interrupted rebalance, Ended is when the interruption was
+	// discovered.
 	Started time.Time `json:"started"`
 	Ended   time.Time `json:"ended"`
 	Took    Seconds   `json:"took_s"`
-	// Err is why the rebalance did not complete, nil if it did. Cause is the same as text, one entry per layer, outermost first.
+	// Err is why the rebalance did not complete, nil if it did. Cause is the text of Err, one entry per wrapped error, outermost first.
 	Err   error    `json:"-"`
 	Cause []string `json:"cause"`
-	// NodesAdded held nothing of these buckets before, NodesRemoved should hold nothing afterwards. Both are sorted.
+	// NodesAdded are the nodes that held no data of these buckets before. NodesRemoved are the nodes that should hold none afterwards. Both are
+	// sorted.
 	NodesAdded   []string    `json:"nodes_added"`
 	NodesRemoved []string    `json:"nodes_removed"`
 	Nodes        ReportNodes `json:"nodes_info"`
 	// Buckets are the ones that the rebalance reached, in order.
 	Buckets []BucketReport `json:"buckets"`
-	// RetryOf is the first failed rebalance if this one is an automatic retry.
+	// RetryOf is set if this rebalance is an automatic retry. It is the ID of the rebalance that failed first.
 	RetryOf string `json:"retry_of,omitempty"`
-	// Failover is the last part of a graceful failover, nil if it did not get there.
+	// Failover is the report of the failover that ends a graceful failover. It is nil if the rebalance did not get that far.
 	Failover *FailoverReport `json:"failover,omitempty"`
 }
 
 // ReportNodes lists the nodes by their part in a rebalance. All lists are sorted.
 type ReportNodes struct {
-	// Active had data when the rebalance began.
+	// Active are the nodes that had data when the rebalance began.
 	Active []string `json:"active_nodes"`
-	// Keep should have data afterwards, Eject should not.
+	// Keep are the nodes that should have data afterwards, and Eject the nodes that should not.
 	Keep  []string `json:"keep_nodes"`
 	Eject []string `json:"eject_nodes"`
-	// Failed had been failed over before, Delta had been added back.
+	// Failed are the nodes that had been failed over before the rebalance, and Delta the nodes that had been added back.
 	Failed []string `json:"failed_nodes"`
 	Delta  []string `json:"delta_nodes"`
 }
@@ -106,23 +108,23 @@ type BucketReport struct {
 	Started      time.Time `json:"started"`
 	Ended        time.Time `json:"ended"`
 	Took         Seconds   `json:"took_s"`
-	// Nodes is the share of each node's moves that were done, from 0 to 1.
+	// Nodes gives, for each node, the completed fraction of its moves, from 0 to 1.
 	Nodes map[string]float64 `json:"nodes,omitempty"`
 	// Discarded are the diverged copies that were deleted, as allowed by rebalance.DiscardDiverged.
 	Discarded Divergence `json:"discarded,omitempty"`
 	// Leftovers are copies that could not be deleted. The janitor deletes them later.
 	Leftovers []string `json:"leftovers,omitempty"`
-	// Aborted are the vbuckets whose moves were aborted on request, sorted. They are as before, so the nodes in their
-	// chains still serve the bucket.
+	// Aborted are the vbuckets whose moves were aborted on request, sorted. Their chains are unchanged, so the nodes in those chains still serve the
+	// bucket.
 	Aborted []uint16 `json:"aborted,omitempty"`
 	// Steps sums up each step over all moves, including unfinished ones.
 	Steps map[Step]StepSummary `json:"steps,omitempty"`
 	// Move sums up the completed moves.
 	Move StepSummary `json:"move"`
-	// Items are the documents for new copies, if they were counted.
+	// Items is the number of documents that the new copies need, if they were counted.
 	Items Amount `json:"items"`
-	// VBuckets are the moves that were started. If there are very many over all buckets, only the failed and the slowest ones are
-	// listed; Omitted counts the rest.
+	// VBuckets are the moves that were started. If the rebalance has very many moves in total, only the failed and the slowest ones are listed;
+	// Omitted counts the rest.
 	VBuckets []VBucketReport `json:"vbuckets,omitempty"`
 	Omitted  int             `json:"omitted,omitempty"`
 }
@@ -141,13 +143,13 @@ type MoveOutcome string
 // The outcomes of moves.
 const (
 	MoveDone MoveOutcome = "done"
-	// MoveFailed made the rebalance fail, or failed along with it.
+	// MoveFailed means that the move made the rebalance fail, or failed along with the rebalance.
 	MoveFailed MoveOutcome = "failed"
-	// MoveStopped was ended before its switch because the rebalance was stopped.
+	// MoveStopped means that the rebalance was stopped, which ended the move before it switched to the new chain.
 	MoveStopped MoveOutcome = "stopped"
-	// MoveAborted was aborted on request.
+	// MoveAborted means that the move was aborted on request.
 	MoveAborted MoveOutcome = "aborted"
-	// MoveUnfinished was under way when the rebalance ended. The janitor cleans up after it.
+	// MoveUnfinished means that the move was still running when the rebalance ended. The janitor cleans up after it.
 	MoveUnfinished MoveOutcome = "unfinished"
 )
 
@@ -155,10 +157,10 @@ const (
 type VBucketReport struct {
 	VB      uint16      `json:"vb"`
 	Outcome MoveOutcome `json:"outcome"`
-	// Before and After are its chains. If the move was not done, the map says which one is in force.
+	// Before and After are the vbucket's old and new chain. If the move did not complete, the map says which of them is in force.
 	Before vbmap.Chain `json:"before_chain"`
 	After  vbmap.Chain `json:"after_chain"`
-	// Started and Ended are zero if that did not happen.
+	// Started and Ended are zero if the move has not started or not ended.
 	Started time.Time `json:"started"`
 	Ended   time.Time `json:"ended"`
 	Took    Seconds   `json:"took_s"`
@@ -166,7 +168,7 @@ type VBucketReport struct {
 	Steps []StepTime `json:"steps"`
 	// Copies are the nodes that received the vbucket's documents.
 	Copies []CopyReport `json:"copies,omitempty"`
-	// Cause is why the move was not done, one text per layer, outermost first.
+	// Cause says why the move did not complete, one entry per wrapped error, outermost first.
 	Cause []string `json:"cause,omitempty"`
 }
 
@@ -177,7 +179,7 @@ type StepTime struct {
 	Took    Seconds   `json:"took_s"`
 }
 
-// CopyReport is what one new copy needed.
+// CopyReport describes how one new copy was built.
 type CopyReport struct {
 	Node  string `json:"node"`
 	Items Amount `json:"items"`
@@ -185,6 +187,6 @@ type CopyReport struct {
 	By CopyMethod `json:"by,omitempty"`
 	// Bytes is the size of the files, if the copy was built from files.
 	Bytes uint64 `json:"bytes,omitempty"`
-	// NoFiles is why DCP was used although the bucket asks for files.
+	// NoFiles says why DCP was used although the bucket is set to [CopyFiles].
 	NoFiles string `json:"no_files,omitempty"`
 }

@@ -14,7 +14,7 @@ type Request struct {
 	Who, Reason string
 	// Force starts the rebalance even if nodes lack memory or disk for the copies that they would receive.
 	Force bool
-	// Remove lists nodes to remove from the cluster once the rebalance is complete, as rebalance.Cluster.RemoveNode does. Keep must be set,
-	// and must not include these nodes. A node that is still needed, because only some buckets were rebalanced, stays.
+	// Remove lists nodes to remove from the cluster once the rebalance is complete, as rebalance.Cluster.RemoveNode does. Keep must be set, and must
+	// not include these nodes. A node is not removed if it still holds a bucket that was not part of the rebalance.
 	Remove []string
 }

@@ -10,7 +10,7 @@ import (
 type NodeRoom struct {
 	Node     string       `json:"node"`
 	Resource NodeResource `json:"resource"`
-	// Bucket is the bucket whose memory is meant. It is empty for disk space, which all buckets share.
+	// Bucket is the bucket whose memory quota the numbers refer to. It is empty for disk space, which all buckets share.
 	Bucket  string      `json:"bucket,omitempty"`
 	Verdict RoomVerdict `json:"verdict"`
 	// Needs and Left are in bytes. Left means nothing if the verdict is [RoomUnknown].
@@ -34,8 +34,8 @@ type RoomVerdict string
 const (
 	// RoomEnough means that everything fits.
 	RoomEnough RoomVerdict = "fits"
-	// RoomEjects means that everything fits, but not all of it in memory: the node ejects documents, which it then reads from disk when
-	// they are asked for. A cache bucket loses the ejected documents.
+	// RoomEjects means that everything fits, but not all of it in memory: the node ejects documents, and reads them back from disk on demand. A cache
+	// bucket loses the ejected documents.
 	RoomEjects RoomVerdict = "ejects"
 	// RoomShort means that the copies cannot be built.
 	RoomShort RoomVerdict = "short"
@@ -75,8 +75,8 @@ func size(bytes uint64) string {
 	return fmt.Sprintf("%.1f %s", value, unit)
 }
 
-// NoRoomError refuses a rebalance because nodes have too little memory or disk for the copies that they would get. Nothing
-// has changed. [Request].Force starts it anyway.
+// NoRoomError means that a rebalance was refused, because nodes have too little memory or disk for the copies that they would get. Nothing has
+// changed. [Request].Force starts the rebalance anyway.
 type NoRoomError struct {
 	// Short lists the nodes that have too little room, with the verdict [RoomShort]. It is not empty.
 	Short []NodeRoom
@@ -90,8 +90,8 @@ func (e *NoRoomError) Error() string {
 	return strings.Join(texts, "; ") + "; add nodes, add memory or disk space, or force the rebalance"
 }
 
-// FullNodesError refuses to fail over working nodes, because all nodes that could take over are full and would refuse the writes that
-// are accepted now. Nothing has changed. [FailoverRequest].Force does it anyway.
+// FullNodesError means that a failover of working nodes was refused. All nodes that could take over are full, and would reject writes that currently
+// succeed. Nothing has changed. [FailoverRequest].Force overrides this check.
 type FullNodesError struct {
 	// Nodes are the working nodes, Full the ones that would take over from them.
 	Nodes []string

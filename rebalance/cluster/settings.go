@@ -12,22 +12,22 @@ type Node struct {
 	Name string `json:"name"`
 	// Addr is the host:port of its KV service.
 	Addr string `json:"addr"`
-	// Group is its server group. Replicas go to other groups than their active if there are several.
+	// Group is the node's server group. If there are several groups, replicas are placed in a different group from their active.
 	Group string `json:"group,omitempty"`
-	// Weight is its share of the copies relative to other nodes, at most 1 048 576; 0 means 1.
+	// Weight is the node's share of the copies relative to other nodes, at most 1 048 576; 0 means 1.
 	Weight int `json:"weight,omitempty"`
-	// Agent is the host:port of the node's agent, which does all replication into the node and makes all changes to it. If empty, this
-	// process does both.
+	// Agent is the host:port of the node's agent, which does all replication into the node and makes all changes to the node. If Agent is empty, the
+	// manager's process does that work.
 	Agent string `json:"agent,omitempty"`
-	// External is the host:port of its KV service for clients that cannot reach Addr, such as those outside a network of containers. Maps
-	// have it as the alternate address "external". The manager itself never uses it.
+	// External is the host:port of the node's KV service for clients that cannot reach Addr, such as clients outside a container network. Maps
+	// advertise it as the alternate address "external". The manager itself never uses it.
 	External string `json:"external,omitempty"`
 }
 
 // BucketConfig describes a bucket to rebalance.Cluster.CreateBucket.
 type BucketConfig struct {
 	Name string
-	// VBuckets never changes, 1 to 65 535; 0 means 1024. Engines expect 1024 or 128.
+	// VBuckets is the number of vbuckets, 1 to 65 535; 0 means 1024. It cannot be changed later. Engines expect 1024 or 128.
 	VBuckets int
 	// Replicas is how many copies there are besides the active, 0 to 3.
 	Replicas int
@@ -36,7 +36,7 @@ type BucketConfig struct {
 	// Directory is where each node keeps the bucket's files, a path on that node. Empty means "data". Embedded nodes ignore
 	// it.
 	Directory string
-	// Eviction never changes. Empty means [ValueEviction].
+	// Eviction is the eviction policy, which cannot be changed later. Empty means [ValueEviction].
 	Eviction Eviction `json:",omitempty"`
 	// Copy is how rebalances build new copies. Empty means [CopyDCP].
 	Copy CopyMethod `json:",omitempty"`
@@ -58,15 +58,15 @@ type CopyMethod string
 const (
 	// CopyDCP streams every document.
 	CopyDCP CopyMethod = "dcp"
-	// CopyFiles copies the vbucket's file between the engines, and streams only later writes. It needs [FullEviction] and engines 8.0.
-	// Copies for which that is impossible or fails are built by DCP; [PlannedMove] and [CopyReport] say why.
+	// CopyFiles copies the vbucket's file between the engines, and streams only later writes. It needs [FullEviction] and engines 8.0. If copying the
+	// file is impossible or fails, the copy is built by DCP; [PlannedMove] and [CopyReport] say why.
 	CopyFiles CopyMethod = "files"
 )
 
 // ErrInvalidSetting means that a setting has an invalid value.
 var ErrInvalidSetting = errors.New("invalid setting")
 
-// BucketEdit is what rebalance.Cluster.EditBucket changes. Nil fields change nothing.
+// BucketEdit describes the changes for rebalance.Cluster.EditBucket. Nil fields change nothing.
 type BucketEdit struct {
 	// Replicas is how many copies there should be besides the active, 0 to 3.
 	Replicas *int `json:"replicas,omitempty"`
@@ -98,18 +98,18 @@ func (e BucketEdit) String() string {
 
 // BucketChange is the result of changing a bucket.
 type BucketChange struct {
-	// Documents is how many were deleted.
+	// Documents is the number of documents that were deleted.
 	Documents uint64 `json:"documents,omitempty"`
 	// Waiting are the nodes that have not answered, sorted. The change is made there when they return.
 	Waiting []string `json:"waiting,omitempty"`
-	// Limits say what the bucket can't do with the new number of replicas, as in [BucketStatus], and where the new quota is too low for its data.
+	// Limits lists the restrictions that follow from the new number of replicas, as in [BucketStatus]. It also says where the new quota is too low
+	// for the bucket's data.
 	Limits []string `json:"limits,omitempty"`
 }
 
-// Throttle slows down rebalances. The zero value does not.
+// Throttle slows down rebalances. The zero value means no throttling.
 type Throttle struct {
-	// MovesPerNode is how many moves may involve one node at once. It can only lower the limit in [Limits].Schedule; 0
-	// leaves that as it is.
+	// MovesPerNode is how many moves may involve one node at once. It can only lower the limit in [Limits].Schedule; 0 leaves that limit unchanged.
 	MovesPerNode int `json:"moves_per_node,omitempty"`
 	// BytesPerSecond limits the average traffic of all moves together; 0 means no limit. It delays moves that have not begun. Running
 	// moves keep their full speed, so they don't block others on the same connections.
@@ -134,7 +134,7 @@ func (c BucketCompaction) String() string {
 	return "as in the cluster"
 }
 
-// Verification is what is compared between the active and each new copy before a vbucket switches over.
+// Verification selects how each new copy is compared with the active before a vbucket switches over.
 type Verification string
 
 const (

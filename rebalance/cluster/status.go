@@ -7,14 +7,15 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 )
 
-// Status describes a cluster and its buckets, from what the manager has without asking a node.
+// Status describes a cluster and its buckets. The manager builds it from information that it already has, without querying any node.
 type Status struct {
-	// Maintenance is set while the cluster does nothing on its own, and says why.
+	// Maintenance is the current maintenance window, during which the manager takes no automatic action. It is nil if there is none.
 	Maintenance *Maintenance `json:"maintenance,omitempty"`
-	// AutoFailover is nil if it is off.
+	// AutoFailover is nil if automatic failover is off.
 	AutoFailover *AutoFailover `json:"auto_failover,omitempty"`
 
-	// Incidents are the automatic failovers and refusals of the last day, and older ones with something left to do, newest first.
+	// Incidents are the automatic failovers and refusals of the last day, newest first. Older incidents are included if they still need an operator's
+	// action.
 	Incidents []Incident `json:"incidents,omitempty"`
 
 	State State `json:"state"`
@@ -23,7 +24,7 @@ type Status struct {
 	// Run is the ID of the current rebalance, empty if there is none. Progress is how far it has got.
 	Run      string    `json:"rebalance_id,omitempty"`
 	Progress *Progress `json:"progress,omitempty"`
-	// Origin is who asked for it, and why; nil if there is none.
+	// Origin says who asked for the current rebalance, and why. It is nil if no rebalance is running.
 	Origin *Origin `json:"origin,omitempty"`
 	// Retry is a failed rebalance that will be retried or is being retried, nil if there is none.
 	Retry *PendingRetry `json:"retry,omitempty"`
@@ -31,17 +32,18 @@ type Status struct {
 	Members []Member `json:"members"`
 	// Nodes has the status of each member, in the same order.
 	Nodes []NodeStatus `json:"nodes"`
-	// Contested are members that are left alone because their KV engine belongs to another cluster, has two names, or has documents of
-	// its own in a bucket that it served without a manager.
+	// Contested are the members that the manager leaves unchanged because of a conflict over their KV engine. The engine belongs to another cluster,
+	// is a member under two names, or has its own documents in a bucket that it served standalone.
 	Contested []ContestedMember `json:"contested,omitempty"`
 	// UsersBehind is as in [Users].Behind.
 	UsersBehind map[string]string `json:"users_behind,omitempty"`
 	// Erasing are flushes and deletions of buckets that some nodes have not carried out yet.
 	Erasing []Erasing `json:"erasing,omitempty"`
-	// Advice says what to do about nodes that are not running or, if all are, about failed-over nodes and missing replicas. Each entry
-	// is one step; some may be alternatives.
+	// Advice says what to do about nodes that are not running. If all nodes are running, it covers failed-over nodes and missing replicas instead.
+	// Each entry is one step; some may be alternatives.
 	Advice []Remedy `json:"advice,omitempty"`
-	// Unsafe is what a failover of the nodes that it names would lose, nil if nothing. Advice may name only the first of the vbuckets.
+	// Unsafe describes the data that would be lost by failing over Unsafe.Nodes, and is nil if none would be. It lists all affected vbuckets, whereas
+	// Advice may name only the first few.
 	Unsafe *UnsafeFailover `json:"unsafe,omitempty"`
 	// Buckets are sorted by name.
 	Buckets []BucketStatus `json:"buckets"`
@@ -49,7 +51,7 @@ type Status struct {
 	LastReport *Report `json:"last_report,omitempty"`
 }
 
-// Erasing is a bucket that was flushed, or deleted, while nodes did not answer. They delete their copies when they return.
+// Erasing is a bucket that was flushed, or deleted, while nodes did not answer. Those nodes delete their copies when they return.
 type Erasing struct {
 	Bucket  string   `json:"bucket"`
 	Deleted bool     `json:"deleted,omitempty"`
@@ -70,25 +72,26 @@ type BucketStatus struct {
 	// Eviction and Copy are as in [BucketConfig].
 	Eviction Eviction   `json:"eviction,omitempty"`
 	Copy     CopyMethod `json:"copy,omitempty"`
-	// Servers are the nodes that hold it now, including those that are joining or leaving.
+	// Servers are the nodes that hold the bucket now, including those that are joining or leaving.
 	Servers []string `json:"servers"`
 	// Map counts the vbuckets that lack an active or replicas, and the copies on each node.
 	Map MapSummary `json:"map"`
-	// Documents is how many there are, as of some seconds ago. It is nil unless all nodes with actives have told.
+	// Documents is the number of documents in the bucket, and may be a few seconds old. It is nil unless all nodes with actives have reported their
+	// counts.
 	Documents *uint64 `json:"documents,omitempty"`
-	// Limits say what it can't do because of its settings, in a sentence each.
+	// Limits lists the restrictions that follow from the bucket's settings, one sentence each.
 	Limits []string `json:"limits,omitempty"`
-	// Checked is when the janitor last looked at the bucket, zero if it has not yet. Problems are the nodes and steps that
-	// failed then.
+	// Checked is when the janitor last checked the bucket, zero if it has not yet. Problems lists the nodes and steps that failed in that run.
 	Checked time.Time `json:"checked"`
-	// Hold is why the whole bucket is left alone: its nodes have newer state than the store. It is empty if all is well.
+	// Hold says why the manager refuses to change the bucket: its nodes have newer state than the store. It is empty if all is well.
 	Hold     string   `json:"hold,omitempty"`
 	Problems []string `json:"problems,omitempty"`
-	// Held are the vbuckets that the janitor left alone, in order.
+	// Held are the vbuckets that the janitor left unchanged because it could not repair them safely, sorted.
 	Held []HeldVBucket `json:"held,omitempty"`
-	// Kept lists, by vbucket, nodes with copies that no chain needs but that have data the active lacks.
+	// Kept lists, by vbucket, the nodes with a diverged copy: one that is outside the chain, but was not deleted because it has data that the active
+	// lacks.
 	Kept map[uint16][]string `json:"kept,omitempty"`
-	// KeptChanges says how much these copies have.
+	// KeptChanges counts the changes by which the kept copies diverge from their actives.
 	KeptChanges Divergence `json:"kept_changes,omitempty"`
 	// Losses are acknowledged changes that may be missing, from the last few days.
 	Losses []PossibleLoss `json:"losses,omitempty"`
@@ -96,7 +99,7 @@ type BucketStatus struct {
 
 // MapSummary sums up a map.
 type MapSummary struct {
-	// Epoch is the last one that claimed the bucket.
+	// Epoch is the latest epoch that has claimed the bucket.
 	Epoch uint64 `json:"epoch"`
 	// Nodes counts the copies on each node.
 	Nodes map[string]CopyCount `json:"nodes"`
@@ -105,10 +108,10 @@ type MapSummary struct {
 	Short int `json:"short"`
 	// NotDurable counts the vbuckets whose active works but can't take durable writes, because less than a majority of their chain is up.
 	NotDurable int `json:"not_durable,omitempty"`
-	// OutOfSync counts the vbuckets with a replica that is up, but may lack acknowledged changes. It is as of the janitor's last run.
+	// OutOfSync counts the vbuckets with a replica that is up, but may lack acknowledged changes. The count is from the janitor's last run.
 	OutOfSync int `json:"out_of_sync,omitempty"`
-	// Moving counts the vbuckets that the current rebalance still has to move or, if none is running, that a rebalance of all nodes
-	// would move. It is 0 while Planning is set, because the number is still being worked out.
+	// Moving counts the vbuckets that the current rebalance still has to move. If no rebalance is running, it counts those that a rebalance of all
+	// nodes would move. It is 0 while Planning is set, because the number is still being computed.
 	Moving   int  `json:"moving"`
 	Planning bool `json:"planning,omitempty"`
 }
@@ -119,7 +122,7 @@ type CopyCount struct {
 	Replica int `json:"replica"`
 }
 
-// HeldVBucket is a vbucket that the janitor left alone.
+// HeldVBucket is a vbucket that the janitor left unchanged because it could not repair it safely.
 type HeldVBucket struct {
 	VB     uint16   `json:"vb"`
 	Kind   HoldKind `json:"kind"`
@@ -140,11 +143,11 @@ type ReplicationRecord struct {
 	Err error
 }
 
-// Maintenance is a period in which a cluster does nothing on its own.
+// Maintenance is a maintenance window: a period in which the manager takes no automatic action.
 type Maintenance struct {
 	Since time.Time `json:"since"`
 	Until time.Time `json:"until"`
-	// Who asked for it, and why.
+	// Who and Reason say who asked for the maintenance window, and why.
 	Who    string `json:"who,omitempty"`
 	Reason string `json:"reason,omitempty"`
 }
@@ -155,23 +158,23 @@ type RetryState string
 // The states.
 const (
 	RetryNotPending RetryState = "not_pending"
-	// RetryPending is waiting to start.
+	// RetryPending means that the retry is waiting to start.
 	RetryPending RetryState = "pending"
-	// RetryInProgress is running.
+	// RetryInProgress means that the retry is running.
 	RetryInProgress RetryState = "in_progress"
 )
 
 // PendingRetry is a failed rebalance that will be retried, or is being retried.
 type PendingRetry struct {
 	State RetryState `json:"retry_rebalance"`
-	// RebalanceID is the first failed rebalance. [Report].RetryOf of the retries has the same value.
+	// RebalanceID is the ID of the rebalance that failed first. Each retry has the same ID in [Report].RetryOf.
 	RebalanceID string        `json:"rebalance_id"`
 	Type        RebalanceType `json:"type"`
 	// AttemptsRemaining counts the retries that have not started.
 	AttemptsRemaining int `json:"attempts_remaining"`
 	// At is when the next retry starts, zero if it is running.
 	At time.Time `json:"at"`
-	// RetryAfter is the time until then.
+	// RetryAfter is the time left until the next retry starts.
 	RetryAfter Seconds `json:"retry_after_secs"`
 	// Keep and Buckets are as in the request. Nodes are the nodes of a graceful failover.
 	Keep    []string `json:"keep,omitempty"`

@@ -49,7 +49,7 @@ type UserEdit struct {
 	// Password replaces all passwords of the user. With KeepOld, the current one stays valid too, so that applications can switch one by one.
 	Password string `json:"password,omitempty"`
 	KeepOld  bool   `json:"keep_old,omitempty"`
-	// DropOld ends such a rotation: only the newer password stays valid.
+	// DropOld ends a password rotation that was started with KeepOld: only the newer password stays valid.
 	DropOld bool `json:"drop_old,omitempty"`
 }
 

@@ -20,13 +20,13 @@ type VerifyReport struct {
 	Bucket  string    `json:"bucket"`
 	Started time.Time `json:"started"`
 	Ended   time.Time `json:"ended"`
-	// Equal is true if there are replicas, and each was compared and equals its active.
+	// Equal is true if there are replicas, and all of them were compared and found equal to their actives.
 	Equal bool `json:"equal"`
-	// Replicas is how many there should be, EqualReplicas how many equal their active.
+	// Replicas is the number of replicas that there should be. EqualReplicas is the number of replicas that equal their active.
 	Replicas      int `json:"replicas"`
 	EqualReplicas int `json:"equal_replicas"`
-	// Compared says what was compared: one of the constants below. DocumentsRead counts what was read for that, in
-	// all copies.
+	// Compared says what was compared: [ComparedSeqnos], [ComparedDocuments] or [ComparedValues]. DocumentsRead is the number of documents read,
+	// summed over all copies.
 	Compared      string `json:"compared"`
 	DocumentsRead int    `json:"documents_read,omitempty"`
 	// Differences are the replicas that do not equal their active, or could not be compared, by vbucket.
@@ -43,13 +43,13 @@ const (
 // ReplicaDifference is a replica that does not equal its active, or was not compared.
 type ReplicaDifference struct {
 	VB uint16 `json:"vb"`
-	// Active has the active, Replica should have the replica. They are empty if the map names no node.
+	// Active is the node that has the active, and Replica the node that should have the replica. Either is empty if the map names no node.
 	Active  string         `json:"active"`
 	Replica string         `json:"replica"`
 	Kind    DifferenceKind `json:"kind"`
 	// Behind is how many changes a replica lacks.
 	Behind uint64 `json:"behind,omitempty"`
-	// Text describes the difference, Consequence what follows from it.
+	// Text describes the difference, and Consequence explains its effect.
 	Text        string `json:"text"`
 	Consequence string `json:"consequence"`
 }

@@ -34,8 +34,8 @@ const (
 // Options say how to reach a bucket.
 type Options struct {
 	Bucket string
-	// Seeds are the host:port of some nodes; one that answers is enough. As with SDKs, the client uses the nodes' external addresses, if
-	// there are any, unless a seed is a node's own address.
+	// Seeds are the host:port addresses of some nodes; at least one must answer. Like the SDKs, the client uses the nodes' external addresses if the
+	// map has any, unless a seed is a node's internal address.
 	Seeds []string
 	// Credentials, TLS, Mechanisms, AllowPlainAuth and Dial are as in [kv.Endpoint].
 	Credentials    kv.Credentials
@@ -43,7 +43,7 @@ type Options struct {
 	Mechanisms     []kv.Mechanism
 	AllowPlainAuth bool
 	Dial           func(ctx context.Context, network, addr string) (net.Conn, error)
-	// Timeout limits each operation with all its attempts; 0 means 30 s.
+	// Timeout limits the total time of each operation, including retries; 0 means 30 s.
 	Timeout time.Duration
 	// Log records when connections are opened and lost; nil disables logging.
 	Log *slog.Logger
@@ -88,7 +88,7 @@ type session struct {
 // errNewMap means that a request was not sent, because the map that routed it is outdated.
 var errNewMap = errors.New("the map has changed")
 
-// UnansweredError is a write that was sent but not answered: it may have been executed, may still be, or may be lost.
+// UnansweredError means that a write was sent but not answered. The write may have been executed, may be executed later, or may be lost.
 type UnansweredError struct{ Err error }
 
 func (e *UnansweredError) Error() string { return fmt.Sprintf("write was not answered: %v", e.Err) }
@@ -160,8 +160,8 @@ func (c *Client) Delete(ctx context.Context, key string, cas uint64) error {
 	})
 }
 
-// Do runs one request on the node that is active for key. It never repeats a request that may have been executed. In that case it fails
-// with an *[UnansweredError], as Set and Delete do.
+// Do runs one request on the node that is active for key. It never repeats a request that may have been executed. If such a request gets no answer,
+// Do fails with an *[UnansweredError], as Set and Delete do.
 func (c *Client) Do(ctx context.Context, key string, request func(ctx context.Context, node *kv.Client, vb uint16) error) error {
 	return c.follow(ctx, key, false, request)
 }

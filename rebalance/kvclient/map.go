@@ -125,7 +125,7 @@ func (m *Map) VBuckets() int { return len(m.chains) }
 // VBucketOf returns the vbucket of a document.
 func (m *Map) VBucketOf(key string) uint16 { return vbmap.VBucketOf(key, len(m.chains)) }
 
-// Active is the address of the node that is active for vb; false if there is none now.
+// Active returns the address of the node that is active for vb. ok is false if the vbucket currently has no active.
 func (m *Map) Active(vb uint16) (addr string, ok bool) { return m.first(m.chains, vb) }
 
 // next is the address of the node that a rebalance will make active for vb; false if none runs.

@@ -5,16 +5,15 @@ import "slices"
 // Next returns all moves that may start now, in the order in which to start them, and counts them as started. Moves of
 // vbuckets without an active come first and ignore the limits: there is nothing to wait for.
 //
-// The rule is: start the possible move with the highest score, and repeat. Two facts save most of the work. First, a
-// move that was not possible at the end of the last call can only have become so through a node that was freed since.
-// Second, starting a move never raises another one's score: it lowers the number of waiting moves of its nodes and
-// raises their backfills, connections and moves in flight; where it brings a compaction closer for another move, it has
-// also raised that one's backfills, which weigh more. So if the top score of the queue is still correct when
-// recomputed, it really is the highest.
+// Next repeatedly starts the highest-scoring move that the limits allow. Two facts save most of the work. First, a move that was blocked at the end
+// of the last call stays blocked unless one of its nodes has been freed since. Second, starting a move never raises the score of another move. It
+// leaves its nodes with fewer waiting moves, and with more backfills, connections and moves in flight. It may bring a compaction closer for another
+// move, but then it also raises that move's backfill count, which weighs more. So if the top score of the queue is still correct when recomputed, it
+// really is the highest.
 func (s *Schedule) Next() []Move { return s.NextFew(s.left) }
 
-// NextFew is [Schedule.Next], but starts at most this many moves of vbuckets that have an active: the first ones that Next
-// would start.
+// NextFew is like [Schedule.Next], but limits how many moves it starts: it takes the first ones that Next would start, up to the given number. Moves
+// of vbuckets without an active do not count towards that number.
 func (s *Schedule) NextFew(most int) []Move {
 	started := s.startLost()
 	most += len(started)

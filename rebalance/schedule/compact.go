@@ -1,9 +1,8 @@
 package schedule
 
-// Compactions returns the nodes to compact now: those that have reached their number of active moves, and those that
-// have no more to come, as soon as none of their moves is in flight. Until [Schedule.CompactionDone], such a node is
-// not the old or new active of any new move. If compactions are wanted, call this before each Next; without
-// [Limits.MovesPerCompaction] there are none.
+// Compactions returns the nodes to compact now. A node is due once it has done [Limits.MovesPerCompaction] moves of actives, or its last such move,
+// and none of its moves is in flight. Until [Schedule.CompactionDone], no move starts that has the node as its old or new active. If you want
+// compactions, call Compactions before each Next. If MovesPerCompaction is 0, it returns no nodes.
 func (s *Schedule) Compactions() []string {
 	if s.limits.MovesPerCompaction <= 0 {
 		return nil

@@ -20,8 +20,8 @@ type Limits struct {
 	BackfillsPerNode int
 	// MovesPerNode bounds the moves in flight that have one node as their old or new active; 0 means 64.
 	MovesPerNode int
-	// MovesPerCompaction is the number of active moves after which a node has to be compacted before it takes part in
-	// another; see [Schedule.Compactions]. Only view indexes need that; 0 means never.
+	// MovesPerCompaction is how many moves of actives a node may take part in before it has to be compacted; see [Schedule.Compactions]. Only view
+	// indexes need that; 0 means never.
 	MovesPerCompaction int
 }
 
@@ -105,8 +105,8 @@ type flight struct {
 
 const noGroup = -1
 
-// New plans the moves; those whose chains do not differ are dropped. It panics if [Check] rejects them: a plan made
-// from two valid maps always passes.
+// New plans the moves; it drops those whose old and new chains are equal. It panics if [Check] rejects the moves. A plan made from two valid maps
+// always passes.
 func New(moves []Move, limits Limits) *Schedule {
 	if err := Check(moves); err != nil {
 		panic(err)
@@ -139,8 +139,8 @@ func (s *Schedule) Done() bool {
 // Remaining is the number of unfinished moves, including those in flight.
 func (s *Schedule) Remaining() int { return s.left + len(s.inFlight) }
 
-// Progress is the finished share, 0 to 1, of each node's parts in moves. A node has one part as the old active of a
-// move and one as the new active. Nodes that only get replicas are missing. Progress never decreases.
+// Progress returns the completed fraction of each node's moves, from 0 to 1. A move counts once for its old active and once for its new active, so
+// nodes that only get replicas are not in the result. The fractions never decrease.
 func (s *Schedule) Progress() map[string]float64 {
 	progress := make(map[string]float64, len(s.nodes))
 	for number, n := range s.nodes {

@@ -67,8 +67,9 @@ func Backup(ctx context.Context, s Store, w io.Writer) error {
 	return json.NewEncoder(w).Encode(backupEnd{&count, hex.EncodeToString(sum.Sum(nil))})
 }
 
-// Restore fills an empty store from a backup. The store starts a new generation, and each of its buckets is held until its nodes have been
-// asked for newer maps. Nothing is written unless the backup is complete.
+// Restore fills an empty store from a backup, and starts a new generation of the store. The nodes may have newer maps than the backup, so a manager
+// changes no restored bucket until it has checked the maps on that bucket's nodes: see [Buckets.Copied]. If the backup is incomplete, Restore writes
+// nothing.
 func Restore(ctx context.Context, r io.Reader, s Store) error {
 	entries, err := readBackup(r)
 	if err != nil {
@@ -139,7 +140,7 @@ func Restore(ctx context.Context, r io.Reader, s Store) error {
 	return err
 }
 
-// RemoveUnfinished empties a store that an interrupted [Restore] has left behind. Other stores stay as they are.
+// RemoveUnfinished empties s if it contains the remains of an interrupted [Restore]. Otherwise it does nothing.
 func RemoveUnfinished(ctx context.Context, s Store) error {
 	if _, _, err := s.Get(ctx, schemaKey); !errors.Is(err, ErrNotFound) {
 		return err

@@ -66,8 +66,8 @@ func checkSchema(ctx context.Context, s Store) error {
 	return nil
 }
 
-// Untouched reports whether a store still has to be populated from a configuration: either no manager has ever managed a bucket with it, or
-// [SetFilling] has recorded that some of the initial buckets may be missing.
+// Untouched reports whether a store still has to be populated from a configuration. That is the case if no manager has ever managed a bucket in the
+// store, or if [SetFilling] has recorded that some of the initial buckets may be missing.
 func Untouched(ctx context.Context, s Store) (bool, error) {
 	filling, err := counter(ctx, s, fillingKey)
 	if err != nil || filling.revision > 0 {
@@ -77,7 +77,7 @@ func Untouched(ctx context.Context, s Store) (bool, error) {
 	return err == nil && epoch.revision == 0, err
 }
 
-// SetFilling records whether the buckets of a configuration are being created in an untouched store.
+// SetFilling records whether the initial buckets from a configuration are still being created. While that is so, [Untouched] returns true.
 func SetFilling(ctx context.Context, s Store, filling bool) error {
 	if err := checkSchema(ctx, s); err != nil {
 		return err
@@ -133,7 +133,7 @@ func counter(ctx context.Context, s Store, key string) (count, error) {
 	return count{value: number, revision: revision}, nil
 }
 
-// Create stores a new bucket and returns it with its revision. If it exists, the error is [ErrConflict].
+// Create stores a new bucket and returns it with its revision. If the bucket already exists, the error is [ErrConflict].
 func (b *Buckets) Create(ctx context.Context, doc BucketDoc) (BucketDoc, error) {
 	return b.write(ctx, doc.Clone(), 0)
 }
@@ -144,7 +144,7 @@ func (b *Buckets) Get(ctx context.Context, bucket string) (BucketDoc, error) {
 	return doc.Clone(), err
 }
 
-// Look is like Get, for callers that do not modify the document. It copies no maps.
+// Look is like [Buckets.Get], but cheaper because it does not copy the maps. The caller must not modify the document.
 func (b *Buckets) Look(ctx context.Context, bucket string) (BucketDoc, error) {
 	key := bucketPrefix + bucket
 	value, revision, err := b.store.Get(ctx, key)
@@ -179,7 +179,7 @@ func (b *Buckets) Delete(ctx context.Context, doc BucketDoc) error {
 	return b.store.Delete(ctx, bucketPrefix+doc.Name, doc.Revision)
 }
 
-// Watch reports changes of a bucket. Call Get after each change; [Store] says what a slow receiver misses.
+// Watch reports changes of a bucket. Call Get after each change; a slow receiver may miss intermediate changes, as described at [Store.Watch].
 func (b *Buckets) Watch(ctx context.Context, bucket string) (<-chan Change, error) {
 	return b.store.Watch(ctx, bucketPrefix+bucket)
 }
@@ -232,14 +232,14 @@ func (b *Buckets) SetServers(ctx context.Context, bucket string, servers []strin
 	return err
 }
 
-// Claim makes the bucket refuse writes of lower epochs from now on, including those in progress. If a higher epoch has
-// claimed it already, the error is a *[StaleEpochError].
+// Claim fences out lower epochs: from now on, their writes to the bucket are refused, including writes in progress. If a higher epoch has already
+// claimed the bucket, the error is a *[StaleEpochError].
 func (b *Buckets) Claim(ctx context.Context, bucket string, epoch uint64) error {
 	_, err := b.Update(ctx, bucket, func(doc *BucketDoc) error { return doc.claim(epoch) })
 	return err
 }
 
-// StaleEpochError refuses a write because a higher epoch has claimed the bucket.
+// StaleEpochError means that a write was refused, because a higher epoch has claimed the bucket.
 type StaleEpochError struct {
 	Bucket         string
 	Epoch, Current uint64

@@ -14,7 +14,7 @@ import (
 // write costs the whole document. So commits that arrive while another one is being written, or soon after it, share the next
 // write; each still succeeds or fails on its own.
 
-// ChainChange is the compare-and-set of a chain.
+// ChainChange is a compare-and-set operation on one vbucket's chain.
 type ChainChange struct {
 	VB       int
 	Old, New vbmap.Chain
@@ -38,10 +38,10 @@ func (b *Buckets) UpdateChain(ctx context.Context, bucket string, vb int, old, u
 	return b.UpdateChains(ctx, bucket, 0, ChainChange{VB: vb, Old: old, New: updated})
 }
 
-// UpdateChains changes all given chains of a bucket's map from Old to New, or none. A chain that is already New counts as changed, so a
-// call can be repeated if its answer was lost. If a chain is neither Old nor New, the error is a *[ChainConflictError].
+// UpdateChains changes chains of a bucket's map from Old to New, atomically. A chain that is already New counts as changed, so a call can be repeated
+// if its answer was lost. If a chain is neither Old nor New, the error is a *[ChainConflictError].
 //
-// It also claims the bucket for epoch, as [Buckets.Claim] does; 0 claims nothing and is never refused.
+// It also claims the bucket for epoch, as [Buckets.Claim] does; epoch 0 claims nothing and is never refused.
 func (b *Buckets) UpdateChains(ctx context.Context, bucket string, epoch uint64, changes ...ChainChange) error {
 	line := b.line(bucket)
 	c := &commit{epoch: epoch, changes: changes, done: make(chan struct{})}

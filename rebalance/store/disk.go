@@ -12,7 +12,7 @@ type Disk interface {
 	// Load returns everything on the disk, and the revision of the last write, which may have been a delete. It is called once, before any
 	// other method.
 	Load() (entries []Entry, revision uint64, err error)
-	// Commit makes all changes or none. When it returns nil, they survive any crash.
+	// Commit applies the changes atomically. Once it has returned nil, they survive any crash.
 	Commit(changes []Change) error
 	// Close releases the disk, so that others can open it.
 	Close() error

@@ -18,7 +18,7 @@ const SchemaVersion = 1
 type BucketDoc struct {
 	// Name and UUID identify the bucket. If a bucket is deleted and created again, it gets a new UUID.
 	Name, UUID string
-	// VBuckets never changes. The map has this many chains, or none yet.
+	// VBuckets is the number of vbuckets, which never changes. Map is either nil or has this many chains.
 	VBuckets int
 	// Replicas is the number of replicas that each vbucket should have.
 	Replicas int
@@ -31,7 +31,7 @@ type BucketDoc struct {
 	// Clients is additional information for clients. It is stored here so that a change gives the document a new revision: clients ignore a
 	// configuration whose revision they have already seen.
 	Clients ClientInfo
-	// Collections is the newest manifest of the bucket's scopes and collections, as JSON. Nil until a client has changed them.
+	// Collections is the newest manifest of the bucket's scopes and collections, as JSON. Nil until a client has changed the scopes or collections.
 	Collections []byte
 	// Epoch is the highest epoch that has claimed the bucket; writes of lower ones are refused.
 	Epoch uint64
@@ -41,7 +41,7 @@ type BucketDoc struct {
 
 // ClientInfo is the information about a bucket that is advertised to clients along with its map.
 type ClientInfo struct {
-	// Capabilities are those that all servers of the bucket support, sorted; nil until the servers have been queried.
+	// Capabilities are the bucket capabilities that all servers of the bucket support, sorted; nil until the servers have been queried.
 	Capabilities []string `json:"capabilities,omitempty"`
 	// Management is the host:port at which a manager serves clients; empty if none does.
 	Management string `json:"management,omitempty"`

@@ -42,8 +42,8 @@ func generation(ctx context.Context, s Store) (uint64, error) {
 	return max(found.value, firstGeneration), err
 }
 
-// Copied returns the versions of the buckets that were restored from a backup and not confirmed since. Before anything is
-// done with such a bucket, its nodes must be asked for newer versions; then call [Buckets.Confirm].
+// Copied returns the versions of the buckets that were restored from a backup and have not been confirmed since. Before changing such a bucket, check
+// that its nodes have no newer version of the map, and then call [Buckets.Confirm].
 func (b *Buckets) Copied(ctx context.Context) (map[string]Version, error) {
 	copied, _, err := copiedVersions(ctx, b.store)
 	return copied, err
@@ -89,8 +89,9 @@ func changeCopied(ctx context.Context, s Store, change func(copied map[string]Ve
 	}
 }
 
-// Renew starts a generation that is higher than all earlier ones, and higher than published, the generation of the map on the nodes (if
-// any). It first records the buckets' current versions.
+// Renew starts a new generation and returns its number, which is higher than all earlier generations of the store and higher than published.
+// published is the generation of the map on the nodes, if they have one. Renew first records the current version of each bucket, for
+// [Buckets.Copied].
 func (b *Buckets) Renew(ctx context.Context, published uint64) (uint64, error) {
 	old, err := b.Generation(ctx)
 	if err != nil {

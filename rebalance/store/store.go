@@ -47,12 +47,11 @@ type Change struct {
 	Revision uint64
 }
 
-// Store keeps values under keys. Every write gets a revision larger than all before it in the whole store, so that a
-// key which is deleted and written again never has an old revision.
+// Store keeps values under keys. Revisions increase across the whole store with every write, so a key that is deleted and written again never reuses
+// a revision.
 //
-// It is safe for concurrent use. Values are copied in and out: neither side sees the other modify them. On a closed
-// store, calls fail with [ErrClosed]. If its context ends, a call fails with the context's error, and a write may or
-// may not have happened.
+// It is safe for concurrent use. Values are copied in and out, so the caller and the store never share memory. On a closed store, calls fail with
+// [ErrClosed]. If its context ends, a call fails with the context's error, and a write may or may not have happened.
 type Store interface {
 	// Get returns the value of key and its revision, or [ErrNotFound].
 	Get(ctx context.Context, key string) (value []byte, revision uint64, err error)

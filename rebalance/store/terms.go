@@ -29,7 +29,7 @@ func (b *Buckets) RequireAutoFailover(ctx context.Context) error {
 	return setCounter(ctx, b.store, schemaKey, autoFailoverFormat)
 }
 
-// Replaced is a term that has ended because agents obey another manager.
+// Replaced records that a manager's term has ended, because the agents now follow another manager.
 type Replaced struct {
 	Term Version `json:"term"`
 	// Node is the node whose agent reported it. Copied means that the other manager had the same term.

@@ -33,10 +33,10 @@ type Params struct {
 	// Current is the current map, from which the new one should differ as little as possible; nil if there is none. Its
 	// chains may have any length and members.
 	Current Map
-	// Past are earlier maps of the bucket, newest first, used as hints. A past map is reused if, after replacing the
-	// nodes that are gone with others, it is as good as a new map for these parameters and costs no more to reach. A
-	// node that is in a past map but not in the current one is assumed to have kept its data, and gets the same copies
-	// again, all else being equal. Maps that do not fit are ignored.
+	// Past are earlier maps of the bucket, newest first, used as hints. Generate first replaces the nodes of a past map that are gone with other
+	// nodes. It reuses the result if that is as good as a new map for these parameters and costs no more to reach. A node that is in a past map but
+	// not in the current one is assumed to have kept its data, and gets the same copies again, all else being equal. Maps that do not fit are
+	// ignored.
 	Past []Past
 	// Sizes is the amount of data in each vbucket, in bytes or any proportional unit; nil means that all are equal. If
 	// it is set, each node gets roughly its share of the data, as long as that costs no extra copies or changes of
@@ -66,7 +66,7 @@ var ErrParams = errors.New("vbmap: unusable parameters")
 
 // Generate makes a map for p with these properties:
 //
-//   - The numbers of actives on nodes of equal weight differ by at most 1. So do those of replicas, unless groups or
+//   - The numbers of actives on nodes of equal weight differ by at most 1. So do the numbers of replicas, unless groups or
 //     MaxSlaves prevent it; then they are as even as possible.
 //   - No node appears twice in a chain. Members are undefined only at the end, and only if there are fewer nodes
 //     than copies.

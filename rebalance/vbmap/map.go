@@ -47,7 +47,7 @@ func (m Map) Nodes() []string {
 	return nodes
 }
 
-// Aligned returns the map with every chain cut or padded to copies members.
+// Aligned returns the map with [Chain.Aligned] applied to every chain.
 func (m Map) Aligned(copies int) Map {
 	aligned := make(Map, len(m))
 	for vb, chain := range m {
@@ -125,8 +125,8 @@ func Failover(m Map, nodes ...string) Map {
 	return left
 }
 
-// GracefulFailover returns the map that moves the actives off the given nodes wherever another copy can take over. Each
-// chain lists the other members first, then the given nodes, both in their old order, then undefined members.
+// GracefulFailover returns the map that moves the actives off the given nodes wherever another copy can take over. In each chain, the other members
+// come first, then the given nodes, and then the undefined members. Within these groups, the old order is kept.
 func GracefulFailover(m Map, nodes ...string) Map {
 	ordered := make(Map, len(m))
 	for vb, chain := range m {

@@ -8,21 +8,21 @@ import (
 
 // Errors that [Validate] wraps. Test for them with errors.Is.
 var (
-	// ErrVBuckets: the map has a different number of vbuckets than the bucket.
+	// ErrVBuckets means that the map has a different number of vbuckets than the bucket.
 	ErrVBuckets = errors.New("wrong number of vbuckets")
-	// ErrLength: a chain's length differs from the bucket's number of copies.
+	// ErrLength means that a chain's length differs from the bucket's number of copies.
 	ErrLength = errors.New("wrong chain length")
-	// ErrTwice: a node appears twice in a chain.
+	// ErrTwice means that a node appears twice in a chain.
 	ErrTwice = errors.New("the same node appears twice in a chain")
-	// ErrGap: an undefined member comes before a defined one.
+	// ErrGap means that an undefined member comes before a defined one.
 	ErrGap = errors.New("the chain has an empty slot before an assigned node")
-	// ErrUnknownNode: a member is not a known node.
+	// ErrUnknownNode means that a member is not a known node.
 	ErrUnknownNode = errors.New("unknown node in a chain")
 	// ErrStranger is the former name of ErrUnknownNode.
 	//
 	// Deprecated: use ErrUnknownNode.
 	ErrStranger = ErrUnknownNode
-	// ErrUndefined: a member is undefined although there are enough nodes.
+	// ErrUndefined means that a member is undefined although there are enough nodes.
 	ErrUndefined = errors.New("the chain has an empty slot, although there are enough nodes to fill it")
 )
 
@@ -60,9 +60,8 @@ type Rules struct {
 	Complete bool
 }
 
-// Validate checks that no node appears twice in a chain, that undefined members come last, and that the map meets the
-// given rules. It returns nil, or an error that joins one *[ChainError] for each invalid chain, with the first
-// mistake in it. At most 16 chains are reported.
+// Validate checks that no node appears twice in a chain, that undefined members come last, and that the map meets the given rules. It returns nil, or
+// an error that joins one *[ChainError] for each invalid chain, describing that chain's first mistake. At most 16 chains are reported.
 func Validate(m Map, rules Rules) error {
 	var errs []error
 	if rules.VBuckets != 0 && len(m) != rules.VBuckets {

@@ -18,22 +18,22 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Options say where the store is, and who wants it.
+// Options say where the store is in etcd, and identify the manager that opens it.
 type Options struct {
-	Endpoints []string // such as https://10.0.2.1:2379
-	Prefix    string   // of all keys, such as /shearpin/prod
+	Endpoints []string // Endpoints are the URLs of etcd's members, such as https://10.0.2.1:2379.
+	Prefix    string   // Prefix is put in front of all keys, such as /shearpin/prod.
 	TLS       *tls.Config
-	User      string // with a Password; or none, if certificates are enough
+	User      string // User and Password are the etcd login. Leave them empty if client certificates are enough.
 	Password  string
-	// Secrets replaces TLS and Password if they may change. It is called for each new connection.
+	// Secrets can be set instead of TLS and Password, for credentials that may change. It is called for each new connection.
 	Secrets func() (*tls.Config, string, error)
-	Name    string // of this manager, for people
-	URL     string // of this manager, for those who look for the leader; it may be empty
+	Name    string // Name is this manager's name, for display.
+	URL     string // URL is where clients reach this manager when it is the leader. It may be empty.
 	Log     *slog.Logger
-	// Waiting is called when what this manager waits for changes: another leader, or an etcd that can't be used.
+	// Waiting is called whenever the reason for waiting changes. A manager waits while another manager is the leader, or while etcd is unavailable.
 	Waiting func(Wait)
-	// Fitness returns why this manager could not do a leader's work, or nil. If it is set, the leader lists this manager among its
-	// [Store.Standbys] while it waits, and an unfit one lets the others go first. It is called twice a second.
+	// Fitness returns an error if this manager is unfit to be the leader, and is called twice a second. An unfit standby lets other standbys become
+	// leader first. A standby appears in the leader's [Store.Standbys] only if Fitness is set.
 	Fitness func() error
 }
 
@@ -42,32 +42,32 @@ func (o Options) Format(f fmt.State, _ rune) {
 	fmt.Fprintf(f, "%s in etcd at %v", o.Prefix, o.Endpoints)
 }
 
-// Wait is what a manager waits for.
+// Wait describes why a manager is still waiting to become the leader.
 type Wait struct {
-	Leader string    // name of the manager that leads, empty if none is known
-	URL    string    // of that manager, if it has one
-	Err    error     // why etcd can't be used now
-	Since  time.Time // since when Err has been so
+	Leader string    // Leader is the name of the current leader, empty if none is known.
+	URL    string    // URL is the leader's URL, if it has one.
+	Err    error     // Err says why etcd is unavailable, if it is.
+	Since  time.Time // Since is when the failure in Err began.
 }
 
-// Store is the store of the manager that leads.
+// Store is a store in etcd, which only the leader has open.
 //
-// Whoever has lost it must end the process, and do so within a second: another manager leads or soon will. Close gives it back.
+// A manager that loses the store's lease must exit within a second, because another manager is or will soon be the leader. Close gives up the lease.
 type Store struct {
 	store.Store
 	*lease
 	prefix string
 }
 
-// Close implements [store.Store]. Another manager can lead at once.
+// Close implements [store.Store]. It releases the lease, so another manager can become the leader at once.
 func (s *Store) Close() error { return s.Store.Close() }
 
-// Open waits until no other manager has the store, loads it, and keeps it. It ends early only with ctx, or with an error that no waiting
-// mends.
+// Open waits until no other manager has the store open, then loads the store and holds it as the leader. It gives up only if ctx ends, or on an error
+// that waiting cannot fix.
 func Open(ctx context.Context, o Options) (*Store, error) { return newWaiter(o, false).open(ctx) }
 
-// OpenNow is [Open] for commands. If another manager has the store, it fails with a *[store.FileError] that wraps [store.ErrInUse]; it also
-// fails if etcd can't be used.
+// OpenNow is like [Open], but does not wait, which suits one-off commands. If another manager has the store, it fails with a *[store.FileError] that
+// wraps [store.ErrInUse]; it also fails if etcd can't be used.
 func OpenNow(ctx context.Context, o Options) (*Store, error) { return newWaiter(o, true).open(ctx) }
 
 const (

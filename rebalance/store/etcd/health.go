@@ -13,13 +13,13 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// Member is how an endpoint of etcd is.
+// Member is the health of one etcd endpoint.
 type Member struct {
 	Endpoint string
-	// Version is empty if the member doesn't tell this user.
+	// Version is the member's etcd version, empty if the member does not report it to this user.
 	Version string
-	// Err is why the member can't be used: it doesn't answer, belongs to another etcd cluster, or has an alarm. Full means the alarm
-	// that etcd has no space left.
+	// Err is why the member can't be used: it doesn't answer, belongs to another etcd cluster, or has an alarm. Full means that etcd has raised the
+	// alarm for running out of space.
 	Err  error
 	Full bool
 }
@@ -37,7 +37,7 @@ func (m Member) Outdated() bool {
 	return m.Version != "" && slices.Compare(numbers(m.Version), numbers(OldestVersion)) < 0
 }
 
-// Members asks all endpoints how they are, for up to a second.
+// Members queries the health of all etcd endpoints, with a timeout of one second.
 func (s *Store) Members(ctx context.Context) []Member { return s.calls.Members(ctx) }
 
 func (c *client) Members(ctx context.Context) []Member {

@@ -10,11 +10,11 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-// Standby is a manager that waits to lead.
+// Standby is a manager that is waiting to become the leader.
 type Standby struct {
 	Name string `json:"name"`
 	URL  string `json:"url,omitempty"`
-	// Unfit is why it could not do a leader's work; empty if it could.
+	// Unfit says why the standby could not act as leader. It is empty if the standby is fit.
 	Unfit string `json:"unfit,omitempty"`
 }
 
@@ -25,7 +25,8 @@ const (
 	courtesy = 3 * time.Second
 )
 
-// Standbys lists the managers that wait for this store and have an [Options.Fitness]. One that has died is listed for 5 s more.
+// Standbys lists the managers that are waiting for this store and have set [Options.Fitness]. A standby that has died stays in the list for another 5
+// s.
 func (s *Store) Standbys(ctx context.Context) (all []Standby, err error) {
 	err = within(ctx, func(ctx context.Context) error {
 		found, err := s.calls.Read(ctx, s.prefix+standbysKey, s.prefix+afterStandbys, maxStandbys)

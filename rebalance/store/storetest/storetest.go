@@ -19,7 +19,7 @@ import (
 // patience limits every wait; a working store never gets near it.
 const patience = 10 * time.Second
 
-// Run tests the stores returned by open. Each call must return an empty one, which is closed when the test ends.
+// Run tests the stores returned by open. Each call of open must return an empty store, which is closed when the test ends.
 func Run(t *testing.T, open func(t *testing.T) store.Store) {
 	t.Helper()
 	for name, test := range map[string]func(*testing.T, store.Store){
