@@ -70,7 +70,7 @@ func (s *Subscription[T]) deliver(event T) {
 	}
 }
 
-// C returns the channel of events, which Close closes.
+// C returns the channel of events. [Subscription.Close] closes the channel.
 func (s *Subscription[T]) C() <-chan T { return s.c }
 
 // Dropped returns the number of events lost because the buffer was full.
@@ -110,11 +110,10 @@ type forward[T any] struct {
 	at   node[watcher]
 }
 
-// Forward sends every event to pid as a plain message, lossless and in order, until cancel is called or pid dies. A
-// message sent before cancel may still arrive after it. wrap turns an event into the message, or drops it by returning
-// nil; without wrap the event is the message. The publisher calls wrap, which must not block or use the bus. If wrap
-// panics or calls runtime.Goexit, pid exits, as it would for a function passed to [Context.Go]. Goexit ends the
-// publisher's goroutine too; Go has no way to stop that.
+// Forward sends every event to pid as a plain message, lossless and in order, until cancel is called or pid dies. A message sent before cancel may
+// still arrive after it. wrap turns an event into the message, or drops it by returning nil; if wrap is nil, the event itself is the message. The
+// publisher calls wrap, which must not block or use the bus. If wrap panics or calls runtime.Goexit, pid exits, as it would for a function passed to
+// [Context.Go]. Goexit ends the publisher's goroutine too; Go has no way to stop that.
 func (b *Bus[T]) Forward(pid *PID, wrap func(T) any) (cancel func()) {
 	f := &forward[T]{bus: b, pid: pid, wrap: wrap}
 	b.add(f)

@@ -212,11 +212,11 @@ type finalReply struct {
 	value any
 }
 
-// ReplyLast answers a call when this process ends, like OTP's {stop, Reason, Reply, State}: Terminate runs, then the
-// answer is sent, then the process exits. Use it in a HandleCall that then returns the exit reason. The caller knows that
-// Terminate has run, but the process may still be alive, and still hold its name, for a moment. The answer is sent even if
-// Terminate crashes. If the process keeps running instead, the caller waits until it ends; if it is killed or dies of an
-// exit signal, the caller gets that reason. Several answers are sent in order.
+// ReplyLast answers a call when this process ends, like OTP's {stop, Reason, Reply, State}: Terminate runs, then the answer is sent, then the process
+// exits. Use it in a HandleCall that then returns the exit reason. The caller knows that Terminate has run, but the process may still be alive, and
+// still hold its name, for a moment. The answer is sent even if Terminate crashes. If HandleCall returns nil instead, the caller waits until the
+// process ends. If the process is killed or dies of an exit signal, the caller gets that reason. If ReplyLast is called several times, the answers
+// are sent in order.
 func (c *Context) ReplyLast(from From, v any) {
 	l := c.forLater()
 	l.replies = append(l.replies, finalReply{from, v})
@@ -294,8 +294,8 @@ func (r *request) abandon() {
 	r.timer.Stop()
 }
 
-// Pending is a call whose outcome can be fetched later: OTP's request id. It gets exactly one outcome and keeps it: the
-// answer, or an error as from PID.Call. Safe for concurrent use.
+// Pending is a call whose outcome can be fetched later, like OTP's request id. It gets exactly one outcome and keeps it: the answer, or an error as
+// from PID.Call. Safe for concurrent use.
 //
 // The called process remembers an unanswered request until it dies, so call [Pending.Abandon] on requests that you no longer
 // need.
@@ -374,7 +374,7 @@ func (k *Pending) Wait(ctx context.Context) (any, error) {
 	return nil, &WaitError{"call", k.PID(), context.Cause(ctx)}
 }
 
-// Check returns the outcome if there is one; done reports whether there is.
+// Check returns the outcome without waiting. done is false if there is no outcome yet.
 func (k *Pending) Check() (v any, done bool, err error) {
 	select {
 	case <-k.done:
@@ -407,9 +407,8 @@ func (k *Pending) arrive() {
 	}
 }
 
-// Collection is a set of requests in progress, each with a label, whose outcomes are received as they come in: OTP's
-// request id collection. The zero Collection is empty and ready to use. Any goroutine may add requests; only one at a
-// time may receive.
+// Collection is a set of requests in progress, each with a label, whose outcomes are received as they come in, like OTP's request id collection. The
+// zero Collection is empty and ready to use. Any goroutine may add requests; only one at a time may receive.
 type Collection struct {
 	mu      sync.Mutex
 	pending list[*Pending] // no outcome yet
@@ -508,7 +507,7 @@ func (c *Collection) waitsOnlyFor(p *PID) bool {
 	return c.arrived.n == 0
 }
 
-// Check removes the next outcome if there is one, and reports whether there was.
+// Check removes and returns the next outcome without waiting. It returns false if no outcome is ready.
 func (c *Collection) Check() (Outcome, bool) {
 	o, ok, _ := c.take()
 	return o, ok

@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// Context is a process's handle on the system: everything sent or started through it has that process as its origin. It
-// is valid only inside the callbacks of that process. Once the process is dead, which a running callback may not know
-// yet, its Context has no effect: messages sent before the death are delivered, and later ones are not.
+// Context is a process's handle on the system: everything sent or started through it has that process as its origin. It is valid only inside the
+// callbacks of that process. A process can die while one of its callbacks is still running. From then on, its Context has no effect: messages sent
+// before the death are delivered, and later ones are not.
 type Context struct {
 	self    *PID
 	log     *slog.Logger
@@ -88,8 +88,8 @@ func (c *Context) Call(ctx context.Context, pid *PID, msg any) (any, error) {
 // if it traps exits, and exits otherwise.
 func (c *Context) Exit(pid *PID, reason error) { signal(c.self, pid, reason) }
 
-// TrapExits turns exit signals into Exit messages. Killed, sent as a signal, still ends the process. A signal from its
-// parent also ends it, but only after the earlier messages in the mailbox, and Terminate runs.
+// TrapExits turns exit signals into Exit messages. An exit signal with the reason Killed still ends the process. A signal from the parent also ends
+// the process, but only after it has handled the earlier messages in its mailbox and run Terminate.
 func (c *Context) TrapExits() {
 	p := c.self
 	p.mu.Lock()
@@ -270,11 +270,10 @@ type idle struct {
 	timer Timer // runs while the process is idle
 }
 
-// SetIdleTimeout sends msg to HandleInfo if this process handles nothing else for d, counted from when it becomes idle:
-// OTP's {timeout, Time, Message}. Every callback cancels it, even if msg is already in the mailbox; a handler that
-// wants it again must set it again. With d <= 0, msg is handled before the mailbox, as with Continue, unless a message
-// given to Continue comes first and cancels it. A second call replaces the first. [GetStatus], [Inspect] and [Replace]
-// do not cancel it.
+// SetIdleTimeout sends msg to HandleInfo if this process handles nothing else for d, counted from when it becomes idle, like OTP's {timeout, Time,
+// Message}. Every callback cancels the timeout, even if msg is already in the mailbox, so a handler that still wants the timeout must set it again.
+// With d <= 0, msg is handled before the mailbox, as with Continue, unless a message given to Continue comes first and cancels the timeout. A second
+// call replaces the first. [GetStatus], [Inspect] and [Replace] do not cancel the timeout.
 func (c *Context) SetIdleTimeout(d time.Duration, msg any) {
 	l := c.forLater()
 	l.idle.cancel()

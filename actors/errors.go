@@ -33,7 +33,7 @@ var (
 	ErrInCollection error = &sentinel{"request is in a collection already"}
 	// ErrNoRequests is returned by an empty [Collection].
 	ErrNoRequests error = &sentinel{"no requests in the collection"}
-	// ErrActorTerminated is wrapped by the reason in the [Down] for an actor that has ended without a known reason: see
+	// ErrActorTerminated means that a monitored actor has ended without a known reason. The reason in the [Down] wraps this error: see
 	// [Context.MonitorActor].
 	ErrActorTerminated error = &sentinel{"actor terminated"}
 	// ErrGoexit is the exit reason if a callback, or a function given to [Context.Go], called runtime.Goexit, as

@@ -183,7 +183,7 @@ func (p *PID) Cast(msg any) { p.post(casted, msg) }
 //     HandleStop) and exits; one with a parent gets Exit{PID: nil} in HandleInfo.
 func (p *PID) Exit(reason error) { signal(nil, p, reason) }
 
-// Kill is Exit(Killed). When Kill returns, nothing that the process still does has any effect; see the package
+// Kill is Exit(Killed). When Kill returns, a callback of the process may still be running, but its Context no longer has any effect; see the package
 // documentation.
 func (p *PID) Kill() { p.Exit(Killed) }
 

@@ -29,9 +29,9 @@ type Process interface {
 	Terminate(c *Context, reason error)
 }
 
-// Drainer is implemented by a process that cannot end at once, because others have to end first, as a supervisor's
-// children do. HandleStop is called when the process is told to end, by Stop or by its parent's exit while trapping
-// exits. The process keeps handling messages until a callback returns the reason.
+// Drainer is implemented by a process that has to wait for other processes before it ends, as a supervisor waits for its children. HandleStop is
+// called when the process is told to end, by Stop or by its parent's exit while trapping exits. The process keeps handling messages until a callback
+// returns the exit reason.
 type Drainer interface {
 	HandleStop(c *Context, reason error) error
 }

@@ -28,7 +28,7 @@ func (p *PID) Actor() *actor.PID {
 	return b.actors.NewLocalPID(b.idOf(p))
 }
 
-// Crashed appears on the EventStream when a process that had started has exited for a reason that is not [IsNormal].
+// Crashed appears on the EventStream when a process that had started has exited abnormally, as defined by [IsNormal].
 type Crashed struct {
 	PID    *PID
 	Reason error

@@ -10,11 +10,11 @@ import (
 )
 
 // FromProps returns a process that runs an actor of Proto.Actor in the system's [System.ActorSystem], so that it can be linked, monitored and
-// supervised like any other. Start each such value once.
+// supervised like any other. Each returned Process may be started only once.
 //
-// The start returns when the actor has handled Started. Proto.Actor never restarts it: a panic, also in Started, Stopping or Stopped, stops the
-// actor and becomes the exit reason, as a [*PanicError]. If it stops itself, the reason is [Normal]. Stopping the process sends the actor
-// Poison, and killing the process sends it Stop. The actor supervises its own children as usual.
+// The start returns when the actor has handled Started. Proto.Actor never restarts the actor. Any panic, including one in Started, Stopping or
+// Stopped, stops the actor and becomes the exit reason, as a [*PanicError]. If the actor stops itself, the reason is [Normal]. Stopping the process
+// sends the actor Poison, and killing the process sends it Stop. The actor supervises its own children as usual.
 //
 // Messages to the process are forwarded to the actor; those sent through Proto.Actor keep their sender. A call becomes a request, and fails if
 // the response is an error. If the actor stops, its unhandled requests are answered with the exit reason, and so is a request that made it
@@ -244,8 +244,8 @@ func (f *foreign) HandleCall(_ *Context, from From, msg any) error {
 }
 
 // MonitorActor is [Context.Monitor] for any actor of the system's [System.ActorSystem], including a remote one. The PID in the [Down] is nil.
-// Proto.Actor has no exit reasons, so unless [ExitReason] knows one, the reason is [NoProcess] if there was no such actor, or else wraps
-// [ErrActorTerminated].
+// Proto.Actor has no exit reasons, so the reason comes from [ExitReason] if possible. Otherwise it is [NoProcess] if there was no such actor, or an
+// error that wraps [ErrActorTerminated].
 func (c *Context) MonitorActor(pid *actor.PID) Ref {
 	p, b := c.self, c.System().bridged()
 	m := &monitor{owner: p}

@@ -34,10 +34,10 @@ func WithKind(kind string) StartOption { return func(o *startOptions) { o.kind =
 // ErrInitTimeout. Zero means the default.
 func WithInitTimeout(d time.Duration) StartOption { return func(o *startOptions) { o.initTimeout = d } }
 
-// Start starts a process without a link, and returns once its Init has returned. The possible errors are the one that
-// Init returned (such as ErrIgnore), *PanicError or ErrGoexit if it crashed, ErrInitTimeout, *AlreadyStartedError,
-// ErrSystemClosed, Killed or another reason if an exit signal ended it, or a *WaitError if ctx ended. ctx only matters
-// until Start returns. A failed start leaves nothing behind: the name is free when Start returns.
+// Start starts a process without a link, and returns once its Init has returned. If Init fails, Start returns Init's error (such as ErrIgnore), or
+// *PanicError or ErrGoexit after a crash. If an exit signal ends the new process, Start returns the reason, such as Killed. The other errors are
+// ErrInitTimeout, *AlreadyStartedError, ErrSystemClosed, and a *WaitError if ctx ended. ctx only matters until Start returns. A failed start leaves
+// nothing behind: the name is free when Start returns.
 func (s *System) Start(ctx context.Context, impl Process, opts ...StartOption) (*PID, error) {
 	return s.start(ctx, nil, nil, impl, opts)
 }

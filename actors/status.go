@@ -10,16 +10,15 @@ import (
 // Status describes a process, in GetStatus and in its crash report.
 type Status struct {
 	PID *PID
-	// Parent is the process that started it with StartLink, or nil.
+	// Parent is the process that started this one with StartLink, or nil.
 	Parent *PID
-	// Trapping means that it traps exits.
+	// Trapping means that the process traps exits.
 	Trapping   bool
 	MailboxLen int
-	// State is what the process chooses to show of its state: the result of FormatStatus, or else of its LogValue.
-	// Without either it is nil, because the state belongs to the process and may be secret. See [Inspect] for another
-	// way.
+	// State is what the process chooses to show of its state: the result of FormatStatus, or else of its LogValue. If the process has neither method,
+	// State is nil, because the state belongs to the process and may be secret. [Inspect] gives access to the state itself.
 	State any
-	// Message is the message being handled when it crashed; only in a crash report.
+	// Message is the message that the process was handling when it crashed. It is set only in a crash report.
 	Message any
 	// Reason is the exit reason; only in a crash report.
 	Reason error
@@ -27,18 +26,16 @@ type Status struct {
 	Err error
 }
 
-// StatusFormatter is implemented by a process that decides what others may see of it (OTP's format_status).
-// FormatStatus is called between two callbacks for GetStatus, and after the last one for the crash report. It fills in
-// State, which starts out empty, and may change Message and Reason. It changes only what is shown, not what happens.
-// Others read State while the process continues, so State must be a copy. If FormatStatus panics, none of the three is
-// shown.
+// StatusFormatter is implemented by a process that decides what others may see of it (OTP's format_status). FormatStatus is called between two
+// callbacks for GetStatus, and after the last callback for the crash report. It fills in State, which starts out empty, and may change Message and
+// Reason. It changes only what is shown, not what happens. Others read State while the process continues, so State must be a copy. If FormatStatus
+// panics, State, Message and Reason are all hidden.
 //
 // Without a StatusFormatter, the state and the messages are shown only through their LogValue methods.
 type StatusFormatter interface{ FormatStatus(s Status) Status }
 
-// GetStatus returns the status of a process (OTP's sys:get_status). The process answers between two callbacks, after
-// handling everything sent before. Errors are those of PID.Call; if FormatStatus crashes, that is in Status.Err
-// instead.
+// GetStatus returns the status of a process (OTP's sys:get_status). The process answers between two callbacks, after handling everything sent before.
+// Errors are those of PID.Call; a crash of FormatStatus is reported in Status.Err instead.
 func GetStatus(ctx context.Context, pid *PID) (Status, error) {
 	v, err := debug(ctx, pid, func(p *PID) (any, error) {
 		s := p.status(nil, nil)
@@ -123,11 +120,10 @@ func contained(f func()) (err error) {
 	return err
 }
 
-// Inspect calls look with a process's state, the value that implements [Process]. look runs inside the process, between
-// two callbacks, after everything sent before has been handled (OTP's sys:get_state). look must not modify or keep the
-// value, nor call the process. If it panics or calls runtime.Goexit, that is returned as an error and does not hurt the
-// process. Errors are a *StateTypeError if the process is not a P, *PanicError, ErrGoexit, or those of PID.Call. After
-// a *WaitError, look may still be running.
+// Inspect calls look with a process's state, the value that implements [Process]. look runs inside the process, between two callbacks, after
+// everything sent before has been handled (OTP's sys:get_state). look must not modify or keep the value, nor call the process. If look panics or
+// calls runtime.Goexit, Inspect returns an error and the process keeps running. Errors are a *StateTypeError if the process is not a P, *PanicError,
+// ErrGoexit, or those of PID.Call. After a *WaitError, look may still be running.
 func Inspect[P Process](ctx context.Context, pid *PID, look func(P)) error {
 	_, err := debug(ctx, pid, func(p *PID) (any, error) {
 		state, ok := p.impl.(P)

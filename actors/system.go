@@ -337,7 +337,7 @@ type Stopper interface {
 	Stop() bool
 }
 
-// RealClock is the machine's clock, or the bubble's under testing/synctest.
+// RealClock is the real time. Inside a testing/synctest bubble, it is the bubble's fake time.
 type RealClock struct{}
 
 // Now returns time.Now().
@@ -346,10 +346,10 @@ func (RealClock) Now() time.Time { return time.Now() }
 // AfterFunc is time.AfterFunc.
 func (RealClock) AfterFunc(d time.Duration, f func()) Stopper { return time.AfterFunc(d, f) }
 
-// Resumer is a Dispatcher that runs one goroutine at a time and chooses which, as a simulation does. After blocking in
-// this package, for an answer or a start, a goroutine calls Resume and continues when Resume returns. The argument who
-// identifies the process, or the function started by [Context.Go], and is the same in every run with the same schedule;
-// 0 means a plain goroutine. A Resumer also schedules the functions passed to Go.
+// Resumer is a Dispatcher that lets only one goroutine run at a time and decides which one, as a simulation does. When a goroutine has been blocked
+// in this package, waiting for an answer or a start, it calls Resume and continues only when Resume returns. The argument who identifies the process,
+// or the function started by [Context.Go], and is the same in every run with the same schedule; 0 means a plain goroutine. A Resumer also schedules
+// the functions passed to Go.
 //
 // A callback that waits on anything else calls [Context.Resumed]. actortest.Simulation is a Resumer.
 type Resumer interface {

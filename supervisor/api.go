@@ -62,10 +62,9 @@ func StartChildWith(ctx context.Context, sup *actors.PID, arg any) (*actors.PID,
 	return actors.Call[*actors.PID](ctx, sup, adminRequest{kind: evStartWith, arg: arg})
 }
 
-// TerminateChild stops a child and returns when it is dead. The child is not restarted. Its spec stays, unless it is
-// temporary or dynamic. A child that is down, or whose restarts keep failing, stays down; a dead dynamic child is not
-// an error. Errors: ErrNotFound, including when a child that has an ID is specified by its PID; ErrSimpleOneForOne for
-// an ID under SimpleOneForOne; or those of PID.Call.
+// TerminateChild stops a child and returns when it is dead. The child is not restarted. Its spec stays, unless it is temporary or dynamic. A child
+// that is down, or whose restarts keep failing, stays down. Terminating a dynamic child that is already dead is not an error. Errors: ErrNotFound,
+// including when a child that has an ID is specified by its PID; ErrSimpleOneForOne for an ID under SimpleOneForOne; or those of PID.Call.
 func TerminateChild[K Key](ctx context.Context, sup *actors.PID, child K) error {
 	_, err := sup.Call(ctx, adminRequest{kind: evTerminate, key: keyOf(child)})
 	return err

@@ -19,11 +19,11 @@ const (
 	OneForOne Strategy = iota
 	// OneForAll stops all children, in reverse order of start, and starts them all again in order.
 	OneForAll
-	// RestForOne does the same, but only with the child that died and those started after it.
+	// RestForOne is like OneForAll, but restarts only the child that died and the children started after it.
 	RestForOne
-	// SimpleOneForOne is OneForOne for any number of similar children, started from a template by StartChildWith.
-	// Spec.Children must contain only the template. Children are identified by their process, not by an ID. One that ends
-	// and is not restarted is forgotten, whatever its restart type. All are stopped at once.
+	// SimpleOneForOne is OneForOne for any number of similar children, started from a template by StartChildWith. Spec.Children must contain only the
+	// template. Children are identified by their process, not by an ID. A child that ends and is not restarted is forgotten, whatever its restart
+	// type. On shutdown, all children are stopped in parallel.
 	SimpleOneForOne
 )
 
@@ -61,10 +61,10 @@ type AutoShutdown uint8
 
 const (
 	AutoShutdownNever AutoShutdown = iota
-	// AnySignificant ends the supervisor when the first such child has ended.
+	// AnySignificant ends the supervisor when any significant child has ended and is not restarted.
 	AnySignificant
-	// AllSignificant ends the supervisor when the last such child has ended. As in OTP, a child that was stopped
-	// because of a sibling does not keep the supervisor alive, but a child that is waiting for its own restart does.
+	// AllSignificant ends the supervisor when the last significant child has ended and is not restarted. As in OTP, a child that was stopped because
+	// of a sibling does not keep the supervisor alive, but a child that is waiting for its own restart does.
 	AllSignificant
 )
 
@@ -87,7 +87,7 @@ func After(d time.Duration) Shutdown { return Shutdown(max(d, 1)) }
 // defaultShutdown is OTP's 5000 ms.
 const defaultShutdown = Shutdown(5 * time.Second)
 
-// Never, as the Intensity, allows no restarts: the supervisor exits the first time that a child needs a restart.
+// Never is the value of Spec.Intensity that allows no restarts: the supervisor exits the first time that a child needs a restart.
 const Never = -1
 
 // Spec describes a supervisor. The zero value is a one_for_one supervisor without children that allows one restart in 5
@@ -97,9 +97,8 @@ type Spec struct {
 	Name string
 	// Strategy is OneForOne by default.
 	Strategy Strategy
-	// Intensity is the number of restarts allowed within Period. If more are needed, the supervisor stops its children
-	// in reverse order and exits, with a reason that is a Shutdown and contains a *GaveUpError. Zero means 1; Never
-	// means 0.
+	// Intensity is the number of restarts allowed within Period. If more are needed, the supervisor stops its children in reverse order and exits,
+	// with a reason that is a Shutdown and contains a *GaveUpError. The zero value allows one restart; use Never to allow none.
 	Intensity int
 	// Period is 5 s if zero.
 	Period time.Duration
@@ -121,9 +120,9 @@ type ChildSpec struct {
 	// ID identifies the child within its supervisor. It must not be empty. In events and logs, a template's ID stands
 	// for all of its children.
 	ID string
-	// Start starts the child. It runs in the supervisor's process, for the first start and for every restart. It must
-	// use c.StartLink, and should return soon: the supervisor waits for it. actors.ErrIgnore means that the child is
-	// not needed now. Any other error, a panic, or a process that is already a child counts as a failed start.
+	// Start starts the child. It runs in the supervisor's process, for the first start and for every restart. It must use c.StartLink, and should
+	// return soon: the supervisor waits for it. actors.ErrIgnore means that the child is not needed now. The start fails if Start returns any other
+	// error, panics, or returns a process that is already a child.
 	Start func(c *actors.Context) (*actors.PID, error)
 	// StartWith replaces Start in the template of a SimpleOneForOne supervisor, and only there. arg is the argument of
 	// StartChildWith, which the supervisor keeps for restarts.
@@ -160,9 +159,8 @@ func Sub(id string, spec Spec, opts ...actors.StartOption) ChildSpec {
 	return child
 }
 
-// Template describes the permanent children of a SimpleOneForOne supervisor. For every start, fresh returns a new value
-// from the argument of StartChildWith. A nil argument is A's zero value; one of another type fails the start with an
-// *ArgumentError.
+// Template describes the permanent children of a SimpleOneForOne supervisor. For every start, fresh returns a new value from the argument of
+// StartChildWith. A nil argument is A's zero value; an argument of another type fails the start with an *ArgumentError.
 func Template[A any](id string, fresh func(arg A) actors.Process, opts ...actors.StartOption) ChildSpec {
 	return ChildSpec{ID: id, StartWith: func(c *actors.Context, arg any) (*actors.PID, error) {
 		a, ok := arg.(A)
@@ -347,7 +345,7 @@ const (
 	ChildIgnored
 	// ChildStartFailed reports a failed start or restart.
 	ChildStartFailed
-	// GaveUp reports that the supervisor ends because of too many restarts. ID is the child that needed the last one.
+	// GaveUp reports that the supervisor ends because of too many restarts. ID is the child that needed the last restart.
 	GaveUp
 	// AutoShutdownBegun reports that the supervisor ends because of a significant child.
 	AutoShutdownBegun

@@ -48,7 +48,7 @@ type SupervisorInfo struct {
 
 // Counts is the result of CountChildren.
 type Counts struct {
-	// Specs is the number of children; 1 for dynamic children, which share the template.
+	// Specs is the number of child specs. Under SimpleOneForOne it is 1, because all children share the template.
 	Specs int
 	// Active is the number of children with a process.
 	Active int
@@ -58,8 +58,8 @@ type Counts struct {
 
 // Node is a process in a supervision tree.
 type Node struct {
-	// ChildInfo is what its supervisor knows about it. For the root, ID is Spec.Name, and Restart, Incarnation,
-	// Restarts and LastExit are zero.
+	// ChildInfo is what the process's supervisor knows about the process. For the root, ID is Spec.Name, and Restart, Incarnation, Restarts and
+	// LastExit are zero.
 	ChildInfo
 	// Supervisor is nil for a worker, and for a supervisor that did not answer.
 	Supervisor *SupervisorInfo
@@ -69,8 +69,8 @@ type Node struct {
 	Children []Node
 }
 
-// Tree returns a supervisor and everything below it. A supervisor below the root that does not answer, because it is
-// dying or busy until ctx ends, appears with Err and without children; the others are still listed.
+// Tree returns a supervisor and everything below it. A supervisor below the root may not answer, because it is dying or stays busy until ctx ends. It
+// then appears with Err set and without children, and the rest of the tree is still listed.
 func Tree(ctx context.Context, sup *actors.PID) (Node, error) {
 	l, err := actors.Call[listing](ctx, sup, listRequest{})
 	if err != nil {
