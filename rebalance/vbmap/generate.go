@@ -124,6 +124,7 @@ func (p Params) best() *plan {
 		}
 	}
 	if !best.kept {
+		best.spreadMoves()
 		best.evenOutSizes()
 	}
 	for _, past := range p.Past {

@@ -60,35 +60,21 @@ func (p *plan) evenOutSizes() {
 	if p.params.Sizes == nil {
 		return
 	}
-	l := sizeLeveller{plan: p, on: make([][2][]int, len(p.nodes)), work: mostSizeWork}
+	l := sizeLeveller{exchanges: newExchanges(p), on: make([][2][]int, len(p.nodes)), work: mostSizeWork}
 	l.excess, l.share = p.sizeExcess()
-	if p.params.replicaNodes() < len(p.nodes)-1 {
-		l.pairs = map[[2]int]bool{}
-	}
 	for vb, active := range p.active {
 		l.on[active][activeRole] = append(l.on[active][activeRole], vb)
 		for _, node := range p.replica[vb] {
 			l.on[node][replicaRole] = append(l.on[node][replicaRole], vb)
-			if l.pairs != nil {
-				l.pairs[[2]int{active, node}] = true
-			}
 		}
 	}
 	for l.work > 0 && l.step() {
 	}
 }
 
-// The roles of a copy.
-const (
-	activeRole = iota
-	replicaRole
-)
-
 type sizeLeveller struct {
-	*plan
+	exchanges
 	excess, share []int64
-	// pairs has each active node with its replica nodes; nil if there is no limit. No swap adds a replica node.
-	pairs map[[2]int]bool
 	// on has, by node and role, the vbuckets of which it has a copy.
 	on [][2][]int
 	// work is how many copies may still be looked at.
@@ -194,43 +180,4 @@ func (l *sizeLeveller) swapCopies(vb, other, from, to, role int) {
 	more := l.params.Sizes[vb] - l.params.Sizes[other]
 	l.excess[from] -= more
 	l.excess[to] += more
-}
-
-// allowed reports whether from can swap its copy of vb for another node's copy of other, without worse separation of
-// groups or new replica nodes.
-func (l *sizeLeveller) allowed(vb, other, from, to, role int) bool {
-	if l.groups == 1 && l.pairs == nil {
-		return true
-	}
-	before := l.sameGroup(vb) + l.sameGroup(other)
-	l.replaceCopy(vb, from, to, role)
-	l.replaceCopy(other, to, from, role)
-	allowed := l.sameGroup(vb)+l.sameGroup(other) <= before && l.paired(vb) && l.paired(other)
-	l.replaceCopy(vb, to, from, role)
-	l.replaceCopy(other, from, to, role)
-	return allowed
-}
-
-// paired reports whether all replicas of a vbucket are on replica nodes of its active.
-func (l *sizeLeveller) paired(vb int) bool {
-	return l.pairs == nil || !slices.ContainsFunc(l.replica[vb], func(node int) bool { return !l.pairs[[2]int{l.active[vb], node}] })
-}
-
-func (l *sizeLeveller) replaceCopy(vb, from, to, role int) {
-	if role == activeRole {
-		l.active[vb] = to
-	} else {
-		l.replica[vb][slices.Index(l.replica[vb], from)] = to
-	}
-}
-
-// toBuild is the cost of a node having a copy of a vbucket: slightly less if it still has an old copy to start from.
-func (p *plan) toBuild(vb, node int) int {
-	switch {
-	case slices.Contains(p.held[vb], node):
-		return 0
-	case slices.Contains(p.left[vb], node):
-		return 100
-	}
-	return 110
 }

@@ -67,3 +67,20 @@ func TestRepairIsSpreadOverTheNodes(t *testing.T) {
 	most, least := busiest(p.Current, generate(t, p), p.Nodes)
 	assert.LessOrEqual(t, float64(most), 1.5*least)
 }
+
+// Without spreadMoves the busiest nodes of these clusters have 326 moves in all.
+func TestChangesGoToVBucketsThatRelieveBusyNodes(t *testing.T) {
+	sum := 0
+	for seed := range uint64(20) {
+		p := Params{VBuckets: 256, Replicas: 1, Nodes: named(0, 10), Seed: seed}
+		p.Current = generate(t, p)
+		dice := rand.New(rand.NewPCG(seed, 1))
+		for vb := 0; vb < 256; vb += 4 {
+			order := dice.Perm(6)
+			p.Current[vb] = Chain{p.Nodes[order[0]].Name, p.Nodes[order[1]].Name}
+		}
+		most, _ := busiest(p.Current, generate(t, p), p.Nodes)
+		sum += most
+	}
+	assert.LessOrEqual(t, sum, 290)
+}

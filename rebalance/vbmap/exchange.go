@@ -1,0 +1,72 @@
+package vbmap
+
+import "slices"
+
+// exchanges finds changes to a finished plan that make it no worse: two nodes swap copies of the same role in two
+// vbuckets. Counts do not change.
+type exchanges struct {
+	*plan
+	// pairs has, by active node, its replica nodes; nil if there is no limit. An exchange never adds a replica node.
+	pairs []map[int]bool
+}
+
+// The roles of a copy.
+const (
+	activeRole = iota
+	replicaRole
+)
+
+func newExchanges(p *plan) exchanges {
+	e := exchanges{plan: p}
+	if p.params.replicaNodes() < len(p.nodes)-1 {
+		e.pairs = make([]map[int]bool, len(p.nodes))
+		for node := range e.pairs {
+			e.pairs[node] = map[int]bool{}
+		}
+		for vb, active := range p.active {
+			for _, node := range p.replica[vb] {
+				e.pairs[active][node] = true
+			}
+		}
+	}
+	return e
+}
+
+// allowed reports whether from can swap its copy of vb for another node's copy of other, without worse separation of
+// groups or new replica nodes.
+func (e *exchanges) allowed(vb, other, from, to, role int) bool {
+	if e.groups == 1 && e.pairs == nil {
+		return true
+	}
+	before := e.sameGroup(vb) + e.sameGroup(other)
+	e.replaceCopy(vb, from, to, role)
+	e.replaceCopy(other, to, from, role)
+	allowed := e.sameGroup(vb)+e.sameGroup(other) <= before && e.paired(vb) && e.paired(other)
+	e.replaceCopy(vb, to, from, role)
+	e.replaceCopy(other, from, to, role)
+	return allowed
+}
+
+// paired reports whether all replicas of a vbucket are on replica nodes of its active.
+func (e *exchanges) paired(vb int) bool {
+	return e.pairs == nil || !slices.ContainsFunc(e.replica[vb], func(node int) bool { return !e.pairs[e.active[vb]][node] })
+}
+
+func (e *exchanges) replaceCopy(vb, from, to, role int) {
+	if role == activeRole {
+		e.active[vb] = to
+	} else {
+		e.replica[vb][slices.Index(e.replica[vb], from)] = to
+	}
+}
+
+// toBuild is the cost of a node having a copy of a vbucket: slightly less if it still has an old copy to start from.
+func (p *plan) toBuild(vb, node int) int {
+	switch {
+	case slices.Contains(p.held[vb], node):
+		return 0
+	case slices.Contains(p.left[vb], node):
+		return 100
+	}
+	return 110
+}
