@@ -70,7 +70,7 @@ func theNode(t *testing.T) *node {
 		dir, err := os.MkdirTemp("", "engine") //nolint:usetesting // the node outlives the test that starts it
 		require.NoError(t, err)
 		shared.dir = dir
-		shared.node, err = startNode(dir)
+		shared.node, err = startNode(dir, "n0")
 		require.NoError(t, err)
 	}
 	return shared.node
@@ -94,8 +94,7 @@ func (n *node) ours(t *testing.T) bool {
 	return n.kill != nil
 }
 
-func startNode(dir string) (*node, error) {
-	const name = "n0"
+func startNode(dir, name string) (*node, error) {
 	switch {
 	case *endpoints != "":
 		login := kv.Credentials{User: *user, Password: os.Getenv("SHEARPIN_PASSWORD")}

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -18,15 +19,16 @@ import (
 
 // TestMachine runs the conversations in testdata/machine. The commands:
 //
-//	move vb=17 old=(n0,n1) new=(n3,n1) [verify=seqnos|data]
+//	move vb=17 old=(n0,n1) new=(n3,n1) [verify=seqnos|data] [files=(n3)]
 //	                                      a new machine begins ("-" is an undefined member)
 //	answer id=1 [high=N persisted=N] [status=S items=N] [again] [error=TEXT]
 //	                                      without more than the id it is a good answer
+//	answer id=1 download=STATUS [bytes=N] [received=N] [reason=TEXT]
 //	run until=STEP                        answers everything well until the step begins
 //	fire timer=KIND [node=N] [step=S] [late=DURATION]
 //	                                      a timer of the current step, or of S
 //	ended producer=A consumer=B           a stream ends by itself
-//	digest id=1 high=N uuid=N [digest=S]  answers what a copy's data come to
+//	digest id=1 high=N uuid=N [digest=S]  answers with a copy's digest
 //	abort                                 the operator aborts this move
 //	stop                                  the operator stops the rebalance
 func TestMachine(t *testing.T) {
@@ -68,6 +70,9 @@ func newConversation(t *testing.T, d *datadriven.TestData) *conversation {
 	d.MaybeScanArgs(t, "verify", &verify)
 	plan, ok := NewPlan(uint16(vb), scanChain(t, d, "old"), scanChain(t, d, "new"))
 	require.True(t, ok)
+	if d.HasArg("files") {
+		plan.Files = scanChain(t, d, "files")
+	}
 	v := map[string]Verify{"seqnos": VerifySeqnos, "data": VerifyData}[verify]
 	return &conversation{machine: New(plan, agentcmd.Token{Epoch: 5, Owner: "rebalance"}, testLimits, v)}
 }
@@ -226,6 +231,14 @@ func scanAnswer(t *testing.T, d *datadriven.TestData) (value any, err error) {
 	case d.HasArg("error"):
 		d.ScanArgs(t, "error", &text)
 		return nil, errors.New(text)
+	case d.HasArg("download"):
+		var download agentcmd.Download
+		d.ScanArgs(t, "download", &text)
+		d.MaybeScanArgs(t, "bytes", &download.Bytes)
+		d.MaybeScanArgs(t, "received", &download.Received)
+		d.MaybeScanArgs(t, "reason", &download.Reason)
+		download.Status = kv.SnapshotStatus(text)
+		return download, nil
 	case d.HasArg("status"):
 		d.ScanArgs(t, "status", &text)
 		return agentcmd.Backfill{Status: text, Items: uint64(items)}, nil
@@ -320,4 +333,17 @@ func TestAStreamThatWasOpenedAheadAndEndedIsAskedForAgain(t *testing.T) {
 		}
 	}
 	assert.Equal(t, map[string]int{"n3": 2, "n2": 1}, asked)
+}
+
+func TestAMoveDoesNotQueueForEverBehindDownloadsThatHang(t *testing.T) {
+	m := newMachine(t, vbmap.Chain{"n0"}, vbmap.Chain{"n0", "n3"})
+	m.plan.Files = []string{"n3"}
+	effects := m.Begin()
+	effects = answerWell(m, effects[len(effects)-1])
+	for range maxStalls {
+		ask := effects[len(effects)-1].(Ask)
+		require.IsType(t, agentcmd.DownloadFiles{}, ask.Command)
+		effects = m.Answered(ask.ID, agentcmd.Download{Status: agentcmd.DownloadQueued}, nil)
+	}
+	assert.Contains(t, effects, Copied{Node: "n3", Failure: "n3: other downloads to the node make no progress"})
 }

@@ -25,7 +25,10 @@ import (
 
 const vbuckets = 4
 
-var buckets = []string{"orders", "stock"}
+// filesBucket builds its new copies from files.
+const filesBucket = "stock"
+
+var buckets = []string{"orders", filesBucket}
 
 // shape is the kind of cluster.
 type shape struct {
@@ -112,7 +115,11 @@ func newWorld(t *testing.T, s shape, seed uint64, counts *counts) *world {
 	}
 	w.startManager()
 	for _, name := range buckets {
-		require.NoError(t, w.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: name, VBuckets: vbuckets, Replicas: s.replicas}))
+		config := rebalance.BucketConfig{Name: name, VBuckets: vbuckets, Replicas: s.replicas}
+		if name == filesBucket {
+			config.Eviction, config.Copy = rebalance.FullEviction, rebalance.CopyFiles
+		}
+		require.NoError(t, w.manager.CreateBucket(t.Context(), config))
 	}
 	return w
 }
@@ -231,6 +238,10 @@ func (w *world) cut(m *machine, cut bool) {
 		if who != "agent-"+m.name {
 			w.net.Stall(who, m.addr(), cut)
 		}
+	}
+	for _, other := range w.machines {
+		w.net.Stall("engine-"+m.name, other.addr(), cut)
+		w.net.Stall("engine-"+other.name, m.addr(), cut)
 	}
 }
 

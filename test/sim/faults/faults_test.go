@@ -24,7 +24,7 @@ var (
 )
 
 // counts add up what happened in all simulations. named are lost writes that a warning had named.
-type counts struct{ kills, failovers, refusals, named atomic.Int64 }
+type counts struct{ kills, failovers, refusals, named, files atomic.Int64 }
 
 // step carries out one line of a story, and returns the outcome of a command. A NODE is a name, or "without-actives".
 //
@@ -159,8 +159,8 @@ func TestRandomFaults(t *testing.T) {
 	t.Parallel()
 	var all counts
 	t.Cleanup(func() {
-		t.Logf("%d simulations: %d kills, %d failovers, %d refusals, %d lost writes that were named first",
-			*sims, all.kills.Load(), all.failovers.Load(), all.refusals.Load(), all.named.Load())
+		t.Logf("%d simulations: %d kills, %d failovers, %d refusals, %d lost writes that were named first, %d copies built from files",
+			*sims, all.kills.Load(), all.failovers.Load(), all.refusals.Load(), all.named.Load(), all.files.Load())
 	})
 	for i := range uint64(*sims) {
 		seed := seeds.First() + i

@@ -198,6 +198,11 @@ func (w *world) rebalance(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	for _, built := range copiesOf(report) {
+		if built.Bytes > 0 {
+			w.counts.files.Add(1)
+		}
+	}
 	var diverged *rebalance.DivergedCopies
 	if errors.As(report.Err, &diverged) && w.discards {
 		for _, nodes := range diverged.ByVB {
@@ -226,6 +231,7 @@ func (w *world) recover() {
 		elapse(6 * time.Second)
 		outcome := w.followAdvice()
 		if outcome == "no command is advised" && len(w.check()) == 0 && w.takesDurableWrites() {
+			w.requireNoSnapshots()
 			return
 		}
 	}
