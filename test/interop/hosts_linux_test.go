@@ -23,6 +23,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance"
 )
 
 // hosts is a cluster that `shearpin init --host` has written. Its machines are three loopback addresses.
@@ -60,7 +61,8 @@ func startHosts(t *testing.T) *hosts {
 		h.engines, h.agents = append(h.engines, engine), append(h.agents, h.shearpin("agent-"+name, "agent", "--config", file))
 	}
 	file := h.path("cluster/n0/cluster.yaml")
-	h.edit(file, append(ports, "0.0.0.0", hostAddress(0), "/var/lib/shearpin/", "", "/run/shearpin/shearpin.sock", h.path("c.sock"), "vbuckets: 1024", "vbuckets: 12")...)
+	h.edit(file, append(ports, "0.0.0.0", hostAddress(0), "/var/lib/shearpin/", "", "/run/shearpin/shearpin.sock", h.path("c.sock"), "vbuckets: 1024", "vbuckets: 12",
+		", agent: ", ", disk: 20GiB, agent: ")...)
 	h.run("serve", "--check", "--config", file)
 	h.nodes, h.manager = append(h.agents, h.engines...), h.shearpin("manager", "serve", "--config", file)
 	for _, p := range append(h.nodes, h.manager) {
@@ -167,6 +169,7 @@ func TestAClusterFromInit(t *testing.T) {
 		{"roles", (*hosts).roles},
 		{"a password is rotated", (*hosts).rotation},
 		{"agents, secrets and certificates are replaced under load", (*hosts).replacement},
+		{"files are copied over TLS", (*hosts).files},
 		{"a node that was down", (*hosts).absence},
 	} {
 		if !t.Run(step.name, func(inner *testing.T) {
@@ -177,6 +180,25 @@ func TestAClusterFromInit(t *testing.T) {
 			return
 		}
 	}
+}
+
+func (h *hosts) files(t *testing.T) {
+	h.must("buckets", "create", "stock", "--vbuckets", "1", "--replicas", "0", "--eviction", "full_eviction", "--copy", "files")
+	h.run("set", "stock", "first", "1", "--config", "cluster/n0/cluster.yaml")
+	h.must("buckets", "edit", "stock", "--replicas", "2")
+	h.eventually("the document is on disk", func() error { // only then do engines count it
+		if plan := h.must("plan"); !strings.Contains(plan, "stock: 2 of 2 new copies will be copied as files") {
+			return errors.New(plan)
+		}
+		return nil
+	})
+	var report rebalance.Report
+	require.NoError(t, json.Unmarshal([]byte(h.must("rebalance", "--json")), &report))
+	require.Len(t, report.Buckets[1].VBuckets[0].Copies, 2)
+	for _, built := range report.Buckets[1].VBuckets[0].Copies {
+		assert.Equal(t, rebalance.CopyFiles, built.By, built.NoFiles)
+	}
+	h.must("buckets", "delete", "stock", "--yes")
 }
 
 func (h *hosts) secondEngine(t *testing.T) {

@@ -56,7 +56,7 @@ func BenchmarkFiles(b *testing.B) {
 	}{
 		{"replicas", movingShape{vbuckets: 16, documents: 320_000, bucket: "quota: 1GiB"}, false},
 		{"small-replicas", movingShape{vbuckets: 64, documents: 64_000, bucket: "quota: 1GiB"}, false},
-		{"actives", movingShape{vbuckets: 16, documents: 320_000, bucket: "quota: 100MiB"}, true},
+		{"actives", movingShape{vbuckets: 16, documents: 320_000, bucket: "quota: 64MiB"}, true},
 	} {
 		b.Run(test.name, func(b *testing.B) {
 			test.shape.nodes, test.shape.size, test.shape.bucket = 2, 1024, test.shape.bucket+", replicas: 0, eviction: full_eviction"
@@ -119,12 +119,12 @@ func (f *figures) report(b *testing.B) {
 	}
 }
 
-// movingShape is a cluster with one bucket. bucket has further keys for its configuration.
+// movingShape is a cluster with one bucket. bucket and limits have further keys for its configuration.
 type movingShape struct {
 	nodes                     int
 	agents                    bool
 	vbuckets, documents, size int
-	bucket                    string
+	bucket, limits            string
 }
 
 // movingSite has nodes, agents and a manager as processes, so that their CPU time can be told apart.
@@ -154,8 +154,8 @@ func newMovingSite(t testing.TB, shape movingShape) *movingSite {
 		s.nodes, seeds = append(s.nodes, node), append(seeds, addr)
 		nodes = append(nodes, fmt.Sprintf("{name: %s, addr: %q, disk: 20GiB%s}", name, addr, agent))
 	}
-	s.manager = s.launch("serve", "manager", fmt.Sprintf("{store: store.db, control: {socket: c.sock}, %s, nodes: [%s], buckets: [{name: %s, vbuckets: %d, %s}]}",
-		login, strings.Join(nodes, ", "), bucketName, shape.vbuckets, shape.bucket))
+	s.manager = s.launch("serve", "manager", fmt.Sprintf("{store: store.db, control: {socket: c.sock}, %s, limits: {%s}, nodes: [%s], buckets: [{name: %s, vbuckets: %d, %s}]}",
+		login, shape.limits, strings.Join(nodes, ", "), bucketName, shape.vbuckets, shape.bucket))
 	s.eventually("the bucket is there", func() error {
 		_, err := s.command("buckets", "map", bucketName)
 		return err

@@ -31,7 +31,7 @@ func newDownloads(conn engineconn.KV) *downloads {
 
 // Most downloads take milliseconds. The interval between two polls grows with the wait, from shortestPoll to longestPoll.
 const (
-	shortestPoll = 3 * time.Millisecond
+	shortestPoll = 8 * time.Millisecond
 	longestPoll  = 100 * time.Millisecond
 )
 
