@@ -136,6 +136,7 @@ func TestEnginesAnswerTheSameThroughTheirAgents(t *testing.T) {
 		ask(enginecmd.Create{Bucket: "orders"}), ask(enginecmd.SetQuota{Bytes: 200 << 20}), ask(enginecmd.Compact{VB: 1, Purge: time.Unix(1, 0)}),
 		ask(enginecmd.Admit{}), ask(enginecmd.Admit{Own: []uint16{2}}), ask(enginecmd.Look{}), ask(enginecmd.Reach{}),
 		ask(enginecmd.Demote{VBuckets: []uint16{3}}), ask(enginecmd.Survey{}),
+		ask(enginecmd.ReadFileSupport{Bucket: true}), ask(enginecmd.CountDownloads{}), ask(enginecmd.ReleaseSnapshots{}),
 		func(ctx context.Context, send enginecmd.Send) (any, error) {
 			if err := enginecmd.Tell(ctx, send, 0, "n1", "orders", enginecmd.Admit{}); err != nil {
 				return nil, err
