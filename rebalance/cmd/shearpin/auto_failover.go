@@ -33,7 +33,7 @@ type conditionFlags struct {
 	RebuildAfter  config.Period   `placeholder:"T" help:"How long to wait after a failover before rebuilding replicas: 1s to 24h, or never. Initially 1m."`
 	KeepDurable   *bool           `negatable:"" help:"Refuse the failover if a durable write might exist only on the nodes that are down. Initially on."`
 	StopRebalance *bool           `negatable:"" help:"Let an automatic failover stop a running rebalance. Initially on."`
-	DiskPeriod    config.Period   `placeholder:"T" help:"Treat a node as down if its disk has errors for 60 % of this period, or hangs for the whole period: 5s to 1h. Initially never."`
+	DiskPeriod    config.Period   `placeholder:"T" help:"Treat a node as down if its disk has errors for 60 % of this period, or hangs for the whole period: 5s to 1h, or never to turn this check off. Initially never."`
 }
 
 func (f *conditionFlags) validate() error {

@@ -22,7 +22,7 @@ type bucketsEditCommand struct {
 	Quota      *config.Quota     `placeholder:"SIZE" help:"Memory quota per node, such as 512MiB or 2GiB."`
 	Compaction *compactionChoice `placeholder:"PERCENT" help:"Compact a file when this percentage of it is unused. Use off to disable compaction, or default for the cluster's setting."`
 
-	Copy *rebalance.CopyMethod `placeholder:"METHOD" help:"How rebalances build new copies: dcp, or files, which needs full_eviction."`
+	Copy *rebalance.CopyMethod `placeholder:"METHOD" help:"How rebalances build new copies: dcp streams the documents; files copies the data files, and needs a full_eviction bucket."`
 }
 
 // compactionChoice is a flag for a bucket's own compaction.

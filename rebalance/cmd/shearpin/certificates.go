@@ -19,7 +19,7 @@ type certificatesCommand struct {
 	Agents   []string `name:"agent" placeholder:"NODE" help:"Create the certificate for this node's agent: agent-NODE.pem and .key."`
 	Engines  []string `name:"engine" sep:"none" placeholder:"NODE=HOST,..." help:"Create the certificate for this node's engine: engine-NODE.pem and .key. List the host names and addresses that clients connect to."`
 	Days     int      `default:"1825" placeholder:"N" help:"How long the certificates are valid (${default})."`
-	Renew    bool     `help:"Replace existing certificates with new ones for the same keys. The key files are not needed for that."`
+	Renew    bool     `help:"Replace existing certificates with new ones for the same keys. Of the key files, only ca.key is needed."`
 
 	servers map[string][]string
 }

@@ -64,8 +64,8 @@ type (
 		QuotaMiB  int64        `name:"quota-mib" hidden:"" help:"The same in MiB."`
 		Directory string       `placeholder:"DIR" help:"Where each node stores the bucket, as a path on that node."`
 
-		Eviction rebalance.Eviction   `placeholder:"POLICY" help:"value_only (the default) keeps all keys in memory, and full_eviction doesn't. Cannot be changed later."`
-		Copy     rebalance.CopyMethod `placeholder:"METHOD" help:"How rebalances build new copies: dcp (the default), or files, which needs full_eviction."`
+		Eviction rebalance.Eviction   `placeholder:"POLICY" help:"value_only (the default) keeps all keys in memory; full_eviction can evict keys as well as values. Cannot be changed later."`
+		Copy     rebalance.CopyMethod `placeholder:"METHOD" help:"How rebalances build new copies: dcp (the default) streams the documents; files copies the data files, and needs a full_eviction bucket."`
 	}
 	nodesCommand struct {
 		List   nodesListCommand   `cmd:"" default:"withargs" help:"Show the nodes of the cluster."`

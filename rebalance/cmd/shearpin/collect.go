@@ -167,7 +167,7 @@ func withoutManager(file *config.Config) []collect.Part {
 	return []collect.Part{
 		{Name: "store.jsonl", Write: func(ctx context.Context, w io.Writer) error {
 			if file.Etcd != nil {
-				return errors.New("the store is in etcd, and only the leader reads it")
+				return errors.New("the store is in etcd, so it can only be collected through the leading manager")
 			}
 			return collect.Store(ctx, file.Resolve(file.Store), w)
 		}},

@@ -20,7 +20,7 @@ type failoverCommand struct {
 
 	Nodes       []string `arg:"" name:"node" help:"The nodes to fail over. Name all that are down in one command."`
 	Check       bool     `help:"Say what the failover would do, or why it would be refused. Nothing changes."`
-	Graceful    bool     `help:"Move their vbuckets away first, so that nothing is lost. The nodes must be up."`
+	Graceful    bool     `help:"Move the active vbuckets off the nodes first, so that nothing is lost. The nodes must be up."`
 	AllowUnsafe bool     `help:"Fail over even if some vbuckets have no complete copy on other nodes. This loses data."`
 	Force       bool     `help:"Fail over healthy nodes even if the nodes that could replace them are all full and refusing writes."`
 }
@@ -129,8 +129,8 @@ type promoteKeptCommand struct {
 	confirmation
 
 	Bucket   string   `arg:"" help:"The bucket."`
-	Node     string   `arg:"" help:"The node with the diverged copies. The current actives are kept as diverged copies."`
-	VBuckets []uint16 `name:"vbuckets" help:"Promote only the copies of these vbuckets. Default: every copy that has more changes than its active, counted from where they diverged."`
+	Node     string   `arg:"" help:"The node whose diverged copies become active. The actives that they replace are not deleted: they become diverged copies in turn."`
+	VBuckets []uint16 `name:"vbuckets" help:"Promote only the copies of these vbuckets. Default: every copy that has had more changes than the current active since the two diverged."`
 }
 
 func (c *promoteKeptCommand) run(_ []string, s streams) int {

@@ -17,7 +17,7 @@ type hostFlags struct {
 	Host     []string `sep:"none" placeholder:"NAME=ADDRESS[,GROUP]" help:"A machine that will run a real engine and its agent; may be repeated. Run init again to add more machines."`
 	Folder   string   `placeholder:"DIR" help:"The folder for the files of all machines. Default: ./cluster."`
 	Managers int      `placeholder:"N" help:"Number of managers: 1, or 3 with etcd. They run on the first machines listed. Default: 3 if there are at least 3 machines."`
-	Daemon   string   `placeholder:"PATH" help:"Path of the engine binary on the machines (/opt/couchbase/bin/memcached). For a trial, use the value embedded."`
+	Daemon   string   `placeholder:"PATH" help:"Path of the engine binary on the machines (/opt/couchbase/bin/memcached). For a trial, --daemon=embedded runs Shearpin's own KV node instead."`
 	Renew    bool     `help:"Renew the certificates of all machines."`
 
 	hosts []layout.Host

@@ -39,7 +39,7 @@ type kvnodeCommand struct {
 	Name       string         `default:"n0" placeholder:"NAME" help:"The node's name in vbucket maps (${default})."`
 	Data       string         `placeholder:"DIR" help:"Directory for the buckets. Default: in memory only."`
 	Bucket     []string       `placeholder:"NAME:VBUCKETS[:QUOTA]" sep:"none" help:"Create this bucket at startup and serve it until a manager takes over the node; may be repeated. QUOTA is its memory quota, such as 2GiB (256MiB)."`
-	User       string         `placeholder:"NAME" help:"Require this user, with the password in the environment variable SHEARPIN_PASSWORD. Default: no authentication."`
+	User       string         `placeholder:"NAME" help:"Require clients to log in as this user, with the password in the environment variable SHEARPIN_PASSWORD. Default: no authentication."`
 	Role       []cluster.Role `placeholder:"ROLE:BUCKET" help:"Limit --user to this role, to test an application; may be repeated. Default: the user may do everything."`
 	Engine     string         `default:"8.0" enum:"8.0,7.2" placeholder:"VERSION" help:"Engine version to emulate: ${enum} (${default})."`
 	OnDemand   bool           `help:"After a restart, do not load a bucket until a manager creates it again, like a real engine."`
@@ -309,7 +309,7 @@ func stop(node *kvnode.Node, closeAdmin func(), signals <-chan os.Signal) error 
 	case err := <-closed:
 		return err
 	case <-signals:
-		return fmt.Errorf("%w twice: quit without cleaning up", errInterrupted)
+		return fmt.Errorf("%w twice: exiting without cleaning up", errInterrupted)
 	case <-limit.C:
 		return fmt.Errorf("the node did not shut down within %v", overtime)
 	}

@@ -235,7 +235,7 @@ func (h rebalanceHandle) watch(screen *console.Console, s streams) (*rebalance.R
 			}
 		case <-s.signals:
 			if stopping {
-				return nil, fmt.Errorf("%w twice: quit before the rebalance had stopped", errInterrupted)
+				return nil, fmt.Errorf("%w twice: exiting without waiting for the rebalance to stop", errInterrupted)
 			}
 			stopping = true
 			screen.Step("stopping; interrupt again to quit at once")

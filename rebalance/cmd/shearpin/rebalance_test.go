@@ -104,7 +104,7 @@ func TestTheSecondSignalQuits(t *testing.T) {
 	signals <- os.Interrupt
 	signals <- os.Interrupt
 	assert.Equal(t, exitFailed, (&managerFlags{}).show(handle, streams{out: &out, err: &errs, signals: signals}))
-	assert.Equal(t, "shearpin: interrupted twice: quit before the rebalance had stopped\n", errs.String())
+	assert.Equal(t, "shearpin: interrupted twice: exiting without waiting for the rebalance to stop\n", errs.String())
 }
 
 func TestAStopThatFailsIsSaid(t *testing.T) {

@@ -87,7 +87,7 @@ func (c *demoCommand) watch(d *demo.Demo, screen *console.Console, s streams) (r
 			return result, true
 		case <-s.signals:
 			if ctx.Err() != nil {
-				result = demo.Failed(fmt.Errorf("%w twice: quit without cleaning up", errInterrupted))
+				result = demo.Failed(fmt.Errorf("%w twice: exiting without cleaning up", errInterrupted))
 				result.Interrupted = true
 				return result, false
 			}

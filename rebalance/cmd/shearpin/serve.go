@@ -132,7 +132,7 @@ func closeWithin(limit time.Duration, what string, end func(context.Context) err
 	case <-ctx.Done(): // a disk or a network may keep it even longer
 		return context.Cause(ctx)
 	case <-s.signals:
-		return fmt.Errorf("%w twice: quit without cleaning up", errInterrupted)
+		return fmt.Errorf("%w twice: exiting without cleaning up", errInterrupted)
 	}
 }
 

@@ -37,7 +37,7 @@ type (
 		managerFlags
 
 		Name       string   `arg:"" help:"The bucket."`
-		Without    []string `placeholder:"NODE" help:"Nodes that are gone for good. If no other node has the newest map, an older map is adopted."`
+		Without    []string `placeholder:"NODE" help:"Go on without these nodes, which are gone for good. If only they had the newest map, an older map is adopted."`
 		Standalone bool     `help:"Work without a running manager: open the store named in the --config file."`
 	}
 )

@@ -35,7 +35,7 @@ type (
 		userFlags
 		passwordFlags
 
-		KeepOld bool `help:"Keep the current password valid too, until --drop-old."`
+		KeepOld bool `help:"Keep the current password valid too, until you revoke it with --drop-old."`
 		DropOld bool `help:"Revoke the older of the user's two passwords, without setting a new one."`
 	}
 	usersRemoveCommand struct{ userFlags }

@@ -42,6 +42,6 @@ func CheckOwner(ctx context.Context, s store.Store, name string, configured []cl
 			return nil
 		}
 	}
-	return fmt.Errorf("%w: that cluster is named %q and has nodes such as %s (%s), but the configuration has neither this name nor these nodes. Check the setting store or etcd.prefix; "+
-		"if this is the right store, write name: %[2]q into the configuration", ErrForeignStore, is.Name, stored[len(stored)-1].Name, stored[len(stored)-1].Addr)
+	return fmt.Errorf("%w: that cluster is named %q and has nodes such as %s (%s), but the configuration has neither this name nor these nodes. Check the \"store\" or \"etcd.prefix\" setting; "+
+		"if this is the right store, set `name: %[2]q` in the configuration", ErrForeignStore, is.Name, stored[len(stored)-1].Name, stored[len(stored)-1].Addr)
 }

@@ -86,7 +86,7 @@ func (a *StoreAge) ask(ctx context.Context, bucket string) error {
 
 // ErrNotCompared holds a bucket until the janitor has compared the copies, because no node has a map. If an outdated map were published
 // before that, it would count as the newest.
-var ErrNotCompared = errors.New("the bucket's nodes have no map, and their copies have not been compared with the store yet")
+var ErrNotCompared = errors.New("the bucket's nodes have no map, and the manager has not yet checked its stored map against the nodes' active vbuckets")
 
 // ErrNobodyAnswered holds a bucket until one of its nodes has said which map it has.
 var ErrNobodyAnswered = errors.New("none of the bucket's nodes has answered yet, and they may have a newer map")

@@ -253,7 +253,7 @@ func (p *Publisher) replaceForeign(ctx context.Context, doc store.BucketDoc, our
 	uid := ours.UID
 	for node, m := range foreign {
 		if m.UID > maxForeignUID {
-			return &ManifestRefusedError{Node: node, Err: fmt.Errorf("the node has another bucket's collections manifest, with uid %x", m.UID)}
+			return &ManifestRefusedError{Node: node, Err: fmt.Errorf("the node has another bucket's collections manifest, whose uid %x is too high for the manifest to be replaced", m.UID)}
 		}
 		uid = max(uid, m.UID)
 	}

@@ -269,7 +269,7 @@ func checkManagement(m cluster.Management, encrypted bool) error {
 		return nil
 	}
 	if m.TLS != nil && !encrypted {
-		return wrong("TLS", errors.New("is set, but this port can only use TLS if the connections to the nodes do"))
+		return wrong("TLS", errors.New("is set, but the management port can only use TLS if the connections to the nodes also use TLS"))
 	}
 	if m.Listen != "" {
 		host, _, err := net.SplitHostPort(m.Listen)

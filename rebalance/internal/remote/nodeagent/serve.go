@@ -98,7 +98,7 @@ func (s *server) read(ctx context.Context, w http.ResponseWriter, r *http.Reques
 func decode(text []byte, sender wire.Order) (order wire.Order, err error) {
 	order = sender
 	if err = json.Unmarshal(text, &order); err == nil && len(order.ID)+len(order.Manager)+len(order.Cluster) > maxID {
-		err = errors.New("the request, manager and cluster IDs are too long")
+		err = errors.New("the combined length of the request ID, manager ID and cluster ID exceeds the limit")
 	}
 	return order, err
 }

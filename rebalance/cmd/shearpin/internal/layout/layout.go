@@ -105,7 +105,7 @@ func (c *Cluster) check() error {
 	case c.Managers > len(c.Hosts):
 		return fmt.Errorf("%d managers need as many hosts", c.Managers)
 	case !strings.HasPrefix(c.Daemon, "/") && c.Daemon != daemon.Embedded:
-		return fmt.Errorf("--daemon must be an absolute path or the word embedded, not %q", c.Daemon)
+		return fmt.Errorf("--daemon must be an absolute path or \"embedded\", not %q", c.Daemon)
 	}
 	return nil
 }

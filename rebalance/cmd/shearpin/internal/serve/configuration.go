@@ -104,7 +104,7 @@ func (m *Manager) readAgain(ctx context.Context) (client.Reloaded, error) {
 }
 
 // errNotSeeded says why a change has no effect.
-var errNotSeeded = errors.New("nodes and buckets: with etcd, a reload does not change these; use commands to change them")
+var errNotSeeded = errors.New("a reload does not change nodes or buckets when the store is in etcd; use shearpin nodes or shearpin buckets")
 
 // apply makes a configuration count as far as possible, and says what was refused.
 func (m *Manager) apply(ctx context.Context, before, file *config.Config) (errs []string) {

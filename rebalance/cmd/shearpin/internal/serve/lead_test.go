@@ -217,7 +217,7 @@ func TestTheStoreOfAnotherClusterIsRefused(t *testing.T) {
 	other := newSeveral(t)
 	other.text = strings.Replace(other.text, other.etcd.URL(), s.etcd.URL(), 1) + "name: billing\n"
 	stranger, _ := other.start("m1", "orders")
-	require.ErrorContains(t, <-stranger.Failed(), `if this is the right store, write name: "renamed"`)
+	require.ErrorContains(t, <-stranger.Failed(), "if this is the right store, set `name: \"renamed\"`")
 	other.close(stranger)
 }
 

@@ -14,7 +14,7 @@ func AutoFailover(a cluster.AutoFailover) string {
 		return string(a.Mode)
 	}
 	if a.Mode == cluster.AutoFailoverWatch {
-		return fmt.Sprintf("watch: after %v, at most %s%s; dry run, no node is failed over", a.After.Duration(), Count(a.MaxNodes, "node"), unusual(a.AutoFailoverSettings))
+		return fmt.Sprintf("watch (dry run): reports what it would fail over after %v, at most %s%s", a.After.Duration(), Count(a.MaxNodes, "node"), unusual(a.AutoFailoverSettings))
 	}
 	rebuild := "no rebuild"
 	if a.RebuildAfter != cluster.Never {
