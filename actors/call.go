@@ -457,9 +457,9 @@ func (c *Collection) Len() int {
 	return c.pending.n + c.arrived.n
 }
 
-// Receive waits for the next outcome and removes it. If ctx ends first, it returns a *WaitError, abandons all remaining
-// requests, so that their answers are dropped, and empties the collection. ErrNoRequests means that the collection is
-// empty. Receive returns ErrCallingSelf in the same case as Wait, and then also empties the collection.
+// Receive waits for the next outcome and removes it. If ctx ends first, it returns a *WaitError, abandons all remaining requests, so that their
+// answers are dropped, and empties the collection. ErrNoRequests means that the collection is empty. Like [Collection.Wait], Receive returns
+// ErrCallingSelf if a process would wait for itself; this also empties the collection.
 func (c *Collection) Receive(ctx context.Context) (Outcome, error) {
 	o, err := c.Wait(ctx)
 	if err != nil && err != ErrNoRequests { // with ErrNoRequests, there may only be requests added since

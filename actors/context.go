@@ -140,7 +140,7 @@ func (p *PID) help(ctx context.Context, fn func(ctx context.Context) any) {
 	returned = true
 }
 
-// Timer is a message that a process will send to itself. The zero value means no timer.
+// Timer is a handle on a delayed message that a process has scheduled for itself with [Context.SendAfter]. The zero value means no timer.
 type Timer struct{ t *timer }
 
 // timer is one such message. Whether it is handled depends on this object alone, so no generation counter is needed.

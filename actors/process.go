@@ -30,8 +30,8 @@ type Process interface {
 }
 
 // Drainer is implemented by a process that has to wait for other processes before it ends, as a supervisor waits for its children. HandleStop is
-// called when the process is told to end, by Stop or by its parent's exit while trapping exits. The process keeps handling messages until a callback
-// returns the exit reason.
+// called when the process is told to end: either Stop was called, or the process traps exits and its parent has exited. The process keeps handling
+// messages until a callback returns the exit reason.
 type Drainer interface {
 	HandleStop(c *Context, reason error) error
 }

@@ -12,13 +12,14 @@ import (
 // FromProps returns a process that runs an actor of Proto.Actor in the system's [System.ActorSystem], so that it can be linked, monitored and
 // supervised like any other. Each returned Process may be started only once.
 //
-// The start returns when the actor has handled Started. Proto.Actor never restarts the actor. Any panic, including one in Started, Stopping or
-// Stopped, stops the actor and becomes the exit reason, as a [*PanicError]. If the actor stops itself, the reason is [Normal]. Stopping the process
-// sends the actor Poison, and killing the process sends it Stop. The actor supervises its own children as usual.
+// Starting the process blocks until the actor has handled its Started message. Proto.Actor never restarts the actor. Any panic, including one in
+// Started, Stopping or Stopped, stops the actor and becomes the exit reason, as a [*PanicError]. If the actor stops itself, the reason is [Normal].
+// Stopping the process sends the actor Poison, and killing the process sends it Stop. The actor supervises its own children as usual.
 //
-// Messages to the process are forwarded to the actor; those sent through Proto.Actor keep their sender. A call becomes a request, and fails if
-// the response is an error. If the actor stops, its unhandled requests are answered with the exit reason, and so is a request that made it
-// panic. The actor runs on its own dispatcher, so it can't be part of a simulation.
+// Messages to the process are forwarded to the actor; those sent through Proto.Actor keep their sender. A call to the process reaches the actor as a
+// Proto.Actor request, and fails if the actor responds with an error. If the actor stops, the requests that it has not handled get the exit reason as
+// their answer. If it panics while handling a request, that request also gets the exit reason. The actor runs on its own dispatcher, so it can't be
+// part of a simulation.
 func FromProps(props *actor.Props) Process {
 	return &foreign{props: props, started: make(chan struct{}), stopped: make(chan struct{})}
 }

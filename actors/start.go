@@ -42,7 +42,7 @@ func (s *System) Start(ctx context.Context, impl Process, opts ...StartOption) (
 	return s.start(ctx, nil, nil, impl, opts)
 }
 
-// Start is System.Start from this process, which blocks until the new process's Init has returned. The two are not
+// Start is like [System.Start], with this process as the caller. It blocks until the new process's Init has returned. The two processes are not
 // linked. If this process dies while waiting, the new one is killed.
 func (c *Context) Start(impl Process, opts ...StartOption) (*PID, error) {
 	if !c.self.Alive() {

@@ -346,10 +346,10 @@ func (RealClock) Now() time.Time { return time.Now() }
 // AfterFunc is time.AfterFunc.
 func (RealClock) AfterFunc(d time.Duration, f func()) Stopper { return time.AfterFunc(d, f) }
 
-// Resumer is a Dispatcher that lets only one goroutine run at a time and decides which one, as a simulation does. When a goroutine has been blocked
-// in this package, waiting for an answer or a start, it calls Resume and continues only when Resume returns. The argument who identifies the process,
-// or the function started by [Context.Go], and is the same in every run with the same schedule; 0 means a plain goroutine. A Resumer also schedules
-// the functions passed to Go.
+// Resumer is a Dispatcher that lets only one goroutine run at a time and decides which one, as a simulation does. After a goroutine has waited in
+// this package, for an answer or for a process to start, it calls Resume and continues only when Resume returns. Resume's argument identifies the
+// waiting process, or the waiting function that [Context.Go] started. It is the same in every run with the same schedule; 0 means a plain goroutine.
+// A Resumer also schedules the functions passed to Go.
 //
 // A callback that waits on anything else calls [Context.Resumed]. actortest.Simulation is a Resumer.
 type Resumer interface {

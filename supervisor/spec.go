@@ -137,7 +137,7 @@ type ChildSpec struct {
 	Significant bool
 }
 
-// Worker describes a permanent child. fresh returns a new value for every start.
+// Worker describes a permanent child. The function fresh is called for every start, and must return a new [actors.Process] each time.
 func Worker(id string, fresh func() actors.Process, opts ...actors.StartOption) ChildSpec {
 	return ChildSpec{ID: id, Start: func(c *actors.Context) (*actors.PID, error) {
 		return c.StartLink(fresh(), opts...)
@@ -150,8 +150,8 @@ func Actor(id string, props *actor.Props, opts ...actors.StartOption) ChildSpec 
 	return Worker(id, func() actors.Process { return actors.FromProps(props) }, append([]actors.StartOption{actors.WithKind("actor")}, opts...)...)
 }
 
-// Sub describes a permanent child that is itself a supervisor. A restart begins with the children of the spec; those
-// added by StartChild are gone.
+// Sub describes a permanent child that is itself a supervisor. After a restart, that supervisor has only the children in spec; those added by
+// StartChild are gone.
 func Sub(id string, spec Spec, opts ...actors.StartOption) ChildSpec {
 	opts = append([]actors.StartOption{actors.WithKind("supervisor")}, opts...)
 	child := Worker(id, func() actors.Process { return New(spec) }, opts...)
@@ -159,8 +159,9 @@ func Sub(id string, spec Spec, opts ...actors.StartOption) ChildSpec {
 	return child
 }
 
-// Template describes the permanent children of a SimpleOneForOne supervisor. For every start, fresh returns a new value from the argument of
-// StartChildWith. A nil argument is A's zero value; an argument of another type fails the start with an *ArgumentError.
+// Template describes the permanent children of a SimpleOneForOne supervisor. For every start, the function fresh is called with the argument of
+// StartChildWith, and must return a new [actors.Process]. A nil argument is A's zero value; an argument of another type fails the start with an
+// *ArgumentError.
 func Template[A any](id string, fresh func(arg A) actors.Process, opts ...actors.StartOption) ChildSpec {
 	return ChildSpec{ID: id, StartWith: func(c *actors.Context, arg any) (*actors.PID, error) {
 		a, ok := arg.(A)

@@ -30,9 +30,9 @@ type wait struct {
 	timer actors.Timer
 }
 
-// New returns a supervisor, to be started once by actors.System.Start or actors.Context.StartLink. The start returns
-// when all children have started. The supervisor ends when it is stopped, when its parent tells it to, or when it gives
-// up, and stops its children first, youngest first. If it is killed, its children get an exit signal over their links.
+// New returns a supervisor, to be started once by actors.System.Start or actors.Context.StartLink. That call returns when all children have started.
+// The supervisor ends when it is stopped, when its parent tells it to, or when it gives up. Before it ends, it stops its children, youngest first. If
+// it is killed, its children get an exit signal over their links.
 func New(spec Spec) actors.Process {
 	return NewFunc(func(*actors.Context) (Spec, error) { return spec, nil })
 }

@@ -11,9 +11,9 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// Probe is a process that records its messages. A call is recorded as [Called] and answered with its own message, a
-// cast as [Casted], its exit as [Terminated], and everything else as it is. A [Func] is run instead of recorded,
-// however it was sent. Set the fields before the start.
+// Probe is a process that records its messages. It records a call as [Called], a cast as [Casted], its own exit as [Terminated], and any other
+// message unchanged. It answers a call by echoing the call's message. A [Func] is run instead of being recorded, no matter how it was sent. Set the
+// fields before starting the probe.
 type Probe struct {
 	// Trap makes the probe trap exits.
 	Trap bool

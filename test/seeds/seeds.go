@@ -19,7 +19,7 @@ func init() { //nolint:gochecknoinits // rapid has no other way to set a default
 	}
 }
 
-// First returns the seed. A test that needs several counts up from it.
+// First returns the seed for random tests. A test that needs several seeds uses First(), First()+1, and so on.
 func First() uint64 {
 	text := cmp.Or(os.Getenv("SHEARPIN_SEED"), "1")
 	seed, err := strconv.ParseUint(text, 10, 64)
@@ -29,5 +29,5 @@ func First() uint64 {
 	return seed
 }
 
-// Rand returns a new generator with that seed.
+// Rand returns a new generator seeded with [First].
 func Rand() *rand.Rand { return rand.New(rand.NewPCG(First(), 0)) }

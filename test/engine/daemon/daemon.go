@@ -36,8 +36,8 @@ func Without(privilege string) string { return "@without" + privilege }
 // privileges are those that a user can lack.
 var privileges = []string{"NodeSupervisor", "SimpleStats", "DcpConsumer", "DcpProducer", "DcpStream"}
 
-// Prepare writes into dir the files for a daemon on a loopback port. etc is the folder with kv/error_maps, by default
-// etc/couchbase next to the program's folder. The user may do everything; all users have the same password.
+// Prepare writes the files that a daemon needs to run on a loopback port, and puts them in dir. The argument etc is the folder that contains
+// kv/error_maps, by default etc/couchbase next to the program's folder. The given user has every privilege; all users have the same password.
 func Prepare(program, etc, dir string, port int, user, password string) (*Node, error) {
 	program, err := filepath.Abs(program)
 	if err != nil {
