@@ -48,8 +48,9 @@ type NotConnectedError struct{ Err error }
 func (e *NotConnectedError) Error() string { return fmt.Sprintf("not connected: %v", e.Err) }
 func (e *NotConnectedError) Unwrap() error { return e.Err }
 
-// NameInUseError means that another manager uses a replication's connection name. Engines close a connection when its name is opened again, and the
-// replication's connection was closed right after opening, several times in a row. The replication is paused for a while.
+// NameInUseError means that another manager uses a replication's connection name. The evidence is that the replication's connection was closed right
+// after it was opened, several times in a row: an engine closes a connection when another one is opened with the same name. The replication is paused
+// for a while.
 type NameInUseError struct {
 	// Name is the DCP connection name, Node is the peer that closed the connection, and Kicks is how many times it did so.
 	Name, Node string
@@ -291,7 +292,7 @@ func (e *StreamStatusError) Unwrap() error { return e.Status }
 
 // RollbackRefused means that the producer asked the copy to roll back to Seqno, so the manager did not restore or resume the stream, or did not begin
 // the takeover. The producer has less data than the copy, or a different history: it may have restarted without its last writes, or with older files.
-// Compare the copies before you decide; [Manager.Apply] and [Manager.Want] allow the rollback.
+// Compare the two copies before you accept the rollback. To accept it, request the stream with [Manager.Apply] or [Manager.Want].
 type RollbackRefused struct {
 	VB    uint16
 	Seqno uint64

@@ -81,8 +81,8 @@ func shortNode(name string, common int) string {
 	return name[start:min(len(name), start+keptNodeName)]
 }
 
-// Event reports a change in a replication. Events are published on [Options].Events. Incarnations of a replication's
-// consumer connection are numbered from 1; ignore events of an incarnation older than the newest one seen.
+// Event reports a change in a replication. Events are published on [Options].Events. Each restart of a replication's consumer connection begins a new
+// incarnation; incarnations are numbered from 1. Ignore an event if you have already seen one from a later incarnation.
 type Event interface{ replicationEvent() }
 
 type (
@@ -172,7 +172,7 @@ const (
 	FlightConnection
 )
 
-// FlightEvent is one control event of a replication connection, as plain data.
+// FlightEvent is one entry in a replication connection's flight recorder, which keeps the latest control frames and state changes. It is plain data.
 type FlightEvent struct {
 	// At is when the connection process picked up the event. The actions that it took in response have the same timestamp.
 	At   time.Time

@@ -17,8 +17,8 @@ import (
 // Each returns when it has an answer, when the manager's process dies, or when its context ends; in the last two cases
 // the request may still be carried out. Arguments are copied.
 //
-// Only requests with the current epoch may change the desired streams. The current epoch is the highest one requested,
-// once its [Manager.Prepare] has succeeded. Other requests are refused with [StaleEpoch].
+// Only requests with the current epoch may change the desired streams. An epoch is current if it is the highest one requested so far and
+// [Manager.Prepare] has succeeded for it. Other requests are refused with [StaleEpoch].
 type Manager struct {
 	opts Options
 	pid  atomic.Pointer[actors.PID]
@@ -51,8 +51,8 @@ func Start(ctx context.Context, opts Options) (*Manager, error) {
 	return m, nil
 }
 
-// Child returns the replications of one bucket into one node as a child for your own supervisor. It calls ready once,
-// before the processes start. The handle stays valid across restarts.
+// Child returns a child spec that runs the replications of one bucket into one node under your own supervisor. It passes the [Manager] to ready once,
+// before the processes start. That Manager stays valid across restarts.
 func Child(id string, opts Options, ready func(*Manager)) (supervisor.ChildSpec, error) {
 	opts, err := opts.validate()
 	if err != nil {
@@ -182,8 +182,8 @@ func (m *Manager) want(ctx context.Context, epoch uint64, wanted map[uint16]stri
 	return m.request(ctx, func(p *managerProcess, id callID, now time.Time) { p.machine.want(id, epoch, wanted, rollBack, now) })
 }
 
-// ResumeLater is [Manager.Want] for copies that must not lose data. If the producer wants a copy rolled back, its stream stays
-// closed, Status.Held shows it, and [StreamHeld] is published.
+// ResumeLater is [Manager.Want] for copies that must not lose data. If the producer wants a copy rolled back, the copy's stream stays closed,
+// Status.Held lists the vbucket, and [StreamHeld] is published.
 func (m *Manager) ResumeLater(ctx context.Context, epoch uint64, wanted map[uint16]string) error {
 	return m.want(ctx, epoch, wanted, false)
 }
@@ -195,10 +195,10 @@ func (m *Manager) Retain(ctx context.Context, epoch uint64, owner string, wanted
 	return m.request(ctx, func(p *managerProcess, id callID, now time.Time) { p.machine.retain(id, epoch, owner, wanted, now) })
 }
 
-// Takeover makes this node active for a vbucket. It closes the vbucket's replica stream, then a takeover stream from producer transfers the last
-// changes and the active state. It returns nil once this node's engine has acknowledged the active state. If the producer wants the copy rolled back,
-// the producer has lost data that the copy still has. In that case nothing is transferred, and the vbucket fails with [RollbackRefused]. After any
-// other error, either node may be active: see [Manager.Fence].
+// Takeover makes this node active for a vbucket. It first closes the vbucket's replica stream. Then it opens a takeover stream from producer, which
+// transfers the last changes and the active state. It returns nil once this node's engine has acknowledged the active state. If the producer wants
+// the copy rolled back, the producer has lost data that the copy still has. In that case nothing is transferred, and the vbucket fails with
+// [RollbackRefused]. After any other error, either node may be active: see [Manager.Fence].
 func (m *Manager) Takeover(ctx context.Context, epoch uint64, owner string, vb uint16, producer string) error {
 	return m.apply(ctx, epoch, owner, map[uint16]string{vb: producer}, opResumeTakeover)
 }
@@ -296,7 +296,8 @@ func (m *Manager) ConnectionFor(producer string, vb uint16) string {
 	return ConnectionName(producer, m.opts.Consumer, m.opts.Bucket, int(vb)%m.opts.Connections)
 }
 
-// Heard returns the same times as Status.Heard, but never blocks.
+// Heard returns when each node last sent data over a replication of this bucket. These are the times in Status.Heard, but unlike [Manager.Status],
+// Heard never blocks.
 func (m *Manager) Heard() map[string]time.Time { return m.traffic.heard(m.opts.Consumer) }
 
 // TrackTraffic sets the vbuckets whose bytes [Manager.TrafficBytes] counts. An empty set costs nothing. It never

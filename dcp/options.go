@@ -128,7 +128,7 @@ func (l Limits) ShutTime() time.Duration { return 2 * l.withDefaults().Close }
 // PrepareTime is the longest that [Manager.Prepare] takes.
 func (l Limits) PrepareTime() time.Duration { return l.withDefaults().Grace + l.fenceTime() }
 
-// OpenTime is the longest that [Manager.Apply] waits for a stream without progress.
+// OpenTime is the longest that [Manager.Apply] waits for a stream to open while no progress is being made.
 func (l Limits) OpenTime() time.Duration {
 	l = l.withDefaults()
 	return l.Join + max(l.Add, l.AddAfterRollback)

@@ -80,10 +80,10 @@ type RawTraffic struct {
 func (t RawTraffic) progress(vb uint16) uint64      { return t.Progress(vb) }
 func (t RawTraffic) unwritten(side relay.Side) bool { return t.Unwritten(side) }
 
-// NewRawConsumer returns the machine of a connection whose sockets are not connected to each other yet.
+// NewRawConsumer returns the state machine of a new connection, in which frames are not yet relayed between the consumer's and the producer's socket.
 func NewRawConsumer(limits Limits) *RawConsumer { return &RawConsumer{newConsumerMachine(limits)} }
 
-// Opened tells the machine that the sockets are connected to each other.
+// Opened tells the machine that frames are now relayed between the consumer's and the producer's socket.
 func (c *RawConsumer) Opened(now time.Time) []RawEffect {
 	c.machine.opened(now)
 	return c.machine.take()
@@ -101,8 +101,8 @@ func (c *RawConsumer) Shut(call RawCall, now time.Time) []RawEffect {
 	return c.machine.take()
 }
 
-// Frame decides what happens to a frame that [relay.DefaultTable] asks about. Pass the frames of each socket in the
-// order in which they were read.
+// Frame decides what happens to a frame that [relay.DefaultTable] marks [relay.ActionAsk]. Pass the frames of each socket in the order in which they
+// were read.
 func (c *RawConsumer) Frame(from relay.Side, f mcbp.Frame, now time.Time) (relay.Verdict, []RawEffect) {
 	verdict := c.machine.frame(from, f, now)
 	return verdict, c.machine.take()
@@ -159,7 +159,7 @@ func (RawReply) rawEffect()         {}
 func (RawPublish) rawEffect()       {}
 func (RawCloseConsumer) rawEffect() {}
 
-// NewRawReplicator returns the machine of a replication without connections.
+// NewRawReplicator returns the state machine of a replication that has no connections yet.
 func NewRawReplicator(replication Replication, limits Limits) *RawReplicator {
 	return &RawReplicator{newReplicatorMachine(replication, limits)}
 }
@@ -206,13 +206,15 @@ func (r *RawReplicator) CancelWaiting(err error) []RawEffect {
 	return r.machine.take()
 }
 
-// Fence requests a fence. It is answered by a [RawReply] once the consumer connection has been reopened.
+// Fence asks for the consumer connection to be closed and reopened, which ends all its streams. The call is answered by a [RawReply] once the
+// consumer connection has been reopened.
 func (r *RawReplicator) Fence(call RawCall) []RawEffect {
 	r.machine.fence(call)
 	return r.machine.take()
 }
 
-// FenceAfter fences the streams of one incarnation. It is answered once any later incarnation has been opened.
+// FenceAfter is like [RawReplicator.Fence], but only has to end the streams of the given incarnation of the consumer connection. The call is answered
+// once any later incarnation has been opened.
 func (r *RawReplicator) FenceAfter(call RawCall, incarnation uint64) []RawEffect {
 	r.machine.fenceAfter(call, incarnation)
 	return r.machine.take()
@@ -233,7 +235,7 @@ func (r *RawReplicator) Tick(now time.Time) []RawEffect {
 // Waits reports whether a call is waiting for the sockets to be connected.
 func (r *RawReplicator) Waits() bool { return r.machine.waits() }
 
-// Joined reports whether the sockets are connected to each other.
+// Joined reports whether frames are being relayed between the consumer's and the producer's socket.
 func (r *RawReplicator) Joined() bool { return r.machine.joined }
 
 // Incarnation returns the number of the current consumer connection, counting from 1.

@@ -9,8 +9,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// RawNames gives short names to values that the state machines compare but never interpret, such as opaques and calls. Two states that differ only in
-// these values then have the same encoding. A negative name means that the value can't occur anywhere else.
+// RawNames maps the values that the state machines compare but never interpret, such as opaques and calls, to small numbers.
+// [RawConsumer.AppendState] writes these numbers instead of the values, so two states that differ only in such values have the same encoding. Return
+// a negative number for a value that can't occur anywhere outside the machine.
 type RawNames struct {
 	Opaque func(mcbp.Opaque) int
 	Call   func(RawCall) int

@@ -19,7 +19,7 @@ const engine = "ep.so"
 
 // EscapeConfig escapes a value for the `key=value;…` list that [Client.CreateBucket] takes. It protects semicolons, backslashes, and leading and
 // trailing spaces. Engines 8.0 and later parse the list twice, which undoes the escaping. On those engines, a semicolon or backslash still ends the
-// value, so put values that contain one last.
+// value, so a value that contains either character should be at the end of the list.
 func EscapeConfig(value string) string { return configEscaper.Replace(value) }
 
 var configEscaper = strings.NewReplacer(`\`, `\\`, `;`, `\;`, " ", `\ `, "\t", "\\\t", "\n", "\\\n", "\r", "\\\r", "\v", "\\\v", "\f", "\\\f")

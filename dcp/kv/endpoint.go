@@ -141,8 +141,9 @@ func (e Endpoint) MarshalText() ([]byte, error) { return []byte(e.String()), nil
 
 // Credentials are a user's name and password. Formatting, logging or encoding them never shows the password.
 //
-// This protection relies on the methods of Credentials. Package fmt does not call methods on unexported fields, nor on any field if the verb does not
-// fit. So a struct that contains credentials should hold a pointer to them, or have its own Format method.
+// This protection relies on the methods of Credentials. Package fmt never calls the methods of a value in an unexported field. If the formatting verb
+// does not suit the value being printed, fmt does not call the methods of exported fields either. So a struct that contains credentials should hold a
+// pointer to them, or have its own Format method.
 type Credentials struct {
 	User     string
 	Password string

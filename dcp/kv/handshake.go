@@ -252,7 +252,7 @@ func (s *Session) Features(ctx context.Context, want []mcbp.Feature) ([]mcbp.Fea
 	return h.granted, nil
 }
 
-// Role is the node's end of a DCP connection.
+// Role says whether the node is the consumer or the producer on a DCP connection.
 type Role uint8
 
 const (
@@ -297,8 +297,8 @@ type Granted struct {
 	Snappy bool
 }
 
-// OpenDCP connects and opens a DCP connection. Nothing after the answer to DCP_OPEN has been read from the returned connection, and it has no
-// deadline. Errors are *[ConnectError], and leave no connection open.
+// OpenDCP connects to a node and opens a DCP connection. It stops reading right after the answer to DCP_OPEN, so the caller gets everything that
+// follows. The returned connection has no deadline. Errors are *[ConnectError], and leave no connection open.
 func OpenDCP(ctx context.Context, ep Endpoint, open DCPOpen) (net.Conn, error) {
 	conn, _, err := NegotiateDCP(ctx, ep, open)
 	return conn, err
@@ -354,8 +354,8 @@ func (h *handshake) openDCP(open DCPOpen) error {
 // which makes the node close the old connection before answering. Nuke then closes its own connection.
 //
 // A nil error means that the old connection can no longer do anything. If the OPEN was sent but not answered, for example because another client
-// opened the name at the same time, the error wraps [ErrNukeUnanswered]: without an answer there is no proof. Nuke does not retry, because the client
-// that has the name by then may be its rightful owner. Errors wrap a *[ConnectError].
+// opened the name at the same time, the error wraps [ErrNukeUnanswered]: without an answer, there is no proof that the old connection is closed. Nuke
+// does not retry, because the client that has the name by then may be its rightful owner. Errors wrap a *[ConnectError].
 func Nuke(ctx context.Context, ep Endpoint, bucket, name string) error {
 	conn, err := OpenDCP(ctx, ep, DCPOpen{Bucket: bucket, Name: name, Role: Consumer})
 	if err != nil {

@@ -19,7 +19,7 @@ const (
 	shortLife = time.Second
 )
 
-// Session keeps one [Client] of a node, shared by all callers, and reconnects when it is lost. Safe for concurrent use.
+// Session keeps one [Client] connected to a node, and reconnects when the connection is lost. All callers share that client. Safe for concurrent use.
 type Session struct {
 	// endpoint is called for each connection; node is the name that it always has.
 	endpoint func() Endpoint

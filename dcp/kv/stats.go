@@ -236,7 +236,7 @@ func (c *Client) vbucketInfos(ctx context.Context, group string, vb uint16) (map
 	return infos, nil
 }
 
-// SeqnoInfo is the progress of one copy of a vbucket. High is the newest seqno received; its snapshot may end later.
+// SeqnoInfo is the progress of one copy of a vbucket. High is the newest seqno received, which may be in the middle of a snapshot.
 type SeqnoInfo struct {
 	High, Persisted, HighPrepared uint64
 	UUID                          uint64
@@ -302,7 +302,7 @@ func missingStat(group string, told map[string]bool, names ...string) error {
 	return nil
 }
 
-// Estimate is how much a DCP connection still has to send of a vbucket.
+// Estimate says how many items of a vbucket a DCP connection still has to send.
 type Estimate struct {
 	// Status is the state of the stream, as the node names it. Items is only meaningful while Status shows a live stream, because the node also
 	// reports 0 items for a connection or stream that does not exist.
@@ -310,8 +310,8 @@ type Estimate struct {
 	Items  uint64
 }
 
-// TakeoverEstimate asks the producer how much the DCP connection conn still has to send of vb. If the node does not have the vbucket, the error is a
-// [StatusError] with mcbp.StatusNotMyVBucket. If the answer lacks the item count or the status, the error is a [ProtocolError].
+// TakeoverEstimate asks the producer how many items of vb the DCP connection named conn still has to send. If the node does not have the vbucket, the
+// error is a [StatusError] with mcbp.StatusNotMyVBucket. If the answer lacks the item count or the status, the error is a [ProtocolError].
 func (c *Client) TakeoverEstimate(ctx context.Context, vb uint16, conn string) (Estimate, error) {
 	var e Estimate
 	group, told := fmt.Sprintf("dcp-vbtakeover %d %s", vb, conn), map[string]bool{}

@@ -30,9 +30,9 @@ type DiskErrors interface {
 	DiskError(op DiskOp) error
 }
 
-// Tap intercepts the frames between a connection's socket and the node. Receive never runs concurrently with Accepted, and calls of Send never
-// overlap, but Receive and Send may run at the same time. The node holds no lock during these calls, so both may block: only this connection stalls,
-// as on a slow network. Both must return once [Session.Done] is closed.
+// Tap intercepts the frames between a connection's socket and the node. Receive never runs concurrently with the [Faults].Accepted call that returned
+// the Tap, and calls of Send never overlap, but Receive and Send may run at the same time. The node holds no lock during these calls, so both may
+// block: only this connection stalls, as on a slow network. Both must return once [Session.Done] is closed.
 type Tap interface {
 	// Receive is called with each incoming frame, in order. The node handles the frame only if Receive passes it to [Session.Act]. To keep a frame,
 	// copy it. Returning an error closes the connection.

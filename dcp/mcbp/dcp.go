@@ -1019,8 +1019,8 @@ func (m *SystemEvent) Append(b []byte) []byte {
 	return p.appendInStream(b, m.StreamID)
 }
 
-// PackedEvent is a decoded packed value. Collection is 0 in scope events. MaxTTL, in seconds, is only sent by version
-// 1.
+// PackedEvent is the decoded value of a [SystemEvent] that uses one of the packed encodings, [EventPackedV0] or [EventPackedV1]. Collection is 0 in
+// scope events. MaxTTL, in seconds, is only sent by version 1.
 type PackedEvent struct {
 	Manifest   uint64
 	Scope      uint32
@@ -1028,7 +1028,7 @@ type PackedEvent struct {
 	MaxTTL     uint32
 }
 
-// Packed decodes the value of a parsed event. ok is false if it is not packed.
+// Packed decodes the value of a parsed event. ok is false if the value is encoded with FlatBuffers rather than packed.
 func (m *SystemEvent) Packed() (e PackedEvent, ok bool) {
 	if m.Version == EventFlatBuffers {
 		return PackedEvent{}, false
@@ -1044,8 +1044,8 @@ func (m *SystemEvent) Packed() (e PackedEvent, ok bool) {
 	return e, true
 }
 
-// AppendPacked appends the encoding of e, as the value of this event and version, to b. It panics if there is no such
-// encoding.
+// AppendPacked encodes e as the value of a SYSTEM_EVENT with the given event ID and version, and appends the result to b. It panics if there is no
+// such encoding.
 func (e PackedEvent) AppendPacked(b []byte, event EventID, version uint8) []byte {
 	if version > EventPackedV1 || packedLen[event][version] == 0 {
 		panic(fmt.Sprintf("mcbp: no packed encoding of %v, version %d", event, version))

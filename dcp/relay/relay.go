@@ -102,10 +102,9 @@ func New(cfg Config) *Relay {
 	return r
 }
 
-// Run moves frames until something fails or ctx ends. Then it closes both sockets, and returns the first failure once
-// all goroutines of the relay have ended: a *[Failure] or, if ctx ended first, an error that wraps its cause. It never
-// returns nil. A peer that stops reading cannot delay it, but a [Decider] that ignores its context can. Call Run only
-// once.
+// Run moves frames until something fails or ctx ends. Then it closes both sockets, and returns the first failure once all goroutines of the relay
+// have ended: a *[Failure] or, if ctx ended first, an error that wraps its cause. It never returns nil. A peer that stops reading cannot keep Run
+// from returning, but a [Decider] that ignores its context can. Call Run only once.
 func (r *Relay) Run(ctx context.Context) error {
 	if !r.ran.CompareAndSwap(false, true) {
 		return errors.New("relay: Run called twice")
@@ -157,10 +156,10 @@ func (r *Relay) fail(err error) {
 	})
 }
 
-// Inject queues one or more whole frames, to be written to a side's socket at the next frame boundary. It never blocks,
-// and does not keep frame. While the peer does not read, frames wait in memory, up to Config.InjectLimit bytes. On an
-// error nothing was queued: [ErrInjectFull] if there is not enough room, or [ErrStopped] if the relay has ended,
-// wrapping its failure. A queued frame may still be lost if the relay fails.
+// Inject queues one or more whole frames, to be written to a side's socket at the next frame boundary. It never blocks, and the caller may reuse the
+// slice afterwards. While the peer does not read, frames wait in memory, up to Config.InjectLimit bytes. If Inject fails, nothing was queued. The
+// error is [ErrInjectFull] if there is not enough room. If the relay has ended, the error wraps both [ErrStopped] and the relay's failure. A queued
+// frame may still be lost if the relay fails.
 func (r *Relay) Inject(side Side, frame []byte) error {
 	for rest := frame; len(rest) > 0; {
 		var err error

@@ -84,8 +84,8 @@ func (s tallySet) weigh(f mcbp.Frame) uint64 {
 // called by any goroutine.
 func (r *Relay) Tally(vbs []uint16) { r.tallySet.Store(newTallySet(vbs)) }
 
-// Tallied is the number of bytes in requests from the producer about vbuckets that were in the set of [Relay.Tally] at the
-// time. NOOPs do not count. A frame counts once its header has been read. The number never decreases.
+// Tallied is the total size, in bytes, of the producer's requests for the vbuckets selected by [Relay.Tally]. A request counts if its vbucket was
+// selected when it arrived. NOOPs do not count. A frame counts once its header has been read. The number never decreases.
 func (r *Relay) Tallied() uint64 { return r.tallied.Load() }
 
 // watchSet is the set of vbuckets whose frames are counted. It is immutable except for the counters, so that counting
@@ -160,8 +160,8 @@ func (r *Relay) Seen(vb uint16) uint64 {
 	return 0
 }
 
-// Confirmed records, for each vbucket, the highest seqno up to which a consumer may have acknowledged durable writes. All
-// relays of a consumer share one, so it outlives their connections. The zero value is empty.
+// Confirmed records, for each vbucket, the highest seqno up to which a consumer may have acknowledged durable writes. All relays of a consumer share
+// one Confirmed, so the seqnos are kept when a connection ends. The zero value is empty.
 type Confirmed struct {
 	// pages have the seqnos plus one, 256 vbuckets each, since 0 stands for an unknown one. A page exists only if it is needed.
 	pages  [256]atomic.Pointer[[256]atomic.Uint64]

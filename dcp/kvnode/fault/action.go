@@ -472,7 +472,7 @@ const (
 
 var howNames = [...]string{FIN: "FIN", RST: "RST", Half: "half"}
 
-// String is the name in rules and records.
+// String returns "FIN", "RST" or "half", for printing rules and recorded faults.
 func (h How) String() string { return nameOf(howNames[:], h) }
 
 // Close closes a connection instead of handling or sending the frame. A half-closed connection still handles what it
@@ -613,8 +613,8 @@ func (a EndStream) sent(t *tap, _ *Fault, s *sight) error {
 	return t.pass(s)
 }
 
-// RefuseRollback makes a consumer refuse to roll back: it treats the producer's answer as a refusal, and fails the
-// ADD_STREAM with Status.
+// RefuseRollback makes a consumer refuse to roll back: when the producer answers a STREAM_REQ with a rollback, the consumer acts as if the producer
+// had rejected the request, and fails the ADD_STREAM with Status.
 type RefuseRollback struct {
 	// Status is the status of the ADD_STREAM; 0 means an internal error.
 	Status mcbp.Status

@@ -15,7 +15,7 @@ import (
 // AnyVBucket makes a plan fire on the first stream of any vbucket.
 const AnyVBucket = -1
 
-// Options describe the fault.
+// Options describe the fault that a [Plan] injects.
 type Options struct {
 	Kind Kind
 	// VB is the vbucket to inject the fault into, or [AnyVBucket].
@@ -24,7 +24,7 @@ type Options struct {
 	Log *slog.Logger
 }
 
-// Record describes what happened.
+// Record describes where and when a [Plan] injected its fault.
 type Record struct {
 	Kind Kind
 	VB   uint16
@@ -44,7 +44,7 @@ type Record struct {
 	MadeUp mcbp.Opaque
 }
 
-// Plan is a fault, shared by the nodes of a cluster. Safe for concurrent use.
+// Plan injects one fault into a cluster, once. All nodes of the cluster share the same Plan. Safe for concurrent use.
 type Plan struct {
 	opts     Options
 	log      *slog.Logger

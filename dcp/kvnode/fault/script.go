@@ -69,8 +69,8 @@ type Fault struct {
 	undo map[string]func()
 }
 
-// Add adds a rule. If a frame matches several rules, they are tried in the order in which they were added. The first rule whose After, Times and
-// Probability allow it fires, and later rules do not count the frame. The error is a *[RuleError].
+// Add adds a rule. If a frame matches several rules, they are tried in the order in which they were added. Only one rule fires: the first that is due
+// according to its After, Times and Probability fields. The rules after it do not count the frame as a match. The error is a *[RuleError].
 func (s *Script) Add(r Rule) (*Fault, error) {
 	if err := r.check(); err != nil {
 		return nil, err
