@@ -284,8 +284,8 @@ func (c *Cluster) closeStore() error {
 	return err
 }
 
-// ResumesRebalances reports whether a running rebalance survives the closing or loss of this manager, because the next manager on the store resumes
-// it. This is the case if every active node has an agent. In the report of the resumed rebalance, RetryOf names the original one.
+// ResumesRebalances reports whether the next manager that opens the store would resume a running rebalance if this manager were closed or lost. This
+// is the case if every active node has an agent. In the report of the resumed rebalance, RetryOf names the original one.
 func (c *Cluster) ResumesRebalances() bool { return c.control.Resumes() }
 
 // Close stops managing the cluster: it ends a running rebalance and closes all connections, and with them the replications.

@@ -29,8 +29,8 @@ func (c *Cluster) VerifyReplicas(ctx context.Context, bucket string, request Ver
 	return report, c.closedError(err)
 }
 
-// Replications returns a record of each replication, with its flight recorder. It waits at most Limits.Query for a replication that hangs.
-// To poll, use [Cluster.ReplicationStates], which leaves the recorders out.
+// Replications returns a record of each replication, including its flight recorder: the last control messages on its connections. It waits at most
+// Limits.Query for a replication that hangs. To poll, use [Cluster.ReplicationStates], which leaves the recorders out.
 func (c *Cluster) Replications(ctx context.Context) []ReplicationRecord {
 	return c.nodes.Replications(ctx, true)
 }
@@ -60,9 +60,9 @@ func (c *Cluster) Status(ctx context.Context) (Status, error) {
 // For their settings, use [Cluster.Members]; for buckets and advice too, [Cluster.Status].
 func (c *Cluster) NodeStatuses() []NodeStatus { return c.nodes.NodeStatuses() }
 
-// EventLog returns the events after number sinceSeq, oldest first; 0 means from the beginning. Events that are no longer kept are skipped; you can
-// tell from the number of the first event returned. EventLog fails only if ctx ends, and also works after the cluster was closed. To wait for more,
-// use [Cluster.FollowEventLog].
+// EventLog returns the events after number sinceSeq, oldest first; 0 means from the beginning. Events that are no longer kept are skipped; in that
+// case, the first event returned has a number greater than sinceSeq+1. EventLog fails only if ctx ends, and also works after the cluster was closed.
+// To wait for more, use [Cluster.FollowEventLog].
 func (c *Cluster) EventLog(ctx context.Context, sinceSeq uint64) ([]LoggedEvent, error) {
 	events, _ := c.inspector.Log.Since(sinceSeq)
 	return events, context.Cause(ctx)

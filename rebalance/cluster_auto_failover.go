@@ -12,7 +12,8 @@ func (c *Cluster) SetAutoFailover(ctx context.Context, s AutoFailoverSettings) e
 	return c.closedError(c.autoFailover.Set(ctx, s))
 }
 
-// AutoFailover returns the settings, whether nodes that are down now will be failed over, and when replicas will be rebuilt.
+// AutoFailover returns the state of automatic failover. It has the settings, and says whether the nodes that are currently down will be failed over
+// and when replicas will be rebuilt.
 func (c *Cluster) AutoFailover() AutoFailover { return c.autoFailover.Status() }
 
 // ResetAutoFailover sets the count of automatic failovers to 0, so that more are allowed. A complete rebalance of all buckets does that too.

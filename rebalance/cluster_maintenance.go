@@ -15,7 +15,8 @@ const maxMaintenance = 7 * 24 * time.Hour
 // janitor, retries of failed rebalances, compactions, and recreating buckets on nodes that have lost them. Work that has begun is
 // finished, and replication continues. Afterwards, the suspended work resumes. A second call changes when the window ends.
 //
-// Commands work as usual. A rebalance or failover includes the repairs that it needs before and afterwards.
+// Operations that you request explicitly work as usual. A rebalance or failover still makes the repairs that it needs before it starts and after it
+// ends.
 //
 // A KV engine that is restarted during maintenance serves no clients until the maintenance is over, or until [Cluster.Janitor] is
 // called.

@@ -12,9 +12,9 @@ func (c *Cluster) Members(ctx context.Context) ([]Member, error) {
 // AddNode adds a node to the cluster. The node holds no data until the next rebalance. Adding a node again changes nothing; to bring back a
 // failed-over node, use [Cluster.AddBack].
 //
-// AddNode refuses names with blanks, and names that are in use with another address or group. It also refuses a KV engine that is
-// already a member under another name, with a *[SameEngineError], and one that belongs to another cluster, with a *[NodeTakenError]. A
-// node that does not answer is added, but is not used if one of these cases later turns out to apply.
+// AddNode refuses names with blanks, and names that are in use with another address or group. It also refuses a KV engine that is already a member
+// under another name, with a *[SameEngineError], and one that belongs to another cluster, with a *[NodeTakenError]. A node that does not answer is
+// added anyway. If its engine later turns out to be a member already, or to belong to another cluster, the node is not used.
 //
 // A node keeps any standalone buckets that it has served without a manager. If the cluster has a bucket of the same name and
 // both have documents, the node is refused with a *[SeparateBucketsError].
@@ -42,8 +42,8 @@ func DiscardDiverged() AddBackOption { return func(m *Member) { m.DiscardDiverge
 // AddBack makes a failed-over node active again. The node serves no vbuckets until the next rebalance, which reuses its old copies where their
 // histories allow. If the node is already active, only the options are applied, so [DiscardDiverged] can be given later.
 //
-// The node has to answer, because it may not have been told yet that it was failed over; otherwise the error is a *[NodeError].
-// Like [Cluster.RemoveNode], AddBack fails while another operation is running.
+// The node has to be reachable, because the manager may still have to tell it that it was failed over. If it does not answer, the error is a
+// *[NodeError]. Like [Cluster.RemoveNode], AddBack fails while another operation is running.
 func (c *Cluster) AddBack(ctx context.Context, name string, options ...AddBackOption) error {
 	return c.closedError(c.control.AddBack(ctx, name, func(member *Member) {
 		for _, option := range options {
@@ -56,10 +56,11 @@ func (c *Cluster) AddBack(ctx context.Context, name string, options ...AddBackOp
 // data takes over. Nothing is deleted, and the nodes stay members, as [FailedOver]. Failover returns when the new maps are in force and the new
 // actives serve clients. A running rebalance is stopped first and ends as [Stopped].
 //
-// A failover can be refused as a whole, with nothing changed or stopped, and no report. The error is an *[UnsafeFailover] if vbuckets have no other
-// copy, or none that is known to have every acknowledged change, and the request does not allow that. It is a *[FullNodesError] if the failover would
-// only replace working nodes with full ones, [ErrNoNodesLeft] if no node would be left, or else [ErrUnknownNode] or [ErrFailoverRunning]. In all
-// other cases, [FailoverReport].Err says what could not be done. To complete the failover, repeat the request, with more nodes if necessary.
+// A failover can be refused as a whole, with nothing changed or stopped, and no report. The error is an *[UnsafeFailover] if the failover could lose
+// data and the request does not allow that: some vbuckets have no other copy, or none that is known to have every acknowledged change. It is a
+// *[FullNodesError] if the nodes still work and all nodes that could take over are full, and [ErrNoNodesLeft] if no node would be left. The other
+// refusals are [ErrUnknownNode] and [ErrFailoverRunning]. If the failover is not refused, [FailoverReport].Err says what could not be done. To
+// complete the failover, repeat the request, with more nodes if necessary.
 //
 // A failover continues even if ctx ends. After a crash the next [Open] completes it.
 // For nodes that still work, [Cluster.GracefulFailover] loses nothing. [Cluster.CheckFailover] only says what would happen.
@@ -107,19 +108,18 @@ func (c *Cluster) PromoteKept(ctx context.Context, bucket string, request KeptPr
 
 // EditNode changes the settings of a member. Its name never changes.
 //
-// At a new address, the same KV engine has to answer; replications and clients then follow it there. If the engine was restarted during the change,
-// it no longer reports its identity, and the manager recognises it by its vbuckets instead. If a different engine answers, the error is an
-// *[AnotherEngineError]. A node that has lost its data counts as a different engine: fail it over, and add it under a new name. Like
-// [Cluster.RemoveNode], a change of address fails while another operation is running.
+// If the address changes, the same KV engine has to answer at the new address; replications and clients then follow it there. If the engine was
+// restarted during the change, it has forgotten the identity that the manager gave it, so the manager recognises it by its vbuckets instead. If a
+// different engine answers, the error is an *[AnotherEngineError]. A node that has lost its data counts as a different engine: fail it over, and add
+// it under a new name. Like [Cluster.RemoveNode], a change of address fails while another operation is running.
 //
-// The change stays until the node's entry in [Config.Nodes] changes.
-// To change several nodes together, use [Cluster.EditNodes].
+// The edit remains in effect until the node's entry in [Config.Nodes] changes. To change several nodes together, use [Cluster.EditNodes].
 func (c *Cluster) EditNode(ctx context.Context, name string, edit NodeEdit) error {
 	return c.closedError(c.control.EditNode(ctx, name, edit))
 }
 
-// EditNodes is [Cluster.EditNode] for several nodes at once, by name: either all are changed, or none. This lets nodes swap addresses;
-// their engines are then told apart by their copies.
+// EditNodes is [Cluster.EditNode] for several nodes at once, by name: either all are changed, or none. This lets nodes swap addresses; the manager
+// then tells their engines apart by the vbucket copies that each one holds.
 func (c *Cluster) EditNodes(ctx context.Context, edits map[string]NodeEdit) error {
 	return c.closedError(c.control.EditNodes(ctx, edits))
 }

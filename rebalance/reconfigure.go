@@ -12,9 +12,9 @@ import (
 
 // Reconfigure applies a changed configuration while the cluster is open. A configuration that [Open] would refuse changes nothing.
 //
-// New credentials, certificates, Mechanisms and AllowPlainAuth apply to new connections to nodes, and Peers to new connections to
+// New credentials, certificates, Mechanisms and AllowPlainAuth apply to new connections to nodes. The Peers field applies to new connections to
 // agents. Throttle, AutoFailover, Compaction, JanitorInterval, Retry, Verify and DiskSpace apply from now on. Nodes are added and changed as by
-// [Cluster.AddNode] and [Cluster.EditNode]; the error lists the refused ones, and everything else is still applied.
+// [Cluster.AddNode] and [Cluster.EditNode]; if some nodes are refused, the error lists them, and the rest of the configuration is still applied.
 //
 // restart lists the changed fields that take effect only with the next [Open]. Store, Log, Metrics, ActorSystem and Dial are ignored.
 func (c *Cluster) Reconfigure(ctx context.Context, config Config) (restart []string, err error) {

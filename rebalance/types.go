@@ -41,20 +41,21 @@ type BucketEdit = cluster.BucketEdit
 // The definition is [cluster.Request].
 type Request = cluster.Request
 
-// Plan is what a rebalance would do, from [Cluster.Plan]. [cluster.Plan.Buckets] has the moves. Pass it in [cluster.Request.Plan] to execute
-// exactly these moves.
+// Plan is the result of [Cluster.Plan], and says what a rebalance would do. [cluster.Plan.Buckets] has the moves. Pass the plan in
+// [cluster.Request.Plan] to execute exactly these moves.
 //
 // The definition is [cluster.Plan].
 type Plan = cluster.Plan
 
-// Progress is how far a rebalance has come, from [Run.Progress]: [cluster.Progress.Fraction] from 0 to 1, and [cluster.Progress.MovesDone] of
-// [cluster.Progress.MovesPlanned].
+// Progress says how far a rebalance has come; [Run.Progress] yields it. [cluster.Progress.Fraction] goes from 0 to 1, and
+// [cluster.Progress.MovesDone] counts the finished moves out of [cluster.Progress.MovesPlanned].
 //
 // The definition is [cluster.Progress].
 type Progress = cluster.Progress
 
-// Report is how a rebalance has ended, from [Run.Wait]. [cluster.Report.Outcome] sums it up, and [cluster.Report.Moves] counts the moves. Unless
-// the outcome is [Complete], [cluster.Report.Err] is the error, and [cluster.Report.Cause] has its chain of causes as text, one per line.
+// Report is the result of [Run.Wait], and says how a rebalance has ended. [cluster.Report.Outcome] sums it up, and [cluster.Report.Moves] counts the
+// moves. Unless the outcome is [Complete], [cluster.Report.Err] is the error, and [cluster.Report.Cause] has its chain of causes as text, one per
+// line.
 //
 // The definition is [cluster.Report].
 type Report = cluster.Report
@@ -69,13 +70,14 @@ type Outcome = cluster.Outcome
 // The definition is [cluster.Throttle].
 type Throttle = cluster.Throttle
 
-// Status describes the whole cluster, from [Cluster.Status]: [cluster.Status.Nodes] is a []NodeStatus, [cluster.Status.Buckets] a []BucketStatus,
-// and [cluster.Status.Advice] says what to do if something is wrong.
+// Status is the result of [Cluster.Status], and describes the whole cluster: [cluster.Status.Nodes] is a []NodeStatus, [cluster.Status.Buckets] a
+// []BucketStatus, and [cluster.Status.Advice] says what to do if something is wrong.
 //
 // The definition is [cluster.Status].
 type Status = cluster.Status
 
-// State is what the cluster is doing, from [Cluster.State]: [Idle], [Rebalancing], [Paused], [Stopping], [FailingOver] or [ChangingMembers].
+// State is the result of [Cluster.State], and says what the cluster is doing: [Idle], [Rebalancing], [Paused], [Stopping], [FailingOver] or
+// [ChangingMembers].
 //
 // The definition is [cluster.State].
 type State = cluster.State
@@ -128,8 +130,8 @@ type UnsafeFailover = cluster.UnsafeFailover
 // The definition is [cluster.PossibleLoss].
 type PossibleLoss = cluster.PossibleLoss
 
-// Event is something that has happened, from [Cluster.Events]. Use a type switch: the main ones are [RebalanceStarted], [MoveEnded],
-// [RebalanceEnded], [NodeChanged], [FailoverEnded] and [JanitorEnded], as values.
+// Event is something that has happened in the cluster; [Cluster.Events] delivers events. Tell them apart with a type switch: they are values, not
+// pointers. The main types are [RebalanceStarted], [MoveEnded], [RebalanceEnded], [NodeChanged], [FailoverEnded] and [JanitorEnded].
 //
 // The definition is [cluster.Event].
 type Event = cluster.Event
@@ -145,7 +147,8 @@ type RebalanceEnded = cluster.RebalanceEnded
 // The definition is [cluster.NodeChanged].
 type NodeChanged = cluster.NodeChanged
 
-// Explanation says where one vbucket is, from [Cluster.Explain]. [cluster.Explanation.Findings] say what is wrong with it, and what to do.
+// Explanation is the result of [Cluster.Explain], and says where one vbucket is. [cluster.Explanation.Findings] say what is wrong with it, and what
+// to do.
 //
 // The definition is [cluster.Explanation].
 type Explanation = cluster.Explanation

@@ -17,7 +17,7 @@ const ReasonKey = "reason"
 // IncompleteHeader marks an incomplete response. Its value is the reason, as a quoted ASCII string.
 const IncompleteHeader = "Shearpin-Incomplete"
 
-// Current stands for the ID of the running rebalance.
+// Current can be used in place of an ID to refer to the running rebalance.
 const Current = "current"
 
 // Heartbeat is the longest that a stream stays silent. A client may give up after several heartbeats without any data.
@@ -113,7 +113,8 @@ type Failover struct {
 	Short []cluster.NodeRoom `json:"short,omitempty"`
 }
 
-// AddBack says what may happen to the copies of a node that is added back.
+// AddBack is the body of a request to add a failed-over node back. It says whether the node's diverged copies may be deleted, and how long to wait
+// for the node.
 type AddBack struct {
 	// DiscardDiverged lets the next rebalance delete copies with data that their active lacks.
 	DiscardDiverged bool `json:"discard_diverged,omitempty"`

@@ -290,8 +290,9 @@ func (c *Client) Adopt(ctx context.Context, bucket string, request Adopt) (clust
 	return call[cluster.BucketStatus](ctx, c, http.MethodPost, path("/buckets", bucket, "adopt"), request)
 }
 
-// PromoteKept promotes kept diverged copies to active, and returns those copies. Without promotion.Confirm, it fails with [CodeNotConfirmed], and the
-// error says how many changes only the kept copies have and how many only the actives have.
+// PromoteKept makes diverged copies active, and returns them. These are copies that the janitor has kept because they have changes that their actives
+// lack. Without promotion.Confirm, it fails with [CodeNotConfirmed], and the error says how many changes exist only on the kept copies, and how many
+// only on the actives.
 func (c *Client) PromoteKept(ctx context.Context, bucket string, promotion cluster.KeptPromotion) (cluster.Divergence, error) {
 	return call[cluster.Divergence](ctx, c, http.MethodPost, path("/buckets", bucket, "promote-kept"), promotion)
 }

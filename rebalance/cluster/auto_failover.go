@@ -20,8 +20,8 @@ const (
 // Never turns a feature off when used as [AutoFailoverSettings].RebuildAfter or DiskPeriod.
 const Never Seconds = -1
 
-// AutoFailoverSettings are the conditions for an automatic failover. A zero field means its default or, in
-// rebalance.Cluster.SetAutoFailover, its current value.
+// AutoFailoverSettings are the conditions for an automatic failover. A zero field selects the default, except in a call of
+// rebalance.Cluster.SetAutoFailover, where it leaves the setting unchanged.
 type AutoFailoverSettings struct {
 	// Mode is off by default.
 	Mode AutoFailoverMode `json:"mode"`
@@ -72,7 +72,7 @@ type Incident struct {
 	ToDo string `json:"to_do,omitempty"`
 }
 
-// IncidentStep is one sentence of an [Incident].
+// IncidentStep is one entry in the timeline of an [Incident]: a time, and a sentence that says what happened.
 type IncidentStep struct {
 	At   time.Time `json:"at"`
 	Text string    `json:"text"`

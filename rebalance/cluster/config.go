@@ -138,8 +138,8 @@ type Limits struct {
 	Stuck time.Duration
 }
 
-// RetryConfig restarts failed rebalances and graceful failovers automatically, but not those that were stopped or ran from a plan.
-// Pending retries are lost when the manager stops.
+// RetryConfig configures automatic retries of rebalances and graceful failovers that have failed. A run is not retried if it was stopped, or if it
+// was started from a [Plan]. Pending retries are lost when the manager stops.
 type RetryConfig struct {
 	// Enabled turns retries on.
 	Enabled bool
@@ -195,7 +195,7 @@ func (e *ManagementError) Error() string {
 // Unwrap returns the cause.
 func (e *ManagementError) Unwrap() error { return e.Err }
 
-// MoveLimits are how long a step of a move may go without progress. A zero field means its default.
+// MoveLimits say how long each step of a move may go without progress. A zero field means its default.
 type MoveLimits struct {
 	// Backfill is the timeout for a backfill. Any change of the producer's estimate, of the estimate's status or of a seqno counts as progress.
 	// Default 2 min.

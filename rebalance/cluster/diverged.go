@@ -10,8 +10,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 )
 
-// DivergedCopy is a copy outside the chain that has changes which its active lacks. The counts are upper bounds, because they count seqnos, and a
-// durable write uses two.
+// DivergedCopy is a copy of a vbucket that is not in the vbucket's chain and has changes that the active lacks. Its counts of changes are upper
+// bounds: they count seqnos, and a durable write uses two seqnos.
 type DivergedCopy struct {
 	VB   uint16 `json:"vb"`
 	Node string `json:"node"`
@@ -28,7 +28,7 @@ func (d Divergence) On(node string) Divergence {
 	return slices.DeleteFunc(slices.Clone(d), func(c DivergedCopy) bool { return c.Node != node })
 }
 
-// String reports, for each node, how many changes only its copies have, and how many only the actives have.
+// String reports, for each node, how many changes exist only on that node's copies, and how many only on the actives.
 func (d Divergence) String() string {
 	var texts []string
 	for _, node := range d.nodes() {

@@ -309,7 +309,7 @@ func (e *AbortRefused) Error() string {
 
 func (e *AbortRefused) Unwrap() error { return e.Err }
 
-// MovesAborted is why a rebalance is [Partial].
+// MovesAborted is the error of a rebalance that ended as [Partial]. It lists the moves that were aborted.
 type MovesAborted struct {
 	// ByBucket lists the vbuckets whose moves were aborted, sorted.
 	ByBucket map[string][]uint16
@@ -333,8 +333,9 @@ func (e *MovesAborted) Error() string {
 
 func (e *MovesAborted) Unwrap() error { return ErrMoveAborted }
 
-// Causes splits an error into its layers, outermost first, each without the text of its cause. If a layer has several causes, only the
-// first is followed; in this module's errors, that is the error of the first node or vbucket. The result is empty for nil.
+// Causes returns the message of each error in err's chain, outermost first. Each message leaves out the text of the error that it wraps. If an error
+// wraps several others, only the first is followed; in this module's errors, that is the error of the first node or vbucket. The result is empty for
+// nil.
 func Causes(err error) []string {
 	var causes []string
 	for err != nil {

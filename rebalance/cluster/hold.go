@@ -21,7 +21,8 @@ func (e *WaitingForNodes) Error() string {
 	return fmt.Sprintf("vb %d is left alone: no answer from %s", e.VB, strings.Join(e.Nodes, ", "))
 }
 
-// UnknownVBucket means that an abandoned takeover could not be fenced, so that another copy may become active at any moment.
+// UnknownVBucket means that it is not known which copy of a vbucket will end up active. A takeover was abandoned, but its connection could not be
+// closed (fenced), so another copy may still become active at any moment.
 type UnknownVBucket struct {
 	VB uint16
 	// Nodes are those that could not be fenced, sorted.
@@ -95,7 +96,7 @@ func (c ConflictingCopy) String() string {
 	return fmt.Sprintf("%s (%v, seqno %d, history%s)", c.Node, c.State, c.HighSeqno, history)
 }
 
-// OrphanedData means that the only data of a vbucket is on nodes outside its chain. The vbucket is not recreated empty.
+// OrphanedData means that a vbucket's data exists only on nodes outside its chain. The manager does not replace such a vbucket with an empty one.
 type OrphanedData struct {
 	VB uint16
 	// Nodes is sorted.
@@ -106,8 +107,8 @@ func (e *OrphanedData) Error() string {
 	return fmt.Sprintf("vb %d is left alone: its only data is on %s, which is not in its chain", e.VB, strings.Join(e.Nodes, ", "))
 }
 
-// HalfBuilt means that the only copies left were still receiving their first snapshot. Documents are missing, and it is impossible to tell
-// which. To accept that, fail over the nodes that had the data, with [FailoverRequest].AllowUnsafe.
+// HalfBuilt means that the only copies left were still receiving their first snapshot. Documents are missing, and it is impossible to tell which. To
+// accept the loss, set [FailoverRequest].AllowUnsafe and fail over the nodes that had the data.
 type HalfBuilt struct {
 	VB uint16
 	// Nodes is sorted.
@@ -118,7 +119,8 @@ func (e *HalfBuilt) Error() string {
 	return fmt.Sprintf("vb %d is left alone: only incomplete copies are left, on %s", e.VB, strings.Join(e.Nodes, ", "))
 }
 
-// NoData means that a vbucket is lost: its chain is empty, and no server has its data. A node that was failed over may have it.
+// NoData means that a vbucket is lost: its chain is empty, and none of the bucket's current nodes has its data. A node that was failed over may still
+// have the data.
 type NoData struct {
 	VB uint16
 }

@@ -7,8 +7,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Plan describes a rebalance before it happens. rebalance.Cluster.Plan makes one, and [Request].Plan executes it exactly as it is,
-// or not at all. It can be stored as JSON.
+// Plan describes a rebalance before it happens. To make a plan, call rebalance.Cluster.Plan. To execute it, set the Plan field of a [Request]: the
+// rebalance then follows the plan exactly, or is refused if the plan no longer fits the cluster. A plan can be stored as JSON.
 type Plan struct {
 	// Version is 1. Other versions are refused.
 	Version int `json:"version"`

@@ -85,7 +85,7 @@ type Amount struct {
 // Left returns the amount that remains to be done.
 func (a Amount) Left() uint64 { return a.Total - min(a.Done, a.Total) }
 
-// Knowledge says how much of an [Amount] was counted.
+// Knowledge says whether the numbers in an [Amount] come from a complete count, a partial count, or no count at all.
 type Knowledge string
 
 // The numbers in an Amount are meaningless if it is Uncounted, and too low if it is PartlyCounted.

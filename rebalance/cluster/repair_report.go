@@ -205,7 +205,7 @@ func (e *UnsafeFailover) Losses() string {
 	return strings.Join(texts, "; ")
 }
 
-// PossibleLoss says that acknowledged changes may be missing from all copies of vbuckets.
+// PossibleLoss lists vbuckets that may have lost acknowledged changes, meaning that none of their copies has those changes.
 type PossibleLoss struct {
 	// Since is the earliest time at which a missing change may have been made. It is [Unwatched] (the Unix epoch) if that time is unknown. It is zero
 	// if only changes made just before the copies were lost can be missing.

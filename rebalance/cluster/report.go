@@ -129,7 +129,7 @@ type BucketReport struct {
 	Omitted  int             `json:"omitted,omitempty"`
 }
 
-// StepSummary sums up durations.
+// StepSummary summarises how long one step, or the whole move, took across the moves of a bucket.
 type StepSummary struct {
 	Count   int     `json:"count"`
 	Total   Seconds `json:"total_s"`

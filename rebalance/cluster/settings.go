@@ -24,7 +24,7 @@ type Node struct {
 	External string `json:"external,omitempty"`
 }
 
-// BucketConfig describes a bucket to rebalance.Cluster.CreateBucket.
+// BucketConfig describes a new bucket. It is the argument of rebalance.Cluster.CreateBucket.
 type BucketConfig struct {
 	Name string
 	// VBuckets is the number of vbuckets, 1 to 65 535; 0 means 1024. It cannot be changed later. Engines expect 1024 or 128.
@@ -42,7 +42,8 @@ type BucketConfig struct {
 	Copy CopyMethod `json:",omitempty"`
 }
 
-// Eviction is what engines remove from memory when a bucket reaches its quota. Embedded nodes keep everything in memory.
+// Eviction is a bucket's eviction policy: it decides what engines remove from memory when a bucket reaches its quota. Embedded nodes keep everything
+// in memory.
 type Eviction string
 
 const (

@@ -51,7 +51,8 @@ type Status struct {
 	LastReport *Report `json:"last_report,omitempty"`
 }
 
-// Erasing is a bucket that was flushed, or deleted, while nodes did not answer. Those nodes delete their copies when they return.
+// Erasing describes an unfinished flush or deletion of a bucket: some nodes did not answer at the time. Those nodes delete their copies when they
+// return.
 type Erasing struct {
 	Bucket  string   `json:"bucket"`
 	Deleted bool     `json:"deleted,omitempty"`

@@ -6,10 +6,10 @@ import "slices"
 // vbuckets without an active come first and ignore the limits: there is nothing to wait for.
 //
 // Next repeatedly starts the highest-scoring move that the limits allow. Two facts save most of the work. First, a move that was blocked at the end
-// of the last call stays blocked unless one of its nodes has been freed since. Second, starting a move never raises the score of another move. It
-// leaves its nodes with fewer waiting moves, and with more backfills, connections and moves in flight. It may bring a compaction closer for another
-// move, but then it also raises that move's backfill count, which weighs more. So if the top score of the queue is still correct when recomputed, it
-// really is the highest.
+// of the last call stays blocked unless one of its nodes has been freed since. Second, starting a move never raises the score of another move. The
+// nodes of the started move have fewer waiting moves afterwards, and more backfills, connections and moves in flight. Another move may gain because
+// its node is now closer to a compaction, but that node then also has more backfills, which cost more than the gain. So Next only has to recompute
+// the score of the first move in the queue: if that score is unchanged, it is still the highest.
 func (s *Schedule) Next() []Move { return s.NextFew(s.left) }
 
 // NextFew is like [Schedule.Next], but limits how many moves it starts: it takes the first ones that Next would start, up to the given number. Moves

@@ -35,8 +35,8 @@ const (
 // ErrMoves means that the moves cannot be scheduled. The error that wraps it says why.
 var ErrMoves = errors.New("schedule: unusable moves")
 
-// Check checks moves for [New]: each vbucket may occur only once, must not be negative, and needs a new active. Errors
-// wrap [ErrMoves].
+// Check validates moves before they are passed to [New]. Each move needs a new active, and a vbucket number that is not negative and occurs in no
+// other move. Errors wrap [ErrMoves].
 func Check(moves []Move) error {
 	seen := make(map[int]bool, len(moves))
 	for _, move := range moves {
@@ -53,7 +53,7 @@ func Check(moves []Move) error {
 	return nil
 }
 
-// Schedule has the waiting moves and those in flight. It is not safe for concurrent use.
+// Schedule tracks which moves are waiting and which are in flight, and decides which ones start next. It is not safe for concurrent use.
 type Schedule struct {
 	limits Limits
 	// names and nodes are indexed by node number; numbers maps names to numbers.

@@ -93,7 +93,7 @@ func SetFilling(ctx context.Context, s Store, filling bool) error {
 	return err
 }
 
-// NextEpoch takes a new epoch, larger than all epochs taken from this store before. The first is 1.
+// NextEpoch allocates a new epoch, larger than every epoch that this store has allocated before. The first is 1.
 func (b *Buckets) NextEpoch(ctx context.Context) (uint64, error) { return b.next(ctx, epochKey) }
 
 // next adds 1 to a number in the store, and returns it.

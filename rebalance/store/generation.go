@@ -34,7 +34,7 @@ func (v Version) Newer(other Version) bool {
 	return v.Generation > other.Generation || v.Generation == other.Generation && v.Revision > other.Revision
 }
 
-// Generation returns the store's generation.
+// Generation returns the store's generation: the first part of a map's [Version], which increases when the store is restored or renewed.
 func (b *Buckets) Generation(ctx context.Context) (uint64, error) { return generation(ctx, b.store) }
 
 func generation(ctx context.Context, s Store) (uint64, error) {
@@ -89,8 +89,8 @@ func changeCopied(ctx context.Context, s Store, change func(copied map[string]Ve
 	}
 }
 
-// Renew starts a new generation and returns its number, which is higher than all earlier generations of the store and higher than published.
-// published is the generation of the map on the nodes, if they have one. Renew first records the current version of each bucket, for
+// Renew starts a new generation and returns its number, which is higher than all earlier generations of the store and higher than the published
+// argument. Pass the generation of the map on the nodes as published, if they have a map. Renew first records the current version of each bucket, for
 // [Buckets.Copied].
 func (b *Buckets) Renew(ctx context.Context, published uint64) (uint64, error) {
 	old, err := b.Generation(ctx)

@@ -16,7 +16,8 @@ const (
 	autoFailoverFormat = 5
 )
 
-// NextTerm takes a new term, larger than all terms taken from this store before. Agents obey only the manager with the latest one.
+// NextTerm allocates a new term number for a manager, larger than every term that this store has allocated before. Agents obey only the manager with
+// the latest term.
 func (b *Buckets) NextTerm(ctx context.Context) (uint64, error) {
 	if err := setCounter(ctx, b.store, schemaKey, agentsFormat); err != nil {
 		return 0, err
@@ -54,8 +55,8 @@ func (b *Buckets) NoteReplaced(ctx context.Context, r Replaced) error {
 	}
 }
 
-// Replaced returns the last term taken from this store if that term was ended by a manager with a different, newer store. Otherwise it
-// returns nil.
+// Replaced returns the record saved by [Buckets.NoteReplaced], if it is about the latest term that this store has allocated. Such a record means that
+// a manager with a different, newer store has ended that term. Otherwise Replaced returns nil.
 func (b *Buckets) Replaced(ctx context.Context) (*Replaced, error) {
 	value, _, err := b.store.Get(ctx, replacedKey)
 	if errors.Is(err, ErrNotFound) {

@@ -81,8 +81,8 @@ func Diff(old, updated Map) []Change {
 	return changes
 }
 
-// Cost is the cost of getting from one map to another, which generation minimises: first the copies to build, then the
-// changes of actives.
+// Cost is the cost of getting from one map to another. [Generate] minimises it: first the number of copies to build, then the number of vbuckets
+// whose active changes.
 type Cost struct {
 	// NewCopies is the number of members in new chains that are not in the old ones.
 	NewCopies int

@@ -50,7 +50,7 @@ type Wait struct {
 	Since  time.Time // Since is when the failure in Err began.
 }
 
-// Store is a store in etcd, which only the leader has open.
+// Store is a store that keeps its data in etcd. Only the manager that is the leader has it open.
 //
 // A manager that loses the store's lease must exit within a second, because another manager is or will soon be the leader. Close gives up the lease.
 type Store struct {
