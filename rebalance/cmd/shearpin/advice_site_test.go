@@ -50,6 +50,9 @@ func newTroubled(t *testing.T, nodes, known, replicas int) *troubled {
 	c.configure(known)
 	c.start()
 	c.load()
+	if replicas > 0 && known > 1 { // a fault must not find the documents still on their way to the replicas
+		require.Eventually(t, func() bool { _, err := c.run("shearpin verify orders"); return err == nil }, within, slow)
+	}
 	return c
 }
 
