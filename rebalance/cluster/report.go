@@ -183,7 +183,7 @@ type StepTime struct {
 type CopyReport struct {
 	Node  string `json:"node"`
 	Items Amount `json:"items"`
-	// By is how the copy was built. It is empty if the node already had a copy.
+	// By is how the copy was built. It is empty if the node already had a copy, or if the move ended while files were being copied.
 	By CopyMethod `json:"by,omitempty"`
 	// Bytes is the size of the files, if the copy was built from files.
 	Bytes uint64 `json:"bytes,omitempty"`

@@ -14,6 +14,9 @@ const (
 	// autoFailoverFormat is the schema version of a store in which automatic failover has been on. Older programs would only watch, and
 	// would drop the count.
 	autoFailoverFormat = 5
+	// fullEvictionFormat is the schema version of a store that has had a bucket with full eviction. Older programs would create the bucket
+	// with value eviction on engines that restart.
+	fullEvictionFormat = autoFailoverFormat
 )
 
 // NextTerm allocates a new term number for a manager, larger than every term that this store has allocated before. Agents obey only the manager with
@@ -82,3 +85,8 @@ func (b *Buckets) Replaced(ctx context.Context) (*Replaced, error) {
 
 // supported reports whether a store's format is known. The later ones only add to the first.
 func supported(format uint64) bool { return format >= SchemaVersion && format <= autoFailoverFormat }
+
+// RequireFullEviction prevents programs that don't support buckets with full eviction from opening the store.
+func (b *Buckets) RequireFullEviction(ctx context.Context) error {
+	return setCounter(ctx, b.store, schemaKey, fullEvictionFormat)
+}

@@ -79,7 +79,16 @@ func TestProcessesAreKilledWhileFilesAreCopied(t *testing.T) {
 			}
 			return fmt.Errorf("these are left: %s", strings.Join(snapshots(), " "))
 		})
-		s.rebalance("")
+		if _, err := s.command("rebalance"); err != nil { // with a real engine, if the manager was killed during a load
+			require.ErrorContains(t, err, "an interrupted file copy blocks the vbucket; restart the node's engine")
+			t.Logf("round %d: the engines have to be restarted", round)
+			for _, node := range s.nodes {
+				node.kill()
+				node.start()
+				s.idle()
+			}
+			s.rebalance("")
+		}
 		s.must("verify", bucketName, "--values")
 		assert.Empty(t, snapshots())
 		for i := range s.documents {

@@ -12,14 +12,16 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Every type in command.go with a String method is a command.
+// Every type in command.go and files.go with a String method is a command.
 func TestEveryCommandHasARow(t *testing.T) {
-	file, err := parser.ParseFile(token.NewFileSet(), "command.go", nil, 0)
-	require.NoError(t, err)
 	var declared, listed []string
-	for _, declaration := range file.Decls {
-		if method, ok := declaration.(*ast.FuncDecl); ok && method.Recv != nil && method.Name.Name == "String" {
-			declared = append(declared, types.ExprString(method.Recv.List[0].Type))
+	for _, name := range []string{"command.go", "files.go"} {
+		file, err := parser.ParseFile(token.NewFileSet(), name, nil, 0)
+		require.NoError(t, err)
+		for _, declaration := range file.Decls {
+			if method, ok := declaration.(*ast.FuncDecl); ok && method.Recv != nil && method.Name.Name == "String" {
+				declared = append(declared, types.ExprString(method.Recv.List[0].Type))
+			}
 		}
 	}
 	for _, spec := range Specs {

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"strings"
+	"sync"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
@@ -23,6 +25,29 @@ type downloads struct {
 	turn chan struct{}
 	// ended wakes the holder of the turn.
 	ended chan struct{}
+
+	mu sync.Mutex
+	// received is the engine's count of downloaded bytes, which has not changed since the time advanced. Starting a download resets that time.
+	received uint64
+	advanced time.Time
+}
+
+// stallLimit is how long downloads wait behind others that receive nothing.
+const stallLimit = 10 * time.Second
+
+var errStalled = errors.New("other downloads to the node make no progress; if that lasts, only a restart of the engine ends them")
+
+// queued records the engine's count for a download that has to wait, and returns an error if waiting is pointless.
+func (d *downloads) queued(received uint64) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if received != d.received || d.advanced.IsZero() {
+		d.received, d.advanced = received, time.Now()
+	}
+	if time.Since(d.advanced) >= stallLimit {
+		return errStalled
+	}
+	return nil
 }
 
 func newDownloads(conn engineconn.KV) *downloads {
@@ -71,12 +96,30 @@ func (a *worker) releaseFiles(ctx, fence context.Context, r agentcmd.ReleaseFile
 		if err := release(ctx, engine, r.VB); err != nil || r.MaxBytes == 0 {
 			return err
 		}
-		size, err := engine.FileSize(ctx, r.VB)
-		if size > r.MaxBytes {
-			return fmt.Errorf("the file has grown to more than %d MiB", r.MaxBytes>>20)
+		said := map[string]uint64{}
+		for _, group := range []string{"vbucket-details", "vbucket-seqno"} {
+			err := engine.Stats(ctx, fmt.Sprint(group, " ", r.VB), func(key, value string) {
+				_, name, _ := strings.Cut(key, ":")
+				said[name], _ = strconv.ParseUint(value, 10, 64) // most are not needed
+			})
+			if err != nil {
+				return err
+			}
 		}
-		return err
+		return checkFile(said, r.MaxBytes)
 	})
+}
+
+// checkFile returns why the file of an active with these statistics must not be copied.
+func checkFile(stats map[string]uint64, maxBytes uint64) error {
+	switch {
+	case stats["db_file_size"] > maxBytes:
+		return fmt.Errorf("the file has grown to more than %d MiB", maxBytes>>20)
+	case stats["last_persisted_snap_end"] > stats["high_seqno"]:
+		// A replica was promoted in the middle of a snapshot, and has not been written to since. A copy of its file would have to roll back.
+		return errors.New("the file ends in the middle of a DCP snapshot")
+	}
+	return nil
 }
 
 func (a *worker) downloadFiles(ctx, fence context.Context, r agentcmd.DownloadFiles) (answer agentcmd.Download, err error) {
@@ -98,7 +141,9 @@ func (a *worker) downloadFiles(ctx, fence context.Context, r agentcmd.DownloadFi
 		started, err := a.nodes.files.start(ctx, waiting, engine, r.VB, source)
 		if answer.Status = kv.SnapshotRunning; !started && err == nil {
 			answer.Status = agentcmd.DownloadQueued
-			answer.Received, err = received(ctx, engine)
+			if answer.Received, err = received(ctx, engine); err == nil {
+				err = a.nodes.files.queued(answer.Received)
+			}
 		}
 		return err
 	})
@@ -120,6 +165,9 @@ func (d *downloads) start(ctx, waiting context.Context, engine *kv.Client, vb ui
 			break
 		}
 		if running < limit {
+			d.mu.Lock()
+			d.advanced = time.Time{}
+			d.mu.Unlock()
 			return true, engine.DownloadSnapshot(ctx, vb, source)
 		}
 		select {
@@ -175,10 +223,22 @@ func received(ctx context.Context, engine *kv.Client) (bytes uint64, err error) 
 	return bytes, err
 }
 
-// loadFiles uses the main connection, so that it keeps its order with other changes of state even after a timeout.
+// loadGrace is how long a load may go on after its epoch or its worker has ended.
+const loadGrace = 5 * time.Second
+
+// loadFiles has a connection of its own, which outlives the worker. If that connection closes during the load, engine 8.0 refuses to change
+// the vbucket's state until it is restarted.
 func (a *worker) loadFiles(ctx, fence context.Context, r agentcmd.LoadFiles) error {
-	err := tell(ctx, fence, a.nodes.main, a.Limit(r), func(ctx context.Context) error {
-		engine, err := a.nodes.main.Client(ctx)
+	conn, err := a.Dial(a.node, a.bucket)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = conn.Close() }() // the load's outcome is known by then
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
+	defer context.AfterFunc(fence, func() { time.AfterFunc(loadGrace, cancel) })()
+	err = tell(ctx, fence, conn, a.Limit(r), func(ctx context.Context) error {
+		engine, err := conn.Client(ctx)
 		if err != nil {
 			return err
 		}

@@ -120,6 +120,9 @@ func (a *worker) setState(ctx, fence context.Context, s agentcmd.CopyState) erro
 		a.log.Debug("agent_state_set", "vb", s.VB, "state", s.State)
 		a.StateSet(a.bucket, a.node, s)
 	}
+	if errors.Is(err, mcbp.StatusKeyExists) { // see loadFiles
+		return fmt.Errorf("an interrupted file copy blocks the vbucket; restart the node's engine: %w", err)
+	}
 	return err
 }
 

@@ -124,7 +124,8 @@ func TestNothingBeginsBeyondTheFence(t *testing.T) {
 			n := &fencedNode{end: end}
 			w := &worker{nodes: nodeConnections{main: n}, log: slog.New(slog.DiscardHandler)}
 			w.Limits.State, w.StateSet = time.Minute, func(string, string, agentcmd.CopyState) {}
-			require.ErrorIs(t, w.change(t.Context(), fence, test.command), dcp.ErrSuspended)
+			_, err := w.run(t.Context(), fence, test.command)
+			require.ErrorIs(t, err, dcp.ErrSuspended)
 			assert.Zero(t, n.changes)
 		})
 	}
@@ -134,4 +135,10 @@ func TestNothingBeginsBeyondTheFence(t *testing.T) {
 func TestStreamsWithoutARollbackAreNotWaitedForAsLongAsWithOne(t *testing.T) {
 	assert.Equal(t, time.Minute, Options{}.Limit(agentcmd.OpenStreams{Resume: true}))
 	assert.Greater(t, Options{}.Limit(agentcmd.OpenStreams{}), 10*time.Minute)
+}
+
+func TestFilesThatMustNotBeCopied(t *testing.T) {
+	assert.NoError(t, checkFile(map[string]uint64{"db_file_size": 1 << 20, "high_seqno": 10, "last_persisted_snap_end": 10}, 1<<20))
+	assert.ErrorContains(t, checkFile(map[string]uint64{"db_file_size": 1<<20 + 1}, 1<<20), "more than 1 MiB")
+	assert.ErrorContains(t, checkFile(map[string]uint64{"high_seqno": 5, "last_persisted_snap_end": 10}, 1<<20), "middle of a DCP snapshot")
 }

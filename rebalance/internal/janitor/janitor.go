@@ -245,7 +245,7 @@ func (j *process) next(c *actors.Context) {
 			if doc, err := j.Buckets.Get(ctx, bucket); err == nil {
 				j.Fleet.Expect(bucket, doc.Map)
 				j.meetRival(ctx, doc, done.Errs)
-				j.releaseSnapshots(ctx, doc)
+				j.ReleaseSnapshots(ctx, doc)
 			}
 		}
 		return runEnded{report}

@@ -10,9 +10,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// releaseSnapshots deletes the file snapshots that interrupted moves have left behind. The janitor never runs during moves, so none is needed.
+// ReleaseSnapshots deletes the file snapshots that moves have left behind. No vbucket of the bucket may be moving.
 // A failure only wastes disk space until the next run, and is no reason to refuse a rebalance.
-func (j *process) releaseSnapshots(ctx context.Context, doc store.BucketDoc) {
+func (j *Janitor) ReleaseSnapshots(ctx context.Context, doc store.BucketDoc) {
 	if config, err := j.Creator.Config(ctx, doc.Name); err != nil || config.Eviction != cluster.FullEviction { // Copy may have been changed since
 		return
 	}
@@ -22,12 +22,13 @@ func (j *process) releaseSnapshots(ctx context.Context, doc store.BucketDoc) {
 		}
 		return enginecmd.Ask(ctx, j.Guard.SendFor(nodes.Compact), j.Limits.Query, node, doc.Name, enginecmd.ReleaseSnapshots{})
 	})
+	log := j.Logs.Part("janitor")
 	for node, n := range released {
 		if n > 0 {
-			j.log.Info("snapshots_released", "bucket", doc.Name, "node", node, "snapshots", n)
+			log.Info("snapshots_released", "bucket", doc.Name, "node", node, "snapshots", n)
 		}
 	}
 	if failed != nil && ctx.Err() == nil {
-		j.log.Warn("snapshots_not_released", "bucket", doc.Name, "err", failed)
+		log.Warn("snapshots_not_released", "bucket", doc.Name, "err", failed)
 	}
 }

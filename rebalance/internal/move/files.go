@@ -21,15 +21,10 @@ import (
 // more than 2 GiB never ends.
 const MaxFileBytes = 512 << 20
 
-// maxStalls is how often in a row a download may be queued behind others that receive nothing. Each wait takes a second.
-const maxStalls = 10
-
 // download is the progress of one target.
 type download struct {
-	// received is the node's counter from its last answer, and stalls how often it has not grown since.
-	received uint64
-	stalls   int
-	bytes    uint64
+	// received is the node's counter from its last answer, and bytes the size of the files.
+	received, bytes uint64
 	// reported means that its [Copied] has been returned.
 	reported bool
 }
@@ -81,15 +76,12 @@ func (m *Machine) targetAnswered(r request, value any, err error) []Effect {
 	}
 	var effects []Effect
 	answer, _ := value.(agentcmd.Download)
-	if d.stalls++; answer.Received > d.received {
-		d.received, d.stalls = answer.Received, 0
+	if answer.Received > d.received {
+		d.received = answer.Received
 		effects = []Effect{Downloading{}, m.watchdog()}
 	}
 	switch answer.Status {
 	case agentcmd.DownloadQueued:
-		if d.stalls >= maxStalls {
-			return done(r.node + ": other downloads to the node make no progress")
-		}
 		return append(effects, m.ask(r.node, r.command))
 	case kv.SnapshotRunning:
 		return append(effects, m.ask(r.node, agentcmd.ReadDownload{VB: m.plan.VB}))

@@ -334,16 +334,3 @@ func TestAStreamThatWasOpenedAheadAndEndedIsAskedForAgain(t *testing.T) {
 	}
 	assert.Equal(t, map[string]int{"n3": 2, "n2": 1}, asked)
 }
-
-func TestAMoveDoesNotQueueForEverBehindDownloadsThatHang(t *testing.T) {
-	m := newMachine(t, vbmap.Chain{"n0"}, vbmap.Chain{"n0", "n3"})
-	m.plan.Files = []string{"n3"}
-	effects := m.Begin()
-	effects = answerWell(m, effects[len(effects)-1])
-	for range maxStalls {
-		ask := effects[len(effects)-1].(Ask)
-		require.IsType(t, agentcmd.DownloadFiles{}, ask.Command)
-		effects = m.Answered(ask.ID, agentcmd.Download{Status: agentcmd.DownloadQueued}, nil)
-	}
-	assert.Contains(t, effects, Copied{Node: "n3", Failure: "n3: other downloads to the node make no progress"})
-}

@@ -209,6 +209,11 @@ func (n *Creator) SaveConfig(ctx context.Context, config cluster.BucketConfig) e
 
 // SaveTaken is SaveConfig, and also stores whether the settings were taken over with the bucket.
 func (n *Creator) SaveTaken(ctx context.Context, config cluster.BucketConfig, taken bool) error {
+	if config.Eviction == cluster.FullEviction {
+		if err := n.nodes.Buckets.RequireFullEviction(ctx); err != nil {
+			return err
+		}
+	}
 	value, err := json.Marshal(TakenConfig{BucketConfig: config, TakenOver: taken})
 	if err != nil {
 		return err

@@ -168,7 +168,7 @@ func (m *Machine) Downloading(vb uint16, now time.Time) {
 func (m *Machine) Copied(vb uint16, e move.Copied) {
 	if p := m.inFlight[vb]; p != nil {
 		c := p.copy(e.Node)
-		c.fileBytes, c.noFiles = e.Bytes, e.Failure
+		c.by, c.fileBytes, c.noFiles = cluster.CopyFiles, e.Bytes, e.Failure
 		if e.Failure != "" {
 			c.by = cluster.CopyDCP
 		}

@@ -44,9 +44,7 @@ func newMoveProgress(plan move.Plan) *moveProgress {
 	p := &moveProgress{plan: plan}
 	for _, node := range plan.Build {
 		c := copyProgress{node: node, items: itemCount{copies: 1}, noFiles: plan.NoFiles[node]}
-		if slices.Contains(plan.Files, node) {
-			c.by = cluster.CopyFiles
-		} else if !plan.Old.Contains(node) {
+		if !slices.Contains(plan.Files, node) && !plan.Old.Contains(node) {
 			c.by = cluster.CopyDCP
 		}
 		p.copies = append(p.copies, c)

@@ -260,7 +260,8 @@ func (w *bucketWork) finish(ctx context.Context) error {
 	if err := w.verify(ctx, doc, leaving); err != nil {
 		return err
 	}
-	w.publish(ctx) // the last map that the leaving nodes get
+	w.Janitor.ReleaseSnapshots(ctx, doc) // the janitor will no longer look at the nodes that leave
+	w.publish(ctx)                       // the last map that the leaving nodes get
 	select {
 	case <-time.After(LastMapPause):
 	case <-ctx.Done():

@@ -18,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -50,6 +51,7 @@ type Janitor interface {
 	Run(ctx context.Context, request janitor.Request) (cluster.JanitorReport, error)
 	Join(ctx context.Context, bucket string, names []string, readmit bool) error
 	Moved(ctx context.Context, bucket string, vb uint16, chain vbmap.Chain) error
+	ReleaseSnapshots(ctx context.Context, doc store.BucketDoc)
 }
 
 // Records stores what the next manager needs to know about a running rebalance.

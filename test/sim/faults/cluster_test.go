@@ -35,6 +35,8 @@ type shape struct {
 	nodes, replicas int
 	// agents means that nodes have agents, and that the managers' store has a lease.
 	agents bool
+	// onlyDCP gives filesBucket the default settings.
+	onlyDCP bool
 }
 
 // world is the machines of one simulation.
@@ -116,7 +118,7 @@ func newWorld(t *testing.T, s shape, seed uint64, counts *counts) *world {
 	w.startManager()
 	for _, name := range buckets {
 		config := rebalance.BucketConfig{Name: name, VBuckets: vbuckets, Replicas: s.replicas}
-		if name == filesBucket {
+		if name == filesBucket && !s.onlyDCP {
 			config.Eviction, config.Copy = rebalance.FullEviction, rebalance.CopyFiles
 		}
 		require.NoError(t, w.manager.CreateBucket(t.Context(), config))

@@ -338,3 +338,37 @@ func TestTheRebuildAfterAnAutomaticFailoverUsesFiles(t *testing.T) {
 		assert.Positive(w.t, loads[0].Count()+loads[1].Count())
 	})
 }
+
+func TestTheLastReleaseDoesNotOpenAStoreWithFullEviction(t *testing.T) {
+	withFiles(t, false, func(w *world) {
+		format, _, err := w.store.Get(w.t.Context(), "schema")
+		require.NoError(w.t, err)
+		assert.Equal(w.t, "5", string(format))
+	})
+}
+
+// Engine 8.0 answers like this until it is restarted, if a connection was closed while it loaded files.
+func TestAVBucketThatAnInterruptedLoadBlocksIsExplained(t *testing.T) {
+	withFiles(t, true, func(w *world) {
+		_, target := w.firstCopy()
+		blocked := fault.Match{Bucket: filesBucket, Opcodes: []mcbp.Opcode{mcbp.OpSetVBucket}, VBuckets: []uint16{0}, Direction: fault.Received}
+		rule := w.addRule(fault.Rule{Match: blocked, Do: fault.Answer{Status: mcbp.StatusKeyExists}}, target)[0]
+		report, err := w.startRebalance().Wait(w.t.Context())
+		require.NoError(w.t, err)
+		assert.ErrorContains(w.t, report.Err, target+": an interrupted file copy blocks the vbucket; restart the node's engine")
+		rule.Remove()
+	})
+}
+
+func TestAManagerThatShutsDownWaitsForALoad(t *testing.T) {
+	withFiles(t, false, func(w *world) {
+		_, target := w.firstCopy()
+		loads := w.addRule(fault.Rule{Match: loading, Times: 1, Do: fault.Delay{For: 3 * time.Second}}, target)[0]
+		w.startRebalance()
+		require.NoError(w.t, loads.Wait(w.t.Context(), 1))
+		began := time.Now()
+		require.NoError(w.t, w.manager.Close(w.t.Context()))
+		w.manager = nil
+		assert.GreaterOrEqual(w.t, time.Since(began), 3*time.Second, "in virtual time")
+	})
+}

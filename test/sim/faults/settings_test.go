@@ -12,7 +12,7 @@ import (
 func TestACommandOverridesTheConfigurationUntilThatChanges(t *testing.T) {
 	t.Parallel()
 	inTime(t, func(t *testing.T) {
-		w := newWorld(t, shape{nodes: 2, replicas: 1, agents: true}, 1, new(counts))
+		w := newWorld(t, shape{nodes: 2, replicas: 1, agents: true, onlyDCP: true}, 1, new(counts))
 		restart := func(configured rebalance.AutoFailoverSettings) []any {
 			w.stopManager()
 			w.autoFailover = configured

@@ -467,7 +467,7 @@ compaction: {threshold: 50, vbuckets_per_node: 1}
 
 // docs/reference.md lists the keys that wait for the next start.
 func TestTheReferenceListsTheKeysThatNeedARestart(t *testing.T) {
-	sentence, _, _ := strings.Cut(referenceAfter(t, "wait for the next start:"), ", and the sections")
+	sentence, _, _ := strings.Cut(referenceAfter(t, "only take effect after a restart:"), "Adding or removing")
 	var listed []string
 	for i, part := range strings.Split(sentence, "`") {
 		if i%2 == 1 {

@@ -53,7 +53,7 @@ func (c *Console) status(s rebalance.Status, managers *client.Managers) {
 	c.lines(trouble.Texts(trouble.Erasing(s.Erasing)))
 	c.Incidents(s.Incidents[:min(len(s.Incidents), 1)])
 	if more := len(s.Incidents) - 1; more > 0 {
-		c.Step(fmt.Sprintf("shearpin reports shows %s", trouble.Count(more, "more incident")))
+		c.Step(fmt.Sprintf("the reports list %s", trouble.Count(more, "more incident")))
 	}
 }
 

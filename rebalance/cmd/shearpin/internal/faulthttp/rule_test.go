@@ -29,6 +29,7 @@ func TestEveryActionCanBeAskedFor(t *testing.T) {
 		`{"action": "close", "how": "half"}`:                       fault.Close{How: fault.Half},
 		`{"action": "close"}`:                                      fault.Close{},
 		`{"action": "trickle", "bytes": 3, "every": "1ms"}`:        fault.Trickle{Bytes: 3, Every: time.Millisecond},
+		`{"action": "damage"}`:                                     fault.Damage{},
 		`{"action": "garbage", "bytes": 3}`:                        fault.Garbage{Bytes: 3},
 		`{"action": "truncate", "bytes": 3}`:                       fault.Truncate{Bytes: 3},
 		`{"action": "huge-length", "body": 3}`:                     fault.HugeLength{Body: 3},
