@@ -29,6 +29,15 @@ func (s *movingSite) must(args ...string) string {
 	return string(out)
 }
 
+// builtBy requires that a rebalance has built all of its copies by one method.
+func (s *movingSite) builtBy(method rebalance.CopyMethod, report *rebalance.Report) *rebalance.Report {
+	require.NotEmpty(s.t, newCopies(report))
+	for _, built := range newCopies(report) {
+		require.Equal(s.t, method, built.By, built.NoFiles)
+	}
+	return report
+}
+
 // The engines have two AuxIO threads, so two downloads each way would hang them.
 func TestFilesAreCopiedInBothDirectionsAtOnce(t *testing.T) {
 	s := newFilesSite(t, true, rebalance.FullEviction)

@@ -46,7 +46,8 @@ func BenchmarkMoves(b *testing.B) {
 var movesWrites = flag.Int("moves.writes", 500, "the writes per second in BenchmarkFiles, and as many reads")
 
 // BenchmarkFiles compares DCP and files in turns, on two nodes and while a client reads and writes. It also reports the client's slowest
-// requests, and the time for a plain copy of the same files with fsync.
+// requests, and the time for a plain copy of the same files with fsync. An active with too many documents in memory moves by DCP in both turns, so
+// share-as-files says how many copies really were files.
 func BenchmarkFiles(b *testing.B) {
 	for _, test := range []struct {
 		name  string
@@ -80,7 +81,7 @@ func BenchmarkFiles(b *testing.B) {
 					}
 					s.settle()
 					stop := s.work(*movesWrites)
-					cost := s.measure(func() *rebalance.Report { return s.builtBy(method, s.rebalance(keep)) })
+					cost := s.measure(func() *rebalance.Report { return s.rebalance(keep) })
 					cost["slowest-read-ms"], cost["slowest-write-ms"] = stop()
 					costs.add(string(method)+"-", cost)
 				}
@@ -213,14 +214,6 @@ func newCopies(report *rebalance.Report) (copies []rebalance.CopyReport) {
 	return copies
 }
 
-func (s *movingSite) builtBy(method rebalance.CopyMethod, report *rebalance.Report) *rebalance.Report {
-	require.NotEmpty(s.t, newCopies(report))
-	for _, built := range newCopies(report) {
-		require.Equal(s.t, method, built.By, built.NoFiles)
-	}
-	return report
-}
-
 // fill writes the documents, which can't be compressed, and waits until the engines have replicated and flushed them.
 func (s *movingSite) fill() {
 	random := rand.NewChaCha8([32]byte{})
@@ -267,7 +260,11 @@ func (s *movingSite) measure(run func() *rebalance.Report) map[string]float64 {
 	report := run()
 	engines, ours = cpu(s.t, s.nodes)-engines, cpu(s.t, s.ours)-ours
 	gigabytes := float64(len(newCopies(report))*s.documents/s.vbuckets*s.size) / 1e9
-	return map[string]float64{"s/GB": float64(report.Took) / gigabytes, "engines-cpu-s/GB": engines / gigabytes, "own-cpu-s/GB": ours / gigabytes}
+	files := slices.DeleteFunc(newCopies(report), func(built rebalance.CopyReport) bool { return built.By != rebalance.CopyFiles })
+	return map[string]float64{
+		"s/GB": float64(report.Took) / gigabytes, "engines-cpu-s/GB": engines / gigabytes, "own-cpu-s/GB": ours / gigabytes,
+		"share-as-files": float64(len(files)) / float64(len(newCopies(report))),
+	}
 }
 
 // work writes and reads documents until stop is called. That checks that all acknowledged writes are there, and returns the times of the
