@@ -153,8 +153,8 @@ type NodeChanged = cluster.NodeChanged
 // The definition is [cluster.Explanation].
 type Explanation = cluster.Explanation
 
-// Limits are the timeouts in [cluster.Config.Limits]. Zero means the default. [cluster.Limits.Frozen] is how long a node may be silent before it
-// counts as down.
+// Limits holds a cluster's timeouts; a zero field means the default. For example, [cluster.Limits.Frozen] is how long a node may be silent before
+// it counts as down.
 //
 // The definition is [cluster.Limits].
 type Limits = cluster.Limits

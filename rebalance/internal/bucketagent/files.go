@@ -27,9 +27,13 @@ type downloads struct {
 	ended chan struct{}
 
 	mu sync.Mutex
-	// received is the engine's count of downloaded bytes, which has not changed since the time advanced. Starting a download resets that time.
+	// received is the engine's count of downloaded bytes, and advanced is when that count last changed. Starting a download resets advanced.
 	received uint64
 	advanced time.Time
+}
+
+func newDownloads(conn engineconn.KV) *downloads {
+	return &downloads{conn: conn, turn: make(chan struct{}, 1), ended: make(chan struct{}, 1)}
 }
 
 // stallLimit is how long downloads wait behind others that receive nothing.
@@ -48,10 +52,6 @@ func (d *downloads) queued(received uint64) error {
 		return errStalled
 	}
 	return nil
-}
-
-func newDownloads(conn engineconn.KV) *downloads {
-	return &downloads{conn: conn, turn: make(chan struct{}, 1), ended: make(chan struct{}, 1)}
 }
 
 // Most downloads take milliseconds. The interval between two polls grows with the wait, from shortestPoll to longestPoll.
