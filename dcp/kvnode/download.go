@@ -238,7 +238,7 @@ func (s *source) ask(p *mcbp.Packet) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	answer = append(answer, make([]byte, size-mcbp.HeaderLen)...)
+	answer = slices.Grow(answer, size-mcbp.HeaderLen)[:size]
 	if _, err := io.ReadFull(s, answer[mcbp.HeaderLen:]); err != nil {
 		return nil, err
 	}

@@ -47,11 +47,10 @@ func (c ReadFileSupport) Do(ctx context.Context, at Engine) (is FileSupport, err
 			return FileSupport{NoFiles: "the engine does not use full eviction for the bucket"}, nil
 		}
 	}
-	if refusal := engine.CheckDownload(); refusal != nil {
-		return FileSupport{NoDownloads: refusal.Error()}, nil
-	}
 	limit, err := engineconn.DownloadLimit(ctx, engine)
-	if limit == 0 {
+	if refusal := engine.CheckDownload(); refusal != nil {
+		is.NoDownloads = refusal.Error()
+	} else if limit == 0 {
 		is.NoDownloads = "the engine has fewer than two AuxIO threads"
 	}
 	return is, err

@@ -52,7 +52,6 @@ func (w *world) requireNoSnapshots() {
 // withFiles runs a test on a cluster under writes, whose next rebalance gives each vbucket of filesBucket a second replica. Afterwards the cluster
 // must recover without a loss.
 func withFiles(t *testing.T, agents bool, test func(w *world)) {
-	t.Parallel()
 	if *program != "" {
 		t.Log("left out: needs the faults of embedded nodes")
 		return
@@ -140,6 +139,7 @@ func TestACopyWhoseFilesFailIsBuiltByDCP(t *testing.T) {
 		"unreadable":              {fault.Rule{Match: loading, Do: fault.Answer{Status: mcbp.StatusInternalError}}, "SET_VBUCKET"},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			withFiles(t, len(name)%2 == 0, func(w *world) {
 				w.addRule(test.rule)
 				for _, built := range w.completed(w.startRebalance()) {
@@ -163,6 +163,7 @@ func TestACopyWhoseFilesFailIsBuiltByDCP(t *testing.T) {
 
 // A node has two AuxIO threads. With a second download it could no longer serve the other node's.
 func TestANodeDownloadsOneFileAtATime(t *testing.T) {
+	t.Parallel()
 	withFiles(t, false, func(w *world) {
 		w.addRule(fault.Rule{Match: frames(mcbp.OpPrepareSnapshot, fault.Received), Do: fault.Delay{For: 2 * time.Second}})
 		run := w.startRebalance()
@@ -191,6 +192,7 @@ func (w *world) running(node string) (vbs []uint16) {
 }
 
 func TestADownloadThatHangsIsLeftRunningAndCounted(t *testing.T) {
+	t.Parallel()
 	withFiles(t, true, func(w *world) {
 		_, target := w.firstCopy()
 		for _, m := range w.machines {
@@ -235,6 +237,7 @@ func (w *world) leaveOldSnapshots() (run *rebalance.Run, size uint64) {
 }
 
 func TestOldSnapshotsAreNotCopied(t *testing.T) {
+	t.Parallel()
 	withFiles(t, false, func(w *world) {
 		run, old := w.leaveOldSnapshots()
 		assert.Greater(w.t, w.completed(run)[0].Bytes, old)
@@ -242,6 +245,7 @@ func TestOldSnapshotsAreNotCopied(t *testing.T) {
 }
 
 func TestAnEngineThatHangsOnAReleaseIsNamed(t *testing.T) {
+	t.Parallel()
 	withFiles(t, false, func(w *world) {
 		run, _ := w.leaveOldSnapshots()
 		rules := w.addRule(fault.Rule{Match: frames(mcbp.OpReleaseSnapshot, fault.Received), Do: fault.NoAnswer{}})
@@ -253,6 +257,7 @@ func TestAnEngineThatHangsOnAReleaseIsNamed(t *testing.T) {
 }
 
 func TestAFlushLeavesNoSnapshot(t *testing.T) {
+	t.Parallel()
 	withFiles(t, true, func(w *world) {
 		require.NoError(w.t, w.manager.CreateBucket(w.t.Context(), rebalance.BucketConfig{Name: "more", VBuckets: 1, Eviction: rebalance.FullEviction}))
 		client, err := kv.Connect(w.t.Context(), w.endpoint(w.activeOf(vbucket{"more", 0})), "more")
@@ -302,6 +307,7 @@ func TestInterruptionsAtEveryPointOfTheStepFiles(t *testing.T) {
 		}
 		for _, interruption := range interruptions {
 			t.Run(p.name+"/"+interruption, func(t *testing.T) {
+				t.Parallel()
 				withFiles(t, i%4 < 2 || interruption == "kill-agent TARGET", func(w *world) {
 					source, target := w.firstCopy()
 					rule := fault.Rule{Match: p.match, Times: 1, Do: fault.Delay{For: 4 * time.Second}}
@@ -328,6 +334,7 @@ func TestInterruptionsAtEveryPointOfTheStepFiles(t *testing.T) {
 }
 
 func TestTheRebuildAfterAnAutomaticFailoverUsesFiles(t *testing.T) {
+	t.Parallel()
 	withFiles(t, true, func(w *world) {
 		_, err := w.manager.EditBucket(w.t.Context(), filesBucket, rebalance.BucketEdit{Replicas: new(1)})
 		require.NoError(w.t, err)
@@ -340,6 +347,7 @@ func TestTheRebuildAfterAnAutomaticFailoverUsesFiles(t *testing.T) {
 }
 
 func TestTheLastReleaseDoesNotOpenAStoreWithFullEviction(t *testing.T) {
+	t.Parallel()
 	withFiles(t, false, func(w *world) {
 		format, _, err := w.store.Get(w.t.Context(), "schema")
 		require.NoError(w.t, err)
@@ -349,6 +357,7 @@ func TestTheLastReleaseDoesNotOpenAStoreWithFullEviction(t *testing.T) {
 
 // Engine 8.0 answers like this until it is restarted, if a connection was closed while it loaded files.
 func TestAVBucketThatAnInterruptedLoadBlocksIsExplained(t *testing.T) {
+	t.Parallel()
 	withFiles(t, true, func(w *world) {
 		_, target := w.firstCopy()
 		blocked := fault.Match{Bucket: filesBucket, Opcodes: []mcbp.Opcode{mcbp.OpSetVBucket}, VBuckets: []uint16{0}, Direction: fault.Received}
@@ -361,6 +370,7 @@ func TestAVBucketThatAnInterruptedLoadBlocksIsExplained(t *testing.T) {
 }
 
 func TestAManagerThatShutsDownWaitsForALoad(t *testing.T) {
+	t.Parallel()
 	withFiles(t, false, func(w *world) {
 		_, target := w.firstCopy()
 		loads := w.addRule(fault.Rule{Match: loading, Times: 1, Do: fault.Delay{For: 3 * time.Second}}, target)[0]
