@@ -104,7 +104,7 @@ func (m *Manager) readAgain(ctx context.Context) (client.Reloaded, error) {
 }
 
 // errNotSeeded says why a change has no effect.
-var errNotSeeded = errors.New("a reload does not change nodes or buckets when the store is in etcd; use shearpin nodes or shearpin buckets")
+var errNotSeeded = errors.New("a reload does not change nodes or buckets when the store is in etcd; use the commands nodes and buckets")
 
 // apply makes a configuration count as far as possible, and says what was refused.
 func (m *Manager) apply(ctx context.Context, before, file *config.Config) (errs []string) {
