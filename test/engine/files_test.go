@@ -32,15 +32,16 @@ func twoNodes(t *testing.T, eviction string) (source, target *bucket) {
 }
 
 // download returns the snapshot of vbucket 3 when its download has ended.
-func (b *bucket) download(from kv.Endpoint) (is kv.Snapshot) {
+func (b *bucket) download(from kv.Endpoint) kv.Snapshot {
 	require.NoError(b.t, b.DownloadSnapshot(b.t.Context(), 3, from))
 	eventually(b.t, "the download ends", func() bool {
-		all, err := b.Snapshots(b.t.Context())
+		status, err := b.SnapshotStatus(b.t.Context(), 3)
 		require.NoError(b.t, err)
-		is = all[3]
-		return is.Status == kv.SnapshotFailed || is.Status == kv.SnapshotAvailable && is.Bytes > 0
+		return status != kv.SnapshotRunning
 	})
-	return is
+	all, err := b.Snapshots(b.t.Context()) // only now, because it takes several requests, between which a download may end
+	require.NoError(b.t, err)
+	return all[3]
 }
 
 // copyFrom replaces vbucket 3 with a copy of another node's files, and returns its seqno.
