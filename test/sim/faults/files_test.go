@@ -256,7 +256,8 @@ func TestAnEngineThatHangsOnAReleaseIsNamed(t *testing.T) {
 	})
 }
 
-func TestAFlushLeavesNoSnapshot(t *testing.T) {
+// The janitor no longer looks at a deleted bucket, so the deletion itself must release its snapshots.
+func TestADeletedBucketLeavesNoSnapshot(t *testing.T) {
 	t.Parallel()
 	withFiles(t, true, func(w *world) {
 		require.NoError(w.t, w.manager.CreateBucket(w.t.Context(), rebalance.BucketConfig{Name: "more", VBuckets: 1, Eviction: rebalance.FullEviction}))
@@ -266,11 +267,9 @@ func TestAFlushLeavesNoSnapshot(t *testing.T) {
 		answer, err := client.Do(w.t.Context(), &mcbp.Packet{Opcode: mcbp.OpPrepareSnapshot})
 		require.NoError(w.t, err)
 		require.Equal(w.t, mcbp.StatusSuccess, answer.Status())
-		_, err = w.manager.FlushBucket(w.t.Context(), "more", rebalance.DiscardDocuments())
+		_, err = w.manager.DeleteBucket(w.t.Context(), "more", rebalance.DiscardDocuments())
 		require.NoError(w.t, err)
-		left, err := client.Snapshots(w.t.Context())
-		require.NoError(w.t, err)
-		assert.Empty(w.t, left)
+		w.requireNoSnapshots()
 	})
 }
 
