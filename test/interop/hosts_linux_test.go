@@ -48,12 +48,12 @@ func startHosts(t *testing.T) *hosts {
 	h.run("init", "--host", "n0=127.0.0.1", "--host", "n1=127.0.0.2", "--host", "n2=127.0.0.3", "--managers", "1", "--bucket", "orders",
 		"--daemon", cmp.Or(*engine, "embedded"))
 	require.True(t, h.trusted.AppendCertsFromPEM([]byte(h.read("cluster/n0/ca.pem"))))
-	ports := []string{":11207", ":" + h.port, ":11220", ":" + freePort(t), ":18091", ":" + h.management, ":8092", ":" + freePort(t)}
+	ports := []string{":11207", ":" + h.port, ":11220", ":" + freePort(t), ":18091", ":" + h.management, ":8092", ":" + freePort(t), ":8093", ":" + freePort(t)}
 	for i := range 3 {
 		name := fmt.Sprint("n", i)
 		h.local = append(h.local, freeAddress(t))
 		file := h.path("cluster/" + name + "/agent.yaml")
-		h.edit(file, append(ports, "0.0.0.0", hostAddress(i), "/var/lib/shearpin-agent/", "", "127.0.0.1:8093", freeAddress(t),
+		h.edit(file, append(ports, "0.0.0.0", hostAddress(i), "/var/lib/shearpin-agent/", "",
 			"/var/lib/shearpin-engine", "engine\n  local: "+h.local[i])...)
 		h.run("agent", "--check", "--config", file)
 		engine := h.process(&process{name: name, command: []string{h.path("shearpin"), "engine", "--config", file}})

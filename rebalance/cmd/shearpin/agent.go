@@ -92,7 +92,7 @@ func (c *agentCommand) replicate(file *config.Agent, log *slog.Logger, level *sl
 	if private {
 		up.Addr = file.Listen
 	}
-	monitoring, endMonitoring, err := monitor(file.Monitoring, agent, registry, log)
+	monitoring, endMonitoring, err := monitor(file, agent, registry, log)
 	if err == nil {
 		up.Monitoring = monitoring
 		err = announce(up, c.Ready, s)

@@ -3,6 +3,8 @@
 package main
 
 import (
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"io"
 	"net/http"
@@ -17,6 +19,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -94,4 +97,44 @@ func TestAnAgentOnItsOwn(t *testing.T) {
 	agent.signals <- os.Interrupt
 	assert.Equal(t, exitComplete, agent.wait(t))
 	assert.Contains(t, agent.err.String(), "a.yaml:6:1: seed: unknown key")
+}
+
+func TestAnAgentsMetricsNeedTheTokenAndTLS(t *testing.T) {
+	dir := t.TempDir()
+	_, err := transport.Issue(dir, transport.Pairs{Servers: map[string][]string{"host": {"db0.example.com"}}, Valid: time.Hour})
+	require.NoError(t, err)
+	const token = "a-token-of-sufficient-length"
+	file, up := filepath.Join(dir, "a.yaml"), filepath.Join(dir, "up")
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "read.token"), []byte(token+"\n"), 0o600))
+	require.NoError(t, os.WriteFile(file, []byte(`{node: n1, engine: "127.0.0.1:1", listen: "127.0.0.1:0", state: a.state,
+  monitoring: {listen: "127.0.0.1:0", token_file: read.token, tls: {certificate: host.pem, key: host.key}}}`), 0o600))
+	agent := start("", "agent", "--config", file, "--ready", up)
+	require.Eventually(t, func() bool { _, err := os.Stat(up); return err == nil }, within, time.Millisecond)
+	line, err := os.ReadFile(up)
+	require.NoError(t, err)
+	var is replicating
+	require.NoError(t, json.Unmarshal(line, &is))
+
+	ca, err := os.ReadFile(filepath.Join(dir, "ca.pem"))
+	require.NoError(t, err)
+	trust := &tls.Config{RootCAs: x509.NewCertPool(), ServerName: "db0.example.com"}
+	require.True(t, trust.RootCAs.AppendCertsFromPEM(ca))
+	prometheus := &http.Client{Transport: &http.Transport{TLSClientConfig: trust, DisableKeepAlives: true}}
+	status := func(scheme, path, token string) int {
+		request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, scheme+"://"+is.Monitoring+path, nil)
+		require.NoError(t, err)
+		request.Host = "db0.example.com:8093"
+		request.Header.Set("Authorization", "Bearer "+token)
+		answer, err := prometheus.Do(request)
+		require.NoError(t, err)
+		require.NoError(t, answer.Body.Close())
+		return answer.StatusCode
+	}
+	assert.Equal(t, http.StatusOK, status("https", "/metrics", token))
+	assert.Equal(t, http.StatusUnauthorized, status("https", "/metrics", token+"x"))
+	assert.Equal(t, http.StatusUnauthorized, status("https", "/metrics", ""))
+	assert.Equal(t, http.StatusBadRequest, status("http", "/metrics", token))
+	assert.Equal(t, http.StatusOK, status("https", "/healthz", ""), "probes need no token")
+	agent.signals <- os.Interrupt
+	assert.Equal(t, exitComplete, agent.wait(t), agent.err.String())
 }

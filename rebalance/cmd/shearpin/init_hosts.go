@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"strings"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
@@ -83,6 +84,10 @@ func (c *initCommand) writeCluster(s streams) int {
 	if err := cluster.Write(c.Folder, c.Renew); err != nil {
 		return fail(err, exitFailed, s)
 	}
+	unmonitored, err := cluster.WithoutReadToken(c.Folder)
+	if err != nil {
+		return fail(err, exitFailed, s)
+	}
 	section := func(title string, hosts []layout.Host, command func(layout.Host) string) {
 		if len(hosts) > 0 {
 			fmt.Fprintf(s.out, "# %s\n", title)
@@ -92,6 +97,10 @@ func (c *initCommand) writeCluster(s streams) int {
 		}
 	}
 	fmt.Fprintf(s.err, "The files are in %s. Keep that folder safe: it gives control of the cluster.\n", c.Folder)
+	fmt.Fprintf(s.err, "Prometheus's configuration is %s.\n", layout.Prometheus(c.Folder))
+	if len(unmonitored) > 0 {
+		fmt.Fprintf(s.err, "These files don't let Prometheus in yet; docs/monitoring.md says what to add: %s\n", strings.Join(unmonitored, ", "))
+	}
 	if c.Renew {
 		section("Replace the certificates. Nothing has to be restarted.", running, func(h layout.Host) string { return cluster.Renew(c.Folder, h) })
 	}

@@ -13,6 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+const alerts = "../internal/layout/prometheus/alerts.yaml"
+
 // promtool is built without the discovery of cloud services, which is more than half of its source. go tool takes no tags.
 func promtool(t *testing.T, args ...string) string {
 	t.Helper()
@@ -20,17 +22,17 @@ func promtool(t *testing.T, args ...string) string {
 }
 
 func TestAlertsFireWhenTheyShould(t *testing.T) {
-	promtool(t, "check", "rules", "--lint-fatal", "monitoring/alerts.yaml")
+	promtool(t, "check", "rules", "--lint-fatal", alerts)
 	promtool(t, "test", "rules", "monitoring/alerts_test.yaml")
 	tests := read(t, "monitoring/alerts_test.yaml")
-	for _, alert := range regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(read(t, "monitoring/alerts.yaml"), -1) {
+	for _, alert := range regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(read(t, alerts), -1) {
 		assert.Contains(t, tests, "- alertname: "+alert[1]+"\n", "no test sees it fire")
 	}
 }
 
 func TestEachAlertLinksToTheManual(t *testing.T) {
 	link := regexp.MustCompile(`runbook_url: \S+/(docs/\w+\.md)#(\S+)`)
-	for _, alert := range strings.Split(read(t, "monitoring/alerts.yaml"), "- alert:")[1:] {
+	for _, alert := range strings.Split(read(t, alerts), "- alert:")[1:] {
 		found := link.FindStringSubmatch(alert)
 		require.NotNil(t, found, alert)
 		assert.Regexp(t, `(?im)^#+ `+strings.ReplaceAll(found[2], "-", " ")+`\??$`, read(t, top+found[1]), alert)
@@ -69,7 +71,7 @@ func TestOnlyMetricsThatExistAreUsed(t *testing.T) {
 		labels[row[1]] = row[2] + " job instance le"
 	}
 	metric, label := regexp.MustCompile(`shearpin_\w+`), regexp.MustCompile(`\$labels\.(\w+)|(\w+)(?:=|!=|=~|!~)"|(?:by|without) \(([^)]*)\)`)
-	for _, text := range append(queries(t), strings.Split(read(t, "monitoring/alerts.yaml"), "- alert:")[1:]...) {
+	for _, text := range append(queries(t), strings.Split(read(t, alerts), "- alert:")[1:]...) {
 		known := ""
 		for _, name := range metric.FindAllString(text, -1) {
 			name = strings.TrimSuffix(name, "_bucket")

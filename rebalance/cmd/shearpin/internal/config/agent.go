@@ -42,13 +42,6 @@ type Agent struct {
 	Log        Log        `yaml:"log"`
 }
 
-// Monitoring is where /healthz and /metrics are. Whoever can reach it may read them.
-type Monitoring struct {
-	Listen string `yaml:"listen"`
-	// Anywhere allows Listen to be an address that other machines can reach.
-	Anywhere bool `yaml:"anywhere"`
-}
-
 // LoadAgent is [Load] for an agent's file.
 func LoadAgent(path string) (*Agent, error) { return whole(readAgent(path)) }
 
@@ -104,14 +97,7 @@ func (a *Agent) check(k *checker) {
 	} else if k.address("listen", a.Listen); a.PeerTLS == nil && a.Listen != "" && !loopback.Is(a.Listen) {
 		k.wrongf("listen", "%q can be reached from other machines, which needs peer_tls", a.Listen)
 	}
-	if m := a.Monitoring; m.Listen != "" {
-		k.address("monitoring.listen", m.Listen)
-		if !m.Anywhere && !loopback.Is(m.Listen) {
-			k.wrongf("monitoring.listen", "%q can be reached from other machines, which needs monitoring.anywhere: true", m.Listen)
-		}
-	} else if m.Anywhere {
-		k.wrongf("monitoring.listen", "is missing")
-	}
+	a.Monitoring.check(k)
 }
 
 // address checks an address to listen on.
@@ -137,6 +123,7 @@ func (a *Agent) CheckFiles() (warnings Errors, err error) {
 	if a.Daemon != nil {
 		a.checkDaemonFiles(k)
 	}
+	a.checkMonitoringFiles(k)
 	k.kept("state", a.State)
 	k.identity(transport.Agent(a.Node))
 	k.expiries(a.Expiries())

@@ -73,6 +73,11 @@ func (a *Agent) Expiries() []Expiry {
 			all = append(all, Expiry{"daemon.certificate", chain[0].NotAfter})
 		}
 	}
+	if t := a.Monitoring.TLS; t != nil {
+		if chain := a.shared().certificates(t.Certificate); len(chain) > 0 {
+			all = append(all, Expiry{"monitoring.tls.certificate", chain[0].NotAfter})
+		}
+	}
 	return all
 }
 

@@ -17,5 +17,8 @@ daemon:
   certificate: engine.pem
   key: engine.key
 
-# For Prometheus on this machine.
-monitoring: {listen: "127.0.0.1:8093"}
+# For Prometheus.
+monitoring:
+  listen: {{everywhere .Metrics | quote}}
+  token_file: read.token
+  tls: {certificate: engine.pem, key: engine.key}

@@ -37,11 +37,12 @@ managers:
 store: /var/lib/shearpin/shearpin.db
 {{- end}}
 
-# For commands and the page.
+# For commands, the page and Prometheus.
 control:
   socket: /run/shearpin/shearpin.sock
   listen: {{everywhere .Control | quote}}
   token_file: admin.token
+  tokens: [{name: prometheus, role: read, file: read.token}]
   tls: {certificate: control.pem, key: control.key}
 
 # For SDKs.

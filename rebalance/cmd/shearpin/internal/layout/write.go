@@ -36,7 +36,7 @@ func (c *Cluster) Write(dir string, renew bool) error {
 	if err := c.issue(kept, renew); err != nil {
 		return err
 	}
-	for _, secret := range []string{"password", "admin.token"} {
+	for _, secret := range []string{"password", "admin.token", readToken} {
 		if err := writeNew(filepath.Join(kept, secret), []byte(rand.Text()+"\n"), 0o600); err != nil {
 			return err
 		}
@@ -45,6 +45,9 @@ func (c *Cluster) Write(dir string, renew bool) error {
 		if err := c.writeHost(filepath.Join(dir, h.Name), kept, h); err != nil {
 			return err
 		}
+	}
+	if err := c.writePrometheus(dir, kept); err != nil {
+		return err
 	}
 	text, err := json.MarshalIndent(c, "", "  ")
 	if err != nil {
@@ -81,7 +84,7 @@ func (c *Cluster) writeHost(dir, kept string, h Host) error {
 	pair := func(name, source string) map[string]string {
 		return map[string]string{name + ".pem": source + ".pem", name + ".key": source + ".key"}
 	}
-	copies, configurations := map[string]string{"ca.pem": "ca.pem", "password": "password"}, []string{"agent.yaml"}
+	copies, configurations := map[string]string{"ca.pem": "ca.pem", "password": "password", readToken: readToken}, []string{"agent.yaml"}
 	maps.Copy(copies, pair("agent", "agent-"+h.Name))
 	maps.Copy(copies, pair("engine", "engine-"+h.Name))
 	if c.manages(h) {
@@ -147,7 +150,7 @@ func (c *Cluster) render(name string, h Host) ([]byte, error) {
 	var text bytes.Buffer
 	err = form.Execute(&text, map[string]any{
 		"Cluster": c, "Host": h, "Managers": c.managers(), "Several": c.Managers > 1,
-		"Engine": enginePort, "Agent": agentPort, "Control": controlPort, "Management": managementPort,
+		"Engine": enginePort, "Agent": agentPort, "Control": controlPort, "Management": managementPort, "Metrics": metricsPort,
 	})
 	return text.Bytes(), err
 }

@@ -4,6 +4,7 @@ package web
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -39,10 +40,14 @@ func NewServer(handler http.Handler) *http.Server {
 }
 
 // Serve serves a TCP address until end is called, which does not wait for open requests. failed hears why, if it cannot go on before.
+// It uses TLS if the server has a TLSConfig.
 func Serve(server *http.Server, listen string, failed func(err error)) (addr string, end func(), err error) {
 	listener, err := (&net.ListenConfig{}).Listen(context.Background(), "tcp", listen)
 	if err != nil {
 		return "", func() {}, err
+	}
+	if server.TLSConfig != nil {
+		listener = tls.NewListener(listener, server.TLSConfig)
 	}
 	ended := make(chan struct{})
 	go func() {

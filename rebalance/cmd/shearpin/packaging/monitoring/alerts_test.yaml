@@ -1,5 +1,5 @@
 # Each alert is silent while all is well or trouble passes, and fires when it stays. There is a sample every minute.
-rule_files: [alerts.yaml]
+rule_files: [../../internal/layout/prometheus/alerts.yaml]
 tests:
   - input_series:
       - {series: 'shearpin_leader{job="shearpin",instance="m0"}', values: 1x30 0x60}

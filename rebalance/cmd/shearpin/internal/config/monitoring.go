@@ -1,0 +1,71 @@
+package config
+
+import (
+	"crypto/tls"
+	"fmt"
+	"log/slog"
+
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/loopback"
+)
+
+// Monitoring is where an agent serves /healthz and /metrics.
+type Monitoring struct {
+	Listen string `yaml:"listen"`
+	// TokenFile has the token that /metrics requires. Without it, whoever can reach Listen may read the metrics.
+	TokenFile string      `yaml:"token_file"`
+	TLS       *ControlTLS `yaml:"tls"`
+	// Anywhere lets other machines reach Listen without a token or without TLS.
+	Anywhere bool `yaml:"anywhere"`
+}
+
+// Remote reports whether other machines may connect.
+func (m Monitoring) Remote() bool { return m.Anywhere || m.TokenFile != "" && m.TLS != nil }
+
+func (m Monitoring) check(k *checker) {
+	if m.Listen == "" {
+		if m != (Monitoring{}) {
+			k.wrongf("monitoring.listen", "is missing")
+		}
+		return
+	}
+	k.address("monitoring.listen", m.Listen)
+	if !m.Remote() && !loopback.Is(m.Listen) {
+		k.wrongf("monitoring.listen", "%q can be reached from other machines, which needs token_file and tls, or anywhere: true", m.Listen)
+	}
+	if t := m.TLS; t != nil && (t.Certificate == "" || t.Key == "") {
+		k.wrongf("monitoring.tls", "needs both certificate and key")
+	}
+}
+
+func (a *Agent) checkMonitoringFiles(k *checker) {
+	if file := a.Monitoring.TokenFile; file != "" {
+		if _, err := a.MonitoringToken(); err != nil {
+			k.wrongf("monitoring.token_file", "%v", err)
+		}
+		k.secret("monitoring.token_file", file)
+	}
+	if t := a.Monitoring.TLS; t != nil {
+		k.certificate("monitoring.tls", t.Certificate, t.Key)
+	}
+}
+
+// MonitoringToken reads the token that /metrics requires. It returns "" if there is none.
+func (a *Agent) MonitoringToken() (string, error) {
+	if a.Monitoring.TokenFile == "" {
+		return "", nil
+	}
+	return ReadToken(a.Resolve(a.Monitoring.TokenFile))
+}
+
+// MonitoringTLS is like [Config.ControlTLS], for the agent's monitoring address.
+func (a *Agent) MonitoringTLS(log *slog.Logger) (*tls.Config, error) {
+	t := a.Monitoring.TLS
+	if t == nil {
+		return nil, nil
+	}
+	config, err := shown(a.Resolve(t.Certificate), a.Resolve(t.Key), log)
+	if err != nil {
+		return nil, fmt.Errorf("tls: %w", err)
+	}
+	return config, nil
+}
