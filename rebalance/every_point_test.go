@@ -20,6 +20,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
@@ -375,8 +376,8 @@ func TestAReplicationThatCrashesAtAnyPoint(t *testing.T) {
 
 // points says where the tests named "at any point" interrupt what they watch. A rebalance of three vbuckets has about a hundred
 // operations, many of them alike.
-var points = flag.String("points", "sample",
-	"operations at which rebalances and failovers are interrupted: all, a sample with one of each kind, or their numbers, separated by commas")
+var points = flag.String("points", long.Choose("two", "sample"),
+	"operations at which rebalances and failovers are interrupted: all, a sample with one of each kind, two, or their numbers, separated by commas")
 
 // pointsOf is the numbers of the operations that -points chooses.
 func pointsOf(t *testing.T, operations []fakeOp) []int {
@@ -394,6 +395,10 @@ func pointsOf(t *testing.T, operations []fakeOp) []int {
 				seen[op.What] = true
 				chosen = append(chosen, op.Number)
 			}
+		}
+	case "two":
+		for _, i := range seeds.Rand().Perm(len(operations))[:2] {
+			chosen = append(chosen, operations[i].Number)
 		}
 	default:
 		for number := range strings.SplitSeq(*points, ",") {

@@ -1,3 +1,5 @@
+//go:build long
+
 package compat
 
 import (
@@ -25,9 +27,6 @@ import (
 
 // root is the folder of the module.
 const root = "../.."
-
-// within limits how long a session waits for anything; only something broken takes that long.
-const within = time.Minute
 
 var given = flag.String("shearpin", "", "the shearpin command to test; without, it is built from this source")
 

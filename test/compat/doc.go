@@ -24,11 +24,11 @@
 //
 //	git worktree add ../released 77dd991
 //	(cd ../released && go build -o /tmp/shearpin ./rebalance/cmd/shearpin)
-//	go test ./test/compat -run TestSessions/NAME -shearpin /tmp/shearpin -rewrite
+//	go test -tags long ./test/compat -run TestSessions/NAME -shearpin /tmp/shearpin -rewrite
 //
 // The session "stored" also writes the archive, one per storage format:
 //
-//	go test ./test/compat -run TestSessions/stored -shearpin /tmp/shearpin -keep testdata/stored/format1.tar.gz
+//	go test -tags long ./test/compat -run TestSessions/stored -shearpin /tmp/shearpin -keep testdata/stored/format1.tar.gz
 //
 // The format 2 archive is the format 1 archive with the manager's store recreated by store.Backup and store.Restore. The format 4
 // archive is made from format 3; its nodes had agents, which have since exited.
@@ -40,5 +40,5 @@
 //
 // A manager works with agents of the release before its own, and the other way round:
 //
-//	go test ./test/compat -run TestNeighbouringReleases -neighbour COMMIT
+//	go test -tags long ./test/compat -run TestNeighbouringReleases -neighbour COMMIT
 package compat

@@ -1,3 +1,5 @@
+//go:build long
+
 package compat
 
 import (
@@ -23,14 +25,8 @@ var levels = map[string]mcbp.DurabilityLevel{
 	"unanswered": mcbp.DurabilityMajority,
 }
 
-const (
-	// All documents have these flags.
-	flags = 0xcafe
-	// All expiry times are in the year 2100.
-	expiry = 4_102_444_800
-	// patience is the timeout of a durable write that gets no answer because a replica is missing.
-	patience = time.Second
-)
+// patience is the timeout of a durable write that gets no answer because a replica is missing.
+const patience = time.Second
 
 // durable are the features that clients negotiate for durable writes.
 var durable = []mcbp.Feature{

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"maps"
@@ -143,4 +144,27 @@ func (f facts) brief() facts {
 		}
 	}
 	return short
+}
+
+// compared returns the record if all of it was seen, otherwise what was seen. Rewriting a record keeps only what was
+// seen both times; to start afresh, delete it first. The record "anything" is for what differs in every run.
+func compared(record string, seen facts) string {
+	expected := recorded(record)
+	if expected["anything"] {
+		return record
+	}
+	missing := func(fact string, _ bool) bool { return !seen[fact] }
+	switch {
+	case len(expected) == 0:
+		return seen.brief().String()
+	case flag.Lookup("rewrite").Value.String() == "true":
+		maps.DeleteFunc(expected, missing)
+		return expected.String()
+	}
+	for fact := range expected {
+		if missing(fact, true) {
+			return seen.brief().String()
+		}
+	}
+	return record
 }

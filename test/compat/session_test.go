@@ -1,12 +1,12 @@
+//go:build long
+
 package compat
 
 import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"flag"
 	"fmt"
-	"maps"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -78,29 +78,6 @@ func (s *session) step(t *testing.T, d *datadriven.TestData) string {
 		d.Fatalf(t, "there is no %s", d.Cmd)
 	}
 	return compared(d.Expected, seen)
-}
-
-// compared returns the record if all of it was seen, otherwise what was seen. Rewriting a record keeps only what was
-// seen both times; to start afresh, delete it first. The record "anything" is for what differs in every run.
-func compared(record string, seen facts) string {
-	expected := recorded(record)
-	if expected["anything"] {
-		return record
-	}
-	missing := func(fact string, _ bool) bool { return !seen[fact] }
-	switch {
-	case len(expected) == 0:
-		return seen.brief().String()
-	case flag.Lookup("rewrite").Value.String() == "true":
-		maps.DeleteFunc(expected, missing)
-		return expected.String()
-	}
-	for fact := range expected {
-		if missing(fact, true) {
-			return seen.brief().String()
-		}
-	}
-	return record
 }
 
 var variable = regexp.MustCompile(`\$[a-z]\w*(\.\w+)?`)

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cockroachdb/datadriven"
 	"github.com/stretchr/testify/assert"
@@ -19,6 +20,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/memnet"
+)
+
+// within limits how long a test waits for anything; only something broken takes that long.
+const within = time.Minute
+
+const (
+	// All documents have these flags.
+	flags = 0xcafe
+	// All expiry times are in the year 2100.
+	expiry = 4_102_444_800
 )
 
 // keys are the documents of the session that made the archives, including deleted ones, by bucket and vbucket.

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 var only = flag.String("explore.config", "small", "which explorations to run: small, large, or the names of some, separated by commas")
@@ -67,7 +68,7 @@ var large = []config{
 	},
 }
 
-// small are the explorations in every test run. Together they visit every possible cell. They run in parallel, the
+// small are the explorations that .ci/run runs. Together they visit every possible cell. They run in parallel, the
 // longest first.
 var small = []config{
 	{
@@ -144,7 +145,7 @@ func TestExploration(t *testing.T) {
 	for i, n := range checks {
 		t.Logf("%-75s %10d checks", invariantNames[i], n)
 	}
-	if *only == "small" && !raceEnabled {
+	if *only == "small" && thorough {
 		lookAtCells(t, cells)
 		for i, n := range checks {
 			assert.Positivef(t, n, "nothing has asked whether %s", invariantNames[i])
@@ -168,8 +169,11 @@ func exploreAll(t *testing.T, configs []config) []*search {
 	return searches
 }
 
-// quick are the explorations that also run under the race detector, which makes them ten times slower although a
-// machine has no goroutines. .ci/run runs the others without it.
+// thorough says whether all small explorations run. The race detector would make them ten times slower, although a machine has no
+// goroutines.
+const thorough = long.Enabled && !raceEnabled
+
+// quick are the explorations that run in any case.
 var quick = map[string]bool{"two-calls": true, "mail": true, "overtake": true, "pair-odd": true}
 
 // chosen are the explorations selected by the flag.
@@ -177,7 +181,7 @@ func chosen(t *testing.T) []config {
 	t.Helper()
 	var some []config
 	for _, cfg := range small {
-		if *only == "small" && (!raceEnabled || quick[cfg.name]) || named(cfg.name) {
+		if *only == "small" && (thorough || quick[cfg.name]) || named(cfg.name) {
 			some = append(some, cfg)
 		}
 	}

@@ -8,11 +8,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
 var (
-	walks = flag.Int("explore.walks", 2000, "how many random walks to take; a quarter of them under the race detector")
+	walks = flag.Int("explore.walks", long.Choose(100, 2000), "how many random walks to take; a quarter of them under the race detector")
 	seed  = flag.Uint64("explore.seed", seeds.First(), "the first walk's seed; the others count on from it")
 )
 

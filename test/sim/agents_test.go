@@ -74,7 +74,7 @@ func TestSimulationsWithAgents(t *testing.T) {
 		simulate(t, *only, true)
 		return
 	}
-	for seed := range uint64(*sims) / 4 {
+	for seed := range uint64(max(1, *sims/4)) {
 		simulate(t, seeds.First()+seed, true)
 	}
 }

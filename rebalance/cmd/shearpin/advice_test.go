@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // Each brings a cluster into trouble, does what it is advised, as it is printed, and loses nothing that was not named.
@@ -387,6 +388,9 @@ var stories = map[string]func(t *testing.T){
 func TestAdviceHelps(t *testing.T) {
 	t.Parallel()
 	for name, story := range stories {
+		if !long.Runs(name, "a node is down") {
+			continue
+		}
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			story(t)

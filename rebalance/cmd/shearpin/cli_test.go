@@ -7,6 +7,7 @@ import (
 	"io"
 	"math"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -19,6 +20,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 func TestMain(m *testing.M) {
@@ -49,8 +51,10 @@ func (l leakChecked) Run() int {
 
 // The scripts run the program itself, as people and other programs do.
 func TestScripts(t *testing.T) {
+	files, err := filepath.Glob("testdata/script/*.txtar")
+	require.NoError(t, err)
 	testscript.Run(t, testscript.Params{
-		Dir: "testdata/script",
+		Files: long.Choose([]string{"testdata/script/fault.txtar", "testdata/script/start.txtar"}, files),
 		Setup: func(env *testscript.Env) error {
 			env.Setenv(processors, os.Getenv(processors))
 			return nil

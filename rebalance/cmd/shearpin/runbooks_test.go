@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // nodeIsDown is the runbook that begins while clients can't write.
@@ -118,6 +119,9 @@ func TestRunbooks(t *testing.T) {
 	known := make(map[string]bool)
 	for _, book := range readRunbooks(t) {
 		known[book.title] = true
+		if !long.Runs(book.title, "Start it again") {
+			continue
+		}
 		t.Run(book.title, func(t *testing.T) {
 			t.Parallel()
 			trouble := troubles[book.title]

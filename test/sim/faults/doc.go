@@ -12,7 +12,7 @@
 //
 // testdata/stories has sequences that once lost writes. To try random ones:
 //
-//	go test ./test/sim/faults -sims 1000 -v
+//	go test -tags long ./test/sim/faults -sims 1000 -v
 //
 // A failure prints its steps, which can be pasted into that file.
 package faults

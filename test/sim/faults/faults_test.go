@@ -15,11 +15,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
 var (
-	sims     = flag.Int("sims", 2, "how many random sequences of faults to try")
+	sims     = flag.Int("sims", long.Choose(1, 2), "how many random sequences of faults to try")
 	showLogs = flag.Bool("logs", false, "with -v, print the logs of simulations that pass too")
 )
 
@@ -138,6 +139,9 @@ func TestStories(t *testing.T) {
 	t.Parallel()
 	top := t
 	tell := func(t *testing.T, d *datadriven.TestData) string {
+		if !long.Runs(d.Cmd, "heals") {
+			return d.Expected
+		}
 		s, seed := shape{agents: d.HasArg("agents")}, uint64(1)
 		d.ScanArgs(t, "nodes", &s.nodes)
 		d.ScanArgs(t, "replicas", &s.replicas)

@@ -1,11 +1,11 @@
+//go:build long
+
 package faults
 
 import (
 	"bytes"
 	"flag"
 	"fmt"
-	"io/fs"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -20,34 +20,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/test/memnet"
 )
-
-// copiesOf returns the copies of filesBucket that a rebalance has built.
-func copiesOf(report *rebalance.Report) (copies []rebalance.CopyReport) {
-	for _, b := range report.Buckets {
-		for _, move := range b.VBuckets {
-			for _, built := range move.Copies {
-				if b.Name == filesBucket && built.By != "" {
-					copies = append(copies, built)
-				}
-			}
-		}
-	}
-	return copies
-}
-
-// requireNoSnapshots checks that one run of the janitor leaves no file in any folder of snapshots.
-func (w *world) requireNoSnapshots() {
-	_, err := w.manager.Janitor(w.t.Context())
-	require.NoError(w.t, err)
-	for _, m := range w.machines {
-		require.NoError(w.t, filepath.WalkDir(m.dir, func(path string, entry fs.DirEntry, err error) error {
-			if strings.Contains(path, "snapshots") && err == nil {
-				assert.True(w.t, entry.IsDir(), "%s is left", path)
-			}
-			return nil // a real engine may delete files meanwhile
-		}))
-	}
-}
 
 // withFiles runs a test on a cluster under writes, whose next rebalance gives each vbucket of filesBucket a second replica. Afterwards the cluster
 // must recover without a loss.

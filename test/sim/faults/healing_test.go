@@ -1,3 +1,5 @@
+//go:build long
+
 package faults
 
 import (
@@ -25,33 +27,6 @@ var (
 	healingRuns = flag.Int("healing.runs", 1, "how many clusters are left to heal themselves")
 	healingTime = flag.Duration("healing.for", 3*time.Minute, "how long each of them gets random faults")
 )
-
-// automate switches automatic failover on.
-func (w *world) automate(pairs []string) {
-	fields := []string{`"mode": "on"`}
-	for _, pair := range pairs {
-		key, value, _ := strings.Cut(pair, "=")
-		fields = append(fields, fmt.Sprintf("%q: %s", key, value))
-	}
-	var settings rebalance.AutoFailoverSettings
-	decoder := json.NewDecoder(strings.NewReader("{" + strings.Join(fields, ",") + "}"))
-	decoder.DisallowUnknownFields()
-	require.NoError(w.t, decoder.Decode(&settings))
-	require.NoError(w.t, w.manager.SetAutoFailover(w.t.Context(), settings))
-}
-
-// incidents has a line for each, oldest first, with its last step up to the details.
-func (w *world) incidents() string {
-	var lines []string
-	for _, i := range slices.Backward(w.manager.Incidents()) {
-		last, _, _ := strings.Cut(strings.ReplaceAll(i.Steps[len(i.Steps)-1].Text, ". ", ":"), ":")
-		if strings.HasPrefix(last, "other nodes have taken over") { // how many depends on the map
-			last = "other nodes have taken over"
-		}
-		lines = append(lines, fmt.Sprintf("incident %v: %s", i.Nodes, last))
-	}
-	return cmp.Or(strings.Join(lines, "\n"), "no incidents")
-}
 
 // tally counts what has happened in all runs, by name.
 type tally struct {

@@ -6,12 +6,15 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
@@ -244,4 +247,59 @@ func (w *world) takesDurableWrites() bool {
 	c := w.newClient()
 	defer c.close()
 	return !slices.ContainsFunc(allVBuckets(), func(at vbucket) bool { return c.write(at, mcbp.DurabilityMajority) != nil })
+}
+
+// automate switches automatic failover on.
+func (w *world) automate(pairs []string) {
+	fields := []string{`"mode": "on"`}
+	for _, pair := range pairs {
+		key, value, _ := strings.Cut(pair, "=")
+		fields = append(fields, fmt.Sprintf("%q: %s", key, value))
+	}
+	var settings rebalance.AutoFailoverSettings
+	decoder := json.NewDecoder(strings.NewReader("{" + strings.Join(fields, ",") + "}"))
+	decoder.DisallowUnknownFields()
+	require.NoError(w.t, decoder.Decode(&settings))
+	require.NoError(w.t, w.manager.SetAutoFailover(w.t.Context(), settings))
+}
+
+// incidents has a line for each, oldest first, with its last step up to the details.
+func (w *world) incidents() string {
+	var lines []string
+	for _, i := range slices.Backward(w.manager.Incidents()) {
+		last, _, _ := strings.Cut(strings.ReplaceAll(i.Steps[len(i.Steps)-1].Text, ". ", ":"), ":")
+		if strings.HasPrefix(last, "other nodes have taken over") { // how many depends on the map
+			last = "other nodes have taken over"
+		}
+		lines = append(lines, fmt.Sprintf("incident %v: %s", i.Nodes, last))
+	}
+	return cmp.Or(strings.Join(lines, "\n"), "no incidents")
+}
+
+// copiesOf returns the copies of filesBucket that a rebalance has built.
+func copiesOf(report *rebalance.Report) (copies []rebalance.CopyReport) {
+	for _, b := range report.Buckets {
+		for _, move := range b.VBuckets {
+			for _, built := range move.Copies {
+				if b.Name == filesBucket && built.By != "" {
+					copies = append(copies, built)
+				}
+			}
+		}
+	}
+	return copies
+}
+
+// requireNoSnapshots checks that one run of the janitor leaves no file in any folder of snapshots.
+func (w *world) requireNoSnapshots() {
+	_, err := w.manager.Janitor(w.t.Context())
+	require.NoError(w.t, err)
+	for _, m := range w.machines {
+		require.NoError(w.t, filepath.WalkDir(m.dir, func(path string, entry fs.DirEntry, err error) error {
+			if strings.Contains(path, "snapshots") && err == nil {
+				assert.True(w.t, entry.IsDir(), "%s is left", path)
+			}
+			return nil // a real engine may delete files meanwhile
+		}))
+	}
 }

@@ -1,0 +1,16 @@
+// Package long tells tests whether the build tag "long" is set. Without it, an expensive suite runs only a case or two, so that
+// "go test ./..." stays quick. .ci/run and .ci/soak set the tag. A file whose tests are all expensive has the tag as its build constraint.
+package long
+
+import "slices"
+
+// Choose returns full if the tag is set, and quick otherwise.
+func Choose[T any](quick, full T) T {
+	if Enabled {
+		return full
+	}
+	return quick
+}
+
+// Runs reports whether the case with this name should run: all cases do if the tag is set, and otherwise only the quick ones.
+func Runs(name string, quick ...string) bool { return Enabled || slices.Contains(quick, name) }
