@@ -91,14 +91,18 @@ func (p *clientPort) Watch(ctx context.Context, bucket string) (<-chan store.Cha
 	return p.buckets.Watch(ctx, bucket)
 }
 
+func (p *clientPort) Buckets(ctx context.Context) ([]string, error) {
+	return p.buckets.Choose(ctx, nil)
+}
+
 // enginesLimit is how long engines may take to report their state. Clients ask again.
 const enginesLimit = 2 * time.Second
 
 // Engines implements [mgmt.Source].
-func (p *clientPort) Engines(ctx context.Context, bucket string) (all []map[string]string, err error) {
+func (p *clientPort) Engines(ctx context.Context, bucket string) (all []mgmt.Engine, err error) {
 	if bucket == "" {
 		for _, node := range p.nodes.Members.Active() {
-			all = append(all, map[string]string{"version": p.nodes.Health.Node(node.Name).Version})
+			all = append(all, mgmt.Engine{Addr: node.Addr, Stats: map[string]string{"version": p.nodes.Health.Node(node.Name).Version}})
 		}
 		return all, nil
 	}
@@ -114,8 +118,12 @@ func (p *clientPort) Engines(ctx context.Context, bucket string) (all []map[stri
 		}
 		return found, err
 	})
+	addrs := map[string]string{}
+	for _, node := range p.publisher.Nodes() {
+		addrs[node.Name] = node.Addr
+	}
 	for _, node := range doc.Servers {
-		all = append(all, said[node])
+		all = append(all, mgmt.Engine{Addr: addrs[node], Stats: said[node]})
 	}
 	return all, nil
 }

@@ -81,13 +81,16 @@ func TestConnectorsLearnTheVersionAndTheBucket(t *testing.T) {
 	}
 	require.Eventually(t, func() bool { return get("/pools") != "" }, 10*time.Second, 10*time.Millisecond, "the nodes tell their version")
 	assert.JSONEq(t, `{"implementationVersion":"8.0.0-0000-shearpin"}`, get("/pools"))
-	const bucket, healthy, unhealthy = "/pools/default/buckets/orders", `{"status":"healthy"}`, `{"status":"unhealthy"}`
-	is := func(n0, n1 string) string {
-		return `{"name":"orders","bucketType":"ephemeral","nodes":[` + n0 + "," + n1 + "]}"
+	type node struct{ Hostname, Status string }
+	nodes := func() []node {
+		var bucket struct{ Nodes []node }
+		require.NoError(t, json.Unmarshal([]byte(get("/pools/default/buckets/orders")), &bucket))
+		return bucket.Nodes
 	}
-	assert.JSONEq(t, is(healthy, healthy), get(bucket))
+	n0, n1 := w.nodes["n0"].Addr(), w.nodes["n1"].Addr()
+	assert.Equal(t, []node{{n0, "healthy"}, {n1, "healthy"}}, nodes())
 	w.nodes["n1"].Kill()
-	assert.JSONEq(t, is(healthy, unhealthy), get(bucket))
+	assert.Equal(t, []node{{n0, "healthy"}, {n1, "unhealthy"}}, nodes())
 }
 
 // Logins are checked by the nodes, but not every node answers.

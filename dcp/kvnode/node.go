@@ -247,7 +247,8 @@ func (n *Node) bucket(name string) *bucket {
 	return n.buckets[name]
 }
 
-func (n *Node) bucketNames() []string {
+// Buckets returns the names of the node's buckets, sorted.
+func (n *Node) Buckets() []string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return slices.Sorted(maps.Keys(n.buckets))

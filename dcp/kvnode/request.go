@@ -152,7 +152,7 @@ func (c *conn) version(f mcbp.Frame) *mcbp.Packet {
 }
 
 func (c *conn) listBuckets(f mcbp.Frame) *mcbp.Packet {
-	names := slices.DeleteFunc(c.node.bucketNames(), func(name string) bool { return !c.maySelect(name) })
+	names := slices.DeleteFunc(c.node.Buckets(), func(name string) bool { return !c.maySelect(name) })
 	return success(f, []byte(strings.Join(names, " ")))
 }
 

@@ -32,12 +32,20 @@ type Source interface {
 	ClientMap(ctx context.Context, bucket string) ([]byte, error)
 	// Watch delivers a change whenever the bucket may have changed, until ctx ends.
 	Watch(ctx context.Context, bucket string) (<-chan store.Change, error)
-	// Engines returns statistics about the engine and the bucket from each of a bucket's nodes, nil for nodes that don't answer. For an
-	// empty name it covers all nodes, and has at least the version.
-	Engines(ctx context.Context, bucket string) ([]map[string]string, error)
+	// Buckets returns the names of all buckets.
+	Buckets(ctx context.Context) ([]string, error)
+	// Engines returns the nodes of a bucket or, for an empty name, all nodes.
+	Engines(ctx context.Context, bucket string) ([]Engine, error)
 	// Login checks that the user may read the bucket or, for an empty name, that the user exists. It fails with [ErrUnknownUser],
 	// [ErrNoAccess], or another error if no node could check.
 	Login(ctx context.Context, user, password, bucket string) error
+}
+
+// Engine is a node and what it reports.
+type Engine struct {
+	Addr string
+	// Stats are the statistics of the engine and the bucket, nil if the node doesn't answer. Without a bucket they have at least the version.
+	Stats map[string]string
 }
 
 var (
@@ -46,3 +54,6 @@ var (
 	// ErrNoAccess means that the bucket does not exist, or the user may not read it.
 	ErrNoAccess = errors.New("no such bucket")
 )
+
+// noBucket is the answer for [ErrNoAccess]. The Go SDK recognises a missing bucket by the first words.
+const noBucket = "resource not found: no such bucket"

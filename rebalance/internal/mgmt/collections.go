@@ -206,11 +206,13 @@ func (s *Server) explain(w http.ResponseWriter, r *http.Request, err error) {
 	}
 	switch {
 	case errors.As(err, &wrong):
+		// No line feed may follow: the Java SDK matches the whole body against patterns for a single line.
+		text, _ := json.Marshal(map[string]map[string]string{"errors": {wrong.field: wrong.text}}) //nolint:errchkjson // it is text
 		setJSON(w)
 		w.WriteHeader(wrong.status)
-		_ = json.NewEncoder(w).Encode(map[string]map[string]string{"errors": {wrong.field: wrong.text}}) //nolint:errchkjson // it is text
+		_, _ = w.Write(text) // the client has left
 	case errors.Is(err, store.ErrNotFound):
-		refuse(w, http.StatusNotFound, ErrNoAccess.Error())
+		refuse(w, http.StatusNotFound, noBucket)
 	case errors.Is(err, ErrIncomplete):
 		refuse(w, http.StatusGatewayTimeout, ErrIncomplete.Error())
 	default:

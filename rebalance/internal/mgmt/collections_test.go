@@ -16,27 +16,36 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// keeper has the bucket "orders" and the users "admin" and "reader".
+// keeper has the bucket "orders" and the users "admin" and "reader". Nobody may read "salaries", and "gone" has just been deleted.
 type keeper struct {
 	manifest string
-	engines  []map[string]string
+	engines  []mgmt.Engine
 	// late means that a node does not answer.
 	late bool
 }
 
-func (k *keeper) ClientMap(context.Context, string) ([]byte, error) { return nil, store.ErrNotFound }
+func (k *keeper) Buckets(context.Context) ([]string, error) {
+	return []string{"gone", "orders", "salaries"}, nil
+}
+
+func (k *keeper) ClientMap(_ context.Context, bucket string) ([]byte, error) {
+	if bucket == "gone" {
+		return nil, store.ErrNotFound
+	}
+	return []byte(`{"uuid":"5f","bucketCapabilities":["dcp"],"vBucketServerMap":{"numReplicas":1,"vBucketMap":[[0,1],[1,0]]}}`), nil
+}
 
 func (k *keeper) Watch(context.Context, string) (<-chan store.Change, error) {
 	return nil, store.ErrNotFound
 }
 
-func (k *keeper) Engines(context.Context, string) ([]map[string]string, error) { return k.engines, nil }
+func (k *keeper) Engines(context.Context, string) ([]mgmt.Engine, error) { return k.engines, nil }
 
 func (k *keeper) Login(_ context.Context, user, _, bucket string) error {
 	switch {
 	case user != "admin" && user != "reader":
 		return mgmt.ErrUnknownUser
-	case bucket != "orders" && bucket != "":
+	case bucket != "orders" && bucket != "gone" && bucket != "":
 		return mgmt.ErrNoAccess
 	}
 	return nil
@@ -85,6 +94,9 @@ func serve(t *testing.T, source mgmt.Source) func(ctx context.Context, user, pas
 		defer func() { _ = answer.Body.Close() }()
 		body, err := io.ReadAll(answer.Body)
 		assert.NoError(t, err)
+		if strings.HasPrefix(string(body), `{"errors"`) { // exactly as it is: the Java SDK doesn't recognise one that ends with a line feed
+			return answer.StatusCode, string(body)
+		}
 		return answer.StatusCode, strings.TrimSpace(string(body))
 	}
 }

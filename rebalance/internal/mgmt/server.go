@@ -1,5 +1,5 @@
-// Package mgmt is the HTTP API for client libraries: it checks their login, sends the vbucket map of a bucket, and lets them manage its
-// scopes and collections.
+// Package mgmt is the HTTP API for client libraries: it checks their login, sends the settings and the vbucket map of a bucket, and lets
+// them manage its scopes and collections.
 package mgmt
 
 import (
@@ -121,6 +121,8 @@ func (s *Server) handler() http.Handler {
 			s.answer(ctx, w, bucket, find)
 		}))
 	}
+	mux.HandleFunc("GET /pools/default/buckets", s.admitted(s.buckets))
+	mux.HandleFunc("GET /pools/default/buckets/{$}", s.admitted(s.buckets)) // the Java SDK adds a slash
 	mux.HandleFunc("GET /pools/default/bs/{bucket}", s.stream)
 	if s.keeper, _ = s.source.(Collections); s.keeper != nil {
 		s.collectionRoutes(mux)
@@ -167,7 +169,7 @@ func (s *Server) admit(w http.ResponseWriter, r *http.Request, bucket string) bo
 	case errors.Is(err, ErrUnknownUser):
 		refuse(w, http.StatusUnauthorized, ErrUnknownUser.Error())
 	case errors.Is(err, ErrNoAccess):
-		refuse(w, http.StatusNotFound, ErrNoAccess.Error())
+		refuse(w, http.StatusNotFound, noBucket)
 	case errors.Is(err, errCrowd):
 		refuse(w, http.StatusServiceUnavailable, errCrowd.Error())
 	default:
@@ -214,7 +216,7 @@ func (s *Server) answer(ctx context.Context, w http.ResponseWriter, bucket strin
 	text, err := find(ctx, bucket)
 	switch {
 	case errors.Is(err, store.ErrNotFound):
-		refuse(w, http.StatusNotFound, ErrNoAccess.Error())
+		refuse(w, http.StatusNotFound, noBucket)
 	case errors.Is(err, errSilent):
 		refuse(w, http.StatusServiceUnavailable, errSilent.Error())
 	case err != nil:
@@ -263,7 +265,7 @@ func (s *Server) stream(w http.ResponseWriter, r *http.Request) {
 		text, fresh, over := s.newest(f)
 		switch {
 		case over && !began:
-			refuse(w, http.StatusNotFound, ErrNoAccess.Error())
+			refuse(w, http.StatusNotFound, noBucket)
 			return
 		case over:
 			return

@@ -136,8 +136,10 @@ func (s source) ClientMap(_ context.Context, bucket string) ([]byte, error) {
 	return config, nil
 }
 
-func (s source) Engines(_ context.Context, bucket string) ([]map[string]string, error) {
-	return []map[string]string{s.Node.Statistics(bucket)}, nil
+func (s source) Buckets(context.Context) ([]string, error) { return s.Node.Buckets(), nil }
+
+func (s source) Engines(_ context.Context, bucket string) ([]mgmt.Engine, error) {
+	return []mgmt.Engine{{Addr: s.Node.Addr(), Stats: s.Node.Statistics(bucket)}}, nil
 }
 
 // watchPause is the time between two looks at the node for clients that follow a map.

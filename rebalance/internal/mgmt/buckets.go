@@ -1,0 +1,145 @@
+package mgmt
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"net/http"
+	"slices"
+	"strconv"
+	"sync"
+
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// bucketInfo is a bucket as clients expect it. Every field without omitempty must be present and not null: if one is missing, the C++ SDK,
+// on which those for Node.js, Python, PHP and Ruby are built, aborts the application.
+type bucketInfo struct {
+	Name     string `json:"name"`
+	UUID     string `json:"uuid"`
+	VBuckets int    `json:"numVBuckets,omitempty"`
+	Replicas int    `json:"replicaNumber"`
+	Type     string `json:"bucketType"`
+	Backend  string `json:"storageBackend,omitempty"`
+	Quota    struct {
+		Total   uint64 `json:"ram"`
+		PerNode uint64 `json:"rawRAM"`
+	} `json:"quota"`
+	Eviction    string `json:"evictionPolicy"`
+	Conflicts   string `json:"conflictResolutionType"`
+	Compression string `json:"compressionMode,omitempty"`
+	Durability  string `json:"durabilityMinLevel,omitempty"`
+	MaxTTL      uint64 `json:"maxTTL,omitempty"`
+	// Controllers would have the path for flushing the bucket, which we don't offer.
+	Controllers  struct{}   `json:"controllers"`
+	Capabilities []string   `json:"bucketCapabilities,omitempty"`
+	Nodes        []nodeInfo `json:"nodes"`
+}
+
+type nodeInfo struct {
+	Hostname string `json:"hostname"`
+	// Status tells whether the node serves clients: SDKs wait until all nodes do.
+	Status   string   `json:"status"`
+	Version  string   `json:"version"`
+	Services []string `json:"services"`
+	// Ports is empty, because clients take the ports from the map.
+	Ports struct{} `json:"ports"`
+}
+
+// clientWords translates the values of the engines' settings to those that clients expect.
+var clientWords = map[string]string{
+	"persistent": persistent, "ephemeral": "ephemeral",
+	"couchdb": "couchstore", "magma": "magma",
+	"value_only": "valueOnly", "full_eviction": "fullEviction", "auto_delete": "nruEviction",
+	"none": "none", "majority": "majority",
+	"majority_and_persist_on_master": "majorityAndPersistActive", "persist_to_majority": "persistToMajority",
+}
+
+const persistent = "membase"
+
+// bucket returns a bucket's settings and the state of its nodes.
+func (s *Server) bucket(ctx context.Context, name string) ([]byte, error) {
+	text, err := s.source.ClientMap(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	var config struct {
+		UUID         string   `json:"uuid"`
+		Capabilities []string `json:"bucketCapabilities"`
+		VBuckets     struct {
+			Replicas int               `json:"numReplicas"`
+			Map      []json.RawMessage `json:"vBucketMap"`
+		} `json:"vBucketServerMap"`
+	}
+	if err := json.Unmarshal(text, &config); err != nil {
+		return nil, err
+	}
+	engines, err := s.source.Engines(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	is := bucketInfo{
+		Name: name, UUID: config.UUID, VBuckets: len(config.VBuckets.Map), Replicas: config.VBuckets.Replicas, Capabilities: config.Capabilities,
+	}
+	for _, engine := range engines {
+		is.Nodes = append(is.Nodes, engine.info())
+		if is.Type == "" {
+			is.readSettings(engine.Stats)
+		}
+	}
+	if is.Type == "" {
+		return nil, errSilent
+	}
+	is.Quota.Total = is.Quota.PerNode * uint64(len(engines))
+	return json.Marshal(is)
+}
+
+func (e Engine) info() nodeInfo {
+	status := "warmup"
+	switch shut := e.Stats["ep_degraded_mode"]; {
+	case e.Stats == nil:
+		status = "unhealthy"
+	case shut == "false" || shut == "0":
+		status = "healthy"
+	}
+	return nodeInfo{Hostname: e.Addr, Status: status, Version: e.Stats["version"], Services: []string{"kv"}}
+}
+
+// readSettings takes the settings from an engine's statistics. Embedded nodes report no policies: they evict nothing and ignore timestamps.
+func (b *bucketInfo) readSettings(stats map[string]string) {
+	eviction := stats["ep_ephemeral_full_policy"]
+	if b.Type = clientWords[stats["ep_bucket_type"]]; b.Type == persistent {
+		b.Backend, eviction = clientWords[stats["ep_backend"]], stats["ep_item_eviction_policy"]
+	}
+	b.Eviction = cmp.Or(clientWords[eviction], "noEviction")
+	b.Conflicts = cmp.Or(stats["ep_conflict_resolution_type"], "seqno")
+	b.Compression, b.Durability = stats["ep_compression_mode"], clientWords[stats["ep_durability_min_level"]]
+	b.Quota.PerNode, _ = strconv.ParseUint(stats["ep_max_size"], 10, 64) // 0 if it isn't reported
+	b.MaxTTL, _ = strconv.ParseUint(stats["ep_max_ttl"], 10, 32)
+}
+
+// buckets sends the buckets that the user may read.
+func (s *Server) buckets(ctx context.Context, w http.ResponseWriter, r *http.Request, _ string) {
+	user, password, _ := r.BasicAuth()
+	s.answer(ctx, w, "", func(ctx context.Context, _ string) ([]byte, error) {
+		names, err := s.source.Buckets(ctx)
+		if err != nil {
+			return nil, err
+		}
+		all, errs := make([]json.RawMessage, len(names)), make([]error, len(names))
+		var asking sync.WaitGroup // concurrently, or a frozen node would delay the answer once for each bucket
+		for i, name := range names {
+			if errs[i] = s.logins.check(ctx, user, password, name); errs[i] == nil {
+				asking.Go(func() { all[i], errs[i] = s.bucket(ctx, name) })
+			}
+		}
+		asking.Wait()
+		// Any other error fails the request: a list without the bucket would say that it doesn't exist.
+		errs = slices.DeleteFunc(errs, func(err error) bool { return errors.Is(err, ErrNoAccess) || errors.Is(err, store.ErrNotFound) })
+		if err := errors.Join(errs...); err != nil {
+			return nil, err
+		}
+		return json.Marshal(slices.DeleteFunc(all, func(text json.RawMessage) bool { return text == nil }))
+	})
+}
