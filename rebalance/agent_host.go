@@ -37,7 +37,7 @@ func OpenAgent(ctx context.Context, config AgentConfig) (*Agent, error) {
 		Node: config.Node, Engine: config.Engine, Certificate: settings.AgentHasCertificate(&config),
 		Endpoint: func(node, addr string) kv.Endpoint { return settings.AgentEndpoint(a.config.Load(), node, addr) },
 		Listen:   config.Listen, Listener: config.Listener, State: config.State, Release: config.Release, Errors: &catalog.PeerErrors,
-		Log: config.Log, Metrics: config.Metrics, ActorSystem: config.ActorSystem, SetUsers: config.SetUsers,
+		Log: config.Log, Metrics: config.Metrics, ActorSystem: config.ActorSystem, SetUsers: config.SetUsers, EngineFolder: config.EngineFolder,
 	}
 	if config.Peers != nil {
 		options.Peers = func() (*tls.Config, error) { return a.config.Load().Peers() }

@@ -48,6 +48,31 @@ func TestAFlushedBucketMissesNothing(t *testing.T) {
 	assert.Empty(t, losses())
 }
 
+func TestAnAcknowledgedLossIsNotReportedAgainButTheNextOneIs(t *testing.T) {
+	w := newDiskWorld(t, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 8})
+	losses := func() []rebalance.PossibleLoss {
+		status, err := w.cluster.Status(w.ctx)
+		require.NoError(t, err)
+		return status.Buckets[0].Losses
+	}
+	for _, round := range []string{"first ", "second "} {
+		w.write(40, round)
+		w.janitor()
+		w.killed("n0")
+		w.restarted("n0")
+		w.janitor()
+		reported := losses()
+		require.NotEmpty(t, reported, "there is no replica")
+		acknowledged, err := w.cluster.AcknowledgeLosses(w.ctx, "orders")
+		require.NoError(t, err)
+		assert.Equal(t, reported, acknowledged)
+		w.janitor()
+		assert.Empty(t, losses())
+	}
+	_, err := w.cluster.AcknowledgeLosses(w.ctx, "none")
+	require.ErrorIs(t, err, store.ErrNotFound)
+}
+
 func TestNothingIsLeftOfADeletedBucketsGaps(t *testing.T) {
 	documents := store.NewMemory()
 	w := newWorld(t, 2, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 8, Replicas: 1}, noFault, func(c *rebalance.Config) { c.Store = documents })

@@ -29,10 +29,25 @@ func (c *Cluster) EditBucket(ctx context.Context, bucket string, edit BucketEdit
 	return change, c.closedError(err)
 }
 
-// BucketLimits lists the restrictions that follow from a bucket's settings, one sentence each. The list is usually empty. No node is queried.
+// BucketLimits lists the restrictions that follow from a bucket's settings, one sentence each. It also warns if the quotas don't fit a
+// machine. The list is usually empty. No node is queried.
 func (c *Cluster) BucketLimits(ctx context.Context, bucket string) ([]string, error) {
 	limits, err := c.control.BucketLimits(ctx, bucket)
 	return limits, c.closedError(err)
+}
+
+// AcknowledgeLosses removes the possible losses of a bucket from its status and its metrics, and returns them. Call it once you have dealt with
+// them. It changes no data, and later losses are reported as usual.
+func (c *Cluster) AcknowledgeLosses(ctx context.Context, bucket string) ([]PossibleLoss, error) {
+	doc, err := c.buckets.Get(ctx, bucket)
+	if err != nil {
+		return nil, c.closedError(err)
+	}
+	losses, err := c.janitor.Repairer.AcknowledgeLosses(ctx, doc)
+	for _, loss := range losses {
+		c.logs.Part("janitor", "bucket", bucket).Info("loss_acknowledged", "loss", loss.String(), "found", loss.Found)
+	}
+	return losses, c.closedError(err)
 }
 
 // EraseOption is an option of [Cluster.FlushBucket] and [Cluster.DeleteBucket].

@@ -204,7 +204,7 @@ func (c *Cluster) newCompactor(documents *store.Buckets) *compaction.Compactor {
 			now := c.settings.Load().Compaction
 			return now.Disabled || c.maintenance.On(), now.Threshold, now.PerNode
 		},
-		Settings: c.nodes.Creator.Compaction,
+		Settings: c.nodes.Creator.Compaction, FreeDisk: c.health.FreeDisk,
 		Compacted: func(r compaction.Result) {
 			c.events.Publish(FilesCompacted{
 				Bucket: r.Bucket, Node: r.Node, Files: r.Files, Failed: r.Failed, Before: r.Before, After: r.After, At: time.Now(),

@@ -275,6 +275,11 @@ func (c *Client) EditBucket(ctx context.Context, bucket string, edit cluster.Buc
 	return call[cluster.BucketChange](ctx, c, http.MethodPatch, path("/buckets", bucket), edit)
 }
 
+// AcknowledgeLosses removes the possible losses of a bucket from its status and its metrics, and returns them.
+func (c *Client) AcknowledgeLosses(ctx context.Context, bucket string) ([]cluster.PossibleLoss, error) {
+	return call[[]cluster.PossibleLoss](ctx, c, http.MethodDelete, path("/buckets", bucket, "losses"), nil)
+}
+
 // FlushBucket deletes all documents of a bucket.
 func (c *Client) FlushBucket(ctx context.Context, bucket string, request Erase) (cluster.BucketChange, error) {
 	return call[cluster.BucketChange](ctx, c, http.MethodPost, path("/buckets", bucket, "flush"), request)

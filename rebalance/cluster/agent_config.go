@@ -19,6 +19,9 @@ type AgentConfig struct {
 	Node string
 	// Engine is the host:port of that node's KV service, as the agent reaches it.
 	Engine string
+	// EngineFolder is the engine's working directory on this machine. If it is set, the agent reports the machine's memory, and the free space
+	// of the disks that hold the buckets. That needs Linux.
+	EngineFolder string
 	// Listen is the host:port at which managers reach the agent. Port 0 picks a free one.
 	Listen string
 	// Listener replaces Listen, for example with a socket that another process has opened, or an in-memory one for tests. The agent

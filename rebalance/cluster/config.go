@@ -27,8 +27,8 @@ type Config struct {
 	// KeepRemoved keeps a node out of the cluster after rebalance.Cluster.RemoveNode, even if Nodes still lists it, until its entry in Nodes changes.
 	// Without KeepRemoved, such nodes are added again.
 	KeepRemoved bool
-	// DiskSpace is how many bytes each node has for the files of its buckets, by node name. KV engines don't report this, and without it
-	// the manager cannot tell whether a rebalance fits on their disks.
+	// DiskSpace is how many bytes each node has for the files of its buckets, by node name. It is needed to check for room on real engines
+	// whose agents don't measure their disks. If there is a measurement too, the lower figure counts.
 	DiskSpace map[string]int64
 	// Credentials are the manager's user and password on every node.
 	Credentials kv.Credentials

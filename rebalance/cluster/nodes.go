@@ -130,7 +130,7 @@ const (
 	NodeWarmupOOM NodeProblem = "warmup_oom"
 	// NodeDiskFailing means that reads from the node's disk fail or hang. It counts as up.
 	NodeDiskFailing NodeProblem = "disk"
-	// NodeFlapping means that the node is up, but has gone down repeatedly.
+	// NodeFlapping means that the node is up, but has gone down repeatedly, not counting clean stops.
 	NodeFlapping NodeProblem = "flapping"
 	// NodeOther is any other problem.
 	NodeOther NodeProblem = "other"
@@ -149,6 +149,10 @@ type NodeStatus struct {
 	Version string     `json:"version,omitempty"`
 	Memory  NodeMemory `json:"memory"`
 	Disk    NodeDisk   `json:"disk"`
+	// Machine is nil unless the node has an agent that reports on its machine.
+	Machine *NodeMachine `json:"machine,omitempty"`
+	// Connections is zero unless the engine has reported its limits.
+	Connections NodeConnections `json:"connections,omitzero"`
 	// OpsPerSecond is the rate of client reads, writes and deletions. It may be a few seconds old.
 	OpsPerSecond uint64 `json:"ops_per_second,omitempty"`
 	// Agent is the state of the node's agent. It is nil if the node has no agent, in which case the manager's process replicates into the node.
@@ -204,8 +208,11 @@ type NodeMemory struct {
 // NodeDisk is the disk space of a node's buckets, in bytes.
 type NodeDisk struct {
 	Used uint64 `json:"used_bytes"`
-	// Free is the free space in the file system, nil if the node does not report it. Most engines don't.
+	// Free is the free space in the file system, nil if it is unknown. Real engines need an agent to measure it. If the buckets are on several
+	// file systems, it is that with the least room.
 	Free *uint64 `json:"free_bytes,omitempty"`
+	// Size is the size of that file system, 0 if it is unknown.
+	Size uint64 `json:"size_bytes,omitempty"`
 }
 
 // ContestedMember is a member that the manager leaves unchanged until a conflict over its KV engine is resolved. See [Status].Contested.

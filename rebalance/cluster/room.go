@@ -3,6 +3,8 @@ package cluster
 import (
 	"fmt"
 	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
 // NodeRoom says whether a node has room for the copies that it gets: how much more of a resource it will use, and how much
@@ -39,7 +41,7 @@ const (
 	RoomEjects RoomVerdict = "ejects"
 	// RoomShort means that the copies cannot be built.
 	RoomShort RoomVerdict = "short"
-	// RoomUnknown means that a node does not answer, or does not report its free space. Most engines don't report free disk space.
+	// RoomUnknown means that a node does not answer, or does not report its free space. Real engines need an agent for that.
 	RoomUnknown RoomVerdict = "unknown"
 )
 
@@ -51,28 +53,13 @@ func (r NodeRoom) String() string {
 	}
 	switch r.Verdict {
 	case RoomShort:
-		return fmt.Sprintf("%s lacks %s %s: it needs %s more and has %s left", r.Node, size(r.Needs-r.Left), what, size(r.Needs), size(r.Left))
+		return fmt.Sprintf("%s lacks %s %s: it needs %s more and has %s left", r.Node, printable.Size(r.Needs-r.Left), what, printable.Size(r.Needs), printable.Size(r.Left))
 	case RoomEjects:
-		return fmt.Sprintf("%s will not keep all documents of %q in memory: it will receive %s more and has %s left", r.Node, r.Bucket, size(r.Needs), size(r.Left))
+		return fmt.Sprintf("%s will not keep all documents of %q in memory: it will receive %s more and has %s left", r.Node, r.Bucket, printable.Size(r.Needs), printable.Size(r.Left))
 	case RoomUnknown:
-		return fmt.Sprintf("%s needs %s more %s; how much it has left is unknown", r.Node, size(r.Needs), what)
+		return fmt.Sprintf("%s needs %s more %s; how much it has left is unknown", r.Node, printable.Size(r.Needs), what)
 	}
-	return fmt.Sprintf("%s needs %s more %s and has %s left", r.Node, size(r.Needs), what, size(r.Left))
-}
-
-// size spells out a number of bytes.
-func size(bytes uint64) string {
-	value, unit := float64(bytes), "bytes"
-	for _, next := range []string{"KiB", "MiB", "GiB", "TiB"} {
-		if value < 1024 {
-			break
-		}
-		value, unit = value/1024, next
-	}
-	if unit == "bytes" {
-		return fmt.Sprint(bytes, " bytes")
-	}
-	return fmt.Sprintf("%.1f %s", value, unit)
+	return fmt.Sprintf("%s needs %s more %s and has %s left", r.Node, printable.Size(r.Needs), what, printable.Size(r.Left))
 }
 
 // NoRoomError means that a rebalance was refused, because nodes have too little memory or disk for the copies that they would get. Nothing has

@@ -32,6 +32,8 @@ type Status struct {
 	Members []Member `json:"members"`
 	// Nodes has the status of each member, in the same order.
 	Nodes []NodeStatus `json:"nodes"`
+	// Warnings are about nodes that are up, but are running out of something.
+	Warnings []NodeWarning `json:"warnings,omitempty"`
 	// Contested are the members that the manager leaves unchanged because of a conflict over their KV engine. The engine belongs to another cluster,
 	// is a member under two names, or has its own documents in a bucket that it served standalone.
 	Contested []ContestedMember `json:"contested,omitempty"`

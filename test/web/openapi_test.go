@@ -149,6 +149,7 @@ func TestRealAnswersAreAsOpenAPISays(t *testing.T) {
 
 	ok(api.CreateBucket(ctx, client.Bucket{Name: "carts", VBuckets: 8}))
 	ok(api.EditBucket(ctx, "carts", cluster.BucketEdit{Replicas: new(2), Compaction: &cluster.BucketCompaction{Threshold: 50}}))
+	ok(api.AcknowledgeLosses(ctx, "carts"))
 	ok(api.FlushBucket(ctx, "carts", client.Erase{Confirm: true}))
 	ok(api.DeleteBucket(ctx, "carts", client.Erase{Confirm: true}))
 	refused(api.DeleteBucket(ctx, "orders", client.Erase{}))

@@ -75,6 +75,26 @@ func (c *bucketsEditCommand) run(_ []string, s streams) int {
 	})
 }
 
+// bucketsAcknowledgeLossCommand ends the warnings about possible losses.
+type bucketsAcknowledgeLossCommand struct {
+	managerFlags
+
+	Name string `arg:"" help:"The bucket."`
+}
+
+func (c *bucketsAcknowledgeLossCommand) run(_ []string, s streams) int {
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) ([]rebalance.PossibleLoss, error) {
+		return api.AcknowledgeLosses(ctx, c.Name)
+	}, func(screen *console.Console, losses []rebalance.PossibleLoss) {
+		if len(losses) == 0 {
+			screen.Step(c.Name + " has no possible loss to acknowledge")
+		}
+		for _, loss := range losses {
+			screen.Step(fmt.Sprintf("acknowledged in %s: %s", c.Name, loss))
+		}
+	})
+}
+
 // waiting says which nodes have yet to do their part.
 func waiting(screen *console.Console, nodes []string) {
 	if len(nodes) > 0 {

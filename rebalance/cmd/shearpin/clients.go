@@ -47,6 +47,8 @@ type (
 		Delete bucketsDeleteCommand `cmd:"" help:"Delete a bucket with all its documents. Asks for confirmation."`
 		Adopt  bucketsAdoptCommand  `cmd:"" help:"Recover a bucket's newest map from the nodes, if the manager's store is out of date or lost."`
 		Map    bucketsMapCommand    `cmd:"" help:"Show the active and replica nodes of every vbucket in a bucket."`
+
+		AcknowledgeLoss bucketsAcknowledgeLossCommand `cmd:"" help:"Stop reporting a bucket's possible losses, once you have dealt with them."`
 	}
 	bucketsListCommand struct{ managerFlags }
 	bucketsMapCommand  struct {

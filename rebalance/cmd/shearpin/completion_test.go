@@ -18,7 +18,7 @@ func TestWhatIsOfferedNext(t *testing.T) {
 		"he":                          "help",
 		"help nodes r":                "remove",
 		"help failover ":              "",
-		"buckets ":                    "list create edit flush delete adopt map",
+		"buckets ":                    "list create edit flush delete adopt map acknowledge-loss",
 		"buckets --j":                 "--json",
 		"buckets create x --qu":       "--quota",
 		"buckets create ":             "",

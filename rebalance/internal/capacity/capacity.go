@@ -27,6 +27,8 @@ type Node struct {
 	// New means that it doesn't have the bucket yet.
 	New   bool
 	Usage health.Usage
+	// MachineMemory is the most that the engine can get, 0 if that is unknown.
+	MachineMemory uint64
 	// Copies are all copies on the node, including those that no chain needs.
 	Copies map[uint16]Size
 }
@@ -44,7 +46,7 @@ type Size struct {
 // Nodes are reported as short only if that is certain. Space that they can free counts as free.
 func Judge(buckets []Bucket) []cluster.NodeRoom {
 	var all []cluster.NodeRoom
-	disks := map[string]*disk{}
+	disks := map[fileSystem]*disk{}
 	for _, b := range buckets {
 		for node, vbs := range copies(b.Target) {
 			has, answered := b.Nodes[node]
@@ -55,19 +57,20 @@ func Judge(buckets []Bucket) []cluster.NodeRoom {
 				}
 				all = append(all, room)
 			}
-			if disks[node] == nil {
-				disks[node] = &disk{known: true}
+			on := fileSystem{node, has.Usage.Disk.Device}
+			if disks[on] == nil {
+				disks[on] = &disk{known: true}
 			}
-			disks[node].add(has, growth, answered)
+			disks[on].add(has, growth, answered)
 		}
 	}
-	for node, d := range disks {
+	for on, d := range disks {
 		if d.growth > 0 || !d.known {
-			all = append(all, d.room(node))
+			all = append(all, d.room(on.node))
 		}
 	}
 	slices.SortFunc(all, func(a, b cluster.NodeRoom) int {
-		return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(b.Resource, a.Resource), cmp.Compare(a.Bucket, b.Bucket))
+		return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(b.Resource, a.Resource), cmp.Compare(a.Bucket, b.Bucket), cmp.Compare(a.Left, b.Left))
 	})
 	return all
 }
@@ -140,6 +143,9 @@ func (b *Bucket) memory(node string, has Node, g growth) (r cluster.NodeRoom, gr
 	switch {
 	case needs > 0 && m.Full > 0 && uint64(needs) > r.Left:
 		r.Verdict = cluster.RoomShort
+	case g.memory > 0 && has.MachineMemory > 0 && min(m.Used+uint64(g.memory), m.Full) > has.MachineMemory:
+		// The engine only ejects near its quota, and is killed before it gets there.
+		r.Verdict, needs, r.Left = cluster.RoomShort, g.memory, has.MachineMemory-min(m.Used, has.MachineMemory)
 	case !g.known || m.Full == 0:
 		r.Verdict = cluster.RoomUnknown
 	case m.Ejects != health.EjectsNothing && g.memory > 0 && m.Used+uint64(g.memory) > m.Full:
@@ -171,7 +177,13 @@ func (b *Bucket) perItem() float64 {
 	return float64(bytes) / float64(max(items, 1))
 }
 
-// disk adds up what the buckets of a node need.
+// fileSystem identifies a file system. device is 0 if it is unknown.
+type fileSystem struct {
+	node   string
+	device uint64
+}
+
+// disk adds up what the buckets on a file system need.
 type disk struct {
 	growth   int64
 	reusable uint64

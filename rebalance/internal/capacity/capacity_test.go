@@ -147,3 +147,24 @@ func TestShortMeansTooMuch(t *testing.T) {
 		}
 	})
 }
+
+// Such a node would be killed before it ejects anything.
+func TestAQuotaThatExceedsTheMachineIsNoRoom(t *testing.T) {
+	for machine, want := range map[uint64]cluster.RoomVerdict{0: cluster.RoomEnough, 199: cluster.RoomShort, 200: cluster.RoomEnough} {
+		b := has(1000, nil, health.EjectsValues, 2)
+		b.MachineMemory = machine
+		room := Judge([]Bucket{moving(b, has(1000, nil, health.EjectsValues, 3))})[0]
+		assert.Equal(t, []any{"b", cluster.MemoryResource, want}, []any{room.Node, room.Resource, room.Verdict}, machine)
+	}
+}
+
+func TestBucketsOnlyShareTheRoomOfTheirOwnFileSystem(t *testing.T) {
+	on := func(device uint64) Bucket {
+		b := has(1000, bytes(size), health.EjectsNothing, 2)
+		b.Usage.Disk.Device = device
+		return moving(b, has(1000, nil, health.EjectsNothing, 3))
+	}
+	short := func(r cluster.NodeRoom) bool { return r.Verdict == cluster.RoomShort }
+	assert.True(t, slices.ContainsFunc(Judge([]Bucket{on(1), on(1)}), short))
+	assert.False(t, slices.ContainsFunc(Judge([]Bucket{on(1), on(2)}), short))
+}

@@ -40,6 +40,8 @@ type Options struct {
 	Default func() (disabled bool, threshold, perNode int)
 	// Settings returns a bucket's own settings: whether compaction is disabled, and the threshold, 0 for the default.
 	Settings func(ctx context.Context, bucket string) (disabled bool, threshold int)
+	// FreeDisk returns the free space for the files of a bucket on a node, or nil if it is unknown.
+	FreeDisk func(node, bucket string) *uint64
 	// Compacted is called when all compactions of a bucket on a node are done.
 	Compacted func(Result)
 	Log       *slog.Logger
@@ -140,6 +142,12 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		}
 		c.Go(func(ctx context.Context) any { return looked{p.findFiles(ctx)} })
 	case looked:
+		p.machine.free = map[place]uint64{}
+		for _, f := range m.found {
+			if free := p.FreeDisk(f.at.Node, f.at.Bucket); free != nil {
+				p.machine.free[f.at] = *free
+			}
+		}
 		for _, f := range m.found {
 			p.perform(c, p.machine.looked(f.at, f.files, f.moving, f.threshold))
 		}
@@ -152,6 +160,8 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 	}
 	return nil
 }
+
+var errNoRoom = errors.New("the free disk space is less than twice the file's live data")
 
 func (p *process) account(m ended) {
 	sum := p.done[m.file.place]
@@ -178,6 +188,8 @@ func (p *process) perform(c *actors.Context, effects []effect) {
 		switch e := effect.(type) {
 		case compactFile:
 			c.Go(func(ctx context.Context) any { return p.compact(ctx, e) })
+		case noRoom:
+			p.account(ended{file: e.compactFile, err: errNoRoom})
 		case waveEnded:
 			sum := p.done[e.place]
 			delete(p.done, e.place)

@@ -15,6 +15,8 @@ type machine struct {
 	threshold, perNode int
 
 	waves map[place]*wave
+	// free is the free disk space of the places that have reported it.
+	free map[place]uint64
 	// failed are the files that could not be compacted last time. They are tried last.
 	failed  map[compactFile]bool
 	settles []*waiter
@@ -28,6 +30,7 @@ type place struct{ Bucket, Node string }
 type wave struct {
 	waiting []uint16
 	running map[uint16]bool
+	files   map[uint16]kv.FileSize
 	// failures counts the files that could not be compacted.
 	failures int
 }
@@ -54,6 +57,8 @@ type (
 		place
 		VB uint16
 	}
+	// noRoom means that a file is left as it is, because the disk lacks room for its copy.
+	noRoom struct{ compactFile }
 	// waveEnded means that a place is done for now.
 	waveEnded struct{ place }
 	// answerSettle answers a caller of machine.settle.
@@ -61,6 +66,7 @@ type (
 )
 
 func (compactFile) isEffect()  {}
+func (noRoom) isEffect()       {}
 func (waveEnded) isEffect()    {}
 func (answerSettle) isEffect() {}
 
@@ -79,6 +85,9 @@ func fragmented(f kv.FileSize, threshold int) bool {
 	return f.File >= leastFile && f.Data < f.File && (f.File-f.Data)*100 >= f.File*uint64(threshold)
 }
 
+// roomFor is the disk space that the compaction of a file needs: its live data is copied, and clients keep writing meanwhile.
+func roomFor(f kv.FileSize) uint64 { return 2 * f.Data }
+
 // idle reports whether a place has no wave.
 func (m *machine) idle(at place) bool { return m.waves[at] == nil }
 
@@ -87,7 +96,7 @@ func (m *machine) looked(at place, files map[uint16]kv.FileSize, moving map[uint
 	if !m.idle(at) {
 		return nil
 	}
-	wave := &wave{running: map[uint16]bool{}}
+	wave := &wave{running: map[uint16]bool{}, files: files}
 	for vb, size := range files {
 		if fragmented(size, cmp.Or(threshold, m.threshold)) && !moving[vb] {
 			wave.waiting = append(wave.waiting, vb)
@@ -139,11 +148,14 @@ func (m *machine) settle(id int, bucket string, moving map[uint16]bool) []effect
 // advance starts as many compactions as the node's limit allows, taking the buckets in turn.
 func (m *machine) advance(node string) {
 	var here []place
-	running := 0
+	running, reserved := 0, uint64(0)
 	for at, wave := range m.waves {
 		if at.Node == node {
 			here = append(here, at)
 			running += len(wave.running)
+			for vb := range wave.running {
+				reserved += roomFor(wave.files[vb])
+			}
 		}
 	}
 	slices.SortFunc(here, func(a, b place) int { return cmp.Compare(a.Bucket, b.Bucket) })
@@ -155,10 +167,19 @@ func (m *machine) advance(node string) {
 				continue
 			}
 			vb := wave.waiting[0]
-			wave.waiting = wave.waiting[1:]
+			needs := roomFor(wave.files[vb])
+			free, known := m.free[at]
+			if known && needs <= free && reserved+needs > free {
+				continue // until a running compaction has ended
+			}
+			wave.waiting, again = wave.waiting[1:], true
+			if known && needs > free {
+				m.effects = append(m.effects, noRoom{compactFile{at, vb}})
+				continue
+			}
 			wave.running[vb] = true
 			running++
-			again = true
+			reserved += needs
 			m.effects = append(m.effects, compactFile{at, vb})
 		}
 	}

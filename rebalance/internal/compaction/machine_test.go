@@ -68,3 +68,18 @@ func TestCompactionThatFailsIsLeftForAnotherTime(t *testing.T) {
 	assert.Equal(t, compactionOf("orders", "n0", 3), m.looked(at, files, nil, 0), "those that failed come last")
 	assert.Equal(t, compactionOf("orders", "n0", 0), m.ended(compactFile{at, 3}, false))
 }
+
+// A compaction that fills the disk would make the clients' writes fail.
+func TestCompactionNeedsRoomForTwiceTheLiveData(t *testing.T) {
+	m := newMachine(30, 3)
+	at := place{"orders", "n0"}
+	m.free = map[place]uint64{at: 9 * mib}
+	files := map[uint16]kv.FileSize{0: file(80), 1: file(70), 2: file(40)}
+	assert.Equal(t, compactionOf("orders", "n0", 0), m.looked(at, files, nil, 0), "there is no room for two at once")
+	assert.Equal(t, append(compactionOf("orders", "n0", 1), noRoom{compactFile{at, 2}}), m.ended(compactFile{at, 0}, false))
+	assert.Equal(t, []effect{waveEnded{at}}, m.ended(compactFile{at, 1}, false))
+
+	m.free[at] = 0
+	assert.Equal(t, []effect{noRoom{compactFile{at, 2}}, waveEnded{at}}, m.looked(at, map[uint16]kv.FileSize{2: file(40)}, nil, 0))
+	assert.Len(t, m.looked(place{"orders", "n1"}, files, nil, 0), 3, "its free space is unknown")
+}

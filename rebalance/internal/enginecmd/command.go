@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
 )
 
 // Command is a request to an engine, as plain data that survives JSON. R is the type of its answer.
@@ -24,6 +25,8 @@ type Engine struct {
 	// Publishing serialises changes to the maps that the engine gives clients, so that an older map never replaces a newer one. It is nil
 	// if only one manager can make them.
 	Publishing *Turns
+	// Meter is nil unless the command runs on the engine's machine.
+	Meter *hoststat.Meter
 }
 
 // Order is a command in transit.
@@ -104,6 +107,7 @@ var Kinds = []Kind{
 	kind[ReadFeatures]("read_features", false),
 	kind[ReadGuest]("read_guest", false),
 	kind[Survey]("survey", false),
+	kind[MeasureDisk]("measure_disk", false),
 	kind[Look]("look", false),
 	kind[Reach]("reach", false),
 	kind[ReadFileSupport]("read_file_support", false),

@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
 	"github.com/shearpin/shearpin/rebalance/internal/verify"
 )
 
@@ -193,8 +194,19 @@ type Surveyed struct {
 func (Survey) Do(ctx context.Context, at Engine) (is Surveyed, err error) {
 	if is.Copies, err = at.VBuckets(ctx); err == nil {
 		is.Usage, _ = health.ReadUsage(ctx, at)
+		is.Usage.Disk.Measure(at.Meter)
 	}
 	return is, err
+}
+
+// MeasureDisk asks for the file system that a bucket with this directory would use. The answer is zero unless an agent measures it.
+type MeasureDisk struct {
+	Directory string `json:"directory"`
+}
+
+// Do implements [Command].
+func (c MeasureDisk) Do(_ context.Context, at Engine) (hoststat.Space, error) {
+	return at.Meter.Disk(c.Directory), nil
 }
 
 // Look asks whether clients are let in. If they are not, it fails unless the bucket has been loaded from disk.

@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
 )
 
 // Endpoint returns how to connect to a node; ok is false if there is no such node.
@@ -97,7 +98,7 @@ func (c *connection) Version(ctx context.Context) (string, error) {
 	if err != nil || answer.Status() != mcbp.StatusSuccess {
 		return "", err
 	}
-	return printable(answer.Value()), nil
+	return printableText(answer.Value()), nil
 }
 
 // bucket returns the second connection with a bucket selected. Only one goroutine may use it at a time.
@@ -160,8 +161,13 @@ func (c *connection) Usage(ctx context.Context, buckets []string) (map[string]Us
 	return all, nil
 }
 
-// printable returns the printable characters of a text from a node, and shortens it.
-func printable(word []byte) string {
+// Machine has nothing to report, because engines don't know their machines.
+func (c *connection) Machine(context.Context) (*hoststat.Report, error) {
+	return nil, nil //nolint:nilnil // no report
+}
+
+// printableText returns the printable characters of a text from a node, and shortens it.
+func printableText(word []byte) string {
 	text := strings.Map(func(r rune) rune {
 		if r == utf8.RuneError || !unicode.IsPrint(r) {
 			return -1
@@ -236,7 +242,7 @@ func Diagnose(err error) Trouble {
 // greeting returns the text that a program other than a KV engine has sent, empty if it is not text.
 func greeting(e *mcbp.MalformedError) string {
 	text, _, _ := strings.Cut(string(e.Header[:]), "\r")
-	if text = strings.TrimRight(text, "\x00\n"); len(text) < 4 || printable([]byte(text)) != text {
+	if text = strings.TrimRight(text, "\x00\n"); len(text) < 4 || printableText([]byte(text)) != text {
 		return ""
 	}
 	return text

@@ -62,6 +62,8 @@ type node struct {
 	failures int
 	look     look
 	outages  outages
+	// stopped is when the engine last exited cleanly, as far as its agent knows.
+	stopped time.Time
 	// shown is the last published state.
 	shown Node
 }
@@ -226,7 +228,7 @@ func (m *machine) opened(name, version string, now time.Time) []effect {
 	}
 	n.connected, n.since, n.Version = true, now, version
 	n.failure, n.failures = Trouble{}, 0
-	n.look = look{next: now}
+	n.look, n.Machine = look{next: now}, Machine{}
 	n.look.under = true
 	return append(m.answered(name, now), inspect{Name: name})
 }
@@ -323,6 +325,9 @@ func (m *machine) inspected(name string, found map[string]bool, usage map[string
 // judge updates the state of a node, and returns an effect if it has changed.
 func (m *machine) judge(n *node, now time.Time) []effect {
 	before := n.Node
+	if n.State == cluster.NodeDown && n.stopped.After(n.Since.Add(-m.frozen)) { // an outage may be noticed a little after the stop
+		n.outages.excuse(n.Since)
+	}
 	is := m.verdict(n, now)
 	if is.State != before.State {
 		n.Since = is.Since

@@ -10,6 +10,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
 	"github.com/shearpin/shearpin/supervisor"
 )
 
@@ -22,6 +23,8 @@ type Connection interface {
 	Unready(ctx context.Context, buckets []string) (loading map[string]bool, err error)
 	// Usage returns the buckets' memory and disk usage.
 	Usage(ctx context.Context, buckets []string) (map[string]Usage, error)
+	// Machine returns the report of the node's agent, or nil if there is none.
+	Machine(ctx context.Context) (*hoststat.Report, error)
 	// Done is closed when the connection has ended.
 	Done() <-chan struct{}
 	Close() error
@@ -83,6 +86,13 @@ func (m *Monitor) Documents(node, bucket string) *uint64 {
 		return nil
 	}
 	return m.usage[node][bucket].Active
+}
+
+// FreeDisk returns the free space for the files of a bucket on a node, or nil if it is unknown.
+func (m *Monitor) FreeDisk(node, bucket string) *uint64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.usage[node][bucket].Disk.Free
 }
 
 // LastHeard returns when a node last sent something, if it is up or has gone while it was up. Otherwise it returns zero.
@@ -170,6 +180,7 @@ type (
 		on      Connection
 		unready map[string]bool
 		usage   map[string]Usage
+		machine *reading
 		err     error
 	}
 	// ended says that a connection has ended, or why there is none.
@@ -215,6 +226,9 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		}
 		if m.err != nil {
 			p.log.Debug("buckets_not_seen", "node", m.name, "err", m.err)
+		}
+		if m.machine != nil {
+			p.machine.measured(m.name, *m.machine)
 		}
 		if m.usage != nil {
 			p.mu.Lock()
@@ -332,8 +346,22 @@ func (p *process) inspect(c *actors.Context, e inspect) {
 		if e.Usage && found.err == nil && len(found.unready) == 0 {
 			found.usage, found.err = connection.Usage(ctx, buckets)
 		}
+		found.machine = p.measure(ctx, e.Name, connection)
 		return found
 	})
+}
+
+// measure returns nil if there is no report. A node's health doesn't depend on one.
+func (p *process) measure(ctx context.Context, name string, connection Connection) *reading {
+	asked := time.Now()
+	report, err := connection.Machine(ctx)
+	if err != nil {
+		p.log.Debug("machine_not_measured", "node", name, "err", err)
+	}
+	if err != nil || report == nil {
+		return nil
+	}
+	return &reading{*report, asked, time.Now()}
 }
 
 // converse connects to a node and stays until the connection ends.

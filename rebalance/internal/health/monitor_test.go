@@ -24,6 +24,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
 	"github.com/shearpin/shearpin/supervisor"
 )
 
@@ -93,6 +94,10 @@ func (c *fakeConnection) Unready(context.Context, []string) (map[string]bool, er
 
 func (c *fakeConnection) Usage(context.Context, []string) (map[string]Usage, error) {
 	return map[string]Usage{}, nil
+}
+
+func (c *fakeConnection) Machine(context.Context) (*hoststat.Report, error) {
+	return &hoststat.Report{Time: time.Now()}, nil
 }
 func (c *fakeConnection) Done() <-chan struct{} { return c.done }
 func (c *fakeConnection) Close() error {

@@ -28,6 +28,7 @@ type Facts struct {
 	// Version is the engine's version.
 	Version string
 	Resources
+	Machine Machine
 }
 
 // Change is published when a node's State or Problem changes.

@@ -10,12 +10,14 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
 )
 
 // Resources is the usage of all buckets of a node, in bytes. Unknown values are 0.
 type Resources struct {
-	MemoryUsed, MemoryQuota uint64
-	DiskUsed, DiskFree      uint64
+	MemoryUsed, MemoryQuota      uint64
+	DiskUsed, DiskFree, DiskSize uint64
 	// TellsFree means that DiskFree is known.
 	TellsFree bool
 	// Full says why the node takes no more data, and Unreadable why it can't read its disk. They are empty if all is well.
@@ -25,6 +27,7 @@ type Resources struct {
 	DiskWaits time.Duration
 	// OpsPerSecond counts the clients' requests between the last two checks.
 	OpsPerSecond uint64
+	Connections  cluster.NodeConnections
 }
 
 // total adds up the usage of a node's buckets.
@@ -35,8 +38,9 @@ func total(buckets map[string]Usage) (r Resources) {
 		r.DiskUsed += u.Disk.Used
 		r.DiskWaits = max(r.DiskWaits, u.Disk.PendingRead, u.Disk.PendingWrite)
 		if u.Disk.Free != nil && (!r.TellsFree || *u.Disk.Free < r.DiskFree) {
-			r.DiskFree, r.TellsFree = *u.Disk.Free, true // buckets share the file system
+			r.DiskFree, r.DiskSize, r.TellsFree = *u.Disk.Free, u.Disk.Size, true // buckets usually share the file system
 		}
+		r.Connections = u.Connections
 	}
 	return r
 }
@@ -49,6 +53,8 @@ type Usage struct {
 	Active *uint64 `json:",omitempty"`
 	// Operations counts the clients' reads, writes and deletions since the bucket was loaded.
 	Operations uint64 `json:",omitempty"`
+	// Connections are those of the whole engine, which only reports them with a bucket's statistics.
+	Connections cluster.NodeConnections `json:",omitzero"`
 }
 
 // Memory is a bucket's memory usage on a node.
@@ -81,8 +87,12 @@ type Disk struct {
 	// Used is the size of the files, Data the size of the live data in them. Reusable is the space that new data can use without growing
 	// the files, or after a compaction.
 	Used, Data, Reusable uint64
-	// Free is the free space of the file system. Only embedded nodes report it.
+	// Free is the free space of the file system. Embedded nodes report it, and [Disk.Measure] adds it for others.
 	Free *uint64
+	// Size and Device are as in [hoststat.Space].
+	Size, Device uint64 `json:",omitempty"`
+	// directory has the bucket's files.
+	directory string
 	// Failures counts the failed writes since the bucket was loaded. It grows every second while the disk is full.
 	Failures uint64
 	// FailedReads counts the failed reads.
@@ -91,6 +101,18 @@ type Disk struct {
 	PendingWrite, PendingRead time.Duration `json:",omitempty"`
 	// Error is why writes to the disk currently fail. Only embedded nodes report it.
 	Error string
+}
+
+// Measure adds the figures of the file system, if the meter knows them.
+func (d *Disk) Measure(meter *hoststat.Meter) {
+	is := meter.Disk(d.directory)
+	if is.Size == 0 {
+		return
+	}
+	if d.Free != nil {
+		is.Free = min(is.Free, *d.Free)
+	}
+	d.Free, d.Size, d.Device = &is.Free, is.Size, is.Device
 }
 
 // Stats is the one method of a connection to a bucket that [ReadUsage] needs.
@@ -118,7 +140,7 @@ func ReadUsage(ctx context.Context, bucket Stats) (Usage, error) {
 type figures map[string]string
 
 // wantedFigures are the prefixes of the statistics that are read.
-var wantedFigures = []string{"ep_", "mem_used", "curr_items", "disk_", "vb_active_ops_", "cmd_", "delete_hits"}
+var wantedFigures = []string{"ep_", "mem_used", "curr_items", "disk_", "vb_active_ops_", "cmd_", "delete_hits", "curr_connections", "system_connections", "max_"}
 
 func (f figures) note(key, value string) {
 	if slices.ContainsFunc(wantedFigures, func(prefix string) bool { return strings.HasPrefix(key, prefix) }) {
@@ -148,7 +170,12 @@ func (f figures) usage() (u Usage, err error) {
 			m.Full = uint64(ratio * float64(m.Quota))
 		}
 	}
-	u = Usage{Memory: m, Disk: Disk{Used: number("ep_db_file_size"), Data: number("ep_db_data_size"), Error: f["disk_error"]}}
+	u = Usage{Memory: m, Disk: Disk{Used: number("ep_db_file_size"), Data: number("ep_db_data_size"), Error: f["disk_error"], directory: f["ep_dbname"]}}
+	if limit := number("max_user_connections"); limit > 0 {
+		all, system := number("curr_connections"), number("system_connections")
+		u.Connections.User = cluster.ConnectionPool{Open: all - min(all, system), Limit: limit}
+		u.Connections.System = cluster.ConnectionPool{Open: system, Limit: number("max_system_connections")}
+	}
 	if _, told := f["curr_items"]; told {
 		u.Active = new(number("curr_items"))
 	}

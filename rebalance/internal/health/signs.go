@@ -110,6 +110,14 @@ type outages [3]time.Time
 
 func (o *outages) add(at time.Time) { *o = outages{o[1], o[2], at} }
 
+// excuse drops the current outage, which began at since, because the engine was stopped on purpose. It takes another crash for the node to
+// be flapping again.
+func (o *outages) excuse(since time.Time) {
+	if !o[2].Before(since) {
+		*o = outages{{}, o[0], o[1]}
+	}
+}
+
 // flapping returns why the node can't be trusted yet, or "".
 func (o *outages) flapping(now time.Time) string {
 	if o[0].IsZero() || o[2].Sub(o[0]) > flapWindow {

@@ -54,6 +54,7 @@ var (
 		heldDesc, keptDesc, maintenanceDesc, autoFailoverDesc, failoversDesc, compactedDesc, reclaimedDesc,
 		nodeUpDesc, nodeProblemDesc, nodeInfoDesc, memoryUsedDesc, memoryQuotaDesc, diskUsedDesc, diskFreeDesc, agentConnectedDesc,
 		failedOverDesc, vbucketsDesc, lagDesc, refusedDesc, countDesc, leftDesc, rebuildDesc,
+		diskSizeDesc, machineMemoryDesc, machineAvailableDesc, clockOffsetDesc, connectionsDesc, connectionsLimitDesc,
 	}
 )
 
@@ -246,7 +247,19 @@ var (
 	diskUsedDesc = prometheus.NewDesc("shearpin_node_disk_used_bytes",
 		"Size of the node's files.", []string{"node"}, nil)
 	diskFreeDesc = prometheus.NewDesc("shearpin_node_disk_free_bytes",
-		"Disk space that the node has left, if it reports that.", []string{"node"}, nil)
+		"Disk space that the node has left, if that is known.", []string{"node"}, nil)
+	diskSizeDesc = prometheus.NewDesc("shearpin_node_disk_size_bytes",
+		"Size of the file system that holds the node's files.", []string{"node"}, nil)
+	machineMemoryDesc = prometheus.NewDesc("shearpin_node_machine_memory_bytes",
+		"Memory of the node's machine, or the limit of its engine's cgroup.", []string{"node"}, nil)
+	machineAvailableDesc = prometheus.NewDesc("shearpin_node_machine_memory_available_bytes",
+		"Memory that the node's engine can still get.", []string{"node"}, nil)
+	clockOffsetDesc = prometheus.NewDesc("shearpin_node_clock_offset_seconds",
+		"How far the clock of the node's machine is ahead of the manager's, at least.", []string{"node"}, nil)
+	connectionsDesc = prometheus.NewDesc("shearpin_node_connections",
+		"Connections to the node's engine, by pool: user, system.", []string{"node", "pool"}, nil)
+	connectionsLimitDesc = prometheus.NewDesc("shearpin_node_connections_limit",
+		"Connections that the node's engine accepts, by pool: user, system.", []string{"node", "pool"}, nil)
 	agentConnectedDesc = prometheus.NewDesc("shearpin_node_agent_connected",
 		"Whether the node's agent accepts commands. It is missing if the node has none.", []string{"node"}, nil)
 )
@@ -283,6 +296,22 @@ func collectNodes(out chan<- prometheus.Metric, nodes []cluster.NodeStatus) {
 		}
 		if free := n.Disk.Free; free != nil {
 			gauge(diskFreeDesc, float64(*free))
+		}
+		if n.Disk.Size > 0 {
+			gauge(diskSizeDesc, float64(n.Disk.Size))
+		}
+		if m := n.Machine; m != nil {
+			gauge(clockOffsetDesc, float64(m.ClockOffset))
+			if m.MemoryBytes > 0 {
+				gauge(machineMemoryDesc, float64(m.MemoryBytes))
+				gauge(machineAvailableDesc, float64(m.AvailableBytes))
+			}
+		}
+		for name, pool := range map[string]cluster.ConnectionPool{"user": n.Connections.User, "system": n.Connections.System} {
+			if pool.Limit > 0 {
+				gauge(connectionsDesc, float64(pool.Open), name)
+				gauge(connectionsLimitDesc, float64(pool.Limit), name)
+			}
 		}
 	}
 }

@@ -45,6 +45,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	status.Members = doc.Members
 	status.Nodes, status.UsersBehind = in.NodeStatuses(), in.UsersBehind()
 	for _, member := range status.Members {
+		status.Warnings = append(status.Warnings, in.Health.Node(member.Name).Warnings()...)
 		if err := in.Guard.Problem(nodes.Look, "", member.Name); err != nil {
 			status.Contested = append(status.Contested, cluster.ContestedMember{Node: member.Name, Reason: err.Error()})
 		}

@@ -25,13 +25,16 @@ func AgentStatus(p remote.Peer) cluster.NodeAgent {
 func NodeStatus(n health.Node) cluster.NodeStatus {
 	is := cluster.NodeStatus{
 		Node: n.Name, State: n.State, Since: n.Since, Problem: n.Problem, Reason: n.Reason, Version: n.Version,
-		Memory: cluster.NodeMemory{Used: n.MemoryUsed, Quota: n.MemoryQuota}, Disk: cluster.NodeDisk{Used: n.DiskUsed},
+		Memory: cluster.NodeMemory{Used: n.MemoryUsed, Quota: n.MemoryQuota}, Disk: cluster.NodeDisk{Used: n.DiskUsed}, Connections: n.Connections,
 	}
 	if n.State == cluster.NodeUp {
 		is.OpsPerSecond = n.OpsPerSecond
 	}
-	if n.TellsFree {
-		is.Disk.Free = &n.DiskFree
+	if disk, known := n.DiskSpace(); known {
+		is.Disk.Free, is.Disk.Size = &disk.Free, disk.Size
+	}
+	if m := n.Machine; m.Reported {
+		is.Machine = &cluster.NodeMachine{MemoryBytes: m.Memory.Size, AvailableBytes: m.Memory.Free, ClockOffset: cluster.Seconds(m.ClockOffset.Seconds())}
 	}
 	return is
 }

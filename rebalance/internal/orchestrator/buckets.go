@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/capacity"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
@@ -148,8 +149,12 @@ func (c *Control) EditBucket(ctx context.Context, bucket string, edit cluster.Bu
 		c.Buckets.Changed(bucket)
 	}
 	if edit.QuotaBytes != nil {
-		change.Limits = c.quotaWarnings(ctx, doc, uint64(*edit.QuotaBytes))
-		_, err := engineconn.OnNodes(doc.Servers, "setting the quota", func(node string) (struct{}, error) {
+		oversized, err := c.oversizedQuotas(ctx, doc)
+		if err != nil {
+			return change, err
+		}
+		change.Limits = append(c.quotaWarnings(ctx, doc, uint64(*edit.QuotaBytes)), oversized...)
+		_, err = engineconn.OnNodes(doc.Servers, "setting the quota", func(node string) (struct{}, error) {
 			return struct{}{}, c.Creator.SetQuota(ctx, bucket, node)
 		})
 		var failed *cluster.NodesError
@@ -182,6 +187,39 @@ func (c *Control) quotaWarnings(ctx context.Context, doc store.BucketDoc, quota 
 	return warnings
 }
 
+// oversizedQuotas says on which servers of a bucket the quotas of all buckets don't fit the machine.
+func (c *Control) oversizedQuotas(ctx context.Context, doc store.BucketDoc) (warnings []string, err error) {
+	memory := map[string]uint64{}
+	for _, n := range c.NodeStatuses() {
+		if n.Machine != nil && n.Machine.MemoryBytes > 0 {
+			memory[n.Node] = n.Machine.MemoryBytes
+		}
+	}
+	if len(memory) == 0 {
+		return nil, nil
+	}
+	docs, err := c.Buckets.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	quotas := map[string]uint64{}
+	for _, other := range docs {
+		config, err := c.Creator.Config(ctx, other.Name)
+		if err != nil {
+			return nil, err
+		}
+		for _, node := range other.Servers {
+			quotas[node] += uint64(config.QuotaBytes)
+		}
+	}
+	for _, node := range doc.Servers {
+		if why := health.OversizedQuotas(quotas[node], memory[node]); why != "" {
+			warnings = append(warnings, "the quota is too high for "+node+": "+why)
+		}
+	}
+	return warnings, nil
+}
+
 // Some bucket settings are allowed although clients or KV engines don't fully support them. Users are told so when they choose
 // them, and the status shows it for as long as it applies.
 
@@ -211,10 +249,11 @@ func (c *Control) BucketLimits(ctx context.Context, bucket string) ([]string, er
 	if err != nil {
 		return nil, err
 	}
-	return c.LimitsOf(doc), nil
+	oversized, err := c.oversizedQuotas(ctx, doc)
+	return append(c.LimitsOf(doc), oversized...), err
 }
 
-// LimitsOf is [Control.BucketLimits] for a bucket whose document has been read.
+// LimitsOf is [Control.BucketLimits] for a bucket whose document has been read, without the quotas, which the status reports by node.
 func (c *Control) LimitsOf(doc store.BucketDoc) []string {
 	return limitsOf(doc.VBuckets, doc.Replicas, c.Durable.Strict(doc))
 }

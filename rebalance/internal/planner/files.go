@@ -17,18 +17,21 @@ import (
 // ChooseFiles sets Files and NoFiles in the moves of a bucket that asks for files. Whatever can't be found out is a reason for DCP.
 func (p *Planner) ChooseFiles(ctx context.Context, bucket string, plans []move.Plan) {
 	config, err := p.Nodes.Creator.Config(ctx, bucket)
-	if err != nil || config.Copy != cluster.CopyFiles { // DCP needs no settings
+	if err == nil && config.Copy != cluster.CopyFiles {
 		return
 	}
-	facts := fileFacts{eviction: config.Eviction}
-	if config.Eviction == cluster.FullEviction {
+	var others []string
+	if err == nil {
+		others, err = p.othersWithFiles(ctx, bucket)
+	}
+	facts := fileFacts{eviction: config.Eviction, unread: err}
+	if err == nil && config.Eviction == cluster.FullEviction {
 		var nodes []string
 		for _, plan := range plans {
 			if copies := plan.NewCopies(); len(copies) > 0 {
 				nodes = lists.Union(nodes, copies, []string{plan.From})
 			}
 		}
-		others := p.othersWithFiles(ctx, bucket)
 		facts.has = p.Nodes.survey(ctx, bucket, nodes)
 		facts.support, _ = engineconn.Each(nodes, func(node string) (enginecmd.FileSupport, error) { // errors are part of the answers
 			return p.Nodes.fileSupport(ctx, node, bucket, others), nil
@@ -38,12 +41,12 @@ func (p *Planner) ChooseFiles(ctx context.Context, bucket string, plans []move.P
 }
 
 // othersWithFiles returns the other buckets that may have downloads.
-func (p *Planner) othersWithFiles(ctx context.Context, bucket string) []string {
-	all, _ := p.Buckets.Choose(ctx, nil) // the store has just been read
+func (p *Planner) othersWithFiles(ctx context.Context, bucket string) ([]string, error) {
+	all, err := p.Buckets.Choose(ctx, nil)
 	return slices.DeleteFunc(all, func(other string) bool {
 		config, err := p.Nodes.Creator.Config(ctx, other)
 		return other == bucket || err == nil && config.Eviction != cluster.FullEviction
-	})
+	}), err
 }
 
 // fileSupport asks a node whether it can copy a bucket's files. Buckets share an engine's threads, but a bucket worker only counts the
@@ -72,6 +75,8 @@ func (s *Surveyor) fileSupport(ctx context.Context, node, bucket string, others 
 
 // fileFacts is everything that decides which copies of a bucket are files. The maps are by node.
 type fileFacts struct {
+	// unread is why the buckets or their settings could not be read.
+	unread   error
 	eviction cluster.Eviction
 	has      map[string]capacity.Node
 	support  map[string]enginecmd.FileSupport
@@ -106,6 +111,8 @@ func (f fileFacts) obstacle(plan move.Plan, node string, incoming uint64) string
 	target, answered := f.has[node]
 	_, hasCopy := target.Copies[plan.VB]
 	switch from, to := f.support[plan.From], f.support[node]; {
+	case f.unread != nil:
+		return "the settings of the buckets could not be read: " + f.unread.Error()
 	case f.eviction != cluster.FullEviction:
 		return fmt.Sprintf("the bucket has eviction %s, and files need %s", cluster.ValueEviction, cluster.FullEviction)
 	case from.NoFiles != "":
@@ -119,7 +126,7 @@ func (f fileFacts) obstacle(plan move.Plan, node string, incoming uint64) string
 	case hasCopy:
 		return node + " still has an earlier copy of the vbucket"
 	case target.Usage.Disk.Free == nil: // a disk that fills up during a download crashes the engine
-		return "the free disk space of " + node + " is unknown: set nodes[].disk in the configuration"
+		return "the free disk space of " + node + " is unknown: give it an agent with a daemon section, or set nodes[].disk in the configuration"
 	case *target.Usage.Disk.Free/2 < incoming:
 		return "the new copies would take more than half of the free disk space of " + node
 	case active.Items == 0:

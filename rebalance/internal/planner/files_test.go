@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"errors"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -30,6 +31,7 @@ func TestWhichCopiesAreFiles(t *testing.T) {
 		"a larger file":          {active(capacity.Size{Items: 1, NonResident: 1, FileBytes: gib/2 + 1}), "larger than 512 MiB", "larger than 512 MiB"},
 		"no documents":           {active(capacity.Size{}), "empty", "empty"},
 		"value eviction":         {func(f *fileFacts) { f.eviction = "" }, "files need full_eviction", "files need full_eviction"},
+		"an unreadable store":    {func(f *fileFacts) { f.unread = errors.New("no store") }, "could not be read: no store", "could not be read: no store"},
 		"an old source":          {func(f *fileFacts) { f.support["n0"] = enginecmd.FileSupport{NoFiles: "old"} }, "n0: old", "n0: old"},
 		"a source with 1 thread": {func(f *fileFacts) { f.support["n0"] = enginecmd.FileSupport{NoDownloads: "threads"} }, "", ""},
 		"a target with 1 thread": {func(f *fileFacts) { f.support["n2"] = enginecmd.FileSupport{NoDownloads: "threads"} }, "", "n2: threads"},

@@ -17,9 +17,13 @@ import (
 func TestTheConfigurationSaysWhatDisksHold(t *testing.T) {
 	s := &Surveyor{Health: health.New(health.Options{}), Settings: new(atomic.Pointer[settings.Live])}
 	s.Settings.Store(settings.Of((&cluster.Config{DiskSpace: map[string]int64{"n0": 1000}})))
-	assert.EqualValues(t, 700, *s.FreeDisk("n0", 300))
-	assert.Zero(t, *s.FreeDisk("n0", 2000), "it uses more than it has")
-	assert.Nil(t, s.FreeDisk("n1", 300))
+	assert.EqualValues(t, 700, *s.freeDisk("n0", health.Disk{Used: 300}))
+	assert.Zero(t, *s.freeDisk("n0", health.Disk{Used: 2000}), "it uses more than it has")
+	assert.Nil(t, s.freeDisk("n1", health.Disk{Used: 300}))
+	for measured, want := range map[uint64]uint64{0: 0, 600: 600, 5000: 700} {
+		assert.Equal(t, want, *s.freeDisk("n0", health.Disk{Used: 300, Free: &measured}))
+		assert.Equal(t, measured, *s.freeDisk("n1", health.Disk{Used: 300, Free: &measured}))
+	}
 }
 
 func TestPlanRefusesWhatWouldLoseData(t *testing.T) {

@@ -43,9 +43,10 @@ type Surveyor struct {
 func (s *Surveyor) survey(ctx context.Context, bucket string, nodes []string) map[string]capacity.Node {
 	answers, _ := engineconn.Each(nodes, func(node string) (has capacity.Node, err error) {
 		is, err := enginecmd.Ask(ctx, s.Send, surveyLimit, node, bucket, enginecmd.Survey{})
+		has.MachineMemory = s.Health.Node(node).Machine.Memory.Size
 		if engineconn.WithoutBucket(err) {
-			has.New = true
-			has.Usage.Disk.Free = s.FreeDisk(node, 0)
+			has.New, has.Usage.Disk = true, s.futureDisk(ctx, bucket, node)
+			has.Usage.Disk.Free = s.freeDisk(node, has.Usage.Disk)
 			return has, nil
 		}
 		if err != nil {
@@ -57,27 +58,41 @@ func (s *Surveyor) survey(ctx context.Context, bucket string, nodes []string) ma
 				Items: info.NumItems, MemoryBytes: info.MemoryBytes, DiskBytes: info.DiskBytes, FileBytes: info.FileBytes, NonResident: info.NonResident,
 			}
 		}
-		if has.Usage.Disk.Free == nil {
-			has.Usage.Disk.Free = s.FreeDisk(node, has.Usage.Disk.Used)
-		}
+		has.Usage.Disk.Free = s.freeDisk(node, has.Usage.Disk)
 		return has, nil
 	})
 	return answers
 }
 
-// FreeDisk returns what is left on the disk of a node that does not report it, nil if that is unknown. used is the least that the node
-// uses.
-func (s *Surveyor) FreeDisk(node string, used uint64) *uint64 {
-	is := s.Health.Node(node)
-	space := s.Settings.Load().DiskSpace[node]
-	switch {
-	case is.DiskFree > 0: // it was asked about another bucket
-		return &is.DiskFree
-	case space <= 0:
-		return nil
+// futureDisk measures the file system on which a node would create a bucket. It is zero if the node has no agent that can tell.
+func (s *Surveyor) futureDisk(ctx context.Context, bucket, node string) health.Disk {
+	if s.Health.Node(node).Machine.Disk.Size == 0 {
+		return health.Disk{}
 	}
-	free := uint64(space) - min(max(is.DiskUsed, used), uint64(space))
-	return &free
+	config, err := s.Creator.Config(ctx, bucket)
+	if err != nil {
+		return health.Disk{}
+	}
+	is, err := enginecmd.Ask(ctx, s.Send, surveyLimit, node, "", enginecmd.MeasureDisk{Directory: config.Directory + "/" + bucket})
+	if err != nil || is.Size == 0 {
+		return health.Disk{}
+	}
+	return health.Disk{Free: &is.Free, Size: is.Size, Device: is.Device}
+}
+
+// freeDisk returns what a node has left for a bucket, nil if that is unknown: the lower of what was measured and what the configuration
+// allows. bucket is what the node has just reported.
+func (s *Surveyor) freeDisk(node string, bucket health.Disk) *uint64 {
+	is, free := s.Health.Node(node), bucket.Free
+	if free == nil && is.TellsFree { // it was asked about another bucket
+		free = &is.DiskFree
+	}
+	if space := s.Settings.Load().DiskSpace[node]; space > 0 {
+		if allowed := uint64(space) - min(max(is.DiskUsed, bucket.Used), uint64(space)); free == nil || allowed < *free {
+			return &allowed
+		}
+	}
+	return free
 }
 
 // surveyLimit is how long a node may take to report what it has.

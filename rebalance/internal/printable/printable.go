@@ -2,6 +2,7 @@
 package printable
 
 import (
+	"fmt"
 	"strconv"
 	"strings"
 	"unicode"
@@ -28,3 +29,18 @@ func Text(text string) string {
 
 // Line is [Text] for one line: line breaks and tabs are escaped too, so the text can't pass for more output.
 func Line(text string) string { return Text(strings.NewReplacer("\n", `\n`, "\t", `\t`).Replace(text)) }
+
+// Size spells out a number of bytes.
+func Size(bytes uint64) string {
+	value, unit := float64(bytes), "bytes"
+	for _, next := range []string{"KiB", "MiB", "GiB", "TiB"} {
+		if value < 1024 {
+			break
+		}
+		value, unit = value/1024, next
+	}
+	if unit == "bytes" {
+		return fmt.Sprint(bytes, " bytes")
+	}
+	return fmt.Sprintf("%.1f %s", value, unit)
+}

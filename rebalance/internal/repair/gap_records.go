@@ -214,7 +214,7 @@ type Safety struct {
 // Safety queries no node. It leaves out replicas that are down, or whose active is.
 func (r *Repairer) Safety(ctx context.Context, doc store.BucketDoc, up func(node string) bool) (s Safety, err error) {
 	err = r.withGaps(ctx, doc, func(g *Gaps) bool {
-		s.Losses = g.losses()
+		s.Losses = slices.DeleteFunc(g.losses(), func(l cluster.PossibleLoss) bool { return r.now().Sub(l.Found) > lossKeptFor })
 		for i, chain := range doc.Map {
 			if !up(chain.Active()) {
 				continue

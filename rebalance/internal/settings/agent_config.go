@@ -58,6 +58,7 @@ func FixedAgentFields(c *cluster.AgentConfig, other *cluster.AgentConfig) (field
 	}{
 		{"Node", c.Node == other.Node},
 		{"Engine", c.Engine == other.Engine},
+		{"EngineFolder", c.EngineFolder == other.EngineFolder},
 		{"Listen", c.Listen == other.Listen || c.Listener != nil},
 		{"State", c.State == other.State},
 		{"Peers", (c.Peers == nil) == (other.Peers == nil)},

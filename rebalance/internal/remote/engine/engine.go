@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 )
 
@@ -31,7 +32,7 @@ type Handler struct {
 	Do func(ctx context.Context, bucket string, args json.RawMessage) (any, error)
 }
 
-// Options configure an [Engine]. All are required.
+// Options configure an [Engine]. All but Meter are required.
 type Options struct {
 	// Node is the name of the agent's node.
 	Node string
@@ -44,6 +45,7 @@ type Options struct {
 	// Frozen is how long the engine may send nothing during a request before it counts as frozen.
 	Frozen time.Duration
 	Log    *slog.Logger
+	Meter  *hoststat.Meter
 }
 
 // Engine handles all managers' requests to the agent's engine.
@@ -115,7 +117,7 @@ const longest = time.Hour
 // Do executes a command. An older map never replaces a newer one.
 func (e *Engine) Do(ctx context.Context, bucket string, runsAlone bool, do func(ctx context.Context, at enginecmd.Engine) error) error {
 	return e.connections.Do(ctx, bucket, runsAlone, func(ctx context.Context, at enginecmd.Engine) error {
-		at.Publishing = &e.publishing
+		at.Publishing, at.Meter = &e.publishing, e.Meter
 		return do(ctx, at)
 	})
 }
@@ -131,6 +133,7 @@ func (e *Engine) Handlers() map[string]Handler {
 		"health_lost":    Handle(e, false, e.healthLost),
 		"health_unready": Handle(e, false, e.healthUnready),
 		"health_usage":   Handle(e, false, e.healthUsage),
+		"health_machine": Handle(e, false, e.healthMachine),
 
 		"login":      Handle(e, false, e.login),
 		"may_change": Handle(e, false, e.mayChange),

@@ -135,7 +135,7 @@ func TestEnginesAnswerTheSameThroughTheirAgents(t *testing.T) {
 		ask(enginecmd.SetManifest{Manifest: manifest}), ask(enginecmd.ReadManifest{Active: new(uint16(1))}),
 		ask(enginecmd.Create{Bucket: "orders"}), ask(enginecmd.SetQuota{Bytes: 200 << 20}), ask(enginecmd.Compact{VB: 1, Purge: time.Unix(1, 0)}),
 		ask(enginecmd.Admit{}), ask(enginecmd.Admit{Own: []uint16{2}}), ask(enginecmd.Look{}), ask(enginecmd.Reach{}),
-		ask(enginecmd.Demote{VBuckets: []uint16{3}}), ask(enginecmd.Survey{}),
+		ask(enginecmd.Demote{VBuckets: []uint16{3}}), ask(enginecmd.Survey{}), ask(enginecmd.MeasureDisk{Directory: "data"}),
 		ask(enginecmd.ReadFileSupport{Bucket: true}), ask(enginecmd.CountDownloads{}), ask(enginecmd.ReleaseSnapshots{}),
 		func(ctx context.Context, send enginecmd.Send) (any, error) {
 			if err := enginecmd.Tell(ctx, send, 0, "n1", "orders", enginecmd.Admit{}); err != nil {

@@ -5,10 +5,13 @@ import (
 	"errors"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 )
 
 // pulse is the connection for health checks of the engine, shared by all managers. While the engine is frozen, the attempt to connect stays
@@ -158,7 +161,22 @@ func (e *Engine) healthUnready(ctx context.Context, _ string, q Question) (any, 
 }
 
 func (e *Engine) healthUsage(ctx context.Context, _ string, q Question) (any, error) {
-	return e.look(ctx, q, func(engine health.Connection) (any, error) { return engine.Usage(ctx, q.Buckets) })
+	var all map[string]health.Usage
+	if _, err := e.look(ctx, q, func(engine health.Connection) (_ any, err error) {
+		all, err = engine.Usage(ctx, q.Buckets)
+		return all, err
+	}); err != nil {
+		return nil, err
+	}
+	for bucket, usage := range all { // after the look, which a hanging disk must not block
+		usage.Disk.Measure(e.Meter)
+		all[bucket] = usage
+	}
+	return all, nil
+}
+
+func (e *Engine) healthMachine(context.Context, string, Question) (any, error) {
+	return e.Meter.Report(), nil
 }
 
 func (e *Engine) look(ctx context.Context, q Question, at func(health.Connection) (any, error)) (any, error) {
@@ -206,6 +224,8 @@ type listener struct {
 	version  string
 	done     chan struct{}
 	end      context.CancelFunc
+	// oldAgent means that the agent can't report on its machine.
+	oldAgent atomic.Bool
 }
 
 // connect returns when the engine has answered. The agent may offer a connection that it opened before the engine froze, which proves nothing.
@@ -275,6 +295,15 @@ func (c *listener) Unready(ctx context.Context, buckets []string) (loading map[s
 func (c *listener) Usage(ctx context.Context, buckets []string) (usage map[string]health.Usage, err error) {
 	err = c.call(ctx, c.node, "health_usage", "", Question{Connection: c.number, Buckets: buckets}, &usage)
 	return usage, err
+}
+
+func (c *listener) Machine(ctx context.Context) (report *hoststat.Report, err error) {
+	if c.oldAgent.Load() {
+		return nil, nil //nolint:nilnil // no report
+	}
+	err = c.call(ctx, c.node, "health_machine", "", Question{}, &report)
+	c.oldAgent.Store(errors.As(err, new(*wire.UnknownRequest)))
+	return report, err
 }
 
 func (c *listener) Done() <-chan struct{} { return c.done }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire/wiretest"
 )
 
@@ -18,6 +19,7 @@ func TestWhatWasSaidAboutEnginesIsUnderstood(t *testing.T) {
 		wiretest.Of("state", state{}),
 		wiretest.Of("page", page{}),
 		wiretest.Of("usage", map[string]health.Usage{}),
+		wiretest.Of("machine", hoststat.Report{}),
 		wiretest.Of("engine_trouble", health.Trouble{}),
 		wiretest.Of("old_map", enginecmd.OldMapError{}),
 	})

@@ -28,6 +28,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/bucketagent"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/errdata"
+	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/released"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
@@ -56,8 +57,9 @@ type Options struct {
 	Metrics prometheus.Registerer
 	// ActorSystem is as in [actors.Options].
 	ActorSystem *actor.ActorSystem
-	// SetUsers is as in cluster.AgentConfig.
-	SetUsers func(ctx context.Context, passwords, privileges []byte) error
+	// EngineFolder and SetUsers are as in cluster.AgentConfig.
+	EngineFolder string
+	SetUsers     func(ctx context.Context, passwords, privileges []byte) error
 }
 
 // Host is a running agent. Its methods may be called from any goroutine.
@@ -259,7 +261,7 @@ func (s *serving) Init(c *actors.Context) error {
 	c.TrapExits() // so that Terminate closes the state file before the next server opens it
 	h := s.host
 	s.engine = engine.New(engine.Options{
-		Node: h.Node, Certificate: h.Certificate, Dial: h.dial, Frozen: frozen, Log: h.Log,
+		Node: h.Node, Certificate: h.Certificate, Dial: h.dial, Frozen: frozen, Log: h.Log, Meter: hoststat.New(h.EngineFolder),
 		Endpoint: func() kv.Endpoint { return h.Endpoint(h.Node, h.Engine) },
 	})
 	requests := map[string]engine.Handler{

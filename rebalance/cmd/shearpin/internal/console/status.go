@@ -47,6 +47,7 @@ func (c *Console) status(s rebalance.Status, managers *client.Managers) {
 	c.lines(trouble.Texts(trouble.Healing(s)))
 	c.lines(trouble.Texts(trouble.Managers(managers)))
 	c.Nodes(s.Members, s.Nodes)
+	c.lines(trouble.Texts(trouble.Warnings(s.Warnings)))
 	c.lines(trouble.Texts(trouble.Contested(s.Contested)))
 	c.lines(trouble.Texts(trouble.UsersBehind(s.UsersBehind)))
 	c.buckets(s)

@@ -15,6 +15,8 @@ import (
 	"slices"
 	"strconv"
 	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
 )
 
 // Config describes a daemon. All paths are absolute.
@@ -98,7 +100,16 @@ func (c *Config) prepare() (running *os.File, err error) {
 	if err := c.write(nil); err != nil {
 		return nil, errors.Join(err, running.Close())
 	}
+	c.recordCgroup()
 	return running, nil
+}
+
+// recordCgroup tells the agent whose memory limit applies to the engine. Without the file, the agent reports the memory of the whole machine,
+// so a failure, as on a full disk or without cgroups, is no reason not to start.
+func (c *Config) recordCgroup() {
+	if own, err := os.ReadFile("/proc/self/cgroup"); err == nil {
+		_ = replace(c.path(hoststat.CgroupFile), own)
+	}
 }
 
 // Become replaces this process with the daemon, which keeps the lock on its folder. It only returns if that fails.

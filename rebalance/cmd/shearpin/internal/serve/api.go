@@ -125,6 +125,7 @@ func (m *Manager) routes() []route {
 		change("PATCH", "/buckets/{name}", long, reading(m.editBucket)),
 		change("DELETE", "/buckets/{name}", long, m.eraseBucket((*rebalance.Cluster).DeleteBucket)),
 		change("POST", "/buckets/{name}/flush", long, m.eraseBucket((*rebalance.Cluster).FlushBucket)),
+		change("DELETE", "/buckets/{name}/losses", quick, giving(m.acknowledgeLosses)),
 		change("POST", "/buckets/{name}/adopt", long, reading(m.adopt)),
 		change("POST", "/buckets/{name}/promote", long, reading(m.promote)),
 		change("POST", "/buckets/{name}/promote-kept", long, reading(m.promoteKept)),

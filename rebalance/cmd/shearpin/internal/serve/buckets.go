@@ -56,6 +56,11 @@ func (m *Manager) editBucket(ctx context.Context, r *http.Request, edit rebalanc
 	return m.cluster.EditBucket(ctx, r.PathValue("name"), edit)
 }
 
+func (m *Manager) acknowledgeLosses(ctx context.Context, r *http.Request) ([]rebalance.PossibleLoss, error) {
+	losses, err := m.cluster.AcknowledgeLosses(ctx, r.PathValue("name"))
+	return append([]rebalance.PossibleLoss{}, losses...), err
+}
+
 // eraseBucket flushes or deletes a bucket.
 func (m *Manager) eraseBucket(
 	erase func(c *rebalance.Cluster, ctx context.Context, bucket string, options ...rebalance.EraseOption) (rebalance.BucketChange, error),

@@ -31,6 +31,15 @@ func Nodes(statuses []cluster.NodeStatus) (found []Finding) {
 	return each(Warning, advice.Once(names, lines))
 }
 
+// Warnings says what nodes are running out of.
+func Warnings(all []cluster.NodeWarning) []Finding {
+	names, lines := make([]string, len(all)), make([]string, len(all))
+	for i, w := range all {
+		names[i], lines[i] = w.Node, w.Node+": "+w.Text
+	}
+	return each(Warning, advice.Once(names, lines))
+}
+
 // Contested says why members are left alone.
 func Contested(members []cluster.ContestedMember) []Finding {
 	names, reasons := make([]string, len(members)), make([]string, len(members))

@@ -115,6 +115,7 @@ func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 	}
 	r.add(Contested(s.Contested)...)
 	r.nodes(others)
+	r.add(Warnings(s.Warnings)...)
 	r.replications(s.Status, broken)
 	r.rebalance(s.Status)
 	r.add(Buckets(s.Status, func(b cluster.BucketStatus) (found []Finding) {

@@ -29,7 +29,7 @@ tests:
               description: Without agents, nothing is replicated. The alerts about nodes are blind.
               runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#a-lost-manager
   - input_series:
-      - {series: 'shearpin_node_up{node="n1"}', values: 1x10 0x1 1x17 0x60}
+      - {series: 'shearpin_node_up{node="n1"}', values: 1x10 0 1x18 0x60}
       - {series: 'shearpin_node_up{node="n2"}', values: 0x90}
       - {series: 'shearpin_node_failed_over{node="n2"}', values: 1x90}
     alert_rule_test:
@@ -319,7 +319,7 @@ tests:
           - exp_labels: {severity: warning, bucket: orders, problem: possible_loss}
             exp_annotations:
               summary: orders may have lost acknowledged writes
-              description: shearpin status has the vbuckets and the time.
+              description: shearpin status has the vbuckets and the time. shearpin buckets acknowledge-loss ends this alert.
               runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#copies-that-have-diverged
   - input_series:
       - {series: 'shearpin_node_problem{node="n1",problem="flapping"}', values: _x30 1x27 stale}
@@ -424,3 +424,101 @@ tests:
               summary: 512 vbuckets take no durable writes until their replicas are rebuilt
               description: The rebuild is due at 1970-01-01 02:00:00 +0000 UTC.
               runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/auto-failover.md#the-rebuild
+  - input_series:
+      - {series: 'shearpin_node_disk_free_bytes{node="n1"}', values: 11x30 10x60}
+      - {series: 'shearpin_node_disk_size_bytes{node="n1"}', values: 100x90}
+      - {series: 'shearpin_node_up{node="n1"}', values: 1x90}
+    alert_rule_test:
+      - {alertname: ShearpinNodeDiskNearlyFull, eval_time: 29m}
+      - alertname: ShearpinNodeDiskNearlyFull
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, node: n1}
+            exp_annotations:
+              summary: The disk of node n1 is at least 90% full
+              description: Compaction needs free space, and writes fail on a full disk. Make room, or add a node.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#a-full-disk
+  - input_series:
+      - {series: 'shearpin_node_machine_memory_available_bytes{node="n1"}', values: 16x30 15x60}
+      - {series: 'shearpin_node_machine_memory_bytes{node="n1"}', values: 100x90}
+      - {series: 'shearpin_node_up{node="n1"}', values: 1x90}
+    alert_rule_test:
+      - {alertname: ShearpinMachineMemoryLow, eval_time: 29m}
+      - alertname: ShearpinMachineMemoryLow
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, node: n1}
+            exp_annotations:
+              summary: The machine of node n1 uses at least 85% of its memory
+              description: Lower the quotas, or add memory.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#machines
+  - input_series:
+      - {series: 'shearpin_node_machine_memory_available_bytes{node="n1"}', values: 11x30 10x60}
+      - {series: 'shearpin_node_machine_memory_bytes{node="n1"}', values: 100x90}
+      - {series: 'shearpin_node_up{node="n1"}', values: 1x90}
+    alert_rule_test:
+      - {alertname: ShearpinMachineMemoryExhausted, eval_time: 29m}
+      - alertname: ShearpinMachineMemoryExhausted
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: critical, node: n1}
+            exp_annotations:
+              summary: The machine of node n1 uses at least 90% of its memory
+              description: Its engine may be killed. Lower the quotas, or add memory.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#machines
+  - input_series:
+      - {series: 'shearpin_node_memory_quota_bytes{node="n1"}', values: 90e9x30 99e9x60}
+      - {series: 'shearpin_node_machine_memory_bytes{node="n1"}', values: 100e9x90}
+    alert_rule_test:
+      - {alertname: ShearpinQuotasExceedMachine, eval_time: 29m}
+      - alertname: ShearpinQuotasExceedMachine
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, node: n1}
+            exp_annotations:
+              summary: The quotas of node n1 do not fit its machine
+              description: Its engine may be killed when the buckets fill up. Lower the quotas, or add memory.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#machines
+  - input_series:
+      - {series: 'shearpin_node_connections{node="n1",pool="user"}', values: 89x30 90x60}
+      - {series: 'shearpin_node_connections_limit{node="n1",pool="user"}', values: 100x90}
+      - {series: 'shearpin_node_up{node="n1"}', values: 1x90}
+    alert_rule_test:
+      - {alertname: ShearpinConnectionsRunningOut, eval_time: 29m}
+      - alertname: ShearpinConnectionsRunningOut
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, node: n1, pool: user}
+            exp_annotations:
+              summary: Node n1 will soon refuse user connections
+              description: Find the application that opens them, or raise the limit in the settings of the engine.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#machines
+  - input_series:
+      - {series: 'shearpin_node_clock_offset_seconds{node="n1"}', values: 1x30 -2x60}
+      - {series: 'shearpin_node_up{node="n1"}', values: 1x90}
+    alert_rule_test:
+      - {alertname: ShearpinClocksDiffer, eval_time: 29m}
+      - alertname: ShearpinClocksDiffer
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, node: n1}
+            exp_annotations:
+              summary: The clock of node n1 differs from that of the manager
+              description: Documents may expire too early or too late. Check the time service on both machines.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#machines
+  # A host dies. It is failed over after two minutes, and its replicas are rebuilt a minute later.
+  - input_series:
+      - {series: 'shearpin_node_up{node="n1"}', values: 1x9 0x10}
+      - {series: 'shearpin_node_failed_over{node="n1"}', values: _x12 1x8}
+      - {series: 'shearpin_rebuild_start_time_seconds', values: _x12 780 stale}
+    alert_rule_test:
+      - alertname: ShearpinNodeDown
+        eval_time: 11m
+        exp_alerts: &down
+          - exp_labels: {severity: critical, node: n1}
+            exp_annotations:
+              summary: Node n1 is down
+              description: shearpin status says why, and whether a failover would lose data.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#replace-a-node-that-is-down
+      - {alertname: ShearpinNodeDown, eval_time: 12m, exp_alerts: *down}
+      - {alertname: ShearpinNodeDown, eval_time: 13m}

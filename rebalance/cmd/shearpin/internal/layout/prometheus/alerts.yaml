@@ -1,6 +1,7 @@
 # Alerts for Prometheus: list this file under rule_files. It expects the metrics of one cluster, from its managers and its agents.
 #
-# The waits outlast the restart of a node or an agent. A counter may appear only with its first count, which increase() would miss.
+# The waits outlast the restart of a node or an agent, but those for a node that is down end before its automatic failover.
+# A counter may appear only with its first count, which increase() would miss.
 groups:
   - name: shearpin
     rules:
@@ -21,8 +22,8 @@ groups:
           description: Without agents, nothing is replicated. The alerts about nodes are blind.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#a-lost-manager
       - alert: ShearpinNodeDown
-        expr: shearpin_node_up == 0 unless on (node) shearpin_node_failed_over
-        for: 2m
+        expr: shearpin_node_up == 0 unless on (node) (shearpin_node_failed_over unless on () shearpin_rebuild_start_time_seconds)
+        for: 1m
         labels: {severity: critical}
         annotations:
           summary: 'Node {{ $labels.node }} is down'
@@ -67,7 +68,7 @@ groups:
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/auto-failover.md#the-rebuild
       - alert: ShearpinVBucketsWithoutActive
         expr: shearpin_bucket_vbuckets{problem="no_active"} > 0
-        for: 2m
+        for: 1m
         labels: {severity: critical}
         annotations:
           summary: 'Vbuckets of {{ $labels.bucket }} have no active'
@@ -103,7 +104,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.bucket }} may have lost acknowledged writes'
-          description: shearpin status has the vbuckets and the time.
+          description: shearpin status has the vbuckets and the time. shearpin buckets acknowledge-loss ends this alert.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#copies-that-have-diverged
       - alert: ShearpinNodeFull
         expr: shearpin_node_problem{problem="full"} == 1 unless on (node) shearpin_node_failed_over
@@ -136,6 +137,54 @@ groups:
           summary: 'The disk of node {{ $labels.node }} will be full within a day'
           description: Make room, or add a node.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#a-full-disk
+      - alert: ShearpinNodeDiskNearlyFull
+        expr: shearpin_node_disk_free_bytes / shearpin_node_disk_size_bytes <= 0.1 and on (node) shearpin_node_up == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The disk of node {{ $labels.node }} is at least 90% full'
+          description: Compaction needs free space, and writes fail on a full disk. Make room, or add a node.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#a-full-disk
+      - alert: ShearpinMachineMemoryLow
+        expr: shearpin_node_machine_memory_available_bytes / shearpin_node_machine_memory_bytes <= 0.15 and on (node) shearpin_node_up == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The machine of node {{ $labels.node }} uses at least 85% of its memory'
+          description: Lower the quotas, or add memory.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#machines
+      - alert: ShearpinMachineMemoryExhausted
+        expr: shearpin_node_machine_memory_available_bytes / shearpin_node_machine_memory_bytes <= 0.1 and on (node) shearpin_node_up == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: 'The machine of node {{ $labels.node }} uses at least 90% of its memory'
+          description: Its engine may be killed. Lower the quotas, or add memory.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#machines
+      - alert: ShearpinQuotasExceedMachine
+        expr: shearpin_node_memory_quota_bytes > 0.8 * shearpin_node_machine_memory_bytes > shearpin_node_machine_memory_bytes - 2^30
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The quotas of node {{ $labels.node }} do not fit its machine'
+          description: Its engine may be killed when the buckets fill up. Lower the quotas, or add memory.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#machines
+      - alert: ShearpinConnectionsRunningOut
+        expr: shearpin_node_connections / shearpin_node_connections_limit >= 0.9 and on (node) shearpin_node_up == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Node {{ $labels.node }} will soon refuse {{ $labels.pool }} connections'
+          description: Find the application that opens them, or raise the limit in the settings of the engine.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#machines
+      - alert: ShearpinClocksDiffer
+        expr: abs(shearpin_node_clock_offset_seconds) > 1 and on (node) shearpin_node_up == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The clock of node {{ $labels.node }} differs from that of the manager'
+          description: Documents may expire too early or too late. Check the time service on both machines.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#machines
       - alert: ShearpinAgentDisconnected
         expr: shearpin_node_agent_connected == 0 unless on (node) shearpin_node_failed_over
         for: 2m

@@ -1,0 +1,108 @@
+package health
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
+)
+
+// Agents measure their machines. This file decides what the figures mean.
+
+// Machine is what a node's agent has last reported about its machine. It is zero if there is no agent, or if the agent is too old.
+type Machine struct {
+	Reported bool
+	// Memory is what the engine can get, and Disk the file system of its folder.
+	Memory, Disk hoststat.Space
+	// ClockOffset is how far the machine's clock is ahead of the manager's, at least. It is negative if the clock is behind.
+	ClockOffset time.Duration
+}
+
+// reading is an agent's report, with the times at which it was requested and received.
+type reading struct {
+	hoststat.Report
+	asked, answered time.Time
+}
+
+// clockOffset returns the smallest offset that explains the reading, so that a slow answer is never taken for a wrong clock.
+func (r reading) clockOffset() time.Duration {
+	return max(r.Time.Sub(r.answered), 0) + min(r.Time.Sub(r.asked), 0)
+}
+
+// measured handles a report of a node's agent.
+func (m *machine) measured(name string, r reading) {
+	n := m.nodes[name]
+	if n == nil {
+		return
+	}
+	n.Machine = Machine{Reported: true, Memory: r.Memory, Disk: r.Disk, ClockOffset: r.clockOffset()}
+	if !r.Stopped.IsZero() {
+		n.stopped = r.answered.Add(r.Stopped.Sub(r.Time))
+	}
+}
+
+// DiskSpace returns the file system of the node's buckets that has the least room, or that of the engine's folder if the node has no
+// buckets. Its Size is 0 if only the free space is known.
+func (n Node) DiskSpace() (is hoststat.Space, known bool) {
+	if n.TellsFree {
+		return hoststat.Space{Size: n.DiskSize, Free: n.DiskFree}, true
+	}
+	return n.Machine.Disk, n.Machine.Disk.Size > 0
+}
+
+// The percentages in use, and the offset of a clock, from which there is a warning. The alerts have the same thresholds.
+const (
+	diskWarning        = 90
+	memoryWarning      = 85
+	connectionsWarning = 90
+	clockWarning       = time.Second
+)
+
+// Warnings returns what a node that is up is running out of, and what is wrong with its machine.
+func (n Node) Warnings() (all []cluster.NodeWarning) {
+	if n.State != cluster.NodeUp {
+		return nil
+	}
+	warn := func(kind cluster.WarningKind, format string, args ...any) {
+		all = append(all, cluster.NodeWarning{Node: n.Name, Kind: kind, Text: fmt.Sprintf(format, args...)})
+	}
+	if disk, _ := n.DiskSpace(); percentUsed(disk) >= diskWarning {
+		warn(cluster.WarningDisk, "its disk is %d%% full, with %s left", percentUsed(disk), printable.Size(disk.Free))
+	}
+	memory := n.Machine.Memory
+	if percentUsed(memory) >= memoryWarning {
+		warn(cluster.WarningMemory, "its machine uses %d%% of its memory, with %s left", percentUsed(memory), printable.Size(memory.Free))
+	}
+	if why := OversizedQuotas(n.MemoryQuota, memory.Size); why != "" {
+		warn(cluster.WarningQuota, "%s", why)
+	}
+	for i, pool := range []cluster.ConnectionPool{n.Connections.User, n.Connections.System} {
+		if pool.Limit > 0 && 100*pool.Open >= connectionsWarning*pool.Limit {
+			warn(cluster.WarningConnections, "its engine has %d of at most %d %s connections", pool.Open, pool.Limit, []string{"user", "system"}[i])
+		}
+	}
+	switch offset := n.Machine.ClockOffset; {
+	case offset > clockWarning:
+		warn(cluster.WarningClock, "its clock is %v ahead of the manager's", offset.Round(100*time.Millisecond))
+	case offset < -clockWarning:
+		warn(cluster.WarningClock, "its clock is %v behind the manager's", -offset.Round(100*time.Millisecond))
+	}
+	return all
+}
+
+func percentUsed(s hoststat.Space) uint64 {
+	return 100 * (s.Size - min(s.Free, s.Size)) / max(s.Size, 1)
+}
+
+// OversizedQuotas says why the sum of a node's quotas doesn't fit its machine, or returns "". memory is 0 if it is unknown. Quotas may take
+// 80 % of the memory, or all but 1 GiB if that is more.
+func OversizedQuotas(quotas, memory uint64) string {
+	limit := max(memory/5*4, memory-min(memory, 1<<30))
+	if memory == 0 || quotas <= limit {
+		return ""
+	}
+	return fmt.Sprintf("its quotas add up to %s, but its machine has %s of memory, of which buckets should get at most %s; the engine may be killed when they fill up",
+		printable.Size(quotas), printable.Size(memory), printable.Size(limit))
+}

@@ -1,0 +1,98 @@
+package health
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
+)
+
+const gib = 1 << 30
+
+func TestWarnings(t *testing.T) {
+	memory := func(size, free, quota uint64) func(*Node) {
+		return func(n *Node) { n.Machine.Memory, n.MemoryQuota = hoststat.Space{Size: size, Free: free}, quota }
+	}
+	for name, test := range map[string]struct {
+		change func(*Node)
+		kind   cluster.WarningKind
+		text   string
+	}{
+		"nothing is known":         {func(n *Node) { n.MemoryQuota, n.TellsFree = 230*gib, true }, "", ""},
+		"a disk at 89 %":           {func(n *Node) { n.TellsFree, n.DiskSize, n.DiskFree = true, 100*gib, 11*gib }, "", ""},
+		"a disk at 90 %":           {func(n *Node) { n.TellsFree, n.DiskSize, n.DiskFree = true, 100*gib, 10*gib }, cluster.WarningDisk, "90% full, with 10.0 GiB left"},
+		"a node without buckets":   {func(n *Node) { n.Machine.Disk = hoststat.Space{Size: gib} }, cluster.WarningDisk, "100% full"},
+		"a node that is down":      {func(n *Node) { n.Machine.Disk, n.State = hoststat.Space{Size: gib}, cluster.NodeDown }, "", ""},
+		"memory at 84 %":           {memory(100*gib, 16*gib, 0), "", ""},
+		"memory at 85 %":           {memory(100*gib, 15*gib, 0), cluster.WarningMemory, "85% of its memory"},
+		"quotas leave 1 GiB":       {memory(23*gib, 20*gib, 22*gib), "", ""},
+		"quotas leave less":        {memory(23*gib, 20*gib, 230*gib), cluster.WarningQuota, "230.0 GiB, but its machine has 23.0 GiB of memory, of which buckets should get at most 22.0 GiB"},
+		"80 % of a small machine":  {memory(1000, 1000, 800), "", ""},
+		"more of a small machine":  {memory(1000, 1000, 801), cluster.WarningQuota, "at most 800 bytes"},
+		"89 % of the connections":  {func(n *Node) { n.Connections.User = cluster.ConnectionPool{Open: 89, Limit: 100} }, "", ""},
+		"user connections":         {func(n *Node) { n.Connections.User = cluster.ConnectionPool{Open: 90, Limit: 100} }, cluster.WarningConnections, "90 of at most 100 user"},
+		"system connections":       {func(n *Node) { n.Connections.System = cluster.ConnectionPool{Open: 9, Limit: 10} }, cluster.WarningConnections, "9 of at most 10 system"},
+		"a clock that is just off": {func(n *Node) { n.Machine.ClockOffset = time.Second }, "", ""},
+		"a clock that is ahead":    {func(n *Node) { n.Machine.ClockOffset = 1500 * time.Millisecond }, cluster.WarningClock, "1.5s ahead"},
+		"a clock that is behind":   {func(n *Node) { n.Machine.ClockOffset = -time.Minute }, cluster.WarningClock, "is 1m0s behind"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			n := Node{Name: "n1", State: cluster.NodeUp}
+			test.change(&n)
+			all := n.Warnings()
+			if test.kind == "" {
+				assert.Empty(t, all)
+				return
+			}
+			require.Len(t, all, 1)
+			assert.Equal(t, test.kind, all[0].Kind)
+			assert.Contains(t, all[0].Text, test.text)
+		})
+	}
+}
+
+func TestASlowAnswerIsNotAWrongClock(t *testing.T) {
+	asked := newClinic().now
+	for said, want := range map[time.Duration]time.Duration{0: 0, 2: 0, 3: 0, 8: 5, -4: -4} {
+		r := reading{hoststat.Report{Time: asked.Add(said * time.Second)}, asked, asked.Add(3 * time.Second)}
+		assert.Equal(t, want*time.Second, r.clockOffset())
+	}
+}
+
+func TestACleanStopIsNotFlapping(t *testing.T) {
+	const offset = time.Hour // of the machine's clock
+	c := newClinic()
+	var stopped time.Time
+	restart := func(clean bool) {
+		if clean {
+			stopped = c.now.Add(offset)
+		}
+		c.lost("n1", c.now)
+		c.pass(2*time.Second, c.refuses)
+		c.is(t, cluster.NodeDown, cluster.NodeRefused)
+		c.pass(20*time.Second, func() {
+			c.measured("n1", reading{hoststat.Report{Time: c.now.Add(offset), Stopped: stopped}, c.now, c.now})
+			c.answers()
+		})
+	}
+	c.pass(time.Minute, c.answers)
+	for _, clean := range []bool{true, true, true, false, true, false, true} {
+		restart(clean)
+		c.is(t, cluster.NodeUp, "")
+	}
+	restart(false)
+	c.is(t, cluster.NodeUp, cluster.NodeFlapping)
+}
+
+func TestBothPoolsOfConnectionsAreRead(t *testing.T) {
+	u, err := ReadUsage(t.Context(), engine(map[string]string{
+		"curr_connections": "30", "system_connections": "12", "max_user_connections": "60000", "max_system_connections": "5000",
+	}))
+	require.NoError(t, err)
+	want := cluster.NodeConnections{User: cluster.ConnectionPool{Open: 18, Limit: 60000}, System: cluster.ConnectionPool{Open: 12, Limit: 5000}}
+	assert.Equal(t, want, total(map[string]Usage{"a": u, "b": u}).Connections)
+}

@@ -1,0 +1,7 @@
+//go:build !linux
+
+package hoststat
+
+import "errors"
+
+func fileSystem(string) (Space, error) { return Space{}, errors.ErrUnsupported }

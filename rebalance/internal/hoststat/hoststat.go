@@ -1,0 +1,95 @@
+// Package hoststat measures the disks and the memory of the machine that an agent shares with its engine.
+package hoststat
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"time"
+)
+
+// The files in an engine's folder that tell its agent about it.
+const (
+	// CgroupFile is a copy of the engine's /proc/self/cgroup. The agent's own cgroup has other limits.
+	CgroupFile = "cgroup"
+	// StoppedFile is touched whenever the engine has exited cleanly.
+	StoppedFile = "stopped"
+)
+
+// Space is the size of a file system or of memory, and how much of it the engine can still get, in bytes. A Size of 0 means unknown.
+type Space struct {
+	Size uint64 `json:"size"`
+	Free uint64 `json:"free"`
+	// Device tells the file systems of a machine apart.
+	Device uint64 `json:"device,omitempty"`
+}
+
+// Report is what an agent knows about its machine. What it can't measure is zero.
+type Report struct {
+	// Time is the machine's clock.
+	Time   time.Time `json:"time"`
+	Memory Space     `json:"memory,omitzero"`
+	// Disk is the file system of the engine's folder.
+	Disk Space `json:"disk,omitzero"`
+	// Stopped is when the engine last exited cleanly, by the machine's clock.
+	Stopped time.Time `json:"stopped,omitzero"`
+}
+
+// Meter measures the machine of an engine. Its methods may be called from any goroutine. A nil Meter only knows the time.
+type Meter struct {
+	folder string
+	// waiting counts the calls that are in the file system.
+	waiting atomic.Int32
+}
+
+// New returns a meter for the engine with this working directory, or nil if folder is empty.
+func New(folder string) *Meter {
+	if folder == "" {
+		return nil
+	}
+	return &Meter{folder: folder}
+}
+
+// maxWaiting bounds the threads that a hanging disk can block. Calls into a file system can't be cancelled.
+const maxWaiting = 16
+
+// measure runs f, unless too many earlier calls hang.
+func (m *Meter) measure(f func()) {
+	if m == nil {
+		return
+	}
+	defer m.waiting.Add(-1)
+	if m.waiting.Add(1) <= maxWaiting {
+		f()
+	}
+}
+
+// Disk measures the file system that has a directory of the engine, or will have it once the engine creates it.
+func (m *Meter) Disk(dir string) (is Space) {
+	m.measure(func() {
+		if !filepath.IsAbs(dir) {
+			dir = filepath.Join(m.folder, dir)
+		}
+		var err error
+		for is, err = fileSystem(dir); errors.Is(err, fs.ErrNotExist) && dir != filepath.Dir(dir); is, err = fileSystem(dir) {
+			dir = filepath.Dir(dir)
+		}
+	})
+	return is
+}
+
+// Report measures the machine.
+func (m *Meter) Report() Report {
+	r := Report{Disk: m.Disk("")}
+	m.measure(func() {
+		cgroups, _ := os.ReadFile(filepath.Join(m.folder, CgroupFile)) // without it, only the limit of a container is seen
+		r.Memory = memory(os.DirFS("/"), string(cgroups))
+		if stopped, err := os.Stat(filepath.Join(m.folder, StoppedFile)); err == nil {
+			r.Stopped = stopped.ModTime()
+		}
+	})
+	r.Time = time.Now()
+	return r
+}

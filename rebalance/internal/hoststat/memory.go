@@ -1,0 +1,82 @@
+package hoststat
+
+import (
+	"io/fs"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// hierarchy has the names that a version of cgroups uses.
+type hierarchy struct {
+	// controller is as in /proc/self/cgroup.
+	controller, mount, limit, usage string
+	// cache are the keys in memory.stat that count the page cache.
+	cache [2]string
+}
+
+var hierarchies = []hierarchy{
+	{"", "sys/fs/cgroup", "memory.max", "memory.current", [2]string{"active_file", "inactive_file"}},
+	{"memory", "sys/fs/cgroup/memory", "memory.limit_in_bytes", "memory.usage_in_bytes", [2]string{"total_active_file", "total_inactive_file"}},
+}
+
+// unlimited is less than the number that cgroups v1 shows if there is no limit.
+const unlimited = 1 << 60
+
+// memory returns the memory of a Linux machine, narrowed by the limits of a process's cgroup and of all above it. The page cache counts as
+// free. cgroups is the process's /proc/self/cgroup. Files that can't be read, such as /proc/meminfo under ProcSubset=pid, are left out.
+func memory(root fs.FS, cgroups string) (is Space) {
+	narrow := func(size, free uint64) {
+		if is.Size > 0 {
+			size, free = min(size, is.Size), min(free, is.Free)
+		}
+		is = Space{Size: size, Free: free}
+	}
+	machine := numbers(root, "proc/meminfo")
+	if available, known := machine["MemAvailable:"]; known {
+		narrow(machine["MemTotal:"]<<10, available<<10)
+	}
+	for _, h := range hierarchies {
+		for group, more := h.group(cgroups), true; more; group, more = path.Dir(group), group != "/" {
+			dir := path.Join(h.mount, group)
+			limit := numbers(root, path.Join(dir, h.limit))[""]
+			if limit == 0 || limit >= unlimited {
+				continue
+			}
+			stat, used := numbers(root, path.Join(dir, "memory.stat")), numbers(root, path.Join(dir, h.usage))[""]
+			used -= min(used, stat[h.cache[0]]+stat[h.cache[1]])
+			narrow(limit, limit-min(limit, used))
+		}
+	}
+	return is
+}
+
+// group returns the absolute path of a process's cgroup in the hierarchy.
+func (h hierarchy) group(cgroups string) string {
+	for line := range strings.Lines(cgroups) {
+		if fields := strings.SplitN(strings.TrimSpace(line), ":", 3); len(fields) == 3 && slices.Contains(strings.Split(fields[1], ","), h.controller) {
+			return path.Join("/", fields[2])
+		}
+	}
+	return "/"
+}
+
+// numbers reads a file whose lines have a key and a number. A number on its own has the key "".
+func numbers(root fs.FS, name string) map[string]uint64 {
+	all := map[string]uint64{}
+	text, _ := fs.ReadFile(root, name) // most of these files don't exist on a given machine
+	for line := range strings.Lines(string(text)) {
+		fields := strings.Fields(line)
+		if len(fields) == 1 {
+			fields = []string{"", fields[0]}
+		}
+		if len(fields) < 2 {
+			continue
+		}
+		if n, err := strconv.ParseUint(fields[1], 10, 64); err == nil {
+			all[fields[0]] = n
+		}
+	}
+	return all
+}
