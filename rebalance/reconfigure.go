@@ -122,5 +122,7 @@ func (c *Cluster) followNodes(ctx context.Context, config Config) error {
 
 // replaceNode changes a member to match a configuration.
 func (c *Cluster) replaceNode(ctx context.Context, node Node) error {
-	return c.EditNode(ctx, node.Name, NodeEdit{Addr: node.Addr, Group: &node.Group, Weight: &node.Weight, Agent: &node.Agent, External: &node.External})
+	return c.EditNode(ctx, node.Name, NodeEdit{
+		Addr: node.Addr, Group: &node.Group, Weight: &node.Weight, Agent: &node.Agent, External: &node.External, SystemPort: &node.SystemPort,
+	})
 }

@@ -76,6 +76,8 @@ type NodeEdit struct {
 	Agent *string `json:"agent,omitempty"`
 	// External is as in [Node]. An empty string removes the external address.
 	External *string `json:"external,omitempty"`
+	// SystemPort is as in [Node]; 0 removes it. The port must lead to the same KV engine as the node's address.
+	SystemPort *int `json:"system_port,omitempty"`
 }
 
 // AnotherEngineError means that a node's new address was refused, because a different node's KV engine listens there.

@@ -3,6 +3,8 @@ package cluster
 import (
 	"errors"
 	"fmt"
+	"net"
+	"strconv"
 	"strings"
 )
 
@@ -22,6 +24,18 @@ type Node struct {
 	// External is the host:port of the node's KV service for clients that cannot reach Addr, such as clients outside a container network. Maps
 	// advertise it as the alternate address "external". The manager itself never uses it.
 	External string `json:"external,omitempty"`
+	// SystemPort is a second port of the node's KV service, on the host of Addr and with the same TLS settings; 0 means none. Managers, agents and
+	// replication connect to it, so that they still get in when applications have used up the engine's connections. Maps never advertise it.
+	SystemPort int `json:"system_port,omitempty"`
+}
+
+// SystemAddr returns the host:port that managers, agents and replication connect to: the system port if the node has one, otherwise Addr.
+func (n Node) SystemAddr() string {
+	host, _, err := net.SplitHostPort(n.Addr)
+	if n.SystemPort == 0 || err != nil {
+		return n.Addr
+	}
+	return net.JoinHostPort(host, strconv.Itoa(n.SystemPort))
 }
 
 // BucketConfig describes a new bucket. It is the argument of rebalance.Cluster.CreateBucket.

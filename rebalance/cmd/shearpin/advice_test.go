@@ -365,7 +365,7 @@ var stories = map[string]func(t *testing.T){
 		c.configure(3)
 		c.require("shearpin reload; shearpin nodes remove n2")
 		text := c.says("shearpin status", "n2 is in the configuration")
-		c.follow(text, advice.NotMember("n2", c.nodes[2].Addr(), "", "", ""))
+		c.follow(text, advice.NotMember("n2", c.nodes[2].Addr(), "", "", "", 0))
 		c.follow(text, advice.SettingDiffers("buckets", "orders", "replicas", "0"))
 		c.requireDocuments()
 

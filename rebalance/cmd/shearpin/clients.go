@@ -79,10 +79,11 @@ type (
 	nodesAddCommand  struct {
 		managerFlags
 
-		Node     string `arg:"" placeholder:"NAME=ADDR[,GROUP]" help:"The node: NAME=ADDR[,GROUP]."`
-		Agent    string `placeholder:"HOST:PORT" help:"The address of the node's agent. Without an agent, the manager runs the node's incoming replication."`
-		External string `placeholder:"HOST:PORT" help:"The node's address for clients that cannot reach its internal one, for example from outside its container network."`
-		node     rebalance.Node
+		Node       string `arg:"" placeholder:"NAME=ADDR[,GROUP]" help:"The node: NAME=ADDR[,GROUP]."`
+		Agent      string `placeholder:"HOST:PORT" help:"The address of the node's agent. Without an agent, the manager runs the node's incoming replication."`
+		External   string `placeholder:"HOST:PORT" help:"The node's address for clients that cannot reach its internal one, for example from outside its container network."`
+		SystemPort int    `placeholder:"PORT" help:"The node's port for managers, agents and replication, on the host of its address."`
+		node       rebalance.Node
 	}
 	nodesRemoveCommand struct {
 		managerFlags
@@ -302,7 +303,7 @@ func (c *nodesAddCommand) validate() (err error) {
 		return err
 	}
 	c.node, err = parseNode("node", c.Node)
-	c.node.Agent, c.node.External = c.Agent, c.External
+	c.node.Agent, c.node.External, c.node.SystemPort = c.Agent, c.External, c.SystemPort
 	return err
 }
 

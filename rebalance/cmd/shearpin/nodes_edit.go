@@ -16,19 +16,20 @@ import (
 type nodesEditCommand struct {
 	managerFlags
 
-	Names    []string `arg:"" name:"name" help:"The node's name. To change several addresses, give NAME=HOST:PORT for each node and no flags. The addresses change together, so nodes can swap them."`
-	Addr     string   `placeholder:"HOST:PORT" help:"The node's new address. The node must be up there, with the same data."`
-	Group    *string  `help:"The node's server group; empty for none. Takes effect with the next rebalance."`
-	Weight   *int     `help:"The node's share of the vbuckets, relative to other nodes. Takes effect with the next rebalance."`
-	Agent    *string  `placeholder:"HOST:PORT" help:"The address of the node's agent. If it is empty, the manager runs the node's incoming replication."`
-	External *string  `placeholder:"HOST:PORT" help:"The node's address for clients that cannot reach --addr; empty for none."`
+	Names      []string `arg:"" name:"name" help:"The node's name. To change several addresses, give NAME=HOST:PORT for each node and no flags. The addresses change together, so nodes can swap them."`
+	Addr       string   `placeholder:"HOST:PORT" help:"The node's new address. The node must be up there, with the same data."`
+	Group      *string  `help:"The node's server group; empty for none. Takes effect with the next rebalance."`
+	Weight     *int     `help:"The node's share of the vbuckets, relative to other nodes. Takes effect with the next rebalance."`
+	Agent      *string  `placeholder:"HOST:PORT" help:"The address of the node's agent. If it is empty, the manager runs the node's incoming replication."`
+	External   *string  `placeholder:"HOST:PORT" help:"The node's address for clients that cannot reach --addr; empty for none."`
+	SystemPort *int     `placeholder:"PORT" help:"The node's port for managers, agents and replication, on the host of --addr; 0 for none."`
 
 	// moved are the nodes without flags.
 	moved map[string]rebalance.NodeEdit
 }
 
 func (c *nodesEditCommand) edit() rebalance.NodeEdit {
-	return rebalance.NodeEdit{Addr: c.Addr, Group: c.Group, Weight: c.Weight, Agent: c.Agent, External: c.External}
+	return rebalance.NodeEdit{Addr: c.Addr, Group: c.Group, Weight: c.Weight, Agent: c.Agent, External: c.External, SystemPort: c.SystemPort}
 }
 
 func (c *nodesEditCommand) validate() error {
@@ -37,7 +38,7 @@ func (c *nodesEditCommand) validate() error {
 	}
 	if c.edit() != (rebalance.NodeEdit{}) {
 		if len(c.Names) > 1 {
-			return errors.New("--addr, --external, --group, --weight and --agent apply to a single node; use NAME=HOST:PORT to change the addresses of several")
+			return errors.New("--addr, --external, --system-port, --group, --weight and --agent apply to a single node; use NAME=HOST:PORT to change the addresses of several")
 		}
 		return c.managerFlags.validate()
 	}
@@ -45,7 +46,7 @@ func (c *nodesEditCommand) validate() error {
 	for _, arg := range c.Names {
 		i := strings.LastIndexByte(arg, '=')
 		if i < 0 {
-			return errors.New("nothing to change: use --addr, --external, --group, --weight or --agent")
+			return errors.New("nothing to change: use --addr, --external, --system-port, --group, --weight or --agent")
 		}
 		c.moved[arg[:i]] = rebalance.NodeEdit{Addr: arg[i+1:]}
 	}
@@ -77,6 +78,9 @@ func (c *nodesEditCommand) run(_ []string, s streams) int {
 		}
 		if c.External != nil {
 			screen.Step("clients outside reach it at " + cmp.Or(member.External, member.Addr))
+		}
+		if c.SystemPort != nil {
+			screen.Step("managers, agents and replication reach it at " + member.SystemAddr())
 		}
 		if c.Group != nil || c.Weight != nil {
 			screen.Step("the next rebalance moves copies")

@@ -207,8 +207,8 @@ func UnknownAddr(addr string) Advice {
 	return Advice{"Add the node to the configuration, or run", command("nodes add") + " NAME=" + Word(addr)}
 }
 
-// NotMember is for a node that is only in the configuration. group, agent and external may be empty.
-func NotMember(name, addr, group, agent, external string) Advice {
+// NotMember is for a node that is only in the configuration. group, agent and external may be empty, and systemPort 0.
+func NotMember(name, addr, group, agent, external string, systemPort int) Advice {
 	if group != "" {
 		addr += "," + group
 	}
@@ -219,12 +219,15 @@ func NotMember(name, addr, group, agent, external string) Advice {
 	if external != "" {
 		line += " --external " + Word(external)
 	}
+	if systemPort != 0 {
+		line += fmt.Sprintf(" --system-port %d", systemPort)
+	}
 	return Advice{"Remove the node from the configuration, or add it to the cluster", line}
 }
 
 // SettingDiffers is for a setting of a node or bucket that differs from the configuration. kind is "nodes" or "buckets".
 func SettingDiffers(kind, name, key, configured string) Advice {
-	return Advice{"Edit the configuration to match the cluster, or apply the configured value", command(kind+" edit", name, "--"+key, configured)}
+	return Advice{"Edit the configuration to match the cluster, or apply the configured value", command(kind+" edit", name, "--"+strings.ReplaceAll(key, "_", "-"), configured)}
 }
 
 // FailedOver is for a node that was failed over, and is running again or being added again.

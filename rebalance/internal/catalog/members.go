@@ -208,13 +208,13 @@ func (t *Members) AllWithAgents() bool {
 	return len(active) > 0 && !slices.ContainsFunc(active, func(n cluster.Node) bool { return n.Agent == "" })
 }
 
-// Directory returns the addresses of the nodes' engines.
+// Directory returns the addresses at which agents reach the nodes' engines.
 func (t *Members) Directory() wire.Directory {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	d := wire.Directory{Revision: t.revision, Nodes: make([]wire.DirectoryNode, len(t.list))}
 	for i, m := range t.list {
-		d.Nodes[i] = wire.DirectoryNode{Name: m.Name, Addr: m.Addr}
+		d.Nodes[i] = wire.DirectoryNode{Name: m.Name, Addr: m.SystemAddr()}
 	}
 	return d
 }

@@ -44,7 +44,7 @@ func (c *Control) EditNodes(ctx context.Context, edits map[string]cluster.NodeEd
 			return err
 		}
 		external = external || edits[name].External != nil // even if it is the same: the last attempt may have failed halfway
-		if edited.Addr != member.Addr || edited.Agent != member.Agent {
+		if edited.Addr != member.Addr || edited.SystemPort != member.SystemPort || edited.Agent != member.Agent {
 			moves = append(moves, nodeMove{member.Node, edited})
 		}
 	}
@@ -75,7 +75,7 @@ func (c *Control) republish(ctx context.Context) error {
 	return err
 }
 
-// nodeMove is a node with another address, or another agent.
+// nodeMove is a node with another address, system port or agent.
 type nodeMove struct{ from, to cluster.Node }
 
 // nodeMoves are carried out together.
@@ -113,6 +113,9 @@ func editOf(e cluster.NodeEdit, n cluster.Node) cluster.Node {
 	}
 	if e.External != nil {
 		n.External = *e.External
+	}
+	if e.SystemPort != nil {
+		n.SystemPort = *e.SystemPort
 	}
 	return n
 }
@@ -168,7 +171,8 @@ func (c *Control) moveNodes(ctx context.Context, moves nodeMoves, edits map[stri
 		for _, m := range moves {
 			c.Engines.Forget(m.from.Name)
 			c.Publisher.Moved(m.from.Name)
-			c.Logs.Part("orchestrator").Info("node_moved", "node", m.from.Name, "from", m.from.Addr, "to", m.to.Addr, "agent", m.to.Agent)
+			c.Logs.Part("orchestrator").Info("node_moved", "node", m.from.Name, "from", m.from.Addr, "to", m.to.Addr, "agent", m.to.Agent,
+				"system_port", m.to.SystemPort)
 		}
 	}
 	c.Former.Tell(ctx)
@@ -244,7 +248,7 @@ func (c *Control) checkMoved(ctx context.Context, from, to cluster.Node, moves n
 		before = now
 	}
 	trial := to
-	trial.Name = from.Name + "@" + cmp.Or(to.Agent, to.Addr)
+	trial.Name = from.Name + "@" + cmp.Or(to.Agent, to.SystemAddr())
 	defer c.Members.Try(trial, from.Name)()
 	defer c.Engines.Forget(trial.Name)
 	given, err := c.Engines.Meet(ctx, trial)
@@ -260,8 +264,14 @@ func (c *Control) checkMoved(ctx context.Context, from, to cluster.Node, moves n
 	}
 	exchanged := moves.instead(from) != "" || slices.ContainsFunc(moves, func(m nodeMove) bool { return m.from.Name != from.Name && m.from.Addr == to.Addr })
 	others := lists.Exclude(c.Engines.NamesOf(is.Engine), moves.names()...)
-	astray, err := c.astray(ctx, trial)
-	if err != nil && from.Addr != to.Addr {
+	astray, unreached := c.astray(ctx, trial)
+	if from.Addr == to.Addr { // applications may have used up its connections
+		delete(unreached, to.Addr)
+	}
+	if from.SystemAddr() == to.SystemAddr() && to.SystemAddr() != to.Addr {
+		delete(unreached, to.SystemAddr())
+	}
+	if err := cmp.Or(unreached[to.Addr], unreached[to.SystemAddr()]); err != nil {
 		if given {
 			c.Engines.LetGo(ctx, trial)
 		}
@@ -278,6 +288,8 @@ func (c *Control) checkMoved(ctx context.Context, from, to cluster.Node, moves n
 		return nil
 	case stays && from.Addr != to.Addr:
 		return another("the node still answers at " + from.Addr)
+	case stays && before.Engine != "" && to.Agent == "" && to.SystemPort != from.SystemPort:
+		return another("a different KV engine answers at " + to.SystemAddr())
 	case stays && before.Engine != "":
 		return another("its agent is connected to a different KV engine")
 	case !given && !exchanged && is.Engine != "" && before.Engine != "":
@@ -296,33 +308,61 @@ func (c *Control) checkMoved(ctx context.Context, from, to cluster.Node, moves n
 	return nil
 }
 
-// astray returns why a node's address is wrong although its agent was reached, or "". The manager does not use that address, but
-// clients and the other nodes do.
-func (c *Control) astray(ctx context.Context, node cluster.Node) (why string, err error) {
-	if node.Agent == "" {
-		return "", nil
+// astray returns why one of a node's addresses is wrong although its engine has answered, or "". The manager has reached the engine
+// through its agent or its system port, but clients use its address, and the other nodes its system port. silent has the errors of the
+// addresses that did not answer.
+func (c *Control) astray(ctx context.Context, node cluster.Node) (why string, silent map[string]error) {
+	var addrs []string
+	if node.Agent != "" || node.SystemAddr() != node.Addr {
+		addrs = append(addrs, node.Addr)
 	}
-	text, err := agentcmd.WithTimeout(ctx, nodes.IdentifyLimit, func(ctx context.Context) ([]byte, error) {
-		return engine.ListAt(ctx, c.Fleet.Remote.Call, node.Name, node.Addr)
-	})
-	if err != nil {
-		return "", err
+	if node.Agent != "" && node.SystemAddr() != node.Addr {
+		addrs = append(addrs, node.SystemAddr())
 	}
-	var there publish.Identity
-	_ = json.Unmarshal(text, &there) // anything else has no identity
-	if is, _ := c.Engines.Said(node); is.Engine != "" && is.Engine != there.Engine {
-		return "its agent is connected to a different KV engine", nil
+	is, _ := c.Engines.Said(node)
+	silent = map[string]error{}
+	for _, addr := range addrs {
+		there, err := c.engineAt(ctx, node, addr)
+		switch {
+		case err != nil:
+			silent[addr] = err
+		case is.Engine == "" || is.Engine == there:
+		case node.Agent != "" && addr == node.Addr:
+			return "its agent is connected to a different KV engine", silent
+		default:
+			return fmt.Sprintf("its system port %d leads to a different KV engine", node.SystemPort), silent
+		}
 	}
-	return "", nil
+	return "", silent
 }
 
-// checkAdded checks a new node that has answered. It accepts a node that can't be reached at its address: it may be there later.
+// engineAt returns the identity of the engine at an address, or "". It asks through the node's agent if there is one.
+func (c *Control) engineAt(ctx context.Context, node cluster.Node, addr string) (string, error) {
+	text, err := agentcmd.WithTimeout(ctx, nodes.IdentifyLimit, func(ctx context.Context) ([]byte, error) {
+		if node.Agent != "" {
+			return engine.ListAt(ctx, c.Fleet.Remote.Call, node.Name, addr)
+		}
+		endpoint := c.Members.Reach(node)
+		endpoint.Addr = addr
+		return engine.List(ctx, endpoint)
+	})
+	var there publish.Identity
+	_ = json.Unmarshal(text, &there) // anything else has no identity
+	return there.Engine, err
+}
+
+// checkAdded checks a new node that has answered. It accepts a node that can't be reached at its address: it may be there later. But
+// if only the system port is silent, the node would count as up although nothing can replicate from it.
 func (c *Control) checkAdded(ctx context.Context, node cluster.Node) error {
 	if err := c.Janitor.Alone.Check(ctx, node); err != nil {
 		return err
 	}
-	if why, _ := c.astray(ctx, node); why != "" {
+	why, silent := c.astray(ctx, node)
+	if why != "" {
 		return &cluster.AnotherEngineError{Node: node.Name, Addr: node.Addr, Why: why}
+	}
+	if err := silent[node.SystemAddr()]; err != nil && silent[node.Addr] == nil {
+		return notThere(node.Name, err)
 	}
 	return nil
 }

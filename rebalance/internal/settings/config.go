@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"net"
 	"slices"
 	"strconv"
@@ -29,6 +30,9 @@ func CheckNode(n cluster.Node) error {
 	}
 	if _, _, err := net.SplitHostPort(n.Addr); err != nil {
 		return &cluster.NodeError{Node: n.Name, Err: err}
+	}
+	if n.SystemPort < 0 || n.SystemPort > math.MaxUint16 {
+		return &cluster.NodeError{Node: n.Name, Err: fmt.Errorf("system port %d, must be 0 to %d", n.SystemPort, math.MaxUint16)}
 	}
 	if n.Agent != "" {
 		if _, _, err := net.SplitHostPort(n.Agent); err != nil {
@@ -83,7 +87,7 @@ func limitsWithDefaults(l cluster.Limits) cluster.Limits {
 // Endpoint returns how to reach a node.
 func Endpoint(c *cluster.Config, node cluster.Node) kv.Endpoint {
 	return kv.Endpoint{
-		Node: node.Name, Addr: node.Addr, TLS: c.TLS, TLSSource: c.TLSSource, Credentials: c.Credentials,
+		Node: node.Name, Addr: node.SystemAddr(), TLS: c.TLS, TLSSource: c.TLSSource, Credentials: c.Credentials,
 		Mechanisms: c.Mechanisms, AllowPlainAuth: c.AllowPlainAuth, Dial: c.Dial, StepTimeout: c.Limits.Replication.Connect,
 	}
 }

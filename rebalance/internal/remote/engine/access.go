@@ -174,6 +174,11 @@ func ListAt(ctx context.Context, call Caller, node, addr string) (list []byte, e
 func (e *Engine) listAt(ctx context.Context, _ string, q Question) (any, error) {
 	endpoint := e.Endpoint()
 	endpoint.Addr = q.Name
+	return List(ctx, endpoint)
+}
+
+// List is like [ListAt], but connects from this process.
+func List(ctx context.Context, endpoint kv.Endpoint) ([]byte, error) {
 	client, err := kv.Connect(ctx, endpoint, "")
 	if err != nil {
 		return nil, err

@@ -238,7 +238,11 @@ func (k *checker) nodes() {
 			k.wrongf(field+".addr", "%s", why)
 		} else {
 			k.once(addrs, "nodes", i, "addr", "address", n.Addr)
+			if system := (rebalance.Node{Addr: n.Addr, SystemPort: n.SystemPort}).SystemAddr(); system != n.Addr {
+				k.once(addrs, "nodes", i, "system_port", "address", system)
+			}
 		}
+		k.within(field+".system_port", n.SystemPort, 0, math.MaxUint16)
 		if k.told(field+".external", n.External) {
 			k.once(externals, "nodes", i, "external", "external address", n.External)
 		}

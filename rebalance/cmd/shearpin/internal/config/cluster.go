@@ -32,7 +32,7 @@ func (c *Config) Cluster(log *slog.Logger) (rebalance.Config, error) {
 			out.DiskSpace[n.Name] = int64(n.Disk)
 		}
 		out.Nodes = append(out.Nodes, rebalance.Node{
-			Name: n.Name, Addr: n.Addr, Group: plainValue(n.Group), Weight: n.Weight, Agent: n.Agent, External: n.External,
+			Name: n.Name, Addr: n.Addr, Group: plainValue(n.Group), Weight: n.Weight, Agent: n.Agent, External: n.External, SystemPort: n.SystemPort,
 		})
 	}
 	for _, m := range c.Mechanisms {

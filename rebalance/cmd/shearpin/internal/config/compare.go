@@ -47,7 +47,7 @@ func (d *comparison) node(field string, node Node, members []rebalance.Member) {
 	i := slices.IndexFunc(members, func(m rebalance.Member) bool { return m.Name == node.Name })
 	if i < 0 {
 		d.add(field, node.Name, node.Addr, "", "is in the configuration, but not a member: remove it there, or run "+
-			advice.NotMember(node.Name, node.Addr, node.Group, node.Agent, node.External).Command)
+			advice.NotMember(node.Name, node.Addr, node.Group, node.Agent, node.External, node.SystemPort).Command)
 		return
 	}
 	member := members[i]
@@ -57,6 +57,7 @@ func (d *comparison) node(field string, node Node, members []rebalance.Member) {
 		{"weight", fmt.Sprint(cmp.Or(node.Weight, 1)), fmt.Sprint(cmp.Or(member.Weight, 1))},
 		{"agent", node.Agent, member.Agent},
 		{"external", node.External, member.External},
+		{"system_port", fmt.Sprint(node.SystemPort), fmt.Sprint(member.SystemPort)},
 	} {
 		if setting.configured != setting.is {
 			d.edit("nodes", field, setting.key, node.Name, setting.configured, setting.is)

@@ -68,6 +68,8 @@ type Node struct {
 	Agent string `yaml:"agent"`
 	// External is its host:port for clients that cannot reach Addr.
 	External string `yaml:"external"`
+	// SystemPort is its port for managers, agents and replication, on the host of Addr; 0 if it has none.
+	SystemPort int `yaml:"system_port"`
 	// Disk is the room for its buckets' files; 0 if nobody says.
 	Disk Bytes `yaml:"disk"`
 }

@@ -123,10 +123,12 @@ func several(key, value, agent string) string {
 
 func TestMistakesHaveLineColumnAndField(t *testing.T) {
 	for _, c := range []struct{ name, text, want string }{
-		{"unknown key", "nodes:\n  - name: a\n    host: x\n", "c.yaml:3:5: nodes[0].host: unknown key; valid keys are name, addr, group, weight, agent, external, disk"},
+		{"unknown key", "nodes:\n  - name: a\n    host: x\n", "c.yaml:3:5: nodes[0].host: unknown key; valid keys are name, addr, group, weight, agent, external, system_port, disk"},
 		{"unknown key at the top", small + "bucket: []\n", "c.yaml:6:1: bucket: unknown key; valid keys are nodes, "},
 		{"duplicate key", "store: a\nstore: b\n", `c.yaml:2:1: is not YAML: mapping key "store" already defined at [1:1]`},
 		{"duplicate node", strings.Replace(small, "store:", "  - {name: n0, addr: \"127.0.0.1:1\"}\nstore:", 1), `c.yaml:4:12: nodes[1].name: "n0" is also the name of nodes[0]`},
+		{"system port of another node", strings.Replace(small, "store:", "  - {name: n1, addr: \"127.0.0.1:1\", system_port: 11210}\nstore:", 1), `c.yaml:4:50: nodes[1].system_port: "127.0.0.1:11210" is also the address of nodes[0]`},
+		{"system port too high", strings.Replace(small, "store:", "  - {name: n1, addr: \"127.0.0.1:1\", system_port: 65536}\nstore:", 1), `c.yaml:4:50: nodes[1].system_port: 65536 must be 0 to 65535`},
 		{"duplicate address", strings.Replace(small, "store:", "  - {name: n1, addr: \"127.0.0.1:11210\"}\nstore:", 1), `c.yaml:4:22: nodes[1].addr: "127.0.0.1:11210" is also the address of nodes[0]`},
 		{"address without a port", strings.Replace(small, ":11210", "", 1), `c.yaml:3:11: nodes[0].addr: "127.0.0.1" must be host:port`},
 		{"address without a host", strings.Replace(small, "127.0.0.1:11210", "\":11210\"", 1), `c.yaml:3:11: nodes[0].addr: ":11210" must be host:port`},
@@ -136,7 +138,7 @@ func TestMistakesHaveLineColumnAndField(t *testing.T) {
 		{"number for a name", strings.Replace(small, "name: n0", "name: 7", 1), `c.yaml:2:11: nodes[0].name: must be text; put numbers and words like true in quotes`},
 		{"no nodes", "store: s\ncontrol: {socket: c}\n", `c.yaml:1:1: nodes: must have at least one node`},
 		{"nodes that are no list", "nodes: {name: a}\n", `c.yaml:1:9: nodes: must be a list`},
-		{"node that is no mapping", "nodes: [a]\n", `c.yaml:1:9: nodes[0]: must have keys: name, addr, group, weight, agent, external, disk`},
+		{"node that is no mapping", "nodes: [a]\n", `c.yaml:1:9: nodes[0]: must have keys: name, addr, group, weight, agent, external, system_port, disk`},
 		{"key without a value", "nodes:\nstore: s\n", `nodes: has no value`},
 		{"no store", strings.Replace(small, "store: s.db\n", "", 1), `c.yaml:1:1: store: is missing: the file for maps and epochs`},
 		{"etcd and a file", small + "etcd: {endpoints: [\"https://e:2379\"], prefix: /a}\n", `c.yaml:4:8: store: cannot be combined with etcd`},
@@ -323,7 +325,7 @@ control: {socket: notes, listen: "127.0.0.1:0", token_file: notes}
 	write("notes", "milk\n")
 	_, _, err := config.Check(filepath.Join(dir, "c.yaml"))
 	text := strings.ReplaceAll(fmt.Sprint(err), dir+"/", "")
-	assert.Equal(t, `c.yaml:1:41: nodes[0].colour: unknown key; valid keys are name, addr, group, weight, agent, external, disk
+	assert.Equal(t, `c.yaml:1:41: nodes[0].colour: unknown key; valid keys are name, addr, group, weight, agent, external, system_port, disk
 c.yaml:2:8: store: "notes" cannot be read: invalid database
 c.yaml:3:39: credentials.password_file: open nowhere: no such file or directory
 c.yaml:5:7: tls.ca: TLS file "notes": contains no certificate
@@ -580,4 +582,13 @@ throttle: {bytes_per_second: 20}
 	} {
 		assert.ErrorContains(t, warnings, want)
 	}
+}
+
+func TestASystemPortReachesTheCluster(t *testing.T) {
+	c, err := config.Parse("c.yaml", []byte(strings.Replace(small, "store:", "  - {name: n1, addr: \"[::1]:11210\", system_port: 11209}\nstore:", 1)))
+	require.NoError(t, err)
+	got, err := c.Cluster(slog.New(slog.DiscardHandler))
+	require.NoError(t, err)
+	assert.Equal(t, "127.0.0.1:11210", got.Nodes[0].SystemAddr())
+	assert.Equal(t, "[::1]:11209", got.Nodes[1].SystemAddr())
 }

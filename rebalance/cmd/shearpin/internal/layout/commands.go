@@ -42,7 +42,7 @@ func (c *Cluster) OnManager(command string) string {
 
 // Join returns the command with which a manager takes a new host into the cluster.
 func (h Host) Join() string {
-	return advice.NotMember(h.Name, h.at(enginePort), h.Group, h.at(agentPort), "").Command
+	return advice.NotMember(h.Name, h.at(enginePort), h.Group, h.at(agentPort), "", 0).Command
 }
 
 // Page returns the address of the first manager's page.

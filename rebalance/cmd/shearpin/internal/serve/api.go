@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"math"
 	"net/http"
 	"slices"
 	"strings"
@@ -203,7 +204,8 @@ func (m *Manager) addNode(ctx context.Context, _ *http.Request, node rebalance.N
 
 // addNode adds a node to the cluster.
 func addNode(ctx context.Context, cluster *rebalance.Cluster, node rebalance.Node) error {
-	if err := cmp.Or(checkAddr("addr", node.Addr), checkEdit(rebalance.NodeEdit{Agent: &node.Agent, External: &node.External})); err != nil {
+	optional := rebalance.NodeEdit{Agent: &node.Agent, External: &node.External, SystemPort: &node.SystemPort}
+	if err := cmp.Or(checkAddr("addr", node.Addr), checkEdit(optional)); err != nil {
 		return err
 	}
 	return cluster.AddNode(ctx, node)
@@ -246,6 +248,9 @@ func (m *Manager) editNodes(ctx context.Context, _ *http.Request, edits map[stri
 }
 
 func checkEdit(edit rebalance.NodeEdit) error {
+	if port := edit.SystemPort; port != nil && (*port < 0 || *port > math.MaxUint16) {
+		return &web.FieldError{Field: "system_port", Why: fmt.Sprintf("%d must be 0 to %d", *port, math.MaxUint16)}
+	}
 	given := func(field string, addr *string) error {
 		if addr == nil || *addr == "" {
 			return nil
