@@ -33,14 +33,23 @@ type scramKeys struct {
 	Server []byte `json:"server_key"`
 }
 
-// iterations is the number that Couchbase's own manager uses. The engine does this work again for each login with PLAIN.
+// iterations is the number that Couchbase's own manager uses, and that the engine reports for unknown users. The engine does this work again
+// for each login with PLAIN.
 const iterations = 15_000
 
 // Seeded returns an entry without passwords, whose salts follow from a secret seed. So the same passwords give the same entry. Each kind needs its
 // own salt, or the hash for PLAIN would be enough to log in with SCRAM.
+//
+// SCRAM shows the salt and the iterations to anybody who names a user. For an unknown user, the engine invents a salt as long as the digest, so
+// ours must have that length too, or they would reveal which users exist.
 func Seeded(seed string) (h Hashes) {
-	salts := sha512.Sum512([]byte(seed))
-	h.Plain.Salt, h.SHA512.Salt, h.SHA256.Salt, h.SHA1.Salt = salts[:16], salts[16:32], salts[32:48], salts[48:]
+	salt := func(kind string, size int) []byte {
+		mac := hmac.New(sha512.New, []byte(seed))
+		mac.Write([]byte(kind))
+		return mac.Sum(nil)[:size]
+	}
+	h.Plain.Salt = salt("plain", 16)
+	h.SHA512.Salt, h.SHA256.Salt, h.SHA1.Salt = salt("sha512", sha512.Size), salt("sha256", sha256.Size), salt("sha1", sha1.Size)
 	h.Plain.Iterations, h.SHA512.Iterations, h.SHA256.Iterations, h.SHA1.Iterations = iterations, iterations, iterations, iterations
 	return h
 }

@@ -67,8 +67,24 @@ func TestUnfitUsersAreRefused(t *testing.T) {
 	}
 }
 
+func TestSaltsLookLikeThoseOfUnknownUsers(t *testing.T) {
+	h := Seeded("seed")
+	for size, kind := range map[int]salted[scramKeys]{64: h.SHA512, 32: h.SHA256, 20: h.SHA1} {
+		assert.Len(t, kind.Salt, size)
+		assert.Equal(t, 15_000, kind.Iterations)
+	}
+	starts := map[string]bool{}
+	for _, salt := range [][]byte{h.Plain.Salt, h.SHA512.Salt, h.SHA256.Salt, h.SHA1.Salt, Seeded("other").SHA1.Salt} {
+		starts[string(salt[:16])] = true
+	}
+	assert.Len(t, starts, 5, "no salt is the start of another")
+	assert.Equal(t, h, Seeded("seed"))
+}
+
 func TestTheListFitsIntoEtcd(t *testing.T) {
-	l, err := stored(t).edit("shop", cluster.UserEdit{Password: password, KeepOld: true})
+	l, err := List{}.Add(cluster.NewUser{Name: "shop", Roles: reader, Password: password})
+	require.NoError(t, err)
+	l, err = l.edit("shop", cluster.UserEdit{Password: password, KeepOld: true})
 	require.NoError(t, err)
 	for i := 1; i < maxUsers; i++ {
 		l[fmt.Sprintf("%0128d", i)] = l["shop"]
