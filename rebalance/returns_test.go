@@ -380,3 +380,8 @@ func TestADirectoryIsDataInTheConfigurationOfAnEngine(t *testing.T) {
 	assert.Contains(t, config, `;dbname=/a\;max_size=1\\b/orders;`)
 	assert.Contains(t, config, `;alog_path=/a\;max_size=1\\b/orders/access.log`)
 }
+
+// An engine has one flusher per shard, and by default one shard per processor.
+func TestTheEngineChoosesTheNumberOfShards(t *testing.T) {
+	assert.NotContains(t, nodes.EngineConfig(BucketConfig{Name: "orders"}), "max_num_shards")
+}

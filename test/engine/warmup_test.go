@@ -32,3 +32,27 @@ func TestEveryDocumentIsThereAfterARestart(t *testing.T) {
 		})
 	}
 }
+
+// Earlier releases asked for four shards. Now the engine chooses, and the number changes with the machine's processors.
+func TestEveryDocumentIsThereWithAnotherNumberOfShards(t *testing.T) {
+	name, vbuckets := newName(), []uint16{0, 5, 10, 15}
+	config := bucketConfig(name, 16, "persistent") + ";warmup_backfill_task_shard_ratio=1.0"
+	b := createConfigured(t, theNode(t), name, config+";max_num_shards=4")
+	for _, vb := range vbuckets {
+		b.become(vb, mcbp.VBucketActive)
+	}
+	b.admit()
+	for _, vb := range vbuckets {
+		b.fill(vb, 3)
+	}
+	for _, shards := range []string{"", ";max_num_shards=3", ";max_num_shards=24"} {
+		b.restart()
+		b.config = config + shards
+		b.create()
+		b.admit()
+		for _, vb := range vbuckets {
+			_, err := b.Get(t.Context(), vb, "k3")
+			require.NoError(t, err, "vb %d%s", vb, shards)
+		}
+	}
+}

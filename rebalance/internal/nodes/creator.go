@@ -128,12 +128,7 @@ func (n *Creator) create(ctx context.Context, node string, config cluster.Bucket
 	if err != nil {
 		return false, err
 	}
-	order := enginecmd.Create{Bucket: config.Name, Config: oneWarmUpTaskPerShard + collections + EngineConfig(config)}
-	is, err := enginecmd.CreateBucket(ctx, n.nodes.send, node, order)
-	if errors.Is(err, mcbp.StatusNotStored) { // engines 7.2 and older may refuse settings that they don't know
-		order.Config = collections + EngineConfig(config)
-		is, err = enginecmd.CreateBucket(ctx, n.nodes.send, node, order)
-	}
+	is, err := OpenBucket(ctx, n.nodes.send, node, enginecmd.Create{Bucket: config.Name, Config: collections + EngineConfig(config)})
 	switch {
 	case is.State != "":
 		return !is.Found, &cluster.BucketStateError{Bucket: config.Name, State: is.State}
@@ -162,6 +157,17 @@ func (n *Creator) CreateAgain(ctx context.Context, bucket, node string) error {
 // on disk, but clients are told that they don't exist.
 const oneWarmUpTaskPerShard = "warmup_backfill_task_shard_ratio=1.0;"
 
+// OpenBucket creates a bucket that may go on to serve clients, so that it warms up completely.
+func OpenBucket(ctx context.Context, send enginecmd.Send, node string, order enginecmd.Create) (enginecmd.Created, error) {
+	complete := order
+	complete.Config = oneWarmUpTaskPerShard + order.Config
+	is, err := enginecmd.CreateBucket(ctx, send, node, complete)
+	if errors.Is(err, mcbp.StatusNotStored) { // engines 7.2 and older may refuse settings that they don't know
+		return enginecmd.CreateBucket(ctx, send, node, order)
+	}
+	return is, err
+}
+
 // collections returns the parameter for CREATE_BUCKET that lists the bucket's collections. Engines from 8.0 on don't store the list on
 // disk, and older ones ignore ours.
 func (n *Creator) collections(ctx context.Context, bucket string) (string, error) {
@@ -183,7 +189,7 @@ func EngineConfig(b cluster.BucketConfig) string {
 	// semicolon come last, because 8.0 engines end the value there.
 	return fmt.Sprintf("max_size=%d;backend=couchdb;max_vbuckets=%d;"+
 		"data_traffic_enabled=false;bucket_type=persistent;item_eviction_policy=%s;compression_mode=passive;"+
-		"conflict_resolution_type=seqno;failpartialwarmup=false;sync_writes_max_allowed_replicas=3;dcp_noop_tx_interval=1;ht_locks=47;max_num_shards=4;max_num_workers=3;"+
+		"conflict_resolution_type=seqno;failpartialwarmup=false;sync_writes_max_allowed_replicas=3;dcp_noop_tx_interval=1;ht_locks=47;max_num_workers=3;"+
 		"couch_bucket=%s;dbname=%s;alog_path=%s/access.log",
 		b.QuotaBytes, b.VBuckets, cmp.Or(b.Eviction, cluster.ValueEviction), kv.EscapeConfig(b.Name), directory, directory)
 }
