@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"net/http"
 	"slices"
 	"time"
@@ -32,7 +33,7 @@ func (m *Manager) startWaiting(ctx context.Context, log *slog.Logger) error {
 	if err != nil {
 		return err
 	}
-	options.URL, options.Fitness = ownURL(ctx, m.config), m.fitness
+	options.URL, options.Fitness = ownURL(ctx, m.config, net.InterfaceAddrs, log), m.fitness
 	options.Waiting = func(w etcd.Wait) {
 		now := &obstacle{text: w.Leader + " leads the cluster", leader: w.URL}
 		if w.Err != nil {

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
-	"net/url"
 	"slices"
 	"strings"
 	"sync"
@@ -159,26 +157,4 @@ func (m *Manager) expiring() (warnings []string) {
 		}
 	}
 	return warnings
-}
-
-// ownURL returns the entry of managers with the port of the control API and an address of this machine, or "".
-func ownURL(ctx context.Context, c *config.Config) string {
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
-	host, port, _ := net.SplitHostPort(c.Control.Listen)
-	own, _ := net.InterfaceAddrs() // without them, nothing links to this manager
-	isOwn := func(ip net.IP) bool {
-		if bound := net.ParseIP(host); bound != nil && !bound.IsUnspecified() {
-			return ip.Equal(bound)
-		}
-		return ip.IsLoopback() || slices.ContainsFunc(own, func(a net.Addr) bool { n, ok := a.(*net.IPNet); return ok && n.IP.Equal(ip) })
-	}
-	for _, entry := range c.Managers {
-		if at, err := url.Parse(entry); err == nil && at.Port() == port {
-			if ips, err := net.DefaultResolver.LookupIP(ctx, "ip", at.Hostname()); err == nil && slices.ContainsFunc(ips, isOwn) {
-				return entry
-			}
-		}
-	}
-	return ""
 }
