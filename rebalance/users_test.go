@@ -79,3 +79,25 @@ func TestARestartedEngineServesNoClientsUntilItHasTheUsers(t *testing.T) {
 	require.ErrorIs(t, write(shop), mcbp.StatusAuthError)
 	assert.Empty(t, c.Users().Behind)
 }
+
+// The engine keeps the agent's password for that name, so the new user could not log in.
+func TestTheAgentsUserCannotBeAdded(t *testing.T) {
+	ctx, own := t.Context(), kv.Credentials{User: "agent", Password: "secret"}
+	node, err := kvnode.Start(kvnode.Options{Name: "n0", User: own.User, Password: own.Password})
+	require.NoError(t, err)
+	defer node.Close()
+	agent, err := rebalance.OpenAgent(ctx, rebalance.AgentConfig{Node: "n0", Engine: node.Addr(), Listen: "127.0.0.1:0", Credentials: own})
+	require.NoError(t, err)
+	defer agent.Close(ctx)
+	maps := store.NewMemory()
+	defer maps.Close()
+	c, err := rebalance.Open(ctx, rebalance.Config{Nodes: []rebalance.Node{{Name: "n0", Addr: node.Addr(), Agent: agent.Addr()}}, Store: maps})
+	require.NoError(t, err)
+	defer c.Close(ctx)
+	require.NoError(t, c.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 1}))
+
+	err = c.AddUser(ctx, cluster.NewUser{Name: own.User, Roles: []cluster.Role{"data_writer:orders"}, Password: "the password"})
+	require.ErrorIs(t, err, cluster.ErrUserExists)
+	require.ErrorContains(t, err, "the agent of n0 logs in as agent")
+	assert.Empty(t, c.Users().Users)
+}

@@ -70,7 +70,7 @@ func (c *Client) Events(ctx context.Context, since uint64, follow bool) iter.Seq
 	return stream[cluster.LoggedEvent](ctx, c, fmt.Sprintf("/events?since=%d&follow=%t", since, follow))
 }
 
-// Diagnostics writes one part of a bug report to w. part is configuration, goroutines, log, nodes, replications or version.
+// Diagnostics writes one part of a bug report to w. part is configuration, engines, goroutines, log, nodes, replications or version.
 func (c *Client) Diagnostics(ctx context.Context, part string, w io.Writer) error {
 	return c.Copy(ctx, Prefix+path("/diagnostics", part), w)
 }

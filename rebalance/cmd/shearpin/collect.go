@@ -134,6 +134,7 @@ func fromLeader(api *client.Client) []collect.Part {
 		answer(api, "events.jsonl", client.Prefix+"/events"),
 		answer(api, "replications.txt", client.Prefix+"/diagnostics/replications"),
 		answer(api, "node-stats.jsonl", client.Prefix+"/diagnostics/nodes"),
+		answer(api, "engine-logs.txt", client.Prefix+"/diagnostics/engines"),
 		{Name: "manager/maps.jsonl", Write: func(ctx context.Context, w io.Writer) error { return readMaps(ctx, api, w) }},
 	}
 }

@@ -125,7 +125,7 @@ control:
 	look(files)
 	look(map[string]string{"output": said})
 	assert.Equal(t, []string{
-		"command/configuration.yaml", "command/version.txt", "manager/configuration.yaml", "manager/events.jsonl", "manager/goroutines.txt",
+		"command/configuration.yaml", "command/version.txt", "manager/configuration.yaml", "manager/engine-logs.txt", "manager/events.jsonl", "manager/goroutines.txt",
 		"manager/log.jsonl", "manager/maps.jsonl", "manager/metrics.txt", "manager/node-stats.jsonl", "manager/nodes.json", "manager/replications.txt",
 		"manager/reports.json", "manager/retry.json", "manager/status.json", "manager/throttle.json", "manager/tree.json", "manager/version.txt", "summary.txt",
 	}, slices.Sorted(maps.Keys(files)))
@@ -136,6 +136,8 @@ control:
 	_, err = config.Parse("again", []byte(files["manager/configuration.yaml"]))
 	assert.NoError(t, err, "it is still a configuration")
 
+	assert.Contains(t, files["manager/engine-logs.txt"], "==> n1 <==\nno log: the node has no agent")
+	assert.NotContains(t, said, "engine-logs")
 	assert.Contains(t, files["manager/maps.jsonl"], `{"bucket":"orders","map":[["n`)
 	assert.Contains(t, files["manager/node-stats.jsonl"], `"node":"n1","bucket":"orders","group":"vbucket-details","stats":{`)
 	assert.Contains(t, files["manager/replications.txt"], `"orders" n0→n1/0 up, 2 streams`)

@@ -48,3 +48,12 @@ func (f *Fleet) SetUsers(ctx context.Context, node string, users wire.Users) err
 	}
 	return err
 }
+
+// EngineLog returns the end of the log of a node's engine. It is no error if the node's agent can't provide one.
+func (f *Fleet) EngineLog(ctx context.Context, node string, size int) (tail wire.LogTail, err error) {
+	err = f.callOptional(ctx, node, wire.LogRequest, wire.Log{Bytes: size}, &tail)
+	if errors.Is(err, ErrNoAgent) || errors.Is(err, ErrOldAgent) {
+		return wire.LogTail{Absent: err.Error()}, nil
+	}
+	return tail, err
+}

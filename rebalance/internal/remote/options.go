@@ -89,6 +89,8 @@ type Peer struct {
 	State      PeerState
 	// Release and Instance identify the agent process that was last reached.
 	Release, Instance string
+	// User is the name with which that process logs in to engines, if it has said so.
+	User string
 	// Since is when State began.
 	Since time.Time
 	// Err is why the agent is not connected, nil if it is.

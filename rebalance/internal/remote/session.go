@@ -102,7 +102,7 @@ func (p *peer) hello(ctx context.Context) (*session, error) {
 	p.notes.again()
 	p.mu.Lock()
 	p.session = s
-	p.known.Instance, p.known.Release = s.Instance, s.Release
+	p.known.Instance, p.known.Release, p.known.User = s.Instance, s.Release, s.User
 	p.mu.Unlock()
 	p.show(Connected, nil)
 	p.startAll()

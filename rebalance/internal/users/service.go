@@ -83,6 +83,9 @@ func (s *Service) Add(ctx context.Context, u cluster.NewUser) error {
 		if own, _ := s.Members.Endpoint(node.Name); own.Credentials.User == u.Name && u.Name != "" {
 			return fmt.Errorf("%w: %s is the manager's own", cluster.ErrUserExists, u.Name)
 		}
+		if agent, _ := s.Agents.Peer(node.Name); agent.User == u.Name && u.Name != "" {
+			return fmt.Errorf("%w: the agent of %s logs in as %s", cluster.ErrUserExists, node.Name, u.Name)
+		}
 	}
 	return s.change(ctx, func(l List) (List, error) { return l.Add(u) })
 }

@@ -266,7 +266,7 @@ func (s *serving) Init(c *actors.Context) error {
 	})
 	requests := map[string]engine.Handler{
 		wire.DemoteRequest: {Changes: true, Do: h.demote}, wire.TreeRequest: {Do: h.describe}, wire.ProbeRequest: {Do: h.probe},
-		wire.UsersRequest: change(h.users.set),
+		wire.UsersRequest: change(h.users.set), wire.LogRequest: {Do: h.engineLog},
 	}
 	maps.Copy(requests, s.engine.Handlers())
 	maps.Copy(requests, released.Requests(s.engine))
@@ -279,6 +279,7 @@ func (s *serving) Init(c *actors.Context) error {
 	s.server, err = newServer(serverOptions{
 		Node: h.Node, Release: h.Release, Engine: h.Engine, Agents: h.fleet, Directory: h.nodes.follow, Requests: requests, State: h.State,
 		Returned: h.connections.Returned, Errors: h.Errors, Events: h.replicationEvents, SupervisorEvents: h.supervisorEvents, Log: h.Log.With("part", "server"),
+		User: func() string { return h.Endpoint(h.Node, h.Engine).Credentials.User },
 	})
 	if err != nil {
 		return errors.Join(err, s.engine.Close())

@@ -46,7 +46,7 @@ func (s *server) hello(ctx context.Context, r *wire.Request, addr string, arrive
 	}
 	return wire.Welcome{
 		Node: s.Node, Release: s.Release, Instance: s.leadership.instance, Session: session, Protocol: protocol, Features: wire.Features,
-		Engine: s.Engine, Buckets: s.buckets(), Event: s.news.number(), ClockMS: s.clockMS(),
+		Engine: s.Engine, User: s.User(), Buckets: s.buckets(), Event: s.news.number(), ClockMS: s.clockMS(),
 	}, nil
 }
 

@@ -27,6 +27,8 @@ type serverOptions struct {
 	Node string
 	// Release is the agent's release, for display only. Engine is the address at which the agent reaches its KV engine.
 	Release, Engine string
+	// User returns the name with which the agent logs in to engines.
+	User func() string
 	// Agents has the trees of this node's buckets only.
 	Agents *bucketagent.Fleet
 	// Directory is called when the nodes' addresses have changed, and Returned when another node can be reached again. They must not block.

@@ -175,6 +175,7 @@ func (s *site) open(fleet *bucketagent.Fleet) {
 	var err error
 	s.server, err = newServer(serverOptions{
 		Node: "n1", Agents: fleet, State: s.path, Errors: errs, Events: s.events, Log: slog.New(slog.DiscardHandler), Clock: actors.RealClock{},
+		User: func() string { return "" },
 		Requests: map[string]engine.Handler{
 			"wait": {Changes: true, Do: func(ctx context.Context, _ string, _ json.RawMessage) (any, error) {
 				<-ctx.Done()

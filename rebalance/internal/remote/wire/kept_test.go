@@ -22,7 +22,7 @@ var requests = map[string][]any{
 	HelloRequest: {Hello{}, Welcome{}}, BeatRequest: {Beat{}, Report{}}, EventsRequest: {Events{}, Event{}}, DirectoryRequest: {Directory{}},
 	StartRequest: {Start{}, Started{}}, EndRequest: {End{}, Ended{}}, RecordsRequest: {Records{}, Record{}}, CountRequest: {Count{}}, NodeRequest: {NodeNews{}},
 	ExchangeRequest: {Order{}}, TreeRequest: {End{}, Branch{}}, ExpectRequest: {Expect{}}, DemoteRequest: {Demote{}, Demoted{}}, LeaveRequest: {},
-	ProbeRequest: {Probe{}, Probed{}}, UsersRequest: {Users{}, UsersSet{}},
+	ProbeRequest: {Probe{}, Probed{}}, UsersRequest: {Users{}, UsersSet{}}, LogRequest: {Log{}, LogTail{}},
 }
 
 // Managers and agents of neighbouring releases talk to each other.

@@ -96,11 +96,23 @@ const (
 	DemoteRequest    = "demote"    // Demote, Demoted
 	ProbeRequest     = "probe"     // Probe, Probed
 	UsersRequest     = "users"     // Users, UsersSet
+	LogRequest       = "log"       // Log, LogTail
 	LeaveRequest     = "leave"     // none; the agent ends all replications and leaves the cluster
 )
 
 // Features are the requests that were added after the first release with agents.
-var Features = []string{ExchangeRequest, TreeRequest, ProbeRequest, UsersRequest}
+var Features = []string{ExchangeRequest, TreeRequest, ProbeRequest, UsersRequest, LogRequest}
+
+// Log asks for the end of the engine's log, at most so many bytes.
+type Log struct {
+	Bytes int `json:"bytes"`
+}
+
+// LogTail is the answer to [Log], without what the engine has marked as user data. Absent says why there is no log.
+type LogTail struct {
+	Text   string `json:"text,omitempty"`
+	Absent string `json:"absent,omitempty"`
+}
 
 // Users gives an engine the accounts of applications, in the formats of its two files. A request may be delayed, so an agent ignores one with a
 // lower Revision than the last from the same Sender.
@@ -150,6 +162,8 @@ type Welcome struct {
 	Features []string `json:"features,omitempty"`
 	// Engine is the address at which the agent reaches its KV engine.
 	Engine string `json:"engine,omitempty"`
+	// User is the name with which the agent logs in to engines. Older agents leave it empty.
+	User string `json:"user,omitempty"`
 	// Buckets are those that have replications and an agent.
 	Buckets []string `json:"buckets,omitempty"`
 	// Event is the number of the last event so far.

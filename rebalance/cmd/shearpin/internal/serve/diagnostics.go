@@ -37,6 +37,7 @@ func (m *Manager) diagnostics() map[string]func(ctx context.Context, w io.Writer
 		"goroutines":   func(_ context.Context, w io.Writer) error { return pprof.Lookup("goroutine").WriteTo(w, 2) },
 		"replications": m.writeReplications,
 		"nodes":        m.writeNodes,
+		"engines":      m.writeEngineLogs,
 	}
 }
 
@@ -115,6 +116,18 @@ func (m *Manager) writeNodes(ctx context.Context, w io.Writer) error {
 		return err
 	}
 	return collect.Nodes(ctx, m.nodesOf(status), w)
+}
+
+func (m *Manager) writeEngineLogs(ctx context.Context, w io.Writer) error {
+	status, err := m.cluster.Status(ctx)
+	if err != nil {
+		return err
+	}
+	var nodes []string
+	for _, member := range status.Members {
+		nodes = append(nodes, member.Name)
+	}
+	return collect.EngineLogs(ctx, nodes, m.cluster.EngineLog, w)
 }
 
 // nodesOf lists the members with the buckets that they have.

@@ -130,6 +130,7 @@ func TestOneOfSeveralManagersLeads(t *testing.T) {
 	s.refuses(toSecond, http.MethodPost, client.Prefix+"/janitor")
 	s.refuses(toSecond, http.MethodGet, client.Prefix+"/status")
 	s.refuses(toSecond, http.MethodGet, client.Prefix+"/diagnostics/nodes")
+	s.refuses(toSecond, http.MethodGet, client.Prefix+"/diagnostics/engines")
 	_, err := second.Reload(t.Context())
 	require.Error(t, err, "there is no such file")
 	both := client.NewLeaderClient(toSecond, toFirst)

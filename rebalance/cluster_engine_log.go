@@ -1,0 +1,25 @@
+package rebalance
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+)
+
+const engineLogTimeout = 8 * time.Second
+
+// EngineLog returns the end of the log of a node's engine: the entries in its last size bytes, or in the last 2 MiB if that is less. What the
+// engine has marked as user data is hidden. If the node has no agent, or its agent is too old or finds no log in [AgentConfig].EngineFolder, absent
+// says so. EngineLog waits a few seconds at most.
+func (c *Cluster) EngineLog(ctx context.Context, node string, size int) (text, absent string, err error) {
+	if _, known := c.members.Endpoint(node); !known {
+		return "", "", fmt.Errorf("%w: %q", ErrUnknownNode, node)
+	}
+	tail, err := agentcmd.WithTimeout(ctx, engineLogTimeout, func(ctx context.Context) (wire.LogTail, error) {
+		return c.fleet.Remote.EngineLog(ctx, node, size)
+	})
+	return tail.Text, tail.Absent, c.closedError(err)
+}

@@ -1,0 +1,35 @@
+package collect
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"sync"
+)
+
+// EngineLogs writes the end of each engine's log under a heading, or why there is none. read is as rebalance.Cluster.EngineLog. Nodes are asked at
+// the same time, and the error names those that did not answer.
+func EngineLogs(ctx context.Context, nodes []string, read func(ctx context.Context, node string, size int) (text, absent string, err error), w io.Writer) error {
+	texts, errs := make([]string, len(nodes)), make([]error, len(nodes))
+	var all sync.WaitGroup
+	for i, node := range nodes {
+		all.Go(func() {
+			text, absent, err := read(ctx, node, partSize/2/len(nodes)) // a share of the part, with room to spare for the headings
+			switch {
+			case err != nil:
+				text, errs[i] = fmt.Sprintf("no log: %v\n", err), fmt.Errorf("node %s: %w", node, err)
+			case absent != "":
+				text = "no log: " + absent + "\n"
+			}
+			texts[i] = text
+		})
+	}
+	all.Wait()
+	for i, node := range nodes {
+		if _, err := fmt.Fprintf(w, "==> %s <==\n%s\n", node, texts[i]); err != nil {
+			return err
+		}
+	}
+	return errors.Join(errs...)
+}
