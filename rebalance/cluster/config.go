@@ -203,12 +203,12 @@ type MoveLimits struct {
 	// Persistence is the timeout for persisting a new copy. A higher persisted seqno counts as progress. Default 2 min.
 	Persistence time.Duration
 	// Takeover is the timeout for a takeover. A higher seqno on the new active counts as progress. The replication itself has a stricter timeout;
-	// this one only catches a lost response. Default 2 min.
+	// this one catches a lost response, and a producer that stays short of memory. Default 2 min.
 	Takeover time.Duration
 	// State is the timeout for a state change, a deletion, or the commit of a chain. Default 2 min.
 	State time.Duration
-	// Stream is the timeout for opening or closing a stream. The replication itself has stricter timeouts; this one only catches a lost
-	// response. Default 11 min.
+	// Stream is the timeout for opening or closing a stream. The replication itself has stricter timeouts; this one catches a lost
+	// response, and a producer that stays short of memory. Default 11 min.
 	Stream time.Duration
 	// Missing is how long a producer may report that a connection or stream does not exist, as happens right after connecting. Default
 	// 10 s.

@@ -89,9 +89,11 @@ const (
 	Poll
 	// Probe asks the nodes that a step waits for about their progress.
 	Probe
+	// Repeat asks again for a stream that was refused.
+	Repeat
 )
 
-func (k TimerKind) String() string { return [...]string{"watchdog", "poll", "probe"}[k] }
+func (k TimerKind) String() string { return [...]string{"watchdog", "poll", "probe", "repeat"}[k] }
 
 func (t Timer) String() string {
 	if t.Node == "" {
@@ -133,11 +135,13 @@ const (
 	// Stopped means that the rebalance was stopped, Aborted that only this move was.
 	Stopped
 	Aborted
+	// NoMemory means that Node kept refusing a stream because its bucket is near its quota.
+	NoMemory
 )
 
 func (r Reason) String() string {
 	return [...]string{
-		"refused", "unanswered", "stuck", "stream lost", "no backfill", "different", "stopped", "aborted",
+		"refused", "unanswered", "stuck", "stream lost", "no backfill", "different", "stopped", "aborted", "no memory",
 	}[r]
 }
 

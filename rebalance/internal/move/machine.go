@@ -159,6 +159,8 @@ type Machine struct {
 	// leftovers are copies that could not be deleted.
 	leftovers []Failure
 
+	// stopping means that the move was asked to stop during its switch.
+	stopping bool
 	// aborted means that the steps now undo the move. abortedAt is the step at which it was aborted.
 	aborted   bool
 	abortedAt cluster.Step
@@ -234,7 +236,11 @@ func (m *Machine) Answered(id int, value any, err error) []Effect {
 	if !ok {
 		return nil
 	}
+	if producer := shortOfMemory(r.command, err); producer != "" {
+		return m.postpone(id, r.node, producer, err)
+	}
 	delete(m.waits.open, id)
+	delete(m.waits.refusals, r.node)
 	switch {
 	case m.step() == cluster.StepFiles:
 		return m.filesAnswered(r, value, err)
@@ -334,6 +340,8 @@ func (m *Machine) Fired(t Timer, late time.Duration) []Effect {
 		return nil
 	case t.Kind == Probe:
 		return m.probe()
+	case t.Kind == Repeat:
+		return m.repeat(t.Node)
 	case t.Kind == Poll && t.Step == cluster.StepVerify:
 		return []Effect{m.askDigest(m.plan.From)}
 	case t.Kind == Poll:
@@ -361,6 +369,11 @@ func (m *Machine) stuck() []Effect {
 	after := m.limits.of(m.step())
 	if m.step() == cluster.StepFiles {
 		return m.skipFiles(fmt.Sprintf("no progress for %v; waited for %s", after, &m.waits))
+	}
+	for _, node := range m.waits.nodes() {
+		if refused, ok := m.waits.refusals[node]; ok {
+			return m.fail(Failure{Why: NoMemory, Node: refused.producer, After: after, Err: refused.err})
+		}
 	}
 	if m.step() != cluster.StepDelete {
 		return m.fail(Failure{Why: Stuck, Detail: m.waits.String(), After: after})
@@ -398,9 +411,11 @@ func (m *Machine) StreamEnded(producer, consumer string, cause error) []Effect {
 	return m.fail(Failure{Why: StreamLost, Node: consumer, Err: cause})
 }
 
-// Stop ends the move. If its switch has begun, the move completes instead, which does not take long.
+// Stop ends the move. If its switch has begun, the move completes instead, which does not take long, unless a producer
+// refuses a stream.
 func (m *Machine) Stop() []Effect {
-	if m.over || m.switching() {
+	if m.over || m.switching() && !m.waits.postponed() {
+		m.stopping = true
 		return nil
 	}
 	return m.fail(Failure{Why: Stopped})

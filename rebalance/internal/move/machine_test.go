@@ -11,7 +11,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -21,7 +23,7 @@ import (
 //
 //	move vb=17 old=(n0,n1) new=(n3,n1) [verify=seqnos|data] [files=(n3)]
 //	                                      a new machine begins ("-" is an undefined member)
-//	answer id=1 [high=N persisted=N] [status=S items=N] [again] [error=TEXT]
+//	answer id=1 [high=N persisted=N] [status=S items=N] [again] [error=TEXT] [no_memory [midway]]
 //	                                      without more than the id it is a good answer
 //	answer id=1 download=STATUS [bytes=N] [received=N] [reason=TEXT]
 //	run until=STEP                        answers everything well until the step begins
@@ -114,6 +116,13 @@ func (c *conversation) command(t *testing.T, d *datadriven.TestData) string {
 		if len(d.CmdArgs) == 1 {
 			return c.show(answerWell(c.machine, c.asked(id)))
 		}
+		if d.HasArg("no_memory") {
+			refused := &dcp.StreamStatusError{Op: mcbp.OpDCPAddStream, VB: 17, Role: dcp.RoleConsumer, Status: mcbp.StatusNoMemory}
+			if d.HasArg("midway") {
+				refused.Op = mcbp.OpDCPSetVBucketState
+			}
+			return c.show(c.machine.Answered(id, nil, refused))
+		}
 		value, err := scanAnswer(t, d)
 		return c.show(c.machine.Answered(id, value, err))
 	case "digest":
@@ -132,7 +141,7 @@ func (c *conversation) command(t *testing.T, d *datadriven.TestData) string {
 		step := string(c.machine.step())
 		d.MaybeScanArgs(t, "step", &step)
 		after, _ := time.ParseDuration(late)
-		for k := Watchdog; k <= Probe; k++ {
+		for k := Watchdog; k <= Repeat; k++ {
 			if k.String() == kind {
 				return c.show(c.machine.Fired(Timer{Step: cluster.Step(step), Kind: k, Node: node}, after))
 			}

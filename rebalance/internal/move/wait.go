@@ -20,6 +20,8 @@ type waits struct {
 	// probes are the nodes that were asked about their progress, by ID; seqnos has their last answers.
 	probes map[int]string
 	seqnos map[string]agentcmd.Seqnos
+	// refusals are by consumer.
+	refusals map[string]refusal
 }
 
 // request is an [Ask], or the commit if it has no command.
@@ -36,7 +38,9 @@ func (r request) String() string {
 }
 
 func newWaits(s cluster.Step) waits {
-	return waits{step: s, open: map[int]request{}, probes: map[int]string{}, seqnos: map[string]agentcmd.Seqnos{}}
+	return waits{
+		step: s, open: map[int]request{}, probes: map[int]string{}, seqnos: map[string]agentcmd.Seqnos{}, refusals: map[string]refusal{},
+	}
 }
 
 func (w *waits) done() bool {
@@ -75,7 +79,11 @@ func (w *waits) String() string {
 	}
 	if len(w.backfills) == 0 {
 		for _, r := range w.requests() {
-			texts = append(texts, r.String())
+			text := r.String()
+			if refused, ok := w.refusals[r.node]; ok {
+				text += " (" + refused.producer + " refuses for now, probably for lack of memory)"
+			}
+			texts = append(texts, text)
 		}
 	}
 	return strings.Join(texts, ", ")

@@ -271,6 +271,9 @@ func moveCause(p move.Plan, f move.Failure) error {
 		return &cluster.EstimateError{Producer: p.From, Consumer: f.Node, Status: f.Detail, Waited: f.After}
 	case move.Different:
 		return &cluster.VerifyError{VB: p.VB, Active: p.From, Copied: f.Node, Why: f.Detail}
+	case move.NoMemory:
+		return &cluster.NodeError{Node: f.Node, Err: fmt.Errorf("still refuses streams after %v, probably for lack of memory: "+
+			"above 96 %% of a bucket's quota, an engine only gives streams to the user @ns_server; raise the quota, or log in as that user: %w", f.After, f.Err)}
 	case move.Stopped:
 		return cluster.ErrStopped
 	case move.Aborted:

@@ -1,0 +1,78 @@
+package move
+
+import (
+	"errors"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+)
+
+// While a bucket uses more than 96 % of its quota, an engine refuses new streams to all users but @ns_server: with "temporary failure" up to the
+// quota, and with "no memory" above it. That usually passes, so a move repeats the request until the step's watchdog fires.
+
+// refusal is a producer's last refusal of a stream. The request stays open under its ID until it is repeated.
+type refusal struct {
+	id       int
+	producer string
+	err      error
+	pause    time.Duration
+}
+
+// The pauses before a refused request is repeated double from firstRepeat to lastRepeat.
+const (
+	firstRepeat = 100 * time.Millisecond
+	lastRepeat  = 2 * time.Second
+)
+
+// shortOfMemory returns the producer that has refused a command's stream for now, or "" for any other result. The consumer passes the refusal on
+// in its answer to ADD_STREAM. A takeover that fails at any later message has begun, and must not be repeated.
+func shortOfMemory(command agentcmd.Command, err error) string {
+	var refused *dcp.StreamStatusError
+	if !errors.As(err, &refused) || refused.Op != mcbp.OpDCPAddStream ||
+		refused.Status != mcbp.StatusNoMemory && refused.Status != mcbp.StatusTemporaryFailure {
+		return ""
+	}
+	switch c := command.(type) {
+	case agentcmd.SetStream:
+		return c.Producer
+	case agentcmd.Takeover:
+		return c.Producer
+	}
+	return ""
+}
+
+// postpone schedules the next attempt of a refused request. That is not progress, so the watchdog keeps running.
+func (m *Machine) postpone(id int, consumer, producer string, err error) []Effect {
+	if m.stopping {
+		return m.fail(Failure{Why: Stopped})
+	}
+	pause := min(max(2*m.waits.refusals[consumer].pause, firstRepeat), lastRepeat)
+	m.waits.refusals[consumer] = refusal{id, producer, err, pause}
+	return []Effect{m.timer(Repeat, consumer, pause)}
+}
+
+// repeat sends a consumer's refused request again.
+func (m *Machine) repeat(consumer string) []Effect {
+	id := m.waits.refusals[consumer].id
+	r, open := m.waits.open[id]
+	if !open {
+		return nil
+	}
+	delete(m.waits.open, id)
+	// The consumer has no stream now, so the end of an earlier one no longer matters.
+	delete(m.lost, consumer)
+	delete(m.reopen, consumer)
+	return []Effect{m.ask(consumer, r.command)}
+}
+
+// postponed reports whether a refused request is waiting to be repeated.
+func (w *waits) postponed() bool {
+	for _, refused := range w.refusals {
+		if _, open := w.open[refused.id]; open {
+			return true
+		}
+	}
+	return false
+}
