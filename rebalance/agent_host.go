@@ -35,6 +35,11 @@ func OpenAgent(ctx context.Context, config AgentConfig) (*Agent, error) {
 	a.config.Store(&config)
 	options := nodeagent.Options{
 		Node: config.Node, Engine: config.Engine, Certificate: settings.AgentHasCertificate(&config),
+		Own: func() kv.Endpoint {
+			now := *a.config.Load()
+			now.Node, now.Engine, now.Local = config.Node, config.Engine, config.Local // changing these needs a restart
+			return settings.OwnEndpoint(&now)
+		},
 		Endpoint: func(node, addr string) kv.Endpoint { return settings.AgentEndpoint(a.config.Load(), node, addr) },
 		Listen:   config.Listen, Listener: config.Listener, State: config.State, Release: config.Release, Errors: &catalog.PeerErrors,
 		Log: config.Log, Metrics: config.Metrics, ActorSystem: config.ActorSystem, SetUsers: config.SetUsers, EngineFolder: config.EngineFolder,

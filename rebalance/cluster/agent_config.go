@@ -19,6 +19,9 @@ type AgentConfig struct {
 	Node string
 	// Engine is the host:port of that node's KV service, as the agent reaches it.
 	Engine string
+	// Local is a loopback host:port of the same engine, without TLS. If it is set, the agent uses it instead of Engine, and logs in with SCRAM.
+	// It should be one of the engine's system ports, whose connections applications can't use up.
+	Local string
 	// EngineFolder is the engine's working directory on this machine. If it is set, the agent reports the machine's memory, and the free space
 	// of the disks that hold the buckets. That needs Linux.
 	EngineFolder string

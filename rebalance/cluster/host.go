@@ -45,4 +45,6 @@ const (
 	WarningConnections WarningKind = "connections"
 	// WarningClock means that the clock of the node's machine differs from the manager's.
 	WarningClock WarningKind = "clock"
+	// WarningConfiguration means that the node's agent or engine has refused its configuration.
+	WarningConfiguration WarningKind = "configuration"
 )

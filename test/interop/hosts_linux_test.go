@@ -48,7 +48,7 @@ func startHosts(t *testing.T) *hosts {
 	h.run("init", "--host", "n0=127.0.0.1", "--host", "n1=127.0.0.2", "--host", "n2=127.0.0.3", "--managers", "1", "--bucket", "orders",
 		"--daemon", cmp.Or(*engine, "embedded"))
 	require.True(t, h.trusted.AppendCertsFromPEM([]byte(h.read("cluster/n0/ca.pem"))))
-	ports := []string{":11207", ":" + h.port, ":11220", ":" + freePort(t), ":18091", ":" + h.management, ":8092", ":" + freePort(t), ":8093", ":" + freePort(t)}
+	ports := []string{"11206", freePort(t), ":11207", ":" + h.port, ":11220", ":" + freePort(t), ":18091", ":" + h.management, ":8092", ":" + freePort(t), ":8093", ":" + freePort(t)}
 	for i := range 3 {
 		name := fmt.Sprint("n", i)
 		h.local = append(h.local, freeAddress(t))

@@ -356,7 +356,7 @@ var stories = map[string]func(t *testing.T){
 	},
 	"the files of a cluster have been written": func(t *testing.T) {
 		c := newTroubled(t, 1, 1, 0)
-		assert.Contains(t, c.says("shearpin init --host n0=db0.example.com", "scp"), advice.Started().Command)
+		assert.Contains(t, c.says("shearpin init --host n0=db0.example.com", "systemctl"), advice.Started().Command)
 		c.require(advice.Started().Command)
 	},
 	"the configuration differs": func(t *testing.T) {

@@ -116,9 +116,15 @@ func (c *agentCommand) replicate(file *config.Agent, log *slog.Logger, level *sl
 // configuration that the agent was started with.
 func (c *agentCommand) reload(first *config.Agent, agent *rebalance.Agent, keeper *daemon.Keeper, log *slog.Logger, level *slog.LevelVar) {
 	log = log.With("part", "agent", "file", c.Config)
+	refuse := func(err error) {
+		log.Warn("configuration_refused", "errors", strings.Split(err.Error(), "\n"))
+		if keeper != nil {
+			keeper.Refuse(err)
+		}
+	}
 	file, _, err := config.CheckAgent(c.Config)
 	if err != nil {
-		log.Warn("configuration_refused", "errors", strings.Split(err.Error(), "\n"))
+		refuse(err)
 		return
 	}
 	options, err := file.Config(log)
@@ -130,7 +136,7 @@ func (c *agentCommand) reload(first *config.Agent, agent *rebalance.Agent, keepe
 		_, err = agent.Reconfigure(options)
 	}
 	if err != nil {
-		log.Warn("configuration_refused", "errors", []string{err.Error()})
+		refuse(err)
 		return
 	}
 	if engine != nil {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/shearpin/shearpin/dcp/kv"
@@ -62,7 +63,7 @@ func (c *initCommand) described() (*layout.Cluster, error) {
 		if len(c.hosts) >= 3 {
 			managers = 3
 		}
-		return &layout.Cluster{Managers: cmp.Or(c.Managers, managers), Daemon: cmp.Or(c.Daemon, "/opt/couchbase/bin/memcached"), Bucket: c.Bucket}, nil
+		return layout.New(cmp.Or(c.Managers, managers), cmp.Or(c.Daemon, "/opt/couchbase/bin/memcached"), c.Bucket), nil
 	case cmp.Or(c.Managers, known.Managers) != known.Managers, c.Bucket != defaultBucket && c.Bucket != known.Bucket:
 		return nil, fmt.Errorf("%s already contains a cluster; --managers and --bucket cannot be changed", c.Folder)
 	}
@@ -101,21 +102,28 @@ func (c *initCommand) writeCluster(s streams) int {
 	if len(unmonitored) > 0 {
 		fmt.Fprintf(s.err, "These files don't let Prometheus in yet; docs/monitoring.md says what to add: %s\n", strings.Join(unmonitored, ", "))
 	}
+	if len(added) == 0 && !c.Renew { // the operator may be overwriting the script of the first call
+		fmt.Fprintln(s.err, "The folder already has all of these hosts. Their commands are printed again, and may be repeated.")
+		added = c.hosts
+	}
+	first := slices.Contains(added, cluster.Hosts[0])
+	if len(added) > 0 {
+		fmt.Fprintln(s.out, layout.Functions)
+	}
+	section("Check all machines before changing any.", added, func(h layout.Host) string { return cluster.Check(c.Folder, h) })
 	if c.Renew {
 		section("Replace the certificates. Nothing has to be restarted.", running, func(h layout.Host) string { return cluster.Renew(c.Folder, h) })
 	}
-	section("Copy the files and start the services. Each machine needs Shearpin's package and the engine.", added, func(h layout.Host) string {
+	section("Copy the files and start the services.", added, func(h layout.Host) string {
 		return cluster.Start(c.Folder, h)
 	})
 	switch {
-	case len(running) == 0:
+	case first:
 		fmt.Fprintf(s.out, "# Wait until the cluster works.\n%s\n", cluster.OnManager(advice.Started().Command))
-		fmt.Fprintf(s.out, "# The page is at %s, and its token in %q.\n", cluster.Page(), filepath.Join(c.Folder, added[0].Name, tokenFile))
+		fmt.Fprintf(s.out, "# The page is at %s, and its token in %q.\n", cluster.Page(), filepath.Join(c.Folder, cluster.Hosts[0].Name, tokenFile))
 	case len(added) > 0:
-		section("Add the nodes, and move vbuckets to them.", added, func(h layout.Host) string { return cluster.OnManager(h.Join()) })
+		section("Add the nodes, and move vbuckets to them.", added, func(h layout.Host) string { return cluster.OnManager(cluster.Join(h)) })
 		fmt.Fprintln(s.out, cluster.OnManager(advice.Started().Command+" && "+advice.Added().Command))
-	case !c.Renew:
-		fmt.Fprintln(s.err, "The cluster already has all of these hosts.")
 	}
 	return exitComplete
 }

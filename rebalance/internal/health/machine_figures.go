@@ -18,6 +18,8 @@ type Machine struct {
 	Memory, Disk hoststat.Space
 	// ClockOffset is how far the machine's clock is ahead of the manager's, at least. It is negative if the clock is behind.
 	ClockOffset time.Duration
+	// Problem is as in [hoststat.Report].
+	Problem string
 }
 
 // reading is an agent's report, with the times at which it was requested and received.
@@ -37,7 +39,7 @@ func (m *machine) measured(name string, r reading) {
 	if n == nil {
 		return
 	}
-	n.Machine = Machine{Reported: true, Memory: r.Memory, Disk: r.Disk, ClockOffset: r.clockOffset()}
+	n.Machine = Machine{Reported: true, Memory: r.Memory, Disk: r.Disk, ClockOffset: r.clockOffset(), Problem: r.Problem}
 	if !r.Stopped.IsZero() {
 		n.stopped = r.answered.Add(r.Stopped.Sub(r.Time))
 	}
@@ -82,6 +84,9 @@ func (n Node) Warnings() (all []cluster.NodeWarning) {
 		if pool.Limit > 0 && 100*pool.Open >= connectionsWarning*pool.Limit {
 			warn(cluster.WarningConnections, "its engine has %d of at most %d %s connections", pool.Open, pool.Limit, []string{"user", "system"}[i])
 		}
+	}
+	if n.Machine.Problem != "" {
+		warn(cluster.WarningConfiguration, "%s", printable.Line(n.Machine.Problem))
 	}
 	switch offset := n.Machine.ClockOffset; {
 	case offset > clockWarning:

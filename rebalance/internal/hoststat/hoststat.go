@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync/atomic"
 	"time"
 )
@@ -16,6 +17,10 @@ const (
 	CgroupFile = "cgroup"
 	// StoppedFile is touched whenever the engine has exited cleanly.
 	StoppedFile = "stopped"
+	// LastErrorFile has the last error that the engine has printed.
+	LastErrorFile = "last-error"
+	// ProblemFile says why the running engine's configuration is not as it should be. It is empty if all is well.
+	ProblemFile = "problem"
 )
 
 // Space is the size of a file system or of memory, and how much of it the engine can still get, in bytes. A Size of 0 means unknown.
@@ -35,6 +40,8 @@ type Report struct {
 	Disk Space `json:"disk,omitzero"`
 	// Stopped is when the engine last exited cleanly, by the machine's clock.
 	Stopped time.Time `json:"stopped,omitzero"`
+	// Problem is the content of [ProblemFile].
+	Problem string `json:"problem,omitempty"`
 }
 
 // Meter measures the machine of an engine. Its methods may be called from any goroutine. A nil Meter only knows the time.
@@ -89,7 +96,30 @@ func (m *Meter) Report() Report {
 		if stopped, err := os.Stat(filepath.Join(m.folder, StoppedFile)); err == nil {
 			r.Stopped = stopped.ModTime()
 		}
+		r.Problem = m.note(ProblemFile)
 	})
 	r.Time = time.Now()
 	return r
+}
+
+// recent is how long an error counts as the reason why the engine is down. An engine that keeps exiting repeats its error more often.
+const recent = time.Minute
+
+// LastError returns the error that the engine has printed recently, or "".
+func (m *Meter) LastError() (text string) {
+	m.measure(func() {
+		if file, err := os.Stat(filepath.Join(m.folder, LastErrorFile)); err == nil && time.Since(file.ModTime()) < recent {
+			text = m.note(LastErrorFile)
+		}
+	})
+	return text
+}
+
+// maxNote is the length in bytes to which a note is cut.
+const maxNote = 500
+
+// note returns the text of a file up to maxNote, or "" if there is no such file.
+func (m *Meter) note(name string) string {
+	text, _ := os.ReadFile(filepath.Join(m.folder, name))
+	return strings.ToValidUTF8(string(text[:min(len(text), maxNote)]), "")
 }

@@ -6,6 +6,9 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/netip"
+	"slices"
+	"strings"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -20,6 +23,18 @@ func AgentEndpoint(c *cluster.AgentConfig, node, addr string) kv.Endpoint {
 	}
 }
 
+// OwnEndpoint returns how the agent reaches its own node.
+func OwnEndpoint(c *cluster.AgentConfig) kv.Endpoint {
+	own := AgentEndpoint(c, c.Node, cmp.Or(c.Local, c.Engine))
+	if c.Local != "" {
+		// Never PLAIN: any user of the machine can listen on the port while the engine is down. Once SCRAM has proved that it is the engine,
+		// a request for a download may carry the password, provided that the engine can encrypt the download.
+		own.TLS, own.TLSSource, own.AllowPlainAuth = nil, nil, c.AllowPlainAuth || c.EngineTLS.CA != ""
+		own.Mechanisms = slices.DeleteFunc(kv.DefaultMechanisms(), func(m kv.Mechanism) bool { return m == kv.Plain })
+	}
+	return own
+}
+
 // CheckAgent checks a configuration and fills in its defaults.
 func CheckAgent(c cluster.AgentConfig) (cluster.AgentConfig, error) {
 	if c.Node == "" {
@@ -31,6 +46,9 @@ func CheckAgent(c cluster.AgentConfig) (cluster.AgentConfig, error) {
 		return c, fmt.Errorf("rebalance: AgentConfig.Engine: %w", wrong.Err)
 	} else if err != nil {
 		return c, fmt.Errorf("rebalance: AgentConfig: %w", err)
+	}
+	if at, err := netip.ParseAddrPort(strings.Replace(c.Local, "localhost:", "127.0.0.1:", 1)); c.Local != "" && (err != nil || !at.Addr().IsLoopback()) {
+		return c, fmt.Errorf("rebalance: AgentConfig.Local: %q must be host:port on the loopback interface, because it is not encrypted", c.Local)
 	}
 	if _, _, err := net.SplitHostPort(c.Listen); err != nil && c.Listener == nil {
 		return c, fmt.Errorf("rebalance: AgentConfig.Listen: %w", err)
@@ -59,6 +77,7 @@ func FixedAgentFields(c *cluster.AgentConfig, other *cluster.AgentConfig) (field
 		{"Node", c.Node == other.Node},
 		{"Engine", c.Engine == other.Engine},
 		{"EngineFolder", c.EngineFolder == other.EngineFolder},
+		{"Local", c.Local == other.Local},
 		{"Listen", c.Listen == other.Listen || c.Listener != nil},
 		{"State", c.State == other.State},
 		{"Peers", (c.Peers == nil) == (other.Peers == nil)},

@@ -172,9 +172,7 @@ func ListAt(ctx context.Context, call Caller, node, addr string) (list []byte, e
 }
 
 func (e *Engine) listAt(ctx context.Context, _ string, q Question) (any, error) {
-	endpoint := e.Endpoint()
-	endpoint.Addr = q.Name
-	return List(ctx, endpoint)
+	return List(ctx, e.At(q.Name))
 }
 
 // List is like [ListAt], but connects from this process.

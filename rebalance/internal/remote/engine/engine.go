@@ -38,6 +38,8 @@ type Options struct {
 	Node string
 	// Endpoint returns how the agent currently reaches the engine.
 	Endpoint func() kv.Endpoint
+	// At returns how the agent reaches an engine at another address.
+	At func(addr string) kv.Endpoint
 	// Certificate means that the engine may authenticate the agent by its client certificate.
 	Certificate bool
 	// Dial opens the connections for requests.

@@ -51,6 +51,11 @@ func start(t *testing.T, o kvnode.Options) *beside {
 	b := &beside{node: node, waiting: make(chan struct{})}
 	b.engine = New(Options{
 		Node: "n1", Endpoint: b.endpoint, Frozen: 10 * time.Second, Log: slog.New(slog.DiscardHandler),
+		At: func(addr string) kv.Endpoint {
+			at := b.endpoint()
+			at.Addr = addr
+			return at
+		},
 		Dial: new(engineconn.Connections).Dial(func(string) (func() kv.Endpoint, bool) { return b.endpoint, true }, nil),
 	})
 	t.Cleanup(func() { require.NoError(t, b.engine.Close()) })

@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 )
 
@@ -124,7 +125,13 @@ func (e *Engine) healthConnect(ctx context.Context, _ string, _ Question) (any, 
 		return state{Waiting: true}, nil
 	}
 	if a.err != nil {
-		return nil, new(health.Diagnose(a.err))
+		trouble := health.Diagnose(a.err)
+		if trouble.Problem == cluster.NodeRefused {
+			if last := e.Meter.LastError(); last != "" {
+				trouble.Reason += ". Its last error: " + printable.Line(last)
+			}
+		}
+		return nil, &trouble
 	}
 	return state{Connection: a.number, Version: a.version}, nil
 }

@@ -41,7 +41,8 @@ import (
 type Options struct {
 	// Node is the node's name, Engine the host:port of its engine as seen from this machine.
 	Node, Engine string
-	// Endpoint returns how to connect to a node at this address. It is called for each connection.
+	// Own returns how to connect to that engine, and Endpoint to a node at this address. They are called for each connection.
+	Own      func() kv.Endpoint
 	Endpoint func(node, addr string) kv.Endpoint
 	// Certificate means that engines may authenticate us by our client certificate.
 	Certificate bool
@@ -89,7 +90,7 @@ func Open(ctx context.Context, o Options) (*Host, error) {
 	h := &Host{
 		Options: o, system: actors.NewSystem(actors.Options{Logger: o.Log, ActorSystem: o.ActorSystem, NamePrefix: "shearpin-agent/" + o.Node + "/"}),
 		replicationEvents: actors.NewBus[dcp.Event](), supervisorEvents: actors.NewBus[supervisor.Event](),
-		nodes: &nodes{own: o.Node, engine: o.Engine, endpoint: o.Endpoint}, connections: new(engineconn.Connections),
+		nodes: &nodes{own: o.Node, engine: o.Own, endpoint: o.Endpoint}, connections: new(engineconn.Connections),
 		users: &users{apply: o.SetUsers, turn: make(chan struct{}, 1)},
 	}
 	h.replicationEvents.Hear(func(e dcp.Event) { actors.Publish(h.system, e) })
@@ -262,7 +263,7 @@ func (s *serving) Init(c *actors.Context) error {
 	h := s.host
 	s.engine = engine.New(engine.Options{
 		Node: h.Node, Certificate: h.Certificate, Dial: h.dial, Frozen: frozen, Log: h.Log, Meter: hoststat.New(h.EngineFolder),
-		Endpoint: func() kv.Endpoint { return h.Endpoint(h.Node, h.Engine) },
+		Endpoint: h.Own, At: func(addr string) kv.Endpoint { return h.Endpoint(h.Node, addr) },
 	})
 	requests := map[string]engine.Handler{
 		wire.DemoteRequest: {Changes: true, Do: h.demote}, wire.TreeRequest: {Do: h.describe}, wire.ProbeRequest: {Do: h.probe},

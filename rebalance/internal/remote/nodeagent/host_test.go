@@ -41,11 +41,12 @@ func (q quiet) Addr() net.Addr {
 // open starts an agent whose node is not there.
 func open(t *testing.T, state string, log *slog.Logger) (*Host, error) {
 	t.Helper()
+	endpoint := func(node, addr string) kv.Endpoint {
+		return kv.Endpoint{Node: node, Addr: addr, Dial: func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("not there") }}
+	}
 	return Open(t.Context(), Options{
 		Node: "n1", Engine: "127.0.0.1:1", Listener: quiet{make(chan struct{})}, State: state, Log: log, Errors: &errdata.Codecs{},
-		Endpoint: func(node, addr string) kv.Endpoint {
-			return kv.Endpoint{Node: node, Addr: addr, Dial: func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("not there") }}
-		},
+		Endpoint: endpoint, Own: func() kv.Endpoint { return endpoint("n1", "127.0.0.1:1") },
 	})
 }
 

@@ -9,8 +9,9 @@ import (
 
 // nodes has the addresses of all nodes' engines: our own node's from the configuration, the others from the manager.
 type nodes struct {
-	own, engine string
-	endpoint    func(node, addr string) kv.Endpoint
+	own      string
+	engine   func() kv.Endpoint
+	endpoint func(node, addr string) kv.Endpoint
 
 	mu    sync.Mutex
 	addrs map[string]string
@@ -30,7 +31,7 @@ func (n *nodes) follow(d wire.Directory) {
 // find is for [dcp.Options].
 func (n *nodes) find(node string) (endpoint kv.Endpoint, ok bool) {
 	if node == n.own {
-		return n.endpoint(node, n.engine), true
+		return n.engine(), true
 	}
 	n.mu.Lock()
 	addr, ok := n.addrs[node]

@@ -143,17 +143,17 @@ func (a *Agent) Config(log *slog.Logger) (rebalance.AgentConfig, error) {
 		return rebalance.AgentConfig{}, err
 	}
 	var engineTLS kv.TLSPaths
-	var folder string
+	var folder, local string
 	if a.Daemon != nil {
 		engine, err := a.DaemonConfig()
 		if err != nil {
 			return rebalance.AgentConfig{}, err
 		}
 		engineTLS = kv.TLSPaths{CA: engine.CA, Certificate: engine.Certificate, Key: engine.Key}
-		folder = engine.Folder
+		folder, local = engine.Folder, engine.Local
 	}
 	return rebalance.AgentConfig{
-		Node: a.Node, Engine: a.Engine, Listen: a.Listen, Peers: shared.Peers, State: a.Resolve(a.State),
+		Node: a.Node, Engine: a.Engine, Local: local, Listen: a.Listen, Peers: shared.Peers, State: a.Resolve(a.State),
 		Credentials: shared.Credentials, TLSSource: shared.TLSSource, Mechanisms: shared.Mechanisms, AllowPlainAuth: shared.AllowPlainAuth,
 		EngineTLS: engineTLS, EngineFolder: folder, Log: log,
 	}, nil

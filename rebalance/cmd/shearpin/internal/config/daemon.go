@@ -17,8 +17,9 @@ type Daemon struct {
 	Command string `yaml:"command"`
 	Folder  string `yaml:"folder"`
 	Listen  string `yaml:"listen"`
+	System  string `yaml:"system"`
 	Local   string `yaml:"local"`
-	// Certificate and Key turn on TLS for Listen.
+	// Certificate and Key turn on TLS for Listen and System.
 	Certificate string `yaml:"certificate"`
 	Key         string `yaml:"key"`
 	// SecondFile has another password that the engine accepts for the user in the credentials, during a rotation.
@@ -41,6 +42,9 @@ func (a *Agent) checkDaemon(k *checker) {
 		k.wrongf("daemon.folder", "is missing: where the engine keeps its buckets and logs")
 	}
 	k.address("daemon.listen", d.Listen)
+	if d.System != "" {
+		k.address("daemon.system", d.System)
+	}
 	if d.Local != "" && (AddrProblem(d.Local) != "" || !loopback.Is(d.Local)) {
 		k.wrongf("daemon.local", "%q must be host:port on the loopback interface, because it is not encrypted", d.Local)
 	}
@@ -85,7 +89,7 @@ func (a *Agent) DaemonConfig() (*daemon.Config, error) {
 		return nil, fmt.Errorf("credentials: %w", err)
 	}
 	c := &daemon.Config{
-		Command: d.Command, Folder: d.Folder, Listen: d.Listen, Local: cmp.Or(d.Local, defaultLocal), Certificate: d.Certificate, Key: d.Key,
+		Command: d.Command, Folder: d.Folder, Listen: d.Listen, System: d.System, Local: cmp.Or(d.Local, defaultLocal), Certificate: d.Certificate, Key: d.Key,
 		User: login.User, Passwords: []string{login.Password},
 	}
 	if a.TLS != nil {

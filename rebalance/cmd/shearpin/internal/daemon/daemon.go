@@ -23,9 +23,10 @@ import (
 type Config struct {
 	// Command is the daemon's program or [Embedded], and Folder has its settings, logs and buckets.
 	Command, Folder string
-	// Listen is the host:port for clients, managers and other nodes. It uses TLS if there is a Certificate.
-	Listen string
-	// Local is a port on the loopback interface, without TLS. It is how the daemon gets its certificate.
+	// Listen is the host:port for clients. System, unless it is empty, is one for managers and other nodes, whose connections clients can't use up.
+	// Both use TLS if there is a Certificate.
+	Listen, System string
+	// Local is the agent's port, on the loopback interface and without TLS. It is also how the daemon gets its certificate.
 	Local                string
 	CA, Certificate, Key string
 	// Settings are further keys for the daemon's configuration, as a JSON object, or nil.
@@ -50,7 +51,8 @@ func (c *Config) root() string {
 // oldest is the first version whose password file we can write.
 var oldest = []int{7, 6}
 
-var versionLine = regexp.MustCompile(`^\S+ (\d+)\.(\d+)\.`)
+// versionLine need not come first: libnuma prints a complaint if it may not set the memory policy.
+var versionLine = regexp.MustCompile(`(?m)^\S+ (\d+)\.(\d+)\.`)
 
 // Check returns why the program can't be used.
 func (c *Config) Check(ctx context.Context) error {
@@ -112,8 +114,9 @@ func (c *Config) recordCgroup() {
 	}
 }
 
-// Become replaces this process with the daemon, which keeps the lock on its folder. It only returns if that fails.
-func (c *Config) Become(ctx context.Context) error {
+// Become replaces this process with the daemon, which keeps the lock on its folder. It only returns if that fails. recorder is a command
+// that calls [RecordErrors]; the daemon's standard error goes through it.
+func (c *Config) Become(ctx context.Context, recorder *exec.Cmd) error {
 	if err := c.Check(ctx); err != nil {
 		return err
 	}
@@ -125,7 +128,7 @@ func (c *Config) Become(ctx context.Context) error {
 	if err := os.Chdir(c.Folder); err != nil { // buckets are in folders below it
 		return err
 	}
-	return replaceProcess([]string{c.Command, "-C", c.path(settingsFile)}, append(os.Environ(), "CBSASL_PWFILE="+c.path(passwordsFile)), running)
+	return replaceProcess([]string{c.Command, "-C", c.path(settingsFile)}, append(os.Environ(), "CBSASL_PWFILE="+c.path(passwordsFile)), running, recorder)
 }
 
 func (c *Config) path(name string) string { return filepath.Join(c.Folder, name) }

@@ -22,12 +22,11 @@ func (c *Config) RunEmbedded(ctx context.Context, name string, log *slog.Logger)
 	}
 	defer unlock(running)
 	public, err := new(net.ListenConfig).Listen(ctx, "tcp", c.Listen)
+	if err == nil && c.System != "" {
+		public, err = alsoListen(ctx, public, c.System)
+	}
 	if err != nil {
 		return err
-	}
-	local, err := new(net.ListenConfig).Listen(ctx, "tcp", c.Local)
-	if err != nil {
-		return errors.Join(err, public.Close())
 	}
 	if c.Certificate != "" {
 		public = tls.NewListener(public, &tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
@@ -35,8 +34,12 @@ func (c *Config) RunEmbedded(ctx context.Context, name string, log *slog.Logger)
 			return &pair, err
 		}})
 	}
+	all, err := alsoListen(ctx, public, c.Local)
+	if err != nil {
+		return err
+	}
 	node, err := kvnode.Start(kvnode.Options{
-		Name: name, Listener: merge(public, local), Dir: c.path("data"), BucketsOnDemand: true, Log: log,
+		Name: name, Listener: all, Dir: c.path("data"), BucketsOnDemand: true, Log: log,
 		PasswordFile: c.path(passwordsFile), RBACFile: c.path(privilegesFile),
 	})
 	if err != nil {
@@ -60,11 +63,16 @@ type acceptance struct {
 	err  error
 }
 
-func merge(first, second net.Listener) net.Listener {
+// alsoListen adds another address to a listener. If that fails, it closes the listener.
+func alsoListen(ctx context.Context, first net.Listener, addr string) (net.Listener, error) {
+	second, err := new(net.ListenConfig).Listen(ctx, "tcp", addr)
+	if err != nil {
+		return nil, errors.Join(err, first.Close())
+	}
 	m := &merged{Listener: first, second: second, accepted: make(chan acceptance), closed: make(chan struct{})}
 	m.working.Go(func() { m.forward(first) })
 	m.working.Go(func() { m.forward(second) })
-	return m
+	return m, nil
 }
 
 func (m *merged) forward(from net.Listener) {

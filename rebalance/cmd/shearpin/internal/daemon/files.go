@@ -8,12 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
-	"net"
 	"os"
-	"slices"
-	"strconv"
-	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/internal/users"
 )
@@ -43,7 +38,7 @@ func (c *Config) write(received []byte) error {
 	if err != nil {
 		return err
 	}
-	settings, err := c.settings()
+	settings, err := c.settings(keeperPassword)
 	if err != nil {
 		return err
 	}
@@ -123,68 +118,4 @@ func replace(path string, text []byte) error {
 		return errors.Join(err, os.Remove(file.Name()))
 	}
 	return os.Rename(file.Name(), path)
-}
-
-// ownKeys are the settings that the operator's may not replace. With parent_identifier, the daemon would die with another process.
-var ownKeys = []string{"root", "rbac_file", "interfaces", "stdin_listener", "parent_identifier"}
-
-// CheckSettings returns why a text can't be used as [Config].Settings.
-func CheckSettings(text []byte) error {
-	_, err := parseSettings(text)
-	return err
-}
-
-func parseSettings(text []byte) (map[string]json.RawMessage, error) {
-	var given map[string]json.RawMessage
-	if err := json.Unmarshal(text, &given); text != nil && err != nil {
-		return nil, fmt.Errorf("the engine settings must be a JSON object: %w", err)
-	}
-	if own := slices.DeleteFunc(slices.Sorted(maps.Keys(given)), func(key string) bool { return !slices.Contains(ownKeys, key) }); len(own) > 0 {
-		return nil, fmt.Errorf("it must not set %s", strings.Join(own, ", "))
-	}
-	return given, nil
-}
-
-func (c *Config) settings() (object, error) {
-	public, err := port("public", c.Listen, c.Certificate != "", false)
-	if err != nil {
-		return nil, err
-	}
-	local, err := port("local", c.Local, false, true)
-	if err != nil {
-		return nil, err
-	}
-	const scram = "SCRAM-SHA512 SCRAM-SHA256 SCRAM-SHA1"
-	settings := object{
-		"root": c.root(), "rbac_file": c.path(privilegesFile), "interfaces": []object{public, local},
-		"logger":          object{"filename": c.path("log/memcached.log")},
-		"stdin_listener":  false, // or it would exit at once under a service manager
-		"xattr_enabled":   true,  // or only users whose names begin with @ would have extended attributes
-		"sasl_mechanisms": scram, "ssl_sasl_mechanisms": scram + " PLAIN", "tcp_user_timeout": 30,
-	}
-	given, err := parseSettings(c.Settings)
-	for key, value := range given {
-		settings[key] = value
-	}
-	return settings, err
-}
-
-// port describes a port that must be free. By default, the daemon would start without one that is taken.
-func port(tag, addr string, encrypted, system bool) (object, error) {
-	host, text, err := net.SplitHostPort(addr)
-	if err != nil {
-		return nil, err
-	}
-	number, err := strconv.ParseUint(text, 10, 16)
-	if err != nil {
-		return nil, fmt.Errorf("the port of %s: %w", addr, err)
-	}
-	is := object{"tag": tag, "host": host, "port": number, "tls": encrypted, "system": system, "ipv4": "required", "ipv6": "off"}
-	if strings.Contains(host, ":") {
-		is["ipv4"], is["ipv6"] = "off", "required"
-	}
-	if host == "" || net.ParseIP(host).IsUnspecified() {
-		is["host"] = "*"
-	}
-	return is, nil
 }

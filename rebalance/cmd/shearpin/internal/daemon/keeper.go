@@ -8,12 +8,15 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"os"
+	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
 )
 
 const (
@@ -25,10 +28,13 @@ const (
 	refusedInterval = 5 * time.Second
 	// updateTimeout bounds one update of the daemon.
 	updateTimeout = 30 * time.Second
+	// logInterval is the time between two checks for old logs.
+	logInterval = time.Minute
 )
 
 // The daemon's commands that make it read its files.
 const (
+	opConfigValidate   mcbp.Opcode = 0x25
 	opConfigReload     mcbp.Opcode = 0x26
 	opIfconfig         mcbp.Opcode = 0xaf
 	opRefreshPasswords mcbp.Opcode = 0xf1
@@ -38,6 +44,8 @@ const (
 // Keeper keeps a running daemon up to date. Its methods may be called from any goroutine.
 type Keeper struct {
 	config atomic.Pointer[Config]
+	// refusal is why the agent has not taken over its latest configuration, or nil.
+	refusal atomic.Pointer[string]
 
 	// turn guards the other fields.
 	turn chan struct{}
@@ -61,6 +69,27 @@ func (k *Keeper) Reconfigure(config *Config) {
 	next := *k.config.Load()
 	next.User, next.Passwords, next.Settings = config.User, config.Passwords, config.Settings
 	k.config.Store(&next)
+	k.refusal.Store(nil)
+}
+
+// Refuse reports that the configuration file has mistakes, until the next call of Reconfigure. The daemon would fail at its next start.
+func (k *Keeper) Refuse(err error) {
+	k.refusal.Store(new("its engine and agent would not start again, because their configuration has mistakes: " + err.Error()))
+}
+
+// publish leaves the current problem where the agent finds it for its reports, and returns it. last is the problem that is there now.
+func (k *Keeper) publish(failure, last string, log *slog.Logger) string {
+	problem := failure
+	if refusal := k.refusal.Load(); refusal != nil {
+		problem = *refusal
+	}
+	if problem != last {
+		if err := os.WriteFile(k.config.Load().path(hoststat.ProblemFile), []byte(problem), 0o600); err != nil {
+			log.Debug("daemon_problem_not_noted", "err", err) // the problem itself has been logged
+			return last
+		}
+	}
+	return problem
 }
 
 // Run acts after each start of the daemon, and whenever a password, the certificate or the settings have changed, until ctx ends. It never gives
@@ -71,6 +100,8 @@ func (k *Keeper) Run(ctx context.Context, log *slog.Logger) {
 		k.hangUp()
 		<-k.turn
 	}()
+	var logsChecked time.Time
+	published := "unknown" // an earlier agent may have left one
 	for problem := ""; ctx.Err() == nil; {
 		var lost <-chan struct{}
 		interval := retryInterval
@@ -91,8 +122,16 @@ func (k *Keeper) Run(ctx context.Context, log *slog.Logger) {
 			log.Warn("daemon_not_updated", "err", err)
 			problem = err.Error()
 		}
+		failure := ""
 		if err != nil && lost != nil {
-			interval = refusedInterval
+			interval, failure = refusedInterval, problem
+		}
+		published = k.publish(failure, published, log)
+		if lost != nil && time.Since(logsChecked) >= logInterval {
+			if err := k.config.Load().deleteOldLogs(); err != nil {
+				log.Warn("daemon_logs_not_deleted", "err", err)
+			}
+			logsChecked = time.Now()
 		}
 		select {
 		case <-time.After(interval):
@@ -155,7 +194,7 @@ func (k *Keeper) update(ctx context.Context) (updated bool, err error) {
 	}
 	err = k.refresh(ctx)
 	if k.config.Load().Command != Embedded {
-		err = errors.Join(err, k.setTLS(ctx), k.send(ctx, "the settings", mcbp.Packet{Opcode: opConfigReload}))
+		err = errors.Join(err, k.setTLS(ctx), k.reloadSettings(ctx))
 	}
 	if err == nil {
 		k.applied = wanted
@@ -206,6 +245,32 @@ func (k *Keeper) refresh(ctx context.Context) error {
 	}
 	k.usersKnown = err == nil
 	return err
+}
+
+// reloadSettings makes the daemon read its settings. The daemon does not say which one it refuses, so then it is asked about each.
+func (k *Keeper) reloadSettings(ctx context.Context) error {
+	refusal := k.send(ctx, "the settings", mcbp.Packet{Opcode: opConfigReload})
+	if !errors.As(refusal, new(mcbp.Status)) {
+		return refusal
+	}
+	var settings map[string]json.RawMessage
+	text, err := os.ReadFile(k.config.Load().path(settingsFile))
+	if err == nil {
+		err = json.Unmarshal(text, &settings)
+	}
+	if err != nil {
+		return errors.Join(refusal, err)
+	}
+	for _, key := range slices.Sorted(maps.Keys(settings)) {
+		if slices.Contains(ownKeys, key) {
+			continue
+		}
+		one, _ := json.Marshal(object{key: settings[key]}) // it has just been parsed
+		if err := k.send(ctx, "the setting "+key+", which is invalid or needs a restart", mcbp.Packet{Opcode: opConfigValidate, Value: one}); err != nil {
+			return err
+		}
+	}
+	return refusal
 }
 
 func (k *Keeper) setTLS(ctx context.Context) error {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 
 	"golang.org/x/sys/unix"
 )
@@ -32,8 +33,19 @@ func lock(path string, wait bool) (*os.File, error) {
 	return file, nil
 }
 
-// replaceProcess runs a command in place of this process, with a file still open.
-func replaceProcess(command, env []string, keep *os.File) error {
+// replaceProcess runs a command in place of this process, with a file still open, and its standard error piped into reader.
+func replaceProcess(command, env []string, keep *os.File, reader *exec.Cmd) error {
+	from, to, err := os.Pipe()
+	if err != nil {
+		return err
+	}
+	reader.Stdin, reader.Stderr = from, os.Stderr
+	if err := reader.Start(); err != nil { // first, so that it does not inherit the file
+		return err
+	}
+	if err := unix.Dup2(int(to.Fd()), unix.Stderr); err != nil {
+		return err
+	}
 	if _, err := unix.FcntlInt(keep.Fd(), unix.F_SETFD, 0); err != nil {
 		return err
 	}

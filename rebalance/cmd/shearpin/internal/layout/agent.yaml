@@ -5,7 +5,7 @@ engine: {{at .Host .Engine | quote}}
 listen: {{everywhere .Agent | quote}}
 state: /var/lib/shearpin-agent/agent.state
 
-credentials: {user: "@shearpin", password_file: password}
+credentials: {user: {{quote .Cluster.User}}, password_file: password}
 tls: {ca: ca.pem}
 peer_tls: {ca: ca.pem, certificate: agent.pem, key: agent.key}
 
@@ -14,6 +14,9 @@ daemon:
   command: {{quote .Cluster.Daemon}}
   folder: /var/lib/shearpin-engine
   listen: {{everywhere .Engine | quote}}
+{{- with .Cluster.SystemPort}}
+  system: {{everywhere . | quote}}
+{{- end}}
   certificate: engine.pem
   key: engine.key
 

@@ -4,7 +4,7 @@
 {{end -}}
 nodes:
 {{- range .Cluster.Hosts}}
-  - {name: {{quote .Name}}, addr: {{at . $.Engine | quote}}, agent: {{at . $.Agent | quote}}{{with .Group}}, group: {{quote .}}{{end}}}
+  - {name: {{quote .Name}}, addr: {{at . $.Engine | quote}}{{with $.Cluster.SystemPort}}, system_port: {{.}}{{end}}, agent: {{at . $.Agent | quote}}{{with .Group}}, group: {{quote .}}{{end}}}
 {{- end}}
 buckets:
   - name: {{quote .Cluster.Bucket}}
@@ -12,7 +12,7 @@ buckets:
     replicas: {{if eq (len .Cluster.Hosts) 1}}0{{else}}1{{end}} # 0 to 3; each needs another node
     quota: 256MiB # memory on each node
 
-credentials: {user: "@shearpin", password_file: password}
+credentials: {user: {{quote .Cluster.User}}, password_file: password}
 tls: {ca: ca.pem}
 peer_tls: {ca: ca.pem, certificate: manager.pem, key: manager.key}
 

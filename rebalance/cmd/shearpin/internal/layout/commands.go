@@ -1,6 +1,7 @@
 package layout
 
 import (
+	_ "embed"
 	"fmt"
 	"path/filepath"
 	"strings"
@@ -8,8 +9,24 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// Start returns the commands that copy the files of a host from a folder, and start its services. They are separate lines, because sh -e ignores a
-// failure before &&.
+// Functions begins a script with the shell functions that [Cluster.Check] and [Cluster.Start] call.
+//
+// Both unpack the files into a temporary folder on the machine, so that an interruption leaves no partial file. start keeps files that are newer on
+// the machine, because the script may be repeated after the operator has changed a password there.
+//
+//go:embed functions.sh
+var Functions string
+
+// Check returns the command that fails if a host lacks something.
+func (c *Cluster) Check(dir string, h Host) string {
+	programs := "systemctl shearpin"
+	if c.hasEtcd(h) {
+		programs += " etcd"
+	}
+	return fmt.Sprintf("check %s %s %s", h.folder(dir), h.Address, programs)
+}
+
+// Start returns the command that copies the files of a host from a folder, and starts its services.
 func (c *Cluster) Start(dir string, h Host) string {
 	units := "shearpin-engine shearpin-agent"
 	if c.hasEtcd(h) {
@@ -18,21 +35,23 @@ func (c *Cluster) Start(dir string, h Host) string {
 	if c.manages(h) {
 		units += " shearpin"
 	}
-	return fmt.Sprintf("%s\nssh root@%s systemctl enable --now %s", h.copy(dir, "*"), h.Address, units)
+	return fmt.Sprintf("start %s %s %s", h.folder(dir), h.Address, units)
 }
 
 // Renew returns the command that replaces the certificates of a host. Its services notice that by themselves.
-func (c *Cluster) Renew(dir string, h Host) string { return h.copy(dir, "*.pem") }
-
-func (h Host) copy(dir, pattern string) string {
+func (c *Cluster) Renew(dir string, h Host) string {
 	host := h.Address
 	if strings.Contains(host, ":") {
 		host = "[" + host + "]"
 	}
+	return fmt.Sprintf("scp -p %s/*.pem %s", h.folder(dir), advice.Word("root@"+host+":/etc/shearpin/"))
+}
+
+func (h Host) folder(dir string) string {
 	if !filepath.IsAbs(dir) { // or scp might take it for an option or a host
 		dir = "./" + filepath.Clean(dir)
 	}
-	return fmt.Sprintf("scp -p %s/%s/%s %s", advice.Word(dir), h.Name, pattern, advice.Word("root@"+host+":/etc/shearpin/"))
+	return advice.Word(dir) + "/" + h.Name
 }
 
 // OnManager returns a command line of ours that runs on the first manager's machine.
@@ -41,8 +60,8 @@ func (c *Cluster) OnManager(command string) string {
 }
 
 // Join returns the command with which a manager takes a new host into the cluster.
-func (h Host) Join() string {
-	return advice.NotMember(h.Name, h.at(enginePort), h.Group, h.at(agentPort), "", 0).Command
+func (c *Cluster) Join(h Host) string {
+	return advice.NotMember(h.Name, h.at(enginePort), h.Group, h.at(agentPort), "", c.SystemPort).Command
 }
 
 // Page returns the address of the first manager's page.

@@ -33,13 +33,23 @@ type Cluster struct {
 	// Daemon is the engine's program on the machines, and Bucket the first bucket.
 	Daemon string `json:"daemon"`
 	Bucket string `json:"bucket"`
+	// User is the login of managers and agents on all engines.
+	User string `json:"user"`
+	// SystemPort is the engines' port for managers and replication, 0 if they have none.
+	SystemPort int `json:"system_port,omitempty"`
+}
+
+// New returns a cluster without hosts. Its user has the only name to which engines give streams when a bucket is nearly out of memory.
+func New(managers int, daemon, bucket string) *Cluster {
+	return &Cluster{Format: format, Managers: managers, Daemon: daemon, Bucket: bucket, User: "@ns_server", SystemPort: systemPort}
 }
 
 // private is the folder with everything that stays on the operator's machine. No host can have its name.
 const (
 	private     = "_private"
 	description = "cluster.json"
-	format      = 1
+	// format 1 has neither User nor SystemPort. Such a folder keeps its format, so that the release that made it can still use it.
+	format = 2
 )
 
 // IsHost reports whether a text is a host name or an IP address.
@@ -70,12 +80,12 @@ func Read(dir string) (*Cluster, error) {
 	} else if err != nil {
 		return nil, err
 	}
-	var c Cluster
+	c := Cluster{User: "@shearpin"} // the user of format 1
 	if err := json.Unmarshal(text, &c); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
-	if c.Format != format {
-		return nil, fmt.Errorf("%s has format version %d, but this program only supports version %d", path, c.Format, format)
+	if c.Format < 1 || c.Format > format {
+		return nil, fmt.Errorf("%s has format version %d, but this program only supports versions up to %d", path, c.Format, format)
 	}
 	return &c, nil
 }

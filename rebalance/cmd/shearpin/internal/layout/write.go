@@ -22,8 +22,11 @@ import (
 //go:embed *.yaml
 var templates embed.FS
 
-// valid is how long certificates are valid.
-const valid = 5 * 365 * 24 * time.Hour
+// valid is how long certificates are valid. The one that browsers see gets validInBrowsers, because Apple's systems refuse more than 825 days.
+const (
+	valid           = 5 * 365 * 24 * time.Hour
+	validInBrowsers = 820 * 24 * time.Hour
+)
 
 // Write writes what is missing in a folder. It replaces no configuration, because the operator may have edited it. With renew, all certificates are
 // replaced by new ones for the same keys.
@@ -31,7 +34,6 @@ func (c *Cluster) Write(dir string, renew bool) error {
 	if err := c.check(); err != nil {
 		return err
 	}
-	c.Format = format
 	kept := filepath.Join(dir, private)
 	if err := c.issue(kept, renew); err != nil {
 		return err
@@ -59,15 +61,19 @@ func (c *Cluster) Write(dir string, renew bool) error {
 // issue makes the certificates. etcd trusts every certificate of its authority, so it has one of its own.
 func (c *Cluster) issue(kept string, renew bool) error {
 	own := transport.Pairs{Servers: map[string][]string{}, Valid: valid, Renew: renew}
+	control := transport.Pairs{Servers: map[string][]string{}, Valid: validInBrowsers, Renew: renew}
 	etcd := transport.Pairs{Servers: map[string][]string{}, Mutual: true, Valid: valid, Renew: renew}
 	for _, h := range c.Hosts {
 		own.Agents, own.Servers["engine-"+h.Name] = append(own.Agents, h.Name), []string{h.Address}
 	}
 	for _, h := range c.managers() { // commands trust the certificate of their own manager for all of them
-		own.Managers, own.Servers["control"] = append(own.Managers, h.Name), append(own.Servers["control"], h.Address)
+		own.Managers, control.Servers["control"] = append(own.Managers, h.Name), append(control.Servers["control"], h.Address)
 		etcd.Servers["etcd-"+h.Name] = []string{h.Address}
 	}
 	_, err := transport.Issue(kept, own)
+	if err == nil {
+		_, err = transport.Issue(kept, control)
+	}
 	if err == nil && c.Managers > 1 {
 		_, err = transport.Issue(filepath.Join(kept, "etcd"), etcd)
 	}
@@ -123,6 +129,7 @@ func (c *Cluster) writeHost(dir, kept string, h Host) error {
 
 // The ports of a machine. The engine's and the management port are those that SDKs expect for TLS.
 const (
+	systemPort     = 11206
 	enginePort     = 11207
 	agentPort      = 11220
 	controlPort    = 8092
