@@ -1,0 +1,189 @@
+package hosts
+
+import (
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// The steps share one cluster, and each ends with durable writes and a check of all earlier ones.
+func TestTheTutorialsClusterThroughFaults(t *testing.T) {
+	c := followTutorial(t)
+	for _, step := range []struct {
+		name       string
+		realEngine bool
+		run        func(*tutorial)
+	}{
+		{"a standby links to the leader", false, (*tutorial).standby},
+		{"an engine keeps exiting", false, (*tutorial).exitingEngine},
+		{"the engine's settings have mistakes", true, (*tutorial).settings},
+		{"an application uses up the connections", true, (*tutorial).connections},
+		{"all hosts reboot", false, (*tutorial).reboot},
+		{"all hosts lose power", false, (*tutorial).powerCut},
+	} {
+		if step.realEngine && *engine == "" {
+			t.Log("not run without -engine:", step.name)
+			continue
+		}
+		c.step(step.name, func(*site) {
+			step.run(c)
+			c.awaitHealthy()
+			c.write(c.connect())
+		})
+	}
+	c.step("the package is purged", (*site).purge)
+}
+
+func (s *site) awaitHealthy() { s.hosts[0].shearpin("wait --healthy") }
+
+// awaitStatus waits until status says something.
+func (s *site) awaitStatus(text string) {
+	s.eventually(func(c *assert.CollectT) {
+		said, _ := s.hosts[0].try("cd /etc/shearpin; shearpin status") // its exit status is not the point
+		assert.Contains(c, strings.Join(strings.Fields(said), " "), text)
+	})
+}
+
+func (c *tutorial) standby() {
+	client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: c.trusted()}, DisableKeepAlives: true}, Timeout: timeout}
+	var leader string
+	var standbys []string
+	for _, h := range c.hosts {
+		url := "https://" + h.address() + ":8092"
+		request, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, url+"/api/v1/status", http.NoBody)
+		require.NoError(c.t, err)
+		request.Header.Set("Authorization", "Bearer "+strings.TrimSpace(c.read("cluster/n0/admin.token")))
+		response, err := client.Do(request)
+		require.NoError(c.t, err)
+		answer, err := io.ReadAll(response.Body)
+		require.NoError(c.t, err)
+		require.NoError(c.t, response.Body.Close())
+		if response.StatusCode == http.StatusOK {
+			leader = url
+		} else {
+			standbys = append(standbys, string(answer))
+		}
+	}
+	require.Len(c.t, standbys, 2)
+	for _, answer := range standbys {
+		assert.Contains(c.t, answer, leader)
+	}
+}
+
+func (c *tutorial) exitingEngine() {
+	restriction, want := "RestrictAddressFamilies=~AF_NETLINK", "Its last error: getifaddrs(): Address family not supported"
+	if *engine == "" {
+		restriction, want = "RestrictAddressFamilies=~AF_INET AF_INET6", "Its last error: listen tcp"
+	}
+	const folder, restart = "/run/systemd/system/shearpin-engine.service.d", "; systemctl daemon-reload; systemctl restart shearpin-engine"
+	c.hosts[1].run(fmt.Sprintf(`mkdir %s; printf '[Service]\n%s\n' > %[1]s/fault.conf`, folder, restriction) + restart)
+	c.awaitStatus(want)
+	c.hosts[1].run("rm -r " + folder + restart)
+}
+
+// configure gives a host's engine other settings.
+func (h *host) configure(settings string) {
+	h.run(`cd /etc/shearpin; echo '` + settings + `' > settings.json
+		grep -q settings_file agent.yaml || sed -i 's/^daemon:/&\n  settings_file: settings.json/' agent.yaml
+		systemctl reload shearpin-agent`)
+}
+
+func (c *tutorial) settings() {
+	h := c.hosts[1]
+	h.configure(`{"max_connections": "70000"}`)
+	said, err := h.try("cd /etc/shearpin; shearpin agent --check")
+	require.Error(c.t, err)
+	assert.Contains(c.t, said, "max_connections must be a whole number")
+	c.awaitStatus("max_connections must be a whole number")
+
+	h.configure(`{"logger": {"cyclesize": 1000000}}`)
+	c.awaitStatus("the setting logger, which is invalid or needs a restart")
+	h.run("systemctl stop shearpin-engine; rm /var/lib/shearpin-engine/log/*; systemctl start shearpin-engine")
+	c.awaitHealthy()
+	assert.Contains(c.t, h.run("ls /var/lib/shearpin-engine/log"), "memcached.log")
+}
+
+func (c *tutorial) connections() {
+	h := c.hosts[2]
+	h.configure(`{"max_connections": 250, "system_connections": 200}`)
+	documents := c.connect()
+	c.write(documents)
+	c.eventually(func(t *assert.CollectT) {
+		for range 20 {
+			conn, err := (&tls.Dialer{Config: &tls.Config{RootCAs: c.trusted()}}).DialContext(c.t.Context(), "tcp", h.address()+":11207")
+			if err != nil {
+				return
+			}
+			c.t.Cleanup(func() { _ = conn.Close() })
+		}
+		t.Errorf("the engine still accepts connections")
+	})
+	for _, each := range c.hosts { // replication out of the node has to connect again too
+		each.run("systemctl restart shearpin-agent")
+	}
+	c.awaitHealthy()
+	c.awaitStatus("of at most 50 user connections")
+	c.write(documents)
+	h.configure(`{"max_connections": 65000, "system_connections": 5000}`)
+}
+
+func (c *tutorial) reboot() {
+	for _, h := range c.hosts {
+		h.run("touch /run/rebooting; systemd-run --quiet --on-active=1 --timer-property=AccuracySec=1ms systemctl reboot") // after ssh has returned
+	}
+	for _, h := range c.hosts {
+		h.awaitLogin()
+	}
+}
+
+func (c *tutorial) powerCut() {
+	for _, h := range c.hosts {
+		h.cut()
+	}
+	for _, h := range c.hosts {
+		h.boot()
+	}
+	c.hosts[0].awaitLogin()
+}
+
+func (s *site) purge() {
+	const running = "ps -o args= -u shearpin || true"
+	s.hosts[0].run(`printf '#!/bin/sh\nexit 101\n' > /usr/sbin/policy-rc.d; chmod +x /usr/sbin/policy-rc.d; dpkg --remove shearpin`)
+	assert.Contains(s.t, s.hosts[0].run(running), "shearpin agent", "policy-rc.d forbids stopping it")
+
+	s.hosts[1].run("dpkg --purge shearpin")
+	assert.Empty(s.t, s.hosts[1].run(running))
+	assert.Empty(s.t, s.hosts[1].run("find /etc/systemd -name 'shearpin*'"))
+}
+
+// The hosts have names with only an IPv6 address.
+func TestAFirstInstallChecksAllHostsAndCanBeRepeated(t *testing.T) {
+	s := newSite(t, 3)
+	names := strings.NewReplacer("10.0.0.1", "h1.test", "10.0.0.2", "h2.test", "10.0.0.3", "h3.test")
+	commands := names.Replace(initCommands(t))
+	s.hosts[0].install()
+	s.hosts[1].install()
+	said, err := s.try(commands)
+	require.Error(t, err)
+	assert.Contains(t, said, "shearpin is not installed\nh3.test is not ready")
+	assert.Empty(t, s.hosts[0].run("ls -A /etc/shearpin"))
+
+	s.hosts[2].install()
+	s.run(commands)
+	c := addUser(s, names)
+	c.write(c.connect())
+
+	s.hosts[0].run("echo '# edited' >> /etc/shearpin/agent.yaml")
+	s.run("sh start.sh")
+	s.hosts[0].run("grep -q edited /etc/shearpin/agent.yaml")
+	said, err = s.try("mkdir another; cd another; " + commands)
+	require.Error(t, err)
+	assert.Contains(t, said, "belongs to another cluster")
+	c.write(c.connect())
+}

@@ -1,0 +1,201 @@
+package hosts
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// timeout bounds every command and every wait. It is longer than the timeout of `shearpin wait`.
+const timeout = 6 * time.Minute
+
+// site is the operator's folder and the hosts. All sites use the same addresses, so tests don't run in parallel.
+type site struct {
+	t     *testing.T
+	dir   string
+	hosts []*host
+}
+
+// host is a machine. Its disk is an overlay on the base system.
+type host struct {
+	site   *site
+	number int
+	dir    string
+	// running is the script that boots it, nil if it is off.
+	running *exec.Cmd
+}
+
+// newSite boots hosts that have the engine and etcd, but not the package.
+func newSite(t *testing.T, hosts int) *site {
+	s := &site{t: t, dir: t.TempDir()}
+	for n := range hosts {
+		h := &host{site: s, number: n + 1, dir: t.TempDir()}
+		s.hosts = append(s.hosts, h)
+		h.setUp(makeDisk)
+		t.Cleanup(func() {
+			h.cut()
+			if t.Failed() {
+				said, err := exec.CommandContext(context.Background(), "journalctl", "--root", h.dir+"/root", "-n", "60", "-u", "shearpin*").CombinedOutput()
+				t.Logf("the journal of %s (%v):\n%s", h.address(), err, said)
+			}
+			h.setUp(`umount "$DIR/root"`)
+		})
+		h.boot()
+	}
+	for _, h := range s.hosts {
+		h.awaitLogin()
+	}
+	return s
+}
+
+// step runs a subtest on the site, and ends the test if it fails.
+func (s *site) step(name string, run func(*site)) {
+	outer := s.t
+	defer func() { s.t = outer }()
+	if !outer.Run(name, func(t *testing.T) { s.t = t; run(s) }) {
+		outer.FailNow()
+	}
+}
+
+// try types commands on the operator's machine, and returns all that they print.
+func (s *site) try(commands string, args ...string) (string, error) {
+	ctx, cancel := context.WithTimeout(s.t.Context(), timeout)
+	defer cancel()
+	shell := exec.CommandContext(ctx, "sh", append([]string{"-ec", commands, "sh"}, args...)...)
+	shell.Dir, shell.WaitDelay = s.dir, time.Second
+	said, err := shell.CombinedOutput()
+	return string(said), err
+}
+
+// run is try for commands that must succeed.
+func (s *site) run(commands string, args ...string) string {
+	s.t.Helper()
+	said, err := s.try(commands, args...)
+	require.NoError(s.t, err, "%s %q\n%s", commands, args, said)
+	return said
+}
+
+func (s *site) eventually(condition func(*assert.CollectT)) {
+	s.t.Helper()
+	require.EventuallyWithT(s.t, condition, timeout, 500*time.Millisecond)
+}
+
+func (h *host) address() string { return fmt.Sprint("10.0.0.", h.number) }
+
+// try types commands on the host, as root.
+func (h *host) try(commands string) (string, error) {
+	return h.site.try(`ssh "root@$1" "set -e; $2"`, h.address(), commands)
+}
+
+func (h *host) run(commands string) string {
+	h.site.t.Helper()
+	said, err := h.try(commands)
+	require.NoError(h.site.t, err, "%s: %s\n%s", h.address(), commands, said)
+	return said
+}
+
+// shearpin runs a command where it finds the manager.
+func (h *host) shearpin(args string) string {
+	h.site.t.Helper()
+	return h.run("cd /etc/shearpin; shearpin " + args)
+}
+
+func (h *host) install() { h.run("dpkg -i /root/shearpin.deb") }
+
+func (h *host) awaitLogin() {
+	h.site.eventually(func(c *assert.CollectT) {
+		said, err := h.try("test ! -e /run/rebooting")
+		assert.NoError(c, err, said)
+	})
+}
+
+func (h *host) environment() []string {
+	installation := ""
+	if *engine != "" {
+		installation = filepath.Dir(filepath.Dir(*engine))
+	}
+	return []string{"LAB=" + lab, "DIR=" + h.dir, fmt.Sprint("N=", h.number), "ENGINE=" + installation, fmt.Sprintf("GROUP=/sys/fs/cgroup/%s/h%d", filepath.Base(lab), h.number)}
+}
+
+func (h *host) setUp(text string) {
+	h.site.t.Helper()
+	require.NoError(h.site.t, script(text, h.environment()...))
+}
+
+func (h *host) boot() {
+	h.setUp(plugIn)
+	h.running = exec.CommandContext(context.Background(), "sh", "-euc", powerOn)
+	h.running.Env = append(os.Environ(), h.environment()...)
+	require.NoError(h.site.t, h.running.Start())
+}
+
+// cut pulls the network cable and then the plug, so that peers are not told. Unlike in a real power cut, the page cache survives.
+func (h *host) cut() {
+	if h.running == nil {
+		return
+	}
+	h.setUp(`ip link del "h$N"; echo 1 > "$GROUP/cgroup.kill"; ip netns del "h$N"`)
+	require.Error(h.site.t, h.running.Wait(), "the host was not running")
+	h.running = nil
+	h.setUp(`timeout 60 sh -c 'while grep -q "populated 1" "$GROUP/cgroup.events"; do sleep 0.1; done'`)
+}
+
+// block returns the block of commands in a page of the manual that contains a text.
+func block(t *testing.T, page, containing string) string {
+	text, err := os.ReadFile("../../docs/" + page)
+	require.NoError(t, err)
+	for i, part := range strings.Split(string(text), "```") {
+		if _, commands, _ := strings.Cut(part, "\n"); i%2 == 1 && strings.Contains(commands, containing) {
+			return commands
+		}
+	}
+	require.FailNow(t, "the manual has changed", "%s has no commands with %q", page, containing)
+	return ""
+}
+
+const makeDisk = `
+cd "$DIR"
+mkdir upper work root
+mount -t overlay none -o "lowerdir=$LAB/base,upperdir=$DIR/upper,workdir=$DIR/work" root
+chmod 755 root
+echo "h$N" > root/etc/hostname
+cp "$LAB/hosts" root/etc/hosts
+cp "$LAB/shearpin.deb" root/root/
+install -D -m 600 "$LAB/key.pub" root/root/.ssh/authorized_keys
+install "$LAB/etcd" root/usr/local/bin/
+`
+
+const plugIn = `
+ip netns add "h$N"
+ip link add "h$N" type veth peer name eth0 netns "h$N"
+ip link set "h$N" master br0 up
+ip -n "h$N" link set eth0 address "02:00:00:00:00:0$N" up
+ip -n "h$N" addr add "10.0.0.$N/24" dev eth0
+ip -n "h$N" addr add "fd00::$N/64" dev eth0 nodad
+ip -n "h$N" link set lo up
+mkdir -p "$GROUP"
+`
+
+// powerOn runs until the host is off. nspawn exits with 133 if the host reboots.
+const powerOn = `
+status=133
+while [ $status = 133 ]; do
+  find "$GROUP" -mindepth 1 -depth -type d -exec rmdir {} +
+  status=0
+  SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1 unshare --mount sh -ec '
+    mkdir -p /run/systemd/nspawn
+    mount -t tmpfs none /run/systemd/nspawn
+    echo $$ > "$GROUP/cgroup.procs"
+    exec systemd-nspawn --boot -D "$DIR/root" -M "h$N" --register=no --keep-unit --console=passive --resolv-conf=off --link-journal=no \
+      --network-namespace-path="/run/netns/h$N" ${ENGINE:+"--bind-ro=$ENGINE:/opt/couchbase"}' >> "$DIR/console.log" 2>&1 || status=$?
+done
+exit $status
+`

@@ -1,0 +1,98 @@
+package hosts
+
+import (
+	"crypto/x509"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/couchbase/gocb/v2"
+	"github.com/stretchr/testify/require"
+)
+
+// initCommands returns the tutorial's commands that make the cluster.
+func initCommands(t *testing.T) string {
+	commands := block(t, "tutorial.md", "shearpin init --host")
+	if *engine == "" {
+		commands = strings.Replace(commands, "shearpin init", "shearpin init --daemon embedded", 1)
+	}
+	return commands
+}
+
+// tutorial is the cluster that the tutorial builds.
+type tutorial struct {
+	*site
+	// seeds is the connection string for SDKs, and password that of the user shop.
+	seeds, password string
+	// written is the number of documents whose durable write was acknowledged.
+	written int
+}
+
+// followTutorial types the tutorial's commands on three new hosts.
+func followTutorial(t *testing.T) *tutorial {
+	s := newSite(t, 3)
+	for _, h := range s.hosts {
+		h.install()
+	}
+	s.run(initCommands(t))
+	return addUser(s, strings.NewReplacer())
+}
+
+// addUser types the rest of the tutorial, with other addresses if the cluster has them.
+func addUser(s *site, addresses *strings.Replacer) *tutorial {
+	said := s.run(addresses.Replace(block(s.t, "tutorial.md", "shearpin users add")))
+	password := regexp.MustCompile(`\b[A-Z2-7]{26}\b`).FindString(said)
+	require.NotEmpty(s.t, password, said)
+	page, err := os.ReadFile("../../docs/tutorial.md")
+	require.NoError(s.t, err)
+	return &tutorial{site: s, password: password, seeds: addresses.Replace(string(regexp.MustCompile("couchbases://[^`]+").Find(page)))}
+}
+
+func (c *tutorial) read(name string) string {
+	text, err := os.ReadFile(filepath.Join(c.dir, name))
+	require.NoError(c.t, err)
+	return string(text)
+}
+
+func (c *tutorial) trusted() *x509.CertPool {
+	pool := x509.NewCertPool()
+	require.True(c.t, pool.AppendCertsFromPEM([]byte(c.read("cluster/n0/ca.pem"))))
+	return pool
+}
+
+// connect starts an application with an unmodified SDK. It ends with the current test.
+func (c *tutorial) connect() *gocb.Collection {
+	cluster, err := gocb.Connect(c.seeds, gocb.ClusterOptions{
+		Username: "shop", Password: c.password, SecurityConfig: gocb.SecurityConfig{TLSRootCAs: c.trusted()},
+		TimeoutsConfig: gocb.TimeoutsConfig{KVTimeout: time.Minute, KVDurableTimeout: time.Minute},
+	})
+	require.NoError(c.t, err)
+	c.t.Cleanup(func() { _ = cluster.Close(nil) })
+	return cluster.Bucket("orders").DefaultCollection()
+}
+
+// write makes durable writes that must survive even if all hosts lose power, and then reads all that were ever made.
+func (c *tutorial) write(documents *gocb.Collection) {
+	c.t.Helper()
+	for range 30 {
+		_, err := documents.Upsert(fmt.Sprint("order", c.written), c.written, &gocb.UpsertOptions{DurabilityLevel: gocb.DurabilityLevelPersistToMajority})
+		require.NoError(c.t, err)
+		c.written++
+	}
+	for i := range c.written {
+		found, err := documents.Get(fmt.Sprint("order", i), nil)
+		require.NoError(c.t, err)
+		var value int
+		require.NoError(c.t, found.Content(&value))
+		require.Equal(c.t, i, value)
+	}
+}
+
+func TestTheTutorial(t *testing.T) {
+	c := followTutorial(t)
+	c.write(c.connect())
+}
