@@ -196,14 +196,18 @@ func (p *PID) watch(n *node[watcher], w watcher) bool {
 	return true
 }
 
-// unwatch undoes watch; it does nothing if p has died.
-func (p *PID) unwatch(n *node[watcher]) {
+// unwatch undoes watch. It returns false if the watcher has already been told of p's death.
+func (p *PID) unwatch(n *node[watcher]) bool {
 	if p == nil {
-		return
+		return false
 	}
 	p.mu.Lock()
-	p.watchers.remove(n)
+	removed := p.watchers.remove(n)
 	p.mu.Unlock()
+	if p.foreign != nil {
+		p.foreign.forget(n)
+	}
+	return removed
 }
 
 // finalReply is an answer to send when the process ends.

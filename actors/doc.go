@@ -78,7 +78,8 @@
 //   - Poison stops the process with [Shutdown] after it has handled the messages already queued. Stop does not wait for those.
 //     Both run Terminate.
 //   - A watcher gets exactly one Terminated, and [ExitReason] says why.
-//   - Messages to a dead process become dead letters. Those that were waiting when it died are dropped, as in Proto.Actor.
+//   - Messages to a dead process become dead letters, and so do those that were waiting when it died. Proto.Actor itself would keep
+//     them for the restarted actor.
 //   - The EventStream gets a [Crashed] for each crash after a successful start, and the events of supervisors.
 //
 // In the other direction, [FromProps] runs an actor as a process, and [Context.MonitorActor] monitors any actor.

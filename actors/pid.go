@@ -23,6 +23,8 @@ type PID struct {
 	queue  queue
 	inbox  inbox
 	place  node[*PID] // in System.processes
+	// foreign is impl if the process stands in for an actor. Unlike impl, any goroutine may read it.
+	foreign *foreign
 
 	// impl and context belong to the goroutine that runs the callbacks. If none is running, the goroutine that buries
 	// the process clears them.
@@ -51,7 +53,6 @@ const (
 	lingering                    // dead, but a callback is still running
 	trapping                     // exit signals arrive as messages
 	halting                      // Proto.Actor's Stop has come, and overtakes the mailbox
-	standIn                      // the process is a *foreign
 )
 
 // life is the process's context.

@@ -48,8 +48,8 @@ type bridge struct {
 	shared *shared
 	// id sets the addresses of this system's processes apart from those of other systems.
 	id string
-	// Answers and events wait in different queues, so that a subscriber may wait for an answer. Answers are never dropped: there is at
-	// most one for each request that the program has made.
+	// Answers and events wait in different queues, so that a subscriber may wait for an answer. Answers that don't fit become dead
+	// letters.
 	answers, events outbox
 
 	// mu is taken before the lock of a process.
@@ -59,12 +59,14 @@ type bridge struct {
 	names map[string][]*door
 }
 
-const maxEvents = 1 << 16
+// maxQueued bounds an outbox.
+const maxQueued = 1 << 16
 
 func newBridge(s *System, actors *actor.ActorSystem) *bridge {
 	return &bridge{
 		sys: s, actors: actors, shared: sharedIn(actors), id: actors.ProcessRegistry.NextId(),
-		answers: outbox{log: s.log}, events: outbox{log: s.log, limit: maxEvents}, doors: map[*PID]*door{}, names: map[string][]*door{},
+		answers: outbox{log: s.log, overflow: "answers_dropped"}, events: outbox{log: s.log, overflow: "events_dropped"},
+		doors: map[*PID]*door{}, names: map[string][]*door{},
 	}
 }
 
@@ -74,13 +76,33 @@ func (s *System) bridged() *bridge {
 		if s.bridge.Load() != nil {
 			return
 		}
-		b := newBridge(s, actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return s.log })))
+		b := newBridge(s, actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger {
+			return slog.New(discreet{s.log.Handler()})
+		})))
 		s.bridge.Store(b)
 		for _, p := range s.Processes() {
 			p.announce()
 		}
 	})
 	return s.bridge.Load()
+}
+
+// discreet keeps the content of messages out of what Proto.Actor logs, because it may be secret.
+type discreet struct{ slog.Handler }
+
+func (h discreet) Handle(ctx context.Context, record slog.Record) error {
+	if record.Message != "[DeadLetter]" {
+		return h.Handler.Handle(ctx, record)
+	}
+	shown := slog.NewRecord(record.Time, record.Level, record.Message, record.PC)
+	record.Attrs(func(attr slog.Attr) bool {
+		if attr.Key == "message" && attr.Value.Kind() != slog.KindLogValuer {
+			attr = typeAttr(attr.Value.Any())
+		}
+		shown.AddAttrs(attr)
+		return true
+	})
+	return h.Handler.Handle(ctx, shown)
 }
 
 // announce registers the name of p in the ActorSystem, if there is one. It reports false if something else has that name there.
@@ -99,9 +121,6 @@ func (b *bridge) expose(p *PID) *door {
 		return d
 	}
 	registry, d := b.actors.ProcessRegistry, &door{bridge: b, process: p}
-	if p.state.Load()&standIn != 0 {
-		d.askers = map[*actor.PID]int{}
-	}
 	if !p.watch(&d.at, d) {
 		b.shared.record(b.idOf(p), p.Reason())
 		return nil
@@ -145,6 +164,11 @@ func (b *bridge) withdraw(d *door, reason error) bool {
 
 func (b *bridge) publish(event any) { b.events.add(func() { b.actors.EventStream.Publish(event) }) }
 
+// deadLetter publishes a message that can't be delivered. It may be called with locks held.
+func (b *bridge) deadLetter(to *actor.PID, msg any) {
+	b.events.add(func() { b.actors.DeadLetter.SendUserMessage(to, msg) })
+}
+
 // died is called for each exit.
 func (b *bridge) died(p *PID) {
 	b.sys.mu.Lock()
@@ -161,38 +185,42 @@ func (b *bridge) process(pid *actor.PID) actor.Process {
 	return process
 }
 
-// flush waits until all answers and events have been delivered.
-func (b *bridge) flush(ctx context.Context) error {
-	if b == nil {
-		return nil
-	}
-	return errors.Join(b.answers.flush(ctx), b.events.flush(ctx))
-}
-
 // outbox runs functions in order, in a goroutine that only exists while there are any. They call code of the program, which must not run
 // under our locks, nor interrupt an exit.
 type outbox struct {
 	log *slog.Logger
-	// limit bounds the queue unless it is 0.
-	limit int
+	// overflow is logged after functions have been dropped.
+	overflow string
 
 	mu      sync.Mutex
 	queue   []func()
 	dropped int
-	// idle is closed when the goroutine ends. It is nil while there is none.
-	idle chan struct{}
+	running bool
 }
 
-func (o *outbox) add(f func()) {
+// add queues f, or reports false if the queue is full.
+func (o *outbox) add(f func()) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.limit > 0 && len(o.queue) >= o.limit {
+	if len(o.queue) >= maxQueued {
 		o.dropped++
-		return
+		return false
 	}
+	o.push(f)
+	return true
+}
+
+// force queues f even if the queue is full. It is for the end of a watch, which replaces the memory of that watch and must not be lost.
+func (o *outbox) force(f func()) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.push(f)
+}
+
+func (o *outbox) push(f func()) {
 	o.queue = append(o.queue, f)
-	if o.idle == nil {
-		o.idle = make(chan struct{})
+	if !o.running {
+		o.running = true
 		go o.run()
 	}
 }
@@ -220,24 +248,8 @@ func (o *outbox) next() (f func()) {
 	}
 	if dropped := o.dropped; dropped > 0 {
 		o.dropped = 0
-		return func() { o.log.Warn("events_dropped", slog.String("part", "process"), slog.Int("events", dropped)) }
+		return func() { o.log.Warn(o.overflow, slog.String("part", "process"), slog.Int("events", dropped)) } //nolint:sloglint // one of two constants
 	}
-	close(o.idle)
-	o.queue, o.idle = nil, nil
+	o.queue, o.running = nil, false
 	return nil
-}
-
-func (o *outbox) flush(ctx context.Context) error {
-	o.mu.Lock()
-	idle := o.idle
-	o.mu.Unlock()
-	if idle == nil {
-		return nil
-	}
-	select {
-	case <-idle:
-		return nil
-	case <-ctx.Done():
-		return &CloseError{1, context.Cause(ctx)}
-	}
 }

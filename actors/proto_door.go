@@ -14,10 +14,8 @@ type door struct {
 	process *PID
 	at      node[watcher]
 
-	// The bridge's lock guards the rest.
+	// watchers is guarded by the bridge's lock.
 	watchers []watching
-	// askers counts, for a stand-in, the requests of each sender that its actor has not handled yet. It is nil if nobody would report that.
-	askers map[*actor.PID]int
 }
 
 // watching is an actor that watches a process under one of its addresses.
@@ -42,17 +40,17 @@ func (d *door) deliver(to *actor.PID, message any) (alive bool) {
 	switch {
 	case !p.Alive():
 		return false
+	case p.foreign != nil && p.foreign.backlog.Load() == 0:
+		p.foreign.send(message)
+	case p.foreign != nil:
+		p.foreign.backlog.Add(1)
+		return d.post(&letter{to: to, message: message})
 	case poison:
 		p.post(ours, &stopOrder{Shutdown})
-	case p.state.Load()&standIn != 0:
-		if sender != nil && !d.count(sender, 1) {
-			return false
-		}
-		p.post(plain, message) // with its sender and header
 	case touch && sender != nil:
 		d.answer(sender, &actor.Touched{Who: to})
 	case sender == nil:
-		p.post(plain, msg)
+		return d.post(&letter{to: to, message: message})
 	default:
 		r := &request{call: call{callee: p, msg: msg}, respond: new(func(value any, err error) {
 			if err != nil {
@@ -69,22 +67,52 @@ func (d *door) deliver(to *actor.PID, message any) (alive bool) {
 	return true
 }
 
-// count adds to a sender's unhandled requests. It reports false if the process has gone.
-func (d *door) count(sender *actor.PID, n int) bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	open := d.doors[d.process] == d
-	if open && d.askers != nil {
-		if d.askers[sender] += n; d.askers[sender] <= 0 {
-			delete(d.askers, sender)
-		}
+// letter is a message from Proto.Actor that has not been handled yet. If the process dies first, it becomes a dead letter.
+type letter struct {
+	bridge  *bridge
+	to      *actor.PID
+	message any
+	// delivered means that an actor has crashed on it. It is not a dead letter then, but may still need an answer.
+	delivered bool
+	at        node[watcher]
+}
+
+func (l *letter) info() any { return actor.UnwrapEnvelopeMessage(l.message) }
+
+func (l *letter) down(_ *PID, reason error) {
+	_, msg, sender := actor.UnwrapEnvelope(l.message)
+	if _, poison := msg.(*actor.PoisonPill); !poison && !l.delivered {
+		l.bridge.deadLetter(l.to, msg) // without its sender, who would get a second answer
 	}
-	return open
+	asker, waits := l.bridge.actors.ProcessRegistry.Get(sender)
+	if _, call := asker.(*receiver); waits && !call { // a call gets the reason by itself
+		l.bridge.answer(sender, reason)
+	}
+}
+
+// post puts a letter into the mailbox of the process, unless that is dead.
+func (d *door) post(l *letter) (alive bool) {
+	l.bridge = d.bridge
+	if !d.process.watch(&l.at, l) {
+		return false
+	}
+	d.process.post(ours, l)
+	return true
+}
+
+// bounce takes a letter that a stopped actor won't handle, and keeps it until the exit reason is known.
+func (d *door) bounce(l *letter) {
+	l.bridge = d.bridge
+	if !d.process.watch(&l.at, l) {
+		l.down(d.process, d.process.Reason())
+	}
 }
 
 // answer may be called with locks held.
 func (b *bridge) answer(to *actor.PID, value any) {
-	b.answers.add(func() { respond(b.actors, to, value) })
+	if !b.answers.add(func() { respond(b.actors, to, value) }) {
+		b.deadLetter(to, value)
+	}
 }
 
 // respond sends the answer to a request. Only protocol buffers can go to another machine, so an error goes there as its text.
@@ -133,17 +161,12 @@ func (d *door) watch(w watching) bool {
 }
 
 func (d *door) tell(w watching) {
-	d.answers.add(func() { d.bridge.process(w.watcher).SendSystemMessage(w.watcher, &actor.Terminated{Who: w.watched}) })
+	d.answers.force(func() { d.bridge.process(w.watcher).SendSystemMessage(w.watcher, &actor.Terminated{Who: w.watched}) })
 }
 
 func (d *door) down(_ *PID, reason error) {
 	if !d.withdraw(d, reason) { // nothing changes the door after that
 		return
-	}
-	for sender, n := range d.askers {
-		for range n {
-			d.answer(sender, reason)
-		}
 	}
 	for _, w := range d.watchers {
 		d.tell(w)
@@ -153,6 +176,10 @@ func (d *door) down(_ *PID, reason error) {
 // Stop implements actor.Process.
 func (d *door) Stop(to *actor.PID) {
 	p := d.process
+	if p.foreign != nil && p.Alive() && p.foreign.backlog.Load() == 0 {
+		p.foreign.halt(Shutdown)
+		return
+	}
 	p.mu.Lock()
 	alive := p.Alive()
 	if alive {
@@ -171,8 +198,9 @@ type halted struct{}
 // halt ends a process before the messages in its mailbox.
 func (p *PID) halt() error {
 	p.state.And(^halting)
-	if f, ok := p.impl.(*foreign); ok {
-		f.hurry = true
+	if p.foreign != nil {
+		p.foreign.halt(Shutdown)
+		return nil
 	}
 	return p.told(Shutdown)
 }

@@ -42,8 +42,6 @@ type shared struct {
 	exits  []recordedExit
 	next   int
 	places map[string]int
-	// children are the actors that run as processes, by ID.
-	children sync.Map
 }
 
 type recordedExit struct {

@@ -1,6 +1,7 @@
 package actors
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -14,65 +15,57 @@ import (
 //
 // Starting the process blocks until the actor has handled its Started message. Proto.Actor never restarts the actor. Any panic, including one in
 // Started, Stopping or Stopped, stops the actor and becomes the exit reason, as a [*PanicError]. If the actor stops itself, the reason is [Normal].
-// Stopping the process sends the actor Poison, and killing the process sends it Stop. The actor supervises its own children as usual.
+// Stopping the process sends the actor Poison, and killing the process sends it Stop. The actor supervises its own children as usual. What it
+// sends to its Parent becomes a dead letter.
 //
-// Messages to the process are forwarded to the actor; those sent through Proto.Actor keep their sender. A call to the process reaches the actor as a
-// Proto.Actor request, and fails if the actor responds with an error. If the actor stops, the requests that it has not handled get the exit reason as
-// their answer. If it panics while handling a request, that request also gets the exit reason. The actor runs on its own dispatcher, so it can't be
-// part of a simulation.
+// Messages that are sent through Proto.Actor reach the actor unchanged. A call to the process reaches it as a request, and fails if the actor
+// responds with an error. When the actor stops, the messages in its mailbox and its stash become dead letters. Requests in the mailbox get the
+// exit reason as their answer, and so does a request during which it panics. The actor runs on its own dispatcher, so it can't be part of a
+// simulation.
 func FromProps(props *actor.Props) Process {
-	return &foreign{props: props, started: make(chan struct{}), stopped: make(chan struct{})}
+	f := &foreign{props: props, started: make(chan struct{}), stopped: make(chan struct{})}
+	f.backlog.Store(1)
+	return f
 }
 
 // foreign stands in for an actor.
 type foreign struct {
 	Base
 	*bridge
-	props *actor.Props
-	pid   *actor.PID
-	// door is nil if the process was killed at once.
-	door *door
-	// started and stopped are closed by the actor's goroutine. failure is its first panic.
-	started, stopped chan struct{}
-	stopping         sync.Once
-	failure          atomic.Pointer[error]
-	failedToStart    atomic.Bool
-	// calls are the receivers for responses that have not come yet.
-	calls sync.Map
+	props       *actor.Props
+	door        *door
+	pid, parent *actor.PID
+	target      actor.Process
+	// mailbox is nil if the props spawn something other than a plain actor, such as a router.
+	mailbox *observed
+	// backlog counts the messages from Proto.Actor that wait in the mailbox of the process, plus one until Init returns. While it is 0,
+	// senders go straight to the actor's mailbox, which may block, drop or prioritize.
+	backlog atomic.Int64
 
-	// told is why the process was told to end. hurry means that waiting messages are dropped.
-	told  error
-	hurry bool
+	// started and stopped are closed by the actor's goroutine.
+	started, stopped   chan struct{}
+	starting, stopping sync.Once
+	// failure is the actor's first panic, and told the reason for which it was first told to stop.
+	failure, told atomic.Pointer[error]
+	failedToStart atomic.Bool
+	// calls has a receiver for each call that waits for a response, by the call's place among the watchers of the process.
+	calls sync.Map
 }
 
 type actorStopped struct{}
 
 func (f *foreign) Init(c *Context) error {
 	f.bridge = c.System().bridged()
-	f.door = f.expose(c.self)
+	if f.door = f.expose(c.self); f.door == nil {
+		return c.self.Reason() // it was killed at once
+	}
 	c.TrapExits()
-	pid := f.actors.NewLocalPID(f.actors.ProcessRegistry.NextId())
-	f.pid = pid
-	intercepted := false
-	props := f.props.Clone(actor.WithGuardian(nil), actor.WithReceiverMiddleware(f.intercept), actor.WithOnInit(func(ctx actor.Context) {
-		if ctx.Self().Id == pid.Id { // a router has props of its own, and uses these for its routees
-			intercepted = true
-			f.shared.children.Store(pid.Id, f)
-		}
-	}))
-	if _, err := actor.NewRootContext(f.actors, nil).WithGuardian(f.shared).SpawnNamed(props, pid.Id); err != nil {
+	if err := f.spawn(); err != nil {
 		return err
 	}
-	if !intercepted {
-		if f.door != nil {
-			f.mu.Lock()
-			if f.doors[c.self] == f.door {
-				f.door.askers = nil
-			}
-			f.mu.Unlock()
-		}
-		close(f.started)
-		f.watch(pid, func(*actor.Terminated) { f.end() })
+	if f.mailbox == nil {
+		f.markStarted()
+		f.watch(f.pid, func(*actor.Terminated) { f.end() })
 	}
 	life := c.self.lifetime()
 	if !c.self.launch(life, func(context.Context) any { return f.await(life) }) {
@@ -85,6 +78,7 @@ func (f *foreign) Init(c *Context) error {
 	case <-life.Done():
 	}
 	if !f.failedToStart.Load() {
+		f.backlog.Add(-1)
 		return nil // if it has ended already, that is an exit
 	}
 	select { // a failed start leaves nothing behind
@@ -94,135 +88,129 @@ func (f *foreign) Init(c *Context) error {
 	return f.reason()
 }
 
+// spawn starts the actor with its own props, except that its mailbox is observed.
+func (f *foreign) spawn() (err error) {
+	registry, props := f.actors.ProcessRegistry, *f.props
+	newMailbox, spawn := private[actor.MailboxProducer](&props, "mailboxProducer"), private[actor.SpawnFunc](&props, "spawner")
+	if newMailbox == nil {
+		newMailbox = actor.Unbounded()
+	}
+	if spawn == nil {
+		spawn = actor.DefaultSpawner
+	}
+	props.Configure(actor.WithGuardian(nil), actor.WithMailbox(func() actor.Mailbox { return &observed{Mailbox: newMailbox(), owner: f} }))
+	id := registry.NextId()
+	f.parent, _ = registry.Add(parent{f}, "parent"+id)
+	defer func() {
+		if f.target == nil { // an error, or a panic in the producer or in OnInit
+			registry.Remove(f.parent)
+			registry.Remove(f.actors.NewLocalPID(id))
+		}
+	}()
+	if f.pid, err = spawn(f.actors, id, &props, spawner{actor.NewRootContext(f.actors, nil), f.parent}); err == nil {
+		f.target = f.process(f.pid)
+	}
+	return err
+}
+
 // await returns when the actor has stopped, and stops it if the process dies first. Until then, the process lingers.
 func (f *foreign) await(life context.Context) any {
 	select {
 	case <-f.stopped:
 	case <-life.Done():
-		f.actors.Root.Stop(f.pid)
+		f.target.Stop(f.pid)
 		<-f.stopped
 	}
-	f.calls.Range(func(r, _ any) bool {
-		r.(*receiver).close()
+	f.calls.Range(func(call, _ any) bool {
+		f.forget(call.(*node[watcher]))
 		return true
 	})
 	return actorStopped{}
 }
 
-// intercept keeps panics from Proto.Actor, which would restart the actor, or never finish stopping it.
-func (f *foreign) intercept(next actor.ReceiverFunc) actor.ReceiverFunc {
-	return func(ctx actor.ReceiverContext, envelope *actor.MessageEnvelope) {
-		if ctx.Self().Id != f.pid.Id {
-			next(ctx, envelope)
-			return
-		}
-		returned := false
-		defer func() {
-			if !returned {
-				reason := crash(recover())
-				f.fail(reason, reason == ErrGoexit) // then its mailbox never runs again
-			}
-			switch envelope.Message.(type) {
-			case *actor.Started:
-				select {
-				case <-f.started: // somebody has restarted it
-				default:
-					close(f.started)
-				}
-			case *actor.Stopped:
-				f.end()
-			}
-		}()
-		next(ctx, envelope)
-		returned = true
-		if envelope.Sender != nil && f.door != nil {
-			f.door.count(envelope.Sender, -1)
-		}
-	}
-}
+func (f *foreign) markStarted() { f.starting.Do(func() { close(f.started) }) }
 
-// HandleFailure implements actor.SupervisorStrategy, for failures that are not in Receive: in a continuation or a middleware, or escalated from
-// a child.
-func (s *shared) HandleFailure(system *actor.ActorSystem, parent actor.Supervisor, child *actor.PID, rs *actor.RestartStatistics, reason, message any) {
-	f, ours := s.children.Load(child.Id)
-	if !ours {
-		actor.DefaultSupervisorStrategy().HandleFailure(system, parent, child, rs, reason, message)
-		return
+// fail records a crash, and stops the actor. After a panic, the stack still has the frames that panicked.
+func (f *foreign) fail(failure *actor.Failure) {
+	reason := ErrGoexit
+	if failure.Reason != ErrGoexit {
+		reason = NewPanicError(failure.Reason)
 	}
-	_, stopping := message.(*actor.Stop)
-	_, registered := system.ProcessRegistry.GetLocal(child.Id)
-	f.(*foreign).fail(NewPanicError(reason), stopping || !registered) // an actor that has begun to stop ignores another Stop
-}
-
-// fail stops the actor, or gives it up if it is stuck.
-func (f *foreign) fail(reason error, stuck bool) {
-	f.failure.CompareAndSwap(nil, &reason)
+	if f.failure.CompareAndSwap(nil, &reason) {
+		f.shared.record(failure.Who.Id, reason) // for those who watch the actor itself
+	}
 	select {
 	case <-f.started:
 	default:
 		f.failedToStart.Store(true)
 	}
-	f.actors.Root.Stop(f.pid)
-	if stuck {
-		f.actors.ProcessRegistry.Remove(f.pid)
-		f.end()
+	if f.mailbox != nil {
+		f.mailbox.failed()
+		return
 	}
+	f.door.process.Exit(reason) // stopping a router waits for this goroutine, so leave that to the process
 }
 
 func (f *foreign) end() {
 	f.stopping.Do(func() {
-		f.shared.children.Delete(f.pid.Id)
-		if failure := f.failure.Load(); failure != nil {
-			f.shared.record(f.pid.Id, *failure) // for those who watch the actor itself
-		}
+		f.actors.ProcessRegistry.Remove(f.parent)
 		close(f.stopped)
 	})
 }
 
 func (f *foreign) reason() error {
-	if failure := f.failure.Load(); failure != nil {
-		return *failure
-	}
-	if f.told != nil {
-		return f.told
+	if reason := cmp.Or(f.failure.Load(), f.told.Load()); reason != nil {
+		return *reason
 	}
 	return Normal
 }
 
+// send puts a message into the actor's mailbox.
+func (f *foreign) send(message any) {
+	switch actor.UnwrapEnvelopeMessage(message).(type) {
+	case nil:
+		message = actor.WrapEnvelope(message) // a mailbox would take a bare nil for its end
+	case *actor.PoisonPill:
+		f.told.CompareAndSwap(nil, new(Shutdown))
+	}
+	f.target.SendUserMessage(f.pid, message)
+}
+
+// halt stops the actor before the messages in its mailbox.
+func (f *foreign) halt(reason error) {
+	f.told.CompareAndSwap(nil, &reason)
+	f.target.Stop(f.pid)
+}
+
 func (f *foreign) HandleStop(_ *Context, reason error) error {
-	if f.told == nil {
-		f.told = reason
-	}
-	if f.hurry {
-		f.actors.Root.Stop(f.pid)
-	} else {
-		f.actors.Root.Poison(f.pid)
-	}
+	f.told.CompareAndSwap(nil, &reason)
+	f.send(&actor.PoisonPill{})
 	return nil
 }
 
-func (f *foreign) HandleInfo(c *Context, msg any) error {
+func (f *foreign) HandleInfo(_ *Context, msg any) error {
 	switch m := msg.(type) {
 	case actorStopped:
 		return f.reason()
 	case Exit: // the actor knows nothing of links
-		if m.Reason == Normal {
-			return nil
+		if m.Reason != Normal {
+			f.halt(m.Reason)
 		}
-		f.hurry = true
-		return f.HandleStop(c, m.Reason)
+	default:
+		f.send(msg)
 	}
-	return f.HandleCast(c, msg)
-}
-
-func (f *foreign) HandleCast(_ *Context, msg any) error {
-	f.actors.Root.Send(f.pid, actor.WrapEnvelope(msg))
 	return nil
 }
 
-func (f *foreign) HandleCall(_ *Context, from From, msg any) error {
-	r := f.newReceiver(func(r *receiver, response any) {
-		f.calls.Delete(r)
+func (f *foreign) HandleCast(_ *Context, msg any) error {
+	f.send(msg)
+	return nil
+}
+
+func (f *foreign) HandleCall(c *Context, from From, msg any) error {
+	call := &from.call.at
+	r := f.newReceiver(func(response any) {
+		f.calls.Delete(call)
 		switch response := response.(type) {
 		case *actor.DeadLetterResponse:
 			if _, alive := f.actors.ProcessRegistry.GetLocal(f.pid.Id); alive { // otherwise the exit reason is about to be the answer
@@ -234,14 +222,27 @@ func (f *foreign) HandleCall(_ *Context, from From, msg any) error {
 			from.Reply(response)
 		}
 	})
-	f.calls.Store(r, nil)
+	f.calls.Store(call, r)
+	c.self.mu.Lock()
+	waits := call.in != nil
+	c.self.mu.Unlock()
 	select {
-	case <-f.stopped: // await may have closed the others already
-		r.close()
+	case <-f.stopped: // await may have closed the other receivers already
+		waits = false
 	default:
-		f.actors.Root.RequestWithCustomSender(f.pid, msg, r.pid)
 	}
+	if !waits {
+		f.forget(call)
+	}
+	f.send(&actor.MessageEnvelope{Message: msg, Sender: r.pid})
 	return nil
+}
+
+// forget closes the receiver of a call whose caller no longer waits.
+func (f *foreign) forget(call *node[watcher]) {
+	if r, ok := f.calls.LoadAndDelete(call); ok {
+		r.(*receiver).close()
+	}
 }
 
 // MonitorActor is [Context.Monitor] for any actor of the system's [System.ActorSystem], including a remote one. The PID in the [Down] is nil.
@@ -263,7 +264,7 @@ func (c *Context) MonitorActor(pid *actor.PID) Ref {
 	})
 	m.unwatch = func() {
 		if r.close() {
-			b.answers.add(func() { b.process(pid).SendSystemMessage(pid, &actor.Unwatch{Watcher: r.pid}) })
+			b.answers.force(func() { b.process(pid).SendSystemMessage(pid, &actor.Unwatch{Watcher: r.pid}) })
 		}
 	}
 	p.mu.Lock()
@@ -282,11 +283,11 @@ func (c *Context) MonitorActor(pid *actor.PID) Ref {
 type receiver struct {
 	system *actor.ActorSystem
 	pid    *actor.PID
-	take   func(r *receiver, message any)
+	take   func(message any)
 	closed atomic.Bool
 }
 
-func (b *bridge) newReceiver(take func(r *receiver, message any)) *receiver {
+func (b *bridge) newReceiver(take func(message any)) *receiver {
 	r := &receiver{system: b.actors, pid: b.actors.NewLocalPID("receiver" + b.actors.ProcessRegistry.NextId()), take: take}
 	b.actors.ProcessRegistry.Add(r, r.pid.Id)
 	return r
@@ -294,7 +295,7 @@ func (b *bridge) newReceiver(take func(r *receiver, message any)) *receiver {
 
 // watch calls f when an actor has terminated, which may be at once.
 func (b *bridge) watch(pid *actor.PID, f func(*actor.Terminated)) *receiver {
-	r := b.newReceiver(func(_ *receiver, message any) {
+	r := b.newReceiver(func(message any) {
 		if t, ok := message.(*actor.Terminated); ok {
 			f(t)
 		}
@@ -312,11 +313,18 @@ func (r *receiver) close() bool {
 	return waiting
 }
 
-func (r *receiver) SendUserMessage(_ *actor.PID, message any) {
+func (r *receiver) SendUserMessage(to *actor.PID, message any) {
 	if r.close() {
-		r.take(r, actor.UnwrapEnvelopeMessage(message))
+		r.take(actor.UnwrapEnvelopeMessage(message))
+	} else {
+		r.system.DeadLetter.SendUserMessage(to, message)
 	}
 }
 
-func (r *receiver) SendSystemMessage(to *actor.PID, message any) { r.SendUserMessage(to, message) }
-func (*receiver) Stop(*actor.PID)                                {}
+func (r *receiver) SendSystemMessage(_ *actor.PID, message any) {
+	if r.close() {
+		r.take(message)
+	}
+}
+
+func (*receiver) Stop(*actor.PID) {}

@@ -1,6 +1,7 @@
 package actors_test
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -339,5 +340,68 @@ func TestAProcessMonitorsAnActor(t *testing.T) {
 			ref := monitor(racing)
 			require.Len(t, downs()[ref], 1)
 		}
+	})
+}
+
+func TestWaitingMessagesBecomeDeadLetters(t *testing.T) {
+	inProgram(t, func(t *testing.T, p *program) {
+		pid, _ := p.echo()
+		events, busy, address := p.events(), make(chan struct{}), pid.Actor()
+		for _, msg := range []any{busy, actors.Normal, "waiting"} {
+			p.Root.Send(address, msg)
+		}
+		close(busy)
+		assert.Equal(t, []any{&actor.DeadLetterEvent{PID: address, Message: "waiting"}}, events.take())
+	})
+}
+
+func TestASubscriberMayCloseTheSystem(t *testing.T) {
+	inProgram(t, func(t *testing.T, p *program) {
+		closed := make(chan error, 1)
+		p.EventStream.Subscribe(func(any) { closed <- p.sys.Close(t.Context()) })
+		actors.Publish(p.sys, "the end")
+		require.NoError(t, <-closed)
+	})
+}
+
+func TestShuttingDownTheActorSystemStopsNoProcess(t *testing.T) {
+	inProgram(t, func(t *testing.T, p *program) {
+		pid, _ := p.echo()
+		p.Shutdown()
+		_, err := pid.Call(t.Context(), "hello")
+		require.NoError(t, err)
+	})
+}
+
+func TestOurActorSystemLogsDeadLettersWithoutTheirContent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log bytes.Buffer
+		system := actortest.NewSystem(t, actors.Options{Logger: slog.New(slog.NewTextHandler(&log, nil))}).ActorSystem()
+		system.Root.Send(system.NewLocalPID("nobody"), "the password")
+		actortest.Elapse(2 * time.Second) // the throttle for dead letters has a goroutine
+		assert.Contains(t, log.String(), "type=string")
+		assert.NotContains(t, log.String(), "password")
+	})
+}
+
+// blocked is an asker that takes no answer until it is closed.
+type blocked chan struct{}
+
+func (b blocked) SendUserMessage(*actor.PID, any) { <-b }
+func (blocked) SendSystemMessage(*actor.PID, any) {}
+func (blocked) Stop(*actor.PID)                   {}
+
+func TestAnswersThatPileUpBecomeDeadLetters(t *testing.T) {
+	inProgram(t, func(t *testing.T, p *program) {
+		pid, _ := p.echo()
+		events, asker := p.events(), make(blocked)
+		defer close(asker)
+		sender, _ := p.ProcessRegistry.Add(asker, "asker")
+		p.Root.RequestWithCustomSender(pid.Actor(), "blocks", sender)
+		synctest.Wait()
+		for i := range 65536 + 1 {
+			p.Root.RequestWithCustomSender(pid.Actor(), i, sender)
+		}
+		assert.Equal(t, []any{&actor.DeadLetterEvent{PID: sender, Message: 65536}}, events.take())
 	})
 }

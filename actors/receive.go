@@ -3,7 +3,7 @@ package actors
 import "runtime"
 
 // Messages of this package itself: boot, *stopOrder, *monitor (a Down), *exitSignal, *timer, *request (a Response),
-// *debugRequest, helperCrash and halted.
+// *debugRequest, *letter, helperCrash and halted.
 
 // boot is the first message of every process.
 type boot struct{}
@@ -96,6 +96,15 @@ func (p *PID) handleOurs(m any) error {
 		}
 	case *timer:
 		if !m.claim() {
+			return nil
+		}
+	case *letter:
+		if !p.unwatch(&m.at) {
+			return nil // the process has been killed, and the message is a dead letter
+		}
+		if f := p.foreign; f != nil {
+			f.send(m.message)
+			f.backlog.Add(-1)
 			return nil
 		}
 	case *stopOrder:

@@ -99,9 +99,7 @@ func (s *System) start(ctx context.Context, parent *PID, m *monitor, impl Proces
 	p.parent.Store(parent)
 	p.context.self = p
 	p.queue = s.newQueue(p)
-	if _, ok := impl.(*foreign); ok {
-		p.state.Store(standIn)
-	}
+	p.foreign, _ = impl.(*foreign)
 	if err := p.tieToStarter(m); err != nil {
 		return nil, err
 	}

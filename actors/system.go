@@ -32,7 +32,7 @@ type Options struct {
 	// for reuse until the system is closed.
 	Dispatcher Dispatcher
 	// ActorSystem is the program's Proto.Actor system. Processes then have addresses in it, and events appear on its EventStream. Nil
-	// means that one is made on first use, for example by [System.ActorSystem].
+	// means that one is made on first use, for example by [System.ActorSystem]. Its Shutdown stops neither actors nor processes; use [System.Close].
 	ActorSystem *actor.ActorSystem
 	// NamePrefix is prepended to process names in the ActorSystem, so that several systems can share one ActorSystem.
 	NamePrefix string
@@ -168,8 +168,10 @@ func (s *System) Lingering() int {
 }
 
 // Close kills every process, refuses further starts, and waits until nothing in the system is running, including goroutines started by
-// [Context.Go] and the delivery of events. If ctx ends first, it returns a *CloseError and may be called again. Do not call it from a process of
-// the system. Close does not stop a supervision tree in order; stop its top supervisor first.
+// [Context.Go]. If ctx ends first, it returns a *CloseError and may be called again. Do not call it from a process of the system. Close does not
+// stop a supervision tree in order; stop its top supervisor first.
+//
+// Close does not wait for subscribers of the EventStream, so they may call it, and may get the last events after it has returned.
 func (s *System) Close(ctx context.Context) error {
 	s.mu.Lock()
 	s.closed = true
@@ -187,7 +189,7 @@ func (s *System) Close(ctx context.Context) error {
 		return &CloseError{s.Lingering(), context.Cause(ctx)}
 	}
 	s.endPool()
-	return s.bridge.Load().flush(ctx)
+	return nil
 }
 
 // register adds p to the system, registers its name if it has one, and starts it. Its first message is in the mailbox
