@@ -10,6 +10,22 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
+// The IDs of the processes of a replication, as in a [supervisor.Event] or a [supervisor.Node]. They are also the processes' kinds.
+const (
+	// ReplicatorID takes the calls of a replication. It survives the crash of a connection, and reports it.
+	ReplicatorID = "replicator"
+	// ProducerConnectionID is the connection to the node that sends.
+	ProducerConnectionID = "producer connection"
+	// ConsumerConnectionID is the connection to the node that receives. It crashes when a stream ends while it is being set up.
+	ConsumerConnectionID = "consumer connection"
+)
+
+// Supervisor returns the name of the supervisor of the replicator, as in [supervisor.Event].Supervisor.
+func (r Replication) Supervisor() string { return "link " + r.Name() }
+
+// ConnectionSupervisor returns the name of the supervisor of the two connections.
+func (r Replication) ConnectionSupervisor() string { return "connections " + r.Name() }
+
 // If the connections crash more often than this, the replication gives up.
 const (
 	connRestarts      = 3
@@ -27,32 +43,31 @@ const (
 // The two connections crash together, because one is useless without the other. The replicator survives and sees why.
 // When the connection supervisor gives up, so does the replication.
 func replicationSpec(env *replicationEnv) supervisor.Spec {
-	name := env.replication.Name()
 	connections := supervisor.Spec{
-		Name:      "connections " + name,
+		Name:      env.replication.ConnectionSupervisor(),
 		Strategy:  supervisor.OneForAll,
 		Intensity: connRestarts,
 		Period:    connRestartPeriod,
 		Log:       env.log,
 		Events:    env.tree,
 		Children: []supervisor.ChildSpec{
-			{ID: "producer connection", Start: func(c *actors.Context) (*actors.PID, error) {
-				return c.StartLink(&producerConn{env: env}, actors.WithKind("producer connection"))
+			{ID: ProducerConnectionID, Start: func(c *actors.Context) (*actors.PID, error) {
+				return c.StartLink(&producerConn{env: env}, actors.WithKind(ProducerConnectionID))
 			}},
-			{ID: "consumer connection", Start: func(c *actors.Context) (*actors.PID, error) {
-				return c.StartLink(newConsumerConn(env), actors.WithKind("consumer connection"))
+			{ID: ConsumerConnectionID, Start: func(c *actors.Context) (*actors.PID, error) {
+				return c.StartLink(newConsumerConn(env), actors.WithKind(ConsumerConnectionID))
 			}},
 		},
 	}
 	return supervisor.Spec{
-		Name:      "link " + name,
+		Name:      env.replication.Supervisor(),
 		Strategy:  supervisor.RestForOne,
 		Intensity: supervisor.Never,
 		Log:       env.log,
 		Events:    env.tree,
 		Children: []supervisor.ChildSpec{
-			{ID: "replicator", Start: func(c *actors.Context) (*actors.PID, error) {
-				pid, err := c.StartLink(newReplicator(env), actors.WithKind("replicator"))
+			{ID: ReplicatorID, Start: func(c *actors.Context) (*actors.PID, error) {
+				pid, err := c.StartLink(newReplicator(env), actors.WithKind(ReplicatorID))
 				if err == nil {
 					env.replicator.Store(pid)
 				}

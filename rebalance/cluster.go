@@ -28,6 +28,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/users"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -53,6 +54,8 @@ type Cluster struct {
 	logs   logs.Logs
 	system *actors.System
 	store  store.Store
+	// actorSystem is nil until the program has a Proto.Actor system in common with the cluster.
+	actorSystem atomic.Pointer[actor.ActorSystem]
 
 	events            *actors.Bus[Event]
 	replicationEvents *actors.Bus[dcp.Event]
@@ -290,7 +293,7 @@ func (c *Cluster) ResumesRebalances() bool { return c.control.Resumes() }
 
 // Close stops managing the cluster: it ends a running rebalance and closes all connections, and with them the replications.
 // It returns when every process and goroutine has ended, or when ctx is done. The nodes stay as they are, and the next Open on the
-// same store continues from there.
+// same store continues from there. Close does not wait for subscribers of Proto.Actor's EventStream, so they may call it.
 func (c *Cluster) Close(ctx context.Context) error {
 	err := c.root.Stop(ctx, actors.Shutdown)
 	if errors.Is(err, actors.NoProcess) {
@@ -330,7 +333,19 @@ func (c *Cluster) ManagementAddr() string { return c.publisher.Management }
 
 // ActorSystem returns [Config].ActorSystem. If none was configured, the first call creates one, and the cluster's processes and
 // events are available in it from then on.
-func (c *Cluster) ActorSystem() *actor.ActorSystem { return c.system.ActorSystem() }
+func (c *Cluster) ActorSystem() *actor.ActorSystem {
+	c.actorSystem.Store(c.system.ActorSystem())
+	return c.actorSystem.Load()
+}
+
+// announce puts an agent's event on the EventStream, unless that agent runs in the same Proto.Actor system and has done so itself.
+func (c *Cluster) announce(instance string, e dcp.Event) {
+	if system := c.actorSystem.Load(); system != nil {
+		if _, shared := system.ProcessRegistry.GetLocal(wire.InstanceID(instance)); !shared {
+			actors.Publish(c.system, e)
+		}
+	}
+}
 
 // Events returns the bus for the events of the cluster.
 // A subscriber only gets new ones. To read earlier ones too, use [Cluster.FollowEventLog].

@@ -56,9 +56,14 @@ func (c *Cluster) sockets() bucketagent.Options {
 			}, ok
 		}, c.logs.Logger),
 		Replicate: func(bucket, node string, s bucketagent.Settings) (child supervisor.ChildSpec, manager bucketagent.Replications, err error) {
+			events := actors.NewBus[dcp.Event]()
+			events.Hear(func(e dcp.Event) {
+				actors.Publish(c.system, e)
+				c.replicationEvents.Publish(e)
+			})
 			child, err = dcp.Child("replications", dcp.Options{
 				Bucket: bucket, Consumer: node, Endpoints: c.members.Endpoint, Limits: s.Limits.Replication,
-				Connections: s.Connections, Log: c.logs.Logger, Events: c.replicationEvents,
+				Connections: s.Connections, Log: c.logs.Logger, Events: events,
 				SupervisorEvents: c.supervisorEvents, Metrics: c.config.Metrics,
 			}, func(m *dcp.Manager) { manager = m })
 			return child, manager, err
@@ -81,7 +86,7 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 		connections:       new(engineconn.Connections),
 	}
 	c.events.Hear(func(e Event) { actors.Publish(c.system, e) })
-	c.replicationEvents.Hear(func(e dcp.Event) { actors.Publish(c.system, e) })
+	c.actorSystem.Store(config.ActorSystem)
 	c.followSecrets()
 	c.settings.Store(settings.Of(&config))
 	c.throttle.Store(&config.Throttle)
@@ -180,7 +185,7 @@ func (c *Cluster) newRemote(documents *store.Buckets, local *bucketagent.Fleet) 
 			Replication: local.Limits.Replication,
 		},
 		Limit: local.Limit, Errors: &catalog.PeerErrors, Public: nodes.Refusal,
-		Events: c.replicationEvents, SupervisorEvents: c.supervisorEvents, StateSet: c.stateSet,
+		Events: c.replicationEvents, SupervisorEvents: c.supervisorEvents, Announce: c.announce, StateSet: c.stateSet,
 		Changed: c.agentChanged, Log: c.config.Log,
 	})
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"strings"
 	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
@@ -117,17 +116,18 @@ func (m *clusterManager) start(c actor.Context) {
 
 // supervised watches the processes of the replication into the new node. It does no harm if they are dead by now.
 func (m *clusterManager) supervised(c actor.Context, e supervisor.Event) {
-	if e.Kind != supervisor.ChildStarted || !strings.Contains(e.Supervisor, "old->new") {
+	replication := dcp.Replication{Bucket: "orders", Producer: "old", Consumer: "new"}
+	if e.Kind != supervisor.ChildStarted || e.Supervisor != replication.Supervisor() && e.Supervisor != replication.ConnectionSupervisor() {
 		return
 	}
 	switch {
-	case e.ID == "replicator" && m.replicator == nil:
+	case e.ID == dcp.ReplicatorID && m.replicator == nil:
 		m.replicator = e.PID.Actor()
 		c.Watch(m.replicator)
-	case e.ID == "consumer connection" && m.connection == nil:
+	case e.ID == dcp.ConsumerConnectionID && m.connection == nil:
 		m.connection = e.PID.Actor()
 		c.Watch(m.connection)
-	case e.ID == "consumer connection":
+	case e.ID == dcp.ConsumerConnectionID:
 		m.restarted = true
 	}
 }

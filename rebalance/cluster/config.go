@@ -62,7 +62,7 @@ type Config struct {
 	// ActorSystem is the program's Proto.Actor system, if it has one. The cluster's processes are then actors in it, and the events of the cluster,
 	// its replications and its supervisors appear on its EventStream, as values. To watch a process, take its PID.Actor from a supervisor.Event or
 	// from rebalance.Cluster.Tree. Some processes have names, such as "shearpin/NAME/orchestrator", so clusters that share a system need different
-	// cluster names.
+	// cluster names. The system's Shutdown does not stop the cluster; call rebalance.Cluster.Close first.
 	ActorSystem *actor.ActorSystem
 	// Limits sets timeouts and concurrency limits.
 	Limits Limits

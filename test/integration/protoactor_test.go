@@ -3,6 +3,8 @@ package integration
 import (
 	"context"
 	"log/slog"
+	"path/filepath"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -17,6 +19,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/supervisor"
 	"github.com/shearpin/shearpin/test/memnet"
 )
@@ -115,4 +118,54 @@ func growingCluster(t *testing.T, system *actor.ActorSystem, kind fault.Kind) *r
 	require.NoError(t, cluster.AddNode(t.Context(), nodes[1]))
 	plan.Arm()
 	return cluster
+}
+
+func TestEachEventOfAnAgentAppearsOnce(t *testing.T) {
+	for name, shared := range map[string]bool{"in the same actor system": true, "elsewhere": false} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				system := actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return slog.New(slog.DiscardHandler) }))
+				var mu sync.Mutex
+				ups := map[dcp.Replication]int{}
+				system.EventStream.Subscribe(func(event any) {
+					if up, ok := event.(dcp.ReplicationUp); ok {
+						mu.Lock()
+						defer mu.Unlock()
+						ups[up.Link]++
+					}
+				})
+				network := memnet.New(1, time.Millisecond)
+				config := rebalance.Config{
+					Store: store.NewMemory(), Dial: network.Dialer("manager"), Management: rebalance.Management{Disabled: true}, ActorSystem: system,
+				}
+				for _, name := range []string{"n0", "n1"} {
+					member := rebalance.Node{Name: name, Addr: name + ":11210", Agent: name + ":11299"}
+					node, err := kvnode.Start(kvnode.Options{Name: name, Listener: network.Listen(member.Addr)})
+					require.NoError(t, err)
+					defer node.Close()
+					agentConfig := rebalance.AgentConfig{
+						Node: name, Engine: member.Addr, Listener: network.Listen(member.Agent), Dial: network.Dialer("agent-" + name),
+						State: filepath.Join(t.TempDir(), "state"),
+					}
+					if shared {
+						agentConfig.ActorSystem = system
+					}
+					agent, err := rebalance.OpenAgent(t.Context(), agentConfig)
+					require.NoError(t, err)
+					defer agent.Close(t.Context())
+					config.Nodes = append(config.Nodes, member)
+				}
+				cluster, err := rebalance.Open(t.Context(), config)
+				require.NoError(t, err)
+				defer cluster.Close(t.Context())
+				require.NoError(t, cluster.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 8, Replicas: 1}))
+				actortest.Elapse(5 * time.Second)
+				mu.Lock()
+				defer mu.Unlock()
+				assert.Equal(t, map[dcp.Replication]int{
+					{Bucket: "orders", Producer: "n0", Consumer: "n1"}: 1, {Bucket: "orders", Producer: "n1", Consumer: "n0"}: 1,
+				}, ups)
+			})
+		})
+	}
 }

@@ -246,8 +246,7 @@ func wholeLines(data []byte, _ bool) (advance int, line []byte, err error) {
 func (n *news) deliver(event any) {
 	switch e := event.(type) {
 	case dcp.Event:
-		n.note(e)
-		n.peer.Events.Publish(e)
+		n.publish(n.note(e), e)
 	case supervisor.Event:
 		n.peer.SupervisorEvents.Publish(e)
 	case wire.StateSet:
@@ -255,8 +254,16 @@ func (n *news) deliver(event any) {
 	}
 }
 
-// note records which replications are connected.
-func (n *news) note(event dcp.Event) {
+// publish passes on an event of a replication. instance is the agent process that it comes from, or "" if the manager has inferred it.
+func (n *news) publish(instance string, e dcp.Event) {
+	if n.peer.Announce != nil {
+		n.peer.Announce(instance, e)
+	}
+	n.peer.Events.Publish(e)
+}
+
+// note records which replications are connected, and returns the current agent process.
+func (n *news) note(event dcp.Event) (instance string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	switch e := event.(type) {
@@ -269,6 +276,7 @@ func (n *news) note(event dcp.Event) {
 	case dcp.ReplicationGaveUp:
 		delete(n.up, e.Link)
 	}
+	return n.instance
 }
 
 // crashed reports all replications into the node as crashed, because the agent has restarted or its events were lost. A rebalance that
@@ -292,6 +300,6 @@ func (n *news) crashed(reason error) {
 		}
 	}
 	for link, incarnation := range up {
-		n.peer.Events.Publish(dcp.ReplicationCrashed{Link: link, Incarnation: incarnation, Reason: reason, At: time.Now()})
+		n.publish("", dcp.ReplicationCrashed{Link: link, Incarnation: incarnation, Reason: reason, At: time.Now()})
 	}
 }

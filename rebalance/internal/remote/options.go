@@ -55,7 +55,9 @@ type Options struct {
 	// Events and SupervisorEvents receive the events of all agents. StateSet is called after a copy's state has changed.
 	Events           *actors.Bus[dcp.Event]
 	SupervisorEvents *actors.Bus[supervisor.Event]
-	StateSet         func(bucket, node string, s agentcmd.CopyState)
+	// Announce gets each event before Events does, with the agent process that has sent it, if any. It may be nil.
+	Announce func(instance string, e dcp.Event)
+	StateSet func(bucket, node string, s agentcmd.CopyState)
 	// Changed is called when an agent has connected, disconnected, restarted or refused this manager. It must not block.
 	Changed func(Peer)
 	Log     *slog.Logger

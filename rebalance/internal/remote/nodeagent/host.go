@@ -285,6 +285,10 @@ func (s *serving) Init(c *actors.Context) error {
 	if err != nil {
 		return errors.Join(err, s.engine.Close())
 	}
+	if system := h.ActorSystem; system != nil {
+		marker, _ := system.ProcessRegistry.Add(system.DeadLetter, wire.InstanceID(s.server.leadership.instance))
+		context.AfterFunc(c.Ctx(), func() { system.ProcessRegistry.Remove(marker) })
+	}
 	h.server.Store(s.server)
 	c.SendAfter(reminderPause, remind{})
 	return nil

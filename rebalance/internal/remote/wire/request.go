@@ -172,6 +172,10 @@ type Welcome struct {
 	ClockMS int64 `json:"clock_ms,omitempty"`
 }
 
+// InstanceID is the ID under which an agent process is registered in its program's Proto.Actor system. A manager that finds it there knows
+// that the agent's events are already on the EventStream.
+func InstanceID(instance string) string { return "shearpin-agent-instance/" + instance }
+
 // Beat renews a session: it ends LeaseMS after the last beat has arrived, or at UntilMS on the agent's clock if that is earlier and not 0.
 // So a delayed beat can't extend a session that has already ended for the manager.
 type Beat struct {
