@@ -40,11 +40,7 @@ func (b *moveOnly) HandleInfo(c *actors.Context, msg any) error {
 	case moveBegin:
 		b.mover.begin(c, false)
 	case replicationNews:
-		if crash, ok := m.event.(dcp.ReplicationCrashed); ok {
-			b.mover.fail(c, crashCause(b.mover.machine, crash))
-		} else if end, ok := m.event.(dcp.StreamEnded); ok {
-			b.mover.streamEnded(c, end)
-		}
+		b.mover.hear(c, &abortMachine{bucket: b.work.name, moves: b.mover.machine}, m.event)
 	default:
 		b.mover.take(c, msg)
 	}

@@ -144,10 +144,17 @@ func (m *mover) answerAbort(e move.AnswerAbort) {
 	caller.from.Fail(refused)
 }
 
-// streamEnded tells a move that one of its streams has ended.
-func (m *mover) streamEnded(c *actors.Context, e dcp.StreamEnded) {
-	if pid := m.moves[e.VB]; pid != nil {
-		c.Send(pid, moveStreamEnded{e})
+// hear takes an event of any bucket's replication. A crash may end the moves, and a move is told when one of its streams ends.
+func (m *mover) hear(c *actors.Context, abort *abortMachine, event dcp.Event) {
+	switch e := event.(type) {
+	case dcp.ReplicationCrashed:
+		if v := abort.crashed(e); v.action == abortMoves {
+			m.fail(c, v.cause)
+		}
+	case dcp.StreamEnded:
+		if pid := m.moves[e.VB]; pid != nil && e.Bucket == m.bucket {
+			c.Send(pid, moveStreamEnded{e})
+		}
 	}
 }
 

@@ -2,7 +2,6 @@ package rebalancer
 
 import (
 	"context"
-	"errors"
 	"slices"
 
 	"github.com/shearpin/shearpin/actors"
@@ -10,7 +9,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
-	"github.com/shearpin/shearpin/rebalance/internal/move"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/progress"
@@ -33,21 +31,15 @@ type rebalancer struct {
 	// unsubscribe stops the events from replications.
 	unsubscribe func()
 	// cancel ends the preparation or the finish of a bucket.
-	cancel   context.CancelFunc
-	stopping bool
+	cancel context.CancelFunc
+	abort  abortMachine
 	// over means that the parent was sent the report. The parent passes it on, and then ends this process.
 	over bool
-	// restarted is a node that was restarted while the current bucket was being prepared; restarts counts how often in a
-	// row that happened.
-	restarted string
-	restarts  int
 	// paused means that the next mover starts paused.
 	paused bool
 	needed nodes.NeededNodes
 	// full are the nodes that are out of memory or disk space, and may block the moves.
 	full map[string]*nodes.FullNode
-	// ending means that the rebalance has failed, and is finding out which node is to blame.
-	ending bool
 }
 
 // The messages that a rebalancer sends itself.
@@ -148,7 +140,9 @@ func (r *rebalancer) handle(c *actors.Context, msg any) error {
 	case permissionEnded:
 		return r.end(c, m.err)
 	case replicationNews:
-		return r.replicationEvent(c, m.event)
+		if r.inMoves {
+			r.mover.hear(c, &r.abort, m.event)
+		}
 	case cluster.NodeChanged:
 		return r.nodeChanged(c, m.After.Node, false)
 	case nodeDue:
@@ -160,7 +154,7 @@ func (r *rebalancer) handle(c *actors.Context, msg any) error {
 	case explained:
 		return r.conclude(c, m.err)
 	case nodes.NodeReturned:
-		return r.nodeRestarted(c, m)
+		return r.obey(c, r.abort.nodeRestarted(m.Node))
 	case Stop:
 		r.stop(c)
 	case ThrottleChanged, throttleDue, backfillDone, moveEnded, moveAbortRefused, actors.Exit:
@@ -180,7 +174,7 @@ func (r *rebalancer) run(c *actors.Context, f func(ctx context.Context) any) {
 }
 
 func (r *rebalancer) stop(c *actors.Context) {
-	r.stopping = true
+	r.abort.stopping = true
 	r.machine.Stop(c.Clock().Now())
 	if r.inMoves {
 		r.mover.stop(c)
@@ -192,7 +186,7 @@ func (r *rebalancer) stop(c *actors.Context) {
 // next starts the next bucket, or ends the rebalance.
 func (r *rebalancer) next(c *actors.Context) error {
 	switch {
-	case r.stopping:
+	case r.abort.stopping:
 		return r.end(c, cluster.ErrStopped)
 	case len(r.todo) == 0:
 		return r.complete(c)
@@ -205,7 +199,7 @@ func (r *rebalancer) next(c *actors.Context) error {
 	r.machine.BucketBegan(name, now)
 	r.Events.Publish(cluster.BucketRebalanceStarted{ID: r.report.ID, Bucket: name, At: now})
 	r.show(c)
-	r.restarts = 0
+	r.abort.nextBucket(name)
 	r.prepare(c, name)
 	return nil
 }
@@ -214,9 +208,8 @@ func (r *rebalancer) next(c *actors.Context) error {
 func (r *rebalancer) prepare(c *actors.Context, name string) {
 	r.at = &bucketWork{
 		Parts: r.Parts, name: name, run: r.report.ID, keep: r.request.Keep, graceful: r.request.Graceful, planned: r.request.Plan, targets: r.request.Targets,
-		rebuild: r.request.Rebuild, repairAll: r.restarted != "",
+		rebuild: r.request.Rebuild, repairAll: r.abort.preparing(),
 	}
-	r.restarted = ""
 	work, report := r.at, r.report
 	r.run(c, func(ctx context.Context) any {
 		err := work.prepare(ctx)
@@ -227,43 +220,31 @@ func (r *rebalancer) prepare(c *actors.Context, name string) {
 	})
 }
 
-// preparations is how often a bucket is prepared if nodes keep restarting.
-const preparations = 3
-
-// nodeRestarted ends the moves, because the janitor has to compare the restarted node with its replicas before it may serve
-// clients. Before the first move the preparation is simply repeated.
-func (r *rebalancer) nodeRestarted(c *actors.Context, m nodes.NodeReturned) error {
-	switch {
-	case r.ending:
-		return r.conclude(c, &cluster.NodeRestartedError{Node: m.Node})
-	case r.inMoves:
-		r.mover.fail(c, &cluster.NodeRestartedError{Node: m.Node}) // usually a replication has crashed before that, and given the reason
-	default:
-		r.restarted = m.Node
+// obey carries out a verdict. After abortMoves, goOn ends the rebalance.
+func (r *rebalancer) obey(c *actors.Context, v verdict) error {
+	switch v.action {
+	case abortMoves:
+		r.mover.fail(c, v.cause)
+	case abortWork:
+		r.cancel()
+		return r.end(c, v.cause)
+	case reportNow:
+		return r.conclude(c, v.cause)
+	case prepareAgain:
+		r.prepare(c, r.at.name)
 	}
 	return nil
 }
 
-// nodeChanged ends the rebalance if it needs a node that is down and is not about to return. overdue means that the node has had
-// enough time to return. A rebalance that is being stopped goes on: it has a time limit anyway.
+// nodeChanged checks whether the rebalance can go on with a node. overdue means that the node has had enough time to return.
 func (r *rebalancer) nodeChanged(c *actors.Context, name string, overdue bool) error {
-	if r.ending {
-		return nil
-	}
 	r.followFull(c, name)
-	is, err := r.needed.Judge(name, r.inMoves)
-	switch {
-	case is == nodes.Fine, r.stopping:
-		return nil
-	case is == nodes.MayReturn && !overdue:
+	is, why := r.needed.Judge(name, r.inMoves)
+	v := r.abort.nodeFailed(is, why, overdue)
+	if v.action == awaitNode {
 		c.SendAfter(r.needed.Patience, nodeDue{name})
-		return nil
-	case r.inMoves:
-		r.mover.fail(c, err)
-		return r.moved(c, err)
 	}
-	r.cancel()
-	return r.end(c, err)
+	return r.obey(c, v)
 }
 
 // followFull starts to watch a node if it is full. Moves away from the node may be what it needs, so only moves that bring it
@@ -296,16 +277,14 @@ func (r *rebalancer) lookAtFull(c *actors.Context, name string) {
 
 func (r *rebalancer) fullLooked(c *actors.Context, m fullLooked) error {
 	full := r.full[m.node]
-	if full == nil || !r.inMoves || r.stopping {
+	if full == nil || !r.inMoves || r.abort.stopping {
 		return nil
 	}
 	if m.persisted == nil {
 		m.persisted = full.Persisted
 	}
 	if full.StuckFor(m.persisted, c.Clock().Now()) >= r.needed.Patience && r.needed.Full(m.node) {
-		err := nodes.DownError(nodes.NodeStatus(r.Health.Node(m.node)), nil)
-		r.mover.fail(c, err)
-		return r.moved(c, err)
+		return r.obey(c, r.abort.nodeFailed(nodes.Hopeless, nodes.DownError(nodes.NodeStatus(r.Health.Node(m.node)), nil), true))
 	}
 	c.SendAfter(tickPause, fullDue{m.node})
 	return nil
@@ -333,18 +312,8 @@ func (r *rebalancer) complete(c *actors.Context) error {
 
 func (r *rebalancer) prepared(c *actors.Context, m bucketPrepared) error {
 	r.bucketReport().Discarded = append(r.bucketReport().Discarded, m.work.discarded...)
-	if r.restarted != "" && !r.stopping {
-		if r.restarts++; r.restarts == preparations {
-			return r.end(c, &cluster.NodeRestartedError{Node: r.restarted})
-		}
-		r.prepare(c, r.at.name)
-		return nil
-	}
-	if m.err != nil {
-		return r.end(c, m.err)
-	}
-	if r.stopping {
-		return r.end(c, cluster.ErrStopped)
+	if v := r.abort.prepared(m.err); v.action != carryOn {
+		return r.obey(c, v)
 	}
 	b := r.bucketReport()
 	b.Epoch, b.MovesPlanned = m.work.token.Epoch, len(m.work.plans)
@@ -353,6 +322,7 @@ func (r *rebalancer) prepared(c *actors.Context, m bucketPrepared) error {
 	r.machine.PlannedMoves(m.work.plans, c.Clock().Now())
 	r.countItems(c, m.work.name, m.work.servers, m.work.plans)
 	r.mover, r.inMoves = newMover(r.Parts, &r.account, m.work.name, m.work.token, m.work.plans), true
+	r.abort.moves = r.mover.machine
 	// Subscribed before the first move starts, so that no crash is missed.
 	r.unsubscribe = r.ReplicationEvents.Forward(c.Self(), func(e dcp.Event) any { return replicationNews{e} })
 	r.Fleet.Expect(m.work.name, nil) // until the janitor has looked at the new map
@@ -362,45 +332,6 @@ func (r *rebalancer) prepared(c *actors.Context, m bucketPrepared) error {
 		r.followFull(c, name)
 	}
 	return nil
-}
-
-// replicationEvent ends the moves and the rebalance if a replication of the bucket has crashed, unless they are being stopped
-// anyway. It also tells moves when their streams end.
-func (r *rebalancer) replicationEvent(c *actors.Context, event dcp.Event) error {
-	if !r.inMoves {
-		return nil
-	}
-	switch e := event.(type) {
-	case dcp.ReplicationCrashed:
-		if e.Bucket == r.at.name && !r.stopping {
-			cause := crashCause(r.mover.machine, e)
-			r.mover.fail(c, cause)
-			return r.moved(c, cause)
-		}
-	case dcp.StreamEnded:
-		if e.Bucket == r.at.name {
-			r.mover.streamEnded(c, e)
-		}
-	}
-	return nil
-}
-
-// crashCause returns why the crash of a replication ends the rebalance: the failure of a move, if one is to blame.
-func crashCause(moves *move.Mover, e dcp.ReplicationCrashed) error {
-	cause := e.Reason
-	var replication *dcp.ReplicationError
-	if !errors.As(cause, &replication) {
-		cause = &dcp.ReplicationError{Producer: e.Producer, Consumer: e.Consumer, Conn: e.Conn, Err: cause}
-	}
-	named := e.VBs
-	var unknown *dcp.UnknownOpaque
-	if len(named) == 0 && errors.As(cause, &unknown) {
-		named = unknown.VBs
-	}
-	if plan, ok := moves.Blame(e.Producer, e.Consumer, named); ok {
-		return &cluster.MoveError{VB: plan.VB, From: plan.From, To: plan.Destination(), Err: cause}
-	}
-	return cause
 }
 
 // goOn goes on with the bucket if its moves have just ended.
@@ -413,7 +344,7 @@ func (r *rebalancer) goOn(c *actors.Context) error {
 
 // moved finishes the bucket, or ends the rebalance if err is why the moves ended.
 func (r *rebalancer) moved(c *actors.Context, err error) error {
-	r.inMoves = false
+	r.inMoves, r.abort.moves = false, nil
 	r.unsubscribe()
 	defer r.mover.logEnd() // so that the report does not wait for the log
 	r.bucketReport().Leftovers = r.mover.leftovers
@@ -431,14 +362,14 @@ func (r *rebalancer) moved(c *actors.Context, err error) error {
 
 // end ends the rebalance. It does not wait for work under way, but may take a moment to find out which node is to blame.
 func (r *rebalancer) end(c *actors.Context, err error) error {
-	if err == nil || r.stopping {
+	if err == nil || r.abort.stopping {
 		return r.conclude(c, err)
 	}
 	wait, err := r.needed.Why(err)
 	if wait == nil {
 		return r.conclude(c, err)
 	}
-	r.ending = true
+	r.abort.blaming = true
 	r.run(c, func(ctx context.Context) any { return explained{wait(ctx)} })
 	return nil
 }
@@ -451,20 +382,9 @@ func (r *rebalancer) conclude(c *actors.Context, err error) error {
 	last := r.machine.Summary(r.report.Ended)
 	r.state.ShowTotals(last)
 	r.report.Fraction, r.report.Items, r.report.Bytes = last.Fraction, last.Items, last.Bytes
-	switch {
-	case err == nil:
-		r.report.Outcome = cluster.Complete
-		if aborted := progress.AbortedMoves(&r.report); aborted != nil {
-			r.report.Outcome, r.report.Err = cluster.Partial, aborted
-		}
-	case r.stopping || errors.Is(err, cluster.ErrStopped):
-		r.report.Outcome, r.report.Err = cluster.Stopped, cluster.ErrStopped
-	default:
-		failed := &cluster.RebalanceError{Err: err}
-		if r.at != nil {
-			failed.Bucket = r.at.name
-		}
-		r.report.Outcome, r.report.Err = cluster.Failed, failed
+	r.report.Outcome, r.report.Err = r.abort.outcome(err)
+	if aborted := progress.AbortedMoves(&r.report); err == nil && aborted != nil {
+		r.report.Outcome, r.report.Err = cluster.Partial, aborted
 	}
 	progress.FinishReport(&r.report)
 	r.over = true

@@ -1,0 +1,133 @@
+package rebalancer
+
+import (
+	"errors"
+
+	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/move"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+)
+
+// abortMachine decides whether trouble aborts a rebalance, and with which cause. A rebalance that is being stopped is left to finish: it has
+// a time limit anyway.
+type abortMachine struct {
+	// bucket is the one that is being prepared, moved or finished. moves is nil unless its vbuckets are being moved.
+	bucket string
+	moves  *move.Mover
+	// stopping means that somebody has asked the rebalance to stop.
+	stopping bool
+	// blaming means that the rebalance has failed, and is finding out which node is to blame.
+	blaming bool
+	// restarted is a node that was restarted since the last preparation began. restarts counts how often in a row that happened to this bucket.
+	restarted string
+	restarts  int
+}
+
+// verdict is what the rebalancer has to do. The zero verdict lets it carry on.
+type verdict struct {
+	action action
+	cause  error
+}
+
+type action int
+
+const (
+	carryOn      action = iota
+	abortMoves          // end all moves, and then the rebalance
+	abortWork           // cancel the preparation or the finish of the bucket, and end the rebalance
+	reportNow           // write the report without looking further for a cause
+	awaitNode           // ask again when the node has had time to return
+	prepareAgain        // repeat the preparation of the bucket
+)
+
+// preparations is how often a bucket is prepared if nodes keep restarting.
+const preparations = 3
+
+// nextBucket is called before a bucket is first prepared.
+func (m *abortMachine) nextBucket(name string) { m.bucket, m.restarts = name, 0 }
+
+// preparing is called for each preparation. It reports whether a node has restarted since the last one, so that all buckets need repair.
+func (m *abortMachine) preparing() (afterRestart bool) {
+	afterRestart, m.restarted = m.restarted != "", ""
+	return afterRestart
+}
+
+// prepared takes the result of a preparation. If the rebalance carries on, the moves may begin.
+func (m *abortMachine) prepared(err error) verdict {
+	switch {
+	case m.restarted != "" && !m.stopping:
+		if m.restarts++; m.restarts == preparations {
+			return verdict{abortWork, &cluster.NodeRestartedError{Node: m.restarted}}
+		}
+		return verdict{action: prepareAgain}
+	case err != nil:
+		return verdict{abortWork, err}
+	case m.stopping:
+		return verdict{abortWork, cluster.ErrStopped}
+	}
+	return verdict{}
+}
+
+// crashed takes the crash of any bucket's replication. Outside the moves a crash does no harm, because the connection is restarted.
+func (m *abortMachine) crashed(e dcp.ReplicationCrashed) verdict {
+	if m.moves == nil || m.stopping || e.Bucket != m.bucket {
+		return verdict{}
+	}
+	return verdict{abortMoves, crashCause(m.moves, e)}
+}
+
+// nodeRestarted ends the moves, because the janitor has to compare the restarted node with its replicas before it may serve clients. Before the
+// first move, the preparation is simply repeated.
+func (m *abortMachine) nodeRestarted(node string) verdict {
+	switch cause := (&cluster.NodeRestartedError{Node: node}); {
+	case m.blaming:
+		return verdict{reportNow, cause}
+	case m.moves != nil:
+		return verdict{abortMoves, cause} // usually a replication has crashed before that, and given the reason
+	}
+	m.restarted = node
+	return verdict{}
+}
+
+// nodeFailed takes the prospect of a node that the rebalance needs, and why it doesn't work. overdue means that it has had time to return.
+func (m *abortMachine) nodeFailed(is nodes.Verdict, why error, overdue bool) verdict {
+	switch {
+	case is == nodes.Fine, m.stopping, m.blaming:
+		return verdict{}
+	case is == nodes.MayReturn && !overdue:
+		return verdict{action: awaitNode}
+	case m.moves != nil:
+		return verdict{abortMoves, why}
+	}
+	return verdict{abortWork, why}
+}
+
+// outcome returns the outcome and the error of a rebalance that has ended with err.
+func (m *abortMachine) outcome(err error) (cluster.Outcome, error) {
+	switch {
+	case err == nil:
+		return cluster.Complete, nil
+	case m.stopping || errors.Is(err, cluster.ErrStopped):
+		return cluster.Stopped, cluster.ErrStopped
+	}
+	return cluster.Failed, &cluster.RebalanceError{Bucket: m.bucket, Err: err}
+}
+
+// crashCause returns why the crash of a replication ends the rebalance: the failure of a move, if one is to blame.
+func crashCause(moves *move.Mover, e dcp.ReplicationCrashed) error {
+	cause := e.Reason
+	var replication *dcp.ReplicationError
+	if !errors.As(cause, &replication) {
+		cause = &dcp.ReplicationError{Producer: e.Producer, Consumer: e.Consumer, Conn: e.Conn, Err: cause}
+	}
+	named := e.VBs
+	var unknown *dcp.UnknownOpaque
+	if len(named) == 0 && errors.As(cause, &unknown) {
+		named = unknown.VBs
+	}
+	if plan, ok := moves.Blame(e.Producer, e.Consumer, named); ok {
+		return &cluster.MoveError{VB: plan.VB, From: plan.From, To: plan.Destination(), Err: cause}
+	}
+	return cause
+}
