@@ -1,7 +1,6 @@
 package autofailover
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -22,22 +21,12 @@ func (s *Service) Process() actors.Process { return &process{Service: s, log: s.
 type process struct {
 	actors.Base
 	*Service
-	log     *slog.Logger
-	machine machine
-	timer   actors.Timer
-	// probes has the nodes whose agent is silent, and that no other node replicates from.
-	probes map[string]*probe
+	log      *slog.Logger
+	machine  machine
+	timer    actors.Timer
+	schedule schedule
 	// edits wait to be stored. The first of them are being stored.
 	edits []func(*catalog.Healing)
-	// nextRebuild is when a rebuild may be tried again. starting means that an attempt is under way.
-	nextRebuild time.Time
-	starting    bool
-}
-
-// probe is what other agents have found when they tried the engine of a node.
-type probe struct {
-	running   bool
-	witnesses []string
 }
 
 // The messages of the process. It also takes some events of the cluster.
@@ -82,8 +71,7 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 	case frameDue:
 		p.look(c, now)
 	case probed:
-		news := !slices.Equal(m.probe.witnesses, m.witnesses)
-		if *m.probe = (probe{witnesses: m.witnesses}); news {
+		if m.probe.answered(m.witnesses) {
 			p.look(c, now)
 		}
 	case decided:
@@ -99,14 +87,12 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 			p.look(c, now)
 		}
 	case rebuildTried:
-		if p.starting = false; m.err != nil {
-			p.nextRebuild = now.Add(checkAgain)
-		}
+		p.schedule.rebuildTried(m.err, now)
 		p.hinder(m.err)
 	case edited:
 		if m.err != nil {
 			p.log.Warn("incident_not_saved", "err", m.err)
-			p.nextRebuild = now.Add(checkAgain) // a failure may not have been counted
+			p.schedule.postpone(now) // a failure may not have been counted
 		}
 		p.edits = p.edits[m.edits:]
 		p.save(c)
@@ -131,7 +117,9 @@ func (p *process) look(c *actors.Context, now time.Time) {
 	if f.Settings.Mode == cluster.AutoFailoverOff {
 		p.machine = machine{checking: p.machine.checking}
 	} else {
-		p.findWitnesses(c, f)
+		for _, order := range p.schedule.findWitnesses(f) {
+			c.Go(func(ctx context.Context) any { return probed{order.probe, p.probe(ctx, order.node, order.agents)} })
+		}
 		if nodes := p.machine.see(f); nodes != nil {
 			p.begin(c, f, nodes)
 		}
@@ -142,37 +130,15 @@ func (p *process) look(c *actors.Context, now time.Time) {
 	if why := f.refusalOver(); why != "" {
 		p.record(c, func(h *catalog.Healing) { endRefusal(h, now, why) })
 	}
-	switch {
-	case !f.rebuildDue():
+	switch p.schedule.nextStep(f, p.machine.checking) {
+	case keepWaiting:
+	case noRebuild:
 		p.hinder(nil)
-	case p.starting || p.machine.checking || now.Before(p.nextRebuild):
-	case f.rebuildObstacle() != nil:
+	case hindered:
 		p.hinder(f.rebuildObstacle())
-	default:
-		p.starting = true
+	case startRebuild:
 		c.Go(func(ctx context.Context) any { return rebuildTried{p.rebuild(ctx, f)} })
 	}
-}
-
-// findWitnesses sets the witnesses of nodes whose agents are silent. Probes begin before such a node counts as down, because they take time.
-func (p *process) findWitnesses(c *actors.Context, f *frame) {
-	probes := map[string]*probe{}
-	for i, n := range f.Nodes {
-		if n.Connected && n.Problem != cluster.NodeNoAgent || !n.HasAgent {
-			continue
-		}
-		if f.Nodes[i].Witnesses = f.hearers(n.Name); len(f.Nodes[i].Witnesses) > 0 || f.Buckets == nil {
-			continue
-		}
-		is := cmp.Or(p.probes[n.Name], new(probe))
-		probes[n.Name], f.Nodes[i].Witnesses = is, is.witnesses
-		if !is.running {
-			is.running = true
-			agents := f.names(func(other node) bool { return other.Connected && other.Name != n.Name })
-			c.Go(func(ctx context.Context) any { return probed{is, p.probe(ctx, n.Name, agents)} })
-		}
-	}
-	p.probes = probes
 }
 
 func (p *process) begin(c *actors.Context, f *frame, nodes []string) {
