@@ -358,6 +358,16 @@ func (c *Client) Set(
 	})
 }
 
+// SetDurably is like [Client.Set], but waits until a majority of the copies have the document in memory.
+func (c *Client) SetDurably(
+	ctx context.Context, vb uint16, key string, value []byte, cas uint64, flags, expiry uint32,
+) (MutationToken, error) {
+	return c.mutate(ctx, &mcbp.Packet{
+		Magic: mcbp.MagicFramingRequest, FramingExtras: mcbp.Durability{Level: mcbp.DurabilityMajority}.AppendInfo(nil),
+		Opcode: mcbp.OpSet, VBucket: vb, Key: []byte(key), Value: value, CAS: cas, Extras: storeExtras(flags, expiry),
+	})
+}
+
 // Add writes a document that must not exist; if it does, the error is a [StatusError] with mcbp.StatusKeyExists.
 func (c *Client) Add(
 	ctx context.Context, vb uint16, key string, value []byte, flags, expiry uint32,

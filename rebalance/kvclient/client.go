@@ -1,7 +1,7 @@
 // Package kvclient reads and writes the documents of a bucket, each on the node that is active for it. It follows the map that the manager
 // publishes on the nodes, so it needs no manager, and keeps working through rebalances and failovers.
 //
-// It supports only the default collection and plain (non-durable) writes. For more, use [Client.Do] or one of Couchbase's SDKs.
+// It supports only the default collection and one durability level, majority. For more, use [Client.Do] or one of Couchbase's SDKs.
 package kvclient
 
 import (
@@ -146,6 +146,17 @@ func (c *Client) Get(ctx context.Context, key string) (item kv.Item, err error) 
 func (c *Client) Set(ctx context.Context, key string, item kv.Item) (cas uint64, err error) {
 	err = c.Do(ctx, key, func(ctx context.Context, node *kv.Client, vb uint16) error {
 		token, err := node.Set(ctx, vb, key, item.Value, item.CAS, item.Flags, 0)
+		cas = token.CAS
+		return err
+	})
+	return cas, err
+}
+
+// SetDurably is like [Client.Set], but waits until a majority of the copies have the document in memory. If the error wraps
+// [mcbp.StatusSyncWriteAmbiguous], the write may still take effect.
+func (c *Client) SetDurably(ctx context.Context, key string, item kv.Item) (cas uint64, err error) {
+	err = c.Do(ctx, key, func(ctx context.Context, node *kv.Client, vb uint16) error {
+		token, err := node.SetDurably(ctx, vb, key, item.Value, item.CAS, item.Flags, 0)
 		cas = token.CAS
 		return err
 	})

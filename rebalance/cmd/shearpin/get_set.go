@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -218,7 +217,7 @@ func (c *setCommand) run(args []string, s streams) int {
 		}
 		item.Flags = formatOf(item.Value)
 		if c.Durable {
-			item.CAS, err = setDurably(ctx, bucket, c.Key, item)
+			item.CAS, err = bucket.SetDurably(ctx, c.Key, item)
 		} else {
 			item.CAS, err = bucket.Set(ctx, c.Key, item)
 		}
@@ -231,24 +230,6 @@ func (c *setCommand) run(args []string, s streams) int {
 		}
 		return nil
 	})
-}
-
-func setDurably(ctx context.Context, bucket *kvclient.Client, key string, item kv.Item) (cas uint64, err error) {
-	const noExpiry = 0
-	err = bucket.Do(ctx, key, func(ctx context.Context, node *kv.Client, vb uint16) error {
-		answer, err := node.Do(ctx, &mcbp.Packet{
-			Magic: mcbp.MagicFramingRequest, FramingExtras: mcbp.Durability{Level: mcbp.DurabilityMajority}.AppendInfo(nil), Opcode: mcbp.OpSet,
-			VBucket: vb, Extras: binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(nil, item.Flags), noExpiry), Key: []byte(key), Value: item.Value,
-		})
-		if err != nil {
-			return err
-		}
-		if cas = answer.CAS(); answer.Status() != mcbp.StatusSuccess {
-			return answer.Status()
-		}
-		return nil
-	})
-	return cas, err
 }
 
 // value is the argument, or all of standard input. An empty input is more likely a command that failed than an empty document.

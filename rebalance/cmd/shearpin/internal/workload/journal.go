@@ -40,17 +40,11 @@ const attemptLimit = time.Second
 func (j *Journal) write(ctx context.Context, client *kvclient.Client, key string, durable bool) error {
 	ctx, cancel := context.WithTimeout(ctx, attemptLimit)
 	defer cancel()
-	err := client.Do(ctx, key, func(ctx context.Context, node *kv.Client, vb uint16) error {
-		request := &mcbp.Packet{Opcode: mcbp.OpSet, VBucket: vb, Extras: make([]byte, 8), Key: []byte(key), Value: []byte(key)}
-		if durable {
-			request.Magic, request.FramingExtras = mcbp.MagicFramingRequest, mcbp.Durability{Level: mcbp.DurabilityMajority}.AppendInfo(nil)
-		}
-		answer, err := node.Do(ctx, request)
-		if err == nil && answer.Status() != mcbp.StatusSuccess {
-			return answer.Status()
-		}
-		return err
-	})
+	set := client.Set
+	if durable {
+		set = client.SetDurably
+	}
+	_, err := set(ctx, key, kv.Item{Value: []byte(key)})
 	if err == nil {
 		j.mu.Lock()
 		defer j.mu.Unlock()
