@@ -160,28 +160,58 @@ const (
 // CheckBucket checks the settings of a bucket and fills in its defaults.
 func CheckBucket(b cluster.BucketConfig) (cluster.BucketConfig, error) {
 	b.VBuckets, b.QuotaBytes, b.Directory = cmp.Or(b.VBuckets, 1024), cmp.Or(b.QuotaBytes, 256<<20), cmp.Or(b.Directory, "data")
-	switch {
-	case b.Name == "":
+	if b.Name == "" {
 		return b, invalidSetting("the bucket needs a name")
-	case b.VBuckets < 1 || b.VBuckets > existingVBuckets:
-		return b, WrongBucketSize(b)
-	case b.Replicas < 0 || b.Replicas > MaxReplicas:
-		return b, invalidSetting(fmt.Sprintf("bucket %q: %d replicas, must be 0 to %d", b.Name, b.Replicas, MaxReplicas))
-	case b.QuotaBytes < 0:
-		return b, invalidSetting(fmt.Sprintf("bucket %q: a quota of %d bytes", b.Name, b.QuotaBytes))
-	case !slices.Contains([]cluster.Eviction{"", cluster.ValueEviction, cluster.FullEviction}, b.Eviction):
-		return b, invalidSetting(fmt.Sprintf("bucket %q: eviction %q, must be %s or %s", b.Name, b.Eviction, cluster.ValueEviction, cluster.FullEviction))
-	case b.Copy != "" && !knownMethod(b.Copy):
-		return b, invalidSetting(fmt.Sprintf("bucket %q: copy %q, must be %s or %s", b.Name, b.Copy, cluster.CopyDCP, cluster.CopyFiles))
+	}
+	if wrong := WrongBucketKeys(b); len(wrong) > 0 {
+		return b, wrong[0].in(b)
 	}
 	return b, nil
+}
+
+// WrongKey is a setting of a bucket whose value is not allowed. Key is its name in a configuration file, and Allowed completes "must be".
+type WrongKey struct {
+	Key, Value, Allowed string
+	// counts means that the value is a number of the things that the key names.
+	counts bool
+}
+
+func (w WrongKey) in(b cluster.BucketConfig) error {
+	if w.counts {
+		return invalidSetting(fmt.Sprintf("bucket %q: %s %s, must be %s", b.Name, w.Value, w.Key, w.Allowed))
+	}
+	return invalidSetting(fmt.Sprintf("bucket %q: %s %s, must be %s", b.Name, w.Key, w.Value, w.Allowed))
+}
+
+func wrongCount(key string, n, least, most int) WrongKey {
+	return WrongKey{Key: key, Value: strconv.Itoa(n), Allowed: fmt.Sprintf("%d to %d", least, most), counts: true}
+}
+
+// WrongBucketKeys has the rules for the settings of a bucket. It does not fill in defaults.
+func WrongBucketKeys(b cluster.BucketConfig) (wrong []WrongKey) {
+	if b.VBuckets < 1 || b.VBuckets > existingVBuckets {
+		wrong = append(wrong, wrongCount("vbuckets", b.VBuckets, 1, MaxVBuckets))
+	}
+	if b.Replicas < 0 || b.Replicas > MaxReplicas {
+		wrong = append(wrong, wrongCount("replicas", b.Replicas, 0, MaxReplicas))
+	}
+	if b.QuotaBytes < 0 {
+		wrong = append(wrong, WrongKey{Key: "quota", Value: fmt.Sprintf("of %d bytes", b.QuotaBytes), Allowed: "more than 0"})
+	}
+	if !slices.Contains([]cluster.Eviction{"", cluster.ValueEviction, cluster.FullEviction}, b.Eviction) {
+		wrong = append(wrong, WrongKey{Key: "eviction", Value: strconv.Quote(string(b.Eviction)), Allowed: string(cluster.ValueEviction + " or " + cluster.FullEviction)})
+	}
+	if b.Copy != "" && !knownMethod(b.Copy) {
+		wrong = append(wrong, WrongKey{Key: "copy", Value: strconv.Quote(string(b.Copy)), Allowed: string(cluster.CopyDCP + " or " + cluster.CopyFiles)})
+	}
+	return wrong
 }
 
 func knownMethod(m cluster.CopyMethod) bool { return m == cluster.CopyDCP || m == cluster.CopyFiles }
 
 // WrongBucketSize returns the error for an impossible number of vbuckets.
 func WrongBucketSize(b cluster.BucketConfig) error {
-	return invalidSetting(fmt.Sprintf("bucket %q: %d vbuckets, must be 1 to %d", b.Name, b.VBuckets, MaxVBuckets))
+	return wrongCount("vbuckets", b.VBuckets, 1, MaxVBuckets).in(b)
 }
 
 // CheckNewBucket refuses a name that engines don't accept. Embedded nodes may accept it, and have such a bucket already.

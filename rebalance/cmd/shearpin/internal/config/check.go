@@ -320,15 +320,14 @@ func (k *checker) buckets() {
 	for i, b := range k.c.Buckets {
 		field := fmt.Sprintf("buckets[%d]", i)
 		k.once(names, "buckets", i, "name", "name", b.Name)
-		k.within(field+".vbuckets", b.VBuckets, 1, 65536)
+		bucket := rebalance.BucketConfig{VBuckets: b.VBuckets, Eviction: b.Eviction, Copy: b.Copy}
 		if b.Replicas != nil {
-			k.within(field+".replicas", *b.Replicas, 0, 3)
+			bucket.Replicas = *b.Replicas
 		}
-		if b.Eviction != "" && b.Eviction != rebalance.ValueEviction && b.Eviction != rebalance.FullEviction {
-			k.wrongf(field+".eviction", "%q must be %s or %s", b.Eviction, rebalance.ValueEviction, rebalance.FullEviction)
-		}
-		if b.Copy != "" && b.Copy != rebalance.CopyDCP && b.Copy != rebalance.CopyFiles {
-			k.wrongf(field+".copy", "%q must be %s or %s", b.Copy, rebalance.CopyDCP, rebalance.CopyFiles)
+		for _, wrong := range settings.WrongBucketKeys(bucket) {
+			if _, given := k.c.at[field+"."+wrong.Key]; given {
+				k.wrongf(field+"."+wrong.Key, "%s must be %s", wrong.Value, wrong.Allowed)
+			}
 		}
 	}
 }
