@@ -193,8 +193,9 @@ type Surveyed struct {
 // Do implements [Command].
 func (Survey) Do(ctx context.Context, at Engine) (is Surveyed, err error) {
 	if is.Copies, err = at.VBuckets(ctx); err == nil {
-		is.Usage, _ = health.ReadUsage(ctx, at)
+		is.Usage, err = health.ReadUsage(ctx, at)
 		is.Usage.Disk.Measure(at.Meter)
+		err = unlessNotOffered(err)
 	}
 	return is, err
 }
@@ -227,12 +228,20 @@ func (Look) Do(ctx context.Context, at Engine) (is Looked, err error) {
 	if err != nil {
 		return is, err
 	}
-	_ = at.Stats(ctx, "config", func(key, value string) {
+	err = at.Stats(ctx, "config", func(key, value string) {
 		if key == "ep_sync_writes_max_allowed_replicas" {
 			is.DurableReplicas, _ = strconv.Atoi(value)
 		}
 	})
-	return is, nil
+	return is, unlessNotOffered(err)
+}
+
+// unlessNotOffered ignores that an engine lacks a statistic. Any other error must not be mistaken for a figure of 0.
+func unlessNotOffered(err error) error {
+	if engineconn.NotOffered(err) {
+		return nil
+	}
+	return err
 }
 
 // Reach asks whether the engine accepts a new connection. If so it is not down, even if the last connection broke.

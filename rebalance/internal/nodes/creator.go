@@ -38,9 +38,17 @@ func (n *Creator) TakeBack(ctx context.Context, made []string, bucket string) {
 	if _, err := n.nodes.Buckets.Get(ctx, bucket); !errors.Is(err, store.ErrNotFound) {
 		return
 	}
-	_, _ = engineconn.OnNodes(made, "deleting the bucket", func(node string) (struct{}, error) {
+	_, err := engineconn.OnNodes(made, "deleting the bucket", func(node string) (struct{}, error) {
 		return struct{}{}, n.deleteEmpty(ctx, bucket, node)
 	})
+	n.logLeftover(bucket, err)
+}
+
+// logLeftover logs a failure to delete an empty bucket. The bucket does no harm, so the caller goes on.
+func (n *Creator) logLeftover(bucket string, err error) {
+	if err != nil {
+		n.nodes.Logs.Part("nodes").Warn("empty_bucket_left", "bucket", bucket, "err", err)
+	}
 }
 
 func (n *Creator) deleteEmpty(ctx context.Context, bucket, node string) error {
@@ -61,7 +69,7 @@ func (n *Creator) copiesLeftOn(ctx context.Context, node string, config cluster.
 	}
 	copies, err := n.nodes.Age.CopiesOn(ctx, node, config.Name)
 	if err == nil && made && len(copies) == 0 {
-		_ = n.deleteEmpty(ctx, config.Name, node) // an empty bucket does no harm
+		n.logLeftover(config.Name, n.deleteEmpty(ctx, config.Name, node))
 	}
 	return copies, err
 }
