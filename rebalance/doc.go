@@ -7,6 +7,8 @@
 //	run, err := cluster.Rebalance(ctx, rebalance.Request{})
 //	report, err := run.Wait(ctx)
 //
+// docs/embedding.md walks through a whole manager, also with Proto.Actor.
+//
 // # Start
 //
 // [Open] takes a [Config] with each [Node], and returns a [Cluster]. Replication runs until [Cluster.Close]. Give it a store from package
@@ -23,6 +25,11 @@
 //
 // [Cluster.Failover] makes replicas active in place of nodes that are down, or refuses with an [UnsafeFailover] if that may lose data. A
 // rebalance then rebuilds the replicas. [Cluster.AddBack] takes a node back.
+//
+// # Agents, automatic failover and users
+//
+// [OpenAgent] runs an [Agent] beside a node. It replicates into that node, also while no manager runs. If every node has an agent,
+// [Cluster.SetAutoFailover] lets the manager fail dead nodes over by itself, and [Cluster.AddUser] creates accounts for applications.
 //
 // # Inspect
 //

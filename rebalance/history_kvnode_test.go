@@ -68,9 +68,10 @@ func TestHistory_18_AtEachMessage(t *testing.T) {
 			report := w.rebalance(rebalance.Request{Keep: []string{"n1", "n2", "n3"}})
 			assert.Equal(t, 1, broken.Count())
 			assert.Equal(t, rebalance.Failed, report.Outcome)
-			require.Eventually(t, func() bool {
+			require.EventuallyWithT(t, func(t *assert.CollectT) {
 				janitor, err := w.cluster.Janitor(w.ctx)
-				return err == nil && janitor.Problem() == nil
+				require.NoError(t, err)
+				require.NoError(t, janitor.Problem())
 			}, 20*time.Second, 10*time.Millisecond, "the janitor repairs")
 			for vb, chain := range w.activeMap() {
 				_, err := w.client(chain.Active()).Get(w.ctx, uint16(vb), "no such key")

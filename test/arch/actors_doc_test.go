@@ -40,6 +40,15 @@ func TestActorsDocShowsCodeThatRuns(t *testing.T) {
 	}
 }
 
+func TestEmbeddingShowsCodeThatRuns(t *testing.T) {
+	sources := readDoc(t, "rebalance/example_protoactor_test.go") + readDoc(t, "rebalance/example_embedding_test.go")
+	blocks := regexp.MustCompile("(?ms)^```go\n(.*?)^```").FindAllStringSubmatch(readDoc(t, "docs/embedding.md"), -1)
+	require.NotEmpty(t, blocks)
+	for _, block := range blocks {
+		assert.Truef(t, containsIndented(sources, block[1]), "no example has this:\n%s", block[1])
+	}
+}
+
 // runProgram runs a program that says in comments what it prints.
 func runProgram(t *testing.T, program string) {
 	t.Helper()

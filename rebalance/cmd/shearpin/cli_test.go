@@ -213,9 +213,7 @@ func TestTheReferenceListsTheCommands(t *testing.T) {
 	for _, leaf := range parser.Model.Leaves(true) {
 		name := strings.TrimPrefix(leaf.Path(), "shearpin ")
 		name = strings.TrimSuffix(strings.TrimSuffix(name, " list"), " show") // the default of a group
-		if name != demoName && name != "kvnode" {
-			known = append(known, name)
-		}
+		known = append(known, name)
 	}
 	assert.ElementsMatch(t, known, commands)
 	assert.Equal(t, []string{
