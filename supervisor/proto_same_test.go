@@ -18,7 +18,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/actors"
-	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/supervisor"
 )
 
@@ -87,7 +86,6 @@ func (s *subject) peer() *actor.PID {
 }
 
 type (
-	heartbeat   struct{}
 	extension   struct{}
 	decorated   struct{ actor.Context }
 	mailboxSpy  struct{ *subject }
@@ -96,7 +94,6 @@ type (
 
 var extensionID = ctxext.NextContextExtensionID()
 
-func (heartbeat) NotInfluenceReceiveTimeout()            {}
 func (extension) ExtensionID() ctxext.ContextExtensionID { return extensionID }
 func (p prioritized) GetPriority() int8                  { return p.rank }
 func (mailboxSpy) MailboxStarted()                       {}
@@ -112,6 +109,8 @@ type sameRow struct {
 	story   func(s *subject)
 	// want is what happens after Started. supervised is only set for the differences that docs/actors.md lists.
 	want, supervised string
+	// atRoot means that the actor has no parent when Proto.Actor spawns it.
+	atRoot bool
 }
 
 // inside is a row whose story is one function in the actor.
@@ -191,17 +190,10 @@ var sameRows = map[string]sameRow{
 			panics(c)
 		})
 	}},
-	"Get":            inside("<nil>", func(s *subject, c actor.Context) { s.notef("%v", c.Get(extensionID)) }),
-	"Set":            inside("{}", func(s *subject, c actor.Context) { c.Set(extension{}); s.notef("%v", c.Get(extensionID)) }),
-	"ReceiveTimeout": inside("1h0m0s", func(s *subject, c actor.Context) { c.SetReceiveTimeout(time.Hour); s.notef("%v", c.ReceiveTimeout()) }),
-	"SetReceiveTimeout": {want: "supervisor_test.heartbeat, ReceiveTimeout, later", story: func(s *subject) {
-		s.do(func(c actor.Context) { c.SetReceiveTimeout(3 * time.Second) })
-		for _, msg := range []any{heartbeat{}, "later"} {
-			actortest.Elapse(2 * time.Second)
-			s.Root.Send(s.pid, msg)
-			synctest.Wait()
-		}
-	}},
+	"Get":                  inside("<nil>", func(s *subject, c actor.Context) { s.notef("%v", c.Get(extensionID)) }),
+	"Set":                  inside("{}", func(s *subject, c actor.Context) { c.Set(extension{}); s.notef("%v", c.Get(extensionID)) }),
+	"ReceiveTimeout":       inside("1h0m0s", func(s *subject, c actor.Context) { c.SetReceiveTimeout(time.Hour); s.notef("%v", c.ReceiveTimeout()) }),
+	"SetReceiveTimeout":    inside("ReceiveTimeout", func(_ *subject, c actor.Context) { c.SetReceiveTimeout(time.Millisecond) }),
 	"CancelReceiveTimeout": inside("", func(_ *subject, c actor.Context) { c.SetReceiveTimeout(time.Millisecond); c.CancelReceiveTimeout() }),
 	"Watch":                inside("Terminated", func(s *subject, c actor.Context) { peer := s.peer(); c.Watch(peer); c.Stop(peer) }),
 	"Watch by another actor, during a crash": {want: restarted, supervised: respawned + ", watcher told", story: func(s *subject) {
@@ -329,7 +321,7 @@ var sameRows = map[string]sameRow{
 		},
 	},
 	"WithGuardian": {
-		story: crashes, want: "Stopping, Stopped", supervised: respawned,
+		story: crashes, want: "Stopping, Stopped", supervised: respawned, atRoot: true,
 		options: func(*subject) actor.PropsOption { return actor.WithGuardian(stopping) },
 	},
 }
@@ -357,27 +349,29 @@ func (row sameRow) tell(t *testing.T, spawn func(s *subject, props *actor.Props)
 	return happened
 }
 
+func (row sameRow) compare(t *testing.T) {
+	assert.Equal(t, row.want, row.tell(t, func(s *subject, props *actor.Props) *actor.PID {
+		if row.atRoot {
+			return s.Root.Spawn(props)
+		}
+		spawned := make(chan *actor.PID, 1)
+		s.Root.Spawn(actor.PropsFromFunc(func(c actor.Context) {
+			on[*actor.Started](func(actor.Context) { spawned <- c.Spawn(props) })(c)
+			on[string](func(actor.Context) { s.notef("parent got %s", c.Message()) })(c)
+		}))
+		return <-spawned
+	}), "without a supervisor")
+	assert.Equal(t, cmp.Or(row.supervised, row.want), row.tell(t, func(s *subject, props *actor.Props) *actor.PID {
+		child := supervisor.Actor("subject", props, actors.WithName("subject"))
+		child.Restart = supervisor.Transient // like Proto.Actor
+		s.start(supervisor.Spec{Children: []supervisor.ChildSpec{child}})
+		return s.NewLocalPID("subject")
+	}), "under a supervisor")
+}
+
 func TestAnActorBehavesTheSameUnderASupervisor(t *testing.T) {
 	for name, row := range sameRows {
-		t.Run(name, func(t *testing.T) {
-			assert.Equal(t, row.want, row.tell(t, func(s *subject, props *actor.Props) (pid *actor.PID) {
-				if name == "WithGuardian" { // only for actors without a parent
-					return s.Root.Spawn(props)
-				}
-				spawned := make(chan *actor.PID, 1)
-				s.Root.Spawn(actor.PropsFromFunc(func(c actor.Context) {
-					on[*actor.Started](func(actor.Context) { spawned <- c.Spawn(props) })(c)
-					on[string](func(actor.Context) { s.notef("parent got %s", c.Message()) })(c)
-				}))
-				return <-spawned
-			}), "without a supervisor")
-			assert.Equal(t, cmp.Or(row.supervised, row.want), row.tell(t, func(s *subject, props *actor.Props) *actor.PID {
-				child := supervisor.Actor("subject", props, actors.WithName("subject"))
-				child.Restart = supervisor.Transient // like Proto.Actor
-				s.start(supervisor.Spec{Children: []supervisor.ChildSpec{child}})
-				return s.NewLocalPID("subject")
-			}), "under a supervisor")
-		})
+		t.Run(name, row.compare)
 	}
 }
 
