@@ -6,7 +6,7 @@ import "slices"
 // as possible are built, and then as few actives as possible change.
 func (p *plan) placeActives() {
 	vbuckets, nodes := p.params.VBuckets, len(p.nodes)
-	// Vertices: the nodes, the vbuckets, and three more. Anywhere leads to all nodes.
+	// The vertices are the nodes, the vbuckets, and three more. The one called anywhere has an edge to every node.
 	anywhere, source, sink := nodes+vbuckets, nodes+vbuckets+1, nodes+vbuckets+2
 	f := newFlow(nodes+vbuckets+3+p.groups, vbuckets*(3+p.replicas)+3*nodes+3*p.groups)
 	p.demandActives(f, sink, sink+1)
@@ -36,7 +36,7 @@ func (p *plan) placeActives() {
 	}
 	f.run(source, sink)
 
-	// The flow does not say which vbucket went where through anywhere: give each one of the places taken.
+	// The flow does not record which vbucket passed the vertex anywhere on its way to which node, so assign them to those nodes in turn.
 	var free []int
 	for node, arc := range places {
 		for range f.used(arc) {
@@ -97,7 +97,7 @@ func (p *plan) demandActives(f *flow, sink, groups int) {
 	}
 }
 
-// nobody stands for any node without a copy.
+// nobody is a placeholder for a node that has no copy of the vbucket.
 const nobody = -1
 
 // costOfActive is the cost of making a node active. A missing copy has to be built anyway, and is best built where the

@@ -40,7 +40,7 @@ func (p *plan) grade() grade {
 	return grade{sameGroup, p.uneven(), weighed, whole, p.unevenSizes()}
 }
 
-// seen is the grade by simple counts: the balance is the largest difference between two nodes of a group, relative to
+// seen is a coarser grade, from simple counts: the balance is the largest difference between two nodes of a group, relative to
 // their shares, and 1 counts as even. That allows comparing plans that give the remainder to different nodes.
 func (p *plan) seen() grade {
 	g := p.grade()
@@ -129,10 +129,10 @@ func (p *plan) evenEnough() bool {
 	return true
 }
 
-// evenTolerance: a node may deviate from its share of replicas by one in so many in a map that is kept.
+// A map is kept if no node deviates from its share of replicas by more than 1/evenTolerance of that share.
 const evenTolerance = 16
 
-// perfect reports whether nothing but the cost of getting there could be better.
+// perfect reports whether the plan is optimal, apart from the cost of reaching it.
 func (p *plan) perfect() bool {
 	grade := p.grade()
 	return grade[gradeGroups] == 0 && (grade[gradeEven] == 0 || p.kept && p.evenEnough())

@@ -67,7 +67,7 @@ func (p *plan) swap() bool {
 	return p.keepOf(swapped)
 }
 
-// keepOf is keep for another map than the current one. If that map is not good enough, nothing changes.
+// keepOf is like keep, but takes the map to use. If that map is not good enough, nothing changes.
 func (p *plan) keepOf(m Map) bool {
 	after := *p
 	after.read(m)

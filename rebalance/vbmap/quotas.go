@@ -52,7 +52,7 @@ func (p *plan) quotas(byActive [][]int) [][]int {
 				doors[p.group[replicaNode]] = door
 				p.openDoor(f, nodes+activeNode, door, all, p.group[replicaNode] == p.group[activeNode])
 			}
-			// What it has, what is left of old copies, its even part, and the remainder.
+			// In order of cost: its current replicas, its old copies, its even share, and then any others.
 			room, even := all, (p.replicas*all+len(replicaNodes)-1)/len(replicaNodes)
 			arcs[activeNode] = append(arcs[activeNode], len(f.edges))
 			for _, part := range [4]struct {
@@ -80,7 +80,7 @@ func (p *plan) quotas(byActive [][]int) [][]int {
 	return quotas
 }
 
-// openDoor leads to the nodes of a group: one replica of each vbucket is free, unless the active is in the group.
+// openDoor adds the vertex through which replicas enter a group: one replica of each vbucket costs nothing, unless the active is in the group.
 func (p *plan) openDoor(f *flow, from, door, vbuckets int, home bool) {
 	switch {
 	case p.groups == 1:

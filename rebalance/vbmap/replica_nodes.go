@@ -155,7 +155,7 @@ func (r *relation) makeRoom(node int) bool {
 	return activeNode >= 0
 }
 
-// dispensable finds a place that node can take: one whose current holder can best do without, and among these the one that is least
+// dispensable finds a replica node that node can replace: the one with the largest surplus, and among these the one that is least
 // useful to its active node. activeNode is -1 if there is none.
 func (r *relation) dispensable(node int) (activeNode, place int) {
 	activeNode = -1
@@ -178,7 +178,7 @@ func (r *relation) dispensable(node int) (activeNode, place int) {
 	return activeNode, place
 }
 
-// onlyOfItsGroup reports whether replicaNode is activeNode's only replica node in its group, and that matters.
+// onlyOfItsGroup reports whether groups are in use and replicaNode is activeNode's only replica node in its group.
 func (r *relation) onlyOfItsGroup(activeNode, replicaNode int) bool {
 	if r.groups == 1 || r.closer(activeNode, replicaNode) {
 		return false
@@ -188,7 +188,7 @@ func (r *relation) onlyOfItsGroup(activeNode, replicaNode int) bool {
 	})
 }
 
-// closer reports whether node is in the group of activeNode, and that matters.
+// closer reports whether groups are in use and node is in the group of activeNode.
 func (r *relation) closer(activeNode, node int) bool {
 	return r.groups > 1 && r.group[activeNode] == r.group[node]
 }

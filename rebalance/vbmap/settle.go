@@ -17,7 +17,7 @@ func (p *plan) settle() {
 	}
 }
 
-// again repeats the plan, now that the replica nodes are chosen and it is known which replicas can stay with which
+// again makes the plan a second time, now that the replica nodes are chosen and it is known which replicas can stay with which
 // active. It returns false, and leaves the plan unchanged, if the result is no better.
 func (p *plan) again() bool {
 	if p.params.Current == nil || p.params.VBuckets*(p.params.replicaNodes()+p.replicas) > mostAtOnce {
@@ -32,7 +32,7 @@ func (p *plan) again() bool {
 	return true
 }
 
-// With groups, the group of each vbucket's active, its home, must be known. Then no node can be chosen for both the
+// With groups, each vbucket's home must be known: the server group of its active. Then no node can be chosen for both the
 // active and a replica, and one flow places all copies at the lowest cost.
 
 // settleApart places everything anew, but keeps each active in its group. Its starting plan is a valid solution, so the
@@ -78,11 +78,12 @@ func (p *plan) roomApart() bool {
 	return true
 }
 
-// openRounds is how often homes are left open.
+// openRounds is how many rounds may choose the active's group freely. In the second, only the vbuckets that came out wrong have their group
+// fixed. After that all groups are fixed, so that the search ends.
 const openRounds = 2
 
-// placeApart chooses the homes too. While they are open, a vbucket may get two actives or none; then its home is
-// decided, and everything is placed again. It returns false if some replicas have to share the group of their active.
+// placeApart also chooses the group of each active. Until that is fixed, a vbucket may get two actives or none; then a group is
+// chosen for it, and everything is placed again. It returns false if some replicas have to share the group of their active.
 func (p *plan) placeApart() bool {
 	if !p.roomApart() {
 		return false
@@ -105,7 +106,7 @@ func (p *plan) placeApart() bool {
 		case round == openRounds:
 			open = homes
 		default:
-			return false // not even with all homes decided
+			return false // not even with the groups of all actives fixed
 		}
 	}
 }
@@ -201,7 +202,7 @@ func (p *plan) seatApart(homes []int) (active, replica [][]int) {
 // most is the maximum number of replicas of a vbucket in one group.
 func (s *seats) most(group int) int { return min(s.size[group], max(1, s.replicas-(s.groups-2))) }
 
-// offerBoth lets a vbucket have its copies anywhere.
+// offerBoth adds edges for a vbucket whose active may be in any group.
 func (s *seats) offerBoth(actives, replicas *row, vb int) {
 	here := s.vertex(1)
 	s.f.connect(s.source, here, s.replicas+1, 0)

@@ -11,11 +11,11 @@ import (
 // no extra copy or change of an active. Counts do not change.
 
 const (
-	// sizeTolerance: a node may deviate from its share of the data by one in so many before anything is done.
+	// Copies are only swapped if a node deviates from its share of the data by more than 1/sizeTolerance of that share.
 	sizeTolerance = 16
 	// maxSize prevents sums from overflowing.
 	maxSize = int64(1) << 44
-	// mostSizeWork bounds how often a node or a copy is looked at.
+	// mostSizeWork bounds the search for swaps, in nodes and copies examined.
 	mostSizeWork = 1 << 20
 	// sizeTakers is the number of least-filled nodes with which a full one tries to swap copies.
 	sizeTakers = 8

@@ -124,7 +124,7 @@ func (p *Publisher) Clients(ctx context.Context, bucket string, earlier, servers
 }
 
 // tellGuests sends the map of a bucket, or the list of nodes, to active members that do not serve it, because clients may connect to any
-// node first. Very old engines refuse it. An outdated map does no harm there, because the nodes with the data have the newer one.
+// node first. Very old engines refuse it. An outdated map does no harm on such a node, because the nodes with the data have the newer one.
 func (p *Publisher) tellGuests(ctx context.Context, bucket string) {
 	ready, err := p.read(ctx, bucket)
 	if err != nil || ready.revision == 0 {
@@ -146,7 +146,7 @@ func (p *Publisher) tellGuests(ctx context.Context, bucket string) {
 	}
 }
 
-// tellGuest updates one such node. It must not overlap with a regular delivery, which starts as soon as the node becomes a server of the
+// tellGuest updates one member that does not serve the bucket. It must not overlap with a regular delivery, which starts as soon as the node becomes a server of the
 // bucket, because nodes also accept an older map.
 func (p *Publisher) tellGuest(ctx context.Context, at target) error {
 	done, err := p.Turns.Take(ctx, at.bucket, at.node)

@@ -30,7 +30,7 @@ var capabilities = []struct {
 	{"xattr", bodyFromXattr},
 	{"xdcrCheckpointing", bodyFromXattr},
 	{"subdoc.DocumentMacroSupport", []mcbp.Feature{mcbp.FeatureXattr, mcbp.FeatureDocumentMacros}},
-	// Clients need this one for transactions. Without the features for document bodies, transactions would report success and change nothing.
+	// Clients need this capability for transactions. Without the features for document bodies, transactions would report success and change nothing.
 	{"tombstonedUserXAttrs", append([]mcbp.Feature{mcbp.FeatureCreateAsDeleted}, bodyFromXattr...)},
 	{"rangeScan", []mcbp.Feature{mcbp.FeatureSubdocReplicaRead}},
 	{"subdoc.ReplicaRead", []mcbp.Feature{mcbp.FeatureSubdocReplicaRead}},
@@ -41,7 +41,7 @@ var capabilities = []struct {
 // bodyFromXattr are features of all engines in use that support subdocument operations.
 var bodyFromXattr = []mcbp.Feature{mcbp.FeatureXattr, mcbp.FeatureReplaceBody}
 
-// unaskedCapabilities are listed until the nodes have been asked.
+// unaskedCapabilities are advertised until the nodes have reported their features.
 var unaskedCapabilities = []string{"cbhello", "collections", "durableWrite", "nodesExt"}
 
 // capabilityFeatures returns all features that capabilities depend on.

@@ -114,8 +114,8 @@ func (p *Publisher) Manifest(ctx context.Context, doc store.BucketDoc) (kv.Manif
 	return newest, nil
 }
 
-// newestOf returns the newest manifest of the store and the servers. ahead is a server whose copies use an even newer one that all nodes
-// have lost; empty if there is none.
+// newestOf returns the newest manifest of the store and the servers. ahead is a server whose vbuckets refer to an even newer manifest,
+// which no node has any more; empty if there is none.
 func newestOf(newest kv.Manifest, found map[string]enginecmd.Manifest, servers []string) (_ kv.Manifest, ahead string) {
 	for _, node := range slices.Sorted(slices.Values(servers)) {
 		if m, answered := found[node]; answered && (m.UID > newest.UID || newest.Text == nil) {

@@ -29,7 +29,7 @@ type bucketMap struct {
 	Target vbmap.Map
 	// TLS means that the addresses are for TLS.
 	TLS bool
-	// Clients is what clients get besides the map.
+	// Clients has the other settings that are published with the map.
 	Clients store.ClientInfo
 }
 
@@ -80,7 +80,7 @@ type nodeListJSON struct {
 	Revision int64           `json:"rev"`
 	Epoch    int64           `json:"revEpoch"`
 	NodesExt []configNodeExt `json:"nodesExt"`
-	// Alone are the buckets that the node served without a manager when it started.
+	// Alone lists the buckets that the node served standalone when it started.
 	Alone []string `json:"alone,omitempty"`
 }
 
@@ -136,8 +136,8 @@ func (c bucketMap) config() (configJSON, error) {
 	return out, nil
 }
 
-// configNodesExt returns the list of nodes with their external addresses, if there are any. Then all get one, if need be their own:
-// clients skip nodes without, and would take the wrong ones for the indices in the map.
+// configNodesExt returns the list of nodes with their external addresses, if there are any. If any node has one, all get one, which defaults to
+// their own address: clients skip nodes that have none, and the indices in the map would then refer to the wrong nodes.
 func configNodesExt(nodes []Node, tls bool, m manager) ([]configNodeExt, error) {
 	list, err := listNodes(nodes, tls, m.addr)
 	if err != nil || m.external == "" && !slices.ContainsFunc(nodes, func(n Node) bool { return n.External != "" }) {

@@ -25,14 +25,14 @@ type machine struct {
 
 // publication is the state of one bucket.
 type publication struct {
-	// reading means that the map is being read from the store, again that it must be read again afterwards, and rereading that a retry is scheduled.
+	// reading means that the map is being read from the store, again that another read must follow, and rereading that a retry is scheduled.
 	reading, again, rereading bool
 	// resting means that the last map was sent a moment ago, so the next one is delayed unless a caller is waiting for it.
 	resting bool
-	// newest is the latest result.
+	// newest is the configuration that was read last.
 	newest     config
 	deliveries map[string]*delivery
-	// thisRead are the callers that the current read is for. nextRead must wait for the next one, because the current one may have started
+	// thisRead are the callers that wait for the current read. Those in nextRead must wait for the next one, because the current one may have started
 	// before their change.
 	nextRead, thisRead []*pendingAnswer
 	waiters            []*waiter
@@ -51,7 +51,7 @@ type delivery struct {
 	mayArriveLate, repeat bool
 	// retryTimer and repeatTimer are the valid timers, 0 if there is none.
 	retryTimer, repeatTimer int
-	// leaving means that the node is no longer a server. It gets latest, but nothing after that.
+	// leaving means that the node is no longer a server. It is still sent the configuration in latest, but no newer one.
 	leaving bool
 }
 
@@ -126,7 +126,7 @@ func newMachine(shortestRest time.Duration) *machine {
 
 func (m *machine) emit(e effect) { m.effects = append(m.effects, e) }
 
-// take returns the effects so far.
+// take returns the pending effects, and clears them.
 func (m *machine) take() []effect {
 	effects := m.effects
 	m.effects = nil
@@ -204,10 +204,10 @@ func (m *machine) mapRead(bucket string, ready config, err error) []effect {
 }
 
 const (
-	// restPerByte is the pause after a map for each byte that is encoded or sent to a node. It is about ten times the CPU time that this
+	// restPerByte is how much each byte that is encoded or sent to a node adds to the delay before the next map. It is about ten times the CPU time that this
 	// takes, so publishing uses at most a tenth of a core.
 	restPerByte = 20 * time.Nanosecond
-	// shortestRest applies to small maps, because a request to an agent also costs something.
+	// shortestRest is the delay for small maps, whose cost is mostly that of the request to an agent.
 	shortestRest = 10 * time.Millisecond
 	// longestRest limits how long clients of a very large bucket may have an outdated map.
 	longestRest = time.Second

@@ -23,7 +23,7 @@ type Options struct {
 	Guard Guard
 	// Generation returns the store's generation.
 	Generation func() uint64
-	// Turns must be taken to change a configuration on a node.
+	// Turns has the lock that must be held to change a configuration on a node.
 	Turns *enginecmd.Turns
 	Send  enginecmd.Send
 	// Limit is the timeout for a node's answer.

@@ -32,7 +32,7 @@ type Copy struct {
 
 func (c Copy) exists() bool { return c.State != mcbp.VBucketMissing }
 
-// content is the seqno up to which the copy has everything.
+// content is the seqno up to which the copy is complete.
 func (c Copy) content() uint64 {
 	if c.Unfinished {
 		return c.Complete
@@ -40,7 +40,7 @@ func (c Copy) content() uint64 {
 	return c.HighSeqno
 }
 
-// hasData reports whether deleting the copy would delete something that counts.
+// hasData reports whether the copy has data that must not be deleted.
 func (c Copy) hasData() bool { return c.exists() && c.content() > 0 }
 
 // halfBuilt reports whether the copy was still receiving its first snapshot.
@@ -49,7 +49,7 @@ func (c Copy) halfBuilt() bool { return c.exists() && c.HighSeqno > 0 && c.conte
 // fed reports whether everything in the copy came from an active: clients cannot have written to it.
 func (c Copy) fed() bool { return c.State == mcbp.VBucketReplica || c.State == mcbp.VBucketPending }
 
-// mayHaveGoneOn reports whether the copy may have more by now: clients keep writing to an active while the other copies are
+// mayHaveGoneOn reports whether the copy may have advanced since it was queried: clients keep writing to an active while the other copies are
 // queried.
 func (c Copy) mayHaveGoneOn() bool { return c.State == mcbp.VBucketActive && c.FailoverLog == nil }
 
@@ -78,7 +78,7 @@ const (
 	unread
 )
 
-// contains reports whether whole has all data of part that counts, so that part can be deleted. This is so if a stream from whole
+// contains reports whether whole has all of part's data that must be kept, so that part can be deleted. This is so if a stream from whole
 // to part would need no rollback, or if it would only roll back an empty branch, or a snapshot that part has not received
 // completely.
 func contains(whole, part Copy) verdict {
@@ -103,7 +103,7 @@ func contains(whole, part Copy) verdict {
 	return no
 }
 
-// common returns the seqno up to which whole has what was last written to part, and whether whole has that branch at all.
+// common returns the seqno up to which whole shares part's last branch with writes, and whether whole has that branch at all.
 func common(whole, part Copy) (seqno uint64, shared bool) {
 	part = part.acknowledged()
 	if whole.UUID == part.UUID && whole.UUID != 0 {
@@ -163,14 +163,14 @@ func lacksDurable(whole, part Copy) bool {
 	return part.HighPrepared > upper
 }
 
-// lostTail reports whether all that active lacks of part is plain writes that active itself had and lost, as happens when an
+// lostTail reports whether part is ahead of active only by plain writes that active once had and then lost, as happens when an
 // engine is killed. The failover logs that matter must have been read.
 func lostTail(active, part Copy) bool {
 	upper, shared := common(active, part)
 	return part.fed() && shared && upper > 0 && part.HighPrepared <= upper
 }
 
-// uncommitted reports whether part was an active, and all that active lacks of it is durable writes that part did not commit, as
+// uncommitted reports whether part was an active, and is ahead of active only by durable writes that it did not commit, as
 // after a failover while clients write. No client was told that they succeeded. The failover logs that matter must have been
 // read.
 //

@@ -26,7 +26,7 @@ const (
 	UnfencedTakeover
 	// HistoryNeeded means that the failover logs of Nodes must be read first.
 	HistoryNeeded
-	// Conflict means that no copy has the data of all others that count, so any choice would lose acknowledged writes.
+	// Conflict means that no copy contains the data of all the others, so any choice would lose acknowledged writes.
 	Conflict
 	// OrphanedData means that only Nodes have data, and no chain names them.
 	OrphanedData

@@ -10,10 +10,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// When a copy is found to lack something, it is too late to find out since when. So each look records how far the copies have
-// come, and whether a node has been restarted since the last look.
+// Once a copy is found to lack changes, it is too late to find out when it fell behind. So each poll records the progress of the copies,
+// and whether a node has been restarted since the last poll.
 
-// progress is how far the copies of a node have come, all together: separate times for each vbucket would be no more useful.
+// progress is the progress of all copies on a node. Separate times for each vbucket would be no more useful.
 type progress struct {
 	// until is the time up to which the copies have every acknowledged change, on disk too. They can lose anything newer.
 	until time.Time
@@ -23,11 +23,11 @@ type progress struct {
 }
 
 // disk is what a node's copies without a gap still have to write to disk, by vbucket. late means that some of it should have been
-// there by now, going by the last look.
+// on disk by now, according to the last poll.
 type disk struct {
 	unsaved map[uint16]uint64
 	late    bool
-	// caughtUp are the beginnings of gaps that have just ended, but only in memory.
+	// caughtUp has the start times of gaps that have just been closed in memory, but not yet on disk.
 	caughtUp []time.Time
 }
 
@@ -53,7 +53,7 @@ func (l *gapLook) save(vb uint16, node string, want uint64) {
 	d.late = d.late || saved < min(want, l.last.progress[node].goals[vb])
 }
 
-// advance records the progress of the nodes that let clients in.
+// advance records the progress of the nodes that serve clients.
 func (g *Gaps) advance(now time.Time, answers map[string]agentcmd.Copies, disks map[string]*disk) {
 	for node, answer := range answers {
 		if !answer.Admits {
@@ -71,7 +71,7 @@ func (g *Gaps) advance(now time.Time, answers map[string]agentcmd.Copies, disks 
 	}
 }
 
-// inSyncUntil returns the time up to which a node's copies have everything. For an unknown node, that is the last look.
+// inSyncUntil returns the time up to which a node's copies have every acknowledged change. For an unknown node, it is the time of the last poll.
 func (g *Gaps) inSyncUntil(node string) time.Time {
 	if known, ok := g.progress[node]; ok {
 		return known.until
@@ -82,7 +82,7 @@ func (g *Gaps) inSyncUntil(node string) time.Time {
 // lastMoments is how long a manager may take to start after another one, or to notice that a node is silent.
 const lastMoments = 3 * noteEvery
 
-// watched reports whether the copies were looked at recently. It is false after a time without a manager.
+// watched reports whether the copies were polled recently. It is false after a time without a manager.
 func (l *gapLook) watched() bool { return l.now.Sub(l.last.noted) <= lastMoments }
 
 // unwatched reports whether a copy may lack changes that its active acknowledged while no manager was watching, and since when.
@@ -166,7 +166,7 @@ func traceOf(answer agentcmd.Copies) (t trace) {
 	return t
 }
 
-// restart is what happened to an engine since the last look.
+// restart is what happened to an engine since the last poll.
 type restart uint8
 
 const (
@@ -189,7 +189,7 @@ func (l *gapLook) forgot(vb uint16, node string, chain vbmap.Chain) bool {
 	if l.restarts[node] != cameBackUnchanged || len(chain) == 1 {
 		return damaged(node)
 	}
-	// If there were later writes, the other copies have them. That takes all of them as witnesses, in sync.
+	// Any later writes would be on the other copies. That only proves something if all of those have answered and are in sync.
 	others := lists.Exclude(chain.Members(), node)
 	return damaged(node) || len(others) == 0 || slices.ContainsFunc(others, func(other string) bool {
 		return damaged(other) || l.last.of.state(copyKey{vb, other}) != inSync || l.answers[other].Copies[vb].HighSeqno > l.answers[node].Copies[vb].HighSeqno
@@ -202,7 +202,7 @@ func (r restart) forgets(state mcbp.VBucketState) bool {
 	return r == wasKilled || r == restartedUnseen && state != mcbp.VBucketActive
 }
 
-// restarts finds the nodes that were restarted since the last look, and records what all nodes have now.
+// restarts finds the nodes that were restarted since the last poll, and records the current state of all nodes.
 func (g *Gaps) restarts(answers map[string]agentcmd.Copies) (found map[string]restart, changed bool) {
 	found = map[string]restart{}
 	for node, answer := range answers {
@@ -228,7 +228,7 @@ func (g *Gaps) restarts(answers map[string]agentcmd.Copies) (found map[string]re
 	return found, changed
 }
 
-// stillShut reports whether a node that lets no clients in is as it was at the last look, rather than restarted again with less data.
+// stillShut reports whether a node that refuses clients is unchanged since the last poll, rather than restarted again with less data.
 func (g *Gaps) stillShut(node string, is trace) bool {
 	was := g.traces[node]
 	return g.shut[node] && is.Written >= was.Written && is.Seqnos >= was.Seqnos

@@ -8,8 +8,8 @@ import (
 )
 
 // Promotions remembers how much data copies had when they became active. An engine begins the new branch at the last seqno on
-// disk, even if the copy has more in memory. Going by that log, a node that is added back seems to have writes that no other node
-// has. The manager remembers the real seqno as long as it runs. After that, copies in doubt are kept.
+// disk, even if the copy has more in memory. According to that failover log, a node that is added back seems to have writes that no other node
+// has. The manager remembers the real seqno as long as it runs. A later manager doesn't know it, and keeps such copies.
 type Promotions struct {
 	mu sync.Mutex
 	of map[string]map[uint16]kv.FailoverEntry // the last branch of each vbucket that began too early, by bucket

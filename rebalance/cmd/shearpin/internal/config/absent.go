@@ -8,7 +8,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// What to do if there is no file.
+// Advice for when the configuration file is missing.
 var (
 	adviceManager = "name your configuration with --config FILE, or write one to start from: " + advice.NoConfiguration().Command
 	adviceClient  = "say where the manager is, with --config FILE or --control SOCKET"

@@ -38,14 +38,14 @@ func (r *Role) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// Token is a token for callers over TCP. Its name is who they are in the audit.
+// Token is a token for callers over TCP. Its name identifies them in the audit log.
 type Token struct {
 	Name string `yaml:"name"`
 	Role Role   `yaml:"role"`
 	File string `yaml:"file"`
 }
 
-// ControlTLS has the PEM files that callers over TCP are shown.
+// ControlTLS has the PEM files of the control API's TCP listener.
 type ControlTLS struct {
 	Certificate string `yaml:"certificate"`
 	Key         string `yaml:"key"`
@@ -62,7 +62,7 @@ func isWord(name string) bool {
 		!strings.ContainsFunc(name, func(r rune) bool { return !inside(r) })
 }
 
-// access checks who may use the address.
+// access checks the tokens and TLS settings of the TCP listener.
 func (k *checker) access() {
 	c := k.c.Control
 	names := map[string]int{}
@@ -104,7 +104,7 @@ func (k *checker) access() {
 // adminName is the name of the token in control.token_file.
 const adminName = "admin"
 
-// AllTokens are the tokens for callers over TCP, that in control.token_file first.
+// AllTokens returns the tokens for callers over TCP, beginning with the one in control.token_file.
 func (c *Control) AllTokens() []Token {
 	if c.TokenFile == "" {
 		return c.Tokens
@@ -116,11 +116,11 @@ func (c *Control) AllTokens() []Token {
 type Caller struct {
 	Name string
 	Role Role
-	// Digest is that of the token.
+	// Digest is the hash of the token.
 	Digest [sha256.Size]byte
 }
 
-// Callers reads the tokens of all who may use the address. The error has all that is wrong with the files.
+// Callers reads all tokens for the TCP listener. The error lists every problem with their files.
 func (c *Config) Callers() ([]Caller, error) {
 	var callers []Caller
 	var errs []error
@@ -178,7 +178,7 @@ func (c *Config) tokenError(t Token, err error) error {
 	return fmt.Errorf("%s: %s: %w", c.Path, field, err)
 }
 
-// ControlTLS is what the address shows to callers; nil if it doesn't encrypt. It follows its files.
+// ControlTLS returns the TLS configuration of the TCP listener, or nil without TLS. The certificate is reloaded when its files change.
 func (c *Config) ControlTLS(log *slog.Logger) (*tls.Config, error) {
 	t := c.Control.TLS
 	if t == nil {
@@ -191,7 +191,7 @@ func (c *Config) ControlTLS(log *slog.Logger) (*tls.Config, error) {
 	return config, nil
 }
 
-// shown is the configuration of a server with this certificate, which may be replaced at any time.
+// shown returns the TLS configuration of a server with this certificate, which may be replaced at any time.
 func shown(certificate, key string, log *slog.Logger) (*tls.Config, error) {
 	files, err := kv.NewTLSFiles(kv.TLSPaths{Certificate: certificate, Key: key}, log)
 	if err != nil {
@@ -210,7 +210,7 @@ func shown(certificate, key string, log *slog.Logger) (*tls.Config, error) {
 const maxCertificate = 1 << 20
 
 // TrustControl is for commands that find the manager through its configuration: they know its certificate, so they trust
-// that one, whatever the address is called. It is nil if the address doesn't encrypt.
+// exactly that one, under any host name. It returns nil if the listener has no TLS.
 func (c *Config) TrustControl() (*tls.Config, error) {
 	if c.Control.TLS == nil {
 		return nil, nil

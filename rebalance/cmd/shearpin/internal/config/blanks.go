@@ -18,10 +18,10 @@ func plainBlanks(text []byte) []byte {
 	return bytes.Join(lines, nil)
 }
 
-// lookalike reports whether r looks like a space but is none to YAML.
+// lookalike reports whether r looks like a space, but is not one in YAML.
 func lookalike(r rune) bool { return r != ' ' && unicode.Is(unicode.Zs, r) }
 
-// plainValue has ordinary spaces only, for names that are compared with each other.
+// plainValue replaces unusual spaces with ordinary ones, so that names can be compared.
 func plainValue(value string) string {
 	return strings.Map(func(r rune) rune {
 		if lookalike(r) {

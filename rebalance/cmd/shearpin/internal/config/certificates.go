@@ -81,7 +81,7 @@ func (a *Agent) Expiries() []Expiry {
 	return all
 }
 
-// certificates returns those in a PEM file. [Config.CheckFiles] reports files that can't be used.
+// certificates returns the certificates in a PEM file. [Config.CheckFiles] reports files that can't be used.
 func (c *Config) certificates(name string) (all []*x509.Certificate) {
 	if name == "" {
 		return nil

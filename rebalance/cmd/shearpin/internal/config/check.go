@@ -53,7 +53,7 @@ func Parse(path string, data []byte) (*Config, error) {
 	return whole(c, wrong, nil)
 }
 
-// whole refuses a file with mistakes. err means that it could not be read.
+// whole returns the configuration only if it has no mistakes. err is the error from reading the file.
 func whole[F any](file *F, wrong Errors, err error) (*F, error) {
 	if err == nil && len(wrong) > 0 {
 		err = wrong.sorted()
@@ -64,7 +64,7 @@ func whole[F any](file *F, wrong Errors, err error) (*F, error) {
 	return file, nil
 }
 
-// withFiles is [whole] with the mistakes in what the file names.
+// withFiles is like [whole], but also checks the files that the configuration refers to.
 func withFiles[F any, P interface {
 	*F
 	CheckFiles() (warnings Errors, err error)
@@ -91,7 +91,7 @@ func readConfig(path, advice string) (*Config, Errors, error) {
 	return c, wrong, nil
 }
 
-// parse returns what it could read, nil if that is nothing, and all mistakes.
+// parse returns as much of the configuration as it could read, or nil, and all mistakes.
 func parse(path string, data []byte) (*Config, Errors) {
 	c := &Config{Path: path, at: map[string]*token.Position{}}
 	d := &decoder{file: path, at: c.at}
@@ -106,11 +106,11 @@ func parse(path string, data []byte) (*Config, Errors) {
 // checker checks values, and the files that they name. Values of fields with the wrong structure are empty.
 type checker struct {
 	c *Config
-	// warnings are about what works, but not as it should.
+	// warnings are about settings that work, but are probably not intended.
 	errors, warnings Errors
 }
 
-// result has everything that was found, in the order of the file.
+// result returns all mistakes and warnings, in the order of the file.
 func (k *checker) result() (warnings Errors, err error) {
 	if len(k.errors) > 0 {
 		err = k.errors.sorted()
@@ -128,7 +128,7 @@ func (k *checker) doubtf(field, format string, args ...any) {
 	k.warnings = append(k.warnings, k.c.mistake(field, fmt.Sprintf(format, args...)))
 }
 
-// mistake is at a field. If that is missing, its position is that of the object it belongs in.
+// mistake returns an error at the position of a field or, if the field is missing, of its parent.
 func (c *Config) mistake(field, why string) *Error {
 	e := &Error{File: c.Path, Field: field, Why: why}
 	for at := field; ; at = parent(at) {
@@ -192,7 +192,7 @@ func (k *checker) check() {
 	k.log()
 }
 
-// toNodes checks how nodes are reached.
+// toNodes checks the settings for connections to nodes.
 func (k *checker) toNodes() {
 	c := k.c
 	if c.TLS != nil && (c.TLS.Certificate == "") != (c.TLS.Key == "") {

@@ -62,7 +62,7 @@ func (c *Config) Cluster(log *slog.Logger) (rebalance.Config, error) {
 	return out, err
 }
 
-// peers is the encryption between managers and agents, nil if there is none.
+// peers returns the TLS configuration between managers and agents, or nil without TLS.
 func (c *Config) peers(log *slog.Logger) (func() (*tls.Config, error), error) {
 	if c.PeerTLS == nil {
 		return nil, nil

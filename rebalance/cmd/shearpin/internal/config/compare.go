@@ -10,8 +10,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// Compare lists the points in which the cluster is not as the configuration says, in the order of the file, each with what
-// ends the difference. What the configuration leaves open is no difference, and with etcd nothing is.
+// Compare lists the differences between the cluster and the configuration, in the order of the file, each with a way to resolve it.
+// Keys that the file omits are not compared. With etcd, it reports no differences.
 func (c *Config) Compare(members []rebalance.Member, buckets []rebalance.BucketStatus) []client.Difference {
 	d := &comparison{c: c}
 	if c.Etcd != nil {
@@ -36,7 +36,7 @@ type comparison struct {
 	found []client.Difference
 }
 
-// add notes a difference. what happens and what to do follows the name.
+// add records a difference. The name is followed by the text that describes it and gives advice.
 func (d *comparison) add(field, name, configured, is, what string) {
 	d.found = append(d.found, client.Difference{
 		Field: field, Line: d.c.mistake(field, what).Line, Name: name, Configured: configured, Cluster: is, Text: name + " " + what,

@@ -66,11 +66,11 @@ type Node struct {
 	Weight int    `yaml:"weight"`
 	// Agent is the host:port of the agent beside the node; empty if the manager replicates into the node.
 	Agent string `yaml:"agent"`
-	// External is its host:port for clients that cannot reach Addr.
+	// External is the node's host:port for clients that cannot reach Addr.
 	External string `yaml:"external"`
 	// SystemPort is its port for managers, agents and replication, on the host of Addr; 0 if it has none.
 	SystemPort int `yaml:"system_port"`
-	// Disk is the room for its buckets' files; 0 if nobody says.
+	// Disk is the disk space for the node's buckets; 0 if it is not configured.
 	Disk Bytes `yaml:"disk"`
 }
 
@@ -82,7 +82,7 @@ type TLS struct {
 	ServerName  string `yaml:"server_name"`
 }
 
-// PeerTLS has the PEM files with which managers and agents know each other. All three are needed.
+// PeerTLS has the PEM files with which managers and agents authenticate each other. All three are needed.
 type PeerTLS struct {
 	CA          string `yaml:"ca"`
 	Certificate string `yaml:"certificate"`
@@ -102,7 +102,7 @@ type Bucket struct {
 	Copy     rebalance.CopyMethod `yaml:"copy"`
 }
 
-// DefaultReplicas is how many replicas a new bucket has if nobody says otherwise.
+// DefaultReplicas is how many replicas a new bucket has by default.
 const DefaultReplicas = 1
 
 // Retry says whether failed rebalances are retried automatically.
@@ -175,7 +175,7 @@ type Management struct {
 	Listen    string `yaml:"listen"`
 	Advertise string `yaml:"advertise"`
 	External  string `yaml:"external"`
-	// Certificate and Key are shown to clients. The default is the pair used for connections to nodes.
+	// Certificate and Key are the server's TLS key pair. The default is the pair used for connections to nodes.
 	Certificate string `yaml:"certificate"`
 	Key         string `yaml:"key"`
 }

@@ -52,7 +52,7 @@ func (e Errors) Unwrap() []error {
 	return errs
 }
 
-// without leaves out those that only follow from others: the same field has a mistake, or one above or below it.
+// without omits mistakes that merely follow from others, which are in the same field, its parent or one of its children.
 func (e Errors) without(others Errors) (rest Errors) {
 	within := func(inner, outer string) bool {
 		after, found := strings.CutPrefix(inner, outer)

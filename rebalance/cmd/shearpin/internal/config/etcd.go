@@ -14,7 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
 
-// Etcd is where several managers have their store. One of them leads, the others wait.
+// Etcd is the store that several managers share. One of them is the leader, and the others are standbys.
 type Etcd struct {
 	// Endpoints are the URLs of its members. Prefix starts all keys of this cluster.
 	Endpoints   []string `yaml:"endpoints"`
@@ -22,7 +22,7 @@ type Etcd struct {
 	CA          string   `yaml:"ca"`
 	Certificate string   `yaml:"certificate"`
 	Key         string   `yaml:"key"`
-	// User logs in with the password in PasswordFile. Without it, the certificate has to do.
+	// User logs in with the password in PasswordFile. Without a user, the client certificate authenticates the manager.
 	User         string `yaml:"user"`
 	PasswordFile string `yaml:"password_file"`
 }

@@ -14,8 +14,8 @@ import (
 )
 
 // CheckFiles reads everything that the configuration names: passwords, tokens, certificates, the store. It also looks
-// whether the manager may write where it has to. All mistakes come together, as [Errors]. warnings are about what works, but
-// not as it should. Nothing is changed, and a running manager is not disturbed.
+// whether the manager may write where it has to. All mistakes come together, as [Errors]. The warnings are about settings that work,
+// but are probably not intended. Nothing is changed, and a running manager is not disturbed.
 func (c *Config) CheckFiles() (warnings Errors, err error) {
 	k := &checker{c: c}
 	k.password()
@@ -114,7 +114,7 @@ func (k *checker) encryption() {
 	}
 }
 
-// identity checks whom the certificate for managers and agents is for. Files that cannot be read have been reported.
+// identity checks the subject of the peer certificate. It ignores unreadable files, which are reported elsewhere.
 func (k *checker) identity(id transport.Identity) {
 	peers, err := k.c.peers(nil)
 	if peers == nil || err != nil {
@@ -166,7 +166,7 @@ func (k *checker) certificate(section, certificate, key string) {
 	}
 }
 
-// tokens checks what callers over TCP need.
+// tokens checks the files that the control API's TCP listener needs.
 func (k *checker) tokens() {
 	c, missing := k.c, len(k.errors)
 	for i, t := range c.Control.AllTokens() {
@@ -207,7 +207,7 @@ func (k *checker) store() {
 	}
 }
 
-// kept checks that a file can be written, or created. Without a name there is none, which has been said.
+// kept checks that a file can be written, or created. It ignores an empty name, which is reported elsewhere.
 func (k *checker) kept(field, name string) bool {
 	path := k.c.Resolve(name)
 	info, err := os.Stat(path)

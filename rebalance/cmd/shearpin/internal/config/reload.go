@@ -14,7 +14,7 @@ var reloadable = []string{
 	"control.token_file", "control.tokens", "control.tls.", "log.level",
 }
 
-// Changes lists the keys that another configuration has differently, lists as a whole. restart are those that cannot change
+// Changes returns the keys whose values differ in another configuration; a list counts as one value. restart has those that cannot change
 // while the manager runs.
 func (c *Config) Changes(other *Config) (live, restart []string) { return sortChanges(*c, *other) }
 

@@ -42,7 +42,7 @@ func (b *Bytes) UnmarshalText(text []byte) error {
 // Quota is the memory of a bucket on each node, as a flag.
 type Quota Bytes
 
-// MinQuota is far below what any bucket needs. Whoever wants less has forgotten the unit.
+// MinQuota is far below what any bucket needs. A smaller value almost certainly lacks its unit.
 const MinQuota = 1 << 20
 
 // UnmarshalText parses a size that is large enough.
@@ -82,7 +82,7 @@ func bytesOf(text string) (int64, bool) {
 		}
 		amount, err := strconv.ParseFloat(number, 64)
 		bytes := amount * unit.bytes
-		// Not 1e3, NaN or 0x10, which are numbers for Go only; and no part of a byte.
+		// Reject 1e3, NaN and 0x10, which only Go takes for numbers, and fractions of a byte.
 		plain := strings.Trim(number, "0123456789.") == ""
 		return int64(bytes), err == nil && plain && bytes < math.MaxInt64 && (unit.bytes > 1 || bytes == math.Trunc(bytes))
 	}

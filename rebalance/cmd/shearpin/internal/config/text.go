@@ -32,7 +32,7 @@ func (d Duration) MarshalYAML() (any, error) { return time.Duration(d).String(),
 // MarshalYAML writes the level as it is read.
 func (l Level) MarshalYAML() (any, error) { return strings.ToLower(slog.Level(l).String()), nil }
 
-// Secrets are all that the configuration knows, as far as they can be read.
+// Secrets returns all passwords and tokens of the configuration that can be read.
 func (c *Config) Secrets() (secrets []string) {
 	if login, err := c.login(); err == nil && login.Password != "" {
 		secrets = append(secrets, login.Password)

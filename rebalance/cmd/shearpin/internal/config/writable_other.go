@@ -2,5 +2,5 @@
 
 package config
 
-// writable cannot be told without trying it.
+// writable can't check permissions on this platform without writing.
 func writable(string) bool { return true }
