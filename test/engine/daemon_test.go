@@ -2,12 +2,14 @@ package engine
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -15,19 +17,49 @@ import (
 	"github.com/shearpin/shearpin/test/engine/daemon"
 )
 
-const (
-	manager  = "@manager"
-	password = "for-this-test-only"
-)
+const password = "for-this-test-only"
+
+// without returns the name of a user that has every privilege that a cluster manager needs, except the given one.
+func without(privilege string) string { return "@without" + privilege }
+
+func moreUsers() map[string]daemon.Privileges {
+	users := map[string]daemon.Privileges{}
+	for _, lacked := range []string{"NodeSupervisor", "SimpleStats", "DcpConsumer", "DcpProducer", "DcpStream"} {
+		others := func(all ...string) []string {
+			return slices.DeleteFunc(all, func(p string) bool { return p == lacked })
+		}
+		users[without(lacked)] = daemon.Privileges{
+			Node:    others("Administrator", "Stats", "SystemSettings", "Unthrottled", "NodeSupervisor"),
+			Buckets: others("Read", "Upsert", "Insert", "Delete", "SimpleStats", "DcpConsumer", "DcpProducer", "DcpStream"),
+		}
+	}
+	users[otherManager] = daemon.Privileges{Node: []string{"all"}, Buckets: []string{"all"}}
+	return users
+}
+
+// otherManager differs from the manager's user only in its name.
+const otherManager = "@another"
+
+// shearpin builds the command once. The shared node is always the first to be started.
+var shearpin = sync.OnceValues(func() (string, error) { return daemon.Build(context.Background(), shared.dir) })
 
 // startDaemon starts a real engine on a free loopback port, in its own folder.
-func startDaemon(dir, name string) (*node, error) {
-	port, err := freePort()
+func startDaemon(dir, name string, settings map[string]any) (*node, error) {
+	command, err := shearpin()
 	if err != nil {
 		return nil, err
 	}
-	prepared, err := daemon.Prepare(*program, *programEtc, filepath.Join(dir, name), port, manager, password)
+	addr, err := daemon.FreeAddress()
 	if err != nil {
+		return nil, err
+	}
+	prepared, err := daemon.Prepare(context.Background(), daemon.Options{
+		Shearpin: command, Program: *program, Dir: filepath.Join(dir, name), Addr: addr, Password: password, Settings: settings,
+	})
+	if err != nil {
+		return nil, err
+	}
+	if err := prepared.AddUsers(password, moreUsers()); err != nil {
 		return nil, err
 	}
 	var (
@@ -45,7 +77,6 @@ func startDaemon(dir, name string) (*node, error) {
 			return err
 		}
 		process = exec.Command(prepared.Command[0], prepared.Command[1:]...)
-		process.Dir, process.Env = prepared.Dir, append(os.Environ(), prepared.Env...)
 		said.Reset()
 		process.Stdout, process.Stderr = &said, &said
 		if err := process.Start(); err != nil {
@@ -77,15 +108,7 @@ func startDaemon(dir, name string) (*node, error) {
 		return kv.Endpoint{Node: name, Addr: prepared.Addr, Credentials: kv.Credentials{User: user, Password: password}}
 	}
 	return &node{
-		name: name, endpoint: login(manager), kill: kill, start: start, close: func() { _ = kill() },
-		lacking: func(_ *testing.T, privilege, _ string) kv.Endpoint { return login(daemon.Without(privilege)) },
+		name: name, endpoint: login(daemon.User), system: prepared.Local, kill: kill, start: start, close: func() { _ = kill() },
+		lacking: func(_ *testing.T, privilege, _ string) kv.Endpoint { return login(without(privilege)) },
 	}, nil
-}
-
-func freePort() (int, error) {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return 0, err
-	}
-	return listener.Addr().(*net.TCPAddr).Port, listener.Close()
 }

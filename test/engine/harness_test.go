@@ -19,10 +19,9 @@ import (
 )
 
 var (
-	program    = flag.String("engine", "", "the daemon of a real engine (memcached), of which the tests start nodes")
-	programEtc = flag.String("engine.etc", "", "the folder that holds kv/error_maps; ../etc/couchbase beside the daemon by default")
-	endpoints  = flag.String("endpoints", "", "a running node, HOST:PORT, instead of one of our own")
-	user       = flag.String("user", "", "the account on -endpoints; its password is in SHEARPIN_PASSWORD")
+	program   = flag.String("engine", "", "the daemon of a real engine (memcached), of which the tests start nodes")
+	endpoints = flag.String("endpoints", "", "a running node, HOST:PORT, instead of one of our own")
+	user      = flag.String("user", "", "the account on -endpoints; its password is in SHEARPIN_PASSWORD")
 )
 
 // patience is the timeout for things that a working node does in milliseconds.
@@ -32,6 +31,8 @@ const patience = 60 * time.Second
 type node struct {
 	name     string
 	endpoint kv.Endpoint
+	// system is the address of a system port. Only real engines that we started have one.
+	system string
 	// kill ends the node without warning; start starts it again on its files. Both are nil for nodes that we did not
 	// start.
 	kill, start func() error
@@ -100,7 +101,7 @@ func startNode(dir, name string) (*node, error) {
 		login := kv.Credentials{User: *user, Password: os.Getenv("SHEARPIN_PASSWORD")}
 		return &node{name: name, endpoint: kv.Endpoint{Node: name, Addr: *endpoints, Credentials: login}, close: func() {}}, nil
 	case *program != "":
-		return startDaemon(dir, name)
+		return startDaemon(dir, name, nil)
 	}
 	return startEmbedded(dir+"/"+name, name)
 }

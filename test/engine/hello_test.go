@@ -24,8 +24,7 @@ func bare(t *testing.T, ep kv.Endpoint) *peer {
 	require.NoError(t, conn.SetDeadline(time.Now().Add(patience)))
 	p := &peer{t, conn, bufio.NewReader(conn)}
 	if ep.Credentials.User != "" {
-		login := "\x00" + ep.Credentials.User + "\x00" + ep.Credentials.Password
-		require.Equal(t, mcbp.StatusSuccess, p.ask(&mcbp.Packet{Opcode: mcbp.OpSASLAuth, Key: []byte("PLAIN"), Value: []byte(login)}))
+		p.login(ep.Credentials)
 	}
 	return p
 }

@@ -8,14 +8,11 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -32,7 +29,6 @@ var (
 	freeze    = flag.Duration("freeze", 2*time.Second, "how long a node is frozen")
 	engine    = flag.String("engine", "", "the daemon of a real engine (memcached) to use for the nodes, in place of shearpin kvnode")
 	built     = flag.String("shearpin", "", "a shearpin to test, in place of building this one; with an older one, see what a test finds there")
-	engineEtc = flag.String("engine.etc", "", "the folder that holds its kv/error_maps; ../etc/couchbase beside the daemon by default")
 )
 
 // killPatience is the timeout for anything that a test with processes waits for.
@@ -115,7 +111,7 @@ func (s *site) manage(user, more string) {
 	s.t.Helper()
 	var config strings.Builder
 	if user != "" {
-		fmt.Fprintf(&config, "credentials: {user: %s, password_env: SHEARPIN_PASSWORD}\n", user)
+		fmt.Fprintf(&config, "credentials: {user: %q, password_env: SHEARPIN_PASSWORD}\n", user)
 	}
 	fmt.Fprintf(&config, "store: store.db\ncontrol: {socket: c.sock}\njanitor_interval: 1s\n%snodes:\n", more)
 	for _, n := range s.nodes {
@@ -132,26 +128,11 @@ func (s *site) manage(user, more string) {
 
 func (s *site) path(name string) string { return filepath.Join(s.dir, name) }
 
-// given are the addresses that somebody has got, who may not listen there yet.
-var given sync.Map
-
-// freeAddress returns a local address on which nobody listens and which the system never assigns to an outgoing
-// connection: a node that was down must find it free again, and nobody may connect to themselves there.
 func freeAddress(t testing.TB) string {
 	t.Helper()
-	for range 100 {
-		addr := fmt.Sprintf("127.0.0.1:%d", 20_000+rand.IntN(10_000))
-		if _, taken := given.LoadOrStore(addr, true); taken {
-			continue
-		}
-		l, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", addr)
-		if err == nil {
-			require.NoError(t, l.Close())
-			return addr
-		}
-	}
-	require.Fail(t, "no port is free")
-	return ""
+	addr, err := daemon.FreeAddress()
+	require.NoError(t, err)
+	return addr
 }
 
 // node returns a node as a process: ours, or a real engine.
@@ -160,13 +141,11 @@ func (s *site) node(name, addr string) *process {
 	if *engine == "" {
 		return s.embedded(name, addr)
 	}
-	_, port, err := net.SplitHostPort(addr)
+	prepared, err := daemon.Prepare(s.t.Context(), daemon.Options{
+		Shearpin: s.path("shearpin"), Program: *engine, Dir: s.path(name), Addr: addr, Password: password,
+	})
 	require.NoError(s.t, err)
-	number, err := strconv.Atoi(port)
-	require.NoError(s.t, err)
-	prepared, err := daemon.Prepare(*engine, *engineEtc, s.path(name), number, user, password)
-	require.NoError(s.t, err)
-	return s.process(&process{name: name, command: prepared.Command, ready: prepared.Ready, dir: prepared.Dir, env: prepared.Env})
+	return s.process(&process{name: name, command: prepared.Command, ready: prepared.Ready})
 }
 
 // embedded returns a node of ours.

@@ -18,12 +18,13 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
+	"github.com/shearpin/shearpin/test/engine/daemon"
 )
 
 const (
 	bucketName = "orders"
 	vbuckets   = 64
-	user       = "manager"
+	user       = daemon.User
 	password   = "secret"
 	// patience is the timeout for anything a test waits for, and for the test itself.
 	patience = time.Minute

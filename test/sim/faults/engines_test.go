@@ -1,7 +1,7 @@
 package faults
 
 import (
-	"encoding/json"
+	"context"
 	"errors"
 	"flag"
 	"fmt"
@@ -24,10 +24,7 @@ import (
 	"github.com/shearpin/shearpin/test/engine/daemon"
 )
 
-var (
-	program    = flag.String("engine", "", "run real engines, in real time: the path of their daemon, memcached")
-	programEtc = flag.String("engine.etc", "", "the folder that holds its kv/error_maps; ../etc/couchbase beside the daemon by default")
-)
+var program = flag.String("engine", "", "run real engines, in real time: the path of their daemon, memcached")
 
 // engine is a running KV engine. Close ends it cleanly unless it was killed.
 type engine interface {
@@ -54,7 +51,25 @@ func elapse(d time.Duration) {
 	}
 }
 
-const user, password = "@ns_server", "password"
+// shearpin is the command that starts real engines.
+var shearpin string
+
+func TestMain(m *testing.M) {
+	flag.Parse()
+	if *program != "" {
+		dir, err := os.MkdirTemp("", "faults")
+		if err != nil {
+			panic(err)
+		}
+		defer func() { _ = os.RemoveAll(dir) }() // it is temporary anyway
+		if shearpin, err = daemon.Build(context.Background(), dir); err != nil {
+			panic(err)
+		}
+	}
+	m.Run()
+}
+
+const user, password = daemon.User, "password"
 
 func credentials() kv.Credentials {
 	if *program == "" {
@@ -88,18 +103,17 @@ type realEngine struct {
 func (w *world) startDaemon(m *machine) *realEngine {
 	t := w.t
 	if m.daemon == nil {
-		var err error
-		m.daemon, err = daemon.Prepare(*program, *programEtc, m.dir, 0, user, password)
+		addr, err := daemon.FreeAddress()
+		require.NoError(t, err)
+		m.daemon, err = daemon.Prepare(t.Context(), daemon.Options{Shearpin: shearpin, Program: *program, Dir: m.dir, Addr: addr, Password: password})
 		require.NoError(t, err)
 	}
 	require.NoError(t, os.RemoveAll(m.daemon.Ready))
 	e := &realEngine{t: t, process: exec.Command(m.daemon.Command[0], m.daemon.Command[1:]...)}
-	e.process.Dir, e.process.Env = m.dir, append(os.Environ(), m.daemon.Env...)
 	require.NoError(t, e.process.Start())
-	var listening struct{ Ports []struct{ Port int } }
 	require.Eventually(t, func() bool {
 		text, err := os.ReadFile(m.daemon.Ready)
-		return err == nil && json.Unmarshal(text, &listening) == nil && len(listening.Ports) > 0
+		return err == nil && len(text) > 0
 	}, time.Minute, 10*time.Millisecond, "the daemon does not start")
 	e.listener = w.net.Listen(m.addr())
 	e.relays.Go(func() {
@@ -108,7 +122,7 @@ func (w *world) startDaemon(m *machine) *realEngine {
 			if err != nil {
 				return
 			}
-			e.relays.Go(func() { e.relay(conn, fmt.Sprint("127.0.0.1:", listening.Ports[0].Port)) })
+			e.relays.Go(func() { e.relay(conn, m.daemon.Addr) })
 		}
 	})
 	return e
