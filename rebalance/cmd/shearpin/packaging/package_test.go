@@ -84,12 +84,14 @@ func TestThePackageLeavesNothingBehind(t *testing.T) {
 		}))
 		return all[1:]
 	}
+	require.NoError(t, os.MkdirAll(filepath.Join(root, "var/lib/systemd"), 0o755)) // every Debian system has it, for the state of its helpers
+	before := files()
 	dpkg("--install", deb)
 	assert.Subset(t, files(), []string{"lib/systemd/system/shearpin-agent.service", "usr/share/doc/shearpin/runbooks.md", "usr/share/shearpin/alerts.yaml"})
 	assert.Contains(t, run(t, filepath.Join(root, "usr/bin/shearpin"), "--version"), "commit")
 	dpkg("--install", deb) // as an upgrade
 	dpkg("--purge", "shearpin")
-	assert.Empty(t, files())
+	assert.Equal(t, before, files())
 
 	dpkg("--install", deb)
 	for _, file := range []string{"etc/shearpin/cluster.yaml", "var/lib/shearpin/shearpin.db"} {
