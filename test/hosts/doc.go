@@ -6,7 +6,7 @@
 //
 // The tests need root, debootstrap, systemd-container, iproute2 and openssh-client:
 //
-//	go -C test/hosts test -timeout 40m [-engine /opt/couchbase/bin/memcached] [-package FILE.deb]
+//	go -C test/hosts test -timeout 40m [-engine /opt/couchbase/bin/memcached] [-package FILE.deb] [-node-modules DIR]
 //
 // The hosts' base system is downloaded once, into the user's cache folder.
 package hosts

@@ -1,15 +1,20 @@
 package hosts
 
 import (
+	"archive/zip"
 	"crypto/tls"
 	"fmt"
 	"io"
+	"io/fs"
 	"net/http"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
 // The steps share one cluster, and each ends with durable writes and a check of all earlier ones.
@@ -21,9 +26,12 @@ func TestTheTutorialsClusterThroughFaults(t *testing.T) {
 		run        func(*tutorial)
 	}{
 		{"a standby links to the leader", false, (*tutorial).standby},
+		{"SDKs describe the buckets", false, (*tutorial).buckets},
 		{"an engine keeps exiting", false, (*tutorial).exitingEngine},
 		{"the engine's settings have mistakes", true, (*tutorial).settings},
 		{"an application uses up the connections", true, (*tutorial).connections},
+		{"a source is nearly out of memory", true, (*tutorial).nearlyFull},
+		{"a bug report has the engines' logs", true, (*tutorial).collect},
 		{"all hosts reboot", false, (*tutorial).reboot},
 		{"all hosts lose power", false, (*tutorial).powerCut},
 	} {
@@ -74,6 +82,53 @@ func (c *tutorial) standby() {
 	for _, answer := range standbys {
 		assert.Contains(c.t, answer, leader)
 	}
+}
+
+// nodeProgram is an application that uses the Node SDK.
+const nodeProgram = `const [seeds, password] = process.argv.slice(1)
+require('couchbase').connect(seeds, {username: 'shop', password, security: {trustStorePath: 'cluster/n0/ca.pem'}}).then(async cluster => {
+  console.log((await cluster.buckets().getBucket('orders')).name, (await cluster.buckets().getAllBuckets()).length)
+  await cluster.close()
+})`
+
+func (c *tutorial) buckets() {
+	all, err := c.cluster().Buckets().GetAllBuckets(nil)
+	require.NoError(c.t, err)
+	assert.Contains(c.t, all, "orders")
+	if *nodeModules == "" {
+		c.t.Log("not run without -node-modules: the Node SDK")
+		return
+	}
+	assert.Equal(c.t, "orders 1\n", c.run(`NODE_PATH=$1 node -e "$2" "$3" "$4"`, *nodeModules, nodeProgram, c.seeds, c.password))
+}
+
+// nearlyFull lowers the share of the quota above which engines refuse streams, because clients can't reliably hold a bucket above 96 %. Only the
+// name of the user gets the rebalance its streams.
+func (c *tutorial) nearlyFull() {
+	c.hosts[0].shearpin("buckets create stock --vbuckets 6 --replicas 0")
+	for _, h := range c.hosts {
+		login := kv.Credentials{User: "@ns_server", Password: strings.TrimSpace(c.read("cluster/n0/password"))}
+		client, err := kv.Connect(c.t.Context(), kv.Endpoint{Addr: h.address() + ":11206", Credentials: login, TLS: &tls.Config{RootCAs: c.trusted()}}, "stock")
+		require.NoError(c.t, err)
+		const flush = "\x00\x00\x00\x01" // the category of the setting
+		answer, err := client.Do(c.t.Context(), &mcbp.Packet{Opcode: mcbp.OpSetParam, Extras: []byte(flush), Key: []byte("backfill_mem_threshold"), Value: []byte("0")})
+		require.NoError(c.t, err)
+		require.Equal(c.t, mcbp.StatusSuccess, answer.Status(), "%s", answer.Value())
+		require.NoError(c.t, client.Close())
+	}
+	c.hosts[0].shearpin("buckets edit stock --replicas 1")
+	assert.Contains(c.t, c.hosts[0].shearpin("rebalance --json"), `"complete"`)
+	c.hosts[0].shearpin("buckets delete stock --yes")
+}
+
+func (c *tutorial) collect() {
+	c.hosts[0].shearpin("collect /root/report.zip")
+	report, err := zip.OpenReader(c.hosts[0].dir + "/root/root/report.zip")
+	require.NoError(c.t, err)
+	defer report.Close()
+	logs, err := fs.ReadFile(report, "manager/engine-logs.txt")
+	require.NoError(c.t, err)
+	assert.Positive(c.t, strings.Count(string(logs), " INFO "), "%.500s", logs)
 }
 
 func (c *tutorial) exitingEngine() {

@@ -4,6 +4,7 @@ go 1.26.0
 
 require (
 	github.com/couchbase/gocb/v2 v2.11.1
+	github.com/shearpin/shearpin v0.0.0
 	github.com/stretchr/testify v1.12.1
 )
 
@@ -19,6 +20,8 @@ require (
 	github.com/google/uuid v1.6.0 // indirect
 	github.com/gorilla/websocket v1.5.3 // indirect
 	github.com/grpc-ecosystem/go-grpc-middleware v1.4.0 // indirect
+	github.com/xdg-go/scram v1.4.0 // indirect
+	github.com/xdg-go/stringprep v1.0.4 // indirect
 	go.opentelemetry.io/auto/sdk v1.2.1 // indirect
 	go.opentelemetry.io/contrib/instrumentation/google.golang.org/grpc/otelgrpc v0.62.0 // indirect
 	go.opentelemetry.io/otel v1.44.0 // indirect

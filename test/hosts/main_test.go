@@ -17,6 +17,8 @@ import (
 var (
 	engine = flag.String("engine", "", "a real engine's memcached, whose installation becomes /opt/couchbase on the hosts; without, the embedded node")
 	deb    = flag.String("package", "", "the Debian package to test; without, it is built from this source")
+
+	nodeModules = flag.String("node-modules", "", "a folder node_modules that has the Node SDK, the package couchbase")
 )
 
 // labVariable names the folder that prepare has filled. It is only set inside the namespaces.

@@ -64,15 +64,19 @@ func (c *tutorial) trusted() *x509.CertPool {
 	return pool
 }
 
-// connect starts an application with an unmodified SDK. It ends with the current test.
 func (c *tutorial) connect() *gocb.Collection {
+	return c.cluster().Bucket("orders").DefaultCollection()
+}
+
+// cluster starts an application with an unmodified SDK. It ends with the current test.
+func (c *tutorial) cluster() *gocb.Cluster {
 	cluster, err := gocb.Connect(c.seeds, gocb.ClusterOptions{
 		Username: "shop", Password: c.password, SecurityConfig: gocb.SecurityConfig{TLSRootCAs: c.trusted()},
 		TimeoutsConfig: gocb.TimeoutsConfig{KVTimeout: time.Minute, KVDurableTimeout: time.Minute},
 	})
 	require.NoError(c.t, err)
 	c.t.Cleanup(func() { _ = cluster.Close(nil) })
-	return cluster.Bucket("orders").DefaultCollection()
+	return cluster
 }
 
 // write makes durable writes that must survive even if all hosts lose power, and then reads all that were ever made.
