@@ -15,6 +15,7 @@ import (
 
 // Near its quota, an engine refuses new streams. Each case has one step of the moves from n0 to n2 meet that refusal.
 func TestAMoveWaitsUntilItsProducerHasMemoryForAStream(t *testing.T) {
+	t.Parallel()
 	for _, test := range []struct {
 		step, producer string
 		takeover       bool
