@@ -49,7 +49,7 @@ func startDaemon(dir, name string, settings map[string]any) (*node, error) {
 	if err != nil {
 		return nil, err
 	}
-	addr, err := daemon.FreeAddress()
+	addr, err := daemon.FreeAddress(context.Background())
 	if err != nil {
 		return nil, err
 	}

@@ -130,7 +130,7 @@ func (s *site) path(name string) string { return filepath.Join(s.dir, name) }
 
 func freeAddress(t testing.TB) string {
 	t.Helper()
-	addr, err := daemon.FreeAddress()
+	addr, err := daemon.FreeAddress(t.Context())
 	require.NoError(t, err)
 	return addr
 }

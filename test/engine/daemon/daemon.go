@@ -85,12 +85,12 @@ func Prepare(ctx context.Context, o Options) (*Node, error) {
 		os.MkdirAll(o.Dir, 0o700),
 		os.WriteFile(filepath.Join(host, "password"), []byte(o.Password), 0o600),
 		writeJSON(filepath.Join(host, "settings.json"), settings),
-		n.adapt(config),
+		n.adapt(ctx, config),
 	)
 }
 
 // adapt edits the agent's configuration, so that several engines can run on one machine.
-func (n *Node) adapt(config string) error {
+func (n *Node) adapt(ctx context.Context, config string) error {
 	text, err := os.ReadFile(config)
 	if err != nil {
 		return err
@@ -107,12 +107,12 @@ func (n *Node) adapt(config string) error {
 	login["user"] = User
 	for key, value := range engine {
 		if _, _, err := net.SplitHostPort(fmt.Sprint(value)); err == nil {
-			if engine[key], err = FreeAddress(); err != nil {
+			if engine[key], err = FreeAddress(ctx); err != nil {
 				return err
 			}
 		}
 	}
-	if n.Local, err = FreeAddress(); err != nil {
+	if n.Local, err = FreeAddress(ctx); err != nil {
 		return err
 	}
 	maps.Copy(engine, object{"folder": n.Dir, "listen": n.Addr, "local": n.Local, "settings_file": "settings.json"})
@@ -138,13 +138,13 @@ var given sync.Map
 
 // FreeAddress returns a local address on which nobody listens and which the system never assigns to an outgoing
 // connection: a node that was down must find it free again, and nobody may connect to themselves there.
-func FreeAddress() (string, error) {
+func FreeAddress(ctx context.Context) (string, error) {
 	for range 100 {
 		addr := fmt.Sprintf("127.0.0.1:%d", 20_000+rand.IntN(10_000))
 		if _, taken := given.LoadOrStore(addr, true); taken {
 			continue
 		}
-		if l, err := (&net.ListenConfig{}).Listen(context.Background(), "tcp", addr); err == nil {
+		if l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", addr); err == nil {
 			return addr, l.Close()
 		}
 	}

@@ -103,7 +103,7 @@ type realEngine struct {
 func (w *world) startDaemon(m *machine) *realEngine {
 	t := w.t
 	if m.daemon == nil {
-		addr, err := daemon.FreeAddress()
+		addr, err := daemon.FreeAddress(t.Context())
 		require.NoError(t, err)
 		m.daemon, err = daemon.Prepare(t.Context(), daemon.Options{Shearpin: shearpin, Program: *program, Dir: m.dir, Addr: addr, Password: password})
 		require.NoError(t, err)
