@@ -19,7 +19,7 @@ import (
 	"github.com/goccy/go-yaml"
 )
 
-// User is the user of managers and agents, which has every privilege.
+// User is the user that init creates for managers and agents. It has every privilege.
 const User = "@ns_server"
 
 // Options describe a node.
@@ -100,11 +100,9 @@ func (n *Node) adapt(ctx context.Context, config string) error {
 		return err
 	}
 	engine, hasEngine := file["daemon"].(object)
-	login, hasLogin := file["credentials"].(object)
-	if !hasEngine || !hasLogin {
-		return fmt.Errorf("%s lacks the section daemon or credentials", config)
+	if login, _ := file["credentials"].(object); !hasEngine || login["user"] != User {
+		return fmt.Errorf("%s does not describe an engine with the user %s", config, User)
 	}
-	login["user"] = User
 	for key, value := range engine {
 		if _, _, err := net.SplitHostPort(fmt.Sprint(value)); err == nil {
 			if engine[key], err = FreeAddress(ctx); err != nil {
