@@ -7,6 +7,7 @@ import (
 	"io"
 	"io/fs"
 	"net/http"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -128,7 +129,7 @@ func (c *tutorial) collect() {
 	defer report.Close()
 	logs, err := fs.ReadFile(report, "manager/engine-logs.txt")
 	require.NoError(c.t, err)
-	assert.Positive(c.t, strings.Count(string(logs), " INFO "), "%.500s", logs)
+	assert.Len(c.t, regexp.MustCompile(`(?m)^==> n\d <==\n\d{4}-`).FindAll(logs, -1), len(c.hosts), "%.500s", logs)
 }
 
 func (c *tutorial) exitingEngine() {
