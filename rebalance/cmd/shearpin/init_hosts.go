@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
@@ -84,6 +85,11 @@ func (c *initCommand) writeCluster(s streams) int {
 	}
 	if err := cluster.Write(c.Folder, c.Renew); err != nil {
 		return fail(err, exitFailed, s)
+	}
+	if end, short, err := layout.CutShort(c.Folder); err != nil {
+		return fail(err, exitFailed, s)
+	} else if short {
+		fmt.Fprintf(s.err, "warning: the cluster's CA expires on %s, and no certificate is valid beyond that day.\n", end.Format(time.DateOnly))
 	}
 	unmonitored, err := cluster.WithoutReadToken(c.Folder)
 	if err != nil {

@@ -6,23 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"net"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/daemon"
 )
-
-// Host is a machine with a KV node.
-type Host struct {
-	Name string `json:"name"`
-	// Address is a host name or an IP address, under which clients and all other machines reach it.
-	Address string `json:"address"`
-	Group   string `json:"group,omitempty"`
-}
 
 // Cluster describes all machines. It is kept in the folder, for later calls.
 type Cluster struct {
@@ -37,6 +27,9 @@ type Cluster struct {
 	User string `json:"user"`
 	// SystemPort is the engines' port for managers and replication, 0 if they have none.
 	SystemPort int `json:"system_port,omitempty"`
+
+	// stored means that it was read from a folder.
+	stored bool
 }
 
 // New returns a cluster without hosts. Its user has the only name to which engines give streams when a bucket is nearly out of memory.
@@ -52,25 +45,6 @@ const (
 	format = 2
 )
 
-// IsHost reports whether a text is a host name or an IP address.
-func IsHost(text string) bool {
-	return net.ParseIP(text) != nil || regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9.-]{0,252}$`).MatchString(text)
-}
-
-// ParseHost parses NAME=ADDRESS[,GROUP]. Names become folders, and both end up in shell commands, so they are restricted.
-func ParseHost(text string) (Host, error) {
-	name, rest, _ := strings.Cut(text, "=")
-	address, group, _ := strings.Cut(rest, ",")
-	word := regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
-	switch {
-	case !IsHost(address):
-		return Host{}, errors.New("must be NAME=ADDRESS or NAME=ADDRESS,GROUP, with a host name or IP address and no port")
-	case !word.MatchString(name), group != "" && !word.MatchString(group):
-		return Host{}, errors.New("names and groups may only have letters, digits, dots, hyphens and underscores")
-	}
-	return Host{name, address, group}, nil
-}
-
 // Read returns the cluster that a folder was written for, or nil if there is none.
 func Read(dir string) (*Cluster, error) {
 	path := filepath.Join(dir, private, description)
@@ -80,7 +54,7 @@ func Read(dir string) (*Cluster, error) {
 	} else if err != nil {
 		return nil, err
 	}
-	c := Cluster{User: "@shearpin"} // the user of format 1
+	c := Cluster{stored: true, User: "@shearpin"} // the user of format 1
 	if err := json.Unmarshal(text, &c); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
@@ -94,12 +68,16 @@ func Read(dir string) (*Cluster, error) {
 func (c *Cluster) Add(hosts []Host) (added []Host, err error) {
 	for _, h := range hosts {
 		i := slices.IndexFunc(c.Hosts, func(known Host) bool {
-			return strings.EqualFold(known.Name, h.Name) || strings.EqualFold(known.Address, h.Address)
+			return strings.EqualFold(known.Name, h.Name) || canonical(known.Address) == canonical(h.Address)
 		})
 		switch {
+		case slices.Contains(c.Hosts, h):
 		case i < 0:
+			if err := checkAddress(h.Address); err != nil {
+				return nil, fmt.Errorf("%s=%s: %w", h.Name, h.Address, err)
+			}
 			c.Hosts, added = append(c.Hosts, h), append(added, h)
-		case c.Hosts[i] != h:
+		default:
 			return nil, fmt.Errorf("%s=%s conflicts with %s=%s: host names and addresses must be unique, and cannot be changed", h.Name, h.Address, c.Hosts[i].Name, c.Hosts[i].Address)
 		}
 	}

@@ -3,6 +3,7 @@ package layout
 import (
 	"bytes"
 	"crypto/rand"
+	"crypto/tls"
 	"embed"
 	"encoding/json"
 	"errors"
@@ -32,6 +33,9 @@ const (
 // replaced by new ones for the same keys.
 func (c *Cluster) Write(dir string, renew bool) error {
 	if err := c.check(); err != nil {
+		return err
+	}
+	if err := c.checkIntact(dir); err != nil {
 		return err
 	}
 	kept := filepath.Join(dir, private)
@@ -78,6 +82,15 @@ func (c *Cluster) issue(kept string, renew bool) error {
 		_, err = transport.Issue(filepath.Join(kept, "etcd"), etcd)
 	}
 	return err
+}
+
+// CutShort returns when the CA expires, if new certificates have to end with it before their usual time.
+func CutShort(dir string) (end time.Time, short bool, err error) {
+	authority, err := tls.LoadX509KeyPair(filepath.Join(dir, private, "ca.pem"), filepath.Join(dir, private, "ca.key"))
+	if err != nil {
+		return end, false, err
+	}
+	return authority.Leaf.NotAfter, time.Until(authority.Leaf.NotAfter) < valid, nil
 }
 
 // shared is the mode of a machine's files. In /etc/shearpin, the group is that of the services.

@@ -1,0 +1,83 @@
+package layout
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"regexp"
+	"strings"
+	"unicode"
+)
+
+// Host is a machine with a KV node.
+type Host struct {
+	Name string `json:"name"`
+	// Address is a host name or an IP address, under which clients and all other machines reach it.
+	Address string `json:"address"`
+	Group   string `json:"group,omitempty"`
+}
+
+var (
+	hostCharacters = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9.-]{0,252}$`)
+	hostLabel      = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?$`)
+	// numericLabel ends names that ssh would read as an IPv4 address, such as 10.1 or 0x0a000001.
+	numericLabel = regexp.MustCompile(`^(\d+|0[xX][0-9A-Fa-f]*)$`)
+	word         = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
+)
+
+// IsHost reports whether a text looks like a host name or an IP address.
+func IsHost(text string) bool {
+	ip, err := netip.ParseAddr(text)
+	return err == nil && ip.Zone() == "" || hostCharacters.MatchString(text)
+}
+
+// pasted names the invisible characters that come along with copied text.
+var pasted = map[rune]string{'\r': "a carriage return", '\uFEFF': "a byte order mark", '\u00A0': "a no-break space", '\u200B': "a zero-width space", ' ': "a space"}
+
+// ParseHost parses NAME=ADDRESS[,GROUP]. Names become folders, and both end up in shell commands, so they are restricted.
+func ParseHost(text string) (Host, error) {
+	for _, r := range text {
+		if name, known := pasted[r]; known {
+			return Host{}, fmt.Errorf("contains %s (%U)", name, r)
+		} else if !unicode.IsPrint(r) {
+			return Host{}, fmt.Errorf("contains the invisible character %U", r)
+		}
+	}
+	name, rest, _ := strings.Cut(text, "=")
+	address, group, _ := strings.Cut(rest, ",")
+	switch {
+	case !IsHost(address):
+		return Host{}, errors.New("must be NAME=ADDRESS or NAME=ADDRESS,GROUP, with a host name or IP address and no port")
+	case !word.MatchString(name), group != "" && !word.MatchString(group):
+		return Host{}, errors.New("names and groups may only have letters, digits, dots, hyphens and underscores")
+	}
+	return Host{name, address, group}, nil
+}
+
+// checkAddress returns why no machine can have an address. It is only applied to new hosts, so that folders with such an address still open.
+func checkAddress(address string) error {
+	if ip, err := netip.ParseAddr(address); err == nil {
+		if ip = ip.Unmap(); !ip.IsGlobalUnicast() && !ip.IsLoopback() && !(ip.Is4() && ip.IsLinkLocalUnicast()) {
+			return errors.New("no machine can be reached at this address")
+		}
+		return nil
+	}
+	labels := strings.Split(strings.TrimSuffix(address, "."), ".")
+	if numericLabel.MatchString(labels[len(labels)-1]) {
+		return errors.New("an IPv4 address has four numbers from 0 to 255, without leading zeros")
+	}
+	for _, label := range labels {
+		if !hostLabel.MatchString(label) {
+			return errors.New("each part of a host name has 1 to 63 characters, and neither begins nor ends with a hyphen")
+		}
+	}
+	return nil
+}
+
+// canonical returns the same text for all spellings of an address.
+func canonical(address string) string {
+	if ip, err := netip.ParseAddr(address); err == nil {
+		return ip.Unmap().String()
+	}
+	return strings.ToLower(strings.TrimSuffix(address, "."))
+}

@@ -1,0 +1,47 @@
+package layout
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+// checkIntact refuses a folder that has the files of machines, but lacks something that they were made from. A new CA or password would lock the
+// machines out of their own cluster.
+func (c *Cluster) checkIntact(dir string) error {
+	configurations, err := fs.Glob(os.DirFS(dir), "*/agent.yaml")
+	if err != nil {
+		return err
+	}
+	if len(configurations) == 0 && !c.stored {
+		return nil
+	}
+	needed := []string{"ca.pem", "ca.key", "password", "admin.token"}
+	if c.Managers > 1 {
+		needed = append(needed, "etcd/ca.pem", "etcd/ca.key")
+	}
+	// A first call that was interrupted has not written the description yet, but it can be repeated with the same hosts.
+	if slices.ContainsFunc(configurations, func(path string) bool {
+		return !slices.ContainsFunc(c.Hosts, func(h Host) bool { return h.Name == filepath.Dir(path) })
+	}) {
+		needed = append(needed, description)
+	}
+	var missing []string
+	for _, name := range needed {
+		switch file, err := os.Stat(filepath.Join(dir, private, name)); {
+		case errors.Is(err, fs.ErrNotExist), err == nil && file.Size() == 0:
+			missing = append(missing, name)
+		case err != nil:
+			return err
+		}
+	}
+	if len(missing) > 0 {
+		return fmt.Errorf("%s belongs to an existing cluster, but %s lacks %s: put the files back, or use another --folder for a new cluster",
+			dir, filepath.Join(dir, private), strings.Join(missing, ", "))
+	}
+	return nil
+}
