@@ -16,7 +16,8 @@ import (
 )
 
 // A connection breaks at one of a takeover's messages, under writes. Every vbucket is served again, by one node, and no
-// write that was acknowledged is lost: so none was acknowledged by two.
+// write that was acknowledged is lost: so none was acknowledged by two. It runs in virtual time, because on a busy machine the
+// nodes would count as frozen.
 func TestHistory_18_AtEachMessage(t *testing.T) {
 	t.Parallel()
 	const pending, isActive = byte(mcbp.VBucketPending), byte(mcbp.VBucketActive)
@@ -57,35 +58,37 @@ func TestHistory_18_AtEachMessage(t *testing.T) {
 		}, after: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			script := fault.NewScript(1)
-			w := newWorldOf(t, 4, 3, rebalance.BucketConfig{Name: "orders", VBuckets: 4, Replicas: 1}, noFault,
-				func(o *kvnode.Options) { o.Faults = script })
-			written := w.write(40, "first ")
-			require.NoError(t, w.cluster.AddNode(w.ctx, w.node("n3")))
-			broken, err := script.Add(fault.Rule{Match: test.match, After: test.after, Times: 1, Do: fault.Close{How: fault.RST}})
-			require.NoError(t, err)
-			writers := w.startWriters(1)
-			report := w.rebalance(rebalance.Request{Keep: []string{"n1", "n2", "n3"}})
-			assert.Equal(t, 1, broken.Count())
-			assert.Equal(t, rebalance.Failed, report.Outcome)
-			require.EventuallyWithT(t, func(t *assert.CollectT) {
-				janitor, err := w.cluster.Janitor(w.ctx)
+			inVirtualTime(t, func(t *testing.T) {
+				script := fault.NewScript(1)
+				w := newWorldOf(t, 4, 3, rebalance.BucketConfig{Name: "orders", VBuckets: 4, Replicas: 1}, noFault,
+					func(o *kvnode.Options) { o.Faults = script })
+				written := w.write(40, "first ")
+				require.NoError(t, w.cluster.AddNode(w.ctx, w.node("n3")))
+				broken, err := script.Add(fault.Rule{Match: test.match, After: test.after, Times: 1, Do: fault.Close{How: fault.RST}})
 				require.NoError(t, err)
-				require.NoError(t, janitor.Problem())
-			}, 20*time.Second, 10*time.Millisecond, "the janitor repairs")
-			for vb, chain := range w.activeMap() {
-				_, err := w.client(chain.Active()).Get(w.ctx, uint16(vb), "no such key")
-				require.ErrorIs(t, err, mcbp.StatusKeyNotFound, "vb %d is served", vb)
-			}
-			require.NoError(t, w.rebalance(rebalance.Request{Keep: []string{"n1", "n2", "n3"}}).Err)
-			maps.Copy(written, writers.end())
-			actives := 0
-			for node := range w.nodes {
-				actives += w.activesOn(node)
-			}
-			assert.Equal(t, w.bucket.VBuckets, actives)
-			w.requireAll(written)
-			w.requireClean()
+				writers := w.startWriters(1)
+				report := w.rebalance(rebalance.Request{Keep: []string{"n1", "n2", "n3"}})
+				assert.Equal(t, 1, broken.Count())
+				assert.Equal(t, rebalance.Failed, report.Outcome)
+				require.EventuallyWithT(t, func(t *assert.CollectT) {
+					janitor, err := w.cluster.Janitor(w.ctx)
+					require.NoError(t, err)
+					require.NoError(t, janitor.Problem())
+				}, 20*time.Second, 10*time.Millisecond, "the janitor repairs")
+				for vb, chain := range w.activeMap() {
+					_, err := w.client(chain.Active()).Get(w.ctx, uint16(vb), "no such key")
+					require.ErrorIs(t, err, mcbp.StatusKeyNotFound, "vb %d is served", vb)
+				}
+				require.NoError(t, w.rebalance(rebalance.Request{Keep: []string{"n1", "n2", "n3"}}).Err)
+				maps.Copy(written, writers.end())
+				actives := 0
+				for node := range w.nodes {
+					actives += w.activesOn(node)
+				}
+				assert.Equal(t, w.bucket.VBuckets, actives)
+				w.requireAll(written)
+				w.requireClean()
+			})
 		})
 	}
 }
