@@ -68,6 +68,10 @@ func managerRows(w io.Writer, m *client.Managers) {
 	}
 	failing := len(slices.DeleteFunc(slices.Clone(m.Etcd), func(e client.EtcdMember) bool { return e.Problem == "" }))
 	fmt.Fprintf(w, "Leader\t%s\nStandbys\t%s\n", m.Leader.Name, nobody(strings.Join(standbys, ", ")))
+	if len(m.Etcd) == 0 {
+		fmt.Fprintln(w, "etcd\tnot checked yet")
+		return
+	}
 	fmt.Fprintf(w, "etcd\t%d of %d members work\n", len(m.Etcd)-failing, len(m.Etcd))
 }
 
