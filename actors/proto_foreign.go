@@ -39,7 +39,7 @@ type foreign struct {
 	// mailbox is nil if the props spawn something other than a plain actor, such as a router.
 	mailbox *observed
 	// backlog counts the messages from Proto.Actor that wait in the mailbox of the process, plus one until Init returns. While it is 0,
-	// senders go straight to the actor's mailbox, which may block, drop or prioritize.
+	// senders go straight to the actor's mailbox, which may block, drop or reorder.
 	backlog atomic.Int64
 
 	// started and stopped are closed by the actor's goroutine.

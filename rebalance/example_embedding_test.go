@@ -26,7 +26,9 @@ func Example_automaticFailover() {
 		defer engine.Close()
 		agent, err := rebalance.OpenAgent(ctx, rebalance.AgentConfig{
 			Node: name, Engine: engine.Addr(), Listen: "127.0.0.1:0", Credentials: login,
-			SetUsers: func(_ context.Context, passwords, privileges []byte) error { return engine.SetUsers(passwords, privileges) },
+			SetUsers: func(_ context.Context, passwords, privileges []byte) error {
+				return engine.SetUsers(passwords, privileges)
+			},
 		})
 		check(err)
 		defer agent.Close(ctx)

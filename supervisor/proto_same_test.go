@@ -89,13 +89,13 @@ type (
 	extension   struct{}
 	decorated   struct{ actor.Context }
 	mailboxSpy  struct{ *subject }
-	prioritized struct{ rank int8 }
+	prioritised struct{ rank int8 }
 )
 
 var extensionID = ctxext.NextContextExtensionID()
 
 func (extension) ExtensionID() ctxext.ContextExtensionID { return extensionID }
-func (p prioritized) GetPriority() int8                  { return p.rank }
+func (p prioritised) GetPriority() int8                  { return p.rank }
 func (mailboxSpy) MailboxStarted()                       {}
 func (mailboxSpy) MailboxEmpty()                         {}
 func (mailboxSpy) MessagePosted(any)                     {}
@@ -252,9 +252,9 @@ var sameRows = map[string]sameRow{
 		options: func(s *subject) actor.PropsOption { return actor.WithMailbox(actor.Unbounded(mailboxSpy{s})) },
 	},
 	"WithMailbox and priorities": {
-		want: "supervisor_test.prioritized, ordinary",
+		want: "supervisor_test.prioritised, ordinary",
 		story: func(s *subject) {
-			s.busy(func() { s.Root.Send(s.pid, "ordinary"); s.Root.Send(s.pid, prioritized{7}) }, nothing)
+			s.busy(func() { s.Root.Send(s.pid, "ordinary"); s.Root.Send(s.pid, prioritised{7}) }, nothing)
 		},
 		options: func(*subject) actor.PropsOption { return actor.WithMailbox(actor.UnboundedPriority()) },
 	},
