@@ -119,7 +119,7 @@ func (m *machine) follow(f *frame) {
 	}
 	down := f.names(node.down)
 	if len(down) > 0 {
-		down = catalog.InMaps(f.Buckets, down) // nothing is gained by failing over a node without copies
+		down = catalog.InChains(f.Buckets, down) // nothing is gained by failing over a node without copies
 	}
 	for _, name := range lists.Exclude(m.down, down...) {
 		if m.changed = f.At; f.At.Sub(m.since[name]) >= f.Settings.After.Duration() {

@@ -3,17 +3,20 @@ package autofailover
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A rebuild that has failed is tried again rebuildRetries times. The first pause is firstRetry, and each doubles.
+// A rebuild that has failed is tried again until it succeeds, because durable writes may depend on it. The first pause is firstRetry, and it
+// doubles retryDoublings times.
 const (
-	rebuildRetries = 3
 	firstRetry     = 30 * time.Second
+	retryDoublings = 4
 )
 
 // rebuildAt returns when the replicas are due to be rebuilt, or zero if they are not.
@@ -22,7 +25,7 @@ func rebuildAt(s cluster.AutoFailoverSettings, pending *catalog.PendingRebuild) 
 	case pending == nil || s.Mode != cluster.AutoFailoverOn || s.RebuildAfter == cluster.Never:
 		return time.Time{}
 	case pending.Failures > 0:
-		return pending.Since.Add(firstRetry << (pending.Failures - 1))
+		return pending.Since.Add(firstRetry << min(pending.Failures-1, retryDoublings))
 	}
 	return pending.Since.Add(s.RebuildAfter.Duration())
 }
@@ -35,7 +38,10 @@ func (f *frame) rebuildDue() bool {
 
 // rebuildObstacle returns why a rebuild has to wait. Filling the survivors of an unsound cluster is how one failure becomes three.
 func (f *frame) rebuildObstacle() error {
-	unwell := f.names(func(n node) bool { return !n.up() || !n.Connected })
+	unwell := f.names(func(n node) bool {
+		needed := slices.ContainsFunc(f.Buckets, func(doc store.BucketDoc) bool { return catalog.Needs(doc, n.Name) })
+		return needed && (!n.up() || !n.Connected)
+	})
 	switch {
 	case f.Maintenance:
 		return errors.New("a maintenance window is open")
@@ -64,8 +70,6 @@ func rebalanceEnded(h *catalog.Healing, r *cluster.Report, allWell bool) {
 		h.TellFailover(r.Ended, fmt.Sprintf("rebalance %s has built replicas for %s", r.ID, count(r.Moves, "vbucket")))
 	case r.Outcome != cluster.Failed:
 		h.EndRebuild(r.Ended, "the rebuild was stopped, so the replicas are left to the next rebalance")
-	case h.Rebuild.Failures == rebuildRetries:
-		h.EndRebuild(r.Ended, fmt.Sprintf("the rebuild has failed %d times, and is not tried again: %v", rebuildRetries+1, r.Err))
 	default:
 		h.Rebuild = &catalog.PendingRebuild{Since: r.Ended.UTC().Round(0), Failures: h.Rebuild.Failures + 1}
 		h.TellFailover(r.Ended, fmt.Sprintf("the rebuild has failed, and will be tried again: %v", r.Err))

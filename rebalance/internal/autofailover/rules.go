@@ -126,6 +126,10 @@ func (f *frame) otherCopies(nodes []string) error {
 	var silent, successors []string
 	for _, doc := range f.Buckets {
 		for vb, chain := range doc.Map {
+			// Without replicas, a node that has taken a vbucket over acknowledges durable writes by itself.
+			if doc.Target != nil && len(doc.Target[vb]) == 1 && slices.Contains(nodes, doc.Target[vb].Active()) {
+				return refuse(cluster.RefusedNoCopy, "%s may have taken over vb %d of %q, which has no replica", doc.Target[vb].Active(), vb, doc.Name)
+			}
 			if !slices.ContainsFunc(nodes, chain.Contains) {
 				continue
 			}

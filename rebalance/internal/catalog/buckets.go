@@ -110,3 +110,13 @@ func InMaps(docs []store.BucketDoc, nodes []string) []string {
 	}
 	return lists.Intersect(nodes, all)
 }
+
+// InChains returns those of the nodes that a map or a fast-forward map names. The janitor waits for these nodes: one that was joining may
+// have taken a vbucket over.
+func InChains(docs []store.BucketDoc, nodes []string) []string {
+	var all []string
+	for _, doc := range docs {
+		all = lists.Union(all, doc.Map.Nodes(), doc.Target.Nodes())
+	}
+	return lists.Intersect(nodes, all)
+}

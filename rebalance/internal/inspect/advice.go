@@ -23,7 +23,7 @@ func adviceForNodesDown(
 			down = append(down, m.Name)
 		}
 	}
-	down = catalog.InMaps(docs, down)
+	down = catalog.InChains(docs, down)
 	if len(down) == 0 {
 		return nil, nil, nil
 	}
