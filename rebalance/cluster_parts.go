@@ -225,6 +225,7 @@ func (c *Cluster) newJanitor(snapshot *orchestrator.Snapshot) *janitor.Janitor {
 		Age: n.Age, Agents: n.Agents, Creator: n.Creator, Demoter: n.Demoter, Engines: n.Engines, Eraser: n.Eraser, Fleet: c.fleet,
 		Former: n.Former, Guard: n.Guard, Health: c.health, Needed: n.Needed(c.nodesChanged),
 		Publisher: c.publisher, Events: c.events, Ended: snapshot.JanitorEnded,
+		Polls: c.health.Connect != nil, // scripted networks expect only the requests that their tests cause
 	})
 }
 

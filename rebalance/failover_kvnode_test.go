@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
@@ -295,9 +296,9 @@ func TestAFailoverWaitsForNoReplicaThatCanHaveNothingMore(t *testing.T) {
 		w := newDiskWorld(t, 4, rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 2})
 		written := w.write(200, "")
 		w.nodes["n2"].Pause()
-		for range 3 { // it has to be seen that the others go on without it
-			w.janitor()
-		}
+		w.janitor()
+		actortest.Elapse(10 * time.Second)
+		w.janitor() // fences it
 		w.killed("n0")
 		report := w.failOver("n0")
 		for vb, chain := range w.activeMap() {

@@ -31,13 +31,14 @@ type Network struct {
 	// closed are the addresses that a dialer cannot reach, by dialer; stalled those with a stalled connection.
 	closed  map[[2]string]bool
 	stalled map[[2]string]bool
+	slow    map[[2]string]bool
 }
 
 // New returns a network that delays each write by a random time up to latency.
 func New(seed uint64, latency time.Duration) *Network {
 	return &Network{
 		latency: latency, dice: rand.New(rand.NewPCG(seed, 1)), listeners: map[string]*listener{},
-		conns: map[*conn]struct{}{}, closed: map[[2]string]bool{}, stalled: map[[2]string]bool{},
+		conns: map[*conn]struct{}{}, closed: map[[2]string]bool{}, stalled: map[[2]string]bool{}, slow: map[[2]string]bool{},
 	}
 }
 
@@ -75,6 +76,7 @@ func (n *Network) Dialer(who string) func(ctx context.Context, network, addr str
 		if n.stalled[way] {
 			ours.stall(true)
 		}
+		back.slowDown(n.slow[way])
 		n.mu.Unlock()
 		select {
 		case l.arrived <- theirs:
@@ -120,6 +122,17 @@ func (n *Network) Stall(who, addr string, stalled bool) {
 	n.mu.Unlock()
 	for _, c := range n.between(who, addr) {
 		c.stall(stalled)
+	}
+}
+
+// Slow halves the speed at which who receives from addr, until it is called with slow set to false. Data keeps arriving, but falls further and
+// further behind: what is sent after 10 s arrives after 20 s.
+func (n *Network) Slow(who, addr string, slow bool) {
+	n.mu.Lock()
+	n.slow[[2]string{who, addr}] = slow
+	n.mu.Unlock()
+	for _, c := range n.between(who, addr) {
+		c.in.slowDown(slow)
 	}
 }
 
@@ -232,6 +245,8 @@ type half struct {
 	// finished: the writer has closed; unread: the reader has closed; broken: reset.
 	finished, unread, broken, stalled bool
 	readBy, writeBy                   time.Time
+	// slowSince is zero at full speed.
+	slowSince time.Time
 }
 
 // piece is the data of one write.
@@ -251,6 +266,21 @@ func (h *half) change(f func(*half)) {
 	defer h.mu.Unlock()
 	f(h)
 	h.changed.Broadcast()
+}
+
+func (h *half) slowDown(slow bool) {
+	h.change(func(h *half) {
+		switch {
+		case slow == !h.slowSince.IsZero():
+		case slow:
+			h.slowSince = time.Now()
+		default:
+			h.slowSince = time.Time{}
+			for i := range h.pieces {
+				h.pieces[i].at = time.Now()
+			}
+		}
+	})
 }
 
 // wait waits for a change, or until the first of the times; the caller holds the lock.
@@ -311,6 +341,9 @@ func (h *half) write(b []byte) (int, error) {
 		case h.size > 0 && h.size+len(b) > window:
 			h.wait(h.writeBy)
 			continue
+		}
+		if !h.slowSince.IsZero() {
+			at = at.Add(time.Since(h.slowSince))
 		}
 		if n := len(h.pieces); n > 0 && at.Before(h.pieces[n-1].at) {
 			at = h.pieces[n-1].at // keep the order

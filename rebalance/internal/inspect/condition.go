@@ -14,8 +14,8 @@ import (
 // condition is what clients can do with a bucket, and how safe their data is.
 type condition struct {
 	repair.Safety
-	// noActive counts the vbuckets without an active that is up, and notDurable the others that can't take durable writes.
-	noActive, notDurable int
+	// noActive counts the vbuckets without an active that works.
+	noActive int
 }
 
 func (in *Inspector) conditionOf(ctx context.Context, doc store.BucketDoc, statuses []cluster.NodeStatus) (is condition, err error) {
@@ -23,20 +23,13 @@ func (in *Inspector) conditionOf(ctx context.Context, doc store.BucketDoc, statu
 	for _, n := range statuses {
 		running[n.Node] = n.State != cluster.NodeDown
 	}
+	is.Safety, err = in.Safety(ctx, doc, func(node string) bool { return running[node] })
+	is.noActive = is.Dead
 	for _, chain := range doc.Map {
-		up := 0
-		for _, node := range chain {
-			if running[node] {
-				up++
-			}
-		}
 		if !running[chain.Active()] {
 			is.noActive++
-		} else if !repair.Majority(up, len(chain)) {
-			is.notDurable++
 		}
 	}
-	is.Safety, err = in.Safety(ctx, doc, func(node string) bool { return running[node] })
 	return is, err
 }
 
@@ -44,7 +37,7 @@ var (
 	vbucketsDesc = prometheus.NewDesc("shearpin_bucket_vbuckets",
 		"VBuckets by problem: no_active, not_durable, too_few_replicas, out_of_sync, possible_loss.", []string{"bucket", "problem"}, nil)
 	lagDesc = prometheus.NewDesc("shearpin_bucket_replication_lag",
-		"Changes that replicas had yet to receive at the janitor's last run.", []string{"bucket"}, nil)
+		"Changes that replicas had yet to receive at the last poll.", []string{"bucket"}, nil)
 )
 
 // collectTimeout bounds a scrape. It may have to read from the store.
@@ -72,7 +65,7 @@ func (in *Inspector) collectBuckets(out chan<- prometheus.Metric) {
 			}
 		}
 		for problem, n := range map[string]int{
-			"no_active": is.noActive, "not_durable": is.notDurable, "too_few_replicas": summarise(doc).Short, "out_of_sync": is.OutOfSync,
+			"no_active": is.noActive, "not_durable": is.NotDurable, "too_few_replicas": summarise(doc).Short, "out_of_sync": is.OutOfSync,
 			"possible_loss": len(lost),
 		} {
 			out <- prometheus.MustNewConstMetric(vbucketsDesc, prometheus.GaugeValue, float64(n), metricLabel(doc.Name), problem)

@@ -106,7 +106,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 		if err != nil {
 			return status, err
 		}
-		bucket.Losses, bucket.Map.OutOfSync, bucket.Map.NotDurable = is.Losses, is.OutOfSync, is.notDurable
+		bucket.Losses, bucket.Map.OutOfSync, bucket.Map.NotDurable, bucket.Map.Dead = is.Losses, is.OutOfSync, is.NotDurable, is.Dead
 		bucket.Map.Moving, bucket.Map.Planning = in.toMove(planning, doc, now.Running)
 		status.Buckets = append(status.Buckets, bucket)
 	}

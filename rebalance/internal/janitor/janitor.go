@@ -45,6 +45,8 @@ type Parts struct {
 
 	Publisher *publish.Publisher
 	Events    *actors.Bus[cluster.Event]
+	// Polls means that copies are also polled between runs.
+	Polls bool
 	// Ended is called with the report of each run that was not interrupted.
 	Ended func(cluster.JanitorReport)
 }
@@ -159,6 +161,9 @@ func (j *process) interrupt(from actors.From) {
 }
 
 func (j *process) HandleInfo(c *actors.Context, msg any) error {
+	if j.watching(c, msg) {
+		return nil
+	}
 	m, ok := msg.(runEnded)
 	if !ok {
 		return j.Base.HandleInfo(c, msg)

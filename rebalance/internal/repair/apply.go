@@ -295,6 +295,6 @@ func (p *phases) admit(ctx context.Context) {
 		if _, err := p.Agents.Ask(ctx, p.Limits.Query, p.bucket, node, agentcmd.EnableTraffic{Token: p.token}); err != nil {
 			return nil, err
 		}
-		return nil, p.withGaps(ctx, p.doc, func(g *Gaps) bool { g.Admitted(node); return false })
+		return nil, p.withGaps(ctx, p.doc, func(g *Gaps) bool { g.Admitted(node, p.now().UTC().Round(0)); return false })
 	})
 }

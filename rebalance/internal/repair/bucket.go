@@ -92,6 +92,10 @@ func (r *run) allWell(ctx context.Context) bool {
 		if _, incomplete := gaps[copyKey{uint16(vb), chain.Active()}]; incomplete { // a possible loss has to be reported
 			return false
 		}
+		topology := answers[chain.Active()].Copies[uint16(vb)].Topology
+		if len(topology) > 0 && !all(chain.Replicas(), func(node string) bool { return counts(topology, node) }) { // a fence has to be lifted
+			return false
+		}
 	}
 	return err == nil
 }
@@ -155,7 +159,11 @@ func (r *run) round(ctx context.Context, discard []string) (again bool) {
 	p.closeStreams(ctx)
 	p.setStates(ctx)
 	p.admit(ctx) // clients need not wait for the streams
+	p.fence(ctx)
+	problems := len(r.result.Problems)
 	refused := p.openStreams(ctx)
+	again = again || p.liftsFence() && len(r.result.Problems) == problems && !r.lifted
+	r.lifted = r.lifted || p.liftsFence() && !refused
 	return refused || again && len(p.broken) == 0 // refused streams involve no broken node
 }
 

@@ -112,8 +112,8 @@ func (v *view) decideNoActive() (Decision, *Hold) {
 		if hold := v.mustContain(best, v.inState(mcbp.VBucketDead)...); hold != nil {
 			return Decision{}, hold
 		}
-		if durable := v.durableBeyond(best, v.fed(candidates)); len(durable) > 0 && !v.covers(best, durable) {
-			return Decision{}, v.conflict(lists.Union([]string{best}, durable)...)
+		if beyond := v.durableBeyond(best, v.fed(candidates)); len(beyond) > 0 && !v.covers(best, beyond) {
+			return Decision{}, v.conflict(lists.Union([]string{best}, beyond)...)
 		}
 	}
 	return v.apply(best, v.promoted(best))
@@ -131,7 +131,7 @@ func (v *view) pickMember(candidates, holders []string) (string, *Hold) {
 		return best, hold
 	}
 	synced := keep(candidates, v.inSync)
-	return v.pick(synced, keep(holders, func(node string) bool { return !v.sealed(node) }))
+	return v.pick(synced, keep(holders, func(node string) bool { return !v.fenced(node) }))
 }
 
 // decideOneActive keeps the active and finds the chain that fits it, unless the active has lost data that other copies have.
@@ -192,8 +192,8 @@ func (v *view) betterThan(active string) (string, *Hold) {
 	if hold != nil || best != vbmap.Undefined {
 		return best, hold
 	}
-	if durable := v.durableBeyond(active, named); len(durable) > 0 && !v.covers(active, lists.Union(ahead, durable)) {
-		return vbmap.Undefined, v.conflict(lists.Union([]string{active}, durable)...)
+	if beyond := v.durableBeyond(active, named); len(beyond) > 0 && !v.covers(active, lists.Union(ahead, beyond)) {
+		return vbmap.Undefined, v.conflict(lists.Union([]string{active}, beyond)...)
 	}
 	return vbmap.Undefined, nil
 }
@@ -287,7 +287,7 @@ func (v *view) promoted(node string) vbmap.Chain {
 func (v *view) apply(active string, chain vbmap.Chain) (Decision, *Hold) {
 	decision := Decision{Chain: chain.Clone()}
 	confirmed := v.copies[active].State == mcbp.VBucketActive
-	topology := [][]string{chain.Clone()}
+	topology := v.topology(chain)
 	act := func(node string, state mcbp.VBucketState, topology [][]string) {
 		decision.Actions = append(decision.Actions, Action{Node: node, State: state, Topology: topology})
 	}

@@ -27,8 +27,8 @@ import (
 type modelCopy struct {
 	Copy
 	writes writes
-	// sealed says that others have all that the copy has confirmed.
-	sealed bool
+	// fenced says that others have all that the copy has confirmed.
+	fenced bool
 }
 
 // writes is a set of (branch, seqno), one bit each.
@@ -112,7 +112,7 @@ func (c modelCopy) counting() writes { return c.writes.upTo(c.content()) }
 
 // durable returns the writes that were acknowledged as durable, as far as the copy can know.
 func (c modelCopy) durable() writes {
-	if c.sealed {
+	if c.fenced {
 		return 0
 	}
 	return c.writes.upTo(c.HighPrepared)
@@ -196,7 +196,7 @@ func checkDecisions(t *testing.T, candidates ...[]modelCopy) {
 					m := janitorModel{chain: chain, fast: fast}
 					for node, copies := range candidates {
 						m.copies[node] = copies[i%len(copies)]
-						m.copies[node].sealed = m.copies[node].sealed && chain.Contains(modelNodes[node])
+						m.copies[node].fenced = m.copies[node].fenced && chain.Contains(modelNodes[node])
 						i /= len(copies)
 					}
 					if err := m.check(); err != nil {
@@ -216,11 +216,11 @@ func TestNoDecisionLosesDurableWrites(t *testing.T) {
 }
 
 // The same if others have all that the second node has confirmed. What else it has holds up nobody.
-func TestNoDecisionLosesDurableWritesForASealedCopy(t *testing.T) {
+func TestNoDecisionLosesDurableWritesForAFencedCopy(t *testing.T) {
 	t.Parallel()
 	second := troubledCopies()
 	for i := range second {
-		second[i].sealed = second[i].fed()
+		second[i].fenced = second[i].fed()
 	}
 	checkDecisions(t, troubledCopies(), second, troubledCopies())
 }
@@ -284,8 +284,8 @@ func (m *janitorModel) on(node string) *modelCopy {
 func (m *janitorModel) decide(silent ...string) Decision {
 	c := Case{Chain: m.chain, FastForward: m.fast, Servers: modelNodes[:], Copies: make(map[string]Copy, len(modelNodes)), Gaps: map[string]Gap{}}
 	for i, node := range modelNodes {
-		if m.copies[i].sealed && m.chain.Contains(node) {
-			c.Gaps[node] = Gap{Sealed: true}
+		if m.copies[i].fenced && m.chain.Contains(node) {
+			c.Gaps[node] = Gap{Fenced: true}
 		}
 		if !slices.Contains(silent, node) {
 			c.Copies[node] = m.copies[i].Copy
@@ -428,7 +428,8 @@ func (m *janitorModel) checkOutcome(after *janitorModel) error {
 	if after.actives() != 1 || active.State != mcbp.VBucketActive {
 		return fmt.Errorf("%d actives at the end, %q is %v", after.actives(), node, active.State)
 	}
-	if len(active.Topology) != 1 || !slices.Equal(active.Topology[0], after.chain) {
+	fenced := topologyOf(after.chain, func(node string) bool { return m.on(node).fenced })
+	if len(active.Topology) != 1 || !slices.Equal(active.Topology[0], after.chain) && !slices.Equal(active.Topology[0], fenced) {
 		return fmt.Errorf("topology %v of chain %v", active.Topology, after.chain)
 	}
 	members := lists.Union(m.chain.Members(), m.fast.Members())

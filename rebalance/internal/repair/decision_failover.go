@@ -55,7 +55,7 @@ func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
 	}
 	if c.FastForward == nil {
 		serving := c.serving()
-		c.Unneeded = keep(c.Chain.Members(), func(node string) bool { return c.Gaps[node].Covered || serving && node != c.Chain.Active() })
+		c.Unneeded = keep(c.Chain.Members(), func(node string) bool { return c.Gaps[node].Fenced || serving && node != c.Chain.Active() })
 	}
 	v := newView(c.Case)
 	for _, node := range v.members() {

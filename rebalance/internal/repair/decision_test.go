@@ -20,7 +20,7 @@ import (
 // TestDecisions runs the cases in testdata: what is found of a vbucket, and what is decided. The commands:
 //
 //	janitor map=(A, B) [fast-forward=(C, B)] [failed-over=(C)] [unfenced=(C)] [silent=(B)] [NODE=(COPY)]...
-//		[behind=(B)] [forgot=(C)] [covered=(C)] [sealed=(C)]    copies with a gap
+//		[behind=(B)] [forgot=(C)] [fenced=(C)]    copies with a gap
 //	failover A map=(A, B) ... [still-fed=(B)]        A is failed over
 //
 // The servers are A, B and C, and "-" is an undefined member. Who is neither silent nor failed over has answered, and has no copy
@@ -66,9 +66,9 @@ func newCase(t *testing.T, d *datadriven.TestData) FailoverCase {
 			c.Unfenced = arg.Vals
 		case "silent":
 			silent = arg.Vals
-		case "behind", "forgot", "covered", "sealed":
+		case "behind", "forgot", "fenced":
 			for _, node := range arg.Vals {
-				c.Gaps[node] = Gap{Forgot: arg.Key == "forgot", Covered: arg.Key == "covered" || arg.Key == "sealed", Sealed: arg.Key == "sealed"}
+				c.Gaps[node] = Gap{Forgot: arg.Key == "forgot", Fenced: arg.Key == "fenced"}
 			}
 		case "still-fed":
 			c.Fed = map[string]string{arg.Vals[0]: c.FailedOver[0]}
@@ -145,7 +145,7 @@ func (c FailoverCase) tell(t *testing.T, d Decision) string {
 	for _, a := range d.Actions {
 		var topology [][]string
 		if a.State == mcbp.VBucketActive {
-			topology = [][]string{d.Chain}
+			topology = [][]string{topologyOf(d.Chain, func(node string) bool { return c.Gaps[node].Fenced })}
 		}
 		require.Equal(t, topology, a.Topology)
 		if a.State == mcbp.VBucketMissing {

@@ -107,13 +107,23 @@ func (v *view) inSync(node string) bool {
 	return !incomplete && v.chain.Contains(node) && len(v.fastForward) == 0
 }
 
-// sealed reports whether the in-sync copies have everything that this copy has ever confirmed. Anything else it has can only have
-// been acknowledged by an active that is lost.
-func (v *view) sealed(node string) bool { return v.gaps[node].Sealed && v.copies[node].fed() }
+// fenced reports whether the in-sync copies have every durable write that this copy has helped to acknowledge. Anything else it has can only
+// be plain writes of an active that is lost.
+func (v *view) fenced(node string) bool { return v.gaps[node].Fenced && v.copies[node].fed() }
+
+// topology returns the topology for the active of a chain. Fences stay, unless they would take the majority from an active that has one: engine
+// 8.0.1 may then abort acknowledged writes.
+func (v *view) topology(chain vbmap.Chain) [][]string {
+	topology, active := topologyOf(chain, func(node string) bool { return v.gaps[node].Fenced }), v.copies[chain.Active()]
+	if active.State == mcbp.VBucketActive && durable(active.Topology...) && !durable(topology) {
+		topology = chain.Clone()
+	}
+	return [][]string{topology}
+}
 
 // covers reports whether node is in sync and has everything that the others have ever confirmed.
 func (v *view) covers(node string, others []string) bool {
-	return v.inSync(node) && all(others, v.sealed)
+	return v.inSync(node) && all(others, v.fenced)
 }
 
 // pick returns the first of candidates that has the data of every node in others, or "" if there is none. It tries copies in the

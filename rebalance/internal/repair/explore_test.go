@@ -321,7 +321,7 @@ func (s *story) String() string {
 		line += fmt.Sprintf(" %s: %v %d", name, s.node(name).state, s.node(name).high())
 		if s.gaps != nil && s.gaps.of.state(copyKey{0, name}) != inSync {
 			gap := s.gaps.of[copyKey{0, name}]
-			line += fmt.Sprintf(" (since %s, forgot %v, covered %v)", gap.Since.Format("04:05.000"), gap.Forgot, gap.Covered)
+			line += fmt.Sprintf(" (since %s, forgot %v, fenced %v)", gap.Since.Format("04:05.000"), gap.Forgot, gap.Fenced)
 		}
 	}
 	if s.gaps != nil && len(s.gaps.Losses) > 0 {

@@ -339,10 +339,7 @@ func (r *Repairer) PossibleLosses(
 func (r *run) glance(ctx context.Context, nodes []string) (l *look, err error) {
 	r.checking = true
 	l = &look{run: r, asked: r.now(), histories: map[copyKey][]kv.FailoverEntry{}, silent: engineconn.Failed{}}
-	l.answers, _ = agentcmd.WithTimeout(ctx, checkLimit, func(ctx context.Context) (map[string]agentcmd.Copies, error) {
-		answers, _ := r.query(ctx, nodes)
-		return answers, nil
-	})
+	l.answers = r.queryWithin(ctx, checkLimit, nodes)
 	l.gaps, err = r.observe(ctx, l.asked, l.answers)
 	return l, err
 }

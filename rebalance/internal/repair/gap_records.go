@@ -29,6 +29,8 @@ type gapRecord struct {
 	mu   sync.Mutex
 	uuid string // of the bucket
 	gaps *Gaps  // nil if they have to be read
+	// version counts the changes of the gaps.
+	version uint64
 }
 
 func (r *gapRecords) record(bucket string) *gapRecord {
@@ -41,6 +43,14 @@ func (r *gapRecords) record(bucket string) *gapRecord {
 		r.of[bucket] = &gapRecord{}
 	}
 	return r.of[bucket]
+}
+
+// version changes whenever the gaps of a bucket do.
+func (r *gapRecords) version(bucket string) uint64 {
+	record := r.record(bucket)
+	record.mu.Lock()
+	defer record.mu.Unlock()
+	return record.version
 }
 
 // withGaps calls f with the gaps of a bucket, and stores them if f has changed them.
@@ -62,6 +72,7 @@ func (r *Repairer) withGaps(ctx context.Context, doc store.BucketDoc, f func(*Ga
 		}
 		record.uuid = doc.UUID
 	}
+	record.gaps.voidFences(doc.Epoch)
 	return r.changeGaps(ctx, doc.Name, record, f)
 }
 
@@ -70,6 +81,7 @@ func (r *Repairer) changeGaps(ctx context.Context, bucket string, record *gapRec
 	if !f(record.gaps) {
 		return nil
 	}
+	record.version++
 	value, err := record.gaps.encode(record.uuid)
 	if err == nil {
 		err = r.Maps.KeepGaps(ctx, bucket, value)
@@ -155,7 +167,8 @@ func (r *run) hasBranch(ctx context.Context, node string, s sample) bool {
 	return err == nil && slices.ContainsFunc(history.Entries, func(e kv.FailoverEntry) bool { return e.UUID == s.UUID })
 }
 
-// settle records that the chosen actives count as in sync from now on, and what may have been lost.
+// settle records that the chosen actives count as in sync from now on, and what may have been lost. It revokes the fences that the
+// decisions lift.
 func (r *run) settle(ctx context.Context, decisions []Decision, answers map[string]agentcmd.Copies) error {
 	now := r.now().UTC().Round(0)
 	return r.withGaps(ctx, r.doc, func(g *Gaps) (changed bool) {
@@ -168,6 +181,11 @@ func (r *run) settle(ctx context.Context, decisions []Decision, answers map[stri
 				r.result.Losses = addLoss(r.result.Losses, now, since, d.VB)
 			}
 			changed = settled || changed
+		}
+		for _, d := range decisions {
+			for _, action := range d.Actions {
+				changed = g.revoke(d.VB, action.Topology) || changed
+			}
 		}
 		return changed
 	})
@@ -182,8 +200,7 @@ func (r *Repairer) Forget(ctx context.Context, bucket string) error {
 	return err
 }
 
-// Moved clears the gaps in the new chain of a vbucket: the move has brought its copies up to date. Copies are not looked at while
-// vbuckets move.
+// Moved clears the gaps in the new chain of a vbucket: the move has brought its copies up to date.
 func (r *Repairer) Moved(ctx context.Context, bucket string, vb uint16, chain vbmap.Chain) error {
 	record := r.gaps.record(bucket)
 	record.mu.Lock()
@@ -209,6 +226,9 @@ type Safety struct {
 	// OutOfSync counts the vbuckets with a replica that is not in sync, and Lag the changes that replicas had yet to receive.
 	OutOfSync int
 	Lag       uint64
+	// Dead counts the vbuckets whose active is on a node that is up, but has been set to dead. NotDurable counts the others whose active is
+	// up, and that can't take durable writes.
+	Dead, NotDurable int
 }
 
 // Safety queries no node. It leaves out replicas that are down, or whose active is.
@@ -220,12 +240,18 @@ func (r *Repairer) Safety(ctx context.Context, doc store.BucketDoc, up func(node
 				continue
 			}
 			vb, replicas := uint16(i), keep(chain.Replicas(), up)
-			if len(g.of.at(vb, replicas)) > 0 {
+			gaps := g.of.at(vb, replicas)
+			if len(gaps) > 0 {
 				s.OutOfSync++
 			}
-			high := g.answers[chain.Active()].Copies[vb].HighSeqno
+			if g.lags.dead(vb, chain.Active()) {
+				s.Dead++
+			} else if !durable(topologyOf(chain, func(node string) bool { return !up(node) || gaps[node].Fenced })) {
+				s.NotDurable++
+			}
+			high := g.lags.last(chain.Active())[vb].HighSeqno
 			for _, node := range replicas {
-				if is, seen := g.answers[node].Copies[vb]; seen { // a move may have built it since
+				if is, seen := g.lags.last(node)[vb]; seen { // a move may have built it since
 					s.Lag += high - min(high, is.HighSeqno)
 				}
 			}
@@ -262,6 +288,8 @@ type gapDocument struct {
 	Schema int       `json:"schema"`
 	UUID   string    `json:"uuid"`
 	Noted  time.Time `json:"noted"`
+	// Epoch is as in [Gaps].
+	Epoch uint64 `json:"epoch,omitempty"`
 	// Nodes is keyed by node name.
 	Nodes  map[string]nodeRecord  `json:"nodes,omitempty"`
 	Gaps   []gapGroup             `json:"gaps,omitempty"`
@@ -283,8 +311,8 @@ type gapGroup struct {
 	Node    string    `json:"node"`
 	Since   time.Time `json:"since,omitzero"`
 	Forgot  bool      `json:"forgot,omitempty"`
-	Covered bool      `json:"covered,omitempty"`
-	Sealed  bool      `json:"sealed,omitempty"`
+	// Earlier releases wrote "covered" and "sealed" instead, which prove nothing and are ignored.
+	Fenced bool `json:"fenced,omitempty"`
 	// VBuckets are ranges, each with its first and last.
 	VBuckets [][2]uint16 `json:"vbuckets"`
 }
@@ -307,7 +335,7 @@ func decodeGaps(bucket store.BucketDoc, value []byte) (*Gaps, error) {
 	if doc.UUID != bucket.UUID {
 		return g, nil // an earlier bucket of this name
 	}
-	g.used, g.noted, g.lags.unwatched, g.Losses = true, doc.Noted, doc.Noted, doc.Losses
+	g.used, g.noted, g.epoch, g.lags.unwatched, g.Losses = true, doc.Noted, doc.Epoch, doc.Noted, doc.Losses
 	for vb, is := range doc.Inherited {
 		if int(vb) < len(bucket.Map) {
 			g.inherited[vb] = is
@@ -320,7 +348,7 @@ func decodeGaps(bucket store.BucketDoc, value []byte) (*Gaps, error) {
 	for _, group := range doc.Gaps {
 		for _, part := range group.VBuckets {
 			for vb := int(part[0]); vb <= int(part[1]); vb++ {
-				g.of[copyKey{uint16(vb), group.Node}] = Gap{Since: group.Since, Forgot: group.Forgot, Covered: group.Covered, Sealed: group.Sealed}
+				g.of[copyKey{uint16(vb), group.Node}] = Gap{Since: group.Since, Forgot: group.Forgot, Fenced: group.Fenced}
 			}
 		}
 	}
@@ -328,7 +356,7 @@ func decodeGaps(bucket store.BucketDoc, value []byte) (*Gaps, error) {
 }
 
 func (g *Gaps) encode(uuid string) ([]byte, error) {
-	doc := gapDocument{Schema: store.SchemaVersion, UUID: uuid, Noted: g.noted, Nodes: map[string]nodeRecord{}, Losses: g.Losses, Inherited: g.inherited}
+	doc := gapDocument{Schema: store.SchemaVersion, UUID: uuid, Noted: g.noted, Epoch: g.epoch, Nodes: map[string]nodeRecord{}, Losses: g.Losses, Inherited: g.inherited}
 	for node, is := range g.traces {
 		doc.Nodes[node] = nodeRecord{is, g.progress[node].until, g.silent[node]}
 	}
@@ -339,7 +367,7 @@ func (g *Gaps) encode(uuid string) ([]byte, error) {
 		if !known {
 			i = len(doc.Gaps)
 			groups[gapGroupKey{key.node, gap}] = i
-			doc.Gaps = append(doc.Gaps, gapGroup{Node: key.node, Since: gap.Since, Forgot: gap.Forgot, Covered: gap.Covered, Sealed: gap.Sealed})
+			doc.Gaps = append(doc.Gaps, gapGroup{Node: key.node, Since: gap.Since, Forgot: gap.Forgot, Fenced: gap.Fenced})
 		}
 		parts := doc.Gaps[i].VBuckets
 		if n := len(parts); n > 0 && parts[n-1][1]+1 == key.vb {

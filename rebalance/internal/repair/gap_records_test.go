@@ -3,6 +3,7 @@ package repair
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"log/slog"
 	"testing"
 	"time"
@@ -68,6 +69,26 @@ func TestUnreadableGapsBlockNothing(t *testing.T) {
 
 			require.NoError(t, r.Forget(t.Context(), "orders"))
 			assert.Empty(t, maps.of)
+		})
+	}
+}
+
+func TestAFenceIsOnlyBelievedIfNobodyElseHasClaimedTheBucket(t *testing.T) {
+	const record = `{"schema":1,"uuid":"u","noted":"2030-01-01T00:00:00Z",%s"gaps":[{"node":"c",%s,"vbuckets":[[0,0]]}]}`
+	for name, c := range map[string]struct {
+		stored string
+		safe   bool
+	}{
+		"fenced":                {fmt.Sprintf(record, `"epoch":7,`, `"fenced":true`), true},
+		"claimed since":         {fmt.Sprintf(record, `"epoch":6,`, `"fenced":true`), false},
+		"by an earlier release": {fmt.Sprintf(record, "", `"covered":true,"sealed":true`), false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			doc := store.BucketDoc{Name: "orders", UUID: "u", Epoch: 7, Map: vbmap.Map{{"a", "b", "c"}}}
+			r := New(Env{Maps: keptGaps{of: map[string]string{"orders": c.stored}}})
+			losses, err := r.KnownLosses(t.Context(), doc, []string{"a", "c"}, func(node string) bool { return node == "b" })
+			require.NoError(t, err)
+			assert.Equal(t, c.safe, len(losses) == 0)
 		})
 	}
 }

@@ -23,12 +23,9 @@ type Gap struct {
 	// Forgot means that the copy may even lack durable writes that it had confirmed itself: its engine was killed or given older
 	// files, or the copy is new.
 	Forgot bool
-	// Covered means that the copies without a gap have everything that this one had confirmed before it stopped receiving
-	// changes. A failover need not wait for it then.
-	Covered bool
-	// Sealed means that the in-sync copies had everything that this one had confirmed when its active was failed over. It could
-	// confirm nothing after that, so anything else it has may be dropped.
-	Sealed bool
+	// Fenced means that the copy can confirm no durable write, and that the copies without a gap have every write that it has confirmed
+	// before. A failover need not wait for it, and may drop whatever else it has.
+	Fenced bool
 }
 
 // Gaps are the gaps of a bucket's copies. A copy without a gap is in sync.
@@ -42,6 +39,8 @@ type Gaps struct {
 	// Losses are changes that may be missing from all copies, oldest first.
 	Losses []cluster.PossibleLoss
 
+	// epoch is the last epoch of the bucket for which the fences are known to hold.
+	epoch uint64
 	// noted is when the gaps were last stored.
 	noted time.Time
 	// traces has what each node had at the last look.
@@ -57,24 +56,23 @@ type Gaps struct {
 	// silent are the nodes that did not answer at the last look, and were not heard by others either.
 	silent map[string]bool
 	// goals is what the actives had at the last look, for copies with a gap.
-	goals map[copyKey]goal
+	goals map[copyKey]uint64
+	// unanswered is when each node that does not answer first failed to.
+	unanswered map[string]time.Time
+	pending    map[copyKey]pendingFence
+	// streamless are the replicas that had no stream when they were last watched.
+	streamless map[copyKey]bool
 	// confirmed is the most that each node can have confirmed, for nodes that have not answered since. Their agents report it
 	// only once.
 	confirmed map[string]agentcmd.Confirmed
 	lags      lags
 }
 
-// goal is how far an active was at a look, and whether it may have been feeding the copy then.
-type goal struct {
-	seqno uint64
-	fed   bool
-}
-
 func newGaps() *Gaps {
 	return &Gaps{
 		of: copyGaps{}, progress: map[string]progress{}, shut: map[string]bool{}, answers: map[string]agentcmd.Copies{}, traces: map[string]trace{},
-		goals: map[copyKey]goal{}, silent: map[string]bool{}, confirmed: map[string]agentcmd.Confirmed{},
-		inherited: inheritances{}, lags: newLags(),
+		goals: map[copyKey]uint64{}, silent: map[string]bool{}, confirmed: map[string]agentcmd.Confirmed{},
+		unanswered: map[string]time.Time{}, pending: map[copyKey]pendingFence{}, inherited: inheritances{}, lags: newLags(),
 	}
 }
 
@@ -84,6 +82,7 @@ func (g *Gaps) clone() *Gaps {
 	c.of, c.progress, c.shut, c.answers = maps.Clone(g.of), maps.Clone(g.progress), maps.Clone(g.shut), maps.Clone(g.answers)
 	c.traces, c.goals, c.silent, c.confirmed = maps.Clone(g.traces), maps.Clone(g.goals), maps.Clone(g.silent), maps.Clone(g.confirmed)
 	c.inherited, c.lags, c.Losses = maps.Clone(g.inherited), g.lags.clone(), g.losses()
+	c.unanswered, c.pending = maps.Clone(g.unanswered), maps.Clone(g.pending)
 	return &c
 }
 
@@ -120,12 +119,18 @@ func (g copyGaps) at(vb uint16, chain vbmap.Chain) map[string]Gap {
 const noteEvery = time.Minute
 
 // Observe takes the nodes' answers to a query sent at the time now, and reports whether the gaps have changed. Nodes in heard did
-// not answer, but may still replicate.
+// not answer, but may still serve clients.
 func (g *Gaps) Observe(now time.Time, chains vbmap.Map, answers map[string]agentcmd.Copies, heard []string) (changed bool) {
 	traces := maps.Clone(g.traces)
 	restarts, changed := g.restarts(answers)
 	for node := range answers {
 		delete(g.confirmed, node)
+		delete(g.unanswered, node)
+	}
+	for _, node := range chains.Nodes() {
+		if _, answered := answers[node]; !answered && g.unanswered[node].IsZero() {
+			g.unanswered[node] = now
+		}
 	}
 	g.lags.listen(now, answers)
 	defer g.lags.remark(now, answers)
@@ -142,10 +147,11 @@ func (g *Gaps) Observe(now time.Time, chains vbmap.Map, answers map[string]agent
 		g.trustActives(chains, answers)
 		changed = true
 	}
-	l := &gapLook{last: g, now: now, answers: answers, heard: heard, restarts: restarts, traces: traces, gaps: make(copyGaps, len(g.of)), goals: map[copyKey]goal{}, disks: map[string]*disk{}}
+	l := &gapLook{last: g, now: now, answers: answers, restarts: restarts, traces: traces, gaps: make(copyGaps, len(g.of)), goals: map[copyKey]uint64{}, disks: map[string]*disk{}}
 	for vb, chain := range chains {
 		l.vbucket(uint16(vb), chain)
 	}
+	l.proveFences(chains)
 	g.advance(now, answers, l.disks)
 	silent := map[string]bool{}
 	for node := range g.traces {
@@ -172,8 +178,9 @@ func (g *Gaps) trustActives(chains vbmap.Map, answers map[string]agentcmd.Copies
 	}
 }
 
-// Dismiss is for a failover of the nodes in lost. confirmed has the most that other nodes, which do not answer, can have
-// confirmed; they can confirm nothing more. If an in-sync copy has all of that, the failover need not wait for them.
+// Dismiss is for a failover of the nodes in lost, whose topologies can't be changed any more. confirmed is from the agents of replicas that do
+// not answer: they have ended the replicas' streams, and say how much these can have confirmed. If an in-sync copy has all of that, the
+// replicas are fenced.
 func (g *Gaps) Dismiss(chains vbmap.Map, lost []string, answers map[string]agentcmd.Copies, confirmed map[string]agentcmd.Confirmed) (changed bool) {
 	for node, seqnos := range confirmed {
 		if g.confirmed[node] == nil {
@@ -204,13 +211,10 @@ func (g *Gaps) dismiss(vb uint16, chain vbmap.Chain, left []string, answers map[
 	want, needed := uint64(0), len(synced) == 0
 	for _, node := range silent {
 		gap := g.of[copyKey{vb, node}]
-		seqno, known := g.confirmed[node][vb]
-		if known && seqno > most && (gap.Covered || gap.Sealed) { // it was fed again since
-			gap.Covered, gap.Sealed, changed = false, false, true
-			g.of[copyKey{vb, node}] = gap
+		if seqno, known := g.confirmed[node][vb]; !gap.Fenced {
+			needed = needed || !known || seqno > most || gap.Forgot // what it has forgotten counts too
+			want = max(want, seqno)
 		}
-		needed = needed || !gap.Covered && (!known || seqno > most || gap.Forgot) // what it has forgotten counts too
-		want = max(want, seqno)
 	}
 	if needed {
 		return changed
@@ -226,17 +230,17 @@ func (g *Gaps) dismiss(vb uint16, chain vbmap.Chain, left []string, answers map[
 		if !had {
 			gap.Since = earlier(since, g.inSyncUntil(node))
 		}
-		_, known := g.confirmed[node][vb]
-		before := gap
-		gap.Covered, gap.Sealed = true, gap.Sealed || known && !gap.Forgot
-		changed = changed || gap != before
+		gap.Fenced, changed = true, changed || !gap.Fenced
 		g.of[copyKey{vb, node}] = gap
 	}
 	return changed
 }
 
 // Admitted records that a node lets clients in from now on. If it is found shut again, it was restarted again.
-func (g *Gaps) Admitted(node string) { g.shut[node] = false }
+func (g *Gaps) Admitted(node string, now time.Time) {
+	g.shut[node] = false
+	g.lags.marks[node] = []mark{{at: now}} // clients have written nothing yet
+}
 
 // Joined records new replicas in a chain, which may still be incomplete.
 func (g *Gaps) Joined(vb uint16, before, after vbmap.Chain) (changed bool) {
@@ -253,7 +257,8 @@ func (g *Gaps) forget(vb uint16, node string) (changed bool) {
 	key := copyKey{vb, node}
 	gap, had := g.of[key]
 	g.of[key] = Gap{Since: gap.Since, Forgot: true}
-	return !had || !gap.Forgot || gap.Covered || gap.Sealed
+	delete(g.goals, key)
+	return !had || !gap.Forgot || gap.Fenced
 }
 
 // Settle takes the new chain of a vbucket, chosen by comparing the copies that answered. From then on its active counts as in
@@ -266,10 +271,7 @@ func (g *Gaps) Settle(now time.Time, vb uint16, chain, updated vbmap.Chain, answ
 		delete(g.of, key)
 		changed = had
 		if had { // others may have confirmed what it lacks
-			for node, gap := range g.of.at(vb, updated) {
-				gap.Sealed = false
-				g.of[copyKey{vb, node}] = gap
-			}
+			g.revoke(vb, [][]string{updated})
 		}
 	}
 	if since, endangered := g.inherited.endangered(vb, chain, updated.Members()); endangered {
@@ -295,7 +297,7 @@ func (g *Gaps) outrun(vb uint16, before, chain vbmap.Chain, answers map[string]a
 	for _, node := range chain.Replicas() {
 		key := copyKey{vb, node}
 		if _, had := g.of[key]; !had && answers[node].Copies[vb].Complete < want {
-			g.of[key], g.goals[key] = Gap{Since: earlier(g.inSyncUntil(before.Active()), g.inSyncUntil(node))}, goal{want, true}
+			g.of[key], g.goals[key] = Gap{Since: earlier(g.inSyncUntil(before.Active()), g.inSyncUntil(node))}, want
 			changed = true
 		}
 	}

@@ -2,6 +2,7 @@ package repair
 
 import (
 	"maps"
+	"slices"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
@@ -14,6 +15,10 @@ import (
 // maxLag is how far a replica may be behind its active. It is more than the time between two NOOPs on a working link. Because an active's end
 // is only known to the second, a failover may give up plain writes of a slightly longer time.
 const maxLag = 3 * time.Second
+
+// proofLasts is how long after a poll its seqnos still count as what the active had. It allows for one poll that a replica had not caught up
+// with when the active was lost.
+const proofLasts = 2 * WatchInterval
 
 // link is the replication from one node to another.
 type link struct{ producer, consumer string }
@@ -30,8 +35,8 @@ type lags struct {
 	working map[link]time.Time
 	// serving is the last time at which each node is known to have let clients in.
 	serving map[string]time.Time
-	// marks has what each node had at an earlier look.
-	marks map[string]mark
+	// marks has what each node had at the last polls, oldest first. The slices are never changed in place.
+	marks map[string][]mark
 	// unwatched is when the last manager last stored the gaps, zero if there was none.
 	unwatched time.Time
 	// gone are the nodes that it had lost by then.
@@ -39,7 +44,7 @@ type lags struct {
 }
 
 func newLags() lags {
-	return lags{working: map[link]time.Time{}, serving: map[string]time.Time{}, marks: map[string]mark{}}
+	return lags{working: map[link]time.Time{}, serving: map[string]time.Time{}, marks: map[string][]mark{}}
 }
 
 func (l lags) clone() lags {
@@ -64,11 +69,11 @@ func (g *Gaps) mayServe(node string, now time.Time) {
 func (l lags) listen(now time.Time, answers map[string]agentcmd.Copies) {
 	for node, answer := range answers {
 		if answer.Admits {
-			l.serving[node] = now
+			l.serving[node] = later(l.serving[node], now)
 		}
 		for _, producer := range answer.Streams {
 			if _, timed := answer.Heard[producer]; !timed { // then the stream is all that we know
-				l.working[link{producer, node}] = now
+				l.working[link{producer, node}] = later(l.working[link{producer, node}], now)
 			}
 		}
 		for producer, minutes := range answer.Heard {
@@ -78,22 +83,65 @@ func (l lags) listen(now time.Time, answers map[string]agentcmd.Copies) {
 	}
 }
 
-// remark replaces the marks that replicas have been compared with.
+// markSpacing bounds the number of marks when polls follow each other closely.
+const markSpacing = 500 * time.Millisecond
+
+// remark adds a mark for each node that serves clients. It keeps the marks that are still proof, and one more.
 func (l lags) remark(now time.Time, answers map[string]agentcmd.Copies) {
 	for node, answer := range answers {
-		if answer.Admits && now.Sub(l.marks[node].at) > maxLag {
-			l.marks[node] = mark{now, answer.Copies}
+		marks := l.marks[node]
+		n := len(marks)
+		if !answer.Admits || n > 0 && now.Before(marks[n-1].at) {
+			continue
 		}
+		if n > 1 && marks[n-1].at.Sub(marks[n-2].at) < markSpacing {
+			marks = marks[:n-1]
+		}
+		for len(marks) > 1 && now.Sub(marks[1].at) > proofLasts {
+			marks = marks[1:]
+		}
+		l.marks[node] = append(slices.Clip(marks), mark{now, answer.Copies})
 	}
 }
 
-// behind reports whether a replica lacks changes that its active had more than maxLag ago.
+// behind reports whether a replica lacks changes that its active had more than maxLag ago. If the active is lost or was restarted, it may have
+// taken any number of writes since its last mark, so the replica must have reached a mark from the active's last moments.
 func (l *gapLook) behind(vb uint16, node, source string) bool {
-	earlier := l.last.lags.marks[source]
-	had := earlier.copies[vb]
-	is, answered := l.answers[source].Copies[vb]
-	sameHistory := had.State == mcbp.VBucketActive && (!answered || is.UUID == had.UUID)
-	return sameHistory && l.now.Sub(earlier.at) > maxLag && l.answers[node].Copies[vb].Complete < had.HighSeqno
+	marks, has := l.last.lags.marks[source], l.answers[node].Copies[vb].Complete
+	lacks := func(m mark) bool { return m.copies[vb].State == mcbp.VBucketActive && has < m.copies[vb].HighSeqno }
+	if is := l.answers[source]; is.Admits {
+		return slices.ContainsFunc(marks, func(m mark) bool {
+			return l.now.Sub(m.at) > maxLag && m.copies[vb].UUID == is.Copies[vb].UUID && lacks(m)
+		})
+	}
+	if len(marks) == 0 || marks[len(marks)-1].copies[vb].State == mcbp.VBucketDead {
+		return false // this manager has never seen it serve, so that only [gapLook.cutOff] can tell
+	}
+	if is, back := l.answers[source]; back && is.Copies[vb].HighSeqno <= has && !l.last.forgetful(vb, source, l.restarts) {
+		return false // it still has everything, and so has the replica
+	}
+	end := earlier(l.last.lags.serving[source], l.now)
+	return !slices.ContainsFunc(marks, func(m mark) bool { return end.Sub(m.at) <= proofLasts && !lacks(m) })
+}
+
+// forgetful reports whether a copy may have lost changes in a restart.
+func (g *Gaps) forgetful(vb uint16, node string, restarts map[string]restart) bool {
+	return restarts[node] != 0 || g.of.state(copyKey{vb, node}) != inSync
+}
+
+// dead reports whether a copy was dead at the last two polls. At a single one, a takeover may have been under way.
+func (l lags) dead(vb uint16, node string) bool {
+	marks := l.marks[node]
+	n := len(marks)
+	return n > 1 && marks[n-1].copies[vb].State == mcbp.VBucketDead && marks[n-2].copies[vb].State == mcbp.VBucketDead
+}
+
+// last returns what a node had at the last poll.
+func (l lags) last(node string) map[uint16]agentcmd.Copy {
+	if marks := l.marks[node]; len(marks) > 0 {
+		return marks[len(marks)-1].copies
+	}
+	return nil
 }
 
 // cutOff reports whether an active has served clients for more than maxLag after its link to a replica last worked, which was at the time

@@ -1,7 +1,6 @@
 package repair
 
 import (
-	"slices"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
@@ -69,14 +68,13 @@ type gapLook struct {
 	last     *Gaps
 	now      time.Time
 	answers  map[string]agentcmd.Copies
-	heard    []string
 	restarts map[string]restart
 	// traces are from the last look.
 	traces map[string]trace
 
 	// gaps and goals replace those of the last look.
 	gaps  copyGaps
-	goals map[copyKey]goal
+	goals map[copyKey]uint64
 	disks map[string]*disk
 }
 
@@ -121,10 +119,10 @@ func (l *gapLook) update(c seenCopy) syncState {
 	if state == inSync {
 		return state
 	}
-	mayBeFed := c.fed || slices.Contains(l.heard, c.node)
 	gap := Gap{Since: since}
 	if before != inSync {
-		gap = l.reassess(c, mayBeFed)
+		gap = l.last.of[c.copyKey]
+		gap.Fenced = gap.Fenced && l.fenceHolds(c)
 		if event == lostData {
 			gap.Since = earlier(gap.Since, since)
 		}
@@ -132,7 +130,7 @@ func (l *gapLook) update(c seenCopy) syncState {
 	gap.Forgot = state == forgot
 	l.gaps[c.copyKey] = gap
 	if c.serving && c.copyKey != c.active() {
-		l.goals[c.copyKey] = goal{l.answers[c.chain.Active()].Copies[c.vb].HighSeqno, mayBeFed}
+		l.goals[c.copyKey] = l.answers[c.chain.Active()].Copies[c.vb].HighSeqno
 	}
 	return state
 }
@@ -149,10 +147,8 @@ func (l *gapLook) event(c seenCopy) (event syncEvent, since time.Time) {
 	_, seen := l.last.lags.serving[source]
 	_, back := l.answers[source]
 	lagging := replica && (cut && (answered || back && (!seen || l.restarts[source] != 0)) || answered && l.behind(c.vb, c.node, source))
-	goal, hasGoal := l.last.goals[c.copyKey]
-	reached := is.Complete >= l.answers[source].Copies[c.vb].HighSeqno || hasGoal && is.Complete >= goal.seqno
 	switch {
-	case c.fed && reached && !lagging && l.last.of.state(c.active()) == inSync:
+	case c.fed && l.reached(c) && !lagging && l.last.of.state(c.active()) == inSync:
 		return caughtUp, since
 	case answered && is.State == mcbp.VBucketMissing:
 		return lostData, time.Time{}
@@ -170,26 +166,9 @@ func (l *gapLook) event(c seenCopy) (event syncEvent, since time.Time) {
 	return noNews, since
 }
 
-// reassess returns the gap that a copy had before, and whether it still is, or now is, [Gap].Covered and Sealed. Neither holds once the copy
-// may have received more.
-func (l *gapLook) reassess(c seenCopy, mayBeFed bool) Gap {
-	gap := l.last.of[c.copyKey]
-	answer, answered := l.answers[c.node]
-	high := answer.Copies[c.vb].HighSeqno
+// reached reports whether a replica has all that its active had at this look or the last one.
+func (l *gapLook) reached(c seenCopy) bool {
+	has := l.answers[c.node].Copies[c.vb].Complete
 	goal, hasGoal := l.last.goals[c.copyKey]
-	still := gap.Covered && l.watched() && (!answered || l.covered(c.vb, c.chain, c.serving, high))
-	// It got nothing since the last look, and the others now have all that the active had then.
-	now := c.serving && l.last.of.state(c.active()) == inSync && hasGoal && !goal.fed && l.covered(c.vb, c.chain, c.serving, max(goal.seqno, high))
-	gap.Covered, gap.Sealed = !mayBeFed && (still || now), !mayBeFed && gap.Sealed && l.watched()
-	return gap
-}
-
-// covered reports whether all replicas without a gap have everything up to a seqno. If the active is serving, they must also
-// stream from it.
-func (l *gapLook) covered(vb uint16, chain vbmap.Chain, serving bool, seqno uint64) bool {
-	return all(chain.Replicas(), func(node string) bool {
-		_, incomplete := l.last.of[copyKey{vb, node}]
-		follows := !serving || l.answers[node].Streams[vb] == chain.Active()
-		return incomplete || follows && l.answers[node].Copies[vb].Complete >= seqno
-	})
+	return has >= l.answers[c.chain.Active()].Copies[c.vb].HighSeqno || hasGoal && has >= goal
 }

@@ -73,7 +73,7 @@ func widen(since time.Time, lacking bool, other time.Time) time.Time {
 // lackedBy is [lacks] for the cases in which a failover would choose among the copies in left.
 func (g copyGaps) lackedBy(vb uint16, chain vbmap.Chain, left []string, up func(node string) bool) (since time.Time, lacking bool) {
 	gaps := g.at(vb, chain)
-	if len(left) == len(chain.Members()) || len(left) == 0 || !all(left, func(node string) bool { return up(node) || gaps[node].Covered }) {
+	if len(left) == len(chain.Members()) || len(left) == 0 || !all(left, func(node string) bool { return up(node) || gaps[node].Fenced }) {
 		return since, false
 	}
 	if _, outdated := gaps[chain.Active()]; left[0] == chain.Active() && !outdated {
@@ -98,13 +98,13 @@ func lacks(chain vbmap.Chain, left []string, gaps map[string]Gap) (since time.Ti
 	copies, confirmed, synced := 0, 0, false
 	for _, node := range chain.Members() {
 		gap, incomplete := gaps[node]
-		if !gap.Covered {
+		if !gap.Fenced {
 			copies++
 		}
 		if !slices.Contains(left, node) {
 			continue
 		}
-		if !gap.Covered && !gap.Forgot {
+		if !gap.Fenced && !gap.Forgot {
 			confirmed++
 		}
 		if incomplete {

@@ -29,6 +29,8 @@ import (
 //	gone A                           A sends its last byte
 //	serving A                        a failover is checked, and A is not known to be gone
 //	admit A                         A lets clients in
+//	fence C                         the active has confirmed a topology without C
+//	claim                           a rebalance or an older manager claims the bucket
 //	lose A                          what a failover of A would say
 //	dismiss A C=100                 A is failed over; C does not answer, and has confirmed 100 at most
 //	restart [after=60]              the next manager reads what this one has stored, some minutes later
@@ -36,7 +38,8 @@ import (
 //	damage                          it cannot read that
 //
 // A copy is a state and the high seqno, and any of these: "from B", its live stream; "disk 90", how far it has been written to the disk, if
-// not all of it; "shut", its node lets no clients in; "uuid 2"; "heard A 30", the minutes since its node last heard A; "silent A 9s", the
+// not all of it; "shut", its node lets no clients in; "uuid 2"; "counts A B", its topology;
+// "heard A 30", the minutes since its node last heard A; "silent A 9s", the
 // same more exactly; "newest now", its node says that its newest change was made just now, although the seqno is older.
 func TestGaps(t *testing.T) {
 	var (
@@ -88,7 +91,11 @@ func TestGaps(t *testing.T) {
 		case "serving":
 			g.mayServe(d.CmdArgs[0].Key, now)
 		case "admit":
-			g.Admitted(d.CmdArgs[0].Key)
+			g.Admitted(d.CmdArgs[0].Key, now)
+		case "fence":
+			g.pending[copyKey{0, d.CmdArgs[0].Key}] = pendingFence{set: now}
+		case "claim":
+			g.voidFences(g.epoch + 1)
 		case "lose":
 			since, lacking := lacks(chain, lists.Exclude(chain, keysOf(d)...), g.of.at(0, chain))
 			if !lacking {
@@ -140,6 +147,8 @@ func newAnswer(t *testing.T, words []string) agentcmd.Copies {
 		case "disk":
 			is.Persisted, err = strconv.ParseUint(value, 10, 64)
 			require.NoError(t, err)
+		case "counts":
+			is.Topology = [][]string{strings.Fields(value)}
 		case "shut":
 			answer.Admits = false
 		case "newest":
@@ -178,11 +187,8 @@ func tellGaps(g *Gaps, chain vbmap.Chain) string {
 			if gap.Forgot {
 				what = "may have forgotten changes"
 			}
-			if gap.Covered {
-				what = "is not needed, and " + what
-			}
-			if gap.Sealed {
-				what = "has confirmed nothing else, " + what
+			if gap.Fenced {
+				what = "is fenced, and " + what
 			}
 			fmt.Fprintf(&told, "%s %s %s\n", node, what, sinceMinute(gap.Since))
 		}

@@ -46,6 +46,14 @@ func (r *run) query(ctx context.Context, nodes []string) (map[string]agentcmd.Co
 	})
 }
 
+// queryWithin returns the answers that arrive within a timeout.
+func (r *run) queryWithin(ctx context.Context, timeout time.Duration, nodes []string) map[string]agentcmd.Copies {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	answers, _ := r.query(ctx, nodes)
+	return answers
+}
+
 // look queries nodes, and reports the ones that did not answer as a problem.
 func (r *run) look(ctx context.Context, nodes []string) *look {
 	asked := r.now()

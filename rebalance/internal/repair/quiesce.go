@@ -32,10 +32,7 @@ func (f *failover) quiesce(ctx context.Context) {
 	stopped, failed := engineconn.Each(serving, func(node string) (bool, error) {
 		var last arrivals
 		stopped, err := f.Agents.Quiesce(ctx, f.bucket, node, func(ctx context.Context, actives map[uint16]kv.VBucketInfo) bool {
-			others, _ := agentcmd.WithTimeout(ctx, stalled, func(ctx context.Context) (map[string]agentcmd.Copies, error) {
-				answers, _ := f.query(ctx, f.ready)
-				return answers, nil
-			})
+			others := f.queryWithin(ctx, stalled, f.ready)
 			return last.over(time.Now(), lacking(f.doc.Map, node, actives, others))
 		})
 		if stopped {

@@ -34,7 +34,7 @@ type Agents interface {
 	// Renew replaces the agent of a bucket on a node that does not answer. All streams into the node end, and the new agent has
 	// none. Renew returns what the node had confirmed by then.
 	Renew(ctx context.Context, bucket, node string) (agentcmd.Confirmed, error)
-	// Heard reports whether a node that does not answer may still replicate, because others still hear from its engine.
+	// Heard reports whether a node that does not answer may still serve clients, because others still hear from its engine.
 	Heard(node string) bool
 	// LastHeard returns when a node last sent something, zero if that is unknown.
 	LastHeard(node string) time.Time
@@ -143,6 +143,8 @@ type run struct {
 	foreseen *Gaps
 	// checking means that no failover has ended any streams yet, so that all links should work.
 	checking bool
+	// lifted means that a round has been added to lift fences. Any that are left then wait for the next run.
+	lifted bool
 	// inherited is as of the last look.
 	inherited inheritances
 }
@@ -183,10 +185,16 @@ func (r *run) ask(
 	return slices.Sorted(maps.Keys(values)), failed
 }
 
-// claim takes an epoch, and with it the bucket from whatever else was working on it.
+// claim takes a new epoch, which fences out earlier runs on the bucket.
 func (r *run) claim(ctx context.Context, owner string) error {
 	epoch, err := r.Maps.NextEpoch(ctx)
 	if err != nil {
+		return err
+	}
+	if r.doc, err = r.Maps.Get(ctx, r.bucket); err != nil {
+		return err
+	}
+	if err := r.withGaps(ctx, r.doc, func(g *Gaps) bool { return g.keepFences(epoch) }); err != nil {
 		return err
 	}
 	if err := r.Maps.Claim(ctx, r.bucket, epoch); err != nil {

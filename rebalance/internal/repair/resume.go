@@ -3,6 +3,7 @@ package repair
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
@@ -37,6 +38,9 @@ func (r *run) resume(ctx context.Context) (err error) {
 	r.prepare(ctx, r.doc.Servers)
 	l := r.look(ctx, r.ready)
 	if err := r.Maps.Check(ctx, r.doc, l.answers); err != nil {
+		return err
+	}
+	if err := r.withGaps(ctx, r.doc, func(g *Gaps) bool { l.gaps = maps.Clone(g.of); return false }); err != nil {
 		return err
 	}
 	var sound []Decision

@@ -12,6 +12,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/memnet"
 )
 
@@ -38,11 +39,13 @@ func (c *client) close() {
 	}
 }
 
-func (w *world) activeOf(at vbucket) string {
+func (w *world) chainOf(at vbucket) vbmap.Chain {
 	doc, err := w.maps.Get(context.Background(), at.bucket)
 	assert.NoError(w.t, err)
-	return doc.Map[at.vb].Active()
+	return doc.Map[at.vb]
 }
+
+func (w *world) activeOf(at vbucket) string { return w.chainOf(at).Active() }
 
 // do returns the node that has answered.
 func (c *client) do(at vbucket, request *mcbp.Packet) (node string, err error) {

@@ -33,6 +33,8 @@ var buckets = []string{"orders", filesBucket}
 // shape is the kind of cluster.
 type shape struct {
 	nodes, replicas int
+	// spares is how many of the nodes, the last ones, are not members at first.
+	spares int
 	// agents means that nodes have agents, and that the managers' store has a lease.
 	agents bool
 	// onlyDCP gives filesBucket the default settings.
@@ -45,6 +47,7 @@ type world struct {
 	t    *testing.T
 	dice *rand.Rand
 	net  *memnet.Network
+	wiring wiring
 	log  *slog.Logger
 
 	machines map[string]*machine
@@ -76,7 +79,7 @@ type machine struct {
 	engine    engine
 	agent     *rebalance.Agent
 	frozen    bool
-	// isolated means that only clients reach the machine.
+	// isolated means that the manager hears nothing of the machine, not even through other nodes.
 	isolated bool
 	// faults are those of an embedded engine. badDisk is one of them, or nil.
 	faults  *fault.Script
@@ -94,7 +97,7 @@ func (m *machine) agentAddr() string { return m.name + ":11299" }
 func newWorld(t *testing.T, s shape, seed uint64, counts *counts) *world {
 	w := &world{
 		shape: s, t: t, dice: rand.New(rand.NewPCG(seed, 2)), net: memnet.New(seed, time.Millisecond), machines: map[string]*machine{},
-		store: store.NewMemory(), ledger: newLedger(), counts: counts,
+		store: store.NewMemory(), wiring: newWiring(), ledger: newLedger(), counts: counts,
 	}
 	var log bytes.Buffer
 	w.log = slog.New(slog.NewTextHandler(&log, nil))
@@ -218,35 +221,6 @@ func (w *world) freeze(m *machine, frozen bool) {
 	m.frozen = frozen
 }
 
-// hang stalls the links over which a node's agent replicates from the other nodes.
-func (w *world) hang(m *machine, hangs bool) {
-	for _, other := range w.machines {
-		if other != m {
-			w.net.Stall("agent-"+m.name, other.addr(), hangs)
-		}
-	}
-}
-
-// cut makes a machine fall silent for the manager and all other nodes, or ends that.
-func (w *world) cut(m *machine, cut bool) {
-	if m.isolated == cut {
-		return
-	}
-	m.isolated = cut
-	w.ledger.isolated(m.name, cut)
-	w.hang(m, cut)
-	w.net.Stall("manager", m.agentAddr(), cut)
-	for _, who := range w.relays() {
-		if who != "agent-"+m.name {
-			w.net.Stall(who, m.addr(), cut)
-		}
-	}
-	for _, other := range w.machines {
-		w.net.Stall("engine-"+m.name, other.addr(), cut)
-		w.net.Stall("engine-"+other.name, m.addr(), cut)
-	}
-}
-
 func (w *world) failDisk(m *machine) {
 	require.Empty(w.t, *program, "only embedded nodes have disks that fail on demand: skip this test")
 	w.ledger.failed(m.name, time.Now())
@@ -301,6 +275,14 @@ func (leased) Until() time.Time        { return time.Now().Add(5 * time.Second) 
 func (l leased) Lost() <-chan struct{} { return l.lost }
 func (leased) Err() error              { return errLeaseLost }
 
+func (w *world) node(name string) rebalance.Node {
+	node := rebalance.Node{Name: name, Addr: w.machines[name].addr()}
+	if w.agents {
+		node.Agent = w.machines[name].agentAddr()
+	}
+	return node
+}
+
 func (w *world) startManager() {
 	if w.manager != nil {
 		return
@@ -308,12 +290,11 @@ func (w *world) startManager() {
 	lease := leased{w.store, make(chan struct{})}
 	config := rebalance.Config{Dial: w.net.Dialer("manager"), Store: w.store, Log: w.log, Seed: 1, Management: rebalance.Management{Disabled: true}}
 	config.Credentials, config.AutoFailover = credentials(), w.autoFailover
-	for _, name := range w.names {
-		node := rebalance.Node{Name: name, Addr: w.machines[name].addr()}
-		if w.agents {
-			node.Agent, config.Store = w.machines[name].agentAddr(), lease
-		}
-		config.Nodes = append(config.Nodes, node)
+	for _, name := range w.names[:w.nodes-w.spares] {
+		config.Nodes = append(config.Nodes, w.node(name))
+	}
+	if w.agents {
+		config.Store = lease
 	}
 	manager, err := rebalance.Open(w.t.Context(), config)
 	require.NoError(w.t, err)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -21,11 +22,12 @@ import (
 
 var (
 	sims     = flag.Int("sims", long.Choose(1, 2), "how many random sequences of faults to try")
+	partitions = flag.Bool("partitions", false, "make the random faults those of the network, in clusters that may be busy")
 	showLogs = flag.Bool("logs", false, "with -v, print the logs of simulations that pass too")
 )
 
 // counts add up what happened in all simulations. named are lost writes that a warning had named.
-type counts struct{ kills, failovers, refusals, named, files atomic.Int64 }
+type counts struct{ kills, partitions, badLinks, failovers, refusals, named, files atomic.Int64 }
 
 // step carries out one line of a story, and returns the outcome of a command. A NODE is a name, or "without-actives".
 //
@@ -33,7 +35,11 @@ type counts struct{ kills, failovers, refusals, named, files atomic.Int64 }
 //	save, restore, wipe NODE                its files; the last two only while the engine is down
 //	kill-agent, start-agent NODE
 //	hang, unhang NODE                       the replications into it
-//	cut, join NODE                          its machine from the manager and all other nodes, but not from clients
+//	drop, mend HOST NODE...                 the connections from a node or "manager" to these nodes
+//	slow, fast HOST [NODE...]               what a host receives over its connections to these nodes, or to all
+//	cut, join NODE...                       their machines from the manager and all other nodes, but not from clients
+//	start-rebalance, paused-rebalance [NODE...]   without waiting for it; the nodes are to leave
+//	maintenance on|off
 //	fail-disk NODE                          its engine must be an embedded one
 //	stop-manager, start-manager
 //	wait DURATION
@@ -43,6 +49,8 @@ type counts struct{ kills, failovers, refusals, named, files atomic.Int64 }
 //	watch                                   switch on the watch for automatic failover
 //	auto KEY=VALUE...                       switch automatic failover on, with settings as in its JSON
 //	incidents                               say what it has done, without the details
+//	durable VB                              say whether a vbucket of the first bucket takes a durable write
+//	usable                                  say whether clients can read all vbuckets, and check the count in the status
 //	status                                  say what the status shows
 //	found BUCKET NODE                       say whether the node's durable writes that were lost are back
 func (w *world) step(line string) (outcome string) {
@@ -51,6 +59,7 @@ func (w *world) step(line string) (outcome string) {
 	m := w.machines[words[len(words)-1]]
 	if words[len(words)-1] == "without-actives" {
 		m = w.withoutActives()
+		words[len(words)-1] = m.name
 	}
 	switch words[0] {
 	case "stop":
@@ -71,10 +80,26 @@ func (w *world) step(line string) (outcome string) {
 		w.killAgent(m)
 	case "start-agent":
 		w.startAgent(m)
-	case "hang", "unhang":
-		w.hang(m, words[0] == "hang")
-	case "cut", "join":
-		w.cut(m, words[0] == "cut")
+	case "hang", "unhang", "drop", "mend":
+		w.impair(w.wiring.dropped, words[0] == "hang" || words[0] == "drop", words[1:])
+	case "slow", "fast":
+		w.impair(w.wiring.slow, words[0] == "slow", words[1:])
+	case "cut":
+		w.split(words[1:])
+	case "join":
+		w.join(words[1:])
+	case "start-rebalance", "paused-rebalance":
+		w.launchRebalance(words[1:], words[0] == "paused-rebalance")
+	case "maintenance":
+		w.maintain(words[1] == "on")
+	case "durable":
+		vb, err := strconv.Atoi(words[1])
+		require.NoError(w.t, err)
+		return fmt.Sprintf("durable write to vb %d: %v", vb, w.takesDurableWrite(vbucket{buckets[0], uint16(vb)}))
+	case "usable":
+		unusable := w.unusable()
+		assert.Len(w.t, unusable, unusableBy(w.status()), "the status has the wrong count")
+		return fmt.Sprint("usable: ", len(unusable) == 0)
 	case "fail-disk":
 		w.failDisk(m)
 	case "auto":
@@ -90,6 +115,9 @@ func (w *world) step(line string) (outcome string) {
 		d, err := time.ParseDuration(words[1])
 		require.NoError(w.t, err)
 		elapse(d)
+		if d >= settleTime && w.manager != nil {
+			w.checkStatus()
+		}
 	case "advice":
 		w.startManager()
 		return w.followAdvice()
@@ -145,6 +173,7 @@ func TestStories(t *testing.T) {
 		s, seed := shape{agents: d.HasArg("agents")}, uint64(1)
 		d.ScanArgs(t, "nodes", &s.nodes)
 		d.ScanArgs(t, "replicas", &s.replicas)
+		d.MaybeScanArgs(t, "spares", &s.spares)
 		d.MaybeScanArgs(t, "seed", &seed)
 		story, expected := strings.Split(strings.ReplaceAll(d.Input, "\n", ", "), ", "), strings.TrimSpace(d.Expected)
 		top.Run(d.Cmd, func(t *testing.T) {
@@ -157,20 +186,24 @@ func TestStories(t *testing.T) {
 	}
 	datadriven.RunTest(t, "testdata/stories", tell)
 	datadriven.RunTest(t, "testdata/healing", tell)
+	datadriven.RunTest(t, "testdata/partitions", tell)
 }
 
 func TestRandomFaults(t *testing.T) {
 	t.Parallel()
 	var all counts
 	t.Cleanup(func() {
-		t.Logf("%d simulations: %d kills, %d failovers, %d refusals, %d lost writes that were named first, %d copies built from files",
-			*sims, all.kills.Load(), all.failovers.Load(), all.refusals.Load(), all.named.Load(), all.files.Load())
+		t.Logf("%d simulations: %d kills, %d partitions, %d bad links, %d failovers, %d refusals, %d lost writes that were named first, %d copies built from files",
+			*sims, all.kills.Load(), all.partitions.Load(), all.badLinks.Load(), all.failovers.Load(), all.refusals.Load(), all.named.Load(), all.files.Load())
 	})
 	for i := range uint64(*sims) {
 		seed := seeds.First() + i
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
 			s, story, single := randomStory(rand.New(rand.NewPCG(seed, 0)))
+			if *partitions {
+				s, story, single = randomPartitions(rand.New(rand.NewPCG(seed, 0)))
+			}
 			defer func() {
 				if t.Failed() {
 					t.Logf("story nodes=%d replicas=%d seed=%d%s\n%s", s.nodes, s.replicas, seed, map[bool]string{true: " agents"}[s.agents], strings.Join(story, ", "))

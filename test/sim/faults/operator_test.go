@@ -94,6 +94,8 @@ func (w *world) enter(words []string) string {
 		err = w.manager.Promote(ctx, words[1], uint16(vb), words[3])
 	case words[0] == "promote-kept":
 		err = w.promoteKept(ctx, words[1], words[2])
+	case words[0] == "nodes" && words[1] == "add":
+		err = w.manager.AddNode(ctx, w.node(words[2]))
 	case words[0] == "auto-failover":
 		err = w.manager.ResetAutoFailover(ctx)
 	case words[0] == "stop":
@@ -215,20 +217,50 @@ func (w *world) rebalance(ctx context.Context) error {
 	return report.Err
 }
 
+// launchRebalance doesn't wait for the outcome, and doesn't mind a refusal.
+func (w *world) launchRebalance(leaving []string, paused bool) {
+	w.startManager()
+	var request rebalance.Request
+	for _, m := range w.status().Members {
+		if m.Membership == rebalance.Active && !slices.Contains(leaving, m.Name) {
+			request.Keep = append(request.Keep, m.Name)
+		}
+	}
+	run, err := w.manager.Rebalance(w.t.Context(), request)
+	if err == nil && paused {
+		err = run.Pause(w.t.Context())
+	}
+	w.log.Info("sim: rebalance started", "err", err)
+}
+
+func (w *world) maintain(on bool) {
+	w.startManager()
+	if on {
+		_, err := w.manager.StartMaintenance(w.t.Context(), time.Hour, "")
+		require.NoError(w.t, err)
+	} else if w.manager.Maintenance() != nil {
+		require.NoError(w.t, w.manager.EndMaintenance(w.t.Context()))
+	}
+}
+
 // recover ends all faults and follows the advice, until every document can be read and every vbucket takes durable writes.
 func (w *world) recover() {
+	w.wiring = newWiring()
+	w.rewire()
 	for _, name := range w.names {
 		m := w.machines[name]
 		w.startEngine(m)
 		w.freeze(m, false)
-		w.cut(m, false)
-		w.hang(m, false)
 		if m.badDisk != nil {
 			m.badDisk.Remove()
 		}
 		w.startAgent(m)
 	}
 	w.startManager()
+	w.maintain(false)
+	if run := w.manager.CurrentRun(); run != nil {
+		_ = run.Resume(w.t.Context()) // it may just have ended
+	}
 	w.discards = true
 	for range 30 {
 		elapse(6 * time.Second)
@@ -244,9 +276,33 @@ func (w *world) recover() {
 }
 
 func (w *world) takesDurableWrites() bool {
+	return !slices.ContainsFunc(allVBuckets(), func(at vbucket) bool { return !w.takesDurableWrite(at) })
+}
+
+func (w *world) takesDurableWrite(at vbucket) bool {
 	c := w.newClient()
 	defer c.close()
-	return !slices.ContainsFunc(allVBuckets(), func(at vbucket) bool { return c.write(at, mcbp.DurabilityMajority) != nil })
+	return c.write(at, mcbp.DurabilityMajority) == nil
+}
+
+// unusable returns the vbuckets that clients can't read.
+func (w *world) unusable() []vbucket {
+	c := w.newClient()
+	defer c.close()
+	return slices.DeleteFunc(allVBuckets(), func(at vbucket) bool { return errors.Is(c.get(at, "no such key"), mcbp.StatusKeyNotFound) })
+}
+
+// unusableBy counts them as the command does.
+func unusableBy(status rebalance.Status) (count int) {
+	for _, b := range status.Buckets {
+		count += b.Map.Dead
+		for _, n := range status.Nodes {
+			if n.Gone() {
+				count += b.Map.Nodes[n.Node].Active
+			}
+		}
+	}
+	return count
 }
 
 // automate switches automatic failover on.
@@ -301,5 +357,21 @@ func (w *world) requireNoSnapshots() {
 			}
 			return nil // a real engine may delete files meanwhile
 		}))
+	}
+}
+
+// settleTime is how long after a fault the status must be true.
+const settleTime = 20 * time.Second
+
+// checkStatus requires that all vbuckets take durable writes if the status shows no problem.
+func (w *world) checkStatus() {
+	status := w.status()
+	healthy := !slices.ContainsFunc(status.Nodes, func(n rebalance.NodeStatus) bool {
+		return n.State != rebalance.NodeUp || n.Problem != "" || n.Agent != nil && n.Agent.State != rebalance.AgentConnected
+	}) && !slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool {
+		return b.Map.Lost+b.Map.Dead+b.Map.Short+b.Map.NotDurable+b.Map.OutOfSync+len(b.Held)+len(b.Problems) > 0
+	})
+	if healthy && !w.takesDurableWrites() {
+		w.t.Errorf("at %s the status shows no problem, but a vbucket takes no durable write", time.Now().Format(time.TimeOnly))
 	}
 }

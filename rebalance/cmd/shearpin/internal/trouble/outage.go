@@ -34,12 +34,12 @@ func gone(s cluster.Status) (names []string) {
 	return names
 }
 
-// Unreachable counts the vbuckets of a bucket whose active is on a node that does not run.
+// Unreachable counts the vbuckets of a bucket whose active is on a node that does not run, or is dead.
 func Unreachable(s cluster.Status, b cluster.BucketStatus) (vbuckets int) {
 	for _, name := range gone(s) {
 		vbuckets += b.Map.Nodes[name].Active
 	}
-	return vbuckets
+	return vbuckets + b.Map.Dead
 }
 
 // missed are the nodes that do not run and have copies.

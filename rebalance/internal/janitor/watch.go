@@ -1,0 +1,68 @@
+package janitor
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/repair"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// Besides its runs, the janitor's process polls all copies at a fixed interval, even when nothing may be repaired.
+
+type (
+	watchDue struct{}
+	watched  struct{ began time.Time }
+)
+
+func (j *process) Init(c *actors.Context) error {
+	if j.Polls {
+		c.SendAfter(repair.WatchInterval, watchDue{})
+	}
+	return nil
+}
+
+// watching handles the messages of the polls, and reports whether msg is one.
+func (j *process) watching(c *actors.Context, msg any) bool {
+	now := c.Clock().Now()
+	switch m := msg.(type) {
+	case watchDue:
+		c.Go(func(ctx context.Context) any {
+			if err := j.watch(ctx); err != nil && ctx.Err() == nil {
+				j.log.Warn("copies_not_watched", "err", err)
+			}
+			return watched{now}
+		})
+	case watched:
+		c.SendAfter(max(0, repair.WatchInterval-now.Sub(m.began)), watchDue{})
+	default:
+		return false
+	}
+	return true
+}
+
+// watch polls all buckets at once, so that a silent node costs only one timeout. It skips held buckets, whose maps may be wrong.
+func (j *Janitor) watch(ctx context.Context) error {
+	docs, err := j.Buckets.List(ctx)
+	if err != nil {
+		return err
+	}
+	var group errgroup.Group
+	for _, doc := range docs {
+		if doc.Map == nil || j.Guard.Problem(nodes.Change, doc.Name, "") != nil {
+			continue
+		}
+		group.Go(func() error {
+			if err := j.Repairer.Watch(ctx, doc); !errors.Is(err, store.ErrNotFound) { // otherwise the bucket has just been deleted
+				return err
+			}
+			return nil
+		})
+	}
+	return group.Wait()
+}
