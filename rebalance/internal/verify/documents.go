@@ -21,6 +21,14 @@ type Document struct {
 	Value uint64
 }
 
+// same allows for one second between two expiry times: in a collection with maxTTL, each engine computes the expiry by its own clock.
+func (d Document) same(other Document) bool {
+	if d.Expiration != 0 && other.Expiration != 0 && max(d.Expiration, other.Expiration)-min(d.Expiration, other.Expiration) == 1 {
+		other.Expiration = d.Expiration
+	}
+	return d == other
+}
+
 // Difference is a document that is not the same in both copies.
 type Difference struct {
 	Key string
@@ -75,7 +83,7 @@ func Compare(active, replica Documents) (found []Difference, count int, err erro
 		both := moreA && moreR && a.Seqno == r.Seqno
 		fromActive := both || moreA && (!moreR || a.Seqno < r.Seqno)
 		switch {
-		case both && a == r:
+		case both && a.same(r):
 			delete(open, a.Key)
 			delete(wrong, a.Key)
 		case both && a.Key == r.Key:

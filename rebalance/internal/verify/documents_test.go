@@ -106,3 +106,14 @@ func TestAStreamThatBreaksOffProvesNothing(t *testing.T) {
 	_, _, err = Compare(Documents{All: broken}, Documents{All: listed(nil)})
 	require.ErrorContains(t, err, "cut")
 }
+
+func TestExpiryTimesMayDifferByASecond(t *testing.T) {
+	copyWith := func(expiration uint32) Documents {
+		return Documents{All: listed([]Document{{Key: "k", Seqno: 1, Expiration: expiration}}), End: 1}
+	}
+	for expirations, differences := range map[[2]uint32]int{{100, 101}: 0, {101, 100}: 0, {100, 102}: 1, {0, 1}: 1} {
+		found, _, err := Compare(copyWith(expirations[0]), copyWith(expirations[1]))
+		require.NoError(t, err)
+		assert.Len(t, found, differences, "%v", expirations)
+	}
+}
