@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/repair"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
@@ -18,129 +18,95 @@ var errNoNodes = errors.New("rebalance: no nodes to fail over")
 
 // Check returns why a failover must not start. It changes nothing.
 func (f *Failovers) Check(ctx context.Context, request cluster.FailoverRequest) error {
-	return f.check(ctx, request, f.query(ctx, true))
+	return f.admit(ctx, request, true)
 }
 
-// lossFinder returns what the remaining copies of a bucket may lack if some nodes are gone.
-type lossFinder func(doc store.BucketDoc, gone []string) ([]cluster.PossibleLoss, error)
-
-// query asks the nodes. Unless this is a dry run, it records what the copies have.
-func (f *Failovers) query(ctx context.Context, dryRun bool) lossFinder {
-	return func(doc store.BucketDoc, gone []string) ([]cluster.PossibleLoss, error) {
-		return f.Repairer.PossibleLosses(ctx, doc, gone, f.up, dryRun)
-	}
-}
-
-func (f *Failovers) check(ctx context.Context, request cluster.FailoverRequest, missing lossFinder) error {
-	if len(request.Nodes) == 0 {
-		return errNoNodes
-	}
-	if !request.Force {
-		docs, err := f.Buckets.List(ctx)
-		if err != nil {
-			return err
-		}
-		if err := checkSuccessors(docs, request.Nodes, func(node string) cluster.NodeStatus { return nodes.NodeStatus(f.Health.Node(node)) }); err != nil {
-			return err
-		}
-	}
-	return f.safe(ctx, request, missing)
-}
-
-// checkSuccessors returns a *[cluster.FullNodesError] if a failover would make vbuckets read-only that can be written to now.
-func checkSuccessors(docs []store.BucketDoc, leaving []string, status func(node string) cluster.NodeStatus) error {
-	refused := &cluster.FullNodesError{}
-	full := map[string]cluster.NodeStatus{}
-	for _, doc := range docs {
-		for _, chain := range doc.Map {
-			successors := lists.Exclude(chain.Members(), leaving...)
-			active := status(chain.Active())
-			takesWrites := active.State == cluster.NodeUp && active.Problem == ""
-			if !slices.Contains(leaving, active.Node) || !takesWrites || len(successors) == 0 ||
-				slices.ContainsFunc(successors, func(node string) bool { return status(node).Problem != cluster.NodeFull }) {
-				continue
-			}
-			refused.Nodes = lists.Union(refused.Nodes, []string{active.Node})
-			for _, node := range successors {
-				full[node] = status(node)
-			}
-		}
-	}
-	for _, node := range lists.SortedKeys(full) {
-		refused.Full = append(refused.Full, full[node])
-	}
-	if len(full) > 0 {
-		return refused
-	}
-	return nil
-}
-
-// safe is the part of Check that protects data, and is repeated when the failover runs.
-func (f *Failovers) safe(ctx context.Context, request cluster.FailoverRequest, missing lossFinder) error {
-	if _, err := f.Members.Named(request.Nodes); err != nil {
+// admit is [Failovers.assess] for callers that need no report. The nodes aren't queried if their answers can't change the verdict.
+func (f *Failovers) admit(ctx context.Context, request cluster.FailoverRequest, forecast bool) error {
+	if !request.AllowUnsafe {
+		_, err := f.assess(ctx, request, forecast)
 		return err
 	}
-	if len(lists.Exclude(settings.NamesOf(f.Members.Active()), request.Nodes...)) == 0 {
-		return cluster.ErrNoNodesLeft
+	known, err := f.known(ctx, request)
+	if err != nil {
+		return err
+	}
+	return known.verdict()
+}
+
+// assess gathers the facts, and returns their verdict, or else the report that a failover would have now. Unless this is a forecast, it records
+// what the copies have, for the failover that follows.
+func (f *Failovers) assess(ctx context.Context, request cluster.FailoverRequest, forecast bool) (*cluster.FailoverReport, error) {
+	known, err := f.known(ctx, request)
+	if err != nil {
+		return nil, err
+	}
+	report := &cluster.FailoverReport{Nodes: request.Nodes, AllowUnsafe: request.AllowUnsafe, Started: time.Now()}
+	if known.held == nil { // otherwise the maps may be wrong
+		gone := lists.Union(request.Nodes, known.failedOver)
+		if err := f.eachBucket(ctx, report, func(doc store.BucketDoc) repair.FailoverResult {
+			return f.Repairer.DryRun(ctx, doc, gone, repair.RiskOf(request), f.up, forecast)
+		}); err != nil {
+			return nil, err
+		}
+	}
+	for _, b := range report.Buckets {
+		if len(b.Errs) > 0 { // the losses are unknown
+			return nil, errors.Join(b.Errs...)
+		}
+		known.losses[b.Name] = b.Losses
+	}
+	if known.verdict() == nil && !request.AllowUnsafe { // this takes seconds, so it comes last
+		if known.serving, err = f.serving(ctx, request.Nodes); err != nil {
+			return nil, err
+		}
+	}
+	if err := known.verdict(); err != nil {
+		return nil, err
+	}
+	report.Err, report.Ended = report.Problem(), time.Now()
+	report.Cause = cluster.Causes(report.Err)
+	return report, nil
+}
+
+// known returns the facts that need no query of the copies.
+func (f *Failovers) known(ctx context.Context, request cluster.FailoverRequest) (*facts, error) {
+	if len(request.Nodes) == 0 {
+		return nil, errNoNodes
+	}
+	if _, err := f.Members.Named(request.Nodes); err != nil {
+		return nil, err
 	}
 	docs, err := f.Buckets.List(ctx)
 	if err != nil {
-		return err
+		return nil, err
+	}
+	known := &facts{
+		request: request, docs: docs, active: settings.NamesOf(f.Members.Active()), failedOver: settings.NamesOf(f.Members.FailedOver()),
+		statuses: map[string]cluster.NodeStatus{}, losses: map[string][]cluster.PossibleLoss{},
+	}
+	for _, node := range slices.Concat(known.active, known.failedOver) {
+		known.statuses[node] = nodes.NodeStatus(f.Health.Node(node))
 	}
 	for _, doc := range docs {
-		if err := f.Guard.Pass(ctx, nodes.Change, doc.Name, ""); err != nil {
-			return err
+		if known.held = f.Guard.Pass(ctx, nodes.Change, doc.Name, ""); known.held != nil {
+			break
 		}
 	}
-	if request.AllowUnsafe {
-		return nil
-	}
-	unsafe, err := f.losses(docs, request.Nodes, func(doc store.BucketDoc, gone []string) ([]cluster.PossibleLoss, error) {
-		losses, err := missing(doc, gone)
-		return slices.DeleteFunc(losses, func(l cluster.PossibleLoss) bool { return request.RiskDurable && l.Since.IsZero() }), err
-	})
-	if err != nil {
-		return err
-	}
-	if unsafe != nil {
-		return unsafe
-	}
-	return f.stoppable(ctx, request.Nodes)
+	return known, nil
 }
 
 // KnownLosses returns what a failover of nodes would lose, or nil. It goes by the last poll of the copies, and queries no node.
-func (f *Failovers) KnownLosses(ctx context.Context, docs []store.BucketDoc, nodes []string) (*cluster.UnsafeFailover, error) {
-	return f.losses(docs, nodes, func(doc store.BucketDoc, gone []string) ([]cluster.PossibleLoss, error) {
-		return f.Repairer.KnownLosses(ctx, doc, gone, f.up)
-	})
-}
-
-// losses includes the nodes of incomplete earlier failovers, which would be completed too.
-func (f *Failovers) losses(docs []store.BucketDoc, nodes []string, missing lossFinder) (*cluster.UnsafeFailover, error) {
-	failedOver := settings.NamesOf(f.Members.FailedOver())
-	nodes = lists.Union(nodes, catalog.InMaps(docs, failedOver))
-	unsafe := &cluster.UnsafeFailover{Nodes: nodes, Lost: map[string][]uint16{}, Incomplete: map[string][]cluster.PossibleLoss{}}
+func (f *Failovers) KnownLosses(ctx context.Context, docs []store.BucketDoc, nodes []string) (_ *cluster.UnsafeFailover, err error) {
+	known := &facts{
+		request: cluster.FailoverRequest{Nodes: nodes}, docs: docs, failedOver: settings.NamesOf(f.Members.FailedOver()), losses: map[string][]cluster.PossibleLoss{},
+	}
 	for _, doc := range docs {
-		if !slices.ContainsFunc(nodes, func(node string) bool { return catalog.Needs(doc, node) }) {
-			continue
-		}
-		for vb, chain := range doc.Map {
-			if len(chain.Members()) > 0 && len(lists.Exclude(chain, nodes...)) == 0 {
-				unsafe.Lost[doc.Name] = append(unsafe.Lost[doc.Name], uint16(vb))
-			}
-		}
-		losses, err := missing(doc, lists.Union(nodes, failedOver))
-		if err != nil {
+		if known.losses[doc.Name], err = f.Repairer.KnownLosses(ctx, doc, lists.Union(nodes, known.failedOver), f.up); err != nil {
 			return nil, err
 		}
-		if len(losses) > 0 {
-			unsafe.Incomplete[doc.Name] = losses
-		}
 	}
-	if len(unsafe.Lost)+len(unsafe.Incomplete) == 0 {
-		return nil, nil //nolint:nilnil // nothing would be lost
-	}
-	return unsafe, nil
+	return known.unsafe(), nil
 }
 
 func (f *Failovers) up(node string) bool { return f.Health.Node(node).State != cluster.NodeDown }
@@ -148,9 +114,9 @@ func (f *Failovers) up(node string) bool { return f.Health.Node(node).State != c
 // pollInterval is the time between two checks of nodes while it is not clear yet whether they serve clients.
 const pollInterval = 100 * time.Millisecond
 
-// stoppable returns a *[cluster.StillServing] if nodes could go on serving their clients. It may wait a while, because a node
+// serving returns the nodes that could go on serving their clients. It may wait a while, because a node
 // only counts as down after nothing has been heard from it for some time.
-func (f *Failovers) stoppable(ctx context.Context, nodes []string) error {
+func (f *Failovers) serving(ctx context.Context, nodes []string) ([]string, error) {
 	for known := time.Now().Add(2 * f.Limits.Frozen); ; {
 		serving, unsure := []string(nil), false
 		for _, name := range nodes {
@@ -159,16 +125,13 @@ func (f *Failovers) stoppable(ctx context.Context, nodes []string) error {
 				unsure = unsure || is.Problem != cluster.NodeNoAgent
 			}
 		}
-		if len(serving) == 0 {
-			return nil
-		}
 		if !unsure || time.Now().After(known) {
-			return &cluster.StillServing{Nodes: serving}
+			return serving, nil
 		}
 		select {
 		case <-time.After(pollInterval):
 		case <-ctx.Done():
-			return context.Cause(ctx)
+			return nil, context.Cause(ctx)
 		}
 	}
 }

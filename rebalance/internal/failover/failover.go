@@ -3,7 +3,6 @@
 package failover
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -14,7 +13,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/logs"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/repair"
@@ -44,9 +42,15 @@ type Confirm func(ctx context.Context, vetted error) (also func(*catalog.Healing
 func (f *Failovers) Run(ctx context.Context, request cluster.FailoverRequest, confirm Confirm) (_ *cluster.FailoverReport, err error) {
 	var also func(*catalog.Healing)
 	if confirm == nil {
-		err = f.safe(ctx, request, f.query(ctx, false))
+		checked := request
+		checked.Force = true // the caller has checked for full nodes
+		err = f.admit(ctx, checked, false)
 	} else {
-		also, err = confirm(ctx, f.vet(ctx, request))
+		foreseen, vetted := f.assess(ctx, request, false)
+		if vetted == nil {
+			vetted = foreseen.Err
+		}
+		also, err = confirm(ctx, vetted)
 	}
 	if err != nil {
 		return nil, err
@@ -88,47 +92,7 @@ func (f *Failovers) Run(ctx context.Context, request cluster.FailoverRequest, co
 
 // DryRun returns the report that a failover would have now, and changes nothing. It fails if [Failovers.Check] refuses the failover.
 func (f *Failovers) DryRun(ctx context.Context, request cluster.FailoverRequest) (*cluster.FailoverReport, error) {
-	if err := f.Check(ctx, request); err != nil {
-		return nil, err
-	}
-	return f.rehearse(ctx, request, true)
-}
-
-// vet does the checks of [Failovers.DryRun] and of a failover. Clients are waiting, so if all is well it asks each node only once.
-func (f *Failovers) vet(ctx context.Context, request cluster.FailoverRequest) error {
-	report, err := f.rehearse(ctx, request, false)
-	if err != nil {
-		return err
-	}
-	if report.Err == nil {
-		return f.check(ctx, request, func(doc store.BucketDoc, _ []string) (losses []cluster.PossibleLoss, _ error) {
-			for _, b := range report.Buckets {
-				if b.Name == doc.Name {
-					losses = b.Losses
-				}
-			}
-			return losses, nil
-		})
-	}
-	// The usual check has the better reason, and gives replicas time to catch up.
-	if report, err = f.DryRun(ctx, request); err != nil {
-		return err
-	}
-	return cmp.Or(report.Err, f.safe(ctx, request, f.query(ctx, false)))
-}
-
-func (f *Failovers) rehearse(ctx context.Context, request cluster.FailoverRequest, forecast bool) (*cluster.FailoverReport, error) {
-	report := &cluster.FailoverReport{Nodes: request.Nodes, AllowUnsafe: request.AllowUnsafe, Started: time.Now()}
-	gone := lists.Union(request.Nodes, settings.NamesOf(f.Members.FailedOver()))
-	err := f.eachBucket(ctx, report, func(doc store.BucketDoc) repair.FailoverResult {
-		return f.Repairer.DryRun(ctx, doc, gone, repair.RiskOf(request), f.up, forecast)
-	})
-	if err != nil {
-		return nil, err
-	}
-	report.Err, report.Ended = report.Problem(), time.Now()
-	report.Cause = cluster.Causes(report.Err)
-	return report, nil
+	return f.assess(ctx, request, true)
 }
 
 // parallelBuckets is how many buckets are failed over at a time.

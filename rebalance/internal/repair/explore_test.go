@@ -147,7 +147,7 @@ func (m *model) failOver(node string, unsafe bool) {
 			if len(forecast.Lost)+len(forecast.Overruled)+len(forecast.HalfBuilt) > 0 {
 				m.promised = nil
 			}
-		} else if losses, err := r.PossibleLosses(ctx, m.doc(), []string{node}, up, false); err != nil || len(losses) > 0 {
+		} else if check := r.DryRun(ctx, m.doc(), []string{node}, RiskNothing, up, false); len(check.Problems)+len(check.Losses) > 0 {
 			return
 		}
 		r.Failover(ctx, "b", []string{node}, RiskOf(cluster.FailoverRequest{AllowUnsafe: unsafe}))

@@ -70,7 +70,7 @@ func (r *Repairer) Failover(ctx context.Context, bucket string, nodes []string, 
 func (r *Repairer) DryRun(ctx context.Context, doc store.BucketDoc, nodes []string, risk Risk, up func(node string) bool, forecast bool) FailoverResult {
 	f := r.failover(doc.Name, nodes, risk)
 	f.doc, f.forecast = doc, forecast
-	l, err := f.glance(ctx, keep(lists.Exclude(doc.Servers, nodes...), up))
+	l, err := f.survey(ctx, keep(lists.Exclude(doc.Servers, nodes...), up))
 	if err != nil {
 		f.failed(err)
 	} else {
@@ -310,38 +310,21 @@ func (f *failover) end(ctx context.Context) {
 // checkLimit is how long a check waits for nodes that should be up. A failover must not wait for a node that has just frozen.
 const checkLimit = 2 * time.Second
 
-// PossibleLosses returns what may be lost if nodes are failed over, even though other copies are left. It queries only nodes that are up,
-// and changes nothing on them. Without a forecast, it records what the copies have, for the failover that follows.
-func (r *Repairer) PossibleLosses(
-	ctx context.Context, doc store.BucketDoc, nodes []string, up func(node string) bool, forecast bool,
-) ([]cluster.PossibleLoss, error) {
-	run := r.begin(doc.Name)
-	run.doc, run.forecast = doc, forecast
-	survivors := keep(lists.Exclude(doc.Servers, nodes...), up)
+// survey queries the survivors. It does so again if something would be lost, because a copy that has caught up is only recognized at the
+// next query.
+func (f *failover) survey(ctx context.Context, survivors []string) (l *look, err error) {
+	f.checking = true
 	for attempt := 1; ; attempt++ {
-		l, err := run.glance(ctx, survivors)
-		if err != nil {
-			return nil, err
+		l = &look{run: f.run, asked: f.now(), histories: map[copyKey][]kv.FailoverEntry{}, silent: engineconn.Failed{}}
+		l.answers = f.queryWithin(ctx, checkLimit, survivors)
+		if l.gaps, err = f.observe(ctx, l.asked, l.answers); err != nil || len(l.without(f.nodes)) == 0 || attempt == looksToCatchUp {
+			return l, err
 		}
-		losses := l.without(nodes)
-		// A copy that has caught up since the last look is only recognised at the next one.
-		if len(losses) == 0 || attempt == looksToCatchUp {
-			return losses, ctx.Err()
-		}
-		// A rebalance may also have changed chains meanwhile, and deleted their old copies.
-		if run.doc, err = r.Maps.Get(ctx, doc.Name); err != nil {
+		// A rebalance may have changed chains meanwhile, and deleted their old copies.
+		if f.doc, err = f.Maps.Get(ctx, f.bucket); err != nil {
 			return nil, err
 		}
 	}
-}
-
-// glance queries nodes that should be up.
-func (r *run) glance(ctx context.Context, nodes []string) (l *look, err error) {
-	r.checking = true
-	l = &look{run: r, asked: r.now(), histories: map[copyKey][]kv.FailoverEntry{}, silent: engineconn.Failed{}}
-	l.answers = r.queryWithin(ctx, checkLimit, nodes)
-	l.gaps, err = r.observe(ctx, l.asked, l.answers)
-	return l, err
 }
 
 // without returns what the copies that have answered may lack if nodes are gone.

@@ -261,7 +261,7 @@ func (r *Repairer) Safety(ctx context.Context, doc store.BucketDoc, up func(node
 	return s, err
 }
 
-// KnownLosses is [Repairer.PossibleLosses] without querying any node.
+// KnownLosses returns the losses that [Repairer.DryRun] would report, going by the last query.
 func (r *Repairer) KnownLosses(ctx context.Context, doc store.BucketDoc, nodes []string, up func(node string) bool) (losses []cluster.PossibleLoss, err error) {
 	err = r.withGaps(ctx, doc, func(g *Gaps) bool {
 		losses = g.of.without(nodes, doc.Map, g.inherited, up)
