@@ -308,6 +308,8 @@ func TestAFailoverWaitsForNoReplicaThatCanHaveNothingMore(t *testing.T) {
 			}
 		}
 		w.nodes["n2"].Resume()
+		// Otherwise it might return between the check of a failover and the failover, which would then differ.
+		require.Eventually(t, func() bool { return w.cluster.NodeStatuses()[2].State == rebalance.NodeUp }, 20*time.Second, 10*time.Millisecond)
 		require.Eventually(t, func() bool { return w.janitor().Problem() == nil || w.failOver("n0").Err == nil }, 20*time.Second, 10*time.Millisecond)
 		w.requireAll(written)
 	})
