@@ -23,7 +23,7 @@ type phases struct {
 	// retained are the streams that the first phase keeps open, by node.
 	retained map[string]map[uint16]string
 	broken   engineconn.Failed
-	// patience is as in [agentcmd.OpenStreams].
+	// patience is how long to wait for streams to open, as in [agentcmd.OpenStreams].
 	patience time.Duration
 	// closeOnlyIfNeeded saves the round trip to nodes that have no stream to close.
 	closeOnlyIfNeeded bool
@@ -242,7 +242,7 @@ func rollbacks(err error) (refused []uint16, rest error) {
 	return refused, &dcp.ApplyError{ByVB: others}
 }
 
-// involvesBroken reports whether a decision is about a broken node.
+// involvesBroken reports whether a decision involves a node that has failed in an earlier phase.
 func (p *phases) involvesBroken(d Decision) bool {
 	return slices.ContainsFunc(d.Chain, func(node string) bool { return p.broken[node] != nil }) ||
 		slices.ContainsFunc(d.Actions, func(a Action) bool { return p.broken[a.Node] != nil })

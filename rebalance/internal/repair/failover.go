@@ -99,7 +99,7 @@ type failover struct {
 	nodes  []string
 	risk   Risk
 	result FailoverResult
-	// stopped are the nodes that take no new writes because we told them so, silent those that did not answer that request.
+	// stopped are the nodes on which this failover has blocked writes, and silent those that did not answer that request.
 	stopped, silent []string
 	// beyond are the nodes whose agents could not be told to stop. From the time dropped on, these agents start nothing new.
 	beyond  []string
@@ -327,7 +327,7 @@ func (f *failover) survey(ctx context.Context, survivors []string) (l *look, err
 	}
 }
 
-// without returns what the copies that have answered may lack if nodes are gone.
+// without returns what may be lost if nodes are failed over and only the copies that have answered remain.
 func (l *look) without(nodes []string) []cluster.PossibleLoss {
 	return l.gaps.without(nodes, l.doc.Map, l.inherited, func(node string) bool { _, answered := l.answers[node]; return answered })
 }

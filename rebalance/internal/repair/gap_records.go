@@ -96,7 +96,7 @@ func (r *Repairer) changeGaps(ctx context.Context, bucket string, record *gapRec
 // a slash.
 const setAside = "/unreadable"
 
-// observed is withGaps for the bucket of a run, and on a copy that is not kept if that is a forecast.
+// observed is withGaps for the bucket of a run. In a forecast, f gets a copy of the gaps, and nothing is stored.
 func (r *run) observed(ctx context.Context, f func(*Gaps) (changed bool)) error {
 	if !r.forecast {
 		return r.withGaps(ctx, r.doc, f)
@@ -308,9 +308,9 @@ type nodeRecord struct {
 
 // gapGroup has the vbuckets of one node that have the same gap.
 type gapGroup struct {
-	Node    string    `json:"node"`
-	Since   time.Time `json:"since,omitzero"`
-	Forgot  bool      `json:"forgot,omitempty"`
+	Node   string    `json:"node"`
+	Since  time.Time `json:"since,omitzero"`
+	Forgot bool      `json:"forgot,omitempty"`
 	// Earlier releases wrote "covered" and "sealed" instead, which prove nothing and are ignored.
 	Fenced bool `json:"fenced,omitempty"`
 	// VBuckets are ranges, each with its first and last.

@@ -12,6 +12,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
+// A look is one query of all nodes for their copies.
+//
 // A copy is in sync if it has every acknowledged change. The copy itself can't tell: one that was away looks like any other, and
 // if all remaining copies have missed something, comparing them shows nothing. So gaps are recorded while some copy still has
 // everything, and kept in the store for the next manager.
@@ -46,16 +48,15 @@ type Gaps struct {
 	// traces has what each node had at the last look.
 	traces map[string]trace
 
-	// Of the fields below, only silent and the until times in progress are stored. progress is how far each node's copies have
-	// come.
+	// progress is how far each node's copies are complete on disk. Its until times and silent are stored; the other fields below are not.
 	progress map[string]progress
-	// shut are the nodes that let no clients in when they last answered, because they had been restarted.
+	// shut has the nodes that refused clients when they last answered, because they had been restarted.
 	shut map[string]bool
 	// answers has the last answer of each node that let clients in.
 	answers map[string]agentcmd.Copies
 	// silent are the nodes that did not answer at the last look, and were not heard by others either.
 	silent map[string]bool
-	// goals is what the actives had at the last look, for copies with a gap.
+	// goals has, for each copy with a gap, the seqno that its active had at the last look.
 	goals map[copyKey]uint64
 	// unanswered is when each node that does not answer first failed to.
 	unanswered map[string]time.Time
@@ -236,7 +237,7 @@ func (g *Gaps) dismiss(vb uint16, chain vbmap.Chain, left []string, answers map[
 	return changed
 }
 
-// Admitted records that a node lets clients in from now on. If it is found shut again, it was restarted again.
+// Admitted records that a node accepts clients from now on. If it refuses them later, it has been restarted again.
 func (g *Gaps) Admitted(node string, now time.Time) {
 	g.shut[node] = false
 	g.lags.marks[node] = []mark{{at: now}} // clients have written nothing yet

@@ -23,7 +23,7 @@ const proofLasts = 2 * WatchInterval
 // link is the replication from one node to another.
 type link struct{ producer, consumer string }
 
-// mark is what a node had at some time.
+// mark is a snapshot of a node's copies.
 type mark struct {
 	at     time.Time
 	copies map[uint16]agentcmd.Copy
@@ -39,7 +39,7 @@ type lags struct {
 	marks map[string][]mark
 	// unwatched is when the last manager last stored the gaps, zero if there was none.
 	unwatched time.Time
-	// gone are the nodes that it had lost by then.
+	// gone has the nodes that were already silent for that manager.
 	gone map[string]bool
 }
 
@@ -65,14 +65,14 @@ func (g *Gaps) mayServe(node string, now time.Time) {
 	}
 }
 
-// listen takes the evidence from the answers to a query.
+// listen updates working and serving from the answers to a query.
 func (l lags) listen(now time.Time, answers map[string]agentcmd.Copies) {
 	for node, answer := range answers {
 		if answer.Admits {
 			l.serving[node] = later(l.serving[node], now)
 		}
 		for _, producer := range answer.Streams {
-			if _, timed := answer.Heard[producer]; !timed { // then the stream is all that we know
+			if _, timed := answer.Heard[producer]; !timed { // the agent reports no time, so a live stream has to do
 				l.working[link{producer, node}] = later(l.working[link{producer, node}], now)
 			}
 		}

@@ -34,7 +34,7 @@ const (
 type syncEvent uint8
 
 const (
-	// noNews means that the copy keeps up with its active, or that neither can have changed.
+	// noNews means no change: the copy keeps up with its active, or neither can have changed.
 	noNews syncEvent = iota
 	// fellBehind means that its active has served clients without proof that the copy kept up.
 	fellBehind

@@ -17,7 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Env is all that a [Repairer] works with.
+// Env has the dependencies of a [Repairer].
 type Env struct {
 	Agents Agents
 	Maps   Maps
@@ -145,7 +145,7 @@ type run struct {
 	checking bool
 	// lifted means that a round has been added to lift fences. Any that are left then wait for the next run.
 	lifted bool
-	// inherited is as of the last look.
+	// inherited is a copy of the uncommitted writes in [Gaps], taken at the last look.
 	inherited inheritances
 }
 

@@ -44,11 +44,11 @@ type shape struct {
 // world is the machines of one simulation.
 type world struct {
 	shape
-	t    *testing.T
-	dice *rand.Rand
-	net  *memnet.Network
+	t      *testing.T
+	dice   *rand.Rand
+	net    *memnet.Network
 	wiring wiring
-	log  *slog.Logger
+	log    *slog.Logger
 
 	machines map[string]*machine
 	names    []string

@@ -21,9 +21,9 @@ import (
 )
 
 var (
-	sims     = flag.Int("sims", long.Choose(1, 2), "how many random sequences of faults to try")
+	sims       = flag.Int("sims", long.Choose(1, 2), "how many random sequences of faults to try")
 	partitions = flag.Bool("partitions", false, "make the random faults those of the network, in clusters that may be busy")
-	showLogs = flag.Bool("logs", false, "with -v, print the logs of simulations that pass too")
+	showLogs   = flag.Bool("logs", false, "with -v, print the logs of simulations that pass too")
 )
 
 // counts add up what happened in all simulations. named are lost writes that a warning had named.

@@ -91,7 +91,6 @@ func (w *world) rewire() {
 	}
 }
 
-
 // randomPartitions is like [randomStory], but most faults are in the network, and the cluster may be busy.
 func randomPartitions(dice *rand.Rand) (s shape, story []string, single bool) {
 	s = shape{nodes: 4 + dice.IntN(2), replicas: 1 + dice.IntN(3), agents: true}
