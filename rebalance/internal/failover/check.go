@@ -93,7 +93,7 @@ func (f *Failovers) known(ctx context.Context, request cluster.FailoverRequest) 
 			break
 		}
 	}
-	return known, nil
+	return known, nil //nolint:nilerr // a held bucket is a fact for the verdict
 }
 
 // KnownLosses returns what a failover of nodes would lose, or nil. It goes by the last poll of the copies, and queries no node.

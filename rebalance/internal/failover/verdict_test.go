@@ -2,6 +2,7 @@ package failover
 
 import (
 	"errors"
+	"reflect"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -35,6 +36,6 @@ func TestVerdicts(t *testing.T) {
 			docs: []store.BucketDoc{{Name: "orders", Map: vbmap.Map{{"a", "b"}}}},
 		}
 		c.change(f)
-		assert.IsType(t, c.want, f.verdict(), name)
+		assert.Equal(t, reflect.TypeOf(c.want), reflect.TypeOf(f.verdict()), name)
 	}
 }

@@ -310,7 +310,7 @@ func (f *failover) end(ctx context.Context) {
 // checkLimit is how long a check waits for nodes that should be up. A failover must not wait for a node that has just frozen.
 const checkLimit = 2 * time.Second
 
-// survey queries the survivors. It does so again if something would be lost, because a copy that has caught up is only recognized at the
+// survey queries the survivors. It does so again if something would be lost, because a copy that has caught up is only recognised at the
 // next query.
 func (f *failover) survey(ctx context.Context, survivors []string) (l *look, err error) {
 	f.checking = true
