@@ -61,8 +61,7 @@ func startHosts(t *testing.T) *hosts {
 		h.engines, h.agents = append(h.engines, engine), append(h.agents, h.shearpin("agent-"+name, "agent", "--config", file))
 	}
 	file := h.path("cluster/n0/cluster.yaml")
-	h.edit(file, append(ports, "0.0.0.0", hostAddress(0), "/var/lib/shearpin/", "", "/run/shearpin/shearpin.sock", h.path("c.sock"), "vbuckets: 1024", "vbuckets: 12",
-		", agent: ", ", disk: 20GiB, agent: ")...)
+	h.edit(file, append(ports, "0.0.0.0", hostAddress(0), "/var/lib/shearpin/", "", "/run/shearpin/shearpin.sock", h.path("c.sock"), "vbuckets: 1024", "vbuckets: 12")...)
 	h.run("serve", "--check", "--config", file)
 	h.nodes, h.manager = append(h.agents, h.engines...), h.shearpin("manager", "serve", "--config", file)
 	for _, p := range append(h.nodes, h.manager) {

@@ -57,9 +57,9 @@ func TestWarnings(t *testing.T) {
 
 func TestASlowAnswerIsNotAWrongClock(t *testing.T) {
 	asked := newClinic().now
-	for said, want := range map[time.Duration]time.Duration{0: 0, 2: 0, 3: 0, 8: 5, -4: -4} {
-		r := reading{hoststat.Report{Time: asked.Add(said * time.Second)}, asked, asked.Add(3 * time.Second)}
-		assert.Equal(t, want*time.Second, r.clockOffset())
+	for said, want := range map[int]int{0: 0, 2: 0, 3: 0, 8: 5, -4: -4} {
+		r := reading{hoststat.Report{Time: asked.Add(time.Duration(said) * time.Second)}, asked, asked.Add(3 * time.Second)}
+		assert.Equal(t, time.Duration(want)*time.Second, r.clockOffset())
 	}
 }
 

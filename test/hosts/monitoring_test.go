@@ -1,0 +1,155 @@
+package hosts
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/url"
+	"os/exec"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// startPrometheus types the manual's command on the operator's machine. Prometheus ends with the test.
+func (s *site) startPrometheus() {
+	command := strings.Fields(block(s.t, "monitoring.md", "prometheus --config.file"))
+	prometheus := exec.CommandContext(context.Background(), command[0], append(command[1:], "--storage.tsdb.path", s.t.TempDir())...)
+	var log strings.Builder
+	prometheus.Dir, prometheus.Stderr = s.dir, &log
+	require.NoError(s.t, prometheus.Start())
+	t := s.t
+	t.Cleanup(func() {
+		assert.NoError(t, prometheus.Process.Kill())
+		_ = prometheus.Wait() // it was killed
+		if t.Failed() {
+			t.Logf("the log of Prometheus:\n%s", &log)
+		}
+	})
+}
+
+// queryPrometheus returns the labels of the series that match an expression.
+func queryPrometheus(ctx context.Context, expression string) (series []map[string]string, err error) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://127.0.0.1:9090/api/v1/query?query="+url.QueryEscape(expression), nil)
+	if err != nil {
+		return nil, err
+	}
+	response, err := http.DefaultClient.Do(request)
+	if err != nil {
+		return nil, err
+	}
+	defer response.Body.Close()
+	var answer struct {
+		Data struct {
+			Result []struct{ Metric map[string]string }
+		}
+	}
+	err = json.NewDecoder(response.Body).Decode(&answer)
+	for _, result := range answer.Data.Result {
+		series = append(series, result.Metric)
+	}
+	return series, err
+}
+
+// awaitSeries waits until so many series match an expression, and returns them. It logs when, and which alerts are firing then.
+func (s *site) awaitSeries(since time.Time, count int, expression string) (series []map[string]string) {
+	s.t.Helper()
+	s.eventually(func(c *assert.CollectT) {
+		var err error
+		series, err = queryPrometheus(s.t.Context(), expression)
+		require.NoError(c, err)
+		assert.Len(c, series, count, expression)
+	})
+	alerts, err := queryPrometheus(s.t.Context(), `count by (alertname, severity) (ALERTS{alertstate="firing"})`)
+	require.NoError(s.t, err)
+	var names []string
+	for _, alert := range alerts {
+		names = append(names, alert["alertname"]+"/"+alert["severity"])
+	}
+	s.t.Logf("after %v: %d of %s; firing: %v", time.Since(since).Round(time.Second), count, expression, names)
+	return series
+}
+
+func firingAlert(name, severity, node string) string {
+	return fmt.Sprintf(`ALERTS{alertstate="firing",alertname=%q,severity=%q,node=%q}`, name, severity, node)
+}
+
+func TestMonitoringWorksStraightFromInit(t *testing.T) {
+	if _, err := exec.LookPath("prometheus"); err != nil {
+		fmt.Println(t.Name(), "was not run: it needs prometheus")
+		return
+	}
+	s := newSite(t, 3)
+	for _, h := range s.hosts {
+		h.install()
+	}
+	const folder = "/var/lib/shearpin-engine"
+	n1 := s.hosts[1]
+	n1.run("mount -t tmpfs -o size=200M,mode=700,uid=shearpin,gid=shearpin none " + folder)
+	s.run(initCommands(t))
+	s.startPrometheus()
+
+	s.step("all managers and agents are scraped", func(s *site) {
+		began := time.Now()
+		s.awaitSeries(began, 6, "up == 1")
+		s.awaitSeries(began, 3, "shearpin_node_machine_memory_available_bytes > 0")
+		s.awaitSeries(began, 1, `shearpin_node_disk_size_bytes{node="n1"} == 200 * 2^20`)
+		if *engine != "" {
+			s.awaitSeries(began, 6, "shearpin_node_connections < shearpin_node_connections_limit")
+		}
+	})
+	s.step("clean stops are not flapping", func(s *site) {
+		n2 := s.hosts[2]
+		status := func() (string, error) { return n2.try("cd /etc/shearpin; shearpin status") }
+		for range 3 {
+			n2.run("systemctl stop shearpin-engine")
+			s.eventually(func(c *assert.CollectT) {
+				said, err := status()
+				assert.Contains(c, said, "n2 is down", err)
+			})
+			n2.run("systemctl start shearpin-engine")
+			s.eventually(func(c *assert.CollectT) {
+				said, err := status()
+				assert.Regexp(c, `(?m)^n2 .* up\b`, said, err)
+			})
+			assert.NotContains(s.t, n2.shearpin("status"), "flapping")
+		}
+		n2.shearpin("wait --healthy")
+	})
+	s.step("a disk fills", func(s *site) {
+		began := time.Now()
+		n1.run(fmt.Sprintf("fallocate -l $(($(df --output=avail %[1]s | tail -n 1) - 16000))K %[1]s/filler", folder))
+		s.awaitSeries(began, 1, firingAlert("ShearpinNodeDiskNearlyFull", "warning", "n1"))
+		assert.Regexp(s.t, `n1: its disk is 9\d% full`, n1.shearpin("status"))
+
+		began = time.Now()
+		n1.run("! cat /dev/zero >> " + folder + "/filler")
+		n1.run("cd /etc/shearpin; for key in $(seq 12); do head -c 20000 /dev/urandom | base64 -w 0 | xargs shearpin set orders $key; done")
+		s.awaitSeries(began, 1, firingAlert("ShearpinNodeFull", "critical", "n1"))
+
+		began = time.Now()
+		n1.run("rm " + folder + "/filler")
+		n1.shearpin("wait --healthy")
+		s.awaitSeries(began, 0, `ALERTS{severity="critical"}`)
+	})
+	// Alerts are slowest if the leader is lost too.
+	s.step("the host of the leader dies", func(s *site) {
+		leader := s.awaitSeries(time.Now(), 1, "shearpin_leader == 1")[0]["instance"]
+		for i, h := range s.hosts {
+			if leader != h.address()+":8092" {
+				continue
+			}
+			h.cut()
+			began, down := time.Now(), firingAlert("ShearpinNodeDown", "critical", fmt.Sprint("n", i))
+			s.awaitSeries(began, 1, down)
+			s.awaitSeries(began, 1, firingAlert("ShearpinFailedOverAutomatically", "warning", "")+" and on () "+down)
+			s.awaitSeries(began, 0, `ALERTS{alertstate="firing",severity="critical"}`)
+			return
+		}
+		require.Fail(s.t, "no host leads", leader)
+	})
+}
