@@ -31,7 +31,7 @@ func TestAlertsFireWhenTheyShould(t *testing.T) {
 }
 
 func TestEachAlertLinksToTheManual(t *testing.T) {
-	link := regexp.MustCompile(`runbook_url: \S+/(docs/\w+\.md)#(\S+)`)
+	link := regexp.MustCompile(`runbook_url: \S+/(docs/[\w-]+\.md)#(\S+)`)
 	for _, alert := range strings.Split(read(t, alerts), "- alert:")[1:] {
 		found := link.FindStringSubmatch(alert)
 		require.NotNil(t, found, alert)
