@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"regexp"
 	"strings"
+	"sync"
 	"unicode"
 )
 
@@ -18,17 +19,17 @@ type Host struct {
 }
 
 var (
-	hostCharacters = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9.-]{0,252}$`)
-	hostLabel      = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?$`)
+	hostCharacters = lazily(`^[A-Za-z0-9][A-Za-z0-9.-]{0,252}$`)
+	hostLabel      = lazily(`^[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?$`)
 	// numericLabel ends names that ssh would read as an IPv4 address, such as 10.1 or 0x0a000001.
-	numericLabel = regexp.MustCompile(`^(\d+|0[xX][0-9A-Fa-f]*)$`)
-	word         = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
+	numericLabel = lazily(`^(\d+|0[xX][0-9A-Fa-f]*)$`)
+	word         = lazily(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 )
 
 // IsHost reports whether a text looks like a host name or an IP address.
 func IsHost(text string) bool {
 	ip, err := netip.ParseAddr(text)
-	return err == nil && ip.Zone() == "" || hostCharacters.MatchString(text)
+	return err == nil && ip.Zone() == "" || hostCharacters().MatchString(text)
 }
 
 // pasted names the invisible characters that come along with copied text.
@@ -48,7 +49,7 @@ func ParseHost(text string) (Host, error) {
 	switch {
 	case !IsHost(address):
 		return Host{}, errors.New("must be NAME=ADDRESS or NAME=ADDRESS,GROUP, with a host name or IP address and no port")
-	case !word.MatchString(name), group != "" && !word.MatchString(group):
+	case !word().MatchString(name), group != "" && !word().MatchString(group):
 		return Host{}, errors.New("names and groups may only have letters, digits, dots, hyphens and underscores")
 	}
 	return Host{name, address, group}, nil
@@ -63,11 +64,11 @@ func checkAddress(address string) error {
 		return nil
 	}
 	labels := strings.Split(strings.TrimSuffix(address, "."), ".")
-	if numericLabel.MatchString(labels[len(labels)-1]) {
+	if numericLabel().MatchString(labels[len(labels)-1]) {
 		return errors.New("an IPv4 address has four numbers from 0 to 255, without leading zeros")
 	}
 	for _, label := range labels {
-		if !hostLabel.MatchString(label) {
+		if !hostLabel().MatchString(label) {
 			return errors.New("each part of a host name has 1 to 63 characters, and neither begins nor ends with a hyphen")
 		}
 	}
@@ -80,4 +81,9 @@ func canonical(address string) string {
 		return ip.Unmap().String()
 	}
 	return strings.ToLower(strings.TrimSuffix(address, "."))
+}
+
+// lazily compiles a pattern on first use. Counted repeats are expensive to compile, and every command would pay for that when it starts.
+func lazily(pattern string) func() *regexp.Regexp {
+	return sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(pattern) })
 }
