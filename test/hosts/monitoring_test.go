@@ -80,7 +80,7 @@ func firingAlert(name, severity, node string) string {
 
 func TestMonitoringWorksStraightFromInit(t *testing.T) {
 	if _, err := exec.LookPath("prometheus"); err != nil {
-		fmt.Println(t.Name(), "was not run: it needs prometheus")
+		t.Log("not run: it needs prometheus")
 		return
 	}
 	s := newSite(t, 3)

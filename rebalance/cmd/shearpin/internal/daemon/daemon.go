@@ -88,7 +88,7 @@ func unlock(lock *os.File) { _ = lock.Close() }
 
 // prepare locks the folder and writes the files. They are checked at each start, because the daemon hangs for ever if its password file is
 // damaged.
-func (c *Config) prepare() (running *os.File, err error) {
+func (c *Config) prepare(ctx context.Context) (running *os.File, err error) {
 	if err := os.MkdirAll(c.path("log"), 0o700); err != nil {
 		return nil, err
 	}
@@ -99,7 +99,7 @@ func (c *Config) prepare() (running *os.File, err error) {
 	} else if err != nil {
 		return nil, err
 	}
-	if err := c.write(nil); err != nil {
+	if err := c.write(ctx, nil); err != nil {
 		return nil, errors.Join(err, running.Close())
 	}
 	c.recordCgroup()
@@ -120,7 +120,7 @@ func (c *Config) Become(ctx context.Context, recorder *exec.Cmd) error {
 	if err := c.Check(ctx); err != nil {
 		return err
 	}
-	running, err := c.prepare()
+	running, err := c.prepare(ctx)
 	if err != nil {
 		return err
 	}

@@ -16,7 +16,7 @@ const Embedded = "embedded"
 
 // RunEmbedded runs the embedded node with the daemon's files and ports, until ctx ends.
 func (c *Config) RunEmbedded(ctx context.Context, name string, log *slog.Logger) error {
-	running, err := c.prepare()
+	running, err := c.prepare(ctx)
 	if err != nil {
 		return err
 	}

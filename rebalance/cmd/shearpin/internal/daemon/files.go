@@ -3,6 +3,7 @@ package daemon
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"crypto/rand"
 	"encoding/json"
 	"errors"
@@ -28,7 +29,7 @@ const keeperUser = "@shearpin-keeper"
 type object = map[string]any
 
 // write writes the daemon's files. Both the engine's command and the agent call it. received replaces usersFile, unless it is nil.
-func (c *Config) write(received []byte) error {
+func (c *Config) write(ctx context.Context, received []byte) error {
 	writing, err := lock(c.path("files.lock"), true)
 	if err != nil {
 		return err
@@ -38,7 +39,7 @@ func (c *Config) write(received []byte) error {
 	if err != nil {
 		return err
 	}
-	settings, err := c.settings(keeperPassword)
+	settings, err := c.settings(ctx, keeperPassword)
 	if err != nil {
 		return err
 	}

@@ -236,7 +236,7 @@ func (k *Keeper) refresh(ctx context.Context) error {
 	if err := k.connect(ctx); err != nil {
 		return err
 	}
-	err := k.config.Load().write(k.users)
+	err := k.config.Load().write(ctx, k.users)
 	if err == nil {
 		err = k.send(ctx, "the privileges", mcbp.Packet{Opcode: opRefreshRBAC})
 	}
@@ -265,8 +265,11 @@ func (k *Keeper) reloadSettings(ctx context.Context) error {
 		if slices.Contains(ownKeys, key) {
 			continue
 		}
-		one, _ := json.Marshal(object{key: settings[key]}) // it has just been parsed
-		if err := k.send(ctx, "the setting "+key+", which is invalid or needs a restart", mcbp.Packet{Opcode: opConfigValidate, Value: one}); err != nil {
+		one, err := json.Marshal(object{key: settings[key]})
+		if err == nil {
+			err = k.send(ctx, "the setting "+key+", which is invalid or needs a restart", mcbp.Packet{Opcode: opConfigValidate, Value: one})
+		}
+		if err != nil {
 			return err
 		}
 	}

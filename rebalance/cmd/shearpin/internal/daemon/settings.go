@@ -102,14 +102,14 @@ func mistyped(prefix string, settings object) (wrong []string) {
 }
 
 // settings returns the daemon's configuration: our defaults, overridden key by key with the operator's settings.
-func (c *Config) settings(keeperPassword string) (object, error) {
-	public, publicErr := port("public", c.Listen, c.Certificate != "", false)
-	local, localErr := port("local", c.Local, false, true)
+func (c *Config) settings(ctx context.Context, keeperPassword string) (object, error) {
+	public, publicErr := port(ctx, "public", c.Listen, c.Certificate != "", false)
+	local, localErr := port(ctx, "local", c.Local, false, true)
 	ports := []object{public, local}
 	var systemErr error
 	if c.System != "" {
 		var system object
-		system, systemErr = port("system", c.System, c.Certificate != "", true)
+		system, systemErr = port(ctx, "system", c.System, c.Certificate != "", true)
 		ports = append(ports, system)
 	}
 	given, err := parseSettings(c.Settings)
@@ -150,7 +150,7 @@ func (c *Config) fallbackSalt(keeperPassword string) []byte {
 }
 
 // port describes a port that must be free. By default, the daemon would start without one that is taken.
-func port(tag, addr string, encrypted, system bool) (object, error) {
+func port(ctx context.Context, tag, addr string, encrypted, system bool) (object, error) {
 	host, text, err := net.SplitHostPort(addr)
 	if err != nil {
 		return nil, err
@@ -166,15 +166,15 @@ func port(tag, addr string, encrypted, system bool) (object, error) {
 		if ip.Is6() {
 			is["ipv4"], is["ipv6"] = "optional", "required"
 		}
-	case ip.Is6(), err != nil && onlyIPv6(host):
+	case ip.Is6(), err != nil && onlyIPv6(ctx, host):
 		is["ipv4"], is["ipv6"] = "off", "required"
 	}
 	return is, nil
 }
 
 // onlyIPv6 is false for a name that can't be resolved, which the daemon then reports.
-func onlyIPv6(name string) bool {
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+func onlyIPv6(ctx context.Context, name string) bool {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	all, err := net.DefaultResolver.LookupNetIP(ctx, "ip", name)
 	return err == nil && !slices.ContainsFunc(all, func(ip netip.Addr) bool { return ip.Unmap().Is4() })

@@ -31,7 +31,7 @@ func TestASettingOfTheWrongTypeIsNamed(t *testing.T) {
 
 func TestSettingsAreMergedKeyByKey(t *testing.T) {
 	c := &Config{Folder: "/engine", Listen: ":1", Local: "127.0.0.1:2", Passwords: []string{"secret"}, Settings: []byte(`{"logger": {"cyclesize": 1000}}`)}
-	settings, err := c.settings("keeper")
+	settings, err := c.settings(t.Context(), "keeper")
 	require.NoError(t, err)
 	assert.Equal(t, object{"filename": c.path("log/memcached.log"), "cyclesize": json.Number("1000")}, settings["logger"])
 }
@@ -41,7 +41,7 @@ func TestAPortOnAllInterfacesHasBothFamilies(t *testing.T) {
 		":1": "* required optional", "0.0.0.0:1": "* required optional", "[::]:1": "* optional required",
 		"127.0.0.1:1": "127.0.0.1 required off", "[::1]:1": "::1 off required",
 	} {
-		is, err := port("public", addr, false, false)
+		is, err := port(t.Context(), "public", addr, false, false)
 		require.NoError(t, err)
 		assert.Equal(t, want, fmt.Sprintf("%s %s %s", is["host"], is["ipv4"], is["ipv6"]), addr)
 	}
