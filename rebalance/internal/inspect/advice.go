@@ -53,6 +53,9 @@ func neededFor(e *cluster.UnsafeFailover, docs []store.BucketDoc) (nodes []strin
 		}
 		for _, vb := range vbs {
 			nodes = lists.Union(nodes, doc.Map[vb].Members())
+			if doc.Target != nil && len(doc.Target[vb]) == 1 { // it may have taken over
+				nodes = lists.Union(nodes, doc.Target[vb].Members())
+			}
 		}
 	}
 	return lists.Intersect(e.Nodes, nodes)

@@ -126,14 +126,16 @@ func (g *Gaps) keepFences(epoch uint64) (changed bool) {
 func (g *Gaps) nextTopology(now time.Time, vb uint16, chain vbmap.Chain, answers map[string]agentcmd.Copies) (topology vbmap.Chain, fences string, ok bool) {
 	current := answers[chain.Active()].Copies[vb].Topology
 	follows := func(node string) bool { return answers[node].Streams[vb] == chain.Active() }
+	// Beside a replica that lags, a fence could not be proved, and would make durable writes wait for that replica.
+	keepsUp := func(node string) bool { return follows(node) && g.of.state(copyKey{vb, node}) == inSync }
 	topology = topologyOf(chain, func(node string) bool {
 		_, pending := g.pending[copyKey{vb, node}]
-		return g.of[copyKey{vb, node}].Fenced || pending && !follows(node)
+		return g.of[copyKey{vb, node}].Fenced || pending && !follows(node) && all(chain.Without(node).Replicas(), keepsUp)
 	})
 	for _, node := range topology.Replicas() {
 		since, silent := g.unanswered[node]
 		without := topologyOf(topology, func(other string) bool { return other == node })
-		if silent && now.Sub(since) >= fenceAfter && durable(without) && all(without.Replicas(), follows) {
+		if silent && now.Sub(since) >= fenceAfter && durable(without) && all(without.Replicas(), keepsUp) {
 			return without, node, true
 		}
 	}

@@ -7,7 +7,9 @@ import (
 	"slices"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // Resume opens missing streams, and repairs nothing else. It is for a manager that starts while repairs are not allowed. It
@@ -53,10 +55,18 @@ func (r *run) resume(ctx context.Context) (err error) {
 	return nil
 }
 
-// sound reports whether the copies match the map. Leftover copies that only need to be deleted don't matter.
+// sound reports whether the copies match the map. Leftover copies that only need to be deleted don't matter, and neither does a fence that
+// has yet to be lifted.
 func (l *look) sound(d Decision) bool {
 	chain := l.doc.Map[d.VB]
+	matters := func(a Action) bool {
+		if a.Node == chain.Active() && a.State == mcbp.VBucketActive {
+			is := l.answers[a.Node].Copies[d.VB]
+			return is.State != mcbp.VBucketActive || len(is.Topology) != 1 || len(lists.Exclude(vbmap.Chain(is.Topology[0]).Members(), chain...)) > 0
+		}
+		return a.State != mcbp.VBucketMissing || chain.Contains(a.Node)
+	}
 	return d.Hold == nil && d.Chain.Equal(chain) &&
-		!slices.ContainsFunc(d.Actions, func(a Action) bool { return a.State != mcbp.VBucketMissing || chain.Contains(a.Node) }) &&
+		!slices.ContainsFunc(d.Actions, matters) &&
 		!slices.ContainsFunc(chain.Members(), func(node string) bool { return !l.answers[node].Admits })
 }

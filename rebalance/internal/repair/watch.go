@@ -75,6 +75,7 @@ func (l *gapLook) watchReplica(c seenCopy) (changed bool) {
 		return false
 	case !had:
 		g.of[c.copyKey] = Gap{Since: g.inSyncUntil(c.node)}
+	case gap.Fenced && !counts(l.answers[source].Copies[c.vb].Topology, c.node): // only the janitor lifts a fence
 	case keepsUp && l.answers[c.node].Admits && l.reached(c) && g.of.state(c.active()) == inSync:
 		delete(g.of, c.copyKey)
 		delete(g.goals, c.copyKey)
