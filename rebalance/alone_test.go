@@ -41,7 +41,7 @@ func (w *world) serveAlone(name string, bucket rebalance.BucketConfig, value str
 	if value == "" {
 		return
 	}
-	client, err := kv.Connect(w.ctx, kv.Endpoint{Node: name, Addr: node.Addr(), Credentials: admin}, bucket.Name)
+	client, err := kv.Connect(w.ctx, kv.Endpoint{Node: name, Addr: node.Addr(), Credentials: admin, Dial: dialer(w.t, "client")}, bucket.Name)
 	require.NoError(w.t, err)
 	defer client.Close()
 	for vb := range bucket.VBuckets {
