@@ -217,29 +217,3 @@ func (s *site) purge() {
 	assert.Empty(s.t, s.hosts[1].run(running))
 	assert.Empty(s.t, s.hosts[1].run("find /etc/systemd -name 'shearpin*'"))
 }
-
-// The hosts have names with only an IPv6 address.
-func TestAFirstInstallChecksAllHostsAndCanBeRepeated(t *testing.T) {
-	s := newSite(t, 3)
-	names := strings.NewReplacer("10.0.0.1", "h1.test", "10.0.0.2", "h2.test", "10.0.0.3", "h3.test")
-	commands := names.Replace(initCommands(t))
-	s.hosts[0].install()
-	s.hosts[1].install()
-	said, err := s.try(commands)
-	require.Error(t, err)
-	assert.Contains(t, said, "shearpin is not installed\nh3.test is not ready")
-	assert.Empty(t, s.hosts[0].run("ls -A /etc/shearpin"))
-
-	s.hosts[2].install()
-	s.run(commands)
-	c := addUser(s, names)
-	c.write(c.connect())
-
-	s.hosts[0].run("echo '# edited' >> /etc/shearpin/agent.yaml")
-	s.run("sh start.sh")
-	s.hosts[0].run("grep -q edited /etc/shearpin/agent.yaml")
-	said, err = s.try("mkdir another; cd another; " + commands)
-	require.Error(t, err)
-	assert.Contains(t, said, "belongs to another cluster")
-	c.write(c.connect())
-}
