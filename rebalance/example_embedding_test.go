@@ -60,6 +60,12 @@ func Example_automaticFailover() {
 			check(ctx.Err())
 		}
 	}
+	// The new active may have the write, but not its commit. Then the document can't be read until there is a replica again.
+	run, err := manager.Rebalance(ctx, rebalance.Request{})
+	check(err)
+	report, err := run.Wait(ctx)
+	check(err)
+	check(report.Err)
 	order, err := orders.Get(ctx, "order-17")
 	check(err)
 	fmt.Println(string(order.Value))
