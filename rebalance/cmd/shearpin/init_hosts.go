@@ -113,12 +113,13 @@ func (c *initCommand) writeCluster(s streams) int {
 		added = c.hosts
 	}
 	first := slices.Contains(added, cluster.Hosts[0])
-	if len(added) > 0 {
-		fmt.Fprintln(s.out, layout.Functions)
-	}
+	fmt.Fprintln(s.out, layout.Functions)
 	section("Check all machines before changing any.", added, func(h layout.Host) string { return cluster.Check(c.Folder, h) })
 	if c.Renew {
-		section("Replace the certificates. Nothing has to be restarted.", running, func(h layout.Host) string { return cluster.Renew(c.Folder, h) })
+		section("Replace the certificates. Nothing has to be restarted.", running, func(h layout.Host) string {
+			return layout.IfUp(h, cluster.Renew(c.Folder, h))
+		})
+		fmt.Fprintln(s.out, layout.ReportSkipped)
 	}
 	section("Copy the files and start the services.", added, func(h layout.Host) string {
 		return cluster.Start(c.Folder, h)

@@ -9,13 +9,28 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// Functions begins a script with the shell functions that [Cluster.Check] and [Cluster.Start] call.
+// Functions begins a script with the shell functions that its lines call.
 //
-// Both unpack the files into a temporary folder on the machine, so that an interruption leaves no partial file. start keeps files that are newer on
+// check and start unpack the files into a temporary folder on the machine, so that an interruption leaves no partial file. start keeps files that are newer on
 // the machine, because the script may be repeated after the operator has changed a password there.
 //
 //go:embed functions.sh
 var Functions string
+
+// IfUp returns a line that runs a simple command, or says that it was skipped because the host is down. The script must end with [ReportSkipped].
+func IfUp(h Host, command string) string { return "if_up " + h.Address + " " + command }
+
+// ReportSkipped is the line that names the hosts that [IfUp] has skipped.
+const ReportSkipped = "report_skipped"
+
+// RequireUp returns a line that stops the script if one of the hosts is down. The reason says why skipping it would be unsafe.
+func RequireUp(reason string, hosts ...Host) string {
+	line := "require_up " + advice.Word(reason)
+	for _, h := range hosts {
+		line += " " + h.Address
+	}
+	return line
+}
 
 // Check returns the command that fails if a host lacks something.
 func (c *Cluster) Check(dir string, h Host) string {
