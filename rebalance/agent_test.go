@@ -13,22 +13,22 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // ask asks the agent of n1.
-func (i *interrupted) ask(r agentcmd.Command) (any, error) {
-	return i.cluster.nodes.Agents.Ask(i.t.Context(), time.Hour, "orders", "n1", r)
+func (i *interrupted) ask(r workercmd.Command) (any, error) {
+	return i.cluster.nodes.Workers.Ask(i.t.Context(), time.Hour, "orders", "n1", r)
 }
 
 // prepared makes the agent of n1 serve a new epoch.
-func (i *interrupted) prepared() agentcmd.Token {
+func (i *interrupted) prepared() workercmd.Token {
 	epoch, err := i.cluster.buckets.NextEpoch(i.t.Context())
 	require.NoError(i.t, err)
-	_, err = i.ask(agentcmd.Prepare{Epoch: epoch})
+	_, err = i.ask(workercmd.Prepare{Epoch: epoch})
 	require.NoError(i.t, err)
-	return agentcmd.Token{Epoch: epoch, Owner: "test"}
+	return workercmd.Token{Epoch: epoch, Owner: "test"}
 }
 
 // hang holds up operations of a kind on n1 until they are broken off, and says when one has come.
@@ -48,17 +48,17 @@ func (i *interrupted) hang(what string) (reached <-chan struct{}) {
 func TestAnAgentThatWasStartedAgainServesOnlyReads(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		current := i.prepared()
-		i.cluster.fleet.Agent("orders", "n1").Kill()
+		i.cluster.fleet.Worker("orders", "n1").Kill()
 		synctest.Wait()
-		_, err := i.ask(agentcmd.DeleteCopy{Token: current, VB: 0})
+		_, err := i.ask(workercmd.DeleteCopy{Token: current, VB: 0})
 		var stale *dcp.StaleEpoch
 		require.ErrorAs(t, err, &stale)
 		assert.Zero(t, stale.Current)
-		value, err := i.ask(agentcmd.Query{})
+		value, err := i.ask(workercmd.Query{})
 		require.NoError(t, err)
-		assert.NotEmpty(t, value.(agentcmd.Copies).Copies)
+		assert.NotEmpty(t, value.(workercmd.Copies).Copies)
 		next := i.prepared()
-		_, err = i.ask(agentcmd.Release{Token: next})
+		_, err = i.ask(workercmd.Release{Token: next})
 		require.NoError(t, err)
 	})
 }
@@ -68,12 +68,12 @@ func TestAnOrderThatHangsHoldsUpItsOwnVBucketOnly(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		current := i.prepared()
 		reached := i.hang("state dead")
-		go func() { _, _ = i.ask(agentcmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead}) }()
+		go func() { _, _ = i.ask(workercmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead}) }()
 		<-reached
 		began := time.Now()
-		_, err := i.ask(agentcmd.Query{})
+		_, err := i.ask(workercmd.Query{})
 		require.NoError(t, err)
-		_, err = i.ask(agentcmd.SetState{Token: current, VB: 101, State: mcbp.VBucketReplica})
+		_, err = i.ask(workercmd.SetState{Token: current, VB: 101, State: mcbp.VBucketReplica})
 		require.NoError(t, err)
 		assert.Zero(t, time.Since(began))
 	})
@@ -87,7 +87,7 @@ func TestANewEpochWaitsForTheNodeAndThenClosesItsConnection(t *testing.T) {
 		reached := i.hang("state dead")
 		ordered := make(chan error, 1)
 		go func() {
-			_, err := i.ask(agentcmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead})
+			_, err := i.ask(workercmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead})
 			ordered <- err
 		}()
 		<-reached
@@ -117,9 +117,9 @@ func TestABulkOrderEndsWithItsEpoch(t *testing.T) {
 			<-release
 			return nil
 		})
-		bulk := agentcmd.ApplyStates{Token: current, Retain: i.world.replications["n1"].streams}
+		bulk := workercmd.ApplyStates{Token: current, Retain: i.world.replications["n1"].streams}
 		for vb := range uint16(10 * enginecmd.ParallelVBuckets) {
-			bulk.States = append(bulk.States, agentcmd.CopyState{VB: 100 + vb, State: mcbp.VBucketDead})
+			bulk.States = append(bulk.States, workercmd.CopyState{VB: 100 + vb, State: mcbp.VBucketDead})
 		}
 		ordered := make(chan error, 1)
 		go func() {
@@ -127,7 +127,7 @@ func TestABulkOrderEndsWithItsEpoch(t *testing.T) {
 			ordered <- err
 		}()
 		<-reached
-		next := make(chan agentcmd.Token, 1)
+		next := make(chan workercmd.Token, 1)
 		go func() { next <- i.prepared() }()
 		synctest.Wait()
 		close(release)
@@ -146,7 +146,7 @@ func TestABulkOrderTellsEveryVBucketThatFailed(t *testing.T) {
 			}
 			return nil
 		})
-		_, err := i.ask(agentcmd.ApplyStates{Token: current, Retain: i.world.replications["n1"].streams, States: []agentcmd.CopyState{
+		_, err := i.ask(workercmd.ApplyStates{Token: current, Retain: i.world.replications["n1"].streams, States: []workercmd.CopyState{
 			{VB: 100, State: mcbp.VBucketDead}, {VB: 101, State: mcbp.VBucketDead}, {VB: 103, State: mcbp.VBucketDead},
 		}})
 		var apply *dcp.ApplyError
@@ -158,18 +158,18 @@ func TestABulkOrderTellsEveryVBucketThatFailed(t *testing.T) {
 func TestAnAgentRefusesWhatItDoesNotKnow(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		current := i.prepared()
-		_, err := i.ask(strangeOrder{agentcmd.Release{Token: current}})
+		_, err := i.ask(strangeOrder{workercmd.Release{Token: current}})
 		require.ErrorContains(t, err, "does not know")
 		_, err = i.ask(strangeRead{})
 		require.ErrorContains(t, err, "does not know")
-		_, err = i.cluster.fleet.Agent("orders", "n1").Call(t.Context(), "words")
+		_, err = i.cluster.fleet.Worker("orders", "n1").Call(t.Context(), "words")
 		require.Error(t, err)
 	})
 }
 
 type (
-	strangeOrder struct{ agentcmd.Release }
-	strangeRead  struct{ agentcmd.Query }
+	strangeOrder struct{ workercmd.Release }
+	strangeRead  struct{ workercmd.Query }
 )
 
 // Whoever asks an agent of a silent node hears what the agent has to say of it: its limit ends before his, whatever that is.
@@ -182,19 +182,19 @@ func TestTheInnerErrorComesFirst(t *testing.T) {
 			return silent
 		})
 		env := i.cluster
-		for _, r := range []agentcmd.Command{
-			agentcmd.Query{},
-			agentcmd.ReadSeqno{VB: 1},
-			agentcmd.ReadHistory{VB: 1},
-			agentcmd.ReadBackfill{VB: 1, Consumer: "n2"},
-			agentcmd.ReadDigest{VB: 1},
-			agentcmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead},
-			agentcmd.DeleteCopy{Token: current, VB: 101},
-			agentcmd.ApplyStates{Token: current, Retain: i.world.replications["n1"].streams, States: []agentcmd.CopyState{{VB: 100, State: mcbp.VBucketDead}}},
-			agentcmd.EnableTraffic{Token: current},
+		for _, r := range []workercmd.Command{
+			workercmd.Query{},
+			workercmd.ReadSeqno{VB: 1},
+			workercmd.ReadHistory{VB: 1},
+			workercmd.ReadBackfill{VB: 1, Consumer: "n2"},
+			workercmd.ReadDigest{VB: 1},
+			workercmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead},
+			workercmd.DeleteCopy{Token: current, VB: 101},
+			workercmd.ApplyStates{Token: current, Retain: i.world.replications["n1"].streams, States: []workercmd.CopyState{{VB: 100, State: mcbp.VBucketDead}}},
+			workercmd.EnableTraffic{Token: current},
 		} {
 			for _, limit := range []time.Duration{1, env.limits.Query} {
-				_, err := env.nodes.Agents.Ask(t.Context(), limit, "orders", "n1", r)
+				_, err := env.nodes.Workers.Ask(t.Context(), limit, "orders", "n1", r)
 				require.ErrorIs(t, err, silent, "%T", r)
 			}
 		}
@@ -208,9 +208,9 @@ func TestAnAgentTellsTheErrorThatHappened(t *testing.T) {
 		crash := &dcp.CrashError{Role: dcp.RoleConsumer, Err: dcp.ErrSocketClosed, Flight: []dcp.FlightEvent{{To: "crashed"}}}
 		current := i.prepared()
 		i.world.setGate(func(context.Context, fakeOp) error { return crash })
-		_, err := i.ask(agentcmd.Query{})
+		_, err := i.ask(workercmd.Query{})
 		assert.Same(t, crash, err)
-		_, err = i.ask(agentcmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead})
+		_, err = i.ask(workercmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead})
 		assert.Same(t, crash, err)
 		i.world.setGate(nil)
 	})

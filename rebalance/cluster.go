@@ -13,7 +13,6 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/autofailover"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/compaction"
@@ -31,6 +30,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/users"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/supervisor"
@@ -116,7 +116,7 @@ func Open(ctx context.Context, config Config) (*Cluster, error) {
 	return c.start(ctx)
 }
 
-func (c *Cluster) stateSet(bucket, node string, s agentcmd.CopyState) {
+func (c *Cluster) stateSet(bucket, node string, s workercmd.CopyState) {
 	c.events.Publish(VBucketStateSet{Bucket: bucket, Node: node, VB: s.VB, State: s.State, Topology: s.Topology, At: time.Now()})
 }
 

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 const engineLogTimeout = 8 * time.Second
@@ -18,7 +18,7 @@ func (c *Cluster) EngineLog(ctx context.Context, node string, size int) (text, a
 	if _, known := c.members.Endpoint(node); !known {
 		return "", "", fmt.Errorf("%w: %q", ErrUnknownNode, node)
 	}
-	tail, err := agentcmd.WithTimeout(ctx, engineLogTimeout, func(ctx context.Context) (wire.LogTail, error) {
+	tail, err := workercmd.WithTimeout(ctx, engineLogTimeout, func(ctx context.Context) (wire.LogTail, error) {
 		return c.fleet.Remote.EngineLog(ctx, node, size)
 	})
 	return tail.Text, tail.Absent, c.closedError(err)

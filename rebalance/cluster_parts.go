@@ -11,9 +11,8 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/autofailover"
-	"github.com/shearpin/shearpin/rebalance/internal/bucketagent"
+	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/compaction"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
@@ -32,6 +31,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/users"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/supervisor"
 )
@@ -39,14 +39,14 @@ import (
 // This file creates the parts of a cluster, and gives each part what it uses of the others.
 
 // network returns the Dial and Replicate options with which agents reach their nodes. Tests have their own.
-type network func(c *Cluster) bucketagent.Options
+type network func(c *Cluster) bucketworker.Options
 
 // sockets is the real network.
-func (c *Cluster) sockets() bucketagent.Options {
+func (c *Cluster) sockets() bucketworker.Options {
 	c.health.Connect = func(ctx context.Context, node string) (health.Connection, error) {
 		return c.fleet.Listen(c.limits.Frozen)(ctx, node)
 	}
-	return bucketagent.Options{
+	return bucketworker.Options{
 		Dial: c.connections.Dial(func(node string) (func() kv.Endpoint, bool) {
 			endpoint, ok := c.members.EndpointSource(node)
 			return func() kv.Endpoint {
@@ -55,7 +55,7 @@ func (c *Cluster) sockets() bucketagent.Options {
 				return now
 			}, ok
 		}, c.logs.Logger),
-		Replicate: func(bucket, node string, s bucketagent.Settings) (child supervisor.ChildSpec, manager bucketagent.Replications, err error) {
+		Replicate: func(bucket, node string, s bucketworker.Settings) (child supervisor.ChildSpec, manager bucketworker.Replications, err error) {
 			events := actors.NewBus[dcp.Event]()
 			events.Hear(func(e dcp.Event) {
 				actors.Publish(c.system, e)
@@ -105,7 +105,7 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 		Turns: c.nodes.Turns, Send: c.nodes.Guard.SendFor(nodes.Publish), Limit: config.Limits.Query, TLS: settings.Encrypted(&config), Log: config.Log,
 	})
 	c.buckets = &catalog.Buckets{Buckets: documents, Events: c.events, Publisher: c.publisher}
-	c.planner = &planner.Planner{Members: c.members, Buckets: c.buckets, Agents: c.nodes.Agents, Nodes: &planner.Surveyor{Send: c.nodes.Guard.SendFor(nodes.Survey), Creator: c.nodes.Creator, Health: c.health, Settings: &c.settings}, Seed: config.Seed, Logs: c.logs}
+	c.planner = &planner.Planner{Members: c.members, Buckets: c.buckets, Workers: c.nodes.Workers, Nodes: &planner.Surveyor{Send: c.nodes.Guard.SendFor(nodes.Survey), Creator: c.nodes.Creator, Health: c.health, Settings: &c.settings}, Seed: config.Seed, Logs: c.logs}
 	snapshot := orchestrator.NewSnapshot()
 	c.janitor = c.newJanitor(snapshot)
 	c.compactor = c.newCompactor(documents)
@@ -129,8 +129,8 @@ func (c *Cluster) followSecrets() {
 }
 
 // newNodes sets up how nodes are reached, and the checks whether they may be touched.
-func (c *Cluster) newNodes(documents *store.Buckets, network bucketagent.Options) *nodes.Nodes {
-	local := c.newAgents(network)
+func (c *Cluster) newNodes(documents *store.Buckets, network bucketworker.Options) *nodes.Nodes {
+	local := c.newWorkers(network)
 	c.leadership = &nodes.Leadership{Logs: logs.Logs{Logger: c.config.Log}, Buckets: documents, Manager: nodes.RandomHex(8), Supersede: c.config.Supersede}
 	c.fleet = &nodes.Fleets{Members: c.members, Local: local, Remote: c.newRemote(documents, local)}
 	c.members.Changed = c.fleet.Remote.Told
@@ -147,13 +147,13 @@ func (c *Cluster) newNodes(documents *store.Buckets, network bucketagent.Options
 	}, c.commands.Send)
 }
 
-// newAgents returns the agents in this process, for nodes that have none of their own.
-func (c *Cluster) newAgents(network bucketagent.Options) *bucketagent.Fleet {
-	return bucketagent.New(bucketagent.Options{
-		System: c.system, Dial: network.Dial, Replicate: network.Replicate, Endpoint: c.members.Endpoint, Settings: bucketagent.Settings{
+// newWorkers returns the bucket workers in this process, for nodes without an agent.
+func (c *Cluster) newWorkers(network bucketworker.Options) *bucketworker.Fleet {
+	return bucketworker.New(bucketworker.Options{
+		System: c.system, Dial: network.Dial, Replicate: network.Replicate, Endpoint: c.members.Endpoint, Settings: bucketworker.Settings{
 			Connections: c.config.Connections,
 			// A move's own watchdog gives a better error, so it has to fire first.
-			Limits: agentcmd.Limits{
+			Limits: workercmd.Limits{
 				State: c.config.Limits.Move.State + c.config.Limits.Grace, Query: c.config.Limits.Query, Grace: c.config.Limits.Grace,
 				Replication: c.config.Limits.Replication,
 			},
@@ -163,7 +163,7 @@ func (c *Cluster) newAgents(network bucketagent.Options) *bucketagent.Fleet {
 }
 
 // newRemote returns the connections to the nodes' own agents. local has the limits for both.
-func (c *Cluster) newRemote(documents *store.Buckets, local *bucketagent.Fleet) *remote.Fleet {
+func (c *Cluster) newRemote(documents *store.Buckets, local *bucketworker.Fleet) *remote.Fleet {
 	var until func() time.Time
 	if leased, ok := c.store.(store.Leased); ok {
 		until = leased.Until
@@ -222,7 +222,7 @@ func (c *Cluster) newJanitor(snapshot *orchestrator.Snapshot) *janitor.Janitor {
 	n := c.nodes
 	return janitor.New(&janitor.Parts{
 		System: c.system, Limits: c.limits, Logs: c.logs, Members: c.members, Buckets: c.buckets,
-		Age: n.Age, Agents: n.Agents, Creator: n.Creator, Demoter: n.Demoter, Engines: n.Engines, Eraser: n.Eraser, Fleet: c.fleet,
+		Age: n.Age, Workers: n.Workers, Creator: n.Creator, Demoter: n.Demoter, Engines: n.Engines, Eraser: n.Eraser, Fleet: c.fleet,
 		Former: n.Former, Guard: n.Guard, Health: c.health, Needed: n.Needed(c.nodesChanged),
 		Publisher: c.publisher, Events: c.events, Ended: snapshot.JanitorEnded,
 		Polls: c.health.Connect != nil, // scripted networks expect only the requests that their tests cause
@@ -234,12 +234,12 @@ func (c *Cluster) newControl(snapshot *orchestrator.Snapshot) *orchestrator.Cont
 	return orchestrator.New(&orchestrator.Parts{
 		System: c.system, Limits: c.limits, Logs: c.logs, Settings: &c.settings, Throttle: &c.throttle, Store: c.store,
 		Members: c.members, Buckets: c.buckets,
-		Age: n.Age, Agents: n.Agents, Creator: n.Creator, Demoter: n.Demoter, Durable: n.Durable, Engines: n.Engines, Eraser: n.Eraser,
+		Age: n.Age, Workers: n.Workers, Creator: n.Creator, Demoter: n.Demoter, Durable: n.Durable, Engines: n.Engines, Eraser: n.Eraser,
 		Fleet: c.fleet, Former: n.Former, Guard: n.Guard, Leadership: c.leadership, NodeStatuses: n.NodeStatuses,
 		Events: c.events, ReplicationEvents: c.replicationEvents, NodesChanged: c.nodesChanged, NodesReturned: c.nodesReturned,
 		Rebalances: &rebalancer.Parts{
 			Limits: c.limits, Logs: c.logs, Settings: &c.settings, Throttle: &c.throttle, Members: c.members, Buckets: c.buckets,
-			Agents: n.Agents, Fleet: c.fleet, Guard: n.Guard, Health: c.health, Needed: n.Needed(c.nodesChanged),
+			Workers: n.Workers, Fleet: c.fleet, Guard: n.Guard, Health: c.health, Needed: n.Needed(c.nodesChanged),
 			Planner: c.planner, Janitor: c.janitor, Compactor: c.compactor,
 			Events: c.events, ReplicationEvents: c.replicationEvents, NodesChanged: c.nodesChanged,
 		},
@@ -267,7 +267,7 @@ func (c *Cluster) newInspector(snapshot *orchestrator.Snapshot) *inspect.Inspect
 	return inspect.New(inspect.Parts{
 		System: c.system, Events: c.events, ReplicationEvents: c.replicationEvents,
 		Members: c.members, Buckets: c.buckets, Maintenance: c.maintenance, BucketConfig: n.Creator.Stored,
-		Agents: n.Agents, Guard: n.Guard, Health: c.health, Engines: n.Guard.SendFor(nodes.Look), Access: c.fleet.Access,
+		Workers: n.Workers, Guard: n.Guard, Health: c.health, Engines: n.Guard.SendFor(nodes.Look), Access: c.fleet.Access,
 		Identity:     func() ClusterIdentity { return n.Engines.Identity.Load().ClusterIdentity },
 		NodeStatuses: n.NodeStatuses, Erasures: n.Eraser.Left, UsersBehind: c.users.Behind,
 		Orchestrator: c.control, AutoFailover: c.autoFailover, Snapshot: snapshot.Look, Contested: c.janitor.Alone.Contested,

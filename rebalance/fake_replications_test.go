@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/bucketagent"
+	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/supervisor"
 )
@@ -83,7 +83,7 @@ type fakeCall struct {
 const fakeGrace = 10 * time.Second
 
 // replicate makes the tree of a node's replications: one process, with whose end everything is broken off.
-func (w *fakeWorld) replicate(_, node string, _ bucketagent.Settings) (supervisor.ChildSpec, bucketagent.Replications, error) {
+func (w *fakeWorld) replicate(_, node string, _ bucketworker.Settings) (supervisor.ChildSpec, bucketworker.Replications, error) {
 	r := &fakeReplications{world: w, node: node, calls: map[*fakeCall]bool{}}
 	child := supervisor.Worker("replications", func() actors.Process { return &fakeManager{replications: r} })
 	return child, r, nil

@@ -12,7 +12,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/bucketagent"
+	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 )
@@ -312,8 +312,8 @@ func (w *fakeWorld) reconnected(node string) {
 	}
 }
 
-func (w *fakeWorld) network(*Cluster) bucketagent.Options {
-	return bucketagent.Options{Dial: w.connect, Replicate: w.replicate}
+func (w *fakeWorld) network(*Cluster) bucketworker.Options {
+	return bucketworker.Options{Dial: w.connect, Replicate: w.replicate}
 }
 
 func (w *fakeWorld) connect(node, bucket string) (engineconn.KV, error) {

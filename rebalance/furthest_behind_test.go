@@ -9,8 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // The copy that has least counts, and one that is not there yet has nothing. A node that is silent or refuses says nothing:
@@ -26,17 +26,17 @@ func TestTheFurthestBehindCounts(t *testing.T) {
 		i.world.nodes[active].copies[1].high = 130
 		i.world.nodes[replica].copies[1].high = 110
 		i.world.mu.Unlock()
-		ask := func(nodes ...string) map[uint16]agentcmd.Seqnos {
+		ask := func(nodes ...string) map[uint16]workercmd.Seqnos {
 			wanted := map[string][]uint16{}
 			for _, node := range nodes {
 				wanted[node] = []uint16{1}
 			}
-			return i.cluster.nodes.Agents.FurthestBehind(t.Context(), "orders", wanted)
+			return i.cluster.nodes.Workers.FurthestBehind(t.Context(), "orders", wanted)
 		}
-		assert.Equal(t, map[uint16]agentcmd.Seqnos{1: {High: 130, Persisted: 130}}, ask(active))
-		assert.Equal(t, map[uint16]agentcmd.Seqnos{1: {High: 110, Persisted: 110}}, ask(active, replica))
+		assert.Equal(t, map[uint16]workercmd.Seqnos{1: {High: 130, Persisted: 130}}, ask(active))
+		assert.Equal(t, map[uint16]workercmd.Seqnos{1: {High: 110, Persisted: 110}}, ask(active, replica))
 		third := lists.Exclude([]string{"n0", "n1", "n2"}, active, replica)[0]
-		assert.Equal(t, map[uint16]agentcmd.Seqnos{1: {}}, ask(active, third))
+		assert.Equal(t, map[uint16]workercmd.Seqnos{1: {}}, ask(active, third))
 		i.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.Node != replica {
 				return nil

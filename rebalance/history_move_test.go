@@ -195,7 +195,7 @@ func TestHistory_17(t *testing.T) {
 				inMoveWorld(t, oldChain, func(t *testing.T, w *moveWorld) {
 					env := w.cluster
 					w.at(nth, func(ctx context.Context) error {
-						_, err := env.nodes.Agents.Query(ctx, "orders", everybody())
+						_, err := env.nodes.Workers.Query(ctx, "orders", everybody())
 						return err
 					})
 					require.NoError(t, w.move(wanted))

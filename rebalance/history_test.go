@@ -12,8 +12,8 @@ import (
 
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -80,13 +80,13 @@ func TestHistory_23(t *testing.T) {
 		inFakeCluster(t, func(t *testing.T, i *interrupted) {
 			older := i.prepared()
 			i.prepared()
-			for _, o := range []agentcmd.Change{
-				agentcmd.DeleteCopy{Token: older, VB: 0},
-				agentcmd.SetState{Token: older, VB: 0, State: isDead},
-				agentcmd.SetStream{Token: older, VB: 0},
-				agentcmd.Takeover{Token: older, VB: 0, Producer: "n0"},
-				agentcmd.ApplyStates{Token: older, Delete: []uint16{0}},
-				agentcmd.OpenStreams{Token: older},
+			for _, o := range []workercmd.Change{
+				workercmd.DeleteCopy{Token: older, VB: 0},
+				workercmd.SetState{Token: older, VB: 0, State: isDead},
+				workercmd.SetStream{Token: older, VB: 0},
+				workercmd.Takeover{Token: older, VB: 0, Producer: "n0"},
+				workercmd.ApplyStates{Token: older, Delete: []uint16{0}},
+				workercmd.OpenStreams{Token: older},
 			} {
 				_, err := i.ask(o)
 				var stale *dcp.StaleEpoch
@@ -102,9 +102,9 @@ func TestHistory_23(t *testing.T) {
 				if chain.Active() != "n1" {
 					continue
 				}
-				for _, o := range []agentcmd.Change{
-					agentcmd.DeleteCopy{Token: current, VB: uint16(vb)},
-					agentcmd.ApplyStates{Token: current, Retain: i.world.replications["n1"].streams, Delete: []uint16{uint16(vb)}},
+				for _, o := range []workercmd.Change{
+					workercmd.DeleteCopy{Token: current, VB: uint16(vb)},
+					workercmd.ApplyStates{Token: current, Retain: i.world.replications["n1"].streams, Delete: []uint16{uint16(vb)}},
 				} {
 					_, err := i.ask(o)
 					var refused *ActiveCopy

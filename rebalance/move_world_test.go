@@ -11,8 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -88,12 +88,12 @@ func (w *moveWorld) startMove(wanted vbmap.Chain) (ended chan movesEnd) {
 	require.NoError(w.t, err)
 	require.NoError(w.t, env.buckets.Claim(ctx, "orders", epoch))
 	w.edit(func(doc *store.BucketDoc) { doc.Target = vbmap.Map{wanted} })
-	_, err = env.nodes.Agents.Prepare(ctx, "orders", everybody(), epoch)
+	_, err = env.nodes.Workers.Prepare(ctx, "orders", everybody(), epoch)
 	require.NoError(w.t, err)
 	doc, err := env.buckets.Get(ctx, "orders")
 	require.NoError(w.t, err)
 	ended = make(chan movesEnd, 1)
-	mover, err := rebalancer.MoveOnly(env.control.Rebalances, doc, agentcmd.Token{Epoch: epoch, Owner: "rebalance r1"}, func(leftovers []string, err error) {
+	mover, err := rebalancer.MoveOnly(env.control.Rebalances, doc, workercmd.Token{Epoch: epoch, Owner: "rebalance r1"}, func(leftovers []string, err error) {
 		ended <- movesEnd{leftovers, err}
 	})
 	require.NoError(w.t, err)

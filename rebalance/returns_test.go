@@ -289,7 +289,7 @@ func TestANodeThatIsGivenABucketWasNotRestarted(t *testing.T) {
 		})
 		run := i.start()
 		<-creating
-		require.NoError(t, i.cluster.nodes.Agents.Start(t.Context(), "orders", []string{"n3"}))
+		require.NoError(t, i.cluster.nodes.Workers.Start(t.Context(), "orders", []string{"n3"}))
 		synctest.Wait()
 		letGo()
 		report, err := run.Wait(t.Context())

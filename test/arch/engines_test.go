@@ -12,7 +12,7 @@ import (
 // states of vbuckets.
 func TestOnlyAgentsReachEngines(t *testing.T) {
 	for _, s := range goFiles(t) {
-		if s.test || !within(s.dir, "rebalance") || within(s.dir, "rebalance/internal/bucketagent") || within(s.dir, "rebalance/internal/remote") ||
+		if s.test || !within(s.dir, "rebalance") || within(s.dir, "rebalance/internal/bucketworker") || within(s.dir, "rebalance/internal/remote") ||
 			s.dir == "rebalance/internal/enginecmd" ||
 			s.dir == "rebalance/internal/engineconn" {
 			continue

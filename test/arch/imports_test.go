@@ -23,13 +23,13 @@ var layers = [][]string{
 	// Helpers, data types and storage.
 	{"~advice", "~backoff", "~connlimit", "~hoststat", "~lists", "~logs", "~printable", "~wakeful", "~inspect/inspecttest", "~remote/wire/wiretest"},
 	{"rebalance/schedule", "rebalance/vbmap", "~errdata", "~remote/transport"},
-	{"rebalance/store", "rebalance/kvclient", "~agentcmd"},
+	{"rebalance/store", "rebalance/kvclient", "~workercmd"},
 	{"rebalance/cluster", "rebalance/store/etcd", "rebalance/store/storetest", "~mgmt", "~verify", "~remote/wire"},
 	{"rebalance/client", "~settings", "~engineconn", "~health", "~move", "~progress/progresstest"},
 
 	// Work on one node, or on one bucket.
 	{"~enginecmd", "~capacity", "~progress", "~repair"},
-	{"~bucketagent", "~compaction", "~publish", "~remote/engine"},
+	{"~bucketworker", "~compaction", "~publish", "~remote/engine"},
 	{"~catalog", "~erase", "~remote", "~remote/released"},
 	{"~nodes", "~remote/nodeagent", "~users"},
 

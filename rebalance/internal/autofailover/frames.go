@@ -8,12 +8,12 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // frame takes a frame, without Witnesses and BadDisk. It asks no node.
@@ -74,7 +74,7 @@ const (
 func (s *Service) probe(ctx context.Context, name string, agents []string) []string {
 	for some := range slices.Chunk(agents, probers) {
 		gone, failed := engineconn.Each(some, func(agent string) (bool, error) {
-			return agentcmd.WithTimeout(ctx, probeTimeout, func(ctx context.Context) (bool, error) { return s.Agents.Probe(ctx, agent, name) })
+			return workercmd.WithTimeout(ctx, probeTimeout, func(ctx context.Context) (bool, error) { return s.Agents.Probe(ctx, agent, name) })
 		})
 		switch {
 		case len(gone) == 0:

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/bucketagent"
+	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
@@ -21,7 +21,7 @@ var Errors = errdata.Codecs{
 
 // PeerErrors convert the errors that managers and agents send each other.
 var PeerErrors = errdata.Codecs{
-	Known:   slices.Concat(Errors.Known, wire.Refusals(), engine.Errors(), []errdata.Codec{errdata.Plain[*bucketagent.ActiveCopy]("agent_active_copy")}),
+	Known:   slices.Concat(Errors.Known, wire.Refusals(), engine.Errors(), []errdata.Codec{errdata.Plain[*bucketworker.ActiveCopy]("agent_active_copy")}),
 	Unknown: Errors.Unknown,
 }
 

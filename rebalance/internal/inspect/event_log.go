@@ -11,8 +11,8 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // eventLog keeps the last events of a cluster in a ring, so that its memory is bounded even if nobody reads it.
@@ -144,7 +144,7 @@ func logged(event cluster.Event) []cluster.LoggedEvent {
 	case cluster.VBucketStateSet:
 		return one(cluster.LoggedEvent{
 			Type: "vbucketStateChange", At: e.At, Bucket: e.Bucket, Node: e.Node, HasVB: true, VB: e.VB, State: e.State.String(),
-			Reason: agentcmd.TopologyText(e.Topology),
+			Reason: workercmd.TopologyText(e.Topology),
 		})
 	case cluster.JanitorEnded:
 		return loggedJanitor(e.Report)

@@ -88,7 +88,7 @@ func (in *Inspector) ask(ctx context.Context, bucket, node string, vb uint16) (c
 	if err != nil {
 		return is, err
 	}
-	if stream, err := in.Agents.Replication(ctx, explainLimit, bucket, node, vb); err == nil && stream.Producer+stream.Wanted != "" {
+	if stream, err := in.Workers.Replication(ctx, explainLimit, bucket, node, vb); err == nil && stream.Producer+stream.Wanted != "" {
 		is.Stream = &cluster.ExplainedStream{From: stream.Wanted, Live: stream.Producer != "", Problem: stream.Problem, RetryAt: stream.RetryAt}
 		if is.Stream.Live {
 			is.Stream.From = stream.Producer

@@ -8,7 +8,6 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
@@ -17,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/repair"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -42,9 +42,9 @@ type Parts struct {
 	// BucketConfig returns the stored settings of a bucket.
 	BucketConfig func(ctx context.Context, bucket string) (nodes.TakenConfig, error)
 
-	Agents interface {
-		Query(ctx context.Context, bucket string, nodes []string) (map[string]agentcmd.Copies, error)
-		Replication(ctx context.Context, limit time.Duration, bucket, node string, vb uint16) (agentcmd.Replication, error)
+	Workers interface {
+		Query(ctx context.Context, bucket string, nodes []string) (map[string]workercmd.Copies, error)
+		Replication(ctx context.Context, limit time.Duration, bucket, node string, vb uint16) (workercmd.Replication, error)
 	}
 	Guard interface {
 		Problem(p nodes.Purpose, bucket, node string) error

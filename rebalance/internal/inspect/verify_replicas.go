@@ -93,7 +93,7 @@ func (v replicaVerifier) progress(ctx context.Context, bucket string, vbs []uint
 		if err != nil {
 			return nil, nil, err
 		}
-		answers, err := v.Agents.Query(ctx, bucket, doc.Map.Nodes())
+		answers, err := v.Workers.Query(ctx, bucket, doc.Map.Nodes())
 		var failed *cluster.NodesError
 		look := verify.Look{Answers: answers, Failed: map[string]error{}}
 		if errors.As(err, &failed) {

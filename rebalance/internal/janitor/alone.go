@@ -158,7 +158,7 @@ func (a *aloneBuckets) take(ctx context.Context, config cluster.BucketConfig, an
 	// Once a node has a manager's map, it lets no clients in on its own after a restart. So it gets the map before anything moves
 	// away.
 	a.Buckets.PublishNow(ctx, doc.Name, a.Logs.Part("janitor", "bucket", doc.Name))
-	return true, a.Agents.Start(ctx, doc.Name, doc.Servers)
+	return true, a.Workers.Start(ctx, doc.Name, doc.Servers)
 }
 
 // find returns the nodes that serve a bucket alone and have documents in it.

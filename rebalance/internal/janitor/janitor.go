@@ -10,7 +10,6 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/erase"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
@@ -19,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/repair"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -32,7 +32,7 @@ type Parts struct {
 	Buckets *catalog.Buckets
 
 	Age     *nodes.StoreAge
-	Agents  *nodes.Agents
+	Workers *nodes.Workers
 	Creator *nodes.Creator
 	Demoter *nodes.Demoter
 	Engines *nodes.Engines
@@ -63,7 +63,7 @@ type Janitor struct {
 func New(parts *Parts) *Janitor {
 	j := &Janitor{Parts: parts, Alone: &aloneBuckets{Parts: parts}}
 	j.Repairer = repair.New(repair.Env{
-		Agents: repairAgents{parts}, Maps: repairMaps{parts.Buckets, parts},
+		Workers: repairWorkers{parts}, Maps: repairMaps{parts.Buckets, parts},
 		Limits: repair.Limits{Prepare: parts.Limits.Prepare, Query: parts.Limits.Query, Apply: parts.Limits.Apply}, Log: parts.Logs.Logger,
 	})
 	return j
@@ -211,11 +211,11 @@ func (j *process) next(c *actors.Context) {
 	}
 	j.log.Log(c.Ctx(), level, "janitor_started", "reason", q.call.Reason)
 	j.Events.Publish(cluster.JanitorStarted{Reason: q.call.Reason, At: report.Started})
-	j.cancel = agentcmd.Go(c, func(ctx context.Context) any {
+	j.cancel = workercmd.Go(c, func(ctx context.Context) any {
 		j.Former.Tell(ctx)
 		j.Engines.Identify(ctx)
 		if docs, err := j.Buckets.List(ctx); err == nil { // otherwise the buckets report it
-			j.Agents.LeaveAlone(ctx, docs)
+			j.Workers.LeaveAlone(ctx, docs)
 		}
 		demoted := make(chan struct{}) // in parallel, because nothing in the buckets depends on it
 		go func() {
@@ -283,7 +283,7 @@ func (j *process) meetRival(ctx context.Context, doc store.BucketDoc, errs []err
 			j.Age.Doubt(doc.Name)
 		case errors.As(err, &older) && older.Rival:
 			for _, node := range doc.Servers {
-				_ = j.Agents.Stop(ctx, doc.Name, node) // the next run tries again
+				_ = j.Workers.Stop(ctx, doc.Name, node) // the next run tries again
 			}
 		}
 	}
@@ -338,7 +338,7 @@ func (j *Janitor) Join(ctx context.Context, bucket string, names []string, readm
 	if len(changes) > 0 {
 		j.Logs.Part("rebalancer", "bucket", bucket).Info("copies_readmitted", "nodes", joining, "vbuckets", len(changes))
 	}
-	return j.Agents.Start(ctx, bucket, servers)
+	return j.Workers.Start(ctx, bucket, servers)
 }
 
 // shareManifest brings the collections to servers, some of which are joining. Only the joining ones must have them now: once they
@@ -354,7 +354,7 @@ func (j *Janitor) shareManifest(ctx context.Context, bucket string, servers, joi
 
 // readmit finds the old copies that can be reused.
 func (j *Janitor) readmit(ctx context.Context, doc store.BucketDoc, joining []string) ([]store.ChainChange, error) {
-	if err := j.Agents.Start(ctx, doc.Name, joining); err != nil {
+	if err := j.Workers.Start(ctx, doc.Name, joining); err != nil {
 		return nil, err
 	}
 	changes, err := j.Repairer.Readmit(ctx, doc, joining)

@@ -8,8 +8,8 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -81,19 +81,19 @@ func (j *Janitor) promote(ctx context.Context, bucket, node string, vbs ...uint1
 	if err != nil {
 		return err
 	}
-	if _, err := j.Agents.Prepare(ctx, bucket, doc.Servers, epoch); err != nil {
+	if _, err := j.Workers.Prepare(ctx, bucket, doc.Servers, epoch); err != nil {
 		return err
 	}
-	token := agentcmd.Token{Epoch: epoch, Owner: "promotion"}
+	token := workercmd.Token{Epoch: epoch, Owner: "promotion"}
 	// Users have not been told yet what would be lost with the other copies, so they have not agreed to it.
 	if err := j.Members.WithdrawDiscard(ctx, lists.Exclude(doc.Servers, node)); err != nil {
 		return err
 	}
-	answers, err := j.Agents.Query(ctx, doc.Name, doc.Servers)
+	answers, err := j.Workers.Query(ctx, doc.Name, doc.Servers)
 	for i := 0; i < len(vbs) && err == nil; i++ {
 		err = j.activateOnly(ctx, doc, answers, vbs[i], node, token)
 	}
-	return errors.Join(err, j.Agents.Release(ctx, bucket, doc.Servers, token))
+	return errors.Join(err, j.Workers.Release(ctx, bucket, doc.Servers, token))
 }
 
 // candidates returns the nodes among whose copies an operator has to choose.
@@ -135,9 +135,9 @@ func (j *Janitor) repairNow(ctx context.Context, bucket string) (cluster.Janitor
 }
 
 // activateOnly makes one copy the active. It makes the others dead first, so that there are never more actives than before.
-func (j *Janitor) activateOnly(ctx context.Context, doc store.BucketDoc, answers map[string]agentcmd.Copies, vb uint16, node string, token agentcmd.Token) error {
+func (j *Janitor) activateOnly(ctx context.Context, doc store.BucketDoc, answers map[string]workercmd.Copies, vb uint16, node string, token workercmd.Token) error {
 	set := func(on string, state mcbp.VBucketState, topology [][]string) error {
-		_, err := j.Agents.Ask(ctx, j.Limits.Apply, doc.Name, on, agentcmd.SetState{Token: token, VB: vb, State: state, Topology: topology})
+		_, err := j.Workers.Ask(ctx, j.Limits.Apply, doc.Name, on, workercmd.SetState{Token: token, VB: vb, State: state, Topology: topology})
 		if err != nil {
 			return &cluster.NodeError{Node: on, Err: err}
 		}

@@ -10,31 +10,31 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// repairAgents implements [repair.Agents].
-type repairAgents struct{ parts *Parts }
+// repairWorkers implements [repair.Workers].
+type repairWorkers struct{ parts *Parts }
 
-func (a repairAgents) Ask(ctx context.Context, limit time.Duration, bucket, node string, c agentcmd.Command) (any, error) {
-	return a.parts.Agents.Ask(ctx, limit, bucket, node, c)
+func (a repairWorkers) Ask(ctx context.Context, limit time.Duration, bucket, node string, c workercmd.Command) (any, error) {
+	return a.parts.Workers.Ask(ctx, limit, bucket, node, c)
 }
 
-func (a repairAgents) Start(ctx context.Context, bucket, node string) error {
-	return a.parts.Agents.StartOn(ctx, bucket, node)
+func (a repairWorkers) Start(ctx context.Context, bucket, node string) error {
+	return a.parts.Workers.StartOn(ctx, bucket, node)
 }
 
 // stopLimit is how long an agent beside a node may take to end the replications of a bucket. A running agent needs a few
 // milliseconds.
 const stopLimit = 2 * time.Second
 
-func (a repairAgents) Stop(ctx context.Context, bucket, node string) error {
+func (a repairWorkers) Stop(ctx context.Context, bucket, node string) error {
 	if _, beside := a.parts.Members.AgentOf(node); beside {
 		limit := stopLimit
 		if is := a.parts.Health.Node(node); is.Gone() && is.Problem == cluster.NodeNoAgent {
@@ -44,24 +44,24 @@ func (a repairAgents) Stop(ctx context.Context, bucket, node string) error {
 		ctx, cancel = context.WithTimeout(ctx, limit)
 		defer cancel()
 	}
-	return a.parts.Agents.StopOn(ctx, bucket, node)
+	return a.parts.Workers.StopOn(ctx, bucket, node)
 }
 
-func (a repairAgents) Renew(ctx context.Context, bucket, node string) (agentcmd.Confirmed, error) {
+func (a repairWorkers) Renew(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
 	if peer, beside := a.parts.Fleet.Remote.Peer(node); beside && peer.State != remote.Connected {
 		return nil, peer.Err
 	}
-	confirmed, err := agentcmd.WithTimeout(ctx, stopLimit, func(ctx context.Context) (agentcmd.Confirmed, error) { return a.parts.Fleet.Stop(ctx, bucket, node) })
-	return confirmed, errors.Join(err, a.parts.Agents.StartOn(ctx, bucket, node))
+	confirmed, err := workercmd.WithTimeout(ctx, stopLimit, func(ctx context.Context) (workercmd.Confirmed, error) { return a.parts.Fleet.Stop(ctx, bucket, node) })
+	return confirmed, errors.Join(err, a.parts.Workers.StartOn(ctx, bucket, node))
 }
 
-func (a repairAgents) Heard(node string) bool { return !a.parts.Health.Node(node).Gone() }
+func (a repairWorkers) Heard(node string) bool { return !a.parts.Health.Node(node).Gone() }
 
-func (a repairAgents) LastHeard(node string) time.Time { return a.parts.Health.LastHeard(node) }
+func (a repairWorkers) LastHeard(node string) time.Time { return a.parts.Health.LastHeard(node) }
 
-func (a repairAgents) Interrupted(node string) time.Time { return a.parts.Health.Interrupted(node) }
+func (a repairWorkers) Interrupted(node string) time.Time { return a.parts.Health.Interrupted(node) }
 
-func (a repairAgents) Dropped(node string, err error) (at time.Time, ok bool) {
+func (a repairWorkers) Dropped(node string, err error) (at time.Time, ok bool) {
 	if _, beside := a.parts.Members.AgentOf(node); !beside {
 		return at, false
 	}
@@ -71,25 +71,25 @@ func (a repairAgents) Dropped(node string, err error) (at time.Time, ok bool) {
 	return a.parts.Fleet.Remote.Release(node), true
 }
 
-func (a repairAgents) Create(ctx context.Context, bucket, node string) error {
+func (a repairWorkers) Create(ctx context.Context, bucket, node string) error {
 	return a.parts.Creator.CreateAgain(ctx, bucket, node)
 }
 
-func (a repairAgents) Demote(ctx context.Context, bucket, node string, vbs []uint16) error {
+func (a repairWorkers) Demote(ctx context.Context, bucket, node string, vbs []uint16) error {
 	return a.parts.Demoter.Demote(ctx, bucket, node, func(vb uint16) bool { return slices.Contains(vbs, vb) })
 }
 
-func (a repairAgents) Quiesce(
+func (a repairWorkers) Quiesce(
 	ctx context.Context, bucket, node string, enough func(context.Context, map[uint16]kv.VBucketInfo) bool,
 ) (stopped bool, err error) {
 	return a.parts.Demoter.Quiesce(ctx, bucket, node, enough)
 }
 
-func (a repairAgents) Admit(ctx context.Context, bucket, node string) error {
+func (a repairWorkers) Admit(ctx context.Context, bucket, node string) error {
 	return a.parts.Demoter.Admit(ctx, bucket, node)
 }
 
-func (a repairAgents) Newest(ctx context.Context, bucket, node string) (newest time.Time, err error) {
+func (a repairWorkers) Newest(ctx context.Context, bucket, node string) (newest time.Time, err error) {
 	copies, err := enginecmd.Ask(ctx, a.parts.Guard.SendFor(nodes.Look), a.parts.Limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
 	for _, is := range copies {
 		if is.State == mcbp.VBucketActive && is.Newest.After(newest) { // replicas may have caught up already
@@ -105,7 +105,7 @@ type repairMaps struct {
 	parts *Parts
 }
 
-func (m repairMaps) Check(ctx context.Context, doc store.BucketDoc, copies map[string]agentcmd.Copies) error {
+func (m repairMaps) Check(ctx context.Context, doc store.BucketDoc, copies map[string]workercmd.Copies) error {
 	if copies == nil {
 		return m.parts.Age.Check(ctx, doc.Name)
 	}

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // Effect is something that a [Machine] wants done.
@@ -14,13 +14,13 @@ type Effect interface{ String() string }
 type (
 	// Began reports that a step has begun.
 	Began struct{ Step cluster.Step }
-	// Ask sends a command to a node's agent. The answer goes to [Machine.Answered].
+	// Ask sends a command to a node's worker. The answer goes to [Machine.Answered].
 	Ask struct {
 		ID      int
 		Node    string
-		Command agentcmd.Command
+		Command workercmd.Command
 		// Next is the node's next command if this one succeeds, or nil if that is not known yet.
-		Next agentcmd.Command
+		Next workercmd.Command
 	}
 	// Commit puts the new chain into the map if the old one is still there. It is answered like an [Ask].
 	Commit struct{ ID int }

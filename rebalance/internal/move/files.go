@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/shearpin/shearpin/dcp/kv"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // The step files gives new copies the old active's file:
@@ -38,7 +38,7 @@ func (m *Machine) beginFiles() []Effect {
 	for _, node := range m.plan.Files {
 		m.downloads[node] = &download{}
 	}
-	return []Effect{m.ask(m.plan.From, agentcmd.ReleaseFiles{Token: m.token, VB: m.plan.VB, MaxBytes: MaxFileBytes})}
+	return []Effect{m.ask(m.plan.From, workercmd.ReleaseFiles{Token: m.token, VB: m.plan.VB, MaxBytes: MaxFileBytes})}
 }
 
 // filesAnswered handles any answer in the step.
@@ -49,7 +49,7 @@ func (m *Machine) filesAnswered(r request, value any, err error) (effects []Effe
 		}
 		return effects
 	}
-	switch first := r.command.(agentcmd.ReleaseFiles).MaxBytes > 0; { //nolint:forcetypeassert // the source gets no other command
+	switch first := r.command.(workercmd.ReleaseFiles).MaxBytes > 0; { //nolint:forcetypeassert // the source gets no other command
 	case !first:
 		return m.advance()
 	case err != nil:
@@ -57,7 +57,7 @@ func (m *Machine) filesAnswered(r request, value any, err error) (effects []Effe
 	}
 	effects = []Effect{m.watchdog()}
 	for _, node := range m.plan.Files {
-		effects = append(effects, m.ask(node, agentcmd.DownloadFiles{Token: m.token, VB: m.plan.VB, Producer: m.plan.From}))
+		effects = append(effects, m.ask(node, workercmd.DownloadFiles{Token: m.token, VB: m.plan.VB, Producer: m.plan.From}))
 	}
 	return effects
 }
@@ -66,7 +66,7 @@ func (m *Machine) filesAnswered(r request, value any, err error) (effects []Effe
 func (m *Machine) targetAnswered(r request, value any, err error) []Effect {
 	d := m.downloads[r.node]
 	done := func(why string) []Effect { return []Effect{m.copied(r.node, why), m.watchdog(), m.release(r.node)} }
-	switch _, loaded := r.command.(agentcmd.LoadFiles); {
+	switch _, loaded := r.command.(workercmd.LoadFiles); {
 	case d.reported:
 		return nil
 	case err != nil:
@@ -75,25 +75,25 @@ func (m *Machine) targetAnswered(r request, value any, err error) []Effect {
 		return done("")
 	}
 	var effects []Effect
-	answer, _ := value.(agentcmd.Download)
+	answer, _ := value.(workercmd.Download)
 	if answer.Received > d.received {
 		d.received = answer.Received
 		effects = []Effect{Downloading{}, m.watchdog()}
 	}
 	switch answer.Status {
-	case agentcmd.DownloadQueued:
+	case workercmd.DownloadQueued:
 		return append(effects, m.ask(r.node, r.command))
 	case kv.SnapshotRunning:
-		return append(effects, m.ask(r.node, agentcmd.ReadDownload{VB: m.plan.VB}))
+		return append(effects, m.ask(r.node, workercmd.ReadDownload{VB: m.plan.VB}))
 	case kv.SnapshotAvailable:
 		d.bytes = answer.Bytes
-		return []Effect{m.watchdog(), m.ask(r.node, agentcmd.LoadFiles{Token: m.token, VB: m.plan.VB})}
+		return []Effect{m.watchdog(), m.ask(r.node, workercmd.LoadFiles{Token: m.token, VB: m.plan.VB})}
 	}
 	return done(fmt.Sprintf("%s: the download has failed: %s", r.node, cmp.Or(answer.Reason, fmt.Sprintf("its status is %q", answer.Status))))
 }
 
 func (m *Machine) release(node string) Effect {
-	return m.ask(node, agentcmd.ReleaseFiles{Token: m.token, VB: m.plan.VB})
+	return m.ask(node, workercmd.ReleaseFiles{Token: m.token, VB: m.plan.VB})
 }
 
 // copied reports the outcome for a target. why is empty if it has the files.

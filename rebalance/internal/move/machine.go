@@ -11,7 +11,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -57,37 +57,37 @@ func (m *Machine) commands() (asks []Effect) {
 // requests returns the commands that a step begins with, if they are known beforehand.
 func (m *Machine) requests(step cluster.Step) (all []request) {
 	p, vb := m.plan, m.plan.VB
-	each := func(nodes vbmap.Chain, c agentcmd.Command) []request {
+	each := func(nodes vbmap.Chain, c workercmd.Command) []request {
 		for _, node := range nodes {
 			all = append(all, request{node, c})
 		}
 		return all
 	}
-	replica := agentcmd.SetState{Token: m.token, VB: vb, State: mcbp.VBucketReplica}
-	active := func(topology ...[]string) agentcmd.Command {
-		return agentcmd.SetState{Token: m.token, VB: vb, State: mcbp.VBucketActive, Topology: topology}
+	replica := workercmd.SetState{Token: m.token, VB: vb, State: mcbp.VBucketReplica}
+	active := func(topology ...[]string) workercmd.Command {
+		return workercmd.SetState{Token: m.token, VB: vb, State: mcbp.VBucketActive, Topology: topology}
 	}
 	switch step {
 	case cluster.StepReplica:
 		return each(p.Build, replica)
 	case cluster.StepStream:
-		return each(p.Build, agentcmd.SetStream{Token: m.token, VB: vb, Producer: p.From})
+		return each(p.Build, workercmd.SetStream{Token: m.token, VB: vb, Producer: p.From})
 	case cluster.StepPersist, cluster.StepBarrier:
 		if len(p.Build) > 0 {
-			return each(vbmap.Chain{p.From}, agentcmd.ReadSeqno{VB: vb})
+			return each(vbmap.Chain{p.From}, workercmd.ReadSeqno{VB: vb})
 		}
 	case cluster.StepVerify:
 		if len(p.Build) > 0 {
-			return each(vbmap.Chain{p.From}, agentcmd.ReadDigest{VB: vb, Data: m.comparison.data})
+			return each(vbmap.Chain{p.From}, workercmd.ReadDigest{VB: vb, Data: m.comparison.data})
 		}
 	case cluster.StepTopology:
 		return each(vbmap.Chain{p.From}, active(p.Old, p.New))
 	case cluster.StepTakeover:
-		return each(vbmap.Chain{p.To}, agentcmd.Takeover{Token: m.token, VB: vb, Producer: p.From})
+		return each(vbmap.Chain{p.To}, workercmd.Takeover{Token: m.token, VB: vb, Producer: p.From})
 	case cluster.StepActivate:
 		return each(vbmap.Chain{p.To}, active(p.New))
 	case cluster.StepClose:
-		return each(p.Fed, agentcmd.SetStream{Token: m.token, VB: vb})
+		return each(p.Fed, workercmd.SetStream{Token: m.token, VB: vb})
 	case cluster.StepState:
 		if p.Creates() {
 			return each(p.Follow, replica)
@@ -97,14 +97,14 @@ func (m *Machine) requests(step cluster.Step) (all []request) {
 		}
 	case cluster.StepOpen:
 		// No owner: from now on the replication manager reopens these streams if they are lost. Open streams stay as they are.
-		return each(p.Follow, agentcmd.SetStream{Token: agentcmd.Token{Epoch: m.token.Epoch}, VB: vb, Producer: p.To})
+		return each(p.Follow, workercmd.SetStream{Token: workercmd.Token{Epoch: m.token.Epoch}, VB: vb, Producer: p.To})
 	case cluster.StepDelete:
-		return each(p.Drop, agentcmd.DeleteCopy{Token: m.token, VB: vb})
+		return each(p.Drop, workercmd.DeleteCopy{Token: m.token, VB: vb})
 	case cluster.StepUndoTopology:
 		return each(vbmap.Chain{p.From}, active(p.Old))
 	case cluster.StepUndoStreams:
 		for _, node := range p.Build {
-			back := agentcmd.SetStream{Token: m.token, VB: vb}
+			back := workercmd.SetStream{Token: m.token, VB: vb}
 			if p.Old.Contains(node) { // it was a replica before
 				back.Owner, back.Producer = "", p.From
 			}
@@ -126,7 +126,7 @@ var ahead = map[cluster.Step][]cluster.Step{
 }
 
 // next returns a node's next command after this step, or nil if that depends on other nodes.
-func (m *Machine) next(node string) agentcmd.Command {
+func (m *Machine) next(node string) workercmd.Command {
 	for _, step := range ahead[m.step()] {
 		for _, r := range m.requests(step) {
 			if r.node == node && slices.Contains(m.steps, step) {
@@ -140,7 +140,7 @@ func (m *Machine) next(node string) agentcmd.Command {
 // Machine moves one vbucket. It undoes nothing when it fails: the janitor repairs what it leaves behind.
 type Machine struct {
 	plan   Plan
-	token  agentcmd.Token
+	token  workercmd.Token
 	limits Limits
 
 	steps []cluster.Step
@@ -167,7 +167,7 @@ type Machine struct {
 }
 
 // New creates the machine of one move. All limits must be set.
-func New(p Plan, t agentcmd.Token, l Limits, v Verify) *Machine {
+func New(p Plan, t workercmd.Token, l Limits, v Verify) *Machine {
 	return &Machine{
 		plan: p, token: t, limits: l, steps: stepsOf(p, v), at: -1,
 		comparison: comparison{data: v == VerifyData}, lost: map[string]error{}, reopen: map[string]bool{},
@@ -210,18 +210,18 @@ func (m *Machine) advance() (effects []Effect) {
 	}
 }
 
-func (m *Machine) ask(node string, c agentcmd.Command) Effect {
+func (m *Machine) ask(node string, c workercmd.Command) Effect {
 	m.lastID++
 	m.waits.open[m.lastID] = request{node, c}
 	return Ask{m.lastID, node, c, m.next(node)}
 }
 
 func (m *Machine) askBackfill(consumer string) Effect {
-	return m.ask(m.plan.From, agentcmd.ReadBackfill{VB: m.plan.VB, Consumer: consumer})
+	return m.ask(m.plan.From, workercmd.ReadBackfill{VB: m.plan.VB, Consumer: consumer})
 }
 
 func (m *Machine) askDigest(node string) Effect {
-	return m.ask(node, agentcmd.ReadDigest{VB: m.plan.VB, Data: m.comparison.data})
+	return m.ask(node, workercmd.ReadDigest{VB: m.plan.VB, Data: m.comparison.data})
 }
 
 // Answered handles the answer to an [Ask] or a [Commit]. It ignores answers that nothing waits for.
@@ -276,32 +276,32 @@ func (m *Machine) take(r request, value any) (more []Effect, progressed bool, fa
 	progressed = true
 	understood := true
 	switch c := r.command.(type) {
-	case agentcmd.ReadBackfill:
-		var answer agentcmd.Backfill
-		if answer, understood = value.(agentcmd.Backfill); understood {
+	case workercmd.ReadBackfill:
+		var answer workercmd.Backfill
+		if answer, understood = value.(workercmd.Backfill); understood {
 			b := m.waits.backfill(c.Consumer)
 			progressed, failure = b.observe(answer, m.limits)
 			if !b.done {
 				more = append(more, m.timer(Poll, c.Consumer, b.next()))
 			}
 		}
-	case agentcmd.ReadSeqno:
-		var answer agentcmd.Seqnos
-		if answer, understood = value.(agentcmd.Seqnos); understood {
+	case workercmd.ReadSeqno:
+		var answer workercmd.Seqnos
+		if answer, understood = value.(workercmd.Seqnos); understood {
 			for _, node := range m.plan.Build {
-				more = append(more, m.ask(node, agentcmd.AwaitPersisted{VB: m.plan.VB, Seqno: answer.High}))
+				more = append(more, m.ask(node, workercmd.AwaitPersisted{VB: m.plan.VB, Seqno: answer.High}))
 			}
 		}
-	case agentcmd.AwaitPersisted:
-		var answer agentcmd.Persisted
-		if answer, understood = value.(agentcmd.Persisted); understood && answer.Again {
+	case workercmd.AwaitPersisted:
+		var answer workercmd.Persisted
+		if answer, understood = value.(workercmd.Persisted); understood && answer.Again {
 			// This is not progress: otherwise the step would wait forever for a copy that receives nothing. Probes show whether
 			// its disk gets anywhere.
 			more, progressed = append(more, m.ask(r.node, c)), false
 		}
-	case agentcmd.ReadDigest:
-		var answer agentcmd.Digest
-		if answer, understood = value.(agentcmd.Digest); understood {
+	case workercmd.ReadDigest:
+		var answer workercmd.Digest
+		if answer, understood = value.(workercmd.Digest); understood {
 			more, failure = m.compared(r.node, answer)
 		}
 	}
@@ -312,7 +312,7 @@ func (m *Machine) take(r request, value any) (more []Effect, progressed bool, fa
 }
 
 // compared handles the digest of a copy. Each round begins with the active, and the last answer ends it.
-func (m *Machine) compared(node string, d agentcmd.Digest) (more []Effect, failure *Failure) {
+func (m *Machine) compared(node string, d workercmd.Digest) (more []Effect, failure *Failure) {
 	if node == m.plan.From {
 		m.comparison.begin(d)
 		for _, copied := range m.plan.Build {
@@ -358,7 +358,7 @@ func (m *Machine) probe() []Effect {
 	for _, node := range m.waits.nodes() {
 		m.lastID++
 		m.waits.probes[m.lastID] = node
-		effects = append(effects, Ask{ID: m.lastID, Node: node, Command: agentcmd.ReadSeqno{VB: m.plan.VB}})
+		effects = append(effects, Ask{ID: m.lastID, Node: node, Command: workercmd.ReadSeqno{VB: m.plan.VB}})
 	}
 	return effects
 }
@@ -437,7 +437,7 @@ func (m *Machine) Abort() ([]Effect, bool) {
 	}
 	m.aborted, m.abortedAt = true, m.step()
 	m.steps, m.at = steps, -1
-	// Agents keep the order of commands, so earlier ones complete before these.
+	// Workers keep the order of commands, so earlier ones complete before these.
 	return m.advance(), true
 }
 

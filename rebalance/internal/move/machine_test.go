@@ -15,7 +15,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -56,7 +56,7 @@ var testLimits = Limits{
 func newMachine(t require.TestingT, old, wanted vbmap.Chain) *Machine {
 	plan, ok := NewPlan(17, old, wanted)
 	require.True(t, ok)
-	return New(plan, agentcmd.Token{Epoch: 5, Owner: "rebalance"}, testLimits, VerifyNothing)
+	return New(plan, workercmd.Token{Epoch: 5, Owner: "rebalance"}, testLimits, VerifyNothing)
 }
 
 // conversation drives one machine and remembers what it asked for.
@@ -76,7 +76,7 @@ func newConversation(t *testing.T, d *datadriven.TestData) *conversation {
 		plan.Files = scanChain(t, d, "files")
 	}
 	v := map[string]Verify{"seqnos": VerifySeqnos, "data": VerifyData}[verify]
-	return &conversation{machine: New(plan, agentcmd.Token{Epoch: 5, Owner: "rebalance"}, testLimits, v)}
+	return &conversation{machine: New(plan, workercmd.Token{Epoch: 5, Owner: "rebalance"}, testLimits, v)}
 }
 
 func scanChain(t *testing.T, d *datadriven.TestData, key string) vbmap.Chain {
@@ -132,7 +132,7 @@ func (c *conversation) command(t *testing.T, d *datadriven.TestData) string {
 		d.ScanArgs(t, "high", &high)
 		d.ScanArgs(t, "uuid", &uuid)
 		d.MaybeScanArgs(t, "digest", &digest)
-		return c.show(c.machine.Answered(id, agentcmd.Digest{High: uint64(high), UUID: uint64(uuid), Digest: digest}, nil))
+		return c.show(c.machine.Answered(id, workercmd.Digest{High: uint64(high), UUID: uint64(uuid), Digest: digest}, nil))
 	case "fire":
 		var kind, node, late string
 		d.ScanArgs(t, "timer", &kind)
@@ -218,12 +218,12 @@ func answerWell(m *Machine, effect Effect) []Effect {
 	case Ask:
 		var answer any
 		switch e.Command.(type) {
-		case agentcmd.ReadSeqno:
-			answer = agentcmd.Seqnos{High: 42, Persisted: 42}
-		case agentcmd.ReadBackfill:
-			answer = agentcmd.Backfill{Status: "in-memory"}
-		case agentcmd.AwaitPersisted:
-			answer = agentcmd.Persisted{}
+		case workercmd.ReadSeqno:
+			answer = workercmd.Seqnos{High: 42, Persisted: 42}
+		case workercmd.ReadBackfill:
+			answer = workercmd.Backfill{Status: "in-memory"}
+		case workercmd.AwaitPersisted:
+			answer = workercmd.Persisted{}
 		}
 		return m.Answered(e.ID, answer, nil)
 	}
@@ -241,7 +241,7 @@ func scanAnswer(t *testing.T, d *datadriven.TestData) (value any, err error) {
 		d.ScanArgs(t, "error", &text)
 		return nil, errors.New(text)
 	case d.HasArg("download"):
-		var download agentcmd.Download
+		var download workercmd.Download
 		d.ScanArgs(t, "download", &text)
 		d.MaybeScanArgs(t, "bytes", &download.Bytes)
 		d.MaybeScanArgs(t, "received", &download.Received)
@@ -250,11 +250,11 @@ func scanAnswer(t *testing.T, d *datadriven.TestData) (value any, err error) {
 		return download, nil
 	case d.HasArg("status"):
 		d.ScanArgs(t, "status", &text)
-		return agentcmd.Backfill{Status: text, Items: uint64(items)}, nil
+		return workercmd.Backfill{Status: text, Items: uint64(items)}, nil
 	case d.HasArg("again"):
-		return agentcmd.Persisted{Again: true}, nil
+		return workercmd.Persisted{Again: true}, nil
 	case d.HasArg("high"):
-		return agentcmd.Seqnos{High: uint64(high), Persisted: uint64(persisted)}, nil
+		return workercmd.Seqnos{High: uint64(high), Persisted: uint64(persisted)}, nil
 	}
 	return nil, nil
 }
@@ -277,7 +277,7 @@ func TestADiskThatStandsStillIsNoProgress(t *testing.T) {
 	for round := range uint64(1000) {
 		for _, effect := range m.Fired(Timer{Step: cluster.StepPersist, Kind: Probe}, 0) {
 			if ask, ok := effect.(Ask); ok {
-				require.Empty(t, m.Answered(ask.ID, agentcmd.Seqnos{High: 10 + round, Persisted: 3}, nil))
+				require.Empty(t, m.Answered(ask.ID, workercmd.Seqnos{High: 10 + round, Persisted: 3}, nil))
 			}
 		}
 	}
@@ -290,28 +290,28 @@ func TestAnAbortedMoveHandsItsStreamsBack(t *testing.T) {
 	runUntil(m, m.Begin(), cluster.StepPersist)
 	effects, possible := m.Abort()
 	require.True(t, possible)
-	streams := map[string]agentcmd.Command{}
+	streams := map[string]workercmd.Command{}
 	for _, effect := range effects {
 		if ask, ok := effect.(Ask); ok {
 			streams[ask.Node] = ask.Command
 		}
 	}
-	assert.Equal(t, map[string]agentcmd.Command{
-		"n1": agentcmd.SetStream{Token: agentcmd.Token{Epoch: 5}, VB: 17, Producer: "n0"},
-		"n3": agentcmd.SetStream{Token: agentcmd.Token{Epoch: 5, Owner: "rebalance"}, VB: 17},
+	assert.Equal(t, map[string]workercmd.Command{
+		"n1": workercmd.SetStream{Token: workercmd.Token{Epoch: 5}, VB: 17, Producer: "n0"},
+		"n3": workercmd.SetStream{Token: workercmd.Token{Epoch: 5, Owner: "rebalance"}, VB: 17},
 	}, streams)
 }
 
 // What a node is told to begin ahead is the next thing that it is asked for.
 func TestWhatIsToldAheadIsAskedForNext(t *testing.T) {
 	for _, chains := range [][2]vbmap.Chain{{{"n0", "n1"}, {"n3", "n1"}}, {{"n0", "n1"}, {"n1", "n0"}}, {{"n0", "n1"}, {"n0", "n2"}}, {{"n0", "n1"}, {"n2", "n0"}}} {
-		m, told := newMachine(t, chains[0], chains[1]), map[string]agentcmd.Command{}
+		m, told := newMachine(t, chains[0], chains[1]), map[string]workercmd.Command{}
 		ahead := 0
 		for effects := m.Begin(); len(effects) > 0; {
 			effect := effects[0]
 			effects = effects[1:]
 			if ask, ok := effect.(Ask); ok {
-				_, polls := ask.Command.(agentcmd.ReadBackfill) // one for each new copy
+				_, polls := ask.Command.(workercmd.ReadBackfill) // one for each new copy
 				if next := told[ask.Node]; next != nil && !polls {
 					assert.Equal(t, next, ask.Command, "%v", chains)
 					ahead++

@@ -6,7 +6,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // While a bucket uses more than 96 % of its quota, an engine refuses new streams to all users but @ns_server: with "temporary failure" up to the
@@ -28,16 +28,16 @@ const (
 
 // shortOfMemory returns the producer that has refused a command's stream for now, or "" for any other result. The consumer passes the refusal on
 // in its answer to ADD_STREAM. A takeover that fails at any later message has begun, and must not be repeated.
-func shortOfMemory(command agentcmd.Command, err error) string {
+func shortOfMemory(command workercmd.Command, err error) string {
 	var refused *dcp.StreamStatusError
 	if !errors.As(err, &refused) || refused.Op != mcbp.OpDCPAddStream ||
 		refused.Status != mcbp.StatusNoMemory && refused.Status != mcbp.StatusTemporaryFailure {
 		return ""
 	}
 	switch c := command.(type) {
-	case agentcmd.SetStream:
+	case workercmd.SetStream:
 		return c.Producer
-	case agentcmd.Takeover:
+	case workercmd.Takeover:
 		return c.Producer
 	}
 	return ""

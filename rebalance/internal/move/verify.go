@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // Verify is what is compared between the active and the new copies before the switch.
@@ -24,7 +24,7 @@ type comparison struct {
 	// data means that digests are wanted.
 	data   bool
 	round  int
-	active agentcmd.Digest
+	active workercmd.Digest
 	// least is the active's seqno in the first round: the copies must reach it.
 	least uint64
 	// again means that another round is needed.
@@ -37,7 +37,7 @@ const (
 )
 
 // begin starts a round with the active: the copies should have what the active had then.
-func (c *comparison) begin(active agentcmd.Digest) {
+func (c *comparison) begin(active workercmd.Digest) {
 	c.round++
 	if c.round == 1 {
 		c.least = active.High
@@ -47,7 +47,7 @@ func (c *comparison) begin(active agentcmd.Digest) {
 
 // differs returns how a copy differs from the active, or "" if no difference is found. If that can't be told yet, it asks for
 // another round.
-func (c *comparison) differs(replica agentcmd.Digest) (how string) {
+func (c *comparison) differs(replica workercmd.Digest) (how string) {
 	if c.active.UUID != replica.UUID {
 		return fmt.Sprintf("its history has UUID %x, not %x", replica.UUID, c.active.UUID)
 	}

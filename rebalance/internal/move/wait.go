@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // waits tracks which nodes a step waits for, and their progress.
@@ -19,7 +19,7 @@ type waits struct {
 	backfills []*backfill
 	// probes are the nodes that were asked about their progress, by ID; seqnos has their last answers.
 	probes map[int]string
-	seqnos map[string]agentcmd.Seqnos
+	seqnos map[string]workercmd.Seqnos
 	// refusals are by consumer.
 	refusals map[string]refusal
 }
@@ -27,7 +27,7 @@ type waits struct {
 // request is an [Ask], or the commit if it has no command.
 type request struct {
 	node    string
-	command agentcmd.Command
+	command workercmd.Command
 }
 
 func (r request) String() string {
@@ -39,7 +39,7 @@ func (r request) String() string {
 
 func newWaits(s cluster.Step) waits {
 	return waits{
-		step: s, open: map[int]request{}, probes: map[int]string{}, seqnos: map[string]agentcmd.Seqnos{}, refusals: map[string]refusal{},
+		step: s, open: map[int]request{}, probes: map[int]string{}, seqnos: map[string]workercmd.Seqnos{}, refusals: map[string]refusal{},
 	}
 }
 
@@ -104,7 +104,7 @@ func (w *waits) probed() bool {
 // probeAnswered handles the answer to a probe, and reports whether the node has made progress.
 func (w *waits) probeAnswered(id int, value any, err error) bool {
 	node, probed := w.probes[id]
-	now, ok := value.(agentcmd.Seqnos)
+	now, ok := value.(workercmd.Seqnos)
 	delete(w.probes, id)
 	if !probed || !ok || err != nil {
 		return false
@@ -140,7 +140,7 @@ type backfill struct {
 
 	done  bool
 	asked bool
-	last  agentcmd.Backfill
+	last  workercmd.Backfill
 	// pause is the time until the next query.
 	pause time.Duration
 	// unknown is how long the producer has reported the stream as unknown.
@@ -165,7 +165,7 @@ func (b *backfill) counted() bool {
 
 // observe takes an answer, and reports whether it differs from the one before. Items is also 0 while the producer has not counted
 // yet, which must not be mistaken for the end.
-func (b *backfill) observe(answer agentcmd.Backfill, l Limits) (progressed bool, failure *Failure) {
+func (b *backfill) observe(answer workercmd.Backfill, l Limits) (progressed bool, failure *Failure) {
 	progressed = !b.asked || answer != b.last
 	b.asked, b.last = true, answer
 	switch answer.Status {

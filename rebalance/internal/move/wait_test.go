@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // "Nothing left to send" before anything was counted is not the end of a backfill.
@@ -31,7 +31,7 @@ func TestWhatAProducerSaysOfABackfill(t *testing.T) {
 	} {
 		for i, items := range []uint64{0, testLimits.CaughtUp} {
 			b := backfill{pause: time.Second}
-			_, failure := b.observe(agentcmd.Backfill{Status: status, Items: items}, testLimits)
+			_, failure := b.observe(workercmd.Backfill{Status: status, Items: items}, testLimits)
 			got := goesOn
 			switch {
 			case failure != nil:
@@ -49,7 +49,7 @@ func TestWhatAProducerSaysOfABackfill(t *testing.T) {
 func TestABackfillThatTheProducerNeverHearsOfFails(t *testing.T) {
 	b := &backfill{producer: "n0", consumer: "n3"}
 	for waited := time.Duration(0); ; waited += b.next() {
-		_, failure := b.observe(agentcmd.Backfill{Status: "connection_does_not_exist"}, testLimits)
+		_, failure := b.observe(workercmd.Backfill{Status: "connection_does_not_exist"}, testLimits)
 		if failure != nil {
 			assert.Equal(t, NoBackfill, failure.Why)
 			assert.GreaterOrEqual(t, waited, testLimits.Missing)
@@ -65,7 +65,7 @@ func TestABackfillThatIsKnownAgainStartsAnew(t *testing.T) {
 	b := &backfill{consumer: "n3"}
 	for range 10 * int(testLimits.Missing/lastPoll) {
 		for _, status := range []string{"stream_does_not_exist", "calculating-item-count"} {
-			_, failure := b.observe(agentcmd.Backfill{Status: status}, testLimits)
+			_, failure := b.observe(workercmd.Backfill{Status: status}, testLimits)
 			require.Nil(t, failure)
 			b.next()
 		}

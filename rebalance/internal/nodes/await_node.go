@@ -8,7 +8,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -70,7 +70,7 @@ func (n *Nodes) missing(ctx context.Context, name string) error {
 		if len(wanted) == 0 {
 			continue
 		}
-		answers, err := n.Agents.Query(ctx, doc.Name, []string{name})
+		answers, err := n.Workers.Query(ctx, doc.Name, []string{name})
 		if err != nil {
 			return err
 		}
@@ -96,7 +96,7 @@ func copiesOf(doc store.BucketDoc, node string) map[uint16]string {
 }
 
 // countThere counts the copies in service: actives that clients can use, and replicas with a stream from their active.
-func countThere(wanted map[uint16]string, is agentcmd.Copies) (there int) {
+func countThere(wanted map[uint16]string, is workercmd.Copies) (there int) {
 	for vb, producer := range wanted {
 		state := is.Copies[vb].State
 		if producer == "" && state == mcbp.VBucketActive && is.Admits || producer != "" && state == mcbp.VBucketReplica && is.Streams[vb] == producer {

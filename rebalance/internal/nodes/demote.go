@@ -11,11 +11,11 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -43,7 +43,7 @@ func (d *Demoter) Demote(ctx context.Context, bucket, node string, lost func(vb 
 	if _, beside := d.nodes.Members.AgentOf(node); beside && !slices.Contains(doc.Map.Nodes(), node) {
 		return d.demoteBeside(ctx, doc, node, lost)
 	}
-	_, err = agentcmd.WithTimeout(ctx, demoteLimit, func(ctx context.Context) ([]uint16, error) {
+	_, err = workercmd.WithTimeout(ctx, demoteLimit, func(ctx context.Context) ([]uint16, error) {
 		if err := d.nodes.Guard.Pass(ctx, demote, bucket, node); err != nil {
 			return nil, err
 		}
@@ -74,7 +74,7 @@ func (d *Demoter) demoteBeside(ctx context.Context, doc store.BucketDoc, node st
 	if err := d.nodes.Guard.Pass(ctx, demoteBeside, doc.Name, node); err != nil {
 		return err
 	}
-	answer, err := agentcmd.WithTimeout(ctx, demoteLimit, func(ctx context.Context) (answer wire.Demoted, err error) {
+	answer, err := workercmd.WithTimeout(ctx, demoteLimit, func(ctx context.Context) (answer wire.Demoted, err error) {
 		err = d.nodes.Fleet.Remote.Call(ctx, node, wire.DemoteRequest, doc.Name, wire.Demote{VBuckets: lostOf(doc, lost)}, &answer)
 		return answer, err
 	})
@@ -92,7 +92,7 @@ const quiescePause = 10 * time.Millisecond
 func (d *Demoter) Quiesce(
 	ctx context.Context, bucket, node string, enough func(context.Context, map[uint16]kv.VBucketInfo) bool,
 ) (stopped bool, err error) {
-	return agentcmd.WithTimeout(ctx, demoteLimit, func(ctx context.Context) (bool, error) {
+	return workercmd.WithTimeout(ctx, demoteLimit, func(ctx context.Context) (bool, error) {
 		if err := d.nodes.Guard.Pass(ctx, quiesce, bucket, node); err != nil {
 			return false, err
 		}

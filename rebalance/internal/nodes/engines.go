@@ -13,11 +13,11 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -120,7 +120,7 @@ func (g *Engines) Meet(ctx context.Context, node cluster.Node) (given bool, err 
 
 // meetAs is Meet, but with claim it also takes over an engine from another cluster.
 func (g *Engines) meetAs(ctx context.Context, node cluster.Node, claim bool) (given bool, err error) {
-	return agentcmd.WithTimeout(ctx, IdentifyLimit, func(ctx context.Context) (bool, error) {
+	return workercmd.WithTimeout(ctx, IdentifyLimit, func(ctx context.Context) (bool, error) {
 		done, err := g.nodes.Turns.Take(ctx, publish.NodeList, node.Name)
 		if err != nil {
 			return false, err
@@ -211,7 +211,7 @@ func (g *Engines) NamesOf(engine string) (names []string) {
 // engine does not answer, it keeps the identity until it restarts.
 func (g *Engines) LetGo(ctx context.Context, node cluster.Node) {
 	name := node.Name
-	_, err := agentcmd.WithTimeout(ctx, IdentifyLimit, func(ctx context.Context) (struct{}, error) {
+	_, err := workercmd.WithTimeout(ctx, IdentifyLimit, func(ctx context.Context) (struct{}, error) {
 		done, err := g.nodes.Turns.Take(ctx, publish.NodeList, name)
 		if err != nil {
 			return struct{}{}, err
@@ -310,7 +310,7 @@ const overtakePause = 100 * time.Millisecond
 // Overtake moves the members' remote agents from other clusters to ours. Until then they refuse our requests, so we can't see what their nodes have.
 func (g *Engines) Overtake(ctx context.Context, nodes []string) {
 	_, _ = engineconn.OnNodes(nodes, "overtaking", func(name string) (struct{}, error) {
-		return agentcmd.WithTimeout(ctx, IdentifyLimit, func(ctx context.Context) (struct{}, error) {
+		return workercmd.WithTimeout(ctx, IdentifyLimit, func(ctx context.Context) (struct{}, error) {
 			for {
 				var taken *cluster.NodeTakenError
 				err := g.meetAgain(ctx, name)
@@ -355,7 +355,7 @@ func (g *Engines) CheckNew(ctx context.Context, node cluster.Node, also func(ctx
 			return g.Same(node, known.Name)
 		}
 	}
-	_, _ = agentcmd.WithTimeout(ctx, IdentifyLimit/2, func(ctx context.Context) (struct{}, error) {
+	_, _ = workercmd.WithTimeout(ctx, IdentifyLimit/2, func(ctx context.Context) (struct{}, error) {
 		g.Identify(ctx) // a member that has lost its identity would look like a new engine
 		return struct{}{}, nil
 	})

@@ -10,21 +10,21 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
-	"github.com/shearpin/shearpin/rebalance/internal/bucketagent"
+	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/supervisor"
 )
 
 // Fleet has the agents of nodes, either in this process or on the nodes' machines.
 type Fleet interface {
-	agentcmd.Agents
+	workercmd.Workers
 	// Buckets returns the buckets that have an agent on a node, in no order.
 	Buckets(node string) []string
 	// Silent says that a node no longer answers, and Returned that it can be reached again.
@@ -34,13 +34,13 @@ type Fleet interface {
 	Expect(bucket string, chains vbmap.Map)
 	// Heard returns when each node last sent something over a replication.
 	Heard() map[string]time.Time
-	Records(ctx context.Context, flights bool) []bucketagent.Record
+	Records(ctx context.Context, flights bool) []bucketworker.Record
 }
 
 // Fleets has the agents of all nodes: a node's agents run in its remote agent if it has one, otherwise in this process. A node can switch
 // between the two at any time, once its agents have been stopped.
 type Fleets struct {
-	Local   *bucketagent.Fleet
+	Local   *bucketworker.Fleet
 	Remote  *remote.Fleet
 	Members *catalog.Members
 }
@@ -70,21 +70,21 @@ func (f *Fleets) Away(ctx context.Context, node string) bool {
 	return f.Remote.Call(ctx, node, wire.DirectoryRequest, "", f.Members.Directory(), nil) != nil
 }
 
-// Start starts the agent of a bucket on a node unless it runs.
+// Start starts the worker of a bucket on a node unless it runs.
 func (f *Fleets) Start(ctx context.Context, bucket, node string) error {
 	return f.of(node).Start(ctx, bucket, node)
 }
 
-// Stop ends the agent of a bucket on a node, and returns what the node has confirmed.
-func (f *Fleets) Stop(ctx context.Context, bucket, node string) (agentcmd.Confirmed, error) {
+// Stop ends the worker of a bucket on a node, and returns what the node has confirmed.
+func (f *Fleets) Stop(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
 	return f.of(node).Stop(ctx, bucket, node)
 }
 
-// Agent returns the process that takes commands for a bucket on a node.
-func (f *Fleets) Agent(bucket, node string) *actors.PID { return f.of(node).Agent(bucket, node) }
+// Worker returns the process that takes commands for a bucket on a node.
+func (f *Fleets) Worker(bucket, node string) *actors.PID { return f.of(node).Worker(bucket, node) }
 
 // Limit returns the timeout of a command.
-func (f *Fleets) Limit(c agentcmd.Command) time.Duration { return f.Local.Limit(c) }
+func (f *Fleets) Limit(c workercmd.Command) time.Duration { return f.Local.Limit(c) }
 
 // Count sets the vbuckets whose traffic to a node counts as move traffic.
 func (f *Fleets) Count(bucket, node string, vbs []uint16) { f.of(node).Count(bucket, node, vbs) }
@@ -131,7 +131,7 @@ func (f *Fleets) Heard() map[string]time.Time {
 }
 
 // Records asks all agents about their replications.
-func (f *Fleets) Records(ctx context.Context, flights bool) []bucketagent.Record {
+func (f *Fleets) Records(ctx context.Context, flights bool) []bucketworker.Record {
 	return append(f.Local.Records(ctx, flights), f.Remote.Records(ctx, flights)...)
 }
 

@@ -10,11 +10,11 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // A remote agent keeps replicating into its node even without a manager. So it must be told when the node no longer uses it: two agents
@@ -52,7 +52,7 @@ func (f *FormerAgents) Tell(ctx context.Context) {
 		}
 	}
 	told, silent := engineconn.Each(lists.SortedKeys(byName), func(name string) (struct{}, error) {
-		return agentcmd.WithTimeout(ctx, LetGoLimit, func(ctx context.Context) (struct{}, error) { return struct{}{}, f.letGo(ctx, name, byName[name]) })
+		return workercmd.WithTimeout(ctx, LetGoLimit, func(ctx context.Context) (struct{}, error) { return struct{}{}, f.letGo(ctx, name, byName[name]) })
 	})
 	for name, err := range silent {
 		f.nodes.Logs.Part("agents").Warn("former_agent_not_told", "node", byName[name].Node, "agent", byName[name].Agent, "err", err)

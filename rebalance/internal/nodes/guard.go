@@ -4,9 +4,9 @@ import (
 	"context"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // Guard decides whether a node may be used. All code that sends something to a node asks it first. Its methods may be called from any goroutine.
@@ -87,11 +87,11 @@ func (g *Guard) erase(ctx context.Context, p Purpose, bucket, node string) error
 }
 
 // purposeOf returns the purpose of a command to an agent.
-func purposeOf(c agentcmd.Command) Purpose {
+func purposeOf(c workercmd.Command) Purpose {
 	switch c.(type) {
-	case agentcmd.Prepare:
+	case workercmd.Prepare:
 		return beginEpoch
-	case agentcmd.EndReplications:
+	case workercmd.EndReplications:
 		return endReplications
 	}
 	return changeCopies

@@ -5,8 +5,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/erase"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -15,11 +15,11 @@ func TestCopiesThatAreToBeErasedAreNotAskedFor(t *testing.T) {
 	documents, err := store.NewBuckets(t.Context(), store.NewMemory())
 	require.NoError(t, err)
 	g := New(&Nodes{Buckets: documents}, nil).Guard
-	ask := func(node string, c agentcmd.Command) error { return g.Pass(t.Context(), purposeOf(c), "orders", node) }
-	require.NoError(t, ask("n1", agentcmd.Query{}))
+	ask := func(node string, c workercmd.Command) error { return g.Pass(t.Context(), purposeOf(c), "orders", node) }
+	require.NoError(t, ask("n1", workercmd.Query{}))
 	require.NoError(t, g.nodes.Eraser.Begin(t.Context(), store.Erasure{Bucket: "orders", UUID: "u", Nodes: []string{"n1"}}))
 	var left *erase.Error
-	require.ErrorAs(t, ask("n1", agentcmd.Query{}), &left)
-	require.NoError(t, ask("n2", agentcmd.Query{}))
-	require.NoError(t, ask("n1", agentcmd.EndReplications{}))
+	require.ErrorAs(t, ask("n1", workercmd.Query{}), &left)
+	require.NoError(t, ask("n2", workercmd.Query{}))
+	require.NoError(t, ask("n1", workercmd.EndReplications{}))
 }

@@ -47,7 +47,7 @@ type Nodes struct {
 	Creator *Creator
 	Eraser  *erase.Eraser
 	Demoter *Demoter
-	Agents  *Agents
+	Workers *Workers
 	Durable *DurableReplicas
 	Former  *FormerAgents
 
@@ -61,7 +61,7 @@ type Nodes struct {
 func New(n *Nodes, send enginecmd.Send) *Nodes {
 	n.creating, n.send = new(enginecmd.Turns), send
 	n.Engines = &Engines{nodes: n, seen: map[string]SeenEngine{}, overtaken: map[string]string{}}
-	n.Guard, n.Age, n.Creator, n.Demoter, n.Agents = &Guard{n}, newStoreAge(n), &Creator{n}, &Demoter{n}, &Agents{n}
+	n.Guard, n.Age, n.Creator, n.Demoter, n.Workers = &Guard{n}, newStoreAge(n), &Creator{n}, &Demoter{n}, &Workers{n}
 	n.Durable, n.Former = &DurableReplicas{fewer: map[bucketOn]int{}}, &FormerAgents{nodes: n, silent: map[string]time.Time{}}
 	n.Eraser = erase.New(erase.Options{Buckets: n.Buckets, Send: n.send, Turns: n.creating, Allowed: n.Guard.mayErase, Log: n.Logs.Logger})
 	return n

@@ -11,12 +11,12 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -54,7 +54,7 @@ type bucketAge struct {
 
 // PublishedOn returns the map of a bucket that a node gives to clients, a zero one if it has none.
 func (a *StoreAge) PublishedOn(ctx context.Context, node, bucket string) (publish.Published, error) {
-	return agentcmd.WithTimeout(ctx, IdentifyLimit, func(ctx context.Context) (publish.Published, error) {
+	return workercmd.WithTimeout(ctx, IdentifyLimit, func(ctx context.Context) (publish.Published, error) {
 		text, err := enginecmd.Ask(ctx, a.nodes.send, a.nodes.Limits.Query, node, bucket, enginecmd.ReadMap{})
 		if errors.Is(err, mcbp.StatusKeyNotFound) || engineconn.WithoutBucket(err) {
 			return publish.Published{}, nil
@@ -192,7 +192,7 @@ func (age *bucketAge) problem() error {
 // before the janitor's first decision.
 //
 // It checks for engines with swapped addresses every time, because any restart can swap them.
-func (a *StoreAge) Compare(ctx context.Context, doc store.BucketDoc, answers map[string]agentcmd.Copies) error {
+func (a *StoreAge) Compare(ctx context.Context, doc store.BucketDoc, answers map[string]workercmd.Copies) error {
 	if hold := exchanged(doc, a.nodes.Members.All(), answers); hold != nil {
 		a.mu.Lock()
 		defer a.mu.Unlock()

@@ -5,9 +5,9 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -54,7 +54,7 @@ func (age *bucketAge) judge(is storedMap, asked []string, answers map[string]pub
 
 // exchanged returns an error if engines have swapped addresses. For each active vbucket an engine stores the chain, which begins with the
 // engine's own name.
-func exchanged(doc store.BucketDoc, nodes []cluster.Node, answers map[string]agentcmd.Copies) error {
+func exchanged(doc store.BucketDoc, nodes []cluster.Node, answers map[string]workercmd.Copies) error {
 	found := map[string]string{} // from an engine's own name to the name that now leads to it
 	for _, node := range nodes {
 		is := ""

@@ -71,7 +71,7 @@ func (a *restoring) run(ctx context.Context) error {
 	a.Age.Trust(a.bucket, settings.NamesOf(a.Members.All())...)
 	a.Snapshot.forgetJanitor(a.bucket)
 	a.log.Warn("bucket_adopted", "bucket", a.bucket, "node", a.from, "generation", a.newest.Epoch, "revision", a.newest.Revision)
-	return a.Agents.Start(ctx, a.bucket, doc.Servers)
+	return a.Workers.Start(ctx, a.bucket, doc.Servers)
 }
 
 // find looks for the newest map.

@@ -93,7 +93,7 @@ func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketCon
 		return err
 	}
 	c.Planner.KeepMap(ctx, doc, first, active)
-	return c.Agents.Start(ctx, config.Name, names)
+	return c.Workers.Start(ctx, config.Name, names)
 }
 
 // CreateBucket implements Cluster.CreateBucket.
@@ -308,7 +308,7 @@ func (c *Control) Erase(ctx context.Context, bucket string, deletes, confirmed b
 
 // count returns the number of documents, and how many vbuckets were not counted because no node answered for them.
 func (e *erasure) count(ctx context.Context) (documents uint64, uncounted int) {
-	answers, _ := e.Agents.Counted(ctx, e.bucket, e.doc.Servers)
+	answers, _ := e.Workers.Counted(ctx, e.bucket, e.doc.Servers)
 	for vb, chain := range e.doc.Map {
 		counted := false
 		for _, node := range chain.Members() { // the active comes first
@@ -342,7 +342,7 @@ func (e *erasure) erase(ctx context.Context) error {
 		return err
 	}
 	_, err = engineconn.OnNodes(members, "stopping", func(node string) (struct{}, error) { // with all replications
-		return struct{}{}, e.Agents.StopOn(ctx, e.bucket, node)
+		return struct{}{}, e.Workers.StopOn(ctx, e.bucket, node)
 	})
 	if err == nil && e.deletes {
 		err = e.Creator.DropBucket(ctx, e.bucket, e.doc.UUID)
@@ -371,5 +371,5 @@ func (e *erasure) erase(ctx context.Context) error {
 	}
 	log.Info("bucket_flushed")
 	e.Events.Publish(cluster.BucketFlushed{Bucket: e.bucket, At: time.Now()})
-	return e.Agents.Start(ctx, e.bucket, e.doc.Servers)
+	return e.Workers.Start(ctx, e.bucket, e.doc.Servers)
 }

@@ -7,9 +7,9 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/progress"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // A rebalance ends in up to four steps: ended takes the report, the nodes are failed over or removed if that was asked for, finish saves
@@ -64,7 +64,7 @@ const removeLimit = 20 * time.Second
 // removeNodes removes nodes as far as possible.
 func (o *orchestrator) removeNodes(ctx context.Context, nodes []string) {
 	for _, name := range nodes {
-		_, err := agentcmd.WithTimeout(ctx, removeLimit, func(ctx context.Context) (struct{}, error) { return struct{}{}, o.removeNode(ctx, name) })
+		_, err := workercmd.WithTimeout(ctx, removeLimit, func(ctx context.Context) (struct{}, error) { return struct{}{}, o.removeNode(ctx, name) })
 		if err != nil && !errors.Is(err, cluster.ErrUnknownNode) {
 			o.log.Warn("node_not_removed", "node", name, "err", err)
 		}

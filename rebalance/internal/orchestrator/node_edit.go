@@ -13,7 +13,6 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
@@ -21,6 +20,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -177,7 +177,7 @@ func (c *Control) moveNodes(ctx context.Context, moves nodeMoves, edits map[stri
 	}
 	c.Former.Tell(ctx)
 	for _, bucket := range lists.SortedKeys(used) {
-		err = errors.Join(err, c.Agents.Start(ctx, bucket, used[bucket]))
+		err = errors.Join(err, c.Workers.Start(ctx, bucket, used[bucket]))
 	}
 	if err := errors.Join(err, c.Members.AnnounceMoves(ctx, c.Buckets.Buckets)); err != nil {
 		return err
@@ -197,9 +197,9 @@ var errNoLogin = errors.New("without an agent, the manager has to log in to the 
 // endOn ends the replications of a bucket into a node that is about to move.
 func (c *Control) endOn(ctx context.Context, bucket string, node cluster.Node) error {
 	if node.Agent == "" {
-		return c.Agents.Stop(ctx, bucket, node.Name)
+		return c.Workers.Stop(ctx, bucket, node.Name)
 	}
-	_, err := agentcmd.WithTimeout(ctx, nodes.LetGoLimit, func(ctx context.Context) (struct{}, error) { return struct{}{}, c.Agents.Stop(ctx, bucket, node.Name) })
+	_, err := workercmd.WithTimeout(ctx, nodes.LetGoLimit, func(ctx context.Context) (struct{}, error) { return struct{}{}, c.Workers.Stop(ctx, bucket, node.Name) })
 	if errors.Is(err, syscall.ECONNREFUSED) {
 		return nil // the agent has ended, and its replications with it
 	}
@@ -338,7 +338,7 @@ func (c *Control) astray(ctx context.Context, node cluster.Node) (why string, si
 
 // engineAt returns the identity of the engine at an address, or "". It asks through the node's agent if there is one.
 func (c *Control) engineAt(ctx context.Context, node cluster.Node, addr string) (string, error) {
-	text, err := agentcmd.WithTimeout(ctx, nodes.IdentifyLimit, func(ctx context.Context) ([]byte, error) {
+	text, err := workercmd.WithTimeout(ctx, nodes.IdentifyLimit, func(ctx context.Context) ([]byte, error) {
 		if node.Agent != "" {
 			return engine.ListAt(ctx, c.Fleet.Remote.Call, node.Name, addr)
 		}
@@ -379,7 +379,7 @@ func (c *Control) lacksCopies(ctx context.Context, name, at string, others []str
 		if !slices.Contains(doc.Map.Nodes(), name) {
 			continue
 		}
-		copies, err := agentcmd.WithTimeout(ctx, c.Limits.Ready, func(ctx context.Context) (map[uint16]kv.VBucketInfo, error) { return c.copiesAt(ctx, doc, at) })
+		copies, err := workercmd.WithTimeout(ctx, c.Limits.Ready, func(ctx context.Context) (map[uint16]kv.VBucketInfo, error) { return c.copiesAt(ctx, doc, at) })
 		if err != nil {
 			return "", err
 		}

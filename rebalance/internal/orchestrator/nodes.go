@@ -129,7 +129,7 @@ func (c *Control) addBack(ctx context.Context, name string, edit func(*cluster.M
 	// If its failover was refused for some vbuckets of a bucket, the node is still one of the bucket's servers.
 	for _, doc := range docs {
 		if slices.Contains(doc.Servers, name) {
-			err = errors.Join(err, c.Agents.Start(ctx, doc.Name, []string{name}))
+			err = errors.Join(err, c.Workers.Start(ctx, doc.Name, []string{name}))
 		}
 	}
 	return err
@@ -280,5 +280,5 @@ func (c *Control) mergeNames(ctx context.Context, bucket, gone, stays string) er
 	if err != nil {
 		return err
 	}
-	return c.Agents.Stop(ctx, bucket, gone)
+	return c.Workers.Stop(ctx, bucket, gone)
 }

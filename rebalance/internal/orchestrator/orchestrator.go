@@ -82,7 +82,7 @@ type (
 	maintenanceDue     struct{ timer int }
 )
 
-// Init starts the agents of all buckets in the store, and then the janitor.
+// Init starts the workers of all buckets in the store, and then the janitor.
 func (o *orchestrator) Init(c *actors.Context) error {
 	c.TrapExits()
 	o.NodesReturned.Forward(c.Self(), nil)
@@ -102,7 +102,7 @@ func (o *orchestrator) Init(c *actors.Context) error {
 		return err
 	}
 	for _, doc := range docs {
-		err := o.Agents.Start(c.Ctx(), doc.Name, doc.Servers)
+		err := o.Workers.Start(c.Ctx(), doc.Name, doc.Servers)
 		if errors.Is(err, cluster.ErrUnknownNode) { // the janitor reports it again, and does what it can without the node
 			o.log.Warn("members_not_started", "bucket", doc.Name, "err", err)
 		} else if err != nil {

@@ -36,7 +36,7 @@ type Parts struct {
 	Buckets  *catalog.Buckets
 
 	Age          *nodes.StoreAge
-	Agents       *nodes.Agents
+	Workers      *nodes.Workers
 	Creator      *nodes.Creator
 	Demoter      *nodes.Demoter
 	Durable      *nodes.DurableReplicas

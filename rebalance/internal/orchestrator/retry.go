@@ -8,8 +8,8 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // retries runs failed rebalances again, as its [retryMachine] decides. It is a part of the orchestrator's process, which
@@ -86,7 +86,7 @@ func (r *retries) perform(c *actors.Context, effects []retryEffect) (start *runn
 		switch e := effect.(type) {
 		case readRetryCheck:
 			c.Go(func(ctx context.Context) any {
-				check, err := agentcmd.WithTimeout(ctx, r.Limits.Query, func(ctx context.Context) (retryCheck, error) {
+				check, err := workercmd.WithTimeout(ctx, r.Limits.Query, func(ctx context.Context) (retryCheck, error) {
 					return checkCluster(ctx, r.Members, r.Buckets, e.Request)
 				})
 				return retryChecked{check, err}

@@ -5,9 +5,9 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/move"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // Machine tracks how far a rebalance is, how much longer it may take, whether it is stuck, and how each move ended. It is fed
@@ -177,7 +177,7 @@ func (m *Machine) Copied(vb uint16, e move.Copied) {
 
 // Seqnos records the lowest seqno among the new copies of each vbucket. Growth is progress. If it fell, the copy was started
 // again.
-func (m *Machine) Seqnos(found map[uint16]agentcmd.Seqnos, now time.Time) {
+func (m *Machine) Seqnos(found map[uint16]workercmd.Seqnos, now time.Time) {
 	for vb, seqnos := range found {
 		p := m.inFlight[vb]
 		if p == nil {

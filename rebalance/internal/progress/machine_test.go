@@ -11,9 +11,9 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/move"
 	"github.com/shearpin/shearpin/rebalance/internal/progress/progresstest"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	_ "github.com/shearpin/shearpin/test/seeds" // seeds rapid
 )
@@ -110,7 +110,7 @@ func TestProgressIsPlausibleWhateverComes(t *testing.T) {
 			"began":   func(*rapid.T) { a.Began(vb(), a.at) },
 			"stepped": func(*rapid.T) { a.Stepped(vb(), rapid.SampledFrom(steps).Draw(t, "step"), "", a.at) },
 			"told":    func(*rapid.T) { v := vb(); a.Told(v, "", map[string]uint64{node.Draw(t, "node"): items()}, a.at) },
-			"seqnos":  func(*rapid.T) { a.Seqnos(map[uint16]agentcmd.Seqnos{vb(): {High: items()}}, a.at) },
+			"seqnos":  func(*rapid.T) { a.Seqnos(map[uint16]workercmd.Seqnos{vb(): {High: items()}}, a.at) },
 			"ended": func(*rapid.T) {
 				a.Ended(vb(), rapid.SampledFrom([]error{nil, cluster.ErrStopped}).Draw(t, "err"), a.at)
 			},
@@ -305,14 +305,14 @@ func TestItemsAreATriState(t *testing.T) {
 // What copies lack is the active's documents without those that they have.
 func TestWhatCopiesNeed(t *testing.T) {
 	plans := plansOf(2)
-	copies := func(items ...uint64) agentcmd.Copies {
-		a := agentcmd.Copies{Copies: map[uint16]agentcmd.Copy{}}
+	copies := func(items ...uint64) workercmd.Copies {
+		a := workercmd.Copies{Copies: map[uint16]workercmd.Copy{}}
 		for vb, n := range items {
-			a.Copies[uint16(vb)] = agentcmd.Copy{Items: n}
+			a.Copies[uint16(vb)] = workercmd.Copy{Items: n}
 		}
 		return a
 	}
-	answers := map[string]agentcmd.Copies{"n0": copies(100, 200), "n1": copies(30, 250), "n2": {}}
+	answers := map[string]workercmd.Copies{"n0": copies(100, 200), "n1": copies(30, 250), "n2": {}}
 	assert.Equal(t, []CopyNeed{{0, "n1", 70}, {1, "n1", 0}, {1, "n2", 200}}, CopyNeeds(plans, answers))
 	delete(answers, "n2")
 	assert.Equal(t, []CopyNeed{{0, "n1", 70}, {1, "n1", 0}}, CopyNeeds(plans, answers), "it did not answer")
@@ -338,14 +338,14 @@ func TestHistory_30(t *testing.T) {
 		"a move begins":         func(a *diary) { a.Began(2, a.at) },
 		"a move ends":           func(a *diary) { a.Ended(1, nil, a.at) },
 		"a move's next step":    func(a *diary) { a.Stepped(0, cluster.StepPersist, "", a.at) },
-		"a copy is less behind": func(a *diary) { a.Seqnos(map[uint16]agentcmd.Seqnos{1: {High: 8}}, a.at) },
-		"a disk goes on":        func(a *diary) { a.Seqnos(map[uint16]agentcmd.Seqnos{1: {High: 7, Persisted: 3}}, a.at) },
+		"a copy is less behind": func(a *diary) { a.Seqnos(map[uint16]workercmd.Seqnos{1: {High: 8}}, a.at) },
+		"a disk goes on":        func(a *diary) { a.Seqnos(map[uint16]workercmd.Seqnos{1: {High: 7, Persisted: 3}}, a.at) },
 		"less is left":          func(a *diary) { a.Told(0, "", map[string]uint64{"n1": 4}, a.at) },
 	} {
 		t.Run(what, func(t *testing.T) {
 			a := begin()
 			a.Told(0, "n1: backfill of 0", map[string]uint64{"n1": 5}, a.at)
-			a.Seqnos(map[uint16]agentcmd.Seqnos{1: {High: 7}}, a.at)
+			a.Seqnos(map[uint16]workercmd.Seqnos{1: {High: 7}}, a.at)
 			last := a.at
 			assert.Zero(t, a.wait(threshold-time.Second))
 			assert.Nil(t, a.View(a.at).Stuck)
@@ -356,7 +356,7 @@ func TestHistory_30(t *testing.T) {
 				assert.Equal(t, last, stuck.Since)
 				require.Len(t, stuck.Moves, 2)
 				assert.Equal(t, "vb 0 n0→n1 at backfill: n1: backfill of 0; vb 1 n0→n1 at backfill: n1: backfill of 1", stuck.String())
-				a.Seqnos(map[uint16]agentcmd.Seqnos{1: {High: 7}, 3: {High: 9}}, a.at)
+				a.Seqnos(map[uint16]workercmd.Seqnos{1: {High: 7}, 3: {High: 9}}, a.at)
 				a.Told(0, "n1: backfill of 0", map[string]uint64{"n1": 5}, a.at)
 				a.Told(0, "n1: backfill of 0", map[string]uint64{"n1": 50}, a.at)
 				a.Told(0, "n1: backfill of 0", map[string]uint64{"n1": 5}, a.at)
@@ -370,11 +370,11 @@ func TestHistory_30(t *testing.T) {
 	}
 	t.Run("a copy that begins anew", func(t *testing.T) {
 		a := begin()
-		a.Seqnos(map[uint16]agentcmd.Seqnos{1: {High: 7}}, a.at)
+		a.Seqnos(map[uint16]workercmd.Seqnos{1: {High: 7}}, a.at)
 		a.wait(threshold - time.Second)
-		a.Seqnos(map[uint16]agentcmd.Seqnos{1: {High: 2}}, a.at)
+		a.Seqnos(map[uint16]workercmd.Seqnos{1: {High: 2}}, a.at)
 		assert.Equal(t, 1, a.wait(time.Second), "it has only lost something")
-		a.Seqnos(map[uint16]agentcmd.Seqnos{1: {High: 3}}, a.at)
+		a.Seqnos(map[uint16]workercmd.Seqnos{1: {High: 3}}, a.at)
 		assert.Equal(t, 1, a.wait(time.Second))
 	})
 	t.Run("a pause", func(t *testing.T) {

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/move"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // moveProgress is how far one move is.
@@ -22,7 +22,7 @@ type moveProgress struct {
 	waiting string
 	copies  []copyProgress
 	// behind has the seqnos of the copy that is furthest behind.
-	behind agentcmd.Seqnos
+	behind workercmd.Seqnos
 	// furthest is the part of the move that is done, from 0 to 1. It never falls.
 	furthest float64
 }
@@ -242,7 +242,7 @@ type CopyNeed struct {
 
 // CopyNeeds returns how many documents each new copy lacks, if both nodes answered. Documents in existing copies are assumed to
 // be in the active too.
-func CopyNeeds(plans []move.Plan, answers map[string]agentcmd.Copies) []CopyNeed {
+func CopyNeeds(plans []move.Plan, answers map[string]workercmd.Copies) []CopyNeed {
 	var needs []CopyNeed
 	for _, plan := range plans {
 		active, has := answers[plan.From].Copies[plan.VB]

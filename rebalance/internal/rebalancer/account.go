@@ -8,9 +8,9 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/move"
 	"github.com/shearpin/shearpin/rebalance/internal/progress"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // The report and the progress of a rebalance. Moves report their progress and never wait for a reader; nodes are queried in the
@@ -26,7 +26,7 @@ type (
 	}
 	seqnosRead struct {
 		bucket string
-		found  map[uint16]agentcmd.Seqnos
+		found  map[uint16]workercmd.Seqnos
 	}
 )
 
@@ -151,7 +151,7 @@ func (a *account) tick(c *actors.Context, now time.Time) {
 		a.asking, a.asked = true, now
 		bucket, wanted := a.machine.Bucket, a.machine.Building()
 		c.Go(func(ctx context.Context) any {
-			return seqnosRead{bucket, a.Agents.FurthestBehind(ctx, bucket, wanted)}
+			return seqnosRead{bucket, a.Workers.FurthestBehind(ctx, bucket, wanted)}
 		})
 	}
 }
@@ -178,7 +178,7 @@ func (a *account) tellStuck(now time.Time) {
 func (a *account) countItems(c *actors.Context, bucket string, servers []string, plans []move.Plan) {
 	c.Go(func(ctx context.Context) any {
 		// Copies on silent servers stay uncounted.
-		answers, _ := a.Agents.Counted(ctx, bucket, servers)
+		answers, _ := a.Workers.Counted(ctx, bucket, servers)
 		return itemsCounted{bucket, progress.CopyNeeds(plans, answers)}
 	})
 }

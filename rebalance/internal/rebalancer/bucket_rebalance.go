@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/move"
@@ -16,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/repair"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -41,7 +41,7 @@ type bucketWork struct {
 
 	// kept is keep as it was when the work began. Nodes that are added later are left out.
 	kept  []cluster.Node
-	token agentcmd.Token
+	token workercmd.Token
 	// servers are the nodes that hold the bucket, or will.
 	servers []string
 	// former is the target that an earlier rebalance has left, if any.
@@ -120,7 +120,7 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	w.token = agentcmd.Token{Epoch: epoch, Owner: "rebalance " + w.run}
+	w.token = workercmd.Token{Epoch: epoch, Owner: "rebalance " + w.run}
 	target, err := w.setTarget(ctx, w.kept)
 	if err != nil {
 		return err
@@ -198,7 +198,7 @@ func (w *bucketWork) refuseDataLoss(report cluster.JanitorReport, leaving []stri
 	return nil
 }
 
-// setTarget claims the bucket, prepares its agents, and stores the map to move to.
+// setTarget claims the bucket, prepares its workers, and stores the map to move to.
 func (w *bucketWork) setTarget(ctx context.Context, kept []cluster.Node) (store.BucketDoc, error) {
 	if err := w.Buckets.Claim(ctx, w.name, w.token.Epoch); err != nil {
 		return store.BucketDoc{}, err
@@ -207,7 +207,7 @@ func (w *bucketWork) setTarget(ctx context.Context, kept []cluster.Node) (store.
 	if err != nil {
 		return doc, err
 	}
-	if _, err := w.Agents.Prepare(ctx, w.name, doc.Servers, w.token.Epoch); err != nil {
+	if _, err := w.Workers.Prepare(ctx, w.name, doc.Servers, w.token.Epoch); err != nil {
 		return doc, err
 	}
 	target, err := w.target(ctx, doc, kept)
@@ -254,7 +254,7 @@ func (w *bucketWork) finish(ctx context.Context) error {
 	names := w.remaining(doc)
 	leaving := lists.Exclude(doc.Servers, names...)
 	// Released first, so that the replication manager reopens a stream that is lost now.
-	if err := w.Agents.Release(ctx, w.name, doc.Servers, w.token); err != nil {
+	if err := w.Workers.Release(ctx, w.name, doc.Servers, w.token); err != nil {
 		return err
 	}
 	if err := w.verify(ctx, doc, leaving); err != nil {
@@ -275,7 +275,7 @@ func (w *bucketWork) finish(ctx context.Context) error {
 	}
 	w.publish(ctx) // clients get the new map before the leaving nodes go
 	for _, node := range leaving {
-		if err := w.Agents.Drop(ctx, w.name, node); err != nil {
+		if err := w.Workers.Drop(ctx, w.name, node); err != nil {
 			return err
 		}
 	}
@@ -306,7 +306,7 @@ func (w *bucketWork) publish(ctx context.Context) {
 func (w *bucketWork) verify(ctx context.Context, doc store.BucketDoc, leaving []string) error {
 	deadline := time.Now().Add(verifyTime)
 	for {
-		answers, err := w.Agents.Query(ctx, w.name, doc.Servers)
+		answers, err := w.Workers.Query(ctx, w.name, doc.Servers)
 		if err != nil {
 			return err
 		}
@@ -320,7 +320,7 @@ func (w *bucketWork) verify(ctx context.Context, doc store.BucketDoc, leaving []
 		for _, plan := range w.plans {
 			for _, node := range plan.Drop {
 				if _, left := answers[node].Copies[plan.VB]; left && slices.Contains(leaving, node) {
-					_, _ = w.Agents.Ask(ctx, w.Limits.Query, w.name, node, agentcmd.DeleteCopy{Token: w.token, VB: plan.VB})
+					_, _ = w.Workers.Ask(ctx, w.Limits.Query, w.name, node, workercmd.DeleteCopy{Token: w.token, VB: plan.VB})
 				}
 			}
 		}

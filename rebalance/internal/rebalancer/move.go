@@ -10,14 +10,14 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/move"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// moveProcess moves one vbucket, as its machine decides. It is linked to the rebalancer. If it dies, the agents finish what they
+// moveProcess moves one vbucket, as its machine decides. It is linked to the rebalancer. If it dies, the workers finish what they
 // were asked to do.
 type moveProcess struct {
 	actors.Base
@@ -74,7 +74,7 @@ type (
 	}
 )
 
-func newMove(parts *Parts, bucket string, plan move.Plan, token agentcmd.Token, parent *actors.PID) *moveProcess {
+func newMove(parts *Parts, bucket string, plan move.Plan, token workercmd.Token, parent *actors.PID) *moveProcess {
 	return &moveProcess{
 		Parts: parts, bucket: bucket, plan: plan, epoch: token.Epoch, parent: parent,
 		machine: move.New(plan, token, move.Limits(parts.Limits.Move), verificationOf(parts.Settings.Load().Verify)),
@@ -123,12 +123,12 @@ func (m *moveProcess) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-// responseOf unpacks an agent's answer.
+// responseOf unpacks a worker's answer.
 func responseOf(r actors.Response) (any, error) {
 	if r.Err != nil {
 		return nil, r.Err
 	}
-	answer, ok := r.Value.(agentcmd.Answer)
+	answer, ok := r.Value.(workercmd.Answer)
 	if !ok {
 		return nil, engineconn.ErrWrongAnswer
 	}
@@ -143,9 +143,9 @@ func (m *moveProcess) perform(c *actors.Context, effects []move.Effect) error {
 		case move.Ask:
 			command := e.Command
 			if e.Next != nil {
-				command = agentcmd.Ahead{Command: e.Command, Next: e.Next}
+				command = workercmd.Ahead{Command: e.Command, Next: e.Next}
 			}
-			c.Request(m.Fleet.Agent(m.bucket, e.Node), requestBackstop, command, e.ID)
+			c.Request(m.Fleet.Worker(m.bucket, e.Node), requestBackstop, command, e.ID)
 		case move.Commit:
 			m.commit(c, e.ID)
 		case move.Downloading:

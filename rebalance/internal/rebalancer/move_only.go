@@ -4,7 +4,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -19,7 +19,7 @@ type moveOnly struct {
 
 // MoveOnly returns a process that moves the vbuckets of a bucket to its target, and does nothing before or afterwards. It calls
 // ended with what a rebalance would be told at the end of the moves.
-func MoveOnly(parts *Parts, doc store.BucketDoc, token agentcmd.Token, ended func(leftovers []string, err error)) (actors.Process, error) {
+func MoveOnly(parts *Parts, doc store.BucketDoc, token workercmd.Token, ended func(leftovers []string, err error)) (actors.Process, error) {
 	work := &bucketWork{Parts: parts, name: doc.Name, run: "r1", token: token}
 	return &moveOnly{Parts: parts, work: work, ended: ended}, work.plan(doc)
 }

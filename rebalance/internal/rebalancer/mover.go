@@ -10,9 +10,9 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/move"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // mover is the part of a rebalancer that moves the vbuckets of one bucket, as its machine decides. It runs in the
@@ -21,7 +21,7 @@ type mover struct {
 	*Parts
 	account *account
 	bucket  string
-	token   agentcmd.Token
+	token   workercmd.Token
 	log     *slog.Logger
 
 	machine   *move.Mover
@@ -50,7 +50,7 @@ type abortCaller struct {
 // throttleDue means that it is time to check whether another move may start.
 type throttleDue struct{}
 
-func newMover(parts *Parts, account *account, bucket string, token agentcmd.Token, plans []move.Plan) *mover {
+func newMover(parts *Parts, account *account, bucket string, token workercmd.Token, plans []move.Plan) *mover {
 	return &mover{
 		Parts: parts, account: account, bucket: bucket, token: token, log: parts.Logs.Part("mover", "bucket", bucket, "epoch", token.Epoch),
 		machine: move.NewMover(plans, parts.Limits.Schedule), planned: len(plans),
@@ -256,7 +256,7 @@ func (m *mover) start(c *actors.Context, plan move.Plan) []move.MoverEffect {
 	return nil
 }
 
-// end ends the moves under way. The agents finish what they were asked to do.
+// end ends the moves under way. The workers finish what they were asked to do.
 func (m *mover) end(c *actors.Context) {
 	if m.over {
 		return

@@ -29,11 +29,11 @@ type Parts struct {
 	Members *catalog.Members
 	Buckets *catalog.Buckets
 
-	Agents *nodes.Agents
-	Fleet  *nodes.Fleets
-	Guard  *nodes.Guard
-	Health *health.Monitor
-	Needed nodes.NeededNodes
+	Workers *nodes.Workers
+	Fleet   *nodes.Fleets
+	Guard   *nodes.Guard
+	Health  *health.Monitor
+	Needed  nodes.NeededNodes
 
 	Planner           *planner.Planner
 	Janitor           Janitor

@@ -7,12 +7,12 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/progress"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // rebalancer is the process of one rebalance. It takes one bucket after another: prepares it, moves its vbuckets, and
@@ -170,7 +170,7 @@ func (r *rebalancer) handle(c *actors.Context, msg any) error {
 }
 
 func (r *rebalancer) run(c *actors.Context, f func(ctx context.Context) any) {
-	r.cancel = agentcmd.Go(c, f)
+	r.cancel = workercmd.Go(c, f)
 }
 
 func (r *rebalancer) stop(c *actors.Context) {
@@ -263,7 +263,7 @@ func (r *rebalancer) lookAtFull(c *actors.Context, name string) {
 	}
 	bucket, vbs := r.at.name, r.machine.ReceivedBy(name)
 	c.Go(func(ctx context.Context) any {
-		answers, err := r.Agents.Query(ctx, bucket, []string{name})
+		answers, err := r.Workers.Query(ctx, bucket, []string{name})
 		if err != nil {
 			return fullLooked{node: name}
 		}

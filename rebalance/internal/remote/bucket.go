@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // bucket is a bucket that a node serves, or that still has to be ended there. The fields are guarded by peer.mu.
@@ -36,7 +36,7 @@ func (p *peer) bucketOf(name string) *bucket {
 }
 
 // settle makes the agent start or end a bucket, whichever is wanted now. If the bucket is ended, it returns what the node has confirmed.
-func (p *peer) settle(ctx context.Context, name string) (agentcmd.Confirmed, error) {
+func (p *peer) settle(ctx context.Context, name string) (workercmd.Confirmed, error) {
 	p.mu.Lock()
 	b := p.bucketOf(name)
 	p.mu.Unlock()
@@ -138,33 +138,33 @@ func (p *peer) findForeign(ctx context.Context, s *session) {
 // processName is the registered name of a [bucketProcess].
 func processName(bucket, node string) string { return "remote/" + bucket + "/" + node }
 
-// bucketProcess is the local proxy for the remote agent of a bucket. It forwards commands, and sends changes to the same vbucket one at a time.
+// bucketProcess is the local proxy for the remote worker of a bucket. It forwards commands, and sends changes to the same vbucket one at a time.
 type bucketProcess struct {
 	actors.Base
 	*peer
 	bucket string
 
-	queue  agentcmd.Queue
+	queue  workercmd.Queue
 	lastID int
 	asked  map[int]asked
 	// settling means that the bucket is being started, again that another start was requested meanwhile.
 	settling, again bool
 	// begun has the commands that were sent ahead with the one before, by vbucket.
 	begun sync.Map
-	// copies is the last answer to an [agentcmd.Query] without document counts.
+	// copies is the last answer to a [workercmd.Query] without document counts.
 	copies atomic.Pointer[knownAnswer]
 }
 
 // asked is a change that has not been sent yet.
 type asked struct {
 	from     actors.From
-	next     agentcmd.Command
+	next     workercmd.Command
 	instance string
 }
 
 // begun is a command that the agent may have started already, with its answer if there is one.
 type begun struct {
-	command      agentcmd.Command
+	command      workercmd.Command
 	id, instance string
 	answer       *wire.Answer
 }
@@ -184,17 +184,17 @@ func (b *bucketProcess) Init(c *actors.Context) error {
 }
 
 func (b *bucketProcess) HandleCall(c *actors.Context, from actors.From, msg any) error {
-	var next agentcmd.Command
-	if ahead, ok := msg.(agentcmd.Ahead); ok {
+	var next workercmd.Command
+	if ahead, ok := msg.(workercmd.Ahead); ok {
 		msg, next = ahead.Command, ahead.Next
 	}
 	switch m := msg.(type) {
-	case agentcmd.Change:
+	case workercmd.Change:
 		b.lastID++
 		b.asked[b.lastID] = asked{from, next, b.now().Instance}
 		b.queue.Add(b.lastID, m)
 		b.send(c)
-	case agentcmd.Command:
+	case workercmd.Command:
 		instance := b.now().Instance
 		c.Go(func(ctx context.Context) any {
 			b.answer(ctx, m, asked{from, next, instance})
@@ -244,18 +244,18 @@ func (b *bucketProcess) send(c *actors.Context) {
 	}
 }
 
-func (b *bucketProcess) answer(ctx context.Context, command agentcmd.Command, asked asked) {
+func (b *bucketProcess) answer(ctx context.Context, command workercmd.Command, asked asked) {
 	value, err := b.command(ctx, command, asked)
-	asked.from.Reply(agentcmd.Answer{Value: value, Err: b.public(err)})
+	asked.from.Reply(workercmd.Answer{Value: value, Err: b.public(err)})
 }
 
 // takeBegun reuses the ID and answer if the command was already sent ahead. Any other command that was sent ahead for the vbucket is forgotten.
-func (b *bucketProcess) takeBegun(command agentcmd.Command, r *request) {
-	scope, vb := agentcmd.ScopeOf(command)
-	if scope == agentcmd.WholeBucket {
+func (b *bucketProcess) takeBegun(command workercmd.Command, r *request) {
+	scope, vb := workercmd.ScopeOf(command)
+	if scope == workercmd.WholeBucket {
 		b.begun.Clear()
 	}
-	if scope != agentcmd.OneVBucket {
+	if scope != workercmd.OneVBucket {
 		return
 	}
 	found, _ := b.begun.LoadAndDelete(vb)
@@ -267,14 +267,14 @@ func (b *bucketProcess) takeBegun(command agentcmd.Command, r *request) {
 // spareTime is how much longer than the agent's own timeout a read waits. The caller waits even longer, so that it gets the specific error.
 const spareTime = time.Second
 
-func (b *bucketProcess) command(ctx context.Context, command agentcmd.Command, asked asked) (any, error) {
+func (b *bucketProcess) command(ctx context.Context, command workercmd.Command, asked asked) (any, error) {
 	name, args, err := wire.EncodeCommand(command)
 	if err != nil {
 		return nil, err
 	}
 	limit := b.Limit(command)
 	r := &request{name: name, bucket: b.bucket, args: args, instance: asked.instance, patience: limit, started: true}
-	if _, changes := command.(agentcmd.Change); changes {
+	if _, changes := command.(workercmd.Change); changes {
 		r.begin = limit
 	} else if limit > 0 {
 		var cancel context.CancelFunc
@@ -289,9 +289,9 @@ func (b *bucketProcess) command(ctx context.Context, command agentcmd.Command, a
 		}
 		r.next = &wire.Next{Name: name, Args: args}
 	}
-	scope, vb := agentcmd.ScopeOf(command)
-	r.short = scope == agentcmd.OneVBucket
-	regular := command == agentcmd.Command(agentcmd.Query{})
+	scope, vb := workercmd.ScopeOf(command)
+	r.short = scope == workercmd.OneVBucket
+	regular := command == workercmd.Command(workercmd.Query{})
 	if regular {
 		if r.known = b.copies.Load(); r.known == nil {
 			r.known = &knownAnswer{}
@@ -304,7 +304,7 @@ func (b *bucketProcess) command(ctx context.Context, command agentcmd.Command, a
 	if regular {
 		b.copies.Store(r.known)
 	}
-	if scope != agentcmd.Unordered && asked.next != nil {
+	if scope != workercmd.Unordered && asked.next != nil {
 		b.begun.Store(vb, begun{asked.next, wire.NextID(r.id), r.instance, r.begun})
 	}
 	return wire.DecodeValue(command, value)

@@ -21,10 +21,10 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/supervisor"
 	"github.com/shearpin/shearpin/test/memnet"
 )
@@ -331,10 +331,10 @@ func withFeatures(t *testing.T, features []string, test func(t *testing.T, w *wo
 			},
 			Name: func(node string) string { return node }, Former: func(string) []string { return nil },
 			Serves: func(context.Context, string, string) (bool, error) { return true, nil },
-			Public: func(_ string, err error) error { return err }, StateSet: func(string, string, agentcmd.CopyState) {},
+			Public: func(_ string, err error) error { return err }, StateSet: func(string, string, workercmd.CopyState) {},
 			Start: wire.Start{Connections: 1},
-			Limit: func(c agentcmd.Command) time.Duration {
-				return map[bool]time.Duration{true: 3 * time.Second}[c == agentcmd.Query{}]
+			Limit: func(c workercmd.Command) time.Duration {
+				return map[bool]time.Duration{true: 3 * time.Second}[c == workercmd.Query{}]
 			},
 			Errors: codecs, Events: bus, SupervisorEvents: actors.NewBus[supervisor.Event](),
 			Changed: func(p Peer) {
@@ -360,11 +360,11 @@ func withFeatures(t *testing.T, features []string, test func(t *testing.T, w *wo
 }
 
 // ask sends a command and returns where its answer arrives.
-func (w *world) ask(bucket, node string, c agentcmd.Command) <-chan agentcmd.Answer {
-	answered := make(chan agentcmd.Answer, 1)
-	pid := w.Agent(bucket, node)
+func (w *world) ask(bucket, node string, c workercmd.Command) <-chan workercmd.Answer {
+	answered := make(chan workercmd.Answer, 1)
+	pid := w.Worker(bucket, node)
 	go func() {
-		answer, err := actors.Call[agentcmd.Answer](context.Background(), pid, c)
+		answer, err := actors.Call[workercmd.Answer](context.Background(), pid, c)
 		if err != nil {
 			answer.Err = err
 		}

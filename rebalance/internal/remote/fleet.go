@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
-	"github.com/shearpin/shearpin/rebalance/internal/bucketagent"
+	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/supervisor"
 )
@@ -29,7 +29,7 @@ type Fleet struct {
 	opened time.Time
 }
 
-var _ agentcmd.Agents = (*Fleet)(nil)
+var _ workercmd.Workers = (*Fleet)(nil)
 
 // New returns an empty fleet. It works while its Child runs.
 func New(o Options) *Fleet {
@@ -101,7 +101,7 @@ func (f *Fleet) Start(ctx context.Context, bucket, node string) error {
 // Stop records that the node no longer serves a bucket, and makes the agent end its replications. It returns what the node has confirmed,
 // unless the agent's release is too old to say. If the agent cannot be reached, Stop fails, and the request is repeated once it can. The
 // error wraps ECONNREFUSED if no agent runs at the address, and so no replications either.
-func (f *Fleet) Stop(ctx context.Context, bucket, node string) (agentcmd.Confirmed, error) {
+func (f *Fleet) Stop(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
 	p := f.peer(node)
 	if p == nil {
 		return nil, nil
@@ -130,13 +130,13 @@ func (f *Fleet) endChild(ctx context.Context, name string) error {
 	return nil
 }
 
-// Agent returns the process that forwards commands to the agent of a bucket, or nil if it was not started.
-func (f *Fleet) Agent(bucket, node string) *actors.PID {
+// Worker returns the process that forwards commands to the worker of a bucket, or nil if it was not started.
+func (f *Fleet) Worker(bucket, node string) *actors.PID {
 	return f.System.Whereis(processName(bucket, node))
 }
 
 // Limit returns the timeout of a command, from the options.
-func (f *Fleet) Limit(c agentcmd.Command) time.Duration { return f.Options.Limit(c) }
+func (f *Fleet) Limit(c workercmd.Command) time.Duration { return f.Options.Limit(c) }
 
 // Call sends any request to a node's agent. args and answer may be nil. Errors keep their types. If the answer gets lost, the request is
 // sent again with the same ID, so that the agent executes it only once.
@@ -275,7 +275,7 @@ func (f *Fleet) nodeNews(node string, silent error) {
 
 // Expect sets which replications a bucket should have, for the metrics. Without chains none are expected.
 func (f *Fleet) Expect(bucket string, chains vbmap.Map) {
-	producers := bucketagent.Producers(chains)
+	producers := bucketworker.Producers(chains)
 	for _, p := range f.all() {
 		if slices.Contains(p.wanted(), bucket) {
 			p.notes.change(noteKey{wire.ExpectRequest, bucket}, wire.Expect{Producers: producers[p.node]})
@@ -297,11 +297,11 @@ func (f *Fleet) Heard() map[string]time.Time {
 }
 
 // Records asks all agents about their replications. If one does not answer, its records have the error.
-func (f *Fleet) Records(ctx context.Context, flights bool) []bucketagent.Record {
+func (f *Fleet) Records(ctx context.Context, flights bool) []bucketworker.Record {
 	var (
 		all     sync.WaitGroup
 		mu      sync.Mutex
-		records []bucketagent.Record
+		records []bucketworker.Record
 	)
 	for _, p := range f.all() {
 		all.Go(func() {
@@ -312,7 +312,7 @@ func (f *Fleet) Records(ctx context.Context, flights bool) []bucketagent.Record 
 		})
 	}
 	all.Wait()
-	slices.SortFunc(records, func(a, b bucketagent.Record) int {
+	slices.SortFunc(records, func(a, b bucketworker.Record) int {
 		return cmp.Or(cmp.Compare(a.Bucket, b.Bucket), cmp.Compare(a.Node, b.Node))
 	})
 	return records

@@ -16,21 +16,21 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-var token = agentcmd.Token{Epoch: 5, Owner: "rebalance"}
+var token = workercmd.Token{Epoch: 5, Owner: "rebalance"}
 
 func TestCommandsReachTheAgent(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
-		w.agents["n1"].on("query", func(wire.Request) (any, error) { return agentcmd.Copies{Admits: true}, nil })
+		w.agents["n1"].on("query", func(wire.Request) (any, error) { return workercmd.Copies{Admits: true}, nil })
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
-		answer := <-w.ask("orders", "n1", agentcmd.Query{})
+		answer := <-w.ask("orders", "n1", workercmd.Query{})
 		require.NoError(t, answer.Err)
-		assert.Equal(t, agentcmd.Copies{Admits: true}, answer.Value)
-		assert.Nil(t, w.Agent("orders", "n2"))
+		assert.Equal(t, workercmd.Copies{Admits: true}, answer.Value)
+		assert.Nil(t, w.Worker("orders", "n2"))
 		peer, ok := w.Peer("n1")
 		assert.True(t, ok)
 		assert.Equal(t, Connected, peer.State)
@@ -48,10 +48,10 @@ func TestCommandsWaitForANewStart(t *testing.T) {
 		})
 		starts <- struct{}{}
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
-		require.NoError(t, (<-w.ask("orders", "n1", agentcmd.Prepare{Epoch: 5})).Err)
+		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Prepare{Epoch: 5})).Err)
 		n1.log()
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
-		answered := w.ask("orders", "n1", agentcmd.Prepare{Epoch: 6})
+		answered := w.ask("orders", "n1", workercmd.Prepare{Epoch: 6})
 		assert.Equal(t, []string{"start orders"}, n1.log())
 		starts <- struct{}{}
 		require.NoError(t, (<-answered).Err)
@@ -65,13 +65,13 @@ func TestWhatHasNotChangedIsNotSentAgain(t *testing.T) {
 		admits, known := false, []string{}
 		w.agents["n1"].on("query", func(r wire.Request) (any, error) {
 			known = append(known, r.Known)
-			return agentcmd.Copies{Admits: admits}, nil
+			return workercmd.Copies{Admits: admits}, nil
 		})
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
 		for _, admits = range []bool{true, true, false, false} {
-			answer := <-w.ask("orders", "n1", agentcmd.Query{})
+			answer := <-w.ask("orders", "n1", workercmd.Query{})
 			require.NoError(t, answer.Err)
-			assert.Equal(t, agentcmd.Copies{Admits: admits}, answer.Value)
+			assert.Equal(t, workercmd.Copies{Admits: admits}, answer.Value)
 		}
 		assert.Empty(t, known[0])
 		assert.Equal(t, known[1], known[2])
@@ -86,29 +86,29 @@ func TestAnAgentIsToldWhatComesNext(t *testing.T) {
 		n1.on("takeover", func(wire.Request) (any, error) { return nil, errors.New("refused") })
 		n1.on("read_seqno", func(r wire.Request) (any, error) {
 			ids = append(ids, r.ID)
-			return agentcmd.Seqnos{High: uint64(len(ids))}, nil
+			return workercmd.Seqnos{High: uint64(len(ids))}, nil
 		})
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
-		topology := agentcmd.SetState{Token: token, VB: 7, State: mcbp.VBucketActive}
+		topology := workercmd.SetState{Token: token, VB: 7, State: mcbp.VBucketActive}
 		seqno := func(vb uint16) (high uint64) {
-			answer := <-w.ask("orders", "n1", agentcmd.ReadSeqno{VB: vb})
+			answer := <-w.ask("orders", "n1", workercmd.ReadSeqno{VB: vb})
 			require.NoError(t, answer.Err)
-			return answer.Value.(agentcmd.Seqnos).High
+			return answer.Value.(workercmd.Seqnos).High
 		}
 		for _, goesOn := range []bool{true, false} { // agents of the last release do not
 			n1.goesOn.Store(goesOn)
-			require.NoError(t, (<-w.ask("orders", "n1", agentcmd.Ahead{Command: topology, Next: agentcmd.ReadSeqno{VB: 7}})).Err)
+			require.NoError(t, (<-w.ask("orders", "n1", workercmd.Ahead{Command: topology, Next: workercmd.ReadSeqno{VB: 7}})).Err)
 			first := seqno(7)
 			assert.Equal(t, first, uint64(len(ids)), "it is asked once")
 			assert.True(t, strings.HasSuffix(ids[first-1], wire.NextID("")), "as the next request")
 			assert.Equal(t, first+1, seqno(7), "an answer counts once")
 		}
 		n1.goesOn.Store(true)
-		require.NoError(t, (<-w.ask("orders", "n1", agentcmd.Ahead{Command: topology, Next: agentcmd.ReadSeqno{VB: 7}})).Err)
+		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Ahead{Command: topology, Next: workercmd.ReadSeqno{VB: 7}})).Err)
 		before := uint64(len(ids))
 		require.NoError(t, (<-w.ask("orders", "n1", topology)).Err)
 		assert.Equal(t, before+1, seqno(7), "the topology was set again since")
-		require.Error(t, (<-w.ask("orders", "n1", agentcmd.Ahead{Command: agentcmd.Takeover{Token: token, VB: 7}, Next: agentcmd.ReadSeqno{VB: 7}})).Err)
+		require.Error(t, (<-w.ask("orders", "n1", workercmd.Ahead{Command: workercmd.Takeover{Token: token, VB: 7}, Next: workercmd.ReadSeqno{VB: 7}})).Err)
 		assert.Equal(t, before+2, seqno(7), "nothing comes after a failure")
 	})
 }
@@ -122,13 +122,13 @@ func TestWhatWasDroppedAheadIsAskedForInTheNextSession(t *testing.T) {
 			if asked++; asked == 1 {
 				return nil, &wire.NoSession{Session: r.Session}
 			}
-			return agentcmd.Seqnos{High: 42}, nil
+			return workercmd.Seqnos{High: 42}, nil
 		})
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
-		topology := agentcmd.SetState{Token: token, VB: 7, State: mcbp.VBucketActive}
-		require.NoError(t, (<-w.ask("orders", "n1", agentcmd.Ahead{Command: topology, Next: agentcmd.ReadSeqno{VB: 7}})).Err)
+		topology := workercmd.SetState{Token: token, VB: 7, State: mcbp.VBucketActive}
+		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Ahead{Command: topology, Next: workercmd.ReadSeqno{VB: 7}})).Err)
 		sessions := n1.now().sessions
-		assert.Equal(t, agentcmd.Answer{Value: agentcmd.Seqnos{High: 42}}, <-w.ask("orders", "n1", agentcmd.ReadSeqno{VB: 7}))
+		assert.Equal(t, workercmd.Answer{Value: workercmd.Seqnos{High: 42}}, <-w.ask("orders", "n1", workercmd.ReadSeqno{VB: 7}))
 		assert.Equal(t, sessions, n1.now().sessions)
 	})
 }
@@ -145,12 +145,12 @@ func TestChangesOfAVBucketKeepTheirOrder(t *testing.T) {
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
 		synctest.Wait()
 		n1.log()
-		first := w.ask("orders", "n1", agentcmd.SetStream{Token: token, VB: 1, Producer: "n0"})
-		second := w.ask("orders", "n1", agentcmd.SetStream{Token: token, VB: 1})
-		other := w.ask("orders", "n1", agentcmd.SetStream{Token: token, VB: 2})
-		everything := w.ask("orders", "n1", agentcmd.Release{Token: token})
-		question := w.ask("orders", "n1", agentcmd.Query{})
-		prepare := w.ask("orders", "n1", agentcmd.Prepare{Epoch: 6})
+		first := w.ask("orders", "n1", workercmd.SetStream{Token: token, VB: 1, Producer: "n0"})
+		second := w.ask("orders", "n1", workercmd.SetStream{Token: token, VB: 1})
+		other := w.ask("orders", "n1", workercmd.SetStream{Token: token, VB: 2})
+		everything := w.ask("orders", "n1", workercmd.Release{Token: token})
+		question := w.ask("orders", "n1", workercmd.Query{})
+		prepare := w.ask("orders", "n1", workercmd.Prepare{Epoch: 6})
 		assert.Equal(t, []string{
 			`set_stream orders {"epoch":5,"owner":"rebalance","vb":1,"producer":"n0"}`,
 			`set_stream orders {"epoch":5,"owner":"rebalance","vb":2,"producer":""}`,
@@ -185,7 +185,7 @@ func TestABrokenConnectionEndsNoCommand(t *testing.T) {
 			return nil, nil
 		})
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
-		answered := w.ask("orders", "n1", agentcmd.Takeover{Token: token, VB: 1, Producer: "n0"})
+		answered := w.ask("orders", "n1", workercmd.Takeover{Token: token, VB: 1, Producer: "n0"})
 		n1.cut()
 		require.NoError(t, (<-answered).Err)
 		assert.Len(t, ids, 1)
@@ -201,7 +201,7 @@ func TestACommandOutlivesAFailedConnectionAttempt(t *testing.T) {
 		n1.stop()
 		hangs := n1.network.Listen("n1") // and accepts nobody
 		actortest.Elapse(time.Second)
-		answered := w.ask("orders", "n1", agentcmd.SetStream{Token: token, VB: 1, Producer: "n0"})
+		answered := w.ask("orders", "n1", workercmd.SetStream{Token: token, VB: 1, Producer: "n0"})
 		n1.mu.Lock()
 		n1.listen()
 		n1.mu.Unlock()
@@ -227,7 +227,7 @@ func TestTheRestartOfAnAgentIsTheCauseOfWhatItEnds(t *testing.T) {
 		synctest.Wait()
 		up := dcp.Replication{Bucket: "orders", Producer: "n2", Consumer: "n1"}
 		n1.publish(dcp.ReplicationUp{Link: up, Incarnation: 1})
-		answered := w.ask("orders", "n1", agentcmd.Takeover{Token: token, VB: 1, Producer: "n0"})
+		answered := w.ask("orders", "n1", workercmd.Takeover{Token: token, VB: 1, Producer: "n0"})
 		began := time.Now()
 		n1.stop()
 		close(stuck)
@@ -236,7 +236,7 @@ func TestTheRestartOfAnAgentIsTheCauseOfWhatItEnds(t *testing.T) {
 		require.ErrorAs(t, (<-answered).Err, &restarted)
 		assert.Equal(t, []string{"n2→n1: the agent of n1 was restarted"}, w.crashes())
 		assert.Less(t, time.Since(began), time.Second)
-		require.NoError(t, (<-w.ask("orders", "n1", agentcmd.Query{})).Err, "the bucket was started again")
+		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err, "the bucket was started again")
 		assert.Equal(t, []string{"orders"}, n1.now().buckets)
 	})
 }
@@ -253,7 +253,7 @@ func TestAnswersWaitForTheNewsThatExplainThem(t *testing.T) {
 			return nil, dcp.ErrSocketClosed
 		})
 		for range 20 {
-			answer := <-w.ask("orders", "n1", agentcmd.SetStream{Token: token, VB: 1, Producer: "n0"})
+			answer := <-w.ask("orders", "n1", workercmd.SetStream{Token: token, VB: 1, Producer: "n0"})
 			require.Equal(t, dcp.ErrSocketClosed, answer.Err)
 			require.Equal(t, []string{"n0→n1: " + dcp.ErrSocketClosed.Error()}, w.crashes())
 		}
@@ -275,7 +275,7 @@ func TestLostNewsCountAsCrashes(t *testing.T) {
 		n1.mu.Unlock()
 		actortest.Elapse(2 * beatPause)
 		assert.Equal(t, []string{"n0→n1: news of n1 were lost"}, w.crashes(), "of those before the first session it is only known who was heard")
-		require.NoError(t, (<-w.ask("orders", "n1", agentcmd.Query{})).Err)
+		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err)
 	})
 }
 
@@ -284,22 +284,22 @@ func TestAnAgentThatIsAwayHoldsUpNobodyElse(t *testing.T) {
 		w.agents["n1"].stop()
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
 		require.NoError(t, w.Start(t.Context(), "orders", "n2"))
-		question, change := w.ask("orders", "n1", agentcmd.Query{}), w.ask("orders", "n1", agentcmd.SetStream{Token: token, VB: 1})
-		require.NoError(t, (<-w.ask("orders", "n2", agentcmd.Query{})).Err)
+		question, change := w.ask("orders", "n1", workercmd.Query{}), w.ask("orders", "n1", workercmd.SetStream{Token: token, VB: 1})
+		require.NoError(t, (<-w.ask("orders", "n2", workercmd.Query{})).Err)
 		began := time.Now()
 		var away *UnreachableError
 		require.ErrorAs(t, (<-question).Err, &away)
 		assert.Equal(t, "the agent of n1 does not answer: dial memnet n1: connection refused", away.Error())
-		assert.Equal(t, w.Limit(agentcmd.Query{}), time.Since(began), "sooner than whoever has asked gives up")
+		assert.Equal(t, w.Limit(workercmd.Query{}), time.Since(began), "sooner than whoever has asked gives up")
 		require.ErrorAs(t, (<-change).Err, &away)
 		assert.Equal(t, retryTime, time.Since(began))
 		now := time.Now()
-		require.ErrorAs(t, (<-w.ask("orders", "n1", agentcmd.Query{})).Err, &away)
+		require.ErrorAs(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err, &away)
 		assert.Equal(t, now, time.Now(), "it has been away for long")
 
 		w.agents["n1"].start("1")
 		actortest.Elapse(2 * lastPause)
-		require.NoError(t, (<-w.ask("orders", "n1", agentcmd.Query{})).Err)
+		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err)
 	})
 }
 
@@ -307,13 +307,13 @@ func TestAManagerThatWasReplacedIsToldSo(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
-		require.NoError(t, (<-w.ask("orders", "n1", agentcmd.Query{})).Err)
+		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err)
 		n1.mu.Lock()
 		n1.refuse = &wire.OldTerm{Got: wire.Term{Revision: 1}, Current: wire.Term{Revision: 2}}
 		n1.mu.Unlock()
 		actortest.Elapse(2 * beatPause)
 		var old *wire.OldTerm
-		require.ErrorAs(t, (<-w.ask("orders", "n1", agentcmd.Query{})).Err, &old)
+		require.ErrorAs(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err, &old)
 		last := w.peers[len(w.peers)-1]
 		assert.Equal(t, "n1", last.Node)
 		assert.Equal(t, Refused, last.State)
@@ -337,7 +337,7 @@ func TestAnAgentEndsWhatItsNodeDoesNotServe(t *testing.T) {
 		_, err := w.Stop(t.Context(), "orders", "n1")
 		require.ErrorIs(t, err, syscall.ECONNREFUSED)
 		assert.Less(t, time.Since(began), time.Second, "there is nothing to wait for")
-		assert.Nil(t, w.Agent("orders", "n1"))
+		assert.Nil(t, w.Worker("orders", "n1"))
 		n1.cut()
 		actortest.Elapse(2 * lastPause)
 		assert.Empty(t, n1.now().buckets)
@@ -380,7 +380,7 @@ func TestAgentsAreToldTheNewestOnly(t *testing.T) {
 func TestANodeWithoutItsAgentIsForgotten(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
-		require.NoError(t, (<-w.ask("orders", "n1", agentcmd.Query{})).Err)
+		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err)
 		w.mu.Lock()
 		n1 := w.agents["n1"]
 		delete(w.agents, "n1")
@@ -388,7 +388,7 @@ func TestANodeWithoutItsAgentIsForgotten(t *testing.T) {
 		defer n1.stop()
 		w.Told()
 		synctest.Wait()
-		assert.Nil(t, w.Agent("orders", "n1"))
+		assert.Nil(t, w.Worker("orders", "n1"))
 		assert.ErrorIs(t, w.Call(t.Context(), "n1", "status", "", nil, nil), ErrNoAgent)
 		assert.Equal(t, []string{"orders"}, n1.now().buckets, "whoever moves a node stops its buckets first")
 	})
@@ -397,7 +397,7 @@ func TestANodeWithoutItsAgentIsForgotten(t *testing.T) {
 // Agents of the last release do not.
 func TestAnAgentSaysWhatItsNodeHasConfirmed(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
-		for _, answer := range []any{nil, wire.Ended{Confirmed: agentcmd.Confirmed{7: 100}}} {
+		for _, answer := range []any{nil, wire.Ended{Confirmed: workercmd.Confirmed{7: 100}}} {
 			w.agents["n1"].on(wire.EndRequest, func(wire.Request) (any, error) { return answer, nil })
 			require.NoError(t, w.Start(t.Context(), "orders", "n1"))
 			synctest.Wait()
@@ -422,7 +422,7 @@ func TestANodeThatReturnsGetsNewIDs(t *testing.T) {
 		}
 		for range 2 {
 			require.NoError(t, w.Start(t.Context(), "orders", "n1"))
-			require.NoError(t, (<-w.ask("orders", "n1", agentcmd.DeleteCopy{VB: 1})).Err)
+			require.NoError(t, (<-w.ask("orders", "n1", workercmd.DeleteCopy{VB: 1})).Err)
 			_, err := w.Stop(t.Context(), "orders", "n1")
 			require.NoError(t, err)
 			w.mu.Lock()
@@ -483,10 +483,10 @@ func TestAReleasedAgentIsLeftAloneUntilItsSessionHasEnded(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
-		require.NoError(t, (<-w.ask("orders", "n1", agentcmd.Query{})).Err)
+		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err)
 		actortest.Elapse(10 * lease)
 		before, released := n1.now(), w.Release("n1")
-		answered := w.ask("orders", "n1", agentcmd.SetStream{Token: token, VB: 1})
+		answered := w.ask("orders", "n1", workercmd.SetStream{Token: token, VB: 1})
 		actortest.Elapse(time.Until(released) - time.Millisecond)
 		assert.Equal(t, before.sessions, n1.now().sessions)
 		assert.Less(t, n1.now().until, time.Now())
@@ -499,9 +499,9 @@ func TestAClusterMayGetAnotherUUID(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
-		require.NoError(t, (<-w.ask("orders", "n1", agentcmd.Query{})).Err)
+		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err)
 		w.uuid.Store(new("other"))
-		require.NoError(t, (<-w.ask("orders", "n1", agentcmd.Query{})).Err)
+		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err)
 		assert.Equal(t, "other", n1.now().cluster)
 		assert.Empty(t, w.crashes())
 	})
@@ -516,10 +516,10 @@ func TestAnUnreadableEventIsLostNews(t *testing.T) {
 		up := dcp.ReplicationUp{Link: dcp.Replication{Bucket: "orders", Producer: "n2", Consumer: "n1"}}
 		n1.publish(up)
 		n1.publish(wire.StateSet{Bucket: strings.Repeat("x", maxLine)})
-		require.NoError(t, (<-w.ask("orders", "n1", agentcmd.Query{})).Err)
+		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err)
 		assert.Equal(t, []string{"n2→n1: news of n1 were lost"}, w.crashes())
 		n1.publish(up)
-		require.NoError(t, (<-w.ask("orders", "n1", agentcmd.Query{})).Err)
+		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err)
 		assert.Empty(t, w.crashes())
 	})
 }
@@ -529,7 +529,7 @@ func TestAnAgentThatGoesOnRefusingIsNotFlooded(t *testing.T) {
 		n1 := w.agents["n1"]
 		n1.on("set_stream", func(r wire.Request) (any, error) { return nil, &wire.NoSession{Session: r.Session} })
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
-		answer := <-w.ask("orders", "n1", agentcmd.SetStream{Token: token, VB: 1})
+		answer := <-w.ask("orders", "n1", workercmd.SetStream{Token: token, VB: 1})
 		require.ErrorAs(t, answer.Err, new(*UnreachableError))
 		assert.Less(t, n1.now().sessions, 100)
 	})

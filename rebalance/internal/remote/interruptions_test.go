@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/actors/actortest"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // engine carries out what reaches an agent: each request once, however often it arrives.
@@ -28,7 +28,7 @@ type engine struct {
 }
 
 func (e *engine) setStream(r wire.Request) (any, error) {
-	var change agentcmd.SetStream
+	var change workercmd.SetStream
 	if err := json.Unmarshal(r.Args, &change); err != nil {
 		return nil, err
 	}
@@ -71,7 +71,7 @@ func TestInterruptionsChangeNothing(t *testing.T) {
 			n1 := w.agents["n1"]
 			n1.on("set_stream", e.setStream)
 			require.NoError(t, w.Start(t.Context(), "orders", "n1"))
-			var answers []<-chan agentcmd.Answer
+			var answers []<-chan workercmd.Answer
 			asked := map[uint16][]int{}
 			for step := range 40 {
 				switch random.IntN(8) {
@@ -82,7 +82,7 @@ func TestInterruptionsChangeNothing(t *testing.T) {
 				default:
 					vb := uint16(random.IntN(3))
 					asked[vb] = append(asked[vb], step)
-					answers = append(answers, w.ask("orders", "n1", agentcmd.SetStream{Token: agentcmd.Token{Epoch: uint64(step)}, VB: vb}))
+					answers = append(answers, w.ask("orders", "n1", workercmd.SetStream{Token: workercmd.Token{Epoch: uint64(step)}, VB: vb}))
 				}
 			}
 			for _, answered := range answers {

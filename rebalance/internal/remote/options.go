@@ -13,9 +13,9 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/supervisor"
 )
 
@@ -46,7 +46,7 @@ type Options struct {
 	// Start has the number of connections and the limits for every bucket's replications.
 	Start wire.Start
 	// Limit returns an agent's timeout for a command, 0 for none.
-	Limit  func(agentcmd.Command) time.Duration
+	Limit  func(workercmd.Command) time.Duration
 	Errors *errdata.Codecs
 	// Public converts an agent's errors for the users of the fleet. It is applied to every error in answers, calls, events and peers, and
 	// returns nil for nil.
@@ -57,7 +57,7 @@ type Options struct {
 	SupervisorEvents *actors.Bus[supervisor.Event]
 	// Announce gets each event before Events does, with the agent process that has sent it, if any. It may be nil.
 	Announce func(instance string, e dcp.Event)
-	StateSet func(bucket, node string, s agentcmd.CopyState)
+	StateSet func(bucket, node string, s workercmd.CopyState)
 	// Changed is called when an agent has connected, disconnected, restarted or refused this manager. It must not block.
 	Changed func(Peer)
 	Log     *slog.Logger

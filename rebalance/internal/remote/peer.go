@@ -17,10 +17,10 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
-	"github.com/shearpin/shearpin/rebalance/internal/bucketagent"
+	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 const (
@@ -425,20 +425,20 @@ func sleep(ctx context.Context, d time.Duration, wake <-chan struct{}) {
 }
 
 // records asks the agent for the status of the replications into its node.
-func (p *peer) records(ctx context.Context, withFlights bool) (records []bucketagent.Record) {
-	limit := p.Limit(agentcmd.Query{})
+func (p *peer) records(ctx context.Context, withFlights bool) (records []bucketworker.Record) {
+	limit := p.Limit(workercmd.Query{})
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	var told []wire.Record
 	if err := p.call(ctx, wire.RecordsRequest, "", wire.Records{Brief: !withFlights}, &told); err != nil {
 		for _, bucket := range p.wanted() {
-			records = append(records, bucketagent.Record{Bucket: bucket, Node: p.node, Err: p.public(err)})
+			records = append(records, bucketworker.Record{Bucket: bucket, Node: p.node, Err: p.public(err)})
 		}
 		return records
 	}
 	for _, r := range told {
 		status, flights, err := r.Decode(p.Errors)
-		records = append(records, bucketagent.Record{Bucket: r.Bucket, Node: p.node, Status: status, Flights: flights, Err: p.public(err)})
+		records = append(records, bucketworker.Record{Bucket: r.Bucket, Node: p.node, Status: status, Flights: flights, Err: p.public(err)})
 	}
 	return records
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -23,7 +23,7 @@ type phases struct {
 	// retained are the streams that the first phase keeps open, by node.
 	retained map[string]map[uint16]string
 	broken   engineconn.Failed
-	// patience is how long to wait for streams to open, as in [agentcmd.OpenStreams].
+	// patience is how long to wait for streams to open, as in [workercmd.OpenStreams].
 	patience time.Duration
 	// closeOnlyIfNeeded saves the round trip to nodes that have no stream to close.
 	closeOnlyIfNeeded bool
@@ -43,8 +43,8 @@ func (p *phases) closeStreams(ctx context.Context) {
 		p.retain(d)
 	}
 	closing := keep(p.ready, func(node string) bool { return !p.closeOnlyIfNeeded || !p.retainsAll(node) })
-	_, failed := p.ask(ctx, p.Limits.Apply, closing, "closing streams", func(node string) agentcmd.Command {
-		return agentcmd.ApplyStates{Token: p.token, Retain: p.retained[node]}
+	_, failed := p.ask(ctx, p.Limits.Apply, closing, "closing streams", func(node string) workercmd.Command {
+		return workercmd.ApplyStates{Token: p.token, Retain: p.retained[node]}
 	})
 	maps.Copy(p.broken, failed)
 }
@@ -85,10 +85,10 @@ func (p *phases) retain(d Decision) {
 }
 
 func (p *phases) setStates(ctx context.Context) {
-	commands := map[string]*agentcmd.ApplyStates{}
+	commands := map[string]*workercmd.ApplyStates{}
 	for _, node := range p.ready {
 		if p.broken[node] == nil {
-			commands[node] = &agentcmd.ApplyStates{Token: p.token, Retain: p.retained[node]}
+			commands[node] = &workercmd.ApplyStates{Token: p.token, Retain: p.retained[node]}
 		}
 	}
 	for _, d := range p.decisions {
@@ -100,12 +100,12 @@ func (p *phases) setStates(ctx context.Context) {
 			if action.State == mcbp.VBucketMissing {
 				c.Delete = append(c.Delete, d.VB)
 			} else {
-				c.States = append(c.States, agentcmd.CopyState{VB: d.VB, State: action.State, Topology: action.Topology})
+				c.States = append(c.States, workercmd.CopyState{VB: d.VB, State: action.State, Topology: action.Topology})
 			}
 		}
 	}
 	done, failed := each(p.run, slices.Sorted(maps.Keys(commands)), "applying states", func(node string) (struct{}, error) {
-		_, err := p.Agents.Ask(ctx, p.Limits.Apply, p.bucket, node, *commands[node])
+		_, err := p.Workers.Ask(ctx, p.Limits.Apply, p.bucket, node, *commands[node])
 		if err == nil {
 			p.rememberPromotions(ctx, node, commands[node].States)
 		}
@@ -120,17 +120,17 @@ func (p *phases) setStates(ctx context.Context) {
 
 // rememberPromotions records how much data each new active had if some of it was not on disk. If a copy has less by now, its
 // engine was restarted and has only what was on disk, so the engine's own failover log is right.
-func (p *phases) rememberPromotions(ctx context.Context, node string, states []agentcmd.CopyState) {
+func (p *phases) rememberPromotions(ctx context.Context, node string, states []workercmd.CopyState) {
 	for _, s := range states {
 		was := p.answers[node].Copies[s.VB]
 		if s.State != mcbp.VBucketActive || was.State == mcbp.VBucketActive || was.Persisted >= was.Complete {
 			continue
 		}
-		value, err := p.Agents.Ask(ctx, p.Limits.Query, p.bucket, node, agentcmd.ReadHistory{VB: s.VB})
+		value, err := p.Workers.Ask(ctx, p.Limits.Query, p.bucket, node, workercmd.ReadHistory{VB: s.VB})
 		if err != nil {
 			return // a hung node would cost this timeout for every vbucket, and a failover waits for this
 		}
-		if answer, ok := value.(agentcmd.History); ok && len(answer.Entries) > 0 && answer.High >= was.Complete {
+		if answer, ok := value.(workercmd.History); ok && len(answer.Entries) > 0 && answer.High >= was.Complete {
 			p.promotions.Remember(p.bucket, s.VB, kv.FailoverEntry{UUID: answer.Entries[0].UUID, Seqno: was.Complete})
 		}
 	}
@@ -210,11 +210,11 @@ func (s *streams) producer(vb uint16) string {
 
 func (p *phases) openOn(ctx context.Context, node string, s *streams) error {
 	var errs []error
-	for _, part := range []agentcmd.OpenStreams{{Token: p.token, Streams: s.resume, Resume: true, Patience: p.patience}, {Token: p.token, Streams: s.open}} {
+	for _, part := range []workercmd.OpenStreams{{Token: p.token, Streams: s.resume, Resume: true, Patience: p.patience}, {Token: p.token, Streams: s.open}} {
 		if len(part.Streams) == 0 {
 			continue
 		}
-		_, err := p.Agents.Ask(ctx, p.Limits.Apply, p.bucket, node, part)
+		_, err := p.Workers.Ask(ctx, p.Limits.Apply, p.bucket, node, part)
 		refused, err := rollbacks(err)
 		s.refused, errs = append(s.refused, refused...), append(errs, err)
 	}
@@ -284,15 +284,15 @@ func (p *phases) admit(ctx context.Context) {
 	_, _ = each(p.run, slices.Sorted(maps.Keys(shut)), "letting clients in", func(node string) (any, error) {
 		if vbs := shut[node]; len(vbs) > 0 {
 			p.log("janitor").Warn("undecided_copies_made_dead", "node", node, "vbs", vbs)
-			dead := agentcmd.ApplyStates{Token: p.token, Retain: p.retained[node]}
+			dead := workercmd.ApplyStates{Token: p.token, Retain: p.retained[node]}
 			for _, vb := range vbs {
-				dead.States = append(dead.States, agentcmd.CopyState{VB: vb, State: mcbp.VBucketDead})
+				dead.States = append(dead.States, workercmd.CopyState{VB: vb, State: mcbp.VBucketDead})
 			}
-			if _, err := p.Agents.Ask(ctx, p.Limits.Apply, p.bucket, node, dead); err != nil {
+			if _, err := p.Workers.Ask(ctx, p.Limits.Apply, p.bucket, node, dead); err != nil {
 				return nil, err
 			}
 		}
-		if _, err := p.Agents.Ask(ctx, p.Limits.Query, p.bucket, node, agentcmd.EnableTraffic{Token: p.token}); err != nil {
+		if _, err := p.Workers.Ask(ctx, p.Limits.Query, p.bucket, node, workercmd.EnableTraffic{Token: p.token}); err != nil {
 			return nil, err
 		}
 		return nil, p.withGaps(ctx, p.doc, func(g *Gaps) bool { g.Admitted(node, p.now().UTC().Round(0)); return false })

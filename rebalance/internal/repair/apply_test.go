@@ -11,13 +11,13 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 func TestAVBucketThatIsHeldKeepsWhatIsWanted(t *testing.T) {
-	l := &look{answers: map[string]agentcmd.Copies{"n1": {Wanted: map[uint16]string{5: "n0"}}}}
+	l := &look{answers: map[string]workercmd.Copies{"n1": {Wanted: map[uint16]string{5: "n0"}}}}
 	p := l.phases(nil)
 	p.retained["n1"] = map[uint16]string{}
 	p.retain(Decision{VB: 5, Hold: &Hold{Why: NoAnswer, Nodes: []string{"n2"}}})
@@ -27,7 +27,7 @@ func TestAVBucketThatIsHeldKeepsWhatIsWanted(t *testing.T) {
 // Its replication would end, and with it the metric that tells that it is down.
 func TestANodeThatDoesNotAnswerKeepsTheStreamsOfTheMap(t *testing.T) {
 	r := begun(nil, vbmap.Chain{"n0", "n1"}, vbmap.Chain{"n1", "n0"}, vbmap.Chain{"n0", "n2"})
-	p := (&look{run: r, answers: map[string]agentcmd.Copies{"n0": {}, "n2": {}}}).phases(nil)
+	p := (&look{run: r, answers: map[string]workercmd.Copies{"n0": {}, "n2": {}}}).phases(nil)
 	p.retained["n1"], p.retained["n2"] = map[uint16]string{}, map[uint16]string{}
 	for vb := range uint16(3) {
 		p.retain(Decision{VB: vb, Hold: &Hold{Why: NoAnswer, Nodes: []string{"n1"}}})
@@ -36,36 +36,40 @@ func TestANodeThatDoesNotAnswerKeepsTheStreamsOfTheMap(t *testing.T) {
 	assert.Empty(t, p.retained["n2"], "it has said that there is none")
 }
 
-// askAgents is agents that can only be asked.
-type askAgents func(node string, c agentcmd.Command) (any, error)
+// askWorkers is workers that can only be asked.
+type askWorkers func(node string, c workercmd.Command) (any, error)
 
-func (askAgents) Start(context.Context, string, string) error                       { return nil }
-func (askAgents) Stop(context.Context, string, string) error                        { return nil }
-func (askAgents) Create(context.Context, string, string) error                      { return nil }
-func (askAgents) Demote(context.Context, string, string, []uint16) error            { return nil }
-func (askAgents) Admit(context.Context, string, string) error                       { return nil }
-func (askAgents) Renew(context.Context, string, string) (agentcmd.Confirmed, error) { return nil, nil }
-func (askAgents) Heard(string) bool                                                 { return false }
-func (askAgents) LastHeard(string) time.Time                                        { return time.Time{} }
+func (askWorkers) Start(context.Context, string, string) error            { return nil }
+func (askWorkers) Stop(context.Context, string, string) error             { return nil }
+func (askWorkers) Create(context.Context, string, string) error           { return nil }
+func (askWorkers) Demote(context.Context, string, string, []uint16) error { return nil }
+func (askWorkers) Admit(context.Context, string, string) error            { return nil }
+func (askWorkers) Renew(context.Context, string, string) (workercmd.Confirmed, error) {
+	return nil, nil
+}
 
-func (askAgents) Interrupted(string) time.Time { return time.Time{} }
+func (askWorkers) Heard(string) bool { return false }
 
-func (askAgents) Dropped(string, error) (time.Time, bool) { return time.Time{}, false }
+func (askWorkers) LastHeard(string) time.Time { return time.Time{} }
 
-func (askAgents) Newest(context.Context, string, string) (time.Time, error) { return time.Time{}, nil }
+func (askWorkers) Interrupted(string) time.Time { return time.Time{} }
 
-func (askAgents) Quiesce(context.Context, string, string, func(context.Context, map[uint16]kv.VBucketInfo) bool) (bool, error) {
+func (askWorkers) Dropped(string, error) (time.Time, bool) { return time.Time{}, false }
+
+func (askWorkers) Newest(context.Context, string, string) (time.Time, error) { return time.Time{}, nil }
+
+func (askWorkers) Quiesce(context.Context, string, string, func(context.Context, map[uint16]kv.VBucketInfo) bool) (bool, error) {
 	return false, nil
 }
 
-func (a askAgents) Ask(_ context.Context, _ time.Duration, _, node string, c agentcmd.Command) (any, error) {
+func (a askWorkers) Ask(_ context.Context, _ time.Duration, _, node string, c workercmd.Command) (any, error) {
 	return a(node, c)
 }
 
 // currentMaps finds every map as new as the copies.
 type currentMaps struct{ Maps }
 
-func (currentMaps) Check(context.Context, store.BucketDoc, map[string]agentcmd.Copies) error {
+func (currentMaps) Check(context.Context, store.BucketDoc, map[string]workercmd.Copies) error {
 	return nil
 }
 
@@ -73,8 +77,8 @@ func (currentMaps) Gaps(context.Context, string) ([]byte, error) { return nil, n
 
 func (currentMaps) KeepGaps(context.Context, string, []byte) error { return nil }
 
-func begun(agents askAgents, chains ...vbmap.Chain) *run {
-	r := New(Env{Agents: agents, Maps: currentMaps{}}).begin("orders")
+func begun(agents askWorkers, chains ...vbmap.Chain) *run {
+	r := New(Env{Workers: agents, Maps: currentMaps{}}).begin("orders")
 	r.doc = store.BucketDoc{Name: "orders", Map: chains, Servers: vbmap.Map(chains).Nodes()}
 	r.ready = r.doc.Servers
 	return r
@@ -88,21 +92,23 @@ func TestAPromotionIsRememberedOnlyIfTheMemoryIsStillThere(t *testing.T) {
 		107: 100, // clients have written since
 		90:  90,  // the engine was killed and restarted before
 	} {
-		r := begun(func(string, agentcmd.Command) (any, error) { return agentcmd.History{Entries: engine, High: high}, nil })
-		l := &look{run: r, answers: map[string]agentcmd.Copies{"n1": {Copies: map[uint16]agentcmd.Copy{
+		r := begun(func(string, workercmd.Command) (any, error) {
+			return workercmd.History{Entries: engine, High: high}, nil
+		})
+		l := &look{run: r, answers: map[string]workercmd.Copies{"n1": {Copies: map[uint16]workercmd.Copy{
 			5: {State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, Persisted: 90, UUID: 1},
 		}}}}
-		l.phases(nil).rememberPromotions(t.Context(), "n1", []agentcmd.CopyState{{VB: 5, State: mcbp.VBucketActive}})
+		l.phases(nil).rememberPromotions(t.Context(), "n1", []workercmd.CopyState{{VB: 5, State: mcbp.VBucketActive}})
 		assert.Equal(t, begins, r.promotions.Corrected("orders", 5, engine)[0].Seqno, "at seqno %d", high)
 	}
 }
 
 func TestANodeThatFreezesAfterItsPromotionIsAskedOnce(t *testing.T) {
 	asked := 0
-	r := begun(func(string, agentcmd.Command) (any, error) { asked++; return nil, context.DeadlineExceeded })
-	was := agentcmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, Persisted: 90}
-	l := &look{run: r, answers: map[string]agentcmd.Copies{"n1": {Copies: map[uint16]agentcmd.Copy{5: was, 6: was}}}}
-	l.phases(nil).rememberPromotions(t.Context(), "n1", []agentcmd.CopyState{{VB: 5, State: mcbp.VBucketActive}, {VB: 6, State: mcbp.VBucketActive}})
+	r := begun(func(string, workercmd.Command) (any, error) { asked++; return nil, context.DeadlineExceeded })
+	was := workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, Persisted: 90}
+	l := &look{run: r, answers: map[string]workercmd.Copies{"n1": {Copies: map[uint16]workercmd.Copy{5: was, 6: was}}}}
+	l.phases(nil).rememberPromotions(t.Context(), "n1", []workercmd.CopyState{{VB: 5, State: mcbp.VBucketActive}, {VB: 6, State: mcbp.VBucketActive}})
 	assert.Equal(t, 1, asked)
 }
 
@@ -111,15 +117,15 @@ func TestOnlyTheReplicaThatWasRefusedMayRollBack(t *testing.T) {
 	chain := vbmap.Chain{"n1", "n2", "n3"}
 	var mu sync.Mutex
 	resumed := map[string][]bool{}
-	r := begun(func(node string, c agentcmd.Command) (any, error) {
+	r := begun(func(node string, c workercmd.Command) (any, error) {
 		switch c := c.(type) {
-		case agentcmd.Query:
-			is := agentcmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, UUID: 1}
+		case workercmd.Query:
+			is := workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, UUID: 1}
 			if node == "n1" {
 				is.State, is.Topology = mcbp.VBucketActive, [][]string{chain}
 			}
-			return agentcmd.Copies{Copies: map[uint16]agentcmd.Copy{0: is}, Admits: true}, nil
-		case agentcmd.OpenStreams:
+			return workercmd.Copies{Copies: map[uint16]workercmd.Copy{0: is}, Admits: true}, nil
+		case workercmd.OpenStreams:
 			mu.Lock()
 			defer mu.Unlock()
 			resumed[node] = append(resumed[node], c.Resume)
@@ -137,15 +143,15 @@ func TestOnlyTheReplicaThatWasRefusedMayRollBack(t *testing.T) {
 // The active was killed after the copies were compared for the second time, and was back before the stream was asked for.
 func TestARollbackThatIsRefusedAgainIsComparedAgain(t *testing.T) {
 	asked := []bool{}
-	r := begun(func(node string, c agentcmd.Command) (any, error) {
+	r := begun(func(node string, c workercmd.Command) (any, error) {
 		switch c := c.(type) {
-		case agentcmd.Query:
-			is := agentcmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, UUID: 1}
+		case workercmd.Query:
+			is := workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, UUID: 1}
 			if node == "n1" {
 				is.State, is.Topology = mcbp.VBucketActive, [][]string{{"n1", "n2"}}
 			}
-			return agentcmd.Copies{Copies: map[uint16]agentcmd.Copy{0: is}, Admits: true}, nil
-		case agentcmd.OpenStreams:
+			return workercmd.Copies{Copies: map[uint16]workercmd.Copy{0: is}, Admits: true}, nil
+		case workercmd.OpenStreams:
 			asked = append(asked, c.Resume)
 			if len(asked) < 3 {
 				return nil, &dcp.ApplyError{ByVB: map[uint16]error{0: &dcp.RollbackRefused{VB: 0, Seqno: 90}}}
@@ -163,24 +169,24 @@ func TestARollbackThatIsRefusedAgainIsComparedAgain(t *testing.T) {
 // One node cannot be repaired. Vbuckets that have nothing to do with it still get the rollback that they need.
 func TestABrokenNodeDoesNotKeepOthersFromRollingBack(t *testing.T) {
 	chains := []vbmap.Chain{{"n1", "n2"}, {"n3", "n4"}}
-	r := begun(func(node string, c agentcmd.Command) (any, error) {
+	r := begun(func(node string, c workercmd.Command) (any, error) {
 		switch c := c.(type) {
-		case agentcmd.Query:
-			answer := agentcmd.Copies{Copies: map[uint16]agentcmd.Copy{}, Admits: true}
+		case workercmd.Query:
+			answer := workercmd.Copies{Copies: map[uint16]workercmd.Copy{}, Admits: true}
 			for vb, chain := range chains {
 				switch node {
 				case chain[0]:
-					answer.Copies[uint16(vb)] = agentcmd.Copy{State: mcbp.VBucketActive, HighSeqno: 100, Complete: 100, UUID: 1}
+					answer.Copies[uint16(vb)] = workercmd.Copy{State: mcbp.VBucketActive, HighSeqno: 100, Complete: 100, UUID: 1}
 				case chain[1]:
-					answer.Copies[uint16(vb)] = agentcmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, UUID: 1}
+					answer.Copies[uint16(vb)] = workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, UUID: 1}
 				}
 			}
 			return answer, nil
-		case agentcmd.ApplyStates:
+		case workercmd.ApplyStates:
 			if node == "n3" && len(c.States) > 0 {
 				return nil, context.DeadlineExceeded
 			}
-		case agentcmd.OpenStreams:
+		case workercmd.OpenStreams:
 			if c.Resume {
 				return nil, &dcp.ApplyError{ByVB: map[uint16]error{0: &dcp.RollbackRefused{VB: 0, Seqno: 90}}}
 			}
@@ -194,11 +200,11 @@ func TestABrokenNodeDoesNotKeepOthersFromRollingBack(t *testing.T) {
 }
 
 func TestANodeThatIsKilledAgainSoonAfterItWasLetInMayHaveForgottenChanges(t *testing.T) {
-	is := func(state mcbp.VBucketState, seqno uint64) map[uint16]agentcmd.Copy {
-		return map[uint16]agentcmd.Copy{0: {State: state, HighSeqno: seqno, Complete: seqno, Persisted: seqno, UUID: 1}}
+	is := func(state mcbp.VBucketState, seqno uint64) map[uint16]workercmd.Copy {
+		return map[uint16]workercmd.Copy{0: {State: state, HighSeqno: seqno, Complete: seqno, Persisted: seqno, UUID: 1}}
 	}
-	r := begun(func(string, agentcmd.Command) (any, error) { return nil, nil }, vbmap.Chain{"n1", "n2"})
-	l := &look{run: r, answers: map[string]agentcmd.Copies{
+	r := begun(func(string, workercmd.Command) (any, error) { return nil, nil }, vbmap.Chain{"n1", "n2"})
+	l := &look{run: r, answers: map[string]workercmd.Copies{
 		"n1": {Copies: is(mcbp.VBucketActive, 100), Admits: true},
 		"n2": {Copies: is(mcbp.VBucketReplica, 100), Streams: map[uint16]string{0: "n1"}},
 	}}
@@ -206,7 +212,7 @@ func TestANodeThatIsKilledAgainSoonAfterItWasLetInMayHaveForgottenChanges(t *tes
 	assert.NoError(t, err)
 	assert.Empty(t, gaps, "it has caught up")
 	l.phases(nil).admit(t.Context())
-	gaps, err = r.observe(t.Context(), time.Now(), map[string]agentcmd.Copies{"n2": {Copies: is(mcbp.VBucketReplica, 90)}})
+	gaps, err = r.observe(t.Context(), time.Now(), map[string]workercmd.Copies{"n2": {Copies: is(mcbp.VBucketReplica, 90)}})
 	assert.NoError(t, err)
 	assert.True(t, gaps[copyKey{0, "n2"}].Forgot)
 }

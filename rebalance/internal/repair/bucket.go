@@ -115,7 +115,7 @@ func (r *run) createAgain(ctx context.Context) {
 	}
 	r.log("janitor").Warn("bucket_created_again", "nodes", bare)
 	_, _ = each(r, bare, "creating the bucket again", func(node string) (struct{}, error) {
-		return struct{}{}, r.Agents.Create(ctx, r.bucket, node)
+		return struct{}{}, r.Workers.Create(ctx, r.bucket, node)
 	})
 }
 

@@ -9,7 +9,7 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -53,7 +53,7 @@ type engineNode struct {
 	wanted string
 	live   bool
 	// confirmed is the most that the agent has seen the node confirm, nil if it has had no stream since it was started.
-	confirmed agentcmd.Confirmed
+	confirmed workercmd.Confirmed
 	// hangs means that the links into the node carry nothing. heard is when each last did, by producer.
 	hangs bool
 	heard [3]time.Time
@@ -70,7 +70,7 @@ func (n *engineNode) receives(producer string) bool {
 
 func (n *engineNode) receive(changes []modelChange) {
 	n.changes = changes
-	n.confirmed = agentcmd.Confirmed{0: max(n.confirmed[0], n.prepared())}
+	n.confirmed = workercmd.Confirmed{0: max(n.confirmed[0], n.prepared())}
 }
 
 // branch begins a new branch of a copy's history.
@@ -115,7 +115,7 @@ func (m *model) cut(name string) {
 }
 
 // setState is on disk at once.
-func (m *model) setState(name string, s agentcmd.CopyState) {
+func (m *model) setState(name string, s workercmd.CopyState) {
 	n := m.node(name)
 	if n.state != s.State {
 		m.cut(name)
@@ -127,13 +127,13 @@ func (m *model) setState(name string, s agentcmd.CopyState) {
 	n.disk = n.engineCopy
 }
 
-func (m *model) answer(n *engineNode) agentcmd.Copies {
-	answer := agentcmd.Copies{
-		Admits: n.admits, Copies: map[uint16]agentcmd.Copy{}, Streams: map[uint16]string{}, Wanted: map[uint16]string{},
+func (m *model) answer(n *engineNode) workercmd.Copies {
+	answer := workercmd.Copies{
+		Admits: n.admits, Copies: map[uint16]workercmd.Copy{}, Streams: map[uint16]string{}, Wanted: map[uint16]string{},
 		Heard: map[string]time.Duration{}, Silent: map[string]time.Duration{},
 	}
 	if n.state != mcbp.VBucketMissing {
-		answer.Copies[0] = agentcmd.Copy{
+		answer.Copies[0] = workercmd.Copy{
 			State: n.state, Topology: n.topology, HighSeqno: n.high(), Complete: n.high(), HighPrepared: n.prepared(), Persisted: n.disk.high(), UUID: n.history[0].UUID,
 		}
 	}
@@ -154,13 +154,13 @@ func (m *model) answer(n *engineNode) agentcmd.Copies {
 	return answer
 }
 
-// modelAgents implements [Agents] and modelMaps [Maps].
+// modelWorkers implements [Workers] and modelMaps [Maps].
 type (
-	modelAgents struct{ *locked }
-	modelMaps   struct{ *locked }
+	modelWorkers struct{ *locked }
+	modelMaps    struct{ *locked }
 )
 
-func (a modelAgents) Ask(_ context.Context, _ time.Duration, _, node string, c agentcmd.Command) (any, error) {
+func (a modelWorkers) Ask(_ context.Context, _ time.Duration, _, node string, c workercmd.Command) (any, error) {
 	a.Lock()
 	defer a.Unlock()
 	n := a.node(node)
@@ -168,17 +168,17 @@ func (a modelAgents) Ask(_ context.Context, _ time.Duration, _, node string, c a
 		return nil, errModelDown
 	}
 	switch c := c.(type) {
-	case agentcmd.Query:
+	case workercmd.Query:
 		return a.answer(n), nil
-	case agentcmd.ReadHistory:
-		return agentcmd.History{Entries: n.history, High: n.high(), HighPrepared: n.prepared()}, nil
-	case agentcmd.EnableTraffic:
+	case workercmd.ReadHistory:
+		return workercmd.History{Entries: n.history, High: n.high(), HighPrepared: n.prepared()}, nil
+	case workercmd.EnableTraffic:
 		n.admits = true
-	case agentcmd.EndStreams:
+	case workercmd.EndStreams:
 		if slices.Contains(c.Producers, n.wanted) {
 			n.wanted, n.live = "", false
 		}
-	case agentcmd.ApplyStates:
+	case workercmd.ApplyStates:
 		if c.Retain[0] != n.wanted {
 			n.wanted, n.live = "", false
 		}
@@ -188,19 +188,19 @@ func (a modelAgents) Ask(_ context.Context, _ time.Duration, _, node string, c a
 		if len(c.Delete) > 0 {
 			n.engineCopy, n.disk = engineCopy{}, engineCopy{}
 		}
-	case agentcmd.OpenStreams:
+	case workercmd.OpenStreams:
 		n.wanted, n.live = c.Streams[0], n.live && n.wanted == c.Streams[0]
 		return nil, a.connect(n, !c.Resume)
 	}
 	return nil, nil //nolint:nilnil // the other commands have no answer
 }
 
-func (a modelAgents) Stop(ctx context.Context, bucket, node string) error {
+func (a modelWorkers) Stop(ctx context.Context, bucket, node string) error {
 	_, err := a.Renew(ctx, bucket, node)
 	return err
 }
 
-func (a modelAgents) Renew(_ context.Context, _, node string) (confirmed agentcmd.Confirmed, _ error) {
+func (a modelWorkers) Renew(_ context.Context, _, node string) (confirmed workercmd.Confirmed, _ error) {
 	a.Lock()
 	defer a.Unlock()
 	n := a.node(node)
@@ -208,28 +208,28 @@ func (a modelAgents) Renew(_ context.Context, _, node string) (confirmed agentcm
 	return confirmed, nil
 }
 
-func (a modelAgents) LastHeard(node string) time.Time {
+func (a modelWorkers) LastHeard(node string) time.Time {
 	if n := a.node(node); !n.stopped.Before(a.managerSince) {
 		return n.stopped
 	}
 	return time.Time{}
 }
 
-func (a modelAgents) Interrupted(node string) time.Time { return a.LastHeard(node) }
+func (a modelWorkers) Interrupted(node string) time.Time { return a.LastHeard(node) }
 
 // Newest answers as engines 8.0 do after a restart.
-func (a modelAgents) Newest(context.Context, string, string) (time.Time, error) {
+func (a modelWorkers) Newest(context.Context, string, string) (time.Time, error) {
 	return a.now.Add(1), nil
 }
 
-func (a modelAgents) Heard(node string) bool                               { return a.node(node).up }
-func (modelAgents) Start(context.Context, string, string) error            { return nil }
-func (modelAgents) Create(context.Context, string, string) error           { return nil }
-func (modelAgents) Admit(context.Context, string, string) error            { return errModelDown }
-func (modelAgents) Demote(context.Context, string, string, []uint16) error { return errModelDown }
-func (modelAgents) Dropped(string, error) (time.Time, bool)                { return time.Time{}, true }
+func (a modelWorkers) Heard(node string) bool                               { return a.node(node).up }
+func (modelWorkers) Start(context.Context, string, string) error            { return nil }
+func (modelWorkers) Create(context.Context, string, string) error           { return nil }
+func (modelWorkers) Admit(context.Context, string, string) error            { return errModelDown }
+func (modelWorkers) Demote(context.Context, string, string, []uint16) error { return errModelDown }
+func (modelWorkers) Dropped(string, error) (time.Time, bool)                { return time.Time{}, true }
 
-func (modelAgents) Quiesce(context.Context, string, string, func(context.Context, map[uint16]kv.VBucketInfo) bool) (bool, error) {
+func (modelWorkers) Quiesce(context.Context, string, string, func(context.Context, map[uint16]kv.VBucketInfo) bool) (bool, error) {
 	return false, errModelDown
 }
 
@@ -259,7 +259,7 @@ func (m modelMaps) Gaps(context.Context, string) ([]byte, error) {
 	return []byte(m.stored), nil
 }
 
-func (modelMaps) Check(context.Context, store.BucketDoc, map[string]agentcmd.Copies) error {
+func (modelMaps) Check(context.Context, store.BucketDoc, map[string]workercmd.Copies) error {
 	return nil
 }
 func (modelMaps) NextEpoch(context.Context) (uint64, error)   { return 1, nil }

@@ -98,7 +98,7 @@ func newModel(replicas int) model {
 // manage calls f with the manager's repairer.
 func (m *model) manage(f func(ctx context.Context, r *Repairer)) {
 	shared := &locked{model: m}
-	r := New(Env{Agents: modelAgents{shared}, Maps: modelMaps{shared}, Log: slog.New(slog.DiscardHandler)})
+	r := New(Env{Workers: modelWorkers{shared}, Maps: modelMaps{shared}, Log: slog.New(slog.DiscardHandler)})
 	r.now = func() time.Time { return m.now }
 	record := r.gaps.record("b")
 	if m.gaps != nil {

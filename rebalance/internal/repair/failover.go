@@ -8,9 +8,9 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -113,10 +113,10 @@ func (f *failover) begin(ctx context.Context) bool {
 		return false
 	}
 	_, failed := engineconn.Each(f.nodes, func(node string) (struct{}, error) {
-		return struct{}{}, f.Agents.Stop(ctx, f.bucket, node)
+		return struct{}{}, f.Workers.Stop(ctx, f.bucket, node)
 	})
 	for node, err := range failed {
-		if at, ok := f.Agents.Dropped(node, err); ok {
+		if at, ok := f.Workers.Dropped(node, err); ok {
 			f.beyond = append(f.beyond, node)
 			f.dropped = later(f.dropped, at)
 			delete(failed, node)
@@ -151,9 +151,9 @@ func (f *failover) expel(ctx context.Context) bool {
 		f.failed(context.Cause(ctx))
 		return false
 	}
-	answers, _ := each(f.run, f.ready, "ending takeovers", func(node string) (agentcmd.Expelled, error) {
-		value, err := f.Agents.Ask(ctx, f.Limits.Query, f.bucket, node, agentcmd.Expel{Consumers: f.beyond})
-		answer, _ := value.(agentcmd.Expelled)
+	answers, _ := each(f.run, f.ready, "ending takeovers", func(node string) (workercmd.Expelled, error) {
+		value, err := f.Workers.Ask(ctx, f.Limits.Query, f.bucket, node, workercmd.Expel{Consumers: f.beyond})
+		answer, _ := value.(workercmd.Expelled)
 		return answer, err
 	})
 	f.ready = slices.Sorted(maps.Keys(answers))
@@ -168,8 +168,8 @@ func (f *failover) expel(ctx context.Context) bool {
 func (f *failover) replace(ctx context.Context) {
 	// A survivor may still receive data until its streams from the nodes have ended. One that does not end them counts as not
 	// answering.
-	f.ready, _ = f.ask(ctx, f.Limits.Query, f.ready, "ending streams", func(string) agentcmd.Command {
-		return agentcmd.EndStreams{Token: f.token, Producers: f.nodes}
+	f.ready, _ = f.ask(ctx, f.Limits.Query, f.ready, "ending streams", func(string) workercmd.Command {
+		return workercmd.EndStreams{Token: f.token, Producers: f.nodes}
 	})
 	l := f.look(ctx, f.ready)
 	var err error
@@ -221,7 +221,7 @@ func (f *failover) dismiss(ctx context.Context, l *look) error {
 	if len(silent) == 0 {
 		return nil
 	}
-	confirmed, failed := engineconn.Each(silent, func(node string) (agentcmd.Confirmed, error) { return f.Agents.Renew(ctx, f.bucket, node) })
+	confirmed, failed := engineconn.Each(silent, func(node string) (workercmd.Confirmed, error) { return f.Workers.Renew(ctx, f.bucket, node) })
 	if len(failed) > 0 {
 		f.log("failover").Info("confirmed_writes_unknown", "err", failed)
 	}
@@ -284,7 +284,7 @@ func (f *failover) demote(ctx context.Context, p *phases) {
 				lost = append(lost, d.VB)
 			}
 		}
-		return struct{}{}, f.Agents.Demote(ctx, f.bucket, node, lost)
+		return struct{}{}, f.Workers.Demote(ctx, f.bucket, node, lost)
 	})
 	f.stopped = keep(f.stopped, func(node string) bool { return failed[node] == nil })
 }

@@ -12,25 +12,25 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// farAgents are agents of which that of n3 cannot be reached, and begins nothing any more after six seconds.
-type farAgents struct {
-	askAgents
+// farWorkers has an unreachable agent on n3, which starts no new work after six seconds.
+type farWorkers struct {
+	askWorkers
 	until time.Time
 }
 
-func (a farAgents) Stop(_ context.Context, _, node string) error {
+func (a farWorkers) Stop(_ context.Context, _, node string) error {
 	if node == "n3" {
 		return errors.New("no answer")
 	}
 	return nil
 }
 
-func (a farAgents) Dropped(node string, _ error) (time.Time, bool) { return a.until, node == "n3" }
+func (a farWorkers) Dropped(node string, _ error) (time.Time, bool) { return a.until, node == "n3" }
 
 // claimedMaps has one bucket.
 type claimedMaps struct {
@@ -61,13 +61,13 @@ func TestTakeoversOfANodeOutOfReachEndBeforeAnybodyIsAsked(t *testing.T) {
 				began := time.Now()
 				var mu sync.Mutex
 				prepared, asked := map[string]bool{}, []string(nil)
-				agents := farAgents{until: began.Add(6 * time.Second), askAgents: func(node string, command agentcmd.Command) (any, error) {
+				agents := farWorkers{until: began.Add(6 * time.Second), askWorkers: func(node string, command workercmd.Command) (any, error) {
 					mu.Lock()
 					defer mu.Unlock()
 					switch command := command.(type) {
-					case agentcmd.Prepare:
+					case workercmd.Prepare:
 						prepared[node] = true
-					case agentcmd.Expel:
+					case workercmd.Expel:
 						assert.Equal(t, []string{"n3"}, command.Consumers)
 						assert.True(t, prepared[node])
 						assert.Equal(t, 6*time.Second, time.Since(began))
@@ -75,12 +75,12 @@ func TestTakeoversOfANodeOutOfReachEndBeforeAnybodyIsAsked(t *testing.T) {
 						if node == "n2" {
 							return nil, errors.New("one is left")
 						}
-						return agentcmd.Expelled{Dead: []uint16{0}}, nil
+						return workercmd.Expelled{Dead: []uint16{0}}, nil
 					}
 					return nil, nil
 				}}
 				doc := store.BucketDoc{Name: "orders", Map: chains, Target: c.target, Servers: []string{"n1", "n2", "n3"}}
-				r := New(Env{Agents: agents, Maps: claimedMaps{doc: doc}, Log: slog.New(slog.DiscardHandler)})
+				r := New(Env{Workers: agents, Maps: claimedMaps{doc: doc}, Log: slog.New(slog.DiscardHandler)})
 				f := &failover{run: r.begin("orders"), nodes: c.nodes}
 				require.True(t, f.begin(t.Context()))
 				assert.ElementsMatch(t, c.want, asked)

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -123,7 +123,7 @@ func (g *Gaps) keepFences(epoch uint64) (changed bool) {
 
 // nextTopology returns the topology for the serving active of a vbucket that can't be repaired, and the replica that it newly fences, if any.
 // ok is false if nothing has to be set.
-func (g *Gaps) nextTopology(now time.Time, vb uint16, chain vbmap.Chain, answers map[string]agentcmd.Copies) (topology vbmap.Chain, fences string, ok bool) {
+func (g *Gaps) nextTopology(now time.Time, vb uint16, chain vbmap.Chain, answers map[string]workercmd.Copies) (topology vbmap.Chain, fences string, ok bool) {
 	current := answers[chain.Active()].Copies[vb].Topology
 	follows := func(node string) bool { return answers[node].Streams[vb] == chain.Active() }
 	// Beside a replica that lags, a fence could not be proved, and would make durable writes wait for that replica.
@@ -145,7 +145,7 @@ func (g *Gaps) nextTopology(now time.Time, vb uint16, chain vbmap.Chain, answers
 
 // fence sets and lifts the fences of vbuckets that wait for a silent node. Other vbuckets get their topology with their repair.
 func (p *phases) fence(ctx context.Context) {
-	states, fenced := map[string][]agentcmd.CopyState{}, map[string][]copyKey{}
+	states, fenced := map[string][]workercmd.CopyState{}, map[string][]copyKey{}
 	err := p.withGaps(ctx, p.doc, func(g *Gaps) (changed bool) {
 		for _, d := range p.decisions {
 			if !g.used || !p.mayFence(d) {
@@ -155,7 +155,7 @@ func (p *phases) fence(ctx context.Context) {
 			if !ok {
 				continue
 			}
-			active, state := d.Chain.Active(), agentcmd.CopyState{VB: d.VB, State: mcbp.VBucketActive, Topology: [][]string{topology}}
+			active, state := d.Chain.Active(), workercmd.CopyState{VB: d.VB, State: mcbp.VBucketActive, Topology: [][]string{topology}}
 			changed, states[active] = g.revoke(d.VB, state.Topology) || changed, append(states[active], state)
 			if node != "" {
 				fenced[active] = append(fenced[active], copyKey{d.VB, node})
@@ -167,8 +167,8 @@ func (p *phases) fence(ctx context.Context) {
 		p.failed(err)
 		return
 	}
-	done, _ := p.ask(ctx, p.Limits.Apply, slices.Sorted(maps.Keys(states)), "fencing replicas", func(node string) agentcmd.Command {
-		return agentcmd.ApplyStates{Token: p.token, Retain: p.retained[node], States: states[node]}
+	done, _ := p.ask(ctx, p.Limits.Apply, slices.Sorted(maps.Keys(states)), "fencing replicas", func(node string) workercmd.Command {
+		return workercmd.ApplyStates{Token: p.token, Retain: p.retained[node], States: states[node]}
 	})
 	for _, node := range done {
 		p.result.States += len(states[node])

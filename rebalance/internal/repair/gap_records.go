@@ -12,9 +12,9 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -111,29 +111,29 @@ func (r *run) observed(ctx context.Context, f func(*Gaps) (changed bool)) error 
 }
 
 // observe records what the answers to a query show about the copies, and returns the gaps.
-func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]agentcmd.Copies) (gaps copyGaps, err error) {
+func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]workercmd.Copies) (gaps copyGaps, err error) {
 	var aged []string
 	var samples map[string]sample
 	if err := r.observed(ctx, func(g *Gaps) bool { aged, samples = g.aged(answers), g.unproven(answers); return false }); err != nil {
 		return nil, err
 	}
 	continued, _ := engineconn.Each(lists.SortedKeys(samples), func(node string) (bool, error) { return r.hasBranch(ctx, node, samples[node]), nil })
-	newest, failed := engineconn.Each(aged, func(node string) (time.Time, error) { return r.Agents.Newest(ctx, r.bucket, node) })
+	newest, failed := engineconn.Each(aged, func(node string) (time.Time, error) { return r.Workers.Newest(ctx, r.bucket, node) })
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx) // the next look has to query again
 	}
 	if len(failed) > 0 {
 		r.log("janitor").Warn("age_of_copies_unknown", "err", failed)
 	}
-	heard := keep(r.doc.Servers, func(node string) bool { _, answered := answers[node]; return !answered && r.Agents.Heard(node) })
+	heard := keep(r.doc.Servers, func(node string) bool { _, answered := answers[node]; return !answered && r.Workers.Heard(node) })
 	err = r.observed(ctx, func(g *Gaps) bool {
 		for _, node := range r.doc.Servers {
 			answer, answered := answers[node]
 			if answered && !answer.Admits { // it may have served clients long after the last look
-				g.lastHeard(node, r.Agents.Interrupted(node).UTC().Round(0))
+				g.lastHeard(node, r.Workers.Interrupted(node).UTC().Round(0))
 			}
 			if mayServe := slices.Contains(heard, node); !answered && (r.checking || !mayServe) {
-				g.lastHeard(node, r.Agents.LastHeard(node).UTC().Round(0))
+				g.lastHeard(node, r.Workers.LastHeard(node).UTC().Round(0))
 				if mayServe {
 					g.mayServe(node, asked.UTC().Round(0))
 				}
@@ -162,14 +162,14 @@ func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]a
 
 // hasBranch reports whether a node's history is known to contain a branch.
 func (r *run) hasBranch(ctx context.Context, node string, s sample) bool {
-	value, err := r.Agents.Ask(ctx, r.Limits.Query, r.bucket, node, agentcmd.ReadHistory{VB: s.VB})
-	history, _ := value.(agentcmd.History)
+	value, err := r.Workers.Ask(ctx, r.Limits.Query, r.bucket, node, workercmd.ReadHistory{VB: s.VB})
+	history, _ := value.(workercmd.History)
 	return err == nil && slices.ContainsFunc(history.Entries, func(e kv.FailoverEntry) bool { return e.UUID == s.UUID })
 }
 
 // settle records that the chosen actives count as in sync from now on, and what may have been lost. It revokes the fences that the
 // decisions lift.
-func (r *run) settle(ctx context.Context, decisions []Decision, answers map[string]agentcmd.Copies) error {
+func (r *run) settle(ctx context.Context, decisions []Decision, answers map[string]workercmd.Copies) error {
 	now := r.now().UTC().Round(0)
 	return r.withGaps(ctx, r.doc, func(g *Gaps) (changed bool) {
 		for _, d := range decisions {

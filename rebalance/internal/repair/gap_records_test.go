@@ -13,7 +13,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -47,7 +47,7 @@ func TestUnreadableGapsBlockNothing(t *testing.T) {
 		t.Run(text, func(t *testing.T) {
 			var log bytes.Buffer
 			maps := keptGaps{of: map[string]string{"orders": text}}
-			r := New(Env{Agents: askAgents(nil), Maps: maps, Log: slog.New(slog.NewTextHandler(&log, nil))})
+			r := New(Env{Workers: askWorkers(nil), Maps: maps, Log: slog.New(slog.NewTextHandler(&log, nil))})
 			down := func(string) bool { return true }
 			losses, err := r.KnownLosses(t.Context(), doc, []string{"n1"}, down)
 			require.NoError(t, err)
@@ -57,10 +57,10 @@ func TestUnreadableGapsBlockNothing(t *testing.T) {
 
 			run := r.begin("orders")
 			run.doc = doc
-			is := agentcmd.Copy{State: mcbp.VBucketActive, HighSeqno: 9, Complete: 9, Persisted: 9}
-			answers := map[string]agentcmd.Copies{"n1": {Admits: true, Copies: map[uint16]agentcmd.Copy{0: is}}}
+			is := workercmd.Copy{State: mcbp.VBucketActive, HighSeqno: 9, Complete: 9, Persisted: 9}
+			answers := map[string]workercmd.Copies{"n1": {Admits: true, Copies: map[uint16]workercmd.Copy{0: is}}}
 			is.State = mcbp.VBucketReplica
-			answers["n2"] = agentcmd.Copies{Admits: true, Copies: map[uint16]agentcmd.Copy{0: is}, Streams: map[uint16]string{0: "n1"}}
+			answers["n2"] = workercmd.Copies{Admits: true, Copies: map[uint16]workercmd.Copy{0: is}, Streams: map[uint16]string{0: "n1"}}
 			gaps, err := run.observe(t.Context(), time.Now(), answers)
 			require.NoError(t, err)
 			assert.Empty(t, gaps, "n2 has what n1 has, which serves")

@@ -7,8 +7,8 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -53,7 +53,7 @@ type Gaps struct {
 	// shut has the nodes that refused clients when they last answered, because they had been restarted.
 	shut map[string]bool
 	// answers has the last answer of each node that let clients in.
-	answers map[string]agentcmd.Copies
+	answers map[string]workercmd.Copies
 	// silent are the nodes that did not answer at the last look, and were not heard by others either.
 	silent map[string]bool
 	// goals has, for each copy with a gap, the seqno that its active had at the last look.
@@ -65,14 +65,14 @@ type Gaps struct {
 	streamless map[copyKey]bool
 	// confirmed is the most that each node can have confirmed, for nodes that have not answered since. Their agents report it
 	// only once.
-	confirmed map[string]agentcmd.Confirmed
+	confirmed map[string]workercmd.Confirmed
 	lags      lags
 }
 
 func newGaps() *Gaps {
 	return &Gaps{
-		of: copyGaps{}, progress: map[string]progress{}, shut: map[string]bool{}, answers: map[string]agentcmd.Copies{}, traces: map[string]trace{},
-		goals: map[copyKey]uint64{}, silent: map[string]bool{}, confirmed: map[string]agentcmd.Confirmed{},
+		of: copyGaps{}, progress: map[string]progress{}, shut: map[string]bool{}, answers: map[string]workercmd.Copies{}, traces: map[string]trace{},
+		goals: map[copyKey]uint64{}, silent: map[string]bool{}, confirmed: map[string]workercmd.Confirmed{},
 		unanswered: map[string]time.Time{}, pending: map[copyKey]pendingFence{}, inherited: inheritances{}, lags: newLags(),
 	}
 }
@@ -121,7 +121,7 @@ const noteEvery = time.Minute
 
 // Observe takes the nodes' answers to a query sent at the time now, and reports whether the gaps have changed. Nodes in heard did
 // not answer, but may still serve clients.
-func (g *Gaps) Observe(now time.Time, chains vbmap.Map, answers map[string]agentcmd.Copies, heard []string) (changed bool) {
+func (g *Gaps) Observe(now time.Time, chains vbmap.Map, answers map[string]workercmd.Copies, heard []string) (changed bool) {
 	traces := maps.Clone(g.traces)
 	restarts, changed := g.restarts(answers)
 	for node := range answers {
@@ -169,7 +169,7 @@ func (g *Gaps) Observe(now time.Time, chains vbmap.Map, answers map[string]agent
 
 // trustActives is for the first look after the gaps were lost. Actives that let clients in count as in sync: whatever they lacked
 // was given up before that.
-func (g *Gaps) trustActives(chains vbmap.Map, answers map[string]agentcmd.Copies) {
+func (g *Gaps) trustActives(chains vbmap.Map, answers map[string]workercmd.Copies) {
 	g.unknown = false
 	for vb, chain := range chains {
 		active := chain.Active()
@@ -182,10 +182,10 @@ func (g *Gaps) trustActives(chains vbmap.Map, answers map[string]agentcmd.Copies
 // Dismiss is for a failover of the nodes in lost, whose topologies can't be changed any more. confirmed is from the agents of replicas that do
 // not answer: they have ended the replicas' streams, and say how much these can have confirmed. If an in-sync copy has all of that, the
 // replicas are fenced.
-func (g *Gaps) Dismiss(chains vbmap.Map, lost []string, answers map[string]agentcmd.Copies, confirmed map[string]agentcmd.Confirmed) (changed bool) {
+func (g *Gaps) Dismiss(chains vbmap.Map, lost []string, answers map[string]workercmd.Copies, confirmed map[string]workercmd.Confirmed) (changed bool) {
 	for node, seqnos := range confirmed {
 		if g.confirmed[node] == nil {
-			g.confirmed[node] = agentcmd.Confirmed{}
+			g.confirmed[node] = workercmd.Confirmed{}
 		}
 		for vb, seqno := range seqnos {
 			g.confirmed[node][vb] = max(g.confirmed[node][vb], seqno)
@@ -199,7 +199,7 @@ func (g *Gaps) Dismiss(chains vbmap.Map, lost []string, answers map[string]agent
 	return changed && g.used
 }
 
-func (g *Gaps) dismiss(vb uint16, chain vbmap.Chain, left []string, answers map[string]agentcmd.Copies) (changed bool) {
+func (g *Gaps) dismiss(vb uint16, chain vbmap.Chain, left []string, answers map[string]workercmd.Copies) (changed bool) {
 	synced, silent, most := []string(nil), []string(nil), uint64(0)
 	for _, node := range left {
 		_, incomplete := g.of[copyKey{vb, node}]
@@ -264,7 +264,7 @@ func (g *Gaps) forget(vb uint16, node string) (changed bool) {
 
 // Settle takes the new chain of a vbucket, chosen by comparing the copies that answered. From then on its active counts as in
 // sync: what it lacks is gone. If that may include acknowledged changes, it is recorded as a loss, and lostSince is when that began.
-func (g *Gaps) Settle(now time.Time, vb uint16, chain, updated vbmap.Chain, answers map[string]agentcmd.Copies) (lostSince time.Time, lost, changed bool) {
+func (g *Gaps) Settle(now time.Time, vb uint16, chain, updated vbmap.Chain, answers map[string]workercmd.Copies) (lostSince time.Time, lost, changed bool) {
 	key := copyKey{vb, updated.Active()}
 	if _, had := g.of[key]; (had || updated.Active() != chain.Active()) && len(chain.Members()) > 0 {
 		left := keep(chain.Members(), func(node string) bool { _, answered := answers[node]; return answered })
@@ -293,7 +293,7 @@ func (g *Gaps) Settle(now time.Time, vb uint16, chain, updated vbmap.Chain, answ
 // outrun records a gap for each replica in a new chain that does not have everything its active has. A durable write may have
 // been confirmed by a copy that has left the chain, and not by this one. If the active was lost, changes made after its last
 // answer may not have reached the replica.
-func (g *Gaps) outrun(vb uint16, before, chain vbmap.Chain, answers map[string]agentcmd.Copies) (changed bool) {
+func (g *Gaps) outrun(vb uint16, before, chain vbmap.Chain, answers map[string]workercmd.Copies) (changed bool) {
 	want := answers[chain.Active()].Copies[vb].Complete
 	for _, node := range chain.Replicas() {
 		key := copyKey{vb, node}

@@ -6,7 +6,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -36,7 +36,7 @@ func (all inheritances) endangered(vb uint16, chain vbmap.Chain, left []string) 
 }
 
 // inherit records what an active inherits, if it is new or was restarted. before is the chain so far, and answer is from the active.
-func (g *Gaps) inherit(vb uint16, before vbmap.Chain, answer agentcmd.Copies) (changed bool) {
+func (g *Gaps) inherit(vb uint16, before vbmap.Chain, answer workercmd.Copies) (changed bool) {
 	is := answer.Copies[vb]
 	if answer.Admits && is.State == mcbp.VBucketActive || is.HighPrepared == 0 {
 		return false
@@ -51,7 +51,7 @@ func (g *Gaps) inherit(vb uint16, before vbmap.Chain, answer agentcmd.Copies) (c
 }
 
 // recommitted forgets the writes that a majority has received from their new active.
-func (g *Gaps) recommitted(chains vbmap.Map, answers map[string]agentcmd.Copies) (changed bool) {
+func (g *Gaps) recommitted(chains vbmap.Map, answers map[string]workercmd.Copies) (changed bool) {
 	for vb, is := range g.inherited {
 		chain := chains[vb]
 		active := answers[chain.Active()]

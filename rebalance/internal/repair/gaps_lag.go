@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // A stream that is up proves nothing: its link may hang, or its consumer may take no data. And once an active is lost, nothing shows how much
@@ -26,7 +26,7 @@ type link struct{ producer, consumer string }
 // mark is a snapshot of a node's copies.
 type mark struct {
 	at     time.Time
-	copies map[uint16]agentcmd.Copy
+	copies map[uint16]workercmd.Copy
 }
 
 // lags has the evidence. It is not stored: for the next manager it would be out of date.
@@ -66,7 +66,7 @@ func (g *Gaps) mayServe(node string, now time.Time) {
 }
 
 // listen updates working and serving from the answers to a query.
-func (l lags) listen(now time.Time, answers map[string]agentcmd.Copies) {
+func (l lags) listen(now time.Time, answers map[string]workercmd.Copies) {
 	for node, answer := range answers {
 		if answer.Admits {
 			l.serving[node] = later(l.serving[node], now)
@@ -87,7 +87,7 @@ func (l lags) listen(now time.Time, answers map[string]agentcmd.Copies) {
 const markSpacing = 500 * time.Millisecond
 
 // remark adds a mark for each node that serves clients. It keeps the marks that are still proof, and one more.
-func (l lags) remark(now time.Time, answers map[string]agentcmd.Copies) {
+func (l lags) remark(now time.Time, answers map[string]workercmd.Copies) {
 	for node, answer := range answers {
 		marks := l.marks[node]
 		n := len(marks)
@@ -137,7 +137,7 @@ func (l lags) dead(vb uint16, node string) bool {
 }
 
 // last returns what a node had at the last poll.
-func (l lags) last(node string) map[uint16]agentcmd.Copy {
+func (l lags) last(node string) map[uint16]workercmd.Copy {
 	if marks := l.marks[node]; len(marks) > 0 {
 		return marks[len(marks)-1].copies
 	}

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -67,7 +67,7 @@ func (g copyGaps) state(key copyKey) syncState {
 type gapLook struct {
 	last     *Gaps
 	now      time.Time
-	answers  map[string]agentcmd.Copies
+	answers  map[string]workercmd.Copies
 	restarts map[string]restart
 	// traces are from the last look.
 	traces map[string]trace

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -54,7 +54,7 @@ func (l *gapLook) save(vb uint16, node string, want uint64) {
 }
 
 // advance records the progress of the nodes that serve clients.
-func (g *Gaps) advance(now time.Time, answers map[string]agentcmd.Copies, disks map[string]*disk) {
+func (g *Gaps) advance(now time.Time, answers map[string]workercmd.Copies, disks map[string]*disk) {
 	for node, answer := range answers {
 		if !answer.Admits {
 			continue
@@ -130,7 +130,7 @@ type sample struct {
 }
 
 // sampleOf takes the first active, or else the first copy.
-func sampleOf(answer agentcmd.Copies) (s sample) {
+func sampleOf(answer workercmd.Copies) (s sample) {
 	for _, vb := range lists.SortedKeys(answer.Copies) {
 		if is := answer.Copies[vb]; is.State == mcbp.VBucketActive {
 			return sample{vb, is.UUID}
@@ -142,7 +142,7 @@ func sampleOf(answer agentcmd.Copies) (s sample) {
 }
 
 // unproven returns the samples to look for in the histories of restarted nodes.
-func (g *Gaps) unproven(answers map[string]agentcmd.Copies) map[string]sample {
+func (g *Gaps) unproven(answers map[string]workercmd.Copies) map[string]sample {
 	samples := map[string]sample{}
 	for node, answer := range answers {
 		s := g.traces[node].Sample
@@ -153,7 +153,7 @@ func (g *Gaps) unproven(answers map[string]agentcmd.Copies) map[string]sample {
 	return samples
 }
 
-func traceOf(answer agentcmd.Copies) (t trace) {
+func traceOf(answer workercmd.Copies) (t trace) {
 	for _, is := range answer.Copies {
 		t.Seqnos += is.HighSeqno
 		t.OnDisk += is.Persisted
@@ -203,7 +203,7 @@ func (r restart) forgets(state mcbp.VBucketState) bool {
 }
 
 // restarts finds the nodes that were restarted since the last poll, and records the current state of all nodes.
-func (g *Gaps) restarts(answers map[string]agentcmd.Copies) (found map[string]restart, changed bool) {
+func (g *Gaps) restarts(answers map[string]workercmd.Copies) (found map[string]restart, changed bool) {
 	found = map[string]restart{}
 	for node, answer := range answers {
 		is := traceOf(answer)
@@ -236,7 +236,7 @@ func (g *Gaps) stillShut(node string, is trace) bool {
 
 // aged returns the restarted nodes that may have been given older files: a copy has less than was on its disk before, or this
 // manager does not know what was there.
-func (g *Gaps) aged(answers map[string]agentcmd.Copies) (nodes []string) {
+func (g *Gaps) aged(answers map[string]workercmd.Copies) (nodes []string) {
 	for node, answer := range answers {
 		if !g.used || answer.Admits || g.shut[node] && !g.older(node, answer) {
 			continue
@@ -253,7 +253,7 @@ const notOnDisk = 10 * time.Second
 
 // backdate is for a node that may have been given older files. newest is when the last change in them was made. Engines 8.0 say
 // after a restart that this was when they started. If the files are older than at the last look, it is then unknown how old.
-func (g *Gaps) backdate(node string, newest time.Time, answer agentcmd.Copies) {
+func (g *Gaps) backdate(node string, newest time.Time, answer workercmd.Copies) {
 	if newest.After(g.progress[node].next) && g.older(node, answer) {
 		newest = time.Time{}
 	}
@@ -266,7 +266,7 @@ func (g *Gaps) backdate(node string, newest time.Time, answer agentcmd.Copies) {
 }
 
 // older reports whether a node has less than was on its disk before.
-func (g *Gaps) older(node string, answer agentcmd.Copies) bool {
+func (g *Gaps) older(node string, answer workercmd.Copies) bool {
 	before, seen := g.answers[node]
 	if is, was := traceOf(answer), g.traces[node]; g.shut[node] { // the janitor may have demoted its actives since
 		return is.Seqnos < was.OnDisk
@@ -288,7 +288,7 @@ func earlier(a, b time.Time) time.Time {
 	return b
 }
 
-func hasDocuments(answers map[string]agentcmd.Copies) bool {
+func hasDocuments(answers map[string]workercmd.Copies) bool {
 	for _, answer := range answers {
 		for _, is := range answer.Copies {
 			if is.HighSeqno > 0 {

@@ -13,8 +13,8 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -46,7 +46,7 @@ func TestGaps(t *testing.T) {
 		g     *Gaps
 		chain vbmap.Chain
 		now   time.Time
-		last  map[string]agentcmd.Copies
+		last  map[string]workercmd.Copies
 	)
 	bucket := store.BucketDoc{Name: "orders", UUID: "u"}
 	datadriven.RunTest(t, "testdata/gaps", func(t *testing.T, d *datadriven.TestData) string {
@@ -60,7 +60,7 @@ func TestGaps(t *testing.T) {
 			} else {
 				now = now.Add(time.Minute)
 			}
-			last = map[string]agentcmd.Copies{}
+			last = map[string]workercmd.Copies{}
 			newest := map[string]time.Time{}
 			var heard []string
 			for _, arg := range d.CmdArgs {
@@ -103,11 +103,11 @@ func TestGaps(t *testing.T) {
 			}
 			return "lost: " + lostChanges(since) + "\n"
 		case "dismiss":
-			confirmed := map[string]agentcmd.Confirmed{}
+			confirmed := map[string]workercmd.Confirmed{}
 			for _, arg := range d.CmdArgs[1:] {
 				seqno, err := strconv.ParseUint(arg.Vals[0], 10, 64)
 				require.NoError(t, err)
-				confirmed[arg.Key] = agentcmd.Confirmed{0: seqno}
+				confirmed[arg.Key] = workercmd.Confirmed{0: seqno}
 			}
 			g.Dismiss(vbmap.Map{chain}, keysOf(d)[:1], last, confirmed)
 		case "damage":
@@ -132,14 +132,14 @@ func keysOf(d *datadriven.TestData) (keys []string) {
 	return keys
 }
 
-func newAnswer(t *testing.T, words []string) agentcmd.Copies {
+func newAnswer(t *testing.T, words []string) workercmd.Copies {
 	name, high, _ := strings.Cut(words[0], " ")
 	state, err := mcbp.ParseVBucketState(name)
 	require.NoError(t, err)
 	seqno, err := strconv.ParseUint(high, 10, 64)
 	require.NoError(t, err)
-	is := agentcmd.Copy{State: state, HighSeqno: seqno, Complete: seqno, Persisted: seqno, UUID: 1}
-	answer := agentcmd.Copies{Copies: map[uint16]agentcmd.Copy{}, Streams: map[uint16]string{}, Admits: true}
+	is := workercmd.Copy{State: state, HighSeqno: seqno, Complete: seqno, Persisted: seqno, UUID: 1}
+	answer := workercmd.Copies{Copies: map[uint16]workercmd.Copy{}, Streams: map[uint16]string{}, Admits: true}
 	for _, detail := range words[1:] {
 		switch what, value, _ := strings.Cut(detail, " "); what {
 		case "from":
@@ -222,10 +222,10 @@ func sinceMinute(at time.Time) string {
 // Each has an active that shows it.
 func TestNodesThatWereStoppedProperlyHaveForgottenNothing(t *testing.T) {
 	chains := vbmap.Map{{"A", "B"}, {"B", "A"}}
-	answers := map[string]agentcmd.Copies{}
+	answers := map[string]workercmd.Copies{}
 	look := func(admits bool) {
 		for i, node := range []string{"A", "B"} {
-			is := agentcmd.Copies{Admits: admits, Copies: map[uint16]agentcmd.Copy{
+			is := workercmd.Copies{Admits: admits, Copies: map[uint16]workercmd.Copy{
 				uint16(i):     {State: mcbp.VBucketActive, HighSeqno: 100, Complete: 100, Persisted: 100, UUID: 1},
 				uint16(1 - i): {State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, Persisted: 100, UUID: 1},
 			}}

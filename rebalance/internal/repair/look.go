@@ -10,8 +10,8 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -20,7 +20,7 @@ import (
 type look struct {
 	*run
 	asked     time.Time
-	answers   map[string]agentcmd.Copies
+	answers   map[string]workercmd.Copies
 	histories map[copyKey][]kv.FailoverEntry
 	// silent are nodes that have stopped answering since. They are not queried again, and count as if they had never answered: if
 	// one was active, its answer may be outdated.
@@ -35,10 +35,10 @@ type copyKey struct {
 }
 
 // query asks nodes for their copies.
-func (r *run) query(ctx context.Context, nodes []string) (map[string]agentcmd.Copies, engineconn.Failed) {
-	return engineconn.Each(nodes, func(node string) (agentcmd.Copies, error) {
-		value, err := r.Agents.Ask(ctx, r.Limits.Query, r.bucket, node, agentcmd.Query{})
-		answer, ok := value.(agentcmd.Copies)
+func (r *run) query(ctx context.Context, nodes []string) (map[string]workercmd.Copies, engineconn.Failed) {
+	return engineconn.Each(nodes, func(node string) (workercmd.Copies, error) {
+		value, err := r.Workers.Ask(ctx, r.Limits.Query, r.bucket, node, workercmd.Query{})
+		answer, ok := value.(workercmd.Copies)
 		if err == nil && !ok {
 			err = fmt.Errorf("the reply to the query has the unexpected type %T", value)
 		}
@@ -47,7 +47,7 @@ func (r *run) query(ctx context.Context, nodes []string) (map[string]agentcmd.Co
 }
 
 // queryWithin returns the answers that arrive within a timeout.
-func (r *run) queryWithin(ctx context.Context, timeout time.Duration, nodes []string) map[string]agentcmd.Copies {
+func (r *run) queryWithin(ctx context.Context, timeout time.Duration, nodes []string) map[string]workercmd.Copies {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	answers, _ := r.query(ctx, nodes)
@@ -98,11 +98,11 @@ func (l *look) readMore(ctx context.Context, vb uint16, hold *Hold) (more bool) 
 // readHistory returns an empty log if it cannot be read. It also reads the seqnos of an active copy again: clients may have
 // written to it while the nodes were queried, so that other copies seem to be ahead.
 func (l *look) readHistory(ctx context.Context, vb uint16, node string) []kv.FailoverEntry {
-	value, err := l.Agents.Ask(ctx, l.Limits.Query, l.bucket, node, agentcmd.ReadHistory{VB: vb})
+	value, err := l.Workers.Ask(ctx, l.Limits.Query, l.bucket, node, workercmd.ReadHistory{VB: vb})
 	if unanswered(err) {
 		l.silent[node] = err
 	}
-	answer, ok := value.(agentcmd.History)
+	answer, ok := value.(workercmd.History)
 	if err != nil || !ok || answer.Entries == nil {
 		return []kv.FailoverEntry{}
 	}
@@ -121,7 +121,7 @@ func unanswered(err error) bool {
 }
 
 // Readmit returns the changes that take copies of joining nodes into the chains of a bucket, as decided by the function
-// [Readmit]. The agents of these nodes must be running.
+// [Readmit]. The workers of these nodes must be running.
 func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []string) ([]store.ChainChange, error) {
 	run := r.begin(doc.Name)
 	run.doc = doc
@@ -162,7 +162,7 @@ func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []s
 
 // Differences lists where the copies differ from a map. Copies that no chain names count only on leaving nodes: elsewhere the
 // next repair deletes them.
-func Differences(wanted vbmap.Map, answers map[string]agentcmd.Copies, leaving []string) []string {
+func Differences(wanted vbmap.Map, answers map[string]workercmd.Copies, leaving []string) []string {
 	var problems []string
 	for vb, chain := range wanted {
 		for i, node := range chain {

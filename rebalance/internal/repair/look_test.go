@@ -10,25 +10,25 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // silentOnHistory answers the query, but freezes before the first failover log. The replicas on n2 seem to be ahead of n1.
-func silentOnHistory(silent string, asked *atomic.Int32) askAgents {
-	return func(node string, c agentcmd.Command) (any, error) {
-		is := agentcmd.Copy{State: mcbp.VBucketActive, HighSeqno: 100, Complete: 100, UUID: 1}
+func silentOnHistory(silent string, asked *atomic.Int32) askWorkers {
+	return func(node string, c workercmd.Command) (any, error) {
+		is := workercmd.Copy{State: mcbp.VBucketActive, HighSeqno: 100, Complete: 100, UUID: 1}
 		if node == "n2" {
-			is = agentcmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 105, Complete: 105, UUID: 1}
+			is = workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 105, Complete: 105, UUID: 1}
 		}
-		switch _, history := c.(agentcmd.ReadHistory); {
+		switch _, history := c.(workercmd.ReadHistory); {
 		case !history:
-			return agentcmd.Copies{Copies: map[uint16]agentcmd.Copy{0: is, 1: is, 2: is}}, nil
+			return workercmd.Copies{Copies: map[uint16]workercmd.Copy{0: is, 1: is, 2: is}}, nil
 		case node == silent:
 			asked.Add(1)
 			return nil, context.DeadlineExceeded
 		}
-		return agentcmd.History{Entries: []kv.FailoverEntry{{UUID: 1}}, High: 105}, nil
+		return workercmd.History{Entries: []kv.FailoverEntry{{UUID: 1}}, High: 105}, nil
 	}
 }
 

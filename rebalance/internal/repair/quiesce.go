@@ -7,9 +7,9 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -20,7 +20,7 @@ import (
 
 // quiesce never holds up the failover of a dead or hung node.
 func (f *failover) quiesce(ctx context.Context) {
-	f.silent = lists.Union(f.beyond, keep(f.nodes, func(node string) bool { return !f.Agents.Heard(node) }))
+	f.silent = lists.Union(f.beyond, keep(f.nodes, func(node string) bool { return !f.Workers.Heard(node) }))
 	serving := keep(lists.Exclude(f.nodes, f.silent...), func(node string) bool {
 		for _, chain := range f.doc.Map {
 			if chain.Active() == node {
@@ -31,7 +31,7 @@ func (f *failover) quiesce(ctx context.Context) {
 	})
 	stopped, failed := engineconn.Each(serving, func(node string) (bool, error) {
 		var last arrivals
-		stopped, err := f.Agents.Quiesce(ctx, f.bucket, node, func(ctx context.Context, actives map[uint16]kv.VBucketInfo) bool {
+		stopped, err := f.Workers.Quiesce(ctx, f.bucket, node, func(ctx context.Context, actives map[uint16]kv.VBucketInfo) bool {
 			others := f.queryWithin(ctx, stalled, f.ready)
 			return last.over(time.Now(), lacking(f.doc.Map, node, actives, others))
 		})
@@ -55,7 +55,7 @@ func (f *failover) admit(ctx context.Context) {
 	f.Maps.Publish(told, f.bucket)
 	cancel()
 	_, failed := engineconn.Each(f.stopped, func(node string) (struct{}, error) {
-		return struct{}{}, f.Agents.Admit(ctx, f.bucket, node)
+		return struct{}{}, f.Workers.Admit(ctx, f.bucket, node)
 	})
 	if len(failed) > 0 {
 		f.log("failover").Info("clients_not_admitted_again", "err", failed)
@@ -64,7 +64,7 @@ func (f *failover) admit(ctx context.Context) {
 
 // lacking counts the changes to a node's active vbuckets that no replica has yet, plus one for each vbucket with an undecided
 // durable write. Replicas that do not stream from the node get nothing more, and are not waited for.
-func lacking(chains vbmap.Map, node string, actives map[uint16]kv.VBucketInfo, others map[string]agentcmd.Copies) (count uint64) {
+func lacking(chains vbmap.Map, node string, actives map[uint16]kv.VBucketInfo, others map[string]workercmd.Copies) (count uint64) {
 	for i, chain := range chains {
 		vb := uint16(i)
 		is := actives[vb]

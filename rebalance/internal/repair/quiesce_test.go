@@ -8,7 +8,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -34,9 +34,9 @@ func TestWhatTheOthersLackOfANodeThatIsFailedOver(t *testing.T) {
 		"it is not active any more":              {kv.VBucketInfo{State: mcbp.VBucketDead, HighSeqno: 100}, 90, 90, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
-			others := map[string]agentcmd.Copies{}
+			others := map[string]workercmd.Copies{}
 			for node, high := range map[string]uint64{"n1": test.n1, "n2": test.n2} {
-				others[node] = agentcmd.Copies{Copies: map[uint16]agentcmd.Copy{1: {HighSeqno: high}}}
+				others[node] = workercmd.Copies{Copies: map[uint16]workercmd.Copy{1: {HighSeqno: high}}}
 				if high > 0 {
 					c := others[node]
 					c.Streams = map[uint16]string{1: "n0"}

@@ -11,29 +11,29 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // Env has the dependencies of a [Repairer].
 type Env struct {
-	Agents Agents
-	Maps   Maps
-	Limits Limits
-	Log    *slog.Logger
+	Workers Workers
+	Maps    Maps
+	Limits  Limits
+	Log     *slog.Logger
 }
 
-// Agents change the copies of buckets on nodes. Calls for different nodes are made concurrently.
-type Agents interface {
-	// Start starts the agent of a bucket on a node unless it is running.
+// Workers change the copies of buckets on nodes. Calls for different nodes are made concurrently.
+type Workers interface {
+	// Start starts the worker of a bucket on a node unless it is running.
 	Start(ctx context.Context, bucket, node string) error
-	// Stop stops that agent and closes its connections. It does not contact the node.
+	// Stop stops that worker and closes its connections. It does not contact the node.
 	Stop(ctx context.Context, bucket, node string) error
-	// Renew replaces the agent of a bucket on a node that does not answer. All streams into the node end, and the new agent has
+	// Renew replaces the worker of a bucket on a node that does not answer. All streams into the node end, and the new worker has
 	// none. Renew returns what the node had confirmed by then.
-	Renew(ctx context.Context, bucket, node string) (agentcmd.Confirmed, error)
+	Renew(ctx context.Context, bucket, node string) (workercmd.Confirmed, error)
 	// Heard reports whether a node that does not answer may still serve clients, because others still hear from its engine.
 	Heard(node string) bool
 	// LastHeard returns when a node last sent something, zero if that is unknown.
@@ -45,17 +45,17 @@ type Agents interface {
 	Dropped(node string, err error) (at time.Time, ok bool)
 	// Create creates the bucket again on a node that has lost it.
 	Create(ctx context.Context, bucket, node string) error
-	// Demote makes the active copies among vbs dead. The node needs no agent.
+	// Demote makes the active copies among vbs dead. The node needs no worker.
 	Demote(ctx context.Context, bucket, node string, vbs []uint16) error
 	// Quiesce stops new writes on a node that serves clients. Then it passes the node's copies to enough until that returns true,
-	// for a limited time. The node needs no agent.
+	// for a limited time. The node needs no worker.
 	Quiesce(ctx context.Context, bucket, node string, enough func(context.Context, map[uint16]kv.VBucketInfo) bool) (stopped bool, err error)
 	// Admit undoes Quiesce.
 	Admit(ctx context.Context, bucket, node string) error
 	// Newest returns when the newest change in a node's active copies was made, zero if it has none. The node has to open every file for that.
 	Newest(ctx context.Context, bucket, node string) (time.Time, error)
-	// Ask sends a command to an agent and returns the answer. It waits at least for limit.
-	Ask(ctx context.Context, limit time.Duration, bucket, node string, c agentcmd.Command) (any, error)
+	// Ask sends a command to a worker and returns the answer. It waits at least for limit.
+	Ask(ctx context.Context, limit time.Duration, bucket, node string, c workercmd.Command) (any, error)
 }
 
 // Maps gives access to the documents of the buckets.
@@ -65,7 +65,7 @@ type Maps interface {
 	Claim(ctx context.Context, bucket string, epoch uint64) error
 	// Check returns an error if the map is older than what the nodes have. It is called once before anything is done, without
 	// copies, and then with the copies of each round.
-	Check(ctx context.Context, doc store.BucketDoc, copies map[string]agentcmd.Copies) error
+	Check(ctx context.Context, doc store.BucketDoc, copies map[string]workercmd.Copies) error
 	UpdateChains(ctx context.Context, bucket string, epoch uint64, changes ...store.ChainChange) error
 	UpdateClaimed(ctx context.Context, bucket string, epoch uint64, edit func(d *store.BucketDoc) error) (store.BucketDoc, error)
 	// Changed has the map sent to all nodes soon; Publish waits until that was tried.
@@ -76,7 +76,7 @@ type Maps interface {
 	KeepGaps(ctx context.Context, bucket string, value []byte) error
 }
 
-// Limits are how long agents may take to begin or end an epoch, to answer a query, and to change all copies of a bucket.
+// Limits are how long workers may take to begin or end an epoch, to answer a query, and to change all copies of a bucket.
 type Limits struct{ Prepare, Query, Apply time.Duration }
 
 // Repairer brings the copies of buckets back in line with their maps. It may be used for several buckets concurrently.
@@ -129,7 +129,7 @@ type run struct {
 	result Result
 
 	doc   store.BucketDoc
-	token agentcmd.Token
+	token workercmd.Token
 	// ready are the servers that serve the epoch.
 	ready []string
 	// unfenced are the nodes on which an abandoned takeover may still complete, by vbucket.
@@ -177,10 +177,10 @@ func (r *run) note(doing string, failed engineconn.Failed) {
 
 // ask sends each node its command, and returns the nodes that carried it out.
 func (r *run) ask(
-	ctx context.Context, limit time.Duration, nodes []string, doing string, command func(node string) agentcmd.Command,
+	ctx context.Context, limit time.Duration, nodes []string, doing string, command func(node string) workercmd.Command,
 ) (done []string, failed engineconn.Failed) {
 	values, failed := each(r, nodes, doing, func(node string) (any, error) {
-		return r.Agents.Ask(ctx, limit, r.bucket, node, command(node))
+		return r.Workers.Ask(ctx, limit, r.bucket, node, command(node))
 	})
 	return slices.Sorted(maps.Keys(values)), failed
 }
@@ -200,14 +200,14 @@ func (r *run) claim(ctx context.Context, owner string) error {
 	if err := r.Maps.Claim(ctx, r.bucket, epoch); err != nil {
 		return err
 	}
-	r.result.Epoch, r.token = epoch, agentcmd.Token{Epoch: epoch, Owner: owner}
+	r.result.Epoch, r.token = epoch, workercmd.Token{Epoch: epoch, Owner: owner}
 	r.doc, err = r.Maps.Get(ctx, r.bucket)
 	return err
 }
 
 func (r *run) start(ctx context.Context, servers []string) engineconn.Failed {
 	_, failed := each(r, servers, "starting", func(node string) (struct{}, error) {
-		return struct{}{}, r.Agents.Start(ctx, r.bucket, node)
+		return struct{}{}, r.Workers.Start(ctx, r.bucket, node)
 	})
 	return failed
 }
@@ -215,8 +215,8 @@ func (r *run) start(ctx context.Context, servers []string) engineconn.Failed {
 // prepare brings servers into the epoch. Where that fails, nothing is changed on the server, and vbuckets that depend on it are
 // left alone.
 func (r *run) prepare(ctx context.Context, servers []string) {
-	ready, failed := r.ask(ctx, r.Limits.Prepare, servers, "preparing", func(string) agentcmd.Command {
-		return agentcmd.Prepare{Epoch: r.token.Epoch}
+	ready, failed := r.ask(ctx, r.Limits.Prepare, servers, "preparing", func(string) workercmd.Command {
+		return workercmd.Prepare{Epoch: r.token.Epoch}
 	})
 	r.ready, r.unfenced = ready, map[uint16][]string{}
 	for _, node := range slices.Sorted(maps.Keys(failed)) {
@@ -230,12 +230,12 @@ func (r *run) prepare(ctx context.Context, servers []string) {
 }
 
 func (r *run) release(ctx context.Context) {
-	_, _ = r.ask(ctx, r.Limits.Prepare, r.ready, "releasing", func(string) agentcmd.Command { return agentcmd.Release{Token: r.token} })
+	_, _ = r.ask(ctx, r.Limits.Prepare, r.ready, "releasing", func(string) workercmd.Command { return workercmd.Release{Token: r.token} })
 }
 
 // commit writes the chains that the decisions change, and what their new actives may lack. It runs before any action, so that a
 // gap is on record before clients are let in to the copy.
-func (r *run) commit(ctx context.Context, decisions []Decision, answers map[string]agentcmd.Copies) error {
+func (r *run) commit(ctx context.Context, decisions []Decision, answers map[string]workercmd.Copies) error {
 	if err := r.settle(ctx, decisions, answers); err != nil {
 		return err
 	}

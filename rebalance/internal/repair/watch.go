@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -35,7 +35,7 @@ func (r *Repairer) Watch(ctx context.Context, doc store.BucketDoc) error {
 
 // watch judges the replicas of actives that serve clients. It leaves restarts to [Gaps.Observe], and skips vbuckets whose chains have changed
 // since the nodes were queried.
-func (g *Gaps) watch(now time.Time, chains, latest vbmap.Map, answers map[string]agentcmd.Copies) (changed bool) {
+func (g *Gaps) watch(now time.Time, chains, latest vbmap.Map, answers map[string]workercmd.Copies) (changed bool) {
 	if !g.used {
 		if !hasDocuments(answers) {
 			return false

@@ -11,11 +11,11 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // Name is the name of the process, and the key of the list in the store.
@@ -206,7 +206,7 @@ func (s *Service) deliver(ctx context.Context, node string) error {
 		return nil
 	}
 	peer, _ := s.Agents.Peer(node)
-	_, err := agentcmd.WithTimeout(ctx, deliveryTimeout, func(ctx context.Context) (any, error) { return nil, s.Agents.SetUsers(ctx, node, *latest) })
+	_, err := workercmd.WithTimeout(ctx, deliveryTimeout, func(ctx context.Context) (any, error) { return nil, s.Agents.SetUsers(ctx, node, *latest) })
 	s.note(node, delivery{peer.Instance, latest.Revision, err})
 	return err
 }

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -55,7 +55,7 @@ const (
 // Look is what the nodes reported about their copies, at about the same time, and the map after that.
 type Look struct {
 	Map     vbmap.Map
-	Answers map[string]agentcmd.Copies
+	Answers map[string]workercmd.Copies
 	Failed  map[string]error
 }
 

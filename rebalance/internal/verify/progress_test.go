@@ -8,30 +8,30 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // seen is one look at vb 0 with its active on a and a replica on b.
-func seen(active, replica agentcmd.Copy) Look {
-	node := func(c agentcmd.Copy) agentcmd.Copies {
-		return agentcmd.Copies{Copies: map[uint16]agentcmd.Copy{0: c}, Streams: map[uint16]string{0: "a"}}
+func seen(active, replica workercmd.Copy) Look {
+	node := func(c workercmd.Copy) workercmd.Copies {
+		return workercmd.Copies{Copies: map[uint16]workercmd.Copy{0: c}, Streams: map[uint16]string{0: "a"}}
 	}
-	return Look{Map: vbmap.Map{{"a", "b"}}, Answers: map[string]agentcmd.Copies{"a": node(active), "b": node(replica)}}
+	return Look{Map: vbmap.Map{{"a", "b"}}, Answers: map[string]workercmd.Copies{"a": node(active), "b": node(replica)}}
 }
 
-func activeAt(seqno uint64) agentcmd.Copy {
-	return agentcmd.Copy{State: mcbp.VBucketActive, HighSeqno: seqno, Complete: seqno, UUID: 1}
+func activeAt(seqno uint64) workercmd.Copy {
+	return workercmd.Copy{State: mcbp.VBucketActive, HighSeqno: seqno, Complete: seqno, UUID: 1}
 }
 
-func replicaAt(seqno uint64) agentcmd.Copy {
-	return agentcmd.Copy{State: mcbp.VBucketReplica, HighSeqno: seqno, Complete: seqno, UUID: 1}
+func replicaAt(seqno uint64) workercmd.Copy {
+	return workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: seqno, Complete: seqno, UUID: 1}
 }
 
 func TestReplicasAreComparedWhileOthersWrite(t *testing.T) {
 	inside, other, dead := replicaAt(12), replicaAt(10), activeAt(10)
 	inside.Complete, other.UUID, dead.State = 5, 2, mcbp.VBucketDead
-	silent := seen(activeAt(10), agentcmd.Copy{})
+	silent := seen(activeAt(10), workercmd.Copy{})
 	silent.Failed = map[string]error{"b": errors.New("refused")}
 	for name, c := range map[string]struct {
 		looks  []Look
@@ -48,7 +48,7 @@ func TestReplicasAreComparedWhileOthersWrite(t *testing.T) {
 		"it has more than its active":       {looks: []Look{seen(activeAt(10), replicaAt(11)), seen(activeAt(10), replicaAt(11))}, why: OtherHistory},
 		"it lacks parts of a snapshot":      {looks: []Look{seen(activeAt(10), inside), seen(activeAt(10), inside)}, why: Behind, behind: 5},
 		"another history":                   {looks: []Look{seen(activeAt(10), other), seen(activeAt(10), other)}, why: OtherHistory},
-		"no replica there":                  {looks: []Look{seen(activeAt(10), agentcmd.Copy{}), seen(activeAt(10), agentcmd.Copy{})}, why: Missing},
+		"no replica there":                  {looks: []Look{seen(activeAt(10), workercmd.Copy{}), seen(activeAt(10), workercmd.Copy{})}, why: Missing},
 		"no active there":                   {looks: []Look{seen(dead, replicaAt(10)), seen(dead, replicaAt(10))}, why: NoActive},
 		"no answer":                         {looks: []Look{silent}, why: NoAnswer},
 		"the history changed in a takeover": {looks: []Look{seen(activeAt(10), other), seen(activeAt(10), replicaAt(10))}, why: Equal},

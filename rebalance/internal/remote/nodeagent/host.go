@@ -1,7 +1,7 @@
 // Package nodeagent is "shearpin agent": the process beside a KV node that runs the replications into that node.
 //
 // It accepts commands from one manager at a time, as long as that manager renews its session, and changes nothing by itself. Package
-// bucketagent decides which commands run, and in which order.
+// bucketworker decides which commands run, and in which order.
 package nodeagent
 
 import (
@@ -24,8 +24,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
-	"github.com/shearpin/shearpin/rebalance/internal/bucketagent"
+	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
@@ -33,6 +32,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/released"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/supervisor"
 	"github.com/shearpin/shearpin/supervisor/metrics"
 )
@@ -74,7 +74,7 @@ type Host struct {
 	nodes             *nodes
 	connections       *engineconn.Connections
 	dial              engineconn.Dial
-	fleet             *bucketagent.Fleet
+	fleet             *bucketworker.Fleet
 	users             *users
 	// server handles managers' requests. It is nil while it restarts.
 	server atomic.Pointer[server]
@@ -101,9 +101,9 @@ func Open(ctx context.Context, o Options) (*Host, error) {
 			return endpoint
 		}, ok
 	}, o.Log)
-	h.fleet = bucketagent.New(bucketagent.Options{
+	h.fleet = bucketworker.New(bucketworker.Options{
 		System: h.system, Dial: h.dial, Replicate: h.replicate, Endpoint: h.nodes.find, Log: o.Log, SupervisorEvents: h.supervisorEvents,
-		StateSet: func(bucket, node string, s agentcmd.CopyState) {
+		StateSet: func(bucket, node string, s workercmd.CopyState) {
 			if now := h.server.Load(); now != nil {
 				now.StateSet(bucket, node, s)
 			}
@@ -159,7 +159,7 @@ func (h *Host) tree() supervisor.Spec {
 	}
 }
 
-func (h *Host) replicate(bucket, node string, s bucketagent.Settings) (child supervisor.ChildSpec, manager bucketagent.Replications, err error) {
+func (h *Host) replicate(bucket, node string, s bucketworker.Settings) (child supervisor.ChildSpec, manager bucketworker.Replications, err error) {
 	child, err = dcp.Child("replications", dcp.Options{
 		Bucket: bucket, Consumer: node, Endpoints: h.nodes.find, Limits: s.Limits.Replication, Connections: s.Connections, Log: h.Log,
 		Events: h.replicationEvents, SupervisorEvents: h.supervisorEvents, Metrics: h.Metrics,
@@ -272,13 +272,13 @@ func (s *serving) Init(c *actors.Context) error {
 	maps.Copy(requests, s.engine.Handlers())
 	maps.Copy(requests, released.Requests(s.engine))
 	for _, bucket := range h.fleet.Buckets(h.Node) {
-		if h.fleet.Agent(bucket, h.Node) == nil {
+		if h.fleet.Worker(bucket, h.Node) == nil {
 			_, _ = h.fleet.Stop(c.Ctx(), bucket, h.Node) // it ended with the last supervisor, but is still listed
 		}
 	}
 	var err error
 	s.server, err = newServer(serverOptions{
-		Node: h.Node, Release: h.Release, Engine: h.Engine, Agents: h.fleet, Directory: h.nodes.follow, Requests: requests, State: h.State,
+		Node: h.Node, Release: h.Release, Engine: h.Engine, Workers: h.fleet, Directory: h.nodes.follow, Requests: requests, State: h.State,
 		Returned: h.connections.Returned, Errors: h.Errors, Events: h.replicationEvents, SupervisorEvents: h.supervisorEvents, Log: h.Log.With("part", "server"),
 		User: func() string { return h.Endpoint(h.Node, h.Engine).Credentials.User },
 	})

@@ -10,10 +10,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
-	"github.com/shearpin/shearpin/rebalance/internal/bucketagent"
+	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // hello opens a session, after storing the new leader on disk.
@@ -78,12 +78,12 @@ func (s *server) begin(next leader, arrived time.Time, lease time.Duration) (ses
 		if !interrupted {
 			s.dismiss(&wire.OldTerm{Got: last.Term, Current: next.Term})
 		}
-		s.Agents.Replace()
-		s.Agents.CountNothing()
+		s.Workers.Replace()
+		s.Workers.CountNothing()
 		s.directory = 0
 		s.Log.Info("manager_leads", "term", next.Term.String(), "manager", next.Manager, "cluster", next.Cluster)
 	} else if interrupted {
-		s.Agents.Continue()
+		s.Workers.Continue()
 		s.Log.Info("manager_returned", "term", next.Term.String(), "manager", next.Manager)
 	}
 	if next != last || interrupted {
@@ -119,8 +119,8 @@ func (s *server) beat(r *wire.Request, arrived time.Time) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	report := wire.Report{ClockMS: s.clockMS(), Carried: s.Agents.Carried(), Buckets: s.buckets(), Heard: map[string]int64{}}
-	for node, at := range s.Agents.Heard() {
+	report := wire.Report{ClockMS: s.clockMS(), Carried: s.Workers.Carried(), Buckets: s.buckets(), Heard: map[string]int64{}}
+	for node, at := range s.Workers.Heard() {
 		report.Heard[node] = time.Since(at).Milliseconds()
 	}
 	return report, nil
@@ -129,7 +129,7 @@ func (s *server) beat(r *wire.Request, arrived time.Time) (any, error) {
 // clockMS is never 0.
 func (s *server) clockMS() int64 { return s.Clock.Now().Sub(s.started).Milliseconds() + 1 }
 
-func (s *server) buckets() []string { return slices.Sorted(slices.Values(s.Agents.Buckets(s.Node))) }
+func (s *server) buckets() []string { return slices.Sorted(slices.Values(s.Workers.Buckets(s.Node))) }
 
 // handlers returns the handlers for requests about replications, and those from the options.
 func (s *server) handlers() map[string]engine.Handler {
@@ -145,29 +145,29 @@ func (s *server) handlers() map[string]engine.Handler {
 		}),
 		wire.StartRequest: change(s.start),
 		wire.EndRequest: change(func(ctx context.Context, bucket string, _ wire.End) (any, error) {
-			s.Agents.Drop(bucket, s.Node) // now, because Stop may have to wait for other buckets
-			confirmed, err := s.Agents.Stop(ctx, bucket, s.Node)
+			s.Workers.Drop(bucket, s.Node) // now, because Stop may have to wait for other buckets
+			confirmed, err := s.Workers.Stop(ctx, bucket, s.Node)
 			return wire.Ended{Confirmed: confirmed}, err
 		}),
 		wire.CountRequest: change(func(_ context.Context, bucket string, c wire.Count) (any, error) {
 			if bucket == "" {
-				s.Agents.CountNothing()
+				s.Workers.CountNothing()
 			} else {
-				s.Agents.Count(bucket, s.Node, c.VBuckets)
+				s.Workers.Count(bucket, s.Node, c.VBuckets)
 			}
 			return nil, nil
 		}),
 		wire.NodeRequest: change(func(_ context.Context, _ string, n wire.NodeNews) (any, error) {
 			if n.Silent != nil {
-				s.Agents.Silent(n.Node, s.Errors.Decode(n.Silent))
+				s.Workers.Silent(n.Node, s.Errors.Decode(n.Silent))
 				return nil, nil
 			}
-			s.Agents.Returned(n.Node)
+			s.Workers.Returned(n.Node)
 			s.Returned(n.Node)
 			return nil, nil
 		}),
 		wire.ExpectRequest: change(func(_ context.Context, bucket string, e wire.Expect) (any, error) {
-			s.Agents.ExpectFrom(bucket, s.Node, e.Producers)
+			s.Workers.ExpectFrom(bucket, s.Node, e.Producers)
 			return nil, nil
 		}),
 		wire.LeaveRequest: change(s.leave),
@@ -177,7 +177,7 @@ func (s *server) handlers() map[string]engine.Handler {
 				return nil, err
 			}
 			records := []wire.Record{}
-			for _, r := range s.Agents.Records(ctx, !asked.Brief) {
+			for _, r := range s.Workers.Records(ctx, !asked.Brief) {
 				records = append(records, wire.EncodeRecord(r.Bucket, r.Status, r.Flights, r.Err, s.Errors))
 			}
 			return records, nil
@@ -215,9 +215,9 @@ func (s *server) start(ctx context.Context, bucket string, args wire.Start) (any
 	if bucket == "" {
 		return nil, errNoBucket
 	}
-	running, err := s.Agents.StartWith(ctx, bucket, s.Node, bucketagent.Settings{
+	running, err := s.Workers.StartWith(ctx, bucket, s.Node, bucketworker.Settings{
 		Connections: args.Connections,
-		Limits:      agentcmd.Limits{State: args.State, Query: args.Query, Grace: args.Grace, Replication: args.Replication},
+		Limits:      workercmd.Limits{State: args.State, Query: args.Query, Grace: args.Grace, Replication: args.Replication},
 	})
 	return wire.Started{Running: running}, err
 }
@@ -230,7 +230,7 @@ func (s *server) leave(ctx context.Context, _ string, _ struct{}) (any, error) {
 	}
 	defer done()
 	for _, bucket := range s.buckets() {
-		if _, err := s.Agents.Stop(ctx, bucket, s.Node); err != nil {
+		if _, err := s.Workers.Stop(ctx, bucket, s.Node); err != nil {
 			return nil, err
 		}
 	}

@@ -17,8 +17,8 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 const (
@@ -119,15 +119,15 @@ func (s *server) find(name string, r *wire.Request) (work, error) {
 		return work{}, fmt.Errorf("%s: %w", name, err)
 	}
 	if ok {
-		return work{changes: !agentcmd.SpecOf(command).Read, begin: func() func(context.Context) (any, error) {
-			answered := s.Agents.Agent(r.Bucket, s.Node).SendRequest(command)
+		return work{changes: !workercmd.SpecOf(command).Read, begin: func() func(context.Context) (any, error) {
+			answered := s.Workers.Worker(r.Bucket, s.Node).SendRequest(command)
 			return func(ctx context.Context) (any, error) {
 				value, err := answered.Wait(ctx)
 				if err != nil {
 					answered.Abandon()
 					return nil, err
 				}
-				answer, _ := value.(agentcmd.Answer)
+				answer, _ := value.(workercmd.Answer)
 				return answer.Value, answer.Err
 			}
 		}}, nil
@@ -297,7 +297,7 @@ func (s *server) carryOut(ctx context.Context, f func(context.Context) (any, err
 func (s *server) encode(value any, err error) []byte { return s.text(s.result(value, err)) }
 
 func (s *server) result(value any, err error) wire.Answer {
-	answer := wire.Answer{Error: s.Errors.Encode(err), Event: s.news.number(), Carried: s.Agents.Carried()}
+	answer := wire.Answer{Error: s.Errors.Encode(err), Event: s.news.number(), Carried: s.Workers.Carried()}
 	if err == nil && value != nil {
 		if answer.Value, err = json.Marshal(value); err != nil {
 			answer.Error = s.Errors.Encode(err)

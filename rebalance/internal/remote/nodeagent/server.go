@@ -13,11 +13,11 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
-	"github.com/shearpin/shearpin/rebalance/internal/bucketagent"
+	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
 	"github.com/shearpin/shearpin/rebalance/internal/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/supervisor"
 )
 
@@ -29,8 +29,8 @@ type serverOptions struct {
 	Release, Engine string
 	// User returns the name with which the agent logs in to engines.
 	User func() string
-	// Agents has the trees of this node's buckets only.
-	Agents *bucketagent.Fleet
+	// Workers has the trees of this node's buckets only.
+	Workers *bucketworker.Fleet
 	// Directory is called when the nodes' addresses have changed, and Returned when another node can be reached again. They must not block.
 	Directory func(wire.Directory)
 	Returned  func(node string)
@@ -125,13 +125,13 @@ func (s *server) Close() error {
 		stop()
 	}
 	s.close(errClosed)
-	s.Agents.Suspend()
+	s.Workers.Suspend()
 	s.running.Wait()
 	return s.file.close()
 }
 
-// StateSet reports to the manager that a copy's state was set. It is for [bucketagent.Options].
-func (s *server) StateSet(bucket, node string, c agentcmd.CopyState) {
+// StateSet reports to the manager that a copy's state was set. It is for [bucketworker.Options].
+func (s *server) StateSet(bucket, node string, c workercmd.CopyState) {
 	s.tell(wire.StateSet{Bucket: bucket, Node: node, CopyState: c, At: time.Now()})
 }
 
@@ -169,7 +169,7 @@ func (s *server) Status() Status {
 	if status.Silence > 0 {
 		ctx, cancel := context.WithTimeout(s.ctx, statusTime)
 		defer cancel()
-		status.Orphaned = s.Agents.Orphaned(ctx)
+		status.Orphaned = s.Workers.Orphaned(ctx)
 	}
 	return status
 }
@@ -219,5 +219,5 @@ func (s *server) expire(now time.Time) {
 // dismiss drops the leader's requests that have not been sent to a node. s.mu must be held.
 func (s *server) dismiss(reason error) {
 	s.endLed(reason)
-	s.Agents.Suspend()
+	s.Workers.Suspend()
 }

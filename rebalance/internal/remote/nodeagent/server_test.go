@@ -26,12 +26,12 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
-	"github.com/shearpin/shearpin/rebalance/internal/bucketagent"
+	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/supervisor"
 )
 
@@ -112,7 +112,7 @@ func (e *fakeEngine) Reset()       {}
 
 // replications are those of an agent that is only asked about states.
 type replications struct {
-	bucketagent.Replications
+	bucketworker.Replications
 	prepared *atomic.Int64
 }
 
@@ -148,9 +148,9 @@ func onSite(t *testing.T, path string, f func(t *testing.T, s *site)) {
 		s.engine.come()
 		log := slog.New(slog.DiscardHandler)
 		s.system = actors.NewSystem(actors.Options{Logger: log})
-		fleet := bucketagent.New(bucketagent.Options{
+		fleet := bucketworker.New(bucketworker.Options{
 			System: s.system, Log: log, Dial: func(string, string) (engineconn.KV, error) { return s.engine, nil },
-			Replicate: func(bucket, _ string, _ bucketagent.Settings) (supervisor.ChildSpec, bucketagent.Replications, error) {
+			Replicate: func(bucket, _ string, _ bucketworker.Settings) (supervisor.ChildSpec, bucketworker.Replications, error) {
 				return supervisor.Worker("replications", func() actors.Process {
 					if bucket == "slow" {
 						<-s.busy
@@ -158,7 +158,7 @@ func onSite(t *testing.T, path string, f func(t *testing.T, s *site)) {
 					return &actors.Base{}
 				}), replications{prepared: &s.prepared}, nil
 			},
-			StateSet: func(bucket, node string, c agentcmd.CopyState) { s.server.StateSet(bucket, node, c) },
+			StateSet: func(bucket, node string, c workercmd.CopyState) { s.server.StateSet(bucket, node, c) },
 		})
 		_, err := s.system.Start(t.Context(), supervisor.New(supervisor.Spec{Name: "top", Log: log, Children: []supervisor.ChildSpec{fleet.Child()}}))
 		require.NoError(t, err)
@@ -171,10 +171,10 @@ func onSite(t *testing.T, path string, f func(t *testing.T, s *site)) {
 	})
 }
 
-func (s *site) open(fleet *bucketagent.Fleet) {
+func (s *site) open(fleet *bucketworker.Fleet) {
 	var err error
 	s.server, err = newServer(serverOptions{
-		Node: "n1", Agents: fleet, State: s.path, Errors: errs, Events: s.events, Log: slog.New(slog.DiscardHandler), Clock: actors.RealClock{},
+		Node: "n1", Workers: fleet, State: s.path, Errors: errs, Events: s.events, Log: slog.New(slog.DiscardHandler), Clock: actors.RealClock{},
 		User: func() string { return "" },
 		Requests: map[string]engine.Handler{
 			"wait": {Changes: true, Do: func(ctx context.Context, _ string, _ json.RawMessage) (any, error) {
@@ -242,15 +242,15 @@ func (m *manager) leads(epoch uint64) {
 	require.NoError(m.t, m.hello())
 	_, err := m.ask(wire.StartRequest, wire.Start{Connections: 1, State: time.Minute, Query: time.Second, Grace: time.Second})
 	require.NoError(m.t, err)
-	require.NoError(m.t, m.command(agentcmd.Prepare{Epoch: epoch}))
+	require.NoError(m.t, m.command(workercmd.Prepare{Epoch: epoch}))
 }
 
-func (m *manager) command(c agentcmd.Command) error {
+func (m *manager) command(c workercmd.Command) error {
 	m.ids++
 	return m.commandAs(fmt.Sprint(m.ids), c)
 }
 
-func (m *manager) commandAs(id string, c agentcmd.Command) error {
+func (m *manager) commandAs(id string, c workercmd.Command) error {
 	name, _, err := wire.EncodeCommand(c)
 	require.NoError(m.t, err)
 	_, err = m.send(id, name, c)
@@ -258,7 +258,7 @@ func (m *manager) commandAs(id string, c agentcmd.Command) error {
 }
 
 // later gives a command and returns its outcome.
-func (m *manager) later(id string, c agentcmd.Command) <-chan error {
+func (m *manager) later(id string, c workercmd.Command) <-chan error {
 	return begun(func() error { return m.commandAs(id, c) })
 }
 
@@ -270,8 +270,8 @@ func begun(f func() error) <-chan error {
 	return outcome
 }
 
-func activate(epoch uint64, vb uint16) agentcmd.Command {
-	return agentcmd.SetState{Token: agentcmd.Token{Epoch: epoch}, VB: vb, State: mcbp.VBucketActive}
+func activate(epoch uint64, vb uint16) workercmd.Command {
+	return workercmd.SetState{Token: workercmd.Token{Epoch: epoch}, VB: vb, State: mcbp.VBucketActive}
 }
 
 func TestAManagerCommandsAnAgent(t *testing.T) {
@@ -314,7 +314,7 @@ func TestTheNextRequestBeginsWhenTheFirstHasSucceeded(t *testing.T) {
 	onSite(t, "", func(t *testing.T, s *site) {
 		m := s.manager("m1", 1)
 		m.leads(3)
-		with := func(id string, first, next agentcmd.Command) <-chan error {
+		with := func(id string, first, next workercmd.Command) <-chan error {
 			name, args, err := wire.EncodeCommand(next)
 			require.NoError(t, err)
 			m.request.Next = &wire.Next{Name: name, Args: args}
@@ -349,7 +349,7 @@ func TestTheOrdersOfAManagerThatWasReplacedAreRefused(t *testing.T) {
 		assert.Empty(t, s.engine.heard())
 
 		require.NoError(t, s.server.Close())
-		s.open(s.server.Agents)
+		s.open(s.server.Workers)
 		require.ErrorAs(t, old.hello(), new(*wire.OldTerm), "a restart of the agent does not help")
 		require.ErrorAs(t, next.command(activate(3, 7)), new(*wire.AgentRestarted))
 		require.NoError(t, next.hello())
@@ -357,17 +357,17 @@ func TestTheOrdersOfAManagerThatWasReplacedAreRefused(t *testing.T) {
 }
 
 // A manager may come with an epoch that the one before it has used.
-func TestEachManagerHasToPrepareTheAgents(t *testing.T) {
+func TestEachManagerHasToPrepareTheWorkers(t *testing.T) {
 	onSite(t, "", func(t *testing.T, s *site) {
 		s.manager("m1", 1).leads(3)
 		next := s.manager("m2", 2)
 		require.NoError(t, next.hello())
 		require.ErrorAs(t, next.command(activate(3, 7)), new(*dcp.StaleEpoch))
 		prepared := s.prepared.Load()
-		require.NoError(t, next.command(agentcmd.Prepare{Epoch: 3}))
+		require.NoError(t, next.command(workercmd.Prepare{Epoch: 3}))
 		assert.Equal(t, prepared+1, s.prepared.Load(), "the replications hear of it too")
 		require.NoError(t, next.command(activate(3, 7)))
-		require.NoError(t, next.command(agentcmd.Prepare{Epoch: 3}))
+		require.NoError(t, next.command(workercmd.Prepare{Epoch: 3}))
 		assert.Equal(t, prepared+1, s.prepared.Load())
 	})
 }
@@ -454,7 +454,7 @@ func TestAnInterruptionPreparesNoAgent(t *testing.T) {
 		actortest.Elapse(6 * time.Second)
 		require.NoError(t, next.hello())
 		require.ErrorAs(t, next.command(activate(3, 8)), new(*dcp.StaleEpoch))
-		prepared := next.later("2nd", agentcmd.Prepare{Epoch: 3})
+		prepared := next.later("2nd", workercmd.Prepare{Epoch: 3})
 		select {
 		case err := <-prepared:
 			assert.Fail(t, "an order of the last manager is under way", "%v", err)
@@ -474,7 +474,7 @@ func TestWhatIsToEndBeginsNothing(t *testing.T) {
 		m.leads(3)
 		s.engine.leave()
 		unsent := m.later("1st", activate(3, 7))
-		begun(func() error { return s.server.Agents.Start(context.Background(), "slow", "n1") })
+		begun(func() error { return s.server.Workers.Start(context.Background(), "slow", "n1") })
 		ended := begun(func() error {
 			_, err := m.ask(wire.EndRequest, wire.End{})
 			return err

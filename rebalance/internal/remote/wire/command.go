@@ -5,12 +5,12 @@ import (
 	"fmt"
 	"reflect"
 
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // EncodeCommand returns a command as a request: its name and arguments.
-func EncodeCommand(c agentcmd.Command) (name string, args json.RawMessage, err error) {
-	if name = agentcmd.SpecOf(c).Name; name == "" {
+func EncodeCommand(c workercmd.Command) (name string, args json.RawMessage, err error) {
+	if name = workercmd.SpecOf(c).Name; name == "" {
 		return "", nil, fmt.Errorf("%T is not a command that can be sent to an agent", c)
 	}
 	args, err = json.Marshal(c)
@@ -18,22 +18,22 @@ func EncodeCommand(c agentcmd.Command) (name string, args json.RawMessage, err e
 }
 
 // DecodeCommand is the reverse of [EncodeCommand]. ok is false if the request is not a command.
-func DecodeCommand(name string, args json.RawMessage) (c agentcmd.Command, ok bool, err error) {
-	for _, known := range agentcmd.Specs {
+func DecodeCommand(name string, args json.RawMessage) (c workercmd.Command, ok bool, err error) {
+	for _, known := range workercmd.Specs {
 		if known.Name == name {
 			value, err := decodeAs(known.Command, args)
 			if err != nil {
 				return nil, true, err
 			}
-			return value.(agentcmd.Command), true, nil //nolint:forcetypeassert // the table has commands
+			return value.(workercmd.Command), true, nil //nolint:forcetypeassert // the table has commands
 		}
 	}
 	return nil, false, nil
 }
 
 // DecodeValue decodes the answer to a command.
-func DecodeValue(c agentcmd.Command, value json.RawMessage) (any, error) {
-	if answer := agentcmd.SpecOf(c).Answer; answer != nil {
+func DecodeValue(c workercmd.Command, value json.RawMessage) (any, error) {
+	if answer := workercmd.SpecOf(c).Answer; answer != nil {
 		return decodeAs(answer, value)
 	}
 	return nil, nil //nolint:nilnil // the command has no answer

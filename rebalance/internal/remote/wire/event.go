@@ -6,8 +6,8 @@ import (
 
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/errdata"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/supervisor"
 )
 
@@ -18,20 +18,20 @@ type Event struct {
 	Kind   string    `json:"kind"`
 	At     time.Time `json:"at"`
 
-	Bucket      string              `json:"bucket,omitempty"`
-	Producer    string              `json:"producer,omitempty"`
-	Consumer    string              `json:"consumer,omitempty"`
-	Conn        int                 `json:"conn,omitempty"`
-	Incarnation uint64              `json:"incarnation,omitempty"`
-	VB          uint16              `json:"vb,omitempty"`
-	VBs         []uint16            `json:"vbs,omitempty"`
-	Owner       string              `json:"owner,omitempty"`
-	Epoch       uint64              `json:"epoch,omitempty"`
-	Seqno       uint64              `json:"seqno,omitempty"`
-	End         mcbp.EndReason      `json:"end,omitempty"`
-	Reason      *errdata.Data       `json:"reason,omitempty"`
-	Copy        *agentcmd.CopyState `json:"copy,omitempty"`
-	Process     *Process            `json:"process,omitempty"`
+	Bucket      string               `json:"bucket,omitempty"`
+	Producer    string               `json:"producer,omitempty"`
+	Consumer    string               `json:"consumer,omitempty"`
+	Conn        int                  `json:"conn,omitempty"`
+	Incarnation uint64               `json:"incarnation,omitempty"`
+	VB          uint16               `json:"vb,omitempty"`
+	VBs         []uint16             `json:"vbs,omitempty"`
+	Owner       string               `json:"owner,omitempty"`
+	Epoch       uint64               `json:"epoch,omitempty"`
+	Seqno       uint64               `json:"seqno,omitempty"`
+	End         mcbp.EndReason       `json:"end,omitempty"`
+	Reason      *errdata.Data        `json:"reason,omitempty"`
+	Copy        *workercmd.CopyState `json:"copy,omitempty"`
+	Process     *Process             `json:"process,omitempty"`
 	// Flight is the end of the flight recorder of the [dcp.CrashError] in Reason.
 	Flight []dcp.FlightEvent `json:"flight,omitempty"`
 }
@@ -65,7 +65,7 @@ const (
 // StateSet says that the state of a copy was set.
 type StateSet struct {
 	Bucket, Node string
-	agentcmd.CopyState
+	workercmd.CopyState
 	At time.Time
 }
 

@@ -12,9 +12,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire/wiretest"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // requests has the arguments and answers of the requests that are no commands.
@@ -37,7 +37,7 @@ func TestWhatOlderReleasesSayIsUnderstood(t *testing.T) {
 			messages = append(messages, wiretest.Of(constant[1]+[]string{"", "_answer"}[i], like))
 		}
 	}
-	for _, c := range agentcmd.Specs {
+	for _, c := range workercmd.Specs {
 		messages = append(messages, wiretest.Of(c.Name, c.Command))
 		if c.Answer != nil {
 			messages = append(messages, wiretest.Of(c.Name+"_answer", c.Answer))

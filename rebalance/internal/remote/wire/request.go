@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/errdata"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // Request is the body of every request. Hello has neither session nor instance.
@@ -234,7 +234,7 @@ type End struct{}
 
 // Ended is the answer to [End]. Older agents leave it empty.
 type Ended struct {
-	Confirmed agentcmd.Confirmed `json:"confirmed,omitempty"`
+	Confirmed workercmd.Confirmed `json:"confirmed,omitempty"`
 }
 
 // Count sets the vbuckets whose traffic counts as move traffic.

@@ -12,9 +12,9 @@ import (
 
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire/wiretest"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/supervisor"
 )
 
@@ -27,8 +27,8 @@ var errs = &errdata.Codecs{
 
 func TestCommandsCrossTheWire(t *testing.T) {
 	names := map[string]bool{}
-	for _, known := range agentcmd.Specs {
-		sent := wiretest.Of(known.Name, known.Command).Example.(agentcmd.Command)
+	for _, known := range workercmd.Specs {
+		sent := wiretest.Of(known.Name, known.Command).Example.(workercmd.Command)
 		name, args, err := EncodeCommand(sent)
 		require.NoError(t, err)
 		assert.False(t, names[name], "%s is there twice", name)
@@ -63,7 +63,7 @@ func TestEventsCrossTheWire(t *testing.T) {
 		dcp.StreamEnded{Link: link, VB: 9, Reason: mcbp.EndTooSlow, At: at},
 		dcp.StreamLost{Link: link, VB: 9, Owner: "rebalance", Epoch: 4, At: at},
 		dcp.StreamHeld{Link: link, VB: 9, Seqno: 90, At: at},
-		StateSet{Bucket: "orders", Node: "n1", CopyState: agentcmd.CopyState{VB: 1, State: mcbp.VBucketActive, Topology: [][]string{{"n1", ""}}}, At: at},
+		StateSet{Bucket: "orders", Node: "n1", CopyState: workercmd.CopyState{VB: 1, State: mcbp.VBucketActive, Topology: [][]string{{"n1", ""}}}, At: at},
 		supervisor.Event{At: at, Kind: supervisor.ChildExited, Supervisor: "orders on n1", ID: "agent", Incarnation: 2, Reason: crash},
 	} {
 		line, ok := EncodeEvent(news, errs)

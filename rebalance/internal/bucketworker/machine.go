@@ -1,11 +1,11 @@
-package bucketagent
+package bucketworker
 
 import (
 	"github.com/shearpin/shearpin/dcp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// machine decides which commands of an agent may run, and when. A command runs only in the prepared epoch. Commands for the
+// machine decides which commands of a worker may run, and when. A command runs only in the prepared epoch. Commands for the
 // same vbucket run in order, others at the same time. The machine has no goroutine, clock or socket.
 type machine struct {
 	// prepared is the current epoch, 0 if only reads are allowed.
@@ -21,17 +21,17 @@ type machine struct {
 	replaced bool
 
 	// queue has the accepted commands by caller ID.
-	queue agentcmd.Queue
+	queue workercmd.Queue
 }
 
 // effect is something that a [machine] wants done.
-type effect interface{ isAgentEffect() }
+type effect interface{ isEffect() }
 
 type (
 	// runCommand runs a command. Its end is reported to machine.ended.
 	runCommand struct {
 		ID      int
-		Command agentcmd.Change
+		Command workercmd.Change
 	}
 	// answerCaller answers without running anything. A nil error means success.
 	answerCaller struct {
@@ -48,12 +48,12 @@ type (
 	nowServing struct{ Epoch uint64 }
 )
 
-func (runCommand) isAgentEffect()         {}
-func (answerCaller) isAgentEffect()       {}
-func (settleReplications) isAgentEffect() {}
-func (armGrace) isAgentEffect()           {}
-func (resetNode) isAgentEffect()          {}
-func (nowServing) isAgentEffect()         {}
+func (runCommand) isEffect()         {}
+func (answerCaller) isEffect()       {}
+func (settleReplications) isEffect() {}
+func (armGrace) isEffect()           {}
+func (resetNode) isEffect()          {}
+func (nowServing) isEffect()         {}
 
 func newMachine() *machine { return &machine{} }
 
@@ -61,7 +61,7 @@ func newMachine() *machine { return &machine{} }
 func (m *machine) newest() uint64 { return max(m.prepared, m.preparing) }
 
 // submit accepts a command.
-func (m *machine) submit(id int, c agentcmd.Change) []effect {
+func (m *machine) submit(id int, c workercmd.Change) []effect {
 	if m.suspended && c.UnderEpoch() == m.prepared {
 		return []effect{answerCaller{ID: id, Err: &dcp.StaleEpoch{Got: m.prepared}}}
 	}

@@ -1,4 +1,4 @@
-package bucketagent
+package bucketworker
 
 import (
 	"context"
@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/supervisor"
 )
 
@@ -126,7 +126,7 @@ func (d *demotion) HandleInfo(c *actors.Context, msg any) error {
 	switch m := msg.(type) {
 	case demoteDue:
 		c.Go(func(ctx context.Context) any {
-			active, err := agentcmd.WithTimeout(ctx, demoteLimit, d.try)
+			active, err := workercmd.WithTimeout(ctx, demoteLimit, d.try)
 			return demoted{active, err}
 		})
 	case demoted:

@@ -1,4 +1,4 @@
-package bucketagent
+package bucketworker
 
 import (
 	"context"
@@ -11,8 +11,8 @@ import (
 
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // askedStreams notes which streams are asked for, and how.
@@ -61,14 +61,14 @@ func TestStreamsThatAreResumedRollNothingBack(t *testing.T) {
 	streams := map[uint16]string{1: "n1", 2: "n1", 3: "n1"}
 	for _, test := range []struct {
 		name    string
-		command agentcmd.Change
+		command workercmd.Change
 		want    map[string]map[uint16]string
 	}{
-		{"all, resumed", agentcmd.OpenStreams{Streams: streams, Resume: true}, map[string]map[uint16]string{
+		{"all, resumed", workercmd.OpenStreams{Streams: streams, Resume: true}, map[string]map[uint16]string{
 			"resume": {1: "n1", 3: "n1"}, "resume later": {2: "n1"},
 		}},
-		{"all, compared", agentcmd.OpenStreams{Streams: streams}, map[string]map[uint16]string{"roll back": streams}},
-		{"the stream of a move", agentcmd.SetStream{VB: 2, Producer: "n1"}, map[string]map[uint16]string{"resume": {2: "n1"}}},
+		{"all, compared", workercmd.OpenStreams{Streams: streams}, map[string]map[uint16]string{"roll back": streams}},
+		{"the stream of a move", workercmd.SetStream{VB: 2, Producer: "n1"}, map[string]map[uint16]string{"resume": {2: "n1"}}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			s := &askedStreams{asked: map[string]map[uint16]string{}, status: dcp.Status{
@@ -107,14 +107,14 @@ func (n *fencedNode) DeleteVBucket(context.Context, uint16) error {
 // An agent that was frozen wakes up with commands of a manager that has given its node up.
 func TestNothingBeginsBeyondTheFence(t *testing.T) {
 	for name, test := range map[string]struct {
-		command agentcmd.Change
+		command workercmd.Change
 		ended   bool
 	}{
-		"a state":                  {agentcmd.SetState{State: mcbp.VBucketActive}, true},
-		"a stream":                 {agentcmd.SetStream{Producer: "n2"}, true},
-		"a takeover":               {agentcmd.Takeover{Producer: "n2"}, true},
-		"a copy":                   {agentcmd.DeleteCopy{}, true},
-		"a copy, after a question": {agentcmd.DeleteCopy{}, false},
+		"a state":                  {workercmd.SetState{State: mcbp.VBucketActive}, true},
+		"a stream":                 {workercmd.SetStream{Producer: "n2"}, true},
+		"a takeover":               {workercmd.Takeover{Producer: "n2"}, true},
+		"a copy":                   {workercmd.DeleteCopy{}, true},
+		"a copy, after a question": {workercmd.DeleteCopy{}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			fence, end := context.WithCancelCause(t.Context())
@@ -123,7 +123,7 @@ func TestNothingBeginsBeyondTheFence(t *testing.T) {
 			}
 			n := &fencedNode{end: end}
 			w := &worker{nodes: nodeConnections{main: n}, log: slog.New(slog.DiscardHandler)}
-			w.Limits.State, w.StateSet = time.Minute, func(string, string, agentcmd.CopyState) {}
+			w.Limits.State, w.StateSet = time.Minute, func(string, string, workercmd.CopyState) {}
 			_, err := w.run(t.Context(), fence, test.command)
 			require.ErrorIs(t, err, dcp.ErrSuspended)
 			assert.Zero(t, n.changes)
@@ -133,8 +133,8 @@ func TestNothingBeginsBeyondTheFence(t *testing.T) {
 
 // Whoever creates a bucket waits for its streams, at most for ten minutes in all. Only a rollback may take that long by itself.
 func TestStreamsWithoutARollbackAreNotWaitedForAsLongAsWithOne(t *testing.T) {
-	assert.Equal(t, time.Minute, Options{}.Limit(agentcmd.OpenStreams{Resume: true}))
-	assert.Greater(t, Options{}.Limit(agentcmd.OpenStreams{}), 10*time.Minute)
+	assert.Equal(t, time.Minute, Options{}.Limit(workercmd.OpenStreams{Resume: true}))
+	assert.Greater(t, Options{}.Limit(workercmd.OpenStreams{}), 10*time.Minute)
 }
 
 func TestFilesThatMustNotBeCopied(t *testing.T) {

@@ -1,4 +1,4 @@
-package bucketagent
+package bucketworker
 
 import (
 	"cmp"
@@ -41,7 +41,7 @@ func (f *Fleet) Records(ctx context.Context, flights bool) []Record {
 	return records
 }
 
-// Orphaned returns, by bucket, the vbuckets that have lost their stream and need their owner to restore it. Agents that do not answer
+// Orphaned returns, by bucket, the vbuckets that have lost their stream and need their owner to restore it. Workers that do not answer
 // before ctx ends are left out.
 func (f *Fleet) Orphaned(ctx context.Context) map[string][]uint16 {
 	orphaned := map[string][]uint16{}

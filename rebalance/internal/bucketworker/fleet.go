@@ -1,6 +1,6 @@
-// Package bucketagent changes KV nodes: in one epoch at a time, and in order on each vbucket. To change something, send the agent a command of
-// package agent.
-package bucketagent
+// Package bucketworker changes KV nodes: in one epoch at a time, and in order on each vbucket. To change something, send the worker a command of
+// package workercmd.
+package bucketworker
 
 import (
 	"context"
@@ -10,18 +10,18 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// Fleet has a supervision tree for each bucket on each of its nodes: the replications into the node, and the agent that
+// Fleet has a supervision tree for each bucket on each of its nodes: the replications into the node, and the worker that
 // commands them. Its methods may be called from any goroutine.
 type Fleet struct {
 	Options
 
 	mu sync.Mutex
-	// trees has the replications of all agents. Traffic is counted here rather than in a process, because the throttle needs current numbers.
+	// trees has the replications of all workers. Traffic is counted here rather than in a process, because the throttle needs current numbers.
 	trees map[place]Replications
 	// demotions are the names of the processes that [Fleet.Demote] has started. Some may have ended.
 	demotions map[string]bool
@@ -32,7 +32,7 @@ type Fleet struct {
 // place is a bucket on a node.
 type place struct{ bucket, node string }
 
-var _ agentcmd.Agents = (*Fleet)(nil)
+var _ workercmd.Workers = (*Fleet)(nil)
 
 // New returns a fleet without trees.
 func New(o Options) *Fleet {
@@ -50,12 +50,12 @@ func (f *Fleet) Child() supervisor.ChildSpec {
 // treeName names a tree, in the log too.
 func treeName(bucket, node string) string { return bucket + " on " + node }
 
-// agentName is the registered name of an agent.
-func agentName(bucket, node string) string { return "agent/" + bucket + "/" + node }
+// workerName is the registered name of a worker. Released programs know workers as "agent" in the tree, in logs and in events.
+func workerName(bucket, node string) string { return "agent/" + bucket + "/" + node }
 
-// Agent returns the process that answers commands with an [agentcmd.Answer]. Commands that change the same vbucket run in the order they arrived.
-func (f *Fleet) Agent(bucket, node string) *actors.PID {
-	return f.System.Whereis(agentName(bucket, node))
+// Worker returns the process that answers commands with a [workercmd.Answer]. Commands that change the same vbucket run in the order they arrived.
+func (f *Fleet) Worker(bucket, node string) *actors.PID {
+	return f.System.Whereis(workerName(bucket, node))
 }
 
 // Start starts a tree unless it runs.
@@ -65,7 +65,7 @@ func (f *Fleet) Start(ctx context.Context, bucket, node string) error {
 }
 
 // StartWith is Start with its own settings, and reports whether the tree was already running. A running tree keeps its settings. If an
-// agent from before a supervisor restart is still shutting down, StartWith waits for it.
+// worker from before a supervisor restart is still shutting down, StartWith waits for it.
 func (f *Fleet) StartWith(ctx context.Context, bucket, node string, s Settings) (running bool, err error) {
 	if err := f.endDemotion(ctx, bucket, node); err != nil {
 		return false, err
@@ -99,7 +99,7 @@ func (f *Fleet) StartWith(ctx context.Context, bucket, node string, s Settings) 
 	}
 }
 
-// tree describes the tree of a bucket on a node. New replications have no prepared epoch, so the agent restarts with them.
+// tree describes the tree of a bucket on a node. New replications have no prepared epoch, so the worker restarts with them.
 func (f *Fleet) tree(bucket, node string, s Settings) (supervisor.ChildSpec, error) {
 	child, handle, err := f.Replicate(bucket, node, s)
 	if err != nil {
@@ -115,13 +115,13 @@ func (f *Fleet) tree(bucket, node string, s Settings) (supervisor.ChildSpec, err
 				f.enter(bucket, node, handle)
 				return newProcess(options, bucket, node, handle)
 			},
-				actors.WithName(agentName(bucket, node)), actors.WithKind("agent")),
+				actors.WithName(workerName(bucket, node)), actors.WithKind("agent")),
 		},
 	}), nil
 }
 
 // Stop ends a tree if it exists, and returns what the node has confirmed. It closes the connections without sending the node anything.
-func (f *Fleet) Stop(ctx context.Context, bucket, node string) (agentcmd.Confirmed, error) {
+func (f *Fleet) Stop(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
 	trees, id := f.System.Whereis(fleetName), treeName(bucket, node)
 	err := supervisor.TerminateChild(ctx, trees, id)
 	confirmed := f.leave(bucket, node) // after the child is deleted, a new tree may have registered its replications here
@@ -134,7 +134,7 @@ func (f *Fleet) Stop(ctx context.Context, bucket, node string) (agentcmd.Confirm
 	return confirmed, err
 }
 
-// enter adds the replications of an agent.
+// enter adds the replications of a worker.
 func (f *Fleet) enter(bucket, node string, r Replications) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -145,8 +145,8 @@ func (f *Fleet) enter(bucket, node string, r Replications) {
 	f.trees[at] = r
 }
 
-// leave removes the replications of an agent. Their connections may take a moment to close, but confirm nothing any more.
-func (f *Fleet) leave(bucket, node string) (confirmed agentcmd.Confirmed) {
+// leave removes the replications of a worker. Their connections may take a moment to close, but confirm nothing any more.
+func (f *Fleet) leave(bucket, node string) (confirmed workercmd.Confirmed) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	at := place{bucket, node}
@@ -158,7 +158,7 @@ func (f *Fleet) leave(bucket, node string) (confirmed agentcmd.Confirmed) {
 	return confirmed
 }
 
-// each calls do for all agents.
+// each calls do for all workers.
 func (f *Fleet) each(do func(at place, r Replications)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -167,7 +167,7 @@ func (f *Fleet) each(do func(at place, r Replications)) {
 	}
 }
 
-// Buckets returns the buckets that have an agent on a node, in no order.
+// Buckets returns the buckets that have a worker on a node, in no order.
 func (f *Fleet) Buckets(node string) (buckets []string) {
 	f.each(func(at place, _ Replications) {
 		if at.node == node {
@@ -235,7 +235,7 @@ func (f *Fleet) Suspend() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for at, r := range f.trees {
-		f.Agent(at.bucket, at.node).Cast(suspended{})
+		f.Worker(at.bucket, at.node).Cast(suspended{})
 		r.Suspend()
 	}
 	for name := range f.demotions {
@@ -248,21 +248,21 @@ func (f *Fleet) Drop(bucket, node string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if r := f.trees[place{bucket, node}]; r != nil {
-		f.Agent(bucket, node).Cast(suspended{})
-		f.Agent(bucket, node).Cast(replaced{}) // if it is started again, it must be prepared again
+		f.Worker(bucket, node).Cast(suspended{})
+		f.Worker(bucket, node).Cast(replaced{}) // if it is started again, it must be prepared again
 		r.Suspend()
 	}
 }
 
-// Replace says that the last manager will not come back. The next one must prepare the agents.
+// Replace says that the last manager will not come back. The next one must prepare the workers.
 func (f *Fleet) Replace() {
-	f.each(func(at place, _ Replications) { f.Agent(at.bucket, at.node).Cast(replaced{}) })
+	f.each(func(at place, _ Replications) { f.Worker(at.bucket, at.node).Cast(replaced{}) })
 }
 
 // Continue says that the last manager is back.
 func (f *Fleet) Continue() {
 	f.each(func(at place, r Replications) {
-		f.Agent(at.bucket, at.node).Cast(continued{})
+		f.Worker(at.bucket, at.node).Cast(continued{})
 		r.Continue()
 	})
 }

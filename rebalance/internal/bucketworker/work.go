@@ -1,4 +1,4 @@
-package bucketagent
+package bucketworker
 
 import (
 	"cmp"
@@ -16,12 +16,12 @@ import (
 
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// worker does the agent's work on its node. It runs outside the mailbox loop and does not touch the process's state.
+// worker does the worker's work on its node. It runs outside the mailbox loop and does not touch the process's state.
 type worker struct {
 	Options
 	bucket, node string
@@ -30,7 +30,7 @@ type worker struct {
 	nodes        nodeConnections
 }
 
-// nodeConnections are an agent's connections to its node. Persistence waits have their own, because nodes answer in order.
+// nodeConnections are a worker's connections to its node. Persistence waits have their own, because nodes answer in order.
 type nodeConnections struct {
 	main        engineconn.KV
 	persistence *persistenceWaits
@@ -39,40 +39,40 @@ type nodeConnections struct {
 
 // run executes a command. When fence ends, the next part of the command does not start. Requests already sent to the node are not
 // cancelled, because it may still act on them.
-func (a *worker) run(ctx, fence context.Context, command agentcmd.Change) (answer any, err error) {
+func (a *worker) run(ctx, fence context.Context, command workercmd.Change) (answer any, err error) {
 	if fence.Err() != nil {
 		return nil, context.Cause(fence)
 	}
-	if r, ok := command.(agentcmd.DownloadFiles); ok {
+	if r, ok := command.(workercmd.DownloadFiles); ok {
 		return a.downloadFiles(ctx, fence, r)
 	}
 	return nil, a.change(ctx, fence, command)
 }
 
 // change executes a command whose only answer is success or failure.
-func (a *worker) change(ctx, fence context.Context, command agentcmd.Change) error {
+func (a *worker) change(ctx, fence context.Context, command workercmd.Change) error {
 	switch r := command.(type) {
-	case agentcmd.SetState:
-		return a.setState(ctx, fence, agentcmd.CopyState{VB: r.VB, State: r.State, Topology: r.Topology})
-	case agentcmd.SetStream:
+	case workercmd.SetState:
+		return a.setState(ctx, fence, workercmd.CopyState{VB: r.VB, State: r.State, Topology: r.Topology})
+	case workercmd.SetStream:
 		return ofVBucket(a.replications.Resume(ctx, r.Epoch, r.Owner, map[uint16]string{r.VB: r.Producer}), r.VB)
-	case agentcmd.Takeover:
+	case workercmd.Takeover:
 		return ofVBucket(a.replications.Takeover(ctx, r.Epoch, r.Owner, r.VB, r.Producer), r.VB)
-	case agentcmd.DeleteCopy:
+	case workercmd.DeleteCopy:
 		return a.deleteCopy(ctx, fence, r.VB)
-	case agentcmd.ReleaseFiles:
+	case workercmd.ReleaseFiles:
 		return a.releaseFiles(ctx, fence, r)
-	case agentcmd.LoadFiles:
+	case workercmd.LoadFiles:
 		return a.loadFiles(ctx, fence, r)
-	case agentcmd.ApplyStates:
+	case workercmd.ApplyStates:
 		return a.applyStates(ctx, fence, r)
-	case agentcmd.EndStreams:
+	case workercmd.EndStreams:
 		return a.endStreams(ctx, fence, r)
-	case agentcmd.OpenStreams:
+	case workercmd.OpenStreams:
 		return a.openStreams(ctx, r)
-	case agentcmd.EnableTraffic:
+	case workercmd.EnableTraffic:
 		return tell(ctx, fence, a.nodes.main, a.Limit(r), a.nodes.main.EnableTraffic)
-	case agentcmd.Release:
+	case workercmd.Release:
 		return a.replications.Release(ctx, r.Epoch, r.Owner)
 	}
 	return fmt.Errorf("%w: %T", errUnknownCommand, command)
@@ -114,7 +114,7 @@ func tell(ctx, fence context.Context, node engineconn.KV, limit time.Duration, f
 	return f(ctx)
 }
 
-func (a *worker) setState(ctx, fence context.Context, s agentcmd.CopyState) error {
+func (a *worker) setState(ctx, fence context.Context, s workercmd.CopyState) error {
 	err := tell(ctx, fence, a.nodes.main, a.Limits.State, func(ctx context.Context) error { return a.nodes.main.SetVBucket(ctx, s.VB, s.State, s.Topology) })
 	if err == nil {
 		a.log.Debug("agent_state_set", "vb", s.VB, "state", s.State)
@@ -148,11 +148,11 @@ func (a *worker) deleteCopy(ctx, fence context.Context, vb uint16) error {
 }
 
 // applyStates is the janitor's first phase. It tries all states and returns the failures.
-func (a *worker) applyStates(ctx, fence context.Context, r agentcmd.ApplyStates) error {
+func (a *worker) applyStates(ctx, fence context.Context, r workercmd.ApplyStates) error {
 	if err := a.replications.Retain(ctx, r.Epoch, r.Owner, r.Retain); err != nil {
 		return err
 	}
-	err := enginecmd.EachVBucket(fence, r.States, func(s agentcmd.CopyState) (uint16, error) { return s.VB, a.setState(ctx, fence, s) })
+	err := enginecmd.EachVBucket(fence, r.States, func(s workercmd.CopyState) (uint16, error) { return s.VB, a.setState(ctx, fence, s) })
 	if err != nil {
 		return err
 	}
@@ -162,7 +162,7 @@ func (a *worker) applyStates(ctx, fence context.Context, r agentcmd.ApplyStates)
 // openStreams is the janitor's second phase. Vbuckets whose streams crash connections are in quarantine: their streams are requested, but
 // not waited for. A vbucket that would be rolled back is requested at once, because the refusal makes the janitor compare the copies again.
 // Rollbacks are never deferred, since the comparison could be out of date by then.
-func (a *worker) openStreams(ctx context.Context, r agentcmd.OpenStreams) error {
+func (a *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error {
 	if !r.Resume {
 		return a.replications.RollBack(ctx, r.Epoch, r.Owner, r.Streams)
 	}
@@ -197,56 +197,56 @@ func (a *worker) openStreams(ctx context.Context, r agentcmd.OpenStreams) error 
 }
 
 // read executes a command that changes nothing.
-func (a *worker) read(ctx context.Context, r agentcmd.Command) (any, error) {
+func (a *worker) read(ctx context.Context, r workercmd.Command) (any, error) {
 	if limit := a.Limit(r); limit > 0 {
-		return agentcmd.WithTimeout(ctx, limit, func(ctx context.Context) (any, error) { return a.readNode(ctx, r) })
+		return workercmd.WithTimeout(ctx, limit, func(ctx context.Context) (any, error) { return a.readNode(ctx, r) })
 	}
 	return a.readNode(ctx, r)
 }
 
-func (a *worker) readNode(ctx context.Context, r agentcmd.Command) (any, error) {
+func (a *worker) readNode(ctx context.Context, r workercmd.Command) (any, error) {
 	switch r := r.(type) {
-	case agentcmd.ReadSeqno:
+	case workercmd.ReadSeqno:
 		info, err := a.nodes.main.VBucketSeqno(ctx, r.VB)
-		return agentcmd.Seqnos{High: info.High, Persisted: info.Persisted}, err
-	case agentcmd.ReadBackfill:
+		return workercmd.Seqnos{High: info.High, Persisted: info.Persisted}, err
+	case workercmd.ReadBackfill:
 		connection := dcp.ConnectionName(a.node, r.Consumer, a.bucket, int(r.VB)%a.Connections)
 		estimate, err := a.nodes.main.TakeoverEstimate(ctx, r.VB, connection)
-		return agentcmd.Backfill{Status: estimate.Status, Items: estimate.Items}, err
-	case agentcmd.AwaitPersisted:
+		return workercmd.Backfill{Status: estimate.Status, Items: estimate.Items}, err
+	case workercmd.AwaitPersisted:
 		// No deadline, because engines decide how long to wait and the move watches the progress. The wait ends with the
-		// connection or the agent.
+		// connection or the worker.
 		err := a.nodes.persistence.wait(ctx, r.VB, r.Seqno)
 		if errors.Is(err, mcbp.StatusTemporaryFailure) {
-			return agentcmd.Persisted{Again: true}, nil
+			return workercmd.Persisted{Again: true}, nil
 		}
-		return agentcmd.Persisted{}, err
-	case agentcmd.ReadDownload:
+		return workercmd.Persisted{}, err
+	case workercmd.ReadDownload:
 		return a.readDownload(ctx, r.VB)
-	case agentcmd.ReadDigest:
+	case workercmd.ReadDigest:
 		return a.readDigest(ctx, r)
-	case agentcmd.ReadHistory:
+	case workercmd.ReadHistory:
 		return a.readHistory(ctx, r)
-	case agentcmd.ReadReplication:
+	case workercmd.ReadReplication:
 		status, err := a.replications.Status(ctx)
 		return replicationOf(status, r.VB, int(r.VB)%a.Connections), err
-	case agentcmd.Query:
+	case workercmd.Query:
 		return a.query(ctx, r.Items)
-	case agentcmd.EndReplications:
+	case workercmd.EndReplications:
 		return nil, a.replications.Shut(ctx)
-	case agentcmd.Expel:
+	case workercmd.Expel:
 		return a.expel(ctx, r)
 	}
 	return nil, fmt.Errorf("%w: %T", errUnknownCommand, r)
 }
 
 // expel reads the copies' states last, when nothing changes them any more.
-func (a *worker) expel(ctx context.Context, r agentcmd.Expel) (any, error) {
+func (a *worker) expel(ctx context.Context, r workercmd.Expel) (any, error) {
 	if err := a.replications.Expel(ctx, r.Consumers); err != nil {
-		return agentcmd.Expelled{}, err
+		return workercmd.Expelled{}, err
 	}
 	copies, err := a.nodes.main.VBucketStates(ctx)
-	answer := agentcmd.Expelled{}
+	answer := workercmd.Expelled{}
 	for _, vb := range slices.Sorted(maps.Keys(copies)) {
 		if copies[vb].State == mcbp.VBucketDead {
 			answer.Dead = append(answer.Dead, vb)
@@ -256,16 +256,16 @@ func (a *worker) expel(ctx context.Context, r agentcmd.Expel) (any, error) {
 }
 
 // readHistory reads the log first, so that the seqnos belong to this log or a newer one.
-func (a *worker) readHistory(ctx context.Context, r agentcmd.ReadHistory) (any, error) {
+func (a *worker) readHistory(ctx context.Context, r workercmd.ReadHistory) (any, error) {
 	entries, err := a.nodes.main.FailoverLog(ctx, r.VB)
 	if err != nil {
-		return agentcmd.History{}, err
+		return workercmd.History{}, err
 	}
 	now, err := a.nodes.main.VBucketSeqno(ctx, r.VB)
 	if errors.Is(err, mcbp.StatusNotMyVBucket) { // engines return this for a dead copy
 		err = nil
 	}
-	return agentcmd.History{Entries: entries, High: now.High, HighPrepared: now.HighPrepared}, err
+	return workercmd.History{Entries: entries, High: now.High, HighPrepared: now.HighPrepared}, err
 }
 
 // minutesSince rounds up, so that answers stay the same while replications are live.
@@ -311,12 +311,12 @@ func (a *worker) query(ctx context.Context, items bool) (any, error) {
 		return nil, err
 	}
 	heard, now := a.replications.Heard(), time.Now()
-	answer := agentcmd.Copies{
-		Copies: make(map[uint16]agentcmd.Copy, len(infos)), Streams: liveStreams(status), Wanted: status.Desired, Admits: admits,
+	answer := workercmd.Copies{
+		Copies: make(map[uint16]workercmd.Copy, len(infos)), Streams: liveStreams(status), Wanted: status.Desired, Admits: admits,
 		Heard: minutesSince(heard, now), Silent: silentSince(heard, now),
 	}
 	for vb, info := range infos {
-		answer.Copies[vb] = agentcmd.Copy{
+		answer.Copies[vb] = workercmd.Copy{
 			State: info.State, Topology: info.Topology, HighSeqno: info.HighSeqno, Complete: info.CompleteSeqno,
 			HighPrepared: info.HighPreparedSeqno, Visible: info.VisibleSeqno, Persisted: info.PersistedSeqno,
 			UUID: info.UUID, Items: info.NumItems,
@@ -336,7 +336,7 @@ func liveStreams(status dcp.Status) map[uint16]string {
 	return streams
 }
 
-func (a *worker) readDigest(ctx context.Context, r agentcmd.ReadDigest) (any, error) {
+func (a *worker) readDigest(ctx context.Context, r workercmd.ReadDigest) (any, error) {
 	if r.Data {
 		answer, err := digestOfCopy(ctx, a.nodes.main, r.VB)
 		if !engineconn.NotOffered(err) && !errors.Is(err, errNoDigest) {
@@ -344,25 +344,25 @@ func (a *worker) readDigest(ctx context.Context, r agentcmd.ReadDigest) (any, er
 		}
 	}
 	info, err := a.nodes.main.VBucketSeqno(ctx, r.VB)
-	return agentcmd.Digest{High: info.High, UUID: info.UUID, Inside: info.SnapshotEnd > info.High}, err
+	return workercmd.Digest{High: info.High, UUID: info.UUID, Inside: info.SnapshotEnd > info.High}, err
 }
 
 var errNoDigest = errors.New("no digest")
 
 // digestOfCopy reads the node's statistic.
-func digestOfCopy(ctx context.Context, node engineconn.KV, vb uint16) (agentcmd.Digest, error) {
+func digestOfCopy(ctx context.Context, node engineconn.KV, vb uint16) (workercmd.Digest, error) {
 	said, prefix := map[string]string{}, fmt.Sprintf("vb_%d:", vb)
 	err := node.Stats(ctx, fmt.Sprintf("vbucket-digest %d", vb), func(key, value string) { said[strings.TrimPrefix(key, prefix)] = value })
 	if err != nil {
-		return agentcmd.Digest{}, err
+		return workercmd.Digest{}, err
 	}
 	high, noHigh := strconv.ParseUint(said["high_seqno"], 10, 64)
 	uuid, noUUID := strconv.ParseUint(said["uuid"], 10, 64)
 	end, noEnd := strconv.ParseUint(cmp.Or(said["snap_end"], "0"), 10, 64) // older nodes don't have it
 	if unreadable := errors.Join(noHigh, noUUID, noEnd); unreadable != nil || said["digest"] == "" {
-		return agentcmd.Digest{}, errors.Join(errNoDigest, unreadable)
+		return workercmd.Digest{}, errors.Join(errNoDigest, unreadable)
 	}
-	return agentcmd.Digest{High: high, UUID: uuid, Digest: said["digest"], Inside: end > high}, nil
+	return workercmd.Digest{High: high, UUID: uuid, Digest: said["digest"], Inside: end > high}, nil
 }
 
 // ActiveCopy refuses to delete a copy because it is active.
@@ -380,7 +380,7 @@ const (
 
 // endStreams closes the connections first, because closing a stream needs both nodes and a failed-over producer may not respond. Streams
 // that a live producer has restored meanwhile are closed properly.
-func (a *worker) endStreams(ctx, fence context.Context, r agentcmd.EndStreams) (err error) {
+func (a *worker) endStreams(ctx, fence context.Context, r workercmd.EndStreams) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, a.Limit(r))
 	defer cancel()
 	ctx, done := until(ctx, fence)
@@ -393,7 +393,7 @@ func (a *worker) endStreams(ctx, fence context.Context, r agentcmd.EndStreams) (
 	return err
 }
 
-func (a *worker) tryEndStreams(ctx context.Context, r agentcmd.EndStreams) error {
+func (a *worker) tryEndStreams(ctx context.Context, r workercmd.EndStreams) error {
 	from := func(producer string) bool { return slices.Contains(r.Producers, producer) }
 	status, err := a.replications.Status(ctx)
 	if err != nil {

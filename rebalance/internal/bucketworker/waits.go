@@ -1,4 +1,4 @@
-package bucketagent
+package bucketworker
 
 import (
 	"context"
@@ -32,7 +32,7 @@ func newPersistenceWaits(connections []engineconn.KV) *persistenceWaits {
 }
 
 // wait returns when the node has persisted the vbucket up to seqno, or has given up waiting. A caller that lost the answer asks again:
-// equal waits are sent to the node once and share its answer. ctx is the agent's.
+// equal waits are sent to the node once and share its answer. ctx is the worker's.
 func (w *persistenceWaits) wait(ctx context.Context, vb uint16, seqno uint64) error {
 	_, err, _ := w.same.Do(fmt.Sprint(w.resets.Load(), vb, seqno), func() (any, error) { return nil, w.ask(ctx, vb, seqno) })
 	return err

@@ -1,4 +1,4 @@
-package bucketagent
+package bucketworker
 
 import (
 	"errors"
@@ -10,19 +10,19 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/shearpin/shearpin/dcp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	_ "github.com/shearpin/shearpin/test/seeds" // seeds rapid
 )
 
-func changeOf(epoch uint64, vb uint16) agentcmd.Change {
-	return agentcmd.DeleteCopy{Token: agentcmd.Token{Epoch: epoch}, VB: vb}
+func changeOf(epoch uint64, vb uint16) workercmd.Change {
+	return workercmd.DeleteCopy{Token: workercmd.Token{Epoch: epoch}, VB: vb}
 }
 
-func changeOfAll(epoch uint64) agentcmd.Change {
-	return agentcmd.Release{Token: agentcmd.Token{Epoch: epoch}}
+func changeOfAll(epoch uint64) workercmd.Change {
+	return workercmd.Release{Token: workercmd.Token{Epoch: epoch}}
 }
 
-func preparedAgent(t *testing.T, epoch uint64) *machine {
+func preparedWorker(t *testing.T, epoch uint64) *machine {
 	m := newMachine()
 	require.Equal(t, []effect{settleReplications{epoch}, armGrace{epoch}}, m.prepare(-1, epoch))
 	require.Equal(t, []effect{nowServing{epoch}, answerCaller{ID: -1}}, m.replicationsSettled(epoch, nil))
@@ -33,15 +33,15 @@ func stale(id int, got, current uint64) effect {
 	return answerCaller{ID: id, Err: &dcp.StaleEpoch{Got: got, Current: current}}
 }
 
-func TestAgentThatWasNeverPreparedRunsNoOrder(t *testing.T) {
+func TestWorkerThatWasNeverPreparedRunsNoOrder(t *testing.T) {
 	m := newMachine()
 	assert.Equal(t, []effect{stale(1, 0, 0)}, m.submit(1, changeOf(0, 7)))
 	assert.Equal(t, []effect{stale(2, 4, 0)}, m.submit(2, changeOf(4, 7)))
 	assert.Equal(t, []effect{stale(3, 0, 0)}, m.prepare(3, 0))
 }
 
-func TestAgentRunsAnOrderOnlyInItsEpoch(t *testing.T) {
-	m := preparedAgent(t, 5)
+func TestWorkerRunsAnOrderOnlyInItsEpoch(t *testing.T) {
+	m := preparedWorker(t, 5)
 	assert.Equal(t, []effect{stale(1, 4, 5)}, m.submit(1, changeOf(4, 7)))
 	assert.Equal(t, []effect{stale(2, 6, 5)}, m.submit(2, changeOf(6, 7)))
 	assert.Equal(t, []effect{runCommand{3, changeOf(5, 7)}}, m.submit(3, changeOf(5, 7)))
@@ -49,8 +49,8 @@ func TestAgentRunsAnOrderOnlyInItsEpoch(t *testing.T) {
 	assert.Equal(t, []effect{answerCaller{ID: 5}}, m.prepare(5, 5), "the epoch is served already")
 }
 
-func TestAgentOrdersPerVBucketOnly(t *testing.T) {
-	m := preparedAgent(t, 5)
+func TestWorkerOrdersPerVBucketOnly(t *testing.T) {
+	m := preparedWorker(t, 5)
 	assert.Equal(t, []effect{runCommand{1, changeOf(5, 7)}}, m.submit(1, changeOf(5, 7)))
 	assert.Empty(t, m.submit(2, changeOf(5, 7)))
 	assert.Equal(t, []effect{runCommand{3, changeOf(5, 8)}}, m.submit(3, changeOf(5, 8)), "vb 8 does not wait for vb 7")
@@ -65,7 +65,7 @@ func TestAgentOrdersPerVBucketOnly(t *testing.T) {
 }
 
 func TestPrepareWaitsForWhatRunsAndRefusesWhatWaits(t *testing.T) {
-	m := preparedAgent(t, 5)
+	m := preparedWorker(t, 5)
 	m.submit(1, changeOf(5, 7))
 	m.submit(2, changeOf(5, 7))
 	assert.Equal(t, []effect{stale(2, 5, 6), settleReplications{6}, armGrace{6}}, m.prepare(3, 6))
@@ -78,7 +78,7 @@ func TestPrepareWaitsForWhatRunsAndRefusesWhatWaits(t *testing.T) {
 }
 
 func TestPrepareResetsTheNodeOnlyAfterTheGraceAndOnlyIfSomethingRuns(t *testing.T) {
-	m := preparedAgent(t, 5)
+	m := preparedWorker(t, 5)
 	m.submit(1, changeOf(5, 7))
 	m.prepare(2, 6)
 	assert.Empty(t, m.graceOver(5), "an earlier epoch's timer")
@@ -90,15 +90,15 @@ func TestPrepareResetsTheNodeOnlyAfterTheGraceAndOnlyIfSomethingRuns(t *testing.
 }
 
 func TestPrepareIsOvertakenByAHigherEpoch(t *testing.T) {
-	m := preparedAgent(t, 5)
+	m := preparedWorker(t, 5)
 	m.prepare(1, 6)
 	assert.Equal(t, []effect{stale(1, 6, 7), settleReplications{7}, armGrace{7}}, m.prepare(2, 7))
 	assert.Empty(t, m.replicationsSettled(6, nil), "the answer of the epoch that was overtaken")
 	assert.Equal(t, []effect{nowServing{7}, answerCaller{ID: 2}}, m.replicationsSettled(7, nil))
 }
 
-func TestAgentServesOnlyReadsWhenItsReplicationsCannotBeSettled(t *testing.T) {
-	m := preparedAgent(t, 5)
+func TestWorkerServesOnlyReadsWhenItsReplicationsCannotBeSettled(t *testing.T) {
+	m := preparedWorker(t, 5)
 	m.prepare(1, 6)
 	broken := errors.New("broken")
 	assert.Equal(t, []effect{answerCaller{ID: 1, Err: broken}}, m.replicationsSettled(6, broken))
@@ -106,12 +106,12 @@ func TestAgentServesOnlyReadsWhenItsReplicationsCannotBeSettled(t *testing.T) {
 	assert.Equal(t, []effect{stale(3, 6, 0)}, m.submit(3, changeOf(6, 7)))
 }
 
-// TestAgentFencing runs random histories and checks on each that no order of another epoch than the prepared one starts,
+// TestWorkerFencing runs random histories and checks on each that no order of another epoch than the prepared one starts,
 // that no two orders on one vbucket overlap, that orders on a vbucket start as they came, that nothing of a lower epoch
 // runs once an epoch is prepared, and that every request is answered exactly once.
-func TestAgentFencing(t *testing.T) {
+func TestWorkerFencing(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		h := &agentHistory{t: t, machine: newMachine(), open: map[int]bool{}, running: map[int]agentcmd.Change{}}
+		h := &workerHistory{t: t, machine: newMachine(), open: map[int]bool{}, running: map[int]workercmd.Change{}}
 		for range rapid.IntRange(1, 60).Draw(t, "events") {
 			h.event()
 		}
@@ -120,18 +120,18 @@ func TestAgentFencing(t *testing.T) {
 	})
 }
 
-type agentHistory struct {
+type workerHistory struct {
 	t        *rapid.T
 	machine  *machine
 	lastID   int
 	open     map[int]bool
-	running  map[int]agentcmd.Change
+	running  map[int]workercmd.Change
 	started  []int
 	settling []uint64
 	serving  uint64
 }
 
-func (h *agentHistory) event() {
+func (h *workerHistory) event() {
 	h.lastID++
 	id := h.lastID
 	epoch := uint64(rapid.IntRange(1, 5).Draw(h.t, "epoch"))
@@ -153,7 +153,7 @@ func (h *agentHistory) event() {
 	}
 }
 
-func (h *agentHistory) settle() {
+func (h *workerHistory) settle() {
 	if len(h.settling) > 0 {
 		epoch := h.settling[0]
 		h.settling = h.settling[1:]
@@ -161,7 +161,7 @@ func (h *agentHistory) settle() {
 	}
 }
 
-func (h *agentHistory) end() {
+func (h *workerHistory) end() {
 	if len(h.started) > 0 {
 		i := rapid.IntRange(0, len(h.started)-1).Draw(h.t, "which")
 		id := h.started[i]
@@ -173,14 +173,14 @@ func (h *agentHistory) end() {
 	}
 }
 
-func (h *agentHistory) drain() {
+func (h *workerHistory) drain() {
 	for len(h.settling) > 0 || len(h.started) > 0 {
 		h.settle()
 		h.end()
 	}
 }
 
-func (h *agentHistory) perform(effects []effect) {
+func (h *workerHistory) perform(effects []effect) {
 	for _, effect := range effects {
 		switch e := effect.(type) {
 		case answerCaller:
@@ -194,11 +194,11 @@ func (h *agentHistory) perform(effects []effect) {
 			h.serving = e.Epoch
 		case runCommand:
 			require.Equal(h.t, h.serving, e.Command.UnderEpoch())
-			scope, vb := agentcmd.ScopeOf(e.Command)
-			all := scope == agentcmd.WholeBucket
+			scope, vb := workercmd.ScopeOf(e.Command)
+			all := scope == workercmd.WholeBucket
 			for id, other := range h.running {
-				otherScope, otherVB := agentcmd.ScopeOf(other)
-				otherAll := otherScope == agentcmd.WholeBucket
+				otherScope, otherVB := workercmd.ScopeOf(other)
+				otherAll := otherScope == workercmd.WholeBucket
 				require.False(h.t, all || otherAll || vb == otherVB, "overlaps")
 				if !all && vb == otherVB {
 					require.Less(h.t, id, e.ID)
@@ -211,7 +211,7 @@ func (h *agentHistory) perform(effects []effect) {
 }
 
 func TestWhoeverComesNextPreparesTheSameEpochAgain(t *testing.T) {
-	m := preparedAgent(t, 5)
+	m := preparedWorker(t, 5)
 	assert.Equal(t, []effect{runCommand{1, changeOf(5, 7)}}, m.submit(1, changeOf(5, 7)))
 	assert.Empty(t, m.submit(2, changeOf(5, 7)))
 	assert.Equal(t, []effect{answerCaller{ID: 2, Err: dcp.ErrSuspended}}, m.suspend())

@@ -1,16 +1,16 @@
-package bucketagent
+package bucketworker
 
 import (
 	"fmt"
 	"slices"
 
 	"github.com/shearpin/shearpin/dcp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // replicationOf returns the producer of one copy, or why it has none. conn is the connection that carries the vbucket.
-func replicationOf(status dcp.Status, vb uint16, conn int) agentcmd.Replication {
-	r := agentcmd.Replication{Wanted: status.Desired[vb]}
+func replicationOf(status dcp.Status, vb uint16, conn int) workercmd.Replication {
+	r := workercmd.Replication{Wanted: status.Desired[vb]}
 	for _, link := range status.Links {
 		if slices.Contains(link.Streams, vb) {
 			r.Producer = link.Producer

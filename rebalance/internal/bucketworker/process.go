@@ -1,16 +1,16 @@
-package bucketagent
+package bucketworker
 
 import (
 	"context"
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// process is an agent. It alone changes the vbucket states and inbound streams of its bucket on its node. Its [machine] decides what may run when.
-// The work runs outside the mailbox loop, so the agent always responds. After a restart it only answers questions until it is prepared.
+// process is a worker. It alone changes the vbucket states and inbound streams of its bucket on its node. Its [machine] decides what may run when.
+// The work runs outside the mailbox loop, so the worker always responds. After a restart it only answers questions until it is prepared.
 type process struct {
 	actors.Base
 	worker
@@ -23,7 +23,7 @@ type process struct {
 	endFence context.CancelCauseFunc
 }
 
-// The agent's own messages.
+// The worker's own messages.
 type (
 	commandEnded struct {
 		id    int
@@ -54,7 +54,7 @@ func newProcess(o Options, bucket, node string, r Replications) *process {
 	}}
 }
 
-// Init opens the agent's own connections. They close with it, which ends any request that it still had in flight.
+// Init opens the worker's own connections. They close with it, which ends any request that it still had in flight.
 func (a *process) Init(c *actors.Context) error {
 	connections := make([]engineconn.KV, 2+persistenceConnections)
 	for i := range connections {
@@ -63,7 +63,7 @@ func (a *process) Init(c *actors.Context) error {
 			return err
 		}
 		connections[i] = connection
-		engineconn.CloseWith(c, connection) // not before the agent's end
+		engineconn.CloseWith(c, connection) // not before the worker's end
 	}
 	a.nodes = nodeConnections{main: connections[0], files: newDownloads(connections[1]), persistence: newPersistenceWaits(connections[2:])}
 	a.machine = newMachine()
@@ -94,13 +94,13 @@ func (a *process) newFence(c *actors.Context, reason error) {
 
 func (a *process) HandleCall(c *actors.Context, from actors.From, msg any) error {
 	switch m := msg.(type) {
-	case agentcmd.Ahead: // starting the next command early saves nothing in the same process
+	case workercmd.Ahead: // starting the next command early saves nothing in the same process
 		return a.HandleCall(c, from, m.Command)
-	case agentcmd.Prepare:
+	case workercmd.Prepare:
 		a.perform(c, a.machine.prepare(a.remember(from), m.Epoch))
-	case agentcmd.Change:
+	case workercmd.Change:
 		a.perform(c, a.machine.submit(a.remember(from), m))
-	case agentcmd.Command:
+	case workercmd.Command:
 		c.Go(func(ctx context.Context) any {
 			value, err := a.read(ctx, m)
 			return readEnded{from, value, err}
@@ -120,10 +120,10 @@ func (a *process) remember(from actors.From) int {
 func (a *process) HandleInfo(c *actors.Context, msg any) error {
 	switch m := msg.(type) {
 	case commandEnded:
-		a.answer(m.id, agentcmd.Answer{Value: m.value, Err: m.err})
+		a.answer(m.id, workercmd.Answer{Value: m.value, Err: m.err})
 		a.perform(c, a.machine.ended(m.id))
 	case readEnded:
-		m.from.Reply(agentcmd.Answer{Value: m.value, Err: m.err})
+		m.from.Reply(workercmd.Answer{Value: m.value, Err: m.err})
 	case replicationsSettled:
 		a.perform(c, a.machine.replicationsSettled(m.epoch, m.err))
 	case graceOver:
@@ -134,7 +134,7 @@ func (a *process) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-func (a *process) answer(id int, answer agentcmd.Answer) {
+func (a *process) answer(id int, answer workercmd.Answer) {
 	a.callers[id].Reply(answer)
 	delete(a.callers, id)
 }
@@ -149,7 +149,7 @@ func (a *process) perform(c *actors.Context, effects []effect) {
 				return commandEnded{e.ID, value, err}
 			})
 		case answerCaller:
-			a.answer(e.ID, agentcmd.Answer{Err: e.Err})
+			a.answer(e.ID, workercmd.Answer{Err: e.Err})
 		case settleReplications:
 			a.newFence(c, dcp.ErrSuperseded)
 			a.log.Debug("agent_preparing", "epoch", e.Epoch)

@@ -1,4 +1,4 @@
-package bucketagent
+package bucketworker
 
 import (
 	"context"
@@ -8,8 +8,8 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/supervisor"
 )
 
@@ -26,20 +26,20 @@ type Options struct {
 	SupervisorEvents *actors.Bus[supervisor.Event]
 
 	// StateSet is called after a copy's state has changed.
-	StateSet func(bucket, node string, s agentcmd.CopyState)
+	StateSet func(bucket, node string, s workercmd.CopyState)
 }
 
 // Settings are fixed while the tree of a bucket on a node runs.
 type Settings struct {
 	// Connections is the number of connections per replication.
 	Connections int
-	Limits      agentcmd.Limits
+	Limits      workercmd.Limits
 }
 
 // Replicate returns the supervision tree of a bucket's streams into a node, and a handle to control them.
 type Replicate func(bucket, node string, s Settings) (supervisor.ChildSpec, Replications, error)
 
-// Replications is what an agent uses of the streams into its node. A *dcp.Manager implements it.
+// Replications is what a worker uses of the streams into its node. A *dcp.Manager implements it.
 type Replications interface {
 	Prepare(ctx context.Context, epoch uint64) error
 	Resume(ctx context.Context, epoch uint64, owner string, changes map[uint16]string) error
@@ -67,5 +67,5 @@ type Replications interface {
 
 var _ Replications = (*dcp.Manager)(nil)
 
-// Limit returns an agent's timeout for a command, 0 for none.
-func (o Options) Limit(c agentcmd.Command) time.Duration { return o.Limits.Timeout(c) }
+// Limit returns a worker's timeout for a command, 0 for none.
+func (o Options) Limit(c workercmd.Command) time.Duration { return o.Limits.Timeout(c) }

@@ -1,6 +1,6 @@
-// Package agentcmd defines the commands for the agent of a bucket on a node, and their answers. Both are plain data that survives JSON, so
-// that an agent can run in its own process.
-package agentcmd
+// Package workercmd defines the commands for the worker of a bucket on a node, and their answers. Both are plain data that survives JSON, so
+// that a worker can run in its own process.
+package workercmd
 
 import (
 	"fmt"
@@ -18,7 +18,7 @@ type Command interface {
 	String() string
 }
 
-// Change is a [Command] that changes something. An agent executes it only in the epoch that it was prepared for, and changes to the same
+// Change is a [Command] that changes something. A worker executes it only in the epoch that it was prepared for, and changes to the same
 // vbucket in the order they arrived.
 type Change interface {
 	Command
@@ -152,7 +152,7 @@ func (c EndStreams) String() string {
 func (EnableTraffic) String() string { return "admission of clients" }
 func (c Release) String() string     { return "release by " + c.Owner }
 
-// Prepare makes an agent accept an epoch and refuse lower ones. The answer comes when everything from lower epochs has ended.
+// Prepare makes a worker accept an epoch and refuse lower ones. The answer comes when everything from lower epochs has ended.
 type Prepare struct {
 	Epoch uint64 `json:"epoch"`
 }

@@ -1,4 +1,4 @@
-package bucketagent
+package bucketworker
 
 import (
 	"context"
@@ -12,8 +12,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/agentcmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // downloads copies vbuckets as files. The rules that protect an engine are enforced here, by asking the engine itself, so they also hold for
@@ -64,7 +64,7 @@ const (
 func (a *worker) longPoll() time.Duration { return min(time.Second, a.Limits.Query/2) }
 
 // onFiles calls f with the connection for files, unless fence has ended by the time it is connected.
-func (a *worker) onFiles(ctx, fence context.Context, c agentcmd.Command, f func(context.Context, *kv.Client) error) error {
+func (a *worker) onFiles(ctx, fence context.Context, c workercmd.Command, f func(context.Context, *kv.Client) error) error {
 	err := tell(ctx, fence, a.nodes.files.conn, a.Limit(c), func(ctx context.Context) error {
 		engine, err := a.nodes.files.conn.Client(ctx)
 		if err != nil {
@@ -91,7 +91,7 @@ func release(ctx context.Context, engine *kv.Client, vb uint16) error {
 	return engine.ReleaseSnapshot(ctx, vb)
 }
 
-func (a *worker) releaseFiles(ctx, fence context.Context, r agentcmd.ReleaseFiles) error {
+func (a *worker) releaseFiles(ctx, fence context.Context, r workercmd.ReleaseFiles) error {
 	return a.onFiles(ctx, fence, r, func(ctx context.Context, engine *kv.Client) error {
 		if err := release(ctx, engine, r.VB); err != nil || r.MaxBytes == 0 {
 			return err
@@ -122,7 +122,7 @@ func checkFile(stats map[string]uint64, maxBytes uint64) error {
 	return nil
 }
 
-func (a *worker) downloadFiles(ctx, fence context.Context, r agentcmd.DownloadFiles) (answer agentcmd.Download, err error) {
+func (a *worker) downloadFiles(ctx, fence context.Context, r workercmd.DownloadFiles) (answer workercmd.Download, err error) {
 	source, known := a.Endpoint(r.Producer)
 	if !known {
 		return answer, fmt.Errorf("%w %q", cluster.ErrUnknownNode, r.Producer)
@@ -140,7 +140,7 @@ func (a *worker) downloadFiles(ctx, fence context.Context, r agentcmd.DownloadFi
 		defer cancel()
 		started, err := a.nodes.files.start(ctx, waiting, engine, r.VB, source)
 		if answer.Status = kv.SnapshotRunning; !started && err == nil {
-			answer.Status = agentcmd.DownloadQueued
+			answer.Status = workercmd.DownloadQueued
 			if answer.Received, err = received(ctx, engine); err == nil {
 				err = a.nodes.files.queued(answer.Received)
 			}
@@ -179,7 +179,7 @@ func (d *downloads) start(ctx, waiting context.Context, engine *kv.Client, vb ui
 	return false, err
 }
 
-func (a *worker) readDownload(ctx context.Context, vb uint16) (answer agentcmd.Download, err error) {
+func (a *worker) readDownload(ctx context.Context, vb uint16) (answer workercmd.Download, err error) {
 	engine, err := a.nodes.files.conn.Client(ctx)
 	if err != nil {
 		return answer, err
@@ -207,7 +207,7 @@ func (a *worker) readDownload(ctx context.Context, vb uint16) (answer agentcmd.D
 	}
 	all, err := engine.Snapshots(ctx)
 	if all[vb].Encrypted {
-		return agentcmd.Download{Status: kv.SnapshotFailed, Reason: "the files are encrypted"}, err
+		return workercmd.Download{Status: kv.SnapshotFailed, Reason: "the files are encrypted"}, err
 	}
 	answer.Bytes, answer.Reason = all[vb].Bytes, all[vb].Reason
 	return answer, err
@@ -228,7 +228,7 @@ const loadGrace = 5 * time.Second
 
 // loadFiles has a connection of its own, which outlives the worker. If that connection closes during the load, engine 8.0 refuses to change
 // the vbucket's state until it is restarted.
-func (a *worker) loadFiles(ctx, fence context.Context, r agentcmd.LoadFiles) error {
+func (a *worker) loadFiles(ctx, fence context.Context, r workercmd.LoadFiles) error {
 	conn, err := a.Dial(a.node, a.bucket)
 	if err != nil {
 		return err
@@ -245,7 +245,7 @@ func (a *worker) loadFiles(ctx, fence context.Context, r agentcmd.LoadFiles) err
 		return engine.LoadSnapshot(ctx, r.VB)
 	})
 	if err == nil {
-		a.StateSet(a.bucket, a.node, agentcmd.CopyState{VB: r.VB, State: mcbp.VBucketReplica})
+		a.StateSet(a.bucket, a.node, workercmd.CopyState{VB: r.VB, State: mcbp.VBucketReplica})
 	}
 	return err
 }

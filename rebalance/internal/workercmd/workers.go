@@ -1,4 +1,4 @@
-package agentcmd
+package workercmd
 
 import (
 	"context"
@@ -7,17 +7,17 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// Agents gives access to the agents of all buckets on all nodes, local or remote. The methods may be called from any goroutine.
-type Agents interface {
-	// Start starts the agent of a bucket on a node, and the replications that it controls, unless they are already running.
+// Workers gives access to the workers of all buckets on all nodes, local or remote. The methods may be called from any goroutine.
+type Workers interface {
+	// Start starts the worker of a bucket on a node, and the replications that it controls, unless they are already running.
 	Start(ctx context.Context, bucket, node string) error
 	// Stop ends them, if they run, and returns what the node has confirmed over them. It closes the connections without sending the node anything.
 	Stop(ctx context.Context, bucket, node string) (Confirmed, error)
-	// Agent returns the process that answers a [Command] with an [Answer]. Reads are answered at any time, changes to the same vbucket run
-	// in the order they arrive. Calls fail if the agent does not run. The event of a crashed replication is published before any answer
+	// Worker returns the process that answers a [Command] with an [Answer]. Reads are answered at any time, changes to the same vbucket run
+	// in the order they arrive. Calls fail if the worker does not run. The event of a crashed replication is published before any answer
 	// that results from the crash.
-	Agent(bucket, node string) *actors.PID
-	// Limit returns an agent's timeout for a command, 0 for none.
+	Worker(bucket, node string) *actors.PID
+	// Limit returns a worker's timeout for a command, 0 for none.
 	Limit(c Command) time.Duration
 
 	// Count sets the vbuckets whose traffic to a node counts as move traffic. Carried returns the total in bytes, which never decreases.
@@ -30,7 +30,7 @@ type Agents interface {
 // Confirmed is, by vbucket, the highest seqno up to which a node can have acknowledged durable writes to the active. Missing ones are unknown.
 type Confirmed map[uint16]uint64
 
-// Answer is an agent's answer to any [Command]. Err is the original error with its type.
+// Answer is a worker's answer to any [Command]. Err is the original error with its type.
 type Answer struct {
 	Value any
 	Err   error
