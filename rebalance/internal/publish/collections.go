@@ -173,7 +173,7 @@ func (p *Publisher) shareManifest(ctx context.Context, bucket string, nodes []st
 	found, unread := p.manifests(ctx, doc, nodes)
 	newest, ahead := newestOf(p.stored(doc), found, doc.Servers)
 	if ahead != "" {
-		if newest, err = p.recall(ctx, bucket, ahead, uint16(activeOn(doc, ahead))); err != nil {
+		if newest, err = p.recallIfLost(ctx, bucket, ahead, uint16(activeOn(doc, ahead))); err != nil {
 			return false, fmt.Errorf("collections of the copies on %s: %w", ahead, err)
 		}
 	}
@@ -281,7 +281,26 @@ func (p *Publisher) replaceForeign(ctx context.Context, doc store.BucketDoc, our
 	return err
 }
 
-// recall rebuilds a manifest from the collections of a copy. It gets a higher uid, since it may lack properties that copies do not report.
+// recallIfLost returns the manifest that a copy refers to. The copy may only have been ahead because the collections changed while the
+// nodes were being asked. In that case the store has the manifest, because it is written before the nodes are.
+func (p *Publisher) recallIfLost(ctx context.Context, bucket, node string, vb uint16) (kv.Manifest, error) {
+	recalled, err := p.recall(ctx, bucket, node, vb)
+	if err != nil {
+		return recalled, err
+	}
+	doc, err := p.Buckets.Get(ctx, bucket)
+	if err != nil {
+		return recalled, err
+	}
+	if stored := p.stored(doc); stored.UID >= recalled.UID {
+		return stored, nil
+	}
+	uid := recalled.UID + 1 // the result may lack properties that copies do not report, so it is another manifest
+	p.log(announcerName, "bucket", bucket).Warn("collections_recalled", "node", node, "vb", vb, "uid", uid)
+	return Renumbered(recalled, uid)
+}
+
+// recall rebuilds a manifest from the collections of a copy.
 func (p *Publisher) recall(ctx context.Context, bucket, node string, vb uint16) (kv.Manifest, error) {
 	type collection struct {
 		FlushUID string `json:"flush_uid,omitempty"`
@@ -354,9 +373,8 @@ func (p *Publisher) recall(ctx context.Context, bucket, node string, vb uint16) 
 	for _, id := range slices.Sorted(maps.Keys(scopes)) {
 		list = append(list, scopes[id])
 	}
-	text, err := json.Marshal(map[string]any{"scopes": list, "uid": strconv.FormatUint(uid+1, 16)})
-	p.log(announcerName, "bucket", bucket).Warn("collections_recalled", "node", node, "vb", vb, "uid", uid+1)
-	return kv.Manifest{UID: uid + 1, Text: text}, err
+	text, err := json.Marshal(map[string]any{"scopes": list, "uid": strconv.FormatUint(uid, 16)})
+	return kv.Manifest{UID: uid, Text: text}, err
 }
 
 // SameManifest reports whether two manifests are equivalent. The order of scopes and collections does not matter, and all manifests with

@@ -1,0 +1,50 @@
+package publish
+
+import (
+	"context"
+	"log/slog"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// noGuard lets the publisher use every node.
+type noGuard struct{ Guard }
+
+func (noGuard) Node(string) error { return nil }
+
+// A client changes the collections after the node's manifest was read, but before its copy was. The copy then seems to refer to a
+// manifest that has been lost.
+func TestAConcurrentChangeIsNotTakenForALostManifest(t *testing.T) {
+	before, after := DefaultManifest(1), DefaultManifest(2)
+	buckets, err := store.NewBuckets(t.Context(), store.NewMemory())
+	require.NoError(t, err)
+	_, err = buckets.Create(t.Context(), store.BucketDoc{
+		Name: "orders", UUID: "uuid", VBuckets: 1, Servers: []string{"n0"}, Map: vbmap.Map{{"n0"}}, Collections: before.Text,
+	})
+	require.NoError(t, err)
+	node := func(ctx context.Context, _, bucket string, o enginecmd.Order) (err error) {
+		switch answer := o.Answer.(type) {
+		case *enginecmd.Manifest:
+			*answer = enginecmd.Manifest{Manifest: before, Copies: after.UID}
+			_, err = buckets.Update(ctx, bucket, func(d *store.BucketDoc) error {
+				d.Collections = after.Text
+				return nil
+			})
+		case *[]enginecmd.Stat:
+			*answer = []enginecmd.Stat{{"vb_0:0x0:name:", "_default"}, {"vb_0:manifest:uid", "2"}}
+		}
+		return err
+	}
+	p := New(Options{Buckets: buckets, Guard: noGuard{}, Send: node, Log: slog.New(slog.DiscardHandler)})
+
+	require.NoError(t, p.ShareManifest(t.Context(), "orders", []string{"n0"}))
+	doc, err := buckets.Get(t.Context(), "orders")
+	require.NoError(t, err)
+	assert.JSONEq(t, string(after.Text), string(doc.Collections))
+}
