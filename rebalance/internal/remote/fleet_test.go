@@ -3,6 +3,7 @@ package remote
 import (
 	"context"
 	"errors"
+	"net"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -563,5 +564,24 @@ func TestAConfusedAgentIsNotAskedAllTheTime(t *testing.T) {
 		n1.mu.Unlock()
 		require.NoError(t, w.Call(t.Context(), "n1", "status", "", nil, nil))
 		actortest.Elapse(time.Minute)
+	})
+}
+
+// A request that has just picked its session can reach the transport after the connection process has hung up.
+func TestALateRequestOpensNoConnection(t *testing.T) {
+	within(t, func(t *testing.T, w *world) {
+		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
+		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Prepare{Epoch: 5})).Err)
+		p := w.peer("n1")
+		p.mu.Lock()
+		s := p.session
+		p.mu.Unlock()
+		require.NoError(t, w.endChild(t.Context(), connectionName("n1")))
+		synctest.Wait()
+
+		_, err := p.post(t.Context(), s, &request{name: "query", bucket: "orders"})
+		synctest.Wait()
+		assert.ErrorIs(t, err, net.ErrClosed)
+		assert.Zero(t, w.agents["n1"].network.Connections("manager", "n1"))
 	})
 }

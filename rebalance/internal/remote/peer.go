@@ -48,6 +48,8 @@ type peer struct {
 	lastID atomic.Uint64
 	// left means that the agent was told to leave. It may belong to another cluster by now, so no new session is opened.
 	left atomic.Bool
+	// hungUp means that the [connection] has ended. Nobody would close a connection that a late request opens.
+	hungUp atomic.Bool
 
 	mu sync.Mutex
 	// changed is closed and replaced when something changes that requests may be waiting for.
@@ -112,6 +114,9 @@ func (p *peer) status() Peer {
 }
 
 func (p *peer) dial(ctx context.Context) (net.Conn, error) {
+	if p.hungUp.Load() {
+		return nil, net.ErrClosed
+	}
 	addr, ok := p.Peer(p.node)
 	if !ok {
 		return nil, ErrNoAgent

@@ -36,6 +36,7 @@ func (c *connection) Init(ctx *actors.Context) error {
 }
 
 func (p *peer) run(ctx context.Context) {
+	p.hungUp.Store(false)
 	defer p.hangUp()
 	for pause := firstPause; ctx.Err() == nil; {
 		if p.left.Load() && p.now().Instance != "" {
@@ -251,6 +252,7 @@ func (p *peer) leave() {
 }
 
 func (p *peer) hangUp() {
+	p.hungUp.Store(true)
 	p.mu.Lock()
 	s := p.session
 	p.session = nil
