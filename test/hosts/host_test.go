@@ -33,7 +33,7 @@ type host struct {
 	running *exec.Cmd
 }
 
-// newSite boots hosts that have the engine and etcd, but not the package.
+// newSite boots hosts that have the engine. The packages are in /root, but not installed.
 func newSite(t *testing.T, hosts int) *site {
 	s := &site{t: t, dir: t.TempDir()}
 	for n := range hosts {
@@ -108,7 +108,7 @@ func (h *host) shearpin(args string) string {
 	return h.run("cd /etc/shearpin; shearpin " + args)
 }
 
-func (h *host) install() { h.run("dpkg -i /root/shearpin.deb") }
+func (h *host) install() { h.run(block(h.site.t, "install.md", "dpkg -i")) }
 
 func (h *host) awaitLogin() {
 	h.site.eventually(func(c *assert.CollectT) {
@@ -168,9 +168,9 @@ mount -t overlay none -o "lowerdir=$LAB/base,upperdir=$DIR/upper,workdir=$DIR/wo
 chmod 755 root
 echo "h$N" > root/etc/hostname
 cp "$LAB/hosts" root/etc/hosts
-cp "$LAB/shearpin.deb" root/root/
+cp "$LAB/shearpin.deb" root/root/shearpin_new.deb
+cp "$LAB/shearpin-etcd.deb" root/root/shearpin-etcd_new.deb
 install -D -m 600 "$LAB/key.pub" root/root/.ssh/authorized_keys
-install "$LAB/etcd" root/usr/local/bin/
 `
 
 const plugIn = `

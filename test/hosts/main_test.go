@@ -18,6 +18,7 @@ var (
 	engine = flag.String("engine", "", "a real engine's memcached, whose installation becomes /opt/couchbase on the hosts; without, the embedded node")
 	deb    = flag.String("package", "", "the Debian package to test; without, it is built from this source")
 
+	etcdDeb     = flag.String("etcd-package", "", "the package shearpin-etcd to test; without, it is built from this source")
 	nodeModules = flag.String("node-modules", "", "a folder node_modules that has the Node SDK, the package couchbase")
 )
 
@@ -54,8 +55,8 @@ func runIsolated() (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, script(cleanUp, "LAB="+dir), os.RemoveAll(dir)) }()
-	base := filepath.Join(cache, "shearpin", fmt.Sprintf("host-%.4x", sha256.Sum256([]byte(prepare))))
-	if err := script(prepare, "LAB="+dir, "BASE="+base, "DEB="+*deb); err != nil {
+	base := filepath.Join(cache, "shearpin", fmt.Sprintf("host-%.4x", sha256.Sum256([]byte(bootstrap))))
+	if err := script(bootstrap+prepare, "LAB="+dir, "BASE="+base, "DEB="+*deb, "ETCD_DEB="+*etcdDeb); err != nil {
 		return err
 	}
 	runtime.LockOSThread() // Pdeathsig follows the thread
@@ -75,7 +76,8 @@ func script(text string, env ...string) error {
 	return nil
 }
 
-const prepare = `
+// bootstrap makes the base system, which is cached under a hash of this text.
+const bootstrap = `
 if [ ! -d "$BASE" ]; then
   mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' 'Codename: bookworm' | head -n 1)
   rm -rf "$BASE.new"
@@ -86,10 +88,14 @@ if [ ! -d "$BASE" ]; then
   rm -f "$BASE.new"/etc/systemd/system/timers.target.wants/*
   mv "$BASE.new" "$BASE"
 fi
+`
+
+const prepare = `
 ln -s "$BASE" "$LAB/base"
 cp "${DEB:-$(bash ../../rebalance/cmd/shearpin/packaging/debian/build "$LAB")}" "$LAB/shearpin.deb"
 dpkg-deb --extract "$LAB/shearpin.deb" "$LAB/operator"
-CGO_ENABLED=0 go -C ../../rebalance/cmd/shearpin/etcd build -ldflags=-s -o "$LAB/etcd" go.etcd.io/etcd/server/v3
+cp "${ETCD_DEB:-$(bash ../../rebalance/cmd/shearpin/packaging/debian/build-etcd "$LAB")}" "$LAB/shearpin-etcd.deb"
+dpkg-deb --fsys-tarfile "$LAB/shearpin-etcd.deb" | tar -x -C "$LAB" --strip-components=4 ./usr/lib/shearpin/etcd
 ssh-keygen -q -t ed25519 -N '' -f "$LAB/key"
 `
 

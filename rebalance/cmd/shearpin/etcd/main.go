@@ -14,7 +14,8 @@
 //
 //	--initial-cluster e0=http://127.0.0.1:2380,e1=http://127.0.0.1:2381,e2=http://127.0.0.1:2382
 //
-// It ends on SIGTERM and Ctrl-C. There are neither certificates nor users: in production, run the etcd of your distribution.
+// It ends on SIGTERM and Ctrl-C. There are neither certificates nor users: in production, install the package shearpin-etcd, which
+// packaging/debian/build-etcd builds from the version of etcd that this module requires.
 package main
 
 import (

@@ -48,15 +48,17 @@ func read(t *testing.T, file string) string {
 }
 
 // build makes the package once, and unpacks it into scratch.
-var build = sync.OnceValues(func() (deb string, err error) {
-	command := exec.Command("bash", "debian/build", scratch)
+var build = sync.OnceValues(func() (string, error) { return buildWith("debian/build") })
+
+func buildWith(script string) (deb string, err error) {
+	command := exec.Command("bash", script, scratch)
 	command.Stderr = os.Stderr
 	out, err := command.Output()
 	if deb = strings.TrimSpace(string(out)); err == nil {
 		err = exec.Command("dpkg-deb", "--extract", deb, scratch).Run()
 	}
 	return deb, err
-})
+}
 
 // packaged returns the path of a file of the package.
 func packaged(t *testing.T, file string) string {
@@ -107,7 +109,7 @@ func TestSystemdAcceptsTheUnits(t *testing.T) {
 		assert.NotContains(t, read(t, "systemd/"+name), "RestartPrevent", "a panic has the exit status of a wrong configuration")
 		// It looks for the programs.
 		unit := filepath.Join(t.TempDir(), name)
-		text := strings.NewReplacer("=/usr/bin/shearpin ", "="+packaged(t, "usr/bin/shearpin")+" ", "=/bin/kill ", "=/bin/sh ", "=etcd ", "=/bin/sh ").Replace(read(t, "systemd/"+name))
+		text := strings.NewReplacer("=/usr/bin/shearpin ", "="+packaged(t, "usr/bin/shearpin")+" ", "=/bin/kill ", "=/bin/sh ", "=/usr/lib/", "="+packaged(t, "usr/lib")+"/").Replace(read(t, "systemd/"+name))
 		require.NoError(t, os.WriteFile(unit, []byte(text), 0o644))
 		assert.NotContains(t, run(t, "systemd-analyze", "verify", "--man=no", unit), name, "a key that it ignores is only a warning")
 		run(t, "systemd-analyze", "security", "--offline=yes", "--threshold=15", unit)
@@ -131,12 +133,17 @@ func TestTheConfigurationOfTheContainersIsValid(t *testing.T) {
 func TestLintianFindsNoError(t *testing.T) {
 	deb, err := build()
 	require.NoError(t, err)
-	run(t, "lintian", "--fail-on", "error", "--suppress-tags", "bogus-mail-host,bogus-mail-host-in-debian-changelog", deb) // the last committer's
+	run(t, "lintian", "--fail-on", "error", "--suppress-tags", "bogus-mail-host,bogus-mail-host-in-debian-changelog", deb, etcdPackage(t)) // the last committer's
 }
 
 func TestThePackageHasTheLicencesOfItsModules(t *testing.T) {
-	licences := run(t, "zgrep", "^==> ", packaged(t, "usr/share/doc/shearpin/third-party-licences.gz"))
-	info, err := buildinfo.ReadFile(packaged(t, "usr/bin/shearpin"))
+	hasLicences(t, packaged(t, "usr/share/doc/shearpin"), packaged(t, "usr/bin/shearpin"))
+}
+
+func hasLicences(t *testing.T, docs, program string) {
+	t.Helper()
+	licences := run(t, "zgrep", "^==> ", filepath.Join(docs, "third-party-licences.gz"))
+	info, err := buildinfo.ReadFile(program)
 	require.NoError(t, err)
 	require.NotEmpty(t, info.Deps)
 	for _, module := range info.Deps {

@@ -33,8 +33,11 @@ check() {
   folder=$1 address=$2; shift 2
   tar -c -f - -C "$folder" . | on "$address" "programs='$*'"'
     set -e; files=$(mktemp -d); trap "rm -r $files" EXIT; tar -x -o -f - -C $files; cd $files
+    PATH=/usr/lib/shearpin:$PATH
     for program in $programs; do
       command -v $program > /dev/null || { echo "$program is not installed" >&2; exit 1; }
+      [ $program != etcd ] || { echo "etcd Version: 3.6.5"; etcd --version | grep "^etcd Version"; } | sort -C -V ||
+        { echo "etcd is older than 3.6.5: install the package shearpin-etcd" >&2; exit 1; }
     done
     getent group shearpin > /dev/null || { echo "the package of Shearpin is not installed" >&2; exit 1; }
     [ ! -e /etc/shearpin/ca.pem ] || cmp -s ca.pem /etc/shearpin/ca.pem || { echo "/etc/shearpin belongs to another cluster" >&2; exit 1; }
