@@ -20,6 +20,8 @@ type Options struct {
 	Replicate Replicate
 	// Endpoint returns how to connect to a node, for engines that download files from it.
 	Endpoint func(node string) (kv.Endpoint, bool)
+	// PollsProducers makes workers measure the lag of their replicas. It is for agents, whose workers outlive a manager.
+	PollsProducers bool
 	// Settings are the defaults for trees that are started without their own.
 	Settings
 	Log              *slog.Logger

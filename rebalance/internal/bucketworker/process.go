@@ -69,6 +69,12 @@ func (a *process) Init(c *actors.Context) error {
 	a.machine = newMachine()
 	a.callers = map[int]actors.From{}
 	a.fence, a.endFence = context.WithCancelCause(c.Ctx())
+	if a.PollsProducers {
+		c.Go(func(ctx context.Context) any {
+			a.pollProducers(ctx)
+			return nil
+		})
+	}
 	return nil
 }
 

@@ -28,6 +28,7 @@ type worker struct {
 	replications Replications
 	log          *slog.Logger
 	nodes        nodeConnections
+	positions    positions
 }
 
 // nodeConnections are a worker's connections to its node. Persistence waits have their own, because nodes answer in order.
@@ -316,11 +317,15 @@ func (a *worker) query(ctx context.Context, items bool) (any, error) {
 		Heard: minutesSince(heard, now), Silent: silentSince(heard, now),
 	}
 	for vb, info := range infos {
-		answer.Copies[vb] = workercmd.Copy{
+		is := workercmd.Copy{
 			State: info.State, Topology: info.Topology, HighSeqno: info.HighSeqno, Complete: info.CompleteSeqno,
 			HighPrepared: info.HighPreparedSeqno, Visible: info.VisibleSeqno, Persisted: info.PersistedSeqno,
 			UUID: info.UUID, Items: info.NumItems,
 		}
+		if is.State == mcbp.VBucketReplica {
+			is.Lag = a.positions.lag(now, vb, is.Complete)
+		}
+		answer.Copies[vb] = is
 	}
 	return answer, nil
 }

@@ -57,6 +57,9 @@ type engineNode struct {
 	// hangs means that the links into the node carry nothing. heard is when each last did, by producer.
 	hangs bool
 	heard [3]time.Time
+	// polled is when the agent last found that the node had all of its producer's changes, up to polledSeqno.
+	polled      time.Time
+	polledSeqno uint64
 }
 
 var engineNames = []string{"a", "b", "c"}
@@ -132,9 +135,14 @@ func (m *model) answer(n *engineNode) workercmd.Copies {
 		Admits: n.admits, Copies: map[uint16]workercmd.Copy{}, Streams: map[uint16]string{}, Wanted: map[uint16]string{},
 		Heard: map[string]time.Duration{}, Silent: map[string]time.Duration{},
 	}
+	lag := time.Duration(0)
+	if n.state == mcbp.VBucketReplica && !n.polled.IsZero() && n.high() >= n.polledSeqno {
+		lag = max(time.Millisecond, m.now.Sub(n.polled))
+	}
 	if n.state != mcbp.VBucketMissing {
 		answer.Copies[0] = workercmd.Copy{
 			State: n.state, Topology: n.topology, HighSeqno: n.high(), Complete: n.high(), HighPrepared: n.prepared(), Persisted: n.disk.high(), UUID: n.history[0].UUID,
+			Lag: lag,
 		}
 	}
 	if n.wanted != "" {

@@ -199,6 +199,9 @@ func (m *model) deliver(n *engineNode) {
 	if n.receives(n.wanted) {
 		n.receive(m.node(n.wanted).changes)
 		n.heard[slices.Index(engineNames, n.wanted)] = m.now
+		if m.node(n.wanted).admits {
+			n.polled, n.polledSeqno = m.now, n.high()
+		}
 	}
 }
 

@@ -335,7 +335,7 @@ func decodeGaps(bucket store.BucketDoc, value []byte) (*Gaps, error) {
 	if doc.UUID != bucket.UUID {
 		return g, nil // an earlier bucket of this name
 	}
-	g.used, g.noted, g.epoch, g.lags.unwatched, g.Losses = true, doc.Noted, doc.Epoch, doc.Noted, doc.Losses
+	g.used, g.noted, g.epoch, g.lags.handover, g.Losses = true, doc.Noted, doc.Epoch, doc.Noted, doc.Losses
 	for vb, is := range doc.Inherited {
 		if int(vb) < len(bucket.Map) {
 			g.inherited[vb] = is

@@ -122,7 +122,6 @@ const noteEvery = time.Minute
 // Observe takes the nodes' answers to a query sent at the time now, and reports whether the gaps have changed. Nodes in heard did
 // not answer, but may still serve clients.
 func (g *Gaps) Observe(now time.Time, chains vbmap.Map, answers map[string]workercmd.Copies, heard []string) (changed bool) {
-	traces := maps.Clone(g.traces)
 	restarts, changed := g.restarts(answers)
 	for node := range answers {
 		delete(g.confirmed, node)
@@ -148,7 +147,7 @@ func (g *Gaps) Observe(now time.Time, chains vbmap.Map, answers map[string]worke
 		g.trustActives(chains, answers)
 		changed = true
 	}
-	l := &gapLook{last: g, now: now, answers: answers, restarts: restarts, traces: traces, gaps: make(copyGaps, len(g.of)), goals: map[copyKey]uint64{}, disks: map[string]*disk{}}
+	l := &gapLook{last: g, now: now, answers: answers, restarts: restarts, gaps: make(copyGaps, len(g.of)), goals: map[copyKey]uint64{}, disks: map[string]*disk{}}
 	for vb, chain := range chains {
 		l.vbucket(uint16(vb), chain)
 	}

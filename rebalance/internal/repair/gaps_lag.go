@@ -9,15 +9,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// A stream that is up proves nothing: its link may hang, or its consumer may take no data. And once an active is lost, nothing shows how much
-// its replicas have missed. So a replica only stays in sync with proof that it kept up for as long as the active served clients.
+// A stream that is up proves nothing: its link may hang, or be too slow. And once an active is lost, nothing shows how much its replicas have
+// missed. So a replica only stays in sync with proof that it kept up until the active's last sign of life. The proof is a poll of the active's
+// seqnos, by this manager or by the replica's agent, that the replica has reached.
 
-// maxLag is how far a replica may be behind its active. It is more than the time between two NOOPs on a working link. Because an active's end
-// is only known to the second, a failover may give up plain writes of a slightly longer time.
+// maxLag is how far a replica may be behind an active that serves clients. It is more than the time between two NOOPs on a working link.
 const maxLag = 3 * time.Second
 
-// proofLasts is how long after a poll its seqnos still count as what the active had. It allows for one poll that a replica had not caught up
-// with when the active was lost.
+// proofLasts is how long before the end of an active the proof may date from. It allows for one poll that the replica had not caught up with.
+// The end is only known to the second, so a failover may give up the plain writes of the last 5 s.
 const proofLasts = 2 * WatchInterval
 
 // link is the replication from one node to another.
@@ -31,24 +31,23 @@ type mark struct {
 
 // lags has the evidence. It is not stored: for the next manager it would be out of date.
 type lags struct {
-	// working is the last time at which each link is known to have worked.
-	working map[link]time.Time
+	// heard is when the consumer of each link last heard from its producer.
+	heard map[link]time.Time
 	// serving is the last time at which each node is known to have let clients in.
 	serving map[string]time.Time
 	// marks has what each node had at the last polls, oldest first. The slices are never changed in place.
 	marks map[string][]mark
-	// unwatched is when the last manager last stored the gaps, zero if there was none.
-	unwatched time.Time
-	// gone has the nodes that were already silent for that manager.
-	gone map[string]bool
+	// gone has the nodes that the previous manager saw go down, and handover is when that manager last stored the gaps.
+	gone     map[string]bool
+	handover time.Time
 }
 
 func newLags() lags {
-	return lags{working: map[link]time.Time{}, serving: map[string]time.Time{}, marks: map[string][]mark{}}
+	return lags{heard: map[link]time.Time{}, serving: map[string]time.Time{}, marks: map[string][]mark{}}
 }
 
 func (l lags) clone() lags {
-	return lags{maps.Clone(l.working), maps.Clone(l.serving), maps.Clone(l.marks), l.unwatched, l.gone}
+	return lags{maps.Clone(l.heard), maps.Clone(l.serving), maps.Clone(l.marks), l.gone, l.handover}
 }
 
 // lastHeard records when a node last sent something before it went down.
@@ -65,22 +64,29 @@ func (g *Gaps) mayServe(node string, now time.Time) {
 	}
 }
 
-// listen updates working and serving from the answers to a query.
+// listen records the signs of life in the answers to a query.
 func (l lags) listen(now time.Time, answers map[string]workercmd.Copies) {
 	for node, answer := range answers {
 		if answer.Admits {
 			l.serving[node] = later(l.serving[node], now)
 		}
+		streaming := map[string]bool{}
 		for _, producer := range answer.Streams {
-			if _, timed := answer.Heard[producer]; !timed { // the agent reports no time, so a live stream has to do
-				l.working[link{producer, node}] = later(l.working[link{producer, node}], now)
+			streaming[producer] = true
+		}
+		for producer := range answer.Heard {
+			// An engine that was restarted talks to its replicas before it serves clients again.
+			is, back := answers[producer]
+			if at := (link{producer, node}); l.heard[at].IsZero() || streaming[producer] && (!back || is.Admits) {
+				l.heard[at] = later(l.heard[at], now.Add(-silence(answer, producer)))
 			}
 		}
-		for producer, minutes := range answer.Heard {
-			silence := max(answer.Silent[producer], minutes-time.Minute) // agents of the last release only have minutes, rounded up
-			l.working[link{producer, node}] = later(l.working[link{producer, node}], now.Add(-silence))
-		}
 	}
+}
+
+// silence returns how long a node has heard nothing from a producer. Agents of earlier releases only report minutes, rounded up.
+func silence(answer workercmd.Copies, producer string) time.Duration {
+	return max(answer.Silent[producer], answer.Heard[producer]-time.Minute)
 }
 
 // markSpacing bounds the number of marks when polls follow each other closely.
@@ -104,29 +110,77 @@ func (l lags) remark(now time.Time, answers map[string]workercmd.Copies) {
 	}
 }
 
-// behind reports whether a replica lacks changes that its active had more than maxLag ago. If the active is lost or was restarted, it may have
-// taken any number of writes since its last mark, so the replica must have reached a mark from the active's last moments.
-func (l *gapLook) behind(vb uint16, node, source string) bool {
-	marks, has := l.last.lags.marks[source], l.answers[node].Copies[vb].Complete
-	lacks := func(m mark) bool { return m.copies[vb].State == mcbp.VBucketActive && has < m.copies[vb].HighSeqno }
-	if is := l.answers[source]; is.Admits {
-		return slices.ContainsFunc(marks, func(m mark) bool {
-			return l.now.Sub(m.at) > maxLag && m.copies[vb].UUID == is.Copies[vb].UUID && lacks(m)
-		})
+// lagging reports whether a replica can't be trusted to have all but the latest changes of its active.
+func (l *gapLook) lagging(c seenCopy) bool {
+	source := c.chain.Active()
+	active, back := l.answers[source]
+	replica, answered := l.answers[c.node]
+	switch {
+	case active.Admits:
+		return c.fed && (silence(replica, source) > maxLag || slices.ContainsFunc(l.last.lags.marks[source], func(m mark) bool {
+			return l.now.Sub(m.at) > maxLag && m.copies[c.vb].UUID == active.Copies[c.vb].UUID && m.beyond(c.vb, replica.Copies[c.vb])
+		}))
+	case !answered && !back:
+		return false // the replica may bring proof later, unless the active serves again by then
+	case l.wasDead(c.vb, source):
+		return false
+	case back && l.gaps.state(c.active()) == inSync && (!answered || active.Copies[c.vb].HighSeqno <= replica.Copies[c.vb].Complete):
+		return false // the active was restarted, and has lost nothing
 	}
-	if len(marks) == 0 || marks[len(marks)-1].copies[vb].State == mcbp.VBucketDead {
-		return false // this manager has never seen it serve, so that only [gapLook.cutOff] can tell
-	}
-	if is, back := l.answers[source]; back && is.Copies[vb].HighSeqno <= has && !l.last.forgetful(vb, source, l.restarts) {
-		return false // it still has everything, and so has the replica
-	}
-	end := earlier(l.last.lags.serving[source], l.now)
-	return !slices.ContainsFunc(marks, func(m mark) bool { return end.Sub(m.at) <= proofLasts && !lacks(m) })
+	end, judged := l.endOf(source, c.node)
+	return !judged && end.Sub(l.provenUntil(c)) > proofLasts
 }
 
-// forgetful reports whether a copy may have lost changes in a restart.
-func (g *Gaps) forgetful(vb uint16, node string, restarts map[string]restart) bool {
-	return restarts[node] != 0 || g.of.state(copyKey{vb, node}) != inSync
+// beyond reports whether an active had changes at a poll that a replica still lacks.
+func (m mark) beyond(vb uint16, replica workercmd.Copy) bool {
+	return m.copies[vb].State == mcbp.VBucketActive && replica.Complete < m.copies[vb].HighSeqno
+}
+
+// wasDead reports whether a copy that doesn't serve clients now took no writes before that either.
+func (l *gapLook) wasDead(vb uint16, node string) bool {
+	if last := l.last.lags.last(node); last != nil {
+		return last[vb].State == mcbp.VBucketDead
+	}
+	return l.answers[node].Copies[vb].State == mcbp.VBucketDead
+}
+
+// provenUntil returns the latest time up to which a replica is known to have every change of its active.
+func (l *gapLook) provenUntil(c seenCopy) time.Time {
+	latest := mark{l.now, l.answers[c.node].Copies}
+	if marks := l.last.lags.marks[c.node]; latest.copies == nil && len(marks) > 0 {
+		latest = marks[len(marks)-1]
+	}
+	replica, until := latest.copies[c.vb], l.last.inSyncUntil(c.node)
+	if replica.Lag > 0 {
+		until = later(until, latest.at.Add(-replica.Lag))
+	}
+	for _, m := range l.last.lags.marks[c.chain.Active()] {
+		if !m.beyond(c.vb, replica) {
+			until = later(until, m.at)
+		}
+	}
+	return until
+}
+
+// endOf returns when a node stopped serving clients. If this manager has never seen it serve, only the agent of a third node can tell, because
+// the link to replica may have hung before that. Without one, it may have been just now. judged means that the previous manager saw the node
+// go while the replica answered, and that nobody has heard from it since: the stored gaps are then complete.
+func (l *gapLook) endOf(source, replica string) (end time.Time, judged bool) {
+	lags := l.last.lags
+	if end, seen := lags.serving[source]; seen {
+		return earlier(end, l.now), false
+	}
+	witnessed := false
+	for at, heard := range lags.heard {
+		if at.producer == source && at.consumer != source {
+			end, witnessed = later(end, heard), witnessed || at.consumer != replica
+		}
+	}
+	judged = lags.gone[source] && !lags.gone[replica] && end.Sub(lags.handover) <= maxLag
+	if !witnessed {
+		end = l.now
+	}
+	return end, judged
 }
 
 // dead reports whether a copy was dead at the last two polls. At a single one, a takeover may have been under way.
@@ -142,43 +196,4 @@ func (l lags) last(node string) map[uint16]workercmd.Copy {
 		return marks[len(marks)-1].copies
 	}
 	return nil
-}
-
-// cutOff reports whether an active has served clients for more than maxLag after its link to a replica last worked, which was at the time
-// since.
-func (l *gapLook) cutOff(vb uint16, node, source string) (since time.Time, cut bool) {
-	is, answered := l.answers[source]
-	if answered && is.Copies[vb].State == mcbp.VBucketDead || l.last.answers[source].Copies[vb].State == mcbp.VBucketDead && !answered {
-		return since, false
-	}
-	since, known := l.last.lags.working[link{source, node}]
-	if !known {
-		since = l.last.noted
-		if _, queried := l.last.answers[source]; !queried && !l.last.lags.unwatched.IsZero() {
-			since = l.last.lags.unwatched // this manager's own looks say nothing about the link
-		}
-	}
-	end, seen := l.last.lags.serving[source]
-	if !seen {
-		intact := answered && !l.restarts[source].forgets(is.Copies[vb].State)
-		if intact || l.last.lags.gone[source] || l.last.noted.IsZero() {
-			return since, false // the active still has everything, or the last manager has seen it go
-		}
-		end = l.endOf(source, node)
-	}
-	return since, end.Sub(since) > maxLag
-}
-
-// endOf returns when a node was lost that this manager has never seen. Only the agents of third nodes can tell, because the link to
-// replica may have hung before that. Without them it may have been just now.
-func (l *gapLook) endOf(source, replica string) (end time.Time) {
-	for at, worked := range l.last.lags.working {
-		if at.producer == source && at.consumer != source && at.consumer != replica {
-			end = later(end, worked)
-		}
-	}
-	if end.IsZero() {
-		return l.now
-	}
-	return end
 }

@@ -69,8 +69,6 @@ type gapLook struct {
 	now      time.Time
 	answers  map[string]workercmd.Copies
 	restarts map[string]restart
-	// traces are from the last look.
-	traces map[string]trace
 
 	// gaps and goals replace those of the last look.
 	gaps  copyGaps
@@ -137,16 +135,10 @@ func (l *gapLook) update(c seenCopy) syncState {
 
 // event returns what has happened to a copy, and when the first change may have been made that it lacks because of that.
 func (l *gapLook) event(c seenCopy) (event syncEvent, since time.Time) {
-	source := c.chain.Active()
 	answer, answered := l.answers[c.node]
-	is, replica := answer.Copies[c.vb], c.node != source
+	is, replica := answer.Copies[c.vb], c.node != c.chain.Active()
 	since = l.last.inSyncUntil(c.node)
-	worked, cut := l.cutOff(c.vb, c.node, source)
-	// A silent replica may bring proof later. But not about an active that was restarted, or that this manager has never seen serve: by
-	// then it serves again, or its copy is dead.
-	_, seen := l.last.lags.serving[source]
-	_, back := l.answers[source]
-	lagging := replica && (cut && (answered || back && (!seen || l.restarts[source] != 0)) || answered && l.behind(c.vb, c.node, source))
+	lagging := replica && l.lagging(c)
 	switch {
 	case c.fed && l.reached(c) && !lagging && l.last.of.state(c.active()) == inSync:
 		return caughtUp, since
@@ -154,14 +146,8 @@ func (l *gapLook) event(c seenCopy) (event syncEvent, since time.Time) {
 		return lostData, time.Time{}
 	case answered && l.forgot(c.vb, c.node, c.chain):
 		return lostData, since
-	case replica && c.serving && !c.fed:
+	case lagging, replica && c.serving && !c.fed:
 		return fellBehind, since
-	}
-	if outdated, unwatched := l.unwatched(c.vb, c.node, source); unwatched && answered && replica && !c.serving {
-		return fellBehind, outdated
-	}
-	if lagging {
-		return fellBehind, earlier(worked, since)
 	}
 	return noNews, since
 }

@@ -79,35 +79,6 @@ func (g *Gaps) inSyncUntil(node string) time.Time {
 	return g.noted
 }
 
-// lastMoments is how long a manager may take to start after another one, or to notice that a node is silent.
-const lastMoments = 3 * noteEvery
-
-// watched reports whether the copies were polled recently. It is false after a time without a manager.
-func (l *gapLook) watched() bool { return l.now.Sub(l.last.noted) <= lastMoments }
-
-// unwatched reports whether a copy may lack changes that its active acknowledged while no manager was watching, and since when.
-// The active is gone, or was restarted. Agents keep running without a manager, and report when they last heard from the active.
-// If a copy's replication was among the last to hear from it, it ended only because the active was lost.
-func (l *gapLook) unwatched(vb uint16, node, source string) (since time.Time, outdated bool) {
-	if l.watched() || l.last.noted.IsZero() || l.last.silent[source] {
-		return since, false
-	}
-	is, back := l.answers[source]
-	if back && is.Copies[vb].HighSeqno <= l.answers[node].Copies[vb].Complete && l.last.traces[source].Seqnos >= l.traces[source].Seqnos {
-		return since, false // the copy has all that the active has, and the active was not given older files
-	}
-	since, end := l.last.noted, l.now
-	if ago, heard := l.answers[node].Heard[source]; heard {
-		since, end = later(since, l.now.Add(-ago)), time.Time{}
-		for other, answer := range l.answers {
-			if ago, heard := answer.Heard[source]; heard && other != source {
-				end = later(end, l.now.Add(-ago))
-			}
-		}
-	}
-	return since, end.Sub(since) > lastMoments
-}
-
 // trace shows whether an engine was stopped properly. If it was killed, it begins new branches in all its actives; if it was
 // given older files, its seqnos are lower.
 type trace struct {

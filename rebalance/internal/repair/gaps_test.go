@@ -40,7 +40,8 @@ import (
 // A copy is a state and the high seqno, and any of these: "from B", its live stream; "disk 90", how far it has been written to the disk, if
 // not all of it; "shut", its node lets no clients in; "uuid 2"; "counts A B", its topology;
 // "heard A 30", the minutes since its node last heard A; "silent A 9s", the
-// same more exactly; "newest now", its node says that its newest change was made just now, although the seqno is older.
+// same more exactly; "lag 3s", its agent knows that it has all that its active had 3 s ago;
+// "newest now", its node says that its newest change was made just now, although the seqno is older.
 func TestGaps(t *testing.T) {
 	var (
 		g     *Gaps
@@ -160,6 +161,9 @@ func newAnswer(t *testing.T, words []string) workercmd.Copies {
 			silence, err := time.ParseDuration(ago)
 			require.NoError(t, err)
 			answer.Heard, answer.Silent = map[string]time.Duration{node: time.Minute}, map[string]time.Duration{node: silence}
+		case "lag":
+			is.Lag, err = time.ParseDuration(value)
+			require.NoError(t, err)
 		case "uuid":
 			is.UUID, err = strconv.ParseUint(value, 10, 64)
 			require.NoError(t, err)

@@ -66,8 +66,7 @@ func (g *Gaps) watch(now time.Time, chains, latest vbmap.Map, answers map[string
 // watchReplica opens or closes the gap of one replica.
 func (l *gapLook) watchReplica(c seenCopy) (changed bool) {
 	g, source := l.last, c.chain.Active()
-	_, cut := l.cutOff(c.vb, c.node, source)
-	keepsUp := c.fed && !cut && !l.behind(c.vb, c.node, source)
+	keepsUp := c.fed && !l.lagging(c)
 	gap, had := g.of[c.copyKey]
 	is, high := l.answers[c.node].Copies[c.vb], l.answers[source].Copies[c.vb].HighSeqno
 	switch {

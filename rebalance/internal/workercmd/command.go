@@ -297,4 +297,7 @@ type Copy struct {
 	Persisted uint64 `json:"persisted"`
 	UUID      uint64 `json:"uuid"`
 	Items     uint64 `json:"items"`
+	// Lag means that a replica has every change that its active had this long ago. It is 0 if that is unknown: workers in a manager and
+	// agents of earlier releases don't measure it.
+	Lag time.Duration `json:"lag,omitempty"`
 }

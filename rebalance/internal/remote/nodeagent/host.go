@@ -103,6 +103,7 @@ func Open(ctx context.Context, o Options) (*Host, error) {
 	}, o.Log)
 	h.fleet = bucketworker.New(bucketworker.Options{
 		System: h.system, Dial: h.dial, Replicate: h.replicate, Endpoint: h.nodes.find, Log: o.Log, SupervisorEvents: h.supervisorEvents,
+		PollsProducers: true,
 		StateSet: func(bucket, node string, s workercmd.CopyState) {
 			if now := h.server.Load(); now != nil {
 				now.StateSet(bucket, node, s)

@@ -1,0 +1,163 @@
+package bucketworker
+
+import (
+	"context"
+	"encoding/binary"
+	"sync"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+)
+
+// Once an active is lost, nothing shows how far its replicas were behind, and the manager that polled it may be lost too. So a worker in an
+// agent polls the seqnos of the nodes that it replicates from, and reports how recently each replica had all of its active's changes.
+
+// lagInterval is the time between two polls, and their timeout.
+const lagInterval = 2 * time.Second
+
+// minLag is the least that is reported, so that answers stay the same while replicas keep up.
+const minLag = lagInterval + time.Second
+
+// position says that an active had no changes beyond seqno at some time.
+type position struct {
+	at    time.Time
+	seqno uint64
+}
+
+// positions has the last two positions of each vbucket's active, the newer one first. They outlast the stream, because a failover ends that
+// before it compares the copies.
+type positions struct {
+	mu sync.Mutex
+	of map[uint16][2]position
+}
+
+func (p *positions) add(vb uint16, newest position) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.of == nil {
+		p.of = map[uint16][2]position{}
+	}
+	p.of[vb] = [2]position{newest, p.of[vb][0]}
+}
+
+// lag returns [workercmd.Copy].Lag for a replica that is complete up to a seqno.
+func (p *positions) lag(now time.Time, vb uint16, complete uint64) time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, was := range p.of[vb] {
+		if !was.at.IsZero() && complete >= was.seqno {
+			return max(minLag, now.Sub(was.at).Round(100*time.Millisecond))
+		}
+	}
+	return 0
+}
+
+// pollProducers runs until ctx ends. It ignores errors: a failed poll proves nothing, and the replication reports why a node can't be reached.
+func (a *worker) pollProducers(ctx context.Context) {
+	producers := map[string]*producer{}
+	defer a.connectProducers(producers, nil)
+	ticker := time.NewTicker(lagInterval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+			a.pollOnce(ctx, producers)
+		}
+	}
+}
+
+func (a *worker) pollOnce(ctx context.Context, producers map[string]*producer) {
+	ctx, cancel := context.WithTimeout(ctx, lagInterval)
+	defer cancel()
+	status, err := a.replications.Status(ctx)
+	if err != nil {
+		return
+	}
+	a.connectProducers(producers, status.Desired)
+	_, _ = engineconn.Each(lists.SortedKeys(producers), func(node string) (struct{}, error) {
+		asked, seqnos, err := producers[node].poll(ctx)
+		for _, is := range seqnos {
+			if status.Desired[is.VBucket] == node {
+				a.positions.add(is.VBucket, position{asked, is.Seqno})
+			}
+		}
+		return struct{}{}, err
+	})
+}
+
+// connectProducers leaves exactly the producers of some streams in the map.
+func (a *worker) connectProducers(producers map[string]*producer, streams map[uint16]string) {
+	wanted := map[string]bool{}
+	for _, node := range streams {
+		wanted[node] = true
+	}
+	for node, p := range producers {
+		if !wanted[node] {
+			_ = p.Close()
+			delete(producers, node)
+		}
+	}
+	for node := range wanted {
+		if producers[node] != nil {
+			continue
+		}
+		if connection, err := a.Dial(node, a.bucket); err == nil {
+			producers[node] = &producer{KV: connection}
+		}
+	}
+}
+
+// producer is a connection to a node that the worker replicates from.
+type producer struct {
+	engineconn.KV
+	// ready is the client on which collections have been enabled, if any.
+	ready *kv.Client
+}
+
+// poll returns the seqnos of the node's actives, which were read after the time asked.
+func (p *producer) poll(ctx context.Context) (asked time.Time, seqnos []mcbp.VBSeqno, err error) {
+	client, err := p.Client(ctx)
+	if err != nil {
+		return asked, nil, err
+	}
+	defer func() {
+		if err != nil && ctx.Err() != nil { // the connection may hang for good
+			p.Reset()
+		}
+	}()
+	if client != p.ready {
+		// Until a restarted engine admits clients, the manager still needs the positions from before the restart.
+		if admits, err := p.Admits(ctx); err != nil || !admits {
+			return asked, nil, err
+		}
+		if _, err := request(ctx, client, &mcbp.Packet{Opcode: mcbp.OpHello, Key: []byte("shearpin"), Value: mcbp.AppendFeatures(nil, pollFeatures)}); err != nil {
+			return asked, nil, err
+		}
+		p.ready = client
+	}
+	asked = time.Now()
+	value, err := request(ctx, client, &mcbp.Packet{Opcode: mcbp.OpGetAllVBSeqnos, Extras: binary.BigEndian.AppendUint32(nil, uint32(mcbp.VBucketActive))})
+	if err == nil {
+		seqnos, err = mcbp.ParseVBSeqnos(value)
+	}
+	return asked, seqnos, err
+}
+
+// pollFeatures has collections, because without them an engine only reports the seqnos of the default collection.
+var pollFeatures = []mcbp.Feature{mcbp.FeatureXerror, mcbp.FeatureCollections}
+
+func request(ctx context.Context, client *kv.Client, p *mcbp.Packet) (value []byte, err error) {
+	answer, err := client.Do(ctx, p)
+	if err != nil {
+		return nil, err
+	}
+	if answer.Status() != mcbp.StatusSuccess {
+		return nil, answer.Status()
+	}
+	return answer.Value(), nil
+}
