@@ -84,7 +84,7 @@ func (k *Keeper) publish(failure, last string, log *slog.Logger) string {
 		problem = *refusal
 	}
 	if problem != last {
-		if err := os.WriteFile(k.config.Load().path(hoststat.ProblemFile), []byte(problem), 0o600); err != nil {
+		if err := writeNote(k.config.Load().path(hoststat.ProblemFile), problem); err != nil {
 			log.Debug("daemon_problem_not_noted", "err", err) // the problem itself has been logged
 			return last
 		}

@@ -14,33 +14,58 @@ import (
 
 // NoteError keeps the reason why an engine has failed in its folder, where its agent finds it.
 func NoteError(folder, reason string) error {
-	return os.WriteFile(filepath.Join(folder, hoststat.LastErrorFile), []byte(reason), 0o600)
+	return writeNote(filepath.Join(folder, hoststat.LastErrorFile), reason)
 }
 
-// logPrefix is the time and the level of a line in the daemon's log.
-var logPrefix = regexp.MustCompile(`^\d{4}-\S+ [A-Za-z]+ `)
+// writeNote replaces a file that the agent may be reading. Unlike [replace], it doesn't wait for the disk, and it renews the file's time.
+func writeNote(path, text string) error {
+	if os.WriteFile(path+".new", []byte(text), 0o600) == nil {
+		return os.Rename(path+".new", path)
+	}
+	return os.WriteFile(path, []byte(text), 0o600) // on a full disk, only the old file's space is left
+}
 
-// noise matches the lines around an error: stack traces, their headings, and the empty context of a log line.
-var noise = regexp.MustCompile(`^(\s|$|#\d|\*\*\*|\{\}|Call stack|Exception thrown from|Stack backtrace|Breakpad|terminate called)`)
+var (
+	// logPrefix is the time and the level of a line in the daemon's log.
+	logPrefix = regexp.MustCompile(`^\d{4}-\S+ ([A-Za-z]+) `)
+	// noise matches the lines around an error: stack traces, their headings, and the empty context of a log line. jemalloc only warns.
+	noise = regexp.MustCompile(`^(\s|$|#\d|\*\*\*|\{\}|Call stack|Exception thrown from|Stack backtrace|Breakpad|terminate called|<jemalloc>)`)
+	// failure matches what the daemon prints before it has a log, and what the loader and the C library print when they end it.
+	failure = regexp.MustCompile(`(?i)error|fail|fatal|invalid|corrupt|not found`)
+)
+
+// errorIn returns the error that a line of the daemon's standard error reports, or "". Libraries print harmless remarks there too.
+func errorIn(line string) string {
+	text, isError := strings.CutPrefix(line, "  what():  ")
+	if prefix := logPrefix.FindStringSubmatch(line); prefix != nil {
+		text, isError = line[len(prefix[0]):], strings.EqualFold(prefix[1], "error") || strings.EqualFold(prefix[1], "critical")
+	} else if !isError {
+		isError = failure.MatchString(line)
+	}
+	if !isError || noise.MatchString(text) {
+		return ""
+	}
+	return strings.TrimSpace(text)
+}
 
 // RecordErrors copies the daemon's standard error from in to out until the daemon exits, and notes each error in the folder. It keeps reading if it
 // can't write, because the daemon would block.
 func RecordErrors(folder string, in io.Reader, out io.Writer) error {
 	var failed error
-	for lines := bufio.NewReader(in); ; {
+	for lines, continued := bufio.NewReader(in), false; ; {
 		line, err := lines.ReadSlice('\n') // a long line comes in parts
 		if _, err := out.Write(line); failed == nil {
 			failed = err
 		}
-		text := strings.TrimPrefix(logPrefix.ReplaceAllString(string(line), ""), "  what():  ")
-		if !noise.MatchString(text) {
-			if err := NoteError(folder, strings.TrimSpace(text)); failed == nil {
+		if text := errorIn(string(line)); text != "" && !continued {
+			if err := NoteError(folder, text); failed == nil {
 				failed = err
 			}
 		}
+		continued = errors.Is(err, bufio.ErrBufferFull)
 		if errors.Is(err, io.EOF) {
 			return failed
-		} else if err != nil && !errors.Is(err, bufio.ErrBufferFull) {
+		} else if err != nil && !continued {
 			return errors.Join(failed, err)
 		}
 	}

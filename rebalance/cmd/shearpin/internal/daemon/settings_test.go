@@ -10,8 +10,6 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-
-	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
 )
 
 func TestASettingOfTheWrongTypeIsNamed(t *testing.T) {
@@ -52,21 +50,6 @@ func TestOnlyALongPasswordSeedsTheSaltsOfUnknownUsers(t *testing.T) {
 	long, short := &Config{Passwords: []string{strings.Repeat("c", 26)}}, &Config{Passwords: []string{"secret"}}
 	assert.Equal(t, long.fallbackSalt(first), long.fallbackSalt(second))
 	assert.NotEqual(t, short.fallbackSalt(first), short.fallbackSalt(second))
-}
-
-func TestTheLastErrorIsNotALineOfTheStackTrace(t *testing.T) {
-	const printed = `2026-01-02T03:04:05.6+00:00 critical *** Fatal error encountered during exception handling ***
-2026-01-02T03:04:05.6+00:00 critical no such file
-2026-01-02T03:04:05.6+00:00 critical Call stack:     #0  memcached
-    #1  memcached
-terminate called after throwing an instance of 'std::system_error'
-`
-	for more, want := range map[string]string{"": "no such file", "  what():  getifaddrs(): refused\n": "getifaddrs(): refused", "unfinished": "unfinished"} {
-		folder, passedOn := t.TempDir(), new(strings.Builder)
-		require.NoError(t, RecordErrors(folder, strings.NewReader(printed+more), passedOn))
-		assert.Equal(t, printed+more, passedOn.String())
-		assert.Equal(t, want, hoststat.New(folder).LastError())
-	}
 }
 
 func TestOldLogsAreDeleted(t *testing.T) {

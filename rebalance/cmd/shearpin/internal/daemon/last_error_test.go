@@ -1,0 +1,67 @@
+package daemon
+
+import (
+	"io"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
+)
+
+func TestOnlyAnErrorBecomesTheLastError(t *testing.T) {
+	const printed = `2026-01-02T03:04:05.6+00:00 critical *** Fatal error encountered during exception handling ***
+2026-01-02T03:04:05.6+00:00 critical no such file
+2026-01-02T03:04:05.6+00:00 critical Call stack:     #0  memcached
+    #1  memcached
+terminate called after throwing an instance of 'std::system_error'
+`
+	for more, want := range map[string]string{
+		"": "no such file",
+		"set_mempolicy: Operation not permitted\n":                    "no such file",
+		"<jemalloc>: Invalid conf pair: prof:true\n":                  "no such file",
+		"2026-01-02T03:04:05.6+00:00 info Loaded the error maps\n":    "no such file",
+		"2026-01-02T03:04:05.6+00:00 warning Slow operation failed\n": "no such file",
+		strings.Repeat(" ", 5000) + "#2 std::system_error\n":          "no such file",
+		" " + strings.Repeat("error", 2000) + "\n":                    "no such file",
+		"2026-01-02T03:04:05.6+00:00 error No space left\n":           "No space left",
+		"  what():  getifaddrs(): refused\n":                          "getifaddrs(): refused",
+		"memcached: error while loading shared libraries\n":           "memcached: error while loading shared libraries",
+		"Failed to create logger obj":                                 "Failed to create logger obj",
+	} {
+		folder, passedOn := t.TempDir(), new(strings.Builder)
+		require.NoError(t, RecordErrors(folder, strings.NewReader(printed+more), passedOn))
+		assert.Equal(t, printed+more, passedOn.String())
+		assert.Equal(t, want, hoststat.New(folder).LastError(), "%.80q", more)
+	}
+}
+
+func TestAReaderOfANoteNeverSeesItChange(t *testing.T) {
+	folder := t.TempDir()
+	keeper := NewKeeper(&Config{Folder: folder})
+	for name, write := range map[string]func(string){
+		hoststat.ProblemFile:   func(text string) { keeper.publish(text, "", slog.New(slog.DiscardHandler)) },
+		hoststat.LastErrorFile: func(text string) { require.NoError(t, NoteError(folder, text)) },
+	} {
+		path := filepath.Join(folder, name)
+		write("first")
+		reader, err := os.Open(path)
+		require.NoError(t, err)
+		write("second")
+		text, err := io.ReadAll(reader)
+		require.NoError(t, err)
+		require.NoError(t, reader.Close())
+		assert.Equal(t, "first", string(text), name)
+
+		require.NoError(t, os.MkdirAll(path+".new/in-the-way", 0o700)) // as on a full disk, no second file can be made
+		write("third")
+		text, err = os.ReadFile(path)
+		require.NoError(t, err)
+		assert.Equal(t, "third", string(text), name)
+	}
+}
