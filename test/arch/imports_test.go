@@ -21,7 +21,7 @@ var layers = [][]string{
 	{"supervisor/internal/workers", "supervisor/metrics", "dcp"},
 
 	// Helpers, data types and storage.
-	{"~advice", "~backoff", "~connlimit", "~hoststat", "~lists", "~logs", "~printable", "~wakeful", "~inspect/inspecttest", "~remote/wire/wiretest"},
+	{"~advice", "~backoff", "~connlimit", "~hoststat", "~lists", "~logs", "~loopback", "~printable", "~wakeful", "~inspect/inspecttest", "~remote/wire/wiretest"},
 	{"rebalance/schedule", "rebalance/vbmap", "~errdata", "~remote/transport"},
 	{"rebalance/store", "rebalance/kvclient", "~workercmd"},
 	{"rebalance/cluster", "rebalance/store/etcd", "rebalance/store/storetest", "~mgmt", "~verify", "~remote/wire"},

@@ -25,8 +25,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/faulthttp"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/hooks"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/loopback"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
+	"github.com/shearpin/shearpin/rebalance/internal/loopback"
 	"github.com/shearpin/shearpin/rebalance/internal/users"
 )
 

@@ -6,12 +6,11 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"net/netip"
 	"slices"
-	"strings"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/loopback"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 )
 
@@ -47,7 +46,7 @@ func CheckAgent(c cluster.AgentConfig) (cluster.AgentConfig, error) {
 	} else if err != nil {
 		return c, fmt.Errorf("rebalance: AgentConfig: %w", err)
 	}
-	if at, err := netip.ParseAddrPort(strings.Replace(c.Local, "localhost:", "127.0.0.1:", 1)); c.Local != "" && (err != nil || !at.Addr().IsLoopback()) {
+	if local := (kv.Endpoint{Addr: c.Local}); c.Local != "" && (local.Validate() != nil || !loopback.Is(c.Local)) {
 		return c, fmt.Errorf("rebalance: AgentConfig.Local: %q must be host:port on the loopback interface, because it is not encrypted", c.Local)
 	}
 	if _, _, err := net.SplitHostPort(c.Listen); err != nil && c.Listener == nil {

@@ -101,6 +101,30 @@ func (s *stateFile) open() error {
 		}
 		return syncDirectory(filepath.Dir(s.path))
 	}
+	return s.read(text)
+}
+
+// CheckState returns why an agent would refuse the content of its state file. It changes nothing, and works while the agent runs.
+func CheckState(path, node string) error {
+	file, err := os.Open(path)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return stateError(path, err)
+	}
+	defer func() { _ = file.Close() }() // opened for reading only
+	text, err := io.ReadAll(io.LimitReader(file, 2*slotSize))
+	if err == nil && len(bytes.Trim(text, "\x00")) > 0 {
+		err = (&stateFile{slot: slot{Node: node}}).read(text)
+	}
+	if err != nil {
+		return stateError(path, err)
+	}
+	return nil
+}
+
+// read takes over the later of the slots that are whole.
+func (s *stateFile) read(text []byte) error {
 	found := false
 	for i := range 2 {
 		read, ok, err := readSlot(text[min(len(text), i*slotSize):min(len(text), (i+1)*slotSize)])

@@ -14,8 +14,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/shearpin/shearpin/dcp/kv"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/loopback"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
+	"github.com/shearpin/shearpin/rebalance/internal/loopback"
 )
 
 // Who may use the control API over TCP.

@@ -2,14 +2,13 @@ package config
 
 import (
 	"log/slog"
-	"net"
 
 	"github.com/goccy/go-yaml/token"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/loopback"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
+	"github.com/shearpin/shearpin/rebalance/internal/loopback"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 )
 
@@ -19,6 +18,8 @@ type Agent struct {
 	Path string `yaml:"-"`
 	// at has the position of each field.
 	at map[string]*token.Position `yaml:"-"`
+	// mistaken means that the file itself has mistakes.
+	mistaken bool `yaml:"-"`
 
 	// Node is the name of the node that the agent stands beside, and Engine the address of its KV service.
 	Node   string `yaml:"node"`
@@ -50,19 +51,31 @@ func CheckAgent(path string) (a *Agent, warnings Errors, err error) {
 	return withFiles(readAgent(path))
 }
 
+// ParseAgent is [Parse] for an agent's file.
+func ParseAgent(path string, data []byte) (*Agent, error) {
+	a, wrong := parseAgent(path, data)
+	return whole(a, wrong, nil)
+}
+
 func readAgent(path string) (*Agent, Errors, error) {
 	data, err := textfile.Bytes(path, maxFile)
 	if err != nil {
 		return nil, nil, absent(err, adviceAgent)
 	}
+	a, wrong := parseAgent(path, data)
+	return a, wrong, nil
+}
+
+func parseAgent(path string, data []byte) (*Agent, Errors) {
 	a := &Agent{Path: path, at: map[string]*token.Position{}}
 	d := &decoder{file: path, at: a.at}
 	if !d.read(data, a) {
-		return nil, d.errors, nil
+		return nil, d.errors
 	}
 	values := &checker{c: a.shared()}
 	a.check(values)
-	return a, append(d.errors, values.errors.without(d.errors)...), nil
+	a.mistaken = len(d.errors)+len(values.errors) > 0
+	return a, append(d.errors, values.errors.without(d.errors)...)
 }
 
 // shared are the keys that a manager's file has too.
@@ -78,9 +91,6 @@ func (a *Agent) check(k *checker) {
 	k.toNodes()
 	k.peers()
 	k.log()
-	if a.Daemon != nil {
-		a.checkDaemon(k)
-	}
 	if a.Node == "" {
 		k.wrongf("node", "is missing: the name of the agent's node, as in the manager's configuration")
 	}
@@ -98,14 +108,8 @@ func (a *Agent) check(k *checker) {
 		k.wrongf("listen", "%q can be reached from other machines, which needs peer_tls", a.Listen)
 	}
 	a.Monitoring.check(k)
-}
-
-// address checks an address to listen on.
-func (k *checker) address(field, addr string) {
-	if addr == "" {
-		k.wrongf(field, "is missing")
-	} else if _, _, err := net.SplitHostPort(addr); err != nil {
-		k.wrongf(field, "%q must be host:port", addr)
+	if a.Daemon != nil {
+		a.checkDaemon(k)
 	}
 }
 
@@ -127,6 +131,10 @@ func (a *Agent) CheckFiles() (warnings Errors, err error) {
 	k.kept("state", a.State)
 	k.identity(transport.Agent(a.Node))
 	k.expiries(a.Expiries())
+	if path, ok := transport.Socket(a.Listen); ok {
+		k.socketFile("listen", path)
+	}
+	a.checkStart(k)
 	return k.result()
 }
 

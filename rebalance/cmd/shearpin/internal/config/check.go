@@ -15,9 +15,9 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/loopback"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/loopback"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -47,9 +47,14 @@ func Check(path string) (c *Config, warnings Errors, err error) {
 	return withFiles(readConfig(path, adviceManager))
 }
 
-// Parse is [Load] for text that is in memory; path is for messages and relative paths.
+// Parse is [Load] for text that is in memory; path is for messages and relative paths. It also makes those checks of [Check] that need no files.
 func Parse(path string, data []byte) (*Config, error) {
 	c, wrong := parse(path, data)
+	if len(wrong) == 0 {
+		k := &checker{c: c}
+		k.socketFolder()
+		wrong = k.errors
+	}
 	return whole(c, wrong, nil)
 }
 
@@ -100,6 +105,7 @@ func parse(path string, data []byte) (*Config, Errors) {
 	}
 	values := &checker{c: c}
 	values.check()
+	c.mistaken = len(d.errors)+len(values.errors) > 0
 	return c, append(d.errors, values.errors.without(d.errors)...)
 }
 
@@ -108,6 +114,7 @@ type checker struct {
 	c *Config
 	// warnings are about settings that work, but are probably not intended.
 	errors, warnings Errors
+	listeners        []listener
 }
 
 // result returns all mistakes and warnings, in the order of the file.
@@ -278,7 +285,7 @@ func AddrProblem(addr string) string {
 	if err != nil || host == "" {
 		return fmt.Sprintf("%q must be host:port", addr)
 	}
-	if n, err := strconv.Atoi(port); err != nil || n < 1 || n > 65535 {
+	if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
 		return fmt.Sprintf("%q: the port must be a number from 1 to 65535", addr)
 	}
 	return ""
@@ -352,11 +359,8 @@ func (k *checker) management() {
 	case m.Certificate != "" && k.c.TLS == nil:
 		k.wrongf("management.certificate", "needs tls: clients connect to the nodes and to the manager the same way")
 	}
-	if m.Listen != "" {
-		host, _, err := net.SplitHostPort(m.Listen)
-		if err != nil {
-			k.wrongf("management.listen", "%q must be host:port", m.Listen)
-		} else if ip := net.ParseIP(host); m.Advertise == "" && (host == "" || ip != nil && ip.IsUnspecified()) {
+	if m.Listen != "" && !m.Disabled && k.address("management.listen", m.Listen) {
+		if host, _, _ := net.SplitHostPort(m.Listen); m.Advertise == "" && everywhere(host) {
 			k.wrongf("management.advertise", "is missing: clients cannot connect to %q", m.Listen)
 		}
 	}
@@ -376,11 +380,7 @@ func (k *checker) control() {
 	if why := loopback.SocketProblem(k.c.Resolve(c.Socket)); why != "" {
 		k.wrongf("control.socket", "%s", why)
 	}
-	if c.Listen != "" {
-		if _, _, err := net.SplitHostPort(c.Listen); err != nil {
-			k.wrongf("control.listen", "%q must be host:port", c.Listen)
-			return
-		}
+	if c.Listen == "" || k.address("control.listen", c.Listen) {
+		k.access()
 	}
-	k.access()
 }

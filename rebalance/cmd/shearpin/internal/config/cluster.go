@@ -15,7 +15,7 @@ import (
 // gets a line when changed certificates take effect, and a warning if the password is in the file itself.
 func (c *Config) Cluster(log *slog.Logger) (rebalance.Config, error) {
 	out := rebalance.Config{
-		Name: c.Name, KeepRemoved: true, AutoFailover: c.AutoFailover.Settings(),
+		Name: c.Name, Nodes: c.nodes(), KeepRemoved: true, AutoFailover: c.AutoFailover.Settings(),
 		AllowPlainAuth: c.AllowPlainAuth, Connections: c.Connections, JanitorInterval: c.JanitorInterval.Of(),
 		Seed: c.Seed, Verify: rebalance.Verification(c.Verify), Limits: c.limits(), Log: log,
 		Compaction: rebalance.Compaction{
@@ -31,9 +31,6 @@ func (c *Config) Cluster(log *slog.Logger) (rebalance.Config, error) {
 			}
 			out.DiskSpace[n.Name] = int64(n.Disk)
 		}
-		out.Nodes = append(out.Nodes, rebalance.Node{
-			Name: n.Name, Addr: n.Addr, Group: plainValue(n.Group), Weight: n.Weight, Agent: n.Agent, External: n.External, SystemPort: n.SystemPort,
-		})
 	}
 	for _, m := range c.Mechanisms {
 		out.Mechanisms = append(out.Mechanisms, kv.Mechanism(m))
@@ -60,6 +57,15 @@ func (c *Config) Cluster(log *slog.Logger) (rebalance.Config, error) {
 	}
 	out.Management, err = c.management(log)
 	return out, err
+}
+
+func (c *Config) nodes() (all []rebalance.Node) {
+	for _, n := range c.Nodes {
+		all = append(all, rebalance.Node{
+			Name: n.Name, Addr: n.Addr, Group: plainValue(n.Group), Weight: n.Weight, Agent: n.Agent, External: n.External, SystemPort: n.SystemPort,
+		})
+	}
+	return all
 }
 
 // peers returns the TLS configuration between managers and agents, or nil without TLS.

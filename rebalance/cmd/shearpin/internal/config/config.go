@@ -21,6 +21,8 @@ type Config struct {
 	Path string `yaml:"-"`
 	// at has the position of each field.
 	at map[string]*token.Position `yaml:"-"`
+	// mistaken means that the file itself has mistakes.
+	mistaken bool `yaml:"-"`
 
 	Nodes       []Node       `yaml:"nodes"`
 	Credentials *Credentials `yaml:"credentials"`

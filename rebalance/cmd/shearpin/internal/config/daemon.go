@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/daemon"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/loopback"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
+	"github.com/shearpin/shearpin/rebalance/internal/loopback"
 )
 
 // Daemon is the KV engine that `shearpin engine` runs, and that the agent keeps up to date.
@@ -41,12 +41,14 @@ func (a *Agent) checkDaemon(k *checker) {
 	if d.Folder == "" {
 		k.wrongf("daemon.folder", "is missing: where the engine keeps its buckets and logs")
 	}
-	k.address("daemon.listen", d.Listen)
+	enginePort(k, "daemon.listen", d.Listen)
 	if d.System != "" {
-		k.address("daemon.system", d.System)
+		enginePort(k, "daemon.system", d.System)
 	}
 	if d.Local != "" && (AddrProblem(d.Local) != "" || !loopback.Is(d.Local)) {
 		k.wrongf("daemon.local", "%q must be host:port on the loopback interface, because it is not encrypted", d.Local)
+	} else {
+		k.address("daemon.local", cmp.Or(d.Local, defaultLocal))
 	}
 	switch encrypted := d.Certificate != ""; {
 	case encrypted != (d.Key != ""):
@@ -58,6 +60,15 @@ func (a *Agent) checkDaemon(k *checker) {
 	}
 	if a.Credentials == nil || a.Credentials.User == "" {
 		k.wrongf("credentials", "is missing: the daemon needs a user for managers and agents")
+	}
+}
+
+// enginePort checks an address that the engine listens on. Unlike our own, it can't have the name of a service as its port.
+func enginePort(k *checker, field, addr string) {
+	if k.address(field, addr) {
+		if _, _, err := daemon.SplitAddr(addr); err != nil {
+			k.wrongf(field, "%v", err)
+		}
 	}
 }
 

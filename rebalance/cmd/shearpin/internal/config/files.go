@@ -1,6 +1,7 @@
 package config
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -9,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -34,10 +36,13 @@ func (c *Config) CheckFiles() (warnings Errors, err error) {
 	} else {
 		k.store()
 	}
-	k.socket()
+	if k.socketFolder() {
+		k.socketFile("control.socket", c.Resolve(c.Control.Socket))
+	}
 	k.names()
 	k.sizes()
 	k.expiries(k.c.Expiries())
+	k.managerStart()
 	return k.result()
 }
 
@@ -196,7 +201,10 @@ func (k *checker) store() {
 	if !k.kept("store", k.c.Store) {
 		return
 	}
-	_, err := store.ReadFile(path)
+	kept, err := store.ReadFile(path)
+	if err == nil && !k.c.mistaken {
+		err = nodes.CheckOwner(context.Background(), kept, k.c.Name, k.c.nodes())
+	}
 	switch {
 	case errors.Is(err, store.ErrNoCopy): // a manager needs none
 		k.doubtf("store", "was not checked: %v", err)
@@ -248,18 +256,23 @@ func (k *checker) folder(field, path string) bool {
 // socket, and this one has a temporary name of up to 15 at first.
 const maxSocketFolder = 92
 
-func (k *checker) socket() {
-	path := k.c.Resolve(k.c.Control.Socket)
+// socketFolder reports whether the path of the control socket's folder is short enough.
+func (k *checker) socketFolder() bool {
+	folder := filepath.Dir(k.c.Resolve(k.c.Control.Socket))
+	if len(folder) > maxSocketFolder {
+		k.wrongf("control.socket", "the path of its folder has %d characters; systems allow at most %d", len(folder), maxSocketFolder)
+	}
+	return len(folder) <= maxSocketFolder
+}
+
+// socketFile checks that a socket can be created at a path, unless that is empty.
+func (k *checker) socketFile(field, path string) {
 	if path == "" {
 		return
 	}
-	if folder := filepath.Dir(path); len(folder) > maxSocketFolder {
-		k.wrongf("control.socket", "the path of its folder has %d characters; systems allow at most %d", len(folder), maxSocketFolder)
-		return
-	}
 	if info, err := os.Lstat(path); err == nil && info.Mode().Type() != fs.ModeSocket {
-		k.wrongf("control.socket", "%s exists and is not a socket", path)
+		k.wrongf(field, "%s exists and is not a socket", path)
 		return
 	}
-	k.folder("control.socket", path)
+	k.folder(field, path)
 }

@@ -149,15 +149,23 @@ func (c *Config) fallbackSalt(keeperPassword string) []byte {
 	return sum[:]
 }
 
-// port describes a port that must be free. By default, the daemon would start without one that is taken.
-func port(ctx context.Context, tag, addr string, encrypted, system bool) (object, error) {
+// SplitAddr splits an address that the daemon listens on.
+func SplitAddr(addr string) (host string, port uint64, err error) {
 	host, text, err := net.SplitHostPort(addr)
 	if err != nil {
-		return nil, err
+		return "", 0, err
 	}
-	number, err := strconv.ParseUint(text, 10, 16)
+	if port, err = strconv.ParseUint(text, 10, 16); err != nil {
+		return "", 0, fmt.Errorf("%q: the port must be a number from 0 to 65535", addr)
+	}
+	return host, port, nil
+}
+
+// port describes a port that must be free. By default, the daemon would start without one that is taken.
+func port(ctx context.Context, tag, addr string, encrypted, system bool) (object, error) {
+	host, number, err := SplitAddr(addr)
 	if err != nil {
-		return nil, fmt.Errorf("the port of %s: %w", addr, err)
+		return nil, err
 	}
 	is := object{"tag": tag, "host": host, "port": number, "tls": encrypted, "system": system, "ipv4": "required", "ipv6": "off"}
 	switch ip, err := netip.ParseAddr(cmp.Or(host, "0.0.0.0")); {

@@ -172,6 +172,9 @@ func (c *Cluster) render(name string, h Host) ([]byte, error) {
 		"Cluster": c, "Host": h, "Managers": c.managers(), "Several": c.Managers > 1,
 		"Engine": enginePort, "Agent": agentPort, "Control": controlPort, "Management": managementPort, "Metrics": metricsPort,
 	})
+	if err == nil {
+		err = checkRendered(filepath.Join(h.Name, name), text.Bytes())
+	}
 	return text.Bytes(), err
 }
 

@@ -22,7 +22,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/loopback"
+	"github.com/shearpin/shearpin/rebalance/internal/loopback"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 )
 

@@ -15,8 +15,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/loopback"
 	"github.com/shearpin/shearpin/rebalance/internal/connlimit"
+	"github.com/shearpin/shearpin/rebalance/internal/loopback"
 )
 
 // readLimit bounds receiving a request; writeLimit bounds sending an answer, or one line of a stream.
