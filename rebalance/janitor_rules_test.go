@@ -230,10 +230,11 @@ func TestRule_runs_after_a_failure(t *testing.T) {
 
 func TestRule_runs_by_time(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		i.runJanitorEvery(time.Minute)
 		reasons := i.starts()
 		m := i.chains()
 		i.damage(m[0].Active(), 0, mcbp.VBucketDead)
-		require.NoError(t, after(t.Context(), 2*i.cluster.config.JanitorInterval+time.Second))
+		require.NoError(t, after(t.Context(), 2*time.Minute+time.Second))
 		assert.Equal(t, []string{janitor.ReasonPeriodic, janitor.ReasonPeriodic}, reasons())
 		i.world.mu.Lock()
 		defer i.world.mu.Unlock()

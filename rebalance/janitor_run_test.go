@@ -39,6 +39,15 @@ func inFakes(t *testing.T, nodes, members int, bucket BucketConfig, test func(t 
 	})
 }
 
+// runJanitorEvery shortens the janitor's interval, which is otherwise too long to matter in a test.
+func (i *interrupted) runJanitorEvery(interval time.Duration) {
+	config := *i.cluster.config
+	config.JanitorInterval = interval
+	_, err := i.cluster.Reconfigure(i.t.Context(), config)
+	require.NoError(i.t, err)
+	synctest.Wait()
+}
+
 func (i *interrupted) chains() vbmap.Map {
 	m, err := i.cluster.Map(i.t.Context(), "orders")
 	require.NoError(i.t, err)
@@ -93,11 +102,12 @@ func TestTheJanitorLeavesAHealthyBucketAlone(t *testing.T) {
 func TestAPeriodicRunOnlyLooks(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		require.NoError(t, after(t.Context(), 2*publish.AttemptLimit), "the publisher sends its first map twice")
+		i.runJanitorEvery(time.Minute)
 		before, err := i.cluster.buckets.Get(t.Context(), "orders")
 		require.NoError(t, err)
 		ops := i.journal()
 		runs := i.cluster.JanitorRuns()
-		require.NoError(t, after(t.Context(), i.cluster.config.JanitorInterval+time.Second))
+		require.NoError(t, after(t.Context(), time.Minute+time.Second))
 		synctest.Wait()
 		assert.Equal(t, runs+1, i.cluster.JanitorRuns())
 		assert.Equal(t, map[string]int{"query": 3}, whats(ops()))

@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 var orders = rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 1}
@@ -54,6 +55,9 @@ func TestRebalanceFailsAtOnceWithTheTrueCauseAndTheNextOneCompletes(t *testing.T
 		{fault.DropProducer, true, false, "socket closed"},
 		{fault.AddError, false, true, "not my vbucket"},
 	} {
+		if !long.Runs(test.kind.String(), fault.EarlyStreamEnd.String(), fault.UnknownOpaque.String()) {
+			continue
+		}
 		t.Run(test.kind.String(), func(t *testing.T) {
 			w := newWorld(t, 4, 3, orders, test.kind, func(c *rebalance.Config) {
 				if test.kind == fault.NoAddResponse {

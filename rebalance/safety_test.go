@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 func TestANodeAddedDuringARebalanceHasNoPartInIt(t *testing.T) {
@@ -112,10 +113,10 @@ func TestANewEpochEndsOldWaitsForPersistence(t *testing.T) {
 			_, err = c.Janitor(t.Context())
 			require.NoError(t, err)
 		}
-		actortest.Elapse(24 * time.Hour)
+		actortest.Elapse(long.Choose(time.Hour, 24*time.Hour))
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		t.Log("begun", begun)
-		assert.Zero(t, waiting, "waits of dead rebalances, a day later")
+		assert.Zero(t, waiting, "waits of dead rebalances, much later")
 	})
 }

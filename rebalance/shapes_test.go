@@ -12,6 +12,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // writers write under the rebalance until they are stopped, each to keys of its own.
@@ -63,6 +64,9 @@ func TestNoWriteIsLostWhileNodesComeAndGo(t *testing.T) {
 		"fewer than copies":      {2, []string{"n0", "n4"}},
 		"one is all that's left": {1, []string{"n5"}},
 	} {
+		if !long.Runs(name, "swap", "two replicas") {
+			continue
+		}
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t, 6, 3, rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: test.replicas}, noFault)
 			for _, node := range []string{"n3", "n4", "n5"} {

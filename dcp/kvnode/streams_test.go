@@ -12,6 +12,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 func TestOpenNeedsABucketAndItsFeatures(t *testing.T) {
@@ -439,6 +440,9 @@ func TestEveryByteIsAcknowledged(t *testing.T) {
 	sent, acked := count()
 	require.Greater(t, acked, 2*buffer/5, "acknowledged while it went on")
 	assert.LessOrEqual(t, sent-acked, buffer/5)
+	if !long.Enabled {
+		return
+	}
 	eventually(t, "the rest after five seconds", func() bool {
 		sent, acked = count()
 		return sent == acked

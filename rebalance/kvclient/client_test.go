@@ -50,6 +50,7 @@ func connect(t *testing.T, o kvclient.Options) *kvclient.Client {
 }
 
 func TestDocumentsAreFoundAfterTheyHaveMoved(t *testing.T) {
+	t.Parallel()
 	first := startNode(t, "n0")
 	second := startNode(t, "n1")
 	cluster := open(t, first)
@@ -87,6 +88,7 @@ func TestDocumentsAreFoundAfterTheyHaveMoved(t *testing.T) {
 }
 
 func TestAClientThatCannotBeginSaysWhy(t *testing.T) {
+	t.Parallel()
 	node := startNode(t, "n0")
 	open(t, node)
 	seeds := []string{node.Addr}

@@ -20,10 +20,11 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
-var kills = flag.Int("kills", 20, "how often TestKilledWriters kills the process that writes")
+var kills = flag.Int("kills", long.Choose(5, 20), "how often TestKilledWriters kills the process that writes")
 
 // writerEnv names the file that this test binary, started as a child, writes to until it is killed.
 const writerEnv = "SHEARPIN_STORE_TEST_WRITES_TO"

@@ -156,6 +156,7 @@ func randomCluster(dice *rand.Rand) (p Params, what string) {
 
 // Generated maps need hardly more copies than any map must.
 func TestMapsAreNearTheirBound(t *testing.T) {
+	t.Parallel()
 	copies, least, far := 0, 0, 0
 	for seed := range *clusters {
 		p, what := randomCluster(rand.New(rand.NewPCG(uint64(seed), 1)))

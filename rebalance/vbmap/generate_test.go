@@ -99,6 +99,7 @@ func TestFewMoves(t *testing.T) {
 
 // With a limit of replica nodes, few more copies have to be built than those that go or even out.
 func TestFewMovesWithReplicaNodes(t *testing.T) {
+	t.Parallel()
 	for _, nodes := range []int{15, 20, 30, 60} {
 		for replicas := 1; replicas <= 2; replicas++ {
 			t.Run(fmt.Sprintf("%d nodes, %d replicas", nodes, replicas), func(t *testing.T) {

@@ -8,6 +8,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
+
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // renamed replaces some nodes of a map by others.
@@ -272,7 +274,8 @@ func TestNewNodesArePairedAsCheaplyAsCanBe(t *testing.T) {
 // A past map is only a hint: whatever has happened to the cluster, it never causes more new copies, nor more changes of
 // actives, except when nodes get one active more or less.
 func TestPastMapsCostNothing(t *testing.T) {
-	for seed := range uint64(60) {
+	t.Parallel()
+	for seed := range long.Choose[uint64](15, 60) {
 		p, what := randomCluster(rand.New(rand.NewPCG(seed, 3)))
 		before := p
 		before.Current = nil

@@ -93,6 +93,7 @@ func TestABrokenSetUpIsAnErrorAtOnce(t *testing.T) {
 
 // Silence is noticed by a timeout, and the error says what was awaited.
 func TestASilentSetUpIsAnErrorInTime(t *testing.T) {
+	t.Parallel()
 	ask := at(fault.Consumer, fault.Received, mcbp.OpDCPAddStream)
 	for _, c := range []struct {
 		name  string

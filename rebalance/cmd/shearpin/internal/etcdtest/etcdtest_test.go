@@ -44,6 +44,7 @@ func TestStoreOverTheNetwork(t *testing.T) {
 }
 
 func TestAnotherEndpointIsAskedIfOneFails(t *testing.T) {
+	t.Parallel()
 	broken, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer broken.Close()
@@ -74,6 +75,7 @@ func TestAnotherEndpointIsAskedIfOneFails(t *testing.T) {
 }
 
 func TestAWipedMemberIsNamedAndNotUsed(t *testing.T) {
+	t.Parallel()
 	good, wiped := start(t), start(t)
 	good.Become(etcdtest.Identity{Cluster: 0xa})
 	wiped.Become(etcdtest.Identity{Cluster: 0xb})
@@ -106,6 +108,7 @@ func TestAMemberThatKeepsItsStatusSecretMayBeFull(t *testing.T) {
 }
 
 func TestRenewalsGoThroughAllMembersOnOneStreamEach(t *testing.T) {
+	t.Parallel()
 	frozen, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer frozen.Close()
@@ -120,6 +123,7 @@ func TestRenewalsGoThroughAllMembersOnOneStreamEach(t *testing.T) {
 }
 
 func TestSecretsAreReadAgainAfterAFailure(t *testing.T) {
+	t.Parallel()
 	site := httptest.NewTLSServer(nil) // for its certificate
 	site.Close()
 	server, err := etcdtest.Start(grpc.Creds(credentials.NewServerTLSFromCert(&site.TLS.Certificates[0])))

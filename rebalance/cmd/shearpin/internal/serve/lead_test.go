@@ -177,6 +177,7 @@ func TestAManagerEndsWithItsStore(t *testing.T) {
 }
 
 func TestAManagerThatWaitsCanEnd(t *testing.T) {
+	t.Parallel()
 	s := newSeveral(t)
 	s.etcd.Close()
 	manager, api := s.start("m1", "orders")
@@ -189,6 +190,7 @@ func TestAManagerThatWaitsCanEnd(t *testing.T) {
 }
 
 func TestTheLeaderReportsStandbysAndEtcd(t *testing.T) {
+	t.Parallel()
 	s := newSeveral(t)
 	leader, api := s.start("m1", "orders")
 	s.ready(leader)
