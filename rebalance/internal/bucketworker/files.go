@@ -27,17 +27,13 @@ type downloads struct {
 	ended chan struct{}
 
 	mu sync.Mutex
-	// received is the engine's count of downloaded bytes, and advanced is when that count last changed. Starting a download resets advanced.
-	received uint64
-	advanced time.Time
+	// stall is reset when a download starts.
+	stall stallDetector
 }
 
 func newDownloads(conn engineconn.KV) *downloads {
 	return &downloads{conn: conn, turn: make(chan struct{}, 1), ended: make(chan struct{}, 1)}
 }
-
-// stallLimit is how long downloads wait behind others that receive nothing.
-const stallLimit = 10 * time.Second
 
 var errStalled = errors.New("other downloads to the node make no progress; if that lasts, only a restart of the engine ends them")
 
@@ -45,10 +41,7 @@ var errStalled = errors.New("other downloads to the node make no progress; if th
 func (d *downloads) queued(received uint64) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if received != d.received || d.advanced.IsZero() {
-		d.received, d.advanced = received, time.Now()
-	}
-	if time.Since(d.advanced) >= stallLimit {
+	if d.stall.stalled(received, time.Now()) {
 		return errStalled
 	}
 	return nil
@@ -166,7 +159,7 @@ func (d *downloads) start(ctx, waiting context.Context, engine *kv.Client, vb ui
 		}
 		if running < limit {
 			d.mu.Lock()
-			d.advanced = time.Time{}
+			d.stall = stallDetector{}
 			d.mu.Unlock()
 			return true, engine.DownloadSnapshot(ctx, vb, source)
 		}
