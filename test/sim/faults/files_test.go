@@ -228,6 +228,24 @@ func TestAnEngineThatHangsOnAReleaseIsNamed(t *testing.T) {
 	})
 }
 
+// The janitor no longer looks at a node that has left the bucket, so the rebalance itself must release the node's snapshots.
+func TestALeavingNodeKeepsNoSnapshot(t *testing.T) {
+	t.Parallel()
+	withFiles(t, false, func(w *world) {
+		source, target := w.firstCopy()
+		w.addRule(fault.Rule{Match: frames(mcbp.OpVersion, fault.Received), Times: 1, Do: fault.Delay{For: 8 * time.Second}})
+		staying := slices.DeleteFunc(slices.Clone(w.names), func(name string) bool { return name == target })
+		run, err := w.manager.Rebalance(w.t.Context(), rebalance.Request{Buckets: []string{filesBucket}, Keep: staying})
+		require.NoError(w.t, err)
+		elapse(time.Second) // the janitor has run
+		require.NoError(w.t, w.connect(target).DownloadSnapshot(w.t.Context(), 0, w.endpoint(source)))
+		report, err := run.Wait(w.t.Context())
+		require.NoError(w.t, err)
+		require.NoError(w.t, report.Err)
+		w.requireNoSnapshots()
+	})
+}
+
 // The janitor no longer looks at a deleted bucket, so the deletion itself must release its snapshots.
 func TestADeletedBucketLeavesNoSnapshot(t *testing.T) {
 	t.Parallel()
