@@ -1,6 +1,7 @@
 package rebalance_test
 
 import (
+	"net/http"
 	"strings"
 	"testing"
 	"time"
@@ -23,6 +24,8 @@ func TestANodeMovesToAnotherAddress(t *testing.T) {
 	}
 	w := newWorldOf(t, 3, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 8, Replicas: 0}, noFault, onDisk)
 	written := w.write(40, "before ")
+	status, text := w.manage("POST", "/_default/collections", "name=paid")
+	require.Equal(t, http.StatusOK, status, text)
 	n1, other := w.node("n1"), w.node("n2")
 
 	var another *rebalance.AnotherEngineError
@@ -46,6 +49,10 @@ func TestANodeMovesToAnotherAddress(t *testing.T) {
 	w.nodes["n1"] = moved
 	delete(w.clients, "n1")
 	_, err = script.Add(fault.Rule{Match: fault.Match{Direction: fault.Received, Opcodes: []mcbp.Opcode{mcbp.OpCreateBucket}}, Times: 1, Do: fault.Close{How: fault.RST}})
+	require.NoError(t, err)
+	_, err = script.Add(fault.Rule{Match: fault.Match{Direction: fault.Received, Opcodes: []mcbp.Opcode{mcbp.OpCreateBucket}, Where: func(f mcbp.Frame) bool {
+		return !strings.Contains(string(f.Value()), "collection_manifest=") // an 8.0 engine would serve without the collections
+	}}, Do: fault.Answer{Status: mcbp.StatusInvalid}})
 	require.NoError(t, err)
 	var failed *rebalance.NodeError
 	require.ErrorAs(t, w.cluster.EditNode(w.ctx, "n1", rebalance.NodeEdit{Addr: moved.Addr()}), &failed, "another attempt may do better")

@@ -132,11 +132,7 @@ func (n *Creator) create(ctx context.Context, node string, config cluster.Bucket
 	if err := n.checkOwner(ctx, node, config.Name); err != nil {
 		return false, err
 	}
-	collections, err := n.collections(ctx, config.Name)
-	if err != nil {
-		return false, err
-	}
-	is, err := OpenBucket(ctx, n.nodes.send, node, enginecmd.Create{Bucket: config.Name, Config: collections + EngineConfig(config)})
+	is, err := n.Open(ctx, n.nodes.send, node, config)
 	switch {
 	case is.State != "":
 		return !is.Found, &cluster.BucketStateError{Bucket: config.Name, State: is.State}
@@ -165,8 +161,13 @@ func (n *Creator) CreateAgain(ctx context.Context, bucket, node string) error {
 // on disk, but clients are told that they don't exist.
 const oneWarmUpTaskPerShard = "warmup_backfill_task_shard_ratio=1.0;"
 
-// OpenBucket creates a bucket that may go on to serve clients, so that it warms up completely.
-func OpenBucket(ctx context.Context, send enginecmd.Send, node string, order enginecmd.Create) (enginecmd.Created, error) {
+// Open creates a bucket that may go on to serve clients, so that it has its collections and warms up completely.
+func (n *Creator) Open(ctx context.Context, send enginecmd.Send, node string, config cluster.BucketConfig) (enginecmd.Created, error) {
+	collections, err := n.collections(ctx, config.Name)
+	if err != nil {
+		return enginecmd.Created{}, err
+	}
+	order := enginecmd.Create{Bucket: config.Name, Config: collections + EngineConfig(config)}
 	complete := order
 	complete.Config = oneWarmUpTaskPerShard + order.Config
 	is, err := enginecmd.CreateBucket(ctx, send, node, complete)

@@ -415,7 +415,7 @@ func (c *Control) copiesAt(ctx context.Context, doc store.BucketDoc, at string) 
 		return nil, err
 	}
 	send := c.Guard.SendFor(nodes.Look)
-	is, err := nodes.OpenBucket(ctx, send, at, enginecmd.Create{Bucket: doc.Name, Config: nodes.EngineConfig(config)})
+	is, err := c.Creator.Open(ctx, send, at, config)
 	if err != nil {
 		return nil, err
 	}
