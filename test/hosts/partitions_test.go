@@ -1,0 +1,237 @@
+package hosts
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/tls"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// partitioned is a cluster of five hosts whose network is split by packet filters. Clients reach all hosts at all times.
+type partitioned struct {
+	*site
+	tls *tls.Config
+	// login is the agents' user, with which the test writes to a node whatever the map says.
+	login kv.Credentials
+}
+
+// The managers and etcd are on the first three hosts.
+const managerHosts = 3
+
+func TestPartitions(t *testing.T) {
+	s := newSite(t, 5)
+	for _, h := range s.hosts {
+		h.install()
+	}
+	s.run(strings.Replace(initCommands(t), " --bucket", " --host n3=10.0.0.4 --host n4=10.0.0.5 --bucket", 1))
+	files := &tutorial{site: s}
+	p := &partitioned{
+		site: s, tls: &tls.Config{RootCAs: files.trusted()},
+		login: kv.Credentials{User: "@ns_server", Password: strings.TrimSpace(files.read("cluster/n0/password"))},
+	}
+	p.hosts[0].shearpin("auto-failover off")
+	p.hosts[0].shearpin("buckets delete orders --yes")
+	for _, h := range s.hosts[:4] { // so that the node without an active is on a host without etcd
+		p.hosts[0].shearpin("nodes edit --weight 2 " + h.node())
+	}
+	p.hosts[0].shearpin("buckets create orders --vbuckets 4 --replicas 2")
+	s.step("an active and its replica are cut off together", func(*site) { p.cutOffTogether() })
+	s.step("the replica was unheard before", func(*site) { p.unheardReplica() })
+	s.step("a link is too slow in a paused rebalance", func(*site) { p.slowLink() })
+}
+
+// The two are a majority and acknowledge durable writes, so their failover must be refused.
+func (p *partitioned) cutOffTogether() {
+	vb, active, replica := p.chainWithPureReplica()
+	operator := p.hostExcept(active, replica)
+	p.split(active, replica)
+	client := p.connect(active)
+	for i := range 100 {
+		require.NoError(p.t, p.setDurably(client, vb, fmt.Sprint("together", i), timeout))
+	}
+	p.awaitDown(operator, active, replica)
+	said, err := operator.try("cd /etc/shearpin; shearpin failover " + active.node() + " " + replica.node())
+	require.Error(p.t, err, said)
+	assert.Contains(p.t, said, "would lose data")
+
+	p.mend()
+	p.awaitHealthy()
+	p.requireKeys(vb, "together", 100)
+}
+
+// The replica goes on replicating while no manager hears it. It is fenced, so the two can't acknowledge anything when they are cut off.
+func (p *partitioned) unheardReplica() {
+	vb, active, replica := p.chainWithPureReplica()
+	operator, client := p.hostExcept(active, replica), p.connect(active)
+	replica.drop("tcp dport 11220")
+	p.eventually(func(c *assert.CollectT) {
+		info, err := client.VBucketDetails(p.t.Context(), vb)
+		require.NoError(c, err)
+		assert.NotContains(c, info.Topology[0], replica.node())
+	})
+	for i := range 100 {
+		require.NoError(p.t, p.setDurably(client, vb, fmt.Sprint("unheard", i), timeout))
+	}
+	p.eventually(func(c *assert.CollectT) { // until the other replica is known to have all that the active had at the fence
+		said, err := operator.try("cd /etc/shearpin; shearpin failover --check " + active.node() + " " + replica.node())
+		assert.NoError(c, err, said)
+	})
+
+	p.split(active, replica)
+	require.Error(p.t, p.setDurably(client, vb, "cut off", 3*time.Second), "a write that the failover would lose")
+	p.awaitDown(operator, active, replica)
+	operator.shearpin("failover " + active.node() + " " + replica.node())
+	require.Error(p.t, p.setDurably(p.connect(active), vb, "second active", 3*time.Second))
+
+	p.mend()
+	operator.shearpin("add-back " + active.node())
+	operator.shearpin("add-back " + replica.node())
+	operator.shearpin("rebalance")
+	p.awaitHealthy()
+	p.requireKeys(vb, "together", 100)
+	p.requireKeys(vb, "unheard", 100)
+}
+
+// The replica falls behind while the janitor may repair nothing. Then the active's machine dies.
+func (p *partitioned) slowLink() {
+	operator := p.hosts[0]
+	operator.shearpin("buckets delete orders --yes")
+	operator.shearpin("buckets create orders --vbuckets 64 --replicas 1")
+	active := p.hosts[managerHosts]
+	operator.shearpin("throttle --bytes-per-second 1KiB/s")
+	for vb, chain := range p.chains(operator) { // the throttle needs something to hold back
+		_, err := p.connect(p.hostOf(chain.Active())).Set(p.t.Context(), uint16(vb), "filler", incompressible(100<<10), 0, 0, 0)
+		require.NoError(p.t, err)
+	}
+	operator.shearpin("rebalance --detach --remove n4")
+	operator.shearpin("pause")
+	chains := p.chains(operator)
+	vb := slices.IndexFunc(chains, func(c vbmap.Chain) bool { return c.Active() == active.node() && !slices.Contains(c, "n4") })
+	replica, client := p.hostOf(chains[vb][1]), p.connect(active)
+
+	replica.drop("ip saddr " + active.address() + " tcp sport 11206 limit rate over 20 kbytes/second")
+	writes, pace := 0, time.NewTicker(100*time.Millisecond)
+	defer pace.Stop()
+	for ; writes < 300; writes++ { // 100 kB/s for 30 s
+		<-pace.C
+		_, err := client.Set(p.t.Context(), uint16(vb), fmt.Sprint("plain", writes), incompressible(10<<10), 0, 0, 0)
+		require.NoError(p.t, err)
+	}
+	said, err := operator.try("cd /etc/shearpin; shearpin wait --healthy --timeout 1s")
+	require.Error(p.t, err, said)
+	assert.Contains(p.t, said, "1 vbucket with a replica that is not in sync")
+
+	active.cut()
+	p.awaitDown(operator, active)
+	said, err = operator.try("cd /etc/shearpin; shearpin failover " + active.node())
+	require.Error(p.t, err, said)
+	assert.Contains(p.t, said, "may lack")
+}
+
+func (h *host) node() string { return fmt.Sprint("n", h.number-1) }
+
+func (s *site) hostOf(node string) *host {
+	n, err := strconv.Atoi(strings.TrimPrefix(node, "n"))
+	require.NoError(s.t, err)
+	return s.hosts[n]
+}
+
+// hostExcept returns a host with a manager.
+func (s *site) hostExcept(not ...*host) *host {
+	return s.hosts[slices.IndexFunc(s.hosts, func(h *host) bool { return !slices.Contains(not, h) })]
+}
+
+// drop makes the host ignore the incoming packets that match an nftables expression.
+func (h *host) drop(match string) {
+	h.setUp(`ip netns exec "h$N" nft 'add table ip fault; add chain ip fault in { type filter hook input priority 0; }; add rule ip fault in ` + match + ` drop'`)
+}
+
+// split separates some hosts from the others.
+func (s *site) split(side ...*host) {
+	for _, to := range s.hosts {
+		for _, from := range s.hosts {
+			if slices.Contains(side, to) != slices.Contains(side, from) {
+				to.drop("ip saddr " + from.address())
+			}
+		}
+	}
+}
+
+func (s *site) mend() {
+	for _, h := range s.hosts {
+		h.setUp(`ip netns exec "h$N" nft flush ruleset`)
+	}
+}
+
+func (s *site) chains(operator *host) (chains vbmap.Map) {
+	require.NoError(s.t, json.Unmarshal([]byte(operator.shearpin("buckets map orders --json")), &chains))
+	return chains
+}
+
+// chainWithPureReplica returns a vbucket with a replica on the node that has no active, which no other node would miss. Without these two
+// hosts etcd still has a quorum.
+func (p *partitioned) chainWithPureReplica() (vb uint16, active, replica *host) {
+	p.awaitHealthy()
+	chains := p.chains(p.hosts[0])
+	for vb, chain := range chains {
+		for _, node := range chain[1:] {
+			active, replica = p.hostOf(chain.Active()), p.hostOf(node)
+			pure := !slices.ContainsFunc(chains, func(c vbmap.Chain) bool { return c.Active() == node })
+			if pure && max(active.number, replica.number) > managerHosts {
+				return uint16(vb), active, replica
+			}
+		}
+	}
+	require.FailNow(p.t, "no chain fits", "%v", chains)
+	return 0, nil, nil
+}
+
+func (s *site) awaitDown(operator *host, down ...*host) {
+	s.eventually(func(c *assert.CollectT) {
+		said, _ := operator.try("cd /etc/shearpin; shearpin nodes") // there may be no leader yet
+		for _, h := range down {
+			assert.Regexp(c, `(?m)^`+h.node()+`\b.*\bdown\b`, said)
+		}
+	})
+}
+
+func (p *partitioned) connect(h *host) *kv.Client {
+	client, err := kv.Connect(p.t.Context(), kv.Endpoint{Addr: h.address() + ":11206", Credentials: p.login, TLS: p.tls}, "orders")
+	require.NoError(p.t, err)
+	p.t.Cleanup(func() { _ = client.Close() })
+	return client
+}
+
+func (p *partitioned) setDurably(client *kv.Client, vb uint16, key string, limit time.Duration) error {
+	ctx, cancel := context.WithTimeout(p.t.Context(), limit)
+	defer cancel()
+	_, err := client.SetDurably(ctx, vb, key, []byte(key), 0, 0, 0)
+	return err
+}
+
+// requireKeys reads numbered documents from the vbucket's active.
+func (p *partitioned) requireKeys(vb uint16, prefix string, count int) {
+	client := p.connect(p.hostOf(p.chains(p.hosts[0])[vb].Active()))
+	for i := range count {
+		_, err := client.Get(p.t.Context(), vb, fmt.Sprint(prefix, i))
+		require.NoError(p.t, err, "%s%d", prefix, i)
+	}
+}
+
+func incompressible(size int) []byte {
+	value := make([]byte, size)
+	_, _ = rand.Read(value) // it never fails
+	return value
+}
