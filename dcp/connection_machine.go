@@ -992,7 +992,7 @@ func (m *consumerMachine) setState(v *vbucket, s streamState) {
 	v.forget()
 }
 
-// forget turns the current stream opaque into a previous one.
+// forget retires the stream's opaque. It is remembered for a while, so that late frames are not taken for unknown ones.
 func (v *vbucket) forget() {
 	if !v.known {
 		return

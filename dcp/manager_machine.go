@@ -317,7 +317,7 @@ func (m *managerMachine) enqueue(r *replica, w *work, now time.Time) {
 	m.startNext(r, now)
 }
 
-// startNext begins the vbucket's next work.
+// startNext starts the operation that is queued for the vbucket, unless another one is still running.
 func (m *managerMachine) startNext(r *replica, now time.Time) {
 	if r.work != nil || r.next == nil {
 		return

@@ -155,12 +155,12 @@ func (s *Schedule) start(index int) Move {
 type candidate struct {
 	// bottleneck is the number of moves waiting for the busiest backfill node of this one.
 	bottleneck int
-	// connections is minus the number of backfills in flight on the connections that the move would use.
+	// connections prefers moves whose connections have few backfills in flight. It is their number, negated.
 	connections int
 	// spread puts moves that change the active first, and among them those to nodes that are getting few actives at the
 	// moment.
 	spread int
-	// idle is minus the number of backfills in flight on the backfill nodes.
+	// idle prefers moves whose nodes have few backfills in flight. It is their number, negated.
 	idle int
 	// compaction favours completing a group of moves between two compactions.
 	compaction int

@@ -47,7 +47,7 @@ func (e *exchanges) allowed(vb, other, from, to, role int) bool {
 	return allowed
 }
 
-// paired reports whether all replicas of a vbucket are on replica nodes of its active.
+// paired reports whether all replicas of a vbucket are on nodes that the node of its active may replicate to.
 func (e *exchanges) paired(vb int) bool {
 	return e.pairs == nil || !slices.ContainsFunc(e.replica[vb], func(node int) bool { return !e.pairs[e.active[vb]][node] })
 }

@@ -277,9 +277,9 @@ func (a *StoreAge) setOpened(at bucketOn, opened bool) {
 // bucketOn is a bucket on one node.
 type bucketOn struct{ bucket, node string }
 
-// RefuseStrangers returns a *[cluster.SeparateBucketsError] if a server of a bucket has served another one with the same name since it came
-// back. This happens when a node without a disk is restarted without a manager: its new copies are active, and clients with an old map
-// write to them at once. They must not overwrite the replicas of the old ones. If it has no documents, its bucket becomes ours.
+// RefuseStrangers returns a *[cluster.SeparateBucketsError] if a restarted node has served a new bucket with the same name. This
+// happens when a node without a disk is restarted without a manager: its new copies are active, and clients with an old map write to them
+// at once. These copies must not overwrite the replicas of the original bucket. If the new bucket has no documents, it is adopted.
 func (a *StoreAge) RefuseStrangers(ctx context.Context, doc store.BucketDoc, nodes ...string) error {
 	if len(doc.Servers) < 2 {
 		return nil // there are no replicas to protect

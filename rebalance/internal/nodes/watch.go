@@ -65,7 +65,7 @@ type nodeWatch struct {
 	quota chan struct{}
 }
 
-// HandleCast starts and ends watches, and passes them news of their node.
+// HandleCast starts and stops watches, and forwards events about a node to its watches.
 func (w *watcher) HandleCast(c *actors.Context, msg any) error {
 	switch m := msg.(type) {
 	case watchNode:

@@ -40,7 +40,7 @@ type (
 	startRebalance struct{ Run string }
 	// stopRebalance stops it, and calls orchestratorMachine.stopOverdue if that takes too long.
 	stopRebalance struct{ Run string }
-	// killRebalance kills it.
+	// killRebalance kills the rebalancer's process.
 	killRebalance struct{ Run string }
 	// runJanitor starts a janitor run. Its end goes to orchestratorMachine.janitorDone.
 	runJanitor struct {

@@ -11,7 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// AloneNode is a node without a manager, which creates its own configurations for clients.
+// AloneNode is a standalone node: it has no manager, and makes the cluster map for its clients itself.
 type AloneNode struct {
 	Name string
 	// Port is for data, Management for HTTP. TLS means that both use TLS.

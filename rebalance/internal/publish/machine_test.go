@@ -184,7 +184,7 @@ type publisherHistory struct {
 	machine *machine
 	now     time.Duration
 	store   config
-	// held is what the nodes have, taken the newest that they told this publisher that they have.
+	// held is the configuration that each node has; taken is the newest one that the node has acknowledged to this publisher.
 	held, taken map[target]int64
 
 	lastID int
@@ -195,7 +195,7 @@ type publisherHistory struct {
 	late   []arrival
 }
 
-// question is what a caller may be told: that the nodes have what was in the store when it asked, or newer.
+// question is a caller's wait until the nodes have the map that was in the store when the caller asked, or a newer one.
 type question struct {
 	revision int64
 	// seen are the readings since then.

@@ -25,7 +25,7 @@ type Role string
 
 // The roles.
 const (
-	// Admin may do everything, Read may only look.
+	// Admin may do everything; Read is read-only.
 	Admin Role = "admin"
 	Read  Role = "read"
 )

@@ -21,7 +21,7 @@ type Agent struct {
 	// mistaken means that the file itself has mistakes.
 	mistaken bool `yaml:"-"`
 
-	// Node is the name of the node that the agent stands beside, and Engine the address of its KV service.
+	// Node is the name of the agent's node, and Engine the address of its KV service.
 	Node   string `yaml:"node"`
 	Engine string `yaml:"engine"`
 	// Listen is where managers reach the agent: host:port, or unix: and the path of a socket that only its owner can open. Without
@@ -116,7 +116,7 @@ func (a *Agent) check(k *checker) {
 // Resolve is as in [Config].
 func (a *Agent) Resolve(path string) string { return a.shared().Resolve(path) }
 
-// CheckFiles is as in [Config]: it reads the password and the certificates, and looks whether the state can be kept.
+// CheckFiles is as in [Config]: it reads the password and the certificates, and checks that the state file can be written.
 func (a *Agent) CheckFiles() (warnings Errors, err error) {
 	k := &checker{c: a.shared()}
 	k.password()

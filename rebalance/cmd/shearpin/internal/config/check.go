@@ -339,7 +339,7 @@ func (k *checker) buckets() {
 	}
 }
 
-// told checks an address for clients, and reports whether there is a valid one.
+// told checks an address that is advertised to clients, and reports whether there is a valid one.
 func (k *checker) told(field, addr string) bool {
 	if addr == "" {
 		return false

@@ -66,7 +66,7 @@ type Node struct {
 	Addr   string `yaml:"addr"`
 	Group  string `yaml:"group"`
 	Weight int    `yaml:"weight"`
-	// Agent is the host:port of the agent beside the node; empty if the manager replicates into the node.
+	// Agent is the host:port of the node's agent; empty if the manager replicates into the node.
 	Agent string `yaml:"agent"`
 	// External is the node's host:port for clients that cannot reach Addr.
 	External string `yaml:"external"`

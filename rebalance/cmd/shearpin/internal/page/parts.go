@@ -34,7 +34,7 @@ func (l *Live) postTree(ctx context.Context, b *board) {
 	b.post(slot{event: "tree"}, tree)
 }
 
-// postStatus posts all parts that wait for no node.
+// postStatus updates the parts of the page that need no query to a node.
 func (l *Live) postStatus(ctx context.Context, b *board, log *notable, broken []cluster.ReplicationRecord) {
 	b.post(slot{event: "moves"}, l.Recent.timeline(time.Now()))
 	b.post(slot{event: "history"}, l.History.graphs(time.Now()))

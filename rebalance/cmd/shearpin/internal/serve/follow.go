@@ -29,7 +29,7 @@ func (f *follower) watch(ctx context.Context, lost func() bool) {
 	for progress := range f.run.Progress() {
 		f.show(client.Update{Progress: &progress})
 	}
-	// The rebalance has ended, or its orchestrator has; either way Wait returns at once.
+	// Wait returns at once, because either the rebalance or the orchestrator has ended.
 	report, err := f.run.Wait(ctx)
 	f.end(report, err, lost())
 }
