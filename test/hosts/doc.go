@@ -6,7 +6,8 @@
 //
 // The tests need root, debootstrap, systemd-container, iproute2 and openssh-client:
 //
-//	go -C test/hosts test -timeout 40m [-engine /opt/couchbase/bin/memcached] [-package FILE.deb] [-etcd-package FILE.deb] [-node-modules DIR]
+//	go -C test/hosts test -timeout 2h [-engine /opt/couchbase/bin/memcached] [-package FILE.deb] [-etcd-package FILE.deb]
+//		[-release-package FILE.deb] [-node-modules DIR]
 //
 // The test of monitoring also needs prometheus on the PATH, and says that it was not run without it.
 //

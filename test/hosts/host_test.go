@@ -36,24 +36,39 @@ type host struct {
 // newSite boots hosts that have the engine. The packages are in /root, but not installed.
 func newSite(t *testing.T, hosts int) *site {
 	s := &site{t: t, dir: t.TempDir()}
-	for n := range hosts {
-		h := &host{site: s, number: n + 1, dir: t.TempDir()}
-		s.hosts = append(s.hosts, h)
-		h.setUp(makeDisk)
-		t.Cleanup(func() {
-			h.cut()
-			if t.Failed() {
-				said, err := exec.CommandContext(context.Background(), "journalctl", "--root", h.dir+"/root", "-n", "60", "-u", "shearpin*").CombinedOutput()
-				t.Logf("the journal of %s (%v):\n%s", h.address(), err, said)
-			}
-			h.setUp(`umount "$DIR/root"`)
-		})
-		h.boot()
+	for range hosts {
+		s.addHost(t)
 	}
 	for _, h := range s.hosts {
 		h.awaitLogin()
 	}
 	return s
+}
+
+// addHost boots the next host, which lasts as long as a test.
+func (s *site) addHost(t *testing.T) *host {
+	h := &host{site: s, number: len(s.hosts) + 1, dir: t.TempDir()}
+	s.hosts = append(s.hosts, h)
+	h.setUp(makeDisk)
+	t.Cleanup(func() {
+		h.cut()
+		if t.Failed() {
+			said, err := exec.CommandContext(context.Background(), "journalctl", "--root", h.dir+"/root", "-n", "60", "-u", "shearpin*").CombinedOutput()
+			t.Logf("the journal of %s (%v):\n%s", h.address(), err, said)
+		}
+		h.setUp(`umount "$DIR/root"`)
+	})
+	h.boot()
+	return h
+}
+
+// reinstall gives the host an empty disk, and installs the packages.
+func (h *host) reinstall() {
+	h.cut()
+	h.setUp(`cd "$DIR"; umount root; rm -r root upper work` + makeDisk)
+	h.boot()
+	h.awaitLogin()
+	h.install()
 }
 
 // step runs a subtest on the site, and ends the test if it fails.

@@ -9,7 +9,9 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"runtime"
+	"strings"
 	"syscall"
 	"testing"
 )
@@ -18,6 +20,7 @@ var (
 	engine = flag.String("engine", "", "a real engine's memcached, whose installation becomes /opt/couchbase on the hosts; without, the embedded node")
 	deb    = flag.String("package", "", "the Debian package to test; without, it is built from this source")
 
+	releaseDeb  = flag.String("release-package", "", "the Debian package of the last release, to upgrade from; without, it is built from its commit")
 	etcdDeb     = flag.String("etcd-package", "", "the package shearpin-etcd to test; without, it is built from this source")
 	nodeModules = flag.String("node-modules", "", "a folder node_modules that has the Node SDK, the package couchbase")
 )
@@ -59,11 +62,22 @@ func runIsolated() (err error) {
 	if err := script(bootstrap+prepare, "LAB="+dir, "BASE="+base, "DEB="+*deb, "ETCD_DEB="+*etcdDeb); err != nil {
 		return err
 	}
+	if pattern, _, _ := strings.Cut(flag.Lookup("test.run").Value.String(), "/"); upgradeRuns(pattern) {
+		if err := script(prepareRelease, "LAB="+dir, "DEB="+*releaseDeb); err != nil {
+			return err
+		}
+	}
 	runtime.LockOSThread() // Pdeathsig follows the thread
 	isolated := exec.CommandContext(context.Background(), "unshare", append([]string{"--net", "--mount", "--pid", "--mount-proc", "--kill-child"}, os.Args...)...)
 	isolated.Env = append(os.Environ(), labVariable+"="+dir, "PATH="+dir+"/operator/usr/bin:"+os.Getenv("PATH"))
 	isolated.Stdout, isolated.Stderr, isolated.SysProcAttr = os.Stdout, os.Stderr, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	return isolated.Run()
+}
+
+// upgradeRuns reports whether -run selects the only test that needs the last release, which takes long to build.
+func upgradeRuns(pattern string) bool {
+	selected, err := regexp.MatchString(pattern, "TestAClusterOfTheLastReleaseIsUpgradedAndReplaced")
+	return selected || err != nil
 }
 
 // script runs a shell script. Its output is only kept if it fails.
@@ -97,6 +111,15 @@ dpkg-deb --extract "$LAB/shearpin.deb" "$LAB/operator"
 cp "${ETCD_DEB:-$(bash ../../rebalance/cmd/shearpin/packaging/debian/build-etcd "$LAB")}" "$LAB/shearpin-etcd.deb"
 dpkg-deb --fsys-tarfile "$LAB/shearpin-etcd.deb" | tar -x -C "$LAB" --strip-components=4 ./usr/lib/shearpin/etcd
 ssh-keygen -q -t ed25519 -N '' -f "$LAB/key"
+`
+
+const prepareRelease = `
+if [ -z "$DEB" ]; then
+  mkdir "$LAB/release"
+  git -C ../.. archive 0738cc3 | tar -x -C "$LAB/release"
+  DEB=$(DEB_VERSION=0~0 bash "$LAB/release/rebalance/cmd/shearpin/packaging/debian/build" "$LAB/release")
+fi
+cp "$DEB" "$LAB/release.deb"
 `
 
 // isolate sets up the operator's machine. Host N is 10.0.0.N, and also fd00::N under the name hN.test. nspawn needs the unified control groups.

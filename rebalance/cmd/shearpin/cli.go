@@ -40,6 +40,8 @@ type commandLine struct {
 	Init         initCommand         `cmd:"" group:"Start" help:"Write the configuration of a manager, or of a whole cluster."`
 	Certificates certificatesCommand `cmd:"" group:"Start" help:"Make certificates for managers, agents and engines."`
 
+	Relist relistCommand `cmd:"" hidden:"" help:"Copy lists of machines from one configuration to another."`
+
 	Serve  serveCommand  `cmd:"" group:"Run" help:"Run a manager."`
 	Agent  agentCommand  `cmd:"" group:"Run" help:"Run a node's agent, which handles its incoming replication."`
 	Engine engineCommand `cmd:"" group:"Run" help:"Run an installed KV engine."`
@@ -55,7 +57,7 @@ type commandLine struct {
 	Tree    treeCommand    `cmd:"" group:"Inspect" help:"Show the supervision tree."`
 	Collect collectCommand `cmd:"" group:"Inspect" help:"Collect everything for a bug report in one file."`
 
-	Nodes   nodesCommand   `cmd:"" group:"Nodes, buckets, users and documents" help:"List, add, edit and remove nodes."`
+	Nodes   nodesCommand   `cmd:"" group:"Nodes, buckets, users and documents" help:"List, add, edit, remove and retire nodes."`
 	Buckets bucketsCommand `cmd:"" group:"Nodes, buckets, users and documents" help:"List, create, edit, flush, delete and adopt buckets."`
 	Users   usersCommand   `cmd:"" group:"Nodes, buckets, users and documents" help:"List, add, edit and remove application users."`
 	Get     getCommand     `cmd:"" group:"Nodes, buckets, users and documents" help:"Print the value of a document."`
@@ -78,6 +80,7 @@ type commandLine struct {
 	Janitor      janitorCommand      `cmd:"" group:"Recover" help:"Check all vbuckets against the map now, and repair them."`
 	Maintenance  maintenanceCommand  `cmd:"" group:"Recover" help:"Show, begin or end a maintenance window."`
 	Store        storeCommand        `cmd:"" group:"Recover" help:"Back up or restore the manager's store."`
+	Etcd         etcdCommand         `cmd:"" group:"Recover" help:"List, add and remove the members of etcd."`
 
 	Completion completionCommand `cmd:"" group:"Shell" help:"Print the completion script for a shell."`
 	Man        manCommand        `cmd:"" group:"Shell" help:"Print the man page."`

@@ -18,24 +18,29 @@ import (
 // hostFlags make init write the files of a whole cluster.
 type hostFlags struct {
 	Host     []string `sep:"none" placeholder:"NAME=ADDRESS[,GROUP]" help:"A machine that will run a real engine and its agent; may be repeated. Run init again to add more machines."`
+	Retire   []string `placeholder:"NAME" help:"A machine to take out of the cluster, dead or alive. A new --host takes over its manager, and may have the same name or address."`
 	Folder   string   `placeholder:"DIR" help:"The folder for the files of all machines. Default: ./cluster."`
-	Managers int      `placeholder:"N" help:"Number of managers: 1, or 3 with etcd. They run on the first machines listed. Default: 3 if there are at least 3 machines."`
+	Managers int      `placeholder:"N" help:"Number of managers: 1, or 3 with etcd. They run on the first machines listed. Default: 3 if there are at least 3 machines. A cluster with 1 can grow to 3."`
 	Daemon   string   `placeholder:"PATH" help:"Path of the engine binary on the machines (/opt/couchbase/bin/memcached). For a trial, --daemon=embedded runs Shearpin's own KV node instead."`
 	Renew    bool     `help:"Renew the certificates of all machines."`
 
 	hosts []layout.Host
 }
 
-func (c *initCommand) wholeCluster() bool { return len(c.Host) > 0 || c.Renew }
+func (c *initCommand) wholeCluster() bool {
+	return len(c.Host)+len(c.Retire) > 0 || c.Renew || c.Managers != 0
+}
 
 func (c *initCommand) validateHosts() error {
 	switch {
-	case !c.wholeCluster() && (c.Folder != "" || c.Managers != 0 || c.Daemon != ""):
-		return errors.New("--folder, --managers and --daemon need --host")
+	case !c.wholeCluster() && (c.Folder != "" || c.Daemon != ""):
+		return errors.New("--folder and --daemon need --host")
 	case !c.wholeCluster():
 		return nil
 	case len(c.Node)+len(c.Agent) > 0 || c.System || c.Config != defaultConfig:
-		return errors.New("--node, --agent, --system and --config are for a single file, and cannot be combined with --host or --renew")
+		return errors.New("--node, --agent, --system and --config are for a single file, and cannot be combined with the flags for a whole cluster")
+	case c.Renew && len(c.Retire) > 0:
+		return errors.New("--retire cannot be combined with --renew")
 	}
 	for _, text := range c.Host {
 		host, err := layout.ParseHost(text)
@@ -47,7 +52,7 @@ func (c *initCommand) validateHosts() error {
 	if err := kv.CheckBucketName(c.Bucket); err != nil {
 		return &demo.FlagError{Flag: "--bucket", Value: c.Bucket, Why: err.Error()}
 	}
-	c.Folder = cmp.Or(c.Folder, "cluster")
+	c.Folder = cmp.Or(c.Folder, defaultFolder)
 	return checkPath("--folder", c.Folder)
 }
 
@@ -59,17 +64,36 @@ func (c *initCommand) described() (*layout.Cluster, error) {
 		return nil, err
 	case known == nil && c.Renew:
 		return nil, fmt.Errorf("cannot renew certificates: %s contains no cluster", c.Folder)
+	case known == nil && (len(c.Retire) > 0 || len(c.hosts) == 0):
+		return nil, fmt.Errorf("%s contains no cluster; a new one needs --host, and has nothing to retire", c.Folder)
 	case known == nil:
 		managers := 1
 		if len(c.hosts) >= 3 {
 			managers = 3
 		}
 		return layout.New(cmp.Or(c.Managers, managers), cmp.Or(c.Daemon, "/opt/couchbase/bin/memcached"), c.Bucket), nil
-	case cmp.Or(c.Managers, known.Managers) != known.Managers, c.Bucket != defaultBucket && c.Bucket != known.Bucket:
-		return nil, fmt.Errorf("%s already contains a cluster; --managers and --bucket cannot be changed", c.Folder)
+	case c.Bucket != defaultBucket && c.Bucket != known.Bucket:
+		return nil, fmt.Errorf("%s already contains a cluster; --bucket cannot be changed", c.Folder)
+	case c.Renew && known.CheckFinished() != nil:
+		return nil, known.CheckFinished()
 	}
 	known.Daemon = cmp.Or(c.Daemon, known.Daemon)
 	return known, nil
+}
+
+// alter applies the flags to an existing cluster if they ask for more than new nodes or certificates, and reports whether they do.
+func (c *initCommand) alter(cluster *layout.Cluster) (changes bool, err error) {
+	if len(cluster.Hosts) == 0 {
+		return false, nil
+	}
+	changes, err = cluster.Alter(c.Folder, c.Retire, c.hosts, c.Managers)
+	switch {
+	case err == nil && changes && c.Renew:
+		return false, errors.New("--renew cannot be combined with a change of the managers")
+	case err == nil && !changes && !c.Renew && len(c.hosts) == 0:
+		return false, fmt.Errorf("nothing to do: --managers is already %d", cluster.Managers)
+	}
+	return changes, err
 }
 
 // writeCluster writes the folders, and prints the commands that come next.
@@ -79,7 +103,11 @@ func (c *initCommand) writeCluster(s streams) int {
 		return fail(err, exitUsage, s)
 	}
 	running := cluster.Hosts
-	added, err := cluster.Add(c.hosts)
+	var added []layout.Host
+	changes, err := c.alter(cluster)
+	if err == nil && !changes {
+		added, err = cluster.Add(c.hosts)
+	}
 	if err != nil {
 		return fail(err, exitUsage, s)
 	}
@@ -108,6 +136,13 @@ func (c *initCommand) writeCluster(s streams) int {
 	if len(unmonitored) > 0 {
 		fmt.Fprintf(s.err, "These files don't let Prometheus in yet; docs/monitoring.md says what to add: %s\n", strings.Join(unmonitored, ", "))
 	}
+	if changes {
+		if managers := len(cluster.ManagerHosts()); managers < cluster.Managers {
+			fmt.Fprintf(s.err, "warning: only %d of %d managers are left, and losing any of their machines stops them all. The next --host gets a manager.\n", managers, cluster.Managers)
+		}
+		fmt.Fprint(s.out, cluster.ChangeScript(c.Folder))
+		return exitComplete
+	}
 	if len(added) == 0 && !c.Renew { // the operator may be overwriting the script of the first call
 		fmt.Fprintln(s.err, "The folder already has all of these hosts. Their commands are printed again, and may be repeated.")
 		added = c.hosts
@@ -124,13 +159,22 @@ func (c *initCommand) writeCluster(s streams) int {
 	section("Copy the files and start the services.", added, func(h layout.Host) string {
 		return cluster.Start(c.Folder, h)
 	})
+	if len(added) > 0 {
+		fmt.Fprintln(s.out, layout.ChooseManager(cluster.ManagerHosts()))
+	}
 	switch {
 	case first:
-		fmt.Fprintf(s.out, "# Wait until the cluster works.\n%s\n", cluster.OnManager(advice.Started().Command))
+		fmt.Fprintf(s.out, "# Wait until the cluster works.\n%s\n", layout.OnManager(advice.Started().Command))
 		fmt.Fprintf(s.out, "# The page is at %s, and its token in %q.\n", cluster.Page(), filepath.Join(c.Folder, cluster.Hosts[0].Name, tokenFile))
 	case len(added) > 0:
-		section("Add the nodes, and move vbuckets to them.", added, func(h layout.Host) string { return cluster.OnManager(cluster.Join(h)) })
-		fmt.Fprintln(s.out, cluster.OnManager(advice.Started().Command+" && "+advice.Added().Command))
+		section("Add the nodes, and move vbuckets to them.", added, func(h layout.Host) string { return layout.OnManager(cluster.Join(h)) })
+		fmt.Fprintln(s.out, layout.OnManager(advice.Started().Command+" && "+advice.Added().Command))
+		var nodes []string
+		for _, h := range added {
+			nodes = append(nodes, h.Name)
+		}
+		section("Tell the managers.", cluster.ManagerHosts(), func(h layout.Host) string { return layout.ListNodes(c.Folder, h, nodes) })
+		fmt.Fprintln(s.out, layout.ReportSkipped)
 	}
 	return exitComplete
 }

@@ -5,7 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net"
+	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,11 +23,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
-const defaultConfig = "cluster.yaml"
+const (
+	defaultConfig = "cluster.yaml"
+	// defaultFolder is where init writes the files of a whole cluster.
+	defaultFolder = "cluster"
+)
 
 // managerFlags say which manager to ask and how to print its answer.
 type managerFlags struct {
-	Config  string `placeholder:"FILE" help:"The manager's configuration, which has the address of its control API (cluster.yaml)."`
+	Config  string `placeholder:"FILE" help:"The manager's configuration, which has the address of its control API (cluster.yaml, or else one in the folder that init --host wrote)."`
 	Control string `placeholder:"WHERE" env:"SHEARPIN_CONTROL" help:"The address of the manager's control API, instead of --config: the path of a socket, http://HOST:PORT or https://HOST:PORT."`
 	Token   string `name:"token-file" placeholder:"FILE" env:"SHEARPIN_TOKEN_FILE" help:"File with the token for the control API over TCP."`
 	CA      string `name:"ca" placeholder:"FILE" env:"SHEARPIN_CA" help:"PEM file with the certificates to trust for --control https://…. Default: the system's certificates."`
@@ -82,11 +89,40 @@ func (f *managerFlags) connect() (*client.Client, error) {
 	if f.Config == "" && f.Control != "" {
 		return f.connectTo(f.Control)
 	}
+	if path := f.inFolder(); path != "" {
+		return connectFromFolder(path)
+	}
 	c, err := config.LoadControl(f.path())
 	if err != nil {
 		return nil, err
 	}
 	return connectConfigured(c)
+}
+
+// inFolder returns the configuration of a manager in the folder that init wrote, if the working directory has that folder and no configuration.
+func (f *managerFlags) inFolder() string {
+	found, _ := filepath.Glob(filepath.Join(defaultFolder, "*", defaultConfig)) // the pattern is valid
+	if _, err := os.Stat(defaultConfig); f.Config != "" || len(found) == 0 || !errors.Is(err, fs.ErrNotExist) {
+		return ""
+	}
+	return found[0]
+}
+
+// connectFromFolder connects to the managers of a configuration that is meant for another machine, so its socket is of no use.
+func connectFromFolder(path string) (*client.Client, error) {
+	c, err := config.LoadControl(path)
+	if err != nil {
+		return nil, err
+	}
+	if len(c.Managers) == 0 {
+		host, _, hostErr := net.SplitHostPort(c.Management.Advertise)
+		_, port, portErr := net.SplitHostPort(c.Control.Listen)
+		if hostErr != nil || portErr != nil || c.Control.TLS == nil {
+			return nil, fmt.Errorf("%s doesn't say how to reach the manager from another machine: use --control", path)
+		}
+		c.Managers = []string{"https://" + net.JoinHostPort(host, port)}
+	}
+	return connectManagers(c)
 }
 
 // connectConfigured connects to the manager of a configuration, or to the one that leads.
@@ -95,6 +131,11 @@ func connectConfigured(c *config.Config) (*client.Client, error) {
 	if err != nil || len(c.Managers) == 0 {
 		return local, err
 	}
+	return connectManagers(c, local)
+}
+
+// connectManagers connects to whichever leads of the listed managers and some others.
+func connectManagers(c *config.Config, all ...*client.Client) (*client.Client, error) {
 	token, err := c.Token()
 	if err != nil {
 		return nil, err
@@ -106,7 +147,6 @@ func connectConfigured(c *config.Config) (*client.Client, error) {
 	if trusted != nil {
 		trusted.ServerName = "" // each has a host of its own
 	}
-	all := []*client.Client{local}
 	for _, at := range c.Managers {
 		scheme, addr, _ := strings.Cut(at, "://")
 		if scheme == "https" {
@@ -178,7 +218,7 @@ func (f *managerFlags) ask(s streams, work func(ctx context.Context, c *client.C
 	defer done()
 	err = work(ctx, api)
 	var unreachable *client.UnreachableError
-	if errors.As(err, &unreachable) && (f.Config != "" || f.Control == "") {
+	if errors.As(err, &unreachable) && (f.Config != "" || f.Control == "") && f.inFolder() == "" {
 		if _, wrong := config.Load(f.path()); wrong != nil { // then no manager has been started with it
 			f.tell(wrong, s)
 			return exitUsage

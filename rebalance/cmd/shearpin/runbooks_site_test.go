@@ -26,15 +26,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// site is a cluster as docs/runbooks.md assumes it: machines that ssh reaches, each with the service kv, and one with the
-// manager as the service shearpin, where the commands are typed. Only the machines are played: each service is a process.
+// site is a cluster with one manager and a store file, as under "Other setups" in docs/runbooks.md. Only the machines are played: each service is a
+// process on this one, and the page's addresses are never contacted.
 type site struct {
 	t        *testing.T
 	dir      string // with cluster.yaml
 	machines []*machine
 	manager  service
-	// vars are the variables that the page has set.
-	vars []string
+	// vars are the variables that the page has set. own are the operator's values, which take precedence.
+	vars, own []string
 
 	documents documents
 	writers   *workload.Writers
@@ -43,7 +43,8 @@ type site struct {
 // machine has a KV node.
 type machine struct {
 	name, addr, group string
-	dir               string
+	// host is its address on the page.
+	host, dir string
 	// engine is the installed version.
 	engine string
 	kv     service
@@ -58,8 +59,8 @@ func newSite(t *testing.T, engine string) *site {
 	t.Helper()
 	s := &site{t: t, dir: t.TempDir()}
 	for i := range 6 {
-		name := fmt.Sprintf("kv%d.example.com", i+1)
-		m := &machine{name: name, addr: freeAddress(t), agentAddr: freeAddress(t), group: "rack-" + string(rune('a'+i/2)), dir: filepath.Join(s.dir, name), engine: engine}
+		name := fmt.Sprint("n", i)
+		m := &machine{name: name, host: fmt.Sprint("10.0.0.", i+1), addr: freeAddress(t), agentAddr: freeAddress(t), group: "rack-" + string(rune('a'+i/2)), dir: filepath.Join(s.dir, name), engine: engine}
 		require.NoError(t, os.Mkdir(m.dir, 0o700))
 		s.machines = append(s.machines, m)
 	}
@@ -279,36 +280,42 @@ func (s *site) enter(line string) {
 	case command == "" || strings.HasPrefix(command, "#"):
 	case assignment.MatchString(command):
 		for _, m := range s.machines {
-			if addr := m.name + ":11207"; strings.Contains(command, addr) {
+			if addr := m.host + ":11207"; strings.Contains(command, addr) {
 				s.startNode(m) // the page expects a new node there
 				s.awaitNode(m)
 				command = strings.ReplaceAll(command, addr, m.addr)
 			}
-			command = strings.ReplaceAll(command, m.name+":11299", m.agentAddr)
+			command = strings.ReplaceAll(command, m.host+":11299", m.agentAddr)
 		}
-		s.vars = append(s.vars, strings.Fields(command)...)
+		s.vars = slices.Concat(s.vars, strings.Fields(command), s.own)
 	case command == "$EDITOR cluster.yaml":
 		s.configure(s.members())
 	default:
 		switch words := strings.Fields(os.Expand(command, s.variable)); words[0] {
 		case "ssh":
-			at := slices.IndexFunc(s.machines, func(m *machine) bool { return m.name == words[1] })
-			require.GreaterOrEqual(s.t, at, 0, line)
-			s.onNode(s.machines[at], strings.Join(words[2:], " "))
+			s.onNode(s.machineAt(words[1]), strings.Join(words[2:], " "))
 		case "scp":
 			to, _, _ := strings.Cut(words[len(words)-1], ":")
 			for _, file := range words[1 : len(words)-1] {
 				text, err := os.ReadFile(filepath.Join(s.dir, file))
 				require.NoError(s.t, err)
-				require.NoError(s.t, os.WriteFile(filepath.Join(s.dir, to, filepath.Base(file)), text, 0o600))
+				require.NoError(s.t, os.WriteFile(filepath.Join(s.machineAt(to).dir, filepath.Base(file)), text, 0o600))
 			}
-		case "systemctl", "apt-get":
+		case "systemctl":
 			s.onManager(strings.Join(words, " "))
 		default:
 			s.require(command, comment)
-			s.write()
+			if !strings.HasPrefix(command, "shearpin nodes add") { // the node to be replaced may still be down
+				s.write()
+			}
 		}
 	}
+}
+
+func (s *site) machineAt(login string) *machine {
+	at := slices.IndexFunc(s.machines, func(m *machine) bool { return "root@"+m.host == login })
+	require.GreaterOrEqual(s.t, at, 0, login)
+	return s.machines[at]
 }
 
 // variable is the value of a variable that the page has set.
@@ -347,6 +354,8 @@ func (s *site) onNode(m *machine, command string) {
 	case "systemctl restart shearpin-engine":
 		m.kv.end(os.Interrupt)
 		s.startNode(m)
+	case "systemctl restart shearpin-etcd shearpin":
+		s.onManager("systemctl restart shearpin")
 	case "apt-get install -y kv":
 		m.engine = "8.0"
 	case "journalctl --vacuum-size=100M":
@@ -361,7 +370,6 @@ func (s *site) onManager(command string) {
 	s.t.Helper()
 	s.t.Logf("$ %s", command)
 	switch command {
-	case "apt-get install -y shearpin":
 	case "systemctl stop shearpin":
 		s.manager.end(os.Interrupt)
 	case "systemctl start shearpin":

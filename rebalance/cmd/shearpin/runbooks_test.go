@@ -17,19 +17,22 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
+// needHosts are the runbooks that use init's scripts, packages or etcd. Only test/hosts enters those.
+var needHosts = []string{
+	"Replace a node that is down", "Replace a node that works", "Replace a manager's machine", "Retire a machine", "Move to a larger disk", "A lost store",
+	"Upgrade Shearpin", "Add a server group", "Grow to three managers", "The only manager is lost",
+}
+
 // nodeIsDown is the runbook that begins while clients can't write.
-const nodeIsDown = "Replace a node that is down"
+const nodeIsDown = "Replace a node by hand"
 
 // troubles are what each runbook is for, by the heading above its commands.
 var troubles = map[string]func(s *site){
-	"Rolling restart":     func(*site) {},
-	"Upgrade engines":     func(*site) {},
-	"Upgrade the manager": func(*site) {},
+	"Rolling restart": func(*site) {},
+	"Upgrade engines": func(*site) {},
 
-	"Replace a node that works": func(*site) {},
-	nodeIsDown:                  func(s *site) { s.machines[1].kv.end(syscall.SIGKILL) },
-	"Add a server group":        func(*site) {},
-	"Move to agents":            func(*site) {},
+	nodeIsDown:       func(s *site) { s.machines[1].kv.end(syscall.SIGKILL) },
+	"Move to agents": func(*site) {},
 	"Back from agents": func(s *site) {
 		m := s.machines[0]
 		s.startAgent(m)
@@ -38,18 +41,17 @@ var troubles = map[string]func(s *site){
 		s.require("shearpin reload", "")
 	},
 
-	"Make room":             fillDisk,
-	"Move to a larger disk": fillDisk,
+	"Make room": fillDisk,
 
-	"Start it again": func(s *site) { s.manager.end(syscall.SIGKILL) },
-	"Move it to another machine": func(s *site) {
+	"A lost manager": func(s *site) { s.manager.end(syscall.SIGKILL) },
+	"Move the manager": func(s *site) {
 		s.require("shearpin store backup shearpin.backup", "")
-		s.require("shearpin rebalance --remove kv1.example.com", "")
-		s.require("shearpin rebalance --add kv1.example.com="+s.machines[0].addr+",rack-a", "")
+		s.require("shearpin rebalance --remove n0", "")
+		s.require("shearpin rebalance --add n0="+s.machines[0].addr+",rack-a", "")
 		s.manager.end(syscall.SIGKILL)
 		require.NoError(s.t, os.Remove(filepath.Join(s.dir, "shearpin.db")))
 	},
-	"A lost store": func(s *site) {
+	"A lost store file": func(s *site) {
 		s.manager.end(syscall.SIGKILL)
 		require.NoError(s.t, os.Remove(filepath.Join(s.dir, "shearpin.db")))
 		s.startManager() // as often as the service is allowed to try
@@ -59,7 +61,7 @@ var troubles = map[string]func(s *site){
 		s.startNode(s.machines[4])
 		s.fault(s.machines[4], http.MethodPost, "/faults", `{"match": {"direction": "received", "opcodes": ["DCP_ADD_STREAM"]}, "do": {"action": "drop"}}`)
 		var started struct{ ID string }
-		s.require("shearpin rebalance --detach --json --add kv5.example.com="+s.machines[4].addr+",rack-a > id", "")
+		s.require("shearpin rebalance --detach --json --add n4="+s.machines[4].addr+",rack-a > id", "")
 		text, err := os.ReadFile(filepath.Join(s.dir, "id"))
 		require.NoError(s.t, err)
 		require.NoError(s.t, json.Unmarshal(text, &started))
@@ -68,6 +70,9 @@ var troubles = map[string]func(s *site){
 		var report rebalance.Report
 		s.ask("/reports/"+started.ID, &report)
 		require.Equal(s.t, rebalance.Failed, report.Outcome)
+		s.configure(s.members())
+		s.require("shearpin reload", "")
+		s.own = []string{"host=" + s.machines[4].host}
 	},
 }
 
@@ -119,7 +124,7 @@ func TestRunbooks(t *testing.T) {
 	known := make(map[string]bool)
 	for _, book := range readRunbooks(t) {
 		known[book.title] = true
-		if !long.Runs(book.title, "Start it again") {
+		if slices.Contains(needHosts, book.title) || !long.Runs(book.title, "A lost manager") {
 			continue
 		}
 		t.Run(book.title, func(t *testing.T) {

@@ -22,13 +22,19 @@ type waitCommand struct {
 
 	Healthy  bool          `help:"Wait until all active nodes are up and every vbucket has its active and all replicas, in sync."`
 	Balanced bool          `help:"Wait until no rebalance is running or pending, and a new one would have nothing to move."`
+	Idle     bool          `help:"Wait until a manager leads, and no rebalance or failover is running."`
+	Up       bool          `help:"Wait until all active nodes and their agents are up, even if replicas are missing."`
+	Managers bool          `help:"Wait until all managers and all members of etcd work."`
 	Buckets  []string      `placeholder:"BUCKET" help:"Wait until these buckets exist and serve clients."`
 	Timeout  time.Duration `default:"5m" help:"Give up after this time (${default})."`
+
+	// also says what else is missing, for other commands that wait.
+	also func(client.Status) []string
 }
 
 func (c *waitCommand) validate() error {
-	if !c.Healthy && !c.Balanced && len(c.Buckets) == 0 {
-		return errors.New("say what to wait for: --healthy, --balanced or --buckets")
+	if !c.Healthy && !c.Balanced && !c.Idle && !c.Up && !c.Managers && len(c.Buckets) == 0 {
+		return errors.New("say what to wait for: --healthy, --balanced, --idle, --up, --managers or --buckets")
 	}
 	if c.Timeout <= 0 {
 		return &demo.FlagError{Flag: "--timeout", Value: c.Timeout.String(), Why: "must be more than 0"}
@@ -46,12 +52,20 @@ type waited struct {
 // waitEvery is the pause between two questions to the manager.
 const waitEvery = 200 * time.Millisecond
 
-// run asks until everything is so. A manager that does not answer may still be starting.
 func (c *waitCommand) run(_ []string, s streams) int {
+	status, exit := c.await(s)
+	if exit == exitComplete {
+		c.show(waited{Done: true, Missing: []string{}}, c.achieved(status), s)
+	}
+	return exit
+}
+
+// await asks until everything is so, and only prints why it fails. A manager that does not answer may still be starting.
+func (c *waitCommand) await(s streams) (_ client.Status, exit int) {
 	api, err := c.client()
 	if err != nil {
 		c.tell(err, s)
-		return exitUsage
+		return client.Status{}, exitUsage
 	}
 	defer api.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), c.Timeout)
@@ -65,13 +79,12 @@ func (c *waitCommand) run(_ []string, s streams) int {
 		var unreachable *client.UnreachableError
 		switch {
 		case errors.As(err, &refused) && refused.Code == client.CodeUnauthorised, errors.Is(err, fs.ErrPermission):
-			return c.status(err, s)
+			return status, c.status(err, s)
 		case ctx.Err() != nil: // what the last complete answer said is more use than that time was up
 		case err != nil:
 			answered, missing = !errors.As(err, &unreachable), []string{err.Error()}
 		case len(now) == 0:
-			c.show(waited{Done: true, Missing: []string{}}, c.achieved(status), s)
-			return exitComplete
+			return status, exitComplete
 		default:
 			answered, missing = true, now
 		}
@@ -79,14 +92,14 @@ func (c *waitCommand) run(_ []string, s streams) int {
 		case <-ticker.C:
 			continue
 		case <-s.signals:
-			return c.status(errInterrupted, s)
+			return status, c.status(errInterrupted, s)
 		case <-ctx.Done():
 		}
 		c.show(waited{Missing: missing}, "", s)
 		if !answered {
-			return exitUnreachable
+			return status, exitUnreachable
 		}
-		return exitFailed
+		return status, exitFailed
 	}
 }
 
@@ -116,7 +129,44 @@ func (c *waitCommand) look(ctx context.Context, api *client.Client) (status clie
 	if c.Balanced {
 		missing = append(missing, unbalanced(status)...)
 	}
+	if c.Idle && !c.Balanced {
+		missing = append(missing, busy(status.Status)...)
+	}
+	if c.Up {
+		missing = append(missing, notUp(status.Status)...)
+	}
+	if c.Managers {
+		missing = append(missing, trouble.Texts(trouble.Managers(status.Managers))...)
+	}
+	if c.also != nil {
+		missing = append(missing, c.also(status)...)
+	}
 	return status, append(missing, unserved(status, c.Buckets)...), nil
+}
+
+func busy(status rebalance.Status) []string {
+	if status.State != rebalance.Idle {
+		return []string{fmt.Sprintf("the manager is %s", status.State)}
+	}
+	return nil
+}
+
+// notUp says which nodes and buckets a rebalance could not work with.
+func notUp(status rebalance.Status) (missing []string) {
+	for _, member := range status.Members {
+		up := slices.ContainsFunc(status.Nodes, func(n rebalance.NodeStatus) bool {
+			return n.Node == member.Name && n.State == rebalance.NodeUp && (n.Agent == nil || n.Agent.State == rebalance.AgentConnected)
+		})
+		if member.Membership == rebalance.Active && !up {
+			missing = append(missing, member.Name+" or its agent is not up")
+		}
+	}
+	for _, b := range status.Buckets {
+		if b.Hold != "" {
+			missing = append(missing, fmt.Sprintf("%s is held: %s", b.Name, b.Hold))
+		}
+	}
+	return missing
 }
 
 // unhealthy says what a cluster lacks in which every node and every copy does its work. Nodes that were failed over are
@@ -175,10 +225,8 @@ func scarce(b rebalance.BucketStatus, members []rebalance.Member) string {
 }
 
 // unbalanced says what is still to move.
-func unbalanced(status client.Status) (missing []string) {
-	if status.State != rebalance.Idle {
-		missing = append(missing, fmt.Sprintf("the manager is %s", status.State))
-	}
+func unbalanced(status client.Status) []string {
+	missing := busy(status.Status)
 	if status.Retry != nil {
 		missing = append(missing, "a failed rebalance will start again")
 	}
@@ -236,6 +284,15 @@ func (c *waitCommand) achieved(status client.Status) string {
 	}
 	if c.Balanced {
 		is = append(is, "balanced")
+	}
+	if c.Idle {
+		is = append(is, "idle")
+	}
+	if c.Up {
+		is = append(is, "up")
+	}
+	if c.Managers {
+		is = append(is, "all managers running")
 	}
 	if len(c.Buckets) > 0 {
 		is = append(is, "serving "+strings.Join(c.Buckets, ", "))

@@ -248,6 +248,23 @@ func TwoNames(spare string) Advice {
 	return Advice{"Remove one of the names", command("nodes remove", spare)}
 }
 
+// MachineLost is for a machine whose manager or member of etcd is gone. node is its name, empty if that isn't known.
+func MachineLost(node string) Advice {
+	machine, name := "the missing manager's machine", "NAME"
+	if node != "" {
+		machine, name = "the machine of "+node, Word(node)
+	}
+	return Advice{
+		"If " + machine + " is lost for good, replace it. For a cluster that init made, run the script that this prints",
+		command("init") + " --retire " + name + " --host NAME=ADDRESS",
+	}
+}
+
+// TooFewManagers is for an etcd with two members, which stops if either is lost.
+func TooFewManagers() Advice {
+	return Advice{"Add a third manager. For a cluster that init made, run the script that this prints", command("init") + " --host NAME=ADDRESS"}
+}
+
 // Programs.
 
 // NoManager is for a cluster without one.

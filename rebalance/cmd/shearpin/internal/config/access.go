@@ -1,6 +1,7 @@
 package config
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
@@ -210,7 +211,7 @@ func shown(certificate, key string, log *slog.Logger) (*tls.Config, error) {
 const maxCertificate = 1 << 20
 
 // TrustControl is for commands that find the manager through its configuration: they know its certificate, so they trust
-// exactly that one, under any host name. It returns nil if the listener has no TLS.
+// exactly that key, under any host name. Another manager may have a newer or older certificate for the key. It returns nil if the listener has no TLS.
 func (c *Config) TrustControl() (*tls.Config, error) {
 	if c.Control.TLS == nil {
 		return nil, nil
@@ -220,13 +221,13 @@ func (c *Config) TrustControl() (*tls.Config, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: control.tls: %w", c.Path, err)
 	}
-	trusted := &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: x509.NewCertPool()}
+	trusted := &tls.Config{MinVersion: tls.VersionTLS12}
 	for block, rest := pem.Decode(text); block != nil && trusted.ServerName == ""; block, rest = pem.Decode(rest) {
 		certificate, err := x509.ParseCertificate(block.Bytes)
 		if err != nil {
 			continue // a key, perhaps
 		}
-		trusted.RootCAs.AddCert(certificate)
+		trusted.InsecureSkipVerify, trusted.VerifyConnection = true, hasKeyOf(certificate)
 		switch {
 		case len(certificate.DNSNames) > 0:
 			trusted.ServerName = certificate.DNSNames[0]
@@ -240,4 +241,18 @@ func (c *Config) TrustControl() (*tls.Config, error) {
 		return nil, fmt.Errorf("%s: control.tls: %s has no certificate", c.Path, path)
 	}
 	return trusted, nil
+}
+
+// hasKeyOf accepts a server whose certificate has not expired, and is for the same key as a known one.
+func hasKeyOf(known *x509.Certificate) func(tls.ConnectionState) error {
+	return func(server tls.ConnectionState) error {
+		leaf, roots := server.PeerCertificates[0], x509.NewCertPool()
+		if bytes.Equal(leaf.RawSubjectPublicKeyInfo, known.RawSubjectPublicKeyInfo) {
+			roots.AddCert(leaf)
+		}
+		if _, err := leaf.Verify(x509.VerifyOptions{Roots: roots}); err != nil {
+			return &tls.CertificateVerificationError{UnverifiedCertificates: server.PeerCertificates, Err: err}
+		}
+		return nil
+	}
 }

@@ -46,6 +46,9 @@ func (c *Console) status(s rebalance.Status, managers *client.Managers) {
 	c.Down(s)
 	c.lines(trouble.Texts(trouble.Healing(s)))
 	c.lines(trouble.Texts(trouble.Managers(managers)))
+	for _, a := range trouble.ManagerAdvice(managers, s.Members) {
+		c.Step(a.String())
+	}
 	c.Nodes(s.Members, s.Nodes)
 	c.lines(trouble.Texts(trouble.Warnings(s.Warnings)))
 	c.lines(trouble.Texts(trouble.Contested(s.Contested)))

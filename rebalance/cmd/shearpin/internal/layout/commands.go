@@ -69,9 +69,21 @@ func (h Host) folder(dir string) string {
 	return advice.Word(dir) + "/" + h.Name
 }
 
-// OnManager returns a command line of ours that runs on the first manager's machine.
-func (c *Cluster) OnManager(command string) string {
-	return fmt.Sprintf("ssh root@%s %s", c.Hosts[0].Address, advice.Word("cd /etc/shearpin && "+command))
+// ChooseManager returns the line that picks the machine for [OnManager].
+func ChooseManager(managers []Host) string {
+	line := "choose_manager"
+	for _, h := range managers {
+		line += " " + h.Address
+	}
+	return line
+}
+
+// OnManager returns a line that runs a command of ours on a manager's machine.
+func OnManager(command string) string { return "on_manager " + advice.Word(command) }
+
+// ListNodes returns the line that updates the entries of some nodes in a manager's configuration, unless its machine is down.
+func ListNodes(dir string, manager Host, nodes []string) string {
+	return IfUp(manager, fmt.Sprintf("list_nodes %s %s %s", manager.folder(dir), manager.Address, strings.Join(nodes, " ")))
 }
 
 // Join returns the command with which a manager takes a new host into the cluster.

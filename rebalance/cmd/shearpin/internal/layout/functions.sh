@@ -1,5 +1,5 @@
 set -e
-down=
+down= change= retired_keys=
 
 # on ADDRESS COMMAND runs a command on a machine. It fails if the machine stops answering.
 on() { ssh -o ConnectTimeout=20 -o ServerAliveInterval=10 "root@$1" "$2"; }
@@ -28,10 +28,27 @@ report_skipped() {
   [ -z "$down" ] || echo "Done, except on the machines that are down:$down. Run the script again when they are back." >&2
 }
 
+# choose_manager ADDRESS... picks the first manager's machine that is up, for on_manager.
+choose_manager() {
+  for manager; do if is_up "$manager"; then return; fi; done
+  echo "No manager's machine is up." >&2; exit 1
+}
+
+on_manager() { on "$manager" "cd /etc/shearpin && $1"; }
+
+# with_files FOLDER ADDRESS COMMANDS runs commands in /etc/shearpin, with a temporary copy of the folder in $files. It takes a lock,
+# because the commands of an interrupted script may still be running.
+with_files() {
+  tar -c -f - -C "$1" . | on "$2" '
+    set -e; cd /etc/shearpin; exec 9< .; flock -w 900 9
+    files=$(mktemp -d .new.XXXXXX); trap "rm -r $files" EXIT; tar -x -o -f - -C $files; chgrp shearpin $files/*
+    '"$3"
+}
+
 # check FOLDER ADDRESS PROGRAM... fails unless the machine has the programs, and could run with the files. It changes nothing.
 check() {
   folder=$1 address=$2; shift 2
-  tar -c -f - -C "$folder" . | on "$address" "programs='$*'"'
+  tar -c -f - -C "$folder" . | on "$address" "programs='$*' change=$change retired_keys=$retired_keys"'
     set -e; files=$(mktemp -d); trap "rm -r $files" EXIT; tar -x -o -f - -C $files; cd $files
     PATH=/usr/lib/shearpin:$PATH
     for program in $programs; do
@@ -41,7 +58,14 @@ check() {
     done
     getent group shearpin > /dev/null || { echo "the package of Shearpin is not installed" >&2; exit 1; }
     [ ! -e /etc/shearpin/ca.pem ] || cmp -s ca.pem /etc/shearpin/ca.pem || { echo "/etc/shearpin belongs to another cluster" >&2; exit 1; }
+    if [ -e /etc/shearpin/agent.key ] && ! cmp -s agent.key /etc/shearpin/agent.key; then
+      key=$(sha256sum < /etc/shearpin/agent.key)
+      case $retired_keys in *${key%% *}*) exit 0; esac # the old node is still there, and --check would refuse its state
+      echo "/etc/shearpin belongs to another node. If that was retired, stop its services, and empty /etc/shearpin and /var/lib/shearpin*" >&2; exit 1
+    fi
+    [ ! -e etcd.yaml ] || [ -n "$change" ] || ! shearpin etcd --help > /dev/null 2>&1 || shearpin etcd join --check
     shearpin agent --check > /dev/null
+    [ -z "$change" ] || [ ! -e /etc/shearpin/cluster.yaml ] || exit 0 # a manager keeps its own configuration
     [ ! -e cluster.yaml ] || shearpin serve --check > /dev/null' ||
     { echo "$address is not ready. No machine has been changed; fix this, and run the script again." >&2; exit 1; }
 }
@@ -49,8 +73,17 @@ check() {
 # start FOLDER ADDRESS UNIT... copies the files to /etc/shearpin, except where it has newer ones, and starts the services.
 start() {
   folder=$1 address=$2; shift 2
-  tar -c -f - -C "$folder" . | on "$address" "units='$*'"'
-    set -e; cd /etc/shearpin; files=$(mktemp -d .new.XXXXXX); trap "rm -r $files" EXIT; tar -x -o -f - -C $files
-    chgrp shearpin $files/*; mv -u $files/* .
-    systemctl enable --now $units'
+  with_files "$folder" "$address" "units='$*'"'
+    ! grep -qs ^initial-cluster-state etcd.yaml || rm $files/etcd.yaml # the member is joining
+    mv -u $files/* .
+    systemctl --quiet enable --now $units'
+}
+
+# list_nodes FOLDER ADDRESS NODE... updates the entries of these nodes in a manager's cluster.yaml.
+list_nodes() {
+  folder=$1 address=$2; shift 2
+  with_files "$folder" "$address" "nodes='$*'"'
+    shearpin relist --help > /dev/null 2>&1 || { echo "This machine has an earlier release: add $nodes to its cluster.yaml yourself." >&2; exit; }
+    shearpin relist $files/cluster.yaml cluster.yaml $nodes
+    ! systemctl --quiet is-active shearpin || systemctl reload shearpin'
 }

@@ -21,7 +21,7 @@ func (c *Cluster) checkIntact(dir string) error {
 		return nil
 	}
 	needed := []string{"ca.pem", "ca.key", "password", "admin.token"}
-	if c.Managers > 1 {
+	if c.Managers > 1 && !c.etcdIsNew(dir) {
 		needed = append(needed, "etcd/ca.pem", "etcd/ca.key")
 	}
 	// A first call that was interrupted has not written the description yet, but it can be repeated with the same hosts.
@@ -44,4 +44,10 @@ func (c *Cluster) checkIntact(dir string) error {
 			dir, filepath.Join(dir, private), strings.Join(missing, ", "))
 	}
 	return nil
+}
+
+// etcdIsNew reports whether the cluster is growing to several managers, and no machine has files for etcd yet.
+func (c *Cluster) etcdIsNew(dir string) bool {
+	_, err := os.Stat(filepath.Join(dir, c.Hosts[0].Name, "etcd-ca.pem"))
+	return c.unfinished && c.Change.IntoEtcd && errors.Is(err, fs.ErrNotExist)
 }

@@ -18,7 +18,7 @@ import (
 type Cluster struct {
 	Format int    `json:"format"`
 	Hosts  []Host `json:"hosts"`
-	// Managers is how many of the first hosts also run a manager: 1, or 3 with etcd.
+	// Managers is how many of the first hosts also run a manager: 1, or 3 with etcd. Retiring hosts may leave fewer hosts than that.
 	Managers int `json:"managers"`
 	// Daemon is the engine's program on the machines, and Bucket the first bucket.
 	Daemon string `json:"daemon"`
@@ -28,8 +28,13 @@ type Cluster struct {
 	// SystemPort is the engines' port for managers and replication, 0 if they have none.
 	SystemPort int `json:"system_port,omitempty"`
 
-	// stored means that it was read from a folder.
-	stored bool
+	// Change is the latest change that took more than adding a node, nil if there was none.
+	Change *Change `json:"change,omitempty"`
+
+	// stored means that it was read from a folder, and unfinished that the script of Change has not run to its end.
+	stored, unfinished bool
+	// added names the hosts that have been added since.
+	added []string
 }
 
 // New returns a cluster without hosts. Its user has the only name to which engines give streams when a bucket is nearly out of memory.
@@ -41,8 +46,9 @@ func New(managers int, daemon, bucket string) *Cluster {
 const (
 	private     = "_private"
 	description = "cluster.json"
-	// format 1 has neither User nor SystemPort. Such a folder keeps its format, so that the release that made it can still use it.
-	format = 2
+	// format 1 has neither User nor SystemPort. Such a folder keeps its format, so that the release that made it can still use it, until it
+	// needs a Change, which came with format 3.
+	format = 3
 )
 
 // Read returns the cluster that a folder was written for, or nil if there is none.
@@ -61,7 +67,7 @@ func Read(dir string) (*Cluster, error) {
 	if c.Format < 1 || c.Format > format {
 		return nil, fmt.Errorf("%s has format version %d, but this program only supports versions up to %d", path, c.Format, format)
 	}
-	return &c, nil
+	return &c, c.readFinished(dir)
 }
 
 // Add adds the hosts that are new, and returns them.
@@ -78,8 +84,11 @@ func (c *Cluster) Add(hosts []Host) (added []Host, err error) {
 			}
 			c.Hosts, added = append(c.Hosts, h), append(added, h)
 		default:
-			return nil, fmt.Errorf("%s=%s conflicts with %s=%s: host names and addresses must be unique, and cannot be changed", h.Name, h.Address, c.Hosts[i].Name, c.Hosts[i].Address)
+			return nil, fmt.Errorf("%s=%s conflicts with %s=%s: host names and addresses must be unique; to replace a machine, add --retire %[3]s", h.Name, h.Address, c.Hosts[i].Name, c.Hosts[i].Address)
 		}
+	}
+	if c.added = names(added); len(added) > 0 && !c.unfinished {
+		c.Change = nil // its script would take a new host with an old name for the retired one
 	}
 	return added, nil
 }
@@ -90,7 +99,7 @@ func (c *Cluster) check() error {
 		return errors.New("a cluster needs at least one host")
 	case c.Managers != 1 && c.Managers != 3:
 		return fmt.Errorf("there can be 1 or 3 managers, not %d", c.Managers)
-	case c.Managers > len(c.Hosts):
+	case c.Managers > len(c.Hosts) && !c.stored:
 		return fmt.Errorf("%d managers need as many hosts", c.Managers)
 	case !strings.HasPrefix(c.Daemon, "/") && c.Daemon != daemon.Embedded:
 		return fmt.Errorf("--daemon must be an absolute path or \"embedded\", not %q", c.Daemon)
@@ -98,7 +107,10 @@ func (c *Cluster) check() error {
 	return nil
 }
 
-func (c *Cluster) managers() []Host { return c.Hosts[:c.Managers] }
+func (c *Cluster) managers() []Host { return c.Hosts[:min(c.Managers, len(c.Hosts))] }
+
+// ManagerHosts returns the hosts that run a manager.
+func (c *Cluster) ManagerHosts() []Host { return c.managers() }
 
 func (c *Cluster) manages(h Host) bool { return slices.Contains(c.managers(), h) }
 

@@ -29,13 +29,16 @@ const (
 	validInBrowsers = 820 * 24 * time.Hour
 )
 
-// Write writes what is missing in a folder. It replaces no configuration, because the operator may have edited it. With renew, all certificates are
-// replaced by new ones for the same keys.
+// Write writes what is missing in a folder. In a configuration, it only updates the lists of machines, because the operator may have edited it. With
+// renew, all certificates are replaced by new ones for the same keys.
 func (c *Cluster) Write(dir string, renew bool) error {
 	if err := c.check(); err != nil {
 		return err
 	}
 	if err := c.checkIntact(dir); err != nil {
+		return err
+	}
+	if err := c.clearRetired(dir); err != nil {
 		return err
 	}
 	kept := filepath.Join(dir, private)
@@ -55,17 +58,51 @@ func (c *Cluster) Write(dir string, renew bool) error {
 	if err := c.writePrometheus(dir, kept); err != nil {
 		return err
 	}
+	if err := c.relist(dir); err != nil {
+		return err
+	}
+	return c.store(kept) // last, so that a call that has failed can be repeated
+}
+
+func (c *Cluster) store(kept string) error {
 	text, err := json.MarshalIndent(c, "", "  ")
 	if err != nil {
 		return err
 	}
-	return write(filepath.Join(kept, description), text, 0o600) // last, so that a call that has failed can be repeated
+	return write(filepath.Join(kept, description), text, 0o600)
+}
+
+// relist updates the lists of machines in the managers' configurations.
+func (c *Cluster) relist(dir string) error {
+	nodes, managers := c.added, false
+	if c.unfinished {
+		nodes, managers = c.Change.nodes(), c.Change.changesManagers()
+	}
+	if !c.stored || len(nodes) == 0 && !managers {
+		return nil
+	}
+	for _, h := range c.managers() {
+		files := []string{"cluster.yaml"}
+		if c.hasEtcd(h) {
+			files = append(files, "etcd.yaml")
+		}
+		for _, name := range files {
+			fresh, err := c.render(name, h)
+			if err == nil {
+				err = Relist(filepath.Join(dir, h.Name, name), fresh, nodes, managers)
+			}
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // issue makes the certificates. etcd trusts every certificate of its authority, so it has one of its own.
 func (c *Cluster) issue(kept string, renew bool) error {
 	own := transport.Pairs{Servers: map[string][]string{}, Valid: valid, Renew: renew}
-	control := transport.Pairs{Servers: map[string][]string{}, Valid: validInBrowsers, Renew: renew}
+	control := transport.Pairs{Servers: map[string][]string{}, Valid: validInBrowsers, Renew: renew || c.unfinished && c.Change.changesManagers()}
 	etcd := transport.Pairs{Servers: map[string][]string{}, Mutual: true, Valid: valid, Renew: renew}
 	for _, h := range c.Hosts {
 		own.Agents, own.Servers["engine-"+h.Name] = append(own.Agents, h.Name), []string{h.Address}
@@ -146,6 +183,7 @@ const (
 	enginePort     = 11207
 	agentPort      = 11220
 	controlPort    = 8092
+	peerPort       = 2380
 	managementPort = 18091
 )
 

@@ -129,7 +129,7 @@ func (m *Manager) apply(ctx context.Context, before, file *config.Config) (errs 
 	options, err := file.Cluster(m.log)
 	if m.config.Etcd != nil {
 		options.Nodes = nil
-		if changed, _ := before.Changes(file); slices.Contains(changed, "nodes") || slices.Contains(changed, "buckets") {
+		if changed, _ := before.Changes(file); slices.Contains(changed, "nodes") && !m.hasNodesOf(ctx, file) || slices.Contains(changed, "buckets") {
 			note(errNotSeeded)
 		}
 	}
@@ -141,6 +141,17 @@ func (m *Manager) apply(ctx context.Context, before, file *config.Config) (errs 
 		m.create(m.newBuckets(before, file)) //nolint:contextcheck // it goes on afterwards
 	}
 	return errs
+}
+
+// hasNodesOf reports whether a configuration lists exactly the cluster's nodes, as it does after init's scripts have updated it.
+func (m *Manager) hasNodesOf(ctx context.Context, file *config.Config) bool {
+	status, err := m.cluster.Status(ctx)
+	return err == nil && slices.EqualFunc(
+		slices.SortedFunc(slices.Values(file.Nodes), func(a, b config.Node) int { return strings.Compare(a.Name, b.Name) }),
+		slices.SortedFunc(slices.Values(status.Members), func(a, b rebalance.Member) int { return strings.Compare(a.Name, b.Name) }),
+		func(n config.Node, member rebalance.Member) bool {
+			return n.Name == member.Name && n.Addr == member.Addr
+		})
 }
 
 // newBuckets are the buckets to create for a configuration. One that it had before already was deleted by a command, unless

@@ -1,9 +1,13 @@
 package trouble
 
 import (
+	"net"
+	"net/url"
 	"slices"
 
 	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
 
@@ -30,6 +34,9 @@ func Managers(m *client.Managers) (found []Finding) {
 			found = append(found, say(Warning, "etcd member %s has version %s: upgrade it to %s or later", e.Endpoint, e.Version, etcd.OldestVersion))
 		}
 	}
+	if len(m.Etcd) == 2 {
+		found = append(found, say(Warning, "etcd has only two members, so losing either stops all managers"))
+	}
 	if m.Missing > 0 {
 		found = append(found, say(Warning, "standbys are missing: %d of %d managers are running", 1+len(m.Standbys), 1+len(m.Standbys)+m.Missing))
 	}
@@ -39,4 +46,35 @@ func Managers(m *client.Managers) (found []Finding) {
 		}
 	}
 	return found
+}
+
+// ManagerAdvice says how to get back to three managers. It names a machine after the node at the address of its member of etcd.
+func ManagerAdvice(m *client.Managers, members []cluster.Member) (all []advice.Advice) {
+	if m == nil {
+		return nil
+	}
+	for _, e := range m.Etcd {
+		if e.Problem != "" && !e.Full {
+			all = append(all, advice.MachineLost(nodeAt(e.Endpoint, members)))
+		}
+	}
+	switch {
+	case len(all) > 0:
+	case m.Missing > 0:
+		all = append(all, advice.MachineLost(""))
+	case len(m.Etcd) == 2:
+		all = append(all, advice.TooFewManagers())
+	}
+	return slices.Compact(all)
+}
+
+// nodeAt returns the name of the node on the host of a URL, or "".
+func nodeAt(endpoint string, members []cluster.Member) string {
+	at, err := url.Parse(endpoint)
+	for _, m := range members {
+		if host, _, _ := net.SplitHostPort(m.Addr); err == nil && host != "" && host == at.Hostname() {
+			return m.Name
+		}
+	}
+	return ""
 }

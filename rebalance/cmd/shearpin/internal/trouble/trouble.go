@@ -134,6 +134,7 @@ func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 	r.add(UsersBehind(s.UsersBehind)...)
 	r.add(Erasing(s.Erasing)...)
 	r.add(Managers(s.Managers)...)
+	r.advise(ManagerAdvice(s.Managers, s.Members)...)
 	r.add(Configuration(s)...)
 	slices.SortStableFunc(r.Findings, func(a, b Finding) int {
 		return slices.Index(mostUrgentFirst, a.Level) - slices.Index(mostUrgentFirst, b.Level)

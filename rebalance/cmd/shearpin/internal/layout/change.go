@@ -1,0 +1,220 @@
+package layout
+
+import (
+	"crypto/rand"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+// Change is how the machines differ from the description until a script has run. If the cluster is altered before that script has finished, the
+// change grows, so that the next script does the work of both.
+type Change struct {
+	// ID tells the latest script from earlier ones, which must not run any more.
+	ID      string    `json:"id"`
+	Leaving []Leaving `json:"leaving,omitempty"`
+	// Joining names the hosts that get a node, and Promoted those that get a manager.
+	Joining  []string `json:"joining,omitempty"`
+	Promoted []string `json:"promoted,omitempty"`
+	// IntoEtcd means that the only manager's store moves into a new etcd.
+	IntoEtcd bool `json:"into_etcd,omitempty"`
+}
+
+// Leaving is a host that was retired.
+type Leaving struct {
+	Name    string `json:"name"`
+	Address string `json:"address"`
+	Manager bool   `json:"manager,omitempty"`
+	// Key is the SHA-256 of its agent's key, which tells it from a successor at the same address.
+	Key string `json:"key"`
+	// Cleared means that its files in the folder have made way for those of a successor with the same name.
+	Cleared bool `json:"cleared,omitempty"`
+}
+
+const (
+	// finished is the file to which a script writes its ID when it is done.
+	finished = "finished"
+	// retired has the folders of retired hosts, which may have the operator's edits.
+	retired = "retired"
+)
+
+// readFinished notes whether the script of the latest change has run to its end.
+func (c *Cluster) readFinished(dir string) error {
+	id, err := os.ReadFile(filepath.Join(dir, private, finished))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	c.unfinished = c.Change != nil && strings.TrimSpace(string(id)) != c.Change.ID
+	return nil
+}
+
+// CheckFinished fails while the machines differ from the description, so that their files must not be replaced.
+func (c *Cluster) CheckFinished() error {
+	if c.unfinished {
+		return errors.New("machines are being replaced: run that script to its end first. The command that printed it prints it again")
+	}
+	return nil
+}
+
+// Alter retires and adds hosts, and sets the number of managers unless that is 0. It reports whether that takes [Cluster.ChangeScript]. If not,
+// nothing has happened, and [Cluster.Add] is enough.
+func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int) (bool, error) {
+	grows := managers > c.Managers
+	switch {
+	case managers != 0 && managers < c.Managers:
+		return false, fmt.Errorf("the cluster has %d managers, and that number cannot be reduced", c.Managers)
+	case !grows && c.repeats(retire, hosts, managers):
+		return true, nil
+	case !grows && !c.unfinished && len(retire) == 0 && (len(c.Hosts) >= c.Managers || !slices.ContainsFunc(hosts, c.lacks)):
+		return false, nil
+	case grows && c.unfinished && len(c.Change.Promoted) > 0:
+		return false, c.CheckFinished()
+	}
+	if err := c.checkIntact(dir); err != nil {
+		return false, err
+	}
+	if !c.unfinished {
+		c.Change = &Change{}
+	}
+	change, before := c.Change, names(c.managers())
+	change.ID, change.IntoEtcd = rand.Text(), change.IntoEtcd || grows
+	c.Format, c.Managers, c.unfinished = format, max(c.Managers, managers), true
+	for _, name := range retire {
+		if err := c.retire(dir, name, slices.Contains(before, name)); err != nil {
+			return false, err
+		}
+	}
+	staying := slices.DeleteFunc(slices.Clone(before), func(name string) bool { return slices.Contains(retire, name) })
+	if len(before)-len(staying) > 1 {
+		return false, errors.New("retire one manager's machine at a time, so that etcd keeps its quorum")
+	}
+	others := len(c.Hosts)
+	added, err := c.Add(hosts)
+	if err != nil {
+		return false, err
+	}
+	change.Joining = append(change.Joining, names(added)...)
+	c.Hosts = slices.Concat(c.Hosts[:len(staying)], c.Hosts[others:], c.Hosts[len(staying):others]) // new hosts are the first to get a manager
+	change.Promoted = append(change.Promoted, names(c.managers())[len(staying):]...)
+	return true, c.checkChange(grows)
+}
+
+// repeats reports whether a request only asks for the latest change again. Once that has finished, retiring a name that is in use is a new request.
+func (c *Cluster) repeats(retire []string, hosts []Host, managers int) bool {
+	if c.Change == nil || len(retire) == 0 && (managers == 0 || !c.Change.IntoEtcd) {
+		return false
+	}
+	for _, name := range retire {
+		reused := slices.Contains(names(c.Hosts), name)
+		if !slices.ContainsFunc(c.Change.Leaving, func(l Leaving) bool { return l.Name == name }) || reused && (!c.unfinished || !slices.Contains(names(hosts), name)) {
+			return false
+		}
+	}
+	return !slices.ContainsFunc(hosts, c.lacks)
+}
+
+// lacks reports whether the cluster has no host with this name and address.
+func (c *Cluster) lacks(h Host) bool {
+	return !slices.ContainsFunc(c.Hosts, func(known Host) bool {
+		return known.Name == h.Name && known.Address == h.Address && known.Group == h.Group
+	})
+}
+
+func (c *Cluster) retire(dir, name string, manager bool) error {
+	i := slices.Index(names(c.Hosts), name)
+	if i < 0 {
+		if slices.ContainsFunc(c.Change.Leaving, func(l Leaving) bool { return l.Name == name }) {
+			return nil
+		}
+		return fmt.Errorf("cannot retire %q: the hosts are %s", name, strings.Join(names(c.Hosts), ", "))
+	}
+	key, err := os.ReadFile(filepath.Join(dir, private, "agent-"+name+".key"))
+	if err != nil {
+		return err
+	}
+	is := func(other string) bool { return other == name }
+	c.Change.Leaving = append(c.Change.Leaving, Leaving{Name: name, Address: c.Hosts[i].Address, Manager: manager, Key: fmt.Sprintf("%x", sha256.Sum256(key))})
+	c.Change.Joining, c.Change.Promoted = slices.DeleteFunc(c.Change.Joining, is), slices.DeleteFunc(c.Change.Promoted, is)
+	c.Hosts = slices.Delete(c.Hosts, i, i+1)
+	return nil
+}
+
+func (c *Cluster) checkChange(grows bool) error {
+	reuses := slices.ContainsFunc(c.Change.Leaving, func(l Leaving) bool { return len(c.successors(l)) > 0 })
+	switch {
+	case len(c.Hosts) == 0:
+		return errors.New("the last host cannot be retired without a new one")
+	case grows && len(c.Hosts) < c.Managers:
+		return fmt.Errorf("%d managers need as many hosts", c.Managers)
+	case c.Managers > 1 && len(c.stayingManagers()) == 0:
+		return errors.New("none of the running managers would be left: add managers first, and run that script to its end")
+	case len(c.stayingManagers()) == 0 && reuses:
+		return errors.New("the only manager's successor needs a name and an address of its own")
+	}
+	return c.check()
+}
+
+// successors returns the hosts that have the name or the address of a retired one. They can only start when that one is gone.
+func (c *Cluster) successors(l Leaving) []Host {
+	return slices.DeleteFunc(slices.Clone(c.Hosts), func(h Host) bool { return h.Name != l.Name && canonical(h.Address) != canonical(l.Address) })
+}
+
+func (c *Cluster) stayingManagers() []Host {
+	return slices.DeleteFunc(slices.Clone(c.managers()), func(h Host) bool { return slices.Contains(c.Change.Promoted, h.Name) })
+}
+
+// changesManagers reports whether the list of managers changes.
+func (ch *Change) changesManagers() bool {
+	return len(ch.Promoted) > 0 || slices.ContainsFunc(ch.Leaving, func(l Leaving) bool { return l.Manager })
+}
+
+// nodes returns the names of the nodes that leave or join.
+func (ch *Change) nodes() []string {
+	all := slices.Clone(ch.Joining)
+	for _, l := range ch.Leaving {
+		all = append(all, l.Name)
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
+}
+
+func names(hosts []Host) (all []string) {
+	for _, h := range hosts {
+		all = append(all, h.Name)
+	}
+	return all
+}
+
+// clearRetired removes the keys and folders of retired hosts, so that a successor with the same name gets new keys. The description is stored before
+// and afterwards, so that an interrupted call neither leaves a host without its keys, nor takes the successor's for the old ones.
+func (c *Cluster) clearRetired(dir string) error {
+	if c.Change == nil {
+		return nil
+	}
+	kept := filepath.Join(dir, private)
+	for i, l := range c.Change.Leaving {
+		if l.Cleared {
+			continue
+		}
+		if err := errors.Join(c.store(kept), os.MkdirAll(filepath.Join(kept, retired), 0o700)); err != nil {
+			return err
+		}
+		errs := []error{os.Rename(filepath.Join(dir, l.Name), filepath.Join(kept, retired, fmt.Sprintf("%s.%.8s", l.Name, l.Key)))}
+		for _, kind := range []string{"agent-", "engine-", "manager-", "etcd/etcd-"} {
+			errs = append(errs, os.Remove(filepath.Join(kept, kind+l.Name+".pem")), os.Remove(filepath.Join(kept, kind+l.Name+".key")))
+		}
+		if err := errors.Join(slices.DeleteFunc(errs, func(err error) bool { return errors.Is(err, fs.ErrNotExist) })...); err != nil {
+			return err
+		}
+		c.Change.Leaving[i].Cleared = true
+		if err := c.store(kept); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,191 @@
+package layout
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/goccy/go-yaml"
+)
+
+// Relist copies what a fresh configuration says about some nodes into a file, which the operator may have edited. A node that the fresh one lacks is
+// removed. With managers, it also copies the lists of managers and of etcd's members. All other keys keep their text.
+func Relist(path string, fresh []byte, nodes []string, managers bool) error {
+	var want yaml.MapSlice
+	if err := yaml.UnmarshalWithOptions(fresh, &want, yaml.UseOrderedMap()); err != nil {
+		return err
+	}
+	return edit(path, func(has yaml.MapSlice) (changes yaml.MapSlice) {
+		if value(want, "nodes") != nil {
+			changes = append(changes, yaml.MapItem{Key: "nodes", Value: mergeNodes(value(has, "nodes"), value(want, "nodes"), nodes)})
+		}
+		if !managers {
+			return changes
+		}
+		if etcd, ok := value(want, "etcd").(yaml.MapSlice); ok {
+			if own, ok := value(has, "etcd").(yaml.MapSlice); ok {
+				etcd = set(own, yaml.MapItem{Key: "endpoints", Value: value(etcd, "endpoints")})
+			}
+			changes = append(changes, yaml.MapItem{Key: "store"}, yaml.MapItem{Key: "etcd", Value: etcd})
+		}
+		for _, key := range []string{"managers", initialCluster, initialState} {
+			changes = append(changes, yaml.MapItem{Key: key, Value: value(want, key)})
+		}
+		return changes
+	})
+}
+
+func mergeNodes(has, want any, names []string) (merged []any) {
+	named := func(node any) bool {
+		keys, _ := node.(yaml.MapSlice)
+		return slices.Contains(names, fmt.Sprint(value(keys, "name")))
+	}
+	own, _ := has.([]any)
+	fresh, _ := want.([]any)
+	return append(slices.DeleteFunc(slices.Clone(own), named), slices.DeleteFunc(slices.Clone(fresh), func(node any) bool { return !named(node) })...)
+}
+
+// The keys of etcd.yaml that only count for a member without data.
+const (
+	initialCluster = "initial-cluster"
+	initialState   = "initial-cluster-state"
+)
+
+// Member is a machine's member of etcd.
+type Member struct {
+	Name string `yaml:"name"`
+	URL  string `yaml:"initial-advertise-peer-urls"`
+	Data string `yaml:"data-dir"`
+
+	path string
+}
+
+// ReadMember reads etcd.yaml in a machine's folder.
+func ReadMember(dir string) (Member, error) {
+	m := Member{path: filepath.Join(dir, "etcd.yaml")}
+	text, err := os.ReadFile(m.path)
+	if err != nil {
+		return m, err
+	}
+	if err := yaml.Unmarshal(text, &m); err != nil {
+		return m, fmt.Errorf("%s: %w", m.path, err)
+	}
+	if m.Name == "" || m.URL == "" || !filepath.IsAbs(m.Data) {
+		return m, fmt.Errorf("%s needs name, initial-advertise-peer-urls and an absolute data-dir", m.path)
+	}
+	return m, nil
+}
+
+// Join makes the member join a running etcd when it starts. peers are all members, as NAME=URL.
+func (m Member) Join(peers []string) error {
+	return edit(m.path, func(yaml.MapSlice) yaml.MapSlice {
+		return yaml.MapSlice{{Key: initialCluster, Value: strings.Join(peers, ",")}, {Key: initialState, Value: "existing"}}
+	})
+}
+
+// edit replaces top-level keys of a YAML file, and removes those whose new value is nil. It only writes a file that means exactly that.
+func edit(path string, changes func(has yaml.MapSlice) yaml.MapSlice) error {
+	old, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	var want, got yaml.MapSlice
+	if err := yaml.UnmarshalWithOptions(old, &want, yaml.UseOrderedMap()); err != nil {
+		return fmt.Errorf("%s: %w", path, err)
+	}
+	text := string(old)
+	for _, change := range changes(want) {
+		key := fmt.Sprint(change.Key)
+		if !reflect.DeepEqual(value(want, key), change.Value) {
+			want, text = set(want, change), replaceKey(text, key, change.Value)
+		}
+	}
+	if text == string(old) {
+		return nil
+	}
+	if err := yaml.UnmarshalWithOptions([]byte(text), &got, yaml.UseOrderedMap()); err != nil || !reflect.DeepEqual(want, got) {
+		return errors.Join(fmt.Errorf("%s cannot be updated: give each top-level key a line of its own, and use no anchors", path), err)
+	}
+	return write(path, []byte(text), shared)
+}
+
+func value(keys yaml.MapSlice, key string) any {
+	if i := slices.IndexFunc(keys, func(item yaml.MapItem) bool { return item.Key == key }); i >= 0 {
+		return keys[i].Value
+	}
+	return nil
+}
+
+func set(keys yaml.MapSlice, to yaml.MapItem) yaml.MapSlice {
+	i := slices.IndexFunc(keys, func(item yaml.MapItem) bool { return item.Key == to.Key })
+	if keys = slices.Clone(keys); i < 0 {
+		return append(keys, to)
+	} else if to.Value == nil {
+		return slices.Delete(keys, i, i+1)
+	}
+	keys[i] = to
+	return keys
+}
+
+// replaceKey replaces the lines of a top-level key, or appends them.
+func replaceKey(text, key string, to any) string {
+	lines := slices.Collect(strings.Lines(strings.TrimSuffix(text, "\n") + "\n"))
+	from := slices.IndexFunc(lines, func(line string) bool { return strings.HasPrefix(line, key+":") })
+	if from < 0 {
+		return strings.Join(lines, "") + "\n" + block(key, to)
+	}
+	end := from + 1
+	for i := end; i < len(lines) && strings.ContainsAny(lines[i][:1], " -]}#\r\n"); i++ {
+		if strings.ContainsAny(lines[i][:1], " -]}") { // comments and empty lines at the end belong to the next key
+			end = i + 1
+		}
+	}
+	return strings.Join(slices.Replace(lines, from, end, block(key, to)), "")
+}
+
+// block formats a top-level key, with a line for each of its items.
+func block(key string, v any) string {
+	text := key + ":\n"
+	switch v := v.(type) {
+	case nil:
+		return ""
+	case []any:
+		for _, item := range v {
+			text += "  - " + flow(item) + "\n"
+		}
+	case yaml.MapSlice:
+		for _, item := range v {
+			text += fmt.Sprintf("  %v: %s\n", item.Key, flow(item.Value))
+		}
+	default:
+		return key + ": " + flow(v) + "\n"
+	}
+	return text
+}
+
+// flow formats a value on one line.
+func flow(v any) string {
+	var items []string
+	switch v := v.(type) {
+	case nil:
+		return "null"
+	case string:
+		return strconv.Quote(v) // YAML reads Go's escapes
+	case []any:
+		for _, item := range v {
+			items = append(items, flow(item))
+		}
+		return "[" + strings.Join(items, ", ") + "]"
+	case yaml.MapSlice:
+		for _, item := range v {
+			items = append(items, fmt.Sprintf("%v: %s", item.Key, flow(item.Value)))
+		}
+		return "{" + strings.Join(items, ", ") + "}"
+	}
+	return fmt.Sprint(v)
+}

@@ -1,0 +1,105 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+)
+
+// nodesRetireCommand takes nodes out of the cluster, whatever state they are in.
+type nodesRetireCommand struct {
+	managerFlags
+
+	Names   []string      `arg:"" name:"node" help:"The nodes. Those that are no longer members are ignored."`
+	Timeout time.Duration `default:"5m" help:"How long to wait for a manager, for nodes, or for another rebalance to end (${default})."`
+}
+
+func (c *nodesRetireCommand) validate() error {
+	if c.Timeout <= 0 {
+		return &demo.FlagError{Flag: "--timeout", Value: c.Timeout.String(), Why: "must be more than 0"}
+	}
+	return c.managerFlags.validate()
+}
+
+// downFor is how long a node must have been down to be failed over, so that one that is only restarting hands over its data.
+const downFor = 10 * time.Second
+
+// retirement is the next thing to do. At most one field is set, and none when the nodes are gone.
+type retirement struct {
+	waitFor, failOver, remove, empty []string
+}
+
+func nextRetirement(status rebalance.Status, names []string, now time.Time) retirement {
+	var down, failedOver, up, unclear []string
+	for _, m := range status.Members {
+		i := slices.IndexFunc(status.Nodes, func(n rebalance.NodeStatus) bool { return n.Node == m.Name })
+		switch {
+		case !slices.Contains(names, m.Name):
+		case m.Membership != rebalance.Active:
+			failedOver = append(failedOver, m.Name)
+		case i >= 0 && status.Nodes[i].State == rebalance.NodeUp:
+			up = append(up, m.Name)
+		case i >= 0 && status.Nodes[i].State == rebalance.NodeDown && now.Sub(status.Nodes[i].Since) >= downFor:
+			down = append(down, m.Name)
+		default:
+			unclear = append(unclear, m.Name+" doesn't answer, but may be restarting")
+		}
+	}
+	holdsCopies := func(node string) bool { // after a failover that was refused for some vbuckets
+		return slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool { return b.Map.Nodes[node] != rebalance.CopyCount{} })
+	}
+	switch {
+	case len(unclear) > 0:
+		return retirement{waitFor: unclear}
+	case len(down) > 0 || slices.ContainsFunc(failedOver, holdsCopies):
+		return retirement{failOver: append(down, failedOver...)}
+	case len(failedOver)+len(up) == 0:
+		return retirement{}
+	case len(busy(status)) > 0:
+		return retirement{waitFor: busy(status)}
+	case len(failedOver) > 0:
+		return retirement{remove: failedOver}
+	case len(notUp(status)) > 0:
+		return retirement{waitFor: notUp(status)}
+	}
+	return retirement{empty: up}
+}
+
+var errLostVBuckets = errors.New("some vbuckets are lost, and a node that was failed over may have their data: add it back, or remove it yourself to accept the loss")
+
+func (c *nodesRetireCommand) run(_ []string, s streams) int {
+	var next retirement
+	wait := waitCommand{managerFlags: c.managerFlags, Timeout: c.Timeout, also: func(status client.Status) []string {
+		next = nextRetirement(status.Status, c.Names, time.Now())
+		return next.waitFor
+	}}
+	for range 2*len(c.Names) + 2 { // each node takes at most two steps
+		status, exit := wait.await(s)
+		switch {
+		case exit != exitComplete:
+		case next.failOver != nil:
+			exit = (&failoverCommand{managerFlags: c.managerFlags, Nodes: next.failOver}).run(nil, s)
+		case next.empty != nil:
+			exit = c.follow(func(api *client.Client, ctx context.Context) (client.Started, error) {
+				return api.Rebalance(ctx, client.RebalanceRequest{Remove: next.empty})
+			}, s)
+		case next.remove == nil:
+			shown(&c.managerFlags, s, map[string][]string{"retired": c.Names}, saying[map[string][]string]("retired %s", advice.And(c.Names)))
+			return exitComplete
+		case slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool { return b.Map.Lost > 0 }):
+			exit = c.status(errLostVBuckets, s)
+		default:
+			exit = c.ask(s, func(ctx context.Context, api *client.Client) error { return api.RemoveNode(ctx, next.remove[0]) })
+		}
+		if exit != exitComplete {
+			return exit
+		}
+	}
+	return c.status(errors.New("the nodes are still members: is somebody adding them back?"), s)
+}

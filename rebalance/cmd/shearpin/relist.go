@@ -1,0 +1,28 @@
+package main
+
+import (
+	"os"
+
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+)
+
+// relistCommand is how init's scripts update a configuration on a machine without losing the edits that were made there.
+type relistCommand struct {
+	Managers bool     `help:"Also copy the lists of managers and of etcd's members."`
+	From     string   `arg:"" help:"The file that init wrote."`
+	To       string   `arg:"" help:"The file to update."`
+	Nodes    []string `arg:"" optional:"" name:"node" help:"The nodes to copy, or to remove if the first file lacks them."`
+}
+
+func (c *relistCommand) validate() error { return nil }
+
+func (c *relistCommand) run(_ []string, s streams) int {
+	fresh, err := os.ReadFile(c.From)
+	if err == nil {
+		err = layout.Relist(c.To, fresh, c.Nodes, c.Managers)
+	}
+	if err != nil {
+		return fail(err, exitFailed, s)
+	}
+	return exitComplete
+}

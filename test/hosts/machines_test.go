@@ -1,0 +1,180 @@
+package hosts
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// requireThreeManagers requires that exactly these machines are the members of etcd, and that the cluster has a leader without any one of them.
+func (c *busy) requireThreeManagers(addresses ...string) {
+	c.t.Helper()
+	for _, h := range c.hosts {
+		if !slices.Contains(addresses, h.address()) {
+			continue
+		}
+		c.run("shearpin wait --healthy --managers")
+		var members []string
+		for _, found := range regexp.MustCompile(`https://(\S+):2380 +(\w+)`).FindAllStringSubmatch(h.shearpin("etcd"), -1) {
+			members = append(members, strings.TrimSuffix(found[1]+" "+found[2], " up"))
+		}
+		require.ElementsMatch(c.t, addresses, members)
+		h.run("systemctl stop shearpin shearpin-etcd")
+		c.run("shearpin wait --healthy")
+		h.run("systemctl start shearpin shearpin-etcd")
+	}
+	c.run("shearpin wait --healthy --managers")
+	c.requireWrites()
+}
+
+// loseAll loses and replaces the tutorial's machines one after the other.
+func (c *busy) loseAll() {
+	c.runbook("Replace a node that is down", "", func() {
+		c.spare()
+		c.hosts[1].cut()
+		c.awaitStatus("shearpin init --retire n1 --host NAME=ADDRESS")
+		c.awaitStatus("With n1 down")
+	})
+	c.runbook("Replace a manager's machine", "", func() {
+		c.hosts[0].reinstall()
+		said, err := c.try("shearpin init --host n0=10.0.0.1 > start.sh; sh start.sh")
+		require.Error(c.t, err)
+		assert.Contains(c.t, said, "shearpin init --retire n0")
+	})
+	c.runbook("Replace a manager's machine", "node=n2 new=n2=10.0.0.5", func() {
+		c.spare()
+		c.hosts[2].cut()
+		c.run("cp replace.sh earlier.sh")
+	})
+	said, err := c.try("sh earlier.sh")
+	require.Error(c.t, err)
+	assert.Contains(c.t, said, "Run the latest script")
+	c.requireThreeManagers("10.0.0.1", "10.0.0.4", "10.0.0.5")
+}
+
+func TestAllFirstMachinesAreLostAndReplaced(t *testing.T) {
+	c := newBusy(t, 3, "--host n2=10.0.0.3")
+	c.loseAll()
+	c.then("a lost machine returns", func() {
+		c.hosts[2].boot()
+		c.hosts[2].awaitLogin()
+		assert.Contains(c.t, c.run("sh replace.sh"), "10.0.0.3 is retired")
+	})
+}
+
+func TestAClusterOfTheLastReleaseIsUpgradedAndReplaced(t *testing.T) {
+	s := newSite(t, 3)
+	s.run(`dpkg-deb --extract "$1/release.deb" release; cp "$1/shearpin.deb" shearpin_new.deb`, lab)
+	for _, h := range s.hosts { // that release came without etcd
+		s.run(`cp "$1/release.deb" "$2/root/root/"; install "$1/etcd" "$2/root/usr/local/bin/"`, lab, h.dir)
+		h.run("dpkg -i release.deb")
+		if *engine != "" { // its unit lacks this, and its engine doesn't start without
+			h.run(`mkdir /run/systemd/system/shearpin-engine.service.d
+				printf '[Service]\nRestrictAddressFamilies=AF_NETLINK\n' > /run/systemd/system/shearpin-engine.service.d/netlink.conf; systemctl daemon-reload`)
+		}
+	}
+	write, start := smallInit(t, "--host n2=10.0.0.3")
+	s.run("PATH=$PWD/release/usr/bin:$PATH; " + write + "\n" + start)
+	c := startWriting(s)
+	require.Contains(t, c.read("cluster/_private/cluster.json"), `"format": 1`)
+	for _, h := range c.hosts {
+		c.runbook("Upgrade Shearpin", "host="+h.address(), noTrouble)
+		h.run("for unit in shearpin shearpin-agent; do cmp /usr/bin/shearpin /proc/$(systemctl show --value -p MainPID $unit)/exe; done")
+	}
+	c.loseAll()
+}
+
+func TestAReplacementNeverRisksTheQuorum(t *testing.T) {
+	c := newBusy(t, 3, "--host n2=10.0.0.3")
+	c.spare()
+	c.hosts[2].run("systemctl stop shearpin-etcd")
+	said, err := c.hosts[0].try("cd /etc/shearpin; shearpin etcd remove https://10.0.0.2:2380 --timeout 15s")
+	require.Error(t, err)
+	assert.Contains(t, said, "would risk etcd's quorum")
+
+	c.hosts[2].cut()
+	said, err = c.try("shearpin init --retire n1 --host n3=10.0.0.4 > replace.sh; sh replace.sh")
+	require.Error(t, err)
+	assert.Contains(t, said, "10.0.0.3 is down, and can't be skipped")
+	assert.Empty(t, c.hosts[3].run("ls -A /etc/shearpin"))
+
+	c.then("the dead one is retired too", func() {
+		assert.Contains(c.t, c.run("shearpin init --retire n2 > replace.sh; sh replace.sh"), "10.0.0.3 is down, and was skipped")
+		c.awaitStatus("Add a third manager")
+	})
+	c.then("the next machine gets the third manager", func() { c.run("shearpin init --host n4=10.0.0.2 > add.sh; sh add.sh") })
+	c.requireThreeManagers("10.0.0.1", "10.0.0.2", "10.0.0.4")
+}
+
+// interrupt runs the script that a command prints, from its beginning up to each step in turn. First that step loses its connections while the
+// machines carry on, and then it is repeated. stopped is called whenever the script has stopped between two steps.
+func (s *site) interrupt(command string, stopped func()) {
+	const hangUp = `ssh() { timeout -s KILL 0.7 ssh "$@"; }` + "\n"
+	script := s.run("{ " + command + "; } 2> /dev/null")
+	functions := script[:strings.LastIndex(script, "\n}\n")+len("\n}\n")]
+	done, steps := functions, 0
+	for step := range strings.Lines(script[len(functions):]) {
+		if step[0] == '#' || step[0] == '\n' {
+			continue
+		}
+		said, _ := s.try(done + "echo reached\n" + hangUp + step) // the step itself may fail
+		require.Contains(s.t, said, "reached\n", step)
+		done += step
+		if strings.HasPrefix(step, "echo ") { // it marks the script as finished
+			continue
+		}
+		s.run(done)
+		stopped()
+		steps++
+	}
+	s.run(script)
+	s.t.Logf("%s: interrupted in and after each of %d steps", command, steps)
+}
+
+// works requires that some manager leads, and that durable writes succeed.
+func (c *busy) works() {
+	c.eventually(func(t *assert.CollectT) {
+		assert.True(t, slices.ContainsFunc(c.hosts, func(h *host) bool {
+			if h.running == nil {
+				return false
+			}
+			_, err := h.try("cd /etc/shearpin; shearpin nodes")
+			return err == nil
+		}), "no manager leads")
+	})
+	c.awaitWrite()
+}
+
+func (c *busy) interrupted(flags string) {
+	c.then(flags, func() { c.interrupt("shearpin init "+flags, c.works) })
+}
+
+func TestReplacementsAreInterruptedAtEveryStep(t *testing.T) {
+	c := newBusy(t, 3, "--host n2=10.0.0.3")
+	c.spare()
+	c.interrupted("--retire n0 --host n3=10.0.0.4")
+	c.interrupted("--retire n1 --host n1=10.0.0.2")
+	c.hosts[2].cut()
+	c.interrupted("--retire n2 --host n4=10.0.0.1")
+	c.requireThreeManagers("10.0.0.1", "10.0.0.2", "10.0.0.4")
+}
+
+func TestTheOtherScriptsAreInterruptedAtEveryStep(t *testing.T) {
+	s := newSite(t, 4)
+	for _, h := range s.hosts {
+		h.install()
+	}
+	write, _ := smallInit(t, "")
+	s.interrupt(write+"; cat start.sh", func() {})
+	c := startWriting(s)
+	c.interrupted("--retire n0 --host n2=10.0.0.3")
+	c.interrupted("--managers 3 --host n3=10.0.0.4")
+	c.interrupted("--host n4=10.0.0.1")
+	c.interrupted("--renew")
+	c.interrupted("--retire n4")
+	c.requireThreeManagers("10.0.0.2", "10.0.0.3", "10.0.0.4")
+}

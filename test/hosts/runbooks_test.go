@@ -1,0 +1,129 @@
+package hosts
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// runbooks returns the commands of each runbook for a cluster that init made, by its heading.
+func runbooks(t *testing.T) map[string]string {
+	page, err := os.ReadFile("../../docs/runbooks.md")
+	require.NoError(t, err)
+	ours, _, _ := strings.Cut(string(page), "\n## Other setups\n")
+	books, title := map[string]string{}, ""
+	for i, part := range strings.Split(ours, "```") {
+		if commands, found := strings.CutPrefix(part, "sh\n"); i%2 == 1 && found {
+			books[title] += commands
+		} else if headings := regexp.MustCompile(`(?m)^#+ (.*)`).FindAllStringSubmatch(part, -1); i%2 == 0 && headings != nil {
+			title = headings[len(headings)-1][1]
+		}
+	}
+	return books
+}
+
+// follow types a runbook line by line, and requires the output that its comments show. own sets variables to other values than the page does.
+func (s *site) follow(title, own string) {
+	s.t.Helper()
+	book, variables := runbooks(s.t)[title], ""
+	require.NotEmpty(s.t, book, title)
+	for line := range strings.Lines(book) {
+		command, comment, _ := strings.Cut(line, " # ")
+		switch {
+		case regexp.MustCompile(`^\w+=`).MatchString(command):
+			variables += command + "\n" + own + "\n"
+		case strings.Contains(command, "systemctl"), strings.Contains(command, "apt-get"): // these print nothing, and their comments are remarks
+			s.run(variables + command)
+		default:
+			require.Contains(s.t, s.run(variables+command), strings.TrimSpace(comment), command)
+		}
+	}
+}
+
+func TestEveryRunbookIsFollowed(t *testing.T) {
+	files, err := filepath.Glob("*_test.go")
+	require.NoError(t, err)
+	var source []byte
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		require.NoError(t, err)
+		source = append(source, text...)
+	}
+	for title := range runbooks(t) {
+		assert.True(t, strings.Contains(string(source), `"`+title+`"`), "no test follows %q", title)
+	}
+}
+
+func (c *busy) runbook(title, own string, trouble func()) {
+	c.then(title, func() {
+		trouble()
+		c.follow(title, own)
+	})
+}
+
+func noTrouble() {}
+
+func TestRunbooksThatKeepTheMachines(t *testing.T) {
+	c := newBusy(t, 3, "--host n2=10.0.0.3")
+	c.runbook("A lost manager", "", func() {
+		c.hosts[0].run("systemctl stop shearpin shearpin-etcd")
+		c.awaitStatus("standbys are missing")
+	})
+	c.runbook("Rolling restart", "", noTrouble)
+	c.runbook("Upgrade engines", "", func() { c.hosts[0].run("ln -s /bin/true /usr/local/bin/apt-get") })
+	c.runbook("A rebalance that failed", "", func() {
+		c.run("shearpin throttle --bytes-per-second 1KiB; shearpin nodes edit n1 --weight 3; shearpin rebalance --detach")
+		c.hosts[1].run("systemctl stop shearpin-engine")
+		c.run("shearpin wait --idle; shearpin throttle --bytes-per-second 0")
+	})
+	c.runbook("A lost store", "", func() {
+		c.run("shearpin store backup shearpin.backup; shearpin rebalance --remove n2; shearpin init --host n2=10.0.0.3 > add.sh; sh add.sh")
+		for _, h := range c.hosts[1:] {
+			h.run("systemctl stop shearpin-etcd; rm -r /var/lib/shearpin-etcd/member")
+		}
+		c.awaitStatus("the store is unavailable")
+	})
+}
+
+// fillDisk moves a host's data and its journal to a small disk, and fills that with an old journal.
+func (c *busy) fillDisk(h *host) {
+	h.run(`systemctl stop shearpin-agent shearpin-engine
+		mkdir -p /small; mount -t tmpfs -o size=200M none /small; mkdir /small/journal; cp -a /var/lib/shearpin-engine /small/engine
+		mount --bind /small/engine /var/lib/shearpin-engine; mkdir /var/log/journal/$(cat /etc/machine-id).old; mount --bind /small/journal /var/log/journal/*.old
+		systemctl start shearpin-agent shearpin-engine`)
+	c.run("shearpin wait --healthy")
+	c.refill(h)
+}
+
+func (c *busy) refill(h *host) {
+	h.run("! cat /dev/zero > /small/journal/system@0000000000000001-0000000000000001.journal~")
+	c.awaitStatus("disk is full")
+}
+
+func TestRunbooksThatChangeTheMachines(t *testing.T) {
+	c := newBusy(t, 3, "--host n2=10.0.0.3")
+	c.runbook("Make room", "", func() { c.fillDisk(c.hosts[1]) })
+	c.runbook("Move to a larger disk", "", func() { c.spare(); c.refill(c.hosts[1]) })
+	c.runbook("Add a server group", "one=n4=10.0.0.2,rack-b two=n5=10.0.0.5,rack-b", func() { c.spare(); c.hosts[1].reinstall() })
+	c.runbook("Retire a machine", "node=n5", noTrouble)
+	c.runbook("Replace a node that works", "node=n4 new=n6=10.0.0.5", noTrouble) // a retired machine can be used again
+	c.runbook("Retire a machine", "node=n0", noTrouble)
+	c.requireThreeManagers("10.0.0.3", "10.0.0.4", "10.0.0.5")
+	assert.Empty(t, c.hosts[0].run("ps -o args= -u shearpin || true; ls /etc/shearpin"))
+}
+
+func TestTheOnlyManagerIsLostAndThreeTakeItsPlace(t *testing.T) {
+	c := newBusy(t, 3, "--host n2=10.0.0.3 --managers 1")
+	c.runbook("The only manager is lost", "", func() {
+		c.spare()
+		c.run("shearpin store backup shearpin.backup")
+		c.hosts[0].cut()
+	})
+	c.runbook("Grow to three managers", "new=n0=10.0.0.1", c.hosts[0].reinstall)
+	c.requireThreeManagers("10.0.0.1", "10.0.0.2", "10.0.0.4")
+}
