@@ -55,20 +55,14 @@ func (f *facts) unsafe() *cluster.UnsafeFailover {
 	nodes := lists.Union(f.request.Nodes, catalog.InMaps(f.docs, f.failedOver))
 	unsafe := &cluster.UnsafeFailover{Nodes: nodes, Lost: map[string][]uint16{}, Incomplete: map[string][]cluster.PossibleLoss{}}
 	for _, doc := range f.docs {
-		var takenOver []uint16
 		for vb, chain := range doc.Map {
 			if len(chain.Members()) > 0 && len(lists.Exclude(chain, nodes...)) == 0 {
 				unsafe.Lost[doc.Name] = append(unsafe.Lost[doc.Name], uint16(vb))
-			} else if doc.Target != nil && len(doc.Target[vb]) == 1 && slices.Contains(nodes, doc.Target[vb].Active()) {
-				takenOver = append(takenOver, uint16(vb)) // without replicas, such a node acknowledges durable writes by itself
 			}
 		}
 		accepted := func(l cluster.PossibleLoss) bool { return f.request.RiskDurable && l.Since.IsZero() }
 		if losses := slices.DeleteFunc(slices.Clone(f.losses[doc.Name]), accepted); len(losses) > 0 {
 			unsafe.Incomplete[doc.Name] = losses
-		}
-		if len(takenOver) > 0 {
-			unsafe.Incomplete[doc.Name] = append(unsafe.Incomplete[doc.Name], cluster.PossibleLoss{VBuckets: takenOver})
 		}
 	}
 	if len(unsafe.Lost)+len(unsafe.Incomplete) == 0 {

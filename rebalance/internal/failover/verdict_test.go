@@ -25,8 +25,6 @@ func TestVerdicts(t *testing.T) {
 		"no copy is left":               {func(f *facts) { f.request.Nodes = []string{"a", "b"} }, unsafe},
 		"the replica was failed over":   {func(f *facts) { f.failedOver = []string{"b"} }, unsafe},
 		"the last writes may be lost":   {func(f *facts) { f.losses = last }, unsafe},
-		"it may have taken over alone":  {func(f *facts) { f.docs[0].Map, f.docs[0].Target = vbmap.Map{{"b"}}, vbmap.Map{{"a"}} }, unsafe},
-		"a replica would have the same": {func(f *facts) { f.docs[0].Map, f.docs[0].Target = vbmap.Map{{"b", "c"}}, vbmap.Map{{"a", "c"}} }, nil},
 		"that is accepted":              {func(f *facts) { f.losses, f.request.RiskDurable = last, true }, nil},
 		"older writes are not":          {func(f *facts) { f.losses, f.request.RiskDurable = older, true }, unsafe},
 		"unless anything is":            {func(f *facts) { f.losses, f.request.AllowUnsafe = older, true }, nil},

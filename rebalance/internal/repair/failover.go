@@ -176,6 +176,9 @@ func (f *failover) replace(ctx context.Context) {
 	if l.gaps, err = f.observe(ctx, l.asked, l.answers); err == nil {
 		err = f.dismiss(ctx, l)
 	}
+	if err == nil {
+		err = f.recordTakenOver(ctx, l)
+	}
 	if err != nil {
 		f.failed(err)
 		return
@@ -329,5 +332,6 @@ func (f *failover) survey(ctx context.Context, survivors []string) (l *look, err
 
 // without returns what may be lost if nodes are failed over and only the copies that have answered remain.
 func (l *look) without(nodes []string) []cluster.PossibleLoss {
-	return l.gaps.without(nodes, l.doc.Map, l.inherited, func(node string) bool { _, answered := l.answers[node]; return answered })
+	losses := l.gaps.without(nodes, l.doc.Map, l.inherited, func(node string) bool { _, answered := l.answers[node]; return answered })
+	return append(losses, takenOver(l.doc, nodes, l.servedState)...)
 }

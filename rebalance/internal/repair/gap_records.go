@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
@@ -264,7 +265,12 @@ func (r *Repairer) Safety(ctx context.Context, doc store.BucketDoc, up func(node
 // KnownLosses returns the losses that [Repairer.DryRun] would report, going by the last query.
 func (r *Repairer) KnownLosses(ctx context.Context, doc store.BucketDoc, nodes []string, up func(node string) bool) (losses []cluster.PossibleLoss, err error) {
 	err = r.withGaps(ctx, doc, func(g *Gaps) bool {
-		losses = g.of.without(nodes, doc.Map, g.inherited, up)
+		losses = append(g.of.without(nodes, doc.Map, g.inherited, up), takenOver(doc, nodes, func(node string, vb uint16) mcbp.VBucketState {
+			if !up(node) {
+				return mcbp.VBucketMissing
+			}
+			return g.lags.last(node)[vb].State
+		})...)
 		return false
 	})
 	return losses, err

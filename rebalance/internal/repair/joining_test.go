@@ -1,0 +1,33 @@
+package repair
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+func TestWhenAJoiningNodeMayHaveWritesThatNoOtherNodeHas(t *testing.T) {
+	for name, c := range map[string]struct {
+		chain, target vbmap.Chain
+		nodes         []string
+		old           mcbp.VBucketState
+		want          bool
+	}{
+		"the old active is dead":          {vbmap.Chain{"a"}, vbmap.Chain{"x"}, []string{"x"}, mcbp.VBucketDead, true},
+		"its state is unknown":            {vbmap.Chain{"a"}, vbmap.Chain{"x"}, []string{"x"}, mcbp.VBucketMissing, true},
+		"it still serves":                 {vbmap.Chain{"a"}, vbmap.Chain{"x"}, []string{"x"}, mcbp.VBucketActive, false},
+		"it is failed over too":           {vbmap.Chain{"a", "b"}, vbmap.Chain{"x"}, []string{"a", "x"}, mcbp.VBucketActive, true},
+		"the whole vbucket is lost":       {vbmap.Chain{"a"}, vbmap.Chain{"x"}, []string{"a", "x"}, mcbp.VBucketDead, false},
+		"the new chain has a replica":     {vbmap.Chain{"a", "b"}, vbmap.Chain{"x", "b"}, []string{"x"}, mcbp.VBucketDead, false},
+		"another node is failed over":     {vbmap.Chain{"a"}, vbmap.Chain{"x"}, []string{"y"}, mcbp.VBucketDead, false},
+		"the active only drops a replica": {vbmap.Chain{"a", "b"}, vbmap.Chain{"a"}, []string{"a"}, mcbp.VBucketMissing, false},
+	} {
+		doc := store.BucketDoc{Map: vbmap.Map{c.chain}, Target: vbmap.Map{c.target}}
+		losses := takenOver(doc, c.nodes, func(string, uint16) mcbp.VBucketState { return c.old })
+		assert.Equal(t, c.want, len(losses) > 0, name)
+	}
+}
