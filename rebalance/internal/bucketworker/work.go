@@ -419,17 +419,43 @@ func (a *worker) tryEndStreams(ctx context.Context, r workercmd.EndStreams) erro
 	return a.replications.Retain(ctx, r.Epoch, r.Owner, retain)
 }
 
-// breakLinks closes the connections of replications. When it returns, the consumer's KV engine has ended their streams.
+// breakLinks closes the connections of replications. When it returns, the producers get no more acknowledgements over them.
 func (a *worker) breakLinks(ctx context.Context, links []dcp.ReplicationStatus) error {
 	var group errgroup.Group
 	for _, l := range links {
 		group.Go(func() error {
-			// Any vbucket on that connection will do.
-			if err := a.replications.Fence(ctx, uint16(l.Conn), l.Producer); err != nil {
+			if err := a.breakLink(ctx, l); err != nil {
 				return fmt.Errorf("replication %s→%s/%d is not broken: %w", l.Producer, a.node, l.Conn, err)
 			}
 			return nil
 		})
 	}
 	return group.Wait()
+}
+
+// confirmLimit is how long the consumer's engine gets to confirm that it has ended the streams of a closed connection.
+const confirmLimit = time.Second
+
+// breakLink doesn't insist on that confirmation, because it needs a new DCP connection, and those may hang while the engine answers everything
+// else. Without it, the engine may still apply frames that it has received. But it can't acknowledge them, so no durable write depends on them.
+func (a *worker) breakLink(ctx context.Context, l dcp.ReplicationStatus) error {
+	for {
+		waiting, cancel := context.WithTimeout(ctx, confirmLimit)
+		err := a.replications.Fence(waiting, uint16(l.Conn), l.Producer) // any vbucket on that connection will do
+		unconfirmed := err != nil && waiting.Err() != nil && ctx.Err() == nil
+		cancel()
+		if !unconfirmed {
+			return err
+		}
+		status, err := a.replications.Status(ctx)
+		if err != nil {
+			return err
+		}
+		if !slices.ContainsFunc(status.Links, func(now dcp.ReplicationStatus) bool {
+			return now.Producer == l.Producer && now.Conn == l.Conn && (now.State == "up" || now.State == "stopping")
+		}) {
+			a.log.Warn("end_of_streams_unconfirmed", "producer", l.Producer)
+			return nil
+		}
+	}
 }
