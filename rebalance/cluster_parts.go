@@ -21,6 +21,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/inspect"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/logs"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
@@ -93,7 +94,7 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	c.health = health.New(health.Options{
 		Nodes:   func() []string { return settings.NamesOf(c.members.All()) },
 		Buckets: func(node string) []string { return c.fleet.Buckets(node) }, Heard: func() map[string]time.Time { return c.fleet.Heard() },
-		Frozen: c.limits.Frozen, Log: config.Log,
+		Former: c.formerBuckets, Frozen: c.limits.Frozen, Log: config.Log,
 		Silent: func(is health.Node) error { return nodes.DownError(nodes.NodeStatus(is), nil) }, Changed: c.nodeChanged,
 	})
 	c.nodes = c.newNodes(documents, connect(c))
@@ -113,6 +114,16 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	c.autoFailover = c.newAutoFailover(snapshot)
 	c.inspector = c.newInspector(snapshot)
 	return c
+}
+
+// formerBuckets returns all buckets if a node was failed over, without reading the store.
+func (c *Cluster) formerBuckets(node string) (buckets []string) {
+	if member, _ := c.members.Member(node); member.Membership == FailedOver {
+		for _, other := range c.members.Active() {
+			buckets = lists.Union(buckets, c.fleet.Buckets(other.Name))
+		}
+	}
+	return buckets
 }
 
 // followSecrets takes the credentials out of the configuration, and lets [Cluster.Reconfigure] replace certificates.

@@ -235,6 +235,11 @@ func FailedOver(node string) Advice {
 	return Advice{"Bring " + node + " back, then rebalance", command("add-back", node)}
 }
 
+// BadDisk is for a node that was failed over, and whose disk is still full or failing.
+func BadDisk(node string) Advice {
+	return Advice{Text: "Free up space on the disk of " + node + ", or repair or replace the disk. Don't add the node back before that"}
+}
+
 // PartlyFailedOver is for a node that still has vbuckets, because its failover was refused for them.
 func PartlyFailedOver(node string) Advice {
 	return Advice{"The failover of " + node + " is incomplete. Repeat it", failover([]string{node})}

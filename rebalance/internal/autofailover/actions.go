@@ -12,7 +12,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
-	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 )
 
 // These run outside the mailbox of the process.
@@ -122,19 +121,22 @@ func (f *frame) confirms(a *attempt) error {
 	return f.refusal(a.nodes)
 }
 
-// rebuild starts the next part of a rebuild, or ends the rebuild if no more replicas can be built.
-func (s *Service) rebuild(ctx context.Context, f *frame) error {
+// rebuild starts the next part of a rebuild, or ends the rebuild if no more replicas can be built. failed are as in [schedule].
+func (s *Service) rebuild(ctx context.Context, f *frame, failed []planner.Copy) error {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	which, buckets := planner.NextRebuild(f.Buckets, s.Members.Active())
-	if which == planner.NoRebuild {
+	order, err := f.rebuildOrder(s.Members.Active(), failed)
+	if err != nil {
+		return err
+	}
+	if order.Rebuild == planner.NoRebuild {
 		return s.edit(ctx, func(h *catalog.Healing) {
 			if h.Rebuild != nil && *h.Rebuild == *f.Rebuild {
 				h.EndRebuild(f.At, rebuilt(f.Buckets))
 			}
 		})
 	}
-	if err := s.Planner.CheckRebuildRoom(ctx, f.Buckets, which); err != nil {
+	if err := s.Planner.CheckRebuildRoom(ctx, f.Buckets, order.Rebuild, order.Avoid); err != nil {
 		return err
 	}
 	now, err := s.frame(ctx, time.Now()) // somebody may have stepped in meanwhile
@@ -144,6 +146,5 @@ func (s *Service) rebuild(ctx context.Context, f *frame) error {
 	if err := now.rebuildObstacle(); err != nil {
 		return err
 	}
-	request := cluster.Request{Buckets: buckets, Who: who, Reason: "to rebuild the replicas"}
-	return s.Orchestrator.Start(ctx, s.Orchestrator.NewRun(), rebalancer.Order{Request: request, Rebuild: which})
+	return s.Orchestrator.Start(ctx, s.Orchestrator.NewRun(), order)
 }

@@ -67,6 +67,9 @@ type stage struct {
 	answer, meanwhile string
 	// rebuilds is how each rebuild ends.
 	rebuilds cluster.Outcome
+	// blocked are the copies that nodes refuse to build.
+	blocked  []planner.Copy
+	schedule schedule
 
 	told     *cluster.AutoFailoverDecision
 	obstacle string
@@ -154,8 +157,15 @@ func (s *stage) happen(words []string) {
 		s.failOver(words[1:])
 	case "rebalanced":
 		s.Rebuild = nil
-		rebalanceEnded(&s.Healing, &cluster.Report{Outcome: cluster.Outcome(what), Ended: s.At}, len(s.names(node.up)) == len(s.Nodes))
+		rebalanceEnded(&s.Healing, &cluster.Report{Outcome: cluster.Outcome(what), Ended: s.At}, len(s.names(node.up)) == len(s.Nodes), false)
 		s.sayf("the count is %d", s.Count)
+	case "blocked": // a node, and vbuckets of the bucket a
+		s.blocked = slices.DeleteFunc(s.blocked, func(c planner.Copy) bool { return c.Node == words[1] })
+		for _, word := range words[2:] {
+			vb, err := strconv.Atoi(word)
+			require.NoError(s.t, err)
+			s.blocked = append(s.blocked, planner.Copy{Bucket: "a", VB: uint16(vb), Node: words[1]})
+		}
 	case "rebuilds":
 		s.rebuilds = cluster.Outcome(what)
 	default:
@@ -217,6 +227,9 @@ func (s *stage) notice(second int) {
 func (s *stage) snapshot() *frame {
 	f := s.frame
 	f.Nodes = slices.Clone(f.Nodes)
+	for i, n := range f.Nodes {
+		f.Nodes[i].Heard = cmp.Or(s.pending[n.Name].Since, s.At)
+	}
 	return &f
 }
 
@@ -288,27 +301,40 @@ func (s *stage) failOver(nodes []string) {
 }
 
 func (s *stage) rebuild() {
-	if err := s.rebuildObstacle(); err != nil {
+	order, err := s.rebuildOrder(s.members, s.schedule.failed)
+	switch err = cmp.Or(s.rebuildObstacle(), err); {
+	case errors.Is(err, errOnlyFailedLeft):
+		s.sayf("%v", err)
+		retryLater(&s.Healing, s.At, s.schedule.exhausted())
+		return
+	case err != nil:
 		if err.Error() != s.obstacle {
 			s.obstacle = err.Error()
 			s.sayf("no rebuild: %s", err)
 		}
 		return
-	}
-	which, buckets := planner.NextRebuild(s.Buckets, s.members)
-	if which == planner.NoRebuild {
+	case order.Rebuild == planner.NoRebuild:
 		s.sayf("%s; the count is %d", rebuilt(s.Buckets), s.Count)
 		s.EndRebuild(s.At, rebuilt(s.Buckets))
 		return
 	}
 	report := &cluster.Report{ID: "r", Who: who, Outcome: s.rebuilds, Ended: s.At, Err: errors.New("no luck")}
 	for i, doc := range s.Buckets {
-		if filled := planner.Fill(doc.Map, s.members, which); s.rebuilds == cluster.Complete {
+		filled := planner.Fill(doc, s.members, order.Rebuild, order.Avoid)
+		for _, c := range s.blocked {
+			if c.Bucket == doc.Name && filled[c.VB].Contains(c.Node) && !doc.Map[c.VB].Contains(c.Node) {
+				report.Outcome = cluster.Failed
+				report.Err = &cluster.RebalanceError{Bucket: c.Bucket, Err: &cluster.MoveError{VB: c.VB, From: filled[c.VB].Active(), To: c.Node, Err: errors.New("blocked")}}
+				break
+			}
+		}
+		if report.Outcome == cluster.Complete {
 			report.Moves, s.Buckets[i].Map = report.Moves+len(vbmap.Diff(doc.Map, filled)), filled
 		}
 	}
-	s.sayf("rebuild of %s for %s: %s", strings.Join(buckets, " "), []string{planner.RebuildDurable: "durable writes", planner.RebuildAll: "the rest"}[which], s.rebuilds)
-	rebalanceEnded(&s.Healing, report, true)
+	purpose := []string{planner.RebuildDurable: "durable writes", planner.RebuildAll: "the rest"}[order.Rebuild]
+	s.sayf("rebuild of %s for %s: %s", strings.Join(order.Buckets, " "), purpose, report.Outcome)
+	rebalanceEnded(&s.Healing, report, true, s.schedule.ended(report))
 }
 
 // tell adds the incidents.

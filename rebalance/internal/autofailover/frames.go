@@ -27,7 +27,9 @@ func (s *Service) frame(ctx context.Context, now time.Time) (*frame, error) {
 	for _, m := range doc.Members {
 		if m.Membership == cluster.Active {
 			peer, _ := s.Agents.Peer(m.Name)
-			f.Nodes = append(f.Nodes, node{Node: s.Health.Node(m.Name), HasAgent: m.Agent != "", Connected: peer.State == remote.Connected})
+			f.Nodes = append(f.Nodes, node{
+				Node: s.Health.Node(m.Name), Heard: s.Health.LastHeard(m.Name), HasAgent: m.Agent != "", Connected: peer.State == remote.Connected,
+			})
 		} else if slices.ContainsFunc(f.Incidents, func(i cluster.Incident) bool { return i.Refused == "" && slices.Contains(i.Nodes, m.Name) }) {
 			failedOver = append(failedOver, m.Name)
 		}

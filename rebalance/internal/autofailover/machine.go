@@ -16,6 +16,8 @@ const (
 	// frameEvery is the usual time between two frames. After more than frameGap, the manager may have been suspended.
 	frameEvery = time.Second
 	frameGap   = 3 * time.Second
+	// firstWait is the first pause while answers of nodes are awaited. The pauses then double, up to frameEvery.
+	firstWait = 10 * time.Millisecond
 	// steady is how long no other node may have gone down or come back, so that nodes that fail together are decided on together.
 	steady = 5 * time.Second
 	// checkAgain is the longest time between two checks of the same nodes. The first pause is frameEvery, and each doubles.
@@ -147,8 +149,31 @@ func (m *machine) dueAt() time.Time {
 	return all
 }
 
+// awaited returns the nodes with copies that a decision which is due has to wait for, because they may have gone down too. A killed engine is
+// noticed at once, but silence only counts after a while, and may then have to be confirmed.
+func (m *machine) awaited() []string {
+	f, due := &m.last, m.dueAt()
+	if len(m.down) == 0 || f.At.Before(due) || f.At.Sub(due) > 2*f.Frozen {
+		return nil
+	}
+	names := f.names(func(n node) bool {
+		if n.suspect() {
+			return !n.down() && f.At.Sub(m.since[n.Name]) <= f.Frozen+probeTimeout
+		}
+		// A node with either problem gives no answers, but is known to be alive.
+		return n.State == cluster.NodeUp && n.Problem != cluster.NodeSlow && n.Problem != cluster.NodeNoAgent && n.Heard.Before(due)
+	})
+	if len(names) == 0 {
+		return nil
+	}
+	return catalog.InChains(f.Buckets, names)
+}
+
 // due returns the nodes to decide on, or nil.
 func (m *machine) due() (nodes []string) {
+	if len(m.awaited()) > 0 {
+		return nil
+	}
 	for _, name := range m.down {
 		if !m.last.At.Before(m.dueAt()) && m.last.At.Sub(m.since[name]) >= m.last.Settings.After.Duration() {
 			nodes = append(nodes, name)
@@ -159,8 +184,11 @@ func (m *machine) due() (nodes []string) {
 
 // wait returns the time until the next frame is needed.
 func (m *machine) wait() time.Duration {
-	if left := m.dueAt().Sub(m.last.At); len(m.down) > 0 && left > 0 {
+	switch left := m.dueAt().Sub(m.last.At); {
+	case len(m.down) > 0 && left > 0:
 		return min(left, frameEvery)
+	case len(m.awaited()) > 0:
+		return min(max(-left, firstWait), frameEvery)
 	}
 	return frameEvery
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
 )
 
 // Name is the name of the process.
@@ -87,6 +88,11 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 			p.look(c, now)
 		}
 	case rebuildTried:
+		if errors.Is(m.err, errOnlyFailedLeft) {
+			cause := p.schedule.exhausted()
+			p.record(c, func(h *catalog.Healing) { retryLater(h, now, cause) })
+			break
+		}
 		p.schedule.rebuildTried(m.err, now)
 		p.hinder(m.err)
 	case edited:
@@ -122,6 +128,8 @@ func (p *process) look(c *actors.Context, now time.Time) {
 		}
 		if nodes := p.machine.see(f); nodes != nil {
 			p.begin(c, f, nodes)
+		} else if awaited := p.machine.awaited(); len(awaited) > 0 {
+			health.CheckNow(c.System(), awaited)
 		}
 	}
 	if len(p.edits) > 0 {
@@ -137,7 +145,8 @@ func (p *process) look(c *actors.Context, now time.Time) {
 	case hindered:
 		p.hinder(f.rebuildObstacle())
 	case startRebuild:
-		c.Go(func(ctx context.Context) any { return rebuildTried{p.rebuild(ctx, f)} })
+		failed := slices.Clone(p.schedule.failed)
+		c.Go(func(ctx context.Context) any { return rebuildTried{p.rebuild(ctx, f, failed)} })
 	}
 }
 
@@ -191,7 +200,8 @@ func (p *process) hear(c *actors.Context, event cluster.Event) {
 		docs, err := p.Buckets.List(c.Ctx())
 		allWell := err == nil && len(e.Report.Buckets) >= len(docs) &&
 			!slices.ContainsFunc(p.Members.Active(), func(n cluster.Node) bool { return p.Health.Node(n.Name).State != cluster.NodeUp })
-		p.record(c, func(h *catalog.Healing) { rebalanceEnded(h, &e.Report, allWell) })
+		goesOn := p.schedule.ended(&e.Report)
+		p.record(c, func(h *catalog.Healing) { rebalanceEnded(h, &e.Report, allWell, goesOn) })
 	}
 }
 

@@ -9,6 +9,8 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -57,8 +59,53 @@ func (f *frame) rebuildObstacle() error {
 	return nil
 }
 
+// errOnlyFailedLeft means that the rebuild has built all replicas but those that it has already failed to build.
+var errOnlyFailedLeft = errors.New("only replicas that have failed are left to build")
+
+// rebuildOrder returns the next part of the rebuild, which leaves out full nodes and the copies that have failed. Its Rebuild is
+// [planner.NoRebuild] if the rebuild is done.
+func (f *frame) rebuildOrder(members []cluster.Node, failed []planner.Copy) (rebalancer.Order, error) {
+	full := f.names(func(n node) bool { return n.Problem == cluster.NodeFull || n.Problem == cluster.NodeDiskFailing })
+	order := rebalancer.Order{Request: cluster.Request{Who: who, Reason: "to rebuild the replicas"}, Avoid: planner.Avoid{Nodes: full, Copies: failed}}
+	possible := func(avoid planner.Avoid) bool {
+		which, _ := planner.NextRebuild(f.Buckets, members, avoid)
+		return which != planner.NoRebuild
+	}
+	switch order.Rebuild, order.Buckets = planner.NextRebuild(f.Buckets, members, order.Avoid); {
+	case order.Rebuild != planner.NoRebuild:
+	case possible(planner.Avoid{Nodes: full}):
+		return order, errOnlyFailedLeft
+	case possible(planner.Avoid{}):
+		return order, fmt.Errorf("the missing replicas can only go to nodes that are full or have a failing disk: %s", strings.Join(full, ", "))
+	}
+	return order, nil
+}
+
+// failedCopy returns the new copy that a rebuild has failed to build, unless a whole node is to blame.
+func failedCopy(err error) (_ planner.Copy, found bool) {
+	bucket, inBucket := errors.AsType[*cluster.RebalanceError](err)
+	move, inMove := errors.AsType[*cluster.MoveError](err)
+	if !inBucket || !inMove || errors.As(err, new(*cluster.NodeDownError)) {
+		return planner.Copy{}, false
+	}
+	failed := planner.Copy{Bucket: bucket.Bucket, VB: move.VB, Node: move.To}
+	if on, named := errors.AsType[*cluster.NodeError](move); named && on.Node != move.From { // a move may build several copies
+		failed.Node = on.Node
+	}
+	return failed, true
+}
+
+// retryLater counts a failure of the rebuild, which makes it pause.
+func retryLater(h *catalog.Healing, at time.Time, cause error) {
+	if h.Rebuild != nil {
+		h.Rebuild = &catalog.PendingRebuild{Since: at.UTC().Round(0), Failures: h.Rebuild.Failures + 1}
+		h.TellFailover(at, fmt.Sprintf("the rebuild has failed, and will be tried again: %v", cause))
+	}
+}
+
 // rebalanceEnded updates the state after any rebalance. allWell means that it has covered all buckets, and that all active members are up.
-func rebalanceEnded(h *catalog.Healing, r *cluster.Report, allWell bool) {
+// goesOn is the result of [schedule.ended].
+func rebalanceEnded(h *catalog.Healing, r *cluster.Report, allWell, goesOn bool) {
 	switch {
 	case r.Who != who:
 		if r.Outcome == cluster.Complete && r.Type != cluster.GracefulFailoverType && allWell && h.Count > 0 {
@@ -70,8 +117,9 @@ func rebalanceEnded(h *catalog.Healing, r *cluster.Report, allWell bool) {
 		h.TellFailover(r.Ended, fmt.Sprintf("rebalance %s has built replicas for %s", r.ID, count(r.Moves, "vbucket")))
 	case r.Outcome != cluster.Failed:
 		h.EndRebuild(r.Ended, "the rebuild was stopped, so the replicas are left to the next rebalance")
+	case goesOn:
+		h.TellFailover(r.Ended, fmt.Sprintf("a replica could not be built, so the rebuild goes on with other nodes and vbuckets: %v", r.Err))
 	default:
-		h.Rebuild = &catalog.PendingRebuild{Since: r.Ended.UTC().Round(0), Failures: h.Rebuild.Failures + 1}
-		h.TellFailover(r.Ended, fmt.Sprintf("the rebuild has failed, and will be tried again: %v", r.Err))
+		retryLater(h, r.Ended, r.Err)
 	}
 }

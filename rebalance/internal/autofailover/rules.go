@@ -43,6 +43,8 @@ type frame struct {
 // node is an active member.
 type node struct {
 	health.Node
+	// Heard is when it last answered, if it is up.
+	Heard time.Time
 	// HasAgent means that it has an agent, and Connected that the agent answers.
 	HasAgent, Connected bool
 	// Witnesses are the other nodes whose agents confirm that its engine is silent, if its own agent doesn't answer.
@@ -126,10 +128,6 @@ func (f *frame) otherCopies(nodes []string) error {
 	var silent, successors []string
 	for _, doc := range f.Buckets {
 		for vb, chain := range doc.Map {
-			// Without replicas, a node that has taken a vbucket over acknowledges durable writes by itself.
-			if doc.Target != nil && len(doc.Target[vb]) == 1 && slices.Contains(nodes, doc.Target[vb].Active()) {
-				return refuse(cluster.RefusedNoCopy, "%s may have taken over vb %d of %q, which has no replica", doc.Target[vb].Active(), vb, doc.Name)
-			}
 			if !slices.ContainsFunc(nodes, chain.Contains) {
 				continue
 			}

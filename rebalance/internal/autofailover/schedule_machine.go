@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/planner"
 )
 
 // schedule decides when background work starts: probes of engines, and attempts to rebuild the replicas.
@@ -15,6 +16,10 @@ type schedule struct {
 	// nextRebuild is when a rebuild may be tried again. starting means that an attempt is under way.
 	nextRebuild time.Time
 	starting    bool
+	// failed are the copies that the rebuild has failed to build since its last pause, and cause is the latest error. They aren't stored: the
+	// next manager finds them by trying.
+	failed []planner.Copy
+	cause  error
 }
 
 // probe is what other agents have found when they tried the engine of a node.
@@ -72,6 +77,9 @@ const (
 // nextStep decides about the rebuild. checking means that a failover is being checked, which goes first.
 func (s *schedule) nextStep(f *frame, checking bool) rebuildStep {
 	switch {
+	case f.Rebuild == nil:
+		s.failed = nil
+		return noRebuild
 	case !f.rebuildDue():
 		return noRebuild
 	case s.starting || checking || f.At.Before(s.nextRebuild):
@@ -88,6 +96,29 @@ func (s *schedule) rebuildTried(err error, now time.Time) {
 	if s.starting = false; err != nil {
 		s.postpone(now)
 	}
+}
+
+// mostFailed is how many copies may fail before the rebuild pauses. With that many, the cause is unlikely to be in single vbuckets.
+const mostFailed = 16
+
+// ended takes the report of any rebalance. It reports whether that is a failed rebuild which goes on at once, without the copy that has failed.
+func (s *schedule) ended(r *cluster.Report) (goesOn bool) {
+	if r.Who != who || r.Outcome != cluster.Failed {
+		return false
+	}
+	failed, found := failedCopy(r.Err)
+	if !found || len(s.failed) == mostFailed {
+		s.failed = nil
+		return false
+	}
+	s.failed, s.cause = append(s.failed, failed), r.Err
+	return true
+}
+
+// exhausted takes [errOnlyFailedLeft] as the result of an attempt, and returns why copies have failed. After the pause, all are tried again.
+func (s *schedule) exhausted() (cause error) {
+	s.starting, s.failed = false, nil
+	return s.cause
 }
 
 // postpone delays the next attempt.

@@ -26,6 +26,8 @@ const (
 	looking      = 4
 	// loadTime is how long a bucket may be missing before the node counts as down. New buckets take a moment to load.
 	loadTime = 3 * time.Second
+	// noRoom is the free space, in bytes, below which a disk can't take a bucket.
+	noRoom = 1 << 20
 )
 
 // machine decides which nodes are up. Its inputs are answers, failures, and when nodes last sent anything. It also decides which node is
@@ -152,6 +154,16 @@ func (m *machine) ask(now time.Time) (effects []effect) {
 		begin(n)
 	}
 	return effects
+}
+
+// hurry returns checks for those of the nodes that are connected and aren't being checked, whether or not they are due.
+func (m *machine) hurry(names []string, now time.Time) []effect {
+	for _, name := range names {
+		if n := m.nodes[name]; n != nil && n.connected {
+			n.next = now
+		}
+	}
+	return m.ask(now)
 }
 
 // inspect returns the nodes whose buckets to check now. Buckets that are being loaded are always checked in time.
@@ -409,6 +421,9 @@ func (m *machine) verdict(n *node, now time.Time) Node {
 	}
 	if n.Full != "" {
 		return Node{State: cluster.NodeUp, Problem: cluster.NodeFull, Reason: n.Full, Since: now}
+	}
+	if disk := n.Machine.Disk; len(n.look.signs) == 0 && disk.Size > 0 && disk.Free < noRoom { // without a bucket, no write can fail
+		return Node{State: cluster.NodeUp, Problem: cluster.NodeFull, Reason: "its disk is full", Since: now}
 	}
 	if n.Unreadable != "" {
 		return Node{State: cluster.NodeUp, Problem: cluster.NodeDiskFailing, Reason: n.Unreadable, Since: now}

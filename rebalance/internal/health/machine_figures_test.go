@@ -96,3 +96,15 @@ func TestBothPoolsOfConnectionsAreRead(t *testing.T) {
 	want := cluster.NodeConnections{User: cluster.ConnectionPool{Open: 18, Limit: 60000}, System: cluster.ConnectionPool{Open: 12, Limit: 5000}}
 	assert.Equal(t, want, total(map[string]Usage{"a": u, "b": u}).Connections)
 }
+
+// A restarted engine gets no buckets while its node is failed over, so no write fails there.
+func TestANodeWithoutBucketsIsFullIfItsDiskIs(t *testing.T) {
+	m, now := newMachine(5*time.Second), time.Unix(1000, 0)
+	m.tick([]string{"n1"}, now)
+	m.opened("n1", "8.0.1", now)
+	for free, want := range map[uint64]cluster.NodeProblem{0: cluster.NodeFull, gib / 100: ""} {
+		m.measured("n1", reading{Report: hoststat.Report{Disk: hoststat.Space{Size: gib, Free: free}}})
+		m.inspected("n1", nil, map[string]Usage{}, nil, now)
+		assert.Equal(t, want, m.nodes["n1"].Problem)
+	}
+}

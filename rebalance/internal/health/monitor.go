@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/supervisor"
 )
 
@@ -36,6 +37,8 @@ type Options struct {
 	Nodes func() []string
 	// Buckets returns the buckets that a node should have.
 	Buckets func(node string) []string
+	// Former returns the buckets that a node may still have although it was failed over. Only they show whether its disk works. It may be nil.
+	Former func(node string) []string
 	// Connect connects to a node. The address may have changed since the last call. If it is nil, no node is checked.
 	Connect func(ctx context.Context, node string) (Connection, error)
 	// Heard returns when nodes last sent something over connections that do not go through [Monitor.Listen]. It must not
@@ -146,6 +149,13 @@ func (m *Monitor) hear(node string) {
 
 const processName = "health"
 
+// CheckNow has nodes checked without waiting for their turn. Their answers show in [Monitor.LastHeard].
+func CheckNow(system *actors.System, nodes []string) {
+	if pid := system.Whereis(processName); pid != nil {
+		pid.Send(hurry{nodes})
+	}
+}
+
 // Child describes the process that checks the nodes.
 func (m *Monitor) Child() supervisor.ChildSpec {
 	return supervisor.Worker(processName, func() actors.Process {
@@ -168,6 +178,7 @@ const tickTime = 200 * time.Millisecond
 // The messages of the process.
 type (
 	tick     struct{}
+	hurry    struct{ names []string }
 	answered struct{ name string }
 	// opened says that a node has accepted a connection.
 	opened struct {
@@ -209,6 +220,8 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 			p.listen()
 		}
 		p.perform(c, p.machine.tick(names, now))
+	case hurry:
+		p.perform(c, p.machine.hurry(m.names, now))
 	case opened:
 		if p.machine.nodes[m.name] == nil {
 			_ = m.connection.Close()
@@ -338,6 +351,10 @@ const inspectLimit = 3 * time.Second
 
 func (p *process) inspect(c *actors.Context, e inspect) {
 	connection, buckets := p.connections[e.Name], p.Buckets(e.Name)
+	var former []string
+	if len(buckets) == 0 && p.Former != nil {
+		former = p.Former(e.Name)
+	}
 	c.Go(func(ctx context.Context) any {
 		ctx, cancel := context.WithTimeout(ctx, inspectLimit)
 		defer cancel()
@@ -346,9 +363,27 @@ func (p *process) inspect(c *actors.Context, e inspect) {
 		if e.Usage && found.err == nil && len(found.unready) == 0 {
 			found.usage, found.err = connection.Usage(ctx, buckets)
 		}
+		if e.Usage && found.err == nil && len(former) > 0 {
+			found.usage, found.err = formerUsage(ctx, connection, former)
+		}
 		found.machine = p.measure(ctx, e.Name, connection)
 		return found
 	})
+}
+
+// formerUsage returns the usage of those buckets that a failed-over node still has. Its memory never counts as full, because only the
+// rebalance that brings the node back frees any.
+func formerUsage(ctx context.Context, connection Connection, buckets []string) (map[string]Usage, error) {
+	unready, err := connection.Unready(ctx, buckets)
+	if err != nil {
+		return nil, err
+	}
+	usage, err := connection.Usage(ctx, lists.Exclude(buckets, lists.SortedKeys(unready)...))
+	for bucket, is := range usage {
+		is.Memory.Full = 0
+		usage[bucket] = is
+	}
+	return usage, err
 }
 
 // measure returns nil if there is no report. A node's health doesn't depend on one.

@@ -7,6 +7,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/repair"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -52,10 +53,7 @@ func neededFor(e *cluster.UnsafeFailover, docs []store.BucketDoc) (nodes []strin
 			vbs = append(vbs, loss.VBuckets...)
 		}
 		for _, vb := range vbs {
-			nodes = lists.Union(nodes, doc.Map[vb].Members())
-			if doc.Target != nil && len(doc.Target[vb]) == 1 { // it may have taken over
-				nodes = lists.Union(nodes, doc.Target[vb].Members())
-			}
+			nodes = lists.Union(nodes, doc.Map[vb].Members(), []string{repair.SoleSuccessor(doc, vb)})
 		}
 	}
 	return lists.Intersect(e.Nodes, nodes)
@@ -64,7 +62,7 @@ func neededFor(e *cluster.UnsafeFailover, docs []store.BucketDoc) (nodes []strin
 // adviceForMissingCopies returns how to bring back failed-over nodes and missing replicas, when all nodes named in maps are up. held means
 // that vbuckets are left alone: what happens to them must be decided before a rebalance. safe reports whether a node can be failed over.
 func adviceForMissingCopies(docs []store.BucketDoc, members []cluster.Member, statuses []cluster.NodeStatus, held bool, safe func(node string) bool) (ways []cluster.Remedy) {
-	var active, failedOver []string
+	var active, failedOver, full []string
 	for _, m := range members {
 		if m.Membership == cluster.Active {
 			active = append(active, m.Name)
@@ -74,7 +72,11 @@ func adviceForMissingCopies(docs []store.BucketDoc, members []cluster.Member, st
 		if len(catalog.InMaps(docs, []string{m.Name})) > 0 && safe(m.Name) {
 			ways = append(ways, cluster.Remedy(advice.PartlyFailedOver(m.Name)))
 		}
-		if slices.ContainsFunc(statuses, func(n cluster.NodeStatus) bool { return n.Node == m.Name && n.State == cluster.NodeUp }) {
+		switch i := slices.IndexFunc(statuses, func(n cluster.NodeStatus) bool { return n.Node == m.Name }); {
+		case i < 0 || statuses[i].State != cluster.NodeUp:
+		case statuses[i].Problem == cluster.NodeFull || statuses[i].Problem == cluster.NodeDiskFailing:
+			full = append(full, m.Name) // adding it back would cancel the rebuild, and the rebalance would fail
+		default:
 			ways = append(ways, cluster.Remedy(advice.FailedOver(m.Name)))
 		}
 	}
@@ -90,14 +92,19 @@ func adviceForMissingCopies(docs []store.BucketDoc, members []cluster.Member, st
 		}
 	}
 	switch {
-	case len(ways) == 0 && lost && len(failedOver) > 0:
-		return []cluster.Remedy{cluster.Remedy(advice.Lost(failedOver[0])), cluster.Remedy(advice.GiveUp(failedOver[0]))}
-	case len(ways) == 0 && returned:
-		return []cluster.Remedy{cluster.Remedy(advice.LostReturned())}
-	case len(ways) > 0 || held || lost || !short:
-		return ways
+	case len(ways) > 0:
+	case lost && len(failedOver) > 0:
+		ways = []cluster.Remedy{cluster.Remedy(advice.Lost(failedOver[0])), cluster.Remedy(advice.GiveUp(failedOver[0]))}
+	case returned:
+		ways = []cluster.Remedy{cluster.Remedy(advice.LostReturned())}
+	case held || lost || !short:
 	case room:
-		return []cluster.Remedy{cluster.Remedy(advice.TooFewReplicas())}
+		ways = []cluster.Remedy{cluster.Remedy(advice.TooFewReplicas())}
+	default:
+		ways = []cluster.Remedy{cluster.Remedy(advice.TooFewNodes(lists.Exclude(failedOver, full...)))}
 	}
-	return []cluster.Remedy{cluster.Remedy(advice.TooFewNodes(failedOver))}
+	for _, node := range full {
+		ways = append(ways, cluster.Remedy(advice.BadDisk(node)))
+	}
+	return ways
 }

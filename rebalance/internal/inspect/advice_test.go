@@ -105,6 +105,20 @@ func TestWhatToDoAboutMissingCopies(t *testing.T) {
 	}
 }
 
+func TestANodeWithAFullDiskIsNotAdvisedBack(t *testing.T) {
+	for want, active := range map[string][]string{"shearpin rebalance": {"n0", "n1"}, "shearpin nodes add NAME=HOST:PORT": {"n0"}} {
+		members := []cluster.Member{{Node: cluster.Node{Name: "n9"}, Membership: cluster.FailedOver}}
+		for _, node := range active {
+			members = append(members, cluster.Member{Node: cluster.Node{Name: node}, Membership: cluster.Active})
+		}
+		statuses := []cluster.NodeStatus{{Node: "n9", State: cluster.NodeUp, Problem: cluster.NodeFull}}
+		ways := adviceForMissingCopies([]store.BucketDoc{{Replicas: 1, Map: vbmap.Map{{"n0", ""}}}}, members, statuses, false, nil)
+		require.Len(t, ways, 2)
+		assert.Equal(t, want, ways[0].Command)
+		assert.Equal(t, cluster.Remedy{Text: "Free up space on the disk of n9, or repair or replace the disk. Don't add the node back before that"}, ways[1])
+	}
+}
+
 // withoutCopies returns the vbuckets that only nodes have, or nil.
 func withoutCopies(docs []store.BucketDoc, nodes []string) *cluster.UnsafeFailover {
 	lost := map[string][]uint16{}

@@ -25,11 +25,26 @@ const (
 	RebuildAll
 )
 
+// Copy names a vbucket on a node.
+type Copy struct {
+	Bucket string
+	VB     uint16
+	Node   string
+}
+
+// Avoid says where a rebuild must not put replicas.
+type Avoid struct {
+	Nodes  []string
+	Copies []Copy
+}
+
+func (a Avoid) has(c Copy) bool { return slices.Contains(a.Nodes, c.Node) || slices.Contains(a.Copies, c) }
+
 // Fill returns a map whose empty places are filled as far as there are nodes. Nothing else changes, and only nodes that already have copies get
 // more. Each place goes to a group that the chain lacks if possible, and there to the node with the fewest copies for its weight.
-func Fill(m vbmap.Map, members []cluster.Node, which Rebuild) vbmap.Map {
+func Fill(doc store.BucketDoc, members []cluster.Node, which Rebuild, avoid Avoid) vbmap.Map {
 	copies, groups := map[string]int{}, map[string]string{}
-	for _, chain := range m {
+	for _, chain := range doc.Map {
 		for _, node := range chain.Members() {
 			copies[node]++
 		}
@@ -38,8 +53,8 @@ func Fill(m vbmap.Map, members []cluster.Node, which Rebuild) vbmap.Map {
 	for _, n := range members {
 		groups[n.Name] = n.Group
 	}
-	filled := m.Clone()
-	for _, chain := range filled {
+	filled := doc.Map.Clone()
+	for vb, chain := range filled {
 		has := len(chain.Members())
 		if has == 0 || which == RebuildDurable && repair.Majority(has, len(chain)) {
 			continue
@@ -48,7 +63,9 @@ func Fill(m vbmap.Map, members []cluster.Node, which Rebuild) vbmap.Map {
 			return len(slices.DeleteFunc(chain.Members(), func(other string) bool { return n.Group == "" || groups[other] != n.Group }))
 		}
 		for place := has; place < len(chain); place++ {
-			free := slices.DeleteFunc(slices.Clone(members), func(n cluster.Node) bool { return chain.Contains(n.Name) })
+			free := slices.DeleteFunc(slices.Clone(members), func(n cluster.Node) bool {
+				return chain.Contains(n.Name) || avoid.has(Copy{doc.Name, uint16(vb), n.Name})
+			})
 			if len(free) == 0 {
 				break
 			}
@@ -64,10 +81,10 @@ func Fill(m vbmap.Map, members []cluster.Node, which Rebuild) vbmap.Map {
 
 // NextRebuild returns which chains to fill next, and in which buckets. Those that take no durable writes come first. It returns [NoRebuild] if no
 // place can be filled.
-func NextRebuild(docs []store.BucketDoc, members []cluster.Node) (which Rebuild, buckets []string) {
+func NextRebuild(docs []store.BucketDoc, members []cluster.Node, avoid Avoid) (which Rebuild, buckets []string) {
 	for _, which := range []Rebuild{RebuildDurable, RebuildAll} {
 		for _, doc := range docs {
-			if len(vbmap.Diff(doc.Map, Fill(doc.Map, members, which))) > 0 {
+			if len(vbmap.Diff(doc.Map, Fill(doc, members, which, avoid))) > 0 {
 				buckets = append(buckets, doc.Name)
 			}
 		}
@@ -79,11 +96,11 @@ func NextRebuild(docs []store.BucketDoc, members []cluster.Node) (which Rebuild,
 }
 
 // CheckRebuildRoom returns a *[cluster.NoRoomError] if nodes certainly lack memory or disk for a rebuild.
-func (p *Planner) CheckRebuildRoom(ctx context.Context, docs []store.BucketDoc, which Rebuild) error {
+func (p *Planner) CheckRebuildRoom(ctx context.Context, docs []store.BucketDoc, which Rebuild, avoid Avoid) error {
 	var judged []capacity.Bucket
 	for _, doc := range docs {
 		has := p.Nodes.survey(ctx, doc.Name, lists.Union(doc.Servers))
-		judged = append(judged, p.Nodes.judged(ctx, doc, Fill(doc.Map, p.Members.Active(), which), has))
+		judged = append(judged, p.Nodes.judged(ctx, doc, Fill(doc, p.Members.Active(), which, avoid), has))
 	}
 	return cmp.Or(ctx.Err(), shortage(capacity.Judge(judged)))
 }

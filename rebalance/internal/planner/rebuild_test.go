@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/seeds"
 )
@@ -26,7 +27,7 @@ func TestFillOnlyAddsReplicas(t *testing.T) {
 		require.NoError(t, err)
 		m = vbmap.Failover(m, "n0")
 		before := m.Clone()
-		filled := Fill(m, append(members[1:], cluster.Node{Name: "new", Group: "new"}), RebuildAll)
+		filled := Fill(store.BucketDoc{Map: m}, append(members[1:], cluster.Node{Name: "new", Group: "new"}), RebuildAll, Avoid{})
 		require.Equal(t, before, m)
 		copies := map[string]int{}
 		for vb, chain := range filled {
@@ -50,5 +51,5 @@ func TestFillOnlyAddsReplicas(t *testing.T) {
 func TestFillBeginsWithChainsThatTakeNoDurableWrites(t *testing.T) {
 	members := []cluster.Node{{Name: "a"}, {Name: "b"}, {Name: "c", Weight: 9}, {Name: "d"}}
 	m := vbmap.Map{{"a", "", ""}, {"b", "c", ""}, {"", "", ""}, {"d", "c", "b"}}
-	assert.Equal(t, vbmap.Map{{"a", "c", "d"}, {"b", "c", ""}, {"", "", ""}, {"d", "c", "b"}}, Fill(m, members, RebuildDurable))
+	assert.Equal(t, vbmap.Map{{"a", "c", "d"}, {"b", "c", ""}, {"", "", ""}, {"d", "c", "b"}}, Fill(store.BucketDoc{Map: m}, members, RebuildDurable, Avoid{}))
 }

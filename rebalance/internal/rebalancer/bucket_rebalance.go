@@ -30,8 +30,9 @@ type bucketWork struct {
 	keep []string
 	// graceful are the nodes of a graceful failover. They keep their copies, but none stays active.
 	graceful []string
-	// rebuild is as in [Order].
+	// rebuild and avoid are as in [Order].
 	rebuild planner.Rebuild
+	avoid   planner.Avoid
 	// planned is the plan to execute, nil if there is none.
 	planned *cluster.Plan
 	// targets are as in [Order].
@@ -166,7 +167,7 @@ func (w *bucketWork) target(ctx context.Context, doc store.BucketDoc, kept []clu
 		return planner.GracefulTarget(doc, w.graceful)
 	}
 	if w.rebuild != planner.NoRebuild {
-		return planner.Fill(doc.Map, kept, w.rebuild), nil
+		return planner.Fill(doc, kept, w.rebuild, w.avoid), nil
 	}
 	if target, ok := givenTarget(w.targets, doc, kept); ok {
 		return target, nil

@@ -67,8 +67,9 @@ type Order struct {
 	cluster.Request
 	// Graceful makes it a graceful failover of these nodes: they become replicas only, and are failed over at the end.
 	Graceful []string
-	// Rebuild makes it fill empty places in chains, and nothing else.
+	// Rebuild makes it fill empty places in chains, and nothing else. Avoid says where it must not put replicas.
 	Rebuild planner.Rebuild
+	Avoid   planner.Avoid
 	// Targets are the maps to move to, by bucket, if an earlier rebalance has already chosen them.
 	Targets map[string]vbmap.Map
 	// First, Fruitless and Paused are set if this continues another rebalance. First is the ID of the first one, and Fruitless

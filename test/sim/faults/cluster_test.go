@@ -81,9 +81,11 @@ type machine struct {
 	frozen    bool
 	// isolated means that the manager hears nothing of the machine, not even through other nodes.
 	isolated bool
-	// faults are those of an embedded engine. badDisk is one of them, or nil.
-	faults  *fault.Script
-	badDisk *fault.Fault
+	// faults are those of an embedded engine. badDisk and deaf are among them, or nil.
+	faults        *fault.Script
+	badDisk, deaf *fault.Fault
+	// ballast is the file that fills the small disk of a real engine.
+	ballast string
 	// saved is a folder with an earlier copy of the engine's files.
 	saved string
 	// daemon says how to start a real engine.
@@ -219,14 +221,6 @@ func (w *world) freeze(m *machine, frozen bool) {
 		m.engine.Resume()
 	}
 	m.frozen = frozen
-}
-
-func (w *world) failDisk(m *machine) {
-	require.Empty(w.t, *program, "only embedded nodes have disks that fail on demand: skip this test")
-	w.ledger.failed(m.name, time.Now())
-	var err error
-	m.badDisk, err = m.faults.Add(fault.Rule{Do: fault.FullDisk{}})
-	require.NoError(w.t, err)
 }
 
 func (w *world) startAgent(m *machine) {

@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -98,6 +99,8 @@ type realEngine struct {
 	listener net.Listener
 	relays   sync.WaitGroup
 	killed   bool
+	// deaf holds up everything that is sent to the engine's DCP consumers.
+	deaf atomic.Bool
 }
 
 func (w *world) startDaemon(m *machine) *realEngine {
@@ -137,7 +140,7 @@ func (e *realEngine) relay(client net.Conn, addr string) {
 	}
 	e.relays.Go(func() {
 		defer server.Close()
-		_, _ = io.Copy(server, client)
+		e.forward(server, client)
 	})
 	_, _ = io.Copy(client, server)
 }
@@ -155,6 +158,7 @@ func (e *realEngine) Kill() {
 }
 
 func (e *realEngine) Close() error {
+	e.deaf.Store(false)
 	closed := e.listener.Close()
 	if !e.killed {
 		e.Resume()

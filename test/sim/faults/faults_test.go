@@ -40,7 +40,10 @@ type counts struct{ kills, partitions, badLinks, failovers, refusals, named, fil
 //	cut, join NODE...                       their machines from the manager and all other nodes, but not from clients
 //	start-rebalance, paused-rebalance [NODE...]   without waiting for it; the nodes are to leave
 //	maintenance on|off
-//	fail-disk NODE                          its engine must be an embedded one
+//	small-disk, fail-disk, mend-disk NODE   only a small disk can be filled under a real engine
+//	hang-consumers, unhang-consumers NODE   its engine stops reading replications, even new ones, but answers everything else
+//	kill-in-takeover NODE                   start a rebalance, and kill the machine when it has taken over a vbucket
+//	losses                                  count the vbuckets that the status warns of
 //	stop-manager, start-manager
 //	wait DURATION
 //	advice                                  enter the command that the status recommends
@@ -102,6 +105,16 @@ func (w *world) step(line string) (outcome string) {
 		return fmt.Sprint("usable: ", len(unusable) == 0)
 	case "fail-disk":
 		w.failDisk(m)
+	case "small-disk":
+		w.shrinkDisk(m)
+	case "mend-disk":
+		w.mendDisk(m)
+	case "hang-consumers", "unhang-consumers":
+		w.deafen(m, words[0] == "hang-consumers")
+	case "kill-in-takeover":
+		w.killInTakeover(m)
+	case "losses":
+		return w.possibleLosses()
 	case "auto":
 		w.automate(words[1:])
 	case "incidents":
@@ -187,6 +200,7 @@ func TestStories(t *testing.T) {
 	datadriven.RunTest(t, "testdata/stories", tell)
 	datadriven.RunTest(t, "testdata/healing", tell)
 	datadriven.RunTest(t, "testdata/partitions", tell)
+	datadriven.RunTest(t, "testdata/recovery", tell)
 }
 
 func TestRandomFaults(t *testing.T) {

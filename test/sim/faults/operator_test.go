@@ -251,9 +251,8 @@ func (w *world) recover() {
 		m := w.machines[name]
 		w.startEngine(m)
 		w.freeze(m, false)
-		if m.badDisk != nil {
-			m.badDisk.Remove()
-		}
+		w.mendDisk(m)
+		w.deafen(m, false)
 		w.startAgent(m)
 	}
 	w.startManager()

@@ -1,0 +1,42 @@
+package autofailover
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/planner"
+)
+
+func failedRebuild(vb uint16, cause error) *cluster.Report {
+	move := &cluster.MoveError{VB: vb, From: "n0", To: "n1", Err: cause}
+	return &cluster.Report{Who: who, Outcome: cluster.Failed, Err: &cluster.RebalanceError{Bucket: "a", Err: move}}
+}
+
+func TestWhichCopyAFailedRebuildLeavesOut(t *testing.T) {
+	refused := errors.New("refused")
+	for name, c := range map[string]struct {
+		cause error
+		want  []planner.Copy
+	}{
+		"the first new replica":  {refused, []planner.Copy{{Bucket: "a", VB: 7, Node: "n1"}}},
+		"the second new replica": {&cluster.NodeError{Node: "n2", Err: refused}, []planner.Copy{{Bucket: "a", VB: 7, Node: "n2"}}},
+		"the active":             {&cluster.NodeError{Node: "n0", Err: refused}, []planner.Copy{{Bucket: "a", VB: 7, Node: "n1"}}},
+		"a node that is down":    {&cluster.NodeDownError{Node: "n1"}, nil},
+	} {
+		var s schedule
+		assert.Equal(t, c.want != nil, s.ended(failedRebuild(7, c.cause)), name)
+		assert.Equal(t, c.want, s.failed, name)
+	}
+}
+
+func TestARebuildPausesIfCopyAfterCopyFails(t *testing.T) {
+	var s schedule
+	for vb := range uint16(mostFailed) {
+		assert.True(t, s.ended(failedRebuild(vb, errors.New("refused"))))
+	}
+	assert.False(t, s.ended(failedRebuild(mostFailed, errors.New("refused"))))
+	assert.Empty(t, s.failed)
+}

@@ -1,0 +1,107 @@
+//go:build long
+
+package faults
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kvnode/fault"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/memnet"
+)
+
+// block makes an engine refuse a vbucket of filesBucket that it has no copy of. A real engine 8.0 does that until it is restarted, if a
+// connection is closed while it loads files for the vbucket.
+func (w *world) block(node string, vb uint16) (unblock func()) {
+	m := w.machines[node]
+	if *program == "" {
+		states := fault.Match{Bucket: filesBucket, Opcodes: []mcbp.Opcode{mcbp.OpSetVBucket}, VBuckets: []uint16{vb}, Direction: fault.Received}
+		return w.addRule(fault.Rule{Match: states, Do: fault.Answer{Status: mcbp.StatusKeyExists}}, node)[0].Remove
+	}
+	ctx, cancel := context.WithTimeout(w.t.Context(), time.Minute)
+	defer cancel()
+	connect := func() *kv.Client {
+		client, err := kv.Connect(ctx, kv.Endpoint{Node: node, Addr: m.addr(), Dial: w.net.Dialer(memnet.Observer), Credentials: credentials()}, filesBucket)
+		require.NoError(w.t, err)
+		return client
+	}
+	client := connect()
+	defer client.Close()
+	source := w.machines[w.activeOf(vbucket{filesBucket, vb})]
+	for {
+		require.NoError(w.t, client.DownloadSnapshot(ctx, vb, kv.Endpoint{Node: source.name, Addr: source.daemon.Addr, Credentials: credentials(), AllowPlainAuth: true}))
+		require.Eventually(w.t, func() bool {
+			status, err := client.SnapshotStatus(ctx, vb)
+			return err == nil && status == kv.SnapshotAvailable
+		}, 20*time.Second, 10*time.Millisecond)
+		// The engine must find the end of the connection right behind the request.
+		loader := connect()
+		m.engine.Pause()
+		sending, sent := context.WithTimeout(ctx, 200*time.Millisecond)
+		_, err := loader.Do(sending, &mcbp.Packet{
+			Opcode: mcbp.OpSetVBucket, VBucket: vb, Extras: []byte{byte(mcbp.VBucketReplica)}, Datatype: mcbp.DatatypeJSON, Value: []byte(`{"use_snapshot":"fbr"}`),
+		})
+		sent()
+		require.ErrorIs(w.t, err, context.DeadlineExceeded)
+		_ = loader.Close()
+		elapse(200 * time.Millisecond)
+		m.engine.Resume()
+		elapse(time.Second)
+		err = client.SetVBucket(ctx, vb, mcbp.VBucketReplica, nil)
+		require.NoError(w.t, errors.Join(client.DeleteVBucket(ctx, vb), client.ReleaseSnapshot(ctx, vb)))
+		if errors.Is(err, mcbp.StatusKeyExists) {
+			return func() { w.stopEngine(m); w.startEngine(m) }
+		}
+	}
+}
+
+// withoutReplica returns the vbuckets whose chains have an empty slot.
+func (w *world) withoutReplica() []vbucket {
+	return slices.DeleteFunc(allVBuckets(), func(at vbucket) bool { return len(w.chainOf(at).Members()) > 1 })
+}
+
+func (w *world) tell(lines ...string) {
+	for _, line := range lines {
+		w.step(line)
+	}
+}
+
+// The chains are [n1 n2] [n3 n0] [n2 n3] [n0 n1]. Without n3, vb 1 gets its new replica on n1 if possible, or else on n2.
+func TestABlockedVBucketDoesNotHoldUpTheRebuild(t *testing.T) {
+	t.Parallel()
+	for name, blocking := range map[string][]string{"another target": {"n1"}, "no other target": {"n1", "n2"}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			inTime(t, func(t *testing.T) {
+				w := newWorld(t, shape{nodes: 4, replicas: 1, agents: true}, 1, new(counts))
+				defer w.startWriters()()
+				w.tell("wait 11s", "maintenance on") // the janitor would release the snapshots
+				var unblock func()
+				for _, node := range blocking {
+					unblock = w.block(node, 1)
+				}
+				w.tell("maintenance off", "wait 10s", "auto after_s=1 rebuild_after_s=5", "kill n3", "wait 30s")
+				if len(blocking) > 1 {
+					assert.Equal(t, []vbucket{{filesBucket, 1}}, w.withoutReplica())
+					steps := w.manager.Incidents()[0].Steps
+					assert.Regexp(t, "will be tried again: .*restart the node's engine", steps[len(steps)-1].Text)
+					w.tell("auto after_s=120")
+					unblock()
+					w.tell("wait 70s")
+				}
+				assert.Empty(t, w.withoutReplica())
+				assert.Equal(t, []string{"n0", "n2"}, []string(w.chainOf(vbucket{filesBucket, 1})))
+				assert.Equal(t, "incident [n3]: all vbuckets have their replicas again", w.incidents())
+				w.check()
+			})
+		})
+	}
+}
