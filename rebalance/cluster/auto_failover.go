@@ -50,6 +50,8 @@ type AutoFailover struct {
 	Count int `json:"count,omitempty"`
 	// Rebuild is nil unless replicas are waiting to be rebuilt, or are being rebuilt.
 	Rebuild *Rebuild `json:"rebuild,omitempty"`
+	// Warning has a line for each thing that the settings can't do in this cluster, although they seem to. A [Status] leaves it out.
+	Warning string `json:"warning,omitempty"`
 }
 
 // Rebuild is the rebalance that replaces the replicas lost in an automatic failover.

@@ -91,6 +91,7 @@ var stories = map[string]func(t *testing.T){
 		c.requireDocuments()
 
 		c.require("shearpin buckets create single --vbuckets 8 --replicas 0")
+		c.says("shearpin auto-failover on", `warning: automatic failover can never act on a node that holds a part of bucket "single"`)
 		require.NoError(t, c.nodes[2].Stop())
 		refused := advice.Refused([]string{"n2"})
 		c.reads(c.says("shearpin status", "was refused (no_copy)"), refused)

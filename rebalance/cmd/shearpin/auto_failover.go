@@ -3,11 +3,14 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
 )
 
 type (
@@ -69,4 +72,15 @@ func (f *conditionFlags) set(mode string, s streams) int {
 	return call(&f.managerFlags, s, func(api *client.Client, ctx context.Context) (rebalance.AutoFailover, error) {
 		return api.SetAutoFailover(ctx, wanted.Settings())
 	}, (*console.Console).AutoFailover)
+}
+
+// warnOfAutoFailover says what automatic failover can't do on the machines of init, which turns it on.
+func warnOfAutoFailover(c *layout.Cluster, s streams) {
+	shape := settings.Shape{Nodes: len(c.Hosts), Shared: c.Managers > 1}
+	if !shape.Shared {
+		shape.ManagerOn = c.Hosts[0].Name
+	}
+	for _, w := range settings.AutoFailoverWarnings(rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverOn}, shape) {
+		fmt.Fprintf(s.err, "warning: %s.\n", w.Text)
+	}
 }

@@ -67,8 +67,9 @@ func (c *initCommand) run(_ []string, s streams) int {
 		return c.writeCluster(s)
 	}
 	text, err := c.text()
+	var file *config.Config
 	if err == nil {
-		_, err = config.Parse(c.Config, text) // so that a bad name is noticed now
+		file, err = config.Parse(c.Config, text) // so that a bad name is noticed now
 	}
 	if err != nil {
 		return fail(err, exitUsage, s)
@@ -76,6 +77,9 @@ func (c *initCommand) run(_ []string, s streams) int {
 	token := filepath.Join(filepath.Dir(c.Config), tokenFile)
 	if err := c.write(text, token); err != nil {
 		return fail(err, exitFailed, s)
+	}
+	for _, warning := range file.AutoFailoverWarnings() {
+		fmt.Fprintf(s.err, "warning: %v\n", warning)
 	}
 	screen := console.New(s.out, false)
 	screen.Step(fmt.Sprintf("wrote %s; the token for the web page is in %s", c.Config, token))

@@ -119,6 +119,7 @@ func (c *initCommand) writeCluster(s streams) int {
 	} else if short {
 		fmt.Fprintf(s.err, "warning: the cluster's CA expires on %s, and no certificate is valid beyond that day.\n", end.Format(time.DateOnly))
 	}
+	warnOfAutoFailover(cluster, s)
 	unmonitored, err := cluster.WithoutReadToken(c.Folder)
 	if err != nil {
 		return fail(err, exitFailed, s)

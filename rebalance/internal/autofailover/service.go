@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"reflect"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -154,6 +156,29 @@ func (s *Service) Status() cluster.AutoFailover {
 		}
 	}
 	return is
+}
+
+// Warning returns [cluster.AutoFailover].Warning. Failed-over nodes count as members, because they may come back.
+func (s *Service) Warning() string {
+	members := s.Members.All()
+	shape := settings.Shape{
+		Nodes: len(members), Grouped: slices.ContainsFunc(members, func(n cluster.Node) bool { return n.Group != "" }),
+		Shared: s.Shared, Replicas: map[string]int{}, Frozen: s.Limits.Frozen,
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), catalog.RecordLimit)
+	defer cancel()
+	docs, err := s.Buckets.List(ctx)
+	if err != nil {
+		return fmt.Sprintf("the settings can't be checked against the buckets: %v", err)
+	}
+	for _, doc := range docs {
+		shape.Replicas[doc.Name] = doc.Replicas
+	}
+	var lines []string
+	for _, w := range settings.AutoFailoverWarnings(s.current(), shape) {
+		lines = append(lines, w.Text)
+	}
+	return strings.Join(lines, "\n")
 }
 
 // Incidents implements Cluster.Incidents.

@@ -1,7 +1,9 @@
 package config
 
 import (
+	"cmp"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -69,4 +71,19 @@ func (k *checker) autoFailover() {
 			return
 		}
 	}
+}
+
+// AutoFailoverWarnings returns what the section auto_failover can't do with the file's nodes and buckets, although it seems to.
+func (c *Config) AutoFailoverWarnings() (warnings Errors) {
+	shape := settings.Shape{
+		Nodes: len(c.Nodes), Grouped: slices.ContainsFunc(c.Nodes, func(n Node) bool { return n.Group != "" }),
+		Shared: c.Etcd != nil, Replicas: map[string]int{}, Frozen: c.Limits.Frozen.Of(),
+	}
+	for _, b := range c.Buckets {
+		shape.Replicas[b.Name] = *cmp.Or(b.Replicas, new(DefaultReplicas))
+	}
+	for _, w := range settings.AutoFailoverWarnings(c.AutoFailover.Settings(), shape) {
+		warnings = append(warnings, c.mistake("auto_failover."+w.Key, w.Text))
+	}
+	return warnings
 }

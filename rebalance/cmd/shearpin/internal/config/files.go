@@ -41,6 +41,7 @@ func (c *Config) CheckFiles() (warnings Errors, err error) {
 	}
 	k.names()
 	k.sizes()
+	k.warnings = append(k.warnings, c.AutoFailoverWarnings()...)
 	k.expiries(k.c.Expiries())
 	k.managerStart()
 	return k.result()

@@ -1,6 +1,8 @@
 package console
 
 import (
+	"strings"
+
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
@@ -10,6 +12,9 @@ import (
 // AutoFailover prints the conditions, and what is going on.
 func (c *Console) AutoFailover(a rebalance.AutoFailover) {
 	c.Step("automatic failover " + trouble.AutoFailover(a))
+	for line := range strings.Lines(a.Warning) {
+		c.Step("warning: " + printable.Line(strings.TrimSpace(line)))
+	}
 	c.lines(trouble.Texts(trouble.Healing(rebalance.Status{AutoFailover: &a})))
 }
 

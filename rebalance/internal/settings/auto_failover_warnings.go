@@ -1,0 +1,79 @@
+package settings
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+)
+
+// Valid settings for automatic failover may still promise more than a cluster allows. They are accepted, because the cluster may grow, but
+// with a warning.
+
+// Shape is what limits automatic failover in a cluster.
+type Shape struct {
+	Nodes int
+	// Grouped means that some nodes are in a server group, and Shared that etcd chooses one of several managers.
+	Grouped, Shared bool
+	// Replicas is by bucket.
+	Replicas map[string]int
+	// Frozen is as in [cluster.Limits]; 0 means the default.
+	Frozen time.Duration
+	// ManagerOn names the node whose machine runs the only manager, if that is known.
+	ManagerOn string
+}
+
+// Warning is a sentence about a setting. Key is the setting's name under auto_failover in the configuration file.
+type Warning struct{ Key, Text string }
+
+// AutoFailoverWarnings returns what settings can't do in a cluster, although they seem to.
+func AutoFailoverWarnings(s cluster.AutoFailoverSettings, c Shape) (all []Warning) {
+	s = MergeAutoFailover(s, s)
+	if s.Mode == cluster.AutoFailoverOff || c.Nodes == 0 {
+		return nil
+	}
+	warn := func(key, format string, args ...any) { all = append(all, Warning{key, fmt.Sprintf(format, args...)}) }
+	most := c.Nodes - 2 // more nodes must be up than down
+	if c.Shared {
+		most++
+	}
+	buckets := lists.SortedKeys(c.Replicas)
+	bare := slices.IndexFunc(buckets, func(bucket string) bool { return c.Replicas[bucket] == 0 })
+	switch {
+	case c.Nodes == 1:
+		warn("mode", "automatic failover can never act with a single node")
+	case most == 0:
+		warn("mode", "automatic failover can never act with 2 nodes and one manager: it can't tell a dead node from being cut off itself. "+
+			"Add a third node, or run several managers with etcd")
+	case bare >= 0:
+		warn("mode", "automatic failover can never act on a node that holds a part of bucket %q, because the bucket has no replica", buckets[bare])
+	}
+	if all != nil {
+		return all
+	}
+
+	if c.ManagerOn != "" {
+		warn("mode", "automatic failover cannot act if the machine of %s fails, because the only manager runs there", c.ManagerOn)
+	}
+	if frozen := cmp.Or(c.Frozen, limitsWithDefaults(cluster.Limits{}).Frozen); s.After.Duration() < frozen {
+		warn("after", "a delay of %v only applies to an engine that has exited: a frozen or unreachable node takes %v (limits.frozen) to count as down", s.After.Duration(), frozen)
+	}
+	fewest, why := c.Nodes, fmt.Sprintf("the cluster has %d nodes", c.Nodes)
+	if len(buckets) > 0 {
+		fewest = slices.Min(slices.Collect(maps.Values(c.Replicas)))
+	}
+	if s.RebuildAfter == cluster.Never && !c.Grouped && fewest < most { // the nodes of one group share no vbucket
+		most, why = fewest, "replicas are not rebuilt, and further nodes would have the last copies of some vbuckets"
+	}
+	if s.MaxNodes > most {
+		warn("max_nodes", "max_nodes is %d, but no more than %d can be failed over automatically: %s", s.MaxNodes, most, why)
+	}
+	if s.Mode == cluster.AutoFailoverOn && s.RebuildAfter != cluster.Never && len(buckets) > 0 && fewest+1 >= c.Nodes {
+		warn("rebuild_after", "no replica can be rebuilt after a failover, because all %d nodes already have a copy of every vbucket", c.Nodes)
+	}
+	return all
+}
