@@ -120,8 +120,14 @@ func (f *Fleet) tree(bucket, node string, s Settings) (supervisor.ChildSpec, err
 	}), nil
 }
 
-// Stop ends a tree if it exists, and returns what the node has confirmed. It closes the connections without sending the node anything.
+// stopTimeout is far more than a tree needs to close its connections.
+const stopTimeout = 10 * time.Second
+
+// Stop ends a tree if it exists, and returns what the node has confirmed. It closes the connections without sending the node anything. It goes on
+// when ctx ends, because a tree that is sealed but keeps running could never replicate again.
 func (f *Fleet) Stop(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
+	defer cancel()
 	trees, id := f.System.Whereis(fleetName), treeName(bucket, node)
 	err := supervisor.TerminateChild(ctx, trees, id)
 	confirmed := f.leave(bucket, node) // after the child is deleted, a new tree may have registered its replications here
