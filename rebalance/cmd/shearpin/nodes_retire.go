@@ -79,16 +79,22 @@ func (c *nodesRetireCommand) run(_ []string, s streams) int {
 		next = nextRetirement(status.Status, c.Names, time.Now())
 		return next.waitFor
 	}}
-	for range 2*len(c.Names) + 2 { // each node takes at most two steps
+	var failedOn []string          // the nodes that the last rebalance could not empty
+	for range 3*len(c.Names) + 2 { // each node takes at most three steps
 		status, exit := wait.await(s)
 		switch {
 		case exit != exitComplete:
 		case next.failOver != nil:
 			exit = (&failoverCommand{managerFlags: c.managerFlags, Nodes: next.failOver}).run(nil, s)
+		case next.empty != nil && slices.Equal(next.empty, failedOn):
+			exit = exitFailed
 		case next.empty != nil:
 			exit = c.follow(func(api *client.Client, ctx context.Context) (client.Started, error) {
 				return api.Rebalance(ctx, client.RebalanceRequest{Remove: next.empty})
 			}, s)
+			if exit == exitFailed { // a node that has just died still shows as up, so check again
+				failedOn, exit = next.empty, exitComplete
+			}
 		case next.remove == nil:
 			shown(&c.managerFlags, s, map[string][]string{"retired": c.Names}, saying[map[string][]string]("retired %s", advice.And(c.Names)))
 			return exitComplete
