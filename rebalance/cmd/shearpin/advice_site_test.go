@@ -16,6 +16,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/kvnode"
+	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
@@ -24,9 +25,10 @@ import (
 
 // troubled is a cluster whose operator does what the product advises. Nodes and manager run in this process, commands in a shell.
 type troubled struct {
-	t     *testing.T
-	dir   string // with cluster.yaml; its path is short
-	nodes []*kvnode.Node
+	faults *fault.Script
+	t      *testing.T
+	dir    string // with cluster.yaml; its path is short
+	nodes  []*kvnode.Node
 	// rest is the configuration without the nodes.
 	rest    string
 	manager *serve.Manager
@@ -44,6 +46,7 @@ const quiet = "store: s.db\ncontrol: {socket: c.sock}\njanitor_interval: 1h\n"
 func newTroubled(t *testing.T, nodes, known, replicas int) *troubled {
 	t.Helper()
 	c := &troubled{t: t, dir: shortDir(t), rest: quiet + fmt.Sprintf("buckets: [{name: orders, vbuckets: 8, replicas: %d}]\n", replicas)}
+	c.faults = fault.NewScript(1)
 	for i := range nodes {
 		c.nodes = append(c.nodes, c.startNode(i, ""))
 	}
@@ -69,7 +72,7 @@ func shortDir(t *testing.T) string {
 func (c *troubled) startNode(i int, addr string) *kvnode.Node {
 	c.t.Helper()
 	name := fmt.Sprintf("n%d", i)
-	node, err := kvnode.Start(kvnode.Options{Name: name, Addr: addr, Dir: filepath.Join(c.dir, name), DiskNoSync: true, BucketsOnDemand: true})
+	node, err := kvnode.Start(kvnode.Options{Name: name, Addr: addr, Dir: filepath.Join(c.dir, name), DiskNoSync: true, BucketsOnDemand: true, Faults: c.faults})
 	require.NoError(c.t, err)
 	c.t.Cleanup(func() { assert.NoError(c.t, node.Close()) })
 	return node

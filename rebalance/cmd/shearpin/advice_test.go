@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/kvnode"
+	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/test/long"
@@ -103,6 +104,24 @@ var stories = map[string]func(t *testing.T){
 		require.NoError(t, c.nodes[1].Restart())
 		c.follow(c.says("shearpin status", "Bring n1 back"), advice.FailedOver("n1"))
 		c.follow(text, advice.Healed([]string{"n1"}))
+		c.healthy()
+		c.requireDocuments()
+	},
+	"a node is failed over for its disk": func(t *testing.T) {
+		c := newTroubled(t, 3, 3, 1)
+		full, err := c.faults.Add(fault.Rule{Match: fault.Match{Node: "n1"}, Do: fault.FullDisk{}})
+		require.NoError(t, err)
+		for i := range 8 { // only a failed write shows that the disk is full
+			c.require(fmt.Sprintf("shearpin set orders unsaved%d value", i))
+		}
+		c.says("shearpin nodes", "full")
+		c.require("shearpin failover n1")
+		text := c.says("shearpin status", "Free up space")
+		c.reads(text, advice.BadDisk("n1"))
+		assert.NotContains(t, text, "shearpin add-back")
+		full.Remove()
+		c.follow(c.says("shearpin status", "Bring n1 back"), advice.FailedOver("n1"))
+		c.require("shearpin rebalance")
 		c.healthy()
 		c.requireDocuments()
 	},

@@ -16,7 +16,7 @@ func TestWhatIsOfferedNext(t *testing.T) {
 	for line, want := range map[string]string{
 		"fa":                          "failover",
 		"he":                          "help",
-		"help nodes r":                "remove",
+		"help nodes r":                "remove retire",
 		"help failover ":              "",
 		"buckets ":                    "list create edit flush delete adopt map acknowledge-loss",
 		"buckets --j":                 "--json",
