@@ -103,6 +103,7 @@ func TestFewMovesWithReplicaNodes(t *testing.T) {
 	for _, nodes := range []int{15, 20, 30, 60} {
 		for replicas := 1; replicas <= 2; replicas++ {
 			t.Run(fmt.Sprintf("%d nodes, %d replicas", nodes, replicas), func(t *testing.T) {
+				t.Parallel()
 				p := Params{VBuckets: 1024, Replicas: replicas, Nodes: named(0, nodes)}
 				generate := func(current Map, nodes []Node) (Map, Cost) {
 					p.Current, p.Nodes = current, nodes

@@ -29,6 +29,7 @@ func TestReplicasAreEvenInClustersOfAnySize(t *testing.T) {
 			continue
 		}
 		t.Run(fmt.Sprintf("%+v", test), func(t *testing.T) {
+			t.Parallel()
 			p := Params{VBuckets: test.vbuckets, Replicas: test.replicas, Nodes: inGroups(test.nodes, test.groups)}
 			check := func(m Map) {
 				stats := m.Stats(namesOf(p.Nodes)...)

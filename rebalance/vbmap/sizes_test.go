@@ -42,6 +42,7 @@ func TestSizesAreEven(t *testing.T) {
 		{1024, 4, 1, 0}, {1024, 10, 1, 0}, {1024, 10, 2, 0}, {256, 3, 0, 0}, {8192, 10, 1, 0}, {1024, 20, 1, 10},
 	} {
 		t.Run(fmt.Sprintf("%+v", test), func(t *testing.T) {
+			t.Parallel()
 			p := Params{
 				VBuckets: test.vbuckets, Replicas: test.replicas, Nodes: named(0, test.nodes), MaxSlaves: test.replicaNodes,
 				Sizes: skewed(test.vbuckets, 1),

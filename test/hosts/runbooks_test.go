@@ -55,7 +55,7 @@ func TestEveryRunbookIsFollowed(t *testing.T) {
 		source = append(source, text...)
 	}
 	for title := range runbooks(t) {
-		assert.True(t, strings.Contains(string(source), `"`+title+`"`), "no test follows %q", title)
+		assert.Contains(t, string(source), `"`+title+`"`, "no test follows %q", title)
 	}
 }
 

@@ -43,6 +43,7 @@ func TestAMissingPrivilegeIsReportedByItsName(t *testing.T) {
 	t.Parallel()
 	for privilege, node := range map[string]string{"DcpConsumer": consumer, "DcpProducer": producer, "DcpStream": producer} {
 		t.Run(privilege, func(t *testing.T) {
+			t.Parallel()
 			p := newPair(t, healthy, dcp.Limits{Join: time.Second}, func(p *pair) { p.without = map[string][]string{node: {privilege}} })
 			err := p.apply(1)
 			require.ErrorIs(t, err, mcbp.StatusNoAccess)

@@ -323,6 +323,7 @@ func TestAWantedStreamThatALeftOverConnectionHolds(t *testing.T) {
 		p.eventually("the engine says that it exists", func() bool { return !p.status().KeptApart[5].IsZero() })
 	}
 	t.Run("is opened once that has ended", func(t *testing.T) {
+		t.Parallel()
 		p := newPair(t, healthy, dcp.Limits{})
 		conn := p.hold(5)
 		require.NoError(t, p.manager.Want(p.ctx, 1, map[uint16]string{5: producer}))
@@ -332,6 +333,7 @@ func TestAWantedStreamThatALeftOverConnectionHolds(t *testing.T) {
 		assert.Equal(t, 1, p.incarnation())
 	})
 	t.Run("is opened once that has been nuked", func(t *testing.T) {
+		t.Parallel()
 		p := newPair(t, healthy, dcp.Limits{Close: 400 * time.Millisecond})
 		p.hold(5)
 		require.NoError(t, p.manager.Want(p.ctx, 1, map[uint16]string{5: producer}))

@@ -151,6 +151,7 @@ func TestANodeThatWasStartedAgainLetsClientsIn(t *testing.T) {
 	t.Parallel()
 	for _, replicas := range []int{0, 1} {
 		t.Run(fmt.Sprint(replicas), func(t *testing.T) {
+			t.Parallel()
 			d := newDisked(t, replicas)
 			d.write("before")
 			for _, node := range d.nodes {

@@ -53,7 +53,7 @@ func TestInitReplacesNothing(t *testing.T) {
 	assert.Equal(t, exitUsage, status, said)
 	assert.NoFileExists(t, filepath.Join(dir, "a.yaml"))
 
-	status, said = initialise(strings.Repeat("d", max(1, 92-len(dir)))+"/a.yaml") // the folder of its socket
+	status, said = initialise(strings.Repeat("d", max(1, 92-len(dir))) + "/a.yaml") // the folder of its socket
 	assert.Equal(t, exitUsage, status, said)
 	assert.Contains(t, said, "control.socket")
 

@@ -38,7 +38,9 @@ type Avoid struct {
 	Copies []Copy
 }
 
-func (a Avoid) has(c Copy) bool { return slices.Contains(a.Nodes, c.Node) || slices.Contains(a.Copies, c) }
+func (a Avoid) has(c Copy) bool {
+	return slices.Contains(a.Nodes, c.Node) || slices.Contains(a.Copies, c)
+}
 
 // Fill returns a map whose empty places are filled as far as there are nodes. Nothing else changes, and only nodes that already have copies get
 // more. Each place goes to a group that the chain lacks if possible, and there to the node with the fewest copies for its weight.

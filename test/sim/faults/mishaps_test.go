@@ -79,7 +79,7 @@ func (e *realEngine) forward(server io.Writer, client io.Reader) {
 		if _, err := io.ReadFull(client, frame); err != nil {
 			return
 		}
-		frame = append(frame, make([]byte, binary.BigEndian.Uint32(frame[8:]))...)
+		frame = slices.Concat(frame, make([]byte, binary.BigEndian.Uint32(frame[8:])))
 		if _, err := io.ReadFull(client, frame[mcbp.HeaderLen:]); err != nil {
 			return
 		}

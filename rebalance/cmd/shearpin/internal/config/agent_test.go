@@ -98,7 +98,7 @@ func TestAnAgentThatEveryUserCanCommandIsWorthAWarning(t *testing.T) {
 	warnings, err := check("127.0.0.1:11299")
 	require.NoError(t, err)
 	require.ErrorContains(t, warnings, "every user of this machine can command the agent: use unix:/PATH")
-	warnings, err = check("unix:" + filepath.Join(os.TempDir(), "n1.sock"))
+	warnings, err = check("unix:" + filepath.Join(os.TempDir(), "n1.sock")) //nolint:usetesting // the path of a socket must be short
 	require.NoError(t, err)
 	assert.Empty(t, warnings)
 	_, err = check("unix:n1.sock")

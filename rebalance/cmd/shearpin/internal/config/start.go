@@ -1,7 +1,6 @@
 package config
 
 import (
-	"context"
 	"log/slog"
 	"net"
 
@@ -54,7 +53,7 @@ type listener struct {
 // address checks an address to listen on, also against those that were checked before.
 func (k *checker) address(field, addr string) bool {
 	host, service, err := net.SplitHostPort(addr)
-	port, portErr := net.DefaultResolver.LookupPort(context.Background(), "tcp", service) // as net.Listen reads it
+	port, portErr := net.LookupPort("tcp", service) //nolint:noctx // as net.Listen reads it, without the network
 	switch {
 	case addr == "":
 		k.wrongf(field, "is missing")

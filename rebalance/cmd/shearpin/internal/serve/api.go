@@ -93,7 +93,7 @@ func (m *Manager) routes() []route {
 		change("PUT", "/maintenance", quick, reading(m.startMaintenance)),
 		change("DELETE", "/maintenance", quick, giving(m.endMaintenance)),
 		get("/auto-failover", giving(func(context.Context, *http.Request) (rebalance.AutoFailover, error) {
-			return m.cluster.AutoFailover(), nil
+			return m.cluster.AutoFailover(), nil //nolint:contextcheck // it has a timeout of its own
 		})),
 		change("PUT", "/auto-failover", quick, reading(m.setAutoFailover)),
 		change("POST", "/auto-failover/reset", quick, m.autoFailoverAfter((*rebalance.Cluster).ResetAutoFailover)),

@@ -73,7 +73,7 @@ func (m *Manager) setAutoFailover(ctx context.Context, _ *http.Request, in rebal
 	if err := m.cluster.SetAutoFailover(ctx, in); err != nil {
 		return rebalance.AutoFailover{}, err
 	}
-	return m.cluster.AutoFailover(), nil
+	return m.cluster.AutoFailover(), nil //nolint:contextcheck // it has a timeout of its own
 }
 
 // promote chooses one of the copies of a vbucket.
@@ -148,6 +148,6 @@ func (m *Manager) member(ctx context.Context, name string) (rebalance.Member, er
 func (m *Manager) autoFailoverAfter(command func(*rebalance.Cluster, context.Context) error) work {
 	return giving(func(ctx context.Context, _ *http.Request) (rebalance.AutoFailover, error) {
 		err := command(m.cluster, ctx)
-		return m.cluster.AutoFailover(), err
+		return m.cluster.AutoFailover(), err //nolint:contextcheck // it has a timeout of its own
 	})
 }
