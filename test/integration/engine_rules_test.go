@@ -40,10 +40,8 @@ func TestARefusalWithALargeMapIsAnOrdinaryError(t *testing.T) {
 
 // A missing privilege is reported as such, whichever node the user lacks it on, and not as a broken connection.
 func TestAMissingPrivilegeIsReportedByItsName(t *testing.T) {
-	t.Parallel()
 	for privilege, node := range map[string]string{"DcpConsumer": consumer, "DcpProducer": producer, "DcpStream": producer} {
 		t.Run(privilege, func(t *testing.T) {
-			t.Parallel()
 			p := newPair(t, healthy, dcp.Limits{Join: time.Second}, func(p *pair) { p.without = map[string][]string{node: {privilege}} })
 			err := p.apply(1)
 			require.ErrorIs(t, err, mcbp.StatusNoAccess)
@@ -56,7 +54,6 @@ func TestAMissingPrivilegeIsReportedByItsName(t *testing.T) {
 // If connections are closed as soon as they are open, that need not be somebody using their name: a restarting node
 // does it too. The engine knows who has the name.
 func TestConnectionsThatNobodyFightsForComeBackAtOnce(t *testing.T) {
-	t.Parallel()
 	p := newPair(t, healthy, dcp.Limits{})
 	require.NoError(t, p.apply(1))
 	name := p.manager.ConnectionFor(producer, 1)

@@ -206,7 +206,6 @@ func TestLeftOverConnectionsAreNukedAndNoOthers(t *testing.T) {
 // Two managers run the same replication, which ownership in the store should prevent: one of them steps back, and says
 // why.
 func TestNameInUse(t *testing.T) {
-	t.Parallel()
 	p := newPair(t, healthy, dcp.Limits{})
 	first := p.manager
 	p.startManager(dcp.Limits{})
@@ -290,7 +289,6 @@ func TestSeveralConnections(t *testing.T) {
 
 // A vbucket that is named by a crash is restored last, alone, and after a pause.
 func TestASuspectIsKeptApart(t *testing.T) {
-	t.Parallel()
 	p := newPair(t, fault.EarlyStreamEnd, dcp.Limits{})
 	require.NoError(t, p.apply(0, 1, 2))
 	p.plan.Arm()
@@ -318,12 +316,10 @@ func (p *pair) hold(vb uint16) net.Conn {
 }
 
 func TestAWantedStreamThatALeftOverConnectionHolds(t *testing.T) {
-	t.Parallel()
 	exists := func(p *pair) {
 		p.eventually("the engine says that it exists", func() bool { return !p.status().KeptApart[5].IsZero() })
 	}
 	t.Run("is opened once that has ended", func(t *testing.T) {
-		t.Parallel()
 		p := newPair(t, healthy, dcp.Limits{})
 		conn := p.hold(5)
 		require.NoError(t, p.manager.Want(p.ctx, 1, map[uint16]string{5: producer}))
@@ -333,7 +329,6 @@ func TestAWantedStreamThatALeftOverConnectionHolds(t *testing.T) {
 		assert.Equal(t, 1, p.incarnation())
 	})
 	t.Run("is opened once that has been nuked", func(t *testing.T) {
-		t.Parallel()
 		p := newPair(t, healthy, dcp.Limits{Close: 400 * time.Millisecond})
 		p.hold(5)
 		require.NoError(t, p.manager.Want(p.ctx, 1, map[uint16]string{5: producer}))
@@ -350,7 +345,6 @@ func TestAWantedStreamThatALeftOverConnectionHolds(t *testing.T) {
 
 // Anything read from a node shows that its engine is alive.
 func TestWhatWasHeardOfEachNode(t *testing.T) {
-	t.Parallel()
 	p := newPair(t, healthy, dcp.Limits{})
 	assert.Empty(t, p.status().Heard)
 	before := time.Now()

@@ -148,10 +148,8 @@ func (d *disked) requireWhole() {
 // After a restart an engine lets no clients in until the manager tells it to. Without replicas there is no lost stream
 // to alert the manager.
 func TestANodeThatWasStartedAgainLetsClientsIn(t *testing.T) {
-	t.Parallel()
 	for _, replicas := range []int{0, 1} {
 		t.Run(fmt.Sprint(replicas), func(t *testing.T) {
-			t.Parallel()
 			d := newDisked(t, replicas)
 			d.write("before")
 			for _, node := range d.nodes {
@@ -167,7 +165,6 @@ func TestANodeThatWasStartedAgainLetsClientsIn(t *testing.T) {
 
 // A node that comes back with an empty disk gets the bucket again, and its copies from the others.
 func TestANodeThatCameBackEmptyIsFilledAgain(t *testing.T) {
-	t.Parallel()
 	d := newDisked(t, 1)
 	d.write("before")
 	for _, name := range []string{"n0", "n1", "n2"} {

@@ -93,7 +93,6 @@ func TestABrokenSetUpIsAnErrorAtOnce(t *testing.T) {
 
 // Silence is noticed by a timeout, and the error says what was awaited.
 func TestASilentSetUpIsAnErrorInTime(t *testing.T) {
-	t.Parallel()
 	ask := at(fault.Consumer, fault.Received, mcbp.OpDCPAddStream)
 	for _, c := range []struct {
 		name  string
@@ -108,7 +107,6 @@ func TestASilentSetUpIsAnErrorInTime(t *testing.T) {
 		{"the producer's answer is lost", at(fault.Producer, fault.Sent, mcbp.OpDCPStreamReq), fault.Drop{}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			t.Parallel()
 			p := newPair(t, healthy, dcp.Limits{Add: 300 * time.Millisecond})
 			f := p.fault(fault.Rule{Match: c.match, Times: 1, Do: c.do})
 			err := p.apply(10)

@@ -29,7 +29,6 @@ func TestAPeerThatIsDownIsAnErrorInTimeAndStatusAnswersMeanwhile(t *testing.T) {
 }
 
 func TestAnEndThatNobodyAskedForIsPublishedAndTheStreamRestored(t *testing.T) {
-	t.Parallel()
 	p := newPair(t, healthy, dcp.Limits{})
 	require.NoError(t, p.apply(7))
 	p.setState(producer, 7, mcbp.VBucketDead)
