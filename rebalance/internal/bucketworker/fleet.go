@@ -64,7 +64,7 @@ func (f *Fleet) Start(ctx context.Context, bucket, node string) error {
 	return err
 }
 
-// StartWith is Start with its own settings, and reports whether the tree was already running. A running tree keeps its settings. If an
+// StartWith is Start with its own settings, and reports whether the tree was already running. A running tree keeps its settings. If a
 // worker from before a supervisor restart is still shutting down, StartWith waits for it.
 func (f *Fleet) StartWith(ctx context.Context, bucket, node string, s Settings) (running bool, err error) {
 	if err := f.endDemotion(ctx, bucket, node); err != nil {
