@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -73,15 +74,27 @@ func nextRetirement(status rebalance.Status, names []string, now time.Time) reti
 
 var errLostVBuckets = errors.New("some vbuckets are lost, and a node that was failed over may have their data: add it back, or remove it yourself to accept the loss")
 
+// warnOfUnknownNames only warns, because an interrupted script repeats the command.
+func (c *nodesRetireCommand) warnOfUnknownNames(members []rebalance.Member, s streams) {
+	for _, name := range c.Names {
+		if !slices.ContainsFunc(members, func(m rebalance.Member) bool { return m.Name == name }) {
+			fmt.Fprintf(s.err, "warning: %s is not a member: it was retired earlier, or the name is wrong.\n", advice.Word(name))
+		}
+	}
+}
+
 func (c *nodesRetireCommand) run(_ []string, s streams) int {
 	var next retirement
 	wait := waitCommand{managerFlags: c.managerFlags, Timeout: c.Timeout, also: func(status client.Status) []string {
 		next = nextRetirement(status.Status, c.Names, time.Now())
 		return next.waitFor
 	}}
-	var failedOn []string          // the nodes that the last rebalance could not empty
-	for range 3*len(c.Names) + 2 { // each node takes at most three steps
+	var failedOn []string                  // the nodes that the last rebalance could not empty
+	for step := range 3*len(c.Names) + 2 { // each node takes at most three steps
 		status, exit := wait.await(s)
+		if step == 0 && exit == exitComplete {
+			c.warnOfUnknownNames(status.Members, s)
+		}
 		switch {
 		case exit != exitComplete:
 		case next.failOver != nil:

@@ -1,0 +1,29 @@
+//go:build long
+
+package main
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// A node that has just frozen still shows as up, so the command begins with a rebalance, which fails.
+func TestRetiringANodeThatHasJustFrozen(t *testing.T) {
+	t.Parallel()
+	c := newTroubled(t, 3, 3, 1)
+	c.nodes[1].Pause()
+	defer c.nodes[1].Resume()
+	printed, err := c.run("shearpin nodes retire n1")
+	require.NoError(t, err, printed)
+	assert.NotContains(t, c.chains().Nodes(), "n1")
+	c.requireDocuments()
+}
+
+func TestRetiringAnUnknownNodeSaysSo(t *testing.T) {
+	t.Parallel()
+	printed, err := newTroubled(t, 1, 1, 0).run("shearpin nodes retire typo")
+	require.NoError(t, err, "the command can be repeated")
+	assert.Contains(t, printed, "typo is not a member: it was retired earlier, or the name is wrong")
+}
