@@ -77,48 +77,65 @@ const maxItems = 1 << 40
 
 // Make says what a rebalance would do.
 func (p *Planner) Make(ctx context.Context, request cluster.Request) (*cluster.Plan, error) {
-	return p.make(ctx, request, true)
-}
-
-// make only finds out which copies will be files if files is set.
-func (p *Planner) make(ctx context.Context, request cluster.Request, files bool) (*cluster.Plan, error) {
-	names, err := p.Buckets.Choose(ctx, request.Buckets)
+	draft, err := p.draft(ctx, request)
 	if err != nil {
 		return nil, err
 	}
-	kept, err := p.Members.TargetNodes(request.Keep)
-	if err != nil {
-		return nil, err
-	}
-	plan := &cluster.Plan{Version: Version, Made: time.Now().UTC().Round(0)}
-	for _, node := range kept {
+	plan := &cluster.Plan{Version: Version, Made: time.Now().UTC().Round(0), Room: draft.room}
+	for _, node := range draft.kept {
 		plan.Nodes = append(plan.Nodes, cluster.PlannedNode{Name: node.Name, Group: node.Group, Weight: node.Weight})
 	}
 	slices.SortFunc(plan.Nodes, func(a, b cluster.PlannedNode) int { return strings.Compare(a.Name, b.Name) })
+	for _, b := range draft.buckets {
+		moves, err := Moves(b.doc.Map, b.target)
+		if err != nil {
+			return nil, err
+		}
+		p.ChooseFiles(ctx, b.doc.Name, moves)
+		plan.Buckets = append(plan.Buckets, OfBucket(b.doc, b.target, moves, b.items))
+	}
+	return plan, nil
+}
+
+// draft is a plan without its moves, which is enough to tell whether the nodes have room.
+type draft struct {
+	kept    []cluster.Node
+	buckets []bucketDraft
+	room    []cluster.NodeRoom
+}
+
+type bucketDraft struct {
+	doc    store.BucketDoc
+	target vbmap.Map
+	items  map[uint16]uint64
+}
+
+func (p *Planner) draft(ctx context.Context, request cluster.Request) (draft, error) {
+	names, err := p.Buckets.Choose(ctx, request.Buckets)
+	if err != nil {
+		return draft{}, err
+	}
+	kept, err := p.Members.TargetNodes(request.Keep)
+	if err != nil {
+		return draft{}, err
+	}
+	var buckets []bucketDraft
 	var judged []capacity.Bucket
 	for _, name := range names {
 		doc, err := p.Buckets.Get(ctx, name)
 		if err != nil {
-			return nil, err
+			return draft{}, err
 		}
 		has := p.Nodes.survey(ctx, name, lists.Union(doc.Servers, settings.NamesOf(kept)))
 		items := itemsOf(doc, func(node string, vb uint16) (uint64, bool) { size, ok := has[node].Copies[vb]; return size.Items, ok })
 		target, err := p.Target(ctx, doc, kept, items)
 		if err != nil {
-			return nil, err
+			return draft{}, err
 		}
-		moves, err := Moves(doc.Map, target)
-		if err != nil {
-			return nil, err
-		}
-		if files {
-			p.ChooseFiles(ctx, name, moves)
-		}
-		plan.Buckets = append(plan.Buckets, OfBucket(doc, target, moves, items))
+		buckets = append(buckets, bucketDraft{doc, target, items})
 		judged = append(judged, p.Nodes.judged(ctx, doc, target, has))
 	}
-	plan.Room = capacity.Judge(judged)
-	return plan, nil
+	return draft{kept, buckets, capacity.Judge(judged)}, nil
 }
 
 // roomLimit is how long the check for room may delay the start of a rebalance.
@@ -137,11 +154,11 @@ func (p *Planner) CheckRoom(ctx context.Context, request cluster.Request) error 
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	if request.Plan == nil {
-		plan, err := p.make(ctx, request, false)
+		draft, err := p.draft(ctx, request)
 		if err != nil {
 			return nil
 		}
-		return shortage(plan.Room)
+		return shortage(draft.room)
 	}
 	var judged []capacity.Bucket
 	for _, bucket := range request.Plan.Buckets {
