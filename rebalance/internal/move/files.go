@@ -49,8 +49,8 @@ func (m *Machine) filesAnswered(r request, value any, err error) (effects []Effe
 		}
 		return effects
 	}
-	switch first := r.command.(workercmd.ReleaseFiles).MaxBytes > 0; { //nolint:forcetypeassert // the source gets no other command
-	case !first:
+	switch {
+	case m.downloads[m.plan.Files[0]].reported: // the targets are done, so this is the source's last release
 		return m.advance()
 	case err != nil:
 		return m.skipFiles(fmt.Sprintf("%s: %v", r.node, err))
