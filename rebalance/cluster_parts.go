@@ -64,7 +64,7 @@ func (c *Cluster) sockets() bucketworker.Options {
 			})
 			child, err = dcp.Child("replications", dcp.Options{
 				Bucket: bucket, Consumer: node, Endpoints: c.members.Endpoint, Limits: s.Limits.Replication,
-				Connections: s.Connections, Log: c.logs.Logger, Events: events,
+				Connections: s.Connections, Log: health.ReplicationLog(c.logs.Logger, c.gone), Events: events,
 				SupervisorEvents: c.supervisorEvents, Metrics: c.config.Metrics,
 			}, func(m *dcp.Manager) { manager = m })
 			return child, manager, err
@@ -72,10 +72,10 @@ func (c *Cluster) sockets() bucketworker.Options {
 	}
 }
 
+func (c *Cluster) gone(node string) bool { return c.health.Node(node).Gone() }
+
 func newCluster(config Config, documents *store.Buckets, connect network) *Cluster {
-	var c *Cluster
-	config.Log = health.Quiet(config.Log, func(node string) bool { return c.health.Node(node).Gone() })
-	c = &Cluster{
+	c := &Cluster{
 		config: &config, limits: &config.Limits, logs: logs.Logs{Logger: config.Log}, store: config.Store,
 		system:            actors.NewSystem(actors.Options{Logger: config.Log, ActorSystem: config.ActorSystem, NamePrefix: path.Join("shearpin", config.Name) + "/"}),
 		events:            actors.NewBus[Event](),
@@ -104,6 +104,7 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	c.publisher = publish.New(publish.Options{
 		System: c.system, Buckets: documents, Nodes: c.members.ClientNodes, Guard: c.nodes.Guard.ForPublisher(), Generation: c.nodes.Age.Generation.Load,
 		Turns: c.nodes.Turns, Send: c.nodes.Guard.SendFor(nodes.Publish), Limit: config.Limits.Query, TLS: settings.Encrypted(&config), Log: config.Log,
+		Gone: c.gone,
 	})
 	c.buckets = &catalog.Buckets{Buckets: documents, Events: c.events, Publisher: c.publisher}
 	c.planner = &planner.Planner{Members: c.members, Buckets: c.buckets, Workers: c.nodes.Workers, Nodes: &planner.Surveyor{Send: c.nodes.Guard.SendFor(nodes.Survey), Creator: c.nodes.Creator, Health: c.health, Settings: &c.settings}, Seed: config.Seed, Logs: c.logs}

@@ -92,10 +92,13 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		}
 		p.perform(c, p.machine.mapRead(m.bucket, m.ready, m.err))
 	case mapSent:
-		if m.err != nil {
-			p.log.Warn("map_not_published", "bucket", m.to.bucket, "node", m.to.node, "err", m.err)
-		} else {
+		switch {
+		case m.err == nil:
 			p.log.Debug("map_published", "bucket", m.to.bucket, "node", m.to.node, "revision", m.revision)
+		case p.publisher.Gone(m.to.node): // its death has been logged, and would be hard to find among a warning for each bucket
+			p.log.Info("map_not_published", "bucket", m.to.bucket, "node", m.to.node, "err", m.err)
+		default:
+			p.log.Warn("map_not_published", "bucket", m.to.bucket, "node", m.to.node, "err", m.err)
 		}
 		p.perform(c, p.machine.mapSent(m.to, m.revision, m.err))
 	case rereadDue:

@@ -21,6 +21,8 @@ type Options struct {
 	// Nodes returns all nodes, in the order in which they were added.
 	Nodes func() []Node
 	Guard Guard
+	// Gone reports whether a node is known to be dead.
+	Gone func(node string) bool
 	// Generation returns the store's generation.
 	Generation func() uint64
 	// Turns has the lock that must be held to change a configuration on a node.
