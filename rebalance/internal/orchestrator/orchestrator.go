@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"slices"
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
@@ -357,6 +356,9 @@ func (o *orchestrator) perform(c *actors.Context, effects []orchestratorEffect) 
 			c.Exit(o.run.pid, actors.Killed)
 		case runJanitor:
 			c.Request(c.System().Whereis(janitor.Name), janitorBackstop, janitor.Request{Reason: e.Reason, Buckets: e.Buckets}, e)
+		case rescheduleJanitor:
+			o.janitorTimer.Stop()
+			o.janitorTimer = c.SendAfter(e.After, janitorTick{})
 		case breakOffJanitor, interruptJanitor:
 			c.Request(c.System().Whereis(janitor.Name), interruptBackstop, janitor.Interrupt{}, e)
 		case startOperation:
@@ -401,10 +403,6 @@ func (o *orchestrator) rebalancerDied(c *actors.Context, exit actors.Exit) {
 	}
 }
 
-// catchUpInterval is the longest time between two runs of the janitor while replicas catch up. Only a run can prove that they have, and
-// until then the cluster is not healthy.
-const catchUpInterval = 2 * time.Second
-
 // answered handles answers from the janitor and the rebalancer.
 func (o *orchestrator) answered(c *actors.Context, r actors.Response) {
 	if tag, ok := r.Tag.(controlTag); ok {
@@ -420,11 +418,7 @@ func (o *orchestrator) answered(c *actors.Context, r actors.Response) {
 	}
 	if report, ok := r.Value.(cluster.JanitorReport); ok {
 		o.janitorReport = report
-		catchingUp := slices.ContainsFunc(report.Buckets, func(b cluster.JanitorBucketReport) bool { return b.CatchingUp > 0 })
-		if catchingUp && catchUpInterval < o.Settings.Load().JanitorInterval {
-			o.janitorTimer.Stop()
-			o.janitorTimer = c.SendAfter(catchUpInterval, janitorTick{})
-		}
+		o.perform(c, o.machine.janitorReported(report, o.Settings.Load().JanitorInterval))
 	}
 	o.perform(c, o.machine.janitorDone(r.Err))
 }

@@ -2,6 +2,7 @@ package orchestrator
 
 import (
 	"slices"
+	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
@@ -48,6 +49,8 @@ type (
 		// Buckets are the only ones to check; nil means all.
 		Buckets []string
 	}
+	// rescheduleJanitor replaces the time of the next periodic run.
+	rescheduleJanitor struct{ After time.Duration }
 	// breakOffJanitor cancels the current run so that the next one can start. It ends like any other.
 	breakOffJanitor struct{}
 	// answerCaller answers a caller. If the caller asked for the janitor, the answer is its last report.
@@ -57,12 +60,13 @@ type (
 	}
 )
 
-func (startRebalance) isOrchestratorEffect()  {}
-func (stopRebalance) isOrchestratorEffect()   {}
-func (killRebalance) isOrchestratorEffect()   {}
-func (runJanitor) isOrchestratorEffect()      {}
-func (breakOffJanitor) isOrchestratorEffect() {}
-func (answerCaller) isOrchestratorEffect()    {}
+func (startRebalance) isOrchestratorEffect()    {}
+func (stopRebalance) isOrchestratorEffect()     {}
+func (killRebalance) isOrchestratorEffect()     {}
+func (runJanitor) isOrchestratorEffect()        {}
+func (rescheduleJanitor) isOrchestratorEffect() {}
+func (breakOffJanitor) isOrchestratorEffect()   {}
+func (answerCaller) isOrchestratorEffect()      {}
 
 // More reasons for a janitor run.
 const (
@@ -217,6 +221,18 @@ func (m *orchestratorMachine) returned(restarted bool) []orchestratorEffect {
 		effects = append(effects, breakOffJanitor{})
 	}
 	return effects
+}
+
+// catchUpInterval is the longest time between two runs of the janitor while replicas catch up. The cluster is not healthy until they are
+// known to have done so.
+const catchUpInterval = 2 * time.Second
+
+// janitorReported handles the report of a janitor run. interval is the usual time between two runs.
+func (m *orchestratorMachine) janitorReported(report cluster.JanitorReport, interval time.Duration) []orchestratorEffect {
+	if catchUpInterval < interval && slices.ContainsFunc(report.Buckets, func(b cluster.JanitorBucketReport) bool { return b.CatchingUp > 0 }) {
+		return []orchestratorEffect{rescheduleJanitor{catchUpInterval}}
+	}
+	return nil
 }
 
 // janitorDone handles the end of a janitor run.

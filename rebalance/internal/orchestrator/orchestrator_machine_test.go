@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -45,6 +46,14 @@ func TestReasonsThatComeWhileTheJanitorRunsMakeItRunOnceMore(t *testing.T) {
 	assert.Equal(t, []orchestratorEffect{answerCaller{ID: 1, Err: broken}, runJanitor{Reason: reasonCrashed}}, m.janitorDone(broken))
 	assert.Equal(t, []orchestratorEffect{answerCaller{ID: 2}}, m.janitorDone(nil))
 	assert.Empty(t, m.janitorDone(nil))
+}
+
+func TestTheJanitorRunsSoonerWhileReplicasCatchUp(t *testing.T) {
+	m := newOrchestratorMachine()
+	behind := cluster.JanitorReport{Buckets: []cluster.JanitorBucketReport{{}, {CatchingUp: 1}}}
+	assert.Equal(t, []orchestratorEffect{rescheduleJanitor{2 * time.Second}}, m.janitorReported(behind, time.Minute))
+	assert.Empty(t, m.janitorReported(behind, time.Second), "it runs sooner anyway")
+	assert.Empty(t, m.janitorReported(cluster.JanitorReport{Buckets: []cluster.JanitorBucketReport{{}}}, time.Minute))
 }
 
 // The first run of a new bucket leaves the others alone, else a hundred creations would check five thousand buckets.
