@@ -15,7 +15,6 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/test/memnet"
 )
 
 // block makes an engine refuse a vbucket of filesBucket that it has no copy of. A real engine 8.0 does that until it is restarted, if a
@@ -29,7 +28,9 @@ func (w *world) block(node string, vb uint16) (unblock func()) {
 	ctx, cancel := context.WithTimeout(w.t.Context(), time.Minute)
 	defer cancel()
 	connect := func() *kv.Client {
-		client, err := kv.Connect(ctx, kv.Endpoint{Node: node, Addr: m.addr(), Dial: w.net.Dialer(memnet.Observer), Credentials: credentials()}, filesBucket)
+		endpoint := w.endpoint(node)
+		endpoint.Credentials, endpoint.AllowPlainAuth = credentials(), true // a download needs that without TLS
+		client, err := kv.Connect(ctx, endpoint, filesBucket)
 		require.NoError(w.t, err)
 		return client
 	}
@@ -37,7 +38,7 @@ func (w *world) block(node string, vb uint16) (unblock func()) {
 	defer client.Close()
 	source := w.machines[w.activeOf(vbucket{filesBucket, vb})]
 	for {
-		require.NoError(w.t, client.DownloadSnapshot(ctx, vb, kv.Endpoint{Node: source.name, Addr: source.daemon.Addr, Credentials: credentials(), AllowPlainAuth: true}))
+		require.NoError(w.t, client.DownloadSnapshot(ctx, vb, kv.Endpoint{Node: source.name, Addr: source.daemon.Addr, Credentials: credentials()}))
 		require.Eventually(w.t, func() bool {
 			status, err := client.SnapshotStatus(ctx, vb)
 			return err == nil && status == kv.SnapshotAvailable
