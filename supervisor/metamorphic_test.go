@@ -14,11 +14,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
 var (
-	trees = flag.Int("trees", 300, "how many random trees TestMetamorphic tells stories of")
+	trees = flag.Int("trees", long.Choose(60, 300), "how many random trees TestMetamorphic tells stories of")
 	seed  = flag.Uint64("seed", seeds.First(), "the seed of the first tree; each of the others has that of the one before plus one")
 )
 

@@ -18,10 +18,11 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
-var crashes = flag.Int("crashes", 10, "how often TestCrashes takes nodes down")
+var crashes = flag.Int("crashes", long.Choose(2, 10), "how often TestCrashes takes nodes down")
 
 // version is a version of a document, as known to its writer or from a stream.
 type version struct {

@@ -22,6 +22,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
@@ -578,7 +579,7 @@ func TestCompactionFreesWhatDeletedDocumentsLeave(t *testing.T) {
 	assert.Equal(t, expected, []string{c.stat("vbucket-digest", 1, "digest"), c.stat("vbucket-digest", 2, "digest")})
 }
 
-var damages = flag.Int("damages", 20, "how many files TestDamageShows damages")
+var damages = flag.Int("damages", long.Choose(5, 20), "how many files TestDamageShows damages")
 
 // damaged is the directory of a node that is damaged between its runs. The bucket has 8 vbuckets.
 type damaged struct {

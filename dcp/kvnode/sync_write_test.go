@@ -13,6 +13,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 var durableFeatures = []mcbp.Feature{
@@ -665,7 +666,7 @@ type durableStorm struct {
 	count  int
 }
 
-var storms = flag.Int("storms", 6, "how many storms of durable writes there are")
+var storms = flag.Int("storms", long.Choose(2, 6), "how many storms of durable writes there are")
 
 const (
 	thisOne  = `[["n0"]]`

@@ -25,7 +25,7 @@ func TestReplicasAreEvenInClustersOfAnySize(t *testing.T) {
 	for _, test := range []struct{ vbuckets, nodes, groups, replicas, apart int }{
 		{64, 9, 2, 1, 4}, {4096, 63, 3, 2, 1}, {4096, 65, 3, 2, 10}, {16384, 17, 3, 2, 547}, {2048, 200, 4, 3, 1},
 	} {
-		if !long.Enabled && test.nodes > 63 {
+		if !long.Enabled && test.vbuckets*test.nodes > 4096*63 {
 			continue
 		}
 		t.Run(fmt.Sprintf("%+v", test), func(t *testing.T) {

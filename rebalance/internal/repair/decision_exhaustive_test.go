@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
+	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
@@ -159,7 +160,7 @@ var allStates = flag.Bool("janitor.all", false, "try the janitor's decisions in 
 // janitorCases returns the numbers of the cases to try: all, or a random sample. A failure prints its case. The stride is a prime
 // above the number of copies that a node may have, so that every copy comes up on every node.
 func janitorCases(number int) iter.Seq[int] {
-	stride := 47
+	stride := long.Choose(307, 47)
 	if *allStates {
 		stride = 1
 	}
@@ -511,7 +512,7 @@ func TestJanitorDecisionWaits(t *testing.T) {
 	for _, chain := range chainsOf(modelNodes[:3], 2) {
 		for _, fast := range append(chainsOf(modelNodes[:3], 2), nil) {
 			members := lists.Union(chain.Members(), fast.Members())
-			for i := range 5 * 5 * 5 {
+			for i := 0; i < 5*5*5; i += long.Choose(11, 1) {
 				m := janitorModel{chain: chain, fast: fast}
 				for node, state := range []mcbp.VBucketState{states[i%5], states[i/5%5], states[i/25]} {
 					m.copies[node] = modelCopy{Copy: copyOf(state, 5, first)}
@@ -560,7 +561,7 @@ func TestJanitorDecisionWithoutAFailedOverNode(t *testing.T) {
 	nodes := modelNodes[:3]
 	for _, chain := range chainsOf(nodes, 2) {
 		for _, fast := range append(chainsOf(nodes, 2), nil) {
-			for i := range 5 * 5 * 5 {
+			for i := 0; i < 5*5*5; i += long.Choose(11, 1) {
 				copies := map[string]Copy{}
 				for node, state := range []mcbp.VBucketState{states[i%5], states[i/5%5], states[i/25]} {
 					copies[nodes[node]] = copyOf(state, uint64(5-node), first)
