@@ -69,15 +69,17 @@ func adviceForMissingCopies(docs []store.BucketDoc, members []cluster.Member, st
 			continue
 		}
 		failedOver = append(failedOver, m.Name)
-		if len(catalog.InMaps(docs, []string{m.Name})) > 0 && safe(m.Name) {
-			ways = append(ways, cluster.Remedy(advice.PartlyFailedOver(m.Name)))
-		}
 		switch i := slices.IndexFunc(statuses, func(n cluster.NodeStatus) bool { return n.Node == m.Name }); {
 		case i < 0 || statuses[i].State != cluster.NodeUp:
 		case statuses[i].Problem == cluster.NodeFull || statuses[i].Problem == cluster.NodeDiskFailing:
 			full = append(full, m.Name) // adding it back would cancel the rebuild, and the rebalance would fail
 		default:
 			ways = append(ways, cluster.Remedy(advice.FailedOver(m.Name)))
+		}
+	}
+	for _, node := range catalog.InMaps(docs, failedOver) { // last, because this gives up copies that work again
+		if safe(node) {
+			ways = append(ways, cluster.Remedy(advice.PartlyFailedOver(node)))
 		}
 	}
 	short, room, lost, returned := false, false, false, false

@@ -82,7 +82,7 @@ func TestWhatToDoAboutMissingCopies(t *testing.T) {
 		"there is none but the one that went": {short, []string{"n0"}, cluster.NodeDown, false, "shearpin add-back n9"},
 		"a rebalance would be refused":        {lost, []string{"n0", "n1"}, "", true, ""},
 		"the node was added back":             {lost, []string{"n0", "n1", "n2"}, "", true, "shearpin rebalance"},
-		"its failover is incomplete":          {vbmap.Map{{"n9", "n0"}}, []string{"n0", "n1"}, cluster.NodeUp, false, "shearpin failover n9shearpin add-back n9"},
+		"its failover is incomplete":          {vbmap.Map{{"n9", "n0"}}, []string{"n0", "n1"}, cluster.NodeUp, false, "shearpin add-back n9shearpin failover n9"},
 		"the node may have what is lost":      {lost, []string{"n0", "n1"}, cluster.NodeDown, true, "shearpin add-back n9shearpin nodes remove n9"},
 	} {
 		t.Run(name, func(t *testing.T) {

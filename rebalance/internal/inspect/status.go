@@ -107,6 +107,9 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 			return status, err
 		}
 		bucket.Losses, bucket.Map.OutOfSync, bucket.Map.NotDurable, bucket.Map.Dead = is.Losses, is.OutOfSync, is.NotDurable, is.Dead
+		if len(status.Advice) == 0 && is.Lagging != nil {
+			status.Advice = remedies(advice.Lagging(is.Lagging.Consumer, is.Lagging.Producer))
+		}
 		bucket.Map.Moving, bucket.Map.Planning = in.toMove(planning, doc, now.Running)
 		status.Buckets = append(status.Buckets, bucket)
 	}

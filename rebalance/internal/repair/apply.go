@@ -144,10 +144,10 @@ func (p *phases) rememberPromotions(ctx context.Context, node string, states []w
 func (p *phases) openStreams(ctx context.Context) (refused bool) {
 	wanted := map[string]*streams{}
 	for _, d := range p.decisions {
-		if d.Hold != nil || p.involvesBroken(d) {
+		if p.involvesBroken(d) {
 			continue
 		}
-		for _, s := range d.Streams {
+		for _, s := range p.streamsOf(d) {
 			if !slices.Contains(p.ready, s.Consumer) || !slices.Contains(p.ready, s.Producer) {
 				continue
 			}
@@ -155,7 +155,7 @@ func (p *phases) openStreams(ctx context.Context) (refused bool) {
 				wanted[s.Consumer] = &streams{resume: map[uint16]string{}, open: map[uint16]string{}}
 			}
 			into := wanted[s.Consumer]
-			if p.rollBack[s] {
+			if p.rollBack[s] && d.Hold == nil {
 				into.open[d.VB] = s.Producer
 			} else {
 				into.resume[d.VB] = s.Producer
@@ -184,10 +184,27 @@ func (p *phases) openStreams(ctx context.Context) (refused bool) {
 			p.result.Streams += into.opened - len(into.refused)
 		}
 		for _, vb := range into.refused {
+			if p.result.Held[vb] != nil { // the copies haven't been compared
+				continue
+			}
 			refused, p.rollBack[vbmap.Stream{VB: int(vb), Producer: into.producer(vb), Consumer: node}] = true, true
 		}
 	}
 	return refused
+}
+
+// streamsOf returns the streams to open for a vbucket. While it waits for a silent replica, its other replicas still need theirs, which a new
+// worker doesn't know. Existing workers restore their streams by themselves.
+func (p *phases) streamsOf(d Decision) (streams []vbmap.Stream) {
+	if !p.awaitsReplica(d) {
+		return d.Streams
+	}
+	for _, node := range d.Chain.Replicas() {
+		if answer := p.answers[node]; answer.Copies[d.VB].State == mcbp.VBucketReplica && answer.Wanted[d.VB] == "" {
+			streams = append(streams, vbmap.Stream{VB: int(d.VB), Producer: d.Chain.Active(), Consumer: node})
+		}
+	}
+	return streams
 }
 
 // streams are the streams that one node should have, as vbucket to producer.

@@ -31,6 +31,11 @@ type Decision struct {
 	Discarded []string
 }
 
+// demotes reports whether the decision only stops an active. The next decision then chooses among copies that no longer change.
+func (d *Decision) demotes() bool {
+	return slices.ContainsFunc(d.Actions, func(a Action) bool { return a.State == mcbp.VBucketDead })
+}
+
 // Action changes the copy of one node.
 type Action struct {
 	Node string

@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// The model of engines for explore_test.go. There is one vbucket, and each change takes one seqno. Agents never fail.
+// The model of engines for explore_test.go. There is one vbucket, and each change takes one seqno. Agents never fail, but the manager may be unable to reach them.
 
 // modelChange is an acknowledged write. No two have the same time.
 type modelChange struct {
@@ -47,22 +47,25 @@ type engineNode struct {
 	engineCopy
 	disk, backup engineCopy
 	up, admits   bool
-	// stopped is when the engine last went down.
-	stopped time.Time
+	// unreachable means that the manager can't reach the node's agent.
+	unreachable bool
+	// noticed is when a manager last heard from the engine, directly or through other agents. stopped is the same, before it last went down.
+	noticed, stopped time.Time
 	// wanted is the producer that the agent keeps a stream from, and live means that the stream is up.
 	wanted string
 	live   bool
 	// confirmed is the most that the agent has seen the node confirm, nil if it has had no stream since it was started.
 	confirmed workercmd.Confirmed
-	// hangs means that the links into the node carry nothing. heard is when each last did, by producer.
-	hangs bool
-	heard [3]time.Time
+	// hangs means that the links into the node carry nothing. heard is when each last did, by producer. Slow links stay alive, but only deliver
+	// changes that a durable write waits for.
+	hangs, slow bool
+	heard       [4]time.Time
 	// polled is when the agent last found that the node had all of its producer's changes, up to polledSeqno.
 	polled      time.Time
 	polledSeqno uint64
 }
 
-var engineNames = []string{"a", "b", "c"}
+var engineNames = []string{"a", "b", "c", "d"}
 
 func (m *model) node(name string) *engineNode { return &m.nodes[slices.Index(engineNames, name)] }
 
@@ -172,7 +175,7 @@ func (a modelWorkers) Ask(_ context.Context, _ time.Duration, _, node string, c 
 	a.Lock()
 	defer a.Unlock()
 	n := a.node(node)
-	if !n.up {
+	if !n.up || n.unreachable {
 		return nil, errModelDown
 	}
 	switch c := c.(type) {
@@ -212,25 +215,30 @@ func (a modelWorkers) Renew(_ context.Context, _, node string) (confirmed worker
 	a.Lock()
 	defer a.Unlock()
 	n := a.node(node)
+	if n.unreachable {
+		return nil, errModelDown
+	}
 	confirmed, n.confirmed, n.wanted = n.confirmed, nil, ""
 	return confirmed, nil
 }
 
-func (a modelWorkers) LastHeard(node string) time.Time {
-	if n := a.node(node); !n.stopped.Before(a.managerSince) {
-		return n.stopped
-	}
-	return time.Time{}
-}
+func (a modelWorkers) LastHeard(node string) time.Time   { return a.known(a.node(node).noticed) }
+func (a modelWorkers) Interrupted(node string) time.Time { return a.known(a.node(node).stopped) }
 
-func (a modelWorkers) Interrupted(node string) time.Time { return a.LastHeard(node) }
+// known returns zero for a time before the manager started.
+func (m *model) known(at time.Time) time.Time {
+	if at.Before(m.managerSince) {
+		return time.Time{}
+	}
+	return at
+}
 
 // Newest answers as engines 8.0 do after a restart.
 func (a modelWorkers) Newest(context.Context, string, string) (time.Time, error) {
 	return a.now.Add(1), nil
 }
 
-func (a modelWorkers) Heard(node string) bool                               { return a.node(node).up }
+func (a modelWorkers) Heard(node string) bool                               { return a.audible(node) }
 func (modelWorkers) Start(context.Context, string, string) error            { return nil }
 func (modelWorkers) Create(context.Context, string, string) error           { return nil }
 func (modelWorkers) Admit(context.Context, string, string) error            { return errModelDown }
@@ -270,7 +278,7 @@ func (m modelMaps) Gaps(context.Context, string) ([]byte, error) {
 func (modelMaps) Check(context.Context, store.BucketDoc, map[string]workercmd.Copies) error {
 	return nil
 }
-func (modelMaps) NextEpoch(context.Context) (uint64, error)   { return 1, nil }
+func (m modelMaps) NextEpoch(context.Context) (uint64, error) { return m.epoch, nil }
 func (modelMaps) Claim(context.Context, string, uint64) error { return nil }
 func (modelMaps) Changed(string)                              {}
 func (modelMaps) Publish(context.Context, string)             {}

@@ -7,6 +7,7 @@ import (
 	"hash/maphash"
 	"log/slog"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -18,6 +19,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
+	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
@@ -25,14 +27,16 @@ import (
 // acknowledged writes, and so whether the in-sync rules have told the truth.
 
 var (
-	depth = flag.Int("sync.depth", 4, "explore all sequences of this many steps")
-	walks = flag.Int("sync.walks", 200, "also try this many random sequences of 20 steps")
+	depth = flag.Int("sync.depth", 4, "explore all sequences of this many steps, or one fewer with faults of the network")
+	walks = flag.Int("sync.walks", long.Choose(40, 200), "also try this many random sequences of 20 steps")
 )
 
 // The promises.
 const (
 	lostInSilence = "an acknowledged write is lost in silence"
 	overcautious  = "a failover is refused after a single fault"
+	twoActives    = "a node that was failed over can acknowledge durable writes"
+	falselyWell   = "no problem is reported, but durable writes are impossible"
 )
 
 const (
@@ -44,12 +48,16 @@ const (
 // model is one state. Assigning it makes an independent copy, except for gaps.
 type model struct {
 	now      time.Time
-	nodes    [3]engineNode
+	nodes    [4]engineNode
 	branches uint64
 
 	chain   vbmap.Chain
 	servers []string
 	stored  string
+	// epoch only changes when something other than this package claims the bucket.
+	epoch uint64
+	// busy means that the manager only polls the copies, as during a rebalance or a maintenance window.
+	busy bool
 	// managed means that a manager runs. gaps are in its memory, nil until it has read them.
 	managed      bool
 	managerSince time.Time
@@ -64,6 +72,8 @@ type model struct {
 	failures []time.Time
 	// restored means that a node was given older files. With older files on all nodes, a loss can't be noticed.
 	restored bool
+	// unsafe means that an operator has allowed a loss, and with it two actives.
+	unsafe bool
 	broken   string
 }
 
@@ -73,7 +83,7 @@ type locked struct {
 }
 
 func (m *model) doc() store.BucketDoc {
-	return store.BucketDoc{Name: "b", UUID: "u", Servers: slices.Clone(m.servers), Map: vbmap.Map{m.chain.Clone()}}
+	return store.BucketDoc{Name: "b", UUID: "u", Epoch: m.epoch, Servers: slices.Clone(m.servers), Map: vbmap.Map{m.chain.Clone()}}
 }
 
 // newModel returns a healthy cluster with some history. The backups are older than that.
@@ -134,27 +144,66 @@ func (m *model) release(writes func(modelChange) bool) {
 }
 
 // failOver does what the command does: it checks first, and tells what an unsafe failover would lose.
-func (m *model) failOver(node string, unsafe bool) {
-	up := func(node string) bool { return m.node(node).up }
+func (m *model) failOver(nodes []string, unsafe bool) {
 	single := m.faults == 1
 	m.manage(func(ctx context.Context, r *Repairer) {
 		if unsafe {
-			forecast := r.DryRun(ctx, m.doc(), []string{node}, RiskAll, up, true)
+			forecast := r.DryRun(ctx, m.doc(), nodes, RiskAll, m.audible, true)
 			if len(forecast.Held) > 0 {
 				return
 			}
+			m.unsafe = true
 			m.warned(forecast.Losses)
 			if len(forecast.Lost)+len(forecast.Overruled)+len(forecast.HalfBuilt) > 0 {
 				m.promised = nil
 			}
-		} else if check := r.DryRun(ctx, m.doc(), []string{node}, RiskNothing, up, false); len(check.Problems)+len(check.Losses) > 0 {
+		} else if check := r.DryRun(ctx, m.doc(), nodes, RiskNothing, m.audible, false); len(check.Problems)+len(check.Losses) > 0 {
 			return
 		}
-		r.Failover(ctx, "b", []string{node}, RiskOf(cluster.FailoverRequest{AllowUnsafe: unsafe}))
+		r.Failover(ctx, "b", nodes, RiskOf(cluster.FailoverRequest{AllowUnsafe: unsafe}))
 	})
-	if single && m.chain.Contains(node) {
+	if single && m.chain.Contains(nodes[0]) {
 		m.broken = overcautious
 	}
+}
+
+// audible reports whether a manager can hear from an engine, directly or through the agent of a replica.
+func (m *model) audible(name string) bool {
+	n := m.node(name)
+	return n.up && (!n.unreachable || slices.ContainsFunc(m.nodes[:], func(other engineNode) bool { return !other.unreachable && other.receives(name) }))
+}
+
+// listen records which engines are heard now. An active that isn't counts as gone, so its last plain writes may be lost without a warning.
+func (m *model) listen() {
+	for _, name := range m.servers {
+		if n := m.node(name); m.managed && m.audible(name) {
+			n.noticed = m.now
+		} else if n == m.serving() && !m.audible(name) {
+			m.release(func(c modelChange) bool { return !c.durable && m.now.Sub(c.at) <= graceTime })
+		}
+	}
+}
+
+// majorities returns the smallest sets of replicas with which a node can acknowledge a durable write now.
+func (m *model) majorities(name string) [][]string {
+	n := m.node(name)
+	if !n.up || !n.admits || n.state != mcbp.VBucketActive {
+		return nil
+	}
+	topology := vbmap.Chain(n.topology[0])
+	return subsets(keep(topology.Replicas(), func(replica string) bool { return m.node(replica).receives(name) }), len(topology)/2)
+}
+
+func subsets(names []string, size int) (all [][]string) {
+	if size == 0 {
+		return [][]string{nil}
+	}
+	for i, name := range names {
+		for _, rest := range subsets(names[i+1:], size-1) {
+			all = append(all, append([]string{name}, rest...))
+		}
+	}
+	return all
 }
 
 // serving returns the active if clients can use it.
@@ -177,38 +226,69 @@ func (m *model) write(durable bool, confirming []string) {
 	m.promised, m.now = append(slices.Clip(m.promised), change), m.now.Add(time.Millisecond)
 }
 
-// wait lets replications, disks and the janitor do their work.
+// wait lets replications, disks, polls and the janitor do their work.
 func (m *model) wait() {
-	m.now = m.now.Add(modelWait)
-	for i := range m.nodes {
-		n := &m.nodes[i]
-		if m.connect(n, false) == nil {
-			m.deliver(n)
+	for range modelWait / WatchInterval {
+		m.now = m.now.Add(WatchInterval)
+		for i := range m.nodes {
+			n := &m.nodes[i]
+			if m.connect(n, false) == nil {
+				m.deliver(n)
+			}
+			if n.up {
+				n.disk = n.engineCopy
+			}
 		}
-		if n.up {
-			n.disk = n.engineCopy
+		m.listen()
+		if m.managed {
+			m.manage(func(ctx context.Context, r *Repairer) { _ = r.Watch(ctx, m.doc()) }) // the model's store doesn't fail
 		}
 	}
-	if m.managed {
+	if m.managed && !m.busy {
 		m.janitor()
 	}
-}
-
-// deliver passes on everything that waits in a node's link, if that works.
-func (m *model) deliver(n *engineNode) {
-	if n.receives(n.wanted) {
-		n.receive(m.node(n.wanted).changes)
-		n.heard[slices.Index(engineNames, n.wanted)] = m.now
-		if m.node(n.wanted).admits {
-			n.polled, n.polledSeqno = m.now, n.high()
-		}
+	if m.managed && m.seemsWell() && len(m.majorities(m.chain.Active())) == 0 {
+		m.broken = falselyWell
 	}
 }
 
-// mend ends the hang of a node's links. A link that has carried nothing yet can't be told from one that still hangs.
+// seemsWell reports whether the status would show no problem.
+func (m *model) seemsWell() (well bool) {
+	if !all(m.chain, func(name string) bool { return name != vbmap.Undefined && m.node(name).admits && !m.node(name).unreachable }) {
+		return false
+	}
+	m.manage(func(ctx context.Context, r *Repairer) {
+		is, err := r.Safety(ctx, m.doc(), m.audible)
+		well = err == nil && is.OutOfSync+is.Dead+is.NotDurable == 0
+	})
+	return well
+}
+
+// deliver passes on what waits in a node's link, if that works.
+func (m *model) deliver(n *engineNode) {
+	if !n.receives(n.wanted) {
+		return
+	}
+	from := m.node(n.wanted)
+	if !n.slow {
+		n.receive(from.changes)
+	}
+	n.heard[slices.Index(engineNames, n.wanted)] = m.now
+	if from.admits && n.high() == from.high() {
+		n.polled, n.polledSeqno = m.now, n.high()
+	}
+}
+
+// mend ends the faults of a node's links. A link that has carried nothing yet can't be told from one that still hangs.
 func (m *model) mend(n *engineNode) {
-	n.hangs = false
+	n.hangs, n.slow = false, false
 	m.deliver(n)
+}
+
+// intrude is what a rebalance or a manager of an older release does to fences.
+func (m *model) intrude() {
+	m.epoch++
+	m.serving().topology = [][]string{m.chain.Clone()}
 }
 
 func (m *model) stop(name string, cleanly bool) {
@@ -221,7 +301,7 @@ func (m *model) stop(name string, cleanly bool) {
 	if cleanly {
 		n.disk, n.disk.clean = n.engineCopy, true
 	}
-	n.up, n.admits, n.stopped = false, false, m.now
+	n.up, n.admits, n.stopped = false, false, n.noticed
 	m.cut(name)
 	m.faults, m.failures = m.faults+1, append(slices.Clip(m.failures), m.now)
 }
@@ -253,38 +333,59 @@ func (m *model) restore(name string) {
 // step is something that can happen next.
 type step struct {
 	name string
+	kind stepKind
 	do   func(m *model)
 }
 
+// stepKind divides the steps, because there are too many for one exhaustive search.
+type stepKind uint8
+
+const (
+	basic stepKind = iota
+	ofRestarts
+	ofNetwork
+)
+
 func (m *model) steps() (all []step) {
-	add := func(possible bool, name string, do func(m *model)) {
+	add := func(kind stepKind, possible bool, name string, do func(m *model)) {
 		if possible {
-			all = append(all, step{name, do})
+			all = append(all, step{name, kind, do})
 		}
 	}
 	fault, active := m.faults < mostFaults, m.serving()
-	add(true, "wait", (*model).wait)
-	add(m.managed, "janitor", (*model).janitor)
-	add(m.managed && fault, "stop the manager", func(m *model) { m.managed, m.gaps, m.faults = false, nil, m.faults+1 })
-	add(!m.managed, "start a manager", func(m *model) { m.managed, m.managerSince = true, m.now.Add(1) })
-	add(active != nil, "plain write", func(m *model) { m.write(false, nil) })
+	add(basic, true, "wait", (*model).wait)
+	add(basic, m.managed, "janitor", (*model).janitor)
+	add(basic, m.managed && fault, "stop the manager", func(m *model) { m.managed, m.gaps, m.faults = false, nil, m.faults+1 })
+	add(basic, !m.managed, "start a manager", func(m *model) { m.managed, m.managerSince = true, m.now.Add(1) })
+	add(ofNetwork, m.managed, "begin or end a maintenance window", func(m *model) { m.busy = !m.busy })
+	add(basic, active != nil, "plain write", func(m *model) { m.write(false, nil) })
+	if active != nil {
+		add(ofNetwork, !active.unreachable && !slices.Equal(active.topology[0], m.chain), "restore the topology", (*model).intrude)
+		for _, confirming := range m.majorities(m.chain.Active()) {
+			add(basic, true, fmt.Sprint("durable write, confirmed by ", confirming), func(m *model) { m.write(true, confirming) })
+		}
+	}
 	for _, name := range m.servers {
 		n := m.node(name)
-		add(active != nil && n.receives(m.chain.Active()) && slices.Contains(active.topology[0], name), "durable write, confirmed by "+name,
-			func(m *model) { m.write(true, []string{name}) })
-		add(n.up && fault, "kill "+name, func(m *model) { m.stop(name, false) })
-		add(n == active && fault, "stop "+name, func(m *model) { m.stop(name, true) })
-		add(n.live && !n.hangs && fault, "hang the links into "+name, func(m *model) { m.node(name).hangs, m.faults = true, m.faults+1 })
-		add(n.hangs, "mend the links into "+name, func(m *model) { m.mend(m.node(name)) })
-		if n.up || !m.managed { // an engine only gets its bucket from a manager
+		add(basic, n.up && fault, "kill "+name, func(m *model) { m.stop(name, false) })
+		add(ofRestarts, n == active && fault, "stop "+name, func(m *model) { m.stop(name, true) })
+		add(basic, n.live && !n.hangs && fault, "hang the links into "+name, func(m *model) { m.node(name).hangs, m.faults = true, m.faults+1 })
+		add(ofNetwork, n.live && !n.slow && fault, "slow the links into "+name, func(m *model) { m.node(name).slow, m.faults = true, m.faults+1 })
+		add(basic, n.hangs || n.slow, "mend the links into "+name, func(m *model) { m.mend(m.node(name)) })
+		add(ofNetwork, !n.unreachable && fault, "cut the manager off from "+name, func(m *model) { m.node(name).unreachable, m.faults = true, m.faults+1 })
+		add(ofNetwork, n.unreachable, "let the manager reach "+name, func(m *model) { m.node(name).unreachable = false })
+		if n.up || n.unreachable || !m.managed { // an engine only gets its bucket from a manager
 			continue
 		}
-		add(true, "start "+name, func(m *model) { m.start(name, n.disk) })
-		add(true, "start "+name+" without files", func(m *model) { m.start(name, engineCopy{}) })
-		add(!m.restored, "start "+name+" with older files", func(m *model) { m.restore(name) })
-		if m.chain.Contains(name) && len(lists.Exclude(m.chain, name)) > 0 {
-			add(true, "fail over "+name, func(m *model) { m.failOver(name, false) })
-			add(m.faults > 1, "fail over "+name+" unsafely", func(m *model) { m.failOver(name, true) })
+		add(ofRestarts, true, "start "+name, func(m *model) { m.start(name, n.disk) })
+		add(ofRestarts, true, "start "+name+" without files", func(m *model) { m.start(name, engineCopy{}) })
+		add(ofRestarts, !m.restored, "start "+name+" with older files", func(m *model) { m.restore(name) })
+	}
+	down := keep(m.chain.Members(), func(name string) bool { return m.managed && !m.audible(name) })
+	for size := 1; size < len(m.chain.Members()); size++ {
+		for _, nodes := range subsets(down, size) {
+			add(basic, true, fmt.Sprint("fail over ", nodes), func(m *model) { m.failOver(nodes, false) })
+			add(basic, m.faults > 1, fmt.Sprint("fail over ", nodes, " unsafely"), func(m *model) { m.failOver(nodes, true) })
 		}
 	}
 	return all
@@ -293,8 +394,12 @@ func (m *model) steps() (all []step) {
 // after returns the next state. It has the promise that is broken, if any.
 func (m model) after(s step) model { //nolint:gocritic // the copy is the point
 	s.do(&m)
+	m.listen()
 	if n := m.serving(); n != nil && slices.ContainsFunc(m.promised, func(c modelChange) bool { return !slices.Contains(n.changes, c) }) {
 		m.broken = lostInSilence
+	}
+	if !m.unsafe && slices.ContainsFunc(lists.Exclude(engineNames, m.chain...), func(name string) bool { return len(m.majorities(name)) > 0 }) {
+		m.broken = twoActives
 	}
 	return m
 }
@@ -319,7 +424,7 @@ func (s *story) String() string {
 	if s.before == nil {
 		return ""
 	}
-	line := fmt.Sprintf("%s\n%s %-32s %v", s.before, s.now.Format("04:05"), s.step, s.chain)
+	line := fmt.Sprintf("%s\n%s %-36s %v", s.before, s.now.Format("04:05"), s.step, s.chain)
 	for _, name := range s.servers {
 		line += fmt.Sprintf(" %s: %v %d", name, s.node(name).state, s.node(name).high())
 		if s.gaps != nil && s.gaps.of.state(copyKey{0, name}) != inSync {
@@ -341,6 +446,17 @@ func (s *story) check(t *testing.T) *story {
 	return s
 }
 
+// follow takes those of some steps that are possible, until a promise is broken.
+func (s *story) follow(names ...string) *story {
+	for _, name := range names {
+		steps := s.steps()
+		if i := slices.IndexFunc(steps, func(next step) bool { return next.name == name }); i >= 0 && s.broken == "" {
+			s = s.then(steps[i])
+		}
+	}
+	return s
+}
+
 // shortened leaves out the steps without which the promise is broken too.
 func (s *story) shortened() *story {
 	var names []string
@@ -349,14 +465,7 @@ func (s *story) shortened() *story {
 		names = append([]string{first.step}, names...)
 	}
 	for i := range names {
-		at := first
-		for _, name := range slices.Delete(slices.Clone(names), i, i+1) {
-			steps := at.steps()
-			if j := slices.IndexFunc(steps, func(s step) bool { return s.name == name }); j >= 0 && at.broken == "" {
-				at = at.then(steps[j])
-			}
-		}
-		if at.broken == s.broken {
+		if at := first.follow(slices.Delete(slices.Clone(names), i, i+1)...); at.broken == s.broken {
 			return at.shortened()
 		}
 	}
@@ -365,30 +474,66 @@ func (s *story) shortened() *story {
 
 func TestInSyncRules(t *testing.T) {
 	t.Parallel()
-	for _, replicas := range []int{1, 2} {
+	for _, replicas := range []int{1, 2, 3} {
 		t.Run(fmt.Sprint(replicas, " replicas"), func(t *testing.T) {
 			t.Parallel()
-			first := &story{model: newModel(replicas)}
-			require.Empty(t, first.gaps.of)
-			exploreAll(t, first)
+			healthy := &story{model: newModel(replicas)}
+			require.Empty(t, healthy.gaps.of)
+			starts := []*story{healthy}
+			if replicas > 1 { // a fence takes too many steps to be found in the search
+				fenced := healthy.follow("cut the manager off from c", "wait", "wait", "wait", "wait")
+				require.True(t, fenced.gaps.of[copyKey{0, "c"}].Fenced)
+				starts = append(starts, fenced)
+			}
+			if replicas < 3 {
+				exploreAll(t, healthy, *depth, ofRestarts)
+			}
 			dice := seeds.Rand()
-			for range *walks {
-				for at, left := first, 20; left > 0; left-- {
-					steps := at.steps()
-					at = at.then(steps[dice.IntN(len(steps))]).check(t)
+			for _, first := range starts {
+				exploreAll(t, first, *depth-1, ofNetwork)
+				for range *walks {
+					for at, left := first, 20; left > 0; left-- {
+						steps := at.steps()
+						at = at.then(steps[dice.IntN(len(steps))]).check(t)
+					}
 				}
 			}
 		})
 	}
 }
 
-// exploreAll searches breadth first, so that the first story is a shortest one.
-func exploreAll(t *testing.T, first *story) {
+// These sequences are too long for the search, and too rare for a few random walks.
+func TestInSyncRulesInLongSequences(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		replicas int
+		steps    []string
+	}{
+		"a chain is shortened while its active is only demoted": {3, []string{
+			"durable write, confirmed by [b d]", "kill d", "kill a", "start a with older files", "fail over [d] unsafely", "kill b", "start b", "janitor",
+		}},
+		"an active without its files waits for a replica": {2, []string{
+			"kill a", "start a without files", "begin or end a maintenance window", "cut the manager off from b", "janitor", "let the manager reach b", "wait",
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			end := (&story{model: newModel(c.replicas)}).follow(c.steps...).check(t)
+			require.Equal(t, len(c.steps), strings.Count(end.String(), "\n"), "a step is impossible: %s", end)
+		})
+	}
+}
+
+// exploreAll searches breadth first, so that the first story is a shortest one. It takes the basic steps and those of one other kind.
+func exploreAll(t *testing.T, first *story, depth int, kind stepKind) {
 	seed, seen, level := maphash.MakeSeed(), map[uint64]bool{}, []*story{first}
-	for left := *depth; left > 0; left-- {
+	for left := depth; left > 0; left-- {
 		var next []*story
 		for _, at := range level {
 			for _, s := range at.steps() {
+				if s.kind != basic && s.kind != kind {
+					continue
+				}
 				if reached := at.then(s).check(t); left > 1 {
 					if key := reached.key(seed); !seen[key] {
 						seen[key], next = true, append(next, reached)

@@ -148,7 +148,7 @@ func (p *phases) fence(ctx context.Context) {
 	states, fenced := map[string][]workercmd.CopyState{}, map[string][]copyKey{}
 	err := p.withGaps(ctx, p.doc, func(g *Gaps) (changed bool) {
 		for _, d := range p.decisions {
-			if !g.used || !p.mayFence(d) {
+			if !g.used || !p.awaitsReplica(d) {
 				continue
 			}
 			topology, node, ok := g.nextTopology(p.asked, d.VB, d.Chain, p.answers)
@@ -184,9 +184,9 @@ func (p *phases) fence(ctx context.Context) {
 	}
 }
 
-// mayFence reports whether a vbucket only waits for a silent replica. No move may have been under way, because a takeover could still make the
+// awaitsReplica reports whether a vbucket only waits for a silent replica. No move may have been under way, because a takeover could still make the
 // active dead, and setting its topology would revive it.
-func (p *phases) mayFence(d Decision) bool {
+func (p *phases) awaitsReplica(d Decision) bool {
 	active := d.Chain.Active()
 	if d.Hold == nil || d.Hold.Why != NoAnswer || p.doc.Target != nil && !p.doc.Target[d.VB].Equal(d.Chain) {
 		return false

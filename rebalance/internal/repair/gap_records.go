@@ -174,7 +174,11 @@ func (r *run) settle(ctx context.Context, decisions []Decision, answers map[stri
 	now := r.now().UTC().Round(0)
 	return r.withGaps(ctx, r.doc, func(g *Gaps) (changed bool) {
 		for _, d := range decisions {
-			if !g.used || d.Hold != nil || d.Again || d.Chain.Active() == vbmap.Undefined {
+			if !g.used || d.Hold != nil || d.Chain.Active() == vbmap.Undefined {
+				continue
+			}
+			if d.demotes() { // the active has yet to be chosen, and may be any copy
+				changed = g.outrun(d.VB, r.doc.Map[d.VB], d.Chain, d.Chain, answers) || changed
 				continue
 			}
 			since, lost, settled := g.Settle(now, d.VB, r.doc.Map[d.VB], d.Chain, answers)
@@ -227,10 +231,15 @@ type Safety struct {
 	// OutOfSync counts the vbuckets with a replica that is not in sync, and Lag the changes that replicas had yet to receive.
 	OutOfSync int
 	Lag       uint64
-	// Dead counts the vbuckets whose active is on a node that is up, but has been set to dead. NotDurable counts the others whose active is
+	// Dead counts the vbuckets whose active is on a node that is up, but is dead or missing there. NotDurable counts the others whose active is
 	// up, and that can't take durable writes.
 	Dead, NotDurable int
+	// Lagging is one of the streams whose replica has been behind for [lagsLong], or nil.
+	Lagging *vbmap.Stream
 }
+
+// lagsLong is how long a replica must be behind before its link is suspected.
+const lagsLong = 20 * time.Second
 
 // Safety queries no node. It leaves out replicas that are down, or whose active is.
 func (r *Repairer) Safety(ctx context.Context, doc store.BucketDoc, up func(node string) bool) (s Safety, err error) {
@@ -245,13 +254,16 @@ func (r *Repairer) Safety(ctx context.Context, doc store.BucketDoc, up func(node
 			if len(gaps) > 0 {
 				s.OutOfSync++
 			}
-			if g.lags.dead(vb, chain.Active()) {
+			if g.dead(vb, chain.Active()) {
 				s.Dead++
 			} else if !durable(topologyOf(chain, func(node string) bool { return !up(node) || gaps[node].Fenced })) {
 				s.NotDurable++
 			}
 			high := g.lags.last(chain.Active())[vb].HighSeqno
 			for _, node := range replicas {
+				if gap, has := gaps[node]; has && !gap.Forgot && !gap.Fenced && r.now().Sub(gap.Since) >= lagsLong && s.Lagging == nil {
+					s.Lagging = &vbmap.Stream{VB: i, Producer: chain.Active(), Consumer: node}
+				}
 				if is, seen := g.lags.last(node)[vb]; seen { // a move may have built it since
 					s.Lag += high - min(high, is.HighSeqno)
 				}

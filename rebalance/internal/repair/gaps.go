@@ -283,17 +283,20 @@ func (g *Gaps) Settle(now time.Time, vb uint16, chain, updated vbmap.Chain, answ
 	}
 	changed = g.inherit(vb, chain, answers[updated.Active()]) || changed
 	changed = g.Joined(vb, chain, updated) || changed
-	if !updated.Equal(chain) {
-		changed = g.outrun(vb, chain, updated, answers) || changed
-	}
+	changed = g.outrun(vb, chain, updated, updated[:1], answers) || changed
 	return lostSince, lost, changed
 }
 
-// outrun records a gap for each replica in a new chain that does not have everything its active has. A durable write may have
-// been confirmed by a copy that has left the chain, and not by this one. If the active was lost, changes made after its last
-// answer may not have reached the replica.
-func (g *Gaps) outrun(vb uint16, before, chain vbmap.Chain, answers map[string]workercmd.Copies) (changed bool) {
-	want := answers[chain.Active()].Copies[vb].Complete
+// outrun records a gap for each replica in a changed chain that has less than one of the copies in leaders. A durable write may have been
+// confirmed by a copy that has left the chain, and not by this one. If the active was lost, its last changes may not have reached the replica.
+func (g *Gaps) outrun(vb uint16, before, chain vbmap.Chain, leaders []string, answers map[string]workercmd.Copies) (changed bool) {
+	if chain.Equal(before) {
+		return false
+	}
+	want := uint64(0)
+	for _, node := range leaders {
+		want = max(want, answers[node].Copies[vb].Complete)
+	}
 	for _, node := range chain.Replicas() {
 		key := copyKey{vb, node}
 		if _, had := g.of[key]; !had && answers[node].Copies[vb].Complete < want {

@@ -183,11 +183,13 @@ func (l *gapLook) endOf(source, replica string) (end time.Time, judged bool) {
 	return end, judged
 }
 
-// dead reports whether a copy was dead at the last two polls. At a single one, a takeover may have been under way.
-func (l lags) dead(vb uint16, node string) bool {
-	marks := l.marks[node]
+// dead reports whether the copy that should be active serves no clients: it was dead at the last two polls, or its data is gone. At a single poll,
+// a takeover may have been under way.
+func (g *Gaps) dead(vb uint16, node string) bool {
+	marks := g.lags.marks[node]
 	n := len(marks)
-	return n > 1 && marks[n-1].copies[vb].State == mcbp.VBucketDead && marks[n-2].copies[vb].State == mcbp.VBucketDead
+	return n > 1 && marks[n-1].copies[vb].State == mcbp.VBucketDead && marks[n-2].copies[vb].State == mcbp.VBucketDead ||
+		n > 0 && marks[n-1].copies[vb].State != mcbp.VBucketActive && g.of.state(copyKey{vb, node}) == forgot
 }
 
 // last returns what a node had at the last poll.
