@@ -31,14 +31,16 @@ type Network struct {
 	// closed are the addresses that a dialer cannot reach, by dialer; stalled those with a stalled connection.
 	closed  map[[2]string]bool
 	stalled map[[2]string]bool
-	slow    map[[2]string]bool
+	// slow are the ways on which the dialer receives slowly, and slowOut those on which it sends slowly.
+	slow, slowOut map[[2]string]bool
 }
 
 // New returns a network that delays each write by a random time up to latency.
 func New(seed uint64, latency time.Duration) *Network {
 	return &Network{
 		latency: latency, dice: rand.New(rand.NewPCG(seed, 1)), listeners: map[string]*listener{},
-		conns: map[*conn]struct{}{}, closed: map[[2]string]bool{}, stalled: map[[2]string]bool{}, slow: map[[2]string]bool{},
+		conns: map[*conn]struct{}{}, closed: map[[2]string]bool{}, stalled: map[[2]string]bool{},
+		slow: map[[2]string]bool{}, slowOut: map[[2]string]bool{},
 	}
 }
 
@@ -77,6 +79,7 @@ func (n *Network) Dialer(who string) func(ctx context.Context, network, addr str
 			ours.stall(true)
 		}
 		back.slowDown(n.slow[way])
+		there.slowDown(n.slowOut[way])
 		n.mu.Unlock()
 		select {
 		case l.arrived <- theirs:
@@ -133,6 +136,16 @@ func (n *Network) Slow(who, addr string, slow bool) {
 	n.mu.Unlock()
 	for _, c := range n.between(who, addr) {
 		c.in.slowDown(slow)
+	}
+}
+
+// SlowSending is like [Network.Slow], for what who sends to addr.
+func (n *Network) SlowSending(who, addr string, slow bool) {
+	n.mu.Lock()
+	n.slowOut[[2]string{who, addr}] = slow
+	n.mu.Unlock()
+	for _, c := range n.between(who, addr) {
+		c.out.slowDown(slow)
 	}
 }
 

@@ -74,7 +74,7 @@ type model struct {
 	restored bool
 	// unsafe means that an operator has allowed a loss, and with it two actives.
 	unsafe bool
-	broken   string
+	broken string
 }
 
 type locked struct {
@@ -254,7 +254,9 @@ func (m *model) wait() {
 
 // seemsWell reports whether the status would show no problem.
 func (m *model) seemsWell() (well bool) {
-	if !all(m.chain, func(name string) bool { return name != vbmap.Undefined && m.node(name).admits && !m.node(name).unreachable }) {
+	if !all(m.chain, func(name string) bool {
+		return name != vbmap.Undefined && m.node(name).admits && !m.node(name).unreachable
+	}) {
 		return false
 	}
 	m.manage(func(ctx context.Context, r *Repairer) {

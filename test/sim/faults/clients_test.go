@@ -26,11 +26,12 @@ type client struct {
 	*world
 	connections map[[2]string]*kv.Client
 	// only is the node to ask whatever the map says, or empty.
-	only string
+	only    string
+	timeout time.Duration
 }
 
 func (w *world) newClient() *client {
-	return &client{world: w, connections: map[[2]string]*kv.Client{}}
+	return &client{world: w, connections: map[[2]string]*kv.Client{}, timeout: requestTimeout}
 }
 
 func (c *client) close() {
@@ -49,7 +50,7 @@ func (w *world) activeOf(at vbucket) string { return w.chainOf(at).Active() }
 
 // do returns the node that has answered.
 func (c *client) do(at vbucket, request *mcbp.Packet) (node string, err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), c.timeout)
 	defer cancel()
 	node = cmp.Or(c.only, c.activeOf(at))
 	to := [2]string{node, at.bucket}
@@ -77,6 +78,12 @@ func (c *client) get(at vbucket, key string) error {
 	_, err := c.do(at, &mcbp.Packet{Opcode: mcbp.OpGet, VBucket: at.vb, Key: []byte(key)})
 	return err
 }
+
+func (c *client) reads(at vbucket) bool {
+	return errors.Is(c.get(at, "no such key"), mcbp.StatusKeyNotFound)
+}
+
+func (c *client) writesDurably(at vbucket) bool { return c.write(at, mcbp.DurabilityMajority) == nil }
 
 // write writes a new document, and enters it in the ledger if that is acknowledged. Level 0 is a plain write.
 func (c *client) write(at vbucket, level mcbp.DurabilityLevel) error {

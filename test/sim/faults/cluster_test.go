@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -57,6 +58,7 @@ type world struct {
 	// manager is nil while none runs. endLease takes its store away.
 	manager  *rebalance.Cluster
 	endLease func()
+	metrics  *prometheus.Registry
 
 	// autoFailover is in the configuration of each manager.
 	autoFailover rebalance.AutoFailoverSettings
@@ -283,7 +285,8 @@ func (w *world) startManager() {
 	}
 	lease := leased{w.store, make(chan struct{})}
 	config := rebalance.Config{Dial: w.net.Dialer("manager"), Store: w.store, Log: w.log, Seed: 1, Management: rebalance.Management{Disabled: true}}
-	config.Credentials, config.AutoFailover = credentials(), w.autoFailover
+	w.metrics = prometheus.NewRegistry()
+	config.Credentials, config.AutoFailover, config.Metrics = credentials(), w.autoFailover, w.metrics
 	for _, name := range w.names[:w.nodes-w.spares] {
 		config.Nodes = append(config.Nodes, w.node(name))
 	}
@@ -293,6 +296,7 @@ func (w *world) startManager() {
 	manager, err := rebalance.Open(w.t.Context(), config)
 	require.NoError(w.t, err)
 	w.manager, w.endLease = manager, func() { close(lease.lost) }
+	manager.Events().Hear(w.auditor())
 	if w.hear != nil {
 		manager.Events().Hear(w.hear)
 	}

@@ -9,7 +9,13 @@
 //     must have come before the command that discarded the write.
 //   - The same holds for a plain write, unless its node failed within 5 s.
 //   - After a single fault, with all replicas in sync, no failover is refused.
-//   - If the status shows no problem 20 s after a fault, every vbucket takes a durable write.
+//
+// What the manager says is checked too:
+//
+//   - If the status has shown no problem for 5 s, every vbucket takes a durable write.
+//   - The status and the metrics have the true number of unusable vbuckets.
+//   - The report of a failover matches the maps, and the old actives acknowledge no durable write.
+//   - Following advice makes no vbucket unusable, and a cluster that isn't whole either heals or has advice.
 //
 // testdata/stories has sequences that once lost writes. To try random ones:
 //

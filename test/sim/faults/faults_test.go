@@ -26,8 +26,18 @@ var (
 	showLogs   = flag.Bool("logs", false, "with -v, print the logs of simulations that pass too")
 )
 
-// counts add up what happened in all simulations. named are lost writes that a warning had named.
-type counts struct{ kills, partitions, badLinks, failovers, refusals, named, files atomic.Int64 }
+// counts add up what happened in all simulations. named are lost writes that a warning had named, and singles the failovers after a single fault.
+type counts struct {
+	kills, partitions, badLinks, failovers, singles, refusals, named, files atomic.Int64
+	// events are those of the managers, and claims the statements that were checked.
+	events, claims tally
+}
+
+func (c *counts) String() string {
+	return fmt.Sprintf("%d kills, %d partitions, %d bad links, %d failovers by command, %d after a single fault, %d refusals, "+
+		"%d lost writes that were named first, %d copies built from files%s\nclaims checked:%s", c.kills.Load(), c.partitions.Load(), c.badLinks.Load(),
+		c.failovers.Load(), c.singles.Load(), c.refusals.Load(), c.named.Load(), c.files.Load(), &c.events, &c.claims)
+}
 
 // step carries out one line of a story, and returns the outcome of a command. A NODE is a name, or "without-actives".
 //
@@ -35,8 +45,9 @@ type counts struct{ kills, partitions, badLinks, failovers, refusals, named, fil
 //	save, restore, wipe NODE                its files; the last two only while the engine is down
 //	kill-agent, start-agent NODE
 //	hang, unhang NODE                       the replications into it
-//	drop, mend HOST NODE...                 the connections from a node or "manager" to these nodes
+//	drop, mend HOST NODE...                 the connections from a node or "manager" to these nodes; a node's route to itself is that from its agent to its engine
 //	slow, fast HOST [NODE...]               what a host receives over its connections to these nodes, or to all
+//	slow-sending, fast-sending HOST [NODE...]   what it sends over them
 //	cut, join NODE...                       their machines from the manager and all other nodes, but not from clients
 //	start-rebalance, paused-rebalance [NODE...]   without waiting for it; the nodes are to leave
 //	maintenance on|off
@@ -45,7 +56,8 @@ type counts struct{ kills, partitions, badLinks, failovers, refusals, named, fil
 //	kill-in-takeover NODE                   start a rebalance, and kill the machine when it has taken over a vbucket
 //	losses                                  count the vbuckets that the status warns of
 //	stop-manager, start-manager
-//	wait DURATION
+//	wait DURATION                           and check what the manager claims meanwhile
+//	await-rebuild                           wait until one has begun
 //	advice                                  enter the command that the status recommends
 //	shearpin ...                            enter this command
 //	timed shearpin ...                      also say whether it was quick
@@ -87,6 +99,8 @@ func (w *world) step(line string) (outcome string) {
 		w.impair(w.wiring.dropped, words[0] == "hang" || words[0] == "drop", words[1:])
 	case "slow", "fast":
 		w.impair(w.wiring.slow, words[0] == "slow", words[1:])
+	case "slow-sending", "fast-sending":
+		w.impair(w.wiring.slowOut, words[0] == "slow-sending", words[1:])
 	case "cut":
 		w.split(words[1:])
 	case "join":
@@ -127,10 +141,9 @@ func (w *world) step(line string) (outcome string) {
 	case "wait":
 		d, err := time.ParseDuration(words[1])
 		require.NoError(w.t, err)
-		elapse(d)
-		if d >= settleTime && w.manager != nil {
-			w.checkStatus()
-		}
+		w.wait(d)
+	case "await-rebuild":
+		w.awaitRebuild()
 	case "advice":
 		w.startManager()
 		return w.followAdvice()
@@ -206,10 +219,7 @@ func TestStories(t *testing.T) {
 func TestRandomFaults(t *testing.T) {
 	t.Parallel()
 	var all counts
-	t.Cleanup(func() {
-		t.Logf("%d simulations: %d kills, %d partitions, %d bad links, %d failovers, %d refusals, %d lost writes that were named first, %d copies built from files",
-			*sims, all.kills.Load(), all.partitions.Load(), all.badLinks.Load(), all.failovers.Load(), all.refusals.Load(), all.named.Load(), all.files.Load())
-	})
+	t.Cleanup(func() { t.Logf("%d simulations: %s", *sims, &all) })
 	for i := range uint64(*sims) {
 		seed := seeds.First() + i
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -220,12 +230,14 @@ func TestRandomFaults(t *testing.T) {
 			}
 			defer func() {
 				if t.Failed() {
-					t.Logf("story nodes=%d replicas=%d seed=%d%s\n%s", s.nodes, s.replicas, seed, map[bool]string{true: " agents"}[s.agents], strings.Join(story, ", "))
+					t.Logf("story nodes=%d spares=%d replicas=%d seed=%d%s\n%s", s.nodes, s.spares, s.replicas, seed, map[bool]string{true: " agents"}[s.agents], strings.Join(story, ", "))
 				}
 			}()
 			outcomes := simulate(t, s, seed, story, &all)
 			if single && !t.Failed() {
-				assert.Regexp(t, `^shearpin failover \w+: ok$`, outcomes[0], "after a single fault")
+				all.singles.Add(1)
+				first := slices.IndexFunc(outcomes, func(outcome string) bool { return !strings.HasPrefix(outcome, "shearpin nodes add") })
+				assert.Regexp(t, `^shearpin failover \w+: ok$`, outcomes[first], "after a single fault")
 			}
 		})
 	}

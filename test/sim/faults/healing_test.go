@@ -8,7 +8,6 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -28,18 +27,6 @@ var (
 	healingTime = flag.Duration("healing.for", 3*time.Minute, "how long each of them gets random faults")
 )
 
-// tally counts what has happened in all runs, by name.
-type tally struct {
-	mu sync.Mutex
-	of map[string]int
-}
-
-func (t *tally) add(name string) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.of[name]++
-}
-
 // What must never happen.
 const (
 	lostDurable   = "acknowledged durable writes lost"
@@ -51,17 +38,14 @@ const (
 func TestTheClusterHealsItself(t *testing.T) {
 	t.Parallel()
 	all := &tally{of: map[string]int{lostDurable: 0, twoActives: 0, healthyFailed: 0}}
-	t.Cleanup(func() {
-		for _, name := range slices.Sorted(maps.Keys(all.of)) {
-			t.Logf("%7d %s", all.of[name], name)
-		}
-	})
+	var events counts
+	t.Cleanup(func() { t.Logf("%s\n%s", all, &events) })
 	for i := range uint64(*healingRuns) {
 		seed := seeds.First() + i
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
 			inTime(t, func(t *testing.T) {
-				w := newWorld(t, shape{nodes: 4 + int(seed/2%2), replicas: 2 - int(seed%2), agents: true}, seed, new(counts))
+				w := newWorld(t, shape{nodes: 4 + int(seed/2%2), replicas: 2 - int(seed%2), agents: true}, seed, &events)
 				(&chaos{world: w, tally: all, struck: map[string]bool{}, wellSince: map[string]time.Time{}}).run()
 			})
 		})
@@ -127,6 +111,8 @@ func (c *chaos) strike() (end func()) {
 		{"cut N", "join N", true},
 		{"kill-agent N", "start-agent N", false},
 		{"hang N", "unhang N", false},
+		{"slow N", "fast N", false},
+		{"drop manager N", "mend manager N", true},
 		{"stop-manager, wait 7s, start-manager", "wait 1ms", false},
 	}
 	f, name := faults[c.dice.IntN(len(faults))], c.names[c.dice.IntN(len(c.names))]
@@ -161,7 +147,6 @@ func (c *chaos) event(event rebalance.Event) {
 	switch e := event.(type) {
 	case rebalance.AutoFailoverDecision:
 		if e.Refused != "" {
-			c.tally.add("failovers refused: " + string(e.Refused))
 			return
 		}
 		c.mu.Lock()
@@ -173,12 +158,9 @@ func (c *chaos) event(event rebalance.Event) {
 			}
 		}
 	case rebalance.FailoverEnded:
-		c.tally.add(map[bool]string{true: "failovers complete", false: "failovers incomplete at first"}[e.Report.Err == nil])
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.failedOver = append(c.failedOver, e.Report.Nodes...)
-	case rebalance.RebalanceEnded:
-		c.tally.add(fmt.Sprint(map[bool]string{true: "rebuilds ", false: "rebalances by the script "}[e.Report.Who != ""], e.Report.Outcome))
 	}
 }
 

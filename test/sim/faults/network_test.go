@@ -5,6 +5,8 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // managerHost is the machine of the manager. The other hosts have the names of their nodes.
@@ -16,16 +18,32 @@ type route struct{ from, to string }
 // wiring has the faults of the network. Clients are not affected: they reach all sides of a partition.
 type wiring struct {
 	// side names the partition that a node is in. It is empty for the manager's side.
-	side          map[string]string
-	dropped, slow map[route]bool
+	side map[string]string
+	// slow is for what the host receives, and slowOut for what it sends.
+	dropped, slow, slowOut map[route]bool
 }
 
 func newWiring() wiring {
-	return wiring{side: map[string]string{}, dropped: map[route]bool{}, slow: map[route]bool{}}
+	return wiring{side: map[string]string{}, dropped: map[route]bool{}, slow: map[route]bool{}, slowOut: map[route]bool{}}
 }
 
 func (w wiring) passes(from, to string) bool {
-	return from == to || w.side[from] == w.side[to] && !w.dropped[route{from, to}]
+	return w.side[from] == w.side[to] && !w.dropped[route{from, to}]
+}
+
+// sound reports whether a route has no fault at all.
+func (w wiring) sound(from, to string) bool {
+	return w.passes(from, to) && !w.slow[route{from, to}] && !w.slowOut[route{from, to}]
+}
+
+// reaches reports whether the manager can query a node's engine, if that runs.
+func (w *world) reaches(node string) bool {
+	return w.wiring.sound(managerHost, node) && (!w.agents || w.machines[node].agent != nil && w.wiring.sound(node, node))
+}
+
+// wellConnected reports whether the manager reaches all nodes of a chain, and the replicas reach their active.
+func (w *world) wellConnected(chain vbmap.Chain) bool {
+	return !slices.ContainsFunc(chain.Members(), func(node string) bool { return !w.reaches(node) || !w.wiring.sound(node, chain.Active()) })
 }
 
 // split cuts some machines off from all others, but not from each other.
@@ -44,7 +62,7 @@ func (w *world) join(names []string) {
 	w.rewire()
 }
 
-// impair begins or ends a fault on the routes from hosts[0] to the other hosts, or to all nodes if there are no others.
+// impair begins or ends a fault on the routes from hosts[0] to the other hosts, or to all other nodes if none are named.
 func (w *world) impair(fault map[route]bool, on bool, hosts []string) {
 	targets := hosts[1:]
 	if len(targets) == 0 {
@@ -53,7 +71,7 @@ func (w *world) impair(fault map[route]bool, on bool, hosts []string) {
 	for _, to := range targets {
 		if at := (route{hosts[0], to}); !on {
 			delete(fault, at)
-		} else if at.from != at.to {
+		} else if at.from != at.to || len(hosts) > 1 {
 			fault[at] = true
 		}
 	}
@@ -75,10 +93,11 @@ func (w *world) rewire() {
 				for _, addr := range []string{m.addr(), m.agentAddr()} {
 					w.net.Stall(who, addr, !w.wiring.passes(from, m.name))
 					w.net.Slow(who, addr, w.wiring.slow[route{from, m.name}])
+					w.net.SlowSending(who, addr, w.wiring.slowOut[route{from, m.name}])
 				}
 			}
 		}
-		isolated := !w.wiring.passes(managerHost, m.name) && !slices.ContainsFunc(allVBuckets(), func(at vbucket) bool {
+		isolated := !(w.wiring.passes(managerHost, m.name) && w.wiring.passes(m.name, m.name)) && !slices.ContainsFunc(allVBuckets(), func(at vbucket) bool {
 			chain := w.chainOf(at)
 			return chain.Active() == m.name && slices.ContainsFunc(chain.Replicas(), func(replica string) bool {
 				return w.agents && w.wiring.passes(managerHost, replica) && w.wiring.passes(replica, m.name)
@@ -93,19 +112,50 @@ func (w *world) rewire() {
 
 // randomPartitions is like [randomStory], but most faults are in the network, and the cluster may be busy.
 func randomPartitions(dice *rand.Rand) (s shape, story []string, single bool) {
-	s = shape{nodes: 4 + dice.IntN(2), replicas: 1 + dice.IntN(3), agents: true}
+	s = shape{nodes: 4 + dice.IntN(2), replicas: 1 + dice.IntN(3), agents: dice.IntN(6) > 0}
 	pick := func(texts ...string) string { return texts[dice.IntN(len(texts))] }
 	order := dice.Perm(s.nodes)
-	add := func(steps string) { // A and B are two of the first three nodes in order, so that faults meet
-		i := dice.IntN(3)
-		names := strings.NewReplacer("A", fmt.Sprint("n", order[i]), "B", fmt.Sprint("n", order[(i+1+dice.IntN(2))%3]))
-		story = append(story, strings.Split(names.Replace(steps), ", ")...)
+	last := fmt.Sprint("n", s.nodes-1)
+	add := func(steps string) { // A, B and C are the first three nodes in order, in any role, so that faults meet
+		roles := dice.Perm(3)
+		name := func(role int) string { return fmt.Sprint("n", order[roles[role]]) }
+		story = append(story, strings.Split(strings.NewReplacer("A", name(0), "B", name(1), "C", name(2)).Replace(steps), ", ")...)
 	}
-	add(pick("wait 1ms", "wait 1ms", "maintenance on", "paused-rebalance A, wait 2s", "start-rebalance A, wait 20ms"))
+	moment := fmt.Sprintf("wait %dms", 1+dice.IntN(300))
+	switch dice.IntN(8) {
+	case 0:
+		add("maintenance on")
+	case 1, 2: // a node leaves
+		add(pick("paused-rebalance A, wait 2s", "start-rebalance A, "+moment))
+	case 3, 4: // a node joins
+		s.spares, s.replicas = 1, min(s.replicas, s.nodes-2)
+		add("shearpin nodes add " + last + ", " + pick("paused-rebalance, wait 2s", "start-rebalance, "+moment))
+	case 5:
+		s.agents, s.replicas = true, min(s.replicas, s.nodes-2)
+		add("auto after_s=1 max_nodes=3 rebuild_after_s=2, kill A, await-rebuild, " + moment)
+	}
+	automatic := len(story) > 0 && strings.HasPrefix(story[0], "auto")
+	switch {
+	case automatic:
+	case dice.IntN(4) == 0:
+		single = true
+		losses := []string{"cut A", "freeze A", "kill A", "kill A, kill-agent A"}
+		if s.agents && s.replicas > 1 { // otherwise no third node hears the active
+			losses = append(losses, "stop-manager, cut A, kill A, kill-agent A, wait 6s, start-manager")
+		}
+		add(pick(losses...) + ", wait 8s, shearpin failover A")
+	case s.agents && dice.IntN(3) == 0:
+		add("auto after_s=5 max_nodes=3 rebuild_after_s=5")
+	}
+	faults := []string{"drop manager A", "drop manager A", "slow manager A", "slow-sending manager A", "cut A", "cut A B", "kill A, kill-agent A", "stop-manager"}
+	if s.agents {
+		faults = append(faults, "drop A B", "drop A B, drop C B", "drop A A", "slow A B", "slow A B, slow C B", "slow A", "slow-sending A B")
+	}
 	for range 2 + dice.IntN(2) {
-		add(pick("drop manager A", "drop manager A", "drop A B", "slow A B", "slow A", "cut A", "cut A B", "kill A, kill-agent A", "stop-manager"))
-		add("wait " + pick("1s", "8s", "20s", "30s"))
-		add(pick("wait 1ms", "advice", "advice", "shearpin failover A", "shearpin failover A B", "start-manager", "mend manager, join A B, wait 6s"))
+		add(pick(faults...))
+		add("wait " + pick("1s", "4s", "8s", "20s", "30s"))
+		add(pick("wait 1ms", "wait 1ms", "advice", "advice", "shearpin failover A", "shearpin failover A B", "start-manager",
+			"mend manager, fast manager, join A B, wait 6s"))
 	}
-	return s, append(story, "start-manager", "wait 8s", "advice"), false
+	return s, append(story, "start-manager", "wait 8s", "advice"), single
 }

@@ -17,7 +17,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 )
 
@@ -49,7 +48,7 @@ func (w *world) check() (unread []vbucket) {
 }
 
 // followAdvice enters the first command that is recommended for a vbucket that needs a decision, or else for the cluster. It returns the outcome.
-func (w *world) followAdvice() string {
+func (w *world) followAdvice() (outcome string) {
 	status := w.status()
 	var advice []rebalance.Remedy
 	for _, b := range status.Buckets {
@@ -65,7 +64,8 @@ func (w *world) followAdvice() string {
 	}
 	for _, a := range append(advice, status.Advice...) {
 		if a.Command != "" {
-			return a.Command + ": " + w.enter(strings.Fields(a.Command)[1:])
+			w.harmless(a.Command, func() { outcome = w.enter(strings.Fields(a.Command)[1:]) })
+			return a.Command + ": " + outcome
 		}
 	}
 	return "no command is advised"
@@ -119,7 +119,10 @@ func (w *world) enter(words []string) string {
 }
 
 func (w *world) failOver(ctx context.Context, request rebalance.FailoverRequest) error {
-	began := time.Now()
+	began, actives := time.Now(), map[vbucket]string{}
+	for _, at := range allVBuckets() {
+		actives[at] = w.activeOf(at)
+	}
 	report, err := w.manager.Failover(ctx, request)
 	if err != nil {
 		return err
@@ -128,6 +131,9 @@ func (w *world) failOver(ctx context.Context, request rebalance.FailoverRequest)
 		w.ledger.failed(node, began)
 	}
 	w.counts.failovers.Add(1)
+	if !request.AllowUnsafe {
+		w.checkOneActive(actives)
+	}
 	for _, b := range report.Buckets {
 		for _, loss := range b.Losses {
 			w.afterwards = append(w.afterwards, loss.Found)
@@ -233,6 +239,13 @@ func (w *world) launchRebalance(leaving []string, paused bool) {
 	w.log.Info("sim: rebalance started", "err", err)
 }
 
+// awaitRebuild returns when automatic failover has begun to rebuild replicas, or after 15 s if it doesn't.
+func (w *world) awaitRebuild() {
+	for end := time.Now().Add(15 * time.Second); w.manager.CurrentRun() == nil && time.Now().Before(end); {
+		elapse(10 * time.Millisecond)
+	}
+}
+
 func (w *world) maintain(on bool) {
 	w.startManager()
 	if on {
@@ -281,27 +294,7 @@ func (w *world) takesDurableWrites() bool {
 func (w *world) takesDurableWrite(at vbucket) bool {
 	c := w.newClient()
 	defer c.close()
-	return c.write(at, mcbp.DurabilityMajority) == nil
-}
-
-// unusable returns the vbuckets that clients can't read.
-func (w *world) unusable() []vbucket {
-	c := w.newClient()
-	defer c.close()
-	return slices.DeleteFunc(allVBuckets(), func(at vbucket) bool { return errors.Is(c.get(at, "no such key"), mcbp.StatusKeyNotFound) })
-}
-
-// unusableBy counts them as the command does.
-func unusableBy(status rebalance.Status) (count int) {
-	for _, b := range status.Buckets {
-		count += b.Map.Dead
-		for _, n := range status.Nodes {
-			if n.Gone() {
-				count += b.Map.Nodes[n.Node].Active
-			}
-		}
-	}
-	return count
+	return c.writesDurably(at)
 }
 
 // automate switches automatic failover on.
@@ -356,21 +349,5 @@ func (w *world) requireNoSnapshots() {
 			}
 			return nil // a real engine may delete files meanwhile
 		}))
-	}
-}
-
-// settleTime is how long after a fault the status must be true.
-const settleTime = 20 * time.Second
-
-// checkStatus requires that all vbuckets take durable writes if the status shows no problem.
-func (w *world) checkStatus() {
-	status := w.status()
-	healthy := !slices.ContainsFunc(status.Nodes, func(n rebalance.NodeStatus) bool {
-		return n.State != rebalance.NodeUp || n.Problem != "" || n.Agent != nil && n.Agent.State != rebalance.AgentConnected
-	}) && !slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool {
-		return b.Map.Lost+b.Map.Dead+b.Map.Short+b.Map.NotDurable+b.Map.OutOfSync+len(b.Held)+len(b.Problems) > 0
-	})
-	if healthy && !w.takesDurableWrites() {
-		w.t.Errorf("at %s the status shows no problem, but a vbucket takes no durable write", time.Now().Format(time.TimeOnly))
 	}
 }
