@@ -125,6 +125,15 @@ var stories = map[string]func(t *testing.T){
 		c.healthy()
 		c.requireDocuments()
 	},
+	"a replica stays behind": func(t *testing.T) {
+		c := newTroubled(t, 2, 2, 1)
+		deaf, err := c.faults.Add(fault.Rule{Match: fault.Match{Node: "n1", Role: fault.Consumer, Direction: fault.Received}, Do: fault.StopReading{}})
+		require.NoError(t, err)
+		c.reads(c.says("shearpin status", "don't catch up"), advice.Lagging("n1", "n0"))
+		deaf.Remove()
+		c.healthy()
+		c.requireDocuments()
+	},
 	"all nodes are down": func(t *testing.T) {
 		c := newTroubled(t, 2, 2, 1)
 		require.NoError(t, c.nodes[0].Stop()) // with everything on disk
