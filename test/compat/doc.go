@@ -11,8 +11,8 @@
 //   - testdata/agents is a session whose manager and agents may be of different releases.
 //
 // Files named after a release were recorded at that release, and the others, except the last item above, at 77dd991. Configuration keys,
-// the folder of init and the layout in etcd are recorded beside their packages. Do not adapt a recording to a change: if it fails, programs and clusters in
-// use would fail too. The only exception is the correction of a wrong result; say so in the commit.
+// the folder of init, the records of gaps and the layout in etcd are recorded beside their packages. Do not adapt a recording to a change: if it fails,
+// programs and clusters in use would fail too. The only exception is the correction of a wrong result; say so in the commit.
 //
 // # Recording
 //

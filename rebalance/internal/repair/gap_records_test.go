@@ -3,8 +3,10 @@ package repair
 import (
 	"bytes"
 	"context"
-	"fmt"
+	"encoding/json"
 	"log/slog"
+	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -73,20 +75,25 @@ func TestUnreadableGapsBlockNothing(t *testing.T) {
 	}
 }
 
+// Managers wrote these records in epoch 7, half a minute after n0 was killed. Don't adapt them to a change: clusters have such records.
 func TestAFenceIsOnlyBelievedIfNobodyElseHasClaimedTheBucket(t *testing.T) {
-	const record = `{"schema":1,"uuid":"u","noted":"2030-01-01T00:00:00Z",%s"gaps":[{"node":"c",%s,"vbuckets":[[0,0]]}]}`
 	for name, c := range map[string]struct {
-		stored string
+		record string
+		epoch  uint64
 		safe   bool
 	}{
-		"fenced":                {fmt.Sprintf(record, `"epoch":7,`, `"fenced":true`), true},
-		"claimed since":         {fmt.Sprintf(record, `"epoch":6,`, `"fenced":true`), false},
-		"by an earlier release": {fmt.Sprintf(record, "", `"covered":true,"sealed":true`), false},
+		"fenced":                {"fenced.json", 7, true},
+		"claimed since":         {"fenced.json", 8, false},
+		"by an earlier release": {"0738cc3.json", 7, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			doc := store.BucketDoc{Name: "orders", UUID: "u", Epoch: 7, Map: vbmap.Map{{"a", "b", "c"}}}
-			r := New(Env{Maps: keptGaps{of: map[string]string{"orders": c.stored}}})
-			losses, err := r.KnownLosses(t.Context(), doc, []string{"a", "c"}, func(node string) bool { return node == "b" })
+			stored, err := os.ReadFile(filepath.Join("testdata", "records", c.record))
+			require.NoError(t, err)
+			var record gapDocument
+			require.NoError(t, json.Unmarshal(stored, &record))
+			doc := store.BucketDoc{Name: "orders", UUID: record.UUID, Epoch: c.epoch, Map: vbmap.Map{{"n2", "n1", "n0"}}}
+			r := New(Env{Maps: keptGaps{of: map[string]string{"orders": string(stored)}}})
+			losses, err := r.KnownLosses(t.Context(), doc, []string{"n2", "n0"}, func(node string) bool { return node == "n1" })
 			require.NoError(t, err)
 			assert.Equal(t, c.safe, len(losses) == 0)
 		})
