@@ -228,7 +228,7 @@ func (r *Repairer) Moved(ctx context.Context, bucket string, vb uint16, chain vb
 type Safety struct {
 	// Losses may be missing from all copies, oldest first.
 	Losses []cluster.PossibleLoss
-	// OutOfSync counts the vbuckets with a replica that is not in sync, and Lag the changes that replicas had yet to receive.
+	// OutOfSync counts the vbuckets with a replica that is not in sync or has missed the last poll, and Lag the changes that replicas had yet to receive.
 	OutOfSync int
 	Lag       uint64
 	// Dead counts the vbuckets whose active is on a node that is up, but is dead or missing there. NotDurable counts the others whose active is
@@ -251,7 +251,7 @@ func (r *Repairer) Safety(ctx context.Context, doc store.BucketDoc, up func(node
 			}
 			vb, replicas := uint16(i), keep(chain.Replicas(), up)
 			gaps := g.of.at(vb, replicas)
-			if len(gaps) > 0 {
+			if len(gaps) > 0 || slices.ContainsFunc(replicas, func(node string) bool { return g.lags.missedPoll(node, chain.Active()) }) {
 				s.OutOfSync++
 			}
 			if g.dead(vb, chain.Active()) {

@@ -192,6 +192,12 @@ func (g *Gaps) dead(vb uint16, node string) bool {
 		n > 0 && marks[n-1].copies[vb].State != mcbp.VBucketActive && g.of.state(copyKey{vb, node}) == forgot
 }
 
+// missedPoll reports whether a replica didn't answer the last poll that its active answered. It takes a second such poll to open a gap.
+func (l lags) missedPoll(replica, active string) bool {
+	ours, theirs := l.marks[replica], l.marks[active]
+	return len(ours) > 0 && l.last(active) != nil && ours[len(ours)-1].at.Before(theirs[len(theirs)-1].at)
+}
+
 // last returns what a node had at the last poll.
 func (l lags) last(node string) map[uint16]workercmd.Copy {
 	if marks := l.marks[node]; len(marks) > 0 {
