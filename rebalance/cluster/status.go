@@ -41,7 +41,7 @@ type Status struct {
 	UsersBehind map[string]string `json:"users_behind,omitempty"`
 	// Erasing are flushes and deletions of buckets that some nodes have not carried out yet.
 	Erasing []Erasing `json:"erasing,omitempty"`
-	// Advice says what to do about nodes that are not running. If all nodes are running, it covers failed-over nodes and missing replicas instead.
+	// Advice says what to do about nodes that are full or not running. If all nodes are running, it covers failed-over nodes and missing or lagging replicas.
 	// Each entry is one step; some may be alternatives.
 	Advice []Remedy `json:"advice,omitempty"`
 	// Unsafe describes the data that would be lost by failing over Unsafe.Nodes, and is nil if none would be. It lists all affected vbuckets, whereas

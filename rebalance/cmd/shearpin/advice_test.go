@@ -114,7 +114,7 @@ var stories = map[string]func(t *testing.T){
 		for i := range 8 { // only a failed write shows that the disk is full
 			c.require(fmt.Sprintf("shearpin set orders unsaved%d value", i))
 		}
-		c.says("shearpin nodes", "full")
+		c.reads(c.says("shearpin status", "Make room"), advice.Full("n1"))
 		c.require("shearpin failover n1")
 		text := c.says("shearpin status", "Free up space")
 		c.reads(text, advice.BadDisk("n1"))

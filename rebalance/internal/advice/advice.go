@@ -240,6 +240,11 @@ func FailedOver(node string) Advice {
 	return Advice{"Bring " + node + " back, then rebalance", command("add-back", node)}
 }
 
+// Full is for a node that has vbuckets, and takes no more data.
+func Full(node string) Advice {
+	return Advice{Text: "Make room on " + node + ": free up or repair its disk, or raise the quota of a bucket that has used up its memory"}
+}
+
 // BadDisk is for a node that was failed over, and whose disk is still full or failing.
 func BadDisk(node string) Advice {
 	return Advice{Text: "Free up space on the disk of " + node + ", or repair or replace the disk. Don't add the node back before that"}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
@@ -87,6 +88,11 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	}
 	if auto := status.AutoFailover; auto != nil && auto.Rebuild != nil && auto.Rebuild.Obstacle == "" { // it happens by itself
 		status.Advice = slices.DeleteFunc(status.Advice, func(r cluster.Remedy) bool { return r == cluster.Remedy(advice.TooFewReplicas()) })
+	}
+	for _, n := range status.Nodes {
+		if n.Problem == cluster.NodeFull && len(catalog.InMaps(docs, []string{n.Node})) > 0 {
+			status.Advice = append(status.Advice, cluster.Remedy(advice.Full(n.Node)))
+		}
 	}
 	in.Outlook.Keep(docs)
 	planning, cancel := context.WithTimeout(ctx, planner.OutlookLimit)
