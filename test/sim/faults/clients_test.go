@@ -100,7 +100,7 @@ func (c *client) write(at vbucket, level mcbp.DurabilityLevel) error {
 	return err
 }
 
-// startWriters starts one writer for plain writes, and one for each of two durability levels.
+// startWriters starts one writer for plain writes, one for each of two durability levels, and one with old maps.
 func (w *world) startWriters() (stop func()) {
 	ctx, cancel := context.WithCancel(w.t.Context())
 	var writers sync.WaitGroup
@@ -116,9 +116,30 @@ func (w *world) startWriters() (stop func()) {
 			}
 		})
 	}
+	writers.Go(func() { w.writeWithOldMaps(ctx) })
 	return func() {
 		cancel()
 		writers.Wait()
+	}
+}
+
+// writeWithOldMaps sends durable writes to the previous active of each vbucket, like a client on the other side of a partition. Whatever is
+// acknowledged there must not be lost either, until an operator allows two actives.
+func (w *world) writeWithOldMaps(ctx context.Context) {
+	c, all := w.newClient(), allVBuckets()
+	defer c.close()
+	ticker := time.NewTicker(writeInterval)
+	defer ticker.Stop()
+	current, previous := map[vbucket]string{}, map[vbucket]string{}
+	for turn := 0; ctx.Err() == nil && !w.unsafe.Load(); turn++ {
+		at := all[turn%len(all)]
+		if active := w.activeOf(at); active != current[at] {
+			previous[at], current[at] = current[at], active
+		}
+		if c.only = previous[at]; c.only != "" {
+			_ = c.write(at, mcbp.DurabilityMajority) // a failed write promises nothing
+		}
+		<-ticker.C
 	}
 }
 

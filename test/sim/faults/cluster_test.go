@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -68,6 +69,8 @@ type world struct {
 	ledger *ledger
 	// discards means that the operator gives up diverged copies that are in the way of a rebalance.
 	discards bool
+	// unsafe means that the operator has allowed a failover that may leave two actives.
+	unsafe atomic.Bool
 	// took is how long the last command took.
 	took time.Duration
 	// afterwards identifies the losses that failovers have reported when it was too late.

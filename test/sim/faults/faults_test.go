@@ -49,6 +49,7 @@ func (c *counts) String() string {
 //	slow, fast HOST [NODE...]               what a host receives over its connections to these nodes, or to all
 //	slow-sending, fast-sending HOST [NODE...]   what it sends over them
 //	cut, join NODE...                       their machines from the manager and all other nodes, but not from clients
+//	mend-network                            end all of these faults
 //	start-rebalance, paused-rebalance [NODE...]   without waiting for it; the nodes are to leave
 //	maintenance on|off
 //	small-disk, fail-disk, mend-disk NODE   only a small disk can be filled under a real engine
@@ -105,6 +106,8 @@ func (w *world) step(line string) (outcome string) {
 		w.split(words[1:])
 	case "join":
 		w.join(words[1:])
+	case "mend-network":
+		w.mendNetwork()
 	case "start-rebalance", "paused-rebalance":
 		w.launchRebalance(words[1:], words[0] == "paused-rebalance")
 	case "maintenance":

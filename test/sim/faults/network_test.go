@@ -62,6 +62,11 @@ func (w *world) join(names []string) {
 	w.rewire()
 }
 
+func (w *world) mendNetwork() {
+	w.wiring = newWiring()
+	w.rewire()
+}
+
 // impair begins or ends a fault on the routes from hosts[0] to the other hosts, or to all other nodes if none are named.
 func (w *world) impair(fault map[route]bool, on bool, hosts []string) {
 	targets := hosts[1:]
@@ -152,10 +157,27 @@ func randomPartitions(dice *rand.Rand) (s shape, story []string, single bool) {
 		faults = append(faults, "drop A B", "drop A B, drop C B", "drop A A", "slow A B", "slow A B, slow C B", "slow A", "slow-sending A B")
 	}
 	for range 2 + dice.IntN(2) {
-		add(pick(faults...))
-		add("wait " + pick("1s", "4s", "8s", "20s", "30s"))
+		if dice.IntN(4) == 0 {
+			add(randomLinks(dice, s))
+		} else {
+			add(pick(faults...))
+		}
+		add("wait " + pick("1s", "4s", "8s", "20s", "30s", fmt.Sprint(1+dice.IntN(40_000), "ms")))
 		add(pick("wait 1ms", "wait 1ms", "advice", "advice", "shearpin failover A", "shearpin failover A B", "start-manager",
-			"mend manager, fast manager, join A B, wait 6s"))
+			"mend manager, fast manager, join A B, wait 6s", "mend-network, wait 6s"))
 	}
 	return s, append(story, "start-manager", "wait 8s", "advice"), single
+}
+
+// randomLinks returns steps that cut or slow down any two to six routes.
+func randomLinks(dice *rand.Rand, s shape) string {
+	steps := make([]string, 2+dice.IntN(5))
+	for i := range steps {
+		from := managerHost
+		if n := dice.IntN(s.nodes + 1); s.agents && n < s.nodes {
+			from = fmt.Sprint("n", n)
+		}
+		steps[i] = fmt.Sprintf("%s %s n%d", []string{"drop", "drop", "slow", "slow-sending"}[dice.IntN(4)], from, dice.IntN(s.nodes))
+	}
+	return strings.Join(steps, ", ")
 }

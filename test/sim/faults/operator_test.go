@@ -152,6 +152,7 @@ func (w *world) failOverUnsafely(ctx context.Context, nodes []string) error {
 	if forecast.Err != nil {
 		return forecast.Err // it doesn't say what would be lost in the vbuckets that it can't decide on
 	}
+	w.unsafe.Store(true)
 	for _, b := range forecast.Buckets {
 		w.ledger.warned(b.Name, b.Losses...)
 		w.ledger.warnedOfAll(b.Name, slices.Concat(b.Lost, slices.Collect(maps.Keys(b.Overruled)), slices.Collect(maps.Keys(b.HalfBuilt)))...)
@@ -258,8 +259,7 @@ func (w *world) maintain(on bool) {
 
 // recover ends all faults and follows the advice, until every document can be read and every vbucket takes durable writes.
 func (w *world) recover() {
-	w.wiring = newWiring()
-	w.rewire()
+	w.mendNetwork()
 	for _, name := range w.names {
 		m := w.machines[name]
 		w.startEngine(m)
