@@ -167,8 +167,11 @@ type Status struct {
 	Managers *Managers `json:"managers,omitempty"`
 }
 
-// Managers describes the managers of a cluster, and their etcd. The data may be up to two seconds old.
+// Managers describes the managers of a cluster, and their etcd. The leader checks them every two seconds.
 type Managers struct {
+	// Age is the time since that check began. Older releases leave it out.
+	Age time.Duration `json:"age_ns,omitempty"`
+
 	Leader   Manager   `json:"leader"`
 	Standbys []Manager `json:"standbys"`
 	// Missing is the number of configured managers that are neither the leader nor a standby.

@@ -72,9 +72,9 @@ func (c *waitCommand) await(s streams) (_ client.Status, exit int) {
 	defer cancel()
 	ticker := time.NewTicker(waitEvery)
 	defer ticker.Stop()
-	answered, missing := false, []string{"the manager has not answered"}
+	began, answered, missing := time.Now(), false, []string{"the manager has not answered"}
 	for {
-		status, now, err := c.look(ctx, api)
+		status, now, err := c.look(ctx, api, time.Since(began))
 		var refused *client.Problem
 		var unreachable *client.UnreachableError
 		switch {
@@ -103,8 +103,8 @@ func (c *waitCommand) await(s streams) (_ client.Status, exit int) {
 	}
 }
 
-// look asks the manager once, and says what is missing.
-func (c *waitCommand) look(ctx context.Context, api *client.Client) (status client.Status, missing []string, err error) {
+// look asks the manager once, and says what is missing. elapsed is how long the command has been waiting.
+func (c *waitCommand) look(ctx context.Context, api *client.Client, elapsed time.Duration) (status client.Status, missing []string, err error) {
 	if c.Healthy {
 		var unready *client.Problem
 		_, err := api.Ready(ctx)
@@ -137,6 +137,9 @@ func (c *waitCommand) look(ctx context.Context, api *client.Client) (status clie
 	}
 	if c.Managers {
 		missing = append(missing, trouble.Texts(trouble.Managers(status.Managers))...)
+		if len(missing) == 0 && status.Managers != nil && status.Managers.Age > elapsed { // one may have been stopped just before
+			missing = append(missing, "the managers have not been checked since this command began")
+		}
 	}
 	if c.also != nil {
 		missing = append(missing, c.also(status)...)

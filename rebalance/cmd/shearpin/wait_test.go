@@ -2,13 +2,20 @@ package main
 
 import (
 	"bytes"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 )
 
 func TestWhatAClusterLacks(t *testing.T) {
@@ -103,6 +110,23 @@ func TestWhatAClusterLacks(t *testing.T) {
 		assert.Equal(t, c.want[balanced], unbalanced(whole), name)
 		assert.Equal(t, c.want[serving], unserved(whole, []string{"orders"}), name)
 	}
+}
+
+// The manager reports a check from before the command, then a new one in which a standby is missing, and then one in which it is back.
+func TestWaitingForManagersIgnoresAnEarlierCheck(t *testing.T) {
+	var asked atomic.Int32
+	manager := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		checks := []client.Managers{{Age: time.Hour}, {Age: 1, Missing: 1}, {Age: 1}}
+		managers := checks[min(int(asked.Add(1)), len(checks))-1]
+		managers.Etcd = make([]client.EtcdMember, 3)
+		web.Answer(w, http.StatusOK, client.Status{Managers: &managers})
+	}))
+	defer manager.Close()
+	token := filepath.Join(t.TempDir(), "token")
+	require.NoError(t, os.WriteFile(token, []byte("0123456789abcdef\n"), 0o600))
+	wait := start("", "wait", "--managers", "--control", manager.URL, "--token-file", token)
+	assert.Equal(t, exitComplete, wait.wait(t), wait.err.String())
+	assert.EqualValues(t, 3, asked.Load())
 }
 
 // What nodes and other users say ends up in errors too.

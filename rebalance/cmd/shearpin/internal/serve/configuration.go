@@ -58,7 +58,7 @@ func (m *Manager) status(ctx context.Context, _ *http.Request) (client.Status, e
 	if m.isCreating() {
 		is.Differences = slices.DeleteFunc(is.Differences, missingBucket)
 	}
-	return client.Status{Status: status, Configuration: is, Managers: m.managers.Load()}, err
+	return client.Status{Status: status, Configuration: is, Managers: m.managers.Load().aged()}, err
 }
 
 // Reload reads the configuration again and applies what can change while the manager runs, for a signal. A file with mistakes

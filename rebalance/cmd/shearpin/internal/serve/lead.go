@@ -129,7 +129,7 @@ func (m *Manager) openLeased(ctx context.Context, kept *etcd.Store, self client.
 	}
 	m.cluster, m.closeCluster = cluster, closer(cluster, kept)
 	m.filled = func(ctx context.Context) error { return store.SetFilling(ctx, kept, false) }
-	m.managers.Store(&client.Managers{Leader: self, Standbys: []client.Manager{}, Etcd: []client.EtcdMember{}})
+	m.managers.Store(&surveyed{client.Managers{Leader: self, Standbys: []client.Manager{}, Etcd: []client.EtcdMember{}}, time.Now()})
 	m.manage(ctx, buckets)
 	m.work.Go(func() { m.watchManagers(kept) })
 	m.work.Go(func() {

@@ -18,7 +18,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/page"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
@@ -52,7 +51,7 @@ type Manager struct {
 	// lost reports whether the store is lost, which a rebalance may notice before over is set.
 	lost func() bool
 	// managers is nil unless this manager leads, with its store in etcd.
-	managers atomic.Pointer[client.Managers]
+	managers atomic.Pointer[surveyed]
 	files    ownFiles
 	// filled tells the next leader that the buckets of the configuration have all been created.
 	filled func(ctx context.Context) error

@@ -22,17 +22,35 @@ import (
 // surveyInterval separates two looks at the standbys and etcd, or at this manager's own files.
 const surveyInterval = 2 * time.Second
 
+// surveyed is the result of a survey, and when that began.
+type surveyed struct {
+	client.Managers
+
+	began time.Time
+}
+
+// aged returns the result with its current age, or nil if there is none.
+func (s *surveyed) aged() *client.Managers {
+	if s == nil {
+		return nil
+	}
+	result := s.Managers
+	result.Age = time.Since(s.began)
+	return &result
+}
+
 // watchManagers keeps m.managers up to date while this manager leads, and logs new problems.
 func (m *Manager) watchManagers(kept *etcd.Store) {
 	ticker := time.NewTicker(surveyInterval)
 	defer ticker.Stop()
 	var said []string
 	for {
+		began := time.Now()
 		now := m.survey(m.life, kept)
 		if m.life.Err() != nil {
 			return
 		}
-		m.managers.Store(now)
+		m.managers.Store(&surveyed{*now, began})
 		problems := trouble.Texts(trouble.Managers(now))
 		for _, problem := range problems {
 			if !slices.Contains(said, problem) {
@@ -97,7 +115,7 @@ func (m *Manager) managerMetrics() (all []prometheus.Collector) {
 	gauge := func(name, help string, count func(*client.Managers) int) {
 		all = append(all, prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 {
 			if now := m.managers.Load(); now != nil {
-				return float64(count(now))
+				return float64(count(&now.Managers))
 			}
 			return 0
 		}))
