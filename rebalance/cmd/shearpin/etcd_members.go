@@ -38,7 +38,7 @@ type (
 	etcdJoinCommand    struct {
 		etcdFlags
 
-		Check bool `help:"Change nothing, but fail if this machine was a member and has lost its data."`
+		Check bool `help:"Change nothing, but fail if another member knows that this machine was one and has lost its data."`
 	}
 	etcdRemoveCommand struct {
 		etcdFlags
@@ -115,11 +115,11 @@ func (c *etcdJoinCommand) run(_ []string, s streams) int {
 		}
 		hasData := err == nil
 		if c.Check {
-			members, _ := quorum.Members(ctx, o) // before its first start, etcd doesn't answer
-			if !hasData && quorum.Wiped(members, own.URL) {
+			encryption, _, err := o.Secrets()
+			if err == nil && !hasData && quorum.HasRun(ctx, encryption, own.Peers(), own.URL) {
 				return fmt.Errorf("etcd has run on this machine, but its data is gone. %s", advice.MachineLost(own.Name))
 			}
-			return nil
+			return err
 		}
 		members, err := reachGoal(ctx, o, quorum.Join(own.URL, hasData), s)
 		if err != nil || hasData {

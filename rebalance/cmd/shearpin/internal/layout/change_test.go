@@ -103,10 +103,14 @@ func TestASuccessorGetsNewKeysOnceEvenIfInitIsInterrupted(t *testing.T) {
 
 func TestAReplacementKeepsTheOperatorsEdits(t *testing.T) {
 	dir, read := threeHosts(t)
-	edited := strings.NewReplacer(`{name: "n2", `, `{name: "n2", weight: 2, `, "prefix: /shearpin", "prefix: /mine", "after: 2m}", "after: 9m} # mine").Replace(read("n0/cluster.yaml"))
+	edited := strings.NewReplacer("prefix: /shearpin", "prefix: /mine # shared",
+		"after: 2m}", "after: 9m} # mine", `  - {name: "n2", `, "  # the big one\n  - {name: \"n2\", weight: 2, ").Replace(read("n0/cluster.yaml"))
 	require.NoError(t, write(filepath.Join(dir, "n0/cluster.yaml"), []byte(edited), shared))
 	require.NoError(t, replace(t, dir, "n1", Host{Name: "n3", Address: "10.0.0.4"}))
-	for _, want := range []string{`weight: 2, addr: "[fd00::3]:11207"`, `"/mine"`, "after: 9m} # mine", "10.0.0.4:11207", "10.0.0.4:2379", "10.0.0.4:8092", "\n\n# For commands"} {
+	for _, want := range []string{
+		"# the big one\n  - name: n2\n    weight: 2\n", "/mine # shared", "after: 9m} # mine",
+		"10.0.0.4:11207", "10.0.0.4:2379", "10.0.0.4:8092", "\n\n# For commands",
+	} {
 		assert.Contains(t, read("n0/cluster.yaml"), want)
 	}
 	for _, name := range []string{"n0/cluster.yaml", "n2/etcd.yaml", "n3/cluster.yaml", "_prometheus/managers.json"} {

@@ -4,10 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"reflect"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/goccy/go-yaml"
@@ -50,44 +48,6 @@ func mergeNodes(has, want any, names []string) (merged []any) {
 	return append(slices.DeleteFunc(slices.Clone(own), named), slices.DeleteFunc(slices.Clone(fresh), func(node any) bool { return !named(node) })...)
 }
 
-// The keys of etcd.yaml that only count for a member without data.
-const (
-	initialCluster = "initial-cluster"
-	initialState   = "initial-cluster-state"
-)
-
-// Member is a machine's member of etcd.
-type Member struct {
-	Name string `yaml:"name"`
-	URL  string `yaml:"initial-advertise-peer-urls"`
-	Data string `yaml:"data-dir"`
-
-	path string
-}
-
-// ReadMember reads etcd.yaml in a machine's folder.
-func ReadMember(dir string) (Member, error) {
-	m := Member{path: filepath.Join(dir, "etcd.yaml")}
-	text, err := os.ReadFile(m.path)
-	if err != nil {
-		return m, err
-	}
-	if err := yaml.Unmarshal(text, &m); err != nil {
-		return m, fmt.Errorf("%s: %w", m.path, err)
-	}
-	if m.Name == "" || m.URL == "" || !filepath.IsAbs(m.Data) {
-		return m, fmt.Errorf("%s needs name, initial-advertise-peer-urls and an absolute data-dir", m.path)
-	}
-	return m, nil
-}
-
-// Join makes the member join a running etcd when it starts. peers are all members, as NAME=URL.
-func (m Member) Join(peers []string) error {
-	return edit(m.path, func(yaml.MapSlice) yaml.MapSlice {
-		return yaml.MapSlice{{Key: initialCluster, Value: strings.Join(peers, ",")}, {Key: initialState, Value: "existing"}}
-	})
-}
-
 // edit replaces top-level keys of a YAML file, and removes those whose new value is nil. It only writes a file that means exactly that.
 func edit(path string, changes func(has yaml.MapSlice) yaml.MapSlice) error {
 	old, err := os.ReadFile(path)
@@ -95,15 +55,24 @@ func edit(path string, changes func(has yaml.MapSlice) yaml.MapSlice) error {
 		return err
 	}
 	var want, got yaml.MapSlice
-	if err := yaml.UnmarshalWithOptions(old, &want, yaml.UseOrderedMap()); err != nil {
+	comments := yaml.CommentMap{}
+	if err := yaml.UnmarshalWithOptions(old, &want, yaml.UseOrderedMap(), yaml.CommentToMap(comments)); err != nil {
 		return fmt.Errorf("%s: %w", path, err)
 	}
 	text := string(old)
 	for _, change := range changes(want) {
 		key := fmt.Sprint(change.Key)
-		if !reflect.DeepEqual(value(want, key), change.Value) {
-			want, text = set(want, change), replaceKey(text, key, change.Value)
+		if reflect.DeepEqual(value(want, key), change.Value) {
+			continue
 		}
+		var block []byte
+		if change.Value != nil {
+			kept := keptComments(comments, "$."+key, value(want, key), change.Value)
+			if block, err = yaml.MarshalWithOptions(yaml.MapSlice{change}, yaml.IndentSequence(true), yaml.WithComment(kept)); err != nil {
+				return fmt.Errorf("%s: %w", path, err)
+			}
+		}
+		want, text = set(want, change), replaceKey(text, key, string(block))
 	}
 	if text == string(old) {
 		return nil
@@ -133,11 +102,11 @@ func set(keys yaml.MapSlice, to yaml.MapItem) yaml.MapSlice {
 }
 
 // replaceKey replaces the lines of a top-level key, or appends them.
-func replaceKey(text, key string, to any) string {
+func replaceKey(text, key, block string) string {
 	lines := slices.Collect(strings.Lines(strings.TrimSuffix(text, "\n") + "\n"))
 	from := slices.IndexFunc(lines, func(line string) bool { return strings.HasPrefix(line, key+":") })
 	if from < 0 {
-		return strings.Join(lines, "") + "\n" + block(key, to)
+		return strings.Join(lines, "") + "\n" + block
 	}
 	end := from + 1
 	for i := end; i < len(lines) && strings.ContainsAny(lines[i][:1], " -]}#\r\n"); i++ {
@@ -145,47 +114,27 @@ func replaceKey(text, key string, to any) string {
 			end = i + 1
 		}
 	}
-	return strings.Join(slices.Replace(lines, from, end, block(key, to)), "")
+	return strings.Join(slices.Replace(lines, from, end, block), "")
 }
 
-// block formats a top-level key, with a line for each of its items.
-func block(key string, v any) string {
-	text := key + ":\n"
-	switch v := v.(type) {
-	case nil:
-		return ""
-	case []any:
-		for _, item := range v {
-			text += "  - " + flow(item) + "\n"
+// keptComments returns the comments inside a key, by their paths in its new value. Those of a list's item move with the item, or go with it. The
+// library drops a comment that follows a closing brace.
+func keptComments(all yaml.CommentMap, path string, from, to any) yaml.CommentMap {
+	moves := map[string]string{path + ".": path + "."}
+	old, _ := from.([]any)
+	items, _ := to.([]any)
+	for i, item := range old {
+		if at := slices.IndexFunc(items, func(other any) bool { return reflect.DeepEqual(item, other) }); at >= 0 {
+			moves[fmt.Sprintf("%s[%d]", path, i)] = fmt.Sprintf("%s[%d]", path, at)
 		}
-	case yaml.MapSlice:
-		for _, item := range v {
-			text += fmt.Sprintf("  %v: %s\n", item.Key, flow(item.Value))
-		}
-	default:
-		return key + ": " + flow(v) + "\n"
 	}
-	return text
-}
-
-// flow formats a value on one line.
-func flow(v any) string {
-	var items []string
-	switch v := v.(type) {
-	case nil:
-		return "null"
-	case string:
-		return strconv.Quote(v) // YAML reads Go's escapes
-	case []any:
-		for _, item := range v {
-			items = append(items, flow(item))
+	kept := yaml.CommentMap{}
+	for was, is := range moves {
+		for place, comments := range all {
+			if rest, found := strings.CutPrefix(place, was); found {
+				kept[is+rest] = comments
+			}
 		}
-		return "[" + strings.Join(items, ", ") + "]"
-	case yaml.MapSlice:
-		for _, item := range v {
-			items = append(items, fmt.Sprintf("%v: %s", item.Key, flow(item.Value)))
-		}
-		return "{" + strings.Join(items, ", ") + "}"
 	}
-	return fmt.Sprint(v)
+	return kept
 }

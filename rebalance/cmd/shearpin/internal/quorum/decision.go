@@ -57,12 +57,6 @@ func Join(url string, hasData bool) Goal {
 	}
 }
 
-// Wiped reports whether etcd has run at a URL before. Call it for a machine without data.
-func Wiped(members []Member, url string) bool {
-	own, _ := find(members, url)
-	return own.Name != ""
-}
-
 // Promote gives a learner its vote. etcd refuses that until the learner has caught up.
 func Promote(url string) Goal {
 	return func(members []Member) (Step, error) {

@@ -23,12 +23,6 @@ const (
 	retryInterval = 500 * time.Millisecond
 )
 
-// Members returns the members of the etcd that the endpoints belong to. It fails if etcd has no quorum.
-func Members(ctx context.Context, o etcd.Options) ([]Member, error) {
-	members, _, err := survey(ctx, o)
-	return members, err
-}
-
 // Reach takes steps until a goal is reached, reports each, and returns the members. It retries until ctx ends, because members may still be starting,
 // and etcd refuses changes for a few seconds after any of them has connected.
 func Reach(ctx context.Context, o etcd.Options, goal Goal, report func(Step)) ([]Member, error) {
@@ -109,6 +103,9 @@ func survey(ctx context.Context, o etcd.Options) (members []Member, endpoints ma
 		}
 	}
 	for _, m := range known.Members {
+		if len(m.ClientURLs) == 0 { // the members of a new etcd have names before they start
+			m.Name = ""
+		}
 		members = append(members, Member{ID: m.ID, Name: m.Name, URL: m.PeerURLs[0], Learner: m.IsLearner, Works: endpoints[m.ID] != ""})
 	}
 	slices.SortFunc(members, func(a, b Member) int { return cmp.Compare(a.URL, b.URL) })
