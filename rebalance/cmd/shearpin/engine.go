@@ -1,7 +1,9 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -9,6 +11,7 @@ import (
 	"os/signal"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
@@ -18,11 +21,18 @@ import (
 // engineCommand becomes the daemon of a real KV engine, or runs the embedded node in its place.
 type engineCommand struct {
 	Config string `default:"agent.yaml" placeholder:"FILE" help:"The agent's configuration (${default}). Its daemon section describes the engine."`
+	Wait   bool   `help:"Start nothing, but wait up to a minute until the running engine uses the configured certificate and passwords."`
+	Former string `name:"former-password-file" placeholder:"FILE" help:"With --wait, also wait until the engine rejects the password in FILE."`
 	// RecordErrors makes this process the reader of a daemon's standard error.
 	RecordErrors string `hidden:""`
 }
 
-func (c *engineCommand) validate() error { return checkPath("--config", c.Config) }
+func (c *engineCommand) validate() error {
+	if c.Former != "" && !c.Wait {
+		return errors.New("--former-password-file needs --wait")
+	}
+	return cmp.Or(checkPath("--config", c.Config), checkPath("--former-password-file", c.Former))
+}
 
 func (c *engineCommand) run(_ []string, s streams) int {
 	if c.RecordErrors != "" {
@@ -36,6 +46,9 @@ func (c *engineCommand) run(_ []string, s streams) int {
 	if err != nil {
 		return fail(err, exitUsage, s)
 	}
+	if c.Wait {
+		return c.await(file, s)
+	}
 	status, err := c.serve(file, s)
 	if err == nil {
 		return exitComplete
@@ -44,6 +57,28 @@ func (c *engineCommand) run(_ []string, s streams) int {
 		_ = daemon.NoteError(file.Resolve(file.Daemon.Folder), err.Error()) // only a copy for status, and the folder may not exist
 	}
 	return fail(err, status, s)
+}
+
+// await waits until the agent has passed the configuration on to the engine.
+func (c *engineCommand) await(file *config.Agent, s streams) int {
+	engine, engineErr := file.DaemonConfig()
+	trusted, trustErr := file.TrustEngine()
+	former, err := "", cmp.Or(engineErr, trustErr)
+	if err == nil && c.Former != "" {
+		former, err = config.ReadSecret(c.Former)
+	}
+	if err != nil {
+		return fail(err, exitUsage, s)
+	}
+	ctx, done := interruptible(s)
+	defer done()
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	if err := engine.AwaitUpdate(ctx, trusted, former); err != nil {
+		return fail(err, exitFailed, s)
+	}
+	fmt.Fprintln(s.out, "the engine is up to date")
+	return exitComplete
 }
 
 // serve returns why the engine has failed, and the exit status for that.

@@ -29,7 +29,8 @@ type initCommand struct {
 	Bucket string   `default:"default" placeholder:"NAME" help:"The first bucket (${default})."`
 	System bool     `help:"Set up for the systemd unit: put the store in /var/lib/shearpin and the socket in /run/shearpin, and make the token readable by the folder's group."`
 
-	hostFlags `group:"For a whole cluster of real engines"`
+	hostFlags    `group:"For a whole cluster of real engines"`
+	replaceFlags `group:"For a whole cluster that is running"`
 
 	nodes []rebalance.Node
 }
@@ -44,6 +45,9 @@ const defaultBucket = "default"
 const tokenFile = "admin.token"
 
 func (c *initCommand) validate() error {
+	if c.replaces() || len(c.Without) > 0 {
+		return c.validateReplacement()
+	}
 	for _, text := range c.Node {
 		node, err := parseNode("--node", text)
 		if err != nil {
@@ -63,6 +67,9 @@ func (c *initCommand) validate() error {
 }
 
 func (c *initCommand) run(_ []string, s streams) int {
+	if c.replaces() {
+		return c.replace(s)
+	}
 	if c.wholeCluster() {
 		return c.writeCluster(s)
 	}

@@ -17,18 +17,20 @@ import (
 
 // hostFlags make init write the files of a whole cluster.
 type hostFlags struct {
-	Host     []string `sep:"none" placeholder:"NAME=ADDRESS[,GROUP]" help:"A machine that will run a real engine and its agent; may be repeated. Run init again to add more machines."`
-	Retire   []string `placeholder:"NAME" help:"A machine to take out of the cluster, dead or alive. A new --host takes over its manager, and may have the same name or address."`
-	Folder   string   `placeholder:"DIR" help:"The folder for the files of all machines. Default: ./cluster."`
-	Managers int      `placeholder:"N" help:"Number of managers: 1, or 3 with etcd. They run on the first machines listed. Default: 3 if there are at least 3 machines. A cluster with 1 can grow to 3."`
-	Daemon   string   `placeholder:"PATH" help:"Path of the engine binary on the machines (/opt/couchbase/bin/memcached). For a trial, --daemon=embedded runs Shearpin's own KV node instead."`
-	Renew    bool     `help:"Renew the certificates of all machines."`
+	Host      []string `sep:"none" placeholder:"NAME=ADDRESS[,GROUP]" help:"A machine that will run a real engine and its agent; may be repeated. Run init again to add more machines."`
+	Retire    []string `placeholder:"NAME" help:"A machine to take out of the cluster, dead or alive. A new --host takes over its manager, and may have the same name or address."`
+	Addresses []string `sep:"none" placeholder:"NAME=ADDRESS,..." help:"The other addresses of a machine, for its certificates. etcd needs those that the machine sends from. For an existing machine, this implies --renew."`
+	Folder    string   `placeholder:"DIR" help:"The folder for the files of all machines. Default: ./cluster."`
+	Managers  int      `placeholder:"N" help:"Number of managers: 1, or 3 with etcd. They run on the first machines listed. Default: 3 if there are at least 3 machines. A cluster with 1 can grow to 3."`
+	Daemon    string   `placeholder:"PATH" help:"Path of the engine binary on the machines (/opt/couchbase/bin/memcached). For a trial, --daemon=embedded runs Shearpin's own KV node instead."`
+	Renew     bool     `help:"Renew the certificates of all machines."`
 
-	hosts []layout.Host
+	hosts     []layout.Host
+	addresses map[string][]string
 }
 
 func (c *initCommand) wholeCluster() bool {
-	return len(c.Host)+len(c.Retire) > 0 || c.Renew || c.Managers != 0
+	return len(c.Host)+len(c.Retire)+len(c.Addresses) > 0 || c.Renew || c.Managers != 0
 }
 
 func (c *initCommand) validateHosts() error {
@@ -48,6 +50,9 @@ func (c *initCommand) validateHosts() error {
 			return &demo.FlagError{Flag: "--host", Value: text, Why: err.Error()}
 		}
 		c.hosts = append(c.hosts, host)
+	}
+	if err := c.parseAddresses(); err != nil {
+		return err
 	}
 	if err := kv.CheckBucketName(c.Bucket); err != nil {
 		return &demo.FlagError{Flag: "--bucket", Value: c.Bucket, Why: err.Error()}
@@ -108,6 +113,9 @@ func (c *initCommand) writeCluster(s streams) int {
 	if err == nil && !changes {
 		added, err = cluster.Add(c.hosts)
 	}
+	if err == nil {
+		err = c.certify(cluster, changes)
+	}
 	if err != nil {
 		return fail(err, exitUsage, s)
 	}
@@ -117,7 +125,7 @@ func (c *initCommand) writeCluster(s streams) int {
 	if end, short, err := layout.CutShort(c.Folder); err != nil {
 		return fail(err, exitFailed, s)
 	} else if short {
-		fmt.Fprintf(s.err, "warning: the cluster's CA expires on %s, and no certificate is valid beyond that day.\n", end.Format(time.DateOnly))
+		fmt.Fprintf(s.err, "warning: the cluster's CA expires on %s, and no certificate is valid beyond that day. See the runbook \"Replace the CAs\".\n", end.Format(time.DateOnly))
 	}
 	warnOfAutoFailover(cluster, s)
 	unmonitored, err := cluster.WithoutReadToken(c.Folder)
@@ -168,8 +176,8 @@ func (c *initCommand) writeCluster(s streams) int {
 		fmt.Fprintf(s.out, "# Wait until the cluster works.\n%s\n", layout.OnManager(advice.Started().Command))
 		fmt.Fprintf(s.out, "# The page is at %s, and its token in %q.\n", cluster.Page(), filepath.Join(c.Folder, cluster.Hosts[0].Name, tokenFile))
 	case len(added) > 0:
-		section("Add the nodes, and move vbuckets to them.", added, func(h layout.Host) string { return layout.OnManager(cluster.Join(h)) })
-		fmt.Fprintln(s.out, layout.OnManager(advice.Started().Command+" && "+advice.Added().Command))
+		section("Add the nodes, and move vbuckets to them.", added, cluster.Join)
+		fmt.Fprintln(s.out, layout.Rebalance)
 		var nodes []string
 		for _, h := range added {
 			nodes = append(nodes, h.Name)

@@ -140,12 +140,9 @@ func connectManagers(c *config.Config, all ...*client.Client) (*client.Client, e
 	if err != nil {
 		return nil, err
 	}
-	trusted, err := c.TrustControl()
+	trusted, err := c.TrustManagers()
 	if err != nil {
 		return nil, err
-	}
-	if trusted != nil {
-		trusted.ServerName = "" // each has a host of its own
 	}
 	for _, at := range c.Managers {
 		scheme, addr, _ := strings.Cut(at, "://")

@@ -113,7 +113,8 @@ func (i *issuer) found() error {
 		return err
 	}
 	template := &x509.Certificate{
-		Subject:   pkix.Name{CommonName: "shearpin managers and agents"},
+		// A CA and its replacement are trusted together for a while, and some clients keep only one CA for each name.
+		Subject:   pkix.Name{CommonName: "shearpin managers and agents", SerialNumber: rand.Text()},
 		NotBefore: i.now.Add(-lateClock), NotAfter: i.now.Add(authorityValid),
 		KeyUsage: x509.KeyUsageCertSign, BasicConstraintsValid: true, IsCA: true, MaxPathLenZero: true,
 	}

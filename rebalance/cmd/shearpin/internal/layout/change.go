@@ -141,6 +141,7 @@ func (c *Cluster) retire(dir, name string, manager bool) error {
 	c.Change.Leaving = append(c.Change.Leaving, Leaving{Name: name, Address: c.Hosts[i].Address, Manager: manager, Key: fmt.Sprintf("%x", sha256.Sum256(key))})
 	c.Change.Joining, c.Change.Promoted = slices.DeleteFunc(c.Change.Joining, is), slices.DeleteFunc(c.Change.Promoted, is)
 	c.Hosts = slices.Delete(c.Hosts, i, i+1)
+	delete(c.Addresses, name)
 	return nil
 }
 

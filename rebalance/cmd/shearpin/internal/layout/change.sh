@@ -33,10 +33,8 @@ clear_machine() {
 }
 
 enable() { on "$1" "systemctl --quiet enable --now $2"; }
-await_idle() { on_manager 'shearpin wait --idle > /dev/null'; }
 await_managers() { on_manager 'shearpin wait --managers'; }
 retire_nodes() { on_manager "shearpin nodes retire $*"; }
-rebalance() { on_manager 'shearpin wait --idle --up > /dev/null && shearpin rebalance'; }
 restart_manager() { on "$1" 'systemctl --quiet enable shearpin && systemctl restart shearpin'; }
 
 add_learner() { on "$1" 'cd /etc/shearpin && shearpin etcd join'; }

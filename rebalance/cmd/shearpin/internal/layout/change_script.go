@@ -40,17 +40,18 @@ func (c *Cluster) ChangeScript(dir string) string {
 		s.step("start", h.folder(dir), h.Address, "shearpin-engine shearpin-agent")
 	}
 	if len(c.stayingManagers()) == 0 {
-		s.section("Move the only manager.")
+		s.section("Move the only manager. This is one step, because no manager runs in between.")
+		var take []string
 		for _, l := range slices.Backward(change.Leaving) { // the latest one has the newest store
 			if l.Manager {
-				s.step("if_retired", l.Address, l.Key, "take_store", l.Address, l.Name)
+				take = append(take, "if_retired", l.Address, l.Key, "take_store", l.Address, l.Name+";")
 			}
 		}
-		s.step("start_only_manager")
+		s.step(append(take, "start_only_manager")...)
 	}
 	s.section("Add the new nodes, and take the old ones out.")
 	for _, h := range c.named(change.Joining) {
-		s.step("await_idle;", OnManager(c.Join(h)))
+		s.step(c.Join(h))
 	}
 	if old := c.withoutSuccessor(); len(old) > 0 {
 		s.step("retire_nodes", leavingNames(old))
@@ -65,7 +66,7 @@ func (c *Cluster) ChangeScript(dir string) string {
 	c.changeManagers(s, dir)
 
 	s.section("Spread the vbuckets.")
-	s.step("rebalance")
+	s.step(Rebalance)
 	if change.changesManagers() {
 		s.step("await_managers")
 	}

@@ -55,15 +55,11 @@ func (c *Cluster) Start(dir string, h Host) string {
 
 // Renew returns the command that replaces the certificates of a host. Its services notice that by themselves.
 func (c *Cluster) Renew(dir string, h Host) string {
-	host := h.Address
-	if strings.Contains(host, ":") {
-		host = "[" + host + "]"
-	}
-	return fmt.Sprintf("scp -p %s/*.pem %s", h.folder(dir), advice.Word("root@"+host+":/etc/shearpin/"))
+	return fmt.Sprintf("renew %s %s", h.folder(dir), h.Address)
 }
 
 func (h Host) folder(dir string) string {
-	if !filepath.IsAbs(dir) { // or scp might take it for an option or a host
+	if !filepath.IsAbs(dir) { // or a command might take it for an option
 		dir = "./" + filepath.Clean(dir)
 	}
 	return advice.Word(dir) + "/" + h.Name
@@ -86,10 +82,13 @@ func ListNodes(dir string, manager Host, nodes []string) string {
 	return IfUp(manager, fmt.Sprintf("list_nodes %s %s %s", manager.folder(dir), manager.Address, strings.Join(nodes, " ")))
 }
 
-// Join returns the command with which a manager takes a new host into the cluster.
+// Join returns the line with which a manager takes a new host into the cluster.
 func (c *Cluster) Join(h Host) string {
-	return advice.NotMember(h.Name, h.at(enginePort), h.Group, h.at(agentPort), "", c.SystemPort).Command
+	return "await_idle; " + OnManager(advice.NotMember(h.Name, h.at(enginePort), h.Group, h.at(agentPort), "", c.SystemPort).Command)
 }
+
+// Rebalance is the line that spreads the vbuckets over the nodes.
+const Rebalance = "rebalance"
 
 // Page returns the address of the first manager's page.
 func (c *Cluster) Page() string { return "https://" + c.Hosts[0].at(controlPort) }

@@ -35,6 +35,10 @@ choose_manager() {
 }
 
 on_manager() { on "$manager" "cd /etc/shearpin && $1"; }
+await_idle() { on_manager 'shearpin wait --idle > /dev/null'; }
+
+# rebalance doesn't wait for health, because the new node may be what a cluster needs to rebuild its replicas.
+rebalance() { on_manager 'shearpin wait --idle --up > /dev/null && shearpin rebalance'; }
 
 # with_files FOLDER ADDRESS COMMANDS runs commands in /etc/shearpin, with a temporary copy of the folder in $files. It takes a lock,
 # because the commands of an interrupted script may still be running.
@@ -77,6 +81,14 @@ start() {
     ! grep -qs ^initial-cluster-state etcd.yaml || rm $files/etcd.yaml # the member is joining
     mv -u $files/* .
     systemctl --quiet enable --now $units'
+}
+
+# renew FOLDER ADDRESS replaces the certificates, each as a whole. It refuses if the folder has moved on to other CAs or keys.
+renew() {
+  [ ! -d "$1/../_private/replacement" ] || { echo "The CAs are being replaced, which renews all certificates: finish that instead." >&2; exit 1; }
+  with_files "$1" "$2" "address=$2"'
+    cmp -s $files/agent.key agent.key || { echo "$address has other keys than its folder, so the certificates would not fit." >&2; exit 1; }
+    sync $files/*.pem; mv $files/*.pem .'
 }
 
 # list_nodes FOLDER ADDRESS NODE... updates the entries of these nodes in a manager's cluster.yaml.

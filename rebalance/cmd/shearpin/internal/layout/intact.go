@@ -40,7 +40,7 @@ func (c *Cluster) checkIntact(dir string) error {
 		}
 	}
 	if len(missing) > 0 {
-		return fmt.Errorf("%s belongs to an existing cluster, but %s lacks %s: put the files back, or use another --folder for a new cluster",
+		return fmt.Errorf("%s belongs to an existing cluster, but %s lacks %s: put the files back, see the runbook \"The private folder is lost\", or use another --folder for a new cluster",
 			dir, filepath.Join(dir, private), strings.Join(missing, ", "))
 	}
 	return nil

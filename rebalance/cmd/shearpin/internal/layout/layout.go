@@ -27,6 +27,8 @@ type Cluster struct {
 	User string `json:"user"`
 	// SystemPort is the engines' port for managers and replication, 0 if they have none.
 	SystemPort int `json:"system_port,omitempty"`
+	// Addresses has the other addresses of those hosts that have any, by name. Only certificates use them.
+	Addresses map[string][]string `json:"addresses,omitempty"`
 
 	// Change is the latest change that took more than adding a node, nil if there was none.
 	Change *Change `json:"change,omitempty"`
@@ -47,7 +49,7 @@ const (
 	private     = "_private"
 	description = "cluster.json"
 	// format 1 has neither User nor SystemPort. Such a folder keeps its format, so that the release that made it can still use it, until it
-	// needs a Change, which came with format 3.
+	// needs Addresses or a Change, which came with format 3.
 	format = 3
 )
 

@@ -33,7 +33,7 @@ func Prometheus(dir string) string { return filepath.Join(dir, prometheusFolder,
 // configuration that the operator may have edited.
 func (c *Cluster) writePrometheus(dir, kept string) error {
 	dir = filepath.Join(dir, prometheusFolder)
-	ca, caErr := os.ReadFile(filepath.Join(kept, "ca.pem"))
+	ca, caErr := os.ReadFile(filepath.Join(kept, trusted(kept, "ca.pem", "ca.pem")))
 	token, tokenErr := os.ReadFile(filepath.Join(kept, readToken))
 	if err := errors.Join(caErr, tokenErr, os.MkdirAll(dir, 0o750)); err != nil {
 		return err

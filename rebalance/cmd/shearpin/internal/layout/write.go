@@ -105,11 +105,11 @@ func (c *Cluster) issue(kept string, renew bool) error {
 	control := transport.Pairs{Servers: map[string][]string{}, Valid: validInBrowsers, Renew: renew || c.unfinished && c.Change.changesManagers()}
 	etcd := transport.Pairs{Servers: map[string][]string{}, Mutual: true, Valid: valid, Renew: renew}
 	for _, h := range c.Hosts {
-		own.Agents, own.Servers["engine-"+h.Name] = append(own.Agents, h.Name), []string{h.Address}
+		own.Agents, own.Servers["engine-"+h.Name] = append(own.Agents, h.Name), c.addresses(h)
 	}
 	for _, h := range c.managers() { // commands trust the certificate of their own manager for all of them
-		own.Managers, control.Servers["control"] = append(own.Managers, h.Name), append(control.Servers["control"], h.Address)
-		etcd.Servers["etcd-"+h.Name] = []string{h.Address}
+		own.Managers, control.Servers["control"] = append(own.Managers, h.Name), append(control.Servers["control"], c.addresses(h)...)
+		etcd.Servers["etcd-"+h.Name] = c.addresses(h)
 	}
 	_, err := transport.Issue(kept, own)
 	if err == nil {
@@ -140,7 +140,7 @@ func (c *Cluster) writeHost(dir, kept string, h Host) error {
 	pair := func(name, source string) map[string]string {
 		return map[string]string{name + ".pem": source + ".pem", name + ".key": source + ".key"}
 	}
-	copies, configurations := map[string]string{"ca.pem": "ca.pem", "password": "password", readToken: readToken}, []string{"agent.yaml"}
+	copies, configurations := map[string]string{"ca.pem": trusted(kept, "ca.pem", "ca.pem"), "password": "password", readToken: readToken}, []string{"agent.yaml"}
 	maps.Copy(copies, pair("agent", "agent-"+h.Name))
 	maps.Copy(copies, pair("engine", "engine-"+h.Name))
 	if c.manages(h) {
@@ -149,7 +149,7 @@ func (c *Cluster) writeHost(dir, kept string, h Host) error {
 		maps.Copy(copies, pair("control", "control"))
 	}
 	if c.hasEtcd(h) {
-		copies["etcd-ca.pem"], configurations = "etcd/ca.pem", append(configurations, "etcd.yaml")
+		copies["etcd-ca.pem"], configurations = trusted(kept, "etcd-ca.pem", "etcd/ca.pem"), append(configurations, "etcd.yaml")
 		maps.Copy(copies, pair("etcd", "etcd/etcd-"+h.Name))
 	}
 	for name, source := range copies {

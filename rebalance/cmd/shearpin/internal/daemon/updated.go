@@ -1,0 +1,60 @@
+package daemon
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+)
+
+// AwaitUpdate waits until the running daemon accepts all of its passwords, and rejects a former one unless that is empty. trusted must only accept the
+// daemon's current certificate; it is nil without TLS. If ctx ends first, the error says what was missing.
+func (c *Config) AwaitUpdate(ctx context.Context, trusted *tls.Config, former string) error {
+	var missing error
+	for {
+		err := c.updated(ctx, trusted, former)
+		if err == nil {
+			return nil
+		}
+		if ctx.Err() == nil { // otherwise the previous error says more
+			missing = err
+		}
+		select {
+		case <-time.After(retryInterval):
+		case <-ctx.Done():
+			return fmt.Errorf("the engine is not up to date; check that it and its agent are running: %w", cmp.Or(missing, err))
+		}
+	}
+}
+
+func (c *Config) updated(ctx context.Context, trusted *tls.Config, former string) error {
+	logIn := func(password string) error {
+		// An unspecified address connects to this machine.
+		at := kv.Endpoint{Node: "the engine", Addr: cmp.Or(c.System, c.Listen), TLS: trusted, Credentials: kv.Credentials{User: c.User, Password: password}}
+		if at.Addr[0] == ':' {
+			at.Addr = "localhost" + at.Addr
+		}
+		client, err := kv.Connect(ctx, at, "")
+		if err != nil {
+			return err
+		}
+		return client.Close()
+	}
+	for _, password := range c.Passwords {
+		if err := logIn(password); err != nil {
+			return err
+		}
+	}
+	if former == "" {
+		return nil
+	}
+	if err := logIn(former); !errors.Is(err, mcbp.StatusAuthError) {
+		return cmp.Or(err, errors.New("it still accepts the former password"))
+	}
+	return nil
+}

@@ -1,0 +1,251 @@
+package layout
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
+)
+
+// The CAs are replaced in three steps: the machines trust the new ones too, switch to keys and certificates from them, and drop the old ones. The keys
+// of the old CAs are not needed for any of them. The state is in these files below the private folder, so cluster.json doesn't change.
+const (
+	// replacement exists from the first step until the script of the last one has finished. It has the other files.
+	replacement = "replacement"
+	// nextCAs has the new CAs with their keys, until the switch moves them into the private folder. Until then, the old CAs issue certificates.
+	nextCAs = replacement + "/next"
+	// bothCAs and newCAs have the files that machines trust after the first step, and after the last one.
+	bothCAs = replacement + "/both"
+	newCAs  = replacement + "/new"
+	// switched is written by the script of the switch when it is done. It has the [agentKey] of each host that was left out.
+	switched = replacement + "/switched"
+)
+
+// authority is one of a cluster's CAs.
+type authority struct {
+	// folder has its key, and all that it has issued, below the private folder. file is its certificate on the machines.
+	folder, file string
+}
+
+func (c *Cluster) authorities() []authority {
+	if c.Managers == 1 {
+		return []authority{{".", "ca.pem"}}
+	}
+	return []authority{{".", "ca.pem"}, {"etcd", "etcd-ca.pem"}}
+}
+
+// pairs returns the names of a host's certificates and keys, without their endings.
+func (c *Cluster) pairs(h Host) []string {
+	all := []string{"agent", "engine"}
+	if c.manages(h) {
+		all = append(all, "manager", "control")
+	}
+	if c.hasEtcd(h) {
+		all = append(all, "etcd")
+	}
+	return all
+}
+
+// trusted returns the source of a machine's file of CAs, relative to the private folder. usual is the source unless the CAs are being replaced.
+func trusted(kept, file, usual string) string {
+	if exists(kept, replacement) {
+		return filepath.Join(bothCAs, file)
+	}
+	return usual
+}
+
+// exists is false only if a file is certainly missing. Any other trouble shows when the file is used.
+func exists(path ...string) bool {
+	_, err := os.Stat(filepath.Join(path...))
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+// Replacing reports whether the CAs of a folder are being replaced.
+func Replacing(dir string) bool { return exists(dir, private, replacement) }
+
+// CheckReplacement fails if the CAs or secrets are being replaced, and the next script would give a machine files that don't fit. Call it
+// after the hosts have been changed, and before [Cluster.Write].
+func (c *Cluster) CheckReplacement(dir string, renew bool) error {
+	kept := filepath.Join(dir, private)
+	switch {
+	case len(c.added) > 0 && exists(kept, nextSecrets): // the engines may no longer accept the password that it would get
+		return errors.New("the secrets are being replaced: run the script of --replace-secrets to its end before you add a machine")
+	case !Replacing(dir):
+		return nil
+	case renew:
+		return errors.New("the CAs are being replaced, which renews all certificates: finish that first")
+	case c.Managers > 1 && !exists(kept, newCAs, "etcd-ca.pem"):
+		return errors.New("the CA is being replaced: finish that before you add managers")
+	case exists(kept, nextCAs):
+		return nil
+	}
+	left, err := os.ReadFile(filepath.Join(kept, switched))
+	if errors.Is(err, fs.ErrNotExist) {
+		return errors.New("the machines are switching to new CAs: run the script of --replace-ca switch to its end first. --without leaves out a machine that is down")
+	} else if err != nil {
+		return err
+	}
+	for _, h := range c.managers() {
+		key, err := agentKey(kept, h.Name)
+		leaves := c.unfinished && slices.ContainsFunc(c.Change.Leaving, func(l Leaving) bool { return l.Key == key })
+		if err == nil && !leaves && strings.Contains(string(left), key) { // a new host has no key yet
+			return fmt.Errorf("%s has not switched to the new CAs: retire it, or repeat --replace-ca trust and switch", h.Name)
+		}
+	}
+	return nil
+}
+
+// agentKey returns the SHA-256 of a host's key, which tells it from a successor with the same name.
+func agentKey(kept, name string) (string, error) {
+	key, err := os.ReadFile(filepath.Join(kept, "agent-"+name+".key"))
+	return fmt.Sprintf("%x", sha256.Sum256(key)), err
+}
+
+// Trust makes new CAs, unless an earlier call has, and adds them to the files that machines and clients trust.
+func (c *Cluster) Trust(dir string) error {
+	kept := filepath.Join(dir, private)
+	if err := c.restoreSecrets(dir); err != nil {
+		return err
+	}
+	if !Replacing(dir) {
+		if err := c.makeAuthorities(dir); err != nil {
+			return err
+		}
+	}
+	for _, a := range c.authorities() {
+		both, err := os.ReadFile(filepath.Join(kept, bothCAs, a.file))
+		if err != nil {
+			return err
+		}
+		for _, path := range c.copies(dir, a.file) {
+			if err := write(path, both, shared); err != nil {
+				return err
+			}
+		}
+	}
+	return c.store(kept)
+}
+
+// copies returns the paths of the files with this name in the folders of the hosts and of Prometheus.
+func (c *Cluster) copies(dir, name string) (paths []string) {
+	for _, folder := range append(names(c.Hosts), prometheusFolder) {
+		if exists(dir, folder, name) {
+			paths = append(paths, filepath.Join(dir, folder, name))
+		}
+	}
+	return paths
+}
+
+// makeAuthorities fills the folder replacement, which appears as a whole or not at all.
+func (c *Cluster) makeAuthorities(dir string) error {
+	kept := filepath.Join(dir, private)
+	draft := filepath.Join(kept, replacement+".new")
+	err := errors.Join(os.RemoveAll(draft), os.MkdirAll(filepath.Join(draft, bothCAs), 0o700), os.MkdirAll(filepath.Join(draft, newCAs), 0o700))
+	if err != nil {
+		return err
+	}
+	for _, a := range c.authorities() {
+		old, err := bundle(c.copies(dir, a.file))
+		if err != nil {
+			return err
+		} else if len(old) == 0 {
+			return fmt.Errorf("no host's folder in %s has %s: see the runbook \"The private folder is lost\"", dir, a.file)
+		}
+		if _, err := transport.Issue(filepath.Join(draft, nextCAs, a.folder), transport.Pairs{}); err != nil {
+			return err
+		}
+		fresh, err := os.ReadFile(filepath.Join(draft, nextCAs, a.folder, "ca.pem"))
+		if err == nil {
+			err = errors.Join(write(filepath.Join(draft, newCAs, a.file), fresh, shared), write(filepath.Join(draft, bothCAs, a.file), append(old, fresh...), shared))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if err := os.Rename(filepath.Join(draft, replacement), filepath.Join(kept, replacement)); err != nil {
+		return err
+	}
+	return os.Remove(draft)
+}
+
+// bundle returns the certificates of some files, each once. They differ if the private folder was lost during an earlier replacement.
+func bundle(paths []string) (all []byte, err error) {
+	for _, path := range paths {
+		rest, err := os.ReadFile(path)
+		if err != nil {
+			return nil, err
+		}
+		for block, rest := pem.Decode(rest); block != nil; block, rest = pem.Decode(rest) {
+			if text := pem.EncodeToMemory(block); block.Type == "CERTIFICATE" && !bytes.Contains(all, text) {
+				all = append(all, text...)
+			}
+		}
+	}
+	return all, nil
+}
+
+// Switch makes the new CAs the ones that issue, and gives all hosts new keys and certificates. It deletes the keys of the old CAs.
+func (c *Cluster) Switch(dir string) error {
+	kept := filepath.Join(dir, private)
+	if !Replacing(dir) {
+		return errors.New("there are no new CAs to switch to: begin with --replace-ca trust")
+	}
+	if exists(kept, nextCAs) {
+		if err := c.install(dir); err != nil {
+			return err
+		}
+	}
+	c.Change = nil // its script would copy certificates without their keys
+	return c.Write(dir, false)
+}
+
+// install replaces all that the old CAs have issued with the bare new CAs. They stay in nextCAs until the end, so that it can be repeated.
+func (c *Cluster) install(dir string) error {
+	kept := filepath.Join(dir, private)
+	for _, a := range c.authorities() {
+		folder := filepath.Join(kept, a.folder)
+		if err := os.MkdirAll(folder, 0o700); err != nil {
+			return err
+		}
+		files, err := os.ReadDir(folder)
+		for _, file := range files {
+			if ending := filepath.Ext(file.Name()); ending == ".pem" || ending == ".key" {
+				err = errors.Join(err, os.Remove(filepath.Join(folder, file.Name())))
+			}
+		}
+		for _, name := range []string{"ca.key", "ca.pem"} {
+			err = errors.Join(err, copyFile(filepath.Join(kept, nextCAs, a.folder, name), filepath.Join(folder, name), 0o600))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	for _, h := range c.Hosts {
+		for _, pair := range c.pairs(h) {
+			if err := os.RemoveAll(filepath.Join(dir, h.Name, pair+".key")); err != nil {
+				return err
+			}
+		}
+	}
+	installed := filepath.Join(kept, nextCAs+".old")
+	if err := os.Rename(filepath.Join(kept, nextCAs), installed); err != nil {
+		return err
+	}
+	return os.RemoveAll(installed)
+}
+
+func copyFile(from, to string, mode fs.FileMode) error {
+	text, err := os.ReadFile(from)
+	if err != nil {
+		return err
+	}
+	return write(to, text, mode)
+}

@@ -1,0 +1,135 @@
+package layout
+
+import (
+	"cmp"
+	"crypto/tls"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+)
+
+// Recover returns the cluster that the hosts' folders describe, for a folder whose private part is lost.
+func Recover(dir string) (*Cluster, error) {
+	paths, err := fs.Glob(os.DirFS(dir), "*/agent.yaml")
+	if err != nil {
+		return nil, err
+	}
+	c := &Cluster{Format: format, Managers: 1, Bucket: "default", stored: true}
+	var manager *config.Config
+	var first string
+	for _, path := range paths {
+		folder := filepath.Join(dir, filepath.Dir(path))
+		h, err := c.recoverHost(folder)
+		if err == nil && manager == nil && exists(folder, "cluster.yaml") {
+			first = h.Address
+			manager, err = config.Load(filepath.Join(folder, "cluster.yaml"))
+		}
+		if err != nil {
+			return nil, err
+		}
+		c.Hosts = append(c.Hosts, h)
+	}
+	if manager == nil {
+		return nil, fmt.Errorf("%s describes no cluster, and has no folder of a manager: see the runbook \"The private folder is lost\"", dir)
+	}
+	if err := c.recoverManagers(manager, first); err != nil {
+		return nil, err
+	}
+	return c, c.check()
+}
+
+// recoverManagers completes the hosts from the configuration of the manager at an address, and moves those with a manager to the front.
+func (c *Cluster) recoverManagers(file *config.Config, address string) error {
+	for _, n := range file.Nodes {
+		if !slices.Contains(names(c.Hosts), n.Name) { // a machine that is down has no folder
+			h, err := ParseHost(n.Name + "=" + hostOf(n.Addr))
+			if err != nil {
+				return fmt.Errorf("%s: node %q: %w", file.Path, n.Name, err)
+			}
+			c.Hosts = append(c.Hosts, h)
+		}
+		c.Hosts[slices.Index(names(c.Hosts), n.Name)].Group = n.Group
+	}
+	if len(file.Buckets) > 0 {
+		c.Bucket = file.Buckets[0].Name
+	}
+	managers := []string{address}
+	if file.Etcd != nil {
+		c.Managers = 3
+		for _, url := range file.Managers {
+			if other := hostOf(strings.TrimPrefix(url, "https://")); other != address {
+				managers = append(managers, other)
+			}
+		}
+	}
+	for i, manager := range managers {
+		at := slices.IndexFunc(c.Hosts, func(h Host) bool { return h.Address == manager })
+		if at < i {
+			return fmt.Errorf("%s: the manager at %s has no node, or is listed twice", file.Path, manager)
+		}
+		c.Hosts[i], c.Hosts[at] = c.Hosts[at], c.Hosts[i]
+	}
+	if len(managers) != len(c.managers()) {
+		return fmt.Errorf("%s lists %d managers, not %d", file.Path, len(managers), len(c.managers()))
+	}
+	return nil
+}
+
+// hostOf returns the host of an address that has been checked.
+func hostOf(addr string) string {
+	host, _, _ := net.SplitHostPort(addr)
+	return host
+}
+
+// recoverHost reads a host's folder, and notes what all hosts have in common.
+func (c *Cluster) recoverHost(folder string) (Host, error) {
+	agent, err := config.LoadAgent(filepath.Join(folder, "agent.yaml"))
+	if err != nil {
+		return Host{}, err
+	}
+	address := hostOf(agent.Engine)
+	h, err := ParseHost(agent.Node + "=" + address)
+	if err != nil || agent.Daemon == nil || agent.Node != filepath.Base(folder) {
+		return h, fmt.Errorf("%s must have the files that init wrote for a machine, and be named after its node, %q", folder, agent.Node)
+	}
+	c.Daemon, c.User = agent.Daemon.Command, agent.Credentials.User
+	_, port, _ := net.SplitHostPort(agent.Daemon.System) // both are empty for an engine without a system port
+	number, _ := strconv.Atoi(port)
+	c.SystemPort = cmp.Or(c.SystemPort, number)
+
+	pair, err := tls.LoadX509KeyPair(filepath.Join(folder, "engine.pem"), filepath.Join(folder, "engine.key"))
+	if err != nil {
+		return h, err
+	}
+	all := pair.Leaf.DNSNames
+	for _, ip := range pair.Leaf.IPAddresses {
+		all = append(all, ip.String())
+	}
+	c.setAddresses(h.Name, slices.DeleteFunc(all, func(other string) bool { return canonical(other) == canonical(address) }))
+	return h, nil
+}
+
+// restoreSecrets copies the secrets that the private folder lacks from the first manager's folder. Earlier releases had no token for Prometheus.
+func (c *Cluster) restoreSecrets(dir string) error {
+	kept := filepath.Join(dir, private)
+	if err := os.MkdirAll(kept, 0o700); err != nil {
+		return err
+	}
+	for _, name := range secrets {
+		from := filepath.Join(dir, c.Hosts[0].Name, name)
+		if exists(kept, name) || name == readToken && !exists(from) {
+			continue
+		}
+		if err := copyFile(from, filepath.Join(kept, name), 0o600); err != nil {
+			return err
+		}
+	}
+	return nil
+}
