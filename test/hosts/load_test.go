@@ -14,14 +14,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// busy is a cluster with an application that keeps making durable writes, over the connection that it made at the start.
+// busy is a cluster with an application that keeps making durable writes, and only connects again when a test says so.
 type busy struct {
 	*tutorial
 	// test is the outermost one, which owns the hosts.
-	test      *testing.T
-	documents *gocb.Collection
+	test *testing.T
 
 	mu           sync.Mutex
+	documents    *gocb.Collection
 	acknowledged []int
 }
 
@@ -64,7 +64,10 @@ func (c *busy) keepWriting(ctx context.Context, first, step int) {
 	defer ticker.Stop()
 	for n := first; ctx.Err() == nil; n += step {
 		options := &gocb.UpsertOptions{DurabilityLevel: gocb.DurabilityLevelPersistToMajority, Timeout: 5 * time.Second}
-		if _, err := c.documents.Upsert(fmt.Sprint("load", n), n, options); err == nil { // while copies are missing, some have to fail
+		c.mu.Lock()
+		documents := c.documents
+		c.mu.Unlock()
+		if _, err := documents.Upsert(fmt.Sprint("load", n), n, options); err == nil { // while copies are missing, some have to fail
 			c.mu.Lock()
 			c.acknowledged = append(c.acknowledged, n)
 			c.mu.Unlock()

@@ -41,9 +41,15 @@ func (c *busy) loseAll() {
 	})
 	c.runbook("Replace a manager's machine", "", func() {
 		c.hosts[0].reinstall()
-		said, err := c.try("shearpin init --host n0=10.0.0.1 > start.sh; sh start.sh")
-		require.Error(c.t, err)
-		assert.Contains(c.t, said, "shearpin init --retire n0")
+		refused := func() {
+			said, err := c.try("shearpin init --host n0=10.0.0.1 > start.sh; sh start.sh")
+			require.Error(c.t, err)
+			assert.Contains(c.t, said, "shearpin init --retire n0")
+		}
+		refused()
+		c.hosts[2].run("systemctl stop shearpin-etcd") // so there is no quorum
+		refused()
+		c.hosts[2].run("systemctl start shearpin-etcd")
 	})
 	c.runbook("Replace a manager's machine", "node=n2 new=n2=10.0.0.5", func() {
 		c.spare()
@@ -66,7 +72,8 @@ func TestAllFirstMachinesAreLostAndReplaced(t *testing.T) {
 	})
 }
 
-func TestAClusterOfTheLastReleaseIsUpgradedAndReplaced(t *testing.T) {
+// newUpgraded follows the tutorial with the last release, and upgrades the cluster.
+func newUpgraded(t *testing.T) *busy {
 	s := newSite(t, 3)
 	s.run(`dpkg-deb --extract "$1/release.deb" release; cp "$1/shearpin.deb" shearpin_new.deb`, lab)
 	for _, h := range s.hosts { // that release came without etcd
@@ -85,6 +92,15 @@ func TestAClusterOfTheLastReleaseIsUpgradedAndReplaced(t *testing.T) {
 		c.runbook("Upgrade Shearpin", "host="+h.address(), noTrouble)
 		h.run("for unit in shearpin shearpin-agent; do cmp /usr/bin/shearpin /proc/$(systemctl show --value -p MainPID $unit)/exe; done")
 	}
+	return c
+}
+
+func TestAClusterOfTheLastReleaseIsUpgradedAndReplaced(t *testing.T) {
+	c := newUpgraded(t)
+	c.replaceCAs()
+	c.runbook(leaked, "", noTrouble)
+	c.requireOnlyNewSecrets("@shearpin")
+	require.Contains(t, c.read("cluster/_private/cluster.json"), `"format": 1`)
 	c.loseAll()
 }
 
@@ -110,29 +126,54 @@ func TestAReplacementNeverRisksTheQuorum(t *testing.T) {
 	c.requireThreeManagers("10.0.0.1", "10.0.0.2", "10.0.0.4")
 }
 
-// interrupt runs the script that a command prints, from its beginning up to each step in turn. First that step loses its connections while the
-// machines carry on, and then it is repeated. stopped is called whenever the script has stopped between two steps.
+func TestScriptsSkipAMachineThatIsDown(t *testing.T) {
+	c := newBusy(t, 3, "--host n2=10.0.0.3")
+	c.spare()
+	c.hosts[0].cut()
+	c.awaitStatus("With n0 down")
+	c.run("shearpin failover n0")
+	c.then("a machine joins while replicas are missing", func() {
+		assert.Contains(c.t, c.run("shearpin init --host n3=10.0.0.4 > add.sh; sh add.sh"), "10.0.0.1 is down, and was skipped")
+	})
+	c.then("the certificates are renewed", func() {
+		assert.Contains(c.t, c.run("shearpin init --renew > renew.sh; sh renew.sh"), "10.0.0.1 is down, and was skipped")
+		assert.Equal(c.t, c.read("cluster/n3/agent.pem"), c.hosts[3].run("cat /etc/shearpin/agent.pem"))
+	})
+}
+
+// interrupt takes each step of the script that a command prints in turn. First the step loses its connections while the machines carry on. Then the
+// script is repeated from its beginning, and stops after that step, whereupon stopped is called.
 func (s *site) interrupt(command string, stopped func()) {
-	const hangUp = `ssh() { timeout -s KILL 0.7 ssh "$@"; }` + "\n"
-	script := s.run("{ " + command + "; } 2> /dev/null")
+	const hangUp = `ssh() { timeout -s KILL 0.3 ssh "$@"; }` + "\n"
+	defer s.shareConnections()()
+	script := s.run("{ " + command + "; } 2> /dev/null; : > variables")
 	functions := script[:strings.LastIndex(script, "\n}\n")+len("\n}\n")]
 	done, steps := functions, 0
 	for step := range strings.Lines(script[len(functions):]) {
 		if step[0] == '#' || step[0] == '\n' {
 			continue
 		}
-		said, _ := s.try(done + "echo reached\n" + hangUp + step) // the step itself may fail
+		said, _ := s.try(functions + ". ./variables; echo reached\n" + hangUp + step) // the step itself may fail
 		require.Contains(s.t, said, "reached\n", step)
 		done += step
-		if strings.HasPrefix(step, "echo ") { // it marks the script as finished
-			continue
-		}
-		s.run(done)
+		s.run("set -a\n" + done + "export -p > variables")
 		stopped()
 		steps++
 	}
-	s.run(script)
 	s.t.Logf("%s: interrupted in and after each of %d steps", command, steps)
+}
+
+// shareConnections makes ssh use one connection for each host, since logging in would take most of the time. No host may lose power before end is called.
+func (s *site) shareConnections() (end func()) {
+	each := func(options string) {
+		for _, h := range s.hosts {
+			if h.running != nil {
+				s.run(`ssh $1 "root@$2" > /dev/null 2>&1`, options, h.address())
+			}
+		}
+	}
+	each("-M -N -f")
+	return func() { each("-O exit") }
 }
 
 // works requires that some manager leads, and that durable writes succeed.

@@ -90,11 +90,12 @@ func TestRunbooksThatKeepTheMachines(t *testing.T) {
 	})
 }
 
-// fillDisk moves a host's data and its journal to a small disk, and fills that with an old journal.
+// fillDisk moves a host's data and a folder of its journal to a small disk, and fills that with an old journal file.
 func (c *busy) fillDisk(h *host) {
 	h.run(`systemctl stop shearpin-agent shearpin-engine
 		mkdir -p /small; mount -t tmpfs -o size=200M none /small; mkdir /small/journal; cp -a /var/lib/shearpin-engine /small/engine
-		mount --bind /small/engine /var/lib/shearpin-engine; mkdir /var/log/journal/$(cat /etc/machine-id).old; mount --bind /small/journal /var/log/journal/*.old
+		mount --bind /small/engine /var/lib/shearpin-engine
+		journal=/run/log/journal/$(cat /etc/machine-id); mkdir -p $journal; mount --bind /small/journal $journal
 		systemctl start shearpin-agent shearpin-engine`)
 	c.run("shearpin wait --healthy")
 	c.refill(h)
