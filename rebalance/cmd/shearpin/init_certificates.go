@@ -6,6 +6,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
 func (c *initCommand) parseAddresses() error {
@@ -13,7 +14,7 @@ func (c *initCommand) parseAddresses() error {
 	for _, text := range c.Addresses {
 		name, addresses, err := layout.ParseAddresses(text)
 		if err != nil {
-			return &demo.FlagError{Flag: "--addresses", Value: text, Why: err.Error()}
+			return &demo.FlagError{Flag: "--addresses", Value: printable.Text(text), Why: err.Error()}
 		}
 		c.addresses[name] = append(c.addresses[name], addresses...)
 		// Even if the folder has these addresses, the machine may not have its certificates yet.

@@ -13,6 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
 // hostFlags make init write the files of a whole cluster.
@@ -47,7 +48,7 @@ func (c *initCommand) validateHosts() error {
 	for _, text := range c.Host {
 		host, err := layout.ParseHost(text)
 		if err != nil {
-			return &demo.FlagError{Flag: "--host", Value: text, Why: err.Error()}
+			return &demo.FlagError{Flag: "--host", Value: printable.Text(text), Why: err.Error()}
 		}
 		c.hosts = append(c.hosts, host)
 	}
@@ -64,6 +65,9 @@ func (c *initCommand) validateHosts() error {
 // described returns the cluster so far. A new one has no hosts yet.
 func (c *initCommand) described() (*layout.Cluster, error) {
 	known, err := layout.Read(c.Folder)
+	if err == nil && known == nil && (c.Renew || len(c.Retire) > 0 || len(c.hosts) == 0) { // its private folder may have been moved away
+		err = new(layout.Cluster).CheckIntact(c.Folder)
+	}
 	switch {
 	case err != nil:
 		return nil, err

@@ -48,7 +48,9 @@ func (c *initCommand) replace(s streams) int {
 	case cluster != nil:
 		err = cluster.CheckFinished()
 	case c.ReplaceCA == stepTrust:
-		cluster, err = layout.Recover(c.Folder)
+		if cluster, err = layout.Recover(c.Folder); err == nil {
+			fmt.Fprintf(s.err, "The private folder is missing, so it is rebuilt from the machines' files in %s.\n", c.Folder)
+		}
 	default:
 		err = fmt.Errorf("%s describes no cluster. If its private folder is lost, begin with --replace-ca trust", c.Folder)
 	}

@@ -75,7 +75,7 @@ func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int)
 	case grows && c.unfinished && len(c.Change.Promoted) > 0:
 		return false, c.CheckFinished()
 	}
-	if err := c.checkIntact(dir); err != nil {
+	if err := c.CheckIntact(dir); err != nil {
 		return false, err
 	}
 	if !c.unfinished {

@@ -26,7 +26,7 @@ if_retired() {
 }
 
 clear_machine() {
-  on "$1" "set -e; $set_aside"'
+  on "$1" "$lock; $set_aside"'
     systemctl --quiet disable --now shearpin shearpin-etcd shearpin-agent shearpin-engine
     for folder in /var/lib/shearpin /var/lib/shearpin-etcd /var/lib/shearpin-agent /var/lib/shearpin-engine /etc/shearpin; do set_aside $folder; done'
   echo "$1 is retired. Its old files are in /etc/shearpin/.retired.* and /var/lib/shearpin*/.retired.*"
@@ -37,7 +37,7 @@ await_managers() { on_manager 'shearpin wait --managers'; }
 retire_nodes() { on_manager "shearpin nodes retire $*"; }
 restart_manager() { on "$1" 'systemctl --quiet enable shearpin && systemctl restart shearpin'; }
 
-add_learner() { on "$1" 'cd /etc/shearpin && shearpin etcd join'; }
+add_learner() { on "$1" "$lock; cd /etc/shearpin; shearpin etcd join"; }
 promote_learner() { on "$1" 'cd /etc/shearpin && shearpin etcd promote'; }
 remove_members() { ! uses_etcd || on_manager "set -f; shearpin etcd remove $*"; }
 
@@ -52,7 +52,7 @@ list_managers() {
 
 # uses_etcd fails if the manager's store is in a file, and waits if it is being moved. If its machine doesn't answer, the script stops.
 uses_etcd() {
-  answer=$(on_manager 'flock -w 900 . sed -n s/^etcd:.*/yes/p cluster.yaml') || exit 1
+  answer=$(on "$manager" "$lock; sed -n 's/^etcd:.*/yes/p' /etc/shearpin/cluster.yaml") || exit 1
   [ "$answer" = yes ]
 }
 

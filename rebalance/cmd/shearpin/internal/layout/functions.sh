@@ -40,11 +40,12 @@ await_idle() { on_manager 'shearpin wait --idle > /dev/null'; }
 # rebalance doesn't wait for health, because the new node may be what a cluster needs to rebuild its replicas.
 rebalance() { on_manager 'shearpin wait --idle --up > /dev/null && shearpin rebalance'; }
 
-# with_files FOLDER ADDRESS COMMANDS runs commands in /etc/shearpin, with a temporary copy of the folder in $files. It takes a lock,
-# because the commands of an interrupted script may still be running.
+# lock begins commands for a machine. It waits for those of an interrupted script, which may still be running.
+lock='set -e; if [ -d /etc/shearpin ]; then exec 9< /etc/shearpin; flock -w 900 9; fi'
+
+# with_files FOLDER ADDRESS COMMANDS runs commands in /etc/shearpin, with a temporary copy of the folder in $files.
 with_files() {
-  tar -c -f - -C "$1" . | on "$2" '
-    set -e; cd /etc/shearpin; exec 9< .; flock -w 900 9
+  tar -c -f - -C "$1" . | on "$2" "$lock"'; cd /etc/shearpin
     files=$(mktemp -d .new.XXXXXX); trap "rm -r $files" EXIT; tar -x -o -f - -C $files; chgrp shearpin $files/*
     '"$3"
 }
@@ -52,8 +53,8 @@ with_files() {
 # check FOLDER ADDRESS PROGRAM... fails unless the machine has the programs, and could run with the files. It changes nothing.
 check() {
   folder=$1 address=$2; shift 2
-  tar -c -f - -C "$folder" . | on "$address" "programs='$*' change=$change retired_keys=$retired_keys"'
-    set -e; files=$(mktemp -d); trap "rm -r $files" EXIT; tar -x -o -f - -C $files; cd $files
+  tar -c -f - -C "$folder" . | on "$address" "$lock; programs='$*' change=$change retired_keys=$retired_keys"'
+    files=$(mktemp -d); trap "rm -r $files" EXIT; tar -x -o -f - -C $files; cd $files
     PATH=/usr/lib/shearpin:$PATH
     for program in $programs; do
       command -v $program > /dev/null || { echo "$program is not installed" >&2; exit 1; }

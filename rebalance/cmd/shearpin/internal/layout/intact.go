@@ -10,9 +10,9 @@ import (
 	"strings"
 )
 
-// checkIntact refuses a folder that has the files of machines, but lacks something that they were made from. A new CA or password would lock the
+// CheckIntact refuses a folder that has the files of machines, but lacks something that they were made from. A new CA or password would lock the
 // machines out of their own cluster.
-func (c *Cluster) checkIntact(dir string) error {
+func (c *Cluster) CheckIntact(dir string) error {
 	configurations, err := fs.Glob(os.DirFS(dir), "*/agent.yaml")
 	if err != nil {
 		return err

@@ -51,7 +51,7 @@ await_etcd() {
 # restart_outdated ADDRESS UNIT... restarts those services that have started before their files were replaced.
 restart_outdated() {
   address=$1; shift
-  on "$address" "units='$*'"'
+  on "$address" "$lock; units='$*'"'
     for unit in $units; do [ ! -e /run/$unit.outdated ] || { systemctl try-restart $unit && rm /run/$unit.outdated; } || exit 1; done'
 }
 

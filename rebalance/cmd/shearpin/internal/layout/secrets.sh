@@ -27,8 +27,8 @@ use_new() {
 }
 
 accept_new() {
-  on "$1" '
-    set -e; cd /etc/shearpin; [ -e second.password ] || exit 0
+  on "$1" "$lock"'
+    cd /etc/shearpin; [ -e second.password ] || exit 0
     sed -i "/^  second_password_file: second.password$/d" agent.yaml; sync agent.yaml .
     systemctl reload shearpin-agent; shearpin engine --wait --former-password-file second.password > /dev/null
     rm second.password'

@@ -35,7 +35,7 @@ func (c *Cluster) Write(dir string, renew bool) error {
 	if err := c.check(); err != nil {
 		return err
 	}
-	if err := c.checkIntact(dir); err != nil {
+	if err := c.CheckIntact(dir); err != nil {
 		return err
 	}
 	if err := c.clearRetired(dir); err != nil {
