@@ -194,8 +194,19 @@ func (c *busy) interrupted(flags string) {
 	c.then(flags, func() { c.interrupt("shearpin init "+flags, c.works) })
 }
 
+// newInterrupted is newBusy with a first script that is interrupted at every step.
+func newInterrupted(t *testing.T, hosts int, third string) *busy {
+	s := newSite(t, hosts)
+	for _, h := range s.hosts {
+		h.install()
+	}
+	write, _ := smallInit(t, third)
+	s.interrupt(write+"; cat start.sh", func() {})
+	return startWriting(s)
+}
+
 func TestReplacementsAreInterruptedAtEveryStep(t *testing.T) {
-	c := newBusy(t, 3, "--host n2=10.0.0.3")
+	c := newInterrupted(t, 3, "--host n2=10.0.0.3")
 	c.spare()
 	c.interrupted("--retire n0 --host n3=10.0.0.4")
 	c.interrupted("--retire n1 --host n1=10.0.0.2")
@@ -205,13 +216,7 @@ func TestReplacementsAreInterruptedAtEveryStep(t *testing.T) {
 }
 
 func TestTheOtherScriptsAreInterruptedAtEveryStep(t *testing.T) {
-	s := newSite(t, 4)
-	for _, h := range s.hosts {
-		h.install()
-	}
-	write, _ := smallInit(t, "")
-	s.interrupt(write+"; cat start.sh", func() {})
-	c := startWriting(s)
+	c := newInterrupted(t, 4, "")
 	c.interrupted("--retire n0 --host n2=10.0.0.3")
 	c.interrupted("--managers 3 --host n3=10.0.0.4")
 	c.interrupted("--host n4=10.0.0.1")
