@@ -157,6 +157,7 @@ func (h *host) cut() {
 	if h.running == nil {
 		return
 	}
+	h.setUp(`for name in "10.0.0.$N" "h$N.test"; do ! ssh -O check "$name" || ssh -O exit "$name"; done`) // or the next login would hang
 	h.setUp(`ip link del "h$N"; echo 1 > "$GROUP/cgroup.kill"; ip netns del "h$N"`)
 	require.Error(h.site.t, h.running.Wait(), "the host was not running")
 	h.running = nil

@@ -145,7 +145,6 @@ func TestScriptsSkipAMachineThatIsDown(t *testing.T) {
 // script is repeated from its beginning, and stops after that step, whereupon stopped is called.
 func (s *site) interrupt(command string, stopped func()) {
 	const hangUp = `ssh() { timeout -s KILL 0.3 ssh "$@"; }` + "\n"
-	defer s.shareConnections()()
 	script := s.run("{ " + command + "; } 2> /dev/null; : > variables")
 	functions := script[:strings.LastIndex(script, "\n}\n")+len("\n}\n")]
 	done, steps := functions, 0
@@ -161,19 +160,6 @@ func (s *site) interrupt(command string, stopped func()) {
 		steps++
 	}
 	s.t.Logf("%s: interrupted in and after each of %d steps", command, steps)
-}
-
-// shareConnections makes ssh use one connection for each host, since logging in would take most of the time. No host may lose power before end is called.
-func (s *site) shareConnections() (end func()) {
-	each := func(options string) {
-		for _, h := range s.hosts {
-			if h.running != nil {
-				s.run(`ssh $1 "root@$2" > /dev/null 2>&1`, options, h.address())
-			}
-		}
-	}
-	each("-M -N -f")
-	return func() { each("-O exit") }
 }
 
 // works requires that some manager leads, and that durable writes succeed.

@@ -123,6 +123,7 @@ cp "$DEB" "$LAB/release.deb"
 `
 
 // isolate sets up the operator's machine. Host N is 10.0.0.N, and also fd00::N under the name hN.test. nspawn needs the unified control groups.
+// ssh keeps one connection to each host, because logging in would take most of the tests' time.
 const isolate = `
 mount -t tmpfs none /run
 mount -t cgroup2 none /sys/fs/cgroup
@@ -134,7 +135,7 @@ ip link set br0 up
 { echo 127.0.0.1 localhost; for n in 1 2 3 4 5 6; do echo "fd00::$n h$n.test"; done; } > "$LAB/hosts"
 mount --bind "$LAB/hosts" /etc/hosts
 printf '%s\n' "IdentityFile $LAB/key" 'BatchMode yes' 'StrictHostKeyChecking no' 'UserKnownHostsFile /dev/null' 'LogLevel ERROR' 'ConnectTimeout 30' \
-  'KexAlgorithms curve25519-sha256' "ControlPath $LAB/ssh-%h" > "$LAB/ssh_config"
+  'KexAlgorithms curve25519-sha256' "ControlPath $LAB/ssh-%h" 'ControlMaster auto' 'ControlPersist yes' > "$LAB/ssh_config"
 mount --bind "$LAB/ssh_config" /etc/ssh/ssh_config
 `
 
