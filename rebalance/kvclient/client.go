@@ -5,30 +5,16 @@
 package kvclient
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
-	"errors"
 	"fmt"
 	"log/slog"
 	"net"
-	"slices"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/backoff"
-)
-
-const (
-	// attemptLimit is how long a request may stay unanswered before its connection is closed.
-	attemptLimit = 10 * time.Second
-	// defaultTimeout outlasts a few such attempts.
-	defaultTimeout = 30 * time.Second
-	// maxKey is the limit of KV engines, in bytes.
-	maxKey = 250
+	"github.com/shearpin/shearpin/rebalance/internal/route"
 )
 
 // Options say how to reach a bucket.
@@ -50,92 +36,45 @@ type Options struct {
 }
 
 // Format shows the bucket, the user and the seeds for every verb, never the password.
-func (o Options) Format(f fmt.State, _ rune) {
-	fmt.Fprintf(f, "client of %q (%v, %v)", o.Bucket, o.Credentials, o.Seeds)
-}
+func (o Options) Format(f fmt.State, verb rune) { route.Options(o).Format(f, verb) }
 
 // Client has one connection per node. Safe for concurrent use.
 //
 // An operation is retried as long as nodes report that they have not executed it, or cannot be reached. If a node rejects it permanently,
 // errors.Is finds the status, such as [mcbp.StatusKeyNotFound].
-type Client struct {
-	opts *Options // has the password; a pointer, because formatting does not follow it
-	// late is why an operation ends when its time is up.
-	late error
+type Client route.Client
 
-	// mu guards the fields below. It is never held while waiting for a node.
-	mu sync.Mutex
-	// newest is the newest map seen, raw its text; nil before the first.
-	newest *Map
-	raw    []byte
-	nodes  map[string]*session
-	closed bool
+// UnansweredError means that a write was sent but not answered. The write may have been executed, may be executed later, or may be lost. Its
+// field Err has the cause.
+type UnansweredError = route.UnansweredError
 
-	// fetching admits one goroutine at a time to fetch a map.
-	fetching chan struct{}
-	// closing ends polling, which begins with the first map.
-	closing chan struct{}
-	polling sync.WaitGroup
-}
-
-// session keeps the connection to one node.
-type session struct {
-	*kv.Session
-	// checked is the last connection over which the node was asked for its map.
-	checked atomic.Pointer[kv.Client]
-}
-
-// errNewMap means that a request was not sent, because the map that routed it is outdated.
-var errNewMap = errors.New("the map has changed")
-
-// UnansweredError means that a write was sent but not answered. The write may have been executed, may be executed later, or may be lost.
-type UnansweredError struct{ Err error }
-
-func (e *UnansweredError) Error() string { return fmt.Sprintf("write was not answered: %v", e.Err) }
-
-func (e *UnansweredError) Unwrap() error { return e.Err }
-
-// ErrClosed is returned by a closed [Client].
-var ErrClosed = errors.New("client is closed")
-
-// ErrBadKey means that a key is empty or too long.
-var ErrBadKey = fmt.Errorf("a key must be 1 to %d bytes long", maxKey)
-
-func checkKey(length int) error {
-	if length < 1 || length > maxKey {
-		return fmt.Errorf("%w, not %d", ErrBadKey, length)
-	}
-	return nil
-}
+var (
+	// ErrClosed is returned by a closed [Client].
+	ErrClosed = route.ErrClosed
+	// ErrBadKey means that a key is empty or too long.
+	ErrBadKey = route.ErrBadKey
+	// ErrNoMap means that a node has no vbucket map: no manager has given it one for this bucket.
+	ErrNoMap = route.ErrNoMap
+)
 
 // New makes a client that connects on first use. From then on it fetches the map every 2.5 s, until [Client.Close].
-func New(o Options) *Client {
-	o.Seeds, o.Timeout = slices.Clone(o.Seeds), cmp.Or(o.Timeout, defaultTimeout)
-	return &Client{
-		opts: &o, late: fmt.Errorf("%w after %v", context.DeadlineExceeded, o.Timeout),
-		nodes: map[string]*session{}, fetching: make(chan struct{}, 1), closing: make(chan struct{}),
-	}
-}
+func New(o Options) *Client { return (*Client)(route.New(route.Options(o))) }
+
+func (c *Client) router() *route.Client { return (*route.Client)(c) }
 
 // Close closes all connections. Requests in flight fail.
-func (c *Client) Close() {
-	c.mu.Lock()
-	if !c.closed {
-		close(c.closing)
-	}
-	c.closed = true
-	nodes := c.nodes
-	c.nodes = nil
-	c.mu.Unlock()
-	for _, node := range nodes {
-		_ = node.Close() // never fails
-	}
-	c.polling.Wait()
+func (c *Client) Close() { c.router().Close() }
+
+// Map returns the newest map that the client has seen. If the client has no map yet and every seed fails permanently, as with a wrong
+// password, Map fails at once.
+func (c *Client) Map(ctx context.Context) (*Map, error) {
+	m, err := c.router().Map(ctx)
+	return (*Map)(m), err
 }
 
 // Get reads a document.
 func (c *Client) Get(ctx context.Context, key string) (item kv.Item, err error) {
-	err = c.follow(ctx, key, true, func(ctx context.Context, node *kv.Client, vb uint16) (err error) {
+	err = c.router().Follow(ctx, key, true, func(ctx context.Context, node *kv.Client, vb uint16) (err error) {
 		item, err = node.Get(ctx, vb, key)
 		return err
 	})
@@ -174,164 +113,42 @@ func (c *Client) Delete(ctx context.Context, key string, cas uint64) error {
 // Do runs one request on the node that is active for key. It never repeats a request that may have been executed. If such a request gets no answer,
 // Do fails with an *[UnansweredError], as Set and Delete do.
 func (c *Client) Do(ctx context.Context, key string, request func(ctx context.Context, node *kv.Client, vb uint16) error) error {
-	return c.follow(ctx, key, false, request)
-}
-
-// follow runs op on the active node of the key's vbucket, and again on the new one if the map has changed. With repeat,
-// an unanswered op is retried.
-//
-// If the active refuses and no newer map is known, the next attempt goes to the node that the vbucket is moving to. That one may have
-// taken over just when the manager was lost, which then can't publish it.
-func (c *Client) follow(ctx context.Context, key string, repeat bool, op func(context.Context, *kv.Client, uint16) error) error {
-	if err := checkKey(len(key)); err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeoutCause(ctx, c.opts.Timeout, c.late)
-	defer cancel()
-	var pauses backoff.Pauses
-	var last error
-	for refused := false; ctx.Err() == nil; {
-		m, err := c.Map(ctx)
-		if err != nil {
-			return err
-		}
-		vb := m.VBucketOf(key)
-		addr, ok := m.Active(vb)
-		next, moving := m.next(vb)
-		forward := refused && moving
-		if forward {
-			addr, ok = next, true
-		}
-		refused = false
-		if ok {
-			err = c.attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) error { return op(ctx, node, vb) })
-		} else {
-			err = fmt.Errorf("vbucket %d has no active", vb)
-		}
-		var status *kv.StatusError
-		var unanswered *UnansweredError
-		switch {
-		case err == nil, errors.Is(err, ErrClosed), errors.As(err, &unanswered) && !repeat:
-			return err
-		case errors.Is(err, errNewMap):
-			continue
-		case unanswered != nil:
-			err = unanswered.Err
-		case errors.As(err, new(*kv.ConnectError)), !errors.As(err, &status):
-			c.refresh(ctx, m, c.anyNode(m))
-		case status.Status == mcbp.StatusNotMyVBucket:
-			_ = c.adopt(status.Config, addr) // it need not come with one
-			if c.passed(m) || c.refresh(ctx, m, addr) || c.refresh(ctx, m, c.anyNode(m)) {
-				last = err
-				continue
-			}
-			refused = !forward
-		case !status.Status.Temporary() && status.Status != mcbp.StatusNoBucket:
-			return err
-		}
-		if last == nil || ctx.Err() == nil || status != nil { // an attempt that was cut off says nothing new
-			last = err
-		}
-		pauses.Wait(ctx)
-	}
-	return gaveUp(ctx, fmt.Sprintf("document %q", key), last)
-}
-
-// gaveUp is the error of an operation whose time ran out.
-func gaveUp(ctx context.Context, what string, last error) error {
-	if last == nil || errors.Is(last, context.Cause(ctx)) {
-		return fmt.Errorf("%s: %w", what, context.Cause(ctx))
-	}
-	return fmt.Errorf("%s: %w; the last answer: %w", what, context.Cause(ctx), last)
-}
-
-// attempt runs op on a node. If op fails without an answer, the error is an *[UnansweredError]. routed is the map that chose the
-// node, or nil.
-func (c *Client) attempt(ctx context.Context, routed *Map, addr string, op func(context.Context, *kv.Client) error) error {
-	session, err := c.session(addr)
-	if err != nil {
-		return err
-	}
-	resetIfSilent := func(limited context.Context) {
-		if limited.Err() != nil && ctx.Err() == nil {
-			session.Reset()
-		}
-	}
-	connecting, cancel := context.WithTimeout(ctx, attemptLimit)
-	defer cancel()
-	node, err := session.Client(connecting)
-	if err != nil {
-		return err
-	}
-	// Deleting a bucket closes its connections. If it was created again, nothing else may show that keys now belong to other vbuckets.
-	if routed != nil && session.checked.Load() != node {
-		raw, err := node.ClusterConfig(connecting)
-		if err != nil && !errors.As(err, new(*kv.StatusError)) {
-			resetIfSilent(connecting)
-			return err
-		}
-		_ = c.adopt(raw, addr) // a node need not have a map
-		if session.checked.Store(node); c.passed(routed) {
-			return errNewMap
-		}
-	}
-	asking, cancel := context.WithTimeout(ctx, attemptLimit)
-	defer cancel()
-	if err = op(asking, node); err == nil || errors.As(err, new(*kv.StatusError)) {
-		return err
-	}
-	resetIfSilent(asking)
-	return &UnansweredError{Err: err}
-}
-
-func (c *Client) session(addr string) (*session, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.closed {
-		return nil, ErrClosed
-	}
-	if o := c.opts; c.nodes[addr] == nil {
-		c.nodes[addr] = &session{Session: kv.NewSession(kv.Endpoint{
-			Node: addr, Addr: addr, Credentials: o.Credentials, TLS: o.TLS, Mechanisms: o.Mechanisms, AllowPlainAuth: o.AllowPlainAuth, Dial: o.Dial,
-		}, o.Bucket, o.Log)}
-	}
-	return c.nodes[addr], nil
+	return c.router().Follow(ctx, key, false, request)
 }
 
 // Batch sends requests of the same command, each to the active node of its key, and returns the answers in the same order. This is much
 // cheaper than sending them one by one, but nothing is retried: an answer may be NOT_MY_VBUCKET, and a missing answer is nil. Batch sets
 // the VBucket field of each request.
 func (c *Client) Batch(ctx context.Context, requests []mcbp.Packet) ([]mcbp.Frame, error) {
-	m, err := c.Map(ctx)
+	m, err := c.router().Map(ctx)
 	if err != nil {
 		return nil, err
 	}
-	numbers := map[string][]int{} // of the requests, by node
 	for i := range requests {
-		if err := checkKey(len(requests[i].Key)); err != nil {
+		if err := route.CheckKey(len(requests[i].Key)); err != nil {
 			return nil, err
 		}
 		requests[i].VBucket = m.VBucketOf(string(requests[i].Key))
-		if addr, ok := m.Active(requests[i].VBucket); ok {
-			numbers[addr] = append(numbers[addr], i)
-		}
 	}
-	answers := make([]mcbp.Frame, len(requests))
-	for addr, mine := range numbers {
-		some := make([]mcbp.Packet, len(mine))
-		for at, i := range mine {
-			some[at] = requests[i]
-		}
-		_ = c.attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) error { // the answers stay nil
-			all, err := node.DoAll(ctx, some)
-			for at, answer := range all {
-				answers[mine[at]] = answer
-				if answer.Status() == mcbp.StatusNotMyVBucket {
-					_ = c.adopt(answer.Value(), addr) // it need not come with one
-				}
-			}
-			return err
-		})
-	}
+	answers, _ := c.router().Send(ctx, m, 0, requests) // missing answers are nil
 	return answers, nil
 }
+
+// Map says where the active of each vbucket is, as published by a node. A Map is immutable. Its fields Epoch and Rev are its version: maps are
+// ordered by Epoch, then by Rev.
+type Map route.Map
+
+// NewerThan reports whether m was published after old; every map is newer than nil.
+func (m *Map) NewerThan(old *Map) bool { return (*route.Map)(m).NewerThan((*route.Map)(old)) }
+
+// VBuckets is the number of vbuckets.
+func (m *Map) VBuckets() int { return (*route.Map)(m).VBuckets() }
+
+// VBucketOf returns the vbucket of a document.
+func (m *Map) VBucketOf(key string) uint16 { return (*route.Map)(m).VBucketOf(key) }
+
+// Active returns the address of the node that is active for vb. ok is false if the vbucket currently has no active.
+func (m *Map) Active(vb uint16) (addr string, ok bool) { return (*route.Map)(m).Active(vb) }
+
+// Addrs are the addresses of all nodes with the data service.
+func (m *Map) Addrs() []string { return (*route.Map)(m).Addrs() }

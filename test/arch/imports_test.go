@@ -23,6 +23,7 @@ var layers = [][]string{
 	// Helpers, data types and storage.
 	{"~advice", "~backoff", "~connlimit", "~hoststat", "~lists", "~logs", "~loopback", "~printable", "~wakeful", "~inspect/inspecttest", "~remote/wire/wiretest"},
 	{"rebalance/schedule", "rebalance/vbmap", "~errdata", "~remote/transport"},
+	{"~route"},
 	{"rebalance/store", "rebalance/kvclient", "~workercmd"},
 	{"rebalance/cluster", "rebalance/store/etcd", "rebalance/store/storetest", "~mgmt", "~verify", "~remote/wire"},
 	{"rebalance/client", "~settings", "~engineconn", "~health", "~move", "~progress/progresstest"},

@@ -1,4 +1,4 @@
-package kvclient
+package route
 
 import (
 	"crypto/tls"

@@ -1,4 +1,4 @@
-package kvclient
+package route
 
 import (
 	"bytes"
@@ -93,7 +93,7 @@ func (c *Client) refresh(ctx context.Context, old *Map, addr string) bool {
 func (c *Client) fetch(ctx context.Context, old *Map, addr string) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, fetchLimit, fmt.Errorf("%s has not answered within %v", addr, fetchLimit))
 	defer cancel()
-	err := c.attempt(ctx, nil, addr, func(ctx context.Context, node *kv.Client) error {
+	err := c.Attempt(ctx, nil, addr, func(ctx context.Context, node *kv.Client) error {
 		select {
 		case c.fetching <- struct{}{}:
 			defer func() { <-c.fetching }()
@@ -153,18 +153,37 @@ func (c *Client) poll() {
 			return
 		}
 		addrs := c.known(m)
-		var round sync.WaitGroup
-		for i := range min(2, len(addrs)) {
-			addr := addrs[(turn+i)%len(addrs)]
-			round.Go(func() {
-				ctx, cancel := context.WithTimeout(context.Background(), fetchLimit)
-				defer cancel()
-				_ = c.attempt(ctx, nil, addr, func(ctx context.Context, node *kv.Client) error { // the next round asks others
-					return c.readMap(ctx, node, addr)
-				})
-			})
-		}
-		round.Wait()
+		c.ask(context.Background(), slices.Compact([]string{addrs[turn%len(addrs)], addrs[(turn+1)%len(addrs)]}))
+	}
+}
+
+// Newest is like [Client.Map], but first asks every node that it knows of. A single node may not know that it was failed over.
+func (c *Client) Newest(ctx context.Context) (*Map, error) {
+	m, err := c.Map(ctx)
+	if err != nil {
+		return nil, err
+	}
+	c.ask(ctx, c.known(m))
+	return c.Map(ctx)
+}
+
+// ask fetches the maps of some nodes at the same time, and ignores those that don't answer.
+func (c *Client) ask(ctx context.Context, addrs []string) {
+	ctx, cancel := context.WithTimeout(ctx, fetchLimit)
+	defer cancel()
+	var round sync.WaitGroup
+	for _, addr := range addrs {
+		round.Go(func() {
+			_ = c.Attempt(ctx, nil, addr, func(ctx context.Context, node *kv.Client) error { return c.readMap(ctx, node, addr) })
+		})
+	}
+	round.Wait()
+}
+
+// Refresh asks any node for its map, unless the client already has a newer one than old. Call it when old seems to be out of date.
+func (c *Client) Refresh(ctx context.Context, old *Map) {
+	if !c.passed(old) {
+		c.refresh(ctx, old, c.anyNode(old))
 	}
 }
 

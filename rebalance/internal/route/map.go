@@ -1,4 +1,4 @@
-package kvclient
+package route
 
 import (
 	"cmp"
@@ -119,6 +119,9 @@ func (m *Map) replaces(old *Map, from string) bool {
 	return m.NewerThan(old) || m.uuid != old.uuid && slices.Contains(old.addrs, from)
 }
 
+// UUID identifies the bucket.
+func (m *Map) UUID() string { return m.uuid }
+
 // VBuckets is the number of vbuckets.
 func (m *Map) VBuckets() int { return len(m.chains) }
 
@@ -126,16 +129,22 @@ func (m *Map) VBuckets() int { return len(m.chains) }
 func (m *Map) VBucketOf(key string) uint16 { return vbmap.VBucketOf(key, len(m.chains)) }
 
 // Active returns the address of the node that is active for vb. ok is false if the vbucket currently has no active.
-func (m *Map) Active(vb uint16) (addr string, ok bool) { return m.first(m.chains, vb) }
+func (m *Map) Active(vb uint16) (addr string, ok bool) { return m.at(m.chains, vb, 0) }
 
 // next is the address of the node that a rebalance will make active for vb; false if none runs.
-func (m *Map) next(vb uint16) (addr string, ok bool) { return m.first(m.forward, vb) }
+func (m *Map) next(vb uint16) (addr string, ok bool) { return m.at(m.forward, vb, 0) }
 
-func (m *Map) first(chains [][]int, vb uint16) (addr string, ok bool) {
-	if int(vb) >= len(chains) || len(chains[vb]) == 0 || chains[vb][0] < 0 {
+// Has reports whether the chain of vb has a node at this position: 0 for the active, 1 for the first replica.
+func (m *Map) Has(vb uint16, position int) bool {
+	_, ok := m.at(m.chains, vb, position)
+	return ok
+}
+
+func (m *Map) at(chains [][]int, vb uint16, position int) (addr string, ok bool) {
+	if int(vb) >= len(chains) || position >= len(chains[vb]) || chains[vb][position] < 0 {
 		return "", false
 	}
-	addr = m.addrs[chains[vb][0]]
+	addr = m.addrs[chains[vb][position]]
 	return addr, addr != ""
 }
 

@@ -1,0 +1,308 @@
+// Package route sends requests to the nodes that have a bucket's vbuckets. It follows the map that the nodes publish, so it needs no manager.
+// Package kvclient and backups are built on it.
+package route
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/backoff"
+)
+
+const (
+	// attemptLimit is how long a request may stay unanswered before its connection is closed.
+	attemptLimit = 10 * time.Second
+	// defaultTimeout outlasts a few such attempts.
+	defaultTimeout = 30 * time.Second
+	// maxKey is the limit of KV engines, in bytes.
+	maxKey = 250
+)
+
+// Options are documented in package kvclient, whose Options are converted to these.
+type Options struct {
+	Bucket         string
+	Seeds          []string
+	Credentials    kv.Credentials
+	TLS            *tls.Config
+	Mechanisms     []kv.Mechanism
+	AllowPlainAuth bool
+	Dial           func(ctx context.Context, network, addr string) (net.Conn, error)
+	Timeout        time.Duration
+	Log            *slog.Logger
+}
+
+// Format shows the bucket, the user and the seeds for every verb, never the password.
+func (o Options) Format(f fmt.State, _ rune) {
+	fmt.Fprintf(f, "client of %q (%v, %v)", o.Bucket, o.Credentials, o.Seeds)
+}
+
+// Client has one connection per node. Safe for concurrent use.
+type Client struct {
+	opts *Options // has the password; a pointer, because formatting does not follow it
+	// late is why an operation ends when its time is up.
+	late error
+	// features are negotiated on each connection, in place of those of package kv; nil keeps those.
+	features []mcbp.Feature
+
+	// mu guards the fields below. It is never held while waiting for a node.
+	mu sync.Mutex
+	// newest is the newest map seen, raw its text; nil before the first.
+	newest *Map
+	raw    []byte
+	nodes  map[string]*session
+	closed bool
+
+	// fetching admits one goroutine at a time to fetch a map.
+	fetching chan struct{}
+	// closing ends polling, which begins with the first map.
+	closing chan struct{}
+	polling sync.WaitGroup
+}
+
+// session keeps the connection to one node.
+type session struct {
+	*kv.Session
+	// checked is the last connection over which the node was asked for its map.
+	checked atomic.Pointer[kv.Client]
+}
+
+// errNewMap means that a request was not sent, because the map that routed it is outdated.
+var errNewMap = errors.New("the map has changed")
+
+// UnansweredError means that a write was sent but not answered. The write may have been executed, may be executed later, or may be lost.
+type UnansweredError struct{ Err error }
+
+func (e *UnansweredError) Error() string { return fmt.Sprintf("write was not answered: %v", e.Err) }
+
+func (e *UnansweredError) Unwrap() error { return e.Err }
+
+// ErrClosed is returned by a closed [Client].
+var ErrClosed = errors.New("client is closed")
+
+// ErrBadKey means that a key is empty or too long.
+var ErrBadKey = fmt.Errorf("a key must be 1 to %d bytes long", maxKey)
+
+// CheckKey checks the length of a key.
+func CheckKey(length int) error {
+	if length < 1 || length > maxKey {
+		return fmt.Errorf("%w, not %d", ErrBadKey, length)
+	}
+	return nil
+}
+
+// New makes a client that connects on first use. From then on it fetches the map every 2.5 s, until [Client.Close]. Features, if any,
+// replace those that package kv negotiates.
+func New(o Options, features ...mcbp.Feature) *Client {
+	o.Seeds, o.Timeout = slices.Clone(o.Seeds), cmp.Or(o.Timeout, defaultTimeout)
+	return &Client{
+		opts: &o, features: features, late: fmt.Errorf("%w after %v", context.DeadlineExceeded, o.Timeout),
+		nodes: map[string]*session{}, fetching: make(chan struct{}, 1), closing: make(chan struct{}),
+	}
+}
+
+// Close closes all connections. Requests in flight fail.
+func (c *Client) Close() {
+	c.mu.Lock()
+	if !c.closed {
+		close(c.closing)
+	}
+	c.closed = true
+	nodes := c.nodes
+	c.nodes = nil
+	c.mu.Unlock()
+	for _, node := range nodes {
+		_ = node.Close() // never fails
+	}
+	c.polling.Wait()
+}
+
+// Follow runs op on the active node of the key's vbucket, and again on the new one if the map has changed. With repeat,
+// an unanswered op is retried.
+//
+// If the active refuses and no newer map is known, the next attempt goes to the node that the vbucket is moving to. That one may have
+// taken over just when the manager was lost, which then can't publish it.
+func (c *Client) Follow(ctx context.Context, key string, repeat bool, op func(context.Context, *kv.Client, uint16) error) error {
+	if err := CheckKey(len(key)); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, c.opts.Timeout, c.late)
+	defer cancel()
+	var pauses backoff.Pauses
+	var last error
+	for refused := false; ctx.Err() == nil; {
+		m, err := c.Map(ctx)
+		if err != nil {
+			return err
+		}
+		vb := m.VBucketOf(key)
+		addr, ok := m.Active(vb)
+		next, moving := m.next(vb)
+		forward := refused && moving
+		if forward {
+			addr, ok = next, true
+		}
+		refused = false
+		if ok {
+			err = c.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) error { return op(ctx, node, vb) })
+		} else {
+			err = fmt.Errorf("vbucket %d has no active", vb)
+		}
+		var status *kv.StatusError
+		var unanswered *UnansweredError
+		switch {
+		case err == nil, errors.Is(err, ErrClosed), errors.As(err, &unanswered) && !repeat:
+			return err
+		case errors.Is(err, errNewMap):
+			continue
+		case unanswered != nil:
+			err = unanswered.Err
+		case errors.As(err, new(*kv.ConnectError)), !errors.As(err, &status):
+			c.refresh(ctx, m, c.anyNode(m))
+		case status.Status == mcbp.StatusNotMyVBucket:
+			_ = c.adopt(status.Config, addr) // it need not come with one
+			if c.passed(m) || c.refresh(ctx, m, addr) || c.refresh(ctx, m, c.anyNode(m)) {
+				last = err
+				continue
+			}
+			refused = !forward
+		case !status.Status.Temporary() && status.Status != mcbp.StatusNoBucket:
+			return err
+		}
+		if last == nil || ctx.Err() == nil || status != nil { // an attempt that was cut off says nothing new
+			last = err
+		}
+		pauses.Wait(ctx)
+	}
+	return gaveUp(ctx, fmt.Sprintf("document %q", key), last)
+}
+
+// gaveUp is the error of an operation whose time ran out.
+func gaveUp(ctx context.Context, what string, last error) error {
+	if last == nil || errors.Is(last, context.Cause(ctx)) {
+		return fmt.Errorf("%s: %w", what, context.Cause(ctx))
+	}
+	return fmt.Errorf("%s: %w; the last answer: %w", what, context.Cause(ctx), last)
+}
+
+// Attempt runs op on a node. If op fails without an answer, the error is an *[UnansweredError]. routed is the map that chose the
+// node, or nil.
+func (c *Client) Attempt(ctx context.Context, routed *Map, addr string, op func(context.Context, *kv.Client) error) error {
+	session, err := c.session(addr)
+	if err != nil {
+		return err
+	}
+	resetIfSilent := func(limited context.Context) {
+		if limited.Err() != nil && ctx.Err() == nil {
+			session.Reset()
+		}
+	}
+	connecting, cancel := context.WithTimeout(ctx, attemptLimit)
+	defer cancel()
+	node, err := session.Client(connecting)
+	if err != nil {
+		return err
+	}
+	// Deleting a bucket closes its connections. If it was created again, nothing else may show that keys now belong to other vbuckets.
+	if routed != nil && session.checked.Load() != node {
+		if err := c.negotiate(connecting, node); err != nil {
+			resetIfSilent(connecting)
+			return err
+		}
+		raw, err := node.ClusterConfig(connecting)
+		if err != nil && !errors.As(err, new(*kv.StatusError)) {
+			resetIfSilent(connecting)
+			return err
+		}
+		_ = c.adopt(raw, addr) // a node need not have a map
+		if session.checked.Store(node); c.passed(routed) {
+			return errNewMap
+		}
+	}
+	asking, cancel := context.WithTimeout(ctx, attemptLimit)
+	defer cancel()
+	if err = op(asking, node); err == nil || errors.As(err, new(*kv.StatusError)) {
+		return err
+	}
+	resetIfSilent(asking)
+	return &UnansweredError{Err: err}
+}
+
+// negotiate asks for the client's features. A node that lacks one refuses the requests that need it, except for collections: without those, it
+// would take a collection id for part of the key.
+func (c *Client) negotiate(ctx context.Context, node *kv.Client) error {
+	if c.features == nil {
+		return nil
+	}
+	answer, err := node.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpHello, Key: []byte("shearpin:client"), Value: mcbp.AppendFeatures(nil, c.features)})
+	if err != nil {
+		return err
+	}
+	granted, _ := mcbp.ParseFeatures(answer.Value()) // a malformed answer grants nothing
+	if slices.Contains(c.features, mcbp.FeatureCollections) && !slices.Contains(granted, mcbp.FeatureCollections) {
+		return &kv.FeatureError{Missing: []mcbp.Feature{mcbp.FeatureCollections}}
+	}
+	return nil
+}
+
+// Endpoint says how to connect to a node, for connections other than the client's own.
+func (c *Client) Endpoint(addr string) kv.Endpoint {
+	o := c.opts
+	return kv.Endpoint{
+		Node: addr, Addr: addr, Credentials: o.Credentials, TLS: o.TLS, Mechanisms: o.Mechanisms, AllowPlainAuth: o.AllowPlainAuth, Dial: o.Dial,
+	}
+}
+
+func (c *Client) session(addr string) (*session, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed {
+		return nil, ErrClosed
+	}
+	if c.nodes[addr] == nil {
+		c.nodes[addr] = &session{Session: kv.NewSession(c.Endpoint(addr), c.opts.Bucket, c.opts.Log)}
+	}
+	return c.nodes[addr], nil
+}
+
+// Send sends requests of the same command, each to a copy of its vbucket in m: position 0 of the chain is the active, 1 the first replica. The
+// answers have the same order. Nothing is retried: an answer may be NOT_MY_VBUCKET, or nil, and then err says why.
+func (c *Client) Send(ctx context.Context, m *Map, position int, requests []mcbp.Packet) (answers []mcbp.Frame, err error) {
+	numbers := map[string][]int{} // of the requests, by node
+	for i := range requests {
+		if addr, ok := m.at(m.chains, requests[i].VBucket, position); ok {
+			numbers[addr] = append(numbers[addr], i)
+		} else {
+			err = fmt.Errorf("no node has vbucket %d", requests[i].VBucket)
+		}
+	}
+	answers = make([]mcbp.Frame, len(requests))
+	for addr, mine := range numbers {
+		some := make([]mcbp.Packet, len(mine))
+		for at, i := range mine {
+			some[at] = requests[i]
+		}
+		failed := c.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) error {
+			all, err := node.DoAll(ctx, some)
+			for at, answer := range all {
+				answers[mine[at]] = answer
+				if answer.Status() == mcbp.StatusNotMyVBucket {
+					_ = c.adopt(answer.Value(), addr) // it need not come with one
+				}
+			}
+			return err
+		})
+		err = cmp.Or(failed, err)
+	}
+	return answers, err
+}
