@@ -22,7 +22,7 @@ var layers = [][]string{
 
 	// Helpers, data types and storage.
 	{"~advice", "~backoff", "~connlimit", "~hoststat", "~lists", "~logs", "~loopback", "~printable", "~wakeful", "~inspect/inspecttest", "~remote/wire/wiretest"},
-	{"rebalance/schedule", "rebalance/vbmap", "~errdata", "~remote/transport"},
+	{"rebalance/schedule", "rebalance/vbmap", "~errdata", "~remote/transport", "~vbstream"},
 	{"~route"},
 	{"rebalance/store", "rebalance/kvclient", "~workercmd"},
 	{"rebalance/cluster", "rebalance/store/etcd", "rebalance/store/storetest", "~mgmt", "~verify", "~remote/wire"},

@@ -1,0 +1,159 @@
+// Package vbstream reads the changes of vbuckets from a DCP producer, one stream at a time. It hides flow control and NOOPs.
+package vbstream
+
+import (
+	"bufio"
+	"cmp"
+	"fmt"
+	"io"
+	"iter"
+	"net"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+)
+
+const (
+	// bufferSize is how much a node may send ahead, in bytes.
+	bufferSize = 1 << 20
+	// longest is the longest body of a frame that is accepted. Engines allow documents of 20 MiB.
+	longest = 32 << 20
+	// readSize is how much is read at once.
+	readSize = 64 << 10
+	// silence is how long a stream may show no sign of life.
+	silence = 30 * time.Second
+)
+
+// streamOpaque is the opaque of the one open stream of a connection.
+var streamOpaque = mcbp.Opaque{1}
+
+// EndedError means that a node ended a stream too early.
+type EndedError struct {
+	Reason mcbp.EndReason
+}
+
+func (e *EndedError) Error() string { return fmt.Sprintf("the node ended the stream: %v", e.Reason) }
+
+// Reader reads streams from one connection. It is not safe for concurrent use.
+type Reader struct {
+	conn net.Conn
+	in   *bufio.Reader
+	body []byte
+	// ready means that the connection's settings have been sent.
+	ready bool
+	// busy means that frames of the last request may still arrive.
+	busy bool
+	// unacknowledged are the bytes that the producer still counts as under way.
+	unacknowledged uint32
+}
+
+// NewReader reads from a DCP connection to a producer. The caller closes it.
+func NewReader(conn net.Conn) *Reader {
+	return &Reader{conn: conn, in: bufio.NewReaderSize(conn, readSize)}
+}
+
+// Stream requests a stream, and yields the successful answer and then the stream's frames, without the STREAM_END. A frame is valid until the
+// next one. If the node refuses the request, the error wraps its [mcbp.Status].
+//
+// Stream may only be called again if the reader is [Reader.Idle].
+func (s *Reader) Stream(request mcbp.StreamRequest) iter.Seq2[mcbp.Frame, error] {
+	return func(yield func(mcbp.Frame, error) bool) {
+		var frames []byte
+		if !s.ready {
+			for _, setting := range [...][2]string{ // engines insist on NOOPs
+				{"connection_buffer_size", strconv.Itoa(bufferSize)}, {"set_noop_interval", "10"}, {"enable_noop", "true"},
+			} {
+				frames = mcbp.Control{Opaque: mcbp.Opaque{2}, Key: setting[0], Value: setting[1]}.Append(frames)
+			}
+			s.ready = true
+		}
+		request.Opaque, s.busy = streamOpaque, true
+		err := s.write(request.Append(frames))
+		for err == nil {
+			var f mcbp.Frame
+			if f, err = s.next(); f != nil && err == nil && !yield(f, nil) {
+				return
+			}
+		}
+		if err != io.EOF { //nolint:errorlint // next returns it as it is
+			yield(nil, err)
+		}
+	}
+}
+
+// Idle reports whether the last stream was refused or read to its end. If not, its frames could be mistaken for those of the next one.
+func (s *Reader) Idle() bool { return !s.busy }
+
+func (s *Reader) write(frames []byte) error {
+	if err := s.conn.SetWriteDeadline(time.Now().Add(silence)); err != nil {
+		return err
+	}
+	_, err := s.conn.Write(frames)
+	return err
+}
+
+// next reads one frame, and returns it if it is for the caller. The error is io.EOF once everything has arrived.
+func (s *Reader) next() (mcbp.Frame, error) {
+	f, err := s.read()
+	switch {
+	case err != nil:
+		return nil, err
+	case f.IsResponse() && f.Status() != mcbp.StatusSuccess:
+		s.busy = f.Opcode() != mcbp.OpDCPStreamReq
+		return nil, fmt.Errorf("%v refused: %w", f.Opcode(), f.Status())
+	case f.Opcode() == mcbp.OpDCPControl:
+		return nil, nil
+	case f.Opcode() == mcbp.OpDCPNoop:
+		return nil, s.write(mcbp.Response(f, mcbp.StatusSuccess).Append(nil))
+	case f.Opcode() == mcbp.OpDCPStreamEnd:
+		s.unacknowledged, s.busy = s.unacknowledged+mcbp.FlowControlCost(f), false
+		m, err := mcbp.ParseStreamEnd(f)
+		if err == nil && m.Reason != mcbp.EndOK {
+			err = &EndedError{m.Reason}
+		}
+		return nil, cmp.Or(err, io.EOF)
+	}
+	return f, s.acknowledge(f)
+}
+
+// read returns the next frame, which is valid until the one after it.
+func (s *Reader) read() (mcbp.Frame, error) {
+	if err := s.conn.SetReadDeadline(time.Now().Add(silence)); err != nil {
+		return nil, err
+	}
+	var err error
+	if s.body, err = ReadFrame(s.in, s.body); err == io.EOF { //nolint:errorlint // ReadFrame returns it as it is
+		err = io.ErrUnexpectedEOF // the stream was not over
+	}
+	return s.body, err
+}
+
+// ReadFrame reads a frame into buffer, which it grows if necessary. The error is io.EOF if the input ends between two frames.
+func ReadFrame(in io.Reader, buffer []byte) (mcbp.Frame, error) {
+	f := slices.Grow(buffer[:0], mcbp.HeaderLen)[:mcbp.HeaderLen]
+	if _, err := io.ReadFull(in, f); err != nil {
+		return nil, err
+	}
+	n, err := mcbp.FrameLen(f, longest)
+	if err != nil {
+		return nil, err
+	}
+	f = slices.Grow(f, n-len(f))[:n]
+	if _, err = io.ReadFull(in, f[mcbp.HeaderLen:]); err == io.EOF { //nolint:errorlint // io.ReadFull returns it as it is
+		err = io.ErrUnexpectedEOF
+	}
+	return f, err
+}
+
+// acknowledge acknowledges received bytes, so that the producer sends more.
+func (s *Reader) acknowledge(f mcbp.Frame) error {
+	s.unacknowledged += mcbp.FlowControlCost(f)
+	if s.unacknowledged < bufferSize/4 {
+		return nil
+	}
+	ack := mcbp.BufferAck{Bytes: s.unacknowledged}.Append(nil)
+	s.unacknowledged = 0
+	return s.write(ack)
+}

@@ -1,0 +1,61 @@
+package vbstream
+
+import (
+	"io"
+	"net"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+)
+
+func TestAReaderIsOnlyIdleIfNothingMoreCanArrive(t *testing.T) {
+	answer := func(op mcbp.Opcode, status mcbp.Status) []byte {
+		return (&mcbp.Packet{Magic: mcbp.MagicResponse, Opcode: op, Status: status}).Append(nil)
+	}
+	accepted := answer(mcbp.OpDCPStreamReq, mcbp.StatusSuccess)
+	ended := func(reason mcbp.EndReason) []byte {
+		return mcbp.StreamEnd{Reason: reason}.Append(slices.Clone(accepted))
+	}
+	for name, c := range map[string]struct {
+		sent []byte
+		err  string
+		idle bool
+	}{
+		"read to its end":      {ended(mcbp.EndOK), "", true},
+		"ended early":          {ended(mcbp.EndStateChanged), "the node ended the stream", true},
+		"refused":              {answer(mcbp.OpDCPStreamReq, mcbp.StatusNoMemory), mcbp.StatusNoMemory.Error(), true},
+		"a setting is refused": {answer(mcbp.OpDCPControl, mcbp.StatusBucketPaused), mcbp.StatusBucketPaused.Error(), false},
+		"cut off":              {accepted, io.ErrUnexpectedEOF.Error(), false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			ours, theirs := net.Pipe()
+			defer ours.Close()
+			go func() {
+				_, _ = theirs.Read(make([]byte, readSize)) // the settings and the request
+				_, _ = theirs.Write(c.sent)
+				_ = theirs.Close()
+			}()
+			reader := NewReader(noDeadlines{ours})
+			var last error
+			for _, err := range reader.Stream(mcbp.StreamRequest{}) {
+				last = err
+			}
+			if c.err == "" {
+				require.NoError(t, last)
+			} else {
+				require.ErrorContains(t, last, c.err)
+			}
+			assert.Equal(t, c.idle, reader.Idle())
+		})
+	}
+}
+
+// noDeadlines is needed because a pipe refuses deadlines once its other end is closed.
+type noDeadlines struct{ net.Conn }
+
+func (noDeadlines) SetReadDeadline(time.Time) error { return nil }
