@@ -144,7 +144,7 @@ func (s *activeStream) advance() (again bool) {
 	if s.takeover.waiting() {
 		return false
 	}
-	if len(s.queue) == 0 && !s.capture() {
+	if len(s.queue) == 0 && (s.captured >= s.request.End || !s.capture()) {
 		return s.caughtUp()
 	}
 	s.sendItems()
@@ -152,7 +152,8 @@ func (s *activeStream) advance() (again bool) {
 }
 
 // capture takes all items since the last capture as one snapshot, and announces it. Taken at one moment, they are the
-// state at that moment, whatever happens to the documents until all of it is sent.
+// state at that moment, whatever happens to the documents until all of it is sent. A snapshot may reach beyond
+// the stream's end seqno: cut off there, it would lack the documents that were written both before and after.
 func (s *activeStream) capture() bool {
 	v := s.vb
 	v.mu.Lock()
@@ -167,9 +168,6 @@ func (s *activeStream) capture() bool {
 	s.takeover.backup(s)
 	v.mu.Unlock()
 
-	for n := len(s.queue); n > 0 && s.queue[n-1].seqno() > s.request.End; n-- {
-		s.queue = s.queue[:n-1]
-	}
 	s.from, s.whole, s.captured = s.whole, high, high
 	if !s.showsAll() {
 		end = s.hide(end)
@@ -185,7 +183,7 @@ func (s *activeStream) capture() bool {
 	s.buffer = s.queue
 	// A replica in the middle of a snapshot announces that snapshot's end, because later items may still belong to it.
 	if newest := s.queue[len(s.queue)-1].seqno(); newest > s.marked {
-		end = min(end, s.request.End)
+		end = min(end, max(s.request.End, high))
 		s.mark(mcbp.SnapshotMarker{
 			Start: s.queue[0].seqno(), End: end, MaxVisible: min(visible, end), HighCompleted: completed, HighPrepared: held,
 		}, disk)

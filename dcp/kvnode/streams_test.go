@@ -165,13 +165,15 @@ func TestAStreamEndsAtItsEnd(t *testing.T) {
 	for i := range 5 {
 		admin.set(1, fmt.Sprintf("k%d", i), "v")
 	}
-	for name, c := range map[string]struct {
+	for _, c := range []struct {
+		name    string
 		request mcbp.StreamRequest
 		last    uint64
 	}{
-		"end in the middle": {mcbp.StreamRequest{End: 3}, 3},
-		"end at the start":  {mcbp.StreamRequest{End: 0}, 0},
+		{"end in the middle of a snapshot, which is sent whole", mcbp.StreamRequest{End: 3}, 5},
+		{"end at the start", mcbp.StreamRequest{End: 0}, 0},
 	} {
+		name := c.name
 		p := openDCP(t, n, kvnode.RoleProducer, testLink, "")
 		c.request.VBucket, c.request.Opaque = 1, mcbp.Opaque{9}
 		p.write(c.request.Append(nil))
