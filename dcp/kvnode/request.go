@@ -35,6 +35,7 @@ var commands = func() (all [256]command) {
 	removed := &layout{extras: none, key: must, cas: may}
 	counted := &layout{extras: 1 << countExtras, key: must}
 	touched := &layout{extras: 1 << touchExtras, key: must}
+	copied := &layout{extras: 1<<metaExtras | 1<<(metaExtras+4), key: must, value: may, cas: may, datatype: storedTypes | mcbp.DatatypeXattr}
 	named := &layout{extras: none, key: may, value: may}
 	for op, c := range map[mcbp.Opcode]command{
 		mcbp.OpHello:         {layout: named, early: true, node: (*conn).hello},
@@ -64,6 +65,8 @@ var commands = func() (all [256]command) {
 		mcbp.OpSet:          {layout: stored, bucket: (*conn).store},
 		mcbp.OpReplace:      {layout: stored, bucket: (*conn).store},
 		mcbp.OpAdd:          {layout: added, bucket: (*conn).store},
+		opSetWithMeta:       {layout: copied, bucket: (*conn).storeWithMeta},
+		opAddWithMeta:       {layout: copied, bucket: (*conn).storeWithMeta},
 		mcbp.OpDelete:       {layout: removed, bucket: (*conn).store},
 		mcbp.OpAppend:       {layout: extended, bucket: (*conn).extend},
 		mcbp.OpPrepend:      {layout: extended, bucket: (*conn).extend},

@@ -217,6 +217,8 @@ func documentPrivileges(op mcbp.Opcode) (first, second string) {
 		return "Upsert", ""
 	case mcbp.OpAdd:
 		return "Insert", ""
+	case opSetWithMeta, opAddWithMeta:
+		return "MetaWrite", ""
 	case mcbp.OpDelete:
 		return "Delete", ""
 	case mcbp.OpRangeScanCreate, mcbp.OpRangeScanContinue, mcbp.OpRangeScanCancel:

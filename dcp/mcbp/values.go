@@ -266,6 +266,8 @@ const (
 	OpUnlockKey            Opcode = 0x95
 	OpGetFailoverLog       Opcode = 0x96
 	OpGetMeta              Opcode = 0xa0
+	opSetWithMeta          Opcode = 0xa2
+	opAddWithMeta          Opcode = 0xa4
 	OpEnableTraffic        Opcode = 0xad
 	OpDisableTraffic       Opcode = 0xae
 	OpCheckpointPersist    Opcode = 0xb1 // obsolete
@@ -376,6 +378,8 @@ var opcodeNames = [256]string{
 	OpUnlockKey:            "UNLOCK_KEY",
 	OpGetFailoverLog:       "GET_FAILOVER_LOG",
 	OpGetMeta:              "GET_META",
+	opSetWithMeta:          "SET_WITH_META",
+	opAddWithMeta:          "ADD_WITH_META",
 	OpEnableTraffic:        "ENABLE_TRAFFIC",
 	OpDisableTraffic:       "DISABLE_TRAFFIC",
 	OpCheckpointPersist:    "CHECKPOINT_PERSISTENCE",

@@ -1,0 +1,108 @@
+package kvnode
+
+import (
+	"cmp"
+	"encoding/binary"
+	"math"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+)
+
+// SET_WITH_META and ADD_WITH_META store a version that was made elsewhere, with its revision, CAS and extended attributes.
+
+const (
+	opSetWithMeta mcbp.Opcode = 0xa2
+	opAddWithMeta mcbp.Opcode = 0xa4
+)
+
+// metaExtras is the length of flags, expiry, revision and CAS. Four bytes of options may follow.
+const metaExtras = 24
+
+const (
+	// metaAccept is only for buckets that resolve conflicts by time, which this node doesn't have.
+	metaAccept = 0x02
+	metaNewCAS = 0x04
+	// metaNoResolution has both options that skip conflict resolution.
+	metaNoResolution = 0x01 | 0x08
+)
+
+// statusInvalidCAS refuses a CAS that no document can have.
+const statusInvalidCAS mcbp.Status = 0x0f
+
+func (c *conn) storeWithMeta(b *bucket, f mcbp.Frame) *mcbp.Packet {
+	x, options := f.Extras(), uint32(0)
+	if len(x) > metaExtras {
+		options = binary.BigEndian.Uint32(x[metaExtras:])
+	}
+	it := &item{
+		value: f.Value(), datatype: f.Datatype() &^ mcbp.DatatypeJSON, flags: binary.BigEndian.Uint32(x), expiry: binary.BigEndian.Uint32(x[4:]),
+		rev: binary.BigEndian.Uint64(x[8:]), cas: binary.BigEndian.Uint64(x[16:]),
+	}
+	section, body, status := it.split()
+	switch {
+	case status != mcbp.StatusSuccess && it.datatype&mcbp.DatatypeXattr != 0:
+		return c.answer(f, mcbp.StatusXattrInvalid)
+	case status != mcbp.StatusSuccess, options&metaAccept != 0, options&metaNewCAS != 0 && options&metaNoResolution == 0:
+		return c.answer(f, mcbp.StatusInvalid)
+	case len(body) > maxValue || len(section)+len(body) > maxStored:
+		return c.answer(f, mcbp.StatusTooBig)
+	case isJSON(body):
+		it.datatype |= mcbp.DatatypeJSON
+	}
+	if b.Inflate {
+		it.value, _ = plain(it.value, it.datatype) // split has done so too
+		it.datatype &^= mcbp.DatatypeSnappy
+	}
+	var v *vbucket
+	var uuid uint64
+	if v, it.key, status = c.access(b, f); status == mcbp.StatusSuccess {
+		uuid, status = v.writeWithMeta(f.Opcode(), it, f.CAS(), options, c.node.opts.Now())
+	}
+	return c.stored(f, it, uuid, status, nil)
+}
+
+// writeWithMeta is [vbucket.write] for a version that has its metadata. Deletions and expired documents take part in conflict resolution, and
+// can be named by cas.
+func (v *vbucket) writeWithMeta(op mcbp.Opcode, it *item, cas uint64, options uint32, now time.Time) (uuid uint64, status mcbp.Status) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if status = v.admits(); status != mcbp.StatusSuccess {
+		return 0, status
+	}
+	old, held := v.known(it.key), v.lockOn(it.key, now)
+	switch {
+	case it.cas == 0 || it.cas == math.MaxUint64:
+		return 0, statusInvalidCAS
+	case old != nil && options&metaNoResolution == 0 && !it.beats(old), old != nil && op == opAddWithMeta && !old.deleted:
+		return 0, mcbp.StatusKeyExists
+	case held != 0 && cas != held:
+		return 0, mcbp.StatusLocked
+	case cas != 0 && (old == nil || old.deleted && cas != old.cas):
+		return 0, mcbp.StatusKeyNotFound
+	case held == 0 && cas != 0 && cas != old.cas:
+		return 0, mcbp.StatusKeyExists
+	}
+	rev := it.rev
+	if old != nil {
+		rev = max(rev, 2) // a rollback takes revision 1 for the first version of a key
+	}
+	// As for a sub-document command, the old version's attributes are not inherited.
+	if status = v.accepts(mcbp.OpSubdocMultiMutation, it, cmp.Or(held, old.version()), now); status != mcbp.StatusSuccess {
+		return 0, status
+	}
+	it.rev, it.seqno = rev, v.high+1
+	if options&metaNewCAS != 0 {
+		it.cas = v.nextCAS()
+	}
+	v.put(it)
+	return v.log.uuid(), mcbp.StatusSuccess
+}
+
+// beats reports whether a version wins conflict resolution. Revisions come first, so an older version can beat a newer one.
+func (it *item) beats(old *item) bool {
+	return cmp.Or(
+		cmp.Compare(it.rev, old.rev), cmp.Compare(it.cas, old.cas), cmp.Compare(it.expiry, old.expiry), cmp.Compare(it.flags, old.flags),
+		cmp.Compare(it.datatype&mcbp.DatatypeXattr, old.datatype&mcbp.DatatypeXattr),
+	) > 0
+}
