@@ -26,7 +26,7 @@ var layers = [][]string{
 	{"~route"},
 	{"rebalance/store", "rebalance/kvclient", "~workercmd"},
 	{"rebalance/cluster", "rebalance/store/etcd", "rebalance/store/storetest", "~mgmt", "~verify", "~remote/wire"},
-	{"rebalance/client", "~settings", "~engineconn", "~health", "~move", "~progress/progresstest"},
+	{"rebalance/client", "~backup", "~settings", "~engineconn", "~health", "~move", "~progress/progresstest"},
 
 	// Work on one node, or on one bucket.
 	{"~enginecmd", "~capacity", "~progress", "~repair"},

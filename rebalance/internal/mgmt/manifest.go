@@ -217,3 +217,54 @@ func settings(form map[string][]string) (ttl *int64, err error) {
 	}
 	return ttl, nil
 }
+
+// CollectionNames returns the collections of a manifest by id, with names such as shop.orders.
+func CollectionNames(text []byte) (map[uint32]string, error) {
+	m, _, err := parseManifest(text)
+	if err != nil {
+		return nil, err
+	}
+	names := map[uint32]string{}
+	for _, s := range m.Scopes {
+		for _, c := range s.Collections {
+			id, err := strconv.ParseUint(c.UID, 16, 32)
+			if err != nil {
+				return nil, err
+			}
+			names[uint32(id)] = s.Name + "." + c.Name
+		}
+	}
+	return names, nil
+}
+
+// CopyCollections returns the manifest to with some collections of the manifest from, and their scopes. They get new ids, and keep their
+// maximum TTL.
+func CopyCollections(to, from []byte, names []string) ([]byte, error) {
+	source, _, err := parseManifest(from)
+	if err != nil {
+		return nil, err
+	}
+	m, uid, err := parseManifest(to)
+	if err != nil {
+		return nil, err
+	}
+	nextID := func() string {
+		id := m.advance(uid)
+		uid, _ = strconv.ParseUint(m.UID, 16, 64) // advance has formatted it
+		return id
+	}
+	for _, name := range names {
+		inside, own, _ := strings.Cut(name, ".")
+		s, at, err := source.collection(inside, own)
+		if _, missing := m.scope(inside); err == nil && missing != nil {
+			err = m.createScope(nextID(), inside)
+		}
+		if err == nil {
+			err = m.createCollection(nextID(), inside, collection{Name: own, MaxTTL: s.Collections[at].MaxTTL})
+		}
+		if err != nil {
+			return nil, fmt.Errorf("cannot create %q: %w", name, err)
+		}
+	}
+	return json.Marshal(m)
+}

@@ -1,0 +1,103 @@
+package backup
+
+import (
+	"bytes"
+	"context"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/dcp/kv"
+)
+
+func TestAnIncrementHasOnlyTheChangesAndEachBackupCanBeRestored(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.put(0, 60, 16)
+		assert.Equal(w, 60, w.create(Schedule{}).Changes)
+		first := maps.Clone(w.model)
+		w.put(10, 20, 16)
+		w.remove(15, 30)
+		second := w.create(Schedule{})
+		assert.Equal(w, []any{2, "incremental", 20}, []any{second.Number, second.Kind, second.Changes})
+		assert.Zero(w, w.create(Schedule{}).Changes)
+
+		assert.Equal(w, Restored{Backup: 1, Restored: 60}, w.restore(Source{Backup: 1}, "copy", Policy{}))
+		assert.Equal(w, first, w.contents("copy"))
+		w.requireRestorable()
+
+		require.NoError(w, filepath.WalkDir(filepath.Dir(w.folder), func(path string, d fs.DirEntry, _ error) error {
+			info, err := d.Info()
+			assert.Zero(w, info.Mode().Perm()&0o077, path)
+			return err
+		}))
+	})
+}
+
+func TestARestoreChangesExistingDocumentsOnlyOnRequest(t *testing.T) {
+	inWorld(t, func(w *world) {
+		for range 5 { // more revisions than the later versions have
+			w.put(0, 10, 16)
+		}
+		w.put(10, 30, 16)
+		w.remove(25, 30)
+		require.NoError(w, w.clients["orders"].Do(w.Context(), "brief", func(ctx context.Context, node *kv.Client, vb uint16) error {
+			_, err := node.Set(ctx, vb, "brief", nil, 0, 0, 5)
+			return err
+		}))
+		w.create(Schedule{})
+		actortest.Elapse(6 * time.Second)
+		old := maps.Clone(w.model)
+		w.remove(10, 20)
+		w.put(20, 30, 16)
+		for i := range 10 {
+			_, err := w.clients["copy"].Set(w.Context(), keyOf(i), kv.Item{Value: []byte("newer")})
+			require.NoError(w, err)
+		}
+
+		assert.Equal(w, Restored{Backup: 1, Restored: 15, Skipped: Skipped{Exists: 10, Deleted: 5, Expired: 1}}, w.restore(Source{}, "copy", Policy{}))
+		assert.Equal(w, "newer", w.contents("copy")["k0"])
+
+		some := Source{Keys: map[string]bool{"k10": true, "k20": true}, Prefixes: []string{"k11"}}
+		assert.Equal(w, Restored{Backup: 1, Restored: 2, Skipped: Skipped{Exists: 1, Unselected: 28}}, w.restore(some, "orders", Policy{}))
+		w.model["k10"], w.model["k11"] = old["k10"], old["k11"]
+		assert.Equal(w, w.model, w.contents("orders"))
+
+		assert.EqualValues(w, 25, w.restore(Source{}, "orders", Policy{Overwrite: true}).Restored)
+		now := w.contents("orders")
+		assert.Equal(w, []string{old["k20"], w.model["k25"]}, []string{now["k20"], now["k25"]})
+		assert.EqualValues(w, 5, w.restore(Source{}, "orders", Policy{Delete: true}).Removed)
+		assert.Equal(w, old, w.contents("orders"))
+	})
+}
+
+// testdata/format1 was written from an engine 8.0.1, and format1.jsonl is what show printed for it then. Never change either of them.
+func TestTheFirstFormatCanBeRead(t *testing.T) {
+	want, err := os.ReadFile("testdata/format1.jsonl")
+	require.NoError(t, err)
+	var out bytes.Buffer
+	require.NoError(t, Show(t.Context(), Source{Folder: "testdata/format1"}, &out))
+	assert.Equal(t, string(want), out.String())
+	inWorld(t, func(w *world) {
+		w.folder = "testdata/format1"
+		done := w.restore(Source{}, "orders", Policy{})
+		assert.Equal(w, []string{"shop.items"}, done.Collections)
+		w.folder = w.TempDir()
+		w.create(Schedule{})
+		visible := func(all []Document) (some []Document) {
+			for _, d := range all {
+				if d.VB, d.Seqno, d.Rev, d.CAS = 0, 0, 0, 0; !d.Deleted {
+					some = append(some, d)
+				}
+			}
+			return some
+		}
+		assert.ElementsMatch(w, visible(show(w.T, Source{Folder: "testdata/format1"})), visible(show(w.T, Source{Folder: w.folder})))
+	})
+}

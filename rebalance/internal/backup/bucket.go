@@ -1,0 +1,173 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"golang.org/x/time/rate"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/backoff"
+	"github.com/shearpin/shearpin/rebalance/internal/route"
+)
+
+// This file has what backups and restores share: the connection to a bucket, retries, the rate limit and progress.
+
+// workers is how many vbuckets are handled at a time. There are few, because each open stream holds memory on its engine.
+const workers = 4
+
+// Access says how to reach a bucket, and how hard to use it.
+type Access struct {
+	// Nodes has the bucket, the seeds and the login.
+	Nodes *route.Options
+	// Timeout is how long one step may keep failing, for example while a vbucket has no active.
+	Timeout time.Duration
+	// Rate limits the documents that are transferred, in bytes per second; 0 means no limit.
+	Rate int64
+}
+
+// Progress starts a task of total steps. It may be nil.
+type Progress func(text string, total int) Task
+
+// Task shows the progress of one task. Calls never overlap.
+type Task interface {
+	Set(done int)
+	End()
+}
+
+// bucket is a connection to a bucket.
+type bucket struct {
+	name     string
+	identity identity
+	routes   *route.Client
+	timeout  time.Duration
+	limiter  *rate.Limiter // nil without a limit
+}
+
+var errReplaced = errors.New("the bucket was deleted and created again")
+
+func connect(ctx context.Context, a Access) (*bucket, error) {
+	b := &bucket{name: a.Nodes.Bucket, timeout: a.Timeout, routes: route.New(*a.Nodes,
+		mcbp.FeatureXerror, mcbp.FeatureJSON, mcbp.FeatureSnappy, mcbp.FeatureXattr, mcbp.FeatureCollections)}
+	m, err := b.routes.Newest(ctx)
+	if err != nil {
+		b.routes.Close()
+		return nil, err
+	}
+	b.identity = identity{m.UUID(), m.VBuckets()}
+	if a.Rate > 0 {
+		b.limiter = rate.NewLimiter(rate.Limit(a.Rate), int(min(a.Rate/10+1, 1<<30)))
+	}
+	return b, nil
+}
+
+// pace waits until the rate limit allows some more bytes.
+func (b *bucket) pace(ctx context.Context, bytes int) error {
+	for b.limiter != nil && bytes > 0 {
+		n := min(bytes, b.limiter.Burst())
+		if err := b.limiter.WaitN(ctx, n); err != nil {
+			return cmp.Or(context.Cause(ctx), err)
+		}
+		bytes -= n
+	}
+	return context.Cause(ctx)
+}
+
+// retry calls try with the newest map until it succeeds or fails for good. left is how much of its work remains after a failure: the timeout
+// starts again whenever that shrinks.
+func (b *bucket) retry(ctx context.Context, try func(*route.Map) (left int, err error)) error {
+	var pauses backoff.Pauses
+	var deadline time.Time
+	for least := 0; ; pauses.Wait(ctx) {
+		m, err := b.routes.Map(ctx)
+		if err != nil {
+			return err
+		}
+		if (identity{m.UUID(), m.VBuckets()}) != b.identity {
+			return errReplaced
+		}
+		left, err := try(m)
+		switch {
+		case err == nil:
+			return nil
+		case ctx.Err() != nil:
+			return context.Cause(ctx)
+		case errors.As(err, new(permanent)), errors.As(err, new(*kv.FeatureError)), errors.Is(err, mcbp.StatusNoAccess):
+			return err
+		case deadline.IsZero() || left < least:
+			deadline, least = time.Now().Add(b.timeout), left
+		case time.Now().After(deadline):
+			return fmt.Errorf("gave up after %v: %w", b.timeout, err)
+		}
+		b.routes.Refresh(ctx, m)
+	}
+}
+
+// actives lists the nodes that have active vbuckets.
+func actives(m *route.Map) (addrs []string) {
+	for vb := range m.VBuckets() {
+		if addr, ok := m.Active(uint16(vb)); ok && !slices.Contains(addrs, addr) {
+			addrs = append(addrs, addr)
+		}
+	}
+	return addrs
+}
+
+// manifest returns the newest manifest that an active node has, without a text if none answers. err is set if any of them doesn't.
+func (b *bucket) manifest(ctx context.Context, m *route.Map) (newest kv.Manifest, err error) {
+	for _, addr := range actives(m) {
+		err = cmp.Or(b.routes.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) error {
+			its, err := node.Manifest(ctx)
+			if err == nil && its.UID >= newest.UID {
+				newest = its
+			}
+			return err
+		}), err)
+	}
+	if newest.Text == nil && err == nil {
+		err = errors.New("no vbucket has an active")
+	}
+	return newest, err
+}
+
+// inParallel does a job for each item, and stops at the first error. Each worker calls begin once, to get a job with buffers of its own.
+func inParallel[T any](ctx context.Context, progress Progress, text string, items []T, begin func() (job func(context.Context, T) error)) error {
+	var mu sync.Mutex
+	taken, done, report := 0, 0, func(int) {}
+	if progress != nil {
+		task := progress(text, len(items))
+		defer task.End()
+		report = task.Set
+	}
+	group, ctx := errgroup.WithContext(ctx)
+	for range min(workers, len(items)) {
+		job := begin()
+		group.Go(func() error {
+			for ctx.Err() == nil {
+				mu.Lock()
+				at := taken
+				taken++
+				mu.Unlock()
+				if at >= len(items) {
+					return nil
+				}
+				if err := job(ctx, items[at]); err != nil {
+					return err
+				}
+				mu.Lock()
+				done++
+				report(done)
+				mu.Unlock()
+			}
+			return context.Cause(ctx)
+		})
+	}
+	return group.Wait()
+}

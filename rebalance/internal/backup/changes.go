@@ -1,0 +1,190 @@
+package backup
+
+import (
+	"bufio"
+	"cmp"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"hash"
+	"io"
+	"io/fs"
+	"iter"
+	"os"
+
+	"github.com/klauspost/compress/zstd"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
+)
+
+// This file writes and reads files of changes.
+
+const (
+	// window is how far back the compression looks, and so how much memory a reader needs.
+	window     = 1 << 20
+	bufferSize = 64 << 10
+)
+
+// changeWriter writes one file at a time.
+type changeWriter struct{ encoder *zstd.Encoder }
+
+// save writes the changes of a stream that was requested at start, and returns once they are on disk. If there are none, or after an error,
+// there is no file. pace is called with the size of each change.
+func (w *changeWriter) save(
+	path string, start position, frames iter.Seq2[mcbp.Frame, error], pace func(bytes int) error,
+) (end position, saved file, err error) {
+	end, saved.After = start, start.Seqno
+	var out *os.File
+	var sum hash.Hash
+	take := func(f mcbp.Frame) error {
+		isChange, err := end.advance(f)
+		if err != nil || !isChange {
+			return err
+		}
+		if out == nil {
+			if out, err = createFile(path); err != nil {
+				return permanent{err}
+			}
+			sum = sha256.New()
+			if err = w.reset(io.MultiWriter(out, sum)); err != nil {
+				return permanent{err}
+			}
+		}
+		if _, err := w.encoder.Write(f); err != nil {
+			return permanent{err}
+		}
+		saved.Changes++
+		return pace(len(f))
+	}
+	for f, failed := range frames {
+		if err = failed; err == nil {
+			err = take(f)
+		}
+		if err != nil {
+			break
+		}
+	}
+	if out == nil {
+		return end, saved, err
+	}
+	if err == nil {
+		if err = cmp.Or(w.encoder.Close(), out.Sync()); err == nil {
+			saved.Bytes, err = out.Seek(0, io.SeekCurrent)
+		}
+		if err = cmp.Or(err, out.Close()); err == nil {
+			saved.SHA256 = fmt.Sprintf("%x", sum.Sum(nil))
+			return end, saved, nil
+		}
+		err = permanent{err}
+	}
+	_, _ = out.Close(), os.Remove(path) // no index lists it, so a leftover is deleted when the backup completes
+	return end, saved, err
+}
+
+func (w *changeWriter) reset(out io.Writer) (err error) {
+	if w.encoder != nil {
+		w.encoder.Reset(out)
+		return nil
+	}
+	w.encoder, err = zstd.NewWriter(out, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(window))
+	return err
+}
+
+// checkSize finds files that are missing or cut off, without reading them.
+func checkSize(f located) error {
+	info, err := os.Stat(f.path)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return &damageError{f.path, "is missing"}
+	case err != nil:
+		return err
+	case !info.Mode().IsRegular():
+		return &damageError{f.path, "is not a regular file"}
+	case info.Size() != f.Bytes:
+		return &damageError{f.path, fmt.Sprintf("has %d bytes instead of %d", info.Size(), f.Bytes)}
+	}
+	return nil
+}
+
+// checkContent compares a file with its checksum.
+func checkContent(f located) error {
+	if err := checkSize(f); err != nil {
+		return err
+	}
+	return readChecked(f, func(io.Reader) error { return nil })
+}
+
+// readChecked lets read consume any part of a file, and then compares all of it with its checksum.
+func readChecked(f located, read func(io.Reader) error) error {
+	in, err := os.Open(f.path)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = in.Close() }() // it was only read
+	sum := sha256.New()
+	if err := read(io.TeeReader(in, sum)); err != nil {
+		return err
+	}
+	if _, err := io.Copy(sum, in); err != nil {
+		return err
+	}
+	if fmt.Sprintf("%x", sum.Sum(nil)) != f.SHA256 {
+		return &damageError{f.path, "is damaged or belongs to another backup: its checksum is wrong"}
+	}
+	return nil
+}
+
+// changeReader reads one vbucket at a time.
+type changeReader struct {
+	decoder *zstd.Decoder
+	in      *bufio.Reader
+	frame   mcbp.Frame
+}
+
+// finalVersions yields the last change of each key in the files of a vbucket, which is valid until the next one. All files have been read and
+// found whole before the first.
+func (r *changeReader) finalVersions(files []located, yield func(change) error) (err error) {
+	if r.decoder == nil { // with a concurrency of 1 it has no goroutine, and needn't be closed
+		if r.decoder, err = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(window)); err != nil {
+			return err
+		}
+		r.in = bufio.NewReaderSize(nil, bufferSize)
+	}
+	count := 0
+	for _, f := range files {
+		count += f.Changes
+	}
+	replay := func(each func(mcbp.Frame) error) error {
+		for _, f := range files {
+			if err := readChecked(f, func(in io.Reader) error { return r.frames(f, in, each) }); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	return finalVersions(replay, count, keysPerPass, func(f mcbp.Frame) error {
+		c, err := parseChange(f)
+		if err != nil {
+			return err
+		}
+		return yield(c)
+	})
+}
+
+func (r *changeReader) frames(f located, in io.Reader, each func(mcbp.Frame) error) error {
+	err := r.decoder.Reset(in)
+	r.in.Reset(r.decoder)
+	for count := 0; err == nil; count++ {
+		r.frame, err = vbstream.ReadFrame(r.in, r.frame)
+		switch {
+		case errors.Is(err, io.EOF) && count == f.Changes:
+			return nil
+		case err == nil:
+			if err := each(r.frame); err != nil {
+				return err
+			}
+		}
+	}
+	return &damageError{f.path, fmt.Sprintf("cannot be decoded: %v", err)}
+}

@@ -1,0 +1,279 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/route"
+	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
+)
+
+// saveInterval is how often the index of a running backup is saved, and so how much work a kill can undo, besides the open streams.
+const saveInterval = time.Second
+
+// Schedule says when backups are full, and how long they are kept. By default only the first is full, and all are kept.
+type Schedule struct {
+	Full bool
+	// FullAfter makes a backup full if the last full one is at least this old.
+	FullAfter time.Duration
+	// Keep is the number of full backups to keep, with their increments. Older ones are deleted once the new backup is complete.
+	Keep int
+}
+
+// Created describes a new backup.
+type Created struct {
+	Summary
+	// Resumed means that an interrupted backup was continued.
+	Resumed bool `json:"resumed"`
+	// Damage is what is wrong with the earlier backups, if that is why this one is full.
+	Damage string `json:"damage,omitempty"`
+	// Deleted has the numbers of the backups that were no longer to be kept.
+	Deleted []int `json:"deleted,omitempty"`
+}
+
+// Create adds a backup to a folder. It has every write that was acknowledged before the call, unless the cluster has lost it since.
+func Create(ctx context.Context, from Access, folder string, when Schedule, progress Progress) (made Created, err error) {
+	started := time.Now().UTC()
+	b, err := connect(ctx, from)
+	if err != nil {
+		return made, err
+	}
+	defer b.routes.Close()
+	release, err := acquire(folder)
+	if err != nil {
+		return made, err
+	}
+	defer release()
+	c := &creation{bucket: b}
+	if err = c.begin(folder, when, started, &made); err != nil {
+		return made, err
+	}
+	if err = c.streamAll(ctx, progress); err == nil {
+		err = c.finish(ctx)
+	}
+	if err != nil {
+		_ = saveUnfinished(c.dir, c.index) // if that fails too, the next backup continues from an earlier save
+		return made, err
+	}
+	made.Summary = summaryOf(c.entry)
+	entries, err := scan(folder)
+	for _, old := range obsolete(entries, when.Keep) {
+		if err = discard(old.dir); err != nil {
+			break
+		}
+		made.Deleted = append(made.Deleted, old.number)
+	}
+	if err != nil {
+		return made, fmt.Errorf("backup %d is complete, but older ones could not be deleted: %w", c.number, err)
+	}
+	return made, nil
+}
+
+// creation is a backup that is being written.
+type creation struct {
+	bucket *bucket
+	// mu guards the index's vbuckets, and saved.
+	mu sync.Mutex
+	entry
+	saved time.Time
+}
+
+// begin chooses the backup to write, and saves its first index.
+func (c *creation) begin(folder string, when Schedule, now time.Time, made *Created) error {
+	entries, err := scan(folder)
+	if err != nil {
+		return err
+	}
+	for _, e := range entries {
+		switch {
+		case e.err != nil && !errors.As(e.err, new(*damageError)):
+			return e.err
+		case e.index != nil && e.index.Node != "":
+			return fmt.Errorf("%s has the diverged changes of a node; use another folder for backups", folder)
+		case e.index != nil && e.index.Bucket != c.bucket.name:
+			return fmt.Errorf("%s has backups of the bucket %q; use one folder for each bucket", folder, e.index.Bucket)
+		}
+	}
+	s := situation{bucket: c.bucket.identity, now: now, full: when.Full, fullAfter: when.FullAfter}
+	c.number = 1
+	interrupted := false
+	if n := len(entries); n > 0 {
+		last := entries[n-1]
+		if c.number, interrupted = last.number+1, last.unfinished(); interrupted {
+			c.number, s.unfinished, entries = last.number, last.index, entries[:n-1]
+		}
+	}
+	if n := len(entries); n > 0 && entries[n-1].number == c.number-1 && !entries[n-1].unfinished() {
+		base, problems := examine(entries, checkSize)
+		if len(problems) == 0 {
+			s.base = base
+		} else {
+			made.Damage = problems[0].Error()
+		}
+	}
+	x := s.plan()
+	c.dir, c.index, made.Resumed = dirOf(folder, c.number), &x, x.ID != ""
+	for vb, v := range x.VBuckets {
+		for part, f := range v.Files {
+			if checkContent(located{f, pathOf(c.dir, vb, part)}) != nil {
+				x.VBuckets[vb] = fromScratch()
+			}
+		}
+	}
+	if interrupted && !made.Resumed {
+		if err := discard(c.dir); err != nil {
+			return err
+		}
+	}
+	x.ID, x.Bucket, x.Started, c.saved = cmp.Or(x.ID, rand.Text()), c.bucket.name, now, time.Now()
+	if err := makeDir(c.dir); err != nil {
+		return err
+	}
+	return saveUnfinished(c.dir, c.index)
+}
+
+func (c *creation) streamAll(ctx context.Context, progress Progress) error {
+	m, err := c.bucket.routes.Map(ctx)
+	if err != nil {
+		return err
+	}
+	vbs := make([]uint16, len(c.index.VBuckets))
+	for vb := range vbs {
+		vbs[vb] = uint16(vb)
+	}
+	slices.SortStableFunc(vbs, func(a, b uint16) int { // so that workers rarely have to reconnect
+		first, _ := m.Active(a)
+		second, _ := m.Active(b)
+		return cmp.Compare(first, second)
+	})
+	var producers []*producer
+	defer func() {
+		for _, p := range producers {
+			p.close()
+		}
+	}()
+	return inParallel(ctx, progress, "backing up vbuckets", vbs, func() func(context.Context, uint16) error {
+		p, w := new(producer), new(changeWriter)
+		producers = append(producers, p)
+		return func(ctx context.Context, vb uint16) error {
+			if err := c.stream(ctx, p, w, vb); err != nil {
+				return fmt.Errorf("vbucket %d: %w", vb, err)
+			}
+			return nil
+		}
+	})
+}
+
+// stream brings one vbucket up to date. A stream that is cut off is discarded, and requested again from whichever node is active by then.
+func (c *creation) stream(ctx context.Context, p *producer, w *changeWriter, vb uint16) error {
+	c.mu.Lock()
+	v := c.index.VBuckets[vb]
+	c.mu.Unlock()
+	pace := func(bytes int) error { return c.bucket.pace(ctx, bytes) }
+	read := func() error {
+		end, f, err := w.save(pathOf(c.dir, int(vb), len(v.Files)), v.position, p.reader.Stream(v.request(vb)), pace)
+		if err == nil {
+			v = v.extended(end, f)
+		}
+		return err
+	}
+	err := c.bucket.retry(ctx, func(m *route.Map) (int, error) {
+		addr, ok := m.Active(vb)
+		if !ok {
+			return 1, errors.New("it has no active")
+		}
+		if err := p.connect(ctx, c.bucket, addr); err != nil {
+			return 1, err
+		}
+		err := read()
+		if errors.Is(err, mcbp.StatusRollback) {
+			v = fromScratch()
+			err = read()
+		}
+		if !p.reader.Idle() {
+			p.close()
+		}
+		return 1, err
+	})
+	if err != nil {
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.index.VBuckets[vb] = v
+	if time.Since(c.saved) < saveInterval {
+		return nil
+	}
+	err = saveUnfinished(c.dir, c.index)
+	c.saved = time.Now()
+	return err
+}
+
+// finish adds the manifest, and completes the backup. The manifest must know every collection that a stream has mentioned, or their documents
+// would count as dropped; an engine that has just been restarted has an empty one.
+func (c *creation) finish(ctx context.Context) error {
+	x, needed := *c.index, uint64(0)
+	for _, v := range x.VBuckets {
+		needed = max(needed, v.Manifest)
+	}
+	err := c.bucket.retry(ctx, func(m *route.Map) (int, error) {
+		newest, err := c.bucket.manifest(ctx, m)
+		if x.Manifest = newest.Text; newest.Text != nil && newest.UID >= needed {
+			return 0, nil
+		}
+		return 1, cmp.Or(err, fmt.Errorf("the nodes have version %d, but the vbuckets have seen %d", newest.UID, needed))
+	})
+	if err != nil {
+		return fmt.Errorf("the collections manifest: %w", err)
+	}
+	m, err := c.bucket.routes.Newest(ctx)
+	if err != nil {
+		return err
+	}
+	if (identity{m.UUID(), m.VBuckets()}) != c.bucket.identity {
+		return errReplaced
+	}
+	x.Finished = time.Now().UTC()
+	if err = complete(c.dir, &x); err == nil {
+		c.index = &x
+	}
+	return err
+}
+
+// producer is a worker's DCP connection, if it has one.
+type producer struct {
+	addr   string
+	conn   net.Conn
+	reader *vbstream.Reader
+	// unwatch stops the context from closing the connection.
+	unwatch func() bool
+}
+
+func (p *producer) connect(ctx context.Context, b *bucket, addr string) error {
+	if p.conn != nil && p.addr == addr {
+		return nil
+	}
+	p.close()
+	conn, err := kv.OpenDCP(ctx, b.routes.Endpoint(addr), kv.DCPOpen{Bucket: b.name, Name: "shearpin:backup:" + rand.Text(), Role: kv.Producer})
+	if err == nil {
+		*p = producer{addr: addr, conn: conn, reader: vbstream.NewReader(conn), unwatch: context.AfterFunc(ctx, func() { kv.Abort(conn) })}
+	}
+	return err
+}
+
+func (p *producer) close() {
+	if p.conn != nil {
+		p.unwatch()
+		kv.Abort(p.conn)
+		*p = producer{}
+	}
+}

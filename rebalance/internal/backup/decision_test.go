@@ -1,0 +1,117 @@
+package backup
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"pgregory.net/rapid"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	_ "github.com/shearpin/shearpin/test/seeds"
+)
+
+func TestWhatTheNextBackupBuildsOn(t *testing.T) {
+	now, reached := time.Unix(1e9, 0), position{UUID: 7, Seqno: 9}
+	backup := func(id, parent string, age time.Duration) *index {
+		return &index{ID: id, Parent: parent, UUID: "u", Started: now.Add(-age), VBuckets: []vbucket{{reached, true, []file{{}}}}}
+	}
+	base := chain{{index: backup("a", "", 5*time.Hour)}, {index: backup("b", "a", time.Hour)}}
+	same := identity{"u", 1}
+	for name, c := range map[string]struct {
+		situation
+		want string
+	}{
+		"the first":                       {situation{bucket: same}, "full"},
+		"a later one":                     {situation{bucket: same, base: base}, "after b"},
+		"full on request":                 {situation{bucket: same, base: base, full: true}, "full"},
+		"the full one is recent":          {situation{bucket: same, base: base, fullAfter: 6 * time.Hour}, "after b"},
+		"the full one is old":             {situation{bucket: same, base: base, fullAfter: 5 * time.Hour}, "full"},
+		"another bucket of the same name": {situation{bucket: identity{"v", 1}, base: base, unfinished: backup("c", "", 0)}, "full"},
+		"another number of vbuckets":      {situation{bucket: identity{"u", 2}, base: base}, "full"},
+		"an interrupted increment":        {situation{bucket: same, base: base, unfinished: backup("c", "b", 0)}, "continue c"},
+		"an interrupted full one":         {situation{bucket: same, base: base, unfinished: backup("c", "", 0)}, "continue c"},
+		"an increment is not full":        {situation{bucket: same, base: base, unfinished: backup("c", "b", 0), full: true}, "full"},
+		"its base is damaged":             {situation{bucket: same, unfinished: backup("c", "b", 0)}, "full"},
+		"its base is another":             {situation{bucket: same, base: base, unfinished: backup("c", "x", 0)}, "after b"},
+	} {
+		c.now = now
+		x, got, first := c.plan(), "full", fromScratch()
+		switch {
+		case x.ID != "":
+			got, first = "continue "+x.ID, c.unfinished.VBuckets[0]
+		case x.Parent != "":
+			got, first = "after "+x.Parent, vbucket{position: reached}
+		}
+		assert.Equal(t, c.want, got, name)
+		assert.Equal(t, first, x.VBuckets[0], name)
+		assert.Equal(t, c.bucket, x.identity(), name)
+	}
+}
+
+func TestFinalVersionsAreTheSameInAnyNumberOfPasses(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		keys := rapid.SliceOfN(rapid.IntRange(0, 40), 0, 200).Draw(t, "keys")
+		want, got := map[string]uint64{}, map[string]uint64{}
+		replay := func(each func(mcbp.Frame) error) error {
+			for at, key := range keys {
+				f := (&mcbp.Packet{Key: fmt.Append(nil, key), CAS: uint64(at)}).Frame()
+				want[string(f.Key())] = f.CAS()
+				require.NoError(t, each(f))
+			}
+			return nil
+		}
+		require.NoError(t, finalVersions(replay, len(keys), rapid.IntRange(5, 250).Draw(t, "keys per pass"), func(f mcbp.Frame) error {
+			require.NotContains(t, got, string(f.Key()))
+			got[string(f.Key())] = f.CAS()
+			return nil
+		}))
+		require.Equal(t, want, got)
+	})
+}
+
+// Another client writes the key between any two requests. No request may be one that would replace its document.
+func TestAWriteNeverReplacesADocumentThatAppearsMeanwhile(t *testing.T) {
+	w := &write{change: change{key: []byte("\x00k"), rev: 3, cas: 100}, step: opAddWithMeta}
+	answer := func(status mcbp.Status, deleted uint32, cas uint64) outcome {
+		extras := binary.BigEndian.AppendUint64(append(binary.BigEndian.AppendUint32(nil, deleted), make([]byte, 8)...), 8)
+		result, err := w.answered((&mcbp.Packet{Magic: mcbp.MagicResponse, Status: status, Extras: extras, CAS: cas}).Frame())
+		require.False(t, errors.As(err, new(permanent)))
+		return result
+	}
+	assert.Len(t, w.request().Extras, 24, "no option skips conflict resolution")
+	assert.NotEqual(t, w.cas, binary.BigEndian.Uint64(w.request().Extras[16:]))
+	assert.Equal(t, undecided, answer(mcbp.StatusKeyExists, 0, 0))
+	assert.Equal(t, undecided, answer(mcbp.StatusSuccess, 1, 555))
+	assert.Equal(t, []any{opSetWithMeta, uint64(555), uint64(9)}, []any{w.step, w.request().CAS, w.rev})
+	assert.Equal(t, undecided, answer(mcbp.StatusTemporaryFailure, 0, 0))
+	assert.EqualValues(t, 555, w.request().CAS)
+	assert.Equal(t, undecided, answer(mcbp.StatusKeyExists, 0, 0))
+	assert.Equal(t, opAddWithMeta, w.step)
+	assert.Equal(t, undecided, answer(mcbp.StatusKeyExists, 0, 0))
+	assert.Equal(t, exists, answer(mcbp.StatusSuccess, 0, 556))
+
+	_, err := w.answered((&mcbp.Packet{Magic: mcbp.MagicResponse, Status: mcbp.StatusBucketDiskSpaceTooLow}).Frame())
+	assert.ErrorAs(t, err, new(permanent))
+}
+
+func TestAReceiptNeedsTheSameHistoryOnDisk(t *testing.T) {
+	observation := func(uuid, persisted, high uint64) mcbp.Frame {
+		value := make([]byte, 3)
+		for _, word := range []uint64{uuid, persisted, high} {
+			value = binary.BigEndian.AppendUint64(value, word)
+		}
+		return (&mcbp.Packet{Magic: mcbp.MagicResponse, Value: value}).Frame()
+	}
+	r := &receipt{uuid: 7}
+	assert.ErrorContains(t, r.observed(observation(7, 4, 5), true, false), "4 of 5")
+	assert.NoError(t, r.observed(observation(7, 5, 9), true, false), "later writes don't count")
+	assert.Error(t, r.observed(observation(7, 0, 5), false, false))
+	assert.NoError(t, r.observed(observation(7, 0, 5), false, true), "an ephemeral bucket")
+	assert.ErrorContains(t, r.observed(observation(6, 9, 9), false, false), "not in sync")
+	assert.ErrorIs(t, r.observed(observation(8, 9, 9), true, false), errFailedOver)
+}

@@ -1,0 +1,228 @@
+package backup
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// This file reads and writes a folder's directories and indexes.
+
+const (
+	format = 1
+
+	lockName       = "lock"
+	indexName      = "index.json"
+	unfinishedName = "unfinished.json"
+	// scratchName is an index that is being written, and trashName a backup that is being deleted.
+	scratchName = "index.new"
+	trashName   = "deleting"
+
+	// maxIndex is far more than the index of 65,536 vbuckets takes.
+	maxIndex = 256 << 20
+)
+
+// envelope is the content of an index file.
+type envelope struct {
+	Format int             `json:"format"`
+	SHA256 string          `json:"sha256"`
+	Backup json.RawMessage `json:"backup"`
+}
+
+var errNewerFormat = errors.New("a newer release is needed to read it")
+
+// scan reads the indexes of a folder, in the order of their numbers. It ignores everything whose name is not that of a backup.
+func scan(folder string) (entries []entry, err error) {
+	listed, err := os.ReadDir(folder)
+	if err != nil {
+		return nil, err
+	}
+	for _, d := range listed {
+		number, _ := strconv.Atoi(d.Name()) // 0 for other names
+		if dir := filepath.Join(folder, d.Name()); number > 0 && dir == dirOf(folder, number) {
+			x, err := load(dir)
+			entries = append(entries, entry{number: number, dir: dir, index: x, err: err})
+		}
+	}
+	slices.SortFunc(entries, func(a, b entry) int { return cmp.Compare(a.number, b.number) })
+	return entries, nil
+}
+
+// load reads the index of a backup. It returns nil if the backup was interrupted before it had one.
+func load(dir string) (*index, error) {
+	x, err := readIndex(filepath.Join(dir, unfinishedName)) // first, because a running backup may rename it at any moment
+	if err == nil {
+		x.Finished = time.Time{} // only the rename counts
+		return x, nil
+	}
+	if !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	path := filepath.Join(dir, indexName)
+	x, err = readIndex(path)
+	if err == nil && x.Finished.IsZero() {
+		return nil, &damageError{path, "is the index of an unfinished backup"}
+	}
+	if !errors.Is(err, fs.ErrNotExist) {
+		return x, err
+	}
+	listed, err := os.ReadDir(dir)
+	if err == nil && slices.ContainsFunc(listed, func(d fs.DirEntry) bool { return d.Name() != scratchName }) {
+		err = &damageError{path, "is missing"}
+	}
+	return nil, err
+}
+
+func readIndex(path string) (*index, error) {
+	info, err := os.Stat(path)
+	if err != nil {
+		return nil, err
+	}
+	foreign := &damageError{path, "is damaged, or is not the index of a backup"}
+	if !info.Mode().IsRegular() || info.Size() > maxIndex {
+		return nil, foreign
+	}
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+	var e envelope
+	var x index
+	switch {
+	case json.Unmarshal(text, &e) != nil:
+		return nil, foreign
+	case e.Format > format:
+		return nil, fmt.Errorf("%s has format %d: %w", path, e.Format, errNewerFormat)
+	case e.Format < 1, e.SHA256 != fmt.Sprintf("%x", sha256.Sum256(e.Backup)), json.Unmarshal(e.Backup, &x) != nil:
+		return nil, foreign
+	}
+	return &x, nil
+}
+
+// saveUnfinished replaces the index of an unfinished backup. Afterwards the names of all files in dir are on disk too.
+func saveUnfinished(dir string, x *index) error {
+	body, err := json.Marshal(x)
+	if err != nil {
+		return err
+	}
+	text, err := json.Marshal(envelope{Format: format, SHA256: fmt.Sprintf("%x", sha256.Sum256(body)), Backup: body})
+	if err != nil {
+		return err
+	}
+	f, err := createFile(filepath.Join(dir, scratchName))
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(append(text, '\n'))
+	if err = cmp.Or(err, f.Sync(), f.Close()); err != nil {
+		return err
+	}
+	return rename(f.Name(), filepath.Join(dir, unfinishedName))
+}
+
+// complete deletes the files that a finished index doesn't list, and makes the backup count.
+func complete(dir string, x *index) error {
+	listed := map[string]bool{}
+	for vb, v := range x.VBuckets {
+		for part := range v.Files {
+			listed[pathOf(dir, vb, part)] = true
+		}
+	}
+	present, err := os.ReadDir(dir)
+	for _, d := range present {
+		if path := filepath.Join(dir, d.Name()); err == nil && strings.HasSuffix(path, ".zst") && !listed[path] {
+			err = os.Remove(path)
+		}
+	}
+	if err == nil {
+		err = saveUnfinished(dir, x)
+	}
+	if err != nil {
+		return err
+	}
+	return rename(filepath.Join(dir, unfinishedName), filepath.Join(dir, indexName))
+}
+
+// createFile creates a file that only the owner can read. It replaces what an interrupted backup has left, and follows no link.
+func createFile(path string) (*os.File, error) {
+	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	return os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+}
+
+// makeDir creates a directory that survives a power cut, with its parents.
+func makeDir(dir string) error {
+	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) || dir == filepath.Dir(dir) {
+		return err
+	}
+	if err := makeDir(filepath.Dir(dir)); err != nil {
+		return err
+	}
+	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	return syncDir(filepath.Dir(dir))
+}
+
+func rename(from, to string) error {
+	if err := os.Rename(from, to); err != nil {
+		return err
+	}
+	return syncDir(filepath.Dir(to))
+}
+
+func syncDir(dir string) error {
+	d, err := os.Open(dir)
+	if err != nil {
+		return err
+	}
+	return cmp.Or(d.Sync(), d.Close())
+}
+
+// discard deletes a backup. It is renamed first, so that nobody sees half of it.
+func discard(dir string) error {
+	trash := filepath.Join(filepath.Dir(dir), trashName)
+	if err := rename(dir, trash); err != nil {
+		return err
+	}
+	return os.RemoveAll(trash)
+}
+
+// acquire creates a folder if necessary, and locks it for writing until release is called. It refuses a folder with other files, because
+// backups delete directories that are named like their own.
+func acquire(folder string) (release func(), err error) {
+	if err := makeDir(filepath.Clean(folder)); err != nil {
+		return nil, err
+	}
+	listed, err := os.ReadDir(folder)
+	if err != nil {
+		return nil, err
+	}
+	listed = slices.DeleteFunc(listed, func(d fs.DirEntry) bool { return d.Name() == "lost+found" })
+	if len(listed) > 0 && !slices.ContainsFunc(listed, func(d fs.DirEntry) bool { return d.Name() == lockName }) {
+		if entries, _ := scan(folder); !slices.ContainsFunc(entries, entry.complete) { // a copy of a folder may lack the lock
+			return nil, fmt.Errorf("%s is not empty, and is not a folder of backups", folder)
+		}
+	}
+	f, err := os.OpenFile(filepath.Join(folder, lockName), os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	if err = lock(f); err == nil {
+		err = os.RemoveAll(filepath.Join(folder, trashName))
+	}
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("%s: %w", folder, err), f.Close())
+	}
+	return func() { _ = f.Close() }, nil // nothing was written to it
+}

@@ -1,0 +1,229 @@
+package backup
+
+import (
+	"encoding/json"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+)
+
+// index describes one backup. Its JSON is part of the file format.
+type index struct {
+	// ID is random. Parent is the ID of the backup with the number before, if this one is incremental.
+	ID     string `json:"id"`
+	Parent string `json:"parent,omitempty"`
+	// Node is set if the backup has only the diverged changes of that node's copies.
+	Node   string `json:"node,omitempty"`
+	Bucket string `json:"bucket"`
+	// UUID tells the bucket from others of the same name.
+	UUID string `json:"uuid"`
+	// Started is when the run that finished the backup began. Finished is zero until then.
+	Started  time.Time `json:"started"`
+	Finished time.Time `json:"finished,omitzero"`
+	// Manifest names the collections that existed at the end. The documents of all others count as dropped.
+	Manifest json.RawMessage `json:"manifest,omitempty"`
+	VBuckets []vbucket       `json:"vbuckets"`
+}
+
+// vbucket is what a backup has of one vbucket.
+type vbucket struct {
+	position
+	// Full means that the files of earlier backups don't count.
+	Full  bool   `json:"full,omitempty"`
+	Files []file `json:"files,omitempty"`
+}
+
+// position is the end of a snapshot, from which the next stream can continue.
+type position struct {
+	// UUID is the newest entry of the failover log. Older entries aren't kept, since every rollback leads to seqno 0.
+	UUID  uint64 `json:"uuid,string"`
+	Seqno uint64 `json:"seqno"`
+	// Manifest is the highest manifest UID that a change of collections has mentioned.
+	Manifest uint64 `json:"manifest,omitempty"`
+}
+
+// file is a file of changes.
+type file struct {
+	// After is the seqno from which its stream was requested.
+	After   uint64 `json:"after"`
+	Changes int    `json:"changes"`
+	Bytes   int64  `json:"bytes"`
+	SHA256  string `json:"sha256"`
+}
+
+// identity is what must stay the same for one backup to continue another.
+type identity struct {
+	uuid     string
+	vbuckets int
+}
+
+func (x *index) identity() identity { return identity{x.UUID, len(x.VBuckets)} }
+
+// request asks for everything that the active has acknowledged since the position. The node ends the stream at the end of a snapshot.
+func (p position) request(vb uint16) mcbp.StreamRequest {
+	return mcbp.StreamRequest{
+		VBucket: vb, Flags: mcbp.StreamFlagToLatest | mcbp.StreamFlagActiveOnly, End: mcbp.EndSeqnoForever,
+		VBUUID: p.UUID, Start: p.Seqno, SnapStart: p.Seqno, SnapEnd: p.Seqno,
+	}
+}
+
+// advance moves the position past a frame of a stream, and reports whether the frame is a change of a document.
+func (p *position) advance(f mcbp.Frame) (isChange bool, err error) {
+	switch f.Opcode() {
+	case mcbp.OpDCPStreamReq:
+		answer, err := mcbp.ParseStreamRequestAnswer(f)
+		if len(answer.Log) > 0 {
+			p.UUID = answer.Log[0].UUID
+		}
+		return false, err
+	case mcbp.OpDCPMutation, mcbp.OpDCPDeletion, mcbp.OpDCPExpiration:
+		c, err := parseChange(f)
+		p.Seqno = c.seqno
+		return true, err
+	case mcbp.OpDCPSystemEvent:
+		event, err := mcbp.ParseSystemEvent(f)
+		if err == nil {
+			packed, _ := event.Packed() // no other encoding was negotiated
+			p.Seqno, p.Manifest = event.BySeqno, max(p.Manifest, packed.Manifest)
+		}
+		return false, err
+	case mcbp.OpDCPSeqnoAdvanced:
+		m, err := mcbp.ParseSeqnoMessage(f)
+		p.Seqno = m.Seqno
+		return false, err
+	}
+	return false, nil
+}
+
+// extended is the vbucket after a stream that has reached end, and was written to f.
+func (v vbucket) extended(end position, f file) vbucket {
+	v.position = end
+	if f.Changes > 0 {
+		v.Files = append(slices.Clip(v.Files), f)
+	}
+	return v
+}
+
+// fromScratch is a vbucket that has to be read in full. That is the answer to every rollback: either the earlier files have changes that the
+// cluster has lost, or they have documents whose deletions were purged, and would come back in a restore.
+func fromScratch() vbucket { return vbucket{Full: true} }
+
+// entry is a numbered directory of a folder.
+type entry struct {
+	number int
+	dir    string
+	// index is nil if it can't be read, and err says why; or if the backup was interrupted before it had one.
+	index *index
+	err   error
+}
+
+func (e entry) complete() bool { return e.index != nil && !e.index.Finished.IsZero() }
+
+func (e entry) unfinished() bool { return e.err == nil && !e.complete() }
+
+func dirOf(folder string, number int) string {
+	return filepath.Join(folder, fmt.Sprintf("%06d", number))
+}
+
+func pathOf(dir string, vb, part int) string {
+	return filepath.Join(dir, fmt.Sprintf("%d.%d.zst", vb, part))
+}
+
+// chain is a complete backup with those that it builds on, the oldest first.
+type chain []entry
+
+// chainOf returns the chain that ends with the last entry, which must not be unfinished.
+func chainOf(entries []entry) (chain, error) {
+	for at := len(entries) - 1; ; at-- {
+		e := entries[at]
+		if e.err != nil {
+			return nil, e.err
+		}
+		if e.index.Parent == "" {
+			return entries[at:], nil
+		}
+		parent := dirOf(filepath.Dir(e.dir), e.number-1)
+		if at == 0 || entries[at-1].number != e.number-1 || entries[at-1].unfinished() {
+			return nil, &damageError{parent, fmt.Sprintf("is missing, and backup %d builds on it", e.number)}
+		}
+		if x := entries[at-1].index; x != nil && (x.ID != e.index.Parent || x.identity() != e.index.identity()) {
+			return nil, &damageError{parent, fmt.Sprintf("is not the backup that backup %d builds on", e.number)}
+		}
+	}
+}
+
+func (c chain) newest() entry { return c[len(c)-1] }
+
+// located is a file and its path.
+type located struct {
+	file
+	path string
+}
+
+// files returns the files that make up a vbucket, the oldest first.
+func (c chain) files(vb int) (files []located) {
+	for _, e := range c {
+		v := e.index.VBuckets[vb]
+		if v.Full {
+			files = nil
+		}
+		for part, f := range v.Files {
+			files = append(files, located{f, pathOf(e.dir, vb, part)})
+		}
+	}
+	return files
+}
+
+// situation is what the next backup depends on.
+type situation struct {
+	bucket identity
+	now    time.Time
+	// base is the newest complete backup; nil if there is none, or if it is damaged.
+	base chain
+	// unfinished is the backup after it, if that was interrupted.
+	unfinished *index
+	full       bool
+	fullAfter  time.Duration
+}
+
+// plan returns the index that the next backup begins with. If it has an ID, it is the unfinished backup. That one keeps its files, but every
+// vbucket is streamed again from where it got to, so that the backup has all writes up to now.
+func (s situation) plan() index {
+	incremental := s.base != nil && !s.full && s.base.newest().index.identity() == s.bucket &&
+		(s.fullAfter == 0 || s.now.Sub(s.base[0].index.Started) < s.fullAfter)
+	if u := s.unfinished; u != nil && u.identity() == s.bucket && (u.Parent == "" || incremental && u.Parent == s.base.newest().index.ID) {
+		return *u
+	}
+	x := index{UUID: s.bucket.uuid, VBuckets: slices.Repeat([]vbucket{fromScratch()}, s.bucket.vbuckets)}
+	if incremental {
+		parent := s.base.newest().index
+		x.Parent = parent.ID
+		for vb, v := range parent.VBuckets {
+			x.VBuckets[vb] = vbucket{position: v.position}
+		}
+	}
+	return x
+}
+
+// obsolete returns the backups before the keep newest full ones. The newest comes first, so that an interrupted deletion leaves no increment
+// without its base. With keep 0, nothing is obsolete.
+func obsolete(entries []entry, keep int) []entry {
+	for at, e := range slices.Backward(entries) {
+		if e.complete() && e.index.Parent == "" {
+			if keep--; keep == 0 {
+				old := slices.Clone(entries[:at])
+				slices.Reverse(old)
+				return old
+			}
+		}
+	}
+	return nil
+}
+
+// damageError names a file that is not as it was written.
+type damageError struct{ path, why string }
+
+func (e *damageError) Error() string { return e.path + " " + e.why }

@@ -1,0 +1,149 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+)
+
+// Summary describes a backup.
+type Summary struct {
+	Number int `json:"backup"`
+	// State is complete, unfinished or damaged. A backup is damaged if any file that it needs is, even one of an earlier backup.
+	State string `json:"state"`
+	// Kind is full, incremental or diverged. It and the rest are missing if the index can't be read.
+	Kind   string `json:"kind,omitempty"`
+	Bucket string `json:"bucket,omitempty"`
+	// Node is the node whose diverged changes these are.
+	Node     string    `json:"node,omitempty"`
+	Started  time.Time `json:"started,omitzero"`
+	Finished time.Time `json:"finished,omitzero"`
+	// Changes counts versions and deletions in the backup's own files, and Bytes is the size of those files.
+	Changes int   `json:"changes"`
+	Bytes   int64 `json:"bytes"`
+	// RolledBack is how many vbuckets an incremental backup had to read in full.
+	RolledBack int      `json:"rolled_back"`
+	Problems   []string `json:"problems,omitempty"`
+}
+
+// States of a backup.
+const (
+	Complete   = "complete"
+	Unfinished = "unfinished"
+	Damaged    = "damaged"
+)
+
+func summaryOf(e entry) Summary {
+	s, x := Summary{Number: e.number, State: Complete}, e.index
+	if e.unfinished() {
+		s.State = Unfinished
+	}
+	switch {
+	case x == nil:
+		return s
+	case x.Node != "":
+		s.Kind = "diverged"
+	case x.Parent == "":
+		s.Kind = "full"
+	default:
+		s.Kind = "incremental"
+	}
+	s.Bucket, s.Node, s.Started, s.Finished = x.Bucket, x.Node, x.Started, x.Finished
+	for _, v := range x.VBuckets {
+		if v.Full && x.Parent != "" {
+			s.RolledBack++
+		}
+		for _, f := range v.Files {
+			s.Changes += f.Changes
+			s.Bytes += f.Bytes
+		}
+	}
+	return s
+}
+
+// examine returns the chain that ends with the last entry, and what is wrong with it or its files.
+func examine(entries []entry, check func(located) error) (c chain, problems []error) {
+	c, err := chainOf(entries)
+	if err != nil {
+		return nil, []error{err}
+	}
+	for vb := range c.newest().index.VBuckets {
+		for _, f := range c.files(vb) {
+			if err := check(f); err != nil {
+				problems = append(problems, err)
+			}
+		}
+	}
+	return c, problems
+}
+
+// List describes the backups in a folder, the oldest first. It notices files that are missing or have the wrong size, but doesn't read them.
+func List(ctx context.Context, folder string) ([]Summary, error) {
+	return list(ctx, folder, checkSize, nil)
+}
+
+// Check is like [List], but also compares every file with its checksum.
+func Check(ctx context.Context, folder string, progress Progress) ([]Summary, error) {
+	return list(ctx, folder, checkContent, progress)
+}
+
+func list(ctx context.Context, folder string, check func(located) error, progress Progress) ([]Summary, error) {
+	entries, err := scanSome(folder)
+	if err != nil {
+		return nil, err
+	}
+	var files []located
+	for _, e := range entries {
+		for vb := 0; e.complete() && vb < len(e.index.VBuckets); vb++ {
+			files = append(files, chain{e}.files(vb)...)
+		}
+	}
+	verdicts, err := checkAll(ctx, files, check, progress)
+	if err != nil {
+		return nil, err
+	}
+	summaries := make([]Summary, len(entries))
+	for at, e := range entries {
+		s := summaryOf(e)
+		// Going through the files of every chain takes long in a folder with many increments, so it is only done if something is wrong.
+		if !e.unfinished() && (len(verdicts) > 0 || isBroken(entries[:at+1])) {
+			_, problems := examine(entries[:at+1], func(f located) error { return verdicts[f.path] })
+			for _, problem := range problems {
+				s.State, s.Problems = Damaged, append(s.Problems, problem.Error())
+			}
+		}
+		summaries[at] = s
+	}
+	return summaries, nil
+}
+
+func isBroken(entries []entry) bool {
+	_, err := chainOf(entries)
+	return err != nil
+}
+
+// scanSome is [scan] for a folder that must have backups.
+func scanSome(folder string) ([]entry, error) {
+	entries, err := scan(folder)
+	if err == nil && len(entries) == 0 {
+		err = fmt.Errorf("%s has no backups", folder)
+	}
+	return entries, err
+}
+
+// checkAll returns what is wrong with files, by path.
+func checkAll(ctx context.Context, files []located, check func(located) error, progress Progress) (map[string]error, error) {
+	var mu sync.Mutex
+	verdicts := map[string]error{}
+	job := func(_ context.Context, f located) error {
+		if err := check(f); err != nil {
+			mu.Lock()
+			defer mu.Unlock()
+			verdicts[f.path] = err
+		}
+		return nil
+	}
+	err := inParallel(ctx, progress, "checking files", files, func() func(context.Context, located) error { return job })
+	return verdicts, err
+}

@@ -1,0 +1,340 @@
+package backup
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
+	"github.com/shearpin/shearpin/rebalance/internal/route"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+const (
+	// A worker sends its writes once it has batchWrites of them, or batchBytes.
+	batchWrites = 512
+	batchBytes  = 1 << 20
+	// maxChain is the number of copies of a vbucket with three replicas.
+	maxChain = 4
+)
+
+// Restored counts the keys of a backup by what a restore has done about them.
+type Restored struct {
+	// Backup is the number of the backup; 0 if the restore has not begun.
+	Backup   int   `json:"backup"`
+	Restored int64 `json:"restored"`
+	// Removed are documents that were deleted from the bucket, because of [Policy].Delete.
+	Removed int64   `json:"removed"`
+	Skipped Skipped `json:"skipped"`
+	// Collections are those that the restore has created.
+	Collections []string `json:"created_collections,omitempty"`
+}
+
+// Skipped counts the keys that a restore has not written, by reason.
+type Skipped struct {
+	// Exists includes documents whose write had to be repeated because its answer was lost.
+	Exists  int64 `json:"exists"`
+	Expired int64 `json:"expired"`
+	// Deleted and Dropped mean that the document or its collection was gone by the time of the backup.
+	Deleted    int64 `json:"deleted"`
+	Dropped    int64 `json:"dropped"`
+	Unselected int64 `json:"not_selected"`
+	// TooBig are larger than the bucket allows. They make the restore fail at the end.
+	TooBig int64 `json:"too_big"`
+}
+
+// Restore writes the final version of each document as of a backup into a bucket. It succeeds only once all copies in the map have these
+// documents on disk. It can be repeated after an error; the counts then say how far it got.
+func Restore(ctx context.Context, from Source, to Access, policy Policy, progress Progress) (done Restored, err error) {
+	b, err := connect(ctx, to)
+	if err != nil {
+		return done, err
+	}
+	defer b.routes.Close()
+	s, err := from.open(ctx, progress)
+	if err != nil {
+		return done, err
+	}
+	r := &restoration{source: s, bucket: b, policy: policy, receipts: map[uint16]*receipt{}}
+	if done.Collections, err = r.mapCollections(ctx); err != nil {
+		return done, err
+	}
+	err = inParallel(ctx, progress, "restoring vbuckets", s.vbuckets, func() func(context.Context, sourceVBucket) error {
+		reader := new(changeReader)
+		return func(ctx context.Context, v sourceVBucket) error { return r.restore(ctx, reader, v.files) }
+	})
+	if err == nil {
+		err = r.confirm(ctx, progress)
+	}
+	count := func(o outcome) int64 { return r.counts[o].Load() }
+	done.Backup, done.Restored, done.Removed = s.number, count(restored), count(removed)
+	done.Skipped = Skipped{
+		Exists: count(exists), Expired: count(expired), Deleted: count(deleted), Dropped: count(dropped), Unselected: count(unselected),
+		TooBig: count(tooBig),
+	}
+	if key := r.tooBig.Load(); key != nil && err == nil {
+		err = fmt.Errorf("documents are too big for the bucket, such as %q", *key)
+	}
+	return done, errors.Join(err, s.skipped())
+}
+
+// restoration is a restore in progress.
+type restoration struct {
+	source *source
+	bucket *bucket
+	policy Policy
+	// collections has the bucket's id for each selected id of the backup.
+	collections map[uint32]uint32
+	counts      [outcomes]atomic.Int64
+	tooBig      atomic.Pointer[[]byte]
+
+	mu sync.Mutex
+	// receipts has the vbuckets that requests were sent to.
+	receipts map[uint16]*receipt
+}
+
+// mapCollections finds the selected collections in the bucket by name, and creates those that are missing.
+func (r *restoration) mapCollections(ctx context.Context) (created []string, err error) {
+	err = r.bucket.retry(ctx, func(m *route.Map) (int, error) {
+		newest, silent := r.bucket.manifest(ctx, m)
+		if newest.Text == nil {
+			return 1, silent
+		}
+		missing, err := r.match(newest.Text)
+		if err != nil || len(missing) == 0 {
+			return 1, err
+		}
+		if silent != nil { // that node may have a newer manifest
+			return 1, silent
+		}
+		text, err := mgmt.CopyCollections(newest.Text, r.source.index.Manifest, missing)
+		if err != nil {
+			return 1, permanent{err}
+		}
+		for _, addr := range actives(m) {
+			refused := r.bucket.routes.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) error {
+				return node.SetManifest(ctx, kv.Manifest{Text: text})
+			})
+			if errors.Is(refused, mcbp.StatusNoAccess) {
+				return 1, fmt.Errorf("this user may not create %s; create what is missing first, or restore only other collections: %w",
+					strings.Join(missing, ", "), mcbp.StatusNoAccess)
+			}
+			if refused != nil { // if other nodes have it by now, the manager passes it on
+				return 1, refused
+			}
+			created = missing
+		}
+		_, err = r.match(text)
+		return 0, err
+	})
+	if err != nil {
+		return created, fmt.Errorf("collections: %w", err)
+	}
+	return created, nil
+}
+
+// match sets the ids of the collections from the bucket's manifest, and returns the names that it lacks.
+func (r *restoration) match(manifest []byte) (missing []string, err error) {
+	names, err := mgmt.CollectionNames(manifest)
+	if err != nil {
+		return nil, permanent{err}
+	}
+	ids := map[string]uint32{}
+	for id, name := range names {
+		ids[name] = id
+	}
+	r.collections = map[uint32]uint32{}
+	for old, name := range r.source.selected {
+		id, found := ids[name]
+		if r.collections[old] = id; !found {
+			missing = append(missing, name)
+		}
+	}
+	slices.Sort(missing)
+	return missing, nil
+}
+
+// restore writes one vbucket of the backup, whose keys may belong to any vbuckets of the bucket.
+func (r *restoration) restore(ctx context.Context, reader *changeReader, files []located) error {
+	batch, size, now := make([]*write, 0, batchWrites), 0, time.Now()
+	flush := func() error {
+		err := r.bucket.pace(ctx, size)
+		if err == nil {
+			err = r.send(ctx, batch)
+		}
+		clear(batch)
+		batch, size, now = batch[:0], 0, time.Now()
+		return err
+	}
+	err := reader.finalVersions(files, func(c change) error {
+		step, skipped := r.policy.firstStep(c, now)
+		if skipped = cmp.Or(r.source.skips(c), skipped); skipped != undecided {
+			r.counts[skipped].Add(1)
+			return context.Cause(ctx)
+		}
+		w := &write{change: c, step: step, vb: vbmap.VBucketOf(string(c.key), r.bucket.identity.vbuckets)}
+		w.key, w.value = append(mcbp.AppendCollectionID(make([]byte, 0, 5+len(c.key)), r.collections[c.collection]), c.key...), bytes.Clone(c.value)
+		batch, size = append(batch, w), size+len(w.key)+len(w.value)
+		if len(batch) < batchWrites && size < batchBytes {
+			return nil
+		}
+		return flush()
+	})
+	if err != nil || len(batch) == 0 {
+		return err
+	}
+	return flush()
+}
+
+// send takes writes through their steps until each has an outcome. A request without an answer is sent again.
+func (r *restoration) send(ctx context.Context, open []*write) error {
+	return r.bucket.retry(ctx, func(m *route.Map) (int, error) {
+		if err := r.openReceipts(ctx, m, open); err != nil {
+			return len(open), err
+		}
+		var reason error
+		for _, step := range steps {
+			var sent []*write
+			var requests []mcbp.Packet
+			open = slices.DeleteFunc(open, func(w *write) bool {
+				if w.step == step {
+					sent, requests = append(sent, w), append(requests, w.request())
+				}
+				return w.step == step
+			})
+			answers, silent := r.bucket.routes.Send(ctx, m, 0, requests)
+			for at, w := range sent {
+				result, err := undecided, silent
+				if answers[at] != nil {
+					result, err = w.answered(answers[at])
+				}
+				if result == undecided {
+					open = append(open, w)
+				}
+				if err = r.note(w, result, err); errors.As(err, new(permanent)) {
+					return len(open), err
+				}
+				reason = cmp.Or(err, reason)
+			}
+		}
+		if len(open) == 0 {
+			return 0, nil
+		}
+		return len(open), reason
+	})
+}
+
+// note counts an outcome, and adds the document's key to an error.
+func (r *restoration) note(w *write, result outcome, err error) error {
+	r.counts[result].Add(1)
+	if err == nil && result != tooBig {
+		return nil
+	}
+	_, key, _ := mcbp.SplitCollection(w.key) // restore has put the id there
+	if err != nil {
+		return fmt.Errorf("document %q: %w", key, err)
+	}
+	r.tooBig.Store(&key)
+	return nil
+}
+
+// openReceipts notes the history of each vbucket before the first write to it.
+func (r *restoration) openReceipts(ctx context.Context, m *route.Map, writes []*write) error {
+	unknown := map[uint16]mcbp.Packet{}
+	r.mu.Lock()
+	for _, w := range writes {
+		if r.receipts[w.vb] == nil {
+			unknown[w.vb] = mcbp.Packet{Opcode: mcbp.OpGetFailoverLog, VBucket: w.vb}
+		}
+	}
+	r.mu.Unlock()
+	requests := slices.Collect(maps.Values(unknown))
+	answers, err := r.bucket.routes.Send(ctx, m, 0, requests)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for at, answer := range answers {
+		vb := requests[at].VBucket
+		if answer == nil || r.receipts[vb] != nil {
+			continue
+		}
+		if log, _ := mcbp.ParseFailoverLog(answer.Value()); answer.Status() == mcbp.StatusSuccess && len(log) > 0 {
+			r.receipts[vb] = &receipt{vb: vb, uuid: log[0].UUID}
+		} else {
+			err = fmt.Errorf("no failover log of vbucket %d: %w", vb, answer.Status())
+		}
+	}
+	return err
+}
+
+// confirm waits until every copy of the vbuckets that were written has stored the writes.
+func (r *restoration) confirm(ctx context.Context, progress Progress) error {
+	open, report := slices.Collect(maps.Values(r.receipts)), func(int) {}
+	if len(open) == 0 {
+		return nil
+	}
+	if progress != nil {
+		task := progress("waiting for disks", len(open))
+		defer task.End()
+		report = task.Set
+	}
+	diskless, err := r.diskless(ctx, open[0].vb)
+	if err == nil {
+		err = r.bucket.retry(ctx, func(m *route.Map) (_ int, err error) {
+			open, err = r.observe(ctx, m, open, diskless)
+			report(len(r.receipts) - len(open))
+			return len(open), err
+		})
+	}
+	if err != nil {
+		return fmt.Errorf("waiting for replicas and disks: %w", err)
+	}
+	return nil
+}
+
+// observe asks all copies of some vbuckets once. It returns the vbuckets that have a copy which isn't ready, and one of the reasons.
+func (r *restoration) observe(ctx context.Context, m *route.Map, open []*receipt, diskless bool) (_ []*receipt, reason error) {
+	behind := map[*receipt]bool{}
+	for position := range maxChain {
+		asked := slices.DeleteFunc(slices.Clone(open), func(v *receipt) bool { return behind[v] || position > 0 && !m.Has(v.vb, position) })
+		requests := make([]mcbp.Packet, len(asked))
+		for at, v := range asked {
+			requests[at] = v.request()
+		}
+		answers, silent := r.bucket.routes.Send(ctx, m, position, requests)
+		for at, v := range asked {
+			err := silent
+			if answers[at] != nil {
+				err = v.observed(answers[at], position == 0, diskless)
+			}
+			if errors.As(err, new(permanent)) {
+				return open, err
+			}
+			behind[v], reason = err != nil, cmp.Or(err, reason)
+		}
+	}
+	return slices.DeleteFunc(open, func(v *receipt) bool { return !behind[v] }), reason
+}
+
+// diskless asks the active of a vbucket whether the bucket is ephemeral.
+func (r *restoration) diskless(ctx context.Context, vb uint16) (ephemeral bool, err error) {
+	err = r.bucket.retry(ctx, func(m *route.Map) (int, error) {
+		addr, ok := m.Active(vb)
+		if !ok {
+			return 1, fmt.Errorf("vbucket %d has no active", vb)
+		}
+		return 1, r.bucket.routes.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) error {
+			return node.Stats(ctx, "config", func(key, value string) { ephemeral = ephemeral || key == "ep_bucket_type" && value == "ephemeral" })
+		})
+	})
+	return ephemeral, err
+}

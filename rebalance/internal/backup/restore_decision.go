@@ -1,0 +1,241 @@
+package backup
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+)
+
+// change is a version of a document, or its deletion. Key and value alias a frame.
+type change struct {
+	collection      uint32
+	key, value      []byte
+	datatype        mcbp.Datatype
+	seqno, rev, cas uint64
+	flags           uint32
+	deleted         bool
+	// expiry and deleteTime are Unix times, or 0.
+	expiry, deleteTime uint32
+}
+
+func parseChange(f mcbp.Frame) (c change, err error) {
+	if f.Opcode() == mcbp.OpDCPMutation {
+		var m mcbp.Mutation
+		m, err = mcbp.ParseMutation(f)
+		c = change{value: m.Value, datatype: m.Datatype, seqno: m.BySeqno, rev: m.RevSeqno, cas: m.CAS, flags: m.Flags, expiry: m.Expiration}
+	} else {
+		var m mcbp.Deletion
+		m, err = mcbp.ParseDeletion(f)
+		c = change{value: m.Value, datatype: m.Datatype, seqno: m.BySeqno, rev: m.RevSeqno, cas: m.CAS, deleted: true, deleteTime: m.DeleteTime}
+	}
+	if err == nil {
+		c.collection, c.key, err = mcbp.SplitCollection(f.Key())
+	}
+	return c, err
+}
+
+// keysPerPass bounds the memory for finding final versions.
+const keysPerPass = 200_000
+
+// finalVersions yields the last change of each key of a vbucket. replay must yield the same changes each time, the oldest first; count is
+// their number. The keys are divided by hash into as many passes as it takes to remember only about perPass of them at a time.
+func finalVersions(replay func(each func(mcbp.Frame) error) error, count, perPass int, yield func(mcbp.Frame) error) error {
+	type hash [16]byte // too long for two keys to share one, and of fixed size
+	last := make(map[hash]int, min(count, perPass))
+	passes := uint64((count + perPass - 1) / perPass)
+	for pass := range passes {
+		clear(last)
+		for _, second := range []bool{false, true} {
+			at := 0
+			err := replay(func(f mcbp.Frame) error {
+				at++
+				sum := sha256.Sum256(f.Key())
+				switch key := hash(sum[:]); {
+				case binary.BigEndian.Uint64(sum[:])%passes != pass:
+				case !second:
+					last[key] = at
+				case last[key] == at:
+					return yield(f)
+				}
+				return nil
+			})
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// outcome is what a restore has done about a key.
+type outcome uint8
+
+const (
+	undecided outcome = iota
+	restored
+	removed
+	exists
+	expired
+	deleted
+	dropped
+	unselected
+	tooBig
+	outcomes
+)
+
+// Policy says what a restore may do to the documents that a bucket has. By default it leaves them alone.
+type Policy struct {
+	// Overwrite replaces them by the backup's versions.
+	Overwrite bool
+	// Delete deletes those that the backup has as deleted.
+	Delete bool
+}
+
+// firstStep returns the first request for a key's final version, or why there is none.
+func (p Policy) firstStep(c change, now time.Time) (mcbp.Opcode, outcome) {
+	switch {
+	case c.deleted && p.Delete:
+		return mcbp.OpDelete, undecided
+	case c.deleted:
+		return 0, deleted
+	case c.expiry != 0 && int64(c.expiry) <= now.Unix():
+		return 0, expired
+	case p.Overwrite:
+		return opSetWithMeta, undecided
+	}
+	return opAddWithMeta, undecided
+}
+
+// write is a change on its way into a bucket. Its key begins with the id of the collection there.
+//
+// To write a key only if it doesn't exist, ADD_WITH_META is sent with conflict resolution. Without that, an engine with full eviction would not
+// look on its disk, and overwrite an evicted document. But with it, a deletion wins because it has more revisions. So after a refusal, GET_META
+// asks what is there, and a deletion or an expired document is replaced on the condition that its CAS is still the same.
+type write struct {
+	change
+	vb   uint16
+	step mcbp.Opcode
+	// replaces is the CAS of the deletion to replace, or 0.
+	replaces uint64
+}
+
+const (
+	opSetWithMeta mcbp.Opcode = 0xa2
+	opAddWithMeta mcbp.Opcode = 0xa4
+)
+
+// steps are in the order in which a write can take them.
+var steps = []mcbp.Opcode{opAddWithMeta, mcbp.OpGetMeta, opSetWithMeta, mcbp.OpDelete}
+
+const (
+	// newCASWithoutResolution are the options of SET_WITH_META.
+	newCASWithoutResolution = 0x0c
+	// casOffset makes the CAS differ from the old one where the engine can't be asked for a new one, so that clients that still hold the old one
+	// fail. It adds half the range of the CAS's logical counter, which is about 33 µs.
+	casOffset = 1 << 15
+)
+
+func (w *write) request() mcbp.Packet {
+	p := mcbp.Packet{Opcode: w.step, VBucket: w.vb, Key: w.key}
+	if w.step == mcbp.OpGetMeta || w.step == mcbp.OpDelete {
+		return p
+	}
+	x := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(make([]byte, 0, 28), w.flags), w.expiry)
+	x = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(x, w.rev), w.cas+casOffset)
+	if w.step == opSetWithMeta {
+		x, p.CAS = binary.BigEndian.AppendUint32(x, newCASWithoutResolution), w.replaces
+	}
+	p.Extras, p.Value, p.Datatype = x, w.value, w.datatype
+	return p
+}
+
+// answered takes the answer to the write's request. If the outcome is undecided, the write has another request, and the error says why.
+func (w *write) answered(f mcbp.Frame) (outcome, error) {
+	status := f.Status()
+	switch x := f.Extras(); {
+	case status == mcbp.StatusSuccess && w.step == mcbp.OpDelete:
+		return removed, nil
+	case status == mcbp.StatusSuccess && w.step != mcbp.OpGetMeta:
+		return restored, nil
+	case status == mcbp.StatusSuccess && len(x) < 20:
+		return undecided, permanent{fmt.Errorf("malformed answer: %v", f)}
+	case status == mcbp.StatusSuccess && binary.BigEndian.Uint32(x) == 0:
+		return exists, nil
+	case status == mcbp.StatusSuccess:
+		w.step, w.replaces, w.rev = opSetWithMeta, f.CAS(), max(w.rev, binary.BigEndian.Uint64(x[12:])+1)
+		return undecided, nil
+	case status == mcbp.StatusTooBig:
+		return tooBig, nil
+	case status == mcbp.StatusKeyNotFound && w.step == mcbp.OpDelete:
+		return deleted, nil
+	case status == mcbp.StatusKeyExists && w.step == opAddWithMeta:
+		w.step = mcbp.OpGetMeta
+	case (status == mcbp.StatusKeyExists || status == mcbp.StatusKeyNotFound) && (w.step == mcbp.OpGetMeta || w.replaces != 0):
+		w.step, w.replaces = opAddWithMeta, 0 // the key has changed since the last answer
+	case !passes(status):
+		return undecided, permanent{fmt.Errorf("%v refused: %w", w.step, status)}
+	}
+	return undecided, status
+}
+
+// passes reports whether a refusal may end by itself, or with a new map.
+func passes(status mcbp.Status) bool {
+	switch status {
+	case mcbp.StatusNotMyVBucket, mcbp.StatusNoBucket, mcbp.StatusConfigOnly, mcbp.StatusLocked, mcbp.StatusUnknownCollection:
+		return true
+	}
+	return status.Temporary()
+}
+
+// permanent is an error that a retry would not change.
+type permanent struct{ error }
+
+func (p permanent) Unwrap() error { return p.error }
+
+// receipt tracks whether the copies of a vbucket have what a restore has written there, or found there: an earlier restore may have written
+// that just before it was killed.
+type receipt struct {
+	vb uint16
+	// uuid is that of the vbucket's history before the first write.
+	uuid uint64
+	// goal is the active's seqno after the last write, once known is set.
+	goal  uint64
+	known bool
+}
+
+var errFailedOver = errors.New("was failed over, flushed or restarted during the restore, and may have lost restored documents; repeat the restore")
+
+func (r *receipt) request() mcbp.Packet {
+	return mcbp.Packet{Opcode: mcbp.OpObserveSeqno, VBucket: r.vb, Value: binary.BigEndian.AppendUint64(nil, r.uuid)}
+}
+
+// observed takes a copy's answer to the request, the active's first. It returns nil if that copy has everything on its disk, or in memory if
+// the bucket has no disk.
+func (r *receipt) observed(f mcbp.Frame, active, diskless bool) error {
+	const uuidAt, persistedAt, highAt, length = 3, 11, 19, 27
+	v, status := f.Value(), f.Status()
+	sameHistory := status == mcbp.StatusSuccess && len(v) >= length && binary.BigEndian.Uint64(v[uuidAt:]) == r.uuid
+	switch {
+	case status != mcbp.StatusSuccess && status != mcbp.StatusKeyNotFound: // which means that the copy doesn't know the UUID
+		return fmt.Errorf("vbucket %d: %w", r.vb, status)
+	case !sameHistory && active:
+		return permanent{fmt.Errorf("vbucket %d %w", r.vb, errFailedOver)}
+	case !sameHistory, !active && !r.known:
+		return fmt.Errorf("a replica of vbucket %d is not in sync with its active", r.vb)
+	}
+	has, high := binary.BigEndian.Uint64(v[persistedAt:]), binary.BigEndian.Uint64(v[highAt:])
+	if !r.known {
+		r.goal, r.known = high, true
+	}
+	if diskless {
+		has = high
+	}
+	if has < r.goal {
+		return fmt.Errorf("a copy of vbucket %d has only stored %d of %d changes", r.vb, has, r.goal)
+	}
+	return nil
+}

@@ -1,0 +1,135 @@
+//go:build long
+
+package backup
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/actors/actortest"
+)
+
+func TestARestoreSucceedsOnlyOnceTheReplicasHaveIt(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.put(0, 30, 16)
+		w.create(Schedule{})
+		restore := func() (err error) {
+			to := w.access("copy")
+			to.Timeout = 10 * time.Second
+			_, err = Restore(w.Context(), Source{Folder: w.folder}, to, Policy{}, nil)
+			return err
+		}
+		w.network.Stall("manager", addrOf("n1"), true) // replication passes through the manager
+		require.ErrorContains(w, restore(), "waiting for replicas and disks: gave up")
+		require.ErrorContains(w, restore(), "waiting for replicas and disks: gave up", "all documents exist, but on one node only")
+
+		wait := background(restore)
+		actortest.Elapse(time.Second)
+		w.nodes["n1"].Kill()
+		w.network.Reset("manager", addrOf("n1"))
+		w.network.Stall("manager", addrOf("n1"), false)
+		w.failOver("n1")
+		require.ErrorIs(w, wait(), errFailedOver)
+		require.NotEqual(w, w.model, w.contents("copy"))
+		require.NoError(w, restore())
+		assert.Equal(w, w.model, w.contents("copy"))
+	})
+}
+
+func TestARestoreWaitsForMemoryAndFollowsARebalance(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.put(0, 60, 16<<10)
+		w.create(Schedule{})
+		setQuota := func(bytes int64) {
+			for _, node := range w.nodes {
+				require.NoError(w, node.SetQuota("copy", bytes))
+			}
+		}
+		setQuota(200 << 10)
+		to := w.access("copy")
+		to.Rate = 32 << 10
+		wait := background(func() error {
+			_, err := Restore(w.Context(), Source{Folder: w.folder}, to, Policy{}, nil)
+			return err
+		})
+		actortest.Elapse(20 * time.Second)
+		require.NotEqual(w, w.model, w.contents("copy"))
+		setQuota(256 << 20)
+		w.rebalance("n0", "n2")
+		require.NoError(w, wait())
+		assert.Equal(w, w.model, w.contents("copy"))
+	})
+}
+
+func TestDamageIsNamedAndNothingIsRestoredFromIt(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.put(0, 60, 16)
+		w.create(Schedule{})
+		w.put(0, 30, 16)
+		w.create(Schedule{})
+		other := w.folder
+		w.folder += "2"
+		w.create(Schedule{})
+		w.put(0, 30, 16)
+		w.create(Schedule{})
+		whole := w.folder
+
+		edit := func(change func([]byte) []byte) func(string) error {
+			return func(path string) error {
+				text, err := os.ReadFile(path)
+				require.NoError(w, err)
+				return os.WriteFile(path, change(text), 0o600)
+			}
+		}
+		for name, damage := range map[string]func(path string) error{
+			"a flipped bit": edit(func(text []byte) []byte { text[len(text)/2] ^= 1; return text }),
+			"cut off":       edit(func(text []byte) []byte { return text[:len(text)-2] }),
+			"empty":         edit(func([]byte) []byte { return nil }),
+			"missing":       os.Remove,
+			"of another folder": func(path string) error {
+				text, err := os.ReadFile(strings.Replace(path, w.folder, other, 1))
+				require.NoError(w, err)
+				return os.WriteFile(path, text, 0o600)
+			},
+		} {
+			for _, file := range []string{"000001/2.0.zst", "000002/2.0.zst", "000001/index.json", "000002/index.json"} {
+				w.folder = filepath.Join(w.TempDir(), "damaged")
+				require.NoError(w, os.CopyFS(w.folder, os.DirFS(whole)))
+				require.NoError(w, damage(filepath.Join(w.folder, file)))
+				named := filepath.Join(w.folder, file)
+				if name == "of another folder" && strings.HasSuffix(file, indexName) {
+					named = filepath.Join(w.folder, "000001") // either of the two may be the foreign one
+				}
+				_, err := Restore(w.Context(), Source{Folder: w.folder}, w.access("copy"), Policy{}, nil)
+				require.ErrorContains(w, err, named, name)
+				require.Equal(w, "2 damaged", w.states()[1], name, file)
+			}
+		}
+		for _, value := range w.contents("copy") {
+			require.Empty(w, value)
+		}
+
+		w.folder = whole
+		require.NoError(w, os.Remove(filepath.Join(whole, "000002/2.0.zst")))
+		assert.Equal(w, []string{"1 complete", "2 damaged"}, w.states())
+		_, err := Restore(w.Context(), Source{Folder: whole, SkipDamaged: true}, w.access("copy"), Policy{}, nil)
+		require.ErrorContains(w, err, "2.0.zst is missing")
+		m, err := w.clients["orders"].Map(w.Context())
+		require.NoError(w, err)
+		for key, value := range w.contents("copy") {
+			assert.Equal(w, map[bool]string{true: w.model[key]}[m.VBucketOf(key) != 2], value, "no older version of %s", key)
+		}
+		made := w.create(Schedule{})
+		assert.Equal(w, "full", made.Kind)
+		assert.Contains(w, made.Damage, "2.0.zst is missing")
+
+		require.NoError(w, os.RemoveAll(filepath.Join(other, "000001")))
+		require.ErrorContains(w, Show(w.Context(), Source{Folder: other}, nil), "000001 is missing")
+	})
+}

@@ -1,0 +1,129 @@
+package backup
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
+)
+
+// Source says which documents to show or restore.
+type Source struct {
+	Folder string
+	// Backup is the number of a backup; 0 means the newest that isn't unfinished.
+	Backup int
+	// Collections are names such as shop.orders; none means all.
+	Collections []string
+	// A document must have one of the Keys or begin with one of the Prefixes, unless both are empty.
+	Keys     map[string]bool
+	Prefixes []string
+	// SkipDamaged leaves out the vbuckets that have a damaged file, instead of refusing to begin. The result is still an error.
+	SkipDamaged bool
+}
+
+// source is a backup whose files have been checked.
+type source struct {
+	Source
+	entry
+	// vbuckets are those that have files, all of them whole. damage names the files of the others.
+	vbuckets []sourceVBucket
+	damage   error
+	// names has the collections that existed at the end of the backup, and selected those to use, by id.
+	names, selected map[uint32]string
+}
+
+type sourceVBucket struct {
+	vb    int
+	files []located
+}
+
+// maxNamed is how many damaged files an error names.
+const maxNamed = 10
+
+func (from Source) open(ctx context.Context, progress Progress) (*source, error) {
+	c, err := from.chain()
+	if err != nil {
+		return nil, err
+	}
+	s := &source{Source: from, entry: c.newest()}
+	if s.names, err = mgmt.CollectionNames(s.index.Manifest); err != nil {
+		return nil, fmt.Errorf("the collections manifest of backup %d: %w", s.number, err)
+	}
+	for _, name := range from.Collections {
+		if !slices.Contains(slices.Collect(maps.Values(s.names)), name) {
+			return nil, fmt.Errorf("backup %d has no collection %q", s.number, name)
+		}
+	}
+	s.selected = maps.Clone(s.names)
+	maps.DeleteFunc(s.selected, func(_ uint32, name string) bool {
+		return len(from.Collections) > 0 && !slices.Contains(from.Collections, name)
+	})
+	var files []located
+	for vb := range s.index.VBuckets {
+		files = append(files, c.files(vb)...)
+	}
+	verdicts, err := checkAll(ctx, files, checkContent, progress)
+	if err != nil {
+		return nil, err
+	}
+	for vb := range s.index.VBuckets {
+		if files := c.files(vb); len(files) > 0 && !slices.ContainsFunc(files, func(f located) bool { return verdicts[f.path] != nil }) {
+			s.vbuckets = append(s.vbuckets, sourceVBucket{vb, files})
+		}
+	}
+	for at, path := range slices.Sorted(maps.Keys(verdicts)) {
+		if at == maxNamed {
+			s.damage = errors.Join(s.damage, fmt.Errorf("and %d more files", len(verdicts)-at))
+			break
+		}
+		s.damage = errors.Join(s.damage, verdicts[path])
+	}
+	if s.damage != nil && !from.SkipDamaged {
+		return nil, s.damage
+	}
+	return s, nil
+}
+
+func (from Source) chain() (chain, error) {
+	entries, err := scanSome(from.Folder)
+	if err != nil {
+		return nil, err
+	}
+	for at, e := range slices.Backward(entries) {
+		switch {
+		case e.number == from.Backup && e.unfinished():
+			return nil, fmt.Errorf("backup %d is unfinished", e.number)
+		case e.number == from.Backup, from.Backup == 0 && !e.unfinished():
+			return chainOf(entries[:at+1])
+		}
+	}
+	if from.Backup == 0 {
+		return nil, fmt.Errorf("%s has no complete backup", from.Folder)
+	}
+	return nil, fmt.Errorf("%s has no backup %d", from.Folder, from.Backup)
+}
+
+// skips says why a change is left out, or returns undecided.
+func (s *source) skips(c change) outcome {
+	hasPrefix := func(prefix string) bool { return bytes.HasPrefix(c.key, []byte(prefix)) }
+	switch {
+	case s.names[c.collection] == "":
+		return dropped
+	case s.selected[c.collection] == "",
+		len(s.Keys)+len(s.Prefixes) > 0 && !s.Keys[string(c.key)] && !slices.ContainsFunc(s.Prefixes, hasPrefix):
+		return unselected
+	}
+	return undecided
+}
+
+// skipped is the error for the vbuckets that were left out, if any were.
+func (s *source) skipped() error {
+	if s.damage == nil {
+		return nil
+	}
+	return fmt.Errorf("the vbuckets of these files were left out:\n%w", s.damage)
+}
