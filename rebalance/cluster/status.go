@@ -109,12 +109,12 @@ type MapSummary struct {
 	// Lost counts the vbuckets without an active, Short those with too few replicas.
 	Lost  int `json:"lost"`
 	Short int `json:"short"`
-	// Dead counts the vbuckets that clients can't use although the active's node is up: the copy there is dead until a node that is down
-	// returns or is failed over.
+	// Dead counts the vbuckets that clients can't use although the active's node is up: the copy there isn't active, usually until a node
+	// that is down returns or is failed over.
 	Dead int `json:"dead,omitempty"`
 	// NotDurable counts the vbuckets whose active works but can't take durable writes, because less than a majority of their chain is up.
 	NotDurable int `json:"not_durable,omitempty"`
-	// OutOfSync counts the vbuckets with a replica that is up, but may lack acknowledged changes. The copies are polled every 2 s.
+	// OutOfSync counts the vbuckets with a replica that is up, but may lack acknowledged changes or keeps durable writes waiting. The copies are polled every 2 s.
 	OutOfSync int `json:"out_of_sync,omitempty"`
 	// Moving counts the vbuckets that the current rebalance still has to move. If no rebalance is running, it counts those that a rebalance of all
 	// nodes would move. It is 0 while Planning is set, because the number is still being computed.

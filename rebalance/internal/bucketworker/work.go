@@ -319,7 +319,7 @@ func (a *worker) query(ctx context.Context, items bool) (any, error) {
 	for vb, info := range infos {
 		is := workercmd.Copy{
 			State: info.State, Topology: info.Topology, HighSeqno: info.HighSeqno, Complete: info.CompleteSeqno,
-			HighPrepared: info.HighPreparedSeqno, Visible: info.VisibleSeqno, Persisted: info.PersistedSeqno,
+			HighPrepared: info.HighPreparedSeqno, Completed: info.HighCompletedSeqno, Visible: info.VisibleSeqno, Persisted: info.PersistedSeqno,
 			UUID: info.UUID, Items: info.NumItems,
 		}
 		if is.State == mcbp.VBucketReplica {

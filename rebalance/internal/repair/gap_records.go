@@ -228,13 +228,14 @@ func (r *Repairer) Moved(ctx context.Context, bucket string, vb uint16, chain vb
 type Safety struct {
 	// Losses may be missing from all copies, oldest first.
 	Losses []cluster.PossibleLoss
-	// OutOfSync counts the vbuckets with a replica that is not in sync or has missed the last poll, and Lag the changes that replicas had yet to receive.
+	// OutOfSync counts the vbuckets with a replica that is not in sync, has missed the last poll, or keeps a durable write waiting. Lag counts
+	// the changes that replicas had yet to receive.
 	OutOfSync int
 	Lag       uint64
-	// Dead counts the vbuckets whose active is on a node that is up, but is dead or missing there. NotDurable counts the others whose active is
+	// Dead counts the vbuckets whose active is on a node that is up, but is not active there. NotDurable counts the others whose active is
 	// up, and that can't take durable writes.
 	Dead, NotDurable int
-	// Lagging is one of the streams whose replica has been behind for [lagsLong], or nil.
+	// Lagging is one of the streams whose replica has been behind for [lagsLong] or keeps a durable write waiting, or nil.
 	Lagging *vbmap.Stream
 }
 
@@ -251,17 +252,21 @@ func (r *Repairer) Safety(ctx context.Context, doc store.BucketDoc, up func(node
 			}
 			vb, replicas := uint16(i), keep(chain.Replicas(), up)
 			gaps := g.of.at(vb, replicas)
-			if len(gaps) > 0 || slices.ContainsFunc(replicas, func(node string) bool { return g.lags.missedPoll(node, chain.Active()) }) {
-				s.OutOfSync++
-			}
+			stuck := false
 			if g.dead(vb, chain.Active()) {
 				s.Dead++
 			} else if !durable(topologyOf(chain, func(node string) bool { return !up(node) || gaps[node].Fenced })) {
 				s.NotDurable++
+			} else {
+				stuck = g.actives[copyKey{vb, chain.Active()}].stuck
+			}
+			if slices.ContainsFunc(replicas, func(node string) bool { return len(gaps) > 0 || stuck || g.lags.missedPoll(node, chain.Active()) }) {
+				s.OutOfSync++
 			}
 			high := g.lags.last(chain.Active())[vb].HighSeqno
 			for _, node := range replicas {
-				if gap, has := gaps[node]; has && !gap.Forgot && !gap.Fenced && r.now().Sub(gap.Since) >= lagsLong && s.Lagging == nil {
+				gap, has := gaps[node]
+				if s.Lagging == nil && (stuck && len(gaps) == 0 || has && !gap.Forgot && !gap.Fenced && r.now().Sub(gap.Since) >= lagsLong) {
 					s.Lagging = &vbmap.Stream{VB: i, Producer: chain.Active(), Consumer: node}
 				}
 				if is, seen := g.lags.last(node)[vb]; seen { // a move may have built it since

@@ -63,6 +63,8 @@ type Gaps struct {
 	pending    map[copyKey]pendingFence
 	// streamless are the replicas that had no stream when they were last watched.
 	streamless map[copyKey]bool
+	// actives are the copies that the map named as active when they were last watched.
+	actives map[copyKey]watchedActive
 	// confirmed is the most that each node can have confirmed, for nodes that have not answered since. Their agents report it
 	// only once.
 	confirmed map[string]workercmd.Confirmed

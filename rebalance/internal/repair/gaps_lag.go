@@ -183,13 +183,20 @@ func (l *gapLook) endOf(source, replica string) (end time.Time, judged bool) {
 	return end, judged
 }
 
-// dead reports whether the copy that should be active serves no clients: it was dead at the last two polls, or its data is gone. At a single poll,
-// a takeover may have been under way.
+// dead reports whether the copy that should be active serves no clients. A dead copy must have been seen twice, because a takeover may have
+// been under way.
 func (g *Gaps) dead(vb uint16, node string) bool {
 	marks := g.lags.marks[node]
 	n := len(marks)
-	return n > 1 && marks[n-1].copies[vb].State == mcbp.VBucketDead && marks[n-2].copies[vb].State == mcbp.VBucketDead ||
-		n > 0 && marks[n-1].copies[vb].State != mcbp.VBucketActive && g.of.state(copyKey{vb, node}) == forgot
+	if n == 0 || marks[n-1].copies == nil {
+		return false
+	}
+	state := marks[n-1].copies[vb].State
+	if state == mcbp.VBucketDead {
+		return n > 1 && marks[n-2].copies[vb].State == mcbp.VBucketDead
+	}
+	watched, named := g.actives[copyKey{vb, node}] // if not, the map is newer than the poll
+	return state != mcbp.VBucketActive && named && watched.state == state
 }
 
 // missedPoll reports whether a replica didn't answer the last poll that its active answered. It takes a second such poll to open a gap.

@@ -2,6 +2,7 @@ package repair
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
@@ -42,10 +43,14 @@ func (g *Gaps) watch(now time.Time, chains, latest vbmap.Map, answers map[string
 		}
 		g.used, g.noted, changed = true, now, true
 	}
-	l, streamless := &gapLook{last: g, now: now, answers: answers}, map[copyKey]bool{}
+	l, streamless, actives := &gapLook{last: g, now: now, answers: answers}, map[copyKey]bool{}, map[copyKey]watchedActive{}
 	for i, chain := range chains {
 		vb, source := uint16(i), chain.Active()
-		if !answers[source].Admits || answers[source].Copies[vb].State != mcbp.VBucketActive || !chain.Equal(latest[i]) {
+		if !answers[source].Admits || !chain.Equal(latest[i]) {
+			continue
+		}
+		active := l.watchActive(copyKey{vb, source})
+		if actives[copyKey{vb, source}] = active; active.state != mcbp.VBucketActive {
 			continue
 		}
 		for _, node := range chain.Replicas() {
@@ -59,8 +64,28 @@ func (g *Gaps) watch(now time.Time, chains, latest vbmap.Map, answers map[string
 			}
 		}
 	}
-	g.streamless = streamless
+	g.streamless, g.actives = streamless, actives
 	return changed
+}
+
+// watchedActive is what polls have shown about a copy that the map names as active. It only serves the status.
+type watchedActive struct {
+	state mcbp.VBucketState
+	// prepared is the copy's prepared seqno when it was first seen active. That needn't belong to a durable write, but any higher one does.
+	prepared uint64
+	// stuck means that a durable write has waited for longer than [maxLag]. Replicas may have it all the same, if their confirmations are slow.
+	stuck bool
+}
+
+func (l *gapLook) watchActive(key copyKey) watchedActive {
+	is, was := l.answers[key.node].Copies[key.vb], l.last.actives[key]
+	if is.State != mcbp.VBucketActive || was.state != mcbp.VBucketActive {
+		return watchedActive{state: is.State, prepared: is.HighPrepared}
+	}
+	was.stuck = is.Completed > 0 && slices.ContainsFunc(l.last.lags.marks[key.node], func(m mark) bool {
+		return l.now.Sub(m.at) > maxLag && m.copies[key.vb].UUID == is.UUID && m.copies[key.vb].HighPrepared > max(was.prepared, is.Completed)
+	})
+	return was
 }
 
 // watchReplica opens or closes the gap of one replica.

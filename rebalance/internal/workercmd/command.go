@@ -292,6 +292,8 @@ type Copy struct {
 	HighSeqno    uint64 `json:"high_seqno"`
 	Complete     uint64 `json:"complete"`
 	HighPrepared uint64 `json:"high_prepared"`
+	// Completed is the last durable write that was committed or aborted, 0 if there is none or the agent doesn't say.
+	Completed uint64 `json:"completed,omitempty"`
 	// Visible is the last change that clients can read, 0 if the node doesn't say.
 	Visible   uint64 `json:"visible,omitempty"`
 	Persisted uint64 `json:"persisted"`
