@@ -202,6 +202,7 @@ func (w *world) hasRemedy(at vbucket) bool {
 
 // harmless follows advice, and requires that vbuckets can do afterwards what they could do before. It makes no demands on durable writes where
 // the network has a fault: replicas that work are given up if the manager can't reach them, and it doesn't know which links a new chain will lack.
+// Nor can it finish a failover if it loses touch with a new active that it still counted as up.
 func (w *world) harmless(command string, follow func()) {
 	sound := func(vbs []vbucket) []vbucket {
 		return slices.DeleteFunc(vbs, func(at vbucket) bool { return !w.wellConnected(w.chainOf(at)) })
@@ -212,7 +213,11 @@ func (w *world) harmless(command string, follow func()) {
 	}
 	readable := working(allVBuckets(), (*client).reads)
 	durable := working(sound(slices.Clone(readable)), (*client).writesDurably)
+	before := w.status().Nodes
 	follow()
+	readable = slices.DeleteFunc(readable, func(at vbucket) bool {
+		return slices.ContainsFunc(before, func(n rebalance.NodeStatus) bool { return n.Node == w.activeOf(at) && !n.Gone() && !w.reaches(n.Node) })
+	})
 	w.counts.claims.add("advice does no harm")
 	if failing := w.failing(readable, settleTime, (*client).reads); len(failing) > 0 {
 		w.accusef("%q was advised, and has made %v unreadable", command, failing)

@@ -129,6 +129,9 @@ func (w *world) failOver(ctx context.Context, request rebalance.FailoverRequest)
 	}
 	for _, node := range request.Nodes { // for a node that is alive, the hard failover is the fault
 		w.ledger.failed(node, began)
+		for at := began; !w.reaches(node) && at.Before(time.Now()); at = at.Add(lastMoments) { // its clients can't be blocked meanwhile
+			w.ledger.failed(node, at)
+		}
 	}
 	w.counts.failovers.Add(1)
 	if !request.AllowUnsafe {
