@@ -62,6 +62,7 @@ type commandLine struct {
 	Users   usersCommand   `cmd:"" group:"Nodes, buckets, users and documents" help:"List, add, edit and remove application users."`
 	Get     getCommand     `cmd:"" group:"Nodes, buckets, users and documents" help:"Print the value of a document."`
 	Set     setCommand     `cmd:"" group:"Nodes, buckets, users and documents" help:"Create or replace a document."`
+	Backup  backupCommand  `cmd:"" group:"Nodes, buckets, users and documents" help:"Back up and restore the documents of a bucket."`
 
 	Plan      planCommand      `cmd:"" group:"Rebalance" help:"Show what a rebalance would do."`
 	Rebalance rebalanceCommand `cmd:"" group:"Rebalance" help:"Spread the vbuckets over the nodes."`
@@ -79,7 +80,7 @@ type commandLine struct {
 	PromoteKept  promoteKeptCommand  `cmd:"" group:"Recover" help:"Make diverged copies active."`
 	Janitor      janitorCommand      `cmd:"" group:"Recover" help:"Check all vbuckets against the map now, and repair them."`
 	Maintenance  maintenanceCommand  `cmd:"" group:"Recover" help:"Show, begin or end a maintenance window."`
-	Store        storeCommand        `cmd:"" group:"Recover" help:"Back up or restore the manager's store."`
+	Store        storeCommand        `cmd:"" group:"Recover" help:"Back up or restore the manager's store: maps, nodes and users, not documents."`
 	Etcd         etcdCommand         `cmd:"" group:"Recover" help:"List, add and remove the members of etcd."`
 
 	Completion completionCommand `cmd:"" group:"Shell" help:"Print the completion script for a shell."`

@@ -211,9 +211,10 @@ func TestTheReferenceListsTheCommands(t *testing.T) {
 	require.NoError(t, err)
 	var known []string
 	for _, leaf := range parser.Model.Leaves(true) {
-		name := strings.TrimPrefix(leaf.Path(), "shearpin ")
-		name = strings.TrimSuffix(strings.TrimSuffix(name, " list"), " show") // the default of a group
-		known = append(known, name)
+		if leaf.Parent.DefaultCmd == leaf {
+			leaf = leaf.Parent
+		}
+		known = append(known, strings.TrimPrefix(leaf.Path(), "shearpin "))
 	}
 	assert.ElementsMatch(t, known, commands)
 	assert.Equal(t, []string{

@@ -41,28 +41,36 @@ type documentFlags struct {
 	Bucket string `arg:"" help:"The bucket."`
 	Key    string `arg:"" help:"The document's key, in the default collection."`
 
-	Config  string        `placeholder:"FILE" help:"The manager's configuration file, for node addresses, TLS settings and credentials (cluster.yaml, unless --node is given)."`
-	Node    []string      `placeholder:"HOST:PORT" help:"Nodes to ask for the map, instead of the configured ones."`
-	User    string        `placeholder:"NAME" help:"Log in as this user, with the password in SHEARPIN_PASSWORD."`
-	CA      string        `name:"ca" placeholder:"FILE" help:"Use TLS, and trust the certificates in this PEM file."`
+	accessFlags
+
 	Timeout time.Duration `default:"10s" help:"Give up after this time (${default})."`
 	JSON    bool          `name:"json" help:"Print the document as JSON, with its vbucket, node and CAS."`
+}
+
+// accessFlags say how to reach the nodes.
+type accessFlags struct {
+	Config string   `placeholder:"FILE" help:"The manager's configuration file, for node addresses, TLS settings and credentials (cluster.yaml, unless --node is given)."`
+	Node   []string `placeholder:"HOST:PORT" help:"Nodes to ask for the map, instead of the configured ones."`
+	User   string   `placeholder:"NAME" help:"Log in as this user, with the password in SHEARPIN_PASSWORD."`
+	CA     string   `name:"ca" placeholder:"FILE" help:"Use TLS, and trust the certificates in this PEM file."`
 }
 
 // maxValue is the limit of KV engines, in bytes.
 const maxValue = 20 << 20
 
-func (f *documentFlags) validate() error {
+func (f *documentFlags) validate() error { return f.check(f.Bucket, f.Timeout) }
+
+func (f *accessFlags) check(bucket string, timeout time.Duration) error {
 	for _, addr := range f.Node {
 		if why := config.AddrProblem(addr); why != "" {
 			return fmt.Errorf("--node: %s", why)
 		}
 	}
 	switch {
-	case f.Bucket == "":
+	case bucket == "":
 		return errors.New("the name of the bucket is empty")
-	case f.Timeout <= 0:
-		return &demo.FlagError{Flag: "--timeout", Value: f.Timeout.String(), Why: "must be more than 0"}
+	case timeout <= 0:
+		return &demo.FlagError{Flag: "--timeout", Value: timeout.String(), Why: "must be more than 0"}
 	case f.User != "" && os.Getenv(passwordVariable) == "":
 		return &demo.FlagError{Flag: "--user", Value: f.User, Why: "needs the password in " + passwordVariable}
 	}
@@ -70,13 +78,13 @@ func (f *documentFlags) validate() error {
 }
 
 // options are those of the configuration, with the flags on top.
-func (f *documentFlags) options(ctx context.Context) (o kvclient.Options, err error) {
+func (f *accessFlags) options(ctx context.Context, bucket string, timeout time.Duration) (o kvclient.Options, err error) {
 	if f.Config != "" || len(f.Node) == 0 {
 		if o, err = configuredAccess(ctx, cmp.Or(f.Config, defaultConfig), len(f.Node) == 0); err != nil {
 			return o, err
 		}
 	}
-	o.Bucket, o.Timeout, o.Seeds = f.Bucket, f.Timeout, append(o.Seeds, f.Node...)
+	o.Bucket, o.Timeout, o.Seeds = bucket, timeout, append(o.Seeds, f.Node...)
 	if f.User != "" {
 		o.Credentials = kv.Credentials{User: f.User, Password: os.Getenv(passwordVariable)}
 	}
@@ -165,7 +173,7 @@ func (f *documentFlags) on(
 	ctx, done := interruptible(s)
 	defer done()
 	report := &managerFlags{JSON: f.JSON}
-	options, err := f.options(ctx)
+	options, err := f.options(ctx, f.Bucket, f.Timeout)
 	if err != nil {
 		report.tell(err, s)
 		return exitUsage

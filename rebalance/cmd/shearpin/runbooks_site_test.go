@@ -38,6 +38,8 @@ type site struct {
 
 	documents documents
 	writers   *workload.Writers
+	// idle means that clients never write.
+	idle bool
 }
 
 // machine has a KV node.
@@ -134,7 +136,7 @@ func (s *site) fill() {
 
 // write has clients write from now on, until requireDocuments.
 func (s *site) write() {
-	if s.writers == nil {
+	if s.writers == nil && !s.idle {
 		s.writers = workload.StartWriters(s.t.Context(), s.documents.clients, s.documents.corpus, 1)
 	}
 }
@@ -142,7 +144,9 @@ func (s *site) write() {
 // requireDocuments requires that no acknowledged write is lost, and that each document has its replica.
 func (s *site) requireDocuments() {
 	s.t.Helper()
-	require.NoError(s.t, s.writers.Stop())
+	if !s.idle {
+		require.NoError(s.t, s.writers.Stop())
+	}
 	s.documents.require(s.t)
 	s.requireReplicas()
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
 	"github.com/shearpin/shearpin/test/long"
 )
 
@@ -26,6 +27,9 @@ var needHosts = []string{
 
 // nodeIsDown is the runbook that begins while clients can't write.
 const nodeIsDown = "Replace a node by hand"
+
+// deletedByMistake is the runbook during which clients must not write, or they would bring the documents back themselves.
+const deletedByMistake = "Documents deleted by mistake"
 
 // troubles are what each runbook is for, by the heading above its commands.
 var troubles = map[string]func(s *site){
@@ -43,6 +47,14 @@ var troubles = map[string]func(s *site){
 	},
 
 	"Make room": fillDisk,
+
+	deletedByMistake: func(s *site) {
+		s.require("shearpin backup create orders backups/orders", "1000 changes")
+		for doc := range 1000 {
+			require.NoError(s.t, s.documents.clients[0].Delete(s.t.Context(), workload.NewContent(1, 100).Key(doc), 0))
+		}
+		s.require("shearpin backup create orders backups/orders", "incremental, 1000 changes")
+	},
 
 	"A lost manager": func(s *site) { s.manager.end(syscall.SIGKILL) },
 	"Move the manager": func(s *site) {
@@ -138,6 +150,7 @@ func TestRunbooks(t *testing.T) {
 			}
 			s := newSite(t, engine)
 			trouble(s)
+			s.idle = book.title == deletedByMistake
 			if book.title != nodeIsDown { // there they begin after the failover
 				s.write()
 			}

@@ -1,0 +1,285 @@
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
+	"github.com/shearpin/shearpin/rebalance/internal/backup"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
+	"github.com/shearpin/shearpin/rebalance/internal/route"
+	"github.com/shearpin/shearpin/rebalance/kvclient"
+)
+
+// Commands for backups of documents. Like get and set, they need no manager. Backups of the manager's store are in store.go.
+type (
+	backupCommand struct {
+		Create  backupCreateCommand  `cmd:"" help:"Add a backup of a bucket's documents to a folder. All but the first are incremental."`
+		List    backupListCommand    `cmd:"" help:"List the backups in a folder."`
+		Check   backupCheckCommand   `cmd:"" help:"Compare all files in a folder with their checksums."`
+		Show    backupShowCommand    `cmd:"" help:"Print the documents and deletions of a backup as JSON lines."`
+		Restore backupRestoreCommand `cmd:"" help:"Write the documents of a backup into a bucket. By default, existing documents stay as they are."`
+	}
+	backupCreateCommand struct {
+		Bucket string `arg:"" help:"The bucket."`
+		folderArgument
+
+		Full      bool          `help:"Make a full backup."`
+		FullAfter time.Duration `placeholder:"TIME" help:"Make a full backup if the last one is at least this old, such as 168h."`
+		Keep      int           `placeholder:"N" help:"Afterwards, keep only the N newest full backups and their increments. Default: keep all."`
+		transferFlags
+	}
+	backupListCommand struct {
+		folderArgument
+
+		JSON bool `name:"json" help:"Print the list as JSON."`
+	}
+	backupCheckCommand struct{ backupListCommand }
+	backupShowCommand  struct {
+		sourceFlags
+
+		JSON bool `name:"json" help:"Print an error as a JSON line too."`
+	}
+	backupRestoreCommand struct {
+		sourceFlags
+
+		Bucket    string `arg:"" help:"The bucket to write to. It must exist, and may have any name and number of vbuckets."`
+		Overwrite bool   `help:"Replace documents that exist, even by older versions."`
+		Delete    bool   `help:"Delete the documents that the backup has as deleted, even if they were written again since."`
+		transferFlags
+	}
+)
+
+type folderArgument struct {
+	Folder string `arg:"" help:"The folder with the backups of one bucket."`
+}
+
+func (f *folderArgument) validate() error {
+	if f.Folder == "" {
+		return errors.New("the name of the folder is empty")
+	}
+	return checkPath("folder", f.Folder)
+}
+
+// transferFlags say how documents travel between a folder and a bucket.
+type transferFlags struct {
+	accessFlags
+
+	Rate    config.Rate   `placeholder:"RATE" help:"Limit on the documents transferred, such as 20MiB/s. Default: none."`
+	Timeout time.Duration `default:"5m" help:"Give up if a vbucket is unavailable for this long (${default})."`
+	JSON    bool          `name:"json" help:"Print the result as JSON on standard output."`
+}
+
+// leastRate is the lowest rate limit. Below it, a node could take a reader that waits after a large document for dead.
+const leastRate = 256 << 10
+
+func (f *transferFlags) check(bucket string) error {
+	if f.Rate != 0 && f.Rate < leastRate {
+		return &demo.FlagError{Flag: "--rate", Value: config.Bytes(f.Rate).String(), Why: "must be at least 256KiB/s, or 0 for no limit"}
+	}
+	return f.accessFlags.check(bucket, f.Timeout)
+}
+
+// firstMapLimit is how long the nodes may take to name the bucket's map. A mistyped address shouldn't take the whole timeout.
+const firstMapLimit = 30 * time.Second
+
+// transfer runs work on a bucket, and returns the exit status. The first signal cancels it.
+func (f *transferFlags) transfer(bucket string, s streams, work func(context.Context, backup.Access) int) int {
+	ctx, done := interruptible(s)
+	defer done()
+	report := &managerFlags{JSON: f.JSON}
+	options, err := f.options(ctx, bucket, min(f.Timeout, firstMapLimit))
+	if err != nil {
+		report.tell(err, s)
+		return exitUsage
+	}
+	probe := kvclient.New(options)
+	missing := lacksBucket(ctx, probe)
+	if probe.Close(); missing {
+		return report.status(fmt.Errorf("none of the reachable nodes has the bucket %q", bucket), s)
+	}
+	return work(ctx, backup.Access{Nodes: (*route.Options)(&options), Timeout: f.Timeout, Rate: int64(f.Rate)})
+}
+
+// progressOn shows progress on standard error.
+func progressOn(s streams) backup.Progress {
+	screen := console.New(s.err, isTerminal(s.err))
+	return func(text string, total int) backup.Task { return screen.Begin(text, total) }
+}
+
+// conclude prints what a command has done and why it has failed, and returns the exit status. With JSON, both are in one object. result is nil if
+// nothing was done.
+func conclude[T any](s streams, asJSON bool, name string, result *T, show func(*console.Console, T), err error) int {
+	answer := map[string]any{}
+	if result != nil {
+		if answer[name] = result; !asJSON {
+			show(console.New(s.out, isTerminal(s.out)), *result)
+		}
+	}
+	status := exitComplete
+	if err != nil {
+		status = exitFailed
+		if _, answer["error"] = serve.NewProblem(err); !asJSON {
+			fail(errors.New(printable.Text(err.Error())), status, s)
+		}
+	}
+	if asJSON {
+		printJSON(s.out, answer)
+	}
+	return status
+}
+
+func (c *backupCreateCommand) validate() error {
+	switch {
+	case c.FullAfter < 0:
+		return &demo.FlagError{Flag: "--full-after", Value: c.FullAfter.String(), Why: "must not be negative"}
+	case c.Keep < 0:
+		return &demo.FlagError{Flag: "--keep", Value: strconv.Itoa(c.Keep), Why: "must not be negative"}
+	}
+	return cmp.Or(c.folderArgument.validate(), c.check(c.Bucket))
+}
+
+func (c *backupCreateCommand) run(_ []string, s streams) int {
+	return c.transfer(c.Bucket, s, func(ctx context.Context, from backup.Access) int {
+		made, err := backup.Create(ctx, from, c.Folder, backup.Schedule{Full: c.Full, FullAfter: c.FullAfter, Keep: c.Keep}, progressOn(s))
+		result := &made
+		if made.Number == 0 {
+			result = nil
+		}
+		return conclude(s, c.JSON, "result", result, (*console.Console).BackupCreated, err)
+	})
+}
+
+func (c *backupListCommand) run(_ []string, s streams) int {
+	ctx, done := interruptible(s)
+	defer done()
+	all, err := backup.List(ctx, c.Folder)
+	return c.print(s, all, err)
+}
+
+func (c *backupListCommand) print(s streams, all []backup.Summary, err error) int {
+	result := &all
+	if all == nil {
+		result = nil
+	}
+	return conclude(s, c.JSON, "backups", result, (*console.Console).Backups, err)
+}
+
+func (c *backupCheckCommand) run(_ []string, s streams) int {
+	ctx, done := interruptible(s)
+	defer done()
+	all, err := backup.Check(ctx, c.Folder, progressOn(s))
+	has := func(state string) bool {
+		return slices.ContainsFunc(all, func(b backup.Summary) bool { return b.State == state })
+	}
+	switch {
+	case err != nil:
+	case has(backup.Damaged):
+		err = fmt.Errorf("%s has damaged backups", c.Folder)
+	case !has(backup.Complete):
+		err = fmt.Errorf("%s has no complete backup", c.Folder)
+	}
+	return c.print(s, all, err)
+}
+
+// sourceFlags select the documents of a backup.
+type sourceFlags struct {
+	folderArgument
+
+	Backup      *int     `placeholder:"N" help:"The number of the backup. Default: the newest."`
+	Collection  []string `sep:"none" placeholder:"SCOPE.COLLECTION" help:"Only this collection; may be repeated. Default: all, or _default._default if keys are selected."`
+	Key         []string `sep:"none" placeholder:"KEY" help:"Only this key; may be repeated."`
+	Prefix      []string `sep:"none" placeholder:"TEXT" help:"Only keys that begin with this; may be repeated."`
+	KeysFile    *string  `placeholder:"FILE" help:"Only the keys in this file, one on each line."`
+	SkipDamaged bool     `help:"Leave out the vbuckets that have damaged files, instead of refusing to begin. The exit status is still 1."`
+}
+
+func (f *sourceFlags) validate() error {
+	for _, name := range f.Collection {
+		if strings.Count(name, ".") != 1 {
+			return &demo.FlagError{Flag: "--collection", Value: name, Why: "must be SCOPE.COLLECTION, such as _default._default"}
+		}
+	}
+	switch {
+	case f.Backup != nil && *f.Backup < 1:
+		return &demo.FlagError{Flag: "--backup", Value: strconv.Itoa(*f.Backup), Why: "must be 1 or more"}
+	case slices.Contains(f.Key, ""), slices.Contains(f.Prefix, ""): // probably an unset variable, and a prefix would select everything
+		return errors.New("--key and --prefix must not be empty")
+	}
+	return f.folderArgument.validate()
+}
+
+func (f *sourceFlags) source(args []string) (backup.Source, error) {
+	from := backup.Source{Folder: f.Folder, Collections: f.Collection, Keys: map[string]bool{}, Prefixes: f.Prefix, SkipDamaged: f.SkipDamaged}
+	if slices.ContainsFunc(args, func(arg string) bool { return !utf8.ValidString(arg) }) { // the parser has replaced those bytes
+		return from, errors.New("arguments must be UTF-8; pass binary keys with --keys-file")
+	}
+	if f.Backup != nil {
+		from.Backup = *f.Backup
+	}
+	if f.KeysFile != nil {
+		text, err := os.ReadFile(*f.KeysFile)
+		if err != nil {
+			return from, fmt.Errorf("--keys-file: %w", err)
+		}
+		for key := range bytes.FieldsFuncSeq(text, func(r rune) bool { return r == '\n' }) {
+			from.Keys[string(key)] = true
+		}
+		if len(from.Keys) == 0 { // which would select everything
+			return from, fmt.Errorf("--keys-file: %s has no keys", *f.KeysFile)
+		}
+	}
+	for _, key := range f.Key {
+		from.Keys[key] = true
+	}
+	if len(from.Keys)+len(from.Prefixes) > 0 && len(from.Collections) == 0 {
+		from.Collections = []string{"_default._default"}
+	}
+	return from, nil
+}
+
+func (c *backupShowCommand) run(args []string, s streams) int {
+	from, err := c.source(args)
+	if err != nil {
+		(&managerFlags{JSON: c.JSON}).tell(err, s)
+		return exitUsage
+	}
+	ctx, done := interruptible(s)
+	defer done()
+	if err := backup.Show(ctx, from, s.out); err != nil {
+		return conclude[any](s, c.JSON, "", nil, nil, err)
+	}
+	return exitComplete
+}
+
+func (c *backupRestoreCommand) validate() error {
+	return cmp.Or(c.sourceFlags.validate(), c.check(c.Bucket))
+}
+
+func (c *backupRestoreCommand) run(args []string, s streams) int {
+	from, err := c.source(args)
+	if err != nil {
+		(&managerFlags{JSON: c.JSON}).tell(err, s)
+		return exitUsage
+	}
+	return c.transfer(c.Bucket, s, func(ctx context.Context, to backup.Access) int {
+		done, err := backup.Restore(ctx, from, to, backup.Policy{Overwrite: c.Overwrite, Delete: c.Delete}, progressOn(s))
+		result := &done
+		if done.Backup == 0 {
+			result = nil
+		}
+		return conclude(s, c.JSON, "result", result, func(screen *console.Console, done backup.Restored) { screen.BackupRestored(done, err == nil) }, err)
+	})
+}

@@ -1,0 +1,86 @@
+package console
+
+import (
+	"cmp"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/backup"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
+)
+
+// Backups prints the backups of a folder, and each damaged file once.
+func (c *Console) Backups(all []backup.Summary) {
+	rows := [][]string{{"BACKUP", "STATE", "KIND", "BUCKET", "STARTED", "CHANGES", "SIZE"}}
+	var problems []string
+	named := map[string]bool{}
+	for _, b := range all {
+		started := "-"
+		if !b.Started.IsZero() {
+			started = b.Started.UTC().Format(time.RFC3339)
+		}
+		kind := cmp.Or(b.Kind, "-")
+		if b.Node != "" {
+			kind += " on " + printable.Line(b.Node)
+		}
+		rows = append(rows, []string{
+			strconv.Itoa(b.Number), b.State, kind, printable.Line(cmp.Or(b.Bucket, "-")), started, strconv.Itoa(b.Changes), size(b.Bytes),
+		})
+		for _, problem := range b.Problems {
+			if !named[problem] {
+				named[problem], problems = true, append(problems, problem)
+			}
+		}
+	}
+	c.narrowed(rows, "BUCKET", "CHANGES")
+	for _, problem := range problems {
+		c.Step(problem)
+	}
+}
+
+// BackupCreated prints what a new backup has.
+func (c *Console) BackupCreated(b backup.Created) {
+	if b.Damage != "" {
+		c.Step("the previous backup is damaged, so this one doesn't build on it: " + b.Damage)
+	}
+	if b.Resumed {
+		c.Step("continued an interrupted backup")
+	}
+	if b.RolledBack > 0 {
+		c.Step(fmt.Sprintf("vbuckets read in full, after a failover, a flush or a purge of tombstones: %d", b.RolledBack))
+	}
+	c.Step(fmt.Sprintf("backup %d is complete: %s, %d changes, %s", b.Number, b.Kind, b.Changes, size(b.Bytes)))
+	if len(b.Deleted) > 0 {
+		c.Step("deleted old backups: " + strings.Trim(fmt.Sprint(b.Deleted), "[]"))
+	}
+}
+
+// BackupRestored prints what a restore has written and skipped.
+func (c *Console) BackupRestored(r backup.Restored, succeeded bool) {
+	if len(r.Collections) > 0 {
+		c.Step("created collections: " + strings.Join(r.Collections, ", "))
+	}
+	if succeeded {
+		c.Step(fmt.Sprintf("restored %d documents from backup %d; replicas and disks have them", r.Restored, r.Backup))
+	} else {
+		c.Step(fmt.Sprintf("the restore is incomplete: wrote %d documents from backup %d", r.Restored, r.Backup))
+	}
+	for _, count := range []struct {
+		n    int64
+		text string
+	}{
+		{r.Removed, "deleted %d that the backup has as deleted"},
+		{r.Skipped.Exists, "skipped %d that exist in the bucket; --overwrite replaces them"},
+		{r.Skipped.Expired, "skipped %d that have expired"},
+		{r.Skipped.Deleted, "skipped %d that were deleted before the backup"},
+		{r.Skipped.Dropped, "skipped %d whose collection was dropped before the backup"},
+		{r.Skipped.Unselected, "skipped %d that were not selected"},
+		{r.Skipped.TooBig, "skipped %d that are too big for the bucket"},
+	} {
+		if count.n > 0 {
+			c.Step(fmt.Sprintf(count.text, count.n))
+		}
+	}
+}
