@@ -17,11 +17,14 @@ import (
 func adviceForNodesDown(
 	docs []store.BucketDoc, members []cluster.Member, statuses []cluster.NodeStatus, losses func(nodes []string) (*cluster.UnsafeFailover, error),
 ) (ways []cluster.Remedy, unsafe *cluster.UnsafeFailover, err error) {
-	var down []string
+	var down, back []string
 	for _, m := range members {
-		i := slices.IndexFunc(statuses, func(n cluster.NodeStatus) bool { return n.Node == m.Name })
-		if i >= 0 && statuses[i].Gone() {
+		switch i := slices.IndexFunc(statuses, func(n cluster.NodeStatus) bool { return n.Node == m.Name }); {
+		case i < 0:
+		case statuses[i].Gone():
 			down = append(down, m.Name)
+		case m.Membership == cluster.FailedOver && statuses[i].State == cluster.NodeUp && !badDisk(statuses[i]):
+			back = append(back, m.Name)
 		}
 	}
 	down = catalog.InChains(docs, down)
@@ -33,7 +36,10 @@ func adviceForNodesDown(
 		return nil, nil, err
 	}
 	if unsafe == nil {
-		return []cluster.Remedy{cluster.Remedy(advice.NodesDown(down))}, nil, nil
+		for _, node := range catalog.InMaps(docs, back) { // otherwise the next failover also gives up the copies that it still has
+			ways = append(ways, cluster.Remedy(advice.FailedOver(node)))
+		}
+		return append(ways, cluster.Remedy(advice.NodesDown(down))), nil, nil
 	}
 	needed := lists.Intersect(down, neededFor(unsafe, docs))
 	ways = append(ways, cluster.Remedy(advice.NeededNodesDown(needed, unsafe.Losses())))
@@ -43,6 +49,10 @@ func adviceForNodesDown(
 		}
 	}
 	return ways, unsafe, nil
+}
+
+func badDisk(n cluster.NodeStatus) bool {
+	return n.Problem == cluster.NodeFull || n.Problem == cluster.NodeDiskFailing
 }
 
 // neededFor returns the nodes that have what would be lost.
@@ -71,7 +81,7 @@ func adviceForMissingCopies(docs []store.BucketDoc, members []cluster.Member, st
 		failedOver = append(failedOver, m.Name)
 		switch i := slices.IndexFunc(statuses, func(n cluster.NodeStatus) bool { return n.Node == m.Name }); {
 		case i < 0 || statuses[i].State != cluster.NodeUp:
-		case statuses[i].Problem == cluster.NodeFull || statuses[i].Problem == cluster.NodeDiskFailing:
+		case badDisk(statuses[i]):
 			full = append(full, m.Name) // adding it back would cancel the rebuild, and the rebalance would fail
 		default:
 			ways = append(ways, cluster.Remedy(advice.FailedOver(m.Name)))
