@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -21,7 +22,8 @@ const WatchInterval = 2 * time.Second
 func (r *Repairer) Watch(ctx context.Context, doc store.BucketDoc) error {
 	record, version := r.gaps.record(doc.Name), r.gaps.version(doc.Name)
 	run, asked := r.begin(doc.Name), r.now().UTC().Round(0)
-	answers := run.queryWithin(ctx, WatchInterval, doc.Servers)
+	// A slow node delays the verdicts of the whole poll, so nodes without copies are left out.
+	answers := run.queryWithin(ctx, WatchInterval, lists.Intersect(doc.Servers, lists.Union(doc.Map.Nodes(), doc.Target.Nodes())))
 	latest, err := r.Maps.Get(ctx, doc.Name)
 	if err != nil || latest.UUID != doc.UUID {
 		return err
