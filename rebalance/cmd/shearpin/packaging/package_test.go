@@ -89,7 +89,7 @@ func TestThePackageLeavesNothingBehind(t *testing.T) {
 	require.NoError(t, os.MkdirAll(filepath.Join(root, "var/lib/systemd"), 0o755)) // every Debian system has it, for the state of its helpers
 	before := files()
 	dpkg("--install", deb)
-	assert.Subset(t, files(), []string{"lib/systemd/system/shearpin-agent.service", "usr/share/doc/shearpin/runbooks.md", "usr/share/shearpin/alerts.yaml"})
+	assert.Subset(t, files(), []string{"lib/systemd/system/shearpin-agent.service", "lib/systemd/system/shearpin-backup@.timer", "usr/share/doc/shearpin/runbooks.md", "usr/share/shearpin/alerts.yaml"})
 	assert.Contains(t, run(t, filepath.Join(root, "usr/bin/shearpin"), "--version"), "commit")
 	dpkg("--install", deb) // as an upgrade
 	dpkg("--purge", "shearpin")
@@ -105,7 +105,7 @@ func TestThePackageLeavesNothingBehind(t *testing.T) {
 }
 
 func TestSystemdAcceptsTheUnits(t *testing.T) {
-	for _, name := range []string{"shearpin.service", "shearpin-agent.service", "shearpin-engine.service", "shearpin-etcd.service"} {
+	for _, name := range []string{"shearpin.service", "shearpin-agent.service", "shearpin-engine.service", "shearpin-etcd.service", "shearpin-backup@.service"} {
 		assert.NotContains(t, read(t, "systemd/"+name), "RestartPrevent", "a panic has the exit status of a wrong configuration")
 		// It looks for the programs.
 		unit := filepath.Join(t.TempDir(), name)
@@ -138,6 +138,7 @@ func TestLintianFindsNoError(t *testing.T) {
 
 func TestThePackageHasTheLicencesOfItsModules(t *testing.T) {
 	hasLicences(t, packaged(t, "usr/share/doc/shearpin"), packaged(t, "usr/bin/shearpin"))
+	assert.Contains(t, run(t, "zgrep", "^==> ", packaged(t, "usr/share/doc/shearpin/third-party-licences.gz")), "/zstd/internal/xxhash: ", "a package with its own")
 }
 
 func hasLicences(t *testing.T, docs, program string) {
