@@ -136,7 +136,7 @@ func (c *waitCommand) look(ctx context.Context, api *client.Client, elapsed time
 		missing = append(missing, notUp(status.Status)...)
 	}
 	if c.Managers {
-		missing = append(missing, trouble.Texts(trouble.Managers(status.Managers))...)
+		missing = append(missing, trouble.Texts(trouble.ManagerFailures(status.Managers))...)
 		if len(missing) == 0 && status.Managers != nil && status.Managers.Age > elapsed { // one may have been stopped just before
 			missing = append(missing, "the managers have not been checked since this command began")
 		}

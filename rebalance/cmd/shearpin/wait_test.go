@@ -118,13 +118,13 @@ func TestWaitingForManagersIgnoresAnEarlierCheck(t *testing.T) {
 	manager := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		checks := []client.Managers{{Age: time.Hour}, {Age: 1, Missing: 1}, {Age: 1}}
 		managers := checks[min(int(asked.Add(1)), len(checks))-1]
-		managers.Etcd = make([]client.EtcdMember, 3)
+		managers.Etcd = make([]client.EtcdMember, 2) // status warns of that, but waiting would not help
 		web.Answer(w, http.StatusOK, client.Status{Managers: &managers})
 	}))
 	defer manager.Close()
 	token := filepath.Join(t.TempDir(), "token")
 	require.NoError(t, os.WriteFile(token, []byte("0123456789abcdef\n"), 0o600))
-	wait := start("", "wait", "--managers", "--control", manager.URL, "--token-file", token)
+	wait := start("", "wait", "--managers", "--timeout", "30s", "--control", manager.URL, "--token-file", token)
 	assert.Equal(t, exitComplete, wait.wait(t), wait.err.String())
 	assert.EqualValues(t, 3, asked.Load())
 }

@@ -12,7 +12,24 @@ import (
 )
 
 // Managers says what is wrong with the managers and their etcd. m may be nil.
-func Managers(m *client.Managers) (found []Finding) {
+func Managers(m *client.Managers) []Finding {
+	if m == nil {
+		return nil
+	}
+	found := ManagerFailures(m)
+	for _, e := range m.Etcd {
+		if e.Outdated {
+			found = append(found, say(Warning, "etcd member %s has version %s: upgrade it to %s or later", e.Endpoint, e.Version, etcd.OldestVersion))
+		}
+	}
+	if len(m.Etcd) == 2 {
+		found = append(found, say(Warning, "etcd has only two members, so losing either stops all managers"))
+	}
+	return found
+}
+
+// ManagerFailures is like [Managers], but leaves out risks that exist while all managers and members work.
+func ManagerFailures(m *client.Managers) (found []Finding) {
 	if m == nil {
 		return nil
 	}
@@ -30,12 +47,6 @@ func Managers(m *client.Managers) (found []Finding) {
 		if e.Problem != "" && !e.Full {
 			found = append(found, say(Warning, "etcd member %s can't be used: %s", e.Endpoint, e.Problem))
 		}
-		if e.Outdated {
-			found = append(found, say(Warning, "etcd member %s has version %s: upgrade it to %s or later", e.Endpoint, e.Version, etcd.OldestVersion))
-		}
-	}
-	if len(m.Etcd) == 2 {
-		found = append(found, say(Warning, "etcd has only two members, so losing either stops all managers"))
 	}
 	if m.Missing > 0 {
 		found = append(found, say(Warning, "standbys are missing: %d of %d managers are running", 1+len(m.Standbys), 1+len(m.Standbys)+m.Missing))
