@@ -109,7 +109,7 @@ type MapSummary struct {
 	// Lost counts the vbuckets without an active, Short those with too few replicas.
 	Lost  int `json:"lost"`
 	Short int `json:"short"`
-	// Dead counts the vbuckets that clients can't use although the active's node is up: the copy there isn't active, usually until a node
+	// Dead counts the vbuckets that clients can't use although the active's node is up: the copy there doesn't serve them, usually until a node
 	// that is down returns or is failed over.
 	Dead int `json:"dead,omitempty"`
 	// NotDurable counts the vbuckets whose active works but can't take durable writes, because less than a majority of their chain is up.

@@ -232,7 +232,7 @@ type Safety struct {
 	// the changes that replicas had yet to receive.
 	OutOfSync int
 	Lag       uint64
-	// Dead counts the vbuckets whose active is on a node that is up, but is not active there. NotDurable counts the others whose active is
+	// Dead counts the vbuckets whose active is on a node that is up, but is not active there or refuses clients. NotDurable counts the others whose active is
 	// up, and that can't take durable writes.
 	Dead, NotDurable int
 	// Lagging is one of the streams whose replica has been behind for [lagsLong] or keeps a durable write waiting, or nil.

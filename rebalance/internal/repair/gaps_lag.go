@@ -188,14 +188,17 @@ func (l *gapLook) endOf(source, replica string) (end time.Time, judged bool) {
 func (g *Gaps) dead(vb uint16, node string) bool {
 	marks := g.lags.marks[node]
 	n := len(marks)
-	if n == 0 || marks[n-1].copies == nil {
+	watched, named := g.actives[copyKey{vb, node}] // if not, the map is newer than the poll
+	switch {
+	case !watched.shut.IsZero():
+		return n == 0 || marks[n-1].at.Before(watched.shut)
+	case n == 0 || marks[n-1].copies == nil:
 		return false
 	}
 	state := marks[n-1].copies[vb].State
 	if state == mcbp.VBucketDead {
 		return n > 1 && marks[n-2].copies[vb].State == mcbp.VBucketDead
 	}
-	watched, named := g.actives[copyKey{vb, node}] // if not, the map is newer than the poll
 	return state != mcbp.VBucketActive && named && watched.state == state
 }
 

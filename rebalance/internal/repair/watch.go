@@ -48,7 +48,7 @@ func (g *Gaps) watch(now time.Time, chains, latest vbmap.Map, answers map[string
 	l, streamless, actives := &gapLook{last: g, now: now, answers: answers}, map[copyKey]bool{}, map[copyKey]watchedActive{}
 	for i, chain := range chains {
 		vb, source := uint16(i), chain.Active()
-		if !answers[source].Admits || !chain.Equal(latest[i]) {
+		if _, answered := answers[source]; !answered || !chain.Equal(latest[i]) {
 			continue
 		}
 		active := l.watchActive(copyKey{vb, source})
@@ -72,7 +72,9 @@ func (g *Gaps) watch(now time.Time, chains, latest vbmap.Map, answers map[string
 
 // watchedActive is what polls have shown about a copy that the map names as active. It only serves the status.
 type watchedActive struct {
+	// state is missing if the node refuses clients. shut is then the time of the poll.
 	state mcbp.VBucketState
+	shut  time.Time
 	// prepared is the copy's prepared seqno when it was first seen active. That needn't belong to a durable write, but any higher one does.
 	prepared uint64
 	// stuck means that a durable write has waited for longer than [maxLag]. Replicas may have it all the same, if their confirmations are slow.
@@ -81,6 +83,9 @@ type watchedActive struct {
 
 func (l *gapLook) watchActive(key copyKey) watchedActive {
 	is, was := l.answers[key.node].Copies[key.vb], l.last.actives[key]
+	if !l.answers[key.node].Admits {
+		return watchedActive{state: mcbp.VBucketMissing, shut: l.now}
+	}
 	if is.State != mcbp.VBucketActive || was.state != mcbp.VBucketActive {
 		return watchedActive{state: is.State, prepared: is.HighPrepared}
 	}
