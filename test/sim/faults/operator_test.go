@@ -341,11 +341,17 @@ func copiesOf(report *rebalance.Report) (copies []rebalance.CopyReport) {
 	return copies
 }
 
-// requireNoSnapshots checks that one run of the janitor leaves no file in any folder of snapshots.
+// requireNoSnapshots checks that one run of the janitor leaves no file in any folder of snapshots. A node that was failed over keeps its
+// files until it serves the bucket again.
 func (w *world) requireNoSnapshots() {
 	_, err := w.manager.Janitor(w.t.Context())
 	require.NoError(w.t, err)
+	doc, err := w.maps.Get(w.t.Context(), filesBucket)
+	require.NoError(w.t, err)
 	for _, m := range w.machines {
+		if len(w.ledger.failures[m.name]) > 0 && !slices.Contains(doc.Servers, m.name) {
+			continue
+		}
 		require.NoError(w.t, filepath.WalkDir(m.dir, func(path string, entry fs.DirEntry, err error) error {
 			if strings.Contains(path, "snapshots") && err == nil {
 				assert.True(w.t, entry.IsDir(), "%s is left", path)
