@@ -29,6 +29,7 @@ func (w *world) slowBackup() (wait func() error) {
 }
 
 func TestStreamsFollowTheirVBuckets(t *testing.T) {
+	t.Parallel()
 	for name, disturb := range map[string]func(*world){
 		"rebalance": func(w *world) { w.rebalance("n1", "n2") },
 		"failover":  func(w *world) { w.nodes["n1"].Kill(); w.failOver("n1") },

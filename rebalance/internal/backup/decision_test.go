@@ -2,7 +2,6 @@ package backup
 
 import (
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"testing"
 	"time"
@@ -80,7 +79,7 @@ func TestAWriteNeverReplacesADocumentThatAppearsMeanwhile(t *testing.T) {
 	answer := func(status mcbp.Status, deleted uint32, cas uint64) outcome {
 		extras := binary.BigEndian.AppendUint64(append(binary.BigEndian.AppendUint32(nil, deleted), make([]byte, 8)...), 8)
 		result, err := w.answered((&mcbp.Packet{Magic: mcbp.MagicResponse, Status: status, Extras: extras, CAS: cas}).Frame())
-		require.False(t, errors.As(err, new(permanent)))
+		require.NotErrorAs(t, err, new(permanent))
 		return result
 	}
 	assert.Len(t, w.request().Extras, 24, "no option skips conflict resolution")
