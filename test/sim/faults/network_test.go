@@ -102,7 +102,11 @@ func (w *world) rewire() {
 				}
 			}
 		}
-		isolated := !(w.wiring.passes(managerHost, m.name) && w.wiring.passes(m.name, m.name)) && !slices.ContainsFunc(allVBuckets(), func(at vbucket) bool {
+		works := w.wiring.passes
+		if w.agents { // an agent that takes seconds to answer counts as gone
+			works = w.wiring.sound
+		}
+		isolated := (!works(managerHost, m.name) || !works(m.name, m.name)) && !slices.ContainsFunc(allVBuckets(), func(at vbucket) bool {
 			chain := w.chainOf(at)
 			return chain.Active() == m.name && slices.ContainsFunc(chain.Replicas(), func(replica string) bool {
 				return w.agents && w.wiring.passes(managerHost, replica) && w.wiring.passes(replica, m.name)
