@@ -254,7 +254,7 @@ func (r *backupRun) until(t testing.TB, text string) {
 }
 
 func (r *backupRun) wait() (backupResult, error) {
-	for r.progress.Scan() { //nolint:revive // the pipe must be read to its end
+	for r.progress.Scan() { // the pipe must be read to its end
 	}
 	if err := r.cmd.Wait(); err != nil {
 		return backupResult{}, fmt.Errorf("%w: %s", err, r.out.String())
