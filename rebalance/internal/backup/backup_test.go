@@ -1,4 +1,4 @@
-package backup
+package backup_test
 
 import (
 	"bytes"
@@ -15,20 +15,21 @@ import (
 
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/internal/backup"
 )
 
 func TestAnIncrementHasOnlyTheChangesAndEachBackupCanBeRestored(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.put(0, 60, 16)
-		assert.Equal(w, 60, w.create(Schedule{}).Changes)
+		assert.Equal(w, 60, w.create(backup.Schedule{}).Changes)
 		first := maps.Clone(w.model)
 		w.put(10, 20, 16)
 		w.remove(15, 30)
-		second := w.create(Schedule{})
+		second := w.create(backup.Schedule{})
 		assert.Equal(w, []any{2, "incremental", 20}, []any{second.Number, second.Kind, second.Changes})
-		assert.Zero(w, w.create(Schedule{}).Changes)
+		assert.Zero(w, w.create(backup.Schedule{}).Changes)
 
-		assert.Equal(w, Restored{Backup: 1, Restored: 60}, w.restore(Source{Backup: 1}, "copy", Policy{}))
+		assert.Equal(w, backup.Restored{Backup: 1, Restored: 60}, w.restore(backup.Source{Backup: 1}, "copy", backup.Policy{}))
 		assert.Equal(w, first, w.contents("copy"))
 		w.requireRestorable()
 
@@ -51,7 +52,7 @@ func TestARestoreChangesExistingDocumentsOnlyOnRequest(t *testing.T) {
 			_, err := node.Set(ctx, vb, "brief", nil, 0, 0, 5)
 			return err
 		}))
-		w.create(Schedule{})
+		w.create(backup.Schedule{})
 		actortest.Elapse(6 * time.Second)
 		old := maps.Clone(w.model)
 		w.remove(10, 20)
@@ -61,18 +62,18 @@ func TestARestoreChangesExistingDocumentsOnlyOnRequest(t *testing.T) {
 			require.NoError(w, err)
 		}
 
-		assert.Equal(w, Restored{Backup: 1, Restored: 15, Skipped: Skipped{Exists: 10, Deleted: 5, Expired: 1}}, w.restore(Source{}, "copy", Policy{}))
+		assert.Equal(w, backup.Restored{Backup: 1, Restored: 15, Skipped: backup.Skipped{Exists: 10, Deleted: 5, Expired: 1}}, w.restore(backup.Source{}, "copy", backup.Policy{}))
 		assert.Equal(w, "newer", w.contents("copy")["k0"])
 
-		some := Source{Keys: map[string]bool{"k10": true, "k20": true}, Prefixes: []string{"k11"}}
-		assert.Equal(w, Restored{Backup: 1, Restored: 2, Skipped: Skipped{Exists: 1, Unselected: 28}}, w.restore(some, "orders", Policy{}))
+		some := backup.Source{Keys: map[string]bool{"k10": true, "k20": true}, Prefixes: []string{"k11"}}
+		assert.Equal(w, backup.Restored{Backup: 1, Restored: 2, Skipped: backup.Skipped{Exists: 1, Unselected: 28}}, w.restore(some, "orders", backup.Policy{}))
 		w.model["k10"], w.model["k11"] = old["k10"], old["k11"]
 		assert.Equal(w, w.model, w.contents("orders"))
 
-		assert.EqualValues(w, 25, w.restore(Source{}, "orders", Policy{Overwrite: true}).Restored)
+		assert.EqualValues(w, 25, w.restore(backup.Source{}, "orders", backup.Policy{Overwrite: true}).Restored)
 		now := w.contents("orders")
 		assert.Equal(w, []string{old["k20"], w.model["k25"]}, []string{now["k20"], now["k25"]})
-		assert.EqualValues(w, 5, w.restore(Source{}, "orders", Policy{Delete: true}).Removed)
+		assert.EqualValues(w, 5, w.restore(backup.Source{}, "orders", backup.Policy{Delete: true}).Removed)
 		assert.Equal(w, old, w.contents("orders"))
 	})
 }
@@ -82,15 +83,15 @@ func TestTheFirstFormatCanBeRead(t *testing.T) {
 	want, err := os.ReadFile("testdata/format1.jsonl")
 	require.NoError(t, err)
 	var out bytes.Buffer
-	require.NoError(t, Show(t.Context(), Source{Folder: "testdata/format1"}, &out))
+	require.NoError(t, backup.Show(t.Context(), backup.Source{Folder: "testdata/format1"}, &out))
 	assert.Equal(t, string(want), out.String())
 	inWorld(t, func(w *world) {
 		w.folder = "testdata/format1"
-		done := w.restore(Source{}, "orders", Policy{})
+		done := w.restore(backup.Source{}, "orders", backup.Policy{})
 		assert.Equal(w, []string{"shop.items"}, done.Collections)
 		w.folder = w.TempDir()
-		w.create(Schedule{})
-		visible := func(all []Document) (some []Document) {
+		w.create(backup.Schedule{})
+		visible := func(all []backup.Document) (some []backup.Document) {
 			for _, d := range all {
 				if d.VB, d.Seqno, d.Rev, d.CAS = 0, 0, 0, 0; !d.Deleted {
 					some = append(some, d)
@@ -98,6 +99,6 @@ func TestTheFirstFormatCanBeRead(t *testing.T) {
 			}
 			return some
 		}
-		assert.ElementsMatch(w, visible(show(w.T, Source{Folder: "testdata/format1"})), visible(show(w.T, Source{Folder: w.folder})))
+		assert.ElementsMatch(w, visible(show(w.T, backup.Source{Folder: "testdata/format1"})), visible(show(w.T, backup.Source{Folder: w.folder})))
 	})
 }

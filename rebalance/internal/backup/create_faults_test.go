@@ -1,6 +1,6 @@
 //go:build long
 
-package backup
+package backup_test
 
 import (
 	"context"
@@ -14,6 +14,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/internal/backup"
 )
 
 // slowBackup returns in the middle of streams that are longer than what nodes send ahead.
@@ -21,7 +22,7 @@ func (w *world) slowBackup() (wait func() error) {
 	from := w.access("orders")
 	from.Rate = 256 << 10
 	wait = background(func() error {
-		_, err := Create(w.Context(), from, w.folder, Schedule{Full: true}, nil)
+		_, err := backup.Create(w.Context(), from, w.folder, backup.Schedule{Full: true}, nil)
 		return err
 	})
 	actortest.Elapse(time.Second)
@@ -41,7 +42,7 @@ func TestStreamsFollowTheirVBuckets(t *testing.T) {
 				disturb(w)
 				require.NoError(w, wait())
 				w.put(0, 5, 16)
-				assert.Equal(w, 5, w.create(Schedule{}).Changes)
+				assert.Equal(w, 5, w.create(backup.Schedule{}).Changes)
 				w.requireRestorable()
 			})
 		})
@@ -56,7 +57,7 @@ func TestTheRateIsLimited(t *testing.T) {
 		assert.InDelta(w, 10, time.Since(began).Seconds(), 0.5, "virtual seconds")
 		to := w.access("copy")
 		to.Rate, began = 512<<10, time.Now()
-		_, err := Restore(w.Context(), Source{Folder: w.folder}, to, Policy{}, nil)
+		_, err := backup.Restore(w.Context(), backup.Source{Folder: w.folder}, to, backup.Policy{}, nil)
 		require.NoError(w, err)
 		assert.InDelta(w, 5, time.Since(began).Seconds(), 0.5, "virtual seconds")
 	})
@@ -68,7 +69,7 @@ func TestWritesThatTheClusterHasLostDoNotComeBack(t *testing.T) {
 		actortest.Elapse(time.Second)
 		w.network.Stall("manager", addrOf("n1"), true)
 		w.put(20, 60, 16)
-		w.create(Schedule{})
+		w.create(backup.Schedule{})
 		w.nodes["n1"].Kill()
 		w.network.Reset("manager", addrOf("n1"))
 		w.network.Stall("manager", addrOf("n1"), false)
@@ -76,7 +77,7 @@ func TestWritesThatTheClusterHasLostDoNotComeBack(t *testing.T) {
 		left := w.contents("orders")
 		require.NotEqual(w, w.model, left)
 		w.model = left
-		assert.Equal(w, 2, w.create(Schedule{}).RolledBack)
+		assert.Equal(w, 2, w.create(backup.Schedule{}).RolledBack)
 		w.requireRestorable()
 	})
 }
@@ -92,7 +93,7 @@ func TestANodeThatDoesNotKnowOfItsFailoverIsNotRead(t *testing.T) {
 		require.NoError(w, err)
 		actortest.Elapse(10 * time.Second) // the client polls the other nodes
 		w.put(0, 60, 16)
-		assert.Equal(w, 60, w.create(Schedule{}).Changes)
+		assert.Equal(w, 60, w.create(backup.Schedule{}).Changes)
 	})
 }
 
@@ -105,11 +106,11 @@ func TestAFlushedOrRecreatedBucketIsReadInFull(t *testing.T) {
 			w.put(50, 150, 16)
 		}
 		w.put(0, 60, 16)
-		w.create(Schedule{})
+		w.create(backup.Schedule{})
 		_, err := w.cluster.FlushBucket(w.Context(), "orders", rebalance.DiscardDocuments())
 		require.NoError(w, err)
 		refill()
-		assert.Equal(w, 6, w.create(Schedule{}).RolledBack)
+		assert.Equal(w, 6, w.create(backup.Schedule{}).RolledBack)
 		w.requireRestorable()
 
 		w.put(0, 60, 160<<10)
@@ -117,9 +118,9 @@ func TestAFlushedOrRecreatedBucketIsReadInFull(t *testing.T) {
 		_, err = w.cluster.DeleteBucket(w.Context(), "orders", rebalance.DiscardDocuments())
 		require.NoError(w, err)
 		w.createBucket("orders", 6)
-		require.ErrorIs(w, wait(), errReplaced)
+		require.ErrorIs(w, wait(), backup.ErrReplaced)
 		refill()
-		made := w.create(Schedule{})
+		made := w.create(backup.Schedule{})
 		assert.Equal(w, []any{3, "full", false}, []any{made.Number, made.Kind, made.Resumed})
 		w.requireRestorable()
 	})
@@ -129,14 +130,14 @@ func TestAnInterruptedBackupIsContinuedAndBroughtUpToDate(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.put(0, 60, 16)
 		ctx, interrupt := context.WithCancel(w.Context())
-		_, err := Create(ctx, w.access("orders"), w.folder, Schedule{}, onStep(func(done int) {
+		_, err := backup.Create(ctx, w.access("orders"), w.folder, backup.Schedule{}, onStep(func(done int) {
 			if done == 3 {
 				interrupt()
 			}
 		}).of("backing up vbuckets"))
 		require.ErrorIs(w, err, context.Canceled)
 		assert.Equal(w, []string{"1 unfinished"}, w.states())
-		require.ErrorContains(w, Show(w.Context(), Source{Folder: w.folder}, nil), "no complete backup")
+		require.ErrorContains(w, backup.Show(w.Context(), backup.Source{Folder: w.folder}, nil), "no complete backup")
 		files, err := filepath.Glob(filepath.Join(w.folder, "000001", "*.zst"))
 		require.NoError(w, err)
 		require.NoError(w, os.Truncate(files[0], 5))
@@ -145,7 +146,7 @@ func TestAnInterruptedBackupIsContinuedAndBroughtUpToDate(t *testing.T) {
 
 		w.put(0, 30, 16)
 		w.remove(30, 40)
-		assert.True(w, w.create(Schedule{}).Resumed)
+		assert.True(w, w.create(backup.Schedule{}).Resumed)
 		now, err := os.Stat(files[1])
 		require.NoError(w, err)
 		assert.Equal(w, kept.ModTime(), now.ModTime())
@@ -158,7 +159,7 @@ func TestABackupWaitsForAnActiveButNotForEver(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.put(0, 30, 16)
 		w.nodes["n2"].Kill()
-		_, err := Create(w.Context(), w.access("orders"), w.folder, Schedule{}, nil)
+		_, err := backup.Create(w.Context(), w.access("orders"), w.folder, backup.Schedule{}, nil)
 		require.ErrorContains(w, err, "gave up after 1m0s")
 		require.ErrorContains(w, err, addrOf("n2"))
 		assert.Equal(w, []string{"1 unfinished"}, w.states())
@@ -170,7 +171,7 @@ func TestFullBackupsAreDeletedWithTheirIncrements(t *testing.T) {
 		var deleted [][]int
 		for i := range 5 {
 			w.put(i, i+10, 16)
-			deleted = append(deleted, w.create(Schedule{FullAfter: 15 * time.Second, Keep: 2}).Deleted)
+			deleted = append(deleted, w.create(backup.Schedule{FullAfter: 15 * time.Second, Keep: 2}).Deleted)
 			actortest.Elapse(10 * time.Second)
 		}
 		assert.Equal(w, [][]int{nil, nil, nil, nil, {2, 1}}, deleted)
@@ -182,7 +183,7 @@ func TestFullBackupsAreDeletedWithTheirIncrements(t *testing.T) {
 func TestFoldersThatAreRefused(t *testing.T) {
 	inWorld(t, func(w *world) {
 		refused := func(bucket, folder, why string) {
-			_, err := Create(w.Context(), w.access(bucket), folder, Schedule{}, nil)
+			_, err := backup.Create(w.Context(), w.access(bucket), folder, backup.Schedule{}, nil)
 			assert.ErrorContains(w, err, why)
 		}
 		w.put(0, 10, 128<<10)
@@ -191,7 +192,7 @@ func TestFoldersThatAreRefused(t *testing.T) {
 		require.NoError(w, wait())
 		refused("copy", w.folder, `backups of the bucket "orders"`)
 		refused("orders", filepath.Dir(w.folder), "not a folder of backups")
-		require.NoError(w, os.WriteFile(filepath.Join(w.folder, "000001", indexName), []byte(`{"format":2}`), 0o600))
+		require.NoError(w, os.WriteFile(filepath.Join(w.folder, "000001", backup.IndexName), []byte(`{"format":2}`), 0o600))
 		refused("orders", w.folder, "a newer release")
 	})
 }

@@ -1,6 +1,6 @@
 //go:build long
 
-package backup
+package backup_test
 
 import (
 	"os"
@@ -13,16 +13,17 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/rebalance/internal/backup"
 )
 
 func TestARestoreSucceedsOnlyOnceTheReplicasHaveIt(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.put(0, 30, 16)
-		w.create(Schedule{})
+		w.create(backup.Schedule{})
 		restore := func() (err error) {
 			to := w.access("copy")
 			to.Timeout = 10 * time.Second
-			_, err = Restore(w.Context(), Source{Folder: w.folder}, to, Policy{}, nil)
+			_, err = backup.Restore(w.Context(), backup.Source{Folder: w.folder}, to, backup.Policy{}, nil)
 			return err
 		}
 		w.network.Stall("manager", addrOf("n1"), true) // replication passes through the manager
@@ -35,7 +36,7 @@ func TestARestoreSucceedsOnlyOnceTheReplicasHaveIt(t *testing.T) {
 		w.network.Reset("manager", addrOf("n1"))
 		w.network.Stall("manager", addrOf("n1"), false)
 		w.failOver("n1")
-		require.ErrorIs(w, wait(), errFailedOver)
+		require.ErrorIs(w, wait(), backup.ErrFailedOver)
 		require.NotEqual(w, w.model, w.contents("copy"))
 		require.NoError(w, restore())
 		assert.Equal(w, w.model, w.contents("copy"))
@@ -45,7 +46,7 @@ func TestARestoreSucceedsOnlyOnceTheReplicasHaveIt(t *testing.T) {
 func TestARestoreWaitsForMemoryAndFollowsARebalance(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.put(0, 60, 16<<10)
-		w.create(Schedule{})
+		w.create(backup.Schedule{})
 		setQuota := func(bytes int64) {
 			for _, node := range w.nodes {
 				require.NoError(w, node.SetQuota("copy", bytes))
@@ -55,7 +56,7 @@ func TestARestoreWaitsForMemoryAndFollowsARebalance(t *testing.T) {
 		to := w.access("copy")
 		to.Rate = 32 << 10
 		wait := background(func() error {
-			_, err := Restore(w.Context(), Source{Folder: w.folder}, to, Policy{}, nil)
+			_, err := backup.Restore(w.Context(), backup.Source{Folder: w.folder}, to, backup.Policy{}, nil)
 			return err
 		})
 		actortest.Elapse(20 * time.Second)
@@ -70,14 +71,14 @@ func TestARestoreWaitsForMemoryAndFollowsARebalance(t *testing.T) {
 func TestDamageIsNamedAndNothingIsRestoredFromIt(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.put(0, 60, 16)
-		w.create(Schedule{})
+		w.create(backup.Schedule{})
 		w.put(0, 30, 16)
-		w.create(Schedule{})
+		w.create(backup.Schedule{})
 		other := w.folder
 		w.folder += "2"
-		w.create(Schedule{})
+		w.create(backup.Schedule{})
 		w.put(0, 30, 16)
-		w.create(Schedule{})
+		w.create(backup.Schedule{})
 		whole := w.folder
 
 		edit := func(change func([]byte) []byte) func(string) error {
@@ -103,10 +104,10 @@ func TestDamageIsNamedAndNothingIsRestoredFromIt(t *testing.T) {
 				require.NoError(w, os.CopyFS(w.folder, os.DirFS(whole)))
 				require.NoError(w, damage(filepath.Join(w.folder, file)))
 				named := filepath.Join(w.folder, file)
-				if name == "of another folder" && strings.HasSuffix(file, indexName) {
+				if name == "of another folder" && strings.HasSuffix(file, backup.IndexName) {
 					named = filepath.Join(w.folder, "000001") // either of the two may be the foreign one
 				}
-				_, err := Restore(w.Context(), Source{Folder: w.folder}, w.access("copy"), Policy{}, nil)
+				_, err := backup.Restore(w.Context(), backup.Source{Folder: w.folder}, w.access("copy"), backup.Policy{}, nil)
 				require.ErrorContains(w, err, named, name)
 				require.Equal(w, "2 damaged", w.states()[1], name, file)
 			}
@@ -118,18 +119,18 @@ func TestDamageIsNamedAndNothingIsRestoredFromIt(t *testing.T) {
 		w.folder = whole
 		require.NoError(w, os.Remove(filepath.Join(whole, "000002/2.0.zst")))
 		assert.Equal(w, []string{"1 complete", "2 damaged"}, w.states())
-		_, err := Restore(w.Context(), Source{Folder: whole, SkipDamaged: true}, w.access("copy"), Policy{}, nil)
+		_, err := backup.Restore(w.Context(), backup.Source{Folder: whole, SkipDamaged: true}, w.access("copy"), backup.Policy{}, nil)
 		require.ErrorContains(w, err, "2.0.zst is missing")
 		m, err := w.clients["orders"].Map(w.Context())
 		require.NoError(w, err)
 		for key, value := range w.contents("copy") {
 			assert.Equal(w, map[bool]string{true: w.model[key]}[m.VBucketOf(key) != 2], value, "no older version of %s", key)
 		}
-		made := w.create(Schedule{})
+		made := w.create(backup.Schedule{})
 		assert.Equal(w, "full", made.Kind)
 		assert.Contains(w, made.Damage, "2.0.zst is missing")
 
 		require.NoError(w, os.RemoveAll(filepath.Join(other, "000001")))
-		require.ErrorContains(w, Show(w.Context(), Source{Folder: other}, nil), "000001 is missing")
+		require.ErrorContains(w, backup.Show(w.Context(), backup.Source{Folder: other}, nil), "000001 is missing")
 	})
 }

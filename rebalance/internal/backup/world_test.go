@@ -1,4 +1,4 @@
-package backup
+package backup_test
 
 import (
 	"bytes"
@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/internal/backup"
 	"github.com/shearpin/shearpin/rebalance/internal/route"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 	"github.com/shearpin/shearpin/test/memnet"
@@ -71,8 +72,8 @@ func (w *world) createBucket(name string, vbuckets int) {
 	w.Cleanup(w.clients[name].Close)
 }
 
-func (w *world) access(bucket string) Access {
-	return Access{Nodes: &route.Options{Bucket: bucket, Seeds: []string{addrOf("n0")}, Dial: w.network.Dialer("backup")}, Timeout: time.Minute}
+func (w *world) access(bucket string) backup.Access {
+	return backup.Access{Nodes: &route.Options{Bucket: bucket, Seeds: []string{addrOf("n0")}, Dial: w.network.Dialer("backup")}, Timeout: time.Minute}
 }
 
 func keyOf(i int) string { return fmt.Sprint("k", i) }
@@ -106,17 +107,17 @@ func (w *world) contents(bucket string) map[string]string {
 	return all
 }
 
-func (w *world) create(when Schedule) Created {
+func (w *world) create(when backup.Schedule) backup.Created {
 	w.Helper()
-	made, err := Create(w.Context(), w.access("orders"), w.folder, when, nil)
+	made, err := backup.Create(w.Context(), w.access("orders"), w.folder, when, nil)
 	require.NoError(w, err)
 	return made
 }
 
-func (w *world) restore(from Source, bucket string, policy Policy) Restored {
+func (w *world) restore(from backup.Source, bucket string, policy backup.Policy) backup.Restored {
 	w.Helper()
 	from.Folder = w.folder
-	done, err := Restore(w.Context(), from, w.access(bucket), policy, nil)
+	done, err := backup.Restore(w.Context(), from, w.access(bucket), policy, nil)
 	require.NoError(w, err)
 	return done
 }
@@ -126,14 +127,14 @@ func (w *world) requireRestorable() {
 	w.Helper()
 	_, err := w.cluster.FlushBucket(w.Context(), "copy", rebalance.DiscardDocuments())
 	require.NoError(w, err)
-	w.restore(Source{}, "copy", Policy{})
+	w.restore(backup.Source{}, "copy", backup.Policy{})
 	for key, value := range w.contents("copy") {
 		require.True(w, w.model[key] == value, "%s is %.8q instead of %.8q", key, value, w.model[key]) //nolint:testifylint // values are long
 	}
 }
 
 func (w *world) states() (states []string) {
-	all, err := Check(w.Context(), w.folder, nil)
+	all, err := backup.Check(w.Context(), w.folder, nil)
 	require.NoError(w, err)
 	for _, s := range all {
 		states = append(states, fmt.Sprint(s.Number, " ", s.State))
@@ -161,12 +162,12 @@ func background(work func() error) (wait func() error) {
 	return func() error { return <-result }
 }
 
-func show(t *testing.T, from Source) (all []Document) {
+func show(t *testing.T, from backup.Source) (all []backup.Document) {
 	t.Helper()
 	var out bytes.Buffer
-	require.NoError(t, Show(t.Context(), from, &out))
+	require.NoError(t, backup.Show(t.Context(), from, &out))
 	for line := range bytes.Lines(out.Bytes()) {
-		var d Document
+		var d backup.Document
 		require.NoError(t, json.Unmarshal(line, &d))
 		all = append(all, d)
 	}
@@ -179,8 +180,8 @@ type onStep func(done int)
 func (f onStep) Set(done int) { f(done) }
 func (onStep) End()           {}
 
-func (f onStep) of(task string) Progress {
-	return func(text string, _ int) Task {
+func (f onStep) of(task string) backup.Progress {
+	return func(text string, _ int) backup.Task {
 		if text == task {
 			return f
 		}
