@@ -36,7 +36,8 @@ func (c *Cluster) RemoveNode(ctx context.Context, name string) error {
 type AddBackOption func(*Member)
 
 // DiscardDiverged allows the next rebalance to delete copies on the node that have data which their actives lack. That data consists of writes that
-// were acknowledged but not replicated before the failover. Without this option, such a rebalance fails with *[DivergedCopies], and the copies stay.
+// were acknowledged but not replicated before the failover. They are saved first if there is a folder for that: see [Config].DivergedFolder.
+// Without this option, such a rebalance fails with *[DivergedCopies], and the copies stay.
 func DiscardDiverged() AddBackOption { return func(m *Member) { m.DiscardDiverged = true } }
 
 // AddBack makes a failed-over node active again. The node serves no vbuckets until the next rebalance, which reuses its old copies where their

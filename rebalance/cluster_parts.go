@@ -233,7 +233,7 @@ func (c *Cluster) newCompactor(documents *store.Buckets) *compaction.Compactor {
 func (c *Cluster) newJanitor(snapshot *orchestrator.Snapshot) *janitor.Janitor {
 	n := c.nodes
 	return janitor.New(&janitor.Parts{
-		System: c.system, Limits: c.limits, Logs: c.logs, Members: c.members, Buckets: c.buckets,
+		System: c.system, Limits: c.limits, Logs: c.logs, Members: c.members, Buckets: c.buckets, Store: c.store, DivergedFolder: c.config.DivergedFolder,
 		Age: n.Age, Workers: n.Workers, Creator: n.Creator, Demoter: n.Demoter, Engines: n.Engines, Eraser: n.Eraser, Fleet: c.fleet,
 		Former: n.Former, Guard: n.Guard, Health: c.health, Needed: n.Needed(c.nodesChanged),
 		Publisher: c.publisher, Events: c.events, Ended: snapshot.JanitorEnded,
@@ -270,7 +270,7 @@ func (c *Cluster) newAutoFailover(snapshot *orchestrator.Snapshot) *autofailover
 		Limits: c.limits, Logs: c.logs, Settings: &c.settings, Events: c.events,
 		Members: c.members, Buckets: c.buckets, Maintenance: c.maintenance, Commanded: catalog.KeepAutoFailover(c.store), Shared: shared,
 		Health: c.health, Agents: c.fleet.Remote, Guard: c.nodes.Guard,
-		Orchestrator: c.control, Snapshot: snapshot.Look, Failovers: c.control.Failovers, Planner: c.planner,
+		Orchestrator: c.control, Snapshot: snapshot.Look, Failovers: c.control.Failovers, Planner: c.planner, Janitor: c.janitor,
 	}}
 }
 

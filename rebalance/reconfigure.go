@@ -57,6 +57,7 @@ func fixedFields(c *Config, other *Config) (fields []string) {
 		{"Management", mine.Listen == others.Listen && mine.Advertise == others.Advertise && mine.External == others.External &&
 			mine.Disabled == others.Disabled && (mine.TLS == nil) == (others.TLS == nil)},
 		{"EventLog", c.EventLog == other.EventLog},
+		{"DivergedFolder", c.DivergedFolder == other.DivergedFolder},
 		{"Seed", c.Seed == other.Seed},
 	} {
 		if !field.same {

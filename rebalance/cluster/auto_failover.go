@@ -17,7 +17,7 @@ const (
 	AutoFailoverOn AutoFailoverMode = "on"
 )
 
-// Never turns a feature off when used as [AutoFailoverSettings].RebuildAfter or DiskPeriod.
+// Never turns a feature off when used as [AutoFailoverSettings].RebuildAfter, AddBackAfter or DiskPeriod.
 const Never Seconds = -1
 
 // AutoFailoverSettings are the conditions for an automatic failover. A zero field selects the default, except in a call of
@@ -32,6 +32,10 @@ type AutoFailoverSettings struct {
 	// RebuildAfter is the time from an automatic failover until the missing replicas are rebuilt: 1 s to 24 h, by default 1 min, or
 	// [Never], which is -1.
 	RebuildAfter Seconds `json:"rebuild_after_s,omitempty"`
+	// AddBackAfter is how long a node that was failed over automatically must have been well before it is added back automatically: 1 s to 24 h,
+	// or [Never], which is the default. It doubles with each further failover of the node within a day. If it is set, an engine that is warming
+	// up or shutting down is not failed over before it has been down for 2 min.
+	AddBackAfter Seconds `json:"add_back_after_s,omitempty"`
 	// KeepDurable refuses a failover unless enough copies are left to guarantee that no durable write is lost. It is true by default.
 	KeepDurable *bool `json:"keep_durable,omitempty"`
 	// StopRebalance stops a running rebalance for a failover, instead of waiting for its end. It is true by default.
@@ -60,6 +64,16 @@ type Rebuild struct {
 	At      time.Time `json:"at"`
 	Running bool      `json:"running,omitempty"`
 	// Obstacle says why the rebuild has not started although it is due.
+	Obstacle string `json:"obstacle,omitempty"`
+}
+
+// Return is the automatic add-back of a node, and the rebalance that follows it.
+type Return struct {
+	Node string `json:"node"`
+	// At is the earliest time at which it can start. It is zero while the node is not well, and while Running is set.
+	At      time.Time `json:"at,omitzero"`
+	Running bool      `json:"running,omitempty"`
+	// Obstacle says why the node stays out although it is up.
 	Obstacle string `json:"obstacle,omitempty"`
 }
 

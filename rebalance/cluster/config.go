@@ -50,6 +50,9 @@ type Config struct {
 	// not enough for nodes with agents, because agents accept a new manager only if it has the previous manager's state. With a [store.Leased] every
 	// node needs an agent, and the cluster shuts down when the lease is lost.
 	Store store.Store
+	// DivergedFolder is where the changes of diverged copies are saved before the copies are deleted, for nodes without an agent. If it is empty,
+	// those changes are not saved. An agent saves them next to its state file.
+	DivergedFolder string
 	// Supersede makes the nodes' agents follow this manager even if its store may be older than the last manager's, for example because it is a copy
 	// of the file. As after store.Restore, the manager changes no bucket until it has checked whether the bucket's nodes have a newer map; see
 	// rebalance.Cluster.Adopt.

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
@@ -48,6 +49,27 @@ func (d Divergence) nodes() (nodes []string) {
 	}
 	slices.Sort(nodes)
 	return nodes
+}
+
+// SavedChanges are the changes that only one node's diverged copies of a bucket had. They were saved as a backup, before the copies were deleted.
+type SavedChanges struct {
+	Bucket string `json:"bucket"`
+	Node   string `json:"node"`
+	// Changes counts the versions of documents, and the deletions.
+	Changes int `json:"changes"`
+	// Machine is the host name of the machine that has the Folder: the node's if it has an agent, and otherwise the manager's.
+	Machine string    `json:"machine"`
+	Folder  string    `json:"folder"`
+	At      time.Time `json:"at"`
+}
+
+// String says how many changes were saved, and where.
+func (s SavedChanges) String() string {
+	changes := fmt.Sprintf("%d changes to %q that only %s had are", s.Changes, s.Bucket, s.Node)
+	if s.Changes == 1 {
+		changes = fmt.Sprintf("1 change to %q that only %s had is", s.Bucket, s.Node)
+	}
+	return fmt.Sprintf("%s saved in %s on %s", changes, s.Folder, s.Machine)
 }
 
 // KeptPromotion is a request to make kept copies active. A kept copy is a diverged copy outside its vbucket's chain that the janitor has not deleted.

@@ -13,10 +13,15 @@ type Status struct {
 	Maintenance *Maintenance `json:"maintenance,omitempty"`
 	// AutoFailover is nil if automatic failover is off.
 	AutoFailover *AutoFailover `json:"auto_failover,omitempty"`
+	// Returns are the nodes that will be added back automatically.
+	Returns []Return `json:"returns,omitempty"`
 
 	// Incidents are the automatic failovers and refusals of the last day, newest first. Older incidents are included if they still need an operator's
 	// action.
 	Incidents []Incident `json:"incidents,omitempty"`
+
+	// Saved says where the changes of diverged copies were saved in the last week, newest first.
+	Saved []SavedChanges `json:"saved,omitempty"`
 
 	State State `json:"state"`
 	// Cluster identifies this cluster to other managers.

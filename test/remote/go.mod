@@ -52,7 +52,9 @@ require github.com/shearpin/shearpin v0.0.0
 require (
 	github.com/asynkron/gofun v0.0.0-20220329210725-34fed760f4c2 // indirect
 	github.com/gogo/protobuf v1.3.2 // indirect
+	github.com/klauspost/compress v1.20.1 // indirect
 	golang.org/x/exp v0.0.0-20231110203233-9a3e6036ecaa // indirect
+	golang.org/x/time v0.15.0 // indirect
 )
 
 replace github.com/shearpin/shearpin => ../..

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"encoding/json"
 	"fmt"
 	"go/ast"
 	"go/parser"
@@ -17,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/test/long"
 )
@@ -241,6 +243,14 @@ var stories = map[string]func(t *testing.T){
 
 		c.says(advice.Diverged("n1").Command, "in 2 vbuckets (0-1), up to 501 changes are only on n1")
 		c.says("shearpin rebalance", "deleted diverged copies of orders: in 2 vbuckets (0-1), up to 501 changes")
+		status, err := c.run("shearpin status --json")
+		require.NoError(t, err)
+		var is rebalance.Status
+		require.NoError(t, json.Unmarshal([]byte(status), &is))
+		require.Len(t, is.Saved, 1)
+		show := advice.Saved(is.Saved[0].Folder)
+		c.reads(c.says("shearpin status", `changes to "orders" that only n1 had are saved`), show)
+		c.says(show.Command, `"vb":1,`)
 		c.healthy()
 		c.requireDocuments()
 	},

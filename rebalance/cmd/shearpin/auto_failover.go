@@ -34,6 +34,7 @@ type conditionFlags struct {
 	After         config.Duration `placeholder:"T" help:"How long a node must be down before it is failed over: 1s to 1h. Initially 2m."`
 	MaxNodes      *int            `placeholder:"N" help:"How many nodes may be failed over before the count must be reset: 1 to 100. Initially 1."`
 	RebuildAfter  config.Period   `placeholder:"T" help:"How long to wait after a failover before rebuilding replicas: 1s to 24h, or never. Initially 1m."`
+	AddBackAfter  config.Period   `placeholder:"T" help:"How long a node that was failed over automatically must be well before it is added back: 1s to 24h, or never. Initially never."`
 	KeepDurable   *bool           `negatable:"" help:"Refuse the failover if a durable write might exist only on the nodes that are down. Initially on."`
 	StopRebalance *bool           `negatable:"" help:"Let an automatic failover stop a running rebalance. Initially on."`
 	DiskPeriod    config.Period   `placeholder:"T" help:"Treat a node as down if its disk has errors for 60 % of this period, or hangs for the whole period: 5s to 1h, or never to turn this check off. Initially never."`
@@ -65,6 +66,7 @@ func (c *autoFailoverResetCommand) run(_ []string, s streams) int {
 func (f *conditionFlags) set(mode string, s streams) int {
 	wanted := config.AutoFailover{
 		Mode: mode, After: f.After, RebuildAfter: f.RebuildAfter, KeepDurable: f.KeepDurable, StopRebalance: f.StopRebalance, DiskPeriod: f.DiskPeriod,
+		AddBackAfter: f.AddBackAfter,
 	}
 	if f.MaxNodes != nil {
 		wanted.MaxNodes = *f.MaxNodes

@@ -64,7 +64,7 @@ type addBackCommand struct {
 	managerFlags
 
 	Node            string        `arg:"" help:"The node."`
-	DiscardDiverged bool          `help:"Let the next rebalance delete this node's diverged copies, which hold writes that were not replicated before the failover. Without this flag, such a rebalance is refused."`
+	DiscardDiverged bool          `help:"Let the next rebalance delete this node's diverged copies, which hold writes that were not replicated before the failover. It saves those writes first. Without this flag, such a rebalance is refused."`
 	Timeout         time.Duration `default:"2m" help:"Wait this long for the node to answer and its copies to be ready (${default})."`
 	NoWait          bool          `help:"Fail at once if the node does not answer, and do not wait for its copies."`
 }

@@ -89,6 +89,11 @@ func Diverged(node string) Advice {
 	return Advice{"Let the next rebalance delete the diverged copy", command("add-back", node, "--discard-diverged")}
 }
 
+// Saved is for the changes of diverged copies that were saved in a folder.
+func Saved(folder string) Advice {
+	return Advice{"To see them, run this on that machine", command("backup show", folder)}
+}
+
 // KeptHasMore is the alternative to [Diverged] if some of these copies have more changes of their own than their actives.
 func KeptHasMore(bucket, node string) Advice {
 	return Advice{"Promote the copies on " + node + " that have more changes than their actives; this asks for confirmation", command("promote-kept", bucket, node)}

@@ -70,6 +70,16 @@ type stage struct {
 	// blocked are the copies that nodes refuse to build.
 	blocked  []planner.Copy
 	schedule schedule
+	// saving is how long the saving of diverged changes takes, and unsaved that it fails. moving is how long the rebalance after it takes, and
+	// moves how it ends. until is when the current one of the two is over.
+	returns        returnMachine
+	saving, moving time.Duration
+	unsaved        bool
+	moves          cluster.Outcome
+	until          time.Time
+	// placed are the buckets before any failover, and waits is the last obstacle of each return.
+	placed []store.BucketDoc
+	waits  map[string]string
 
 	told     *cluster.AutoFailoverDecision
 	obstacle string
@@ -86,15 +96,19 @@ func play(t *testing.T, d *datadriven.TestData, mode cluster.AutoFailoverMode) [
 	s.Settings = settings.MergeAutoFailover(cluster.AutoFailoverSettings{
 		Mode: mode, After: cluster.Seconds(number("after", 30)), MaxNodes: number("max", 1), RebuildAfter: cluster.Seconds(number("rebuild", -1)),
 		KeepDurable: new(!d.HasArg("risk-durable")), StopRebalance: new(!d.HasArg("keep-rebalance")), DiskPeriod: cluster.Seconds(number("disk", -1)),
+		AddBackAfter: cluster.Seconds(number("add-back", -1)),
 	}, s.Settings)
+	s.saving, s.moving = time.Duration(number("saving", 0))*time.Second, time.Duration(number("moving", 5))*time.Second
+	s.moves, s.waits = cluster.Complete, map[string]string{}
 	s.Count = number("count", 0)
 	for i := range number("nodes", 5) {
 		s.join(fmt.Sprint("n", i+1), fmt.Sprint(i%number("groups", 100)))
 	}
 	s.create("a", number("replicas", 1), s.members[:len(s.members)-number("spare", 0)])
 	if d.HasArg("b") {
-		s.create("b", number("b", 0), s.members)
+		s.create("b", number("b", 0), s.members[:len(s.members)-number("b-spare", 0)])
 	}
+	s.placed = slices.Clone(s.Buckets)
 	script := strings.Split(strings.TrimSpace(d.Input), "\n")
 	for second := range number("for", 100) {
 		s.At = origin.Add(time.Duration(second) * time.Second)
@@ -124,10 +138,17 @@ func (s *stage) join(name, group string) {
 }
 
 func (s *stage) create(name string, replicas int, on []cluster.Node) {
-	m, err := vbmap.Generate(vbmap.Params{VBuckets: 128, Replicas: replicas, Nodes: planner.Places(on)})
-	require.NoError(s.t, err)
-	s.Buckets = append(s.Buckets, store.BucketDoc{Name: name, Map: m})
+	shape := fmt.Sprint(replicas, on)
+	if generated[shape] == nil {
+		m, err := vbmap.Generate(vbmap.Params{VBuckets: 128, Replicas: replicas, Nodes: planner.Places(on)})
+		require.NoError(s.t, err)
+		generated[shape] = m
+	}
+	s.Buckets = append(s.Buckets, store.BucketDoc{Name: name, Map: generated[shape].Clone()})
 }
+
+// generated keeps the maps, which take longer to generate than a case takes to run.
+var generated = map[string]vbmap.Map{}
 
 // happen carries out a line of the script: a word about the cluster, or nodes and their new condition.
 func (s *stage) happen(words []string) {
@@ -139,7 +160,7 @@ func (s *stage) happen(words []string) {
 		s.Held = errors.New("the bucket is held")
 	case "manager":
 		if s.asleep = what == "frozen" || what == "dead"; what == "new" {
-			s.machine = machine{}
+			s.machine, s.returns = machine{}, returnMachine{}
 		}
 	case "state":
 		s.State = cluster.State(strings.Join(words[1:], " "))
@@ -166,6 +187,21 @@ func (s *stage) happen(words []string) {
 			require.NoError(s.t, err)
 			s.blocked = append(s.blocked, planner.Copy{Bucket: "a", VB: uint16(vb), Node: words[1]})
 		}
+	case "saving":
+		s.unsaved = what == "fails"
+	case "moves":
+		s.moves = cluster.Outcome(what)
+	case "command": // about a node
+		s.EndReturn(what)
+	case "rebuilding":
+		s.Rebuilding, s.State = what == "on", map[string]cluster.State{"on": cluster.Rebalancing, "off": cluster.Idle}[what]
+	case "conflict":
+		s.Conflicts = map[string][]string{"on": {"a"}}[what]
+	case "loss":
+		s.LastLoss = map[string]time.Time{"a": s.At}
+	case "lost":
+		s.Buckets[0].Map = s.Buckets[0].Map.Clone()
+		s.Buckets[0].Map[0] = vbmap.Chain{}.Aligned(2)
 	case "rebuilds":
 		s.rebuilds = cluster.Outcome(what)
 	default:
@@ -179,7 +215,7 @@ func (s *stage) node(name string) *node {
 	if i := slices.IndexFunc(s.Nodes, func(n node) bool { return n.Name == name }); i >= 0 {
 		return &s.Nodes[i]
 	}
-	return new(node) // it was failed over
+	return &s.Away[slices.IndexFunc(s.Away, func(n node) bool { return n.Name == name })]
 }
 
 func (s *stage) set(name, what string) {
@@ -190,10 +226,15 @@ func (s *stage) set(name, what string) {
 	case flaps:
 		s.flapping[name], _ = strconv.Atoi(period)
 	case what == "up":
+	case what == "flapping":
+		is.Problem, is.Reason = cluster.NodeFlapping, "it is flapping"
+	case what == "stopping":
+		is.State, is.Problem, is.Stopping = cluster.NodeDown, cluster.NodeRefused, true
 	case what == "agent-dead":
 		is.Problem = cluster.NodeNoAgent
 	case what == "full", what == "disk-fails", what == "disk-hangs":
 		is.Problem, is.Full, is.DiskFails, is.DiskWaits = cluster.NodeFull, "writes fail", what == "disk-fails", map[string]time.Duration{"disk-hangs": 1}[what]
+		is.Reason = is.Full
 	case what == "machine-dead", what == "unconfirmed":
 		is.State, is.Problem = cluster.NodeDown, cluster.NodeNoAgent
 	default:
@@ -249,9 +290,65 @@ func (s *stage) look() {
 	if why := s.refusalOver(); why != "" {
 		endRefusal(&s.Healing, s.At, why)
 	}
-	if s.rebuildDue() {
+	s.bringBack()
+	if s.rebuildDue() && s.returns.holdsRebuild(&s.frame) == nil {
 		s.rebuild()
 	}
+}
+
+// bringBack does what the process and the orchestrator do about returns.
+func (s *stage) bringBack() {
+	s.returns.see(s.snapshot())
+	for _, next := range s.returns.outlook {
+		if next.Obstacle != s.waits[next.Node] && next.Obstacle != "" {
+			s.sayf("%s stays out: %s", next.Node, next.Obstacle)
+		}
+		s.waits[next.Node] = next.Obstacle
+	}
+	if s.returns.start(&s.frame) != "" {
+		s.State, s.until = cluster.ChangingMembers, s.At.Add(s.saving)
+	}
+	nodes := s.returns.running
+	switch {
+	case s.returns.abandons(&s.frame):
+		s.sayf("%s gives way", nodes[0])
+		s.State = cluster.Idle
+		s.returns.tried(errGaveWay, s.At)
+	case nodes == nil || s.At.Before(s.until):
+	case s.returns.preparing && s.unsaved:
+		s.sayf("the changes of %s are not saved", nodes[0])
+		s.State = cluster.Idle
+		s.returns.tried(errors.New("no room"), s.At)
+		tellNotReturned(&s.Healing, nodes[:1], s.At, errors.New("no room"))
+	case s.returns.preparing:
+		if i := slices.IndexFunc(s.Away, func(n node) bool { return n.Name == nodes[0] }); i >= 0 {
+			s.Nodes, s.Away = append(s.Nodes, s.Away[i]), slices.Delete(s.Away, i, i+1)
+			doc := &catalog.ClusterDocument{Healing: s.Healing}
+			tellAddedBack(doc, nodes[0], s.returns.nodes[nodes[0]].wellSince, s.At.Add(-s.saving), s.At)
+			s.Healing = doc.Healing
+			s.sayf("add back %s", nodes[0])
+		}
+		s.sayf("rebalance of %s for %s", strings.Join(s.returnOrder(nodes).Buckets, " "), strings.Join(nodes, " "))
+		s.State, s.Returning, s.until = cluster.Rebalancing, true, s.At.Add(s.moving)
+		s.returns.tried(nil, s.At)
+	default:
+		s.endReturn(s.moves, errors.New("no luck"))
+	}
+}
+
+func (s *stage) endReturn(outcome cluster.Outcome, err error) {
+	if outcome == cluster.Complete {
+		s.Buckets = slices.Clone(s.placed)
+		for i := range s.Buckets {
+			for _, n := range s.Away {
+				s.Buckets[i].Map = vbmap.Failover(s.Buckets[i].Map, n.Name)
+			}
+		}
+	}
+	report := &cluster.Report{ID: "r", Outcome: outcome, Ended: s.At, Err: err}
+	s.State, s.Returning = cluster.Idle, false
+	returnEnded(&s.Healing, report, s.returns.ended(report), true)
+	s.sayf("rebalance: %s; the count is %d", outcome, s.Count)
 }
 
 func (s *stage) try(a *attempt) {
@@ -263,6 +360,9 @@ func (s *stage) try(a *attempt) {
 		if err = s.snapshot().confirms(a); errors.Is(err, errRecovered) {
 			s.machine.checking = false
 			return
+		}
+		if err == nil && s.Returning {
+			s.endReturn(cluster.Stopped, &cluster.StoppedByFailover{})
 		}
 		if err == nil && len(a.seen) > 0 {
 			tellFailover(&s.Healing, a.nodes, a.seen, &s.frame)
@@ -288,6 +388,11 @@ func (s *stage) check(nodes []string) error {
 }
 
 func (s *stage) failOver(nodes []string) {
+	for _, n := range s.Nodes {
+		if slices.Contains(nodes, n.Name) {
+			s.Away = append(s.Away, n)
+		}
+	}
 	s.Nodes = slices.DeleteFunc(slices.Clone(s.Nodes), func(n node) bool { return slices.Contains(nodes, n.Name) })
 	s.State, s.Unfinished, s.Buckets = cluster.Idle, nil, slices.Clone(s.Buckets)
 	if s.answer == "survivor-dies" {
@@ -341,11 +446,11 @@ func (s *stage) rebuild() {
 func (s *stage) tell() {
 	doc := &catalog.ClusterDocument{Healing: s.Healing}
 	for _, m := range s.members {
-		if s.node(m.Name).Name == "" {
+		if slices.ContainsFunc(s.Away, func(n node) bool { return n.Name == m.Name }) {
 			doc.Members = append(doc.Members, cluster.Member{Node: m, Membership: cluster.FailedOver})
 		}
 	}
-	for _, incident := range incidents(doc) {
+	for _, incident := range incidents(doc, s.returns.outlook) {
 		for _, step := range incident.Steps {
 			s.said = append(s.said, fmt.Sprintf("| %s %s", step.At.Format("04:05"), step.Text))
 		}

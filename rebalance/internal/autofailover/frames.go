@@ -10,8 +10,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
@@ -21,21 +23,26 @@ func (s *Service) frame(ctx context.Context, now time.Time) (*frame, error) {
 	doc, view := s.Members.Latest(), s.Snapshot()
 	f := &frame{
 		At: now, Settings: s.current(), Healing: doc.Healing, Maintenance: s.Maintenance.On(), HalfIsEnough: s.Shared, Frozen: s.Limits.Frozen,
-		State: view.State, Rebuilding: rebuilding(view), Retrying: view.Retry != nil,
+		State: view.State, Rebuilding: rebuilding(view), Returning: view.Running != nil && view.Running.Origin.Who == whoReturns,
+		Retrying: view.Retry != nil,
 	}
 	var failedOver []string
 	for _, m := range doc.Members {
+		peer, _ := s.Agents.Peer(m.Name)
+		n := node{Node: s.Health.Node(m.Name), Heard: s.Health.LastHeard(m.Name), HasAgent: m.Agent != "", Connected: peer.State == remote.Connected}
 		if m.Membership == cluster.Active {
-			peer, _ := s.Agents.Peer(m.Name)
-			f.Nodes = append(f.Nodes, node{
-				Node: s.Health.Node(m.Name), Heard: s.Health.LastHeard(m.Name), HasAgent: m.Agent != "", Connected: peer.State == remote.Connected,
-			})
-		} else if slices.ContainsFunc(f.Incidents, func(i cluster.Incident) bool { return i.Refused == "" && slices.Contains(i.Nodes, m.Name) }) {
+			f.Nodes = append(f.Nodes, n)
+			continue
+		}
+		if f.Expects(m.Name) {
+			f.Away = append(f.Away, n)
+		}
+		if slices.ContainsFunc(f.Incidents, func(i cluster.Incident) bool { return i.Refused == "" && slices.Contains(i.Nodes, m.Name) }) {
 			failedOver = append(failedOver, m.Name)
 		}
 	}
 	well := !slices.ContainsFunc(f.Nodes, func(n node) bool { return n.Problem != "" || !n.Connected || n.DiskFails || n.DiskWaits > 0 })
-	if f.Settings.Mode == cluster.AutoFailoverOff || well && len(failedOver) == 0 && f.Rebuild == nil {
+	if f.Settings.Mode == cluster.AutoFailoverOff || well && len(failedOver) == 0 && f.Rebuild == nil && len(f.Returns) == 0 {
 		return f, nil
 	}
 	var err error
@@ -50,7 +57,30 @@ func (s *Service) frame(ctx context.Context, now time.Time) (*frame, error) {
 			f.Held = fmt.Errorf("bucket %q is held: %w", doc.Name, err)
 		}
 	}
-	return f, nil
+	if addsBack(f.Settings) && len(f.Returns) > 0 {
+		err = s.findDamage(ctx, f, view)
+	}
+	return f, err
+}
+
+// findDamage sets the Conflicts and LastLoss of a frame.
+func (s *Service) findDamage(ctx context.Context, f *frame, view orchestrator.View) error {
+	f.LastLoss = map[string]time.Time{}
+	for _, doc := range f.Buckets {
+		for _, hold := range view.Repairs[doc.Name].Bucket.Held {
+			if kind := janitor.KindOfHold(hold); kind == cluster.HeldConflict || kind == cluster.HeldOrphaned {
+				f.Conflicts = lists.Union(f.Conflicts, []string{doc.Name})
+			}
+		}
+		safety, err := s.Janitor.Repairer.Safety(ctx, doc, func(string) bool { return false })
+		if err != nil {
+			return err
+		}
+		for _, loss := range safety.Losses {
+			f.LastLoss[doc.Name] = latest(f.LastLoss[doc.Name], loss.Found)
+		}
+	}
+	return nil
 }
 
 // hearers returns the nodes whose agents answer and replicate from a node. They would have heard its engine.

@@ -22,6 +22,9 @@ const (
 	steady = 5 * time.Second
 	// checkAgain is the longest time between two checks of the same nodes. The first pause is frameEvery, and each doubles.
 	checkAgain = 10 * time.Second
+	// restartTime is how long an engine that is warming up or shutting down may be down, if nodes are added back automatically. After is short
+	// then, and such an engine is likely to be back soon.
+	restartTime = 2 * time.Minute
 )
 
 // machine decides which nodes have been down for long enough, and when to check whether they can be failed over.
@@ -66,7 +69,7 @@ func (m *machine) see(f *frame) (check []string) {
 	m.follow(f)
 	nodes := m.due()
 	if nodes == nil && !f.majority() { // nobody may be left to confirm anything
-		nodes = f.names(func(n node) bool { return n.suspect() && f.At.Sub(m.since[n.Name]) >= f.Settings.After.Duration() })
+		nodes = f.names(func(n node) bool { return n.suspect() && !f.At.Before(m.deadline(n.Name)) })
 	}
 	if len(nodes) == 0 {
 		nodes = f.Unfinished
@@ -121,7 +124,8 @@ func (m *machine) follow(f *frame) {
 	}
 	down := f.names(node.down)
 	if len(down) > 0 {
-		down = catalog.InChains(f.Buckets, down) // nothing is gained by failing over a node without copies
+		down = catalog.InChains(f.Buckets, down)                                     // nothing is gained by failing over a node without copies
+		down = lists.Union(down, lists.Intersect(f.names(node.down), f.addedBack())) // but this one may have joined a bucket, and block the rebuild
 	}
 	for _, name := range lists.Exclude(m.down, down...) {
 		if m.changed = f.At; f.At.Sub(m.since[name]) >= f.Settings.After.Duration() {
@@ -134,16 +138,29 @@ func (m *machine) follow(f *frame) {
 	m.since, m.down = since, down
 }
 
+// deadline returns when a suspect node has been down for long enough.
+func (m *machine) deadline(name string) time.Time {
+	after := m.last.Settings.After.Duration()
+	if n := m.last.member(name); m.last.Settings.AddBackAfter > 0 && (n.Starting() || n.Stopping) {
+		after = max(after, restartTime)
+	}
+	return m.since[name].Add(after)
+}
+
 func latest(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }
 
 // dueAt returns when the nodes that are down are decided on. It waits for those that went down later, but for no longer than the same time again.
 func (m *machine) dueAt() time.Time {
 	after := m.last.Settings.After.Duration()
-	first, all := m.last.At, m.changed.Add(min(steady, after))
+	var first time.Time
+	all := m.changed.Add(min(steady, after))
 	for _, name := range m.down {
-		first, all = slices.MinFunc([]time.Time{first, m.since[name]}, time.Time.Compare), latest(all, m.since[name].Add(after))
+		at := m.deadline(name)
+		if all = latest(all, at); first.IsZero() || at.Before(first) {
+			first = at
+		}
 	}
-	if limit := first.Add(2 * after); limit.Before(all) {
+	if limit := first.Add(after); limit.Before(all) {
 		return latest(limit, m.returned.Add(min(steady, after)))
 	}
 	return all
@@ -175,7 +192,7 @@ func (m *machine) due() (nodes []string) {
 		return nil
 	}
 	for _, name := range m.down {
-		if !m.last.At.Before(m.dueAt()) && m.last.At.Sub(m.since[name]) >= m.last.Settings.After.Duration() {
+		if !m.last.At.Before(m.dueAt()) && !m.last.At.Before(m.deadline(name)) {
 			nodes = append(nodes, name)
 		}
 	}

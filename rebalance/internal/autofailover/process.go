@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // Name is the name of the process.
@@ -26,6 +27,9 @@ type process struct {
 	machine  machine
 	timer    actors.Timer
 	schedule schedule
+	returns  returnMachine
+	// abandon ends the attempt to add a node back.
+	abandon context.CancelFunc
 	// edits wait to be stored. The first of them are being stored.
 	edits []func(*catalog.Healing)
 }
@@ -44,6 +48,10 @@ type (
 		err   error
 	}
 	rebuildTried struct{ err error }
+	returnTried  struct {
+		node string
+		err  error
+	}
 	// edited means that the first edits have been stored, or have failed.
 	edited struct {
 		edits int
@@ -53,6 +61,7 @@ type (
 
 func (p *process) Init(c *actors.Context) error {
 	p.decision.Store(nil)
+	p.outlook.Store(nil)
 	p.Events.Forward(c.Self(), func(e cluster.Event) any {
 		switch e.(type) {
 		case cluster.NodeChanged:
@@ -95,6 +104,12 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		}
 		p.schedule.rebuildTried(m.err, now)
 		p.hinder(m.err)
+	case returnTried:
+		p.returns.tried(m.err, now)
+		if m.err != nil && !errors.Is(m.err, errGaveWay) {
+			p.log.Warn("node_not_added_back", "node", m.node, "err", m.err)
+			p.record(c, func(h *catalog.Healing) { tellNotReturned(h, []string{m.node}, now, m.err) })
+		}
 	case edited:
 		if m.err != nil {
 			p.log.Warn("incident_not_saved", "err", m.err)
@@ -132,11 +147,23 @@ func (p *process) look(c *actors.Context, now time.Time) {
 			health.CheckNow(c.System(), awaited)
 		}
 	}
+	p.returns.see(f)
+	defer func() { p.outlook.Store(new(slices.Clone(p.returns.outlook))) }()
+	if p.returns.abandons(f) {
+		p.abandon()
+	}
 	if len(p.edits) > 0 {
 		return // the frame may not have them yet
 	}
 	if why := f.refusalOver(); why != "" {
 		p.record(c, func(h *catalog.Healing) { endRefusal(h, now, why) })
+	}
+	if !p.machine.checking && !p.schedule.starting {
+		p.beginReturn(c, f)
+	}
+	if err := p.returns.holdsRebuild(f); err != nil && f.rebuildDue() {
+		p.hinder(err)
+		return
 	}
 	switch p.schedule.nextStep(f, p.machine.checking) {
 	case keepWaiting:
@@ -157,6 +184,16 @@ func (p *process) begin(c *actors.Context, f *frame, nodes []string) {
 		gentle: f.State != cluster.Idle || f.Retrying || p.machine.decision != nil,
 	}
 	c.Go(func(ctx context.Context) any { return tried{nodes, p.try(ctx, a)} })
+}
+
+// beginReturn adds a node back if that is due.
+func (p *process) beginReturn(c *actors.Context, f *frame) {
+	name := p.returns.start(f)
+	if name == "" {
+		return
+	}
+	nodes, wellSince := p.returns.running, p.returns.nodes[name].wellSince
+	p.abandon = workercmd.Go(c, func(ctx context.Context) any { return returnTried{name, p.bringBack(ctx, f, nodes, wellSince)} })
 }
 
 // announce tells of a new decision.
@@ -189,17 +226,28 @@ func (p *process) hear(c *actors.Context, event cluster.Event) {
 			p.record(c, func(h *catalog.Healing) { h.TellFailover(e.Report.Ended, outcome(&e.Report)) })
 		}
 	case cluster.RebalanceStarted:
+		active := p.Members.Active()
 		p.record(c, func(h *catalog.Healing) {
-			if e.Who == who {
+			switch e.Who {
+			case who:
 				h.TellFailover(e.At, "rebalance "+e.ID+" has begun to rebuild the replicas")
-			} else {
+			case whoReturns:
+			default:
 				h.EndRebuild(e.At, "an operator has started a rebalance, which replaces the rebuild")
+				for _, n := range active { // it also replaces the rebalance of a node that has been added back
+					h.EndReturn(n.Name)
+				}
 			}
 		})
 	case cluster.RebalanceEnded:
 		docs, err := p.Buckets.List(c.Ctx())
-		allWell := err == nil && len(e.Report.Buckets) >= len(docs) &&
-			!slices.ContainsFunc(p.Members.Active(), func(n cluster.Node) bool { return p.Health.Node(n.Name).State != cluster.NodeUp })
+		allBuckets := err == nil && len(e.Report.Buckets) >= len(docs)
+		if e.Report.Who == whoReturns {
+			nodes := p.returns.ended(&e.Report)
+			p.record(c, func(h *catalog.Healing) { returnEnded(h, &e.Report, nodes, allBuckets) })
+			return
+		}
+		allWell := allBuckets && !slices.ContainsFunc(p.Members.Active(), func(n cluster.Node) bool { return p.Health.Node(n.Name).State != cluster.NodeUp })
 		goesOn := p.schedule.ended(&e.Report)
 		p.record(c, func(h *catalog.Healing) { rebalanceEnded(h, &e.Report, allWell, goesOn) })
 	}

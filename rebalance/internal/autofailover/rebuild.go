@@ -38,13 +38,17 @@ func (f *frame) rebuildDue() bool {
 	return !at.IsZero() && !f.At.Before(at) && !f.Rebuilding
 }
 
-// rebuildObstacle returns why a rebuild has to wait. Filling the survivors of an unsound cluster is how one failure becomes three.
-func (f *frame) rebuildObstacle() error {
-	unwell := f.names(func(n node) bool {
+// unwell returns the nodes that buckets need, and that are not up.
+func (f *frame) unwell() []string {
+	return f.names(func(n node) bool {
 		needed := slices.ContainsFunc(f.Buckets, func(doc store.BucketDoc) bool { return catalog.Needs(doc, n.Name) })
 		return needed && (!n.up() || !n.Connected)
 	})
-	switch {
+}
+
+// rebuildObstacle returns why a rebuild has to wait. Filling the survivors of an unsound cluster is how one failure becomes three.
+func (f *frame) rebuildObstacle() error {
+	switch unwell := f.unwell(); {
 	case f.Maintenance:
 		return errors.New("a maintenance window is open")
 	case f.Held != nil:

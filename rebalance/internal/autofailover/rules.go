@@ -22,25 +22,32 @@ type frame struct {
 	Settings cluster.AutoFailoverSettings
 	// Nodes are the active members.
 	Nodes []node
+	// Away are the failed-over members whose return is pending.
+	Away []node
 	// Unfinished are nodes whose automatic failover has left some vbuckets as they were.
 	Unfinished []string
 	// Buckets are left out while all is well.
 	Buckets []store.BucketDoc
+	// Conflicts are the buckets with vbuckets that an operator has to decide on, and LastLoss is when each bucket last may have lost durable
+	// writes. Both are left out unless a return is pending.
+	Conflicts []string
+	LastLoss  map[string]time.Time
 	catalog.Healing
 
 	Maintenance bool
 	// Held is why a bucket is held, or nil.
 	Held error
-	// State is the orchestrator's. Rebuilding means that its rebalance is a rebuild, and Retrying that a failed one waits for its retry.
-	State                cluster.State
-	Rebuilding, Retrying bool
+	// State is the orchestrator's. Rebuilding means that its rebalance is a rebuild, Returning that it follows an automatic add-back, and
+	// Retrying that a failed one waits for its retry.
+	State                           cluster.State
+	Rebuilding, Returning, Retrying bool
 	// HalfIsEnough means that etcd has decided which half of the cluster leads.
 	HalfIsEnough bool
 	// Frozen is how long a node must be silent before it counts as down.
 	Frozen time.Duration
 }
 
-// node is an active member.
+// node is a member.
 type node struct {
 	health.Node
 	// Heard is when it last answered, if it is up.
@@ -102,7 +109,7 @@ func kindOf(err error) cluster.AutoFailoverRefusal {
 
 // refusal returns why nodes must not be failed over, going by the frame alone.
 func (f *frame) refusal(nodes []string) error {
-	added := len(lists.Exclude(nodes, f.Unfinished...))
+	added := len(lists.Exclude(nodes, lists.Union(f.Unfinished, f.addedBack())...))
 	switch {
 	case f.Maintenance:
 		return refuse(cluster.RefusedMaintenance, "a maintenance window is open")
@@ -158,7 +165,7 @@ func (f *frame) busy() error {
 		return refuse(cluster.RefusedBusy, "another failover is running")
 	case f.State == cluster.ChangingMembers:
 		return refuse(cluster.RefusedBusy, "the members are being changed")
-	case (f.State == cluster.Rebalancing || f.State == cluster.Paused) && !f.Rebuilding && !*f.Settings.StopRebalance:
+	case (f.State == cluster.Rebalancing || f.State == cluster.Paused) && !f.Rebuilding && !f.Returning && !*f.Settings.StopRebalance:
 		return refuse(cluster.RefusedBusy, "a rebalance is running, and stop_rebalance is off")
 	}
 	return nil

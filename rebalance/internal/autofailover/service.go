@@ -1,6 +1,7 @@
 package autofailover
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"reflect"
@@ -15,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/failover"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/logs"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
@@ -45,6 +47,7 @@ type Parts struct {
 	Snapshot     func() orchestrator.View
 	Failovers    *failover.Failovers
 	Planner      *planner.Planner
+	Janitor      *janitor.Janitor
 }
 
 // Service takes the commands about automatic failover. Its methods may be called from any goroutine.
@@ -52,9 +55,10 @@ type Service struct {
 	Parts
 	// changing is held while the settings change.
 	changing sync.Mutex
-	// decision and obstacle are the latest of the process.
+	// decision, obstacle and outlook are the latest of the process.
 	decision atomic.Pointer[cluster.AutoFailoverDecision]
 	obstacle atomic.Pointer[string]
+	outlook  atomic.Pointer[[]cluster.Return]
 }
 
 // Load reads the settings that a command has set under an earlier manager.
@@ -158,6 +162,22 @@ func (s *Service) Status() cluster.AutoFailover {
 	return is
 }
 
+// Returns lists the pending returns, including those that the process has not seen yet.
+func (s *Service) Returns() (all []cluster.Return) {
+	if !addsBack(s.current()) {
+		return nil
+	}
+	outlook := *cmp.Or(s.outlook.Load(), new([]cluster.Return))
+	for _, p := range s.Members.Latest().Healing.Returns {
+		next := cluster.Return{Node: p.Node}
+		if i := slices.IndexFunc(outlook, func(r cluster.Return) bool { return r.Node == p.Node }); i >= 0 {
+			next = outlook[i]
+		}
+		all = append(all, next)
+	}
+	return all
+}
+
 // Warning returns [cluster.AutoFailover].Warning. Failed-over nodes count as members, because they may come back.
 func (s *Service) Warning() string {
 	members := s.Members.All()
@@ -182,10 +202,10 @@ func (s *Service) Warning() string {
 }
 
 // Incidents implements Cluster.Incidents.
-func (s *Service) Incidents() []cluster.Incident { return incidents(s.Members.Latest()) }
+func (s *Service) Incidents() []cluster.Incident { return incidents(s.Members.Latest(), s.Returns()) }
 
 // who is the origin of automatic failovers and rebuilds.
-const who = "automatic failover"
+const who = catalog.AutomaticFailover
 
 func rebuilding(now orchestrator.View) bool {
 	return now.Running != nil && now.Running.Origin.Who == who

@@ -127,7 +127,7 @@ func (f *frame) refusalOver() string {
 func tellFailover(h *catalog.Healing, nodes []string, seen []cluster.IncidentStep, f *frame) {
 	i := incidentOf(h, nodes, seen)
 	h.Incidents[i].Refused, h.Incidents[i].ToDo = "", ""
-	h.Count += len(nodes)
+	expectReturns(h, nodes, f)
 	h.Rebuild = &catalog.PendingRebuild{Since: f.At.UTC().Round(0)}
 	h.Tell(i, f.At, fmt.Sprintf("the manager decided to fail over %s: every vbucket has another copy that is in sync. The count is now %d, and the limit is %s",
 		advice.And(nodes), h.Count, count(f.Settings.MaxNodes, "automatic failover")))
@@ -177,20 +177,26 @@ func rebuilt(docs []store.BucketDoc) string {
 }
 
 // incidents returns them newest first, with what is left to do about each failover.
-func incidents(doc *catalog.ClusterDocument) []cluster.Incident {
-	var failedOver []string
+func incidents(doc *catalog.ClusterDocument, returns []cluster.Return) []cluster.Incident {
+	var failedOver, awaited []string
 	for _, m := range doc.Members {
-		if m.Membership == cluster.FailedOver {
+		switch i := slices.IndexFunc(returns, func(r cluster.Return) bool { return r.Node == m.Name }); {
+		case m.Membership != cluster.FailedOver:
+		case i < 0:
 			failedOver = append(failedOver, m.Name)
+		case returns[i].At.IsZero() && !returns[i].Running:
+			awaited = append(awaited, m.Name)
 		}
 	}
-	all, counted := []cluster.Incident{}, doc.Healing.Count > 0
+	all, counted := []cluster.Incident{}, doc.Healing.Count > 0 && len(returns) == 0
 	for _, incident := range slices.Backward(doc.Healing.Incidents) {
 		if incident.Refused == "" {
 			if nodes := lists.Intersect(incident.Nodes, failedOver); len(nodes) > 0 || counted {
 				incident.ToDo = advice.Healed(nodes).String()
+			} else if nodes := lists.Intersect(incident.Nodes, awaited); len(nodes) > 0 {
+				incident.ToDo = "Start or repair " + advice.And(nodes) + ". The rest happens automatically"
 			}
-			failedOver, counted = lists.Exclude(failedOver, incident.Nodes...), false
+			failedOver, awaited, counted = lists.Exclude(failedOver, incident.Nodes...), lists.Exclude(awaited, incident.Nodes...), false
 		}
 		all = append(all, incident)
 	}

@@ -26,6 +26,9 @@ type Healing struct {
 	Count int `json:"count,omitempty"`
 	// Rebuild is nil unless replicas are still to be rebuilt.
 	Rebuild *PendingRebuild `json:"rebuild,omitempty"`
+	// Returns are the nodes that may be added back automatically, and Past the failovers of the last day.
+	Returns []PendingReturn `json:"returns,omitempty"`
+	Past    []pastFailover  `json:"past,omitempty"`
 	// Incidents are the last ones, oldest first.
 	Incidents []cluster.Incident `json:"incidents,omitempty"`
 }

@@ -295,6 +295,9 @@ func (t *Members) RecordFailover(ctx context.Context, request cluster.FailoverRe
 			}
 			doc.Members[i].Membership = cluster.FailedOver
 			doc.Discard(i, false)
+			if request.Who != AutomaticFailover {
+				doc.Healing.EndReturn(name)
+			}
 		}
 		doc.Failover = &request
 		return nil
@@ -473,6 +476,8 @@ type ClusterDocument struct {
 	// Throttle is nil unless a command has set one.
 	Throttle *KeptThrottle `json:"throttle,omitempty"`
 	Healing  Healing       `json:"healing,omitzero"`
+	// Saved says where diverged changes were saved lately, newest first.
+	Saved []cluster.SavedChanges `json:"saved,omitempty"`
 }
 
 // discarded is a bucket on one member.

@@ -132,7 +132,7 @@ func (c *connection) Unready(ctx context.Context, buckets []string) (map[string]
 		}
 		switch {
 		case err == nil && warmup.OutOfMemory:
-			return nil, &Trouble{cluster.NodeWarmupOOM, fmt.Sprintf(
+			return nil, &Trouble{Problem: cluster.NodeWarmupOOM, Reason: fmt.Sprintf(
 				"the keys of bucket %q did not fit its quota, so clients would be told that documents don't exist: raise the quota, then restart the engine", name)}
 		case err == nil && !warmup.Complete:
 			loading[name] = true
@@ -181,6 +181,8 @@ func printableText(word []byte) string {
 type Trouble struct {
 	Problem cluster.NodeProblem `json:"problem"`
 	Reason  string              `json:"reason,omitempty"`
+	// Stopping means that the engine has been told to shut down. Only agents know that.
+	Stopping bool `json:"stopping,omitempty"`
 }
 
 func (e *Trouble) Error() string {
@@ -207,36 +209,36 @@ func Diagnose(err error) Trouble {
 	switch {
 	case errors.As(err, &refused):
 	case timeout:
-		return Trouble{cluster.NodeFrozen, ""}
+		return Trouble{Problem: cluster.NodeFrozen}
 	default:
-		return Trouble{cluster.NodeOther, err.Error()}
+		return Trouble{Problem: cluster.NodeOther, Reason: err.Error()}
 	}
 	at, cause := refused.Addr, refused.Err
 	switch {
 	case errors.Is(cause, syscall.ECONNREFUSED):
-		return Trouble{cluster.NodeRefused, fmt.Sprintf("nothing listens on %s: the engine is not running, or has another port", at)}
+		return Trouble{Problem: cluster.NodeRefused, Reason: fmt.Sprintf("nothing listens on %s: the engine is not running, or has another port", at)}
 	case errors.As(cause, &name):
-		return Trouble{cluster.NodeUnreachable, fmt.Sprintf("the address %s is unknown: %v", at, name)}
+		return Trouble{Problem: cluster.NodeUnreachable, Reason: fmt.Sprintf("the address %s is unknown: %v", at, name)}
 	case refused.Step == kv.StepDial && timeout:
-		return Trouble{cluster.NodeUnreachable, fmt.Sprintf("no answer from %s: the machine is down, or a firewall is in the way", at)}
+		return Trouble{Problem: cluster.NodeUnreachable, Reason: fmt.Sprintf("no answer from %s: the machine is down, or a firewall is in the way", at)}
 	case refused.Step == kv.StepDial:
-		return Trouble{cluster.NodeUnreachable, fmt.Sprintf("%s cannot be reached: %v", at, cause)}
+		return Trouble{Problem: cluster.NodeUnreachable, Reason: fmt.Sprintf("%s cannot be reached: %v", at, cause)}
 	case timeout:
-		return Trouble{cluster.NodeFrozen, ""} // the machine adds since when
+		return Trouble{Problem: cluster.NodeFrozen} // the machine adds since when
 	case errors.As(cause, &malformed) && greeting(malformed) != "":
-		return Trouble{cluster.NodeForeign, fmt.Sprintf("the service on %s is not a KV engine: it says %q", at, greeting(malformed))}
+		return Trouble{Problem: cluster.NodeForeign, Reason: fmt.Sprintf("the service on %s is not a KV engine: it says %q", at, greeting(malformed))}
 	case errors.As(cause, &malformed), errors.As(cause, &protocol):
-		return Trouble{cluster.NodeForeign, fmt.Sprintf("the service on %s is not a KV engine: %v", at, cause)}
+		return Trouble{Problem: cluster.NodeForeign, Reason: fmt.Sprintf("the service on %s is not a KV engine: %v", at, cause)}
 	case refused.Step != kv.StepTLS && kv.MayReturn(err) && !errors.As(cause, new(mcbp.Status)):
-		return Trouble{cluster.NodeRefused, fmt.Sprintf("%s closes connections: the engine is starting or shutting down", at)}
+		return Trouble{Problem: cluster.NodeRefused, Reason: fmt.Sprintf("%s closes connections: the engine is starting or shutting down", at)}
 	case refused.Step == kv.StepTLS:
-		return Trouble{cluster.NodeTLS, fmt.Sprintf("no TLS with %s: %v", at, cause)}
+		return Trouble{Problem: cluster.NodeTLS, Reason: fmt.Sprintf("no TLS with %s: %v", at, cause)}
 	case errors.As(cause, &login) && errors.Is(cause, mcbp.StatusAuthError):
-		return Trouble{cluster.NodeLogin, fmt.Sprintf("%s refuses the user %q or its password", at, login.User)}
+		return Trouble{Problem: cluster.NodeLogin, Reason: fmt.Sprintf("%s refuses the user %q or its password", at, login.User)}
 	case refused.Step == kv.StepSASL:
-		return Trouble{cluster.NodeLogin, fmt.Sprintf("no login at %s: %v", at, cause)}
+		return Trouble{Problem: cluster.NodeLogin, Reason: fmt.Sprintf("no login at %s: %v", at, cause)}
 	}
-	return Trouble{cluster.NodeOther, fmt.Sprintf("%s: %v", at, err)}
+	return Trouble{Problem: cluster.NodeOther, Reason: fmt.Sprintf("%s: %v", at, err)}
 }
 
 // greeting returns the text that a program other than a KV engine has sent, empty if it is not text.

@@ -353,6 +353,7 @@ func (m *machine) judge(n *node, now time.Time) []effect {
 		n.LastHeard, n.interrupted = n.heard, n.heard
 	}
 	n.State, n.Problem, n.Reason = is.State, is.Problem, is.Reason
+	n.Stopping = is.State == cluster.NodeDown && (n.Stopping || n.failure.Stopping)
 	if n.Node == n.shown {
 		return nil
 	}
@@ -405,9 +406,9 @@ func (m *machine) verdict(n *node, now time.Time) Node {
 		case n.failure.Problem == cluster.NodeUnreachable:
 			return down(n.failure, last)
 		case n.failure.Problem == cluster.NodeNoAgent:
-			return down(Trouble{cluster.NodeNoAgent, n.failure.Reason + ", and no other node receives traffic from its engine"}, last)
+			return down(Trouble{Problem: cluster.NodeNoAgent, Reason: n.failure.Reason + ", and no other node receives traffic from its engine"}, last)
 		default:
-			return down(Trouble{cluster.NodeFrozen, "it has sent nothing since " + clock(last) + " on any connection: its process or machine is frozen"}, last)
+			return down(Trouble{Problem: cluster.NodeFrozen, Reason: "it has sent nothing since " + clock(last) + " on any connection: its process or machine is frozen"}, last)
 		}
 	}
 	if n.failure.Problem != "" && !n.failure.silent() {
@@ -450,9 +451,9 @@ func (l look) trouble(now time.Time) Trouble {
 	case l.unloadable.Problem != "":
 		return l.unloadable
 	case loading != nil:
-		return Trouble{cluster.NodeWarmingUp, "it is loading from disk: " + strings.Join(loading, ", ")}
+		return Trouble{Problem: cluster.NodeWarmingUp, Reason: "it is loading from disk: " + strings.Join(loading, ", ")}
 	case missing != nil:
-		return Trouble{cluster.NodeNoBucket, "it has no bucket " + strings.Join(missing, ", ") + " at the moment: the manager creates it again"}
+		return Trouble{Problem: cluster.NodeNoBucket, Reason: "it has no bucket " + strings.Join(missing, ", ") + " at the moment: the manager creates it again"}
 	}
 	return Trouble{}
 }

@@ -88,6 +88,18 @@ func TestACleanStopIsNotFlapping(t *testing.T) {
 	c.is(t, cluster.NodeUp, cluster.NodeFlapping)
 }
 
+func TestAShutdownIsRememberedUntilTheNodeIsUp(t *testing.T) {
+	c := newClinic()
+	for _, stopping := range []bool{true, false} {
+		c.pass(time.Minute, c.answers)
+		assert.False(t, c.nodes["n1"].Stopping)
+		c.lost("n1", c.now)
+		c.take(c.failed("n1", Trouble{Problem: cluster.NodeRefused, Stopping: stopping}, c.now))
+		c.pass(10*time.Second, c.refuses) // its agent no longer knows, or is gone too
+		assert.Equal(t, stopping, c.nodes["n1"].Stopping)
+	}
+}
+
 func TestBothPoolsOfConnectionsAreRead(t *testing.T) {
 	u, err := ReadUsage(t.Context(), engine(map[string]string{
 		"curr_connections": "30", "system_connections": "12", "max_user_connections": "60000", "max_system_connections": "5000",

@@ -63,7 +63,7 @@ func (c *clinic) answers() {
 
 func (c *clinic) refuses() {
 	if c.nodes["n1"].asking {
-		c.take(c.failed("n1", Trouble{cluster.NodeRefused, "nothing listens"}, c.now))
+		c.take(c.failed("n1", Trouble{Problem: cluster.NodeRefused, Reason: "nothing listens"}, c.now))
 	}
 }
 
@@ -76,7 +76,7 @@ func (c *clinic) is(t *testing.T, state cluster.NodeState, problem cluster.NodeP
 func (c *clinic) lacksAgent() {
 	if c.nodes["n1"].asking {
 		c.lost("n1", c.now)
-		c.take(c.failed("n1", Trouble{cluster.NodeNoAgent, "its agent does not answer"}, c.now))
+		c.take(c.failed("n1", Trouble{Problem: cluster.NodeNoAgent, Reason: "its agent does not answer"}, c.now))
 	}
 }
 
@@ -162,7 +162,7 @@ func TestSilenceWhileTheManagerIsPausedSaysNothing(t *testing.T) {
 func TestWhatFailsAfterAPauseOfTheManagerSaysNothing(t *testing.T) {
 	for name, fails := range map[string]func(c *clinic){
 		"a look at the buckets": func(c *clinic) { c.take(c.inspected("n1", nil, nil, context.DeadlineExceeded, c.now)) },
-		"an attempt to connect": func(c *clinic) { c.take(c.failed("n1", Trouble{cluster.NodeFrozen, ""}, c.now)) },
+		"an attempt to connect": func(c *clinic) { c.take(c.failed("n1", Trouble{Problem: cluster.NodeFrozen}, c.now)) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newClinic()
@@ -266,7 +266,7 @@ func TestManyDeadNodesDoNotKeepOthersFromTheirTurn(t *testing.T) {
 		c.take(c.tick(names, c.now))
 		for _, name := range names {
 			if c.nodes[name].asking {
-				c.take(c.failed(name, Trouble{cluster.NodeRefused, "nothing listens"}, c.now))
+				c.take(c.failed(name, Trouble{Problem: cluster.NodeRefused, Reason: "nothing listens"}, c.now))
 			}
 		}
 	}

@@ -236,6 +236,6 @@ func TestReasonsOfRealConnections(t *testing.T) {
 }
 
 func TestDiagnosisNeedsNoConnectError(t *testing.T) {
-	assert.Equal(t, Trouble{cluster.NodeOther, "x"}, Diagnose(errors.New("x")))
+	assert.Equal(t, Trouble{Problem: cluster.NodeOther, Reason: "x"}, Diagnose(errors.New("x")))
 	assert.Equal(t, cluster.NodeOther, Diagnose(&kv.ConnectError{Step: kv.StepHello, Err: mcbp.StatusNoAccess}).Problem)
 }

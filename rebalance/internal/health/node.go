@@ -20,6 +20,8 @@ type Node struct {
 	// Problem is why the node is down, or a problem of a node that is up. Reason describes it in a sentence.
 	Problem cluster.NodeProblem
 	Reason  string
+	// Stopping means that the node is down, and that its outage began with an orderly shutdown of its engine.
+	Stopping bool
 	Facts
 }
 

@@ -15,6 +15,8 @@ import (
 const (
 	// CgroupFile is a copy of the engine's /proc/self/cgroup. The agent's own cgroup has other limits.
 	CgroupFile = "cgroup"
+	// StoppingFile exists from when the engine is told to shut down until it is started again.
+	StoppingFile = "stopping"
 	// StoppedFile is touched whenever the engine has exited cleanly.
 	StoppedFile = "stopped"
 	// LastErrorFile has the last error that the engine has printed.
@@ -100,6 +102,15 @@ func (m *Meter) Report() Report {
 	})
 	r.Time = time.Now()
 	return r
+}
+
+// Stopping reports whether the engine is shutting down, or has done so.
+func (m *Meter) Stopping() (is bool) {
+	m.measure(func() {
+		_, err := os.Stat(filepath.Join(m.folder, StoppingFile))
+		is = err == nil
+	})
+	return is
 }
 
 // recent is how long an error counts as the reason why the engine is down. An engine that keeps exiting repeats its error more often.

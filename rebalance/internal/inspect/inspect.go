@@ -69,6 +69,7 @@ type Parts struct {
 	AutoFailover interface {
 		Status() cluster.AutoFailover
 		Incidents() []cluster.Incident
+		Returns() []cluster.Return
 	}
 	Snapshot func() orchestrator.View
 	// Contested are the members whose standalone buckets can't be taken over.

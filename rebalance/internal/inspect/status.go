@@ -24,7 +24,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	now := in.Snapshot()
 	status := cluster.Status{Maintenance: in.Maintenance.Now(), State: now.State, Cluster: in.Identity(), Buckets: []cluster.BucketStatus{}}
 	if auto := in.AutoFailover.Status(); auto.Mode != cluster.AutoFailoverOff {
-		status.AutoFailover = &auto
+		status.AutoFailover, status.Returns = &auto, in.AutoFailover.Returns()
 	}
 	for _, incident := range in.AutoFailover.Incidents() {
 		if incident.ToDo != "" || time.Since(incident.Steps[len(incident.Steps)-1].At) < 24*time.Hour {
@@ -43,7 +43,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	if err != nil {
 		return status, err
 	}
-	status.Members = doc.Members
+	status.Members, status.Saved = doc.Members, doc.SavedLately(time.Now())
 	status.Nodes, status.UsersBehind = in.NodeStatuses(), in.UsersBehind()
 	for _, member := range status.Members {
 		status.Warnings = append(status.Warnings, in.Health.Node(member.Name).Warnings()...)
@@ -88,6 +88,9 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	}
 	if auto := status.AutoFailover; auto != nil && auto.Rebuild != nil && auto.Rebuild.Obstacle == "" { // it happens by itself
 		status.Advice = slices.DeleteFunc(status.Advice, func(r cluster.Remedy) bool { return r == cluster.Remedy(advice.TooFewReplicas()) })
+	}
+	if settled && slices.ContainsFunc(status.Returns, func(r cluster.Return) bool { return r.Running || !r.At.IsZero() && r.Obstacle == "" }) {
+		status.Advice = nil // all nodes are up, and a command would only cancel what happens by itself
 	}
 	for _, n := range status.Nodes {
 		if n.Problem == cluster.NodeFull && len(catalog.InMaps(docs, []string{n.Node})) > 0 {

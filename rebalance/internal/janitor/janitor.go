@@ -30,6 +30,9 @@ type Parts struct {
 	Logs    logs.Logs
 	Members *catalog.Members
 	Buckets *catalog.Buckets
+	Store   store.Store
+	// DivergedFolder is as in [cluster.Config].
+	DivergedFolder string
 
 	Age     *nodes.StoreAge
 	Workers *nodes.Workers
@@ -63,7 +66,7 @@ type Janitor struct {
 func New(parts *Parts) *Janitor {
 	j := &Janitor{Parts: parts, Alone: &aloneBuckets{Parts: parts}}
 	j.Repairer = repair.New(repair.Env{
-		Workers: repairWorkers{parts}, Maps: repairMaps{parts.Buckets, parts},
+		Workers: repairWorkers{parts}, Maps: repairMaps{parts.Buckets, parts}, Saver: saver{parts},
 		Limits: repair.Limits{Prepare: parts.Limits.Prepare, Query: parts.Limits.Query, Apply: parts.Limits.Apply}, Log: parts.Logs.Logger,
 	})
 	return j
@@ -116,8 +119,9 @@ type Request struct {
 	Reason string
 	// Buckets are the buckets to check; nil means all.
 	Buckets []string
-	// Discard are nodes whose diverged copies may be deleted if no chain needs them.
-	Discard []string
+	// Discard are nodes whose diverged copies may be deleted if no chain needs them. MustSave is as in [repair.Options].
+	Discard  []string
+	MustSave bool
 }
 
 // Interrupt asks the janitor to stop. It is answered when the current run has ended. Runs that have not started are
@@ -241,7 +245,7 @@ func (j *process) next(c *actors.Context) {
 		}
 		for _, bucket := range buckets {
 			// A periodic run must not write to the store each time.
-			options := repair.Options{OnlyIfNeeded: q.call.Reason == ReasonPeriodic, Discard: q.call.Discard}
+			options := repair.Options{OnlyIfNeeded: q.call.Reason == ReasonPeriodic, Discard: q.call.Discard, MustSave: q.call.MustSave}
 			done := janitorReport(bucket, j.Repairer.Bucket(ctx, bucket, options))
 			for i, err := range done.Errs {
 				done.Errs[i] = j.Needed.ExplainFull(err)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -87,6 +88,9 @@ func (j *Janitor) promote(ctx context.Context, bucket, node string, vbs ...uint1
 	token := workercmd.Token{Epoch: epoch, Owner: "promotion"}
 	// Users have not been told yet what would be lost with the other copies, so they have not agreed to it.
 	if err := j.Members.WithdrawDiscard(ctx, lists.Exclude(doc.Servers, node)); err != nil {
+		return err
+	}
+	if err := j.Members.Change(ctx, func(d *catalog.ClusterDocument) error { d.Healing.EndReturn(node); return nil }); err != nil {
 		return err
 	}
 	answers, err := j.Workers.Query(ctx, doc.Name, doc.Servers)

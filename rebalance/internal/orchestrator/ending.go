@@ -7,7 +7,6 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/progress"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
@@ -103,7 +102,7 @@ func (o *orchestrator) tellEnd(c *actors.Context, report cluster.Report) {
 	request := o.run.request
 	o.run = nil
 	o.perform(c, o.machine.ended(report.ID, report.Outcome))
-	if request.Rebuild == planner.NoRebuild { // a rebuild has its own retries
+	if !request.Automatic() { // those have their own retries
 		o.retries.ended(c, request, report)
 	}
 }

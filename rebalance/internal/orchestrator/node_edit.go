@@ -128,6 +128,7 @@ func (c *Control) saveNodes(ctx context.Context, edits map[string]cluster.NodeEd
 				return err
 			}
 			doc.SetNode(i, editOf(edits[name], doc.Members[i].Node))
+			doc.Healing.EndReturn(name)
 		}
 		return nil
 	})

@@ -114,6 +114,7 @@ func (c *Control) addBack(ctx context.Context, name string, edit func(*cluster.M
 		if returns {
 			doc.Healing.EndRebuild(time.Now(), name+" was added back, so the replicas are left to the next rebalance")
 		}
+		doc.Healing.EndReturn(name)
 		member.Membership = cluster.Active
 		edit(&member)
 		doc.Members[i] = member
@@ -213,6 +214,7 @@ func (c *Control) removeNode(ctx context.Context, name string) error {
 		}
 		doc.SetAgent(name, doc.Members[i].Agent, "")
 		doc.Members = slices.Delete(doc.Members, i, i+1)
+		doc.Healing.EndReturn(name)
 		return nil
 	})
 	if err == nil {

@@ -163,7 +163,7 @@ func (r *records) saveRunning(ctx context.Context, report cluster.Report, next *
 // Begin records that a rebalance runs. If the next manager would continue it, it also records what that needs.
 func (r *records) Begin(ctx context.Context, request rebalancer.Order, report cluster.Report) (err error) {
 	var next *unfinished
-	if r.Resumes() && request.Rebuild == planner.NoRebuild { // the next manager finds a rebuild in the cluster document
+	if r.Resumes() && !request.Automatic() { // the next manager finds those in the cluster document
 		next = newUnfinished(request, report, retryCheck{})
 		next.Throttle = r.Settings.Load().Commanded(r.Throttle.Load())
 		if next.Check, err = checkCluster(ctx, r.Members, r.Buckets, next.request(report)); err != nil {

@@ -30,9 +30,10 @@ type bucketWork struct {
 	keep []string
 	// graceful are the nodes of a graceful failover. They keep their copies, but none stays active.
 	graceful []string
-	// rebuild and avoid are as in [Order].
-	rebuild planner.Rebuild
-	avoid   planner.Avoid
+	// rebuild, avoid and returning are as in [Order].
+	rebuild   planner.Rebuild
+	avoid     planner.Avoid
+	returning map[string][]string
 	// planned is the plan to execute, nil if there is none.
 	planned *cluster.Plan
 	// targets are as in [Order].
@@ -62,10 +63,10 @@ func (w *bucketWork) resolve(ctx context.Context) (err error) {
 	switch {
 	case w.planned != nil:
 		w.kept, err = w.Planner.NodesOf(w.planned)
-	case !w.balances():
+	case !w.balances(), w.returning != nil:
 		var doc store.BucketDoc
 		if doc, err = w.Buckets.Get(ctx, w.name); err == nil {
-			w.kept, err = w.Members.Named(doc.Servers)
+			w.kept, err = w.Members.Named(lists.Union(doc.Servers, w.returning[w.name]))
 		}
 	default:
 		w.kept, err = w.Members.TargetNodes(w.keep)
@@ -99,13 +100,13 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 			return err
 		}
 	}
-	var discard []string
-	if w.rebuild == planner.NoRebuild { // a rebuild must not carry out what a person has prepared
+	discard := w.returning[w.name]
+	if w.rebuild == planner.NoRebuild && w.returning == nil { // see [Order.Automatic]
 		if discard, err = w.Members.Discarding(ctx, w.name); err != nil {
 			return err
 		}
 	}
-	report, err := w.Janitor.Run(ctx, janitor.Request{Reason: "rebalance", Buckets: []string{w.name}, Discard: discard})
+	report, err := w.Janitor.Run(ctx, janitor.Request{Reason: "rebalance", Buckets: []string{w.name}, Discard: discard, MustSave: w.returning != nil})
 	if err != nil {
 		return err
 	}
@@ -351,7 +352,7 @@ func (w *bucketWork) repaired(report cluster.JanitorReport) error {
 	if err := report.Problem(); err != nil {
 		return err
 	}
-	if len(lost.VBs) > 0 && len(lost.FailedOver) > 0 {
+	if len(lost.VBs) > 0 && (len(lost.FailedOver) > 0 || w.returning != nil) {
 		slices.Sort(lost.VBs)
 		return lost
 	}

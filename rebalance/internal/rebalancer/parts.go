@@ -70,6 +70,9 @@ type Order struct {
 	// Rebuild makes it fill empty places in chains, and nothing else. Avoid says where it must not put replicas.
 	Rebuild planner.Rebuild
 	Avoid   planner.Avoid
+	// Returning makes it give nodes their places again after an automatic add-back. It has these nodes by bucket; no others join. Their
+	// diverged copies are deleted once they are saved.
+	Returning map[string][]string
 	// Targets are the maps to move to, by bucket, if an earlier rebalance has already chosen them.
 	Targets map[string]vbmap.Map
 	// First, Fruitless and Paused are set if this continues another rebalance. First is the ID of the first one, and Fruitless
@@ -78,6 +81,9 @@ type Order struct {
 	Fruitless int
 	Paused    bool
 }
+
+// Automatic reports whether the manager has started the rebalance by itself. Such a rebalance must not carry out what a person has prepared.
+func (o *Order) Automatic() bool { return o.Rebuild != planner.NoRebuild || o.Returning != nil }
 
 // Command is a command to a running rebalance. It is a call, answered when it is done or refused.
 type Command interface{ String() string }

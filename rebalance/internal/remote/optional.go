@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // ErrOldAgent means that an agent does not know a request.
@@ -56,4 +57,10 @@ func (f *Fleet) EngineLog(ctx context.Context, node string, size int) (tail wire
 		return wire.LogTail{Absent: err.Error()}, nil
 	}
 	return tail, err
+}
+
+// Save has the agent of a node write the changes of diverged copies to files on its machine.
+func (f *Fleet) Save(ctx context.Context, node string, what workercmd.Save) (saved workercmd.Saved, err error) {
+	err = f.callOptional(ctx, node, wire.SaveRequest, what, &saved)
+	return saved, err
 }

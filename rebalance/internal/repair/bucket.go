@@ -16,8 +16,10 @@ import (
 type Options struct {
 	// OnlyIfNeeded takes no epoch and writes nothing if there is nothing to repair.
 	OnlyIfNeeded bool
-	// Discard lists nodes whose copies may be deleted even if they have data that the active lacks.
+	// Discard lists nodes whose copies may be deleted even if they have data that the active lacks. That data is saved first.
 	Discard []string
+	// MustSave keeps these copies even if saving is not set up for their node.
+	MustSave bool
 }
 
 // maxRounds is how often a run may decide. Two rounds are normal: a second active must be demoted first, or a new one promoted
@@ -29,6 +31,7 @@ var errNotSettled = errors.New("the vbuckets are still changing after several ro
 // Bucket repairs a bucket. It does nothing if the bucket is gone or still being created.
 func (r *Repairer) Bucket(ctx context.Context, bucket string, o Options) Result {
 	run := r.begin(bucket)
+	run.mustSave = o.MustSave
 	if err := run.repair(ctx, o); err != nil {
 		run.failed(err)
 	}
@@ -62,6 +65,7 @@ func (r *run) repair(ctx context.Context, o Options) (err error) {
 	if len(r.result.Discarded) > 0 {
 		r.log("janitor").Warn("copies_discarded", "copies", r.result.Discarded, "changes", r.result.DiscardedChanges.String())
 	}
+	r.dropMarks(ctx, o.Discard)
 	r.end(ctx)
 	return nil
 }
@@ -130,6 +134,12 @@ func (r *run) round(ctx context.Context, discard []string) (again bool) {
 	if l.gaps, err = r.observe(ctx, l.asked, l.answers); err != nil {
 		r.failed(err)
 		return false
+	}
+	if saved, err := l.saveDiscarded(ctx, discard); saved || err != nil {
+		if err != nil {
+			r.failed(err)
+		}
+		return saved
 	}
 	clear(r.result.Held)
 	clear(r.result.Kept)

@@ -59,7 +59,9 @@ func (r *run) look(ctx context.Context, nodes []string) *look {
 	asked := r.now()
 	answers, failed := r.query(ctx, nodes)
 	r.note("query", failed)
-	return &look{run: r, asked: asked, answers: answers, histories: map[copyKey][]kv.FailoverEntry{}, silent: engineconn.Failed{}}
+	l := &look{run: r, asked: asked, answers: answers, histories: map[copyKey][]kv.FailoverEntry{}, silent: engineconn.Failed{}}
+	l.applyMarks(ctx)
+	return l
 }
 
 func (l *look) caseOf(vb uint16) Case {

@@ -21,8 +21,10 @@ import (
 type Env struct {
 	Workers Workers
 	Maps    Maps
-	Limits  Limits
-	Log     *slog.Logger
+	// Saver is nil if diverged copies are discarded without being saved.
+	Saver  Saver
+	Limits Limits
+	Log    *slog.Logger
 }
 
 // Workers change the copies of buckets on nodes. Calls for different nodes are made concurrently.
@@ -88,7 +90,7 @@ type Repairer struct {
 	now func() time.Time
 }
 
-// New returns a repairer. All fields of e must be set.
+// New returns a repairer. All fields of e but Saver must be set.
 func New(e Env) *Repairer { return &Repairer{Env: e, now: time.Now} }
 
 // Result is what was done to one bucket.
@@ -145,6 +147,8 @@ type run struct {
 	checking bool
 	// lifted means that a round has been added to lift fences. Any that are left then wait for the next run.
 	lifted bool
+	// mustSave is as in [Options].
+	mustSave bool
 	// inherited is a copy of the uncommitted writes in [Gaps], taken at the last look.
 	inherited inheritances
 }

@@ -15,7 +15,7 @@ func MergeAutoFailover(s, others cluster.AutoFailoverSettings) cluster.AutoFailo
 		Mode: cmp.Or(s.Mode, others.Mode, cluster.AutoFailoverOff), After: cmp.Or(s.After, others.After, 120),
 		MaxNodes: cmp.Or(s.MaxNodes, others.MaxNodes, 1), RebuildAfter: cmp.Or(s.RebuildAfter, others.RebuildAfter, 60),
 		KeepDurable: yes(s.KeepDurable, others.KeepDurable), StopRebalance: yes(s.StopRebalance, others.StopRebalance),
-		DiskPeriod: cmp.Or(s.DiskPeriod, others.DiskPeriod, cluster.Never),
+		DiskPeriod: cmp.Or(s.DiskPeriod, others.DiskPeriod, cluster.Never), AddBackAfter: cmp.Or(s.AddBackAfter, others.AddBackAfter, cluster.Never),
 	}
 }
 
@@ -35,6 +35,8 @@ func CheckAutoFailover(s cluster.AutoFailoverSettings) error {
 		wrong = fmt.Sprintf("of %d nodes, must be 1 to 100", s.MaxNodes)
 	case s.RebuildAfter != cluster.Never && !within(s.RebuildAfter, time.Second, 24*time.Hour):
 		wrong = fmt.Sprintf("with a rebuild after %v, must be 1s to 24h, or never", s.RebuildAfter.Duration())
+	case s.AddBackAfter != cluster.Never && !within(s.AddBackAfter, time.Second, 24*time.Hour):
+		wrong = fmt.Sprintf("with an add-back after %v, must be 1s to 24h, or never", s.AddBackAfter.Duration())
 	case s.DiskPeriod != cluster.Never && !within(s.DiskPeriod, 5*time.Second, time.Hour):
 		wrong = fmt.Sprintf("with a disk period of %v, must be 5s to 1h, or never", s.DiskPeriod.Duration())
 	default:

@@ -127,6 +127,7 @@ func (e *Engine) healthConnect(ctx context.Context, _ string, _ Question) (any, 
 	if a.err != nil {
 		trouble := health.Diagnose(a.err)
 		if trouble.Problem == cluster.NodeRefused {
+			trouble.Stopping = e.Meter.Stopping()
 			if last := e.Meter.LastError(); last != "" {
 				trouble.Reason += ". Its last error: " + printable.Line(last)
 			}

@@ -268,7 +268,7 @@ func (s *serving) Init(c *actors.Context) error {
 	})
 	requests := map[string]engine.Handler{
 		wire.DemoteRequest: {Changes: true, Do: h.demote}, wire.TreeRequest: {Do: h.describe}, wire.ProbeRequest: {Do: h.probe},
-		wire.UsersRequest: change(h.users.set), wire.LogRequest: {Do: h.engineLog},
+		wire.UsersRequest: change(h.users.set), wire.LogRequest: {Do: h.engineLog}, wire.SaveRequest: {Do: h.save},
 	}
 	maps.Copy(requests, s.engine.Handlers())
 	maps.Copy(requests, released.Requests(s.engine))

@@ -23,6 +23,7 @@ var requests = map[string][]any{
 	StartRequest: {Start{}, Started{}}, EndRequest: {End{}, Ended{}}, RecordsRequest: {Records{}, Record{}}, CountRequest: {Count{}}, NodeRequest: {NodeNews{}},
 	ExchangeRequest: {Order{}}, TreeRequest: {End{}, Branch{}}, ExpectRequest: {Expect{}}, DemoteRequest: {Demote{}, Demoted{}}, LeaveRequest: {},
 	ProbeRequest: {Probe{}, Probed{}}, UsersRequest: {Users{}, UsersSet{}}, LogRequest: {Log{}, LogTail{}},
+	SaveRequest: {workercmd.Save{}, workercmd.Saved{}},
 }
 
 // Managers and agents of neighbouring releases talk to each other.

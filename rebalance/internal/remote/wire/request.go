@@ -97,11 +97,12 @@ const (
 	ProbeRequest     = "probe"     // Probe, Probed
 	UsersRequest     = "users"     // Users, UsersSet
 	LogRequest       = "log"       // Log, LogTail
+	SaveRequest      = "save"      // workercmd.Save, workercmd.Saved
 	LeaveRequest     = "leave"     // none; the agent ends all replications and leaves the cluster
 )
 
 // Features are the requests that were added after the first release with agents.
-var Features = []string{ExchangeRequest, TreeRequest, ProbeRequest, UsersRequest, LogRequest}
+var Features = []string{ExchangeRequest, TreeRequest, ProbeRequest, UsersRequest, LogRequest, SaveRequest}
 
 // Log asks for the end of the engine's log, at most so many bytes.
 type Log struct {

@@ -16,6 +16,7 @@ type AutoFailover struct {
 	After         Duration `yaml:"after"`
 	MaxNodes      int      `yaml:"max_nodes"`
 	RebuildAfter  Period   `yaml:"rebuild_after"`
+	AddBackAfter  Period   `yaml:"add_back_after"`
 	KeepDurable   *bool    `yaml:"keep_durable"`
 	StopRebalance *bool    `yaml:"stop_rebalance"`
 	DiskPeriod    Period   `yaml:"disk_period"`
@@ -43,6 +44,7 @@ func (a AutoFailover) Settings() cluster.AutoFailoverSettings {
 	return cluster.AutoFailoverSettings{
 		Mode: cluster.AutoFailoverMode(a.Mode), After: cluster.Seconds(a.After.Of().Seconds()), MaxNodes: a.MaxNodes,
 		RebuildAfter: cluster.Seconds(a.RebuildAfter), KeepDurable: a.KeepDurable, StopRebalance: a.StopRebalance, DiskPeriod: cluster.Seconds(a.DiskPeriod),
+		AddBackAfter: cluster.Seconds(a.AddBackAfter),
 	}
 }
 
@@ -56,6 +58,7 @@ func (k *checker) autoFailover() {
 		{"after", AutoFailover{After: a.After}},
 		{"max_nodes", AutoFailover{MaxNodes: a.MaxNodes}},
 		{"rebuild_after", AutoFailover{RebuildAfter: a.RebuildAfter}},
+		{"add_back_after", AutoFailover{AddBackAfter: a.AddBackAfter}},
 		{"disk_period", AutoFailover{DiskPeriod: a.DiskPeriod}},
 	} {
 		if err := settings.CheckAutoFailover(one.Settings()); err != nil {

@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"fmt"
 	"log/slog"
+	"path/filepath"
 
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
@@ -23,6 +24,9 @@ func (c *Config) Cluster(log *slog.Logger) (rebalance.Config, error) {
 		},
 		Throttle: rebalance.Throttle{MovesPerNode: c.Throttle.MovesPerNode, BytesPerSecond: int64(c.Throttle.BytesPerSecond)},
 		Retry:    rebalance.RetryConfig{Enabled: c.Retry.Enabled, After: c.Retry.After.Of(), MaxAttempts: c.Retry.MaxAttempts},
+	}
+	if c.Store != "" {
+		out.DivergedFolder = filepath.Join(filepath.Dir(c.Resolve(c.Store)), "diverged")
 	}
 	for _, n := range c.Nodes {
 		if n.Disk > 0 {

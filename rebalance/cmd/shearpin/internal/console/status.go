@@ -55,6 +55,7 @@ func (c *Console) status(s rebalance.Status, managers *client.Managers) {
 	c.lines(trouble.Texts(trouble.UsersBehind(s.UsersBehind)))
 	c.buckets(s)
 	c.lines(trouble.Texts(trouble.Erasing(s.Erasing)))
+	c.lines(trouble.Texts(trouble.Saved(s.Saved)))
 	c.Incidents(s.Incidents[:min(len(s.Incidents), 1)])
 	if more := len(s.Incidents) - 1; more > 0 {
 		c.Step(fmt.Sprintf("the reports list %s", trouble.Count(more, "more incident")))

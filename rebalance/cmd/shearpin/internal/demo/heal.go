@@ -9,15 +9,16 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
 )
 
-// KillNode kills an engine after the rebalance, and leaves the rest to automatic failover.
+// KillNode kills an engine after the rebalance, later starts it again, and leaves the rest to automatic failover.
 const KillNode = "kill-node"
 
 // healing are the demo's settings, which are much shorter than the defaults.
-var healing = rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverOn, After: 1, RebuildAfter: 2}
+var healing = rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverOn, After: 1, RebuildAfter: 2, AddBackAfter: 1}
 
 // lastMoments is how long before the kill a plain write may have been acknowledged, and still be lost.
 const lastMoments = time.Second
@@ -38,9 +39,10 @@ type Healing struct {
 	broken int
 }
 
-// killNode returns when the replicas have been rebuilt.
+// killNode returns when the node has its vbuckets again.
 func (d *Demo) killNode(ctx context.Context, seen *observations, s *separate) error {
-	d.step("turning automatic failover on: after %v, and a rebuild %v later", healing.After.Duration(), healing.RebuildAfter.Duration())
+	d.step("turning automatic failover on: after %v, a rebuild %v later, and add-back after %v",
+		healing.After.Duration(), healing.RebuildAfter.Duration(), healing.AddBackAfter.Duration())
 	if _, err := s.client.SetAutoFailover(ctx, healing); err != nil {
 		return err
 	}
@@ -51,11 +53,11 @@ func (d *Demo) killNode(ctx context.Context, seen *observations, s *separate) er
 		return err
 	}
 	kept, nodes := d.opts.kept(), s.processes.Nodes()
-	s.killed = nodes[slices.IndexFunc(nodes, func(n *processes.Node) bool { return n.Member.Name == kept[len(kept)-1] })]
-	h := &Healing{Node: s.killed.Member.Name}
+	victim := nodes[slices.IndexFunc(nodes, func(n *processes.Node) bool { return n.Member.Name == kept[len(kept)-1] })]
+	h := &Healing{Node: victim.Member.Name}
 	d.step("killing the engine of %s under plain and durable writes", h.Node)
 	killed := time.Now()
-	s.killed.Engine.Kill()
+	victim.Engine.Kill()
 	var sweeps errgroup.Group
 	for i, took := range []*Decimal{&h.PlainSeconds, &h.DurableSeconds} {
 		sweeps.Go(func() error {
@@ -67,8 +69,19 @@ func (d *Demo) killNode(ctx context.Context, seen *observations, s *separate) er
 	if err := sweeps.Wait(); err != nil {
 		return err
 	}
-	if err := d.awaitRebuild(ctx, s, killed); err != nil {
+	if _, err := awaitHealing(ctx, s, func(is *rebalance.AutoFailover) bool { return is.Rebuild == nil }); err != nil {
 		return err
+	}
+	d.step("the replicas have been rebuilt; starting the engine of %s again", h.Node)
+	if err := s.processes.StartEngine(ctx, victim); err != nil {
+		return err
+	}
+	story, err := awaitHealing(ctx, s, func(is *rebalance.AutoFailover) bool { return is.Count == 0 })
+	if err != nil {
+		return err
+	}
+	for _, step := range story.Steps {
+		d.report.Step(fmt.Sprintf("%5.1f s  %s", max(0, step.At.Sub(killed).Seconds()), step.Text))
 	}
 	stop()
 	all, lost, err := journal.Audit(ctx, d.clients[0])
@@ -92,23 +105,20 @@ func (h *Healing) count(all, lost []workload.Entry, killed time.Time) {
 	}
 }
 
-// awaitRebuild waits until the manager has nothing left to do, and then tells its story.
-func (d *Demo) awaitRebuild(ctx context.Context, s *separate, killed time.Time) error {
+// awaitHealing waits until automatic failover has come to some point, and returns its story so far.
+func awaitHealing(ctx context.Context, s *separate, reached func(*rebalance.AutoFailover) bool) (cluster.Incident, error) {
 	for {
 		status, err := s.client.Status(ctx)
 		if err != nil {
-			return err
+			return cluster.Incident{}, err
 		}
-		if status.AutoFailover.Rebuild == nil && len(status.Incidents) > 0 {
-			for _, step := range status.Incidents[0].Steps {
-				d.report.Step(fmt.Sprintf("%5.1f s  %s", max(0, step.At.Sub(killed).Seconds()), step.Text))
-			}
-			return nil
+		if len(status.Incidents) > 0 && reached(status.AutoFailover) {
+			return status.Incidents[0], nil
 		}
 		select {
 		case <-time.After(repairPause):
 		case <-ctx.Done():
-			return context.Cause(ctx)
+			return cluster.Incident{}, context.Cause(ctx)
 		}
 	}
 }

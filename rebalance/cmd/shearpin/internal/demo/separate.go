@@ -40,8 +40,6 @@ type separate struct {
 	client   *client.Client
 	// frozen is the manager that was replaced while it was frozen.
 	frozen *processes.Manager
-	// killed is the node whose engine was killed, or nil.
-	killed *processes.Node
 }
 
 // prepare makes the folder of the processes.
@@ -166,9 +164,7 @@ func (s *separate) nodes() []workload.Node {
 		return nil
 	}
 	for _, node := range s.processes.Nodes() {
-		if node != s.killed {
-			nodes = append(nodes, workload.Node{Name: node.Member.Name, Addr: node.Member.Addr})
-		}
+		nodes = append(nodes, workload.Node{Name: node.Member.Name, Addr: node.Member.Addr})
 	}
 	return nodes
 }

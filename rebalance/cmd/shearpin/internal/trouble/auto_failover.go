@@ -2,6 +2,7 @@ package trouble
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -19,6 +20,9 @@ func AutoFailover(a cluster.AutoFailover) string {
 	rebuild := "no rebuild"
 	if a.RebuildAfter != cluster.Never {
 		rebuild = fmt.Sprint("rebuild after ", a.RebuildAfter.Duration())
+	}
+	if a.AddBackAfter > 0 {
+		rebuild += fmt.Sprint(", add back after ", a.AddBackAfter.Duration())
 	}
 	return fmt.Sprintf("on: after %v, %d of %d used, %s%s", a.After.Duration(), a.Count, a.MaxNodes, rebuild, unusual(a.AutoFailoverSettings))
 }
@@ -59,14 +63,33 @@ func Healing(s cluster.Status) (found []Finding) {
 	if a.Rebuild != nil {
 		found = append(found, rebuild(s))
 	}
-	if on && a.Count >= a.MaxNodes {
+	for _, r := range s.Returns {
+		found = append(found, addBack(r))
+	}
+	if on && a.Count >= a.MaxNodes && len(s.Returns) > 0 {
+		found = append(found, say(Warning, "the limit of automatic failovers has been reached, until %s is back. %v", s.Returns[0].Node, advice.NoFailoversLeft()))
+	} else if on && a.Count >= a.MaxNodes {
 		found = append(found, say(Warning, "the limit of automatic failovers has been reached; a complete rebalance resets the count. %v", advice.NoFailoversLeft()))
 	}
 	return found
 }
 
-func rebuildPending(s cluster.Status) bool {
-	return s.AutoFailover != nil && s.AutoFailover.Rebuild != nil
+func addBack(r cluster.Return) Finding {
+	switch {
+	case r.Running:
+		return say(Note, "%s is being added back", r.Node)
+	case r.Obstacle != "":
+		return say(Warning, "%s can't be added back automatically for now: %s", r.Node, r.Obstacle)
+	case r.At.IsZero():
+		return say(Note, "%s will be added back automatically once it is well again", r.Node)
+	}
+	return say(Note, "%s will be added back at %s if it stays well", r.Node, Stamp(r.At))
+}
+
+// rebalancePending reports whether the manager will start a rebalance by itself.
+func rebalancePending(s cluster.Status) bool {
+	return s.AutoFailover != nil && s.AutoFailover.Rebuild != nil ||
+		slices.ContainsFunc(s.Returns, func(r cluster.Return) bool { return r.Running || !r.At.IsZero() })
 }
 
 func rebuild(s cluster.Status) Finding {

@@ -59,6 +59,14 @@ func UsersBehind(reasons map[string]string) []Finding {
 	return each(Warning, advice.Once(names, lines))
 }
 
+// Saved says where diverged changes were saved, and how to see them.
+func Saved(all []cluster.SavedChanges) (found []Finding) {
+	for _, s := range all {
+		found = append(found, say(Note, "%v (%s). %v", s, Stamp(s.At), advice.Saved(s.Folder)))
+	}
+	return found
+}
+
 // Bucket has what the janitor has found, and could not repair.
 func Bucket(b cluster.BucketStatus) (found []Finding) {
 	if b.Hold != "" {

@@ -131,6 +131,7 @@ func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 		r.add(say(Note, "maintenance %s", Maintenance(*s.Maintenance)))
 	}
 	r.add(Healing(s.Status)...)
+	r.add(Saved(s.Saved)...)
 	r.add(UsersBehind(s.UsersBehind)...)
 	r.add(Erasing(s.Erasing)...)
 	r.add(Managers(s.Managers)...)
@@ -215,7 +216,7 @@ func (r *Report) rebalance(s cluster.Status) {
 		moving += b.Map.Moving
 	}
 	// Other advice comes first: a rebalance fails without its nodes.
-	free := len(r.Advice) == 0 && s.Retry == nil && !rebuildPending(s) && !slices.ContainsFunc(r.Findings, func(f Finding) bool { return f.Level == Critical })
+	free := len(r.Advice) == 0 && s.Retry == nil && !rebalancePending(s) && !slices.ContainsFunc(r.Findings, func(f Finding) bool { return f.Level == Critical })
 	last := s.LastReport
 	// Nodes that it should have emptied would get vbuckets again from a rebalance that doesn't name them. After a graceful failover
 	// they are only active if somebody has added them back.

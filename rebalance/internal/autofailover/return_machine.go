@@ -1,0 +1,214 @@
+package autofailover
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+const (
+	// longestDelay bounds the doubling of add_back_after.
+	longestDelay = 24 * time.Hour
+	// rebuildYields is how long a rebuild that is due waits for a node that is about to be added back. That node only has to catch up,
+	// whereas a rebuild copies whole vbuckets.
+	rebuildYields = time.Minute
+)
+
+// returnMachine decides when nodes that were failed over automatically are added back. Its times begin afresh with each manager.
+type returnMachine struct {
+	seen  time.Time
+	nodes map[string]*returning
+	// running are the nodes of the attempt or rebalance that is under way, if any. preparing means that the attempt has no result yet.
+	running   []string
+	preparing bool
+	// outlook is what happens next to each node.
+	outlook []cluster.Return
+}
+
+// returning is a node whose return is pending.
+type returning struct {
+	// failedOver identifies the failover. wellSince is zero while the node is not well.
+	failedOver, wellSince time.Time
+	// failures counts the attempts that have failed, cause is why the last one has, and retry is when the next may begin.
+	failures int
+	cause    error
+	retry    time.Time
+}
+
+// well reports whether a node is fit to take data: it is neither down, full nor flapping.
+func (n node) well() bool { return n.up() && n.Problem == "" && n.Connected }
+
+// addsBack reports whether nodes are added back automatically.
+func addsBack(s cluster.AutoFailoverSettings) bool {
+	return s.Mode == cluster.AutoFailoverOn && s.AddBackAfter > 0
+}
+
+// delayOf returns how long a node must have been well.
+func delayOf(s cluster.AutoFailoverSettings, p catalog.PendingReturn) time.Duration {
+	delay := s.AddBackAfter.Duration()
+	for range p.Earlier {
+		delay = min(2*delay, longestDelay)
+	}
+	return delay
+}
+
+// see takes the next frame, and updates the outlook.
+func (m *returnMachine) see(f *frame) {
+	known, suspended := m.nodes, f.At.Sub(m.seen) > frameGap
+	m.seen, m.nodes, m.outlook = f.At, map[string]*returning{}, nil
+	if !addsBack(f.Settings) {
+		return
+	}
+	for _, p := range f.Returns {
+		r, n := known[p.Node], f.member(p.Node)
+		if r == nil || !r.failedOver.Equal(p.Since) {
+			r = &returning{failedOver: p.Since}
+		}
+		m.nodes[p.Node] = r
+		next := cluster.Return{Node: p.Node, Running: slices.Contains(m.running, p.Node)}
+		switch {
+		case !n.well():
+			r.wellSince = time.Time{}
+		case r.wellSince.IsZero() || suspended:
+			r.wellSince = f.At
+		}
+		switch {
+		case next.Running:
+		case n.well():
+			next.At = latest(r.wellSince.Add(delayOf(f.Settings, p)), r.retry)
+			if err := cmp.Or(f.returnObstacle(p), r.cause); err != nil {
+				next.Obstacle = err.Error()
+			}
+		case n.State == cluster.NodeUp:
+			next.Obstacle = cmp.Or(n.Reason, "its agent does not answer")
+		}
+		m.outlook = append(m.outlook, next)
+	}
+}
+
+// start returns the node to add back now, or "". The result goes to tried. Call it after see, unless a failover or a rebuild is about to begin.
+func (m *returnMachine) start(f *frame) string {
+	if m.running != nil || m.preparing || f.State != cluster.Idle {
+		return ""
+	}
+	for i, next := range m.outlook {
+		if next.At.IsZero() || f.At.Before(next.At) || f.returnObstacle(f.Returns[i]) != nil {
+			continue
+		}
+		// The rebalance also completes the return of others: it would be refused because of their diverged copies.
+		others := lists.Intersect(f.addedBack(), f.names(node.well))
+		m.running, m.preparing = lists.Union([]string{next.Node}, others), true
+		m.outlook[i] = cluster.Return{Node: next.Node, Running: true}
+		return next.Node
+	}
+	return ""
+}
+
+// abandons reports whether an attempt must give way. Neither a failover nor the janitor can run while changes are being saved.
+func (m *returnMachine) abandons(f *frame) bool {
+	return m.preparing && (f.Maintenance || len(f.unwell()) > 0)
+}
+
+// errGaveWay ends an attempt that is no failure: something more urgent has come up, or an operator has stepped in.
+var errGaveWay = errors.New("the return has given way")
+
+// tried takes the result of an attempt. If that has succeeded, the rebalance has begun, and may even have ended.
+func (m *returnMachine) tried(err error, now time.Time) {
+	switch m.preparing = false; {
+	case errors.Is(err, errGaveWay):
+		m.running = nil
+	case err != nil:
+		m.failed(err, now)
+	}
+}
+
+// ended takes the report of the rebalance, and returns its nodes.
+func (m *returnMachine) ended(r *cluster.Report) (nodes []string) {
+	nodes = m.running
+	if r.Outcome == cluster.Failed {
+		m.failed(r.Err, r.Ended)
+	}
+	m.running = nil
+	return nodes
+}
+
+// failed makes the nodes of the attempt pause, for as long as a rebuild would.
+func (m *returnMachine) failed(err error, now time.Time) {
+	for _, name := range m.running {
+		if r := m.nodes[name]; r != nil {
+			r.cause, r.retry = err, now.Add(firstRetry<<min(r.failures, retryDoublings))
+			r.failures++
+		}
+	}
+	m.running = nil
+}
+
+// holdsRebuild returns why a rebuild that is due should wait, or nil.
+func (m *returnMachine) holdsRebuild(f *frame) error {
+	limit := rebuildAt(f.Settings, f.Rebuild).Add(rebuildYields)
+	for _, next := range m.outlook {
+		if next.Running || next.Obstacle == "" && !next.At.IsZero() && !next.At.After(limit) {
+			return fmt.Errorf("%s is back, and adding it back is faster", next.Node)
+		}
+	}
+	return nil
+}
+
+// member returns an active or a failed-over member.
+func (f *frame) member(name string) node {
+	all := slices.Concat(f.Nodes, f.Away)
+	if i := slices.IndexFunc(all, func(n node) bool { return n.Name == name }); i >= 0 {
+		return all[i]
+	}
+	return node{}
+}
+
+// addedBack returns the nodes that have been added back automatically, and whose rebalance is not complete. They are still in the count.
+func (f *frame) addedBack() []string {
+	return f.names(func(n node) bool { return f.Expects(n.Name) })
+}
+
+// returnObstacle returns why a node that is well stays out.
+func (f *frame) returnObstacle(p catalog.PendingReturn) error {
+	for _, doc := range f.Buckets {
+		switch {
+		case slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return c.Active() == vbmap.Undefined }):
+			return fmt.Errorf("vbuckets of %q are lost", doc.Name)
+		case slices.Contains(f.Conflicts, doc.Name):
+			return fmt.Errorf("vbuckets of %q are in conflict", doc.Name)
+		case !f.LastLoss[doc.Name].Before(p.Since):
+			return fmt.Errorf("durable writes to %q may have been lost, and saved changes would not have all that the node has of them", doc.Name)
+		}
+	}
+	switch {
+	case f.Rebuilding:
+		return errors.New("the replicas are being rebuilt")
+	case f.Retrying:
+		return errors.New("a rebalance is waiting for its retry")
+	}
+	return f.rebuildObstacle()
+}
+
+// returnOrder returns the rebalance that gives nodes their places again.
+func (f *frame) returnOrder(nodes []string) rebalancer.Order {
+	order := rebalancer.Order{Request: cluster.Request{Who: whoReturns, Reason: "to restore the placement"}, Returning: map[string][]string{}}
+	for _, doc := range f.Buckets {
+		for _, p := range f.Returns {
+			if slices.Contains(nodes, p.Node) && !slices.Contains(p.Without, doc.Name) {
+				order.Returning[doc.Name] = append(order.Returning[doc.Name], p.Node)
+			}
+		}
+		if order.Returning[doc.Name] != nil {
+			order.Buckets, order.Keep = append(order.Buckets, doc.Name), lists.Union(order.Keep, doc.Servers, nodes)
+		}
+	}
+	return order
+}

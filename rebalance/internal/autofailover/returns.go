@@ -1,0 +1,178 @@
+package autofailover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// whoReturns is the origin of the rebalance after an automatic add-back.
+const whoReturns = "automatic add-back"
+
+// bringBack saves the diverged changes of nodes[0], adds it back, and starts the rebalance for all of the nodes. It runs outside the mailbox.
+func (s *Service) bringBack(ctx context.Context, basis *frame, nodes []string, wellSince time.Time) (err error) {
+	defer func() {
+		if err != nil && ctx.Err() != nil || errors.Is(err, cluster.ErrRebalanceRunning) || errors.Is(err, cluster.ErrFailoverRunning) ||
+			errors.Is(err, cluster.ErrMembersChanging) {
+			err = errGaveWay
+		}
+	}()
+	name := nodes[0]
+	if !slices.Contains(basis.addedBack(), name) {
+		if err := s.Janitor.Load(ctx, name, basis.bucketsFor(name)); err != nil {
+			return err
+		}
+		// The orchestrator doesn't end the work with ctx, and the next attempt must not begin before that is over.
+		err := s.Orchestrator.Exclusively(context.WithoutCancel(ctx), "add back "+name, func(running context.Context) error {
+			running, cancel := context.WithCancel(running)
+			defer cancel()
+			defer context.AfterFunc(ctx, cancel)()
+			return s.addBack(running, name, wellSince)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	f, err := s.stillReturning(ctx, nodes)
+	if err != nil {
+		return err
+	}
+	order := f.returnOrder(nodes)
+	if err := s.Planner.CheckRoom(ctx, order.Request); err != nil {
+		return err
+	}
+	if _, err := s.stillReturning(ctx, nodes); err != nil {
+		return err
+	}
+	return s.Orchestrator.Start(context.WithoutCancel(ctx), s.Orchestrator.NewRun(), order) // the caller has to know whether it runs
+}
+
+// stillReturning takes a frame, and checks the rules again. Whether the orchestrator is busy is left to the orchestrator.
+func (s *Service) stillReturning(ctx context.Context, nodes []string) (*frame, error) {
+	f, err := s.frame(ctx, time.Now())
+	if err != nil {
+		return nil, err
+	}
+	f.State = cluster.Idle
+	for _, name := range nodes {
+		i := slices.IndexFunc(f.Returns, func(p catalog.PendingReturn) bool { return p.Node == name })
+		if i < 0 || !addsBack(f.Settings) || f.returnObstacle(f.Returns[i]) != nil {
+			return nil, errGaveWay
+		}
+	}
+	return f, nil
+}
+
+// addBack runs while nothing else can change the cluster. The node stays failed over unless all its diverged changes are saved.
+func (s *Service) addBack(ctx context.Context, name string, wellSince time.Time) error {
+	f, err := s.stillReturning(ctx, []string{name})
+	if err != nil {
+		return err
+	}
+	began := time.Now()
+	for _, doc := range f.bucketsFor(name) {
+		if err := s.Janitor.SaveDiverged(ctx, doc, name); err != nil {
+			return err
+		}
+	}
+	if err := s.Orchestrator.Demoter.DemoteBefore(ctx, name, f.Buckets); err != nil {
+		return err
+	}
+	if f, err = s.stillReturning(ctx, []string{name}); err != nil {
+		return err
+	}
+	err = s.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
+		i, err := doc.Known(name)
+		if err != nil {
+			return err
+		}
+		doc.Members[i].Membership = cluster.Active
+		tellAddedBack(doc, name, wellSince, began, f.At)
+		return nil
+	})
+	if err == nil {
+		s.Logs.Part(Name).Info("node_added_back", "node", name)
+	}
+	return err
+}
+
+// bucketsFor returns the buckets that a node returns to.
+func (f *frame) bucketsFor(name string) []store.BucketDoc {
+	order := f.returnOrder([]string{name})
+	return slices.DeleteFunc(slices.Clone(f.Buckets), func(doc store.BucketDoc) bool { return order.Returning[doc.Name] == nil })
+}
+
+// tellAddedBack goes on with the story of a node's failover. began is when the saving of its changes began.
+func tellAddedBack(doc *catalog.ClusterDocument, name string, wellSince, began, now time.Time) {
+	h := &doc.Healing
+	h.TellReturn(name, wellSince, name+" came back")
+	for _, p := range h.Returns {
+		for _, saved := range doc.Saved {
+			if p.Node == name && saved.Node == name && saved.At.After(p.Since) {
+				h.TellReturn(name, saved.At, saved.String())
+			}
+		}
+	}
+	h.TellReturn(name, now, fmt.Sprintf("the manager added %s back, after it had been well for %v", name, began.Sub(wellSince).Round(time.Second)))
+}
+
+// tellNotReturned records why an attempt has failed.
+func tellNotReturned(h *catalog.Healing, nodes []string, at time.Time, cause error) {
+	for _, name := range nodes {
+		h.TellReturn(name, at, fmt.Sprintf("the return of %s has failed, and will be tried again: %s", name, strings.TrimPrefix(cause.Error(), "rebalance: ")))
+	}
+}
+
+// returnEnded updates the state after the rebalance for some nodes. allBuckets means that it was for all of them.
+func returnEnded(h *catalog.Healing, r *cluster.Report, nodes []string, allBuckets bool) {
+	// A failover may have been recorded since the rebalance ended.
+	nodes = slices.DeleteFunc(slices.Clone(nodes), func(name string) bool {
+		return !slices.ContainsFunc(h.Returns, func(p catalog.PendingReturn) bool { return p.Node == name && p.Since.Before(r.Ended) })
+	})
+	switch {
+	case len(nodes) == 0, r.Outcome == cluster.Interrupted, errors.As(r.Err, new(*cluster.StoppedByFailover)): // it starts again
+		return
+	case r.Outcome == cluster.Failed:
+		tellNotReturned(h, nodes, r.Ended, r.Err)
+		return
+	}
+	for _, name := range nodes {
+		h.EndReturn(name)
+	}
+	text := "the rebalance was stopped, so the rest is left to the next one"
+	if r.Outcome == cluster.Complete {
+		h.Count = min(h.Count, len(h.Returns))
+		text = fmt.Sprintf("rebalance %s has restored the placement. The count is now %d", r.ID, h.Count)
+	}
+	if h.Rebuild != nil && h.Rebuild.Since.Before(r.Ended) && (allBuckets || r.Outcome != cluster.Complete) {
+		h.Rebuild = nil
+	}
+	for _, name := range nodes {
+		h.TellReturn(name, r.Ended, text)
+	}
+}
+
+// expectReturns records the failover of nodes, and counts those that aren't in the count yet.
+func expectReturns(h *catalog.Healing, nodes []string, f *frame) {
+	h.Count += len(lists.Exclude(nodes, f.addedBack()...))
+	for _, name := range nodes {
+		var without []string
+		for _, doc := range f.Buckets {
+			if !catalog.Needs(doc, name) {
+				without = append(without, doc.Name)
+			}
+		}
+		if i := slices.IndexFunc(h.Returns, func(p catalog.PendingReturn) bool { return p.Node == name }); i >= 0 {
+			without = h.Returns[i].Without // it has failed during its return, before it had joined all buckets again
+		}
+		h.ExpectReturn(name, f.At, without)
+	}
+}

@@ -1,0 +1,107 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+)
+
+// SaveDiverged writes the changes that only a node's copies have to a new folder under parent, and returns once they are on disk. The folder
+// has one backup. An empty parent means that there is nowhere to save them.
+func SaveDiverged(ctx context.Context, node kv.Endpoint, parent string, what workercmd.Save) (saved workercmd.Saved, err error) {
+	if parent == "" || len(what.Tails) == 0 {
+		return workercmd.Saved{Nowhere: parent == ""}, nil
+	}
+	x := &index{ID: rand.Text(), Node: node.Node, Bucket: what.Bucket, UUID: what.UUID, Started: time.Now().UTC()}
+	if x.Manifest, err = manifestOn(ctx, node, what.Bucket); err != nil {
+		return saved, fmt.Errorf("the collections manifest: %w", err)
+	}
+	if parent, err = filepath.Abs(parent); err != nil {
+		return saved, err
+	}
+	folder := filepath.Join(parent, x.Started.Format("20060102-150405-")+x.ID[:6])
+	if err = saveTails(ctx, node, dirOf(folder, 1), x, what); err != nil {
+		return saved, errors.Join(err, os.RemoveAll(folder))
+	}
+	if saved.Changes = summaryOf(entry{index: x}).Changes; saved.Changes == 0 {
+		return saved, os.RemoveAll(folder)
+	}
+	saved.Folder = folder
+	saved.Machine, _ = os.Hostname() // without it, users still know whose folder it is
+	return saved, nil
+}
+
+func manifestOn(ctx context.Context, node kv.Endpoint, bucket string) ([]byte, error) {
+	client, err := kv.Connect(ctx, node, bucket)
+	if err != nil {
+		return nil, err
+	}
+	manifest, err := client.Manifest(ctx)
+	return manifest.Text, cmp.Or(err, client.Close())
+}
+
+// saveTails writes and completes the backup x in dir.
+func saveTails(ctx context.Context, node kv.Endpoint, dir string, x *index, what workercmd.Save) error {
+	const mostVBuckets = 1 << 16
+	for _, tail := range what.Tails {
+		if int(tail.VB) >= what.VBuckets || what.VBuckets > mostVBuckets {
+			return fmt.Errorf("a bucket can't have %d vbuckets and a vbucket %d", what.VBuckets, tail.VB)
+		}
+	}
+	x.VBuckets = make([]vbucket, what.VBuckets)
+	if err := makeDir(dir); err != nil {
+		return err
+	}
+	if err := saveUnfinished(dir, x); err != nil {
+		return err
+	}
+	var p producer
+	defer p.close()
+	var w changeWriter
+	for _, tail := range what.Tails {
+		if p.conn == nil {
+			conn, err := kv.OpenDCP(ctx, node, kv.DCPOpen{Bucket: what.Bucket, Name: "shearpin:diverged:" + rand.Text(), Role: kv.Producer})
+			if err != nil {
+				return err
+			}
+			p = producer{conn: conn, reader: vbstream.NewReader(conn), unwatch: context.AfterFunc(ctx, func() { kv.Abort(conn) })}
+		}
+		start := position{UUID: tail.UUID, Seqno: tail.From}
+		end, f, err := w.save(pathOf(dir, int(tail.VB), 0), start, p.tail(tail), func(int) error { return nil })
+		if err != nil {
+			return fmt.Errorf("vbucket %d: %w", tail.VB, cmp.Or(context.Cause(ctx), err))
+		}
+		x.VBuckets[tail.VB] = vbucket{}.extended(end, f)
+	}
+	x.Finished = time.Now().UTC()
+	return complete(dir, x)
+}
+
+// tail streams the end of a copy. Deletions that the engine has purged since are no reason to read all of it.
+func (p *producer) tail(t workercmd.Tail) func(yield func(mcbp.Frame, error) bool) {
+	request := mcbp.StreamRequest{
+		VBucket: t.VB, Flags: mcbp.StreamFlagIgnorePurged, VBUUID: t.UUID, Start: t.From, SnapStart: t.From, SnapEnd: t.From, End: t.To,
+	}
+	return func(yield func(mcbp.Frame, error) bool) {
+		var at position
+		for f, err := range p.reader.Stream(request) {
+			if !yield(f, err) {
+				return
+			}
+			if _, err := at.advance(f); err == nil && t.Open && at.Seqno >= t.To {
+				p.close() // the stream is still open
+				return
+			}
+		}
+	}
+}

@@ -1,0 +1,92 @@
+package janitor
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/backup"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/remote"
+	"github.com/shearpin/shearpin/rebalance/internal/repair"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// saver implements [repair.Saver]. A node's agent saves its changes on its own machine; without an agent, the manager does.
+type saver struct{ parts *Parts }
+
+func (s saver) marks(bucket string) *catalog.Kept[[]repair.Mark] {
+	return catalog.Keep[[]repair.Mark](s.parts.Store, "diverged/"+bucket)
+}
+
+func (s saver) Marks(ctx context.Context, bucket string) ([]repair.Mark, error) {
+	kept := s.marks(bucket)
+	if err := kept.Load(ctx); err != nil || kept.Last() == nil {
+		return nil, err
+	}
+	return *kept.Last(), nil
+}
+
+func (s saver) KeepMarks(ctx context.Context, bucket string, marks []repair.Mark) error {
+	return s.marks(bucket).Save(ctx, marks)
+}
+
+func (s saver) Save(ctx context.Context, node string, what workercmd.Save) error {
+	p := s.parts
+	_, beside := p.Members.AgentOf(node)
+	saved, err := workercmd.WithTimeout(ctx, p.Limits.Apply, func(ctx context.Context) (workercmd.Saved, error) {
+		ctx, done := p.Health.While(ctx, node)
+		defer done()
+		if beside {
+			return p.Fleet.Remote.Save(ctx, node, what)
+		}
+		endpoint, _ := p.Members.Endpoint(node) // the node has just answered
+		return backup.SaveDiverged(ctx, endpoint, p.DivergedFolder, what)
+	})
+	switch {
+	case errors.Is(err, remote.ErrOldAgent):
+		return fmt.Errorf("%w: %w", repair.ErrCannotSave, err)
+	case saved.Nowhere && beside:
+		return fmt.Errorf("%w: the agent has no state file to put them next to", repair.ErrCannotSave)
+	case saved.Nowhere:
+		return fmt.Errorf("%w: Config.DivergedFolder is empty", repair.ErrCannotSave)
+	case err != nil || saved.Folder == "":
+		return err
+	}
+	p.Logs.Part("janitor", "bucket", what.Bucket).Warn("diverged_changes_saved", "node", node, "changes", saved.Changes, "folder", saved.Folder)
+	return p.Members.RecordSaved(ctx, cluster.SavedChanges{
+		Bucket: what.Bucket, Node: node, Changes: saved.Changes, Machine: saved.Machine, Folder: saved.Folder, At: time.Now().UTC().Round(0),
+	})
+}
+
+// Load makes a failed-over node load its copies of some buckets. It lets no clients in.
+func (j *Janitor) Load(ctx context.Context, node string, docs []store.BucketDoc) error {
+	for _, doc := range docs {
+		config, err := j.Creator.Config(ctx, doc.Name)
+		if err == nil {
+			err = j.Creator.CreateOnAll(ctx, []string{node}, config)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// SaveDiverged saves the changes of a bucket that only a failed-over node has. The node must have loaded the bucket, and nothing else may run.
+func (j *Janitor) SaveDiverged(ctx context.Context, doc store.BucketDoc, node string) error {
+	if err := j.Demoter.Demote(ctx, doc.Name, node, nodes.LostBy(doc, node)); err != nil {
+		return &cluster.NodeError{Node: node, Err: err}
+	}
+	err := j.Repairer.Save(ctx, doc, node)
+	stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopLimit)
+	defer cancel()
+	if stopped := j.Workers.Stop(stopping, doc.Name, node); err == nil {
+		err = stopped
+	}
+	return err
+}

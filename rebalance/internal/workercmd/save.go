@@ -1,0 +1,31 @@
+package workercmd
+
+// Save asks for the changes that only one node's copies have to be written to files. The copies must be replicas without a stream into
+// them. Without Tails, it only asks whether there is a folder for such files.
+type Save struct {
+	Bucket string `json:"bucket"`
+	// UUID and VBuckets describe the bucket.
+	UUID     string `json:"uuid"`
+	VBuckets int    `json:"vbuckets"`
+	Tails    []Tail `json:"tails,omitempty"`
+}
+
+// Tail is the part of a copy that its active lacks: the changes after the seqno From, up to To.
+type Tail struct {
+	VB uint16 `json:"vb"`
+	// UUID is the newest entry of the copy's failover log.
+	UUID uint64 `json:"uuid"`
+	From uint64 `json:"from"`
+	To   uint64 `json:"to"`
+	// Open means that To may not be the end of a snapshot, in which case the engine might never end the stream.
+	Open bool `json:"open,omitempty"`
+}
+
+// Saved is the answer to [Save]. Folder is empty if there was no document to save.
+type Saved struct {
+	// Nowhere means that no folder is configured.
+	Nowhere bool   `json:"nowhere,omitempty"`
+	Machine string `json:"machine,omitempty"`
+	Folder  string `json:"folder,omitempty"`
+	Changes int    `json:"changes,omitempty"`
+}
