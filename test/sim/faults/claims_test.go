@@ -88,7 +88,13 @@ func (w *world) checkHealthy() {
 		return
 	}
 	w.counts.claims.add("healthy")
-	if failing := w.failing(allVBuckets(), clientTimeout, (*client).writesDurably); len(failing) > 0 {
+	// Slow confirmations only show when a new durable write has waited for them, and the writers take a while to reach each vbucket.
+	known := slices.DeleteFunc(allVBuckets(), func(at vbucket) bool {
+		chain := w.chainOf(at)
+		return time.Since(w.managerSince) < settleTime &&
+			slices.ContainsFunc(chain.Replicas(), func(node string) bool { return w.wiring.slowOut[route{node, chain.Active()}] })
+	})
+	if failing := w.failing(known, clientTimeout, (*client).writesDurably); len(failing) > 0 {
 		w.accusef("the status has shown no problem for %v, but %v take no durable write", healthyFor, failing)
 	}
 }

@@ -57,9 +57,10 @@ type world struct {
 	store    store.Store
 	maps     *store.Buckets
 	// manager is nil while none runs. endLease takes its store away.
-	manager  *rebalance.Cluster
-	endLease func()
-	metrics  *prometheus.Registry
+	manager      *rebalance.Cluster
+	endLease     func()
+	metrics      *prometheus.Registry
+	managerSince time.Time
 
 	// autoFailover is in the configuration of each manager.
 	autoFailover rebalance.AutoFailoverSettings
@@ -288,7 +289,7 @@ func (w *world) startManager() {
 	}
 	lease := leased{w.store, make(chan struct{})}
 	config := rebalance.Config{Dial: w.net.Dialer("manager"), Store: w.store, Log: w.log, Seed: 1, Management: rebalance.Management{Disabled: true}}
-	w.metrics = prometheus.NewRegistry()
+	w.metrics, w.managerSince = prometheus.NewRegistry(), time.Now()
 	config.Credentials, config.AutoFailover, config.Metrics = credentials(), w.autoFailover, w.metrics
 	for _, name := range w.names[:w.nodes-w.spares] {
 		config.Nodes = append(config.Nodes, w.node(name))
