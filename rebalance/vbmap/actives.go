@@ -6,7 +6,7 @@ import "slices"
 // as possible are built, and then as few actives as possible change.
 func (p *plan) placeActives() {
 	vbuckets, nodes := p.params.VBuckets, len(p.nodes)
-	// The vertices are the nodes, the vbuckets, and three more. The one called anywhere has an edge to every node.
+	// The vertices are the nodes, the vbuckets, source, sink, and a hub called anywhere, which has an edge to every node.
 	anywhere, source, sink := nodes+vbuckets, nodes+vbuckets+1, nodes+vbuckets+2
 	f := newFlow(nodes+vbuckets+3+p.groups, vbuckets*(3+p.replicas)+3*nodes+3*p.groups)
 	p.demandActives(f, sink, sink+1)
@@ -36,7 +36,7 @@ func (p *plan) placeActives() {
 	}
 	f.run(source, sink)
 
-	// The flow does not record which vbucket passed the vertex anywhere on its way to which node, so assign them to those nodes in turn.
+	// The flow only says how many vbuckets reach each node through the hub, so those vbuckets are assigned in order.
 	var free []int
 	for node, arc := range places {
 		for range f.used(arc) {

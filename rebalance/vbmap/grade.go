@@ -40,7 +40,7 @@ func (p *plan) grade() grade {
 	return grade{sameGroup, p.uneven(), weighed, whole, p.unevenSizes()}
 }
 
-// seen is a coarser grade, from simple counts: the balance is the largest difference between two nodes of a group, relative to
+// seen is the grade as a user sees it in the counts: the balance is the largest difference between two nodes of a group, relative to
 // their shares, and 1 counts as even. That allows comparing plans that give the remainder to different nodes.
 func (p *plan) seen() grade {
 	g := p.grade()

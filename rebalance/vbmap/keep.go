@@ -67,7 +67,7 @@ func (p *plan) swap() bool {
 	return p.keepOf(swapped)
 }
 
-// keepOf is like keep, but takes the map to use. If that map is not good enough, nothing changes.
+// keepOf is like keep for any map. If that map is not good enough, the plan stays unchanged.
 func (p *plan) keepOf(m Map) bool {
 	after := *p
 	after.read(m)

@@ -60,7 +60,7 @@ func (l *leveller) shift(from, to int) bool {
 		case uses[to] > 0 || len(uses) < l.params.replicaNodes():
 			l.give(vb, from, to)
 			return true
-		case uses[from] < l.gap(from, to): // to is new to this active node, so it has none of these vbuckets
+		case uses[from] < l.gap(from, to): // the target is a new replica node for this active node, so it has none of these vbuckets
 			for _, other := range l.on[from] {
 				if l.active[other] == activeNode && slices.Contains(l.replica[other], from) {
 					l.give(other, from, to)

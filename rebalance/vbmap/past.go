@@ -123,7 +123,7 @@ func (p *plan) successors(past Past) (map[string]string, bool) {
 const allGroups = -1
 
 // pairGroups maps former groups to current ones of the same size, those with the most nodes in common first. If groups
-// do not matter or cannot be paired, a single entry is for all.
+// do not matter or cannot be paired, one entry stands for all groups.
 func (p *plan) pairGroups(then map[string]string) map[string]int {
 	one := map[string]int{"": allGroups}
 	sizes, now := map[string]int{}, make([]int, p.groups)
@@ -204,7 +204,7 @@ func (p *plan) assign(past Map, gone []string, added []int) []int {
 	return chosen
 }
 
-// costOfPairs has, by node that is gone and new node, the cost of giving the new node what the other had.
+// costOfPairs returns, for each pair of a departed and a new node, the cost of giving the new node the departed one's copies.
 func (p *plan) costOfPairs(past Map, gone []string, added []int) [][]int64 {
 	cost := make([][]int64, len(gone))
 	rows, columns := map[string]int{}, map[int]int{}

@@ -123,7 +123,7 @@ func (p *plan) byActive() [][]int {
 }
 
 // chains is the finished map. Existing members come first, in their old order, so that unchanged chains stay the same.
-// Of new replicas, the first becomes active if the active fails, so it is the node that is least often first.
+// The first replica is promoted in a failover, so new replicas are ordered to spread that position evenly.
 func (p *plan) chains() Map {
 	m := make(Map, p.params.VBuckets)
 	first := make([]int, len(p.nodes))

@@ -43,7 +43,7 @@ type relation struct {
 	even []int
 	// activeNodes counts, by node, the active nodes that it is a replica node of.
 	activeNodes []int
-	// surplus is, by node, how many more replicas its active nodes have for it than its share.
+	// surplus is, by node, the number of replicas that it can expect beyond its share.
 	surplus []int
 	// size is the number of nodes in each group.
 	size []int
@@ -138,7 +138,7 @@ func (r *relation) groupsMissing(activeNode, next int) int {
 	return max(0, min(r.replicas, r.groups-1)-(len(seen)-1), min(r.replicas, len(r.nodes)-r.size[home])-away)
 }
 
-// admit makes room for nodes that get less than their share, as new nodes do: they replace replica nodes that get more.
+// admit lets nodes below their share, such as new ones, replace replica nodes that are above theirs.
 func (r *relation) admit() {
 	for _, node := range r.dice.Perm(len(r.nodes)) {
 		for r.surplus[node] < 0 && r.makeRoom(node) {

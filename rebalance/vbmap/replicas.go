@@ -113,7 +113,7 @@ func (n *replicaNet) vertex() int {
 	return n.vertices - 1
 }
 
-// demand connects a node to the sink, with a capacity for the replicas that it can take.
+// demand connects a node to the sink. The capacity is the number of replicas that the node can take.
 func (n *replicaNet) demand(node int, activeTooMany bool, steps []int) {
 	n.f.connect(node, n.sink, n.share[node], 0)
 	preference := int64(0)

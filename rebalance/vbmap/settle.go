@@ -82,7 +82,7 @@ func (p *plan) roomApart() bool {
 // fixed. After that all groups are fixed, so that the search ends.
 const openRounds = 2
 
-// placeApart also chooses the group of each active. Until that is fixed, a vbucket may get two actives or none; then a group is
+// placeApart also chooses each vbucket's home. A vbucket without a home may get two actives or none; then a home is
 // chosen for it, and everything is placed again. It returns false if some replicas have to share the group of their active.
 func (p *plan) placeApart() bool {
 	if !p.roomApart() {
@@ -106,7 +106,7 @@ func (p *plan) placeApart() bool {
 		case round == openRounds:
 			open = homes
 		default:
-			return false // not even with the groups of all actives fixed
+			return false // the actives are uneven although every vbucket has a home
 		}
 	}
 }

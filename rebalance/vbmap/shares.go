@@ -54,8 +54,8 @@ func (p *plan) groupSums() groupSums {
 // fewReplicas is the number of replicas per node up to which one more or less matters.
 const fewReplicas = 100
 
-// wholeActives rounds the actives of each group, to about what it has now. The rounding influences how much the
-// replicas of two groups differ: not more than they would without it.
+// wholeActives rounds each group's share of actives, preferably towards its current number. The rounding must not make
+// the groups' numbers of replicas less even.
 func (p *plan) wholeActives(g groupSums) []int {
 	whole, most := p.nearestActives(g)
 	least, many, _ := extremes(g.loads(p.replicas), nil, nil)
@@ -84,7 +84,7 @@ func (p *plan) wholeActives(g groupSums) []int {
 	return whole
 }
 
-// extremes finds the smallest and largest load and their groups, among those allowed to be one or the other.
+// extremes returns the least and the most loaded of the eligible groups, with their loads.
 func extremes(loads []float64, mayBeLeast, mayBeLargest func(group int) bool) (least, largest float64, at [2]int) {
 	least, at = math.Inf(1), [2]int{-1, -1}
 	for group, load := range loads {
@@ -98,8 +98,8 @@ func extremes(loads []float64, mayBeLeast, mayBeLargest func(group int) bool) (l
 	return least, largest, at
 }
 
-// nearestActives returns the actives that each group keeps if its nodes have their share, as far as that adds up, and
-// the maximum for each group.
+// nearestActives returns, by group, the number of actives that is closest to the current one while each node has its
+// share, and the largest number allowed.
 func (p *plan) nearestActives(g groupSums) (whole, most []int) {
 	whole, most = make([]int, p.groups), make([]int, p.groups)
 	now, left := make([]int, len(p.nodes)), p.params.VBuckets

@@ -120,7 +120,7 @@ func (l *sizeLeveller) exchange(from, to int) bool {
 				if slices.Contains(l.replica[vb], to) || l.active[vb] == to || l.costOf(vb, from, to, role)+cost > 0 {
 					continue
 				}
-				// The best one is smaller by half of the gap.
+				// The ideal vbucket to get in return is smaller by half of the gap between the two nodes.
 				at, _ := slices.BinarySearchFunc(theirs, l.params.Sizes[vb]-gap/2, func(other int, size int64) int {
 					return cmp.Compare(l.params.Sizes[other], size)
 				})

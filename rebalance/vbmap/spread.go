@@ -134,8 +134,8 @@ func (s *spreader) count(vb int, sign int64) {
 	}
 }
 
-// pass hands the change in a role of one vbucket to another one: the first keeps the node that would have lost the role, and the
-// second loses it instead.
+// pass shifts a planned change from one vbucket to another: the node that was to give up its copy of the first vbucket
+// gives up its copy of the second instead.
 func (s *spreader) pass(vb, role int) bool {
 	if s.work <= 0 {
 		return false
@@ -156,7 +156,7 @@ func (s *spreader) pass(vb, role int) bool {
 	return false
 }
 
-// exchange looks for the vbucket that can best replace from by to, so that vb can do the opposite.
+// exchange finds the best other vbucket to move between these two nodes, so that the planned move of vb can be undone.
 func (s *spreader) exchange(vb, place, role, from, to int) bool {
 	best, least := -1, int64(0)
 	build := s.toBuild(vb, to)
@@ -192,7 +192,7 @@ func (s *spreader) replace(vb, place, other, theirs, role, from, to int) {
 	s.count(other, 1)
 }
 
-// try is the change in the sum of squares of the nodes' work.
+// try returns how an exchange would change the sum of squares of the nodes' work.
 func (s *spreader) try(vb, place, other, theirs, role, from, to int) int64 {
 	var nodes [20]int
 	var before [20]int64

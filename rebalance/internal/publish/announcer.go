@@ -97,7 +97,7 @@ func (p *Publisher) announce(ctx context.Context, doc store.BucketDoc) error {
 		return nil
 	}
 	changed, err := p.Buckets.Update(ctx, doc.Name, func(d *store.BucketDoc) error {
-		if slices.Equal(d.Servers, doc.Servers) { // otherwise they were updated with the servers
+		if slices.Equal(d.Servers, doc.Servers) { // a change of the servers also updates the capabilities
 			d.Clients = told
 		}
 		return nil

@@ -264,7 +264,7 @@ func (p *Publisher) replaceForeign(ctx context.Context, doc store.BucketDoc, our
 	_, failed := engineconn.Each(slices.Sorted(maps.Keys(foreign)), func(node string) (struct{}, error) {
 		copies, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, doc.Name, enginecmd.ReadCopies{})
 		for vb, is := range copies {
-			if is.State == mcbp.VBucketActive { // it would lose its documents
+			if is.State == mcbp.VBucketActive { // clearing the manifest would drop the node's documents
 				return struct{}{}, &ManifestRefusedError{Node: node, Err: fmt.Errorf("the node has a different collections manifest, which cannot be replaced while vbucket %d is active there", vb)}
 			}
 		}
@@ -295,7 +295,7 @@ func (p *Publisher) recallIfLost(ctx context.Context, bucket, node string, vb ui
 	if stored := p.stored(doc); stored.UID >= recalled.UID {
 		return stored, nil
 	}
-	uid := recalled.UID + 1 // the result may lack properties that copies do not report, so it is another manifest
+	uid := recalled.UID + 1 // copies don't report all properties of collections, so the rebuilt manifest needs a new uid
 	p.log(announcerName, "bucket", bucket).Warn("collections_recalled", "node", node, "vb", vb, "uid", uid)
 	return Renumbered(recalled, uid)
 }

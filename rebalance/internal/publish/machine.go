@@ -248,7 +248,7 @@ func (m *machine) unread(bucket string, pub *publication, err error) {
 	}
 }
 
-// gone ends all deliveries of a bucket that has been deleted.
+// gone cancels all deliveries of a bucket that has been deleted.
 func (m *machine) gone(bucket string, pub *publication) {
 	if len(pub.deliveries) == 0 {
 		return
@@ -262,7 +262,7 @@ func (m *machine) gone(bucket string, pub *publication) {
 	m.read(NodeList)
 }
 
-// fresh sends a new configuration to all servers. The list of nodes keeps its revision unless its content changes. Otherwise it would be
+// fresh sends a newly read configuration to all servers. The list of nodes keeps its revision unless its content changes. Otherwise it would be
 // sent again for every move of a vbucket, since its revision is that of the newest bucket.
 //
 // A former server keeps the last map that lists it, which also shows where the vbuckets are. If gocbcore got a map without the node itself

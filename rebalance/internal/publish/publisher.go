@@ -105,8 +105,8 @@ func (p *Publisher) Config(ctx context.Context, bucket string) ([]byte, error) {
 	return ready.config, err
 }
 
-// hand sends a node the map of a bucket, or the list of nodes together with its engine's identity. Nodes of other clusters get nothing, and
-// no node gets anything older than what it has.
+// hand sends a node the map of a bucket, or the list of nodes together with its engine's identity. It skips nodes of other clusters, and
+// never replaces a newer configuration.
 func (p *Publisher) hand(ctx context.Context, to target, guest bool, ready config) error {
 	generation := int64(p.Generation())
 	if to.bucket != NodeList {
@@ -129,7 +129,7 @@ func (p *Publisher) hand(ctx context.Context, to target, guest bool, ready confi
 		return err
 	}
 	if !slices.ContainsFunc(p.Nodes(), func(n Node) bool { return n.Name == to.node }) {
-		has.Identity = Identity{} // it is being removed
+		has.Identity = Identity{} // the node is being removed
 	}
 	return has.replace(ctx, generation, ready)
 }

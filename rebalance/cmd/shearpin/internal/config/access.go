@@ -113,7 +113,7 @@ func (c *Control) AllTokens() []Token {
 	return append([]Token{{Name: adminName, Role: Admin, File: c.TokenFile}}, c.Tokens...)
 }
 
-// Caller is somebody who has a token.
+// Caller is the holder of a token.
 type Caller struct {
 	Name string
 	Role Role
@@ -192,7 +192,7 @@ func (c *Config) ControlTLS(log *slog.Logger) (*tls.Config, error) {
 	return config, nil
 }
 
-// shown returns the TLS configuration of a server with this certificate, which may be replaced at any time.
+// shown returns a server's TLS configuration, which follows changes of the certificate's files.
 func shown(certificate, key string, log *slog.Logger) (*tls.Config, error) {
 	files, err := kv.NewTLSFiles(kv.TLSPaths{Certificate: certificate, Key: key}, log)
 	if err != nil {
@@ -225,7 +225,7 @@ func (c *Config) TrustControl() (*tls.Config, error) {
 	for block, rest := pem.Decode(text); block != nil && trusted.ServerName == ""; block, rest = pem.Decode(rest) {
 		certificate, err := x509.ParseCertificate(block.Bytes)
 		if err != nil {
-			continue // a key, perhaps
+			continue // the file may have a key too
 		}
 		trusted.InsecureSkipVerify, trusted.VerifyConnection = true, hasKeyOf(certificate)
 		switch {

@@ -25,10 +25,10 @@ type Agent struct {
 	Node   string `yaml:"node"`
 	Engine string `yaml:"engine"`
 	// Listen is where managers reach the agent: host:port, or unix: and the path of a socket that only its owner can open. Without
-	// PeerTLS it is on this machine.
+	// PeerTLS, it must be a loopback address or a socket.
 	Listen  string   `yaml:"listen"`
 	PeerTLS *PeerTLS `yaml:"peer_tls"`
-	// State is the file that remembers which manager leads.
+	// State is the file in which the agent records the leading manager.
 	State string `yaml:"state"`
 
 	Credentials    *Credentials `yaml:"credentials"`
@@ -78,7 +78,7 @@ func parseAgent(path string, data []byte) (*Agent, Errors) {
 	return a, append(d.errors, values.errors.without(d.errors)...)
 }
 
-// shared are the keys that a manager's file has too.
+// shared returns the settings that an agent's file has in common with a manager's.
 func (a *Agent) shared() *Config {
 	return &Config{
 		Path: a.Path, at: a.at, Credentials: a.Credentials, TLS: a.TLS, PeerTLS: a.PeerTLS, Mechanisms: a.Mechanisms,

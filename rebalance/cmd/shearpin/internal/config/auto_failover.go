@@ -76,7 +76,7 @@ func (k *checker) autoFailover() {
 	}
 }
 
-// AutoFailoverWarnings returns what the section auto_failover can't do with the file's nodes and buckets, although it seems to.
+// AutoFailoverWarnings warns of auto_failover settings that can have no effect with the file's nodes and buckets.
 func (c *Config) AutoFailoverWarnings() (warnings Errors) {
 	shape := settings.Shape{
 		Nodes: len(c.Nodes), Grouped: slices.ContainsFunc(c.Nodes, func(n Node) bool { return n.Group != "" }),

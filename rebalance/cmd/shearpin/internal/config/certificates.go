@@ -11,7 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
 )
 
-// Expiry is when the certificate under a key of the file expires.
+// Expiry is the expiry date of a certificate that the configuration refers to.
 type Expiry struct {
 	Key string
 	At  time.Time

@@ -26,7 +26,7 @@ import (
 // maxFile bounds the size of the file, in bytes.
 const maxFile = 1 << 20
 
-// Load reads and checks a configuration. Mistakes in it come as [Errors]. The files of passwords and certificates are
+// Load reads and checks a configuration. Mistakes are returned as [Errors]. The files of passwords and certificates are
 // not read yet.
 func Load(path string) (*Config, error) { return whole(readConfig(path, adviceManager)) }
 
@@ -42,7 +42,7 @@ func LoadControl(path string) (*Config, error) {
 	return whole(c, wrong, err)
 }
 
-// Check is [Load] and [Config.CheckFiles] in one, so that all mistakes come together.
+// Check is [Load] and [Config.CheckFiles] in one, so that all mistakes are reported together.
 func Check(path string) (c *Config, warnings Errors, err error) {
 	return withFiles(readConfig(path, adviceManager))
 }
@@ -264,7 +264,7 @@ func (k *checker) nodes() {
 	}
 }
 
-// once checks that a key of a list entry is there and that no earlier entry has the same value.
+// once checks that a list entry has a value for a key, and that the value is unique in the list.
 func (k *checker) once(seen map[string]int, list string, i int, key, what, value string) {
 	field := fmt.Sprintf("%s[%d].%s", list, i, key)
 	if value == "" {

@@ -68,13 +68,13 @@ func (d *comparison) node(field string, node Node, members []rebalance.Member) {
 // none stands for an empty value.
 const none = "none"
 
-// edit notes a setting that a command can change.
+// edit records a difference that a command can resolve.
 func (d *comparison) edit(kind, field, key, name, configured, is string) {
 	d.add(field+"."+key, name, configured, is, fmt.Sprintf("has %s %s, but %s in the configuration: change it there, or run %s",
 		key, cmp.Or(is, none), cmp.Or(configured, none), advice.SettingDiffers(kind, name, key, configured).Command))
 }
 
-// fixed notes a setting that never changes.
+// fixed records a difference in a setting that can't be changed.
 func (d *comparison) fixed(field, key, name, configured, is string) {
 	d.add(field+"."+key, name, configured, is, fmt.Sprintf("has %s %s, which cannot be changed, but %s in the configuration: change it there", key, cmp.Or(is, none), cmp.Or(configured, none)))
 }

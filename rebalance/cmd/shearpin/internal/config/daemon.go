@@ -78,7 +78,7 @@ func (a *Agent) checkDaemonFiles(k *checker) {
 	if d.SecondFile != "" {
 		k.secret("daemon.second_password_file", d.SecondFile)
 	}
-	if _, err := k.c.login(); err != nil || d.Command == "" { // that has been reported
+	if _, err := k.c.login(); err != nil || d.Command == "" { // the mistake has already been reported
 		return
 	}
 	c, err := a.DaemonConfig()

@@ -73,9 +73,9 @@ const maxDepth = 32
 // tooDeep returns where the nesting exceeds maxDepth, or nil.
 func tooDeep(tokens token.Tokens) *token.Position {
 	brackets := 0
-	var indents []int // of the open blocks
+	var indents []int // the columns of the open blocks
 	for _, t := range tokens {
-		switch t.Type { //nolint:exhaustive // no others open or close a level
+		switch t.Type { //nolint:exhaustive // other tokens don't change the depth
 		case token.SequenceStartType, token.MappingStartType:
 			brackets++
 		case token.SequenceEndType, token.MappingEndType:
@@ -86,7 +86,7 @@ func tooDeep(tokens token.Tokens) *token.Position {
 			}
 			column := t.Position.Column
 			if t.Type == token.MappingValueType && t.Prev != nil {
-				column = t.Prev.Position.Column // of the key
+				column = t.Prev.Position.Column // the key's column
 			}
 			indents = append(slices.DeleteFunc(indents, func(open int) bool { return open >= column }), column)
 		}
@@ -169,7 +169,7 @@ func (d *decoder) value(field string, n ast.Node, to reflect.Value) {
 		d.own(field, n, own)
 		return
 	}
-	switch to.Kind() { //nolint:exhaustive // those that a Config has
+	switch to.Kind() { //nolint:exhaustive // only the kinds that occur in a Config
 	case reflect.Struct:
 		d.mapping(field, n, to)
 	case reflect.Slice:

@@ -60,7 +60,7 @@ func (k *checker) etcd() {
 	}
 }
 
-// managers checks where commands look for the leader. They send their token there.
+// managers checks the managers' URLs, to which commands send their token.
 func (k *checker) managers() {
 	c := k.c.Control
 	if len(k.c.Managers) > 0 && c.Listen == "" {

@@ -15,8 +15,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// CheckFiles reads everything that the configuration names: passwords, tokens, certificates, the store. It also looks
-// whether the manager may write where it has to. All mistakes come together, as [Errors]. The warnings are about settings that work,
+// CheckFiles reads everything that the configuration names: passwords, tokens, certificates, the store. It also checks
+// the manager's permissions to write. All mistakes are returned together, as [Errors]. The warnings are about settings that work,
 // but are probably not intended. Nothing is changed, and a running manager is not disturbed.
 func (c *Config) CheckFiles() (warnings Errors, err error) {
 	k := &checker{c: c}
@@ -134,7 +134,7 @@ func (k *checker) identity(id transport.Identity) {
 // readable reports whether a file can be opened, and records why not.
 func (k *checker) readable(field, path string) bool {
 	info, err := os.Stat(path)
-	if err == nil && !info.Mode().IsRegular() { // opening it might never end
+	if err == nil && !info.Mode().IsRegular() { // opening a FIFO or a device could block for ever
 		err = fmt.Errorf("%s is not a regular file", path)
 	}
 	if err == nil {
@@ -207,7 +207,7 @@ func (k *checker) store() {
 		err = nodes.CheckOwner(context.Background(), kept, k.c.Name, k.c.nodes())
 	}
 	switch {
-	case errors.Is(err, store.ErrNoCopy): // a manager needs none
+	case errors.Is(err, store.ErrNoCopy): // only this check needs a temporary copy of the store
 		k.doubtf("store", "was not checked: %v", err)
 	case errors.Is(err, fs.ErrNotExist):
 		k.doubtf("store", "%s does not exist; the manager will begin with an empty store", path)

@@ -44,7 +44,7 @@ func (a *Agent) checkStart(k *checker) {
 	}
 }
 
-// listener is an address that the file has something listen on.
+// listener is a listening address in the configuration.
 type listener struct {
 	field, host string
 	port        int
