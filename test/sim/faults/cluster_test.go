@@ -87,6 +87,8 @@ type machine struct {
 	frozen    bool
 	// isolated means that the manager hears nothing of the machine, not even through other nodes.
 	isolated bool
+	// abandoned means that it was failed over while the manager couldn't reach it. That ends the streams on which other nodes heard it.
+	abandoned bool
 	// faults are those of an embedded engine. badDisk and deaf are among them, or nil.
 	faults        *fault.Script
 	badDisk, deaf *fault.Fault

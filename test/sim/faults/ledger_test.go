@@ -67,9 +67,9 @@ func (l *ledger) in(at vbucket) []write {
 
 func (l *ledger) failed(node string, at time.Time) { l.failures[node] = append(l.failures[node], at) }
 
-func (l *ledger) isolated(node string, cut bool) {
-	if l.cuts[node] = append(l.cuts[node], time.Now()); cut {
-		l.failed(node, time.Now())
+func (l *ledger) isolated(node string, cut bool, at time.Time) {
+	if l.cuts[node] = append(l.cuts[node], at); cut {
+		l.failed(node, at)
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -112,10 +113,15 @@ func (w *world) rewire() {
 				return w.agents && w.wiring.passes(managerHost, replica) && w.wiring.passes(replica, m.name)
 			})
 		})
-		if isolated != m.isolated {
-			m.isolated = isolated
-			w.ledger.isolated(m.name, isolated)
-		}
+		m.abandoned = m.abandoned && !w.reaches(m.name)
+		w.isolate(m, isolated || m.abandoned, time.Now())
+	}
+}
+
+func (w *world) isolate(m *machine, isolated bool, since time.Time) {
+	if isolated != m.isolated {
+		m.isolated = isolated
+		w.ledger.isolated(m.name, isolated, since)
 	}
 }
 

@@ -129,8 +129,9 @@ func (w *world) failOver(ctx context.Context, request rebalance.FailoverRequest)
 	}
 	for _, node := range request.Nodes { // for a node that is alive, the hard failover is the fault
 		w.ledger.failed(node, began)
-		for at := began; !w.reaches(node) && at.Before(time.Now()); at = at.Add(lastMoments) { // its clients can't be blocked meanwhile
-			w.ledger.failed(node, at)
+		if m := w.machines[node]; !w.reaches(node) {
+			m.abandoned = true
+			w.isolate(m, true, began)
 		}
 	}
 	w.counts.failovers.Add(1)
