@@ -281,7 +281,7 @@ func (w *world) recover() {
 	for range 30 {
 		elapse(6 * time.Second)
 		outcome := w.followAdvice()
-		if outcome == "no command is advised" && len(w.check()) == 0 && w.takesDurableWrites() {
+		if outcome == "no command is advised" && len(w.check()) == 0 && w.takesDurableWrites() && w.manager.CurrentRun() == nil {
 			w.requireNoSnapshots()
 			return
 		}
