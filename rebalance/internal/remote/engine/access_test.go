@@ -81,7 +81,7 @@ func TestDocumentsCanBeReadThroughTheAgent(t *testing.T) {
 		{Bucket: "orders"},
 	} {
 		direct := collected(t, Direct(b.endpoint(), false), of)
-		assert.Len(t, direct, int(of.End))
+		assert.Len(t, direct, written*min(1, int(of.End)), "an engine finishes the snapshot that has the end seqno")
 		assert.Equal(t, direct, collected(t, Through(b.call, "n1"), of))
 	}
 
