@@ -67,17 +67,23 @@ func BenchmarkAutomaticFailover(b *testing.B) {
 
 // healingSite has nodes and agents as processes, and a manager in this one. The last node is the one in trouble.
 type healingSite struct {
+	serviceProbe
+	cluster *rebalance.Cluster
+	buckets []string
+	agent   *process
+	sdk     *gocb.Collection
+}
+
+// serviceProbe finds out when the other nodes of a site have taken over from the victim.
+type serviceProbe struct {
 	*site
-	cluster       *rebalance.Cluster
-	buckets       []string
-	victim, agent *process
-	sdk           *gocb.Collection
+	victim *process
 	// connections are by bucket and node. They are made before the fault, because logins take time.
 	connections map[[2]string]*kv.Client
 }
 
 func newHealingSite(b *testing.B) *healingSite {
-	s := &healingSite{site: &site{t: b, dir: b.TempDir()}, buckets: []string{bucketName}, connections: map[[2]string]*kv.Client{}}
+	s := &healingSite{serviceProbe: serviceProbe{site: &site{t: b, dir: b.TempDir()}, connections: map[[2]string]*kv.Client{}}, buckets: []string{bucketName}}
 	s.build()
 	kept, err := store.OpenFile(s.path("store.db"))
 	require.NoError(b, err)
@@ -118,7 +124,7 @@ func (s *healingSite) outage(fault func()) map[string]time.Duration {
 		var err error
 		maps[name], err = s.cluster.Map(ctx, name)
 		require.NoError(s.t, err)
-		s.connectToSuccessors(name, maps[name])
+		s.connectToSuccessors(name, maps[name], kv.Endpoint{Credentials: kv.Credentials{User: user, Password: password}})
 	}
 	keys := s.victimsKeys()
 	s.sdkWrites(keys)
@@ -160,11 +166,12 @@ func (s *healingSite) outage(fault func()) map[string]time.Duration {
 	return map[string]time.Duration{"s-decided": decided, "s-serving": served, "s-sdk": sdkTook}
 }
 
-func (s *healingSite) connectToSuccessors(bucket string, m vbmap.Map) {
+func (s *serviceProbe) connectToSuccessors(bucket string, m vbmap.Map, login kv.Endpoint) {
 	for _, n := range s.nodes {
 		at := [2]string{bucket, n.name}
 		if s.connections[at] == nil && slices.ContainsFunc(m, func(c vbmap.Chain) bool { return c.Equal(vbmap.Chain{s.victim.name, n.name}) }) {
-			client, err := kv.Connect(s.t.Context(), kv.Endpoint{Node: n.name, Addr: n.addr, Credentials: kv.Credentials{User: user, Password: password}}, bucket)
+			login.Node, login.Addr = n.name, n.addr
+			client, err := kv.Connect(s.t.Context(), login, bucket)
 			require.NoError(s.t, err)
 			s.t.Cleanup(func() { _ = client.Close() })
 			s.connections[at] = client
@@ -198,7 +205,7 @@ func (s *healingSite) sdkWrites(keys []string) {
 }
 
 // awaitService returns when each replica of the victim's actives has taken a write, and has a map without the victim.
-func (s *healingSite) awaitService(bucket string, before vbmap.Map) {
+func (s *serviceProbe) awaitService(bucket string, before vbmap.Map) {
 	successors := map[string][]uint16{}
 	for vb, chain := range before {
 		if chain.Active() == s.victim.name {
@@ -215,20 +222,20 @@ func (s *healingSite) awaitService(bucket string, before vbmap.Map) {
 			for _, vb := range successors[n.name] {
 				s.poll(func() bool { _, err := client.Set(s.t.Context(), vb, "probe", nil, 0, 0, 0); return err == nil })
 			}
-			s.poll(func() bool { return s.published(client, successors[n.name][0]) })
+			s.poll(func() bool { return s.publishedActive(client, int(successors[n.name][0])) == n.addr })
 		})
 	}
 	nodes.Wait()
 }
 
-func (s *healingSite) poll(done func() bool) {
+func (s *serviceProbe) poll(done func() bool) {
 	if !done() {
 		assert.Eventually(s.t, done, killPatience, 20*time.Millisecond)
 	}
 }
 
-// published reports whether a node's map no longer has the victim as the active of a vbucket.
-func (s *healingSite) published(client *kv.Client, vb uint16) bool {
+// publishedActive returns the active of a vbucket in a node's map, or "" if it has none.
+func (s *serviceProbe) publishedActive(client *kv.Client, vb int) string {
 	answer, err := client.Do(s.t.Context(), &mcbp.Packet{Opcode: mcbp.OpGetClusterConfig})
 	var config struct {
 		VBucketServerMap struct {
@@ -236,11 +243,11 @@ func (s *healingSite) published(client *kv.Client, vb uint16) bool {
 			VBucketMap [][]int
 		}
 	}
-	if err != nil || json.Unmarshal(answer.Value(), &config) != nil {
-		return false
+	m := &config.VBucketServerMap
+	if err != nil || json.Unmarshal(answer.Value(), &config) != nil || m.VBucketMap[vb][0] < 0 {
+		return ""
 	}
-	m := config.VBucketServerMap
-	return m.VBucketMap[vb][0] >= 0 && m.ServerList[m.VBucketMap[vb][0]] != s.victim.addr
+	return m.ServerList[m.VBucketMap[vb][0]]
 }
 
 func (s *healingSite) addBack() {

@@ -12,6 +12,8 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -26,17 +28,17 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 )
 
-// hosts is a cluster that `shearpin init --host` has written. Its machines are three loopback addresses.
+// hosts is a cluster that `shearpin init --host` has written. Its machines are loopback addresses.
 type hosts struct {
 	*site
-	engines, agents []*process
-	// port is that of the engines, local their unencrypted ports, and management the manager's port for SDKs.
-	port, management string
-	local            []string
-	trusted          *x509.CertPool
+	engines, agents, managers, etcd []*process
+	// port and system are the engines' ports, local their unencrypted addresses, and management the manager's port for SDKs.
+	port, system, agent, management string
+	local                           []string
+	trusted                         *x509.CertPool
 }
 
-func freePort(t *testing.T) string {
+func freePort(t testing.TB) string {
 	_, port, _ := strings.Cut(freeAddress(t), ":")
 	return port
 }
@@ -44,31 +46,71 @@ func freePort(t *testing.T) string {
 func hostAddress(i int) string { return fmt.Sprint("127.0.0.", i+1) }
 
 func startHosts(t *testing.T) *hosts {
-	h := &hosts{site: newEmptySite(t), port: freePort(t), management: freePort(t), trusted: x509.NewCertPool()}
-	h.run("init", "--host", "n0=127.0.0.1", "--host", "n1=127.0.0.2", "--host", "n2=127.0.0.3", "--managers", "1", "--bucket", "orders",
-		"--daemon", cmp.Or(*engine, "embedded"))
-	require.True(t, h.trusted.AppendCertsFromPEM([]byte(h.read("cluster/n0/ca.pem"))))
-	ports := []string{"11206", freePort(t), ":11207", ":" + h.port, ":11220", ":" + freePort(t), ":18091", ":" + h.management, ":8092", ":" + freePort(t), ":8093", ":" + freePort(t)}
-	for i := range 3 {
-		name := fmt.Sprint("n", i)
-		h.local = append(h.local, freeAddress(t))
-		file := h.path("cluster/" + name + "/agent.yaml")
-		h.edit(file, append(ports, "0.0.0.0", hostAddress(i), "/var/lib/shearpin-agent/", "",
-			"/var/lib/shearpin-engine", "engine\n  local: "+h.local[i])...)
-		h.run("agent", "--check", "--config", file)
-		engine := h.process(&process{name: name, command: []string{h.path("shearpin"), "engine", "--config", file}})
-		engine.ready = h.path("cluster/" + name + "/engine/passwords.json")
-		h.engines, h.agents = append(h.engines, engine), append(h.agents, h.shearpin("agent-"+name, "agent", "--config", file))
+	h := initHosts(newEmptySite(t), 3, 1, "vbuckets: 1024", "vbuckets: 12")
+	h.start()
+	return h
+}
+
+// initHosts writes a cluster's files, and changes their ports and paths so that one machine can run it. edits are pairs of old and new text for
+// cluster.yaml. Several managers need -etcd.
+func initHosts(s *site, nodes, managers int, edits ...string) *hosts {
+	t := s.t
+	h := &hosts{site: s, port: freePort(t), system: freePort(t), agent: freePort(t), management: freePort(t), trusted: x509.NewCertPool()}
+	args := []string{"init", "--managers", strconv.Itoa(managers), "--bucket", "orders", "--daemon", cmp.Or(*engine, "embedded")}
+	for i := range nodes {
+		args = append(args, "--host", fmt.Sprint("n", i, "=", hostAddress(i)))
 	}
-	file := h.path("cluster/n0/cluster.yaml")
-	h.edit(file, append(ports, "0.0.0.0", hostAddress(0), "/var/lib/shearpin/", "", "/run/shearpin/shearpin.sock", h.path("c.sock"), "vbuckets: 1024", "vbuckets: 12")...)
-	h.run("serve", "--check", "--config", file)
-	h.nodes, h.manager = append(h.agents, h.engines...), h.shearpin("manager", "serve", "--config", file)
+	h.run(args...)
+	require.True(t, h.trusted.AppendCertsFromPEM([]byte(h.read("cluster/n0/ca.pem"))))
+	ports := []string{"11206", h.system, ":11207", ":" + h.port, ":11220", ":" + h.agent, ":18091", ":" + h.management}
+	for _, port := range []string{":8092", ":8093", ":2379", ":2380"} {
+		ports = append(ports, port, ":"+freePort(t))
+	}
+	for i := range nodes {
+		name := fmt.Sprint("n", i)
+		dir := h.path("cluster/" + name)
+		localize := func(file string, pairs ...string) string {
+			h.edit(dir+"/"+file, slices.Concat(pairs, ports, []string{"0.0.0.0", hostAddress(i)})...)
+			return dir + "/" + file
+		}
+		h.local = append(h.local, freeAddress(t))
+		file := localize("agent.yaml", "/var/lib/shearpin-agent/", "", "/var/lib/shearpin-engine", "engine\n  local: "+h.local[i])
+		h.run("agent", "--check", "--config", file)
+		engine := h.process(&process{name: name, command: []string{h.path("shearpin"), "engine", "--config", file}, ready: dir + "/engine/passwords.json"})
+		h.engines, h.agents = append(h.engines, engine), append(h.agents, h.shearpin("agent-"+name, "agent", "--config", file))
+		if i >= managers {
+			continue
+		}
+		manager, socket := "manager", "c.sock"
+		if i > 0 {
+			manager, socket = "standby-"+name, name+".sock"
+		}
+		file = localize("cluster.yaml", append(edits, "/var/lib/shearpin/", "", "/run/shearpin/shearpin.sock", h.path(socket))...)
+		h.managers = append(h.managers, h.shearpin(manager, "serve", "--config", file))
+		if managers == 1 {
+			h.run("serve", "--check", "--config", file)
+			continue
+		}
+		command := []string{*etcd, "--config-file", localize("etcd.yaml", "/var/lib/shearpin-etcd", "etcd")}
+		h.etcd = append(h.etcd, h.process(&process{name: "etcd-" + name, command: command, dir: dir, ready: dir + "/etcd/member/snap/db"}))
+	}
+	h.nodes, h.manager = slices.Concat(h.etcd, h.agents, h.engines), h.managers[0]
+	return h
+}
+
+// start returns when the cluster is healthy. The first manager is the leader.
+func (h *hosts) start() {
 	for _, p := range append(h.nodes, h.manager) {
 		p.start()
 	}
+	h.eventually("the bucket is there", func() error {
+		_, err := h.command("buckets", "map", "orders")
+		return err
+	})
+	for _, p := range h.managers[1:] {
+		p.start()
+	}
 	h.must("wait", "--healthy")
-	return h
 }
 
 func (h *hosts) read(name string) string {
@@ -125,13 +167,18 @@ func (h *hosts) login(at kv.Endpoint, bucket string) error {
 }
 
 func (h *hosts) sdk(login kv.Credentials) *gocb.Bucket {
+	cluster := h.connectSDK(login)
+	h.t.Cleanup(func() { _ = cluster.Close(nil) })
+	return cluster.Bucket("orders")
+}
+
+func (h *hosts) connectSDK(login kv.Credentials) *gocb.Cluster {
 	cluster, err := gocb.Connect("couchbases://"+h.endpoint(0, login).Addr, gocb.ClusterOptions{
 		Username: login.User, Password: login.Password, SecurityConfig: gocb.SecurityConfig{TLSRootCAs: h.trusted},
 		TimeoutsConfig: gocb.TimeoutsConfig{KVTimeout: time.Minute}, // a durable write cannot wait much longer
 	})
 	require.NoError(h.t, err)
-	h.t.Cleanup(func() { _ = cluster.Close(nil) })
-	return cluster.Bucket("orders")
+	return cluster
 }
 
 // write keeps an unmodified SDK writing. No request may fail.

@@ -25,24 +25,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 )
 
-// BenchmarkMoves measures what a rebalance costs per GB moved: its time, and the CPU of the engines and of Shearpin's own processes. Three of four
-// nodes hold 600 MB, and each round swaps one of them. The figures are medians; -benchtime 5x makes five rounds.
-func BenchmarkMoves(b *testing.B) {
-	for _, agents := range []bool{false, true} {
-		b.Run(fmt.Sprint("agents=", agents), func(b *testing.B) {
-			s := newMovingSite(b, movingShape{nodes: 4, agents: agents, vbuckets: 256, documents: 150_000, size: 4096, bucket: "replicas: 1, quota: 2GiB"})
-			s.rebalance("n0,n1,n2")
-			s.fill()
-			var costs figures
-			for round := 0; b.Loop(); round++ {
-				s.settle()
-				costs.add("", s.measure(func() *rebalance.Report { return s.rebalance([]string{"n0,n1,n3", "n0,n1,n2"}[round%2]) }))
-			}
-			costs.report(b)
-		})
-	}
-}
-
 var movesWrites = flag.Int("moves.writes", 500, "the writes per second in BenchmarkFiles, and as many reads")
 
 // BenchmarkFiles compares DCP and files in turns, on two nodes and while a client reads and writes. It also reports the client's slowest
@@ -214,31 +196,38 @@ func newCopies(report *rebalance.Report) (copies []rebalance.CopyReport) {
 	return copies
 }
 
-// fill writes the documents, which can't be compressed, and waits until the engines have replicated and flushed them.
+// fill writes the documents, and waits until the engines have replicated and flushed them.
 func (s *movingSite) fill() {
+	s.writeDocuments(s.data, s.documents, s.size)
+	s.settle()
+}
+
+// writeDocuments writes documents that can't be compressed.
+func (s *site) writeDocuments(data *kvclient.Client, documents, size int) {
 	random := rand.NewChaCha8([32]byte{})
-	for first := 0; first < s.documents; first += 1000 {
+	for first := 0; first < documents; first += 1000 {
 		var batch []mcbp.Packet
-		for i := first; i < min(first+1000, s.documents); i++ {
-			value := make([]byte, s.size)
+		for i := first; i < min(first+1000, documents); i++ {
+			value := make([]byte, size)
 			_, _ = random.Read(value) // it never fails
 			batch = append(batch, mcbp.Packet{Opcode: mcbp.OpSet, Extras: make([]byte, 8), Key: fmt.Append(nil, "document-", i), Value: value})
 		}
-		answers, err := s.data.Batch(s.t.Context(), batch)
+		answers, err := data.Batch(s.t.Context(), batch)
 		require.NoError(s.t, err)
 		for _, answer := range answers {
 			require.Equal(s.t, mcbp.StatusSuccess, answer.Status())
 		}
 	}
-	s.settle()
 }
 
-// settle waits until the engines have finished their work in the background, such as flushing and compacting.
-func (s *movingSite) settle() {
+func (s *movingSite) settle() { s.awaitQuiet(s.nodes) }
+
+// awaitQuiet waits until the engines have finished their work in the background, such as flushing and compacting.
+func (s *site) awaitQuiet(engines []*process) {
 	s.eventually("the engines are idle", func() error {
-		before := cpu(s.t, s.nodes)
+		before := cpu(s.t, engines)
 		<-time.After(500 * time.Millisecond)
-		if used := cpu(s.t, s.nodes) - before; used > 0.15 {
+		if used := cpu(s.t, engines) - before; used > 0.15 {
 			return fmt.Errorf("they have used %.2f s of CPU in half a second", used)
 		}
 		return nil

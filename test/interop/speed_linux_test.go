@@ -135,12 +135,17 @@ func (c *contestant) run(b *testing.B, act func(c *gocb.Collection, key string) 
 	return pace{done.Load(), c.process.ticks(b) - before}
 }
 
-// ticks is the CPU time that the program has used so far, in the kernel's units. The shell around it has only one child.
-func (p *process) ticks(b testing.TB) int64 {
+// pid is the program's process ID. The shell around it has only one child.
+func (p *process) pid(b testing.TB) string {
 	shell := strconv.Itoa(p.cmd.Process.Pid)
 	children, err := os.ReadFile("/proc/" + shell + "/task/" + shell + "/children")
 	require.NoError(b, err)
-	stat, err := os.ReadFile("/proc/" + string(bytes.TrimSpace(children)) + "/stat")
+	return string(bytes.TrimSpace(children))
+}
+
+// ticks is the CPU time that the program has used so far, in the kernel's units.
+func (p *process) ticks(b testing.TB) int64 {
+	stat, err := os.ReadFile("/proc/" + p.pid(b) + "/stat")
 	require.NoError(b, err)
 	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:]) // from the third on
 	var total int64

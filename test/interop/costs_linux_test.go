@@ -1,0 +1,319 @@
+package interop
+
+import (
+	"context"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/couchbase/gocb/v2"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance"
+	control "github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/kvclient"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+var (
+	etcd           = flag.String("etcd", "", "the program etcd; with it, BenchmarkCosts has three managers, and without it one that keeps its store in a file")
+	costsBefore    = flag.String("costs.before", "", "another shearpin, with which BenchmarkCosts takes turns")
+	costsKeep      = flag.String("costs.keep", "", "a folder for the logs and reports of each turn")
+	costsProfile   = flag.Bool("costs.profile", false, "also keep a CPU profile of managers and agents there; needs perf")
+	costsVBuckets  = flag.Int("costs.vbuckets", 1024, "the vbuckets of each bucket, except in the row data")
+	costsMegabytes = flag.Int("costs.megabytes", 1000, "how much the row data moves; the engines need four times as much memory")
+)
+
+// BenchmarkCosts measures rebalances and failovers on four nodes, in a cluster as `shearpin init --host` writes it. Each turn has a new cluster. The
+// figures are medians; -benchtime 3x makes three rounds. "own" is the CPU time of managers and agents. With -costs.before, each figure is also reported
+// for that program (before-…), and as a ratio to it (x-…).
+//
+// With GODEBUG=http2debug=1, the manager logs its requests to agents, and the row empty counts them. That distorts the other figures.
+func BenchmarkCosts(b *testing.B) {
+	for _, row := range []struct {
+		name string
+		run  func(*turn) map[string]float64
+	}{
+		{"empty", (*turn).emptyMoves},
+		{"data", (*turn).fullMoves},
+		{"sdk", (*turn).movesUnderLoad},
+		{"kill-one-bucket", func(t *turn) map[string]float64 { return t.failover(1) }},
+		{"kill-ten-buckets", func(t *turn) map[string]float64 { return t.failover(10) }},
+	} {
+		b.Run(row.name, func(b *testing.B) {
+			require.False(b, *costsProfile && *costsKeep == "", "-costs.profile needs -costs.keep")
+			current := &site{t: b, dir: b.TempDir()}
+			current.build()
+			var costs figures
+			for round := 1; b.Loop(); round++ {
+				if *costsBefore != "" {
+					costs.add("before-", takeTurn(b, *costsBefore, fmt.Sprint(row.name, "-before-", round), row.run))
+				}
+				costs.add("", takeTurn(b, current.path("shearpin"), fmt.Sprint(row.name, "-", round), row.run))
+			}
+			costs.report(b)
+			for unit := range costs {
+				if costs["before-"+unit] != nil {
+					b.ReportMetric(costs.median(unit)/costs.median("before-"+unit), "x-"+unit)
+				}
+			}
+		})
+	}
+}
+
+// turn is one measurement of one program.
+type turn struct {
+	*hosts
+	api *control.Client
+	// kept is the folder for its logs and profiles, if there is one.
+	kept string
+}
+
+func takeTurn(b *testing.B, program, name string, run func(*turn) map[string]float64) map[string]float64 {
+	t := &turn{hosts: &hosts{site: &site{t: b, dir: b.TempDir()}}}
+	program, err := filepath.Abs(program)
+	require.NoError(b, err)
+	require.NoError(b, os.Symlink(program, t.path("shearpin")))
+	if *costsKeep != "" {
+		t.kept = filepath.Join(*costsKeep, name)
+		require.NoError(b, os.MkdirAll(t.kept, 0o700))
+	}
+	t.api = control.NewSocketClient(t.path("c.sock"))
+	defer func() { // so that this cluster takes nothing from the next
+		t.api.Close()
+		for _, p := range slices.Concat(t.managers, t.nodes) {
+			p.kill()
+			t.keep(p.name+".log", t.read(p.name+".log"))
+		}
+		assert.NoError(b, os.RemoveAll(t.path("cluster")))
+	}()
+	return run(t)
+}
+
+func (t *turn) keep(name, content string) {
+	if t.kept != "" {
+		assert.NoError(t.t, os.WriteFile(filepath.Join(t.kept, name), []byte(content), 0o600))
+	}
+}
+
+func (t *turn) startCluster(vbuckets int, edits ...string) {
+	managers := 1
+	if *etcd != "" {
+		managers = 3
+	}
+	t.hosts = initHosts(t.site, 4, managers, append(edits, "vbuckets: 1024", fmt.Sprint("vbuckets: ", vbuckets))...)
+	t.start()
+}
+
+func (t *turn) admin(node int) kv.Endpoint {
+	return t.endpoint(node, kv.Credentials{User: "@ns_server", Password: strings.TrimSpace(t.read("cluster/n0/password"))})
+}
+
+// prepareSwap starts a cluster with documents on three nodes, and adds the fourth.
+func (t *turn) prepareSwap(vbuckets, documents, size int) {
+	t.startCluster(vbuckets, `- {name: "n3"`, "#", "256MiB", fmt.Sprint(256+2*documents*size>>20, "MiB"))
+	system, err := strconv.Atoi(t.system)
+	require.NoError(t.t, err)
+	at := t.admin(0)
+	_, err = t.api.AddNode(t.t.Context(), rebalance.Node{Name: "n3", Addr: t.admin(3).Addr, SystemPort: system, Agent: hostAddress(3) + ":" + t.agent})
+	require.NoError(t.t, err)
+	data := kvclient.New(kvclient.Options{Bucket: "orders", Seeds: []string{at.Addr}, Credentials: at.Credentials, TLS: at.TLS})
+	defer data.Close()
+	t.writeDocuments(data, documents, size)
+	t.awaitQuiet(t.engines)
+}
+
+// swap replaces the third node with the fourth, and returns the report and the CPU time.
+func (t *turn) swap() (report *rebalance.Report, used map[string]float64) {
+	var out string
+	used = t.cpuOf("rebalance", t.engines, func() { out = t.must("rebalance", "--keep", "n0,n1,n3", "--json") })
+	t.keep("report.json", out)
+	require.NoError(t.t, json.Unmarshal([]byte(out), &report))
+	return report, used
+}
+
+// cpuOf returns the seconds of CPU time that each kind of process uses during some work.
+func (t *turn) cpuOf(name string, engines []*process, work func()) map[string]float64 {
+	kinds := map[string][]*process{"engines": engines, "managers": t.managers, "own": slices.Concat(t.managers, t.agents)}
+	if t.etcd != nil {
+		kinds["etcd"] = t.etcd
+	}
+	if *costsProfile {
+		defer t.profile(name, kinds["own"])()
+	}
+	used := map[string]float64{}
+	for kind, processes := range kinds {
+		used[kind] = -cpu(t.t, processes)
+	}
+	work()
+	for kind, processes := range kinds {
+		used[kind] += cpu(t.t, processes)
+	}
+	return used
+}
+
+// profile uses perf, which also sees the kernel, and needs no help from the programs.
+func (t *turn) profile(name string, processes []*process) (stop func()) {
+	var pids []string
+	var legend strings.Builder
+	for _, p := range processes {
+		pids = append(pids, p.pid(t.t))
+		fmt.Fprintln(&legend, p.pid(t.t), p.name)
+	}
+	t.keep("pids", legend.String())
+	perf := exec.CommandContext(t.t.Context(), "perf", "record", "-q", "-g", "-e", "cpu-clock", "-F", "499", "-p", strings.Join(pids, ","),
+		"-o", filepath.Join(t.kept, name+".perf"), "--", "cat") // it records until cat ends
+	perf.Stderr = os.Stderr
+	input, err := perf.StdinPipe()
+	require.NoError(t.t, err)
+	require.NoError(t.t, perf.Start())
+	return func() {
+		assert.NoError(t.t, input.Close())
+		assert.NoError(t.t, perf.Wait())
+	}
+}
+
+// perUnit divides a rebalance's time and CPU time by an amount of work.
+func perUnit(report *rebalance.Report, used map[string]float64, unit string, amount float64) map[string]float64 {
+	costs := map[string]float64{unit: float64(report.Took) / amount, "own/engines": used["own"] / used["engines"]}
+	for kind, seconds := range used {
+		costs[kind+"-cpu-"+unit] = seconds / amount
+	}
+	return costs
+}
+
+func (t *turn) emptyMoves() map[string]float64 {
+	t.prepareSwap(*costsVBuckets, 10**costsVBuckets, 256)
+	before := t.requests()
+	report, used := t.swap()
+	moves := float64(len(report.Buckets[0].VBuckets))
+	costs := perUnit(report, used, "ms/move", moves/1000)
+	for unit, count := range t.requests() {
+		if count > 0 {
+			costs[unit] = float64(count-before[unit]) / moves
+		}
+	}
+	return costs
+}
+
+// requests counts the requests so far.
+func (t *turn) requests() map[string]int {
+	return map[string]int{"agent-requests/move": strings.Count(t.read("manager.log"), `encoding header ":path"`)}
+}
+
+func (t *turn) fullMoves() map[string]float64 {
+	const size, megabytesEach = 4096, 19
+	vbuckets := max(3, *costsMegabytes*3/2/megabytesEach) // the node has a copy of two in three
+	t.prepareSwap(vbuckets, vbuckets*megabytesEach*1e6/size, size)
+	report, used := t.swap()
+	return perUnit(report, used, "s/GB", float64(len(newCopies(report)))*megabytesEach/1000)
+}
+
+// movesUnderLoad has an unmodified SDK begin 200 reads and 200 writes per second. No request waits for another, so a slow one hides none.
+func (t *turn) movesUnderLoad() map[string]float64 {
+	documents := 10 * *costsVBuckets
+	t.prepareSwap(*costsVBuckets, documents, 256)
+	sdk := t.connectSDK(t.user("add", "load", "--role", "bucket_full_access:*"))
+	defer func() { assert.NoError(t.t, sdk.Close(nil)) }()
+	bucket := sdk.Bucket("orders")
+	require.NoError(t.t, bucket.WaitUntilReady(killPatience, &gocb.WaitUntilReadyOptions{ServiceTypes: []gocb.ServiceType{gocb.ServiceTypeKeyValue}}))
+	var (
+		requests sync.WaitGroup
+		mu       sync.Mutex
+		times    figures
+	)
+	begin := func(kind string, request func(key string) error) {
+		requests.Go(func() {
+			began := time.Now()
+			assert.NoError(t.t, request(fmt.Sprint("document-", rand.IntN(documents))))
+			took := time.Since(began)
+			mu.Lock()
+			defer mu.Unlock()
+			times.add("", map[string]float64{kind: took.Seconds() * 1000})
+		})
+	}
+	ctx, stop := context.WithCancel(t.t.Context())
+	defer requests.Wait()
+	defer stop()
+	requests.Go(func() {
+		for ticks := time.Tick(5 * time.Millisecond); ctx.Err() == nil; <-ticks {
+			begin("read", func(key string) error { _, err := bucket.DefaultCollection().Get(key, nil); return err })
+			begin("write", func(key string) error { _, err := bucket.DefaultCollection().Upsert(key, key, nil); return err })
+		}
+	})
+	report, _ := t.swap()
+	stop()
+	requests.Wait()
+	costs := map[string]float64{"s": float64(report.Took)}
+	for kind, all := range times {
+		slices.Sort(all)
+		costs["slowest-"+kind+"-ms"], costs["p99-"+kind+"-ms"] = all[len(all)-1], all[len(all)*99/100]
+	}
+	return costs
+}
+
+// failover kills an engine, and returns the times until all vbuckets take writes, and until all have their replica again. The failover and the
+// rebuild are each set to begin after a second.
+func (t *turn) failover(buckets int) map[string]float64 {
+	ctx, names := t.t.Context(), []string{"orders"}
+	t.startCluster(*costsVBuckets, `auto_failover: {mode: "on", after: 2m}`, "")
+	for i := 1; i < buckets; i++ {
+		names = append(names, fmt.Sprint("more-", i))
+		t.must("buckets", "create", names[i], "--vbuckets", strconv.Itoa(*costsVBuckets))
+	}
+	t.must("wait", "--healthy")
+	for i, engine := range t.engines {
+		engine.addr = t.admin(i).Addr
+	}
+	probe, maps := serviceProbe{site: t.site, victim: t.engines[3], connections: map[[2]string]*kv.Client{}}, map[string]vbmap.Map{}
+	for _, name := range names {
+		var err error
+		maps[name], err = t.api.Map(ctx, name)
+		require.NoError(t.t, err)
+		probe.connectToSuccessors(name, maps[name], t.admin(0))
+	}
+	t.awaitQuiet(t.engines)
+	t.must("auto-failover", "on", "--after", "1s", "--rebuild-after", "1s")
+	<-time.After(time.Second + rand.N(time.Second)) // so that the fault comes anywhere between two health checks
+
+	costs, began := map[string]float64{}, time.Now()
+	phase := func(name string, work func()) {
+		for kind, seconds := range t.cpuOf(name, t.engines[:3], func() { work(); costs[name+"-s"] = time.Since(began).Seconds() }) {
+			costs[name+"-"+kind+"-cpu-s"] = seconds
+		}
+	}
+	phase("serving", func() {
+		t.keep("killed", time.Now().Format(time.RFC3339Nano))
+		probe.victim.kill()
+		var serving sync.WaitGroup
+		for name, m := range maps {
+			serving.Go(func() { probe.awaitService(name, m) })
+		}
+		serving.Wait()
+	})
+	phase("rebuilt", func() {
+		for _, name := range names {
+			for ticks := time.Tick(200 * time.Millisecond); ; <-ticks {
+				m, err := t.api.Map(ctx, name)
+				require.NoError(t.t, err)
+				if !slices.ContainsFunc(m, func(c vbmap.Chain) bool { return slices.Contains(c, "") || c.Contains(probe.victim.name) }) {
+					break
+				}
+				require.Less(t.t, time.Since(began), time.Duration(buckets)*killPatience, "%s is not rebuilt", name)
+			}
+		}
+	})
+	return costs
+}
