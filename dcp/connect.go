@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/dcp/relay"
 	"github.com/shearpin/shearpin/supervisor"
 )
 
@@ -121,6 +122,9 @@ func (k *connecting) dial(ctx context.Context) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+	if endpoint.TLS != nil || endpoint.TLSSource != nil {
+		endpoint.Dial = underTLS(endpoint.Dial)
+	}
 	if k.role == RoleConsumer {
 		conn, granted, err := kv.NegotiateDCP(ctx, endpoint, open)
 		if err == nil {
@@ -140,6 +144,22 @@ func (k *connecting) dial(ctx context.Context) (net.Conn, error) {
 		k.env.reached.Store(&endpoint.Addr)
 	}
 	return conn, err
+}
+
+type dialFunc = func(ctx context.Context, network, addr string) (net.Conn, error)
+
+// underTLS returns a dialer whose sockets let the relay read and write TLS records in batches.
+func underTLS(dial dialFunc) dialFunc {
+	if dial == nil {
+		dial = new(net.Dialer).DialContext
+	}
+	return func(ctx context.Context, network, addr string) (net.Conn, error) {
+		socket, err := dial(ctx, network, addr)
+		if err != nil || socket == nil { // package kv reports a missing socket
+			return nil, err
+		}
+		return relay.UnderTLS(socket), nil
+	}
 }
 
 // endpointOf looks up a node. Unless its endpoint says otherwise, each step of the handshake has Limits.Connect.

@@ -109,7 +109,7 @@ func (d *direction) read(need, limit int) (int, error) {
 		if err := d.arm(time.Now()); err != nil {
 			return 0, err
 		}
-		n, err := d.src.Read(space[:min(len(space), limit)])
+		n, err := d.receive(space[:min(len(space), limit)])
 		if n > 0 {
 			d.meter.read(n, time.Since(d.r.start))
 			return n, nil
@@ -120,6 +120,13 @@ func (d *direction) read(need, limit int) (int, error) {
 		d.buf.shrink()
 		d.splicer.release()
 	}
+}
+
+func (d *direction) receive(p []byte) (int, error) {
+	if batched := d.r.outlets[d.from].batched; batched != nil {
+		return batched.decrypt(d.src, p, d.buf.class)
+	}
+	return d.src.Read(p)
 }
 
 // arm sets the read deadline that notices a quiet peer, or clears it if there is nothing to give back.

@@ -14,7 +14,8 @@
 //   - Back-pressure is TCP's: a direction that cannot write does not read. Each direction has one buffer, which is small
 //     while idle and grows up to [MaxBuffer]. Only a few directions in a process can have a buffer of that size at a time.
 //     Frames larger than the buffer are streamed through it. Between two TCP sockets on Linux, long frames do not enter the
-//     buffer at all: their headers are peeked at, and the kernel moves them.
+//     buffer at all: their headers are peeked at, and the kernel moves them. With [UnderTLS], a direction also borrows
+//     buffers for encrypted records while it is busy.
 //   - The relay owns both sockets. It closes them at the first failure of either direction, or when the context ends,
 //     whatever the peers are doing. [Relay.Run] returns that first failure once all its goroutines have ended.
 package relay

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net"
 	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,7 +18,9 @@ import (
 type outlet struct {
 	side    Side
 	conn    net.Conn
-	records bool // TLS: conn takes a record at a time, and is unusable after a write timeout
+	socket  net.Conn      // what is written to: conn, or the socket under batched
+	batched *recordSocket // nil unless conn is TLS over UnderTLS
+	records bool          // other TLS: conn takes a record at a time, and is unusable after a write timeout
 	stall   time.Duration
 	limit   int
 
@@ -40,9 +43,13 @@ type outlet struct {
 const keepQueue = 4 << 10
 
 func newOutlet(side Side, conn net.Conn, stall time.Duration, limit int) *outlet {
-	_, records := conn.(*tls.Conn)
+	socket, batched := conn, recordSocketOf(conn)
+	if batched != nil {
+		socket = batched.hold()
+	}
+	_, records := socket.(*tls.Conn)
 	return &outlet{
-		side: side, conn: conn, records: records, stall: stall, limit: limit,
+		side: side, conn: conn, socket: socket, batched: batched, records: records, stall: stall, limit: limit,
 		turn: make(chan struct{}, 1), signal: make(chan struct{}, 1),
 	}
 }
@@ -189,6 +196,26 @@ const tlsRecord = 16 << 10
 
 // write writes all of b, or returns a *[Failure]. The caller has the turn.
 func (o *outlet) write(b []byte) error {
+	if o.batched == nil {
+		return o.send(b)
+	}
+	class := classFor(min(len(b), tlsBatch) * 17 / 16) // with the overhead of the records
+	space := takeBuffer(class)
+	defer giveBuffer(class, space)
+	for piece := range slices.Chunk(b, tlsBatch) {
+		records, err := o.batched.encrypt(o.conn, piece, space)
+		if err != nil {
+			return &Failure{Side: o.side, Err: err}
+		}
+		if err := o.send(records); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// send writes all of b to the socket.
+func (o *outlet) send(b []byte) error {
 	p := o.begin()
 	for len(b) > 0 {
 		piece := b
@@ -198,7 +225,7 @@ func (o *outlet) write(b []byte) error {
 		if err := p.arm(); err != nil {
 			return err
 		}
-		n, err := o.conn.Write(piece)
+		n, err := o.socket.Write(piece)
 		b = b[n:]
 		if err := p.judge(n, err); err != nil {
 			return err

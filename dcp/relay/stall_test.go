@@ -148,6 +148,11 @@ func TestCancelWhileBothPeersAcceptNothing(t *testing.T) {
 func tlsPipe(t testing.TB) (near, far net.Conn) {
 	t.Helper()
 	a, b := net.Pipe()
+	return handshake(t, a, b)
+}
+
+func handshake(t testing.TB, a, b net.Conn) (near, far net.Conn) {
+	t.Helper()
 	client := tls.Client(a, &tls.Config{InsecureSkipVerify: true})
 	server := tls.Server(b, &tls.Config{Certificates: []tls.Certificate{certificate(t)}})
 	done := make(chan error, 1)
@@ -166,8 +171,7 @@ func tlsPipe(t testing.TB) (near, far net.Conn) {
 }
 
 func TestStalledPeerUnderTLS(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		g := start(t, tlsPipe, relay.Config{Stall: stall})
+	withAndWithoutBatches(t, func(t *testing.T, g *rig) {
 		f := mutation(1, 1, 1<<20)
 		g.writeAsync(relay.Producer, f)
 		for range 20 { // a record at a time, slowly, is not a stall
@@ -204,8 +208,7 @@ func TestSlowPeerUnderTLS(t *testing.T) {
 }
 
 func TestCancelUnderTLSDoesNotWaitForAClosingAlert(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		g := start(t, tlsPipe, relay.Config{Stall: stall})
+	withAndWithoutBatches(t, func(t *testing.T, g *rig) {
 		synctest.Wait()
 		since := time.Now()
 		g.cancel(nil)
@@ -215,12 +218,13 @@ func TestCancelUnderTLSDoesNotWaitForAClosingAlert(t *testing.T) {
 }
 
 func TestTLSIsByteExact(t *testing.T) {
-	g := start(t, tlsPipe, relay.Config{})
-	data := join(append(assorted(), mutation(1, 9, 200_000), mutation(1, 10, 3<<20), noop(11))...)
-	for _, from := range []relay.Side{relay.Consumer, relay.Producer} {
-		g.writeAsync(from, data)
-		g.expect(from.Other(), data)
-	}
-	require.NoError(t, g.far[relay.Producer].Close())
-	require.ErrorIs(t, g.end(), io.EOF)
+	withAndWithoutBatches(t, func(t *testing.T, g *rig) {
+		data := join(append(assorted(), mutation(1, 9, 200_000), mutation(1, 10, 3<<20), noop(11))...)
+		for _, from := range []relay.Side{relay.Consumer, relay.Producer} {
+			g.writeAsync(from, data)
+			g.expect(from.Other(), data)
+		}
+		require.NoError(t, g.far[relay.Producer].Close())
+		require.ErrorIs(t, g.end(), io.EOF)
+	})
 }
