@@ -65,6 +65,9 @@
 // end, per frame. An iteration is one round, each mover once. Six sizes take five to ten minutes. Copying suffers more than
 // splicing when other programs compete for the CPU caches: on a busy machine the ratios of small documents are higher.
 //
+// -bench RelayTLS compares the relay, io.Copy and haproxy with TLS 1.3 and AES-128-GCM: from the producer only, as in an agent
+// that reaches its own engine unencrypted, and on both sides.
+//
 // With SHEARPIN_BENCH_PROFILE=cpu.prof a mover in the test binary writes its CPU profile there; -bench 'Relay/^64$' selects
 // a size.
 //

@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -38,7 +39,8 @@ func block(value int) ([]byte, int) {
 func playProducer(args string, out io.Writer) error {
 	var value, blocks int
 	var check bool
-	if _, err := fmt.Sscan(args, &value, &blocks, &check); err != nil {
+	var keys keyFile
+	if _, err := fmt.Sscan(args, &value, &blocks, &check, &keys); err != nil {
 		return err
 	}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -48,6 +50,9 @@ func playProducer(args string, out io.Writer) error {
 	fmt.Fprintln(out, l.Addr())
 	conn, err := l.Accept()
 	if err != nil {
+		return err
+	}
+	if conn, err = keys.secure(conn, tls.Server); err != nil {
 		return err
 	}
 	b, _ := block(value)
@@ -69,11 +74,15 @@ func playProducer(args string, out io.Writer) error {
 func playConsumer(args string, out io.Writer) error {
 	var addr string
 	var check bool
-	if _, err := fmt.Sscan(args, &addr, &check); err != nil {
+	var keys keyFile
+	if _, err := fmt.Sscan(args, &addr, &check, &keys); err != nil {
 		return err
 	}
 	conn, err := net.Dial("tcp", addr)
 	if err != nil {
+		return err
+	}
+	if conn, err = keys.secure(conn, tls.Client); err != nil {
 		return err
 	}
 	buf := make([]byte, 1<<20)

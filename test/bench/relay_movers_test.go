@@ -2,6 +2,7 @@ package bench
 
 import (
 	"context"
+	"crypto/tls"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -29,7 +30,7 @@ type mover struct {
 	name string
 	// start starts the process, which then listens on addr. Call usage when all bytes have arrived: it returns what
 	// moving them has cost, and ends the process.
-	start func(t testing.TB, producer string) (addr string, usage func() usage)
+	start func(t testing.TB, producer string, keys sides) (addr string, usage func() usage)
 }
 
 // usage is what a mover has used.
@@ -52,7 +53,9 @@ var ourMovers = []mover{
 func movers() []mover {
 	all := slices.Clone(ourMovers)
 	if path, err := exec.LookPath("haproxy"); err == nil {
-		all = append(all, mover{"haproxy", func(t testing.TB, producer string) (string, func() usage) { return haproxy(t, path, producer) }})
+		all = append(all, mover{"haproxy", func(t testing.TB, producer string, keys sides) (string, func() usage) {
+			return haproxy(t, path, producer, keys)
+		}})
 	}
 	return all
 }
@@ -61,9 +64,9 @@ func movers() []mover {
 const profileEnv = "SHEARPIN_BENCH_PROFILE"
 
 // again starts a mover in the test binary.
-func again(kind string) func(testing.TB, string) (string, func() usage) {
-	return func(t testing.TB, producer string) (addr string, _ func() usage) {
-		p := cast(t, "mover", kind, producer)
+func again(kind string) func(testing.TB, string, sides) (string, func() usage) {
+	return func(t testing.TB, producer string, keys sides) (addr string, _ func() usage) {
+		p := cast(t, "mover", kind, producer, keys.producer, keys.consumer)
 		p.hear(&addr)
 		return addr, func() (u usage) {
 			p.hear(&u.cpu, &u.mallocs)
@@ -73,17 +76,17 @@ func again(kind string) func(testing.TB, string) (string, func() usage) {
 	}
 }
 
-var moves = map[string]func(consumer, producer *net.TCPConn) error{
-	"relay": func(consumer, producer *net.TCPConn) error {
+var moves = map[string]func(consumer, producer net.Conn) error{
+	"relay": func(consumer, producer net.Conn) error {
 		return relay.New(relay.Config{Consumer: consumer, Producer: producer}).Run(context.Background())
 	},
 	// Between two TCP sockets this uses splice, where available.
-	"io.Copy": func(consumer, producer *net.TCPConn) error {
+	"io.Copy": func(consumer, producer net.Conn) error {
 		_, err := io.Copy(consumer, producer)
 		return err
 	},
 	// The least that a mover costs which must see the headers.
-	"loop": func(consumer, producer *net.TCPConn) error {
+	"loop": func(consumer, producer net.Conn) error {
 		_, err := io.CopyBuffer(struct{ io.Writer }{consumer}, struct{ io.Reader }{producer}, make([]byte, relay.MaxBuffer))
 		return err
 	},
@@ -91,7 +94,7 @@ var moves = map[string]func(consumer, producer *net.TCPConn) error{
 }
 
 // scan is the obvious implementation: it looks at every header and writes what it has read.
-func scan(consumer, producer *net.TCPConn) error {
+func scan(consumer, producer net.Conn) error {
 	const header = 24
 	buf := make([]byte, 64<<10)
 	start, end, skip := 0, 0, 0 // pending bytes, and how many of a frame are still to come
@@ -122,7 +125,8 @@ func scan(consumer, producer *net.TCPConn) error {
 // allocations that it took.
 func playMover(args string, out io.Writer) error {
 	var kind, addr string
-	if _, err := fmt.Sscan(args, &kind, &addr); err != nil {
+	var keys sides
+	if _, err := fmt.Sscan(args, &kind, &addr, &keys.producer, &keys.consumer); err != nil {
 		return err
 	}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -138,6 +142,12 @@ func playMover(args string, out io.Writer) error {
 	if err != nil {
 		return err
 	}
+	if consumer, err = keys.consumer.secure(consumer, tls.Server); err != nil {
+		return err
+	}
+	if producer, err = keys.producer.secure(producer, tls.Client); err != nil {
+		return err
+	}
 	if path := os.Getenv(profileEnv); path != "" {
 		f, err := os.Create(path)
 		if err != nil {
@@ -151,7 +161,7 @@ func playMover(args string, out io.Writer) error {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	cpu := cpuTime()
-	err = moves[kind](consumer.(*net.TCPConn), producer.(*net.TCPConn))
+	err = moves[kind](consumer, producer)
 	cpu = cpuTime() - cpu
 	runtime.ReadMemStats(&after)
 	if err != nil && !errors.Is(err, io.EOF) {
@@ -164,17 +174,24 @@ func playMover(args string, out io.Writer) error {
 }
 
 // haproxy runs haproxy with one thread and splicing allowed.
-func haproxy(t testing.TB, path, producer string) (string, func() usage) {
+func haproxy(t testing.TB, path, producer string, keys sides) (string, func() usage) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	addr := l.Addr().String()
 	require.NoError(t, l.Close())
+	bind := addr
+	if keys.consumer != unencrypted {
+		bind += " ssl ciphersuites TLS_AES_128_GCM_SHA256 crt " + string(keys.consumer) // the cipher that Go prefers
+	}
+	if keys.producer != unencrypted {
+		producer += " ssl ca-file " + string(keys.producer)
+	}
 	config := filepath.Join(t.TempDir(), "haproxy.cfg")
 	require.NoError(t, os.WriteFile(config, []byte(strings.Join([]string{
 		"global", " nbthread 1",
 		"defaults", " mode tcp", " option splice-auto", " timeout connect 10s", " timeout client 60s", " timeout server 60s",
-		"listen l", " bind " + addr, " server s " + producer, "",
+		"listen l", " bind " + bind, " server s " + producer, "",
 	}, "\n")), 0o600))
 	p := launch(t, "haproxy", exec.Command(path, "-db", "-q", "-f", config))
 	for begin := time.Now(); ; {

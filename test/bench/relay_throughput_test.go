@@ -36,16 +36,16 @@ var values = []struct {
 const volume = 1 << 30
 
 // move runs one mover on blocks of documents.
-func move(t testing.TB, m mover, value, blocks int, check bool) moved {
+func move(t testing.TB, m mover, keys sides, value, blocks int, check bool) moved {
 	t.Helper()
 	var producerAddr string
 	var sent, got uint32
 	var bytes int64
 	var took time.Duration
-	producer := cast(t, "producer", value, blocks, check)
+	producer := cast(t, "producer", value, blocks, check, keys.producer)
 	producer.hear(&producerAddr)
-	addr, usage := m.start(t, producerAddr)
-	consumer := cast(t, "consumer", addr, check)
+	addr, usage := m.start(t, producerAddr, keys)
+	consumer := cast(t, "consumer", addr, check, keys.consumer)
 	consumer.hear(&bytes, &took, &got)
 	used := usage()
 	producer.hear(&sent)
@@ -66,8 +66,12 @@ func move(t testing.TB, m mover, value, blocks int, check bool) moved {
 func TestEveryMoverDoesTheWork(t *testing.T) {
 	for _, m := range ourMovers {
 		for _, value := range []int{64, 256 << 10} {
-			t.Run(fmt.Sprintf("%s/%d", m.name, value), func(t *testing.T) { move(t, m, value, 3, true) })
+			t.Run(fmt.Sprintf("%s/%d", m.name, value), func(t *testing.T) { move(t, m, inTheClear, value, 3, true) })
 		}
+		t.Run(m.name+"/TLS", func(t *testing.T) {
+			keys := newKeyFile(t)
+			move(t, m, sides{keys, keys}, 1<<10, 3, true)
+		})
 	}
 }
 
@@ -85,7 +89,7 @@ func BenchmarkRelay(b *testing.B) {
 				begin := len(rounds[ourRelay])
 				for i := range contenders {
 					c := (begin + i) % len(contenders)
-					rounds[c] = append(rounds[c], move(b, contenders[c], v.size, volume/len(blk), false))
+					rounds[c] = append(rounds[c], move(b, contenders[c], inTheClear, v.size, volume/len(blk), false))
 				}
 			}
 			b.ReportMetric(0, "ns/op")
