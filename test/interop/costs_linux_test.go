@@ -196,21 +196,40 @@ func perUnit(report *rebalance.Report, used map[string]float64, unit string, amo
 
 func (t *turn) emptyMoves() map[string]float64 {
 	t.prepareSwap(*costsVBuckets, 10**costsVBuckets, 256)
-	before := t.requests()
+	toAgents, toEngines := t.agentRequests(), t.engineRequests(0, 1)
 	report, used := t.swap()
 	moves := float64(len(report.Buckets[0].VBuckets))
 	costs := perUnit(report, used, "ms/move", moves/1000)
-	for unit, count := range t.requests() {
-		if count > 0 {
-			costs[unit] = float64(count-before[unit]) / moves
-		}
+	if toAgents > 0 {
+		costs["agent-requests/move"] = float64(t.agentRequests()-toAgents) / moves
+	}
+	if toEngines > 0 { // the node that leaves is missing, because its counters are deleted with the bucket
+		costs["remaining-engines-requests/move"] = float64(t.engineRequests(0, 1, 3)-toEngines) / moves
 	}
 	return costs
 }
 
-// requests counts the requests so far.
-func (t *turn) requests() map[string]int {
-	return map[string]int{"agent-requests/move": strings.Count(t.read("manager.log"), `encoding header ":path"`)}
+// agentRequests counts the requests that the manager has logged so far.
+func (t *turn) agentRequests() int {
+	return strings.Count(t.read("manager.log"), `encoding header ":path"`)
+}
+
+// engineRequests counts the requests for the bucket that real engines have answered so far. Embedded nodes don't count them.
+func (t *turn) engineRequests(nodes ...int) (sum int) {
+	if *engine == "" {
+		return 0
+	}
+	for _, node := range nodes {
+		client, err := kv.Connect(t.t.Context(), t.admin(node), "orders")
+		require.NoError(t.t, err)
+		var byStatus map[string]int
+		assert.NoError(t.t, client.Stats(t.t.Context(), "responses", func(_, value string) { assert.NoError(t.t, json.Unmarshal([]byte(value), &byStatus)) }))
+		require.NoError(t.t, client.Close())
+		for _, count := range byStatus {
+			sum += count
+		}
+	}
+	return sum
 }
 
 func (t *turn) fullMoves() map[string]float64 {
