@@ -61,5 +61,5 @@ func TestTheQuotaOfALiveBucketCanBeSet(t *testing.T) {
 	})
 	require.NoError(t, err)
 	assert.Equal(t, mcbp.StatusSuccess, answer.Status())
-	assert.Equal(t, fmt.Sprint(512<<20), b.stat("", "ep_max_size"))
+	eventually(t, "a background task applies the quota", func() bool { return b.stat("", "ep_max_size") == fmt.Sprint(512<<20) })
 }
