@@ -24,6 +24,7 @@ const (
 type Buckets struct {
 	store     Store
 	documents documents
+	epochs    epochQueue
 
 	mu    sync.Mutex
 	lines map[string]*commitLine // by bucket
@@ -35,7 +36,7 @@ func NewBuckets(ctx context.Context, s Store) (*Buckets, error) {
 	if err := checkSchema(ctx, s); err != nil {
 		return nil, err
 	}
-	return &Buckets{store: s, lines: map[string]*commitLine{}}, nil
+	return &Buckets{store: s, epochs: epochQueue{writing: make(chan struct{}, 1)}, lines: map[string]*commitLine{}}, nil
 }
 
 // errUnfinished means that the store has something, but not the schema, which [Restore] writes last.
@@ -93,17 +94,14 @@ func SetFilling(ctx context.Context, s Store, filling bool) error {
 	return err
 }
 
-// NextEpoch allocates a new epoch, larger than every epoch that this store has allocated before. The first is 1.
-func (b *Buckets) NextEpoch(ctx context.Context) (uint64, error) { return b.next(ctx, epochKey) }
-
-// next adds 1 to a number in the store, and returns it.
-func (b *Buckets) next(ctx context.Context, key string) (uint64, error) {
+// add adds n to a number in the store, and returns the sum.
+func (b *Buckets) add(ctx context.Context, key string, n uint64) (uint64, error) {
 	for {
 		last, err := counter(ctx, b.store, key)
 		if err != nil {
 			return 0, err
 		}
-		next := last.value + 1
+		next := last.value + n
 		_, err = b.store.CompareAndSet(ctx, key, strconv.AppendUint(nil, next, 10), last.revision)
 		if errors.Is(err, ErrConflict) {
 			continue

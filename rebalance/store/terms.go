@@ -25,7 +25,7 @@ func (b *Buckets) NextTerm(ctx context.Context) (uint64, error) {
 	if err := setCounter(ctx, b.store, schemaKey, agentsFormat); err != nil {
 		return 0, err
 	}
-	return b.next(ctx, termKey)
+	return b.add(ctx, termKey, 1)
 }
 
 // RequireAutoFailover prevents programs that don't support automatic failover from opening the store.

@@ -1,0 +1,63 @@
+package store
+
+import (
+	"context"
+	"slices"
+	"sync"
+)
+
+// epochQueue has the callers of [Buckets.NextEpoch]. A failover takes an epoch for every bucket at once. If each caller incremented the counter
+// by itself, only one of them would succeed per commit.
+type epochQueue struct {
+	// writing is a semaphore for the caller that increments the counter, on behalf of all who are waiting.
+	writing chan struct{}
+
+	mu      sync.Mutex
+	waiting []chan uint64
+}
+
+// NextEpoch allocates a new epoch, larger than every epoch that this store has allocated before. The first is 1.
+func (b *Buckets) NextEpoch(ctx context.Context) (uint64, error) {
+	q, allocated := &b.epochs, make(chan uint64, 1)
+	q.join(allocated)
+	defer q.leave(allocated)
+	select {
+	case epoch := <-allocated:
+		return epoch, nil
+	case <-ctx.Done():
+		return 0, ctx.Err()
+	case q.writing <- struct{}{}:
+	}
+	defer func() { <-q.writing }()
+	if len(allocated) > 0 { // by the previous writer
+		return <-allocated, nil
+	}
+	batch := q.callers()
+	last, err := b.add(ctx, epochKey, uint64(len(batch)))
+	if err != nil {
+		return 0, err // the others try by themselves
+	}
+	for i, caller := range batch {
+		q.leave(caller)
+		caller <- last - uint64(len(batch)-1-i)
+	}
+	return <-allocated, nil
+}
+
+func (q *epochQueue) join(caller chan uint64) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.waiting = append(q.waiting, caller)
+}
+
+func (q *epochQueue) leave(caller chan uint64) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.waiting = slices.DeleteFunc(q.waiting, func(other chan uint64) bool { return other == caller })
+}
+
+func (q *epochQueue) callers() []chan uint64 {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return slices.Clone(q.waiting)
+}
