@@ -71,7 +71,7 @@ type call struct {
 	// first is the opaque of the first request; the others have the numbers after it.
 	first uint32
 
-	// Guarded by Client.mu. open is the number of requests whose last answer is missing.
+	// Guarded by Client.mu. open is the number of requests whose last answer is missing. For a STAT, an element of answers may have several frames.
 	open      int
 	answers   []mcbp.Frame
 	bytes     int
@@ -282,14 +282,35 @@ func (c *Client) read() error {
 		if err != nil {
 			return c.redact(err)
 		}
-		if err := c.answer(f); err != nil {
+		if err := c.answer(f, furtherStats(in, f)); err != nil {
 			return err
 		}
 	}
 }
 
-// answer passes an answer to its call.
-func (c *Client) answer(f mcbp.Frame) error {
+// furtherStats takes the entries that follow an answer to a STAT and have already arrived, and returns their frames in one piece. A group may have
+// thousands of entries, and passing each on by itself costs more than parsing it.
+func furtherStats(in *bufio.Reader, first mcbp.Frame) []byte {
+	if first.Opcode() != mcbp.OpStat || last(first) {
+		return nil
+	}
+	arrived, _ := in.Peek(in.Buffered()) // neither this nor Discard can fail within the buffer
+	end := 0
+	for {
+		f := mcbp.Frame(arrived[end:])
+		n, err := mcbp.FrameLen(f, maxAnswerBody)
+		if err != nil || n > len(f) || !f.IsResponse() || f.Opcode() != mcbp.OpStat || f.Opaque() != first.Opaque() || last(f) {
+			break
+		}
+		end += n
+	}
+	frames := bytes.Clone(arrived[:end])
+	_, _ = in.Discard(end)
+	return frames
+}
+
+// answer passes an answer to its call. further is the result of [furtherStats].
+func (c *Client) answer(f mcbp.Frame, further []byte) error {
 	if !f.IsResponse() {
 		return &ProtocolError{Answer: f.String(), Why: "request from the node"}
 	}
@@ -316,7 +337,10 @@ func (c *Client) answer(f mcbp.Frame) error {
 		return nil
 	}
 	call.answers = append(call.answers, f)
-	call.bytes += len(f)
+	if call.multi && len(further) > 0 {
+		call.answers = append(call.answers, further)
+	}
+	call.bytes += len(f) + len(further)
 	if call.bytes > maxBacklog {
 		call.answers, call.overrun = nil, true
 	}

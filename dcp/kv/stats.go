@@ -18,12 +18,12 @@ import (
 // call fails with [ErrBacklog]; other calls are not held up.
 func (c *Client) Stats(ctx context.Context, group string, fn func(key, value string)) error {
 	return c.stats(ctx, &mcbp.Packet{Opcode: mcbp.OpStat, Key: []byte(group)}, func(key, value string) error {
-		fn(key, value)
+		fn(strings.Clone(key), strings.Clone(value))
 		return nil
 	})
 }
 
-// stats stops at the first error of fn; later answers are dropped.
+// stats stops at the first error of fn; later answers are dropped. Keys and values are parts of a large string, so fn should not keep them.
 func (c *Client) stats(ctx context.Context, p *mcbp.Packet, fn func(key, value string) error) error {
 	call, err := c.begin(ctx, []mcbp.Packet{*p}, true)
 	if err != nil {
@@ -41,12 +41,26 @@ func (c *Client) stats(ctx context.Context, p *mcbp.Packet, fn func(key, value s
 			case f.KeyLen() == 0:
 				return nil
 			}
-			if err := fn(string(f.Key()), string(f.Value())); err != nil {
+			if err := eachStat(f, fn); err != nil {
 				c.abandon(call)
 				return fmt.Errorf("%v %q: %w", p.Opcode, p.Key, err)
 			}
 		}
 	}
+}
+
+// eachStat calls fn for each of several whole frames.
+func eachStat(frames []byte, fn func(key, value string) error) error {
+	text := string(frames)
+	for start, end := 0, 0; start < len(frames); start = end {
+		end = start + mcbp.HeaderLen + int(mcbp.Frame(frames[start:]).BodyLen())
+		f := mcbp.Frame(frames[start:end])
+		value := end - len(f.Value())
+		if err := fn(text[value-f.KeyLen():value], text[value:end]); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // vbStats reads a stat group with keys vb_N (name is then empty) or vb_N:name, and skips other keys.
@@ -396,7 +410,7 @@ func (c *Client) DCPTakeovers(ctx context.Context) (map[string][]uint16, error) 
 func parseNumber(s string) (uint64, error) { return strconv.ParseUint(s, 10, 64) }
 
 func parseTopology(s string) ([][]string, error) {
-	if s == "" {
+	if s == "" || s == "null" { // the second is what every replica says
 		return nil, nil
 	}
 	var chains [][]string // null leaves a member empty
