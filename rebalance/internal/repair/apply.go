@@ -105,6 +105,7 @@ func (p *phases) setStates(ctx context.Context) {
 		}
 	}
 	done, failed := each(p.run, slices.Sorted(maps.Keys(commands)), "applying states", func(node string) (struct{}, error) {
+		p.newStatesFirst(node, commands[node].States)
 		_, err := p.Workers.Ask(ctx, p.Limits.Apply, p.bucket, node, *commands[node])
 		if err == nil {
 			p.rememberPromotions(ctx, node, commands[node].States)
@@ -116,6 +117,17 @@ func (p *phases) setStates(ctx context.Context) {
 		p.result.Deletions += len(commands[node].Delete)
 	}
 	maps.Copy(p.broken, failed)
+}
+
+// newStatesFirst moves the copies that only get another topology to the end. After a failover they are half of the work, and already serve clients.
+func (p *phases) newStatesFirst(node string, states []workercmd.CopyState) {
+	rank := func(s workercmd.CopyState) int {
+		if s.State == p.answers[node].Copies[s.VB].State {
+			return 1
+		}
+		return 0
+	}
+	slices.SortStableFunc(states, func(a, b workercmd.CopyState) int { return rank(a) - rank(b) })
 }
 
 // rememberPromotions records how much data each new active had if some of it was not on disk. If a copy has less by now, its
