@@ -6,6 +6,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/stack"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
@@ -108,6 +109,7 @@ func (a *process) HandleCall(c *actors.Context, from actors.From, msg any) error
 		a.perform(c, a.machine.submit(a.remember(from), m))
 	case workercmd.Command:
 		c.Go(func(ctx context.Context) any {
+			stack.Grow()
 			value, err := a.read(ctx, m)
 			return readEnded{from, value, err}
 		})
@@ -151,6 +153,7 @@ func (a *process) perform(c *actors.Context, effects []effect) {
 		case runCommand:
 			fence := a.fence
 			c.Go(func(ctx context.Context) any {
+				stack.Grow()
 				value, err := a.run(ctx, fence, e.Command)
 				return commandEnded{e.ID, value, err}
 			})

@@ -51,7 +51,7 @@ func Ask[R any](ctx context.Context, send Send, limit time.Duration, node, bucke
 		defer cancel()
 	}
 	err = send(ctx, node, bucket, Order{
-		Name: names[reflect.TypeOf(c)], Command: c, Answer: &answer, RunsAlone: runsAlone(c),
+		Name: NameOf(c), Command: c, Answer: &answer, RunsAlone: runsAlone(c),
 		Do: func(ctx context.Context, at Engine) (err error) {
 			answer, err = c.Do(ctx, at)
 			return err
@@ -125,6 +125,9 @@ var Kinds = []Kind{
 	kind[Demote]("demote", true),
 	kind[ReleaseSnapshots]("release_snapshots", true),
 }
+
+// NameOf returns the name of a command's [Kind].
+func NameOf(command any) string { return names[reflect.TypeOf(command)] }
 
 var names = func() map[reflect.Type]string {
 	all := map[reflect.Type]string{}

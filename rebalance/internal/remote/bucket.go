@@ -10,6 +10,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/stack"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
@@ -245,6 +246,7 @@ func (b *bucketProcess) send(c *actors.Context) {
 }
 
 func (b *bucketProcess) answer(ctx context.Context, command workercmd.Command, asked asked) {
+	stack.Grow()
 	value, err := b.command(ctx, command, asked)
 	asked.from.Reply(workercmd.Answer{Value: value, Err: b.public(err)})
 }

@@ -359,8 +359,8 @@ func withFeatures(t *testing.T, features []string, test func(t *testing.T, w *wo
 	})
 }
 
-// ask sends a command and returns where its answer arrives.
-func (w *world) ask(bucket, node string, c workercmd.Command) <-chan workercmd.Answer {
+// give sends a command and returns where its answer arrives.
+func (w *world) give(bucket, node string, c workercmd.Command) <-chan workercmd.Answer {
 	answered := make(chan workercmd.Answer, 1)
 	pid := w.Worker(bucket, node)
 	go func() {
@@ -372,6 +372,18 @@ func (w *world) ask(bucket, node string, c workercmd.Command) <-chan workercmd.A
 	}()
 	synctest.Wait()
 	return answered
+}
+
+// ask is give, and also waits until the command has been sent.
+func (w *world) ask(bucket, node string, c workercmd.Command) <-chan workercmd.Answer {
+	defer awaitOrders()
+	return w.give(bucket, node, c)
+}
+
+// awaitOrders advances the virtual clock until the pending orders have been sent.
+func awaitOrders() {
+	time.Sleep(linger)
+	synctest.Wait()
 }
 
 // crashes returns the reasons of the crashes that were announced since the last time.

@@ -164,7 +164,7 @@ func TestChangesOfAVBucketKeepTheirOrder(t *testing.T) {
 		answers <- struct{}{}
 		<-first
 		<-other
-		synctest.Wait()
+		awaitOrders()
 		assert.Equal(t, []string{`set_stream orders {"epoch":5,"owner":"rebalance","vb":1,"producer":""}`}, n1.log())
 		answers <- struct{}{}
 		<-second
@@ -285,8 +285,8 @@ func TestAnAgentThatIsAwayHoldsUpNobodyElse(t *testing.T) {
 		w.agents["n1"].stop()
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
 		require.NoError(t, w.Start(t.Context(), "orders", "n2"))
-		question, change := w.ask("orders", "n1", workercmd.Query{}), w.ask("orders", "n1", workercmd.SetStream{Token: token, VB: 1})
-		require.NoError(t, (<-w.ask("orders", "n2", workercmd.Query{})).Err)
+		question, change := w.give("orders", "n1", workercmd.Query{}), w.give("orders", "n1", workercmd.SetStream{Token: token, VB: 1})
+		require.NoError(t, (<-w.give("orders", "n2", workercmd.Query{})).Err)
 		began := time.Now()
 		var away *UnreachableError
 		require.ErrorAs(t, (<-question).Err, &away)
@@ -295,12 +295,12 @@ func TestAnAgentThatIsAwayHoldsUpNobodyElse(t *testing.T) {
 		require.ErrorAs(t, (<-change).Err, &away)
 		assert.Equal(t, retryTime, time.Since(began))
 		now := time.Now()
-		require.ErrorAs(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err, &away)
+		require.ErrorAs(t, (<-w.give("orders", "n1", workercmd.Query{})).Err, &away)
 		assert.Equal(t, now, time.Now(), "it has been away for long")
 
 		w.agents["n1"].start("1")
 		actortest.Elapse(2 * lastPause)
-		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err)
+		require.NoError(t, (<-w.give("orders", "n1", workercmd.Query{})).Err)
 	})
 }
 

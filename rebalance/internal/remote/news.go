@@ -8,7 +8,6 @@ import (
 	"errors"
 	"io"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -143,15 +142,9 @@ func (n *news) read(ctx context.Context, s *session) error {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	orders, name, out := &exchange{ended: ctx.Done()}, wire.EventsRequest, io.Reader(bytes.NewReader(first))
+	orders, name, out := newExchange(ctx, first), wire.EventsRequest, io.Reader(bytes.NewReader(first))
 	if slices.Contains(s.Features, wire.ExchangeRequest) {
-		var more *io.PipeReader
-		more, orders.in = io.Pipe()
-		context.AfterFunc(ctx, func() { _ = more.Close() }) // the HTTP client only heeds ctx once the body has ended
-		name, out = wire.ExchangeRequest, struct {
-			io.Reader
-			io.Closer
-		}{io.MultiReader(out, strings.NewReader("\n"), more), more}
+		name, out = wire.ExchangeRequest, orders
 	}
 	body, err := n.peer.open(ctx, n.peer.control, name, out)
 	if err != nil {
@@ -196,42 +189,6 @@ func (n *news) read(ctx context.Context, s *session) error {
 		return err
 	}
 	return io.EOF
-}
-
-// exchange sends orders in the body of a [wire.ExchangeRequest].
-type exchange struct {
-	in *io.PipeWriter
-	// ended is closed when no more answers will arrive. answers has a chan []byte for each order without an answer, by ID.
-	ended   <-chan struct{}
-	answers sync.Map
-}
-
-// ask sends an order and waits for the answer.
-func (e *exchange) ask(ctx context.Context, r sent) (answer wire.Answer, err error) {
-	answered := make(chan []byte, 1)
-	e.answers.Store(r.ID, answered)
-	defer e.answers.Delete(r.ID)
-	if err := json.NewEncoder(e.in).Encode(r); err != nil {
-		return answer, err
-	}
-	select {
-	case text := <-answered:
-		return decode(bytes.NewReader(text), r.Next != nil)
-	case <-e.ended:
-		return answer, io.ErrUnexpectedEOF
-	case <-ctx.Done():
-		return answer, ctx.Err()
-	}
-}
-
-// answered takes a line, and reports whether it is an answer.
-func (e *exchange) answered(line []byte) bool {
-	id, answer, _ := bytes.Cut(line, []byte(" "))
-	answered, ok := e.answers.LoadAndDelete(string(id))
-	if ok {
-		answered.(chan []byte) <- bytes.Clone(answer) //nolint:forcetypeassert // all are
-	}
-	return ok || line[0] != '{'
 }
 
 // wholeLines is [bufio.ScanLines], but drops an incomplete last line.

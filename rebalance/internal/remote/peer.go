@@ -11,6 +11,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -308,7 +309,12 @@ func (p *peer) post(ctx context.Context, s *session, r *request) (wire.Answer, e
 	if orders := s.orders.Load(); r.short && orders != nil {
 		return orders.ask(ctx, sent{r.name, request, r.args})
 	}
-	return p.ask(ctx, p.orders, r.name, sent{Request: p.sign(s, request), Args: r.args})
+	args := r.args
+	request.Packed = true
+	if large, ok := args.(wire.Detachable); ok && slices.Contains(s.Features, wire.AttachmentsFeature) {
+		args, request.Attachment = large.Detach()
+	}
+	return p.ask(ctx, p.orders, r.name, sent{Request: p.sign(s, request), Args: args})
 }
 
 // sign adds the sender's identity and session to a request.
@@ -342,6 +348,9 @@ func (p *peer) ask(ctx context.Context, client *http.Client, name string, r sent
 	text, err := json.Marshal(r)
 	if err != nil {
 		return answer, err
+	}
+	if r.Attachment != nil {
+		text = slices.Concat(text, []byte{wire.AttachmentMark}, r.Attachment)
 	}
 	body, err := p.open(ctx, client, name, bytes.NewReader(text))
 	if err != nil {

@@ -6,39 +6,60 @@ import "slices"
 // affect any vbucket runs alone. The zero value is empty.
 type Queue struct {
 	waiting []Queued
-	running map[int]Change
+	running map[int]reach
 }
 
 // Queued is a change with an ID from the caller.
 type Queued struct {
 	ID     int
 	Change Change
+	reach  reach
+}
+
+// reach is what a change may affect: a vbucket, or [anyVBucket].
+type reach int
+
+const anyVBucket reach = -1
+
+func (r reach) overlaps(other reach) bool {
+	return r == other || r == anyVBucket || other == anyVBucket
 }
 
 // Add appends a change.
-func (q *Queue) Add(id int, c Change) { q.waiting = append(q.waiting, Queued{id, c}) }
+func (q *Queue) Add(id int, c Change) {
+	next := Queued{id, c, anyVBucket}
+	if scope, vb := ScopeOf(c); scope == OneVBucket {
+		next.reach = reach(vb)
+	}
+	q.waiting = append(q.waiting, next)
+}
 
 // Next returns the changes that can run now. They count as running until Ended.
 func (q *Queue) Next() (free []Queued) {
-	var blocked blocks
-	for _, c := range q.running {
-		blocked.add(c)
-	}
-	q.waiting = slices.DeleteFunc(q.waiting, func(next Queued) bool {
-		runs := !blocked.has(next.Change)
-		blocked.add(next.Change)
-		if runs {
-			free = append(free, next)
-		}
-		return runs
-	})
 	if q.running == nil {
-		q.running = map[int]Change{}
+		q.running = map[int]reach{}
 	}
-	for _, next := range free {
-		q.running[next.ID] = next.Change
+	held := q.waiting[:0]
+	for _, next := range q.waiting {
+		if q.runs(next.reach) || slices.ContainsFunc(held, func(earlier Queued) bool { return earlier.reach.overlaps(next.reach) }) {
+			held = append(held, next)
+			continue
+		}
+		free, q.running[next.ID] = append(free, next), next.reach
 	}
+	clear(q.waiting[len(held):])
+	q.waiting = held
 	return free
+}
+
+// runs reports whether a running change overlaps with r.
+func (q *Queue) runs(r reach) bool {
+	for _, running := range q.running {
+		if running.overlaps(r) {
+			return true
+		}
+	}
+	return false
 }
 
 // Ended removes a change that has run.
@@ -52,27 +73,4 @@ func (q *Queue) Drop() []Queued {
 	dropped := q.waiting
 	q.waiting = nil
 	return dropped
-}
-
-// blocks is the set of vbuckets that earlier changes affect.
-type blocks struct {
-	some, all bool
-	vbs       map[uint16]bool
-}
-
-func (b *blocks) add(c Change) {
-	scope, vb := ScopeOf(c)
-	all := scope != OneVBucket
-	b.some = true
-	b.all = b.all || all
-	if b.vbs == nil {
-		b.vbs = map[uint16]bool{}
-	}
-	b.vbs[vb] = true
-}
-
-func (b *blocks) has(c Change) bool {
-	scope, vb := ScopeOf(c)
-	all := scope != OneVBucket
-	return b.all || (all && b.some) || (!all && b.vbs[vb])
 }

@@ -30,6 +30,8 @@ type Handler struct {
 	Changes bool
 	// Do returns the answer, which is sent as JSON. Errors keep their types.
 	Do func(ctx context.Context, bucket string, args json.RawMessage) (any, error)
+	// With returns the handler for a request with an attachment. It is nil if the request takes none.
+	With func(attachment []byte) Handler
 }
 
 // Options configure an [Engine]. All but Meter are required.
@@ -143,7 +145,7 @@ func (e *Engine) Handlers() map[string]Handler {
 		"list_at":    Handle(e, false, e.listAt),
 	}
 	for _, k := range enginecmd.Kinds {
-		all[k.Name] = Handle(e, k.Changes, func(ctx context.Context, bucket string, o order[json.RawMessage]) (answer any, err error) {
+		handler := Handle(e, k.Changes, func(ctx context.Context, bucket string, o order[json.RawMessage]) (answer any, err error) {
 			do, err := k.Read(o.Command)
 			if err != nil {
 				return nil, malformed(err)
@@ -154,6 +156,10 @@ func (e *Engine) Handlers() map[string]Handler {
 			})
 			return answer, err
 		})
+		if k.Name == enginecmd.NameOf(enginecmd.Publish{}) {
+			handler.With = e.publish
+		}
+		all[k.Name] = handler
 	}
 	return all
 }

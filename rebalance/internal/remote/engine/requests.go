@@ -21,8 +21,32 @@ func (o order[C]) Limit() time.Duration { return time.Duration(o.LimitMS) * time
 // Send returns a function that sends commands to engines through their agents.
 func Send(call Caller) enginecmd.Send {
 	return func(ctx context.Context, node, bucket string, o enginecmd.Order) error {
+		if publish, ok := o.Command.(enginecmd.Publish); ok {
+			return call(ctx, node, o.Name, bucket, publishOrder{LimitOf(ctx), publish}, o.Answer)
+		}
 		return call(ctx, node, o.Name, bucket, order[any]{LimitOf(ctx), o.Command}, o.Answer)
 	}
+}
+
+// publishOrder is an order whose map can travel as an attachment.
+type publishOrder order[enginecmd.Publish]
+
+// Detach implements wire.Detachable.
+func (o publishOrder) Detach() (rest any, config []byte) {
+	config, o.Command.Config = o.Command.Config, nil
+	return o, config
+}
+
+// publish returns the handler of a [publishOrder] whose map was attached.
+func (e *Engine) publish(config []byte) Handler {
+	return Handle(e, true, func(ctx context.Context, bucket string, o order[enginecmd.Publish]) (answer any, err error) {
+		o.Command.Config = config
+		err = e.Do(ctx, bucket, false, func(ctx context.Context, at enginecmd.Engine) (err error) {
+			answer, err = o.Command.Do(ctx, at)
+			return err
+		})
+		return answer, err
+	})
 }
 
 // Question has the arguments of all requests that are not commands. Each kind uses some of them.

@@ -5,10 +5,14 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"sync"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/stack"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 const (
@@ -17,7 +21,12 @@ const (
 	// ordersAtOnce is the maximum number of orders without an answer in an exchange. Further ones are not read, so that all of them together
 	// take no more memory than other requests may.
 	ordersAtOnce = maxBodies / maxOrder
+	// linger is how long an answer waits for those to other orders.
+	linger = 5 * time.Millisecond
 )
+
+// takeover is the order whose answer never waits, because clients can't use the vbucket until the manager has published its new active.
+var takeover = workercmd.SpecOf(workercmd.Takeover{}).Name
 
 // exchange answers a [wire.ExchangeRequest].
 func (s *server) exchange(ctx context.Context, w http.ResponseWriter, r *http.Request) {
@@ -31,7 +40,7 @@ func (s *server) exchange(ctx context.Context, w http.ResponseWriter, r *http.Re
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
-	sender, answers := first, make(chan []byte, ordersAtOnce)
+	sender, answers := first, newOutbox()
 	sender.Args = nil
 	var orders errgroup.Group
 	orders.SetLimit(ordersAtOnce)
@@ -42,11 +51,11 @@ func (s *server) exchange(ctx context.Context, w http.ResponseWriter, r *http.Re
 			if err != nil {
 				return err
 			}
+			answers.expect()
 			orders.Go(func() error {
-				select {
-				case answers <- fmt.Appendf(nil, "%s %s\n", order.ID, s.answer(ctx, order.Name, &order.Request, r.RemoteAddr)):
-				case <-ctx.Done():
-				}
+				stack.Grow()
+				answer := s.answer(ctx, order.Name, &order.Request, r.RemoteAddr)
+				answers.add(ctx, fmt.Appendf(nil, "%s %s\n", order.ID, answer), order.Name == takeover)
 				return nil
 			})
 		}
@@ -56,4 +65,66 @@ func (s *server) exchange(ctx context.Context, w http.ResponseWriter, r *http.Re
 	cancel()
 	_ = r.Body.Close()
 	_ = orders.Wait() // the manager repeats orders without an answer
+}
+
+// outbox collects the answers of an exchange, so that they share a write. Moves that are answered together also send their next orders
+// together. The zero value never has an answer.
+type outbox struct {
+	answers chan []byte
+	// due is signalled when the answers should be sent.
+	due chan struct{}
+
+	mu sync.Mutex
+	// open counts the orders without an answer.
+	open int
+	// timer signals due after linger. It is nil if no answer is waiting.
+	timer *time.Timer
+}
+
+func newOutbox() *outbox {
+	return &outbox{answers: make(chan []byte, ordersAtOnce), due: make(chan struct{}, 1)}
+}
+
+// expect announces a call of add.
+func (o *outbox) expect() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.open++
+}
+
+// add queues an answer. It is due at once if it is urgent, or if no other answer is expected.
+func (o *outbox) add(ctx context.Context, answer []byte, urgent bool) {
+	select {
+	case o.answers <- answer:
+	case <-ctx.Done():
+		return
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.open--; o.open == 0 || urgent {
+		o.signal()
+	} else if o.timer == nil {
+		o.timer = time.AfterFunc(linger, o.signal)
+	}
+}
+
+func (o *outbox) signal() {
+	select {
+	case o.due <- struct{}{}:
+	default:
+	}
+}
+
+// take removes and returns all answers.
+func (o *outbox) take() (answers [][]byte) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.timer != nil {
+		o.timer.Stop()
+		o.timer = nil
+	}
+	for range len(o.answers) {
+		answers = append(answers, <-o.answers)
+	}
+	return answers
 }

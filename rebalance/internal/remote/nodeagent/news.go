@@ -19,6 +19,8 @@ type news struct {
 	size, max int
 	// more is closed and replaced when there are new events, or readers have to check the leader again.
 	more chan struct{}
+	// held counts the events since then.
+	held int
 }
 
 // maxNews is how many bytes are kept. A manager that has missed more gets a [wire.Gap].
@@ -29,7 +31,8 @@ const newsAtOnce = 256
 
 func newNews() *news { return &news{max: maxNews, more: make(chan struct{})} }
 
-// add gives an event the next number. It does not block.
+// add gives an event the next number. It does not block. Events about the states of copies are many and not urgent, so they wait for the
+// answer to the command that has caused them.
 func (n *news) add(e wire.Event) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -47,7 +50,18 @@ func (n *news) add(e wire.Event) {
 		n.lines[0] = nil
 		n.lines = n.lines[1:]
 	}
-	n.wake()
+	if n.held++; e.Copy == nil || n.held == newsAtOnce {
+		n.wake()
+	}
+}
+
+// flush makes readers send the events that are waiting for an answer.
+func (n *news) flush() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.held > 0 {
+		n.wake()
+	}
 }
 
 // look makes all readers check again whether they may go on.
@@ -59,7 +73,7 @@ func (n *news) look() {
 
 func (n *news) wake() {
 	close(n.more)
-	n.more = make(chan struct{})
+	n.more, n.held = make(chan struct{}), 0
 }
 
 // number returns the number of the last event.

@@ -18,6 +18,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/stack"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
@@ -56,7 +57,7 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if name == wire.EventsRequest {
-		s.stream(ctx, w, request, nil)
+		s.stream(ctx, w, request, &outbox{})
 		return
 	}
 	answer := s.answer(ctx, name, request, r.RemoteAddr)
@@ -64,6 +65,7 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, context.Cause(ctx).Error(), http.StatusServiceUnavailable)
 		return
 	}
+	s.news.flush() // the manager holds the answer back until it has the events before it
 	w.Header().Set("Content-Type", "application/json")
 	_, _ = w.Write(answer) // if it fails, the manager asks again
 }
@@ -90,7 +92,9 @@ func (s *server) read(ctx context.Context, w http.ResponseWriter, r *http.Reques
 		return nil, http.StatusBadRequest, fmt.Errorf("the request is not complete: %w", err)
 	}
 	_ = control.SetReadDeadline(time.Time{})
+	text, attachment, _ := bytes.Cut(text, []byte{wire.AttachmentMark})
 	order, err := decode(text, wire.Order{})
+	order.Attachment = attachment
 	return &order.Request, http.StatusBadRequest, err
 }
 
@@ -128,6 +132,9 @@ func (s *server) find(name string, r *wire.Request) (work, error) {
 					return nil, err
 				}
 				answer, _ := value.(workercmd.Answer)
+				if r.Packed {
+					answer.Value = wire.Pack(answer.Value)
+				}
 				return answer.Value, answer.Err
 			}
 		}}, nil
@@ -135,6 +142,12 @@ func (s *server) find(name string, r *wire.Request) (work, error) {
 	handler, ok := s.requests[name]
 	if !ok {
 		return work{}, &wire.UnknownRequest{Request: name}
+	}
+	if r.Attachment != nil {
+		if handler.With == nil {
+			return work{}, fmt.Errorf("%s takes no attachment", name)
+		}
+		handler = handler.With(r.Attachment)
 	}
 	return work{changes: handler.Changes, led: true, begin: func() func(context.Context) (any, error) {
 		return func(ctx context.Context) (any, error) { return handler.Do(ctx, r.Bucket, r.Args) }
@@ -252,6 +265,7 @@ func (s *server) order(name string, r *wire.Request, w work, arrived time.Time) 
 	// It starts under the lock, so that the end of the session comes after it, also in the agent's mailbox.
 	outcome, led := w.begin(), s.led
 	s.running.Go(func() {
+		stack.Grow()
 		ctx := s.ctx //nolint:contextcheck // the same
 		if w.led {
 			ctx = led
@@ -339,42 +353,41 @@ const (
 
 // stream sends all events after a number, then new ones as they occur, and answers. It ends when another manager leads, or the reader is
 // too slow.
-func (s *server) stream(ctx context.Context, w http.ResponseWriter, r *wire.Request, answers <-chan []byte) {
-	var answered [][]byte
+func (s *server) stream(ctx context.Context, w http.ResponseWriter, r *wire.Request, answers *outbox) {
 	var from wire.Events
 	malformed := unmarshal(r.Args, &from)
 	w.Header().Set("Content-Type", "application/x-ndjson")
 	control := http.NewResponseController(w)
+	keepalive := time.NewTimer(signOfLife)
+	defer keepalive.Stop()
 	for silent := true; ctx.Err() == nil; {
 		s.mu.Lock()
 		refused := s.leadership.admit(r, false, time.Time{})
 		s.mu.Unlock()
-		for range len(answers) {
-			answered = append(answered, <-answers)
-		}
+		answered := answers.take()
 		lines, more, gap := s.news.after(from.After)
 		if err := cmp.Or(malformed, refused, gap); err != nil {
 			_, _ = w.Write(append(s.encode(nil, err), '\n'))
 			return
 		}
-		if len(lines)+len(answered) == 0 && !silent {
-			select {
-			case <-more:
-			case answer := <-answers:
-				answered = append(answered, answer)
-			case <-time.After(signOfLife):
-				silent = true
-			case <-ctx.Done():
+		from.After += uint64(len(lines))
+		if len(lines)+len(answered) > 0 || silent {
+			_ = control.SetWriteDeadline(time.Now().Add(readTime)) // if that is not supported, the connection's own timeouts apply
+			if _, err := w.Write(append(bytes.Join(append(lines, answered...), nil), '\n')); err != nil || control.Flush() != nil {
+				return
 			}
+			_ = control.SetWriteDeadline(time.Time{})
+			keepalive.Reset(signOfLife)
+		}
+		if silent = false; len(lines) == newsAtOnce { // there may be more
 			continue
 		}
-		from.After += uint64(len(lines))
-		_ = control.SetWriteDeadline(time.Now().Add(readTime)) // if that is not supported, the connection's own timeouts apply
-		if _, err := w.Write(append(bytes.Join(append(lines, answered...), nil), '\n')); err != nil || control.Flush() != nil {
-			return
+		select {
+		case <-more:
+		case <-answers.due:
+		case <-keepalive.C:
+			silent = true
+		case <-ctx.Done():
 		}
-		answered = nil
-		_ = control.SetWriteDeadline(time.Time{})
-		silent = false
 	}
 }

@@ -33,6 +33,13 @@ func DecodeCommand(name string, args json.RawMessage) (c workercmd.Command, ok b
 
 // DecodeValue decodes the answer to a command.
 func DecodeValue(c workercmd.Command, value json.RawMessage) (any, error) {
+	if _, query := c.(workercmd.Query); query {
+		packed, err := decodeAs(packedCopies{}, value)
+		if err != nil {
+			return nil, err
+		}
+		return packed.(packedCopies).unpack() //nolint:forcetypeassert // it has the type that was asked for
+	}
 	if answer := workercmd.SpecOf(c).Answer; answer != nil {
 		return decodeAs(answer, value)
 	}

@@ -44,6 +44,10 @@ func TestWhatOlderReleasesSayIsUnderstood(t *testing.T) {
 			messages = append(messages, wiretest.Of(c.Name+"_answer", c.Answer))
 		}
 	}
+	messages = append(messages, wiretest.Message{Name: "query_answer_packed", Example: Pack(someCopies()), Read: func(text []byte) (any, error) {
+		copies, err := DecodeValue(workercmd.Query{}, text)
+		return Pack(copies), err
+	}})
 	for _, codec := range errs.Known {
 		messages = append(messages, errorMessage(t, codec))
 	}

@@ -27,11 +27,24 @@ type Request struct {
 	BeginMS int64 `json:"begin_ms,omitempty"`
 	// Known is the [Answer.Digest] of the last answer to the same request.
 	Known string `json:"known,omitempty"`
+	// Packed allows the agent to answer a command in the form of [Pack].
+	Packed bool `json:"packed,omitempty"`
 	// Bucket is the bucket that a command is for.
 	Bucket string          `json:"bucket,omitempty"`
 	Args   json.RawMessage `json:"args,omitempty"`
 	// Next is started if this request succeeds, as if it had been sent with [NextID]. If its answer comes soon, it is appended to this one's.
 	Next *Next `json:"next,omitempty"`
+	// Attachment follows the JSON and an [AttachmentMark]. See [Detachable].
+	Attachment []byte `json:"-"`
+}
+
+// AttachmentMark ends the JSON of a request with an attachment. JSON never contains it.
+const AttachmentMark = 0
+
+// Detachable arguments have a large part that the agent only passes on. An agent with [AttachmentsFeature] gets that part as an attachment,
+// which nobody has to encode or parse.
+type Detachable interface {
+	Detach() (rest any, attachment []byte)
 }
 
 // Order is a request within an [ExchangeRequest]. It inherits the sender and session from that.
@@ -101,8 +114,11 @@ const (
 	LeaveRequest     = "leave"     // none; the agent ends all replications and leaves the cluster
 )
 
-// Features are the requests that were added after the first release with agents.
-var Features = []string{ExchangeRequest, TreeRequest, ProbeRequest, UsersRequest, LogRequest, SaveRequest}
+// AttachmentsFeature means that an agent accepts a [Request].Attachment.
+const AttachmentsFeature = "attachments"
+
+// Features are the requests and abilities that were added after the first release with agents.
+var Features = []string{ExchangeRequest, TreeRequest, ProbeRequest, UsersRequest, LogRequest, SaveRequest, AttachmentsFeature}
 
 // Log asks for the end of the engine's log, at most so many bytes.
 type Log struct {

@@ -1,0 +1,101 @@
+package remote
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"io"
+	"sync"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+)
+
+const (
+	// linger is how long an order waits for others to share its write. Waking the agent and its engine costs more than executing an order,
+	// and moves that were answered together send their next orders within this time.
+	linger = time.Millisecond
+	// maxQueued is the maximum number of orders in one write. Further callers wait.
+	maxQueued = 256
+)
+
+// exchange is the body of a [wire.ExchangeRequest]: it sends orders in batches, and passes each answer to its caller.
+type exchange struct {
+	// ended is closed when no more answers will arrive, at the latest by end.
+	ended <-chan struct{}
+	end   context.CancelFunc
+	// queued has the encoded orders, and batch those that are being written.
+	queued chan []byte
+	batch  bytes.Buffer
+	// answers has a chan []byte for each order without an answer, by ID.
+	answers sync.Map
+}
+
+// newExchange returns an exchange whose first line is the request itself. It ends with ctx.
+func newExchange(ctx context.Context, request []byte) *exchange {
+	ctx, cancel := context.WithCancel(ctx)
+	e := &exchange{ended: ctx.Done(), end: cancel, queued: make(chan []byte, maxQueued)}
+	e.addLine(request)
+	return e
+}
+
+func (e *exchange) addLine(line []byte) {
+	e.batch.Write(line)
+	e.batch.WriteByte('\n')
+}
+
+// Read is called by the HTTP client, which writes each result to the socket.
+func (e *exchange) Read(p []byte) (int, error) {
+	if e.batch.Len() == 0 {
+		select {
+		case first := <-e.queued:
+			e.addLine(first)
+		case <-e.ended:
+			return 0, io.ErrClosedPipe
+		}
+		sleep(context.Background(), linger, e.ended)
+		for range len(e.queued) {
+			e.addLine(<-e.queued)
+		}
+	}
+	return e.batch.Read(p)
+}
+
+// Close ends Read, and fails the orders without an answer.
+func (e *exchange) Close() error {
+	e.end()
+	return nil
+}
+
+// ask sends an order and waits for the answer.
+func (e *exchange) ask(ctx context.Context, r sent) (answer wire.Answer, err error) {
+	line, err := json.Marshal(r)
+	if err != nil {
+		return answer, err
+	}
+	answered := make(chan []byte, 1)
+	e.answers.Store(r.ID, answered)
+	defer e.answers.Delete(r.ID)
+	for queue := e.queued; ; {
+		select {
+		case queue <- line:
+			queue = nil
+		case text := <-answered:
+			return decode(bytes.NewReader(text), r.Next != nil)
+		case <-e.ended:
+			return answer, io.ErrUnexpectedEOF
+		case <-ctx.Done():
+			return answer, ctx.Err()
+		}
+	}
+}
+
+// answered takes a line, and reports whether it is an answer.
+func (e *exchange) answered(line []byte) bool {
+	id, answer, _ := bytes.Cut(line, []byte(" "))
+	answered, ok := e.answers.LoadAndDelete(string(id))
+	if ok {
+		answered.(chan []byte) <- bytes.Clone(answer) //nolint:forcetypeassert // all are
+	}
+	return ok || line[0] != '{'
+}
