@@ -16,7 +16,8 @@ type Move struct {
 
 // Limits bound what runs at the same time. The zero value has ns_server's defaults.
 type Limits struct {
-	// BackfillsPerNode bounds the backfills that involve one node; 0 means 4.
+	// BackfillsPerNode bounds the backfills that involve one node; 0 means 4. With 0, a rebalance runs up to 32 at a time if the vbuckets
+	// turn out to be nearly empty.
 	BackfillsPerNode int
 	// MovesPerNode bounds the moves in flight that have one node as their old or new active; 0 means 64.
 	MovesPerNode int

@@ -13,6 +13,7 @@ import (
 // not wait for the moves under way to end, because the next epoch does.
 type Mover struct {
 	schedule *schedule.Schedule
+	limits   schedule.Limits
 	plans    map[uint16]Plan
 	inFlight map[uint16]Plan
 	// mostAfterBackfill is how many moves may be under way without a backfill before no more start. If the store stops answering, all of them
@@ -34,6 +35,7 @@ type Mover struct {
 	bytes     byteLimit
 	backfills map[uint16]bool
 	checking  bool
+	sizes     sizeSample
 }
 
 // NewMover takes one plan per vbucket.
@@ -45,7 +47,7 @@ func NewMover(plans []Plan, limits schedule.Limits) *Mover {
 		moves[i] = schedule.Move{VB: int(p.VB), Old: p.Old, New: p.New}
 		nodes = lists.Union(nodes, p.Old.Members(), p.New.Members())
 	}
-	m.schedule = schedule.New(moves, limits)
+	m.schedule, m.limits = schedule.New(moves, limits), limits
 	m.mostAfterBackfill = max(8, 2*len(nodes))
 	return m
 }
@@ -153,7 +155,7 @@ func (m *Mover) choose() (starts []schedule.Move) {
 		for _, move := range starts {
 			m.beginBackfill(move)
 		}
-		return starts
+		return append(starts, m.chooseSmall()...)
 	}
 	for most := 1; ; {
 		if !m.bytes.allows() {
@@ -170,6 +172,24 @@ func (m *Mover) choose() (starts []schedule.Move) {
 	}
 }
 
+// chooseSmall returns the moves that start beyond the default limit on backfills, because the vbuckets are nearly empty. A limit that the user
+// has set always holds.
+func (m *Mover) chooseSmall() []schedule.Move {
+	room := smallBackfills - len(m.backfills)
+	if !m.sizes.small || m.limits.BackfillsPerNode > 0 || room <= 0 {
+		return nil
+	}
+	wider := m.limits
+	wider.BackfillsPerNode = smallBackfills
+	m.schedule.SetLimits(wider)
+	defer m.schedule.SetLimits(m.limits)
+	starts := m.schedule.NextFew(room)
+	for _, move := range starts {
+		m.beginBackfill(move)
+	}
+	return starts
+}
+
 func (m *Mover) beginBackfill(move schedule.Move) {
 	if vb := uint16(move.VB); len(m.plans[vb].NewCopies()) > 0 {
 		m.backfills[vb] = true
@@ -181,6 +201,7 @@ func (m *Mover) endBackfill(vb uint16) {
 	if m.backfills[vb] {
 		delete(m.backfills, vb)
 		m.bytes.ends()
+		m.sizes.add(m.bytes.carried)
 	}
 }
 
@@ -330,6 +351,7 @@ func (m *Mover) Blame(producer, consumer string, named []uint16) (p Plan, ok boo
 
 // Throttle replaces the limits for moves that have not started; [Mover.Next] applies them. 0 bytes per second means no limit.
 func (m *Mover) Throttle(limits schedule.Limits, bytesPerSecond int64, now time.Time) {
+	m.limits = limits
 	m.schedule.SetLimits(limits)
 	m.bytes.set(bytesPerSecond, now)
 }

@@ -29,6 +29,8 @@ type publication struct {
 	reading, again, rereading bool
 	// resting means that the last map was sent a moment ago, so the next one is delayed unless a caller is waiting for it.
 	resting bool
+	// deferred means that a timer will publish changes that are not urgent.
+	deferred bool
 	// newest is the configuration that was read last.
 	newest     config
 	deliveries map[string]*delivery
@@ -85,7 +87,7 @@ type effect interface{ isEffect() }
 type (
 	// readMap reads the configuration. The result is reported to machine.mapRead.
 	readMap struct{ Bucket string }
-	// arm makes the process handle a message after a time: a rereadDue, restedDue or deliveryDue.
+	// arm makes the process handle a message after a time: a rereadDue, restedDue, deferredDue or deliveryDue.
 	arm struct {
 		After time.Duration
 		Due   any
@@ -114,6 +116,7 @@ func (answer) isEffect()       {}
 type (
 	rereadDue   struct{ bucket string }
 	restedDue   struct{ bucket string }
+	deferredDue struct{ bucket string }
 	deliveryDue struct {
 		to    target
 		timer int
@@ -136,6 +139,26 @@ func (m *machine) take() []effect {
 // changed records that a bucket's map has changed.
 func (m *machine) changed(bucket string) []effect {
 	m.read(bucket)
+	return m.take()
+}
+
+// replicaDelay is how long a new replica may stay unknown to clients.
+const replicaDelay = 500 * time.Millisecond
+
+// replicaAdded records a change that no client waits for. It goes out with the next map, or after replicaDelay.
+func (m *machine) replicaAdded(bucket string) []effect {
+	if pub := m.publication(bucket); !pub.deferred {
+		pub.deferred = true
+		m.emit(arm{replicaDelay, deferredDue{bucket}})
+	}
+	return m.take()
+}
+
+// deferredDue publishes the new replicas, unless another map has done so.
+func (m *machine) deferredDue(bucket string) []effect {
+	if m.publication(bucket).deferred {
+		m.read(bucket)
+	}
 	return m.take()
 }
 
@@ -175,7 +198,7 @@ func (m *machine) read(bucket string) {
 		pub.again = true
 		return
 	}
-	pub.reading, pub.again = true, false
+	pub.reading, pub.again, pub.deferred = true, false, false
 	pub.thisRead, pub.nextRead = pub.nextRead, nil
 	m.emit(readMap{bucket})
 }

@@ -89,6 +89,20 @@ func TestChangesSoonAfterASmallMapGoOutTogether(t *testing.T) {
 	assert.Equal(t, []effect{readMap{"orders"}}, m.rested("orders"))
 }
 
+func TestNewReplicasWaitForALargerBatch(t *testing.T) {
+	m := newMachine(0)
+	timer := []effect{arm{replicaDelay, deferredDue{"orders"}}}
+	assert.Equal(t, timer, m.replicaAdded("orders"))
+	assert.Empty(t, m.replicaAdded("orders"))
+	assert.Equal(t, []effect{readMap{"orders"}}, m.deferredDue("orders"))
+	assert.Equal(t, timer, m.replicaAdded("orders"), "the read may have missed this one")
+	m.mapRead("orders", mapOf(1, "a"), nil)
+
+	assert.Equal(t, []effect{readMap{"orders"}}, m.changed("orders"), "a new active doesn't wait")
+	m.mapRead("orders", mapOf(2, "a"), nil)
+	assert.Empty(t, m.deferredDue("orders"), "its map has the replica too")
+}
+
 // An engine that is restarted has forgotten its maps, however new they were.
 func TestANodeThatHasForgottenItsMapIsSentItAgain(t *testing.T) {
 	a, b := target{"orders", "a"}, target{"orders", "b"}

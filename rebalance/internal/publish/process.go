@@ -70,6 +70,8 @@ func (p *process) HandleCast(c *actors.Context, msg any) error {
 	switch m := msg.(type) {
 	case changed:
 		p.perform(c, p.machine.changed(m.bucket))
+	case replicaAdded:
+		p.perform(c, p.machine.replicaAdded(m.bucket))
 	case returned:
 		p.perform(c, p.machine.forgotten(m.bucket, m.node))
 	case moved:
@@ -105,6 +107,8 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		p.perform(c, p.machine.reread(m.bucket))
 	case restedDue:
 		p.perform(c, p.machine.rested(m.bucket))
+	case deferredDue:
+		p.perform(c, p.machine.deferredDue(m.bucket))
 	case deliveryDue:
 		p.perform(c, p.machine.deliveryDue(m.to, m.timer))
 	default:

@@ -68,14 +68,20 @@ func (p *Publisher) log(part string, args ...any) *slog.Logger {
 // Messages from the [Publisher].
 type (
 	// changed is cast to publish a map soon, or called to wait for it.
-	changed  struct{ bucket string }
-	returned struct{ bucket, node string }
-	moved    struct{ node string }
+	changed      struct{ bucket string }
+	replicaAdded struct{ bucket string }
+	returned     struct{ bucket, node string }
+	moved        struct{ node string }
 )
 
 // Changed publishes a bucket's map soon.
 func (p *Publisher) Changed(bucket string) {
 	p.System.Whereis(processName).Cast(changed{bucket})
+}
+
+// ReplicaAdded is [Publisher.Changed] for a map that has only gained a replica. Clients work without it, so it waits for a larger batch.
+func (p *Publisher) ReplicaAdded(bucket string) {
+	p.System.Whereis(processName).Cast(replicaAdded{bucket})
 }
 
 // Returned says that a node can be reached again. It may have lost its configurations, or have a new version.

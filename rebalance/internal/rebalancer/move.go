@@ -190,10 +190,14 @@ func (m *moveProcess) stepped(c *actors.Context, step cluster.Step) {
 func (m *moveProcess) commit(c *actors.Context, id int) {
 	change := store.ChainChange{VB: int(m.plan.VB), Old: m.plan.Old, New: m.plan.New}
 	buckets, janitor, log, bucket, epoch := m.Buckets, m.Janitor, m.log, m.bucket, m.epoch
+	publish := buckets.Changed
+	if !m.plan.MovesActive() && len(m.plan.Drop) == 0 {
+		publish = buckets.Publisher.ReplicaAdded
+	}
 	c.Go(func(ctx context.Context) any {
 		err := buckets.UpdateChains(ctx, bucket, epoch, change)
 		if err == nil {
-			buckets.Changed(bucket)
+			publish(bucket)
 			if err := janitor.Moved(ctx, bucket, uint16(change.VB), change.New); err != nil { // not fatal: the map is what counts
 				log.Info("gaps_not_stored", "err", err)
 			}

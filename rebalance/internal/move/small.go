@@ -1,0 +1,29 @@
+package move
+
+// The limit on backfills protects disks and networks from large vbuckets. A nearly empty vbucket costs them nothing: its move consists of round
+// trips, a commit and a published map, and concurrent moves share all of these.
+const (
+	// smallVBucket is the mean traffic per backfill, in bytes, below which vbuckets count as nearly empty.
+	smallVBucket = 256 << 10
+	// smallBackfills is how many backfills of such vbuckets may run at a time.
+	smallBackfills = 32
+	// sampleSize is the number of backfills over which the mean is taken.
+	sampleSize = 32
+)
+
+// sizeSample tells from the latest backfills whether a bucket's vbuckets are nearly empty. Keys are hashed, so all vbuckets have about the
+// same size, but they may grow during a rebalance.
+type sizeSample struct {
+	small bool
+	// backfills have ended since the traffic was at carried.
+	backfills int
+	carried   uint64
+}
+
+// add counts a backfill that has ended. carried is the traffic of all moves so far.
+func (s *sizeSample) add(carried uint64) {
+	s.backfills++
+	if large := carried-s.carried >= sampleSize*smallVBucket; large || s.backfills == sampleSize {
+		*s = sizeSample{small: !large, carried: carried}
+	}
+}
