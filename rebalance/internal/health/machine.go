@@ -330,6 +330,7 @@ func (m *machine) inspected(name string, found map[string]bool, usage map[string
 		n.Resources = total(usage)
 		n.look.signs, n.Full, n.Unreadable = readSigns(n.look.signs, usage, now)
 		n.DiskFails, n.OpsPerSecond = activity(n.look.signs)
+		n.DiskWasFull = writesFail(n.look.signs, now) || n.DiskWasFull && len(usage) == 0 && n.Machine.Disk.Size == 0
 	}
 	return m.judge(n, now)
 }

@@ -22,6 +22,8 @@ type Node struct {
 	Reason  string
 	// Stopping means that the node is down, and that its outage began with an orderly shutdown of its engine.
 	Stopping bool
+	// DiskWasFull means that writes to the node's disk failed when it last had a bucket, and that no agent has measured the disk since.
+	DiskWasFull bool
 	Facts
 }
 

@@ -89,6 +89,16 @@ func readSigns(before map[string]signs, usage map[string]Usage, now time.Time) (
 	return all, strings.Join(slices.Compact(reasons), "; "), unreadable
 }
 
+// writesFail reports whether any bucket has lately failed to write to its disk.
+func writesFail(all map[string]signs, now time.Time) bool {
+	for _, s := range all {
+		if s.Disk.Error != "" || now.Sub(s.writeFailed) < failureLasts {
+			return true
+		}
+	}
+	return false
+}
+
 // activity returns whether a disk has failed at the last check, and the operations per second in all buckets.
 func activity(all map[string]signs) (diskFails bool, opsPerSecond uint64) {
 	var rate float64

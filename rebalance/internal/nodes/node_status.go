@@ -44,7 +44,14 @@ func (n *Nodes) NodeStatuses() []cluster.NodeStatus {
 	nodes := n.Members.All()
 	statuses := make([]cluster.NodeStatus, len(nodes))
 	for i, node := range nodes {
-		statuses[i] = NodeStatus(n.Health.Node(node.Name))
+		is := n.Health.Node(node.Name)
+		if is.DiskWasFull && is.State == cluster.NodeUp && is.Problem != cluster.NodeFull {
+			// Only a bucket would show that there is room again, so adding the node back ends the doubt.
+			if member, _ := n.Members.Member(node.Name); member.Membership == cluster.FailedOver {
+				is.Problem, is.Reason = cluster.NodeFull, "its disk was full before its engine restarted, and no agent has measured it since; add the node back once there is room"
+			}
+		}
+		statuses[i] = NodeStatus(is)
 		if node.Agent == "" {
 			continue
 		}
