@@ -2,10 +2,12 @@ package janitor
 
 import (
 	"context"
+	"slices"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -16,11 +18,21 @@ func (j *Janitor) ReleaseSnapshots(ctx context.Context, doc store.BucketDoc) {
 	if config, err := j.Creator.Config(ctx, doc.Name); err != nil || config.Eviction != cluster.FullEviction { // Copy may have been changed since
 		return
 	}
-	released, failed := engineconn.Each(doc.Servers, func(node string) (int, error) {
+	holders := slices.Clone(doc.Servers)
+	for _, node := range j.Members.All() { // a node that was failed over for its full disk needs the space most
+		if is := j.Health.Node(node.Name); is.State == cluster.NodeUp && is.Problem != cluster.NodeSlow && is.Problem != cluster.NodeNoAgent {
+			holders = lists.Union(holders, []string{node.Name})
+		}
+	}
+	released, failed := engineconn.Each(holders, func(node string) (int, error) {
 		if j.Health.Node(node).Gone() {
 			return 0, nil
 		}
-		return enginecmd.Ask(ctx, j.Guard.SendFor(nodes.Compact), j.Limits.Query, node, doc.Name, enginecmd.ReleaseSnapshots{})
+		n, err := enginecmd.Ask(ctx, j.Guard.SendFor(nodes.Compact), j.Limits.Query, node, doc.Name, enginecmd.ReleaseSnapshots{})
+		if engineconn.WithoutBucket(err) { // a restarted engine keeps its snapshots until it gets the bucket again
+			return 0, nil
+		}
+		return n, err
 	})
 	log := j.Logs.Part("janitor")
 	for node, n := range released {

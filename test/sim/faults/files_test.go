@@ -228,7 +228,7 @@ func TestAnEngineThatHangsOnAReleaseIsNamed(t *testing.T) {
 	})
 }
 
-// The janitor no longer looks at a node that has left the bucket, so the rebalance itself must release the node's snapshots.
+// A node that leaves may be removed at once, so the rebalance itself must release the node's snapshots.
 func TestALeavingNodeKeepsNoSnapshot(t *testing.T) {
 	t.Parallel()
 	withFiles(t, false, func(w *world) {
@@ -242,6 +242,16 @@ func TestALeavingNodeKeepsNoSnapshot(t *testing.T) {
 		report, err := run.Wait(w.t.Context())
 		require.NoError(w.t, err)
 		require.NoError(w.t, report.Err)
+		w.requireNoSnapshots()
+	})
+}
+
+func TestAFailedOverNodeKeepsNoSnapshot(t *testing.T) {
+	t.Parallel()
+	withFiles(t, false, func(w *world) {
+		source, target := w.firstCopy()
+		require.NoError(w.t, w.connect(target).DownloadSnapshot(w.t.Context(), 0, w.endpoint(source)))
+		require.Equal(w.t, "ok", w.enter([]string{"failover", target}))
 		w.requireNoSnapshots()
 	})
 }
