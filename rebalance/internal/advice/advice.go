@@ -44,7 +44,7 @@ func Silent(nodes []string) Advice {
 
 // Lagging is for replicas that stay behind their actives, although both nodes are up.
 func Lagging(replica, active string) Advice {
-	return Advice{Text: fmt.Sprintf("If the replicas on %s don't catch up with %s, check the network between these nodes, and the memory and disk of %[1]s", replica, active)}
+	return Advice{Text: fmt.Sprintf("If the replicas on %s don't catch up with %s, check the network between these nodes and to the manager, and the memory and disk of %[1]s", replica, active)}
 }
 
 // NoAnswer is the alternative to [Silent], if other nodes have copies.

@@ -13,9 +13,10 @@ import (
 )
 
 // adviceForNodesDown returns what to do about nodes that are down but still named in maps. A node that may have the only copy of
-// something has to be started: a failover would give that up.
+// something has to be started: a failover would give that up. unpolled are the nodes that are up, but don't answer in time.
 func adviceForNodesDown(
-	docs []store.BucketDoc, members []cluster.Member, statuses []cluster.NodeStatus, losses func(nodes []string) (*cluster.UnsafeFailover, error),
+	docs []store.BucketDoc, members []cluster.Member, statuses []cluster.NodeStatus, unpolled []string,
+	losses func(nodes []string) (*cluster.UnsafeFailover, error),
 ) (ways []cluster.Remedy, unsafe *cluster.UnsafeFailover, err error) {
 	var down, back []string
 	for _, m := range members {
@@ -39,16 +40,45 @@ func adviceForNodesDown(
 		for _, node := range catalog.InMaps(docs, back) { // otherwise the next failover also gives up the copies that it still has
 			ways = append(ways, cluster.Remedy(advice.FailedOver(node)))
 		}
-		return append(ways, cluster.Remedy(advice.NodesDown(down))), nil, nil
+		return append(ways, startOrFailOver(docs, statuses, down, unpolled)), nil, nil
 	}
 	needed := lists.Intersect(down, neededFor(unsafe, docs))
 	ways = append(ways, cluster.Remedy(advice.NeededNodesDown(needed, unsafe.Losses())))
 	if others := lists.Exclude(down, needed...); len(others) > 0 {
 		if lost, err := losses(others); err == nil && lost == nil {
-			ways = append(ways, cluster.Remedy(advice.NodesDown(others)))
+			ways = append(ways, startOrFailOver(docs, statuses, others, unpolled))
 		}
 	}
 	return ways, unsafe, nil
+}
+
+// startOrFailOver advises no failover of a node that may still serve clients, if its successors don't answer in time. The failover could stop
+// halfway, and leave vbuckets without an active that have one now.
+func startOrFailOver(docs []store.BucketDoc, statuses []cluster.NodeStatus, down, unpolled []string) cluster.Remedy {
+	var mayServe, slow []string
+	for _, n := range statuses {
+		if slices.Contains(down, n.Node) && n.Problem != cluster.NodeRefused {
+			mayServe = append(mayServe, n.Node)
+		}
+	}
+	for _, doc := range docs {
+		for _, chain := range doc.Map {
+			if slices.Contains(mayServe, chain.Active()) {
+				slow = lists.Union(slow, lists.Intersect(unpolled, chain))
+			}
+		}
+	}
+	if len(slow) > 0 {
+		return cluster.Remedy(advice.NeededNodesDown(down, "a failover may not complete until the manager's connection to "+advice.And(slow)+" works again"))
+	}
+	return cluster.Remedy(advice.NodesDown(down))
+}
+
+// lacksAgent reports whether a node's agent is away, which explains a missed poll better than a slow link does.
+func lacksAgent(statuses []cluster.NodeStatus, node string) bool {
+	return slices.ContainsFunc(statuses, func(n cluster.NodeStatus) bool {
+		return n.Node == node && n.Agent != nil && n.Agent.State != cluster.AgentConnected
+	})
 }
 
 func badDisk(n cluster.NodeStatus) bool {

@@ -53,13 +53,23 @@ func TestWhatToDoAboutNodesThatAreDown(t *testing.T) {
 			}
 			statuses = append(statuses, is)
 		}
-		ways, unsafe, err := adviceForNodesDown(docs, members, statuses, func(nodes []string) (*cluster.UnsafeFailover, error) {
+		ways, unsafe, err := adviceForNodesDown(docs, members, statuses, nil, func(nodes []string) (*cluster.UnsafeFailover, error) {
 			return withoutCopies(docs, nodes), nil
 		})
 		require.NoError(t, err)
 		assert.Equal(t, c.want, ways, "%v", c.down)
 		assert.Equal(t, len(c.want) > 0 && c.want[0].Command == "", unsafe != nil, "for programs")
 	}
+}
+
+func TestNoFailoverIsAdvisedFromANodeThatMayServeToASlowOne(t *testing.T) {
+	docs := []store.BucketDoc{{Name: "orders", Map: vbmap.Map{{"n0", "n1"}, {"n2", "n0"}}}}
+	advised := func(problem cluster.NodeProblem, unpolled string) cluster.Remedy {
+		return startOrFailOver(docs, []cluster.NodeStatus{{Node: "n0", State: cluster.NodeDown, Problem: problem}}, []string{"n0"}, []string{unpolled})
+	}
+	assert.Equal(t, cluster.Remedy{Text: "Start n0: a failover may not complete until the manager's connection to n1 works again"}, advised(cluster.NodeFrozen, "n1"))
+	assert.Equal(t, "shearpin failover n0", advised(cluster.NodeFrozen, "n2").Command, "n2 takes nothing over")
+	assert.Equal(t, "shearpin failover n0", advised(cluster.NodeRefused, "n1").Command, "n0 serves nothing")
 }
 
 // After a failover, status names the next step. A rebalance is advised only where it would build replicas.

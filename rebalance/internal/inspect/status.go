@@ -69,8 +69,16 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	if err != nil {
 		return status, err
 	}
+	var unpolled []string
+	conditions := make([]condition, len(docs))
+	for i, doc := range docs {
+		if conditions[i], err = in.conditionOf(ctx, doc, status.Nodes); err != nil {
+			return status, err
+		}
+		unpolled = lists.Union(unpolled, conditions[i].Unpolled)
+	}
 	losses := func(nodes []string) (*cluster.UnsafeFailover, error) { return in.FailoverLosses(ctx, docs, nodes) }
-	if status.Advice, status.Unsafe, err = adviceForNodesDown(docs, status.Members, status.Nodes, losses); err != nil {
+	if status.Advice, status.Unsafe, err = adviceForNodesDown(docs, status.Members, status.Nodes, unpolled, losses); err != nil {
 		return status, err
 	}
 	settled, held := now.State == cluster.Idle && now.Retry == nil, false
@@ -100,8 +108,8 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	in.Outlook.Keep(docs)
 	planning, cancel := context.WithTimeout(ctx, planner.OutlookLimit)
 	defer cancel()
-	for _, doc := range docs {
-		bucket := bucketStatus(doc, now.Repairs[doc.Name])
+	for i, doc := range docs {
+		bucket, is := bucketStatus(doc, now.Repairs[doc.Name]), conditions[i]
 		if settings, err := in.BucketConfig(ctx, doc.Name); err == nil {
 			bucket.QuotaBytes, bucket.Directory, bucket.Compaction = settings.QuotaBytes, settings.Directory, settings.Compaction
 			bucket.Eviction, bucket.Copy = cmp.Or(settings.Eviction, cluster.ValueEviction), cmp.Or(settings.Copy, cluster.CopyDCP)
@@ -111,12 +119,8 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 		if hold := in.Guard.Problem(nodes.Change, doc.Name, ""); hold != nil {
 			bucket.Hold = hold.Error()
 		}
-		is, err := in.conditionOf(ctx, doc, status.Nodes)
-		if err != nil {
-			return status, err
-		}
 		bucket.Losses, bucket.Map.OutOfSync, bucket.Map.NotDurable, bucket.Map.Dead = is.Losses, is.OutOfSync, is.NotDurable, is.Dead
-		if len(status.Advice) == 0 && is.Lagging != nil {
+		if len(status.Advice) == 0 && is.Lagging != nil && !lacksAgent(status.Nodes, is.Lagging.Producer) {
 			status.Advice = remedies(advice.Lagging(is.Lagging.Consumer, is.Lagging.Producer))
 		}
 		bucket.Map.Moving, bucket.Map.Planning = in.toMove(planning, doc, now.Running)

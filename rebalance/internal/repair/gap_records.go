@@ -228,15 +228,17 @@ func (r *Repairer) Moved(ctx context.Context, bucket string, vb uint16, chain vb
 type Safety struct {
 	// Losses may be missing from all copies, oldest first.
 	Losses []cluster.PossibleLoss
-	// OutOfSync counts the vbuckets with a replica that is not in sync, has missed the last poll, or keeps a durable write waiting. Lag counts
+	// OutOfSync counts the vbuckets with a replica that is not in sync, or lacks fresh proof that it keeps up. Lag counts
 	// the changes that replicas had yet to receive.
 	OutOfSync int
 	Lag       uint64
 	// Dead counts the vbuckets whose active is on a node that is up, but is not active there or refuses clients. NotDurable counts the others whose active is
 	// up, and that can't take durable writes.
 	Dead, NotDurable int
-	// Lagging is one of the streams whose replica has been behind for [lagsLong] or keeps a durable write waiting, or nil.
+	// Lagging is one of the streams whose replica has been behind for [lagsLong] or whose link seems slow, or nil.
 	Lagging *vbmap.Stream
+	// Unpolled are the nodes that are up, but have missed the last poll.
+	Unpolled []string
 }
 
 // lagsLong is how long a replica must be behind before its link is suspected.
@@ -246,6 +248,7 @@ const lagsLong = 20 * time.Second
 func (r *Repairer) Safety(ctx context.Context, doc store.BucketDoc, up func(node string) bool) (s Safety, err error) {
 	err = r.withGaps(ctx, doc, func(g *Gaps) bool {
 		s.Losses = slices.DeleteFunc(g.losses(), func(l cluster.PossibleLoss) bool { return r.now().Sub(l.Found) > lossKeptFor })
+		s.Unpolled = keep(keep(g.lags.missed, up), g.lags.missedPoll)
 		for i, chain := range doc.Map {
 			if !up(chain.Active()) {
 				continue
@@ -260,13 +263,16 @@ func (r *Repairer) Safety(ctx context.Context, doc store.BucketDoc, up func(node
 			} else {
 				stuck = g.actives[copyKey{vb, chain.Active()}].stuck
 			}
-			if slices.ContainsFunc(replicas, func(node string) bool { return len(gaps) > 0 || stuck || g.lags.missedPoll(node, chain.Active()) }) {
+			slow := func(node string) bool {
+				return stuck || g.lags.missedPoll(chain.Active()) || g.lags.slowLink(vb, chain.Active(), node)
+			}
+			if slices.ContainsFunc(replicas, func(node string) bool { return len(gaps) > 0 || slow(node) || g.lags.missedPoll(node) }) {
 				s.OutOfSync++
 			}
 			high := g.lags.last(chain.Active())[vb].HighSeqno
 			for _, node := range replicas {
 				gap, has := gaps[node]
-				if s.Lagging == nil && (stuck && len(gaps) == 0 || has && !gap.Forgot && !gap.Fenced && r.now().Sub(gap.Since) >= lagsLong) {
+				if s.Lagging == nil && (slow(node) && len(gaps) == 0 || has && !gap.Forgot && !gap.Fenced && r.now().Sub(gap.Since) >= lagsLong) {
 					s.Lagging = &vbmap.Stream{VB: i, Producer: chain.Active(), Consumer: node}
 				}
 				if is, seen := g.lags.last(node)[vb]; seen { // a move may have built it since

@@ -40,6 +40,9 @@ type lags struct {
 	// gone has the nodes that the previous manager saw go down, and handover is when that manager last stored the gaps.
 	gone     map[string]bool
 	handover time.Time
+	// missed are the nodes that didn't answer the last poll in time, which began at polled.
+	missed []string
+	polled time.Time
 }
 
 func newLags() lags {
@@ -47,7 +50,7 @@ func newLags() lags {
 }
 
 func (l lags) clone() lags {
-	return lags{maps.Clone(l.heard), maps.Clone(l.serving), maps.Clone(l.marks), l.gone, l.handover}
+	return lags{maps.Clone(l.heard), maps.Clone(l.serving), maps.Clone(l.marks), l.gone, l.handover, l.missed, l.polled}
 }
 
 // lastHeard records when a node last sent something before it went down.
@@ -202,10 +205,18 @@ func (g *Gaps) dead(vb uint16, node string) bool {
 	return state != mcbp.VBucketActive && named && watched.state == state
 }
 
-// missedPoll reports whether a replica didn't answer the last poll that its active answered. It takes a second such poll to open a gap.
-func (l lags) missedPoll(replica, active string) bool {
-	ours, theirs := l.marks[replica], l.marks[active]
-	return len(ours) > 0 && l.last(active) != nil && ours[len(ours)-1].at.Before(theirs[len(theirs)-1].at)
+// missedPoll reports whether a node has answered neither the last poll nor a later query.
+func (l lags) missedPoll(node string) bool {
+	return slices.Contains(l.missed, node) && !slices.ContainsFunc(l.marks[node], func(m mark) bool { return m.at.After(l.polled) })
+}
+
+// slowLink reports whether the proof of a replica's agent is overdue. Its polls take the same route as the stream, so this shows even if nobody
+// writes. If either copy has just changed its state, the agent may not have polled the new active yet.
+func (l lags) slowLink(vb uint16, active, replica string) bool {
+	steady := func(node string, state mcbp.VBucketState) bool {
+		return !slices.ContainsFunc(l.marks[node], func(m mark) bool { return m.copies[vb].State != state })
+	}
+	return l.last(replica)[vb].Lag > maxLag && steady(active, mcbp.VBucketActive) && steady(replica, mcbp.VBucketReplica)
 }
 
 // last returns what a node had at the last poll.

@@ -3,6 +3,7 @@ package repair
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
@@ -22,13 +23,17 @@ import (
 func (f *failover) quiesce(ctx context.Context) {
 	f.silent = lists.Union(f.beyond, keep(f.nodes, func(node string) bool { return !f.Workers.Heard(node) }))
 	serving := keep(lists.Exclude(f.nodes, f.silent...), func(node string) bool {
-		for _, chain := range f.doc.Map {
-			if chain.Active() == node {
-				return true
-			}
+		return slices.ContainsFunc(f.doc.Map, func(chain vbmap.Chain) bool { return chain.Active() == node })
+	})
+	// A slow node might shut clients out without confirming it, and would then no longer serve the vbuckets that have to wait for a silent survivor.
+	if err := f.withGaps(ctx, f.doc, func(g *Gaps) bool {
+		if slices.ContainsFunc(lists.Exclude(f.doc.Servers, f.nodes...), g.lags.missedPoll) {
+			serving = slices.DeleteFunc(serving, g.lags.missedPoll)
 		}
 		return false
-	})
+	}); err != nil {
+		f.failed(err)
+	}
 	stopped, failed := engineconn.Each(serving, func(node string) (bool, error) {
 		var last arrivals
 		stopped, err := f.Workers.Quiesce(ctx, f.bucket, node, func(ctx context.Context, actives map[uint16]kv.VBucketInfo) bool {

@@ -23,12 +23,14 @@ func (r *Repairer) Watch(ctx context.Context, doc store.BucketDoc) error {
 	record, version := r.gaps.record(doc.Name), r.gaps.version(doc.Name)
 	run, asked := r.begin(doc.Name), r.now().UTC().Round(0)
 	// A slow node delays the verdicts of the whole poll, so nodes without copies are left out.
-	answers := run.queryWithin(ctx, WatchInterval, lists.Intersect(doc.Servers, lists.Union(doc.Map.Nodes(), doc.Target.Nodes())))
+	nodes := lists.Intersect(doc.Servers, lists.Union(doc.Map.Nodes(), doc.Target.Nodes()))
+	answers := run.queryWithin(ctx, WatchInterval, nodes)
 	latest, err := r.Maps.Get(ctx, doc.Name)
 	if err != nil || latest.UUID != doc.UUID {
 		return err
 	}
 	return r.withGaps(ctx, latest, func(g *Gaps) bool {
+		g.lags.missed, g.lags.polled = lists.Exclude(nodes, lists.SortedKeys(answers)...), asked
 		g.lags.listen(asked, answers)
 		defer g.lags.remark(asked, answers)
 		// If the gaps have changed meanwhile, the answers may be older than the reason for that.

@@ -88,13 +88,7 @@ func (w *world) checkHealthy() {
 		return
 	}
 	w.counts.claims.add("healthy")
-	// Slow confirmations only show when a new durable write has waited for them, and the writers take a while to reach each vbucket.
-	known := slices.DeleteFunc(allVBuckets(), func(at vbucket) bool {
-		chain := w.chainOf(at)
-		return time.Since(w.managerSince) < settleTime &&
-			slices.ContainsFunc(chain.Replicas(), func(node string) bool { return w.wiring.slowOut[route{node, chain.Active()}] })
-	})
-	if failing := w.failing(known, clientTimeout, (*client).writesDurably); len(failing) > 0 {
+	if failing := w.failing(allVBuckets(), clientTimeout, (*client).writesDurably); len(failing) > 0 {
 		w.accusef("the status has shown no problem for %v, but %v take no durable write", healthyFor, failing)
 	}
 }
@@ -208,7 +202,7 @@ func (w *world) hasRemedy(at vbucket) bool {
 
 // harmless follows advice, and requires that vbuckets can do afterwards what they could do before. It makes no demands on durable writes where
 // the network has a fault: replicas that work are given up if the manager can't reach them, and it doesn't know which links a new chain will lack.
-// Nor can it finish a failover if it loses touch with a new active that it still counted as up.
+// Nor can it foresee that it will lose touch with a new active, if the fault is too recent for a poll to have shown it.
 func (w *world) harmless(command string, follow func()) {
 	sound := func(vbs []vbucket) []vbucket {
 		return slices.DeleteFunc(vbs, func(at vbucket) bool { return !w.wellConnected(w.chainOf(at)) })
@@ -217,12 +211,13 @@ func (w *world) harmless(command string, follow func()) {
 		failing := w.failing(vbs, 0, try)
 		return slices.DeleteFunc(vbs, func(at vbucket) bool { return slices.Contains(failing, at) })
 	}
+	recent := time.Since(w.rewired) < healthyFor
 	readable := working(allVBuckets(), (*client).reads)
 	durable := working(sound(slices.Clone(readable)), (*client).writesDurably)
 	before := w.status().Nodes
 	follow()
 	readable = slices.DeleteFunc(readable, func(at vbucket) bool {
-		return slices.ContainsFunc(before, func(n rebalance.NodeStatus) bool { return n.Node == w.activeOf(at) && !n.Gone() && !w.reaches(n.Node) })
+		return recent && slices.ContainsFunc(before, func(n rebalance.NodeStatus) bool { return n.Node == w.activeOf(at) && !n.Gone() && !w.reaches(n.Node) })
 	})
 	w.counts.claims.add("advice does no harm")
 	if failing := w.failing(readable, settleTime, (*client).reads); len(failing) > 0 {

@@ -50,17 +50,18 @@ type world struct {
 	dice   *rand.Rand
 	net    *memnet.Network
 	wiring wiring
-	log    *slog.Logger
+	// rewired is when the wiring last changed.
+	rewired time.Time
+	log     *slog.Logger
 
 	machines map[string]*machine
 	names    []string
 	store    store.Store
 	maps     *store.Buckets
 	// manager is nil while none runs. endLease takes its store away.
-	manager      *rebalance.Cluster
-	endLease     func()
-	metrics      *prometheus.Registry
-	managerSince time.Time
+	manager  *rebalance.Cluster
+	endLease func()
+	metrics  *prometheus.Registry
 
 	// autoFailover is in the configuration of each manager.
 	autoFailover rebalance.AutoFailoverSettings
@@ -85,6 +86,8 @@ type machine struct {
 	engine    engine
 	agent     *rebalance.Agent
 	frozen    bool
+	// starts counts the starts of the engine.
+	starts int
 	// isolated means that the manager hears nothing of the machine, not even through other nodes.
 	isolated bool
 	// abandoned means that it was failed over while the manager couldn't reach it. That ends the streams on which other nodes heard it.
@@ -154,6 +157,7 @@ func (w *world) close() {
 func (w *world) startEngine(m *machine) {
 	if m.engine == nil {
 		m.engine = w.newEngine(m)
+		m.starts++
 	}
 }
 
@@ -291,7 +295,7 @@ func (w *world) startManager() {
 	}
 	lease := leased{w.store, make(chan struct{})}
 	config := rebalance.Config{Dial: w.net.Dialer("manager"), Store: w.store, Log: w.log, Seed: 1, Management: rebalance.Management{Disabled: true}}
-	w.metrics, w.managerSince = prometheus.NewRegistry(), time.Now()
+	w.metrics = prometheus.NewRegistry()
 	config.Credentials, config.AutoFailover, config.Metrics = credentials(), w.autoFailover, w.metrics
 	for _, name := range w.names[:w.nodes-w.spares] {
 		config.Nodes = append(config.Nodes, w.node(name))

@@ -89,6 +89,7 @@ func (w *world) impair(fault map[route]bool, on bool, hosts []string) {
 
 // rewire applies the wiring to the network, and tells the ledger which nodes are out of the manager's reach even through other nodes.
 func (w *world) rewire() {
+	w.rewired = time.Now()
 	for _, m := range w.machines {
 		for _, from := range append([]string{managerHost}, w.names...) {
 			dialers := []string{"agent-" + from, "engine-" + from}

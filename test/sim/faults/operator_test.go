@@ -342,15 +342,15 @@ func copiesOf(report *rebalance.Report) (copies []rebalance.CopyReport) {
 	return copies
 }
 
-// requireNoSnapshots checks that one run of the janitor leaves no file in any folder of snapshots. A node that was failed over keeps its
-// files until it serves the bucket again.
+// requireNoSnapshots checks that one run of the janitor leaves no file in any folder of snapshots. An engine that was restarted after its
+// failover can't release any, because it doesn't have the bucket.
 func (w *world) requireNoSnapshots() {
 	_, err := w.manager.Janitor(w.t.Context())
 	require.NoError(w.t, err)
 	doc, err := w.maps.Get(w.t.Context(), filesBucket)
 	require.NoError(w.t, err)
 	for _, m := range w.machines {
-		if len(w.ledger.failures[m.name]) > 0 && !slices.Contains(doc.Servers, m.name) {
+		if m.starts > 1 && !slices.Contains(doc.Servers, m.name) {
 			continue
 		}
 		require.NoError(w.t, filepath.WalkDir(m.dir, func(path string, entry fs.DirEntry, err error) error {
