@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -99,6 +100,8 @@ type realEngine struct {
 	listener net.Listener
 	relays   sync.WaitGroup
 	killed   bool
+	// blocked means that an interrupted load blocks a vbucket. Engine 8.0.1 may then abort when it shuts down.
+	blocked bool
 	// deaf holds up everything that is sent to the engine's DCP consumers.
 	deaf atomic.Bool
 }
@@ -165,7 +168,7 @@ func (e *realEngine) Close() error {
 		e.signal("TERM")
 	}
 	defer time.AfterFunc(time.Minute, func() { _ = e.process.Process.Kill() }).Stop() // Wait reports it
-	if err := e.process.Wait(); err != nil && !e.killed {
+	if err := e.process.Wait(); err != nil && !e.killed && (!e.blocked || !strings.Contains(err.Error(), "signal: aborted")) {
 		return errors.Join(closed, fmt.Errorf("the daemon has not ended cleanly: %w", err))
 	}
 	return closed

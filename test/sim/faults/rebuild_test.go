@@ -59,6 +59,9 @@ func (w *world) block(node string, vb uint16) (unblock func()) {
 		err = client.SetVBucket(ctx, vb, mcbp.VBucketReplica, nil)
 		require.NoError(w.t, errors.Join(client.DeleteVBucket(ctx, vb), client.ReleaseSnapshot(ctx, vb)))
 		if errors.Is(err, mcbp.StatusKeyExists) {
+			engine, ok := m.engine.(*realEngine)
+			require.True(w.t, ok)
+			engine.blocked = true
 			return func() { w.stopEngine(m); w.startEngine(m) }
 		}
 	}
