@@ -13,6 +13,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/filelock"
 )
 
 // This file reads and writes a folder's directories and indexes.
@@ -218,7 +220,7 @@ func acquire(folder string) (release func(), err error) {
 	if err != nil {
 		return nil, err
 	}
-	if err = lock(f); err == nil {
+	if err = filelock.Try(f, errors.New("another backup is writing this folder")); err == nil {
 		err = os.RemoveAll(filepath.Join(folder, trashName))
 	}
 	if err != nil {

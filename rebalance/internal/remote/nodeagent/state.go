@@ -12,6 +12,8 @@ import (
 	"path/filepath"
 	"runtime"
 	"sync"
+
+	"github.com/shearpin/shearpin/rebalance/internal/filelock"
 )
 
 // stateFile stores which manager leads, so that a replaced manager is still refused after the agent restarts. It has two slots of the same
@@ -86,7 +88,8 @@ func openState(path, node string) (*stateFile, error) {
 }
 
 func (s *stateFile) open() error {
-	if err := lock(s.file); err != nil {
+	// Without locks, the only sign of a second agent is that nodes close the first one's connections.
+	if err := filelock.Try(s.file, ErrStateInUse); err != nil && !errors.Is(err, filelock.ErrNoLocks) {
 		return err
 	}
 	text, err := io.ReadAll(io.LimitReader(s.file, 2*slotSize))

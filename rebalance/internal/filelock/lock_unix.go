@@ -1,6 +1,6 @@
 //go:build linux || darwin || freebsd || netbsd || openbsd || dragonfly
 
-package backup
+package filelock
 
 import (
 	"errors"
@@ -8,11 +8,11 @@ import (
 	"syscall"
 )
 
-// lock fails if somebody else has locked the file. Closing the file releases the lock, and so does a crash.
-func lock(f *os.File) error {
+// Try locks a file, or returns taken if somebody else has. Closing the file releases the lock, and so does a crash.
+func Try(f *os.File, taken error) error {
 	err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 	if errors.Is(err, syscall.EWOULDBLOCK) {
-		return errors.New("another backup is writing this folder")
+		return taken
 	}
 	return err
 }

@@ -1,0 +1,7 @@
+// Package filelock keeps two processes from using the same files.
+package filelock
+
+import "errors"
+
+// ErrNoLocks is what [Try] returns on an operating system without flock.
+var ErrNoLocks = errors.New("files can't be locked on this operating system")

@@ -1,0 +1,8 @@
+//go:build !(linux || darwin || freebsd || netbsd || openbsd || dragonfly)
+
+package filelock
+
+import "os"
+
+// Try fails with [ErrNoLocks].
+func Try(*os.File, error) error { return ErrNoLocks }
