@@ -7,6 +7,7 @@ package kvclient
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -44,9 +45,16 @@ func (o Options) Format(f fmt.State, verb rune) { route.Options(o).Format(f, ver
 // errors.Is finds the status, such as [mcbp.StatusKeyNotFound].
 type Client route.Client
 
-// UnansweredError means that a write was sent but not answered. The write may have been executed, may be executed later, or may be lost. Its
-// field Err has the cause.
-type UnansweredError = route.UnansweredError
+// UnansweredError means that a write was sent but not answered. The write may have been executed, may be executed later, or may be lost.
+type UnansweredError struct {
+	// Err is the cause.
+	Err error
+}
+
+func (e *UnansweredError) Error() string { return (*route.UnansweredError)(e).Error() }
+
+// Unwrap returns the cause.
+func (e *UnansweredError) Unwrap() error { return e.Err }
 
 var (
 	// ErrClosed is returned by a closed [Client].
@@ -113,7 +121,11 @@ func (c *Client) Delete(ctx context.Context, key string, cas uint64) error {
 // Do runs one request on the node that is active for key. It never repeats a request that may have been executed. If such a request gets no answer,
 // Do fails with an *[UnansweredError], as Set and Delete do.
 func (c *Client) Do(ctx context.Context, key string, request func(ctx context.Context, node *kv.Client, vb uint16) error) error {
-	return c.router().Follow(ctx, key, false, request)
+	err := c.router().Follow(ctx, key, false, request)
+	if unanswered := (*route.UnansweredError)(nil); errors.As(err, &unanswered) {
+		return (*UnansweredError)(unanswered)
+	}
+	return err
 }
 
 // Batch sends requests of the same command, each to the active node of its key, and returns the answers in the same order. This is much
