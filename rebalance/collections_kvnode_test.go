@@ -2,11 +2,14 @@ package rebalance_test
 
 import (
 	"bytes"
+	"context"
 	"encoding/binary"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -194,4 +197,40 @@ func TestWhatANodeRefusesOfCollectionsIsRefused(t *testing.T) {
 	status, text = w.manage("POST", "/_default/collections", "name=last")
 	assert.Equal(t, http.StatusBadRequest, status, text)
 	w.everyManifest(`"later"`, `"last"`, "n1")
+}
+
+// watchedWrites is a connection that shows a function what it is about to send.
+type watchedWrites struct {
+	net.Conn
+	before func([]byte)
+}
+
+func (c watchedWrites) Write(p []byte) (int, error) {
+	c.before(p)
+	return c.Conn.Write(p)
+}
+
+// A restore creates collections on the nodes directly. Here it is just ahead of both a change and the undoing of that change.
+func TestCollectionsCanBeChangedAfterARaceWithAClient(t *testing.T) {
+	var w *world
+	var mu sync.Mutex
+	theirs := []kv.Manifest{collections(1, "a"), collections(2, "a", "b")}
+	overtake := func(sent []byte) {
+		mu.Lock()
+		defer mu.Unlock()
+		if len(theirs) > 0 && bytes.Contains(sent, []byte(`"scopes"`)) && bytes.Contains(sent, []byte(`"ours"`)) == (len(theirs) == 2) {
+			assert.NoError(t, w.nodes["n0"].SetManifest("orders", theirs[0].Text))
+			theirs = theirs[1:]
+		}
+	}
+	w = newWorld(t, 1, 1, rebalance.BucketConfig{Name: "orders", VBuckets: 2}, noFault, func(c *rebalance.Config) {
+		c.Dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
+			conn, err := new(net.Dialer).DialContext(ctx, network, addr)
+			return watchedWrites{conn, overtake}, err
+		}
+	})
+	status, text := w.manage("POST", "/_default/collections", "name=ours")
+	require.Equal(t, http.StatusBadRequest, status, text)
+	status, text = w.manage("POST", "/_default/collections", "name=ours")
+	require.Equal(t, http.StatusOK, status, text)
 }

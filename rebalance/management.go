@@ -281,9 +281,11 @@ func refusedBy(err error) error {
 }
 
 // takeBack restores the manifest from before one that a node has refused. Other nodes may have accepted the refused one, so the
-// restored one gets a higher uid.
+// restored one gets a higher uid. It skips some, because the cause may be a client that is setting the next ones on the nodes, as a restore
+// does. If the store and a node had different manifests with one uid, neither would give way.
 func (p *clientPort) takeBack(ctx context.Context, bucket string, refused, before kv.Manifest) error {
-	again, err := publish.Renumbered(before, refused.UID+1)
+	const skipped = 64
+	again, err := publish.Renumbered(before, refused.UID+1+skipped)
 	if err != nil {
 		return err
 	}

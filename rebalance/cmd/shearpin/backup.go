@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -78,7 +77,7 @@ type transferFlags struct {
 	accessFlags
 
 	Rate    config.Rate   `placeholder:"RATE" help:"Limit on the documents transferred, such as 20MiB/s. Default: none."`
-	Timeout time.Duration `default:"5m" help:"Give up if a vbucket is unavailable for this long (${default})."`
+	Timeout time.Duration `default:"5m" help:"Give up if a vbucket is unavailable or makes no progress for this long (${default})."`
 	JSON    bool          `name:"json" help:"Print the result as JSON on standard output."`
 }
 
@@ -229,25 +228,40 @@ func (f *sourceFlags) source(args []string) (backup.Source, error) {
 	if f.Backup != nil {
 		from.Backup = *f.Backup
 	}
+	keys := f.Key
 	if f.KeysFile != nil {
-		text, err := os.ReadFile(*f.KeysFile)
+		listed, err := readKeys(*f.KeysFile)
 		if err != nil {
 			return from, fmt.Errorf("--keys-file: %w", err)
 		}
-		for key := range bytes.FieldsFuncSeq(text, func(r rune) bool { return r == '\n' }) {
-			from.Keys[string(key)] = true
-		}
-		if len(from.Keys) == 0 { // which would select everything
-			return from, fmt.Errorf("--keys-file: %s has no keys", *f.KeysFile)
-		}
+		keys = slices.Concat(keys, listed)
 	}
-	for _, key := range f.Key {
+	for _, key := range keys {
 		from.Keys[key] = true
 	}
 	if len(from.Keys)+len(from.Prefixes) > 0 && len(from.Collections) == 0 {
 		from.Collections = []string{"_default._default"}
 	}
 	return from, nil
+}
+
+// readKeys reads a file with a key on each line. Text may have a byte order mark and CRLF; in a file with binary keys, every byte but LF counts.
+func readKeys(path string) ([]string, error) {
+	content, err := os.ReadFile(path)
+	text := string(content)
+	switch {
+	case err != nil:
+		return nil, err
+	case utf8.ValidString(text):
+		text = strings.ReplaceAll(strings.TrimPrefix(text, "\uFEFF"), "\r\n", "\n")
+	case strings.HasPrefix(text, "\xff\xfe"), strings.HasPrefix(text, "\xfe\xff"):
+		return nil, fmt.Errorf("%s is UTF-16; save it as UTF-8. If its first key is binary, put an empty line before it", path)
+	}
+	keys := strings.FieldsFunc(text, func(r rune) bool { return r == '\n' })
+	if len(keys) == 0 { // which would select everything
+		return nil, fmt.Errorf("%s has no keys", path)
+	}
+	return keys, nil
 }
 
 func (c *backupShowCommand) run(args []string, s streams) int {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 
@@ -80,12 +79,12 @@ func (b *bucket) pace(ctx context.Context, bytes int) error {
 	return context.Cause(ctx)
 }
 
-// retry calls try with the newest map until it succeeds or fails for good. left is how much of its work remains after a failure: the timeout
-// starts again whenever that shrinks.
-func (b *bucket) retry(ctx context.Context, try func(*route.Map) (left int, err error)) error {
+// retry calls try with the newest map until it succeeds or fails for good. work is how much there is to do, and left how much remains after
+// a failure: the timeout starts again whenever that shrinks. try's context ends with the timeout.
+func (b *bucket) retry(ctx context.Context, work int, try func(context.Context, *route.Map) (left int, err error)) error {
 	var pauses backoff.Pauses
-	var deadline time.Time
-	for least := 0; ; pauses.Wait(ctx) {
+	var last error
+	for deadline := time.Now().Add(b.timeout); ; pauses.Wait(ctx) {
 		m, err := b.routes.Map(ctx)
 		if err != nil {
 			return err
@@ -93,7 +92,13 @@ func (b *bucket) retry(ctx context.Context, try func(*route.Map) (left int, err 
 		if (identity{m.UUID(), m.VBuckets()}) != b.identity {
 			return errReplaced
 		}
-		left, err := try(m)
+		limited, cancel := context.WithDeadline(ctx, deadline)
+		left, err := try(limited, m)
+		cancel()
+		late := !time.Now().Before(deadline)
+		if last == nil || !late { // an attempt that was cut off says nothing new
+			last = err
+		}
 		switch {
 		case err == nil:
 			return nil
@@ -101,40 +106,13 @@ func (b *bucket) retry(ctx context.Context, try func(*route.Map) (left int, err 
 			return context.Cause(ctx)
 		case errors.As(err, new(permanent)), errors.As(err, new(*kv.FeatureError)), errors.Is(err, mcbp.StatusNoAccess):
 			return err
-		case deadline.IsZero() || left < least:
-			deadline, least = time.Now().Add(b.timeout), left
-		case time.Now().After(deadline):
-			return fmt.Errorf("gave up after %v: %w", b.timeout, err)
+		case left < work && (!late || !errors.Is(err, context.DeadlineExceeded)):
+			deadline, work, last = time.Now().Add(b.timeout), left, err
+		case late:
+			return fmt.Errorf("gave up after %v: %w", b.timeout, last)
 		}
 		b.routes.Refresh(ctx, m)
 	}
-}
-
-// actives lists the nodes that have active vbuckets.
-func actives(m *route.Map) (addrs []string) {
-	for vb := range m.VBuckets() {
-		if addr, ok := m.Active(uint16(vb)); ok && !slices.Contains(addrs, addr) {
-			addrs = append(addrs, addr)
-		}
-	}
-	return addrs
-}
-
-// manifest returns the newest manifest that an active node has, without a text if none answers. err is set if any of them doesn't.
-func (b *bucket) manifest(ctx context.Context, m *route.Map) (newest kv.Manifest, err error) {
-	for _, addr := range actives(m) {
-		err = cmp.Or(b.routes.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) error {
-			its, err := node.Manifest(ctx)
-			if err == nil && its.UID >= newest.UID {
-				newest = its
-			}
-			return err
-		}), err)
-	}
-	if newest.Text == nil && err == nil {
-		err = errors.New("no vbucket has an active")
-	}
-	return newest, err
 }
 
 // inParallel does a job for each item, and stops at the first error. Each worker calls begin once, to get a job with buffers of its own.

@@ -179,19 +179,20 @@ func (c *creation) stream(ctx context.Context, p *producer, w *changeWriter, vb 
 	v := c.index.VBuckets[vb]
 	c.mu.Unlock()
 	pace := func(bytes int) error { return c.bucket.pace(ctx, bytes) }
+	received := 0
 	read := func() error {
 		end, f, err := w.save(pathOf(c.dir, int(vb), len(v.Files)), v.position, p.reader.Stream(v.request(vb)), pace)
-		if err == nil {
+		if received = f.Changes; err == nil {
 			v = v.extended(end, f)
 		}
 		return err
 	}
-	err := c.bucket.retry(ctx, func(m *route.Map) (int, error) {
+	err := c.bucket.retry(ctx, 1, func(connecting context.Context, m *route.Map) (int, error) {
 		addr, ok := m.Active(vb)
 		if !ok {
 			return 1, errors.New("it has no active")
 		}
-		if err := p.connect(ctx, c.bucket, addr); err != nil {
+		if err := p.connect(ctx, connecting, c.bucket, addr); err != nil {
 			return 1, err
 		}
 		err := read()
@@ -202,7 +203,10 @@ func (c *creation) stream(ctx context.Context, p *producer, w *changeWriter, vb 
 		if !p.reader.Idle() {
 			p.close()
 		}
-		return 1, err
+		if errors.Is(err, vbstream.ErrStalled) {
+			err = permanent{fmt.Errorf("%s: %w", addr, err)}
+		}
+		return 1 - received, err // getting further than before is progress
 	})
 	if err != nil {
 		return err
@@ -225,7 +229,7 @@ func (c *creation) finish(ctx context.Context) error {
 	for _, v := range x.VBuckets {
 		needed = max(needed, v.Manifest)
 	}
-	err := c.bucket.retry(ctx, func(m *route.Map) (int, error) {
+	err := c.bucket.retry(ctx, 1, func(ctx context.Context, m *route.Map) (int, error) {
 		newest, err := c.bucket.manifest(ctx, m)
 		if x.Manifest = newest.Text; newest.Text != nil && newest.UID >= needed {
 			return 0, nil
@@ -258,14 +262,16 @@ type producer struct {
 	unwatch func() bool
 }
 
-func (p *producer) connect(ctx context.Context, b *bucket, addr string) error {
+// connect opens a connection within connecting, which then lasts until ctx ends.
+func (p *producer) connect(ctx, connecting context.Context, b *bucket, addr string) error {
 	if p.conn != nil && p.addr == addr {
 		return nil
 	}
 	p.close()
-	conn, err := kv.OpenDCP(ctx, b.routes.Endpoint(addr), kv.DCPOpen{Bucket: b.name, Name: "shearpin:backup:" + rand.Text(), Role: kv.Producer})
+	conn, err := kv.OpenDCP(connecting, b.routes.Endpoint(addr), kv.DCPOpen{Bucket: b.name, Name: "shearpin:backup:" + rand.Text(), Role: kv.Producer})
 	if err == nil {
 		*p = producer{addr: addr, conn: conn, reader: vbstream.NewReader(conn), unwatch: context.AfterFunc(ctx, func() { kv.Abort(conn) })}
+		p.reader.Timeout = b.timeout
 	}
 	return err
 }

@@ -196,3 +196,46 @@ func TestFoldersThatAreRefused(t *testing.T) {
 		refused("orders", w.folder, "a newer release")
 	})
 }
+
+func TestAFrozenNodeOnlyTakesTheTimeout(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.put(0, 60, 160<<10)
+		w.create(backup.Schedule{})
+		access := w.access("orders")
+		access.Timeout, access.Rate = 5*time.Second, 4<<20
+		for name, work := range map[string]func() error{
+			"create": func() error {
+				_, err := backup.Create(w.Context(), access, w.TempDir(), backup.Schedule{}, nil)
+				return err
+			},
+			"restore": func() error {
+				_, err := backup.Restore(w.Context(), backup.Source{Folder: w.folder}, access, backup.Policy{}, nil)
+				return err
+			},
+		} {
+			for _, freezesAfter := range []time.Duration{0, 200 * time.Millisecond} {
+				began, wait := time.Now(), background(work)
+				actortest.Elapse(freezesAfter)
+				w.network.Stall("backup", addrOf("n1"), true)
+				require.ErrorContains(w, wait(), "gave up after 5s", name)
+				assert.InDelta(w, 7, time.Since(began).Seconds(), 2, "virtual seconds of %s, frozen after %v", name, freezesAfter)
+				w.network.Stall("backup", addrOf("n1"), false)
+			}
+		}
+	})
+}
+
+func TestAStreamMayTakeLongerThanTheTimeout(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.put(0, 60, 320<<10)
+		from := w.access("orders")
+		from.Timeout, from.Rate = 2*time.Second, 256<<10
+		wait := background(func() error {
+			_, err := backup.Create(w.Context(), from, w.folder, backup.Schedule{}, nil)
+			return err
+		})
+		actortest.Elapse(10 * time.Second)
+		w.network.Reset("backup", addrOf("n0"))
+		require.NoError(w, wait())
+	})
+}

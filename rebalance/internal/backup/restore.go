@@ -8,14 +8,12 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/internal/route"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -76,6 +74,12 @@ func Restore(ctx context.Context, from Source, to Access, policy Policy, progres
 	if err == nil {
 		err = r.confirm(ctx, progress)
 	}
+	if err == nil {
+		err = r.checkCollections(ctx)
+	}
+	if err == nil {
+		err = s.missingKeys()
+	}
 	count := func(o outcome) int64 { return r.counts[o].Load() }
 	done.Backup, done.Restored, done.Removed = s.number, count(restored), count(removed)
 	done.Skipped = Skipped{
@@ -101,67 +105,6 @@ type restoration struct {
 	mu sync.Mutex
 	// receipts has the vbuckets that requests were sent to.
 	receipts map[uint16]*receipt
-}
-
-// mapCollections finds the selected collections in the bucket by name, and creates those that are missing.
-func (r *restoration) mapCollections(ctx context.Context) (created []string, err error) {
-	err = r.bucket.retry(ctx, func(m *route.Map) (int, error) {
-		newest, silent := r.bucket.manifest(ctx, m)
-		if newest.Text == nil {
-			return 1, silent
-		}
-		missing, err := r.match(newest.Text)
-		if err != nil || len(missing) == 0 {
-			return 1, err
-		}
-		if silent != nil { // that node may have a newer manifest
-			return 1, silent
-		}
-		text, err := mgmt.CopyCollections(newest.Text, r.source.index.Manifest, missing)
-		if err != nil {
-			return 1, permanent{err}
-		}
-		for _, addr := range actives(m) {
-			refused := r.bucket.routes.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) error {
-				return node.SetManifest(ctx, kv.Manifest{Text: text})
-			})
-			if errors.Is(refused, mcbp.StatusNoAccess) {
-				return 1, fmt.Errorf("this user may not create %s; create what is missing first, or restore only other collections: %w",
-					strings.Join(missing, ", "), mcbp.StatusNoAccess)
-			}
-			if refused != nil { // if other nodes have it by now, the manager passes it on
-				return 1, refused
-			}
-			created = missing
-		}
-		_, err = r.match(text)
-		return 0, err
-	})
-	if err != nil {
-		return created, fmt.Errorf("collections: %w", err)
-	}
-	return created, nil
-}
-
-// match sets the ids of the collections from the bucket's manifest, and returns the names that it lacks.
-func (r *restoration) match(manifest []byte) (missing []string, err error) {
-	names, err := mgmt.CollectionNames(manifest)
-	if err != nil {
-		return nil, permanent{err}
-	}
-	ids := map[string]uint32{}
-	for id, name := range names {
-		ids[name] = id
-	}
-	r.collections = map[uint32]uint32{}
-	for old, name := range r.source.selected {
-		id, found := ids[name]
-		if r.collections[old] = id; !found {
-			missing = append(missing, name)
-		}
-	}
-	slices.Sort(missing)
-	return missing, nil
 }
 
 // restore writes one vbucket of the backup, whose keys may belong to any vbuckets of the bucket.
@@ -198,7 +141,7 @@ func (r *restoration) restore(ctx context.Context, reader *changeReader, files [
 
 // send takes writes through their steps until each has an outcome. A request without an answer is sent again.
 func (r *restoration) send(ctx context.Context, open []*write) error {
-	return r.bucket.retry(ctx, func(m *route.Map) (int, error) {
+	return r.bucket.retry(ctx, len(open), func(ctx context.Context, m *route.Map) (int, error) {
 		if err := r.openReceipts(ctx, m, open); err != nil {
 			return len(open), err
 		}
@@ -289,7 +232,7 @@ func (r *restoration) confirm(ctx context.Context, progress Progress) error {
 	}
 	diskless, err := r.diskless(ctx, open[0].vb)
 	if err == nil {
-		err = r.bucket.retry(ctx, func(m *route.Map) (_ int, err error) {
+		err = r.bucket.retry(ctx, len(open), func(ctx context.Context, m *route.Map) (_ int, err error) {
 			open, err = r.observe(ctx, m, open, diskless)
 			report(len(r.receipts) - len(open))
 			return len(open), err
@@ -327,7 +270,7 @@ func (r *restoration) observe(ctx context.Context, m *route.Map, open []*receipt
 
 // diskless asks the active of a vbucket whether the bucket is ephemeral.
 func (r *restoration) diskless(ctx context.Context, vb uint16) (ephemeral bool, err error) {
-	err = r.bucket.retry(ctx, func(m *route.Map) (int, error) {
+	err = r.bucket.retry(ctx, 1, func(ctx context.Context, m *route.Map) (int, error) {
 		addr, ok := m.Active(vb)
 		if !ok {
 			return 1, fmt.Errorf("vbucket %d has no active", vb)

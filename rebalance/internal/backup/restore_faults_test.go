@@ -3,9 +3,14 @@
 package backup_test
 
 import (
+	"bytes"
+	"context"
+	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -132,5 +137,70 @@ func TestDamageIsNamedAndNothingIsRestoredFromIt(t *testing.T) {
 
 		require.NoError(w, os.RemoveAll(filepath.Join(other, "000001")))
 		require.ErrorContains(w, backup.Show(w.Context(), backup.Source{Folder: other}, nil), "000001 is missing")
+	})
+}
+
+// manifestWith returns a manifest with one more collection in the default scope, as the manager would number it.
+func manifestWith(uid int, name string) []byte {
+	const form = `{"uid":"%x","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0"},{"name":%q,"uid":"%x"}]}]}`
+	return fmt.Appendf(nil, form, uid, name, uid+7)
+}
+
+// beforeManifest is a connection that calls a function before it sends a manifest.
+type beforeManifest struct {
+	net.Conn
+	call func()
+}
+
+func (c beforeManifest) Write(p []byte) (int, error) {
+	if bytes.Contains(p, []byte(`"scopes"`)) {
+		c.call()
+	}
+	return c.Conn.Write(p)
+}
+
+func TestARestoreKeepsACollectionThatIsCreatedAtTheSameTime(t *testing.T) {
+	inWorld(t, func(w *world) {
+		create := sync.OnceFunc(func() {
+			for _, node := range w.nodes {
+				assert.NoError(w, node.SetManifest("orders", manifestWith(1, "theirs")))
+			}
+		})
+		to := w.access("orders")
+		to.Nodes.Dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
+			conn, err := w.network.Dialer("backup")(ctx, network, addr)
+			return beforeManifest{conn, create}, err
+		}
+		done, err := backup.Restore(w.Context(), backup.Source{Folder: "testdata/format1"}, to, backup.Policy{}, nil)
+		require.NoError(w, err)
+		assert.Equal(w, []string{"shop.items"}, done.Collections)
+		w.create(backup.Schedule{})
+		assert.NotEmpty(w, show(w.T, backup.Source{Folder: w.folder, Collections: []string{"shop.items"}}))
+		assert.Empty(w, show(w.T, backup.Source{Folder: w.folder, Collections: []string{"_default.theirs"}}))
+	})
+}
+
+func TestNothingIsRestoredWhileNodesDisagreeAboutACollection(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.put(0, 10, 16)
+		for name, collection := range map[string]string{"n0": "ours", "n1": "theirs", "n2": "ours"} {
+			require.NoError(w, w.nodes[name].SetManifest("orders", manifestWith(1, "ours")))
+			require.NoError(w, w.nodes[name].SetManifest("copy", manifestWith(1, collection)))
+		}
+		w.create(backup.Schedule{})
+		done, err := backup.Restore(w.Context(), backup.Source{Folder: w.folder}, w.access("copy"), backup.Policy{}, nil)
+		require.ErrorContains(w, err, "the nodes disagree")
+		assert.Zero(w, done.Restored)
+	})
+}
+
+func TestARestoreFailsIfItsCollectionIsDroppedMeanwhile(t *testing.T) {
+	inWorld(t, func(w *world) {
+		_, err := backup.Restore(w.Context(), backup.Source{Folder: "testdata/format1"}, w.access("orders"), backup.Policy{}, onStep(func(int) {
+			for _, node := range w.nodes {
+				assert.NoError(w, node.SetManifest("orders", manifestWith(9, "theirs")))
+			}
+		}).of("waiting for disks"))
+		require.ErrorContains(w, err, "shop.items was dropped during the restore")
 	})
 }

@@ -65,7 +65,7 @@ func Show(ctx context.Context, from Source, w io.Writer) error {
 			return cmp.Or(err, out.Flush())
 		}
 	}
-	return cmp.Or(out.Flush(), s.skipped())
+	return cmp.Or(out.Flush(), s.skipped(), s.missingKeys())
 }
 
 // maxInflated is more than the largest value with its attributes.

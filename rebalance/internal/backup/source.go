@@ -7,6 +7,9 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
+	"strings"
+	"sync"
 
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 )
@@ -18,7 +21,8 @@ type Source struct {
 	Backup int
 	// Collections are names such as shop.orders; none means all.
 	Collections []string
-	// A document must have one of the Keys or begin with one of the Prefixes, unless both are empty.
+	// A document must have one of the Keys or begin with one of the Prefixes, unless both are empty. If the backup lacks one of the
+	// Keys, the others are used, and the result is an error.
 	Keys     map[string]bool
 	Prefixes []string
 	// SkipDamaged leaves out the vbuckets that have a damaged file, instead of refusing to begin. The result is still an error.
@@ -34,6 +38,8 @@ type source struct {
 	damage   error
 	// names has the collections that existed at the end of the backup, and selected those to use, by id.
 	names, selected map[uint32]string
+	// found has those of the Keys that have been read.
+	found sync.Map
 }
 
 type sourceVBucket struct {
@@ -41,7 +47,7 @@ type sourceVBucket struct {
 	files []located
 }
 
-// maxNamed is how many damaged files an error names.
+// maxNamed is how many damaged files or missing keys an error names.
 const maxNamed = 10
 
 func (from Source) open(ctx context.Context, progress Progress) (*source, error) {
@@ -116,8 +122,29 @@ func (s *source) skips(c change) outcome {
 	case s.selected[c.collection] == "",
 		len(s.Keys)+len(s.Prefixes) > 0 && !s.Keys[string(c.key)] && !slices.ContainsFunc(s.Prefixes, hasPrefix):
 		return unselected
+	case s.Keys[string(c.key)]:
+		s.found.Store(string(c.key), true)
 	}
 	return undecided
+}
+
+// missingKeys is the error for the keys that were asked for in vain, once everything has been read.
+func (s *source) missingKeys() error {
+	var missing []string
+	for key := range s.Keys {
+		if _, found := s.found.Load(key); !found {
+			missing = append(missing, strconv.Quote(key))
+		}
+	}
+	count := len(missing)
+	if count == 0 || s.damage != nil { // they may be in the damaged files
+		return nil
+	}
+	if slices.Sort(missing); count > maxNamed {
+		missing = append(missing[:maxNamed], "...")
+	}
+	return fmt.Errorf("backup %d lacks %d of the %d keys in %s: %s",
+		s.number, count, len(s.Keys), strings.Join(slices.Sorted(maps.Values(s.selected)), ", "), strings.Join(missing, ", "))
 }
 
 // skipped is the error for the vbuckets that were left out, if any were.

@@ -237,9 +237,9 @@ func CollectionNames(text []byte) (map[uint32]string, error) {
 	return names, nil
 }
 
-// CopyCollections returns the manifest to with some collections of the manifest from, and their scopes. They get new ids, and keep their
-// maximum TTL.
-func CopyCollections(to, from []byte, names []string) ([]byte, error) {
+// CopyCollection returns the manifest to with a collection of the manifest from, which gets a new id and keeps its maximum TTL. If to lacks the
+// collection's scope, it only adds that.
+func CopyCollection(to, from []byte, name string) ([]byte, error) {
 	source, _, err := parseManifest(from)
 	if err != nil {
 		return nil, err
@@ -248,23 +248,15 @@ func CopyCollections(to, from []byte, names []string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	nextID := func() string {
-		id := m.advance(uid)
-		uid, _ = strconv.ParseUint(m.UID, 16, 64) // advance has formatted it
-		return id
+	inside, own, _ := strings.Cut(name, ".")
+	s, at, err := source.collection(inside, own)
+	if _, missing := m.scope(inside); err == nil && missing != nil {
+		err = m.createScope(m.advance(uid), inside)
+	} else if err == nil {
+		err = m.createCollection(m.advance(uid), inside, collection{Name: own, MaxTTL: s.Collections[at].MaxTTL})
 	}
-	for _, name := range names {
-		inside, own, _ := strings.Cut(name, ".")
-		s, at, err := source.collection(inside, own)
-		if _, missing := m.scope(inside); err == nil && missing != nil {
-			err = m.createScope(nextID(), inside)
-		}
-		if err == nil {
-			err = m.createCollection(nextID(), inside, collection{Name: own, MaxTTL: s.Collections[at].MaxTTL})
-		}
-		if err != nil {
-			return nil, fmt.Errorf("cannot create %q: %w", name, err)
-		}
+	if err != nil {
+		return nil, fmt.Errorf("cannot create %q: %w", name, err)
 	}
 	return json.Marshal(m)
 }

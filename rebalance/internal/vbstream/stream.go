@@ -4,10 +4,12 @@ package vbstream
 import (
 	"bufio"
 	"cmp"
+	"errors"
 	"fmt"
 	"io"
 	"iter"
 	"net"
+	"os"
 	"slices"
 	"strconv"
 	"time"
@@ -36,8 +38,14 @@ type EndedError struct {
 
 func (e *EndedError) Error() string { return fmt.Sprintf("the node ended the stream: %v", e.Reason) }
 
+// ErrStalled means that a stream has brought nothing, or only NOOPs, for the reader's timeout.
+var ErrStalled = errors.New("the stream makes no progress")
+
 // Reader reads streams from one connection. It is not safe for concurrent use.
 type Reader struct {
+	// Timeout is how long a stream may take for its next frame: 5 min unless it is changed. An engine may queue a backfill behind others.
+	Timeout time.Duration
+
 	conn net.Conn
 	in   *bufio.Reader
 	body []byte
@@ -51,7 +59,7 @@ type Reader struct {
 
 // NewReader reads from a DCP connection to a producer. The caller closes it.
 func NewReader(conn net.Conn) *Reader {
-	return &Reader{conn: conn, in: bufio.NewReaderSize(conn, readSize)}
+	return &Reader{Timeout: 5 * time.Minute, conn: conn, in: bufio.NewReaderSize(conn, readSize)}
 }
 
 // Stream requests a stream, and yields the successful answer and then the stream's frames, without the STREAM_END. A frame is valid until the
@@ -71,11 +79,15 @@ func (s *Reader) Stream(request mcbp.StreamRequest) iter.Seq2[mcbp.Frame, error]
 		}
 		request.Opaque, s.busy = streamOpaque, true
 		err := s.write(request.Append(frames))
-		for err == nil {
+		for deadline := time.Now().Add(s.Timeout); err == nil; {
 			var f mcbp.Frame
-			if f, err = s.next(); f != nil && err == nil && !yield(f, nil) {
+			if f, err = s.next(deadline); f == nil || err != nil {
+				continue
+			}
+			if !yield(f, nil) {
 				return
 			}
+			deadline = time.Now().Add(s.Timeout) // the caller's time doesn't count
 		}
 		if err != io.EOF { //nolint:errorlint // next returns it as it is
 			yield(nil, err)
@@ -95,9 +107,11 @@ func (s *Reader) write(frames []byte) error {
 }
 
 // next reads one frame, and returns it if it is for the caller. The error is io.EOF once everything has arrived.
-func (s *Reader) next() (mcbp.Frame, error) {
-	f, err := s.read()
+func (s *Reader) next(deadline time.Time) (mcbp.Frame, error) {
+	f, err := s.read(deadline)
 	switch {
+	case errors.Is(err, os.ErrDeadlineExceeded) && !time.Now().Before(deadline):
+		return nil, fmt.Errorf("gave up after %v: %w", s.Timeout, ErrStalled)
 	case err != nil:
 		return nil, err
 	case f.IsResponse() && f.Status() != mcbp.StatusSuccess:
@@ -119,8 +133,11 @@ func (s *Reader) next() (mcbp.Frame, error) {
 }
 
 // read returns the next frame, which is valid until the one after it.
-func (s *Reader) read() (mcbp.Frame, error) {
-	if err := s.conn.SetReadDeadline(time.Now().Add(silence)); err != nil {
+func (s *Reader) read(deadline time.Time) (mcbp.Frame, error) {
+	if silent := time.Now().Add(silence); silent.Before(deadline) {
+		deadline = silent
+	}
+	if err := s.conn.SetReadDeadline(deadline); err != nil {
 		return nil, err
 	}
 	var err error

@@ -5,6 +5,7 @@ import (
 	"net"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -53,6 +54,28 @@ func TestAReaderIsOnlyIdleIfNothingMoreCanArrive(t *testing.T) {
 			assert.Equal(t, c.idle, reader.Idle())
 		})
 	}
+}
+
+func TestAStreamThatOnlyGetsNOOPsEnds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ours, theirs := net.Pipe()
+		go func() { _, _ = io.Copy(io.Discard, theirs) }()
+		var last error
+		go func() {
+			defer ours.Close()
+			for _, err := range NewReader(ours).Stream(mcbp.StreamRequest{}) {
+				last = err
+			}
+		}()
+		noop := (&mcbp.Packet{Magic: mcbp.MagicRequest, Opcode: mcbp.OpDCPNoop}).Append(nil)
+		for range 100 {
+			<-time.After(7 * time.Second)
+			_, _ = theirs.Write(noop) // it fails once the reader has given up
+		}
+		require.NoError(t, theirs.Close())
+		synctest.Wait()
+		require.ErrorContains(t, last, "gave up after 5m0s")
+	})
 }
 
 // noDeadlines is needed because a pipe refuses deadlines once its other end is closed.
