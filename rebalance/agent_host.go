@@ -74,7 +74,7 @@ func (a *Agent) Reconfigure(config AgentConfig) (restart []string, err error) {
 }
 
 // Close stops the replications into the node, and all other work of the agent. The node itself is not changed. Close returns when
-// everything has stopped, or when ctx is done.
+// everything has stopped, or when ctx is done. If the engine's service has been stopped, Close first waits up to 10 s until a manager knows that.
 func (a *Agent) Close(ctx context.Context) error { return a.host.Close(ctx) }
 
 // Addr is the host:port at which managers reach the agent.

@@ -186,6 +186,34 @@ func TestANodeThatWasCutOffReturns(t *testing.T) {
 	}
 }
 
+// systemd stops the manager, the engine and the agent in this order. The next manager can only hear of the shutdown from the agent.
+func TestAMachineThatShutsDownWithTheManagerGetsTwoMinutes(t *testing.T) {
+	t.Parallel()
+	inTime(t, func(t *testing.T) {
+		w := newWorld(t, shape{nodes: 3, replicas: 1, agents: true}, 1, new(counts))
+		m, folder := w.machines["n1"], t.TempDir()
+		w.step("kill-agent n1")
+		agent, err := rebalance.OpenAgent(t.Context(), rebalance.AgentConfig{
+			Node: m.name, Engine: m.addr(), Listener: w.net.Listen(m.agentAddr()), Dial: w.net.Dialer("agent-n1"), Credentials: credentials(), EngineFolder: folder,
+		})
+		require.NoError(t, err)
+		elapse(30 * time.Second)
+		w.automate([]string{"after_s=15", "add_back_after_s=30"})
+
+		w.stopManager()
+		require.NoError(t, os.WriteFile(filepath.Join(folder, "stopping"), nil, 0o600))
+		w.step("stop n1")
+		var closing sync.WaitGroup
+		closing.Go(func() { assert.NoError(t, agent.Close(t.Context())) })
+		elapse(2 * time.Second)
+		w.step("start-manager")
+		closing.Wait()
+		elapse(90 * time.Second)
+		require.Empty(t, w.failedOver())
+		w.await("the failover", time.Second, func() bool { return w.failedOver() != nil })
+	})
+}
+
 func TestANodeWithAnEmptyDiskReturns(t *testing.T) {
 	t.Parallel()
 	inTime(t, func(t *testing.T) {

@@ -34,7 +34,7 @@ type Handler struct {
 	With func(attachment []byte) Handler
 }
 
-// Options configure an [Engine]. All but Meter are required.
+// Options configure an [Engine]. All but Meter and ReportedStopping are required.
 type Options struct {
 	// Node is the name of the agent's node.
 	Node string
@@ -50,6 +50,8 @@ type Options struct {
 	Frozen time.Duration
 	Log    *slog.Logger
 	Meter  *hoststat.Meter
+	// ReportedStopping, if anybody is receiving, gets a value for each answer which says that the engine is shutting down.
+	ReportedStopping chan<- struct{}
 }
 
 // Engine handles all managers' requests to the agent's engine.

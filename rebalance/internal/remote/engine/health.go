@@ -126,8 +126,13 @@ func (e *Engine) healthConnect(ctx context.Context, _ string, _ Question) (any, 
 	}
 	if a.err != nil {
 		trouble := health.Diagnose(a.err)
+		if trouble.Stopping = e.Meter.Stopping(); trouble.Stopping {
+			select {
+			case e.ReportedStopping <- struct{}{}:
+			default:
+			}
+		}
 		if trouble.Problem == cluster.NodeRefused {
-			trouble.Stopping = e.Meter.Stopping()
 			if last := e.Meter.LastError(); last != "" {
 				trouble.Reason += ". Its last error: " + printable.Line(last)
 			}

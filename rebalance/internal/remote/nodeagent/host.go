@@ -76,6 +76,7 @@ type Host struct {
 	dial              engineconn.Dial
 	fleet             *bucketworker.Fleet
 	users             *users
+	reportedStopping  chan struct{}
 	// server handles managers' requests. It is nil while it restarts.
 	server atomic.Pointer[server]
 
@@ -91,7 +92,7 @@ func Open(ctx context.Context, o Options) (*Host, error) {
 		Options: o, system: actors.NewSystem(actors.Options{Logger: o.Log, ActorSystem: o.ActorSystem, NamePrefix: "shearpin-agent/" + o.Node + "/"}),
 		replicationEvents: actors.NewBus[dcp.Event](), supervisorEvents: actors.NewBus[supervisor.Event](),
 		nodes: &nodes{own: o.Node, engine: o.Own, endpoint: o.Endpoint}, connections: new(engineconn.Connections),
-		users: &users{apply: o.SetUsers, turn: make(chan struct{}, 1)},
+		users: &users{apply: o.SetUsers, turn: make(chan struct{}, 1)}, reportedStopping: make(chan struct{}),
 	}
 	h.replicationEvents.Hear(func(e dcp.Event) { actors.Publish(h.system, e) })
 	h.dial = h.connections.Dial(func(node string) (func() kv.Endpoint, bool) {
@@ -218,6 +219,7 @@ func (h *Host) measure(ctx context.Context) error {
 
 // Close shuts the agent down. It returns when that is done or ctx ends.
 func (h *Host) Close(ctx context.Context) error {
+	h.reportStopping(ctx)
 	var errs []error
 	if h.root != nil {
 		if err := h.root.Stop(ctx, actors.Shutdown); err != nil && !errors.Is(err, actors.NoProcess) {
@@ -264,7 +266,7 @@ func (s *serving) Init(c *actors.Context) error {
 	h := s.host
 	s.engine = engine.New(engine.Options{
 		Node: h.Node, Certificate: h.Certificate, Dial: h.dial, Frozen: frozen, Log: h.Log, Meter: hoststat.New(h.EngineFolder),
-		Endpoint: h.Own, At: func(addr string) kv.Endpoint { return h.Endpoint(h.Node, addr) },
+		Endpoint: h.Own, At: func(addr string) kv.Endpoint { return h.Endpoint(h.Node, addr) }, ReportedStopping: h.reportedStopping,
 	})
 	requests := map[string]engine.Handler{
 		wire.DemoteRequest: {Changes: true, Do: h.demote}, wire.TreeRequest: {Do: h.describe}, wire.ProbeRequest: {Do: h.probe},

@@ -1,0 +1,27 @@
+package nodeagent
+
+import (
+	"context"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
+)
+
+// stoppingTimeout leaves time for a standby to take over from a manager on the same machine.
+const stoppingTimeout = 10 * time.Second
+
+// reportStopping waits until a manager knows that the engine was shut down, if it was. Otherwise a reboot would look like a crash, and the node
+// would be failed over early.
+func (h *Host) reportStopping(ctx context.Context) {
+	if is := h.Status(); is.Cluster == "" || !hoststat.New(h.EngineFolder).Stopping() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, stoppingTimeout)
+	defer cancel()
+	for range 2 { // a manager that asks again has received the first answer
+		select {
+		case <-h.reportedStopping:
+		case <-ctx.Done():
+		}
+	}
+}
