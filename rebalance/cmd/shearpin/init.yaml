@@ -36,12 +36,14 @@ peer_tls: {ca: peers/ca.pem, certificate: peers/manager-m1.pem, key: peers/manag
 
 {{end -}}
 {{if .Heals -}}
-# Fails over nodes that stay down if that is safe, and then rebuilds their replicas. shearpin auto-failover changes it at any time.
+# Fails over nodes that stay down if that is safe, rebuilds their replicas, and adds the nodes back when they work again.
+# shearpin auto-failover changes it at any time.
 auto_failover:
   mode: "on" # or watch, or off
-  after: 2m
+  after: 15s
   max_nodes: 1 # until a rebalance is complete
   rebuild_after: 1m
+  add_back_after: 30s
 
 {{end -}}
 # Buckets are created if they are missing. To change one later, use shearpin buckets edit.

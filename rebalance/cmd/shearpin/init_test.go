@@ -34,6 +34,9 @@ func TestInitTurnsAutomaticFailoverOnIfAllNodesHaveAgents(t *testing.T) {
 		file, err := config.Parse("cluster.yaml", text)
 		require.NoError(t, err, "%s", text)
 		assert.Equal(t, mode, file.AutoFailover.Mode, agents)
+		if is := file.AutoFailover.Settings(); mode == "on" {
+			assert.Equal(t, []string{"15s", "30s"}, []string{is.After.Duration().String(), is.AddBackAfter.Duration().String()})
+		}
 	}
 }
 

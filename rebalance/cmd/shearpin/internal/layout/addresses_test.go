@@ -32,7 +32,7 @@ func TestCertificatesHaveAllAddressesOfTheirHost(t *testing.T) {
 	}
 	stored, err := os.ReadFile(filepath.Join(dir, private, description))
 	require.NoError(t, err)
-	fixture, err := os.ReadFile("testdata/addresses/" + description)
+	fixture, err := os.ReadFile("testdata/adds_back/" + description)
 	require.NoError(t, err)
 	assert.JSONEq(t, string(fixture), string(stored))
 

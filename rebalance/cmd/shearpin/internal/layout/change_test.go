@@ -104,7 +104,7 @@ func TestASuccessorGetsNewKeysOnceEvenIfInitIsInterrupted(t *testing.T) {
 func TestAReplacementKeepsTheOperatorsEdits(t *testing.T) {
 	dir, read := threeHosts(t)
 	edited := strings.NewReplacer("prefix: /shearpin", "prefix: /mine # shared",
-		"after: 2m}", "after: 9m} # mine", `  - {name: "n2", `, "  # the big one\n  - {name: \"n2\", weight: 2, ").Replace(read("n0/cluster.yaml"))
+		"after: 30s}", "after: 9m} # mine", `  - {name: "n2", `, "  # the big one\n  - {name: \"n2\", weight: 2, ").Replace(read("n0/cluster.yaml"))
 	require.NoError(t, write(filepath.Join(dir, "n0/cluster.yaml"), []byte(edited), shared))
 	require.NoError(t, replace(t, dir, "n1", Host{Name: "n3", Address: "10.0.0.4"}))
 	for _, want := range []string{
@@ -129,4 +129,27 @@ func TestAnUnfinishedChangeOfFormat3Opens(t *testing.T) {
 	require.NoError(t, err)
 	require.Error(t, c.CheckFinished())
 	assert.Contains(t, c.ChangeScript(dir), "promote_learner 10.0.0.4\nremove_members 'https://10.0.0.2:2380'\n")
+}
+
+func TestANewManagerOnlyAddsNodesBackIfItsClusterDoes(t *testing.T) {
+	for addsBack, want := range map[bool]string{true: "add_back_after: 30s}", false: `{mode: "on", after: 2m}`} {
+		dir, c := t.TempDir(), New(3, "embedded", "orders")
+		require.True(t, c.AddsBack)
+		c.Hosts, c.AddsBack = []Host{{"n0", "10.0.0.1", ""}, {"n1", "10.0.0.2", ""}, {"n2", "10.0.0.3", ""}}, addsBack
+		require.NoError(t, c.Write(dir, false))
+		require.NoError(t, replace(t, dir, "n1", Host{Name: "n3", Address: "10.0.0.4"}))
+		text, err := os.ReadFile(filepath.Join(dir, "n3/cluster.yaml"))
+		require.NoError(t, err)
+		assert.Contains(t, string(text), want)
+		c, err = Recover(dir)
+		require.NoError(t, err)
+		assert.Equal(t, addsBack, c.AddsBack)
+	}
+	for fixture, want := range map[string]bool{"0738cc3": false, "addresses": false, "adds_back": true} {
+		dir := t.TempDir()
+		require.NoError(t, os.CopyFS(filepath.Join(dir, private), os.DirFS("testdata/"+fixture)))
+		c, err := Read(dir)
+		require.NoError(t, err)
+		assert.Equal(t, want, c.AddsBack, fixture)
+	}
 }

@@ -29,6 +29,9 @@ type Cluster struct {
 	SystemPort int `json:"system_port,omitempty"`
 	// Addresses has the other addresses of those hosts that have any, by name. Only certificates use them.
 	Addresses map[string][]string `json:"addresses,omitempty"`
+	// AddsBack means that managers are configured to add nodes back automatically. Folders of earlier releases lack it, so that a new manager
+	// doesn't change how their cluster behaves.
+	AddsBack bool `json:"adds_back,omitempty"`
 
 	// Change is the latest change that took more than adding a node, nil if there was none.
 	Change *Change `json:"change,omitempty"`
@@ -41,7 +44,7 @@ type Cluster struct {
 
 // New returns a cluster without hosts. Its user has the only name to which engines give streams when a bucket is nearly out of memory.
 func New(managers int, daemon, bucket string) *Cluster {
-	return &Cluster{Format: format, Managers: managers, Daemon: daemon, Bucket: bucket, User: "@ns_server", SystemPort: systemPort}
+	return &Cluster{Format: format, Managers: managers, Daemon: daemon, Bucket: bucket, User: "@ns_server", SystemPort: systemPort, AddsBack: true}
 }
 
 // private is the folder with everything that stays on the operator's machine. No host can have its name.

@@ -60,6 +60,7 @@ func (c *Cluster) recoverManagers(file *config.Config, address string) error {
 	if len(file.Buckets) > 0 {
 		c.Bucket = file.Buckets[0].Name
 	}
+	c.AddsBack = file.AutoFailover.AddBackAfter > 0
 	managers := []string{address}
 	if file.Etcd != nil {
 		c.Managers = 3
