@@ -59,10 +59,9 @@ func (s *site) awaitStatus(text string) {
 	})
 }
 
-func (c *tutorial) standby() {
+// managers returns the host of the leader, and what the other managers answer.
+func (c *tutorial) managers() (leader *host, standbys []string) {
 	client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: c.trusted()}, DisableKeepAlives: true}, Timeout: timeout}
-	var leader string
-	var standbys []string
 	for _, h := range c.hosts {
 		url := "https://" + h.address() + ":8092"
 		request, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, url+"/api/v1/status", http.NoBody)
@@ -74,14 +73,19 @@ func (c *tutorial) standby() {
 		require.NoError(c.t, err)
 		require.NoError(c.t, response.Body.Close())
 		if response.StatusCode == http.StatusOK {
-			leader = url
+			leader = h
 		} else {
 			standbys = append(standbys, string(answer))
 		}
 	}
 	require.Len(c.t, standbys, 2)
+	return leader, standbys
+}
+
+func (c *tutorial) standby() {
+	leader, standbys := c.managers()
 	for _, answer := range standbys {
-		assert.Contains(c.t, answer, leader)
+		assert.Contains(c.t, answer, "https://"+leader.address()+":8092")
 	}
 }
 

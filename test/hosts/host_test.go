@@ -157,12 +157,27 @@ func (h *host) cut() {
 	if h.running == nil {
 		return
 	}
-	h.setUp(`for name in "10.0.0.$N" "h$N.test"; do ! ssh -O check "$name" || ssh -O exit "$name"; done`) // or the next login would hang
-	h.setUp(`ip link del "h$N"; echo 1 > "$GROUP/cgroup.kill"; ip netns del "h$N"`)
+	h.unplug()
 	require.Error(h.site.t, h.running.Wait(), "the host was not running")
 	h.running = nil
-	h.setUp(`timeout 60 sh -c 'while grep -q "populated 1" "$GROUP/cgroup.events"; do sleep 0.1; done'`)
 }
+
+// shutDown stops the host's services in order, and turns it off.
+func (h *host) shutDown() {
+	h.run("systemd-run --quiet --on-active=1 --timer-property=AccuracySec=1ms systemctl poweroff") // after ssh has returned
+	h.setUp(awaitOff)
+	require.NoError(h.site.t, h.running.Wait())
+	h.running = nil
+	h.unplug()
+}
+
+func (h *host) unplug() {
+	h.setUp(`for name in "10.0.0.$N" "h$N.test"; do ! ssh -O check "$name" || ssh -O exit "$name"; done`) // or the next login would hang
+	h.setUp(`ip link del "h$N"; echo 1 > "$GROUP/cgroup.kill"; ip netns del "h$N"`)
+	h.setUp(awaitOff)
+}
+
+const awaitOff = `timeout 300 sh -c 'while grep -q "populated 1" "$GROUP/cgroup.events"; do sleep 0.1; done'`
 
 // block returns the block of commands in a page of the manual that contains a text.
 func block(t *testing.T, page, containing string) string {

@@ -37,7 +37,7 @@ func (c *busy) loseAll() {
 		c.spare()
 		c.hosts[1].cut()
 		c.awaitStatus("shearpin init --retire n1 --host NAME=ADDRESS")
-		c.awaitStatus("With n1 down")
+		c.awaitStatus("other nodes have taken over") // the manager is faster than an operator
 	})
 	c.runbook("Replace a manager's machine", "", func() {
 		c.hosts[0].reinstall()
@@ -130,7 +130,7 @@ func TestScriptsSkipAMachineThatIsDown(t *testing.T) {
 	c := newBusy(t, 3, "--host n2=10.0.0.3")
 	c.spare()
 	c.hosts[0].cut()
-	c.awaitStatus("With n0 down")
+	c.awaitStatus("other nodes have taken over")
 	c.run("shearpin failover n0")
 	c.then("a machine joins while replicas are missing", func() {
 		assert.Contains(c.t, c.run("shearpin init --host n3=10.0.0.4 > add.sh; sh add.sh"), "10.0.0.1 is down, and was skipped")

@@ -137,19 +137,24 @@ func TestMonitoringWorksStraightFromInit(t *testing.T) {
 		s.awaitSeries(began, 0, `ALERTS{severity="critical"}`)
 	})
 	// Alerts are slowest if the leader is lost too.
-	s.step("the host of the leader dies", func(s *site) {
-		leader := s.awaitSeries(time.Now(), 1, "shearpin_leader == 1")[0]["instance"]
-		for i, h := range s.hosts {
-			if leader != h.address()+":8092" {
-				continue
-			}
-			h.cut()
-			began, down := time.Now(), firingAlert("ShearpinNodeDown", "critical", fmt.Sprint("n", i))
-			s.awaitSeries(began, 1, down)
-			s.awaitSeries(began, 1, firingAlert("ShearpinFailedOverAutomatically", "warning", "")+" and on () "+down)
-			s.awaitSeries(began, 0, `ALERTS{alertstate="firing",severity="critical"}`)
-			return
-		}
-		require.Fail(s.t, "no host leads", leader)
+	failedOver := firingAlert("ShearpinFailedOverAutomatically", "warning", "")
+	s.step("the host of the leader dies and returns", func(s *site) {
+		h, _ := (&tutorial{site: s}).managers()
+		h.cut()
+		began := time.Now()
+		s.awaitSeries(began, 1, failedOver)
+		h.boot()
+		s.awaitSeries(began, 1, "shearpin_auto_failover_count == 0")
+		s.awaitSeries(began, 0, failedOver+` or ALERTS{severity="critical"}`)
+		s.run("shearpin wait --healthy --managers")
+	})
+	s.step("it dies with slower settings", func(s *site) {
+		s.run("shearpin auto-failover on --after 2m --rebuild-after 1m")
+		h, _ := (&tutorial{site: s}).managers()
+		h.cut()
+		began, down := time.Now(), firingAlert("ShearpinNodeDown", "critical", h.node())
+		s.awaitSeries(began, 1, down)
+		s.awaitSeries(began, 1, failedOver+" and on () "+down)
+		s.awaitSeries(began, 0, `ALERTS{alertstate="firing",severity="critical"}`)
 	})
 }

@@ -73,6 +73,8 @@ func (c *tutorial) cluster() *gocb.Cluster {
 	cluster, err := gocb.Connect(c.seeds, gocb.ClusterOptions{
 		Username: "shop", Password: c.password, SecurityConfig: gocb.SecurityConfig{TLSRootCAs: c.trusted()},
 		TimeoutsConfig: gocb.TimeoutsConfig{KVTimeout: time.Minute, KVDurableTimeout: time.Minute},
+		// After durable writes have timed out, it would refuse all requests to nodes that work.
+		CircuitBreakerConfig: gocb.CircuitBreakerConfig{Disabled: true},
 	})
 	require.NoError(c.t, err)
 	c.t.Cleanup(func() { _ = cluster.Close(nil) })
