@@ -198,7 +198,9 @@ func (s *stage) happen(words []string) {
 	case "conflict":
 		s.Conflicts = map[string][]string{"on": {"a"}}[what]
 	case "loss":
-		s.LastLoss = map[string]time.Time{"a": s.At}
+		s.Losses = map[string][]cluster.PossibleLoss{"a": {{Since: cluster.Unwatched, Found: s.At}}}
+	case "recent-loss":
+		s.Losses = map[string][]cluster.PossibleLoss{"a": {{Since: s.At.Add(-time.Second), Found: s.At}}}
 	case "lost":
 		s.Buckets[0].Map = s.Buckets[0].Map.Clone()
 		s.Buckets[0].Map[0] = vbmap.Chain{}.Aligned(2)

@@ -63,9 +63,9 @@ func (s *Service) frame(ctx context.Context, now time.Time) (*frame, error) {
 	return f, err
 }
 
-// findDamage sets the Conflicts and LastLoss of a frame.
+// findDamage sets the Conflicts and Losses of a frame.
 func (s *Service) findDamage(ctx context.Context, f *frame, view orchestrator.View) error {
-	f.LastLoss = map[string]time.Time{}
+	f.Losses = map[string][]cluster.PossibleLoss{}
 	for _, doc := range f.Buckets {
 		for _, hold := range view.Repairs[doc.Name].Bucket.Held {
 			if kind := janitor.KindOfHold(hold); kind == cluster.HeldConflict || kind == cluster.HeldOrphaned {
@@ -77,7 +77,7 @@ func (s *Service) findDamage(ctx context.Context, f *frame, view orchestrator.Vi
 			return err
 		}
 		for _, loss := range safety.Losses {
-			f.LastLoss[doc.Name] = latest(f.LastLoss[doc.Name], loss.Found)
+			f.Losses[doc.Name] = append(f.Losses[doc.Name], cluster.PossibleLoss{Since: loss.Since, Found: loss.Found})
 		}
 	}
 	return nil

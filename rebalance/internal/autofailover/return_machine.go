@@ -178,13 +178,18 @@ func (f *frame) addedBack() []string {
 
 // returnObstacle returns why a node that is well stays out.
 func (f *frame) returnObstacle(p catalog.PendingReturn) error {
+	// If another node crashes during the rebalance, it may lose changes made since the failover. The copies from before can't have those.
+	addedBack := slices.Contains(f.addedBack(), p.Node)
+	mayHave := func(loss cluster.PossibleLoss) bool {
+		return !loss.Found.Before(p.Since) && (!addedBack || !loss.Since.After(p.Since))
+	}
 	for _, doc := range f.Buckets {
 		switch {
 		case slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return c.Active() == vbmap.Undefined }):
 			return fmt.Errorf("vbuckets of %q are lost", doc.Name)
 		case slices.Contains(f.Conflicts, doc.Name):
 			return fmt.Errorf("vbuckets of %q are in conflict", doc.Name)
-		case !f.LastLoss[doc.Name].Before(p.Since):
+		case slices.ContainsFunc(f.Losses[doc.Name], mayHave):
 			return fmt.Errorf("durable writes to %q may have been lost, and saved changes would not have all that the node has of them", doc.Name)
 		}
 	}

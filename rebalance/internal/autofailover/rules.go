@@ -28,10 +28,10 @@ type frame struct {
 	Unfinished []string
 	// Buckets are left out while all is well.
 	Buckets []store.BucketDoc
-	// Conflicts are the buckets with vbuckets that an operator has to decide on, and LastLoss is when each bucket last may have lost durable
+	// Conflicts are the buckets with vbuckets that an operator has to decide on, and Losses say when each bucket may have lost durable
 	// writes. Both are left out unless a return is pending.
 	Conflicts []string
-	LastLoss  map[string]time.Time
+	Losses    map[string][]cluster.PossibleLoss
 	catalog.Healing
 
 	Maintenance bool
