@@ -117,6 +117,8 @@ type producer struct {
 	engineconn.KV
 	// ready is the client on which collections have been enabled, if any.
 	ready *kv.Client
+	// timedOut means that the last poll did.
+	timedOut bool
 }
 
 // poll returns the seqnos of the node's actives, which were read after the time asked.
@@ -126,9 +128,12 @@ func (p *producer) poll(ctx context.Context) (asked time.Time, seqnos []mcbp.VBS
 		return asked, nil, err
 	}
 	defer func() {
-		if err != nil && ctx.Err() != nil { // the connection may hang for good
+		// The connection may hang for good. But a new one has no backlog, and would hide a slow link before the manager has seen the lag.
+		timedOut := err != nil && ctx.Err() != nil
+		if timedOut && p.timedOut {
 			p.Reset()
 		}
+		p.timedOut = timedOut
 	}()
 	if client != p.ready {
 		// Until a restarted engine admits clients, the manager still needs the positions from before the restart.
