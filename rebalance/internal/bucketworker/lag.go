@@ -117,7 +117,7 @@ type producer struct {
 	engineconn.KV
 	// ready is the client on which collections have been enabled, if any.
 	ready *kv.Client
-	// timedOut means that the last poll did.
+	// timedOut is set if the last poll timed out.
 	timedOut bool
 }
 

@@ -19,7 +19,7 @@ func TestOrdersThatComeCloseTogetherShareAWrite(t *testing.T) {
 		var callers sync.WaitGroup
 		for id, delay := range map[string]time.Duration{"a": 0, "b": linger / 2, "c": 2 * linger} {
 			callers.Go(func() {
-				time.Sleep(delay)
+				<-time.After(delay)
 				_, err := e.ask(t.Context(), sent{Request: wire.Request{ID: id}})
 				assert.ErrorIs(t, err, io.ErrUnexpectedEOF, "the exchange ends without an answer")
 			})

@@ -20,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/internal/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
@@ -359,7 +360,7 @@ func withFeatures(t *testing.T, features []string, test func(t *testing.T, w *wo
 	})
 }
 
-// give sends a command and returns where its answer arrives.
+// give passes a command to the worker's proxy, and returns where its answer arrives.
 func (w *world) give(bucket, node string, c workercmd.Command) <-chan workercmd.Answer {
 	answered := make(chan workercmd.Answer, 1)
 	pid := w.Worker(bucket, node)
@@ -382,7 +383,7 @@ func (w *world) ask(bucket, node string, c workercmd.Command) <-chan workercmd.A
 
 // awaitOrders advances the virtual clock until the pending orders have been sent.
 func awaitOrders() {
-	time.Sleep(linger)
+	actortest.Elapse(linger)
 	synctest.Wait()
 }
 

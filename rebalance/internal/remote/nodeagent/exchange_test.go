@@ -9,11 +9,11 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
@@ -80,7 +80,7 @@ func TestAnswersShareAWriteUnlessTheyAreUrgent(t *testing.T) {
 		e.order("a", activate(3, 1))
 		e.order("b", activate(3, 2))
 		assert.Empty(t, e.written())
-		time.Sleep(linger)
+		actortest.Elapse(linger)
 		assert.Equal(t, []string{"state_set state_set a b"}, e.written(), "a slow order holds the others up only briefly")
 
 		e.order("takeover", workercmd.Takeover{VB: 1})
