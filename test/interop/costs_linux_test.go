@@ -40,7 +40,8 @@ var (
 // figures are medians; -benchtime 3x makes three rounds. "own" is the CPU time of managers and agents. With -costs.before, each figure is also reported
 // for that program (before-…), and as a ratio to it (x-…).
 //
-// With GODEBUG=http2debug=1, the manager logs its requests to agents, and the row empty counts them. That distorts the other figures.
+// With GODEBUG=http2debug=2, the manager logs its writes to agents, and the row empty counts them: a batch of commands is one request.
+// That distorts the other figures.
 func BenchmarkCosts(b *testing.B) {
 	for _, row := range []struct {
 		name string
@@ -211,7 +212,7 @@ func (t *turn) emptyMoves() map[string]float64 {
 
 // agentRequests counts the requests that the manager has logged so far.
 func (t *turn) agentRequests() int {
-	return strings.Count(t.read("manager.log"), `encoding header ":path"`)
+	return strings.Count(t.read("manager.log"), "wrote DATA")
 }
 
 // engineRequests counts the requests for the bucket that real engines have answered so far. Embedded nodes don't count them.
@@ -287,7 +288,7 @@ func (t *turn) movesUnderLoad() map[string]float64 {
 // rebuild are each set to begin after a second.
 func (t *turn) failover(buckets int) map[string]float64 {
 	ctx, names := t.t.Context(), []string{"orders"}
-	t.startCluster(*costsVBuckets, `auto_failover: {mode: "on", after: 2m}`, "")
+	t.startCluster(*costsVBuckets, "auto_failover:", "#")
 	for i := 1; i < buckets; i++ {
 		names = append(names, fmt.Sprint("more-", i))
 		t.must("buckets", "create", names[i], "--vbuckets", strconv.Itoa(*costsVBuckets))
