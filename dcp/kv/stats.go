@@ -52,13 +52,14 @@ func (c *Client) stats(ctx context.Context, p *mcbp.Packet, fn func(key, value s
 // eachStat calls fn for each of several whole frames.
 func eachStat(frames []byte, fn func(key, value string) error) error {
 	text := string(frames)
-	for start, end := 0, 0; start < len(frames); start = end {
-		end = start + mcbp.HeaderLen + int(mcbp.Frame(frames[start:]).BodyLen())
+	for start := 0; start < len(frames); {
+		end := start + mcbp.HeaderLen + int(mcbp.Frame(frames[start:]).BodyLen())
 		f := mcbp.Frame(frames[start:end])
 		value := end - len(f.Value())
 		if err := fn(text[value-f.KeyLen():value], text[value:end]); err != nil {
 			return err
 		}
+		start = end
 	}
 	return nil
 }

@@ -63,7 +63,7 @@ func startTapped(t *testing.T) *tappedRig {
 	g.rig = start(t, func(t testing.TB) (near, far net.Conn) {
 		a, b := net.Pipe()
 		ours := &tappedSocket{Conn: a}
-		g.ours, g.producer = append(g.ours, ours), &tappedSocket{Conn: b} // the producer is dialed last
+		g.ours, g.producer = append(g.ours, ours), &tappedSocket{Conn: b} // the producer is dialled last
 		return handshake(t, relay.UnderTLS(ours), g.producer)
 	}, relay.Config{})
 	load := bytes.Repeat(mutation(1, 1, 1000), 1000)

@@ -137,8 +137,8 @@ func (s *source) missingKeys() error {
 		}
 	}
 	count := len(missing)
-	if count == 0 || s.damage != nil { // they may be in the damaged files
-		return nil
+	if count == 0 || s.damage != nil {
+		return nil //nolint:nilerr // the keys may be in the damaged files, which skipped reports
 	}
 	if slices.Sort(missing); count > maxNamed {
 		missing = append(missing[:maxNamed], "...")

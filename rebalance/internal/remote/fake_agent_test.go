@@ -382,10 +382,7 @@ func (w *world) ask(bucket, node string, c workercmd.Command) <-chan workercmd.A
 }
 
 // awaitOrders advances the virtual clock until the pending orders have been sent.
-func awaitOrders() {
-	actortest.Elapse(linger)
-	synctest.Wait()
-}
+func awaitOrders() { actortest.Elapse(linger) }
 
 // crashes returns the reasons of the crashes that were announced since the last time.
 func (w *world) crashes() (reasons []string) {

@@ -13,7 +13,7 @@ const stoppingTimeout = 10 * time.Second
 // reportStopping waits until a manager knows that the engine was shut down, if it was. Otherwise a reboot would look like a crash, and the node
 // would be failed over early.
 func (h *Host) reportStopping(ctx context.Context) {
-	if is := h.Status(); is.Cluster == "" || !hoststat.New(h.EngineFolder).Stopping() {
+	if !hoststat.New(h.EngineFolder).Stopping() || h.Status().Cluster == "" { //nolint:contextcheck // Status has its own timeout
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, stoppingTimeout)
