@@ -455,7 +455,13 @@ func TestBackupsSurviveWhatHappensToTheCluster(t *testing.T) {
 	assert.Zero(t, s.create().RolledBack)
 	s.nodes[3].kill()
 	s.manager.start()
-	s.must("failover", "n3", "--allow-unsafe")
+	s.eventually("the new manager has heard from the nodes", func() error {
+		_, err := s.command("failover", "n3", "--allow-unsafe")
+		if err != nil {
+			require.ErrorContains(t, err, "has answered yet")
+		}
+		return err
+	})
 	assert.Equal(t, backupVBuckets/4, s.create().RolledBack)
 	left := s.contents("orders")
 	require.True(t, slices.ContainsFunc(unreplicated, func(p place) bool { return left[p] == content{} }), "writes were lost")
