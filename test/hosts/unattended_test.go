@@ -36,7 +36,7 @@ func TestAClusterHealsWithoutAnOperator(t *testing.T) {
 	const interval = 3 * time.Minute
 	c := newBusy(t, 3, "--host n2=10.0.0.3")
 	random := rand.New(rand.NewPCG(*unattendedSeed, 0))
-	outlast := func() { time.Sleep(time.Duration(45+random.IntN(30)) * time.Second) } // long enough for a failover
+	outlast := func() { time.Sleep(time.Duration(45+random.IntN(30)) * time.Second) } //nolint:forbidigo // the length of a fault, enough for a failover
 	faults := []struct {
 		name   string
 		strike func(*host)
@@ -129,7 +129,7 @@ func TestOneHostReboots(t *testing.T) {
 		c.then(name, func() {
 			stopPlain, stopDurable := c.probe(gocb.DurabilityLevelNone), c.probe(gocb.DurabilityLevelMajority)
 			turnOff(h)
-			time.Sleep(*rebootOff)
+			time.Sleep(*rebootOff) //nolint:forbidigo // the length of the outage
 			h.boot()
 			c.awaitAllBack()
 			c.t.Logf("plain writes: %s; durable writes: %s\n%s", stopPlain(), stopDurable(), c.run("shearpin reports"))
@@ -177,7 +177,9 @@ func (c *busy) probe(level gocb.DurabilityLevel) (stop func() string) {
 		}
 	}
 	writers.Go(func() {
-		for pace := time.Tick(200 * time.Millisecond); ctx.Err() == nil; <-pace {
+		pace := time.NewTicker(200 * time.Millisecond)
+		defer pace.Stop()
+		for ; ctx.Err() == nil; <-pace.C {
 			all++
 			key := fmt.Sprint("probe", level, all)
 			writers.Go(func() { write(key) })

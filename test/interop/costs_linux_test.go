@@ -268,7 +268,9 @@ func (t *turn) movesUnderLoad() map[string]float64 {
 	defer requests.Wait()
 	defer stop()
 	requests.Go(func() {
-		for ticks := time.Tick(5 * time.Millisecond); ctx.Err() == nil; <-ticks {
+		ticks := time.NewTicker(5 * time.Millisecond)
+		defer ticks.Stop()
+		for ; ctx.Err() == nil; <-ticks.C {
 			begin("read", func(key string) error { _, err := bucket.DefaultCollection().Get(key, nil); return err })
 			begin("write", func(key string) error { _, err := bucket.DefaultCollection().Upsert(key, key, nil); return err })
 		}
@@ -324,8 +326,10 @@ func (t *turn) failover(buckets int) map[string]float64 {
 		serving.Wait()
 	})
 	phase("rebuilt", func() {
+		ticks := time.NewTicker(200 * time.Millisecond)
+		defer ticks.Stop()
 		for _, name := range names {
-			for ticks := time.Tick(200 * time.Millisecond); ; <-ticks {
+			for ; ; <-ticks.C {
 				m, err := t.api.Map(ctx, name)
 				require.NoError(t.t, err)
 				if !slices.ContainsFunc(m, func(c vbmap.Chain) bool { return slices.Contains(c, "") || c.Contains(probe.victim.name) }) {
