@@ -69,12 +69,12 @@ func initHosts(s *site, nodes, managers int, edits ...string) *hosts {
 	for i := range nodes {
 		name := fmt.Sprint("n", i)
 		dir := h.path("cluster/" + name)
-		localize := func(file string, pairs ...string) string {
+		localise := func(file string, pairs ...string) string {
 			h.edit(dir+"/"+file, slices.Concat(pairs, ports, []string{"0.0.0.0", hostAddress(i)})...)
 			return dir + "/" + file
 		}
 		h.local = append(h.local, freeAddress(t))
-		file := localize("agent.yaml", "/var/lib/shearpin-agent/", "", "/var/lib/shearpin-engine", "engine\n  local: "+h.local[i])
+		file := localise("agent.yaml", "/var/lib/shearpin-agent/", "", "/var/lib/shearpin-engine", "engine\n  local: "+h.local[i])
 		h.run("agent", "--check", "--config", file)
 		engine := h.process(&process{name: name, command: []string{h.path("shearpin"), "engine", "--config", file}, ready: dir + "/engine/passwords.json"})
 		h.engines, h.agents = append(h.engines, engine), append(h.agents, h.shearpin("agent-"+name, "agent", "--config", file))
@@ -85,13 +85,13 @@ func initHosts(s *site, nodes, managers int, edits ...string) *hosts {
 		if i > 0 {
 			manager, socket = "standby-"+name, name+".sock"
 		}
-		file = localize("cluster.yaml", append(edits, "/var/lib/shearpin/", "", "/run/shearpin/shearpin.sock", h.path(socket))...)
+		file = localise("cluster.yaml", append(edits, "/var/lib/shearpin/", "", "/run/shearpin/shearpin.sock", h.path(socket))...)
 		h.managers = append(h.managers, h.shearpin(manager, "serve", "--config", file))
 		if managers == 1 {
 			h.run("serve", "--check", "--config", file)
 			continue
 		}
-		command := []string{*etcd, "--config-file", localize("etcd.yaml", "/var/lib/shearpin-etcd", "etcd")}
+		command := []string{*etcd, "--config-file", localise("etcd.yaml", "/var/lib/shearpin-etcd", "etcd")}
 		h.etcd = append(h.etcd, h.process(&process{name: "etcd-" + name, command: command, dir: dir, ready: dir + "/etcd/member/snap/db"}))
 	}
 	h.nodes, h.manager = slices.Concat(h.etcd, h.agents, h.engines), h.managers[0]
