@@ -60,6 +60,10 @@ func (s *session) step(t *testing.T, d *datadriven.TestData) string {
 	case "end":
 		seen = s.end(d.CmdArgs[0].Key, d.CmdArgs[1].Key)
 	case "http":
+		const counted = ".buckets[].documents number"
+		if strings.Contains(d.Expected, counted) { // the status has it once the nodes have reported their counts
+			require.Eventually(t, func() bool { return s.http(d.CmdArgs[0].Key, "GET /api/v1/status")[counted] }, within, 50*time.Millisecond)
+		}
 		seen = s.http(d.CmdArgs[0].Key, d.Input)
 	case "await":
 		var done, running int
