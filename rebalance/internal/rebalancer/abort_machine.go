@@ -2,6 +2,7 @@ package rebalancer
 
 import (
 	"errors"
+	"slices"
 
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -12,9 +13,10 @@ import (
 // abortMachine decides whether trouble aborts a rebalance, and with which cause. A rebalance that is being stopped is left to finish: it has
 // a time limit anyway.
 type abortMachine struct {
-	// bucket is the one that is being prepared, moved or finished. moves is nil unless its vbuckets are being moved.
-	bucket string
-	moves  *move.Mover
+	// bucket is the one that is being prepared, moved or finished. moves is nil unless its vbuckets are being moved among servers.
+	bucket  string
+	moves   *move.Mover
+	servers []string
 	// stopping means that somebody has asked the rebalance to stop.
 	stopping bool
 	// blaming means that the rebalance has failed, and is finding out which node is to blame.
@@ -69,9 +71,10 @@ func (m *abortMachine) prepared(err error) verdict {
 	return verdict{}
 }
 
-// crashed takes the crash of any bucket's replication. Outside the moves a crash does no harm, because the connection is restarted.
+// crashed takes the crash of any bucket's replication. Outside the moves a crash does no harm, because the connection is restarted. Nor
+// does one on a node that was failed over: its agent reports that when it is back.
 func (m *abortMachine) crashed(e dcp.ReplicationCrashed) verdict {
-	if m.moves == nil || m.stopping || e.Bucket != m.bucket {
+	if m.moves == nil || m.stopping || e.Bucket != m.bucket || !slices.Contains(m.servers, e.Consumer) {
 		return verdict{}
 	}
 	return verdict{abortMoves, crashCause(m.moves, e)}

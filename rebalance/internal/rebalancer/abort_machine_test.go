@@ -16,9 +16,9 @@ import (
 func TestWhatAbortsARebalance(t *testing.T) {
 	moves := move.NewMover(nil, schedule.Limits{})
 	states := []abortMachine{{}, {moves: moves}, {moves: moves, stopping: true}, {blaming: true}}
-	crash := func(bucket string) func(*abortMachine) verdict {
+	crash := func(bucket, consumer string) func(*abortMachine) verdict {
 		return func(m *abortMachine) verdict {
-			return m.crashed(dcp.ReplicationCrashed{Link: dcp.Replication{Bucket: bucket}, Reason: io.EOF})
+			return m.crashed(dcp.ReplicationCrashed{Link: dcp.Replication{Bucket: bucket, Consumer: consumer}, Reason: io.EOF})
 		}
 	}
 	for name, test := range map[string]struct {
@@ -26,8 +26,9 @@ func TestWhatAbortsARebalance(t *testing.T) {
 		// want is for a rebalance that prepares, moves, stops, and looks for the node to blame.
 		want [4]action
 	}{
-		"a crash":                   {crash("orders"), [4]action{carryOn, abortMoves, carryOn, carryOn}},
-		"a crash in another bucket": {crash("invoices"), [4]action{}},
+		"a crash":                   {crash("orders", "n1"), [4]action{carryOn, abortMoves, carryOn, carryOn}},
+		"a crash in another bucket": {crash("invoices", "n1"), [4]action{}},
+		"a crash on another node":   {crash("orders", "n2"), [4]action{}},
 		"a restart":                 {func(m *abortMachine) verdict { return m.nodeRestarted("n1") }, [4]action{carryOn, abortMoves, abortMoves, reportNow}},
 		"a node that may return":    {func(m *abortMachine) verdict { return m.nodeFailed(nodes.MayReturn, io.EOF, false) }, [4]action{awaitNode, awaitNode}},
 		"a node that is overdue":    {func(m *abortMachine) verdict { return m.nodeFailed(nodes.MayReturn, io.EOF, true) }, [4]action{abortWork, abortMoves}},
@@ -36,6 +37,7 @@ func TestWhatAbortsARebalance(t *testing.T) {
 		var got [4]action
 		for i, m := range states {
 			m.nextBucket("orders")
+			m.servers = []string{"n0", "n1"}
 			got[i] = test.event(&m).action
 		}
 		assert.Equal(t, test.want, got, name)

@@ -20,7 +20,7 @@ type moveOnly struct {
 // MoveOnly returns a process that moves the vbuckets of a bucket to its target, and does nothing before or afterwards. It calls
 // ended with what a rebalance would be told at the end of the moves.
 func MoveOnly(parts *Parts, doc store.BucketDoc, token workercmd.Token, ended func(leftovers []string, err error)) (actors.Process, error) {
-	work := &bucketWork{Parts: parts, name: doc.Name, run: "r1", token: token}
+	work := &bucketWork{Parts: parts, name: doc.Name, run: "r1", token: token, servers: doc.Servers}
 	return &moveOnly{Parts: parts, work: work, ended: ended}, work.plan(doc)
 }
 
@@ -40,7 +40,7 @@ func (b *moveOnly) HandleInfo(c *actors.Context, msg any) error {
 	case moveBegin:
 		b.mover.begin(c, false)
 	case replicationNews:
-		b.mover.hear(c, &abortMachine{bucket: b.work.name, moves: b.mover.machine}, m.event)
+		b.mover.hear(c, &abortMachine{bucket: b.work.name, moves: b.mover.machine, servers: b.work.servers}, m.event)
 	default:
 		b.mover.take(c, msg)
 	}

@@ -322,7 +322,7 @@ func (r *rebalancer) prepared(c *actors.Context, m bucketPrepared) error {
 	r.machine.PlannedMoves(m.work.plans, c.Clock().Now())
 	r.countItems(c, m.work.name, m.work.servers, m.work.plans)
 	r.mover, r.inMoves = newMover(r.Parts, &r.account, m.work.name, m.work.token, m.work.plans), true
-	r.abort.moves = r.mover.machine
+	r.abort.moves, r.abort.servers = r.mover.machine, m.work.servers
 	// Subscribed before the first move starts, so that no crash is missed.
 	r.unsubscribe = r.ReplicationEvents.Forward(c.Self(), func(e dcp.Event) any { return replicationNews{e} })
 	r.Fleet.Expect(m.work.name, nil) // until the janitor has looked at the new map

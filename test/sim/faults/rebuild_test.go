@@ -109,3 +109,34 @@ func TestABlockedVBucketDoesNotHoldUpTheRebuild(t *testing.T) {
 		})
 	}
 }
+
+// A machine that reboots is often back while its replicas are being rebuilt. Its agent then reports the end of replications that no longer matter.
+func TestTheRebuildIgnoresTheNodeThatWasFailedOver(t *testing.T) {
+	t.Parallel()
+	for name, story := range map[string]struct{ fault, end []string }{
+		"reboot":    {[]string{"kill-agent n3", "kill n3"}, []string{"start n3", "start-agent n3"}},
+		"crash":     {[]string{"kill n3"}, []string{"start n3", "kill-agent n3", "start-agent n3"}},
+		"partition": {[]string{"cut n3"}, []string{"join n3"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			inTime(t, func(t *testing.T) {
+				w := newWorld(t, shape{nodes: 4, replicas: 1, agents: true}, 1, new(counts))
+				defer w.startWriters()()
+				w.tell("wait 11s", "auto after_s=1 rebuild_after_s=1")
+				w.tell(story.fault...)
+				w.await("the rebuild", 10*time.Millisecond, func() bool { return w.manager.CurrentRun() != nil })
+				rebuild := w.manager.CurrentRun()
+				require.NoError(t, rebuild.Pause(t.Context()))
+				w.tell("wait 30s")
+				w.tell(story.end...)
+				w.tell("wait 20s")
+				assert.NoError(t, rebuild.Resume(t.Context()))
+				_, err := rebuild.Wait(t.Context())
+				require.NoError(t, err)
+				assert.Empty(t, w.withoutReplica())
+				w.check()
+			})
+		})
+	}
+}
