@@ -12,7 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// adviceForNodesDown returns what to do about nodes that are down but still named in maps. A node that may have the only copy of
+// adviceForNodesDown returns what to do about nodes that are down, and that buckets depend on. A node that may have the only copy of
 // something has to be started: a failover would give that up. unpolled are the nodes that are up, but don't answer in time.
 func adviceForNodesDown(
 	docs []store.BucketDoc, members []cluster.Member, statuses []cluster.NodeStatus, unpolled []string,
@@ -23,12 +23,13 @@ func adviceForNodesDown(
 		switch i := slices.IndexFunc(statuses, func(n cluster.NodeStatus) bool { return n.Node == m.Name }); {
 		case i < 0:
 		case statuses[i].Gone():
-			down = append(down, m.Name)
+			if slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return catalog.Needs(doc, m.Name) }) {
+				down = append(down, m.Name)
+			}
 		case m.Membership == cluster.FailedOver && statuses[i].State == cluster.NodeUp && !badDisk(statuses[i]):
 			back = append(back, m.Name)
 		}
 	}
-	down = catalog.InChains(docs, down)
 	if len(down) == 0 {
 		return nil, nil, nil
 	}
