@@ -91,12 +91,7 @@ func (r *records) saveReport(ctx context.Context, report cluster.Report) error {
 	}
 	err := put(report)
 	if errors.Is(err, store.ErrTooLarge) {
-		report.Buckets = slices.Clone(report.Buckets)
-		for i := range report.Buckets {
-			b := &report.Buckets[i]
-			b.VBuckets, b.Omitted = nil, b.Omitted+len(b.VBuckets)
-		}
-		err = put(report)
+		err = put(withoutMoves(report))
 	}
 	if err != nil {
 		return err
@@ -111,6 +106,16 @@ func (r *records) saveReport(ctx context.Context, report cluster.Report) error {
 		}
 	}
 	return nil
+}
+
+// withoutMoves returns a report that only counts its moves.
+func withoutMoves(report cluster.Report) cluster.Report {
+	report.Buckets = slices.Clone(report.Buckets)
+	for i := range report.Buckets {
+		b := &report.Buckets[i]
+		b.VBuckets, b.Omitted = nil, b.Omitted+len(b.VBuckets)
+	}
+	return report
 }
 
 // put writes a value no matter what was there.
@@ -173,9 +178,9 @@ func (r *records) Begin(ctx context.Context, request rebalancer.Order, report cl
 	return r.saveRunning(ctx, report, next)
 }
 
-// Update updates the report in that record. If it is gone, the rebalance has ended.
+// Update updates the report in that record. If it is gone, the rebalance has ended. The record is written for each bucket, so it must stay small.
 func (r *records) Update(ctx context.Context, report cluster.Report) error {
-	return r.editRunning(ctx, report.ID, func(record *runningRecord) { record.Report = report })
+	return r.editRunning(ctx, report.ID, func(record *runningRecord) { record.Report = withoutMoves(report) })
 }
 
 // order records a command to the rebalance, so that the next manager follows it too.

@@ -106,3 +106,14 @@ func TestAReportThatIsTooLargeIsKeptWithoutItsMoves(t *testing.T) {
 	assert.Equal(t, 21, kept[0].Buckets[0].Omitted)
 	assert.Len(t, report.Buckets[0].VBuckets, 20, "the caller's is as before")
 }
+
+// The record is rewritten for each bucket. If it grew with the moves, it would outgrow etcd's limit, and stop following the rebalance.
+func TestTheRecordOfARunningRebalanceListsNoMoves(t *testing.T) {
+	r := recordsIn(t)
+	r.Store = smallStore{r.Store}
+	require.NoError(t, r.saveRunning(t.Context(), cluster.Report{ID: "r1"}, nil))
+	require.NoError(t, r.Update(t.Context(), cluster.Report{ID: "r1", Buckets: []cluster.BucketReport{{Name: "b", VBuckets: make([]cluster.VBucketReport, 20)}}}))
+	record, _, err := r.running(t.Context())
+	require.NoError(t, err)
+	assert.Equal(t, 20, record.Report.Buckets[0].Omitted)
+}
