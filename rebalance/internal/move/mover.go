@@ -35,7 +35,9 @@ type Mover struct {
 	bytes     byteLimit
 	backfills map[uint16]bool
 	checking  bool
+	// mostSmall is how many backfills may run if sizes shows that the vbuckets are nearly empty.
 	sizes     sizeSample
+	mostSmall int
 }
 
 // NewMover takes one plan per vbucket.
@@ -49,6 +51,10 @@ func NewMover(plans []Plan, limits schedule.Limits) *Mover {
 	}
 	m.schedule, m.limits = schedule.New(moves, limits), limits
 	m.mostAfterBackfill = max(8, 2*len(nodes))
+	m.mostSmall = smallBackfills
+	if slices.ContainsFunc(plans, Plan.MovesActive) {
+		m.mostSmall = smallBesideTakeovers
+	}
 	return m
 }
 
@@ -175,12 +181,12 @@ func (m *Mover) choose() (starts []schedule.Move) {
 // chooseSmall returns the moves that start beyond the default limit on backfills, because the vbuckets are nearly empty. A limit that the user
 // has set always holds.
 func (m *Mover) chooseSmall() []schedule.Move {
-	room := smallBackfills - len(m.backfills)
+	room := m.mostSmall - len(m.backfills)
 	if !m.sizes.small || m.limits.BackfillsPerNode > 0 || room <= 0 {
 		return nil
 	}
 	wider := m.limits
-	wider.BackfillsPerNode = smallBackfills
+	wider.BackfillsPerNode = m.mostSmall
 	m.schedule.SetLimits(wider)
 	defer m.schedule.SetLimits(m.limits)
 	starts := m.schedule.NextFew(room)

@@ -7,6 +7,8 @@ const (
 	smallVBucket = 256 << 10
 	// smallBackfills is how many backfills of such vbuckets may run at a time.
 	smallBackfills = 32
+	// smallBesideTakeovers replaces that limit if actives move. Clients wait for each takeover, and with more moves around it they wait longer.
+	smallBesideTakeovers = 8
 	// sampleSize is the number of backfills over which the mean is taken.
 	sampleSize = 32
 )
