@@ -30,7 +30,8 @@ type partitioned struct {
 // The managers and etcd are on the first three hosts.
 const managerHosts = 3
 
-func TestPartitions(t *testing.T) {
+// newPartitioned returns a cluster without buckets and without automatic failover.
+func newPartitioned(t *testing.T) *partitioned {
 	s := newSite(t, 5)
 	for _, h := range s.hosts {
 		h.install()
@@ -43,13 +44,18 @@ func TestPartitions(t *testing.T) {
 	}
 	p.hosts[0].shearpin("auto-failover off")
 	p.hosts[0].shearpin("buckets delete orders --yes")
-	for _, h := range s.hosts[:4] { // so that the node without an active is on a host without etcd
+	return p
+}
+
+func TestPartitions(t *testing.T) {
+	p := newPartitioned(t)
+	for _, h := range p.hosts[:4] { // so that the node without an active is on a host without etcd
 		p.hosts[0].shearpin("nodes edit --weight 2 " + h.node())
 	}
 	p.hosts[0].shearpin("buckets create orders --vbuckets 4 --replicas 2")
-	s.step("an active and its replica are cut off together", func(*site) { p.cutOffTogether() })
-	s.step("the replica was unheard before", func(*site) { p.unheardReplica() })
-	s.step("a link is too slow in a paused rebalance", func(*site) { p.slowLink() })
+	p.step("an active and its replica are cut off together", func(*site) { p.cutOffTogether() })
+	p.step("the replica was unheard before", func(*site) { p.unheardReplica() })
+	p.step("a link is too slow in a paused rebalance", func(*site) { p.slowLink() })
 }
 
 // The two are a majority and acknowledge durable writes, so their failover must be refused.

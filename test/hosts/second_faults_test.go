@@ -1,0 +1,167 @@
+package hosts
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+)
+
+// replications matches the packets of all replications into a host.
+const replications = "iifname eth0 tcp sport 11206"
+
+// Each step gets a new bucket with a durable write in every vbucket, and ends its faults.
+func TestTwoFaultsAtOnce(t *testing.T) {
+	p := newPartitioned(t)
+	operator := p.hosts[0]
+	for _, step := range []struct {
+		name, bucket string
+		run          func()
+	}{
+		{"a joining node is cut off and others restart", "--vbuckets 16", p.joiningNodeIsLost},
+		{"a spare and a node with data are cut off", "--vbuckets 16", p.spareIsLost},
+		{"a host stays off after a power failure", "--vbuckets 16", p.powerFailure},
+		{"an active is lost while replication into the third copy hangs", "--vbuckets 16 --replicas 2", p.thirdCopyHangs},
+		{"one node is killed as another is cut off", "--vbuckets 2", p.killedAndCutOff},
+	} {
+		p.step(step.name, func(*site) {
+			operator.shearpin("buckets create orders " + step.bucket)
+			p.awaitHealthy()
+			chains := p.chains(operator)
+			for vb, chain := range chains {
+				require.NoError(p.t, p.setDurably(p.connect(p.hostOf(chain.Active())), uint16(vb), "before0", timeout))
+			}
+			step.run()
+			operator.shearpin("wait --up --managers")
+			operator.shearpin("auto-failover off")
+			operator.shearpin("rebalance")
+			p.awaitHealthy()
+			for vb := range chains {
+				p.requireKeys(uint16(vb), "before", 1)
+			}
+			operator.shearpin("buckets delete orders --yes")
+		})
+	}
+}
+
+// Only the target of the rebalance names the joining node, but it may have taken over vbuckets of the restarted ones.
+func (p *partitioned) joiningNodeIsLost() {
+	operator, joining := p.hosts[0], p.hosts[4]
+	operator.shearpin("rebalance --keep n0,n1,n2,n3")
+	joining.drop(replications)
+	operator.shearpin("rebalance --detach")
+	p.eventually(func(c *assert.CollectT) { // until a move has begun
+		client, err := kv.Connect(p.t.Context(), kv.Endpoint{Addr: joining.address() + ":11206", Credentials: p.login, TLS: p.tls}, "orders")
+		require.NoError(c, err)
+		defer client.Close()
+		copies, err := client.VBucketStates(p.t.Context())
+		require.NoError(c, err)
+		assert.NotEmpty(c, copies)
+	})
+	p.split(joining)
+	p.awaitDown(operator, joining)
+	require.NotContains(p.t, p.chains(operator).Nodes(), "n4")
+	for _, h := range p.hosts[2:4] { // three of the four give up an active
+		h.run("systemctl restart shearpin-engine")
+	}
+	p.awaitStatus("shearpin failover n4")
+	p.eventually(func(c *assert.CollectT) {
+		assert.Regexp(c, `(?m)^n2\b.*\bup\b.*\nn3\b.*\bup\b`, operator.shearpin("nodes"))
+	})
+	assert.Positive(p.t, p.unreadable())
+	operator.shearpin("failover n4")
+	p.awaitHealthy()
+	assert.Zero(p.t, p.unreadable())
+	p.mendAndAddBack(joining)
+}
+
+func (p *partitioned) spareIsLost() {
+	operator, spare, lost := p.hosts[0], p.hosts[4], p.hosts[3]
+	operator.shearpin("rebalance --keep n0,n1,n2,n3")
+	operator.shearpin("auto-failover on --after 2s --add-back-after never")
+	p.split(spare)
+	p.awaitDown(operator, spare)
+	p.split(lost)
+	p.awaitStatus("all vbuckets have their replicas again")
+	p.mendAndAddBack(lost)
+}
+
+// The janitor can't trust a crashed active while its replica is away, so clients lose more than the actives of the missing host.
+func (p *partitioned) powerFailure() {
+	for _, h := range p.hosts {
+		h.cut()
+	}
+	for _, h := range p.hosts[:4] {
+		h.boot()
+	}
+	p.awaitDown(p.hosts[0], p.hosts[4])
+	p.eventually(func(c *assert.CollectT) {
+		said, _ := p.try("shearpin status") // the cluster is not healthy
+		if assert.Contains(c, said, "With n4 down") {
+			unreadable := p.unreadable()
+			assert.Less(c, unreadable, 16, "the others must serve what they can")
+			assert.Contains(c, said, fmt.Sprintf("clients cannot use %d vbuckets", unreadable))
+		}
+	})
+	p.hosts[4].boot()
+}
+
+func (p *partitioned) thirdCopyHangs() {
+	operator, lost := p.hosts[0], p.hosts[3]
+	p.hosts[4].drop(replications)
+	p.awaitStatus("not in sync")
+	p.split(lost)
+	p.awaitDown(operator, lost)
+	operator.shearpin("failover n3")
+	assert.Zero(p.t, p.unreadable())
+	p.mendAndAddBack(lost)
+}
+
+// The killed engine is noticed at once, and the other node only after limits.frozen. Either could be failed over alone.
+func (p *partitioned) killedAndCutOff() {
+	operator := p.hosts[0]
+	chains := p.chains(operator)
+	require.False(p.t, slices.ContainsFunc(chains[0], chains[1].Contains), "%v", chains)
+	killed, cutOff := p.hostOf(chains[0].Active()), p.hostOf(chains[1].Active())
+	killed.run(`mkdir /run/systemd/system/shearpin-engine.service.d
+		printf '[Service]\nRestart=no\n' > /run/systemd/system/shearpin-engine.service.d/restart.conf; systemctl daemon-reload`)
+	operator.shearpin("auto-failover on --after 2s")
+	cutOff.drop("tcp dport { 11206, 11207, 11220 }") // the host may have the leader, which has to stay
+	killed.run("systemctl kill --signal KILL shearpin-engine")
+	p.awaitStatus("was refused")
+	assert.Equal(p.t, chains, p.chains(operator))
+	operator.shearpin("auto-failover off")
+	p.mend()
+	killed.run("systemctl start shearpin-engine")
+}
+
+func (p *partitioned) mendAndAddBack(h *host) {
+	p.mend()
+	p.awaitStatus("shearpin add-back " + h.node())
+	p.hosts[0].shearpin("add-back " + h.node())
+}
+
+// unreadable counts the vbuckets whose actives don't answer a read.
+func (p *partitioned) unreadable() (count int) {
+	clients := map[string]*kv.Client{}
+	for vb, chain := range p.chains(p.hosts[0]) {
+		h := p.hostOf(chain.Active())
+		if h.running == nil {
+			count++
+			continue
+		}
+		if clients[h.node()] == nil {
+			clients[h.node()] = p.connect(h)
+		}
+		if _, err := clients[h.node()].Get(p.t.Context(), uint16(vb), "missing"); !errors.Is(err, mcbp.StatusKeyNotFound) {
+			count++
+		}
+	}
+	return count
+}
