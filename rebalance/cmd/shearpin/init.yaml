@@ -42,7 +42,7 @@ auto_failover:
   mode: "on" # or watch, or off
   after: 15s
   max_nodes: 1 # until a rebalance is complete
-  rebuild_after: 1m
+  rebuild_after: 1s # with one replica, durable writes wait for the rebuild
   add_back_after: 30s
 
 {{end -}}

@@ -132,7 +132,7 @@ func TestAnUnfinishedChangeOfFormat3Opens(t *testing.T) {
 }
 
 func TestANewManagerOnlyAddsNodesBackIfItsClusterDoes(t *testing.T) {
-	for addsBack, want := range map[bool]string{true: "add_back_after: 30s}", false: `{mode: "on", after: 2m}`} {
+	for addsBack, want := range map[bool]string{true: "rebuild_after: 1s, add_back_after: 30s}", false: `{mode: "on", after: 2m}`} {
 		dir, c := t.TempDir(), New(3, "embedded", "orders")
 		require.True(t, c.AddsBack)
 		c.Hosts, c.AddsBack = []Host{{"n0", "10.0.0.1", ""}, {"n1", "10.0.0.2", ""}, {"n2", "10.0.0.3", ""}}, addsBack
