@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"os"
 	"os/signal"
-	"runtime/debug"
 	"strings"
 	"syscall"
 
@@ -46,9 +45,6 @@ func (c *agentCommand) run(_ []string, s streams) int {
 	if c.Check {
 		_, warnings, err := config.CheckAgent(c.Config)
 		return checked(c.Config, warnings, err, s)
-	}
-	if os.Getenv("GOGC") == "" {
-		debug.SetGCPercent(50) // it stands on the machine of a database, and documents leave no garbage
 	}
 	file, err := config.LoadAgent(c.Config)
 	if err != nil {

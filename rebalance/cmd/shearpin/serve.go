@@ -59,6 +59,9 @@ func work(file interface{ CheckFiles() (config.Errors, error) }, logging config.
 				log.Warn("configuration_doubtful", "part", "serve", "file", w.File, "line", w.Line, "field", w.Field, "text", w.Why)
 			}
 		}
+		if err := setTimerSlack(); err != nil {
+			log.Debug("timer_slack_not_set", "part", "serve", "err", err)
+		}
 		err = run(log, level)
 	}
 	if err != nil {
