@@ -99,8 +99,8 @@ type failover struct {
 	nodes  []string
 	risk   Risk
 	result FailoverResult
-	// stopped are the nodes on which this failover has blocked writes, and silent those that did not answer that request.
-	stopped, silent []string
+	// stopped are the nodes on which this failover has blocked writes, and silent those that did not answer that request. The slow ones don't get it.
+	stopped, silent, slow []string
 	// beyond are the nodes whose agents could not be told to stop. From the time dropped on, these agents start nothing new.
 	beyond  []string
 	dropped time.Time
@@ -108,7 +108,11 @@ type failover struct {
 
 // begin reports whether the bucket can be changed at all.
 func (f *failover) begin(ctx context.Context) bool {
-	if err := f.claim(ctx, "failover"); err != nil {
+	err := f.claim(ctx, "failover")
+	if err == nil {
+		err = f.findSlow(ctx)
+	}
+	if err != nil {
 		f.failed(err)
 		return false
 	}

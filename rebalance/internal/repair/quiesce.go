@@ -19,21 +19,23 @@ import (
 // point in its history that no other node has, and that looks like a lost write forever. So it stops taking writes first, and the
 // others get a moment to catch up.
 
+// findSlow finds the nodes that must not be quiesced. A slow node might shut clients out without confirming it, and would then no longer serve the
+// vbuckets that have to wait for a silent survivor. Call it before the workers of the nodes are stopped: from then on they miss every poll.
+func (f *failover) findSlow(ctx context.Context) error {
+	return f.withGaps(ctx, f.doc, func(g *Gaps) bool {
+		if slices.ContainsFunc(lists.Exclude(f.doc.Servers, f.nodes...), g.lags.missedPoll) {
+			f.slow = keep(f.nodes, g.lags.missedPoll)
+		}
+		return false
+	})
+}
+
 // quiesce never holds up the failover of a dead or hung node.
 func (f *failover) quiesce(ctx context.Context) {
 	f.silent = lists.Union(f.beyond, keep(f.nodes, func(node string) bool { return !f.Workers.Heard(node) }))
-	serving := keep(lists.Exclude(f.nodes, f.silent...), func(node string) bool {
+	serving := keep(lists.Exclude(f.nodes, lists.Union(f.silent, f.slow)...), func(node string) bool {
 		return slices.ContainsFunc(f.doc.Map, func(chain vbmap.Chain) bool { return chain.Active() == node })
 	})
-	// A slow node might shut clients out without confirming it, and would then no longer serve the vbuckets that have to wait for a silent survivor.
-	if err := f.withGaps(ctx, f.doc, func(g *Gaps) bool {
-		if slices.ContainsFunc(lists.Exclude(f.doc.Servers, f.nodes...), g.lags.missedPoll) {
-			serving = slices.DeleteFunc(serving, g.lags.missedPoll)
-		}
-		return false
-	}); err != nil {
-		f.failed(err)
-	}
 	stopped, failed := engineconn.Each(serving, func(node string) (bool, error) {
 		var last arrivals
 		stopped, err := f.Workers.Quiesce(ctx, f.bucket, node, func(ctx context.Context, actives map[uint16]kv.VBucketInfo) bool {
