@@ -120,8 +120,10 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 			bucket.Hold = hold.Error()
 		}
 		bucket.Losses, bucket.Map.OutOfSync, bucket.Map.NotDurable, bucket.Map.Dead = is.Losses, is.OutOfSync, is.NotDurable, is.Dead
-		if len(status.Advice) == 0 && is.Lagging != nil && !lacksAgent(status.Nodes, is.Lagging.Producer) {
-			status.Advice = remedies(advice.Lagging(is.Lagging.Consumer, is.Lagging.Producer))
+		for _, stream := range is.Lagging {
+			if len(status.Advice) == 0 && !lacksAgent(status.Nodes, stream.Producer) {
+				status.Advice = remedies(advice.Lagging(stream.Consumer, stream.Producer))
+			}
 		}
 		bucket.Map.Moving, bucket.Map.Planning = in.toMove(planning, doc, now.Running)
 		status.Buckets = append(status.Buckets, bucket)

@@ -235,8 +235,8 @@ type Safety struct {
 	// Dead counts the vbuckets whose active is on a node that is up, but is not active there or refuses clients. NotDurable counts the others whose active is
 	// up, and that can't take durable writes.
 	Dead, NotDurable int
-	// Lagging is one of the streams whose replica has been behind for [lagsLong] or whose link seems slow, or nil.
-	Lagging *vbmap.Stream
+	// Lagging has streams whose replica has been behind for [lagsLong] or whose link seems slow: the first one of each producer.
+	Lagging []vbmap.Stream
 	// Unpolled are the nodes that are up, but have missed the last poll.
 	Unpolled []string
 }
@@ -272,8 +272,9 @@ func (r *Repairer) Safety(ctx context.Context, doc store.BucketDoc, up func(node
 			high := g.lags.last(chain.Active())[vb].HighSeqno
 			for _, node := range replicas {
 				gap, has := gaps[node]
-				if s.Lagging == nil && (slow(node) && len(gaps) == 0 || has && !gap.Forgot && !gap.Fenced && r.now().Sub(gap.Since) >= lagsLong) {
-					s.Lagging = &vbmap.Stream{VB: i, Producer: chain.Active(), Consumer: node}
+				lags := slow(node) && len(gaps) == 0 || has && !gap.Forgot && !gap.Fenced && r.now().Sub(gap.Since) >= lagsLong
+				if lags && !slices.ContainsFunc(s.Lagging, func(other vbmap.Stream) bool { return other.Producer == chain.Active() }) {
+					s.Lagging = append(s.Lagging, vbmap.Stream{VB: i, Producer: chain.Active(), Consumer: node})
 				}
 				if is, seen := g.lags.last(node)[vb]; seen { // a move may have built it since
 					s.Lag += high - min(high, is.HighSeqno)

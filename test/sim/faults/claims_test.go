@@ -1,6 +1,7 @@
 package faults
 
 import (
+	"encoding/json"
 	"fmt"
 	"maps"
 	"regexp"
@@ -190,7 +191,9 @@ func (w *world) checkAdvised() {
 		})
 		return len(broken) == 0
 	}) {
-		w.accusef("%v are not whole, and neither the status nor their explanations have advice", broken)
+		status, err := json.Marshal(w.status())
+		require.NoError(w.t, err)
+		w.accusef("%v are not whole, and neither the status nor their explanations have advice: %s", broken, status)
 	}
 }
 
