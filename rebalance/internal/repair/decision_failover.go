@@ -202,7 +202,12 @@ func Readmit(c ReadmitCase) (vbmap.Chain, *Hold) {
 		}
 		switch contains(c.Copies[active], c.Copies[node]) {
 		case yes:
-			members = append(members, node)
+			// Only a dead copy shows that its last durable writes never succeeded. On a replica they would be a conflict.
+			replica := c.Copies[node]
+			replica.State = mcbp.VBucketReplica
+			if !lacksDurable(c.Copies[active], replica) {
+				members = append(members, node)
+			}
 		case unread:
 			return c.Chain, v.needHistory([]string{active, node})
 		case no:

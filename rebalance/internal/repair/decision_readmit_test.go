@@ -50,3 +50,16 @@ func TestReadmit(t *testing.T) {
 	})
 	assert.Equal(t, &Hold{Why: HistoryNeeded, Nodes: []string{"X"}}, hold)
 }
+
+// n1 was restarted, and accepted one durable write that it never committed. On a replica, that write would look as if it had been acknowledged.
+func TestACopyIsNotReadmittedIntoAConflict(t *testing.T) {
+	history := []kv.FailoverEntry{{UUID: 3, Seqno: 20}, {UUID: 2, Seqno: 20}, {UUID: 1}}
+	for prepared, want := range map[uint64]vbmap.Chain{20: {"n0", "n1"}, 21: {"n0", ""}} {
+		chain, hold := Readmit(ReadmitCase{Chain: vbmap.Chain{"n0", ""}, Joining: []string{"n1"}, Copies: map[string]Copy{
+			"n0": {State: mcbp.VBucketActive, HighSeqno: 27, UUID: 3, FailoverLog: history},
+			"n1": {State: mcbp.VBucketDead, HighSeqno: 21, HighPrepared: prepared, Visible: 20, UUID: 2, FailoverLog: history[1:]},
+		}})
+		assert.Nil(t, hold)
+		assert.Equal(t, want, chain, "prepared up to %d", prepared)
+	}
+}
