@@ -218,7 +218,11 @@ func (w *world) harmless(command string, follow func()) {
 	readable := working(allVBuckets(), (*client).reads)
 	durable := working(sound(slices.Clone(readable)), (*client).writesDurably)
 	before := w.status().Nodes
-	follow()
+	withdrawn := w.advised() != command // a node has come back during the probes
+	if follow(); withdrawn {
+		w.counts.claims.add("advice withdrawn before it was followed")
+		return
+	}
 	readable = slices.DeleteFunc(readable, func(at vbucket) bool {
 		return recent && slices.ContainsFunc(before, func(n rebalance.NodeStatus) bool { return n.Node == w.activeOf(at) && !n.Gone() && !w.reaches(n.Node) })
 	})

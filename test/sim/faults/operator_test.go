@@ -49,6 +49,16 @@ func (w *world) check() (unread []vbucket) {
 
 // followAdvice enters the first command that is recommended for a vbucket that needs a decision, or else for the cluster. It returns the outcome.
 func (w *world) followAdvice() (outcome string) {
+	command := w.advised()
+	if command == "" {
+		return "no command is advised"
+	}
+	w.harmless(command, func() { outcome = w.enter(strings.Fields(command)[1:]) })
+	return command + ": " + outcome
+}
+
+// advised returns that command, or "".
+func (w *world) advised() string {
 	status := w.status()
 	var advice []rebalance.Remedy
 	for _, b := range status.Buckets {
@@ -64,11 +74,10 @@ func (w *world) followAdvice() (outcome string) {
 	}
 	for _, a := range append(advice, status.Advice...) {
 		if a.Command != "" {
-			w.harmless(a.Command, func() { outcome = w.enter(strings.Fields(a.Command)[1:]) })
-			return a.Command + ": " + outcome
+			return a.Command
 		}
 	}
-	return "no command is advised"
+	return ""
 }
 
 // enter runs a command line of shearpin, and returns "ok", "refused" or "failed".

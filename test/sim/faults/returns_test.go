@@ -400,11 +400,13 @@ func (r *returns) heal() {
 		if slices.ContainsFunc(status.Returns, func(next cluster.Return) bool { return strings.Contains(next.Obstacle, "durable writes") }) {
 			r.tally.add("left to an operator: durable writes may have been lost")
 			require.True(r.t, slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool { return len(b.Losses) > 0 }))
-			r.recover()
-			if r.rebalance(r.t.Context()) != nil { // which allows the next one to discard the copies of a bucket
-				_, _ = r.rebalance(r.t.Context()), r.rebalance(r.t.Context())
-			}
-			require.NoError(r.t, r.rebalance(r.t.Context()))
+			r.help()
+			return
+		}
+		if time.Now().After(end) && healthy(status) && r.failedOver() == nil && status.Returns == nil && r.crashedSince(status.LastReport) {
+			r.tally.add("healthy, but a crash without a failover has left work for a rebalance")
+			r.help()
+			require.True(r.t, r.whole())
 			return
 		}
 		if time.Now().After(end) {
@@ -413,6 +415,26 @@ func (r *returns) heal() {
 			require.FailNow(r.t, "the cluster does not heal", "%s", text)
 		}
 	}
+}
+
+// crashedSince reports whether an engine was killed after a rebalance began. The janitor may then have promoted its replicas, and copies that it had
+// just deleted may be back. Only a failover leads to another automatic rebalance.
+func (r *returns) crashedSince(last *rebalance.Report) bool {
+	return slices.ContainsFunc(slices.Concat(slices.Collect(maps.Values(r.kills))...), func(at time.Time) bool { return last == nil || at.After(last.Started) })
+}
+
+// help does what an operator would.
+func (r *returns) help() {
+	r.recover()
+	for _, b := range r.status().Buckets {
+		for _, kept := range b.KeptChanges {
+			require.NoError(r.t, r.manager.AddBack(r.t.Context(), kept.Node, rebalance.DiscardDiverged()))
+		}
+	}
+	if r.rebalance(r.t.Context()) != nil { // which allows the next one to discard the copies of a bucket
+		_, _ = r.rebalance(r.t.Context()), r.rebalance(r.t.Context())
+	}
+	require.NoError(r.t, r.rebalance(r.t.Context()))
 }
 
 // startStaleWriter sends plain writes to nodes that are no longer servers of a bucket, as a client with an old map would.
