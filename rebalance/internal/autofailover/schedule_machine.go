@@ -11,7 +11,7 @@ import (
 
 // schedule decides when background work starts: probes of engines, and attempts to rebuild the replicas.
 type schedule struct {
-	// probes has the nodes whose agent is silent, and that no other node replicates from.
+	// probes has the nodes whose agent is silent, and that at most one other node replicates from.
 	probes map[string]*probe
 	// nextRebuild is when a rebuild may be tried again. starting means that an attempt is under way.
 	nextRebuild time.Time
@@ -43,7 +43,8 @@ func (s *schedule) findWitnesses(f *frame) (start []probeOrder) {
 		if n.Connected && n.Problem != cluster.NodeNoAgent || !n.HasAgent {
 			continue
 		}
-		if f.Nodes[i].Witnesses = f.hearers(n.Name); len(f.Nodes[i].Witnesses) > 0 || f.Buckets == nil {
+		// A single witness may have a fault in its own network.
+		if f.Nodes[i].Witnesses = f.hearers(n.Name); len(f.Nodes[i].Witnesses) > 1 || f.Buckets == nil {
 			continue
 		}
 		is := cmp.Or(s.probes[n.Name], new(probe))
