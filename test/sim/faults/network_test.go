@@ -154,12 +154,14 @@ func randomPartitions(dice *rand.Rand) (s shape, story []string, single bool) {
 	switch {
 	case automatic:
 	case dice.IntN(4) == 0:
-		single = true
 		losses := []string{"cut A", "freeze A", "kill A", "kill A, kill-agent A"}
 		if s.agents && s.replicas > 1 { // otherwise no third node hears the active
 			losses = append(losses, "stop-manager, cut A, kill A, kill-agent A, wait 6s, start-manager")
 		}
 		add(pick(losses...) + ", wait 8s, shearpin failover A")
+		// A manager that stops during a move may leave a new active without streams, so that its replicas are not in sync.
+		moving := slices.ContainsFunc(story, func(step string) bool { return strings.HasPrefix(step, "start-rebalance") })
+		single = !moving || !slices.Contains(story, "stop-manager")
 	case s.agents && dice.IntN(3) == 0:
 		add("auto after_s=5 max_nodes=3 rebuild_after_s=5")
 	}
