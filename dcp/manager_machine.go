@@ -1040,7 +1040,11 @@ type (
 	// startReplication starts a replication's supervisor. replicationStarted is the answer.
 	startReplication struct{ key replicationKey }
 	// stopReplication closes a replication's streams, then terminates it. replicationStopped is the answer.
-	stopReplication struct{ key replicationKey }
+	stopReplication struct {
+		key replicationKey
+		// urgent is false if the replication is merely idle.
+		urgent bool
+	}
 	// callReplicator passes operations to a replicator. replicatorAnswered is the answer.
 	callReplicator struct {
 		id      callID

@@ -209,7 +209,7 @@ func (p *managerProcess) act(c *actors.Context, e managerEffect) {
 	case startReplication:
 		p.startReplication(c, e.key)
 	case stopReplication:
-		p.stopReplication(c, e.key)
+		p.stopReplication(c, e.key, e.urgent)
 	case callReplicator:
 		p.request(c, e.key, p.answerLimit(), streamsRequest{changes: e.changes}, sentCall{id: e.id, key: e.key})
 	case cancelWaiting:
@@ -365,7 +365,7 @@ func (p *managerProcess) launched(c *actors.Context, env *replicationEnv, sup *a
 }
 
 // stopReplication closes a replication's streams and then terminates it, without waiting.
-func (p *managerProcess) stopReplication(c *actors.Context, key replicationKey) {
+func (p *managerProcess) stopReplication(c *actors.Context, key replicationKey, urgent bool) {
 	r := p.running[key]
 	r.stopping = true
 	c.Demonitor(r.ref)
@@ -374,7 +374,7 @@ func (p *managerProcess) stopReplication(c *actors.Context, key replicationKey) 
 		ctx, cancel := context.WithTimeout(ctx, p.opts.Limits.ShutTime())
 		defer cancel()
 		// This is longer than the connection's own deadline, so that its crash can name the vbuckets.
-		_, err := r.env.replicator.Load().Call(ctx, shutRequest{limit: limit + limit/2})
+		_, err := r.env.replicator.Load().Call(ctx, shutRequest{limit: limit + limit/2, urgent: urgent})
 		terminated := supervisor.TerminateChild(ctx, p.replications, r.env.replication.Name())
 		err = errors.Join(err, terminated)
 		return outcome(func(now time.Time) {

@@ -219,7 +219,7 @@ func (m *managerMachine) causeOf(key replicationKey, reason error) error {
 func (m *managerMachine) stopReplication(s *replicationState) {
 	s.phase = replicationStopping
 	m.rebuilt(s.key)
-	m.emit(stopReplication{key: s.key})
+	m.emit(stopReplication{key: s.key, urgent: m.stop.asked || s.suspected != nil})
 }
 
 // replicationStopped says that a replication has stopped as requested. It is restarted if it is needed again, after its

@@ -96,6 +96,10 @@ func replicationChild(env *replicationEnv) supervisor.ChildSpec {
 // answerLimit catches a consumer connection that is stuck. Its own deadlines crash it long before.
 const answerLimit = time.Hour
 
+// handshakeGrace is how long a planned stop waits for connections that are being opened. A node may handle an abandoned DCP_OPEN late,
+// and would then close the next connection with the same name.
+const handshakeGrace = time.Second
+
 // replicator is the process that takes the calls of one replication. It monitors both connections, so that it hears of
 // a crash before their supervisor restarts anything, and fails the calls in flight with the true cause.
 type replicator struct {
@@ -106,6 +110,8 @@ type replicator struct {
 	roles    map[actors.Ref]string
 	producer net.Conn
 	ticking  bool
+	// stops are the planned stops that wait for handshakes to finish.
+	stops []actors.From
 	// announced is how many of the machine's effects announce has seen.
 	announced int
 	log       *slog.Logger
@@ -125,14 +131,18 @@ type (
 	// than the given one is open.
 	fenceRequest struct{}
 	fenceAfter   struct{ incarnation uint64 }
-	// shutRequest is the planned stop. The answer is an error or nil.
-	shutRequest struct{ limit time.Duration }
+	// shutRequest is the planned stop. The answer is an error or nil. Unless the stop is urgent, handshakes get handshakeGrace to finish.
+	shutRequest struct {
+		limit  time.Duration
+		urgent bool
+	}
 	// cancelRequest fails the calls that wait for a connection.
 	cancelRequest struct{ reason error }
 	// disconnectRequest closes the connections because one of the nodes is silent. retryRequest makes one of them try at once.
 	disconnectRequest struct{ reason *CrashError }
 	retryRequest      struct{ role string }
 	replicatorTick    struct{}
+	graceExpired      struct{}
 	// replicationEvent passes events to the manager, in order. env tells apart successive replications with the same
 	// name.
 	replicationEvent struct {
@@ -167,7 +177,7 @@ func (r *replicator) HandleCall(c *actors.Context, from actors.From, msg any) er
 		r.machine.fenceAfter(r.callers.add(from), msg.incarnation)
 	case shutRequest:
 		r.machine.beginShut()
-		r.shutConsumer(c, from, msg.limit)
+		r.shutConsumer(c, from, msg)
 	default:
 		return r.Base.HandleCall(c, from, msg)
 	}
@@ -175,12 +185,23 @@ func (r *replicator) HandleCall(c *actors.Context, from actors.From, msg any) er
 }
 
 // shutConsumer asks the consumer connection to close its streams, if it is connected.
-func (r *replicator) shutConsumer(c *actors.Context, from actors.From, limit time.Duration) {
-	if !r.machine.joined {
+func (r *replicator) shutConsumer(c *actors.Context, from actors.From, stop shutRequest) {
+	switch {
+	case r.machine.joined:
+		c.Request(r.machine.consumer.pid, stop.limit, shutStreams{}, from)
+	case stop.urgent:
 		from.Reply(nil)
-		return
+	default:
+		r.stops = append(r.stops, from)
+		c.SendAfter(min(stop.limit, handshakeGrace), graceExpired{})
 	}
-	c.Request(r.machine.consumer.pid, limit, shutStreams{}, from)
+}
+
+func (r *replicator) answerStops() {
+	for _, from := range r.stops {
+		from.Reply(nil)
+	}
+	r.stops = nil
 }
 
 func (r *replicator) HandleCast(c *actors.Context, msg any) error {
@@ -236,6 +257,8 @@ func (r *replicator) HandleInfo(c *actors.Context, msg any) error {
 	case replicatorTick:
 		r.ticking = false
 		r.machine.tick(now)
+	case graceExpired:
+		r.answerStops()
 	case actors.Exit:
 		return msg.Reason
 	default:
@@ -292,6 +315,9 @@ func (r *replicator) perform(c *actors.Context) error {
 		case RawCloseConsumer:
 			c.Exit(r.machine.consumer.pid, e.Reason)
 		}
+	}
+	if !r.machine.opening() {
+		r.answerStops()
 	}
 	if r.machine.waits() && !r.ticking {
 		r.ticking = true

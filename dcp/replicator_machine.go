@@ -257,6 +257,9 @@ func (m *replicatorMachine) disconnect(reason *CrashError) {
 	}
 }
 
+// opening reports whether the connections are expected to be up in a moment.
+func (m *replicatorMachine) opening() bool { return !m.joined && m.refused == nil && m.silent == nil }
+
 // waits reports whether a call waits for the sockets, so that ticks are needed.
 func (m *replicatorMachine) waits() bool {
 	for _, call := range m.calls {

@@ -86,6 +86,36 @@ func TestAConnectionThatDiedBeforeItsReplicatorKnewIt(t *testing.T) {
 	})
 }
 
+// An aborted rebalance stops a replication just as its connections are reopened. If their handshakes were abandoned, a node might handle
+// a DCP_OPEN late, and close the connection of the next rebalance.
+func TestAPlannedStopLetsHandshakesFinish(t *testing.T) {
+	for name, outcome := range map[string]func(replicator, consumer *actors.PID){
+		"opened":  func(r, consumer *actors.PID) { r.Send(connOpened{role: RoleConsumer, pid: consumer}) },
+		"refused": func(r, _ *actors.PID) { r.Send(connRefused{role: RoleConsumer, err: io.EOF}) },
+		"silent":  func(r, _ *actors.PID) { r.Cast(disconnectRequest{&CrashError{Err: io.EOF}}) },
+		"timeout": func(_, _ *actors.PID) { actortest.Elapse(time.Second) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			withReplicationEnv(t, func(t *testing.T, env *replicationEnv, start func(actors.Process) *actors.PID) {
+				r, producer, consumer := start(newReplicator(env)), start(settled{}), start(settled{})
+				r.Send(connStarted{role: RoleProducer, pid: producer})
+				r.Send(connStarted{role: RoleConsumer, pid: consumer})
+				stop := r.SendRequest(shutRequest{limit: time.Minute})
+				r.Send(connOpened{role: RoleProducer, pid: producer})
+				synctest.Wait()
+				_, done, _ := stop.Check()
+				require.False(t, done)
+
+				outcome(r, consumer)
+				synctest.Wait()
+				_, done, err := stop.Check()
+				require.NoError(t, err)
+				assert.True(t, done)
+			})
+		})
+	}
+}
+
 // A connection process that is stuck is given up after answerLimit.
 func TestACallOfAStuckConnectionIsAnswered(t *testing.T) {
 	p := newPost(t)
