@@ -296,8 +296,8 @@ func (c *Cluster) ResumesRebalances() bool { return c.control.Resumes() }
 // same store continues from there. Close does not wait for subscribers of Proto.Actor's EventStream, so they may call it.
 func (c *Cluster) Close(ctx context.Context) error {
 	err := c.root.Stop(ctx, actors.Shutdown)
-	if errors.Is(err, actors.NoProcess) {
-		err = nil
+	if !c.root.Alive() {
+		err = nil // if it has stopped for another reason, Err reports that
 	}
 	c.unmeasure()
 	c.commands.Directly.Close()

@@ -222,7 +222,7 @@ func (h *Host) Close(ctx context.Context) error {
 	h.reportStopping(ctx)
 	var errs []error
 	if h.root != nil {
-		if err := h.root.Stop(ctx, actors.Shutdown); err != nil && !errors.Is(err, actors.NoProcess) {
+		if err := h.root.Stop(ctx, actors.Shutdown); err != nil && h.root.Alive() {
 			errs = append(errs, err)
 		}
 	}
