@@ -138,12 +138,16 @@ func (s *outageSite) reported(o outage) time.Duration {
 	defer news.Close()
 	began := time.Now()
 	o.begin(s.victim)
-	for event := range news.C() {
-		if is, ok := event.(rebalance.NodeChanged); ok && is.After.Node == s.victim.name && is.After.Problem == o.problem {
-			break
+	for timeout := time.After(patience); ; {
+		select {
+		case event := <-news.C():
+			if is, ok := event.(rebalance.NodeChanged); ok && is.After.Node == s.victim.name && is.After.Problem == o.problem {
+				return time.Since(began)
+			}
+		case <-timeout:
+			require.Fail(s.t, "the problem was not reported", "%+v", s.cluster.NodeStatuses())
 		}
 	}
-	return time.Since(began)
 }
 
 // named returns how long a rebalance goes on after the node has stopped doing its work. All vbuckets of the first node are to move.
@@ -179,6 +183,11 @@ func (s *outageSite) mend(o outage) time.Duration {
 	}
 	took := time.Since(began)
 	s.eventually("all is as before", func() error {
+		for _, node := range s.cluster.NodeStatuses() {
+			if node.Problem == o.problem { // the next outage would cause no event
+				return fmt.Errorf("%s: %s", node.Node, node.Reason)
+			}
+		}
 		run, err := s.cluster.Rebalance(s.t.Context(), rebalance.Request{Force: true})
 		if err != nil {
 			return err
