@@ -131,6 +131,9 @@ func TestAFailoverThatHangsAtAnyPoint(t *testing.T) {
 // A manager that dies in the middle goes on with it when it is opened again, by itself.
 func TestAManagerThatDiesAtAnyPointOfAFailover(t *testing.T) {
 	everyPointOfAFailover(t, func(t *testing.T, i *interrupted, at int) {
+		// Without agents, the next manager only trusts the replicas if this one has seen the node go down.
+		synctest.Wait()
+		i.janitor()
 		reached := i.hangAt(at)
 		told := make(chan struct{})
 		go func() {
