@@ -68,7 +68,7 @@ type model struct {
 	// promised are the acknowledged writes whose loss would need a warning.
 	promised []modelChange
 	faults   int
-	// failures are the times at which engines went down.
+	// failures are the times at which engines went down, or were failed over unsafely while they served clients.
 	failures []time.Time
 	// restored means that a node was given older files. With older files on all nodes, a loss can't be noticed.
 	restored bool
@@ -153,6 +153,9 @@ func (m *model) failOver(nodes []string, unsafe bool) {
 				return
 			}
 			m.unsafe = true
+			if m.serving() != nil && slices.Contains(nodes, m.chain.Active()) {
+				m.failures = append(slices.Clip(m.failures), m.now)
+			}
 			m.warned(forecast.Losses)
 			if len(forecast.Lost)+len(forecast.Overruled)+len(forecast.HalfBuilt) > 0 {
 				m.promised = nil
