@@ -177,8 +177,11 @@ func (m *machine) awaited() []string {
 		if n.suspect() {
 			return !n.down() && f.At.Sub(m.since[n.Name]) <= f.Frozen+probeTimeout
 		}
-		// A node with either problem gives no answers, but is known to be alive.
-		return n.State == cluster.NodeUp && n.Problem != cluster.NodeSlow && n.Problem != cluster.NodeNoAgent && n.Heard.Before(due)
+		heard := n.Heard
+		if n.Problem == cluster.NodeSlow || n.Problem == cluster.NodeNoAgent {
+			heard = f.At.Add(-f.Frozen) // it gives no answers, but would count as down if it had sent nothing since then
+		}
+		return n.State == cluster.NodeUp && heard.Before(due)
 	})
 	if len(names) == 0 {
 		return nil
