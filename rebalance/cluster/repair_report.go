@@ -208,7 +208,7 @@ func (e *UnsafeFailover) Losses() string {
 // PossibleLoss lists vbuckets that may have lost acknowledged changes, meaning that none of their copies has those changes.
 type PossibleLoss struct {
 	// Since is the earliest time at which a missing change may have been made. It is [Unwatched] (the Unix epoch) if that time is unknown. It is zero
-	// if only changes made just before the copies were lost can be missing.
+	// if only changes made just before the copies were lost, or since they were cut off, can be missing.
 	Since time.Time `json:"since,omitzero"`
 	// Found is when the loss was noticed, zero if it can still be avoided.
 	Found time.Time `json:"found,omitzero"`

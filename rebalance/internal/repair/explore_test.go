@@ -68,7 +68,7 @@ type model struct {
 	// promised are the acknowledged writes whose loss would need a warning.
 	promised []modelChange
 	faults   int
-	// failures are the times at which engines went down, or were failed over unsafely while they served clients.
+	// failures are the times at which engines went down.
 	failures []time.Time
 	// restored means that a node was given older files. With older files on all nodes, a loss can't be noticed.
 	restored bool
@@ -153,8 +153,10 @@ func (m *model) failOver(nodes []string, unsafe bool) {
 				return
 			}
 			m.unsafe = true
-			if m.serving() != nil && slices.Contains(nodes, m.chain.Active()) {
-				m.failures = append(slices.Clip(m.failures), m.now)
+			// If the active is only cut off, a warning without a time covers all that it has acknowledged since.
+			untimed := slices.ContainsFunc(forecast.Losses, func(l cluster.PossibleLoss) bool { return l.Since.IsZero() })
+			if active := m.serving(); untimed && active != nil && slices.Contains(nodes, m.chain.Active()) {
+				m.release(func(c modelChange) bool { return active.noticed.Sub(c.at) <= graceTime })
 			}
 			m.warned(forecast.Losses)
 			if len(forecast.Lost)+len(forecast.Overruled)+len(forecast.HalfBuilt) > 0 {
