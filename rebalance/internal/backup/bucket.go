@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -48,6 +49,8 @@ type bucket struct {
 	routes   *route.Client
 	timeout  time.Duration
 	limiter  *rate.Limiter // nil without a limit
+	// disputed means that nodes have disagreed about a collection, and have not all answered since.
+	disputed atomic.Bool
 }
 
 var errReplaced = errors.New("the bucket was deleted and created again")

@@ -26,7 +26,7 @@ func actives(m *route.Map) (addrs []string) {
 }
 
 // manifest returns the newest manifest that an active node has. err is set if any of them doesn't answer. There is no text if none does, or if
-// two use the same id for different collections, as they may for a moment after two changes at once.
+// two use the same id for different collections, as they may for a moment after two changes at once. After that, all have to answer.
 func (b *bucket) manifest(ctx context.Context, m *route.Map) (newest kv.Manifest, err error) {
 	seen := map[uint32]string{}
 	for _, addr := range actives(m) {
@@ -45,12 +45,18 @@ func (b *bucket) manifest(ctx context.Context, m *route.Map) (newest kv.Manifest
 		}
 		for id, name := range names {
 			if seen[id] = cmp.Or(seen[id], name); seen[id] != name {
+				b.disputed.Store(true)
 				return kv.Manifest{}, fmt.Errorf("the nodes disagree on whether collection %#x is %s or %s", id, seen[id], name)
 			}
 		}
 		if its.UID >= newest.UID {
 			newest = its
 		}
+	}
+	if err == nil {
+		b.disputed.Store(false)
+	} else if b.disputed.Load() {
+		return kv.Manifest{}, err
 	}
 	if newest.Text == nil && err == nil {
 		err = errors.New("no vbucket has an active")

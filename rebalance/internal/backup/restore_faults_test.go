@@ -191,6 +191,11 @@ func TestNothingIsRestoredWhileNodesDisagreeAboutACollection(t *testing.T) {
 		done, err := backup.Restore(w.Context(), backup.Source{Folder: w.folder}, w.access("copy"), backup.Policy{}, nil)
 		require.ErrorContains(w, err, "the nodes disagree")
 		assert.Zero(w, done.Restored)
+
+		time.AfterFunc(10*time.Second, func() { w.network.Forbid("backup", addrOf("n1"), true) })
+		done, err = backup.Restore(w.Context(), backup.Source{Folder: w.folder}, w.access("copy"), backup.Policy{}, nil)
+		require.ErrorContains(w, err, "collections: gave up", "silence is not agreement")
+		assert.Zero(w, done.Restored)
 	})
 }
 
