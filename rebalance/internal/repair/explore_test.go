@@ -153,11 +153,6 @@ func (m *model) failOver(nodes []string, unsafe bool) {
 				return
 			}
 			m.unsafe = true
-			// If the active is only cut off, a warning without a time covers all that it has acknowledged since.
-			untimed := slices.ContainsFunc(forecast.Losses, func(l cluster.PossibleLoss) bool { return l.Since.IsZero() })
-			if active := m.serving(); untimed && active != nil && slices.Contains(nodes, m.chain.Active()) {
-				m.release(func(c modelChange) bool { return active.noticed.Sub(c.at) <= graceTime })
-			}
 			m.warned(forecast.Losses)
 			if len(forecast.Lost)+len(forecast.Overruled)+len(forecast.HalfBuilt) > 0 {
 				m.promised = nil
