@@ -167,9 +167,11 @@ func (e *UnsafeFailover) refusal() AutoFailoverRefusal {
 	worst := RefusedDurableMajority
 	for _, losses := range e.Incomplete {
 		for _, loss := range losses {
-			if loss.Since.Equal(Unwatched) {
+			switch {
+			case loss.InSync, loss.Since.IsZero():
+			case loss.Since.Equal(Unwatched):
 				return RefusedIncompleteCopy
-			} else if !loss.Since.IsZero() {
+			default:
 				worst = RefusedStaleCopy
 			}
 		}

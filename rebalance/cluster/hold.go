@@ -38,7 +38,7 @@ type IncompleteCopies struct {
 	VB uint16
 	// Nodes are the nodes with these copies, sorted.
 	Nodes []string
-	// Since is when the first missing change may have been made, zero if that is not known.
+	// Since is when the first missing change may have been made, or [Unwatched] if that is not known.
 	Since time.Time
 }
 

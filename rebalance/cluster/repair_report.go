@@ -207,13 +207,16 @@ func (e *UnsafeFailover) Losses() string {
 
 // PossibleLoss lists vbuckets that may have lost acknowledged changes, meaning that none of their copies has those changes.
 type PossibleLoss struct {
-	// Since is the earliest time at which a missing change may have been made. It is [Unwatched] (the Unix epoch) if that time is unknown. It is zero
-	// if only changes made just before the copies were lost, or since they were cut off, can be missing.
+	// Since is the earliest time at which a missing change may have been made. It is [Unwatched] (the Unix epoch) if that time is unknown. It is only
+	// zero in a loss that an earlier release has reported, and then stands for the changes made just before the copies were lost, or since they were cut off.
 	Since time.Time `json:"since,omitzero"`
 	// Found is when the loss was noticed, zero if it can still be avoided.
 	Found time.Time `json:"found,omitzero"`
 	// VBuckets is sorted.
 	VBuckets []uint16 `json:"vbuckets"`
+	// InSync means that a remaining copy is in sync, but a majority of the other copies can have acknowledged durable writes without it.
+	// [FailoverRequest.RiskDurable] accepts such a loss. InSync is only set while the loss can still be avoided.
+	InSync bool `json:"in_sync,omitempty"`
 }
 
 // Unwatched stands for an unknown time in a [PossibleLoss].

@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"encoding/json"
 	"fmt"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -63,7 +64,7 @@ func (p *partitioned) cutOffTogether() {
 	vb, active, replica := p.chainWithPureReplica()
 	operator := p.hostExcept(active, replica)
 	p.split(active, replica)
-	client := p.connect(active)
+	cut, client := time.Now(), p.connect(active)
 	for i := range 100 {
 		require.NoError(p.t, p.setDurably(client, vb, fmt.Sprint("together", i), timeout))
 	}
@@ -71,6 +72,13 @@ func (p *partitioned) cutOffTogether() {
 	said, err := operator.try("cd /etc/shearpin; shearpin failover " + active.node() + " " + replica.node())
 	require.Error(p.t, err, said)
 	assert.Contains(p.t, said, "would lose data")
+	warnings := regexp.MustCompile(`may lack changes made since (\S+ [\d:]{8})`).FindAllStringSubmatch(said, -1)
+	require.NotEmpty(p.t, warnings, said)
+	for _, warning := range warnings {
+		since, err := time.ParseInLocation(time.DateTime, warning[1], time.Local)
+		require.NoError(p.t, err)
+		assert.False(p.t, since.After(cut), "the warning leaves out writes made since %v: %s", cut, said)
+	}
 
 	p.mend()
 	p.awaitHealthy()

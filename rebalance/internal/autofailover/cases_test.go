@@ -378,15 +378,15 @@ func (s *stage) try(a *attempt) {
 
 // check stands for the answers of the nodes.
 func (s *stage) check(nodes []string) error {
-	loss := func(since time.Time) error {
-		return &cluster.UnsafeFailover{Nodes: nodes, Incomplete: map[string][]cluster.PossibleLoss{"a": {{Since: since, VBuckets: []uint16{7}}}}}
+	loss := func(since time.Time, inSync bool) error {
+		return &cluster.UnsafeFailover{Nodes: nodes, Incomplete: map[string][]cluster.PossibleLoss{"a": {{Since: since, InSync: inSync, VBuckets: []uint16{7}}}}}
 	}
 	for _, chain := range s.Buckets[0].Map {
 		if copies := chain.Members(); *s.Settings.KeepDurable && len(lists.Exclude(copies, nodes...)) < len(copies)-len(chain)/2 {
-			return loss(time.Time{})
+			return loss(origin, true)
 		}
 	}
-	return map[string]error{"half-built": loss(cluster.Unwatched), "stale": loss(origin), "conflict": &cluster.Conflict{}}[s.answer]
+	return map[string]error{"half-built": loss(cluster.Unwatched, false), "stale": loss(origin, false), "conflict": &cluster.Conflict{}}[s.answer]
 }
 
 func (s *stage) failOver(nodes []string) {

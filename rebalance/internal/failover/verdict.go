@@ -60,7 +60,7 @@ func (f *facts) unsafe() *cluster.UnsafeFailover {
 				unsafe.Lost[doc.Name] = append(unsafe.Lost[doc.Name], uint16(vb))
 			}
 		}
-		accepted := func(l cluster.PossibleLoss) bool { return f.request.RiskDurable && l.Since.IsZero() }
+		accepted := func(l cluster.PossibleLoss) bool { return f.request.RiskDurable && l.InSync }
 		if losses := slices.DeleteFunc(slices.Clone(f.losses[doc.Name]), accepted); len(losses) > 0 {
 			unsafe.Incomplete[doc.Name] = losses
 		}

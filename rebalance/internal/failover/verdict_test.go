@@ -14,7 +14,7 @@ import (
 
 func TestVerdicts(t *testing.T) {
 	errHeld := errors.New("held")
-	last := map[string][]cluster.PossibleLoss{"orders": {{VBuckets: []uint16{0}}}}
+	last := map[string][]cluster.PossibleLoss{"orders": {{Since: cluster.Unwatched, InSync: true, VBuckets: []uint16{0}}}}
 	older := map[string][]cluster.PossibleLoss{"orders": {{Since: cluster.Unwatched, VBuckets: []uint16{0}}}}
 	unsafe := new(cluster.UnsafeFailover)
 	for name, c := range map[string]struct {

@@ -3,9 +3,9 @@ package repair
 import (
 	"cmp"
 	"slices"
-	"time"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -16,10 +16,12 @@ type FailoverCase struct {
 	Case
 	// AllowUnsafe accepts data loss.
 	AllowUnsafe bool
-	// RiskDurable accepts the loss of the last durable writes, if a survivor is in sync.
+	// RiskDurable accepts the loss of durable writes, if a survivor is in sync.
 	RiskDurable bool
 	// Fed has the survivors that still replicate the vbucket from a failed-over node, and which node that is.
 	Fed map[string]string
+	// progress is as in [Gaps]. It only dates a loss.
+	progress map[string]progress
 }
 
 // FailoverDecision is what to do with one vbucket.
@@ -63,8 +65,8 @@ func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
 			return FailoverDecision{}, &Hold{Why: StillFed, Nodes: []string{node, producer}}
 		}
 	}
-	if since, lacking := c.lacks(v); lacking && !c.AllowUnsafe && (!c.RiskDurable || !since.IsZero()) {
-		return FailoverDecision{}, &Hold{Why: Incomplete, Nodes: sorted(v.chain.Members()), Since: since}
+	if loss := c.lacks(v); loss != nil && !c.AllowUnsafe && (!c.RiskDurable || !loss.InSync) {
+		return FailoverDecision{}, &Hold{Why: Incomplete, Nodes: sorted(v.chain.Members()), Since: loss.Since}
 	}
 	if len(c.Unfenced) > 0 || len(v.silent(v.members())) > 0 || len(v.inState(mcbp.VBucketActive)) > 0 {
 		// Nothing may be changed, or a survivor is active.
@@ -79,17 +81,13 @@ func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
 	return v.replaceActive(c.AllowUnsafe)
 }
 
-// lacks reports whether every survivor in the chain may lack something, and since when. It returns false while one of them does
-// not answer, because the answer is needed to tell.
-func (c FailoverCase) lacks(v *view) (since time.Time, lacking bool) {
+// lacks returns what every survivor in the chain may lack. It returns nil while one of them does not answer, because the answer is needed to tell.
+func (c FailoverCase) lacks(v *view) *cluster.PossibleLoss {
 	left := v.chain.Members()
-	if len(left) == 0 || len(v.silent(left)) > 0 {
-		return since, false
+	if len(left) == 0 || len(v.silent(left)) > 0 || c.serving() {
+		return nil
 	}
-	if c.serving() {
-		return since, false
-	}
-	return lacks(c.Chain, left, c.Gaps)
+	return lacks(c.Chain, left, c.Gaps, c.progress)
 }
 
 // serving reports whether the active has everything and is not failed over.

@@ -12,7 +12,7 @@ type Hold struct {
 	Nodes []string
 	// Copies are the sides of a conflict.
 	Copies map[string]Copy
-	// Since is when the copies of an [Incomplete] vbucket began to lack something, or zero if unknown.
+	// Since is when the copies of an [Incomplete] vbucket began to lack something, or the Unix epoch if that is unknown.
 	Since time.Time
 }
 

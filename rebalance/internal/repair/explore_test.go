@@ -68,8 +68,6 @@ type model struct {
 	// promised are the acknowledged writes whose loss would need a warning.
 	promised []modelChange
 	faults   int
-	// failures are the times at which engines went down.
-	failures []time.Time
 	// restored means that a node was given older files. With older files on all nodes, a loss can't be noticed.
 	restored bool
 	// unsafe means that an operator has allowed a loss, and with it two actives.
@@ -130,12 +128,7 @@ func (m *model) janitor() {
 // warned releases the manager from the writes that warnings name.
 func (m *model) warned(losses []cluster.PossibleLoss) {
 	for _, loss := range losses {
-		m.release(func(c modelChange) bool {
-			if !loss.Since.IsZero() {
-				return !c.at.Before(loss.Since)
-			}
-			return slices.ContainsFunc(m.failures, func(at time.Time) bool { return at.Sub(c.at).Abs() <= graceTime })
-		})
+		m.release(func(c modelChange) bool { return !loss.Since.IsZero() && !c.at.Before(loss.Since) })
 	}
 }
 
@@ -305,7 +298,7 @@ func (m *model) stop(name string, cleanly bool) {
 	}
 	n.up, n.admits, n.stopped = false, false, n.noticed
 	m.cut(name)
-	m.faults, m.failures = m.faults+1, append(slices.Clip(m.failures), m.now)
+	m.faults++
 }
 
 func (m *model) start(name string, files engineCopy) {
@@ -513,6 +506,10 @@ func TestInSyncRulesInLongSequences(t *testing.T) {
 	}{
 		"a chain is shortened while its active is only demoted": {3, []string{
 			"durable write, confirmed by [b d]", "kill d", "kill a", "start a with older files", "fail over [d] unsafely", "kill b", "start b", "janitor",
+		}},
+		"a majority that is cut off goes on acknowledging": {2, []string{
+			"cut the manager off from a", "cut the manager off from b", "hang the links into c", "durable write, confirmed by [b]", "wait", "wait",
+			"durable write, confirmed by [b]", "fail over [a b] unsafely",
 		}},
 		"an active without its files waits for a replica": {2, []string{
 			"kill a", "start a without files", "begin or end a maintenance window", "cut the manager off from b", "janitor", "let the manager reach b", "wait",

@@ -35,7 +35,7 @@ type Risk uint8
 const (
 	// RiskNothing only gives up the plain writes of the last moments.
 	RiskNothing Risk = iota
-	// RiskDurable may also give up the last durable writes.
+	// RiskDurable may also give up durable writes that only the failed-over nodes have confirmed.
 	RiskDurable
 	// RiskAll may lose anything.
 	RiskAll
@@ -243,13 +243,13 @@ func (f *failover) dismiss(ctx context.Context, l *look) error {
 func (f *failover) decide(ctx context.Context, l *look, vb uint16) FailoverDecision {
 	for {
 		c := FailoverCase{Case: l.caseOf(vb), AllowUnsafe: f.risk == RiskAll, RiskDurable: f.risk == RiskDurable, Fed: map[string]string{}}
-		c.FailedOver = f.nodes
+		c.FailedOver, c.progress = f.nodes, l.seen.progress
 		for node, answer := range l.answers {
 			if producer := answer.Streams[vb]; slices.Contains(f.nodes, producer) {
 				c.Fed[node] = producer
 			}
 		}
-		if since, endangered := l.inherited.endangered(vb, c.Chain, lists.Exclude(c.Chain, f.nodes...)); endangered && f.risk != RiskAll {
+		if since, endangered := l.seen.inherited.endangered(vb, c.Chain, lists.Exclude(c.Chain, f.nodes...)); endangered && f.risk != RiskAll {
 			return FailoverDecision{Decision: Decision{VB: vb, Chain: c.Chain.Clone(), Hold: &Hold{Why: Incomplete, Nodes: c.Chain[:1], Since: since}}}
 		}
 		if d := DecideFailover(c); !l.readMore(ctx, vb, d.Hold) {
@@ -337,6 +337,6 @@ func (f *failover) survey(ctx context.Context, survivors []string) (l *look, err
 
 // without returns what may be lost if nodes are failed over and only the copies that have answered remain.
 func (l *look) without(nodes []string) []cluster.PossibleLoss {
-	losses := l.gaps.without(nodes, l.doc.Map, l.inherited, func(node string) bool { _, answered := l.answers[node]; return answered })
+	losses := l.seen.without(nodes, l.doc.Map, func(node string) bool { _, answered := l.answers[node]; return answered })
 	return append(losses, takenOver(l.doc, nodes, l.servedState)...)
 }

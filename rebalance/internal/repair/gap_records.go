@@ -155,7 +155,8 @@ func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]w
 				r.result.CatchingUp++
 			}
 		}
-		gaps, r.inherited = maps.Clone(g.of), maps.Clone(g.inherited)
+		r.seen = g.clone()
+		gaps = r.seen.of
 		return changed
 	})
 	return gaps, err
@@ -181,9 +182,9 @@ func (r *run) settle(ctx context.Context, decisions []Decision, answers map[stri
 				changed = g.outrun(d.VB, r.doc.Map[d.VB], d.Chain, d.Chain, answers) || changed
 				continue
 			}
-			since, lost, settled := g.Settle(now, d.VB, r.doc.Map[d.VB], d.Chain, answers)
-			if lost {
-				r.result.Losses = addLoss(r.result.Losses, now, since, d.VB)
+			loss, settled := g.Settle(now, d.VB, r.doc.Map[d.VB], d.Chain, answers)
+			if loss != nil {
+				r.result.Losses = addLoss(r.result.Losses, cluster.PossibleLoss{Since: loss.Since, Found: now}, d.VB)
 			}
 			changed = settled || changed
 		}
@@ -289,7 +290,7 @@ func (r *Repairer) Safety(ctx context.Context, doc store.BucketDoc, up func(node
 // KnownLosses returns the losses that [Repairer.DryRun] would report, going by the last query.
 func (r *Repairer) KnownLosses(ctx context.Context, doc store.BucketDoc, nodes []string, up func(node string) bool) (losses []cluster.PossibleLoss, err error) {
 	err = r.withGaps(ctx, doc, func(g *Gaps) bool {
-		losses = append(g.of.without(nodes, doc.Map, g.inherited, up), takenOver(doc, nodes, func(node string, vb uint16) mcbp.VBucketState {
+		losses = append(g.without(nodes, doc.Map, up), takenOver(doc, nodes, func(node string, vb uint16) mcbp.VBucketState {
 			if !up(node) {
 				return mcbp.VBucketMissing
 			}

@@ -264,29 +264,26 @@ func (g *Gaps) forget(vb uint16, node string) (changed bool) {
 }
 
 // Settle takes the new chain of a vbucket, chosen by comparing the copies that answered. From then on its active counts as in
-// sync: what it lacks is gone. If that may include acknowledged changes, it is recorded as a loss, and lostSince is when that began.
-func (g *Gaps) Settle(now time.Time, vb uint16, chain, updated vbmap.Chain, answers map[string]workercmd.Copies) (lostSince time.Time, lost, changed bool) {
+// sync: what it lacks is gone. If that may include acknowledged changes, the loss is recorded and returned.
+func (g *Gaps) Settle(now time.Time, vb uint16, chain, updated vbmap.Chain, answers map[string]workercmd.Copies) (loss *cluster.PossibleLoss, changed bool) {
 	key := copyKey{vb, updated.Active()}
 	if _, had := g.of[key]; (had || updated.Active() != chain.Active()) && len(chain.Members()) > 0 {
 		left := keep(chain.Members(), func(node string) bool { _, answered := answers[node]; return answered })
-		lostSince, lost = lacks(chain, left, g.of.at(vb, chain))
+		loss = lacks(chain, left, g.of.at(vb, chain), g.progress)
 		delete(g.of, key)
 		changed = had
 		if had { // others may have confirmed what it lacks
 			g.revoke(vb, [][]string{updated})
 		}
 	}
-	if since, endangered := g.inherited.endangered(vb, chain, updated.Members()); endangered {
-		lostSince, lost = widen(lostSince, lost, since), true
-	}
-	if lost {
-		g.lose(now, lostSince, vb)
+	if loss = g.inherited.widen(loss, vb, chain, updated.Members()); loss != nil {
+		g.lose(now, loss.Since, vb)
 		changed = true
 	}
 	changed = g.inherit(vb, chain, answers[updated.Active()]) || changed
 	changed = g.Joined(vb, chain, updated) || changed
 	changed = g.outrun(vb, chain, updated, updated[:1], answers) || changed
-	return lostSince, lost, changed
+	return loss, changed
 }
 
 // outrun records a gap for each replica in a changed chain that has less than one of the copies in leaders. A durable write may have been

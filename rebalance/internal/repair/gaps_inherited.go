@@ -35,6 +35,18 @@ func (all inheritances) endangered(vb uint16, chain vbmap.Chain, left []string) 
 	return is.Since, inherits && slices.Contains(left, chain.Active()) && Majority(len(chain.Members()), len(chain)) && !Majority(len(left), len(chain))
 }
 
+// widen adds the inherited writes that are endangered to a loss, which may be nil.
+func (all inheritances) widen(loss *cluster.PossibleLoss, vb uint16, chain vbmap.Chain, left []string) *cluster.PossibleLoss {
+	since, endangered := all.endangered(vb, chain, left)
+	if !endangered {
+		return loss
+	}
+	if loss != nil {
+		since = earlier(since, loss.Since)
+	}
+	return &cluster.PossibleLoss{Since: since}
+}
+
 // inherit records what an active inherits, if it is new or was restarted. before is the chain so far, and answer is from the active.
 func (g *Gaps) inherit(vb uint16, before vbmap.Chain, answer workercmd.Copies) (changed bool) {
 	is := answer.Copies[vb]

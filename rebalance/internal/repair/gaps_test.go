@@ -98,11 +98,14 @@ func TestGaps(t *testing.T) {
 		case "claim":
 			g.voidFences(g.epoch + 1)
 		case "lose":
-			since, lacking := lacks(chain, lists.Exclude(chain, keysOf(d)...), g.of.at(0, chain))
-			if !lacking {
+			switch loss := lacks(chain, lists.Exclude(chain, keysOf(d)...), g.of.at(0, chain), g.progress); {
+			case loss == nil:
 				return "nothing is lost\n"
+			case loss.InSync:
+				return "lost: " + lostChanges(loss.Since) + ", although a copy is in sync\n"
+			default:
+				return "lost: " + lostChanges(loss.Since) + "\n"
 			}
-			return "lost: " + lostChanges(since) + "\n"
 		case "dismiss":
 			confirmed := map[string]workercmd.Confirmed{}
 			for _, arg := range d.CmdArgs[1:] {
@@ -207,10 +210,7 @@ func tellGaps(g *Gaps, chain vbmap.Chain) string {
 }
 
 func lostChanges(since time.Time) string {
-	switch {
-	case since.IsZero():
-		return "the last changes"
-	case since.Equal(cluster.Unwatched):
+	if since.Equal(cluster.Unwatched) {
 		return "changes since nobody knows when"
 	}
 	return "changes " + sinceMinute(since)

@@ -149,8 +149,8 @@ type run struct {
 	lifted bool
 	// mustSave is as in [Options].
 	mustSave bool
-	// inherited is a copy of the uncommitted writes in [Gaps], taken at the last look.
-	inherited inheritances
+	// seen is a copy of the gaps, taken at the last look.
+	seen *Gaps
 }
 
 func (r *Repairer) begin(bucket string) *run {

@@ -103,14 +103,8 @@ func (l *ledger) missing(in vbucket, w write) (named, promised bool) {
 	defer l.mu.Unlock()
 	l.writes[in] = slices.DeleteFunc(l.writes[in], func(other write) bool { return other.key == w.key })
 	l.lost[in] = append(l.lost[in], w)
-	last := l.lastMoments(w)
-	named = slices.ContainsFunc(l.warnings[in], func(since time.Time) bool {
-		if since.IsZero() {
-			return last
-		}
-		return !since.After(w.at)
-	})
-	return named, w.durable || !last && !l.cutOff(w)
+	named = slices.ContainsFunc(l.warnings[in], func(since time.Time) bool { return !since.IsZero() && !since.After(w.at) })
+	return named, w.durable || !l.lastMoments(w) && !l.cutOff(w)
 }
 
 // findMissing looks for every acknowledged write as a client would. It also returns the vbuckets that it could not read.
