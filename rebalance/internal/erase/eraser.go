@@ -24,7 +24,9 @@ type Options struct {
 	Turns *enginecmd.Turns
 	// Allowed returns why nothing may be deleted on a node now.
 	Allowed func(ctx context.Context, bucket, node string) error
-	Log     *slog.Logger
+	// EndReplications ends the replications into a node. They would fill its emptied copies again, from nodes that still have the old documents.
+	EndReplications func(ctx context.Context, bucket, node string) error
+	Log             *slog.Logger
 }
 
 // Eraser executes the erasures in [store.Buckets.Erasures]. Until a node has erased its copies, they must not be used. Its methods may be
@@ -240,6 +242,9 @@ func (e *Eraser) erase(ctx context.Context, erasure store.Erasure, node string) 
 	}
 	if opened.State != "" {
 		return is, fmt.Errorf("the bucket is %s", opened.State)
+	}
+	if err := e.EndReplications(ctx, erasure.Bucket, node); err != nil {
+		return is, err
 	}
 	// If the bucket was only opened to erase it, it is deleted again, and recreated when it is needed.
 	order := enginecmd.Erase{Bucket: erasure.Bucket, Delete: erasure.Deleted || !opened.Found, Deleted: erasure.Deleted}

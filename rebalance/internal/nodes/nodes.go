@@ -63,6 +63,8 @@ func New(n *Nodes, send enginecmd.Send) *Nodes {
 	n.Engines = &Engines{nodes: n, seen: map[string]SeenEngine{}, overtaken: map[string]string{}}
 	n.Guard, n.Age, n.Creator, n.Demoter, n.Workers = &Guard{n}, newStoreAge(n), &Creator{n}, &Demoter{n}, &Workers{n}
 	n.Durable, n.Former = &DurableReplicas{fewer: map[bucketOn]int{}}, &FormerAgents{nodes: n, silent: map[string]time.Time{}}
-	n.Eraser = erase.New(erase.Options{Buckets: n.Buckets, Send: n.send, Turns: n.creating, Allowed: n.Guard.mayErase, Log: n.Logs.Logger})
+	n.Eraser = erase.New(erase.Options{
+		Buckets: n.Buckets, Send: n.send, Turns: n.creating, Allowed: n.Guard.mayErase, EndReplications: n.Workers.resetRemote, Log: n.Logs.Logger,
+	})
 	return n
 }

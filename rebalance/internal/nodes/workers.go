@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
@@ -57,6 +58,19 @@ func (a *Workers) Stop(ctx context.Context, bucket, node string) error {
 func (a *Workers) StopOn(ctx context.Context, bucket, node string) error {
 	a.nodes.tellWatcher(forgetNode{bucket, node})
 	_, err := a.nodes.Fleet.Stop(ctx, bucket, node)
+	return err
+}
+
+// resetRemote ends the replications of an agent that may have missed a Stop. If its worker has been started since, it gets a new one.
+func (a *Workers) resetRemote(ctx context.Context, bucket, node string) error {
+	if _, beside := a.nodes.Members.AgentOf(node); !beside {
+		return nil
+	}
+	started := slices.Contains(a.nodes.Fleet.Remote.Buckets(node), bucket)
+	_, err := a.nodes.Fleet.Stop(ctx, bucket, node)
+	if started {
+		err = errors.Join(err, a.StartOn(ctx, bucket, node))
+	}
 	return err
 }
 

@@ -342,7 +342,11 @@ func (e *erasure) erase(ctx context.Context) error {
 		return err
 	}
 	_, err = engineconn.OnNodes(members, "stopping", func(node string) (struct{}, error) { // with all replications
-		return struct{}{}, e.Workers.StopOn(ctx, e.bucket, node)
+		err := e.Workers.StopOn(ctx, e.bucket, node)
+		if _, beside := e.Members.AgentOf(node); beside && ctx.Err() == nil {
+			err = nil // the eraser repeats the request, and leaves the node's copies alone until that succeeds
+		}
+		return struct{}{}, err
 	})
 	if err == nil && e.deletes {
 		err = e.Creator.DropBucket(ctx, e.bucket, e.doc.UUID)

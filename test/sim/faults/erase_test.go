@@ -1,0 +1,102 @@
+//go:build long
+
+package faults
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance"
+)
+
+// oldCopiesOn counts a node's copies of the first bucket that have the document "old".
+func (w *world) oldCopiesOn(node string) (count int) {
+	client, err := kv.Connect(w.t.Context(), w.endpoint(node), buckets[0])
+	require.NoError(w.t, err)
+	defer client.Close()
+	for vb := range uint16(vbuckets) {
+		for _, opcode := range []mcbp.Opcode{mcbp.OpGet, mcbp.OpGetReplica} {
+			answer, err := client.Do(w.t.Context(), &mcbp.Packet{Opcode: opcode, VBucket: vb, Key: []byte("old")})
+			require.NoError(w.t, err)
+			require.Contains(w.t, []mcbp.Status{mcbp.StatusSuccess, mcbp.StatusKeyNotFound, mcbp.StatusNotMyVBucket}, answer.Status())
+			if answer.Status() == mcbp.StatusSuccess {
+				count++
+			}
+		}
+	}
+	return count
+}
+
+// withFilledBucket calls f with a cluster that has a document in each vbucket of its first bucket.
+func withFilledBucket(t *testing.T, f func(w *world)) {
+	t.Parallel()
+	inTime(t, func(t *testing.T) {
+		w := newWorld(t, shape{nodes: 4, replicas: 1, agents: true}, 1, new(counts))
+		for vb := range uint16(vbuckets) {
+			client, err := kv.Connect(t.Context(), w.endpoint(w.activeOf(vbucket{buckets[0], vb})), buckets[0])
+			require.NoError(t, err)
+			_, err = client.SetDurably(t.Context(), vb, "old", nil, 0, 0, 0)
+			require.NoError(t, err)
+			require.NoError(t, client.Close())
+		}
+		w.tell("wait 11s")
+		require.Equal(t, 2, w.oldCopiesOn("n3"))
+		f(w)
+	})
+}
+
+func TestABucketIsErasedWhileAMachineIsDown(t *testing.T) {
+	t.Parallel()
+	for name, story := range map[string][]string{
+		"off":         {"kill-agent n3", "kill n3", "wait 10s"},
+		"cut off":     {"cut n3", "wait 10s"},
+		"failed over": {"cut n3", "wait 10s", "shearpin failover n3"},
+	} {
+		t.Run("flush, "+name, func(t *testing.T) {
+			withFilledBucket(t, func(w *world) {
+				w.tell(story...)
+				change, err := w.manager.FlushBucket(w.t.Context(), buckets[0], rebalance.DiscardDocuments())
+				require.NoError(w.t, err)
+				assert.Equal(w.t, []string{"n3"}, change.Waiting)
+				w.ledger.warnedOfAll(buckets[0], 0, 1, 2, 3)
+				w.recover()
+				for _, node := range w.names {
+					assert.Zero(w.t, w.oldCopiesOn(node), node)
+				}
+				assert.Equal(w.t, "status: fine", w.describe())
+			})
+		})
+		t.Run("delete, "+name, func(t *testing.T) {
+			withFilledBucket(t, func(w *world) {
+				w.tell(story...)
+				change, err := w.manager.DeleteBucket(w.t.Context(), buckets[0], rebalance.DiscardDocuments())
+				require.NoError(w.t, err)
+				assert.Equal(w.t, []string{"n3"}, change.Waiting)
+				w.tell("mend-network", "start n3", "start-agent n3")
+				elapse(30 * time.Second)
+				if w.failedOver() != nil {
+					require.NoError(w.t, w.manager.AddBack(w.t.Context(), "n3"))
+				}
+				require.NoError(w.t, w.manager.CreateBucket(w.t.Context(), rebalance.BucketConfig{Name: buckets[0], VBuckets: vbuckets, Replicas: 1}))
+				assert.Zero(w.t, w.oldCopiesOn("n3"))
+			})
+		})
+	}
+}
+
+// The agent of n3 missed the order to stop, so it would fill the emptied replicas again from n2.
+func TestFlushedDocumentsDoNotReturnFromANodeThatIsStillUnreachable(t *testing.T) {
+	withFilledBucket(t, func(w *world) {
+		w.tell("drop manager n2", "drop manager n3", "wait 10s")
+		_, err := w.manager.FlushBucket(w.t.Context(), buckets[0], rebalance.DiscardDocuments())
+		require.NoError(w.t, err)
+		w.tell("mend manager n3", "wait 30s", "stop n3", "start n3", "wait 60s")
+		assert.Positive(w.t, w.oldCopiesOn("n2"))
+		assert.Zero(w.t, w.oldCopiesOn("n3"))
+	})
+}
