@@ -84,13 +84,20 @@ func (m *model) doc() store.BucketDoc {
 	return store.BucketDoc{Name: "b", UUID: "u", Epoch: m.epoch, Servers: slices.Clone(m.servers), Map: vbmap.Map{m.chain.Clone()}}
 }
 
-// newModel returns a healthy cluster with some history. The backups are older than that.
-func newModel(replicas int) model {
+// emptyModel returns a cluster whose bucket has just been created.
+func emptyModel(replicas int) model {
 	m := model{now: time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC), chain: engineNames[:replicas+1], servers: engineNames[:replicas+1], managed: true}
 	for i := range m.servers {
 		m.nodes[i].up = true
 	}
 	m.janitor()
+	m.wait()
+	return m
+}
+
+// newModel returns a healthy cluster with some history. The backups are older than that.
+func newModel(replicas int) model {
+	m := emptyModel(replicas)
 	for i := range 3 {
 		m.write(true, m.chain.Replicas())
 		m.wait()
@@ -474,7 +481,7 @@ func TestInSyncRules(t *testing.T) {
 			t.Parallel()
 			healthy := &story{model: newModel(replicas)}
 			require.Empty(t, healthy.gaps.of)
-			starts := []*story{healthy}
+			starts := []*story{healthy, {model: emptyModel(replicas)}}
 			if replicas > 1 { // a fence takes too many steps to be found in the search
 				fenced := healthy.follow("cut the manager off from c", "wait", "wait", "wait", "wait")
 				require.True(t, fenced.gaps.of[copyKey{0, "c"}].Fenced)
@@ -517,10 +524,30 @@ func TestInSyncRulesInLongSequences(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			end := (&story{model: newModel(c.replicas)}).follow(c.steps...).check(t)
-			require.Equal(t, len(c.steps), strings.Count(end.String(), "\n"), "a step is impossible: %s", end)
+			(&story{model: newModel(c.replicas)}).checkAll(t, c.steps)
 		})
 	}
+}
+
+// A bucket that was empty at the last poll needn't be empty now.
+func TestTheFirstWritesToABucketAreNotLostInSilence(t *testing.T) {
+	t.Parallel()
+	for _, steps := range [][]string{
+		{"durable write, confirmed by [b]", "kill a", "kill b", "start a", "start b", "janitor"},
+		{"stop the manager", "hang the links into b", "plain write", "wait", "kill a", "start a manager", "fail over [a]"},
+	} {
+		t.Run(strings.Join(steps, "; "), func(t *testing.T) {
+			t.Parallel()
+			(&story{model: emptyModel(1)}).checkAll(t, steps)
+		})
+	}
+}
+
+// checkAll requires that all steps are possible, and break no promise.
+func (s *story) checkAll(t *testing.T, steps []string) {
+	t.Helper()
+	end := s.follow(steps...).check(t)
+	require.Equal(t, len(steps), strings.Count(end.String(), "\n"), "a step is impossible: %s", end)
 }
 
 // exploreAll searches breadth first, so that the first story is a shortest one. It takes the basic steps and those of one other kind.

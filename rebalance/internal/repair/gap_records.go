@@ -314,7 +314,7 @@ func (r *Repairer) Seqnos(ctx context.Context, doc store.BucketDoc, vb uint16) (
 	})
 }
 
-// gapDocument is the stored form of [Gaps]. A bucket that never had a document has none.
+// gapDocument is the stored form of [Gaps]. A bucket that is still being set up has none.
 type gapDocument struct {
 	Schema int       `json:"schema"`
 	UUID   string    `json:"uuid"`

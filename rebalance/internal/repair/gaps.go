@@ -33,7 +33,7 @@ type Gap struct {
 // Gaps are the gaps of a bucket's copies. A copy without a gap is in sync.
 type Gaps struct {
 	of copyGaps
-	// used means that the bucket has had a document. Until then, its copies can't lack anything.
+	// used means that clients may have written to the bucket. Until then it is being set up, and a missing copy has lost nothing.
 	used bool
 	// unknown means that the gaps were lost, and the copies have not been looked at since.
 	unknown   bool
@@ -137,9 +137,11 @@ func (g *Gaps) Observe(now time.Time, chains vbmap.Map, answers map[string]worke
 	g.lags.listen(now, answers)
 	defer g.lags.remark(now, answers)
 	if !g.used {
-		if !hasDocuments(answers) {
-			for node := range answers { // empty copies lack nothing
-				g.progress[node] = progress{until: now, next: now}
+		if !hasDocuments(answers) && !allServed(chains, answers) {
+			if len(g.unanswered) == 0 { // a silent node may have documents
+				for node := range answers {
+					g.progress[node] = progress{until: now, next: now}
+				}
 			}
 			return false
 		}

@@ -269,3 +269,13 @@ func hasDocuments(answers map[string]workercmd.Copies) bool {
 	}
 	return false
 }
+
+// allServed reports whether clients can write to every vbucket. From then on, empty copies don't prove that nothing was written.
+func allServed(chains vbmap.Map, answers map[string]workercmd.Copies) bool {
+	for vb, chain := range chains {
+		if active := answers[chain.Active()]; !active.Admits || active.Copies[uint16(vb)].State != mcbp.VBucketActive {
+			return false
+		}
+	}
+	return true
+}

@@ -190,7 +190,8 @@ func TestANodeThatWasCutOffReturns(t *testing.T) {
 func TestAMachineThatShutsDownWithTheManagerGetsTwoMinutes(t *testing.T) {
 	t.Parallel()
 	inTime(t, func(t *testing.T) {
-		w := newWorld(t, shape{nodes: 3, replicas: 1, agents: true}, 1, new(counts))
+		w := newWorld(t, shape{nodes: 3, replicas: 2, agents: true}, 1, new(counts)) // two nodes must replicate from n1, to prove when it stopped
+		defer w.startWriters()()
 		m, folder := w.machines["n1"], t.TempDir()
 		w.step("kill-agent n1")
 		agent, err := rebalance.OpenAgent(t.Context(), rebalance.AgentConfig{
