@@ -221,8 +221,15 @@ func (s *site) awaitDown(operator *host, down ...*host) {
 	})
 }
 
+func (p *partitioned) endpoint(h *host) kv.Endpoint {
+	return kv.Endpoint{
+		Addr: h.address() + ":11206", Credentials: p.login, TLS: p.tls,
+		EngineTLS: kv.TLSPaths{CA: "/etc/shearpin/ca.pem", Certificate: "/etc/shearpin/engine.pem", Key: "/etc/shearpin/engine.key"},
+	}
+}
+
 func (p *partitioned) connect(h *host) *kv.Client {
-	client, err := kv.Connect(p.t.Context(), kv.Endpoint{Addr: h.address() + ":11206", Credentials: p.login, TLS: p.tls}, "orders")
+	client, err := kv.Connect(p.t.Context(), p.endpoint(h), "orders")
 	require.NoError(p.t, err)
 	p.t.Cleanup(func() { _ = client.Close() })
 	return client

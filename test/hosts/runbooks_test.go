@@ -90,26 +90,28 @@ func TestRunbooksThatKeepTheMachines(t *testing.T) {
 	})
 }
 
-// fillDisk moves a host's data and a folder of its journal to a small disk, and fills that with an old journal file.
-func (c *busy) fillDisk(h *host) {
+// shrinkDisk moves a host's data and a folder of its journal to a small disk.
+func (h *host) shrinkDisk() {
 	h.run(`systemctl stop shearpin-agent shearpin-engine
 		mkdir -p /small; mount -t tmpfs -o size=200M none /small; mkdir /small/journal; cp -a /var/lib/shearpin-engine /small/engine
 		mount --bind /small/engine /var/lib/shearpin-engine
 		journal=/run/log/journal/$(cat /etc/machine-id); mkdir -p $journal; mount --bind /small/journal $journal
 		systemctl start shearpin-agent shearpin-engine`)
-	c.run("shearpin wait --healthy")
-	c.refill(h)
+	h.site.run("shearpin wait --healthy")
 }
 
-func (c *busy) refill(h *host) {
-	h.run("! cat /dev/zero > /small/journal/system@0000000000000001-0000000000000001.journal~")
+// filler passes for an old journal file.
+const filler = "/small/journal/system@0000000000000001-0000000000000001.journal~"
+
+func (c *busy) fillDisk(h *host) {
+	h.run("! cat /dev/zero > " + filler)
 	c.awaitStatus("disk is full")
 }
 
 func TestRunbooksThatChangeTheMachines(t *testing.T) {
 	c := newBusy(t, 3, "--host n2=10.0.0.3")
-	c.runbook("Make room", "", func() { c.fillDisk(c.hosts[1]) })
-	c.runbook("Move to a larger disk", "", func() { c.spare(); c.refill(c.hosts[1]) })
+	c.runbook("Make room", "", func() { c.hosts[1].shrinkDisk(); c.fillDisk(c.hosts[1]) })
+	c.runbook("Move to a larger disk", "", func() { c.spare(); c.fillDisk(c.hosts[1]) })
 	c.runbook("Add a server group", "one=n4=10.0.0.2,rack-b two=n5=10.0.0.5,rack-b", func() { c.spare(); c.hosts[1].reinstall() })
 	c.runbook("Retire a machine", "node=n5", noTrouble)
 	c.runbook("Replace a node that works", "node=n4 new=n6=10.0.0.5", noTrouble) // a retired machine can be used again

@@ -5,12 +5,14 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // replications matches the packets of all replications into a host.
@@ -28,24 +30,24 @@ func TestTwoFaultsAtOnce(t *testing.T) {
 		{"a spare and a node with data are cut off", "--vbuckets 16", p.spareIsLost},
 		{"a host stays off after a power failure", "--vbuckets 16", p.powerFailure},
 		{"an active is lost while replication into the third copy hangs", "--vbuckets 16 --replicas 2", p.thirdCopyHangs},
+		{"engines block a vbucket during a rebuild", "--vbuckets 16 --eviction full_eviction --copy files", p.blockedRebuild},
+		{"replicas apply maxTTL by their own clocks", "--vbuckets 16 --replicas 2", p.expiriesDiffer},
+		{"a node is failed over for its full disk", "--vbuckets 16", p.fullDisk},
 		{"one node is killed as another is cut off", "--vbuckets 2", p.killedAndCutOff},
 	} {
 		p.step(step.name, func(*site) {
 			operator.shearpin("buckets create orders " + step.bucket)
 			p.awaitHealthy()
-			chains := p.chains(operator)
-			for vb, chain := range chains {
-				require.NoError(p.t, p.setDurably(p.connect(p.hostOf(chain.Active())), uint16(vb), "before0", timeout))
-			}
+			defer operator.shearpin("buckets delete orders --yes")
+			p.writeEverywhere("before0")
 			step.run()
 			operator.shearpin("wait --up --managers")
 			operator.shearpin("auto-failover off")
 			operator.shearpin("rebalance")
 			p.awaitHealthy()
-			for vb := range chains {
+			for vb := range p.chains(operator) {
 				p.requireKeys(uint16(vb), "before", 1)
 			}
-			operator.shearpin("buckets delete orders --yes")
 		})
 	}
 }
@@ -57,7 +59,7 @@ func (p *partitioned) joiningNodeIsLost() {
 	joining.drop(replications)
 	operator.shearpin("rebalance --detach")
 	p.eventually(func(c *assert.CollectT) { // until a move has begun
-		client, err := kv.Connect(p.t.Context(), kv.Endpoint{Addr: joining.address() + ":11206", Credentials: p.login, TLS: p.tls}, "orders")
+		client, err := kv.Connect(p.t.Context(), p.endpoint(joining), "orders")
 		require.NoError(c, err)
 		defer client.Close()
 		copies, err := client.VBucketStates(p.t.Context())
@@ -123,6 +125,47 @@ func (p *partitioned) thirdCopyHangs() {
 	p.mendAndAddBack(lost)
 }
 
+func (p *partitioned) expiriesDiffer() {
+	operator, clients := p.hosts[0], map[string]*kv.Client{}
+	limited := `{"uid":"1","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0","maxTTL":3600}]}]}`
+	for _, h := range p.hosts {
+		clients[h.node()] = p.connect(h)
+		require.NoError(p.t, clients[h.node()].SetManifest(p.t.Context(), kv.Manifest{UID: 1, Text: []byte(limited)}))
+	}
+	const writes = 400
+	chains, pace := p.chains(operator), time.NewTicker(10*time.Millisecond) // so that every engine's clock ticks meanwhile
+	defer pace.Stop()
+	for i := range writes {
+		<-pace.C
+		vb := i % len(chains)
+		_, err := clients[chains[vb].Active()].Set(p.t.Context(), uint16(vb), fmt.Sprint("expiring", i), []byte("value"), 0, 0, 0)
+		require.NoError(p.t, err)
+	}
+	report := operator.shearpin("verify orders --documents --json") // it fails if replicas differ
+	assert.Regexp(p.t, fmt.Sprintf(`"documents_read": ?%d\b`, 2*(writes+len(chains))), report)
+}
+
+// Adding the node back before it has room would cancel the rebuild, and make durable writes hang.
+func (p *partitioned) fullDisk() {
+	operator, full := p.hosts[0], p.hosts[3]
+	full.shrinkDisk()
+	operator.shearpin("auto-failover on --after 2s --disk-period 5s --add-back-after never")
+	vb := slices.IndexFunc(p.chains(operator), func(c vbmap.Chain) bool { return c.Active() == full.node() })
+	full.run("! cat /dev/zero > " + filler)
+	_, err := p.connect(full).Set(p.t.Context(), uint16(vb), "unsaved0", incompressible(1<<20), 0, 0, 0)
+	require.NoError(p.t, err)
+	p.eventually(func(c *assert.CollectT) { assert.NotContains(c, p.chains(operator).Nodes(), full.node()) })
+	p.awaitWithoutReplica()
+	assert.Regexp(p.t, `(?m)^n3\b.*\bfull\b`, operator.shearpin("nodes"))
+	p.awaitStatus("Free up space on the disk of n3")
+	said, _ := p.try("shearpin status") // its exit status is not the point
+	assert.NotContains(p.t, said, "shearpin add-back")
+	p.writeEverywhere("rebuilt")
+	p.requireKeys(uint16(vb), "unsaved", 1)
+	full.run("rm " + filler)
+	p.mendAndAddBack(full)
+}
+
 // The killed engine is noticed at once, and the other node only after limits.frozen. Either could be failed over alone.
 func (p *partitioned) killedAndCutOff() {
 	operator := p.hosts[0]
@@ -145,6 +188,25 @@ func (p *partitioned) mendAndAddBack(h *host) {
 	p.mend()
 	p.awaitStatus("shearpin add-back " + h.node())
 	p.hosts[0].shearpin("add-back " + h.node())
+}
+
+func (p *partitioned) writeEverywhere(key string) {
+	for vb, chain := range p.chains(p.hosts[0]) {
+		require.NoError(p.t, p.setDurably(p.connect(p.hostOf(chain.Active())), uint16(vb), key, timeout))
+	}
+}
+
+// awaitWithoutReplica waits until exactly these vbuckets have a single copy.
+func (p *partitioned) awaitWithoutReplica(want ...int) {
+	p.eventually(func(c *assert.CollectT) {
+		var single []int
+		for vb, chain := range p.chains(p.hosts[0]) {
+			if len(chain.Members()) == 1 {
+				single = append(single, vb)
+			}
+		}
+		assert.Equal(c, want, single)
+	})
 }
 
 // unreadable counts the vbuckets whose actives don't answer a read.
