@@ -90,9 +90,10 @@ func (f *Fleet) Start(ctx context.Context, bucket, node string) error {
 	p.mu.Unlock()
 	_, err := supervisor.StartChild(ctx, f.System.Whereis(fleetName), supervisor.Worker(processName(bucket, node),
 		func() actors.Process { return &bucketProcess{peer: p, bucket: bucket} }, actors.WithName(processName(bucket, node)), actors.WithKind("remote agent")))
-	var running *supervisor.AlreadyStartedError
-	if errors.As(err, &running) {
-		running.PID.Send(startDue{})
+	if err != nil { // even if ctx has ended: commands wait for the start that was recorded above
+		f.Worker(bucket, node).Send(startDue{})
+	}
+	if errors.As(err, new(*supervisor.AlreadyStartedError)) {
 		return nil
 	}
 	return err

@@ -60,6 +60,18 @@ func TestCommandsWaitForANewStart(t *testing.T) {
 	})
 }
 
+// A janitor run can be interrupted at any point, and the polls of the copies must go on.
+func TestCommandsDoNotWaitForACancelledStart(t *testing.T) {
+	within(t, func(t *testing.T, w *world) {
+		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
+		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err)
+		cancelled, cancel := context.WithCancel(t.Context())
+		cancel()
+		require.ErrorIs(t, w.Start(cancelled, "orders", "n1"), context.Canceled)
+		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err)
+	})
+}
+
 // The fake agent leaves out what the manager says it knows.
 func TestWhatHasNotChangedIsNotSentAgain(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {

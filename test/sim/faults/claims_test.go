@@ -172,7 +172,7 @@ func (w *world) checkUnusable() {
 		status, metrics = unusableBy(w.status()), w.unusableByMetrics()
 		return least <= min(status, metrics) && max(status, metrics) <= most
 	}) {
-		w.accusef("%d to %d vbuckets are unusable, but the status counts %d and the metrics %d", least, most, status, metrics)
+		w.accusef("%d to %d vbuckets are unusable, but the status counts %d and the metrics %d; clients fail on %v", least, most, status, metrics, w.unusable())
 	}
 }
 
