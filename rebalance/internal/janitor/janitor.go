@@ -243,22 +243,26 @@ func (j *process) next(c *actors.Context) {
 			}
 			buckets = all
 		}
-		for _, bucket := range buckets {
-			// A periodic run must not write to the store each time.
-			options := repair.Options{OnlyIfNeeded: q.call.Reason == ReasonPeriodic, Discard: q.call.Discard, MustSave: q.call.MustSave}
-			done := janitorReport(bucket, j.Repairer.Bucket(ctx, bucket, options))
-			for i, err := range done.Errs {
-				done.Errs[i] = j.Needed.ExplainFull(err)
-			}
-			report.Buckets = append(report.Buckets, done)
-			if doc, err := j.Buckets.Get(ctx, bucket); err == nil {
-				j.Fleet.Expect(bucket, doc.Map)
-				j.meetRival(ctx, doc, done.Errs)
-				j.ReleaseSnapshots(ctx, doc)
-			}
-		}
+		report.Buckets = append(report.Buckets, staggered(buckets, func(bucket string) cluster.JanitorBucketReport {
+			return j.repair(ctx, q.call, bucket)
+		})...)
 		return runEnded{report}
 	})
+}
+
+func (j *process) repair(ctx context.Context, request Request, bucket string) cluster.JanitorBucketReport {
+	// A periodic run must not write to the store each time.
+	options := repair.Options{OnlyIfNeeded: request.Reason == ReasonPeriodic, Discard: request.Discard, MustSave: request.MustSave}
+	report := janitorReport(bucket, j.Repairer.Bucket(ctx, bucket, options))
+	for i, err := range report.Errs {
+		report.Errs[i] = j.Needed.ExplainFull(err)
+	}
+	if doc, err := j.Buckets.Get(ctx, bucket); err == nil {
+		j.Fleet.Expect(bucket, doc.Map)
+		j.meetRival(ctx, doc, report.Errs)
+		j.ReleaseSnapshots(ctx, doc)
+	}
+	return report
 }
 
 // resume only opens missing streams.
@@ -267,9 +271,9 @@ func (j *process) resume(ctx context.Context, report cluster.JanitorReport) runE
 	if err != nil {
 		report.Buckets = append(report.Buckets, cluster.JanitorBucketReport{Errs: []error{err}})
 	}
-	for _, bucket := range buckets {
-		report.Buckets = append(report.Buckets, janitorReport(bucket, j.Repairer.Resume(ctx, bucket)))
-	}
+	report.Buckets = append(report.Buckets, staggered(buckets, func(bucket string) cluster.JanitorBucketReport {
+		return janitorReport(bucket, j.Repairer.Resume(ctx, bucket))
+	})...)
 	return runEnded{report}
 }
 

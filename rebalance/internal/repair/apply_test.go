@@ -135,8 +135,8 @@ func TestOnlyTheReplicaThatWasRefusedMayRollBack(t *testing.T) {
 		}
 		return nil, nil
 	}, chain)
-	assert.True(t, r.round(t.Context(), nil))
-	assert.False(t, r.round(t.Context(), nil))
+	assert.True(t, r.round(t.Context(), nil, false))
+	assert.False(t, r.round(t.Context(), nil, false))
 	assert.Equal(t, map[string][]bool{"n2": {true, false}, "n3": {true, true}}, resumed)
 }
 
@@ -159,9 +159,9 @@ func TestARollbackThatIsRefusedAgainIsComparedAgain(t *testing.T) {
 		}
 		return nil, nil
 	}, vbmap.Chain{"n1", "n2"})
-	assert.True(t, r.round(t.Context(), nil))
-	assert.True(t, r.round(t.Context(), nil))
-	assert.False(t, r.round(t.Context(), nil))
+	assert.True(t, r.round(t.Context(), nil, false))
+	assert.True(t, r.round(t.Context(), nil, false))
+	assert.False(t, r.round(t.Context(), nil, false))
 	assert.Equal(t, []bool{true, false, false}, asked)
 	assert.Empty(t, r.result.Problems)
 }
@@ -193,9 +193,9 @@ func TestABrokenNodeDoesNotKeepOthersFromRollingBack(t *testing.T) {
 		}
 		return nil, nil
 	}, chains...)
-	assert.True(t, r.round(t.Context(), nil), "the copies must be compared again")
+	assert.True(t, r.round(t.Context(), nil, false), "the copies must be compared again")
 	assert.Zero(t, r.result.Streams)
-	assert.False(t, r.round(t.Context(), nil))
+	assert.False(t, r.round(t.Context(), nil, false))
 	assert.Equal(t, 1, r.result.Streams)
 }
 

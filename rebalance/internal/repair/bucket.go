@@ -57,7 +57,7 @@ func (r *run) repair(ctx context.Context, o Options) (err error) {
 	r.prepare(ctx, r.doc.Servers)
 	again := true
 	for round := 0; again && round < maxRounds; round++ {
-		again = r.round(ctx, o.Discard)
+		again = r.round(ctx, o.Discard, round == 0)
 	}
 	if again {
 		r.failed(errNotSettled)
@@ -124,7 +124,7 @@ func (r *run) createAgain(ctx context.Context) {
 }
 
 // round queries the nodes, decides and repairs once. It reports whether another round could do more.
-func (r *run) round(ctx context.Context, discard []string) (again bool) {
+func (r *run) round(ctx context.Context, discard []string, first bool) (again bool) {
 	l := r.look(ctx, r.ready)
 	if err := r.Maps.Check(ctx, r.doc, l.answers); err != nil {
 		r.failed(err)
@@ -170,6 +170,9 @@ func (r *run) round(ctx context.Context, discard []string) (again bool) {
 	p.setStates(ctx)
 	p.admit(ctx) // clients need not wait for the streams
 	p.fence(ctx)
+	if first && again && len(p.broken) == 0 { // clients wait for the next round, and a link that hangs would delay it
+		return true
+	}
 	problems := len(r.result.Problems)
 	refused := p.openStreams(ctx)
 	again = again || p.liftsFence() && len(r.result.Problems) == problems && !r.lifted

@@ -1,0 +1,43 @@
+package janitor
+
+import (
+	"errors"
+	"fmt"
+	"runtime/debug"
+	"sync"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+)
+
+// headStart is how long the repair of one bucket may delay the next. A repair can wait half a minute for a link that hangs, and a restarted engine
+// refuses the clients of each bucket until that bucket has been repaired.
+const headStart = time.Second
+
+// staggered repairs one bucket after the other, but lets slow repairs overlap. It passes panics on to its caller, so that they crash the
+// janitor and not the program.
+func staggered(buckets []string, repair func(bucket string) cluster.JanitorBucketReport) []cluster.JanitorBucketReport {
+	reports, panics := make([]cluster.JanitorBucketReport, len(buckets)), make([]error, len(buckets))
+	var repairs sync.WaitGroup
+	for i, bucket := range buckets {
+		done := make(chan struct{})
+		repairs.Go(func() {
+			defer close(done)
+			defer func() {
+				if value := recover(); value != nil {
+					panics[i] = fmt.Errorf("%v\n%s", value, debug.Stack())
+				}
+			}()
+			reports[i] = repair(bucket)
+		})
+		select {
+		case <-done:
+		case <-time.After(headStart):
+		}
+	}
+	repairs.Wait()
+	if err := errors.Join(panics...); err != nil {
+		panic(err)
+	}
+	return reports
+}

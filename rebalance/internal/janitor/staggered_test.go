@@ -1,0 +1,28 @@
+package janitor
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+)
+
+func TestOnlySlowRepairsOverlap(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		takes := map[string]time.Duration{"quick": time.Millisecond, "slow": time.Minute}
+		reports := staggered([]string{"quick", "slow", "last"}, func(bucket string) cluster.JanitorBucketReport {
+			report := cluster.JanitorBucketReport{Name: bucket + " after " + time.Since(began).String()}
+			<-time.After(takes[bucket])
+			return report
+		})
+		assert.Equal(t, []cluster.JanitorBucketReport{{Name: "quick after 0s"}, {Name: "slow after 1ms"}, {Name: "last after 1.001s"}}, reports)
+	})
+}
+
+func TestAPanicInARepairReachesTheCaller(t *testing.T) {
+	assert.Panics(t, func() { staggered([]string{"orders"}, func(string) cluster.JanitorBucketReport { panic("bug") }) })
+}
