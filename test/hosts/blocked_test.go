@@ -16,9 +16,6 @@ import (
 
 // No node can take one of the missing replicas. The rebuild must build the others, and that one as soon as any engine has been restarted.
 func (p *partitioned) blockedRebuild() {
-	if *engine == "" {
-		p.t.Skip("only a real engine has the bug")
-	}
 	operator, lost := p.hosts[0], p.hosts[3]
 	chains := p.chains(operator)
 	vb := slices.IndexFunc(chains, func(c vbmap.Chain) bool { return c.Contains(lost.node()) })

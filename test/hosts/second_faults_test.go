@@ -22,23 +22,26 @@ const replications = "iifname eth0 tcp sport 11206"
 func TestTwoFaultsAtOnce(t *testing.T) {
 	p := newPartitioned(t)
 	operator := p.hosts[0]
-	for _, step := range []struct {
+	type step struct {
 		name, bucket string
 		run          func()
-	}{
+	}
+	steps := []step{
 		{"a joining node is cut off and others restart", "--vbuckets 16", p.joiningNodeIsLost},
 		{"a spare and a node with data are cut off", "--vbuckets 16", p.spareIsLost},
 		{"a host stays off after a power failure", "--vbuckets 16", p.powerFailure},
 		{"an active is lost while replication into the third copy hangs", "--vbuckets 16 --replicas 2", p.thirdCopyHangs},
-		{"engines block a vbucket during a rebuild", "--vbuckets 16 --eviction full_eviction --copy files", p.blockedRebuild},
 		{"replicas apply maxTTL by their own clocks", "--vbuckets 16 --replicas 2", p.expiriesDiffer},
 		{"a node is failed over for its full disk", "--vbuckets 16", p.fullDisk},
 		{"one node is killed as another is cut off", "--vbuckets 2", p.killedAndCutOff},
-	} {
+	}
+	if *engine != "" { // the embedded node doesn't have the bug
+		steps = slices.Insert(steps, 2, step{"engines block a vbucket during a rebuild", "--vbuckets 16 --eviction full_eviction --copy files", p.blockedRebuild})
+	}
+	for _, step := range steps {
 		p.step(step.name, func(*site) {
 			operator.shearpin("buckets create orders " + step.bucket)
 			p.awaitHealthy()
-			defer operator.shearpin("buckets delete orders --yes")
 			p.writeEverywhere("before0")
 			step.run()
 			operator.shearpin("wait --up --managers")
@@ -48,6 +51,7 @@ func TestTwoFaultsAtOnce(t *testing.T) {
 			for vb := range p.chains(operator) {
 				p.requireKeys(uint16(vb), "before", 1)
 			}
+			operator.shearpin("buckets delete orders --yes")
 		})
 	}
 }
