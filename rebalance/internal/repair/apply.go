@@ -310,6 +310,7 @@ func (p *phases) admit(ctx context.Context) {
 			}
 		}
 	}
+	p.admitted = p.admitted || len(shut) > 0
 	_, _ = each(p.run, slices.Sorted(maps.Keys(shut)), "letting clients in", func(node string) (any, error) {
 		if vbs := shut[node]; len(vbs) > 0 {
 			p.log("janitor").Warn("undecided_copies_made_dead", "node", node, "vbs", vbs)

@@ -223,10 +223,10 @@ const looksToCatchUp = 3
 
 // watchCopiesCatchUp looks again at copies that had to catch up. Most do so at once, but a failover would be refused until a look
 // has confirmed it. It also looks if there are new actives: if an engine were stopped before that, it would seem to have been
-// killed.
+// killed. And it looks if clients have been let in, because from then on a replica without a stream falls behind.
 func (r *run) watchCopiesCatchUp(ctx context.Context) {
 	for look := range looksToCatchUp {
-		again := look == 0 && r.result.States > 0
+		again := look == 0 && (r.result.States > 0 || r.admitted)
 		if err := r.withGaps(ctx, r.doc, func(g *Gaps) bool { again = again || len(g.of)+len(g.inherited) > 0; return false }); err != nil || !again {
 			return
 		}

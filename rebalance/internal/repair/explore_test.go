@@ -543,6 +543,12 @@ func TestTheFirstWritesToABucketAreNotLostInSilence(t *testing.T) {
 	}
 }
 
+// Without durable writes to recommit, the janitor has no other reason to look at the streams again.
+func TestAMissingStreamShowsAsSoonAsClientsAreLetIn(t *testing.T) {
+	t.Parallel()
+	(&story{model: emptyModel(1)}).checkAll(t, []string{"hang the links into b", "kill a", "start a", "wait"})
+}
+
 // checkAll requires that all steps are possible, and break no promise.
 func (s *story) checkAll(t *testing.T, steps []string) {
 	t.Helper()

@@ -147,6 +147,8 @@ type run struct {
 	checking bool
 	// lifted means that a round has been added to lift fences. Any that are left then wait for the next run.
 	lifted bool
+	// admitted means that the run has let clients in on a node.
+	admitted bool
 	// mustSave is as in [Options].
 	mustSave bool
 	// seen is a copy of the gaps, taken at the last look.
