@@ -43,6 +43,10 @@ func (f *Failovers) assess(ctx context.Context, request cluster.FailoverRequest,
 	}
 	report := &cluster.FailoverReport{Nodes: request.Nodes, AllowUnsafe: request.AllowUnsafe, Started: time.Now()}
 	if known.held == nil { // otherwise the maps may be wrong
+		// A new manager must first find out whether the nodes are alive. Even one that its predecessor saw go down may have taken writes since.
+		if err := f.poll(ctx, func() bool { return !slices.ContainsFunc(request.Nodes, f.Health.Pending) }); err != nil {
+			return nil, err
+		}
 		gone := lists.Union(request.Nodes, known.failedOver)
 		if err := f.eachBucket(ctx, report, func(doc store.BucketDoc) repair.FailoverResult {
 			return f.Repairer.DryRun(ctx, doc, gone, repair.RiskOf(request), f.up, forecast)
@@ -111,27 +115,30 @@ func (f *Failovers) KnownLosses(ctx context.Context, docs []store.BucketDoc, nod
 
 func (f *Failovers) up(node string) bool { return f.Health.Node(node).State != cluster.NodeDown }
 
-// pollInterval is the time between two checks of nodes while it is not clear yet whether they serve clients.
-const pollInterval = 100 * time.Millisecond
-
-// serving returns the nodes that could go on serving their clients. It may wait a while, because a node
-// only counts as down after nothing has been heard from it for some time.
-func (f *Failovers) serving(ctx context.Context, nodes []string) ([]string, error) {
-	for known := time.Now().Add(2 * f.Limits.Frozen); ; {
-		serving, unsure := []string(nil), false
+// serving returns the nodes that could go on serving their clients.
+func (f *Failovers) serving(ctx context.Context, nodes []string) (serving []string, err error) {
+	err = f.poll(ctx, func() (sure bool) {
+		serving, sure = nil, true
 		for _, name := range nodes {
 			if is := f.Health.Node(name); is.State != cluster.NodeDown && f.Fleet.Away(ctx, name) {
-				serving = append(serving, name)
-				unsure = unsure || is.Problem != cluster.NodeNoAgent
+				serving, sure = append(serving, name), sure && is.Problem == cluster.NodeNoAgent
 			}
 		}
-		if !unsure || time.Now().After(known) {
-			return serving, nil
-		}
+		return sure
+	})
+	return serving, err
+}
+
+const pollInterval = 100 * time.Millisecond
+
+// poll calls sure until it returns true, or until a silent node would count as down. It only fails if ctx ends.
+func (f *Failovers) poll(ctx context.Context, sure func() bool) error {
+	for deadline := time.Now().Add(2 * f.Limits.Frozen); !sure() && !time.Now().After(deadline); {
 		select {
 		case <-time.After(pollInterval):
 		case <-ctx.Done():
-			return nil, context.Cause(ctx)
+			return context.Cause(ctx)
 		}
 	}
+	return nil
 }

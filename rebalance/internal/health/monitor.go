@@ -81,6 +81,12 @@ func (m *Monitor) Node(name string) Node {
 	return Node{Name: name, State: cluster.NodeUnknown}
 }
 
+// Pending reports whether the first check of a node is still under way. A monitor without Connect makes no checks.
+func (m *Monitor) Pending(name string) bool {
+	is := m.Node(name)
+	return m.Connect != nil && is.State == cluster.NodeUnknown && is.Problem == ""
+}
+
 // Documents returns how many documents the active copies of a bucket on a node have. It is nil if the node is not up, or has not told.
 func (m *Monitor) Documents(node, bucket string) *uint64 {
 	m.mu.Lock()
