@@ -214,7 +214,7 @@ type PossibleLoss struct {
 	Found time.Time `json:"found,omitzero"`
 	// VBuckets is sorted.
 	VBuckets []uint16 `json:"vbuckets"`
-	// InSync means that a remaining copy is in sync, but a majority of the other copies can have acknowledged durable writes without it.
+	// InSync means that a remaining copy is in sync, but the other copies are a majority, and can have acknowledged durable writes without it.
 	// [FailoverRequest.RiskDurable] accepts such a loss. InSync is only set while the loss can still be avoided.
 	InSync bool `json:"in_sync,omitempty"`
 }
