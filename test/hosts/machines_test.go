@@ -79,9 +79,11 @@ func newUpgraded(t *testing.T) *busy {
 	for _, h := range s.hosts { // that release came without etcd
 		s.run(`cp "$1/release.deb" "$2/root/root/"; install "$1/etcd" "$2/root/usr/local/bin/"`, lab, h.dir)
 		h.run("dpkg -i release.deb")
-		if *engine != "" { // its unit lacks this, and its engine doesn't start without
-			h.run(`mkdir /run/systemd/system/shearpin-engine.service.d
-				printf '[Service]\nRestrictAddressFamilies=AF_NETLINK\n' > /run/systemd/system/shearpin-engine.service.d/netlink.conf; systemctl daemon-reload`)
+		if *engine != "" { // its units forbid calls that a real engine makes when it starts
+			h.run(`for unit in engine agent; do
+					mkdir /run/systemd/system/shearpin-$unit.service.d
+					printf '[Service]\nRestrictAddressFamilies=AF_NETLINK\nSystemCallFilter=set_mempolicy\n' > /run/systemd/system/shearpin-$unit.service.d/engine.conf
+				done; systemctl daemon-reload`)
 		}
 	}
 	write, start := smallInit(t, "--host n2=10.0.0.3")
