@@ -1,6 +1,7 @@
 package hosts
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -40,7 +41,10 @@ func (s *site) follow(title, own string) {
 		case strings.Contains(command, "systemctl"), strings.Contains(command, "apt-get"): // these print nothing, and their comments are remarks
 			s.run(variables + command)
 		default:
-			require.Contains(s.t, s.run(variables+command), strings.TrimSpace(comment), command)
+			said := s.run(variables + command)
+			for part := range strings.SplitSeq(comment, "…") {
+				require.Contains(s.t, said, strings.TrimSpace(part), command)
+			}
 		}
 	}
 }
@@ -73,6 +77,14 @@ func TestRunbooksThatKeepTheMachines(t *testing.T) {
 	c.runbook("A lost manager", "", func() {
 		c.hosts[0].run("systemctl stop shearpin shearpin-etcd")
 		c.awaitStatus("standbys are missing")
+	})
+	c.runbook("Documents deleted by mistake", "prefix=order", func() {
+		c.run("shearpin backup create orders backups/orders")
+		require.Positive(c.t, c.written)
+		for i := range c.written {
+			_, err := c.documents.Remove(fmt.Sprint("order", i), nil)
+			require.NoError(c.t, err)
+		}
 	})
 	c.runbook("Rolling restart", "", noTrouble)
 	c.runbook("Upgrade engines", "", func() { c.hosts[0].run("ln -s /bin/true /usr/local/bin/apt-get") })
