@@ -117,7 +117,8 @@ const filler = "/small/journal/system@0000000000000001-0000000000000001.journal~
 
 func (c *busy) fillDisk(h *host) {
 	h.run("! cat /dev/zero > " + filler)
-	c.awaitStatus("disk is full")
+	c.awaitStatus("Make room on " + h.node())
+	c.awaitStatus(h.node() + ": its disk is 100% full")
 }
 
 func TestRunbooksThatChangeTheMachines(t *testing.T) {
