@@ -31,6 +31,12 @@ func runbooks(t *testing.T) map[string]string {
 // follow types a runbook line by line, and requires the output that its comments show. own sets variables to other values than the page does.
 func (s *site) follow(title, own string) {
 	s.t.Helper()
+	s.followOn(func(commands string) string { return s.run(commands) }, title, own)
+}
+
+// followOn is follow for the machine that run types on.
+func (s *site) followOn(run func(commands string) string, title, own string) {
+	s.t.Helper()
 	book, variables := runbooks(s.t)[title], ""
 	require.NotEmpty(s.t, book, title)
 	for line := range strings.Lines(book) {
@@ -39,9 +45,9 @@ func (s *site) follow(title, own string) {
 		case regexp.MustCompile(`^\w+=`).MatchString(command):
 			variables += command + "\n" + own + "\n"
 		case strings.Contains(command, "systemctl"), strings.Contains(command, "apt-get"): // these print nothing, and their comments are remarks
-			s.run(variables + command)
+			run(variables + command)
 		default:
-			said := s.run(variables + command)
+			said := run(variables + command)
 			for part := range strings.SplitSeq(comment, "…") {
 				require.Contains(s.t, said, strings.TrimSpace(part), command)
 			}
@@ -78,13 +84,15 @@ func TestRunbooksThatKeepTheMachines(t *testing.T) {
 		c.hosts[0].run("systemctl stop shearpin shearpin-etcd")
 		c.awaitStatus("standbys are missing")
 	})
-	c.runbook("Documents deleted by mistake", "prefix=order", func() {
-		c.run("shearpin backup create orders backups/orders")
+	const deleted = "Documents deleted by mistake"
+	c.then(deleted, func() {
+		c.hosts[0].run("systemctl start shearpin-backup@orders.service")
 		require.Positive(c.t, c.written)
 		for i := range c.written {
 			_, err := c.documents.Remove(fmt.Sprint("order", i), nil)
 			require.NoError(c.t, err)
 		}
+		c.followOn(c.hosts[0].run, deleted, "cd /etc/shearpin; folder=/var/lib/shearpin-backup/orders prefix=order")
 	})
 	c.runbook("Rolling restart", "", noTrouble)
 	c.runbook("Upgrade engines", "", func() { c.hosts[0].run("ln -s /bin/true /usr/local/bin/apt-get") })
