@@ -245,6 +245,7 @@ func (w *world) startAgent(m *machine) {
 	})
 	require.NoError(w.t, err)
 	m.agent = agent
+	w.updateIsolation(m)
 }
 
 func (w *world) killAgent(m *machine) {

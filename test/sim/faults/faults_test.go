@@ -94,6 +94,7 @@ func (w *world) step(line string) (outcome string) {
 		w.replaceFiles(m, "")
 	case "kill-agent":
 		w.killAgent(m)
+		w.updateIsolation(m)
 	case "start-agent":
 		w.startAgent(m)
 	case "hang", "unhang", "drop", "mend":

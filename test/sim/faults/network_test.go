@@ -87,7 +87,7 @@ func (w *world) impair(fault map[route]bool, on bool, hosts []string) {
 	w.rewire()
 }
 
-// rewire applies the wiring to the network, and tells the ledger which nodes are out of the manager's reach even through other nodes.
+// rewire applies the wiring to the network.
 func (w *world) rewire() {
 	w.rewired = time.Now()
 	for _, m := range w.machines {
@@ -104,19 +104,25 @@ func (w *world) rewire() {
 				}
 			}
 		}
-		works := w.wiring.passes
-		if w.agents { // an agent that takes seconds to answer counts as gone
-			works = w.wiring.sound
-		}
-		isolated := (!works(managerHost, m.name) || !works(m.name, m.name)) && !slices.ContainsFunc(allVBuckets(), func(at vbucket) bool {
-			chain := w.chainOf(at)
-			return chain.Active() == m.name && slices.ContainsFunc(chain.Replicas(), func(replica string) bool {
-				return w.agents && w.wiring.passes(managerHost, replica) && w.wiring.passes(replica, m.name)
-			})
-		})
-		m.abandoned = m.abandoned && !w.reaches(m.name)
-		w.isolate(m, isolated || m.abandoned, time.Now())
+		w.updateIsolation(m)
 	}
+}
+
+// updateIsolation tells the ledger whether a node is out of the manager's reach, even through other nodes.
+func (w *world) updateIsolation(m *machine) {
+	works := w.wiring.passes
+	if w.agents { // an agent that takes seconds to answer counts as gone
+		works = w.wiring.sound
+	}
+	unreachable := !works(managerHost, m.name) || !works(m.name, m.name) || w.agents && m.agent == nil
+	isolated := unreachable && !slices.ContainsFunc(allVBuckets(), func(at vbucket) bool {
+		chain := w.chainOf(at)
+		return chain.Active() == m.name && slices.ContainsFunc(chain.Replicas(), func(replica string) bool {
+			return w.agents && w.wiring.passes(managerHost, replica) && w.wiring.passes(replica, m.name)
+		})
+	})
+	m.abandoned = m.abandoned && !w.reaches(m.name)
+	w.isolate(m, isolated || m.abandoned, time.Now())
 }
 
 func (w *world) isolate(m *machine, isolated bool, since time.Time) {
