@@ -77,7 +77,7 @@ func TestABucketIsErasedWhileAMachineIsDown(t *testing.T) {
 				change, err := w.manager.DeleteBucket(w.t.Context(), buckets[0], rebalance.DiscardDocuments())
 				require.NoError(w.t, err)
 				assert.Equal(w.t, []string{"n3"}, change.Waiting)
-				w.tell("mend-network", "start n3", "start-agent n3")
+				w.tell("start n3", "start-agent n3", "mend-network")
 				elapse(30 * time.Second)
 				if w.failedOver() != nil {
 					require.NoError(w.t, w.manager.AddBack(w.t.Context(), "n3"))
