@@ -2,12 +2,14 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -72,7 +74,12 @@ func shortDir(t *testing.T) string {
 func (c *troubled) startNode(i int, addr string) *kvnode.Node {
 	c.t.Helper()
 	name := fmt.Sprintf("n%d", i)
-	node, err := kvnode.Start(kvnode.Options{Name: name, Addr: addr, Dir: filepath.Join(c.dir, name), DiskNoSync: true, BucketsOnDemand: true, Faults: c.faults})
+	var node *kvnode.Node
+	var err error
+	require.Eventually(c.t, func() bool { // a command that another test is starting holds a closed listener open until its exec
+		node, err = kvnode.Start(kvnode.Options{Name: name, Addr: addr, Dir: filepath.Join(c.dir, name), DiskNoSync: true, BucketsOnDemand: true, Faults: c.faults})
+		return !errors.Is(err, syscall.EADDRINUSE)
+	}, within, slow, "%s stays in use", addr)
 	require.NoError(c.t, err)
 	c.t.Cleanup(func() { assert.NoError(c.t, node.Close()) })
 	return node
