@@ -12,6 +12,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
@@ -23,7 +24,7 @@ func SaveDiverged(ctx context.Context, node kv.Endpoint, parent string, what wor
 		return workercmd.Saved{Nowhere: parent == ""}, nil
 	}
 	x := &index{ID: rand.Text(), Node: node.Node, Bucket: what.Bucket, UUID: what.UUID, Started: time.Now().UTC()}
-	if x.Manifest, err = manifestOn(ctx, node, what.Bucket); err != nil {
+	if x.Manifest, err = manifestOfTails(ctx, node, what); err != nil {
 		return saved, fmt.Errorf("the collections manifest: %w", err)
 	}
 	if parent, err = filepath.Abs(parent); err != nil {
@@ -41,13 +42,24 @@ func SaveDiverged(ctx context.Context, node kv.Endpoint, parent string, what wor
 	return saved, nil
 }
 
-func manifestOn(ctx context.Context, node kv.Endpoint, bucket string) ([]byte, error) {
-	client, err := kv.Connect(ctx, node, bucket)
+// manifestOfTails returns the newest manifest that one of the copies follows. The node's manifest of the bucket may lack their collections.
+func manifestOfTails(ctx context.Context, node kv.Endpoint, what workercmd.Save) (newest []byte, err error) {
+	client, err := kv.Connect(ctx, node, what.Bucket)
 	if err != nil {
 		return nil, err
 	}
-	manifest, err := client.Manifest(ctx)
-	return manifest.Text, cmp.Or(err, client.Close())
+	defer func() { err = cmp.Or(err, client.Close()) }()
+	var highest uint64
+	for _, tail := range what.Tails {
+		text, uid, err := mgmt.ManifestOfCopy(tail.VB, func(group string, each func(key, value string)) error { return client.Stats(ctx, group, each) })
+		if err != nil {
+			return nil, fmt.Errorf("vbucket %d: %w", tail.VB, err)
+		}
+		if uid >= highest {
+			newest, highest = text, uid
+		}
+	}
+	return newest, nil
 }
 
 // saveTails writes and completes the backup x in dir.

@@ -5,7 +5,6 @@ package backup_test
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"net"
 	"os"
 	"path/filepath"
@@ -138,12 +137,6 @@ func TestDamageIsNamedAndNothingIsRestoredFromIt(t *testing.T) {
 		require.NoError(w, os.RemoveAll(filepath.Join(other, "000001")))
 		require.ErrorContains(w, backup.Show(w.Context(), backup.Source{Folder: other}, nil), "000001 is missing")
 	})
-}
-
-// manifestWith returns a manifest with one more collection in the default scope, as the manager would number it.
-func manifestWith(uid int, name string) []byte {
-	const form = `{"uid":"%x","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0"},{"name":%q,"uid":"%x"}]}]}`
-	return fmt.Appendf(nil, form, uid, name, uid+7)
 }
 
 // beforeManifest is a connection that calls a function before it sends a manifest.

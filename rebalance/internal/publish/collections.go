@@ -1,7 +1,6 @@
 package publish
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -10,14 +9,13 @@ import (
 	"math"
 	"reflect"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -302,78 +300,13 @@ func (p *Publisher) recallIfLost(ctx context.Context, bucket, node string, vb ui
 
 // recall rebuilds a manifest from the collections of a copy.
 func (p *Publisher) recall(ctx context.Context, bucket, node string, vb uint16) (kv.Manifest, error) {
-	type collection struct {
-		FlushUID string `json:"flush_uid,omitempty"`
-		History  bool   `json:"history,omitempty"`
-		MaxTTL   *int64 `json:"maxTTL,omitempty"`
-		Name     string `json:"name"`
-		UID      string `json:"uid"`
-		scope    string
-	}
-	type scope struct {
-		Collections []collection `json:"collections"`
-		Name        string       `json:"name"`
-		UID         string       `json:"uid"`
-	}
-	uid, scopes, collections := uint64(0), map[string]*scope{}, map[string]*collection{}
-	prefix := fmt.Sprintf("vb_%d:", vb)
-	names, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, bucket, enginecmd.ReadStats{Group: fmt.Sprintf("scopes-details %d", vb)})
-	if err != nil {
-		return kv.Manifest{}, err
-	}
-	for _, stat := range names {
-		if id, isName := strings.CutSuffix(strings.TrimPrefix(stat[0], prefix+"0x"), ":name:"); isName {
-			scopes[id] = &scope{Collections: []collection{}, Name: stat[1], UID: id}
+	text, uid, err := mgmt.ManifestOfCopy(vb, func(group string, each func(key, value string)) error {
+		stats, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, bucket, enginecmd.ReadStats{Group: group})
+		for _, stat := range stats {
+			each(stat[0], stat[1])
 		}
-	}
-	details, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, bucket, enginecmd.ReadStats{Group: fmt.Sprintf("collections-details %d", vb)})
-	if err != nil {
-		return kv.Manifest{}, err
-	}
-	for _, stat := range details {
-		key, value := stat[0], stat[1]
-		if key == prefix+"manifest:uid" {
-			uid, _ = strconv.ParseUint(value, 10, 64)
-		}
-		id, property, ok := strings.Cut(strings.TrimPrefix(key, prefix+"0x"), ":")
-		if !ok || !strings.HasPrefix(key, prefix+"0x") {
-			continue
-		}
-		c := cmp.Or(collections[id], &collection{UID: id})
-		collections[id] = c
-		switch property {
-		case "name":
-			c.Name = value
-		case "scope":
-			c.scope = strings.TrimPrefix(value, "0x")
-		case "flush_uid":
-			if flushed, err := strconv.ParseUint(value, 10, 64); err == nil && flushed > 0 {
-				c.FlushUID = strconv.FormatUint(flushed, 16)
-			}
-		case "history":
-			c.History = value == "true"
-		case "maxTTL":
-			if seconds, err := strconv.ParseInt(value, 10, 64); err == nil {
-				c.MaxTTL = &seconds
-			}
-		}
-	}
-	for _, id := range slices.Sorted(maps.Keys(collections)) {
-		c := collections[id]
-		in := scopes[c.scope]
-		if in == nil || c.Name == "" {
-			continue // the collection was dropped
-		}
-		in.Collections = append(in.Collections, *c)
-	}
-	if scopes["0"] == nil {
-		return kv.Manifest{}, errors.New("the node does not report the scopes of its collections")
-	}
-	list := make([]*scope, 0, len(scopes))
-	for _, id := range slices.Sorted(maps.Keys(scopes)) {
-		list = append(list, scopes[id])
-	}
-	text, err := json.Marshal(map[string]any{"scopes": list, "uid": strconv.FormatUint(uid, 16)})
+		return err
+	})
 	return kv.Manifest{UID: uid, Text: text}, err
 }
 

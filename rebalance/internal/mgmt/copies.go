@@ -1,0 +1,71 @@
+package mgmt
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// ManifestOfCopy rebuilds the manifest that one copy of a vbucket follows, from the node's statistics. A copy keeps its collections on disk,
+// whereas the node's manifest of the bucket may be older, newer, or lost in a restart.
+func ManifestOfCopy(vb uint16, stats func(group string, each func(key, value string)) error) (text []byte, uid uint64, err error) {
+	prefix := fmt.Sprintf("vb_%d:", vb)
+	scopes, collections, scopeOf := map[string]*scope{}, map[string]*collection{}, map[string]string{}
+	err = stats(fmt.Sprint("scopes-details ", vb), func(key, value string) {
+		if id, isName := strings.CutSuffix(strings.TrimPrefix(key, prefix+"0x"), ":name:"); isName {
+			scopes[id] = &scope{Collections: []collection{}, Name: value, UID: id}
+		}
+	})
+	if err != nil {
+		return nil, 0, err
+	}
+	err = stats(fmt.Sprint("collections-details ", vb), func(key, value string) {
+		if key == prefix+"manifest:uid" {
+			uid, _ = strconv.ParseUint(value, 10, 64)
+		}
+		id, property, ok := strings.Cut(strings.TrimPrefix(key, prefix+"0x"), ":")
+		if !ok || !strings.HasPrefix(key, prefix+"0x") {
+			return
+		}
+		c := cmp.Or(collections[id], &collection{UID: id})
+		collections[id] = c
+		switch property {
+		case "name":
+			c.Name = value
+		case "scope":
+			scopeOf[id] = strings.TrimPrefix(value, "0x")
+		case "flush_uid":
+			if flushed, err := strconv.ParseUint(value, 10, 64); err == nil && flushed > 0 {
+				c.FlushUID = strconv.FormatUint(flushed, 16)
+			}
+		case "history":
+			c.History = value == "true"
+		case "maxTTL":
+			if seconds, err := strconv.ParseInt(value, 10, 64); err == nil {
+				c.MaxTTL = &seconds
+			}
+		}
+	})
+	if err != nil {
+		return nil, 0, err
+	}
+	if scopes["0"] == nil {
+		return nil, 0, errors.New("the node does not report the scopes of its collections")
+	}
+	for _, id := range slices.Sorted(maps.Keys(collections)) {
+		if in := scopes[scopeOf[id]]; in != nil && collections[id].Name != "" { // otherwise the collection was dropped
+			in.Collections = append(in.Collections, *collections[id])
+		}
+	}
+	m := manifest{UID: strconv.FormatUint(uid, 16)}
+	for _, id := range slices.Sorted(maps.Keys(scopes)) {
+		m.Scopes = append(m.Scopes, *scopes[id])
+	}
+	text, err = json.Marshal(m)
+	return text, uid, err
+}
