@@ -5,6 +5,7 @@ package bucketworker
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -25,6 +26,8 @@ type Fleet struct {
 	trees map[place]Replications
 	// demotions are the names of the processes that [Fleet.Demote] has started. Some may have ended.
 	demotions map[string]bool
+	// stopping has a channel for each tree that is being stopped. It is closed when the last Stop has finished.
+	stopping map[place]chan struct{}
 	// before is the traffic of replications that have ended.
 	before uint64
 }
@@ -36,7 +39,7 @@ var _ workercmd.Workers = (*Fleet)(nil)
 
 // New returns a fleet without trees.
 func New(o Options) *Fleet {
-	return &Fleet{Options: o, trees: map[place]Replications{}, demotions: map[string]bool{}}
+	return &Fleet{Options: o, trees: map[place]Replications{}, demotions: map[string]bool{}, stopping: map[place]chan struct{}{}}
 }
 
 // fleetName is the name of the supervisor of all trees.
@@ -67,6 +70,9 @@ func (f *Fleet) Start(ctx context.Context, bucket, node string) error {
 // StartWith is Start with its own settings, and reports whether the tree was already running. A running tree keeps its settings. If a
 // worker from before a supervisor restart is still shutting down, StartWith waits for it.
 func (f *Fleet) StartWith(ctx context.Context, bucket, node string, s Settings) (running bool, err error) {
+	if err := f.awaitStop(ctx, bucket, node); err != nil {
+		return false, err
+	}
 	if err := f.endDemotion(ctx, bucket, node); err != nil {
 		return false, err
 	}
@@ -123,11 +129,55 @@ func (f *Fleet) tree(bucket, node string, s Settings) (supervisor.ChildSpec, err
 // stopTimeout is far more than a tree needs to close its connections.
 const stopTimeout = 10 * time.Second
 
-// Stop ends a tree if it exists, and returns what the node has confirmed. It closes the connections without sending the node anything. It goes on
-// when ctx ends, because a tree that is sealed but keeps running could never replicate again.
+// Stop ends a tree if it exists, and returns what the node has confirmed. It closes the connections without sending the node anything. If ctx
+// ends first, Stop fails and the tree is stopped in the background, because a tree that is sealed but keeps running could never replicate again.
 func (f *Fleet) Stop(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
-	defer cancel()
+	var confirmed workercmd.Confirmed
+	var err error
+	at, done := place{bucket, node}, make(chan struct{})
+	f.mu.Lock()
+	earlier := f.stopping[at]
+	f.stopping[at] = done
+	f.mu.Unlock()
+	go func() {
+		defer close(done)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
+		defer cancel()
+		if earlier != nil {
+			<-earlier // its timeout comes before ours
+		}
+		confirmed, err = f.stop(ctx, bucket, node)
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		if f.stopping[at] == done {
+			delete(f.stopping, at)
+		}
+	}()
+	select {
+	case <-done:
+		return confirmed, err
+	case <-ctx.Done():
+		return nil, fmt.Errorf("stopping %s: %w", treeName(bucket, node), context.Cause(ctx))
+	}
+}
+
+// awaitStop waits until no Stop of a tree is in progress. Otherwise a start could find the old tree running, or the Stop could end the new one.
+func (f *Fleet) awaitStop(ctx context.Context, bucket, node string) error {
+	f.mu.Lock()
+	done := f.stopping[place{bucket, node}]
+	f.mu.Unlock()
+	if done == nil {
+		return nil
+	}
+	select {
+	case <-done:
+		return nil
+	case <-ctx.Done():
+		return fmt.Errorf("%s is still stopping: %w", treeName(bucket, node), context.Cause(ctx))
+	}
+}
+
+func (f *Fleet) stop(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
 	trees, id := f.System.Whereis(fleetName), treeName(bucket, node)
 	err := supervisor.TerminateChild(ctx, trees, id)
 	confirmed := f.leave(bucket, node) // after the child is deleted, a new tree may have registered its replications here
