@@ -51,8 +51,7 @@ func (a repairWorkers) Renew(ctx context.Context, bucket, node string) (workercm
 	if peer, beside := a.parts.Fleet.Remote.Peer(node); beside && peer.State != remote.Connected {
 		return nil, peer.Err
 	}
-	confirmed, err := workercmd.WithTimeout(ctx, stopLimit, func(ctx context.Context) (workercmd.Confirmed, error) { return a.parts.Fleet.Stop(ctx, bucket, node) })
-	return confirmed, errors.Join(err, a.parts.Workers.StartOn(ctx, bucket, node))
+	return a.parts.Workers.Renew(ctx, stopLimit, bucket, node)
 }
 
 func (a repairWorkers) Heard(node string) bool { return !a.parts.Health.Node(node).Gone() }

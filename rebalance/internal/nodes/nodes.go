@@ -64,7 +64,7 @@ func New(n *Nodes, send enginecmd.Send) *Nodes {
 	n.Guard, n.Age, n.Creator, n.Demoter, n.Workers = &Guard{n}, newStoreAge(n), &Creator{n}, &Demoter{n}, &Workers{n}
 	n.Durable, n.Former = &DurableReplicas{fewer: map[bucketOn]int{}}, &FormerAgents{nodes: n, silent: map[string]time.Time{}}
 	n.Eraser = erase.New(erase.Options{
-		Buckets: n.Buckets, Send: n.send, Turns: n.creating, Allowed: n.Guard.mayErase, EndReplications: n.Workers.resetRemote, Log: n.Logs.Logger,
+		Buckets: n.Buckets, Send: n.send, Turns: n.creating, Allowed: n.Guard.mayErase, EndReplications: n.Workers.renewRemote, Log: n.Logs.Logger,
 	})
 	return n
 }

@@ -61,16 +61,23 @@ func (a *Workers) StopOn(ctx context.Context, bucket, node string) error {
 	return err
 }
 
-// resetRemote ends the replications of an agent that may have missed a Stop. If its worker has been started since, it gets a new one.
-func (a *Workers) resetRemote(ctx context.Context, bucket, node string) error {
-	if _, beside := a.nodes.Members.AgentOf(node); !beside {
-		return nil
-	}
-	started := slices.Contains(a.nodes.Fleet.Remote.Buckets(node), bucket)
-	_, err := a.nodes.Fleet.Stop(ctx, bucket, node)
+// Renew ends all replications of a bucket into a node, and replaces the bucket's worker if one was started there. It returns what the node had
+// confirmed. The timeout is for ending the replications: the new worker is started even if that fails.
+func (a *Workers) Renew(ctx context.Context, timeout time.Duration, bucket, node string) (workercmd.Confirmed, error) {
+	started := slices.Contains(a.nodes.Fleet.Buckets(node), bucket)
+	confirmed, err := workercmd.WithTimeout(ctx, timeout, func(ctx context.Context) (workercmd.Confirmed, error) { return a.nodes.Fleet.Stop(ctx, bucket, node) })
 	if started {
 		err = errors.Join(err, a.StartOn(ctx, bucket, node))
 	}
+	return confirmed, err
+}
+
+// renewRemote ends the replications of an agent that may have missed a Stop.
+func (a *Workers) renewRemote(ctx context.Context, bucket, node string) error {
+	if _, remote := a.nodes.Members.AgentOf(node); !remote {
+		return nil
+	}
+	_, err := a.Renew(ctx, a.nodes.Limits.Replication.ShutTime(), bucket, node)
 	return err
 }
 
