@@ -1,6 +1,7 @@
 package rebalance_test
 
 import (
+	"errors"
 	"testing"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance"
 )
 
@@ -69,6 +71,40 @@ func TestAHangingLinkShowsUntilItsReplicasHaveCaughtUp(t *testing.T) {
 		actortest.Elapse(5 * time.Second)
 		w.janitor()
 		w.requireCondition(registry, map[string]int{"out_of_sync": 8})
+
+		networkOf(t).Stall("agent-n1", w.nodes["n0"].Addr(), false)
+		actortest.Elapse(10 * time.Second)
+		w.requireCondition(registry, map[string]int{})
+		w.requireAll(written)
+	})
+}
+
+// After the restart of n0, n1 can't connect to it. Later runs of the janitor would have to wait for this one.
+func TestTheJanitorLeavesAHangingLinkToTheBackground(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
+		a, registry := agents{}, prometheus.NewRegistry()
+		bucket := rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 1}
+		w := newWorldOf(t, 3, 3, bucket, noFault, likeEngines(t), a.beside(t), func(c *rebalance.Config) { c.Metrics = registry })
+		written := w.write(100, "")
+		w.requireAll(written)
+		events := w.cluster.Events().Subscribe(1000)
+		defer events.Close()
+
+		networkOf(t).Stall("agent-n1", w.nodes["n0"].Addr(), true)
+		w.restart("n0")
+		var report rebalance.JanitorReport
+		for !errors.As(report.Problem(), new(*dcp.NotConnectedError)) {
+			select {
+			case event := <-events.C():
+				if ended, ok := event.(rebalance.JanitorEnded); ok {
+					report = ended.Report
+				}
+			case <-w.ctx.Done():
+				t.Fatal("no run of the janitor has named the link")
+			}
+		}
+		assert.ErrorContains(t, report.Problem(), "replication n0→n1/0: not connected")
+		assert.Less(t, report.Ended.Sub(report.Started), 5*time.Second)
 
 		networkOf(t).Stall("agent-n1", w.nodes["n0"].Addr(), false)
 		actortest.Elapse(10 * time.Second)

@@ -187,7 +187,7 @@ func (a *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error
 		waiting, cancel = context.WithTimeout(ctx, r.Patience)
 		defer cancel()
 	}
-	err = a.replications.Resume(waiting, r.Epoch, r.Owner, now)
+	err = a.resume(waiting, r, now)
 	if waiting.Err() != nil && ctx.Err() == nil {
 		err = nil
 	}

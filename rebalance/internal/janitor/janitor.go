@@ -7,6 +7,7 @@ import (
 	"errors"
 	"log/slog"
 	"sync/atomic"
+	"time"
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -122,7 +123,13 @@ type Request struct {
 	// Discard are nodes whose diverged copies may be deleted if no chain needs them. MustSave is as in [repair.Options].
 	Discard  []string
 	MustSave bool
+	// Unattended means that nobody waits for the report, so the run can leave streams over a link that hangs to the background.
+	Unattended bool
 }
+
+// connectTimeout is how long an unattended run waits for a replication to connect. Meanwhile no other run can repair anything. Other runs
+// wait longer, because their failure fails a command, and a mended link may take 10 s to be tried again.
+const connectTimeout = 3 * time.Second
 
 // Interrupt asks the janitor to stop. It is answered when the current run has ended. Runs that have not started are
 // refused.
@@ -253,6 +260,9 @@ func (j *process) next(c *actors.Context) {
 func (j *process) repair(ctx context.Context, request Request, bucket string) cluster.JanitorBucketReport {
 	// A periodic run must not write to the store each time.
 	options := repair.Options{OnlyIfNeeded: request.Reason == ReasonPeriodic, Discard: request.Discard, MustSave: request.MustSave}
+	if request.Unattended {
+		options.ConnectTimeout = connectTimeout
+	}
 	report := janitorReport(bucket, j.Repairer.Bucket(ctx, bucket, options))
 	for i, err := range report.Errs {
 		report.Errs[i] = j.Needed.ExplainFull(err)

@@ -355,7 +355,8 @@ func (o *orchestrator) perform(c *actors.Context, effects []orchestratorEffect) 
 		case killRebalance:
 			c.Exit(o.run.pid, actors.Killed)
 		case runJanitor:
-			c.Request(c.System().Whereis(janitor.Name), janitorBackstop, janitor.Request{Reason: e.Reason, Buckets: e.Buckets}, e)
+			request := janitor.Request{Reason: e.Reason, Buckets: e.Buckets, Unattended: len(o.machine.thisRunFor) == 0}
+			c.Request(c.System().Whereis(janitor.Name), janitorBackstop, request, e)
 		case rescheduleJanitor:
 			o.janitorTimer.Stop()
 			o.janitorTimer = c.SendAfter(e.After, janitorTick{})

@@ -239,7 +239,7 @@ func (s *streams) producer(vb uint16) string {
 
 func (p *phases) openOn(ctx context.Context, node string, s *streams) error {
 	var errs []error
-	for _, part := range []workercmd.OpenStreams{{Token: p.token, Streams: s.resume, Resume: true, Patience: p.patience}, {Token: p.token, Streams: s.open}} {
+	for _, part := range []workercmd.OpenStreams{{Token: p.token, Streams: s.resume, Resume: true, Patience: p.patience, ConnectTimeout: p.connectTimeout}, {Token: p.token, Streams: s.open}} {
 		if len(part.Streams) == 0 {
 			continue
 		}

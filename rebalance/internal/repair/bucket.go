@@ -5,6 +5,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
@@ -20,6 +21,8 @@ type Options struct {
 	Discard []string
 	// MustSave keeps these copies even if saving is not set up for their node.
 	MustSave bool
+	// ConnectTimeout is as in [workercmd.OpenStreams].
+	ConnectTimeout time.Duration
 }
 
 // maxRounds is how often a run may decide. Two rounds are normal: a second active must be demoted first, or a new one promoted
@@ -31,7 +34,7 @@ var errNotSettled = errors.New("the vbuckets are still changing after several ro
 // Bucket repairs a bucket. It does nothing if the bucket is gone or still being created.
 func (r *Repairer) Bucket(ctx context.Context, bucket string, o Options) Result {
 	run := r.begin(bucket)
-	run.mustSave = o.MustSave
+	run.mustSave, run.connectTimeout = o.MustSave, o.ConnectTimeout
 	if err := run.repair(ctx, o); err != nil {
 		run.failed(err)
 	}

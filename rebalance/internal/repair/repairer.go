@@ -149,8 +149,9 @@ type run struct {
 	lifted bool
 	// admitted means that the run has let clients in on a node.
 	admitted bool
-	// mustSave is as in [Options].
-	mustSave bool
+	// mustSave and connectTimeout are as in [Options].
+	mustSave       bool
+	connectTimeout time.Duration
 	// seen is a copy of the gaps, taken at the last look.
 	seen *Gaps
 }

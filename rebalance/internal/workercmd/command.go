@@ -99,6 +99,9 @@ type OpenStreams struct {
 	// Patience, unless 0, is how long to wait for resumed streams. Those that are not up by then are opened in the background, and are no
 	// failure. Agents of earlier releases ignore it.
 	Patience time.Duration `json:"patience,omitempty"`
+	// ConnectTimeout, unless 0, is how long resumed streams wait for their connection. Those without one then fail with a
+	// *dcp.NotConnectedError, and are opened in the background. Agents of earlier releases ignore it.
+	ConnectTimeout time.Duration `json:"connect_timeout,omitempty"`
 }
 
 // EndStreams ends all streams from some producers, even if these hang, and does not restore them. Once it has succeeded, no more data
