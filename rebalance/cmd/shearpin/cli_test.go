@@ -187,37 +187,37 @@ func TestHelpAndVersionAreNotErrors(t *testing.T) {
 	}
 }
 
-// The tables in docs/reference.md have every command of the manager and its clients, and every exit status.
-func TestTheReferenceListsTheCommands(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/reference.md")
-	require.NoError(t, err)
-	_, section, found := strings.Cut(string(page), "## Commands")
-	require.True(t, found)
-	section, _, _ = strings.Cut(section, "\n## ")
-	var commands, statuses []string
-	for line := range strings.Lines(section) {
-		cells := strings.Split(line, "|")
-		switch {
-		case len(cells) < 3:
-		case strings.HasPrefix(cells[1], " `"):
-			for name := range strings.SplitSeq(cells[1], ",") {
-				commands = append(commands, strings.Trim(name, " `"))
-			}
-		case strings.TrimSpace(cells[1]) != "Command" && strings.TrimSpace(cells[1]) != "Exit status" && !strings.HasPrefix(cells[1], "---"):
-			statuses = append(statuses, strings.TrimSpace(cells[1]))
-		}
-	}
+// The manual leaves commands and flags to --help, so each needs a description there.
+func TestEveryCommandAndFlagHasHelp(t *testing.T) {
 	parser, err := grammar(&commandLine{}, streams{out: io.Discard, err: io.Discard}, func(int) {})
 	require.NoError(t, err)
-	var known []string
-	for _, leaf := range parser.Model.Leaves(true) {
-		if leaf.Parent.DefaultCmd == leaf {
-			leaf = leaf.Parent
+	leaves := parser.Model.Leaves(true)
+	require.NotEmpty(t, leaves)
+	for _, leaf := range leaves {
+		for command := leaf; command != nil; command = command.Parent {
+			assert.NotEmpty(t, command.Help, command.Path())
+			for _, flag := range command.Flags {
+				assert.True(t, flag.Hidden || flag.Help != "", "%s --%s", command.Path(), flag.Name)
+			}
+			for _, argument := range command.Positional {
+				assert.NotEmpty(t, argument.Help, "%s %s", command.Path(), argument.Name)
+			}
 		}
-		known = append(known, strings.TrimPrefix(leaf.Path(), "shearpin "))
 	}
-	assert.ElementsMatch(t, known, commands)
-	assert.Equal(t, []string{
-		strconv.Itoa(exitComplete), strconv.Itoa(exitFailed), strconv.Itoa(exitUsage), strconv.Itoa(exitStopped), strconv.Itoa(exitUnreachable),
-	}, statuses)
+}
+
+func TestTheReferenceListsTheExitStatuses(t *testing.T) {
+	page, err := os.ReadFile("../../../docs/reference.md")
+	require.NoError(t, err)
+	_, section, found := strings.Cut(string(page), "### Exit statuses")
+	require.True(t, found)
+	section, _, _ = strings.Cut(section, "\n## ")
+	var statuses []int
+	for line := range strings.Lines(section) {
+		cell, _, _ := strings.Cut(strings.TrimPrefix(line, "| "), " |")
+		if status, err := strconv.Atoi(cell); err == nil {
+			statuses = append(statuses, status)
+		}
+	}
+	assert.Equal(t, []int{exitComplete, exitFailed, exitUsage, exitStopped, exitUnreachable}, statuses)
 }

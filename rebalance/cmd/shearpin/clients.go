@@ -74,7 +74,7 @@ type (
 		Add    nodesAddCommand    `cmd:"" help:"Add a node; the next rebalance moves vbuckets to it."`
 		Edit   nodesEditCommand   `cmd:"" help:"Change the addresses, server group, weight or agent of a node."`
 		Remove nodesRemoveCommand `cmd:"" help:"Remove a node that holds no data any more."`
-		Retire nodesRetireCommand `cmd:"" help:"Take nodes out of the cluster: rebalance them out if they are up, or fail them over and remove them if they are down."`
+		Retire nodesRetireCommand `cmd:"" help:"Take nodes out of the cluster: rebalance them out if they are up, or fail them over and remove them if they have been down for 10 s. It is safe to repeat."`
 	}
 	nodesListCommand struct{ managerFlags }
 	nodesAddCommand  struct {

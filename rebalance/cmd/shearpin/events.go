@@ -43,7 +43,7 @@ type throttleCommand struct {
 	managerFlags
 
 	MovesPerNode   *int         `placeholder:"N" help:"Maximum number of concurrent moves per node; 0 uses the configured limits."`
-	BytesPerSecond *config.Rate `placeholder:"RATE" help:"Limit on the average replication traffic from vbucket moves, such as 20MiB/s; 0 means no limit."`
+	BytesPerSecond *config.Rate `placeholder:"RATE" help:"Limit on the average replication traffic from vbucket moves, such as 20MiB/s; 0 means no limit. Moves that are already running can exceed it."`
 }
 
 func (c *throttleCommand) validate() error {

@@ -38,7 +38,7 @@ type rebalanceCommand struct {
 	choice
 
 	Add        []string `sep:"none" placeholder:"NAME=ADDR[,GROUP]" help:"Add this node to the cluster first; may be repeated."`
-	Plan       string   `placeholder:"FILE" help:"Execute the plan in FILE, written by shearpin plan --out, exactly as it is."`
+	Plan       string   `placeholder:"FILE" help:"Execute the plan in FILE, written by shearpin plan --out, exactly as it is; refused if the cluster has changed since. If you edit a plan, its moves must still lead to its target map."`
 	Force      bool     `help:"Start even if nodes lack memory or disk space for their new copies."`
 	Detach     bool     `help:"Print the ID of the rebalance and return at once."`
 	Standalone bool     `help:"Work without a running manager: open the store named in the --config file, rebalance, and close it. Replication stops at the end."`

@@ -24,7 +24,7 @@ type waitCommand struct {
 	Balanced bool          `help:"Wait until no rebalance is running or pending, and a new one would have nothing to move."`
 	Idle     bool          `help:"Wait until a manager leads, and no rebalance or failover is running."`
 	Up       bool          `help:"Wait until all active nodes and their agents are up, even if replicas are missing."`
-	Managers bool          `help:"Wait until all managers and all members of etcd work."`
+	Managers bool          `help:"Wait until all managers and all members of etcd work. A standby that was killed still counts for up to 5 s."`
 	Buckets  []string      `placeholder:"BUCKET" help:"Wait until these buckets exist and serve clients."`
 	Timeout  time.Duration `default:"5m" help:"Give up after this time (${default})."`
 

@@ -41,7 +41,7 @@ type route struct {
 	work   work
 }
 
-// routes lists all paths; docs/reference.md and openapi.json describe them. Whatever changes something goes through change or create:
+// routes lists all paths; openapi.json describes them. Whatever changes something goes through change or create:
 // only admins may do it, and it is audited.
 func (m *Manager) routes() []route {
 	probe := func(path string, limit time.Duration, w work) route {

@@ -496,12 +496,24 @@ func TestMetricsAreThoseOfTheCluster(t *testing.T) {
 	assert.Contains(t, answer, "go_goroutines")
 }
 
-// The table in docs/reference.md has exactly the paths of the control API.
-func TestTheReferenceListsThePaths(t *testing.T) {
+// openapi.json describes every path of the control API, except those that docs/reference.md names instead.
+func TestEveryPathIsDocumented(t *testing.T) {
+	text, err := os.ReadFile("../../../../client/openapi.json")
+	require.NoError(t, err)
+	var api struct {
+		Paths map[string]map[string]struct{ Description string }
+	}
+	require.NoError(t, json.Unmarshal(text, &api))
+	var documented []string
+	for path, operations := range api.Paths {
+		for method, operation := range operations {
+			assert.NotEmpty(t, operation.Description, "%s %s", method, path)
+			documented = append(documented, strings.ToUpper(method)+" "+path)
+		}
+	}
 	page, err := os.ReadFile("../../../../../docs/reference.md")
 	require.NoError(t, err)
-	var documented []string
-	for _, m := range regexp.MustCompile("(?m)^\\| `((?:GET|POST|PUT|PATCH|DELETE) /[^`?]*)").FindAllStringSubmatch(string(page), -1) {
+	for _, m := range regexp.MustCompile("`((?:GET|POST|PUT|PATCH|DELETE) /[^`]*)` is left out").FindAllStringSubmatch(string(page), -1) {
 		documented = append(documented, m[1])
 	}
 	assert.ElementsMatch(t, serve.Routes(), documented)
