@@ -81,7 +81,7 @@ type Report struct {
 	Nodes        ReportNodes `json:"nodes_info"`
 	// Buckets are the ones that the rebalance reached, in order.
 	Buckets []BucketReport `json:"buckets"`
-	// RetryOf is set if this rebalance is an automatic retry. It is the ID of the rebalance that failed first.
+	// RetryOf is set if this rebalance is an automatic retry, or continues an interrupted one. It is the ID of the rebalance that failed first.
 	RetryOf string `json:"retry_of,omitempty"`
 	// Failover is the report of the failover that ends a graceful failover. It is nil if the rebalance did not get that far.
 	Failover *FailoverReport `json:"failover,omitempty"`

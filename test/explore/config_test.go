@@ -66,7 +66,7 @@ var limits = dcp.Limits{
 
 const (
 	shortSteps, rollbackSteps = 2, 3
-	// patienceSteps is when an accepted add times out even if there is progress; see docs/dcp.md.
+	// patienceSteps is when an accepted add times out even if there is progress; see package dcp.
 	patienceSteps = 20 * shortSteps
 )
 

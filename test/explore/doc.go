@@ -25,5 +25,6 @@
 //	go test ./test/explore -run TestRandomWalks -v -explore.walks=100000
 //	go test ./test/explore -run TestMistakes -v -mistakes 99
 //
-// docs/testing.md has the figures.
+// The searches visit from 160,000 to 3.7 million states, and take from seconds to a quarter of an hour on two cores. All are exhaustive
+// except "three", which stops at 25 events.
 package explore

@@ -16,9 +16,8 @@ import (
 func runbooks(t *testing.T) map[string]string {
 	page, err := os.ReadFile("../../docs/runbooks.md")
 	require.NoError(t, err)
-	ours, _, _ := strings.Cut(string(page), "\n## Other setups\n")
 	books, title := map[string]string{}, ""
-	for i, part := range strings.Split(ours, "```") {
+	for i, part := range strings.Split(string(page), "```") {
 		if commands, found := strings.CutPrefix(part, "sh\n"); i%2 == 1 && found {
 			books[title] += commands
 		} else if headings := regexp.MustCompile(`(?m)^#+ (.*)`).FindAllStringSubmatch(part, -1); i%2 == 0 && headings != nil {

@@ -26,7 +26,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// site is a cluster with one manager and a store file, as under "Other setups" in docs/runbooks.md. Only the machines are played: each service is a
+// site is a cluster with one manager and a store file, as in docs/by-hand.md. Only the machines are played: each service is a
 // process on this one, and the page's addresses are never contacted.
 type site struct {
 	t        *testing.T

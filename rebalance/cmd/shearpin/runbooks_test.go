@@ -31,6 +31,12 @@ const nodeIsDown = "Replace a node by hand"
 // deletedByMistake is the runbook during which clients must not write, or they would bring the documents back themselves.
 const deletedByMistake = "Documents deleted by mistake"
 
+// lostStoreFile is followed twice: as it stands, and as withoutBackup, with the change that its notes give.
+const (
+	lostStoreFile = "A lost store file"
+	withoutBackup = lostStoreFile + ", without a backup"
+)
+
 // troubles are what each runbook is for, by the heading above its commands.
 var troubles = map[string]func(s *site){
 	"Rolling restart": func(*site) {},
@@ -57,14 +63,14 @@ var troubles = map[string]func(s *site){
 	},
 
 	"A lost manager": func(s *site) { s.manager.end(syscall.SIGKILL) },
-	"Move the manager": func(s *site) {
+	lostStoreFile: func(s *site) {
 		s.require("shearpin store backup shearpin.backup", "")
 		s.require("shearpin rebalance --remove n0", "")
 		s.require("shearpin rebalance --add n0="+s.machines[0].addr+",rack-a", "")
 		s.manager.end(syscall.SIGKILL)
 		require.NoError(s.t, os.Remove(filepath.Join(s.dir, "shearpin.db")))
 	},
-	"A lost store file": func(s *site) {
+	withoutBackup: func(s *site) {
 		s.manager.end(syscall.SIGKILL)
 		require.NoError(s.t, os.Remove(filepath.Join(s.dir, "shearpin.db")))
 		s.startManager() // as often as the service is allowed to try
@@ -107,11 +113,15 @@ type runbook struct {
 
 func readRunbooks(t *testing.T) []runbook {
 	t.Helper()
-	page, err := os.ReadFile("../../../docs/runbooks.md")
-	require.NoError(t, err)
+	var pages []byte
+	for _, name := range []string{"runbooks.md", "by-hand.md"} {
+		page, err := os.ReadFile("../../../docs/" + name)
+		require.NoError(t, err)
+		pages = append(pages, page...)
+	}
 	var books []runbook
 	title, inside := "", false
-	for line := range strings.Lines(string(page)) {
+	for line := range strings.Lines(string(pages)) {
 		line = strings.TrimSpace(line)
 		switch {
 		case line == "```sh":
@@ -128,7 +138,10 @@ func readRunbooks(t *testing.T) []runbook {
 			title = strings.TrimLeft(line, "# ")
 		}
 	}
-	return books
+	at := slices.IndexFunc(books, func(b runbook) bool { return b.title == lostStoreFile })
+	require.GreaterOrEqual(t, at, 0, lostStoreFile)
+	restores := func(line string) bool { return strings.HasPrefix(line, "shearpin store restore") }
+	return append(books, runbook{title: withoutBackup, lines: slices.DeleteFunc(slices.Clone(books[at].lines), restores)})
 }
 
 // Each runbook gets its trouble, and its commands end it as they are on the page, while clients write. No document is lost.

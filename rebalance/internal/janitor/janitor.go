@@ -1,5 +1,3 @@
-// Package janitor repairs a cluster: it makes copies and streams match the maps again, adds nodes to
-// buckets, and takes over buckets that members have served alone. Package repair decides which copy of a vbucket becomes active.
 package janitor
 
 import (
