@@ -49,7 +49,7 @@ func (k *call) down(_ *PID, reason error) {
 	if reason == Normal {
 		reason = &UnansweredError{k.callee}
 	}
-	if k.settle(nil, reason) && k.request != nil {
+	if k.settle(nil, asFailure(reason)) && k.request != nil {
 		k.request.release()
 	}
 }
@@ -84,7 +84,7 @@ func (f From) Reply(v any) {
 // Fail answers with an error. A nil err is a reply of nil.
 func (f From) Fail(err error) {
 	if f.call != nil {
-		f.call.answer(nil, err)
+		f.call.answer(nil, asFailure(err))
 	}
 }
 
@@ -100,6 +100,8 @@ func (f From) PID() *PID {
 // callee dies before answering, Call fails at once with the callee's exit reason (as an *UnansweredError if that is
 // Normal), or with NoProcess if it was already dead. It fails with a *WaitError when ctx ends, and with ErrCallingSelf in
 // the callee's own callbacks. A ctx without a deadline is fine: the call returns at the latest when the callee dies.
+//
+// Use errors.Is to look for [Shutdown] in the error. It is wrapped, so that a process that returns the error has crashed: see [IsNormal].
 func (p *PID) Call(ctx context.Context, msg any) (any, error) {
 	from := callerOf(ctx)
 	k := newCall(from, p, msg)
@@ -122,7 +124,8 @@ func stop(ctx context.Context, from, to *PID, reason error) error {
 		reason = Normal
 	}
 	_, err := newCall(from, to, nil).exchange(ctx, ours, &stopOrder{reason})
-	if err != NoProcess && errors.Is(to.Reason(), reason) {
+	// A failure may wrap an orderly reason, for example if Terminate has panicked with it.
+	if actual := to.Reason(); err != NoProcess && errors.Is(actual, reason) && (IsNormal(actual) || !IsNormal(reason)) {
 		return nil
 	}
 	return err

@@ -70,12 +70,17 @@ func TestCall(t *testing.T) {
 	require.NoError(t, none)
 }
 
-// As in OTP, a call fails with exactly the callee's exit reason.
+// A call fails with the callee's exit reason. As in OTP, an orderly one is wrapped.
 func TestCallFailsWithTheExitReason(t *testing.T) {
 	sys := newSystem(t)
 	for _, reason := range []error{actors.Shutdown, actors.ShutdownWith(errBoom), errBoom, actors.Killed} {
 		pid := startAnswering(t, sys, func(*actors.Context, actors.From, any) error { return reason })
 		_, err := pid.Call(t.Context(), "x")
+		require.EqualError(t, err, reason.Error())
+		require.False(t, actors.IsNormal(err))
+		if actors.IsNormal(reason) {
+			err = errors.Unwrap(err)
+		}
 		require.Same(t, reason, err)
 		_, err = pid.Call(t.Context(), "x")
 		require.ErrorIs(t, err, actors.NoProcess)

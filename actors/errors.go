@@ -141,17 +141,44 @@ func (r *ShutdownReason) Is(target error) bool { return target == Shutdown }
 
 func (r *ShutdownReason) Unwrap() error { return r.Detail }
 
-// IsNormal reports whether reason means an orderly exit: normal, shutdown, or shutdown with a detail. Any other reason
-// is logged as a crash and makes a supervisor restart a transient child.
-func IsNormal(reason error) bool {
-	switch {
-	case reason == nil, reason == Normal, errors.Is(reason, Shutdown):
+// IsNormal reports whether reason means an orderly exit: [Normal], [Shutdown] or [ShutdownWith], wrapped or not. Any other reason is logged as a
+// crash and makes a supervisor restart a transient child.
+//
+// A panic is never orderly, whatever its value. Nor is the error of a failed call, request or start, even if errors.Is finds Shutdown or Normal
+// in it: that was another process's exit. To stop in an orderly way because of such an error, return ShutdownWith(err).
+func IsNormal(reason error) bool { return reason == nil || orderly(reason) }
+
+// orderly is errors.Is for Normal and Shutdown, except that it doesn't look inside failures.
+func orderly(err error) bool {
+	if err == Normal || err == Shutdown {
 		return true
-	case errors.As(reason, new(*UnansweredError)):
-		return false // it was another process that ended normally
-	default:
-		return errors.Is(reason, Normal)
 	}
+	if e, ok := err.(interface{ Is(error) bool }); ok && (e.Is(Shutdown) || e.Is(Normal)) {
+		return true
+	}
+	switch e := err.(type) { //nolint:errorlint // one layer at a time
+	case *PanicError, *UnansweredError, *WaitError, peerError:
+		return false
+	case interface{ Unwrap() error }:
+		return orderly(e.Unwrap())
+	case interface{ Unwrap() []error }:
+		return slices.ContainsFunc(e.Unwrap(), orderly)
+	}
+	return false
+}
+
+// peerError is another process's orderly exit reason, as the error of a call or a start.
+type peerError struct{ reason error }
+
+func (e peerError) Error() string { return e.reason.Error() }
+func (e peerError) Unwrap() error { return e.reason }
+
+// asFailure prepares an error for handing it to another process. If that process returns the error, it must count as crashed.
+func asFailure(err error) error {
+	if orderly(err) {
+		return peerError{err}
+	}
+	return err
 }
 
 // PanicError is the exit reason of a process that panicked. errors.Is and errors.As see the panic's value if it is an

@@ -321,3 +321,9 @@ func (h *hearer) HandleInfo(*actors.Context, any) error {
 	h.on()
 	return nil
 }
+
+func TestStopReportsATerminateThatPanicsWithTheReason(t *testing.T) {
+	probe := &actortest.Probe{OnTerminate: func(_ *actors.Context, reason error) { panic(reason) }}
+	pid := probe.Start(t, actortest.NewSystem(t, actors.Options{}))
+	require.ErrorAs(t, pid.Stop(t.Context(), actors.Shutdown), new(*actors.PanicError))
+}

@@ -199,6 +199,9 @@ func TestOTP_crash(t *testing.T) {
 			_, caller := start(t, sys, false, actors.WithName("client"))
 			actortest.Do(t, caller, func(c *actors.Context) error {
 				_, err := c.Call(c.Ctx(), pid, end.do)
+				if actors.IsNormal(pid.Reason()) {
+					err = errors.Unwrap(err)
+				}
 				end.check(t, err)
 				return nil
 			})

@@ -86,7 +86,7 @@ func (l *letter) down(_ *PID, reason error) {
 	}
 	asker, waits := l.bridge.actors.ProcessRegistry.Get(sender)
 	if _, call := asker.(*receiver); waits && !call { // a call gets the reason by itself
-		l.bridge.answer(sender, reason)
+		l.bridge.answer(sender, asFailure(reason))
 	}
 }
 

@@ -145,7 +145,7 @@ func TestStopOfProtoActorOvertakesTheMailbox(t *testing.T) {
 		assert.Equal(t, []any{actors.Shutdown}, log.take())
 		answer, err := waiting.Result()
 		require.NoError(t, err)
-		assert.Equal(t, actors.Shutdown, answer)
+		assert.ErrorIs(t, answer.(error), actors.Shutdown)
 	})
 }
 

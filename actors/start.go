@@ -37,7 +37,7 @@ func WithInitTimeout(d time.Duration) StartOption { return func(o *startOptions)
 // Start starts a process without a link, and returns once its Init has returned. If Init fails, Start returns Init's error (such as ErrIgnore), or
 // *PanicError or ErrGoexit after a crash. If an exit signal ends the new process, Start returns the reason, such as Killed. The other errors are
 // ErrInitTimeout, *AlreadyStartedError, ErrSystemClosed, and a *WaitError if ctx ended. ctx only matters until Start returns. A failed start leaves
-// nothing behind: the name is free when Start returns.
+// nothing behind: the name is free when Start returns. As with [PID.Call], the error is never an orderly exit reason by [IsNormal].
 func (s *System) Start(ctx context.Context, impl Process, opts ...StartOption) (*PID, error) {
 	return s.start(ctx, nil, nil, impl, opts)
 }
@@ -133,7 +133,7 @@ func (s *System) start(ctx context.Context, parent *PID, m *monitor, impl Proces
 	case err == Killed && late.Load():
 		return nil, ErrInitTimeout
 	default:
-		return nil, err
+		return nil, asFailure(err)
 	}
 }
 

@@ -86,7 +86,9 @@ func TestTrap_E6(t *testing.T) {
 	release()
 	wg.Wait()
 	require.NoError(t, <-stopped)
-	requester.Expect(t, actors.Response{Tag: "tag", Err: actors.Shutdown})
+	actortest.Eventually(t, func() bool { return len(requester.Received()) > 0 })
+	require.Len(t, requester.Received(), 1)
+	require.ErrorIs(t, requester.Received()[0].(actors.Response).Err, actors.Shutdown)
 	_, err := pending.Wait(t.Context())
 	require.ErrorIs(t, err, actors.Shutdown)
 }

@@ -194,7 +194,7 @@ func (p *consumerConn) HandleInfo(c *actors.Context, msg any) error {
 			p.relayStopped(c, msg.err)
 		}
 	case producerLate:
-		if reason := p.producer.Reason(); reason != nil {
+		if reason := p.producer.Reason(); !actors.IsNormal(reason) { // an orderly reason would make this crash look planned
 			msg.err = reason
 		}
 		p.crashed(RoleProducer, msg.err)
@@ -308,7 +308,7 @@ func (p *consumerConn) relayStopped(c *actors.Context, err error) {
 		cause = failure.Err
 	}
 	cause = closedSocket(cause)
-	if failure == nil || failure.Side != relay.Producer || !p.producer.Alive() && planned(p.producer.Reason()) {
+	if failure == nil || failure.Side != relay.Producer || !p.producer.Alive() && actors.IsNormal(p.producer.Reason()) {
 		p.crashed(RoleConsumer, cause)
 		return
 	}

@@ -215,6 +215,11 @@ func (m *managerMachine) causeOf(key replicationKey, reason error) error {
 	return m.replicationOf(key).wrap(reason)
 }
 
+// planned reports whether a process was asked to end, given its exit reason or the error of a call to it.
+func planned(err error) bool {
+	return (errors.Is(err, actors.Shutdown) || errors.Is(err, actors.Normal)) && !is[*actors.PanicError](err)
+}
+
 // stopReplication stops a running replication. Its replicator answers the calls in progress.
 func (m *managerMachine) stopReplication(s *replicationState) {
 	s.phase = replicationStopping

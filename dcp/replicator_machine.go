@@ -174,7 +174,7 @@ func (m *replicatorMachine) down(role string, pid *actors.PID, reason error, now
 	}
 	*side = connection{}
 	m.joined = false
-	wanted := planned(reason)
+	wanted := actors.IsNormal(reason)
 	if wanted && (m.crashed != nil || m.consumer.pid != nil || m.producer.pid != nil) {
 		return
 	}
@@ -198,11 +198,6 @@ func (m *replicatorMachine) down(role string, pid *actors.PID, reason error, now
 	m.emit(RawPublish{Event: ReplicationCrashed{
 		Link: m.replication, Incarnation: m.incarnation, Reason: m.replication.wrap(reason), VBs: NamedVBuckets(reason), At: now,
 	}})
-}
-
-// planned reports whether a process was asked to end.
-func planned(reason error) bool {
-	return errors.Is(reason, actors.Shutdown) || errors.Is(reason, actors.Normal)
 }
 
 // cancelWaiting fails the calls that no connection has seen.

@@ -33,6 +33,8 @@
 //	shutdown     restarted   stays down, spec kept    gone
 //	other        restarted   restarted                gone
 //
+// A panic is always "other", and so is the error of a failed call or start that the child returns: see [actors.IsNormal].
+//
 // The [Strategy] says which siblings are restarted with it. A failed restart is retried, by a message that the supervisor
 // sends to itself: it answers requests between attempts, and each attempt counts as a restart. Under OneForAll a retry
 // begins with the first child, under RestForOne with the one that failed. A [Backoff], which OTP does not have, delays

@@ -279,7 +279,7 @@ func (m *machine) started(c *child, pid *actors.PID) {
 // failed handles the failure of the current start.
 func (m *machine) failed(c *child, err error) {
 	j := m.job
-	if errors.Is(err, actors.ErrIgnore) {
+	if errors.Is(err, actors.ErrIgnore) && !errors.As(err, new(*actors.PanicError)) {
 		m.publish(ChildIgnored, c, nil)
 		j.starts = j.starts[1:]
 		m.enter(c)

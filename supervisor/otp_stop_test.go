@@ -210,7 +210,7 @@ func TestOTP_sup_stop_race(t *testing.T) {
 						require.Len(t, watch.Downs(), len(pids)-1, "all but the slow one and the supervisor are dead")
 						// Requests at this point fail, because the supervisor ends.
 						_, err := supervisor.StartChild(t.Context(), sup, workers.Worker{}.Child("late"))
-						require.Equal(t, actors.Shutdown, err)
+						require.ErrorIs(t, err, actors.Shutdown)
 						require.False(t, sup.Alive())
 					})
 					watch.Expect(t, append(reasons, actors.Shutdown)...)
