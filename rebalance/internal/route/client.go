@@ -73,8 +73,14 @@ type Client struct {
 // session keeps the connection to one node.
 type session struct {
 	*kv.Session
-	// checked is the last connection over which the node was asked for its map.
-	checked atomic.Pointer[kv.Client]
+	// checked is the last connection over which the node has sent its map.
+	checked atomic.Pointer[checkedConnection]
+}
+
+// checkedConnection says which bucket a connection leads to. That can't change, because deleting a bucket closes its connections.
+type checkedConnection struct {
+	node   *kv.Client
+	bucket identity
 }
 
 // errNewMap means that a request was not sent, because the map that routed it is outdated.
@@ -196,7 +202,7 @@ func gaveUp(ctx context.Context, what string, last error) error {
 }
 
 // Attempt runs op on a node. If op fails without an answer, the error is an *[UnansweredError]. routed is the map that chose the
-// node, or nil.
+// node, or nil. Unless it is nil, op only runs if the node has the bucket that routed describes.
 func (c *Client) Attempt(ctx context.Context, routed *Map, addr string, op func(context.Context, *kv.Client) error) error {
 	session, err := c.session(addr)
 	if err != nil {
@@ -213,20 +219,10 @@ func (c *Client) Attempt(ctx context.Context, routed *Map, addr string, op func(
 	if err != nil {
 		return err
 	}
-	// Deleting a bucket closes its connections. If it was created again, nothing else may show that keys now belong to other vbuckets.
-	if routed != nil && session.checked.Load() != node {
-		if err := c.negotiate(connecting, node); err != nil {
+	if routed != nil {
+		if err := c.checkBucket(connecting, session, node, addr, routed); err != nil {
 			resetIfSilent(connecting)
 			return err
-		}
-		raw, err := node.ClusterConfig(connecting)
-		if err != nil && !errors.As(err, new(*kv.StatusError)) {
-			resetIfSilent(connecting)
-			return err
-		}
-		_ = c.adopt(raw, addr) // a node need not have a map
-		if session.checked.Store(node); c.passed(routed) {
-			return errNewMap
 		}
 	}
 	asking, cancel := context.WithTimeout(ctx, attemptLimit)
@@ -236,6 +232,37 @@ func (c *Client) Attempt(ctx context.Context, routed *Map, addr string, op func(
 	}
 	resetIfSilent(asking)
 	return &UnansweredError{Err: err}
+}
+
+// checkBucket returns an error unless a connection leads to the bucket of the map that routed a request. If a bucket was deleted and created
+// again, nothing else may show that its keys now belong to other vbuckets. The node is asked once for each connection, unless it disagrees.
+func (c *Client) checkBucket(ctx context.Context, session *session, node *kv.Client, addr string, routed *Map) error {
+	if known := session.checked.Load(); known != nil && *known == (checkedConnection{node, routed.identity()}) {
+		return nil
+	}
+	if err := c.negotiate(ctx, node); err != nil {
+		return err
+	}
+	raw, err := node.ClusterConfig(ctx)
+	if errors.As(err, new(*kv.StatusError)) || err == nil && len(raw) == 0 {
+		return fmt.Errorf("%s: %w", addr, ErrNoMap) // without the status, which the caller would take for the answer to its request
+	}
+	if err != nil {
+		return err
+	}
+	own, err := c.opts.parse(raw, addr, routed)
+	if err != nil {
+		return fmt.Errorf("%s: %w", addr, err)
+	}
+	session.checked.Store(&checkedConnection{node, own.identity()})
+	_ = c.adopt(raw, addr) // it has just been parsed
+	switch {
+	case c.passed(routed):
+		return errNewMap
+	case own.identity() != routed.identity():
+		return fmt.Errorf("%s has another bucket named %q", addr, c.opts.Bucket)
+	}
+	return nil
 }
 
 // negotiate asks for the client's features. A node that lacks one refuses the requests that need it, except for collections: without those, it

@@ -119,6 +119,14 @@ func (m *Map) replaces(old *Map, from string) bool {
 	return m.NewerThan(old) || m.uuid != old.uuid && slices.Contains(old.addrs, from)
 }
 
+// identity tells a bucket from another of the same name.
+type identity struct {
+	uuid     string
+	vbuckets int
+}
+
+func (m *Map) identity() identity { return identity{m.uuid, len(m.chains)} }
+
 // UUID identifies the bucket.
 func (m *Map) UUID() string { return m.uuid }
 

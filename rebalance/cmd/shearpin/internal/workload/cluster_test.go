@@ -141,7 +141,7 @@ func TestClientFollowsTheMapThatComesWithTheRefusal(t *testing.T) {
 	vb := vbmap.VBucketOf("k", vbuckets)
 	c.set(0, vb, mcbp.VBucketDead)
 	c.set(1, vb, mcbp.VBucketActive)
-	c.tap.blind.Store(true)
+	c.tap.blind.Store(c.nodes[0].Addr()) // and the other node has the old map
 	c.publish(0)
 	_, err = client.Set(c.ctx(), "k", kv.Item{Value: []byte("2")})
 	require.NoError(t, err)
@@ -168,10 +168,11 @@ func TestClientFindsATakeoverThatNobodyPublishes(t *testing.T) {
 	assert.Equal(t, "1", string(item.Value))
 }
 
-// tap makes connections with faults. With blind, requests for the map are refused. With lose, the next answer to a SET is lost: the
-// node has executed it, but the client never knows.
+// tap makes connections with faults. The node at the address blind refuses requests for the map. With lose, the next answer to a SET is
+// lost: the node has executed it, but the client never knows.
 type tap struct {
-	blind, lose atomic.Bool
+	blind atomic.Value
+	lose  atomic.Bool
 }
 
 func (t *tap) dial(ctx context.Context, network, addr string) (net.Conn, error) {
@@ -188,7 +189,7 @@ type tappedConn struct {
 func (c *tappedConn) Write(b []byte) (int, error) {
 	switch mcbp.Frame(b).Opcode() {
 	case mcbp.OpGetClusterConfig:
-		if c.tap.blind.Load() {
+		if c.tap.blind.Load() == c.RemoteAddr().String() {
 			b = slices.Clone(b)
 			b[23] = 1 // a CAS makes the request invalid
 		}
