@@ -63,8 +63,9 @@ type bridge struct {
 const maxQueued = 1 << 16
 
 func newBridge(s *System, actors *actor.ActorSystem) *bridge {
+	shared := sharedIn(actors)
 	return &bridge{
-		sys: s, actors: actors, shared: sharedIn(actors), id: actors.ProcessRegistry.NextId(),
+		sys: s, actors: actors, shared: shared, id: shared.nextID(),
 		answers: outbox{log: s.log, overflow: "answers_dropped"}, events: outbox{log: s.log, overflow: "events_dropped"},
 		doors: map[*PID]*door{}, names: map[string][]*door{},
 	}

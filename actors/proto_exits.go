@@ -1,7 +1,9 @@
 package actors
 
 import (
+	"strconv"
 	"sync"
+	"sync/atomic"
 
 	"github.com/asynkron/protoactor-go/actor"
 )
@@ -36,6 +38,7 @@ func ExitReason(system *actor.ActorSystem, pid *actor.PID) error {
 // shared is what all systems in one ActorSystem have in common. It lives in the registry, so that there is no global state.
 type shared struct {
 	system *actor.ActorSystem
+	lastID atomic.Uint64
 
 	mu sync.Mutex
 	// exits is a ring, and next its oldest entry once it is full. places has the newest entry for each ID.
@@ -57,6 +60,9 @@ func sharedIn(system *actor.ActorSystem) *shared {
 	}
 	return process.(*shared)
 }
+
+// nextID returns an unused actor ID. The registry's own IDs have no underscore, and its method for them has different names in different versions.
+func (s *shared) nextID() string { return "$_" + strconv.FormatUint(s.lastID.Add(1), 10) }
 
 func (s *shared) record(id string, reason error) {
 	s.mu.Lock()

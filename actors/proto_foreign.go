@@ -20,8 +20,10 @@ import (
 //
 // Messages that are sent through Proto.Actor reach the actor unchanged. A call to the process reaches it as a request, and fails if the actor
 // responds with an error. When the actor stops, the messages in its mailbox and its stash become dead letters. Requests in the mailbox get the
-// exit reason as their answer, and so does a request during which it panics. The actor runs on its own dispatcher, so it can't be part of a
-// simulation.
+// exit reason as their answer, and so does a request during which it panics, also in a continuation of ReenterAfter. The actor runs on its own
+// dispatcher, so it can't be part of a simulation.
+//
+// The start fails if the program has a version of Proto.Actor whose internals differ from those of the versions that docs/actors.md names.
 func FromProps(props *actor.Props) Process {
 	f := &foreign{props: props, started: make(chan struct{}), stopped: make(chan struct{})}
 	f.backlog.Store(1)
@@ -38,6 +40,8 @@ type foreign struct {
 	target      actor.Process
 	// mailbox is nil if the props spawn something other than a plain actor, such as a router.
 	mailbox *observed
+	// unsupported is why the mailbox has aborted the spawn.
+	unsupported error
 	// backlog counts the messages from Proto.Actor that wait in the mailbox of the process, plus one until Init returns. While it is 0,
 	// senders go straight to the actor's mailbox, which may block, drop or reorder.
 	backlog atomic.Int64
@@ -91,26 +95,35 @@ func (f *foreign) Init(c *Context) error {
 // spawn starts the actor with its own props, except that its mailbox is observed.
 func (f *foreign) spawn() (err error) {
 	registry, props := f.actors.ProcessRegistry, *f.props
-	newMailbox, spawn := private[actor.MailboxProducer](&props, "mailboxProducer"), private[actor.SpawnFunc](&props, "spawner")
-	if newMailbox == nil {
-		newMailbox = actor.Unbounded()
-	}
-	if spawn == nil {
-		spawn = actor.DefaultSpawner
+	newMailbox, err := mailboxOf(&props)
+	if err != nil {
+		return err
 	}
 	props.Configure(actor.WithGuardian(nil), actor.WithMailbox(func() actor.Mailbox { return &observed{Mailbox: newMailbox(), owner: f} }))
-	id := registry.NextId()
+	id := f.shared.nextID()
 	f.parent, _ = registry.Add(parent{f}, "parent"+id)
 	defer func() {
 		if f.target == nil { // an error, or a panic in the producer or in OnInit
 			registry.Remove(f.parent)
 			registry.Remove(f.actors.NewLocalPID(id))
 		}
+		if f.unsupported != nil {
+			_, err = recover(), f.unsupported
+		}
 	}()
-	if f.pid, err = spawn(f.actors, id, &props, spawner{actor.NewRootContext(f.actors, nil), f.parent}); err == nil {
+	if f.pid, err = propsSpawner()(f.actors, id, &props, spawner{actor.NewRootContext(f.actors, nil), f.parent}); err == nil {
 		f.target = f.process(f.pid)
 	}
 	return err
+}
+
+// propsSpawner returns a function that spawns an actor with the spawn function of its props. Proto.Actor only reveals that to middleware.
+func propsSpawner() (spawn actor.SpawnFunc) {
+	new(actor.Props).Configure(actor.WithSpawnMiddleware(func(next actor.SpawnFunc) actor.SpawnFunc {
+		spawn = next
+		return next
+	}))
+	return spawn
 }
 
 // await returns when the actor has stopped, and stops it if the process dies first. Until then, the process lingers.
@@ -288,7 +301,7 @@ type receiver struct {
 }
 
 func (b *bridge) newReceiver(take func(message any)) *receiver {
-	r := &receiver{system: b.actors, pid: b.actors.NewLocalPID("receiver" + b.actors.ProcessRegistry.NextId()), take: take}
+	r := &receiver{system: b.actors, pid: b.actors.NewLocalPID("receiver" + b.shared.nextID()), take: take}
 	b.actors.ProcessRegistry.Add(r, r.pid.Id)
 	return r
 }

@@ -1,26 +1,9 @@
 package actors
 
-import (
-	"reflect"
-
-	"github.com/asynkron/protoactor-go/actor"
-)
+import "github.com/asynkron/protoactor-go/actor"
 
 // A supervised actor is observed from outside, between its mailbox and its context. Middleware or a context decorator would change what the
 // actor and its own middleware see: envelopes instead of bare messages, and no panics.
-
-// private reads an unexported field of one of Proto.Actor's structs, which offer no getters. It returns the zero T if there is no such field;
-// the tests of package supervisor fail if a new version of Proto.Actor renames one.
-func private[T any](pointer any, name string) (value T) {
-	v := reflect.ValueOf(pointer)
-	if v.Kind() != reflect.Pointer || v.IsNil() {
-		return value
-	}
-	if field := v.Elem().FieldByName(name); field.IsValid() {
-		value, _ = reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem().Interface().(T)
-	}
-	return value
-}
 
 // actorContext is what Proto.Actor registers with a mailbox.
 type actorContext interface {
@@ -34,6 +17,9 @@ type observed struct {
 	owner *foreign
 
 	context actorContext
+	stash   func() []any
+	// watchers is a copy of the actor's own list, which can't be read.
+	watchers actor.PIDSet
 	// inHand is the message that is being handled. It stays set after a panic.
 	inHand any
 	// abandoned means that the actor crashed while it was stopping, so that Proto.Actor never finished stopping it.
@@ -46,6 +32,9 @@ func (m *observed) RegisterHandlers(invoker actor.MessageInvoker, dispatcher act
 	if !ok || context.Parent() != m.owner.parent { // a router uses the same props for its routees
 		m.Mailbox.RegisterHandlers(invoker, dispatcher)
 		return
+	}
+	if m.stash, m.owner.unsupported = stashOf(context); m.owner.unsupported != nil {
+		panic(m.owner.unsupported) // there is no other way out of a spawn; foreign.spawn recovers
 	}
 	m.context, m.owner.mailbox = context, m
 	m.Mailbox.RegisterHandlers(m, guarded{dispatcher, m})
@@ -67,10 +56,25 @@ func (m *observed) InvokeSystemMessage(message any) {
 	if _, watch := message.(*actor.Watch); m.abandoned && !watch {
 		return
 	}
-	if _, stop := message.(*actor.Stop); stop {
+	switch message := message.(type) {
+	case *actor.Stop:
 		m.stopping = true
+	case *actor.Watch:
+		if !m.stopping { // otherwise the watcher is told at once
+			m.watchers.Add(message.Watcher)
+		}
+	case *actor.Unwatch:
+		m.watchers.Remove(message.Watcher)
 	}
+	returned := false
+	defer func() {
+		// The continuation of ReenterAfter is a system message. If it panics, the context still has the request that it should have answered.
+		if !returned && m.context.Sender() != nil {
+			m.inHand = &actor.MessageEnvelope{Message: m.context.Message(), Sender: m.context.Sender()}
+		}
+	}()
 	m.context.InvokeSystemMessage(message)
+	returned = true
 	if _, started := message.(*actor.Started); started {
 		m.owner.markStarted()
 	}
@@ -107,8 +111,7 @@ func (m *observed) abandon() {
 	m.context.CancelReceiveTimeout()
 	defer func() {
 		_ = recover() // the first crash is the exit reason
-		watchers := private[actor.PIDSet](private[any](m.context, "extras"), "watchers")
-		for _, watcher := range watchers.Values() {
+		for _, watcher := range m.watchers.Values() {
 			m.owner.door.tell(watching{watcher, self})
 		}
 		m.terminated()
@@ -122,10 +125,8 @@ func (m *observed) abandon() {
 // terminated turns the stash and everything in the mailbox into dead letters.
 func (m *observed) terminated() {
 	m.stopped = true
-	if stash := private[interface{ Values() []any }](private[any](m.context, "extras"), "stash"); stash != nil && !reflect.ValueOf(stash).IsNil() {
-		for _, message := range stash.Values() {
-			m.InvokeUserMessage(message)
-		}
+	for _, message := range m.stash() {
+		m.InvokeUserMessage(message)
 	}
 	m.PostSystemMessage(&actor.ResumeMailbox{}) // a crash has suspended it
 	m.owner.end()

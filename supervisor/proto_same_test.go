@@ -173,6 +173,15 @@ var sameRows = map[string]sameRow{
 	"ReenterAfter": inside("peer got ping, pong", func(s *subject, c actor.Context) {
 		c.ReenterAfter(c.RequestFuture(s.peer(), "ping", time.Second), func(response any, _ error) { s.note(describe(response)) })
 	}),
+	"ReenterAfter with a continuation that panics": {
+		story: func(s *subject) {
+			s.ask(func(c actor.Context) {
+				c.ReenterAfter(c.RequestFuture(s.peer(), "ping", time.Second), func(any, error) { panics(c) })
+			})
+		},
+		want:       "peer got ping, " + restarted + ", response error: future: timeout",
+		supervised: "peer got ping, " + respawned + ", response error: panic: the actor has broken",
+	},
 	"Forward": {want: "response forwarded", story: func(s *subject) {
 		other := s.Root.Spawn(actor.PropsFromFunc(on[func(actor.Context)](func(c actor.Context) { c.Respond("forwarded") })))
 		s.ask(func(c actor.Context) { c.Forward(other) })
@@ -326,6 +335,34 @@ var sameRows = map[string]sameRow{
 	},
 }
 
+// Only newer versions of Proto.Actor have these methods, so they are called by name.
+func init() {
+	if _, ok := reflect.TypeFor[actor.Context]().MethodByName("Capture"); !ok {
+		return
+	}
+	replay := func(method string, then func(s *subject, c actor.Context)) func(*subject) {
+		return func(s *subject) {
+			var captured reflect.Value
+			s.do(func(c actor.Context) {
+				if captured.IsValid() {
+					s.note("replayed")
+					return
+				}
+				captured = reflect.ValueOf(c).MethodByName("Capture").Call(nil)[0]
+			})
+			s.ask(func(c actor.Context) {
+				captured.MethodByName(method).Call(nil)
+				then(s, c)
+			})
+		}
+	}
+	sameRows["Capture"] = sameRow{want: "replayed, response pong", story: replay("Receive", func(_ *subject, c actor.Context) { c.Respond("pong") })}
+	sameRows["Apply"] = sameRow{
+		want:  "true, response error: future: timeout",
+		story: replay("Apply", func(s *subject, c actor.Context) { s.notef("%v", c.Sender() == nil) }),
+	}
+}
+
 var stopping = actor.NewOneForOneStrategy(1, time.Second, func(any) actor.Directive { return actor.StopDirective })
 
 // tell tells a row's story, and returns what has happened. Dead letters come last, because their order relative to a restart is open.
@@ -402,6 +439,21 @@ func TestWatchersOfAnActorThatCrashesWhileItStopsAreTold(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, f.Root.StopFuture(self).Wait())
 		require.ErrorIs(t, actors.ExitReason(f.ActorSystem, self), errActor)
+		assert.Equal(t, []string{"start a", "stop a", "start a"}, f.noted())
+	})
+}
+
+func TestAnActorThatCrashesWhileItStopsDoesNotTellFormerWatchers(t *testing.T) {
+	inHousehold(t, func(t *testing.T, f *household) {
+		f.start(supervisor.Spec{Children: []supervisor.ChildSpec{f.child("a", on[*actor.Stopping](panics))}})
+		self, err := actors.Call[*actor.PID](t.Context(), f.sys.Whereis("a"), func(c actor.Context) { c.Respond(c.Self()) })
+		require.NoError(t, err)
+		f.Root.Spawn(actor.PropsFromFunc(func(c actor.Context) {
+			on[*actor.Started](func(actor.Context) { c.Watch(self); c.Unwatch(self) })(c)
+			on[*actor.Terminated](func(actor.Context) { f.note("watcher told") })(c)
+		}))
+		synctest.Wait()
+		f.Root.Stop(self)
 		assert.Equal(t, []string{"start a", "stop a", "start a"}, f.noted())
 	})
 }

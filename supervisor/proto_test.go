@@ -224,7 +224,7 @@ func TestStopOvertakesTheMailboxOfASupervisedActor(t *testing.T) {
 func TestRequestsToAnActorThatCrashesGetTheReason(t *testing.T) {
 	inHousehold(t, func(t *testing.T, f *household) {
 		f.start(supervisor.Spec{Children: []supervisor.ChildSpec{f.child("a", nil)}})
-		var futures []*actor.Future
+		var futures []interface{ Result() (any, error) } // actor.Future is a struct or an interface, depending on the version
 		for _, msg := range []any{"first", func(actor.Context) { <-time.After(time.Millisecond); panic(errActor) }, "queued"} {
 			futures = append(futures, f.Root.RequestFuture(f.NewLocalPID("a"), msg, time.Hour))
 		}

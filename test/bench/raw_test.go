@@ -64,10 +64,7 @@ func (w *rawWorld) server() *actor.Props {
 const forever = -1
 
 // ask sends a request from an actor, or from outside, without a timeout.
-func ask(c interface {
-	RequestFuture(pid *actor.PID, msg any, timeout time.Duration) *actor.Future
-}, pid *actor.PID, msg any,
-) any {
+func ask(c actor.SenderContext, pid *actor.PID, msg any) any {
 	v, err := c.RequestFuture(pid, msg, forever).Result()
 	must(err)
 	return v
