@@ -9,6 +9,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
@@ -23,8 +24,9 @@ const (
 	maxAbandoned = 4096
 	// sendQueue is how many requests can wait for the socket; after that, callers block.
 	sendQueue = 256
-	// sendStall is how long writing one request may take.
+	// sendStall is how long writing sendChunk bytes may take.
 	sendStall = 30 * time.Second
+	sendChunk = 64 << 10
 	ioBuffer  = 32 << 10
 )
 
@@ -53,6 +55,8 @@ type Client struct {
 	bucket     string
 	engineTLS  TLSPaths
 	noDownload error
+	// transferred counts the bytes of requests and answers.
+	transferred atomic.Uint64
 
 	mu        sync.Mutex
 	calls     map[mcbp.Opaque]*call
@@ -118,6 +122,9 @@ func (c *Client) Err() error {
 	defer c.mu.Unlock()
 	return c.err
 }
+
+// Transferred returns how many bytes of requests have been written and of answers have been read. It tells a slow call from one that hangs.
+func (c *Client) Transferred() uint64 { return c.transferred.Load() }
 
 // fail ends the connection; only the first cause is kept. A nil cause is an orderly close.
 func (c *Client) fail(cause error) {
@@ -282,7 +289,9 @@ func (c *Client) read() error {
 		if err != nil {
 			return c.redact(err)
 		}
-		if err := c.answer(f, furtherStats(in, f)); err != nil {
+		further := furtherStats(in, f)
+		c.transferred.Add(uint64(len(f) + len(further)))
+		if err := c.answer(f, further); err != nil {
 			return err
 		}
 	}
@@ -370,11 +379,14 @@ func (c *Client) write() error {
 		case request = <-c.send:
 		}
 		for more := true; more; {
-			if err := c.conn.SetWriteDeadline(time.Now().Add(sendStall)); err != nil {
-				return err
-			}
-			if _, err := out.Write(request); err != nil {
-				return err
+			for chunk := range slices.Chunk(request, sendChunk) {
+				if err := c.conn.SetWriteDeadline(time.Now().Add(sendStall)); err != nil {
+					return err
+				}
+				if _, err := out.Write(chunk); err != nil {
+					return err
+				}
+				c.transferred.Add(uint64(len(chunk)))
 			}
 			select {
 			case request = <-c.send:

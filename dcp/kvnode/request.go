@@ -66,6 +66,7 @@ var commands = func() (all [256]command) {
 		mcbp.OpReplace:      {layout: stored, bucket: (*conn).store},
 		mcbp.OpAdd:          {layout: added, bucket: (*conn).store},
 		opSetWithMeta:       {layout: copied, bucket: (*conn).storeWithMeta},
+		opDelWithMeta:       {layout: copied, bucket: (*conn).storeWithMeta},
 		opAddWithMeta:       {layout: copied, bucket: (*conn).storeWithMeta},
 		mcbp.OpDelete:       {layout: removed, bucket: (*conn).store},
 		mcbp.OpAppend:       {layout: extended, bucket: (*conn).extend},

@@ -217,7 +217,7 @@ func documentPrivileges(op mcbp.Opcode) (first, second string) {
 		return "Upsert", ""
 	case mcbp.OpAdd:
 		return "Insert", ""
-	case opSetWithMeta, opAddWithMeta:
+	case opSetWithMeta, opAddWithMeta, opDelWithMeta:
 		return "MetaWrite", ""
 	case mcbp.OpDelete:
 		return "Delete", ""

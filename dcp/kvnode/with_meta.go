@@ -9,11 +9,12 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// SET_WITH_META and ADD_WITH_META store a version that was made elsewhere, with its revision, CAS and extended attributes.
+// SET_WITH_META, ADD_WITH_META and DEL_WITH_META store a version that was made elsewhere, with its revision, CAS and extended attributes.
 
 const (
 	opSetWithMeta mcbp.Opcode = 0xa2
 	opAddWithMeta mcbp.Opcode = 0xa4
+	opDelWithMeta mcbp.Opcode = 0xa8
 )
 
 // metaExtras is the length of flags, expiry, revision and CAS. Four bytes of options may follow.
@@ -45,6 +46,12 @@ func (c *conn) storeWithMeta(b *bucket, f mcbp.Frame) *mcbp.Packet {
 		return c.answer(f, mcbp.StatusXattrInvalid)
 	case status != mcbp.StatusSuccess, options&metaAccept != 0, options&metaNewCAS != 0 && options&metaNoResolution == 0:
 		return c.answer(f, mcbp.StatusInvalid)
+	case f.Opcode() == opDelWithMeta && len(section) == 0: // engines would keep the old version's system attributes
+		return c.answer(f, mcbp.StatusNotSupported)
+	case f.Opcode() == opDelWithMeta && len(body) > 0:
+		return c.answer(f, mcbp.StatusInvalid)
+	case f.Opcode() == opDelWithMeta:
+		it.deleted, it.expiry, it.deleteTime = true, 0, cmp.Or(it.expiry, uint32(c.node.opts.Now().Unix()))
 	case len(body) > maxValue || len(section)+len(body) > maxStored:
 		return c.answer(f, mcbp.StatusTooBig)
 	case isJSON(body):

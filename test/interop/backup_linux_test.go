@@ -651,7 +651,7 @@ func TestBackupsNeedOnlyTheirRoles(t *testing.T) {
 	require.NoError(t, h.sdk(admin).CollectionsV2().CreateCollection("_default", "more", nil, nil))
 	h.run("backup", "create", "orders", "backups", "--config", "cluster/n0/cluster.yaml")
 	said, err = as("bucket_full_access:*", "restore", "backups", "copy")
-	require.Error(t, err, said)
-	assert.Contains(t, said, "may not create _default.more")
+	require.NoError(t, err, said)
+	assert.Regexp(t, "left out the collection _default.more.*may not create", said)
 	h.run("backup", "restore", "backups", "copy", "--config", "cluster/n0/cluster.yaml")
 }

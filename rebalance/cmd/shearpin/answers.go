@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strconv"
@@ -49,12 +50,17 @@ type verifyCommand struct {
 	request   rebalance.VerifyRequest
 }
 
-func (c *verifyCommand) validate() error {
+func (c *verifyCommand) validate() (err error) {
 	c.request = rebalance.VerifyRequest{Documents: c.Documents, Values: c.Values}
-	for _, part := range strings.Split(c.VBuckets, ",") {
-		if c.VBuckets == "" {
-			break
-		}
+	if c.VBuckets != "" {
+		c.request.VBuckets, err = parseVBuckets(c.VBuckets)
+	}
+	return cmp.Or(err, c.managerFlags.validate())
+}
+
+// parseVBuckets reads the value of --vbuckets.
+func parseVBuckets(ranges string) (vbs []uint16, err error) {
+	for part := range strings.SplitSeq(ranges, ",") {
 		from, to, isRange := strings.Cut(part, "-")
 		first, err := strconv.ParseUint(strings.TrimSpace(from), 10, 16)
 		last := first
@@ -62,13 +68,13 @@ func (c *verifyCommand) validate() error {
 			last, err = strconv.ParseUint(strings.TrimSpace(to), 10, 16)
 		}
 		if err != nil || last < first {
-			return &demo.FlagError{Flag: "--vbuckets", Value: c.VBuckets, Why: "must be numbers and ranges such as 0-99,512"}
+			return nil, &demo.FlagError{Flag: "--vbuckets", Value: ranges, Why: "must be numbers and ranges such as 0-99,512"}
 		}
 		for vb := first; vb <= last; vb++ {
-			c.request.VBuckets = append(c.request.VBuckets, uint16(vb))
+			vbs = append(vbs, uint16(vb))
 		}
 	}
-	return c.managerFlags.validate()
+	return vbs, nil
 }
 
 func (c *verifyCommand) run(_ []string, s streams) int {

@@ -37,7 +37,7 @@ type (
 
 		Full      bool          `help:"Make a full backup."`
 		FullAfter time.Duration `placeholder:"TIME" help:"Make a full backup if the last one is at least this old, such as 168h."`
-		Keep      int           `placeholder:"N" help:"Afterwards, keep only the N newest full backups and their increments. Default: keep all."`
+		Keep      int           `placeholder:"N" help:"Afterwards, keep only the N newest intact full backups of this bucket, and their increments. Default: keep all."`
 		transferFlags
 	}
 	backupListCommand struct {
@@ -54,10 +54,15 @@ type (
 	backupRestoreCommand struct {
 		sourceFlags
 
-		Bucket    string `arg:"" help:"The bucket to write to. It must exist, and may have any name and number of vbuckets."`
-		Overwrite bool   `help:"Replace documents that exist, even by older versions."`
-		Delete    bool   `help:"Delete the documents that the backup has as deleted, even if they were written again since."`
+		Bucket    string  `arg:"" help:"The bucket to write to. It must exist, and may have any name and number of vbuckets."`
+		Overwrite bool    `help:"Replace documents that exist, even by older versions."`
+		Delete    bool    `help:"Delete the documents that the backup has as deleted, even if they were written again since."`
+		DryRun    bool    `help:"Count what would be written, skipped and deleted, and change nothing."`
+		VBuckets  *string `name:"vbuckets" placeholder:"RANGES" help:"Only documents that belong to these vbuckets of the bucket, such as 0-99,512."`
+		Into      *string `placeholder:"SCOPE.COLLECTION" help:"Write the one selected collection into this collection, and create it if necessary."`
 		transferFlags
+
+		policy backup.Policy
 	}
 )
 
@@ -189,6 +194,8 @@ func (c *backupCheckCommand) run(_ []string, s streams) int {
 		err = fmt.Errorf("%s has damaged backups", c.Folder)
 	case !has(backup.Complete):
 		err = fmt.Errorf("%s has no complete backup", c.Folder)
+	case all[len(all)-1].State == backup.Unfinished:
+		warnOn(s)(fmt.Sprintf("the newest backup, %d, is unfinished, so a restore would use an older one", all[len(all)-1].Number))
 	}
 	return c.print(s, all, err)
 }
@@ -207,8 +214,8 @@ type sourceFlags struct {
 
 func (f *sourceFlags) validate() error {
 	for _, name := range f.Collection {
-		if strings.Count(name, ".") != 1 {
-			return &demo.FlagError{Flag: "--collection", Value: name, Why: "must be SCOPE.COLLECTION, such as _default._default"}
+		if err := checkCollection("--collection", name); err != nil {
+			return err
 		}
 	}
 	switch {
@@ -220,8 +227,22 @@ func (f *sourceFlags) validate() error {
 	return f.folderArgument.validate()
 }
 
-func (f *sourceFlags) source(args []string) (backup.Source, error) {
-	from := backup.Source{Folder: f.Folder, Collections: f.Collection, Keys: map[string]bool{}, Prefixes: f.Prefix, SkipDamaged: f.SkipDamaged}
+func checkCollection(flag, name string) error {
+	if strings.Count(name, ".") != 1 {
+		return &demo.FlagError{Flag: flag, Value: name, Why: "must be SCOPE.COLLECTION, such as _default._default"}
+	}
+	return nil
+}
+
+// warnOn prints warnings on standard error.
+func warnOn(s streams) func(text string) {
+	return func(text string) { fmt.Fprintln(s.err, "warning:", printable.Line(text)) }
+}
+
+func (f *sourceFlags) source(args []string, s streams) (backup.Source, error) {
+	from := backup.Source{
+		Folder: f.Folder, Collections: f.Collection, Keys: map[string]bool{}, Prefixes: f.Prefix, SkipDamaged: f.SkipDamaged, Warn: warnOn(s),
+	}
 	if slices.ContainsFunc(args, func(arg string) bool { return !utf8.ValidString(arg) }) { // the parser has replaced those bytes
 		return from, errors.New("arguments must be UTF-8; pass binary keys with --keys-file")
 	}
@@ -265,7 +286,7 @@ func readKeys(path string) ([]string, error) {
 }
 
 func (c *backupShowCommand) run(args []string, s streams) int {
-	from, err := c.source(args)
+	from, err := c.source(args, s)
 	if err != nil {
 		(&managerFlags{JSON: c.JSON}).tell(err, s)
 		return exitUsage
@@ -278,18 +299,28 @@ func (c *backupShowCommand) run(args []string, s streams) int {
 	return exitComplete
 }
 
-func (c *backupRestoreCommand) validate() error {
-	return cmp.Or(c.sourceFlags.validate(), c.check(c.Bucket))
+func (c *backupRestoreCommand) validate() (err error) {
+	c.policy = backup.Policy{Overwrite: c.Overwrite, Delete: c.Delete, DryRun: c.DryRun}
+	if c.VBuckets != nil {
+		c.policy.VBuckets, err = parseVBuckets(*c.VBuckets)
+	}
+	if c.Into != nil {
+		c.policy.Into, err = *c.Into, cmp.Or(err, checkCollection("--into", *c.Into))
+	}
+	return cmp.Or(err, c.sourceFlags.validate(), c.check(c.Bucket))
 }
 
 func (c *backupRestoreCommand) run(args []string, s streams) int {
-	from, err := c.source(args)
+	from, err := c.source(args, s)
+	if err == nil && c.Into != nil && len(from.Collections) != 1 {
+		err = errors.New("--into needs exactly one --collection")
+	}
 	if err != nil {
 		(&managerFlags{JSON: c.JSON}).tell(err, s)
 		return exitUsage
 	}
 	return c.transfer(c.Bucket, s, func(ctx context.Context, to backup.Access) int {
-		done, err := backup.Restore(ctx, from, to, backup.Policy{Overwrite: c.Overwrite, Delete: c.Delete}, progressOn(s))
+		done, err := backup.Restore(ctx, from, to, c.policy, progressOn(s))
 		result := &done
 		if done.Backup == 0 {
 			result = nil

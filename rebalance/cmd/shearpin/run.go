@@ -13,6 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trace"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
 // overtime is how long cleaning up may take once a run has been told to end. Then the program exits regardless: a demo
@@ -139,5 +140,5 @@ func printJSON(w io.Writer, v any) {
 		// Only our own types get here, and all of them can be encoded.
 		panic(err)
 	}
-	fmt.Fprintf(w, "%s\n", line)
+	fmt.Fprintln(w, printable.JSON(line))
 }

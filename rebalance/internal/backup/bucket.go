@@ -55,9 +55,10 @@ type bucket struct {
 
 var errReplaced = errors.New("the bucket was deleted and created again")
 
+var features = []mcbp.Feature{mcbp.FeatureXerror, mcbp.FeatureJSON, mcbp.FeatureSnappy, mcbp.FeatureXattr, mcbp.FeatureCollections}
+
 func connect(ctx context.Context, a Access) (*bucket, error) {
-	b := &bucket{name: a.Nodes.Bucket, timeout: a.Timeout, routes: route.New(*a.Nodes,
-		mcbp.FeatureXerror, mcbp.FeatureJSON, mcbp.FeatureSnappy, mcbp.FeatureXattr, mcbp.FeatureCollections)}
+	b := &bucket{name: a.Nodes.Bucket, timeout: a.Timeout, routes: route.New(*a.Nodes, features...)}
 	m, err := b.routes.Newest(ctx)
 	if err != nil {
 		b.routes.Close()

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
@@ -64,19 +65,40 @@ func (b *bucket) manifest(ctx context.Context, m *route.Map) (newest kv.Manifest
 	return newest, err
 }
 
+// destination is where the documents of one of the backup's collections go.
+type destination struct {
+	name string
+	id   uint32
+	// planned means that a dry run would create the collection.
+	planned bool
+	// refused is why the collection can't be created, and leftOut counts its documents.
+	refused error
+	leftOut atomic.Int64
+}
+
 // mapCollections finds the selected collections in the bucket by name, and creates those that are missing.
 //
 // Each new manifest adds one scope or collection. So it has the same uid as a change that somebody makes through the manager at the same time, and
 // nodes refuse whichever comes second. With a higher uid, it would undo that change.
 func (r *restoration) mapCollections(ctx context.Context) (created []string, err error) {
-	err = r.bucket.retry(ctx, len(r.source.selected), func(ctx context.Context, m *route.Map) (int, error) {
+	r.collections = map[uint32]*destination{}
+	for old, name := range r.source.selected {
+		r.collections[old] = &destination{name: cmp.Or(r.policy.Into, name)}
+	}
+	whole := r.policy.WholeManifest
+	err = r.bucket.retry(ctx, len(r.collections), func(ctx context.Context, m *route.Map) (int, error) {
 		for creating := ""; ; {
 			newest, silent := r.bucket.manifest(ctx, m)
 			if newest.Text == nil {
-				return len(r.source.selected), silent
+				return len(r.collections), silent
+			}
+			if whole && silent == nil && newest.UID == 0 { // if a node refuses it, the collections are created one by one
+				whole, _ = false, r.setManifest(ctx, m, r.source.index.Manifest)
+				continue
 			}
 			missing, err := r.match(newest.Text)
-			if err == nil && creating != "" && !slices.Contains(missing, creating) && !slices.Contains(created, creating) {
+			done := !slices.ContainsFunc(missing, func(old uint32) bool { return r.collections[old].name == creating })
+			if err == nil && creating != "" && done && !slices.Contains(created, creating) {
 				created = append(created, creating)
 			}
 			if err != nil || len(missing) == 0 {
@@ -85,10 +107,19 @@ func (r *restoration) mapCollections(ctx context.Context) (created []string, err
 			if silent != nil { // that node may have a newer manifest
 				return len(missing), silent
 			}
-			if err := r.addToManifest(ctx, m, newest, missing); err != nil {
+			to := r.collections[missing[0]]
+			text, refused := mgmt.CopyCollection(newest.Text, r.source.index.Manifest, r.source.selected[missing[0]], to.name)
+			if refused == nil && !r.policy.DryRun {
+				err = r.setManifest(ctx, m, text)
+			}
+			if errors.Is(err, mcbp.StatusNoAccess) {
+				refused = fmt.Errorf("this user may not create %s", to.name)
+			} else if err != nil {
 				return len(missing), err
 			}
-			creating = missing[0]
+			if creating, to.refused, to.planned = "", refused, refused == nil && r.policy.DryRun; refused == nil {
+				creating = to.name
+			}
 		}
 	})
 	if err != nil {
@@ -97,29 +128,21 @@ func (r *restoration) mapCollections(ctx context.Context) (created []string, err
 	return created, nil
 }
 
-// addToManifest creates the first of the missing collections, or its scope.
-func (r *restoration) addToManifest(ctx context.Context, m *route.Map, current kv.Manifest, missing []string) error {
-	text, err := mgmt.CopyCollection(current.Text, r.source.index.Manifest, missing[0])
-	if err != nil {
-		return permanent{err}
-	}
+// setManifest stops at the first node that fails. If others have the manifest by then, the manager passes it on.
+func (r *restoration) setManifest(ctx context.Context, m *route.Map, text []byte) error {
 	for _, addr := range actives(m) {
 		err := r.bucket.routes.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) error {
 			return node.SetManifest(ctx, kv.Manifest{Text: text})
 		})
-		if errors.Is(err, mcbp.StatusNoAccess) {
-			return fmt.Errorf("this user may not create %s; create what is missing first, or restore only other collections: %w",
-				strings.Join(missing, ", "), mcbp.StatusNoAccess)
-		}
-		if err != nil { // if other nodes have it by now, the manager passes it on
+		if err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// match sets the ids of the collections from the bucket's manifest, and returns the names that it lacks.
-func (r *restoration) match(manifest []byte) (missing []string, err error) {
+// match sets the ids of the destinations from the bucket's manifest. It returns the collections of the backup that are still to be created.
+func (r *restoration) match(manifest []byte) (missing []uint32, err error) {
 	names, err := mgmt.CollectionNames(manifest)
 	if err != nil {
 		return nil, permanent{err}
@@ -128,15 +151,29 @@ func (r *restoration) match(manifest []byte) (missing []string, err error) {
 	for id, name := range names {
 		ids[name] = id
 	}
-	r.collections = map[uint32]uint32{}
-	for old, name := range r.source.selected {
-		id, found := ids[name]
-		if r.collections[old] = id; !found {
-			missing = append(missing, name)
+	for _, old := range slices.Sorted(maps.Keys(r.collections)) {
+		to, found := r.collections[old], false
+		if strings.HasPrefix(to.name, unknownScope) && r.source.index.UUID == r.bucket.identity.uuid { // a bucket never reuses an id
+			to.name = cmp.Or(names[old], to.name)
+		}
+		if to.id, found = ids[to.name]; !found && to.refused == nil && !to.planned {
+			missing = append(missing, old)
 		}
 	}
-	slices.Sort(missing)
 	return missing, nil
+}
+
+// reportLeftOut names the collections that could not be created. That is an error unless they are empty.
+func (r *restoration) reportLeftOut() (err error) {
+	for _, old := range slices.Sorted(maps.Keys(r.collections)) {
+		to, name := r.collections[old], r.source.selected[old]
+		if n := to.leftOut.Load(); n > 0 {
+			err = errors.Join(err, fmt.Errorf("%d documents of %s were left out, because %s can't be created: %w", n, name, to.name, to.refused))
+		} else if to.refused != nil {
+			r.source.warn("left out the collection %s, which has nothing to restore and can't be created: %v", name, to.refused)
+		}
+	}
+	return err
 }
 
 // checkCollections fails if a collection that was restored into no longer exists.
@@ -148,8 +185,8 @@ func (r *restoration) checkCollections(ctx context.Context) error {
 		}
 		names, _ := mgmt.CollectionNames(newest.Text) // manifest has parsed it
 		for _, old := range slices.Sorted(maps.Keys(r.collections)) {
-			if name := r.source.selected[old]; names[r.collections[old]] != name {
-				return 1, permanent{fmt.Errorf("the collection %s was dropped during the restore; repeat the restore", name)}
+			if to := r.collections[old]; to.refused == nil && !to.planned && names[to.id] != to.name {
+				return 1, permanent{fmt.Errorf("the collection %s was dropped during the restore; repeat the restore", to.name)}
 			}
 		}
 		return 0, nil

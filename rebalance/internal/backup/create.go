@@ -25,7 +25,7 @@ type Schedule struct {
 	Full bool
 	// FullAfter makes a backup full if the last full one is at least this old.
 	FullAfter time.Duration
-	// Keep is the number of full backups to keep, with their increments. Older ones are deleted once the new backup is complete.
+	// Keep is the number of intact full backups to keep, with their increments. Older ones of the same bucket are deleted afterwards.
 	Keep int
 }
 
@@ -38,9 +38,12 @@ type Created struct {
 	Damage string `json:"damage,omitempty"`
 	// Deleted has the numbers of the backups that were no longer to be kept.
 	Deleted []int `json:"deleted,omitempty"`
+	// Foreign has those that [Schedule].Keep never deletes: they are of another bucket with the same name, or their index is damaged.
+	Foreign []int `json:"foreign,omitempty"`
 }
 
-// Create adds a backup to a folder. It has every write that was acknowledged before the call, unless the cluster has lost it since.
+// Create adds a backup to a folder. It has every write that was acknowledged before the call, unless the cluster has lost it since. Create
+// checks all files that a restore of the new backup needs.
 func Create(ctx context.Context, from Access, folder string, when Schedule, progress Progress) (made Created, err error) {
 	started := time.Now().UTC()
 	b, err := connect(ctx, from)
@@ -54,7 +57,7 @@ func Create(ctx context.Context, from Access, folder string, when Schedule, prog
 	}
 	defer release()
 	c := &creation{bucket: b}
-	if err = c.begin(folder, when, started, &made); err != nil {
+	if err = c.begin(ctx, folder, when, started, &made, progress); err != nil {
 		return made, err
 	}
 	if err = c.streamAll(ctx, progress); err == nil {
@@ -64,13 +67,20 @@ func Create(ctx context.Context, from Access, folder string, when Schedule, prog
 		_ = saveUnfinished(c.dir, c.index) // if that fails too, the next backup continues from an earlier save
 		return made, err
 	}
-	made.Summary = summaryOf(c.entry)
+	if err := verify(ctx, chain{c.entry}, progress); err != nil {
+		return made, fmt.Errorf("reading backup %d back: %w", c.number, err)
+	}
+	if made.Summary = summaryOf(c.entry); when.Keep == 0 {
+		return made, nil
+	}
 	entries, err := scan(folder)
-	for _, old := range obsolete(entries, when.Keep) {
-		if err = discard(old.dir); err != nil {
+	var old []entry
+	old, made.Foreign = obsolete(entries, c.index.UUID, when.Keep, func(e entry) bool { return e.number == c.number || verify(ctx, chain{e}, progress) == nil })
+	for _, e := range old {
+		if err = discard(e.dir); err != nil {
 			break
 		}
-		made.Deleted = append(made.Deleted, old.number)
+		made.Deleted = append(made.Deleted, e.number)
 	}
 	if err != nil {
 		return made, fmt.Errorf("backup %d is complete, but older ones could not be deleted: %w", c.number, err)
@@ -88,7 +98,7 @@ type creation struct {
 }
 
 // begin chooses the backup to write, and saves its first index.
-func (c *creation) begin(folder string, when Schedule, now time.Time, made *Created) error {
+func (c *creation) begin(ctx context.Context, folder string, when Schedule, now time.Time, made *Created, progress Progress) error {
 	entries, err := scan(folder)
 	if err != nil {
 		return err
@@ -113,11 +123,14 @@ func (c *creation) begin(folder string, when Schedule, now time.Time, made *Crea
 		}
 	}
 	if n := len(entries); n > 0 && entries[n-1].number == c.number-1 && !entries[n-1].unfinished() {
-		base, problems := examine(entries, checkSize)
-		if len(problems) == 0 {
-			s.base = base
-		} else {
-			made.Damage = problems[0].Error()
+		if s.base, err = chainOf(entries); err == nil {
+			err = verify(ctx, s.base, progress)
+		}
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		if err != nil {
+			s.base, made.Damage = nil, err.Error()
 		}
 	}
 	x := s.plan()

@@ -30,6 +30,7 @@ func TestWhatTheNextBackupBuildsOn(t *testing.T) {
 		"full on request":                 {situation{bucket: same, base: base, full: true}, "full"},
 		"the full one is recent":          {situation{bucket: same, base: base, fullAfter: 6 * time.Hour}, "after b"},
 		"the full one is old":             {situation{bucket: same, base: base, fullAfter: 5 * time.Hour}, "full"},
+		"the full one is in the future":   {situation{bucket: same, base: chain{{index: backup("a", "", -time.Hour)}}, fullAfter: 5 * time.Hour}, "full"},
 		"another bucket of the same name": {situation{bucket: identity{"v", 1}, base: base, unfinished: backup("c", "", 0)}, "full"},
 		"another number of vbuckets":      {situation{bucket: identity{"u", 2}, base: base}, "full"},
 		"an interrupted increment":        {situation{bucket: same, base: base, unfinished: backup("c", "b", 0)}, "continue c"},
@@ -78,7 +79,7 @@ func TestAWriteNeverReplacesADocumentThatAppearsMeanwhile(t *testing.T) {
 	w := &write{change: change{key: []byte("\x00k"), rev: 3, cas: 100}, step: opAddWithMeta}
 	answer := func(status mcbp.Status, deleted uint32, cas uint64) outcome {
 		extras := binary.BigEndian.AppendUint64(append(binary.BigEndian.AppendUint32(nil, deleted), make([]byte, 8)...), 8)
-		result, err := w.answered((&mcbp.Packet{Magic: mcbp.MagicResponse, Status: status, Extras: extras, CAS: cas}).Frame())
+		result, err := w.answered((&mcbp.Packet{Magic: mcbp.MagicResponse, Status: status, Extras: extras, CAS: cas}).Frame(), Policy{})
 		require.NotErrorAs(t, err, new(permanent))
 		return result
 	}
@@ -94,7 +95,7 @@ func TestAWriteNeverReplacesADocumentThatAppearsMeanwhile(t *testing.T) {
 	assert.Equal(t, undecided, answer(mcbp.StatusKeyExists, 0, 0))
 	assert.Equal(t, exists, answer(mcbp.StatusSuccess, 0, 556))
 
-	_, err := w.answered((&mcbp.Packet{Magic: mcbp.MagicResponse, Status: mcbp.StatusBucketDiskSpaceTooLow}).Frame())
+	_, err := w.answered((&mcbp.Packet{Magic: mcbp.MagicResponse, Status: mcbp.StatusBucketDiskSpaceTooLow}).Frame(), Policy{})
 	assert.ErrorAs(t, err, new(permanent))
 }
 

@@ -7,3 +7,13 @@ var (
 )
 
 const IndexName = indexName
+
+// SetUUID makes a finished backup one of another bucket.
+func SetUUID(dir, uuid string) error {
+	x, err := load(dir)
+	if err != nil {
+		return err
+	}
+	x.UUID = uuid
+	return complete(dir, x)
+}

@@ -61,21 +61,20 @@ func scan(folder string) (entries []entry, err error) {
 
 // load reads the index of a backup. It returns nil if the backup was interrupted before it had one.
 func load(dir string) (*index, error) {
-	x, err := readIndex(filepath.Join(dir, unfinishedName)) // first, because a running backup may rename it at any moment
-	if err == nil {
-		x.Finished = time.Time{} // only the rename counts
-		return x, nil
-	}
-	if !errors.Is(err, fs.ErrNotExist) {
-		return nil, err
-	}
+	// A running backup may rename the unfinished index at any moment, so that is read first. A copy of the folder may have both.
+	unfinished, unreadable := readIndex(filepath.Join(dir, unfinishedName))
 	path := filepath.Join(dir, indexName)
-	x, err = readIndex(path)
-	if err == nil && x.Finished.IsZero() {
+	x, err := readIndex(path)
+	switch {
+	case err == nil && x.Finished.IsZero():
 		return nil, &damageError{path, "is the index of an unfinished backup"}
-	}
-	if !errors.Is(err, fs.ErrNotExist) {
+	case !errors.Is(err, fs.ErrNotExist):
 		return x, err
+	case unreadable == nil:
+		unfinished.Finished = time.Time{} // only the rename counts
+		return unfinished, nil
+	case !errors.Is(unreadable, fs.ErrNotExist):
+		return nil, unreadable
 	}
 	listed, err := os.ReadDir(dir)
 	if err == nil && slices.ContainsFunc(listed, func(d fs.DirEntry) bool { return d.Name() != scratchName }) {

@@ -177,6 +177,13 @@ func (c chain) files(vb int) (files []located) {
 	return files
 }
 
+func (c chain) allFiles() (files []located) {
+	for vb := range c.newest().index.VBuckets {
+		files = append(files, c.files(vb)...)
+	}
+	return files
+}
+
 // situation is what the next backup depends on.
 type situation struct {
 	bucket identity
@@ -192,8 +199,11 @@ type situation struct {
 // plan returns the index that the next backup begins with. If it has an ID, it is the unfinished backup. That one keeps its files, but every
 // vbucket is streamed again from where it got to, so that the backup has all writes up to now.
 func (s situation) plan() index {
-	incremental := s.base != nil && !s.full && s.base.newest().index.identity() == s.bucket &&
-		(s.fullAfter == 0 || s.now.Sub(s.base[0].index.Started) < s.fullAfter)
+	incremental := s.base != nil && !s.full && s.base.newest().index.identity() == s.bucket
+	if incremental && s.fullAfter > 0 {
+		age := s.now.Sub(s.base[0].index.Started)
+		incremental = age >= 0 && age < s.fullAfter // a date in the future says nothing about the age
+	}
 	if u := s.unfinished; u != nil && u.identity() == s.bucket && (u.Parent == "" || incremental && u.Parent == s.base.newest().index.ID) {
 		return *u
 	}
@@ -208,19 +218,34 @@ func (s situation) plan() index {
 	return x
 }
 
-// obsolete returns the backups before the keep newest full ones. The newest comes first, so that an interrupted deletion leaves no increment
-// without its base. With keep 0, nothing is obsolete.
-func obsolete(entries []entry, keep int) []entry {
-	for at, e := range slices.Backward(entries) {
-		if e.complete() && e.index.Parent == "" {
-			if keep--; keep == 0 {
-				old := slices.Clone(entries[:at])
-				slices.Reverse(old)
-				return old
-			}
+// obsolete returns the backups of a bucket that are older than keep intact full ones. The newest comes first, so that an interrupted deletion
+// leaves no increment without its base. foreign are the backups that are not known to be of that bucket, and must stay. intact is only called
+// if something depends on it.
+func obsolete(entries []entry, uuid string, keep int, intact func(entry) bool) (old []entry, foreign []int) {
+	var fulls []int // positions in own, the newest first
+	var own []entry
+	for _, e := range slices.Backward(entries) {
+		switch {
+		case e.index == nil || e.index.UUID != uuid:
+			foreign = slices.Insert(foreign, 0, e.number)
+			continue
+		case e.complete() && e.index.Parent == "":
+			fulls = append(fulls, len(own))
+		}
+		own = append(own, e)
+	}
+	if len(fulls) < keep || fulls[keep-1] == len(own)-1 {
+		return nil, foreign
+	}
+	for _, at := range fulls {
+		if !intact(own[at]) {
+			continue
+		}
+		if keep--; keep == 0 {
+			return own[at+1:], foreign
 		}
 	}
-	return nil
+	return nil, foreign
 }
 
 // damageError names a file that is not as it was written.

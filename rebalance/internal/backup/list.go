@@ -15,6 +15,8 @@ type Summary struct {
 	// Kind is full, incremental or diverged. It and the rest are missing if the index can't be read.
 	Kind   string `json:"kind,omitempty"`
 	Bucket string `json:"bucket,omitempty"`
+	// UUID tells the bucket from others of the same name.
+	UUID string `json:"uuid,omitempty"`
 	// Node is the node whose diverged changes these are.
 	Node     string    `json:"node,omitempty"`
 	Started  time.Time `json:"started,omitzero"`
@@ -49,7 +51,7 @@ func summaryOf(e entry) Summary {
 	default:
 		s.Kind = "incremental"
 	}
-	s.Bucket, s.Node, s.Started, s.Finished = x.Bucket, x.Node, x.Started, x.Finished
+	s.Bucket, s.UUID, s.Node, s.Started, s.Finished = x.Bucket, x.UUID, x.Node, x.Started, x.Finished
 	for _, v := range x.VBuckets {
 		if v.Full && x.Parent != "" {
 			s.RolledBack++
@@ -62,20 +64,10 @@ func summaryOf(e entry) Summary {
 	return s
 }
 
-// examine returns the chain that ends with the last entry, and what is wrong with it or its files.
-func examine(entries []entry, check func(located) error) (c chain, problems []error) {
-	c, err := chainOf(entries)
-	if err != nil {
-		return nil, []error{err}
-	}
-	for vb := range c.newest().index.VBuckets {
-		for _, f := range c.files(vb) {
-			if err := check(f); err != nil {
-				problems = append(problems, err)
-			}
-		}
-	}
-	return c, problems
+// verify compares the files of a chain with their checksums, and returns the first problem.
+func verify(ctx context.Context, c chain, progress Progress) error {
+	job := func(_ context.Context, f located) error { return checkContent(f) }
+	return inParallel(ctx, progress, "checking files", c.allFiles(), func() func(context.Context, located) error { return job })
 }
 
 // List describes the backups in a folder, the oldest first. It notices files that are missing or have the wrong size, but doesn't read them.
@@ -95,8 +87,8 @@ func list(ctx context.Context, folder string, check func(located) error, progres
 	}
 	var files []located
 	for _, e := range entries {
-		for vb := 0; e.complete() && vb < len(e.index.VBuckets); vb++ {
-			files = append(files, chain{e}.files(vb)...)
+		if e.complete() {
+			files = append(files, chain{e}.allFiles()...)
 		}
 	}
 	verdicts, err := checkAll(ctx, files, check, progress)
@@ -106,21 +98,24 @@ func list(ctx context.Context, folder string, check func(located) error, progres
 	summaries := make([]Summary, len(entries))
 	for at, e := range entries {
 		s := summaryOf(e)
-		// Going through the files of every chain takes long in a folder with many increments, so it is only done if something is wrong.
-		if !e.unfinished() && (len(verdicts) > 0 || isBroken(entries[:at+1])) {
-			_, problems := examine(entries[:at+1], func(f located) error { return verdicts[f.path] })
-			for _, problem := range problems {
-				s.State, s.Problems = Damaged, append(s.Problems, problem.Error())
+		if !e.unfinished() {
+			c, err := chainOf(entries[:at+1])
+			if err != nil {
+				s.Problems = []string{err.Error()}
+			} else if len(verdicts) > 0 { // going through the files of every chain takes long in a folder with many increments
+				for _, f := range c.allFiles() {
+					if problem := verdicts[f.path]; problem != nil {
+						s.Problems = append(s.Problems, problem.Error())
+					}
+				}
 			}
+		}
+		if s.Problems != nil {
+			s.State = Damaged
 		}
 		summaries[at] = s
 	}
 	return summaries, nil
-}
-
-func isBroken(entries []entry) bool {
-	_, err := chainOf(entries)
-	return err != nil
 }
 
 // scanSome is [scan] for a folder that must have backups.

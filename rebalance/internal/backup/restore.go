@@ -32,23 +32,28 @@ type Restored struct {
 	Backup   int   `json:"backup"`
 	Restored int64 `json:"restored"`
 	// Removed are documents that were deleted from the bucket, because of [Policy].Delete.
-	Removed int64   `json:"removed"`
-	Skipped Skipped `json:"skipped"`
+	Removed int64 `json:"removed"`
+	// Tombstones were restored because they have extended attributes.
+	Tombstones int64   `json:"tombstones,omitempty"`
+	Skipped    Skipped `json:"skipped"`
 	// Collections are those that the restore has created.
 	Collections []string `json:"created_collections,omitempty"`
+	// DryRun means that nothing was changed: the rest says what a restore would do.
+	DryRun   bool     `json:"dry_run,omitempty"`
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // Skipped counts the keys that a restore has not written, by reason.
 type Skipped struct {
-	// Exists includes documents whose write had to be repeated because its answer was lost.
 	Exists  int64 `json:"exists"`
 	Expired int64 `json:"expired"`
 	// Deleted and Dropped mean that the document or its collection was gone by the time of the backup.
 	Deleted    int64 `json:"deleted"`
 	Dropped    int64 `json:"dropped"`
 	Unselected int64 `json:"not_selected"`
-	// TooBig are larger than the bucket allows. They make the restore fail at the end.
-	TooBig int64 `json:"too_big"`
+	// TooBig are larger than the bucket allows, and LeftOut belong to collections that can't be created. Both make the restore fail at the end.
+	TooBig  int64 `json:"too_big"`
+	LeftOut int64 `json:"left_out,omitempty"`
 }
 
 // Restore writes the final version of each document as of a backup into a bucket. It succeeds only once all copies in the map have these
@@ -59,18 +64,31 @@ func Restore(ctx context.Context, from Source, to Access, policy Policy, progres
 		return done, err
 	}
 	defer b.routes.Close()
+	r := &restoration{bucket: b, policy: policy, receipts: map[uint16]*receipt{}, vbuckets: map[uint16]bool{}}
+	for _, vb := range policy.VBuckets {
+		if r.vbuckets[vb] = true; int(vb) >= b.identity.vbuckets {
+			return done, fmt.Errorf("%q has %d vbuckets, so there is no vbucket %d", b.name, b.identity.vbuckets, vb)
+		}
+	}
 	s, err := from.open(ctx, progress)
 	if err != nil {
 		return done, err
 	}
-	r := &restoration{source: s, bucket: b, policy: policy, receipts: map[uint16]*receipt{}}
+	if r.source = s; (policy.Overwrite || policy.Delete) && s.index.Bucket != b.name {
+		s.warn("the backup is of the bucket %q, but replaces or deletes documents in %q", s.index.Bucket, b.name)
+	}
 	if done.Collections, err = r.mapCollections(ctx); err != nil {
 		return done, err
 	}
+	var all []links
 	err = inParallel(ctx, progress, "restoring vbuckets", s.vbuckets, func() func(context.Context, sourceVBucket) error {
-		reader := new(changeReader)
-		return func(ctx context.Context, v sourceVBucket) error { return r.restore(ctx, reader, v.files) }
+		reader, nodes := new(changeReader), links{}
+		all = append(all, nodes)
+		return func(ctx context.Context, v sourceVBucket) error { return r.restore(ctx, reader, nodes, v.files) }
 	})
+	for _, nodes := range all {
+		nodes.close()
+	}
 	if err == nil {
 		err = r.confirm(ctx, progress)
 	}
@@ -78,13 +96,14 @@ func Restore(ctx context.Context, from Source, to Access, policy Policy, progres
 		err = r.checkCollections(ctx)
 	}
 	if err == nil {
-		err = s.missingKeys()
+		err = errors.Join(s.missingKeys(), r.reportLeftOut())
 	}
 	count := func(o outcome) int64 { return r.counts[o].Load() }
 	done.Backup, done.Restored, done.Removed = s.number, count(restored), count(removed)
+	done.Tombstones, done.DryRun, done.Warnings = count(tombstone), policy.DryRun, s.warnings
 	done.Skipped = Skipped{
 		Exists: count(exists), Expired: count(expired), Deleted: count(deleted), Dropped: count(dropped), Unselected: count(unselected),
-		TooBig: count(tooBig),
+		TooBig: count(tooBig), LeftOut: count(leftOut),
 	}
 	if key := r.tooBig.Load(); key != nil && err == nil {
 		err = fmt.Errorf("documents are too big for the bucket, such as %q", *key)
@@ -97,8 +116,9 @@ type restoration struct {
 	source *source
 	bucket *bucket
 	policy Policy
-	// collections has the bucket's id for each selected id of the backup.
-	collections map[uint32]uint32
+	// vbuckets is the policy's list as a set, and collections has an entry for each selected id of the backup.
+	vbuckets    map[uint16]bool
+	collections map[uint32]*destination
 	counts      [outcomes]atomic.Int64
 	tooBig      atomic.Pointer[[]byte]
 
@@ -108,25 +128,26 @@ type restoration struct {
 }
 
 // restore writes one vbucket of the backup, whose keys may belong to any vbuckets of the bucket.
-func (r *restoration) restore(ctx context.Context, reader *changeReader, files []located) error {
+func (r *restoration) restore(ctx context.Context, reader *changeReader, nodes links, files []located) error {
 	batch, size, now := make([]*write, 0, batchWrites), 0, time.Now()
 	flush := func() error {
 		err := r.bucket.pace(ctx, size)
 		if err == nil {
-			err = r.send(ctx, batch)
+			err = r.send(ctx, nodes, batch)
 		}
 		clear(batch)
 		batch, size, now = batch[:0], 0, time.Now()
 		return err
 	}
 	err := reader.finalVersions(files, func(c change) error {
-		step, skipped := r.policy.firstStep(c, now)
-		if skipped = cmp.Or(r.source.skips(c), skipped); skipped != undecided {
-			r.counts[skipped].Add(1)
+		vb := vbmap.VBucketOf(string(c.key), r.bucket.identity.vbuckets)
+		step, result := r.firstStep(c, vb, now)
+		if result != undecided {
+			r.counts[result].Add(1)
 			return context.Cause(ctx)
 		}
-		w := &write{change: c, step: step, vb: vbmap.VBucketOf(string(c.key), r.bucket.identity.vbuckets)}
-		w.key, w.value = append(mcbp.AppendCollectionID(make([]byte, 0, 5+len(c.key)), r.collections[c.collection]), c.key...), bytes.Clone(c.value)
+		w := &write{change: c, step: step, vb: vb}
+		w.key, w.value = append(mcbp.AppendCollectionID(make([]byte, 0, 5+len(c.key)), r.collections[c.collection].id), c.key...), bytes.Clone(c.value)
 		batch, size = append(batch, w), size+len(w.key)+len(w.value)
 		if len(batch) < batchWrites && size < batchBytes {
 			return nil
@@ -139,10 +160,29 @@ func (r *restoration) restore(ctx context.Context, reader *changeReader, files [
 	return flush()
 }
 
+// firstStep is [Policy.firstStep] for a change that may not be selected, or whose collection the bucket may lack.
+func (r *restoration) firstStep(c change, vb uint16, now time.Time) (mcbp.Opcode, outcome) {
+	step, skipped := r.policy.firstStep(c, now)
+	if len(r.vbuckets) > 0 && !r.vbuckets[vb] {
+		skipped = unselected
+	}
+	if skipped = cmp.Or(r.source.skips(c), skipped); skipped != undecided {
+		return 0, skipped
+	}
+	switch to, ifAbsent := r.collections[c.collection], r.policy.outcomeOf(c, false); {
+	case to.refused != nil && ifAbsent != deleted:
+		to.leftOut.Add(1)
+		return 0, leftOut
+	case to.refused != nil, to.planned:
+		return 0, ifAbsent
+	}
+	return step, undecided
+}
+
 // send takes writes through their steps until each has an outcome. A request without an answer is sent again.
-func (r *restoration) send(ctx context.Context, open []*write) error {
-	return r.bucket.retry(ctx, len(open), func(ctx context.Context, m *route.Map) (int, error) {
-		if err := r.openReceipts(ctx, m, open); err != nil {
+func (r *restoration) send(ctx context.Context, nodes links, open []*write) error {
+	return r.bucket.retry(ctx, len(open), func(limited context.Context, m *route.Map) (int, error) {
+		if err := r.openReceipts(limited, m, open); err != nil {
 			return len(open), err
 		}
 		var reason error
@@ -155,11 +195,13 @@ func (r *restoration) send(ctx context.Context, open []*write) error {
 				}
 				return w.step == step
 			})
-			answers, silent := r.bucket.routes.Send(ctx, m, 0, requests)
+			answers, silent := nodes.send(ctx, r.bucket, m, requests)
 			for at, w := range sent {
 				result, err := undecided, silent
 				if answers[at] != nil {
-					result, err = w.answered(answers[at])
+					result, err = w.answered(answers[at], r.policy)
+				} else if step != mcbp.OpGetMeta && w.unanswered != opSetWithMeta {
+					w.unanswered = step
 				}
 				if result == undecided {
 					open = append(open, w)
@@ -196,7 +238,7 @@ func (r *restoration) openReceipts(ctx context.Context, m *route.Map, writes []*
 	unknown := map[uint16]mcbp.Packet{}
 	r.mu.Lock()
 	for _, w := range writes {
-		if r.receipts[w.vb] == nil {
+		if r.receipts[w.vb] == nil && !r.policy.DryRun {
 			unknown[w.vb] = mcbp.Packet{Opcode: mcbp.OpGetFailoverLog, VBucket: w.vb}
 		}
 	}

@@ -78,36 +78,68 @@ const (
 	undecided outcome = iota
 	restored
 	removed
+	tombstone
 	exists
 	expired
 	deleted
 	dropped
 	unselected
 	tooBig
+	leftOut
 	outcomes
 )
 
-// Policy says what a restore may do to the documents that a bucket has. By default it leaves them alone.
+// Policy says what a restore may do to a bucket. By default it leaves the documents there alone.
 type Policy struct {
 	// Overwrite replaces them by the backup's versions.
 	Overwrite bool
 	// Delete deletes those that the backup has as deleted.
 	Delete bool
+	// DryRun only counts, and changes nothing.
+	DryRun bool
+	// VBuckets limits the restore to these vbuckets of the bucket, unless it is empty.
+	VBuckets []uint16
+	// Into is the collection that gets the documents, if not the one of the same name. The [Source] must select exactly one.
+	Into string
+	// WholeManifest gives a bucket that never had collections those of the backup, with empty scopes and those of the system.
+	WholeManifest bool
 }
 
 // firstStep returns the first request for a key's final version, or why there is none.
 func (p Policy) firstStep(c change, now time.Time) (mcbp.Opcode, outcome) {
 	switch {
-	case c.deleted && p.Delete:
-		return mcbp.OpDelete, undecided
-	case c.deleted:
+	case c.deleted && !c.hasAttributes() && !p.Delete:
 		return 0, deleted
-	case c.expiry != 0 && int64(c.expiry) <= now.Unix():
+	case !c.deleted && c.expiry != 0 && int64(c.expiry) <= now.Unix():
 		return 0, expired
+	case p.DryRun:
+		return mcbp.OpGetMeta, undecided
+	case c.deleted && c.hasAttributes():
+		return opDelWithMeta, undecided
+	case c.deleted:
+		return mcbp.OpDelete, undecided
 	case p.Overwrite:
 		return opSetWithMeta, undecided
 	}
 	return opAddWithMeta, undecided
+}
+
+// hasAttributes tells a tombstone with content from a plain deletion. SDKs stage the inserts of a transaction in such tombstones.
+func (c change) hasAttributes() bool { return c.datatype&mcbp.DatatypeXattr != 0 && len(c.value) > 0 }
+
+// outcomeOf is what a restore does about a change, depending on whether the bucket has a document with its key.
+func (p Policy) outcomeOf(c change, present bool) outcome {
+	switch {
+	case !c.deleted && present && !p.Overwrite:
+		return exists
+	case !c.deleted:
+		return restored
+	case present && p.Delete:
+		return removed
+	case !present && c.hasAttributes():
+		return tombstone
+	}
+	return deleted
 }
 
 // write is a change on its way into a bucket. Its key begins with the id of the collection there.
@@ -115,21 +147,26 @@ func (p Policy) firstStep(c change, now time.Time) (mcbp.Opcode, outcome) {
 // To write a key only if it doesn't exist, ADD_WITH_META is sent with conflict resolution. Without that, an engine with full eviction would not
 // look on its disk, and overwrite an evicted document. But with it, a deletion wins because it has more revisions. So after a refusal, GET_META
 // asks what is there, and a deletion or an expired document is replaced on the condition that its CAS is still the same.
+// A tombstone takes the same steps with DEL_WITH_META, at first with metadata that lose against any version.
 type write struct {
 	change
 	vb   uint16
 	step mcbp.Opcode
-	// replaces is the CAS of the deletion to replace, or 0.
+	// replaces is the CAS of the version to replace, or 0. present means that this version is a document.
 	replaces uint64
+	present  bool
+	// unanswered is the last write that may or may not have been executed, or 0.
+	unanswered mcbp.Opcode
 }
 
 const (
 	opSetWithMeta mcbp.Opcode = 0xa2
 	opAddWithMeta mcbp.Opcode = 0xa4
+	opDelWithMeta mcbp.Opcode = 0xa8
 )
 
 // steps are in the order in which a write can take them.
-var steps = []mcbp.Opcode{opAddWithMeta, mcbp.OpGetMeta, opSetWithMeta, mcbp.OpDelete}
+var steps = []mcbp.Opcode{opAddWithMeta, opDelWithMeta, mcbp.OpGetMeta, opSetWithMeta, opDelWithMeta, mcbp.OpDelete}
 
 const (
 	// newCASWithoutResolution are the options of SET_WITH_META.
@@ -144,9 +181,14 @@ func (w *write) request() mcbp.Packet {
 	if w.step == mcbp.OpGetMeta || w.step == mcbp.OpDelete {
 		return p
 	}
+	rev, cas := w.rev, w.cas+casOffset
+	if w.deleted && w.replaces == 0 {
+		rev, cas = 1, casOffset
+	}
+	// A tombstone has no expiry, so the engine takes the present as its time of deletion, and doesn't purge it at once.
 	x := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(make([]byte, 0, 28), w.flags), w.expiry)
-	x = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(x, w.rev), w.cas+casOffset)
-	if w.step == opSetWithMeta {
+	x = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(x, rev), cas)
+	if w.step == opSetWithMeta || w.replaces != 0 {
 		x, p.CAS = binary.BigEndian.AppendUint32(x, newCASWithoutResolution), w.replaces
 	}
 	p.Extras, p.Value, p.Datatype = x, w.value, w.datatype
@@ -154,32 +196,48 @@ func (w *write) request() mcbp.Packet {
 }
 
 // answered takes the answer to the write's request. If the outcome is undecided, the write has another request, and the error says why.
-func (w *write) answered(f mcbp.Frame) (outcome, error) {
+func (w *write) answered(f mcbp.Frame, p Policy) (outcome, error) {
 	status := f.Status()
-	switch x := f.Extras(); {
-	case status == mcbp.StatusSuccess && w.step == mcbp.OpDelete:
-		return removed, nil
-	case status == mcbp.StatusSuccess && w.step != mcbp.OpGetMeta:
-		return restored, nil
-	case status == mcbp.StatusSuccess && len(x) < 20:
-		return undecided, permanent{fmt.Errorf("malformed answer: %v", f)}
-	case status == mcbp.StatusSuccess && binary.BigEndian.Uint32(x) == 0:
-		return exists, nil
+	switch {
+	case status == mcbp.StatusSuccess && w.step == mcbp.OpGetMeta:
+		return w.found(f, p)
 	case status == mcbp.StatusSuccess:
-		w.step, w.replaces, w.rev = opSetWithMeta, f.CAS(), max(w.rev, binary.BigEndian.Uint64(x[12:])+1)
-		return undecided, nil
+		return p.outcomeOf(w.change, w.present || w.step == mcbp.OpDelete), nil
 	case status == mcbp.StatusTooBig:
 		return tooBig, nil
-	case status == mcbp.StatusKeyNotFound && w.step == mcbp.OpDelete:
-		return deleted, nil
-	case status == mcbp.StatusKeyExists && w.step == opAddWithMeta:
-		w.step = mcbp.OpGetMeta
+	case status == mcbp.StatusKeyNotFound && (w.step == mcbp.OpDelete || p.DryRun):
+		return p.outcomeOf(w.change, false), nil
 	case (status == mcbp.StatusKeyExists || status == mcbp.StatusKeyNotFound) && (w.step == mcbp.OpGetMeta || w.replaces != 0):
-		w.step, w.replaces = opAddWithMeta, 0 // the key has changed since the last answer
+		w.step, w.replaces, w.present = opAddWithMeta, 0, false // the key has changed since the last answer
+		if w.deleted {
+			w.step = opDelWithMeta
+		}
+	case status == mcbp.StatusKeyExists && (w.step == opAddWithMeta || w.step == opDelWithMeta):
+		w.step = mcbp.OpGetMeta
 	case !passes(status):
 		return undecided, permanent{fmt.Errorf("%v refused: %w", w.step, status)}
 	}
 	return undecided, status
+}
+
+// found takes the metadata of the version that the bucket has.
+func (w *write) found(f mcbp.Frame, p Policy) (outcome, error) {
+	x := f.Extras()
+	if len(x) < 20 {
+		return undecided, permanent{fmt.Errorf("malformed answer: %v", f)}
+	}
+	present, rev := binary.BigEndian.Uint32(x) == 0, binary.BigEndian.Uint64(x[12:])
+	switch result := p.outcomeOf(w.change, present); {
+	case present && (w.unanswered == opAddWithMeta && f.CAS() == w.cas+casOffset || w.unanswered == opSetWithMeta && rev == w.rev):
+		return restored, nil
+	case p.DryRun, result == exists, result == deleted:
+		return result, nil
+	}
+	w.step, w.replaces, w.present, w.rev = opSetWithMeta, f.CAS(), present, max(w.rev, rev+1)
+	if w.deleted {
+		w.step = opDelWithMeta
+	}
+	return undecided, nil
 }
 
 // passes reports whether a refusal may end by itself, or with a new map.

@@ -16,6 +16,7 @@ import (
 	"github.com/klauspost/compress/snappy"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
 // Document is a line that [Show] prints. Keys, values and attributes that aren't UTF-8 are in the fields that end in _base64. The CAS is a
@@ -46,12 +47,14 @@ func Show(ctx context.Context, from Source, w io.Writer) error {
 		return err
 	}
 	out := bufio.NewWriterSize(w, bufferSize)
-	lines := json.NewEncoder(out)
+	var line bytes.Buffer
+	lines, skipped := json.NewEncoder(&line), map[outcome]int{}
 	lines.SetEscapeHTML(false)
 	var reader changeReader
 	for _, v := range s.vbuckets {
 		err := reader.finalVersions(v.files, func(c change) error {
-			if ctx.Err() != nil || s.skips(c) != undecided {
+			if why := s.skips(c); ctx.Err() != nil || why != undecided {
+				skipped[why]++
 				return context.Cause(ctx)
 			}
 			d, err := documentOf(c)
@@ -59,13 +62,21 @@ func Show(ctx context.Context, from Source, w io.Writer) error {
 				return fmt.Errorf("document %q: %w", c.key, err)
 			}
 			d.Collection, d.VB = s.names[c.collection], v.vb
-			return lines.Encode(d)
+			line.Reset()
+			if err = lines.Encode(d); err == nil {
+				_, err = out.WriteString(printable.JSON(line.Bytes()))
+			}
+			return err
 		})
 		if err != nil {
 			return cmp.Or(err, out.Flush())
 		}
 	}
-	return cmp.Or(out.Flush(), s.skipped(), s.missingKeys())
+	err = out.Flush()
+	if skipped[dropped] > 0 {
+		s.warn("skipped %d whose collection was dropped before the backup", skipped[dropped])
+	}
+	return cmp.Or(err, s.skipped(), s.missingKeys())
 }
 
 // maxInflated is more than the largest value with its attributes.

@@ -27,6 +27,8 @@ type Source struct {
 	Prefixes []string
 	// SkipDamaged leaves out the vbuckets that have a damaged file, instead of refusing to begin. The result is still an error.
 	SkipDamaged bool
+	// Warn gets each warning as soon as it is known. It may be nil.
+	Warn func(text string)
 }
 
 // source is a backup whose files have been checked.
@@ -36,10 +38,11 @@ type source struct {
 	// vbuckets are those that have files, all of them whole. damage names the files of the others.
 	vbuckets []sourceVBucket
 	damage   error
-	// names has the collections that existed at the end of the backup, and selected those to use, by id.
+	// names has the collections that existed at the end of the backup, and selected those to use, by id. All others were dropped.
 	names, selected map[uint32]string
 	// found has those of the Keys that have been read.
-	found sync.Map
+	found    sync.Map
+	warnings []string
 }
 
 type sourceVBucket struct {
@@ -51,28 +54,16 @@ type sourceVBucket struct {
 const maxNamed = 10
 
 func (from Source) open(ctx context.Context, progress Progress) (*source, error) {
-	c, err := from.chain()
+	s := &source{Source: from}
+	c, err := s.chain()
 	if err != nil {
 		return nil, err
 	}
-	s := &source{Source: from, entry: c.newest()}
+	s.entry = c.newest()
 	if s.names, err = mgmt.CollectionNames(s.index.Manifest); err != nil {
 		return nil, fmt.Errorf("the collections manifest of backup %d: %w", s.number, err)
 	}
-	for _, name := range from.Collections {
-		if !slices.Contains(slices.Collect(maps.Values(s.names)), name) {
-			return nil, fmt.Errorf("backup %d has no collection %q", s.number, name)
-		}
-	}
-	s.selected = maps.Clone(s.names)
-	maps.DeleteFunc(s.selected, func(_ uint32, name string) bool {
-		return len(from.Collections) > 0 && !slices.Contains(from.Collections, name)
-	})
-	var files []located
-	for vb := range s.index.VBuckets {
-		files = append(files, c.files(vb)...)
-	}
-	verdicts, err := checkAll(ctx, files, checkContent, progress)
+	verdicts, err := checkAll(ctx, c.allFiles(), checkContent, progress)
 	if err != nil {
 		return nil, err
 	}
@@ -91,10 +82,55 @@ func (from Source) open(ctx context.Context, progress Progress) (*source, error)
 	if s.damage != nil && !from.SkipDamaged {
 		return nil, s.damage
 	}
+	if err := s.nameUnknown(ctx); err != nil {
+		return nil, err
+	}
+	for _, name := range from.Collections {
+		if !slices.Contains(slices.Collect(maps.Values(s.names)), name) {
+			return nil, fmt.Errorf("backup %d has no collection %q", s.number, name)
+		}
+	}
+	s.selected = maps.Clone(s.names)
+	maps.DeleteFunc(s.selected, func(_ uint32, name string) bool {
+		return len(from.Collections) > 0 && !slices.Contains(from.Collections, name)
+	})
 	return s, nil
 }
 
-func (from Source) chain() (chain, error) {
+func (s *source) warn(format string, args ...any) {
+	text := fmt.Sprintf(format, args...)
+	if s.warnings = append(s.warnings, text); s.Warn != nil {
+		s.Warn(text)
+	}
+}
+
+// unknownScope begins the name of a collection that the backup's manifest lacks. The hexadecimal id follows.
+const unknownScope = "_unknown."
+
+// nameUnknown names the collections of diverged changes that the manifest lacks. They need not have been dropped: older releases saved the
+// manifest of an engine that had forgotten its collections.
+func (s *source) nameUnknown(ctx context.Context) error {
+	if s.index.Node == "" {
+		return nil
+	}
+	var reader changeReader
+	for _, v := range s.vbuckets {
+		err := reader.finalVersions(v.files, func(c change) error {
+			if s.names[c.collection] == "" {
+				s.names[c.collection] = fmt.Sprintf("%s%x", unknownScope, c.collection)
+				s.warn("the backup has no name for one of its collections, so it is called %s", s.names[c.collection])
+			}
+			return context.Cause(ctx)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *source) chain() (chain, error) {
+	from := s.Source
 	entries, err := scanSome(from.Folder)
 	if err != nil {
 		return nil, err
@@ -104,6 +140,9 @@ func (from Source) chain() (chain, error) {
 		case e.number == from.Backup && e.unfinished():
 			return nil, fmt.Errorf("backup %d is unfinished", e.number)
 		case e.number == from.Backup, from.Backup == 0 && !e.unfinished():
+			if last := entries[len(entries)-1]; from.Backup == 0 && last.unfinished() {
+				s.warn("backup %d is unfinished, so backup %d is used", last.number, e.number)
+			}
 			return chainOf(entries[:at+1])
 		}
 	}

@@ -237,9 +237,9 @@ func CollectionNames(text []byte) (map[uint32]string, error) {
 	return names, nil
 }
 
-// CopyCollection returns the manifest to with a collection of the manifest from, which gets a new id and keeps its maximum TTL. If to lacks the
-// collection's scope, it only adds that.
-func CopyCollection(to, from []byte, name string) ([]byte, error) {
+// CopyCollection returns the manifest to with a new collection named as. It has the maximum TTL of the collection name in the manifest from, if
+// that has it. If to lacks the scope, CopyCollection only adds that.
+func CopyCollection(to, from []byte, name, as string) ([]byte, error) {
 	source, _, err := parseManifest(from)
 	if err != nil {
 		return nil, err
@@ -248,15 +248,19 @@ func CopyCollection(to, from []byte, name string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	var created collection
 	inside, own, _ := strings.Cut(name, ".")
-	s, at, err := source.collection(inside, own)
-	if _, missing := m.scope(inside); err == nil && missing != nil {
+	if s, at, missing := source.collection(inside, own); missing == nil {
+		created.MaxTTL = s.Collections[at].MaxTTL
+	}
+	inside, created.Name, _ = strings.Cut(as, ".")
+	if _, missing := m.scope(inside); missing == nil {
+		err = m.createCollection(m.advance(uid), inside, created)
+	} else if err = checkName(created.Name); err == nil {
 		err = m.createScope(m.advance(uid), inside)
-	} else if err == nil {
-		err = m.createCollection(m.advance(uid), inside, collection{Name: own, MaxTTL: s.Collections[at].MaxTTL})
 	}
 	if err != nil {
-		return nil, fmt.Errorf("cannot create %q: %w", name, err)
+		return nil, err
 	}
 	return json.Marshal(m)
 }

@@ -10,8 +10,17 @@ import (
 
 // Text escapes what a terminal would obey instead of showing it. Reasons and names are whatever somebody has typed.
 func Text(text string) string {
+	return escape(text, func(r rune) string { return strings.Trim(strconv.QuoteRuneToASCII(r), "'") })
+}
+
+// JSON is [Text] for encoded JSON, whose meaning stays the same.
+func JSON(text []byte) string {
+	return escape(string(text), func(r rune) string { return fmt.Sprintf(`\u%04x`, r) })
+}
+
+func escape(text string, spell func(rune) string) string {
 	obeyed := func(r rune) bool {
-		return r != '\n' && r != '\t' && (unicode.IsControl(r) || unicode.Is(unicode.Bidi_Control, r))
+		return (r < ' ' || r > '~') && r != '\n' && r != '\t' && (unicode.IsControl(r) || unicode.Is(unicode.Bidi_Control, r))
 	}
 	if !strings.ContainsFunc(text, obeyed) {
 		return text
@@ -19,7 +28,7 @@ func Text(text string) string {
 	var b strings.Builder
 	for _, r := range text {
 		if obeyed(r) {
-			b.WriteString(strings.Trim(strconv.QuoteRuneToASCII(r), "'"))
+			b.WriteString(spell(r))
 		} else {
 			b.WriteRune(r)
 		}

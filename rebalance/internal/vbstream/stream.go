@@ -59,7 +59,20 @@ type Reader struct {
 
 // NewReader reads from a DCP connection to a producer. The caller closes it.
 func NewReader(conn net.Conn) *Reader {
-	return &Reader{Timeout: 5 * time.Minute, conn: conn, in: bufio.NewReaderSize(conn, readSize)}
+	s := &Reader{Timeout: 5 * time.Minute, conn: conn}
+	s.in = bufio.NewReaderSize(largeFrames{s}, readSize)
+	return s
+}
+
+// largeFrames reads from the connection, and extends the deadline while a frame that exceeds the buffer keeps arriving.
+type largeFrames struct{ *Reader }
+
+func (s largeFrames) Read(p []byte) (int, error) {
+	n, err := s.conn.Read(p)
+	if err == nil && len(p) > readSize {
+		err = s.conn.SetReadDeadline(time.Now().Add(min(silence, s.Timeout)))
+	}
+	return n, err
 }
 
 // Stream requests a stream, and yields the successful answer and then the stream's frames, without the STREAM_END. A frame is valid until the

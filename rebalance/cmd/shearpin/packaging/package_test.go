@@ -164,3 +164,19 @@ func TestThePackagedManualHasNoDeadLinks(t *testing.T) {
 		}
 	}
 }
+
+// A time that the clocks skip when summer time begins never comes. These zones skip 02:00, 03:00, 00:00, 23:00 and 02:45.
+func TestBackupTimersFireEveryNight(t *testing.T) {
+	timers, err := filepath.Glob("systemd/*.timer")
+	require.NoError(t, err)
+	require.NotEmpty(t, timers)
+	for _, timer := range timers {
+		when := regexp.MustCompile(`(?m)^OnCalendar=(.*)`).FindStringSubmatch(read(t, timer))[1]
+		for _, zone := range []string{"Europe/Berlin", "America/New_York", "Europe/Helsinki", "America/Santiago", "America/Nuuk", "Pacific/Chatham"} {
+			t.Setenv("TZ", zone)
+			nights := run(t, "systemd-analyze", "calendar", "--base-time=2026-12-31 12:00", "--iterations=365", when)
+			assert.False(t, strings.Contains(nights, " 2028-01-01 "+when), "%s skips a night in %s", timer, zone) //nolint:testifylint // the list is long
+			assert.Contains(t, nights, " 2027-12-31 "+when)
+		}
+	}
+}

@@ -55,29 +55,41 @@ func (c *Console) BackupCreated(b backup.Created) {
 	if len(b.Deleted) > 0 {
 		c.Step("deleted old backups: " + strings.Trim(fmt.Sprint(b.Deleted), "[]"))
 	}
+	if len(b.Foreign) > 0 {
+		c.Step("not deleted, because they are of another bucket with this name or have no readable index: " + strings.Trim(fmt.Sprint(b.Foreign), "[]"))
+	}
 }
 
 // BackupRestored prints what a restore has written and skipped.
 func (c *Console) BackupRestored(r backup.Restored, succeeded bool) {
-	if len(r.Collections) > 0 {
-		c.Step("created collections: " + strings.Join(r.Collections, ", "))
+	created, wrote, removed := "created", "restored", "deleted"
+	if r.DryRun {
+		created, wrote, removed = "would create", "would restore", "would delete"
 	}
-	if succeeded {
+	if len(r.Collections) > 0 {
+		c.Step(created + " collections: " + strings.Join(r.Collections, ", "))
+	}
+	switch {
+	case r.DryRun:
+		c.Step(fmt.Sprintf("would restore %d documents from backup %d; nothing was changed", r.Restored, r.Backup))
+	case succeeded:
 		c.Step(fmt.Sprintf("restored %d documents from backup %d; replicas and disks have them", r.Restored, r.Backup))
-	} else {
+	default:
 		c.Step(fmt.Sprintf("the restore is incomplete: wrote %d documents from backup %d", r.Restored, r.Backup))
 	}
 	for _, count := range []struct {
 		n    int64
 		text string
 	}{
-		{r.Removed, "deleted %d that the backup has as deleted"},
+		{r.Tombstones, wrote + " %d tombstones with extended attributes, such as the inserts of unfinished transactions"},
+		{r.Removed, removed + " %d that the backup has as deleted"},
 		{r.Skipped.Exists, "skipped %d that exist in the bucket; --overwrite replaces them"},
 		{r.Skipped.Expired, "skipped %d that have expired"},
 		{r.Skipped.Deleted, "skipped %d that were deleted before the backup"},
 		{r.Skipped.Dropped, "skipped %d whose collection was dropped before the backup"},
 		{r.Skipped.Unselected, "skipped %d that were not selected"},
 		{r.Skipped.TooBig, "skipped %d that are too big for the bucket"},
+		{r.Skipped.LeftOut, "skipped %d whose collection can't be created; --into writes them to another"},
 	} {
 		if count.n > 0 {
 			c.Step(fmt.Sprintf(count.text, count.n))

@@ -1,0 +1,107 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/route"
+)
+
+// links are one worker's connections for writes, by address. The connections of package route won't do: they are closed if any request takes
+// more than a few seconds, and a batch may take minutes on a slow network.
+type links map[string]*kv.Client
+
+func (l links) close() {
+	for _, node := range l {
+		_ = node.Close() // never fails
+	}
+}
+
+// send sends requests of one command to their actives. An answer is nil if the request may or may not have been executed; err says why.
+func (l links) send(ctx context.Context, b *bucket, m *route.Map, requests []mcbp.Packet) (answers []mcbp.Frame, err error) {
+	answers, numbers := make([]mcbp.Frame, len(requests)), map[string][]int{}
+	for i := range requests {
+		if addr, ok := m.Active(requests[i].VBucket); ok {
+			numbers[addr] = append(numbers[addr], i)
+		} else {
+			err = fmt.Errorf("vbucket %d has no active", requests[i].VBucket)
+		}
+	}
+	for _, addr := range slices.Sorted(maps.Keys(numbers)) {
+		some := make([]mcbp.Packet, len(numbers[addr]))
+		for at, i := range numbers[addr] {
+			some[at] = requests[i]
+		}
+		var all []mcbp.Frame
+		failed := l.connect(ctx, b, m, addr)
+		if failed == nil {
+			if all, failed = b.whileMoving(ctx, addr, l[addr], some); failed != nil {
+				_ = l[addr].Close() // never fails
+			}
+		}
+		for at, answer := range all {
+			answers[numbers[addr][at]] = answer
+		}
+		err = cmp.Or(failed, err)
+	}
+	return answers, err
+}
+
+func (l links) connect(ctx context.Context, b *bucket, m *route.Map, addr string) error {
+	if l[addr] != nil && l[addr].Err() == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, b.stallLimit())
+	defer cancel()
+	// Attempt notices if the bucket was created anew, and if the node can't grant the features.
+	if err := b.routes.Attempt(ctx, m, addr, func(context.Context, *kv.Client) error { return nil }); err != nil {
+		return err
+	}
+	node, err := kv.Connect(ctx, b.routes.Endpoint(addr), b.name)
+	if err != nil {
+		return err
+	}
+	l[addr] = node
+	answer, err := node.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpHello, Key: []byte("shearpin:restore"), Value: mcbp.AppendFeatures(nil, features)})
+	if err == nil && answer.Status() != mcbp.StatusSuccess {
+		err = answer.Status()
+	}
+	if err != nil {
+		_ = node.Close() // never fails
+	}
+	return err
+}
+
+// stallLimit leaves half of the timeout for another connection.
+func (b *bucket) stallLimit() time.Duration { return b.timeout / 2 }
+
+// whileMoving waits for answers as long as the connection transfers anything. It gives up early on a silent node that has been failed over.
+func (b *bucket) whileMoving(ctx context.Context, addr string, node *kv.Client, requests []mcbp.Packet) ([]mcbp.Frame, error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
+	defer cancel(nil)
+	watcher.Go(func() {
+		for transferred, since := node.Transferred(), time.Now(); ; {
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(min(time.Second, b.stallLimit()/4)):
+			}
+			m, err := b.routes.Map(ctx)
+			if now := node.Transferred(); now != transferred {
+				transferred, since = now, time.Now()
+			} else if time.Since(since) >= b.stallLimit() || err == nil && !slices.Contains(actives(m), addr) {
+				cancel(fmt.Errorf("%s has stopped answering", addr))
+			}
+		}
+	})
+	return node.DoAll(ctx, requests)
+}
