@@ -6,8 +6,9 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
 )
 
 // A new file is written under another name and then put in place in one step, so that a kill in between leaves either
@@ -46,20 +47,8 @@ func makeFile(path string) error {
 	if err != nil {
 		return nil // the file system has no links: create the file in place
 	}
-	return syncDirectory(filepath.Dir(path))
-}
-
-// syncDirectory makes a new file's name survive a power failure.
-func syncDirectory(dir string) error {
-	if runtime.GOOS == "windows" {
-		return nil // not possible there, and not needed
-	}
-	opened, err := os.Open(dir)
-	if err == nil {
-		err = errors.Join(opened.Sync(), opened.Close())
-	}
-	if err != nil {
-		return &FileError{Path: dir, Err: fmt.Errorf("store: %w", err)}
+	if err := atomicfile.SyncDir(filepath.Dir(path)); err != nil {
+		return &FileError{Path: filepath.Dir(path), Err: fmt.Errorf("store: %w", err)}
 	}
 	return nil
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
+	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -163,7 +164,7 @@ func restore(backup, path string) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", backup, err)
 	}
-	return os.Rename(scratch, path)
+	return atomicfile.Rename(scratch, path)
 }
 
 func (c *bucketsAdoptCommand) run(_ []string, s streams) int {

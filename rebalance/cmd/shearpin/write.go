@@ -1,39 +1,29 @@
 package main
 
 import (
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
+	"path/filepath"
+
+	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
 )
 
-// writeWhole replaces a file in one step, so that readers never see half of it, nor does a power cut leave that. In a folder like /tmp
-// somebody else may have put a link where a known name leads, so the new file has a name that nobody knows.
+// writeWhole replaces the file that a flag names.
 func writeWhole(flag, path string, text []byte, mode fs.FileMode) error {
-	scratch := path + ".new-" + rand.Text()
-	err := create(scratch, text, mode)
-	if err == nil {
-		err = os.Rename(scratch, path)
+	if err := atomicfile.Replace(path, text, mode); err != nil {
+		return fmt.Errorf("%s: %w", flag, err)
 	}
-	if err == nil {
-		return nil
-	}
-	if left := os.Remove(scratch); !errors.Is(left, fs.ErrNotExist) {
-		err = errors.Join(err, left)
-	}
-	var at *fs.PathError
-	if errors.As(err, &at) && at.Path == scratch {
-		at.Path = path // the only name that the caller knows
-	}
-	return fmt.Errorf("%s: %w", flag, err)
+	return nil
 }
 
+// create writes a file that must not exist yet.
 func create(path string, text []byte, mode fs.FileMode) error {
 	file, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, mode)
 	if err != nil {
 		return err
 	}
 	_, err = file.Write(text)
-	return errors.Join(err, file.Sync(), file.Close())
+	return errors.Join(err, file.Sync(), file.Close(), atomicfile.SyncDir(filepath.Dir(path)))
 }

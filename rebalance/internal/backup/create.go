@@ -13,6 +13,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
 	"github.com/shearpin/shearpin/rebalance/internal/route"
 	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
 )
@@ -148,7 +149,7 @@ func (c *creation) begin(ctx context.Context, folder string, when Schedule, now 
 		}
 	}
 	x.ID, x.Bucket, x.Started, c.saved = cmp.Or(x.ID, rand.Text()), c.bucket.name, now, time.Now()
-	if err := makeDir(c.dir); err != nil {
+	if err := atomicfile.MkdirAll(c.dir, 0o700); err != nil {
 		return err
 	}
 	return saveUnfinished(c.dir, c.index)

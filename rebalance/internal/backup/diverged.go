@@ -12,6 +12,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
@@ -71,7 +72,7 @@ func saveTails(ctx context.Context, node kv.Endpoint, dir string, x *index, what
 		}
 	}
 	x.VBuckets = make([]vbucket, what.VBuckets)
-	if err := makeDir(dir); err != nil {
+	if err := atomicfile.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
 	if err := saveUnfinished(dir, x); err != nil {

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
 	"github.com/shearpin/shearpin/rebalance/internal/filelock"
 )
 
@@ -25,9 +26,9 @@ const (
 	lockName       = "lock"
 	indexName      = "index.json"
 	unfinishedName = "unfinished.json"
-	// scratchName is an index that is being written, and trashName a backup that is being deleted.
-	scratchName = "index.new"
-	trashName   = "deleting"
+	// oldScratchName is an index that an earlier release was writing, and trashName a backup that is being deleted.
+	oldScratchName = "index.new"
+	trashName      = "deleting"
 
 	// maxIndex is far more than the index of 65,536 vbuckets takes.
 	maxIndex = 256 << 20
@@ -77,7 +78,7 @@ func load(dir string) (*index, error) {
 		return nil, unreadable
 	}
 	listed, err := os.ReadDir(dir)
-	if err == nil && slices.ContainsFunc(listed, func(d fs.DirEntry) bool { return d.Name() != scratchName }) {
+	if err == nil && slices.ContainsFunc(listed, func(d fs.DirEntry) bool { return !isScratch(d.Name()) }) {
 		err = &damageError{path, "is missing"}
 	}
 	return nil, err
@@ -119,15 +120,7 @@ func saveUnfinished(dir string, x *index) error {
 	if err != nil {
 		return err
 	}
-	f, err := createFile(filepath.Join(dir, scratchName))
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(append(text, '\n'))
-	if err = cmp.Or(err, f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	return rename(f.Name(), filepath.Join(dir, unfinishedName))
+	return atomicfile.Replace(filepath.Join(dir, unfinishedName), append(text, '\n'), 0o600)
 }
 
 // complete deletes the files that a finished index doesn't list, and makes the backup count.
@@ -150,7 +143,12 @@ func complete(dir string, x *index) error {
 	if err != nil {
 		return err
 	}
-	return rename(filepath.Join(dir, unfinishedName), filepath.Join(dir, indexName))
+	return atomicfile.Rename(filepath.Join(dir, unfinishedName), filepath.Join(dir, indexName))
+}
+
+// isScratch reports whether a file is an index whose writing was interrupted.
+func isScratch(name string) bool {
+	return name == oldScratchName || atomicfile.IsScratch(name, unfinishedName)
 }
 
 // createFile creates a file that only the owner can read. It replaces what an interrupted backup has left, and follows no link.
@@ -161,39 +159,10 @@ func createFile(path string) (*os.File, error) {
 	return os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 }
 
-// makeDir creates a directory that survives a power cut, with its parents.
-func makeDir(dir string) error {
-	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) || dir == filepath.Dir(dir) {
-		return err
-	}
-	if err := makeDir(filepath.Dir(dir)); err != nil {
-		return err
-	}
-	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
-		return err
-	}
-	return syncDir(filepath.Dir(dir))
-}
-
-func rename(from, to string) error {
-	if err := os.Rename(from, to); err != nil {
-		return err
-	}
-	return syncDir(filepath.Dir(to))
-}
-
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return cmp.Or(d.Sync(), d.Close())
-}
-
 // discard deletes a backup. It is renamed first, so that nobody sees half of it.
 func discard(dir string) error {
 	trash := filepath.Join(filepath.Dir(dir), trashName)
-	if err := rename(dir, trash); err != nil {
+	if err := atomicfile.Rename(dir, trash); err != nil {
 		return err
 	}
 	return os.RemoveAll(trash)
@@ -202,7 +171,7 @@ func discard(dir string) error {
 // acquire creates a folder if necessary, and locks it for writing until release is called. It refuses a folder with other files, because
 // backups delete directories that are named like their own.
 func acquire(folder string) (release func(), err error) {
-	if err := makeDir(filepath.Clean(folder)); err != nil {
+	if err := atomicfile.MkdirAll(folder, 0o700); err != nil {
 		return nil, err
 	}
 	listed, err := os.ReadDir(folder)

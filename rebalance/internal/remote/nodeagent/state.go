@@ -10,9 +10,9 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"runtime"
 	"sync"
 
+	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
 	"github.com/shearpin/shearpin/rebalance/internal/filelock"
 )
 
@@ -102,7 +102,7 @@ func (s *stateFile) open() error {
 				return err
 			}
 		}
-		return syncDirectory(filepath.Dir(s.path))
+		return atomicfile.SyncDir(filepath.Dir(s.path))
 	}
 	return s.read(text)
 }
@@ -218,16 +218,4 @@ func (s *stateFile) close() error {
 	file := s.file
 	s.file = nil
 	return file.Close()
-}
-
-// syncDirectory makes sure that a new file still exists after a power failure.
-func syncDirectory(dir string) error {
-	if runtime.GOOS == "windows" {
-		return nil // not possible there, and not needed
-	}
-	opened, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(opened.Sync(), opened.Close())
 }

@@ -19,6 +19,8 @@ import (
 	"path/filepath"
 	"slices"
 	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
 )
 
 // Pairs says which certificates [Issue] creates.
@@ -48,7 +50,7 @@ const (
 // Issue returns the files that it wrote, even if it fails.
 func Issue(dir string, pairs Pairs) (written []string, err error) {
 	i := &issuer{dir: dir, now: time.Now(), pairs: pairs}
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := atomicfile.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
 	if err := i.open(); err != nil {
@@ -228,16 +230,8 @@ func (i *issuer) sign(name string, template *x509.Certificate, key crypto.Public
 		return err
 	}
 	path := i.certificatePath(name)
-	file, err := os.CreateTemp(i.dir, name+".new-*")
-	if err != nil {
+	if err := atomicfile.Replace(path, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: signed}), 0o644, atomicfile.IgnoreUmask); err != nil {
 		return err
-	}
-	err = errors.Join(pem.Encode(file, &pem.Block{Type: "CERTIFICATE", Bytes: signed}), file.Chmod(0o644), file.Sync(), file.Close())
-	if err == nil {
-		err = os.Rename(file.Name(), path)
-	}
-	if err != nil {
-		return errors.Join(err, os.Remove(file.Name()))
 	}
 	i.written = append(i.written, path)
 	return nil

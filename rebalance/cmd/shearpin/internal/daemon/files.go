@@ -11,6 +11,7 @@ import (
 	"io/fs"
 	"os"
 
+	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
 	"github.com/shearpin/shearpin/rebalance/internal/users"
 )
 
@@ -110,13 +111,5 @@ func replace(path string, text []byte) error {
 	if before, err := os.ReadFile(path); err == nil && bytes.Equal(before, text) {
 		return nil
 	}
-	file, err := os.OpenFile(path+".new", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = file.Write(text)
-	if err = errors.Join(err, file.Sync(), file.Close()); err != nil {
-		return errors.Join(err, os.Remove(file.Name()))
-	}
-	return os.Rename(file.Name(), path)
+	return atomicfile.Replace(path, text, 0o600)
 }

@@ -21,10 +21,21 @@ func TestAnEngineStartsOnAFullDiskAndAfterDamage(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, good, repaired)
 
+	before := map[string]os.FileInfo{}
 	for _, name := range []string{settingsFile, passwordsFile, privilegesFile} {
-		require.NoError(t, os.Mkdir(c.path(name+".new"), 0o700)) // now no file can be replaced
+		before[name], err = os.Stat(c.path(name))
+		require.NoError(t, err)
+	}
+	replaced := func(name string) bool {
+		now, err := os.Stat(c.path(name))
+		require.NoError(t, err)
+		return !os.SameFile(before[name], now)
 	}
 	require.NoError(t, c.write(t.Context(), nil))
+	for name := range before {
+		assert.False(t, replaced(name), "%s is up to date, and the disk may be full", name)
+	}
 	c.Passwords = []string{"another"}
-	require.Error(t, c.write(t.Context(), nil))
+	require.NoError(t, c.write(t.Context(), nil))
+	assert.True(t, replaced(passwordsFile))
 }

@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"strings"
 
+	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
 	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
 )
 
@@ -19,8 +20,8 @@ func NoteError(folder, reason string) error {
 
 // writeNote replaces a file that the agent may be reading. Unlike [replace], it doesn't wait for the disk, and it renews the file's time.
 func writeNote(path, text string) error {
-	if os.WriteFile(path+".new", []byte(text), 0o600) == nil {
-		return os.Rename(path+".new", path)
+	if atomicfile.Replace(path, []byte(text), 0o600, atomicfile.NoSync) == nil {
+		return nil
 	}
 	return os.WriteFile(path, []byte(text), 0o600) // on a full disk, only the old file's space is left
 }

@@ -57,11 +57,15 @@ func TestAReaderOfANoteNeverSeesItChange(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, reader.Close())
 		assert.Equal(t, "first", string(text), name)
-
-		require.NoError(t, os.MkdirAll(path+".new/in-the-way", 0o700)) // as on a full disk, no second file can be made
-		write("third")
-		text, err = os.ReadFile(path)
-		require.NoError(t, err)
-		assert.Equal(t, "third", string(text), name)
 	}
+}
+
+// As on a full disk, no second file can be made: its name would be too long.
+func TestANoteIsOverwrittenIfItCannotBeReplaced(t *testing.T) {
+	path := filepath.Join(t.TempDir(), strings.Repeat("n", 250))
+	require.NoError(t, writeNote(path, "first"))
+	require.NoError(t, writeNote(path, "second"))
+	text, err := os.ReadFile(path)
+	require.NoError(t, err)
+	assert.Equal(t, "second", string(text))
 }

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 )
 
@@ -148,7 +149,7 @@ func (c *Cluster) copies(dir, name string) (paths []string) {
 func (c *Cluster) makeAuthorities(dir string) error {
 	kept := filepath.Join(dir, private)
 	draft := filepath.Join(kept, replacement+".new")
-	err := errors.Join(os.RemoveAll(draft), os.MkdirAll(filepath.Join(draft, bothCAs), 0o700), os.MkdirAll(filepath.Join(draft, newCAs), 0o700))
+	err := errors.Join(os.RemoveAll(draft), atomicfile.MkdirAll(filepath.Join(draft, bothCAs), 0o700), atomicfile.MkdirAll(filepath.Join(draft, newCAs), 0o700))
 	if err != nil {
 		return err
 	}
@@ -170,7 +171,7 @@ func (c *Cluster) makeAuthorities(dir string) error {
 			return err
 		}
 	}
-	if err := os.Rename(filepath.Join(draft, replacement), filepath.Join(kept, replacement)); err != nil {
+	if err := atomicfile.Rename(filepath.Join(draft, replacement), filepath.Join(kept, replacement)); err != nil {
 		return err
 	}
 	return os.Remove(draft)
@@ -212,7 +213,7 @@ func (c *Cluster) install(dir string) error {
 	kept := filepath.Join(dir, private)
 	for _, a := range c.authorities() {
 		folder := filepath.Join(kept, a.folder)
-		if err := os.MkdirAll(folder, 0o700); err != nil {
+		if err := atomicfile.MkdirAll(folder, 0o700); err != nil {
 			return err
 		}
 		files, err := os.ReadDir(folder)
@@ -234,9 +235,13 @@ func (c *Cluster) install(dir string) error {
 				return err
 			}
 		}
+		// An old key that came back after a power cut would be kept beside its new certificate.
+		if err := atomicfile.SyncDir(filepath.Join(dir, h.Name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
 	}
 	installed := filepath.Join(kept, nextCAs+".old")
-	if err := os.Rename(filepath.Join(kept, nextCAs), installed); err != nil {
+	if err := atomicfile.Rename(filepath.Join(kept, nextCAs), installed); err != nil {
 		return err
 	}
 	return os.RemoveAll(installed)

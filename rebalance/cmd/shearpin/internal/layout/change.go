@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
 )
 
 // Change is how the machines differ from the description until a script has run. If the cluster is altered before that script has finished, the
@@ -202,10 +204,10 @@ func (c *Cluster) clearRetired(dir string) error {
 		if l.Cleared {
 			continue
 		}
-		if err := errors.Join(c.store(kept), os.MkdirAll(filepath.Join(kept, retired), 0o700)); err != nil {
+		if err := errors.Join(c.store(kept), atomicfile.MkdirAll(filepath.Join(kept, retired), 0o700)); err != nil {
 			return err
 		}
-		errs := []error{os.Rename(filepath.Join(dir, l.Name), filepath.Join(kept, retired, fmt.Sprintf("%s.%.8s", l.Name, l.Key)))}
+		errs := []error{atomicfile.Rename(filepath.Join(dir, l.Name), filepath.Join(kept, retired, fmt.Sprintf("%s.%.8s", l.Name, l.Key)))}
 		for _, kind := range []string{"agent-", "engine-", "manager-", "etcd/etcd-"} {
 			errs = append(errs, os.Remove(filepath.Join(kept, kind+l.Name+".pem")), os.Remove(filepath.Join(kept, kind+l.Name+".key")))
 		}

@@ -90,7 +90,8 @@ func replace(t *testing.T, dir, name string, with Host) error {
 func TestASuccessorGetsNewKeysOnceEvenIfInitIsInterrupted(t *testing.T) {
 	dir, read := threeHosts(t)
 	old, same := read("n1/agent.key"), Host{Name: "n1", Address: "10.0.0.2"}
-	obstacle := filepath.Join(dir, prometheusFolder, "agents.json.new")
+	obstacle := filepath.Join(dir, prometheusFolder, "agents.json")
+	require.NoError(t, os.Remove(obstacle))
 	require.NoError(t, os.MkdirAll(obstacle+"/full", 0o700))
 	require.Error(t, replace(t, dir, "n1", same))
 	key := read("n1/agent.key")

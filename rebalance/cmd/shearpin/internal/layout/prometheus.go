@@ -7,6 +7,8 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+
+	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
 )
 
 const (
@@ -35,7 +37,7 @@ func (c *Cluster) writePrometheus(dir, kept string) error {
 	dir = filepath.Join(dir, prometheusFolder)
 	ca, caErr := os.ReadFile(filepath.Join(kept, trusted(kept, "ca.pem", "ca.pem")))
 	token, tokenErr := os.ReadFile(filepath.Join(kept, readToken))
-	if err := errors.Join(caErr, tokenErr, os.MkdirAll(dir, 0o750)); err != nil {
+	if err := errors.Join(caErr, tokenErr, atomicfile.MkdirAll(dir, 0o750)); err != nil {
 		return err
 	}
 	return errors.Join(

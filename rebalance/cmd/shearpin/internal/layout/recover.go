@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
 )
 
 // Recover returns the cluster that the hosts' folders describe, for a folder whose private part is lost.
@@ -120,7 +121,7 @@ func (c *Cluster) recoverHost(folder string) (Host, error) {
 // restoreSecrets copies the secrets that the private folder lacks from the first manager's folder. Earlier releases had no token for Prometheus.
 func (c *Cluster) restoreSecrets(dir string) error {
 	kept := filepath.Join(dir, private)
-	if err := os.MkdirAll(kept, 0o700); err != nil {
+	if err := atomicfile.MkdirAll(kept, 0o700); err != nil {
 		return err
 	}
 	for _, name := range secrets {

@@ -4,9 +4,10 @@ import (
 	"crypto/rand"
 	_ "embed"
 	"errors"
-	"os"
 	"path/filepath"
 	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
 )
 
 // nextSecrets has the new password and tokens, below the private folder, until their script has finished.
@@ -24,7 +25,7 @@ func (c *Cluster) ReplaceSecrets(dir string) (string, error) {
 		return "", errors.New("finish replacing the CAs first: with the key of an old CA, the new secrets could be intercepted")
 	}
 	next := filepath.Join(dir, private, nextSecrets)
-	if err := errors.Join(c.CheckIntact(dir), os.MkdirAll(next, 0o700)); err != nil {
+	if err := errors.Join(c.CheckIntact(dir), atomicfile.MkdirAll(next, 0o700)); err != nil {
 		return "", err
 	}
 	for _, name := range secrets {

@@ -17,6 +17,7 @@ import (
 	"text/template"
 	"time"
 
+	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 )
 
@@ -134,7 +135,7 @@ func CutShort(dir string) (end time.Time, short bool, err error) {
 const shared = 0o640
 
 func (c *Cluster) writeHost(dir, kept string, h Host) error {
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := atomicfile.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
 	pair := func(name, source string) map[string]string {
@@ -224,15 +225,7 @@ func writeNew(path string, text []byte, mode fs.FileMode) error {
 	return write(path, text, mode)
 }
 
-// write leaves no partial file, which the next call would keep.
+// write sets the mode exactly, because files keep it when they are copied to their hosts.
 func write(path string, text []byte, mode fs.FileMode) error {
-	next := path + ".new"
-	err := os.WriteFile(next, text, 0o600)
-	if err == nil {
-		err = errors.Join(os.Chmod(next, mode), os.Rename(next, path))
-	}
-	if err != nil {
-		_ = os.Remove(next) // it may never have been made
-	}
-	return err
+	return atomicfile.Replace(path, text, mode, atomicfile.IgnoreUmask)
 }
