@@ -183,6 +183,7 @@ func TestTheEventLogHasTheCauses(t *testing.T) {
 		assert.Equal(t, report.Cause[1:], causes["vbucketMoverTerminate"])
 		assert.Equal(t, report.Cause[1:], causes["bucketRebalanceEnded"])
 		assert.Equal(t, []string{"consumer connection crashed", "injected"}, causes["dcpReplicatorTerminate"])
+		assert.True(t, slices.ContainsFunc(events, func(e LoggedEvent) bool { return e.Type == "dcpReplicatorTerminate" && e.Role == dcp.RoleConsumer }))
 	})
 }
 

@@ -95,6 +95,8 @@ type Janitor struct {
 	cluster.JanitorReport
 	// Problems describes, for each bucket, what could not be repaired.
 	Problems map[string][]string `json:"problems,omitempty"`
+	// Held lists, for each bucket, the vbuckets that were left unchanged. Their reasons are among the problems.
+	Held map[string][]cluster.HeldVBucket `json:"held,omitempty"`
 }
 
 // FailoverRequest says which nodes to fail over.
@@ -109,6 +111,8 @@ type Failover struct {
 	*cluster.FailoverReport
 	// Problems describes, for each bucket, what could not be done.
 	Problems map[string][]string `json:"problems,omitempty"`
+	// Held lists, for each bucket, the vbuckets that were left unchanged. Their reasons are among the problems.
+	Held map[string][]cluster.HeldVBucket `json:"held,omitempty"`
 	// Short lists the remaining nodes that lack memory or disk space for the copies that the next rebalance would give them.
 	Short []cluster.NodeRoom `json:"short,omitempty"`
 }
@@ -222,6 +226,8 @@ type Configuration struct {
 type MissingBucket struct {
 	Name   string `json:"name"`
 	Reason string `json:"reason,omitempty"`
+	// Node is the node that keeps the bucket from being created, or one of them. It is empty if no node is to blame.
+	Node string `json:"node,omitempty"`
 }
 
 func (b MissingBucket) String() string {

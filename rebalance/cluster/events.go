@@ -43,6 +43,8 @@ type LoggedEvent struct {
 	Count int
 	// Who is the caller that asked for a change, From is where the command came from, and What is the command. Reason says why.
 	Who, From, What string
+	// Role says which connection of a replication crashed first: "consumer" or "producer".
+	Role string
 }
 
 // loggedJSON is the JSON form of a LoggedEvent.
@@ -71,6 +73,7 @@ type loggedJSON struct {
 	Who        string      `json:"who,omitempty"`
 	From       string      `json:"from,omitempty"`
 	What       string      `json:"what,omitempty"`
+	Role       string      `json:"role,omitempty"`
 }
 
 // MarshalJSON implements [json.Marshaler]. The time is in seconds since 1970, to the microsecond.
@@ -78,7 +81,7 @@ func (e LoggedEvent) MarshalJSON() ([]byte, error) {
 	out := loggedJSON{
 		e.Seq, e.Type, float64(e.At.UnixMicro()) / 1e6, e.Run, e.Bucket, nil, e.Node, e.Producer, e.Nodes, e.Keep, e.Eject, e.Failed,
 		e.Delta, e.Before, e.After, e.Step, e.State, e.Connection, e.Reason, e.Cause, e.Count,
-		e.Who, e.From, e.What,
+		e.Who, e.From, e.What, e.Role,
 	}
 	if e.HasVB {
 		out.VB = &e.VB
@@ -95,7 +98,7 @@ func (e *LoggedEvent) UnmarshalJSON(text []byte) error {
 	*e = LoggedEvent{
 		in.Seq, in.Type, time.UnixMicro(int64(math.Round(in.Time * 1e6))), in.Run, in.Bucket, in.VB != nil, 0, in.Node, in.Producer, in.Nodes,
 		in.Keep, in.Eject, in.Failed, in.Delta, in.Before, in.After, in.Step, in.State, in.Connection, in.Reason, in.Cause, in.Count,
-		in.Who, in.From, in.What,
+		in.Who, in.From, in.What, in.Role,
 	}
 	if in.VB != nil {
 		e.VB = *in.VB

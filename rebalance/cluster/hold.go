@@ -1,7 +1,10 @@
 package cluster
 
 import (
+	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -10,6 +13,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
+// hold is an error that can say why a vbucket is left alone, without naming the vbucket.
+type hold interface {
+	error
+	cause() string
+}
+
+func leftAlone(vb uint16, h hold) string {
+	return fmt.Sprintf("vb %d is left alone: %s", vb, h.cause())
+}
+
 // WaitingForNodes means that nodes did not answer, and one of them may have the only active copy, or the only data.
 type WaitingForNodes struct {
 	VB uint16
@@ -17,8 +30,10 @@ type WaitingForNodes struct {
 	Nodes []string
 }
 
-func (e *WaitingForNodes) Error() string {
-	return fmt.Sprintf("vb %d is left alone: no answer from %s", e.VB, strings.Join(e.Nodes, ", "))
+func (e *WaitingForNodes) Error() string { return leftAlone(e.VB, e) }
+
+func (e *WaitingForNodes) cause() string {
+	return "no answer from " + strings.Join(e.Nodes, ", ")
 }
 
 // UnknownVBucket means that it is not known which copy of a vbucket will end up active. A takeover was abandoned, but its connection could not be
@@ -29,8 +44,10 @@ type UnknownVBucket struct {
 	Nodes []string
 }
 
-func (e *UnknownVBucket) Error() string {
-	return fmt.Sprintf("vb %d is left alone: an abandoned takeover is not fenced on %s", e.VB, strings.Join(e.Nodes, ", "))
+func (e *UnknownVBucket) Error() string { return leftAlone(e.VB, e) }
+
+func (e *UnknownVBucket) cause() string {
+	return fmt.Sprintf("an abandoned takeover is not fenced on %s", strings.Join(e.Nodes, ", "))
 }
 
 // IncompleteCopies means that a failover would leave only copies that may lack acknowledged changes.
@@ -42,8 +59,10 @@ type IncompleteCopies struct {
 	Since time.Time
 }
 
-func (e *IncompleteCopies) Error() string {
-	return fmt.Sprintf("vb %d is left alone: its copies on %s may lack %s", e.VB, strings.Join(e.Nodes, ", "), PossibleLoss{Since: e.Since}.changes())
+func (e *IncompleteCopies) Error() string { return leftAlone(e.VB, e) }
+
+func (e *IncompleteCopies) cause() string {
+	return fmt.Sprintf("its copies on %s may lack %s", strings.Join(e.Nodes, ", "), PossibleLoss{Since: e.Since}.changes())
 }
 
 // HistoryNeeded means that a decision needs failover logs that could not be read.
@@ -53,8 +72,10 @@ type HistoryNeeded struct {
 	Nodes []string
 }
 
-func (e *HistoryNeeded) Error() string {
-	return fmt.Sprintf("vb %d is left alone: failover logs of %s are needed", e.VB, strings.Join(e.Nodes, ", "))
+func (e *HistoryNeeded) Error() string { return leftAlone(e.VB, e) }
+
+func (e *HistoryNeeded) cause() string {
+	return fmt.Sprintf("failover logs of %s are needed", strings.Join(e.Nodes, ", "))
 }
 
 // Conflict means that no copy has all the data, so that any choice would lose acknowledged writes. rebalance.Cluster.Promote makes the
@@ -103,8 +124,10 @@ type OrphanedData struct {
 	Nodes []string
 }
 
-func (e *OrphanedData) Error() string {
-	return fmt.Sprintf("vb %d is left alone: its only data is on %s, which is not in its chain", e.VB, strings.Join(e.Nodes, ", "))
+func (e *OrphanedData) Error() string { return leftAlone(e.VB, e) }
+
+func (e *OrphanedData) cause() string {
+	return fmt.Sprintf("its only data is on %s, which is not in its chain", strings.Join(e.Nodes, ", "))
 }
 
 // HalfBuilt means that the only copies left were still receiving their first snapshot. Documents are missing, and it is impossible to tell which. To
@@ -115,8 +138,10 @@ type HalfBuilt struct {
 	Nodes []string
 }
 
-func (e *HalfBuilt) Error() string {
-	return fmt.Sprintf("vb %d is left alone: only incomplete copies are left, on %s", e.VB, strings.Join(e.Nodes, ", "))
+func (e *HalfBuilt) Error() string { return leftAlone(e.VB, e) }
+
+func (e *HalfBuilt) cause() string {
+	return fmt.Sprintf("only incomplete copies are left, on %s", strings.Join(e.Nodes, ", "))
 }
 
 // NoData means that a vbucket is lost: its chain is empty, and none of the bucket's current nodes has its data. A node that was failed over may still
@@ -125,8 +150,10 @@ type NoData struct {
 	VB uint16
 }
 
-func (e *NoData) Error() string {
-	return fmt.Sprintf("vb %d is left alone: no active node has a copy; one that was failed over may have it", e.VB)
+func (e *NoData) Error() string { return leftAlone(e.VB, e) }
+
+func (e *NoData) cause() string {
+	return "no active node has a copy; one that was failed over may have it"
 }
 
 // HoldKind is a short code for the reason why the janitor left a vbucket unchanged.
@@ -141,3 +168,41 @@ const (
 	HeldLost     HoldKind = "lost"
 	HeldOther    HoldKind = "other"
 )
+
+// KindOfHold returns the kind of reason why a vbucket is left alone.
+func KindOfHold(err error) HoldKind {
+	var (
+		conflict *Conflict
+		unknown  *UnknownVBucket
+		waiting  *WaitingForNodes
+		history  *HistoryNeeded
+		stray    *OrphanedData
+		lost     *NoData
+	)
+	switch {
+	case errors.As(err, &conflict):
+		return HeldConflict
+	case errors.As(err, &unknown):
+		return HeldUnknown
+	case errors.As(err, &waiting), errors.As(err, &history):
+		return HeldWaiting
+	case errors.As(err, &stray):
+		return HeldOrphaned
+	case errors.As(err, &lost):
+		return HeldLost
+	}
+	return HeldOther
+}
+
+// DescribeHolds turns the reasons in [JanitorBucketReport].Held or [BucketFailover].Refused into data that can be sent as JSON, sorted by vbucket.
+func DescribeHolds(reasons map[uint16]error) (held []HeldVBucket) {
+	for _, vb := range slices.Sorted(maps.Keys(reasons)) {
+		err := reasons[vb]
+		one := HeldVBucket{VB: vb, Kind: KindOfHold(err), Reason: err.Error()}
+		if h, ok := errors.AsType[hold](err); ok {
+			one.Cause = h.cause()
+		}
+		held = append(held, one)
+	}
+	return held
+}

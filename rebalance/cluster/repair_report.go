@@ -278,6 +278,8 @@ type StillReplicating struct {
 	Producer, Consumer string
 }
 
-func (e *StillReplicating) Error() string {
-	return fmt.Sprintf("vb %d is left alone: %s still streams from %s", e.VB, e.Consumer, e.Producer)
+func (e *StillReplicating) Error() string { return leftAlone(e.VB, e) }
+
+func (e *StillReplicating) cause() string {
+	return fmt.Sprintf("%s still streams from %s", e.Consumer, e.Producer)
 }

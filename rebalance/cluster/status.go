@@ -138,6 +138,8 @@ type HeldVBucket struct {
 	VB     uint16   `json:"vb"`
 	Kind   HoldKind `json:"kind"`
 	Reason string   `json:"reason"`
+	// Cause is Reason without the vbucket, so that vbuckets can be grouped by it. It is empty if the reason is particular to this vbucket.
+	Cause string `json:"cause,omitempty"`
 }
 
 // ErrNoReport means that a report does not exist, or is no longer kept.

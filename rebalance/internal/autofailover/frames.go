@@ -10,7 +10,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
-	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
@@ -68,7 +67,7 @@ func (s *Service) findDamage(ctx context.Context, f *frame, view orchestrator.Vi
 	f.Losses = map[string][]cluster.PossibleLoss{}
 	for _, doc := range f.Buckets {
 		for _, hold := range view.Repairs[doc.Name].Bucket.Held {
-			if kind := janitor.KindOfHold(hold); kind == cluster.HeldConflict || kind == cluster.HeldOrphaned {
+			if kind := cluster.KindOfHold(hold); kind == cluster.HeldConflict || kind == cluster.HeldOrphaned {
 				f.Conflicts = lists.Union(f.Conflicts, []string{doc.Name})
 			}
 		}

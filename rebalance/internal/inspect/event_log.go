@@ -2,6 +2,7 @@ package inspect
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"iter"
 	"slices"
@@ -230,6 +231,14 @@ func loggedFailover(r cluster.FailoverReport) (entries []cluster.LoggedEvent) {
 	return append(entries, cluster.LoggedEvent{Type: "failover", At: r.Ended, Nodes: slices.Clone(r.Nodes), Who: r.Who, Reason: r.Reason, Cause: r.Cause})
 }
 
+// crashedRole returns the role of the connection whose crash is the reason, or "".
+func crashedRole(reason error) string {
+	if crash, ok := errors.AsType[*dcp.CrashError](reason); ok {
+		return crash.Role
+	}
+	return ""
+}
+
 // loggedReplication returns the entries for an event of a replication.
 func loggedReplication(event dcp.Event) []cluster.LoggedEvent {
 	of := func(r dcp.Replication, kind string, at time.Time) cluster.LoggedEvent {
@@ -243,13 +252,13 @@ func loggedReplication(event dcp.Event) []cluster.LoggedEvent {
 		entry = of(e.Link, "dcpReplicatorUp", e.At)
 	case dcp.ReplicationCrashed:
 		entry = of(e.Link, "dcpReplicatorTerminate", e.At)
-		entry.Reason, entry.Cause = "crashed", cluster.Causes(e.Reason)
+		entry.Reason, entry.Cause, entry.Role = "crashed", cluster.Causes(e.Reason), crashedRole(e.Reason)
 	case dcp.ReplicationFenced:
 		entry = of(e.Link, "dcpReplicatorTerminate", e.At)
 		entry.Reason = "fenced"
 	case dcp.ReplicationGaveUp:
 		entry = of(e.Link, "dcpReplicatorTerminate", e.At)
-		entry.Reason, entry.Cause = "given up for a while", cluster.Causes(e.Reason)
+		entry.Reason, entry.Cause, entry.Role = "given up for a while", cluster.Causes(e.Reason), crashedRole(e.Reason)
 	case dcp.StreamEnded:
 		entry = of(e.Link, "dcpStreamEnd", e.At)
 		entry.HasVB, entry.VB, entry.Reason = true, e.VB, e.Reason.String()

@@ -7,7 +7,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/progress"
 )
@@ -221,7 +220,7 @@ func collectJanitor(out chan<- prometheus.Metric, now orchestrator.View) {
 	for bucket, result := range now.Repairs {
 		held := map[cluster.HoldKind]int{}
 		for _, err := range result.Bucket.Held {
-			held[janitor.KindOfHold(err)]++
+			held[cluster.KindOfHold(err)]++
 		}
 		for _, word := range holdWords {
 			out <- prometheus.MustNewConstMetric(heldDesc, prometheus.GaugeValue, float64(held[word]), metricLabel(bucket), string(word))

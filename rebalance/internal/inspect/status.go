@@ -10,7 +10,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
-	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
@@ -85,7 +84,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	for _, doc := range docs {
 		settled = settled && in.Guard.Problem(nodes.Change, doc.Name, "") == nil
 		for _, why := range now.Repairs[doc.Name].Bucket.Held {
-			held = held || janitor.KindOfHold(why) != cluster.HeldWaiting // the nodes that it waited for are up or failed over by now
+			held = held || cluster.KindOfHold(why) != cluster.HeldWaiting // the nodes that it waited for are up or failed over by now
 		}
 	}
 	if status.Advice == nil && settled {
@@ -181,12 +180,10 @@ func bucketStatus(doc store.BucketDoc, last orchestrator.Repair) cluster.BucketS
 	for _, err := range last.Bucket.Errs {
 		s.Problems = append(s.Problems, err.Error())
 	}
-	for _, vb := range lists.SortedKeys(last.Bucket.Held) {
-		err := last.Bucket.Held[vb]
-		if madeAnew(doc, vb, err) {
-			continue
+	for _, held := range cluster.DescribeHolds(last.Bucket.Held) {
+		if !madeAnew(doc, held.VB, last.Bucket.Held[held.VB]) {
+			s.Held = append(s.Held, held)
 		}
-		s.Held = append(s.Held, cluster.HeldVBucket{VB: vb, Kind: janitor.KindOfHold(err), Reason: err.Error()})
 	}
 	return s
 }

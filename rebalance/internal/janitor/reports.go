@@ -10,31 +10,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/repair"
 )
 
-// KindOfHold returns the kind of reason why a vbucket is left alone.
-func KindOfHold(err error) cluster.HoldKind {
-	var (
-		conflict *cluster.Conflict
-		unknown  *cluster.UnknownVBucket
-		waiting  *cluster.WaitingForNodes
-		history  *cluster.HistoryNeeded
-		stray    *cluster.OrphanedData
-		lost     *cluster.NoData
-	)
-	switch {
-	case errors.As(err, &conflict):
-		return cluster.HeldConflict
-	case errors.As(err, &unknown):
-		return cluster.HeldUnknown
-	case errors.As(err, &waiting), errors.As(err, &history):
-		return cluster.HeldWaiting
-	case errors.As(err, &stray):
-		return cluster.HeldOrphaned
-	case errors.As(err, &lost):
-		return cluster.HeldLost
-	}
-	return cluster.HeldOther
-}
-
 // janitorReport returns what users are told about a repair.
 func janitorReport(bucket string, r repair.Result) cluster.JanitorBucketReport {
 	return cluster.JanitorBucketReport{

@@ -116,26 +116,19 @@ func disk(d rebalance.NodeDisk) string {
 	return size(d.Used)
 }
 
-// alike makes one line of all vbuckets that are left alone for the same reason.
-func alike(problems []string) (lines []string) {
-	const alone = " is left alone: "
-	vbs, at := map[string][]string{}, map[string]int{}
-	for _, problem := range problems {
-		vb, why, found := strings.Cut(problem, alone)
-		number, isVB := strings.CutPrefix(vb, "vb ")
-		if !found || !isVB {
-			lines = append(lines, problem)
-			continue
-		}
-		if vbs[why] == nil {
-			at[why] = len(lines)
-			lines = append(lines, problem)
-		}
-		vbs[why] = append(vbs[why], number)
+// alike returns the problems of a bucket, with one line for all held vbuckets that have the same cause.
+func alike(problems []string, held []rebalance.HeldVBucket) (lines []string) {
+	byReason, vbs := map[string]rebalance.HeldVBucket{}, map[string][]string{}
+	for _, h := range held {
+		byReason[h.Reason], vbs[h.Cause] = h, append(vbs[h.Cause], fmt.Sprint(h.VB))
 	}
-	for why, which := range vbs {
-		if len(which) > 1 {
-			lines[at[why]] = fmt.Sprintf("%d vbuckets are left alone: %s (vb %s)", len(which), why, trouble.FirstOf(which))
+	for _, problem := range problems {
+		h := byReason[problem]
+		switch which := vbs[h.Cause]; {
+		case h.Cause == "" || len(which) == 1:
+			lines = append(lines, problem)
+		case which[0] == fmt.Sprint(h.VB):
+			lines = append(lines, fmt.Sprintf("%d vbuckets are left alone: %s (vb %s)", len(which), h.Cause, trouble.FirstOf(which)))
 		}
 	}
 	return lines

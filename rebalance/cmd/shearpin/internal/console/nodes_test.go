@@ -1,6 +1,7 @@
 package console
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
 func TestStatusSaysWhatIsWrong(t *testing.T) {
@@ -34,7 +36,7 @@ func TestStatusSaysWhatIsWrong(t *testing.T) {
 	}
 	for vb := range uint16(10) {
 		s.Buckets[0].Held = append(s.Buckets[0].Held, rebalance.HeldVBucket{
-			VB: vb, Kind: rebalance.HeldWaiting, Reason: fmt.Sprintf("vb %d is left alone: no answer from n2", vb),
+			VB: vb, Kind: rebalance.HeldWaiting, Reason: fmt.Sprintf("vb %d is left alone: no answer from n2", vb), Cause: "no answer from n2",
 		})
 	}
 	s.Buckets[0].Held = append(s.Buckets[0].Held, rebalance.HeldVBucket{VB: 17, Kind: rebalance.HeldLost, Reason: "vb 17 has no copy"})
@@ -98,10 +100,21 @@ n2: holds no data any more and has left the cluster. Remove it from the configur
 }
 
 func TestVBucketsWithTheSameProblemAreOneLine(t *testing.T) {
-	assert.Equal(t, []string{"query failed", "2 vbuckets are left alone: no answer from n2 (vb 0, 7)", "vb 3 is left alone: no answer from n1"},
-		alike([]string{
-			"query failed", "vb 0 is left alone: no answer from n2", "vb 3 is left alone: no answer from n1", "vb 7 is left alone: no answer from n2",
-		}))
+	held := cluster.DescribeHolds(map[uint16]error{
+		0: &cluster.WaitingForNodes{VB: 0, Nodes: []string{"n2"}},
+		3: &cluster.WaitingForNodes{VB: 3, Nodes: []string{"n1"}},
+		7: &cluster.WaitingForNodes{VB: 7, Nodes: []string{"n2"}},
+		8: errors.New("vb 8 is special"),
+		9: errors.New("so is vb 9"),
+	})
+	problems := []string{"query failed"}
+	for _, h := range held {
+		problems = append(problems, h.Reason)
+	}
+	assert.Equal(t, []string{
+		"query failed", "2 vbuckets are left alone: no answer from n2 (vb 0, 7)", "vb 3 is left alone: no answer from n1", "vb 8 is special", "so is vb 9",
+	}, alike(problems, held))
+	assert.Equal(t, problems, alike(problems, nil), "a manager of the last release sends only the texts")
 }
 
 // A line that is longer than the terminal cannot be redrawn: each update would leave one behind.
@@ -131,7 +144,7 @@ func TestProgressFitsOnALine(t *testing.T) {
 func TestNodesWithTheSameTroubleAreOneLine(t *testing.T) {
 	taken := func(node string) string { return "node " + node + " belongs to another cluster: remove it there" }
 	s := client.Status{Configuration: client.Configuration{Missing: []client.MissingBucket{
-		{Name: "b", Reason: "creating the bucket failed: " + taken("n1")}, {Name: "c", Reason: "there is a maintenance"},
+		{Name: "b", Reason: "creating the bucket failed: " + taken("n1"), Node: "n1"}, {Name: "c", Reason: "there is a maintenance"},
 	}}}
 	for _, node := range []string{"n1", "n2", "n3"} {
 		s.Contested = append(s.Contested, rebalance.ContestedMember{Node: node, Reason: taken(node)})

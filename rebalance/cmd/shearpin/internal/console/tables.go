@@ -119,7 +119,7 @@ func (c *Console) files(b rebalance.BucketPlan) {
 func (c *Console) Janitor(j client.Janitor) {
 	for _, b := range j.Buckets {
 		c.Step(fmt.Sprintf("%s: changed %d chains, %d vbucket states and %d streams; deleted %d copies", b.Name, b.Chains, b.States, b.Streams, b.Deletions))
-		for _, problem := range alike(j.Problems[b.Name]) {
+		for _, problem := range alike(j.Problems[b.Name], j.Held[b.Name]) {
 			c.Step("  " + problem)
 		}
 	}
@@ -153,7 +153,7 @@ func (c *Console) failover(f client.Failover, nothing, bucket string) {
 			c.Step(fmt.Sprintf("  until the next rebalance, durable writes to %s are impossible, and keys with a pending durable write can't be read",
 				trouble.Count(b.NotDurable, "vbucket")))
 		}
-		for _, problem := range alike(f.Problems[b.Name]) {
+		for _, problem := range alike(f.Problems[b.Name], f.Held[b.Name]) {
 			c.Step("  " + problem)
 		}
 	}

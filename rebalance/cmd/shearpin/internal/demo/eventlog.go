@@ -4,7 +4,6 @@ import (
 	"context"
 	"iter"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp"
@@ -87,9 +86,9 @@ func (l *logReader) event(e rebalance.LoggedEvent) {
 		}
 	case "dcpReplicatorTerminate":
 		l.ended[e.Connection] = true
-		if role := crashedRole(e.Cause); role != "" && len(l.exits) < maxExits {
+		if e.Role != "" && len(l.exits) < maxExits {
 			link := dcp.Replication{Bucket: e.Bucket, Producer: e.Producer, Consumer: e.Node}
-			l.exits = append(l.exits, exit{link: link, role: role, cause: e.Cause, at: e.At})
+			l.exits = append(l.exits, exit{link: link, role: e.Role, cause: e.Cause, at: e.At})
 		}
 	}
 }
@@ -97,14 +96,4 @@ func (l *logReader) event(e rebalance.LoggedEvent) {
 // exitsSince are the abnormal ends of connections from a moment on.
 func (l *logReader) exitsSince(armed time.Time) []exit {
 	return slices.DeleteFunc(l.exits, func(e exit) bool { return e.at.Before(armed) })
-}
-
-// crashedRole is the role of the connection process that crashed first, or "".
-func crashedRole(causes []string) string {
-	for _, role := range []string{dcp.RoleConsumer, dcp.RoleProducer} {
-		if slices.ContainsFunc(causes, func(cause string) bool { return strings.HasPrefix(cause, role+" connection crashed") }) {
-			return role
-		}
-	}
-	return ""
 }

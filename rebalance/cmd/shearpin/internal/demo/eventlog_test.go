@@ -40,11 +40,16 @@ func TestTheEventLogTellsExitsAndRestarts(t *testing.T) {
 			Seq: seq, Type: kind, At: began.Add(time.Duration(seq)), Bucket: bucket, Producer: "n0", Node: "n3", Connection: "c", Cause: cause,
 		}
 	}
+	crash := func(seq uint64, role, why string) rebalance.LoggedEvent {
+		e := of(seq, "dcpReplicatorTerminate", "replication n0→n3/0", role+" connection crashed", why)
+		e.Role = role
+		return e
+	}
 	l := readLog(t.Context(), logged(
 		of(1, "dcpReplicatorStart"),
-		of(2, "dcpReplicatorTerminate", "replication n0→n3/0", "consumer connection crashed", "before the fault was armed"),
+		crash(2, "consumer", "before the fault was armed"),
 		of(3, "dcpReplicatorStart"),
-		of(4, "dcpReplicatorTerminate", "replication n0→n3/0", "producer connection crashed", "socket closed"),
+		crash(4, "producer", "socket closed"),
 		of(5, "dcpReplicatorTerminate"), // as planned
 		of(6, "dcpReplicatorStart"),
 		of(10, "dcpReplicatorStart"),

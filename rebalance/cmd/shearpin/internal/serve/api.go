@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"math"
 	"net/http"
 	"slices"
@@ -269,9 +268,9 @@ func (m *Manager) janitor(ctx context.Context, _ *http.Request) (client.Janitor,
 	if err != nil {
 		return client.Janitor{}, err
 	}
-	out := client.Janitor{JanitorReport: report, Problems: map[string][]string{}}
+	out := client.Janitor{JanitorReport: report, Problems: map[string][]string{}, Held: map[string][]rebalance.HeldVBucket{}}
 	for _, b := range report.Buckets {
-		note(out.Problems, b.Name, b.Errs, b.Held)
+		note(out.Problems, out.Held, b.Name, b.Errs, b.Held)
 	}
 	missing, err := m.missing(ctx)
 	for _, b := range missing {
@@ -281,16 +280,12 @@ func (m *Manager) janitor(ctx context.Context, _ *http.Request) (client.Janitor,
 }
 
 // note adds the problems of a bucket, if it has any.
-func note(problems map[string][]string, bucket string, errs []error, byVB map[uint16]error) {
-	var texts []string
+func note(problems map[string][]string, held map[string][]rebalance.HeldVBucket, bucket string, errs []error, byVB map[uint16]error) {
 	for _, err := range errs {
-		texts = append(texts, err.Error())
+		problems[bucket] = append(problems[bucket], err.Error())
 	}
-	for _, vb := range slices.Sorted(maps.Keys(byVB)) {
-		texts = append(texts, byVB[vb].Error())
-	}
-	if texts != nil {
-		problems[bucket] = texts
+	for _, h := range cluster.DescribeHolds(byVB) {
+		problems[bucket], held[bucket] = append(problems[bucket], h.Reason), append(held[bucket], h)
 	}
 }
 

@@ -42,9 +42,9 @@ func (m *Manager) checkFailover(ctx context.Context, _ *http.Request, in rebalan
 }
 
 func failoverAnswer(report *rebalance.FailoverReport) client.Failover {
-	out := client.Failover{FailoverReport: report, Problems: map[string][]string{}}
+	out := client.Failover{FailoverReport: report, Problems: map[string][]string{}, Held: map[string][]rebalance.HeldVBucket{}}
 	for _, b := range report.Buckets {
-		note(out.Problems, b.Name, b.Errs, b.Refused)
+		note(out.Problems, out.Held, b.Name, b.Errs, b.Refused)
 	}
 	return out
 }

@@ -1,6 +1,7 @@
 package serve
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,7 +34,7 @@ func (m *Manager) missingBuckets(file *config.Config, buckets []rebalance.Bucket
 		switch {
 		case now == nil || now.err == nil:
 		case now.bucket == missing[i].Name:
-			missing[i].Reason = m.hindrance(now.err)
+			missing[i].Node, missing[i].Reason = m.hindrance(now.err)
 		default:
 			missing[i].Reason = fmt.Sprintf("%q comes first", now.bucket)
 		}
@@ -41,20 +42,34 @@ func (m *Manager) missingBuckets(file *config.Config, buckets []rebalance.Bucket
 	return missing
 }
 
-// hindrance says why a bucket could not be created, in the words of the nodes' status if that explains it.
-func (m *Manager) hindrance(err error) string {
+// hindrance says why a bucket could not be created, in the words of the nodes' status if that explains it, and because of which node.
+func (m *Manager) hindrance(err error) (node, reason string) {
 	var reasons []string
 	if !errors.Is(err, errMaintenance) {
 		for _, n := range m.cluster.NodeStatuses() {
 			if n.State == rebalance.NodeDown {
-				reasons = append(reasons, fmt.Sprintf("%s is down: %s", n.Node, n.Reason))
+				node, reasons = cmp.Or(node, n.Node), append(reasons, fmt.Sprintf("%s is down: %s", n.Node, n.Reason))
 			}
 		}
 	}
 	if len(reasons) == 0 {
-		return err.Error()
+		return nodeOf(err), err.Error()
 	}
-	return strings.Join(reasons, "; ")
+	return node, strings.Join(reasons, "; ")
+}
+
+// nodeOf returns a node that an error is about, or "".
+func nodeOf(err error) string {
+	if e, ok := errors.AsType[*rebalance.NodeError](err); ok {
+		return e.Node
+	}
+	if e, ok := errors.AsType[*rebalance.NodeTakenError](err); ok {
+		return e.Node
+	}
+	if e, ok := errors.AsType[*rebalance.TwoNamesError](err); ok {
+		return e.Nodes[0]
+	}
+	return ""
 }
 
 func missingOf(file *config.Config, buckets []rebalance.BucketStatus, reason string) (missing []client.MissingBucket) {

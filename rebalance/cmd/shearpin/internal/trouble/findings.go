@@ -1,6 +1,7 @@
 package trouble
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -120,7 +121,7 @@ func held(b cluster.BucketStatus) (found []Finding) {
 	var reasons []reason
 	vbs, first := map[reason][]string{}, map[reason]uint16{}
 	for _, h := range b.Held {
-		is := reason{h.Kind, strings.TrimPrefix(h.Reason, fmt.Sprintf("vb %d is left alone: ", h.VB))}
+		is := reason{h.Kind, cmp.Or(h.Cause, h.Reason)}
 		if vbs[is] == nil {
 			reasons, first[is] = append(reasons, is), h.VB
 		}
@@ -160,7 +161,7 @@ func Erasing(all []cluster.Erasing) (found []Finding) {
 func Configuration(s client.Status) (found []Finding) {
 	is := s.Configuration
 	for _, b := range is.Missing {
-		if saidOfNodes(s.Status, b.Reason) {
+		if hasFinding(s.Status, b.Node) {
 			b.Reason = ""
 		}
 		found = append(found, say(Warning, "%s", b))
@@ -180,12 +181,10 @@ func Configuration(s client.Status) (found []Finding) {
 	return found
 }
 
-// saidOfNodes reports whether the findings about the nodes have the reason.
-func saidOfNodes(s cluster.Status, reason string) bool {
-	return slices.ContainsFunc(s.Contested, func(m cluster.ContestedMember) bool { return strings.Contains(reason, m.Reason) }) ||
-		slices.ContainsFunc(s.Nodes, func(n cluster.NodeStatus) bool {
-			return n.Agent != nil && n.Agent.Reason != "" && strings.Contains(reason, n.Agent.Reason)
-		})
+// hasFinding reports whether another finding says at length why a node is contested, or what is wrong with its agent.
+func hasFinding(s cluster.Status, node string) bool {
+	return slices.ContainsFunc(s.Contested, func(m cluster.ContestedMember) bool { return m.Node == node }) ||
+		slices.ContainsFunc(s.Nodes, func(n cluster.NodeStatus) bool { return n.Node == node && n.Agent != nil && n.Agent.Reason != "" })
 }
 
 // WorstFirst returns the members with those that are down first, then those that have a problem.
