@@ -96,7 +96,7 @@ linters:
         - pattern: ^time\.Tick$
           msg: its ticker has no owner
         - pattern: ^testing\..*\.Skip(f|Now)?$
-          msg: a test either holds or is deleted
+          msg: a test either holds or is deleted; if it lacks a program or a flag, use test/needs
         - pattern: ^(fmt\.Print(|f|ln)|print|println)$
           msg: write to an io.Writer that was handed in, or log
         - pattern: ^slog\.(Default|SetDefault|Debug|Info|Warn|Error|Log)(Context|Attrs)?$

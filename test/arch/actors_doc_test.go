@@ -134,3 +134,11 @@ func TestEveryCaseOfOTPHasATestOrAReason(t *testing.T) {
 		assert.Emptyf(t, tests[dir], "%s: tests named after cases that OTP does not have", dir)
 	}
 }
+
+func TestTheManualNamesTheTestedVersionsOfProtoActor(t *testing.T) {
+	for file, pattern := range map[string]string{"go.mod": `protoactor-go (\S+)`, ".ci/lib": `newer_protoactor=(\S+)`} {
+		version := regexp.MustCompile(pattern).FindStringSubmatch(readDoc(t, file))
+		require.NotNil(t, version, file)
+		assert.Contains(t, readDoc(t, actorsDoc), version[1])
+	}
+}

@@ -72,7 +72,7 @@ func TestImportsGoOneWay(t *testing.T) {
 			switch {
 			case !ok, dir == s.dir:
 			case within(dir, "test"):
-				assert.Truef(t, s.test && slices.Contains([]string{"test/long", "test/memnet", "test/seeds"}, dir), "%s imports %s", s.file, dir)
+				assert.Truef(t, s.test && slices.Contains([]string{"test/long", "test/memnet", "test/needs", "test/seeds"}, dir), "%s imports %s", s.file, dir)
 			case folder(dir) > folder(s.dir):
 				assert.Failf(t, "an import goes the wrong way", "%s imports %s", s.file, dir)
 			case s.test, within(s.dir, "rebalance/cmd"):

@@ -171,7 +171,7 @@ func TestNoTestSleeps(t *testing.T) {
 	}
 }
 
-// A skipped test tests nothing. An action of a property test that does not apply should do nothing instead.
+// A skipped test tests nothing, so only package needs may skip one. An action of a property test that does not apply should do nothing instead.
 func TestNoTestIsSkipped(t *testing.T) {
 	for _, s := range goFiles(t) {
 		if !s.test {

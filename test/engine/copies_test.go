@@ -80,9 +80,7 @@ func TestAReplicaThatIsAheadIsRolledBack(t *testing.T) {
 // that an older, complete copy has.
 func TestASnapshotFromDiskHasNoOldVersions(t *testing.T) {
 	b := createBucket(t)
-	if !b.node.ours(t) {
-		return
-	}
+	b.node.mustBeOurs(t)
 	b.serve()
 	b.fill(3, 2)
 	b.fill(3, 2)
@@ -130,9 +128,7 @@ func TestTheRestOfASnapshotBeginsWhereTheSnapshotDid(t *testing.T) {
 		}
 	}
 	check("memory")
-	if !b.node.ours(t) {
-		return
-	}
+	b.node.mustBeOurs(t)
 	b.restart()
 	b.create()
 	check("disk")

@@ -75,9 +75,6 @@ func TestASettingIsHonouredOrRefused(t *testing.T) {
 // A configuration that the engine does not accept is answered with "not stored", and leaves no bucket behind.
 func TestABucketHasAtMost65535VBuckets(t *testing.T) {
 	on := realEngine(t, "such limit: buckets of 65 536 vbuckets that exist go on living on it")
-	if on == nil {
-		return
-	}
 	admin := connect(t, on.endpoint, "")
 	defer func() { _ = admin.Close() }()
 	name := newName()
@@ -96,9 +93,6 @@ const (
 // creating it again fails.
 func TestAPausedBucketCannotBeSelected(t *testing.T) {
 	b := createOn(t, realEngine(t, "paused buckets"))
-	if b == nil {
-		return
-	}
 	require.NoError(t, b.Close())
 	admin := connect(t, b.node.endpoint, "")
 	defer func() { _ = admin.Close() }()
@@ -121,9 +115,6 @@ func TestAPausedBucketCannotBeSelected(t *testing.T) {
 // slots for buckets, about a hundred; creating the bucket takes over the slot.
 func TestABucketOfWhichTheNodeHasOnlyTheMap(t *testing.T) {
 	on := realEngine(t, "buckets without data")
-	if on == nil {
-		return
-	}
 	admin := connect(t, on.endpoint, "")
 	defer func() { _ = admin.Close() }()
 	var names []string
@@ -161,9 +152,7 @@ func TestABucketOfWhichTheNodeHasOnlyTheMap(t *testing.T) {
 // Files written with an encryption key cannot be opened without it, and a create without the key says so.
 func TestABucketIsNotCreatedWithoutItsKey(t *testing.T) {
 	on := realEngine(t, "encrypted files")
-	if on == nil || !on.ours(t) {
-		return
-	}
+	on.mustBeOurs(t)
 	name := newName()
 	config := bucketConfig(name, 16, "persistent")
 	key := base64.StdEncoding.EncodeToString(make([]byte, 32))
@@ -180,9 +169,6 @@ func TestABucketIsNotCreatedWithoutItsKey(t *testing.T) {
 // A bucket can be set to refuse writes for a reason that clients are told, such as a full disk.
 func TestWritesCanBeRefusedForWantOfSpace(t *testing.T) {
 	b := createOn(t, realEngine(t, "guard rails"))
-	if b == nil {
-		return
-	}
 	b.serve()
 	for _, reason := range []mcbp.Status{
 		mcbp.StatusBucketTooLarge, mcbp.StatusResidentRatioTooLow, mcbp.StatusBucketDataTooLarge, mcbp.StatusBucketDiskSpaceTooLow, mcbp.StatusSuccess,
@@ -201,9 +187,7 @@ func TestWritesCanBeRefusedForWantOfSpace(t *testing.T) {
 // After a restart and its create, an ephemeral bucket is empty: no documents and no vbuckets.
 func TestAnEphemeralBucketIsEmptyAfterARestart(t *testing.T) {
 	on := theNode(t)
-	if !on.ours(t) {
-		return
-	}
+	on.mustBeOurs(t)
 	name := newName()
 	b := createConfigured(t, on, name, bucketConfig(name, 16, "ephemeral"))
 	b.serve()

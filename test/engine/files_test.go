@@ -15,9 +15,7 @@ import (
 // twoNodes returns a bucket whose vbucket 3 is active with ten documents, and the same bucket without vbuckets on a second node. Both are nil if
 // the test can't start a node.
 func twoNodes(t *testing.T, eviction string) (source, target *bucket) {
-	if !theNode(t).ours(t) {
-		return nil, nil
-	}
+	theNode(t).mustBeOurs(t)
 	second, err := startNode(t.TempDir(), "n1")
 	require.NoError(t, err)
 	t.Cleanup(second.close)
@@ -58,9 +56,6 @@ func (b *bucket) copyFrom(source *bucket) uint64 {
 func TestDocumentsThatCameAsFilesAreOnlyFoundWithFullEviction(t *testing.T) {
 	for eviction, expected := range map[string]error{"full_eviction": nil, "value_only": mcbp.StatusKeyNotFound} {
 		source, target := twoNodes(t, eviction)
-		if source == nil {
-			return
-		}
 		assert.EqualValues(t, 10, target.copyFrom(source))
 		assert.ErrorIs(t, target.LoadSnapshot(t.Context(), 3), mcbp.StatusKeyExists)
 		details, err := target.VBucketDetails(t.Context(), 3)
@@ -78,9 +73,6 @@ func TestDocumentsThatCameAsFilesAreOnlyFoundWithFullEviction(t *testing.T) {
 
 func TestAnOldSnapshotIsUsedUntilBothNodesHaveReleasedIt(t *testing.T) {
 	source, target := twoNodes(t, "full_eviction")
-	if source == nil {
-		return
-	}
 	require.Equal(t, kv.SnapshotAvailable, target.download(source.node.endpoint).Status)
 	source.fill(3, 5)
 	target.restart()
@@ -98,9 +90,6 @@ func TestAnOldSnapshotIsUsedUntilBothNodesHaveReleasedIt(t *testing.T) {
 
 func TestAFailedDownloadIsNotLoadedAndDoesNotBlockDCP(t *testing.T) {
 	source, target := twoNodes(t, "full_eviction")
-	if source == nil {
-		return
-	}
 	stranger := source.node.endpoint
 	stranger.Credentials = kv.Credentials{User: "nobody", Password: "a wrong password"}
 	failed := target.download(stranger)
@@ -113,9 +102,6 @@ func TestAFailedDownloadIsNotLoadedAndDoesNotBlockDCP(t *testing.T) {
 
 func TestAPendingDurableWriteComesWithTheFilesAndEndsOnce(t *testing.T) {
 	source, target := twoNodes(t, "full_eviction")
-	if source == nil {
-		return
-	}
 	require.NoError(t, source.SetVBucket(t.Context(), 3, mcbp.VBucketActive, [][]string{{source.node.name, target.node.name}}))
 	acknowledged := make(chan mcbp.Status, 1)
 	go func() { acknowledged <- source.durableSet(3, "durable") }()

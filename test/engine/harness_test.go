@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/needs"
 )
 
 var (
@@ -77,22 +78,17 @@ func theNode(t *testing.T) *node {
 	return shared.node
 }
 
-// realEngine returns the node if it is a real engine. The embedded node lacks what the rule is about, so there it
-// returns nil, and the rule is skipped.
+// realEngine returns the node if it is a real engine. Otherwise it skips the test, because the embedded node lacks what the rule is about.
 func realEngine(t *testing.T, lacking string) *node {
-	if *program == "" && *endpoints == "" {
-		t.Log("left out: the embedded node has no " + lacking)
-		return nil
-	}
+	t.Helper()
+	needs.That(t, *program != "" || *endpoints != "", "-engine or -endpoints: the embedded node has no "+lacking)
 	return theNode(t)
 }
 
-// ours reports whether the tests have started the node themselves. Otherwise the rule is skipped.
-func (n *node) ours(t *testing.T) bool {
-	if n.kill == nil {
-		t.Log("left out: needs a node of our own")
-	}
-	return n.kill != nil
+// mustBeOurs skips the rest of the test unless the tests have started the node themselves.
+func (n *node) mustBeOurs(t *testing.T) {
+	t.Helper()
+	needs.That(t, n.kill != nil, "a node that the tests have started, not -endpoints")
 }
 
 func startNode(dir, name string) (*node, error) {
@@ -150,9 +146,6 @@ func createServing(t *testing.T) *bucket {
 
 // createOn is createBucket on a node. Without one it returns nil.
 func createOn(t *testing.T, n *node) *bucket {
-	if n == nil {
-		return nil
-	}
 	name := newName()
 	return createConfigured(t, n, name, bucketConfig(name, 16, "persistent"))
 }

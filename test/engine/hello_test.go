@@ -49,9 +49,7 @@ func hello(features ...mcbp.Feature) *mcbp.Packet {
 // Without extended errors, some refusals just close the connection.
 func TestARefusalBeforeHelloEndsTheConnection(t *testing.T) {
 	on := theNode(t)
-	if !on.ours(t) {
-		return
-	}
+	on.mustBeOurs(t)
 	b := createOn(t, on)
 	open := mcbp.Open{Name: "c"}
 	weak := on.lacking(t, "DcpConsumer", b.name)

@@ -15,9 +15,7 @@ import (
 // Above 96 % of a bucket's quota, an engine refuses new streams with a temporary failure. What exempts a user is the name, not any privilege.
 func TestAFullBucketOnlyGivesStreamsToNsServer(t *testing.T) {
 	on := realEngine(t, "memory threshold for streams")
-	if on == nil || !on.ours(t) {
-		return
-	}
+	on.mustBeOurs(t)
 	name := newName()
 	b := createConfigured(t, on, name, bucketConfig(name, 16, "ephemeral")+";ephemeral_full_policy=fail_new_data") // it cannot free memory
 	b.serve()
@@ -58,9 +56,7 @@ func TestAFullBucketOnlyGivesStreamsToNsServer(t *testing.T) {
 // When applications have used up their connections, the port decides who still gets one: the manager's user is refused too, except on a
 // system port.
 func TestSystemPortsHaveTheirOwnConnections(t *testing.T) {
-	if on := realEngine(t, "system ports"); on == nil || !on.ours(t) {
-		return
-	}
+	realEngine(t, "system ports").mustBeOurs(t)
 	const all, reserved = 30, 20
 	on, err := startDaemon(t.TempDir(), "n1", map[string]any{"max_connections": all, "system_connections": reserved})
 	require.NoError(t, err)

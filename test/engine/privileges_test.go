@@ -14,9 +14,7 @@ import (
 // A client that negotiated extended errors is told which privilege is missing.
 func TestAMissingPrivilegeIsNamed(t *testing.T) {
 	on := theNode(t)
-	if !on.ours(t) {
-		return
-	}
+	on.mustBeOurs(t)
 	b := createOn(t, on)
 	b.become(3, mcbp.VBucketActive)
 	for privilege, try := range map[string]func(ctx context.Context, ep kv.Endpoint, bucket string) error{
@@ -52,9 +50,7 @@ func TestAMissingPrivilegeIsNamed(t *testing.T) {
 // For streams, engines only say that a privilege is missing, not which.
 func TestStreamsNeedAPrivilege(t *testing.T) {
 	on := theNode(t)
-	if !on.ours(t) {
-		return
-	}
+	on.mustBeOurs(t)
 	b := createOn(t, on)
 	b.become(3, mcbp.VBucketActive)
 	weak := *b

@@ -20,9 +20,6 @@ const (
 // that is on disk.
 func TestAScanFindsWhatIsOnDisk(t *testing.T) {
 	b := createOn(t, realEngine(t, "command to stop its disk"))
-	if b == nil {
-		return
-	}
 	b.serve()
 	b.fill(3, 5)
 	do := func(opcode mcbp.Opcode) {

@@ -28,9 +28,7 @@ const opConfigureInterfaces mcbp.Opcode = 0xaf
 // A node gets its certificate and TLS port by a command, and loses both in a restart.
 func TestTLSIsSetUpByACommandAndGoneAfterARestart(t *testing.T) {
 	on := realEngine(t, "such command: it is given its certificate when it is started")
-	if on == nil || !on.ours(t) {
-		return
-	}
+	on.mustBeOurs(t)
 	configure := func(key string, value []byte) mcbp.Frame {
 		admin := connect(t, on.endpoint, "")
 		defer func() { _ = admin.Close() }()

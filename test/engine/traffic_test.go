@@ -14,9 +14,7 @@ import (
 // even active ones, and clients are refused until traffic is enabled.
 func TestARestartedNodeBringsItsActivesBackAndAdmitsNobody(t *testing.T) {
 	b := createBucket(t)
-	if !b.node.ours(t) {
-		return
-	}
+	b.node.mustBeOurs(t)
 	b.become(7, mcbp.VBucketReplica) // it is stored with vb 3, and before its documents
 	b.serve()
 	b.fill(3, 10)
@@ -45,9 +43,7 @@ func TestARestartedNodeBringsItsActivesBackAndAdmitsNobody(t *testing.T) {
 // After a restart, an active's seqnos continue from the end of what is on disk, in a new branch of its history.
 func TestARestartAddsABranchToTheHistory(t *testing.T) {
 	b := createBucket(t)
-	if !b.node.ours(t) {
-		return
-	}
+	b.node.mustBeOurs(t)
 	b.serve()
 	b.fill(3, 10)
 	before, err := b.FailoverLog(t.Context(), 3)

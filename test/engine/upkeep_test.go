@@ -32,9 +32,6 @@ func TestAFileShrinksOnlyWhenToldTo(t *testing.T) {
 // Tombstones stay until a compaction is told up to when to purge them. The last change of all is kept.
 func TestDeletionsAreForgottenWhenToldTo(t *testing.T) {
 	b := createOn(t, realEngine(t, "compaction: it remembers all deletions"))
-	if b == nil {
-		return
-	}
 	b.serve()
 	b.fill(3, 12)
 	for i := range uint64(5) {

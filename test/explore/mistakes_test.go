@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/test/needs"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
@@ -111,9 +112,7 @@ func TestMistakes(t *testing.T) {
 			}
 			require.NotEmpty(t, m.about)
 			changed := m.apply(t)
-			if i >= *mistakes {
-				return
-			}
+			needs.That(t, i < *mistakes, "a higher -mistakes; the mistake still fits the source")
 			out, err := m.make(t, changed)
 			var failed *exec.ExitError
 			require.ErrorAsf(t, err, &failed, "not found: %s\n%s", m.about, out)

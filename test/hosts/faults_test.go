@@ -16,6 +16,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/needs"
 )
 
 // The steps share one cluster, and each ends with durable writes and a check of all earlier ones.
@@ -36,11 +37,8 @@ func TestTheTutorialsClusterThroughFaults(t *testing.T) {
 		{"all hosts reboot", false, (*tutorial).reboot},
 		{"all hosts lose power", false, (*tutorial).powerCut},
 	} {
-		if step.realEngine && *engine == "" {
-			t.Log("not run without -engine:", step.name)
-			continue
-		}
-		c.step(step.name, func(*site) {
+		c.step(step.name, func(s *site) {
+			needs.That(s.t, !step.realEngine || *engine != "", "-engine")
 			step.run(c)
 			c.awaitHealthy()
 			c.write(c.connect())
@@ -100,11 +98,10 @@ func (c *tutorial) buckets() {
 	all, err := c.cluster().Buckets().GetAllBuckets(nil)
 	require.NoError(c.t, err)
 	assert.Contains(c.t, all, "orders")
-	if *nodeModules == "" {
-		c.t.Log("not run without -node-modules: the Node SDK")
-		return
-	}
-	assert.Equal(c.t, "orders 1\n", c.run(`NODE_PATH=$1 node -e "$2" "$3" "$4"`, *nodeModules, nodeProgram, c.seeds, c.password))
+	c.step("the Node SDK", func(s *site) {
+		needs.That(s.t, *nodeModules != "", "-node-modules")
+		assert.Equal(s.t, "orders 1\n", c.run(`NODE_PATH=$1 node -e "$2" "$3" "$4"`, *nodeModules, nodeProgram, c.seeds, c.password))
+	})
 }
 
 // nearlyFull lowers the share of the quota above which engines refuse streams, because clients can't reliably hold a bucket above 96 %. Only the

@@ -13,6 +13,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/test/needs"
 )
 
 // startPrometheus types the manual's command on the operator's machine. Prometheus ends with the test.
@@ -79,10 +81,7 @@ func firingAlert(name, severity, node string) string {
 }
 
 func TestMonitoringWorksStraightFromInit(t *testing.T) {
-	if _, err := exec.LookPath("prometheus"); err != nil {
-		t.Log("not run: it needs prometheus")
-		return
-	}
+	needs.Program(t, "prometheus")
 	s := newSite(t, 3)
 	for _, h := range s.hosts {
 		h.install()

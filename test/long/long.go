@@ -2,7 +2,12 @@
 // "go test ./..." stays quick. .ci/run and .ci/soak set the tag. A file whose tests are all expensive has the tag as its build constraint.
 package long
 
-import "slices"
+import (
+	"slices"
+	"testing"
+
+	"github.com/shearpin/shearpin/test/needs"
+)
 
 // Choose returns full if the tag is set, and quick otherwise.
 func Choose[T any](quick, full T) T {
@@ -14,3 +19,9 @@ func Choose[T any](quick, full T) T {
 
 // Runs reports whether the case with this name should run: all cases do if the tag is set, and otherwise only the quick ones.
 func Runs(name string, quick ...string) bool { return Enabled || slices.Contains(quick, name) }
+
+// Only skips an expensive test unless the tag is set.
+func Only(t testing.TB) {
+	t.Helper()
+	needs.That(t, Enabled, "-tags long")
+}

@@ -5,7 +5,6 @@ import (
 	"flag"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -18,6 +17,8 @@ import (
 	"github.com/chromedp/chromedp/kb"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/test/needs"
 )
 
 var screenshots = flag.String("screenshots", "", "a folder for pictures of the page")
@@ -32,8 +33,7 @@ type tab struct {
 
 func open(t *testing.T, url string) *tab {
 	t.Helper()
-	chromium, err := exec.LookPath("chromium")
-	require.NoError(t, err)
+	chromium := needs.Program(t, "chromium")
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(chromium), chromedp.DisableGPU,
 		chromedp.Flag("disable-component-update", true), chromedp.Flag("disable-quic", true), chromedp.Flag("no-proxy-server", true),
 		// One name leads here, as that of an attacker could. No other leads anywhere.

@@ -12,13 +12,13 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/test/needs"
 )
 
 // onSync calls f in place of each sync. The test runs in a new directory.
 func onSync(t *testing.T, f func(name string) error) {
-	if runtime.GOOS == "windows" {
-		t.Skip("Windows can't sync directories")
-	}
+	needs.That(t, runtime.GOOS != "windows", "an operating system that can sync directories")
 	t.Chdir(t.TempDir())
 	syncFile = func(file *os.File) error { return f(file.Name()) }
 	t.Cleanup(func() { syncFile = (*os.File).Sync })

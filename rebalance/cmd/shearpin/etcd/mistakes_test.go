@@ -12,6 +12,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/test/needs"
 )
 
 var mistakes = flag.Bool("mistakes", false, "make deliberate mistakes, and see that an experiment finds them; takes four minutes")
@@ -52,9 +54,7 @@ func TestMistakes(t *testing.T) {
 	} {
 		t.Run(m.name, func(t *testing.T) {
 			overlay := overlay(t, append(m.changes, noClock...))
-			if !*mistakes {
-				return
-			}
+			needs.That(t, *mistakes, "-mistakes; the mistake still fits the source")
 			program, err := os.Executable()
 			require.NoError(t, err)
 			run := exec.CommandContext(t.Context(), program, "-test.run", "^TestExperiments$",

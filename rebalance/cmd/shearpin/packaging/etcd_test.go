@@ -18,6 +18,7 @@ var buildEtcd = sync.OnceValues(func() (string, error) { return buildWith("debia
 // etcdPackage returns the path of the package shearpin-etcd. Its files are in scratch.
 func etcdPackage(t *testing.T) string {
 	t.Helper()
+	needs(t, "dpkg-deb")
 	deb, err := buildEtcd()
 	require.NoError(t, err)
 	return deb

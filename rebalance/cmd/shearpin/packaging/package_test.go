@@ -31,9 +31,18 @@ func TestMain(m *testing.M) {
 	os.Exit(status)
 }
 
+// needs skips the test if a program isn't installed. This module doesn't depend on Shearpin's, so it can't use test/needs.
+func needs(t *testing.T, program string) {
+	t.Helper()
+	if _, err := exec.LookPath(program); err != nil {
+		t.Skip("needs the program " + program) //nolint:forbidigo // as in test/needs
+	}
+}
+
 // run returns what a program prints. It must succeed.
 func run(t *testing.T, program string, args ...string) string {
 	t.Helper()
+	needs(t, program)
 	out, err := exec.CommandContext(t.Context(), program, args...).CombinedOutput()
 	t.Logf("$ %s %s\n%.2000s", program, strings.Join(args, " "), out)
 	require.NoError(t, err)
@@ -63,12 +72,14 @@ func buildWith(script string) (deb string, err error) {
 // packaged returns the path of a file of the package.
 func packaged(t *testing.T, file string) string {
 	t.Helper()
+	needs(t, "dpkg-deb")
 	_, err := build()
 	require.NoError(t, err)
 	return filepath.Join(scratch, file)
 }
 
 func TestThePackageLeavesNothingBehind(t *testing.T) {
+	needs(t, "dpkg-deb")
 	deb, err := build()
 	require.NoError(t, err)
 	root, database := t.TempDir(), t.TempDir()
@@ -131,6 +142,8 @@ func TestTheConfigurationOfTheContainersIsValid(t *testing.T) {
 }
 
 func TestLintianFindsNoError(t *testing.T) {
+	needs(t, "lintian") // before both packages are built
+	needs(t, "dpkg-deb")
 	deb, err := build()
 	require.NoError(t, err)
 	run(t, "lintian", "--fail-on", "error", "--suppress-tags", "bogus-mail-host,bogus-mail-host-in-debian-changelog", deb, etcdPackage(t)) // the last committer's

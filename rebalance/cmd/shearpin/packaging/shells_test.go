@@ -22,10 +22,12 @@ func TestBashCompletes(t *testing.T) {
 }
 
 func TestZshCompletes(t *testing.T) {
+	needs(t, "zsh")
 	completes(t, "fpath+="+packaged(t, "usr/share/zsh/vendor-completions")+"; autoload compinit; compinit -u -D", "zsh", "-f", "-i")
 }
 
 func TestFishCompletes(t *testing.T) {
+	needs(t, "fish")
 	completes(t, "source "+packaged(t, "usr/share/fish/vendor_completions.d/shearpin.fish"), "fish", "--no-config", "-i")
 }
 
