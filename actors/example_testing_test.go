@@ -12,7 +12,7 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 )
 
-// How to test processes. docs/actors.md explains the tools.
+// How to test processes. Package actortest explains the tools.
 
 // A probe plays the process at the other end.
 func TestExampleProbe(t *testing.T) {

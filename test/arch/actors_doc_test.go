@@ -1,6 +1,7 @@
 package arch
 
 import (
+	"fmt"
 	"go/ast"
 	"os"
 	"os/exec"
@@ -12,6 +13,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/test/long"
 )
 
 const actorsDoc = "docs/actors.md"
@@ -34,9 +37,12 @@ func TestActorsDocShowsCodeThatRuns(t *testing.T) {
 	blocks := regexp.MustCompile("(?ms)^```go\n(.*?)^```").FindAllStringSubmatch(readDoc(t, actorsDoc), -1)
 	require.NotEmpty(t, blocks)
 	require.Contains(t, blocks[0][1], "package main", "the first example can be pasted")
-	runProgram(t, blocks[0][1])
-	for _, block := range blocks[1:] {
-		assert.Truef(t, containsIndented(sources.String(), block[1]), "no example has this:\n%s", block[1])
+	for i, block := range blocks {
+		if strings.HasPrefix(block[1], "package main") {
+			t.Run(fmt.Sprint("program ", i), func(t *testing.T) { runProgram(t, block[1]) })
+		} else {
+			assert.Truef(t, containsIndented(sources.String(), block[1]), "no example has this:\n%s", block[1])
+		}
 	}
 }
 
@@ -52,6 +58,7 @@ func TestEmbeddingShowsCodeThatRuns(t *testing.T) {
 // runProgram runs a program that says in comments what it prints.
 func runProgram(t *testing.T, program string) {
 	t.Helper()
+	long.Only(t) // it runs the linker
 	file := filepath.Join(t.TempDir(), "main.go")
 	require.NoError(t, os.WriteFile(file, []byte(program), 0o600))
 	cmd := exec.CommandContext(t.Context(), "go", "run", file)
