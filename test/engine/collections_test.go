@@ -142,9 +142,7 @@ func TestADroppedCollectionIsGone(t *testing.T) {
 	want := []mcbp.Status{mcbp.StatusSuccess, mcbp.StatusSuccess, mcbp.StatusUnknownCollection}
 	assert.Equal(t, want, look())
 	assert.Equal(t, mcbp.StatusUnknownCollection, client.put(3, carts, "k"))
-	if b.node.kill == nil {
-		return
-	}
+	b.node.mustBeOurs(t)
 	info, err := b.VBucketSeqno(t.Context(), 3)
 	require.NoError(t, err)
 	require.NoError(t, b.SeqnoPersistence(t.Context(), 3, info.High))
