@@ -217,13 +217,21 @@ type PossibleLoss struct {
 	// InSync means that a remaining copy is in sync, but the other copies are a majority, and can have acknowledged durable writes without it.
 	// [FailoverRequest.RiskDurable] accepts such a loss. InSync is only set while the loss can still be avoided.
 	InSync bool `json:"in_sync,omitempty"`
+	// Reason explains InSync if the map doesn't: the active may count copies that its chain no longer names. It is empty otherwise.
+	Reason string `json:"reason,omitempty"`
 }
 
 // Unwatched stands for an unknown time in a [PossibleLoss].
 var Unwatched = time.Unix(0, 0).UTC()
 
 // String returns a text such as "341 vbuckets (0-340) may lack changes made since 2026-12-21 03:12:05".
-func (l PossibleLoss) String() string { return vbucketList(l.VBuckets) + " may lack " + l.changes() }
+func (l PossibleLoss) String() string {
+	text := vbucketList(l.VBuckets) + " may lack " + l.changes()
+	if l.Reason != "" {
+		text += ", because " + l.Reason
+	}
+	return text
+}
 
 func (l PossibleLoss) changes() string {
 	switch {

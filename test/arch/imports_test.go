@@ -26,7 +26,7 @@ var layers = [][]string{
 	{"~route"},
 	{"rebalance/store", "rebalance/kvclient", "~workercmd"},
 	{"rebalance/cluster", "rebalance/store/etcd", "rebalance/store/storetest", "~mgmt", "~verify", "~remote/wire"},
-	{"rebalance/client", "~backup", "~settings", "~engineconn", "~health", "~move", "~progress/progresstest"},
+	{"rebalance/client", "~backup", "~settings", "~diverged", "~engineconn", "~health", "~insync", "~move", "~progress/progresstest"},
 
 	// Work on one node, or on one bucket.
 	{"~enginecmd", "~capacity", "~progress", "~repair"},

@@ -33,8 +33,9 @@ type mistake struct {
 	changes []change
 }
 
-// inSyncRules is the search of package repair. The others are configurations of this package, or "./PACKAGE TEST".
-const inSyncRules = "in-sync"
+// Package repair has two searches: inSyncRules, and betweenSteps followed by a scene. The others are configurations of this package, or
+// "./PACKAGE TEST".
+const inSyncRules, betweenSteps = "in-sync", "steps: "
 
 // change replaces a piece of a file.
 type change struct{ file, old, new string }
@@ -107,7 +108,7 @@ func TestMistakes(t *testing.T) {
 	seeds.Rand().Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	for i, m := range all {
 		t.Run(m.name, func(t *testing.T) {
-			if m.search != inSyncRules && !strings.HasPrefix(m.search, "./") {
+			if m.search != inSyncRules && !strings.HasPrefix(m.search, betweenSteps) && !strings.HasPrefix(m.search, "./") {
 				require.Contains(t, invariantNames, m.finds)
 			}
 			require.NotEmpty(t, m.about)
@@ -143,7 +144,10 @@ func (m mistake) make(t *testing.T, changed map[string][]byte) (string, error) {
 	if m.search == inSyncRules {
 		search = []string{"../../rebalance/internal/repair", "-run=^TestInSyncRules$", "-sync.depth=5", "-sync.walks=10000", "-failfast"}
 	}
-	if pkg, test, is := strings.Cut(m.search, " "); is {
+	if scene, is := strings.CutPrefix(m.search, betweenSteps); is {
+		run := "-run=^TestBetweenAnyTwoSteps$/^" + strings.ReplaceAll(strings.ReplaceAll(scene, " ", "_"), "/", "$/^") + "$"
+		search = []string{"../../rebalance/internal/repair", run, "-steps.faults=2", "-steps.ask=" + m.finds}
+	} else if pkg, test, is := strings.Cut(m.search, " "); is {
 		search = []string{"../../" + pkg, "-run=^" + test + "$"}
 	}
 	cmd := exec.CommandContext(t.Context(), "go", append([]string{"test", "-overlay", file, "-count=1"}, search...)...)
@@ -162,7 +166,7 @@ func storyOf(out string) string {
 			in = true
 			lines = append(lines, strings.TrimSpace(message))
 		case strings.Contains(line, "_test.go:"):
-			in = strings.Contains(line, "explore_test.go:") && strings.HasSuffix(line, ": \n") // a story of the in-sync rules follows
+			in = strings.HasSuffix(line, ": \n") // a story of package repair follows
 		case strings.HasPrefix(line, "FAIL"), strings.Contains(line, "--- FAIL"):
 			in = false
 		case in:

@@ -6,8 +6,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
-	"github.com/shearpin/shearpin/rebalance/internal/repair"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -94,7 +94,7 @@ func neededFor(e *cluster.UnsafeFailover, docs []store.BucketDoc) (nodes []strin
 			vbs = append(vbs, loss.VBuckets...)
 		}
 		for _, vb := range vbs {
-			nodes = lists.Union(nodes, doc.Map[vb].Members(), []string{repair.SoleSuccessor(doc, vb)})
+			nodes = lists.Union(nodes, doc.Map[vb].Members(), []string{insync.SoleSuccessor(doc, vb)})
 		}
 	}
 	return lists.Intersect(e.Nodes, nodes)

@@ -7,13 +7,13 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/repair"
+	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // condition is what clients can do with a bucket, and how safe their data is.
 type condition struct {
-	repair.Safety
+	insync.Safety
 	// noActive counts the vbuckets without an active that works.
 	noActive int
 }

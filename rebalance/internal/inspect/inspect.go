@@ -11,11 +11,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
-	"github.com/shearpin/shearpin/rebalance/internal/repair"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -74,7 +74,7 @@ type Parts struct {
 	Snapshot func() orchestrator.View
 	// Contested are the members whose standalone buckets can't be taken over.
 	Contested func() []cluster.ContestedMember
-	Safety    func(ctx context.Context, doc store.BucketDoc, up func(node string) bool) (repair.Safety, error)
+	Safety    func(ctx context.Context, doc store.BucketDoc, up func(node string) bool) (insync.Safety, error)
 	// FailoverLosses are the changes that a failover would give up.
 	FailoverLosses func(ctx context.Context, docs []store.BucketDoc, nodes []string) (*cluster.UnsafeFailover, error)
 }

@@ -28,7 +28,4 @@
 // A restarted engine has no bucket until the manager creates it. Its vbuckets then come back in their saved states, and some may be active
 // although another node has taken over. So clients are only admitted once the data is loaded and the states match the map. A copy about which
 // the janitor can't decide is set to dead, and keeps its data. A failed-over node gets no bucket until it is about to be added back.
-//
-// A dead copy serves no stream, so a diverged copy is a replica while its changes are saved. It is first marked in the store, and a marked copy
-// counts as dead. So after an interruption, it is neither promoted nor deleted unsaved.
 package janitor

@@ -79,6 +79,11 @@ func (j *Janitor) Run(ctx context.Context, request Request) (cluster.JanitorRepo
 	return actors.Call[cluster.JanitorReport](ctx, j.System.Whereis(Name), request)
 }
 
+// Claim claims a bucket for the epoch of a rebalance.
+func (j *Janitor) Claim(ctx context.Context, bucket string, epoch uint64) error {
+	return j.Repairer.Claim(ctx, bucket, epoch)
+}
+
 // Moved records that a move has brought the copies in a vbucket's new chain up to date.
 func (j *Janitor) Moved(ctx context.Context, bucket string, vb uint16, chain vbmap.Chain) error {
 	return j.Repairer.Moved(ctx, bucket, vb, chain)

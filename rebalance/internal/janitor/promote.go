@@ -75,7 +75,7 @@ func (j *Janitor) promote(ctx context.Context, bucket, node string, vbs ...uint1
 	if err != nil {
 		return err
 	}
-	if err := j.Buckets.Claim(ctx, bucket, epoch); err != nil {
+	if err := j.Repairer.Claim(ctx, bucket, epoch); err != nil {
 		return err
 	}
 	doc, err := j.Buckets.Get(ctx, bucket)

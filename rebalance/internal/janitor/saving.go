@@ -9,21 +9,21 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/diverged"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
-	"github.com/shearpin/shearpin/rebalance/internal/repair"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// saver implements [repair.Saver]. A node's agent saves its changes on its own machine; without an agent, the manager does.
+// saver implements [diverged.Saver]. A node's agent saves its changes on its own machine; without an agent, the manager does.
 type saver struct{ parts *Parts }
 
-func (s saver) marks(bucket string) *catalog.Kept[[]repair.Mark] {
-	return catalog.Keep[[]repair.Mark](s.parts.Store, "diverged/"+bucket)
+func (s saver) marks(bucket string) *catalog.Kept[[]diverged.Mark] {
+	return catalog.Keep[[]diverged.Mark](s.parts.Store, "diverged/"+bucket)
 }
 
-func (s saver) Marks(ctx context.Context, bucket string) ([]repair.Mark, error) {
+func (s saver) Marks(ctx context.Context, bucket string) ([]diverged.Mark, error) {
 	kept := s.marks(bucket)
 	if err := kept.Load(ctx); err != nil || kept.Last() == nil {
 		return nil, err
@@ -31,7 +31,7 @@ func (s saver) Marks(ctx context.Context, bucket string) ([]repair.Mark, error) 
 	return *kept.Last(), nil
 }
 
-func (s saver) KeepMarks(ctx context.Context, bucket string, marks []repair.Mark) error {
+func (s saver) KeepMarks(ctx context.Context, bucket string, marks []diverged.Mark) error {
 	return s.marks(bucket).Save(ctx, marks)
 }
 
@@ -49,11 +49,11 @@ func (s saver) Save(ctx context.Context, node string, what workercmd.Save) error
 	})
 	switch {
 	case errors.Is(err, remote.ErrOldAgent):
-		return fmt.Errorf("%w: %w", repair.ErrCannotSave, err)
+		return fmt.Errorf("%w: %w", diverged.ErrCannotSave, err)
 	case saved.Nowhere && beside:
-		return fmt.Errorf("%w: the agent has no state file to put them next to", repair.ErrCannotSave)
+		return fmt.Errorf("%w: the agent has no state file to put them next to", diverged.ErrCannotSave)
 	case saved.Nowhere:
-		return fmt.Errorf("%w: Config.DivergedFolder is empty", repair.ErrCannotSave)
+		return fmt.Errorf("%w: Config.DivergedFolder is empty", diverged.ErrCannotSave)
 	case err != nil || saved.Folder == "":
 		return err
 	}

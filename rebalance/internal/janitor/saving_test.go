@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
-	"github.com/shearpin/shearpin/rebalance/internal/repair"
+	"github.com/shearpin/shearpin/rebalance/internal/diverged"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -26,7 +26,7 @@ func TestStoredMarksCanBeRead(t *testing.T) {
 	marks, err := saver{&Parts{Store: kept}}.Marks(t.Context(), "orders")
 	require.NoError(t, err)
 	tail := workercmd.Tail{VB: 7, UUID: 18446744073709551557, From: 10, To: 12, Open: true}
-	assert.Equal(t, []repair.Mark{{Node: "n1", Tail: tail, High: 13, Saved: true}}, marks)
+	assert.Equal(t, []diverged.Mark{{Node: "n1", Tail: tail, High: 13, Saved: true}}, marks)
 }
 
 func TestStoredReturnsAndSavedChangesCanBeRead(t *testing.T) {

@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
-	"github.com/shearpin/shearpin/rebalance/internal/repair"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -22,7 +22,7 @@ type (
 
 func (j *process) Init(c *actors.Context) error {
 	if j.Polls {
-		c.SendAfter(repair.WatchInterval, watchDue{})
+		c.SendAfter(insync.WatchInterval, watchDue{})
 	}
 	return nil
 }
@@ -39,7 +39,7 @@ func (j *process) watching(c *actors.Context, msg any) bool {
 			return watched{now}
 		})
 	case watched:
-		c.SendAfter(max(0, repair.WatchInterval-now.Sub(m.began)), watchDue{})
+		c.SendAfter(max(0, insync.WatchInterval-now.Sub(m.began)), watchDue{})
 	default:
 		return false
 	}

@@ -32,3 +32,13 @@ func SortedKeys[K cmp.Ordered, V any](m map[K]V) []K { return slices.Sorted(maps
 func Intersect(names, others []string) []string {
 	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !slices.Contains(others, name) })
 }
+
+// Keep returns the wanted names in a new slice, which is nil if there are none.
+func Keep(names []string, wanted func(name string) bool) (kept []string) {
+	for _, name := range names {
+		if wanted(name) {
+			kept = append(kept, name)
+		}
+	}
+	return kept
+}

@@ -7,8 +7,8 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/capacity"
+	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
-	"github.com/shearpin/shearpin/rebalance/internal/repair"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -58,7 +58,7 @@ func Fill(doc store.BucketDoc, members []cluster.Node, which Rebuild, avoid Avoi
 	filled := doc.Map.Clone()
 	for vb, chain := range filled {
 		has := len(chain.Members())
-		if has == 0 || which == RebuildDurable && repair.Majority(has, len(chain)) {
+		if has == 0 || which == RebuildDurable && insync.Majority(has, len(chain)) {
 			continue
 		}
 		crowd := func(n cluster.Node) int {

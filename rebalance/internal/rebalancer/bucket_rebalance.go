@@ -202,7 +202,7 @@ func (w *bucketWork) refuseDataLoss(report cluster.JanitorReport, leaving []stri
 
 // setTarget claims the bucket, prepares its workers, and stores the map to move to.
 func (w *bucketWork) setTarget(ctx context.Context, kept []cluster.Node) (store.BucketDoc, error) {
-	if err := w.Buckets.Claim(ctx, w.name, w.token.Epoch); err != nil {
+	if err := w.Janitor.Claim(ctx, w.name, w.token.Epoch); err != nil {
 		return store.BucketDoc{}, err
 	}
 	doc, err := w.Buckets.Get(ctx, w.name)

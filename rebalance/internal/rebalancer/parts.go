@@ -50,6 +50,7 @@ type Parts struct {
 type Janitor interface {
 	Run(ctx context.Context, request janitor.Request) (cluster.JanitorReport, error)
 	Join(ctx context.Context, bucket string, names []string, readmit bool) error
+	Claim(ctx context.Context, bucket string, epoch uint64) error
 	Moved(ctx context.Context, bucket string, vb uint16, chain vbmap.Chain) error
 	ReleaseSnapshots(ctx context.Context, doc store.BucketDoc)
 }

@@ -11,6 +11,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/insync"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -18,19 +20,19 @@ import (
 // phases carries out decisions in order: close streams everywhere, set states and delete copies, then open streams. A node that
 // fails in one phase is skipped in the next, and so is every vbucket that depends on it.
 type phases struct {
-	*look
+	*poll
 	decisions []Decision
 	// retained are the streams that the first phase keeps open, by node.
 	retained map[string]map[uint16]string
 	broken   engineconn.Failed
-	// patience is how long to wait for streams to open, as in [workercmd.OpenStreams].
-	patience time.Duration
+	// streamTimeout is how long to wait for streams to open, as in [workercmd.OpenStreams].
+	streamTimeout time.Duration
 	// closeOnlyIfNeeded saves the round trip to nodes that have no stream to close.
 	closeOnlyIfNeeded bool
 }
 
-func (l *look) phases(decisions []Decision) *phases {
-	return &phases{look: l, decisions: decisions, retained: map[string]map[uint16]string{}, broken: engineconn.Failed{}}
+func (l *poll) phases(decisions []Decision) *phases {
+	return &phases{poll: l, decisions: decisions, retained: map[string]map[uint16]string{}, broken: engineconn.Failed{}}
 }
 
 // closeStreams runs first: an engine that has lost its copy is about to get an empty one, and a stream restored from that would
@@ -42,7 +44,7 @@ func (p *phases) closeStreams(ctx context.Context) {
 	for _, d := range p.decisions {
 		p.retain(d)
 	}
-	closing := keep(p.ready, func(node string) bool { return !p.closeOnlyIfNeeded || !p.retainsAll(node) })
+	closing := lists.Keep(p.ready, func(node string) bool { return !p.closeOnlyIfNeeded || !p.retainsAll(node) })
 	_, failed := p.ask(ctx, p.Limits.Apply, closing, "closing streams", func(node string) workercmd.Command {
 		return workercmd.ApplyStates{Token: p.token, Retain: p.retained[node]}
 	})
@@ -104,7 +106,7 @@ func (p *phases) setStates(ctx context.Context) {
 			}
 		}
 	}
-	done, failed := each(p.run, slices.Sorted(maps.Keys(commands)), "applying states", func(node string) (struct{}, error) {
+	done, failed := each(p.run, lists.SortedKeys(commands), "applying states", func(node string) (struct{}, error) {
 		p.newStatesFirst(node, commands[node].States)
 		_, err := p.Workers.Ask(ctx, p.Limits.Apply, p.bucket, node, *commands[node])
 		if err == nil {
@@ -177,18 +179,16 @@ func (p *phases) openStreams(ctx context.Context) (refused bool) {
 			}
 		}
 	}
-	if err := p.withGaps(ctx, p.doc, func(g *Gaps) (changed bool) {
+	if !p.noted(p.track(ctx, p.doc, func(t *insync.Tracker) {
 		for node, into := range wanted {
 			for vb := range into.open {
-				changed = g.forget(vb, node) || changed
+				t.MayRollBack(insync.Key{VB: vb, Node: node})
 			}
 		}
-		return changed
-	}); err != nil {
-		p.failed(err)
+	})) {
 		return false
 	}
-	done, _ := each(p.run, slices.Sorted(maps.Keys(wanted)), "opening streams", func(node string) (struct{}, error) {
+	done, _ := each(p.run, lists.SortedKeys(wanted), "opening streams", func(node string) (struct{}, error) {
 		return struct{}{}, p.openOn(ctx, node, wanted[node])
 	})
 	for node, into := range wanted {
@@ -239,7 +239,7 @@ func (s *streams) producer(vb uint16) string {
 
 func (p *phases) openOn(ctx context.Context, node string, s *streams) error {
 	var errs []error
-	for _, part := range []workercmd.OpenStreams{{Token: p.token, Streams: s.resume, Resume: true, Patience: p.patience, ConnectTimeout: p.connectTimeout}, {Token: p.token, Streams: s.open}} {
+	for _, part := range []workercmd.OpenStreams{{Token: p.token, Streams: s.resume, Resume: true, Patience: p.streamTimeout, ConnectTimeout: p.options.ConnectTimeout}, {Token: p.token, Streams: s.open}} {
 		if len(part.Streams) == 0 {
 			continue
 		}
@@ -311,7 +311,7 @@ func (p *phases) admit(ctx context.Context) {
 		}
 	}
 	p.admitted = p.admitted || len(shut) > 0
-	_, _ = each(p.run, slices.Sorted(maps.Keys(shut)), "letting clients in", func(node string) (any, error) {
+	_, _ = each(p.run, lists.SortedKeys(shut), "letting clients in", func(node string) (any, error) {
 		if vbs := shut[node]; len(vbs) > 0 {
 			p.log("janitor").Warn("undecided_copies_made_dead", "node", node, "vbs", vbs)
 			dead := workercmd.ApplyStates{Token: p.token, Retain: p.retained[node]}
@@ -325,6 +325,6 @@ func (p *phases) admit(ctx context.Context) {
 		if _, err := p.Workers.Ask(ctx, p.Limits.Query, p.bucket, node, workercmd.EnableTraffic{Token: p.token}); err != nil {
 			return nil, err
 		}
-		return nil, p.withGaps(ctx, p.doc, func(g *Gaps) bool { g.Admitted(node, p.now().UTC().Round(0)); return false })
+		return nil, p.track(ctx, p.doc, func(t *insync.Tracker) { t.Admitted(node, p.now()) })
 	})
 }

@@ -11,7 +11,7 @@ import (
 
 func TestPromotionsComeBeforeNewTopologies(t *testing.T) {
 	const active, replica = mcbp.VBucketActive, mcbp.VBucketReplica
-	l := &look{answers: map[string]workercmd.Copies{"n0": {Copies: map[uint16]workercmd.Copy{0: {State: active}, 1: {State: replica}, 2: {State: replica}}}}}
+	l := &poll{answers: map[string]workercmd.Copies{"n0": {Copies: map[uint16]workercmd.Copy{0: {State: active}, 1: {State: replica}, 2: {State: replica}}}}}
 	states := []workercmd.CopyState{{VB: 0, State: active}, {VB: 1, State: active}, {VB: 2, State: active}}
 	want := []workercmd.CopyState{states[1], states[2], states[0]}
 	l.phases(nil).newStatesFirst("n0", states)

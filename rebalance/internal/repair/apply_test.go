@@ -11,13 +11,14 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/diverged"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 func TestAVBucketThatIsHeldKeepsWhatIsWanted(t *testing.T) {
-	l := &look{answers: map[string]workercmd.Copies{"n1": {Wanted: map[uint16]string{5: "n0"}}}}
+	l := &poll{answers: map[string]workercmd.Copies{"n1": {Wanted: map[uint16]string{5: "n0"}}}}
 	p := l.phases(nil)
 	p.retained["n1"] = map[uint16]string{}
 	p.retain(Decision{VB: 5, Hold: &Hold{Why: NoAnswer, Nodes: []string{"n2"}}})
@@ -27,7 +28,7 @@ func TestAVBucketThatIsHeldKeepsWhatIsWanted(t *testing.T) {
 // Its replication would end, and with it the metric that tells that it is down.
 func TestANodeThatDoesNotAnswerKeepsTheStreamsOfTheMap(t *testing.T) {
 	r := begun(nil, vbmap.Chain{"n0", "n1"}, vbmap.Chain{"n1", "n0"}, vbmap.Chain{"n0", "n2"})
-	p := (&look{run: r, answers: map[string]workercmd.Copies{"n0": {}, "n2": {}}}).phases(nil)
+	p := (&poll{run: r, answers: map[string]workercmd.Copies{"n0": {}, "n2": {}}}).phases(nil)
 	p.retained["n1"], p.retained["n2"] = map[uint16]string{}, map[uint16]string{}
 	for vb := range uint16(3) {
 		p.retain(Decision{VB: vb, Hold: &Hold{Why: NoAnswer, Nodes: []string{"n1"}}})
@@ -66,6 +67,11 @@ func (a askWorkers) Ask(_ context.Context, _ time.Duration, _, node string, c wo
 	return a(node, c)
 }
 
+// noMarks has no diverged copies.
+type noMarks struct{ diverged.Saver }
+
+func (noMarks) Marks(context.Context, string) ([]diverged.Mark, error) { return nil, nil }
+
 // currentMaps finds every map as new as the copies.
 type currentMaps struct{ Maps }
 
@@ -78,7 +84,7 @@ func (currentMaps) Gaps(context.Context, string) ([]byte, error) { return nil, n
 func (currentMaps) KeepGaps(context.Context, string, []byte) error { return nil }
 
 func begun(agents askWorkers, chains ...vbmap.Chain) *run {
-	r := New(Env{Workers: agents, Maps: currentMaps{}}).begin("orders")
+	r := New(Env{Workers: agents, Maps: currentMaps{}, Saver: noMarks{}}).begin("orders")
 	r.doc = store.BucketDoc{Name: "orders", Map: chains, Servers: vbmap.Map(chains).Nodes()}
 	r.ready = r.doc.Servers
 	return r
@@ -95,7 +101,7 @@ func TestAPromotionIsRememberedOnlyIfTheMemoryIsStillThere(t *testing.T) {
 		r := begun(func(string, workercmd.Command) (any, error) {
 			return workercmd.History{Entries: engine, High: high}, nil
 		})
-		l := &look{run: r, answers: map[string]workercmd.Copies{"n1": {Copies: map[uint16]workercmd.Copy{
+		l := &poll{run: r, answers: map[string]workercmd.Copies{"n1": {Copies: map[uint16]workercmd.Copy{
 			5: {State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, Persisted: 90, UUID: 1},
 		}}}}
 		l.phases(nil).rememberPromotions(t.Context(), "n1", []workercmd.CopyState{{VB: 5, State: mcbp.VBucketActive}})
@@ -107,7 +113,7 @@ func TestANodeThatFreezesAfterItsPromotionIsAskedOnce(t *testing.T) {
 	asked := 0
 	r := begun(func(string, workercmd.Command) (any, error) { asked++; return nil, context.DeadlineExceeded })
 	was := workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, Persisted: 90}
-	l := &look{run: r, answers: map[string]workercmd.Copies{"n1": {Copies: map[uint16]workercmd.Copy{5: was, 6: was}}}}
+	l := &poll{run: r, answers: map[string]workercmd.Copies{"n1": {Copies: map[uint16]workercmd.Copy{5: was, 6: was}}}}
 	l.phases(nil).rememberPromotions(t.Context(), "n1", []workercmd.CopyState{{VB: 5, State: mcbp.VBucketActive}, {VB: 6, State: mcbp.VBucketActive}})
 	assert.Equal(t, 1, asked)
 }
@@ -135,8 +141,8 @@ func TestOnlyTheReplicaThatWasRefusedMayRollBack(t *testing.T) {
 		}
 		return nil, nil
 	}, chain)
-	assert.True(t, r.round(t.Context(), nil, false))
-	assert.False(t, r.round(t.Context(), nil, false))
+	assert.True(t, r.round(t.Context(), false))
+	assert.False(t, r.round(t.Context(), false))
 	assert.Equal(t, map[string][]bool{"n2": {true, false}, "n3": {true, true}}, resumed)
 }
 
@@ -159,9 +165,9 @@ func TestARollbackThatIsRefusedAgainIsComparedAgain(t *testing.T) {
 		}
 		return nil, nil
 	}, vbmap.Chain{"n1", "n2"})
-	assert.True(t, r.round(t.Context(), nil, false))
-	assert.True(t, r.round(t.Context(), nil, false))
-	assert.False(t, r.round(t.Context(), nil, false))
+	assert.True(t, r.round(t.Context(), false))
+	assert.True(t, r.round(t.Context(), false))
+	assert.False(t, r.round(t.Context(), false))
 	assert.Equal(t, []bool{true, false, false}, asked)
 	assert.Empty(t, r.result.Problems)
 }
@@ -193,9 +199,9 @@ func TestABrokenNodeDoesNotKeepOthersFromRollingBack(t *testing.T) {
 		}
 		return nil, nil
 	}, chains...)
-	assert.True(t, r.round(t.Context(), nil, false), "the copies must be compared again")
+	assert.True(t, r.round(t.Context(), false), "the copies must be compared again")
 	assert.Zero(t, r.result.Streams)
-	assert.False(t, r.round(t.Context(), nil, false))
+	assert.False(t, r.round(t.Context(), false))
 	assert.Equal(t, 1, r.result.Streams)
 }
 
@@ -204,15 +210,13 @@ func TestANodeThatIsKilledAgainSoonAfterItWasLetInMayHaveForgottenChanges(t *tes
 		return map[uint16]workercmd.Copy{0: {State: state, HighSeqno: seqno, Complete: seqno, Persisted: seqno, UUID: 1}}
 	}
 	r := begun(func(string, workercmd.Command) (any, error) { return nil, nil }, vbmap.Chain{"n1", "n2"})
-	l := &look{run: r, answers: map[string]workercmd.Copies{
+	l := &poll{run: r, answers: map[string]workercmd.Copies{
 		"n1": {Copies: is(mcbp.VBucketActive, 100), Admits: true},
 		"n2": {Copies: is(mcbp.VBucketReplica, 100), Streams: map[uint16]string{0: "n1"}},
 	}}
-	gaps, err := r.observe(t.Context(), time.Now(), l.answers)
-	assert.NoError(t, err)
-	assert.Empty(t, gaps, "it has caught up")
+	assert.NoError(t, r.observe(t.Context(), time.Now(), l.answers))
+	assert.Empty(t, r.known.Gaps(0, r.doc.Map[0]), "it has caught up")
 	l.phases(nil).admit(t.Context())
-	gaps, err = r.observe(t.Context(), time.Now(), map[string]workercmd.Copies{"n2": {Copies: is(mcbp.VBucketReplica, 90)}})
-	assert.NoError(t, err)
-	assert.True(t, gaps[copyKey{0, "n2"}].Forgot)
+	assert.NoError(t, r.observe(t.Context(), time.Now(), map[string]workercmd.Copies{"n2": {Copies: is(mcbp.VBucketReplica, 90)}}))
+	assert.True(t, r.known.Gaps(0, r.doc.Map[0])["n2"].Forgot)
 }

@@ -3,14 +3,15 @@ package repair
 import (
 	"context"
 	"errors"
-	"maps"
 	"slices"
 	"time"
 
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/diverged"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
-	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // Options are for one run.
@@ -34,33 +35,28 @@ var errNotSettled = errors.New("the vbuckets are still changing after several ro
 // Bucket repairs a bucket. It does nothing if the bucket is gone or still being created.
 func (r *Repairer) Bucket(ctx context.Context, bucket string, o Options) Result {
 	run := r.begin(bucket)
-	run.mustSave, run.connectTimeout = o.MustSave, o.ConnectTimeout
-	if err := run.repair(ctx, o); err != nil {
-		run.failed(err)
+	if run.options = o; run.open(ctx) && (!o.OnlyIfNeeded || !run.allWell(ctx)) && run.noted(run.claim(ctx, "janitor")) {
+		run.repair(ctx)
 	}
 	return run.result
 }
 
-func (r *run) repair(ctx context.Context, o Options) (err error) {
-	r.doc, err = r.Maps.Get(ctx, r.bucket)
-	if errors.Is(err, store.ErrNotFound) || err == nil && r.doc.Map == nil {
-		return nil
+// open reads the bucket's document, and reports whether the bucket can be repaired.
+func (r *run) open(ctx context.Context) bool {
+	var err error
+	if r.doc, err = r.Maps.Get(ctx, r.bucket); errors.Is(err, store.ErrNotFound) || err == nil && r.doc.Map == nil {
+		return false
 	}
-	if err == nil {
-		err = r.Maps.Check(ctx, r.doc, nil)
-	}
-	if err != nil || o.OnlyIfNeeded && r.allWell(ctx) {
-		return err
-	}
-	if err := r.claim(ctx, "janitor"); err != nil {
-		return err
-	}
+	return r.noted(err) && r.noted(r.Maps.Check(ctx, r.doc, nil))
+}
+
+func (r *run) repair(ctx context.Context) {
 	_ = r.start(ctx, r.doc.Servers)
 	r.createAgain(ctx)
 	r.prepare(ctx, r.doc.Servers)
 	again := true
 	for round := 0; again && round < maxRounds; round++ {
-		again = r.round(ctx, o.Discard, round == 0)
+		again = r.round(ctx, round == 0)
 	}
 	if again {
 		r.failed(errNotSettled)
@@ -68,9 +64,7 @@ func (r *run) repair(ctx context.Context, o Options) (err error) {
 	if len(r.result.Discarded) > 0 {
 		r.log("janitor").Warn("copies_discarded", "copies", r.result.Discarded, "changes", r.result.DiscardedChanges.String())
 	}
-	r.dropMarks(ctx, o.Discard)
 	r.end(ctx)
-	return nil
 }
 
 // allWell reports whether there is nothing to do. It records gaps only if all copies match the map: otherwise they may be other
@@ -94,29 +88,27 @@ func (r *run) allWell(ctx context.Context) bool {
 	if len(Differences(r.doc.Map, answers, nil)) > 0 {
 		return false
 	}
-	gaps, err := r.observe(ctx, asked, answers)
-	for vb, chain := range r.doc.Map {
-		if _, incomplete := gaps[copyKey{uint16(vb), chain.Active()}]; incomplete { // a possible loss has to be reported
-			return false
-		}
-		topology := answers[chain.Active()].Copies[uint16(vb)].Topology
-		if len(topology) > 0 && !all(chain.Replicas(), func(node string) bool { return counts(topology, node) }) { // a fence has to be lifted
+	if r.observe(ctx, asked, answers) != nil {
+		return false // the full run reports the error
+	}
+	for i, chain := range r.doc.Map {
+		_, lacks := r.known.Gaps(uint16(i), chain)[chain.Active()] // then a possible loss has to be reported
+		topology := answers[chain.Active()].Copies[uint16(i)].Topology
+		if lacks || len(topology) > 0 && !slices.EqualFunc(topology, [][]string{chain}, slices.Equal) {
 			return false
 		}
 	}
-	return err == nil
+	if r.known.Proving(r.doc.Map, answers) {
+		r.confirm(ctx, r.doc.Servers, r.Limits.Query, false)
+	}
+	return true
 }
 
 // createAgain creates the bucket on servers that answer but don't have it, because they came back with an empty disk. After that,
 // their copies are handled like any other missing copy.
 func (r *run) createAgain(ctx context.Context) {
 	_, failed := r.query(ctx, r.doc.Servers)
-	var bare []string
-	for _, node := range slices.Sorted(maps.Keys(failed)) {
-		if engineconn.WithoutBucket(failed[node]) {
-			bare = append(bare, node)
-		}
-	}
+	bare := lists.Keep(lists.SortedKeys(failed), func(node string) bool { return engineconn.WithoutBucket(failed[node]) })
 	if len(bare) == 0 {
 		return
 	}
@@ -127,29 +119,19 @@ func (r *run) createAgain(ctx context.Context) {
 }
 
 // round queries the nodes, decides and repairs once. It reports whether another round could do more.
-func (r *run) round(ctx context.Context, discard []string, first bool) (again bool) {
-	l := r.look(ctx, r.ready)
-	if err := r.Maps.Check(ctx, r.doc, l.answers); err != nil {
-		r.failed(err)
+func (r *run) round(ctx context.Context, first bool) (again bool) {
+	l := r.poll(ctx, r.ready)
+	if !r.noted(r.Maps.Check(ctx, r.doc, l.answers)) || !r.noted(r.observe(ctx, l.asked, l.answers)) {
 		return false
 	}
-	var err error
-	if l.gaps, err = r.observe(ctx, l.asked, l.answers); err != nil {
-		r.failed(err)
-		return false
-	}
-	if saved, err := l.saveDiscarded(ctx, discard); saved || err != nil {
-		if err != nil {
-			r.failed(err)
-		}
+	decisions := l.decideAll(ctx)
+	if saved, err := l.saveDiscarded(ctx, decisions); !r.noted(err) || saved {
 		return saved
 	}
 	clear(r.result.Held)
 	clear(r.result.Kept)
 	r.result.KeptChanges = nil
-	decisions := make([]Decision, len(r.doc.Map))
-	for i := range decisions {
-		d := l.decide(ctx, uint16(i), discard)
+	for _, d := range decisions {
 		if d.Hold != nil {
 			r.result.Held[d.VB] = d.Hold
 		}
@@ -162,39 +144,40 @@ func (r *run) round(ctx context.Context, discard []string, first bool) (again bo
 			r.result.DiscardedChanges = append(r.result.DiscardedChanges, l.divergence(d, d.Discarded)...)
 		}
 		again = again || d.Again
-		decisions[i] = d
 	}
-	if err := r.commit(ctx, decisions, l.answers); err != nil {
-		r.failed(err)
+	if !r.noted(r.commit(ctx, decisions, l.answers)) {
 		return false
 	}
 	p := l.phases(decisions)
 	p.closeStreams(ctx)
 	p.setStates(ctx)
 	p.admit(ctx) // clients need not wait for the streams
-	p.fence(ctx)
+	p.exclude(ctx)
 	if first && again && len(p.broken) == 0 { // clients wait for the next round, and a link that hangs would delay it
 		return true
 	}
 	problems := len(r.result.Problems)
 	refused := p.openStreams(ctx)
-	again = again || p.liftsFence() && len(r.result.Problems) == problems && !r.lifted
-	r.lifted = r.lifted || p.liftsFence() && !refused
+	again = again || p.streamsToExcluded() && len(r.result.Problems) == problems && !r.recounted
+	r.recounted = r.recounted || p.streamsToExcluded() && !refused
 	return refused || again && len(p.broken) == 0 // refused streams involve no broken node
 }
 
-func (l *look) decide(ctx context.Context, vb uint16, discard []string) Decision {
-	for {
-		c := l.caseOf(vb)
-		c.Discard = discard
-		if d := Decide(c); !l.readMore(ctx, vb, d.Hold) {
-			return d
+// decideAll decides about each vbucket, and reads the failover logs that this takes.
+func (l *poll) decideAll(ctx context.Context) []Decision {
+	decisions := make([]Decision, len(l.doc.Map))
+	for vb := range decisions {
+		for more := true; more; more = l.readMore(ctx, uint16(vb), decisions[vb].Hold) {
+			c := l.caseOf(uint16(vb))
+			c.Discard = l.options.Discard
+			decisions[vb] = Decide(c)
 		}
 	}
+	return decisions
 }
 
 // divergence compares the copies on some nodes with the active.
-func (l *look) divergence(d Decision, nodes []string) (all cluster.Divergence) {
+func (l *poll) divergence(d Decision, nodes []string) (all cluster.Divergence) {
 	copies := l.caseOf(d.VB).Copies
 	active := copies[d.Chain.Active()]
 	for _, node := range nodes {
@@ -204,39 +187,47 @@ func (l *look) divergence(d Decision, nodes []string) (all cluster.Divergence) {
 	return all
 }
 
-// end releases the bucket. If nothing is left to repair, the target of the last rebalance no longer matters and is cleared.
+// end releases the bucket. If nothing is left to repair, the target of the last rebalance and the marks of discarded copies no longer matter.
 func (r *run) end(ctx context.Context) {
-	r.watchCopiesCatchUp(ctx)
+	// Without a poll of new actives, a proper stop of their engine would look like a crash. And once clients are let in, a replica without a
+	// stream falls behind.
+	r.confirm(ctx, r.ready, r.Limits.Query, r.result.States > 0 || r.admitted)
 	r.release(ctx)
-	if r.doc.Target != nil && len(r.result.Problems) == 0 && len(r.result.Held) == 0 {
-		_, err := r.Maps.UpdateClaimed(ctx, r.bucket, r.token.Epoch, func(d *store.BucketDoc) error {
-			d.Target = vbmap.Map(nil)
-			return nil
-		})
-		if err != nil {
-			r.failed(err)
-		}
+	repaired := len(r.result.Problems) == 0 && len(r.result.Held) == 0
+	if repaired && len(r.options.Discard) > 0 {
+		r.noted(diverged.Unmark(ctx, r.Saver, r.bucket, lists.Intersect(r.options.Discard, r.ready)))
+	}
+	if repaired && r.doc.Target != nil {
+		_, err := r.Maps.UpdateClaimed(ctx, r.bucket, r.token.Epoch, func(d *store.BucketDoc) error { d.Target = nil; return nil })
+		r.noted(err)
 	}
 	r.Maps.Changed(r.bucket)
 }
 
-// looksToCatchUp is how many looks it takes to see that a copy has caught up while clients write: one look sets a goal, and the
-// next one checks whether the copy has reached it.
-const looksToCatchUp = 3
-
-// watchCopiesCatchUp looks again at copies that had to catch up. Most do so at once, but a failover would be refused until a look
-// has confirmed it. It also looks if there are new actives: if an engine were stopped before that, it would seem to have been
-// killed. And it looks if clients have been let in, because from then on a replica without a stream falls behind.
-func (r *run) watchCopiesCatchUp(ctx context.Context) {
-	for look := range looksToCatchUp {
-		again := look == 0 && (r.result.States > 0 || r.admitted)
-		if err := r.withGaps(ctx, r.doc, func(g *Gaps) bool { again = again || len(g.of)+len(g.inherited) > 0; return false }); err != nil || !again {
-			return
+// Resume opens missing streams, and repairs nothing else. It is for a manager that starts while repairs are not allowed. It leaves a vbucket
+// alone if it needs more than streams, or has a copy on a node that lets no clients in.
+func (r *Repairer) Resume(ctx context.Context, bucket string) Result {
+	run := r.begin(bucket)
+	if run.open(ctx) && run.noted(run.claim(ctx, "janitor")) {
+		run.prepare(ctx, run.doc.Servers)
+		if l := run.poll(ctx, run.ready); run.noted(r.Maps.Check(ctx, run.doc, l.answers)) {
+			l.phases(slices.DeleteFunc(l.decideAll(ctx), l.needsRepair)).openStreams(ctx)
 		}
-		asked := r.now()
-		answers, _ := r.query(ctx, r.ready)
-		if _, err := r.observe(ctx, asked, answers); err != nil {
-			return
-		}
+		run.release(ctx)
 	}
+	return run.result
+}
+
+// needsRepair reports whether a vbucket needs more than streams. Leftover copies don't matter, and neither does an excluded replica.
+func (l *poll) needsRepair(d Decision) bool {
+	chain := l.doc.Map[d.VB]
+	matters := func(a Action) bool {
+		if a.Node == chain.Active() && a.State == mcbp.VBucketActive {
+			is := l.answers[a.Node].Copies[d.VB]
+			return is.State != mcbp.VBucketActive || len(is.Topology) != 1 || len(lists.Exclude(is.Topology[0], chain...)) > 0
+		}
+		return a.State != mcbp.VBucketMissing || chain.Contains(a.Node)
+	}
+	shut := func(node string) bool { return !l.answers[node].Admits }
+	return d.Hold != nil || !d.Chain.Equal(chain) || slices.ContainsFunc(d.Actions, matters) || slices.ContainsFunc(chain.Members(), shut)
 }

@@ -1,5 +1,5 @@
-// Package repair decides which copy of a vbucket may be active and which data must not be lost, and changes the copies
-// accordingly.
+// Package repair carries out janitor runs and failovers on one bucket. It polls the nodes, asks package insync which copies may lack what,
+// lets [Decide] or [DecideFailover] choose each vbucket's chain, and changes the store and the copies accordingly.
 package repair
 
 import (
@@ -135,8 +135,8 @@ func (v *view) pickMember(candidates, holders []string) (string, *Hold) {
 	if hold != nil || best != vbmap.Undefined {
 		return best, hold
 	}
-	synced := keep(candidates, v.inSync)
-	return v.pick(synced, keep(holders, func(node string) bool { return !v.fenced(node) }))
+	synced := lists.Keep(candidates, v.inSync)
+	return v.pick(synced, lists.Keep(holders, func(node string) bool { return !v.excluded(node) }))
 }
 
 // decideOneActive keeps the active and finds the chain that fits it, unless the active has lost data that other copies have.
@@ -205,7 +205,7 @@ func (v *view) betterThan(active string) (string, *Hold) {
 
 // mustBeContained returns the copies that may have acknowledged writes, and that this active and chain would roll back or drop.
 func (v *view) mustBeContained(node string, chain vbmap.Chain) []string {
-	return keep(v.withData(v.members()), func(member string) bool {
+	return lists.Keep(v.withData(v.members()), func(member string) bool {
 		switch {
 		case member == node:
 			return false

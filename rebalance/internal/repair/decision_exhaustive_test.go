@@ -14,6 +14,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/long"
@@ -28,8 +29,8 @@ import (
 type modelCopy struct {
 	Copy
 	writes writes
-	// fenced says that others have all that the copy has confirmed.
-	fenced bool
+	// excluded says that others have all that the copy has confirmed.
+	excluded bool
 }
 
 // writes is a set of (branch, seqno), one bit each.
@@ -113,7 +114,7 @@ func (c modelCopy) counting() writes { return c.writes.upTo(c.content()) }
 
 // durable returns the writes that were acknowledged as durable, as far as the copy can know.
 func (c modelCopy) durable() writes {
-	if c.fenced {
+	if c.excluded {
 		return 0
 	}
 	return c.writes.upTo(c.HighPrepared)
@@ -197,7 +198,7 @@ func checkDecisions(t *testing.T, candidates ...[]modelCopy) {
 					m := janitorModel{chain: chain, fast: fast}
 					for node, copies := range candidates {
 						m.copies[node] = copies[i%len(copies)]
-						m.copies[node].fenced = m.copies[node].fenced && chain.Contains(modelNodes[node])
+						m.copies[node].excluded = m.copies[node].excluded && chain.Contains(modelNodes[node])
 						i /= len(copies)
 					}
 					if err := m.check(); err != nil {
@@ -217,11 +218,11 @@ func TestNoDecisionLosesDurableWrites(t *testing.T) {
 }
 
 // The same if others have all that the second node has confirmed. What else it has holds up nobody.
-func TestNoDecisionLosesDurableWritesForAFencedCopy(t *testing.T) {
+func TestNoDecisionLosesDurableWritesForAnExcludedCopy(t *testing.T) {
 	t.Parallel()
 	second := troubledCopies()
 	for i := range second {
-		second[i].fenced = second[i].fed()
+		second[i].excluded = second[i].fed()
 	}
 	checkDecisions(t, troubledCopies(), second, troubledCopies())
 }
@@ -283,10 +284,10 @@ func (m *janitorModel) on(node string) *modelCopy {
 
 // decide lets all nodes answer but the silent ones.
 func (m *janitorModel) decide(silent ...string) Decision {
-	c := Case{Chain: m.chain, FastForward: m.fast, Servers: modelNodes[:], Copies: make(map[string]Copy, len(modelNodes)), Gaps: map[string]Gap{}}
+	c := Case{Chain: m.chain, FastForward: m.fast, Servers: modelNodes[:], Copies: make(map[string]Copy, len(modelNodes)), Gaps: map[string]insync.Gap{}}
 	for i, node := range modelNodes {
-		if m.copies[i].fenced && m.chain.Contains(node) {
-			c.Gaps[node] = Gap{Fenced: true}
+		if m.copies[i].excluded && m.chain.Contains(node) {
+			c.Gaps[node] = insync.Gap{Excluded: true}
 		}
 		if !slices.Contains(silent, node) {
 			c.Copies[node] = m.copies[i].Copy
@@ -429,8 +430,8 @@ func (m *janitorModel) checkOutcome(after *janitorModel) error {
 	if after.actives() != 1 || active.State != mcbp.VBucketActive {
 		return fmt.Errorf("%d actives at the end, %q is %v", after.actives(), node, active.State)
 	}
-	fenced := topologyOf(after.chain, func(node string) bool { return m.on(node).fenced })
-	if len(active.Topology) != 1 || !slices.Equal(active.Topology[0], after.chain) && !slices.Equal(active.Topology[0], fenced) {
+	excluded := insync.Topology(after.chain, func(node string) bool { return m.on(node).excluded })
+	if len(active.Topology) != 1 || !slices.Equal(active.Topology[0], after.chain) && !slices.Equal(active.Topology[0], excluded) {
 		return fmt.Errorf("topology %v of chain %v", active.Topology, after.chain)
 	}
 	members := lists.Union(m.chain.Members(), m.fast.Members())

@@ -20,8 +20,8 @@ type FailoverCase struct {
 	RiskDurable bool
 	// Fed has the survivors that still replicate the vbucket from a failed-over node, and which node that is.
 	Fed map[string]string
-	// progress is as in [Gaps]. It only dates a loss.
-	progress map[string]progress
+	// Lacks is what the survivors in the chain may lack, and Endangered what their active may lose with its majority. Both may be nil.
+	Lacks, Endangered *cluster.PossibleLoss
 }
 
 // FailoverDecision is what to do with one vbucket.
@@ -55,9 +55,12 @@ func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
 	if !slices.ContainsFunc(c.FailedOver, c.Chain.Contains) {
 		return FailoverDecision{}, &Hold{Why: NotConcerned}
 	}
+	if c.Endangered != nil && !c.AllowUnsafe {
+		return FailoverDecision{}, &Hold{Why: Incomplete, Nodes: c.Chain[:1], Since: c.Endangered.Since}
+	}
 	if c.FastForward == nil {
 		serving := c.serving()
-		c.Unneeded = keep(c.Chain.Members(), func(node string) bool { return c.Gaps[node].Fenced || serving && node != c.Chain.Active() })
+		c.Unneeded = lists.Keep(c.Chain.Members(), func(node string) bool { return c.Gaps[node].Excluded || serving && node != c.Chain.Active() })
 	}
 	v := newView(c.Case)
 	for _, node := range v.members() {
@@ -65,8 +68,10 @@ func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
 			return FailoverDecision{}, &Hold{Why: StillFed, Nodes: []string{node, producer}}
 		}
 	}
-	if loss := c.lacks(v); loss != nil && !c.AllowUnsafe && (!c.RiskDurable || !loss.InSync) {
-		return FailoverDecision{}, &Hold{Why: Incomplete, Nodes: sorted(v.chain.Members()), Since: loss.Since}
+	survivors := v.chain.Members()
+	accepted := c.Lacks == nil || c.AllowUnsafe || c.RiskDurable && c.Lacks.InSync
+	if !accepted && len(survivors) > 0 && len(v.silent(survivors)) == 0 && !c.serving() { // a silent survivor may have everything
+		return FailoverDecision{}, &Hold{Why: Incomplete, Nodes: sorted(survivors), Since: c.Lacks.Since}
 	}
 	if len(c.Unfenced) > 0 || len(v.silent(v.members())) > 0 || len(v.inState(mcbp.VBucketActive)) > 0 {
 		// Nothing may be changed, or a survivor is active.
@@ -81,15 +86,6 @@ func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
 	return v.replaceActive(c.AllowUnsafe)
 }
 
-// lacks returns what every survivor in the chain may lack. It returns nil while one of them does not answer, because the answer is needed to tell.
-func (c FailoverCase) lacks(v *view) *cluster.PossibleLoss {
-	left := v.chain.Members()
-	if len(left) == 0 || len(v.silent(left)) > 0 || c.serving() {
-		return nil
-	}
-	return lacks(c.Chain, left, c.Gaps, c.progress)
-}
-
 // serving reports whether the active has everything and is not failed over.
 func (c FailoverCase) serving() bool {
 	active := c.Chain.Active()
@@ -99,7 +95,7 @@ func (c FailoverCase) serving() bool {
 
 // replaceActive chooses the new active. All survivors that matter have answered, and none of them is active.
 func (v *view) replaceActive(unsafe bool) (FailoverDecision, *Hold) {
-	members := keep(v.members(), func(node string) bool { return v.copies[node].exists() })
+	members := lists.Keep(v.members(), func(node string) bool { return v.copies[node].exists() })
 	holders := v.withData(v.servers)
 	candidates := v.withData(members)
 	switch {

@@ -13,14 +13,17 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // TestDecisions runs the cases in testdata: what is found of a vbucket, and what is decided. The commands:
 //
 //	janitor map=(A, B) [fast-forward=(C, B)] [failed-over=(C)] [unfenced=(C)] [silent=(B)] [NODE=(COPY)]...
-//		[behind=(B)] [forgot=(C)] [fenced=(C)]    copies with a gap
+//		[behind=(B)] [forgot=(C)] [excluded=(C)]    copies with a gap
 //	failover A map=(A, B) ... [still-fed=(B)]        A is failed over
 //
 // The servers are A, B and C, and "-" is an undefined member. Who is neither silent nor failed over has answered, and has no copy
@@ -52,7 +55,7 @@ func TestDecisions(t *testing.T) {
 }
 
 func newCase(t *testing.T, d *datadriven.TestData) FailoverCase {
-	c := FailoverCase{Case: Case{VB: 7, Servers: []string{"A", "B", "C"}, Copies: map[string]Copy{}, Gaps: map[string]Gap{}}}
+	c := FailoverCase{Case: Case{VB: 7, Servers: []string{"A", "B", "C"}, Copies: map[string]Copy{}, Gaps: map[string]insync.Gap{}}}
 	var silent []string
 	for _, arg := range d.CmdArgs {
 		switch arg.Key {
@@ -66,9 +69,9 @@ func newCase(t *testing.T, d *datadriven.TestData) FailoverCase {
 			c.Unfenced = arg.Vals
 		case "silent":
 			silent = arg.Vals
-		case "behind", "forgot", "fenced":
+		case "behind", "forgot", "excluded":
 			for _, node := range arg.Vals {
-				c.Gaps[node] = Gap{Forgot: arg.Key == "forgot", Fenced: arg.Key == "fenced"}
+				c.Gaps[node] = insync.Gap{Forgot: arg.Key == "forgot", Excluded: arg.Key == "excluded"}
 			}
 		case "still-fed":
 			c.Fed = map[string]string{arg.Vals[0]: c.FailedOver[0]}
@@ -85,7 +88,19 @@ func newCase(t *testing.T, d *datadriven.TestData) FailoverCase {
 			c.Copies[node] = Copy{}
 		}
 	}
+	c.Lacks = lacks(t, c)
 	return c
+}
+
+// lacks asks a tracker that has the gaps of a case.
+func lacks(t *testing.T, c FailoverCase) *cluster.PossibleLoss {
+	var gaps []string
+	for node, gap := range c.Gaps {
+		gaps = append(gaps, fmt.Sprintf(`{"node":%q,"forgot":%v,"fenced":%v,"vbuckets":[[%d,%[4]d]]}`, node, gap.Forgot, gap.Excluded, c.VB))
+	}
+	tracker, err := insync.Load(store.BucketDoc{UUID: "u"}, []byte(`{"uuid":"u","gaps":[`+strings.Join(gaps, ",")+`]}`))
+	require.NoError(t, err)
+	return tracker.Lacks(c.VB, c.Chain, lists.Exclude(c.Chain, c.FailedOver...))
 }
 
 func newChain(nodes []string) vbmap.Chain {
@@ -145,7 +160,7 @@ func (c FailoverCase) tell(t *testing.T, d Decision) string {
 	for _, a := range d.Actions {
 		var topology [][]string
 		if a.State == mcbp.VBucketActive {
-			topology = [][]string{topologyOf(d.Chain, func(node string) bool { return c.Gaps[node].Fenced })}
+			topology = [][]string{insync.Topology(d.Chain, func(node string) bool { return c.Gaps[node].Excluded })}
 		}
 		require.Equal(t, topology, a.Topology)
 		if a.State == mcbp.VBucketMissing {

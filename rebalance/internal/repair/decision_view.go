@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -28,7 +29,7 @@ type Case struct {
 	// Unneeded are nodes whose answer does not matter, because other copies are known to have everything that theirs can have.
 	Unneeded []string
 	// Gaps are the gaps of the copies in the chain, by node.
-	Gaps map[string]Gap
+	Gaps map[string]insync.Gap
 	// Copies has an entry for every server that answered, even if it has no copy.
 	Copies map[string]Copy
 }
@@ -42,7 +43,7 @@ type view struct {
 	servers     []string
 	discard     []string
 	unneeded    []string
-	gaps        map[string]Gap
+	gaps        map[string]insync.Gap
 	copies      map[string]Copy
 }
 
@@ -71,7 +72,7 @@ func (v *view) members() []string { return lists.Union(v.chain.Members(), v.fast
 
 // silent returns the nodes that are needed and did not answer, sorted by name.
 func (v *view) silent(nodes []string) []string {
-	return sorted(keep(nodes, func(node string) bool {
+	return sorted(lists.Keep(nodes, func(node string) bool {
 		_, answered := v.copies[node]
 		return !answered && !slices.Contains(v.unneeded, node)
 	}))
@@ -79,25 +80,25 @@ func (v *view) silent(nodes []string) []string {
 
 // inState returns the servers whose copy is in a state, in order of preference.
 func (v *view) inState(state mcbp.VBucketState) []string {
-	return keep(v.servers, func(node string) bool { c, answered := v.copies[node]; return answered && c.State == state })
+	return lists.Keep(v.servers, func(node string) bool { c, answered := v.copies[node]; return answered && c.State == state })
 }
 
 func (v *view) withData(nodes []string) []string {
-	return keep(nodes, func(node string) bool { return v.copies[node].hasData() })
+	return lists.Keep(nodes, func(node string) bool { return v.copies[node].hasData() })
 }
 
 func (v *view) fed(nodes []string) []string {
-	return keep(nodes, func(node string) bool { return v.copies[node].fed() })
+	return lists.Keep(nodes, func(node string) bool { return v.copies[node].fed() })
 }
 
 // halfBuilt returns the servers that were still receiving their first snapshot, in order of preference.
 func (v *view) halfBuilt() []string {
-	return keep(v.servers, func(node string) bool { return v.copies[node].halfBuilt() })
+	return lists.Keep(v.servers, func(node string) bool { return v.copies[node].halfBuilt() })
 }
 
 // durableBeyond returns the nodes that have confirmed durable writes that node does not have.
 func (v *view) durableBeyond(node string, nodes []string) []string {
-	return keep(nodes, func(other string) bool { return other != node && lacksDurable(v.copies[node], v.copies[other]) })
+	return lists.Keep(nodes, func(other string) bool { return other != node && lacksDurable(v.copies[node], v.copies[other]) })
 }
 
 // inSync reports whether a copy in the chain has every acknowledged change. It is false if there is a fast-forward chain, which
@@ -107,15 +108,15 @@ func (v *view) inSync(node string) bool {
 	return !incomplete && v.chain.Contains(node) && len(v.fastForward) == 0
 }
 
-// fenced reports whether the in-sync copies have every durable write that this copy has helped to acknowledge. Anything else it has can only
+// excluded reports whether the in-sync copies have every durable write that this copy has helped to acknowledge. Anything else it has can only
 // be plain writes of an active that is lost.
-func (v *view) fenced(node string) bool { return v.gaps[node].Fenced && v.copies[node].fed() }
+func (v *view) excluded(node string) bool { return v.gaps[node].Excluded && v.copies[node].fed() }
 
-// topology returns the topology for the active of a chain. Fences stay, unless they would take the majority from an active that has one: engine
+// topology returns the topology for the active of a chain. Excluded replicas stay out, unless an active would lose its majority: engine
 // 8.0.1 may then abort acknowledged writes.
 func (v *view) topology(chain vbmap.Chain) [][]string {
-	topology, active := topologyOf(chain, func(node string) bool { return v.gaps[node].Fenced }), v.copies[chain.Active()]
-	if active.State == mcbp.VBucketActive && durable(active.Topology...) && !durable(topology) {
+	topology, active := insync.Topology(chain, func(node string) bool { return v.gaps[node].Excluded }), v.copies[chain.Active()]
+	if active.State == mcbp.VBucketActive && insync.Durable(active.Topology...) && !insync.Durable(topology) {
 		topology = chain.Clone()
 	}
 	return [][]string{topology}
@@ -123,7 +124,7 @@ func (v *view) topology(chain vbmap.Chain) [][]string {
 
 // covers reports whether node is in sync and has everything that the others have ever confirmed.
 func (v *view) covers(node string, others []string) bool {
-	return v.inSync(node) && all(others, v.fenced)
+	return v.inSync(node) && len(lists.Keep(others, v.excluded)) == len(others)
 }
 
 // pick returns the first of candidates that has the data of every node in others, or "" if there is none. It tries copies in the
@@ -131,7 +132,7 @@ func (v *view) covers(node string, others []string) bool {
 func (v *view) pick(candidates, others []string) (string, *Hold) {
 	inside := func(node string) bool { return v.copies[node].Unfinished }
 	outside := func(node string) bool { return !inside(node) }
-	for _, node := range slices.Concat(keep(candidates, outside), keep(candidates, inside)) {
+	for _, node := range slices.Concat(lists.Keep(candidates, outside), lists.Keep(candidates, inside)) {
 		switch v.containsAll(node, others) {
 		case yes:
 			return node, nil
@@ -178,7 +179,7 @@ func (v *view) mustContain(node string, others ...string) *Hold {
 
 // needHistory asks for the failover logs of the nodes that have data, or may have some by now.
 func (v *view) needHistory(nodes []string) *Hold {
-	return &Hold{Why: HistoryNeeded, Nodes: keep(lists.Union(nodes), func(node string) bool {
+	return &Hold{Why: HistoryNeeded, Nodes: lists.Keep(lists.Union(nodes), func(node string) bool {
 		c := v.copies[node]
 		return c.FailoverLog == nil && (c.hasData() || c.mayHaveGoneOn())
 	})}
@@ -193,13 +194,3 @@ func (v *view) conflict(nodes ...string) *Hold {
 }
 
 func sorted(nodes []string) []string { return slices.Sorted(slices.Values(nodes)) }
-
-// keep returns the wanted nodes in a new slice.
-func keep(nodes []string, wanted func(node string) bool) (kept []string) {
-	for _, node := range nodes {
-		if wanted(node) {
-			kept = append(kept, node)
-		}
-	}
-	return kept
-}

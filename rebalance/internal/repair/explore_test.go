@@ -16,6 +16,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -61,7 +62,7 @@ type model struct {
 	// managed means that a manager runs. gaps are in its memory, nil until it has read them.
 	managed      bool
 	managerSince time.Time
-	gaps         *Gaps
+	gaps         *insync.Tracker
 	// looked is when a janitor last saw the active serve clients.
 	looked time.Time
 
@@ -113,14 +114,9 @@ func newModel(replicas int) model {
 // manage calls f with the manager's repairer.
 func (m *model) manage(f func(ctx context.Context, r *Repairer)) {
 	shared := &locked{model: m}
-	r := New(Env{Workers: modelWorkers{shared}, Maps: modelMaps{shared}, Log: slog.New(slog.DiscardHandler)})
-	r.now = func() time.Time { return m.now }
-	record := r.gaps.record("b")
-	if m.gaps != nil {
-		record.uuid, record.gaps = "u", m.gaps.clone()
-	}
+	r := Remembering(Env{Workers: modelWorkers{shared}, Maps: modelMaps{shared}, Saver: noMarks{}, Log: slog.New(slog.DiscardHandler)}, m.gaps, m.now)
 	f(context.Background(), r)
-	m.gaps = record.gaps
+	m.gaps = MemoryOf(r)
 }
 
 func (m *model) janitor() {
@@ -191,7 +187,11 @@ func (m *model) majorities(name string) [][]string {
 		return nil
 	}
 	topology := vbmap.Chain(n.topology[0])
-	return subsets(keep(topology.Replicas(), func(replica string) bool { return m.node(replica).receives(name) }), len(topology)/2)
+	return subsets(lists.Keep(topology.Replicas(), func(replica string) bool { return m.node(replica).receives(name) }), len(topology)/2)
+}
+
+func allOf(nodes []string, has func(node string) bool) bool {
+	return len(lists.Keep(nodes, has)) == len(nodes)
 }
 
 func subsets(names []string, size int) (all [][]string) {
@@ -228,8 +228,8 @@ func (m *model) write(durable bool, confirming []string) {
 
 // wait lets replications, disks, polls and the janitor do their work.
 func (m *model) wait() {
-	for range modelWait / WatchInterval {
-		m.now = m.now.Add(WatchInterval)
+	for range modelWait / insync.WatchInterval {
+		m.now = m.now.Add(insync.WatchInterval)
 		for i := range m.nodes {
 			n := &m.nodes[i]
 			if m.connect(n, false) == nil {
@@ -254,7 +254,7 @@ func (m *model) wait() {
 
 // seemsWell reports whether the status would show no problem.
 func (m *model) seemsWell() (well bool) {
-	if !all(m.chain, func(name string) bool {
+	if !allOf(m.chain, func(name string) bool {
 		return name != vbmap.Undefined && m.node(name).admits && !m.node(name).unreachable
 	}) {
 		return false
@@ -287,7 +287,7 @@ func (m *model) mend(n *engineNode) {
 	m.deliver(n)
 }
 
-// intrude is what a rebalance or a manager of an older release does to fences.
+// intrude is what a rebalance or a manager of an older release does to exclusions.
 func (m *model) intrude() {
 	m.epoch++
 	m.serving().topology = [][]string{m.chain.Clone()}
@@ -297,7 +297,7 @@ func (m *model) stop(name string, cleanly bool) {
 	n := m.node(name)
 	if n == m.serving() {
 		// If several links fall silent while no manager runs, and none is left, that is taken for the end of the active.
-		isolated := !m.managed && len(m.chain.Replicas()) > 1 && all(m.chain.Replicas(), func(replica string) bool { return !m.node(replica).receives(name) })
+		isolated := !m.managed && len(m.chain.Replicas()) > 1 && allOf(m.chain.Replicas(), func(replica string) bool { return !m.node(replica).receives(name) })
 		m.release(func(c modelChange) bool { return !c.durable && (isolated || m.now.Sub(c.at) <= graceTime) })
 	}
 	if cleanly {
@@ -383,7 +383,7 @@ func (m *model) steps() (all []step) {
 		add(ofRestarts, true, "start "+name+" without files", func(m *model) { m.start(name, engineCopy{}) })
 		add(ofRestarts, !m.restored, "start "+name+" with older files", func(m *model) { m.restore(name) })
 	}
-	down := keep(m.chain.Members(), func(name string) bool { return m.managed && !m.audible(name) })
+	down := lists.Keep(m.chain.Members(), func(name string) bool { return m.managed && !m.audible(name) })
 	for size := 1; size < len(m.chain.Members()); size++ {
 		for _, nodes := range subsets(down, size) {
 			add(basic, true, fmt.Sprint("fail over ", nodes), func(m *model) { m.failOver(nodes, false) })
@@ -409,7 +409,7 @@ func (m model) after(s step) model { //nolint:gocritic // the copy is the point
 func (m model) key(seed maphash.Seed) uint64 { //nolint:gocritic // it changes its copy
 	gaps := m.gaps
 	m.gaps = nil
-	return maphash.String(seed, fmt.Sprint(m, gaps))
+	return maphash.String(seed, fmt.Sprint(m)) + Fingerprint(seed, gaps)
 }
 
 // story is the steps that have led to a state.
@@ -429,13 +429,12 @@ func (s *story) String() string {
 	line := fmt.Sprintf("%s\n%s %-36s %v", s.before, s.now.Format("04:05"), s.step, s.chain)
 	for _, name := range s.servers {
 		line += fmt.Sprintf(" %s: %v %d", name, s.node(name).state, s.node(name).high())
-		if s.gaps != nil && s.gaps.of.state(copyKey{0, name}) != inSync {
-			gap := s.gaps.of[copyKey{0, name}]
-			line += fmt.Sprintf(" (since %s, forgot %v, fenced %v)", gap.Since.Format("04:05.000"), gap.Forgot, gap.Fenced)
+		if s.gaps == nil {
+			continue
 		}
-	}
-	if s.gaps != nil && len(s.gaps.Losses) > 0 {
-		line += fmt.Sprint(" ", s.gaps.Losses)
+		if gap, behind := s.gaps.Gaps(0, s.chain)[name]; behind {
+			line += fmt.Sprintf(" (since %s, forgot %v, excluded %v)", gap.Since.Format("04:05.000"), gap.Forgot, gap.Excluded)
+		}
 	}
 	return line
 }
@@ -480,12 +479,12 @@ func TestInSyncRules(t *testing.T) {
 		t.Run(fmt.Sprint(replicas, " replicas"), func(t *testing.T) {
 			t.Parallel()
 			healthy := &story{model: newModel(replicas)}
-			require.Empty(t, healthy.gaps.of)
+			require.Empty(t, healthy.gaps.Gaps(0, healthy.chain))
 			starts := []*story{healthy, {model: emptyModel(replicas)}}
-			if replicas > 1 { // a fence takes too many steps to be found in the search
-				fenced := healthy.follow("cut the manager off from c", "wait", "wait", "wait", "wait")
-				require.True(t, fenced.gaps.of[copyKey{0, "c"}].Fenced)
-				starts = append(starts, fenced)
+			if replicas > 1 { // an exclusion takes too many steps to be found in the search
+				excluded := healthy.follow("cut the manager off from c", "wait", "wait", "wait", "wait")
+				require.True(t, excluded.gaps.Gaps(0, excluded.chain)["c"].Excluded)
+				starts = append(starts, excluded)
 			}
 			if replicas < 3 {
 				exploreAll(t, healthy, *depth, ofRestarts)

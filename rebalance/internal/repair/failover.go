@@ -2,13 +2,13 @@ package repair
 
 import (
 	"context"
-	"maps"
 	"slices"
 	"time"
 
-	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -60,6 +60,7 @@ func (r *Repairer) Failover(ctx context.Context, bucket string, nodes []string, 
 		f.replace(ctx)
 		f.admit(ctx)
 		f.end(ctx)
+		f.confirm(ctx, f.responsive, checkLimit, false)
 	}
 	f.result.Result = f.run.result
 	return f.result
@@ -70,10 +71,7 @@ func (r *Repairer) Failover(ctx context.Context, bucket string, nodes []string, 
 func (r *Repairer) DryRun(ctx context.Context, doc store.BucketDoc, nodes []string, risk Risk, up func(node string) bool, forecast bool) FailoverResult {
 	f := r.failover(doc.Name, nodes, risk)
 	f.doc, f.forecast = doc, forecast
-	l, err := f.survey(ctx, keep(lists.Exclude(doc.Servers, nodes...), up))
-	if err != nil {
-		f.failed(err)
-	} else {
+	if l, err := f.survey(ctx, lists.Keep(lists.Exclude(doc.Servers, nodes...), up)); f.noted(err) {
 		for node, answer := range l.answers {
 			answer.Streams = nil // a failover ends them first
 			l.answers[node] = answer
@@ -81,7 +79,6 @@ func (r *Repairer) DryRun(ctx context.Context, doc store.BucketDoc, nodes []stri
 		for vb := range doc.Map {
 			f.account(f.decide(ctx, l, uint16(vb)))
 		}
-		f.run.result.Losses = l.without(nodes)
 	}
 	f.result.Result = f.run.result
 	return f.result
@@ -101,6 +98,8 @@ type failover struct {
 	result FailoverResult
 	// stopped are the nodes on which this failover has blocked writes, and silent those that did not answer that request. The slow ones don't get it.
 	stopped, silent, slow []string
+	// responsive are the survivors that have answered the poll.
+	responsive []string
 	// beyond are the nodes whose agents could not be told to stop. From the time dropped on, these agents start nothing new.
 	beyond  []string
 	dropped time.Time
@@ -108,21 +107,19 @@ type failover struct {
 
 // begin reports whether the bucket can be changed at all.
 func (f *failover) begin(ctx context.Context) bool {
-	err := f.claim(ctx, "failover")
-	if err == nil {
-		err = f.findSlow(ctx)
-	}
-	if err != nil {
-		f.failed(err)
+	if !f.noted(f.claim(ctx, "failover")) {
 		return false
 	}
+	f.findSlow()
 	_, failed := engineconn.Each(f.nodes, func(node string) (struct{}, error) {
 		return struct{}{}, f.Workers.Stop(ctx, f.bucket, node)
 	})
 	for node, err := range failed {
 		if at, ok := f.Workers.Dropped(node, err); ok {
 			f.beyond = append(f.beyond, node)
-			f.dropped = later(f.dropped, at)
+			if at.After(f.dropped) {
+				f.dropped = at
+			}
 			delete(failed, node)
 		}
 	}
@@ -133,13 +130,6 @@ func (f *failover) begin(ctx context.Context) bool {
 	}
 	f.prepare(ctx, survivors)
 	return f.expel(ctx)
-}
-
-func later(a, b time.Time) time.Time {
-	if a.After(b) {
-		return a
-	}
-	return b
 }
 
 // expel ends takeovers by nodes that could not be told to stop: otherwise one of them could become active after the survivors
@@ -160,7 +150,7 @@ func (f *failover) expel(ctx context.Context) bool {
 		answer, _ := value.(workercmd.Expelled)
 		return answer, err
 	})
-	f.ready = slices.Sorted(maps.Keys(answers))
+	f.ready = lists.SortedKeys(answers)
 	for _, node := range f.ready {
 		if dead := answers[node].Dead; len(dead) > 0 {
 			f.log("failover").Warn("vbuckets_taken_over", "from", node, "by", f.beyond, "vbs", dead)
@@ -175,16 +165,9 @@ func (f *failover) replace(ctx context.Context) {
 	f.ready, _ = f.ask(ctx, f.Limits.Query, f.ready, "ending streams", func(string) workercmd.Command {
 		return workercmd.EndStreams{Token: f.token, Producers: f.nodes}
 	})
-	l := f.look(ctx, f.ready)
-	var err error
-	if l.gaps, err = f.observe(ctx, l.asked, l.answers); err == nil {
-		err = f.dismiss(ctx, l)
-	}
-	if err == nil {
-		err = f.recordTakenOver(ctx, l)
-	}
-	if err != nil {
-		f.failed(err)
+	l := f.poll(ctx, f.ready)
+	f.responsive = lists.SortedKeys(l.answers)
+	if !f.noted(f.observe(ctx, l.asked, l.answers)) || !f.noted(f.dismiss(ctx, l)) || !f.noted(f.recordTakenOver(ctx, l)) {
 		return
 	}
 	decisions := make([]FailoverDecision, len(f.doc.Map))
@@ -193,15 +176,14 @@ func (f *failover) replace(ctx context.Context) {
 		decisions[vb] = f.decide(ctx, l, uint16(vb))
 		plain[vb] = decisions[vb].Decision
 	}
-	if err := f.commit(ctx, plain, l.answers); err != nil {
-		f.failed(err)
+	if !f.noted(f.commit(ctx, plain, l.answers)) {
 		return
 	}
 	for _, d := range decisions {
 		f.account(d)
 	}
 	p := l.phases(plain)
-	p.patience = streamPatience
+	p.streamTimeout = streamTimeout
 	p.closeOnlyIfNeeded = true
 	p.closeStreams(ctx)
 	f.demote(ctx, p)
@@ -209,20 +191,20 @@ func (f *failover) replace(ctx context.Context) {
 	p.openStreams(ctx) // the next repair takes care of refused streams
 }
 
-// streamPatience is how long a failover waits for the streams from its new actives. Clients are served by then, and a link that hangs must not
+// streamTimeout is how long a failover waits for the streams from its new actives. Clients are served by then, and a link that hangs must not
 // make the failover slow or incomplete.
-const streamPatience = time.Second
+const streamTimeout = time.Second
 
 // dismiss finds out whether the failover must wait for survivors that do not answer. Only a move could have given them more than
 // they have confirmed, so it does nothing if there may have been one.
-func (f *failover) dismiss(ctx context.Context, l *look) error {
+func (f *failover) dismiss(ctx context.Context, l *poll) error {
 	if f.doc.Target != nil {
 		return nil
 	}
 	var silent []string
 	for _, chain := range f.doc.Map {
 		if slices.Contains(f.nodes, chain.Active()) {
-			silent = lists.Union(silent, keep(lists.Exclude(chain, f.nodes...), func(node string) bool { _, answered := l.answers[node]; return !answered }))
+			silent = lists.Union(silent, lists.Keep(lists.Exclude(chain, f.nodes...), func(node string) bool { return !l.answered(node) }))
 		}
 	}
 	if len(silent) == 0 {
@@ -233,24 +215,37 @@ func (f *failover) dismiss(ctx context.Context, l *look) error {
 	if len(failed) > 0 {
 		f.log("failover").Info("confirmed_writes_unknown", "err", failed)
 	}
-	return f.withGaps(ctx, f.doc, func(g *Gaps) bool {
-		changed := g.Dismiss(f.doc.Map, f.nodes, l.answers, confirmed)
-		l.gaps = maps.Clone(g.of)
-		return changed
+	return f.update(ctx, func(t *insync.Tracker) { t.Dismiss(f.doc.Map, f.nodes, l.answers, confirmed) })
+}
+
+// recordTakenOver records the loss of what the nodes may have taken over. The check before the failover can't have the last word, because a
+// takeover may have finished since.
+func (f *failover) recordTakenOver(ctx context.Context, l *poll) error {
+	return f.track(ctx, f.doc, func(t *insync.Tracker) {
+		for _, loss := range insync.TakenOver(f.doc, f.nodes, l.serves) {
+			loss.Found = f.now()
+			for _, vb := range loss.VBuckets {
+				t.Lose(loss, vb)
+			}
+			f.run.result.Losses = append(f.run.result.Losses, loss)
+		}
 	})
 }
 
-func (f *failover) decide(ctx context.Context, l *look, vb uint16) FailoverDecision {
+// serves reports whether clients can write to a copy. The state alone proves nothing: a restarted engine may not have saved its last change.
+func (l *poll) serves(key insync.Key) bool {
+	return l.answers[key.Node].Admits && l.answers[key.Node].Copies[key.VB].State == mcbp.VBucketActive
+}
+
+func (f *failover) decide(ctx context.Context, l *poll, vb uint16) FailoverDecision {
 	for {
 		c := FailoverCase{Case: l.caseOf(vb), AllowUnsafe: f.risk == RiskAll, RiskDurable: f.risk == RiskDurable, Fed: map[string]string{}}
-		c.FailedOver, c.progress = f.nodes, l.seen.progress
+		survivors := lists.Exclude(c.Chain, f.nodes...)
+		c.FailedOver, c.Lacks, c.Endangered = f.nodes, l.known.Lacks(vb, c.Chain, survivors), l.known.Endangered(vb, c.Chain, survivors)
 		for node, answer := range l.answers {
 			if producer := answer.Streams[vb]; slices.Contains(f.nodes, producer) {
 				c.Fed[node] = producer
 			}
-		}
-		if since, endangered := l.seen.inherited.endangered(vb, c.Chain, lists.Exclude(c.Chain, f.nodes...)); endangered && f.risk != RiskAll {
-			return FailoverDecision{Decision: Decision{VB: vb, Chain: c.Chain.Clone(), Hold: &Hold{Why: Incomplete, Nodes: c.Chain[:1], Since: since}}}
 		}
 		if d := DecideFailover(c); !l.readMore(ctx, vb, d.Hold) {
 			return d
@@ -270,7 +265,7 @@ func (f *failover) account(d FailoverDecision) {
 	default:
 		f.result.Shortened++
 	}
-	if d.Hold == nil && !d.Lost && !Majority(len(d.Chain.Members()), len(d.Chain)) {
+	if d.Hold == nil && !d.Lost && !insync.Majority(len(d.Chain.Members()), len(d.Chain)) {
 		f.result.NotDurable++
 	}
 	if d.Overruled {
@@ -294,7 +289,7 @@ func (f *failover) demote(ctx context.Context, p *phases) {
 		}
 		return struct{}{}, f.Workers.Demote(ctx, f.bucket, node, lost)
 	})
-	f.stopped = keep(f.stopped, func(node string) bool { return failed[node] == nil })
+	f.stopped = lists.Keep(f.stopped, func(node string) bool { return failed[node] == nil })
 }
 
 // end releases the bucket. Nodes that no chain names any more are removed from its servers.
@@ -302,41 +297,38 @@ func (f *failover) end(ctx context.Context) {
 	f.release(ctx)
 	_, err := f.Maps.UpdateClaimed(ctx, f.bucket, f.token.Epoch, func(d *store.BucketDoc) error {
 		named := d.Map.Nodes()
-		gone := keep(f.nodes, func(node string) bool { return !slices.Contains(named, node) })
+		gone := lists.Keep(f.nodes, func(node string) bool { return !slices.Contains(named, node) })
 		d.Servers = lists.Exclude(d.Servers, gone...)
 		if d.Target != nil {
 			d.Target = vbmap.Failover(d.Target, gone...)
 		}
 		return nil
 	})
-	if err != nil {
-		f.failed(err)
-	}
+	f.noted(err)
 	f.Maps.Publish(ctx, f.bucket)
 }
 
 // checkLimit is how long a check waits for nodes that should be up. A failover must not wait for a node that has just frozen.
 const checkLimit = 2 * time.Second
 
-// survey queries the survivors. It does so again if something would be lost, because a copy that has caught up is only recognised at the
-// next query.
-func (f *failover) survey(ctx context.Context, survivors []string) (l *look, err error) {
+// surveys is how often a check may poll. A copy that has caught up is only recognised at the next poll.
+const surveys = 3
+
+// survey polls the survivors, and again as long as something would be lost.
+func (f *failover) survey(ctx context.Context, survivors []string) (l *poll, err error) {
 	f.checking = true
 	for attempt := 1; ; attempt++ {
-		l = &look{run: f.run, asked: f.now(), histories: map[copyKey][]kv.FailoverEntry{}, silent: engineconn.Failed{}}
-		l.answers = f.queryWithin(ctx, checkLimit, survivors)
-		if l.gaps, err = f.observe(ctx, l.asked, l.answers); err != nil || len(l.without(f.nodes)) == 0 || attempt == looksToCatchUp {
-			return l, err
+		l = f.pollOf(f.now(), f.queryWithin(ctx, checkLimit, survivors))
+		if err := f.observe(ctx, l.asked, l.answers); err != nil {
+			return nil, err
+		}
+		f.run.result.Losses = append(f.known.WithoutNodes(f.nodes, f.doc.Map, l.answered), insync.TakenOver(f.doc, f.nodes, l.serves)...)
+		if len(f.run.result.Losses) == 0 || attempt == surveys {
+			return l, nil
 		}
 		// A rebalance may have changed chains meanwhile, and deleted their old copies.
 		if f.doc, err = f.Maps.Get(ctx, f.bucket); err != nil {
 			return nil, err
 		}
 	}
-}
-
-// without returns what may be lost if nodes are failed over and only the copies that have answered remain.
-func (l *look) without(nodes []string) []cluster.PossibleLoss {
-	losses := l.seen.without(nodes, l.doc.Map, func(node string) bool { _, answered := l.answers[node]; return answered })
-	return append(losses, takenOver(l.doc, nodes, l.servedState)...)
 }

@@ -21,19 +21,16 @@ import (
 
 // findSlow finds the nodes that must not be quiesced. A slow node might shut clients out without confirming it, and would then no longer serve the
 // vbuckets that have to wait for a silent survivor. Call it before the workers of the nodes are stopped: from then on they miss every poll.
-func (f *failover) findSlow(ctx context.Context) error {
-	return f.withGaps(ctx, f.doc, func(g *Gaps) bool {
-		if slices.ContainsFunc(lists.Exclude(f.doc.Servers, f.nodes...), g.lags.missedPoll) {
-			f.slow = keep(f.nodes, g.lags.missedPoll)
-		}
-		return false
-	})
+func (f *failover) findSlow() {
+	if slices.ContainsFunc(lists.Exclude(f.doc.Servers, f.nodes...), f.known.MissedPoll) {
+		f.slow = lists.Keep(f.nodes, f.known.MissedPoll)
+	}
 }
 
 // quiesce never holds up the failover of a dead or hung node.
 func (f *failover) quiesce(ctx context.Context) {
-	f.silent = lists.Union(f.beyond, keep(f.nodes, func(node string) bool { return !f.Workers.Heard(node) }))
-	serving := keep(lists.Exclude(f.nodes, lists.Union(f.silent, f.slow)...), func(node string) bool {
+	f.silent = lists.Union(f.beyond, lists.Keep(f.nodes, func(node string) bool { return !f.Workers.Heard(node) }))
+	serving := lists.Keep(lists.Exclude(f.nodes, lists.Union(f.silent, f.slow)...), func(node string) bool {
 		return slices.ContainsFunc(f.doc.Map, func(chain vbmap.Chain) bool { return chain.Active() == node })
 	})
 	stopped, failed := engineconn.Each(serving, func(node string) (bool, error) {
@@ -47,8 +44,8 @@ func (f *failover) quiesce(ctx context.Context) {
 		}
 		return stopped, err
 	})
-	f.stopped = keep(serving, func(node string) bool { return stopped[node] })
-	f.silent = append(f.silent, keep(serving, func(node string) bool { return errors.Is(failed[node], context.DeadlineExceeded) })...)
+	f.stopped = lists.Keep(serving, func(node string) bool { return stopped[node] })
+	f.silent = append(f.silent, lists.Keep(serving, func(node string) bool { return errors.Is(failed[node], context.DeadlineExceeded) })...)
 }
 
 // admit lets clients in again on the nodes that were told to take no writes. Some still have to serve vbuckets for which no other

@@ -4,14 +4,16 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"maps"
-	"slices"
+	"sync"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/diverged"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/insync"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -21,10 +23,9 @@ import (
 type Env struct {
 	Workers Workers
 	Maps    Maps
-	// Saver is nil if diverged copies are discarded without being saved.
-	Saver  Saver
-	Limits Limits
-	Log    *slog.Logger
+	Saver   diverged.Saver
+	Limits  Limits
+	Log     *slog.Logger
 }
 
 // Workers change the copies of buckets on nodes. Calls for different nodes are made concurrently.
@@ -85,13 +86,15 @@ type Limits struct{ Prepare, Query, Apply time.Duration }
 type Repairer struct {
 	Env
 	promotions Promotions
-	gaps       gapRecords
+	records    sync.Map // from a bucket's name to its *record
 	// now is the clock for everything that is recorded about copies.
 	now func() time.Time
 }
 
-// New returns a repairer. All fields of e but Saver must be set.
-func New(e Env) *Repairer { return &Repairer{Env: e, now: time.Now} }
+// New returns a repairer. All fields of e must be set.
+func New(e Env) *Repairer {
+	return &Repairer{Env: e, now: func() time.Time { return stamp(time.Now()) }}
+}
 
 // Result is what was done to one bucket.
 type Result struct {
@@ -140,20 +143,17 @@ type run struct {
 	// since.
 	rollBack map[vbmap.Stream]bool
 	// forecast means that nothing is recorded. Otherwise the copies of nodes that are only asked about would count as outdated, because
-	// those nodes are not queried. foreseen are the gaps so far.
+	// those nodes are not queried.
 	forecast bool
-	foreseen *Gaps
 	// checking means that no failover has ended any streams yet, so that all links should work.
 	checking bool
-	// lifted means that a round has been added to lift fences. Any that are left then wait for the next run.
-	lifted bool
+	// recounted means that a round has been added to put excluded replicas back into topologies. Any that are left then wait for the next run.
+	recounted bool
 	// admitted means that the run has let clients in on a node.
 	admitted bool
-	// mustSave and connectTimeout are as in [Options].
-	mustSave       bool
-	connectTimeout time.Duration
-	// seen is a copy of the gaps, taken at the last look.
-	seen *Gaps
+	options  Options
+	// known is a copy of the tracker, as of the last poll. Decisions are based on it.
+	known *insync.Tracker
 }
 
 func (r *Repairer) begin(bucket string) *run {
@@ -164,6 +164,14 @@ func (r *Repairer) begin(bucket string) *run {
 }
 
 func (r *run) failed(err error) { r.result.Problems = append(r.result.Problems, err) }
+
+// noted records an error as a problem, and reports whether there was none.
+func (r *run) noted(err error) bool {
+	if err != nil {
+		r.failed(err)
+	}
+	return err == nil
+}
 
 func (r *run) log(part string) *slog.Logger {
 	return r.Log.With("part", part, "bucket", r.bucket, "epoch", r.token.Epoch)
@@ -189,7 +197,7 @@ func (r *run) ask(
 	values, failed := each(r, nodes, doing, func(node string) (any, error) {
 		return r.Workers.Ask(ctx, limit, r.bucket, node, command(node))
 	})
-	return slices.Sorted(maps.Keys(values)), failed
+	return lists.SortedKeys(values), failed
 }
 
 // claim takes a new epoch, which fences out earlier runs on the bucket.
@@ -201,7 +209,7 @@ func (r *run) claim(ctx context.Context, owner string) error {
 	if r.doc, err = r.Maps.Get(ctx, r.bucket); err != nil {
 		return err
 	}
-	if err := r.withGaps(ctx, r.doc, func(g *Gaps) bool { return g.keepFences(epoch) }); err != nil {
+	if err := r.update(ctx, func(t *insync.Tracker) { t.Claim(epoch, r.doc.Map) }); err != nil {
 		return err
 	}
 	if err := r.Maps.Claim(ctx, r.bucket, epoch); err != nil {
@@ -226,7 +234,7 @@ func (r *run) prepare(ctx context.Context, servers []string) {
 		return workercmd.Prepare{Epoch: r.token.Epoch}
 	})
 	r.ready, r.unfenced = ready, map[uint16][]string{}
-	for _, node := range slices.Sorted(maps.Keys(failed)) {
+	for _, node := range lists.SortedKeys(failed) {
 		var takeovers *dcp.UnfencedError
 		if errors.As(failed[node], &takeovers) {
 			for _, vb := range takeovers.VBs {
@@ -240,10 +248,25 @@ func (r *run) release(ctx context.Context) {
 	_, _ = r.ask(ctx, r.Limits.Prepare, r.ready, "releasing", func(string) workercmd.Command { return workercmd.Release{Token: r.token} })
 }
 
-// commit writes the chains that the decisions change, and what their new actives may lack. It runs before any action, so that a
-// gap is on record before clients are let in to the copy.
+// commit stores what the decisions mean for the tracker, and then the chains that they change. It runs before any action.
 func (r *run) commit(ctx context.Context, decisions []Decision, answers map[string]workercmd.Copies) error {
-	if err := r.settle(ctx, decisions, answers); err != nil {
+	now := r.now()
+	if err := r.track(ctx, r.doc, func(t *insync.Tracker) {
+		for _, d := range decisions {
+			switch before := r.doc.Map[d.VB]; {
+			case d.Hold != nil:
+			case d.demotes(), d.Chain.Active() == vbmap.Undefined: // the active has yet to be chosen
+				t.Rechained(d.VB, before, d.Chain)
+			default:
+				if loss := t.Decided(now, d.VB, before, d.Chain, answers); loss != nil {
+					r.result.Losses = insync.AddLoss(r.result.Losses, *loss, d.VB)
+				}
+			}
+			for _, action := range d.Actions {
+				t.Count(d.VB, action.Topology)
+			}
+		}
+	}); err != nil {
 		return err
 	}
 	var changes []store.ChainChange

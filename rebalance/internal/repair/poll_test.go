@@ -37,9 +37,9 @@ func TestANodeThatFreezesBetweenTwoQuestionsIsAskedOnce(t *testing.T) {
 		var asked atomic.Int32
 		chain := vbmap.Chain{"n1", "n2"}
 		r := begun(silentOnHistory(silent, &asked), chain, chain, chain)
-		l := r.look(t.Context(), r.ready)
-		for vb := range r.doc.Map {
-			assert.Equal(t, &Hold{Why: NoAnswer, Nodes: []string{silent}}, l.decide(t.Context(), uint16(vb), nil).Hold)
+		l := r.poll(t.Context(), r.ready)
+		for _, d := range l.decideAll(t.Context()) {
+			assert.Equal(t, &Hold{Why: NoAnswer, Nodes: []string{silent}}, d.Hold)
 		}
 		assert.EqualValues(t, 1, asked.Load())
 	}

@@ -10,28 +10,23 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/diverged"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// look is what the nodes reported about a bucket's copies at one time.
-type look struct {
+// poll is what the nodes reported about a bucket's copies at one time.
+type poll struct {
 	*run
 	asked     time.Time
 	answers   map[string]workercmd.Copies
-	histories map[copyKey][]kv.FailoverEntry
+	histories map[insync.Key][]kv.FailoverEntry
 	// silent are nodes that have stopped answering since. They are not queried again, and count as if they had never answered: if
 	// one was active, its answer may be outdated.
 	silent engineconn.Failed
-	// gaps are the gaps of the copies, updated with these answers.
-	gaps copyGaps
-}
-
-type copyKey struct {
-	vb   uint16
-	node string
 }
 
 // query asks nodes for their copies.
@@ -54,18 +49,26 @@ func (r *run) queryWithin(ctx context.Context, timeout time.Duration, nodes []st
 	return answers
 }
 
-// look queries nodes, and reports the ones that did not answer as a problem.
-func (r *run) look(ctx context.Context, nodes []string) *look {
+// poll queries nodes, and reports the ones that did not answer as a problem.
+func (r *run) poll(ctx context.Context, nodes []string) *poll {
 	asked := r.now()
 	answers, failed := r.query(ctx, nodes)
 	r.note("query", failed)
-	l := &look{run: r, asked: asked, answers: answers, histories: map[copyKey][]kv.FailoverEntry{}, silent: engineconn.Failed{}}
-	l.applyMarks(ctx)
-	return l
+	r.noted(diverged.CountAsDead(ctx, r.Saver, r.doc, answers))
+	return r.pollOf(asked, answers)
 }
 
-func (l *look) caseOf(vb uint16) Case {
-	c := Case{VB: vb, Chain: l.doc.Map[vb], Servers: l.doc.Servers, Unfenced: l.unfenced[vb], Copies: map[string]Copy{}, Gaps: l.gaps.at(vb, l.doc.Map[vb])}
+func (r *run) pollOf(asked time.Time, answers map[string]workercmd.Copies) *poll {
+	return &poll{run: r, asked: asked, answers: answers, histories: map[insync.Key][]kv.FailoverEntry{}, silent: engineconn.Failed{}}
+}
+
+func (l *poll) answered(node string) bool { _, ok := l.answers[node]; return ok }
+
+func (l *poll) caseOf(vb uint16) Case {
+	c := Case{VB: vb, Chain: l.doc.Map[vb], Servers: l.doc.Servers, Unfenced: l.unfenced[vb], Copies: map[string]Copy{}}
+	if l.known != nil {
+		c.Gaps = l.known.Gaps(vb, c.Chain)
+	}
 	if l.doc.Target != nil {
 		c.FastForward = l.doc.Target[vb]
 	}
@@ -76,7 +79,7 @@ func (l *look) caseOf(vb uint16) Case {
 		is := answer.Copies[vb]
 		c.Copies[node] = Copy{
 			State: is.State, Topology: is.Topology, HighSeqno: is.HighSeqno, HighPrepared: is.HighPrepared, Visible: is.Visible, UUID: is.UUID,
-			Unfinished: is.Complete < is.HighSeqno, Complete: is.Complete, FailoverLog: l.histories[copyKey{vb, node}],
+			Unfinished: is.Complete < is.HighSeqno, Complete: is.Complete, FailoverLog: l.histories[insync.Key{VB: vb, Node: node}],
 		}
 	}
 	return c
@@ -84,14 +87,14 @@ func (l *look) caseOf(vb uint16) Case {
 
 // readMore reads the failover logs that a hold asks for. It reports whether there are new ones, so that it makes sense to decide
 // again.
-func (l *look) readMore(ctx context.Context, vb uint16, hold *Hold) (more bool) {
+func (l *poll) readMore(ctx context.Context, vb uint16, hold *Hold) (more bool) {
 	if !hold.NeedsHistory() {
 		return false
 	}
 	for _, node := range hold.Nodes {
-		if _, known := l.histories[copyKey{vb, node}]; !known {
+		if _, known := l.histories[insync.Key{VB: vb, Node: node}]; !known {
 			more = true
-			l.histories[copyKey{vb, node}] = l.readHistory(ctx, vb, node)
+			l.histories[insync.Key{VB: vb, Node: node}] = l.readHistory(ctx, vb, node)
 		}
 	}
 	return more
@@ -99,7 +102,7 @@ func (l *look) readMore(ctx context.Context, vb uint16, hold *Hold) (more bool) 
 
 // readHistory returns an empty log if it cannot be read. It also reads the seqnos of an active copy again: clients may have
 // written to it while the nodes were queried, so that other copies seem to be ahead.
-func (l *look) readHistory(ctx context.Context, vb uint16, node string) []kv.FailoverEntry {
+func (l *poll) readHistory(ctx context.Context, vb uint16, node string) []kv.FailoverEntry {
 	value, err := l.Workers.Ask(ctx, l.Limits.Query, l.bucket, node, workercmd.ReadHistory{VB: vb})
 	if unanswered(err) {
 		l.silent[node] = err
@@ -127,7 +130,7 @@ func unanswered(err error) bool {
 func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []string) ([]store.ChainChange, error) {
 	run := r.begin(doc.Name)
 	run.doc = doc
-	l := run.look(ctx, joining)
+	l := run.poll(ctx, joining)
 	if problems := run.result.Problems; len(problems) > 0 {
 		return nil, problems[0]
 	}
@@ -154,11 +157,10 @@ func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []s
 			return nil, &Failed{Doing: "query", Nodes: engineconn.Failed{node: err}}
 		}
 	}
-	return changes, r.withGaps(ctx, doc, func(g *Gaps) (changed bool) {
+	return changes, r.track(ctx, doc, func(t *insync.Tracker) {
 		for _, c := range changes {
-			changed = g.used && g.Joined(uint16(c.VB), c.Old, c.New) || changed
+			t.Rechained(uint16(c.VB), c.Old, c.New)
 		}
-		return changed
 	})
 }
 

@@ -3,10 +3,7 @@ package repair
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"log/slog"
-	"os"
-	"path/filepath"
 	"testing"
 	"time"
 
@@ -15,6 +12,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -63,10 +61,9 @@ func TestUnreadableGapsBlockNothing(t *testing.T) {
 			answers := map[string]workercmd.Copies{"n1": {Admits: true, Copies: map[uint16]workercmd.Copy{0: is}}}
 			is.State = mcbp.VBucketReplica
 			answers["n2"] = workercmd.Copies{Admits: true, Copies: map[uint16]workercmd.Copy{0: is}, Streams: map[uint16]string{0: "n1"}}
-			gaps, err := run.observe(t.Context(), time.Now(), answers)
-			require.NoError(t, err)
-			assert.Empty(t, gaps, "n2 has what n1 has, which serves")
-			_, err = decodeGaps(doc, []byte(maps.of["orders"]))
+			require.NoError(t, run.observe(t.Context(), time.Now(), answers))
+			assert.Empty(t, run.known.Gaps(0, doc.Map[0]), "n2 has what n1 has, which serves")
+			_, err = insync.Load(doc, []byte(maps.of["orders"]))
 			require.NoError(t, err)
 
 			require.NoError(t, r.Forget(t.Context(), "orders"))
@@ -75,27 +72,27 @@ func TestUnreadableGapsBlockNothing(t *testing.T) {
 	}
 }
 
-// Managers wrote these records in epoch 7, half a minute after n0 was killed. Don't adapt them to a change: clusters have such records.
-func TestAFenceIsOnlyBelievedIfNobodyElseHasClaimedTheBucket(t *testing.T) {
-	for name, c := range map[string]struct {
-		record string
-		epoch  uint64
-		safe   bool
-	}{
-		"fenced":                {"fenced.json", 7, true},
-		"claimed since":         {"fenced.json", 8, false},
-		"by an earlier release": {"0738cc3.json", 7, false},
-	} {
-		t.Run(name, func(t *testing.T) {
-			stored, err := os.ReadFile(filepath.Join("testdata", "records", c.record))
-			require.NoError(t, err)
-			var record gapDocument
-			require.NoError(t, json.Unmarshal(stored, &record))
-			doc := store.BucketDoc{Name: "orders", UUID: record.UUID, Epoch: c.epoch, Map: vbmap.Map{{"n2", "n1", "n0"}}}
-			r := New(Env{Maps: keptGaps{of: map[string]string{"orders": string(stored)}}})
-			losses, err := r.KnownLosses(t.Context(), doc, []string{"n2", "n0"}, func(node string) bool { return node == "n1" })
-			require.NoError(t, err)
-			assert.Equal(t, c.safe, len(losses) == 0)
-		})
+func TestALossIsReportedForAWeekOrUntilItIsAcknowledged(t *testing.T) {
+	doc := store.BucketDoc{Name: "orders", UUID: "u", Map: vbmap.Map{{"n1"}}}
+	found := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
+	const week = 7 * 24 * time.Hour
+	maps := keptGaps{of: map[string]string{}}
+	managerAfter := func(age time.Duration) *Repairer {
+		r := New(Env{Maps: maps})
+		r.now = func() time.Time { return found.Add(age) }
+		return r
 	}
+	reportedAfter := func(age time.Duration) []cluster.PossibleLoss {
+		is, err := managerAfter(age).Safety(t.Context(), doc, func(string) bool { return true })
+		require.NoError(t, err)
+		return is.Losses
+	}
+	require.NoError(t, managerAfter(0).track(t.Context(), doc, func(t *insync.Tracker) { t.Lose(cluster.PossibleLoss{Found: found}, 0) }))
+	assert.Len(t, reportedAfter(week), 1)
+	assert.Empty(t, reportedAfter(week+time.Second))
+
+	acknowledged, err := managerAfter(time.Hour).AcknowledgeLosses(t.Context(), doc)
+	require.NoError(t, err)
+	assert.Len(t, acknowledged, 1)
+	assert.Empty(t, reportedAfter(time.Hour), "the next manager knows")
 }

@@ -1,7 +1,8 @@
-package repair
+package insync
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -29,8 +30,9 @@ import (
 //	gone A                           A sends its last byte
 //	serving A                        a failover is checked, and A is not known to be gone
 //	admit A                         A lets clients in
-//	fence C                         the active has confirmed a topology without C
-//	claim                           a rebalance or an older manager claims the bucket
+//	exclude C                       the active has confirmed a topology without C
+//	claim                           a rebalance claims the bucket
+//	older-release                   a manager of an older release has claimed it
 //	lose A                          what a failover of A would say
 //	dismiss A C=100                 A is failed over; C does not answer, and has confirmed 100 at most
 //	restart [after=60]              the next manager reads what this one has stored, some minutes later
@@ -44,7 +46,7 @@ import (
 // "newest now", its node says that its newest change was made just now, although the seqno is older.
 func TestGaps(t *testing.T) {
 	var (
-		g     *Gaps
+		g     *Tracker
 		chain vbmap.Chain
 		now   time.Time
 		last  map[string]workercmd.Copies
@@ -53,7 +55,7 @@ func TestGaps(t *testing.T) {
 	datadriven.RunTest(t, "testdata/gaps", func(t *testing.T, d *datadriven.TestData) string {
 		switch d.Cmd {
 		case "bucket":
-			g, chain, now = newGaps(), newChain(d.CmdArgs[0].Vals), time.Time{}
+			g, chain, now = New(), newChain(d.CmdArgs[0].Vals), time.Time{}
 			return ""
 		case "look":
 			if d.HasArg("soon") {
@@ -70,37 +72,40 @@ func TestGaps(t *testing.T) {
 					continue
 				}
 				last[arg.Key] = newAnswer(t, arg.Vals)
-				newest[arg.Key] = time.Time{}.Add(notOnDisk + time.Duration(last[arg.Key].Copies[0].HighSeqno/100)*time.Minute)
+				newest[arg.Key] = time.Time{}.Add(diskLag + time.Duration(last[arg.Key].Copies[0].HighSeqno/100)*time.Minute)
 				if slices.Contains(arg.Vals, "newest now") {
 					newest[arg.Key] = now
 				}
 			}
-			for _, node := range g.aged(last) {
-				g.backdate(node, newest[node], last[node])
-			}
-			g.Observe(now, vbmap.Map{chain}, last, heard)
+			aged, _ := g.Suspects(last)
+			maps.DeleteFunc(newest, func(node string, _ time.Time) bool { return !slices.Contains(aged, node) })
+			g.Observe(Poll{At: now, Map: vbmap.Map{chain}, Answers: last, Heard: heard, Newest: newest})
 		case "choose":
 			before := chain
 			for _, arg := range d.CmdArgs {
 				chain = newChain(arg.Vals)
 			}
-			g.Settle(now, 0, before, chain, last)
+			g.Decided(now, 0, before, chain, last)
 		case "wait":
 			now = now.Add(minutes(t, d.CmdArgs[0].Key))
 		case "gone":
-			g.lastHeard(d.CmdArgs[0].Key, now)
+			g.LastHeard(d.CmdArgs[0].Key, now)
 		case "serving":
-			g.mayServe(d.CmdArgs[0].Key, now)
+			g.MayServe(d.CmdArgs[0].Key, now)
 		case "admit":
 			g.Admitted(d.CmdArgs[0].Key, now)
-		case "fence":
-			g.pending[copyKey{0, d.CmdArgs[0].Key}] = pendingFence{set: now}
+		case "exclude":
+			g.Excluding(Key{0, d.CmdArgs[0].Key}, now)
 		case "claim":
-			g.voidFences(g.epoch + 1)
+			g.ClaimForMoves(g.epoch + 1)
+		case "older-release":
+			g.Verify(store.BucketDoc{Epoch: g.epoch + 1, Map: vbmap.Map{chain}})
 		case "lose":
-			switch loss := lacks(chain, lists.Exclude(chain, keysOf(d)...), g.of.at(0, chain), g.progress); {
+			switch loss := g.Lacks(0, chain, lists.Exclude(chain, keysOf(d)...)); {
 			case loss == nil:
 				return "nothing is lost\n"
+			case loss.Reason != "":
+				return "lost: " + lostChanges(loss.Since) + ", because " + loss.Reason + "\n"
 			case loss.InSync:
 				return "lost: " + lostChanges(loss.Since) + ", although a copy is in sync\n"
 			default:
@@ -115,11 +120,14 @@ func TestGaps(t *testing.T) {
 			}
 			g.Dismiss(vbmap.Map{chain}, keysOf(d)[:1], last, confirmed)
 		case "damage":
-			g = unknownGaps(vbmap.Map{chain})
+			var err error
+			g, err = Load(store.BucketDoc{Map: vbmap.Map{chain}}, []byte("{"))
+			require.Error(t, err)
 		case "restart":
-			value, err := g.encode(bucket.UUID)
+			g.unsaved = true
+			value, err := g.Unsaved(bucket.UUID)
 			require.NoError(t, err)
-			g, err = decodeGaps(bucket, value)
+			g, err = Load(bucket, value)
 			require.NoError(t, err)
 			for _, arg := range d.CmdArgs {
 				now = now.Add(minutes(t, arg.Vals[0]))
@@ -127,6 +135,13 @@ func TestGaps(t *testing.T) {
 		}
 		return tellGaps(g, chain)
 	})
+}
+
+func newChain(names []string) (chain vbmap.Chain) {
+	for _, name := range names {
+		chain = append(chain, strings.TrimPrefix(name, "-"))
+	}
+	return chain
 }
 
 func keysOf(d *datadriven.TestData) (keys []string) {
@@ -186,21 +201,21 @@ func minutes(t *testing.T, word string) time.Duration {
 	return time.Duration(n) * time.Minute
 }
 
-func tellGaps(g *Gaps, chain vbmap.Chain) string {
+func tellGaps(g *Tracker, chain vbmap.Chain) string {
 	var told strings.Builder
 	for _, node := range chain.Members() {
-		if gap, ok := g.of[copyKey{0, node}]; ok {
+		if gap, ok := g.gaps[Key{0, node}]; ok {
 			what := "may lack changes"
 			if gap.Forgot {
 				what = "may have forgotten changes"
 			}
-			if gap.Fenced {
-				what = "is fenced, and " + what
+			if gap.Excluded {
+				what = "is excluded, and " + what
 			}
 			fmt.Fprintf(&told, "%s %s %s\n", node, what, sinceMinute(gap.Since))
 		}
 	}
-	for _, loss := range g.Losses {
+	for _, loss := range g.losses {
 		fmt.Fprintf(&told, "lost: %s\n", lostChanges(loss.Since))
 	}
 	if told.Len() == 0 {
@@ -239,10 +254,10 @@ func TestNodesThatWereStoppedProperlyHaveForgottenNothing(t *testing.T) {
 			answers[node] = is
 		}
 	}
-	g := newGaps()
+	g := New()
 	look(true)
-	g.Observe(time.Time{}, chains, answers, nil)
+	g.Observe(Poll{Map: chains, Answers: answers})
 	look(false)
-	g.Observe(time.Time{}, chains, answers, nil)
-	require.Empty(t, g.of)
+	g.Observe(Poll{Map: chains, Answers: answers})
+	require.Empty(t, g.gaps)
 }

@@ -1,4 +1,4 @@
-package repair
+package insync
 
 import (
 	"testing"
@@ -22,12 +22,13 @@ func TestWhenAJoiningNodeMayHaveWritesThatNoOtherNodeHas(t *testing.T) {
 		"it still serves":                 {vbmap.Chain{"a"}, vbmap.Chain{"x"}, []string{"x"}, mcbp.VBucketActive, false},
 		"it is failed over too":           {vbmap.Chain{"a", "b"}, vbmap.Chain{"x"}, []string{"a", "x"}, mcbp.VBucketActive, true},
 		"the whole vbucket is lost":       {vbmap.Chain{"a"}, vbmap.Chain{"x"}, []string{"a", "x"}, mcbp.VBucketDead, false},
+		"the vbucket is being recreated":  {vbmap.Chain{vbmap.Undefined}, vbmap.Chain{"x"}, []string{"x"}, mcbp.VBucketMissing, true},
 		"the new chain has a replica":     {vbmap.Chain{"a", "b"}, vbmap.Chain{"x", "b"}, []string{"x"}, mcbp.VBucketDead, false},
 		"another node is failed over":     {vbmap.Chain{"a"}, vbmap.Chain{"x"}, []string{"y"}, mcbp.VBucketDead, false},
 		"the active only drops a replica": {vbmap.Chain{"a", "b"}, vbmap.Chain{"a"}, []string{"a"}, mcbp.VBucketMissing, false},
 	} {
 		doc := store.BucketDoc{Map: vbmap.Map{c.chain}, Target: vbmap.Map{c.target}}
-		losses := takenOver(doc, c.nodes, func(string, uint16) mcbp.VBucketState { return c.old })
+		losses := TakenOver(doc, c.nodes, func(Key) bool { return c.old == mcbp.VBucketActive })
 		assert.Equal(t, c.want, len(losses) > 0, name)
 	}
 }

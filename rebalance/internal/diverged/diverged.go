@@ -1,0 +1,123 @@
+// Package diverged saves the changes that only one copy of a vbucket has, before that copy is deleted.
+//
+// A dead copy serves no stream, so it has to be a replica while it is read, and stays one if that is interrupted. But a replica is assumed to have
+// nothing but an active's changes: it could be deleted unsaved, or be promoted. So the copy is first marked in the store, and a marked copy counts
+// as dead.
+package diverged
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// Saver writes diverged changes to files, and keeps the marks.
+type Saver interface {
+	Marks(ctx context.Context, bucket string) ([]Mark, error)
+	KeepMarks(ctx context.Context, bucket string, marks []Mark) error
+	// Save returns once the changes are on disk. It fails with [ErrCannotSave] even if there are no tails.
+	Save(ctx context.Context, node string, what workercmd.Save) error
+}
+
+// ErrCannotSave means that a node's changes can't be saved until its setup changes.
+var ErrCannotSave = errors.New("saving is not set up")
+
+// Mark is a diverged copy whose changes are being saved, or have been. It only applies while the copy's high seqno is High.
+type Mark struct {
+	Node string `json:"node"`
+	workercmd.Tail
+	High  uint64 `json:"high"`
+	Saved bool   `json:"saved,omitempty"`
+}
+
+// CountAsDead changes the state of marked copies in the nodes' answers. If the marks can't be read, it does that for all replicas outside their chains.
+func CountAsDead(ctx context.Context, s Saver, doc store.BucketDoc, answers map[string]workercmd.Copies) (err error) {
+	var marks []Mark
+	read := false
+	for node, answer := range answers {
+		for vb, is := range answer.Copies {
+			if is.State != mcbp.VBucketReplica || int(vb) >= len(doc.Map) || doc.Map[vb].Contains(node) {
+				continue
+			}
+			if !read {
+				marks, err = s.Marks(ctx, doc.Name)
+				read = true
+			}
+			if err != nil || slices.ContainsFunc(marks, func(m Mark) bool { return m.VB == vb && m.Node == node && m.High == is.HighSeqno }) {
+				is.State = mcbp.VBucketDead
+				answer.Copies[vb] = is
+			}
+		}
+	}
+	return err
+}
+
+// Node is a node with diverged copies.
+type Node struct {
+	Name   string
+	Copies map[uint16]workercmd.Copy
+	// SetState changes the state of some copies, and ends any streams into them.
+	SetState func(ctx context.Context, tails []workercmd.Tail, state mcbp.VBucketState) error
+}
+
+// Save saves those of the tails that haven't been saved yet, and reports whether there were any. If it returns no error, all tails are on disk.
+func Save(ctx context.Context, s Saver, doc store.BucketDoc, node Node, tails []workercmd.Tail) (saved bool, err error) {
+	all, err := s.Marks(ctx, doc.Name)
+	if err != nil {
+		return false, err
+	}
+	own := map[uint16]Mark{}
+	for _, mark := range all {
+		if mark.Node == node.Name && mark.High == node.Copies[mark.VB].HighSeqno {
+			own[mark.VB] = mark
+		}
+	}
+	tails = slices.DeleteFunc(slices.Clone(tails), func(t workercmd.Tail) bool {
+		return own[t.VB].Saved && own[t.VB].UUID == t.UUID && own[t.VB].From <= t.From
+	})
+	if len(tails) == 0 {
+		return false, nil
+	}
+	mark := func(saved bool) error {
+		for _, t := range tails {
+			own[t.VB] = Mark{Node: node.Name, Tail: t, High: node.Copies[t.VB].HighSeqno, Saved: saved}
+		}
+		return s.KeepMarks(ctx, doc.Name, append(except(all, node.Name), slices.SortedFunc(maps.Values(own), func(a, b Mark) int { return int(a.VB) - int(b.VB) })...))
+	}
+	what := workercmd.Save{Bucket: doc.Name, UUID: doc.UUID, VBuckets: doc.VBuckets}
+	if err := s.Save(ctx, node.Name, what); err != nil { // nothing has changed yet if saving isn't set up
+		return false, err
+	}
+	if err := mark(false); err != nil {
+		return false, err
+	}
+	what.Tails = tails
+	if err = node.SetState(ctx, tails, mcbp.VBucketReplica); err == nil {
+		err = s.Save(ctx, node.Name, what)
+	}
+	if err == nil {
+		err = mark(true)
+	}
+	if dead := node.SetState(ctx, tails, mcbp.VBucketDead); err == nil { // for managers that don't have the marks
+		err = dead
+	}
+	return err == nil, err
+}
+
+// Unmark drops the marks of nodes whose diverged copies have all been deleted.
+func Unmark(ctx context.Context, s Saver, bucket string, nodes []string) error {
+	all, err := s.Marks(ctx, bucket)
+	if others := except(all, nodes...); err == nil && len(others) < len(all) {
+		return s.KeepMarks(ctx, bucket, others)
+	}
+	return err
+}
+
+func except(marks []Mark, nodes ...string) []Mark {
+	return slices.DeleteFunc(slices.Clone(marks), func(m Mark) bool { return slices.Contains(nodes, m.Node) })
+}

@@ -1,0 +1,227 @@
+package insync
+
+import (
+	"maps"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// A copy is in sync if it has every acknowledged change, except those of the last [maxLag]. The copy itself can't tell: one that was away looks
+// like any other, and if all remaining copies have missed something, comparing them shows nothing. So a gap is recorded while some copy still
+// has everything. Each poll finds at most one event for each copy:
+//
+//	state \ event   fell behind   lost data   caught up
+//	in sync         behind        forgot      in sync
+//	behind          behind        forgot      in sync
+//	forgot          forgot        forgot      in sync
+//
+// Between polls, a copy that joins a chain or may be rolled back goes to "forgot". A copy that a move has built goes to "in sync", and so does one
+// that is made active: what it lacks is recorded as a loss.
+
+// Gap says that a copy may lack acknowledged changes.
+type Gap struct {
+	// Since is when the first of these changes may have been made. It is zero if no manager was watching then.
+	Since time.Time
+	// Forgot means that the copy may even lack durable writes that it has confirmed: its engine was killed or given older files, or it is new.
+	Forgot bool
+	// Excluded means that the replica is no voter. A failover needn't wait for it, and may give up whatever only it has.
+	Excluded bool
+}
+
+// Gaps returns the gaps of a chain's copies, by node.
+func (t *Tracker) Gaps(vb uint16, chain vbmap.Chain) (found map[string]Gap) {
+	for _, node := range chain {
+		if gap, ok := t.gaps[Key{vb, node}]; ok {
+			if found == nil {
+				found = map[string]Gap{}
+			}
+			found[node] = gap
+		}
+	}
+	return found
+}
+
+func (t *Tracker) inSync(key Key) bool { _, behind := t.gaps[key]; return !behind }
+
+func (t *Tracker) setGap(key Key, gap Gap) {
+	was, had := t.gaps[key]
+	t.gaps[key], t.unsaved = gap, t.unsaved || !had || was != gap
+}
+
+func (t *Tracker) closeGap(key Key) {
+	t.unsaved = t.unsaved || !t.inSync(key)
+	delete(t.gaps, key)
+	delete(t.goals, key)
+}
+
+// MayRollBack must be called before a copy is allowed to lose what it has confirmed.
+func (t *Tracker) MayRollBack(key Key) {
+	t.setGap(key, Gap{Since: t.gaps[key].Since, Forgot: true})
+	delete(t.goals, key)
+}
+
+// Poll is the result of asking the nodes for their copies.
+type Poll struct {
+	// At is when the query was sent.
+	At      time.Time
+	Map     vbmap.Map
+	Answers map[string]workercmd.Copies
+	// Heard are the nodes that haven't answered, but may serve clients because others hear their engines.
+	Heard []string
+	// Newest has an entry for the nodes that [Tracker.Suspects] has named, as far as they could be asked: the time of the newest change in
+	// their files, or zero if these files aren't the node's last ones.
+	Newest map[string]time.Time
+}
+
+// poll is a [Poll] while it is being evaluated.
+type poll struct {
+	Poll
+	// before are the gaps that were known before.
+	before   map[Key]Gap
+	restarts map[string]restart
+}
+
+// member is a copy in a chain.
+type member struct {
+	Key
+	active string
+}
+
+func (p *poll) answered(node string) bool                  { _, ok := p.Answers[node]; return ok }
+func (p *poll) copy(vb uint16, node string) workercmd.Copy { return p.Answers[node].Copies[vb] }
+
+// serves reports whether clients can write to a copy.
+func (p *poll) serves(vb uint16, node string) bool {
+	return p.Answers[node].Admits && p.copy(vb, node).State == mcbp.VBucketActive
+}
+
+func (p *poll) follows(vb uint16, node, active string) bool {
+	return p.Answers[node].Streams[vb] == active
+}
+
+// fed reports whether a replica streams from an active that serves clients.
+func (p *poll) fed(c member) bool {
+	return p.serves(c.VB, c.active) && p.follows(c.VB, c.Node, c.active)
+}
+
+// noteEvery is how often the time is stored, so that the next manager knows how long the copies were watched.
+const noteEvery = time.Minute
+
+// Observe evaluates a poll that was made while nothing else changed the bucket.
+func (t *Tracker) Observe(in Poll) {
+	p := &poll{Poll: in, restarts: map[string]restart{}}
+	for name, newest := range p.Newest {
+		t.backdate(name, newest, p.Answers[name])
+	}
+	for name, answer := range p.Answers {
+		p.restarts[name] = t.restarted(name, answer)
+		t.node(name).confirmed, t.node(name).unanswered = nil, time.Time{}
+	}
+	for _, name := range p.Map.Nodes() {
+		if n := t.node(name); !p.answered(name) && n.unanswered.IsZero() {
+			n.unanswered = p.At
+		}
+	}
+	t.listen(p)
+	defer t.takeSnapshots(p)
+	if !t.track(p) {
+		return
+	}
+	goals, disks := map[Key]uint64{}, disks{}
+	p.before, t.gaps = t.gaps, make(map[Key]Gap, len(t.gaps))
+	for i, chain := range p.Map {
+		vb := uint16(i)
+		for _, name := range chain.Members() { // the active comes first, so the replicas can depend on its new state
+			c := member{Key{vb, name}, chain.Active()}
+			if gap, behind := t.nextGap(p, c, chain); !behind {
+				t.noteUnsaved(p, c, disks)
+			} else if t.gaps[c.Key] = gap; name != c.active && p.serves(vb, c.active) {
+				goals[c.Key] = p.copy(vb, c.active).HighSeqno
+			}
+		}
+		t.prove(p, vb, chain)
+		t.recommitted(p, vb, chain)
+	}
+	t.goals = goals
+	t.flushed(p, disks)
+	if t.noteSilence(p) || !maps.Equal(p.before, t.gaps) || t.unsaved || p.At.Sub(t.noted) >= noteEvery {
+		t.noted, t.unsaved = p.At, true
+	}
+}
+
+// track reports whether clients may have written to the bucket. Once they can write to every vbucket, empty copies no longer rule that out.
+func (t *Tracker) track(p *poll) bool {
+	served := true
+	for i, chain := range p.Map {
+		vb := uint16(i)
+		served = served && p.serves(vb, chain.Active())
+		if t.amnesia && p.serves(vb, chain.Active()) { // whatever it lacks was given up before it let clients in
+			t.closeGap(Key{vb, chain.Active()})
+		}
+	}
+	switch t.amnesia = false; {
+	case t.tracking:
+	case served || p.hasDocuments():
+		t.tracking, t.unsaved = true, true
+	case all(p.Map.Nodes(), p.answered): // a silent node may have documents
+		for name := range p.Answers {
+			t.savedUntil[name], t.node(name).flush = p.At, flush{began: p.At}
+		}
+	}
+	return t.tracking
+}
+
+func (p *poll) hasDocuments() bool {
+	for _, answer := range p.Answers {
+		if traceOf(answer).Seqnos > 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// nextGap applies the table at the top of this file to a copy.
+func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind bool) {
+	gap, behind = p.before[c.Key]
+	gap.Excluded = gap.Excluded && p.staysExcluded(c)
+	since := t.inSyncUntil(c.Node)
+	if behind {
+		since = earlier(since, gap.Since)
+	}
+	_, activeBehind := p.before[Key{c.VB, c.active}]
+	lagging := c.Node != c.active && t.lagging(p, c)
+	switch {
+	case p.fed(c) && t.reached(p, c) && !lagging && !activeBehind:
+		return Gap{}, false
+	case p.answered(c.Node) && p.copy(c.VB, c.Node).State == mcbp.VBucketMissing:
+		return Gap{Forgot: true, Excluded: gap.Excluded}, true
+	case p.answered(c.Node) && p.forgot(c.Key, chain):
+		return Gap{Since: since, Forgot: true, Excluded: gap.Excluded}, true
+	case !behind && (lagging || c.Node != c.active && p.serves(c.VB, c.active) && !p.fed(c)):
+		return Gap{Since: since}, true
+	}
+	return gap, behind
+}
+
+// reached reports whether a replica has all that its active had at this poll or the last one. While clients write, it may never have the former.
+func (t *Tracker) reached(p *poll, c member) bool {
+	has := p.copy(c.VB, c.Node).Complete
+	goal, hasGoal := t.goals[c.Key]
+	return has >= p.copy(c.VB, c.active).HighSeqno || hasGoal && has >= goal
+}
+
+// Unsettled reports whether further polls may close a gap, or complete a proof or an inherited write.
+func (t *Tracker) Unsettled() bool { return len(t.gaps)+len(t.departed)+len(t.inherited) > 0 }
+
+// CatchingUp counts the replicas that answer and are not in sync, although their active serves clients.
+func (t *Tracker) CatchingUp() (count int) {
+	for key := range t.goals {
+		if t.node(key.Node).unanswered.IsZero() {
+			count++
+		}
+	}
+	return count
+}

@@ -1,0 +1,183 @@
+package insync
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+)
+
+// A stream that is up proves nothing: its link may hang, or be too slow. And once an active is lost, nothing shows how much its replicas have
+// missed. So a replica only stays in sync with proof that it kept up until the active's last sign of life. The proof is a snapshot of the
+// active's seqnos, taken by this manager or by the replica's agent, that the replica has reached.
+
+const (
+	// WatchInterval is how often [Tracker.Watch] must get a poll.
+	WatchInterval = 2 * time.Second
+	// maxLag is how far a replica may be behind an active that serves clients. It is more than the time between two NOOPs on a working link.
+	maxLag = 3 * time.Second
+	// proofLasts is how long before the loss of an active the proof may date from. It allows for one snapshot that the replica had not reached
+	// yet. The time of the loss is only known to the second, so a failover may give up the plain writes of the last 5 s.
+	proofLasts = 2 * WatchInterval
+	// snapshotSpacing bounds the number of snapshots when polls follow each other closely.
+	snapshotSpacing = 500 * time.Millisecond
+)
+
+// link is the replication from one node to another.
+type link struct{ producer, consumer string }
+
+// snapshot is a node's copies at one time.
+type snapshot struct {
+	at     time.Time
+	copies map[uint16]workercmd.Copy
+}
+
+// aheadOf reports whether an active had changes that a replica still lacks.
+func (s snapshot) aheadOf(vb uint16, replica workercmd.Copy) bool {
+	return s.copies[vb].State == mcbp.VBucketActive && replica.Complete < s.copies[vb].HighSeqno
+}
+
+// latest returns a node's last snapshot, which is empty if there is none.
+func (t *Tracker) latest(name string) snapshot {
+	if snapshots := t.node(name).snapshots; len(snapshots) > 0 {
+		return snapshots[len(snapshots)-1]
+	}
+	return snapshot{}
+}
+
+// takeSnapshots adds one for each node that serves clients. It keeps those that are still proof, and one more.
+func (t *Tracker) takeSnapshots(p *poll) {
+	for name, answer := range p.Answers {
+		if !answer.Admits || p.At.Before(t.latest(name).at) {
+			continue
+		}
+		kept := t.node(name).snapshots
+		if n := len(kept); n > 1 && kept[n-1].at.Sub(kept[n-2].at) < snapshotSpacing {
+			kept = kept[:n-1]
+		}
+		for len(kept) > 1 && p.At.Sub(kept[1].at) > proofLasts {
+			kept = kept[1:]
+		}
+		t.node(name).snapshots = append(slices.Clip(kept), snapshot{p.At, answer.Copies})
+	}
+}
+
+// Admitted records that a restarted node lets clients in from now on. If it refuses them later, it has been restarted again.
+func (t *Tracker) Admitted(name string, now time.Time) {
+	t.node(name).shut, t.node(name).snapshots = false, []snapshot{{at: now}} // clients have written nothing yet
+}
+
+// LastHeard records when a node last sent something before it went down. The time may be zero.
+func (t *Tracker) LastHeard(name string, at time.Time) {
+	if n := t.node(name); !n.shut {
+		n.serving = later(n.serving, at)
+	}
+}
+
+// MayServe is for a silent node that is not known to be gone. If nothing at all is known about it, it may be serving clients now.
+func (t *Tracker) MayServe(name string, now time.Time) {
+	if n := t.node(name); n.serving.IsZero() && !n.goneAtHandover {
+		t.LastHeard(name, now)
+	}
+}
+
+// listen records the signs of life in a poll.
+func (t *Tracker) listen(p *poll) {
+	for name, answer := range p.Answers {
+		if answer.Admits {
+			t.node(name).serving = later(t.node(name).serving, p.At)
+		}
+		streaming := map[string]bool{}
+		for _, producer := range answer.Streams {
+			streaming[producer] = true
+		}
+		for producer := range answer.Heard {
+			restarted := p.answered(producer) && !p.Answers[producer].Admits // it talks to its replicas before it serves clients again
+			if at := (link{producer, name}); t.heard[at].IsZero() || streaming[producer] && !restarted {
+				t.heard[at] = later(t.heard[at], p.At.Add(-silence(answer, producer)))
+			}
+		}
+	}
+}
+
+// noteSilence records which nodes are gone, and reports whether that has changed.
+func (t *Tracker) noteSilence(p *poll) (changed bool) {
+	before := maps.Clone(t.silent)
+	for name := range t.traces {
+		t.silent[name] = !p.answered(name) && !slices.Contains(p.Heard, name)
+	}
+	return !maps.Equal(before, t.silent)
+}
+
+// silence returns how long a node has heard nothing from a producer. Agents of earlier releases only report minutes, rounded up.
+func silence(answer workercmd.Copies, producer string) time.Duration {
+	return max(answer.Silent[producer], answer.Heard[producer]-time.Minute)
+}
+
+// lagging reports whether a replica can't be trusted to have all but the latest changes of its active.
+func (t *Tracker) lagging(p *poll, c member) bool {
+	active, replica := p.copy(c.VB, c.active), p.copy(c.VB, c.Node)
+	if p.Answers[c.active].Admits {
+		overdue := func(s snapshot) bool {
+			return p.At.Sub(s.at) > maxLag && s.copies[c.VB].UUID == active.UUID && s.aheadOf(c.VB, replica)
+		}
+		return p.fed(c) && (silence(p.Answers[c.Node], c.active) > maxLag || slices.ContainsFunc(t.node(c.active).snapshots, overdue))
+	}
+	// The active is silent, or has been restarted.
+	lastState := active.State
+	if copies := t.latest(c.active).copies; copies != nil {
+		lastState = copies[c.VB].State
+	}
+	switch {
+	case !p.answered(c.Node) && !p.answered(c.active):
+		return false // the replica may bring proof later, unless the active serves again by then
+	case lastState == mcbp.VBucketDead:
+		return false // it took no writes
+	case p.answered(c.active) && t.inSync(Key{c.VB, c.active}) && (!p.answered(c.Node) || active.HighSeqno <= replica.Complete):
+		return false // it has lost nothing in the restart
+	}
+	lost, judged := t.lostAt(p.At, c)
+	return !judged && lost.Sub(t.provedUntil(p, c)) > proofLasts
+}
+
+// provedUntil returns the latest time up to which a replica is known to have every change of its active.
+func (t *Tracker) provedUntil(p *poll, c member) time.Time {
+	latest := snapshot{p.At, p.Answers[c.Node].Copies}
+	if latest.copies == nil {
+		latest = t.latest(c.Node)
+	}
+	replica, until := latest.copies[c.VB], t.inSyncUntil(c.Node)
+	if replica.Lag > 0 {
+		until = later(until, latest.at.Add(-replica.Lag))
+	}
+	for _, s := range t.node(c.active).snapshots {
+		if !s.aheadOf(c.VB, replica) {
+			until = later(until, s.at)
+		}
+	}
+	return until
+}
+
+// lostAt returns when a replica's active stopped serving clients. If this manager has never seen it serve, only the agent of a third node can
+// tell, because the link to the replica may have hung earlier. Without such a witness, it may have been just now.
+//
+// judged means that the previous manager saw the active go while the replica answered, and that nobody has heard from the active since. The
+// stored gaps are then complete.
+func (t *Tracker) lostAt(now time.Time, c member) (at time.Time, judged bool) {
+	if serving := t.node(c.active).serving; !serving.IsZero() {
+		return earlier(serving, now), false
+	}
+	witnessed := false
+	for l, heard := range t.heard {
+		if l.producer == c.active && l.consumer != c.active {
+			at, witnessed = later(at, heard), witnessed || l.consumer != c.Node
+		}
+	}
+	judged = t.node(c.active).goneAtHandover && !t.node(c.Node).goneAtHandover && at.Sub(t.handover) <= maxLag
+	if !witnessed {
+		at = now
+	}
+	return at, judged
+}

@@ -1,0 +1,224 @@
+package insync
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// This file tells what a failover would lose, and keeps the history of what may have been lost.
+
+// Lacks returns which acknowledged changes may be missing from all survivors of a chain, or nil. The loss lists no vbuckets.
+//
+// Nothing is missing if a survivor is in sync, and the other voters are no majority. If they are one, they may only be cut off, and have acknowledged
+// any write since the survivors were last seen to be complete.
+func (t *Tracker) Lacks(vb uint16, chain vbmap.Chain, survivors []string) *cluster.PossibleLoss {
+	others, departed := t.voters(vb, chain)
+	loss := &cluster.PossibleLoss{}
+	for _, node := range survivors {
+		gap, behind := t.gaps[Key{vb, node}]
+		if !gap.Excluded && !gap.Forgot {
+			others--
+		}
+		if !behind {
+			gap.Since, loss.InSync = t.savedUntil[node], true
+		}
+		loss.Since = later(loss.Since, gap.Since)
+	}
+	if loss.InSync && !Majority(others, len(chain)) {
+		return nil
+	}
+	if loss.Since.IsZero() {
+		loss.Since = cluster.Unwatched
+	}
+	if loss.InSync && slices.Contains(departed, unknownVoters) {
+		loss.Reason = "an older release has managed the bucket, and the active hasn't shown since which copies confirm its durable writes"
+	} else if loss.InSync && len(departed) > 0 {
+		loss.Reason = strings.Join(departed, " and ") + " may have confirmed durable writes until after leaving the chain"
+	}
+	return loss
+}
+
+// WithoutNodes returns what may be lost if some nodes are failed over although other copies are left. It skips vbuckets with a voter on another
+// node that is down, because that copy may have everything.
+func (t *Tracker) WithoutNodes(nodes []string, chains vbmap.Map, up func(node string) bool) (losses []cluster.PossibleLoss) {
+	for i, chain := range chains {
+		vb, survivors := uint16(i), lists.Exclude(chain, nodes...)
+		if len(survivors) == len(chain.Members()) || len(survivors) == 0 {
+			continue
+		}
+		var loss *cluster.PossibleLoss
+		activeStays := survivors[0] == chain.Active() && t.inSync(Key{vb, chain.Active()})
+		if !activeStays && all(survivors, func(node string) bool { return up(node) || t.gaps[Key{vb, node}].Excluded }) {
+			candidates := lists.Keep(survivors, up)
+			if len(candidates) == 0 {
+				candidates = survivors
+			}
+			loss = t.Lacks(vb, chain, candidates)
+		}
+		if loss = wider(loss, t.Endangered(vb, chain, survivors)); loss != nil {
+			losses = AddLoss(losses, *loss, vb)
+		}
+	}
+	return losses
+}
+
+// wider returns a loss that includes two others, which may be nil.
+func wider(a, b *cluster.PossibleLoss) *cluster.PossibleLoss {
+	switch {
+	case b == nil:
+		return a
+	case a == nil:
+		return b
+	}
+	return &cluster.PossibleLoss{Since: earlier(a.Since, b.Since)}
+}
+
+// Decided must be called before the decision about a vbucket is carried out. It has compared the copies that answered, and chosen the chain
+// after. From now on the active of that chain counts as in sync. If it may lack acknowledged changes, the loss is recorded and returned.
+func (t *Tracker) Decided(now time.Time, vb uint16, before, after vbmap.Chain, answers map[string]workercmd.Copies) (loss *cluster.PossibleLoss) {
+	if !t.tracking {
+		return nil
+	}
+	active := Key{vb, after.Active()}
+	if (!t.inSync(active) || active.Node != before.Active()) && len(before.Members()) > 0 {
+		loss = t.Lacks(vb, before, lists.Keep(before.Members(), func(node string) bool { _, answered := answers[node]; return answered }))
+	}
+	if loss = wider(loss, t.Endangered(vb, before, after.Members())); loss != nil {
+		loss = &cluster.PossibleLoss{Since: loss.Since, Found: now}
+		t.Lose(*loss, vb)
+	}
+	if !t.inSync(active) {
+		t.closeGap(active)
+		t.Count(vb, [][]string{after}) // an excluded replica may have confirmed what the active lacks
+	}
+	t.inherit(vb, before.Active(), answers[active.Node])
+	t.Rechained(vb, before, after)
+	return loss
+}
+
+// A copy that becomes active inherits durable writes whose commit it never got. They may have been acknowledged, and are committed again once
+// a majority has them. If the topology loses its majority before that, engine 8.0.1 may abort them instead of its clients' pending writes.
+
+// inheritance says that an active may have uncommitted writes up to Seqno, which may have been acknowledged after Since.
+type inheritance struct {
+	Seqno uint64    `json:"seqno"`
+	Since time.Time `json:"since,omitzero"`
+}
+
+// Endangered returns the inherited writes that may be lost if only some members of a chain are left, or nil.
+func (t *Tracker) Endangered(vb uint16, chain vbmap.Chain, survivors []string) *cluster.PossibleLoss {
+	is, inherits := t.inherited[vb]
+	if !inherits || !slices.Contains(survivors, chain.Active()) || !Durable(chain) || Majority(len(survivors), len(chain)) {
+		return nil
+	}
+	return &cluster.PossibleLoss{Since: later(is.Since, cluster.Unwatched)}
+}
+
+// inherit records what an active inherits from its predecessor, if it is new or was restarted.
+func (t *Tracker) inherit(vb uint16, predecessor string, answer workercmd.Copies) {
+	active := answer.Copies[vb]
+	if answer.Admits && active.State == mcbp.VBucketActive || active.HighPrepared == 0 {
+		return
+	}
+	is := inheritance{active.HighPrepared, t.inSyncUntil(predecessor)}
+	was, had := t.inherited[vb]
+	if had {
+		is.Since = earlier(is.Since, was.Since)
+	}
+	t.inherited[vb], t.unsaved = is, t.unsaved || is != was
+}
+
+// recommitted forgets inherited writes once a majority has received them from the new active.
+func (t *Tracker) recommitted(p *poll, vb uint16, chain vbmap.Chain) {
+	is, inherits := t.inherited[vb]
+	if !inherits || !p.serves(vb, chain.Active()) {
+		return
+	}
+	seqno := min(is.Seqno, p.copy(vb, chain.Active()).HighPrepared)
+	confirming := lists.Keep(chain.Replicas(), func(node string) bool {
+		return t.inSync(Key{vb, node}) && p.follows(vb, node, chain.Active()) && p.copy(vb, node).HighPrepared >= seqno
+	})
+	if Majority(1+len(confirming), len(chain)) {
+		delete(t.inherited, vb)
+		t.unsaved = true
+	}
+}
+
+// SoleSuccessor returns the node that an unfinished rebalance is to make the only copy of a vbucket, in place of another active. It is
+// [vbmap.Undefined] if there is none.
+func SoleSuccessor(doc store.BucketDoc, vb uint16) string {
+	if doc.Target == nil || len(doc.Target[vb]) != 1 || doc.Target[vb].Active() == doc.Map[vb].Active() {
+		return vbmap.Undefined
+	}
+	return doc.Target[vb].Active()
+}
+
+// TakenOver returns what is lost if a [SoleSuccessor] is failed over. A move makes it active before the map says so, and it needs no replica to
+// acknowledge a write. It can't have taken over as long as the old active serves clients.
+func TakenOver(doc store.BucketDoc, nodes []string, serves func(Key) bool) (losses []cluster.PossibleLoss) {
+	for i, chain := range doc.Map {
+		vb, survivors := uint16(i), lists.Exclude(chain, nodes...)
+		allFailedOver := len(survivors) == 0 && len(chain.Members()) > 0 // then the whole vbucket counts as lost
+		stillServed := slices.Contains(survivors, chain.Active()) && serves(Key{vb, chain.Active()})
+		if slices.Contains(nodes, SoleSuccessor(doc, vb)) && !allFailedOver && !stillServed {
+			losses = AddLoss(losses, cluster.PossibleLoss{Since: cluster.Unwatched}, vb)
+		}
+	}
+	return losses
+}
+
+// AddLoss adds a vbucket to the loss that is like another, which it appends if there is none. Vbuckets must be added in order.
+func AddLoss(losses []cluster.PossibleLoss, like cluster.PossibleLoss, vb uint16) []cluster.PossibleLoss {
+	i := slices.IndexFunc(losses, func(l cluster.PossibleLoss) bool {
+		return l.Since.Equal(like.Since) && l.Found.Equal(like.Found) && l.InSync == like.InSync && l.Reason == like.Reason
+	})
+	if i < 0 {
+		like.VBuckets = nil
+		i, losses = len(losses), append(losses, like)
+	}
+	losses[i].VBuckets = append(losses[i].VBuckets, vb)
+	return losses
+}
+
+// The history keeps this many losses, for this long.
+const (
+	keptLosses  = 16
+	lossKeptFor = 7 * 24 * time.Hour
+)
+
+// Lose adds a vbucket's loss to the history. It replaces the earlier ones that it includes.
+func (t *Tracker) Lose(loss cluster.PossibleLoss, vb uint16) {
+	for i, before := range t.losses {
+		if !loss.Since.After(before.Since) {
+			t.losses[i].VBuckets = slices.DeleteFunc(before.VBuckets, func(known uint16) bool { return known == vb })
+		}
+	}
+	t.losses = current(AddLoss(t.losses, loss, vb), loss.Found)
+	t.losses, t.tracking, t.unsaved = t.losses[max(0, len(t.losses)-keptLosses):], true, true
+}
+
+func current(losses []cluster.PossibleLoss, now time.Time) []cluster.PossibleLoss {
+	return slices.DeleteFunc(losses, func(l cluster.PossibleLoss) bool { return len(l.VBuckets) == 0 || now.Sub(l.Found) > lossKeptFor })
+}
+
+// AcknowledgeLosses clears the history, and returns it.
+func (t *Tracker) AcknowledgeLosses() (losses []cluster.PossibleLoss) {
+	losses, t.losses, t.unsaved = t.losses, nil, t.unsaved || len(t.losses) > 0
+	return losses
+}
+
+func cloneLosses(losses []cluster.PossibleLoss) []cluster.PossibleLoss {
+	losses = slices.Clone(losses)
+	for i := range losses {
+		losses[i].VBuckets = slices.Clone(losses[i].VBuckets)
+	}
+	return losses
+}

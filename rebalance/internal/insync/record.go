@@ -1,0 +1,133 @@
+package insync
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// record is the stored form of [facts].
+type record struct {
+	Schema int       `json:"schema"`
+	UUID   string    `json:"uuid"`
+	Noted  time.Time `json:"noted"`
+	// Epoch is all that older releases read, and they set it too. They drop VotersEpoch and Departed when they write the record.
+	Epoch       uint64 `json:"epoch,omitempty"`
+	VotersEpoch uint64 `json:"voters_epoch,omitempty"`
+
+	Nodes     map[string]nodeRecord  `json:"nodes,omitempty"`
+	Gaps      []group                `json:"gaps,omitempty"`
+	Departed  []group                `json:"departed,omitempty"`
+	Losses    []cluster.PossibleLoss `json:"losses,omitempty"`
+	Inherited map[uint16]inheritance `json:"inherited,omitempty"`
+}
+
+type nodeRecord struct {
+	trace
+	Until  time.Time `json:"until,omitzero"`
+	Silent bool      `json:"silent,omitempty"`
+}
+
+// group has the vbuckets of one node that are alike.
+type group struct {
+	Node   string    `json:"node"`
+	Since  time.Time `json:"since,omitzero"`
+	Forgot bool      `json:"forgot,omitempty"`
+	// Early releases wrote "covered" and "sealed" instead, which prove nothing and are ignored.
+	Excluded bool `json:"fenced,omitempty"`
+	// VBuckets are ranges, each with its first and last.
+	VBuckets [][2]uint16 `json:"vbuckets"`
+}
+
+// Unsaved returns the record to store for a bucket, or nil if the last one will do. If storing it fails, the tracker must be given up.
+func (t *Tracker) Unsaved(uuid string) ([]byte, error) {
+	if !t.unsaved || !t.tracking {
+		return nil, nil
+	}
+	t.unsaved = false
+	departed := map[Key]Gap{}
+	for vb, nodes := range t.departed {
+		for _, node := range nodes {
+			departed[Key{vb, node}] = Gap{}
+		}
+	}
+	r := record{
+		Schema: store.SchemaVersion, UUID: uuid, Noted: t.noted, Epoch: t.epoch, VotersEpoch: t.epoch,
+		Nodes: map[string]nodeRecord{}, Gaps: grouped(t.gaps), Departed: grouped(departed), Losses: t.losses, Inherited: t.inherited,
+	}
+	for name, is := range t.traces {
+		r.Nodes[name] = nodeRecord{is, t.savedUntil[name], t.silent[name]}
+	}
+	return json.Marshal(r)
+}
+
+func grouped(gaps map[Key]Gap) (groups []group) {
+	type likeness struct {
+		node string
+		Gap
+	}
+	index := map[likeness]int{}
+	for _, key := range slices.SortedFunc(maps.Keys(gaps), func(a, b Key) int { return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(a.VB, b.VB)) }) {
+		like := likeness{key.Node, gaps[key]}
+		if _, known := index[like]; !known {
+			index[like], groups = len(groups), append(groups, group{Node: key.Node, Since: like.Since, Forgot: like.Forgot, Excluded: like.Excluded})
+		}
+		g := &groups[index[like]]
+		if n := len(g.VBuckets); n > 0 && g.VBuckets[n-1][1]+1 == key.VB {
+			g.VBuckets[n-1][1] = key.VB
+		} else {
+			g.VBuckets = append(g.VBuckets, [2]uint16{key.VB, key.VB})
+		}
+	}
+	return groups
+}
+
+func ungrouped(groups []group) map[Key]Gap {
+	gaps := map[Key]Gap{}
+	for _, g := range groups {
+		for _, part := range g.VBuckets {
+			for vb := int(part[0]); vb <= int(part[1]); vb++ {
+				gaps[Key{uint16(vb), g.Node}] = Gap{Since: g.Since, Forgot: g.Forgot, Excluded: g.Excluded}
+			}
+		}
+	}
+	return gaps
+}
+
+// Load returns the tracker for a bucket's record, which is nil if there is none. If the record is unreadable, Load returns both an error and a
+// tracker for which any copy may lack anything.
+func Load(doc store.BucketDoc, value []byte) (*Tracker, error) {
+	t := New()
+	if value == nil {
+		return t, nil
+	}
+	var r record
+	if err := json.Unmarshal(value, &r); err != nil || r.UUID == "" {
+		t.tracking, t.amnesia = true, true
+		for vb, chain := range doc.Map {
+			for _, node := range chain.Members() {
+				t.gaps[Key{uint16(vb), node}] = Gap{Forgot: true}
+			}
+		}
+		return t, &store.CorruptError{Key: "gaps of " + doc.Name, Err: cmp.Or(err, errors.New("it has no UUID"))}
+	}
+	if r.UUID != doc.UUID {
+		return t, nil // it belongs to an earlier bucket of this name
+	}
+	t.tracking, t.epoch, t.noted, t.handover, t.gaps, t.losses = true, r.VotersEpoch, r.Noted, r.Noted, ungrouped(r.Gaps), r.Losses
+	for key := range ungrouped(r.Departed) {
+		t.departed[key.VB] = append(t.departed[key.VB], key.Node)
+		slices.Sort(t.departed[key.VB])
+	}
+	maps.Copy(t.inherited, r.Inherited)
+	for name, is := range r.Nodes {
+		t.traces[name], t.savedUntil[name], t.silent[name], t.node(name).goneAtHandover = is.trace, is.Until, is.Silent, is.Silent
+	}
+	return t, nil
+}

@@ -1,0 +1,228 @@
+package insync
+
+import (
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// An engine that is restarted has only what is in its files. This file decides whether that may be less than it had, and since when.
+
+// trace sums up a node's copies. If an engine was killed, it begins a new branch in each active; if it was given older files, its seqnos are lower.
+type trace struct {
+	// Branches is the sum of the actives' branch UUIDs, Seqnos the sum of all high seqnos, and OnDisk that of all persisted seqnos.
+	Branches uint64 `json:"branches"`
+	Seqnos   uint64 `json:"seqnos"`
+	OnDisk   uint64 `json:"on_disk,omitempty"`
+	// Written is the sum of the actives' high seqnos, and Saved the sum of those on disk. Started is Written at the engine's last start.
+	Written uint64 `json:"written,omitempty"`
+	Saved   uint64 `json:"saved,omitempty"`
+	Started uint64 `json:"started,omitempty"`
+	Sample  Branch `json:"sample,omitzero"`
+}
+
+// Branch is an entry in the failover log of a copy. Files whose history lacks it are not the node's last ones, whatever their seqnos.
+type Branch struct {
+	VB   uint16 `json:"vb"`
+	UUID uint64 `json:"uuid"`
+}
+
+func traceOf(answer workercmd.Copies) (t trace) {
+	for _, is := range answer.Copies {
+		t.Seqnos, t.OnDisk = t.Seqnos+is.HighSeqno, t.OnDisk+is.Persisted
+		if is.State == mcbp.VBucketActive {
+			t.Branches, t.Written, t.Saved = t.Branches+is.UUID, t.Written+is.HighSeqno, t.Saved+is.Persisted
+		}
+	}
+	return t
+}
+
+// sampleOf returns the newest branch of the first active, or else of the first copy with data.
+func sampleOf(answer workercmd.Copies) (sample Branch) {
+	for _, vb := range lists.SortedKeys(answer.Copies) {
+		if is := answer.Copies[vb]; is.State == mcbp.VBucketActive {
+			return Branch{vb, is.UUID}
+		} else if sample.UUID == 0 && is.HighSeqno > 0 {
+			sample = Branch{vb, is.UUID}
+		}
+	}
+	return sample
+}
+
+// restart is what has happened to an engine since the last poll.
+type restart uint8
+
+const (
+	// harmless means no restart, or one after a proper stop.
+	harmless restart = iota
+	// unseen means that it is not known what the node had before. Its actives are then assumed to be complete.
+	unseen
+	// killed means that the engine was not stopped properly, or was given older files.
+	killed
+	// unchanged means that the engine was stopped properly, and has what it had at its last start. Either nobody has written to it since, or it
+	// was given a copy of those files.
+	unchanged
+)
+
+// restarted tells from a node's answer what has happened to it, and records its new trace.
+func (t *Tracker) restarted(name string, answer workercmd.Copies) (found restart) {
+	is, n := traceOf(answer), t.node(name)
+	was, known := t.traces[name]
+	noLess := is.Seqnos >= was.Seqnos && is.Written >= was.Written
+	switch {
+	case answer.Admits, n.shut && noLess: // this restart is known already
+	case !known:
+		found = unseen
+	case !noLess || is.Branches == 0 || is.Branches != was.Branches || t.hasOlderFiles(name, answer):
+		found = killed
+	case is.Written == was.Started:
+		found = unchanged
+	}
+	if is.Started, is.Sample = was.Started, sampleOf(answer); !answer.Admits {
+		is.Started = is.Written
+	}
+	firstWrite := was.Written == was.Started && is.Written != is.Started
+	t.unsaved = t.unsaved || !known || is.Branches != was.Branches || is.Started != was.Started || firstWrite
+	t.traces[name], n.shut = is, !answer.Admits
+	return found
+}
+
+// forgot reports whether a restart may have cost a copy what it had confirmed.
+func (p *poll) forgot(key Key, chain vbmap.Chain) bool {
+	damaged := func(node string) bool {
+		state, restart := p.copy(key.VB, node).State, p.restarts[node] // the state of a silent node's copy is "missing"
+		return state == mcbp.VBucketMissing || restart == killed || restart == unseen && state != mcbp.VBucketActive
+	}
+	if p.restarts[key.Node] != unchanged || len(chain) == 1 {
+		return damaged(key.Node)
+	}
+	// Any later writes would be on the other copies. That only proves something if all of those have answered and are in sync.
+	others := lists.Exclude(chain, key.Node)
+	return damaged(key.Node) || len(others) == 0 || slices.ContainsFunc(others, func(other string) bool {
+		_, behind := p.before[Key{key.VB, other}]
+		return damaged(other) || behind || p.copy(key.VB, other).HighSeqno > p.copy(key.VB, key.Node).HighSeqno
+	})
+}
+
+// hasOlderFiles reports whether a node has less than was on its disk before.
+func (t *Tracker) hasOlderFiles(name string, answer workercmd.Copies) bool {
+	is, was, n := traceOf(answer), t.traces[name], t.node(name)
+	if n.shut { // the janitor may have demoted its actives since
+		return is.Seqnos < was.OnDisk
+	} else if !n.lastOpen.Admits {
+		return is.Written < was.Saved || is.Seqnos < was.OnDisk
+	}
+	for vb, is := range answer.Copies {
+		if is.HighSeqno < n.lastOpen.Copies[vb].Persisted {
+			return true
+		}
+	}
+	return false
+}
+
+// Suspects returns the restarted nodes that may have been given older files, for [Poll].Newest. The nodes in aged must be asked for the time of
+// their newest change, and those in branches whether their history has a branch.
+func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, branches map[string]Branch) {
+	branches = map[string]Branch{}
+	for name, answer := range answers {
+		if !t.tracking || answer.Admits {
+			continue
+		}
+		n, sample := t.node(name), t.traces[name].Sample
+		if t.hasOlderFiles(name, answer) || !n.shut && !n.lastOpen.Admits && len(answer.Copies) > 0 {
+			aged = append(aged, name)
+		}
+		if is, has := answer.Copies[sample.VB]; has && sample.UUID != 0 && sample.UUID != is.UUID {
+			branches[name] = sample
+		}
+	}
+	return aged, branches
+}
+
+// diskLag is how far a disk usually lags behind.
+const diskLag = 10 * time.Second
+
+// backdate takes the time of the newest change in a node's files. After a restart, engines 8.0 give the time of their start instead, so the age of
+// files that are older than at the last poll is then unknown.
+func (t *Tracker) backdate(name string, newest time.Time, answer workercmd.Copies) {
+	if newest.After(t.node(name).flush.began) && t.hasOlderFiles(name, answer) {
+		newest = time.Time{}
+	} else if !newest.IsZero() {
+		newest = newest.UTC().Add(-diskLag)
+	}
+	if newest.Before(t.inSyncUntil(name)) {
+		t.savedUntil[name], t.node(name).flush = newest, flush{}
+	}
+}
+
+// inSyncUntil returns the time up to which a node's copies have every acknowledged change, even after a crash. One time serves for all vbuckets.
+func (t *Tracker) inSyncUntil(name string) time.Time {
+	if until, known := t.savedUntil[name]; known {
+		return until
+	}
+	return t.noted
+}
+
+// flush is what a node has to write to disk before it has everything that was acknowledged at the time began.
+type flush struct {
+	began  time.Time
+	seqnos map[uint16]uint64
+}
+
+// disks has the nodes on which a copy that is in sync doesn't have everything on disk.
+type disks map[string]*disk
+
+type disk struct {
+	// unsaved are the seqnos for the next flush. late means that the last flush isn't complete.
+	unsaved map[uint16]uint64
+	late    bool
+	// reopens has the start times of gaps that have just been closed, but only in memory.
+	reopens []time.Time
+}
+
+// noteUnsaved adds a copy that is in sync to disks, if it would lose something in a crash.
+func (t *Tracker) noteUnsaved(p *poll, c member, disks disks) {
+	is := p.copy(c.VB, c.Node)
+	saved, wanted := min(is.Complete, is.Persisted), is.HighSeqno
+	if p.fed(c) {
+		wanted = p.copy(c.VB, c.active).HighSeqno
+	}
+	orphaned := c.Node != c.active && !p.serves(c.VB, c.active) // it may never have got its active's last changes
+	if !p.answered(c.Node) || saved >= wanted && !orphaned {
+		return
+	}
+	if disks[c.Node] == nil {
+		disks[c.Node] = &disk{unsaved: map[uint16]uint64{}}
+	}
+	d := disks[c.Node]
+	d.late = d.late || orphaned || saved < min(wanted, t.node(c.Node).flush.seqnos[c.VB])
+	if saved < wanted {
+		d.unsaved[c.VB] = wanted
+		if gap, had := p.before[c.Key]; had {
+			d.reopens = append(d.reopens, gap.Since)
+		}
+	}
+}
+
+// flushed advances the time up to which the nodes that serve clients have everything on disk.
+func (t *Tracker) flushed(p *poll, disks disks) {
+	for name, answer := range p.Answers {
+		if !answer.Admits {
+			continue
+		}
+		n := t.node(name)
+		n.lastOpen = answer
+		switch d := disks[name]; {
+		case d == nil:
+			t.savedUntil[name], n.flush = p.At, flush{began: p.At}
+		case len(d.reopens) > 0:
+			t.savedUntil[name], n.flush = earlier(t.inSyncUntil(name), slices.MinFunc(d.reopens, time.Time.Compare)), flush{p.At, d.unsaved}
+		case !d.late:
+			t.savedUntil[name], n.flush = later(t.inSyncUntil(name), n.flush.began), flush{p.At, d.unsaved}
+		}
+	}
+}

@@ -1,0 +1,123 @@
+package insync
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+)
+
+// Tracker is all that a manager knows about the copies of one bucket. It is not safe for concurrent use.
+type Tracker struct {
+	facts
+	evidence
+	// unsaved means that the facts have changed in a way that must be stored before the manager acts on them.
+	unsaved bool
+}
+
+// Key identifies the copy of a vbucket on a node.
+type Key struct {
+	VB   uint16
+	Node string
+}
+
+// facts are stored, and hold for the next manager too.
+type facts struct {
+	// tracking means that clients may have written to the bucket. Until then a missing copy has lost nothing, and nothing is stored.
+	tracking bool
+	// epoch is the last one that was claimed by a manager that keeps these facts.
+	epoch uint64
+	// noted is the time of the last poll whose results were stored.
+	noted time.Time
+
+	// gaps has the copies that are not in sync.
+	gaps map[Key]Gap
+	// departed has the voters outside each chain, or [unknownVoters]. The slices are never changed in place.
+	departed  map[uint16][]string
+	inherited map[uint16]inheritance
+	// losses may be missing from all copies. The oldest comes first.
+	losses []cluster.PossibleLoss
+
+	// traces has a summary of each node's copies, by which a restart is recognised.
+	traces map[string]trace
+	// savedUntil is the time up to which each node's copies have every acknowledged change on disk.
+	savedUntil map[string]time.Time
+	// silent has the nodes that neither answered the last poll nor were heard by others.
+	silent map[string]bool
+}
+
+// evidence is what this manager has seen itself. It would be out of date for the next one, which starts over.
+type evidence struct {
+	nodes map[string]*node
+	// heard is when the consumer of each link last heard from its producer.
+	heard map[link]time.Time
+	// goals has, for each copy with a gap, the seqno that its active had at the last poll.
+	goals  map[Key]uint64
+	proofs map[uint16]proof
+
+	// handover is when the previous manager last stored the facts.
+	handover time.Time
+	// amnesia means that the stored facts were unreadable, and that there has been no poll since.
+	amnesia bool
+	watched watched
+}
+
+// node is the evidence about one node.
+type node struct {
+	// shut means that it refused clients when it last answered, as an engine does after a restart. lastOpen is its last answer that didn't.
+	shut     bool
+	lastOpen workercmd.Copies
+	// unanswered is when it stopped answering, and serving the last time at which it is known to have let clients in. Either may be zero.
+	unanswered, serving time.Time
+	// goneAtHandover means that the previous manager saw it go down.
+	goneAtHandover bool
+	// snapshots has its copies at the last polls, oldest first. The slice is never changed in place.
+	snapshots []snapshot
+	flush     flush
+	// confirmed is what its agent has reported since the node last answered. An agent reports that only once.
+	confirmed workercmd.Confirmed
+}
+
+// New returns the tracker for a bucket without a record.
+func New() *Tracker {
+	return &Tracker{
+		facts: facts{
+			gaps: map[Key]Gap{}, departed: map[uint16][]string{}, inherited: map[uint16]inheritance{},
+			traces: map[string]trace{}, savedUntil: map[string]time.Time{}, silent: map[string]bool{},
+		},
+		evidence: evidence{nodes: map[string]*node{}, heard: map[link]time.Time{}, goals: map[Key]uint64{}, proofs: map[uint16]proof{}},
+	}
+}
+
+// Clone returns a tracker that can be changed without changing the original.
+func (t *Tracker) Clone() *Tracker {
+	c := *t
+	c.gaps, c.departed, c.inherited, c.losses = maps.Clone(t.gaps), maps.Clone(t.departed), maps.Clone(t.inherited), cloneLosses(t.losses)
+	c.traces, c.savedUntil, c.silent = maps.Clone(t.traces), maps.Clone(t.savedUntil), maps.Clone(t.silent)
+	c.nodes, c.heard, c.goals, c.proofs = maps.Clone(t.nodes), maps.Clone(t.heard), maps.Clone(t.goals), maps.Clone(t.proofs)
+	for name, n := range t.nodes {
+		c.nodes[name] = new(*n)
+	}
+	return &c
+}
+
+func (e *evidence) node(name string) *node {
+	if e.nodes[name] == nil {
+		e.nodes[name] = &node{}
+	}
+	return e.nodes[name]
+}
+
+func all(nodes []string, has func(node string) bool) bool {
+	return !slices.ContainsFunc(nodes, func(node string) bool { return !has(node) })
+}
+
+func earlier(a, b time.Time) time.Time {
+	return slices.MinFunc([]time.Time{a, b}, time.Time.Compare)
+}
+
+func later(a, b time.Time) time.Time {
+	return slices.MaxFunc([]time.Time{a, b}, time.Time.Compare)
+}

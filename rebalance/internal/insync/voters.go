@@ -1,0 +1,287 @@
+package insync
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// This file keeps the rule in doc.go: how a copy becomes a voter, and how it stops being one.
+
+// Majority reports whether some copies are a majority of a chain's slots.
+func Majority(copies, slots int) bool { return copies > slots/2 }
+
+// Durable reports whether a topology allows durable writes.
+func Durable(topology ...[]string) bool {
+	return len(topology) > 0 && !slices.ContainsFunc(topology, func(chain []string) bool { return !Majority(len(vbmap.Chain(chain).Members()), len(chain)) })
+}
+
+// Names reports whether a topology has a node in one of its chains.
+func Names(topology [][]string, node string) bool {
+	return slices.ContainsFunc(topology, func(chain []string) bool { return slices.Contains(chain, node) })
+}
+
+// Topology returns a chain with the slots of excluded replicas emptied.
+func Topology(chain vbmap.Chain, excluded func(node string) bool) vbmap.Chain {
+	topology := chain.Clone()
+	for i, node := range topology {
+		if i > 0 && excluded(node) {
+			topology[i] = vbmap.Undefined
+		}
+	}
+	return topology
+}
+
+// unknownVoters stands for the copies that an older release may have removed from a chain.
+const unknownVoters = ""
+
+// voters counts the voters of a vbucket. departed are those outside its chain.
+func (t *Tracker) voters(vb uint16, chain vbmap.Chain) (count int, departed []string) {
+	for _, node := range chain.Members() {
+		if !t.gaps[Key{vb, node}].Excluded || slices.Contains(t.departed[vb], node) {
+			count++
+		}
+	}
+	departed = lists.Exclude(t.departed[vb], chain...)
+	count += len(departed)
+	if vacated := t.vacated(vb, chain); vacated > 0 && slices.Contains(t.departed[vb], unknownVoters) {
+		count, departed = count+vacated, append(departed, unknownVoters)
+	}
+	return count, departed
+}
+
+// vacated counts the slots of a chain that the topology may still give to another copy. These are the empty ones, and those of new replicas that
+// haven't caught up: every release sets the topology before it opens their streams.
+func (t *Tracker) vacated(vb uint16, chain vbmap.Chain) int {
+	return len(lists.Keep(chain[min(1, len(chain)):], func(node string) bool { return node == vbmap.Undefined || t.gaps[Key{vb, node}].Forgot }))
+}
+
+// Verify must be called with the bucket's document before anything else. If an older release has claimed the bucket since the facts were stored, it
+// may have set any topology and shortened any chain.
+func (t *Tracker) Verify(doc store.BucketDoc) {
+	if doc.Epoch <= t.epoch {
+		return
+	}
+	t.epoch = doc.Epoch
+	t.countAll()
+	for vb, chain := range doc.Map {
+		if t.vacated(uint16(vb), chain) > 0 {
+			t.departed[uint16(vb)] = lists.Union(t.departed[uint16(vb)], []string{unknownVoters})
+		}
+	}
+}
+
+// Claim must be called before this manager claims the bucket, so that [Tracker.Verify] doesn't take the epoch for an older release's. That needs
+// no write to the store if the mistake would change nothing.
+func (t *Tracker) Claim(epoch uint64, chains vbmap.Map) {
+	t.epoch = max(t.epoch, epoch)
+	for vb, chain := range chains {
+		t.unsaved = t.unsaved || t.vacated(uint16(vb), chain) > 0
+	}
+	for _, gap := range t.gaps {
+		t.unsaved = t.unsaved || gap.Excluded
+	}
+}
+
+// ClaimForMoves is [Tracker.Claim] for a rebalance, whose moves name all members of a chain in their topologies.
+func (t *Tracker) ClaimForMoves(epoch uint64) {
+	t.epoch, t.unsaved = max(t.epoch, epoch), true
+	t.countAll()
+}
+
+func (t *Tracker) countAll() {
+	clear(t.proofs)
+	for key, gap := range t.gaps {
+		gap.Excluded = false
+		t.gaps[key] = gap
+	}
+}
+
+// Count must be called before a topology is sent. It makes the nodes in it voters again.
+func (t *Tracker) Count(vb uint16, topology [][]string) {
+	for _, node := range lists.Exclude(slices.Concat(topology...)) {
+		if t.proofs[vb].excludes == node {
+			delete(t.proofs, vb)
+		}
+		if gap := t.gaps[Key{vb, node}]; gap.Excluded {
+			gap.Excluded = false
+			t.setGap(Key{vb, node}, gap)
+		}
+	}
+}
+
+// Rechained must be called before the map gets a new chain, unless a move has led to it. Copies that leave stay voters, and those that join may
+// be incomplete.
+func (t *Tracker) Rechained(vb uint16, before, after vbmap.Chain) {
+	if !t.tracking || before.Equal(after) {
+		return
+	}
+	delete(t.proofs, vb)
+	for _, node := range lists.Exclude(before, after...) {
+		if !t.gaps[Key{vb, node}].Excluded {
+			t.departed[vb], t.unsaved = lists.Union(t.departed[vb], []string{node}), true
+		}
+	}
+	for _, node := range lists.Exclude(after.Replicas(), before...) {
+		t.MayRollBack(Key{vb, node})
+	}
+}
+
+// Moved records that a move has put a chain into the map. All its copies are up to date, and no others are needed.
+func (t *Tracker) Moved(vb uint16, chain vbmap.Chain) {
+	for _, node := range chain {
+		t.closeGap(Key{vb, node})
+	}
+	_, inherited := t.inherited[vb]
+	t.unsaved = t.unsaved || inherited || len(t.departed[vb]) > 0
+	delete(t.inherited, vb)
+	delete(t.departed, vb)
+	delete(t.proofs, vb)
+}
+
+// proof is the progress in showing that a vbucket's departed voters are out, and perhaps one replica too.
+type proof struct {
+	// excludes is that replica. sent is when the active accepted a topology without it.
+	excludes string
+	sent     time.Time
+	// active has reported a topology without these copies, and had seqno then. It is empty until that has happened.
+	active string
+	seqno  uint64
+}
+
+// prove advances the proof for a vbucket by one poll.
+func (t *Tracker) prove(p *poll, vb uint16, chain vbmap.Chain) {
+	is, active := t.proofs[vb], p.copy(vb, chain.Active())
+	if is.excludes == "" && len(t.departed[vb]) == 0 || p.At.Before(is.sent) {
+		return
+	}
+	delete(t.proofs, vb)
+	if _, behind := t.gaps[Key{vb, is.excludes}]; !behind || Names(active.Topology, is.excludes) {
+		if is.excludes = ""; len(t.departed[vb]) == 0 {
+			return // the replica has come back
+		}
+	}
+	outsiders := lists.Exclude(slices.Concat(active.Topology...), chain...)
+	if !p.serves(vb, chain.Active()) || !t.inSync(Key{vb, chain.Active()}) || len(outsiders) > 0 {
+		return
+	}
+	if is.active != chain.Active() {
+		is.active, is.seqno = chain.Active(), active.HighSeqno
+	}
+	reached := func(node string) bool {
+		return node == is.excludes || t.gaps[Key{vb, node}].Excluded || p.follows(vb, node, is.active) && p.copy(vb, node).Complete >= is.seqno
+	}
+	if !all(chain.Replicas(), reached) {
+		t.proofs[vb] = is
+		return
+	}
+	if is.excludes != "" {
+		t.exclude(Key{vb, is.excludes})
+	}
+	t.unsaved = t.unsaved || len(t.departed[vb]) > 0
+	delete(t.departed, vb)
+}
+
+func (t *Tracker) exclude(key Key) {
+	gap := t.gaps[key]
+	gap.Excluded = true
+	t.setGap(key, gap)
+}
+
+// Proving reports whether another poll is likely to complete a proof, because only replicas that are streaming have yet to catch up.
+func (t *Tracker) Proving(chains vbmap.Map, answers map[string]workercmd.Copies) bool {
+	for vb, is := range t.proofs {
+		if is.active != "" && all(chains[vb].Replicas(), func(node string) bool {
+			return node == is.excludes || t.gaps[Key{vb, node}].Excluded || answers[node].Streams[vb] == is.active
+		}) {
+			return true
+		}
+	}
+	return false
+}
+
+// excludeAfter is how long a replica must be silent before it is excluded. Until then a failover needs it, because it may go on confirming writes.
+const excludeAfter = 10 * time.Second
+
+// NextTopology returns the topology for an active that serves clients while one of its replicas is silent, and the replica that it newly
+// leaves out, if any. ok is false if nothing has to be sent.
+func (t *Tracker) NextTopology(now time.Time, vb uint16, chain vbmap.Chain, answers map[string]workercmd.Copies) (topology vbmap.Chain, excludes string, ok bool) {
+	follows := func(node string) bool { return answers[node].Streams[vb] == chain.Active() }
+	// Beside a replica that lags, the proof would never be complete, and durable writes would wait for that replica.
+	keepsUp := func(node string) bool { return follows(node) && t.inSync(Key{vb, node}) }
+	topology = Topology(chain, func(node string) bool {
+		return t.gaps[Key{vb, node}].Excluded || node == t.proofs[vb].excludes && !follows(node) && all(chain.Without(node).Replicas(), keepsUp)
+	})
+	for _, node := range topology.Replicas() {
+		since, without := t.node(node).unanswered, Topology(topology, func(other string) bool { return other == node })
+		if !since.IsZero() && now.Sub(since) >= excludeAfter && Durable(without) && all(without.Replicas(), keepsUp) {
+			return without, node, t.tracking
+		}
+	}
+	current := answers[chain.Active()].Copies[vb].Topology
+	return topology, "", t.tracking && Durable(topology) && !slices.EqualFunc(current, [][]string{topology}, slices.Equal)
+}
+
+// Excluding records that an active has accepted a topology without a replica. The next polls complete the proof.
+func (t *Tracker) Excluding(replica Key, now time.Time) {
+	t.proofs[replica.VB] = proof{excludes: replica.Node, sent: now}
+}
+
+// staysExcluded reports whether a replica is still out. One that streams from its active again is about to be counted again.
+func (p *poll) staysExcluded(c member) bool {
+	active := p.copy(c.VB, c.active)
+	return !p.fed(c) && (active.State != mcbp.VBucketActive || !Names(active.Topology, c.Node))
+}
+
+// Dismiss is for the failover of the nodes in lost, whose topologies can't be changed any more. confirmed is from the agents of replicas that
+// don't answer: they have ended the replicas' streams, and say how much these have confirmed. If a copy that is in sync has all of that, the silent
+// replicas are excluded.
+func (t *Tracker) Dismiss(chains vbmap.Map, lost []string, answers map[string]workercmd.Copies, confirmed map[string]workercmd.Confirmed) {
+	for name, seqnos := range confirmed {
+		most := workercmd.Confirmed{}
+		maps.Copy(most, t.node(name).confirmed)
+		for vb, seqno := range seqnos {
+			most[vb] = max(most[vb], seqno)
+		}
+		t.node(name).confirmed = most
+	}
+	for vb, chain := range chains {
+		if slices.Contains(lost, chain.Active()) {
+			t.dismiss(uint16(vb), chain.Active(), lists.Exclude(chain, lost...), answers)
+		}
+	}
+}
+
+func (t *Tracker) dismiss(vb uint16, active string, survivors []string, answers map[string]workercmd.Copies) {
+	silent := lists.Keep(survivors, func(node string) bool { _, answered := answers[node]; return !answered })
+	synced := lists.Keep(lists.Exclude(survivors, silent...), func(node string) bool { return t.inSync(Key{vb, node}) })
+	needed := uint64(0)
+	for _, node := range silent {
+		gap := t.gaps[Key{vb, node}]
+		seqno, known := t.node(node).confirmed[vb]
+		if gap.Excluded {
+			continue
+		} else if !known || gap.Forgot { // what it has forgotten counts too
+			return
+		}
+		needed = max(needed, seqno)
+	}
+	lacking := lists.Keep(synced, func(node string) bool { return answers[node].Copies[vb].Complete < needed })
+	if len(lacking) == len(synced) {
+		return
+	}
+	for _, node := range slices.Concat(lacking, silent) {
+		if t.inSync(Key{vb, node}) {
+			t.setGap(Key{vb, node}, Gap{Since: earlier(t.inSyncUntil(active), t.inSyncUntil(node))})
+		}
+	}
+	for _, node := range silent {
+		t.exclude(Key{vb, node})
+	}
+}

@@ -1,0 +1,208 @@
+package insync
+
+import (
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// The janitor doesn't run during a rebalance or a maintenance window, and a run may wait a long time for a silent node. But proof that a replica
+// keeps up expires within seconds. So the copies are also polled in every state. These polls are the basis of the status too.
+
+// watched is what the last of these polls has shown. Its maps are never changed in place.
+type watched struct {
+	at time.Time
+	// missed are the nodes that didn't answer in time.
+	missed []string
+	// streamless are the replicas without a stream.
+	streamless map[Key]bool
+	// actives are the copies that the map named as active.
+	actives map[Key]watchedActive
+}
+
+type watchedActive struct {
+	// state is "missing" if the node refuses clients. shut is then the time of the poll.
+	state mcbp.VBucketState
+	shut  time.Time
+	// prepared is the copy's prepared seqno when it was first seen active. That needn't belong to a durable write, but any higher one does.
+	prepared uint64
+	// stuck means that a durable write has waited for longer than [maxLag]. Replicas may have it all the same, if their confirmations are slow.
+	stuck bool
+}
+
+// Watch evaluates a poll of some nodes that was made at any time. It only judges the replicas of actives that serve clients, and leaves restarts
+// and proofs to [Tracker.Observe]. latest is the map after the poll. If it is nil, the answers may be older than the facts, and are only noted.
+func (t *Tracker) Watch(in Poll, asked []string, latest vbmap.Map) {
+	p := &poll{Poll: in}
+	t.watched.at, t.watched.missed = p.At, lists.Keep(asked, func(node string) bool { return !p.answered(node) })
+	t.listen(p)
+	defer t.takeSnapshots(p)
+	if latest == nil || !t.tracking && !p.hasDocuments() {
+		return
+	} else if !t.tracking {
+		t.tracking, t.noted, t.unsaved = true, p.At, true
+	}
+	streamless, actives := map[Key]bool{}, map[Key]watchedActive{}
+	for i, chain := range p.Map {
+		active := Key{uint16(i), chain.Active()}
+		if !p.answered(active.Node) || !chain.Equal(latest[i]) {
+			continue
+		}
+		if actives[active] = t.watchActive(p, active); !p.serves(active.VB, active.Node) {
+			continue
+		}
+		for _, node := range chain.Replicas() {
+			c := member{Key{active.VB, node}, active.Node}
+			if !p.fed(c) {
+				streamless[c.Key] = true
+			}
+			// A stream may be missing for a moment: a move replaces it, or its active has died just after answering.
+			if p.fed(c) || t.watched.streamless[c.Key] {
+				t.watchReplica(p, c)
+			}
+		}
+	}
+	t.watched.streamless, t.watched.actives = streamless, actives
+}
+
+func (t *Tracker) watchActive(p *poll, key Key) watchedActive {
+	is, was := p.copy(key.VB, key.Node), t.watched.actives[key]
+	if !p.Answers[key.Node].Admits {
+		return watchedActive{state: mcbp.VBucketMissing, shut: p.At}
+	}
+	if is.State != mcbp.VBucketActive || was.state != mcbp.VBucketActive {
+		return watchedActive{state: is.State, prepared: is.HighPrepared}
+	}
+	was.stuck = is.Completed > 0 && slices.ContainsFunc(t.node(key.Node).snapshots, func(s snapshot) bool {
+		return p.At.Sub(s.at) > maxLag && s.copies[key.VB].UUID == is.UUID && s.copies[key.VB].HighPrepared > max(was.prepared, is.Completed)
+	})
+	return was
+}
+
+// watchReplica opens or closes the gap of a replica.
+func (t *Tracker) watchReplica(p *poll, c member) {
+	gap, behind := t.gaps[c.Key]
+	active, keepsUp := p.copy(c.VB, c.active), p.fed(c) && !t.lagging(p, c)
+	switch {
+	case !behind && keepsUp:
+		return
+	case !behind:
+		t.setGap(c.Key, Gap{Since: t.inSyncUntil(c.Node)})
+	case gap.Excluded && !Names(active.Topology, c.Node): // the janitor has to put it back into the topology first
+	case keepsUp && p.Answers[c.Node].Admits && t.reached(p, c) && t.inSync(Key{c.VB, c.active}):
+		t.closeGap(c.Key)
+		if is, until := p.copy(c.VB, c.Node), earlier(t.inSyncUntil(c.Node), gap.Since); is.Persisted < is.Complete { // a crash would reopen the gap
+			t.savedUntil[c.Node], t.node(c.Node).flush = until, flush{began: until}
+		}
+		return
+	}
+	t.goals[c.Key] = active.HighSeqno
+}
+
+// MissedPoll reports whether a node has answered neither the last poll of [Tracker.Watch] nor a later one.
+func (t *Tracker) MissedPoll(node string) bool {
+	return slices.Contains(t.watched.missed, node) && !t.latest(node).at.After(t.watched.at)
+}
+
+// Served reports whether a copy was active when its node last let clients in.
+func (t *Tracker) Served(key Key) bool {
+	return t.latest(key.Node).copies[key.VB].State == mcbp.VBucketActive
+}
+
+// Seqnos returns the high seqnos of a chain's copies when each last served. It leaves out those that this manager has never seen.
+func (t *Tracker) Seqnos(vb uint16, chain vbmap.Chain) map[string]uint64 {
+	seqnos := map[string]uint64{}
+	for _, node := range chain.Members() {
+		if is, seen := t.node(node).lastOpen.Copies[vb]; seen {
+			seqnos[node] = is.HighSeqno
+		}
+	}
+	return seqnos
+}
+
+// Safety is what the last polls have shown about the copies of a bucket.
+type Safety struct {
+	// Losses may be missing from all copies, oldest first.
+	Losses []cluster.PossibleLoss
+	// OutOfSync counts the vbuckets with a replica that is not in sync, or lacks fresh proof that it keeps up. Lag counts the changes that
+	// replicas had yet to receive.
+	OutOfSync int
+	Lag       uint64
+	// Dead counts the vbuckets whose active is on a node that is up, but is not active there or refuses clients. NotDurable counts the others whose
+	// active is up, and that can't take durable writes.
+	Dead, NotDurable int
+	// Lagging has streams whose replica has been behind for [lagsLong] or whose link seems slow: the first one of each producer.
+	Lagging []vbmap.Stream
+	// Unpolled are the nodes that are up, but have missed the last poll.
+	Unpolled []string
+}
+
+// lagsLong is how long a replica must be behind before its link is suspected.
+const lagsLong = 20 * time.Second
+
+// Safety leaves out replicas that are down, or whose active is.
+func (t *Tracker) Safety(now time.Time, chains vbmap.Map, up func(node string) bool) Safety {
+	s := Safety{Losses: current(cloneLosses(t.losses), now), Unpolled: lists.Keep(lists.Keep(t.watched.missed, up), t.MissedPoll)}
+	for i, chain := range chains {
+		vb, active := uint16(i), chain.Active()
+		if !up(active) {
+			continue
+		}
+		replicas, stuck := lists.Keep(chain.Replicas(), up), false
+		gaps := t.Gaps(vb, replicas)
+		if t.dead(Key{vb, active}) {
+			s.Dead++
+		} else if !Durable(Topology(chain, func(node string) bool { return !up(node) || gaps[node].Excluded })) {
+			s.NotDurable++
+		} else {
+			stuck = t.watched.actives[Key{vb, active}].stuck
+		}
+		slow := func(node string) bool {
+			return stuck || t.MissedPoll(active) || t.slowLink(member{Key{vb, node}, active})
+		}
+		if len(gaps) > 0 || slices.ContainsFunc(replicas, slow) || slices.ContainsFunc(replicas, t.MissedPoll) {
+			s.OutOfSync++
+		}
+		high := t.latest(active).copies[vb].HighSeqno
+		for _, node := range replicas {
+			gap, behind := gaps[node]
+			lags := len(gaps) == 0 && slow(node) || behind && !gap.Forgot && !gap.Excluded && now.Sub(gap.Since) >= lagsLong
+			if lags && !slices.ContainsFunc(s.Lagging, func(other vbmap.Stream) bool { return other.Producer == active }) {
+				s.Lagging = append(s.Lagging, vbmap.Stream{VB: i, Producer: active, Consumer: node})
+			}
+			if is, seen := t.latest(node).copies[vb]; seen { // a move may have built it since
+				s.Lag += high - min(high, is.HighSeqno)
+			}
+		}
+	}
+	return s
+}
+
+// dead reports whether the copy that should be active serves no clients.
+func (t *Tracker) dead(key Key) bool {
+	latest, snapshots := t.latest(key.Node), t.node(key.Node).snapshots
+	watched, named := t.watched.actives[key] // if not, the map is newer than the poll
+	switch state := latest.copies[key.VB].State; {
+	case !watched.shut.IsZero():
+		return latest.at.Before(watched.shut)
+	case latest.copies == nil:
+		return false
+	case state == mcbp.VBucketDead: // it must have been seen twice, because a takeover may have been under way
+		return len(snapshots) > 1 && snapshots[len(snapshots)-2].copies[key.VB].State == mcbp.VBucketDead
+	default:
+		return state != mcbp.VBucketActive && named && watched.state == state
+	}
+}
+
+// slowLink reports whether the proof of a replica's agent is overdue. Its polls take the same route as the stream, so this shows even if nobody
+// writes. If either copy has just changed its state, the agent may not have polled the new active yet.
+func (t *Tracker) slowLink(c member) bool {
+	steady := func(node string, state mcbp.VBucketState) bool {
+		return !slices.ContainsFunc(t.node(node).snapshots, func(s snapshot) bool { return s.copies[c.VB].State != state })
+	}
+	return t.latest(c.Node).copies[c.VB].Lag > maxLag && steady(c.active, mcbp.VBucketActive) && steady(c.Node, mcbp.VBucketReplica)
+}

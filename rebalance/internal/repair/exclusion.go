@@ -1,0 +1,68 @@
+package repair
+
+import (
+	"context"
+	"slices"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/insync"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// exclude takes silent replicas out of their actives' topologies, and puts others back, as [insync.Tracker.NextTopology] says. It is for the
+// vbuckets that can't be repaired without a silent node. Other vbuckets get their topology with their repair.
+func (p *phases) exclude(ctx context.Context) {
+	states, excluded := map[string][]workercmd.CopyState{}, map[string][]insync.Key{}
+	if !p.noted(p.track(ctx, p.doc, func(t *insync.Tracker) {
+		for _, d := range p.decisions {
+			if !p.awaitsReplica(d) {
+				continue
+			}
+			if topology, node, ok := t.NextTopology(p.asked, d.VB, d.Chain, p.answers); ok {
+				active, state := d.Chain.Active(), workercmd.CopyState{VB: d.VB, State: mcbp.VBucketActive, Topology: [][]string{topology}}
+				t.Count(d.VB, state.Topology)
+				if states[active] = append(states[active], state); node != "" {
+					excluded[active] = append(excluded[active], insync.Key{VB: d.VB, Node: node})
+				}
+			}
+		}
+	})) {
+		return
+	}
+	done, _ := p.ask(ctx, p.Limits.Apply, lists.SortedKeys(states), "excluding replicas", func(node string) workercmd.Command {
+		return workercmd.ApplyStates{Token: p.token, Retain: p.retained[node], States: states[node]}
+	})
+	for _, node := range done {
+		p.result.States += len(states[node])
+		p.log("janitor").Info("topologies_set", "node", node, "vbuckets", len(states[node]), "replicas_fenced", len(excluded[node]))
+		p.noted(p.track(ctx, p.doc, func(t *insync.Tracker) {
+			for _, replica := range excluded[node] {
+				t.Excluding(replica, p.now())
+			}
+		}))
+	}
+}
+
+// awaitsReplica reports whether a vbucket only waits for a silent replica. No move may have been under way, because a takeover could still make the
+// active dead, and setting its topology would revive it.
+func (p *phases) awaitsReplica(d Decision) bool {
+	active := d.Chain.Active()
+	if d.Hold == nil || d.Hold.Why != NoAnswer || p.doc.Target != nil && !p.doc.Target[d.VB].Equal(d.Chain) {
+		return false
+	}
+	for node, answer := range p.answers {
+		if (answer.Copies[d.VB].State == mcbp.VBucketActive) != (node == active) {
+			return false
+		}
+	}
+	return p.answers[active].Admits && p.broken[active] == nil && p.silent[active] == nil
+}
+
+// streamsToExcluded reports whether this round has opened the stream of an excluded replica, so that the next round can count it again.
+func (p *phases) streamsToExcluded() bool {
+	return slices.ContainsFunc(p.decisions, func(d Decision) bool {
+		return slices.ContainsFunc(d.Streams, func(s vbmap.Stream) bool { return p.known.Gaps(d.VB, d.Chain)[s.Consumer].Excluded })
+	})
+}

@@ -1,0 +1,138 @@
+package repair
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/insync"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// This file gathers the evidence for package insync.
+
+// Watch polls the copies of a bucket, and records which replicas keep up. It must be called every [insync.WatchInterval], takes no longer than
+// that, and may run at the same time as anything else.
+func (r *Repairer) Watch(ctx context.Context, doc store.BucketDoc) error {
+	record := r.record(doc.Name)
+	record.mu.Lock()
+	version := record.version
+	record.mu.Unlock()
+	// A slow node delays the verdicts of the whole poll, so nodes without copies are left out.
+	nodes, asked := lists.Intersect(doc.Servers, lists.Union(doc.Map.Nodes(), doc.Target.Nodes())), r.now()
+	answers := r.begin(doc.Name).queryWithin(ctx, insync.WatchInterval, nodes)
+	latest, err := r.Maps.Get(ctx, doc.Name)
+	if err != nil || latest.UUID != doc.UUID {
+		return err
+	}
+	return r.track(ctx, latest, func(t *insync.Tracker) {
+		if record.version != version {
+			latest.Map = nil
+		}
+		t.Watch(insync.Poll{At: asked, Map: doc.Map, Answers: answers}, nodes, latest.Map)
+	})
+}
+
+// update is [Repairer.track] for the bucket of a run, and refreshes the run's copy of the tracker. A forecast only changes that copy.
+func (r *run) update(ctx context.Context, f func(*insync.Tracker)) error {
+	if r.forecast && r.known != nil {
+		f(r.known)
+		return nil
+	}
+	return r.track(ctx, r.doc, func(t *insync.Tracker) {
+		if r.forecast {
+			t = t.Clone()
+		}
+		f(t)
+		r.known = t.Clone()
+	})
+}
+
+// observe gives the tracker the answers to a query, and what else is known about the nodes.
+func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]workercmd.Copies) (err error) {
+	in := insync.Poll{At: asked, Map: r.doc.Map, Answers: answers}
+	if in.Newest, err = r.ageOfFiles(ctx, answers); err != nil {
+		return err
+	}
+	return r.update(ctx, func(t *insync.Tracker) {
+		for _, node := range r.doc.Servers {
+			switch answer, answered := answers[node]; {
+			case answer.Admits:
+			case answered: // it has been restarted, and may have served clients long after the last poll
+				t.LastHeard(node, stamp(r.Workers.Interrupted(node)))
+			case !r.Workers.Heard(node):
+				t.LastHeard(node, stamp(r.Workers.LastHeard(node)))
+			default:
+				if in.Heard = append(in.Heard, node); r.checking {
+					t.LastHeard(node, stamp(r.Workers.LastHeard(node)))
+					t.MayServe(node, asked)
+				}
+			}
+		}
+		t.Observe(in)
+		r.result.CatchingUp = t.CatchingUp()
+	})
+}
+
+// ageOfFiles returns [insync.Poll].Newest.
+func (r *run) ageOfFiles(ctx context.Context, answers map[string]workercmd.Copies) (map[string]time.Time, error) {
+	var aged []string
+	var branches map[string]insync.Branch
+	if err := r.track(ctx, r.doc, func(t *insync.Tracker) { aged, branches = t.Suspects(answers) }); err != nil {
+		return nil, err
+	}
+	continues, _ := engineconn.Each(lists.SortedKeys(branches), func(node string) (bool, error) {
+		value, err := r.Workers.Ask(ctx, r.Limits.Query, r.bucket, node, workercmd.ReadHistory{VB: branches[node].VB})
+		history, _ := value.(workercmd.History)
+		return slices.ContainsFunc(history.Entries, func(e kv.FailoverEntry) bool { return e.UUID == branches[node].UUID }), err
+	})
+	newest, failed := engineconn.Each(aged, func(node string) (time.Time, error) { return r.Workers.Newest(ctx, r.bucket, node) })
+	for node := range branches {
+		if !continues[node] {
+			newest[node] = time.Time{}
+		}
+	}
+	if ctx.Err() != nil {
+		return nil, context.Cause(ctx) // the next poll has to ask again
+	}
+	if len(failed) > 0 {
+		r.log("janitor").Warn("age_of_copies_unknown", "err", failed)
+	}
+	return newest, nil
+}
+
+// confirmPauses are the pauses before the polls of [run.confirm]. While clients write, it takes two polls to see that a replica has caught up:
+// one reads the active's seqno, and the next finds that the replica has reached it.
+var confirmPauses = []time.Duration{0, 0, 0, 20 * time.Millisecond, 200 * time.Millisecond}
+
+// confirm polls again after a change, because the next failover may be refused until the tracker has seen its effects. It only pauses for a proof
+// that is under way, and leaves whatever takes longer to the next janitor run. A node that doesn't answer is not asked again.
+func (r *run) confirm(ctx context.Context, nodes []string, timeout time.Duration, changed bool) {
+	var answers map[string]workercmd.Copies
+	if !r.noted(r.update(ctx, func(*insync.Tracker) {})) { // r.known is from before the change
+		return
+	}
+	for _, pause := range confirmPauses {
+		if pause == 0 && !changed && !r.known.Unsettled() || pause > 0 && !r.known.Proving(r.doc.Map, answers) {
+			return
+		}
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+			return
+		}
+		asked := r.now()
+		answers = r.queryWithin(ctx, timeout, nodes)
+		if !r.noted(r.observe(ctx, asked, answers)) {
+			return
+		}
+		nodes, changed = lists.SortedKeys(answers), false
+	}
+}
+
+// stamp returns a time as it is stored.
+func stamp(at time.Time) time.Time { return at.UTC().Round(0) }

@@ -1,0 +1,127 @@
+package repair
+
+import (
+	"context"
+	"errors"
+	"sync"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/insync"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// Each bucket has an [insync.Tracker]. This file keeps it in step with the store, and lets other packages use it.
+
+type record struct {
+	mu      sync.Mutex
+	uuid    string          // of the bucket
+	tracker *insync.Tracker // nil if it has to be read
+	// version counts the writes to the store.
+	version uint64
+}
+
+func (r *Repairer) record(bucket string) *record {
+	found, _ := r.records.LoadOrStore(bucket, &record{})
+	return found.(*record)
+}
+
+// setAside is appended to the name of a bucket whose record could not be read, to keep that for diagnosis. No bucket name contains a slash.
+const setAside = "/unreadable"
+
+// track calls f with the tracker of a bucket. If it returns nil, the facts that f has changed are in the store.
+func (r *Repairer) track(ctx context.Context, doc store.BucketDoc, f func(*insync.Tracker)) error {
+	record := r.record(doc.Name)
+	record.mu.Lock()
+	defer record.mu.Unlock()
+	if record.tracker == nil || record.uuid != doc.UUID {
+		value, err := r.Maps.Gaps(ctx, doc.Name)
+		if err != nil {
+			return err
+		}
+		tracker, err := insync.Load(doc, value)
+		if err != nil {
+			r.Log.Error("gaps_unreadable", "part", "janitor", "bucket", doc.Name, "err", err)
+			if err := r.Maps.KeepGaps(ctx, doc.Name+setAside, value); err != nil {
+				return err
+			}
+		}
+		record.uuid, record.tracker = doc.UUID, tracker
+	}
+	record.tracker.Verify(doc)
+	f(record.tracker)
+	return r.store(ctx, doc.Name, record)
+}
+
+func (r *Repairer) store(ctx context.Context, bucket string, record *record) error {
+	value, err := record.tracker.Unsaved(record.uuid)
+	if value != nil {
+		record.version++
+		err = r.Maps.KeepGaps(ctx, bucket, value)
+	}
+	if err != nil {
+		record.tracker = nil // only the store knows whether the write has succeeded
+	}
+	return err
+}
+
+// Forget drops the record of a bucket whose documents have been deleted.
+func (r *Repairer) Forget(ctx context.Context, bucket string) error {
+	defer r.records.Delete(bucket)
+	return errors.Join(r.Maps.KeepGaps(ctx, bucket, nil), r.Maps.KeepGaps(ctx, bucket+setAside, nil))
+}
+
+// Claim claims a bucket for an epoch in which other packages set topologies, such as that of a rebalance.
+func (r *Repairer) Claim(ctx context.Context, bucket string, epoch uint64) error {
+	doc, err := r.Maps.Get(ctx, bucket)
+	if err != nil {
+		return err
+	}
+	if err := r.track(ctx, doc, func(t *insync.Tracker) { t.ClaimForMoves(epoch) }); err != nil {
+		return err
+	}
+	return r.Maps.Claim(ctx, bucket, epoch)
+}
+
+// Moved records that a move has put a chain into the map.
+func (r *Repairer) Moved(ctx context.Context, bucket string, vb uint16, chain vbmap.Chain) error {
+	record := r.record(bucket)
+	record.mu.Lock()
+	defer record.mu.Unlock()
+	if record.tracker == nil { // at worst, a failover is refused until the next janitor run
+		return nil
+	}
+	record.tracker.Moved(vb, chain)
+	return r.store(ctx, bucket, record)
+}
+
+// The following methods go by the last polls, and query no node.
+
+// Safety returns what is known about the copies on the nodes that are up.
+func (r *Repairer) Safety(ctx context.Context, doc store.BucketDoc, up func(node string) bool) (s insync.Safety, err error) {
+	err = r.track(ctx, doc, func(t *insync.Tracker) { s = t.Safety(r.now(), doc.Map, up) })
+	return s, err
+}
+
+// KnownLosses returns the losses that [Repairer.DryRun] would report.
+func (r *Repairer) KnownLosses(ctx context.Context, doc store.BucketDoc, nodes []string, up func(node string) bool) (losses []cluster.PossibleLoss, err error) {
+	err = r.track(ctx, doc, func(t *insync.Tracker) {
+		serves := func(key insync.Key) bool { return up(key.Node) && t.Served(key) }
+		losses = append(t.WithoutNodes(nodes, doc.Map, up), insync.TakenOver(doc, nodes, serves)...)
+	})
+	return losses, err
+}
+
+// Seqnos is [insync.Tracker.Seqnos].
+func (r *Repairer) Seqnos(ctx context.Context, doc store.BucketDoc, vb uint16) (seqnos map[string]uint64, err error) {
+	err = r.track(ctx, doc, func(t *insync.Tracker) { seqnos = t.Seqnos(vb, doc.Map[vb]) })
+	return seqnos, err
+}
+
+// AcknowledgeLosses stops reporting the possible losses of a bucket, and returns them. What is known about its copies doesn't change.
+func (r *Repairer) AcknowledgeLosses(ctx context.Context, doc store.BucketDoc) (losses []cluster.PossibleLoss, err error) {
+	if err := r.track(ctx, doc, func(t *insync.Tracker) { losses = t.AcknowledgeLosses() }); err != nil {
+		return nil, err
+	}
+	return losses, nil
+}
