@@ -68,6 +68,10 @@ type world struct {
 	// hear gets the events of each manager. It may be nil.
 	hear func(rebalance.Event)
 
+	// aimed is the trap that has been set, if any. The manager only sees it while it is armed.
+	aimed *trap
+	armed atomic.Pointer[trap]
+
 	ledger *ledger
 	// discards means that the operator gives up diverged copies that are in the way of a rebalance.
 	discards bool
@@ -294,8 +298,8 @@ func (w *world) startManager() {
 	if w.manager != nil {
 		return
 	}
-	lease := leased{w.store, make(chan struct{})}
-	config := rebalance.Config{Dial: w.net.Dialer("manager"), Store: w.store, Log: w.log, Seed: 1, Management: rebalance.Management{Disabled: true}}
+	lease := leased{trappedStore{w.store, w}, make(chan struct{})}
+	config := rebalance.Config{Dial: w.net.Dialer("manager"), Store: lease.Store, Log: w.log, Seed: 1, Management: rebalance.Management{Disabled: true}}
 	w.metrics = prometheus.NewRegistry()
 	config.Credentials, config.AutoFailover, config.Metrics = credentials(), w.autoFailover, w.metrics
 	for _, name := range w.names[:w.nodes-w.spares] {
@@ -308,6 +312,7 @@ func (w *world) startManager() {
 	require.NoError(w.t, err)
 	w.manager, w.endLease = manager, func() { close(lease.lost) }
 	manager.Events().Hear(w.auditor())
+	manager.Events().Hear(w.steppedBy)
 	if w.hear != nil {
 		manager.Events().Hear(w.hear)
 	}

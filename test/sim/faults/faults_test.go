@@ -23,19 +23,20 @@ import (
 var (
 	sims       = flag.Int("sims", long.Choose(1, 2), "how many random sequences of faults to try")
 	partitions = flag.Bool("partitions", false, "make the random faults those of the network, in clusters that may be busy")
+	aims       = flag.Bool("aims", false, "make a random fault fall between two steps of an operation")
 	showLogs   = flag.Bool("logs", false, "with -v, print the logs of simulations that pass too")
 )
 
 // counts add up what happened in all simulations. named are lost writes that a warning had named, and singles the failovers after a single fault.
 type counts struct {
-	kills, partitions, badLinks, failovers, singles, refusals, named, files atomic.Int64
+	kills, partitions, badLinks, aimed, failovers, singles, refusals, named, files atomic.Int64
 	// events are those of the managers, and claims the statements that were checked.
 	events, claims tally
 }
 
 func (c *counts) String() string {
-	return fmt.Sprintf("%d kills, %d partitions, %d bad links, %d failovers by command, %d after a single fault, %d refusals, "+
-		"%d lost writes that were named first, %d copies built from files%s\nclaims checked:%s", c.kills.Load(), c.partitions.Load(), c.badLinks.Load(),
+	return fmt.Sprintf("%d kills, %d partitions, %d bad links, %d faults between two steps, %d failovers by command, %d after a single fault, %d refusals, "+
+		"%d lost writes that were named first, %d copies built from files%s\nclaims checked:%s", c.kills.Load(), c.partitions.Load(), c.badLinks.Load(), c.aimed.Load(),
 		c.failovers.Load(), c.singles.Load(), c.refusals.Load(), c.named.Load(), c.files.Load(), &c.events, &c.claims)
 }
 
@@ -55,6 +56,8 @@ func (c *counts) String() string {
 //	small-disk, fail-disk, mend-disk NODE   only a small disk can be filled under a real engine
 //	hang-consumers, unhang-consumers NODE   its engine stops reading replications, even new ones, but answers everything else
 //	kill-in-takeover NODE                   start a rebalance, and kill the machine when it has taken over a vbucket
+//	aim KIND N STEP...                      set a trap: STEP happens just after the manager's Nth step of a kind, in the next failover by command
+//	spring                                  or else in what it does by itself now
 //	losses                                  count the vbuckets that the status warns of
 //	stop-manager, start-manager
 //	wait DURATION                           and check what the manager claims meanwhile
@@ -131,6 +134,10 @@ func (w *world) step(line string) (outcome string) {
 		w.deafen(m, words[0] == "hang-consumers")
 	case "kill-in-takeover":
 		w.killInTakeover(m)
+	case "aim":
+		w.aim(words[1], words[2], words[3:])
+	case "spring":
+		w.spring()
 	case "losses":
 		return w.possibleLosses()
 	case "auto":
@@ -218,6 +225,7 @@ func TestStories(t *testing.T) {
 	datadriven.RunTest(t, "testdata/healing", tell)
 	datadriven.RunTest(t, "testdata/partitions", tell)
 	datadriven.RunTest(t, "testdata/recovery", tell)
+	datadriven.RunTest(t, "testdata/steps", tell)
 }
 
 func TestRandomFaults(t *testing.T) {
@@ -228,10 +236,13 @@ func TestRandomFaults(t *testing.T) {
 		seed := seeds.First() + i
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
-			s, story, single := randomStory(rand.New(rand.NewPCG(seed, 0)))
+			invent := randomStory
 			if *partitions {
-				s, story, single = randomPartitions(rand.New(rand.NewPCG(seed, 0)))
+				invent = randomPartitions
+			} else if *aims {
+				invent = randomAims
 			}
+			s, story, single := invent(rand.New(rand.NewPCG(seed, 0)))
 			defer func() {
 				if t.Failed() {
 					t.Logf("story nodes=%d spares=%d replicas=%d seed=%d%s\n%s", s.nodes, s.spares, s.replicas, seed, map[bool]string{true: " agents"}[s.agents], strings.Join(story, ", "))

@@ -132,7 +132,9 @@ func (w *world) failOver(ctx context.Context, request rebalance.FailoverRequest)
 	for _, at := range allVBuckets() {
 		actives[at] = w.activeOf(at)
 	}
-	report, err := w.manager.Failover(ctx, request)
+	var report *rebalance.FailoverReport
+	var err error
+	w.trapped(func() { report, err = w.manager.Failover(ctx, request) })
 	if err != nil {
 		return err
 	}
