@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -56,6 +57,7 @@ func TestPartitions(t *testing.T) {
 	p.hosts[0].shearpin("buckets create orders --vbuckets 4 --replicas 2")
 	p.step("an active and its replica are cut off together", func(*site) { p.cutOffTogether() })
 	p.step("the replica was unheard before", func(*site) { p.unheardReplica() })
+	p.step("the active is cut off before it gets the shorter topology", func(*site) { p.cutBeforeTheTopology() })
 	p.step("a link is too slow in a paused rebalance", func(*site) { p.slowLink() })
 }
 
@@ -85,7 +87,7 @@ func (p *partitioned) cutOffTogether() {
 	p.requireKeys(vb, "together", 100)
 }
 
-// The replica goes on replicating while no manager hears it. It is fenced, so the two can't acknowledge anything when they are cut off.
+// The replica goes on replicating while no manager hears it. It is excluded from the topology, so the two can't acknowledge anything when they are cut off.
 func (p *partitioned) unheardReplica() {
 	vb, active, replica := p.chainWithPureReplica()
 	operator, client := p.hostExcept(active, replica), p.connect(active)
@@ -98,7 +100,7 @@ func (p *partitioned) unheardReplica() {
 	for i := range 100 {
 		require.NoError(p.t, p.setDurably(client, vb, fmt.Sprint("unheard", i), timeout))
 	}
-	p.eventually(func(c *assert.CollectT) { // until the other replica is known to have all that the active had at the fence
+	p.eventually(func(c *assert.CollectT) { // until the other replica is known to have all that the active had then
 		said, err := operator.try("cd /etc/shearpin; shearpin failover --check " + active.node() + " " + replica.node())
 		assert.NoError(c, err, said)
 	})
@@ -116,6 +118,39 @@ func (p *partitioned) unheardReplica() {
 	p.awaitHealthy()
 	p.requireKeys(vb, "together", 100)
 	p.requireKeys(vb, "unheard", 100)
+}
+
+// The failover of a replica has stored the shorter chain, but the active still counts the replica. The two are a majority when they are cut off.
+func (p *partitioned) cutBeforeTheTopology() {
+	vb, active, replica := p.chainWithPureReplica()
+	operator, client := p.hostExcept(active, replica), p.connect(active)
+	// The topology follows the chain within a millisecond. To keep it from the engine, drop the agent's SET_VBUCKET and the rest of that connection.
+	active.setUp(`ip netns exec "h$N" nft 'add table ip fault; add set ip fault stuck { type inet_service; flags dynamic; }'`)
+	active.drop(fmt.Sprintf("iifname lo tcp dport 11209 @ih,0,16 0x80%02x add @stuck { tcp sport }", uint8(mcbp.OpSetVBucket)))
+	active.drop("iifname lo tcp sport @stuck")
+	replica.drop("tcp dport 11220")
+	p.awaitDown(operator, replica)
+	operator.run("systemd-run --quiet --working-directory /etc/shearpin shearpin failover " + replica.node()) // it waits for the active
+	p.eventually(func(c *assert.CollectT) { assert.NotContains(c, p.chains(operator)[vb], replica.node()) })
+
+	p.split(active, replica)
+	for i := range 100 {
+		require.NoError(p.t, p.setDurably(client, vb, fmt.Sprint("departed", i), timeout))
+	}
+	p.awaitDown(operator, active)
+	p.eventually(func(c *assert.CollectT) { // until the first failover has given up on the active
+		said, err := operator.try("cd /etc/shearpin; shearpin failover " + active.node())
+		require.Error(p.t, err, said)
+		assert.Contains(c, said, replica.node()+" may have confirmed durable writes")
+	})
+
+	p.mend()
+	p.eventually(func(c *assert.CollectT) {
+		said, err := operator.try("cd /etc/shearpin; shearpin add-back " + replica.node() + " && shearpin rebalance")
+		assert.NoError(c, err, said)
+	})
+	p.awaitHealthy()
+	p.requireKeys(vb, "departed", 100)
 }
 
 // The replica falls behind while the janitor may repair nothing. Then the active's machine dies.
