@@ -13,40 +13,44 @@
 //	A copy is a voter from the moment that a topology with its name may have been sent, until it is provably out of that topology and
 //	the other voters have all that it confirmed.
 //
-// So the voters are the members of the chain, plus those that have departed from it and aren't proved out yet, minus a replica that has been
-// excluded: it is proved out, although the map keeps it.
+// So a member of the chain is a voter unless it has been excluded: proved out, although the map keeps it. And a copy that has departed from the
+// chain is a voter until it is proved out.
+//
+// A copy is in sync if it has every acknowledged change, except those of the last few seconds.
 //
 // # Why a failover loses no durable write
 //
-// Steps 1 to 4 keep this true: every acknowledged durable write has reached ⌊N/2⌋+1 voters, or all of them, and the next one needs ⌊N/2⌋+1.
+// Steps 1 to 4 keep two things true. An active needs ⌊N/2⌋+1 voters to acknowledge a durable write. And every acknowledged durable write has
+// reached ⌊N/2⌋+1 voters, or else every voter that is in sync.
 //
-//  1. A copy is a voter before a topology names it. Only members of a stored chain are named, and an excluded one is counted again in the store
-//     first: [Tracker.Count], and [Tracker.ClaimForMoves] for a rebalance.
+//  1. A copy is a voter before it can confirm anything. Topologies only name members of a stored chain, and an excluded replica is reinstated
+//     in the store first: [Tracker.Reinstate], and [Tracker.BeforeMoves] for a rebalance.
 //  2. A copy that leaves its chain stays a voter. [Tracker.Rechained] records that before the map changes.
 //  3. A copy stops being a voter only by proof: an active that is in sync reports a topology without it, and after that the other voters reach
 //     the seqno that the active had. See [Tracker.prove]. During the failover of an active, [Tracker.Dismiss] accepts the word of a silent
 //     replica's agent instead, which ends the replica's streams and knows how much it has confirmed.
 //  4. A move supplies that proof itself. It adds the new chain to the topology and waits until the new copies have all earlier writes. From
 //     then on every write has a majority in both chains, so the map may name either: [Tracker.Moved]. An aborted move never changes the map.
-//     The one write that escapes is acknowledged by a new active without replicas before the map names it: [TakenOver].
-//  5. A voter only counts as having what it confirmed if it can't have forgotten it since, in a crash or a rollback: [Tracker.restarted] and
-//     [Tracker.MayRollBack] set [Gap].Forgot until it has caught up.
-//  6. A failover needs so many such voters to survive that the others are no majority: [Tracker.Lacks]. Then a survivor has every write.
+//     There is one exception: a new active without replicas acknowledges writes alone, before the map names it. [TakenOver] reports those.
+//  5. A voter may forget what it has confirmed, in a crash or a rollback. [Tracker.restarted] and [Tracker.MayRollBack] then set [Gap].Forgot
+//     until it has caught up.
+//  6. A failover is refused if the voters that are lost or have forgotten are a majority, or if no survivor is in sync: [Tracker.Lacks].
+//     Otherwise each write is on one of the survivors.
 //  7. The survivors' streams from the old active end before their copies are compared, so it can't acknowledge another write. The new active
 //     has all that the other survivors have, or else the vbucket is left alone. Package repair does both, in Failover and DecideFailover.
-//  8. The new active commits the writes that it inherits, unless its topology loses the majority first: [Tracker.Endangered] refuses such a
-//     failover, and [Tracker.NextTopology] never excludes a replica that a majority needs.
-//  9. All this outlives the manager, because each of these facts is stored before the step that depends on it. What an older release has done
-//     to a bucket isn't recorded in this way, so [Tracker.Verify] then assumes unknown voters, until step 3 has ruled them out.
+//  8. The new active inherits writes that it has prepared but never seen committed. It commits them, unless its topology loses the majority
+//     first. [Tracker.Endangered] refuses such a failover, and [Tracker.NextTopology] never excludes a replica that a majority needs.
+//  9. All this outlives the manager, because each of these facts is stored before the step that depends on it. An older release doesn't record
+//     departures, so after one has led, [Tracker.CheckEpoch] assumes unknown voters until step 3 has ruled them out.
 //
 // An operator's promotion needs no step: it makes all other copies dead before it changes the chain, and the operator gives up what they have.
 //
 // The argument assumes that engines confirm only what they have, that only the manager sets topologies and admits clients after a restart, that
-// no command of an earlier epoch takes effect on a node once it is prepared for a new one, and that the store loses no write. It doesn't cover
-// a failover that is allowed to lose data.
+// no command of an earlier epoch takes effect on a node once it is prepared for a new one, and that the store neither loses a write nor
+// applies one after reporting its failure. It doesn't cover a failover that is allowed to lose data.
 //
 // # Plain writes
 //
-// No replica confirms a plain write, so the guarantee is weaker: a failover also needs a survivor that is in sync, and gives up the last 5 s.
-// gaps.go has the rules for that, and lag.go the proof that a replica keeps up.
+// No replica confirms a plain write, so the guarantee is weaker: a failover gives up those of the last 5 s.
+// gaps.go has the rules for being in sync, and lag.go the proof that a replica keeps up.
 package insync

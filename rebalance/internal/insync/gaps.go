@@ -48,11 +48,11 @@ func (t *Tracker) inSync(key Key) bool { _, behind := t.gaps[key]; return !behin
 
 func (t *Tracker) setGap(key Key, gap Gap) {
 	was, had := t.gaps[key]
-	t.gaps[key], t.unsaved = gap, t.unsaved || !had || was != gap
+	t.gaps[key], t.dirty = gap, t.dirty || !had || was != gap
 }
 
 func (t *Tracker) closeGap(key Key) {
-	t.unsaved = t.unsaved || !t.inSync(key)
+	t.dirty = t.dirty || !t.inSync(key)
 	delete(t.gaps, key)
 	delete(t.goals, key)
 }
@@ -136,9 +136,13 @@ func (t *Tracker) Observe(in Poll) {
 		vb := uint16(i)
 		for _, name := range chain.Members() { // the active comes first, so the replicas can depend on its new state
 			c := member{Key{vb, name}, chain.Active()}
-			if gap, behind := t.nextGap(p, c, chain); !behind {
+			gap, behind := t.nextGap(p, c, chain)
+			if !behind {
 				t.noteUnsaved(p, c, disks)
-			} else if t.gaps[c.Key] = gap; name != c.active && p.serves(vb, c.active) {
+				continue
+			}
+			t.gaps[c.Key] = gap
+			if name != c.active && p.serves(vb, c.active) {
 				goals[c.Key] = p.copy(vb, c.active).HighSeqno
 			}
 		}
@@ -147,8 +151,8 @@ func (t *Tracker) Observe(in Poll) {
 	}
 	t.goals = goals
 	t.flushed(p, disks)
-	if t.noteSilence(p) || !maps.Equal(p.before, t.gaps) || t.unsaved || p.At.Sub(t.noted) >= noteEvery {
-		t.noted, t.unsaved = p.At, true
+	if t.noteSilence(p) || !maps.Equal(p.before, t.gaps) || t.dirty || p.At.Sub(t.noted) >= noteEvery {
+		t.noted, t.dirty = p.At, true
 	}
 }
 
@@ -165,7 +169,7 @@ func (t *Tracker) track(p *poll) bool {
 	switch t.amnesia = false; {
 	case t.tracking:
 	case served || p.hasDocuments():
-		t.tracking, t.unsaved = true, true
+		t.tracking, t.dirty = true, true
 	case all(p.Map.Nodes(), p.answered): // a silent node may have documents
 		for name := range p.Answers {
 			t.savedUntil[name], t.node(name).flush = p.At, flush{began: p.At}
@@ -210,6 +214,7 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 func (t *Tracker) reached(p *poll, c member) bool {
 	has := p.copy(c.VB, c.Node).Complete
 	goal, hasGoal := t.goals[c.Key]
+	hasGoal = hasGoal && p.restarts[c.Node] == harmless // it may have confirmed more than that before the restart
 	return has >= p.copy(c.VB, c.active).HighSeqno || hasGoal && has >= goal
 }
 

@@ -97,9 +97,9 @@ func TestGaps(t *testing.T) {
 		case "exclude":
 			g.Excluding(Key{0, d.CmdArgs[0].Key}, now)
 		case "claim":
-			g.ClaimForMoves(g.epoch + 1)
+			g.BeforeMoves(g.epoch + 1)
 		case "older-release":
-			g.Verify(store.BucketDoc{Epoch: g.epoch + 1, Map: vbmap.Map{chain}})
+			g.CheckEpoch(store.BucketDoc{Epoch: g.epoch + 1, Map: vbmap.Map{chain}})
 		case "lose":
 			switch loss := g.Lacks(0, chain, lists.Exclude(chain, keysOf(d)...)); {
 			case loss == nil:
@@ -124,8 +124,8 @@ func TestGaps(t *testing.T) {
 			g, err = Load(store.BucketDoc{Map: vbmap.Map{chain}}, []byte("{"))
 			require.Error(t, err)
 		case "restart":
-			g.unsaved = true
-			value, err := g.Unsaved(bucket.UUID)
+			g.dirty = true
+			value, err := g.TakeRecord(bucket.UUID)
 			require.NoError(t, err)
 			g, err = Load(bucket, value)
 			require.NoError(t, err)

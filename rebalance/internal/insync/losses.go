@@ -97,10 +97,16 @@ func (t *Tracker) Decided(now time.Time, vb uint16, before, after vbmap.Chain, a
 	}
 	if !t.inSync(active) {
 		t.closeGap(active)
-		t.Count(vb, [][]string{after}) // an excluded replica may have confirmed what the active lacks
+		t.Reinstate(vb, [][]string{after}) // an excluded replica may have confirmed what the active lacks
 	}
 	t.inherit(vb, before.Active(), answers[active.Node])
 	t.Rechained(vb, before, after)
+	for _, node := range after.Replicas() { // an older release that takes over ignores departed voters, but heeds a gap
+		if !before.Equal(after) && t.inSync(Key{vb, node}) && answers[node].Copies[vb].Complete < answers[active.Node].Copies[vb].Complete {
+			t.setGap(Key{vb, node}, Gap{Since: earlier(t.inSyncUntil(before.Active()), t.inSyncUntil(node))})
+			t.goals[Key{vb, node}] = answers[active.Node].Copies[vb].Complete
+		}
+	}
 	return loss
 }
 
@@ -133,7 +139,7 @@ func (t *Tracker) inherit(vb uint16, predecessor string, answer workercmd.Copies
 	if had {
 		is.Since = earlier(is.Since, was.Since)
 	}
-	t.inherited[vb], t.unsaved = is, t.unsaved || is != was
+	t.inherited[vb], t.dirty = is, t.dirty || is != was
 }
 
 // recommitted forgets inherited writes once a majority has received them from the new active.
@@ -148,7 +154,7 @@ func (t *Tracker) recommitted(p *poll, vb uint16, chain vbmap.Chain) {
 	})
 	if Majority(1+len(confirming), len(chain)) {
 		delete(t.inherited, vb)
-		t.unsaved = true
+		t.dirty = true
 	}
 }
 
@@ -202,7 +208,7 @@ func (t *Tracker) Lose(loss cluster.PossibleLoss, vb uint16) {
 		}
 	}
 	t.losses = current(AddLoss(t.losses, loss, vb), loss.Found)
-	t.losses, t.tracking, t.unsaved = t.losses[max(0, len(t.losses)-keptLosses):], true, true
+	t.losses, t.tracking, t.dirty = t.losses[max(0, len(t.losses)-keptLosses):], true, true
 }
 
 func current(losses []cluster.PossibleLoss, now time.Time) []cluster.PossibleLoss {
@@ -211,7 +217,7 @@ func current(losses []cluster.PossibleLoss, now time.Time) []cluster.PossibleLos
 
 // AcknowledgeLosses clears the history, and returns it.
 func (t *Tracker) AcknowledgeLosses() (losses []cluster.PossibleLoss) {
-	losses, t.losses, t.unsaved = t.losses, nil, t.unsaved || len(t.losses) > 0
+	losses, t.losses, t.dirty = t.losses, nil, t.dirty || len(t.losses) > 0
 	return losses
 }
 

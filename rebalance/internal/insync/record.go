@@ -45,12 +45,12 @@ type group struct {
 	VBuckets [][2]uint16 `json:"vbuckets"`
 }
 
-// Unsaved returns the record to store for a bucket, or nil if the last one will do. If storing it fails, the tracker must be given up.
-func (t *Tracker) Unsaved(uuid string) ([]byte, error) {
-	if !t.unsaved || !t.tracking {
+// TakeRecord returns the record to store for a bucket, or nil if the last one will do. If storing it fails, the tracker must be given up.
+func (t *Tracker) TakeRecord(uuid string) ([]byte, error) {
+	if !t.dirty || !t.tracking {
 		return nil, nil
 	}
-	t.unsaved = false
+	t.dirty = false
 	departed := map[Key]Gap{}
 	for vb, nodes := range t.departed {
 		for _, node := range nodes {

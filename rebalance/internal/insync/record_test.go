@@ -40,7 +40,7 @@ func TestOnlyThisReleaseCanProveThatACopyIsOut(t *testing.T) {
 			doc := store.BucketDoc{Name: "orders", UUID: r.UUID, Epoch: c.epoch, Map: vbmap.Map{c.chain}}
 			tracker, err := Load(doc, stored)
 			require.NoError(t, err)
-			tracker.Verify(doc)
+			tracker.CheckEpoch(doc)
 			losses := tracker.WithoutNodes([]string{"n2", "n0"}, doc.Map, func(node string) bool { return node == "n1" })
 			require.Equal(t, c.safe, len(losses) == 0)
 			for _, loss := range losses {
@@ -56,8 +56,8 @@ func TestAClaimIsStoredIfItMatters(t *testing.T) {
 	for chain, matters := range map[*vbmap.Chain]bool{{"n0", "n1", "n2"}: false, {"n0", "n1", vbmap.Undefined}: true} {
 		tracker := New()
 		tracker.tracking = true
-		tracker.Claim(3, vbmap.Map{*chain})
-		stored, err := tracker.Unsaved("u")
+		tracker.BeforeClaim(3, vbmap.Map{*chain})
+		stored, err := tracker.TakeRecord("u")
 		require.NoError(t, err)
 		assert.Equal(t, matters, stored != nil, "%v", *chain)
 	}

@@ -86,7 +86,7 @@ func (t *Tracker) restarted(name string, answer workercmd.Copies) (found restart
 		is.Started = is.Written
 	}
 	firstWrite := was.Written == was.Started && is.Written != is.Started
-	t.unsaved = t.unsaved || !known || is.Branches != was.Branches || is.Started != was.Started || firstWrite
+	t.dirty = t.dirty || !known || is.Branches != was.Branches || is.Started != was.Started || firstWrite
 	t.traces[name], n.shut = is, !answer.Admits
 	return found
 }

@@ -13,8 +13,8 @@ import (
 type Tracker struct {
 	facts
 	evidence
-	// unsaved means that the facts have changed in a way that must be stored before the manager acts on them.
-	unsaved bool
+	// dirty means that the facts have changed in a way that must be stored before the manager acts on them.
+	dirty bool
 }
 
 // Key identifies the copy of a vbucket on a node.

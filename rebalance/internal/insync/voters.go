@@ -38,7 +38,7 @@ func Topology(chain vbmap.Chain, excluded func(node string) bool) vbmap.Chain {
 	return topology
 }
 
-// unknownVoters stands for the copies that an older release may have removed from a chain.
+// unknownVoters stands for the copies that an older release may have removed from a chain. It is no node's name, and [lists.Exclude] drops it.
 const unknownVoters = ""
 
 // voters counts the voters of a vbucket. departed are those outside its chain.
@@ -62,14 +62,14 @@ func (t *Tracker) vacated(vb uint16, chain vbmap.Chain) int {
 	return len(lists.Keep(chain[min(1, len(chain)):], func(node string) bool { return node == vbmap.Undefined || t.gaps[Key{vb, node}].Forgot }))
 }
 
-// Verify must be called with the bucket's document before anything else. If an older release has claimed the bucket since the facts were stored, it
+// CheckEpoch must be called with the bucket's document before anything else. If an older release has claimed the bucket since the facts were stored, it
 // may have set any topology and shortened any chain.
-func (t *Tracker) Verify(doc store.BucketDoc) {
+func (t *Tracker) CheckEpoch(doc store.BucketDoc) {
 	if doc.Epoch <= t.epoch {
 		return
 	}
 	t.epoch = doc.Epoch
-	t.countAll()
+	t.reinstateAll()
 	for vb, chain := range doc.Map {
 		if t.vacated(uint16(vb), chain) > 0 {
 			t.departed[uint16(vb)] = lists.Union(t.departed[uint16(vb)], []string{unknownVoters})
@@ -77,25 +77,25 @@ func (t *Tracker) Verify(doc store.BucketDoc) {
 	}
 }
 
-// Claim must be called before this manager claims the bucket, so that [Tracker.Verify] doesn't take the epoch for an older release's. That needs
-// no write to the store if the mistake would change nothing.
-func (t *Tracker) Claim(epoch uint64, chains vbmap.Map) {
+// BeforeClaim must be called before this manager claims the bucket, so that [Tracker.CheckEpoch] doesn't take the epoch for an older release's. That only
+// takes a write to the store if a chain has a vacated slot or an excluded replica.
+func (t *Tracker) BeforeClaim(epoch uint64, chains vbmap.Map) {
 	t.epoch = max(t.epoch, epoch)
 	for vb, chain := range chains {
-		t.unsaved = t.unsaved || t.vacated(uint16(vb), chain) > 0
+		t.dirty = t.dirty || t.vacated(uint16(vb), chain) > 0
 	}
 	for _, gap := range t.gaps {
-		t.unsaved = t.unsaved || gap.Excluded
+		t.dirty = t.dirty || gap.Excluded
 	}
 }
 
-// ClaimForMoves is [Tracker.Claim] for a rebalance, whose moves name all members of a chain in their topologies.
-func (t *Tracker) ClaimForMoves(epoch uint64) {
-	t.epoch, t.unsaved = max(t.epoch, epoch), true
-	t.countAll()
+// BeforeMoves is [Tracker.BeforeClaim] for a rebalance, whose moves name all members of a chain in their topologies.
+func (t *Tracker) BeforeMoves(epoch uint64) {
+	t.epoch, t.dirty = max(t.epoch, epoch), true
+	t.reinstateAll()
 }
 
-func (t *Tracker) countAll() {
+func (t *Tracker) reinstateAll() {
 	clear(t.proofs)
 	for key, gap := range t.gaps {
 		gap.Excluded = false
@@ -103,8 +103,8 @@ func (t *Tracker) countAll() {
 	}
 }
 
-// Count must be called before a topology is sent. It makes the nodes in it voters again.
-func (t *Tracker) Count(vb uint16, topology [][]string) {
+// Reinstate must be called before a topology is sent. It makes the nodes in it voters again.
+func (t *Tracker) Reinstate(vb uint16, topology [][]string) {
 	for _, node := range lists.Exclude(slices.Concat(topology...)) {
 		if t.proofs[vb].excludes == node {
 			delete(t.proofs, vb)
@@ -125,7 +125,7 @@ func (t *Tracker) Rechained(vb uint16, before, after vbmap.Chain) {
 	delete(t.proofs, vb)
 	for _, node := range lists.Exclude(before, after...) {
 		if !t.gaps[Key{vb, node}].Excluded {
-			t.departed[vb], t.unsaved = lists.Union(t.departed[vb], []string{node}), true
+			t.departed[vb], t.dirty = lists.Union(t.departed[vb], []string{node}), true
 		}
 	}
 	for _, node := range lists.Exclude(after.Replicas(), before...) {
@@ -139,7 +139,7 @@ func (t *Tracker) Moved(vb uint16, chain vbmap.Chain) {
 		t.closeGap(Key{vb, node})
 	}
 	_, inherited := t.inherited[vb]
-	t.unsaved = t.unsaved || inherited || len(t.departed[vb]) > 0
+	t.dirty = t.dirty || inherited || len(t.departed[vb]) > 0
 	delete(t.inherited, vb)
 	delete(t.departed, vb)
 	delete(t.proofs, vb)
@@ -184,7 +184,7 @@ func (t *Tracker) prove(p *poll, vb uint16, chain vbmap.Chain) {
 	if is.excludes != "" {
 		t.exclude(Key{vb, is.excludes})
 	}
-	t.unsaved = t.unsaved || len(t.departed[vb]) > 0
+	t.dirty = t.dirty || len(t.departed[vb]) > 0
 	delete(t.departed, vb)
 }
 
@@ -267,7 +267,7 @@ func (t *Tracker) dismiss(vb uint16, active string, survivors []string, answers 
 		seqno, known := t.node(node).confirmed[vb]
 		if gap.Excluded {
 			continue
-		} else if !known || gap.Forgot { // what it has forgotten counts too
+		} else if !known || gap.Forgot { // before a restart, it may have confirmed more than its agent knows
 			return
 		}
 		needed = max(needed, seqno)

@@ -35,16 +35,17 @@ type watchedActive struct {
 }
 
 // Watch evaluates a poll of some nodes that was made at any time. It only judges the replicas of actives that serve clients, and leaves restarts
-// and proofs to [Tracker.Observe]. latest is the map after the poll. If it is nil, the answers may be older than the facts, and are only noted.
-func (t *Tracker) Watch(in Poll, asked []string, latest vbmap.Map) {
+// and proofs to [Tracker.Observe]. latest is the map after the poll. stale means that the facts have changed during the poll, so that the
+// answers only count as signs of life.
+func (t *Tracker) Watch(in Poll, asked []string, latest vbmap.Map, stale bool) {
 	p := &poll{Poll: in}
 	t.watched.at, t.watched.missed = p.At, lists.Keep(asked, func(node string) bool { return !p.answered(node) })
 	t.listen(p)
 	defer t.takeSnapshots(p)
-	if latest == nil || !t.tracking && !p.hasDocuments() {
+	if stale || !t.tracking && !p.hasDocuments() {
 		return
 	} else if !t.tracking {
-		t.tracking, t.noted, t.unsaved = true, p.At, true
+		t.tracking, t.noted, t.dirty = true, p.At, true
 	}
 	streamless, actives := map[Key]bool{}, map[Key]watchedActive{}
 	for i, chain := range p.Map {
@@ -52,7 +53,8 @@ func (t *Tracker) Watch(in Poll, asked []string, latest vbmap.Map) {
 		if !p.answered(active.Node) || !chain.Equal(latest[i]) {
 			continue
 		}
-		if actives[active] = t.watchActive(p, active); !p.serves(active.VB, active.Node) {
+		actives[active] = t.watchActive(p, active)
+		if !p.serves(active.VB, active.Node) {
 			continue
 		}
 		for _, node := range chain.Replicas() {

@@ -10,6 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/diverged"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -211,11 +212,22 @@ func (r *Repairer) Resume(ctx context.Context, bucket string) Result {
 	if run.open(ctx) && run.noted(run.claim(ctx, "janitor")) {
 		run.prepare(ctx, run.doc.Servers)
 		if l := run.poll(ctx, run.ready); run.noted(r.Maps.Check(ctx, run.doc, l.answers)) {
-			l.phases(slices.DeleteFunc(l.decideAll(ctx), l.needsRepair)).openStreams(ctx)
+			l.resume(ctx)
 		}
 		run.release(ctx)
 	}
 	return run.result
+}
+
+func (l *poll) resume(ctx context.Context) {
+	sound := slices.DeleteFunc(l.decideAll(ctx), l.needsRepair)
+	if l.noted(l.track(ctx, l.doc, func(t *insync.Tracker) {
+		for _, d := range sound { // an interrupted failover may have excluded a replica that is still in the topology
+			t.Reinstate(d.VB, l.answers[d.Chain.Active()].Copies[d.VB].Topology)
+		}
+	})) {
+		l.phases(sound).openStreams(ctx)
+	}
 }
 
 // needsRepair reports whether a vbucket needs more than streams. Leftover copies don't matter, and neither does an excluded replica.

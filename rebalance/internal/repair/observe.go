@@ -30,10 +30,7 @@ func (r *Repairer) Watch(ctx context.Context, doc store.BucketDoc) error {
 		return err
 	}
 	return r.track(ctx, latest, func(t *insync.Tracker) {
-		if record.version != version {
-			latest.Map = nil
-		}
-		t.Watch(insync.Poll{At: asked, Map: doc.Map, Answers: answers}, nodes, latest.Map)
+		t.Watch(insync.Poll{At: asked, Map: doc.Map, Answers: answers}, nodes, latest.Map, record.version != version)
 	})
 }
 
@@ -113,12 +110,10 @@ var confirmPauses = []time.Duration{0, 0, 0, 20 * time.Millisecond, 200 * time.M
 // that is under way, and leaves whatever takes longer to the next janitor run. A node that doesn't answer is not asked again.
 func (r *run) confirm(ctx context.Context, nodes []string, timeout time.Duration, changed bool) {
 	var answers map[string]workercmd.Copies
-	if !r.noted(r.update(ctx, func(*insync.Tracker) {})) { // r.known is from before the change
-		return
-	}
+	err := r.update(ctx, func(*insync.Tracker) {}) // r.known is from before the change
 	for _, pause := range confirmPauses {
-		if pause == 0 && !changed && !r.known.Unsettled() || pause > 0 && !r.known.Proving(r.doc.Map, answers) {
-			return
+		if err != nil || pause == 0 && !changed && !r.known.Unsettled() || pause > 0 && !r.known.Proving(r.doc.Map, answers) {
+			break
 		}
 		select {
 		case <-time.After(pause):
@@ -127,10 +122,10 @@ func (r *run) confirm(ctx context.Context, nodes []string, timeout time.Duration
 		}
 		asked := r.now()
 		answers = r.queryWithin(ctx, timeout, nodes)
-		if !r.noted(r.observe(ctx, asked, answers)) {
-			return
-		}
-		nodes, changed = lists.SortedKeys(answers), false
+		nodes, changed, err = lists.SortedKeys(answers), false, r.observe(ctx, asked, answers)
+	}
+	if err != nil && ctx.Err() == nil { // the change itself has succeeded
+		r.log("janitor").Warn("copies_not_watched", "err", err)
 	}
 }
 

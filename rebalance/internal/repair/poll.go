@@ -27,6 +27,8 @@ type poll struct {
 	// silent are nodes that have stopped answering since. They are not queried again, and count as if they had never answered: if
 	// one was active, its answer may be outdated.
 	silent engineconn.Failed
+	// cloned are the nodes whose copies may be changed. The tracker shares those of the others.
+	cloned []string
 }
 
 // query asks nodes for their copies.
@@ -113,6 +115,10 @@ func (l *poll) readHistory(ctx context.Context, vb uint16, node string) []kv.Fai
 	}
 	if is := l.answers[node].Copies[vb]; is.State == mcbp.VBucketActive && answer.High > is.HighSeqno {
 		is.HighSeqno, is.Complete, is.HighPrepared = answer.High, answer.High, max(is.HighPrepared, answer.HighPrepared)
+		if own := l.answers[node]; !slices.Contains(l.cloned, node) {
+			own.Copies = maps.Clone(own.Copies)
+			l.answers[node], l.cloned = own, append(l.cloned, node)
+		}
 		l.answers[node].Copies[vb] = is
 	}
 	return l.promotions.Corrected(l.bucket, vb, answer.Entries)

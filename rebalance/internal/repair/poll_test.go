@@ -55,3 +55,13 @@ func TestANodeThatFreezesWhileItJoinsIsNotReadmitted(t *testing.T) {
 	assert.Contains(t, failed.Nodes, "n2")
 	assert.EqualValues(t, 1, asked.Load())
 }
+
+// The tracker keeps the answers, and other goroutines read them there.
+func TestReadingAHistoryLeavesTheAnswersUnchanged(t *testing.T) {
+	r := begun(silentOnHistory("", nil), vbmap.Chain{"n1", "n2"})
+	l := r.poll(t.Context(), r.ready)
+	shared := l.answers["n1"].Copies
+	l.decideAll(t.Context())
+	assert.EqualValues(t, 105, l.answers["n1"].Copies[0].HighSeqno)
+	assert.EqualValues(t, 100, shared[0].HighSeqno)
+}

@@ -48,13 +48,13 @@ func (r *Repairer) track(ctx context.Context, doc store.BucketDoc, f func(*insyn
 		}
 		record.uuid, record.tracker = doc.UUID, tracker
 	}
-	record.tracker.Verify(doc)
+	record.tracker.CheckEpoch(doc)
 	f(record.tracker)
 	return r.store(ctx, doc.Name, record)
 }
 
 func (r *Repairer) store(ctx context.Context, bucket string, record *record) error {
-	value, err := record.tracker.Unsaved(record.uuid)
+	value, err := record.tracker.TakeRecord(record.uuid)
 	if value != nil {
 		record.version++
 		err = r.Maps.KeepGaps(ctx, bucket, value)
@@ -77,7 +77,7 @@ func (r *Repairer) Claim(ctx context.Context, bucket string, epoch uint64) error
 	if err != nil {
 		return err
 	}
-	if err := r.track(ctx, doc, func(t *insync.Tracker) { t.ClaimForMoves(epoch) }); err != nil {
+	if err := r.track(ctx, doc, func(t *insync.Tracker) { t.BeforeMoves(epoch) }); err != nil {
 		return err
 	}
 	return r.Maps.Claim(ctx, bucket, epoch)

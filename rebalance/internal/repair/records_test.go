@@ -96,3 +96,35 @@ func TestALossIsReportedForAWeekOrUntilItIsAcknowledged(t *testing.T) {
 	assert.Len(t, acknowledged, 1)
 	assert.Empty(t, reportedAfter(time.Hour), "the next manager knows")
 }
+
+// storedMaps has one bucket and its record.
+type storedMaps struct {
+	keptGaps
+	claimed claimedMaps
+}
+
+func (m storedMaps) NextEpoch(ctx context.Context) (uint64, error)        { return m.claimed.NextEpoch(ctx) }
+func (storedMaps) Claim(context.Context, string, uint64) error            { return nil }
+func (m storedMaps) Get(context.Context, string) (store.BucketDoc, error) { return m.claimed.doc, nil }
+
+// A failover of n1 has dismissed n3, and was interrupted. The topology of n1 still names n3, which confirms writes again once it has a stream.
+func TestADismissedReplicaIsAVoterBeforeItsStreamIsResumed(t *testing.T) {
+	chain := vbmap.Chain{"n1", "n2", "n3"}
+	maps := storedMaps{
+		keptGaps{of: map[string]string{"orders": `{"uuid":"u","voters_epoch":6,"gaps":[{"node":"n3","fenced":true,"vbuckets":[[0,0]]}]}`}},
+		claimedMaps{doc: store.BucketDoc{Name: "orders", UUID: "u", Epoch: 6, Map: vbmap.Map{chain}, Servers: chain}},
+	}
+	var atOpening string
+	r := New(Env{Maps: maps, Workers: askWorkers(func(node string, c workercmd.Command) (any, error) {
+		is := workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 9, Complete: 9, UUID: 1}
+		if _, opens := c.(workercmd.OpenStreams); opens && node == "n3" {
+			atOpening = maps.of["orders"]
+		} else if node == "n1" {
+			is.State, is.Topology = mcbp.VBucketActive, [][]string{chain}
+		}
+		return workercmd.Copies{Admits: true, Copies: map[uint16]workercmd.Copy{0: is}}, nil
+	})})
+	require.Empty(t, r.Resume(t.Context(), "orders").Problems)
+	assert.Contains(t, atOpening, `"node":"n3"`)
+	assert.NotContains(t, atOpening, "fenced")
+}

@@ -209,7 +209,7 @@ func (r *run) claim(ctx context.Context, owner string) error {
 	if r.doc, err = r.Maps.Get(ctx, r.bucket); err != nil {
 		return err
 	}
-	if err := r.update(ctx, func(t *insync.Tracker) { t.Claim(epoch, r.doc.Map) }); err != nil {
+	if err := r.update(ctx, func(t *insync.Tracker) { t.BeforeClaim(epoch, r.doc.Map) }); err != nil {
 		return err
 	}
 	if err := r.Maps.Claim(ctx, r.bucket, epoch); err != nil {
@@ -263,7 +263,7 @@ func (r *run) commit(ctx context.Context, decisions []Decision, answers map[stri
 				}
 			}
 			for _, action := range d.Actions {
-				t.Count(d.VB, action.Topology)
+				t.Reinstate(d.VB, action.Topology)
 			}
 		}
 	}); err != nil {

@@ -181,7 +181,9 @@ func (s *state) failoverEnded() {
 	if s.lost == "" || s.lost != s.manager.nodes || strings.ContainsAny(s.chain, without(s.failedOver, s.lost)) {
 		return
 	}
-	if strings.Contains(s.chain, s.lost) && len(without(s.chain, "-")) > 1 {
+	// A diverged copy on a server is a conflict if the active is lost.
+	conflict := slices.ContainsFunc(listOf(s.servers), func(node string) bool { return strings.ContainsAny(s.node(node).changes, s.diverged) })
+	if !conflict && strings.Contains(s.chain, s.lost) && len(without(s.chain, "-")) > 1 {
 		s.broken = overcautious
 	}
 	s.lost, s.calm = "", s.manager.succeeded && !s.lagged && s.target == ""
