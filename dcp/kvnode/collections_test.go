@@ -165,6 +165,18 @@ func TestAManifestAfterARestartIsThatOfTheCreation(t *testing.T) {
 	}
 }
 
+func TestAManagedBucketLosesItsManifestInARestart(t *testing.T) {
+	n := startNode(t, "n0", onDisks(t))
+	enter(t, n).ok(&mcbp.Packet{Opcode: mcbp.OpCreateBucket, Key: []byte("managed"), Value: []byte("ep.so\x00data_traffic_enabled=false")})
+	require.NoError(t, n.SetManifest("managed", withCollections(2, 8)))
+	require.NoError(t, n.Stop())
+	require.NoError(t, n.Restart())
+	require.NoError(t, n.Warm(t.Context()))
+	text, ok := n.Manifest("managed")
+	require.True(t, ok)
+	assert.NotContains(t, string(text), `"c8"`)
+}
+
 // Without a manager nobody else has them.
 func TestANodeAloneKeepsItsCollections(t *testing.T) {
 	n := startNode(t, "n0", onDisks(t), func(o *kvnode.Options) { o.BucketsOnDemand = true })

@@ -586,6 +586,9 @@ func (n *Node) findBucket(path string) (*bucket, error) {
 	b.flusher = newFlusher(b, file, n.pace)
 	b.warmup = newWarmup(file)
 	b.warmup.expected.Store(-1)
+	if n.opts.Version != Version72 && !s.Traffic && !s.BeganAlone { // the manager that lets clients in also has to bring the manifest
+		b.warmup.manifest = firstManifest
+	}
 	return b, nil
 }
 

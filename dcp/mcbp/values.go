@@ -268,6 +268,7 @@ const (
 	OpGetMeta              Opcode = 0xa0
 	opSetWithMeta          Opcode = 0xa2
 	opAddWithMeta          Opcode = 0xa4
+	opDelWithMeta          Opcode = 0xa8
 	OpEnableTraffic        Opcode = 0xad
 	OpDisableTraffic       Opcode = 0xae
 	OpCheckpointPersist    Opcode = 0xb1 // obsolete
@@ -380,6 +381,7 @@ var opcodeNames = [256]string{
 	OpGetMeta:              "GET_META",
 	opSetWithMeta:          "SET_WITH_META",
 	opAddWithMeta:          "ADD_WITH_META",
+	opDelWithMeta:          "DEL_WITH_META",
 	OpEnableTraffic:        "ENABLE_TRAFFIC",
 	OpDisableTraffic:       "DISABLE_TRAFFIC",
 	OpCheckpointPersist:    "CHECKPOINT_PERSISTENCE",

@@ -80,6 +80,21 @@ func (c *Client) Backup(ctx context.Context, w io.Writer) error {
 	return c.Copy(ctx, Prefix+"/store/backup", w)
 }
 
+// RecordBackup tells the manager about an attempt to back up a bucket, which the status and the metrics then show.
+func (c *Client) RecordBackup(ctx context.Context, bucket string, attempt cluster.BackupAttempt) error {
+	return c.Do(ctx, http.MethodPut, Prefix+path("/buckets", bucket, "backup"), attempt, nil)
+}
+
+// SetRestoring marks a restore of a whole cluster as unfinished, so that it may be repeated although there are documents. An empty mark ends that.
+func (c *Client) SetRestoring(ctx context.Context, mark cluster.Restoring) error {
+	return c.Do(ctx, http.MethodPut, Prefix+"/restoring", mark, nil)
+}
+
+// RestoreUsers adds the accounts of a backup with their old passwords. It replaces users of the same names, and keeps all others.
+func (c *Client) RestoreUsers(ctx context.Context, saved cluster.SavedUsers) (cluster.Users, error) {
+	return call[cluster.Users](ctx, c, http.MethodPatch, "/users", saved)
+}
+
 // Janitor checks and repairs all buckets now.
 func (c *Client) Janitor(ctx context.Context) (Janitor, error) {
 	return call[Janitor](ctx, c, http.MethodPost, "/janitor", nil)

@@ -23,6 +23,9 @@ type Status struct {
 	// Saved says where the changes of diverged copies were saved in the last week, newest first.
 	Saved []SavedChanges `json:"saved,omitempty"`
 
+	// Restoring is set while a restore of a whole cluster is unfinished, for a week at most.
+	Restoring Restoring `json:"restoring,omitzero"`
+
 	State State `json:"state"`
 	// Cluster identifies this cluster to other managers.
 	Cluster ClusterIdentity `json:"cluster"`
@@ -103,6 +106,8 @@ type BucketStatus struct {
 	KeptChanges Divergence `json:"kept_changes,omitempty"`
 	// Losses are acknowledged changes that may be missing, from the last few days.
 	Losses []PossibleLoss `json:"losses,omitempty"`
+	// Backup is what backup commands have reported about this bucket.
+	Backup BackupStatus `json:"backup,omitzero"`
 }
 
 // MapSummary sums up a map.

@@ -1,10 +1,15 @@
 package hosts
 
 import (
+	"fmt"
+	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/couchbase/gocb/v2"
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
 func TestTheNightlyBackupCanBeRestored(t *testing.T) {
@@ -13,7 +18,7 @@ func TestTheNightlyBackupCanBeRestored(t *testing.T) {
 	h.install()
 	s.run(strings.Replace(initCommands(t), " --host n1=10.0.0.2 --host n2=10.0.0.3", "", 1))
 	h.shearpin("buckets create my-stock --vbuckets 8 --replicas 0") // systemd gives a dash in an instance name a meaning of its own
-	h.run(strings.Replace(block(t, "backup.md", "systemctl enable"), "orders", "my-stock", 1))
+	h.run(strings.Replace(block(t, "backup.md", "shearpin-backup@"), "orders", "my-stock", 1))
 	assert.Contains(t, h.run("systemctl list-timers"), "shearpin-backup@my-stock.service")
 
 	const folder = "/var/lib/shearpin-backup/my-stock"
@@ -29,4 +34,97 @@ func TestTheNightlyBackupCanBeRestored(t *testing.T) {
 	h.run("dpkg --purge shearpin")
 	assert.NotContains(t, h.run("systemctl list-timers --all; ls /etc/systemd/system/timers.target.wants"), "shearpin")
 	h.run("test -f " + folder + "/000002/index.json")
+}
+
+// shopCollections are where the application keeps its documents, as bucket, scope and collection.
+var shopCollections = [][3]string{{"orders", "_default", "_default"}, {"orders", "shop", "open"}, {"stock", "shop", "items"}}
+
+// eachShopDocument calls do for the keys from and up to, but not including, to, in each collection.
+func eachShopDocument(cluster *gocb.Cluster, from, to int, do func(c *gocb.Collection, key, value string)) {
+	for _, at := range shopCollections {
+		for i := from; i < to; i++ {
+			do(cluster.Bucket(at[0]).Scope(at[1]).Collection(at[2]), fmt.Sprint("key", i), fmt.Sprint(at, i))
+		}
+	}
+}
+
+func TestALostClusterComesBackFromTheNightlyFolder(t *testing.T) {
+	const folder, documents = "/var/lib/shearpin-cluster-backup", 300
+	c := followTutorial(t)
+	h := c.hosts[0]
+	h.shearpin("buckets create stock --vbuckets 16 --replicas 2 --eviction full_eviction --quota 128MiB")
+	h.shearpin("users edit shop --role 'bucket_full_access:*' --role 'scope_admin:*'")
+	h.shearpin("users add report --role data_reader:stock")
+	h.shearpin("auto-failover on --after 77s")
+	old := c.cluster()
+	for _, at := range shopCollections[1:] {
+		collections := old.Bucket(at[0]).CollectionsV2()
+		require.NoError(t, collections.CreateScope(at[1], nil))
+		require.NoError(t, collections.CreateScope("empty", nil))
+		require.NoError(t, collections.CreateCollection(at[1], at[2], &gocb.CreateCollectionSettings{MaxExpiry: time.Hour}, nil))
+	}
+	write := func(documents *gocb.Collection, key, value string) {
+		_, err := documents.Upsert(key, value, nil)
+		require.NoError(t, err)
+	}
+	users := h.shearpin("users")
+	assert.Contains(t, h.shearpin("status"), "no backup has been made yet")
+
+	c.step("the timer backs up, and Prometheus notices a failure", func(s *site) {
+		h.run(block(s.t, "backup.md", "shearpin-backup.timer"))
+		assert.Contains(s.t, h.run("systemctl list-timers"), "shearpin-backup.service")
+		eachShopDocument(old, 0, documents/2, write)
+		h.run("systemctl start shearpin-backup.service")
+		assert.Empty(s.t, h.run("find "+folder+" -perm /077"))
+		eachShopDocument(old, documents/2, documents, write)
+
+		s.startPrometheus()
+		began := time.Now()
+		s.awaitSeries(began, 2, "time() - shearpin_backup_completed_timestamp_seconds < 600")
+		h.run("mount --bind -o ro " + folder + "/buckets/stock " + folder + "/buckets/stock")
+		h.run("! systemctl start shearpin-backup.service")
+		s.awaitSeries(began, 1, `ALERTS{alertstate="firing",alertname="ShearpinBackupFailed",bucket="stock"}`)
+		assert.Regexp(s.t, "stock was last backed up at .*; the last attempt failed", h.shearpin("status"))
+		h.run("umount " + folder + "/buckets/stock; systemctl start shearpin-backup.service")
+		s.awaitSeries(began, 0, `ALERTS{alertname=~"ShearpinBackup.*"}`)
+	})
+
+	offsite := filepath.Join(t.TempDir(), "backups")
+	c.run(`scp -rp "root@$1:$2" "$3"; rm -r cluster start.sh`, h.address(), folder, offsite)
+	require.NoError(t, old.Close(nil))
+	for _, lost := range c.hosts {
+		lost.cut()
+	}
+	for range 3 {
+		c.addHost(t)
+	}
+	for _, h := range c.hosts[3:] {
+		h.awaitLogin()
+		h.install()
+	}
+	addresses := strings.NewReplacer("10.0.0.1", "10.0.0.4", "10.0.0.2", "10.0.0.5", "10.0.0.3", "10.0.0.6", "n0=", "m0=", "n1=", "m1=", "n2=", "m2=")
+	c.run(addresses.Replace(initCommands(t)) + "ln -s m0 cluster/n0") // where the test looks for the authority
+	h, c.seeds = c.hosts[3], addresses.Replace(c.seeds)
+	c.run(`scp -rp "$2" "root@$1:"`, h.address(), offsite)
+	t.Log(h.run(block(t, "backup.md", "restore-cluster")))
+
+	restored := c.cluster()
+	eachShopDocument(restored, 0, documents, func(documents *gocb.Collection, key, want string) {
+		found, err := documents.Get(key, nil)
+		require.NoError(t, err, want)
+		var value string
+		require.NoError(t, found.Content(&value))
+		require.Equal(t, want, value)
+	})
+	scopes, err := restored.Bucket("stock").CollectionsV2().GetAllScopes(nil)
+	require.NoError(t, err)
+	assert.Len(t, scopes, 3)
+	assert.Contains(t, fmt.Sprintf("%+v", scopes), "MaxExpiry:1h0m0s")
+	assert.Equal(t, users, h.shearpin("users"))
+	status := h.shearpin("status --json")
+	assert.Contains(t, status, `"after_s":77`)
+	assert.Regexp(t, `"name":"stock","uuid":"\w+","vbuckets":16,"replicas":2,"quota_bytes":134217728,`, status)
+	assert.NotRegexp(t, `"n\d"|10\.0\.0\.[123]\b`, status)
+	h.shearpin("wait --healthy")
+	assert.Contains(t, h.run("cd /etc/shearpin; ! shearpin backup restore-cluster ~/backups"), "the cluster has documents")
 }

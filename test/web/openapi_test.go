@@ -150,6 +150,9 @@ func TestRealAnswersAreAsOpenAPISays(t *testing.T) {
 	ok(api.CreateBucket(ctx, client.Bucket{Name: "carts", VBuckets: 8}))
 	ok(api.EditBucket(ctx, "carts", cluster.BucketEdit{Replicas: new(2), Compaction: &cluster.BucketCompaction{Threshold: 50}}))
 	ok(api.AcknowledgeLosses(ctx, "carts"))
+	ok(nil, api.RecordBackup(ctx, "carts", cluster.BackupAttempt{Error: "the disk is full"}))
+	ok(nil, api.SetRestoring(ctx, cluster.Restoring{From: "another"}))
+	look()
 	ok(api.FlushBucket(ctx, "carts", client.Erase{Confirm: true}))
 	ok(api.DeleteBucket(ctx, "carts", client.Erase{Confirm: true}))
 	refused(api.DeleteBucket(ctx, "orders", client.Erase{}))
@@ -201,6 +204,7 @@ func TestRealAnswersAreAsOpenAPISays(t *testing.T) {
 	ok(api.AddUser(ctx, cluster.NewUser{Name: "shop", Roles: []cluster.Role{"data_reader:orders"}, Password: "the first password"}))
 	ok(api.EditUser(ctx, "shop", cluster.UserEdit{Password: "the second password", KeepOld: true}))
 	ok(api.Users(ctx))
+	ok(api.RestoreUsers(ctx, cluster.SavedUsers{Accounts: []byte("{}")}))
 	ok(api.RemoveUser(ctx, "shop"))
 	refused(api.RemoveUser(ctx, "shop"))
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/clusterbackup"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
@@ -30,14 +31,14 @@ type (
 		Check   backupCheckCommand   `cmd:"" help:"Compare all files in a folder with their checksums."`
 		Show    backupShowCommand    `cmd:"" help:"Print the documents and deletions of a backup as JSON lines."`
 		Restore backupRestoreCommand `cmd:"" help:"Write the documents of a backup into a bucket. By default, existing documents stay as they are."`
+
+		CreateCluster  backupCreateClusterCommand  `cmd:"" help:"Back up all buckets, the users, the settings and the store to a folder."`
+		RestoreCluster backupRestoreClusterCommand `cmd:"" help:"Restore all buckets, the users and the settings into a cluster without documents."`
 	}
 	backupCreateCommand struct {
 		Bucket string `arg:"" help:"The bucket."`
 		folderArgument
-
-		Full      bool          `help:"Make a full backup."`
-		FullAfter time.Duration `placeholder:"TIME" help:"Make a full backup if the last one is at least this old, such as 168h."`
-		Keep      int           `placeholder:"N" help:"Afterwards, keep only the N newest intact full backups of this bucket, and their increments. Default: keep all."`
+		scheduleFlags
 		transferFlags
 	}
 	backupListCommand struct {
@@ -66,8 +67,15 @@ type (
 	}
 )
 
+// scheduleFlags are converted to a [backup.Schedule].
+type scheduleFlags struct {
+	Full      bool          `help:"Make a full backup."`
+	FullAfter time.Duration `placeholder:"TIME" help:"Make a full backup if the last one is at least this old, such as 168h."`
+	Keep      int           `placeholder:"N" help:"Afterwards, keep only a bucket's N newest intact full backups and their increments. Default: keep all."`
+}
+
 type folderArgument struct {
-	Folder string `arg:"" help:"The folder with the backups of one bucket."`
+	Folder string `arg:"" help:"The folder with the backups."`
 }
 
 func (f *folderArgument) validate() error {
@@ -103,18 +111,22 @@ const firstMapLimit = 30 * time.Second
 func (f *transferFlags) transfer(bucket string, s streams, work func(context.Context, backup.Access) int) int {
 	ctx, done := interruptible(s)
 	defer done()
-	report := &managerFlags{JSON: f.JSON}
 	options, err := f.options(ctx, bucket, min(f.Timeout, firstMapLimit))
 	if err != nil {
-		report.tell(err, s)
+		(&managerFlags{JSON: f.JSON}).tell(err, s)
 		return exitUsage
 	}
-	probe := kvclient.New(options)
-	missing := lacksBucket(ctx, probe)
-	if probe.Close(); missing {
-		return report.status(fmt.Errorf("none of the reachable nodes has the bucket %q", bucket), s)
-	}
 	return work(ctx, backup.Access{Nodes: (*route.Options)(&options), Timeout: f.Timeout, Rate: int64(f.Rate)})
+}
+
+// findBucket fails if the nodes deny having the bucket.
+func findBucket(ctx context.Context, a backup.Access) error {
+	probe := kvclient.New(kvclient.Options(*a.Nodes))
+	defer probe.Close()
+	if lacksBucket(ctx, probe) {
+		return fmt.Errorf("none of the reachable nodes has the bucket %q", a.Nodes.Bucket)
+	}
+	return nil
 }
 
 // progressOn shows progress on standard error.
@@ -145,19 +157,33 @@ func conclude[T any](s streams, asJSON bool, name string, result *T, show func(*
 	return status
 }
 
-func (c *backupCreateCommand) validate() error {
+func (c *scheduleFlags) validate() error {
 	switch {
 	case c.FullAfter < 0:
 		return &demo.FlagError{Flag: "--full-after", Value: c.FullAfter.String(), Why: "must not be negative"}
 	case c.Keep < 0:
 		return &demo.FlagError{Flag: "--keep", Value: strconv.Itoa(c.Keep), Why: "must not be negative"}
 	}
-	return cmp.Or(c.folderArgument.validate(), c.check(c.Bucket))
+	return nil
+}
+
+func (c *backupCreateCommand) validate() error {
+	return cmp.Or(c.scheduleFlags.validate(), c.folderArgument.validate(), c.check(c.Bucket))
 }
 
 func (c *backupCreateCommand) run(_ []string, s streams) int {
 	return c.transfer(c.Bucket, s, func(ctx context.Context, from backup.Access) int {
-		made, err := backup.Create(ctx, from, c.Folder, backup.Schedule{Full: c.Full, FullAfter: c.FullAfter, Keep: c.Keep}, progressOn(s))
+		var made backup.Created
+		err := findBucket(ctx, from)
+		if err == nil {
+			made, err = backup.Create(ctx, from, c.Folder, backup.Schedule(c.scheduleFlags), progressOn(s))
+		}
+		if c.Config != "" || len(c.Node) == 0 {
+			if api, unconfigured := c.manager(); unconfigured == nil {
+				defer api.Close()
+				clusterbackup.Report(ctx, api, c.Bucket, made, err, warnOn(s))
+			}
+		}
 		result := &made
 		if made.Number == 0 {
 			result = nil
@@ -166,14 +192,21 @@ func (c *backupCreateCommand) run(_ []string, s streams) int {
 	})
 }
 
-func (c *backupListCommand) run(_ []string, s streams) int {
+func (c *backupListCommand) run(_ []string, s streams) int { return c.each(s, backup.List) }
+
+// each prints the backups in the folder of a bucket, or in those of all buckets of a cluster.
+func (c *backupListCommand) each(s streams, list func(ctx context.Context, folder string) ([]backup.Summary, error)) int {
 	ctx, done := interruptible(s)
 	defer done()
-	all, err := backup.List(ctx, c.Folder)
-	return c.print(s, all, err)
-}
-
-func (c *backupListCommand) print(s streams, all []backup.Summary, err error) int {
+	folders, err := clusterbackup.BucketFolders(c.Folder)
+	if folders == nil && err == nil {
+		folders = []string{c.Folder}
+	}
+	var all []backup.Summary
+	for _, folder := range folders {
+		some, failed := list(ctx, folder)
+		all, err = append(all, some...), errors.Join(err, failed)
+	}
 	result := &all
 	if all == nil {
 		result = nil
@@ -182,22 +215,22 @@ func (c *backupListCommand) print(s streams, all []backup.Summary, err error) in
 }
 
 func (c *backupCheckCommand) run(_ []string, s streams) int {
-	ctx, done := interruptible(s)
-	defer done()
-	all, err := backup.Check(ctx, c.Folder, progressOn(s))
-	has := func(state string) bool {
-		return slices.ContainsFunc(all, func(b backup.Summary) bool { return b.State == state })
-	}
-	switch {
-	case err != nil:
-	case has(backup.Damaged):
-		err = fmt.Errorf("%s has damaged backups", c.Folder)
-	case !has(backup.Complete):
-		err = fmt.Errorf("%s has no complete backup", c.Folder)
-	case all[len(all)-1].State == backup.Unfinished:
-		warnOn(s)(fmt.Sprintf("the newest backup, %d, is unfinished, so a restore would use an older one", all[len(all)-1].Number))
-	}
-	return c.print(s, all, err)
+	return c.each(s, func(ctx context.Context, folder string) ([]backup.Summary, error) {
+		all, err := backup.Check(ctx, folder, progressOn(s))
+		has := func(state string) bool {
+			return slices.ContainsFunc(all, func(b backup.Summary) bool { return b.State == state })
+		}
+		switch {
+		case err != nil:
+		case has(backup.Damaged):
+			err = fmt.Errorf("%s has damaged backups", folder)
+		case !has(backup.Complete):
+			err = fmt.Errorf("%s has no complete backup", folder)
+		case all[len(all)-1].State == backup.Unfinished:
+			warnOn(s)(fmt.Sprintf("the newest backup in %s is unfinished, so a restore would use an older one", folder))
+		}
+		return all, err
+	})
 }
 
 // sourceFlags select the documents of a backup.
@@ -320,7 +353,11 @@ func (c *backupRestoreCommand) run(args []string, s streams) int {
 		return exitUsage
 	}
 	return c.transfer(c.Bucket, s, func(ctx context.Context, to backup.Access) int {
-		done, err := backup.Restore(ctx, from, to, c.policy, progressOn(s))
+		var done backup.Restored
+		err := findBucket(ctx, to)
+		if err == nil {
+			done, err = backup.Restore(ctx, from, to, c.policy, progressOn(s))
+		}
 		result := &done
 		if done.Backup == 0 {
 			result = nil

@@ -62,7 +62,7 @@ type commandLine struct {
 	Users   usersCommand   `cmd:"" group:"Nodes, buckets, users and documents" help:"List, add, edit and remove application users."`
 	Get     getCommand     `cmd:"" group:"Nodes, buckets, users and documents" help:"Print the value of a document."`
 	Set     setCommand     `cmd:"" group:"Nodes, buckets, users and documents" help:"Create or replace a document."`
-	Backup  backupCommand  `cmd:"" group:"Nodes, buckets, users and documents" help:"Back up and restore the documents of a bucket."`
+	Backup  backupCommand  `cmd:"" group:"Nodes, buckets, users and documents" help:"Back up and restore a bucket or the whole cluster."`
 
 	Plan      planCommand      `cmd:"" group:"Rebalance" help:"Show what a rebalance would do."`
 	Rebalance rebalanceCommand `cmd:"" group:"Rebalance" help:"Spread the vbuckets over the nodes."`

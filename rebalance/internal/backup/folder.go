@@ -85,42 +85,56 @@ func load(dir string) (*index, error) {
 }
 
 func readIndex(path string) (*index, error) {
-	info, err := os.Stat(path)
-	if err != nil {
-		return nil, err
-	}
-	foreign := &damageError{path, "is damaged, or is not the index of a backup"}
-	if !info.Mode().IsRegular() || info.Size() > maxIndex {
-		return nil, foreign
-	}
-	text, err := os.ReadFile(path)
-	if err != nil {
-		return nil, err
-	}
-	var e envelope
 	var x index
-	switch {
-	case json.Unmarshal(text, &e) != nil:
-		return nil, foreign
-	case e.Format > format:
-		return nil, fmt.Errorf("%s has format %d: %w", path, e.Format, errNewerFormat)
-	case e.Format < 1, e.SHA256 != fmt.Sprintf("%x", sha256.Sum256(e.Backup)), json.Unmarshal(e.Backup, &x) != nil:
-		return nil, foreign
+	if err := ReadSealed(path, &x); err != nil {
+		return nil, err
 	}
 	return &x, nil
 }
 
-// saveUnfinished replaces the index of an unfinished backup. Afterwards the names of all files in dir are on disk too.
-func saveUnfinished(dir string, x *index) error {
-	body, err := json.Marshal(x)
+// Seal encodes a value as JSON, with the version of the format and a checksum.
+func Seal(value any) ([]byte, error) {
+	body, err := json.Marshal(value)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	text, err := json.Marshal(envelope{Format: format, SHA256: fmt.Sprintf("%x", sha256.Sum256(body)), Backup: body})
+	return append(text, '\n'), err
+}
+
+// ReadSealed decodes a file that has the result of [Seal].
+func ReadSealed(path string, value any) error {
+	info, err := os.Stat(path)
 	if err != nil {
 		return err
 	}
-	return atomicfile.Replace(filepath.Join(dir, unfinishedName), append(text, '\n'), 0o600)
+	foreign := &damageError{path, "is damaged, or is not part of a backup"}
+	if !info.Mode().IsRegular() || info.Size() > maxIndex {
+		return foreign
+	}
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	var e envelope
+	switch {
+	case json.Unmarshal(text, &e) != nil:
+		return foreign
+	case e.Format > format:
+		return fmt.Errorf("%s has format %d: %w", path, e.Format, errNewerFormat)
+	case e.Format < 1, e.SHA256 != fmt.Sprintf("%x", sha256.Sum256(e.Backup)), json.Unmarshal(e.Backup, value) != nil:
+		return foreign
+	}
+	return nil
+}
+
+// saveUnfinished replaces the index of an unfinished backup. Afterwards the names of all files in dir are on disk too.
+func saveUnfinished(dir string, x *index) error {
+	text, err := Seal(x)
+	if err != nil {
+		return err
+	}
+	return atomicfile.Replace(filepath.Join(dir, unfinishedName), text, 0o600)
 }
 
 // complete deletes the files that a finished index doesn't list, and makes the backup count.

@@ -60,20 +60,19 @@ func (l links) connect(ctx context.Context, b *bucket, m *route.Map, addr string
 	}
 	ctx, cancel := context.WithTimeout(ctx, b.stallLimit())
 	defer cancel()
-	// Attempt notices if the bucket was created anew, and if the node can't grant the features.
-	if err := b.routes.Attempt(ctx, m, addr, func(context.Context, *kv.Client) error { return nil }); err != nil {
-		return err
-	}
 	node, err := kv.Connect(ctx, b.routes.Endpoint(addr), b.name)
 	if err != nil {
 		return err
 	}
-	l[addr] = node
-	answer, err := node.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpHello, Key: []byte("shearpin:restore"), Value: mcbp.AppendFeatures(nil, features)})
-	if err == nil && answer.Status() != mcbp.StatusSuccess {
-		err = answer.Status()
-	}
-	if err != nil {
+	// Attempt fails if the bucket was created anew, or if the node can't grant the features.
+	err = b.routes.Attempt(ctx, m, addr, func(ctx context.Context, _ *kv.Client) error {
+		answer, err := node.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpHello, Key: []byte("shearpin:restore"), Value: mcbp.AppendFeatures(nil, features)})
+		if err == nil && answer.Status() != mcbp.StatusSuccess {
+			return answer.Status()
+		}
+		return err
+	})
+	if l[addr] = node; err != nil {
 		_ = node.Close() // never fails
 	}
 	return err

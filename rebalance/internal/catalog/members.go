@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 	"unicode"
 	"unicode/utf8"
 
@@ -478,6 +479,11 @@ type ClusterDocument struct {
 	Healing  Healing       `json:"healing,omitzero"`
 	// Saved says where diverged changes were saved lately, newest first.
 	Saved []cluster.SavedChanges `json:"saved,omitempty"`
+	// Backups are by the UUID of the bucket, because the backups of a deleted bucket don't cover a new one with its name.
+	Backups map[string]cluster.BackupStatus `json:"backups,omitempty"`
+	// Restoring was set at RestoreBegan.
+	Restoring    cluster.Restoring `json:"restoring,omitzero"`
+	RestoreBegan time.Time         `json:"restore_began,omitzero"`
 }
 
 // discarded is a bucket on one member.

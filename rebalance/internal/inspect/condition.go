@@ -53,6 +53,7 @@ func (in *Inspector) collectBuckets(out chan<- prometheus.Metric) {
 	}
 	statuses := in.NodeStatuses()
 	for _, doc := range docs {
+		collectBackup(out, doc.Name, in.Members.Latest().Backups[doc.UUID])
 		is, err := in.conditionOf(ctx, doc, statuses)
 		if err != nil {
 			out <- prometheus.NewInvalidMetric(vbucketsDesc, err)

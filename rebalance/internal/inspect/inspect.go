@@ -28,6 +28,7 @@ type Parts struct {
 
 	Members interface {
 		Read(ctx context.Context) (doc *catalog.ClusterDocument, revision uint64, err error)
+		Latest() *catalog.ClusterDocument
 		Get(name string) (cluster.Node, bool)
 		ByMembership() (active, failedOver []cluster.Node)
 		Active() []cluster.Node

@@ -47,10 +47,14 @@ var (
 		"Files of vbuckets that nodes were told to compact, by outcome: done, failed.", []string{"outcome"}, nil)
 	reclaimedDesc = prometheus.NewDesc("shearpin_compaction_reclaimed_bytes_total",
 		"Bytes freed by compaction.", nil, nil)
+	backupTimeDesc = prometheus.NewDesc("shearpin_backup_completed_timestamp_seconds",
+		"When the last complete backup of a bucket ended; missing if there was none.", []string{"bucket"}, nil)
+	backupFailedDesc = prometheus.NewDesc("shearpin_backup_failed",
+		"Whether the last attempt to back up a bucket failed.", []string{"bucket"}, nil)
 
 	clusterDescs = []*prometheus.Desc{
 		inProgressDesc, ratioDesc, stuckDesc, movesDesc, itemsDesc, movesTotalDesc, rebalancesDesc, janitorRunsDesc, janitorFixesDesc,
-		heldDesc, keptDesc, maintenanceDesc, autoFailoverDesc, failoversDesc, compactedDesc, reclaimedDesc,
+		heldDesc, keptDesc, maintenanceDesc, autoFailoverDesc, failoversDesc, compactedDesc, reclaimedDesc, backupTimeDesc, backupFailedDesc,
 		nodeUpDesc, nodeProblemDesc, nodeInfoDesc, memoryUsedDesc, memoryQuotaDesc, diskUsedDesc, diskFreeDesc, agentConnectedDesc,
 		failedOverDesc, vbucketsDesc, lagDesc, refusedDesc, countDesc, leftDesc, rebuildDesc,
 		diskSizeDesc, machineMemoryDesc, machineAvailableDesc, clockOffsetDesc, connectionsDesc, connectionsLimitDesc,
@@ -214,6 +218,13 @@ func collectProgress(out chan<- prometheus.Metric, now orchestrator.View) {
 	gauge(movesDesc, float64(p.MovesDone), "done")
 	gauge(itemsDesc, float64(p.Items.Left()), "left")
 	gauge(itemsDesc, float64(p.Items.Done), "done")
+}
+
+func collectBackup(out chan<- prometheus.Metric, bucket string, is cluster.BackupStatus) {
+	if !is.Completed.IsZero() {
+		out <- prometheus.MustNewConstMetric(backupTimeDesc, prometheus.GaugeValue, float64(is.Completed.Unix()), metricLabel(bucket))
+	}
+	out <- prometheus.MustNewConstMetric(backupFailedDesc, prometheus.GaugeValue, float64(min(len(is.Error), 1)), metricLabel(bucket))
 }
 
 func collectJanitor(out chan<- prometheus.Metric, now orchestrator.View) {

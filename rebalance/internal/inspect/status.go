@@ -43,7 +43,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 		return status, err
 	}
 	status.Members, status.Saved = doc.Members, doc.SavedLately(time.Now())
-	status.Nodes, status.UsersBehind = in.NodeStatuses(), in.UsersBehind()
+	status.Nodes, status.UsersBehind, status.Restoring = in.NodeStatuses(), in.UsersBehind(), doc.RestoringLately(time.Now())
 	for _, member := range status.Members {
 		status.Warnings = append(status.Warnings, in.Health.Node(member.Name).Warnings()...)
 		if err := in.Guard.Problem(nodes.Look, "", member.Name); err != nil {
@@ -113,7 +113,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 			bucket.QuotaBytes, bucket.Directory, bucket.Compaction = settings.QuotaBytes, settings.Directory, settings.Compaction
 			bucket.Eviction, bucket.Copy = cmp.Or(settings.Eviction, cluster.ValueEviction), cmp.Or(settings.Copy, cluster.CopyDCP)
 		}
-		bucket.Documents = in.documents(bucket)
+		bucket.Documents, bucket.Backup = in.documents(bucket), in.Members.Latest().Backups[doc.UUID]
 		bucket.Limits = in.Orchestrator.LimitsOf(doc)
 		if hold := in.Guard.Problem(nodes.Change, doc.Name, ""); hold != nil {
 			bucket.Hold = hold.Error()

@@ -37,6 +37,8 @@ type scramKeys struct {
 // for each login with PLAIN.
 const iterations = 15_000
 
+const plainAlgorithm = "pbkdf2-hmac-sha512"
+
 // Seeded returns an entry without passwords, whose salts follow from a secret seed. So the same passwords give the same entry. Each kind needs its
 // own salt, or the hash for PLAIN would be enough to log in with SCRAM.
 //
@@ -56,7 +58,7 @@ func Seeded(seed string) (h Hashes) {
 
 // With returns the entry with one more password.
 func (h Hashes) With(password string) (Hashes, error) {
-	h.Plain.Algorithm = "pbkdf2-hmac-sha512"
+	h.Plain.Algorithm = plainAlgorithm
 	err := errors.Join(
 		h.Plain.add(password, sha512.New, func(_ func() hash.Hash, key []byte) []byte { return key }),
 		h.SHA512.add(password, sha512.New, scram), h.SHA256.add(password, sha256.New, scram), h.SHA1.add(password, sha1.New, scram),
@@ -75,6 +77,15 @@ func (h Hashes) accepts(password string) bool {
 }
 
 func (h Hashes) count() int { return len(h.Plain.Hashes) }
+
+func (h Hashes) wellFormed() bool {
+	n := h.count()
+	return n > 0 && h.Plain.Algorithm == plainAlgorithm && h.Plain.has(n) && h.SHA512.has(n) && h.SHA256.has(n) && h.SHA1.has(n)
+}
+
+func (s salted[T]) has(passwords int) bool {
+	return len(s.Hashes) == passwords && len(s.Salt) > 0 && s.Iterations > 0
+}
 
 func (s *salted[T]) add(password string, sum func() hash.Hash, store func(sum func() hash.Hash, key []byte) T) error {
 	key, err := pbkdf2.Key(sum, password, s.Salt, s.Iterations, sum().Size())

@@ -37,17 +37,40 @@ func invalid(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", cluster.ErrInvalidSetting, fmt.Sprintf(format, args...))
 }
 
+// checkNew refuses a name that can't be added.
+func (l List) checkNew(name string) error {
+	switch _, exists := l[name]; {
+	case len(name) > 128 || !validName.MatchString(name):
+		return invalid("the name of a user must begin with a letter or digit, and may have up to 128 ASCII letters, digits, - _ . + and one @")
+	case exists:
+		return fmt.Errorf("%w: %s", cluster.ErrUserExists, name)
+	case len(l) >= maxUsers:
+		return invalid("there can be at most %d users", maxUsers)
+	}
+	return nil
+}
+
+// merge returns the list with other accounts, which replace those of the same names.
+func (l List) merge(others List) (_ List, err error) {
+	for name, a := range others {
+		l = maps.Clone(l)
+		delete(l, name)
+		if err := cmp.Or(l.checkNew(name), checkRoles(a.Roles)); err != nil {
+			return nil, err
+		}
+		if !a.Hashes.wellFormed() { // an engine would refuse the whole file
+			return nil, invalid("the password hashes of %s are malformed", name)
+		}
+		if l, err = l.with(name, a); err != nil {
+			return nil, err
+		}
+	}
+	return l, nil
+}
+
 // Add returns the list with another user.
 func (l List) Add(u cluster.NewUser) (List, error) {
-	switch _, exists := l[u.Name]; {
-	case len(u.Name) > 128 || !validName.MatchString(u.Name):
-		return nil, invalid("the name of a user must begin with a letter or digit, and may have up to 128 ASCII letters, digits, - _ . + and one @")
-	case exists:
-		return nil, fmt.Errorf("%w: %s", cluster.ErrUserExists, u.Name)
-	case len(l) >= maxUsers:
-		return nil, invalid("there can be at most %d users", maxUsers)
-	}
-	if err := cmp.Or(checkRoles(u.Roles), checkPassword(u.Password)); err != nil {
+	if err := cmp.Or(l.checkNew(u.Name), checkRoles(u.Roles), checkPassword(u.Password)); err != nil {
 		return nil, err
 	}
 	hashes, err := Seeded(rand.Text()).With(u.Password)

@@ -2,6 +2,7 @@ package users
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -76,18 +77,43 @@ func (s *Service) publish(l List) (err error) {
 
 // Add implements Cluster.AddUser.
 func (s *Service) Add(ctx context.Context, u cluster.NewUser) error {
+	if err := s.checkNew(u.Name); err != nil {
+		return err
+	}
+	return s.change(ctx, func(l List) (List, error) { return l.Add(u) })
+}
+
+// Restore implements Cluster.RestoreUsers.
+func (s *Service) Restore(ctx context.Context, saved cluster.SavedUsers) error {
+	var accounts List
+	if json.Unmarshal(saved.Accounts, &accounts) != nil { // the error might quote a hash
+		return invalid("the accounts are not those of a store")
+	}
+	if len(accounts) == 0 {
+		return nil
+	}
+	for name := range accounts {
+		if err := s.checkNew(name); err != nil {
+			return err
+		}
+	}
+	return s.change(ctx, func(l List) (List, error) { return l.merge(accounts) })
+}
+
+// checkNew refuses a user that the nodes could not get.
+func (s *Service) checkNew(name string) error {
 	for _, node := range s.Members.Active() {
 		if node.Agent == "" {
 			return invalid("users need an agent on every node, and %s has none", node.Name)
 		}
-		if own, _ := s.Members.Endpoint(node.Name); own.Credentials.User == u.Name && u.Name != "" {
-			return fmt.Errorf("%w: %s is the manager's own", cluster.ErrUserExists, u.Name)
+		if own, _ := s.Members.Endpoint(node.Name); own.Credentials.User == name && name != "" {
+			return fmt.Errorf("%w: %s is the manager's own", cluster.ErrUserExists, name)
 		}
-		if agent, _ := s.Agents.Peer(node.Name); agent.User == u.Name && u.Name != "" {
-			return fmt.Errorf("%w: the agent of %s logs in as %s", cluster.ErrUserExists, node.Name, u.Name)
+		if agent, _ := s.Agents.Peer(node.Name); agent.User == name && name != "" {
+			return fmt.Errorf("%w: the agent of %s logs in as %s", cluster.ErrUserExists, node.Name, name)
 		}
 	}
-	return s.change(ctx, func(l List) (List, error) { return l.Add(u) })
+	return nil
 }
 
 // Edit implements Cluster.EditUser.

@@ -116,7 +116,7 @@ func TestThePackageLeavesNothingBehind(t *testing.T) {
 }
 
 func TestSystemdAcceptsTheUnits(t *testing.T) {
-	for _, name := range []string{"shearpin.service", "shearpin-agent.service", "shearpin-engine.service", "shearpin-etcd.service", "shearpin-backup@.service"} {
+	for _, name := range []string{"shearpin.service", "shearpin-agent.service", "shearpin-engine.service", "shearpin-etcd.service", "shearpin-backup@.service", "shearpin-backup.service"} {
 		assert.NotContains(t, read(t, "systemd/"+name), "RestartPrevent", "a panic has the exit status of a wrong configuration")
 		// It looks for the programs.
 		unit := filepath.Join(t.TempDir(), name)

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/clusterbackup"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
 	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
@@ -94,5 +95,32 @@ func (c *Console) BackupRestored(r backup.Restored, succeeded bool) {
 		if count.n > 0 {
 			c.Step(fmt.Sprintf(count.text, count.n))
 		}
+	}
+}
+
+// ClusterBackedUp prints what a backup of a cluster has.
+func (c *Console) ClusterBackedUp(r clusterbackup.Result[backup.Created]) {
+	for _, b := range r.Buckets {
+		if b.Result != nil {
+			c.Step("bucket " + b.Name + ":")
+			c.BackupCreated(*b.Result)
+		}
+	}
+	if !r.Settings.IsZero() {
+		c.Step("saved the users, the settings and the store")
+	}
+}
+
+// ClusterRestored prints what a restore of a cluster has done.
+func (c *Console) ClusterRestored(r clusterbackup.Result[backup.Restored]) {
+	for _, b := range r.Buckets {
+		if b.Result != nil {
+			c.Step("bucket " + b.Name + ":")
+			c.BackupRestored(*b.Result, b.Error == "")
+		}
+	}
+	if !r.Settings.IsZero() {
+		c.Step("restored the users and settings of " + r.Settings.Format(time.RFC3339))
+		c.Step("cluster.yaml stays as it is; the old one is " + r.Config)
 	}
 }

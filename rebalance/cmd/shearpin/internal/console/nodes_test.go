@@ -53,6 +53,7 @@ BUCKET  VBUCKETS  REPLICAS  QUOTA    WITHOUT ACTIVE  TOO FEW REPLICAS  TO MOVE  
 b       64        0         256 MiB  0               0                 ?        
 b: 10 vbuckets are held (waiting): no answer from n2 (vb 0, 1, 2, 3, 4, 5, 6, 7, …)
 b: vb 17 is held (lost): vb 17 has no copy
+no backup has been made yet
 `, out.String())
 }
 

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
@@ -54,6 +55,7 @@ func (c *Console) status(s rebalance.Status, managers *client.Managers) {
 	c.lines(trouble.Texts(trouble.Contested(s.Contested)))
 	c.lines(trouble.Texts(trouble.UsersBehind(s.UsersBehind)))
 	c.buckets(s)
+	c.lines(trouble.Texts(trouble.Backups(s.Buckets, time.Now())))
 	c.lines(trouble.Texts(trouble.Erasing(s.Erasing)))
 	c.lines(trouble.Texts(trouble.Saved(s.Saved)))
 	c.Incidents(s.Incidents[:min(len(s.Incidents), 1)])

@@ -112,6 +112,7 @@ func (m *Manager) routes() []route {
 
 		get("/users", giving(func(context.Context, *http.Request) (cluster.Users, error) { return m.cluster.Users(), nil })),
 		create("/users", quick, reading(m.addUser)),
+		change("PATCH", "/users", quick, reading(m.restoreUsers)),
 		change("PATCH", "/users/{name}", quick, reading(m.editUser)),
 		change("DELETE", "/users/{name}", quick, giving(m.removeUser)),
 
@@ -129,6 +130,8 @@ func (m *Manager) routes() []route {
 		change("POST", "/buckets/{name}/adopt", long, reading(m.adopt)),
 		change("POST", "/buckets/{name}/promote", long, reading(m.promote)),
 		change("POST", "/buckets/{name}/promote-kept", long, reading(m.promoteKept)),
+		change("PUT", "/buckets/{name}/backup", quick, reading(m.recordBackup)),
+		change("PUT", "/restoring", quick, reading(m.setRestoring)),
 		stream("/store/backup", admin, m.backup),
 		change("POST", "/janitor", long, giving(m.janitor)),
 	}

@@ -71,6 +71,8 @@ func (d *door) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	limit := int64(maxBody)
 	if isAdmin && (path == "/rebalances" || path == "/plan") {
 		limit = maxPlan
+	} else if isAdmin && path == "/users" && r.Method == http.MethodPatch {
+		limit *= 2 // the stored users alone may reach the usual limit
 	}
 	r.Body = http.MaxBytesReader(w, r.Body, limit)
 	d.inside.ServeHTTP(w, r)

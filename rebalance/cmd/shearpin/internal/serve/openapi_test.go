@@ -269,6 +269,8 @@ func (s *schemas) of(t reflect.Type) object {
 	switch t {
 	case reflect.TypeFor[time.Time]():
 		return object{"type": "string", "format": "date-time"}
+	case reflect.TypeFor[json.RawMessage]():
+		return object{"type": "object"}
 	case reflect.TypeFor[cluster.Seconds]():
 		return object{"type": "number"}
 	case reflect.TypeFor[cluster.LoggedEvent]():

@@ -8,6 +8,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 )
 
@@ -22,6 +23,14 @@ func (m *Manager) backup(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "application/x-ndjson")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	_, _ = w.Write(text.Bytes()) // the client has left
+}
+
+func (m *Manager) recordBackup(ctx context.Context, r *http.Request, attempt cluster.BackupAttempt) (struct{}, error) {
+	return struct{}{}, m.cluster.RecordBackup(ctx, r.PathValue("name"), attempt)
+}
+
+func (m *Manager) setRestoring(ctx context.Context, _ *http.Request, mark cluster.Restoring) (struct{}, error) {
+	return struct{}{}, m.cluster.SetRestoring(ctx, mark)
 }
 
 func (m *Manager) adopt(ctx context.Context, r *http.Request, in client.Adopt) (rebalance.BucketStatus, error) {

@@ -23,3 +23,8 @@ func (m *Manager) removeUser(ctx context.Context, r *http.Request) (cluster.User
 	err := m.cluster.RemoveUser(ctx, r.PathValue("name"))
 	return m.cluster.Users(), err
 }
+
+func (m *Manager) restoreUsers(ctx context.Context, _ *http.Request, saved cluster.SavedUsers) (cluster.Users, error) {
+	err := m.cluster.RestoreUsers(ctx, saved)
+	return m.cluster.Users(), err
+}

@@ -4,6 +4,7 @@ package trouble
 import (
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -132,6 +133,7 @@ func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 	}
 	r.add(Healing(s.Status)...)
 	r.add(Saved(s.Saved)...)
+	r.add(slices.DeleteFunc(Backups(s.Buckets, time.Now()), func(f Finding) bool { return f.Level == Note })...)
 	r.add(UsersBehind(s.UsersBehind)...)
 	r.add(Erasing(s.Erasing)...)
 	r.add(Managers(s.Managers)...)

@@ -522,3 +522,28 @@ tests:
               runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#replace-a-node-that-is-down
       - {alertname: ShearpinNodeDown, eval_time: 12m, exp_alerts: *down}
       - {alertname: ShearpinNodeDown, eval_time: 13m}
+  - interval: 5m
+    input_series:
+      - {series: 'shearpin_backup_completed_timestamp_seconds{bucket="orders"}', values: 0x500}
+      - {series: 'shearpin_backup_completed_timestamp_seconds{bucket="stock"}', values: 0x288 86400x212}
+      - {series: 'shearpin_backup_failed{bucket="orders"}', values: 0x6 1x12}
+      - {series: 'shearpin_backup_failed{bucket="never"}', values: 0x500}
+    alert_rule_test:
+      - {alertname: ShearpinBackupTooOld, eval_time: 35h}
+      - alertname: ShearpinBackupTooOld
+        eval_time: 37h
+        exp_alerts:
+          - exp_labels: {severity: warning, bucket: orders}
+            exp_annotations:
+              summary: The last complete backup of orders is more than 36 hours old
+              description: A night has been missed. Look at the timer, and at the machine that makes the backups.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/backup.md#when-backups-stop
+      - {alertname: ShearpinBackupFailed, eval_time: 29m}
+      - alertname: ShearpinBackupFailed
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, bucket: orders}
+            exp_annotations:
+              summary: The last backup of orders failed
+              description: shearpin status says why. The next complete backup ends this alert.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/backup.md#when-backups-stop

@@ -306,3 +306,17 @@ groups:
           summary: A certificate expires within two weeks, or has expired
           description: The label key says which one. Replace its file.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/reference.md#changes
+      - alert: ShearpinBackupTooOld
+        expr: time() - shearpin_backup_completed_timestamp_seconds > 36 * 3600
+        labels: {severity: warning}
+        annotations:
+          summary: The last complete backup of {{ $labels.bucket }} is more than 36 hours old
+          description: A night has been missed. Look at the timer, and at the machine that makes the backups.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/backup.md#when-backups-stop
+      - alert: ShearpinBackupFailed
+        expr: shearpin_backup_failed == 1
+        labels: {severity: warning}
+        annotations:
+          summary: The last backup of {{ $labels.bucket }} failed
+          description: shearpin status says why. The next complete backup ends this alert.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/backup.md#when-backups-stop

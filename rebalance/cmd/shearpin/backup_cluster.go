@@ -1,0 +1,82 @@
+package main
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/clusterbackup"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
+	"github.com/shearpin/shearpin/rebalance/internal/backup"
+)
+
+// Commands for backups of a whole cluster.
+type (
+	backupCreateClusterCommand struct {
+		clusterFlags
+		scheduleFlags
+	}
+	backupRestoreClusterCommand struct {
+		clusterFlags
+
+		Cluster string `placeholder:"UUID" help:"The cluster to restore, if the folder has backups of several."`
+	}
+)
+
+type clusterFlags struct {
+	Folder string `arg:"" help:"The folder with the backups of the cluster."`
+
+	transferFlags
+}
+
+func (f *clusterFlags) validate() error {
+	f.Config = cmp.Or(f.Config, defaultConfig)
+	return cmp.Or((&folderArgument{f.Folder}).validate(), f.check("*"))
+}
+
+// manager connects to the manager of the configuration.
+func (f *accessFlags) manager() (*client.Client, error) {
+	file, err := config.LoadControl(cmp.Or(f.Config, defaultConfig))
+	if err != nil {
+		return nil, err
+	}
+	return connectConfigured(file)
+}
+
+// runJob runs a backup or a restore of the cluster, and returns the exit status.
+func runJob[T any](
+	f *clusterFlags, s streams, show func(*console.Console, clusterbackup.Result[T]),
+	work func(context.Context, *clusterbackup.Job) (clusterbackup.Result[T], error),
+) int {
+	return f.transfer("", s, func(ctx context.Context, nodes backup.Access) int {
+		job := &clusterbackup.Job{Folder: f.Folder, Access: nodes, Progress: progressOn(s), Warn: warnOn(s)}
+		if job.Manager, job.NoManager = f.manager(); job.Manager != nil {
+			defer job.Manager.Close()
+		}
+		done, err := work(ctx, job)
+		result := &done
+		if done.Buckets == nil && done.Settings.IsZero() {
+			result = nil
+		}
+		return conclude(s, f.JSON, "result", result, show, err)
+	})
+}
+
+func (c *backupCreateClusterCommand) validate() error {
+	return cmp.Or(c.scheduleFlags.validate(), c.clusterFlags.validate())
+}
+
+func (c *backupCreateClusterCommand) run(_ []string, s streams) int {
+	return runJob(&c.clusterFlags, s, (*console.Console).ClusterBackedUp,
+		func(ctx context.Context, job *clusterbackup.Job) (clusterbackup.Result[backup.Created], error) {
+			return job.Create(ctx, c.Config, backup.Schedule(c.scheduleFlags))
+		})
+}
+
+func (c *backupRestoreClusterCommand) run(_ []string, s streams) int {
+	return runJob(&c.clusterFlags, s, (*console.Console).ClusterRestored,
+		func(ctx context.Context, job *clusterbackup.Job) (clusterbackup.Result[backup.Restored], error) {
+			return job.Restore(ctx, c.Cluster)
+		})
+}

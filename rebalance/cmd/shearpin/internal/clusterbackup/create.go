@@ -1,0 +1,148 @@
+package clusterbackup
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
+	"github.com/shearpin/shearpin/rebalance/internal/backup"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/users"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// answerLimit is how long the manager or a node may take for a question.
+const answerLimit = 30 * time.Second
+
+// Create saves the users and settings, and backs up every bucket. It does all that it can, even without a manager; the error says what is
+// missing. config is the path of the manager's configuration.
+func (j *Job) Create(ctx context.Context, config string, when backup.Schedule) (made Result[backup.Created], err error) {
+	var names []string
+	s, storeBackup, silent := j.ask(ctx)
+	unsaved := silent
+	if silent == nil {
+		for _, b := range s.Buckets {
+			names = append(names, b.Name)
+		}
+		if unsaved = j.save(s, storeBackup, config); unsaved == nil {
+			made.Settings = s.Saved
+		}
+	} else {
+		names, err = j.bucketsOnNodes(ctx)
+	}
+	if unsaved != nil {
+		unsaved = fmt.Errorf("the users, the settings and the store were not saved, and any earlier ones were kept: %w", unsaved)
+	}
+	for _, name := range names {
+		var one backup.Created
+		failed := cmp.Or(context.Cause(ctx), kv.CheckBucketName(name))
+		if failed == nil {
+			one, failed = backup.Create(ctx, j.access(name), filepath.Join(j.Folder, bucketsDir, name), when, j.Progress)
+		}
+		if silent == nil {
+			Report(ctx, j.Manager, name, one, cmp.Or(failed, unsaved), j.Warn)
+		}
+		err = errors.Join(err, made.add(name, one, one.Number != 0, failed))
+	}
+	return made, errors.Join(unsaved, err)
+}
+
+// Report tells the manager about an attempt to back up a bucket, even if ctx has ended.
+func Report(ctx context.Context, manager *client.Client, bucket string, made backup.Created, failed error, warn func(string)) {
+	const reportLimit = 10 * time.Second
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), reportLimit)
+	defer cancel()
+	attempt := cluster.BackupAttempt{Complete: made.UUID}
+	if failed != nil {
+		attempt.Error = failed.Error()
+	}
+	if err := manager.RecordBackup(ctx, bucket, attempt); err != nil {
+		warn(fmt.Sprintf("the status and the metrics won't show this backup of %q: %v", bucket, err))
+	}
+}
+
+// ask gets the settings and a backup of the store from the manager.
+func (j *Job) ask(ctx context.Context) (s *settings, storeBackup []byte, err error) {
+	if j.Manager == nil {
+		return nil, nil, j.NoManager
+	}
+	ctx, cancel := context.WithTimeout(ctx, answerLimit)
+	defer cancel()
+	status, err := j.Manager.Status(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	s = &settings{Cluster: status.Cluster, Saved: time.Now().UTC()}
+	for _, b := range status.Buckets {
+		s.Buckets = append(s.Buckets, bucket{UUID: b.UUID, Compaction: b.Compaction, Bucket: client.Bucket{
+			Name: b.Name, VBuckets: b.VBuckets, Replicas: &b.Replicas, QuotaBytes: b.QuotaBytes, Directory: b.Directory, Eviction: b.Eviction, Copy: b.Copy,
+		}})
+	}
+	auto, err := j.Manager.AutoFailover(ctx)
+	if s.AutoFailover = auto.AutoFailoverSettings; err == nil {
+		s.Throttle, err = j.Manager.Throttle(ctx)
+	}
+	var text bytes.Buffer
+	if err == nil {
+		err = j.Manager.Backup(ctx, &text)
+	}
+	if err == nil {
+		s.Users, err = usersIn(ctx, text.Bytes())
+	}
+	return s, text.Bytes(), err
+}
+
+// usersIn also proves that a backup of the store can be restored.
+func usersIn(ctx context.Context, storeBackup []byte) (accounts []byte, err error) {
+	restored := store.NewMemory()
+	defer func() { _ = restored.Close() }() // it is in memory
+	if err := store.Restore(ctx, bytes.NewReader(storeBackup), restored); err != nil {
+		return nil, err
+	}
+	if accounts, _, err = restored.Get(ctx, users.Name); errors.Is(err, store.ErrNotFound) {
+		return nil, nil
+	}
+	return accounts, err
+}
+
+// save writes the files of a cluster.
+func (j *Job) save(s *settings, storeBackup []byte, config string) error {
+	if kv.CheckBucketName(s.Cluster.UUID) != nil {
+		return fmt.Errorf("the manager names its cluster %q, which is no UUID", s.Cluster.UUID)
+	}
+	dir := filepath.Join(j.Folder, clustersDir, s.Cluster.UUID)
+	sealed, err := backup.Seal(s)
+	if err != nil {
+		return err
+	}
+	yaml, err := os.ReadFile(config)
+	if err == nil {
+		err = atomicfile.MkdirAll(dir, 0o700)
+	}
+	for name, text := range map[string][]byte{settingsName: sealed, storeName: storeBackup, configName: yaml} {
+		if err == nil {
+			err = atomicfile.Replace(filepath.Join(dir, name), text, 0o600)
+		}
+	}
+	return err
+}
+
+// bucketsOnNodes lists the buckets without a manager. An engine that has restarted has none, so it is an error if a bucket is missing that
+// the last backup had.
+func (j *Job) bucketsOnNodes(ctx context.Context) (names []string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, answerLimit)
+	defer cancel()
+	names, err = backup.Buckets(ctx, j.Access)
+	all, _ := loadSettings(j.Folder) // the backup fails anyway
+	return slices.Sorted(slices.Values(lists.Union(names))), errors.Join(err, lacking(all, names, "none of the reachable nodes has"))
+}

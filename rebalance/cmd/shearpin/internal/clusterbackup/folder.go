@@ -1,0 +1,164 @@
+// Package clusterbackup backs up all buckets of a cluster with its users and settings, and restores them into a new cluster. It gets the settings
+// from the manager, and leaves the documents to package backup. A folder has:
+//
+//	buckets/NAME/                an ordinary folder of backups
+//	clusters/UUID/settings.json  the buckets' settings, the users and the manager's settings: all that a restore reads besides the documents
+//	clusters/UUID/store.backup   a backup of the manager's store
+//	clusters/UUID/cluster.yaml   the manager's configuration, for reference
+//
+// Each cluster has a directory of its own, so that the first backup of a new, empty cluster can't replace the users of the lost one.
+package clusterbackup
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/backup"
+)
+
+const (
+	bucketsDir   = "buckets"
+	clustersDir  = "clusters"
+	settingsName = "settings.json"
+	storeName    = "store.backup"
+	configName   = "cluster.yaml"
+)
+
+// settings is the content of settings.json. It has nothing about nodes.
+type settings struct {
+	Cluster      cluster.ClusterIdentity      `json:"cluster"`
+	Saved        time.Time                    `json:"saved"`
+	Buckets      []bucket                     `json:"buckets"`
+	Users        json.RawMessage              `json:"users,omitempty"`
+	AutoFailover cluster.AutoFailoverSettings `json:"auto_failover"`
+	Throttle     cluster.Throttle             `json:"throttle"`
+}
+
+type bucket struct {
+	client.Bucket
+
+	UUID       string                    `json:"uuid"`
+	Compaction *cluster.BucketCompaction `json:"compaction,omitempty"`
+}
+
+func (s *settings) has(uuid string) bool {
+	return slices.ContainsFunc(s.Buckets, func(b bucket) bool { return b.UUID == uuid })
+}
+
+// subdirectories lists the names in a directory, which need not exist.
+func subdirectories(dir string) (names []string, err error) {
+	listed, err := os.ReadDir(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	for _, d := range listed {
+		if !d.Type().IsRegular() && kv.CheckBucketName(d.Name()) == nil { // UUIDs pass too
+			names = append(names, d.Name())
+		}
+	}
+	return names, err
+}
+
+// loadSettings reads the settings of all clusters in a folder, the oldest first. After an error, it returns those that can be read.
+func loadSettings(folder string) (all []*settings, err error) {
+	uuids, err := subdirectories(filepath.Join(folder, clustersDir))
+	for _, uuid := range uuids {
+		var s settings
+		if unreadable := backup.ReadSealed(filepath.Join(folder, clustersDir, uuid, settingsName), &s); unreadable != nil {
+			err = errors.Join(err, unreadable)
+		} else {
+			all = append(all, &s)
+		}
+	}
+	slices.SortFunc(all, func(a, b *settings) int { return a.Saved.Compare(b.Saved) })
+	return all, err
+}
+
+// BucketFolders returns the folders of the buckets in a backup of a cluster, and nothing for other folders. The error says what is wrong with the
+// saved settings, or which buckets lack a folder.
+func BucketFolders(folder string) (folders []string, err error) {
+	names, err := subdirectories(filepath.Join(folder, bucketsDir))
+	if err != nil {
+		return nil, nil //nolint:nilerr // whoever reads the folder as that of a bucket reports it
+	}
+	for _, name := range names {
+		folders = append(folders, filepath.Join(folder, bucketsDir, name))
+	}
+	all, err := loadSettings(folder)
+	if err == nil && len(all) == 0 && len(names) > 0 {
+		err = noSettings(folder)
+	}
+	return folders, errors.Join(err, lacking(all, names, folder+" has no backup of"))
+}
+
+// lacking returns an error for each bucket of the newest settings that is not among names.
+func lacking(all []*settings, names []string, complaint string) (err error) {
+	for _, s := range all[max(0, len(all)-1):] {
+		for _, b := range s.Buckets {
+			if !slices.Contains(names, b.Name) {
+				err = errors.Join(err, fmt.Errorf("%s the bucket %q", complaint, b.Name))
+			}
+		}
+	}
+	return err
+}
+
+func noSettings(folder string) error {
+	return fmt.Errorf("%s has no users and settings of a cluster; backup restore restores the folder of a single bucket", folder)
+}
+
+// Job is a backup or restore of a cluster.
+type Job struct {
+	Folder string
+	// Manager is nil if it can't be reached, and NoManager says why.
+	Manager   *client.Client
+	NoManager error
+	// Access says how to reach the nodes. The bucket doesn't matter.
+	Access   backup.Access
+	Progress backup.Progress
+	Warn     func(text string)
+}
+
+func (j *Job) access(bucket string) backup.Access {
+	a, nodes := j.Access, *j.Access.Nodes
+	nodes.Bucket, a.Nodes = bucket, &nodes
+	return a
+}
+
+// Bucket is the outcome for one bucket. Result is nil if nothing was done.
+type Bucket[T any] struct {
+	Name   string `json:"bucket"`
+	Result *T     `json:"result,omitempty"`
+	Error  string `json:"error,omitempty"`
+}
+
+// Result describes a backup or a restore.
+type Result[T any] struct {
+	Buckets []Bucket[T] `json:"buckets"`
+	// Settings is when the users and settings were saved; zero if they were not saved, or not restored.
+	Settings time.Time `json:"settings,omitzero"`
+	// Config is the saved configuration of the manager, which a restore leaves to the operator.
+	Config string `json:"config,omitempty"`
+}
+
+// add records the outcome for a bucket, and returns the error with the bucket's name.
+func (r *Result[T]) add(name string, result T, begun bool, err error) error {
+	b := Bucket[T]{Name: name}
+	if begun {
+		b.Result = &result
+	}
+	if err != nil {
+		b.Error, err = err.Error(), fmt.Errorf("bucket %q: %w", name, err)
+	}
+	r.Buckets = append(r.Buckets, b)
+	return err
+}

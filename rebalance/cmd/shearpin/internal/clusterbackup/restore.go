@@ -1,0 +1,208 @@
+package clusterbackup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/backup"
+)
+
+// Restore fills a cluster that has no documents, or only those of an unfinished restore from the same cluster. from is the name or UUID of the
+// cluster that was backed up; it may be empty if the folder has only one. A bucket that fails doesn't stop the rest. The users come last, so
+// that applications can't log in while documents are still being written.
+func (j *Job) Restore(ctx context.Context, from string) (done Result[backup.Restored], err error) {
+	all, unreadable := loadSettings(j.Folder)
+	s, err := choose(all, from, j.Folder)
+	if unreadable != nil && (from == "" || err != nil) {
+		return done, unreadable
+	}
+	if err = cmp.Or(err, j.NoManager); err != nil {
+		return done, err
+	}
+	buckets, err := j.plan(ctx, s, all)
+	if err != nil {
+		return done, err
+	}
+	status, err := j.Manager.Status(ctx)
+	if err != nil {
+		return done, err
+	}
+	filled, err := j.withDocuments(ctx, status.Buckets)
+	if err == nil && len(filled) > 0 && status.Restoring.From != s.Cluster.UUID {
+		err = fmt.Errorf("the cluster has documents in %s, so nothing was restored; backup restore writes into a bucket that is in use", strings.Join(filled, ", "))
+	}
+	if err == nil {
+		err = j.Manager.SetRestoring(ctx, cluster.Restoring{From: s.Cluster.UUID})
+	}
+	if err != nil {
+		return done, err
+	}
+	for _, b := range buckets {
+		var one backup.Restored
+		failed := cmp.Or(j.createBucket(ctx, b.bucket, status.Status, filled), b.missing)
+		if failed == nil {
+			source := backup.Source{Folder: filepath.Join(j.Folder, bucketsDir, b.Name), Backup: b.number, Warn: j.Warn}
+			one, failed = backup.Restore(ctx, source, j.access(b.Name), backup.Policy{WholeManifest: true}, j.Progress)
+		}
+		if err = errors.Join(err, done.add(b.Name, one, one.Backup != 0, failed)); ctx.Err() != nil {
+			return done, err
+		}
+	}
+	if failed := j.restoreSettings(ctx, s); failed != nil {
+		return done, errors.Join(err, failed)
+	}
+	done.Settings, done.Config = s.Saved, filepath.Join(j.Folder, clustersDir, s.Cluster.UUID, configName)
+	if err != nil {
+		return done, err
+	}
+	return done, j.Manager.SetRestoring(ctx, cluster.Restoring{})
+}
+
+// choose never guesses between clusters: the newest backup may be that of the empty cluster that is to be filled.
+func choose(all []*settings, from, folder string) (*settings, error) {
+	chosen := slices.DeleteFunc(slices.Clone(all), func(s *settings) bool { return from != "" && from != s.Cluster.UUID && from != s.Cluster.Name })
+	switch {
+	case len(all) == 0:
+		return nil, noSettings(folder)
+	case len(chosen) == 1:
+		return chosen[0], nil
+	}
+	text := "choose one of the clusters in " + folder + " with --cluster:"
+	for _, s := range all {
+		text += fmt.Sprintf("\n  %s (%s), last saved %s", s.Cluster.UUID, s.Cluster.Name, s.Saved.Format(time.RFC3339))
+	}
+	return nil, errors.New(text)
+}
+
+// planned is a bucket to restore, and the number of its backup. missing is set if there is none.
+type planned struct {
+	bucket
+
+	number  int
+	missing error
+}
+
+// plan finds the backup of each bucket. Backups without a manager may have added buckets since the settings were saved.
+func (j *Job) plan(ctx context.Context, s *settings, all []*settings) (buckets []planned, err error) {
+	for _, b := range s.Buckets {
+		buckets = append(buckets, planned{bucket: b})
+	}
+	names, err := subdirectories(filepath.Join(j.Folder, bucketsDir))
+	for _, name := range names {
+		if !slices.ContainsFunc(buckets, func(b planned) bool { return b.Name == name }) {
+			buckets = append(buckets, planned{bucket: bucket{Bucket: client.Bucket{Name: name}}})
+		}
+	}
+	ours := func(b backup.Summary) bool {
+		return s.has(b.UUID) || b.Started.After(s.Saved) && !slices.ContainsFunc(all, func(other *settings) bool { return other.has(b.UUID) })
+	}
+	for i := range buckets {
+		b := &buckets[i]
+		list, unreadable := backup.List(ctx, filepath.Join(j.Folder, bucketsDir, b.Name))
+		b.missing = cmp.Or(unreadable, errors.New("it has no complete backup"))
+		for _, made := range slices.Backward(list) {
+			if made.State == backup.Unfinished {
+				j.Warn(fmt.Sprintf("backup %d of %q is unfinished", made.Number, b.Name))
+			} else if made.UUID == "" || ours(made) { // an index that can't be read must fail the restore, not bring back older documents
+				b.number, b.missing = made.Number, nil
+				break
+			}
+		}
+		switch {
+		case b.UUID == "" && b.missing != nil:
+			j.Warn(fmt.Sprintf("the folder of %q is left out, because the cluster had no such bucket at its last backup", b.Name))
+		case b.UUID == "":
+			j.Warn(fmt.Sprintf("%q gets the default settings, because it was created after the settings were last saved", b.Name))
+		}
+	}
+	return slices.DeleteFunc(buckets, func(b planned) bool { return b.UUID == "" && b.missing != nil }), err
+}
+
+// withDocuments asks the nodes, because the counts in the status may be old.
+func (j *Job) withDocuments(ctx context.Context, buckets []cluster.BucketStatus) (names []string, err error) {
+	for _, b := range buckets {
+		n, err := backup.Count(ctx, j.access(b.Name))
+		if err != nil {
+			return nil, fmt.Errorf("counting the documents in %q: %w", b.Name, err)
+		}
+		if n > 0 {
+			names = append(names, b.Name)
+		}
+	}
+	return names, nil
+}
+
+// afterDeletion is what the manager appends to the directory of a bucket whose name was used before.
+var afterDeletion = regexp.MustCompile(`(/after-[0-9a-f]+)+$`)
+
+// createBucket gives the cluster a bucket with the saved settings. An empty one of that name, such as the one from init, is replaced unless it
+// can be edited to match, but it decides the directory.
+func (j *Job) createBucket(ctx context.Context, b bucket, status cluster.Status, filled []string) (err error) {
+	replicas, nodes := 1, 0
+	for _, member := range status.Members {
+		if member.Membership == cluster.Active {
+			nodes++
+		}
+	}
+	if b.Replicas != nil {
+		replicas = *b.Replicas
+	}
+	if replicas >= nodes { // durable writes might be impossible
+		j.Warn(fmt.Sprintf("%q gets %d replicas instead of %d, because there are too few nodes", b.Name, nodes-1, replicas))
+		replicas = nodes - 1
+	}
+	b.Replicas = &replicas
+	at := slices.IndexFunc(status.Buckets, func(has cluster.BucketStatus) bool { return has.Name == b.Name })
+	if at >= 0 && b.UUID != "" && !slices.Contains(filled, b.Name) {
+		if has := status.Buckets[at]; has.VBuckets != b.VBuckets || has.Eviction != b.Eviction || has.Replicas != replicas {
+			at, b.Directory = -1, has.Directory
+			_, err = j.Manager.DeleteBucket(ctx, b.Name, client.Erase{Confirm: true})
+		}
+	}
+	if b.Directory = afterDeletion.ReplaceAllString(b.Directory, ""); err == nil && at < 0 {
+		_, err = j.Manager.CreateBucket(ctx, b.Bucket)
+	}
+	if err == nil && b.QuotaBytes != 0 {
+		_, err = j.Manager.EditBucket(ctx, b.Name, cluster.BucketEdit{
+			QuotaBytes: &b.QuotaBytes, Copy: &b.Copy, Compaction: cmp.Or(b.Compaction, &cluster.BucketCompaction{}),
+		})
+	}
+	return err
+}
+
+// restoreSettings only sets what differs, because a setting from a command overrides the configuration.
+func (j *Job) restoreSettings(ctx context.Context, s *settings) (err error) {
+	note := func(what string, failed error) {
+		if failed != nil {
+			err = errors.Join(err, fmt.Errorf("restoring %s: %w", what, failed))
+		}
+	}
+	throttle, failed := j.Manager.Throttle(ctx)
+	if failed == nil && throttle != s.Throttle {
+		_, failed = j.Manager.SetThrottle(ctx, s.Throttle)
+	}
+	note("the throttle", failed)
+	auto, failed := j.Manager.AutoFailover(ctx)
+	if failed == nil && !reflect.DeepEqual(auto.AutoFailoverSettings, s.AutoFailover) {
+		_, failed = j.Manager.SetAutoFailover(ctx, s.AutoFailover)
+	}
+	note("the settings of automatic failover", failed)
+	if s.Users != nil {
+		users, failed := j.Manager.RestoreUsers(ctx, cluster.SavedUsers{Accounts: s.Users})
+		for node, why := range users.Behind {
+			failed = errors.Join(failed, fmt.Errorf("%s doesn't have them yet: %s", node, why))
+		}
+		note("the users", failed)
+	}
+	return err
+}

@@ -1,0 +1,33 @@
+package trouble
+
+import (
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
+)
+
+// backupTooOld is the limit of the alert ShearpinBackupTooOld: one night has been missed.
+const backupTooOld = 36 * time.Hour
+
+// Backups says when each bucket was last backed up, and what has gone wrong since.
+func Backups(buckets []cluster.BucketStatus, now time.Time) (found []Finding) {
+	if len(buckets) > 0 && !slices.ContainsFunc(buckets, func(b cluster.BucketStatus) bool { return b.Backup != cluster.BackupStatus{} }) {
+		return []Finding{say(Note, "no backup has been made yet")}
+	}
+	for _, b := range buckets {
+		is := b.Backup
+		f := say(Note, "%s was last backed up at %s", b.Name, Stamp(is.Completed))
+		if is.Completed.IsZero() {
+			f = say(Note, "%s has no backup yet", b.Name)
+		} else if now.Sub(is.Completed) > backupTooOld {
+			f = say(Warning, "%s, more than %.0f hours ago", f.Text, backupTooOld.Hours())
+		}
+		if is.Error != "" {
+			f = say(Warning, "%s; the last attempt failed at %s: %s", f.Text, Stamp(is.Failed), printable.Line(is.Error))
+		}
+		found = append(found, f)
+	}
+	return found
+}

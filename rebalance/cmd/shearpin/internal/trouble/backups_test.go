@@ -1,0 +1,22 @@
+package trouble
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+)
+
+func TestOnlyOldOrFailedBackupsAreWarnings(t *testing.T) {
+	now := time.Now()
+	levelOf := func(is cluster.BackupStatus) Level {
+		return Backups([]cluster.BucketStatus{{Backup: is}}, now)[0].Level
+	}
+	assert.Equal(t, Note, levelOf(cluster.BackupStatus{}))
+	assert.Equal(t, Note, levelOf(cluster.BackupStatus{Completed: now.Add(-35 * time.Hour)}))
+	assert.Equal(t, Warning, levelOf(cluster.BackupStatus{Completed: now.Add(-37 * time.Hour)}))
+	assert.Equal(t, Warning, levelOf(cluster.BackupStatus{Failed: now, Error: "why"}))
+	assert.Len(t, Backups(make([]cluster.BucketStatus, 3), now), 1)
+}

@@ -1,0 +1,41 @@
+package catalog
+
+import (
+	"context"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// restoreKeptFor limits how long a restore can be repeated. After that, the cluster's documents are more likely those of applications.
+const restoreKeptFor = 7 * 24 * time.Hour
+
+// RestoringLately returns the mark of an unfinished restore, unless it has expired.
+func (d *ClusterDocument) RestoringLately(now time.Time) (mark cluster.Restoring) {
+	if now.Sub(d.RestoreBegan) < restoreKeptFor {
+		mark = d.Restoring
+	}
+	return mark
+}
+
+// RecordBackup notes an attempt to back up the bucket with a UUID, and forgets the buckets that are not among docs.
+func (t *Members) RecordBackup(ctx context.Context, docs []store.BucketDoc, uuid string, attempt cluster.BackupAttempt) error {
+	return t.Change(ctx, func(doc *ClusterDocument) error {
+		is, now := cluster.BackupStatus{Completed: doc.Backups[uuid].Completed, Error: attempt.Error}, time.Now().UTC()
+		if attempt.Complete != "" {
+			is.Completed = now
+		}
+		if attempt.Error != "" {
+			is.Failed = now
+		}
+		all := map[string]cluster.BackupStatus{uuid: is}
+		for _, other := range docs {
+			if was, ok := doc.Backups[other.UUID]; ok && other.UUID != uuid {
+				all[other.UUID] = was
+			}
+		}
+		doc.Backups = all
+		return nil
+	})
+}
