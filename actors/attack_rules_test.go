@@ -15,6 +15,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
@@ -305,6 +306,7 @@ func (k *keepingCalls) HandleInfo(c *actors.Context, msg any) error {
 // Whatever one process does to another arrives in order (messages, casts, signals, replies, the news of its death),
 // whatever cuts it short.
 func TestSignalOrderUnderAttack(t *testing.T) {
+	long.Only(t)
 	sys, rng := newSystem(t), seeded()
 	for range *attacks / 2 {
 		diary, pid := startDiary(t, sys)

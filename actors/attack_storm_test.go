@@ -18,6 +18,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 var storms = flag.Uint64("storms", 3, "how many storms TestStorm lets blow")
@@ -26,6 +27,7 @@ var storms = flag.Uint64("storms", 3, "how many storms TestStorm lets blow")
 // way, while goroutines kill, stop and call them. Afterwards every diary is consistent, the survivors have heard
 // everything, every call has had its own outcome, and nothing leaks.
 func TestStorm(t *testing.T) {
+	long.Only(t)
 	for seed := range *storms {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			actortest.NoLeaks(t)

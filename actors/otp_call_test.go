@@ -12,6 +12,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // reply answers at once.
@@ -400,6 +401,7 @@ func toError(v any) error {
 // A caller with a full mailbox calls as fast as any other, because the reply does not go through the mailbox. OTP
 // compares times; here the test checks the mailbox directly.
 func TestOTP_call_with_huge_message_queue(t *testing.T) {
+	long.Only(t)
 	sys := newSystem(t)
 	_, callee := startServer(t, sys)
 	probe, caller := start(t, sys, false)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/dcp/relay"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // script plays the two engines and a caller for one machine, and records what comes out.
@@ -532,6 +533,7 @@ func TestOpaquesAreOutOfTheEnginesReach(t *testing.T) {
 }
 
 func TestStarvedOperationsGoOnWhenOpaquesFreeUp(t *testing.T) {
+	long.Only(t)
 	s := newScript(t)
 	all := make([]uint16, maxOutstanding+1)
 	for i := range all {

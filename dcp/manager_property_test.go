@@ -11,6 +11,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // site is a manager machine with everything around it: callers of several epochs, replications that start, connect,
@@ -628,6 +629,7 @@ func (s *site) end() {
 }
 
 func TestRandomStoriesOfAManager(t *testing.T) {
+	long.Only(t)
 	rapid.Check(t, func(t *rapid.T) {
 		s := newSite(t)
 		s.prepare(1)

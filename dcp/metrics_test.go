@@ -23,6 +23,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/dcp/relay"
 	"github.com/shearpin/shearpin/supervisor"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // requireSeries compares all series of some metrics, without HELP.
@@ -375,6 +376,7 @@ func TestAReplicationWhoseNameIsInUseIsDownForAsLongAsItIsLeftAlone(t *testing.T
 
 // Managers come and go concurrently, and none may be lost or left behind.
 func TestJoiningAndLeavingAtOnce(t *testing.T) {
+	long.Only(t)
 	registry := prometheus.NewPedanticRegistry()
 	var wg sync.WaitGroup
 	for i := range 8 {

@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // aborting runs a rebalance of which the move of some vbucket is aborted when an operation comes to the gate.
@@ -80,6 +81,7 @@ func (i *interrupted) requireAsItWas(vb uint16, chain []string) {
 }
 
 func TestAnAbortedMoveLeavesItsVBucketAsItWas(t *testing.T) {
+	long.Only(t)
 	for _, what := range []string{"open", "estimate", "persistence", "state active"} {
 		t.Run(what, func(t *testing.T) {
 			inFakeCluster(t, func(t *testing.T, i *interrupted) {

@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // agents are those beside the nodes of a [world], by node.
@@ -52,6 +53,7 @@ func (a agents) start(t *testing.T, node rebalance.Node) string {
 
 // Over real nodes and sockets: a cluster is created, used and rebalanced by a manager that reaches nothing but agents.
 func TestAgentsDoAllThatAManagerDoes(t *testing.T) {
+	long.Only(t)
 	a := agents{}
 	w := newWorld(t, 4, 3, orders, noFault, a.beside(t))
 	written := w.write(200, "first ")
@@ -95,6 +97,7 @@ func incarnations(ctx context.Context, t *testing.T, c *rebalance.Cluster) map[s
 
 // A manager that ends leaves its agents running, and the next one finds them.
 func TestReplicationGoesOnWithoutAManager(t *testing.T) {
+	long.Only(t)
 	a := agents{}
 	var config rebalance.Config
 	w := newWorld(t, 3, 3, orders, noFault, a.beside(t), func(c *rebalance.Config) { config = *c })
@@ -123,6 +126,7 @@ func TestReplicationGoesOnWithoutAManager(t *testing.T) {
 // Nodes get agents one by one, get others, and lose them, while a client writes. Nothing that was written is lost, and no two replicate
 // into the same node.
 func TestNodesMoveToAgentsAndBack(t *testing.T) {
+	long.Only(t)
 	a := agents{}
 	w := newWorld(t, 2, 2, orders, noFault, func(c *rebalance.Config) { c.Store = store.NewMemory() })
 	writing, stop := context.WithCancel(w.ctx)
@@ -169,6 +173,7 @@ func TestNodesMoveToAgentsAndBack(t *testing.T) {
 
 // Two managers work on copies of one store. The one that was started first is told by the agents, and ends.
 func TestAManagerThatWasReplacedEnds(t *testing.T) {
+	long.Only(t)
 	a := agents{}
 	var config rebalance.Config
 	w := newWorld(t, 2, 2, orders, noFault, a.beside(t), func(c *rebalance.Config) { config = *c })
@@ -198,6 +203,7 @@ func TestAManagerThatWasReplacedEnds(t *testing.T) {
 // Somebody puts an old copy of the store in the place of the present one. Agents refuse the manager on it, until an operator says that it
 // is to lead.
 func TestAnOldCopyOfTheStoreLeadsOnlyOnDemand(t *testing.T) {
+	long.Only(t)
 	a := agents{}
 	var config rebalance.Config
 	w := newWorld(t, 2, 2, orders, noFault, a.beside(t), func(c *rebalance.Config) { config = *c })
@@ -240,6 +246,7 @@ func TestAnOldCopyOfTheStoreLeadsOnlyOnDemand(t *testing.T) {
 
 // Clients and the other nodes go to a node's address, the manager only to its agent.
 func TestAnAddressLeadsToTheEngineOfTheAgent(t *testing.T) {
+	long.Only(t)
 	a := agents{}
 	w := newWorld(t, 4, 2, orders, noFault, a.beside(t))
 	n1, n2 := w.cluster.Nodes()[1], w.node("n2")

@@ -9,10 +9,12 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // Clients go on over the connections that they have.
 func TestClientsOfAFlushedBucketGoOn(t *testing.T) {
+	long.Only(t)
 	w := newWorld(t, 2, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 8, Replicas: 1}, noFault)
 	w.write(40, "before ")
 	change, err := w.cluster.FlushBucket(w.ctx, "orders", rebalance.DiscardDocuments())
@@ -31,6 +33,7 @@ func TestClientsOfAFlushedBucketGoOn(t *testing.T) {
 }
 
 func TestAFlushedBucketMissesNothing(t *testing.T) {
+	long.Only(t)
 	w := newDiskWorld(t, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 8})
 	losses := func() []rebalance.PossibleLoss {
 		status, err := w.cluster.Status(w.ctx)
@@ -49,6 +52,7 @@ func TestAFlushedBucketMissesNothing(t *testing.T) {
 }
 
 func TestAnAcknowledgedLossIsNotReportedAgainButTheNextOneIs(t *testing.T) {
+	long.Only(t)
 	w := newDiskWorld(t, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 8})
 	losses := func() []rebalance.PossibleLoss {
 		status, err := w.cluster.Status(w.ctx)
@@ -74,6 +78,7 @@ func TestAnAcknowledgedLossIsNotReportedAgainButTheNextOneIs(t *testing.T) {
 }
 
 func TestNothingIsLeftOfADeletedBucketsGaps(t *testing.T) {
+	long.Only(t)
 	documents := store.NewMemory()
 	w := newWorld(t, 2, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 8, Replicas: 1}, noFault, func(c *rebalance.Config) { c.Store = documents })
 	w.write(40, "before ")

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // erase flushes or deletes the bucket.
@@ -96,6 +97,7 @@ func TestABucketIsErased(t *testing.T) {
 // A node that does not answer deletes its copies when it returns, before its documents can spread: one that was cut off, and one
 // that was restarted and finds them on its disk.
 func TestANodeThatWasAwayErasesWhenItReturns(t *testing.T) {
+	long.Only(t)
 	eachErasure(t, func(t *testing.T, deletes bool) {
 		for _, restarted := range []bool{false, true} {
 			inFakeCluster(t, func(t *testing.T, i *interrupted) {
@@ -149,6 +151,7 @@ func TestARemovedNodeErasesWhenItIsAddedAgain(t *testing.T) {
 
 // A node that was failed over, and then added back, does not bring old documents either.
 func TestANodeThatWasFailedOverErasesWhenItIsAddedBack(t *testing.T) {
+	long.Only(t)
 	eachErasure(t, func(t *testing.T, deletes bool) {
 		inFakeCluster(t, func(t *testing.T, i *interrupted) {
 			require.NoError(t, i.failOver(giveUp("n1")).Err)
@@ -212,6 +215,7 @@ func (i *interrupted) requireAllOrNothing(deletes bool) {
 
 // What one manager has begun the next one completes.
 func TestAManagerThatDiesAtAnyPointOfAnErasure(t *testing.T) {
+	long.Only(t)
 	everyPointOfAnErasure(t, func(t *testing.T, i *interrupted, deletes bool, at int) {
 		reached := i.hangAt(at)
 		told := make(chan struct{})
@@ -236,6 +240,7 @@ func TestAManagerThatDiesAtAnyPointOfAnErasure(t *testing.T) {
 
 // An operation fails, or is never answered.
 func TestAnErasureThatFailsAtAnyPoint(t *testing.T) {
+	long.Only(t)
 	everyPointOfAnErasure(t, func(t *testing.T, i *interrupted, deletes bool, at int) {
 		i.world.setGate(func(ctx context.Context, op fakeOp) error {
 			switch {

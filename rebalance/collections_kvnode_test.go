@@ -21,6 +21,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // collections makes a manifest with the default collection and these, which have ids from 8 on.
@@ -92,6 +93,7 @@ var withCollections = rebalance.BucketConfig{Name: "orders", VBuckets: 16, Repli
 
 // A client gives a manifest to one node. Before anybody else has seen it, all engines restart, and forget it.
 func TestCollectionsOutliveARestartOfAllEngines(t *testing.T) {
+	long.Only(t)
 	for _, beside := range []bool{false, true} {
 		t.Run(fmt.Sprint("agents=", beside), func(t *testing.T) {
 			var options []worldOption
@@ -147,6 +149,7 @@ func TestABucketIsCreatedAgainWithItsCollections(t *testing.T) {
 // Engines up to 7.6 find the manifest of an earlier life on their disk. It may have a higher uid, and the same ids for other
 // collections.
 func TestAnOldManifestNeverWins(t *testing.T) {
+	long.Only(t)
 	dirs := map[string]string{"n0": t.TempDir(), "n1": t.TempDir(), "n2": t.TempDir()}
 	tune := func(o *kvnode.Options) {
 		o.Dir, o.DiskNoSync, o.BucketsOnDemand, o.Version = dirs[o.Name], true, true, kvnode.Version72

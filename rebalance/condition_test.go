@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // requireCondition requires that the status and the metrics have these counts of vbuckets, and no other problems.
@@ -36,6 +37,7 @@ func (w *world) requireCondition(registry *prometheus.Registry, want map[string]
 
 // Each of four nodes has four actives and four replicas.
 func TestALostMachineShowsUntilItsReplicasAreRebuilt(t *testing.T) {
+	long.Only(t)
 	inVirtualTime(t, func(t *testing.T) {
 		a, registry := agents{}, prometheus.NewRegistry()
 		bucket := rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 1}
@@ -61,6 +63,7 @@ func TestALostMachineShowsUntilItsReplicasAreRebuilt(t *testing.T) {
 
 // The janitor's interval is an hour here. Once it has seen the link hang, it keeps looking until the replicas are in sync.
 func TestAHangingLinkShowsUntilItsReplicasHaveCaughtUp(t *testing.T) {
+	long.Only(t)
 	inVirtualTime(t, func(t *testing.T) {
 		a, registry := agents{}, prometheus.NewRegistry()
 		bucket := rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 1}
@@ -81,6 +84,7 @@ func TestAHangingLinkShowsUntilItsReplicasHaveCaughtUp(t *testing.T) {
 
 // After the restart of n0, n1 can't connect to it. Later runs of the janitor would have to wait for this one.
 func TestTheJanitorLeavesAHangingLinkToTheBackground(t *testing.T) {
+	long.Only(t)
 	inVirtualTime(t, func(t *testing.T) {
 		a, registry := agents{}, prometheus.NewRegistry()
 		bucket := rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 1}

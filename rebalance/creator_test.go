@@ -13,10 +13,12 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // A second manager on the same nodes, with a store of its own, is refused before it touches the bucket. The first goes on.
 func TestABucketOfAnotherManagerIsNotTaken(t *testing.T) {
+	long.Only(t)
 	var nodes []rebalance.Node
 	for i := range 3 {
 		node, err := kvnode.Start(kvnode.Options{Name: fmt.Sprintf("n%d", i)})
@@ -84,6 +86,7 @@ func TestABucketOfOurNameWithTooFewVBucketsIsToldFromOurs(t *testing.T) {
 
 // A creation that one node has no room for leaves nothing on the others. The next one may choose another size.
 func TestAFailedCreationLeavesNoBucketBehind(t *testing.T) {
+	long.Only(t)
 	script := fault.NewScript(1)
 	w := newWorldOf(t, 3, 3, rebalance.BucketConfig{Name: "orders", VBuckets: 8}, noFault, func(o *kvnode.Options) { o.Faults = script })
 	full, err := script.Add(fault.Rule{

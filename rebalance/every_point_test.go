@@ -316,6 +316,7 @@ func TestAManagerThatDiesAtAnyPoint(t *testing.T) {
 // A process dies while it is needed. Its supervisor starts it again; the rebalance fails and says so to whoever waits,
 // unless the process was not needed.
 func TestAProcessThatDiesAtAnyPoint(t *testing.T) {
+	long.Only(t)
 	t.Parallel()
 	for _, name := range []string{orchestrator.Name, "members", "agent/orders/n1"} {
 		t.Run(name, func(t *testing.T) {

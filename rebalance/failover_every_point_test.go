@@ -10,11 +10,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // At every operation of a rebalance a node dies, and is failed over: the one that leaves, one
 // that stays, one that joins. Nothing is lost, there never are two actives, and another rebalance completes without it.
 func TestANodeThatDiesAtAnyPointOfARebalanceIsFailedOver(t *testing.T) {
+	long.Only(t)
 	t.Parallel()
 	for _, victim := range []string{"n0", "n1", "n3"} {
 		t.Run(victim, func(t *testing.T) {

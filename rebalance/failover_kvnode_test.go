@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // newDiskWorld is a cluster whose nodes find their data again when they come back.
@@ -81,6 +82,7 @@ func (w *world) janitor() rebalance.JanitorReport {
 // What was replicated when a node was killed is served after its failover; what is written then is not lost when it is added
 // back, with the copies that it had.
 func TestAKilledNodeIsFailedOverAndAddedBack(t *testing.T) {
+	long.Only(t)
 	t.Parallel()
 	for name, replicas := range map[string]int{"one replica": 1, "two replicas": 2} {
 		t.Run(name, func(t *testing.T) {
@@ -116,6 +118,7 @@ func TestAKilledNodeIsFailedOverAndAddedBack(t *testing.T) {
 // A node that was paused when it was given up comes back and takes itself for the active: no map leads to it, the janitor
 // puts it right, and what was written to it meanwhile is kept until somebody says that it may go.
 func TestAPausedNodeComesBackAfterItsFailover(t *testing.T) {
+	long.Only(t)
 	inVirtualTime(t, func(t *testing.T) {
 		w := newDiskWorld(t, 4, orders)
 		written := w.write(200, "first ")
@@ -160,6 +163,7 @@ func TestAPausedNodeComesBackAfterItsFailover(t *testing.T) {
 
 // A node that answers stops serving before another is promoted.
 func TestALivingNodeIsFailedOver(t *testing.T) {
+	long.Only(t)
 	w := newWorld(t, 4, 4, orders, noFault)
 	written := w.write(200, "first ")
 	w.requireAll(written)
@@ -175,6 +179,7 @@ func TestALivingNodeIsFailedOver(t *testing.T) {
 // Clients that know only an old map ask for a new one on NOT_MY_VBUCKET. A temporary failure would keep them at the node for ever. The map
 // that they get there still has the node: gocbcore hangs otherwise.
 func TestALivingNodeSendsItsClientsAwayOnceItIsFailedOver(t *testing.T) {
+	long.Only(t)
 	inVirtualTime(t, func(t *testing.T) {
 		w := newWorld(t, 4, 4, orders, noFault)
 		w.write(50, "first ")
@@ -214,6 +219,7 @@ func TestALivingNodeSendsItsClientsAwayOnceItIsFailedOver(t *testing.T) {
 // What a node that still answers has acknowledged last reaches the others before one of them is promoted: nothing is lost, and the node's
 // copies can be used again.
 func TestTheLastWritesOfALivingNodeAreWaitedFor(t *testing.T) {
+	long.Only(t)
 	inVirtualTime(t, func(t *testing.T) {
 		script := fault.NewScript(1)
 		w := newWorldOf(t, 4, 4, orders, noFault, func(o *kvnode.Options) { o.Faults = script })
@@ -270,6 +276,7 @@ func TestANodeThatDiesInARebalanceIsFailedOver(t *testing.T) {
 
 // No write at all is lost by a graceful failover.
 func TestAGracefulFailoverUnderWrites(t *testing.T) {
+	long.Only(t)
 	inVirtualTime(t, func(t *testing.T) {
 		w := newWorld(t, 4, 4, orders, noFault)
 		written := w.write(100, "first ")
@@ -292,6 +299,7 @@ func TestAGracefulFailoverUnderWrites(t *testing.T) {
 
 // A replica hangs, and then the active is lost. The other replica has everything since, so nobody has to wait for the one that hangs.
 func TestAFailoverWaitsForNoReplicaThatCanHaveNothingMore(t *testing.T) {
+	long.Only(t)
 	inVirtualTime(t, func(t *testing.T) {
 		w := newDiskWorld(t, 4, rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 2})
 		written := w.write(200, "")
@@ -329,6 +337,7 @@ func TestAYoungBucketIsNotTakenForAnEmptyOne(t *testing.T) {
 
 // A copy that was away while the others took writes is not the best one because it is the last one.
 func TestACopyThatMissedWritesIsNotPromoted(t *testing.T) {
+	long.Only(t)
 	inVirtualTime(t, func(t *testing.T) {
 		w := newDiskWorld(t, 3, rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 2})
 		w.requireAll(w.write(100, "first "))
@@ -373,6 +382,7 @@ func TestACopyThatMissedWritesIsNotPromoted(t *testing.T) {
 
 // An operator adds a node back as soon as its engine has started.
 func TestAddingBackWaitsForTheWarmUp(t *testing.T) {
+	long.Only(t)
 	inVirtualTime(t, func(t *testing.T) {
 		w := newDiskWorld(t, 3, orders)
 		w.requireAll(w.write(200, ""))

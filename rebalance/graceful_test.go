@@ -13,6 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 func (i *interrupted) gracefully(nodes ...string) *Run {
@@ -161,6 +162,7 @@ func TestAFailoverIsGoneOnWithAfterACrash(t *testing.T) {
 
 // A graceful failover is stopped at any point as any rebalance is; either it has come to its end, or nobody is given up.
 func TestAGracefulFailoverThatIsStoppedAtAnyPoint(t *testing.T) {
+	long.Only(t)
 	t.Parallel()
 	operations := 0
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {

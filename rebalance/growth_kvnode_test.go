@@ -9,10 +9,12 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // Work that grows with the number of buckets shows in their epochs: each repair takes one.
 func TestANewBucketCostsTheOthersNothing(t *testing.T) {
+	long.Only(t)
 	kept := store.NewMemory()
 	bucket := rebalance.BucketConfig{Name: "b0", VBuckets: 2, Replicas: 1}
 	w := newWorld(t, 2, 2, bucket, noFault, func(c *rebalance.Config) { c.Store = kept })

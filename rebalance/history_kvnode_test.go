@@ -13,12 +13,14 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // A connection breaks at one of a takeover's messages, under writes. Every vbucket is served again, by one node, and no
 // write that was acknowledged is lost: so none was acknowledged by two. It runs in virtual time, because on a busy machine the
 // nodes would count as frozen.
 func TestHistory_18_AtEachMessage(t *testing.T) {
+	long.Only(t)
 	t.Parallel()
 	const pending, isActive = byte(mcbp.VBucketPending), byte(mcbp.VBucketActive)
 	state := func(of byte) func(mcbp.Frame) bool {
@@ -95,6 +97,7 @@ func TestHistory_18_AtEachMessage(t *testing.T) {
 
 // Whoever asks the destination before the takeover is told at once that it is not the active; and nobody hangs.
 func TestHistory_19_Clients(t *testing.T) {
+	long.Only(t)
 	w := newWorld(t, 4, 3, rebalance.BucketConfig{Name: "orders", VBuckets: 32, Replicas: 1}, noFault)
 	w.write(200, "first ")
 	require.NoError(t, w.cluster.AddNode(w.ctx, w.node("n3")))

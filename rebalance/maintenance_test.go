@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 func (i *interrupted) maintain(length time.Duration) Maintenance {
@@ -21,6 +22,7 @@ func (i *interrupted) maintain(length time.Duration) Maintenance {
 }
 
 func TestDuringAMaintenanceNothingHappensByItself(t *testing.T) {
+	long.Only(t)
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		i.world.mu.Lock()
 		i.world.nodes["n1"].files = map[uint16]kv.FileSize{3: {File: 10 << 20, Data: 5 << 20}}
@@ -77,6 +79,7 @@ func TestAMaintenanceEndsOnRequest(t *testing.T) {
 
 // Replication lives in the manager, so one that starts resumes it, and does nothing else.
 func TestAMaintenanceOutlivesItsManager(t *testing.T) {
+	long.Only(t)
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		m := i.maintain(time.Hour)
 		chains := i.chains()
@@ -150,6 +153,7 @@ func TestCommandsWorkDuringAMaintenance(t *testing.T) {
 }
 
 func TestARetryWaitsForTheEndOfAMaintenance(t *testing.T) {
+	long.Only(t)
 	inRetryingCluster(t, RetryConfig{After: time.Minute, MaxAttempts: 1}, func(t *testing.T, i *interrupted) {
 		i.failing()
 		i.failed()

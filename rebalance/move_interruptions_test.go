@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // Where a move is broken off, what is left then, and what the janitor makes of it. Each runs twice:
@@ -147,6 +148,7 @@ func TestInterruption_nobody_left_active(t *testing.T) {
 }
 
 func TestInterruption_takeover_not_in_map(t *testing.T) {
+	long.Only(t)
 	happened := interruption{
 		wanted: futureChain, what: "takeover that has happened", node: nodeN, nth: 1,
 		left:   map[string]mcbp.VBucketState{nodeA: isDead, nodeB: isReplica, nodeN: isActive},

@@ -13,10 +13,12 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // A node that was shut down comes back at another address, with its files. Everybody follows it there.
 func TestANodeMovesToAnotherAddress(t *testing.T) {
+	long.Only(t)
 	folders := map[string]string{}
 	onDisk := func(o *kvnode.Options) {
 		folders[o.Name] = t.TempDir()

@@ -8,10 +8,12 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // Engines 7.2 have another form of DELETE_BUCKET, describe no single bucket, and ask for fewer iterations at login.
 func TestBucketsOnOlderEnginesCanBeFlushedAndDeleted(t *testing.T) {
+	long.Only(t)
 	w := newWorldOf(t, 2, 2, restartedBucket, noFault, func(o *kvnode.Options) {
 		o.Version = kvnode.Version72
 	})

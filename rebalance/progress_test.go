@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/progress"
 	"github.com/shearpin/shearpin/rebalance/internal/progress/progresstest"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // Whatever a node leaves unanswered: who asks how far the rebalance is gets an answer at once, and the progress that is seen
@@ -119,6 +120,7 @@ func TestProgressShowsWhatIsUnderWay(t *testing.T) {
 // A rebalance in which nothing advances is told, with the vbuckets and the steps that they wait in, once; and again when it
 // goes on.
 func TestARebalanceThatIsStuckIsTold(t *testing.T) {
+	long.Only(t)
 	synctest.Test(t, func(t *testing.T) {
 		i := &interrupted{t: t, world: newFakeWorld(4), store: store.NewMemory()}
 		i.limits = Limits{Stuck: 3 * time.Minute, Move: MoveLimits{Stream: time.Hour}}
@@ -163,6 +165,7 @@ func TestARebalanceThatIsStuckIsTold(t *testing.T) {
 
 // A copy that gets further keeps a rebalance from being stuck, however long its step takes.
 func TestACopyThatGetsFurtherIsAnAdvance(t *testing.T) {
+	long.Only(t)
 	synctest.Test(t, func(t *testing.T) {
 		i := &interrupted{t: t, world: newFakeWorld(4), store: store.NewMemory()}
 		i.limits = Limits{Stuck: 3 * time.Minute, Move: MoveLimits{Stream: time.Hour}}

@@ -118,6 +118,7 @@ func crashed(events *actors.Subscription[dcp.Event]) bool {
 }
 
 func TestALateStreamEndOfAnEarlierStreamDisturbsNothing(t *testing.T) {
+	long.Only(t)
 	w := newWorld(t, 4, 3, orders, fault.StaleStreamEnd)
 	written := w.write(100, "first ")
 	require.NoError(t, w.cluster.AddNode(t.Context(), w.node("n3")))
@@ -133,6 +134,7 @@ func TestALateStreamEndOfAnEarlierStreamDisturbsNothing(t *testing.T) {
 // A link that crashes too often is ended by its supervisor, and started again after a pause. Neither costs a rebalance the cause,
 // nor keeps the next one from running.
 func TestEachCrashOfALinkThatGivesUpIsTheCause(t *testing.T) {
+	long.Only(t)
 	inVirtualTime(t, func(t *testing.T) {
 		script := fault.NewScript(1)
 		w := newWorldOf(t, 3, 3, orders, noFault, func(o *kvnode.Options) { o.Faults = script })

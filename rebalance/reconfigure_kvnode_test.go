@@ -8,9 +8,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 func TestReconfigure(t *testing.T) {
+	long.Only(t)
 	var given rebalance.Config
 	w := newWorld(t, 3, 1, rebalance.BucketConfig{Name: "orders", VBuckets: 4}, noFault, func(c *rebalance.Config) { given = *c })
 

@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // inRetryingCluster is inFakeCluster with retries.
@@ -80,6 +81,7 @@ func TestARebalanceThatFailedIsStartedAgain(t *testing.T) {
 }
 
 func TestARetryIsGivenUp(t *testing.T) {
+	long.Only(t)
 	for name, overtake := range map[string]func(t *testing.T, i *interrupted){
 		"if it is cancelled": func(t *testing.T, i *interrupted) {
 			require.NoError(t, i.cluster.CancelRetry(t.Context()))

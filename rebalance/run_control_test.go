@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // slow makes every stream take a second, so that moves take some, and the preparation before them too, so that something can come
@@ -63,6 +64,7 @@ func (r *Run) ended() bool {
 }
 
 func TestAPauseHoldsWhatHasNotBegun(t *testing.T) {
+	long.Only(t)
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		i.cluster.limits.Schedule.MovesPerNode = 1
 		begun := i.slow()
@@ -97,6 +99,7 @@ func TestAPauseHoldsWhatHasNotBegun(t *testing.T) {
 
 // A pause that comes before the first move holds that one too, in every bucket that is still to come.
 func TestAPauseBeforeTheFirstMove(t *testing.T) {
+	long.Only(t)
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		begun := i.slow()
 		run := i.start()

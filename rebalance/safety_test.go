@@ -87,6 +87,7 @@ func TestAKeptCopyIsNotDeletedByARebalance(t *testing.T) {
 }
 
 func TestANewEpochEndsOldWaitsForPersistence(t *testing.T) {
+	long.Only(t)
 	inFakes(t, 3, 3, BucketConfig{VBuckets: 4, Replicas: 1}, func(t *testing.T, i *interrupted) {
 		w, c := i.world, i.cluster
 		var waiting, begun int

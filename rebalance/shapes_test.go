@@ -51,6 +51,7 @@ func (ws *writers) end() map[string]string {
 
 // No acknowledged write is lost, whatever the nodes that come and go, and nothing is left on those that go.
 func TestNoWriteIsLostWhileNodesComeAndGo(t *testing.T) {
+	long.Only(t)
 	for name, test := range map[string]struct {
 		replicas int
 		keep     []string
@@ -86,6 +87,7 @@ func TestNoWriteIsLostWhileNodesComeAndGo(t *testing.T) {
 }
 
 func TestARebalanceOfABalancedBucketMovesNothing(t *testing.T) {
+	long.Only(t)
 	w := newWorld(t, 3, 3, orders, noFault)
 	before := w.activeMap()
 	report := w.rebalance(rebalance.Request{})
@@ -95,6 +97,7 @@ func TestARebalanceOfABalancedBucketMovesNothing(t *testing.T) {
 }
 
 func TestProgressNeverFallsAndEndsWithTheRun(t *testing.T) {
+	long.Only(t)
 	w := newWorld(t, 4, 3, orders, noFault)
 	require.NoError(t, w.cluster.AddNode(t.Context(), w.node("n3")))
 	run, err := w.cluster.Rebalance(w.ctx, rebalance.Request{})
@@ -119,6 +122,7 @@ func TestProgressNeverFallsAndEndsWithTheRun(t *testing.T) {
 
 // A rebalance is stopped after each number of moves; it ends in time, the janitor repairs, and another one goes on.
 func TestStopAtAnyPoint(t *testing.T) {
+	long.Only(t)
 	t.Parallel()
 	for _, moves := range []int{0, 1, 3} {
 		t.Run(fmt.Sprint(moves), func(t *testing.T) {
@@ -154,6 +158,7 @@ func TestStopAtAnyPoint(t *testing.T) {
 
 // Buckets are rebalanced one after another, in the order asked for.
 func TestSeveralBuckets(t *testing.T) {
+	long.Only(t)
 	w := newWorld(t, 4, 3, orders, noFault)
 	require.NoError(t, w.cluster.CreateBucket(w.ctx, rebalance.BucketConfig{Name: "invoices", VBuckets: 8, Replicas: 1}))
 	require.NoError(t, w.cluster.AddNode(w.ctx, w.node("n3")))
@@ -180,6 +185,7 @@ func TestSeveralBuckets(t *testing.T) {
 // A node that dies in the middle ends the rebalance; the janitor says whom it waits for, and repairs when it is asked
 // about what does not depend on the node.
 func TestANodeThatDiesInTheMiddle(t *testing.T) {
+	long.Only(t)
 	inVirtualTime(t, func(t *testing.T) {
 		w := newWorld(t, 4, 3, rebalance.BucketConfig{Name: "orders", VBuckets: 64, Replicas: 1}, noFault)
 		require.NoError(t, w.cluster.AddNode(w.ctx, w.node("n3")))

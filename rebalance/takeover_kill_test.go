@@ -11,6 +11,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // kill is the end of a node's engine without a word, and its next start: it has lost the last documents of some vbuckets, and takes itself
@@ -41,6 +42,7 @@ func (w *fakeWorld) writeTo(node string, vb uint16, documents uint64) {
 // A client has written to the new active before the map was switched, and one of the two nodes is killed and comes back. One active is
 // left, which has everything that any of them has.
 func TestANodeIsKilledInATakeover(t *testing.T) {
+	long.Only(t)
 	for _, test := range []struct {
 		name string
 		// old says that the old active is killed, which comes back as active, else the new one is; lost is what it has lost.
@@ -89,6 +91,7 @@ func TestANodeIsKilledInATakeover(t *testing.T) {
 
 // Both were written to: nobody can decide that but the operator, and the error says how.
 func TestAConflictIsSettledAsItsErrorSays(t *testing.T) {
+	long.Only(t)
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		m := i.chains()
 		i.world.kill(m[0][1], nil, 0)

@@ -14,6 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/schedule"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // newCopies is how many copies a rebalance has to build.
@@ -59,6 +60,7 @@ func TestBytesPerSecondAreKept(t *testing.T) {
 
 // Changed while a rebalance runs, also from nothing to something.
 func TestAThrottleIsChangedOnTheWay(t *testing.T) {
+	long.Only(t)
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		begun := i.slow()
 		require.NoError(t, i.cluster.SetThrottle(t.Context(), Throttle{BytesPerSecond: 1}))
@@ -85,6 +87,7 @@ func TestAThrottleIsChangedOnTheWay(t *testing.T) {
 
 // Moves are few and far between then. Each is shown with its step and what it waits for from the beginning.
 func TestAThrottledMoveIsShownWithItsStep(t *testing.T) {
+	long.Only(t)
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		i.slow()
 		require.NoError(t, i.cluster.SetThrottle(t.Context(), Throttle{BytesPerSecond: 1000}))

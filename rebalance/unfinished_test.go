@@ -13,6 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // resuming is a cluster whose next manager goes on with a rebalance.
@@ -235,6 +236,7 @@ func TestARebalanceThatHasJustBegunGoesOn(t *testing.T) {
 
 // During a maintenance nothing begins by itself.
 func TestARebalanceGoesOnAfterTheMaintenance(t *testing.T) {
+	long.Only(t)
 	resuming(t, 8, func(t *testing.T, i *interrupted) {
 		_, err := i.cluster.StartMaintenance(t.Context(), time.Hour, "")
 		require.NoError(t, err)

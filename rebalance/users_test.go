@@ -17,9 +17,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 func TestARestartedEngineServesNoClientsUntilItHasTheUsers(t *testing.T) {
+	long.Only(t)
 	ctx, admin := t.Context(), kv.Credentials{User: "manager", Password: "secret"}
 	node, err := kvnode.Start(kvnode.Options{Name: "n0", User: admin.User, Password: admin.Password, Dir: t.TempDir(), DiskNoSync: true, BucketsOnDemand: true})
 	require.NoError(t, err)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // What counts as progress of a step, and what happens without it: the move ends, and says at which
@@ -70,6 +71,7 @@ const (
 )
 
 func TestWatchdog_backfill(t *testing.T) {
+	long.Only(t)
 	stands := watched{
 		limit: watchdogLimit, slack: probePause + lastPoll,
 		want: `step backfill of vb 0 made no progress for 2m0s: waited for n3: backfill from n0 (status "backfilling", 5000 items left)`,
@@ -129,6 +131,7 @@ func TestWatchdog_backfill(t *testing.T) {
 
 // The wait before the topology of both chains is set, and the one after it.
 func TestWatchdog_persistence(t *testing.T) {
+	long.Only(t)
 	for nth, step := range []Step{StepPersist, StepBarrier} {
 		stands := watched{
 			hang: "persistence", node: nodeN, nth: nth + 1, limit: watchdogLimit, slack: probePause,
@@ -183,6 +186,7 @@ func TestWatchdog_persistence(t *testing.T) {
 // The replication has its own, sharper limit on the frames of the takeover; this is the move's, for an answer that is
 // lost.
 func TestWatchdog_takeover(t *testing.T) {
+	long.Only(t)
 	stands := watched{
 		hang: "takeover", node: nodeN, nth: 1, limit: watchdogLimit, slack: probePause,
 		want: "step takeover of vb 0 made no progress for 2m0s: waited for n3: takeover from n0",

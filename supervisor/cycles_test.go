@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/supervisor"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // A million takes about a minute: go test ./supervisor -run TestCycles -cycles 1000000 -v -timeout 1h.
@@ -23,6 +24,7 @@ var cycles = flag.Int("cycles", 3000, "how many crash-and-restart cycles TestCyc
 // Named children of a real supervisor are brought down in every possible way, one or several at a time, over and over:
 // each death is reported once and for the right process, each restart gets the name, and nothing leaks.
 func TestCycles(t *testing.T) {
+	long.Only(t)
 	for _, strategy := range []supervisor.Strategy{
 		supervisor.OneForOne, supervisor.OneForAll, supervisor.RestForOne, supervisor.SimpleOneForOne,
 	} {

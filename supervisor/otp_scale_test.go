@@ -10,6 +10,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/supervisor"
 	"github.com/shearpin/shearpin/supervisor/internal/workers"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // OTP's scale cases were written for a bug: the set of children was copied for each one that came or went. They measure
@@ -28,6 +29,7 @@ func allocated(n int, f func()) float64 {
 
 // Terminating one of 10,000 dynamic children is as cheap as one of 1,000.
 func TestOTP_simple_one_for_one_scale_many_temporary_children(t *testing.T) {
+	long.Only(t)
 	sup := start(t, newSystem(t), simple(supervisor.Temporary, 2))
 	terminateAll := func(n int) float64 {
 		pids := make([]*actors.PID, n)
@@ -50,6 +52,7 @@ func TestOTP_simple_one_for_one_scale_many_temporary_children(t *testing.T) {
 // Starting and stopping children with ids is as cheap with 10,000 as with 1,000. OTP goes up to 100,000, as the
 // benchmark does.
 func TestOTP_scale_start_stop_many_children(t *testing.T) {
+	long.Only(t)
 	measure := func(n int) (starts, stops float64) {
 		sup := start(t, newSystem(t), often(supervisor.OneForOne, 2))
 		specs := make([]supervisor.ChildSpec, n)

@@ -13,6 +13,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/supervisor"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // forest simulates a tree in which several things go wrong at once, and returns its events.
@@ -63,6 +64,7 @@ func forest(t *testing.T, seed uint64) (story string) {
 
 // Supervisors run unchanged in a simulation, and the same seed gives the same story.
 func TestSimulationReplays(t *testing.T) {
+	long.Only(t)
 	stories := map[string]bool{}
 	for seed := range uint64(10) {
 		first := forest(t, seed)

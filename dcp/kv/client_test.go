@@ -17,6 +17,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // held holds requests back until the test answers them.
@@ -346,6 +347,7 @@ func TestNodeThatNeverAnswersIsGivenUp(t *testing.T) {
 }
 
 func TestAnswersThatComeLateAfterAllDoNotCountAsMissing(t *testing.T) {
+	long.Only(t)
 	synctest.Test(t, func(t *testing.T) {
 		s := newServer(t)
 		c := s.connect()

@@ -15,6 +15,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 var shownHeader = regexp.MustCompile(`header ([0-9a-f]{48})`)
@@ -39,6 +40,7 @@ func requireRedacted(t *testing.T, err error, words string, n int) {
 // A peer that does not speak the protocol may echo what it got, at once or later, starting at any byte. Some of it may
 // look like the start of a frame.
 func TestAMalformedFrameThatRepeatsALoginIsNotShown(t *testing.T) {
+	long.Only(t)
 	const words = "p\u00c0ssw\u00f6rd-\u0100-correct-horse-battery-\u0081-staple-\u0103-x"
 	for _, m := range []kv.Mechanism{kv.Plain, kv.ScramSHA1} {
 		piece := 2

@@ -11,6 +11,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // startAlone starts a node with a disk that serves a bucket of eight vbuckets without a manager.
@@ -106,6 +107,7 @@ func TestWhatAManagerHasUsedIsNeverServedAloneAgain(t *testing.T) {
 
 // To a manager, a bucket that was never used is as if it had just been created.
 func TestABucketWithoutDocumentsIsGivenAwayEmpty(t *testing.T) {
+	long.Only(t)
 	for name, use := range map[string]func(c *client){
 		"created": func(c *client) { assert.Equal(t, mcbp.StatusKeyExists, c.do(createPacket()).Status()) },
 		"told":    func(c *client) { c.ok(clusterConfig(testBucket, 1, 1, `{}`)) },
@@ -257,6 +259,7 @@ func TestADCPConnectionIsToldOfANewConfiguration(t *testing.T) {
 // A client that does not read delays neither the setter of a configuration nor other clients, and gets the newest one
 // when it reads.
 func TestAClientThatDoesNotReadIsToldOfTheNewest(t *testing.T) {
+	long.Only(t)
 	n := startNode(t, "n0", func(o *kvnode.Options) { o.IdleTimeout = time.Minute })
 	admin, slow := login(t, n), login(t, n, mcbp.FeatureDuplex, mcbp.FeatureClusterMapPushBrief)
 	admin.setVBucket(1, mcbp.VBucketActive)

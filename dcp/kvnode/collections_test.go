@@ -10,6 +10,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
@@ -59,6 +60,7 @@ func TestAReplicaLosesWhatWasInACollectionBefore(t *testing.T) {
 
 // Whatever happens to collections and copies, a node finds on its disk what it has written there.
 func TestCollectionsAndRollbacksLeaveTheDiskWhole(t *testing.T) {
+	long.Only(t)
 	random := seeds.Rand()
 	chance := func(n int) bool { return random.IntN(n) == 0 }
 	nodes := []*kvnode.Node{startNode(t, "n0", onDisks(t)), startNode(t, "n1", onDisks(t))}

@@ -414,6 +414,7 @@ func (k *crashing) compare(vb int, how []string) {
 // Nodes that are killed at any moment lose nothing that they reported as persisted, nor what a durable write's level
 // guarantees, and no replica differs from its active where both claim the same history.
 func TestCrashes(t *testing.T) {
+	long.Only(t)
 	seed := seeds.First()
 	k := &crashing{t: t, rng: rand.New(rand.NewPCG(seed, 0))}
 	for i := range 3 {

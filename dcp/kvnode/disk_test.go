@@ -188,6 +188,7 @@ func TestStatesReachTheDisk(t *testing.T) {
 
 // A closed node leaves its data to the next node in the same directory.
 func TestAnotherNodeTakesTheDirectoryOver(t *testing.T) {
+	long.Only(t)
 	dir := t.TempDir()
 	n, err := kvnode.Start(kvnode.Options{Name: "n0", Dir: dir, DiskNoSync: true})
 	require.NoError(t, err)
@@ -538,6 +539,7 @@ func TestCompactionIsAnsweredAsByAnEngine(t *testing.T) {
 
 // A file that is mostly unused gets smaller, while others write, and everything in it is there after a restart.
 func TestCompactionFreesWhatDeletedDocumentsLeave(t *testing.T) {
+	long.Only(t)
 	dir := t.TempDir()
 	n := startNode(t, "n0", onDisk(dir))
 	c, writer := login(t, n), login(t, n)

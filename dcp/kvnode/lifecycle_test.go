@@ -18,6 +18,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 func loopback(t *testing.T) net.Listener {
@@ -101,6 +102,7 @@ func storm(t *testing.T, n *kvnode.Node, number uint64, stop <-chan struct{}) {
 
 // A node can go down and come up whatever its clients are doing, and a bucket then either exists or does not.
 func TestANodeGoesDownAndUpInAStorm(t *testing.T) {
+	long.Only(t)
 	n, err := kvnode.Start(kvnode.Options{Name: "n0", Dir: t.TempDir(), DiskNoSync: true, PersistenceTimeout: 10 * time.Millisecond})
 	require.NoError(t, err)
 	stop := make(chan struct{})
@@ -179,6 +181,7 @@ func (p *process) kill() {
 
 // If a process is killed while it writes, the next one finds everything that was reported as persisted.
 func TestAProcessThatIsKilledKeepsWhatIsOnDisk(t *testing.T) {
+	long.Only(t)
 	dir := t.TempDir()
 	durable := map[string]uint64{} // the seqno of each key
 	for round := range 3 {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // The conversations of testdata/observed are what real engines were seen to say, and the vectors of the protocol's
@@ -192,6 +193,7 @@ func spelled(t *testing.T, text string) string {
 
 // The frames of a stream numbered 0x1000, after 4095 other streams.
 func TestVectorsOfALateStream(t *testing.T) {
+	long.Only(t)
 	n := startNode(t, "n0")
 	admin := login(t, n)
 	admin.setVBucket(5, mcbp.VBucketReplica)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kvnode/internal/disk"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // content is a document without its place in the vbucket.
@@ -218,6 +219,7 @@ func (m *flushing) check(t *rapid.T) {
 // However far the disk lags, it has the copy as it was at some moment, every seqno that counts as persisted is there,
 // and a restarted copy is in a state that has existed.
 func TestTheDiskHasTheCopyAsItWas(t *testing.T) {
+	long.Only(t)
 	d, err := disk.Open(t.TempDir(), true)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, d.Close()) }()

@@ -14,6 +14,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 func TestABrokenPeerLosesItsConnectionOnly(t *testing.T) {
@@ -135,6 +136,7 @@ func TestClosingANodeEndsEverything(t *testing.T) {
 
 // The last write before a pause always arrives, although nothing follows that could flush it.
 func TestTheLastWriteBeforeSilenceArrives(t *testing.T) {
+	long.Only(t)
 	p := pairOf(t, 7)
 	p.r.open(7, 0)
 	for i := range 300 {
@@ -147,6 +149,7 @@ func TestTheLastWriteBeforeSilenceArrives(t *testing.T) {
 
 // Many vbuckets, writers, closes and takeovers at once: in the end each vbucket has one active, and both copies agree.
 func TestManyVBucketsAtOnce(t *testing.T) {
+	long.Only(t)
 	const vbuckets, writers, rounds = 64, 4, 30
 	p := pairOf(t)
 	for vb := range uint16(vbuckets) {

@@ -18,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 var (
@@ -429,6 +430,7 @@ func TestSlowDiskOfANodeThatHasOne(t *testing.T) {
 
 // What a full disk does not take waits in memory until there is room.
 func TestFullDisk(t *testing.T) {
+	long.Only(t)
 	script := fault.NewScript(1)
 	n := startNode(t, "n0", onDisks(t), scripted(script))
 	c := login(t, n)

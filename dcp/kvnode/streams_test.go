@@ -408,6 +408,7 @@ func TestAProducerStopsAtTheBuffer(t *testing.T) {
 // Whatever streams are opened and closed: in the end every byte that the producer sent is acknowledged, except for less
 // than a fifth of the buffer, which follows after five seconds.
 func TestEveryByteIsAcknowledged(t *testing.T) {
+	long.Only(t)
 	t.Parallel() // it waits for a timer
 	vbs := []uint16{1, 2, 3, 4}
 	p := pairOf(t, vbs...)
@@ -452,6 +453,7 @@ func TestEveryByteIsAcknowledged(t *testing.T) {
 }
 
 func TestNoops(t *testing.T) {
+	long.Only(t)
 	n := startNode(t, "n0", func(o *kvnode.Options) { o.IdleTimeout = 300 * time.Millisecond })
 	admin := login(t, n)
 	admin.setVBucket(1, mcbp.VBucketActive)
@@ -472,6 +474,7 @@ func TestNoops(t *testing.T) {
 
 // A silent producer is given up on, however long the consumer was idle.
 func TestASilentProducerIsGivenUp(t *testing.T) {
+	long.Only(t)
 	n := startNode(t, "n1", func(o *kvnode.Options) { o.IdleTimeout = 200 * time.Millisecond })
 	login(t, n).setVBucket(7, mcbp.VBucketReplica)
 	c := openDCP(t, n, kvnode.RoleConsumer, testLink, "")

@@ -11,6 +11,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // The states are sent in order, each after the previous one was answered, with the last writes in between.
@@ -157,6 +158,7 @@ func TestTakeoverBackup(t *testing.T) {
 // Opening a consumer under the name of one that is taking over fences it off: once the OPEN has been answered, the old
 // connection can no longer make the vbucket active.
 func TestOpeningTheNameFencesATakeover(t *testing.T) {
+	long.Only(t)
 	n := startNode(t, "n1")
 	admin := login(t, n)
 	changed := 0
@@ -247,6 +249,7 @@ func (*dawdle) Sending(kvnode.Connection, uint16, mcbp.Frame) kvnode.Action { re
 
 // Whatever the old connection was told just before it lost its name, it does not keep the vbucket.
 func TestAReplacedConnectionLeavesNoStreamBehind(t *testing.T) {
+	long.Only(t)
 	const vbuckets = 1000
 	n := startNode(t, "n1", func(o *kvnode.Options) { o.Hooks = &dawdle{second: make(chan struct{}, 1)} })
 	admin := login(t, n)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/dcp/relay"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 func TestInjectWhileIdle(t *testing.T) {
@@ -114,6 +115,7 @@ func TestInjectAfterTheEndNamesTheFailure(t *testing.T) {
 
 // A busy direction: frames of all sizes without a pause, while others are injected into the same socket.
 func TestInjectedFramesStandBetweenFramesAndAreNotStarved(t *testing.T) {
+	long.Only(t)
 	for name, dial := range map[string]func(testing.TB) (net.Conn, net.Conn){"pipe": pipe, "tcp": tcp} {
 		t.Run(name, func(t *testing.T) {
 			g := start(t, dial, relay.Config{})

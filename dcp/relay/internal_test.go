@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // script is a socket whose reads return as much of in as fits, and which records writes.
@@ -258,6 +259,7 @@ func (dropOdd) Decide(_ context.Context, _ Side, frames []mcbp.Frame, verdicts [
 }
 
 func TestNoAllocationsPerFrame(t *testing.T) {
+	long.Only(t)
 	end := func(vb uint16) mcbp.Frame {
 		return (&mcbp.Packet{Opcode: mcbp.OpDCPStreamEnd, VBucket: vb, Extras: make([]byte, 4)}).Frame()
 	}

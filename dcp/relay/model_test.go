@@ -13,6 +13,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/dcp/relay"
+	"github.com/shearpin/shearpin/test/long"
 	_ "github.com/shearpin/shearpin/test/seeds" // seeds rapid
 )
 
@@ -45,6 +46,7 @@ func genFrame(t *rapid.T) mcbp.Frame {
 // Random frames in random pieces in both directions, with random injections. What the table and the decider let through
 // must come out in order, with the injected frames in order in between.
 func TestRandomConversations(t *testing.T) {
+	long.Only(t)
 	t.Run("pipe", rapid.MakeCheck(func(rt *rapid.T) { randomConversation(t, rt, pipe) }))
 	t.Run("tcp", rapid.MakeCheck(func(rt *rapid.T) { randomConversation(t, rt, tcp) }))
 }

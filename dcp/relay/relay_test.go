@@ -19,6 +19,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/dcp/relay"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // assorted is a conversation with one frame of every kind that passes: all magics, unknown opcodes, every part.
@@ -101,6 +102,7 @@ func TestHugeFrameStreamsThrough(t *testing.T) {
 
 // Frames that need a decision, or are invalid, are found among long ones that the kernel moves unseen.
 func TestLongFramesDoNotHideTheOthers(t *testing.T) {
+	long.Only(t)
 	table := relay.DefaultTable(relay.Producer)
 	table.Set(mcbp.MagicRequest, mcbp.OpDCPDeletion, relay.ActionDrop)
 	g := start(t, tcp, relay.Config{ProducerTable: table, Decider: deciderFunc(
@@ -296,6 +298,7 @@ func TestFirstFailureIsTheOneReported(t *testing.T) {
 // The data direction is blocked for good, because its consumer does not read. That must not hold up what the consumer
 // sends, what we send to the producer, or any decision about it.
 func TestBlockedDataDirectionHoldsUpNothingElse(t *testing.T) {
+	long.Only(t)
 	g := start(t, tcp, relay.Config{})
 	g.fillUp(relay.Producer, join(mutation(1, 1, 60_000), mutation(1, 2, 1<<20)))
 	ack := (&mcbp.Packet{Opcode: mcbp.OpDCPBufferAck, Extras: make([]byte, 4)}).Frame()
@@ -311,6 +314,7 @@ func TestBlockedDataDirectionHoldsUpNothingElse(t *testing.T) {
 // The data direction runs at full speed. Every control frame of the other direction gets through, and so does its
 // answer, which travels with the data.
 func TestSaturatedDataDirectionDoesNotStarveControlFrames(t *testing.T) {
+	long.Only(t)
 	for name, block := range map[string][]byte{"small": bytes.Repeat(mutation(1, 1, 1000), 100), "long": mutation(1, 1, 300_000)} {
 		t.Run(name, func(t *testing.T) {
 			g := start(t, tcp, relay.Config{})
@@ -346,6 +350,7 @@ func TestSaturatedDataDirectionDoesNotStarveControlFrames(t *testing.T) {
 
 // A peer that does not read must not delay the end of the relay.
 func TestCrashClosesBothSocketsWhileAPeerDoesNotRead(t *testing.T) {
+	long.Only(t)
 	g := start(t, tcp, relay.Config{})
 	chunk := join(mutation(1, 1, 60_000), mutation(1, 2, 1<<20))
 	g.fillUp(relay.Producer, chunk)

@@ -17,9 +17,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/long"
 )
 
-func long(n int, fill byte) mcbp.Frame {
+func longFrame(n int, fill byte) mcbp.Frame {
 	return (&mcbp.Packet{Opcode: mcbp.OpDCPMutation, Value: bytes.Repeat([]byte{fill}, n)}).Frame()
 }
 
@@ -46,6 +47,7 @@ func oneWay(t *testing.T, quiet time.Duration, change func(*splicer)) (r *Relay,
 
 // The bytes arrive whatever the kernel refuses: splice, large pipes, or peeking ahead.
 func TestKernelThatCannot(t *testing.T) {
+	long.Only(t)
 	for name, change := range map[string]func(*splicer){
 		"all":        func(*splicer) {},
 		"splice":     func(s *splicer) { s.unusable = true },
@@ -58,7 +60,7 @@ func TestKernelThatCannot(t *testing.T) {
 			frames := 0
 			for i := range 7 {
 				for _, n := range []int{1 << 20, 64 << 10, 300_000, 0, 100_000, 100_000, 3 << 20}[:1+i] {
-					in = append(in, long(n, byte(i))...)
+					in = append(in, longFrame(n, byte(i))...)
 					frames++
 				}
 			}
@@ -109,7 +111,7 @@ func TestTheKernelMovesBytes(t *testing.T) {
 		}
 	}()
 	d.splicer.least = 1
-	frame := long(10_000, 1)
+	frame := longFrame(10_000, 1)
 	_, err := far.Write(frame)
 	require.NoError(t, err)
 	for left := len(frame); left > 0; {
@@ -153,7 +155,7 @@ func TestRunOfLongFramesEndsForAnInjectedOne(t *testing.T) {
 	require.NoError(t, near.(*net.TCPConn).SetReadBuffer(2<<20))
 	r := New(Config{Consumer: out, Producer: near})
 	d := newDirection(r, Producer)
-	frame := long(70_000, 1)
+	frame := longFrame(70_000, 1)
 	_, err := far.Write(bytes.Repeat(frame, 2))
 	require.NoError(t, err)
 	w := d.pass()
@@ -180,7 +182,7 @@ func TestInjectionIntoALongFrameThatFollowsAnother(t *testing.T) {
 		require.NoError(t, err)
 		require.True(t, bytes.Equal(want, got))
 	}
-	frame := long(300_000, 1)
+	frame := longFrame(300_000, 1)
 	for range 20 {
 		move(frame, frame)
 		move(frame[:100_000], frame[:100_000])
@@ -208,7 +210,7 @@ func pipes(t *testing.T) (n int) {
 func TestPipeIsThereUnderLoadAndGivenBackWhenQuiet(t *testing.T) {
 	before := pipes(t)
 	_, consumer, producer, ended := oneWay(t, 5*time.Millisecond, func(*splicer) {})
-	frame := long(8<<20, 1)
+	frame := longFrame(8<<20, 1)
 	move := func(b []byte) {
 		go func() { _, _ = producer.Write(b) }()
 		_, err := io.ReadFull(consumer, make([]byte, len(b)))
@@ -228,7 +230,7 @@ func TestPipeIsThereUnderLoadAndGivenBackWhenQuiet(t *testing.T) {
 // A header that has arrived only in part is read instead of waited for: see splicer.await.
 func TestHeaderAfterALongFrameSplitEverywhere(t *testing.T) {
 	consumer, producer, _ := running(t, Config{}, quiet)
-	first := long(100_000, 1)
+	first := longFrame(100_000, 1)
 	expect := func(want mcbp.Frame) {
 		t.Helper()
 		got := make([]byte, len(want))
@@ -236,7 +238,7 @@ func TestHeaderAfterALongFrameSplitEverywhere(t *testing.T) {
 		require.NoError(t, err)
 		require.True(t, bytes.Equal(want, got))
 	}
-	for _, second := range []mcbp.Frame{tiny(1), long(200_000, 2)} {
+	for _, second := range []mcbp.Frame{tiny(1), longFrame(200_000, 2)} {
 		for at := 1; at <= mcbp.HeaderLen; at++ {
 			go func() { _, _ = producer.Write(append(first[:len(first):len(first)], second[:at]...)) }()
 			expect(first)

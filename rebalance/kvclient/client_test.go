@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // These tests have a real manager. Those with nodes that disagree about the map, or lose answers, are in the demo's package workload.
@@ -50,6 +51,7 @@ func connect(t *testing.T, o kvclient.Options) *kvclient.Client {
 }
 
 func TestDocumentsAreFoundAfterTheyHaveMoved(t *testing.T) {
+	long.Only(t)
 	t.Parallel()
 	first := startNode(t, "n0")
 	second := startNode(t, "n1")
@@ -88,6 +90,7 @@ func TestDocumentsAreFoundAfterTheyHaveMoved(t *testing.T) {
 }
 
 func TestAClientThatCannotBeginSaysWhy(t *testing.T) {
+	long.Only(t)
 	t.Parallel()
 	node := startNode(t, "n0")
 	open(t, node)

@@ -130,6 +130,7 @@ func (a *acknowledged) hear(t *testing.T, line string) {
 
 // A writing process is killed at random moments, including its first ones, and restarted.
 func TestKilledWriters(t *testing.T) {
+	long.Only(t)
 	seed := seeds.First()
 	moments := rand.New(rand.NewPCG(seed, 0))
 	path := filepath.Join(t.TempDir(), "store")

@@ -20,6 +20,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/store/storetest"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 func TestFile(t *testing.T) {
@@ -297,6 +298,7 @@ func TestAFileOfAnotherProgramIsRefused(t *testing.T) {
 
 // A file behaves like the in-memory store, even if it is closed and reopened in between.
 func TestAFileDoesWhatMemoryDoes(t *testing.T) {
+	long.Only(t)
 	dir := t.TempDir()
 	files := 0
 	rapid.Check(t, func(t *rapid.T) {
@@ -425,6 +427,7 @@ func TestAFullDiskCostsTheWriteAndNothingElse(t *testing.T) {
 
 // A map of 65 536 vbuckets is one value.
 func TestAFileHoldsLargeMaps(t *testing.T) {
+	long.Only(t)
 	path := filepath.Join(t.TempDir(), "store")
 	s := openFile(t, path)
 	buckets, err := store.NewBuckets(t.Context(), s)

@@ -11,6 +11,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // clusters is how many random clusters are planned and compared with the bound.
@@ -156,6 +158,7 @@ func randomCluster(dice *rand.Rand) (p Params, what string) {
 
 // Generated maps need hardly more copies than any map must.
 func TestMapsAreNearTheirBound(t *testing.T) {
+	long.Only(t)
 	t.Parallel()
 	copies, least, far := 0, 0, 0
 	for seed := range *clusters {

@@ -7,6 +7,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // cheapest tries every map of a tiny cluster and returns the lowest cost of a balanced one.
@@ -93,6 +95,7 @@ func everyChain(nodes []string, copies int) []Chain {
 // In tiny clusters, whatever the current map, no balanced map needs fewer copies than the generated one, and hardly any
 // needs fewer changes of actives.
 func TestAsCheapAsTheBestOfAllMaps(t *testing.T) {
+	long.Only(t)
 	more, cases := 0, 0
 	for _, size := range []struct{ nodes, replicas, vbuckets int }{
 		{2, 1, 5}, {3, 0, 5}, {3, 1, 3}, {3, 1, 4}, {3, 1, 5}, {3, 2, 4}, {4, 1, 4}, {4, 1, 5}, {4, 2, 3},

@@ -7,6 +7,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
+
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // drawParams draws a cluster that nodes have joined or left, or both.
@@ -99,6 +101,7 @@ func TestFewMoves(t *testing.T) {
 
 // With a limit of replica nodes, few more copies have to be built than those that go or even out.
 func TestFewMovesWithReplicaNodes(t *testing.T) {
+	long.Only(t)
 	t.Parallel()
 	for _, nodes := range []int{15, 20, 30, 60} {
 		for replicas := 1; replicas <= 2; replicas++ {
@@ -311,6 +314,7 @@ func TestWeights(t *testing.T) {
 
 // With groups and a limit of replica nodes, every node still has its share of actives.
 func TestWeightsInGroups(t *testing.T) {
+	long.Only(t)
 	rapid.Check(t, func(t *rapid.T) {
 		p, sum := drawParams(t), 0
 		for i := range p.Nodes {

@@ -65,6 +65,7 @@ func TestANodeThatIsAddedBackGetsItsOldPart(t *testing.T) {
 
 // The same if the cluster was rebalanced without it meanwhile: its old copies are still preferred.
 func TestANodeThatIsAddedBackAfterARebalanceGetsItsOldCopies(t *testing.T) {
+	long.Only(t)
 	for _, test := range []struct{ nodes, replicas, more int }{{4, 1, 0}, {5, 2, 0}, {15, 1, 0}, {4, 1, 1}, {15, 1, 1}} {
 		p := Params{VBuckets: 1024, Replicas: test.replicas, Nodes: named(0, test.nodes)}
 		before := generate(t, p)
@@ -104,6 +105,7 @@ func TestANewNodeTakesTheOldPartOfOneThatIsGone(t *testing.T) {
 
 // A rebalance that was stopped at any point continues to the same target.
 func TestARebalanceThatWasStoppedGoesOn(t *testing.T) {
+	long.Only(t)
 	for _, nodes := range []int{3, 4, 12} {
 		p := Params{VBuckets: 256, Replicas: 1, Nodes: named(0, nodes)}
 		before := generate(t, p)
@@ -125,6 +127,7 @@ func TestARebalanceThatWasStoppedGoesOn(t *testing.T) {
 
 // Maps that were balanced for other parameters are not used.
 func TestPastMapsThatDoNotFitAreNotUsed(t *testing.T) {
+	long.Only(t)
 	p := Params{VBuckets: 240, Replicas: 1, Nodes: named(0, 4)}
 	before := generate(t, p)
 	for what, edit := range map[string]func(*Params){
@@ -274,6 +277,7 @@ func TestNewNodesArePairedAsCheaplyAsCanBe(t *testing.T) {
 // A past map is only a hint: whatever has happened to the cluster, it never causes more new copies, nor more changes of
 // actives, except when nodes get one active more or less.
 func TestPastMapsCostNothing(t *testing.T) {
+	long.Only(t)
 	t.Parallel()
 	for seed := range long.Choose[uint64](15, 60) {
 		p, what := randomCluster(rand.New(rand.NewPCG(seed, 3)))

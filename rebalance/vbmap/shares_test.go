@@ -21,6 +21,7 @@ func inGroups(n, groups int) []Node {
 // However large a cluster is, the nodes of a group have equal numbers of replicas, and those of different groups differ
 // only as much as the sizes of the groups require.
 func TestReplicasAreEvenInClustersOfAnySize(t *testing.T) {
+	long.Only(t)
 	t.Parallel()
 	for _, test := range []struct{ vbuckets, nodes, groups, replicas, apart int }{
 		{64, 9, 2, 1, 4}, {4096, 63, 3, 2, 1}, {4096, 65, 3, 2, 10}, {16384, 17, 3, 2, 547}, {2048, 200, 4, 3, 1},

@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // busiest returns the number of moves with a new copy that the busiest node takes part in, and the average over all
@@ -70,6 +72,7 @@ func TestRepairIsSpreadOverTheNodes(t *testing.T) {
 
 // Without spreadMoves the busiest nodes of these clusters have 326 moves in all.
 func TestChangesGoToVBucketsThatRelieveBusyNodes(t *testing.T) {
+	long.Only(t)
 	sum := 0
 	for seed := range uint64(20) {
 		p := Params{VBuckets: 256, Replicas: 1, Nodes: named(0, 10), Seed: seed}

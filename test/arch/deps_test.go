@@ -8,6 +8,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // unwanted are modules that a program which embeds Shearpin must not get: each brings a cluster technology or a
@@ -30,6 +32,7 @@ var unwanted = []string{
 var byCommand = []string{"google.golang.org/grpc", "go.etcd.io/etcd"}
 
 func TestUnwantedDependenciesStayOut(t *testing.T) {
+	long.Only(t)
 	goFiles(t) // reading the sources makes the test cache notice changed imports
 	core := compiled(t, "./actors/...", "./supervisor/...", "./dcp/...", "./rebalance")
 	require.Contains(t, core, "github.com/asynkron/protoactor-go/actor", "the list is not that of the core's build")

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // moved is the result of one run of a mover.
@@ -64,6 +66,7 @@ func move(t testing.TB, m mover, keys sides, value, blocks int, check bool) move
 
 // Every mover delivers every byte.
 func TestEveryMoverDoesTheWork(t *testing.T) {
+	long.Only(t)
 	for _, m := range ourMovers {
 		for _, value := range []int{64, 256 << 10} {
 			t.Run(fmt.Sprintf("%s/%d", m.name, value), func(t *testing.T) { move(t, m, inTheClear, value, 3, true) })

@@ -12,10 +12,13 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // The documentation's examples run with the tests of their packages. What they print may not change, and none may go.
 func TestExamplesPrintWhatTheyDid(t *testing.T) {
+	long.Only(t)
 	t.Parallel()
 	now := map[string]bool{}
 	root := os.DirFS("../..")

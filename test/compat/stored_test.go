@@ -19,6 +19,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/memnet"
 )
 
@@ -121,6 +122,7 @@ func startStored(t *testing.T, dir, name string) *kvnode.Node {
 // A manager continues from its stored state: it knows members, buckets and reports, repairs what was left half-done,
 // and every document is there.
 func TestAManagerFindsWhatWasStored(t *testing.T) {
+	long.Only(t)
 	t.Parallel()
 	archives, err := filepath.Glob("testdata/stored/*.tar.gz")
 	require.NoError(t, err)

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // TestRequests sends the requests in testdata/requests and compares the answers. With -rewrite, the files get the answers
@@ -36,6 +37,7 @@ import (
 //
 // "unlocked KEY" repeats a GET until the document is not locked.
 func TestRequests(t *testing.T) {
+	long.Only(t)
 	datadriven.Walk(t, "testdata/requests", func(t *testing.T, path string) {
 		b := createBucket(t)
 		for vb, state := range map[uint16]mcbp.VBucketState{3: mcbp.VBucketActive, 4: mcbp.VBucketReplica, 6: mcbp.VBucketDead} {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // parts is a client that asks for parts of documents, all in one vbucket.
@@ -350,6 +351,7 @@ func TestNoChangeOfAPartIsLost(t *testing.T) {
 
 // Extended attributes of the system have a megabyte of their own. Those of users share the limit of the document.
 func TestExtendedAttributesHaveLimits(t *testing.T) {
+	long.Only(t)
 	_, p := newParts(t)
 	for _, one := range []struct {
 		key  string

@@ -6,6 +6,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // A search works on copies of worlds: what happens in one must not affect another, and both must have the same future.
@@ -36,6 +38,7 @@ func TestACopyIsAWorldOfItsOwn(t *testing.T) {
 }
 
 func TestDeepCopyFollowsWhatPointsBack(t *testing.T) {
+	long.Only(t)
 	t.Parallel()
 	type ring struct {
 		next  *ring

@@ -9,6 +9,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // The four most important mistakes are all about misinterpreting the end of a stream. They are simulated here by
@@ -72,6 +73,7 @@ func misread(t *testing.T, by misreading, asks string) *search {
 
 // TestExploration finds nothing there when ends are read as they are.
 func TestMisreadEndsAreFound(t *testing.T) {
+	long.Only(t)
 	t.Parallel()
 	for _, tt := range []struct {
 		name  string

@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // Engines send the map of the whole cluster with every NOT_MY_VBUCKET: megabytes in a large cluster. That must cost one
@@ -40,6 +41,7 @@ func TestARefusalWithALargeMapIsAnOrdinaryError(t *testing.T) {
 
 // A missing privilege is reported as such, whichever node the user lacks it on, and not as a broken connection.
 func TestAMissingPrivilegeIsReportedByItsName(t *testing.T) {
+	long.Only(t)
 	for privilege, node := range map[string]string{"DcpConsumer": consumer, "DcpProducer": producer, "DcpStream": producer} {
 		t.Run(privilege, func(t *testing.T) {
 			p := newPair(t, healthy, dcp.Limits{Join: time.Second}, func(p *pair) { p.without = map[string][]string{node: {privilege}} })
@@ -54,6 +56,7 @@ func TestAMissingPrivilegeIsReportedByItsName(t *testing.T) {
 // If connections are closed as soon as they are open, that need not be somebody using their name: a restarting node
 // does it too. The engine knows who has the name.
 func TestConnectionsThatNobodyFightsForComeBackAtOnce(t *testing.T) {
+	long.Only(t)
 	p := newPair(t, healthy, dcp.Limits{})
 	require.NoError(t, p.apply(1))
 	name := p.manager.ConnectionFor(producer, 1)

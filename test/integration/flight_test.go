@@ -11,6 +11,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // lines are the events of a flight recorder about a vbucket or the whole connection, without their times.
@@ -71,6 +72,7 @@ func TestALostSocketHasTheFlight(t *testing.T) {
 }
 
 func TestTheFlightIsBounded(t *testing.T) {
+	long.Only(t)
 	p := newPair(t, fault.NoAddResponse, dcp.Limits{Add: 200 * time.Millisecond, Flight: 5})
 	require.NoError(t, p.apply(0, 1, 2))
 	p.plan.Arm()

@@ -22,6 +22,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // Verbs that suit a pointer print the address. Any other makes fmt follow the pointer and everything below it, and read
@@ -71,6 +72,7 @@ func requireDiscreetIn(t *testing.T, secret string, value any, verbs []string) {
 // Nothing that contains or leads to a password shows it. Running things are checked after they have ended, when nobody
 // modifies them any more.
 func TestNoConfigurationAndNoHandleShowsThePassword(t *testing.T) {
+	long.Only(t)
 	const secret = "pa55w0rd-of-the-manager"
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()

@@ -19,6 +19,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 func (p *pair) status() dcp.Status {
@@ -159,6 +160,7 @@ func TestATakeoverThatHangsHoldsUpNobody(t *testing.T) {
 
 // The engine does not answer the closes of a planned stop.
 func TestShutEndsThoughTheConsumerHangs(t *testing.T) {
+	long.Only(t)
 	hook := &deaf{to: toCloses}
 	p := newPair(t, healthy, dcp.Limits{Close: 500 * time.Millisecond}, func(p *pair) { p.hooks = hook })
 	require.NoError(t, p.apply(5, 6))
@@ -206,6 +208,7 @@ func TestLeftOverConnectionsAreNukedAndNoOthers(t *testing.T) {
 // Two managers run the same replication, which ownership in the store should prevent: one of them steps back, and says
 // why.
 func TestNameInUse(t *testing.T) {
+	long.Only(t)
 	p := newPair(t, healthy, dcp.Limits{})
 	first := p.manager
 	p.startManager(dcp.Limits{})
@@ -289,6 +292,7 @@ func TestSeveralConnections(t *testing.T) {
 
 // A vbucket that is named by a crash is restored last, alone, and after a pause.
 func TestASuspectIsKeptApart(t *testing.T) {
+	long.Only(t)
 	p := newPair(t, fault.EarlyStreamEnd, dcp.Limits{})
 	require.NoError(t, p.apply(0, 1, 2))
 	p.plan.Arm()
@@ -316,6 +320,7 @@ func (p *pair) hold(vb uint16) net.Conn {
 }
 
 func TestAWantedStreamThatALeftOverConnectionHolds(t *testing.T) {
+	long.Only(t)
 	exists := func(p *pair) {
 		p.eventually("the engine says that it exists", func() bool { return !p.status().KeptApart[5].IsZero() })
 	}
@@ -345,6 +350,7 @@ func TestAWantedStreamThatALeftOverConnectionHolds(t *testing.T) {
 
 // Anything read from a node shows that its engine is alive.
 func TestWhatWasHeardOfEachNode(t *testing.T) {
+	long.Only(t)
 	p := newPair(t, healthy, dcp.Limits{})
 	assert.Empty(t, p.status().Heard)
 	before := time.Now()

@@ -21,6 +21,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/supervisor"
+	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/memnet"
 )
 
@@ -121,6 +122,7 @@ func growingCluster(t *testing.T, system *actor.ActorSystem, kind fault.Kind) *r
 }
 
 func TestEachEventOfAnAgentAppearsOnce(t *testing.T) {
+	long.Only(t)
 	for name, shared := range map[string]bool{"in the same actor system": true, "elsewhere": false} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

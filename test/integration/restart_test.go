@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // disked is a cluster of three nodes with disks, each of which can be killed, wiped and restarted.
@@ -148,6 +149,7 @@ func (d *disked) requireWhole() {
 // After a restart an engine lets no clients in until the manager tells it to. Without replicas there is no lost stream
 // to alert the manager.
 func TestANodeThatWasStartedAgainLetsClientsIn(t *testing.T) {
+	long.Only(t)
 	for _, replicas := range []int{0, 1} {
 		t.Run(fmt.Sprint(replicas), func(t *testing.T) {
 			d := newDisked(t, replicas)
@@ -165,6 +167,7 @@ func TestANodeThatWasStartedAgainLetsClientsIn(t *testing.T) {
 
 // A node that comes back with an empty disk gets the bucket again, and its copies from the others.
 func TestANodeThatCameBackEmptyIsFilledAgain(t *testing.T) {
+	long.Only(t)
 	d := newDisked(t, 1)
 	d.write("before")
 	for _, name := range []string{"n0", "n1", "n2"} {

@@ -11,9 +11,11 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 func TestAPeerThatIsDownIsAnErrorInTimeAndStatusAnswersMeanwhile(t *testing.T) {
+	long.Only(t)
 	p := newPair(t, healthy, dcp.Limits{Join: 300 * time.Millisecond})
 	require.NoError(t, p.nodes[producer].Close())
 	done := make(chan error, 1)
@@ -29,6 +31,7 @@ func TestAPeerThatIsDownIsAnErrorInTimeAndStatusAnswersMeanwhile(t *testing.T) {
 }
 
 func TestAnEndThatNobodyAskedForIsPublishedAndTheStreamRestored(t *testing.T) {
+	long.Only(t)
 	p := newPair(t, healthy, dcp.Limits{})
 	require.NoError(t, p.apply(7))
 	p.setState(producer, 7, mcbp.VBucketDead)
@@ -100,6 +103,7 @@ func TestATakeoverThatFailedIsFencedBeforeTheNextEpoch(t *testing.T) {
 
 // A new epoch overtakes an add that is never answered. Bystanders of the rebuilt connection keep replicating.
 func TestANewEpochOvertakesAnAddThatIsNeverAnswered(t *testing.T) {
+	long.Only(t)
 	p := newPair(t, fault.NoAddResponse, dcp.Limits{Grace: 200 * time.Millisecond})
 	require.NoError(t, p.apply(7, 8))
 	p.plan.Arm()

@@ -1,3 +1,5 @@
+//go:build long
+
 package sim
 
 import (
@@ -16,12 +18,11 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
 var (
-	sims = flag.Int("sims", long.Choose(1, 4), "how many simulations to run")
+	sims = flag.Int("sims", 4, "how many simulations to run")
 	only = flag.Uint64("seed", 0, "the seed of the only one to run, from 1; 0 runs all")
 )
 

@@ -432,6 +432,7 @@ var stories = map[string]func(t *testing.T){
 }
 
 func TestAdviceHelps(t *testing.T) {
+	long.Only(t)
 	t.Parallel()
 	for name, story := range stories {
 		if !long.Runs(name, "a node is down") {

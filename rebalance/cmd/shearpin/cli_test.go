@@ -54,7 +54,7 @@ func TestScripts(t *testing.T) {
 	files, err := filepath.Glob("testdata/script/*.txtar")
 	require.NoError(t, err)
 	testscript.Run(t, testscript.Params{
-		Files: long.Choose([]string{"testdata/script/fault.txtar", "testdata/script/start.txtar"}, files),
+		Files: long.Choose([]string{"testdata/script/start.txtar"}, files),
 		Setup: func(env *testscript.Env) error {
 			env.Setenv(processors, os.Getenv(processors))
 			return nil
@@ -94,6 +94,7 @@ func TestDefaultsOfTheFlags(t *testing.T) {
 
 // A line means the same to the grammar of its command as to that of all commands.
 func TestCommandsAreParsedAlone(t *testing.T) {
+	long.Only(t)
 	for _, line := range []string{
 		"demo --json --fault none --add-timeout 3s", "status --json", "nodes", "nodes list", "abort-move orders 7", "add-back n1",
 		"rebalance --keep n1,n2 --control x.sock",
@@ -165,6 +166,7 @@ func TestNoCommand(t *testing.T) {
 
 // An error offers the help of the command on the line, even if names of other commands occur elsewhere in it.
 func TestTheRightHelpIsOffered(t *testing.T) {
+	long.Only(t)
 	for want, lines := range map[string][][]string{
 		"--help":        {{"--frob"}, {"frob"}, {"--frob", "kvnode"}},
 		"demo --help":   {{"demo", "--frob"}, {"demo", "kvnode"}, {"demo", "--trace", "kvnode", "--nodes", "0"}},

@@ -8,11 +8,14 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // The module packaging tries the scripts in real shells, and the man page with a real formatter.
 
 func TestWhatIsOfferedNext(t *testing.T) {
+	long.Only(t)
 	for line, want := range map[string]string{
 		"fa":                          "failover",
 		"he":                          "help",

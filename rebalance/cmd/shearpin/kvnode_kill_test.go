@@ -19,6 +19,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
+	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
@@ -152,6 +153,7 @@ func (w *killedWriter) compare(t *testing.T, c *kv.Client) {
 // A node that is killed at random moments, also while it starts, comes back with every write that it acknowledged as
 // persisted: durable ones, those before a SEQNO_PERSISTENCE, and those that OBSERVE_SEQNO called persisted.
 func TestAKilledNodeHasWhatItPersisted(t *testing.T) {
+	long.Only(t)
 	seed := seeds.First()
 	moments := rand.New(rand.NewPCG(seed, 0))
 	var writers []*killedWriter

@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 var replicated = flag.Int("agents.documents", 200, "how many documents of 16 KiB are replicated to count the bytes on the network")
@@ -67,6 +68,7 @@ func (c *cable) Write(p []byte) (int, error) {
 }
 
 func TestWithAgentsDataCrossesTheNetworkOnce(t *testing.T) {
+	long.Only(t)
 	const size = 16 << 10
 	site := newProcesses(t, processes.Options{Agents: true})
 	var bytes atomic.Int64

@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // login is that of managers and agents at the engines.
@@ -27,6 +28,7 @@ func newProcesses(t *testing.T, options processes.Options) *processes.Site {
 
 // A manager that is killed leaves a store on which the next one goes on.
 func TestAManagerAndItsSuccessorAreProcesses(t *testing.T) {
+	long.Only(t)
 	site := newProcesses(t, processes.Options{})
 	_, err := site.StartNode(t.Context(), "n0")
 	require.NoError(t, err)

@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // log is a writer that tests wait on: found is closed when the text has been written.
@@ -90,6 +91,7 @@ func (s *started) result(t *testing.T) demo.Result {
 }
 
 func TestHoldLetsAnyClientCheckEveryAcknowledgedWrite(t *testing.T) {
+	long.Only(t)
 	s := start(`"nodes":[`, "demo", "--json", "--hold", "--vbuckets", "8", "--docs", "200", "--nodes", "2")
 	s.reached(t)
 	assert.Equal(t, demo.StatusComplete, s.result(t).Status, "the result does not wait for the interrupt")
@@ -141,6 +143,7 @@ func TestFirstInterruptStopsCleanly(t *testing.T) {
 }
 
 func TestInterruptStopsTheRebalance(t *testing.T) {
+	long.Only(t)
 	s := start("rebalance, moves: 0 of", "demo", "--json", "--docs", "500", "--vbuckets", "16",
 		"--fault", "no-add-response", "--add-timeout", "1m", "--timeout", "2m")
 	s.reached(t)
@@ -162,6 +165,7 @@ func TestSecondInterruptQuitsAtOnce(t *testing.T) {
 }
 
 func TestTimeoutBoundsTheRun(t *testing.T) {
+	long.Only(t)
 	s := start("", "demo", "--json", "--docs", "2000000", "--vbuckets", "8", "--timeout", "1s", "--add-timeout", "500ms")
 	assert.Equal(t, exitFailed, s.wait(t))
 	r := s.result(t)
@@ -171,6 +175,7 @@ func TestTimeoutBoundsTheRun(t *testing.T) {
 }
 
 func TestLinesForPeople(t *testing.T) {
+	long.Only(t)
 	var out, errs bytes.Buffer
 	status := run([]string{"demo", "--docs", "100", "--vbuckets", "8"}, streams{out: &out, err: &errs})
 	assert.Equal(t, exitComplete, status)
@@ -186,6 +191,7 @@ func TestLinesForPeople(t *testing.T) {
 }
 
 func TestTraceThatCannotBeWrittenIsAFailure(t *testing.T) {
+	long.Only(t)
 	// A pipe without a reader breaks at the first write.
 	r, w, err := os.Pipe()
 	require.NoError(t, err)

@@ -146,6 +146,7 @@ func readRunbooks(t *testing.T) []runbook {
 
 // Each runbook gets its trouble, and its commands end it as they are on the page, while clients write. No document is lost.
 func TestRunbooks(t *testing.T) {
+	long.Only(t)
 	t.Parallel()
 	known := make(map[string]bool)
 	for _, book := range readRunbooks(t) {

@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 func TestWhatAClusterLacks(t *testing.T) {
@@ -114,6 +115,7 @@ func TestWhatAClusterLacks(t *testing.T) {
 
 // The manager reports a check from before the command, then a new one in which a standby is missing, and then one in which it is back.
 func TestWaitingForManagersIgnoresAnEarlierCheck(t *testing.T) {
+	long.Only(t)
 	var asked atomic.Int32
 	manager := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		checks := []client.Managers{{Age: time.Hour}, {Age: 1, Missing: 1}, {Age: 1}}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -22,12 +23,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // The files in testdata have a cluster, a script of what happens to it, and all decisions with their times. The pure parts are real. What
 // the nodes would answer to a check comes from the script; test/sim/faults has the same with engines.
 func TestCases(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
+		if filepath.Base(path) != "cases" {
+			long.Only(t) // hours pass in these files
+		}
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
 			acting, watching := play(t, d, cluster.AutoFailoverOn), play(t, d, cluster.AutoFailoverWatch)
 			// Until something is done, the watch has to come to the same decisions.

@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // interrupt leaves an unfinished backup.
@@ -220,6 +221,7 @@ func TestTheBucketOfDivergedChangesNamesTheirUnknownCollections(t *testing.T) {
 }
 
 func TestADryRunCountsLikeTheRestoreAndChangesNothing(t *testing.T) {
+	long.Only(t)
 	t.Parallel()
 	for _, policy := range []backup.Policy{{}, {Overwrite: true}, {Delete: true}, {Into: "shop.review", Delete: true}, {VBuckets: []uint16{1, 4}}} {
 		t.Run(fmt.Sprint(policy), func(t *testing.T) {

@@ -26,6 +26,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
 	"github.com/shearpin/shearpin/supervisor"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -106,6 +107,7 @@ func (c *fakeConnection) Close() error {
 }
 
 func TestAThousandNodesTakeAConstantNumberOfGoroutines(t *testing.T) {
+	long.Only(t)
 	synctest.Test(t, func(t *testing.T) {
 		awake := make(chan struct{})
 		close(awake)
@@ -186,6 +188,7 @@ func listener(t *testing.T, greeting string) string {
 }
 
 func TestReasonsOfRealConnections(t *testing.T) {
+	long.Only(t)
 	node, err := kvnode.Start(kvnode.Options{Name: "n", User: "u", Password: "right", Dir: t.TempDir()})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = node.Close() })

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // engine reports the statistics, which are given as key=value.
@@ -70,6 +71,7 @@ func TestNoBucketIsDescribedWithoutAnEngine(t *testing.T) {
 }
 
 func TestStrangersCannotListBuckets(t *testing.T) {
+	long.Only(t)
 	status, _ := serve(t, &keeper{})(t.Context(), "stranger", "secret", http.MethodGet, "/pools/default/buckets", "")
 	assert.Equal(t, http.StatusUnauthorized, status)
 }

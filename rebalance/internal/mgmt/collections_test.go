@@ -14,6 +14,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // keeper has the bucket "orders" and the users "admin" and "reader". Nobody may read "salaries", and "gone" has just been deleted.
@@ -103,6 +104,7 @@ func serve(t *testing.T, source mgmt.Source) func(ctx context.Context, user, pas
 
 // The answers are what SDKs recognise: by their status, and errors by their words.
 func TestCollectionsAreManaged(t *testing.T) {
+	long.Only(t)
 	k := &keeper{manifest: `{"uid":"0","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0"}]}]}`}
 	request := serve(t, k)
 	ask := func(user, method, path, form string) (status int, text string) {

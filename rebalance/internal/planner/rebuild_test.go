@@ -12,12 +12,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
+	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
 func TestFillOnlyAddsReplicas(t *testing.T) {
 	dice := seeds.Rand()
-	for range 100 {
+	for range long.Choose(5, 100) {
 		var members []cluster.Node
 		replicas, groups := 1+dice.IntN(2), 3+dice.IntN(2)
 		for i := range 2 * groups {

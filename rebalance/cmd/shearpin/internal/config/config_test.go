@@ -28,6 +28,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web/webtest"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 const examples = "../../../../../docs/examples"
@@ -523,6 +524,7 @@ func TestEtcdIsReachedAsConfigured(t *testing.T) {
 }
 
 func TestEtcdMayWantCertificates(t *testing.T) {
+	long.Only(t)
 	dir := t.TempDir()
 	certificate, key, _ := webtest.Certify(t, dir)
 	pair, err := tls.LoadX509KeyPair(certificate, key)

@@ -6,9 +6,12 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/test/long"
 )
 
 func TestAnEngineStartsOnAFullDiskAndAfterDamage(t *testing.T) {
+	long.Only(t)
 	c := &Config{Command: Embedded, Folder: t.TempDir(), Listen: "0.0.0.0:11210", Local: "127.0.0.1:11209", User: "manager", Passwords: []string{"secret"}}
 	require.NoError(t, c.write(t.Context(), []byte(`{"hashes": {"shop": {}}, "privileges": {"shop": {}}}`)))
 	good, err := os.ReadFile(c.path(passwordsFile))

@@ -22,6 +22,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 	"github.com/shearpin/shearpin/rebalance/store/storetest"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -44,6 +45,7 @@ func TestStoreOverTheNetwork(t *testing.T) {
 }
 
 func TestAnotherEndpointIsAskedIfOneFails(t *testing.T) {
+	long.Only(t)
 	t.Parallel()
 	broken, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -75,6 +77,7 @@ func TestAnotherEndpointIsAskedIfOneFails(t *testing.T) {
 }
 
 func TestAWipedMemberIsNamedAndNotUsed(t *testing.T) {
+	long.Only(t)
 	t.Parallel()
 	good, wiped := start(t), start(t)
 	good.Become(etcdtest.Identity{Cluster: 0xa})
@@ -108,6 +111,7 @@ func TestAMemberThatKeepsItsStatusSecretMayBeFull(t *testing.T) {
 }
 
 func TestRenewalsGoThroughAllMembersOnOneStreamEach(t *testing.T) {
+	long.Only(t)
 	t.Parallel()
 	frozen, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -123,6 +127,7 @@ func TestRenewalsGoThroughAllMembersOnOneStreamEach(t *testing.T) {
 }
 
 func TestSecretsAreReadAgainAfterAFailure(t *testing.T) {
+	long.Only(t)
 	t.Parallel()
 	site := httptest.NewTLSServer(nil) // for its certificate
 	site.Close()

@@ -8,9 +8,12 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/test/long"
 )
 
 func TestCertificatesHaveAllAddressesOfTheirHost(t *testing.T) {
+	long.Only(t)
 	dir, c := t.TempDir(), New(3, "embedded", "orders")
 	_, err := c.Add([]Host{{"n0", "10.0.0.1", ""}, {"n1", "10.0.0.2", ""}, {"n2", "10.0.0.3", ""}})
 	require.NoError(t, err)

@@ -11,12 +11,15 @@ import (
 	"github.com/cockroachdb/datadriven"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/test/long"
 )
 
 var random = regexp.MustCompile(`\b([A-Z2-7]{26}|[0-9a-f]{64})\b`)
 
 // new starts a cluster, alter is a later call of init, and finish stands for running its script. An input line has a host or -NAME for --retire.
 func TestTheStepsOfAChange(t *testing.T) {
+	long.Only(t)
 	var dir string
 	datadriven.RunTest(t, "testdata/changes", func(_ *testing.T, d *datadriven.TestData) string {
 		var hosts []Host
@@ -88,6 +91,7 @@ func replace(t *testing.T, dir, name string, with Host) error {
 }
 
 func TestASuccessorGetsNewKeysOnceEvenIfInitIsInterrupted(t *testing.T) {
+	long.Only(t)
 	dir, read := threeHosts(t)
 	old, same := read("n1/agent.key"), Host{Name: "n1", Address: "10.0.0.2"}
 	obstacle := filepath.Join(dir, prometheusFolder, "agents.json")
@@ -103,6 +107,7 @@ func TestASuccessorGetsNewKeysOnceEvenIfInitIsInterrupted(t *testing.T) {
 }
 
 func TestAReplacementKeepsTheOperatorsEdits(t *testing.T) {
+	long.Only(t)
 	dir, read := threeHosts(t)
 	edited := strings.NewReplacer("prefix: /shearpin", "prefix: /mine # shared",
 		"after: 30s}", "after: 9m} # mine", `  - {name: "n2", `, "  # the big one\n  - {name: \"n2\", weight: 2, ").Replace(read("n0/cluster.yaml"))
@@ -123,6 +128,7 @@ func TestAReplacementKeepsTheOperatorsEdits(t *testing.T) {
 }
 
 func TestAnUnfinishedChangeOfFormat3Opens(t *testing.T) {
+	long.Only(t)
 	dir, _ := threeHosts(t)
 	require.NoError(t, os.Remove(filepath.Join(dir, private, description)))
 	require.NoError(t, os.CopyFS(filepath.Join(dir, private), os.DirFS("testdata/format3")))
@@ -133,6 +139,7 @@ func TestAnUnfinishedChangeOfFormat3Opens(t *testing.T) {
 }
 
 func TestANewManagerOnlyAddsNodesBackIfItsClusterDoes(t *testing.T) {
+	long.Only(t)
 	for addsBack, want := range map[bool]string{true: "rebuild_after: 1s, add_back_after: 30s}", false: `{mode: "on", after: 2m}`} {
 		dir, c := t.TempDir(), New(3, "embedded", "orders")
 		require.True(t, c.AddsBack)

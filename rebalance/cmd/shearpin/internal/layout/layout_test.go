@@ -13,9 +13,12 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/test/long"
 )
 
 func TestAHostThatJoinsInheritsTheUserAndPortsOfItsCluster(t *testing.T) {
+	long.Only(t)
 	for release, want := range map[string]struct {
 		user   string
 		system bool

@@ -20,6 +20,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web/webtest"
+	testlong "github.com/shearpin/shearpin/test/long"
 )
 
 // certified writes a certificate and its key into dir, and returns a configuration that trusts it.
@@ -91,6 +92,7 @@ func codeOf(t *testing.T, api *client.Client, method, path string) string {
 }
 
 func TestEachTokenOpensWhatItsRoleMay(t *testing.T) {
+	testlong.Only(t)
 	log := &locked{Buffer: &bytes.Buffer{}}
 	manager, c, trust := guarded(t, slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug})))
 	as := func(token string) *client.Client { return client.NewTLSClient(manager.Addr(), token, trust) }

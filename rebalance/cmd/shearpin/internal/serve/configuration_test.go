@@ -18,9 +18,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
+	testlong "github.com/shearpin/shearpin/test/long"
 )
 
 func TestTheConfigurationIsReadAgain(t *testing.T) {
+	testlong.Only(t)
 	s := newSite(t, "buckets: [{name: orders, vbuckets: 4, replicas: 1}]\n")
 	s.ready()
 	s.close()

@@ -20,6 +20,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/etcdtest"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
+	testlong "github.com/shearpin/shearpin/test/long"
 )
 
 // several are managers with their store in etcd, and a node with its agent.
@@ -165,6 +166,7 @@ func TestTheNextLeaderCreatesTheBucketsThatAreLeft(t *testing.T) {
 }
 
 func TestAManagerEndsWithItsStore(t *testing.T) {
+	testlong.Only(t)
 	s := newSeveral(t)
 	manager, _ := s.start("m1", "orders")
 	s.ready(manager)
@@ -177,6 +179,7 @@ func TestAManagerEndsWithItsStore(t *testing.T) {
 }
 
 func TestAManagerThatWaitsCanEnd(t *testing.T) {
+	testlong.Only(t)
 	t.Parallel()
 	s := newSeveral(t)
 	s.etcd.Close()
@@ -190,6 +193,7 @@ func TestAManagerThatWaitsCanEnd(t *testing.T) {
 }
 
 func TestTheLeaderReportsStandbysAndEtcd(t *testing.T) {
+	testlong.Only(t)
 	t.Parallel()
 	s := newSeveral(t)
 	leader, api := s.start("m1", "orders")

@@ -28,6 +28,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 	"github.com/shearpin/shearpin/rebalance/store"
+	testlong "github.com/shearpin/shearpin/test/long"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -209,6 +210,7 @@ func TestOnlyTheManagersOwnPageComesIn(t *testing.T) {
 }
 
 func TestWhatIsWrongWithARequestIsSaidWithItsCode(t *testing.T) {
+	testlong.Only(t)
 	s := newSite(t, "buckets: [{name: orders, vbuckets: 4, replicas: 1}]\n")
 	s.ready()
 	for _, c := range []struct {
@@ -318,6 +320,7 @@ const slow = "buckets: [{name: orders, vbuckets: 4, replicas: 1}]\n" +
 	"limits: {grace: 100ms, replication: {add: 1h, grace: 100ms}, move: {stream: 1h}}\n"
 
 func TestAStreamEndsWithTheReport(t *testing.T) {
+	testlong.Only(t)
 	s := newSite(t, slow)
 	s.ready()
 	id := s.hanging()
@@ -544,6 +547,7 @@ func TestNoMoreThanSomeRequestsAreServedAtATime(t *testing.T) {
 }
 
 func TestTheEventLogCanBeFollowed(t *testing.T) {
+	testlong.Only(t)
 	s := newSite(t, slow)
 	s.ready()
 	var before []rebalance.LoggedEvent

@@ -22,6 +22,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -228,6 +229,7 @@ func TestClientWaitsForAnActiveToAppear(t *testing.T) {
 }
 
 func TestClientGivesUpWithTheLastAnswer(t *testing.T) {
+	long.Only(t)
 	c := newCluster(t)
 	client := c.client()
 	_, err := client.Get(c.ctx(), "k")
@@ -371,6 +373,7 @@ func TestWriterWithoutAnActiveFails(t *testing.T) {
 }
 
 func TestVerifyReplicas(t *testing.T) {
+	long.Only(t)
 	c := newCluster(t)
 	same, err := workload.VerifyReplicas(c.ctx(), c.members(), credentials, bucket, c.chains())
 	require.NoError(t, err)
