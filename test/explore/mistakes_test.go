@@ -150,7 +150,7 @@ func (m mistake) make(t *testing.T, changed map[string][]byte) (string, error) {
 	} else if pkg, test, is := strings.Cut(m.search, " "); is {
 		search = []string{"../../" + pkg, "-run=^" + test + "$"}
 	}
-	cmd := exec.CommandContext(t.Context(), "go", append([]string{"test", "-overlay", file, "-count=1"}, search...)...)
+	cmd := exec.CommandContext(t.Context(), "go", append([]string{"test", "-tags=long", "-overlay", file, "-count=1"}, search...)...)
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }

@@ -2,7 +2,8 @@
 // buckets, and takes over buckets that members have served alone. Package repair decides which copy of a vbucket becomes active.
 //
 // The janitor runs every 5 s, after a lost connection, and after a rebalance that failed or was stopped. It starts the next bucket after a
-// second at the latest, so that a link that hangs doesn't keep other buckets closed.
+// second at the latest, so that a link that hangs doesn't keep other buckets closed. Unless a command is waiting for the run, a replication that
+// hasn't connected within 3 s is reported and left to the background.
 //
 // # Rules
 //
