@@ -14,15 +14,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 )
 
-// These run outside the mailbox of the process.
+// The functions in this file run outside the process's mailbox.
 
-// attempt is a failover to check and, in the mode on, to carry out.
+// attempt is a failover to check and, if the mode is "on", to carry out.
 type attempt struct {
 	nodes []string
-	// basis is the frame that the attempt was decided on, and seen what that has shown of the nodes.
+	// basis is the snapshot that led to the attempt, and seen describes how each node went down.
 	basis frame
 	seen  []cluster.IncidentStep
-	// gentle means that the copies are checked before anything is stopped for the failover, and not only after that.
+	// gentle means that a dry run comes first, so that no running operation is stopped for a failover that would be refused.
 	gentle bool
 	// decided is called just before the failover begins.
 	decided func()
@@ -36,7 +36,7 @@ func (a *attempt) request() cluster.FailoverRequest {
 	return cluster.FailoverRequest{Nodes: a.nodes, Who: who, Reason: strings.Join(why, "; "), RiskDurable: !*a.basis.Settings.KeepDurable}
 }
 
-// try returns why the nodes were not failed over, or in the mode watch would not be.
+// try runs an attempt, and returns why it was refused or failed. If the mode is "watch", it only does a dry run.
 func (s *Service) try(ctx context.Context, a *attempt) error {
 	if acts := a.basis.Settings.Mode == cluster.AutoFailoverOn; !acts || a.gentle {
 		if err := s.check(ctx, a); err != nil || !acts {
@@ -49,10 +49,10 @@ func (s *Service) try(ctx context.Context, a *attempt) error {
 	return err
 }
 
-// checkTimeout bounds a check of the copies. Each of its queries has a shorter limit.
+// checkTimeout bounds a check of the copies. Each of its queries has a shorter timeout.
 const checkTimeout = time.Minute
 
-// check asks the nodes whether they have everything.
+// check does a dry run of the failover, and returns why it would be refused or incomplete.
 func (s *Service) check(ctx context.Context, a *attempt) error {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
@@ -63,7 +63,7 @@ func (s *Service) check(ctx context.Context, a *attempt) error {
 	return s.withSeqnos(ctx, a, err)
 }
 
-// withSeqnos adds to a refusal how far the copies of one stale vbucket are apart.
+// withSeqnos adds the last known seqnos of one affected vbucket to a refusal that is due to stale copies.
 func (s *Service) withSeqnos(ctx context.Context, a *attempt, refusal error) error {
 	var unsafe *cluster.UnsafeFailover
 	if !errors.As(refusal, &unsafe) || cluster.RefusalOf(refusal) != cluster.RefusedStaleCopy {
@@ -77,7 +77,7 @@ func (s *Service) withSeqnos(ctx context.Context, a *attempt, refusal error) err
 			for _, node := range lists.SortedKeys(seqnos) {
 				each = append(each, fmt.Sprintf("%d on %s", seqnos[node], node))
 			}
-			if err == nil && len(each) > 0 { // the refusal holds without them
+			if err == nil && len(each) > 0 { // the seqnos are optional
 				return fmt.Errorf("%w; the last known seqnos of vb %d are %s", refusal, vb, strings.Join(each, ", "))
 			}
 		}
@@ -85,10 +85,10 @@ func (s *Service) withSeqnos(ctx context.Context, a *attempt, refusal error) err
 	return refusal
 }
 
-// errRecovered ends an attempt whose reason has gone.
+// errRecovered ends an attempt that is no longer needed.
 var errRecovered = errors.New("a node has come back, or the settings have changed")
 
-// confirm checks all rules again, when nothing else can change the cluster. The frame comes after the answers of the nodes, which take time.
+// confirm checks all rules again while nothing else can change the cluster. It takes a new snapshot, because querying the nodes has taken time.
 func (s *Service) confirm(ctx context.Context, a *attempt, vetted error) (func(*catalog.Healing), error) {
 	f, err := s.frame(ctx, time.Now())
 	if err != nil {
@@ -101,13 +101,13 @@ func (s *Service) confirm(ctx context.Context, a *attempt, vetted error) (func(*
 		return nil, s.withSeqnos(ctx, a, vetted)
 	}
 	a.decided()
-	if len(a.seen) == 0 { // it completes a failover that has been counted
+	if len(a.seen) == 0 { // the attempt completes an earlier failover, which has already been counted
 		return nil, nil //nolint:nilnil // nothing to add
 	}
 	return func(h *catalog.Healing) { tellFailover(h, a.nodes, a.seen, f) }, nil
 }
 
-// confirms checks an attempt against a later frame. That takes from the attempt's frame what only the process knows.
+// confirms checks an attempt against f, a later snapshot. It first copies the fields that only the process can fill in from a.basis.
 func (f *frame) confirms(a *attempt) error {
 	f.Unfinished = a.basis.Unfinished
 	for i, n := range f.Nodes {
@@ -121,7 +121,7 @@ func (f *frame) confirms(a *attempt) error {
 	return f.refusal(a.nodes)
 }
 
-// rebuild starts the next part of a rebuild, or ends the rebuild if no more replicas can be built. failed are as in [schedule].
+// rebuild starts the next part of a rebuild, or ends the rebuild if no more replicas can be built. It skips the copies in failed.
 func (s *Service) rebuild(ctx context.Context, f *frame, failed []planner.Copy) error {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
@@ -139,7 +139,7 @@ func (s *Service) rebuild(ctx context.Context, f *frame, failed []planner.Copy) 
 	if err := s.Planner.CheckRebuildRoom(ctx, f.Buckets, order.Rebuild, order.Avoid); err != nil {
 		return err
 	}
-	now, err := s.frame(ctx, time.Now()) // somebody may have stepped in meanwhile
+	now, err := s.frame(ctx, time.Now()) // an operator may have intervened meanwhile
 	if err != nil || !now.rebuildDue() {
 		return err
 	}

@@ -7,7 +7,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// failingShare is the part of a period during which a disk must have failed.
+// failingShare is the fraction of DiskPeriod for which a disk must have been failing to count as bad.
 const failingShare = 0.6
 
 // disks has the times during which each node's disk has failed, within the last period.
@@ -18,7 +18,7 @@ type disks struct {
 
 type span struct{ from, until time.Time }
 
-// see sets BadDisk for the nodes of a frame.
+// see records the disk failures in a snapshot, and sets BadDisk on its nodes.
 func (d *disks) see(f *frame) {
 	if f.Settings.DiskPeriod == cluster.Never {
 		return
@@ -26,7 +26,7 @@ func (d *disks) see(f *frame) {
 	period, failures := f.Settings.DiskPeriod.Duration(), map[string][]span{}
 	start := f.At.Add(-period)
 	for i, n := range f.Nodes {
-		if n.State != cluster.NodeUp { // its figures are old
+		if n.State != cluster.NodeUp { // its disk statistics are stale
 			continue
 		}
 		spans := slices.DeleteFunc(d.failures[n.Name], func(s span) bool { return s.until.Before(start) })

@@ -1,9 +1,9 @@
-// Package autofailover fails over nodes that stay down, rebuilds their replicas, adds them back when they return, and keeps the story.
+// Package autofailover fails over nodes that stay down, rebuilds their replicas, adds them back when they return, and records incidents.
 //
-// Once a second, and whenever a node changes, its process takes a [frame] of the cluster. Four pure parts decide on it:
+// Once a second, and whenever a node changes, its process takes a snapshot of the cluster, a [frame]. Four pure parts make the decisions:
 //
 //   - [machine] decides which nodes have been down for long enough, and when to check them.
-//   - [frame.refusal] has the rules that need no answer from a node. The rest are those of any failover.
+//   - [frame.refusal] has the rules that can be checked without querying a node. Package failover checks the rest.
 //   - [frame.rebuildObstacle] decides whether replicas may be rebuilt now.
 //   - [returnMachine] decides when a node is added back.
 //

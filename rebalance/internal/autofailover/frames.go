@@ -17,7 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// frame takes a frame, without Witnesses and BadDisk. It asks no node.
+// frame takes a snapshot of the cluster without querying any node. It leaves Witnesses and BadDisk unset.
 func (s *Service) frame(ctx context.Context, now time.Time) (*frame, error) {
 	doc, view := s.Members.Latest(), s.Snapshot()
 	f := &frame{
@@ -62,7 +62,7 @@ func (s *Service) frame(ctx context.Context, now time.Time) (*frame, error) {
 	return f, err
 }
 
-// findDamage sets the Conflicts and Losses of a frame.
+// findDamage sets f.Conflicts and f.Losses.
 func (s *Service) findDamage(ctx context.Context, f *frame, view orchestrator.View) error {
 	f.Losses = map[string][]cluster.PossibleLoss{}
 	for _, doc := range f.Buckets {
@@ -82,7 +82,7 @@ func (s *Service) findDamage(ctx context.Context, f *frame, view orchestrator.Vi
 	return nil
 }
 
-// hearers returns the nodes whose agents answer and replicate from a node. They would have heard its engine.
+// hearers returns the nodes that replicate from the named node and whose agents are connected. They would notice if its engine were alive.
 func (f *frame) hearers(name string) (hearers []string) {
 	connected := f.names(func(n node) bool { return n.Connected })
 	for _, doc := range f.Buckets {
@@ -95,13 +95,13 @@ func (f *frame) hearers(name string) (hearers []string) {
 	return hearers
 }
 
-// A probe asks probers agents at once, and waits probeTimeout for them.
+// A probe asks this many agents at a time, and waits probeTimeout for their answers.
 const (
 	probers      = 3
 	probeTimeout = 3 * time.Second
 )
 
-// probe has some agents try the engine of a node, and returns those that found it gone. It returns none if one of them has reached it.
+// probe asks agents to contact a node's engine, and returns those that could not reach it. It returns nil if any of them could.
 func (s *Service) probe(ctx context.Context, name string, agents []string) []string {
 	for some := range slices.Chunk(agents, probers) {
 		gone, failed := engineconn.Each(some, func(agent string) (bool, error) {

@@ -13,37 +13,37 @@ import (
 )
 
 const (
-	// frameEvery is the usual time between two frames. After more than frameGap, the manager may have been suspended.
+	// frameEvery is the usual interval between snapshots. A gap longer than frameGap suggests that the manager was suspended.
 	frameEvery = time.Second
 	frameGap   = 3 * time.Second
-	// firstWait is the first pause while answers of nodes are awaited. The pauses then double, up to frameEvery.
+	// firstWait is the initial interval between snapshots while a decision waits for nodes to answer. It doubles, up to frameEvery.
 	firstWait = 10 * time.Millisecond
-	// steady is how long no other node may have gone down or come back, so that nodes that fail together are decided on together.
+	// steady is how long the set of down nodes must be stable, so that nodes that fail together are handled together.
 	steady = 5 * time.Second
-	// checkAgain is the longest time between two checks of the same nodes. The first pause is frameEvery, and each doubles.
+	// checkAgain is the longest interval between checks of the same nodes. The interval starts at frameEvery, and doubles.
 	checkAgain = 10 * time.Second
-	// restartTime is how long an engine that is warming up or shutting down may be down, if nodes are added back automatically. After is short
-	// then, and such an engine is likely to be back soon.
+	// restartTime is the minimum downtime before the failover of an engine that is warming up or shutting down, and so likely to be back soon. It only
+	// applies with automatic add-back, where the After setting is usually short.
 	restartTime = 2 * time.Minute
 )
 
 // machine decides which nodes have been down for long enough, and when to check whether they can be failed over.
 type machine struct {
 	last frame
-	// began is when all times last began afresh.
+	// began is when the downtime timers were last reset.
 	began time.Time
 	// since is when each suspect node last worked.
 	since map[string]time.Time
-	// down are those that are confirmed and have copies, and changed is when that set last changed.
+	// down are the nodes that are confirmed down and hold copies, and changed is when that set last changed.
 	down    []string
 	changed time.Time
-	// returned is when a node last came back that had been down for long enough.
+	// returned is the last time that a node came back after its failover had become due.
 	returned time.Time
-	// cutOff means that the times begin afresh when there is a majority again.
+	// cutOff means that a failover was refused for lack of a majority. The timers are reset when the majority is back.
 	cutOff bool
 	disks  disks
 
-	// checking means that a check is under way. checked are the nodes of the last one, and next is when they are checked again, after pause.
+	// checking means that a check is running. checked are the nodes of the last check, next is when to repeat it, and pause is the next backoff.
 	checking bool
 	checked  []string
 	next     time.Time
@@ -52,8 +52,8 @@ type machine struct {
 	decision *cluster.AutoFailoverDecision
 }
 
-// see takes the next frame, and marks its bad disks. It returns the nodes whose failover must be checked now, or nil. The result of the check goes
-// to answered.
+// see processes the next snapshot, and marks bad disks in it. It returns the nodes whose failover must be checked now, or nil. Pass the result of
+// the check to [machine.answered].
 func (m *machine) see(f *frame) (check []string) {
 	if m.afresh(f) {
 		*m = machine{began: f.At, checking: m.checking}
@@ -68,7 +68,7 @@ func (m *machine) see(f *frame) (check []string) {
 	}
 	m.follow(f)
 	nodes := m.due()
-	if nodes == nil && !f.majority() { // nobody may be left to confirm anything
+	if nodes == nil && !f.majority() { // there may be no witness left to confirm that they are down
 		nodes = f.names(func(n node) bool { return n.suspect() && !f.At.Before(m.deadline(n.Name)) })
 	}
 	if len(nodes) == 0 {
@@ -96,8 +96,7 @@ func (m *machine) see(f *frame) (check []string) {
 	return nodes
 }
 
-// afresh reports whether the times so far no longer count. A failover leaves the times of the remaining members as they are, because they have been
-// down all the same.
+// afresh reports whether the downtime timers must be reset. A failover doesn't reset them: other nodes that are down have been down all along.
 func (m *machine) afresh(f *frame) bool {
 	all := func(node) bool { return true }
 	joined := len(lists.Exclude(f.names(all), m.last.names(all)...)) > 0
@@ -105,7 +104,7 @@ func (m *machine) afresh(f *frame) bool {
 		m.last.Maintenance && !f.Maintenance || f.Count < m.last.Count
 }
 
-// follow updates the times of the nodes that are down.
+// follow updates when each suspect node last worked, and which nodes are down.
 func (m *machine) follow(f *frame) {
 	since := map[string]time.Time{}
 	for _, n := range f.Nodes {
@@ -114,7 +113,7 @@ func (m *machine) follow(f *frame) {
 		case !n.suspect():
 		case known:
 			since[n.Name] = at
-		case n.Silent(): // it took a while to be sure
+		case n.Silent(): // silence is detected late, so backdate it
 			since[n.Name] = latest(m.began, n.Since, f.At.Add(-f.Frozen))
 		case !n.LastHeard.IsZero():
 			since[n.Name] = latest(m.began, n.LastHeard, f.At.Add(-f.Frozen))
@@ -125,7 +124,7 @@ func (m *machine) follow(f *frame) {
 	down := f.names(node.down)
 	if len(down) > 0 {
 		down = catalog.InChains(f.Buckets, down)                                     // nothing is gained by failing over a node without copies
-		down = lists.Union(down, lists.Intersect(f.names(node.down), f.addedBack())) // but this one may have joined a bucket, and block the rebuild
+		down = lists.Union(down, lists.Intersect(f.names(node.down), f.addedBack())) // except one that is being added back: it may have joined a bucket, and would block the rebuild
 	}
 	for _, name := range lists.Exclude(m.down, down...) {
 		if m.changed = f.At; f.At.Sub(m.since[name]) >= f.Settings.After.Duration() {
@@ -149,7 +148,7 @@ func (m *machine) deadline(name string) time.Time {
 
 func latest(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }
 
-// dueAt returns when the nodes that are down are decided on. It waits for those that went down later, but for no longer than the same time again.
+// dueAt returns when to decide about the nodes that are down. It waits for nodes that went down later, but by at most one more After period.
 func (m *machine) dueAt() time.Time {
 	after := m.last.Settings.After.Duration()
 	var first time.Time
@@ -166,8 +165,8 @@ func (m *machine) dueAt() time.Time {
 	return all
 }
 
-// awaited returns the nodes with copies that a decision which is due has to wait for, because they may have gone down too. A killed engine is
-// noticed at once, but silence only counts after a while, and may then have to be confirmed.
+// awaited returns the nodes with copies that may have gone down too, and so delay a decision that is due. A killed engine is noticed at once, but a
+// silent one only after a timeout, and witnesses may then have to confirm it.
 func (m *machine) awaited() []string {
 	f, due := &m.last, m.dueAt()
 	if len(m.down) == 0 || f.At.Before(due) || f.At.Sub(due) > 2*f.Frozen {
@@ -179,7 +178,7 @@ func (m *machine) awaited() []string {
 		}
 		heard := n.Heard
 		if n.Problem == cluster.NodeSlow || n.Problem == cluster.NodeNoAgent {
-			heard = f.At.Add(-f.Frozen) // it gives no answers, but would count as down if it had sent nothing since then
+			heard = f.At.Add(-f.Frozen) // it doesn't answer, but must have sent something since then, or it would be down
 		}
 		return n.State == cluster.NodeUp && heard.Before(due)
 	})
@@ -202,7 +201,7 @@ func (m *machine) due() (nodes []string) {
 	return nodes
 }
 
-// wait returns the time until the next frame is needed.
+// wait returns the time until the next snapshot is needed.
 func (m *machine) wait() time.Duration {
 	switch left := m.dueAt().Sub(m.last.At); {
 	case len(m.down) > 0 && left > 0:
@@ -213,7 +212,7 @@ func (m *machine) wait() time.Duration {
 	return frameEvery
 }
 
-// answered takes the result of a check, which in the mode on includes the failover. It ignores one from before the times began afresh.
+// answered records the result of a check, including the failover if the mode is "on". It ignores a check that began before a timer reset.
 func (m *machine) answered(nodes []string, err error, now time.Time) {
 	m.checking = false
 	if slices.Equal(nodes, m.checked) {
@@ -222,7 +221,7 @@ func (m *machine) answered(nodes []string, err error, now time.Time) {
 	}
 }
 
-// decide keeps the time of a decision that stays the same, so that it is told once.
+// decide records a decision. A repeated decision is left unchanged, so that it is announced only once.
 func (m *machine) decide(nodes []string, err error) {
 	kind, reason := kindOf(err), ""
 	if d := m.decision; d != nil && d.Refused == kind && slices.Equal(d.Nodes, nodes) {

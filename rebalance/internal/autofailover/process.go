@@ -17,7 +17,7 @@ import (
 // Name is the name of the process.
 const Name = "auto_failover"
 
-// Process returns the process, which acts as its machine decides.
+// Process returns the process that carries out the decisions of the state machines.
 func (s *Service) Process() actors.Process { return &process{Service: s, log: s.Logs.Part(Name)} }
 
 type process struct {
@@ -30,18 +30,18 @@ type process struct {
 	returns  returnMachine
 	// abandon ends the attempt to add a node back.
 	abandon context.CancelFunc
-	// edits wait to be stored. The first of them are being stored.
+	// edits is the queue of changes to store. Those at the front are being written.
 	edits []func(*catalog.Healing)
 }
 
-// The messages of the process. It also takes some events of the cluster.
+// The messages of the process. It also receives some cluster events.
 type (
 	frameDue struct{}
 	probed   struct {
 		probe     *probe
 		witnesses []string
 	}
-	// decided means that the failover of nodes begins, and tried that an attempt is over.
+	// decided means that the failover of nodes is starting, and tried that an attempt has ended.
 	decided struct{ nodes []string }
 	tried   struct {
 		nodes []string
@@ -52,7 +52,7 @@ type (
 		node string
 		err  error
 	}
-	// edited means that the first edits have been stored, or have failed.
+	// edited reports the result of storing the given number of edits from the front of the queue.
 	edited struct {
 		edits int
 		err   error
@@ -93,7 +93,7 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 			p.machine.answered(m.nodes, m.err, now)
 		}
 		if m.err == nil {
-			p.announce(c) // before the next frame ends the decision
+			p.announce(c) // before the next snapshot clears the decision
 			p.look(c, now)
 		}
 	case rebuildTried:
@@ -113,7 +113,7 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 	case edited:
 		if m.err != nil {
 			p.log.Warn("incident_not_saved", "err", m.err)
-			p.schedule.postpone(now) // a failure may not have been counted
+			p.schedule.postpone(now) // the lost edit may have recorded a failed rebuild, and with it the backoff
 		}
 		p.edits = p.edits[m.edits:]
 		p.save(c)
@@ -126,7 +126,7 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-// look takes a frame, and starts whatever is due.
+// look takes a snapshot, and starts whatever is due.
 func (p *process) look(c *actors.Context, now time.Time) {
 	p.timer.Stop()
 	defer func() { p.timer = c.SendAfter(p.machine.wait(), frameDue{}) }()
@@ -153,7 +153,7 @@ func (p *process) look(c *actors.Context, now time.Time) {
 		p.abandon()
 	}
 	if len(p.edits) > 0 {
-		return // the frame may not have them yet
+		return // the snapshot may not include the pending edits
 	}
 	if why := f.refusalOver(); why != "" {
 		p.record(c, func(h *catalog.Healing) { endRefusal(h, now, why) })
@@ -196,7 +196,7 @@ func (p *process) beginReturn(c *actors.Context, f *frame) {
 	p.abandon = workercmd.Go(c, func(ctx context.Context) any { return returnTried{name, p.bringBack(ctx, f, nodes, wellSince)} })
 }
 
-// announce tells of a new decision.
+// announce logs and publishes the decision if it is new, and records a refusal as an incident.
 func (p *process) announce(c *actors.Context) {
 	d := p.machine.decision
 	if d == p.decision.Swap(d) || d == nil {
@@ -209,7 +209,7 @@ func (p *process) announce(c *actors.Context) {
 	}
 }
 
-// hinder shows why the rebuild waits.
+// hinder sets the reason why the rebuild is waiting, and logs it if it has changed. nil clears it.
 func (p *process) hinder(err error) {
 	if err == nil {
 		p.obstacle.Store(nil)
@@ -218,7 +218,7 @@ func (p *process) hinder(err error) {
 	}
 }
 
-// hear follows what the orchestrator does.
+// hear updates the incidents and pending work when a failover ends, or a rebalance starts or ends.
 func (p *process) hear(c *actors.Context, event cluster.Event) {
 	switch e := event.(type) {
 	case cluster.FailoverEnded:
@@ -253,7 +253,7 @@ func (p *process) hear(c *actors.Context, event cluster.Event) {
 	}
 }
 
-// record stores an edit in the background, after those before it.
+// record queues an edit. Edits are stored in order, in the background.
 func (p *process) record(c *actors.Context, edit func(*catalog.Healing)) {
 	if p.edits = append(p.edits, edit); len(p.edits) == 1 {
 		p.save(c)

@@ -14,7 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A rebuild that has failed is tried again until it succeeds, because durable writes may depend on it. The first pause is firstRetry, and it
+// A failed rebuild is retried until it succeeds, because durable writes may depend on it. The backoff starts at firstRetry, and
 // doubles retryDoublings times.
 const (
 	firstRetry     = 30 * time.Second
@@ -46,7 +46,7 @@ func (f *frame) unwell() []string {
 	})
 }
 
-// rebuildObstacle returns why a rebuild has to wait. Filling the survivors of an unsound cluster is how one failure becomes three.
+// rebuildObstacle returns why a rebuild has to wait, or nil. Adding load to an unhealthy cluster could bring down more nodes.
 func (f *frame) rebuildObstacle() error {
 	switch unwell := f.unwell(); {
 	case f.Maintenance:
@@ -63,7 +63,7 @@ func (f *frame) rebuildObstacle() error {
 	return nil
 }
 
-// errOnlyFailedLeft means that the rebuild has built all replicas but those that it has already failed to build.
+// errOnlyFailedLeft means that every replica that is still missing has already failed to build.
 var errOnlyFailedLeft = errors.New("only replicas that have failed are left to build")
 
 // rebuildOrder returns the next part of the rebuild, which leaves out full nodes and the copies that have failed. Its Rebuild is
@@ -99,7 +99,7 @@ func failedCopy(err error) (_ planner.Copy, found bool) {
 	return failed, true
 }
 
-// retryLater counts a failure of the rebuild, which makes it pause.
+// retryLater counts a failure of the rebuild, and starts its backoff.
 func retryLater(h *catalog.Healing, at time.Time, cause error) {
 	if h.Rebuild != nil {
 		h.Rebuild = &catalog.PendingRebuild{Since: at.UTC().Round(0), Failures: h.Rebuild.Failures + 1}
@@ -116,7 +116,7 @@ func rebalanceEnded(h *catalog.Healing, r *cluster.Report, allWell, goesOn bool)
 			h.Count = 0
 			h.TellFailover(r.Ended, "a rebalance is complete, which has reset the count")
 		}
-	case h.Rebuild == nil, r.Outcome == cluster.Interrupted, errors.As(r.Err, new(*cluster.StoppedByFailover)): // it starts again
+	case h.Rebuild == nil, r.Outcome == cluster.Interrupted, errors.As(r.Err, new(*cluster.StoppedByFailover)): // the rebuild will be restarted
 	case r.Outcome == cluster.Complete: // the next step finds out whether there is more to build
 		h.TellFailover(r.Ended, fmt.Sprintf("rebalance %s has built replicas for %s", r.ID, count(r.Moves, "vbucket")))
 	case r.Outcome != cluster.Failed:

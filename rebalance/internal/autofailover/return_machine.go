@@ -22,22 +22,22 @@ const (
 	rebuildYields = time.Minute
 )
 
-// returnMachine decides when nodes that were failed over automatically are added back. Its times begin afresh with each manager.
+// returnMachine decides when to add back nodes that were failed over automatically. Its timers restart with each new manager.
 type returnMachine struct {
 	seen  time.Time
 	nodes map[string]*returning
 	// running are the nodes of the attempt or rebalance that is under way, if any. preparing means that the attempt has no result yet.
 	running   []string
 	preparing bool
-	// outlook is what happens next to each node.
+	// outlook has the status of each pending return.
 	outlook []cluster.Return
 }
 
 // returning is a node whose return is pending.
 type returning struct {
-	// failedOver identifies the failover. wellSince is zero while the node is not well.
+	// failedOver is the time of the failover, and identifies it. wellSince is zero while the node is unhealthy.
 	failedOver, wellSince time.Time
-	// failures counts the attempts that have failed, cause is why the last one has, and retry is when the next may begin.
+	// failures counts the failed attempts, cause is the last error, and retry is the earliest time for the next attempt.
 	failures int
 	cause    error
 	retry    time.Time
@@ -51,7 +51,7 @@ func addsBack(s cluster.AutoFailoverSettings) bool {
 	return s.Mode == cluster.AutoFailoverOn && s.AddBackAfter > 0
 }
 
-// delayOf returns how long a node must have been well.
+// delayOf returns how long a node must be healthy before it is added back. The delay doubles with each earlier failover.
 func delayOf(s cluster.AutoFailoverSettings, p catalog.PendingReturn) time.Duration {
 	delay := s.AddBackAfter.Duration()
 	for range p.Earlier {
@@ -60,7 +60,7 @@ func delayOf(s cluster.AutoFailoverSettings, p catalog.PendingReturn) time.Durat
 	return delay
 }
 
-// see takes the next frame, and updates the outlook.
+// see processes the next snapshot, and updates m.outlook.
 func (m *returnMachine) see(f *frame) {
 	known, suspended := m.nodes, f.At.Sub(m.seen) > frameGap
 	m.seen, m.nodes, m.outlook = f.At, map[string]*returning{}, nil
@@ -94,7 +94,7 @@ func (m *returnMachine) see(f *frame) {
 	}
 }
 
-// start returns the node to add back now, or "". The result goes to tried. Call it after see, unless a failover or a rebuild is about to begin.
+// start returns the node to add back now, or "". Call it after see, unless a failover or rebuild is starting, and pass the attempt's result to tried.
 func (m *returnMachine) start(f *frame) string {
 	if m.running != nil || m.preparing || f.State != cluster.Idle {
 		return ""
@@ -103,7 +103,7 @@ func (m *returnMachine) start(f *frame) string {
 		if next.At.IsZero() || f.At.Before(next.At) || f.returnObstacle(f.Returns[i]) != nil {
 			continue
 		}
-		// The rebalance also completes the return of others: it would be refused because of their diverged copies.
+		// Include the other nodes that have been added back, or the rebalance would be refused because of their diverged copies.
 		others := lists.Intersect(f.addedBack(), f.names(node.well))
 		m.running, m.preparing = lists.Union([]string{next.Node}, others), true
 		m.outlook[i] = cluster.Return{Node: next.Node, Running: true}
@@ -112,15 +112,15 @@ func (m *returnMachine) start(f *frame) string {
 	return ""
 }
 
-// abandons reports whether an attempt must give way. Neither a failover nor the janitor can run while changes are being saved.
+// abandons reports whether to cancel the running attempt, which blocks failovers and the janitor while it saves diverged changes.
 func (m *returnMachine) abandons(f *frame) bool {
 	return m.preparing && (f.Maintenance || len(f.unwell()) > 0)
 }
 
-// errGaveWay ends an attempt that is no failure: something more urgent has come up, or an operator has stepped in.
+// errGaveWay ends an attempt without counting it as a failure: something more urgent has come up, or an operator has intervened.
 var errGaveWay = errors.New("the return has given way")
 
-// tried takes the result of an attempt. If that has succeeded, the rebalance has begun, and may even have ended.
+// tried records the result of an attempt. After a success, the rebalance has started, and may even have ended.
 func (m *returnMachine) tried(err error, now time.Time) {
 	switch m.preparing = false; {
 	case errors.Is(err, errGaveWay):
@@ -130,7 +130,7 @@ func (m *returnMachine) tried(err error, now time.Time) {
 	}
 }
 
-// ended takes the report of the rebalance, and returns its nodes.
+// ended records the end of the add-back rebalance, and returns the nodes that it was for.
 func (m *returnMachine) ended(r *cluster.Report) (nodes []string) {
 	nodes = m.running
 	if r.Outcome == cluster.Failed {
@@ -140,7 +140,7 @@ func (m *returnMachine) ended(r *cluster.Report) (nodes []string) {
 	return nodes
 }
 
-// failed makes the nodes of the attempt pause, for as long as a rebuild would.
+// failed schedules a retry for the nodes of the attempt, with the same backoff as a rebuild.
 func (m *returnMachine) failed(err error, now time.Time) {
 	for _, name := range m.running {
 		if r := m.nodes[name]; r != nil {
@@ -171,14 +171,14 @@ func (f *frame) member(name string) node {
 	return node{}
 }
 
-// addedBack returns the nodes that have been added back automatically, and whose rebalance is not complete. They are still in the count.
+// addedBack returns the nodes that were added back automatically, but not rebalanced in yet. They still count towards max_nodes.
 func (f *frame) addedBack() []string {
 	return f.names(func(n node) bool { return f.Expects(n.Name) })
 }
 
-// returnObstacle returns why a node that is well stays out.
+// returnObstacle returns why a healthy node can't be added back yet, or nil.
 func (f *frame) returnObstacle(p catalog.PendingReturn) error {
-	// If another node crashes during the rebalance, it may lose changes made since the failover. The copies from before can't have those.
+	// Once the node has been added back, ignore losses of changes made after its failover: its old copies can't have those changes.
 	addedBack := slices.Contains(f.addedBack(), p.Node)
 	mayHave := func(loss cluster.PossibleLoss) bool {
 		return !loss.Found.Before(p.Since) && (!addedBack || !loss.Since.After(p.Since))
@@ -202,7 +202,7 @@ func (f *frame) returnObstacle(p catalog.PendingReturn) error {
 	return f.rebuildObstacle()
 }
 
-// returnOrder returns the rebalance that gives nodes their places again.
+// returnOrder returns the order for the rebalance that moves vbuckets back to nodes.
 func (f *frame) returnOrder(nodes []string) rebalancer.Order {
 	order := rebalancer.Order{Request: cluster.Request{Who: whoReturns, Reason: "to restore the placement"}, Returning: map[string][]string{}}
 	for _, doc := range f.Buckets {

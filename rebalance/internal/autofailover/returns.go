@@ -30,7 +30,7 @@ func (s *Service) bringBack(ctx context.Context, basis *frame, nodes []string, w
 		if err := s.Janitor.Load(ctx, name, basis.bucketsFor(name)); err != nil {
 			return err
 		}
-		// The orchestrator doesn't end the work with ctx, and the next attempt must not begin before that is over.
+		// The orchestrator doesn't cancel the operation when ctx ends. Do that here and wait for it, so that attempts never overlap.
 		err := s.Orchestrator.Exclusively(context.WithoutCancel(ctx), "add back "+name, func(running context.Context) error {
 			running, cancel := context.WithCancel(running)
 			defer cancel()
@@ -52,10 +52,10 @@ func (s *Service) bringBack(ctx context.Context, basis *frame, nodes []string, w
 	if _, err := s.stillReturning(ctx, nodes); err != nil {
 		return err
 	}
-	return s.Orchestrator.Start(context.WithoutCancel(ctx), s.Orchestrator.NewRun(), order) // the caller has to know whether it runs
+	return s.Orchestrator.Start(context.WithoutCancel(ctx), s.Orchestrator.NewRun(), order) // the caller must learn whether the rebalance has started
 }
 
-// stillReturning takes a frame, and checks the rules again. Whether the orchestrator is busy is left to the orchestrator.
+// stillReturning takes a snapshot, and checks the rules again. The orchestrator checks for itself whether it is busy.
 func (s *Service) stillReturning(ctx context.Context, nodes []string) (*frame, error) {
 	f, err := s.frame(ctx, time.Now())
 	if err != nil {
@@ -110,7 +110,7 @@ func (f *frame) bucketsFor(name string) []store.BucketDoc {
 	return slices.DeleteFunc(slices.Clone(f.Buckets), func(doc store.BucketDoc) bool { return order.Returning[doc.Name] == nil })
 }
 
-// tellAddedBack goes on with the story of a node's failover. began is when the saving of its changes began.
+// tellAddedBack records a node's return in the incident of its failover. began is when the manager started to save the node's diverged changes.
 func tellAddedBack(doc *catalog.ClusterDocument, name string, wellSince, began, now time.Time) {
 	h := &doc.Healing
 	h.TellReturn(name, wellSince, name+" came back")
@@ -131,14 +131,14 @@ func tellNotReturned(h *catalog.Healing, nodes []string, at time.Time, cause err
 	}
 }
 
-// returnEnded updates the state after the rebalance for some nodes. allBuckets means that it was for all of them.
+// returnEnded updates h after the add-back rebalance for nodes. allBuckets means that the rebalance covered every bucket.
 func returnEnded(h *catalog.Healing, r *cluster.Report, nodes []string, allBuckets bool) {
 	// A failover may have been recorded since the rebalance ended.
 	nodes = slices.DeleteFunc(slices.Clone(nodes), func(name string) bool {
 		return !slices.ContainsFunc(h.Returns, func(p catalog.PendingReturn) bool { return p.Node == name && p.Since.Before(r.Ended) })
 	})
 	switch {
-	case len(nodes) == 0, r.Outcome == cluster.Interrupted, errors.As(r.Err, new(*cluster.StoppedByFailover)): // it starts again
+	case len(nodes) == 0, r.Outcome == cluster.Interrupted, errors.As(r.Err, new(*cluster.StoppedByFailover)): // the rebalance will be restarted if it is needed
 		return
 	case r.Outcome == cluster.Failed:
 		tellNotReturned(h, nodes, r.Ended, r.Err)
@@ -160,7 +160,7 @@ func returnEnded(h *catalog.Healing, r *cluster.Report, nodes []string, allBucke
 	}
 }
 
-// expectReturns records the failover of nodes, and counts those that aren't in the count yet.
+// expectReturns records a pending return for each failed-over node, and adds the nodes to h.Count unless they are counted already.
 func expectReturns(h *catalog.Healing, nodes []string, f *frame) {
 	h.Count += len(lists.Exclude(nodes, f.addedBack()...))
 	for _, name := range nodes {
@@ -171,7 +171,7 @@ func expectReturns(h *catalog.Healing, nodes []string, f *frame) {
 			}
 		}
 		if i := slices.IndexFunc(h.Returns, func(p catalog.PendingReturn) bool { return p.Node == name }); i >= 0 {
-			without = h.Returns[i].Without // it has failed during its return, before it had joined all buckets again
+			without = h.Returns[i].Without // the node failed again during its return, before it had rejoined all buckets
 		}
 		h.ExpectReturn(name, f.At, without)
 	}

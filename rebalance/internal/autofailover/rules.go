@@ -16,7 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// frame is what is known about the cluster at one time.
+// frame is a snapshot of the cluster's state.
 type frame struct {
 	At       time.Time
 	Settings cluster.AutoFailoverSettings
@@ -26,7 +26,7 @@ type frame struct {
 	Away []node
 	// Unfinished are nodes whose automatic failover has left some vbuckets as they were.
 	Unfinished []string
-	// Buckets are left out while all is well.
+	// Buckets is nil while the cluster is healthy and nothing is pending.
 	Buckets []store.BucketDoc
 	// Conflicts are the buckets with vbuckets that an operator has to decide on, and Losses say when each bucket may have lost durable
 	// writes. Both are left out unless a return is pending.
@@ -37,11 +37,11 @@ type frame struct {
 	Maintenance bool
 	// Held is why a bucket is held, or nil.
 	Held error
-	// State is the orchestrator's. Rebuilding means that its rebalance is a rebuild, Returning that it follows an automatic add-back, and
-	// Retrying that a failed one waits for its retry.
+	// State is the orchestrator's state. Rebuilding means that the running rebalance is a rebuild, and Returning that it follows an automatic add-back.
+	// Retrying means that a failed rebalance is waiting to be retried.
 	State                           cluster.State
 	Rebuilding, Returning, Retrying bool
-	// HalfIsEnough means that etcd has decided which half of the cluster leads.
+	// HalfIsEnough means that half of the nodes count as a majority, because etcd elects the leader and so breaks the tie.
 	HalfIsEnough bool
 	// Frozen is how long a node must be silent before it counts as down.
 	Frozen time.Duration
@@ -60,12 +60,12 @@ type node struct {
 	BadDisk bool
 }
 
-// suspect reports whether a node has a problem that a failover would solve. A wrong password or certificate is not one: it hits many nodes at once.
+// suspect reports whether a node has a problem that a failover would solve. Wrong credentials don't count: they affect many nodes at once.
 func (n node) suspect() bool {
 	return n.BadDisk || n.Gone() || n.Starting() || n.State == cluster.NodeDown && n.Problem == cluster.NodeWarmupOOM
 }
 
-// down reports whether that is confirmed. If the agent is silent, only the manager may be unable to reach the node.
+// down reports whether a suspect node is confirmed down. If its agent is silent, that takes a witness: the fault may be in the manager's network.
 func (n node) down() bool {
 	return n.suspect() && (n.Problem != cluster.NodeNoAgent || len(n.Witnesses) > 0)
 }
@@ -99,7 +99,7 @@ func refuse(kind cluster.AutoFailoverRefusal, format string, args ...any) error 
 	return &refusal{kind, fmt.Sprintf(format, args...)}
 }
 
-// kindOf sorts the result of a check.
+// kindOf classifies the error from a check.
 func kindOf(err error) cluster.AutoFailoverRefusal {
 	if r := new(refusal); errors.As(err, &r) {
 		return r.kind
@@ -107,7 +107,7 @@ func kindOf(err error) cluster.AutoFailoverRefusal {
 	return cluster.RefusalOf(err)
 }
 
-// refusal returns why nodes must not be failed over, going by the frame alone.
+// refusal returns why nodes must not be failed over, or nil. It only uses the snapshot.
 func (f *frame) refusal(nodes []string) error {
 	added := len(lists.Exclude(nodes, lists.Union(f.Unfinished, f.addedBack())...))
 	switch {
@@ -127,7 +127,7 @@ func (f *frame) refusal(nodes []string) error {
 	return f.otherCopies(nodes)
 }
 
-// otherCopies refuses a failover unless each vbucket that it concerns has other copies, and all of them are up.
+// otherCopies refuses a failover unless each affected vbucket has other copies, and all of them are up.
 func (f *frame) otherCopies(nodes []string) error {
 	up, gone := f.names(node.up), lists.Union(nodes, f.Unfinished)
 	readable := f.names(func(n node) bool { return n.State == cluster.NodeUp })

@@ -11,24 +11,24 @@ import (
 
 // schedule decides when background work starts: probes of engines, and attempts to rebuild the replicas.
 type schedule struct {
-	// probes has the nodes whose agent is silent, and that at most one other node replicates from.
+	// probes has an entry for each node whose agent is silent, unless at least two replicating nodes can serve as witnesses.
 	probes map[string]*probe
 	// nextRebuild is when a rebuild may be tried again. starting means that an attempt is under way.
 	nextRebuild time.Time
 	starting    bool
-	// failed are the copies that the rebuild has failed to build since its last pause, and cause is the latest error. They aren't stored: the
-	// next manager finds them by trying.
+	// failed are the copies that the rebuild has failed to build since its last backoff, and cause is the latest error. Neither is stored: a new
+	// manager just tries those copies again.
 	failed []planner.Copy
 	cause  error
 }
 
-// probe is what other agents have found when they tried the engine of a node.
+// probe tracks the attempts of other agents to reach a node's engine.
 type probe struct {
 	running   bool
 	witnesses []string
 }
 
-// probeOrder asks for the engine of a node to be tried by the agents of others. The result goes to [probe.answered].
+// probeOrder asks agents to contact a node's engine. Pass the result to [probe.answered].
 type probeOrder struct {
 	probe  *probe
 	node   string
@@ -58,7 +58,7 @@ func (s *schedule) findWitnesses(f *frame) (start []probeOrder) {
 	return start
 }
 
-// answered takes the agents that have reached the engine, and reports whether they differ from last time.
+// answered records the agents that could not reach the engine, and reports whether they differ from last time.
 func (p *probe) answered(witnesses []string) (changed bool) {
 	changed = !slices.Equal(p.witnesses, witnesses)
 	*p = probe{witnesses: witnesses}
@@ -71,11 +71,11 @@ type rebuildStep int
 const (
 	noRebuild rebuildStep = iota
 	keepWaiting
-	hindered // by [frame.rebuildObstacle]
+	hindered // blocked by [frame.rebuildObstacle]
 	startRebuild
 )
 
-// nextStep decides about the rebuild. checking means that a failover is being checked, which goes first.
+// nextStep decides what to do about the rebuild. checking means that a failover is being checked, which takes priority.
 func (s *schedule) nextStep(f *frame, checking bool) rebuildStep {
 	switch {
 	case f.Rebuild == nil:
@@ -92,17 +92,17 @@ func (s *schedule) nextStep(f *frame, checking bool) rebuildStep {
 	return startRebuild
 }
 
-// rebuildTried takes the result of an attempt to start the rebuild.
+// rebuildTried records the result of an attempt to start the rebuild.
 func (s *schedule) rebuildTried(err error, now time.Time) {
 	if s.starting = false; err != nil {
 		s.postpone(now)
 	}
 }
 
-// mostFailed is how many copies may fail before the rebuild pauses. With that many, the cause is unlikely to be in single vbuckets.
+// mostFailed is how many copies may fail before the rebuild backs off. That many failures suggest a common cause.
 const mostFailed = 16
 
-// ended takes the report of any rebalance. It reports whether that is a failed rebuild which goes on at once, without the copy that has failed.
+// ended handles the end of any rebalance. It reports whether this was a failed rebuild that should continue at once, skipping the failed copy.
 func (s *schedule) ended(r *cluster.Report) (goesOn bool) {
 	if r.Who != who || r.Outcome != cluster.Failed {
 		return false
@@ -116,7 +116,7 @@ func (s *schedule) ended(r *cluster.Report) (goesOn bool) {
 	return true
 }
 
-// exhausted takes [errOnlyFailedLeft] as the result of an attempt, and returns why copies have failed. After the pause, all are tried again.
+// exhausted handles [errOnlyFailedLeft]. It returns the last error, and clears the failed copies so that they are retried after the backoff.
 func (s *schedule) exhausted() (cause error) {
 	s.starting, s.failed = false, nil
 	return s.cause

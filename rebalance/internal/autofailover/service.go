@@ -25,7 +25,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 )
 
-// Parts are what automatic failover works with.
+// Parts are the dependencies of automatic failover.
 type Parts struct {
 	Limits   *cluster.Limits
 	Logs     logs.Logs
@@ -36,7 +36,7 @@ type Parts struct {
 	Buckets     *catalog.Buckets
 	Maintenance *catalog.Maintenances
 	Commanded   *catalog.Kept[catalog.CommandedAutoFailover]
-	// Shared means that the store chooses one of several managers.
+	// Shared means that several managers share the store, which elects the leader.
 	Shared bool
 
 	Health *health.Monitor
@@ -50,12 +50,12 @@ type Parts struct {
 	Janitor      *janitor.Janitor
 }
 
-// Service takes the commands about automatic failover. Its methods may be called from any goroutine.
+// Service handles the commands for automatic failover. Its methods may be called from any goroutine.
 type Service struct {
 	Parts
 	// changing is held while the settings change.
 	changing sync.Mutex
-	// decision, obstacle and outlook are the latest of the process.
+	// The process publishes its latest decision, the rebuild's obstacle and the status of pending returns here.
 	decision atomic.Pointer[cluster.AutoFailoverDecision]
 	obstacle atomic.Pointer[string]
 	outlook  atomic.Pointer[[]cluster.Return]
@@ -94,7 +94,7 @@ func (s *Service) current() cluster.AutoFailoverSettings {
 	return settings.MergeAutoFailover(is, is)
 }
 
-// prepare makes the store fit for some settings.
+// prepare updates the store for new settings. Mode "on" locks out releases without automatic failover; other modes cancel a pending rebuild.
 func (s *Service) prepare(ctx context.Context, next cluster.AutoFailoverSettings) error {
 	if next.Mode == cluster.AutoFailoverOn {
 		return s.Buckets.RequireAutoFailover(ctx)

@@ -20,7 +20,7 @@ func count(n int, noun string) string {
 	return fmt.Sprintf("%d %ss", n, noun)
 }
 
-// sighting says what was seen of a node, and by whom.
+// sighting describes how a node went down, and who observed it.
 func sighting(n node) string {
 	switch {
 	case n.BadDisk:
@@ -34,7 +34,7 @@ func sighting(n node) string {
 	return fmt.Sprintf("%s went down. Its agent reports: %s", n.Name, n.Reason)
 }
 
-// sightings has a step for each of the nodes, at the time at which it went down.
+// sightings returns an incident step for each of the nodes, dated when the node went down.
 func (m *machine) sightings(nodes []string) (steps []cluster.IncidentStep) {
 	for _, n := range m.last.Nodes {
 		if at := n.Since; slices.Contains(nodes, n.Name) {
@@ -47,7 +47,7 @@ func (m *machine) sightings(nodes []string) (steps []cluster.IncidentStep) {
 	return steps
 }
 
-// incidentOf returns the refusal that is going on for any of the nodes, or else begins an incident.
+// incidentOf adds the steps in seen to the open refusal for any of the nodes, or else to a new incident. It returns the incident's index.
 func incidentOf(h *catalog.Healing, nodes []string, seen []cluster.IncidentStep) int {
 	i := len(h.Incidents) - 1
 	if i < 0 || h.Incidents[i].ToDo == "" || len(lists.Intersect(h.Incidents[i].Nodes, nodes)) == 0 {
@@ -64,8 +64,8 @@ func incidentOf(h *catalog.Healing, nodes []string, seen []cluster.IncidentStep)
 	return i
 }
 
-// tellRefusal records a refusal, unless it is the one that was told last, perhaps by another manager. Without sightings it is about an
-// unfinished failover, whose story already says why it waits.
+// tellRefusal records a refusal, unless it repeats the last one, which another manager may have recorded. If seen is empty, the refusal is for an
+// unfinished failover, whose incident already gives the reason.
 func tellRefusal(h *catalog.Healing, d *cluster.AutoFailoverDecision, seen []cluster.IncidentStep) {
 	if len(seen) == 0 {
 		return
@@ -92,7 +92,7 @@ func remedy(d *cluster.AutoFailoverDecision) string {
 	return advice.Refused(d.Nodes).String()
 }
 
-// endRefusal ends the refusal that is going on, if any, with a last step unless text is empty.
+// endRefusal closes the open refusal, if any. It adds text as the last step, unless text is empty.
 func endRefusal(h *catalog.Healing, at time.Time, text string) {
 	last := len(h.Incidents) - 1
 	if last < 0 || h.Incidents[last].ToDo == "" {
@@ -105,7 +105,7 @@ func endRefusal(h *catalog.Healing, at time.Time, text string) {
 	h.Incidents[last].ToDo = ""
 }
 
-// refusalOver returns why the refusal that is going on no longer matters, or "".
+// refusalOver returns why the open refusal no longer applies, or "".
 func (f *frame) refusalOver() string {
 	last := len(f.Incidents) - 1
 	if last < 0 || f.Incidents[last].ToDo == "" {
@@ -123,7 +123,7 @@ func (f *frame) refusalOver() string {
 	return ""
 }
 
-// tellFailover counts a failover that is about to begin, and schedules the rebuild.
+// tellFailover records and counts a failover that is about to begin, and schedules the rebuild.
 func tellFailover(h *catalog.Healing, nodes []string, seen []cluster.IncidentStep, f *frame) {
 	i := incidentOf(h, nodes, seen)
 	h.Incidents[i].Refused, h.Incidents[i].ToDo = "", ""
@@ -160,7 +160,7 @@ func outcome(r *cluster.FailoverReport) string {
 	return strings.Join(sentences, ". ")
 }
 
-// rebuilt says how the buckets are when no more replicas can be built.
+// rebuilt describes the result of a finished rebuild.
 func rebuilt(docs []store.BucketDoc) string {
 	short := 0
 	for _, doc := range docs {
@@ -176,7 +176,7 @@ func rebuilt(docs []store.BucketDoc) string {
 	return "all vbuckets have their replicas again"
 }
 
-// incidents returns them newest first, with what is left to do about each failover.
+// incidents returns the recorded incidents, newest first, with what is left to do about each failover.
 func incidents(doc *catalog.ClusterDocument, returns []cluster.Return) []cluster.Incident {
 	var failedOver, awaited []string
 	for _, m := range doc.Members {

@@ -1,8 +1,8 @@
 // Package diverged saves the changes that only one copy of a vbucket has, before that copy is deleted.
 //
-// A dead copy serves no stream, so it has to be a replica while it is read, and stays one if that is interrupted. But a replica is assumed to have
-// nothing but an active's changes: it could be deleted unsaved, or be promoted. So the copy is first marked in the store, and a marked copy counts
-// as dead.
+// A dead copy can't be streamed, so it is made a replica while it is read, and stays one if the save is interrupted. But a replica
+// is assumed to hold only changes from an active, so it could be deleted unsaved, or be promoted. To prevent that, the copy is
+// first marked in the store, and a marked copy counts as dead.
 package diverged
 
 import (
@@ -20,7 +20,7 @@ import (
 type Saver interface {
 	Marks(ctx context.Context, bucket string) ([]Mark, error)
 	KeepMarks(ctx context.Context, bucket string, marks []Mark) error
-	// Save returns once the changes are on disk. It fails with [ErrCannotSave] even if there are no tails.
+	// Save returns once the changes are on disk. If saving isn't set up, it returns [ErrCannotSave], even when called without tails.
 	Save(ctx context.Context, node string, what workercmd.Save) error
 }
 
@@ -35,7 +35,7 @@ type Mark struct {
 	Saved bool   `json:"saved,omitempty"`
 }
 
-// CountAsDead changes the state of marked copies in the nodes' answers. If the marks can't be read, it does that for all replicas outside their chains.
+// CountAsDead sets the state of marked copies to dead in answers. If the marks can't be read, it does so for every replica outside its chain.
 func CountAsDead(ctx context.Context, s Saver, doc store.BucketDoc, answers map[string]workercmd.Copies) (err error) {
 	var marks []Mark
 	read := false
@@ -90,7 +90,7 @@ func Save(ctx context.Context, s Saver, doc store.BucketDoc, node Node, tails []
 		return s.KeepMarks(ctx, doc.Name, append(except(all, node.Name), slices.SortedFunc(maps.Values(own), func(a, b Mark) int { return int(a.VB) - int(b.VB) })...))
 	}
 	what := workercmd.Save{Bucket: doc.Name, UUID: doc.UUID, VBuckets: doc.VBuckets}
-	if err := s.Save(ctx, node.Name, what); err != nil { // nothing has changed yet if saving isn't set up
+	if err := s.Save(ctx, node.Name, what); err != nil { // a call without tails only checks that saving is set up
 		return false, err
 	}
 	if err := mark(false); err != nil {

@@ -34,8 +34,8 @@ func (f *Failovers) admit(ctx context.Context, request cluster.FailoverRequest, 
 	return known.verdict()
 }
 
-// assess gathers the facts, and returns their verdict, or else the report that a failover would have now. Unless this is a forecast, it records
-// what the copies have, for the failover that follows.
+// assess gathers the facts, and returns either a refusal or the report that a failover would produce now. Unless forecast is set, it records the
+// state of the copies for the failover that follows.
 func (f *Failovers) assess(ctx context.Context, request cluster.FailoverRequest, forecast bool) (*cluster.FailoverReport, error) {
 	known, err := f.known(ctx, request)
 	if err != nil {
@@ -43,7 +43,7 @@ func (f *Failovers) assess(ctx context.Context, request cluster.FailoverRequest,
 	}
 	report := &cluster.FailoverReport{Nodes: request.Nodes, AllowUnsafe: request.AllowUnsafe, Started: time.Now()}
 	if known.held == nil { // otherwise the maps may be wrong
-		// A new manager must first find out whether the nodes are alive. Even one that its predecessor saw go down may have taken writes since.
+		// A new manager must first find out whether the nodes are alive. Even a node that the previous manager saw go down may have taken writes since.
 		if err := f.poll(ctx, func() bool { return !slices.ContainsFunc(request.Nodes, f.Health.Pending) }); err != nil {
 			return nil, err
 		}
@@ -73,7 +73,7 @@ func (f *Failovers) assess(ctx context.Context, request cluster.FailoverRequest,
 	return report, nil
 }
 
-// known returns the facts that need no query of the copies.
+// known returns the facts that are available without querying the copies.
 func (f *Failovers) known(ctx context.Context, request cluster.FailoverRequest) (*facts, error) {
 	if len(request.Nodes) == 0 {
 		return nil, errNoNodes
@@ -100,7 +100,7 @@ func (f *Failovers) known(ctx context.Context, request cluster.FailoverRequest) 
 	return known, nil //nolint:nilerr // a held bucket is a fact for the verdict
 }
 
-// KnownLosses returns what a failover of nodes would lose, or nil. It goes by the last poll of the copies, and queries no node.
+// KnownLosses returns what a failover of nodes would lose, or nil. It uses the last poll of the copies, and queries no node.
 func (f *Failovers) KnownLosses(ctx context.Context, docs []store.BucketDoc, nodes []string) (_ *cluster.UnsafeFailover, err error) {
 	known := &facts{
 		request: cluster.FailoverRequest{Nodes: nodes}, docs: docs, failedOver: settings.NamesOf(f.Members.FailedOver()), losses: map[string][]cluster.PossibleLoss{},
@@ -115,7 +115,7 @@ func (f *Failovers) KnownLosses(ctx context.Context, docs []store.BucketDoc, nod
 
 func (f *Failovers) up(node string) bool { return f.Health.Node(node).State != cluster.NodeDown }
 
-// serving returns the nodes that could go on serving their clients.
+// serving returns those of nodes that may keep serving clients after a failover, because their agents can't be reached.
 func (f *Failovers) serving(ctx context.Context, nodes []string) (serving []string, err error) {
 	err = f.poll(ctx, func() (sure bool) {
 		serving, sure = nil, true
@@ -131,7 +131,7 @@ func (f *Failovers) serving(ctx context.Context, nodes []string) (serving []stri
 
 const pollInterval = 100 * time.Millisecond
 
-// poll calls sure until it returns true, or until a silent node would count as down. It only fails if ctx ends.
+// poll calls sure until it returns true, for at most twice the time after which a silent node counts as down. It only fails if ctx ends.
 func (f *Failovers) poll(ctx context.Context, sure func() bool) error {
 	for deadline := time.Now().Add(2 * f.Limits.Frozen); !sure() && !time.Now().After(deadline); {
 		select {

@@ -1,5 +1,5 @@
 // Package failover decides whether nodes may be failed over, and fails them over in all buckets. Package repair chooses the new active of
-// each vbucket, and the orchestrator sees to it that nothing else runs meanwhile.
+// each vbucket, and the orchestrator ensures that nothing else runs meanwhile.
 package failover
 
 import (
@@ -33,8 +33,8 @@ type Failovers struct {
 	Events   *actors.Bus[cluster.Event]
 }
 
-// Confirm has the last word on an automatic failover. vetted is why the failover is unsafe, or would leave vbuckets as they are; Confirm must then
-// return an error. The function that it returns may be nil, and adds to the write that records the failover.
+// Confirm makes the final decision on an automatic failover. vetted is non-nil if the failover would be unsafe or incomplete, and Confirm must then
+// return an error. also, if not nil, is applied in the same store write that records the failover.
 type Confirm func(ctx context.Context, vetted error) (also func(*catalog.Healing), err error)
 
 // Run carries out a failover, outside the orchestrator's mailbox. The failover is recorded in the store before anything
@@ -98,7 +98,8 @@ func (f *Failovers) DryRun(ctx context.Context, request cluster.FailoverRequest)
 // parallelBuckets is how many buckets are failed over at a time.
 const parallelBuckets = 32
 
-// eachBucket only fails if the buckets could not be read. The report has the result for each bucket.
+// eachBucket calls do for each bucket that needs the report's nodes, and adds the results to the report. It only fails if the
+// buckets can't be listed or ctx ends.
 func (f *Failovers) eachBucket(ctx context.Context, report *cluster.FailoverReport, do func(doc store.BucketDoc) repair.FailoverResult) error {
 	docs, err := f.Buckets.List(ctx)
 	if err != nil {

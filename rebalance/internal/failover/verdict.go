@@ -9,8 +9,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// facts are all that decides whether a failover may start. The command, its check and automatic failover gather the same facts, and get the
-// same verdict.
+// facts are the inputs to the decision whether a failover may start. Manual failovers, dry runs and automatic failovers all use
+// them, and so get the same verdict.
 type facts struct {
 	request cluster.FailoverRequest
 	docs    []store.BucketDoc
@@ -49,8 +49,8 @@ func (f *facts) verdict() error {
 	return nil
 }
 
-// unsafe returns what would be lost without the request's consent, or nil. It includes the nodes of incomplete earlier failovers, which would be
-// completed too.
+// unsafe returns the losses that the request has not accepted, or nil. It includes the nodes of incomplete earlier failovers,
+// which this one would complete.
 func (f *facts) unsafe() *cluster.UnsafeFailover {
 	nodes := lists.Union(f.request.Nodes, catalog.InMaps(f.docs, f.failedOver))
 	unsafe := &cluster.UnsafeFailover{Nodes: nodes, Lost: map[string][]uint16{}, Incomplete: map[string][]cluster.PossibleLoss{}}

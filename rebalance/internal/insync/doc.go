@@ -1,5 +1,5 @@
 // Package insync knows which copies of a bucket's vbuckets may have confirmed a durable write, and which have every acknowledged change. From
-// that it tells what a failover would lose. It does no I/O: package repair feeds a [Tracker] with the nodes' answers, and stores its record.
+// that it derives what a failover would lose. It does no I/O: package repair feeds a [Tracker] with the nodes' answers, and stores its record.
 //
 // # Terms
 //
@@ -7,14 +7,14 @@
 // engine was last given: one chain, or two during a move. The engine acknowledges a durable write once a majority of each of these chains has
 // confirmed it. A majority is ⌊N/2⌋+1 copies, however many slots are empty.
 //
-// The map and the topology are changed one after the other, and anything can fail in between. So the map doesn't tell which copies the engine
-// counts. One rule does:
+// The map and the topology are changed one after the other, and anything can fail in between. So the map doesn't show which copies the engine
+// counts. This package calls those copies voters, and tracks them by one rule:
 //
 //	A copy is a voter from the moment that a topology with its name may have been sent, until it is provably out of that topology and
 //	the other voters have all that it confirmed.
 //
-// So a member of the chain is a voter unless it has been excluded: proved out, although the map keeps it. And a copy that has departed from the
-// chain is a voter until it is proved out.
+// So a member of the chain is a voter unless it is excluded: proved to be out of the topology, although the map still names it. A copy that has
+// left the chain stays a voter until there is the same proof.
 //
 // A copy is in sync if it has every acknowledged change, except those of the last few seconds.
 //
@@ -43,7 +43,7 @@
 //  9. All this outlives the manager, because each of these facts is stored before the step that depends on it. An older release doesn't record
 //     departures, so after one has led, [Tracker.CheckEpoch] assumes unknown voters until step 3 has ruled them out.
 //
-// An operator's promotion needs no step: it makes all other copies dead before it changes the chain, and the operator gives up what they have.
+// An operator's promotion needs no step: it makes all other copies dead before it changes the chain, and the operator accepts losing their data.
 //
 // The argument assumes that engines confirm only what they have, that only the manager sets topologies and admits clients after a restart, that
 // no command of an earlier epoch takes effect on a node once it is prepared for a new one, and that the store neither loses a write nor
@@ -51,6 +51,6 @@
 //
 // # Plain writes
 //
-// No replica confirms a plain write, so the guarantee is weaker: a failover gives up those of the last 5 s.
+// No replica confirms a plain write, so the guarantee is weaker: a failover may lose those of the last 5 s.
 // gaps.go has the rules for being in sync, and lag.go the proof that a replica keeps up.
 package insync

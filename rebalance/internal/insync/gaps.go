@@ -9,9 +9,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// A copy is in sync if it has every acknowledged change, except those of the last [maxLag]. The copy itself can't tell: one that was away looks
-// like any other, and if all remaining copies have missed something, comparing them shows nothing. So a gap is recorded while some copy still
-// has everything. Each poll finds at most one event for each copy:
+// A copy is in sync if it has every acknowledged change, except those of the last [maxLag]. A copy's own state doesn't show this,
+// and if all remaining copies have missed a change, neither does comparing them. So a gap is recorded while some copy still has
+// everything. Each poll finds at most one event for each copy:
 //
 //	state \ event   fell behind   lost data   caught up
 //	in sync         behind        forgot      in sync
@@ -27,7 +27,7 @@ type Gap struct {
 	Since time.Time
 	// Forgot means that the copy may even lack durable writes that it has confirmed: its engine was killed or given older files, or it is new.
 	Forgot bool
-	// Excluded means that the replica is no voter. A failover needn't wait for it, and may give up whatever only it has.
+	// Excluded means that the replica is not a voter. A failover needn't wait for it, and may lose changes that only it has.
 	Excluded bool
 }
 
@@ -71,15 +71,15 @@ type Poll struct {
 	Answers map[string]workercmd.Copies
 	// Heard are the nodes that haven't answered, but may serve clients because others hear their engines.
 	Heard []string
-	// Newest has an entry for the nodes that [Tracker.Suspects] has named, as far as they could be asked: the time of the newest change in
-	// their files, or zero if these files aren't the node's last ones.
+	// Newest has, for each node from [Tracker.Suspects] that could be queried, the time of the newest change in its files. The time is zero if the
+	// files are not the ones that the node last used.
 	Newest map[string]time.Time
 }
 
 // poll is a [Poll] while it is being evaluated.
 type poll struct {
 	Poll
-	// before are the gaps that were known before.
+	// before are the gaps as they were before this poll.
 	before   map[Key]Gap
 	restarts map[string]restart
 }
@@ -107,7 +107,7 @@ func (p *poll) fed(c member) bool {
 	return p.serves(c.VB, c.active) && p.follows(c.VB, c.Node, c.active)
 }
 
-// noteEvery is how often the time is stored, so that the next manager knows how long the copies were watched.
+// noteEvery is how often the time of the last poll is stored, so that the next manager knows until when the copies were watched.
 const noteEvery = time.Minute
 
 // Observe evaluates a poll that was made while nothing else changed the bucket.
@@ -156,13 +156,13 @@ func (t *Tracker) Observe(in Poll) {
 	}
 }
 
-// track reports whether clients may have written to the bucket. Once they can write to every vbucket, empty copies no longer rule that out.
+// track starts tracking once clients may have written to the bucket: a copy has documents, or all actives serve clients. It returns t.tracking.
 func (t *Tracker) track(p *poll) bool {
 	served := true
 	for i, chain := range p.Map {
 		vb := uint16(i)
 		served = served && p.serves(vb, chain.Active())
-		if t.amnesia && p.serves(vb, chain.Active()) { // whatever it lacks was given up before it let clients in
+		if t.amnesia && p.serves(vb, chain.Active()) { // any loss was accepted before it admitted clients
 			t.closeGap(Key{vb, chain.Active()})
 		}
 	}
@@ -210,7 +210,7 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 	return gap, behind
 }
 
-// reached reports whether a replica has all that its active had at this poll or the last one. While clients write, it may never have the former.
+// reached reports whether a replica has reached its active's seqno from this poll or the previous one. Under load, it may always trail this poll.
 func (t *Tracker) reached(p *poll, c member) bool {
 	has := p.copy(c.VB, c.Node).Complete
 	goal, hasGoal := t.goals[c.Key]

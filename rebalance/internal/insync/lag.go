@@ -18,8 +18,8 @@ const (
 	WatchInterval = 2 * time.Second
 	// maxLag is how far a replica may be behind an active that serves clients. It is more than the time between two NOOPs on a working link.
 	maxLag = 3 * time.Second
-	// proofLasts is how long before the loss of an active the proof may date from. It allows for one snapshot that the replica had not reached
-	// yet. The time of the loss is only known to the second, so a failover may give up the plain writes of the last 5 s.
+	// proofLasts is the maximum age of the proof when an active is lost. It allows for one snapshot that the replica had not reached yet. The time of
+	// the loss is only known to the second, so a failover may lose the plain writes of the last 5 s.
 	proofLasts = 2 * WatchInterval
 	// snapshotSpacing bounds the number of snapshots when polls follow each other closely.
 	snapshotSpacing = 500 * time.Millisecond
@@ -47,7 +47,7 @@ func (t *Tracker) latest(name string) snapshot {
 	return snapshot{}
 }
 
-// takeSnapshots adds one for each node that serves clients. It keeps those that are still proof, and one more.
+// takeSnapshots adds a snapshot for each node that serves clients. It keeps those within [proofLasts], and one older one.
 func (t *Tracker) takeSnapshots(p *poll) {
 	for name, answer := range p.Answers {
 		if !answer.Admits || p.At.Before(t.latest(name).at) {
@@ -76,7 +76,7 @@ func (t *Tracker) LastHeard(name string, at time.Time) {
 	}
 }
 
-// MayServe is for a silent node that is not known to be gone. If nothing at all is known about it, it may be serving clients now.
+// MayServe records that a silent node, which is not known to be down, may be serving clients now. It does nothing if an earlier time is known.
 func (t *Tracker) MayServe(name string, now time.Time) {
 	if n := t.node(name); n.serving.IsZero() && !n.goneAtHandover {
 		t.LastHeard(name, now)
@@ -160,11 +160,11 @@ func (t *Tracker) provedUntil(p *poll, c member) time.Time {
 	return until
 }
 
-// lostAt returns when a replica's active stopped serving clients. If this manager has never seen it serve, only the agent of a third node can
-// tell, because the link to the replica may have hung earlier. Without such a witness, it may have been just now.
+// lostAt returns when a replica's active stopped serving clients. If this manager has never seen it serve, the time must come from a third node's
+// agent, because the link to the replica may have hung earlier. Without such a witness, lostAt assumes now.
 //
-// judged means that the previous manager saw the active go while the replica answered, and that nobody has heard from the active since. The
-// stored gaps are then complete.
+// judged means that the stored gaps are complete: the previous manager saw the active go down while the replica was answering, and
+// nobody has heard from the active since.
 func (t *Tracker) lostAt(now time.Time, c member) (at time.Time, judged bool) {
 	if serving := t.node(c.active).serving; !serving.IsZero() {
 		return earlier(serving, now), false

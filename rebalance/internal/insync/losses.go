@@ -13,12 +13,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// This file tells what a failover would lose, and keeps the history of what may have been lost.
+// This file works out what a failover would lose, and keeps the history of possible losses.
 
 // Lacks returns which acknowledged changes may be missing from all survivors of a chain, or nil. The loss lists no vbuckets.
 //
-// Nothing is missing if a survivor is in sync, and the other voters are no majority. If they are one, they may only be cut off, and have acknowledged
-// any write since the survivors were last seen to be complete.
+// Nothing is missing if a survivor is in sync, and the other voters are not a majority. If they are, they may merely be cut off, and may have
+// acknowledged writes since the survivors were last known to be complete.
 func (t *Tracker) Lacks(vb uint16, chain vbmap.Chain, survivors []string) *cluster.PossibleLoss {
 	others, departed := t.voters(vb, chain)
 	loss := &cluster.PossibleLoss{}
@@ -70,7 +70,7 @@ func (t *Tracker) WithoutNodes(nodes []string, chains vbmap.Map, up func(node st
 	return losses
 }
 
-// wider returns a loss that includes two others, which may be nil.
+// wider returns a loss that covers both a and b. Either may be nil.
 func wider(a, b *cluster.PossibleLoss) *cluster.PossibleLoss {
 	switch {
 	case b == nil:
@@ -81,8 +81,8 @@ func wider(a, b *cluster.PossibleLoss) *cluster.PossibleLoss {
 	return &cluster.PossibleLoss{Since: earlier(a.Since, b.Since)}
 }
 
-// Decided must be called before the decision about a vbucket is carried out. It has compared the copies that answered, and chosen the chain
-// after. From now on the active of that chain counts as in sync. If it may lack acknowledged changes, the loss is recorded and returned.
+// Decided must be called before a decision that changes a vbucket's chain from before to after is carried out. answers are the copies that were
+// compared. The new chain's active then counts as in sync. If it may lack acknowledged changes, the loss is recorded and returned.
 func (t *Tracker) Decided(now time.Time, vb uint16, before, after vbmap.Chain, answers map[string]workercmd.Copies) (loss *cluster.PossibleLoss) {
 	if !t.tracking {
 		return nil
@@ -167,8 +167,8 @@ func SoleSuccessor(doc store.BucketDoc, vb uint16) string {
 	return doc.Target[vb].Active()
 }
 
-// TakenOver returns what is lost if a [SoleSuccessor] is failed over. A move makes it active before the map says so, and it needs no replica to
-// acknowledge a write. It can't have taken over as long as the old active serves clients.
+// TakenOver returns what may be lost if a [SoleSuccessor] is failed over. A move makes the successor active before the map says so, and it then
+// acknowledges writes without a replica. Nothing is lost if the old active still serves clients.
 func TakenOver(doc store.BucketDoc, nodes []string, serves func(Key) bool) (losses []cluster.PossibleLoss) {
 	for i, chain := range doc.Map {
 		vb, survivors := uint16(i), lists.Exclude(chain, nodes...)
@@ -181,7 +181,7 @@ func TakenOver(doc store.BucketDoc, nodes []string, serves func(Key) bool) (loss
 	return losses
 }
 
-// AddLoss adds a vbucket to the loss that is like another, which it appends if there is none. Vbuckets must be added in order.
+// AddLoss adds vb to the entry of losses that matches like, appending an entry if there is none. Vbuckets must be added in order.
 func AddLoss(losses []cluster.PossibleLoss, like cluster.PossibleLoss, vb uint16) []cluster.PossibleLoss {
 	i := slices.IndexFunc(losses, func(l cluster.PossibleLoss) bool {
 		return l.Since.Equal(like.Since) && l.Found.Equal(like.Found) && l.InSync == like.InSync && l.Reason == like.Reason
@@ -200,7 +200,7 @@ const (
 	lossKeptFor = 7 * 24 * time.Hour
 )
 
-// Lose adds a vbucket's loss to the history. It replaces the earlier ones that it includes.
+// Lose adds a vbucket's loss to the history, replacing the vbucket's earlier losses that the new one covers.
 func (t *Tracker) Lose(loss cluster.PossibleLoss, vb uint16) {
 	for i, before := range t.losses {
 		if !loss.Since.After(before.Since) {

@@ -17,7 +17,7 @@ type record struct {
 	Schema int       `json:"schema"`
 	UUID   string    `json:"uuid"`
 	Noted  time.Time `json:"noted"`
-	// Epoch is all that older releases read, and they set it too. They drop VotersEpoch and Departed when they write the record.
+	// Older releases read and write only Epoch. They drop VotersEpoch and Departed when they write the record.
 	Epoch       uint64 `json:"epoch,omitempty"`
 	VotersEpoch uint64 `json:"voters_epoch,omitempty"`
 
@@ -34,18 +34,18 @@ type nodeRecord struct {
 	Silent bool      `json:"silent,omitempty"`
 }
 
-// group has the vbuckets of one node that are alike.
+// group has the vbuckets of one node that have the same gap.
 type group struct {
 	Node   string    `json:"node"`
 	Since  time.Time `json:"since,omitzero"`
 	Forgot bool      `json:"forgot,omitempty"`
 	// Early releases wrote "covered" and "sealed" instead, which prove nothing and are ignored.
 	Excluded bool `json:"fenced,omitempty"`
-	// VBuckets are ranges, each with its first and last.
+	// VBuckets are inclusive ranges.
 	VBuckets [][2]uint16 `json:"vbuckets"`
 }
 
-// TakeRecord returns the record to store for a bucket, or nil if the last one will do. If storing it fails, the tracker must be given up.
+// TakeRecord returns the record to store for a bucket, or nil if nothing has changed. If storing it fails, discard the tracker.
 func (t *Tracker) TakeRecord(uuid string) ([]byte, error) {
 	if !t.dirty || !t.tracking {
 		return nil, nil
@@ -100,8 +100,8 @@ func ungrouped(groups []group) map[Key]Gap {
 	return gaps
 }
 
-// Load returns the tracker for a bucket's record, which is nil if there is none. If the record is unreadable, Load returns both an error and a
-// tracker for which any copy may lack anything.
+// Load returns the tracker for a bucket's stored record. value is nil if there is no record. If the record is unreadable, Load returns both an
+// error and a tracker that assumes that any copy may lack anything.
 func Load(doc store.BucketDoc, value []byte) (*Tracker, error) {
 	t := New()
 	if value == nil {

@@ -25,7 +25,7 @@ type trace struct {
 	Sample  Branch `json:"sample,omitzero"`
 }
 
-// Branch is an entry in the failover log of a copy. Files whose history lacks it are not the node's last ones, whatever their seqnos.
+// Branch is an entry in the failover log of a copy. If a restarted node lacks it, the node was given other files, whatever their seqnos.
 type Branch struct {
 	VB   uint16 `json:"vb"`
 	UUID uint64 `json:"uuid"`
@@ -57,18 +57,18 @@ func sampleOf(answer workercmd.Copies) (sample Branch) {
 type restart uint8
 
 const (
-	// harmless means no restart, or one after a proper stop.
+	// harmless means no restart, or one after a clean shutdown.
 	harmless restart = iota
 	// unseen means that it is not known what the node had before. Its actives are then assumed to be complete.
 	unseen
-	// killed means that the engine was not stopped properly, or was given older files.
+	// killed means that the engine was not shut down cleanly, or was given older files.
 	killed
-	// unchanged means that the engine was stopped properly, and has what it had at its last start. Either nobody has written to it since, or it
-	// was given a copy of those files.
+	// unchanged means that the engine was shut down cleanly, and has the same data as at its previous start. Either nobody has written to it since, or
+	// its files were restored from a copy made at that time.
 	unchanged
 )
 
-// restarted tells from a node's answer what has happened to it, and records its new trace.
+// restarted infers from a node's answer whether and how its engine was restarted, and records its new trace.
 func (t *Tracker) restarted(name string, answer workercmd.Copies) (found restart) {
 	is, n := traceOf(answer), t.node(name)
 	was, known := t.traces[name]
@@ -124,8 +124,8 @@ func (t *Tracker) hasOlderFiles(name string, answer workercmd.Copies) bool {
 	return false
 }
 
-// Suspects returns the restarted nodes that may have been given older files, for [Poll].Newest. The nodes in aged must be asked for the time of
-// their newest change, and those in branches whether their history has a branch.
+// Suspects returns the restarted nodes that may have been given older files, for [Poll].Newest. Ask the nodes in aged for the time of their newest
+// change, and those in branches whether their failover log contains the given branch.
 func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, branches map[string]Branch) {
 	branches = map[string]Branch{}
 	for name, answer := range answers {
@@ -146,8 +146,8 @@ func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, 
 // diskLag is how far a disk usually lags behind.
 const diskLag = 10 * time.Second
 
-// backdate takes the time of the newest change in a node's files. After a restart, engines 8.0 give the time of their start instead, so the age of
-// files that are older than at the last poll is then unknown.
+// backdate moves a node's in-sync time back to newest, the time of the newest change in its files. After a restart, engine 8.0 may report its start
+// time instead, so older files that claim a recent change are treated as being of unknown age.
 func (t *Tracker) backdate(name string, newest time.Time, answer workercmd.Copies) {
 	if newest.After(t.node(name).flush.began) && t.hasOlderFiles(name, answer) {
 		newest = time.Time{}
@@ -167,7 +167,7 @@ func (t *Tracker) inSyncUntil(name string) time.Time {
 	return t.noted
 }
 
-// flush is what a node has to write to disk before it has everything that was acknowledged at the time began.
+// flush has the seqnos that a node must persist to have every change on disk that was acknowledged before began.
 type flush struct {
 	began  time.Time
 	seqnos map[uint16]uint64

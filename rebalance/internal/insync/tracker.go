@@ -40,7 +40,7 @@ type facts struct {
 	// losses may be missing from all copies. The oldest comes first.
 	losses []cluster.PossibleLoss
 
-	// traces has a summary of each node's copies, by which a restart is recognised.
+	// traces has a summary of each node's copies, which is used to detect restarts.
 	traces map[string]trace
 	// savedUntil is the time up to which each node's copies have every acknowledged change on disk.
 	savedUntil map[string]time.Time
@@ -66,7 +66,7 @@ type evidence struct {
 
 // node is the evidence about one node.
 type node struct {
-	// shut means that it refused clients when it last answered, as an engine does after a restart. lastOpen is its last answer that didn't.
+	// shut means that the node refused clients in its last answer, as after a restart. lastOpen is its last answer while it admitted them.
 	shut     bool
 	lastOpen workercmd.Copies
 	// unanswered is when it stopped answering, and serving the last time at which it is known to have let clients in. Either may be zero.
@@ -76,7 +76,7 @@ type node struct {
 	// snapshots has its copies at the last polls, oldest first. The slice is never changed in place.
 	snapshots []snapshot
 	flush     flush
-	// confirmed is what its agent has reported since the node last answered. An agent reports that only once.
+	// confirmed has the seqnos that its agent has reported since the node last answered. They are kept because an agent reports them only once.
 	confirmed workercmd.Confirmed
 }
 

@@ -12,7 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// This file keeps the rule in doc.go: how a copy becomes a voter, and how it stops being one.
+// This file implements the rule in doc.go: how a copy becomes a voter, and how it stops being one.
 
 // Majority reports whether some copies are a majority of a chain's slots.
 func Majority(copies, slots int) bool { return copies > slots/2 }
@@ -38,7 +38,7 @@ func Topology(chain vbmap.Chain, excluded func(node string) bool) vbmap.Chain {
 	return topology
 }
 
-// unknownVoters stands for the copies that an older release may have removed from a chain. It is no node's name, and [lists.Exclude] drops it.
+// unknownVoters stands for the copies that an older release may have removed from a chain. It is not a valid node name, and [lists.Exclude] drops it.
 const unknownVoters = ""
 
 // voters counts the voters of a vbucket. departed are those outside its chain.
@@ -77,8 +77,8 @@ func (t *Tracker) CheckEpoch(doc store.BucketDoc) {
 	}
 }
 
-// BeforeClaim must be called before this manager claims the bucket, so that [Tracker.CheckEpoch] doesn't take the epoch for an older release's. That only
-// takes a write to the store if a chain has a vacated slot or an excluded replica.
+// BeforeClaim must be called before this manager claims the bucket, so that [Tracker.CheckEpoch] doesn't attribute the epoch to an older release.
+// The epoch only has to be stored if a chain has a vacated slot or an excluded replica.
 func (t *Tracker) BeforeClaim(epoch uint64, chains vbmap.Map) {
 	t.epoch = max(t.epoch, epoch)
 	for vb, chain := range chains {
@@ -116,8 +116,7 @@ func (t *Tracker) Reinstate(vb uint16, topology [][]string) {
 	}
 }
 
-// Rechained must be called before the map gets a new chain, unless a move has led to it. Copies that leave stay voters, and those that join may
-// be incomplete.
+// Rechained must be called before the map gets a new chain, except after a move. Copies that leave stay voters, and those that join may be incomplete.
 func (t *Tracker) Rechained(vb uint16, before, after vbmap.Chain) {
 	if !t.tracking || before.Equal(after) {
 		return
@@ -145,12 +144,12 @@ func (t *Tracker) Moved(vb uint16, chain vbmap.Chain) {
 	delete(t.proofs, vb)
 }
 
-// proof is the progress in showing that a vbucket's departed voters are out, and perhaps one replica too.
+// proof tracks the progress in proving that a vbucket's departed voters, and at most one silent replica, are out of its topology.
 type proof struct {
-	// excludes is that replica. sent is when the active accepted a topology without it.
+	// excludes is the replica being excluded, if any. sent is when the active accepted a topology without it.
 	excludes string
 	sent     time.Time
-	// active has reported a topology without these copies, and had seqno then. It is empty until that has happened.
+	// active is the node that has reported a topology without these copies, or "" if none has yet. seqno was its high seqno then.
 	active string
 	seqno  uint64
 }
@@ -213,7 +212,7 @@ const excludeAfter = 10 * time.Second
 // leaves out, if any. ok is false if nothing has to be sent.
 func (t *Tracker) NextTopology(now time.Time, vb uint16, chain vbmap.Chain, answers map[string]workercmd.Copies) (topology vbmap.Chain, excludes string, ok bool) {
 	follows := func(node string) bool { return answers[node].Streams[vb] == chain.Active() }
-	// Beside a replica that lags, the proof would never be complete, and durable writes would wait for that replica.
+	// Only exclude a replica if all others keep up. Otherwise the proof would never complete, and durable writes would wait for the slow one.
 	keepsUp := func(node string) bool { return follows(node) && t.inSync(Key{vb, node}) }
 	topology = Topology(chain, func(node string) bool {
 		return t.gaps[Key{vb, node}].Excluded || node == t.proofs[vb].excludes && !follows(node) && all(chain.Without(node).Replicas(), keepsUp)
@@ -233,15 +232,15 @@ func (t *Tracker) Excluding(replica Key, now time.Time) {
 	t.proofs[replica.VB] = proof{excludes: replica.Node, sent: now}
 }
 
-// staysExcluded reports whether a replica is still out. One that streams from its active again is about to be counted again.
+// staysExcluded reports whether a replica is still out of the topology. One that streams from its active again is about to be reinstated.
 func (p *poll) staysExcluded(c member) bool {
 	active := p.copy(c.VB, c.active)
 	return !p.fed(c) && (active.State != mcbp.VBucketActive || !Names(active.Topology, c.Node))
 }
 
-// Dismiss is for the failover of the nodes in lost, whose topologies can't be changed any more. confirmed is from the agents of replicas that
-// don't answer: they have ended the replicas' streams, and say how much these have confirmed. If a copy that is in sync has all of that, the silent
-// replicas are excluded.
+// Dismiss excludes silent replicas during the failover of the nodes in lost, whose topologies can no longer be changed. confirmed
+// comes from the replicas' agents, which have ended their streams and report how much each replica has confirmed. The replicas are
+// only excluded if an in-sync copy has all of that.
 func (t *Tracker) Dismiss(chains vbmap.Map, lost []string, answers map[string]workercmd.Copies, confirmed map[string]workercmd.Confirmed) {
 	for name, seqnos := range confirmed {
 		most := workercmd.Confirmed{}

@@ -11,7 +11,7 @@ import (
 )
 
 // The janitor doesn't run during a rebalance or a maintenance window, and a run may wait a long time for a silent node. But proof that a replica
-// keeps up expires within seconds. So the copies are also polled in every state. These polls are the basis of the status too.
+// keeps up expires within seconds. So the copies are also polled at a fixed interval, whatever else is running. The status uses these polls too.
 
 // watched is what the last of these polls has shown. Its maps are never changed in place.
 type watched struct {
@@ -28,14 +28,14 @@ type watchedActive struct {
 	// state is "missing" if the node refuses clients. shut is then the time of the poll.
 	state mcbp.VBucketState
 	shut  time.Time
-	// prepared is the copy's prepared seqno when it was first seen active. That needn't belong to a durable write, but any higher one does.
+	// prepared is the copy's prepared seqno when it was first seen active. Only a higher seqno is sure to belong to a durable write.
 	prepared uint64
 	// stuck means that a durable write has waited for longer than [maxLag]. Replicas may have it all the same, if their confirmations are slow.
 	stuck bool
 }
 
-// Watch evaluates a poll of some nodes that was made at any time. It only judges the replicas of actives that serve clients, and leaves restarts
-// and proofs to [Tracker.Observe]. latest is the map after the poll. stale means that the facts have changed during the poll, so that the
+// Watch evaluates a poll that may have overlapped with other operations. It only judges the replicas of actives that serve clients, and leaves
+// restarts and proofs to [Tracker.Observe]. latest is the map after the poll. stale means that the facts have changed during the poll, so that the
 // answers only count as signs of life.
 func (t *Tracker) Watch(in Poll, asked []string, latest vbmap.Map, stale bool) {
 	p := &poll{Poll: in}
@@ -134,10 +134,10 @@ type Safety struct {
 	// replicas had yet to receive.
 	OutOfSync int
 	Lag       uint64
-	// Dead counts the vbuckets whose active is on a node that is up, but is not active there or refuses clients. NotDurable counts the others whose
-	// active is up, and that can't take durable writes.
+	// Dead counts the vbuckets whose active node is up, but refuses clients or doesn't have the copy in active state. NotDurable counts the other
+	// vbuckets whose active node is up, but that can't take durable writes.
 	Dead, NotDurable int
-	// Lagging has streams whose replica has been behind for [lagsLong] or whose link seems slow: the first one of each producer.
+	// Lagging has, for each producer, the first stream whose replica has been behind for [lagsLong] or whose link seems slow.
 	Lagging []vbmap.Stream
 	// Unpolled are the nodes that are up, but have missed the last poll.
 	Unpolled []string
@@ -146,7 +146,7 @@ type Safety struct {
 // lagsLong is how long a replica must be behind before its link is suspected.
 const lagsLong = 20 * time.Second
 
-// Safety leaves out replicas that are down, or whose active is.
+// Safety summarises the last polls. It ignores replicas that are down, and vbuckets whose active is down.
 func (t *Tracker) Safety(now time.Time, chains vbmap.Map, up func(node string) bool) Safety {
 	s := Safety{Losses: current(cloneLosses(t.losses), now), Unpolled: lists.Keep(lists.Keep(t.watched.missed, up), t.MissedPoll)}
 	for i, chain := range chains {
@@ -176,7 +176,7 @@ func (t *Tracker) Safety(now time.Time, chains vbmap.Map, up func(node string) b
 			if lags && !slices.ContainsFunc(s.Lagging, func(other vbmap.Stream) bool { return other.Producer == active }) {
 				s.Lagging = append(s.Lagging, vbmap.Stream{VB: i, Producer: active, Consumer: node})
 			}
-			if is, seen := t.latest(node).copies[vb]; seen { // a move may have built it since
+			if is, seen := t.latest(node).copies[vb]; seen { // a copy that a move has just built is not in the snapshot yet
 				s.Lag += high - min(high, is.HighSeqno)
 			}
 		}
@@ -187,7 +187,7 @@ func (t *Tracker) Safety(now time.Time, chains vbmap.Map, up func(node string) b
 // dead reports whether the copy that should be active serves no clients.
 func (t *Tracker) dead(key Key) bool {
 	latest, snapshots := t.latest(key.Node), t.node(key.Node).snapshots
-	watched, named := t.watched.actives[key] // if not, the map is newer than the poll
+	watched, named := t.watched.actives[key] // named is false if the map is newer than the poll
 	switch state := latest.copies[key.VB].State; {
 	case !watched.shut.IsZero():
 		return latest.at.Before(watched.shut)
@@ -200,8 +200,8 @@ func (t *Tracker) dead(key Key) bool {
 	}
 }
 
-// slowLink reports whether the proof of a replica's agent is overdue. Its polls take the same route as the stream, so this shows even if nobody
-// writes. If either copy has just changed its state, the agent may not have polled the new active yet.
+// slowLink reports whether a replica's agent measures a lag above [maxLag]. The agent polls the active over the same route as the stream, so this
+// works even without writes. It is false if either copy has just changed state, because the agent may not have polled the new active yet.
 func (t *Tracker) slowLink(c member) bool {
 	steady := func(node string, state mcbp.VBucketState) bool {
 		return !slices.ContainsFunc(t.node(node).snapshots, func(s snapshot) bool { return s.copies[c.VB].State != state })

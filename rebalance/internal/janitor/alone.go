@@ -20,9 +20,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// A node that was started without a manager serves buckets alone: all vbuckets are active there, and the node makes the map for
-// clients itself. A cluster takes over such a bucket as it is, with its documents; the next rebalance builds the replicas. A
-// bucket without documents is ignored. Documents on several nodes are never merged.
+// A node that was started without a manager serves standalone buckets: all vbuckets are active there, and the node generates the map for clients
+// itself. A cluster takes over such a bucket with its documents, and the next rebalance builds the replicas. An empty bucket is ignored. Documents
+// on several nodes are never merged.
 
 // bucketExists is the error for creating a bucket under a name that is taken.
 type bucketExists string
@@ -32,7 +32,7 @@ func (e bucketExists) Error() string { return fmt.Sprintf("bucket %q exists", st
 // Is makes the error match [store.ErrConflict], whose own text is about concurrent writes.
 func (e bucketExists) Is(target error) bool { return target == store.ErrConflict }
 
-// aloneBuckets finds the buckets that members serve alone, and takes them over.
+// aloneBuckets finds standalone buckets on members, and takes them over.
 type aloneBuckets struct {
 	*Parts
 	// mu is held during a take-over. said has the refusal that was last logged for each bucket.
@@ -42,13 +42,13 @@ type aloneBuckets struct {
 	separate atomic.Pointer[map[string]*cluster.SeparateBucketsError]
 }
 
-// aloneBucket is a bucket with documents that a node serves alone.
+// aloneBucket is a standalone bucket that has documents.
 type aloneBucket struct {
 	node string
 	publish.Published
 }
 
-// takeAll takes over all buckets that members serve alone, unless the cluster has them already.
+// takeAll takes over the members' standalone buckets, unless the cluster has them already.
 func (a *aloneBuckets) takeAll(ctx context.Context) {
 	separate := map[string]*cluster.SeparateBucketsError{}
 	defer func() { a.separate.Store(&separate) }()
@@ -81,7 +81,7 @@ func (a *aloneBuckets) takeAll(ctx context.Context) {
 func (a *aloneBuckets) stranger(ctx context.Context, bucket string) error {
 	doc, err := a.Buckets.Get(ctx, bucket)
 	if err != nil {
-		return nil //nolint:nilerr // there is none, or the janitor will say so
+		return nil //nolint:nilerr // the bucket doesn't exist, or the janitor's run reports the error
 	}
 	nodes := slices.DeleteFunc(a.Members.Active(), func(n cluster.Node) bool { return slices.Contains(doc.Servers, n.Name) })
 	found, err := a.find(ctx, bucket, nodes)
@@ -109,8 +109,8 @@ func (a *aloneBuckets) Contested() (members []cluster.ContestedMember) {
 	return members
 }
 
-// take takes over a bucket if a member has served it alone and it has documents. anySize accepts any number of vbuckets; a later
-// creation can then still choose the other settings. The caller holds mu.
+// take takes over a member's standalone bucket if it has documents. With anySize, any number of vbuckets is accepted, and a later request to create
+// the bucket can still choose the other settings. The caller holds mu.
 func (a *aloneBuckets) take(ctx context.Context, config cluster.BucketConfig, anySize bool) (taken bool, err error) {
 	if _, err := a.Buckets.Get(ctx, config.Name); !errors.Is(err, store.ErrNotFound) {
 		return false, err
@@ -138,7 +138,7 @@ func (a *aloneBuckets) take(ctx context.Context, config cluster.BucketConfig, an
 	}
 	if quota, err := a.Creator.QuotaOn(ctx, from.node, config.Name); err != nil {
 		return false, err
-	} else if quota > config.QuotaBytes { // a lower one may not have room for the documents
+	} else if quota > config.QuotaBytes { // the documents may not fit into a lower quota
 		config.QuotaBytes = quota
 	}
 	if err := a.Creator.SaveTaken(ctx, config, anySize); err != nil {
@@ -146,7 +146,7 @@ func (a *aloneBuckets) take(ctx context.Context, config cluster.BucketConfig, an
 	}
 	doc, err := a.Buckets.Create(ctx, store.BucketDoc{
 		Name: config.Name, UUID: from.UUID, VBuckets: size, Replicas: config.Replicas, Servers: []string{from.node},
-		// No places for the missing replicas: durable writes would have to wait for them.
+		// No empty slots for the missing replicas: they would count towards the majority, and block durable writes.
 		Map:     slices.Repeat(vbmap.Map{{from.node}}, size).Clone(),
 		Clients: a.Publisher.Clients(ctx, config.Name, nil, []string{from.node}),
 	})
@@ -155,13 +155,12 @@ func (a *aloneBuckets) take(ctx context.Context, config cluster.BucketConfig, an
 	}
 	a.Logs.Part("janitor", "bucket", doc.Name).Info("bucket_taken_over", "node", from.node, "vbuckets", size)
 	a.Buckets.Events.Publish(cluster.BucketCreated{Bucket: doc.Name, At: time.Now()})
-	// Once a node has a manager's map, it lets no clients in on its own after a restart. So it gets the map before anything moves
-	// away.
+	// Publish the map before any vbucket moves away: a node that has a manager's map no longer admits clients by itself after a restart.
 	a.Buckets.PublishNow(ctx, doc.Name, a.Logs.Part("janitor", "bucket", doc.Name))
 	return true, a.Workers.Start(ctx, doc.Name, doc.Servers)
 }
 
-// find returns the nodes that serve a bucket alone and have documents in it.
+// find returns the members on which the bucket is standalone and has documents.
 func (a *aloneBuckets) find(ctx context.Context, bucket string, members []cluster.Node) (found []aloneBucket, err error) {
 	var ask []string
 	for _, node := range members {
@@ -189,7 +188,7 @@ func (a *aloneBuckets) find(ctx context.Context, bucket string, members []cluste
 	return found, err
 }
 
-// Check refuses a node that serves a bucket alone and has documents in it, if the cluster or another member has that bucket too.
+// Check refuses a node with documents in a standalone bucket, if the cluster or another member has a bucket of that name too.
 func (a *aloneBuckets) Check(ctx context.Context, node cluster.Node) error {
 	for _, bucket := range a.Engines.AloneOn(node.Name) {
 		found, err := a.find(ctx, bucket, []cluster.Node{node})
@@ -207,8 +206,8 @@ func (a *aloneBuckets) Check(ctx context.Context, node cluster.Node) error {
 	return nil
 }
 
-// TakeOrConfigure handles the creation of a bucket that already exists: in the cluster, perhaps because the janitor has just
-// taken it over, or on a node that serves it alone.
+// TakeOrConfigure handles a request to create a bucket that already exists, either as a standalone bucket on a node, or in the cluster, perhaps
+// because the janitor has just taken it over.
 func (a *aloneBuckets) TakeOrConfigure(ctx context.Context, config cluster.BucketConfig) (taken bool, err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -222,8 +221,7 @@ func (a *aloneBuckets) TakeOrConfigure(ctx context.Context, config cluster.Bucke
 	}
 }
 
-// configure applies the settings of a creation to a bucket that was taken over. For any other bucket it returns an error, because
-// the name is taken.
+// configure applies the settings of a create request to a bucket that was taken over. For any other bucket, it reports that the name is in use.
 func (a *aloneBuckets) configure(ctx context.Context, config cluster.BucketConfig) error {
 	taken, err := a.Creator.Taken(ctx, config.Name)
 	if err != nil || !taken {

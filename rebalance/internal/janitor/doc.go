@@ -1,9 +1,9 @@
 // Package janitor repairs a cluster: it makes copies and streams match the maps again, adds nodes to
-// buckets, and takes over buckets that members have served alone. Package repair decides which copy of a vbucket becomes active.
+// buckets, and takes over the members' standalone buckets. Package repair decides which copy of a vbucket becomes active.
 //
-// The janitor runs every 5 s, after a lost connection, and after a rebalance that failed or was stopped. It starts the next bucket after a
-// second at the latest, so that a link that hangs doesn't keep other buckets closed. Unless a command is waiting for the run, a replication that
-// hasn't connected within 3 s is reported and left to the background.
+// The janitor runs every 5 s, after a lost connection, and after a rebalance that failed or was stopped. It waits at most a second before it starts
+// on the next bucket, so that a hung link doesn't keep clients out of other buckets. Unless a command is waiting for the run, a replication that hasn't
+// connected within 3 s is reported, and keeps trying in the background.
 //
 // # Rules
 //

@@ -22,7 +22,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Parts are what a janitor works with.
+// Parts are the dependencies of a janitor.
 type Parts struct {
 	System  *actors.System
 	Limits  *cluster.Limits
@@ -99,22 +99,22 @@ type process struct {
 	*Janitor
 	log   *slog.Logger
 	queue []queuedRequest
-	// from waits for the current run.
+	// from is the caller that is waiting for the current run.
 	from *actors.From
-	// cancel ends the current run; interrupts wait for that.
+	// cancel ends the current run, and interrupts are the callers waiting for it to end.
 	cancel     context.CancelFunc
 	interrupts []actors.From
 }
 
-// Reasons for a run. Periodic runs log less, and the last two do less.
+// Reasons for a run. Periodic runs log less; ReasonResume and ReasonOutdated limit what a run does.
 const (
 	ReasonDemand   = "demand"
 	ReasonReturned = "node returned"
 	ReasonPeriodic = "periodic"
-	// ReasonResume continues a maintenance that an earlier manager has left: only replication is resumed.
+	// ReasonResume is for a manager that starts during a maintenance window. The run only resumes replication.
 	ReasonResume = "maintenance"
-	// ReasonOutdated is for a node that returns during a maintenance. It may still serve clients vbuckets that were failed over
-	// or deleted while it was away. The run stops that, and does nothing else.
+	// ReasonOutdated is for a node that returns during a maintenance window, and may still serve vbuckets that were failed over or deleted while it was
+	// away. The run only stops it from serving them.
 	ReasonOutdated = "outdated copies"
 )
 
@@ -126,12 +126,12 @@ type Request struct {
 	// Discard are nodes whose diverged copies may be deleted if no chain needs them. MustSave is as in [repair.Options].
 	Discard  []string
 	MustSave bool
-	// Unattended means that nobody waits for the report, so the run can leave streams over a link that hangs to the background.
+	// Unattended means that nobody is waiting for the report, so streams over a hung link can be left to connect in the background.
 	Unattended bool
 }
 
-// connectTimeout is how long an unattended run waits for a replication to connect. Meanwhile no other run can repair anything. Other runs
-// wait longer, because their failure fails a command, and a mended link may take 10 s to be tried again.
+// connectTimeout is how long an unattended run waits for a replication to connect. It is short, because the run blocks all other repairs. Attended
+// runs wait longer, because their failure fails a command, and a restored link may only be retried after 10 s.
 const connectTimeout = 3 * time.Second
 
 // Interrupt asks the janitor to stop. It is answered when the current run has ended. Runs that have not started are
@@ -228,10 +228,10 @@ func (j *process) next(c *actors.Context) {
 	j.cancel = workercmd.Go(c, func(ctx context.Context) any {
 		j.Former.Tell(ctx)
 		j.Engines.Identify(ctx)
-		if docs, err := j.Buckets.List(ctx); err == nil { // otherwise the buckets report it
+		if docs, err := j.Buckets.List(ctx); err == nil { // the repair of the buckets reports the error
 			j.Workers.LeaveAlone(ctx, docs)
 		}
-		demoted := make(chan struct{}) // in parallel, because nothing in the buckets depends on it
+		demoted := make(chan struct{}) // in parallel, because the repairs don't depend on it
 		go func() {
 			defer close(demoted)
 			j.Eraser.Try(ctx)
@@ -293,8 +293,8 @@ func (j *process) resume(ctx context.Context, report cluster.JanitorReport) runE
 // Name is the name of the process.
 const Name = "janitor"
 
-// meetRival handles another manager that replicates a bucket. It has the nodes asked for their map again, and leaves the bucket
-// to the other manager if that has a newer map.
+// meetRival handles errors that show that another manager is replicating the bucket. It has the nodes' maps checked again, and stops this manager's
+// workers if the other manager has a newer map.
 func (j *process) meetRival(ctx context.Context, doc store.BucketDoc, errs []error) {
 	for _, err := range errs {
 		var another *cluster.AnotherManagerError
@@ -362,8 +362,8 @@ func (j *Janitor) Join(ctx context.Context, bucket string, names []string, readm
 	return j.Workers.Start(ctx, bucket, servers)
 }
 
-// shareManifest brings the collections to servers, some of which are joining. Only the joining ones must have them now: once they
-// have joined, their manifest counts.
+// shareManifest sends the collections manifest to servers. It only fails if a joining node doesn't get it, because that node's own
+// manifest would count once it has joined.
 func (j *Janitor) shareManifest(ctx context.Context, bucket string, servers, joining []string) error {
 	err := j.Publisher.ShareManifest(ctx, bucket, servers)
 	if err == nil {

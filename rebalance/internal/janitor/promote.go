@@ -86,7 +86,7 @@ func (j *Janitor) promote(ctx context.Context, bucket, node string, vbs ...uint1
 		return err
 	}
 	token := workercmd.Token{Epoch: epoch, Owner: "promotion"}
-	// Users have not been told yet what would be lost with the other copies, so they have not agreed to it.
+	// Withdraw any consent to discard the other copies: it was given before this promotion changed what they would lose.
 	if err := j.Members.WithdrawDiscard(ctx, lists.Exclude(doc.Servers, node)); err != nil {
 		return err
 	}
@@ -158,7 +158,7 @@ func (j *Janitor) activateOnly(ctx context.Context, doc store.BucketDoc, answers
 	if err := j.Buckets.UpdateChains(ctx, doc.Name, token.Epoch, store.ChainChange{VB: int(vb), Old: doc.Map[vb], New: chain}); err != nil {
 		return err
 	}
-	if doc.Target != nil { // otherwise the target of the last rebalance would count too
+	if doc.Target != nil { // otherwise the target chain of the last rebalance would still affect repairs
 		_, err := j.Buckets.UpdateClaimed(ctx, doc.Name, token.Epoch, func(d *store.BucketDoc) error {
 			d.Target[vb] = chain
 			return nil

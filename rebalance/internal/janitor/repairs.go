@@ -30,8 +30,7 @@ func (a repairWorkers) Start(ctx context.Context, bucket, node string) error {
 	return a.parts.Workers.StartOn(ctx, bucket, node)
 }
 
-// stopLimit is how long an agent beside a node may take to end the replications of a bucket. A running agent needs a few
-// milliseconds.
+// stopLimit is how long a node's agent may take to end the replications of a bucket. A running agent needs a few milliseconds.
 const stopLimit = 2 * time.Second
 
 func (a repairWorkers) Stop(ctx context.Context, bucket, node string) error {

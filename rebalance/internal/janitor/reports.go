@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/repair"
 )
 
-// janitorReport returns what users are told about a repair.
+// janitorReport converts the result of a repair to its public form.
 func janitorReport(bucket string, r repair.Result) cluster.JanitorBucketReport {
 	return cluster.JanitorBucketReport{
 		Name: bucket, Epoch: r.Epoch, Chains: r.Chains, States: r.States, Deletions: r.Deletions, Streams: r.Streams, CatchingUp: r.CatchingUp,
@@ -19,8 +19,8 @@ func janitorReport(bucket string, r repair.Result) cluster.JanitorBucketReport {
 	}
 }
 
-// KV engines can't tell two managers apart whose stores are copies of each other: each connection of one ends the other's. Only a
-// newer map on the nodes shows which of the two has carried on.
+// KV engines can't distinguish two managers whose stores are copies of each other, so each manager's connections replace the other's. Only a newer
+// map on the nodes shows which manager is the current one.
 
 // withRival replaces all errors caused by another manager with one *[cluster.AnotherManagerError], which comes first.
 func withRival(errs []error) []error {
@@ -38,7 +38,7 @@ func withRival(errs []error) []error {
 	}
 	var others []error
 	for _, err := range errs {
-		if several, ok := err.(*cluster.NodesError); ok { //nolint:errorlint // it was put there as it is
+		if several, ok := err.(*cluster.NodesError); ok { //nolint:errorlint // the error is never wrapped
 			left := &cluster.NodesError{Doing: several.Doing}
 			for _, failed := range several.Failed {
 				if !caused(failed) {

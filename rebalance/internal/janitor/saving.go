@@ -16,7 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// saver implements [diverged.Saver]. A node's agent saves its changes on its own machine; without an agent, the manager does.
+// saver implements [diverged.Saver]. Changes are saved by the node's agent on its machine, or by the manager if the node has no agent.
 type saver struct{ parts *Parts }
 
 func (s saver) marks(bucket string) *catalog.Kept[[]diverged.Mark] {

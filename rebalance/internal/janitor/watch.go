@@ -27,7 +27,7 @@ func (j *process) Init(c *actors.Context) error {
 	return nil
 }
 
-// watching handles the messages of the polls, and reports whether msg is one.
+// watching handles the messages that drive the polls, and reports whether msg was one of them.
 func (j *process) watching(c *actors.Context, msg any) bool {
 	now := c.Clock().Now()
 	switch m := msg.(type) {

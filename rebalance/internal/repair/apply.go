@@ -35,8 +35,8 @@ func (l *poll) phases(decisions []Decision) *phases {
 	return &phases{poll: l, decisions: decisions, retained: map[string]map[uint16]string{}, broken: engineconn.Failed{}}
 }
 
-// closeStreams runs first: an engine that has lost its copy is about to get an empty one, and a stream restored from that would
-// roll its consumer back to nothing.
+// closeStreams runs first: an engine that has lost its copy is about to get an empty one, and a stream restored from the empty
+// copy would roll its consumer back to zero.
 func (p *phases) closeStreams(ctx context.Context) {
 	for _, node := range p.ready {
 		p.retained[node] = map[uint16]string{}
@@ -121,7 +121,7 @@ func (p *phases) setStates(ctx context.Context) {
 	maps.Copy(p.broken, failed)
 }
 
-// newStatesFirst moves the copies that only get another topology to the end. After a failover they are half of the work, and already serve clients.
+// newStatesFirst moves topology-only changes to the end. After a failover they are half of the work, and those copies already serve clients.
 func (p *phases) newStatesFirst(node string, states []workercmd.CopyState) {
 	rank := func(s workercmd.CopyState) int {
 		if s.State == p.answers[node].Copies[s.VB].State {
@@ -142,7 +142,7 @@ func (p *phases) rememberPromotions(ctx context.Context, node string, states []w
 		}
 		value, err := p.Workers.Ask(ctx, p.Limits.Query, p.bucket, node, workercmd.ReadHistory{VB: s.VB})
 		if err != nil {
-			return // a hung node would cost this timeout for every vbucket, and a failover waits for this
+			return // a hung node would cost one timeout per vbucket, and delay a failover
 		}
 		if answer, ok := value.(workercmd.History); ok && len(answer.Entries) > 0 && answer.High >= was.Complete {
 			p.promotions.Remember(p.bucket, s.VB, kv.FailoverEntry{UUID: answer.Entries[0].UUID, Seqno: was.Complete})
@@ -205,8 +205,8 @@ func (p *phases) openStreams(ctx context.Context) (refused bool) {
 	return refused
 }
 
-// streamsOf returns the streams to open for a vbucket. While it waits for a silent replica, its other replicas still need theirs, which a new
-// worker doesn't know. Existing workers restore their streams by themselves.
+// streamsOf returns the streams to open for a vbucket. If the vbucket is waiting for a silent replica, these are the streams of the other replicas
+// whose workers are new. Existing workers restore their streams by themselves.
 func (p *phases) streamsOf(d Decision) (streams []vbmap.Stream) {
 	if !p.awaitsReplica(d) {
 		return d.Streams

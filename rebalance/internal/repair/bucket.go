@@ -27,8 +27,7 @@ type Options struct {
 	ConnectTimeout time.Duration
 }
 
-// maxRounds is how often a run may decide. Two rounds are normal: a second active must be demoted first, or a new one promoted
-// first.
+// maxRounds limits the rounds of a run. Two are normal when a second active has to be demoted, or a new one promoted, before the rest is repaired.
 const maxRounds = 4
 
 var errNotSettled = errors.New("the vbuckets are still changing after several rounds of repair")
@@ -68,8 +67,8 @@ func (r *run) repair(ctx context.Context) {
 	r.end(ctx)
 }
 
-// allWell reports whether there is nothing to do. It records gaps only if all copies match the map: otherwise they may be other
-// nodes' copies, which only the first round detects.
+// allWell reports whether there is nothing to repair. It records gaps only if all copies match the map: otherwise a node may have been given
+// another node's files, which only a full round detects.
 func (r *run) allWell(ctx context.Context) bool {
 	asked := r.now()
 	answers, failed := r.query(ctx, r.doc.Servers)
@@ -154,7 +153,7 @@ func (r *run) round(ctx context.Context, first bool) (again bool) {
 	p.setStates(ctx)
 	p.admit(ctx) // clients need not wait for the streams
 	p.exclude(ctx)
-	if first && again && len(p.broken) == 0 { // clients wait for the next round, and a link that hangs would delay it
+	if first && again && len(p.broken) == 0 { // clients are waiting for the next round, which a hung link would delay
 		return true
 	}
 	problems := len(r.result.Problems)
@@ -164,7 +163,7 @@ func (r *run) round(ctx context.Context, first bool) (again bool) {
 	return refused || again && len(p.broken) == 0 // refused streams involve no broken node
 }
 
-// decideAll decides about each vbucket, and reads the failover logs that this takes.
+// decideAll makes a decision for each vbucket, reading failover logs as needed.
 func (l *poll) decideAll(ctx context.Context) []Decision {
 	decisions := make([]Decision, len(l.doc.Map))
 	for vb := range decisions {
@@ -190,8 +189,8 @@ func (l *poll) divergence(d Decision, nodes []string) (all cluster.Divergence) {
 
 // end releases the bucket. If nothing is left to repair, the target of the last rebalance and the marks of discarded copies no longer matter.
 func (r *run) end(ctx context.Context) {
-	// Without a poll of new actives, a proper stop of their engine would look like a crash. And once clients are let in, a replica without a
-	// stream falls behind.
+	// Poll again after a change. Unless the tracker has seen the new actives, a clean shutdown of their engine would look like a crash. And once
+	// clients are admitted, a replica without a stream falls behind.
 	r.confirm(ctx, r.ready, r.Limits.Query, r.result.States > 0 || r.admitted)
 	r.release(ctx)
 	repaired := len(r.result.Problems) == 0 && len(r.result.Held) == 0

@@ -31,7 +31,7 @@ type Decision struct {
 	Discarded []string
 }
 
-// demotes reports whether the decision only stops an active. The next decision then chooses among copies that no longer change.
+// demotes reports whether the decision only demotes an active, so that the next decision can compare copies that no longer change.
 func (d *Decision) demotes() bool {
 	return slices.ContainsFunc(d.Actions, func(a Action) bool { return a.State == mcbp.VBucketDead })
 }
@@ -146,8 +146,8 @@ func (v *view) decideOneActive(node string) (Decision, *Hold) {
 		return Decision{}, hold
 	}
 	if better != vbmap.Undefined {
-		// Only demote it for now. The next decision then chooses among copies that no longer change. Its chain must name one of
-		// the two.
+		// Only demote the active for now, so that the next decision can compare copies that no longer change. The chain must name either
+		// the active or the better copy.
 		chain := v.chain
 		if !slices.Contains(v.members(), better) {
 			chain = v.chainFor(node)
@@ -203,7 +203,7 @@ func (v *view) betterThan(active string) (string, *Hold) {
 	return vbmap.Undefined, nil
 }
 
-// mustBeContained returns the copies that may have acknowledged writes, and that this active and chain would roll back or drop.
+// mustBeContained returns the copies that may hold acknowledged writes, and would be rolled back or dropped if node stays active with this chain.
 func (v *view) mustBeContained(node string, chain vbmap.Chain) []string {
 	return lists.Keep(v.withData(v.members()), func(member string) bool {
 		switch {
@@ -317,7 +317,7 @@ func (v *view) apply(active string, chain vbmap.Chain) (Decision, *Hold) {
 				return Decision{}, v.needHistory([]string{active, node})
 			case no:
 				discard := slices.Contains(v.discard, node)
-				// lostTail is for a copy that a move was building when the active was killed.
+				// lostTail covers a copy that a move was building when the active was killed.
 				if !lostTail(v.copies[active], c) && !uncommitted(v.copies[active], c) {
 					if !discard {
 						decision.Kept = append(decision.Kept, node)

@@ -18,9 +18,9 @@ type FailoverCase struct {
 	AllowUnsafe bool
 	// RiskDurable accepts the loss of durable writes, if a survivor is in sync.
 	RiskDurable bool
-	// Fed has the survivors that still replicate the vbucket from a failed-over node, and which node that is.
+	// Fed maps each survivor that still replicates the vbucket from a failed-over node to that node.
 	Fed map[string]string
-	// Lacks is what the survivors in the chain may lack, and Endangered what their active may lose with its majority. Both may be nil.
+	// Lacks is what the surviving copies may be missing, and Endangered what the active may abort if it loses its majority. Both may be nil.
 	Lacks, Endangered *cluster.PossibleLoss
 }
 
@@ -74,7 +74,7 @@ func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
 		return FailoverDecision{}, &Hold{Why: Incomplete, Nodes: sorted(survivors), Since: c.Lacks.Since}
 	}
 	if len(c.Unfenced) > 0 || len(v.silent(v.members())) > 0 || len(v.inState(mcbp.VBucketActive)) > 0 {
-		// Nothing may be changed, or a survivor is active.
+		// Either the vbucket has to be held, or a survivor is already active. Decide handles both.
 		decision := Decide(c.Case)
 		return FailoverDecision{Decision: decision}, decision.Hold
 	}
@@ -132,7 +132,7 @@ func (v *view) promoteHalfBuilt(unsafe bool, half []string) (FailoverDecision, *
 	return FailoverDecision{Decision: decision, HalfBuilt: true}, hold
 }
 
-// declareLost empties the chain of a vbucket that has no copy left where it belongs.
+// declareLost empties the chain of a vbucket whose members have no usable copy left.
 func (v *view) declareLost(unsafe bool, hold *Hold) (FailoverDecision, *Hold) {
 	if !unsafe {
 		return FailoverDecision{}, hold
@@ -154,8 +154,7 @@ func (v *view) chooseDespiteConflict(candidates []string) (FailoverDecision, *Ho
 	return FailoverDecision{Decision: decision, Overruled: true}, hold
 }
 
-// most returns the copy with the most durable writes, then the most writes, then the most of an incomplete snapshot, then the
-// preferred one.
+// most returns the node with the most durable writes. Ties are broken by the complete seqno, then the high seqno, then the order of preference.
 func (v *view) most(nodes []string) string {
 	return slices.MaxFunc(nodes, func(x, y string) int {
 		a, b := v.copies[x], v.copies[y]
@@ -196,7 +195,7 @@ func Readmit(c ReadmitCase) (vbmap.Chain, *Hold) {
 		}
 		switch contains(c.Copies[active], c.Copies[node]) {
 		case yes:
-			// Only a dead copy shows that its last durable writes never succeeded. On a replica they would be a conflict.
+			// Compare the copy as the replica that it would become: only on a dead copy are uncommitted durable writes known to have failed.
 			replica := c.Copies[node]
 			replica.State = mcbp.VBucketReplica
 			if !lacksDurable(c.Copies[active], replica) {

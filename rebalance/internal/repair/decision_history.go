@@ -103,7 +103,7 @@ func contains(whole, part Copy) verdict {
 	return no
 }
 
-// common returns the seqno up to which whole shares part's last branch with writes, and whether whole has that branch at all.
+// common returns the seqno up to which whole shares part's newest non-empty branch, and whether whole has that branch at all.
 func common(whole, part Copy) (seqno uint64, shared bool) {
 	part = part.acknowledged()
 	if whole.UUID == part.UUID && whole.UUID != 0 {

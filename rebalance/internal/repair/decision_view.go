@@ -26,7 +26,7 @@ type Case struct {
 	// Unfenced are the nodes on which an abandoned takeover of this vbucket could not be fenced: their copies may still become
 	// active on their own.
 	Unfenced []string
-	// Unneeded are nodes whose answer does not matter, because other copies are known to have everything that theirs can have.
+	// Unneeded are nodes that need not answer, because other copies are known to have all their data.
 	Unneeded []string
 	// Gaps are the gaps of the copies in the chain, by node.
 	Gaps map[string]insync.Gap
@@ -108,8 +108,8 @@ func (v *view) inSync(node string) bool {
 	return !incomplete && v.chain.Contains(node) && len(v.fastForward) == 0
 }
 
-// excluded reports whether the in-sync copies have every durable write that this copy has helped to acknowledge. Anything else it has can only
-// be plain writes of an active that is lost.
+// excluded reports whether a node's replica is out of the topology. The in-sync copies then have every durable write that it helped to acknowledge,
+// and any extra data on it is plain writes from a lost active.
 func (v *view) excluded(node string) bool { return v.gaps[node].Excluded && v.copies[node].fed() }
 
 // topology returns the topology for the active of a chain. Excluded replicas stay out, unless an active would lose its majority: engine

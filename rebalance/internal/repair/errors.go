@@ -36,7 +36,7 @@ func PublicError(err error) error {
 	return err
 }
 
-// holdError tells users why a vbucket is left alone.
+// holdError converts a hold to the public error that explains it.
 func holdError(bucket string, vb uint16, h *Hold) error {
 	switch h.Why {
 	case NoAnswer:
@@ -57,7 +57,7 @@ func holdError(bucket string, vb uint16, h *Hold) error {
 		return &cluster.StillReplicating{VB: vb, Consumer: h.Nodes[0], Producer: h.Nodes[1]}
 	case Conflict:
 		e := &cluster.Conflict{Bucket: bucket, VB: vb}
-		slices.SortStableFunc(h.Nodes, func(a, b string) int { // following the first advice loses the least
+		slices.SortStableFunc(h.Nodes, func(a, b string) int { // best copy first, because the advice suggests promoting the first one
 			x, y := h.Copies[a], h.Copies[b]
 			return cmp.Or(cmp.Compare(y.HighPrepared, x.HighPrepared), cmp.Compare(y.HighSeqno, x.HighSeqno))
 		})

@@ -11,8 +11,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// exclude takes silent replicas out of their actives' topologies, and puts others back, as [insync.Tracker.NextTopology] says. It is for the
-// vbuckets that can't be repaired without a silent node. Other vbuckets get their topology with their repair.
+// exclude takes silent replicas out of their actives' topologies and reinstates others, as [insync.Tracker.NextTopology] decides. It only handles
+// vbuckets that are held for a silent replica; the others get their topology when they are repaired.
 func (p *phases) exclude(ctx context.Context) {
 	states, excluded := map[string][]workercmd.CopyState{}, map[string][]insync.Key{}
 	if !p.noted(p.track(ctx, p.doc, func(t *insync.Tracker) {
@@ -45,8 +45,8 @@ func (p *phases) exclude(ctx context.Context) {
 	}
 }
 
-// awaitsReplica reports whether a vbucket only waits for a silent replica. No move may have been under way, because a takeover could still make the
-// active dead, and setting its topology would revive it.
+// awaitsReplica reports whether a vbucket is held only because a replica is silent. It is false if the vbucket may have been moving: a takeover
+// could still make the active dead, and setting its topology would revive it.
 func (p *phases) awaitsReplica(d Decision) bool {
 	active := d.Chain.Active()
 	if d.Hold == nil || d.Hold.Why != NoAnswer || p.doc.Target != nil && !p.doc.Target[d.VB].Equal(d.Chain) {
@@ -60,7 +60,7 @@ func (p *phases) awaitsReplica(d Decision) bool {
 	return p.answers[active].Admits && p.broken[active] == nil && p.silent[active] == nil
 }
 
-// streamsToExcluded reports whether this round has opened the stream of an excluded replica, so that the next round can count it again.
+// streamsToExcluded reports whether this round opens a stream to an excluded replica, which the next round can then reinstate.
 func (p *phases) streamsToExcluded() bool {
 	return slices.ContainsFunc(p.decisions, func(d Decision) bool {
 		return slices.ContainsFunc(d.Streams, func(s vbmap.Stream) bool { return p.known.Gaps(d.VB, d.Chain)[s.Consumer].Excluded })

@@ -33,9 +33,9 @@ type FailoverResult struct {
 type Risk uint8
 
 const (
-	// RiskNothing only gives up the plain writes of the last moments.
+	// RiskNothing may only lose the last few seconds of plain writes.
 	RiskNothing Risk = iota
-	// RiskDurable may also give up durable writes that only the failed-over nodes have confirmed.
+	// RiskDurable may also lose durable writes that only the failed-over nodes have confirmed.
 	RiskDurable
 	// RiskAll may lose anything.
 	RiskAll
@@ -66,8 +66,8 @@ func (r *Repairer) Failover(ctx context.Context, bucket string, nodes []string, 
 	return f.result
 }
 
-// DryRun returns what [Repairer.Failover] would do now, and changes nothing. It doesn't wait for nodes that are down or slow: their
-// vbuckets are held, although a failover may find out that they aren't needed. Without a forecast, it records what the copies have.
+// DryRun returns what [Repairer.Failover] would do now, and changes no copy. It doesn't wait for nodes that are down or slow, and reports their
+// vbuckets as held, although a real failover might not need them. Unless forecast is set, the tracker records the poll.
 func (r *Repairer) DryRun(ctx context.Context, doc store.BucketDoc, nodes []string, risk Risk, up func(node string) bool, forecast bool) FailoverResult {
 	f := r.failover(doc.Name, nodes, risk)
 	f.doc, f.forecast = doc, forecast
@@ -96,11 +96,11 @@ type failover struct {
 	nodes  []string
 	risk   Risk
 	result FailoverResult
-	// stopped are the nodes on which this failover has blocked writes, and silent those that did not answer that request. The slow ones don't get it.
+	// stopped are the nodes on which this failover has blocked writes. silent nodes don't answer, and slow ones are not asked: see findSlow.
 	stopped, silent, slow []string
 	// responsive are the survivors that have answered the poll.
 	responsive []string
-	// beyond are the nodes whose agents could not be told to stop. From the time dropped on, these agents start nothing new.
+	// beyond are the nodes whose agents could not be reached to stop their workers. These agents start no new work after the time in dropped.
 	beyond  []string
 	dropped time.Time
 }
@@ -132,9 +132,8 @@ func (f *failover) begin(ctx context.Context) bool {
 	return f.expel(ctx)
 }
 
-// expel ends takeovers by nodes that could not be told to stop: otherwise one of them could become active after the survivors
-// were queried. Only moves take over vbuckets, and they leave a target, so without a target there is nothing to end. A survivor
-// on which this fails counts as not answering.
+// expel ends takeovers by the nodes in f.beyond, whose copies could otherwise become active after the survivors were queried. Only moves take over
+// vbuckets, so there is nothing to end if the bucket has no target map. A survivor on which this fails counts as not answering.
 func (f *failover) expel(ctx context.Context) bool {
 	if len(f.beyond) == 0 || f.doc.Target == nil {
 		return true
@@ -160,8 +159,7 @@ func (f *failover) expel(ctx context.Context) bool {
 }
 
 func (f *failover) replace(ctx context.Context) {
-	// A survivor may still receive data until its streams from the nodes have ended. One that does not end them counts as not
-	// answering.
+	// A survivor may receive data until its streams from the failed-over nodes have ended. If it fails to end them, it counts as not answering.
 	f.ready, _ = f.ask(ctx, f.Limits.Query, f.ready, "ending streams", func(string) workercmd.Command {
 		return workercmd.EndStreams{Token: f.token, Producers: f.nodes}
 	})
@@ -195,8 +193,8 @@ func (f *failover) replace(ctx context.Context) {
 // make the failover slow or incomplete.
 const streamTimeout = time.Second
 
-// dismiss finds out whether the failover must wait for survivors that do not answer. Only a move could have given them more than
-// they have confirmed, so it does nothing if there may have been one.
+// dismiss excludes silent survivors whose confirmed writes are all on an in-sync copy, so that the failover need not wait for them. It does nothing
+// if a move may have been running, which could have given them more than they have confirmed.
 func (f *failover) dismiss(ctx context.Context, l *poll) error {
 	if f.doc.Target != nil {
 		return nil
@@ -218,8 +216,8 @@ func (f *failover) dismiss(ctx context.Context, l *poll) error {
 	return f.update(ctx, func(t *insync.Tracker) { t.Dismiss(f.doc.Map, f.nodes, l.answers, confirmed) })
 }
 
-// recordTakenOver records the loss of what the nodes may have taken over. The check before the failover can't have the last word, because a
-// takeover may have finished since.
+// recordTakenOver records a possible loss for vbuckets that the failed-over nodes may have taken over. The check before the failover is not enough,
+// because a takeover may have finished since.
 func (f *failover) recordTakenOver(ctx context.Context, l *poll) error {
 	return f.track(ctx, f.doc, func(t *insync.Tracker) {
 		for _, loss := range insync.TakenOver(f.doc, f.nodes, l.serves) {
@@ -276,9 +274,9 @@ func (f *failover) account(d FailoverDecision) {
 	}
 }
 
-// demote makes the active copies on the nodes dead, if the nodes are alive. It runs after all streams from them have ended, and
-// before other copies become active. It skips nodes that were already silent, and does not wait for one that doesn't answer at
-// once: the janitor demotes those when they answer again. Where it fails, clients must stay out.
+// demote makes the active copies on the failed-over nodes dead. It runs after all streams from them have ended, and before other
+// copies become active. It skips silent nodes and doesn't wait for slow ones: the janitor demotes those later. A node that could
+// not be demoted keeps refusing clients if it was quiesced.
 func (f *failover) demote(ctx context.Context, p *phases) {
 	_, failed := engineconn.Each(lists.Exclude(f.nodes, f.silent...), func(node string) (struct{}, error) {
 		var lost []uint16
@@ -311,10 +309,10 @@ func (f *failover) end(ctx context.Context) {
 // checkLimit is how long a check waits for nodes that should be up. A failover must not wait for a node that has just frozen.
 const checkLimit = 2 * time.Second
 
-// surveys is how often a check may poll. A copy that has caught up is only recognised at the next poll.
+// surveys is the maximum number of polls in a check. A replica that has caught up is only recognised at the next poll.
 const surveys = 3
 
-// survey polls the survivors, and again as long as something would be lost.
+// survey polls the survivors, and repeats the poll while it finds a possible loss.
 func (f *failover) survey(ctx context.Context, survivors []string) (l *poll, err error) {
 	f.checking = true
 	for attempt := 1; ; attempt++ {

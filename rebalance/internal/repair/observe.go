@@ -22,7 +22,7 @@ func (r *Repairer) Watch(ctx context.Context, doc store.BucketDoc) error {
 	record.mu.Lock()
 	version := record.version
 	record.mu.Unlock()
-	// A slow node delays the verdicts of the whole poll, so nodes without copies are left out.
+	// A slow node delays the whole poll, so skip nodes without copies.
 	nodes, asked := lists.Intersect(doc.Servers, lists.Union(doc.Map.Nodes(), doc.Target.Nodes())), r.now()
 	answers := r.begin(doc.Name).queryWithin(ctx, insync.WatchInterval, nodes)
 	latest, err := r.Maps.Get(ctx, doc.Name)
@@ -34,7 +34,7 @@ func (r *Repairer) Watch(ctx context.Context, doc store.BucketDoc) error {
 	})
 }
 
-// update is [Repairer.track] for the bucket of a run, and refreshes the run's copy of the tracker. A forecast only changes that copy.
+// update calls [Repairer.track] for the run's bucket, and refreshes r.known. In a forecast, it only changes r.known.
 func (r *run) update(ctx context.Context, f func(*insync.Tracker)) error {
 	if r.forecast && r.known != nil {
 		f(r.known)
@@ -49,7 +49,7 @@ func (r *run) update(ctx context.Context, f func(*insync.Tracker)) error {
 	})
 }
 
-// observe gives the tracker the answers to a query, and what else is known about the nodes.
+// observe passes the answers to a query to the tracker, along with the last signs of life of nodes that are silent or restarted.
 func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]workercmd.Copies) (err error) {
 	in := insync.Poll{At: asked, Map: r.doc.Map, Answers: answers}
 	if in.Newest, err = r.ageOfFiles(ctx, answers); err != nil {
@@ -75,7 +75,7 @@ func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]w
 	})
 }
 
-// ageOfFiles returns [insync.Poll].Newest.
+// ageOfFiles finds out how old the data files of restarted nodes are, for [insync.Poll].Newest.
 func (r *run) ageOfFiles(ctx context.Context, answers map[string]workercmd.Copies) (map[string]time.Time, error) {
 	var aged []string
 	var branches map[string]insync.Branch
@@ -106,8 +106,8 @@ func (r *run) ageOfFiles(ctx context.Context, answers map[string]workercmd.Copie
 // one reads the active's seqno, and the next finds that the replica has reached it.
 var confirmPauses = []time.Duration{0, 0, 0, 20 * time.Millisecond, 200 * time.Millisecond}
 
-// confirm polls again after a change, because the next failover may be refused until the tracker has seen its effects. It only pauses for a proof
-// that is under way, and leaves whatever takes longer to the next janitor run. A node that doesn't answer is not asked again.
+// confirm polls again after a change, because the next failover may be refused until the tracker has seen its effects. It only waits between polls
+// if a proof is about to complete, and leaves the rest to the next janitor run. A node that doesn't answer is not asked again.
 func (r *run) confirm(ctx context.Context, nodes []string, timeout time.Duration, changed bool) {
 	var answers map[string]workercmd.Copies
 	err := r.update(ctx, func(*insync.Tracker) {}) // r.known is from before the change
@@ -129,5 +129,5 @@ func (r *run) confirm(ctx context.Context, nodes []string, timeout time.Duration
 	}
 }
 
-// stamp returns a time as it is stored.
+// stamp normalises a time for storing: UTC, without the monotonic reading.
 func stamp(at time.Time) time.Time { return at.UTC().Round(0) }

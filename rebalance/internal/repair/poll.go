@@ -27,7 +27,7 @@ type poll struct {
 	// silent are nodes that have stopped answering since. They are not queried again, and count as if they had never answered: if
 	// one was active, its answer may be outdated.
 	silent engineconn.Failed
-	// cloned are the nodes whose copies may be changed. The tracker shares those of the others.
+	// cloned are the nodes whose Copies map has been cloned and may be modified. The other maps are shared with the tracker.
 	cloned []string
 }
 

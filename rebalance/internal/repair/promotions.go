@@ -28,7 +28,7 @@ func (p *Promotions) Remember(bucket string, vb uint16, branch kv.FailoverEntry)
 	p.of[bucket][vb] = branch
 }
 
-// Corrected returns log with the remembered branch beginning where it really did, but not after the next one.
+// Corrected returns log with the real start seqno of the remembered branch, capped at the start of the next branch.
 func (p *Promotions) Corrected(bucket string, vb uint16, log []kv.FailoverEntry) []kv.FailoverEntry {
 	p.mu.Lock()
 	branch, known := p.of[bucket][vb]

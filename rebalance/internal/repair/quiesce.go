@@ -14,20 +14,19 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// A node that is failed over may still be alive. If it were cut off at once, the last writes that it acknowledged would be lost.
-// Durable writes would not, because the others have them prepared and commit them. But the node has committed them too, at a
-// point in its history that no other node has, and that looks like a lost write forever. So it stops taking writes first, and the
-// others get a moment to catch up.
+// A node that is failed over may still be alive. Cutting it off at once would lose its last plain writes. Durable writes would survive, because the
+// new active commits them again. But the old active's own commits would be at seqnos that no other node has, and would look like lost writes
+// forever. So the node first stops taking writes, and its replicas get a moment to catch up.
 
-// findSlow finds the nodes that must not be quiesced. A slow node might shut clients out without confirming it, and would then no longer serve the
-// vbuckets that have to wait for a silent survivor. Call it before the workers of the nodes are stopped: from then on they miss every poll.
+// findSlow finds the nodes that must not be quiesced. A slow node might block clients without confirming that it has, and would then stop serving
+// vbuckets that are held for a silent survivor. Call findSlow before stopping the nodes' workers, after which they miss every poll.
 func (f *failover) findSlow() {
 	if slices.ContainsFunc(lists.Exclude(f.doc.Servers, f.nodes...), f.known.MissedPoll) {
 		f.slow = lists.Keep(f.nodes, f.known.MissedPoll)
 	}
 }
 
-// quiesce never holds up the failover of a dead or hung node.
+// quiesce blocks writes on the nodes being failed over, and waits for their replicas to catch up. It skips dead and hung nodes.
 func (f *failover) quiesce(ctx context.Context) {
 	f.silent = lists.Union(f.beyond, lists.Keep(f.nodes, func(node string) bool { return !f.Workers.Heard(node) }))
 	serving := lists.Keep(lists.Exclude(f.nodes, lists.Union(f.silent, f.slow)...), func(node string) bool {
@@ -48,9 +47,8 @@ func (f *failover) quiesce(ctx context.Context) {
 	f.silent = append(f.silent, lists.Keep(serving, func(node string) bool { return errors.Is(failed[node], context.DeadlineExceeded) })...)
 }
 
-// admit lets clients in again on the nodes that were told to take no writes. Some still have to serve vbuckets for which no other
-// active could be chosen. The others tell clients where the vbuckets are now. They need the new map for that, and must get it
-// while they are still servers of the bucket: it is the last one they get.
+// admit lets clients back in on the quiesced nodes, which either serve vbuckets that got no new active, or redirect clients. It publishes the new
+// map first, because a node gets no more maps once it is removed from the bucket's servers.
 func (f *failover) admit(ctx context.Context) {
 	if len(f.stopped) == 0 {
 		return
@@ -100,10 +98,10 @@ func undecided(active kv.VBucketInfo) bool {
 		durable && active.PersistedSeqno > 0 && active.PersistedSeqno < active.HighSeqno
 }
 
-// stalled is how long to wait for missing changes if none arrive. It is less than the total time for quiescing.
+// stalled is how long to wait for replicas that make no progress. It is shorter than the timeout for quiescing.
 const stalled = time.Second
 
-// arrivals tracks how much is still lacking.
+// arrivals tracks the progress of replicas: the lowest count of missing changes so far, and when it was reached.
 type arrivals struct {
 	least uint64
 	since time.Time

@@ -26,10 +26,10 @@ func (r *Repairer) record(bucket string) *record {
 	return found.(*record)
 }
 
-// setAside is appended to the name of a bucket whose record could not be read, to keep that for diagnosis. No bucket name contains a slash.
+// setAside is the suffix of the key under which an unreadable record is kept for diagnosis. No bucket name contains a slash.
 const setAside = "/unreadable"
 
-// track calls f with the tracker of a bucket. If it returns nil, the facts that f has changed are in the store.
+// track calls f with the tracker of a bucket. On success, the facts that f has changed are in the store.
 func (r *Repairer) track(ctx context.Context, doc store.BucketDoc, f func(*insync.Tracker)) error {
 	record := r.record(doc.Name)
 	record.mu.Lock()
@@ -95,7 +95,7 @@ func (r *Repairer) Moved(ctx context.Context, bucket string, vb uint16, chain vb
 	return r.store(ctx, bucket, record)
 }
 
-// The following methods go by the last polls, and query no node.
+// The following methods use the results of the last polls, and query no node.
 
 // Safety returns what is known about the copies on the nodes that are up.
 func (r *Repairer) Safety(ctx context.Context, doc store.BucketDoc, up func(node string) bool) (s insync.Safety, err error) {

@@ -43,15 +43,15 @@ type Workers interface {
 	LastHeard(node string) time.Time
 	// Interrupted returns when a node that answers again last sent something before its outage, zero if that is unknown.
 	Interrupted(node string) time.Time
-	// Dropped returns the time at which the agent of a node that could not be told to stop has dropped all work that it had not
-	// started. The time is zero if the agent cannot do anything, and ok is false if the time is unknown.
+	// Dropped takes the error from a failed Stop, and returns the time by which the node's agent will have discarded its queued commands. The time is
+	// zero if the agent isn't running, and ok is false if the time is unknown.
 	Dropped(node string, err error) (at time.Time, ok bool)
 	// Create creates the bucket again on a node that has lost it.
 	Create(ctx context.Context, bucket, node string) error
 	// Demote makes the active copies among vbs dead. The node needs no worker.
 	Demote(ctx context.Context, bucket, node string, vbs []uint16) error
-	// Quiesce stops new writes on a node that serves clients. Then it passes the node's copies to enough until that returns true,
-	// for a limited time. The node needs no worker.
+	// Quiesce blocks new writes on a node. It then polls the node's copies until the callback enough returns true, or a timeout
+	// expires. The node needs no worker.
 	Quiesce(ctx context.Context, bucket, node string, enough func(context.Context, map[uint16]kv.VBucketInfo) bool) (stopped bool, err error)
 	// Admit undoes Quiesce.
 	Admit(ctx context.Context, bucket, node string) error
@@ -71,7 +71,7 @@ type Maps interface {
 	Check(ctx context.Context, doc store.BucketDoc, copies map[string]workercmd.Copies) error
 	UpdateChains(ctx context.Context, bucket string, epoch uint64, changes ...store.ChainChange) error
 	UpdateClaimed(ctx context.Context, bucket string, epoch uint64, edit func(d *store.BucketDoc) error) (store.BucketDoc, error)
-	// Changed has the map sent to all nodes soon; Publish waits until that was tried.
+	// Changed schedules sending the map to all nodes. Publish sends it, and waits for the attempt.
 	Changed(bucket string)
 	Publish(ctx context.Context, bucket string)
 	// Gaps returns the last value that KeepGaps was given, or nil.
@@ -108,7 +108,7 @@ type Result struct {
 	Held map[uint16]*Hold
 	// Kept and Discarded have the nodes for each vbucket, as in [Decision].
 	Kept, Discarded map[uint16][]string
-	// KeptChanges and DiscardedChanges say how much these copies have.
+	// KeptChanges and DiscardedChanges say how far those copies have diverged from their actives.
 	KeptChanges, DiscardedChanges cluster.Divergence
 	// Losses are changes that may be missing now, because no better copy was left.
 	Losses []cluster.PossibleLoss
@@ -142,12 +142,12 @@ type run struct {
 	// rollBack are the streams that may roll their copy back: this was refused before, and the copies have been compared again
 	// since.
 	rollBack map[vbmap.Stream]bool
-	// forecast means that nothing is recorded. Otherwise the copies of nodes that are only asked about would count as outdated, because
-	// those nodes are not queried.
+	// forecast means that nothing is recorded. A what-if check doesn't query the nodes that it would fail over, so recording its poll
+	// would mark their copies as out of sync.
 	forecast bool
-	// checking means that no failover has ended any streams yet, so that all links should work.
+	// checking means that this is the check before a failover: no streams have been ended yet, so all links should work.
 	checking bool
-	// recounted means that a round has been added to put excluded replicas back into topologies. Any that are left then wait for the next run.
+	// recounted means that the run has had its one extra round for reinstating excluded replicas. The rest wait for the next run.
 	recounted bool
 	// admitted means that the run has let clients in on a node.
 	admitted bool
@@ -248,7 +248,7 @@ func (r *run) release(ctx context.Context) {
 	_, _ = r.ask(ctx, r.Limits.Prepare, r.ready, "releasing", func(string) workercmd.Command { return workercmd.Release{Token: r.token} })
 }
 
-// commit stores what the decisions mean for the tracker, and then the chains that they change. It runs before any action.
+// commit records the decisions in the tracker, and then stores the changed chains. It runs before any action.
 func (r *run) commit(ctx context.Context, decisions []Decision, answers map[string]workercmd.Copies) error {
 	now := r.now()
 	if err := r.track(ctx, r.doc, func(t *insync.Tracker) {

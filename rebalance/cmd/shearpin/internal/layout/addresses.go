@@ -30,8 +30,8 @@ func ParseAddresses(text string) (name string, addresses []string, err error) {
 	return name, addresses, nil
 }
 
-// SetAddresses replaces the other addresses of some hosts, by their names. Call it after the hosts have been changed, even with none. It reports
-// whether a host that had certificates before needs new ones.
+// SetAddresses replaces the additional addresses of the named hosts. Call it after changing the hosts, even if others is empty. It reports whether
+// an existing host needs new certificates.
 func (c *Cluster) SetAddresses(others map[string][]string) (renew bool, err error) {
 	for _, name := range slices.Sorted(maps.Keys(others)) {
 		if !slices.Contains(names(c.Hosts), name) {
@@ -40,7 +40,7 @@ func (c *Cluster) SetAddresses(others map[string][]string) (renew bool, err erro
 		renew = renew || !slices.Contains(c.added, name) && !slices.Equal(c.Addresses[name], others[name])
 		c.setAddresses(name, others[name])
 	}
-	// Hosts may share other addresses, such as that of a gateway. But with a certificate for another host's own address, one could pose as that host.
+	// Hosts may share additional addresses, such as a gateway's. But a certificate for another host's main address would allow impersonating it.
 	for _, h := range c.Hosts {
 		for _, other := range c.Hosts {
 			if other != h && slices.ContainsFunc(c.Addresses[h.Name], func(a string) bool { return canonical(a) == canonical(other.Address) }) {

@@ -16,23 +16,23 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 )
 
-// The CAs are replaced in three steps: the machines trust the new ones too, switch to keys and certificates from them, and drop the old ones. The keys
-// of the old CAs are not needed for any of them. The state is in these files below the private folder, so cluster.json doesn't change.
+// The CAs are replaced in three steps: the machines trust both the old and the new CAs, switch to new keys and certificates, and drop the old CAs.
+// No step needs the old CAs' keys. The state is kept at these paths in the private folder, so cluster.json doesn't change.
 const (
-	// replacement exists from the first step until the script of the last one has finished. It has the other files.
+	// replacement is the folder that contains the other paths. It exists from the first step until the last step's script has finished.
 	replacement = "replacement"
 	// nextCAs has the new CAs with their keys, until the switch moves them into the private folder. Until then, the old CAs issue certificates.
 	nextCAs = replacement + "/next"
 	// bothCAs and newCAs have the files that machines trust after the first step, and after the last one.
 	bothCAs = replacement + "/both"
 	newCAs  = replacement + "/new"
-	// switched is written by the script of the switch when it is done. It has the [agentKey] of each host that was left out.
+	// switched is written when the switch script finishes. It lists the [agentKey] of each host that was left out.
 	switched = replacement + "/switched"
 )
 
 // authority is one of a cluster's CAs.
 type authority struct {
-	// folder has its key, and all that it has issued, below the private folder. file is its certificate on the machines.
+	// folder, inside the private folder, has the CA's key and the certificates that it has issued. file is the name of its certificate on the machines.
 	folder, file string
 }
 
@@ -43,7 +43,7 @@ func (c *Cluster) authorities() []authority {
 	return []authority{{".", "ca.pem"}, {"etcd", "etcd-ca.pem"}}
 }
 
-// pairs returns the names of a host's certificates and keys, without their endings.
+// pairs returns the file names of a host's certificates and keys, without extensions.
 func (c *Cluster) pairs(h Host) []string {
 	all := []string{"agent", "engine"}
 	if c.manages(h) {
@@ -55,7 +55,7 @@ func (c *Cluster) pairs(h Host) []string {
 	return all
 }
 
-// trusted returns the source of a machine's file of CAs, relative to the private folder. usual is the source unless the CAs are being replaced.
+// trusted returns the path, relative to the private folder, from which a machine's CA file is copied: usual, unless the CAs are being replaced.
 func trusted(kept, file, usual string) string {
 	if exists(kept, replacement) {
 		return filepath.Join(bothCAs, file)
@@ -63,7 +63,7 @@ func trusted(kept, file, usual string) string {
 	return usual
 }
 
-// exists is false only if a file is certainly missing. Any other trouble shows when the file is used.
+// exists is false only if a file is certainly missing. Any other error surfaces when the file is used.
 func exists(path ...string) bool {
 	_, err := os.Stat(filepath.Join(path...))
 	return !errors.Is(err, fs.ErrNotExist)
@@ -72,12 +72,12 @@ func exists(path ...string) bool {
 // Replacing reports whether the CAs of a folder are being replaced.
 func Replacing(dir string) bool { return exists(dir, private, replacement) }
 
-// CheckReplacement fails if the CAs or secrets are being replaced, and the next script would give a machine files that don't fit. Call it
-// after the hosts have been changed, and before [Cluster.Write].
+// CheckReplacement fails if the CAs or secrets are being replaced, and the next script would give a machine mismatched files. Call it after
+// changing the hosts, and before [Cluster.Write].
 func (c *Cluster) CheckReplacement(dir string, renew bool) error {
 	kept := filepath.Join(dir, private)
 	switch {
-	case len(c.added) > 0 && exists(kept, nextSecrets): // the engines may no longer accept the password that it would get
+	case len(c.added) > 0 && exists(kept, nextSecrets): // the engines may no longer accept the password that a new host would get
 		return errors.New("the secrets are being replaced: run the script of --replace-secrets to its end before you add a machine")
 	case !Replacing(dir):
 		return nil
@@ -104,13 +104,13 @@ func (c *Cluster) CheckReplacement(dir string, renew bool) error {
 	return nil
 }
 
-// agentKey returns the SHA-256 of a host's key, which tells it from a successor with the same name.
+// agentKey returns the SHA-256 of a host's agent key, which distinguishes the host from a successor with the same name.
 func agentKey(kept, name string) (string, error) {
 	key, err := os.ReadFile(filepath.Join(kept, "agent-"+name+".key"))
 	return fmt.Sprintf("%x", sha256.Sum256(key)), err
 }
 
-// Trust makes new CAs, unless an earlier call has, and adds them to the files that machines and clients trust.
+// Trust creates new CAs, unless an earlier call did, and adds them to the files that machines and clients trust.
 func (c *Cluster) Trust(dir string) error {
 	kept := filepath.Join(dir, private)
 	if err := c.restoreSecrets(dir); err != nil {
@@ -145,7 +145,7 @@ func (c *Cluster) copies(dir, name string) (paths []string) {
 	return paths
 }
 
-// makeAuthorities fills the folder replacement, which appears as a whole or not at all.
+// makeAuthorities creates the [replacement] folder atomically, with the new CAs in it.
 func (c *Cluster) makeAuthorities(dir string) error {
 	kept := filepath.Join(dir, private)
 	draft := filepath.Join(kept, replacement+".new")
@@ -177,7 +177,7 @@ func (c *Cluster) makeAuthorities(dir string) error {
 	return os.Remove(draft)
 }
 
-// bundle returns the certificates of some files, each once. They differ if the private folder was lost during an earlier replacement.
+// bundle concatenates the certificates in some files, without duplicates. The files differ if the private folder was lost during a replacement.
 func bundle(paths []string) (all []byte, err error) {
 	for _, path := range paths {
 		rest, err := os.ReadFile(path)
@@ -193,7 +193,7 @@ func bundle(paths []string) (all []byte, err error) {
 	return all, nil
 }
 
-// Switch makes the new CAs the ones that issue, and gives all hosts new keys and certificates. It deletes the keys of the old CAs.
+// Switch makes the new CAs the issuers, and gives all hosts new keys and certificates. It deletes the keys of the old CAs.
 func (c *Cluster) Switch(dir string) error {
 	kept := filepath.Join(dir, private)
 	if !Replacing(dir) {
@@ -208,7 +208,7 @@ func (c *Cluster) Switch(dir string) error {
 	return c.Write(dir, false)
 }
 
-// install replaces all that the old CAs have issued with the bare new CAs. They stay in nextCAs until the end, so that it can be repeated.
+// install deletes the old CAs and all that they have issued, and copies in the new CAs. It removes nextCAs last, so that it can be repeated.
 func (c *Cluster) install(dir string) error {
 	kept := filepath.Join(dir, private)
 	for _, a := range c.authorities() {
@@ -235,7 +235,7 @@ func (c *Cluster) install(dir string) error {
 				return err
 			}
 		}
-		// An old key that came back after a power cut would be kept beside its new certificate.
+		// Make the deletions durable: an old key that reappeared after a power cut would be kept, and not match its new certificate.
 		if err := atomicfile.SyncDir(filepath.Join(dir, h.Name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}

@@ -12,21 +12,21 @@ import (
 )
 
 var (
-	// replaceFunctions are the shell functions of the scripts that replace CAs or secrets, and authorityFunctions those for CAs alone.
+	// replaceFunctions are the shell functions for replacing CAs or secrets, and authorityFunctions those that only CAs need.
 	//go:embed replace.sh
 	replaceFunctions string
 	//go:embed authority.sh
 	authorityFunctions string
 )
 
-// replaceScript begins a script that has these further functions.
+// replaceScript starts a script with the common shell functions, followed by the given ones.
 func replaceScript(functions string) *script {
 	s := &script{}
 	s.text.WriteString(Functions + "\n" + replaceFunctions + "\n" + functions + "\n")
 	return s
 }
 
-// caScript begins the script of a step. If the replacement has ended, the script exits with the status ended.
+// caScript starts the script for one step of a CA replacement. ended is the script's exit status if the replacement is already over.
 func caScript(dir, ended string) *script {
 	s := replaceScript(authorityFunctions)
 	s.section("Check all machines before changing any.")
@@ -35,7 +35,7 @@ func caScript(dir, ended string) *script {
 	return s
 }
 
-// Without splits the hosts into those that a script leaves out, by their names, and the rest.
+// Without splits the hosts into those named in leftOut, which a script skips, and the rest.
 func (c *Cluster) Without(leftOut []string) (out, rest []Host, err error) {
 	for _, name := range leftOut {
 		if !slices.Contains(names(c.Hosts), name) {
@@ -53,7 +53,7 @@ func (c *Cluster) managersAmong(hosts []Host) []Host {
 	return slices.DeleteFunc(slices.Clone(hosts), func(h Host) bool { return !c.manages(h) })
 }
 
-// TrustScript returns the script after [Cluster.Trust]. out and hosts come from [Cluster.Without].
+// TrustScript returns the script to run after [Cluster.Trust]. out and hosts come from [Cluster.Without].
 func (c *Cluster) TrustScript(dir string, out, hosts []Host) string {
 	s, managers := caScript(dir, "1"), c.managersAmong(hosts)
 	leaveOut(s, out)
@@ -63,7 +63,7 @@ func (c *Cluster) TrustScript(dir string, out, hosts []Host) string {
 	for _, h := range hosts {
 		s.step(IfUp(h, "check_cluster "+h.Address+" "+c.caFiles(h)))
 	}
-	// With expired certificates no manager may lead, and a restarted member of etcd can't rejoin before the switch.
+	// With expired certificates there may be no leading manager, and a restarted etcd member can't rejoin before the switch.
 	working := !c.expired(dir)
 	if working {
 		s.step(ChooseManager(managers))
@@ -88,7 +88,7 @@ func (c *Cluster) expired(dir string) bool {
 	})
 }
 
-// SwitchScript returns the script after [Cluster.Switch].
+// SwitchScript returns the script to run after [Cluster.Switch].
 func (c *Cluster) SwitchScript(dir string, out, hosts []Host) (string, error) {
 	s := caScript(dir, "1")
 	s.step("has_switched")
@@ -149,14 +149,14 @@ func (c *Cluster) DropScript(dir string) (string, error) {
 	return s.text.String(), nil
 }
 
-// leaveOut makes hosts count as down.
+// leaveOut makes the script treat the hosts in out as down.
 func leaveOut(s *script, out []Host) {
 	for _, h := range out {
 		s.step(fmt.Sprintf(`down="$down %s"`, h.Address))
 	}
 }
 
-// restartEtcd restarts one member at a time. With careful, it only does so while all others work that are not left out.
+// restartEtcd restarts one member at a time. With careful, it first waits for all other members to be healthy, except those in out.
 func (c *Cluster) restartEtcd(s *script, out, managers []Host, careful bool) {
 	if c.Managers == 1 {
 		return
@@ -180,7 +180,7 @@ func (c *Cluster) restartEtcd(s *script, out, managers []Host, careful bool) {
 	}
 }
 
-// updateCopies returns the line that replaces a file in the folders that have it. from is a folder, as a word for the shell.
+// updateCopies returns the line that replaces a file in every folder that has it. from is the source folder, already quoted for the shell.
 func (c *Cluster) updateCopies(dir, from, name string) string {
 	line := "for folder in"
 	for _, path := range c.copies(dir, name) {

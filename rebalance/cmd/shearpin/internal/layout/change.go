@@ -14,10 +14,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
 )
 
-// Change is how the machines differ from the description until a script has run. If the cluster is altered before that script has finished, the
-// change grows, so that the next script does the work of both.
+// Change is the work that a script must do to make the machines match cluster.json. If the cluster is altered again before the script has finished,
+// the new work is added, and the next script does both.
 type Change struct {
-	// ID tells the latest script from earlier ones, which must not run any more.
+	// ID distinguishes the latest script from earlier ones, which must not run any more.
 	ID      string    `json:"id"`
 	Leaving []Leaving `json:"leaving,omitempty"`
 	// Joining names the hosts that get a node, and Promoted those that get a manager.
@@ -32,9 +32,9 @@ type Leaving struct {
 	Name    string `json:"name"`
 	Address string `json:"address"`
 	Manager bool   `json:"manager,omitempty"`
-	// Key is the SHA-256 of its agent's key, which tells it from a successor at the same address.
+	// Key is the SHA-256 of the host's agent key, which distinguishes the host from a successor at the same address.
 	Key string `json:"key"`
-	// Cleared means that its files in the folder have made way for those of a successor with the same name.
+	// Cleared means that the host's folder and keys have been removed, so that a successor can reuse the name.
 	Cleared bool `json:"cleared,omitempty"`
 }
 
@@ -55,7 +55,7 @@ func (c *Cluster) readFinished(dir string) error {
 	return nil
 }
 
-// CheckFinished fails while the machines differ from the description, so that their files must not be replaced.
+// CheckFinished fails while the script of a change is unfinished, because the machines' files must not be replaced until then.
 func (c *Cluster) CheckFinished() error {
 	if c.unfinished {
 		return errors.New("machines are being replaced: run that script to its end first. The command that printed it prints it again")
@@ -63,8 +63,8 @@ func (c *Cluster) CheckFinished() error {
 	return nil
 }
 
-// Alter retires and adds hosts, and sets the number of managers unless that is 0. It reports whether that takes [Cluster.ChangeScript]. If not,
-// nothing has happened, and [Cluster.Add] is enough.
+// Alter retires and adds hosts, and sets the number of managers unless managers is 0. It reports whether [Cluster.ChangeScript] is needed. If not,
+// it has changed nothing, and the caller should use [Cluster.Add].
 func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int) (bool, error) {
 	grows := managers > c.Managers
 	switch {
@@ -106,7 +106,7 @@ func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int)
 	return true, c.checkChange(grows)
 }
 
-// repeats reports whether a request only asks for the latest change again. Once that has finished, retiring a name that is in use is a new request.
+// repeats reports whether a request just repeats the latest change. After that change has finished, retiring a reused name is a new request.
 func (c *Cluster) repeats(retire []string, hosts []Host, managers int) bool {
 	if c.Change == nil || len(retire) == 0 && (managers == 0 || !c.Change.IntoEtcd) {
 		return false
@@ -162,7 +162,7 @@ func (c *Cluster) checkChange(grows bool) error {
 	return c.check()
 }
 
-// successors returns the hosts that have the name or the address of a retired one. They can only start when that one is gone.
+// successors returns the hosts that reuse the name or address of a retired host. They can only start once the retired host is gone.
 func (c *Cluster) successors(l Leaving) []Host {
 	return slices.DeleteFunc(slices.Clone(c.Hosts), func(h Host) bool { return h.Name != l.Name && canonical(h.Address) != canonical(l.Address) })
 }
@@ -193,8 +193,8 @@ func names(hosts []Host) (all []string) {
 	return all
 }
 
-// clearRetired removes the keys and folders of retired hosts, so that a successor with the same name gets new keys. The description is stored before
-// and afterwards, so that an interrupted call neither leaves a host without its keys, nor takes the successor's for the old ones.
+// clearRetired removes the keys and folders of retired hosts, so that a successor with the same name gets new keys. It stores cluster.json before
+// and after, so that an interruption neither leaves a listed host without keys, nor lets a later call delete the successor's keys.
 func (c *Cluster) clearRetired(dir string) error {
 	if c.Change == nil {
 		return nil

@@ -12,10 +12,10 @@ import (
 //go:embed change.sh
 var changeFunctions string
 
-// script has one step on each line. A step does nothing if it was done before, and leaves a working cluster.
+// script is a shell script with one step per line. Each step is idempotent, and leaves a working cluster.
 type script struct {
 	text strings.Builder
-	// title is written before the next step, so that a section without steps has none.
+	// title is the pending section heading. It is written with the next step, so that empty sections are omitted.
 	title string
 }
 
@@ -88,7 +88,7 @@ func (c *Cluster) checks(s *script, dir string, arriving []Host) {
 	}
 	s.step(ChooseManager(staying))
 	for _, h := range arriving {
-		var keys []string // of the machines that it may be now
+		var keys []string // of the retired hosts that may still be installed on this machine
 		for _, l := range c.Change.Leaving {
 			if slices.Contains(names(c.successors(l)), h.Name) {
 				keys = append(keys, l.Key)
@@ -101,7 +101,7 @@ func (c *Cluster) checks(s *script, dir string, arriving []Host) {
 	}
 }
 
-// makeWay takes out the machines whose name or address is needed. Once a successor has its files, these steps have been done, and would hit it.
+// makeWay removes the retired hosts whose name or address is reused. The steps are skipped once the successor has its files, or they would remove it.
 func (c *Cluster) makeWay(s *script, dir string) {
 	s.section("Take out the machines whose names or addresses are reused.")
 	var later []string
@@ -130,7 +130,7 @@ func (c *Cluster) makeWay(s *script, dir string) {
 	}
 }
 
-// changeEtcd removes members that are down first, and those that work last. That way, etcd never has to survive with fewer working members than before.
+// changeEtcd removes dead members before it adds new ones, and working members afterwards, to keep as many members working as possible.
 func (c *Cluster) changeEtcd(s *script, dir string) {
 	if c.Change.IntoEtcd {
 		s.section("Start etcd, and move the store into it. Until then, etcd is unused, and each attempt starts with an empty one.")

@@ -9,7 +9,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// Functions begins a script with the shell functions that its lines call.
+// Functions has the shell functions with which every script begins.
 //
 // check and start unpack the files into a temporary folder on the machine, so that an interruption leaves no partial file. start keeps files that are newer on
 // the machine, because the script may be repeated after the operator has changed a password there.
@@ -20,7 +20,7 @@ var Functions string
 // IfUp returns a line that runs a simple command, or says that it was skipped because the host is down. The script must end with [ReportSkipped].
 func IfUp(h Host, command string) string { return "if_up " + h.Address + " " + command }
 
-// ReportSkipped is the line that names the hosts that [IfUp] has skipped.
+// ReportSkipped is the script line that lists the hosts that [IfUp] has skipped.
 const ReportSkipped = "report_skipped"
 
 // RequireUp returns a line that stops the script if one of the hosts is down. The reason says why skipping it would be unsafe.
@@ -32,7 +32,7 @@ func RequireUp(reason string, hosts ...Host) string {
 	return line
 }
 
-// Check returns the command that fails if a host lacks something.
+// Check returns the command that checks a host's prerequisites.
 func (c *Cluster) Check(dir string, h Host) string {
 	programs := "systemctl shearpin"
 	if c.hasEtcd(h) {
@@ -53,13 +53,13 @@ func (c *Cluster) Start(dir string, h Host) string {
 	return fmt.Sprintf("start %s %s %s", h.folder(dir), h.Address, units)
 }
 
-// Renew returns the command that replaces the certificates of a host. Its services notice that by themselves.
+// Renew returns the command that replaces the certificates of a host. Its services reload them automatically.
 func (c *Cluster) Renew(dir string, h Host) string {
 	return fmt.Sprintf("renew %s %s", h.folder(dir), h.Address)
 }
 
 func (h Host) folder(dir string) string {
-	if !filepath.IsAbs(dir) { // or a command might take it for an option
+	if !filepath.IsAbs(dir) { // so that the path can't be mistaken for an option
 		dir = "./" + filepath.Clean(dir)
 	}
 	return advice.Word(dir) + "/" + h.Name
@@ -74,7 +74,7 @@ func ChooseManager(managers []Host) string {
 	return line
 }
 
-// OnManager returns a line that runs a command of ours on a manager's machine.
+// OnManager returns a line that runs a shearpin command on a manager's machine.
 func OnManager(command string) string { return "on_manager " + advice.Word(command) }
 
 // ListNodes returns the line that updates the entries of some nodes in a manager's configuration, unless its machine is down.
@@ -82,7 +82,7 @@ func ListNodes(dir string, manager Host, nodes []string) string {
 	return IfUp(manager, fmt.Sprintf("list_nodes %s %s %s", manager.folder(dir), manager.Address, strings.Join(nodes, " ")))
 }
 
-// Join returns the line with which a manager takes a new host into the cluster.
+// Join returns the line that adds a new host to the cluster.
 func (c *Cluster) Join(h Host) string {
 	return "await_idle; " + OnManager(advice.NotMember(h.Name, h.at(enginePort), h.Group, h.at(agentPort), "", c.SystemPort).Command)
 }
@@ -90,5 +90,5 @@ func (c *Cluster) Join(h Host) string {
 // Rebalance is the line that spreads the vbuckets over the nodes.
 const Rebalance = "rebalance"
 
-// Page returns the address of the first manager's page.
+// Page returns the URL of the first manager's web page.
 func (c *Cluster) Page() string { return "https://" + c.Hosts[0].at(controlPort) }

@@ -21,7 +21,7 @@ type Host struct {
 var (
 	hostCharacters = lazily(`^[A-Za-z0-9][A-Za-z0-9.-]{0,252}$`)
 	hostLabel      = lazily(`^[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?$`)
-	// numericLabel ends names that ssh would read as an IPv4 address, such as 10.1 or 0x0a000001.
+	// numericLabel matches the last label of names that ssh would read as an IPv4 address, such as 10.1 or 0x0a000001.
 	numericLabel = lazily(`^(\d+|0[xX][0-9A-Fa-f]*)$`)
 	word         = lazily(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 )
@@ -35,7 +35,7 @@ func IsHost(text string) bool {
 // pasted names the invisible characters that come along with copied text.
 var pasted = map[rune]string{'\r': "a carriage return", '\uFEFF': "a byte order mark", '\u00A0': "a no-break space", '\u200B': "a zero-width space", ' ': "a space"}
 
-// ParseHost parses NAME=ADDRESS[,GROUP]. Names become folders, and both end up in shell commands, so they are restricted.
+// ParseHost parses NAME=ADDRESS[,GROUP]. It restricts the characters, because names become folder names, and all parts appear in shell commands.
 func ParseHost(text string) (Host, error) {
 	for _, r := range text {
 		if name, known := pasted[r]; known {
@@ -55,7 +55,7 @@ func ParseHost(text string) (Host, error) {
 	return Host{name, address, group}, nil
 }
 
-// checkAddress returns why no machine can have an address. It is only applied to new hosts, so that folders with such an address still open.
+// checkAddress rejects an address that no machine can have. It is only applied to new hosts, so that existing folders still open.
 func checkAddress(address string) error {
 	if ip, err := netip.ParseAddr(address); err == nil {
 		if ip = ip.Unmap(); !ip.IsGlobalUnicast() && !ip.IsLoopback() && !(ip.Is4() && ip.IsLinkLocalUnicast()) {

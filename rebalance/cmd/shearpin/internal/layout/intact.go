@@ -10,7 +10,7 @@ import (
 	"strings"
 )
 
-// CheckIntact refuses a folder that has the files of machines, but lacks something that they were made from. A new CA or password would lock the
+// CheckIntact refuses a folder that has machines' files, but lacks a CA, a secret or cluster.json. Generating a new CA or password would lock the
 // machines out of their own cluster.
 func (c *Cluster) CheckIntact(dir string) error {
 	configurations, err := fs.Glob(os.DirFS(dir), "*/agent.yaml")
@@ -24,7 +24,7 @@ func (c *Cluster) CheckIntact(dir string) error {
 	if c.Managers > 1 && !c.etcdIsNew(dir) {
 		needed = append(needed, "etcd/ca.pem", "etcd/ca.key")
 	}
-	// A first call that was interrupted has not written the description yet, but it can be repeated with the same hosts.
+	// An interrupted first call has not written cluster.json yet. The file is only required if there are folders of unknown hosts.
 	if slices.ContainsFunc(configurations, func(path string) bool {
 		return !slices.ContainsFunc(c.Hosts, func(h Host) bool { return h.Name == filepath.Dir(path) })
 	}) {

@@ -20,29 +20,29 @@ type Cluster struct {
 	Hosts  []Host `json:"hosts"`
 	// Managers is how many of the first hosts also run a manager: 1, or 3 with etcd. Retiring hosts may leave fewer hosts than that.
 	Managers int `json:"managers"`
-	// Daemon is the engine's program on the machines, and Bucket the first bucket.
+	// Daemon is the path of the engine's executable on the machines, and Bucket the name of the first bucket.
 	Daemon string `json:"daemon"`
 	Bucket string `json:"bucket"`
 	// User is the login of managers and agents on all engines.
 	User string `json:"user"`
 	// SystemPort is the engines' port for managers and replication, 0 if they have none.
 	SystemPort int `json:"system_port,omitempty"`
-	// Addresses has the other addresses of those hosts that have any, by name. Only certificates use them.
+	// Addresses has the hosts' additional addresses, by host name. Only certificates use them.
 	Addresses map[string][]string `json:"addresses,omitempty"`
 	// AddsBack means that managers are configured to add nodes back automatically. Folders of earlier releases lack it, so that a new manager
 	// doesn't change how their cluster behaves.
 	AddsBack bool `json:"adds_back,omitempty"`
 
-	// Change is the latest change that took more than adding a node, nil if there was none.
+	// Change is the latest change other than simply adding nodes, or nil.
 	Change *Change `json:"change,omitempty"`
 
-	// stored means that it was read from a folder, and unfinished that the script of Change has not run to its end.
+	// stored means that the cluster was read from a folder, and unfinished that the script for Change has not finished.
 	stored, unfinished bool
-	// added names the hosts that have been added since.
+	// added names the hosts that the last call of [Cluster.Add] has added.
 	added []string
 }
 
-// New returns a cluster without hosts. Its user has the only name to which engines give streams when a bucket is nearly out of memory.
+// New returns a cluster without hosts. The user is @ns_server, the only one that may open streams when a bucket is nearly out of memory.
 func New(managers int, daemon, bucket string) *Cluster {
 	return &Cluster{Format: format, Managers: managers, Daemon: daemon, Bucket: bucket, User: "@ns_server", SystemPort: systemPort, AddsBack: true}
 }
@@ -93,7 +93,7 @@ func (c *Cluster) Add(hosts []Host) (added []Host, err error) {
 		}
 	}
 	if c.added = names(added); len(added) > 0 && !c.unfinished {
-		c.Change = nil // its script would take a new host with an old name for the retired one
+		c.Change = nil // its script would mistake a new host that reuses a name for the retired host
 	}
 	return added, nil
 }

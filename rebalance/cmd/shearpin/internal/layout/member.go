@@ -9,13 +9,13 @@ import (
 	"github.com/goccy/go-yaml"
 )
 
-// The keys of etcd.yaml that only count for a member without data.
+// The keys of etcd.yaml that etcd only reads when a member starts without data.
 const (
 	initialCluster = "initial-cluster"
 	initialState   = "initial-cluster-state"
 )
 
-// Member is a machine's member of etcd.
+// Member is the etcd member on a machine.
 type Member struct {
 	Name string `yaml:"name"`
 	URL  string `yaml:"initial-advertise-peer-urls"`

@@ -46,7 +46,7 @@ func Recover(dir string) (*Cluster, error) {
 	return c, c.check()
 }
 
-// recoverManagers completes the hosts from the configuration of the manager at an address, and moves those with a manager to the front.
+// recoverManagers completes c.Hosts from the configuration of the manager at address, and moves the managers' hosts to the front.
 func (c *Cluster) recoverManagers(file *config.Config, address string) error {
 	for _, n := range file.Nodes {
 		if !slices.Contains(names(c.Hosts), n.Name) { // a machine that is down has no folder
@@ -118,7 +118,7 @@ func (c *Cluster) recoverHost(folder string) (Host, error) {
 	return h, nil
 }
 
-// restoreSecrets copies the secrets that the private folder lacks from the first manager's folder. Earlier releases had no token for Prometheus.
+// restoreSecrets copies missing secrets from the first manager's folder to the private folder. Earlier releases had no token for Prometheus.
 func (c *Cluster) restoreSecrets(dir string) error {
 	kept := filepath.Join(dir, private)
 	if err := atomicfile.MkdirAll(kept, 0o700); err != nil {

@@ -11,8 +11,8 @@ import (
 	"github.com/goccy/go-yaml"
 )
 
-// Relist copies what a fresh configuration says about some nodes into a file, which the operator may have edited. A node that the fresh one lacks is
-// removed. With managers, it also copies the lists of managers and of etcd's members. All other keys keep their text.
+// Relist updates the entries for nodes in the file at path, which the operator may have edited, from the configuration in fresh. A node that fresh
+// lacks is removed. With managers, it also copies the lists of managers and etcd members. All other keys keep their text.
 func Relist(path string, fresh []byte, nodes []string, managers bool) error {
 	var want yaml.MapSlice
 	if err := yaml.UnmarshalWithOptions(fresh, &want, yaml.UseOrderedMap()); err != nil {
@@ -48,7 +48,7 @@ func mergeNodes(has, want any, names []string) (merged []any) {
 	return append(slices.DeleteFunc(slices.Clone(own), named), slices.DeleteFunc(slices.Clone(fresh), func(node any) bool { return !named(node) })...)
 }
 
-// edit replaces top-level keys of a YAML file, and removes those whose new value is nil. It only writes a file that means exactly that.
+// edit replaces top-level keys of a YAML file, and removes those whose new value is nil. It only writes the result if it parses as intended.
 func edit(path string, changes func(has yaml.MapSlice) yaml.MapSlice) error {
 	old, err := os.ReadFile(path)
 	if err != nil {
@@ -117,8 +117,8 @@ func replaceKey(text, key, block string) string {
 	return strings.Join(slices.Replace(lines, from, end, block), "")
 }
 
-// keptComments returns the comments inside a key, by their paths in its new value. Those of a list's item move with the item, or go with it. The
-// library drops a comment that follows a closing brace.
+// keptComments returns the comments inside a key, indexed by their paths in the new value. Comments on a list item move or disappear with the item.
+// The YAML library drops a comment that follows a closing brace.
 func keptComments(all yaml.CommentMap, path string, from, to any) yaml.CommentMap {
 	moves := map[string]string{path + ".": path + "."}
 	old, _ := from.([]any)

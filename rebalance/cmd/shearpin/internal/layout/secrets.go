@@ -19,7 +19,7 @@ var secrets = []string{"password", "admin.token", readToken}
 //go:embed secrets.sh
 var secretsFunctions string
 
-// ReplaceSecrets makes a new password and new tokens, unless those of an earlier call are not in use yet, and returns the script that installs them.
+// ReplaceSecrets generates a new password and tokens, or reuses those of an unfinished earlier call, and returns the script that installs them.
 func (c *Cluster) ReplaceSecrets(dir string) (string, error) {
 	if Replacing(dir) {
 		return "", errors.New("finish replacing the CAs first: with the key of an old CA, the new secrets could be intercepted")

@@ -24,14 +24,14 @@ import (
 //go:embed *.yaml
 var templates embed.FS
 
-// valid is how long certificates are valid. The one that browsers see gets validInBrowsers, because Apple's systems refuse more than 825 days.
+// valid is the lifetime of certificates. The one that browsers see gets validInBrowsers, because Apple's systems refuse more than 825 days.
 const (
 	valid           = 5 * 365 * 24 * time.Hour
 	validInBrowsers = 820 * 24 * time.Hour
 )
 
-// Write writes what is missing in a folder. In a configuration, it only updates the lists of machines, because the operator may have edited it. With
-// renew, all certificates are replaced by new ones for the same keys.
+// Write creates the files that are missing in a folder. In existing configurations, which the operator may have edited, it only updates the lists
+// of machines. With renew, it replaces all certificates with new ones for the same keys.
 func (c *Cluster) Write(dir string, renew bool) error {
 	if err := c.check(); err != nil {
 		return err
@@ -100,7 +100,7 @@ func (c *Cluster) relist(dir string) error {
 	return nil
 }
 
-// issue makes the certificates. etcd trusts every certificate of its authority, so it has one of its own.
+// issue creates the certificates. etcd gets a CA of its own, because it trusts every certificate from its CA.
 func (c *Cluster) issue(kept string, renew bool) error {
 	own := transport.Pairs{Servers: map[string][]string{}, Valid: valid, Renew: renew}
 	control := transport.Pairs{Servers: map[string][]string{}, Valid: validInBrowsers, Renew: renew || c.unfinished && c.Change.changesManagers()}
@@ -108,7 +108,7 @@ func (c *Cluster) issue(kept string, renew bool) error {
 	for _, h := range c.Hosts {
 		own.Agents, own.Servers["engine-"+h.Name] = append(own.Agents, h.Name), c.addresses(h)
 	}
-	for _, h := range c.managers() { // commands trust the certificate of their own manager for all of them
+	for _, h := range c.managers() { // all managers share one control certificate, so that a command that trusts one trusts all
 		own.Managers, control.Servers["control"] = append(own.Managers, h.Name), append(control.Servers["control"], c.addresses(h)...)
 		etcd.Servers["etcd-"+h.Name] = c.addresses(h)
 	}
@@ -122,7 +122,7 @@ func (c *Cluster) issue(kept string, renew bool) error {
 	return err
 }
 
-// CutShort returns when the CA expires, if new certificates have to end with it before their usual time.
+// CutShort returns when the CA expires, and whether that shortens the lifetime of new certificates.
 func CutShort(dir string) (end time.Time, short bool, err error) {
 	authority, err := tls.LoadX509KeyPair(filepath.Join(dir, private, "ca.pem"), filepath.Join(dir, private, "ca.key"))
 	if err != nil {
@@ -131,7 +131,7 @@ func CutShort(dir string) (end time.Time, short bool, err error) {
 	return authority.Leaf.NotAfter, time.Until(authority.Leaf.NotAfter) < valid, nil
 }
 
-// shared is the mode of a machine's files. In /etc/shearpin, the group is that of the services.
+// shared is the mode of a machine's files. They are group-readable, because the services' group owns them in /etc/shearpin.
 const shared = 0o640
 
 func (c *Cluster) writeHost(dir, kept string, h Host) error {
@@ -178,7 +178,7 @@ func (c *Cluster) writeHost(dir, kept string, h Host) error {
 	return nil
 }
 
-// The ports of a machine. The engine's and the management port are those that SDKs expect for TLS.
+// The ports of a machine. enginePort and managementPort are the TLS ports that SDKs expect.
 const (
 	systemPort     = 11206
 	enginePort     = 11207
@@ -190,7 +190,7 @@ const (
 
 func (h Host) at(port int) string { return net.JoinHostPort(h.Address, strconv.Itoa(port)) }
 
-// everywhere returns a port on all interfaces. The machine may not know its own address, as in a cloud.
+// everywhere returns the address for listening on all interfaces. In a cloud, the host's address may not belong to any of them.
 func (h Host) everywhere(port int) string {
 	if strings.Contains(h.Address, ":") {
 		return Host{Address: "::"}.at(port)
@@ -217,7 +217,7 @@ func (c *Cluster) render(name string, h Host) ([]byte, error) {
 	return text.Bytes(), err
 }
 
-// writeNew leaves a file that exists as it is.
+// writeNew writes a file unless it already exists.
 func writeNew(path string, text []byte, mode fs.FileMode) error {
 	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -225,7 +225,7 @@ func writeNew(path string, text []byte, mode fs.FileMode) error {
 	return write(path, text, mode)
 }
 
-// write sets the mode exactly, because files keep it when they are copied to their hosts.
+// write ignores the umask, because files keep their mode when they are copied to their hosts.
 func write(path string, text []byte, mode fs.FileMode) error {
 	return atomicfile.Replace(path, text, mode, atomicfile.IgnoreUmask)
 }
