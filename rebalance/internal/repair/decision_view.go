@@ -101,8 +101,8 @@ func (v *view) durableBeyond(node string, nodes []string) []string {
 	return lists.Keep(nodes, func(other string) bool { return other != node && lacksDurable(v.copies[node], v.copies[other]) })
 }
 
-// inSync reports whether a copy in the chain has every acknowledged change. It is false if there is a fast-forward chain, which
-// may name copies for which that is not known.
+// inSync reports whether a copy in the chain has every acknowledged change. It is always false if there is a fast-forward chain, because the
+// tracker knows nothing about the copies that a move was building.
 func (v *view) inSync(node string) bool {
 	_, incomplete := v.gaps[node]
 	return !incomplete && v.chain.Contains(node) && len(v.fastForward) == 0

@@ -29,8 +29,8 @@ type Cluster struct {
 	SystemPort int `json:"system_port,omitempty"`
 	// Addresses has the hosts' additional addresses, by host name. Only certificates use them.
 	Addresses map[string][]string `json:"addresses,omitempty"`
-	// AddsBack means that managers are configured to add nodes back automatically. Folders of earlier releases lack it, so that a new manager
-	// doesn't change how their cluster behaves.
+	// AddsBack means that managers are configured to add nodes back automatically. It is false in folders from earlier releases, so that adding a
+	// manager doesn't change how an existing cluster behaves.
 	AddsBack bool `json:"adds_back,omitempty"`
 
 	// Change is the latest change other than simply adding nodes, or nil.
