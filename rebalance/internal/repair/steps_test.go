@@ -399,7 +399,7 @@ func (x *explorer) firstState(t *testing.T, left budget) state {
 	x.follow(t, &s, "time passes", "begin janitor")
 	x.follow(t, &s, x.before...)
 	s.left, s.lost = left, ""
-	s.calm = !slices.ContainsFunc(listOf(s.servers), func(node string) bool { return !s.node(node).answers() }) && x.first.kind != "janitor"
+	s.calm = x.first.kind != "janitor" && x.first.kind != "failover" // these scenes begin with a node that is or was in trouble
 	if x.first.kind != "" {
 		s.left.operations--
 		s = x.after(&s, event{}, func(s *state) { s.manager = x.begin(s.manager, x.first, &s.world) })
