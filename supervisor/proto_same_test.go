@@ -335,10 +335,11 @@ var sameRows = map[string]sameRow{
 	},
 }
 
-// Only newer versions of Proto.Actor have these methods, so they are called by name.
-func init() {
+// allRows adds the methods that only newer versions of Proto.Actor have, and calls them by name.
+func allRows() map[string]sameRow {
+	rows := maps.Clone(sameRows)
 	if _, ok := reflect.TypeFor[actor.Context]().MethodByName("Capture"); !ok {
-		return
+		return rows
 	}
 	replay := func(method string, then func(s *subject, c actor.Context)) func(*subject) {
 		return func(s *subject) {
@@ -356,11 +357,12 @@ func init() {
 			})
 		}
 	}
-	sameRows["Capture"] = sameRow{want: "replayed, response pong", story: replay("Receive", func(_ *subject, c actor.Context) { c.Respond("pong") })}
-	sameRows["Apply"] = sameRow{
+	rows["Capture"] = sameRow{want: "replayed, response pong", story: replay("Receive", func(_ *subject, c actor.Context) { c.Respond("pong") })}
+	rows["Apply"] = sameRow{
 		want:  "true, response error: future: timeout",
 		story: replay("Apply", func(s *subject, c actor.Context) { s.notef("%v", c.Sender() == nil) }),
 	}
+	return rows
 }
 
 var stopping = actor.NewOneForOneStrategy(1, time.Second, func(any) actor.Directive { return actor.StopDirective })
@@ -407,13 +409,13 @@ func (row sameRow) compare(t *testing.T) {
 }
 
 func TestAnActorBehavesTheSameUnderASupervisor(t *testing.T) {
-	for name, row := range sameRows {
+	for name, row := range allRows() {
 		t.Run(name, row.compare)
 	}
 }
 
 func TestEveryMethodOfTheContextIsCompared(t *testing.T) {
-	names := slices.Collect(maps.Keys(sameRows))
+	names := slices.Collect(maps.Keys(allRows()))
 	for method := range reflect.TypeFor[actor.Context]().Methods() {
 		assert.Contains(t, names, method.Name)
 	}
