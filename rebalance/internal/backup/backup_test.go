@@ -102,3 +102,13 @@ func TestTheFirstFormatCanBeRead(t *testing.T) {
 		assert.ElementsMatch(w, visible(show(w.T, backup.Source{Folder: "testdata/format1"})), visible(show(w.T, backup.Source{Folder: w.folder})))
 	})
 }
+
+// testdata/fb2e5ac9 was written by that release from an engine 8.0.1. Never change it.
+func TestAFolderOfTheLastReleaseIsRestored(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.folder = "testdata/fb2e5ac9"
+		assert.Equal(w, []string{"1 complete", "2 complete"}, w.states())
+		want := backup.Restored{Backup: 2, Restored: 5, Skipped: backup.Skipped{Deleted: 1}, Collections: []string{"_default.items"}}
+		assert.Equal(w, want, w.restore(backup.Source{}, "copy", backup.Policy{}))
+	})
+}
