@@ -152,11 +152,12 @@ func (r *restoration) match(manifest []byte) (missing []uint32, err error) {
 		ids[name] = id
 	}
 	for _, old := range slices.Sorted(maps.Keys(r.collections)) {
-		to, found := r.collections[old], false
+		to := r.collections[old]
 		if strings.HasPrefix(to.name, unknownScope) && r.source.index.UUID == r.bucket.identity.uuid { // a bucket never reuses an id
 			to.name = cmp.Or(names[old], to.name)
 		}
-		if to.id, found = ids[to.name]; !found && to.refused == nil && !to.planned {
+		id, found := ids[to.name]
+		if to.id = id; !found && to.refused == nil && !to.planned {
 			missing = append(missing, old)
 		}
 	}
@@ -170,7 +171,7 @@ func (r *restoration) reportLeftOut() (err error) {
 		if n := to.leftOut.Load(); n > 0 {
 			err = errors.Join(err, fmt.Errorf("%d documents of %s were left out, because %s can't be created: %w", n, name, to.name, to.refused))
 		} else if to.refused != nil {
-			r.source.warn("left out the collection %s, which has nothing to restore and can't be created: %v", name, to.refused)
+			r.source.warnf("left out the collection %s, which has nothing to restore and can't be created: %v", name, to.refused)
 		}
 	}
 	return err

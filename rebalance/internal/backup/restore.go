@@ -75,7 +75,7 @@ func Restore(ctx context.Context, from Source, to Access, policy Policy, progres
 		return done, err
 	}
 	if r.source = s; (policy.Overwrite || policy.Delete) && s.index.Bucket != b.name {
-		s.warn("the backup is of the bucket %q, but replaces or deletes documents in %q", s.index.Bucket, b.name)
+		s.warnf("the backup is of the bucket %q, but replaces or deletes documents in %q", s.index.Bucket, b.name)
 	}
 	if done.Collections, err = r.mapCollections(ctx); err != nil {
 		return done, err

@@ -174,7 +174,7 @@ func TestCollectionsThatCannotBeCreatedAreLeftOut(t *testing.T) {
 		assert.Contains(w, fmt.Sprint(done), "_system._mobile")
 
 		w.setManifest("copy", `{"uid":"1","scopes":[{"name":"_default","uid":"0","collections":[]}]}`)
-		done, err := backup.Restore(w.Context(), backup.Source{Folder: w.folder}, w.access("copy"), backup.Policy{}, nil)
+		_, err := backup.Restore(w.Context(), backup.Source{Folder: w.folder}, w.access("copy"), backup.Policy{}, nil)
 		require.ErrorContains(w, err, "10 documents of _default._default were left out", "only an empty collection is no error")
 		assert.NotContains(w, err.Error(), "_mobile")
 	})

@@ -97,7 +97,7 @@ func (from Source) open(ctx context.Context, progress Progress) (*source, error)
 	return s, nil
 }
 
-func (s *source) warn(format string, args ...any) {
+func (s *source) warnf(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
 	if s.warnings = append(s.warnings, text); s.Warn != nil {
 		s.Warn(text)
@@ -118,7 +118,7 @@ func (s *source) nameUnknown(ctx context.Context) error {
 		err := reader.finalVersions(v.files, func(c change) error {
 			if s.names[c.collection] == "" {
 				s.names[c.collection] = fmt.Sprintf("%s%x", unknownScope, c.collection)
-				s.warn("the backup has no name for one of its collections, so it is called %s", s.names[c.collection])
+				s.warnf("the backup has no name for one of its collections, so it is called %s", s.names[c.collection])
 			}
 			return context.Cause(ctx)
 		})
@@ -141,7 +141,7 @@ func (s *source) chain() (chain, error) {
 			return nil, fmt.Errorf("backup %d is unfinished", e.number)
 		case e.number == from.Backup, from.Backup == 0 && !e.unfinished():
 			if last := entries[len(entries)-1]; from.Backup == 0 && last.unfinished() {
-				s.warn("backup %d is unfinished, so backup %d is used", last.number, e.number)
+				s.warnf("backup %d is unfinished, so backup %d is used", last.number, e.number)
 			}
 			return chainOf(entries[:at+1])
 		}
