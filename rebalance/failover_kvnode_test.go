@@ -380,7 +380,7 @@ func TestACopyThatMissedWritesIsNotPromoted(t *testing.T) {
 	})
 }
 
-// An operator adds a node back as soon as its engine has started.
+// An operator adds a node back as soon as its engine has started, before the health check has noticed that.
 func TestAddingBackWaitsForTheWarmUp(t *testing.T) {
 	long.Only(t)
 	inVirtualTime(t, func(t *testing.T) {
@@ -388,9 +388,9 @@ func TestAddingBackWaitsForTheWarmUp(t *testing.T) {
 		w.requireAll(w.write(200, ""))
 		w.killed("n0")
 		require.NoError(t, w.failOver("n0").Err)
+		require.Eventually(t, func() bool { return w.cluster.NodeStatuses()[0].Gone() }, time.Minute, 100*time.Millisecond)
 		w.nodes["n0"].SetDiskRate(kvnode.DiskStalled)
 		require.NoError(t, w.nodes["n0"].Restart())
-		require.Eventually(t, func() bool { return !w.cluster.NodeStatuses()[0].Gone() }, time.Minute, 100*time.Millisecond)
 		began := time.Now()
 		time.AfterFunc(10*time.Second, func() { w.nodes["n0"].SetDiskRate(0) })
 		require.NoError(t, w.cluster.AddBack(w.ctx, "n0"))

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/failover"
@@ -83,7 +84,9 @@ const warmUpInterval = 500 * time.Millisecond
 func (c *Control) AddBack(ctx context.Context, name string, edit func(*cluster.Member)) error {
 	for deadline := time.Now().Add(c.Limits.Ready); ; {
 		err := c.Exclusively(ctx, "add back "+name, func(ctx context.Context) error { return c.addBack(ctx, name, edit) })
-		gone := slices.ContainsFunc(c.NodeStatuses(), func(n cluster.NodeStatus) bool { return n.Node == name && n.Gone() })
+		// An engine that has just answered is not gone, even if the health check hasn't seen it yet.
+		gone := !errors.Is(err, mcbp.StatusTemporaryFailure) &&
+			slices.ContainsFunc(c.NodeStatuses(), func(n cluster.NodeStatus) bool { return n.Node == name && n.Gone() })
 		if !nodes.MayBeWarmingUp(err) || gone || time.Now().After(deadline) {
 			return err
 		}
