@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -28,8 +29,8 @@ import (
 // acknowledged writes, and so whether the in-sync rules have told the truth.
 
 var (
-	depth = flag.Int("sync.depth", 4, "explore all sequences of this many steps, or one fewer with faults of the network")
-	walks = flag.Int("sync.walks", long.Choose(40, 200), "also try this many random sequences of 20 steps")
+	depth = flag.Int("sync.depth", long.Choose(3, 4), "explore all sequences of this many steps, or one fewer with faults of the network")
+	walks = flag.Int("sync.walks", long.Choose(20, 200), "also try this many random sequences of 20 steps")
 )
 
 // The promises.
@@ -473,11 +474,18 @@ func (s *story) shortened() *story {
 	return s
 }
 
+// inVirtualTime runs a subtest in which the manager's pauses between polls take no time.
+func inVirtualTime(t *testing.T, name string, test func(*testing.T)) {
+	t.Run(name, func(t *testing.T) {
+		t.Parallel()
+		synctest.Test(t, test)
+	})
+}
+
 func TestInSyncRules(t *testing.T) {
 	t.Parallel()
 	for _, replicas := range []int{1, 2, 3} {
-		t.Run(fmt.Sprint(replicas, " replicas"), func(t *testing.T) {
-			t.Parallel()
+		inVirtualTime(t, fmt.Sprint(replicas, " replicas"), func(t *testing.T) {
 			healthy := &story{model: newModel(replicas)}
 			require.Empty(t, healthy.gaps.Gaps(0, healthy.chain))
 			starts := []*story{healthy, {model: emptyModel(replicas)}}
@@ -521,8 +529,7 @@ func TestInSyncRulesInLongSequences(t *testing.T) {
 			"kill a", "start a without files", "begin or end a maintenance window", "cut the manager off from b", "janitor", "let the manager reach b", "wait",
 		}},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		inVirtualTime(t, name, func(t *testing.T) {
 			(&story{model: newModel(c.replicas)}).checkAll(t, c.steps)
 		})
 	}

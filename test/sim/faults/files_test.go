@@ -19,15 +19,13 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/test/memnet"
+	"github.com/shearpin/shearpin/test/needs"
 )
 
 // withFiles runs a test on a cluster under writes, whose next rebalance gives each vbucket of filesBucket a second replica. Afterwards the cluster
 // must recover without a loss.
 func withFiles(t *testing.T, agents bool, test func(w *world)) {
-	if *program != "" {
-		t.Log("left out: needs the faults of embedded nodes")
-		return
-	}
+	needs.That(t, *program == "", "the faults of embedded nodes")
 	inTime(t, func(t *testing.T) {
 		w := newWorld(t, shape{nodes: 3, replicas: 1, agents: agents}, 1, new(counts))
 		defer w.startWriters()()
