@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
@@ -57,12 +58,31 @@ func (r *Repairer) store(ctx context.Context, bucket string, record *record) err
 	value, err := record.tracker.TakeRecord(record.uuid)
 	if value != nil {
 		record.version++
-		err = r.Maps.KeepGaps(ctx, bucket, value)
+		writing, cancel := withGrace(ctx)
+		defer cancel()
+		err = r.Maps.KeepGaps(writing, bucket, value)
 	}
 	if err != nil {
 		record.tracker = nil // only the store knows whether the write has succeeded
 	}
 	return err
+}
+
+// writeGrace is how long a write of the record may go on after its run was interrupted. A failed write discards the tracker's evidence, and the
+// failover that has interrupted the run may then be refused.
+const writeGrace = time.Second
+
+// withGrace returns a context that ends [writeGrace] after another one.
+func withGrace(ctx context.Context) (context.Context, context.CancelFunc) {
+	graced, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	stop := context.AfterFunc(ctx, func() {
+		select {
+		case <-time.After(writeGrace):
+			cancel()
+		case <-graced.Done():
+		}
+	})
+	return graced, func() { stop(); cancel() }
 }
 
 // Forget drops the record of a bucket whose documents have been deleted.

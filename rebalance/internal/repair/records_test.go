@@ -5,6 +5,7 @@ import (
 	"context"
 	"log/slog"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -127,4 +128,32 @@ func TestADismissedReplicaIsAVoterBeforeItsStreamIsResumed(t *testing.T) {
 	require.Empty(t, r.Resume(t.Context(), "orders").Problems)
 	assert.Contains(t, atOpening, `"node":"n3"`)
 	assert.NotContains(t, atOpening, "fenced")
+}
+
+// slowStore takes some time for a write, and gives up when its context ends.
+type slowStore struct {
+	keptGaps
+	takes time.Duration
+}
+
+func (s slowStore) KeepGaps(ctx context.Context, bucket string, value []byte) error {
+	select {
+	case <-time.After(s.takes):
+		return s.keptGaps.KeepGaps(ctx, bucket, value)
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// A failover interrupts the janitor, and then needs the evidence that a failed write would cost.
+func TestAnInterruptedRunFinishesItsWriteUnlessTheStoreHangs(t *testing.T) {
+	doc := store.BucketDoc{Name: "orders", UUID: "u", Map: vbmap.Map{{"n1"}}}
+	for takes, want := range map[time.Duration]error{150 * time.Millisecond: nil, time.Hour: context.Canceled} {
+		synctest.Test(t, func(t *testing.T) {
+			r := New(Env{Maps: slowStore{keptGaps{of: map[string]string{}}, takes}})
+			ctx, interrupt := context.WithCancel(t.Context())
+			interrupt()
+			assert.ErrorIs(t, r.track(ctx, doc, func(t *insync.Tracker) { t.Lose(cluster.PossibleLoss{}, 0) }), want)
+		})
+	}
 }
