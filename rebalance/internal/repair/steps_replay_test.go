@@ -124,16 +124,16 @@ func (r *replayer) replay(to *point) *point {
 // settle waits until the running operation can do no more, and completes its point.
 func (r *replayer) settle(at *point) *point {
 	e := r.running
-	for synctest.Wait(); len(e.pending) == 0 && len(e.over) == 0; {
+	for synctest.Wait(); len(e.requests()) == 0 && len(e.over) == 0; {
 		actortest.Elapse(100 * time.Millisecond) // it pauses
 	}
-	if len(e.pending) == 0 {
+	if len(e.requests()) == 0 {
 		r.running = nil
 		e.stop()
 		memory := repair.MemoryOf(e.manager.Repairer)
 		return &point{id: repair.Fingerprint(r.seed, memory), beginning: at.beginning, succeeded: <-e.over, memory: memory}
 	}
-	e.at, at.pending = at, slices.Clone(e.pending)
+	e.at, at.pending = at, e.requests()
 	slices.SortFunc(at.pending, func(a, b request) int { return strings.Compare(a.to, b.to) })
 	return at
 }
@@ -179,6 +179,12 @@ func (e *execution) send(to string, c command, silent bool) reply {
 	case <-e.stopped:
 		return reply{status: failed, store: stored{chain: "a"}} // reads can't fail, so they need some chain
 	}
+}
+
+func (e *execution) requests() []request {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return slices.Clone(e.pending)
 }
 
 func (e *execution) answer(to string, r *reply) {
