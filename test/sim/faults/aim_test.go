@@ -25,6 +25,9 @@ const (
 	afterChain = "chain" // a chain has changed in the store
 	afterState = "state" // an engine has got a state or a topology
 	afterMove  = "move"  // a step of a move has begun
+	// afterFirstChain is for stories about vbucket 0 of the first bucket. Buckets are failed over concurrently, so a trap that counts the
+	// chains of all buckets may hold up another bucket instead.
+	afterFirstChain = "first-chain"
 )
 
 type trap struct {
@@ -54,9 +57,12 @@ func (w *world) stepped(kind string) {
 }
 
 func (w *world) steppedBy(e rebalance.Event) {
-	switch e.(type) {
+	switch e := e.(type) {
 	case cluster.ChainChanged:
 		w.stepped(afterChain)
+		if e.Bucket == buckets[0] && e.VB == 0 {
+			w.stepped(afterFirstChain)
+		}
 	case cluster.VBucketStateSet:
 		w.stepped(afterState)
 	case cluster.MoveStepped:
