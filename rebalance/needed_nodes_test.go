@@ -13,9 +13,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 )
 
-// noticeSoon is for nodes that answer at once or never.
-func noticeSoon(c *rebalance.Config) { c.Limits.Frozen = time.Second }
-
 // requireBlamed checks that a rebalance has failed because of n1, and that its report says so.
 func requireBlamed(t *testing.T, report *rebalance.Report, problems ...rebalance.NodeProblem) {
 	t.Helper()
@@ -40,57 +37,63 @@ func TestRebalanceEndsWithAFrozenNode(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(t, 3, 3, bucket, noFault, noticeSoon)
-			defer w.nodes["n1"].Resume()
-			if name == "before" {
-				freeze(w, nil)
-			}
-			run, err := w.cluster.Rebalance(w.ctx, rebalance.Request{Keep: []string{"n0", "n1"}})
-			require.NoError(t, err)
-			if name != "before" {
-				freeze(w, run)
-			}
-			report, err := run.Wait(w.ctx)
-			require.NoError(t, err)
-			requireBlamed(t, report, rebalance.NodeFrozen)
-			again := w.rebalance(rebalance.Request{Keep: []string{"n0", "n1"}})
-			requireBlamed(t, again, rebalance.NodeFrozen)
-			assert.Zero(t, again.MovesPlanned, "it is known by now")
+			inVirtualTime(t, func(t *testing.T) {
+				w := newWorld(t, 3, 3, bucket, noFault)
+				defer w.nodes["n1"].Resume()
+				if name == "before" {
+					freeze(w, nil)
+				}
+				run, err := w.cluster.Rebalance(w.ctx, rebalance.Request{Keep: []string{"n0", "n1"}})
+				require.NoError(t, err)
+				if name != "before" {
+					freeze(w, run)
+				}
+				report, err := run.Wait(w.ctx)
+				require.NoError(t, err)
+				requireBlamed(t, report, rebalance.NodeFrozen)
+				again := w.rebalance(rebalance.Request{Keep: []string{"n0", "n1"}})
+				requireBlamed(t, again, rebalance.NodeFrozen)
+				assert.Zero(t, again.MovesPlanned, "it is known by now")
 
-			w.nodes["n1"].Resume()
-			require.Eventually(t, func() bool {
-				return w.rebalance(rebalance.Request{Keep: []string{"n0", "n1"}}).Outcome == rebalance.Complete
-			}, time.Minute, 10*time.Millisecond)
+				w.nodes["n1"].Resume()
+				require.Eventually(t, func() bool {
+					return w.rebalance(rebalance.Request{Keep: []string{"n0", "n1"}}).Outcome == rebalance.Complete
+				}, time.Minute, 100*time.Millisecond)
+			})
 		})
 	}
 }
 
 // The first sign of a node's death is a closed connection, which does not say whose fault that is.
 func TestRebalanceNamesADeadNode(t *testing.T) {
-	w := newWorldOf(t, 2, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 256, Replicas: 1}, noFault, func(o *kvnode.Options) { o.Dir = t.TempDir() }, noticeSoon)
-	run, err := w.cluster.Rebalance(w.ctx, rebalance.Request{Keep: []string{"n0"}})
-	require.NoError(t, err)
-	for range run.Progress() {
-		w.nodes["n1"].Kill()
-		break
-	}
-	report, err := run.Wait(w.ctx)
-	require.NoError(t, err)
-	requireBlamed(t, report, rebalance.NodeRefused, rebalance.NodeUnreachable) // embedded nodes reset connections
+	inVirtualTime(t, func(t *testing.T) {
+		w := newWorldOf(t, 2, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 256, Replicas: 1}, noFault, func(o *kvnode.Options) { o.Dir = t.TempDir() })
+		run, err := w.cluster.Rebalance(w.ctx, rebalance.Request{Keep: []string{"n0"}})
+		require.NoError(t, err)
+		for range run.Progress() {
+			w.nodes["n1"].Kill()
+			break
+		}
+		report, err := run.Wait(w.ctx)
+		require.NoError(t, err)
+		requireBlamed(t, report, rebalance.NodeRefused, rebalance.NodeUnreachable) // embedded nodes reset connections
+	})
 }
 
 // A full node takes no more from its replications, and says nothing about it.
 func TestRebalanceNamesAFullNode(t *testing.T) {
-	onDisk := func(o *kvnode.Options) { o.Dir = t.TempDir() }
-	w := newWorldOf(t, 3, 3, rebalance.BucketConfig{Name: "orders", VBuckets: 8, Replicas: 1}, noFault, onDisk, noticeSoon)
-	w.write(64, "value")
-	n1 := w.client("n1")
-	require.NoError(t, n1.SetQuota(w.ctx, 100))
-	w.nodes["n1"].SetDiskRate(kvnode.DiskStalled)
-	request := rebalance.Request{Keep: []string{"n1", "n2"}, Force: true}
-	requireBlamed(t, w.rebalance(request), rebalance.NodeFull)
+	inVirtualTime(t, func(t *testing.T) {
+		onDisk := func(o *kvnode.Options) { o.Dir = t.TempDir() }
+		w := newWorldOf(t, 3, 3, rebalance.BucketConfig{Name: "orders", VBuckets: 8, Replicas: 1}, noFault, onDisk)
+		w.write(64, "value")
+		n1 := w.client("n1")
+		require.NoError(t, n1.SetQuota(w.ctx, 100))
+		w.nodes["n1"].SetDiskRate(kvnode.DiskStalled)
+		request := rebalance.Request{Keep: []string{"n1", "n2"}, Force: true}
+		requireBlamed(t, w.rebalance(request), rebalance.NodeFull)
 
-	require.NoError(t, n1.SetQuota(w.ctx, 100_000_000))
-	w.nodes["n1"].SetDiskRate(0)
-	require.Equal(t, rebalance.Complete, w.rebalance(request).Outcome)
+		require.NoError(t, n1.SetQuota(w.ctx, 100_000_000))
+		w.nodes["n1"].SetDiskRate(0)
+		require.Equal(t, rebalance.Complete, w.rebalance(request).Outcome)
+	})
 }
