@@ -110,6 +110,11 @@ func TestTheJanitorLeavesAHangingLinkToTheBackground(t *testing.T) {
 		assert.ErrorContains(t, report.Problem(), "replication n0→n1/0: not connected")
 		assert.Less(t, report.Ended.Sub(report.Started), 5*time.Second)
 
+		report, err := w.cluster.Janitor(w.ctx)
+		require.NoError(t, err)
+		assert.ErrorContains(t, report.Problem(), "replication n0→n1/0: not connected")
+		assert.Less(t, report.Ended.Sub(report.Started), 15*time.Second, "a command waits for the next attempt to connect, but no longer")
+
 		networkOf(t).Stall("agent-n1", w.nodes["n0"].Addr(), false)
 		actortest.Elapse(10 * time.Second)
 		w.requireCondition(registry, map[string]int{})

@@ -130,9 +130,12 @@ type Request struct {
 	Unattended bool
 }
 
-// connectTimeout is how long an unattended run waits for a replication to connect. It is short, because the run blocks all other repairs. Attended
-// runs wait longer, because their failure fails a command, and a restored link may only be retried after 10 s.
-const connectTimeout = 3 * time.Second
+// How long a run waits for a replication to connect. The run blocks all other repairs meanwhile. A command waits longer, because a restored
+// link may only be retried after 10 s. A rebalance waits as long as its moves would.
+const (
+	connectTimeout        = 3 * time.Second
+	commandConnectTimeout = connectTimeout + 10*time.Second
+)
 
 // Interrupt asks the janitor to stop. It is answered when the current run has ended. Runs that have not started are
 // refused.
@@ -265,6 +268,8 @@ func (j *process) repair(ctx context.Context, request Request, bucket string) cl
 	options := repair.Options{OnlyIfNeeded: request.Reason == ReasonPeriodic, Discard: request.Discard, MustSave: request.MustSave}
 	if request.Unattended {
 		options.ConnectTimeout = connectTimeout
+	} else if request.Reason == ReasonDemand {
+		options.ConnectTimeout = commandConnectTimeout
 	}
 	report := janitorReport(bucket, j.Repairer.Bucket(ctx, bucket, options))
 	for i, err := range report.Errs {
