@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"net"
 	"slices"
 	"sync"
 	"testing"
@@ -32,13 +33,16 @@ func (a agents) beside(t *testing.T) worldOption {
 }
 
 // start returns the address of a new agent.
-func (a agents) start(t *testing.T, node rebalance.Node) string {
+func (a agents) start(t *testing.T, node rebalance.Node, options ...func(*rebalance.AgentConfig)) string {
 	t.Helper()
 	config := rebalance.AgentConfig{
 		Node: node.Name, Engine: node.Addr, Listen: "127.0.0.1:0", Credentials: admin, Log: testLog().With("agent", node.Name),
 	}
 	if network := networkOf(t); network != nil {
 		config.Listen, config.Listener, config.Dial = "", network.Listen(node.Name+":11299"), network.Dialer("agent-"+node.Name)
+	}
+	for _, option := range options {
+		option(&config)
 	}
 	agent, err := rebalance.OpenAgent(t.Context(), config)
 	require.NoError(t, err)
@@ -68,6 +72,29 @@ func TestAgentsDoAllThatAManagerDoes(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, failover.Err)
 	w.requireAll(written)
+}
+
+// A failover gives a node only a moment to demote its copies. A rebalance is in no such hurry.
+func TestABusyNodeJoins(t *testing.T) {
+	long.Only(t)
+	inVirtualTime(t, func(t *testing.T) {
+		a := agents{}
+		w := newWorld(t, 3, 2, orders, noFault, a.beside(t))
+		n2 := w.node("n2")
+		n2.Agent = a.start(t, n2, func(c *rebalance.AgentConfig) {
+			dial := c.Dial
+			c.Dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
+				select {
+				case <-time.After(time.Second):
+					return dial(ctx, network, addr)
+				case <-ctx.Done():
+					return nil, ctx.Err()
+				}
+			}
+		})
+		require.NoError(t, w.cluster.AddNode(w.ctx, n2))
+		require.NoError(t, w.rebalance(rebalance.Request{Keep: []string{"n0", "n1", "n2"}}).Err)
+	})
 }
 
 func TestTheManagerShowsTheTreesOfItsAgents(t *testing.T) {

@@ -1,6 +1,7 @@
 package bucketworker
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -25,7 +26,7 @@ type Demotion struct {
 }
 
 const (
-	// demoteWait is how long [Fleet.Demote] waits for the node. It is shorter than the managers' timeout for the agent.
+	// demoteWait is how long [Fleet.Demote] waits for the node by default. It is shorter than the managers' timeout for the agent.
 	demoteWait = 1500 * time.Millisecond
 	// demoteLimit is the timeout of one attempt, demotePause the time between two.
 	demoteLimit = 10 * time.Second
@@ -33,9 +34,9 @@ const (
 )
 
 // Demote sets a node's copies to dead after other nodes have taken over. First it stops the bucket's tree and all streams into the node's
-// engine, because a takeover still under way could make a copy active again. If the node does not answer in time, Demote keeps trying in
+// engine, because a takeover still under way could make a copy active again. If the node does not answer within wait, Demote keeps trying in
 // the background until it is called again, the tree is started, or the manager is gone.
-func (f *Fleet) Demote(ctx context.Context, bucket, node string, vbs []uint16) (Demotion, error) {
+func (f *Fleet) Demote(ctx context.Context, bucket, node string, vbs []uint16, wait time.Duration) (Demotion, error) {
 	ended := f.endDemotion(ctx, bucket, node)
 	_, err := f.Stop(ctx, bucket, node)
 	if err := errors.Join(ended, err); err != nil {
@@ -57,7 +58,7 @@ func (f *Fleet) Demote(ctx context.Context, bucket, node string, vbs []uint16) (
 	select {
 	case <-d.over:
 		return Demotion{Active: d.active}, d.err
-	case <-time.After(demoteWait):
+	case <-time.After(cmp.Or(wait, demoteWait)):
 	case <-ctx.Done():
 	}
 	return Demotion{Trying: true}, nil

@@ -73,7 +73,7 @@ func TestANodeThatWakesUpLearnsThatItWasReplaced(t *testing.T) {
 		require.NoError(t, err)
 		defer func() { require.NoError(t, system.Close(context.Background())) }()
 		for range 2 { // the second replaces the first
-			done, err := f.Demote(t.Context(), "orders", "n1", []uint16{1, 3})
+			done, err := f.Demote(t.Context(), "orders", "n1", []uint16{1, 3}, 0)
 			require.NoError(t, err)
 			assert.Equal(t, Demotion{Trying: true}, done)
 		}
@@ -81,13 +81,13 @@ func TestANodeThatWakesUpLearnsThatItWasReplaced(t *testing.T) {
 		s.awake.Store(true)
 		actortest.Elapse(time.Second)
 		assert.Equal(t, map[uint16]mcbp.VBucketState{1: dead, 2: active, 3: replica}, s.states)
-		done, err := f.Demote(t.Context(), "orders", "n1", []uint16{1, 2})
+		done, err := f.Demote(t.Context(), "orders", "n1", []uint16{1, 2}, 0)
 		require.NoError(t, err)
 		assert.Equal(t, Demotion{Active: []uint16{2}}, done)
 
 		s.awake.Store(false)
 		s.states[1] = active
-		_, err = f.Demote(t.Context(), "orders", "n1", []uint16{1})
+		_, err = f.Demote(t.Context(), "orders", "n1", []uint16{1}, 0)
 		require.NoError(t, err)
 		f.Suspend()
 		s.awake.Store(true)
@@ -129,7 +129,7 @@ func TestNobodyDemotesForAManagerThatIsGone(t *testing.T) {
 		defer func() { require.NoError(t, system.Close(context.Background())) }()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		_, err = f.Demote(ctx, "orders", "n1", []uint16{1})
+		_, err = f.Demote(ctx, "orders", "n1", []uint16{1}, 0)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		f.Suspend()
 		close(busy)

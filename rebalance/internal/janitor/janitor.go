@@ -334,7 +334,7 @@ func (j *Janitor) Join(ctx context.Context, bucket string, names []string, readm
 	var changes []store.ChainChange
 	if len(joining) > 0 {
 		for _, node := range joining { // it may have been failed over without noticing
-			if err := j.Demoter.Demote(ctx, bucket, node, nodes.LostBy(doc, node)); err != nil {
+			if err := j.Demoter.DemoteWithin(ctx, j.Limits.Query, bucket, node, nodes.LostBy(doc, node)); err != nil {
 				return &cluster.NodeError{Node: node, Err: err}
 			}
 		}

@@ -32,6 +32,11 @@ const demoteLimit = 2 * time.Second
 
 // Demote sets a node's active copies to dead if they are among the lost vbuckets.
 func (d *Demoter) Demote(ctx context.Context, bucket, node string, lost func(vb uint16) bool) error {
+	return d.DemoteWithin(ctx, demoteLimit, bucket, node, lost)
+}
+
+// DemoteWithin is [Demoter.Demote] with another timeout, for callers that fail unless the node answers.
+func (d *Demoter) DemoteWithin(ctx context.Context, timeout time.Duration, bucket, node string, lost func(vb uint16) bool) error {
 	if err := d.nodes.Guard.Pass(ctx, demote, bucket, ""); err != nil {
 		return err // an outdated map could demote a copy that serves clients
 	}
@@ -41,9 +46,9 @@ func (d *Demoter) Demote(ctx context.Context, bucket, node string, lost func(vb 
 	}
 	// A remote agent would also end the replications into the node, which a partly failed-over node still needs.
 	if _, beside := d.nodes.Members.AgentOf(node); beside && !slices.Contains(doc.Map.Nodes(), node) {
-		return d.demoteBeside(ctx, doc, node, lost)
+		return d.demoteBeside(ctx, timeout, doc, node, lost)
 	}
-	_, err = workercmd.WithTimeout(ctx, demoteLimit, func(ctx context.Context) ([]uint16, error) {
+	_, err = workercmd.WithTimeout(ctx, timeout, func(ctx context.Context) ([]uint16, error) {
 		if err := d.nodes.Guard.Pass(ctx, demote, bucket, node); err != nil {
 			return nil, err
 		}
@@ -70,12 +75,13 @@ func MayBeWarmingUp(err error) bool {
 }
 
 // demoteBeside lets the node's remote agent demote the copies. It keeps trying if the engine hangs.
-func (d *Demoter) demoteBeside(ctx context.Context, doc store.BucketDoc, node string, lost func(vb uint16) bool) error {
+func (d *Demoter) demoteBeside(ctx context.Context, timeout time.Duration, doc store.BucketDoc, node string, lost func(vb uint16) bool) error {
 	if err := d.nodes.Guard.Pass(ctx, demoteBeside, doc.Name, node); err != nil {
 		return err
 	}
-	answer, err := workercmd.WithTimeout(ctx, demoteLimit, func(ctx context.Context) (answer wire.Demoted, err error) {
-		err = d.nodes.Fleet.Remote.Call(ctx, node, wire.DemoteRequest, doc.Name, wire.Demote{VBuckets: lostOf(doc, lost)}, &answer)
+	order := wire.Demote{VBuckets: lostOf(doc, lost), Wait: timeout * 3 / 4}
+	answer, err := workercmd.WithTimeout(ctx, timeout, func(ctx context.Context) (answer wire.Demoted, err error) {
+		err = d.nodes.Fleet.Remote.Call(ctx, node, wire.DemoteRequest, doc.Name, order, &answer)
 		return answer, err
 	})
 	if err == nil && answer.Trying {

@@ -175,7 +175,7 @@ func (h *Host) demote(ctx context.Context, bucket string, args json.RawMessage) 
 	if err := json.Unmarshal(args, &order); err != nil {
 		return nil, err
 	}
-	done, err := h.fleet.Demote(ctx, bucket, h.Node, order.VBuckets)
+	done, err := h.fleet.Demote(ctx, bucket, h.Node, order.VBuckets, order.Wait)
 	return wire.Demoted(done), err
 }
 

@@ -274,6 +274,8 @@ type Expect struct {
 // If the engine does not answer, the agent keeps trying until it gets a newer Demote, or an epoch is prepared for the bucket.
 type Demote struct {
 	VBuckets []uint16 `json:"vbuckets"`
+	// Wait is how long the agent waits for its engine before it answers. 0 means 1.5 s, which is also what older agents wait.
+	Wait time.Duration `json:"wait,omitempty"`
 }
 
 // Demoted is the answer to [Demote]: the copies that were active, or Trying if the engine has not answered in time.
