@@ -16,10 +16,13 @@ var advised = regexp.MustCompile(`\bshearpin (%s|[a-z]+)`)
 // notAdvised are texts that look like it: the command's own help, a file's origin, and a name in certificates.
 var notAdvised = []string{"shearpin %s", "shearpin at", "shearpin managers"}
 
+// plans are the files whose commands are run, not advised.
+var plans = regexp.MustCompile(`/layout/(steps|\w+_plan)\.go$`)
+
 // All advice is in one place, where it can be read in one go, and where its test finds it.
 func TestCommandsAreAdvisedInOnePlace(t *testing.T) {
 	for _, s := range goFiles(t) {
-		if s.test || !within(s.dir, "rebalance") || s.dir == "rebalance/internal/advice" {
+		if s.test || !within(s.dir, "rebalance") || s.dir == "rebalance/internal/advice" || plans.MatchString(s.file) {
 			continue
 		}
 		ast.Inspect(s.ast, func(n ast.Node) bool {

@@ -401,9 +401,9 @@ var stories = map[string]func(t *testing.T){
 	"a manager's machine is lost": func(t *testing.T) { // test/hosts runs the scripts
 		c := &troubled{t: t, dir: t.TempDir()}
 		c.require("shearpin init --host n0=db0.example.com --host n1=db1.example.com --host n2=db2.example.com")
-		c.says(strings.Replace(advice.MachineLost("n1").Command, "NAME=ADDRESS", "n3=db3.example.com", 1), "promote_learner db3.example.com")
+		c.says(strings.Replace(advice.MachineLost("n1").Command, "NAME=ADDRESS", "n3=db3.example.com --script", 1), "Give n3 a vote")
 		c.says("shearpin init --retire n3", "only 2 of 3 managers are left")
-		c.says(strings.Replace(advice.TooFewManagers().Command, "NAME=ADDRESS", "n4=db4.example.com", 1), "promote_learner db4.example.com")
+		c.says(strings.Replace(advice.TooFewManagers().Command, "NAME=ADDRESS", "n4=db4.example.com --script", 1), "Give n4 a vote")
 	},
 	"the configuration differs": func(t *testing.T) {
 		c := newTroubled(t, 3, 2, 1)

@@ -48,6 +48,8 @@ type commandLine struct {
 	Kvnode kvnodeCommand `cmd:"" group:"Run" help:"Run an embedded KV node, for trials and tests."`
 	Reload reloadCommand `cmd:"" group:"Run" help:"Make the manager read its configuration again."`
 
+	Machines machinesCommand `cmd:"" group:"Run" help:"Add, replace, restart and upgrade a cluster's machines over ssh."`
+
 	Status  statusCommand  `cmd:"" group:"Inspect" help:"Show node and bucket health, and suggest fixes."`
 	Wait    waitCommand    `cmd:"" group:"Inspect" help:"Wait until the cluster is healthy or balanced."`
 	Explain explainCommand `cmd:"" group:"Inspect" help:"Show where a vbucket is and what is wrong with it."`

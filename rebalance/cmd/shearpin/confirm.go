@@ -29,7 +29,16 @@ func (c *confirmation) ask(ctx context.Context, name string, json bool, s stream
 		problem.Text += "; --yes does it"
 		return problem
 	}
-	fmt.Fprintf(s.err, "%v.\nType %s to go on: ", problem, name)
+	fmt.Fprintf(s.err, "%v.\n", problem)
+	if err := awaitTyped(ctx, name, s); err != nil {
+		return err
+	}
+	return send(true)
+}
+
+// awaitTyped asks for a word, and fails if the answer is anything else.
+func awaitTyped(ctx context.Context, word string, s streams) error {
+	fmt.Fprintf(s.err, "Type %s to go on: ", word)
 	answer := make(chan string, 1)
 	go func() { // it may outlast the command, but not the process
 		line, _ := bufio.NewReader(s.in).ReadString('\n')
@@ -37,10 +46,10 @@ func (c *confirmation) ask(ctx context.Context, name string, json bool, s stream
 	}()
 	select {
 	case typed := <-answer:
-		if typed != name {
+		if typed != word {
 			return errNotConfirmed
 		}
-		return send(true)
+		return nil
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}

@@ -30,7 +30,7 @@ type initCommand struct {
 	System bool     `help:"Set up for the systemd unit: put the store in /var/lib/shearpin and the socket in /run/shearpin, and make the token readable by the folder's group."`
 
 	hostFlags    `group:"For a whole cluster of real engines"`
-	replaceFlags `group:"For a whole cluster that is running"`
+	replaceFlags `group:"For a whole cluster that is running (see also: shearpin machines)"`
 
 	nodes []rebalance.Node
 }
@@ -68,10 +68,10 @@ func (c *initCommand) validate() error {
 
 func (c *initCommand) run(_ []string, s streams) int {
 	if c.replaces() {
-		return c.replace(s)
+		return c.replace(&planFlags{Script: true}, s)
 	}
 	if c.wholeCluster() {
-		return c.writeCluster(s)
+		return c.writeCluster(&planFlags{Script: true}, s)
 	}
 	text, err := c.text()
 	var file *config.Config

@@ -4,15 +4,12 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
-	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
@@ -105,8 +102,8 @@ func (c *initCommand) alter(cluster *layout.Cluster) (changes bool, err error) {
 	return changes, err
 }
 
-// writeCluster writes the folders, and prints the commands that come next.
-func (c *initCommand) writeCluster(s streams) int {
+// writeCluster writes the folders, and carries out the plan that makes the machines match them.
+func (c *initCommand) writeCluster(how *planFlags, s streams) int {
 	cluster, err := c.described()
 	if err != nil {
 		return fail(err, exitUsage, s)
@@ -123,6 +120,15 @@ func (c *initCommand) writeCluster(s streams) int {
 	if err != nil {
 		return fail(err, exitUsage, s)
 	}
+	var plan *layout.Plan
+	if changes {
+		plan = cluster.ChangePlan(c.Folder)
+	} else {
+		plan = c.startPlan(cluster, added, running, s)
+	}
+	if err := how.confirm(plan, s); err != nil {
+		return fail(err, exitFailed, s)
+	}
 	if err := cluster.Write(c.Folder, c.Renew); err != nil {
 		return fail(err, exitFailed, s)
 	}
@@ -136,58 +142,22 @@ func (c *initCommand) writeCluster(s streams) int {
 	if err != nil {
 		return fail(err, exitFailed, s)
 	}
-	section := func(title string, hosts []layout.Host, command func(layout.Host) string) {
-		if len(hosts) > 0 {
-			fmt.Fprintf(s.out, "# %s\n", title)
-		}
-		for _, h := range hosts {
-			fmt.Fprintln(s.out, command(h))
-		}
-	}
 	fmt.Fprintf(s.err, "The files are in %s. Keep that folder safe: it gives control of the cluster.\n", c.Folder)
 	fmt.Fprintf(s.err, "Prometheus's configuration is %s.\n", layout.Prometheus(c.Folder))
 	if len(unmonitored) > 0 {
 		fmt.Fprintf(s.err, "These files don't let Prometheus in yet; docs/monitoring.md says what to add: %s\n", strings.Join(unmonitored, ", "))
 	}
-	if changes {
-		if managers := len(cluster.ManagerHosts()); managers < cluster.Managers {
-			fmt.Fprintf(s.err, "warning: only %d of %d managers are left, and losing any of their machines stops them all. The next --host gets a manager.\n", managers, cluster.Managers)
-		}
-		fmt.Fprint(s.out, cluster.ChangeScript(c.Folder))
-		return exitComplete
+	return how.carryOut(plan, s)
+}
+
+// startPlan is for a request that only adds nodes or renews the certificates of the running hosts.
+func (c *initCommand) startPlan(cluster *layout.Cluster, added, running []layout.Host, s streams) *layout.Plan {
+	if c.Renew {
+		return cluster.StartPlan(c.Folder, added, running)
 	}
-	if len(added) == 0 && !c.Renew { // the operator may be overwriting the script of the first call
-		fmt.Fprintln(s.err, "The folder already has all of these hosts. Their commands are printed again, and may be repeated.")
+	if len(added) == 0 {
+		fmt.Fprintln(s.err, "The folder already has all of these hosts. Their steps are safe to repeat.")
 		added = c.hosts
 	}
-	first := slices.Contains(added, cluster.Hosts[0])
-	fmt.Fprintln(s.out, layout.Functions)
-	section("Check all machines before changing any.", added, func(h layout.Host) string { return cluster.Check(c.Folder, h) })
-	if c.Renew {
-		section("Replace the certificates. Nothing has to be restarted.", running, func(h layout.Host) string {
-			return layout.IfUp(h, cluster.Renew(c.Folder, h))
-		})
-		fmt.Fprintln(s.out, layout.ReportSkipped)
-	}
-	section("Copy the files and start the services.", added, func(h layout.Host) string {
-		return cluster.Start(c.Folder, h)
-	})
-	if len(added) > 0 {
-		fmt.Fprintln(s.out, layout.ChooseManager(cluster.ManagerHosts()))
-	}
-	switch {
-	case first:
-		fmt.Fprintf(s.out, "# Wait until the cluster works.\n%s\n", layout.OnManager(advice.Started().Command))
-		fmt.Fprintf(s.out, "# The page is at %s, and its token in %q.\n", cluster.Page(), filepath.Join(c.Folder, cluster.Hosts[0].Name, tokenFile))
-	case len(added) > 0:
-		section("Add the nodes, and move vbuckets to them.", added, cluster.Join)
-		fmt.Fprintln(s.out, layout.Rebalance)
-		var nodes []string
-		for _, h := range added {
-			nodes = append(nodes, h.Name)
-		}
-		section("Tell the managers.", cluster.ManagerHosts(), func(h layout.Host) string { return layout.ListNodes(c.Folder, h, nodes) })
-		fmt.Fprintln(s.out, layout.ReportSkipped)
-	}
-	return exitComplete
+	return cluster.StartPlan(c.Folder, added, nil)
 }

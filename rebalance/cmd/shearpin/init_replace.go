@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"path/filepath"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
@@ -32,7 +31,7 @@ func (c *initCommand) validateReplacement() error {
 	case c.ReplaceCA != "" && c.ReplaceCA != stepTrust && c.ReplaceCA != stepSwitch && c.ReplaceCA != stepDrop:
 		return &demo.FlagError{Flag: "--replace-ca", Value: c.ReplaceCA, Why: "must be trust, switch or drop"}
 	case len(c.Without) > 0 && c.ReplaceCA != stepTrust && c.ReplaceCA != stepSwitch:
-		return errors.New("--without is only for --replace-ca trust and switch; the other steps need all machines, so retire one that is gone")
+		return errors.New("--without is only for the steps trust and switch; the others need all machines, so retire one that is gone")
 	case others, c.ReplaceCA != "" && c.ReplaceSecrets:
 		return errors.New("--replace-ca and --replace-secrets cannot be combined with each other, or with other flags than --folder")
 	}
@@ -40,8 +39,8 @@ func (c *initCommand) validateReplacement() error {
 	return checkPath("--folder", c.Folder)
 }
 
-// replace prepares the folder for a step, and prints its script.
-func (c *initCommand) replace(s streams) int {
+// replace prepares the folder for a step, and carries out its plan.
+func (c *initCommand) replace(how *planFlags, s streams) int {
 	cluster, err := layout.Read(c.Folder)
 	switch {
 	case err != nil:
@@ -52,7 +51,7 @@ func (c *initCommand) replace(s streams) int {
 			fmt.Fprintf(s.err, "The private folder is missing, so it is rebuilt from the machines' files in %s.\n", c.Folder)
 		}
 	default:
-		err = fmt.Errorf("%s describes no cluster. If its private folder is lost, begin with --replace-ca trust", c.Folder)
+		err = fmt.Errorf("%s describes no cluster. If its private folder is lost, begin with machines replace-ca trust", c.Folder)
 	}
 	if err != nil {
 		return fail(err, exitUsage, s)
@@ -61,28 +60,54 @@ func (c *initCommand) replace(s streams) int {
 	if err != nil {
 		return fail(err, exitUsage, s)
 	}
-	var script, next string
-	file := func(name string) string { return filepath.Join(c.Folder, cluster.Hosts[0].Name, name) }
+	var plan *layout.Plan
+	var prepare func(dir string) error
+	next := "give " + layout.Access(c.Folder, "ca.pem") + " to all clients and Prometheus"
 	switch c.ReplaceCA {
 	case stepTrust:
-		err = cluster.Trust(c.Folder)
-		script, next = cluster.TrustScript(c.Folder, out, hosts), "give "+file("ca.pem")+" to all clients and Prometheus, before --replace-ca switch."
+		plan, prepare = cluster.TrustPlan(c.Folder, out, hosts, cluster.Expired(c.Folder)), cluster.Trust
+		next += ", and only then run machines replace-ca switch."
 	case stepSwitch:
-		if err = cluster.Switch(c.Folder); err == nil {
-			script, err = cluster.SwitchScript(c.Folder, out, hosts)
+		plan, next = cluster.SwitchPlan(c.Folder, out, hosts, nil), "go on with machines replace-ca drop."
+		prepare = func(dir string) error {
+			keys, err := cluster.Switch(dir, out)
+			plan = cluster.SwitchPlan(dir, out, hosts, keys) // the same steps, with keys that didn't exist before
+			return err
 		}
-		next = "go on with --replace-ca drop. Clients that don't trust the new CA yet can't connect any more."
 	case stepDrop:
-		script, err = cluster.DropScript(c.Folder)
-		next = "give " + file("ca.pem") + " to all clients and Prometheus again, so that they drop the old CA too."
+		plan, prepare = cluster.DropPlan(c.Folder), layout.WriteAccess
+		next += " again, so that they drop the old CA too."
 	default:
-		script, err = cluster.ReplaceSecrets(c.Folder)
-		next = "use the new tokens in " + file(tokenFile) + " and in Prometheus's folder."
+		plan, prepare = cluster.SecretsPlan(c.Folder), cluster.NewSecrets
+		next = "use the new tokens in " + layout.Access(c.Folder, tokenFile) + " and in Prometheus's folder."
+	}
+	if err = c.checkOrder(); err == nil {
+		err = how.confirm(plan, s)
+	}
+	if err == nil {
+		err = prepare(c.Folder)
 	}
 	if err != nil {
 		return fail(err, exitFailed, s)
 	}
-	fmt.Fprint(s.out, script)
-	fmt.Fprintln(s.err, "When the script has finished,", next)
-	return exitComplete
+	exit := how.carryOut(plan, s)
+	if how.Script {
+		fmt.Fprintln(s.err, "When the script has finished,", next)
+	} else if exit == exitComplete {
+		fmt.Fprintln(s.err, "Now", next)
+	}
+	return exit
+}
+
+// checkOrder refuses a step that comes too early.
+func (c *initCommand) checkOrder() error {
+	switch {
+	case c.ReplaceCA == stepSwitch && !layout.Replacing(c.Folder):
+		return errors.New("there are no new CAs to switch to: begin with machines replace-ca trust")
+	case c.ReplaceCA == stepDrop && layout.AwaitsSwitch(c.Folder):
+		return errors.New("the machines still use the old CAs: machines replace-ca switch comes first")
+	case c.ReplaceSecrets && layout.Replacing(c.Folder):
+		return errors.New("finish replacing the CAs first: with the key of an old CA, the new secrets could be intercepted")
+	}
+	return nil
 }

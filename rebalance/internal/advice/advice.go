@@ -275,14 +275,14 @@ func MachineLost(node string) Advice {
 		machine, name = "the machine of "+node, Word(node)
 	}
 	return Advice{
-		"If " + machine + " is lost for good, replace it. For a cluster that init made, run the script that this prints",
-		command("init") + " --retire " + name + " --host NAME=ADDRESS",
+		"If " + machine + " is lost for good, replace it. For a cluster that init made",
+		command("machines replace") + " " + name + " NAME=ADDRESS",
 	}
 }
 
 // TooFewManagers is for an etcd with two members, which stops if either is lost.
 func TooFewManagers() Advice {
-	return Advice{"Add a third manager. For a cluster that init made, run the script that this prints", command("init") + " --host NAME=ADDRESS"}
+	return Advice{"Add a third manager. For a cluster that init made", command("machines add") + " NAME=ADDRESS"}
 }
 
 // Programs.

@@ -3,6 +3,7 @@ package layout
 import (
 	"bytes"
 	"crypto/sha256"
+	"crypto/tls"
 	"encoding/pem"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
@@ -72,13 +74,16 @@ func exists(path ...string) bool {
 // Replacing reports whether the CAs of a folder are being replaced.
 func Replacing(dir string) bool { return exists(dir, private, replacement) }
 
+// AwaitsSwitch reports whether a folder has new CAs that don't issue its certificates yet.
+func AwaitsSwitch(dir string) bool { return exists(dir, private, nextCAs) }
+
 // CheckReplacement fails if the CAs or secrets are being replaced, and the next script would give a machine mismatched files. Call it after
 // changing the hosts, and before [Cluster.Write].
 func (c *Cluster) CheckReplacement(dir string, renew bool) error {
 	kept := filepath.Join(dir, private)
 	switch {
 	case len(c.added) > 0 && exists(kept, nextSecrets): // the engines may no longer accept the password that a new host would get
-		return errors.New("the secrets are being replaced: run the script of --replace-secrets to its end before you add a machine")
+		return errors.New("the secrets are being replaced: run machines replace-secrets to its end before you add a machine")
 	case !Replacing(dir):
 		return nil
 	case renew:
@@ -90,7 +95,7 @@ func (c *Cluster) CheckReplacement(dir string, renew bool) error {
 	}
 	left, err := os.ReadFile(filepath.Join(kept, switched))
 	if errors.Is(err, fs.ErrNotExist) {
-		return errors.New("the machines are switching to new CAs: run the script of --replace-ca switch to its end first. --without leaves out a machine that is down")
+		return errors.New("the machines are switching to new CAs: run machines replace-ca switch to its end first. --without leaves out a machine that is down")
 	} else if err != nil {
 		return err
 	}
@@ -98,7 +103,7 @@ func (c *Cluster) CheckReplacement(dir string, renew bool) error {
 		key, err := agentKey(kept, h.Name)
 		leaves := c.unfinished && slices.ContainsFunc(c.Change.Leaving, func(l Leaving) bool { return l.Key == key })
 		if err == nil && !leaves && strings.Contains(string(left), key) { // a new host has no key yet
-			return fmt.Errorf("%s has not switched to the new CAs: retire it, or repeat --replace-ca trust and switch", h.Name)
+			return fmt.Errorf("%s has not switched to the new CAs: retire it, or repeat machines replace-ca trust and switch", h.Name)
 		}
 	}
 	return nil
@@ -132,12 +137,15 @@ func (c *Cluster) Trust(dir string) error {
 			}
 		}
 	}
-	return c.store(kept)
+	return errors.Join(WriteAccess(dir), c.store(kept))
 }
 
-// copies returns the paths of the files with this name in the folders of the hosts and of Prometheus.
+// folders names the folders that have copies of CAs and secrets.
+func (c *Cluster) folders() []string { return append(names(c.Hosts), prometheusFolder, accessFolder) }
+
+// copies returns the paths of the files with this name in [Cluster.folders].
 func (c *Cluster) copies(dir, name string) (paths []string) {
-	for _, folder := range append(names(c.Hosts), prometheusFolder) {
+	for _, folder := range c.folders() {
 		if exists(dir, folder, name) {
 			paths = append(paths, filepath.Join(dir, folder, name))
 		}
@@ -193,19 +201,36 @@ func bundle(paths []string) (all []byte, err error) {
 	return all, nil
 }
 
-// Switch makes the new CAs the issuers, and gives all hosts new keys and certificates. It deletes the keys of the old CAs.
-func (c *Cluster) Switch(dir string) error {
-	kept := filepath.Join(dir, private)
-	if !Replacing(dir) {
-		return errors.New("there are no new CAs to switch to: begin with --replace-ca trust")
-	}
-	if exists(kept, nextCAs) {
+// Expired reports whether a certificate that the machines use has expired.
+func (c *Cluster) Expired(dir string) bool {
+	return slices.ContainsFunc(c.Hosts, func(h Host) bool {
+		return slices.ContainsFunc(c.pairs(h), func(name string) bool {
+			pair, err := tls.LoadX509KeyPair(filepath.Join(dir, h.Name, name+".pem"), filepath.Join(dir, h.Name, name+".key"))
+			return err == nil && time.Now().After(pair.Leaf.NotAfter)
+		})
+	})
+}
+
+// Switch makes the new CAs the issuers, and gives all hosts new keys and certificates. It deletes the keys of the old CAs. It returns the
+// [agentKey] of each host in out.
+func (c *Cluster) Switch(dir string, out []Host) (outKeys []string, err error) {
+	if AwaitsSwitch(dir) {
 		if err := c.install(dir); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	c.Change = nil // its script would copy certificates without their keys
-	return c.Write(dir, false)
+	if err := c.Write(dir, false); err != nil {
+		return nil, err
+	}
+	for _, h := range out {
+		key, err := agentKey(filepath.Join(dir, private), h.Name)
+		if err != nil {
+			return nil, err
+		}
+		outKeys = append(outKeys, key)
+	}
+	return outKeys, nil
 }
 
 // install deletes the old CAs and all that they have issued, and copies in the new CAs. It removes nextCAs last, so that it can be repeated.

@@ -58,12 +58,12 @@ func (c *Cluster) readFinished(dir string) error {
 // CheckFinished fails while the script of a change is unfinished, because the machines' files must not be replaced until then.
 func (c *Cluster) CheckFinished() error {
 	if c.unfinished {
-		return errors.New("machines are being replaced: run that script to its end first. The command that printed it prints it again")
+		return errors.New("machines are being replaced: finish that first, by repeating its command")
 	}
 	return nil
 }
 
-// Alter retires and adds hosts, and sets the number of managers unless managers is 0. It reports whether [Cluster.ChangeScript] is needed. If not,
+// Alter retires and adds hosts, and sets the number of managers unless managers is 0. It reports whether [Cluster.ChangePlan] is needed. If not,
 // it has changed nothing, and the caller should use [Cluster.Add].
 func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int) (bool, error) {
 	grows := managers > c.Managers
@@ -155,7 +155,7 @@ func (c *Cluster) checkChange(grows bool) error {
 	case grows && len(c.Hosts) < c.Managers:
 		return fmt.Errorf("%d managers need as many hosts", c.Managers)
 	case c.Managers > 1 && len(c.stayingManagers()) == 0:
-		return errors.New("none of the running managers would be left: add managers first, and run that script to its end")
+		return errors.New("none of the running managers would be left: finish adding managers first")
 	case len(c.stayingManagers()) == 0 && reuses:
 		return errors.New("the only manager's successor needs a name and an address of its own")
 	}

@@ -62,10 +62,8 @@ func TestTheStepsOfAChange(t *testing.T) {
 			return "the same script"
 		}
 		said := fmt.Sprintln("managers:", names(c.managers()))
-		for line := range strings.Lines(strings.TrimPrefix(c.ChangeScript(dir), Functions+"\n"+changeFunctions+"\n")) {
-			if d.HasArg("steps") && line[0] != '#' {
-				said += random.ReplaceAllString(strings.ReplaceAll(line, dir+"/", ""), "X")
-			}
+		if d.HasArg("steps") {
+			said += random.ReplaceAllString(describe(c.ChangePlan("cluster")), "X")
 		}
 		return said
 	})
@@ -135,7 +133,7 @@ func TestAnUnfinishedChangeOfFormat3Opens(t *testing.T) {
 	c, err := Read(dir)
 	require.NoError(t, err)
 	require.Error(t, c.CheckFinished())
-	assert.Contains(t, c.ChangeScript(dir), "promote_learner 10.0.0.4\nremove_members 'https://10.0.0.2:2380'\n")
+	assert.Regexp(t, `on 10.0.0.4 'shearpin etcd promote'\n.*etcd remove "https://10.0.0.2:2380"'`, c.ChangePlan(dir).Script())
 }
 
 func TestANewManagerOnlyAddsNodesBackIfItsClusterDoes(t *testing.T) {

@@ -1,4 +1,5 @@
-// Package layout writes the files of a whole cluster: a folder for each machine, with its configurations, certificates and secrets.
+// Package layout writes the files of a whole cluster: a folder for each machine, with its configurations, certificates and secrets. It also
+// plans the work on those machines: see [Plan].
 package layout
 
 import (
@@ -89,7 +90,7 @@ func (c *Cluster) Add(hosts []Host) (added []Host, err error) {
 			}
 			c.Hosts, added = append(c.Hosts, h), append(added, h)
 		default:
-			return nil, fmt.Errorf("%s=%s conflicts with %s=%s: host names and addresses must be unique; to replace a machine, add --retire %[3]s", h.Name, h.Address, c.Hosts[i].Name, c.Hosts[i].Address)
+			return nil, fmt.Errorf("%s=%s conflicts with %s=%s: host names and addresses must be unique; to replace a machine, use machines replace %[3]s %[1]s=%[2]s", h.Name, h.Address, c.Hosts[i].Name, c.Hosts[i].Address)
 		}
 	}
 	if c.added = names(added); len(added) > 0 && !c.unfinished {

@@ -41,7 +41,7 @@ func TestAHostThatJoinsInheritsTheUserAndPortsOfItsCluster(t *testing.T) {
 		assert.Contains(t, string(agent), "user: "+want.user)
 		expect := map[bool]assert.ComparisonAssertionFunc{true: assert.Contains, false: assert.NotContains}[want.system]
 		expect(t, string(agent), `system: "0.0.0.0:11206"`)
-		expect(t, c.Join(added[0]), "--system-port 11206")
+		expect(t, c.StartPlan(dir, []Host{added[0]}, nil).Script(), "--system-port 11206")
 		c, err = Read(dir)
 		require.NoError(t, err)
 		assert.Equal(t, before, c.Format)

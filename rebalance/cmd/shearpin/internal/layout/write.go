@@ -56,13 +56,27 @@ func (c *Cluster) Write(dir string, renew bool) error {
 			return err
 		}
 	}
-	if err := c.writePrometheus(dir, kept); err != nil {
+	if err := errors.Join(c.writePrometheus(dir, kept), WriteAccess(dir)); err != nil {
 		return err
 	}
 	if err := c.relist(dir); err != nil {
 		return err
 	}
 	return c.store(kept) // last, so that a call that has failed can be repeated
+}
+
+// accessFolder has the files that clients and operators need. Unlike a host's folder, it stays when machines are retired.
+const accessFolder = "_access"
+
+// Access returns the lasting path of ca.pem or admin.token.
+func Access(dir, name string) string { return filepath.Join(dir, accessFolder, name) }
+
+// WriteAccess writes the files of [Access], which folders from earlier releases lack.
+func WriteAccess(dir string) error {
+	kept := filepath.Join(dir, private)
+	return errors.Join(atomicfile.MkdirAll(filepath.Join(dir, accessFolder), 0o700),
+		copyFile(filepath.Join(kept, trusted(kept, "ca.pem", "ca.pem")), Access(dir, "ca.pem"), 0o644),
+		copyFile(filepath.Join(kept, "admin.token"), Access(dir, "admin.token"), 0o600))
 }
 
 func (c *Cluster) store(kept string) error {

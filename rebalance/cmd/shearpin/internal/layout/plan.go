@@ -1,0 +1,138 @@
+package layout
+
+import (
+	"context"
+	_ "embed"
+	"fmt"
+	"io"
+	"os/exec"
+	"strings"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+)
+
+// Plan is an operation on a cluster's machines. Making a plan touches neither files nor machines. A plan that has stopped, even in the middle of a
+// step, must be safe to run again from its beginning.
+type Plan struct {
+	// Notes are what the operator should know before agreeing, such as the effect on clients.
+	Notes []string
+	Steps []Step
+}
+
+// Step is a named command. The plan stops at the first step that fails.
+type Step struct {
+	Command
+
+	Name string
+	// If has the conditions, which are evaluated in order. The step is skipped unless all are true.
+	If []Condition
+	// Failure is printed if the step fails.
+	Failure string
+}
+
+// Condition is true if its command succeeds. The command must print nothing to standard output. If its machine doesn't answer, the plan stops.
+type Condition struct {
+	Command
+
+	Name string
+}
+
+// Command is a line of shell, and the place where it runs.
+type Command struct {
+	// On is the address of a machine, or [anyManager]. There, Run starts in /etc/shearpin as root, and may call the functions of machine.sh.
+	// If On is empty, Run runs on the operator's machine, and may call those of run.sh.
+	On, Run string
+	// Files is a folder on the operator's machine, quoted for the shell. Run finds a temporary copy in $files.
+	Files string
+	// Input has commands whose output is piped into Run, which must fail if that is incomplete. It is not for conditions, or together with Files.
+	Input []Command
+}
+
+// anyManager is the machine that [Plan.chooseManager] has picked.
+const anyManager = "$manager"
+
+var (
+	//go:embed run.sh
+	runFunctions string
+	//go:embed machine.sh
+	machineFunctions string
+)
+
+// String lists the steps and the notes for the operator.
+func (p *Plan) String() string {
+	var text strings.Builder
+	for i, s := range p.Steps {
+		fmt.Fprintf(&text, "%3d. %s", i+1, s.Name)
+		joint := ", if "
+		for _, c := range s.If {
+			text.WriteString(joint + c.Name)
+			joint = " and "
+		}
+		text.WriteString("\n")
+	}
+	for _, note := range p.Notes {
+		text.WriteString(note + "\n")
+	}
+	return text.String()
+}
+
+// Script returns the plan as a shell script, with one line for each step.
+func (p *Plan) Script() string {
+	var text strings.Builder
+	fmt.Fprintf(&text, "%s\nmachine_functions() {\ncat << 'END'\n%sEND\n}\n\n", runFunctions, machineFunctions)
+	for i, s := range p.Steps {
+		fmt.Fprintf(&text, "step %d/%d %s %s; %s\n", i+1, len(p.Steps), advice.Word(s.Name), advice.Word(s.Failure), s.guarded())
+	}
+	return text.String()
+}
+
+// Run carries the plan out with the system's sh and ssh. It runs [Plan.Script], so that a printed plan can't behave differently. Progress goes to
+// stderr. When ctx ends, no further step begins, but the current one may still finish.
+func (p *Plan) Run(ctx context.Context, stdout, stderr io.Writer) error {
+	shell := exec.CommandContext(ctx, "sh")
+	shell.Stdin = strings.NewReader("{\n" + p.Script() + "} < /dev/null\n") // or ssh would consume the rest of the script
+	shell.Stdout, shell.Stderr, shell.WaitDelay = stdout, stderr, 5*time.Second
+	err := shell.Run()
+	if err != nil && ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	return err
+}
+
+// guarded returns the shell for the step's command and its conditions.
+func (s Step) guarded() string {
+	if len(s.If) == 0 {
+		return s.shell()
+	}
+	var tests []string
+	for _, c := range s.If {
+		test := c.Run
+		if c.On != "" {
+			c.Run = "if " + c.Run + "; then echo yes; fi" // an exit status could also be that of ssh
+			test = "says_yes " + c.shell()
+		}
+		tests = append(tests, test)
+	}
+	return fmt.Sprintf("if %s; then %s; else skip; fi", strings.Join(tests, " && "), s.shell())
+}
+
+func (c Command) shell() string {
+	line := c.Run
+	switch {
+	case c.Files != "":
+		line = fmt.Sprintf("send %s %s %s", c.Files, c.On, advice.Word(c.Run))
+	case c.On == anyManager:
+		line = "on_manager " + advice.Word(c.Run)
+	case c.On != "":
+		line = fmt.Sprintf("on %s %s", c.On, advice.Word(c.Run))
+	}
+	if len(c.Input) == 0 {
+		return line
+	}
+	var sources []string
+	for _, source := range c.Input {
+		sources = append(sources, source.shell())
+	}
+	return fmt.Sprintf("{ %s; } | %s", strings.Join(sources, "; "), line)
+}

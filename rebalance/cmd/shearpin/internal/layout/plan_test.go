@@ -1,0 +1,150 @@
+package layout
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/cockroachdb/datadriven"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// describe returns each step's name with its shell, and the notes.
+func describe(p *Plan) string {
+	var text strings.Builder
+	for _, s := range p.Steps {
+		fmt.Fprintf(&text, "%s\n    %s\n", s.Name, strings.NewReplacer("./cluster/", "", "; else skip; fi", "; fi").Replace(s.guarded()))
+	}
+	return text.String() + strings.Join(p.Notes, "\n")
+}
+
+// fourHosts has managers on the first three.
+func fourHosts() *Cluster {
+	c := New(3, "embedded", "orders")
+	c.Hosts = []Host{{"n0", "a", ""}, {"n1", "b", ""}, {"n2", "c", ""}, {"n3", "d", ""}}
+	return c
+}
+
+// The input names the hosts that are added, or left out.
+func TestPlans(t *testing.T) {
+	datadriven.RunTest(t, "testdata/plans", func(_ *testing.T, d *datadriven.TestData) string {
+		c := fourHosts()
+		named, rest, err := c.Without(strings.Fields(d.Input))
+		require.NoError(t, err)
+		return describe(map[string]*Plan{
+			"start":   c.StartPlan("cluster", c.Hosts, nil),
+			"add":     c.StartPlan("cluster", named, nil),
+			"renew":   c.StartPlan("cluster", nil, c.Hosts),
+			"trust":   c.TrustPlan("cluster", named, rest, d.HasArg("expired")),
+			"switch":  c.SwitchPlan("cluster", named, rest, names(named)),
+			"drop":    c.DropPlan("cluster"),
+			"secrets": c.SecretsPlan("cluster"),
+		}[d.Cmd])
+	})
+}
+
+// fakePrograms puts shell scripts at the front of the PATH.
+func fakePrograms(t *testing.T, scripts map[string]string) {
+	bin := t.TempDir()
+	for name, script := range scripts {
+		require.NoError(t, os.WriteFile(filepath.Join(bin, name), []byte("#!/bin/sh\n"+script), 0o700))
+	}
+	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
+}
+
+// fakeMachines replaces ssh. The machine at the address down doesn't answer, and the others print their address and command.
+func fakeMachines(t *testing.T, down string) {
+	fakePrograms(t, map[string]string{"ssh": `cat > /dev/null; [ $5 != root@` + down + ` ] || { echo timeout >&2; exit 255; }
+		[ "$6" = true ] || printf '%s\n' "$5 ${6##*; lock; }"`})
+}
+
+func runPlan(t *testing.T, p *Plan) (string, error) {
+	var said strings.Builder
+	err := p.Run(t.Context(), &said, &said)
+	return said.String(), err
+}
+
+func TestAMachineThatIsDownIsSkipped(t *testing.T) {
+	fakeMachines(t, "db1")
+	down, up, p := Host{Address: "db1"}, Host{Address: "db10"}, &Plan{}
+	p.add("First", on(down, "one"), isUp(down))
+	p.add("It's $second", on(up, `two '$x'`), isUp(up))
+	p.add("Third", on(down, "three"), isUp(down))
+	said, err := runPlan(t, p)
+	require.NoError(t, err)
+	assert.Equal(t, `[1/3] First
+timeout
+db1 is down, and was skipped.
+  skipped
+[2/3] It's $second
+root@db10 two '$x'
+[3/3] Third
+db1 is down, and was skipped.
+  skipped
+Done, except on the machines that are down: db1. Run this again when they are back.
+`, said)
+}
+
+func TestARetiredMachineIsNotExpectedBack(t *testing.T) {
+	fakeMachines(t, "a")
+	p := &Plan{}
+	p.clearMachine(Leaving{Name: "n0", Address: "a"})
+	said, err := runPlan(t, p)
+	require.NoError(t, err)
+	assert.Contains(t, said, "never start again")
+	assert.NotContains(t, said, "when they are back")
+}
+
+func TestAPlanStopsAtTheFirstTrouble(t *testing.T) {
+	fakeMachines(t, "a")
+	for _, step := range []Step{
+		{Name: "A command fails", Command: locally("false; true"), If: []Condition{isUp(Host{Address: "b"})}},
+		{Name: "A machine is down", Command: on(Host{Address: "a"}, "true").reading(locally("true"))},
+		{Name: "A condition gets no answer", Command: locally("true"), If: []Condition{{Command: on(Host{Address: "a"}, "true")}}},
+	} {
+		said, err := runPlan(t, &Plan{Steps: []Step{step, {Command: locally("true")}}})
+		require.Error(t, err, step.Name)
+		assert.Contains(t, said, "Stopped at [1/2] "+step.Name)
+	}
+}
+
+func TestCAsAndSecretsAreNotReplacedWithoutAMachine(t *testing.T) {
+	c, dir := fourHosts(), t.TempDir()
+	for _, folder := range []string{replacement, nextSecrets} {
+		require.NoError(t, os.MkdirAll(filepath.Join(dir, private, folder), 0o700))
+	}
+	for down, plans := range map[string][]*Plan{
+		"c": {c.TrustPlan(dir, nil, c.Hosts, false)},
+		"d": {c.SwitchPlan(dir, nil, c.Hosts, nil), c.DropPlan(dir), c.SecretsPlan(dir)},
+	} {
+		fakeMachines(t, down)
+		for _, p := range plans {
+			said, err := runPlan(t, p)
+			require.Error(t, err)
+			assert.Contains(t, said, down+" is down, and can't be skipped")
+			assert.NotContains(t, said, "root@", "a command ran on a machine")
+		}
+	}
+}
+
+func TestTheChecksOnAMachine(t *testing.T) {
+	t.Chdir(t.TempDir())
+	const setUp = `files=new; mkdir -p new; echo new > new/ca.pem; echo new > new/agent.key; etcd() { echo etcd Version: 3.6.9; }; `
+	for commands, refusal := range map[string]string{
+		`printf 'old\nnew\n' > ca.pem; check_trust ca.pem`: "",
+		"echo old > ca.pem; check_trust ca.pem":            "lacks the new CA",
+		"echo other > ca.pem; check_cluster ca.pem":        "another cluster",
+		"echo new > agent.key; check_keys agent.key":       "",
+		"echo old > agent.key; check_keys agent.key":       "lacks the new agent.key",
+		"require_etcd 3.6.5; require_etcd 3.6 3.7":         "",
+		"require_etcd 3.7 3.7":                             "older than 3.7",
+		"require_etcd":                                     "is unknown",
+	} {
+		said, err := runPlan(t, &Plan{Steps: []Step{{Command: locally(`eval "$(machine_functions)";`, setUp, commands)}}})
+		assert.Equal(t, refusal == "", err == nil, "%s: %s", commands, said)
+		assert.Contains(t, said, refusal, commands)
+	}
+}

@@ -1,0 +1,153 @@
+package layout
+
+import (
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+)
+
+// The commands and steps that several plans share. The words of a command are not quoted: [ParseHost] only admits harmless names and addresses.
+
+func locally(words ...string) Command { return on(Host{}, words...) }
+
+func onManager(words ...string) Command { return on(Host{Address: anyManager}, words...) }
+
+func on(h Host, words ...string) Command {
+	return Command{On: h.Address, Run: strings.TrimSpace(strings.Join(words, " "))}
+}
+
+// withFiles is like [on], with a copy of the host's folder.
+func withFiles(dir string, h Host, words ...string) Command {
+	return on(h, words...).with(h.folder(dir))
+}
+
+func (c Command) with(files string) Command {
+	c.Files = files
+	return c
+}
+
+func (c Command) reading(input ...Command) Command {
+	c.Input = input
+	return c
+}
+
+// shellPath quotes a path, and makes sure that it can't be mistaken for an option.
+func shellPath(path string) string {
+	if !filepath.IsAbs(path) {
+		path = "./" + filepath.Clean(path)
+	}
+	return advice.Word(path)
+}
+
+func (h Host) folder(dir string) string { return shellPath(dir) + "/" + h.Name }
+
+// privatePath returns a path in the private folder, quoted for the shell.
+func privatePath(dir, name string) string { return shellPath(dir) + "/" + private + "/" + name }
+
+// isUp skips a machine that is down. The plan then ends by asking the operator to repeat it.
+func isUp(h Host) Condition { return Condition{locally("up_or_skipped", h.Address), "it is up"} }
+
+func (p *Plan) add(name string, command Command, conditions ...Condition) {
+	p.Steps = append(p.Steps, Step{Name: name, Command: command, If: conditions})
+}
+
+// require adds a step that explains its failure.
+func (p *Plan) require(name string, command Command, failure string, conditions ...Condition) {
+	p.Steps = append(p.Steps, Step{Name: name, Command: command, Failure: failure, If: conditions})
+}
+
+// check adds a step that inspects a machine, and comes before all changes.
+func (p *Plan) check(name string, command Command, conditions ...Condition) {
+	p.require(name, command, strings.Replace(command.On, anyManager, "The cluster", 1)+" is not ready. No machine has been changed.", conditions...)
+}
+
+// requireUp stops the plan if one of the hosts is down. The reason says why skipping it would be unsafe.
+func (p *Plan) requireUp(reason string, hosts ...Host) {
+	for _, h := range hosts {
+		p.require("Check that "+h.Name+" is up", locally("is_up", h.Address), fmt.Sprintf("%s is down, and can't be skipped: %s. Start it, or retire it.", h.Address, reason))
+	}
+}
+
+// chooseManager picks the machine for [onManager]: the first on which the command test succeeds.
+func (p *Plan) chooseManager(test string, managers []Host) {
+	words := []string{"choose_manager", advice.Word(test)}
+	for _, h := range managers {
+		words = append(words, h.Address)
+	}
+	p.add("Find a manager", locally(words...))
+}
+
+func (c *Cluster) checkPackages(p *Plan, h Host) {
+	command := "require_package"
+	if c.hasEtcd(h) {
+		command += "; require_etcd 3.6.5"
+	}
+	p.check(fmt.Sprintf("Check the packages on %s (%s)", h.Name, h.Address), on(h, command))
+}
+
+func (c *Cluster) join(p *Plan, hosts []Host) {
+	for _, h := range hosts {
+		add := advice.NotMember(h.Name, h.at(enginePort), h.Group, h.at(agentPort), "", c.SystemPort)
+		p.add("Add the node "+h.Name, onManager("shearpin wait --idle > /dev/null;", add.Command))
+	}
+}
+
+// awaitAgents doesn't wait for health, because a cluster may need the following steps to rebuild its replicas.
+const awaitAgents = "shearpin wait --idle --up > /dev/null"
+
+func (p *Plan) rebalance() { p.add("Rebalance", onManager(awaitAgents+"; shearpin rebalance")) }
+
+// listNodes updates the entries of some nodes in the managers' configurations.
+func (c *Cluster) listNodes(p *Plan, dir string, nodes []string) {
+	for _, h := range c.managers() {
+		p.add("Update the list of nodes on "+h.Name, withFiles(dir, h, "list_nodes", strings.Join(nodes, " ")), isUp(h))
+	}
+}
+
+// StartPlan starts the added hosts, which form a new cluster or join as plain nodes, and replaces the certificates of the renewed ones.
+func (c *Cluster) StartPlan(dir string, added, renewed []Host) *Plan {
+	p := &Plan{}
+	for _, h := range added {
+		c.checkPackages(p, h)
+		command := "check_files; check_manager $files"
+		if c.hasEtcd(h) {
+			command += "; check_member"
+		}
+		p.check("Check the configuration of "+h.Name, withFiles(dir, h, command))
+	}
+	if len(renewed) > 0 {
+		p.Notes = append(p.Notes, "The services load their new certificates without a restart.")
+		p.require("Check that the CAs are not being replaced", locally("test ! -d", privatePath(dir, replacement)),
+			"The CAs are being replaced, which renews all certificates: finish that instead.")
+	}
+	for _, h := range renewed {
+		p.add("Replace the certificates of "+h.Name, withFiles(dir, h,
+			`same agent.key || fail "it has other keys than its folder, so the certificates would not fit"; sync $files/*.pem; mv $files/*.pem .`), isUp(h))
+	}
+	if len(added) == 0 {
+		return p
+	}
+	for _, h := range added {
+		units := "shearpin-engine shearpin-agent"
+		if c.hasEtcd(h) {
+			units += " shearpin-etcd"
+		}
+		if c.manages(h) {
+			units += " shearpin"
+		}
+		p.add("Start "+h.Name, withFiles(dir, h, "install_files; start", units))
+	}
+	p.chooseManager("true", c.managers())
+	if slices.Contains(added, c.Hosts[0]) {
+		p.add("Wait until the cluster works", onManager(advice.Started().Command))
+		p.Notes = append(p.Notes, fmt.Sprintf("The page will be at https://%s, and its token is in %s.", c.Hosts[0].at(controlPort), Access(dir, "admin.token")))
+		return p
+	}
+	c.join(p, added)
+	p.rebalance()
+	c.listNodes(p, dir, names(added))
+	return p
+}
