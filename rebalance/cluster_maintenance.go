@@ -36,13 +36,10 @@ func (c *Cluster) StartMaintenance(ctx context.Context, length time.Duration, re
 
 // EndMaintenance ends the maintenance window early. It is not an error if no window is open.
 func (c *Cluster) EndMaintenance(ctx context.Context) error {
-	running := c.maintenance.Now()
-	if running == nil {
+	if !c.maintenance.On() {
 		return nil
 	}
-	over := *running
-	over.Until = time.Now().UTC().Round(0)
-	return c.setMaintenance(ctx, over)
+	return c.setMaintenance(ctx, Maintenance{})
 }
 
 func (c *Cluster) setMaintenance(ctx context.Context, next Maintenance) error {

@@ -100,6 +100,9 @@ func (s *Service) confirm(ctx context.Context, a *attempt, vetted error) (func(*
 	if vetted != nil {
 		return nil, s.withSeqnos(ctx, a, vetted)
 	}
+	if err := s.findDamage(ctx, f, s.Snapshot()); err != nil {
+		return nil, err
+	}
 	a.decided()
 	if len(a.seen) == 0 { // the attempt completes an earlier failover, which has already been counted
 		return nil, nil //nolint:nilnil // nothing to add

@@ -354,7 +354,7 @@ func (s *stage) endReturn(outcome cluster.Outcome, err error) {
 	}
 	report := &cluster.Report{ID: "r", Outcome: outcome, Ended: s.At, Err: err}
 	s.State, s.Returning = cluster.Idle, false
-	returnEnded(&s.Healing, report, s.returns.ended(report), true)
+	returnEnded(&s.Healing, &s.returns.basis, report, s.returns.ended(report), true)
 	s.sayf("rebalance: %s; the count is %d", outcome, s.Count)
 }
 

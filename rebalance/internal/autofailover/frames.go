@@ -23,7 +23,7 @@ func (s *Service) frame(ctx context.Context, now time.Time) (*frame, error) {
 	f := &frame{
 		At: now, Settings: s.current(), Healing: doc.Healing, Maintenance: s.Maintenance.On(), HalfIsEnough: s.Shared, Frozen: s.Limits.Frozen,
 		State: view.State, Rebuilding: rebuilding(view), Returning: view.Running != nil && view.Running.Origin.Who == whoReturns,
-		Retrying: view.Retry != nil,
+		Retrying: view.Retry != nil, Dates: s.datesOf(&doc.Healing, now), Saved: doc.Saved,
 	}
 	var failedOver []string
 	for _, m := range doc.Members {

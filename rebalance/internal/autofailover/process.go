@@ -135,6 +135,7 @@ func (p *process) look(c *actors.Context, now time.Time) {
 		p.log.Warn("buckets_unreadable", "err", err)
 		return
 	}
+	p.dates.Store(&f.Dates)
 	if f.Settings.Mode == cluster.AutoFailoverOff {
 		p.machine = machine{checking: p.machine.checking}
 	} else {
@@ -243,8 +244,8 @@ func (p *process) hear(c *actors.Context, event cluster.Event) {
 		docs, err := p.Buckets.List(c.Ctx())
 		allBuckets := err == nil && len(e.Report.Buckets) >= len(docs)
 		if e.Report.Who == whoReturns {
-			nodes := p.returns.ended(&e.Report)
-			p.record(c, func(h *catalog.Healing) { returnEnded(h, &e.Report, nodes, allBuckets) })
+			nodes, basis := p.returns.ended(&e.Report), p.returns.basis
+			p.record(c, func(h *catalog.Healing) { returnEnded(h, &basis, &e.Report, nodes, allBuckets) })
 			return
 		}
 		allWell := allBuckets && !slices.ContainsFunc(p.Members.Active(), func(n cluster.Node) bool { return p.Health.Node(n.Name).State != cluster.NodeUp })

@@ -22,19 +22,19 @@ const (
 )
 
 // rebuildAt returns when the replicas are due to be rebuilt, or zero if they are not.
-func rebuildAt(s cluster.AutoFailoverSettings, pending *catalog.PendingRebuild) time.Time {
+func (d dates) rebuildAt(s cluster.AutoFailoverSettings, pending *catalog.PendingRebuild) time.Time {
 	switch {
 	case pending == nil || s.Mode != cluster.AutoFailoverOn || s.RebuildAfter == cluster.Never:
 		return time.Time{}
 	case pending.Failures > 0:
-		return pending.Since.Add(firstRetry << min(pending.Failures-1, retryDoublings))
+		return d.of(pending.Since).Add(firstRetry << min(pending.Failures-1, retryDoublings))
 	}
-	return pending.Since.Add(s.RebuildAfter.Duration())
+	return d.of(pending.Since).Add(s.RebuildAfter.Duration())
 }
 
 // rebuildDue reports whether a rebuild should start now, unless there is an obstacle.
 func (f *frame) rebuildDue() bool {
-	at := rebuildAt(f.Settings, f.Rebuild)
+	at := f.Dates.rebuildAt(f.Settings, f.Rebuild)
 	return !at.IsZero() && !f.At.Before(at) && !f.Rebuilding
 }
 

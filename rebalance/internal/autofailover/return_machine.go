@@ -29,6 +29,8 @@ type returnMachine struct {
 	// running are the nodes of the attempt or rebalance that is under way, if any. preparing means that the attempt has no result yet.
 	running   []string
 	preparing bool
+	// basis is the stored state at the start of that attempt.
+	basis catalog.Healing
 	// outlook has the status of each pending return.
 	outlook []cluster.Return
 }
@@ -105,7 +107,7 @@ func (m *returnMachine) start(f *frame) string {
 		}
 		// Include the other nodes that have been added back, or the rebalance would be refused because of their diverged copies.
 		others := lists.Intersect(f.addedBack(), f.names(node.well))
-		m.running, m.preparing = lists.Union([]string{next.Node}, others), true
+		m.running, m.preparing, m.basis = lists.Union([]string{next.Node}, others), true, f.Healing
 		m.outlook[i] = cluster.Return{Node: next.Node, Running: true}
 		return next.Node
 	}
@@ -153,7 +155,7 @@ func (m *returnMachine) failed(err error, now time.Time) {
 
 // holdsRebuild returns why a rebuild that is due should wait, or nil.
 func (m *returnMachine) holdsRebuild(f *frame) error {
-	limit := rebuildAt(f.Settings, f.Rebuild).Add(rebuildYields)
+	limit := f.Dates.rebuildAt(f.Settings, f.Rebuild).Add(rebuildYields)
 	for _, next := range m.outlook {
 		if next.Running || next.Obstacle == "" && !next.At.IsZero() && !next.At.After(limit) {
 			return fmt.Errorf("%s is back, and adding it back is faster", next.Node)
@@ -181,7 +183,7 @@ func (f *frame) returnObstacle(p catalog.PendingReturn) error {
 	// Once the node has been added back, ignore losses of changes made after its failover: its old copies can't have those changes.
 	addedBack := slices.Contains(f.addedBack(), p.Node)
 	mayHave := func(loss cluster.PossibleLoss) bool {
-		return !loss.Found.Before(p.Since) && (!addedBack || !loss.Since.After(p.Since))
+		return p.Precedes(loss.Found) && (!addedBack || !loss.Since.After(f.Dates.of(p.Since)))
 	}
 	for _, doc := range f.Buckets {
 		switch {

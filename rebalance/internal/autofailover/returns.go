@@ -63,8 +63,7 @@ func (s *Service) stillReturning(ctx context.Context, nodes []string) (*frame, e
 	}
 	f.State = cluster.Idle
 	for _, name := range nodes {
-		i := slices.IndexFunc(f.Returns, func(p catalog.PendingReturn) bool { return p.Node == name })
-		if i < 0 || !addsBack(f.Settings) || f.returnObstacle(f.Returns[i]) != nil {
+		if !f.Expects(name) || !addsBack(f.Settings) || f.returnObstacle(f.Return(name)) != nil {
 			return nil, errGaveWay
 		}
 	}
@@ -114,14 +113,13 @@ func (f *frame) bucketsFor(name string) []store.BucketDoc {
 func tellAddedBack(doc *catalog.ClusterDocument, name string, wellSince, began, now time.Time) {
 	h := &doc.Healing
 	h.TellReturn(name, wellSince, name+" came back")
-	for _, p := range h.Returns {
-		for _, saved := range doc.Saved {
-			if p.Node == name && saved.Node == name && saved.At.After(p.Since) {
-				h.TellReturn(name, saved.At, saved.String())
-			}
+	for _, saved := range slices.Backward(doc.Saved) {
+		if saved.Node == name && h.Return(name).Precedes(saved.At) {
+			h.TellReturn(name, saved.At, saved.String())
 		}
 	}
 	h.TellReturn(name, now, fmt.Sprintf("the manager added %s back, after it had been well for %v", name, began.Sub(wellSince).Round(time.Second)))
+	h.SortReturn(name, wellSince, now)
 }
 
 // tellNotReturned records why an attempt has failed.
@@ -131,11 +129,12 @@ func tellNotReturned(h *catalog.Healing, nodes []string, at time.Time, cause err
 	}
 }
 
-// returnEnded updates h after the add-back rebalance for nodes. allBuckets means that the rebalance covered every bucket.
-func returnEnded(h *catalog.Healing, r *cluster.Report, nodes []string, allBuckets bool) {
+// returnEnded updates h after the add-back rebalance for nodes. basis is h as it was before the rebalance. allBuckets means that the rebalance
+// covered every bucket.
+func returnEnded(h, basis *catalog.Healing, r *cluster.Report, nodes []string, allBuckets bool) {
 	// A failover may have been recorded since the rebalance ended.
 	nodes = slices.DeleteFunc(slices.Clone(nodes), func(name string) bool {
-		return !slices.ContainsFunc(h.Returns, func(p catalog.PendingReturn) bool { return p.Node == name && p.Since.Before(r.Ended) })
+		return !h.Expects(name) || !h.Return(name).Since.Equal(basis.Return(name).Since)
 	})
 	switch {
 	case len(nodes) == 0, r.Outcome == cluster.Interrupted, errors.As(r.Err, new(*cluster.StoppedByFailover)): // the rebalance will be restarted if it is needed
@@ -152,7 +151,7 @@ func returnEnded(h *catalog.Healing, r *cluster.Report, nodes []string, allBucke
 		h.Count = min(h.Count, len(h.Returns))
 		text = fmt.Sprintf("rebalance %s has restored the placement. The count is now %d", r.ID, h.Count)
 	}
-	if h.Rebuild != nil && h.Rebuild.Since.Before(r.Ended) && (allBuckets || r.Outcome != cluster.Complete) {
+	if h.Rebuild != nil && basis.Rebuild != nil && h.Rebuild.Since.Equal(basis.Rebuild.Since) && (allBuckets || r.Outcome != cluster.Complete) {
 		h.Rebuild = nil
 	}
 	for _, name := range nodes {
@@ -165,14 +164,23 @@ func expectReturns(h *catalog.Healing, nodes []string, f *frame) {
 	h.Count += len(lists.Exclude(nodes, f.addedBack()...))
 	for _, name := range nodes {
 		var without []string
+		var known []time.Time
+		for _, saved := range f.Saved {
+			if saved.Node == name {
+				known = append(known, saved.At)
+			}
+		}
 		for _, doc := range f.Buckets {
+			for _, loss := range f.Losses[doc.Name] {
+				known = append(known, loss.Found)
+			}
 			if !catalog.Needs(doc, name) {
 				without = append(without, doc.Name)
 			}
 		}
-		if i := slices.IndexFunc(h.Returns, func(p catalog.PendingReturn) bool { return p.Node == name }); i >= 0 {
-			without = h.Returns[i].Without // the node failed again during its return, before it had rejoined all buckets
+		if h.Expects(name) {
+			without = h.Return(name).Without // the node failed again during its return, before it had rejoined all buckets
 		}
-		h.ExpectReturn(name, f.At, without)
+		h.ExpectReturn(name, f.At, without, known)
 	}
 }

@@ -29,10 +29,12 @@ type frame struct {
 	// Buckets is nil while the cluster is healthy and nothing is pending.
 	Buckets []store.BucketDoc
 	// Conflicts are the buckets with vbuckets that an operator has to decide on, and Losses say when each bucket may have lost durable
-	// writes. Both are left out unless a return is pending.
+	// writes. Both are left out unless a return is pending or a failover begins.
 	Conflicts []string
 	Losses    map[string][]cluster.PossibleLoss
 	catalog.Healing
+	Dates dates
+	Saved []cluster.SavedChanges
 
 	Maintenance bool
 	// Held is why a bucket is held, or nil.

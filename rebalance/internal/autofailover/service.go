@@ -59,6 +59,12 @@ type Service struct {
 	decision atomic.Pointer[cluster.AutoFailoverDecision]
 	obstacle atomic.Pointer[string]
 	outlook  atomic.Pointer[[]cluster.Return]
+	// dates are those of the process's last snapshot.
+	dates atomic.Pointer[dates]
+}
+
+func (s *Service) datesOf(h *catalog.Healing, now time.Time) dates {
+	return cmp.Or(s.dates.Load(), new(dates)).next(h, now)
 }
 
 // Load reads the settings that a command has set under an earlier manager.
@@ -153,8 +159,8 @@ func (s *Service) Status() cluster.AutoFailover {
 	}
 	healing := s.Members.Latest().Healing
 	is.Decision, is.Count = s.decision.Load(), healing.Count
-	if at := rebuildAt(is.AutoFailoverSettings, healing.Rebuild); !at.IsZero() {
-		is.Rebuild = &cluster.Rebuild{At: at, Running: rebuilding(s.Snapshot())}
+	if at := s.datesOf(&healing, time.Now()).rebuildAt(is.AutoFailoverSettings, healing.Rebuild); !at.IsZero() {
+		is.Rebuild = &cluster.Rebuild{At: at.UTC(), Running: rebuilding(s.Snapshot())}
 		if obstacle := s.obstacle.Load(); obstacle != nil && !is.Rebuild.Running {
 			is.Rebuild.Obstacle = *obstacle
 		}

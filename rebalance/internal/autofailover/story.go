@@ -54,7 +54,7 @@ func incidentOf(h *catalog.Healing, nodes []string, seen []cluster.IncidentStep)
 		endRefusal(h, time.Time{}, "")
 		i = h.Begin(nodes)
 	}
-	for _, step := range seen {
+	for _, step := range slices.SortedStableFunc(slices.Values(seen), catalog.ByTime) {
 		if !slices.ContainsFunc(h.Incidents[i].Steps, func(told cluster.IncidentStep) bool { return told.Text == step.Text }) {
 			h.Tell(i, step.At, step.Text)
 		}

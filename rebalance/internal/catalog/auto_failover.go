@@ -46,11 +46,14 @@ const (
 	keptSteps     = 20
 )
 
-// Tell adds a step to an incident. It changes no slice in place, because documents share them.
+// ByTime orders steps that one manager has dated.
+func ByTime(a, b cluster.IncidentStep) int { return a.At.Compare(b.At) }
+
+// Tell appends a step to an incident, whatever its time: another clock may have dated the earlier steps.
+// It changes no slice in place, because documents share them.
 func (h *Healing) Tell(incident int, at time.Time, text string) {
 	h.Incidents = slices.Clone(h.Incidents)
 	steps := append(slices.Clone(h.Incidents[incident].Steps), cluster.IncidentStep{At: at.UTC().Round(0), Text: text})
-	slices.SortStableFunc(steps, func(a, b cluster.IncidentStep) int { return a.At.Compare(b.At) })
 	if len(steps) > keptSteps {
 		steps = slices.Delete(steps, keptSteps/2, keptSteps/2+1)
 	}

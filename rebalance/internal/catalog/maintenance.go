@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -63,17 +64,48 @@ func (k *Kept[T]) Save(ctx context.Context, next T) error {
 	}
 }
 
-// Maintenances keeps the last maintenance, which may be over.
-type Maintenances struct{ Kept[cluster.Maintenance] }
+// Maintenances keeps the maintenance window. A window that is over is stored as the zero value, or a slower clock would open it again.
+type Maintenances struct {
+	kept   Kept[cluster.Maintenance]
+	saving sync.Mutex
+}
 
 // KeepMaintenance returns the maintenances of a store.
 func KeepMaintenance(s store.Store) *Maintenances {
-	return &Maintenances{Kept[cluster.Maintenance]{store: s, key: "maintenance"}}
+	return &Maintenances{kept: Kept[cluster.Maintenance]{store: s, key: "maintenance"}}
+}
+
+// Load reads the window. One that a faster clock has dated in the future lasts for its length from now.
+func (m *Maintenances) Load(ctx context.Context) error {
+	err := m.kept.Load(ctx)
+	if last, now := m.kept.Last(), time.Now().UTC(); last != nil && last.Since.After(now) {
+		m.kept.last.Store(&cluster.Maintenance{Since: now, Until: now.Add(last.Until.Sub(last.Since)), Who: last.Who, Reason: last.Reason})
+	}
+	return err
+}
+
+// Save replaces the window.
+func (m *Maintenances) Save(ctx context.Context, next cluster.Maintenance) error {
+	m.saving.Lock()
+	defer m.saving.Unlock()
+	return m.kept.Save(ctx, next)
+}
+
+// Expire records that a window is over, unless it has been replaced.
+func (m *Maintenances) Expire(ctx context.Context, window *cluster.Maintenance) error {
+	ctx, cancel := context.WithTimeout(ctx, RecordLimit)
+	defer cancel()
+	m.saving.Lock()
+	defer m.saving.Unlock()
+	if m.kept.Last() != window {
+		return nil
+	}
+	return m.kept.Save(ctx, cluster.Maintenance{})
 }
 
 // Now returns the current maintenance, nil if there is none.
 func (m *Maintenances) Now() *cluster.Maintenance {
-	if last := m.Last(); last != nil && time.Now().Before(last.Until) {
+	if last := m.kept.Last(); last != nil && time.Now().Before(last.Until) {
 		return last
 	}
 	return nil

@@ -3,6 +3,8 @@ package catalog
 import (
 	"slices"
 	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
 // AutomaticFailover is the origin of automatic failovers and rebuilds.
@@ -12,13 +14,18 @@ const AutomaticFailover = "automatic failover"
 // been added back automatically, and its rebalance is still to be completed.
 type PendingReturn struct {
 	Node string `json:"node"`
-	// Since is the time of the failover.
+	// Since is the time of the failover, and identifies it.
 	Since time.Time `json:"since"`
 	// Earlier counts the node's automatic failovers in the day before.
 	Earlier int `json:"earlier,omitempty"`
 	// Without are the buckets that the node had no part of.
 	Without []string `json:"without,omitempty"`
+	// Known has the times of the losses and saved changes that were on record before the failover. They only serve as identifiers.
+	Known []time.Time `json:"known,omitempty"`
 }
+
+// Precedes reports whether the failover came before the loss or the saved changes with this time, which may be from another clock.
+func (p PendingReturn) Precedes(at time.Time) bool { return !slices.ContainsFunc(p.Known, at.Equal) }
 
 // pastFailover is an automatic failover of a node.
 type pastFailover struct {
@@ -30,8 +37,8 @@ type pastFailover struct {
 const keptFailovers = 256
 
 // ExpectReturn records the automatic failover of a node.
-func (h *Healing) ExpectReturn(node string, at time.Time, without []string) {
-	pending := PendingReturn{Node: node, Since: at.UTC().Round(0), Without: without}
+func (h *Healing) ExpectReturn(node string, at time.Time, without []string, known []time.Time) {
+	pending := PendingReturn{Node: node, Since: at.UTC().Round(0), Without: without, Known: known}
 	h.Past = slices.DeleteFunc(slices.Clone(h.Past), func(p pastFailover) bool { return at.Sub(p.At) > 24*time.Hour })
 	for _, p := range h.Past {
 		if p.Node == node {
@@ -44,8 +51,14 @@ func (h *Healing) ExpectReturn(node string, at time.Time, without []string) {
 }
 
 // Expects reports whether a node's return is pending.
-func (h *Healing) Expects(node string) bool {
-	return slices.ContainsFunc(h.Returns, func(r PendingReturn) bool { return r.Node == node })
+func (h *Healing) Expects(node string) bool { return h.Return(node).Node != "" }
+
+// Return returns a node's pending return, which is zero if there is none.
+func (h *Healing) Return(node string) PendingReturn {
+	if i := slices.IndexFunc(h.Returns, func(r PendingReturn) bool { return r.Node == node }); i >= 0 {
+		return h.Returns[i]
+	}
+	return PendingReturn{}
 }
 
 // EndReturn ends a node's pending return, if there is one. From then on, only an operator brings the node back.
@@ -57,12 +70,28 @@ func (h *Healing) EndReturn(node string) {
 
 // TellReturn adds a step to the last incident in which a node was failed over, unless that is its last step already.
 func (h *Healing) TellReturn(node string, at time.Time, text string) {
-	for i, incident := range slices.Backward(h.Incidents) {
-		if incident.Refused == "" && slices.Contains(incident.Nodes, node) {
-			if incident.Steps[len(incident.Steps)-1].Text != text {
-				h.Tell(i, at, text)
-			}
+	if i, steps := h.lastFailover(node); steps != nil && steps[len(steps)-1].Text != text {
+		h.Tell(i, at, text)
+	}
+}
+
+// SortReturn sorts the steps since a node came back, because some are only told when it is added back. None moves before the failover.
+func (h *Healing) SortReturn(node string, back, now time.Time) {
+	i, steps := h.lastFailover(node)
+	for last, step := range slices.Backward(steps) {
+		if step.At.Before(back) || step.At.After(now) || step.At.Equal(h.Return(node).Since) {
+			h.Incidents = slices.Clone(h.Incidents)
+			h.Incidents[i].Steps = slices.Concat(steps[:last+1], slices.SortedStableFunc(slices.Values(steps[last+1:]), ByTime))
 			return
 		}
 	}
+}
+
+func (h *Healing) lastFailover(node string) (index int, steps []cluster.IncidentStep) {
+	for i, incident := range slices.Backward(h.Incidents) {
+		if incident.Refused == "" && slices.Contains(incident.Nodes, node) {
+			return i, incident.Steps
+		}
+	}
+	return -1, nil
 }

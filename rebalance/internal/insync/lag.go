@@ -149,6 +149,9 @@ func (t *Tracker) provedUntil(p *poll, c member) time.Time {
 		latest = t.latest(c.Node)
 	}
 	replica, until := latest.copies[c.VB], t.inSyncUntil(c.Node)
+	if until.Equal(t.node(c.Node).storedUntil) { // another clock may have been ahead by any amount
+		until = time.Time{}
+	}
 	if replica.Lag > 0 {
 		until = later(until, latest.at.Add(-replica.Lag))
 	}

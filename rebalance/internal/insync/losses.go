@@ -183,6 +183,7 @@ func TakenOver(doc store.BucketDoc, nodes []string, serves func(Key) bool) (loss
 
 // AddLoss adds vb to the entry of losses that matches like, appending an entry if there is none. Vbuckets must be added in order.
 func AddLoss(losses []cluster.PossibleLoss, like cluster.PossibleLoss, vb uint16) []cluster.PossibleLoss {
+	like.Since = like.Since.UTC()
 	i := slices.IndexFunc(losses, func(l cluster.PossibleLoss) bool {
 		return l.Since.Equal(like.Since) && l.Found.Equal(like.Found) && l.InSync == like.InSync && l.Reason == like.Reason
 	})

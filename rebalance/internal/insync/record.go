@@ -131,3 +131,29 @@ func Load(doc store.BucketDoc, value []byte) (*Tracker, error) {
 	}
 	return t, nil
 }
+
+// SetClock moves the times of a loaded record to the monotonic clock of now. A time in the future is from a faster clock, and becomes unknown.
+func (t *Tracker) SetClock(now time.Time) {
+	local := func(stored time.Time) time.Time {
+		if stored.IsZero() || stored.After(now) {
+			return time.Time{}
+		}
+		return now.Add(stored.Sub(now))
+	}
+	t.noted, t.handover = local(t.noted), local(t.handover)
+	for name, until := range t.savedUntil {
+		t.savedUntil[name], t.node(name).storedUntil = local(until), local(until)
+	}
+	for key, gap := range t.gaps {
+		gap.Since = local(gap.Since)
+		t.gaps[key] = gap
+	}
+	for vb, is := range t.inherited {
+		t.inherited[vb] = inheritance{is.Seqno, local(is.Since)}
+	}
+	for i, loss := range t.losses {
+		if loss.Since.After(now) {
+			t.losses[i].Since = cluster.Unwatched
+		}
+	}
+}

@@ -73,6 +73,8 @@ type node struct {
 	unanswered, serving time.Time
 	// goneAtHandover means that the previous manager saw it go down.
 	goneAtHandover bool
+	// storedUntil is its entry in savedUntil as the previous manager left it.
+	storedUntil time.Time
 	// snapshots has its copies at the last polls, oldest first. The slice is never changed in place.
 	snapshots []snapshot
 	flush     flush

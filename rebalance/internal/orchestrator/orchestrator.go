@@ -329,6 +329,12 @@ func (o *orchestrator) maintain(c *actors.Context) {
 		o.perform(c, o.machine.maintain(true))
 	default:
 		o.log.Info("maintenance_ended")
+		c.Go(func(ctx context.Context) any {
+			if err := o.Maintenance.Expire(ctx, before); err != nil {
+				o.log.Warn("maintenance_not_saved", "err", err)
+			}
+			return nil
+		})
 		o.Events.Publish(cluster.MaintenanceEnded{At: c.Clock().Now()})
 		o.perform(c, o.machine.maintain(false))
 		if o.heldRetry != nil {

@@ -1,6 +1,7 @@
 package orchestrator
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -46,7 +47,7 @@ type runningRecord struct {
 	Unfinished *unfinished `json:"unfinished,omitempty"`
 }
 
-// reportKey sorts by the time at which the rebalance began.
+// reportKey sorts by the time at which the rebalance began, as earlier releases expect.
 func reportKey(r cluster.Report) string {
 	return fmt.Sprintf("%s%020d-%s", reportPrefix, r.Started.UnixNano(), r.ID)
 }
@@ -96,7 +97,7 @@ func (r *records) saveReport(ctx context.Context, report cluster.Report) error {
 	if err != nil {
 		return err
 	}
-	entries, err := r.Store.List(ctx, reportPrefix)
+	entries, err := r.stored(ctx)
 	if err != nil {
 		return err
 	}
@@ -106,6 +107,13 @@ func (r *records) saveReport(ctx context.Context, report cluster.Report) error {
 		}
 	}
 	return nil
+}
+
+// stored lists the reports in the order in which they were written. Their times may be from different clocks.
+func (r *records) stored(ctx context.Context) ([]store.Entry, error) {
+	entries, err := r.Store.List(ctx, reportPrefix)
+	slices.SortStableFunc(entries, func(a, b store.Entry) int { return cmp.Compare(a.Revision, b.Revision) })
+	return entries, err
 }
 
 // withoutMoves returns a report that only counts its moves.
@@ -135,11 +143,11 @@ func (r *records) put(ctx context.Context, key string, value []byte) error {
 // since nothing depends on them.
 func (r *records) reports(ctx context.Context) ([]cluster.Report, error) {
 	reports := r.Snapshot.Look().Reports
-	entries, err := r.Store.List(ctx, reportPrefix)
+	entries, err := r.stored(ctx)
 	if err != nil {
 		return nil, err
 	}
-	for _, entry := range entries {
+	for _, entry := range slices.Backward(entries) {
 		var stored storedReport
 		if json.Unmarshal(entry.Value, &stored) != nil || stored.Schema != recordSchema {
 			continue
@@ -150,7 +158,6 @@ func (r *records) reports(ctx context.Context) ([]cluster.Report, error) {
 		stored.Report.Err = catalog.Errors.Decode(stored.Err)
 		reports = append(reports, stored.Report)
 	}
-	slices.SortStableFunc(reports, func(a, b cluster.Report) int { return b.Started.Compare(a.Started) })
 	return reports[:min(len(reports), keptReports)], nil
 }
 

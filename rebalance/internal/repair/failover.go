@@ -221,7 +221,7 @@ func (f *failover) dismiss(ctx context.Context, l *poll) error {
 func (f *failover) recordTakenOver(ctx context.Context, l *poll) error {
 	return f.track(ctx, f.doc, func(t *insync.Tracker) {
 		for _, loss := range insync.TakenOver(f.doc, f.nodes, l.serves) {
-			loss.Found = f.now()
+			loss.Found = f.now().UTC()
 			for _, vb := range loss.VBuckets {
 				t.Lose(loss, vb)
 			}

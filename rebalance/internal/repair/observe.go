@@ -60,12 +60,12 @@ func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]w
 			switch answer, answered := answers[node]; {
 			case answer.Admits:
 			case answered: // it has been restarted, and may have served clients long after the last poll
-				t.LastHeard(node, stamp(r.Workers.Interrupted(node)))
+				t.LastHeard(node, r.Workers.Interrupted(node))
 			case !r.Workers.Heard(node):
-				t.LastHeard(node, stamp(r.Workers.LastHeard(node)))
+				t.LastHeard(node, r.Workers.LastHeard(node))
 			default:
 				if in.Heard = append(in.Heard, node); r.checking {
-					t.LastHeard(node, stamp(r.Workers.LastHeard(node)))
+					t.LastHeard(node, r.Workers.LastHeard(node))
 					t.MayServe(node, asked)
 				}
 			}
@@ -128,6 +128,3 @@ func (r *run) confirm(ctx context.Context, nodes []string, timeout time.Duration
 		r.log("janitor").Warn("copies_not_watched", "err", err)
 	}
 }
-
-// stamp normalises a time for storing: UTC, without the monotonic reading.
-func stamp(at time.Time) time.Time { return at.UTC().Round(0) }

@@ -47,6 +47,7 @@ func (r *Repairer) track(ctx context.Context, doc store.BucketDoc, f func(*insyn
 				return err
 			}
 		}
+		tracker.SetClock(r.now())
 		record.uuid, record.tracker = doc.UUID, tracker
 	}
 	record.tracker.CheckEpoch(doc)

@@ -87,13 +87,13 @@ type Repairer struct {
 	Env
 	promotions Promotions
 	records    sync.Map // from a bucket's name to its *record
-	// now is the clock for everything that is recorded about copies.
+	// now is the clock for everything that is recorded about copies. Its times keep their monotonic reading, because the wall clock may jump.
 	now func() time.Time
 }
 
 // New returns a repairer. All fields of e must be set.
 func New(e Env) *Repairer {
-	return &Repairer{Env: e, now: func() time.Time { return stamp(time.Now()) }}
+	return &Repairer{Env: e, now: time.Now}
 }
 
 // Result is what was done to one bucket.
@@ -250,7 +250,7 @@ func (r *run) release(ctx context.Context) {
 
 // commit records the decisions in the tracker, and then stores the changed chains. It runs before any action.
 func (r *run) commit(ctx context.Context, decisions []Decision, answers map[string]workercmd.Copies) error {
-	now := r.now()
+	now := r.now().UTC()
 	if err := r.track(ctx, r.doc, func(t *insync.Tracker) {
 		for _, d := range decisions {
 			switch before := r.doc.Map[d.VB]; {

@@ -50,6 +50,7 @@ type world struct {
 	dice   *rand.Rand
 	net    *memnet.Network
 	wiring wiring
+	around surroundings
 	// rewired is when the wiring last changed.
 	rewired time.Time
 	log     *slog.Logger
@@ -298,7 +299,7 @@ func (w *world) startManager() {
 	if w.manager != nil {
 		return
 	}
-	lease := leased{trappedStore{w.store, w}, make(chan struct{})}
+	lease := leased{trappedStore{surroundedStore{w.store, &w.around}, w}, make(chan struct{})}
 	config := rebalance.Config{Dial: w.net.Dialer("manager"), Store: lease.Store, Log: w.log, Seed: 1, Management: rebalance.Management{Disabled: true}}
 	w.metrics = prometheus.NewRegistry()
 	config.Credentials, config.AutoFailover, config.Metrics = credentials(), w.autoFailover, w.metrics

@@ -171,7 +171,7 @@ func (w *world) step(line string) (outcome string) {
 	case "found":
 		return w.found(words[1], m.name)
 	default:
-		require.Fail(w.t, "no such step", line)
+		w.surround(words)
 	}
 	return ""
 }

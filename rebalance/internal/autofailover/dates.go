@@ -1,0 +1,29 @@
+package autofailover
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+)
+
+// dates translates the stored times of pending work, in Unix nanoseconds, to this manager's monotonic clock. The clock that wrote them may have
+// been fast, so nothing counts as later than the moment at which this manager first saw it.
+type dates map[int64]time.Time
+
+// next returns the dates for the pending work in h. It doesn't change d.
+func (d dates) next(h *catalog.Healing, now time.Time) dates {
+	next := dates{}
+	add := func(stored time.Time) {
+		next[stored.UnixNano()] = cmp.Or(d[stored.UnixNano()], now.Add(min(stored.Sub(now), 0)))
+	}
+	if h.Rebuild != nil {
+		add(h.Rebuild.Since)
+	}
+	for _, p := range h.Returns {
+		add(p.Since)
+	}
+	return next
+}
+
+func (d dates) of(stored time.Time) time.Time { return cmp.Or(d[stored.UnixNano()], stored) }
