@@ -8,7 +8,7 @@ import (
 type VerifyRequest struct {
 	// VBuckets are the vbuckets to compare; nil means all.
 	VBuckets []uint16
-	// Documents also compares each document: key, seqno, CAS, revision, flags and expiry. For that, the nodes read all copies from
+	// Documents also compares each document: key, seqno, CAS, flags and expiry. For that, the nodes read all copies from
 	// disk, two vbuckets at a time.
 	Documents bool
 	// Values also compares the values, which the nodes then have to send.

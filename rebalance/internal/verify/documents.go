@@ -15,14 +15,21 @@ type Document struct {
 	Deleted bool
 	Seqno   uint64
 
+	// Rev is only read for managers of earlier releases, which compare it.
 	CAS, Rev          uint64
 	Flags, Expiration uint32
 	// Value is a hash of the value, or of nothing if values are not compared.
 	Value uint64
 }
 
-// same allows for one second between two expiry times: in a collection with maxTTL, each engine computes the expiry by its own clock.
+// same ignores two differences that healthy copies can have.
+//
+// When an engine prepares a durable delete, it raises the revision of the existing document in the active's memory, and an abort doesn't undo that.
+// Backfills read from memory, so new replicas may inherit that revision, while the active loses it in a restart. Either copy can be ahead.
+//
+// In a collection with maxTTL, each engine computes the expiry by its own clock, so expiry times may differ by a second.
 func (d Document) same(other Document) bool {
+	other.Rev = d.Rev
 	if d.Expiration != 0 && other.Expiration != 0 && max(d.Expiration, other.Expiration)-min(d.Expiration, other.Expiration) == 1 {
 		other.Expiration = d.Expiration
 	}

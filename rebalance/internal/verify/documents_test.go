@@ -117,3 +117,15 @@ func TestExpiryTimesMayDifferByASecond(t *testing.T) {
 		assert.Len(t, found, differences, "%v", expirations)
 	}
 }
+
+func TestARevisionRaisedByAnAbortedDurableDeleteIsNoDifference(t *testing.T) {
+	copyWith := func(d Document) Documents {
+		d.Key, d.Seqno = "k", 1
+		return Documents{All: listed([]Document{d}), End: 3}
+	}
+	for replica, differences := range map[Document]int{{Rev: 1}: 0, {Rev: 5}: 0, {Rev: 1, CAS: 1}: 1, {Rev: 1, Value: 1}: 1} {
+		found, _, err := Compare(copyWith(Document{Rev: 2}), copyWith(replica))
+		require.NoError(t, err)
+		assert.Len(t, found, differences, "%+v", replica)
+	}
+}
