@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// hierarchy has the names that a version of cgroups uses.
+// hierarchy has the names that a version of cgroups uses for one kind of limit.
 type hierarchy struct {
 	// controller is as in /proc/self/cgroup.
 	controller, mount, limit, usage string
@@ -18,6 +18,8 @@ type hierarchy struct {
 
 var hierarchies = []hierarchy{
 	{"", "sys/fs/cgroup", "memory.max", "memory.current", [2]string{"active_file", "inactive_file"}},
+	// Above memory.high, which systemd calls MemoryHigh, the kernel slows a process down until it is of no use.
+	{"", "sys/fs/cgroup", "memory.high", "memory.current", [2]string{"active_file", "inactive_file"}},
 	{"memory", "sys/fs/cgroup/memory", "memory.limit_in_bytes", "memory.usage_in_bytes", [2]string{"total_active_file", "total_inactive_file"}},
 }
 
