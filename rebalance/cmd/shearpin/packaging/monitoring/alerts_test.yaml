@@ -323,6 +323,7 @@ tests:
               runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#copies-that-have-diverged
   - input_series:
       - {series: 'shearpin_node_problem{node="n1",problem="flapping"}', values: _x30 1x27 stale}
+      - {series: 'shearpin_node_up{node="n1"}', values: 1x90}
     alert_rule_test:
       - {alertname: ShearpinNodeUnreliable, eval_time: 12m}
       - {alertname: ShearpinNodeUnreliable, eval_time: 29m}
@@ -547,3 +548,15 @@ tests:
               summary: The last backup of orders failed
               description: shearpin status says why. The next complete backup ends this alert.
               runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/backup.md#when-backups-stop
+  # Alerts that look at the past end with their series, for example when a node is retired.
+  - input_series:
+      - {series: 'shearpin_node_disk_free_bytes{node="n1"}', values: 10000-100x40 stale}
+      - {series: 'shearpin_node_up{node="n1"}', values: 1x40 stale}
+      - {series: 'shearpin_node_problem{node="n1",problem="disk"}', values: 1x40 stale}
+      - {series: 'shearpin_replication_restarts_total{consumer="n1",reason="unexpected_stream_end"}', values: 0+1x40 stale}
+      - {series: 'shearpin_rebalance_total{outcome="failed"}', values: 0+1x40 stale}
+      - {series: 'shearpin_janitor_fixes_total{kind="state"}', values: 0+1x40 stale}
+      - {series: shearpin_leader, values: 1x60}
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 40m, exp_samples: [{value: 5}]}
+      - {expr: ALERTS, eval_time: 42m}

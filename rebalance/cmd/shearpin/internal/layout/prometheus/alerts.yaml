@@ -2,6 +2,7 @@
 #
 # The waits outlast the restart of a node or an agent, but those for a node that is down end before its automatic failover.
 # A counter may appear only with its first count, which increase() would miss.
+# A range still has samples after its series has ended, so every rule with a range also requires a current sample.
 groups:
   - name: shearpin
     rules:
@@ -115,7 +116,7 @@ groups:
           description: Writes fail, or its replicas fall behind.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#a-full-disk
       - alert: ShearpinNodeUnreliable
-        expr: max by (node, problem) (max_over_time(shearpin_node_problem{problem=~"flapping|disk"}[5m])) == 1 unless on (node) shearpin_node_failed_over
+        expr: max by (node, problem) (max_over_time(shearpin_node_problem{problem=~"flapping|disk"}[5m])) == 1 and on (node) shearpin_node_up unless on (node) shearpin_node_failed_over
         labels: {severity: warning}
         annotations:
           summary: 'Node {{ $labels.node }} is unreliable: {{ $labels.problem }}'
@@ -130,7 +131,7 @@ groups:
           description: It will soon be full. Raise the quota, or add a node.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#buckets
       - alert: ShearpinNodeDiskFilling
-        expr: predict_linear(shearpin_node_disk_free_bytes[6h], 86400) < 0
+        expr: predict_linear(shearpin_node_disk_free_bytes[6h], 86400) < 0 and shearpin_node_disk_free_bytes
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -219,7 +220,7 @@ groups:
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#are-the-replicas-complete
       - alert: ShearpinConnectionOutOfStep
         expr: |
-          increase(shearpin_replication_restarts_total{reason!~"fenced|socket_closed"}[30m]) > 0
+          increase(shearpin_replication_restarts_total{reason!~"fenced|socket_closed"}[30m]) > 0 and shearpin_replication_restarts_total
           or (shearpin_replication_restarts_total{reason!~"fenced|socket_closed"} > 0 unless shearpin_replication_restarts_total offset 30m)
         labels: {severity: warning}
         annotations:
@@ -235,7 +236,7 @@ groups:
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/monitoring.md#progress
       - alert: ShearpinRebalanceFailed
         expr: |
-          increase(shearpin_rebalance_total{outcome=~"failed|interrupted"}[1h]) > 0
+          increase(shearpin_rebalance_total{outcome=~"failed|interrupted"}[1h]) > 0 and shearpin_rebalance_total
           or (shearpin_rebalance_total{outcome=~"failed|interrupted"} > 0 unless shearpin_rebalance_total offset 1h)
         labels: {severity: warning}
         annotations:
@@ -267,7 +268,7 @@ groups:
           description: Nodes that they depend on do not answer.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#replace-a-node-that-is-down
       - alert: ShearpinRepairsDoNotSettle
-        expr: sum without (kind) (increase(shearpin_janitor_fixes_total[5m])) > 0
+        expr: sum without (kind) (increase(shearpin_janitor_fixes_total[5m]) and shearpin_janitor_fixes_total) > 0
         for: 20m
         labels: {severity: warning}
         annotations:
