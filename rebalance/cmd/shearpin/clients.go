@@ -314,6 +314,9 @@ func (c *nodesAddCommand) run(_ []string, s streams) int {
 		if err != nil {
 			return err
 		}
+		for _, slip := range config.Slips(c.node, nil) {
+			warnOn(s)(slip.Why)
+		}
 		shown(&c.managerFlags, s, member, func(screen *console.Console, member rebalance.Member) {
 			if member.Membership == rebalance.FailedOver {
 				screen.Step(fmt.Sprintf("%s is already a member, but was failed over; %s brings it back", c.node.Name, advice.FailedOver(c.node.Name).Command))

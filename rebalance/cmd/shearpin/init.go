@@ -19,6 +19,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
 // initCommand writes a configuration to start from.
@@ -29,6 +30,7 @@ type initCommand struct {
 	Bucket string   `default:"default" placeholder:"NAME" help:"The first bucket (${default})."`
 	System bool     `help:"Set up for the systemd unit: put the store in /var/lib/shearpin and the socket in /run/shearpin, and make the token readable by the folder's group."`
 
+	bucketFlags
 	hostFlags    `group:"For a whole cluster of real engines"`
 	replaceFlags `group:"For a whole cluster that is running (see also: shearpin machines)"`
 
@@ -62,6 +64,11 @@ func (c *initCommand) validate() error {
 			return &demo.FlagError{Flag: "--agent", Value: text, Why: "must be NAME=HOST:PORT, with the name of a --node"}
 		}
 		c.nodes[i].Agent = addr
+	}
+	for i, node := range c.nodes {
+		if slips := config.Slips(node, c.nodes[:i]); len(slips) > 0 {
+			return &demo.FlagError{Flag: "--node", Value: printable.Text(c.Node[i]), Why: slips[0].Why}
+		}
 	}
 	return cmp.Or(checkPath("--config", c.Config), c.validateHosts())
 }
@@ -98,13 +105,17 @@ func (c *initCommand) run(_ []string, s streams) int {
 }
 
 func (c *initCommand) text() ([]byte, error) {
+	nodes := cmp.Or(len(c.nodes), 3) // without --node, the template lists three
+	if err := c.checkBucket(nodes); err != nil {
+		return nil, err
+	}
 	form, err := template.New("").Funcs(template.FuncMap{"quote": strconv.Quote}).Parse(initTemplate) // YAML reads Go's escapes
 	if err != nil {
 		return nil, err
 	}
 	var text strings.Builder
 	err = form.Execute(&text, map[string]any{
-		"Nodes": c.nodes, "Bucket": c.Bucket, "System": c.System,
+		"Nodes": c.nodes, "Bucket": c.Bucket, "Settings": c.settings().YAML(nodes), "System": c.System,
 		"Peers": slices.ContainsFunc(c.nodes, func(n rebalance.Node) bool { return n.Agent != "" && !strings.HasPrefix(n.Agent, "unix:") }),
 		"Heals": len(c.Agent) > 0 && !slices.ContainsFunc(c.nodes, func(n rebalance.Node) bool { return n.Agent == "" }),
 	})

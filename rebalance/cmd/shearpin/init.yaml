@@ -49,9 +49,7 @@ auto_failover:
 # Buckets are created if they are missing. To change one later, use shearpin buckets edit.
 buckets:
   - name: {{quote .Bucket}}
-    vbuckets: 1024 # cannot be changed later
-    replicas: {{if eq (len .Nodes) 1}}0{{else}}1{{end}} # 0 to 3; each needs another node
-    quota: 256MiB # memory on each node
+{{.Settings}}
 
 # Has the maps and reports. shearpin store backup saves it.
 store: {{if .System}}/var/lib/shearpin/{{end}}shearpin.db

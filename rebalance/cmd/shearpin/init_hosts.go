@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 	"github.com/shearpin/shearpin/rebalance/internal/printable"
@@ -52,9 +51,6 @@ func (c *initCommand) validateHosts() error {
 	if err := c.parseAddresses(); err != nil {
 		return err
 	}
-	if err := kv.CheckBucketName(c.Bucket); err != nil {
-		return &demo.FlagError{Flag: "--bucket", Value: c.Bucket, Why: err.Error()}
-	}
 	c.Folder = cmp.Or(c.Folder, defaultFolder)
 	return checkPath("--folder", c.Folder)
 }
@@ -77,7 +73,11 @@ func (c *initCommand) described() (*layout.Cluster, error) {
 		if len(c.hosts) >= 3 {
 			managers = 3
 		}
-		return layout.New(cmp.Or(c.Managers, managers), cmp.Or(c.Daemon, "/opt/couchbase/bin/memcached"), c.Bucket), nil
+		fresh := layout.New(cmp.Or(c.Managers, managers), cmp.Or(c.Daemon, "/opt/couchbase/bin/memcached"), c.Bucket)
+		fresh.BucketSettings = c.settings()
+		return fresh, c.checkBucket(len(c.hosts))
+	case c.bucketFlags != (bucketFlags{}) && c.settings().YAML(len(known.Hosts)) != known.BucketSettings.YAML(len(known.Hosts)):
+		return nil, fmt.Errorf("%s already contains a cluster; --vbuckets, --replicas and --quota are only for a new cluster", c.Folder)
 	case c.Bucket != defaultBucket && c.Bucket != known.Bucket:
 		return nil, fmt.Errorf("%s already contains a cluster; --bucket cannot be changed", c.Folder)
 	case c.Renew && known.CheckFinished() != nil:

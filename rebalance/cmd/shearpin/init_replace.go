@@ -32,7 +32,7 @@ func (c *initCommand) validateReplacement() error {
 		return &demo.FlagError{Flag: "--replace-ca", Value: c.ReplaceCA, Why: "must be trust, switch or drop"}
 	case len(c.Without) > 0 && c.ReplaceCA != stepTrust && c.ReplaceCA != stepSwitch:
 		return errors.New("--without is only for the steps trust and switch; the others need all machines, so retire one that is gone")
-	case others, c.ReplaceCA != "" && c.ReplaceSecrets:
+	case others, c.bucketFlags != (bucketFlags{}), c.ReplaceCA != "" && c.ReplaceSecrets:
 		return errors.New("--replace-ca and --replace-secrets cannot be combined with each other, or with other flags than --folder")
 	}
 	c.Folder = cmp.Or(c.Folder, defaultFolder)

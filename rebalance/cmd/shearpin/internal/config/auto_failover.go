@@ -88,5 +88,8 @@ func (c *Config) AutoFailoverWarnings() (warnings Errors) {
 	for _, w := range settings.AutoFailoverWarnings(c.AutoFailover.Settings(), shape) {
 		warnings = append(warnings, c.mistake("auto_failover."+w.Key, w.Text))
 	}
+	if _, given := c.at["auto_failover.max_nodes"]; given && c.AutoFailover.MaxNodes == 0 {
+		warnings = append(warnings, c.mistake("auto_failover.max_nodes", "0 is read as 1; to fail no nodes over, set the mode to off or watch"))
+	}
 	return warnings
 }

@@ -10,6 +10,8 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -41,6 +43,7 @@ func (c *Config) CheckFiles() (warnings Errors, err error) {
 	}
 	k.names()
 	k.sizes()
+	k.slips()
 	k.warnings = append(k.warnings, c.AutoFailoverWarnings()...)
 	k.expiries(k.c.Expiries())
 	k.managerStart()
@@ -206,13 +209,32 @@ func (k *checker) store() {
 	if err == nil && !k.c.mistaken {
 		err = nodes.CheckOwner(context.Background(), kept, k.c.Name, k.c.nodes())
 	}
+	if err == nil {
+		k.newNames(kept)
+	}
 	switch {
 	case errors.Is(err, store.ErrNoCopy): // only this check needs a temporary copy of the store
 		k.doubtf("store", "was not checked: %v", err)
 	case errors.Is(err, fs.ErrNotExist):
 		k.doubtf("store", "%s does not exist; the manager will begin with an empty store", path)
+		k.newNames(store.NewMemory())
 	case err != nil:
 		k.wrongf("store", "%s", strings.TrimPrefix(err.Error(), "store: "))
+	}
+}
+
+// newNames refuses the names that the manager would refuse. It accepts any name for a node that the store already has.
+func (k *checker) newNames(kept store.Store) {
+	doc, _, err := catalog.NewMembers(rebalance.Config{Store: kept}).Read(context.Background())
+	if err != nil {
+		k.wrongf("store", "%v", err)
+		return
+	}
+	for i, n := range k.c.nodes() {
+		missing, _ := doc.Behind([]rebalance.Node{n}, true)
+		if err := catalog.CheckNewName(n.Name); err != nil && len(missing) > 0 {
+			k.wrongf(fmt.Sprintf("nodes[%d].name", i), "%v", err)
+		}
 	}
 }
 

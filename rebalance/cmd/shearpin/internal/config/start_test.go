@@ -13,6 +13,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -78,4 +79,27 @@ func TestCheckRefusesWhatAnAgentRefusesAtItsStart(t *testing.T) {
 		_, _, err := config.CheckAgent(path)
 		require.ErrorContains(t, err, want, text)
 	}
+}
+
+func TestCheckOnlyWarnsOfABlankInTheNameOfAMember(t *testing.T) {
+	dir := t.TempDir()
+	kept, err := store.OpenFile(filepath.Join(dir, "shearpin.db"))
+	require.NoError(t, err)
+	require.NoError(t, catalog.NewMembers(rebalance.Config{Store: kept}).Change(t.Context(), func(doc *catalog.ClusterDocument) error {
+		doc.Members = []rebalance.Member{{Node: rebalance.Node{Name: "old one", Addr: "127.0.0.1:1"}, Membership: rebalance.Active}}
+		return nil
+	}))
+	require.NoError(t, kept.Close())
+	check := func(name string) (config.Errors, error) {
+		path := filepath.Join(dir, "cluster.yaml")
+		require.NoError(t, os.WriteFile(path, []byte("nodes: [{name: "+name+", addr: '127.0.0.1:1'}]\nstore: shearpin.db\ncontrol: {socket: s}"), 0o600))
+		_, warnings, err := config.Check(path)
+		return warnings, err
+	}
+	warnings, err := check("old one")
+	require.NoError(t, err)
+	require.ErrorContains(t, warnings, "must not contain blanks")
+	warnings, err = check("new one")
+	require.ErrorContains(t, err, "must not contain blanks")
+	require.Empty(t, warnings)
 }

@@ -8,9 +8,7 @@ nodes:
 {{- end}}
 buckets:
   - name: {{quote .Cluster.Bucket}}
-    vbuckets: 1024 # cannot be changed later
-    replicas: {{if eq (len .Cluster.Hosts) 1}}0{{else}}1{{end}} # 0 to 3; each needs another node
-    quota: 256MiB # memory on each node
+{{.Cluster.BucketSettings.YAML (len .Cluster.Hosts)}}
 
 credentials: {user: {{quote .Cluster.User}}, password_file: password}
 tls: {ca: ca.pem}

@@ -8,6 +8,9 @@ import (
 	"strings"
 	"sync"
 	"unicode"
+
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 )
 
 // Host is a machine with a KV node.
@@ -73,6 +76,22 @@ func checkAddress(address string) error {
 		}
 	}
 	return nil
+}
+
+// checkSlips rejects a new host that has a [config.Slip].
+func checkSlips(h Host, known []Host) error {
+	var nodes []rebalance.Node
+	for _, one := range append([]Host{h}, known...) {
+		nodes = append(nodes, rebalance.Node{Name: one.Name, Addr: Host{Address: canonical(one.Address)}.at(enginePort), Group: one.Group})
+	}
+	switch slips := config.Slips(nodes[0], nodes[1:]); {
+	case len(slips) == 0:
+		return nil
+	case slips[0].Key == "group":
+		return errors.New(slips[0].Why + "; name a machine's other addresses with --addresses")
+	default:
+		return errors.New(slips[0].Why)
+	}
 }
 
 // canonical returns the same text for all spellings of an address.

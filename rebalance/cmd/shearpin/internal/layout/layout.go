@@ -3,6 +3,7 @@
 package layout
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -24,6 +25,8 @@ type Cluster struct {
 	// Daemon is the path of the engine's executable on the machines, and Bucket the name of the first bucket.
 	Daemon string `json:"daemon"`
 	Bucket string `json:"bucket"`
+	// BucketSettings are only used for the configurations of new managers. Earlier releases ignore them.
+	BucketSettings BucketSettings `json:"bucket_settings,omitzero"`
 	// User is the login of managers and agents on all engines.
 	User string `json:"user"`
 	// SystemPort is the engines' port for managers and replication, 0 if they have none.
@@ -85,7 +88,7 @@ func (c *Cluster) Add(hosts []Host) (added []Host, err error) {
 		switch {
 		case slices.Contains(c.Hosts, h):
 		case i < 0:
-			if err := checkAddress(h.Address); err != nil {
+			if err := cmp.Or(checkAddress(h.Address), checkSlips(h, c.Hosts)); err != nil {
 				return nil, fmt.Errorf("%s=%s: %w", h.Name, h.Address, err)
 			}
 			c.Hosts, added = append(c.Hosts, h), append(added, h)

@@ -59,7 +59,7 @@ func (c *Cluster) recoverManagers(file *config.Config, address string) error {
 		c.Hosts[slices.Index(names(c.Hosts), n.Name)].Group = n.Group
 	}
 	if len(file.Buckets) > 0 {
-		c.Bucket = file.Buckets[0].Name
+		c.Bucket, c.BucketSettings = file.Buckets[0].Name, settingsOf(file.Buckets[0], len(c.Hosts))
 	}
 	c.AddsBack = file.AutoFailover.AddBackAfter > 0
 	managers := []string{address}

@@ -1,0 +1,76 @@
+package config
+
+import (
+	"fmt"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/loopback"
+)
+
+// Slip is a setting of a node that is almost certainly a mistake. init refuses it in new input. Elsewhere it only causes a warning, because
+// existing clusters may have it.
+type Slip struct{ Key, Why string }
+
+// Slips returns the slips of a node that is listed after others.
+func Slips(n rebalance.Node, others []rebalance.Node) (slips []Slip) {
+	addf := func(key, format string, args ...any) { slips = append(slips, Slip{key, fmt.Sprintf(format, args...)}) }
+	if err := catalog.CheckNewName(n.Name); err != nil {
+		addf("name", "%v", err)
+	}
+	host, _, _ := net.SplitHostPort(n.Addr) // a malformed address is reported elsewhere
+	if resemblesAddress(n.Group, host) {
+		addf("group", "%q looks like an address, but is read as the name of a server group", n.Group)
+	}
+	if len(others) > 0 && !slices.ContainsFunc(others, func(o rebalance.Node) bool { return loopback.Is(o.Addr) == loopback.Is(n.Addr) }) {
+		local, remote := n.Name, others[0].Name
+		if !loopback.Is(n.Addr) {
+			local, remote = remote, local
+		}
+		addf("addr", "%s has a loopback address, which other machines cannot reach, but %s does not", local, remote)
+	}
+	system := net.JoinHostPort(host, strconv.Itoa(n.SystemPort))
+	if system == n.Addr {
+		addf("system_port", "the system port %d is also the port for clients", n.SystemPort)
+	}
+	if n.Agent == system || n.Agent == n.Addr {
+		addf("agent", "the agent and the engine cannot both listen on %s", n.Agent)
+	}
+	return slips
+}
+
+// resemblesAddress reports whether a group's name is an IP address, or a name in the same domain as host. It may have a port.
+func resemblesAddress(group, host string) bool {
+	if name, _, err := net.SplitHostPort(group); err == nil {
+		group = name
+	}
+	_, domain, _ := strings.Cut(host, ".")
+	return net.ParseIP(group) != nil || domain != "" && strings.HasSuffix(group, "."+domain)
+}
+
+// slips warns of the slips of all nodes, and of system ports that the manager itself uses.
+func (k *checker) slips() {
+	all := k.c.nodes()
+	own, _, _ := net.SplitHostPort(k.c.Management.Advertise)
+	for i, n := range all {
+		if AddrProblem(n.Addr) != "" {
+			return // it is reported as an error, and would distort the comparisons
+		}
+		for _, slip := range Slips(n, all[:i]) {
+			warning := Errors{k.c.mistake(fmt.Sprintf("nodes[%d].%s", i, slip.Key), slip.Why)}
+			k.warnings = append(k.warnings, warning.without(k.errors)...)
+		}
+		for _, listen := range []string{k.c.Control.Listen, k.c.Management.Listen} {
+			if host, port, err := net.SplitHostPort(listen); err == nil && everywhere(host) {
+				listen = net.JoinHostPort(own, port)
+			}
+			if n.SystemPort != 0 && n.SystemAddr() == listen {
+				k.doubtf(fmt.Sprintf("nodes[%d].system_port", i), "the manager and the engine cannot both listen on %s", listen)
+			}
+		}
+	}
+}
