@@ -179,7 +179,7 @@ func (c *backupCreateCommand) run(_ []string, s streams) int {
 			made, err = backup.Create(ctx, from, c.Folder, backup.Schedule(c.scheduleFlags), progressOn(s))
 		}
 		if c.Config != "" || len(c.Node) == 0 {
-			if api, unconfigured := c.manager(); unconfigured == nil {
+			if api, unconfigured := c.manager().connect(); unconfigured == nil {
 				defer api.Close()
 				clusterbackup.Report(ctx, api, c.Bucket, made, err, warnOn(s))
 			}

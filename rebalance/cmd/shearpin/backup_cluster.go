@@ -4,9 +4,7 @@ import (
 	"cmp"
 	"context"
 
-	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/clusterbackup"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
 )
@@ -31,17 +29,8 @@ type clusterFlags struct {
 }
 
 func (f *clusterFlags) validate() error {
-	f.Config = cmp.Or(f.Config, defaultConfig)
+	f.needsConfig = true
 	return cmp.Or((&folderArgument{f.Folder}).validate(), f.check("*"))
-}
-
-// manager connects to the manager of the configuration.
-func (f *accessFlags) manager() (*client.Client, error) {
-	file, err := config.LoadControl(cmp.Or(f.Config, defaultConfig))
-	if err != nil {
-		return nil, err
-	}
-	return connectConfigured(file)
 }
 
 // runJob runs a backup or a restore of the cluster, and returns the exit status.
@@ -51,7 +40,7 @@ func runJob[T any](
 ) int {
 	return f.transfer("", s, func(ctx context.Context, nodes backup.Access) int {
 		job := &clusterbackup.Job{Folder: f.Folder, Access: nodes, Progress: progressOn(s), Warn: warnOn(s)}
-		if job.Manager, job.NoManager = f.manager(); job.Manager != nil {
+		if job.Manager, job.NoManager = f.manager().connect(); job.Manager != nil {
 			defer job.Manager.Close()
 		}
 		done, err := work(ctx, job)
@@ -70,7 +59,7 @@ func (c *backupCreateClusterCommand) validate() error {
 func (c *backupCreateClusterCommand) run(_ []string, s streams) int {
 	return runJob(&c.clusterFlags, s, (*console.Console).ClusterBackedUp,
 		func(ctx context.Context, job *clusterbackup.Job) (clusterbackup.Result[backup.Created], error) {
-			return job.Create(ctx, c.Config, backup.Schedule(c.scheduleFlags))
+			return job.Create(ctx, c.manager().found(), backup.Schedule(c.scheduleFlags))
 		})
 }
 

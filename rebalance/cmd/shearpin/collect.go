@@ -67,7 +67,7 @@ func (c *collectCommand) collect(ctx context.Context, w io.Writer) ([]collect.Mi
 	var file *config.Config
 	if c.Control == "" || c.Config != "" {
 		var err error
-		file, err = config.Load(c.path())
+		file, err = config.Load(c.found())
 		parts = append(parts, collect.Part{Name: "command/configuration.yaml", Write: func(_ context.Context, w io.Writer) error {
 			if err != nil {
 				return err // it quotes no values

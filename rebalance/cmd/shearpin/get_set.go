@@ -49,10 +49,13 @@ type documentFlags struct {
 
 // accessFlags say how to reach the nodes.
 type accessFlags struct {
-	Config string   `placeholder:"FILE" help:"The manager's configuration file, for node addresses, TLS settings and credentials (cluster.yaml, unless --node is given)."`
+	Config string   `placeholder:"FILE" help:"The manager's configuration file, for node addresses, TLS settings and credentials (unless --node is given: cluster.yaml, or else one in the folder that init --host wrote)."`
 	Node   []string `placeholder:"HOST:PORT" help:"Nodes to ask for the map, instead of the configured ones."`
 	User   string   `placeholder:"NAME" help:"Log in as this user, with the password in SHEARPIN_PASSWORD."`
 	CA     string   `name:"ca" placeholder:"FILE" help:"Use TLS, and trust the certificates in this PEM file."`
+
+	// needsConfig means that the configuration is read even if --node is given.
+	needsConfig bool
 }
 
 // maxValue is the limit of KV engines, in bytes.
@@ -79,8 +82,8 @@ func (f *accessFlags) check(bucket string, timeout time.Duration) error {
 
 // options are those of the configuration, with the flags on top.
 func (f *accessFlags) options(ctx context.Context, bucket string, timeout time.Duration) (o kvclient.Options, err error) {
-	if f.Config != "" || len(f.Node) == 0 {
-		if o, err = configuredAccess(ctx, cmp.Or(f.Config, defaultConfig), len(f.Node) == 0); err != nil {
+	if f.Config != "" || len(f.Node) == 0 || f.needsConfig {
+		if o, err = f.configured(ctx); err != nil {
 			return o, err
 		}
 	}
@@ -102,9 +105,12 @@ func (f *accessFlags) options(ctx context.Context, bucket string, timeout time.D
 // membersLimit is short, because the nodes of the file will nearly always do.
 const membersLimit = time.Second
 
-// configuredAccess is how the manager of a configuration reaches its nodes.
-func configuredAccess(ctx context.Context, path string, seeds bool) (o kvclient.Options, err error) {
-	file, err := config.Load(path)
+// manager returns the flags that find the same configuration, and its manager.
+func (f *accessFlags) manager() *managerFlags { return &managerFlags{Config: f.Config} }
+
+// configured returns the options with which the configuration's manager reaches its nodes.
+func (f *accessFlags) configured(ctx context.Context) (o kvclient.Options, err error) {
+	file, err := config.Load(f.manager().found())
 	if err != nil {
 		return o, err
 	}
@@ -118,13 +124,13 @@ func configuredAccess(ctx context.Context, path string, seeds bool) (o kvclient.
 			return o, err
 		}
 	}
-	if !seeds {
+	if len(f.Node) > 0 {
 		return o, nil
 	}
 	// Commands may have replaced the nodes of the file. If a manager answers, it knows which there are.
 	ctx, cancel := context.WithTimeout(ctx, membersLimit)
 	defer cancel()
-	if api, err := connectConfigured(file); err == nil {
+	if api, err := f.manager().connect(); err == nil {
 		defer api.Close()
 		members, _ := api.Nodes(ctx)
 		for _, member := range members {

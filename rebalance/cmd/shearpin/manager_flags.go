@@ -203,6 +203,9 @@ func (f *managerFlags) path() string {
 	return f.Config
 }
 
+// found is like path, but falls back to the folder that init wrote.
+func (f *managerFlags) found() string { return cmp.Or(f.inFolder(), f.path()) }
+
 // ask runs work against the manager and returns the exit status. The first signal cancels it.
 func (f *managerFlags) ask(s streams, work func(ctx context.Context, c *client.Client) error) int {
 	api, err := f.client()
