@@ -15,13 +15,15 @@ import (
 
 type (
 	autoFailoverCommand struct {
-		Show  autoFailoverShowCommand  `cmd:"" default:"withargs" help:"Show the settings, and whether nodes that are down now will be failed over."`
+		Show  autoFailoverShowCommand  `cmd:"" help:"Show the settings, and whether nodes that are down now will be failed over."`
+		Set   autoFailoverSetCommand   `cmd:"" default:"withargs" help:"Change settings, but leave automatic failover on or off. Without settings, this is the same as show."`
 		On    autoFailoverOnCommand    `cmd:"" help:"Turn on automatic failover: nodes that stay down are failed over when it is safe, and their replicas are rebuilt. Settings that you leave out keep their values."`
 		Watch autoFailoverWatchCommand `cmd:"" help:"Dry run: fail nothing over, but report each decision and its reason in the status, events and metrics."`
 		Off   autoFailoverOffCommand   `cmd:"" help:"Leave failovers to people."`
 		Reset autoFailoverResetCommand `cmd:"" help:"Reset the count of automatic failovers to 0, so that more are allowed."`
 	}
 	autoFailoverShowCommand  struct{ managerFlags }
+	autoFailoverSetCommand   struct{ conditionFlags }
 	autoFailoverOnCommand    struct{ conditionFlags }
 	autoFailoverWatchCommand struct{ conditionFlags }
 	autoFailoverOffCommand   struct{ managerFlags }
@@ -51,6 +53,8 @@ func (c *autoFailoverShowCommand) run(_ []string, s streams) int {
 	return call(&c.managerFlags, s, (*client.Client).AutoFailover, (*console.Console).AutoFailover)
 }
 
+func (c *autoFailoverSetCommand) run(_ []string, s streams) int { return c.set("", s) }
+
 func (c *autoFailoverOnCommand) run(_ []string, s streams) int { return c.set("on", s) }
 
 func (c *autoFailoverWatchCommand) run(_ []string, s streams) int { return c.set("watch", s) }
@@ -72,6 +76,9 @@ func (f *conditionFlags) set(mode string, s streams) int {
 		wanted.MaxNodes = *f.MaxNodes
 	}
 	return call(&f.managerFlags, s, func(api *client.Client, ctx context.Context) (rebalance.AutoFailover, error) {
+		if wanted == (config.AutoFailover{}) {
+			return api.AutoFailover(ctx)
+		}
 		return api.SetAutoFailover(ctx, wanted.Settings())
 	}, (*console.Console).AutoFailover)
 }

@@ -132,7 +132,7 @@ func (c *Console) Janitor(j client.Janitor) {
 
 // Failover prints the result of a failover.
 func (c *Console) Failover(f client.Failover) {
-	c.failover(f, "failed over; these nodes held no vbuckets", "%s: %d vbuckets have a new active, %d have one replica fewer, %d are lost")
+	c.failover(f, "these nodes are failed over, and stay out until you add them back; no bucket was still using them", "%s: %d vbuckets have a new active, %d have one replica fewer, %d are lost")
 }
 
 // ForetoldFailover prints what a failover would do.
