@@ -31,6 +31,13 @@ func TestTheNightlyBackupCanBeRestored(t *testing.T) {
 	h.shearpin("backup restore " + folder + " my-stock")
 	assert.Contains(t, h.shearpin("get my-stock key"), "value")
 
+	h.shearpin("buckets create --vbuckets 8 --replicas 0 -- -5%.off")
+	h.run("systemctl start shearpin-backup@-5%.off.service")
+	assert.Contains(t, h.shearpin("backup check /var/lib/shearpin-backup/-5%.off"), "complete")
+
+	// On the operator's machine, these commands find the folder that init wrote.
+	assert.Contains(t, s.run("shearpin set my-stock key other; shearpin backup create-cluster saved; shearpin get my-stock key"), "other")
+
 	h.run("dpkg --purge shearpin")
 	assert.NotContains(t, h.run("systemctl list-timers --all; ls /etc/systemd/system/timers.target.wants"), "shearpin")
 	h.run("test -f " + folder + "/000002/index.json")
