@@ -85,7 +85,7 @@ var stories = map[string]func(t *testing.T){
 	"a node is failed over automatically": func(t *testing.T) {
 		c := newTroubled(t, 4, 4, 1)
 		c.startAgents()
-		c.require("shearpin auto-failover on --after 1s --rebuild-after 1s")
+		c.require("shearpin auto-failover on --after 1s; shearpin auto-failover --rebuild-after 1s")
 		require.NoError(t, c.nodes[1].Stop())
 		text := c.says("shearpin status", "all vbuckets have their replicas again")
 		c.reads(c.says("shearpin reports", "Automatic failover of n1"), advice.Healed([]string{"n1"}))
@@ -397,6 +397,11 @@ var stories = map[string]func(t *testing.T){
 		c := newTroubled(t, 1, 1, 0)
 		assert.Contains(t, c.says("shearpin init --host n0=db0.example.com", "systemctl"), advice.Started().Command)
 		c.require(advice.Started().Command)
+	},
+	"etcd is full": func(t *testing.T) { // the experiment full-etcd in the module etcd shows that the command helps
+		c := &troubled{t: t, dir: t.TempDir()}
+		c.require("shearpin init")
+		c.says(advice.EtcdFull().Command, "has no section etcd")
 	},
 	"a manager's machine is lost": func(t *testing.T) { // test/hosts runs the scripts
 		c := &troubled{t: t, dir: t.TempDir()}

@@ -83,7 +83,7 @@ type commandLine struct {
 	Janitor      janitorCommand      `cmd:"" group:"Recover" help:"Check all vbuckets against the map now, and repair them."`
 	Maintenance  maintenanceCommand  `cmd:"" group:"Recover" help:"Show, begin or end a maintenance window."`
 	Store        storeCommand        `cmd:"" group:"Recover" help:"Back up or restore the manager's store: maps, nodes and users, not documents."`
-	Etcd         etcdCommand         `cmd:"" group:"Recover" help:"List, add and remove the members of etcd."`
+	Etcd         etcdCommand         `cmd:"" group:"Recover" help:"List, add and remove the members of etcd, or make room in it."`
 
 	Completion completionCommand `cmd:"" group:"Shell" help:"Print the completion script for a shell."`
 	Man        manCommand        `cmd:"" group:"Shell" help:"Print the man page."`

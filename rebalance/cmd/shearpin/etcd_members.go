@@ -28,12 +28,14 @@ type (
 		Join    etcdJoinCommand    `cmd:"" help:"Add this machine as a learner, and prepare its etcd.yaml. Start etcd afterwards."`
 		Promote etcdPromoteCommand `cmd:"" help:"Give this machine's learner a vote, once it has caught up."`
 		Remove  etcdRemoveCommand  `cmd:"" help:"Remove members, unless that would risk the quorum."`
+		Compact etcdCompactCommand `cmd:"" help:"Make room in a full etcd: drop the old versions of all keys, shrink the file of each member in turn, and allow writes again."`
 	}
 	etcdFlags struct {
 		Config  string        `default:"cluster.yaml" placeholder:"FILE" help:"The manager's configuration, which says where etcd is (${default}). This machine's etcd.yaml must be next to it."`
 		Timeout time.Duration `default:"1m" help:"Give up after this time (${default})."`
 	}
 	etcdListCommand    struct{ etcdFlags }
+	etcdCompactCommand struct{ etcdFlags }
 	etcdPromoteCommand struct{ etcdFlags }
 	etcdJoinCommand    struct {
 		etcdFlags
@@ -150,5 +152,11 @@ func (c *etcdRemoveCommand) run(_ []string, s streams) int {
 	return c.with(s, func(ctx context.Context, o etcd.Options) error {
 		_, err := reachGoal(ctx, o, quorum.Remove(c.URLs, c.Down), s)
 		return err
+	})
+}
+
+func (c *etcdCompactCommand) run(_ []string, s streams) int {
+	return c.with(s, func(ctx context.Context, o etcd.Options) error {
+		return quorum.Compact(ctx, o, func(text string) { fmt.Fprintln(s.out, "etcd:", printable.Text(text)) })
 	})
 }

@@ -268,6 +268,11 @@ func TwoNames(spare string) Advice {
 	return Advice{"Remove one of the names", command("nodes remove", spare)}
 }
 
+// EtcdFull is for an etcd that has reached its quota.
+func EtcdFull() Advice {
+	return Advice{Text: "To make room in etcd, run this in /etc/shearpin on a manager's machine", Command: "shearpin etcd compact"}
+}
+
 // MachineLost is for a machine whose manager or member of etcd is gone. node is its name, empty if that isn't known.
 func MachineLost(node string) Advice {
 	machine, name := "the missing manager's machine", "NAME"

@@ -11,7 +11,6 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -126,7 +125,7 @@ func fullEtcd(t *testing.T, s size, runs int) map[string]any {
 		assert.True(t, c.leads(c.leader), "the leader goes on while etcd is full")
 		said, err := c.command("wait", "--healthy", "--timeout", "1s", "--config", c.leader.Name+".yaml").CombinedOutput()
 		require.Error(t, err)
-		assert.Contains(t, string(said), "etcd is full")
+		assert.Regexp(t, "etcd is full.*shearpin etcd compact", string(said))
 		c.leader.Kill()
 		c.revive()
 		for end := time.Now().Add(15 * time.Second); time.Now().Before(end); pause(time.Second) {
@@ -142,18 +141,11 @@ func fullEtcd(t *testing.T, s size, runs int) map[string]any {
 	return figures
 }
 
-// makeRoom does what the manual of etcd says.
+// makeRoom deletes the filler, and then does what the manual says.
 func (c *cluster) makeRoom(client *clientv3.Client) {
-	deleted, err := client.Delete(c.ctx, "/filler/", clientv3.WithPrefix())
+	_, err := client.Delete(c.ctx, "/filler/", clientv3.WithPrefix())
 	require.NoError(c, err)
-	_, err = client.Compact(c.ctx, deleted.Header.Revision, clientv3.WithCompactPhysical())
-	require.NoError(c, err)
-	for _, m := range c.Members() {
-		_, err = client.Defragment(c.ctx, m.Client)
-		require.NoError(c, err)
-	}
-	_, err = client.AlarmDisarm(c.ctx, &clientv3.AlarmMember{Alarm: etcdserverpb.AlarmType_NONE})
-	require.NoError(c, err)
+	c.shearpin("etcd", "compact", "--config", c.managers[0].Name+".yaml")
 }
 
 // oldEtcd gives etcd the data back that it had before a rebalance and a new node.

@@ -137,6 +137,11 @@ func list(ctx context.Context, o etcd.Options, endpoints []string) (map[string]*
 func call(ctx context.Context, o etcd.Options, endpoint string, request func(context.Context, *clientv3.Client) error) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
+	return withClient(ctx, o, endpoint, request)
+}
+
+// withClient is like [call], but has no timeout of its own.
+func withClient(ctx context.Context, o etcd.Options, endpoint string, request func(context.Context, *clientv3.Client) error) error {
 	encryption, password, err := o.Secrets()
 	if err != nil {
 		return err

@@ -41,7 +41,7 @@ func ManagerFailures(m *client.Managers) (found []Finding) {
 			"Before you adopt any bucket, check etcd.endpoints and etcd.prefix, and make sure that no etcd member was wiped"))
 	}
 	if slices.ContainsFunc(m.Etcd, func(e client.EtcdMember) bool { return e.Full }) {
-		found = append(found, say(Critical, "etcd is full, so nothing can be changed, and no other manager could take over: compact it, defragment it and disarm its alarm"))
+		found = append(found, say(Critical, "etcd is full, so nothing can be changed, and no other manager could take over. %s", advice.EtcdFull()))
 	}
 	for _, e := range m.Etcd {
 		if e.Problem != "" && !e.Full {
