@@ -40,6 +40,8 @@ func CountAsDead(ctx context.Context, s Saver, doc store.BucketDoc, answers map[
 	var marks []Mark
 	read := false
 	for node, answer := range answers {
+		answer.Copies = maps.Clone(answer.Copies)
+		answers[node] = answer
 		for vb, is := range answer.Copies {
 			if is.State != mcbp.VBucketReplica || int(vb) >= len(doc.Map) || doc.Map[vb].Contains(node) {
 				continue

@@ -304,12 +304,23 @@ func (b *bucketProcess) command(ctx context.Context, command workercmd.Command, 
 		return nil, err
 	}
 	if regular {
-		b.copies.Store(r.known)
+		return b.decodeCopies(r.known)
 	}
 	if scope != workercmd.Unordered && asked.next != nil {
 		b.begun.Store(vb, begun{asked.next, wire.NextID(r.id), r.instance, r.begun})
 	}
 	return wire.DecodeValue(command, value)
+}
+
+// decodeCopies decodes the answer to a query only once, because an idle bucket gives the same answer every time.
+func (b *bucketProcess) decodeCopies(answer *knownAnswer) (_ any, err error) {
+	if answer.decoded == nil {
+		if answer.decoded, err = wire.DecodeValue(workercmd.Query{}, answer.value); err != nil {
+			return nil, err
+		}
+		b.copies.Store(answer)
+	}
+	return answer.decoded, nil
 }
 
 // startAll starts all buckets again, because the agent may have restarted.

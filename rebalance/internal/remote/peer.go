@@ -157,6 +157,8 @@ type request struct {
 type knownAnswer struct {
 	digest string
 	value  json.RawMessage
+	// decoded is set before the answer is shared.
+	decoded any
 }
 
 // do repeats a request until there is an answer. The agent executes it once, however often it arrives.
@@ -194,7 +196,7 @@ func (p *peer) do(ctx context.Context, r *request) (json.RawMessage, error) {
 				}
 				r.begun = answer.Next
 				if r.known != nil && !answer.Unchanged {
-					r.known = &knownAnswer{answer.Digest, answer.Value}
+					r.known = &knownAnswer{digest: answer.Digest, value: answer.Value}
 				}
 				if answer.Unchanged && r.known != nil {
 					return r.known.value, err

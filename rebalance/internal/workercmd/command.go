@@ -272,7 +272,7 @@ type Replication struct {
 	RetryAt time.Time `json:"retry_at,omitzero"`
 }
 
-// Copies are all copies of a bucket on a node, and their streams.
+// Copies are all copies of a bucket on a node, and their streams. Equal answers may share their maps, so clone a map to change it.
 type Copies struct {
 	Copies map[uint16]Copy `json:"copies"`
 	// Streams has the streams that are up, Wanted those that should be: vbucket to producer.
