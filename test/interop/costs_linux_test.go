@@ -36,7 +36,7 @@ var (
 	costsMegabytes = flag.Int("costs.megabytes", 1000, "how much the row data moves; the engines need four times as much memory")
 )
 
-// BenchmarkCosts measures rebalances and failovers on four nodes, in a cluster as `shearpin init --host` writes it. Each turn has a new cluster. The
+// BenchmarkCosts measures watching, rebalances and failovers on four nodes, in a cluster as `shearpin init --host` writes it. Each turn has a new cluster. The
 // figures are medians; -benchtime 3x makes three rounds. "own" is the CPU time of managers and agents. With -costs.before, each figure is also reported
 // for that program (before-…), and as a ratio to it (x-…).
 //
@@ -47,6 +47,7 @@ func BenchmarkCosts(b *testing.B) {
 		name string
 		run  func(*turn) map[string]float64
 	}{
+		{"watching", (*turn).watching},
 		{"empty", (*turn).emptyMoves},
 		{"data", (*turn).fullMoves},
 		{"sdk", (*turn).movesUnderLoad},
@@ -289,13 +290,7 @@ func (t *turn) movesUnderLoad() map[string]float64 {
 // failover kills an engine, and returns the times until all vbuckets take writes, and until all have their replica again. The failover and the
 // rebuild are each set to begin after a second.
 func (t *turn) failover(buckets int) map[string]float64 {
-	ctx, names := t.t.Context(), []string{"orders"}
-	t.startCluster(*costsVBuckets, "auto_failover:", "#")
-	for i := 1; i < buckets; i++ {
-		names = append(names, fmt.Sprint("more-", i))
-		t.must("buckets", "create", names[i], "--vbuckets", strconv.Itoa(*costsVBuckets))
-	}
-	t.must("wait", "--healthy")
+	ctx, names := t.t.Context(), t.startBuckets(buckets)
 	for i, engine := range t.engines {
 		engine.addr = t.admin(i).Addr
 	}
