@@ -2,7 +2,6 @@ package bucketworker
 
 import (
 	"context"
-	"encoding/binary"
 	"sync"
 	"time"
 
@@ -115,7 +114,8 @@ func (a *worker) connectProducers(producers map[string]*producer, streams map[ui
 // producer is a connection to a node that the worker replicates from.
 type producer struct {
 	engineconn.KV
-	// ready is the client on which collections have been enabled, if any.
+	seqnos seqnoLister
+	// ready is the client on which the node was seen to admit clients, if any.
 	ready *kv.Client
 	// timedOut is set if the last poll timed out.
 	timedOut bool
@@ -140,29 +140,9 @@ func (p *producer) poll(ctx context.Context) (asked time.Time, seqnos []mcbp.VBS
 		if admits, err := p.Admits(ctx); err != nil || !admits {
 			return asked, nil, err
 		}
-		if _, err := request(ctx, client, &mcbp.Packet{Opcode: mcbp.OpHello, Key: []byte("shearpin"), Value: mcbp.AppendFeatures(nil, pollFeatures)}); err != nil {
-			return asked, nil, err
-		}
 		p.ready = client
 	}
 	asked = time.Now()
-	value, err := request(ctx, client, &mcbp.Packet{Opcode: mcbp.OpGetAllVBSeqnos, Extras: binary.BigEndian.AppendUint32(nil, uint32(mcbp.VBucketActive))})
-	if err == nil {
-		seqnos, err = mcbp.ParseVBSeqnos(value)
-	}
+	seqnos, err = p.seqnos.list(ctx, client, mcbp.VBucketActive)
 	return asked, seqnos, err
-}
-
-// pollFeatures has collections, because without them an engine only reports the seqnos of the default collection.
-var pollFeatures = []mcbp.Feature{mcbp.FeatureXerror, mcbp.FeatureCollections}
-
-func request(ctx context.Context, client *kv.Client, p *mcbp.Packet) (value []byte, err error) {
-	answer, err := client.Do(ctx, p)
-	if err != nil {
-		return nil, err
-	}
-	if answer.Status() != mcbp.StatusSuccess {
-		return nil, answer.Status()
-	}
-	return answer.Value(), nil
 }

@@ -163,6 +163,7 @@ func (a *process) perform(c *actors.Context, effects []effect) {
 			a.newFence(c, dcp.ErrSuperseded)
 			a.log.Debug("agent_preparing", "epoch", e.Epoch)
 			c.Go(func(ctx context.Context) any {
+				defer a.idle.command()() // so that repairs and failovers always begin with a full reading
 				// Callers from older epochs have gone or will ask again. A persistence wait that the node never answers would block all others.
 				a.nodes.persistence.reset()
 				return replicationsSettled{e.Epoch, a.replications.Prepare(ctx, e.Epoch)}

@@ -29,6 +29,8 @@ type worker struct {
 	log          *slog.Logger
 	nodes        nodeConnections
 	positions    positions
+	idle         idleDetector
+	seqnos       seqnoLister
 }
 
 // nodeConnections are a worker's connections to its node. Persistence waits have their own, because nodes answer in order.
@@ -44,6 +46,7 @@ func (a *worker) run(ctx, fence context.Context, command workercmd.Change) (answ
 	if fence.Err() != nil {
 		return nil, context.Cause(fence)
 	}
+	defer a.idle.command()()
 	if r, ok := command.(workercmd.DownloadFiles); ok {
 		return a.downloadFiles(ctx, fence, r)
 	}
@@ -267,78 +270,6 @@ func (a *worker) readHistory(ctx context.Context, r workercmd.ReadHistory) (any,
 		err = nil
 	}
 	return workercmd.History{Entries: entries, High: now.High, HighPrepared: now.HighPrepared}, err
-}
-
-// minutesSince rounds up, so that answers stay the same while replications are live.
-func minutesSince(last map[string]time.Time, now time.Time) map[string]time.Duration {
-	ago := make(map[string]time.Duration, len(last))
-	for node, at := range last {
-		ago[node] = now.Sub(at).Truncate(time.Minute) + time.Minute
-	}
-	return ago
-}
-
-// silentSince leaves out nodes whose NOOPs arrive, which is every second.
-func silentSince(last map[string]time.Time, now time.Time) (ago map[string]time.Duration) {
-	ago = map[string]time.Duration{}
-	for node, at := range last {
-		if silence := now.Sub(at); silence >= 2*time.Second {
-			ago[node] = silence.Round(100 * time.Millisecond)
-		}
-	}
-	return ago
-}
-
-func (a *worker) query(ctx context.Context, items bool) (any, error) {
-	admits, err := a.nodes.main.Admits(ctx)
-	if err != nil {
-		return nil, err
-	}
-	if !admits { // while the bucket is being loaded from disk, its states may still change
-		if err := engineconn.WarmedUp(ctx, a.nodes.main); err != nil {
-			return nil, err
-		}
-	}
-	look := a.nodes.main.VBucketStates
-	if items {
-		look = a.nodes.main.VBuckets
-	}
-	infos, err := look(ctx)
-	if err != nil {
-		return nil, err
-	}
-	status, err := a.replications.Status(ctx)
-	if err != nil {
-		return nil, err
-	}
-	heard, now := a.replications.Heard(), time.Now()
-	answer := workercmd.Copies{
-		Copies: make(map[uint16]workercmd.Copy, len(infos)), Streams: liveStreams(status), Wanted: status.Desired, Admits: admits,
-		Heard: minutesSince(heard, now), Silent: silentSince(heard, now),
-	}
-	for vb, info := range infos {
-		is := workercmd.Copy{
-			State: info.State, Topology: info.Topology, HighSeqno: info.HighSeqno, Complete: info.CompleteSeqno,
-			HighPrepared: info.HighPreparedSeqno, Completed: info.HighCompletedSeqno, Visible: info.VisibleSeqno, Persisted: info.PersistedSeqno,
-			UUID: info.UUID, Items: info.NumItems,
-		}
-		if is.State == mcbp.VBucketReplica {
-			is.Lag = a.positions.lag(now, vb, is.Complete)
-		}
-		answer.Copies[vb] = is
-	}
-	return answer, nil
-}
-
-// liveStreams maps each vbucket with a live stream to its producer.
-func liveStreams(status dcp.Status) map[uint16]string {
-	streams := map[uint16]string{}
-	for _, link := range status.Links {
-		for _, vb := range link.Streams {
-			streams[vb] = link.Producer
-		}
-	}
-	return streams
 }
 
 func (a *worker) readDigest(ctx context.Context, r workercmd.ReadDigest) (any, error) {

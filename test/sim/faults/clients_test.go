@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"flag"
 	"slices"
 	"sync"
 	"time"
@@ -19,7 +20,11 @@ import (
 const (
 	requestTimeout = time.Second
 	writeInterval  = 400 * time.Millisecond
+	// lullSeconds is long enough for a bucket to count as idle, so that its workers only check their last reading.
+	lullSeconds = 9
 )
+
+var lulls = flag.Bool("lulls", false, "make the clients pause half of the time")
 
 // client sends requests to the active that the current map names. Faults of the network don't affect it.
 type client struct {
@@ -111,7 +116,9 @@ func (w *world) startWriters() (stop func()) {
 			ticker := time.NewTicker(writeInterval)
 			defer ticker.Stop()
 			for turn := 0; ctx.Err() == nil; turn++ {
-				_ = c.write(all[turn%len(all)], level) // a failed write promises nothing
+				if !*lulls || time.Now().Unix()/lullSeconds%2 == 0 {
+					_ = c.write(all[turn%len(all)], level) // a failed write promises nothing
+				}
 				<-ticker.C
 			}
 		})

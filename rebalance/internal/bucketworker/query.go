@@ -1,0 +1,121 @@
+package bucketworker
+
+import (
+	"context"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+)
+
+// query answers a [workercmd.Query].
+func (a *worker) query(ctx context.Context, items bool) (any, error) {
+	admits, err := a.nodes.main.Admits(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if !admits { // while the bucket is being loaded from disk, its states may still change
+		if err := engineconn.WarmedUp(ctx, a.nodes.main); err != nil {
+			return nil, err
+		}
+	}
+	infos, status, err := a.readCopies(ctx, items)
+	if err != nil {
+		return nil, err
+	}
+	heard, now := a.replications.Heard(), time.Now()
+	answer := workercmd.Copies{
+		Copies: make(map[uint16]workercmd.Copy, len(infos)), Streams: liveStreams(status), Wanted: status.Desired, Admits: admits,
+		Heard: minutesSince(heard, now), Silent: silentSince(heard, now),
+	}
+	for vb, info := range infos {
+		is := workercmd.Copy{
+			State: info.State, Topology: info.Topology, HighSeqno: info.HighSeqno, Complete: info.CompleteSeqno,
+			HighPrepared: info.HighPreparedSeqno, Completed: info.HighCompletedSeqno, Visible: info.VisibleSeqno, Persisted: info.PersistedSeqno,
+			UUID: info.UUID, Items: info.NumItems,
+		}
+		if is.State == mcbp.VBucketReplica {
+			is.Lag = a.positions.lag(now, vb, is.Complete)
+		}
+		answer.Copies[vb] = is
+	}
+	return answer, nil
+}
+
+// readCopies returns the engine's copies, which the caller must not change, and the state of the replications just afterwards.
+func (a *worker) readCopies(ctx context.Context, items bool) (copies map[uint16]kv.VBucketInfo, status dcp.Status, err error) {
+	if items {
+		if copies, err = a.nodes.main.VBuckets(ctx); err == nil {
+			status, err = a.replications.Status(ctx)
+		}
+		return copies, status, err
+	}
+	client, err := a.nodes.main.Client(ctx)
+	if err != nil && !engineconn.NotOffered(err) {
+		return nil, status, err
+	}
+	next, idle := a.idle.begin(time.Now(), client)
+	if idle != nil && a.confirms(ctx, client, idle) {
+		status, err = a.replications.Status(ctx)
+		if next.links = status.Links; err != nil || next.follows(*idle) {
+			return idle.copies, status, err
+		}
+	}
+	if next.copies, err = a.nodes.main.VBucketStates(ctx); err != nil {
+		return nil, status, err
+	}
+	if status, err = a.replications.Status(ctx); err != nil {
+		return nil, status, err
+	}
+	next.links = status.Links
+	a.idle.record(time.Now(), next)
+	return next.copies, status, nil
+}
+
+// confirms reports whether the engine's copies still have the states and seqnos of a reading. If the engine can't list them, the full reading
+// that follows reports any error.
+func (a *worker) confirms(ctx context.Context, client *kv.Client, r *reading) bool {
+	lists := map[mcbp.VBucketState][]mcbp.VBSeqno{}
+	for _, state := range []mcbp.VBucketState{mcbp.VBucketActive, mcbp.VBucketReplica} {
+		list, err := a.seqnos.list(ctx, client, state)
+		if err != nil {
+			return false
+		}
+		lists[state] = list
+	}
+	return r.matches(lists)
+}
+
+// liveStreams maps each vbucket with a live stream to its producer.
+func liveStreams(status dcp.Status) map[uint16]string {
+	streams := map[uint16]string{}
+	for _, link := range status.Links {
+		for _, vb := range link.Streams {
+			streams[vb] = link.Producer
+		}
+	}
+	return streams
+}
+
+// minutesSince rounds up, so that answers stay the same while replications are live.
+func minutesSince(last map[string]time.Time, now time.Time) map[string]time.Duration {
+	ago := make(map[string]time.Duration, len(last))
+	for node, at := range last {
+		ago[node] = now.Sub(at).Truncate(time.Minute) + time.Minute
+	}
+	return ago
+}
+
+// silentSince leaves out nodes whose NOOPs arrive, which is every second.
+func silentSince(last map[string]time.Time, now time.Time) (ago map[string]time.Duration) {
+	ago = map[string]time.Duration{}
+	for node, at := range last {
+		if silence := now.Sub(at); silence >= 2*time.Second {
+			ago[node] = silence.Round(100 * time.Millisecond)
+		}
+	}
+	return ago
+}
