@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/repair"
 	"github.com/shearpin/shearpin/test/long"
 )
 
@@ -130,11 +131,20 @@ func TestAFailoverThatHangsAtAnyPoint(t *testing.T) {
 	})
 }
 
+// knownDown stands in for the health checks, which fake nodes don't get.
+type knownDown struct {
+	repair.Workers
+	node string
+}
+
+func (w knownDown) Heard(node string) bool { return node != w.node }
+
 // A manager that dies in the middle goes on with it when it is opened again, by itself.
 func TestAManagerThatDiesAtAnyPointOfAFailover(t *testing.T) {
 	everyPointOfAFailover(t, func(t *testing.T, i *interrupted, at int) {
 		// Without agents, the next manager only trusts the replicas if this one has seen the node go down.
 		synctest.Wait()
+		i.cluster.janitor.Repairer.Workers = knownDown{i.cluster.janitor.Repairer.Workers, "n0"}
 		i.janitor()
 		reached := i.hangAt(at)
 		told := make(chan struct{})
