@@ -72,9 +72,9 @@ func (c *busy) accepts(pair, address string) bool {
 // requireOnlyNewCAs requires that no key of the folder old opens a port, and that no port presents a certificate from its CA.
 func (c *busy) requireOnlyNewCAs(hosts ...*host) {
 	c.t.Helper()
-	assert.Equal(c.t, 1, strings.Count(c.read("cluster/n0/ca.pem"), "BEGIN"))
-	assert.NotContains(c.t, c.read("old/n0/ca.pem"), c.read("cluster/n0/ca.pem"))
-	assert.Equal(c.t, c.read("cluster/n0/ca.pem"), c.read("cluster/_prometheus/ca.pem"))
+	assert.Equal(c.t, 1, strings.Count(c.read("cluster/_access/ca.pem"), "BEGIN"))
+	assert.NotContains(c.t, c.read("old/n0/ca.pem"), c.read("cluster/_access/ca.pem"))
+	assert.Equal(c.t, c.read("cluster/_access/ca.pem"), c.read("cluster/_prometheus/ca.pem"))
 	assert.Empty(c.t, c.run(`for key in $(find cluster -name '*.key'); do ! grep -r -l -F "$(sed -n 3p $key)" old; done`), "keys were kept")
 	for _, h := range hosts {
 		ports, clients := []string{"11207"}, map[string]string{"11220": "manager"}
@@ -107,8 +107,7 @@ func (c *busy) worksAfresh(restarted *host) {
 
 // interruptRunbook runs the script of a runbook as [site.interrupt] does.
 func (c *busy) interruptRunbook(title string, stopped func()) {
-	command, _, _ := strings.Cut(runbooks(c.t)[title], " > ")
-	c.then(title, func() { c.interrupt(command, stopped) })
+	c.then(title, func() { c.interrupt(scriptOf(c.t, title), stopped) })
 }
 
 // replaceCAs follows the runbooks.
@@ -193,7 +192,7 @@ func TestTheOldCAsStayWhileAMachineIsDownOrLacksTheNewOnes(t *testing.T) {
 	c.keepOld()
 	last := c.spare()
 	c.run("shearpin init --host n3=10.0.0.4 > add.sh; sh add.sh")
-	c.refuses(switchCAs, "begin with --replace-ca trust")
+	c.refuses(switchCAs, "begin with machines replace-ca trust")
 
 	c.then("a machine misses the first step", func() {
 		last.cut()
@@ -210,7 +209,7 @@ func TestTheOldCAsStayWhileAMachineIsDownOrLacksTheNewOnes(t *testing.T) {
 	})
 	c.then("a machine misses the second step", func() {
 		last.cut()
-		c.run(strings.Replace(runbooks(c.t)[switchCAs], " > ", " --without n3 > ", 1))
+		c.run(strings.Replace(runbooks(c.t)[switchCAs], "--yes", "--yes --without n3", 1))
 		c.refuses(dropOld, "10.0.0.4 is down, and can't be skipped")
 		last.boot()
 		last.awaitLogin()
@@ -227,14 +226,14 @@ func TestTheOldCAsStayWhileAMachineIsDownOrLacksTheNewOnes(t *testing.T) {
 	before := last.run(started)
 	c.runbook(dropOld, "", noTrouble)
 	c.requireOnlyNewCAs(c.hosts...)
-	assert.Contains(t, c.run("sh -e ca.sh"), "already been replaced")
+	assert.Contains(t, c.run(runbooks(t)[dropOld]), "already been replaced")
 	assert.NotEqual(t, before, last.run(started), "the agent has kept its connections")
 }
 
 func TestTheFolderAndAManagersMachineAreLostTogether(t *testing.T) {
 	c := newBusy(t, 3, "--host n2=10.0.0.3")
 	c.keepOld()
-	without := strings.NewReplacer(" > ", " --without n2 > ")
+	without := strings.NewReplacer("--yes", "--yes --without n2")
 	c.spare()
 	c.hosts[2].cut()
 	c.run("rm -r cluster")
@@ -311,6 +310,6 @@ func TestEtcdAcceptsAPeerThatSendsFromAnotherAddress(t *testing.T) {
 	c.eventually(func(t *assert.CollectT) {
 		assert.Regexp(t, `rejected connection.*10\.0\.0\.33`, c.hosts[0].run("journalctl -u shearpin-etcd -n 50"))
 	})
-	c.run(block(t, "engines.md", "--addresses"))
+	c.run(agreeing(block(t, "engines.md", "--addresses")))
 	c.requireThreeManagers("10.0.0.1", "10.0.0.2", "10.0.0.3")
 }

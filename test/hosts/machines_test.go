@@ -1,6 +1,7 @@
 package hosts
 
 import (
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -36,7 +37,7 @@ func (c *busy) loseAll() {
 	c.runbook("Replace a node that is down", "", func() {
 		c.spare()
 		c.hosts[1].cut()
-		c.awaitStatus("shearpin init --retire n1 --host NAME=ADDRESS")
+		c.awaitStatus("shearpin machines replace n1 NAME=ADDRESS")
 		c.awaitStatus("other nodes have taken over") // the manager is faster than an operator
 	})
 	c.runbook("Replace a manager's machine", "", func() {
@@ -44,17 +45,18 @@ func (c *busy) loseAll() {
 		refused := func() {
 			said, err := c.try("shearpin init --host n0=10.0.0.1 > start.sh; sh start.sh")
 			require.Error(c.t, err)
-			assert.Contains(c.t, said, "shearpin init --retire n0")
+			assert.Contains(c.t, said, "shearpin machines replace n0")
 		}
 		refused()
 		c.hosts[2].run("systemctl stop shearpin-etcd") // so there is no quorum
 		refused()
 		c.hosts[2].run("systemctl start shearpin-etcd")
+		c.run("shearpin machines replace n0 n0=10.0.0.1 --script > earlier.sh")
 	})
 	c.runbook("Replace a manager's machine", "node=n2 new=n2=10.0.0.5", func() {
 		c.spare()
 		c.hosts[2].cut()
-		c.run("cp replace.sh earlier.sh")
+		c.run("shearpin machines replace n2 n2=10.0.0.5 --script > replace.sh")
 	})
 	said, err := c.try("sh earlier.sh")
 	require.Error(c.t, err)
@@ -72,12 +74,13 @@ func TestAllFirstMachinesAreLostAndReplaced(t *testing.T) {
 	})
 }
 
-// newUpgraded follows the tutorial with the last release, and upgrades the cluster.
-func newUpgraded(t *testing.T) *busy {
+// newReleased follows the tutorial with an earlier release.
+func newReleased(t *testing.T) *busy {
 	s := newSite(t, 3)
-	s.run(`dpkg-deb --extract "$1/release.deb" release; cp "$1/shearpin.deb" shearpin_new.deb`, lab)
-	for _, h := range s.hosts { // that release came without etcd
-		s.run(`cp "$1/release.deb" "$2/root/root/"; install "$1/etcd" "$2/root/usr/local/bin/"`, lab, h.dir)
+	release := filepath.Join(lab, releases[t.Name()]+".deb")
+	s.run(`dpkg-deb --extract "$2" release; cp "$1/shearpin.deb" shearpin_new.deb`, lab, release)
+	for _, h := range s.hosts { // 0738cc3 came without etcd
+		s.run(`cp "$3" "$2/root/root/release.deb"; install "$1/etcd" "$2/root/usr/local/bin/"`, lab, h.dir, release)
 		h.run("dpkg -i release.deb")
 		if *engine != "" { // its units forbid calls that a real engine makes when it starts
 			h.run(`for unit in engine agent; do
@@ -88,17 +91,20 @@ func newUpgraded(t *testing.T) *busy {
 	}
 	write, start := smallInit(t, "--host n2=10.0.0.3")
 	s.run("PATH=$PWD/release/usr/bin:$PATH; " + write + "\n" + start)
-	c := startWriting(s)
-	require.Contains(t, c.read("cluster/_private/cluster.json"), `"format": 1`)
-	for _, h := range c.hosts {
-		c.runbook("Upgrade Shearpin", "host="+h.address(), noTrouble)
-		h.run("for unit in shearpin shearpin-agent; do cmp /usr/bin/shearpin /proc/$(systemctl show --value -p MainPID $unit)/exe; done")
-	}
-	return c
+	return startWriting(s)
 }
 
-func TestAClusterOfTheLastReleaseIsUpgradedAndReplaced(t *testing.T) {
-	c := newUpgraded(t)
+func (c *busy) requireUpgraded() {
+	for _, h := range c.hosts {
+		h.run(`dpkg-deb --extract shearpin_new.deb new
+			for unit in shearpin shearpin-agent; do cmp new/usr/bin/shearpin /proc/$(systemctl show --value -p MainPID $unit)/exe; done`)
+	}
+}
+
+func TestAClusterOfFormat1IsUpgradedAndReplaced(t *testing.T) {
+	c := newReleased(t)
+	c.runbook("Upgrade Shearpin", "", noTrouble)
+	c.requireUpgraded()
 	c.replaceCAs()
 	c.runbook(leaked, "", noTrouble)
 	c.requireOnlyNewSecrets("@shearpin")
@@ -151,7 +157,7 @@ func (s *site) interrupt(command string, stopped func()) {
 	functions := script[:strings.LastIndex(script, "\n}\n")+len("\n}\n")]
 	done, steps := functions, 0
 	for step := range strings.Lines(script[len(functions):]) {
-		if step[0] == '#' || step[0] == '\n' {
+		if step == "\n" {
 			continue
 		}
 		said, _ := s.try(functions + ". ./variables; echo reached\n" + hangUp + step) // the step itself may fail

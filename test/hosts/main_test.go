@@ -62,8 +62,13 @@ func runIsolated() (err error) {
 	if err := script(bootstrap+prepare, "LAB="+dir, "BASE="+base, "DEB="+*deb, "ETCD_DEB="+*etcdDeb); err != nil {
 		return err
 	}
-	if pattern, _, _ := strings.Cut(flag.Lookup("test.run").Value.String(), "/"); upgradeRuns(pattern) {
-		if err := script(prepareRelease, "LAB="+dir, "DEB="+*releaseDeb); err != nil {
+	pattern, _, _ := strings.Cut(flag.Lookup("test.run").Value.String(), "/")
+	for test, commit := range releases {
+		if selected, err := regexp.MatchString(pattern, test); !selected && err == nil {
+			continue
+		}
+		given := map[string]string{lastRelease: *releaseDeb}[commit]
+		if err := script(prepareRelease, "LAB="+dir, "COMMIT="+commit, "DEB="+given); err != nil {
 			return err
 		}
 	}
@@ -74,10 +79,12 @@ func runIsolated() (err error) {
 	return isolated.Run()
 }
 
-// upgradeRuns reports whether -run selects the only test that needs the last release, which takes long to build.
-func upgradeRuns(pattern string) bool {
-	selected, err := regexp.MatchString(pattern, "TestAClusterOfTheLastReleaseIsUpgradedAndReplaced")
-	return selected || err != nil
+const lastRelease = "fb2e5ac9"
+
+// releases has the earlier release that a test begins with. It takes long to build, so that is only done if -run selects the test.
+var releases = map[string]string{
+	"TestTheLastReleaseIsRestartedAndUpgraded":   lastRelease,
+	"TestAClusterOfFormat1IsUpgradedAndReplaced": "0738cc3",
 }
 
 // script runs a shell script. Its output is only kept if it fails.
@@ -115,11 +122,11 @@ ssh-keygen -q -t ed25519 -N '' -f "$LAB/key"
 
 const prepareRelease = `
 if [ -z "$DEB" ]; then
-  mkdir "$LAB/release"
-  git -C ../.. archive 0738cc3 | tar -x -C "$LAB/release"
-  DEB=$(DEB_VERSION=0~0 bash "$LAB/release/rebalance/cmd/shearpin/packaging/debian/build" "$LAB/release")
+  mkdir "$LAB/$COMMIT"
+  git -C ../.. archive "$COMMIT" | tar -x -C "$LAB/$COMMIT"
+  DEB=$(DEB_VERSION=0~0 bash "$LAB/$COMMIT/rebalance/cmd/shearpin/packaging/debian/build" "$LAB/$COMMIT")
 fi
-cp "$DEB" "$LAB/release.deb"
+cp "$DEB" "$LAB/$COMMIT.deb"
 `
 
 // isolate sets up the operator's machine. Host N is 10.0.0.N, and also fd00::N under the name hN.test. nspawn needs the unified control groups.

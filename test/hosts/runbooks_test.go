@@ -19,12 +19,23 @@ func runbooks(t *testing.T) map[string]string {
 	books, title := map[string]string{}, ""
 	for i, part := range strings.Split(string(page), "```") {
 		if commands, found := strings.CutPrefix(part, "sh\n"); i%2 == 1 && found {
-			books[title] += commands
+			books[title] += agreeing(commands)
 		} else if headings := regexp.MustCompile(`(?m)^#+ (.*)`).FindAllStringSubmatch(part, -1); i%2 == 0 && headings != nil {
 			title = headings[len(headings)-1][1]
 		}
 	}
 	return books
+}
+
+// agreeing adds --yes to the commands that would ask.
+func agreeing(commands string) string {
+	return regexp.MustCompile(`shearpin machines \S+`).ReplaceAllString(commands, "$0 --yes")
+}
+
+// scriptOf returns the command that prints the plan of a runbook with a single line.
+func scriptOf(t *testing.T, title string) string {
+	command, _, _ := strings.Cut(runbooks(t)[title], " # ")
+	return strings.Replace(strings.TrimSpace(command), "--yes", "--script", 1)
 }
 
 // follow types a runbook line by line, and requires the output that its comments show. own sets variables to other values than the page does.
@@ -43,10 +54,11 @@ func (s *site) followOn(run func(commands string) string, title, own string) {
 		switch {
 		case regexp.MustCompile(`^\w+=`).MatchString(command):
 			variables += command + "\n" + own + "\n"
-		case strings.Contains(command, "systemctl"), strings.Contains(command, "apt-get"): // these print nothing, and their comments are remarks
+		case strings.Contains(command, "systemctl"): // these print nothing, and their comments are remarks
 			run(variables + command)
 		default:
 			said := run(variables + command)
+			s.t.Logf("%s\n%s", command, said)
 			for part := range strings.SplitSeq(comment, "…") {
 				require.Contains(s.t, said, strings.TrimSpace(part), command)
 			}
@@ -93,8 +105,6 @@ func TestRunbooksThatKeepTheMachines(t *testing.T) {
 		}
 		c.followOn(c.hosts[0].run, deleted, "cd /etc/shearpin; folder=/var/lib/shearpin-backup/orders prefix=order")
 	})
-	c.runbook("Rolling restart", "", noTrouble)
-	c.runbook("Upgrade engines", "", func() { c.hosts[0].run("ln -s /bin/true /usr/local/bin/apt-get") })
 	c.runbook("A rebalance that failed", "", func() {
 		c.run("shearpin throttle --bytes-per-second 1KiB; shearpin nodes edit n1 --weight 3; shearpin rebalance --detach")
 		c.hosts[1].run("systemctl stop shearpin-engine")

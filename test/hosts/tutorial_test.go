@@ -60,7 +60,8 @@ func (c *tutorial) read(name string) string {
 
 func (c *tutorial) trusted() *x509.CertPool {
 	pool := x509.NewCertPool()
-	require.True(c.t, pool.AppendCertsFromPEM([]byte(c.read("cluster/n0/ca.pem"))))
+	// The folder of an earlier release has no _access.
+	require.True(c.t, pool.AppendCertsFromPEM([]byte(c.run("cat cluster/_access/ca.pem || cat cluster/n0/ca.pem"))))
 	return pool
 }
 

@@ -4,10 +4,13 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
 	"strings"
 
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+	"github.com/shearpin/shearpin/rebalance/internal/filelock"
 )
 
 // machinesCommand works on the machines of a cluster that init has made. Each subcommand makes a [layout.Plan], shows it, asks, and runs it.
@@ -15,6 +18,9 @@ type machinesCommand struct {
 	Add           machinesAddCommand     `cmd:"" help:"Add machines, and move vbuckets to them."`
 	Replace       machinesReplaceCommand `cmd:"" help:"Replace a machine, dead or alive."`
 	Retire        machinesRetireCommand  `cmd:"" help:"Take machines out of the cluster, dead or alive."`
+	Restart       machinesRestartCommand `cmd:"" help:"Restart the engines one at a time, optionally with a command of your own or a reboot."`
+	Upgrade       machinesUpgradeCommand `cmd:"" help:"Upgrade Shearpin on one machine at a time."`
+	HandOver      handOverCommand        `cmd:"" hidden:"" help:"Fail a node over gracefully once the cluster can spare it, unless that has been done."`
 	Renew         machinesRenewCommand   `cmd:"" help:"Renew the certificates of all machines."`
 	ReplaceCA     machinesCACommand      `cmd:"" name:"replace-ca" help:"Replace the CAs and all keys, in three steps. See the runbook."`
 	ReplaceLogins machinesSecretsCommand `cmd:"" name:"replace-secrets" help:"Replace the engines' password and the tokens."`
@@ -56,11 +62,21 @@ func (f *planFlags) confirm(plan *layout.Plan, s streams) error {
 	return awaitTyped(ctx, "yes", s)
 }
 
+var errPlanRunning = errors.New("another command is working on these machines: run this again when it has ended")
+
 // carryOut runs a plan or prints its script, and returns the exit status.
 func (f *planFlags) carryOut(plan *layout.Plan, s streams) int {
 	if f.Script {
 		fmt.Fprint(s.out, plan.Script())
 		return exitComplete
+	}
+	folder, err := os.Open(f.Folder)
+	if err != nil {
+		return fail(err, exitFailed, s)
+	}
+	defer func() { _ = folder.Close() }()                                // it was only locked
+	if errors.Is(filelock.Try(folder, errPlanRunning), errPlanRunning) { // a file system without locks must not prevent a repair
+		return fail(errPlanRunning, exitFailed, s)
 	}
 	ctx, done := interruptible(s)
 	defer done()
@@ -78,6 +94,10 @@ func (f *planFlags) asInit(hosts hostFlags, replace replaceFlags, s streams) int
 	hosts.Folder = f.Folder
 	c := initCommand{Config: defaultConfig, Bucket: defaultBucket, hostFlags: hosts, replaceFlags: replace}
 	if err := c.validate(); err != nil {
+		var wrong *demo.FlagError
+		if errors.As(err, &wrong) && wrong.Flag == "--host" {
+			wrong.Flag = "machine" // here it is an argument
+		}
 		return fail(err, exitUsage, s)
 	}
 	if c.replaces() {

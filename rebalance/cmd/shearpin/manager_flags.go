@@ -31,7 +31,7 @@ const (
 
 // managerFlags say which manager to ask and how to print its answer.
 type managerFlags struct {
-	Config  string `placeholder:"FILE" help:"The manager's configuration, which has the address of its control API (cluster.yaml, or else one in the folder that init --host wrote)."`
+	Config  string `placeholder:"FILE" help:"The manager's configuration, which has the address of its control API, or the folder that init --host wrote (cluster.yaml, or else cluster)."`
 	Control string `placeholder:"WHERE" env:"SHEARPIN_CONTROL" help:"The address of the manager's control API, instead of --config: the path of a socket, http://HOST:PORT or https://HOST:PORT."`
 	Token   string `name:"token-file" placeholder:"FILE" env:"SHEARPIN_TOKEN_FILE" help:"File with the token for the control API over TCP."`
 	CA      string `name:"ca" placeholder:"FILE" env:"SHEARPIN_CA" help:"PEM file with the certificates to trust for --control https://…. Default: the system's certificates."`
@@ -99,13 +99,15 @@ func (f *managerFlags) connect() (*client.Client, error) {
 	return connectConfigured(c)
 }
 
-// inFolder returns the configuration of a manager in the folder that init wrote, if the working directory has that folder and no configuration.
+// inFolder returns the configuration of a manager in the folder that init wrote, if --config names that folder, or if the working directory has
+// it and no configuration.
 func (f *managerFlags) inFolder() string {
-	found, _ := filepath.Glob(filepath.Join(defaultFolder, "*", defaultConfig)) // the pattern is valid
-	if _, err := os.Stat(defaultConfig); f.Config != "" || len(found) == 0 || !errors.Is(err, fs.ErrNotExist) {
+	folder := cmp.Or(f.Config, defaultFolder)
+	found, _ := fs.Glob(os.DirFS(folder), "*/"+defaultConfig) // the pattern is valid
+	if _, err := os.Stat(filepath.Join(f.Config, defaultConfig)); len(found) == 0 || !errors.Is(err, fs.ErrNotExist) {
 		return ""
 	}
-	return found[0]
+	return filepath.Join(folder, found[0])
 }
 
 // connectFromFolder connects to the managers of a configuration that is meant for another machine, so its socket is of no use.

@@ -18,10 +18,10 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// needHosts are the runbooks that use init's scripts, packages or etcd. Only test/hosts enters those.
+// needHosts are the runbooks that use shearpin machines, packages or etcd. Only test/hosts enters those.
 var needHosts = []string{
 	"Replace a node that is down", "Replace a node that works", "Replace a manager's machine", "Retire a machine", "Move to a larger disk", "A lost store",
-	"Upgrade Shearpin", "Add a server group", "Grow to three managers", "The only manager is lost",
+	"Rolling restart", "Upgrade engines", "Upgrade Shearpin", "Add a server group", "Grow to three managers", "The only manager is lost",
 	"Trust both CAs", "Switch to the new CAs", "Drop the old CAs", "The private folder is lost", "The private folder has leaked",
 }
 
@@ -39,8 +39,7 @@ const (
 
 // troubles are what each runbook is for, by the heading above its commands.
 var troubles = map[string]func(s *site){
-	"Rolling restart": func(*site) {},
-	"Upgrade engines": func(*site) {},
+	"Upgrade engines by hand": func(*site) {},
 
 	nodeIsDown:       func(s *site) { s.machines[1].kv.end(syscall.SIGKILL) },
 	"Move to agents": func(*site) {},
@@ -159,7 +158,7 @@ func TestRunbooks(t *testing.T) {
 			trouble := troubles[book.title]
 			require.NotNil(t, trouble, "nobody knows what this runbook is for")
 			engine := "8.0"
-			if book.title == "Upgrade engines" {
+			if book.title == "Upgrade engines by hand" {
 				engine = "7.2"
 			}
 			s := newSite(t, engine)

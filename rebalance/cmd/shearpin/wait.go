@@ -25,6 +25,7 @@ type waitCommand struct {
 	Idle     bool          `help:"Wait until a manager leads, and no rebalance or failover is running."`
 	Up       bool          `help:"Wait until all active nodes and their agents are up, even if replicas are missing."`
 	Managers bool          `help:"Wait until all managers and all members of etcd work. A standby that was killed still counts for up to 5 s."`
+	Settled  bool          `help:"Wait until a machine can be taken away: for 6 s, the cluster has been healthy and balanced, with all managers, no failed-over node and no maintenance window."`
 	Buckets  []string      `placeholder:"BUCKET" help:"Wait until these buckets exist and serve clients."`
 	Timeout  time.Duration `default:"5m" help:"Give up after this time (${default})."`
 
@@ -33,8 +34,8 @@ type waitCommand struct {
 }
 
 func (c *waitCommand) validate() error {
-	if !c.Healthy && !c.Balanced && !c.Idle && !c.Up && !c.Managers && len(c.Buckets) == 0 {
-		return errors.New("say what to wait for: --healthy, --balanced, --idle, --up, --managers or --buckets")
+	if !c.Healthy && !c.Balanced && !c.Idle && !c.Up && !c.Managers && !c.Settled && len(c.Buckets) == 0 {
+		return errors.New("say what to wait for: --healthy, --balanced, --idle, --up, --managers, --settled or --buckets")
 	}
 	if c.Timeout <= 0 {
 		return &demo.FlagError{Flag: "--timeout", Value: c.Timeout.String(), Why: "must be more than 0"}
@@ -51,6 +52,9 @@ type waited struct {
 
 // waitEvery is the pause between two questions to the manager.
 const waitEvery = 200 * time.Millisecond
+
+// settledFor outlasts the 5 s for which a killed standby still counts, and two polls of the copies, so that nothing rests on an earlier observation.
+const settledFor = 6 * time.Second
 
 func (c *waitCommand) run(_ []string, s streams) int {
 	status, exit := c.await(s)
@@ -73,8 +77,14 @@ func (c *waitCommand) await(s streams) (_ client.Status, exit int) {
 	ticker := time.NewTicker(waitEvery)
 	defer ticker.Stop()
 	began, answered, missing := time.Now(), false, []string{"the manager has not answered"}
+	troubled := began
 	for {
 		status, now, err := c.look(ctx, api, time.Since(began))
+		if err != nil || len(now) > 0 {
+			troubled = time.Now()
+		} else if c.Settled && time.Since(troubled) < settledFor {
+			now = []string{fmt.Sprintf("the cluster has been in order for less than %v", settledFor)}
+		}
 		var refused *client.Problem
 		var unreachable *client.UnreachableError
 		switch {
@@ -105,7 +115,7 @@ func (c *waitCommand) await(s streams) (_ client.Status, exit int) {
 
 // look asks the manager once, and says what is missing. elapsed is how long the command has been waiting.
 func (c *waitCommand) look(ctx context.Context, api *client.Client, elapsed time.Duration) (status client.Status, missing []string, err error) {
-	if c.Healthy {
+	if c.Healthy || c.Settled {
 		var unready *client.Problem
 		_, err := api.Ready(ctx)
 		if errors.As(err, &unready) {
@@ -141,10 +151,33 @@ func (c *waitCommand) look(ctx context.Context, api *client.Client, elapsed time
 			missing = append(missing, "the managers have not been checked since this command began")
 		}
 	}
+	if c.Settled {
+		missing = append(missing, unsettled(status)...)
+	}
 	if c.also != nil {
 		missing = append(missing, c.also(status)...)
 	}
 	return status, append(missing, unserved(status, c.Buckets)...), nil
+}
+
+// unsettled says why no machine should be taken away. Health alone ignores nodes that are out of the map, and missing standbys.
+func unsettled(status client.Status) (missing []string) {
+	for _, node := range inactive(status.Members) {
+		missing = append(missing, node+" is failed over")
+	}
+	if status.Maintenance != nil {
+		missing = append(missing, "a maintenance window is open")
+	}
+	return slices.Concat(missing, unhealthy(status.Status), unbalanced(status), trouble.Texts(trouble.ManagerFailures(status.Managers)))
+}
+
+func inactive(members []rebalance.Member) (names []string) {
+	for _, m := range members {
+		if m.Membership != rebalance.Active {
+			names = append(names, m.Name)
+		}
+	}
+	return names
 }
 
 func busy(status rebalance.Status) []string {
@@ -296,6 +329,9 @@ func (c *waitCommand) achieved(status client.Status) string {
 	}
 	if c.Managers {
 		is = append(is, "all managers running")
+	}
+	if c.Settled {
+		is = append(is, "settled")
 	}
 	if len(c.Buckets) > 0 {
 		is = append(is, "serving "+strings.Join(c.Buckets, ", "))

@@ -144,3 +144,14 @@ drop_second_password() {
   sed -i "/^$second$/d" agent.yaml; sync agent.yaml .
   systemctl reload shearpin-agent; await_engine --former-password-file second.password; rm second.password
 }
+
+# upgrade installs the package on standard input. Its output is held back, so that a lost connection can't interrupt dpkg.
+upgrade() {
+  package=$(mktemp); trap 'rm $package' EXIT; cat > $package
+  dpkg-deb --contents $package > /dev/null && [ "$(dpkg-deb --field $package Package)" = shearpin ] || fail "the file is not the package shearpin"
+  said=$(dpkg --install $package 2>&1) || fail "$said"
+  systemctl try-restart shearpin-agent shearpin; shearpin --version
+}
+
+# reboot_soon leaves time for ssh to return.
+reboot_soon() { touch /run/shearpin.rebooting; systemd-run --quiet --on-active=2 --timer-property=AccuracySec=1ms systemctl reboot; }

@@ -35,6 +35,7 @@ type Step struct {
 type Condition struct {
 	Command
 
+	// Name is empty if the condition only serves to resume the plan, and isn't worth showing.
 	Name string
 }
 
@@ -66,8 +67,10 @@ func (p *Plan) String() string {
 		fmt.Fprintf(&text, "%3d. %s", i+1, s.Name)
 		joint := ", if "
 		for _, c := range s.If {
-			text.WriteString(joint + c.Name)
-			joint = " and "
+			if c.Name != "" {
+				text.WriteString(joint + c.Name)
+				joint = " and "
+			}
 		}
 		text.WriteString("\n")
 	}

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cockroachdb/datadriven"
 	"github.com/stretchr/testify/assert"
@@ -34,6 +35,11 @@ func TestPlans(t *testing.T) {
 		c := fourHosts()
 		named, rest, err := c.Without(strings.Fields(d.Input))
 		require.NoError(t, err)
+		rolling := func(work Rolling) *Plan {
+			work.Program, work.Timeout, work.Leader = "shearpin", time.Minute, "n0"
+			d.MaybeScanArgs(t, "marks", &work.Marks)
+			return c.RollingPlan("cluster", work)
+		}
 		return describe(map[string]*Plan{
 			"start":   c.StartPlan("cluster", c.Hosts, nil),
 			"add":     c.StartPlan("cluster", named, nil),
@@ -42,6 +48,9 @@ func TestPlans(t *testing.T) {
 			"switch":  c.SwitchPlan("cluster", named, rest, names(named)),
 			"drop":    c.DropPlan("cluster"),
 			"secrets": c.SecretsPlan("cluster"),
+			"upgrade": rolling(Rolling{Package: "new.deb", Digest: "1"}),
+			"restart": rolling(Rolling{}),
+			"reboot":  rolling(Rolling{Command: "apt-get upgrade", Reboot: true, InPlace: true}),
 		}[d.Cmd])
 	})
 }

@@ -42,3 +42,13 @@ update_copies() {
   for folder; do for file in "$source"/*; do [ ! -e "$folder/${file##*/}" ] || cp "$file" "$folder"; done; done
 }
 remove_atomically() { mv "$1" "$1.done"; rm -r "$1.done"; }
+mark() { mkdir -p "${1%/*}"; : > "$1"; }
+
+# await_boot ADDRESS SECONDS waits for the reboot that reboot_soon has scheduled.
+await_boot() {
+  end=$(($(date +%s) + $2))
+  until said=$(remote "$1" 'test ! -e /run/shearpin.rebooting' 2>&1); do
+    [ "$(date +%s)" -lt $end ] || fail "$1 has not come back from its reboot. $said"
+    sleep 2
+  done
+}

@@ -1,0 +1,171 @@
+package main
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"fmt"
+	"io/fs"
+	"net/url"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
+)
+
+// The subcommands of machines that work on one machine at a time.
+type (
+	rollingFlags struct {
+		planFlags
+
+		Timeout time.Duration `default:"10m" help:"How long to wait each time for the cluster to settle, or for a machine to boot (${default})."`
+	}
+	machinesRestartCommand struct {
+		rollingFlags
+
+		Run     string `placeholder:"COMMAND" help:"A shell command to run as root on each machine while its engine is stopped. After an interruption, it may run there again."`
+		Reboot  bool   `help:"Reboot each machine, after --run, instead of only restarting its engine."`
+		InPlace bool   `help:"Don't hand over a node's vbuckets first. Clients can't use them while it restarts."`
+	}
+	machinesUpgradeCommand struct {
+		rollingFlags
+
+		Package string `arg:"" help:"The Debian package of Shearpin."`
+	}
+	handOverCommand struct {
+		managerFlags
+
+		Node    string        `arg:"" help:"The node."`
+		Timeout time.Duration `default:"10m" help:"How long to wait until the cluster can spare the node (${default})."`
+	}
+)
+
+func (f *rollingFlags) validate() error {
+	return cmp.Or(f.planFlags.validate(), (&waitCommand{Settled: true, Timeout: f.Timeout}).validate())
+}
+
+func (c *machinesRestartCommand) run(_ []string, s streams) int {
+	return c.roll(layout.Rolling{Command: c.Run, Reboot: c.Reboot, InPlace: c.InPlace}, s)
+}
+
+func (c *machinesUpgradeCommand) run(_ []string, s streams) int {
+	contents, err := os.ReadFile(c.Package)
+	if err != nil {
+		return fail(err, exitUsage, s)
+	}
+	return c.roll(layout.Rolling{Package: c.Package, Digest: fmt.Sprintf("%x", sha256.Sum256(contents))}, s)
+}
+
+func (f *rollingFlags) roll(work layout.Rolling, s streams) int {
+	cluster, err := f.cluster()
+	if err == nil {
+		work.Program, err = os.Executable()
+	}
+	if err != nil {
+		return fail(err, exitUsage, s)
+	}
+	anyLeader := waitCommand{managerFlags: managerFlags{Config: f.Folder}, Timeout: min(f.Timeout, time.Minute)}
+	status, exit := anyLeader.await(s)
+	if exit != exitComplete {
+		return exit
+	}
+	work.Timeout = f.Timeout
+	work.Marks, _ = fs.Glob(os.DirFS(layout.Progress(f.Folder)), "*") // the pattern is valid
+	plan, err := rollingPlan(cluster, f.Folder, work, status)
+	if err == nil {
+		err = f.confirm(plan, s)
+	}
+	if err == nil {
+		err = layout.WriteAccess(f.Folder)
+	}
+	if err != nil {
+		return fail(err, exitFailed, s)
+	}
+	return f.carryOut(plan, s)
+}
+
+// rollingPlan fits rolling work to the running cluster, and adds what clients will notice.
+func rollingPlan(cluster *layout.Cluster, dir string, work layout.Rolling, status client.Status) (*layout.Plan, error) {
+	var hosts, members []string
+	for _, h := range cluster.Hosts {
+		hosts = append(hosts, h.Name)
+	}
+	for _, m := range status.Members {
+		members = append(members, m.Name)
+	}
+	slices.Sort(hosts)
+	slices.Sort(members)
+	if !slices.Equal(hosts, members) {
+		return nil, fmt.Errorf("the folder has the machines %q, but the cluster has the nodes %q: finish adding or retiring machines first", hosts, members)
+	}
+	work.Leader = leadingHost(cluster.Hosts, status.Managers)
+	plan := cluster.RollingPlan(dir, work)
+	note := func(format string, args ...any) {
+		plan.Notes = append(plan.Notes, printable.Text(fmt.Sprintf(format, args...)))
+	}
+	for _, b := range status.Buckets {
+		switch {
+		case work.Package != "":
+			note("%s: clients keep working. Durable writes are delayed for a few seconds as each agent restarts.", b.Name)
+		case work.InPlace:
+			note("%s: while a node restarts, clients can't use its vbuckets, and durable writes that need its replicas fail.", b.Name)
+		case b.Replicas == 0:
+			return nil, fmt.Errorf("%s has no replicas that could take over: add one, or accept the downtime with --in-place", b.Name)
+		case b.Replicas == 1:
+			note("%s has one replica, so durable writes to a node's vbuckets pause: they fail from its handover until its rebalance. Reads and other writes keep working.", b.Name)
+		default:
+			note("%s: reads and writes keep working, including durable ones.", b.Name)
+		}
+	}
+	if work.Reboot && len(cluster.ManagerHosts()) < 3 {
+		note("While a manager's machine reboots, no manager leads, so nothing is repaired or failed over.")
+	}
+	if work.Leader == "" {
+		note("The leader's machine is unknown, so it may not come last.")
+	}
+	if missing := unsettled(status); len(missing) > 0 {
+		note("The cluster has not settled yet: %s.", strings.Join(missing, "; "))
+	}
+	return plan, nil
+}
+
+// leadingHost returns "" if the leader doesn't know its own address, as behind NAT.
+func leadingHost(hosts []layout.Host, managers *client.Managers) string {
+	if managers == nil {
+		return hosts[0].Name
+	}
+	for _, h := range hosts {
+		if at, err := url.Parse(managers.Leader.URL); err == nil && at.Hostname() == h.Address {
+			return h.Name
+		}
+	}
+	return ""
+}
+
+func (c *handOverCommand) run(_ []string, s streams) int {
+	var out bool
+	wait := waitCommand{managerFlags: c.managerFlags, Timeout: c.Timeout, also: func(status client.Status) (missing []string) {
+		out, missing = handedOver(status, c.Node)
+		return missing
+	}}
+	if _, exit := wait.await(s); exit != exitComplete || out {
+		return exit
+	}
+	return (&failoverCommand{managerFlags: c.managerFlags, Nodes: []string{c.Node}, Graceful: true}).run(nil, s)
+}
+
+// handedOver reports whether an earlier attempt has taken the node out of the map, and why the cluster can't spare its machine now.
+func handedOver(status client.Status, node string) (out bool, missing []string) {
+	out = slices.Equal(inactive(status.Members), []string{node}) && !slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool {
+		return b.Map.Lost > 0 || b.Map.Nodes[node] != rebalance.CopyCount{}
+	})
+	if !out {
+		return false, unsettled(status)
+	}
+	return true, slices.Concat(busy(status.Status), notUp(status.Status), trouble.Texts(trouble.ManagerFailures(status.Managers)))
+}

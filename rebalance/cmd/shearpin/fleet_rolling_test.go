@@ -1,0 +1,80 @@
+package main
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+)
+
+// settledCluster has three machines, and n1 leads.
+func settledCluster() (*layout.Cluster, client.Status) {
+	cluster := layout.New(3, "embedded", "orders")
+	status := client.Status{Managers: &client.Managers{Leader: client.Manager{URL: "https://n1.test:8092"}, Etcd: make([]client.EtcdMember, 3)}}
+	status.State, status.Buckets = rebalance.Idle, []rebalance.BucketStatus{{Name: "orders", Replicas: 1, Checked: time.Unix(1, 0)}}
+	for _, name := range []string{"n0", "n1", "n2"} {
+		cluster.Hosts = append(cluster.Hosts, layout.Host{Name: name, Address: name + ".test"})
+		status.Members = append(status.Members, rebalance.Member{Node: rebalance.Node{Name: name}, Membership: rebalance.Active})
+		status.Nodes = append(status.Nodes, rebalance.NodeStatus{Node: name, State: rebalance.NodeUp})
+	}
+	return cluster, status
+}
+
+func TestAMachineOnlyTakesItsTurnIfTheClusterCanSpareIt(t *testing.T) {
+	for _, c := range []struct {
+		// out means that n0 has been failed over.
+		out   bool
+		fault func(*client.Status)
+		want  string
+	}{
+		{false, func(*client.Status) {}, "^$"},
+		{false, func(s *client.Status) { s.Members[2].Membership = rebalance.FailedOver }, "n2 is failed over"},
+		{false, func(s *client.Status) { s.Buckets[0].Map.Moving = 5 }, "have to move"},
+		{false, func(s *client.Status) { s.Buckets[0].Map.OutOfSync = 1 }, "not in sync"},
+		{false, func(s *client.Status) { s.Managers.Missing = 1 }, "standbys are missing"},
+		{false, func(s *client.Status) { s.Managers.Etcd[2].Problem = "refused" }, "etcd member"},
+		{false, func(s *client.Status) { s.Maintenance = &rebalance.Maintenance{} }, "maintenance"},
+		{true, func(s *client.Status) { s.Buckets[0].Map.Short, s.Nodes[0].State = 5, rebalance.NodeDown }, "^$"},
+		{true, func(s *client.Status) { s.Nodes[2].State = rebalance.NodeDown }, "n2 or its agent"},
+		{true, func(s *client.Status) { s.Members[2].Membership = rebalance.FailedOver }, "n2 is failed over"},
+		{true, func(s *client.Status) { s.Managers.Etcd[2].Problem = "refused" }, "etcd member"},
+		{true, func(s *client.Status) { s.Buckets[0].Map.Lost = 1 }, "no active"},
+		{true, func(s *client.Status) { s.Buckets[0].Map.Nodes = map[string]rebalance.CopyCount{"n0": {Active: 1}} }, "n0 is failed over"},
+	} {
+		_, status := settledCluster()
+		if c.out {
+			status.Members[0].Membership = rebalance.FailedOver
+		}
+		c.fault(&status)
+		out, missing := handedOver(status, "n0")
+		assert.Regexp(t, c.want, strings.Join(missing, "; "))
+		if len(missing) == 0 {
+			assert.Equal(t, c.out, out)
+		}
+	}
+}
+
+func TestARollingPlanSaysWhatClientsWillNotice(t *testing.T) {
+	cluster, status := settledCluster()
+	shown := func(work layout.Rolling) string {
+		plan, err := rollingPlan(cluster, "cluster", work, status)
+		if err != nil {
+			return err.Error()
+		}
+		return plan.String()
+	}
+	for replicas, want := range []string{"accept the downtime with --in-place", "durable writes to a node's vbuckets pause", "including durable ones"} {
+		status.Buckets[0].Replicas = replicas
+		assert.Contains(t, shown(layout.Rolling{}), want)
+		assert.Contains(t, shown(layout.Rolling{InPlace: true}), "clients can't use its vbuckets")
+		assert.Regexp(t, `(?s)n0: install.*n2: install.*n1: install.*are delayed`, shown(layout.Rolling{Package: "new.deb"}))
+	}
+	status.Members = status.Members[:2]
+	require.Contains(t, shown(layout.Rolling{}), "finish adding or retiring machines first")
+}

@@ -1,0 +1,157 @@
+package layout
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+)
+
+// Rolling is work that is done on one machine at a time: an upgrade of Shearpin if Package is set, or else a restart of the engines.
+type Rolling struct {
+	// Package is the path of a Debian package, and Digest a hash of its contents.
+	Package, Digest string
+	// Command is the operator's command, which runs while the engine is stopped.
+	Command string
+	// Reboot restarts the whole machine. InPlace keeps the node in the map meanwhile.
+	Reboot, InPlace bool
+
+	// Program is the path of this program, which talks to the managers, because the machines may have an earlier release.
+	Program string
+	// Timeout bounds each wait for the cluster or a machine.
+	Timeout time.Duration
+	// Leader is the name of the leading manager's host, if it is known.
+	Leader string
+	// Marks are the names of the files in the [Progress] folder.
+	Marks []string
+}
+
+// progress is the folder, inside the private one, in which unfinished rolling work leaves empty files as marks.
+const progress = "rolling"
+
+// Progress returns the folder with the marks of unfinished rolling work.
+func Progress(dir string) string { return filepath.Join(dir, private, progress) }
+
+// mark names a mark that only counts for the same work, so that another package or command begins again with all machines.
+func (r *Rolling) mark(what string) string {
+	return fmt.Sprintf("%s.%.4x", what, sha256.Sum256(fmt.Appendf(nil, "%q %q %t", r.Digest, r.Command, r.Reboot)))
+}
+
+// begun names the mark of the host that may be out of the map. It counts for any work, so that a mistyped command can be corrected.
+func begun(h Host) string { return h.Name + ".begun" }
+
+// remaining puts the host that was interrupted first, and the leader last, so that the leader changes only once.
+func (r *Rolling) remaining(hosts []Host) (todo, done []Host) {
+	var first, last []Host
+	for _, h := range hosts {
+		switch {
+		case slices.Contains(r.Marks, r.mark(h.Name+".done")):
+			done = append(done, h)
+		case slices.Contains(r.Marks, begun(h)):
+			first = append(first, h)
+		case h.Name == r.Leader:
+			last = append(last, h)
+		default:
+			todo = append(todo, h)
+		}
+	}
+	return slices.Concat(first, todo, last), done
+}
+
+// roller builds the plan for rolling work.
+type roller struct {
+	Plan
+	Rolling
+
+	dir string
+}
+
+// RollingPlan does the work on each machine that still needs it. A machine's turn only begins when the cluster has settled.
+func (c *Cluster) RollingPlan(dir string, work Rolling) *Plan {
+	r := &roller{Rolling: work, dir: dir}
+	todo, done := r.remaining(c.Hosts)
+	if len(done) > 0 {
+		r.Notes = append(r.Notes, fmt.Sprintf("An earlier run has finished %s. To begin again instead, delete %s.", advice.And(names(done)), Progress(dir)))
+	}
+	for _, h := range todo {
+		if !slices.Contains(r.Marks, begun(h)) { // that one may be rebooting
+			r.requireUp("every machine has to take its turn", h)
+		}
+	}
+	if r.Package != "" {
+		mark := r.mark("store") // a later attempt would back up a store that the new release has changed
+		r.add("Back up the store", locally(r.wait("--idle")+";", r.shearpin("store backup "+privatePath(dir, "store.$(date +%Y%m%d-%H%M%S).backup"))+";", r.set(mark)), r.lacks(mark))
+	}
+	for _, h := range todo {
+		if r.Package != "" {
+			r.upgrade(h)
+		} else {
+			r.restart(h)
+		}
+	}
+	r.settle()
+	r.add("Record that all machines are done", locally("rm -rf", privatePath(dir, progress)+"; echo All machines are done."))
+	return &r.Plan
+}
+
+func (r *roller) upgrade(h Host) {
+	done := r.mark(h.Name + ".done")
+	r.settle(r.lacks(done))
+	install := on(h, "upgrade").reading(locally("cat", shellPath(r.Package)))
+	r.add(h.Name+": install the package, and restart Shearpin", locally(r.forget(h)+";", install.shell()+";", r.set(done)), r.lacks(done))
+}
+
+func (r *roller) restart(h Host) {
+	restarted, done := r.mark(h.Name+".restarted"), r.mark(h.Name+".done")
+	before, after := r.lacks(restarted), r.lacks(done)
+	begin := r.forget(h) + "; " + r.set(begun(h))
+	r.settle(before, r.lacks(begun(h)))
+	// A repeated run skips that wait, because this node may be out. So the next step checks the cluster again.
+	if r.InPlace {
+		r.add(h.Name+": check the cluster again", locally(r.wait("--healthy --managers")+";", begin),
+			before, Condition{Command: on(h, "systemctl --quiet is-active shearpin-engine")})
+	} else {
+		r.add(h.Name+": hand over its vbuckets", locally(begin+";", r.shearpin("machines hand-over "+h.Name+" --timeout "+r.Timeout.String())), before)
+	}
+	if r.Command != "" { // a daemon that the command starts must not inherit the lock
+		r.require(h.Name+": stop the engine, and run the command", on(h, "systemctl stop shearpin-engine; cd; sh -ec", advice.Word(r.Command), "9<&-"),
+			"The engine of "+h.Name+" stays stopped until you continue, with this command or a corrected one.", before)
+	}
+	if r.Reboot {
+		r.add(h.Name+": reboot", locally(on(h, "reboot_soon").shell()+";", r.set(restarted)), before)
+		r.add(h.Name+": wait until it has booted", locally("await_boot", h.Address, fmt.Sprintf("%.0f", r.Timeout.Seconds())), after)
+	} else {
+		r.add(h.Name+": restart the engine", locally(on(h, "systemctl restart shearpin-engine").shell()+";", r.set(restarted)), before)
+	}
+	// Even a node that restarts in place may have been failed over, automatically.
+	r.add(h.Name+": add it back", locally(r.wait("--idle --managers")+";", r.shearpin("add-back "+h.Name)), after)
+	r.add(h.Name+": rebalance", locally(r.wait("--idle --up")+";", r.shearpin("rebalance")+"; rm -f", r.path(begun(h))+";", r.set(done)), after)
+}
+
+func (r *roller) settle(conditions ...Condition) {
+	r.add("Wait until all nodes are in the map, all replicas in sync, and all managers up", locally(r.wait("--settled")), conditions...)
+}
+
+func (r *roller) shearpin(args string) string {
+	return fmt.Sprintf("%s %s --config %s", advice.Word(r.Program), args, shellPath(r.dir))
+}
+
+func (r *roller) wait(flags string) string {
+	return r.shearpin("wait "+flags+" --timeout "+r.Timeout.String()) + " > /dev/null"
+}
+
+func (r *roller) path(mark string) string { return privatePath(r.dir, progress+"/"+mark) }
+
+func (r *roller) set(mark string) string { return "mark " + r.path(mark) }
+
+// forget removes the marks that other work has left for a host, because this work may undo it, as a rollback does.
+func (r *roller) forget(h Host) string {
+	return "rm -f " + r.path(h.Name+".done.*") + " " + r.path(h.Name+".restarted.*")
+}
+
+func (r *roller) lacks(mark string) Condition {
+	return Condition{Command: locally("test ! -e", r.path(mark))}
+}

@@ -1,0 +1,51 @@
+package layout
+
+import (
+	"fmt"
+	"io/fs"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/test/long"
+)
+
+// Each call of ssh or shearpin fails in turn. The leader changes before the work is repeated.
+func TestARollingRestartContinuesWhereItHasStopped(t *testing.T) {
+	long.Only(t)
+	const call = `echo >> calls; [ $(wc -l < calls) -ne $FAIL_AT ] || exit 1; `
+	fakePrograms(t, map[string]string{"shearpin": call + `echo "$*" >&2`, "ssh": call + `echo "$5 ${6##*; lock; }"`})
+	deeds := regexp.MustCompile(`wait --settled|hand-over n\d|root@. systemctl restart|add-back n\d|rebalance --`)
+	turn := func(h Host) []string {
+		return []string{"wait --settled", "hand-over " + h.Name, "root@" + h.Address + " systemctl restart", "add-back " + h.Name, "rebalance --"}
+	}
+	c := fourHosts()
+	c.Hosts = c.Hosts[:2]
+	roll := func(leader string) (string, error) {
+		marks, err := fs.Glob(os.DirFS(Progress("my cluster")), "*")
+		require.NoError(t, err)
+		return runPlan(t, c.RollingPlan("my cluster", Rolling{Program: "shearpin", Leader: leader, Marks: marks}))
+	}
+	for at := 1; ; at++ {
+		t.Chdir(t.TempDir())
+		t.Setenv("FAIL_AT", fmt.Sprint(at))
+		before, err := roll("n0")
+		if err == nil {
+			require.Greater(t, at, 15)
+			return
+		}
+		after, err := roll("n1")
+		require.NoError(t, err, after)
+		first, second := c.Hosts[0], c.Hosts[1]
+		if strings.Contains(before, "n1: hand over") {
+			first, second = second, first
+		}
+		assert.Equal(t, slices.Concat(turn(first), turn(second), []string{"wait --settled"}), slices.Compact(deeds.FindAllString(before+after, -1)), before+after)
+		assert.NoDirExists(t, Progress("my cluster"))
+	}
+}
