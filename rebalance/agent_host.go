@@ -9,6 +9,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/nodeagent"
+	"github.com/shearpin/shearpin/rebalance/internal/resolve"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/supervisor"
 )
@@ -31,10 +32,11 @@ func OpenAgent(ctx context.Context, config AgentConfig) (*Agent, error) {
 	if err != nil {
 		return nil, err
 	}
-	a := &Agent{}
+	a, dialer := &Agent{}, resolve.New(config.Dial, config.LookupHost)
+	config.Dial = dialer.Dial
 	a.config.Store(&config)
 	options := nodeagent.Options{
-		Node: config.Node, Engine: config.Engine, Certificate: settings.AgentHasCertificate(&config),
+		Node: config.Node, Engine: config.Engine, Certificate: settings.AgentHasCertificate(&config), Dialer: dialer,
 		Own: func() kv.Endpoint {
 			now := *a.config.Load()
 			now.Node, now.Engine, now.Local = config.Node, config.Engine, config.Local // changing these needs a restart
@@ -55,7 +57,7 @@ func OpenAgent(ctx context.Context, config AgentConfig) (*Agent, error) {
 
 // Reconfigure applies a changed configuration while the agent is open. New credentials, certificates, Mechanisms and AllowPlainAuth
 // apply to new connections. A configuration that [OpenAgent] would refuse changes nothing. restart lists the changed fields that take effect
-// only with the next [OpenAgent]. Release, Log, Metrics, ActorSystem, SetUsers and Dial are ignored.
+// only with the next [OpenAgent]. Release, Log, Metrics, ActorSystem, SetUsers, Dial and LookupHost are ignored.
 func (a *Agent) Reconfigure(config AgentConfig) (restart []string, err error) {
 	if config, err = settings.CheckAgent(config); err != nil {
 		return nil, err

@@ -28,6 +28,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/resolve"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/users"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
@@ -63,6 +64,7 @@ type Cluster struct {
 	nodesReturned     *actors.Bus[nodes.NodeReturned]
 	nodesChanged      *actors.Bus[NodeChanged]
 	connections       *engineconn.Connections
+	dialer            *resolve.Dialer
 
 	members     *catalog.Members
 	health      *health.Monitor

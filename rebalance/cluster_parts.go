@@ -1,6 +1,7 @@
 package rebalance
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -30,6 +31,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/resolve"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/users"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
@@ -44,9 +46,18 @@ type network func(c *Cluster) bucketworker.Options
 
 // sockets is the real network.
 func (c *Cluster) sockets() bucketworker.Options {
-	c.health.Connect = func(ctx context.Context, node string) (health.Connection, error) {
-		return c.fleet.Listen(c.limits.Frozen)(ctx, node)
+	addr := func(name string) string {
+		node, _ := c.members.Get(name)
+		return cmp.Or(node.Agent, node.Addr)
 	}
+	c.health.Connect = func(ctx context.Context, node string) (health.Connection, error) {
+		connection, err := c.fleet.Listen(c.limits.Frozen)(ctx, node)
+		if err != nil {
+			return nil, cmp.Or(c.dialer.Unresolved(addr(node)), err)
+		}
+		return connection, nil
+	}
+	c.health.Lookups = func(ctx context.Context, node string) string { return c.dialer.Check(ctx, addr(node)) }
 	return bucketworker.Options{
 		Dial: c.connections.Dial(func(node string) (func() kv.Endpoint, bool) {
 			endpoint, ok := c.members.EndpointSource(node)
@@ -75,8 +86,10 @@ func (c *Cluster) sockets() bucketworker.Options {
 func (c *Cluster) gone(node string) bool { return c.health.Node(node).Gone() }
 
 func newCluster(config Config, documents *store.Buckets, connect network) *Cluster {
+	dialer := resolve.New(config.Dial, config.LookupHost)
+	config.Dial = dialer.Dial
 	c := &Cluster{
-		config: &config, limits: &config.Limits, logs: logs.Logs{Logger: config.Log}, store: config.Store,
+		config: &config, limits: &config.Limits, logs: logs.Logs{Logger: config.Log}, store: config.Store, dialer: dialer,
 		system:            actors.NewSystem(actors.Options{Logger: config.Log, ActorSystem: config.ActorSystem, NamePrefix: path.Join("shearpin", config.Name) + "/"}),
 		events:            actors.NewBus[Event](),
 		replicationEvents: actors.NewBus[dcp.Event](),

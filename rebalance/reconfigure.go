@@ -16,7 +16,7 @@ import (
 // agents. Throttle, AutoFailover, Compaction, JanitorInterval, Retry, Verify and DiskSpace apply from now on. Nodes are added and changed as by
 // [Cluster.AddNode] and [Cluster.EditNode]; if some nodes are refused, the error lists them, and the rest of the configuration is still applied.
 //
-// restart lists the changed fields that take effect only with the next [Open]. Store, Log, Metrics, ActorSystem and Dial are ignored.
+// restart lists the changed fields that take effect only with the next [Open]. Store, Log, Metrics, ActorSystem, Dial and LookupHost are ignored.
 func (c *Cluster) Reconfigure(ctx context.Context, config Config) (restart []string, err error) {
 	if config, err = settings.Check(config); err != nil {
 		return nil, err

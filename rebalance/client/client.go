@@ -18,6 +18,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/resolve"
 )
 
 // Client talks to one manager, or to the leader among several. Safe for concurrent use.
@@ -80,14 +82,20 @@ func NewSocketClient(path string) *Client {
 
 // NewTCPClient connects to a manager at host:port, with its token.
 func NewTCPClient(addr, token string) *Client {
-	return newClient("http://"+addr, addr, token, (&net.Dialer{Timeout: patience}).DialContext)
+	return newClient("http://"+addr, addr, token, dialTCP)
 }
 
 // NewTLSClient is [NewTCPClient] for a manager that uses TLS. config says which certificates are trusted.
 func NewTLSClient(addr, token string, config *tls.Config) *Client {
-	c := newClient("https://"+addr, addr, token, (&net.Dialer{Timeout: patience}).DialContext)
+	c := newClient("https://"+addr, addr, token, dialTCP)
 	c.managers[0].http.Transport.(*http.Transport).TLSClientConfig = config
 	return c
+}
+
+func dialTCP(ctx context.Context, network, addr string) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	return resolve.System.Dial(ctx, network, addr)
 }
 
 // NewLeaderClient returns a client that talks to whichever of the given managers is the leader. It never contacts any other address,
@@ -183,10 +191,14 @@ func (c *Client) send(ctx context.Context, method, path string, in any) (*http.R
 	case len(c.managers) == 1:
 		return c.ask(ctx, c.managers[0], method, path, in)
 	}
+	for _, m := range c.managers {
+		resolve.System.Check(ctx, m.where) // so that slow lookups overlap
+	}
 	var errs []error
 	for range c.managers {
 		last := c.last.Load()
 		m := c.manager()
+		resolve.System.Await(ctx, m.where)
 		alive, cancel := context.WithTimeoutCause(ctx, aliveTime, errSilent)
 		answer, err := c.ask(alive, m, http.MethodGet, "/healthz", nil)
 		if err == nil {

@@ -41,12 +41,13 @@ type AgentConfig struct {
 
 	// Credentials are the agent's user and password on its own node, and on the nodes that it replicates from.
 	Credentials kv.Credentials
-	// TLS, TLSSource, Mechanisms, AllowPlainAuth and Dial are as in [Config], for connections to KV nodes.
+	// TLS, TLSSource, Mechanisms, AllowPlainAuth, Dial and LookupHost are as in [Config], for connections to KV nodes.
 	TLS            *tls.Config
 	TLSSource      func() (*tls.Config, error)
 	Mechanisms     []kv.Mechanism
 	AllowPlainAuth bool
 	Dial           func(ctx context.Context, network, addr string) (net.Conn, error)
+	LookupHost     func(ctx context.Context, host string) ([]string, error)
 	// EngineTLS names the TLS files that the node's engine uses to connect to other engines, as in [kv.Endpoint]. If TLS is in use and EngineTLS is
 	// not set, copies on this node are never built from files.
 	EngineTLS kv.TLSPaths

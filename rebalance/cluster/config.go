@@ -46,6 +46,9 @@ type Config struct {
 	AllowPlainAuth bool
 	// Dial opens all connections; nil means a net.Dialer.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
+	// LookupHost returns the addresses of a host, as [net.Resolver.LookupHost] does. While it is slow or fails, the last known addresses are used. A
+	// call gets 30 s, and may outlast the cluster. Nil means the system's resolver, unless Dial is set: Dial then gets names as they are.
+	LookupHost func(ctx context.Context, host string) ([]string, error)
 	// Store keeps maps and epochs. The caller closes it. Nil means an in-memory store that is lost when the cluster is closed. An in-memory store is
 	// not enough for nodes with agents, because agents accept a new manager only if it has the previous manager's state. With a [store.Leased] every
 	// node needs an agent, and the cluster shuts down when the lease is lost.

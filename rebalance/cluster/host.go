@@ -45,6 +45,8 @@ const (
 	WarningConnections WarningKind = "connections"
 	// WarningClock means that the clock of the node's machine differs from the manager's.
 	WarningClock WarningKind = "clock"
+	// WarningResolver means that name lookups are slow or fail, in the manager or in the node's agent.
+	WarningResolver WarningKind = "resolver"
 	// WarningConfiguration means that the node's agent or engine has refused its configuration.
 	WarningConfiguration WarningKind = "configuration"
 )

@@ -92,7 +92,7 @@ type NodeState string
 
 // The states of a node.
 const (
-	// NodeUnknown means that it is too early to tell: the manager has just started, or the node has just been added.
+	// NodeUnknown means that it is too early to tell: the manager has just started, the node has just been added, or see [NodeUnresolved].
 	NodeUnknown NodeState = "unknown"
 	NodeUp      NodeState = "up"
 	NodeDown    NodeState = "down"
@@ -107,6 +107,8 @@ const (
 	NodeRefused NodeProblem = "refused"
 	// NodeUnreachable means that there is no response from the node's address.
 	NodeUnreachable NodeProblem = "unreachable"
+	// NodeUnresolved means that the name server has not answered, so that the node's address and state are unknown.
+	NodeUnresolved NodeProblem = "unresolved"
 	// NodeLogin means that the node refuses the manager's user or password.
 	NodeLogin NodeProblem = "login"
 	// NodeTLS means that no encrypted connection can be made.

@@ -29,7 +29,7 @@ type collectCommand struct {
 const (
 	// collectLimit is the time for everything, helloLimit that for a sign of life from the manager.
 	collectLimit = time.Minute
-	helloLimit   = 5 * time.Second
+	helloLimit   = 15 * time.Second // a lookup may wait for two dead name servers
 )
 
 func (c *collectCommand) run(_ []string, s streams) int {

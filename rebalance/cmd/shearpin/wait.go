@@ -212,7 +212,7 @@ func unhealthy(status rebalance.Status) (missing []string) {
 		i := slices.IndexFunc(status.Nodes, func(n rebalance.NodeStatus) bool { return n.Node == member.Name })
 		switch {
 		case member.Membership != rebalance.Active:
-		case i < 0 || status.Nodes[i].State == rebalance.NodeUnknown:
+		case i < 0 || status.Nodes[i].State == rebalance.NodeUnknown && status.Nodes[i].Problem == "":
 			missing = append(missing, member.Name+" has not answered yet")
 		case status.Nodes[i].State != rebalance.NodeUp:
 			missing = append(missing, fmt.Sprintf("%s is %s: %s", member.Name, status.Nodes[i].State, status.Nodes[i].Reason))

@@ -23,6 +23,8 @@ func count(n int, noun string) string {
 // sighting describes how a node went down, and who observed it.
 func sighting(n node) string {
 	switch {
+	case n.BadDisk && n.Machine.Unwritable != "":
+		return fmt.Sprintf("the disk of %s counts as failed: %s", n.Name, n.Reason)
 	case n.BadDisk:
 		return fmt.Sprintf("the disk of %s counts as failed. Its engine reports: %s", n.Name, strings.Trim(n.Full+"; "+n.Unreadable, "; "))
 	case n.Problem == cluster.NodeNoAgent:

@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
+	"github.com/shearpin/shearpin/rebalance/internal/resolve"
 )
 
 // Endpoint returns how to connect to a node; ok is false if there is no such node.
@@ -197,6 +198,8 @@ func Diagnose(err error) Trouble {
 	var known *Trouble
 	if errors.As(err, &known) {
 		return *known
+	} else if errors.Is(err, resolve.ErrUnresolved) {
+		return Trouble{Problem: cluster.NodeUnresolved, Reason: err.Error()}
 	}
 	var (
 		refused   *kv.ConnectError

@@ -330,6 +330,7 @@ func (m *machine) inspected(name string, found map[string]bool, usage map[string
 		n.Resources = total(usage)
 		n.look.signs, n.Full, n.Unreadable = readSigns(n.look.signs, usage, now)
 		n.DiskFails, n.OpsPerSecond = activity(n.look.signs)
+		n.DiskFails = n.DiskFails || n.Machine.Unwritable != ""
 		n.DiskWasFull = writesFail(n.look.signs, now) || n.DiskWasFull && len(usage) == 0 && n.Machine.Disk.Size == 0
 	}
 	return m.judge(n, now)
@@ -395,6 +396,9 @@ func (m *machine) verdict(n *node, now time.Time) Node {
 	down := func(f Trouble, since time.Time) Node {
 		return Node{State: cluster.NodeDown, Problem: f.Problem, Reason: f.Reason, Since: since}
 	}
+	if n.failure.Problem == cluster.NodeUnresolved {
+		return Node{State: cluster.NodeUnknown, Problem: n.failure.Problem, Reason: n.failure.Reason, Since: now}
+	}
 	if !n.asked.IsZero() {
 		last := m.silentSince(n)
 		refused := n.failure.Problem != "" && !n.failure.silent()
@@ -421,8 +425,8 @@ func (m *machine) verdict(n *node, now time.Time) Node {
 	if f := n.look.trouble(now); f.Problem != "" {
 		return down(f, now)
 	}
-	if n.Full != "" {
-		return Node{State: cluster.NodeUp, Problem: cluster.NodeFull, Reason: n.Full, Since: now}
+	if reason := strings.Trim(n.Full+"; "+n.Machine.Unwritable, "; "); reason != "" {
+		return Node{State: cluster.NodeUp, Problem: cluster.NodeFull, Reason: reason, Since: now}
 	}
 	if disk := n.Machine.Disk; len(n.look.signs) == 0 && disk.Size > 0 && disk.Free < noRoom { // without a bucket, no write can fail
 		return Node{State: cluster.NodeUp, Problem: cluster.NodeFull, Reason: "its disk is full", Since: now}

@@ -18,8 +18,8 @@ type Machine struct {
 	Memory, Disk hoststat.Space
 	// ClockOffset is how far the machine's clock is ahead of the manager's, at least. It is negative if the clock is behind.
 	ClockOffset time.Duration
-	// Problem is as in [hoststat.Report].
-	Problem string
+	// Problem, Lookups and Unwritable are as in [hoststat.Report].
+	Problem, Lookups, Unwritable string
 }
 
 // reading is an agent's report, with the times at which it was requested and received.
@@ -40,6 +40,7 @@ func (m *machine) measured(name string, r reading) {
 		return
 	}
 	n.Machine = Machine{Reported: true, Memory: r.Memory, Disk: r.Disk, ClockOffset: r.clockOffset(), Problem: r.Problem}
+	n.Machine.Lookups, n.Machine.Unwritable = r.Lookups, printable.Line(r.Unwritable)
 	if !r.Stopped.IsZero() {
 		n.stopped = r.answered.Add(r.Stopped.Sub(r.Time))
 	}
@@ -87,6 +88,12 @@ func (n Node) Warnings() (all []cluster.NodeWarning) {
 	}
 	if n.Machine.Problem != "" {
 		warn(cluster.WarningConfiguration, "%s", printable.Line(n.Machine.Problem))
+	}
+	if n.lookups != "" {
+		warn(cluster.WarningResolver, "the manager's name lookups %s", printable.Line(n.lookups))
+	}
+	if n.Machine.Lookups != "" {
+		warn(cluster.WarningResolver, "its agent's name lookups %s", printable.Line(n.Machine.Lookups))
 	}
 	switch offset := n.Machine.ClockOffset; {
 	case offset > clockWarning:

@@ -41,6 +41,8 @@ type Options struct {
 	Former func(node string) []string
 	// Connect connects to a node. The address may have changed since the last call. If it is nil, no node is checked.
 	Connect func(ctx context.Context, node string) (Connection, error)
+	// Lookups says what is wrong with the lookups of a node's name, if anything. It must not block, and may be nil.
+	Lookups func(ctx context.Context, node string) string
 	// Heard returns when nodes last sent something over connections that do not go through [Monitor.Listen]. It must not
 	// block.
 	Heard func() map[string]time.Time
@@ -245,6 +247,9 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		}
 		if m.err != nil {
 			p.log.Debug("buckets_not_seen", "node", m.name, "err", m.err)
+		}
+		if n := p.machine.nodes[m.name]; n != nil && p.Lookups != nil {
+			n.lookups = p.Lookups(c.Ctx(), m.name)
 		}
 		if m.machine != nil {
 			p.machine.measured(m.name, *m.machine)

@@ -24,6 +24,8 @@ type Node struct {
 	Stopping bool
 	// DiskWasFull means that writes to the node's disk failed when it last had a bucket, and that no agent has measured the disk since.
 	DiskWasFull bool
+	// lookups is the last result of [Options].Lookups.
+	lookups string
 	Facts
 }
 

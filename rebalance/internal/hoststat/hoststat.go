@@ -44,6 +44,9 @@ type Report struct {
 	Stopped time.Time `json:"stopped,omitzero"`
 	// Problem is the content of [ProblemFile].
 	Problem string `json:"problem,omitempty"`
+	// Lookups says what is wrong with the agent's name lookups, and Unwritable why it can't record its manager's term. The agent adds both.
+	Lookups    string `json:"lookups,omitempty"`
+	Unwritable string `json:"unwritable,omitempty"`
 }
 
 // Meter measures the machine of an engine. Its methods may be called from any goroutine. A nil Meter only knows the time.

@@ -75,10 +75,10 @@ func startOrFailOver(docs []store.BucketDoc, statuses []cluster.NodeStatus, down
 	return cluster.Remedy(advice.NodesDown(down))
 }
 
-// lacksAgent reports whether a node's agent is away, which explains a missed poll better than a slow link does.
+// lacksAgent reports whether a node's agent is away or its name unresolved, which explains a missed poll better than a slow link does.
 func lacksAgent(statuses []cluster.NodeStatus, node string) bool {
 	return slices.ContainsFunc(statuses, func(n cluster.NodeStatus) bool {
-		return n.Node == node && n.Agent != nil && n.Agent.State != cluster.AgentConnected
+		return n.Node == node && (n.Problem == cluster.NodeUnresolved || n.Agent != nil && n.Agent.State != cluster.AgentConnected)
 	})
 }
 

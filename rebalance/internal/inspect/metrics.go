@@ -289,13 +289,13 @@ func collectNodes(out chan<- prometheus.Metric, nodes []cluster.NodeStatus) {
 		if n.Agent != nil {
 			truth(agentConnectedDesc, n.Agent.State == cluster.AgentConnected)
 		}
+		if n.Problem != "" {
+			gauge(nodeProblemDesc, 1, string(n.Problem))
+		}
 		if n.State == cluster.NodeUnknown {
 			continue
 		}
 		truth(nodeUpDesc, n.State == cluster.NodeUp)
-		if n.Problem != "" {
-			gauge(nodeProblemDesc, 1, string(n.Problem))
-		}
 		if n.Version != "" {
 			gauge(nodeInfoDesc, 1, metricLabel(n.Version))
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -68,7 +69,7 @@ func (a repairWorkers) Dropped(node string, err error) (at time.Time, ok bool) {
 	if _, beside := a.parts.Members.AgentOf(node); !beside {
 		return at, false
 	}
-	if errors.Is(err, syscall.ECONNREFUSED) { // the agent does not run
+	if errors.Is(err, syscall.ECONNREFUSED) || errors.As(err, new(*wire.Unrecorded)) { // the agent does not run, or obeys nobody
 		return at, true
 	}
 	return a.parts.Fleet.Remote.Release(node), true

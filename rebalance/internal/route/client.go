@@ -18,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/backoff"
+	"github.com/shearpin/shearpin/rebalance/internal/resolve"
 )
 
 const (
@@ -111,6 +112,7 @@ func CheckKey(length int) error {
 // replace those that package kv negotiates.
 func New(o Options, features ...mcbp.Feature) *Client {
 	o.Seeds, o.Timeout = slices.Clone(o.Seeds), cmp.Or(o.Timeout, defaultTimeout)
+	o.Dial = resolve.New(o.Dial, nil).Dial
 	return &Client{
 		opts: &o, features: features, late: fmt.Errorf("%w after %v", context.DeadlineExceeded, o.Timeout),
 		nodes: map[string]*session{}, fetching: make(chan struct{}, 1), closing: make(chan struct{}),

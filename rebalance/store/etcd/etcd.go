@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/shearpin/shearpin/rebalance/internal/resolve"
 	"github.com/shearpin/shearpin/rebalance/internal/wakeful"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -68,7 +69,10 @@ func Open(ctx context.Context, o Options) (*Store, error) { return newWaiter(o, 
 
 // OpenNow is like [Open], but does not wait, which suits one-off commands. If another manager has the store, it fails with a *[store.FileError] that
 // wraps [store.ErrInUse]; it also fails if etcd can't be used.
-func OpenNow(ctx context.Context, o Options) (*Store, error) { return newWaiter(o, true).open(ctx) }
+func OpenNow(ctx context.Context, o Options) (*Store, error) {
+	resolve.System.Await(ctx, o.Endpoints...)
+	return newWaiter(o, true).open(ctx)
+}
 
 const (
 	// lookTime separates two looks at who leads.

@@ -14,6 +14,8 @@ import (
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/shearpin/shearpin/rebalance/internal/resolve"
 )
 
 // member is the connection to one endpoint. It is made on first use, and again after it has failed, each time with the current
@@ -53,6 +55,7 @@ func (m *member) connect() (*clientv3.Client, error) {
 		MaxUnaryRetries: 2, // the second is for a new token; we try again ourselves
 		Logger:          zap.NewNop(),
 		DialOptions: []grpc.DialOption{
+			grpc.WithContextDialer(resolve.System.ForGRPC(m.endpoint)),
 			// By default, the client would look for an etcd that was away for long only every two minutes.
 			grpc.WithConnectParams(grpc.ConnectParams{
 				Backoff:           backoff.Config{BaseDelay: pause, Multiplier: 1.6, Jitter: 0.2, MaxDelay: callTime},

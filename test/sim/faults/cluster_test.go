@@ -50,7 +50,7 @@ type world struct {
 	dice   *rand.Rand
 	net    *memnet.Network
 	wiring wiring
-	around surroundings
+	around *surroundings
 	// rewired is when the wiring last changed.
 	rewired time.Time
 	log     *slog.Logger
@@ -91,6 +91,7 @@ type machine struct {
 	engine    engine
 	agent     *rebalance.Agent
 	frozen    bool
+	readOnly  bool
 	// starts counts the starts of the engine.
 	starts int
 	// isolated means that the manager hears nothing of the machine, not even through other nodes.
@@ -115,7 +116,7 @@ func (m *machine) agentAddr() string { return m.name + ":11299" }
 func newWorld(t *testing.T, s shape, seed uint64, counts *counts) *world {
 	w := &world{
 		shape: s, t: t, dice: rand.New(rand.NewPCG(seed, 2)), net: memnet.New(seed, time.Millisecond), machines: map[string]*machine{},
-		store: store.NewMemory(), wiring: newWiring(), ledger: newLedger(), counts: counts,
+		store: store.NewMemory(), wiring: newWiring(), around: newSurroundings(), ledger: newLedger(), counts: counts,
 	}
 	var log bytes.Buffer
 	w.log = slog.New(slog.NewTextHandler(&log, nil))
@@ -244,8 +245,14 @@ func (w *world) startAgent(m *machine) {
 	if !w.agents || m.agent != nil {
 		return
 	}
+	if m.readOnly { // it may read its state, but no manager reaches it before that is protected again
+		w.net.Forbid(managerHost, m.agentAddr(), true)
+		defer w.net.Forbid(managerHost, m.agentAddr(), false)
+		w.protectState(m, false)
+		defer w.protectState(m, true)
+	}
 	agent, err := rebalance.OpenAgent(w.t.Context(), rebalance.AgentConfig{
-		Node: m.name, Engine: m.addr(), Listener: w.net.Listen(m.agentAddr()), Dial: w.net.Dialer("agent-" + m.name),
+		Node: m.name, Engine: m.addr(), Listener: w.net.Listen(m.agentAddr()), Dial: w.dialer("agent-" + m.name), LookupHost: w.resolver(m.name),
 		State: filepath.Join(m.dir, "agent.state"), Log: w.log.With("agent", m.name), Credentials: credentials(),
 	})
 	require.NoError(w.t, err)
@@ -299,8 +306,8 @@ func (w *world) startManager() {
 	if w.manager != nil {
 		return
 	}
-	lease := leased{trappedStore{surroundedStore{w.store, &w.around}, w}, make(chan struct{})}
-	config := rebalance.Config{Dial: w.net.Dialer("manager"), Store: lease.Store, Log: w.log, Seed: 1, Management: rebalance.Management{Disabled: true}}
+	lease := leased{trappedStore{surroundedStore{w.store, w.around}, w}, make(chan struct{})}
+	config := rebalance.Config{Dial: w.dialer("manager"), LookupHost: w.resolver(managerHost), Store: lease.Store, Log: w.log, Seed: 1, Management: rebalance.Management{Disabled: true}}
 	w.metrics = prometheus.NewRegistry()
 	config.Credentials, config.AutoFailover, config.Metrics = credentials(), w.autoFailover, w.metrics
 	for _, name := range w.names[:w.nodes-w.spares] {

@@ -19,7 +19,7 @@
 //
 // testdata/stories has sequences that once lost writes. To try random ones:
 //
-//	go test -tags long ./test/sim/faults -sims 1000 -v [-partitions | -aims]
+//	go test -tags long ./test/sim/faults -sims 1000 -v [-partitions | -aims | -surroundings]
 //
 // A failure prints its steps, which can be pasted into that file.
 package faults

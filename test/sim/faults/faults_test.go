@@ -24,6 +24,7 @@ var (
 	sims       = flag.Int("sims", long.Choose(1, 2), "how many random sequences of faults to try")
 	partitions = flag.Bool("partitions", false, "make the random faults those of the network, in clusters that may be busy")
 	aims       = flag.Bool("aims", false, "make a random fault fall between two steps of an operation")
+	surrounded = flag.Bool("surroundings", false, "add slow and dead resolvers, wrong clocks and read-only disks to the random faults")
 	showLogs   = flag.Bool("logs", false, "with -v, print the logs of simulations that pass too")
 )
 
@@ -72,6 +73,8 @@ func (c *counts) String() string {
 //	usable                                  say whether clients can read all vbuckets, and check the count in the status
 //	status                                  say what the status shows
 //	found BUCKET NODE                       say whether the node's durable writes that were lost are back
+//
+// [world.surround] has further steps.
 func (w *world) step(line string) (outcome string) {
 	w.log.Info("sim: step", "line", line)
 	words := strings.Fields(line)
@@ -171,7 +174,7 @@ func (w *world) step(line string) (outcome string) {
 	case "found":
 		return w.found(words[1], m.name)
 	default:
-		w.surround(words)
+		return w.surround(words)
 	}
 	return ""
 }
@@ -226,6 +229,7 @@ func TestStories(t *testing.T) {
 	datadriven.RunTest(t, "testdata/partitions", tell)
 	datadriven.RunTest(t, "testdata/recovery", tell)
 	datadriven.RunTest(t, "testdata/steps", tell)
+	datadriven.RunTest(t, "testdata/surroundings", tell)
 }
 
 func TestRandomFaults(t *testing.T) {
@@ -241,6 +245,8 @@ func TestRandomFaults(t *testing.T) {
 				invent = randomPartitions
 			} else if *aims {
 				invent = randomAims
+			} else if *surrounded {
+				invent = randomSurroundings
 			}
 			s, story, single := invent(rand.New(rand.NewPCG(seed, 0)))
 			defer func() {

@@ -40,6 +40,8 @@ type ledger struct {
 	cuts map[string][]time.Time
 	// warnings has the Since of each [rebalance.PossibleLoss].
 	warnings map[vbucket][]time.Time
+	// skew is how much too late those times may be, because of wrong clocks.
+	skew time.Duration
 }
 
 func newLedger() *ledger {
@@ -103,7 +105,7 @@ func (l *ledger) missing(in vbucket, w write) (named, promised bool) {
 	defer l.mu.Unlock()
 	l.writes[in] = slices.DeleteFunc(l.writes[in], func(other write) bool { return other.key == w.key })
 	l.lost[in] = append(l.lost[in], w)
-	named = slices.ContainsFunc(l.warnings[in], func(since time.Time) bool { return !since.IsZero() && !since.After(w.at) })
+	named = slices.ContainsFunc(l.warnings[in], func(since time.Time) bool { return !since.IsZero() && !since.After(w.at.Add(l.skew)) })
 	return named, w.durable || !l.lastMoments(w) && !l.cutOff(w)
 }
 

@@ -39,12 +39,17 @@ func (w wiring) sound(from, to string) bool {
 
 // reaches reports whether the manager can query a node's engine, if that runs.
 func (w *world) reaches(node string) bool {
+	if !w.around.knows(managerHost, node) || w.agents && !w.around.knows(node, node) {
+		return false
+	}
 	return w.wiring.sound(managerHost, node) && (!w.agents || w.machines[node].agent != nil && w.wiring.sound(node, node))
 }
 
 // wellConnected reports whether the manager reaches all nodes of a chain, and the replicas reach their active.
 func (w *world) wellConnected(chain vbmap.Chain) bool {
-	return !slices.ContainsFunc(chain.Members(), func(node string) bool { return !w.reaches(node) || !w.wiring.sound(node, chain.Active()) })
+	return !slices.ContainsFunc(chain.Members(), func(node string) bool {
+		return !w.reaches(node) || !w.wiring.sound(node, chain.Active()) || w.agents && !w.around.knows(node, chain.Active())
+	})
 }
 
 // split cuts some machines off from all others, but not from each other.
@@ -122,7 +127,7 @@ func (w *world) updateIsolation(m *machine) {
 		})
 	})
 	m.abandoned = m.abandoned && !w.reaches(m.name)
-	w.isolate(m, isolated || m.abandoned, time.Now())
+	w.isolate(m, isolated || m.abandoned || m.readOnly, time.Now()) // an agent without a disk can't stop its clients before a failover
 }
 
 func (w *world) isolate(m *machine, isolated bool, since time.Time) {

@@ -73,7 +73,7 @@ func (w *world) advised() string {
 		}
 	}
 	for _, a := range append(advice, status.Advice...) {
-		if a.Command != "" {
+		if a.Command != "" && !strings.Contains(a.Command, "NAME=") { // the operator has no new machine
 			return a.Command
 		}
 	}
@@ -275,6 +275,7 @@ func (w *world) maintain(on bool) {
 // recover ends all faults and follows the advice, until every document can be read and every vbucket takes durable writes.
 func (w *world) recover() {
 	w.mendNetwork()
+	w.mendSurroundings()
 	for _, name := range w.names {
 		m := w.machines[name]
 		w.startEngine(m)

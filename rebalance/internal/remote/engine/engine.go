@@ -46,6 +46,8 @@ type Options struct {
 	Certificate bool
 	// Dial opens the connections for requests.
 	Dial engineconn.Dial
+	// AddProblems adds the agent's own problems to a report on the machine. It may be nil.
+	AddProblems func(context.Context, *hoststat.Report)
 	// Frozen is how long the engine may send nothing during a request before it counts as frozen.
 	Frozen time.Duration
 	Log    *slog.Logger

@@ -188,8 +188,12 @@ func (e *Engine) healthUsage(ctx context.Context, _ string, q Question) (any, er
 	return all, nil
 }
 
-func (e *Engine) healthMachine(context.Context, string, Question) (any, error) {
-	return e.Meter.Report(), nil
+func (e *Engine) healthMachine(ctx context.Context, _ string, _ Question) (any, error) {
+	report := e.Meter.Report()
+	if e.AddProblems != nil {
+		e.AddProblems(ctx, &report)
+	}
+	return report, nil
 }
 
 func (e *Engine) look(ctx context.Context, q Question, at func(health.Connection) (any, error)) (any, error) {

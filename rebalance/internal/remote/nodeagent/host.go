@@ -32,6 +32,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/released"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/resolve"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/supervisor"
 	"github.com/shearpin/shearpin/supervisor/metrics"
@@ -44,6 +45,8 @@ type Options struct {
 	// Own returns how to connect to that engine, and Endpoint to a node at this address. They are called for each connection.
 	Own      func() kv.Endpoint
 	Endpoint func(node, addr string) kv.Endpoint
+	// Dialer is the one in those endpoints. It may be nil.
+	Dialer *resolve.Dialer
 	// Certificate means that engines may authenticate us by our client certificate.
 	Certificate bool
 	// Listen is the address for managers, unless there is a Listener. Peers returns the TLS configuration for their connections; nil means no TLS.
@@ -179,6 +182,18 @@ func (h *Host) demote(ctx context.Context, bucket string, args json.RawMessage) 
 	return wire.Demoted(done), err
 }
 
+// addProblems also has the names of all nodes looked up, so that their addresses are known when a failover needs new replications.
+func (h *Host) addProblems(ctx context.Context, report *hoststat.Report) {
+	if h.Dialer != nil {
+		report.Lookups = h.Dialer.Check(ctx, h.nodes.all()...)
+	}
+	if s := h.server.Load(); s != nil {
+		if refusal := s.unrecorded.Load(); refusal != nil {
+			report.Unwritable = refusal.Error()
+		}
+	}
+}
+
 // treeLimit is how long supervisors have to answer. The manager waits longer, so that it hears which of them hangs.
 const treeLimit = time.Second
 
@@ -265,7 +280,7 @@ func (s *serving) Init(c *actors.Context) error {
 	c.TrapExits() // so that Terminate closes the state file before the next server opens it
 	h := s.host
 	s.engine = engine.New(engine.Options{
-		Node: h.Node, Certificate: h.Certificate, Dial: h.dial, Frozen: frozen, Log: h.Log, Meter: hoststat.New(h.EngineFolder),
+		Node: h.Node, Certificate: h.Certificate, Dial: h.dial, Frozen: frozen, Log: h.Log, Meter: hoststat.New(h.EngineFolder), AddProblems: h.addProblems,
 		Endpoint: h.Own, At: func(addr string) kv.Endpoint { return h.Endpoint(h.Node, addr) }, ReportedStopping: h.reportedStopping,
 	})
 	requests := map[string]engine.Handler{

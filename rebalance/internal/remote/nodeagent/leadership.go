@@ -22,7 +22,7 @@ type leader struct {
 // can do no harm when it resumes, because its session has expired.
 type leadership struct {
 	node, instance string
-	// leader is stored on disk before its session begins.
+	// leader is stored on disk before it may change anything.
 	leader
 	// session is the current session's ID, empty if there is none. It ends at until.
 	session string

@@ -1,6 +1,8 @@
 package nodeagent
 
 import (
+	"maps"
+	"slices"
 	"sync"
 
 	"github.com/shearpin/shearpin/dcp/kv"
@@ -26,6 +28,12 @@ func (n *nodes) follow(d wire.Directory) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.addrs = addrs
+}
+
+func (n *nodes) all() []string {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return slices.Sorted(maps.Values(n.addrs))
 }
 
 // find is for [dcp.Options].

@@ -16,7 +16,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// hello opens a session, after storing the new leader on disk.
+// hello opens a session, after storing the new leader on disk. If that fails, a manager of the agent's cluster still gets a session, in which it
+// learns of the failed disk.
 func (s *server) hello(ctx context.Context, r *wire.Request, addr string, arrived time.Time) (any, error) {
 	var h wire.Hello
 	if err := unmarshal(r.Args, &h); err != nil {
@@ -29,8 +30,9 @@ func (s *server) hello(ctx context.Context, r *wire.Request, addr string, arrive
 	defer done()
 	s.mu.Lock()
 	next, protocol, err := s.leadership.hello(r, &h)
+	joins := next.Cluster != s.leadership.Cluster
 	s.mu.Unlock()
-	if err == nil {
+	if err == nil && joins {
 		err = s.file.keep(next)
 	}
 	if err != nil {
@@ -40,7 +42,7 @@ func (s *server) hello(ctx context.Context, r *wire.Request, addr string, arrive
 		}
 		return nil, err
 	}
-	session, err := s.begin(next, arrived, time.Duration(h.LeaseMS)*time.Millisecond)
+	session, err := s.begin(next, s.record(next), arrived, time.Duration(h.LeaseMS)*time.Millisecond)
 	if err != nil {
 		return nil, err
 	}
@@ -48,6 +50,28 @@ func (s *server) hello(ctx context.Context, r *wire.Request, addr string, arrive
 		Node: s.Node, Release: s.Release, Instance: s.leadership.instance, Session: session, Protocol: protocol, Features: wire.Features,
 		Engine: s.Engine, User: s.User(), Buckets: s.buckets(), Event: s.news.number(), ClockMS: s.clockMS(),
 	}, nil
+}
+
+// record stores the leader, or returns why it can't. The caller must hold s.changing.
+func (s *server) record(l leader) *wire.Unrecorded {
+	err := s.file.keep(l)
+	if err == nil {
+		return nil
+	} else if s.unrecorded.Load() == nil {
+		s.Log.Error("term_not_recorded", "term", l.Term.String(), "err", err)
+	}
+	return &wire.Unrecorded{Reason: err.Error()}
+}
+
+// recordAgain tries again to store the leader, if that has failed.
+func (s *server) recordAgain(ctx context.Context) {
+	if s.unrecorded.Load() == nil {
+		return
+	}
+	if done, err := s.change(ctx); err == nil { // otherwise the next beat tries
+		defer done()
+		s.unrecorded.Store(s.record(s.leadership.leader)) // the leader only changes under s.changing
+	}
 }
 
 // refusal is a refused manager and the reason.
@@ -65,7 +89,7 @@ func (s *server) change(ctx context.Context) (done func(), err error) {
 
 // begin opens a session. If the same manager already has one, its requests go on, but the new session does not last longer than the old
 // one: if this answer gets lost, the manager still counts from the last answered beat.
-func (s *server) begin(next leader, arrived time.Time, lease time.Duration) (session string, err error) {
+func (s *server) begin(next leader, unrecorded *wire.Unrecorded, arrived time.Time, lease time.Duration) (session string, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
@@ -93,6 +117,7 @@ func (s *server) begin(next leader, arrived time.Time, lease time.Duration) (ses
 		lease = min(lease, l.until.Sub(arrived))
 	}
 	session = rand.Text()
+	s.unrecorded.Store(unrecorded)
 	l.begin(next, session, arrived, lease)
 	s.schedule(now)
 	s.news.look() // so that the last leader's streams end

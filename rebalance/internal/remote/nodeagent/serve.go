@@ -160,6 +160,7 @@ func (s *server) answer(ctx context.Context, name string, r *wire.Request, addr 
 	case wire.HelloRequest:
 		return s.encode(s.hello(ctx, r, addr, s.Clock.Now()))
 	case wire.BeatRequest:
+		defer s.recordAgain(ctx)
 		return s.encode(s.beat(r, s.Clock.Now()))
 	}
 	w, err := s.find(name, r)
@@ -254,6 +255,9 @@ func (s *server) order(name string, r *wire.Request, w work, arrived time.Time) 
 	}
 	if err := s.leadership.admit(r, true, now); err != nil {
 		return nil, err
+	}
+	if refusal := s.unrecorded.Load(); refusal != nil && name != wire.DirectoryRequest { // the addresses are part of opening a session
+		return nil, refusal
 	}
 	if limit := time.Duration(r.BeginMS) * time.Millisecond; limit > 0 && now.Sub(arrived) > limit {
 		return nil, &wire.TooLate{Request: name}

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net/http"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/semaphore"
@@ -68,6 +69,8 @@ type server struct {
 	changing chan struct{}
 	// refused is the last refusal of a manager. It is guarded by changing.
 	refused refusal
+	// unrecorded is the answer to all changes while the leader is not on disk: after a restart, the agent would obey the previous leader again.
+	unrecorded atomic.Pointer[wire.Unrecorded]
 
 	mu         sync.Mutex
 	leadership leadership
@@ -174,12 +177,12 @@ func (s *server) Status() Status {
 	return status
 }
 
-// Led reports whether the agent has a manager now. It does not block.
+// Led reports whether the agent obeys a manager now. It does not block.
 func (s *server) Led() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.expire(s.Clock.Now())
-	return s.leadership.session != ""
+	return s.leadership.session != "" && s.unrecorded.Load() == nil
 }
 
 // tick drops the session and answers if they have expired.

@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -691,4 +692,31 @@ func TestALargeValueIsLeftOutIfItIsKnown(t *testing.T) {
 	assert.Equal(t, &wire.Answer{Digest: first.Digest, Unchanged: true}, again)
 	assert.Len(t, other.Value, large+1)
 	assert.Equal(t, answer(large-1), small)
+}
+
+func TestATermThatIsNotOnDiskAllowsNoChange(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "state")
+	onSite(t, path, func(t *testing.T, s *site) {
+		first, second := s.manager("first", 1), s.manager("second", 2)
+		first.leads(1)
+		require.NoError(t, os.Rename(path, path+".aside"))
+		require.NoError(t, os.Mkdir(path, 0o700)) // permissions wouldn't stop root
+		beat := func() {
+			_, err := second.ask(wire.BeatRequest, wire.Beat{LeaseMS: 5000})
+			require.NoError(t, err)
+		}
+		require.NoError(t, second.hello())
+		beat()
+		require.ErrorAs(t, second.command(workercmd.Prepare{Epoch: 2}), new(*wire.Unrecorded))
+		require.ErrorAs(t, first.command(workercmd.Prepare{Epoch: 3}), new(*wire.OldTerm))
+		assert.EqualValues(t, 1, s.prepared.Load())
+
+		require.NoError(t, os.Remove(path))
+		require.NoError(t, os.Rename(path+".aside", path))
+		beat()
+		require.NoError(t, second.command(workercmd.Prepare{Epoch: 2}))
+		require.NoError(t, s.server.Close())
+		s.open(s.server.Workers)
+		require.ErrorAs(t, first.hello(), new(*wire.OldTerm))
+	})
 }

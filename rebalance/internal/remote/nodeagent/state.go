@@ -2,6 +2,7 @@ package nodeagent
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"syscall"
 
 	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
 	"github.com/shearpin/shearpin/rebalance/internal/filelock"
@@ -24,7 +26,7 @@ import (
 type stateFile struct {
 	path string
 	mu   sync.Mutex
-	// file is nil if nothing is stored.
+	// file holds the lock. It is nil if nothing is stored.
 	file *os.File
 	slot slot
 }
@@ -76,6 +78,11 @@ func openState(path, node string) (*stateFile, error) {
 		return s, nil
 	}
 	file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
+	if errors.Is(err, syscall.EROFS) { // the agent must run to report the disk
+		if readable, missing := os.Open(path); missing == nil {
+			file, err = readable, nil
+		}
+	}
 	if err != nil {
 		return nil, stateError(path, err)
 	}
@@ -198,10 +205,12 @@ func (s *stateFile) put(l leader) error {
 	}
 	text = append(text, bytes.Repeat([]byte(" "), slotSize-checksumSize-len(text))...)
 	text = append(text, checksum(text)...)
-	if _, err := s.file.WriteAt(text, int64(next.Write%2)*slotSize); err != nil {
+	file, err := os.OpenFile(s.path, os.O_WRONLY|os.O_CREATE, 0o600) // the disk may have been read-only when s.file was opened
+	if err != nil {
 		return err
 	}
-	if err := s.file.Sync(); err != nil {
+	_, err = file.WriteAt(text, int64(next.Write%2)*slotSize)
+	if err := cmp.Or(err, file.Sync(), file.Close()); err != nil {
 		return err
 	}
 	s.slot = next

@@ -3,6 +3,7 @@ package nodeagent
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/resolve"
 )
 
 // newWatch returns a monitor for the nodes that this one replicates from, which only works while no manager leads. If such a node freezes
@@ -55,6 +57,8 @@ func (h *Host) probe(ctx context.Context, _ string, args json.RawMessage) (any, 
 	connection, err := health.Connector(h.nodes.find, probeTimeout)(ctx, asked.Node)
 	if err == nil {
 		return wire.Probed{}, connection.Close()
+	} else if errors.Is(err, resolve.ErrUnresolved) { // this agent is no witness either way
+		return nil, err
 	}
 	return wire.Probed{Gone: health.Node{State: cluster.NodeDown, Problem: health.Diagnose(err).Problem}.Gone()}, nil
 }

@@ -20,6 +20,8 @@ type (
 	AgentRestarted struct{ Node, Was, Is string }
 	// NoSession means that the session has ended.
 	NoSession struct{ Session string }
+	// Unrecorded means that the agent can't store the manager's term. It has dropped the commands of earlier managers, and only answers queries.
+	Unrecorded struct{ Reason string }
 	// TooLate means that the request could not start in time. It was not executed.
 	TooLate struct{ Request string }
 	// NoCommonProtocol means that manager and agent are too many releases apart.
@@ -50,6 +52,10 @@ func (e *AgentRestarted) Error() string { return fmt.Sprintf("the agent of %s wa
 
 func (e *NoSession) Error() string { return "the manager's session with the agent has ended" }
 
+func (e *Unrecorded) Error() string {
+	return "the agent accepts no changes until it can write to its disk: " + e.Reason
+}
+
 func (e *TooLate) Error() string { return fmt.Sprintf("%s could not begin in time", e.Request) }
 
 func (e *NoCommonProtocol) Error() string {
@@ -69,6 +75,7 @@ func Refusals() []errdata.Codec {
 		errdata.Plain[*TermTaken]("term_taken"),
 		errdata.Plain[*AgentRestarted]("agent_restarted"),
 		errdata.Plain[*NoSession]("no_session"),
+		errdata.Plain[*Unrecorded]("unrecorded"),
 		errdata.Plain[*TooLate]("too_late"),
 		errdata.Plain[*NoCommonProtocol]("no_common_protocol"),
 		errdata.Plain[*UnknownRequest]("unknown_request"),

@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 
+	"github.com/shearpin/shearpin/rebalance/internal/resolve"
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
 
@@ -135,6 +136,7 @@ func list(ctx context.Context, o etcd.Options, endpoints []string) (map[string]*
 }
 
 func call(ctx context.Context, o etcd.Options, endpoint string, request func(context.Context, *clientv3.Client) error) error {
+	resolve.System.Await(ctx, endpoint)
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	return withClient(ctx, o, endpoint, request)
@@ -154,7 +156,7 @@ func withClient(ctx context.Context, o etcd.Options, endpoint string, request fu
 	})
 	c, err := clientv3.New(clientv3.Config{
 		Endpoints: []string{endpoint}, TLS: encryption, Username: o.User, Password: password, Context: ctx,
-		MaxUnaryRetries: 1, Logger: zap.NewNop(), DialOptions: []grpc.DialOption{failFast},
+		MaxUnaryRetries: 1, Logger: zap.NewNop(), DialOptions: []grpc.DialOption{failFast, grpc.WithContextDialer(resolve.System.ForGRPC(endpoint))},
 	})
 	if err == nil {
 		err = request(ctx, c)

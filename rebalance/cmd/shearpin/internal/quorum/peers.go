@@ -7,6 +7,8 @@ import (
 	"io"
 	"net/http"
 	"slices"
+
+	"github.com/shearpin/shearpin/rebalance/internal/resolve"
 )
 
 // maxMemberList bounds a peer's answer, in bytes.
@@ -21,7 +23,8 @@ type peerMember struct {
 // HasRun reports whether any peer knows that a member has run at a URL. It asks on the peers' port, as a new member of etcd does, because that
 // works without a quorum. Peers that don't answer are ignored: before the first start, none does.
 func HasRun(ctx context.Context, encryption *tls.Config, peers []string, url string) bool {
-	client := &http.Client{Transport: &http.Transport{TLSClientConfig: encryption, DisableKeepAlives: true}, Timeout: callTimeout}
+	resolve.System.Await(ctx, peers...)
+	client := &http.Client{Transport: &http.Transport{DialContext: resolve.System.Dial, TLSClientConfig: encryption, DisableKeepAlives: true}, Timeout: callTimeout}
 	return slices.ContainsFunc(peers, func(peer string) bool {
 		members, err := askPeer(ctx, client, peer)
 		return err == nil && slices.ContainsFunc(members, func(m peerMember) bool { return slices.Contains(m.PeerURLs, url) && len(m.ClientURLs) > 0 })

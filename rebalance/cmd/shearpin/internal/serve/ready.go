@@ -109,5 +109,5 @@ func (m *Manager) awaitNodes() {
 }
 
 func unknown(nodes []rebalance.NodeStatus) bool {
-	return slices.ContainsFunc(nodes, func(n rebalance.NodeStatus) bool { return n.State == rebalance.NodeUnknown })
+	return slices.ContainsFunc(nodes, func(n rebalance.NodeStatus) bool { return n.State == rebalance.NodeUnknown && n.Problem == "" })
 }

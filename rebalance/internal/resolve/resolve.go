@@ -1,0 +1,220 @@
+// Package resolve connects to hosts by name, even if the name server is slow or dead. A lookup has its own timeout, and goes on when the
+// connection that needed it has timed out. Meanwhile, the last known addresses are used.
+package resolve
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"strings"
+	"sync"
+	"time"
+)
+
+const (
+	// lookupTimeout allows for two dead name servers, and a few search domains.
+	lookupTimeout = 30 * time.Second
+	// headStart is how long a lookup may take before the last known addresses are used, and an address before the next one is tried too.
+	headStart = 250 * time.Millisecond
+	// slow is the duration from which a lookup is reported.
+	slow = 2 * time.Second
+	// [Dialer.Check] repeats a lookup after checkInterval, or after retryInterval if it was slow or has failed.
+	checkInterval, retryInterval = time.Minute, 5 * time.Second
+	maxHosts                     = 10_000
+)
+
+// Dialer remembers the addresses of hosts. It is safe for concurrent use.
+type Dialer struct {
+	dial       func(ctx context.Context, network, addr string) (net.Conn, error)
+	lookupHost func(ctx context.Context, host string) ([]string, error)
+
+	mu    sync.Mutex
+	hosts map[string]host
+}
+
+// host is the state of a name's lookups.
+type host struct {
+	name string
+	// ips are from the last lookup that has succeeded. err, took and ended describe the last one that has ended.
+	ips   []string
+	err   error
+	took  time.Duration
+	ended time.Time
+	// running is closed when the current lookup ends. It is nil if there is none.
+	running chan struct{}
+}
+
+// System uses the system's network and resolver. It is shared, so that a new leader knows the addresses that it has used as a standby.
+var System = &Dialer{dial: new(net.Dialer).DialContext, lookupHost: net.DefaultResolver.LookupHost, hosts: map[string]host{}}
+
+// New returns the dialer for a configuration, whose functions may be nil. Without lookupHost, dial gets names as they are.
+func New(dial func(context.Context, string, string) (net.Conn, error), lookupHost func(context.Context, string) ([]string, error)) *Dialer {
+	if dial == nil && lookupHost == nil {
+		return System
+	} else if dial == nil {
+		dial = System.dial
+	}
+	return &Dialer{dial: dial, lookupHost: lookupHost, hosts: map[string]host{}}
+}
+
+// ErrUnresolved means that no name server has said what a host's address is, or that it has none. So the host may well be up.
+var ErrUnresolved = errors.New("no answer from the name server")
+
+// nameIn returns the name to look up for host:port or a URL, or "" if there is none.
+func (d *Dialer) nameIn(addr string) string {
+	name, _, _ := net.SplitHostPort(addr)
+	if u, err := url.Parse(addr); err == nil && u.Host != "" {
+		name = u.Hostname()
+	}
+	if _, err := netip.ParseAddr(name); err == nil || d.lookupHost == nil || strings.HasPrefix(addr, "unix:") || strings.HasPrefix(addr, "unixs:") {
+		return ""
+	}
+	return name
+}
+
+func (d *Dialer) host(name string) host {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.hosts[name]
+}
+
+// lookUp starts a lookup, unless one is running.
+func (d *Dialer) lookUp(ctx context.Context, name string) host {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	h := d.hosts[name]
+	if h.running != nil {
+		return h
+	} else if len(d.hosts) > maxHosts {
+		clear(d.hosts)
+	}
+	h.name, h.running = name, make(chan struct{})
+	d.hosts[name] = h
+	go func() {
+		defer close(h.running)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lookupTimeout)
+		defer cancel()
+		began := time.Now()
+		ips, err := d.lookupHost(ctx, name)
+		if err != nil || len(ips) == 0 {
+			ips, err = h.ips, cmp.Or[error](err, &net.DNSError{Name: name, Err: "no such host", IsNotFound: true})
+		}
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		d.hosts[name] = host{name: name, ips: ips, err: err, took: time.Since(began), ended: time.Now()}
+	}()
+	return h
+}
+
+// Dial is like [net.Dialer.DialContext].
+func (d *Dialer) Dial(ctx context.Context, network, addr string) (net.Conn, error) {
+	name := d.nameIn(addr)
+	_, port, err := net.SplitHostPort(addr)
+	if name == "" || err != nil || network != "tcp" {
+		return d.dial(ctx, network, addr)
+	}
+	h := d.lookUp(ctx, name)
+	var impatient <-chan time.Time
+	if h.ips != nil {
+		impatient = time.After(headStart - h.took) // at once, if the last lookup was slow too
+	}
+	select {
+	case <-h.running:
+	case <-impatient:
+	case <-ctx.Done():
+	}
+	if h = d.host(name); h.ips == nil {
+		return nil, &net.OpError{Op: "dial", Net: network, Err: cmp.Or(h.unresolved(), h.err, ErrUnresolved)}
+	}
+	return d.dialAny(ctx, h.ips, port)
+}
+
+// dialAny returns the first connection to any of the addresses, or else the error for the first address.
+func (d *Dialer) dialAny(ctx context.Context, ips []string, port string) (net.Conn, error) {
+	if len(ips) == 1 {
+		return d.dial(ctx, "tcp", net.JoinHostPort(ips[0], port))
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	others := sync.OnceValues(func() (net.Conn, error) {
+		conn, err := d.dialAny(ctx, ips[1:], port)
+		if err == nil {
+			cancel()
+		}
+		return conn, err
+	})
+	early := time.AfterFunc(headStart, func() { _, _ = others() }) // the result is collected below
+	first, err := d.dialAny(ctx, ips[:1], port)
+	if early.Stop() && err == nil {
+		return first, nil
+	} else if err == nil {
+		cancel()
+	}
+	if other, failed := others(); failed == nil && err != nil {
+		return other, nil
+	} else if failed == nil {
+		_ = other.Close() // nothing was sent
+	}
+	return first, err
+}
+
+// ForGRPC returns the dialer for an endpoint of etcd. It is nil for those that gRPC must reach by itself, such as through a proxy.
+func (d *Dialer) ForGRPC(endpoint string) func(context.Context, string) (net.Conn, error) {
+	name := d.nameIn(endpoint)
+	if proxy, err := http.ProxyFromEnvironment(&http.Request{URL: &url.URL{Scheme: "https", Host: name}}); name == "" || proxy != nil || err != nil {
+		return nil
+	}
+	return func(ctx context.Context, addr string) (net.Conn, error) { return d.Dial(ctx, "tcp", addr) }
+}
+
+// Unresolved returns an [ErrUnresolved] if that is why there is no connection to an address, and otherwise nil.
+func (d *Dialer) Unresolved(addr string) error { return d.host(d.nameIn(addr)).unresolved() }
+
+func (h host) unresolved() error {
+	if dns, ok := errors.AsType[*net.DNSError](h.err); h.name == "" || h.ips != nil || ok && dns.IsNotFound {
+		return nil
+	} else if h.err != nil {
+		return fmt.Errorf("%w: %w", ErrUnresolved, h.err)
+	}
+	return fmt.Errorf("%w for %s yet", ErrUnresolved, h.name)
+}
+
+// Check describes the first problem with the last lookups for some addresses, or returns "". It starts those that are due, and doesn't wait.
+func (d *Dialer) Check(ctx context.Context, addrs ...string) (problem string) {
+	for _, addr := range addrs {
+		name := d.nameIn(addr)
+		h, interval := d.host(name), retryInterval
+		switch {
+		case h.err != nil && h.ips != nil:
+			problem = cmp.Or(problem, fmt.Sprintf("fail, so the last known address is used: %v", h.err))
+		case h.err != nil:
+			problem = cmp.Or(problem, fmt.Sprintf("fail: %v", h.err))
+		case h.took >= slow:
+			problem = cmp.Or(problem, fmt.Sprintf("take %v: a name server is slow or dead", h.took.Round(time.Second)))
+		default:
+			interval = checkInterval
+		}
+		if name != "" && time.Since(h.ended) >= interval {
+			d.lookUp(ctx, name)
+		}
+	}
+	return problem
+}
+
+// Await returns when each address has been looked up at least once, or ctx has ended. Call it before a single attempt with a short timeout.
+func (d *Dialer) Await(ctx context.Context, addrs ...string) {
+	d.Check(ctx, addrs...)
+	for _, addr := range addrs {
+		if h := d.host(d.nameIn(addr)); h.running != nil && h.ended.IsZero() {
+			select {
+			case <-h.running:
+			case <-ctx.Done():
+			}
+		}
+	}
+}
