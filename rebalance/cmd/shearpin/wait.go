@@ -48,6 +48,8 @@ type waited struct {
 	Done bool `json:"done"`
 	// Missing is what did not come true in time.
 	Missing []string `json:"missing"`
+	// FailedOver are the nodes that were not waited for. It is only set with Done.
+	FailedOver []string `json:"failed_over,omitempty"`
 }
 
 // waitEvery is the pause between two questions to the manager.
@@ -59,7 +61,13 @@ const settledFor = 6 * time.Second
 func (c *waitCommand) run(_ []string, s streams) int {
 	status, exit := c.await(s)
 	if exit == exitComplete {
-		c.show(waited{Done: true, Missing: []string{}}, c.achieved(status), s)
+		result := waited{Done: true, Missing: []string{}}
+		for _, member := range status.Members {
+			if member.Membership == rebalance.FailedOver {
+				result.FailedOver = append(result.FailedOver, member.Name)
+			}
+		}
+		c.show(result, c.achieved(status), s)
 	}
 	return exit
 }
@@ -344,6 +352,8 @@ func (c *waitCommand) show(w waited, achieved string, s streams) {
 	switch {
 	case c.JSON:
 		printJSON(s.out, w)
+	case w.FailedOver != nil:
+		fmt.Fprintf(s.out, "%s; still failed over: %s\n", achieved, printable.Line(strings.Join(w.FailedOver, ", ")))
 	case w.Done:
 		fmt.Fprintln(s.out, achieved)
 	default:

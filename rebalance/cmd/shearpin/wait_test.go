@@ -141,3 +141,23 @@ func TestErrorsCannotCommandATerminal(t *testing.T) {
 	assert.Contains(t, out.String(), `d\x1b[2J`)
 	assert.NotContains(t, out.String(), "\x1b")
 }
+
+// The cluster is healthy without the node, but a rolling restart should not go on to the next one.
+func TestWaitNamesTheNodesThatAreFailedOver(t *testing.T) {
+	manager := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		web.Answer(w, http.StatusOK, client.Status{Status: rebalance.Status{
+			State: rebalance.Idle, Nodes: []rebalance.NodeStatus{{Node: "n0", State: rebalance.NodeUp}},
+			Members: []rebalance.Member{{Node: rebalance.Node{Name: "n0"}, Membership: rebalance.Active}, {Node: rebalance.Node{Name: "n1"}, Membership: rebalance.FailedOver}},
+		}})
+	}))
+	defer manager.Close()
+	token := filepath.Join(t.TempDir(), "token")
+	require.NoError(t, os.WriteFile(token, []byte("0123456789abcdef\n"), 0o600))
+	printed := func(flag string) string {
+		wait := start("", "wait", "--healthy", flag, "--control", manager.URL, "--token-file", token)
+		require.Equal(t, exitComplete, wait.wait(t), wait.err.String())
+		return wait.out.String()
+	}
+	assert.Equal(t, "healthy, balanced: 2 nodes, 0 buckets; still failed over: n1\n", printed("--balanced"))
+	assert.JSONEq(t, `{"done": true, "missing": [], "failed_over": ["n1"]}`, printed("--json"))
+}
