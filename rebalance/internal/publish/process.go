@@ -33,6 +33,8 @@ type process struct {
 	callers map[int]actors.From
 	// attempts has functions that cancel the last attempt on each node.
 	attempts map[target]context.CancelFunc
+	// dead has the error of each node that was known to be dead when an attempt failed.
+	dead map[string]error
 }
 
 // The messages of the process.
@@ -52,6 +54,7 @@ type (
 func newProcess(p *Publisher) *process {
 	return &process{
 		publisher: p, log: p.log(processName), machine: newMachine(shortestRest), callers: map[int]actors.From{}, attempts: map[target]context.CancelFunc{},
+		dead: map[string]error{},
 	}
 }
 
@@ -73,8 +76,10 @@ func (p *process) HandleCast(c *actors.Context, msg any) error {
 	case replicaAdded:
 		p.perform(c, p.machine.replicaAdded(m.bucket))
 	case returned:
+		delete(p.dead, m.node)
 		p.perform(c, p.machine.forgotten(m.bucket, m.node))
 	case moved:
+		delete(p.dead, m.node)
 		for to := range p.attempts {
 			if to.node == m.node {
 				p.drop(to)
@@ -96,8 +101,11 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 	case mapSent:
 		switch {
 		case m.err == nil:
+			delete(p.dead, m.to.node)
 			p.log.Debug("map_published", "bucket", m.to.bucket, "node", m.to.node, "revision", m.revision)
-		case p.publisher.Gone(m.to.node): // its death has been logged, and would be hard to find among a warning for each bucket
+		case p.stillDead(m.to.node):
+		case p.publisher.Gone(m.to.node): // no warning, because its death has had one
+			p.dead[m.to.node] = m.err
 			p.log.Info("map_not_published", "bucket", m.to.bucket, "node", m.to.node, "err", m.err)
 		default:
 			p.log.Warn("map_not_published", "bucket", m.to.bucket, "node", m.to.node, "err", m.err)
@@ -155,8 +163,14 @@ func (p *process) answer(id int, err error) {
 	from.Reply(nil)
 }
 
-// send starts an attempt.
+func (p *process) stillDead(node string) bool { return p.dead[node] != nil && p.publisher.Gone(node) }
+
+// send starts an attempt. A dead node is only tried again for a caller, who may know of its return before the health checks do.
 func (p *process) send(c *actors.Context, to target, ready config) {
+	if p.stillDead(to.node) && len(p.callers) == 0 {
+		p.perform(c, p.machine.mapSent(to, ready.revision, p.dead[to.node]))
+		return
+	}
 	attempt, end := context.WithTimeout(c.Ctx(), AttemptLimit)
 	p.attempts[to] = end
 	c.Go(func(context.Context) any {
