@@ -36,7 +36,7 @@ func OpenAgent(ctx context.Context, config AgentConfig) (*Agent, error) {
 	config.Dial = dialer.Dial
 	a.config.Store(&config)
 	options := nodeagent.Options{
-		Node: config.Node, Engine: config.Engine, Certificate: settings.AgentHasCertificate(&config), Dialer: dialer,
+		Node: config.Node, Engine: config.Engine, LocalTLS: config.LocalTLS, Certificate: settings.AgentHasCertificate(&config), Dialer: dialer,
 		Own: func() kv.Endpoint {
 			now := *a.config.Load()
 			now.Node, now.Engine, now.Local = config.Node, config.Engine, config.Local // changing these needs a restart

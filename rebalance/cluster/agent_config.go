@@ -22,6 +22,9 @@ type AgentConfig struct {
 	// Local is a loopback host:port of the same engine, without TLS. If it is set, the agent uses it instead of Engine, and logs in with SCRAM.
 	// It should be one of the engine's system ports, whose connections applications can't use up.
 	Local string
+	// LocalTLS is a TLS port of the same engine, as a host:port on this machine. If it is set, an engine that has started only counts as up once it
+	// completes a handshake there. Local answers even if the engine has no certificate yet.
+	LocalTLS string
 	// EngineFolder is the engine's working directory on this machine. If it is set, the agent reports the machine's memory, and the free space
 	// of the disks that hold the buckets. That needs Linux.
 	EngineFolder string

@@ -77,6 +77,7 @@ func FixedAgentFields(c *cluster.AgentConfig, other *cluster.AgentConfig) (field
 		{"Engine", c.Engine == other.Engine},
 		{"EngineFolder", c.EngineFolder == other.EngineFolder},
 		{"Local", c.Local == other.Local},
+		{"LocalTLS", c.LocalTLS == other.LocalTLS},
 		{"Listen", c.Listen == other.Listen || c.Listener != nil},
 		{"State", c.State == other.State},
 		{"Peers", (c.Peers == nil) == (other.Peers == nil)},

@@ -34,12 +34,14 @@ type Handler struct {
 	With func(attachment []byte) Handler
 }
 
-// Options configure an [Engine]. All but Meter and ReportedStopping are required.
+// Options configure an [Engine]. All but LocalTLS, Meter and ReportedStopping are required.
 type Options struct {
 	// Node is the name of the agent's node.
 	Node string
 	// Endpoint returns how the agent currently reaches the engine.
 	Endpoint func() kv.Endpoint
+	// LocalTLS is as in cluster.AgentConfig.
+	LocalTLS string
 	// At returns how the agent reaches an engine at another address.
 	At func(addr string) kv.Endpoint
 	// Certificate means that the engine may authenticate the agent by its client certificate.
@@ -81,8 +83,7 @@ func New(o Options) *Engine {
 		readers:     enginecmd.Shelf[*reader]{Most: maxReaders, Discard: func(r *reader) { r.end() }},
 	}
 	e.life, e.end = context.WithCancel(context.Background())
-	connect := health.Connector(func(string) (kv.Endpoint, bool) { return o.Endpoint(), true }, o.Frozen)
-	e.pulse = pulse{life: e.life, patience: 2 * o.Frozen, connect: func(ctx context.Context) (health.Connection, error) { return connect(ctx, o.Node) }}
+	e.pulse = pulse{life: e.life, patience: 2 * o.Frozen, connect: e.openPulse}
 	return e
 }
 

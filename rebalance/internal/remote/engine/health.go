@@ -2,17 +2,21 @@ package engine
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
+	"fmt"
 	"net"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
 	"github.com/shearpin/shearpin/rebalance/internal/printable"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/resolve"
 )
 
 // pulse is the connection for health checks of the engine, shared by all managers. While the engine is frozen, the attempt to connect stays
@@ -112,6 +116,50 @@ func (p *pulse) connection(number uint64) *attempt {
 func (p *pulse) close() {
 	p.work.Wait()
 	p.current.close()
+}
+
+// An engine that has just started has certificateTimeout to get its certificate, before the lack of one counts as a problem.
+const (
+	certificateTimeout = 2 * time.Second
+	handshakeInterval  = 100 * time.Millisecond
+)
+
+// openPulse opens the connection for health checks, and waits until clients can connect too.
+func (e *Engine) openPulse(ctx context.Context) (health.Connection, error) {
+	engine, err := health.Connector(func(string) (kv.Endpoint, bool) { return e.Endpoint(), true }, e.Frozen)(ctx, e.Node)
+	if err != nil || e.LocalTLS == "" {
+		return engine, err
+	}
+	waiting, cancel := context.WithTimeout(ctx, certificateTimeout)
+	defer cancel()
+	for {
+		if err = e.handshake(waiting); err == nil || errors.Is(err, resolve.ErrUnresolved) { // a silent resolver says nothing about the engine
+			return engine, nil
+		}
+		select {
+		case <-time.After(handshakeInterval):
+		case <-engine.Done(): // only a new attempt shows the cause
+			_ = engine.Close()
+			return e.openPulse(ctx)
+		case <-waiting.Done():
+			_ = engine.Close()
+			return nil, &health.Trouble{Problem: cluster.NodeTLS, Reason: fmt.Sprintf("its engine runs, but accepts no TLS on %s; see the log of its agent", e.LocalTLS)}
+		}
+	}
+}
+
+func (e *Engine) handshake(ctx context.Context) error {
+	dial := e.Endpoint().Dial
+	if dial == nil {
+		dial = new(net.Dialer).DialContext
+	}
+	conn, err := dial(ctx, "tcp", e.LocalTLS)
+	if err != nil {
+		return err
+	}
+	client := tls.Client(conn, &tls.Config{InsecureSkipVerify: true}) //nolint:gosec // nothing is sent, and the certificate is for another address
+	defer func() { _ = client.Close() }()
+	return client.HandshakeContext(ctx)
 }
 
 // errBroken means that the connection for health checks has ended.

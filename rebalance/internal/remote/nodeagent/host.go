@@ -61,7 +61,8 @@ type Options struct {
 	Metrics prometheus.Registerer
 	// ActorSystem is as in [actors.Options].
 	ActorSystem *actor.ActorSystem
-	// EngineFolder and SetUsers are as in cluster.AgentConfig.
+	// LocalTLS, EngineFolder and SetUsers are as in cluster.AgentConfig.
+	LocalTLS     string
 	EngineFolder string
 	SetUsers     func(ctx context.Context, passwords, privileges []byte) error
 }
@@ -281,7 +282,7 @@ func (s *serving) Init(c *actors.Context) error {
 	h := s.host
 	s.engine = engine.New(engine.Options{
 		Node: h.Node, Certificate: h.Certificate, Dial: h.dial, Frozen: frozen, Log: h.Log, Meter: hoststat.New(h.EngineFolder), AddProblems: h.addProblems,
-		Endpoint: h.Own, At: func(addr string) kv.Endpoint { return h.Endpoint(h.Node, addr) }, ReportedStopping: h.reportedStopping,
+		Endpoint: h.Own, LocalTLS: h.LocalTLS, At: func(addr string) kv.Endpoint { return h.Endpoint(h.Node, addr) }, ReportedStopping: h.reportedStopping,
 	})
 	requests := map[string]engine.Handler{
 		wire.DemoteRequest: {Changes: true, Do: h.demote}, wire.TreeRequest: {Do: h.describe}, wire.ProbeRequest: {Do: h.probe},

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"log/slog"
 
 	"github.com/goccy/go-yaml/token"
@@ -151,7 +152,7 @@ func (a *Agent) Config(log *slog.Logger) (rebalance.AgentConfig, error) {
 		return rebalance.AgentConfig{}, err
 	}
 	var engineTLS kv.TLSPaths
-	var folder, local string
+	var folder, local, localTLS string
 	if a.Daemon != nil {
 		engine, err := a.DaemonConfig()
 		if err != nil {
@@ -159,9 +160,12 @@ func (a *Agent) Config(log *slog.Logger) (rebalance.AgentConfig, error) {
 		}
 		engineTLS = kv.TLSPaths{CA: engine.CA, Certificate: engine.Certificate, Key: engine.Key}
 		folder, local = engine.Folder, engine.Local
+		if engine.Certificate != "" {
+			localTLS = cmp.Or(engine.System, engine.Listen) // an unspecified address connects to this machine
+		}
 	}
 	return rebalance.AgentConfig{
-		Node: a.Node, Engine: a.Engine, Local: local, Listen: a.Listen, Peers: shared.Peers, State: a.Resolve(a.State),
+		Node: a.Node, Engine: a.Engine, Local: local, LocalTLS: localTLS, Listen: a.Listen, Peers: shared.Peers, State: a.Resolve(a.State),
 		Credentials: shared.Credentials, TLSSource: shared.TLSSource, Mechanisms: shared.Mechanisms, AllowPlainAuth: shared.AllowPlainAuth,
 		EngineTLS: engineTLS, EngineFolder: folder, Log: log,
 	}, nil
