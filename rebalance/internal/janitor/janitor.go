@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -91,7 +93,7 @@ func (j *Janitor) Moved(ctx context.Context, bucket string, vb uint16, chain vbm
 
 // Process returns the process, which does one run at a time.
 func (j *Janitor) Process() actors.Process {
-	return &process{Janitor: j, log: j.Logs.Part("janitor")}
+	return &process{Janitor: j, log: j.Logs.Part("janitor"), hurry: func() {}}
 }
 
 type process struct {
@@ -104,6 +106,8 @@ type process struct {
 	// cancel ends the current run, and interrupts are the callers waiting for it to end.
 	cancel     context.CancelFunc
 	interrupts []actors.From
+	// hurry ends the current run's wait for failed-over nodes that are silent.
+	hurry context.CancelFunc
 }
 
 // Reasons for a run. Periodic runs log less; ReasonResume and ReasonOutdated limit what a run does.
@@ -111,6 +115,7 @@ const (
 	ReasonDemand   = "demand"
 	ReasonReturned = "node returned"
 	ReasonPeriodic = "periodic"
+	ReasonFailover = "failover"
 	// ReasonResume is for a manager that starts during a maintenance window. The run only resumes replication.
 	ReasonResume = "maintenance"
 	// ReasonOutdated is for a node that returns during a maintenance window, and may still serve vbuckets that were failed over or deleted while it was
@@ -155,6 +160,7 @@ func (j *process) HandleCall(c *actors.Context, from actors.From, msg any) error
 	switch m := msg.(type) {
 	case Request:
 		j.queue = append(j.queue, queuedRequest{m, from})
+		j.hurry()
 		j.next(c)
 	case Interrupt:
 		j.interrupt(from)
@@ -175,6 +181,7 @@ func (j *process) interrupt(from actors.From) {
 	}
 	j.interrupts = append(j.interrupts, from)
 	j.cancel()
+	j.hurry()
 }
 
 func (j *process) HandleInfo(c *actors.Context, msg any) error {
@@ -228,19 +235,25 @@ func (j *process) next(c *actors.Context) {
 	}
 	j.log.Log(c.Ctx(), level, "janitor_started", "reason", q.call.Reason)
 	j.Events.Publish(cluster.JanitorStarted{Reason: q.call.Reason, At: report.Started})
+	unhurried, hurry := context.WithCancel(c.Ctx())
+	j.hurry = hurry
 	j.cancel = workercmd.Go(c, func(ctx context.Context) any {
+		defer hurry()
 		j.Former.Tell(ctx)
 		j.Engines.Identify(ctx)
 		if docs, err := j.Buckets.List(ctx); err == nil { // the repair of the buckets reports the error
 			j.Workers.LeaveAlone(ctx, docs)
 		}
-		demoted := make(chan struct{}) // in parallel, because the repairs don't depend on it
-		go func() {
-			defer close(demoted)
+		var demoting sync.WaitGroup // in parallel, because the repairs don't depend on it
+		defer demoting.Wait()
+		demoting.Go(func() {
 			j.Eraser.Try(ctx)
-			j.Demoter.DemoteFailedOver(ctx)
-		}()
-		defer func() { <-demoted }()
+			j.Demoter.DemoteFailedOver(ctx, false)
+			// The request may still reach a silent node's agent, but a rebalance must not wait for the timeout in each bucket.
+			if q.call.Buckets == nil && unhurried.Err() == nil {
+				j.Demoter.DemoteFailedOver(unhurried, true) //nolint:contextcheck // it ends no later than ctx
+			}
+		})
 		switch q.call.Reason {
 		case ReasonResume:
 			return j.resume(ctx, report)
@@ -266,6 +279,10 @@ func (j *process) next(c *actors.Context) {
 func (j *process) repair(ctx context.Context, request Request, bucket string) cluster.JanitorBucketReport {
 	// A periodic run must not write to the store each time.
 	options := repair.Options{OnlyIfNeeded: request.Reason == ReasonPeriodic, Discard: request.Discard, MustSave: request.MustSave}
+	if request.Reason == ReasonFailover && request.Unattended { // the rebuild is waiting, but only a full run reports lost vbuckets
+		doc, err := j.Buckets.Get(ctx, bucket)
+		options.OnlyIfNeeded = err == nil && !slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return c.Active() == vbmap.Undefined })
+	}
 	if request.Unattended {
 		options.ConnectTimeout = connectTimeout
 	} else if request.Reason == ReasonDemand {

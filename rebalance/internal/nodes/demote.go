@@ -154,11 +154,12 @@ func (d *Demoter) DemoteBefore(ctx context.Context, name string, docs []store.Bu
 	return nil
 }
 
-// DemoteFailedOver demotes all failed-over members in all buckets. The janitor does it in each run. It skips engines that don't run, because
-// they let no clients in when they start.
-func (d *Demoter) DemoteFailedOver(ctx context.Context) {
+// DemoteFailedOver demotes the failed-over members in all buckets: either those that are silent, or the others. It skips engines that don't
+// run, because they let no clients in when they start.
+func (d *Demoter) DemoteFailedOver(ctx context.Context, silent bool) {
 	nodes := slices.DeleteFunc(settings.NamesOf(d.nodes.Members.FailedOver()), func(node string) bool {
-		return d.nodes.Health.Node(node).Problem == cluster.NodeRefused
+		is := d.nodes.Health.Node(node)
+		return is.Problem == cluster.NodeRefused || is.Silent() != silent
 	})
 	if len(nodes) == 0 {
 		return

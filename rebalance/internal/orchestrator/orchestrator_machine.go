@@ -77,7 +77,6 @@ const (
 	reasonStart       = "start"
 	reasonCreated     = "bucket created"
 	reasonFlushed     = "bucket flushed"
-	reasonFailover    = "failover"
 	reasonMembers     = "members changed"
 	reasonMaintenance = "maintenance ended"
 	reasonInterrupted = "rebalance interrupted"
@@ -317,7 +316,7 @@ func (m *orchestratorMachine) begin(o operation) []orchestratorEffect {
 		m.nextRunFor = append(m.thisRunFor, m.nextRunFor...)
 		m.thisRunFor = nil
 	}
-	m.rerun, m.rerunOf = reasonFailover, nil
+	m.rerun, m.rerunOf = janitor.ReasonFailover, nil
 	if o.State == cluster.ChangingMembers {
 		m.rerun = reasonMembers
 	}

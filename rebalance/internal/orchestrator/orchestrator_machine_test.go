@@ -70,7 +70,7 @@ func TestTheJanitorChecksOnlyTheBucketsThatAReasonConcerns(t *testing.T) {
 	m.failover(6)
 	m.janitorInterrupted()
 	m.janitorDone(nil)
-	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: reasonFailover}}, m.operationEnded(6))
+	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: janitor.ReasonFailover}}, m.operationEnded(6))
 }
 
 // TestEveryCallerIsAnsweredOnce runs random histories to their end.
