@@ -73,8 +73,10 @@ type Return struct {
 	// At is the earliest time at which it can start. It is zero while the node is not well, and while Running is set.
 	At      time.Time `json:"at,omitzero"`
 	Running bool      `json:"running,omitempty"`
-	// Obstacle says why the node stays out although it is up.
+	// Obstacle says why the node stays out even if it is up.
 	Obstacle string `json:"obstacle,omitempty"`
+	// Manual means that the obstacle may not go away by itself. Only then does the status advise commands for the node.
+	Manual bool `json:"manual,omitempty"`
 }
 
 // Incident is the timeline of an automatic failover, or of one that was refused.

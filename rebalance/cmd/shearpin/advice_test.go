@@ -109,6 +109,28 @@ var stories = map[string]func(t *testing.T){
 		c.healthy()
 		c.requireDocuments()
 	},
+	"a node returns by itself": func(t *testing.T) {
+		c := newTroubled(t, 3, 3, 2)
+		c.startAgents()
+		c.require("shearpin auto-failover on --after 1s --rebuild-after never --add-back-after 1s")
+		require.NoError(t, c.nodes[1].Stop())
+		text := c.says("shearpin status", "other nodes have taken over")
+		c.reads(text, advice.Awaited([]string{"n1"}))
+		assert.NotContains(t, text, "shearpin add-back")
+		require.NoError(t, c.nodes[1].Restart())
+		c.healthy()
+		c.requireDocuments()
+	},
+	"a node dies while it is being removed": func(t *testing.T) {
+		c := newTroubled(t, 3, 3, 1)
+		require.NoError(t, c.nodes[2].Stop())
+		_, err := c.run("shearpin rebalance --remove n2")
+		require.Error(t, err)
+		c.follow(c.says("shearpin status", "With n2 down"), advice.NodesDown([]string{"n2"}))
+		c.follow(c.says("shearpin status", "Finish taking"), advice.Leaving([]string{"n2"}, nil, nil))
+		c.says("shearpin wait --healthy", "healthy: 2 nodes")
+		c.requireDocuments()
+	},
 	"a node is failed over for its disk": func(t *testing.T) {
 		c := newTroubled(t, 3, 3, 1)
 		full, err := c.faults.Add(fault.Rule{Match: fault.Match{Node: "n1"}, Do: fault.FullDisk{}})

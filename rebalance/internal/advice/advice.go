@@ -74,6 +74,11 @@ func Healed(nodes []string) Advice {
 	return Advice{"Repair " + And(nodes) + " and add it back, or remove it. Then rebalance, which also resets the automatic failover count", command("rebalance")}
 }
 
+// Awaited is for nodes that will be added back automatically once they are well.
+func Awaited(nodes []string) Advice {
+	return Advice{Text: "Start or repair " + And(nodes) + ". The rest happens automatically"}
+}
+
 // Copies of a vbucket.
 
 // Conflict is for copies that contradict each other. Each copy gets its own Advice.
@@ -163,6 +168,18 @@ func Paused() Advice { return Advice{"Resume the rebalance", command("resume")} 
 
 // Unfinished is for a rebalance that ended early.
 func Unfinished() Advice { return Advice{"Continue the rebalance", command("rebalance")} }
+
+// Leaving is for nodes that a rebalance has failed to take out. keep is nil if they were to be removed, and buckets is empty for all buckets.
+func Leaving(nodes, keep, buckets []string) Advice {
+	args := []string{"--remove", strings.Join(nodes, ",")}
+	if keep != nil {
+		args = []string{"--keep", strings.Join(keep, ",")}
+	}
+	if len(buckets) > 0 {
+		args = append(args, "--bucket", strings.Join(buckets, ","))
+	}
+	return Advice{"Finish taking " + And(nodes) + " out; any other rebalance cancels that", command("rebalance", args...)}
+}
 
 // NotEmptied is for a node that should be empty but isn't, after a rebalance of some buckets only.
 func NotEmptied(node string) Advice {

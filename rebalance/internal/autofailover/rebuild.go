@@ -71,6 +71,7 @@ var errOnlyFailedLeft = errors.New("only replicas that have failed are left to b
 func (f *frame) rebuildOrder(members []cluster.Node, failed []planner.Copy) (rebalancer.Order, error) {
 	full := f.names(func(n node) bool { return n.Problem == cluster.NodeFull || n.Problem == cluster.NodeDiskFailing })
 	order := rebalancer.Order{Request: cluster.Request{Who: who, Reason: "to rebuild the replicas"}, Avoid: planner.Avoid{Nodes: full, Copies: failed}}
+	order.Avoid.Leaving = f.Leaving.Emptying()
 	possible := func(avoid planner.Avoid) bool {
 		which, _ := planner.NextRebuild(f.Buckets, members, avoid)
 		return which != planner.NoRebuild

@@ -92,6 +92,9 @@ func (m *returnMachine) see(f *frame) {
 		case n.State == cluster.NodeUp:
 			next.Obstacle = cmp.Or(n.Reason, "its agent does not answer")
 		}
+		if err := f.damage(p); err != nil && !next.Running {
+			next.Obstacle, next.Manual = err.Error(), true
+		}
 		m.outlook = append(m.outlook, next)
 	}
 }
@@ -178,8 +181,8 @@ func (f *frame) addedBack() []string {
 	return f.names(func(n node) bool { return f.Expects(n.Name) })
 }
 
-// returnObstacle returns why a healthy node can't be added back yet, or nil.
-func (f *frame) returnObstacle(p catalog.PendingReturn) error {
+// damage returns why a node's return needs an operator, or nil.
+func (f *frame) damage(p catalog.PendingReturn) error {
 	// Once the node has been added back, ignore losses of changes made after its failover: its old copies can't have those changes.
 	addedBack := slices.Contains(f.addedBack(), p.Node)
 	mayHave := func(loss cluster.PossibleLoss) bool {
@@ -195,7 +198,17 @@ func (f *frame) returnObstacle(p catalog.PendingReturn) error {
 			return fmt.Errorf("durable writes to %q may have been lost, and saved changes would not have all that the node has of them", doc.Name)
 		}
 	}
-	switch {
+	if slices.Contains(f.Unfinished, p.Node) {
+		return fmt.Errorf("the failover of %s is not complete", p.Node)
+	}
+	return nil
+}
+
+// returnObstacle returns why a healthy node can't be added back yet, or nil.
+func (f *frame) returnObstacle(p catalog.PendingReturn) error {
+	switch err := f.damage(p); {
+	case err != nil:
+		return err
 	case f.Rebuilding:
 		return errors.New("the replicas are being rebuilt")
 	case f.Retrying:
@@ -206,7 +219,8 @@ func (f *frame) returnObstacle(p catalog.PendingReturn) error {
 
 // returnOrder returns the order for the rebalance that moves vbuckets back to nodes.
 func (f *frame) returnOrder(nodes []string) rebalancer.Order {
-	order := rebalancer.Order{Request: cluster.Request{Who: whoReturns, Reason: "to restore the placement"}, Returning: map[string][]string{}}
+	order := rebalancer.Order{Request: cluster.Request{Who: whoReturns, Reason: "to restore the placement"}}
+	order.Returning, order.Leaving = map[string][]string{}, map[string][]string{}
 	for _, doc := range f.Buckets {
 		for _, p := range f.Returns {
 			if slices.Contains(nodes, p.Node) && !slices.Contains(p.Without, doc.Name) {
@@ -214,7 +228,8 @@ func (f *frame) returnOrder(nodes []string) rebalancer.Order {
 			}
 		}
 		if order.Returning[doc.Name] != nil {
-			order.Buckets, order.Keep = append(order.Buckets, doc.Name), lists.Union(order.Keep, doc.Servers, nodes)
+			order.Leaving[doc.Name] = f.Leaving.From(doc.Name, lists.Union(doc.Servers, order.Returning[doc.Name]))
+			order.Buckets, order.Keep = append(order.Buckets, doc.Name), lists.Union(order.Keep, lists.Exclude(doc.Servers, order.Leaving[doc.Name]...), nodes)
 		}
 	}
 	return order

@@ -133,6 +133,10 @@ func tellFailover(h *catalog.Healing, nodes []string, seen []cluster.IncidentSte
 	h.Rebuild = &catalog.PendingRebuild{Since: f.At.UTC().Round(0)}
 	h.Tell(i, f.At, fmt.Sprintf("the manager decided to fail over %s: every vbucket has another copy that is in sync. The count is now %d, and the limit is %s",
 		advice.And(nodes), h.Count, count(f.Settings.MaxNodes, "automatic failover")))
+	for _, name := range lists.Intersect(nodes, h.Leaving.Nodes) {
+		h.EndReturn(name)
+		h.Tell(i, f.At, fmt.Sprintf("%s will not be added back automatically, because rebalance %s was taking it out", name, h.Leaving.Rebalance))
+	}
 }
 
 // outcome says what a failover has done, and what clients have lost.
@@ -181,22 +185,25 @@ func rebuilt(docs []store.BucketDoc) string {
 // incidents returns the recorded incidents, newest first, with what is left to do about each failover.
 func incidents(doc *catalog.ClusterDocument, returns []cluster.Return) []cluster.Incident {
 	var failedOver, awaited []string
+	leaving := doc.Healing.Leaving.Emptying() // the status says how to finish that, whereas a plain rebalance would undo it
 	for _, m := range doc.Members {
 		switch i := slices.IndexFunc(returns, func(r cluster.Return) bool { return r.Node == m.Name }); {
-		case m.Membership != cluster.FailedOver:
-		case i < 0:
+		case m.Membership != cluster.FailedOver, slices.Contains(leaving, m.Name):
+		case i < 0, returns[i].Manual:
 			failedOver = append(failedOver, m.Name)
 		case returns[i].At.IsZero() && !returns[i].Running:
 			awaited = append(awaited, m.Name)
 		}
 	}
-	all, counted := []cluster.Incident{}, doc.Healing.Count > 0 && len(returns) == 0
+	all, counted := []cluster.Incident{}, doc.Healing.Count > 0 && len(returns)+len(leaving) == 0
 	for _, incident := range slices.Backward(doc.Healing.Incidents) {
 		if incident.Refused == "" {
 			if nodes := lists.Intersect(incident.Nodes, failedOver); len(nodes) > 0 || counted {
-				incident.ToDo = advice.Healed(nodes).String()
+				if incident.ToDo = advice.Healed(nodes).String(); len(leaving) > 0 {
+					incident.ToDo = advice.Healed(nodes).Text
+				}
 			} else if nodes := lists.Intersect(incident.Nodes, awaited); len(nodes) > 0 {
-				incident.ToDo = "Start or repair " + advice.And(nodes) + ". The rest happens automatically"
+				incident.ToDo = advice.Awaited(nodes).String()
 			}
 			failedOver, awaited, counted = lists.Exclude(failedOver, incident.Nodes...), lists.Exclude(awaited, incident.Nodes...), false
 		}

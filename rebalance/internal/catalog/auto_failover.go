@@ -29,6 +29,7 @@ type Healing struct {
 	// Returns are the nodes that may be added back automatically, and Past the failovers of the last day.
 	Returns []PendingReturn `json:"returns,omitempty"`
 	Past    []pastFailover  `json:"past,omitempty"`
+	Leaving Leaving         `json:"leaving,omitzero"`
 	// Incidents are the last ones, oldest first.
 	Incidents []cluster.Incident `json:"incidents,omitempty"`
 }

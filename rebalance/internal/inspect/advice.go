@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"context"
 	"slices"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -8,6 +9,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -150,4 +152,60 @@ func adviceForMissingCopies(docs []store.BucketDoc, members []cluster.Member, st
 		ways = append(ways, cluster.Remedy(advice.BadDisk(node)))
 	}
 	return ways
+}
+
+// plans is the work that the manager or an operator has already decided on. Advice must not cancel it.
+type plans struct {
+	// awaited are the nodes that the manager will add back. imminent means that it is about to start a rebalance.
+	awaited  []string
+	imminent bool
+	// finish is the advice that completes the removal of the nodes in leaving. Both are nil while the cluster may need these nodes.
+	leaving []string
+	finish  []cluster.Remedy
+}
+
+func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns []cluster.Return) (p plans) {
+	active, rebuild := settings.NamesOf(in.Members.Active()), in.AutoFailover.Status().Rebuild
+	p.imminent = rebuild != nil && rebuild.Obstacle == ""
+	for _, r := range returns {
+		if !r.Manual {
+			p.awaited = append(p.awaited, r.Node)
+			p.imminent = p.imminent || slices.Contains(active, r.Node) || r.Obstacle == "" && in.Health.Node(r.Node).State != cluster.NodeDown
+		}
+	}
+	l := in.Members.Latest().Healing.Leaving
+	keep, failedOver := lists.Intersect(l.Keep, active), lists.Exclude(l.Nodes, active...)
+	needs := func(doc store.BucketDoc) bool {
+		safety, err := in.Safety(ctx, doc, func(string) bool { return true })
+		return len(keep) < min(len(l.Keep), doc.Replicas+1) || len(failedOver) > 0 && (err != nil || len(safety.Losses)+summarise(doc).Lost > 0)
+	}
+	if len(l.Emptying()) == 0 || len(catalog.InMaps(docs, failedOver)) > 0 || slices.ContainsFunc(docs, needs) {
+		return p
+	}
+	if l.Remove {
+		keep = nil
+	}
+	p.leaving, p.finish = l.Nodes, remedies(advice.Leaving(l.Nodes, keep, l.Buckets))
+	return p
+}
+
+// reconcile replaces or drops the advice that would cancel the plans.
+func (p plans) reconcile(ways []cluster.Remedy) (kept []cluster.Remedy) {
+	for _, way := range ways {
+		addsBack := func(node string) bool { return way.Command == advice.FailedOver(node).Command }
+		returning := lists.Keep(p.awaited, addsBack)
+		rebalances := way.Command == advice.Unfinished().Command || slices.Contains(p.finish, way) || slices.ContainsFunc(p.leaving, addsBack)
+		switch {
+		case p.imminent && (rebalances || len(returning) > 0):
+			continue
+		case len(returning) > 0:
+			way = cluster.Remedy(advice.Awaited(returning))
+		case rebalances && p.finish != nil:
+			way = p.finish[0]
+		}
+		if !slices.Contains(kept, way) {
+			kept = append(kept, way)
+		}
+	}
+	return kept
 }

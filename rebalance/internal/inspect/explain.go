@@ -70,7 +70,11 @@ func (in *Inspector) Explain(ctx context.Context, bucket string, vb uint16) (*cl
 			is.copies = append(is.copies, c)
 		}
 	}
-	return is.explain(), nil
+	explanation, plans := is.explain(), in.plans(ctx, docs, in.AutoFailover.Returns())
+	for i, finding := range explanation.Findings {
+		explanation.Findings[i].Remedies = plans.reconcile(finding.Remedies)
+	}
+	return explanation, nil
 }
 
 // ask asks a node for its copy, and the node's agent for the stream. It uses a separate connection to the node, so that it does

@@ -87,18 +87,19 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 			held = held || cluster.KindOfHold(why) != cluster.HeldWaiting // the nodes that it waited for are up or failed over by now
 		}
 	}
+	plans := in.plans(ctx, docs, status.Returns)
 	if status.Advice == nil && settled {
-		status.Advice = adviceForMissingCopies(docs, status.Members, status.Nodes, held, func(node string) bool {
+		// A node that the manager will add back doesn't count as available, so that its absence gets the same advice as if it were down.
+		available := slices.DeleteFunc(slices.Clone(status.Nodes), func(n cluster.NodeStatus) bool { return slices.Contains(plans.awaited, n.Node) && !badDisk(n) })
+		status.Advice = adviceForMissingCopies(docs, status.Members, available, held, func(node string) bool {
 			unsafe, err := losses([]string{node})
 			return err == nil && unsafe == nil
 		})
+		if len(status.Advice) == 0 && !held {
+			status.Advice = plans.finish
+		}
 	}
-	if auto := status.AutoFailover; auto != nil && auto.Rebuild != nil && auto.Rebuild.Obstacle == "" { // it happens by itself
-		status.Advice = slices.DeleteFunc(status.Advice, func(r cluster.Remedy) bool { return r == cluster.Remedy(advice.TooFewReplicas()) })
-	}
-	if settled && slices.ContainsFunc(status.Returns, func(r cluster.Return) bool { return r.Running || !r.At.IsZero() && r.Obstacle == "" }) {
-		status.Advice = nil // all nodes are up, and a command would only cancel what happens by itself
-	}
+	status.Advice = plans.reconcile(status.Advice)
 	for _, n := range status.Nodes {
 		if n.Problem == cluster.NodeFull && len(catalog.InMaps(docs, []string{n.Node})) > 0 {
 			status.Advice = append(status.Advice, cluster.Remedy(advice.Full(n.Node)))

@@ -217,6 +217,7 @@ func (c *Control) removeNode(ctx context.Context, name string) error {
 		}
 		doc.SetAgent(name, doc.Members[i].Agent, "")
 		doc.Members = slices.Delete(doc.Members, i, i+1)
+		doc.Healing.Leaving.Nodes = lists.Exclude(doc.Healing.Leaving.Nodes, name)
 		doc.Healing.EndReturn(name)
 		return nil
 	})

@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/errdata"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/progress"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
@@ -66,7 +67,11 @@ func (r *records) save(report cluster.Report, then func()) {
 		defer then()
 		ctx, cancel := context.WithTimeout(context.Background(), catalog.RecordLimit)
 		defer cancel()
-		if err := r.saveEnd(ctx, report); err != nil {
+		var err error
+		if report.Outcome != cluster.Failed && !errors.As(report.Err, new(*cluster.StoppedByFailover)) {
+			err = r.Members.EndLeaving(ctx, report.ID)
+		}
+		if err = errors.Join(err, r.saveEnd(ctx, report)); err != nil {
 			r.Logs.Part("recorder", "rebalance_id", report.ID).Warn("report_not_saved", "err", err)
 		}
 	})
@@ -174,13 +179,25 @@ func (r *records) saveRunning(ctx context.Context, report cluster.Report, next *
 
 // Begin records that a rebalance runs. If the next manager would continue it, it also records what that needs.
 func (r *records) Begin(ctx context.Context, request rebalancer.Order, report cluster.Report) (err error) {
-	var next *unfinished
-	if r.Resumes() && !request.Automatic() { // the next manager finds those in the cluster document
-		next = newUnfinished(request, report, retryCheck{})
-		next.Throttle = r.Settings.Load().Commanded(r.Throttle.Load())
-		if next.Check, err = checkCluster(ctx, r.Members, r.Buckets, next.request(report)); err != nil {
-			return err
-		}
+	if request.Automatic() { // the next manager finds those in the cluster document
+		return r.saveRunning(ctx, report, nil)
+	}
+	ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
+	defer cancel()
+	next := newUnfinished(request, report, retryCheck{})
+	leaving := catalog.Leaving{Rebalance: report.ID, Nodes: request.Remove, Keep: next.Keep, Buckets: next.Buckets, Remove: len(request.Remove) > 0}
+	if !leaving.Remove {
+		leaving.Nodes = lists.Exclude(report.Nodes.Eject, report.Nodes.Failed...)
+	}
+	if err := r.Members.SetLeaving(ctx, leaving); err != nil {
+		return err
+	}
+	if !r.Resumes() {
+		return r.saveRunning(ctx, report, nil)
+	}
+	next.Throttle = r.Settings.Load().Commanded(r.Throttle.Load())
+	if next.Check, err = checkCluster(ctx, r.Members, r.Buckets, next.request(report)); err != nil {
+		return err
 	}
 	return r.saveRunning(ctx, report, next)
 }
@@ -321,6 +338,11 @@ func (r *records) interrupted(ctx context.Context, now time.Time) (report cluste
 		}
 	}
 	progress.FinishReport(&report)
+	if next != nil && next.Stopping {
+		if err := r.Members.EndLeaving(ctx, report.ID); err != nil {
+			return report, nil, false, err
+		}
+	}
 	if next == nil || !r.Resumes() || !next.goesOn(report) {
 		return report, nil, true, r.saveEnd(ctx, report)
 	}

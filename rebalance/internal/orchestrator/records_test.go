@@ -21,7 +21,7 @@ func recordsIn(t *testing.T) *records {
 	buckets, err := store.NewBuckets(t.Context(), kept)
 	require.NoError(t, err)
 	return &records{Parts: &Parts{
-		Store: kept, Buckets: &catalog.Buckets{Buckets: buckets},
+		Store: kept, Buckets: &catalog.Buckets{Buckets: buckets}, Members: catalog.NewMembers(cluster.Config{Store: kept}),
 		Snapshot: NewSnapshot(), Resumes: func() bool { return false },
 	}}
 }

@@ -36,6 +36,8 @@ type Copy struct {
 type Avoid struct {
 	Nodes  []string
 	Copies []Copy
+	// Leaving are nodes that only get a replica if no other node can take it.
+	Leaving []string
 }
 
 func (a Avoid) has(c Copy) bool {
@@ -70,6 +72,10 @@ func Fill(doc store.BucketDoc, members []cluster.Node, which Rebuild, avoid Avoi
 			})
 			if len(free) == 0 {
 				break
+			}
+			leaves := func(n cluster.Node) bool { return slices.Contains(avoid.Leaving, n.Name) }
+			if staying := slices.DeleteFunc(slices.Clone(free), leaves); len(staying) > 0 {
+				free = staying
 			}
 			best := slices.MinFunc(free, func(a, b cluster.Node) int {
 				return cmp.Or(cmp.Compare(crowd(a), crowd(b)), cmp.Compare(copies[a.Name]*max(1, b.Weight), copies[b.Name]*max(1, a.Weight)))

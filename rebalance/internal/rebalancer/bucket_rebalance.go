@@ -30,10 +30,11 @@ type bucketWork struct {
 	keep []string
 	// graceful are the nodes of a graceful failover. They keep their copies, but none stays active.
 	graceful []string
-	// rebuild, avoid and returning are as in [Order].
+	// rebuild, avoid, returning and leaving are as in [Order].
 	rebuild   planner.Rebuild
 	avoid     planner.Avoid
 	returning map[string][]string
+	leaving   []string
 	// planned is the plan to execute, nil if there is none.
 	planned *cluster.Plan
 	// targets are as in [Order].
@@ -66,7 +67,7 @@ func (w *bucketWork) resolve(ctx context.Context) (err error) {
 	case !w.balances(), w.returning != nil:
 		var doc store.BucketDoc
 		if doc, err = w.Buckets.Get(ctx, w.name); err == nil {
-			w.kept, err = w.Members.Named(lists.Union(doc.Servers, w.returning[w.name]))
+			w.kept, err = w.Members.Named(lists.Exclude(lists.Union(doc.Servers, w.returning[w.name]), w.leaving...))
 		}
 	default:
 		w.kept, err = w.Members.TargetNodes(w.keep)

@@ -72,8 +72,8 @@ type Order struct {
 	Rebuild planner.Rebuild
 	Avoid   planner.Avoid
 	// Returning makes it give nodes their places again after an automatic add-back. It has these nodes by bucket; no others join. Their
-	// diverged copies are deleted once they are saved.
-	Returning map[string][]string
+	// diverged copies are deleted once they are saved. Leaving has the nodes to empty, because an operator has begun to do that.
+	Returning, Leaving map[string][]string
 	// Targets are the maps to move to, by bucket, if an earlier rebalance has already chosen them.
 	Targets map[string]vbmap.Map
 	// First, Fruitless and Paused are set if this continues another rebalance. First is the ID of the first one, and Fruitless

@@ -208,7 +208,7 @@ func (r *rebalancer) next(c *actors.Context) error {
 func (r *rebalancer) prepare(c *actors.Context, name string) {
 	r.at = &bucketWork{
 		Parts: r.Parts, name: name, run: r.report.ID, keep: r.request.Keep, graceful: r.request.Graceful, planned: r.request.Plan, targets: r.request.Targets,
-		rebuild: r.request.Rebuild, avoid: r.request.Avoid, returning: r.request.Returning, repairAll: r.abort.preparing(),
+		rebuild: r.request.Rebuild, avoid: r.request.Avoid, returning: r.request.Returning, leaving: r.request.Leaving[name], repairAll: r.abort.preparing(),
 	}
 	work, report := r.at, r.report
 	r.run(c, func(ctx context.Context) any {

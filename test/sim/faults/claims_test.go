@@ -15,6 +15,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -203,10 +204,10 @@ func (w *world) hasRemedy(at vbucket) bool {
 	return slices.ContainsFunc(explanation.Findings, func(f rebalance.Finding) bool { return len(f.Remedies) > 0 })
 }
 
-// harmless follows advice, and requires that vbuckets can do afterwards what they could do before. It makes no demands on durable writes where
+// probe finds out what vbuckets can do, and returns a check that they still can after an advised command. It makes no demands on durable writes where
 // the network has a fault: replicas that work are given up if the manager can't reach them, and it doesn't know which links a new chain will lack.
 // Nor can it foresee that it will lose touch with a new active, if the fault is too recent for a poll to have shown it.
-func (w *world) harmless(command string, follow func()) {
+func (w *world) probe() (checkHarmless func(command string)) {
 	sound := func(vbs []vbucket) []vbucket {
 		return slices.DeleteFunc(vbs, func(at vbucket) bool { return !w.wellConnected(w.chainOf(at)) })
 	}
@@ -218,20 +219,29 @@ func (w *world) harmless(command string, follow func()) {
 	readable := working(allVBuckets(), (*client).reads)
 	durable := working(sound(slices.Clone(readable)), (*client).writesDurably)
 	before := w.status().Nodes
-	withdrawn := w.advised() != command // a node has come back during the probes
-	if follow(); withdrawn {
-		w.counts.claims.add("advice withdrawn before it was followed")
-		return
+	return func(command string) {
+		readable = slices.DeleteFunc(readable, func(at vbucket) bool {
+			return recent && slices.ContainsFunc(before, func(n rebalance.NodeStatus) bool { return n.Node == w.activeOf(at) && !n.Gone() && !w.reaches(n.Node) })
+		})
+		w.counts.claims.add("advice does no harm")
+		if failing := w.failing(readable, settleTime, (*client).reads); len(failing) > 0 {
+			w.accusef("%q was advised, and has made %v unreadable", command, failing)
+		}
+		if failing := w.failing(sound(durable), settleTime, (*client).writesDurably); len(failing) > 0 {
+			w.accusef("%q was advised, and has ended durable writes to %v", command, failing)
+		}
 	}
-	readable = slices.DeleteFunc(readable, func(at vbucket) bool {
-		return recent && slices.ContainsFunc(before, func(n rebalance.NodeStatus) bool { return n.Node == w.activeOf(at) && !n.Gone() && !w.reaches(n.Node) })
-	})
-	w.counts.claims.add("advice does no harm")
-	if failing := w.failing(readable, settleTime, (*client).reads); len(failing) > 0 {
-		w.accusef("%q was advised, and has made %v unreadable", command, failing)
-	}
-	if failing := w.failing(sound(durable), settleTime, (*client).writesDurably); len(failing) > 0 {
-		w.accusef("%q was advised, and has ended durable writes to %v", command, failing)
+}
+
+// checkOneAdvice requires that a status doesn't advise adding back a node while it promises to do that automatically.
+func (w *world) checkOneAdvice(status rebalance.Status) {
+	for _, r := range status.Returns {
+		promised := r.Obstacle == "" || slices.ContainsFunc(status.Incidents, func(i cluster.Incident) bool {
+			return strings.Contains(i.ToDo, r.Node) && strings.Contains(i.ToDo, "automatically")
+		})
+		if promised && slices.ContainsFunc(status.Advice, func(a rebalance.Remedy) bool { return a.Command == "shearpin add-back "+r.Node }) {
+			w.accusef("%s is said to return by itself (%+v), but the advice is %v", r.Node, r, status.Advice)
+		}
 	}
 }
 

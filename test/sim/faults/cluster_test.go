@@ -41,6 +41,8 @@ type shape struct {
 	agents bool
 	// onlyDCP gives filesBucket the default settings.
 	onlyDCP bool
+	// young means that the story begins as soon as the buckets exist.
+	young bool
 }
 
 // world is the machines of one simulation.
@@ -308,6 +310,7 @@ func (w *world) startManager() {
 	}
 	lease := leased{trappedStore{surroundedStore{w.store, w.around}, w}, make(chan struct{})}
 	config := rebalance.Config{Dial: w.dialer("manager"), LookupHost: w.resolver(managerHost), Store: lease.Store, Log: w.log, Seed: 1, Management: rebalance.Management{Disabled: true}}
+	config.KeepRemoved = true
 	w.metrics = prometheus.NewRegistry()
 	config.Credentials, config.AutoFailover, config.Metrics = credentials(), w.autoFailover, w.metrics
 	for _, name := range w.names[:w.nodes-w.spares] {

@@ -25,6 +25,7 @@ var (
 	partitions = flag.Bool("partitions", false, "make the random faults those of the network, in clusters that may be busy")
 	aims       = flag.Bool("aims", false, "make a random fault fall between two steps of an operation")
 	surrounded = flag.Bool("surroundings", false, "add slow and dead resolvers, wrong clocks and read-only disks to the random faults")
+	meddles    = flag.Bool("meddles", false, "let the operator give commands while the cluster heals itself")
 	showLogs   = flag.Bool("logs", false, "with -v, print the logs of simulations that pass too")
 )
 
@@ -53,6 +54,8 @@ func (c *counts) String() string {
 //	cut, join NODE...                       their machines from the manager and all other nodes, but not from clients
 //	mend-network                            end all of these faults
 //	start-rebalance, paused-rebalance [NODE...]   without waiting for it; the nodes are to leave
+//	start-removal, paused-removal NODE      the same with --remove
+//	paused-graceful NODE                    start a graceful failover
 //	maintenance on|off
 //	small-disk, fail-disk, mend-disk NODE   only a small disk can be filled under a real engine
 //	hang-consumers, unhang-consumers NODE   its engine stops reading replications, even new ones, but answers everything else
@@ -65,6 +68,7 @@ func (c *counts) String() string {
 //	await-rebuild                           wait until one has begun
 //	advice                                  enter the command that the status recommends
 //	shearpin ...                            enter this command
+//	now ...                                 enter a command without the audit that otherwise comes first, and takes time
 //	timed shearpin ...                      also say whether it was quick
 //	watch                                   switch on the watch for automatic failover
 //	auto KEY=VALUE...                       switch automatic failover on, with settings as in its JSON
@@ -115,8 +119,9 @@ func (w *world) step(line string) (outcome string) {
 		w.join(words[1:])
 	case "mend-network":
 		w.mendNetwork()
-	case "start-rebalance", "paused-rebalance":
-		w.launchRebalance(words[1:], words[0] == "paused-rebalance")
+	case "start-rebalance", "paused-rebalance", "start-removal", "paused-removal", "paused-graceful":
+		how, kind, _ := strings.Cut(words[0], "-")
+		w.launch(kind, words[1:], how == "paused")
 	case "maintenance":
 		w.maintain(words[1] == "on")
 	case "durable":
@@ -163,6 +168,9 @@ func (w *world) step(line string) (outcome string) {
 		return w.followAdvice()
 	case "shearpin":
 		w.startManager()
+		w.check()
+		return line + ": " + w.enter(words[1:])
+	case "now":
 		return line + ": " + w.enter(words[1:])
 	case "timed":
 		outcome = w.step(strings.Join(words[1:], " "))
@@ -192,7 +200,9 @@ func simulate(t *testing.T, s shape, seed uint64, story []string, counts *counts
 	inTime(t, func(t *testing.T) {
 		w := newWorld(t, s, seed, counts)
 		defer w.startWriters()()
-		elapse(11 * time.Second)
+		if !s.young {
+			elapse(11 * time.Second)
+		}
 		for _, line := range story {
 			if outcome := w.step(line); outcome != "" {
 				outcomes = append(outcomes, outcome)
@@ -210,7 +220,7 @@ func TestStories(t *testing.T) {
 		if !long.Runs(d.Cmd, "heals") {
 			return d.Expected
 		}
-		s, seed := shape{agents: d.HasArg("agents")}, uint64(1)
+		s, seed := shape{agents: d.HasArg("agents"), young: d.HasArg("young")}, uint64(1)
 		d.ScanArgs(t, "nodes", &s.nodes)
 		d.ScanArgs(t, "replicas", &s.replicas)
 		d.MaybeScanArgs(t, "spares", &s.spares)
@@ -247,11 +257,15 @@ func TestRandomFaults(t *testing.T) {
 				invent = randomAims
 			} else if *surrounded {
 				invent = randomSurroundings
+			} else if *meddles {
+				invent = randomMeddling
 			}
 			s, story, single := invent(rand.New(rand.NewPCG(seed, 0)))
+			s.young = seed%3 == 0
 			defer func() {
 				if t.Failed() {
-					t.Logf("story nodes=%d spares=%d replicas=%d seed=%d%s\n%s", s.nodes, s.spares, s.replicas, seed, map[bool]string{true: " agents"}[s.agents], strings.Join(story, ", "))
+					t.Logf("story nodes=%d spares=%d replicas=%d seed=%d%s\n%s", s.nodes, s.spares, s.replicas, seed,
+						map[bool]string{true: " agents"}[s.agents]+map[bool]string{true: " young"}[s.young], strings.Join(story, ", "))
 				}
 			}()
 			outcomes := simulate(t, s, seed, story, &all)

@@ -38,7 +38,7 @@ func (w *world) killInTakeover(m *machine) {
 			hold()
 		}
 	})()
-	w.launchRebalance(nil, false)
+	w.launch("rebalance", nil, false)
 	select {
 	case <-began:
 	case <-time.After(time.Minute):

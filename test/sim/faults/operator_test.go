@@ -34,6 +34,7 @@ func (w *world) status() rebalance.Status {
 			}
 		}
 	}
+	w.checkOneAdvice(status)
 	return status
 }
 
@@ -49,12 +50,22 @@ func (w *world) check() (unread []vbucket) {
 
 // followAdvice enters the first command that is recommended for a vbucket that needs a decision, or else for the cluster. It returns the outcome.
 func (w *world) followAdvice() (outcome string) {
-	command := w.advised()
-	if command == "" {
-		return "no command is advised"
+	for range 10 {
+		command := w.advised()
+		if command == "" {
+			return "no command is advised"
+		}
+		w.check()
+		checkHarmless := w.probe()
+		if w.advised() == command { // the audit and the probes take time, and advice is only valid for the present
+			outcome = w.enter(strings.Fields(command)[1:])
+			w.counts.events.add("advised: " + particulars.ReplaceAllString(command, "#") + ": " + outcome)
+			checkHarmless(command)
+			return command + ": " + outcome
+		}
 	}
-	w.harmless(command, func() { outcome = w.enter(strings.Fields(command)[1:]) })
-	return command + ": " + outcome
+	w.accusef("the advice keeps changing")
+	return ""
 }
 
 // advised returns that command, or "".
@@ -82,7 +93,6 @@ func (w *world) advised() string {
 
 // enter runs a command line of shearpin, and returns "ok", "refused" or "failed".
 func (w *world) enter(words []string) string {
-	w.check()
 	defer w.check()
 	ctx, cancel := context.WithTimeout(w.t.Context(), commandTimeout)
 	defer cancel()
@@ -108,9 +118,13 @@ func (w *world) enter(words []string) string {
 	case words[0] == "auto-failover":
 		err = w.manager.ResetAutoFailover(ctx)
 	case words[0] == "stop":
-		err = w.manager.CancelRebuild(ctx)
+		if run := w.manager.CurrentRun(); run != nil {
+			err = run.Stop(ctx)
+		} else {
+			err = w.manager.CancelRebuild(ctx)
+		}
 	case words[0] == "rebalance":
-		err = w.rebalance(ctx)
+		err = w.rebalance(ctx, words[1:]...)
 	default:
 		require.Fail(w.t, "the operator doesn't know the command", "%q", words)
 	}
@@ -216,8 +230,17 @@ func (w *world) describe() string {
 }
 
 // rebalance may discard diverged copies if they are in its way, as its error advises.
-func (w *world) rebalance(ctx context.Context) error {
-	run, err := w.manager.Rebalance(ctx, rebalance.Request{})
+func (w *world) rebalance(ctx context.Context, flags ...string) error {
+	var request rebalance.Request
+	switch {
+	case len(flags) == 0:
+	case flags[0] == "--keep":
+		request.Keep = strings.Split(flags[1], ",")
+	default:
+		request.Remove = strings.Split(flags[1], ",")
+		request.Keep = w.activeExcept(request.Remove)
+	}
+	run, err := w.manager.Rebalance(ctx, request)
 	if err != nil {
 		return err
 	}
@@ -239,16 +262,28 @@ func (w *world) rebalance(ctx context.Context) error {
 	return report.Err
 }
 
-// launchRebalance doesn't wait for the outcome, and doesn't mind a refusal.
-func (w *world) launchRebalance(leaving []string, paused bool) {
-	w.startManager()
-	var request rebalance.Request
+func (w *world) activeExcept(leaving []string) (names []string) {
 	for _, m := range w.status().Members {
 		if m.Membership == rebalance.Active && !slices.Contains(leaving, m.Name) {
-			request.Keep = append(request.Keep, m.Name)
+			names = append(names, m.Name)
 		}
 	}
-	run, err := w.manager.Rebalance(w.t.Context(), request)
+	return names
+}
+
+// launch starts a "rebalance", a "removal" or a "graceful" failover. It doesn't wait for the outcome, and doesn't mind a refusal.
+func (w *world) launch(kind string, leaving []string, paused bool) {
+	w.startManager()
+	var run *rebalance.Run
+	var err error
+	switch keep := w.activeExcept(leaving); kind {
+	case "graceful":
+		run, err = w.manager.GracefulFailover(w.t.Context(), leaving)
+	case "removal":
+		run, err = w.manager.Rebalance(w.t.Context(), rebalance.Request{Keep: keep, Remove: leaving})
+	default:
+		run, err = w.manager.Rebalance(w.t.Context(), rebalance.Request{Keep: keep})
+	}
 	if err == nil && paused {
 		err = run.Pause(w.t.Context())
 	}
@@ -293,7 +328,7 @@ func (w *world) recover() {
 	for range 30 {
 		elapse(6 * time.Second)
 		outcome := w.followAdvice()
-		if outcome == "no command is advised" && len(w.check()) == 0 && w.takesDurableWrites() && w.manager.CurrentRun() == nil {
+		if outcome == "no command is advised" && len(w.check()) == 0 && w.takesDurableWrites() && w.manager.CurrentRun() == nil && w.status().Returns == nil {
 			w.requireNoSnapshots()
 			return
 		}

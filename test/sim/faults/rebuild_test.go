@@ -6,6 +6,8 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -15,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance"
 )
 
 // block makes an engine refuse a vbucket of filesBucket that it has no copy of. A real engine 8.0 does that until it is restarted, if a
@@ -137,6 +140,32 @@ func TestTheRebuildIgnoresTheNodeThatWasFailedOver(t *testing.T) {
 				assert.Empty(t, w.withoutReplica())
 				w.check()
 			})
+		})
+	}
+}
+
+// Durable writes fail until the rebuild is complete. Time is virtual here, so a janitor run only takes long if it waits for something.
+func TestTheRebuildWaitsForNoNodeThatIsFailedOver(t *testing.T) {
+	t.Parallel()
+	for _, fault := range []string{"cut n3", "freeze n3", "kill n3, kill-agent n3", "kill n3"} {
+		selfHealing(t, fault, 4, func(t *testing.T, w *world) {
+			var needless atomic.Int32
+			w.manager.Events().Hear(func(e rebalance.Event) {
+				if ended, ok := e.(rebalance.JanitorEnded); ok && ended.Report.Reason == "failover" && ended.Report.Fixes() == 0 && ended.Report.Buckets[0].Epoch > 0 {
+					needless.Add(1)
+				}
+			})
+			w.tell(strings.Split(fault, ", ")...)
+			w.await("the rebuild", 10*time.Millisecond, func() bool { return w.manager.CurrentRun() != nil })
+			report, err := w.manager.CurrentRun().Wait(t.Context())
+			require.NoError(t, err)
+			for _, b := range report.Buckets {
+				if *program == "" {
+					assert.Less(t, b.Ended.Sub(b.Started), time.Second, b.Name)
+				}
+			}
+			assert.Zero(t, needless.Load(), "full repairs that changed nothing")
+			w.step("thaw n3")
 		})
 	}
 }

@@ -1,0 +1,63 @@
+package catalog
+
+import (
+	"context"
+	"slices"
+
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+)
+
+// Leaving records the nodes that an operator's rebalance is taking out, so that the manager doesn't fill them again by itself. It outlives a
+// failure of that rebalance. It ends when the rebalance completes, or when an operator stops it or starts another one.
+type Leaving struct {
+	Rebalance string   `json:"rebalance_id"`
+	Nodes     []string `json:"nodes"`
+	// Keep and Buckets are as in the request. Keep is empty for a graceful failover, whose nodes keep their copies.
+	Keep    []string `json:"keep,omitempty"`
+	Buckets []string `json:"buckets,omitempty"`
+	// Remove means that the nodes also leave the cluster.
+	Remove bool `json:"remove,omitempty"`
+}
+
+// Emptying returns the nodes that should lose their copies.
+func (l Leaving) Emptying() []string {
+	if len(l.Keep) == 0 {
+		return nil
+	}
+	return l.Nodes
+}
+
+// From returns the nodes that a bucket with these servers should drop. None may go until all nodes that should take their data are there.
+func (l Leaving) From(bucket string, servers []string) []string {
+	if len(l.Buckets) > 0 && !slices.Contains(l.Buckets, bucket) || len(lists.Exclude(l.Keep, servers...)) > 0 {
+		return nil
+	}
+	return l.Emptying()
+}
+
+// SetLeaving replaces the record, and cancels the automatic return of its nodes.
+func (t *Members) SetLeaving(ctx context.Context, next Leaving) error {
+	if len(next.Nodes) == 0 {
+		return t.EndLeaving(ctx, t.Latest().Healing.Leaving.Rebalance)
+	}
+	return t.Change(ctx, func(doc *ClusterDocument) error {
+		doc.Healing.Leaving = next
+		for _, name := range next.Nodes {
+			doc.Healing.EndReturn(name)
+		}
+		return nil
+	})
+}
+
+// EndLeaving deletes the record if it is that of a rebalance.
+func (t *Members) EndLeaving(ctx context.Context, rebalance string) error {
+	if t.Latest().Healing.Leaving.Rebalance == "" {
+		return nil
+	}
+	return t.Change(ctx, func(doc *ClusterDocument) error {
+		if doc.Healing.Leaving.Rebalance == rebalance {
+			doc.Healing.Leaving = Leaving{}
+		}
+		return nil
+	})
+}
