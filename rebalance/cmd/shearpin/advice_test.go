@@ -112,8 +112,10 @@ var stories = map[string]func(t *testing.T){
 	"a node returns by itself": func(t *testing.T) {
 		c := newTroubled(t, 3, 3, 2)
 		c.startAgents()
-		c.require("shearpin auto-failover on --after 1s --rebuild-after never --add-back-after 1s")
+		c.require("shearpin auto-failover on --after 1h --rebuild-after never --add-back-after 1s")
 		require.NoError(t, c.nodes[1].Stop())
+		c.reads(c.says("shearpin status", "With n1 down"), advice.NodesDownWatched([]string{"n1"}))
+		c.require("shearpin auto-failover on --after 1s")
 		text := c.says("shearpin status", "other nodes have taken over")
 		c.reads(text, advice.Awaited([]string{"n1"}))
 		assert.NotContains(t, text, "shearpin add-back")

@@ -56,6 +56,11 @@ func failover(nodes []string) string { return command("failover", nodes...) }
 
 // Automatic failover.
 
+// NodesDownWatched is [NodesDown] while automatic failover is on, and hasn't refused.
+func NodesDownWatched(nodes []string) Advice {
+	return Advice{"Start " + And(nodes) + " again, or wait for automatic failover. If you can't wait, fail over by hand, and then rebalance by hand too", failover(nodes)}
+}
+
 // Refused is for nodes that were not failed over automatically, because data might be lost.
 func Refused(nodes []string) Advice {
 	return Advice{"Start " + And(nodes) + ". If you can't, find out what a failover would lose", failover(nodes) + " --check"}

@@ -49,7 +49,7 @@ func (t *Members) SetLeaving(ctx context.Context, next Leaving) error {
 	})
 }
 
-// EndLeaving deletes the record if it is that of a rebalance.
+// EndLeaving deletes the record, unless it belongs to another rebalance.
 func (t *Members) EndLeaving(ctx context.Context, rebalance string) error {
 	if t.Latest().Healing.Leaving.Rebalance == "" {
 		return nil

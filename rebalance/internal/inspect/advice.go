@@ -55,6 +55,24 @@ func adviceForNodesDown(
 	return ways, unsafe, nil
 }
 
+// allowForFailover adapts the advice for nodes that are down to a failover that is running, or that the manager may start.
+func allowForFailover(status *cluster.Status, docs []store.BucketDoc) {
+	var down []string
+	for _, n := range status.Nodes {
+		active := slices.ContainsFunc(status.Members, func(m cluster.Member) bool { return m.Name == n.Node && m.Membership == cluster.Active })
+		if active && n.Gone() && slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return catalog.Needs(doc, n.Node) }) {
+			down = append(down, n.Node)
+		}
+	}
+	auto, i := status.AutoFailover, slices.Index(status.Advice, cluster.Remedy(advice.NodesDown(down)))
+	switch {
+	case status.State == cluster.FailingOver: // commands would be refused
+		status.Advice = slices.DeleteFunc(status.Advice, func(r cluster.Remedy) bool { return r.Command != "" })
+	case i >= 0 && auto != nil && auto.Mode == cluster.AutoFailoverOn && auto.Decision == nil && auto.Count+len(down) <= auto.MaxNodes && status.Maintenance == nil:
+		status.Advice[i] = cluster.Remedy(advice.NodesDownWatched(down))
+	}
+}
+
 // startOrFailOver advises no failover of a node that may still serve clients, if its successors don't answer in time. The failover could stop
 // halfway, and leave vbuckets without an active that have one now.
 func startOrFailOver(docs []store.BucketDoc, statuses []cluster.NodeStatus, down, unpolled []string) cluster.Remedy {
@@ -156,8 +174,9 @@ func adviceForMissingCopies(docs []store.BucketDoc, members []cluster.Member, st
 
 // plans is the work that the manager or an operator has already decided on. Advice must not cancel it.
 type plans struct {
-	// awaited are the nodes that the manager will add back. imminent means that it is about to start a rebalance.
-	awaited  []string
+	// awaited are the nodes that the manager will add back, and unwell those of them that need a repair first.
+	awaited, unwell []string
+	// imminent means that the manager is about to start a rebalance.
 	imminent bool
 	// finish is the advice that completes the removal of the nodes in leaving. Both are nil while the cluster may need these nodes.
 	leaving []string
@@ -169,7 +188,9 @@ func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns 
 	p.imminent = rebuild != nil && rebuild.Obstacle == ""
 	for _, r := range returns {
 		if !r.Manual {
-			p.awaited = append(p.awaited, r.Node)
+			if p.awaited = append(p.awaited, r.Node); r.At.IsZero() {
+				p.unwell = append(p.unwell, r.Node)
+			}
 			p.imminent = p.imminent || slices.Contains(active, r.Node) || r.Obstacle == "" && in.Health.Node(r.Node).State != cluster.NodeDown
 		}
 	}
@@ -179,13 +200,17 @@ func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns 
 		safety, err := in.Safety(ctx, doc, func(string) bool { return true })
 		return len(keep) < min(len(l.Keep), doc.Replicas+1) || len(failedOver) > 0 && (err != nil || len(safety.Losses)+summarise(doc).Lost > 0)
 	}
-	if len(l.Emptying()) == 0 || len(catalog.InMaps(docs, failedOver)) > 0 || slices.ContainsFunc(docs, needs) {
+	buckets := lists.Keep(l.Buckets, func(name string) bool {
+		return slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return doc.Name == name })
+	})
+	deleted := len(buckets) == 0 && len(l.Buckets) > 0
+	if len(l.Emptying()) == 0 || deleted || len(catalog.InMaps(docs, failedOver)) > 0 || slices.ContainsFunc(docs, needs) {
 		return p
 	}
 	if l.Remove {
 		keep = nil
 	}
-	p.leaving, p.finish = l.Nodes, remedies(advice.Leaving(l.Nodes, keep, l.Buckets))
+	p.leaving, p.finish = l.Nodes, remedies(advice.Leaving(l.Nodes, keep, buckets))
 	return p
 }
 
@@ -193,13 +218,12 @@ func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns 
 func (p plans) reconcile(ways []cluster.Remedy) (kept []cluster.Remedy) {
 	for _, way := range ways {
 		addsBack := func(node string) bool { return way.Command == advice.FailedOver(node).Command }
-		returning := lists.Keep(p.awaited, addsBack)
 		rebalances := way.Command == advice.Unfinished().Command || slices.Contains(p.finish, way) || slices.ContainsFunc(p.leaving, addsBack)
 		switch {
-		case p.imminent && (rebalances || len(returning) > 0):
+		case !p.imminent && slices.ContainsFunc(p.unwell, addsBack):
+			way = cluster.Remedy(advice.Awaited(p.unwell))
+		case p.imminent && rebalances, slices.ContainsFunc(p.awaited, addsBack):
 			continue
-		case len(returning) > 0:
-			way = cluster.Remedy(advice.Awaited(returning))
 		case rebalances && p.finish != nil:
 			way = p.finish[0]
 		}

@@ -80,6 +80,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	if status.Advice, status.Unsafe, err = adviceForNodesDown(docs, status.Members, status.Nodes, unpolled, losses); err != nil {
 		return status, err
 	}
+	allowForFailover(&status, docs)
 	settled, held := now.State == cluster.Idle && now.Retry == nil, false
 	for _, doc := range docs {
 		settled = settled && in.Guard.Problem(nodes.Change, doc.Name, "") == nil

@@ -183,7 +183,8 @@ func (w *world) checkAdvised() {
 	var broken []vbucket
 	if !within(settleTime, func() bool {
 		status := w.status()
-		if auto := status.AutoFailover; len(status.Advice) > 0 || auto != nil && auto.Rebuild != nil {
+		returning := slices.ContainsFunc(status.Returns, func(r cluster.Return) bool { return !r.Manual && !r.At.IsZero() })
+		if auto := status.AutoFailover; len(status.Advice) > 0 || returning || auto != nil && auto.Rebuild != nil {
 			return true
 		}
 		broken = slices.DeleteFunc(allVBuckets(), func(at vbucket) bool {

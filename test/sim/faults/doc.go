@@ -16,10 +16,14 @@
 //   - The status and the metrics have the true number of unusable vbuckets.
 //   - The report of a failover matches the maps, and the old actives acknowledge no durable write.
 //   - Following advice makes no vbucket unusable, and a cluster that isn't whole either heals or has advice.
+//   - No advice cancels the automatic return of a node.
+//
+// The checks allow for two limits that the manual states. A failover may be refused if the node was lost together with the manager, during a move
+// or in a bucket's first 2 s. And after a crash without a failover, only an operator's rebalance evens out the load.
 //
 // testdata/stories has sequences that once lost writes. To try random ones:
 //
-//	go test -tags long ./test/sim/faults -sims 1000 -v [-partitions | -aims | -surroundings]
+//	go test -tags long ./test/sim/faults -sims 1000 -v [-partitions | -aims | -surroundings | -meddles]
 //
 // A failure prints its steps, which can be pasted into that file.
 package faults

@@ -261,7 +261,9 @@ func TestRandomFaults(t *testing.T) {
 				invent = randomMeddling
 			}
 			s, story, single := invent(rand.New(rand.NewPCG(seed, 0)))
-			s.young = seed%3 == 0
+			if s.young = seed%3 == 0; s.young && slices.Contains(story[:slices.Index(story, "wait 8s")+1], "stop-manager") {
+				single = false // no agent has polled the active yet, so the failover may be refused. The manual says so
+			}
 			defer func() {
 				if t.Failed() {
 					t.Logf("story nodes=%d spares=%d replicas=%d seed=%d%s\n%s", s.nodes, s.spares, s.replicas, seed,

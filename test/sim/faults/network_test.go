@@ -170,7 +170,7 @@ func randomPartitions(dice *rand.Rand) (s shape, story []string, single bool) {
 			losses = append(losses, "stop-manager, cut A, kill A, kill-agent A, wait 6s, start-manager")
 		}
 		add(pick(losses...) + ", wait 8s, shearpin failover A")
-		// A manager that stops during a move may leave a new active without streams, so that its replicas are not in sync.
+		// A manager that stops during a move may leave a new active without streams, so that its replicas are not in sync. The manual says so.
 		moving := slices.ContainsFunc(story, func(step string) bool { return strings.HasPrefix(step, "start-rebalance") })
 		single = !moving || !slices.Contains(story, "stop-manager")
 	case s.agents && dice.IntN(3) == 0:

@@ -116,3 +116,14 @@ func TestNoCommandIsAdvisedForANodeThatReturnsByItself(t *testing.T) {
 		})
 	}
 }
+
+func TestAdviceToFailOverAllowsForTheAutomaticFailover(t *testing.T) {
+	t.Parallel()
+	selfHealing(t, "an engine stops", 4, func(t *testing.T, w *world) {
+		w.tell("stop n1", "wait 2s")
+		assert.Contains(t, w.status().Advice[0].Text, "automatic failover")
+		var status rebalance.Status
+		w.await("the failover", 5*time.Millisecond, func() bool { status = w.status(); return status.State == rebalance.FailingOver })
+		assert.Empty(t, status.Advice, "a second failover would be refused, or cancel the return")
+	})
+}
