@@ -142,7 +142,7 @@ func (m mistake) make(t *testing.T, changed map[string][]byte) (string, error) {
 	require.NoError(t, os.WriteFile(file, overlay, 0o600))
 	search := []string{".", "-run=^TestExploration$", "-explore.config=" + m.search, "-explore.ask=" + m.finds}
 	if m.search == inSyncRules {
-		search = []string{"../../rebalance/internal/repair", "-run=^TestInSyncRules$", "-sync.depth=5", "-sync.walks=10000", "-failfast"}
+		search = []string{"../../rebalance/internal/repair", "-run=^TestInSyncRules", "-sync.depth=2"}
 	}
 	if scene, is := strings.CutPrefix(m.search, betweenSteps); is {
 		run := "-run=^TestBetweenAnyTwoSteps$/^" + strings.ReplaceAll(strings.ReplaceAll(scene, " ", "_"), "/", "$/^") + "$"

@@ -525,6 +525,13 @@ func TestInSyncRulesInLongSequences(t *testing.T) {
 			"cut the manager off from a", "cut the manager off from b", "hang the links into c", "durable write, confirmed by [b]", "wait", "wait",
 			"durable write, confirmed by [b]", "fail over [a b] unsafely",
 		}},
+		"a replica on a slow link has no proof that it kept up": {1, []string{
+			"cut the manager off from a", "plain write", "slow the links into b", "wait", "kill a", "fail over [a] unsafely",
+		}},
+		"a new manager finds a replica with older files": {1, []string{
+			"stop a", "kill b", "fail over [a]", "stop the manager", "start a manager", "start a without files", "start b with older files", "wait",
+		}},
+		"only silent replicas have confirmed a write": {3, []string{"durable write, confirmed by [b d]", "kill d", "stop a", "kill b", "fail over [a]"}},
 		"an active without its files waits for a replica": {2, []string{
 			"kill a", "start a without files", "begin or end a maintenance window", "cut the manager off from b", "janitor", "let the manager reach b", "wait",
 		}},
