@@ -423,6 +423,9 @@ func (m *machine) verdict(n *node, now time.Time) Node {
 		return n.Node // unchanged until the next answer
 	}
 	if f := n.look.trouble(now); f.Problem != "" {
+		if f.Problem == cluster.NodeNoBucket && n.Machine.Unwritable != "" {
+			f.Reason = "its buckets can't be created again, because " + n.Machine.Unwritable
+		}
 		return down(f, now)
 	}
 	if reason := strings.Trim(n.Full+"; "+n.Machine.Unwritable, "; "); reason != "" {

@@ -28,6 +28,9 @@ func (in *Inspector) conditionOf(ctx context.Context, doc store.BucketDoc, statu
 	for _, chain := range doc.Map {
 		if !running[chain.Active()] {
 			is.noActive++
+			if n := in.Health.Node(chain.Active()); n.Problem == cluster.NodeNoBucket && n.Machine.Unwritable != "" {
+				is.Dead++ // its engine runs, but won't get its buckets back
+			}
 		}
 	}
 	return is, err
