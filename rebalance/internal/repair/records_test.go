@@ -157,3 +157,8 @@ func TestAnInterruptedRunFinishesItsWriteUnlessTheStoreHangs(t *testing.T) {
 		})
 	}
 }
+
+// Otherwise, after the wall clock has jumped back, old polls would prove that replicas keep up.
+func TestPollsAreTimedByTheMonotonicClock(t *testing.T) {
+	assert.Contains(t, New(Env{}).now().String(), " m=")
+}

@@ -2,7 +2,9 @@ package config
 
 import (
 	"cmp"
+	"errors"
 	"log/slog"
+	"syscall"
 
 	"github.com/goccy/go-yaml/token"
 
@@ -129,7 +131,11 @@ func (a *Agent) CheckFiles() (warnings Errors, err error) {
 		a.checkDaemonFiles(k)
 	}
 	a.checkMonitoringFiles(k)
-	k.kept("state", a.State)
+	if path := a.Resolve(a.State); errors.Is(checkWritable(path), syscall.EROFS) { // the agent must run to report the disk
+		k.doubtf("state", "%s is on a read-only file system: the agent will accept no changes from a new leader", path)
+	} else {
+		k.kept("state", a.State)
+	}
 	k.identity(transport.Agent(a.Node))
 	k.expiries(a.Expiries())
 	if path, ok := transport.Socket(a.Listen); ok {

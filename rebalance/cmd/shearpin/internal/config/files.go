@@ -250,7 +250,7 @@ func (k *checker) kept(field, name string) bool {
 		k.wrongf(field, "%v", err)
 	case !info.Mode().IsRegular():
 		k.wrongf(field, "%s is not a regular file", path)
-	case !writable(path):
+	case checkWritable(path) != nil:
 		k.wrongf(field, "%s cannot be written by this user", path)
 	default:
 		return true
@@ -267,7 +267,7 @@ func (k *checker) folder(field, path string) bool {
 		k.wrongf(field, "%v", err)
 	case !info.IsDir():
 		k.wrongf(field, "%s is not a folder", folder)
-	case !writable(folder):
+	case checkWritable(folder) != nil:
 		k.wrongf(field, "this user cannot create files in %s", folder)
 	default:
 		return true

@@ -2,5 +2,5 @@
 
 package config
 
-// writable can't check permissions on this platform without writing.
-func writable(string) bool { return true }
+// checkWritable can't check permissions on this platform without writing.
+func checkWritable(string) error { return nil }

@@ -4,8 +4,8 @@ package config
 
 import "syscall"
 
-// writable reports whether this user may write a file, or create files in a folder, without trying it.
-func writable(path string) bool {
+// checkWritable returns why this user can't write a file, or create files in a folder, without trying it.
+func checkWritable(path string) error {
 	const write = 2
-	return syscall.Access(path, write) == nil
+	return syscall.Access(path, write)
 }
