@@ -33,4 +33,12 @@ func TestThePackagedEtcdReplacesNoneThatIsInUse(t *testing.T) {
 		})
 		s.awaitHealthy()
 	}
+
+	late := s.addHost(t) // its etcd would do for a new cluster, but can't join this one
+	late.awaitLogin()
+	late.run(`dpkg -i shearpin_*.deb; printf '#!/bin/sh\necho etcd Version: 3.6.9\n' > /usr/bin/etcd; chmod +x /usr/bin/etcd`)
+	said, err = s.try("shearpin machines replace n2 n3=10.0.0.4 --yes")
+	require.Error(t, err)
+	assert.Contains(t, said, "older than 3.7")
+	assert.Empty(t, late.run("ls -A /etc/shearpin"))
 }
