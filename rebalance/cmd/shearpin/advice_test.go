@@ -133,6 +133,19 @@ var stories = map[string]func(t *testing.T){
 		c.says("shearpin wait --healthy", "healthy: 2 nodes")
 		c.requireDocuments()
 	},
+	"a node that was being removed has the only copies": func(t *testing.T) {
+		c := newTroubled(t, 3, 3, 0)
+		require.NoError(t, c.nodes[2].Stop())
+		_, err := c.run("shearpin rebalance --remove n2")
+		require.Error(t, err)
+		c.require("shearpin failover n2 --allow-unsafe")
+		require.NoError(t, c.nodes[2].Restart())
+		c.follow(c.says("shearpin status", "Bring n2 back"), advice.FailedOver("n2"))
+		text := c.says("shearpin status", "shearpin rebalance")
+		assert.NotContains(t, text, "--remove")
+		c.follow(text, advice.LostReturned())
+		c.requireDocuments()
+	},
 	"a node is failed over for its disk": func(t *testing.T) {
 		c := newTroubled(t, 3, 3, 1)
 		full, err := c.faults.Add(fault.Rule{Match: fault.Match{Node: "n1"}, Do: fault.FullDisk{}})

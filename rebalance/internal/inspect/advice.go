@@ -198,7 +198,8 @@ func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns 
 	keep, failedOver := lists.Intersect(l.Keep, active), lists.Exclude(l.Nodes, active...)
 	needs := func(doc store.BucketDoc) bool {
 		safety, err := in.Safety(ctx, doc, func(string) bool { return true })
-		return len(keep) < min(len(l.Keep), doc.Replicas+1) || len(failedOver) > 0 && (err != nil || len(safety.Losses)+summarise(doc).Lost > 0)
+		mayHaveData := summarise(doc).Lost > 0 || (err != nil || len(safety.Losses) > 0) && len(lists.Exclude(l.Nodes, doc.Servers...)) > 0
+		return mayHaveData || len(keep) < min(len(l.Keep), doc.Replicas+1)
 	}
 	buckets := lists.Keep(l.Buckets, func(name string) bool {
 		return slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return doc.Name == name })

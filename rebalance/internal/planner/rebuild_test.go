@@ -54,3 +54,13 @@ func TestFillBeginsWithChainsThatTakeNoDurableWrites(t *testing.T) {
 	m := vbmap.Map{{"a", "", ""}, {"b", "c", ""}, {"", "", ""}, {"d", "c", "b"}}
 	assert.Equal(t, vbmap.Map{{"a", "c", "d"}, {"b", "c", ""}, {"", "", ""}, {"d", "c", "b"}}, Fill(store.BucketDoc{Map: m}, members, RebuildDurable, Avoid{}))
 }
+
+func TestALeavingNodeOnlyGetsReplicasThatNoOtherCanTake(t *testing.T) {
+	doc := store.BucketDoc{Map: vbmap.Map{{"n0", ""}, {"n1", "n0"}, {"n1", "n2"}}}
+	replica := func(avoid Avoid) string {
+		return Fill(doc, []cluster.Node{{Name: "n0"}, {Name: "n1"}, {Name: "n2"}}, RebuildAll, avoid)[0][1]
+	}
+	assert.Equal(t, "n2", replica(Avoid{}), "it has the fewest copies")
+	assert.Equal(t, "n1", replica(Avoid{Leaving: []string{"n2"}}))
+	assert.Equal(t, "n2", replica(Avoid{Leaving: []string{"n2"}, Nodes: []string{"n1"}}))
+}
