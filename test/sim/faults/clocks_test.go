@@ -108,6 +108,7 @@ func TestClocksAStoredTimeProvesNoReplicaInSync(t *testing.T) {
 }
 
 func TestClocksMaintenanceStaysOver(t *testing.T) {
+	t.Parallel()
 	for name, steps := range map[string][]string{"ended": {"maintenance off"}, "expired": {"wait 4s"}} {
 		t.Run(name, func(t *testing.T) {
 			withWrongClocks(t, func(w *world, handOver func()) {
