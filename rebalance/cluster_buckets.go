@@ -90,8 +90,15 @@ type AdoptOption func(*adoption)
 // AdoptWithout lets Adopt proceed without nodes that are gone for good. If one of them had the newest map, that map is lost.
 func AdoptWithout(nodes ...string) AdoptOption { return func(a *adoption) { a.without = nodes } }
 
+// AdoptAfterDisaster is for a store that the nodes in [AdoptWithout] may have outlived. No replica counts as in sync until it has caught up again,
+// and all vbuckets are reported as a [PossibleLoss].
+func AdoptAfterDisaster() AdoptOption { return func(a *adoption) { a.disaster = true } }
+
 // adoption has the values of the options.
-type adoption struct{ without []string }
+type adoption struct {
+	without  []string
+	disaster bool
+}
 
 // Adopt replaces a bucket's entry in the store with the newest map that its nodes hand out, for use when the store is outdated or
 // lost. All members have to answer, except those in [AdoptWithout]. The members' KV engines then belong to this cluster, and any other
@@ -101,7 +108,7 @@ func (c *Cluster) Adopt(ctx context.Context, bucket string, options ...AdoptOpti
 	for _, option := range options {
 		option(&a)
 	}
-	return c.closedError(c.control.Adopt(ctx, bucket, a.without))
+	return c.closedError(c.control.Adopt(ctx, bucket, a.without, a.disaster))
 }
 
 // Backup writes a consistent copy of the store while the cluster is in use. [store.Restore] turns it back into a store.

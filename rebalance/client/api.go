@@ -183,6 +183,8 @@ type Managers struct {
 	Etcd    []EtcdMember `json:"etcd"`
 	// EmptyStore means that the store has no buckets and all agents reject this manager, so the cluster may already have another leader.
 	EmptyStore bool `json:"empty_store,omitempty"`
+	// LostButAnswering are the nodes that a recovery has declared lost in the last 30 days, but whose addresses accept connections.
+	LostButAnswering []cluster.Node `json:"lost_but_answering,omitempty"`
 }
 
 // Manager is a leader or a standby.

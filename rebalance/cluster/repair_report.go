@@ -217,8 +217,10 @@ type PossibleLoss struct {
 	// InSync means that a remaining copy is in sync, but the other copies are a majority, and can have acknowledged durable writes without it.
 	// [FailoverRequest.RiskDurable] accepts such a loss. InSync is only set while the loss can still be avoided.
 	InSync bool `json:"in_sync,omitempty"`
-	// Reason explains InSync if the map doesn't: the active may count copies that its chain no longer names. It is empty otherwise.
+	// Reason explains a loss that the map doesn't, for example if the active may count copies that its chain no longer names. It is empty otherwise.
 	Reason string `json:"reason,omitempty"`
+	// Emptied means that the loss is certain and total: no copy was left, and the vbuckets were recreated empty.
+	Emptied bool `json:"emptied,omitempty"`
 }
 
 // Unwatched stands for an unknown time in a [PossibleLoss].
@@ -226,6 +228,9 @@ var Unwatched = time.Unix(0, 0).UTC()
 
 // String returns a text such as "341 vbuckets (0-340) may lack changes made since 2026-12-21 03:12:05".
 func (l PossibleLoss) String() string {
+	if l.Emptied {
+		return vbucketList(l.VBuckets) + " lost all documents, and had to be recreated empty"
+	}
 	text := vbucketList(l.VBuckets) + " may lack " + l.changes()
 	if l.Reason != "" {
 		text += ", because " + l.Reason
@@ -251,22 +256,9 @@ func vbucketList(vbs []uint16) string {
 	if len(vbs) == 1 {
 		return fmt.Sprintf("vb %d", vbs[0])
 	}
-	var ranges []string
-	for i := 0; i < len(vbs); {
-		last := i
-		for last+1 < len(vbs) && vbs[last+1] == vbs[last]+1 {
-			last++
-		}
-		if len(ranges) == describedRanges {
-			ranges = append(ranges, "…")
-			break
-		}
-		if last == i {
-			ranges = append(ranges, fmt.Sprint(vbs[i]))
-		} else {
-			ranges = append(ranges, fmt.Sprintf("%d-%d", vbs[i], vbs[last]))
-		}
-		i = last + 1
+	ranges := lists.Ranges(vbs)
+	if len(ranges) > describedRanges {
+		ranges = append(ranges[:describedRanges], "…")
 	}
 	return fmt.Sprintf("%d vbuckets (%s)", len(vbs), strings.Join(ranges, ", "))
 }

@@ -112,8 +112,7 @@ func TestALostClusterComesBackFromTheNightlyFolder(t *testing.T) {
 	addresses := strings.NewReplacer("10.0.0.1", "10.0.0.4", "10.0.0.2", "10.0.0.5", "10.0.0.3", "10.0.0.6", "n0=", "m0=", "n1=", "m1=", "n2=", "m2=")
 	c.run(addresses.Replace(initCommands(t)) + "ln -s m0 cluster/n0") // where the test looks for the authority
 	h, c.seeds = c.hosts[3], addresses.Replace(c.seeds)
-	c.run(`scp -rp "$2" "root@$1:"`, h.address(), offsite)
-	t.Log(h.run(block(t, "backup.md", "restore-cluster")))
+	c.follow("All machines are lost", "copy="+offsite)
 
 	restored := c.cluster()
 	eachShopDocument(restored, 0, documents, func(documents *gocb.Collection, key, want string) {

@@ -7,6 +7,7 @@ import (
 	"go/parser"
 	"go/token"
 	"net"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -20,6 +21,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/test/long"
 )
 
@@ -223,6 +225,31 @@ var stories = map[string]func(t *testing.T){
 		c.follow(c.says("shearpin explain orders "+vb, "Recreate the vbucket"), advice.LostForGood())
 		c.healthy()
 	},
+	"vbuckets were recreated empty": func(t *testing.T) {
+		c := newTroubled(t, 2, 2, 0)
+		c.require("shearpin backup create orders saved")
+		var lost []uint16
+		for vb, chain := range c.chains() {
+			if chain.Active() == "n1" {
+				lost = append(lost, uint16(vb))
+			}
+		}
+		require.NoError(t, c.nodes[1].Stop())
+		c.says("shearpin status", "With n1 down")
+		assert.Regexp(t, `orders +8 +0 +\S+ \S+ +4 `, c.says("shearpin buckets adopt orders --without n1", "WITHOUT ACTIVE"))
+		c.require("shearpin failover n1 --allow-unsafe && shearpin nodes remove n1 && shearpin rebalance")
+		c.follow(c.says("shearpin status", "lost all documents"), advice.Emptied("orders", lists.Ranges(lost)), "FOLDER", "saved")
+		c.requireDocuments()
+	},
+	"two managers' machines are lost": func(t *testing.T) { // test/hosts runs the plan
+		c := &troubled{t: t, dir: t.TempDir()}
+		c.require("shearpin init --host n0=db0.example.com --host n1=db1.example.com --host n2=db2.example.com; cp -r cluster before")
+		require.NoError(t, os.WriteFile(filepath.Join(c.dir, "ssh"), []byte("#!/bin/sh\ncase $* in *'recover --check'*) echo the forecast; esac"), 0o700))
+		way := advice.MajorityLost("n1", "n2")
+		c.reads(c.says("shearpin init --retire n1,n2", "quorum"), way)
+		c.says("PATH=$PWD:$PATH "+way.Command, "the forecast", "you confirm that these machines are off", "nothing has changed")
+		c.require("diff -r before cluster")
+	},
 	"a conflict": func(t *testing.T) {
 		c := newTroubled(t, 3, 3, 0)
 		chain := c.chains()[0]
@@ -256,7 +283,7 @@ var stories = map[string]func(t *testing.T){
 		require.NoError(t, c.nodes[1].Close())
 		c.require("rm -r n1")
 		c.nodes[1] = c.startNode(1, addr)
-		c.says("shearpin janitor; shearpin status", "8 vbuckets (0-7) may lack changes")
+		c.says("shearpin janitor; shearpin status", "8 vbuckets (0-7) lost all documents")
 		c.set(1, 0, 1)
 		c.set(1, 1, 500)
 		require.NoError(t, c.nodes[0].Restart())

@@ -19,6 +19,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/loopback"
 	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
@@ -260,4 +261,7 @@ func (f *managerFlags) tell(err error, s streams) {
 		return
 	}
 	fmt.Fprintf(s.err, "shearpin: %v\n", err)
+	if strings.Contains(err.Error(), "the store is unavailable") { // the managers of all releases use these words
+		fmt.Fprintf(s.err, "Start the members of etcd that are down. %s\n", advice.MajorityLost("NAME", "NAME"))
+	}
 }

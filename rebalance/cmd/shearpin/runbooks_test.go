@@ -22,6 +22,7 @@ import (
 var needHosts = []string{
 	"Replace a node that is down", "Replace a node that works", "Replace a manager's machine", "Retire a machine", "Move to a larger disk", "A lost store",
 	"Rolling restart", "Upgrade engines", "Upgrade Shearpin", "Add a server group", "Grow to three managers", "The only manager is lost",
+	"Two machines are lost", "Restore the emptied vbuckets", "All machines are lost",
 	"Trust both CAs", "Switch to the new CAs", "Drop the old CAs", "The private folder is lost", "The private folder has leaked",
 }
 

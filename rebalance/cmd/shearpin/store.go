@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -24,6 +25,7 @@ type (
 	storeCommand struct {
 		Backup  storeBackupCommand  `cmd:"" help:"Back up the whole store of a running manager to a file."`
 		Restore storeRestoreCommand `cmd:"" help:"Restore the store from a backup. No manager may be running."`
+		Recover storeRecoverCommand `cmd:"" hidden:"" help:"The step of machines recover that runs on the surviving manager's machine."`
 	}
 	storeBackupCommand struct {
 		managerFlags
@@ -173,7 +175,15 @@ func (c *bucketsAdoptCommand) run(_ []string, s streams) int {
 	}
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (rebalance.BucketStatus, error) {
 		return api.Adopt(ctx, c.Name, client.Adopt{Without: c.Without})
-	}, showBucket)
+	}, c.show)
+}
+
+// show counts the vbuckets whose active is on a node that is gone as having none.
+func (c *bucketsAdoptCommand) show(screen *console.Console, b rebalance.BucketStatus) {
+	for _, node := range lists.Union(c.Without) {
+		b.Map.Lost += b.Map.Nodes[node].Active
+	}
+	showBucket(screen, b)
 }
 
 func showBucket(screen *console.Console, b rebalance.BucketStatus) {
@@ -210,6 +220,6 @@ func (c *bucketsAdoptCommand) alone(s streams) (err error) {
 	if err != nil {
 		return err
 	}
-	shown(&c.managerFlags, s, adopted, showBucket)
+	shown(&c.managerFlags, s, adopted, c.show)
 	return nil
 }

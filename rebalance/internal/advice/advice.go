@@ -132,6 +132,14 @@ func LostReturned() Advice {
 // LostForGood is for a vbucket whose data cannot be on any node.
 func LostForGood() Advice { return Advice{"Recreate the vbucket, empty", command("rebalance")} }
 
+// Emptied is for vbuckets that were recreated empty. ranges lists all of them.
+func Emptied(bucket string, ranges []string) Advice {
+	return Advice{
+		"Restore their documents from a backup of the bucket; this overwrites and deletes nothing",
+		command("backup restore", "FOLDER", bucket, "--vbuckets", strings.Join(ranges, ",")),
+	}
+}
+
 // Wrong is for what the janitor repairs.
 func Wrong() Advice {
 	return Advice{"The janitor will repair this automatically. To run it now", command("janitor")}
@@ -304,6 +312,14 @@ func MachineLost(node string) Advice {
 	return Advice{
 		"If " + machine + " is lost for good, replace it. For a cluster that init made",
 		command("machines replace") + " " + name + " NAME=ADDRESS",
+	}
+}
+
+// MajorityLost is for an etcd without a quorum. names are the machines that are gone, or placeholders.
+func MajorityLost(names ...string) Advice {
+	return Advice{
+		"If two of the three managers' machines are lost for good, recover from the third; this shows the loss, and asks first",
+		command("machines recover", strings.Join(names, ",")),
 	}
 }
 

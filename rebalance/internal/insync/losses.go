@@ -92,7 +92,8 @@ func (t *Tracker) Decided(now time.Time, vb uint16, before, after vbmap.Chain, a
 		loss = t.Lacks(vb, before, lists.Keep(before.Members(), func(node string) bool { _, answered := answers[node]; return answered }))
 	}
 	if loss = wider(loss, t.Endangered(vb, before, after.Members())); loss != nil {
-		loss = &cluster.PossibleLoss{Since: loss.Since, Found: now}
+		emptied := answers[active.Node].Copies[vb].State == mcbp.VBucketMissing && loss.Since.Equal(cluster.Unwatched)
+		loss = &cluster.PossibleLoss{Since: loss.Since, Found: now, Emptied: emptied}
 		t.Lose(*loss, vb)
 	}
 	if !t.inSync(active) {
@@ -185,7 +186,7 @@ func TakenOver(doc store.BucketDoc, nodes []string, serves func(Key) bool) (loss
 func AddLoss(losses []cluster.PossibleLoss, like cluster.PossibleLoss, vb uint16) []cluster.PossibleLoss {
 	like.Since = like.Since.UTC()
 	i := slices.IndexFunc(losses, func(l cluster.PossibleLoss) bool {
-		return l.Since.Equal(like.Since) && l.Found.Equal(like.Found) && l.InSync == like.InSync && l.Reason == like.Reason
+		return l.Since.Equal(like.Since) && l.Found.Equal(like.Found) && l.InSync == like.InSync && l.Reason == like.Reason && l.Emptied == like.Emptied
 	})
 	if i < 0 {
 		like.VBuckets = nil
@@ -204,12 +205,46 @@ const (
 // Lose adds a vbucket's loss to the history, replacing the vbucket's earlier losses that the new one covers.
 func (t *Tracker) Lose(loss cluster.PossibleLoss, vb uint16) {
 	for i, before := range t.losses {
-		if !loss.Since.After(before.Since) {
+		if !loss.Since.After(before.Since) && (loss.Emptied || !before.Emptied) {
 			t.losses[i].VBuckets = slices.DeleteFunc(before.VBuckets, func(known uint16) bool { return known == vb })
 		}
 	}
 	t.losses = current(AddLoss(t.losses, loss, vb), loss.Found)
 	t.losses, t.tracking, t.dirty = t.losses[max(0, len(t.losses)-keptLosses):], true, true
+}
+
+// Recreating must be called before a rebalance gives new, empty copies to the vbuckets that have no chain.
+func (t *Tracker) Recreating(now time.Time, chains, target vbmap.Map) {
+	for vb, chain := range chains {
+		if t.tracking && len(chain.Members()) == 0 && target[vb].Active() != vbmap.Undefined {
+			t.Lose(cluster.PossibleLoss{Since: cluster.Unwatched, Found: now, Emptied: true}, uint16(vb))
+		}
+	}
+}
+
+// Distrust is for facts that may be out of date, because the nodes that had the majority of the store are lost. No replica counts as in sync or
+// excluded any more. Even a surviving active may lack changes: the lost nodes may have failed it over without its knowledge.
+func (t *Tracker) Distrust(now time.Time, doc store.BucketDoc) {
+	fresh := New()
+	fresh.losses, fresh.inherited, fresh.traces = t.losses, t.inherited, t.traces
+	*t = *fresh
+	for vb, chain := range doc.Map {
+		for _, node := range chain.Replicas() {
+			t.MayRollBack(Key{uint16(vb), node})
+		}
+		t.Lose(cluster.PossibleLoss{Since: cluster.Unwatched, Found: now, Reason: "the lost machines may have carried on without the survivors"}, uint16(vb))
+	}
+}
+
+// reported returns the history, without the vbuckets that have yet to be recreated.
+func (t *Tracker) reported(now time.Time, chains vbmap.Map) []cluster.PossibleLoss {
+	losses := cloneLosses(t.losses)
+	for i, loss := range losses {
+		losses[i].VBuckets = slices.DeleteFunc(loss.VBuckets, func(vb uint16) bool {
+			return loss.Emptied && int(vb) < len(chains) && chains[vb].Active() == vbmap.Undefined
+		})
+	}
+	return current(losses, now)
 }
 
 func current(losses []cluster.PossibleLoss, now time.Time) []cluster.PossibleLoss {

@@ -148,7 +148,7 @@ const lagsLong = 20 * time.Second
 
 // Safety summarises the last polls. It ignores replicas that are down, and vbuckets whose active is down.
 func (t *Tracker) Safety(now time.Time, chains vbmap.Map, up func(node string) bool) Safety {
-	s := Safety{Losses: current(cloneLosses(t.losses), now), Unpolled: lists.Keep(lists.Keep(t.watched.missed, up), t.MissedPoll)}
+	s := Safety{Losses: t.reported(now, chains), Unpolled: lists.Keep(lists.Keep(t.watched.missed, up), t.MissedPoll)}
 	for i, chain := range chains {
 		vb, active := uint16(i), chain.Active()
 		if !up(active) {

@@ -86,6 +86,11 @@ func (j *Janitor) Claim(ctx context.Context, bucket string, epoch uint64) error 
 	return j.Repairer.Claim(ctx, bucket, epoch)
 }
 
+// Recreating records that a rebalance is about to recreate a bucket's lost vbuckets, if it has any.
+func (j *Janitor) Recreating(ctx context.Context, doc store.BucketDoc) error {
+	return j.Repairer.Recreating(ctx, doc)
+}
+
 // Moved records that a move has brought the copies in a vbucket's new chain up to date.
 func (j *Janitor) Moved(ctx context.Context, bucket string, vb uint16, chain vbmap.Chain) error {
 	return j.Repairer.Moved(ctx, bucket, vb, chain)

@@ -3,6 +3,7 @@ package lists
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
 )
@@ -41,4 +42,20 @@ func Keep(names []string, wanted func(name string) bool) (kept []string) {
 		}
 	}
 	return kept
+}
+
+// Ranges formats sorted vbuckets as ranges, such as "0-339" and "512".
+func Ranges(vbs []uint16) (ranges []string) {
+	for i := 0; i < len(vbs); i++ {
+		first := vbs[i]
+		for i+1 < len(vbs) && vbs[i+1] == vbs[i]+1 {
+			i++
+		}
+		if vbs[i] == first {
+			ranges = append(ranges, fmt.Sprint(first))
+		} else {
+			ranges = append(ranges, fmt.Sprintf("%d-%d", first, vbs[i]))
+		}
+	}
+	return ranges
 }

@@ -28,14 +28,16 @@ type restoring struct {
 	log     *slog.Logger
 	bucket  string
 	without []string
+	// disaster means that the nodes in without may have run the cluster since the store was written.
+	disaster bool
 	// newest is the newest map, and from the node that has it.
 	newest publish.Published
 	from   string
 }
 
 // Adopt implements Cluster.Adopt. without are nodes that are gone for good.
-func (c *Control) Adopt(ctx context.Context, bucket string, without []string) error {
-	a := &restoring{Control: c, log: c.Logs.Part("orchestrator"), bucket: bucket, without: without}
+func (c *Control) Adopt(ctx context.Context, bucket string, without []string, disaster bool) error {
+	a := &restoring{Control: c, log: c.Logs.Part("orchestrator"), bucket: bucket, without: without, disaster: disaster}
 	return c.Exclusively(ctx, "adopt "+bucket, a.run)
 }
 
@@ -62,6 +64,11 @@ func (a *restoring) run(ctx context.Context) error {
 		return err
 	}
 	a.Age.Generation.Store(generation)
+	if a.disaster {
+		if err := a.Janitor.Repairer.Distrust(ctx, doc); err != nil {
+			return err
+		}
+	}
 	if err := a.keep(ctx, doc); err != nil {
 		return err
 	}
@@ -126,6 +133,11 @@ func (a *restoring) fromCopies(ctx context.Context) (doc store.BucketDoc, err er
 	}
 	members := lists.Exclude(settings.NamesOf(a.Members.All()), a.without...)
 	answers, err := engineconn.OnNodes(members, "asking for copies", func(node string) (map[uint16]kv.VBucketInfo, error) {
+		if a.disaster { // no manager has been there to load the bucket from disk
+			if err := a.Creator.CreateAgain(ctx, a.bucket, node); err != nil {
+				return nil, err
+			}
+		}
 		copies, err := a.Age.CopiesOn(ctx, node, a.bucket)
 		if engineconn.WithoutBucket(err) {
 			return nil, nil
@@ -146,6 +158,10 @@ func (a *restoring) fromCopies(ctx context.Context) (doc store.BucketDoc, err er
 		}
 		is := answers[node][uint16(vb)]
 		if is.State != mcbp.VBucketActive {
+			holders := lists.Keep(members, func(node string) bool { return answers[node][uint16(vb)].HighSeqno > 0 })
+			if a.disaster && len(holders) > 0 && len(lists.Intersect(holders, chain)) == 0 { // a failover only promotes members of the chain
+				chain[len(chain)-1] = holders[0]
+			}
 			continue
 		}
 		var known vbmap.Chain

@@ -137,7 +137,7 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 	refusal := w.refuseDataLoss(report, lists.Exclude(target.Servers, names...))
 	if refusal == nil {
 		w.Planner.ChooseFiles(ctx, w.name, w.plans)
-		return nil
+		return w.Janitor.Recreating(ctx, target)
 	}
 	// Nothing has moved. With the target, the janitor would take the kept copies for parts of unfinished moves.
 	if _, err := w.Buckets.UpdateClaimed(ctx, w.name, w.token.Epoch, func(d *store.BucketDoc) error { d.Target = w.former; return nil }); err != nil {

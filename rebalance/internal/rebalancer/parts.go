@@ -51,6 +51,7 @@ type Janitor interface {
 	Run(ctx context.Context, request janitor.Request) (cluster.JanitorReport, error)
 	Join(ctx context.Context, bucket string, names []string, readmit bool) error
 	Claim(ctx context.Context, bucket string, epoch uint64) error
+	Recreating(ctx context.Context, doc store.BucketDoc) error
 	Moved(ctx context.Context, bucket string, vb uint16, chain vbmap.Chain) error
 	ReleaseSnapshots(ctx context.Context, doc store.BucketDoc)
 }

@@ -104,6 +104,16 @@ func (r *Repairer) Claim(ctx context.Context, bucket string, epoch uint64) error
 	return r.Maps.Claim(ctx, bucket, epoch)
 }
 
+// Recreating records the loss of the vbuckets that have no chain in a bucket's map, but get one in its target.
+func (r *Repairer) Recreating(ctx context.Context, doc store.BucketDoc) error {
+	return r.track(ctx, doc, func(t *insync.Tracker) { t.Recreating(r.now(), doc.Map, doc.Target) })
+}
+
+// Distrust is [insync.Tracker.Distrust].
+func (r *Repairer) Distrust(ctx context.Context, doc store.BucketDoc) error {
+	return r.track(ctx, doc, func(t *insync.Tracker) { t.Distrust(r.now(), doc) })
+}
+
 // Moved records that a move has put a chain into the map.
 func (r *Repairer) Moved(ctx context.Context, bucket string, vb uint16, chain vbmap.Chain) error {
 	record := r.record(bucket)

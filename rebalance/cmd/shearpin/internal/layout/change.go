@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
 )
 
@@ -25,6 +26,8 @@ type Change struct {
 	Promoted []string `json:"promoted,omitempty"`
 	// IntoEtcd means that the only manager's store moves into a new etcd.
 	IntoEtcd bool `json:"into_etcd,omitempty"`
+	// Recovery is nil unless etcd has lost its quorum for good.
+	Recovery *Recovery `json:"recovery,omitempty"`
 }
 
 // Leaving is a host that was retired.
@@ -92,8 +95,8 @@ func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int)
 		}
 	}
 	staying := slices.DeleteFunc(slices.Clone(before), func(name string) bool { return slices.Contains(retire, name) })
-	if len(before)-len(staying) > 1 {
-		return false, errors.New("retire one manager's machine at a time, so that etcd keeps its quorum")
+	if len(before)-len(staying) > 1 && !c.recovering {
+		return false, fmt.Errorf("retire one manager's machine at a time, so that etcd keeps its quorum. %s", advice.MajorityLost(retire...))
 	}
 	others := len(c.Hosts)
 	added, err := c.Add(hosts)

@@ -11,6 +11,7 @@ func (c *Cluster) ChangePlan(dir string) *Plan {
 	change, p := c.Change, &Plan{}
 	arriving := c.named(slices.Concat(change.Joining, change.Promoted))
 	c.checks(p, dir, arriving)
+	c.recoverFirst(p, dir)
 	c.makeWay(p, dir)
 	for _, h := range arriving {
 		p.add("Start the engine and the agent of "+h.Name, withFiles(dir, h, "install_files; start shearpin-engine shearpin-agent"))
@@ -36,6 +37,9 @@ func (c *Cluster) ChangePlan(dir string) *Plan {
 	if change.changesManagers() {
 		p.add("Wait for all managers", onManager("shearpin wait --managers"))
 		p.Notes = append(p.Notes, "The managers restart, so the cluster has no leader for a few seconds. Clients keep working.")
+	}
+	if change.Recovery != nil {
+		c.concludeRecovery(p)
 	}
 	if managers := len(c.managers()); managers < c.Managers {
 		p.Notes = append(p.Notes, fmt.Sprintf(

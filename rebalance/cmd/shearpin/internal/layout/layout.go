@@ -42,6 +42,8 @@ type Cluster struct {
 
 	// stored means that the cluster was read from a folder, and unfinished that the script for Change has not finished.
 	stored, unfinished bool
+	// recovering lets [Cluster.Alter] retire the machines of several managers at once.
+	recovering bool
 	// added names the hosts that the last call of [Cluster.Add] has added.
 	added []string
 }

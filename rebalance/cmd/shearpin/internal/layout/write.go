@@ -42,6 +42,9 @@ func (c *Cluster) Write(dir string, renew bool) error {
 	if err := c.clearRetired(dir); err != nil {
 		return err
 	}
+	if err := c.rekey(dir); err != nil {
+		return err
+	}
 	kept := filepath.Join(dir, private)
 	if err := c.issue(kept, renew); err != nil {
 		return err

@@ -132,6 +132,7 @@ func (m *Manager) openLeased(ctx context.Context, kept *etcd.Store, self client.
 	m.managers.Store(&surveyed{client.Managers{Leader: self, Standbys: []client.Manager{}, Etcd: []client.EtcdMember{}}, time.Now()})
 	m.manage(ctx, buckets)
 	m.work.Go(func() { m.watchManagers(kept) })
+	m.work.Go(func() { m.watchLostMachines(kept) })
 	m.work.Go(func() {
 		if err := (proof{m.cluster.State, m.cluster.NodeStatuses, m.fitness, m.hasRelief}).watch(m.life); err != nil {
 			m.giveUp(err)

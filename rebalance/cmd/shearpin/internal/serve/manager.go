@@ -53,6 +53,8 @@ type Manager struct {
 	// managers is nil unless this manager leads, with its store in etcd.
 	managers atomic.Pointer[surveyed]
 	files    ownFiles
+	// lostButAnswering is as in client.Managers, or nil.
+	lostButAnswering atomic.Pointer[[]rebalance.Node]
 	// filled tells the next leader that the buckets of the configuration have all been created.
 	filled func(ctx context.Context) error
 

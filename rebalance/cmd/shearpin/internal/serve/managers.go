@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/recovery"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
@@ -91,11 +92,31 @@ func (m *Manager) survey(ctx context.Context, kept *etcd.Store) *client.Managers
 		}
 		now.Etcd = append(now.Etcd, is)
 	}
+	if answering := m.lostButAnswering.Load(); answering != nil {
+		now.LostButAnswering = *answering
+	}
 	if allRefuse(m.cluster.NodeStatuses()) {
 		status, err := m.cluster.Status(ctx)
 		now.EmptyStore = err == nil && len(status.Buckets) == 0
 	}
 	return now
+}
+
+// watchLostMachines keeps m.lostButAnswering up to date. It is not part of the survey, which must not wait for machines that are off.
+func (m *Manager) watchLostMachines(kept *etcd.Store) {
+	lost, err := recovery.ReadLost(m.life, kept)
+	if err != nil {
+		m.log.Warn("managers_have_problem", "problem", "lost machines are not watched: "+err.Error())
+	}
+	defer m.lostButAnswering.Store(nil)
+	for lost != nil && time.Now().Before(lost.WatchUntil) {
+		m.lostButAnswering.Store(new(recovery.Answering(m.life, lost.Nodes, m.cluster.Nodes())))
+		select {
+		case <-time.After(surveyInterval):
+		case <-m.life.Done():
+			return
+		}
+	}
 }
 
 // allRefuse reports whether some agents answer, and all of those refuse this manager.

@@ -10,6 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
 )
 
 // Nodes has a finding for each problem of nodes and agents. Those that differ only in their node share one.
@@ -88,7 +89,14 @@ func Bucket(b cluster.BucketStatus) (found []Finding) {
 		found = append(found, kept)
 	}
 	for _, loss := range b.Losses {
-		found = append(found, say(Warning, "%s: %s (detected at %s; every node that had these changes was killed, restarted with older files, or failed over)", b.Name, loss, Stamp(loss.Found)))
+		switch {
+		case loss.Emptied:
+			found = append(found, say(Critical, "%s: %s at %s. %s", b.Name, loss, Stamp(loss.Found), advice.Emptied(b.Name, lists.Ranges(loss.VBuckets))))
+		case loss.Reason != "":
+			found = append(found, say(Warning, "%s: %s (detected at %s)", b.Name, loss, Stamp(loss.Found)))
+		default:
+			found = append(found, say(Warning, "%s: %s (detected at %s; every node that had these changes was killed, restarted with older files, or failed over)", b.Name, loss, Stamp(loss.Found)))
+		}
 	}
 	return found
 }

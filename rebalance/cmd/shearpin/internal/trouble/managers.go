@@ -22,6 +22,10 @@ func Managers(m *client.Managers) []Finding {
 			found = append(found, say(Warning, "etcd member %s has version %s: upgrade it to %s or later", e.Endpoint, e.Version, etcd.OldestVersion))
 		}
 	}
+	for _, node := range m.LostButAnswering { // not critical, or an address that is reused elsewhere would keep the cluster unhealthy
+		found = append(found, say(Warning, "%s was declared lost, but its address %s answers. If that is the old machine, turn it off and erase its disks: "+
+			"clients that reach it read old data, and their writes are lost", node.Name, node.Addr))
+	}
 	if len(m.Etcd) == 2 {
 		found = append(found, say(Warning, "etcd has only two members, so losing either stops all managers"))
 	}

@@ -1,0 +1,68 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+)
+
+// machinesRecoverCommand is machines replace for a cluster whose etcd has lost its quorum for good.
+type machinesRecoverCommand struct {
+	newMachineFlags
+
+	Lost   string   `arg:"" help:"The names of all lost machines, with commas."`
+	New    []string `arg:"" optional:"" sep:"none" help:"The new machines, each as NAME=ADDRESS or NAME=ADDRESS,GROUP. They may reuse old names and addresses."`
+	Backup string   `placeholder:"FILE" help:"Take the store from this backup on the surviving manager's machine. Default: from its etcd, or else its nightly backup, or else the nodes."`
+}
+
+func (c *machinesRecoverCommand) validate() error {
+	if c.Backup != "" && !strings.HasPrefix(c.Backup, "/") {
+		return &demo.FlagError{Flag: "--backup", Value: c.Backup, Why: "must be an absolute path on the surviving manager's machine"}
+	}
+	return c.planFlags.validate()
+}
+
+// declare returns the cluster without the lost machines, and whether this begins a recovery. The folder doesn't change yet.
+func (c *machinesRecoverCommand) declare() (cluster *layout.Cluster, begins bool, err error) {
+	flags := initCommand{Config: defaultConfig, Bucket: defaultBucket}
+	flags.Folder, flags.Retire, flags.Host, flags.Addresses = c.Folder, strings.Split(c.Lost, ","), c.New, c.Addresses
+	if err := flags.validate(); err != nil {
+		return nil, false, err
+	}
+	if cluster, err = c.cluster(); err != nil {
+		return nil, false, err
+	}
+	cluster.Daemon = cmp.Or(c.Daemon, cluster.Daemon)
+	if begins, err = cluster.DeclareLost(c.Folder, flags.Retire, flags.hosts, c.Backup); err != nil {
+		return nil, false, err
+	}
+	return cluster, begins, flags.certify(cluster, true)
+}
+
+func (c *machinesRecoverCommand) run(_ []string, s streams) int {
+	cluster, begins, err := c.declare()
+	if err != nil {
+		return fail(err, exitUsage, s)
+	}
+	plan := cluster.ChangePlan(c.Folder)
+	if begins { // even for --script, because the folder is about to get a new password
+		var forecast strings.Builder
+		captured := s
+		captured.out = &forecast
+		if exit := (&planFlags{Folder: c.Folder}).carryOut(cluster.ForecastPlan(), captured); exit != exitComplete {
+			fmt.Fprint(s.err, &forecast)
+			return exit
+		}
+		plan.Notes = append([]string{"\n" + forecast.String()}, plan.Notes...)
+	}
+	if err := c.confirm(plan, s); err != nil {
+		return fail(err, exitFailed, s)
+	}
+	if err := cluster.Write(c.Folder, false); err != nil {
+		return fail(err, exitFailed, s)
+	}
+	return c.carryOut(plan, s)
+}

@@ -1,0 +1,145 @@
+package recovery
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/publish"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// remains is the best copy that is left of a vbucket.
+type remains int
+
+const (
+	noCopy remains = iota
+	onlyReplica
+	theActive
+)
+
+var consequences = [...]string{
+	noCopy:      "have no copy left, and will be recreated EMPTY",
+	onlyReplica: "have lost their active, and may lack changes",
+	theActive:   "keep their active, which lacks changes only if it has crashed, or if the lost machines carried on without it",
+}
+
+// Bucket is what the survivors have of a bucket.
+type Bucket struct {
+	vbuckets int
+	best     map[uint16]remains
+	// unloaded are the survivors whose engines haven't loaded the bucket. Their copies are taken from the stored map.
+	unloaded []string
+}
+
+// Lines describes the loss, and names every vbucket.
+func (b Bucket) Lines() (lines []string) {
+	var groups [len(consequences)][]uint16
+	for vb := range b.vbuckets {
+		best := b.best[uint16(vb)]
+		groups[best] = append(groups[best], uint16(vb))
+	}
+	for best, vbs := range groups {
+		if len(vbs) > 0 {
+			lines = append(lines, fmt.Sprintf("%d of %d vbuckets %s: %s", len(vbs), b.vbuckets, consequences[best], strings.Join(lists.Ranges(vbs), ",")))
+		}
+	}
+	for _, node := range b.unloaded {
+		lines = append(lines, node+" hasn't loaded this bucket, so these figures rely on the stored map, which may be out of date")
+	}
+	return lines
+}
+
+// Forecast returns what is left of the buckets that the old store or a survivor knows, by name. It changes no node.
+func Forecast(ctx context.Context, config rebalance.Config, old store.Store, survivors []string) (map[string]Bucket, error) {
+	stored, err := store.NewBuckets(ctx, old)
+	if err != nil {
+		return nil, err
+	}
+	docs, err := stored.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	buckets := map[string]Bucket{}
+	for _, doc := range docs {
+		buckets[doc.Name] = Bucket{vbuckets: doc.VBuckets, best: map[uint16]remains{}}
+	}
+	for _, name := range survivors {
+		i := slices.Index(settings.NamesOf(config.Nodes), name)
+		if i < 0 {
+			return nil, fmt.Errorf("the manager's configuration doesn't list the node %s", name)
+		}
+		loaded, err := addCopies(ctx, settings.Endpoint(&config, config.Nodes[i]), buckets)
+		if err != nil {
+			return nil, fmt.Errorf("asking the survivor %s for its copies: %w", name, err)
+		}
+		for _, doc := range docs {
+			if !slices.Contains(loaded, doc.Name) {
+				buckets[doc.Name] = buckets[doc.Name].assume(doc, name)
+			}
+		}
+	}
+	if len(buckets) == 0 {
+		return nil, errors.New("neither the store nor a surviving engine knows any bucket: name a backup of the store with --backup")
+	}
+	return buckets, nil
+}
+
+// assume adds the copies that a node has according to the store.
+func (b Bucket) assume(doc store.BucketDoc, node string) Bucket {
+	for vb, chain := range doc.Map {
+		if chain.Active() == node {
+			b.best[uint16(vb)] = theActive
+		} else if chain.Contains(node) {
+			b.best[uint16(vb)] = max(b.best[uint16(vb)], onlyReplica)
+		}
+	}
+	b.unloaded = append(b.unloaded, node)
+	return b
+}
+
+// addCopies adds an engine's copies to buckets, and returns the buckets that it has loaded.
+func addCopies(ctx context.Context, at kv.Endpoint, buckets map[string]Bucket) (loaded []string, err error) {
+	engine, err := kv.Connect(ctx, at, "")
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = engine.Close() }() // nothing was written
+	if loaded, err = engine.Buckets(ctx); err != nil {
+		return nil, err
+	}
+	for _, name := range loaded {
+		if err := engine.SelectBucket(ctx, name); err != nil {
+			return nil, err
+		}
+		text, err := engine.ClusterConfig(ctx)
+		if err != nil && !errors.Is(err, mcbp.StatusKeyNotFound) {
+			return nil, err
+		}
+		if size := len(publish.Parse(text, name).VBuckets.Map); size > 0 && size != buckets[name].vbuckets { // it is newer than the store
+			buckets[name] = Bucket{vbuckets: size, best: map[uint16]remains{}}
+		}
+		copies, err := engine.VBucketStates(ctx)
+		if err != nil {
+			return nil, err
+		}
+		for vb, is := range copies {
+			switch best := buckets[name].best; {
+			case best == nil:
+				return nil, fmt.Errorf("neither the engine nor the store has a map of %q", name)
+			case is.State == mcbp.VBucketActive:
+				best[vb] = theActive
+			default:
+				best[vb] = max(best[vb], onlyReplica)
+			}
+		}
+	}
+	return loaded, nil
+}

@@ -1,0 +1,149 @@
+// Package recovery makes a cluster of the nodes that survive when most managers' machines are lost for good. It says beforehand what that loses,
+// and notices lost machines that come back. Package layout prepares the machines.
+package recovery
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"net"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// Lost is the store's record of the last recovery. It is written once the lost nodes have been failed over.
+type Lost struct {
+	Nodes []rebalance.Node `json:"nodes"`
+	// WatchUntil ends the probes of their addresses, which will be given to other machines one day.
+	WatchUntil time.Time `json:"watch_until"`
+}
+
+const (
+	lostKey      = "lost-machines"
+	watchFor     = 30 * 24 * time.Hour
+	probeTimeout = 3 * time.Second
+)
+
+// ReadLost returns nil if the cluster has never been recovered.
+func ReadLost(ctx context.Context, s store.Store) (*Lost, error) {
+	record := catalog.Keep[Lost](s, lostKey)
+	err := record.Load(ctx)
+	return record.Last(), err
+}
+
+// Answering returns the nodes whose addresses accept connections, unless a member has that address. It doesn't log in, because a lost machine
+// must not learn the new password.
+func Answering(ctx context.Context, nodes, members []rebalance.Node) []rebalance.Node {
+	var addrs []string
+	for _, node := range nodes {
+		if !slices.ContainsFunc(members, func(m rebalance.Node) bool { return m.Addr == node.Addr }) {
+			addrs = append(addrs, node.Addr)
+		}
+	}
+	answers, _ := engineconn.Each(addrs, func(addr string) (bool, error) {
+		conn, err := (&net.Dialer{Timeout: probeTimeout}).DialContext(ctx, "tcp", addr)
+		if err == nil {
+			_ = conn.Close() // nothing was sent
+		}
+		return true, err
+	})
+	return slices.DeleteFunc(slices.Clone(nodes), func(n rebalance.Node) bool { return !answers[n.Addr] })
+}
+
+// Run fills the new store in config from the old one, unless an earlier call has. It then corrects the maps from the survivors, fails all other nodes
+// over, and removes them. It can be repeated until a manager has used the new store. The next rebalance recreates the vbuckets that have no copy left.
+func Run(ctx context.Context, config rebalance.Config, old store.Store, survivors []string) (err error) {
+	buckets, err := Forecast(ctx, config, old, survivors)
+	if err != nil {
+		return err
+	}
+	if err := fill(ctx, config.Store, old); err != nil {
+		return err
+	}
+	done, err := ReadLost(ctx, config.Store)
+	if err != nil {
+		return err
+	}
+	config.Supersede = true
+	cluster, err := rebalance.Open(ctx, config)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, cluster.Close(ctx)) }()
+	lost := slices.DeleteFunc(cluster.Nodes(), func(n rebalance.Node) bool { return slices.Contains(survivors, n.Name) })
+	if done == nil {
+		if err := whenIdle(ctx, cluster, func() error { return failOver(ctx, cluster, lists.SortedKeys(buckets), settings.NamesOf(lost)) }); err != nil {
+			return err
+		}
+		if err := catalog.Keep[Lost](config.Store, lostKey).Save(ctx, Lost{lost, time.Now().Add(watchFor)}); err != nil {
+			return err
+		}
+	}
+	for _, node := range lost {
+		if err := whenIdle(ctx, cluster, func() error { return cluster.RemoveNode(ctx, node.Name) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// whenIdle repeats a change that is refused because the manager has resumed a rebalance or a failover, or is rebuilding replicas.
+func whenIdle(ctx context.Context, cluster *rebalance.Cluster, change func() error) error {
+	for {
+		err := change()
+		if !errors.Is(err, rebalance.ErrRebalanceRunning) && !errors.Is(err, rebalance.ErrFailoverRunning) {
+			return err
+		}
+		if run := cluster.CurrentRun(); run != nil {
+			err = errors.Join(err, run.Stop(ctx))
+		}
+		select {
+		case <-time.After(time.Second):
+		case <-ctx.Done():
+			return err
+		}
+	}
+}
+
+func fill(ctx context.Context, fresh, old store.Store) error {
+	_, revision, err := old.Get(ctx, lostKey)
+	if err == nil { // the record of an earlier recovery would pass for this one's
+		err = old.Delete(ctx, lostKey, revision)
+	}
+	if err != nil && !errors.Is(err, store.ErrNotFound) {
+		return err
+	}
+	var backup bytes.Buffer
+	if err := errors.Join(store.Backup(ctx, old, &backup), store.RemoveUnfinished(ctx, fresh)); err != nil {
+		return err
+	}
+	if err := store.Restore(ctx, &backup, fresh); !errors.Is(err, store.ErrNotEmpty) {
+		return err
+	}
+	return nil
+}
+
+func failOver(ctx context.Context, cluster *rebalance.Cluster, buckets, lost []string) error {
+	for _, bucket := range buckets {
+		if err := cluster.Adopt(ctx, bucket, rebalance.AdoptWithout(lost...), rebalance.AdoptAfterDisaster()); err != nil {
+			return err
+		}
+	}
+	for _, node := range lists.Exclude(settings.NamesOf(cluster.Nodes()), lost...) {
+		if err := cluster.AddBack(ctx, node); err != nil { // a survivor that was failed over may have the last copies
+			return err
+		}
+	}
+	report, err := cluster.Failover(ctx, rebalance.FailoverRequest{Nodes: lost, AllowUnsafe: true, Force: true, Reason: "the machines are lost for good"})
+	if err != nil {
+		return err
+	}
+	return report.Err
+}

@@ -1,0 +1,130 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/recovery"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/store/etcd"
+)
+
+// storeRecoverCommand is the part of machines recover that runs in /etc/shearpin on the surviving manager's machine.
+type storeRecoverCommand struct {
+	Check     bool     `help:"Change nothing, but show what would be lost. Fail if a lost node answers."`
+	Backup    string   `placeholder:"FILE" help:"Take the old store from this backup."`
+	EtcdData  string   `arg:"" help:"The data directory of the old member of etcd."`
+	Survivors []string `arg:"" name:"node" help:"The nodes that are left. All others are lost."`
+}
+
+const (
+	nightlyStores = "/var/lib/shearpin-cluster-backup/clusters/*/store.backup"
+	// recoverTimeout leaves engines time to load their buckets from disk.
+	recoverTimeout = 30 * time.Minute
+)
+
+func (c *storeRecoverCommand) validate() error { return checkPath("--backup", c.Backup) }
+
+func (c *storeRecoverCommand) run(_ []string, s streams) int {
+	ctx, done := interruptible(s)
+	defer done()
+	ctx, cancel := context.WithTimeout(ctx, recoverTimeout)
+	defer cancel()
+	if err := c.recover(ctx, s); err != nil {
+		return fail(err, exitFailed, s)
+	}
+	return exitComplete
+}
+
+func (c *storeRecoverCommand) recover(ctx context.Context, s streams) error {
+	file, err := config.Load(defaultConfig)
+	if err != nil {
+		return err
+	} else if file.Etcd == nil {
+		return errors.New(defaultConfig + " has no section etcd")
+	}
+	log := logOf(file.Log, slog.LevelError, s.err)
+	options, err := file.Cluster(log)
+	if err != nil {
+		return err
+	}
+	old, err := c.oldStore(ctx, file.Etcd.Prefix, s)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = old.Close() }() // it is in memory
+	if err := nodes.CheckOwner(ctx, old, options.Name, options.Nodes); err != nil {
+		return err
+	}
+	if c.Check {
+		return c.forecast(ctx, options, old, s)
+	}
+	at, err := file.EtcdOptions(log)
+	if err != nil {
+		return err
+	}
+	opening, cancel := context.WithTimeout(ctx, time.Minute) // an interrupted attempt holds the store until its lease expires
+	defer cancel()
+	if options.Store, err = etcd.Open(opening, at); err != nil {
+		return fmt.Errorf("opening the new store, which no manager may be using: %w", err)
+	}
+	return errors.Join(recovery.Run(ctx, options, old, c.Survivors), options.Store.Close())
+}
+
+// oldStore returns the best copy of the store that this machine has, which may be an empty one.
+func (c *storeRecoverCommand) oldStore(ctx context.Context, prefix string, s streams) (store.Store, error) {
+	path := c.Backup
+	if path == "" {
+		salvaged, err := etcd.Salvage(c.EtcdData, prefix)
+		if err == nil {
+			fmt.Fprintln(s.out, "The store is taken from the surviving member of etcd.")
+			return salvaged, nil
+		}
+		fmt.Fprintf(s.out, "The surviving member of etcd can't be read: %v.\n", err)
+		var newest time.Time
+		nightly, _ := filepath.Glob(nightlyStores) // a cluster gets another folder whenever it adopts a bucket
+		for _, found := range nightly {
+			if info, err := os.Stat(found); err == nil && info.ModTime().After(newest) {
+				path, newest = found, info.ModTime()
+			}
+		}
+		if path == "" {
+			fmt.Fprintln(s.out, "Without --backup, the store is rebuilt from the nodes. You will have to add all users again.")
+			return store.NewMemory(), nil
+		}
+	}
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+	fmt.Fprintf(s.out, "The store is taken from %s. Later changes to users and settings are lost.\n", path)
+	old := store.NewMemory()
+	return old, store.Restore(ctx, bytes.NewReader(text), old)
+}
+
+func (c *storeRecoverCommand) forecast(ctx context.Context, options rebalance.Config, old store.Store, s streams) error {
+	lost := slices.DeleteFunc(slices.Clone(options.Nodes), func(n rebalance.Node) bool { return slices.Contains(c.Survivors, n.Name) })
+	if alive := recovery.Answering(ctx, lost, nil); len(alive) > 0 {
+		return fmt.Errorf("%s is not lost: its engine answers at %s. Start its other services to keep its data, or else turn it off", alive[0].Name, alive[0].Addr)
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	buckets, err := recovery.Forecast(ctx, options, old, c.Survivors)
+	for _, name := range lists.SortedKeys(buckets) {
+		for _, line := range buckets[name].Lines() {
+			fmt.Fprintf(s.out, "%s: %s\n", name, line)
+		}
+	}
+	return err
+}
