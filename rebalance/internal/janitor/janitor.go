@@ -256,7 +256,7 @@ func (j *process) next(c *actors.Context) {
 			j.Demoter.DemoteFailedOver(ctx, false)
 			// The request may still reach a silent node's agent, but a rebalance must not wait for the timeout in each bucket.
 			if q.call.Buckets == nil && unhurried.Err() == nil {
-				j.Demoter.DemoteFailedOver(unhurried, true) //nolint:contextcheck // it ends no later than ctx
+				j.Demoter.DemoteFailedOver(unhurried, true)
 			}
 		})
 		switch q.call.Reason {
