@@ -49,13 +49,13 @@ type Cluster struct {
 	// processes are the metrics of the processes; nil without a registerer.
 	processes *metrics.Collector
 
-	// config has no credentials: only members has access to them.
+	// config has no credentials: only the directory of members has them.
 	config *Config
 	limits *Limits
 	logs   logs.Logs
 	system *actors.System
 	store  store.Store
-	// actorSystem is nil until the program has a Proto.Actor system in common with the cluster.
+	// actorSystem is nil until the cluster shares a Proto.Actor system with the program.
 	actorSystem atomic.Pointer[actor.ActorSystem]
 
 	events            *actors.Bus[Event]
@@ -88,9 +88,9 @@ type Cluster struct {
 	settings atomic.Pointer[settings.Live]
 	// reconfiguring is held by [Cluster.Reconfigure].
 	reconfiguring sync.Mutex
-	// encryption is how nodes are reached now; nil means plain TCP.
+	// encryption is the current TLS configuration for nodes; nil means plain TCP.
 	encryption atomic.Pointer[func() (*tls.Config, error)]
-	// peers is the same for agents.
+	// peers is the current TLS configuration for agents.
 	peers atomic.Pointer[func() (*tls.Config, error)]
 }
 
@@ -182,7 +182,7 @@ func (c *Cluster) tree() supervisor.Spec {
 					worker(orchestrator.Name, c.control.Process),
 					worker(autofailover.Name, c.autoFailover.Process),
 					worker(users.Name, c.users.Process),
-					c.health.Child(), // last: the agents for all buckets exist by now, and tell it which buckets a node should have
+					c.health.Child(), // last, because it asks the bucket workers, which exist by now, which buckets a node should have
 				),
 			}),
 		),
@@ -277,7 +277,7 @@ func (c *Cluster) unmeasure() {
 	}
 }
 
-// closeStore closes what reads the store, and the store if it is ours.
+// closeStore closes the components that read the store, and then the store itself if it is ours.
 func (c *Cluster) closeStore() error {
 	var err error
 	if c.management != nil {

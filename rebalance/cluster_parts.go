@@ -39,7 +39,7 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// This file creates the parts of a cluster, and gives each part what it uses of the others.
+// This file creates the parts of a cluster, and wires them together.
 
 // network returns the Dial and Replicate options with which agents reach their nodes. Tests have their own.
 type network func(c *Cluster) bucketworker.Options

@@ -51,7 +51,7 @@ func (p *clientPort) open(ctx context.Context) (*mgmt.Server, error) {
 	}
 	told := m.Advertise
 	if told == "" {
-		host, _, _ := net.SplitHostPort(m.Listen) // as configured: a certificate may be for a name
+		host, _, _ := net.SplitHostPort(m.Listen) // use the configured host, because a certificate may be issued for that name
 		_, port, _ := net.SplitHostPort(listener.Addr().String())
 		told = net.JoinHostPort(cmp.Or(host, loopbackHost), port)
 	}
@@ -188,8 +188,8 @@ func (p *clientPort) decide(ctx context.Context, servers []string, ask func(ctx 
 	return err
 }
 
-// The store decides which manifest of collections a bucket has, and the nodes get it from there. So two managers never
-// give the same uid to different manifests, and a node that was away or has lost its disk gets the right one.
+// The store decides which collections manifest a bucket has, and the nodes get it from there. So two managers never give the same uid to different
+// manifests, and a node that was away or has lost its disk gets the right one.
 
 // errStored ends an update that would change nothing.
 var errStored = errors.New("it is stored already")
@@ -247,7 +247,7 @@ func (p *clientPort) SetManifest(ctx context.Context, bucket string, manifest []
 		return err
 	}
 	if has, err := kv.ParseManifest(doc.Collections); err == nil && has.UID > next.UID {
-		return mgmt.ErrManifestChanged // a client has given another one to a node
+		return mgmt.ErrManifestChanged // a client has set another manifest on a node
 	}
 	return nil
 }
@@ -280,9 +280,9 @@ func refusedBy(err error) error {
 	return &mgmt.RefusedError{Reason: reason}
 }
 
-// takeBack restores the manifest from before one that a node has refused. Other nodes may have accepted the refused one, so the
-// restored one gets a higher uid. It skips some, because the cause may be a client that is setting the next ones on the nodes, as a restore
-// does. If the store and a node had different manifests with one uid, neither would give way.
+// takeBack restores the previous manifest after a node has refused a new one. Other nodes may have accepted the new one, so the restored manifest gets a
+// higher uid. Some uids are skipped, because a client such as a restore may be setting the next ones on the nodes. If the store and a node had different
+// manifests with the same uid, neither would replace the other.
 func (p *clientPort) takeBack(ctx context.Context, bucket string, refused, before kv.Manifest) error {
 	const skipped = 64
 	again, err := publish.Renumbered(before, refused.UID+1+skipped)
@@ -305,8 +305,8 @@ func (p *clientPort) takeBack(ctx context.Context, bucket string, refused, befor
 	return nil
 }
 
-// MayChange implements [mgmt.Collections]. A user may change the manifest with the role for that, or if a node would accept its current
-// manifest from that user.
+// MayChange implements [mgmt.Collections]. A user may change the manifest if it has the necessary role, or if a node would accept its current manifest
+// from that user.
 func (p *clientPort) MayChange(ctx context.Context, user, password, bucket string) error {
 	if p.users.MayChangeCollections(user, password, bucket) {
 		return nil

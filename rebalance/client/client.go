@@ -25,21 +25,21 @@ import (
 // Client talks to one manager, or to the leader among several. Safe for concurrent use.
 type Client struct {
 	managers []manager
-	// last is the one that was asked last.
+	// last selects the manager that was asked last.
 	last *atomic.Int64
-	// reason goes with every request.
+	// reason is sent with every request.
 	reason string
 }
 
-// manager is where a manager may be.
+// manager is a connection to one of the possible managers.
 type manager struct {
 	base  string
 	where string
-	token *string // a pointer, because formatting does not follow it
+	token *string // a pointer, so that printing the struct doesn't show the token
 	http  *http.Client
 }
 
-// patience is the limit for connecting, and for silence on a stream.
+// patience is the timeout for connecting, and for silence on a stream.
 const patience = 10 * Heartbeat
 
 // maxAnswer bounds an answer, or one line of a stream, in bytes.
@@ -56,7 +56,7 @@ func (e *UnreachableError) Error() string {
 	if errors.As(e.Err, &certificate) {
 		return fmt.Sprintf("the certificate at %s is not trusted: %v", e.Where, certificate.Err)
 	}
-	if errors.Is(e.Err, fs.ErrPermission) { // the manager may well run, so nobody should start another
+	if errors.Is(e.Err, fs.ErrPermission) { // the manager may well be running, so don't advise starting another
 		text := fmt.Sprintf("no permission to open the manager's socket %s", e.Where)
 		if owner := ownerOf(e.Where); owner != "" {
 			text += ", which belongs to " + owner
@@ -179,12 +179,12 @@ func (c *Client) Copy(ctx context.Context, path string, w io.Writer) error {
 // aliveTime is how long one of several managers may take to show that it is alive.
 const aliveTime = 2 * time.Second
 
-// send returns a successful answer. The caller closes its body. Of several managers, those that show no sign of life are not asked, and
-// those that do not lead have done nothing: so no request is carried out twice.
+// send returns a successful answer. The caller closes its body. With several managers, it skips those that fail a liveness check, and standbys refuse
+// without acting, so no request is carried out twice.
 func (c *Client) send(ctx context.Context, method, path string, in any) (*http.Response, error) {
 	names, _, _ := strings.Cut(path, "?")
 	switch {
-	case strings.Contains(names, "//") || len(names) > 1 && strings.HasSuffix(names, "/"): // a script with an unset variable
+	case strings.Contains(names, "//") || len(names) > 1 && strings.HasSuffix(names, "/"): // an empty name, probably from an unset variable in a script
 		return nil, &Problem{Code: CodeBadRequest, Text: "a name is empty"}
 	case len(c.managers) == 0:
 		return nil, errors.New("the client has no manager address")
@@ -202,7 +202,7 @@ func (c *Client) send(ctx context.Context, method, path string, in any) (*http.R
 		alive, cancel := context.WithTimeoutCause(ctx, aliveTime, errSilent)
 		answer, err := c.ask(alive, m, http.MethodGet, "/healthz", nil)
 		if err == nil {
-			_ = answer.Body.Close() // it was only a sign of life
+			_ = answer.Body.Close() // this was only a liveness check
 		}
 		cancel()
 		if err == nil {
@@ -219,7 +219,7 @@ func (c *Client) send(ctx context.Context, method, path string, in any) (*http.R
 	return nil, errors.Join(errs...)
 }
 
-// manager is the one whose turn it is.
+// manager returns the manager to ask next.
 func (c *Client) manager() manager { return c.managers[c.last.Load()%int64(len(c.managers))] }
 
 // ask sends a request to one manager.
@@ -308,7 +308,7 @@ func stream[T any](ctx context.Context, c *Client, path string) iter.Seq2[T, err
 				yield(none, c.lost(ctx, err))
 				return
 			}
-			silence.Stop() // while it is nobody's turn but the reader's
+			silence.Stop() // time spent in the caller doesn't count as silence
 			if !yield(line, nil) {
 				return
 			}

@@ -11,9 +11,9 @@ import (
 )
 
 const (
-	// absence is how long nobody may answer before a rebalance is no longer followed.
+	// absence is how long the client keeps following a rebalance while no manager answers.
 	absence = 5 * time.Minute
-	// askAgain is the pause between two questions meanwhile.
+	// askAgain is the interval between attempts to reach a manager.
 	askAgain = 100 * time.Millisecond
 )
 
@@ -79,12 +79,12 @@ func (c *Client) FollowOn(ctx context.Context, id string, waiting func(why error
 	}
 }
 
-// passes reports whether a refusal may be over soon.
+// passes reports whether a refusal is temporary.
 func passes(p *Problem) bool {
 	return p.Code == CodeClosing || p.Code == CodeFailed || p.Code == CodeNotLeader
 }
 
-// unlessPending returns the report of an interrupted rebalance, nil if it will go on.
+// unlessPending returns the report of an interrupted rebalance, nil if it will be resumed.
 func (c *Client) unlessPending(ctx context.Context, id string) (*cluster.Report, error) {
 	if pending, err := c.PendingRetry(ctx); err != nil || pending.RebalanceID == id {
 		return nil, err

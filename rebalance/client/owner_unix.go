@@ -11,7 +11,7 @@ import (
 	"syscall"
 )
 
-// ownerOf names who owns a file, or the folder that hides it from us. It is empty if that cannot be found out.
+// ownerOf returns the owner of a file, or of the folder that denies us access to it. It returns "" if that is unknown.
 func ownerOf(path string) string {
 	path, err := filepath.Abs(path)
 	if err != nil {

@@ -14,7 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// One method for each path. Their comments are also those of openapi.json.
+// There is one method for each API path. Their comments are also the descriptions in openapi.json.
 
 // call sends a request and returns its answer.
 func call[T any](ctx context.Context, c *Client, method, path string, in any) (T, error) {

@@ -37,9 +37,9 @@ type AgentConfig struct {
 	// is nil, the agent uses neither TLS nor passwords. It then listens only on a unix socket given as Listener, or on a loopback address, where any
 	// local user can send it commands.
 	Peers func() (*tls.Config, error)
-	// State is the file in which the agent records its cluster and its current manager, so that it still refuses a replaced manager after a restart.
-	// The file also prevents a second agent for the same node from starting. Diverged changes are saved next to it, in the folder "diverged". Empty means
-	// no file, and that they can't be saved.
+	// State is the file in which the agent records its cluster and its current manager, so that it still refuses a replaced manager after a restart. The
+	// file also prevents a second agent for the same node from starting. Diverged changes are saved next to it, in the folder "diverged". If State is
+	// empty, no file is kept and diverged changes can't be saved.
 	State string
 
 	// Credentials are the agent's user and password on its own node, and on the nodes that it replicates from.

@@ -92,7 +92,7 @@ func (e *BucketTakenError) Error() string {
 	return text
 }
 
-// about is for [names].
+// about returns the node that the error's text names; see [names].
 func (e *BucketTakenError) about() string { return e.Node }
 
 // Unwrap returns the *[NodeTakenError], if the engine says which cluster it belongs to.

@@ -164,7 +164,7 @@ func (e *AgentError) Error() string {
 
 func (e *AgentError) Unwrap() error { return e.Err }
 
-// about is for [names].
+// about returns the node that the error's text names; see [names].
 func (e *AgentError) about() string { return e.Node }
 
 // AgentRestartedError means that a node's agent was restarted, which also restarted all replications into the node.
@@ -174,7 +174,7 @@ func (e *AgentRestartedError) Error() string {
 	return fmt.Sprintf("the agent of node %s was restarted", e.Node)
 }
 
-// about is for [names].
+// about returns the node that the error's text names; see [names].
 func (e *AgentRestartedError) about() string { return e.Node }
 
 // ReplacedError means that the agents now follow another manager. This manager has stopped and makes no more changes.
@@ -366,9 +366,9 @@ func saysAll(err, cause error) bool {
 func firstCause(err error) error {
 	switch err.(type) { //nolint:errorlint // this layer alone
 	case *net.OpError, *os.SyscallError, *fs.PathError, *os.LinkError:
-		return nil // what the system says is one cause
+		return nil // an operating system error counts as a single cause
 	case *NodeDownError:
-		return nil // the others follow from it
+		return nil // the remaining errors are consequences of this one
 	}
 	if cause := errors.Unwrap(err); cause != nil {
 		return cause

@@ -32,7 +32,7 @@ func (e *NodeTakenError) Error() string {
 		e.Node, cluster, e.UUID, advice.NodeTaken().Command)
 }
 
-// about is for [names].
+// about returns the node that the error's text names; see [names].
 func (e *NodeTakenError) about() string { return e.Node }
 
 // SameEngineError means that a KV engine is already a member under another name.

@@ -253,5 +253,5 @@ func (e *NodeDownError) Error() string {
 
 func (e *NodeDownError) Unwrap() error { return e.Err }
 
-// about is for [names].
+// about returns the node that the error's text names; see [names].
 func (e *NodeDownError) about() string { return e.Node }

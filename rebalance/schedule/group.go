@@ -79,10 +79,10 @@ func (s *Schedule) plan(moves []Move) {
 	}
 }
 
-// partner has the groups of a node that also need one other node. Most nodes are at their limit most of the time, so a
-// single look at the other node then rules out all of these groups.
+// partner has the groups of a node that also need one other node. Most nodes are at their limit most of the time, so a single check of the other node then
+// rules out all of these groups.
 type partner struct {
-	// number is the other node, or nobody.
+	// number is the other node, or the constant nobody.
 	number int32
 	groups []member
 }

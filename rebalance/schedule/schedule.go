@@ -80,18 +80,18 @@ type Schedule struct {
 
 // node is the state of a node.
 type node struct {
-	// waiting is the number of waiting moves that have it as a backfill node.
+	// waiting is the number of waiting moves that have this node as a backfill node.
 	waiting int
 	// backfills and moves are in flight. towards counts those moves that make it an active, including lost vbuckets.
 	backfills, moves, towards int
-	// handovers is the number of waiting moves that give it an active or take one away.
+	// handovers is the number of waiting moves that give this node an active or take one away.
 	handovers int
 	// countdown is the number of handovers that may start before the next compaction.
 	countdown  int
 	compacting bool
-	// initial and remaining count its parts in moves, as old and as new active, for the progress.
+	// initial and remaining count the node's moves, as old and as new active, for the progress.
 	initial, remaining int
-	// partners has the groups with it as a backfill node, by another node that they need.
+	// partners has the groups that use this node for a backfill, grouped by one other node that they need.
 	partners []partner
 	// places finds a partner while planning.
 	places map[int]int

@@ -122,7 +122,7 @@ func Restore(ctx context.Context, r io.Reader, s Store) error {
 	changed := map[string][]byte{
 		copiedKey: versions, generationKey: strconv.AppendUint(nil, next, 10),
 		epochKey: strconv.AppendUint(nil, max(epoch.value, firstEpoch(next)), 10), schemaKey: nil,
-		erasuresKey: nil, // nodes may have carried them out since, and have new documents
+		erasuresKey: nil, // drop pending erasures: nodes may have completed them since, and hold new documents
 	}
 	for _, entry := range entries {
 		if _, another := changed[entry.Key]; !another {

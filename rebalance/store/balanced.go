@@ -16,8 +16,7 @@ import (
 
 const (
 	balancedPrefix = "balanced/"
-	// keptBalanced is how many are kept: the one of a stopped rebalance, the one before, and one from before a
-	// failover.
+	// keptBalanced is how many maps are kept: the target of a stopped rebalance, the map before it, and one from before a failover.
 	keptBalanced = 3
 )
 

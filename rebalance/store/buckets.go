@@ -39,7 +39,7 @@ func NewBuckets(ctx context.Context, s Store) (*Buckets, error) {
 	return &Buckets{store: s, epochs: epochQueue{writing: make(chan struct{}, 1)}, lines: map[string]*commitLine{}}, nil
 }
 
-// errUnfinished means that the store has something, but not the schema, which [Restore] writes last.
+// errUnfinished means that the store has entries, but no schema, which [Restore] writes last.
 var errUnfinished = errors.New("a restore was interrupted: run the restore again")
 
 func checkSchema(ctx context.Context, s Store) error {
@@ -58,7 +58,7 @@ func checkSchema(ctx context.Context, s Store) error {
 		}
 		_, err = s.CompareAndSet(ctx, schemaKey, strconv.AppendInt(nil, SchemaVersion, 10), 0)
 		if errors.Is(err, ErrConflict) {
-			return checkSchema(ctx, s) // another manager was first
+			return checkSchema(ctx, s) // another manager wrote the schema first
 		}
 		return err
 	case !supported(found.value):
@@ -192,7 +192,7 @@ func (b *Buckets) Update(ctx context.Context, bucket string, edit func(doc *Buck
 	})
 }
 
-// update is Update for an edit that replaces maps instead of modifying them, because the document shares them with others.
+// update is like Update, for an edit that replaces maps instead of modifying them, because the document shares them with others.
 func (b *Buckets) update(ctx context.Context, bucket string, edit func(doc *BucketDoc) error) (BucketDoc, error) {
 	for {
 		doc, err := b.Look(ctx, bucket)

@@ -83,12 +83,12 @@ const (
 	// restPerVBucket is the time between two writes of a document, per vbucket: about ten times what a write costs here, so that commits
 	// take at most a tenth of a processor. For a typical bucket, it is 1 ms.
 	restPerVBucket = time.Microsecond
-	// longestStoreRest limits the rest for a shared store, because clients of a vbucket wait for its commit.
+	// longestStoreRest caps the pause between writes for a shared store, because clients of a vbucket wait for its commit.
 	longestStoreRest = 100 * time.Millisecond
 )
 
-// restAfter returns the time between a write and the next. A write to a store that managers share is work for several machines, so
-// that one works at most a fifth of the time: the busier it is, the more commits share a write.
+// restAfter returns the pause between two writes. A write to a shared store loads several machines, so the pause keeps that store busy for at most a fifth
+// of the time. The slower it is, the more commits share a write.
 func (b *Buckets) restAfter(write time.Duration, vbuckets int) time.Duration {
 	rest := time.Duration(vbuckets) * restPerVBucket
 	if _, shared := b.store.(Leased); shared {

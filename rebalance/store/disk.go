@@ -125,8 +125,8 @@ func (s *diskStore) write(ctx context.Context, w *diskWrite) (uint64, error) {
 	}
 }
 
-// A commit has no more writes than maxTogether, so that answers are not held up by an endless stream of them, and no more bytes than
-// maxBytes, unless it is a single write: etcd takes 1.5 MiB.
+// A commit has at most maxTogether writes, so that a steady stream of writes can't delay answers. Unless it is a single write, it has at most maxBytes
+// bytes, because etcd accepts only 1.5 MiB.
 const (
 	maxTogether = 64
 	maxBytes    = 1 << 20
@@ -149,7 +149,7 @@ func (s *diskStore) commitAll() {
 	}
 }
 
-// together returns a write and those waiting behind it. If one of them is too large for the same commit, it is next.
+// together returns a write and those waiting behind it. A write that doesn't fit into the same commit is returned as next.
 func (s *diskStore) together(first *diskWrite) (writes []*diskWrite, next *diskWrite) {
 	writes = []*diskWrite{first}
 	size := first.size()

@@ -29,13 +29,13 @@ func (b *Buckets) NextEpoch(ctx context.Context) (uint64, error) {
 	case q.writing <- struct{}{}:
 	}
 	defer func() { <-q.writing }()
-	if len(allocated) > 0 { // by the previous writer
+	if len(allocated) > 0 { // the previous writer has allocated our epoch
 		return <-allocated, nil
 	}
 	batch := q.callers()
 	last, err := b.add(ctx, epochKey, uint64(len(batch)))
 	if err != nil {
-		return 0, err // the others try by themselves
+		return 0, err // the other callers make their own attempts
 	}
 	for i, caller := range batch {
 		q.leave(caller)

@@ -50,7 +50,7 @@ type fileDisk struct {
 	stuck bool
 }
 
-// fileTuning is for tests. The zero value is what users get.
+// fileTuning is for tests. The zero value is used in production.
 type fileTuning struct {
 	// maxSize bounds the file, in bytes; 0 means no limit.
 	maxSize int
@@ -260,7 +260,7 @@ func decodeHead(head []byte) (schema, revision, sum uint64, err error) {
 		return 0, 0, 0, fmt.Errorf("its head has %d bytes, not %d", len(head), headSize)
 	}
 	if schema != SchemaVersion {
-		return schema, 0, 0, nil // the rest depends on the version
+		return schema, 0, 0, nil // the remaining fields depend on the schema version
 	}
 	return schema, binary.BigEndian.Uint64(head[8:]), binary.BigEndian.Uint64(head[16:]), nil
 }

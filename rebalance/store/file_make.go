@@ -14,7 +14,7 @@ import (
 // A new file is written under another name and then put in place in one step, so that a kill in between leaves either
 // no store or a complete one.
 
-// unfinished separates the name of a store's file from the number of one being created.
+// unfinished is the infix in the temporary name of a store's file, followed by a number.
 const unfinished = ".new-"
 
 // makeFile creates the file of an empty store, unless there is one. Of several concurrent calls one succeeds, and all
@@ -42,7 +42,7 @@ func makeFile(path string) error {
 	// Link it rather than rename it: renaming would replace a file that another process has created meanwhile.
 	err = os.Link(made.Name(), path)
 	if errors.Is(err, fs.ErrExist) || errors.Is(err, fs.ErrNotExist) {
-		return nil // another process was first, and may have removed ours as unfinished
+		return nil // another process created the file first, and may have removed ours as unfinished
 	}
 	if err != nil {
 		return nil // the file system has no links: create the file in place

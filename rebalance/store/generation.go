@@ -121,8 +121,7 @@ func (b *Buckets) Renew(ctx context.Context, published uint64) (uint64, error) {
 	return next, setCounter(ctx, b.store, generationKey, next)
 }
 
-// firstEpoch is higher than all epochs of earlier generations. A store that was older than the cluster may lack the latest ones, and
-// the nodes' agents may have one of those.
+// firstEpoch is higher than all epochs of earlier generations. An outdated store may not know the latest epochs, which the nodes' agents may have seen.
 func firstEpoch(generation uint64) uint64 { return generation * 1000 }
 
 // nextGeneration is the current time, so that two stores restored from one backup differ, but at least last+1.

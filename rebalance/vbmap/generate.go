@@ -188,7 +188,7 @@ func (p Params) replicaNodes() int {
 	}
 }
 
-// attempts is how many maps are generated with different random numbers, to take the best: small ones are cheap.
+// attempts is how many maps are generated with different random numbers, of which the best is used. Small maps are cheap, so they get more attempts.
 func (p Params) attempts() int {
 	const most, budget = 8, 1 << 14
 	return max(1, min(most, budget/(p.VBuckets*len(p.Nodes))))

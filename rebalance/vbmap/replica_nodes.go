@@ -104,7 +104,7 @@ func (r *relation) replace(activeNode, place, replicaNode int) {
 	r.add(activeNode, replicaNode)
 }
 
-// keep makes replica nodes of those whose copies can stay, the most useful first. It leaves room for other groups.
+// keep chooses as replica nodes those whose copies can stay, the most useful first. It leaves room for other groups.
 func (r *relation) keep() {
 	for activeNode, uses := range r.uses {
 		useful := make([]int, 0, len(uses))

@@ -51,7 +51,7 @@ type replicaNet struct {
 	*plan
 	f            *flow
 	source, sink int
-	// pair has that vertex, by active node and index of the replica node.
+	// pair has the vertex of each such pair, by active node and index of the replica node.
 	pair [][]int
 	// offers has the edges that can carry a replica, by vbucket.
 	offers [][]offer

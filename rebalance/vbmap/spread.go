@@ -10,7 +10,7 @@ const (
 	// A move that builds a copy keeps its nodes busy much longer than one that does not.
 	busyBuilding  = 20
 	busySwitching = 1
-	// mostSpreadWork bounds how often a vbucket is looked at.
+	// mostSpreadWork limits how many times vbuckets are examined.
 	mostSpreadWork = 1 << 21
 )
 

@@ -32,7 +32,7 @@ func (c *agentCommand) validate() error {
 	return cmp.Or(checkPath("--config", c.Config), checkPath("--ready", c.Ready))
 }
 
-// replicating is the line that tells how to reach the agent.
+// replicating is the startup line that says how to reach the agent.
 type replicating struct {
 	Node string `json:"node"`
 	Addr string `json:"addr"`
@@ -54,7 +54,7 @@ func (c *agentCommand) run(_ []string, s streams) int {
 }
 
 func (c *agentCommand) replicate(file *config.Agent, log *slog.Logger, level *slog.LevelVar, s streams) error {
-	hangups := make(chan os.Signal, 1) // more than one while the configuration is being read are one
+	hangups := make(chan os.Signal, 1) // signals that arrive during a reload are merged into one
 	signal.Notify(hangups, syscall.SIGHUP)
 	defer signal.Stop(hangups)
 

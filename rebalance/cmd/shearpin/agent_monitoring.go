@@ -30,7 +30,7 @@ func monitor(file *config.Agent, agent *rebalance.Agent, registry *prometheus.Re
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", requireToken(token, promhttp.HandlerFor(registry, promhttp.HandlerOpts{MaxRequestsInFlight: 4})))
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) {
-		// An agent without a manager is healthy: to restart it would help nobody, and end the replications into its node.
+		// An agent without a manager counts as healthy. Restarting it wouldn't help, and would interrupt replication into its node.
 		web.Answer(w, http.StatusOK, struct {
 			Status string `json:"status"`
 			rebalance.AgentStatus
@@ -52,7 +52,7 @@ func monitor(file *config.Agent, agent *rebalance.Agent, registry *prometheus.Re
 	return addr, end, err
 }
 
-// requireToken only serves requests with this bearer token, or all if it is empty.
+// requireToken only serves requests with this bearer token, or all requests if the token is empty.
 func requireToken(token string, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if token != "" && subtle.ConstantTimeCompare([]byte(r.Header.Get("Authorization")), []byte("Bearer "+token)) != 1 {

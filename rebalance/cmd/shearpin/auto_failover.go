@@ -43,7 +43,7 @@ type conditionFlags struct {
 }
 
 func (f *conditionFlags) validate() error {
-	if f.MaxNodes != nil && *f.MaxNodes == 0 { // the manager would take it for missing
+	if f.MaxNodes != nil && *f.MaxNodes == 0 { // the manager would treat 0 as not set
 		return errors.New("--max-nodes 0: must be 1 to 100")
 	}
 	return f.managerFlags.validate()
@@ -83,7 +83,7 @@ func (f *conditionFlags) set(mode string, s streams) int {
 	}, (*console.Console).AutoFailover)
 }
 
-// warnOfAutoFailover says what automatic failover can't do on the machines of init, which turns it on.
+// warnOfAutoFailover warns of the limits of automatic failover on these machines, because init turns it on.
 func warnOfAutoFailover(c *layout.Cluster, s streams) {
 	shape := settings.Shape{Nodes: len(c.Hosts), Shared: c.Managers > 1}
 	if !shape.Shared {

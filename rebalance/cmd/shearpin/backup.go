@@ -94,7 +94,7 @@ type transferFlags struct {
 	JSON    bool          `name:"json" help:"Print the result as JSON on standard output."`
 }
 
-// leastRate is the lowest rate limit. Below it, a node could take a reader that waits after a large document for dead.
+// leastRate is the lowest rate limit. Below it, a node could disconnect a reader that is pausing after a large document.
 const leastRate = 256 << 10
 
 func (f *transferFlags) check(bucket string) error {
@@ -104,7 +104,7 @@ func (f *transferFlags) check(bucket string) error {
 	return f.accessFlags.check(bucket, f.Timeout)
 }
 
-// firstMapLimit is how long the nodes may take to name the bucket's map. A mistyped address shouldn't take the whole timeout.
+// firstMapLimit is how long the nodes may take to send the bucket's map. A mistyped address shouldn't take the whole timeout.
 const firstMapLimit = 30 * time.Second
 
 // transfer runs work on a bucket, and returns the exit status. The first signal cancels it.
@@ -276,7 +276,7 @@ func (f *sourceFlags) source(args []string, s streams) (backup.Source, error) {
 	from := backup.Source{
 		Folder: f.Folder, Collections: f.Collection, Keys: map[string]bool{}, Prefixes: f.Prefix, SkipDamaged: f.SkipDamaged, Warn: warnOn(s),
 	}
-	if slices.ContainsFunc(args, func(arg string) bool { return !utf8.ValidString(arg) }) { // the parser has replaced those bytes
+	if slices.ContainsFunc(args, func(arg string) bool { return !utf8.ValidString(arg) }) { // the parser has replaced the invalid bytes
 		return from, errors.New("arguments must be UTF-8; pass binary keys with --keys-file")
 	}
 	if f.Backup != nil {
@@ -312,7 +312,7 @@ func readKeys(path string) ([]string, error) {
 		return nil, fmt.Errorf("%s is UTF-16; save it as UTF-8. If its first key is binary, put an empty line before it", path)
 	}
 	keys := strings.FieldsFunc(text, func(r rune) bool { return r == '\n' })
-	if len(keys) == 0 { // which would select everything
+	if len(keys) == 0 { // an empty list would select everything
 		return nil, fmt.Errorf("%s has no keys", path)
 	}
 	return keys, nil

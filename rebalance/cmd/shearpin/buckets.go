@@ -95,7 +95,7 @@ func (c *bucketsAcknowledgeLossCommand) run(_ []string, s streams) int {
 	})
 }
 
-// waiting says which nodes have yet to do their part.
+// waiting lists the nodes on which a change is still pending.
 func waiting(screen *console.Console, nodes []string) {
 	if len(nodes) > 0 {
 		screen.Step("still pending on these nodes, until they answer: " + strings.Join(nodes, ", "))

@@ -12,7 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 )
 
-// certificatesCommand makes what managers and agents need to trust each other.
+// certificatesCommand creates the certificates for managers and agents.
 type certificatesCommand struct {
 	Folder   string   `arg:"" help:"The folder for the files. If it has no certificate authority (ca.pem and ca.key), one is created."`
 	Managers []string `name:"manager" placeholder:"NAME" help:"Create a manager's certificate: manager-NAME.pem and .key. Any name will do."`

@@ -90,8 +90,7 @@ type commandLine struct {
 
 	Version kong.VersionFlag `help:"Print the version, commit and commit date, and exit."`
 
-	// chosen is the command on the line, as far as it could be parsed, and name what it is called: "nodes add". Both
-	// may be empty.
+	// chosen is the selected command, as far as the line could be parsed, and name is its full name, such as "nodes add". Both may be empty.
 	chosen command
 	name   string
 }
@@ -152,7 +151,7 @@ func run(args []string, s streams) int {
 	return cmd.chosen.run(args, s)
 }
 
-// asFlags understands "version", and "help" before a command: many programs have these as commands.
+// asFlags turns the commands "version" and "help COMMAND", which many programs have, into the equivalent flags.
 func asFlags(args []string) []string {
 	switch {
 	case len(args) == 1 && args[0] == "version":
@@ -182,13 +181,13 @@ func parse(cmd *commandLine, args []string, s streams) (status int, done bool, e
 	return status, done, err
 }
 
-// parseAlone parses a line with the grammar of its command only, since that of all commands costs as much time as most commands take. Whatever
-// is wrong or asked about the line is left to the whole grammar.
+// parseAlone parses a line with only the grammar of its own command, because building the whole grammar takes as long as most commands do. Errors and
+// requests for help are left to the whole grammar.
 func parseAlone(cmd *commandLine, args []string) bool {
 	if len(args) == 0 || args[0] != strings.ToLower(args[0]) {
 		return false
 	}
-	name := "" // of the field: abort-move is in AbortMove
+	name := "" // the field's name: AbortMove for abort-move
 	for word := range strings.SplitSeq(args[0], "-") {
 		if word == "" {
 			return false
@@ -214,7 +213,7 @@ func parseAlone(cmd *commandLine, args []string) bool {
 	return false
 }
 
-// choose notes the command on the line.
+// choose records the selected command.
 func (c *commandLine) choose(parsed *kong.Context) {
 	if parsed == nil || parsed.Selected() == nil {
 		return
@@ -227,7 +226,7 @@ func (c *commandLine) choose(parsed *kong.Context) {
 	}
 }
 
-// hinted names the flags that a single letter may stand for, instead of the only one that has a short form.
+// hinted improves the error for an unknown short flag: it suggests the flags that the letter may stand for.
 func hinted(err error, parsed *kong.Context) error {
 	letter, found := strings.CutPrefix(err.Error(), "unknown flag -")
 	if !found || strings.HasPrefix(letter, "-") || letter == "" {
@@ -246,13 +245,13 @@ func hinted(err error, parsed *kong.Context) error {
 	return errors.New(text)
 }
 
-// wrongNumber and wrongTime are how the parser says it.
+// wrongNumber and wrongTime match the parser's error messages.
 var (
 	wrongNumber = regexp.MustCompile(`expected a valid (\d+) bit u?int but got (".*")`)
 	wrongTime   = regexp.MustCompile(`expected duration but got (".*?"): .*`)
 )
 
-// plainly says what a value has to look like, instead of what type it has in the program.
+// plainly rewrites a parse error to describe the expected format instead of the Go type.
 func plainly(err error) error {
 	text := err.Error()
 	if found := wrongNumber.FindStringSubmatch(text); found != nil && found[1] == "16" {
@@ -322,7 +321,7 @@ func isTerminal(stream any) bool {
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-// fail prints why a command ends, and returns its exit status.
+// fail prints an error, and returns the given exit status.
 func fail(err error, status int, s streams) int {
 	fmt.Fprintf(s.err, "shearpin: %v\n", err)
 	return status
@@ -331,7 +330,7 @@ func fail(err error, status int, s streams) int {
 // errInterrupted means that a signal ended the run.
 var errInterrupted = errors.New("interrupted")
 
-// interruptible returns a context that the next signal ends. Call done when the command is.
+// interruptible returns a context that is cancelled by the next signal. Call done when the command has finished.
 func interruptible(s streams) (ctx context.Context, done func()) {
 	ctx, interrupt := context.WithCancelCause(context.Background())
 	go func() {

@@ -244,7 +244,7 @@ func (c *reportsCommand) run(_ []string, s streams) int {
 	}, func(screen *console.Console, report *rebalance.Report) { screen.WholeReport(*report) })
 }
 
-// unknownRoute reports whether the manager is of an earlier release, which doesn't know a request.
+// unknownRoute reports whether a request failed because the manager is too old to know it.
 func unknownRoute(err error) bool {
 	var refused *client.Problem
 	return errors.As(err, &refused) && refused.Code == client.CodeNotFound
@@ -343,7 +343,7 @@ func (c *nodesAddCommand) meet(ctx context.Context, api *client.Client) string {
 	for {
 		status, err := api.Status(ctx)
 		if err != nil {
-			return "" // it is added all the same
+			return "" // the node has been added anyway
 		}
 		for _, node := range status.Nodes {
 			switch {

@@ -27,7 +27,7 @@ type collectCommand struct {
 }
 
 const (
-	// collectLimit is the time for everything, helloLimit that for a sign of life from the manager.
+	// collectLimit is the timeout for the whole archive, and helloLimit for the manager's first answer.
 	collectLimit = time.Minute
 	helloLimit   = 15 * time.Second // a lookup may wait for two dead name servers
 )
@@ -40,7 +40,7 @@ func (c *collectCommand) run(_ []string, s streams) int {
 	if err != nil {
 		return c.status(err, s)
 	}
-	ctx, done := interruptible(s) // what has been collected by then is kept
+	ctx, done := interruptible(s) // after an interrupt, the parts collected so far are kept
 	defer done()
 	ctx, cancel := context.WithTimeoutCause(ctx, collectLimit, fmt.Errorf("everything took more than %v", collectLimit))
 	defer cancel()
@@ -70,7 +70,7 @@ func (c *collectCommand) collect(ctx context.Context, w io.Writer) ([]collect.Mi
 		file, err = config.Load(c.found())
 		parts = append(parts, collect.Part{Name: "command/configuration.yaml", Write: func(_ context.Context, w io.Writer) error {
 			if err != nil {
-				return err // it quotes no values
+				return err // safe to include: the error quotes no values
 			}
 			return file.Write(w)
 		}})
@@ -103,15 +103,15 @@ func (c *collectCommand) collect(ctx context.Context, w io.Writer) ([]collect.Mi
 	return collect.Archive(ctx, w, about, parts, collect.Hider(secrets))
 }
 
-// hello returns an error if the manager shows no sign of life, or does not know us.
+// hello returns an error if the manager doesn't answer, or rejects our token.
 func hello(ctx context.Context, api *client.Client) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, helloLimit, fmt.Errorf("the manager is not responding: no answer within %v", helloLimit))
 	defer cancel()
-	_, err := api.Throttle(ctx) // needs no node, but a token
+	_, err := api.Throttle(ctx) // this request checks the token, but involves no node
 	return err
 }
 
-// fromAnyManager are the parts that a manager has even if it does not lead.
+// fromAnyManager returns the parts that even a standby can provide.
 func fromAnyManager(api *client.Client) []collect.Part {
 	return []collect.Part{
 		answer(api, "version.txt", client.Prefix+"/diagnostics/version"),
@@ -122,7 +122,7 @@ func fromAnyManager(api *client.Client) []collect.Part {
 	}
 }
 
-// fromLeader are the parts about the cluster.
+// fromLeader returns the parts that describe the cluster.
 func fromLeader(api *client.Client) []collect.Part {
 	return []collect.Part{
 		answer(api, "status.json", client.Prefix+"/status"),
@@ -139,7 +139,7 @@ func fromLeader(api *client.Client) []collect.Part {
 	}
 }
 
-// answer is a part that a manager answers with. It is kept as it came: the manager may be newer than this command.
+// answer returns a part with the manager's raw response, because the manager may be newer than this command.
 func answer(api *client.Client, name, path string) collect.Part {
 	return collect.Part{Name: "manager/" + name, Write: func(ctx context.Context, w io.Writer) error { return api.Copy(ctx, path, w) }}
 }
@@ -163,7 +163,7 @@ func readMaps(ctx context.Context, api *client.Client, w io.Writer) error {
 	return nil
 }
 
-// withoutManager are the parts that can be had without one.
+// withoutManager returns the parts that can be collected without a manager.
 func withoutManager(file *config.Config) []collect.Part {
 	return []collect.Part{
 		{Name: "store.jsonl", Write: func(ctx context.Context, w io.Writer) error {

@@ -16,8 +16,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 )
 
-// The scripts for shells know no command. At each Tab they ask the program, which has its own grammar, and can ask the manager for the
-// names of nodes and buckets.
+// The completion scripts contain no list of commands. On each Tab they call this program, which knows the grammar, and can ask the manager for the names
+// of nodes and buckets.
 
 //go:embed shells
 var shells embed.FS
@@ -46,14 +46,14 @@ const (
 	completeName = "__complete"
 	// anyFile is the whole answer if the shell should offer files.
 	anyFile = ":files"
-	// namesLimit is how long somebody waits for the manager after pressing Tab.
+	// namesLimit is how long a completion waits for the manager.
 	namesLimit = time.Second
 )
 
 // suggestion is a word that may come next.
 type suggestion struct{ word, about string }
 
-// complete prints what the last of the words may become.
+// complete prints the completions for the last word.
 func complete(words []string, s streams) int {
 	parser, err := grammar(&commandLine{}, streams{out: io.Discard, err: io.Discard}, func(int) {})
 	if err != nil {
@@ -83,11 +83,11 @@ func complete(words []string, s streams) int {
 // partialLine is a command line that is being typed.
 type partialLine struct {
 	command *kong.Node
-	// arguments counts those of the command so far. open is a flag that still needs its value.
+	// arguments counts the command's positional arguments so far. open is a flag that still needs its value.
 	arguments int
 	open      *kong.Flag
 	values    map[string]string
-	// help means that the line began with that word, and only commands can follow.
+	// help means that the line began with "help", and only commands can follow.
 	help bool
 }
 
@@ -110,7 +110,7 @@ func (l *partialLine) take(word string) {
 	}
 }
 
-// flags are those of the command, and of the one that it stands for if no other follows.
+// flags returns the flags of the command, and of its default subcommand.
 func (l *partialLine) flags() []*kong.Flag {
 	flags := slices.Concat(l.command.AllFlags(true)...)
 	if l.command.DefaultCmd != nil {
@@ -128,7 +128,7 @@ func (l *partialLine) flag(word string) *kong.Flag {
 	return nil
 }
 
-// next returns what may take the place of a word that has been begun, or that any file may.
+// next returns the completions for a partial word. files means that the shell should offer file names.
 func (l *partialLine) next(word string) (all []suggestion, files bool) {
 	name, value, joined := strings.Cut(word, "=")
 	positional := l.command.Positional
@@ -156,7 +156,7 @@ func (l *partialLine) next(word string) (all []suggestion, files bool) {
 	return all, false
 }
 
-// valuesOf suggests values for a flag or an argument, by what its help calls them.
+// valuesOf suggests values for a flag or an argument, based on its placeholder in the help.
 func (l *partialLine) valuesOf(v *kong.Value, prefix, begun string) (all []suggestion, files bool) {
 	kind := strings.ToUpper(v.Name)
 	if v.Flag != nil {
@@ -184,7 +184,7 @@ func (l *partialLine) valuesOf(v *kong.Value, prefix, begun string) (all []sugge
 	return all, false
 }
 
-// names asks the manager for those of its nodes or buckets. If it doesn't answer there are none: an error would garble the line.
+// names asks the manager for the names of its nodes or buckets. Errors are ignored, because printing them would garble the command line.
 func (l *partialLine) names(kind string) (names []string) {
 	flags := managerFlags{Config: l.values["config"], Control: l.value("control"), Token: l.value("token-file"), CA: l.value("ca")}
 	api, err := flags.client()
@@ -207,7 +207,7 @@ func (l *partialLine) names(kind string) (names []string) {
 	return names
 }
 
-// value is that of a flag, from the line or else from the environment.
+// value returns a flag's value, from the command line or else from the environment.
 func (l *partialLine) value(name string) string {
 	value, typed := l.values[name]
 	if flag := l.flag("--" + name); !typed && flag != nil && len(flag.Envs) > 0 {

@@ -10,15 +10,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 )
 
-// confirmation is the flag of commands that delete data. People are asked, scripts are told to use it.
+// confirmation is the flag of commands that delete data. Without the flag, a command prompts on a terminal, and fails in a script.
 type confirmation struct {
 	Yes bool `help:"Do it without asking."`
 }
 
 var errNotConfirmed = errors.New("not confirmed; nothing has changed")
 
-// ask sends a request. If the manager wants it confirmed, whoever sits at the terminal has to type the name of what is at
-// stake, and the request is sent again.
+// ask sends a request. If the manager requires confirmation, the user has to type the name of the affected object, and the request is sent again.
 func (c *confirmation) ask(ctx context.Context, name string, json bool, s streams, send func(confirmed bool) error) error {
 	err := send(c.Yes)
 	var problem *client.Problem
@@ -40,7 +39,7 @@ func (c *confirmation) ask(ctx context.Context, name string, json bool, s stream
 func awaitTyped(ctx context.Context, word string, s streams) error {
 	fmt.Fprintf(s.err, "Type %s to go on: ", word)
 	answer := make(chan string, 1)
-	go func() { // it may outlast the command, but not the process
+	go func() { // the read can't be cancelled, but ends with the process
 		line, _ := bufio.NewReader(s.in).ReadString('\n')
 		answer <- strings.TrimSpace(line)
 	}()

@@ -18,7 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/daemon"
 )
 
-// engineCommand becomes the daemon of a real KV engine, or runs the embedded node in its place.
+// engineCommand replaces this process with the daemon of a real KV engine, or runs the embedded node in its place.
 type engineCommand struct {
 	Config string `default:"agent.yaml" placeholder:"FILE" help:"The agent's configuration (${default}). Its daemon section describes the engine."`
 	Wait   bool   `help:"Start nothing, but wait up to a minute until the running engine uses the configured certificate and passwords."`
@@ -36,7 +36,7 @@ func (c *engineCommand) validate() error {
 
 func (c *engineCommand) run(_ []string, s streams) int {
 	if c.RecordErrors != "" {
-		signal.Ignore(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGPIPE) // it exits when the daemon has
+		signal.Ignore(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGPIPE) // this process exits after the daemon does
 		if err := daemon.RecordErrors(c.RecordErrors, os.Stdin, s.err); err != nil {
 			return fail(err, exitFailed, s)
 		}
@@ -54,7 +54,7 @@ func (c *engineCommand) run(_ []string, s streams) int {
 		return exitComplete
 	}
 	if file.Daemon != nil {
-		_ = daemon.NoteError(file.Resolve(file.Daemon.Folder), err.Error()) // only a copy for status, and the folder may not exist
+		_ = daemon.NoteError(file.Resolve(file.Daemon.Folder), err.Error()) // best effort: the note is only for status, and the folder may not exist
 	}
 	return fail(err, status, s)
 }
@@ -101,7 +101,7 @@ func (c *engineCommand) serve(file *config.Agent, s streams) (int, error) {
 	return exitFailed, engine.Become(ctx, exec.CommandContext(ctx, self, "engine", "--record-errors", engine.Folder)) //nolint:gosec // this program
 }
 
-// keepDaemon keeps the agent's engine up to date, and lets the agent change its users. The keeper is nil if the file has no section daemon.
+// keepDaemon keeps the agent's engine up to date, and lets the agent change its users. The keeper is nil if the file has no daemon section.
 func keepDaemon(file *config.Agent, agent *rebalance.AgentConfig) (keeper *daemon.Keeper, stop func(), err error) {
 	if file.Daemon == nil {
 		return nil, func() {}, nil

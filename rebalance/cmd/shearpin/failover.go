@@ -79,7 +79,7 @@ func (c *addBackCommand) validate() error {
 	return c.managerFlags.validate()
 }
 
-// silentFor is how long a command may wait before it says what for.
+// silentFor is how long a command may wait before it prints what it is waiting for.
 const silentFor = 2 * time.Second
 
 func (c *addBackCommand) run(_ []string, s streams) int {
@@ -108,7 +108,7 @@ func addedBack(node string, done client.AddedBack) string {
 	return text
 }
 
-// promoteCommand ends a conflict.
+// promoteCommand resolves a conflict between the copies of a vbucket.
 type promoteCommand struct {
 	managerFlags
 

@@ -75,7 +75,7 @@ func (f *planFlags) carryOut(plan *layout.Plan, s streams) int {
 	if err != nil {
 		return fail(err, exitFailed, s)
 	}
-	defer func() { _ = folder.Close() }()                                // it was only locked
+	defer func() { _ = folder.Close() }()                                // opened only for locking, so the error doesn't matter
 	if errors.Is(filelock.Try(folder, errPlanRunning), errPlanRunning) { // a file system without locks must not prevent a repair
 		return fail(errPlanRunning, exitFailed, s)
 	}
@@ -97,7 +97,7 @@ func (f *planFlags) asInit(hosts hostFlags, replace replaceFlags, s streams) int
 	if err := c.validate(); err != nil {
 		var wrong *demo.FlagError
 		if errors.As(err, &wrong) && wrong.Flag == "--host" {
-			wrong.Flag = "machine" // here it is an argument
+			wrong.Flag = "machine" // this command takes machines as arguments, not with --host
 		}
 		return fail(err, exitUsage, s)
 	}

@@ -89,7 +89,7 @@ func (f *rollingFlags) roll(work layout.Rolling, s streams) int {
 	return f.carryOut(plan, s)
 }
 
-// rollingPlan fits rolling work to the running cluster, and adds what clients will notice.
+// rollingPlan checks the work against the running cluster, and returns its plan with notes on what clients will notice.
 func rollingPlan(cluster *layout.Cluster, dir string, work layout.Rolling, status client.Status) (*layout.Plan, error) {
 	var hosts, members []string
 	for _, h := range cluster.Hosts {
@@ -134,7 +134,7 @@ func rollingPlan(cluster *layout.Cluster, dir string, work layout.Rolling, statu
 	return plan, nil
 }
 
-// leadingHost returns "" if the leader doesn't know its own address, as behind NAT.
+// leadingHost returns the name of the leader's host, or "" if the leader doesn't know its own address, as behind NAT.
 func leadingHost(hosts []layout.Host, managers *client.Managers) string {
 	if managers == nil {
 		return hosts[0].Name
@@ -159,7 +159,7 @@ func (c *handOverCommand) run(_ []string, s streams) int {
 	return (&failoverCommand{managerFlags: c.managerFlags, Nodes: []string{c.Node}, Graceful: true}).run(nil, s)
 }
 
-// handedOver reports whether an earlier attempt has taken the node out of the map, and why the cluster can't spare its machine now.
+// handedOver reports whether an earlier attempt has taken the node out of the map. missing lists the reasons why its machine can't be taken down now.
 func handedOver(status client.Status, node string) (out bool, missing []string) {
 	out = slices.Equal(inactive(status.Members), []string{node}) && !slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool {
 		return b.Map.Lost > 0 || b.Map.Nodes[node] != rebalance.CopyCount{}

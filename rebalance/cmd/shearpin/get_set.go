@@ -25,7 +25,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 )
 
-// Commands for a look at one document. They go to the nodes as any client does, so they need no manager.
+// Commands that read or write one document. They go to the nodes as any client does, so they need no manager.
 type (
 	getCommand struct{ documentFlags }
 	setCommand struct {
@@ -80,7 +80,7 @@ func (f *accessFlags) check(bucket string, timeout time.Duration) error {
 	return cmp.Or(checkPath("--config", f.Config), checkPath("--ca", f.CA))
 }
 
-// options are those of the configuration, with the flags on top.
+// options returns the configured options, overridden by the flags.
 func (f *accessFlags) options(ctx context.Context, bucket string, timeout time.Duration) (o kvclient.Options, err error) {
 	if f.Config != "" || len(f.Node) == 0 || f.needsConfig {
 		if o, err = f.configured(ctx); err != nil {
@@ -102,7 +102,7 @@ func (f *accessFlags) options(ctx context.Context, bucket string, timeout time.D
 	return o, err
 }
 
-// membersLimit is short, because the nodes of the file will nearly always do.
+// membersLimit is the timeout for asking the manager for its nodes. It is short, because the configured nodes are nearly always enough.
 const membersLimit = time.Second
 
 // manager returns the flags that find the same configuration, and its manager.
@@ -127,7 +127,7 @@ func (f *accessFlags) configured(ctx context.Context) (o kvclient.Options, err e
 	if len(f.Node) > 0 {
 		return o, nil
 	}
-	// Commands may have replaced the nodes of the file. If a manager answers, it knows which there are.
+	// The nodes may have changed since the file was written. A running manager knows the current ones.
 	ctx, cancel := context.WithTimeout(ctx, membersLimit)
 	defer cancel()
 	if api, err := f.manager().connect(); err == nil {
@@ -154,7 +154,7 @@ type shownDocument struct {
 	Node  string `json:"node"`
 	CAS   uint64 `json:"cas,string"`
 	Flags uint32 `json:"flags"`
-	// Text is the value if that is UTF-8, else Bytes is.
+	// Text has the value if it is valid UTF-8. Otherwise Bytes has it.
 	Text  *string `json:"value,omitempty"`
 	Bytes []byte  `json:"value_base64,omitempty"`
 }
@@ -173,7 +173,7 @@ func lacksBucket(ctx context.Context, bucket *kvclient.Client) bool {
 func (f *documentFlags) on(
 	args []string, s streams, request func(context.Context, *kvclient.Client) (kv.Item, error), show func(shownDocument, []byte) error,
 ) int {
-	if slices.ContainsFunc(args, func(arg string) bool { return !utf8.ValidString(arg) }) { // the parser has replaced those bytes
+	if slices.ContainsFunc(args, func(arg string) bool { return !utf8.ValidString(arg) }) { // the parser has replaced the invalid bytes
 		return fail(errors.New("arguments must be UTF-8; pass binary values on standard input"), exitUsage, s)
 	}
 	ctx, done := interruptible(s)
@@ -215,7 +215,7 @@ func (c *getCommand) run(args []string, s streams) int {
 		case c.JSON:
 			doc.Bytes = value
 			printJSON(s.out, doc)
-		case isTerminal(s.out): // anybody may have written it
+		case isTerminal(s.out): // the value is untrusted, so escape it
 			_, err = fmt.Fprintln(s.out, printable.Text(strings.ToValidUTF8(strings.TrimSuffix(string(value), "\n"), "\uFFFD")))
 		default:
 			_, err = s.out.Write(value)
@@ -256,7 +256,7 @@ func (c *setCommand) value(ctx context.Context, s streams) ([]byte, error) {
 	}
 	var value []byte
 	read := make(chan error, 1)
-	go func() { // it may outlast the command, but not the process
+	go func() { // the read can't be cancelled, but ends with the process
 		var err error
 		value, err = io.ReadAll(io.LimitReader(s.in, maxValue+1))
 		read <- err

@@ -109,7 +109,7 @@ func (c *initCommand) text() ([]byte, error) {
 	if err := c.checkBucket(nodes); err != nil {
 		return nil, err
 	}
-	form, err := template.New("").Funcs(template.FuncMap{"quote": strconv.Quote}).Parse(initTemplate) // YAML reads Go's escapes
+	form, err := template.New("").Funcs(template.FuncMap{"quote": strconv.Quote}).Parse(initTemplate) // Go's string escapes are valid in YAML
 	if err != nil {
 		return nil, err
 	}
@@ -122,7 +122,7 @@ func (c *initCommand) text() ([]byte, error) {
 	return []byte(text.String()), err
 }
 
-// write replaces nothing. A token that is there already stays in use: others may have it.
+// write never overwrites a file. An existing token is kept, because it may be in use.
 func (c *initCommand) write(text []byte, token string) error {
 	if err := createNew(c.Config, text, 0o644); errors.Is(err, fs.ErrExist) {
 		return fmt.Errorf("%s exists; move it away, or name another file with --config", c.Config)
@@ -139,14 +139,14 @@ func (c *initCommand) write(text []byte, token string) error {
 	return nil
 }
 
-// createNew makes a file with exactly this mode, or leaves none: half a file would keep the next attempt from writing a whole one.
+// createNew creates a file with exactly this mode. On failure it removes the file, because a partial one would block the next attempt.
 func createNew(path string, text []byte, mode fs.FileMode) error {
 	err := create(path, text, mode)
 	if err == nil {
 		err = os.Chmod(path, mode)
 	}
 	if err != nil && !errors.Is(err, fs.ErrExist) {
-		_ = os.Remove(path) // it may never have been there
+		_ = os.Remove(path) // the file may not have been created
 	}
 	return err
 }

@@ -55,7 +55,7 @@ func (c *initCommand) validateHosts() error {
 	return checkPath("--folder", c.Folder)
 }
 
-// described returns the cluster so far. A new one has no hosts yet.
+// described returns the cluster that the folder describes, or a new one without hosts.
 func (c *initCommand) described() (*layout.Cluster, error) {
 	known, err := layout.Read(c.Folder)
 	if err == nil && known == nil && (c.Renew || len(c.Retire) > 0 || len(c.hosts) == 0) { // its private folder may have been moved away

@@ -52,7 +52,7 @@ type kvnodeCommand struct {
 	Hooks      string         `hidden:"" placeholder:"SOCKET" help:"For tests: the process on this socket decides how the node handles each DCP control frame."`
 
 	buckets []alone.Bucket
-	// limited has --user if there is a --role.
+	// limited has the account of --user if --role restricts it.
 	limited users.List
 }
 
@@ -64,10 +64,10 @@ func (c *kvnodeCommand) validate() error {
 		if err != nil || name == "" {
 			return &demo.FlagError{Flag: "--bucket", Value: text, Why: "must be NAME:VBUCKETS or NAME:VBUCKETS:QUOTA"}
 		}
-		if err := kv.CheckBucketName(name); err != nil && c.Data == "" { // with files the bucket may be there already
+		if err := kv.CheckBucketName(name); err != nil && c.Data == "" { // with --data, the bucket may already exist
 			return &demo.FlagError{Flag: "--bucket", Value: text, Why: err.Error()}
 		}
-		if vbuckets < 1 || vbuckets > 65536 { // embedded nodes of earlier releases may have as many
+		if vbuckets < 1 || vbuckets > 65536 { // embedded nodes of earlier releases allowed 65536
 			return &demo.FlagError{Flag: "--bucket", Value: text, Why: "must have 1 to 65535 vbuckets"}
 		}
 		var quota config.Bytes
@@ -120,7 +120,7 @@ func (c *kvnodeCommand) validate() error {
 	return nil
 }
 
-// ready is the line that tells how to reach the node.
+// ready is the startup line that says how to reach the node.
 type ready struct {
 	Node  string `json:"node"`
 	Addr  string `json:"addr"`
@@ -210,7 +210,7 @@ func (c *kvnodeCommand) start(script *fault.Script, s streams) (*kvnode.Node, er
 	return node, err
 }
 
-// serveClients lets clients use the buckets without a manager. It returns nil if there are none.
+// serveClients lets clients use the buckets without a manager. It returns nil if there are no buckets.
 func (c *kvnodeCommand) serveClients(node *kvnode.Node, s streams) (*alone.Server, error) {
 	if len(c.buckets) == 0 {
 		return nil, nil
@@ -245,13 +245,13 @@ func (c *kvnodeCommand) serveClients(node *kvnode.Node, s streams) (*alone.Serve
 	return clients, nil
 }
 
-// accepts is the node's own check of a login, for HTTP. Without --user anybody may come in.
+// accepts checks an HTTP login as the node would. Without --user, every login is accepted.
 func (c *kvnodeCommand) accepts(user, password string) bool {
 	known := subtle.ConstantTimeCompare([]byte(user), []byte(c.User)) & subtle.ConstantTimeCompare([]byte(password), []byte(os.Getenv(passwordVariable)))
 	return c.User == "" || known == 1
 }
 
-// createBuckets returns when the buckets have been read from disk, or with the first signal.
+// createBuckets creates the buckets, and waits until they are loaded from disk or a signal arrives.
 func (c *kvnodeCommand) createBuckets(clients *alone.Server, s streams) (interrupted bool, err error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -275,7 +275,7 @@ func (c *kvnodeCommand) createBuckets(clients *alone.Server, s streams) (interru
 	}
 }
 
-// serveFaults starts the HTTP API for faults; end ends it.
+// serveFaults starts the HTTP API for faults; the returned function stops it.
 func (c *kvnodeCommand) serveFaults(script *fault.Script, node *kvnode.Node, clients *alone.Server, s streams) (addr string, end func(), err error) {
 	restart := node.Restart
 	if clients != nil {
@@ -315,8 +315,8 @@ func stop(node *kvnode.Node, closeAdmin func(), signals <-chan os.Signal) error 
 	}
 }
 
-// collectOften makes the garbage collector start when the heap has grown by a quarter; by default, it may double.
-// Embedded nodes keep documents where there is little to do for the collector, so that costs almost nothing. GOGC wins.
+// collectOften makes the garbage collector start when the heap has grown by a quarter; by default, it may double. That is nearly free, because the
+// embedded node's documents need little scanning. GOGC overrides this setting.
 func collectOften() {
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(25)

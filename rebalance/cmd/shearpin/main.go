@@ -17,7 +17,7 @@
 //
 //	shearpin agent --config agent.yaml
 //
-// runs beside a KV node and holds the replications into it, for managers whose configuration names it.
+// runs on a KV node's machine and runs the replications into it, for managers whose configuration names it.
 //
 // The exit status is 0 for success, 1 for failure, 2 for a bad command line or configuration, 3 for a rebalance that
 // was stopped on request, and 4 if the manager does not answer.

@@ -9,7 +9,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 )
 
-// maintenanceCommand keeps the manager from doing anything by itself.
+// maintenanceCommand manages maintenance windows, in which the manager takes no automatic action.
 type (
 	maintenanceCommand struct {
 		Show maintenanceShowCommand `cmd:"" default:"withargs" help:"Show whether a maintenance window is open."`

@@ -72,7 +72,7 @@ func manPage(app *kong.Application, from build) string {
 
 	line(".SH FINDING THE MANAGER\nCommands that ask the manager have these flags too. Their synopsis says\n.IR [manager] .")
 	commands := app.Leaves(true)
-	status := commands[slices.IndexFunc(commands, func(c *kong.Node) bool { return c.Name == "stop" })] // it has no others
+	status := commands[slices.IndexFunc(commands, func(c *kong.Node) bool { return c.Name == "stop" })] // stop has only the common flags
 	flags(status.Flags)
 
 	line(".SH COMMANDS")

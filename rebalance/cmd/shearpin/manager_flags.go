@@ -43,7 +43,7 @@ type managerFlags struct {
 	typed []string
 }
 
-// setTyped tells what was typed: --config replaces what the environment says, but not what somebody asked for.
+// setTyped records which flags were on the command line. --config overrides environment variables, but conflicts with explicit flags.
 func (f *managerFlags) setTyped(flags []string) { f.typed = flags }
 
 func (f *managerFlags) validate() error {
@@ -100,8 +100,8 @@ func (f *managerFlags) connect() (*client.Client, error) {
 	return connectConfigured(c)
 }
 
-// inFolder returns the configuration of a manager in the folder that init wrote, if --config names that folder, or if the working directory has
-// it and no configuration.
+// inFolder returns a manager's configuration from the folder that init wrote. That folder is either named by --config, or found in a working directory
+// that has no configuration file.
 func (f *managerFlags) inFolder() string {
 	folder := cmp.Or(f.Config, defaultFolder)
 	found, _ := fs.Glob(os.DirFS(folder), "*/"+defaultConfig) // the pattern is valid
@@ -137,7 +137,7 @@ func connectConfigured(c *config.Config) (*client.Client, error) {
 	return connectManagers(c, local)
 }
 
-// connectManagers connects to whichever leads of the listed managers and some others.
+// connectManagers connects to the leader among the configured managers and the clients in all.
 func connectManagers(c *config.Config, all ...*client.Client) (*client.Client, error) {
 	token, err := c.Token()
 	if err != nil {
@@ -222,7 +222,7 @@ func (f *managerFlags) ask(s streams, work func(ctx context.Context, c *client.C
 	err = work(ctx, api)
 	var unreachable *client.UnreachableError
 	if errors.As(err, &unreachable) && (f.Config != "" || f.Control == "") && f.inFolder() == "" {
-		if _, wrong := config.Load(f.path()); wrong != nil { // then no manager has been started with it
+		if _, wrong := config.Load(f.path()); wrong != nil { // no manager can be running with an invalid configuration
 			f.tell(wrong, s)
 			return exitUsage
 		}

@@ -12,7 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 )
 
-// nodesEditCommand changes what the manager knows of a node, or the addresses of several.
+// nodesEditCommand changes the settings of a node, or the addresses of several.
 type nodesEditCommand struct {
 	managerFlags
 
@@ -24,7 +24,7 @@ type nodesEditCommand struct {
 	External   *string  `placeholder:"HOST:PORT" help:"The node's address for clients that cannot reach --addr; empty for none."`
 	SystemPort *int     `placeholder:"PORT" help:"The node's port for managers, agents and replication, on the host of --addr; 0 for none."`
 
-	// moved are the nodes without flags.
+	// moved has the address changes that were given as arguments instead of flags.
 	moved map[string]rebalance.NodeEdit
 }
 

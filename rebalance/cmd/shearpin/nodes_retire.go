@@ -28,7 +28,7 @@ func (c *nodesRetireCommand) validate() error {
 	return c.managerFlags.validate()
 }
 
-// downFor is how long a node must have been down to be failed over, so that one that is only restarting hands over its data.
+// downFor is how long a node must have been down to be failed over, so that a node that is only restarting is rebalanced out instead.
 const downFor = 10 * time.Second
 
 // retirement is the next thing to do. At most one field is set, and none when the nodes are gone.

@@ -109,7 +109,7 @@ func (c *rebalanceCommand) run(_ []string, s streams) int {
 	}
 	status := c.follow(start, s)
 	if status == exitComplete && len(c.Remove) > 0 && !c.JSON {
-		// Whatever becomes of the question, the rebalance is complete.
+		// Ignore status errors: the rebalance has already succeeded.
 		_ = call(&c.managerFlags, s, (*client.Client).Status, func(screen *console.Console, status client.Status) {
 			screen.Removed(c.Remove, status.Buckets)
 		})
@@ -153,7 +153,7 @@ func (f *managerFlags) follow(start func(*client.Client, context.Context) (clien
 func (f *managerFlags) advise(api *client.Client, s streams) {
 	ctx, cancel := context.WithTimeout(context.Background(), overtime)
 	defer cancel()
-	if is, err := api.Status(ctx); err == nil { // else the report has to do
+	if is, err := api.Status(ctx); err == nil { // on error, print only the report
 		console.New(s.out, false).Down(is.Status)
 	}
 }

@@ -108,7 +108,7 @@ func (c *demoCommand) hold(d *demo.Demo, people io.Writer, s streams) {
 	cancel()
 	switch {
 	case errors.Is(err, demo.ErrNotUp):
-		return // the result says why
+		return // the result has the error
 	case err != nil:
 		fmt.Fprintf(s.err, "shearpin: --hold: %v\n", err)
 	case c.Hold:

@@ -28,7 +28,7 @@ func (c *serveCommand) validate() error {
 	return cmp.Or(checkPath("--config", c.Config), checkPath("--ready", c.Ready))
 }
 
-// serving is the line that tells how to reach the manager.
+// serving is the startup line that says how to reach the manager.
 type serving struct {
 	Socket string `json:"socket,omitempty"`
 	Addr   string `json:"addr,omitempty"`
@@ -47,7 +47,7 @@ func (c *serveCommand) run(_ []string, s streams) int {
 	return work(file, file.Log, s, func(log *slog.Logger, level *slog.LevelVar) error { return c.serve(file, log, level, s) })
 }
 
-// work runs a manager or an agent with a configuration that was loaded, if the files that it names can be used.
+// work checks the files that a loaded configuration refers to, and then runs a manager or an agent.
 func work(file interface{ CheckFiles() (config.Errors, error) }, logging config.Log, s streams, run func(*slog.Logger, *slog.LevelVar) error) int {
 	warnings, err := file.CheckFiles()
 	if err == nil {
@@ -55,7 +55,7 @@ func work(file interface{ CheckFiles() (config.Errors, error) }, logging config.
 		level.Set(logging.Level.Slog())
 		log := logOf(logging, level, s.err)
 		for _, w := range warnings {
-			if w.Field != "store" && w.Field != "listen" && w.Field != "credentials.password" { // a new store is normal; the others have their own lines
+			if w.Field != "store" && w.Field != "listen" && w.Field != "credentials.password" { // a new store is normal, and the other warnings are logged elsewhere
 				log.Warn("configuration_doubtful", "part", "serve", "file", w.File, "line", w.Line, "field", w.Field, "text", w.Why)
 			}
 		}
@@ -82,7 +82,7 @@ func checked(path string, warnings config.Errors, err error, s streams) int {
 	return exitComplete
 }
 
-// logOf is the log that the configuration asks for, at the given level.
+// logOf returns the configured logger, at the given level.
 func logOf(c config.Log, level slog.Leveler, w io.Writer) *slog.Logger {
 	options := &slog.HandlerOptions{Level: level}
 	if c.Format == config.FormatText || c.Format == "" && isTerminal(w) {
@@ -92,7 +92,7 @@ func logOf(c config.Log, level slog.Leveler, w io.Writer) *slog.Logger {
 }
 
 func (c *serveCommand) serve(file *config.Config, log *slog.Logger, level *slog.LevelVar, s streams) error {
-	hangups := make(chan os.Signal, 1) // more than one while the configuration is being read are one
+	hangups := make(chan os.Signal, 1) // signals that arrive during a reload are merged into one
 	signal.Notify(hangups, syscall.SIGHUP)
 	defer signal.Stop(hangups)
 	manager, err := serve.Start(context.Background(), file, log, level)
@@ -105,7 +105,7 @@ func (c *serveCommand) serve(file *config.Config, log *slog.Logger, level *slog.
 		for {
 			select {
 			case <-hangups:
-				_, _ = manager.Reload(context.Background()) // it logs what it finds
+				_, _ = manager.Reload(context.Background()) // Reload logs its own errors
 			case <-ended:
 				return
 			}
@@ -123,7 +123,7 @@ func (c *serveCommand) serve(file *config.Config, log *slog.Logger, level *slog.
 	return errors.Join(err, closeWithin(limit, "manager", manager.Close, s))
 }
 
-// closeWithin closes what a command has run, unless that takes too long or another signal comes.
+// closeWithin calls end, and stops waiting for it after a timeout or another signal.
 func closeWithin(limit time.Duration, what string, end func(context.Context) error, s streams) error {
 	ctx, cancel := context.WithTimeoutCause(context.Background(), limit, fmt.Errorf("the %s did not close within %v", what, limit))
 	defer cancel()
@@ -132,7 +132,7 @@ func closeWithin(limit time.Duration, what string, end func(context.Context) err
 	select {
 	case err := <-closed:
 		return err
-	case <-ctx.Done(): // a disk or a network may keep it even longer
+	case <-ctx.Done(): // a hanging disk or network may block the shutdown beyond its deadline
 		return context.Cause(ctx)
 	case <-s.signals:
 		return fmt.Errorf("%w twice: exiting without cleaning up", errInterrupted)

@@ -18,12 +18,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// unmanagedLimit is for a manager to say which cluster it has.
+// unmanagedLimit is the timeout for asking a running manager which cluster it manages.
 const unmanagedLimit = 5 * time.Second
 
-// unmanaged returns an error if the manager of a configuration runs: whoever works without it, or makes another store, would end up with
-// two managers. That its store can be opened proves nothing, because somebody may have moved that away. With etcd nobody can, and the
-// manager may be one that waits.
+// unmanaged returns an error if the configuration's manager is running, because working without it or creating another store would result in two managers.
+// Being able to open the store proves nothing, because the file may have been moved. That can't happen with etcd, where the manager may also be a standby.
 func unmanaged(file *config.Config) error {
 	if file.Etcd != nil {
 		return nil
@@ -37,7 +36,7 @@ func unmanaged(file *config.Config) error {
 		return &client.UnreachableError{Where: addr, Err: err}
 	}
 	if err != nil {
-		return nil // nobody is there
+		return nil // no manager is listening
 	}
 	_ = conn.Close() // nothing was sent
 	whose := "a manager"
@@ -73,7 +72,7 @@ func (c *rebalanceCommand) alone(s streams) int {
 	if err := closeAll(ctx); err != nil && status == exitComplete {
 		status = c.status(err, s)
 	}
-	if !replicated { // by agents beside the nodes
+	if !replicated { // agents would keep replicating after this command exits
 		fmt.Fprintf(s.err, "Replication has stopped: it needs a running manager (%s).\n", advice.NoManager().Command)
 	}
 	return status

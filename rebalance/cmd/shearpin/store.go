@@ -66,8 +66,7 @@ func (c *storeBackupCommand) run(_ []string, s streams) int {
 	})
 }
 
-// replaceable returns an error if path is anything but an older backup: above all not the store itself, which the manager
-// has open.
+// replaceable returns an error if path exists and is not an older backup. Above all, this protects the store itself, which the manager has open.
 func replaceable(path string) error {
 	info, err := os.Stat(path)
 	switch {
@@ -178,7 +177,7 @@ func (c *bucketsAdoptCommand) run(_ []string, s streams) int {
 	}, c.show)
 }
 
-// show counts the vbuckets whose active is on a node that is gone as having none.
+// show prints a bucket. Vbuckets whose active is on a node in c.Without are shown as lost.
 func (c *bucketsAdoptCommand) show(screen *console.Console, b rebalance.BucketStatus) {
 	for _, node := range lists.Union(c.Without) {
 		b.Map.Lost += b.Map.Nodes[node].Active
@@ -206,7 +205,7 @@ func (c *bucketsAdoptCommand) alone(s streams) (err error) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), client.Longest)
 	defer cancel()
-	// The map may name nodes that the store doesn't know yet. So those of the configuration count here, with etcd too.
+	// The map may name nodes that the store doesn't know yet. So the configured nodes are used here, even with etcd.
 	cluster, closeAll, err := serve.Open(ctx, file, log, func(c *rebalance.Config) { c.Supersede, c.Nodes = true, configured.Nodes })
 	if err != nil {
 		return err

@@ -55,7 +55,7 @@ type passwordFlags struct {
 	From string `name:"password-file" placeholder:"FILE" help:"The file with the password. Default: a random password, which is printed once."`
 }
 
-// changedUsers is the answer to a change. Generated is the password if the command has made it up.
+// changedUsers is the answer to a change. Generated is the password if the command has generated one.
 type changedUsers struct {
 	cluster.Users
 

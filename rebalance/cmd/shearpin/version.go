@@ -8,10 +8,10 @@ import (
 	"time"
 )
 
-// build is what this program was made from, as far as the go command has noted it.
+// build describes this program's source, as recorded by the go command.
 type build struct {
 	version, commit string
-	// date is that of the commit, so that building it again gives the same program.
+	// date is the commit's date, so that builds are reproducible.
 	date     time.Time
 	modified bool
 }
@@ -26,9 +26,9 @@ func thisBuild() build {
 
 func buildOf(info *debug.BuildInfo) build {
 	b := build{version: info.Main.Version}
-	// After go install, only the version of a commit without a tag says which it is.
+	// After go install, the commit is only known from the pseudo-version.
 	if found := regexp.MustCompile(`[-.](\d{14})-([0-9a-f]{12})`).FindStringSubmatch(b.version); found != nil {
-		b.date, _ = time.Parse("20060102150405", found[1]) // or it stays unknown
+		b.date, _ = time.Parse("20060102150405", found[1]) // on error, the date stays unknown
 		b.commit = found[2]
 	}
 	for _, setting := range info.Settings {
@@ -36,7 +36,7 @@ func buildOf(info *debug.BuildInfo) build {
 		case "vcs.revision":
 			b.commit = setting.Value[:min(12, len(setting.Value))]
 		case "vcs.time":
-			b.date, _ = time.Parse(time.RFC3339, setting.Value) // or it stays unknown
+			b.date, _ = time.Parse(time.RFC3339, setting.Value) // on error, the date stays unknown
 		case "vcs.modified":
 			b.modified = setting.Value == "true"
 		}

@@ -16,7 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
-// waitCommand is for scripts that must not go on too early.
+// waitCommand waits until the cluster has reached a state, for scripts.
 type waitCommand struct {
 	managerFlags
 
@@ -29,7 +29,7 @@ type waitCommand struct {
 	Buckets  []string      `placeholder:"BUCKET" help:"Wait until these buckets exist and serve clients."`
 	Timeout  time.Duration `default:"5m" help:"Give up after this time (${default})."`
 
-	// also says what else is missing, for other commands that wait.
+	// also returns further unmet conditions, for other commands that wait.
 	also func(client.Status) []string
 }
 
@@ -43,19 +43,19 @@ func (c *waitCommand) validate() error {
 	return c.managerFlags.validate()
 }
 
-// waited is the result for programs.
+// waited is the result as JSON.
 type waited struct {
 	Done bool `json:"done"`
-	// Missing is what did not come true in time.
+	// Missing lists the conditions that were not met in time.
 	Missing []string `json:"missing"`
 	// FailedOver are the nodes that were not waited for. It is only set with Done.
 	FailedOver []string `json:"failed_over,omitempty"`
 }
 
-// waitEvery is the pause between two questions to the manager.
+// waitEvery is the interval at which the manager is polled.
 const waitEvery = 200 * time.Millisecond
 
-// settledFor outlasts the 5 s for which a killed standby still counts, and two polls of the copies, so that nothing rests on an earlier observation.
+// settledFor is long enough to rule out stale status: a killed standby is still listed for 5 s, and the copies must have been polled twice.
 const settledFor = 6 * time.Second
 
 func (c *waitCommand) run(_ []string, s streams) int {
@@ -72,7 +72,7 @@ func (c *waitCommand) run(_ []string, s streams) int {
 	return exit
 }
 
-// await asks until everything is so, and only prints why it fails. A manager that does not answer may still be starting.
+// await polls until all conditions are met, and only prints failures. It also waits for a manager that doesn't answer, which may still be starting.
 func (c *waitCommand) await(s streams) (_ client.Status, exit int) {
 	api, err := c.client()
 	if err != nil {
@@ -98,7 +98,7 @@ func (c *waitCommand) await(s streams) (_ client.Status, exit int) {
 		switch {
 		case errors.As(err, &refused) && refused.Code == client.CodeUnauthorised, errors.Is(err, fs.ErrPermission):
 			return status, c.status(err, s)
-		case ctx.Err() != nil: // what the last complete answer said is more use than that time was up
+		case ctx.Err() != nil: // the last complete answer is more useful than a timeout
 		case err != nil:
 			answered, missing = !errors.As(err, &unreachable), []string{err.Error()}
 		case len(now) == 0:
@@ -121,7 +121,7 @@ func (c *waitCommand) await(s streams) (_ client.Status, exit int) {
 	}
 }
 
-// look asks the manager once, and says what is missing. elapsed is how long the command has been waiting.
+// look polls the manager once, and returns the unmet conditions. elapsed is how long the command has been waiting.
 func (c *waitCommand) look(ctx context.Context, api *client.Client, elapsed time.Duration) (status client.Status, missing []string, err error) {
 	if c.Healthy || c.Settled {
 		var unready *client.Problem
@@ -155,7 +155,7 @@ func (c *waitCommand) look(ctx context.Context, api *client.Client, elapsed time
 	}
 	if c.Managers {
 		missing = append(missing, trouble.Texts(trouble.ManagerFailures(status.Managers))...)
-		if len(missing) == 0 && status.Managers != nil && status.Managers.Age > elapsed { // one may have been stopped just before
+		if len(missing) == 0 && status.Managers != nil && status.Managers.Age > elapsed { // a manager may have been stopped since the last check
 			missing = append(missing, "the managers have not been checked since this command began")
 		}
 	}
@@ -213,8 +213,7 @@ func notUp(status rebalance.Status) (missing []string) {
 	return missing
 }
 
-// unhealthy says what a cluster lacks in which every node and every copy does its work. Nodes that were failed over are
-// left alone, so they do not count.
+// unhealthy lists the nodes and copies that are not working. Nodes that were failed over don't count.
 func unhealthy(status rebalance.Status) (missing []string) {
 	for _, member := range status.Members {
 		i := slices.IndexFunc(status.Nodes, func(n rebalance.NodeStatus) bool { return n.Node == member.Name })
@@ -246,7 +245,7 @@ func unhealthy(status rebalance.Status) (missing []string) {
 			missing = append(missing, fmt.Sprintf("%s: %d vbuckets are held: %s", b.Name, len(b.Held), b.Held[0].Reason))
 		}
 		for _, problem := range b.Problems {
-			if problem != b.Hold { // said already
+			if problem != b.Hold { // the hold is already listed
 				missing = append(missing, b.Name+": "+problem)
 			}
 		}
@@ -268,7 +267,7 @@ func scarce(b rebalance.BucketStatus, members []rebalance.Member) string {
 	return fmt.Sprintf(": %s need %s, and there are %d", trouble.Count(b.Replicas, "replica"), trouble.Count(b.Replicas+1, "active node"), nodes)
 }
 
-// unbalanced says what is still to move.
+// unbalanced lists the vbucket moves that are still needed.
 func unbalanced(status client.Status) []string {
 	missing := busy(status.Status)
 	if status.Retry != nil {
@@ -320,7 +319,7 @@ func unserving(status rebalance.Status, b rebalance.BucketStatus) (missing []str
 	return nil
 }
 
-// achieved sums up what came true.
+// achieved summarises the conditions that were met.
 func (c *waitCommand) achieved(status client.Status) string {
 	var is []string
 	if c.Healthy {

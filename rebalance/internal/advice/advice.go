@@ -11,13 +11,13 @@ import (
 
 // Advice is something that an operator can do.
 type Advice struct {
-	// Text says what it does, without a full stop.
+	// Text describes the action, without a full stop.
 	Text string
 	// Command is ready to be pasted into a shell. Words in capitals are placeholders that only the reader can fill in.
 	Command string
 }
 
-// String ends with the command, so that it can be marked and copied.
+// String puts the command last, so that it is easy to select and copy.
 func (a Advice) String() string {
 	if a.Command == "" {
 		return a.Text
@@ -32,12 +32,12 @@ func NodesDown(nodes []string) Advice {
 	return Advice{"Start " + And(nodes) + " again. If that takes too long, fail over to the replicas", failover(nodes)}
 }
 
-// NeededNodesDown is for nodes whose data may be nowhere else, so that a failover would give it up.
+// NeededNodesDown is for nodes that may have the only copy of some data, which a failover would lose.
 func NeededNodesDown(nodes []string, losses string) Advice {
 	return Advice{Text: fmt.Sprintf("Start %s: %s", And(nodes), losses)}
 }
 
-// Silent is for nodes that are needed for a decision about a vbucket.
+// Silent is for nodes that don't answer, but are needed to decide about a vbucket.
 func Silent(nodes []string) Advice {
 	return Advice{Text: "Start " + And(nodes) + ", or fix the connection"}
 }
@@ -66,7 +66,7 @@ func Refused(nodes []string) Advice {
 	return Advice{"Start " + And(nodes) + ". If you can't, find out what a failover would lose", failover(nodes) + " --check"}
 }
 
-// NoFailoversLeft is for a count that has reached its limit.
+// NoFailoversLeft is for a cluster that has reached its limit of automatic failovers.
 func NoFailoversLeft() Advice {
 	return Advice{"Allow more automatic failovers", command("auto-failover reset")}
 }
@@ -140,12 +140,12 @@ func Emptied(bucket string, ranges []string) Advice {
 	}
 }
 
-// Wrong is for what the janitor repairs.
+// Wrong is for problems that the janitor repairs.
 func Wrong() Advice {
 	return Advice{"The janitor will repair this automatically. To run it now", command("janitor")}
 }
 
-// WrongInMaintenance is for what the janitor would repair if there were no maintenance.
+// WrongInMaintenance is for problems that the janitor would repair outside a maintenance window.
 func WrongInMaintenance() []Advice {
 	return []Advice{
 		{"Nothing is repaired automatically during the maintenance window. End the window", command("maintenance off")},
@@ -156,7 +156,7 @@ func WrongInMaintenance() []Advice {
 // TooFewReplicas is for a replica that no rebalance has built yet.
 func TooFewReplicas() Advice { return Advice{"Build the missing replicas", command("rebalance")} }
 
-// TooFewNodes is for a replica that no node is left for.
+// TooFewNodes is for a bucket with more replicas than the nodes can hold.
 func TooFewNodes(failedOver []string) Advice {
 	if len(failedOver) > 0 {
 		return Advice{"Add back a node that was failed over, and rebalance", command("add-back", failedOver[0])}
@@ -171,7 +171,7 @@ func NotBalanced() []Advice {
 	return []Advice{{"See what it would move", command("plan")}, {"Start it", command("rebalance")}}
 }
 
-// Moving is for a vbucket that is being moved and can still stay.
+// Moving is for a vbucket whose move can still be aborted.
 func Moving(bucket string, vb uint16) Advice {
 	return Advice{"To skip this vbucket and let the other moves continue", command("abort-move", bucket, fmt.Sprint(vb))}
 }
@@ -242,7 +242,7 @@ func Replaced() Advice {
 
 // Members.
 
-// UnknownAddr is for a map that names a node which is no member.
+// UnknownAddr is for a map that names a node which is not a member.
 func UnknownAddr(addr string) Advice {
 	return Advice{"Add the node to the configuration, or run", command("nodes add") + " NAME=" + Word(addr)}
 }
@@ -330,13 +330,13 @@ func TooFewManagers() Advice {
 
 // Programs.
 
-// NoManager is for a cluster without one.
+// NoManager is for a cluster without a running manager.
 func NoManager() Advice { return Advice{"Start a manager", command("serve")} }
 
-// NoConfiguration is for a manager without its file.
+// NoConfiguration is for a manager whose configuration file is missing.
 func NoConfiguration() Advice { return Advice{"Write one to start from", command("init")} }
 
-// Configured is for a file that has just been written.
+// Configured is for a configuration file that has just been written.
 func Configured(file string) Advice {
 	return Advice{"Start the nodes listed in the file, then the manager", command("serve", "--config", file)}
 }
@@ -357,7 +357,7 @@ func And(nodes []string) string {
 	return strings.Join(nodes[:len(nodes)-1], ", ") + " and " + nodes[len(nodes)-1]
 }
 
-// Once merges texts that differ only in the name of their node into one, with the other nodes listed behind it.
+// Once merges texts that differ only in the node's name into one line, which lists the other nodes at its end.
 func Once(nodes, texts []string) (lines []string) {
 	var said []string
 	at, others := map[string]int{}, map[string][]string{}
@@ -379,7 +379,7 @@ func Once(nodes, texts []string) (lines []string) {
 	return lines
 }
 
-// command is a command line. The names in it come from users.
+// command builds a command line. It quotes the arguments, because they come from users.
 func command(name string, args ...string) string {
 	line := "shearpin " + name
 	for _, arg := range args {

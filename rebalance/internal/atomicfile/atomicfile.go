@@ -1,5 +1,5 @@
-// Package atomicfile changes files and directories so that neither a reader nor a power cut finds half of a change. When a function returns nil,
-// its change is on the disk.
+// Package atomicfile changes files and directories atomically, both for concurrent readers and across a power cut. When a function returns nil, its change
+// is on the disk.
 package atomicfile
 
 import (
@@ -25,8 +25,8 @@ const (
 	NoSync
 )
 
-// scratchMark separates the name of a file from the random suffix of its next version. In a directory like /tmp, somebody else could put a link
-// where a predictable name leads.
+// scratchMark separates a file's name from the random suffix of its temporary file. The suffix is random because in a directory like /tmp, another user
+// could plant a link under a predictable name.
 const scratchMark = ".new-"
 
 // staleAfter is the age at which a scratch file can't belong to a running call any more.
@@ -81,7 +81,7 @@ func IsScratch(name, base string) bool {
 	return found && len(suffix) >= 26 && strings.Trim(suffix, "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567") == "" // see rand.Text
 }
 
-// removeStale deletes what interrupted calls have left, which may be secret. Errors are ignored, because the leftovers stop nothing.
+// removeStale deletes the scratch files of interrupted calls, which may contain secrets. Errors are ignored, because leftovers block nothing.
 func removeStale(path string) {
 	entries, _ := os.ReadDir(filepath.Dir(path))
 	for _, entry := range entries {
@@ -109,7 +109,7 @@ func Rename(from, to string) error {
 func MkdirAll(dir string, mode fs.FileMode) error {
 	dir = filepath.Clean(dir)
 	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) || dir == filepath.Dir(dir) {
-		return os.MkdirAll(dir, mode) // for its error, if a file is in the way
+		return os.MkdirAll(dir, mode) // returns an error if a file is in the way
 	}
 	if err := MkdirAll(filepath.Dir(dir), mode); err != nil {
 		return err

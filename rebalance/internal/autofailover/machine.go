@@ -124,7 +124,7 @@ func (m *machine) follow(f *frame) {
 	down := f.names(node.down)
 	if len(down) > 0 {
 		down = catalog.InChains(f.Buckets, down)                                     // nothing is gained by failing over a node without copies
-		down = lists.Union(down, lists.Intersect(f.names(node.down), f.addedBack())) // except one that is being added back: it may have joined a bucket, and would block the rebuild
+		down = lists.Union(down, lists.Intersect(f.names(node.down), f.addedBack())) // but include a node that is being added back: it may have joined a bucket, and would block the rebuild
 	}
 	for _, name := range lists.Exclude(m.down, down...) {
 		if m.changed = f.At; f.At.Sub(m.since[name]) >= f.Settings.After.Duration() {
@@ -178,7 +178,7 @@ func (m *machine) awaited() []string {
 		}
 		heard := n.Heard
 		if n.Problem == cluster.NodeSlow || n.Problem == cluster.NodeNoAgent {
-			heard = f.At.Add(-f.Frozen) // it doesn't answer, but must have sent something since then, or it would be down
+			heard = f.At.Add(-f.Frozen) // it has sent something within f.Frozen, or it would count as down
 		}
 		return n.State == cluster.NodeUp && heard.Before(due)
 	})

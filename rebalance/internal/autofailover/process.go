@@ -93,7 +93,7 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 			p.machine.answered(m.nodes, m.err, now)
 		}
 		if m.err == nil {
-			p.announce(c) // before the next snapshot clears the decision
+			p.announce(c) // announce it now, because the next snapshot clears the decision
 			p.look(c, now)
 		}
 	case rebuildTried:
@@ -235,7 +235,7 @@ func (p *process) hear(c *actors.Context, event cluster.Event) {
 			case whoReturns:
 			default:
 				h.EndRebuild(e.At, "an operator has started a rebalance, which replaces the rebuild")
-				for _, n := range active { // it also replaces the rebalance of a node that has been added back
+				for _, n := range active { // the operator's rebalance also replaces any add-back rebalance
 					h.EndReturn(n.Name)
 				}
 			}

@@ -1,4 +1,4 @@
-// Package backoff spaces out the attempts of a client.
+// Package backoff spaces out a client's retries.
 package backoff
 
 import (

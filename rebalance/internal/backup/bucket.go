@@ -23,7 +23,7 @@ import (
 // workers is how many vbuckets are handled at a time. There are few, because each open stream holds memory on its engine.
 const workers = 4
 
-// Access says how to reach a bucket, and how hard to use it.
+// Access says how to reach a bucket, and how much load to put on it.
 type Access struct {
 	// Nodes has the bucket, the seeds and the login.
 	Nodes *route.Options
@@ -83,8 +83,8 @@ func (b *bucket) pace(ctx context.Context, bytes int) error {
 	return context.Cause(ctx)
 }
 
-// retry calls try with the newest map until it succeeds or fails for good. work is how much there is to do, and left how much remains after
-// a failure: the timeout starts again whenever that shrinks. try's context ends with the timeout.
+// retry calls try with the newest map until it succeeds or fails permanently. work is the total amount of work, and try returns how much is left. Any
+// progress restarts the timeout, which also applies to try's context.
 func (b *bucket) retry(ctx context.Context, work int, try func(context.Context, *route.Map) (left int, err error)) error {
 	var pauses backoff.Pauses
 	var last error
@@ -100,7 +100,7 @@ func (b *bucket) retry(ctx context.Context, work int, try func(context.Context, 
 		left, err := try(limited, m)
 		cancel()
 		late := !time.Now().Before(deadline)
-		if last == nil || !late { // an attempt that was cut off says nothing new
+		if last == nil || !late { // prefer an earlier error to that of an attempt that timed out
 			last = err
 		}
 		switch {

@@ -142,8 +142,8 @@ type changeReader struct {
 	frame   mcbp.Frame
 }
 
-// finalVersions yields the last change of each key in the files of a vbucket, which is valid until the next one. All files have been read and
-// found whole before the first.
+// finalVersions yields the last change of each key in a vbucket's files. A change is only valid until the next iteration. All files are verified before
+// the first change is yielded.
 func (r *changeReader) finalVersions(files []located, yield func(change) error) (err error) {
 	if r.decoder == nil { // with a concurrency of 1 it has no goroutine, and needn't be closed
 		if r.decoder, err = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(window)); err != nil {

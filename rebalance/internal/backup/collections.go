@@ -26,8 +26,8 @@ func actives(m *route.Map) (addrs []string) {
 	return addrs
 }
 
-// manifest returns the newest manifest that an active node has. err is set if any of them doesn't answer. There is no text if none does, or if
-// two use the same id for different collections, as they may for a moment after two changes at once. After that, all have to answer.
+// manifest returns the newest manifest that an active node has. err is set if any of them doesn't answer. The manifest is empty if no node answers, or if
+// two nodes use the same id for different collections, which can happen briefly after concurrent changes. After such a conflict, all nodes must answer.
 func (b *bucket) manifest(ctx context.Context, m *route.Map) (newest kv.Manifest, err error) {
 	seen := map[uint32]string{}
 	for _, addr := range actives(m) {

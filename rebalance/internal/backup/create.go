@@ -18,7 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
 )
 
-// saveInterval is how often the index of a running backup is saved, and so how much work a kill can undo, besides the open streams.
+// saveInterval is how often a running backup saves its index. A killed backup loses at most this much work, plus its open streams.
 const saveInterval = time.Second
 
 // Schedule says when backups are full, and how long they are kept. By default only the first is full, and all are kept.
@@ -35,11 +35,11 @@ type Created struct {
 	Summary
 	// Resumed means that an interrupted backup was continued.
 	Resumed bool `json:"resumed"`
-	// Damage is what is wrong with the earlier backups, if that is why this one is full.
+	// Damage describes the damage to earlier backups that forced this one to be full, if any.
 	Damage string `json:"damage,omitempty"`
-	// Deleted has the numbers of the backups that were no longer to be kept.
+	// Deleted has the numbers of the old backups that were deleted.
 	Deleted []int `json:"deleted,omitempty"`
-	// Foreign has those that [Schedule].Keep never deletes: they are of another bucket with the same name, or their index is damaged.
+	// Foreign lists the backups that [Schedule].Keep never deletes: they belong to another bucket with the same name, or their index is damaged.
 	Foreign []int `json:"foreign,omitempty"`
 }
 
@@ -276,7 +276,7 @@ type producer struct {
 	unwatch func() bool
 }
 
-// connect opens a connection within connecting, which then lasts until ctx ends.
+// connect opens a connection. The context connecting limits the attempt, and ctx the lifetime of the connection.
 func (p *producer) connect(ctx, connecting context.Context, b *bucket, addr string) error {
 	if p.conn != nil && p.addr == addr {
 		return nil

@@ -39,7 +39,7 @@ func SaveDiverged(ctx context.Context, node kv.Endpoint, parent string, what wor
 		return saved, os.RemoveAll(folder)
 	}
 	saved.Folder = folder
-	saved.Machine, _ = os.Hostname() // without it, users still know whose folder it is
+	saved.Machine, _ = os.Hostname() // the host name is only a convenience
 	return saved, nil
 }
 
@@ -100,7 +100,7 @@ func saveTails(ctx context.Context, node kv.Endpoint, dir string, x *index, what
 	return complete(dir, x)
 }
 
-// tail streams the end of a copy. Deletions that the engine has purged since are no reason to read all of it.
+// tail streams the diverged changes of a copy. It doesn't fall back to a full read if the engine has purged deletions in the meantime.
 func (p *producer) tail(t workercmd.Tail) func(yield func(mcbp.Frame, error) bool) {
 	request := mcbp.StreamRequest{
 		VBucket: t.VB, Flags: mcbp.StreamFlagIgnorePurged, VBUUID: t.UUID, Start: t.From, SnapStart: t.From, SnapEnd: t.From, End: t.To,

@@ -72,7 +72,7 @@ func load(dir string) (*index, error) {
 	case !errors.Is(err, fs.ErrNotExist):
 		return x, err
 	case unreadable == nil:
-		unfinished.Finished = time.Time{} // only the rename counts
+		unfinished.Finished = time.Time{} // a backup is only finished once its index is renamed
 		return unfinished, nil
 	case !errors.Is(unreadable, fs.ErrNotExist):
 		return nil, unreadable
@@ -102,7 +102,7 @@ func Seal(value any) ([]byte, error) {
 	return append(text, '\n'), err
 }
 
-// ReadSealed decodes a file that has the result of [Seal].
+// ReadSealed decodes a file whose content came from [Seal].
 func ReadSealed(path string, value any) error {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -137,7 +137,7 @@ func saveUnfinished(dir string, x *index) error {
 	return atomicfile.Replace(filepath.Join(dir, unfinishedName), text, 0o600)
 }
 
-// complete deletes the files that a finished index doesn't list, and makes the backup count.
+// complete deletes the files that a finished index doesn't list, and marks the backup as complete.
 func complete(dir string, x *index) error {
 	listed := map[string]bool{}
 	for vb, v := range x.VBuckets {
@@ -165,7 +165,7 @@ func isScratch(name string) bool {
 	return name == oldScratchName || atomicfile.IsScratch(name, unfinishedName)
 }
 
-// createFile creates a file that only the owner can read. It replaces what an interrupted backup has left, and follows no link.
+// createFile creates a file that only the owner can read. It replaces a leftover of an interrupted backup, and doesn't follow symbolic links.
 func createFile(path string) (*os.File, error) {
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err

@@ -12,13 +12,13 @@ import (
 
 // index describes one backup. Its JSON is part of the file format.
 type index struct {
-	// ID is random. Parent is the ID of the backup with the number before, if this one is incremental.
+	// ID is random. Parent is the ID of the previous backup, if this one is incremental.
 	ID     string `json:"id"`
 	Parent string `json:"parent,omitempty"`
 	// Node is set if the backup has only the diverged changes of that node's copies.
 	Node   string `json:"node,omitempty"`
 	Bucket string `json:"bucket"`
-	// UUID tells the bucket from others of the same name.
+	// UUID distinguishes the bucket from others of the same name.
 	UUID string `json:"uuid"`
 	// Started is when the run that finished the backup began. Finished is zero until then.
 	Started  time.Time `json:"started"`
@@ -28,10 +28,10 @@ type index struct {
 	VBuckets []vbucket       `json:"vbuckets"`
 }
 
-// vbucket is what a backup has of one vbucket.
+// vbucket is a backup's entry for one vbucket.
 type vbucket struct {
 	position
-	// Full means that the files of earlier backups don't count.
+	// Full means that a restore ignores this vbucket's files in earlier backups.
 	Full  bool   `json:"full,omitempty"`
 	Files []file `json:"files,omitempty"`
 }
@@ -54,7 +54,7 @@ type file struct {
 	SHA256  string `json:"sha256"`
 }
 
-// identity is what must stay the same for one backup to continue another.
+// identity has the properties that an incremental backup must share with its parent.
 type identity struct {
 	uuid     string
 	vbuckets int
@@ -98,7 +98,7 @@ func (p *position) advance(f mcbp.Frame) (isChange bool, err error) {
 	return false, nil
 }
 
-// extended is the vbucket after a stream that has reached end, and was written to f.
+// extended returns the vbucket's entry after a stream up to end was written to f.
 func (v vbucket) extended(end position, f file) vbucket {
 	v.position = end
 	if f.Changes > 0 {
@@ -107,7 +107,7 @@ func (v vbucket) extended(end position, f file) vbucket {
 	return v
 }
 
-// fromScratch is a vbucket that has to be read in full. That is the answer to every rollback: either the earlier files have changes that the
+// fromScratch returns the entry of a vbucket that must be read in full. Every rollback requires that: either the earlier files have changes that the
 // cluster has lost, or they have documents whose deletions were purged, and would come back in a restore.
 func fromScratch() vbucket { return vbucket{Full: true} }
 
@@ -115,7 +115,7 @@ func fromScratch() vbucket { return vbucket{Full: true} }
 type entry struct {
 	number int
 	dir    string
-	// index is nil if it can't be read, and err says why; or if the backup was interrupted before it had one.
+	// index is nil if it can't be read (see err), or if the backup was interrupted before it wrote one.
 	index *index
 	err   error
 }
@@ -184,13 +184,13 @@ func (c chain) allFiles() (files []located) {
 	return files
 }
 
-// situation is what the next backup depends on.
+// situation has the inputs for planning the next backup.
 type situation struct {
 	bucket identity
 	now    time.Time
 	// base is the newest complete backup; nil if there is none, or if it is damaged.
 	base chain
-	// unfinished is the backup after it, if that was interrupted.
+	// unfinished is an interrupted backup that follows base, or nil.
 	unfinished *index
 	full       bool
 	fullAfter  time.Duration
@@ -218,9 +218,8 @@ func (s situation) plan() index {
 	return x
 }
 
-// obsolete returns the backups of a bucket that are older than keep intact full ones. The newest comes first, so that an interrupted deletion
-// leaves no increment without its base. foreign are the backups that are not known to be of that bucket, and must stay. intact is only called
-// if something depends on it.
+// obsolete returns the backups of a bucket that are older than keep intact full ones. The newest comes first, so that an interrupted deletion leaves no
+// increment without its base. foreign are the backups that are not known to be of that bucket, and must stay. intact is only called if its result matters.
 func obsolete(entries []entry, uuid string, keep int, intact func(entry) bool) (old []entry, foreign []int) {
 	var fulls []int // positions in own, the newest first
 	var own []entry
@@ -248,7 +247,7 @@ func obsolete(entries []entry, uuid string, keep int, intact func(entry) bool) (
 	return nil, foreign
 }
 
-// damageError names a file that is not as it was written.
+// damageError reports a damaged file.
 type damageError struct{ path, why string }
 
 func (e *damageError) Error() string { return e.path + " " + e.why }

@@ -78,7 +78,7 @@ func (l links) connect(ctx context.Context, b *bucket, m *route.Map, addr string
 	return err
 }
 
-// stallLimit leaves half of the timeout for another connection.
+// stallLimit is how long a connection may stall. It leaves half of the timeout for a retry on a new connection.
 func (b *bucket) stallLimit() time.Duration { return b.timeout / 2 }
 
 // whileMoving waits for answers as long as the connection transfers anything. It gives up early on a silent node that has been failed over.

@@ -12,12 +12,12 @@ type Summary struct {
 	Number int `json:"backup"`
 	// State is complete, unfinished or damaged. A backup is damaged if any file that it needs is, even one of an earlier backup.
 	State string `json:"state"`
-	// Kind is full, incremental or diverged. It and the rest are missing if the index can't be read.
+	// Kind is full, incremental or diverged. Kind and the following fields are empty if the index can't be read.
 	Kind   string `json:"kind,omitempty"`
 	Bucket string `json:"bucket,omitempty"`
-	// UUID tells the bucket from others of the same name.
+	// UUID distinguishes the bucket from others of the same name.
 	UUID string `json:"uuid,omitempty"`
-	// Node is the node whose diverged changes these are.
+	// Node is the node that the diverged changes came from.
 	Node     string    `json:"node,omitempty"`
 	Started  time.Time `json:"started,omitzero"`
 	Finished time.Time `json:"finished,omitzero"`
@@ -118,7 +118,7 @@ func list(ctx context.Context, folder string, check func(located) error, progres
 	return summaries, nil
 }
 
-// scanSome is [scan] for a folder that must have backups.
+// scanSome is like [scan], but fails if the folder has no backups.
 func scanSome(folder string) ([]entry, error) {
 	entries, err := scan(folder)
 	if err == nil && len(entries) == 0 {

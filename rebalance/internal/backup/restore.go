@@ -26,7 +26,7 @@ const (
 	maxChain = 4
 )
 
-// Restored counts the keys of a backup by what a restore has done about them.
+// Restored counts the keys of a restore by outcome.
 type Restored struct {
 	// Backup is the number of the backup; 0 if the restore has not begun.
 	Backup   int   `json:"backup"`
@@ -51,7 +51,8 @@ type Skipped struct {
 	Deleted    int64 `json:"deleted"`
 	Dropped    int64 `json:"dropped"`
 	Unselected int64 `json:"not_selected"`
-	// TooBig are larger than the bucket allows, and LeftOut belong to collections that can't be created. Both make the restore fail at the end.
+	// TooBig counts documents that exceed the bucket's size limit, and LeftOut those in collections that can't be created. Both make the restore fail at
+	// the end.
 	TooBig  int64 `json:"too_big"`
 	LeftOut int64 `json:"left_out,omitempty"`
 }
@@ -160,7 +161,7 @@ func (r *restoration) restore(ctx context.Context, reader *changeReader, nodes l
 	return flush()
 }
 
-// firstStep is [Policy.firstStep] for a change that may not be selected, or whose collection the bucket may lack.
+// firstStep is like [Policy.firstStep], but also handles changes that are not selected, or whose collection the bucket lacks.
 func (r *restoration) firstStep(c change, vb uint16, now time.Time) (mcbp.Opcode, outcome) {
 	step, skipped := r.policy.firstStep(c, now)
 	if len(r.vbuckets) > 0 && !r.vbuckets[vb] {
@@ -225,7 +226,7 @@ func (r *restoration) note(w *write, result outcome, err error) error {
 	if err == nil && result != tooBig {
 		return nil
 	}
-	_, key, _ := mcbp.SplitCollection(w.key) // restore has put the id there
+	_, key, _ := mcbp.SplitCollection(w.key) // can't fail: restore added the collection id
 	if err != nil {
 		return fmt.Errorf("document %q: %w", key, err)
 	}

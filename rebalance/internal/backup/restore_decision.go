@@ -44,7 +44,7 @@ const keysPerPass = 200_000
 // finalVersions yields the last change of each key of a vbucket. replay must yield the same changes each time, the oldest first; count is
 // their number. The keys are divided by hash into as many passes as it takes to remember only about perPass of them at a time.
 func finalVersions(replay func(each func(mcbp.Frame) error) error, count, perPass int, yield func(mcbp.Frame) error) error {
-	type hash [16]byte // too long for two keys to share one, and of fixed size
+	type hash [16]byte // a fixed-size hash, long enough to rule out collisions
 	last := make(map[hash]int, min(count, perPass))
 	passes := uint64((count + perPass - 1) / perPass)
 	for pass := range passes {
@@ -71,7 +71,7 @@ func finalVersions(replay func(each func(mcbp.Frame) error) error, count, perPas
 	return nil
 }
 
-// outcome is what a restore has done about a key.
+// outcome is the result of restoring one key.
 type outcome uint8
 
 const (
@@ -91,17 +91,17 @@ const (
 
 // Policy says what a restore may do to a bucket. By default it leaves the documents there alone.
 type Policy struct {
-	// Overwrite replaces them by the backup's versions.
+	// Overwrite replaces existing documents with the backup's versions.
 	Overwrite bool
-	// Delete deletes those that the backup has as deleted.
+	// Delete deletes the documents that the backup records as deleted.
 	Delete bool
 	// DryRun only counts, and changes nothing.
 	DryRun bool
 	// VBuckets limits the restore to these vbuckets of the bucket, unless it is empty.
 	VBuckets []uint16
-	// Into is the collection that gets the documents, if not the one of the same name. The [Source] must select exactly one.
+	// Into is the target collection; by default, the one with the same name. If it is set, the [Source] must select exactly one collection.
 	Into string
-	// WholeManifest gives a bucket that never had collections those of the backup, with empty scopes and those of the system.
+	// WholeManifest restores the backup's entire manifest, including empty and system scopes, if the bucket has never had collections.
 	WholeManifest bool
 }
 
@@ -124,10 +124,10 @@ func (p Policy) firstStep(c change, now time.Time) (mcbp.Opcode, outcome) {
 	return opAddWithMeta, undecided
 }
 
-// hasAttributes tells a tombstone with content from a plain deletion. SDKs stage the inserts of a transaction in such tombstones.
+// hasAttributes distinguishes a tombstone with content from a plain deletion. SDKs stage the inserts of a transaction in such tombstones.
 func (c change) hasAttributes() bool { return c.datatype&mcbp.DatatypeXattr != 0 && len(c.value) > 0 }
 
-// outcomeOf is what a restore does about a change, depending on whether the bucket has a document with its key.
+// outcomeOf returns the outcome of restoring a change. present says whether the bucket has a document with its key.
 func (p Policy) outcomeOf(c change, present bool) outcome {
 	switch {
 	case !c.deleted && present && !p.Overwrite:
@@ -142,7 +142,7 @@ func (p Policy) outcomeOf(c change, present bool) outcome {
 	return deleted
 }
 
-// write is a change on its way into a bucket. Its key begins with the id of the collection there.
+// write is a change that is being written to a bucket. Its key begins with the id of the target collection.
 //
 // To write a key only if it doesn't exist, ADD_WITH_META is sent with conflict resolution. Without that, an engine with full eviction would not
 // look on its disk, and overwrite an evicted document. But with it, a deletion wins because it has more revisions. So after a refusal, GET_META
@@ -165,7 +165,7 @@ const (
 	opDelWithMeta mcbp.Opcode = 0xa8
 )
 
-// steps are in the order in which a write can take them.
+// steps lists the requests of a write, in the order in which they can occur.
 var steps = []mcbp.Opcode{opAddWithMeta, opDelWithMeta, mcbp.OpGetMeta, opSetWithMeta, opDelWithMeta, mcbp.OpDelete}
 
 const (
@@ -185,7 +185,7 @@ func (w *write) request() mcbp.Packet {
 	if w.deleted && w.replaces == 0 {
 		rev, cas = 1, casOffset
 	}
-	// A tombstone has no expiry, so the engine takes the present as its time of deletion, and doesn't purge it at once.
+	// A tombstone has no expiry, so the engine uses the current time as its deletion time, and doesn't purge it at once.
 	x := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(make([]byte, 0, 28), w.flags), w.expiry)
 	x = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(x, rev), cas)
 	if w.step == opSetWithMeta || w.replaces != 0 {
@@ -195,7 +195,7 @@ func (w *write) request() mcbp.Packet {
 	return p
 }
 
-// answered takes the answer to the write's request. If the outcome is undecided, the write has another request, and the error says why.
+// answered handles the answer to the write's request. If the outcome is still undecided, another request is needed, and the error says why.
 func (w *write) answered(f mcbp.Frame, p Policy) (outcome, error) {
 	status := f.Status()
 	switch {
@@ -220,7 +220,7 @@ func (w *write) answered(f mcbp.Frame, p Policy) (outcome, error) {
 	return undecided, status
 }
 
-// found takes the metadata of the version that the bucket has.
+// found handles the metadata of the version that is in the bucket.
 func (w *write) found(f mcbp.Frame, p Policy) (outcome, error) {
 	x := f.Extras()
 	if len(x) < 20 {
@@ -240,7 +240,7 @@ func (w *write) found(f mcbp.Frame, p Policy) (outcome, error) {
 	return undecided, nil
 }
 
-// passes reports whether a refusal may end by itself, or with a new map.
+// passes reports whether an error status is temporary, or may be resolved by a new map.
 func passes(status mcbp.Status) bool {
 	switch status {
 	case mcbp.StatusNotMyVBucket, mcbp.StatusNoBucket, mcbp.StatusConfigOnly, mcbp.StatusLocked, mcbp.StatusUnknownCollection:
@@ -254,11 +254,11 @@ type permanent struct{ error }
 
 func (p permanent) Unwrap() error { return p.error }
 
-// receipt tracks whether the copies of a vbucket have what a restore has written there, or found there: an earlier restore may have written
-// that just before it was killed.
+// receipt tracks whether all copies of a vbucket have stored the documents that a restore wrote or found there. Existing documents count too, because an
+// earlier restore may have written them just before it was killed.
 type receipt struct {
 	vb uint16
-	// uuid is that of the vbucket's history before the first write.
+	// uuid is the vbucket's UUID before the first write.
 	uuid uint64
 	// goal is the active's seqno after the last write, once known is set.
 	goal  uint64
@@ -271,8 +271,8 @@ func (r *receipt) request() mcbp.Packet {
 	return mcbp.Packet{Opcode: mcbp.OpObserveSeqno, VBucket: r.vb, Value: binary.BigEndian.AppendUint64(nil, r.uuid)}
 }
 
-// observed takes a copy's answer to the request, the active's first. It returns nil if that copy has everything on its disk, or in memory if
-// the bucket has no disk.
+// observed handles a copy's answer; the active's must come first. It returns nil if that copy has everything on its disk, or in memory if the bucket has
+// no disk.
 func (r *receipt) observed(f mcbp.Frame, active, diskless bool) error {
 	const uuidAt, persistedAt, highAt, length = 3, 11, 19, 27
 	v, status := f.Value(), f.Status()

@@ -35,12 +35,12 @@ type Source struct {
 type source struct {
 	Source
 	entry
-	// vbuckets are those that have files, all of them whole. damage names the files of the others.
+	// vbuckets lists the vbuckets that have files, all of them intact. damage names the damaged files of the other vbuckets.
 	vbuckets []sourceVBucket
 	damage   error
 	// names has the collections that existed at the end of the backup, and selected those to use, by id. All others were dropped.
 	names, selected map[uint32]string
-	// found has those of the Keys that have been read.
+	// found records which of the Keys have been seen.
 	found    sync.Map
 	warnings []string
 }
@@ -167,7 +167,7 @@ func (s *source) skips(c change) outcome {
 	return undecided
 }
 
-// missingKeys is the error for the keys that were asked for in vain, once everything has been read.
+// missingKeys returns an error for requested keys that the backup lacks. Call it after reading everything.
 func (s *source) missingKeys() error {
 	var missing []string
 	for key := range s.Keys {

@@ -14,8 +14,8 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// A node that was failed over while it hung still has active copies. They must be demoted as soon as it responds, before clients write much
-// to them. So the process next to it keeps trying.
+// A node that was failed over while it hung still has active copies. They must be demoted as soon as it responds, before clients write much to them. So
+// its agent keeps trying.
 
 // Demotion is the progress of [Fleet.Demote].
 type Demotion struct {
@@ -50,7 +50,7 @@ func (f *Fleet) Demote(ctx context.Context, bucket, node string, vbs []uint16, w
 	spec := supervisor.Worker(demotionName(bucket, node), func() actors.Process { return d }, actors.WithName(demotionName(bucket, node)), actors.WithKind("demotion"))
 	spec.Restart = supervisor.Temporary
 	f.mu.Lock()
-	f.demotions[demotionName(bucket, node)] = true // before it starts, so that endDemotion finds it
+	f.demotions[demotionName(bucket, node)] = true // registered before it starts, so that endDemotion finds it
 	f.mu.Unlock()
 	if _, err := supervisor.StartChild(ctx, f.System.Whereis(fleetName), spec); err != nil {
 		return Demotion{}, err
@@ -111,7 +111,7 @@ func (d *demotion) Init(c *actors.Context) error {
 	if err := d.asked(); err != nil {
 		return err
 	}
-	d.err = context.Canceled // unless an attempt completes
+	d.err = context.Canceled // overwritten if an attempt completes
 	c.Send(c.Self(), demoteDue{})
 	return nil
 }

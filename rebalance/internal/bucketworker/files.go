@@ -21,9 +21,9 @@ import (
 type downloads struct {
 	// conn is not the worker's main connection: if these commands hang, the move must be able to go on with DCP.
 	conn engineconn.KV
-	// turn is held from counting the running downloads until one more has been started.
+	// turn is a lock that is held from counting the running downloads until one more has been started.
 	turn chan struct{}
-	// ended wakes the holder of the turn.
+	// ended wakes the holder of that lock.
 	ended chan struct{}
 
 	mu sync.Mutex
@@ -93,7 +93,7 @@ func (a *worker) releaseFiles(ctx, fence context.Context, r workercmd.ReleaseFil
 		for _, group := range []string{"vbucket-details", "vbucket-seqno"} {
 			err := engine.Stats(ctx, fmt.Sprint(group, " ", r.VB), func(key, value string) {
 				_, name, _ := strings.Cut(key, ":")
-				said[name], _ = strconv.ParseUint(value, 10, 64) // most are not needed
+				said[name], _ = strconv.ParseUint(value, 10, 64) // errors are ignored, because most statistics aren't needed
 			})
 			if err != nil {
 				return err
@@ -206,11 +206,11 @@ func (a *worker) readDownload(ctx context.Context, vb uint16) (answer workercmd.
 	return answer, err
 }
 
-// received is too expensive for polling, because the engine sends all of its statistics.
+// received returns the engine's count of downloaded bytes. It is too expensive for polling, because the engine sends all of its statistics.
 func received(ctx context.Context, engine *kv.Client) (bytes uint64, err error) {
 	err = engine.Stats(ctx, "", func(key, value string) {
 		if key == "ep_snapshot_read_bytes" {
-			bytes, _ = strconv.ParseUint(value, 10, 64) // 0 is no progress
+			bytes, _ = strconv.ParseUint(value, 10, 64) // an unreadable value counts as no progress
 		}
 	})
 	return bytes, err

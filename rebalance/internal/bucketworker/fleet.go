@@ -144,7 +144,7 @@ func (f *Fleet) Stop(ctx context.Context, bucket, node string) (workercmd.Confir
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 		defer cancel()
 		if earlier != nil {
-			<-earlier // its timeout comes before ours
+			<-earlier // the earlier Stop times out before this one does
 		}
 		confirmed, err = f.stop(ctx, bucket, node)
 		f.mu.Lock()
@@ -223,7 +223,7 @@ func (f *Fleet) each(do func(at place, r Replications)) {
 	}
 }
 
-// Buckets returns the buckets that have a worker on a node, in no order.
+// Buckets returns the buckets that have a worker on a node, in no particular order.
 func (f *Fleet) Buckets(node string) (buckets []string) {
 	f.each(func(at place, _ Replications) {
 		if at.node == node {

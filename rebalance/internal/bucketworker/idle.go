@@ -31,11 +31,11 @@ const (
 	rereadInterval = time.Minute
 )
 
-// reading is what an engine has reported about its copies, and the circumstances. It is never changed.
+// reading is what an engine has reported about its copies, and the worker's state at that time. It is never changed.
 type reading struct {
 	asked  time.Time
 	client *kv.Client
-	// commands is the worker's count before the engine was asked.
+	// commands counts the worker's commands up to the moment when the engine was asked.
 	commands commandCount
 	links    []dcp.ReplicationStatus
 	copies   map[uint16]kv.VBucketInfo
@@ -81,11 +81,11 @@ type idleDetector struct {
 	mu       sync.Mutex
 	commands commandCount
 	last     reading
-	// since is when the first of the readings that equal last was answered.
+	// since is when the engine first gave the same answer as in last.
 	since time.Time
 }
 
-// command must be called before anything that may change a copy, and ended after it.
+// command must be called before anything that may change a copy. Call the returned function afterwards.
 func (d *idleDetector) command() (ended func()) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -108,7 +108,7 @@ func (d *idleDetector) begin(now time.Time, client *kv.Client) (next reading, id
 	return reading{asked: now, client: client, commands: d.commands}, idle
 }
 
-// record takes a complete reading.
+// record stores a complete reading.
 func (d *idleDetector) record(now time.Time, r reading) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

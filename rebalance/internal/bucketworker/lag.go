@@ -17,7 +17,7 @@ import (
 // lagInterval is the time between two polls, and their timeout.
 const lagInterval = 2 * time.Second
 
-// minLag is the least that is reported, so that answers stay the same while replicas keep up.
+// minLag is the smallest lag that is reported, so that answers stay the same while replicas keep up.
 const minLag = lagInterval + time.Second
 
 // position says that an active had no changes beyond seqno at some time.
@@ -89,7 +89,7 @@ func (a *worker) pollOnce(ctx context.Context, producers map[string]*producer) {
 	})
 }
 
-// connectProducers leaves exactly the producers of some streams in the map.
+// connectProducers updates the map, so that it has exactly the producers of these streams.
 func (a *worker) connectProducers(producers map[string]*producer, streams map[uint16]string) {
 	wanted := map[string]bool{}
 	for _, node := range streams {

@@ -17,14 +17,14 @@ type machine struct {
 	waiting []int // callers waiting for the epoch that is being prepared
 	// suspended means that the manager that prepared the epoch is gone. Another one must prepare it again.
 	suspended bool
-	// replaced means that it will not come back.
+	// replaced means that this manager will not come back.
 	replaced bool
 
 	// queue has the accepted commands by caller ID.
 	queue workercmd.Queue
 }
 
-// effect is something that a [machine] wants done.
+// effect is an action that a [machine] asks its process to carry out.
 type effect interface{ isEffect() }
 
 type (

@@ -10,8 +10,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// process is a worker. It alone changes the vbucket states and inbound streams of its bucket on its node. Its [machine] decides what may run when.
-// The work runs outside the mailbox loop, so the worker always responds. After a restart it only answers questions until it is prepared.
+// process is a worker. It alone changes the vbucket states and inbound streams of its bucket on its node. Its [machine] decides what may run when. The
+// work runs outside the mailbox loop, so the worker always responds. After a restart it only answers reads until it is prepared.
 type process struct {
 	actors.Base
 	worker

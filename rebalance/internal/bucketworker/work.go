@@ -21,7 +21,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// worker does the worker's work on its node. It runs outside the mailbox loop and does not touch the process's state.
+// worker executes commands on the node. It runs outside the mailbox loop and does not touch the process's state.
 type worker struct {
 	Options
 	bucket, node string

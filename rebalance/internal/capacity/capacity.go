@@ -16,24 +16,24 @@ type Bucket struct {
 	Name string
 	// Quota is the memory that a node gives the bucket when it creates it.
 	Quota uint64
-	// Map is in force now, Target afterwards.
+	// Map is the current map, and Target the map after the rebalance.
 	Map, Target vbmap.Map
-	// Nodes are those that have answered.
+	// Nodes has the nodes that answered.
 	Nodes map[string]Node
 }
 
-// Node is what a node has of a bucket.
+// Node describes a bucket on one node.
 type Node struct {
-	// New means that it doesn't have the bucket yet.
+	// New means that the node doesn't have the bucket yet.
 	New   bool
 	Usage health.Usage
-	// MachineMemory is the most that the engine can get, 0 if that is unknown.
+	// MachineMemory is the memory available to the engine, 0 if that is unknown.
 	MachineMemory uint64
 	// Copies are all copies on the node, including those that no chain needs.
 	Copies map[uint16]Size
 }
 
-// Size is the size of a copy, in bytes where it says so.
+// Size is the size of a copy.
 type Size struct {
 	Items, MemoryBytes, DiskBytes uint64
 	// FileBytes includes space that a compaction would free. NonResident counts the documents that are only on disk.
@@ -86,7 +86,7 @@ func copies(m vbmap.Map) map[string][]uint16 {
 	return byNode
 }
 
-// growth is how much more the copies take than those that the node has now. It can be negative.
+// growth is how much more space a node's future copies need than its current ones. It can be negative.
 type growth struct {
 	items, memory, disk int64
 	// known is false if the size of any copy is unknown.
@@ -125,7 +125,7 @@ func (b *Bucket) size(vb uint16) (s Size, known bool) {
 	return s, known
 }
 
-// memory is the room in the bucket's quota. grows is false if the node needs no more than now.
+// memory checks the room in a bucket's quota. grows is false if the node won't need more memory than it does now.
 func (b *Bucket) memory(node string, has Node, g growth) (r cluster.NodeRoom, grows bool) {
 	r = cluster.NodeRoom{Node: node, Resource: cluster.MemoryResource, Bucket: b.Name, Verdict: cluster.RoomEnough}
 	m := has.Usage.Memory
@@ -144,7 +144,7 @@ func (b *Bucket) memory(node string, has Node, g growth) (r cluster.NodeRoom, gr
 	case needs > 0 && m.Full > 0 && uint64(needs) > r.Left:
 		r.Verdict = cluster.RoomShort
 	case g.memory > 0 && has.MachineMemory > 0 && min(m.Used+uint64(g.memory), m.Full) > has.MachineMemory:
-		// The engine only ejects near its quota, and is killed before it gets there.
+		// The engine only ejects data near its quota, so it would run out of memory and be killed first.
 		r.Verdict, needs, r.Left = cluster.RoomShort, g.memory, has.MachineMemory-min(m.Used, has.MachineMemory)
 	case !g.known || m.Full == 0:
 		r.Verdict = cluster.RoomUnknown

@@ -8,21 +8,21 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// CommandedAutoFailover are the settings that a command has set. They apply until the configured ones are no longer Instead.
+// CommandedAutoFailover has the settings from a command. They apply as long as the configured settings equal Instead.
 type CommandedAutoFailover struct {
 	cluster.AutoFailoverSettings
 
 	Instead cluster.AutoFailoverSettings `json:"instead,omitzero"`
 }
 
-// KeepAutoFailover returns the commanded settings of a store.
+// KeepAutoFailover returns the stored document for settings from a command.
 func KeepAutoFailover(s store.Store) *Kept[CommandedAutoFailover] {
 	return &Kept[CommandedAutoFailover]{store: s, key: "auto_failover"}
 }
 
 // Healing is the state of automatic failover. It is in the cluster document, so that a failover is counted in the write that records it.
 type Healing struct {
-	// Count is how many nodes were failed over since it was reset.
+	// Count is how many nodes were failed over since the last reset.
 	Count int `json:"count,omitempty"`
 	// Rebuild is nil unless replicas are still to be rebuilt.
 	Rebuild *PendingRebuild `json:"rebuild,omitempty"`
@@ -30,24 +30,24 @@ type Healing struct {
 	Returns []PendingReturn `json:"returns,omitempty"`
 	Past    []pastFailover  `json:"past,omitempty"`
 	Leaving Leaving         `json:"leaving,omitzero"`
-	// Incidents are the last ones, oldest first.
+	// Incidents are the most recent incidents, oldest first.
 	Incidents []cluster.Incident `json:"incidents,omitempty"`
 }
 
 // PendingRebuild says when replicas are due to be rebuilt.
 type PendingRebuild struct {
-	// Since is the time of the failover, or of the last of Failures rebuilds that have failed.
+	// Since is the time of the failover, or of the last failed rebuild. Failures counts the failed rebuilds.
 	Since    time.Time `json:"since"`
 	Failures int       `json:"failures,omitempty"`
 }
 
-// An incident that goes on for long keeps its first and last steps.
+// A long incident keeps only its first and last steps.
 const (
 	keptIncidents = 10
 	keptSteps     = 20
 )
 
-// ByTime orders steps that one manager has dated.
+// ByTime orders steps by time. Only use it for steps that were recorded by the same manager.
 func ByTime(a, b cluster.IncidentStep) int { return a.At.Compare(b.At) }
 
 // Tell appends a step to an incident, whatever its time: another clock may have dated the earlier steps.

@@ -8,7 +8,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// restoreKeptFor limits how long a restore can be repeated. After that, the cluster's documents are more likely those of applications.
+// restoreKeptFor limits how long a restore can be repeated. After that, the cluster's documents were probably written by applications.
 const restoreKeptFor = 7 * 24 * time.Hour
 
 // RestoringLately returns the mark of an unfinished restore, unless it has expired.

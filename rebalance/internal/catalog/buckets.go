@@ -1,4 +1,4 @@
-// Package catalog gives access to what the manager's store has about nodes and buckets.
+// Package catalog reads and writes the records of nodes and buckets in the manager's store.
 package catalog
 
 import (
@@ -17,14 +17,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Buckets are the documents of the buckets. Changes of chains are published as events, and maps are handed to the nodes.
+// Buckets gives access to the buckets' documents. It publishes chain changes as events, and has new maps sent to the nodes.
 type Buckets struct {
 	*store.Buckets
 	Events    *actors.Bus[cluster.Event]
 	Publisher *publish.Publisher
 }
 
-// Choose returns the named buckets, which must exist, or all.
+// Choose returns the named buckets, which must exist, or all buckets if names is empty.
 func (b *Buckets) Choose(ctx context.Context, names []string) ([]string, error) {
 	if len(names) > 0 {
 		for _, name := range names {
@@ -41,7 +41,7 @@ func (b *Buckets) Choose(ctx context.Context, names []string) ([]string, error) 
 	return names, err
 }
 
-// UpdateChains changes chains of the map in force, and publishes an event for each.
+// UpdateChains changes chains of the current map, and publishes an event for each.
 func (b *Buckets) UpdateChains(ctx context.Context, bucket string, epoch uint64, changes ...store.ChainChange) error {
 	if err := b.Buckets.UpdateChains(ctx, bucket, epoch, changes...); err != nil {
 		if errors.Is(err, store.ErrConflict) {
@@ -74,10 +74,10 @@ func (b *Buckets) UpdateClaimed(
 	return doc, err
 }
 
-// Changed makes the publisher hand the map to the nodes soon.
+// Changed makes the publisher send the map to the nodes soon.
 func (b *Buckets) Changed(bucket string) { b.Publisher.Changed(bucket) }
 
-// Published hands the map to all nodes now, and waits for that.
+// Published sends the map to all nodes, and waits until that is done.
 func (b *Buckets) Published(ctx context.Context, bucket string) error {
 	err := b.Publisher.Publish(ctx, bucket)
 	var failed engineconn.Failed
@@ -102,7 +102,7 @@ func Needs(doc store.BucketDoc, node string) bool {
 // RecordLimit bounds each access to the store. A store that hangs must not hold up the outcome forever.
 const RecordLimit = 5 * time.Second
 
-// InMaps returns those of the nodes that a map names. A failed-over node is among them if it could not be replaced for all vbuckets.
+// InMaps returns the subset of nodes that appear in a map. That includes a failed-over node that could not be replaced for all vbuckets.
 func InMaps(docs []store.BucketDoc, nodes []string) []string {
 	var all []string
 	for _, doc := range docs {
@@ -111,8 +111,8 @@ func InMaps(docs []store.BucketDoc, nodes []string) []string {
 	return lists.Intersect(nodes, all)
 }
 
-// InChains returns those of the nodes that a map or a fast-forward map names. The janitor waits for these nodes: one that was joining may
-// have taken a vbucket over.
+// InChains returns the subset of nodes that appear in a map or a fast-forward map. The janitor waits for these nodes: one that was joining may have taken
+// a vbucket over.
 func InChains(docs []store.BucketDoc, nodes []string) []string {
 	var all []string
 	for _, doc := range docs {

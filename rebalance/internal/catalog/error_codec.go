@@ -60,7 +60,7 @@ func ownCodecs() []errdata.Codec {
 		errdata.Plain[*cluster.SeparateBucketsError]("separate_buckets"),
 		errdata.Plain[*cluster.DivergedCopies]("kept_copies"),
 		errdata.Plain[*cluster.MovesAborted]("moves_aborted"),            // its cause is always the same
-		errdata.Plain[*cluster.StoppedByFailover]("stopped_by_failover"), // so is this one's
+		errdata.Plain[*cluster.StoppedByFailover]("stopped_by_failover"), // likewise
 		errdata.Plain[*store.StaleEpochError]("store_stale_epoch"),
 	}
 }

@@ -19,13 +19,13 @@ type Kept[T any] struct {
 	last  atomic.Pointer[T]
 }
 
-// Keep returns the document with a key.
+// Keep returns a handle for the document stored under key.
 func Keep[T any](s store.Store, key string) *Kept[T] { return &Kept[T]{store: s, key: key} }
 
 // Last returns the document, nil if there is none.
 func (k *Kept[T]) Last() *T { return k.last.Load() }
 
-// Load reads it from the store.
+// Load reads the document from the store.
 func (k *Kept[T]) Load(ctx context.Context) error {
 	value, _, err := k.store.Get(ctx, k.key)
 	if errors.Is(err, store.ErrNotFound) {
@@ -42,7 +42,7 @@ func (k *Kept[T]) Load(ctx context.Context) error {
 	return nil
 }
 
-// Save replaces it.
+// Save replaces the document.
 func (k *Kept[T]) Save(ctx context.Context, next T) error {
 	value, err := json.Marshal(next)
 	if err != nil {
@@ -64,18 +64,18 @@ func (k *Kept[T]) Save(ctx context.Context, next T) error {
 	}
 }
 
-// Maintenances keeps the maintenance window. A window that is over is stored as the zero value, or a slower clock would open it again.
+// Maintenances keeps the maintenance window. An expired window is erased, so that a manager with a slower clock doesn't reopen it.
 type Maintenances struct {
 	kept   Kept[cluster.Maintenance]
 	saving sync.Mutex
 }
 
-// KeepMaintenance returns the maintenances of a store.
+// KeepMaintenance returns a handle for the maintenance window in a store.
 func KeepMaintenance(s store.Store) *Maintenances {
 	return &Maintenances{kept: Kept[cluster.Maintenance]{store: s, key: "maintenance"}}
 }
 
-// Load reads the window. One that a faster clock has dated in the future lasts for its length from now.
+// Load reads the window. If it starts in the future, it was written by a faster clock, and is shifted to start now.
 func (m *Maintenances) Load(ctx context.Context) error {
 	err := m.kept.Load(ctx)
 	if last, now := m.kept.Last(), time.Now().UTC(); last != nil && last.Since.After(now) {
@@ -103,7 +103,7 @@ func (m *Maintenances) Expire(ctx context.Context, window *cluster.Maintenance) 
 	return m.kept.Save(ctx, cluster.Maintenance{})
 }
 
-// Now returns the current maintenance, nil if there is none.
+// Now returns the open maintenance window, or nil.
 func (m *Maintenances) Now() *cluster.Maintenance {
 	if last := m.kept.Last(); last != nil && time.Now().Before(last.Until) {
 		return last
@@ -111,5 +111,5 @@ func (m *Maintenances) Now() *cluster.Maintenance {
 	return nil
 }
 
-// On reports whether there is one now.
+// On reports whether a maintenance window is open.
 func (m *Maintenances) On() bool { return m.Now() != nil }

@@ -32,13 +32,12 @@ type Members struct {
 	access atomic.Pointer[func(cluster.Node) kv.Endpoint]
 	store  store.Store
 	logs   logs.Logs
-	// changed is called after nodes, or their addresses, may have changed.
+	// Changed is called after nodes or their addresses may have changed.
 	Changed func()
 
 	mu   sync.RWMutex
 	list []cluster.Member
-	// tried are nodes that may soon be members, and members with settings that they may soon have, under a temporary name. They can be
-	// reached already.
+	// tried has nodes that must be reachable before a change is stored: prospective members, and members with new settings under a temporary name.
 	tried map[string]triedNode
 	// latest is the latest document seen, and revision its revision.
 	latest   *ClusterDocument
@@ -47,13 +46,13 @@ type Members struct {
 	keepRemoved bool
 }
 
-// triedNode is a node with the name that it has for itself.
+// triedNode is a node that is being tried, along with its real name.
 type triedNode struct {
 	cluster.Node
 	own string
 }
 
-// NewMembers begins with the nodes of a configuration.
+// NewMembers returns a directory with the nodes of a configuration.
 func NewMembers(c cluster.Config) *Members {
 	t := &Members{store: c.Store, logs: logs.Logs{Logger: c.Log}, keepRemoved: c.KeepRemoved, Changed: func() {}}
 	t.SetAccess(func(node cluster.Node) kv.Endpoint { return settings.Endpoint(&c, node) })
@@ -96,14 +95,14 @@ func (t *Members) reachable(node cluster.Node) error {
 	return nil
 }
 
-// Latest returns the document as this manager has last read or written it for a change. It must not be modified.
+// Latest returns the newest document that this manager has seen while making a change. It must not be modified.
 func (t *Members) Latest() *ClusterDocument {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return cmp.Or(t.latest, &ClusterDocument{})
 }
 
-// Follow takes over a document unless a newer one was seen.
+// Follow updates the directory from a document, unless it has seen a newer revision.
 func (t *Members) Follow(doc *ClusterDocument, revision uint64) {
 	t.mu.Lock()
 	newer := revision > t.revision
@@ -136,12 +135,12 @@ func (t *Members) Get(name string) (cluster.Node, bool) {
 // All returns all nodes, in the order in which they were added.
 func (t *Members) All() []cluster.Node { return t.nodes(func(cluster.Member) bool { return true }) }
 
-// Active returns the nodes that may hold data, in that order.
+// Active returns the nodes that may hold data, in the order in which they were added.
 func (t *Members) Active() []cluster.Node {
 	return t.nodes(func(m cluster.Member) bool { return m.Membership == cluster.Active })
 }
 
-// FailedOver returns the failed-over nodes, in that order.
+// FailedOver returns the failed-over nodes, in the order in which they were added.
 func (t *Members) FailedOver() []cluster.Node {
 	return t.nodes(func(m cluster.Member) bool { return m.Membership == cluster.FailedOver })
 }
@@ -192,7 +191,7 @@ func (t *Members) AgentOf(name string) (addr string, ok bool) {
 	return node.Agent, node.Agent != ""
 }
 
-// OwnName returns the name that a node has for itself.
+// OwnName returns a node's real name, even if it is being tried under a temporary one.
 func (t *Members) OwnName(name string) string {
 	_, own, _ := t.find(name)
 	return own
@@ -203,7 +202,7 @@ func (t *Members) WithAgents() []cluster.Node {
 	return t.nodes(func(m cluster.Member) bool { return m.Agent != "" })
 }
 
-// AllWithAgents reports whether no active node depends on this process for its replications.
+// AllWithAgents reports whether every active node has an agent.
 func (t *Members) AllWithAgents() bool {
 	active := t.Active()
 	return len(active) > 0 && !slices.ContainsFunc(active, func(n cluster.Node) bool { return n.Agent == "" })
@@ -234,7 +233,7 @@ func (t *Members) TargetNodes(names []string) ([]cluster.Node, error) {
 	return t.Named(names)
 }
 
-// Try makes a node reachable until done is called. own is the name that the node has for itself, if that is in use for now.
+// Try makes a node reachable until done is called. If the node has a temporary name, own is its real one.
 func (t *Members) Try(node cluster.Node, own string) (done func()) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -270,8 +269,7 @@ func (t *Members) Endpoint(name string) (kv.Endpoint, bool) {
 	return t.Reach(node), true
 }
 
-// EndpointSource returns a function that says how to reach a node at that moment, and for a former member how it was reached
-// at first.
+// EndpointSource returns a function that returns a node's current endpoint, or its original one once the node has left the cluster.
 func (t *Members) EndpointSource(name string) (func() kv.Endpoint, bool) {
 	first, ok := t.Endpoint(name)
 	return func() kv.Endpoint {
@@ -310,7 +308,7 @@ func (t *Members) MayDiscard(nodes []string) bool {
 	return slices.ContainsFunc(nodes, func(name string) bool { m, _ := t.Member(name); return m.DiscardDiverged })
 }
 
-// EndDiscard withdraws this permission for the buckets in which a complete rebalance has used it. others are all other buckets.
+// EndDiscard withdraws the permission to delete diverged copies, for the buckets that a rebalance has completed. others lists the remaining buckets.
 func (t *Members) EndDiscard(ctx context.Context, nodes, buckets, others []string) error {
 	return t.Change(ctx, func(doc *ClusterDocument) error {
 		for i, m := range doc.Members {
@@ -426,7 +424,7 @@ func (t *Members) AnnounceMoves(ctx context.Context, buckets *store.Buckets) err
 	})
 }
 
-// ErrNoNodes refuses a cluster without nodes.
+// ErrNoNodes means that the cluster has no nodes.
 var ErrNoNodes = errors.New("rebalance: Config.Nodes is empty, and the store knows no nodes")
 
 // CheckNewName refuses names with blanks or invisible characters. Names are part of connection names, and engines split requests about
@@ -452,8 +450,8 @@ func (t *Members) ClientNodes() []publish.Node {
 	return nodes
 }
 
-// The cluster document is what the store has about the cluster as a whole: the members, and a failover that is not complete. It is one
-// document, so that no member is failed over without a record that lets the next manager continue.
+// The cluster document describes the cluster as a whole: the members, and a failover that is not complete. It is one document, so that no member is failed
+// over without a record that lets the next manager continue.
 
 const (
 	ClusterKey    = "cluster"
@@ -468,7 +466,7 @@ type ClusterDocument struct {
 	Failover *cluster.FailoverRequest `json:"failover,omitempty"`
 	// Configured are the nodes of the last configuration that had any.
 	Configured []cluster.Node `json:"configured,omitempty"`
-	// Moved are members whose new address clients have not been told yet.
+	// Moved lists the members whose new addresses have not been published to clients yet.
 	Moved []string `json:"moved,omitempty"`
 	// Discarded are buckets whose diverged copies on a member have been deleted, while the permission still applies to other buckets.
 	Discarded []discarded `json:"discarded,omitempty"`
@@ -479,9 +477,9 @@ type ClusterDocument struct {
 	Healing  Healing       `json:"healing,omitzero"`
 	// Saved says where diverged changes were saved lately, newest first.
 	Saved []cluster.SavedChanges `json:"saved,omitempty"`
-	// Backups are by the UUID of the bucket, because the backups of a deleted bucket don't cover a new one with its name.
+	// Backups are keyed by bucket UUID, because the backups of a deleted bucket don't cover a new one with its name.
 	Backups map[string]cluster.BackupStatus `json:"backups,omitempty"`
-	// Restoring was set at RestoreBegan.
+	// Restoring marks an unfinished restore, which began at RestoreBegan.
 	Restoring    cluster.Restoring `json:"restoring,omitzero"`
 	RestoreBegan time.Time         `json:"restore_began,omitzero"`
 }
@@ -492,7 +490,7 @@ type discarded struct {
 	Node   string `json:"node"`
 }
 
-// FormerAgent is an agent that may not have been told yet that its node has another one, or none.
+// FormerAgent is an agent that may not have been told yet that its node no longer uses it.
 type FormerAgent struct {
 	Node  string `json:"node"`
 	Agent string `json:"agent"`
@@ -507,7 +505,7 @@ func (d *ClusterDocument) SetNode(i int, node cluster.Node) {
 	d.Members[i].Node = node
 }
 
-// SetAgent records that a node has another agent, or none.
+// SetAgent records that a node's agent was replaced or removed.
 func (d *ClusterDocument) SetAgent(node, was, is string) {
 	if was == is {
 		return
@@ -539,7 +537,7 @@ func (d *ClusterDocument) index(name string) int {
 	return slices.IndexFunc(d.Members, func(m cluster.Member) bool { return m.Name == name })
 }
 
-// Known returns the index of a member that must exist.
+// Known returns the index of a member, or an error if there is no such member.
 func (d *ClusterDocument) Known(name string) (int, error) {
 	i := d.index(name)
 	if i < 0 {
@@ -608,7 +606,7 @@ func (t *Members) Change(ctx context.Context, edit func(doc *ClusterDocument) er
 	}
 }
 
-// KeptThrottle is a throttle that a command has set. It applies until the configured one is no longer Instead, as it was then.
+// KeptThrottle is a throttle from a command. It applies as long as the configured throttle equals Instead.
 type KeptThrottle struct {
 	cluster.Throttle
 

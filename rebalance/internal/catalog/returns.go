@@ -10,15 +10,15 @@ import (
 // AutomaticFailover is the origin of automatic failovers and rebuilds.
 const AutomaticFailover = "automatic failover"
 
-// PendingReturn is a node that was failed over automatically, and that no command has been about since. If the node is an active member, it has
+// PendingReturn is a node that was failed over automatically, and that no operator's command has touched since. If the node is an active member, it has
 // been added back automatically, and its rebalance is still to be completed.
 type PendingReturn struct {
 	Node string `json:"node"`
 	// Since is the time of the failover, and identifies it.
 	Since time.Time `json:"since"`
-	// Earlier counts the node's automatic failovers in the day before.
+	// Earlier counts the node's automatic failovers in the preceding 24 hours.
 	Earlier int `json:"earlier,omitempty"`
-	// Without are the buckets that the node had no part of.
+	// Without lists the buckets that the node was not serving.
 	Without []string `json:"without,omitempty"`
 	// Known has the times of the losses and saved changes that were on record before the failover. They only serve as identifiers.
 	Known []time.Time `json:"known,omitempty"`
@@ -33,7 +33,7 @@ type pastFailover struct {
 	At   time.Time `json:"at"`
 }
 
-// Failovers are remembered for a day, and only the last keptFailovers.
+// At most keptFailovers failovers are remembered, each for a day.
 const keptFailovers = 256
 
 // ExpectReturn records the automatic failover of a node.
@@ -75,7 +75,8 @@ func (h *Healing) TellReturn(node string, at time.Time, text string) {
 	}
 }
 
-// SortReturn sorts the steps since a node came back, because some are only told when it is added back. None moves before the failover.
+// SortReturn sorts the incident's steps since a node came back, because some are only recorded when it is added back. No step is moved before the
+// failover.
 func (h *Healing) SortReturn(node string, back, now time.Time) {
 	i, steps := h.lastFailover(node)
 	for last, step := range slices.Backward(steps) {

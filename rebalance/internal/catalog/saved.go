@@ -8,7 +8,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// The cluster document says where diverged changes were saved, for some time. The files stay until somebody deletes them.
+// The cluster document records the location of saved changes for a limited time. The files stay until somebody deletes them.
 const (
 	savedKeptFor = 7 * 24 * time.Hour
 	keptSaved    = 100

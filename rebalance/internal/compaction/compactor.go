@@ -68,14 +68,14 @@ func (p *Compactor) Child() supervisor.ChildSpec {
 	return supervisor.Worker(processName, func() actors.Process { return newProcess(p) }, actors.WithName(processName), actors.WithKind(processName))
 }
 
-// process does what its [machine] decides.
+// process carries out the decisions of its [machine].
 type process struct {
 	actors.Base
 	*Compactor
 	machine *machine
 	lastID  int
 	settles map[int]actors.From
-	// done has the results of the running waves so far.
+	// done has the partial results of the running waves.
 	done map[place]*outcome
 }
 
@@ -267,7 +267,7 @@ func (p *process) compact(ctx context.Context, f compactFile) ended {
 	return e
 }
 
-// Settle waits until no vbucket that will move is being compacted. The document must already have the target.
+// Settle waits until no vbucket that will move is being compacted. The document must already have the fast-forward map.
 func (p *Compactor) Settle(ctx context.Context, doc store.BucketDoc) {
 	ctx, cancel := context.WithTimeout(ctx, settleLimit)
 	defer cancel()

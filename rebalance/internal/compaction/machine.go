@@ -26,7 +26,7 @@ type machine struct {
 // place is a bucket on a node.
 type place struct{ Bucket, Node string }
 
-// wave are the files in one place that are worth compacting.
+// wave is a batch of files, of one bucket on one node, that are worth compacting.
 type wave struct {
 	waiting []uint16
 	running map[uint16]bool
@@ -48,7 +48,7 @@ type waiter struct {
 // leastFile is the size in bytes below which compaction is not worth it.
 const leastFile = 128 << 10
 
-// effect is something that a [machine] wants done.
+// effect is an action that a [machine] asks its process to carry out.
 type effect interface{ isEffect() }
 
 type (
@@ -59,7 +59,7 @@ type (
 	}
 	// noRoom means that a file is left as it is, because the disk lacks room for its copy.
 	noRoom struct{ compactFile }
-	// waveEnded means that a place is done for now.
+	// waveEnded means that the compactions of a bucket on a node have ended.
 	waveEnded struct{ place }
 	// answerSettle answers a caller of machine.settle.
 	answerSettle struct{ ID int }

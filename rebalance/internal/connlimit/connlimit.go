@@ -21,7 +21,7 @@ type limit struct {
 
 	mu    sync.Mutex
 	conns map[net.Conn]place
-	// last is the last number given to a place.
+	// last is the sequence number of the most recent state change.
 	last uint64
 	// quietUntil is when the next message may be logged.
 	quietUntil time.Time

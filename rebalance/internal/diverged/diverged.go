@@ -105,7 +105,7 @@ func Save(ctx context.Context, s Saver, doc store.BucketDoc, node Node, tails []
 	if err == nil {
 		err = mark(true)
 	}
-	if dead := node.SetState(ctx, tails, mcbp.VBucketDead); err == nil { // for managers that don't have the marks
+	if dead := node.SetState(ctx, tails, mcbp.VBucketDead); err == nil { // for managers that don't read the marks
 		err = dead
 	}
 	return err == nil, err

@@ -75,7 +75,7 @@ func (c Publish) compare(ctx context.Context, at Engine) error {
 			return &OldMapError{Bucket: c.Bucket, Epoch: c.Epoch, Revision: c.Revision, HasEpoch: epoch, HasRevision: revision}
 		}
 	case engineconn.WithoutBucket(err): // a node without the bucket can still get its map
-	case errors.As(err, &refused) && !errors.As(err, &failed) && !refused.Status.Temporary(): // it has none, or doesn't say
+	case errors.As(err, &refused) && !errors.As(err, &failed) && !refused.Status.Temporary(): // the engine has no map, or doesn't report it
 	default:
 		return err
 	}

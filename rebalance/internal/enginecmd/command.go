@@ -11,9 +11,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
 )
 
-// Command is a request to an engine, as plain data that survives JSON. R is the type of its answer.
+// Command is a request to an engine, as plain data that can be encoded as JSON. R is the type of its answer.
 type Command[R any] interface {
-	// Do executes it on the engine.
+	// Do executes the command on the engine.
 	Do(ctx context.Context, at Engine) (R, error)
 }
 
@@ -22,8 +22,8 @@ type Engine struct {
 	engineconn.KV
 	// Server returns a connection without a selected bucket, to create and delete buckets.
 	Server func() (engineconn.KV, error)
-	// Publishing serialises changes to the maps that the engine gives clients, so that an older map never replaces a newer one. It is nil
-	// if only one manager can make them.
+	// Publishing serialises changes to the maps that the engine gives clients, so that an older map never replaces a newer one. It is nil if only one
+	// manager can publish maps.
 	Publishing *Turns
 	// Meter is nil unless the command runs on the engine's machine.
 	Meter *hoststat.Meter
@@ -34,9 +34,9 @@ type Order struct {
 	// Name identifies the command to agents. Answer is a pointer that receives the answer.
 	Name            string
 	Command, Answer any
-	// RunsAlone means that it waits until the last such command for the bucket has ended, even if the caller of that one has gone.
+	// RunsAlone means that the command waits for the previous such command on the bucket, even if that one's caller has gone.
 	RunsAlone bool
-	// Do executes it in this process.
+	// Do executes the command in this process.
 	Do func(ctx context.Context, at Engine) error
 }
 
@@ -72,7 +72,7 @@ type None struct{}
 // Kind describes a type of command, for agents.
 type Kind struct {
 	Name string
-	// Changes means that it changes something, which only the leading manager may do.
+	// Changes means that the command modifies the engine, which only the leading manager may do.
 	Changes bool
 	// RunsAlone is as in [Order].
 	RunsAlone bool

@@ -25,7 +25,7 @@ type Create struct {
 type Created struct {
 	// Found means that the bucket already existed.
 	Found bool `json:"found,omitempty"`
-	// Loading means that it is still being read from disk.
+	// Loading means that the bucket is still being read from disk.
 	Loading bool `json:"loading,omitempty"`
 	// State is set if the bucket cannot be used. It is the engine's name for the bucket's state, such as paused.
 	State string `json:"state,omitempty"`
@@ -46,7 +46,7 @@ func CreateBucket(ctx context.Context, send Send, node string, c Create) (is Cre
 	var last error
 	for answered, found := false, false; ; {
 		is, err = Ask(ctx, send, 0, node, c.Bucket, c)
-		if err == nil && !answered { // later attempts always find it
+		if err == nil && !answered { // later attempts would find the bucket that the first one created
 			answered, found = true, is.Found
 		}
 		is.Found = found
@@ -75,7 +75,7 @@ func (c Create) Do(ctx context.Context, at Engine) (is Created, err error) {
 		return is, err
 	}
 	if !is.Found {
-		at.Reset() // a connection that was refused for lack of the bucket would pause before the next attempt
+		at.Reset() // otherwise the connection would back off, because it failed to select the bucket earlier
 	}
 	var state *stateError
 	switch err = usable(ctx, server, at, c.Bucket, until); {
@@ -107,7 +107,7 @@ func (is *Created) read(ctx context.Context, at Engine) error {
 		return err
 	}
 	is.Map, err = at.ClusterConfig(ctx)
-	if errors.As(err, new(mcbp.Status)) && !errors.Is(err, mcbp.StatusTemporaryFailure) { // it has none
+	if errors.As(err, new(mcbp.Status)) && !errors.Is(err, mcbp.StatusTemporaryFailure) { // the bucket has no map
 		err = nil
 	}
 	return err

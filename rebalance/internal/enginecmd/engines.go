@@ -90,8 +90,8 @@ func (e *Engines) Line(node, bucket string) (Line, error) {
 	return &line{KV: is, engines: e, node: node}, err
 }
 
-// line makes later commands use new connections once its own was lost. The machine may have been replaced without closing the old ones:
-// idle connections do not notice that, and have cached what the last engine said.
+// line is a [Line] that makes later commands reconnect after its own connection breaks. The machine may have been replaced without closing its sockets.
+// Idle connections wouldn't notice that, and would keep cached answers of the old engine.
 type line struct {
 	engineconn.KV
 	engines *Engines

@@ -11,7 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 )
 
-// ReadFileSupport asks whether vbuckets can be copied as files from and to an engine. Bucket means that one is selected.
+// ReadFileSupport asks whether vbuckets can be copied as files from and to an engine. Bucket means that a bucket is selected.
 type ReadFileSupport struct {
 	Bucket bool `json:"bucket,omitempty"`
 }
@@ -32,7 +32,7 @@ func (c ReadFileSupport) Do(ctx context.Context, at Engine) (is FileSupport, err
 	if err != nil {
 		return is, err
 	}
-	if !strings.HasPrefix(string(version.Value()), "8.0.") { // the next generation has changed the commands
+	if !strings.HasPrefix(string(version.Value()), "8.0.") { // later versions use different commands
 		return FileSupport{NoFiles: fmt.Sprintf("the engine has version %.40q, and 8.0 is needed", version.Value())}, nil
 	}
 	if c.Bucket {

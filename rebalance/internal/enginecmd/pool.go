@@ -19,7 +19,7 @@ const (
 // Pool has the connections for commands to one engine. Each connection runs one command at a time, since some take minutes.
 type Pool struct {
 	dial func(bucket string) (engineconn.KV, error)
-	// patient keeps connections that could not be made, so that their retry delay also applies to the next command.
+	// patient keeps failed connections, so that their backoff also applies to the next command.
 	patient bool
 	room    chan struct{}
 	idle    Shelf[idle]
@@ -72,7 +72,7 @@ func (p *Pool) Do(ctx context.Context, bucket string, runsAlone bool, do func(ct
 			case p.patient:
 				is.Reset() // the engine may still be busy with the command, which would delay the next one
 			default:
-				_ = is.Close() // an attempt to connect to a machine that was down would delay it too
+				_ = is.Close() // a pending dial to a machine that was down would also delay the next command
 				continue
 			}
 			p.leave(is, err)
@@ -95,7 +95,7 @@ func (p *Pool) Do(ctx context.Context, bucket string, runsAlone bool, do func(ct
 	return do(ctx, Engine{KV: selected, Server: func() (engineconn.KV, error) { return take("") }})
 }
 
-// take returns an idle connection. failed selects those that could not be made.
+// take returns an idle connection. With failed, it returns one that could not connect.
 func (p *Pool) take(bucket string, failed bool) (is idle, found bool) {
 	renewals := p.renewals.Load()
 	return p.idle.Take(func(i idle) bool { return i.bucket == bucket && i.renewals == renewals && i.failed == failed })

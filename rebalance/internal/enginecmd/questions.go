@@ -113,7 +113,7 @@ type ReadMap struct{}
 // Do implements [Command].
 func (ReadMap) Do(ctx context.Context, at Engine) ([]byte, error) { return at.ClusterConfig(ctx) }
 
-// ReadGuest asks what a node has of a bucket that it may not serve.
+// ReadGuest asks for a bucket's state on a node that may only have its map.
 type ReadGuest struct {
 	Bucket string `json:"bucket"`
 }
@@ -137,7 +137,7 @@ func (c ReadGuest) Do(ctx context.Context, at Engine) (is Guest, err error) {
 		}
 	}
 	if is.State == engineconn.MapOnly {
-		is.Map, _ = at.ClusterConfig(ctx) // without it, the node can still be sent one
+		is.Map, _ = at.ClusterConfig(ctx) // even if this fails, a map can be sent to the node
 	}
 	return is, nil
 }

@@ -11,13 +11,13 @@ import (
 // ErrBusy means that a [Shelf] is full.
 var ErrBusy = errors.New("the agent has too many connections to its engine")
 
-// idleTime is how long a [Shelf] keeps something unused.
+// idleTime is how long a [Shelf] keeps an unused entry.
 const idleTime = 30 * time.Second
 
-// Shelf keeps resources that a manager may use again in its next request. Unused ones are discarded after a while, since managers can
+// Shelf is a handle table for resources that a manager may use again in its next request. Unused ones are discarded after a while, since managers can
 // disappear without releasing them.
 type Shelf[T any] struct {
-	// Most is the maximum number of things it keeps.
+	// Most is the maximum number of entries.
 	Most    int
 	Discard func(T)
 
@@ -33,7 +33,7 @@ type thing[T any] struct {
 	idle  *time.Timer
 }
 
-// Put stores something and returns its ID for [Shelf.Use]. If it cannot be kept, it is discarded.
+// Put stores a resource and returns its ID for [Shelf.Use]. If that fails, the resource is discarded.
 func (s *Shelf[T]) Put(is T) (id uint64, err error) {
 	s.mu.Lock()
 	switch {
@@ -56,7 +56,7 @@ func (s *Shelf[T]) Put(is T) (id uint64, err error) {
 	return id, err
 }
 
-// Use keeps something from being discarded until done is called.
+// Use keeps an entry from being discarded until done is called.
 func (s *Shelf[T]) Use(id uint64) (is T, done func(), found bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -74,7 +74,7 @@ func (s *Shelf[T]) Use(id uint64) (is T, done func(), found bool) {
 	}, true
 }
 
-// Take removes and returns something unused that fits, if there is any.
+// Take removes and returns an unused entry for which fits is true, if there is one.
 func (s *Shelf[T]) Take(fits func(T) bool) (is T, found bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -88,7 +88,7 @@ func (s *Shelf[T]) Take(fits func(T) bool) (is T, found bool) {
 	return is, false
 }
 
-// expire discards something unless it is in use.
+// expire discards an entry unless it is in use.
 func (s *Shelf[T]) expire(id uint64) {
 	s.mu.Lock()
 	t := s.things[id]
@@ -102,7 +102,7 @@ func (s *Shelf[T]) expire(id uint64) {
 	}
 }
 
-// Drop discards something that only the caller is using.
+// Drop discards an entry that only the caller is using.
 func (s *Shelf[T]) Drop(id uint64) {
 	s.mu.Lock()
 	t := s.things[id]
@@ -114,7 +114,7 @@ func (s *Shelf[T]) Drop(id uint64) {
 	}
 }
 
-// Close discards everything. Nothing must be in use.
+// Close discards all entries. None may be in use.
 func (s *Shelf[T]) Close() {
 	s.mu.Lock()
 	s.closed = true

@@ -14,7 +14,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Demote sets the active ones among these copies to dead. The answer lists them.
+// Demote sets the listed copies to dead if they are active. The answer lists the copies that were active.
 type Demote struct {
 	VBuckets []uint16 `json:"vbuckets"`
 }
@@ -68,7 +68,7 @@ func EachVBucket[T any](fence context.Context, items []T, f func(T) (uint16, err
 	return nil
 }
 
-// Shut makes the engine refuse clients. After a restart it does so anyway, and nothing is changed.
+// Shut makes the engine refuse clients. It has no effect on an engine that already does, as after a restart.
 type Shut struct{}
 
 // HasShut is the answer to [Shut]: whether clients were let in before, and the copies if so.
@@ -163,7 +163,7 @@ func (c Erase) empty(ctx context.Context, at Engine) (is Erased, err error) {
 	if err != nil {
 		return is, err
 	}
-	if _, err := (ReleaseSnapshots{}).Do(ctx, at); err != nil && !errors.Is(err, mcbp.StatusNoAccess) { // without the privilege, none were made
+	if _, err := (ReleaseSnapshots{}).Do(ctx, at); err != nil && !errors.Is(err, mcbp.StatusNoAccess) { // without the privilege, no snapshots can have been made
 		return is, err
 	}
 	is.Copies = len(copies)

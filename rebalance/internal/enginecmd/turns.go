@@ -5,8 +5,8 @@ import (
 	"sync"
 )
 
-// Turns allows one attempt per bucket and node at a time. It outlives the process that uses it, because a crashed one may have left an
-// attempt running. The zero value is ready.
+// Turns is a keyed lock that allows one attempt per bucket and node at a time. It outlives the process that uses it, because a crashed one may have left
+// an attempt running. The zero value is ready.
 type Turns struct {
 	mu    sync.Mutex
 	turns map[place]*turn
@@ -14,13 +14,13 @@ type Turns struct {
 
 type place struct{ bucket, node string }
 
-// turn exists while it is taken or waited for.
+// turn is the lock for one key. It only exists while it is held or waited for.
 type turn struct {
 	free  chan struct{}
 	users int
 }
 
-// Take waits for the turn or the end of ctx. Call done afterwards.
+// Take waits until it has the lock or ctx ends. done releases the lock.
 func (l *Turns) Take(ctx context.Context, bucket, node string) (done func(), err error) {
 	at := place{bucket, node}
 	l.mu.Lock()

@@ -15,7 +15,7 @@ type Connections struct {
 	// shut counts how often any node was made to refuse clients.
 	shut atomic.Int64
 	mu   sync.Mutex
-	// open has the node of each connection.
+	// open maps each connection to its node.
 	open map[*kv.Session]string
 }
 

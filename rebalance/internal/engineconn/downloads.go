@@ -13,7 +13,7 @@ func DownloadLimit(ctx context.Context, engine *kv.Client) (int, error) {
 	threads := 0
 	err := engine.Stats(ctx, "threads", func(key, value string) {
 		if key == "num_auxio_threads_actual" {
-			threads, _ = strconv.Atoi(value) // 0 allows no download
+			threads, _ = strconv.Atoi(value) // an unreadable value gives 0, which disables downloads
 		}
 	})
 	return max(threads-1, 0), err

@@ -55,7 +55,7 @@ type KV interface {
 	VBucketFiles(ctx context.Context) (map[uint16]kv.FileSize, error)
 	FileSize(ctx context.Context, vb uint16) (uint64, error)
 	Compact(ctx context.Context, vb uint16, purge time.Time) error
-	// Manifest and SetManifest are about the bucket's collections.
+	// Manifest and SetManifest read and set the bucket's collections manifest.
 	Manifest(ctx context.Context) (kv.Manifest, error)
 	SetManifest(ctx context.Context, m kv.Manifest) error
 	// Client returns the current connection, for a sequence of commands that must not continue on a restarted engine.
@@ -79,7 +79,7 @@ type sessionKV struct {
 	closed func()
 }
 
-// admission is valid until the connection breaks or clients are refused again.
+// admission records that a node lets clients in. It is valid until the connection breaks or clients are refused again.
 type admission struct {
 	client *kv.Client
 	shut   int64

@@ -20,9 +20,9 @@ import (
 type Options struct {
 	Buckets *store.Buckets
 	Send    enginecmd.Send
-	// Turns must be taken before a bucket is created or deleted on a node.
+	// Turns is the lock that must be held while a bucket is created or deleted on a node.
 	Turns *enginecmd.Turns
-	// Allowed returns why nothing may be deleted on a node now.
+	// Allowed returns an error if nothing may be deleted on a node now.
 	Allowed func(ctx context.Context, bucket, node string) error
 	// EndReplications ends the replications into a node. They would fill its emptied copies again, from nodes that still have the old documents.
 	EndReplications func(ctx context.Context, bucket, node string) error
@@ -102,7 +102,7 @@ func with(left []store.Erasure, added store.Erasure) []store.Erasure {
 }
 
 func (e *Eraser) change(ctx context.Context, edit func([]store.Erasure) []store.Erasure) error {
-	e.writing.Lock() // so that the copy in memory never gets older
+	e.writing.Lock() // so that an older list never replaces a newer one in memory
 	defer e.writing.Unlock()
 	left, err := e.Buckets.ChangeErasures(ctx, edit)
 	if err == nil {
@@ -162,7 +162,7 @@ func (e *Eraser) On(ctx context.Context, bucket, node string) error {
 	return e.OnTurn(ctx, bucket, node)
 }
 
-// OnTurn is [Eraser.On] for callers that hold the node's turn.
+// OnTurn is like [Eraser.On], for callers that already hold the node's lock in Turns.
 func (e *Eraser) OnTurn(ctx context.Context, bucket, node string) error {
 	for {
 		erasure := e.next(bucket, node)
@@ -225,7 +225,7 @@ func (e *Eraser) carryOut(ctx context.Context, erasure store.Erasure, node strin
 		return err
 	}
 	e.log(erasure.Bucket, node).Info("documents_erased", "copies", erased.Copies, "deleted", erasure.Deleted)
-	if erased.Admitted { // only now, because new documents must not be erased
+	if erased.Admitted { // admit clients last, so that their new documents aren't erased
 		return enginecmd.Tell(ctx, e.Send, 0, node, erasure.Bucket, enginecmd.Admit{})
 	}
 	return nil

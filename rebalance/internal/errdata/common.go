@@ -53,7 +53,7 @@ func Common() []Codec {
 		Plain[*dcp.OverloadedError]("overloaded"),
 		Plain[*dcp.FeatureMismatch]("feature_mismatch"),
 		Plain[*dcp.StreamStatusError]("stream_status"), // its cause is its Status
-		Plain[*kv.StatusError]("kv_status"),            // so is this one's
+		Plain[*kv.StatusError]("kv_status"),            // likewise
 		Layer[*dcp.ReplicationError]("link", "Producer", "Consumer", "Conn"),
 		Layer[*dcp.CrashError]("crash", "Role"),
 		Layer[*dcp.SocketClosedError]("socket"),
@@ -80,7 +80,7 @@ func applyCodec() Codec {
 			if !ok {
 				return nil, false
 			}
-			return slices.Sorted(maps.Keys(e.ByVB)), true // the order of its Unwrap
+			return slices.Sorted(maps.Keys(e.ByVB)), true // the same order as in its Unwrap
 		},
 		Decode: func(fields json.RawMessage, causes []error) (error, error) {
 			var vbs []uint16

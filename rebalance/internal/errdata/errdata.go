@@ -151,7 +151,7 @@ func layer[E error](code string, leastCauses int, fields []string) Codec {
 	}
 	form := reflect.StructOf(kept)
 	cause := slices.IndexFunc(reflect.VisibleFields(kind), func(f reflect.StructField) bool { return f.Type == reflect.TypeFor[error]() })
-	// stored returns what is stored of the fields: a pointer to them all, or to the only one.
+	// stored returns the value to encode: a pointer to the struct of fields, or to the only field.
 	stored := func(all reflect.Value) any {
 		if len(fields) == 1 {
 			return all.Field(0).Addr().Interface()

@@ -16,7 +16,7 @@ import (
 
 var errNoNodes = errors.New("rebalance: no nodes to fail over")
 
-// Check returns why a failover must not start. It changes nothing.
+// Check returns an error if a failover must not start. It changes nothing.
 func (f *Failovers) Check(ctx context.Context, request cluster.FailoverRequest) error {
 	return f.admit(ctx, request, true)
 }

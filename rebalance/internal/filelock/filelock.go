@@ -3,5 +3,5 @@ package filelock
 
 import "errors"
 
-// ErrNoLocks is what [Try] returns on an operating system without flock.
+// ErrNoLocks is returned by [Try] on an operating system without flock.
 var ErrNoLocks = errors.New("files can't be locked on this operating system")

@@ -162,7 +162,7 @@ func (c *connection) Usage(ctx context.Context, buckets []string) (map[string]Us
 	return all, nil
 }
 
-// Machine has nothing to report, because engines don't know their machines.
+// Machine has nothing to report, because engines have no statistics about their machines.
 func (c *connection) Machine(context.Context) (*hoststat.Report, error) {
 	return nil, nil //nolint:nilnil // no report
 }
@@ -227,7 +227,7 @@ func Diagnose(err error) Trouble {
 	case refused.Step == kv.StepDial:
 		return Trouble{Problem: cluster.NodeUnreachable, Reason: fmt.Sprintf("%s cannot be reached: %v", at, cause)}
 	case timeout:
-		return Trouble{Problem: cluster.NodeFrozen} // the machine adds since when
+		return Trouble{Problem: cluster.NodeFrozen} // the state machine adds the time
 	case errors.As(cause, &malformed) && greeting(malformed) != "":
 		return Trouble{Problem: cluster.NodeForeign, Reason: fmt.Sprintf("the service on %s is not a KV engine: it says %q", at, greeting(malformed))}
 	case errors.As(cause, &malformed), errors.As(cause, &protocol):

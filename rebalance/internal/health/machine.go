@@ -14,14 +14,14 @@ import (
 const (
 	// maxInterval is the longest time between two checks of a node that answers.
 	maxInterval = time.Second
-	// firstPause is the time between two attempts to connect. It doubles up to lastPause, unless nothing listens there. If the node refuses
-	// the login, it doubles up to lastLogin, because the password must be changed first, and each attempt is expensive for the node.
+	// firstPause is the time between two attempts to connect. It doubles up to lastPause, unless the connection is refused. If the node refuses the login,
+	// it doubles up to lastLogin, because the password must be changed first, and each attempt is expensive for the node.
 	firstPause = 250 * time.Millisecond
 	lastPause  = time.Second
 	lastLogin  = 10 * time.Second
 	// connecting is how many attempts to connect start at once. A login keeps a core busy for some milliseconds.
 	connecting = 32
-	// lookInterval is the time between two checks of a node's buckets. looking is how many start at once: with a thousand nodes they take turns.
+	// lookInterval is the time between two checks of a node's buckets. looking limits how many checks start at once, which matters in large clusters.
 	lookInterval = 2 * time.Second
 	looking      = 4
 	// loadTime is how long a bucket may be missing before the node counts as down. New buckets take a moment to load.
@@ -40,9 +40,9 @@ type machine struct {
 	nodes    map[string]*node
 	// order has the names of the nodes in the given order.
 	order []string
-	// running is when the manager was last seen to run.
+	// running is when the manager was last known to be running, as opposed to suspended.
 	running time.Time
-	// listened is when the times of the nodes' last data were last collected.
+	// listened is when the nodes' last-heard times were last collected.
 	listened time.Time
 }
 
@@ -59,7 +59,7 @@ type node struct {
 	heard time.Time
 	// next is when the node is checked again.
 	next time.Time
-	// failure is why the last attempt to connect failed, failures how many have in a row.
+	// failure is why the last attempt to connect failed, and failures counts the consecutive failures.
 	failure  Trouble
 	failures int
 	look     look
@@ -73,10 +73,10 @@ type node struct {
 // look is the state of a node's buckets.
 type look struct {
 	under bool
-	// done means that they were checked at least once on this connection.
+	// done means that the buckets were checked at least once on this connection.
 	done bool
 	next time.Time
-	// unready are the buckets that the node does not serve, since when.
+	// unready has the buckets that the node does not serve, and when that began.
 	unready map[string]unready
 	// unloadable is set if a bucket could not be loaded completely.
 	unloadable Trouble
@@ -156,7 +156,7 @@ func (m *machine) ask(now time.Time) (effects []effect) {
 	return effects
 }
 
-// hurry returns checks for those of the nodes that are connected and aren't being checked, whether or not they are due.
+// hurry returns immediate checks for the named nodes, if they are connected and not already being checked.
 func (m *machine) hurry(names []string, now time.Time) []effect {
 	for _, name := range names {
 		if n := m.nodes[name]; n != nil && n.connected {
@@ -184,8 +184,8 @@ func (m *machine) inspect(now time.Time) (effects []effect) {
 	return effects
 }
 
-// forgive ignores time in which the manager itself did not run, because it could not receive anything then. Call it before handling any
-// other input, because requests that have timed out meanwhile may fail before the next tick.
+// forgive discounts time in which the manager itself was suspended, because it could not receive anything then. Call it before handling any other input,
+// because requests that have timed out meanwhile may fail before the next tick.
 func (m *machine) forgive(now time.Time) {
 	if gap := now.Sub(m.running); !m.running.IsZero() && gap > m.frozen/2 {
 		for _, n := range m.nodes {
@@ -211,8 +211,8 @@ func (m *machine) follow(names []string, now time.Time) {
 	m.nodes, m.order = known, names
 }
 
-// doubtful reports whether the times of the nodes' last data are needed now, because a node may be about to count as down, or be back. With
-// many replications it takes a while to collect them.
+// doubtful reports whether the nodes' last-heard times are needed now, because a node may be about to change its state. Collecting them is slow with many
+// replications.
 func (m *machine) doubtful(now time.Time) bool {
 	m.forgive(now)
 	again := now.Sub(m.listened) >= m.interval
@@ -235,7 +235,7 @@ func (m *machine) heard(name string, at time.Time) {
 // opened handles a new connection and the node's first answer.
 func (m *machine) opened(name, version string, now time.Time) []effect {
 	n := m.nodes[name]
-	if n.State == cluster.NodeUp { // a quick restart shows no other way
+	if n.State == cluster.NodeUp { // a new connection is the only sign of a quick restart
 		n.interrupted = n.heard
 	}
 	n.connected, n.since, n.Version = true, now, version
@@ -279,7 +279,7 @@ func (m *machine) failed(name string, f Trouble, now time.Time) []effect {
 	longest := lastPause
 	switch f.Problem {
 	case cluster.NodeRefused:
-		longest = firstPause // it costs nothing, and the node may be back at any moment
+		longest = firstPause // retrying is cheap, and the node may be back at any moment
 	case cluster.NodeLogin:
 		longest = lastLogin
 	}
@@ -316,7 +316,7 @@ func (m *machine) inspected(name string, found map[string]bool, usage map[string
 		if before, ok := was[bucket]; ok {
 			since = before.since
 		} else if first {
-			since = now.Add(-loadTime) // it started before the first check
+			since = now.Add(-loadTime) // the condition began before the first check
 		}
 		n.look.unready[bucket] = unready{loading, since}
 	}
@@ -366,7 +366,7 @@ func (m *machine) judge(n *node, now time.Time) []effect {
 	return []effect{changed{Change{before, n.Node}}}
 }
 
-// silentSince returns when a node that is being checked last sent something, or the start of the check if that was long before it.
+// silentSince returns when a node's silence began: when it last sent something or, if that was long before the current check, when the check began.
 func (m *machine) silentSince(n *node) time.Time {
 	if n.heard.After(n.asked.Add(-2 * m.interval)) {
 		return n.heard

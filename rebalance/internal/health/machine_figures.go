@@ -9,14 +9,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
-// Agents measure their machines. This file decides what the figures mean.
+// This file interprets the measurements that agents report about their machines.
 
 // Machine is what a node's agent has last reported about its machine. It is zero if there is no agent, or if the agent is too old.
 type Machine struct {
 	Reported bool
-	// Memory is what the engine can get, and Disk the file system of its folder.
+	// Memory is the memory available to the engine, and Disk the file system of its folder.
 	Memory, Disk hoststat.Space
-	// ClockOffset is how far the machine's clock is ahead of the manager's, at least. It is negative if the clock is behind.
+	// ClockOffset is a lower bound on how far the machine's clock is ahead of the manager's. It is negative if the clock is behind.
 	ClockOffset time.Duration
 	// Problem, Lookups and Unwritable are as in [hoststat.Report].
 	Problem, Lookups, Unwritable string
@@ -55,7 +55,7 @@ func (n Node) DiskSpace() (is hoststat.Space, known bool) {
 	return n.Machine.Disk, n.Machine.Disk.Size > 0
 }
 
-// The percentages in use, and the offset of a clock, from which there is a warning. The alerts have the same thresholds.
+// Warning thresholds for usage, in percent, and for clock offset. The alerts use the same values.
 const (
 	diskWarning        = 90
 	memoryWarning      = 85
@@ -63,7 +63,7 @@ const (
 	clockWarning       = time.Second
 )
 
-// Warnings returns what a node that is up is running out of, and what is wrong with its machine.
+// Warnings returns warnings about low resources and other problems on the machine of a node that is up.
 func (n Node) Warnings() (all []cluster.NodeWarning) {
 	if n.State != cluster.NodeUp {
 		return nil

@@ -37,7 +37,8 @@ type Options struct {
 	Nodes func() []string
 	// Buckets returns the buckets that a node should have.
 	Buckets func(node string) []string
-	// Former returns the buckets that a node may still have although it was failed over. Only they show whether its disk works. It may be nil.
+	// Former returns the buckets that a node may still have although it was failed over. They are the only way to tell whether its disk works. Former may
+	// be nil.
 	Former func(node string) []string
 	// Connect connects to a node. The address may have changed since the last call. If it is nil, no node is checked.
 	Connect func(ctx context.Context, node string) (Connection, error)
@@ -61,10 +62,10 @@ type Monitor struct {
 
 	mu    sync.Mutex
 	known map[string]Node
-	// usage is the last that each node has told, by bucket.
+	// usage has each node's last reported usage, by bucket.
 	usage map[string]map[string]Usage
 	heard map[string]time.Time
-	// patience is shared by all requests to a node.
+	// patience has, for each node, the context that all requests to it share.
 	patience map[string]patience
 }
 
@@ -89,7 +90,7 @@ func (m *Monitor) Pending(name string) bool {
 	return m.Connect != nil && is.State == cluster.NodeUnknown && is.Problem == ""
 }
 
-// Documents returns how many documents the active copies of a bucket on a node have. It is nil if the node is not up, or has not told.
+// Documents returns how many documents the active copies of a bucket on a node have. It is nil if the node is not up, or has not reported the number.
 func (m *Monitor) Documents(node, bucket string) *uint64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -106,7 +107,7 @@ func (m *Monitor) FreeDisk(node, bucket string) *uint64 {
 	return m.usage[node][bucket].Disk.Free
 }
 
-// LastHeard returns when a node last sent something, if it is up or has gone while it was up. Otherwise it returns zero.
+// LastHeard returns when a node last sent something, if it is up, or went from up to [Node.Gone]. Otherwise it returns zero.
 func (m *Monitor) LastHeard(name string) time.Time {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -157,7 +158,7 @@ func (m *Monitor) hear(node string) {
 
 const processName = "health"
 
-// CheckNow has nodes checked without waiting for their turn. Their answers show in [Monitor.LastHeard].
+// CheckNow checks nodes immediately. Their answers update [Monitor.LastHeard].
 func CheckNow(system *actors.System, nodes []string) {
 	if pid := system.Whereis(processName); pid != nil {
 		pid.Send(hurry{nodes})
@@ -202,7 +203,7 @@ type (
 		machine *reading
 		err     error
 	}
-	// ended says that a connection has ended, or why there is none.
+	// ended says that a connection has ended, or why connecting failed.
 	ended struct {
 		name       string
 		connection Connection
@@ -410,7 +411,7 @@ func (p *process) measure(ctx context.Context, name string, connection Connectio
 	return &reading{*report, asked, time.Now()}
 }
 
-// converse connects to a node and stays until the connection ends.
+// converse connects to a node and blocks until the connection ends.
 func (p *process) converse(ctx context.Context, self *actors.PID, name string) ended {
 	connection, err := p.Connect(ctx, name)
 	if err != nil {

@@ -6,13 +6,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// Silent reports whether a node can't be expected to answer, although connections to it may still be open. Requests to other nodes that are
-// down fail at once.
+// Silent reports whether a node can't be expected to answer, although connections to it may still be open. Requests to nodes that are down for other
+// reasons fail immediately.
 func (n Node) Silent() bool {
 	return n.State == cluster.NodeDown && Trouble{Problem: n.Problem}.silent()
 }
 
-// Gone reports whether the node serves no connections at all. Other nodes that are down may still serve existing connections.
+// Gone reports whether the node serves no connections at all. Nodes that are down for other reasons may still serve existing connections.
 func (n Node) Gone() bool {
 	return n.Silent() || n.State == cluster.NodeDown && n.Problem == cluster.NodeRefused
 }

@@ -22,7 +22,7 @@ type Resources struct {
 	TellsFree bool
 	// Full says why the node takes no more data, and Unreadable why it can't read its disk. They are empty if all is well.
 	Full, Unreadable string
-	// DiskFails means that reads or writes have failed since the check before. DiskWaits is the age of the oldest unfinished one.
+	// DiskFails means that reads or writes have failed since the previous check. DiskWaits is the age of the oldest unfinished disk operation.
 	DiskFails bool
 	DiskWaits time.Duration
 	// OpsPerSecond counts the clients' requests between the last two checks.
@@ -128,7 +128,7 @@ func ReadUsage(ctx context.Context, bucket Stats) (Usage, error) {
 	}
 	if _, engine := said["ep_db_file_size"]; !engine {
 		for _, group := range []string{"diskinfo", "disk-failures"} {
-			if err := bucket.Stats(ctx, group, said.note); err != nil && !errors.Is(err, mcbp.StatusKeyNotFound) { // it has no files
+			if err := bucket.Stats(ctx, group, said.note); err != nil && !errors.Is(err, mcbp.StatusKeyNotFound) { // the bucket has no files
 				return Usage{}, err
 			}
 		}

@@ -15,7 +15,7 @@ import (
 const (
 	// failureLasts is how long a failed read or write counts as a problem. Engines retry writes constantly.
 	failureLasts = 10 * time.Second
-	// diskHangs is how long a disk operation may take. A disk that hangs fails nothing.
+	// diskHangs is how long a disk operation may take before it counts as hanging. A hanging disk reports no errors.
 	diskHangs = 10 * time.Second
 )
 
@@ -28,7 +28,7 @@ type signs struct {
 	rate    float64
 }
 
-// after returns the signs after the next check.
+// after returns the signs, updated with the result of a new check.
 func (s signs) after(u Usage, now time.Time) signs {
 	if u.Disk.Failures > s.Disk.Failures {
 		s.writeFailed = now
@@ -63,7 +63,7 @@ func (s signs) full(bucket string, now time.Time) string {
 	return ""
 }
 
-// readSigns takes the usage of all buckets. It returns their new signs, why the node takes no more data, and why it can't read its disk.
+// readSigns evaluates the usage of all buckets. It returns their updated signs, why the node takes no more data, and why it can't read its disk.
 func readSigns(before map[string]signs, usage map[string]Usage, now time.Time) (all map[string]signs, full, unreadable string) {
 	all = map[string]signs{}
 	var reasons []string
@@ -109,10 +109,10 @@ func activity(all map[string]signs) (diskFails bool, opsPerSecond uint64) {
 	return diskFails, uint64(math.Round(rate))
 }
 
-// A node is flapping after its third outage within flapWindow. It is trusted again when twice the longest time between these has passed.
+// A node is flapping after its third outage within flapWindow. It is trusted again after twice the longest interval between those outages.
 const (
 	flapWindow = 10 * time.Minute
-	flapsFor   = 30 * time.Second // at least
+	flapsFor   = 30 * time.Second // the minimum time for which a node counts as flapping
 )
 
 // outages are the last times at which a node went down, oldest first.

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// The files in an engine's folder that tell its agent about it.
+// Files in an engine's folder from which its agent learns the engine's state.
 const (
 	// CgroupFile is a copy of the engine's /proc/self/cgroup. The agent's own cgroup has other limits.
 	CgroupFile = "cgroup"
@@ -25,7 +25,7 @@ const (
 	ProblemFile = "problem"
 )
 
-// Space is the size of a file system or of memory, and how much of it the engine can still get, in bytes. A Size of 0 means unknown.
+// Space is the size of a file system or of memory, and how much of it is still available to the engine, in bytes. A Size of 0 means unknown.
 type Space struct {
 	Size uint64 `json:"size"`
 	Free uint64 `json:"free"`
@@ -33,7 +33,7 @@ type Space struct {
 	Device uint64 `json:"device,omitempty"`
 }
 
-// Report is what an agent knows about its machine. What it can't measure is zero.
+// Report is what an agent knows about its machine. Fields that it can't measure are zero.
 type Report struct {
 	// Time is the machine's clock.
 	Time   time.Time `json:"time"`
@@ -52,7 +52,7 @@ type Report struct {
 // Meter measures the machine of an engine. Its methods may be called from any goroutine. A nil Meter only knows the time.
 type Meter struct {
 	folder string
-	// waiting counts the calls that are in the file system.
+	// waiting counts the file system calls in progress.
 	waiting atomic.Int32
 }
 
@@ -96,7 +96,7 @@ func (m *Meter) Disk(dir string) (is Space) {
 func (m *Meter) Report() Report {
 	r := Report{Disk: m.Disk("")}
 	m.measure(func() {
-		cgroups, _ := os.ReadFile(filepath.Join(m.folder, CgroupFile)) // without it, only the limit of a container is seen
+		cgroups, _ := os.ReadFile(filepath.Join(m.folder, CgroupFile)) // if this fails, only a container's limit is found
 		r.Memory = memory(os.DirFS("/"), string(cgroups))
 		if stopped, err := os.Stat(filepath.Join(m.folder, StoppedFile)); err == nil {
 			r.Stopped = stopped.ModTime()

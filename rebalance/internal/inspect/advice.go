@@ -14,8 +14,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// adviceForNodesDown returns what to do about nodes that are down, and that buckets depend on. A node that may have the only copy of
-// something has to be started: a failover would give that up. unpolled are the nodes that are up, but don't answer in time.
+// adviceForNodesDown returns what to do about nodes that are down, and that buckets depend on. A node that may have the only copy of some data has to be
+// started, because a failover would lose that data. unpolled are the nodes that are up, but don't answer in time.
 func adviceForNodesDown(
 	docs []store.BucketDoc, members []cluster.Member, statuses []cluster.NodeStatus, unpolled []string,
 	losses func(nodes []string) (*cluster.UnsafeFailover, error),
@@ -40,7 +40,7 @@ func adviceForNodesDown(
 		return nil, nil, err
 	}
 	if unsafe == nil {
-		for _, node := range catalog.InMaps(docs, back) { // otherwise the next failover also gives up the copies that it still has
+		for _, node := range catalog.InMaps(docs, back) { // otherwise the next failover also discards the copies that this node still has
 			ways = append(ways, cluster.Remedy(advice.FailedOver(node)))
 		}
 		return append(ways, startOrFailOver(docs, statuses, down, unpolled)), nil, nil
@@ -73,8 +73,8 @@ func allowForFailover(status *cluster.Status, docs []store.BucketDoc) {
 	}
 }
 
-// startOrFailOver advises no failover of a node that may still serve clients, if its successors don't answer in time. The failover could stop
-// halfway, and leave vbuckets without an active that have one now.
+// startOrFailOver doesn't advise failing over a node that may still serve clients, if its successors don't answer in time. The failover could stop
+// halfway, and take working vbuckets offline.
 func startOrFailOver(docs []store.BucketDoc, statuses []cluster.NodeStatus, down, unpolled []string) cluster.Remedy {
 	var mayServe, slow []string
 	for _, n := range statuses {
@@ -106,7 +106,7 @@ func badDisk(n cluster.NodeStatus) bool {
 	return n.Problem == cluster.NodeFull || n.Problem == cluster.NodeDiskFailing
 }
 
-// neededFor returns the nodes that have what would be lost.
+// neededFor returns the nodes that have the data that a failover would lose.
 func neededFor(e *cluster.UnsafeFailover, docs []store.BucketDoc) (nodes []string) {
 	for _, doc := range docs {
 		vbs := slices.Clone(e.Lost[doc.Name])
@@ -120,8 +120,8 @@ func neededFor(e *cluster.UnsafeFailover, docs []store.BucketDoc) (nodes []strin
 	return lists.Intersect(e.Nodes, nodes)
 }
 
-// adviceForMissingCopies returns how to bring back failed-over nodes and missing replicas, when all nodes named in maps are up. held means
-// that vbuckets are left alone: what happens to them must be decided before a rebalance. safe reports whether a node can be failed over.
+// adviceForMissingCopies returns how to bring back failed-over nodes and missing replicas, when all nodes named in maps are up. held means that some
+// vbuckets need an operator's decision before a rebalance. safe reports whether a node can be failed over.
 func adviceForMissingCopies(docs []store.BucketDoc, members []cluster.Member, statuses []cluster.NodeStatus, held bool, safe func(node string) bool) (ways []cluster.Remedy) {
 	var active, failedOver, full []string
 	for _, m := range members {
@@ -138,7 +138,7 @@ func adviceForMissingCopies(docs []store.BucketDoc, members []cluster.Member, st
 			ways = append(ways, cluster.Remedy(advice.FailedOver(m.Name)))
 		}
 	}
-	for _, node := range catalog.InMaps(docs, failedOver) { // last, because this gives up copies that work again
+	for _, node := range catalog.InMaps(docs, failedOver) { // this advice comes last, because it discards copies that work again
 		if safe(node) {
 			ways = append(ways, cluster.Remedy(advice.PartlyFailedOver(node)))
 		}

@@ -11,7 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// condition is what clients can do with a bucket, and how safe their data is.
+// condition describes how available a bucket is, and how safe its data is.
 type condition struct {
 	insync.Safety
 	// noActive counts the vbuckets without an active that works.

@@ -20,7 +20,7 @@ import (
 type eventLog struct {
 	mu   sync.Mutex
 	size int
-	// ring holds the events up to last, the one numbered seq at place (seq-1) % size.
+	// ring holds the events up to number last. Event seq is at index (seq-1) % size.
 	ring []cluster.LoggedEvent
 	last uint64
 	// grown is closed when there are new events. It exists only while something waits for them.
@@ -46,8 +46,7 @@ func (l *eventLog) add(e cluster.LoggedEvent) {
 	}
 }
 
-// Since returns the events after number seq, oldest first, as far as they are still kept. grown is closed when there are
-// more.
+// Since returns the retained events after number seq, oldest first. grown is closed when there are more.
 func (l *eventLog) Since(seq uint64) (events []cluster.LoggedEvent, grown <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -68,7 +67,7 @@ func (l *eventLog) Since(seq uint64) (events []cluster.LoggedEvent, grown <-chan
 func (l *eventLog) Follow(ctx context.Context, root *actors.PID, seq uint64) iter.Seq[cluster.LoggedEvent] {
 	return func(yield func(cluster.LoggedEvent) bool) {
 		for {
-			closed := !root.Alive() // before the events are read, so that the last are not missed
+			closed := !root.Alive() // checked before reading, so that the final events are not missed
 			events, grown := l.Since(seq)
 			for _, e := range events {
 				seq = e.Seq
@@ -92,7 +91,7 @@ func (l *eventLog) Follow(ctx context.Context, root *actors.PID, seq uint64) ite
 	}
 }
 
-// The log entries of each event. The types are those of ns_server's events where one fits.
+// The functions below turn events into log entries. They use ns_server's event types where one fits.
 
 // logged returns the log entries for an event of the cluster, or none if it is not logged. Lists of nodes are copied, because the
 // originals may still change.
@@ -231,7 +230,7 @@ func loggedFailover(r cluster.FailoverReport) (entries []cluster.LoggedEvent) {
 	return append(entries, cluster.LoggedEvent{Type: "failover", At: r.Ended, Nodes: slices.Clone(r.Nodes), Who: r.Who, Reason: r.Reason, Cause: r.Cause})
 }
 
-// crashedRole returns the role of the connection whose crash is the reason, or "".
+// crashedRole returns the role of the crashed connection that reason refers to, or "".
 func crashedRole(reason error) string {
 	if crash, ok := errors.AsType[*dcp.CrashError](reason); ok {
 		return crash.Role

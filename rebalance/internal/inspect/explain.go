@@ -98,7 +98,7 @@ func (in *Inspector) ask(ctx context.Context, bucket, node string, vb uint16) (c
 			is.Stream.From = stream.Producer
 		}
 	}
-	return is, nil // without the stream, the copy is still useful
+	return is, nil // the copy's state is useful even without the stream's
 }
 
 var errNoBucketThere = errors.New("the node answers, but does not have the bucket, or is still loading it")
@@ -267,7 +267,7 @@ func (f *vbucketFacts) release(why error) []cluster.Remedy {
 	return f.recover()
 }
 
-// chooseAmong returns what to do if only nodes outside the chain have data. The copy with the most comes first.
+// chooseAmong returns what to do if only nodes outside the chain have data. The copy with the most data comes first.
 func (f *vbucketFacts) chooseAmong(nodes []string) (ways []cluster.Remedy) {
 	if len(f.doc.Map[f.vb].Members()) > 0 {
 		ways = []cluster.Remedy{{Text: "Start the nodes of its chain with the files that they had"}}
@@ -346,8 +346,7 @@ func (f *vbucketFacts) states(e *cluster.Explanation) (found []cluster.Finding) 
 	return found
 }
 
-// repair returns how to get the janitor to repair the vbucket. There is no way if the janitor has left it alone: it would do so
-// again.
+// repair returns how to get the janitor to repair the vbucket. It returns nothing if the janitor holds the vbucket, because another run wouldn't help.
 func (f *vbucketFacts) repair() []cluster.Remedy {
 	if f.hold != nil || f.manager.Repairs[f.doc.Name].Bucket.Held[f.vb] != nil {
 		return nil
@@ -383,7 +382,7 @@ func (f *vbucketFacts) diverged(e *cluster.Explanation) (found []cluster.Finding
 			continue
 		}
 		ways := remedies(advice.Diverged(c.Node), advice.Kept(e.Bucket, e.VB, c.Node))
-		if c.Changes > c.Missing { // following the first advice loses the least
+		if c.Changes > c.Missing { // the advice that loses the least comes first
 			slices.Reverse(ways)
 		}
 		found = append(found, cluster.Finding{Code: cluster.FoundDiverged, Remedies: ways, Text: fmt.Sprintf(
@@ -411,7 +410,7 @@ func (f *vbucketFacts) short(e *cluster.Explanation) []cluster.Finding {
 	return []cluster.Finding{finding}
 }
 
-// moves explains whether and why a rebalance moves the vbucket. It always finds something.
+// moves explains whether and why a rebalance moves the vbucket. It always returns a finding.
 func (f *vbucketFacts) moves(e *cluster.Explanation) []cluster.Finding {
 	run := f.manager.Running
 	switch {

@@ -1,4 +1,4 @@
-// Package inspect shows the state of a cluster: status, explanations, metrics and the event log. It is given no means to change anything.
+// Package inspect shows the state of a cluster: status, explanations, metrics and the event log. It has read-only access.
 package inspect
 
 import (
@@ -76,7 +76,7 @@ type Parts struct {
 	// Contested are the members whose standalone buckets can't be taken over.
 	Contested func() []cluster.ContestedMember
 	Safety    func(ctx context.Context, doc store.BucketDoc, up func(node string) bool) (insync.Safety, error)
-	// FailoverLosses are the changes that a failover would give up.
+	// FailoverLosses returns the changes that a failover would lose.
 	FailoverLosses func(ctx context.Context, docs []store.BucketDoc, nodes []string) (*cluster.UnsafeFailover, error)
 }
 
@@ -86,7 +86,7 @@ type Maintenance interface {
 	On() bool
 }
 
-// Inspector shows a cluster.
+// Inspector reports the state of a cluster.
 type Inspector struct {
 	Parts
 	Outlook *planner.Outlook

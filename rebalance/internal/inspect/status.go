@@ -132,7 +132,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	return status, nil
 }
 
-// documents adds up what the nodes have last told. It is nil if one of them is missing.
+// documents adds up the nodes' last reported document counts. It returns nil if any count is missing.
 func (in *Inspector) documents(b cluster.BucketStatus) *uint64 {
 	var sum uint64
 	for node, copies := range b.Map.Nodes {

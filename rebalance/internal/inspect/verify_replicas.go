@@ -26,11 +26,11 @@ const (
 	verifyPatience = 5 * time.Second
 	// catchingUp is how long a replica may be behind while it makes progress.
 	catchingUp = time.Minute
-	// firstLook and lastLook are the shortest and the longest pause between two looks at all copies.
+	// firstLook and lastLook are the shortest and the longest interval between two polls of all copies.
 	firstLook, lastLook = 50 * time.Millisecond, time.Second
 	// documentsAtOnce is how many vbuckets have their documents compared at the same time.
 	documentsAtOnce = 2
-	// documentRounds is how often the documents of a vbucket are compared before differences count as real.
+	// documentRounds is how many times the documents of a vbucket are compared before differences count as real.
 	documentRounds = 3
 	// namedDocuments is how many keys a difference names.
 	namedDocuments = 3
@@ -84,8 +84,8 @@ func (v replicaVerifier) verify(ctx context.Context, bucket string, request clus
 	return report, nil
 }
 
-// progress looks at all copies until each replica has what its active had at the first look, or will not get there. It also
-// returns the chains that were compared, nil for the others.
+// progress polls all copies until each replica has reached the seqno that its active had at the first poll, or clearly won't. It also returns the chains
+// that were compared, nil for the others.
 func (v replicaVerifier) progress(ctx context.Context, bucket string, vbs []uint16) ([]verify.Verdict, vbmap.Map, error) {
 	progress, pause, began := verify.NewProgress(verifyPatience), firstLook, time.Now()
 	for {
@@ -135,7 +135,7 @@ func missingReplicas(r *cluster.VerifyReport, vb uint16, chain vbmap.Chain, repl
 
 const mayBeEqual = "it may or may not match its active"
 
-// differenceOf says what a verdict means.
+// differenceOf converts a verdict into a difference for the report.
 func differenceOf(v verify.Verdict) cluster.ReplicaDifference {
 	d := cluster.ReplicaDifference{VB: v.VB, Active: v.Active, Replica: v.Node, Behind: v.Behind, Kind: cluster.NotCompared}
 	switch v.Why {
@@ -193,7 +193,7 @@ func (v replicaVerifier) documents(ctx context.Context, of copiesOfBucket, repli
 			return nil
 		})
 	}
-	_ = group.Wait() // what went wrong is in the report
+	_ = group.Wait() // errors are in the report
 	return equal
 }
 
@@ -234,7 +234,7 @@ func (v replicaVerifier) compare(ctx context.Context, of copiesOfBucket, r verif
 	return found, read, nil
 }
 
-// read opens a stream of a copy's documents, up to the newest one there is now.
+// read opens a stream of a copy's documents, up to its current high seqno.
 func (v replicaVerifier) read(ctx context.Context, of copiesOfBucket, node string, vb uint16) (docs verify.Documents, done func(), err error) {
 	now, err := enginecmd.Ask(ctx, v.Engines, explainLimit, node, of.bucket, enginecmd.ReadPosition{VB: vb})
 	if err != nil {

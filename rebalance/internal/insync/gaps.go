@@ -214,7 +214,7 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 func (t *Tracker) reached(p *poll, c member) bool {
 	has := p.copy(c.VB, c.Node).Complete
 	goal, hasGoal := t.goals[c.Key]
-	hasGoal = hasGoal && p.restarts[c.Node] == harmless // it may have confirmed more than that before the restart
+	hasGoal = hasGoal && p.restarts[c.Node] == harmless // ignore the old goal after a crash: the replica may have confirmed more since
 	return has >= p.copy(c.VB, c.active).HighSeqno || hasGoal && has >= goal
 }
 

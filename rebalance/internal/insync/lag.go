@@ -94,7 +94,7 @@ func (t *Tracker) listen(p *poll) {
 			streaming[producer] = true
 		}
 		for producer := range answer.Heard {
-			restarted := p.answered(producer) && !p.Answers[producer].Admits // it talks to its replicas before it serves clients again
+			restarted := p.answered(producer) && !p.Answers[producer].Admits // a restarted producer talks to its replicas before it serves clients
 			if at := (link{producer, name}); t.heard[at].IsZero() || streaming[producer] && !restarted {
 				t.heard[at] = later(t.heard[at], p.At.Add(-silence(answer, producer)))
 			}
@@ -149,7 +149,7 @@ func (t *Tracker) provedUntil(p *poll, c member) time.Time {
 		latest = t.latest(c.Node)
 	}
 	replica, until := latest.copies[c.VB], t.inSyncUntil(c.Node)
-	if until.Equal(t.node(c.Node).storedUntil) { // another clock may have been ahead by any amount
+	if until.Equal(t.node(c.Node).storedUntil) { // this time is from the previous manager, whose clock may have been ahead
 		until = time.Time{}
 	}
 	if replica.Lag > 0 {

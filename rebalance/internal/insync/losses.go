@@ -173,7 +173,7 @@ func SoleSuccessor(doc store.BucketDoc, vb uint16) string {
 func TakenOver(doc store.BucketDoc, nodes []string, serves func(Key) bool) (losses []cluster.PossibleLoss) {
 	for i, chain := range doc.Map {
 		vb, survivors := uint16(i), lists.Exclude(chain, nodes...)
-		allFailedOver := len(survivors) == 0 && len(chain.Members()) > 0 // then the whole vbucket counts as lost
+		allFailedOver := len(survivors) == 0 && len(chain.Members()) > 0 // reported elsewhere, as a lost vbucket
 		stillServed := slices.Contains(survivors, chain.Active()) && serves(Key{vb, chain.Active()})
 		if slices.Contains(nodes, SoleSuccessor(doc, vb)) && !allFailedOver && !stillServed {
 			losses = AddLoss(losses, cluster.PossibleLoss{Since: cluster.Unwatched}, vb)

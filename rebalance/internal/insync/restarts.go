@@ -74,7 +74,7 @@ func (t *Tracker) restarted(name string, answer workercmd.Copies) (found restart
 	was, known := t.traces[name]
 	noLess := is.Seqnos >= was.Seqnos && is.Written >= was.Written
 	switch {
-	case answer.Admits, n.shut && noLess: // this restart is known already
+	case answer.Admits, n.shut && noLess: // no restart, or one that is already known
 	case !known:
 		found = unseen
 	case !noLess || is.Branches == 0 || is.Branches != was.Branches || t.hasOlderFiles(name, answer):
@@ -173,7 +173,7 @@ type flush struct {
 	seqnos map[uint16]uint64
 }
 
-// disks has the nodes on which a copy that is in sync doesn't have everything on disk.
+// disks has an entry for each node whose in-sync copies have unpersisted changes.
 type disks map[string]*disk
 
 type disk struct {

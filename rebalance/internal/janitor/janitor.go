@@ -73,7 +73,7 @@ func New(parts *Parts) *Janitor {
 	return j
 }
 
-// Runs returns how often the janitor has run, for any reason.
+// Runs returns how many times the janitor has run, for any reason.
 func (j *Janitor) Runs() int { return int(j.runs.Load()) }
 
 // Run makes the janitor run, and waits for its report.
@@ -355,7 +355,7 @@ func (j *Janitor) Join(ctx context.Context, bucket string, names []string, readm
 	servers := lists.Union(doc.Servers, joining)
 	var changes []store.ChainChange
 	if len(joining) > 0 {
-		for _, node := range joining { // it may have been failed over without noticing
+		for _, node := range joining { // a joining node may have been failed over without noticing
 			if err := j.Demoter.DemoteWithin(ctx, j.Limits.Query, bucket, node, nodes.LostBy(doc, node)); err != nil {
 				return &cluster.NodeError{Node: node, Err: err}
 			}

@@ -38,7 +38,7 @@ func (a repairWorkers) Stop(ctx context.Context, bucket, node string) error {
 	if _, beside := a.parts.Members.AgentOf(node); beside {
 		limit := stopLimit
 		if is := a.parts.Health.Node(node); is.Gone() && is.Problem == cluster.NodeNoAgent {
-			limit = stopLimit / 20 // it has been silent for seconds, and clients are waiting
+			limit = stopLimit / 20 // the node has been silent for seconds, and clients are waiting
 		}
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, limit)
@@ -69,7 +69,7 @@ func (a repairWorkers) Dropped(node string, err error) (at time.Time, ok bool) {
 	if _, beside := a.parts.Members.AgentOf(node); !beside {
 		return at, false
 	}
-	if errors.Is(err, syscall.ECONNREFUSED) || errors.As(err, new(*wire.Unrecorded)) { // the agent does not run, or obeys nobody
+	if errors.Is(err, syscall.ECONNREFUSED) || errors.As(err, new(*wire.Unrecorded)) { // the agent does not run, or refuses all changes
 		return at, true
 	}
 	return a.parts.Fleet.Remote.Release(node), true

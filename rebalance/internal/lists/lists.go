@@ -1,4 +1,4 @@
-// Package lists has what lists of nodes and vbuckets need in many places.
+// Package lists has set operations on lists of nodes and vbuckets.
 package lists
 
 import (
@@ -8,12 +8,12 @@ import (
 	"slices"
 )
 
-// Exclude returns the members of a list except some, in order, and without those that are undefined.
+// Exclude returns list without the names in some and without empty names. It keeps the order.
 func Exclude(list []string, some ...string) []string {
 	return slices.DeleteFunc(slices.Clone(list), func(member string) bool { return member == "" || slices.Contains(some, member) })
 }
 
-// Union is the members of all lists in order, each once.
+// Union concatenates lists and drops duplicates.
 func Union(lists ...[]string) []string {
 	all := make([]string, 0, 8)
 	for _, list := range lists {

@@ -1,4 +1,4 @@
-// Package logs names the part of the manager that a line in the log comes from.
+// Package logs labels each log line with the part of the manager that wrote it.
 package logs
 
 import "log/slog"

@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// Is reports whether addr, with or without a port, is a loopback address. Of names, only localhost counts: others may
-// resolve to anything.
+// Is reports whether addr, with or without a port, is a loopback address. The only host name that counts is localhost, because others may resolve to
+// anything.
 func Is(addr string) bool {
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {

@@ -5,10 +5,10 @@ import (
 	"syscall"
 )
 
-// maxSocketPath is the longest path of a unix socket, in bytes. One more is for the zero at the end.
+// maxSocketPath is the longest path of a unix socket, in bytes. It leaves room for the terminating NUL.
 const maxSocketPath = len(syscall.RawSockaddrUnix{}.Path) - 1
 
-// SocketProblem says why a path cannot be that of a unix socket, or "". The system only says "invalid argument".
+// SocketProblem explains why a path is unusable for a unix socket, or returns "". The system itself only says "invalid argument".
 func SocketProblem(path string) string {
 	if len(path) <= maxSocketPath {
 		return ""

@@ -41,7 +41,7 @@ func (e *RefusedError) Error() string { return e.Reason }
 const (
 	// maxForm is the maximum size of a request's form in bytes.
 	maxForm = 64 << 10
-	// changeAttempts is how often a change is tried if there are concurrent ones.
+	// changeAttempts is how many times a change is tried if it conflicts with concurrent ones.
 	changeAttempts = 5
 )
 
@@ -109,7 +109,7 @@ func (s *Server) collections(ctx context.Context, w http.ResponseWriter, r *http
 		return
 	}
 	setJSON(w)
-	_, _ = w.Write(text) // the client has left
+	_, _ = w.Write(text) // fails only if the client has disconnected
 }
 
 // change edits the manifest of a bucket, and answers with its new uid once the nodes have it.
@@ -210,7 +210,7 @@ func (s *Server) explain(w http.ResponseWriter, r *http.Request, err error) {
 		text, _ := json.Marshal(map[string]map[string]string{"errors": {wrong.field: wrong.text}}) //nolint:errchkjson // it is text
 		setJSON(w)
 		w.WriteHeader(wrong.status)
-		_, _ = w.Write(text) // the client has left
+		_, _ = w.Write(text) // fails only if the client has disconnected
 	case errors.Is(err, store.ErrNotFound):
 		refuse(w, http.StatusNotFound, noBucket)
 	case errors.Is(err, ErrIncomplete):

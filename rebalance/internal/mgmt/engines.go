@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// Connectors ask here for the version of the engines before they open a stream, and fail without an answer.
+// Connectors request the engines' version before they open a stream, and fail if they don't get it.
 
 // errSilent means that no engine has answered. Clients must ask again, because a guess could be wrong.
 var errSilent = errors.New("no node answers")

@@ -14,9 +14,9 @@ import (
 const (
 	// maxChecks is the maximum number of logins being checked with the nodes at a time.
 	maxChecks = 8
-	// maxStrangers is the maximum number of requests whose login isn't known yet. The remaining places are reserved for users that have logged in.
+	// maxStrangers is the maximum number of requests whose login isn't known yet. The remaining slots are reserved for users that have logged in.
 	maxStrangers = maxRequests / 2
-	// refusalPause is how long a wrong password occupies one of these places, to slow down guessing.
+	// refusalPause is how long a wrong password occupies one of these slots, to slow down guessing.
 	refusalPause = time.Second
 	// loginKept is how long a successful login is cached, maxLogins the size of the cache.
 	loginKept = time.Minute
@@ -34,7 +34,7 @@ type logins struct {
 	generation atomic.Uint64
 
 	mu   sync.Mutex
-	good map[[sha256.Size]byte]time.Time // until when
+	good map[[sha256.Size]byte]time.Time // expiry times
 }
 
 func (l *logins) init(source Source) {
@@ -99,7 +99,7 @@ func (l *logins) remember(key [sha256.Size]byte) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.good) >= maxLogins {
-		clear(l.good) // they are checked again
+		clear(l.good) // evicted logins are simply checked again
 	}
 	l.good[key] = time.Now().Add(loginKept)
 }

@@ -35,7 +35,7 @@ const (
 	defaultName = "_default"
 	// firstFreeID is the smallest id of a scope or collection that is not reserved.
 	firstFreeID = 8
-	// maxCollections is the maximum number of scopes of a bucket, and of collections. There is a limit because every vbucket has all of them.
+	// maxCollections limits both the scopes and the collections of a bucket, because every vbucket stores all of them.
 	maxCollections = 1200
 	maxNameLen     = 251
 )
@@ -237,8 +237,8 @@ func CollectionNames(text []byte) (map[uint32]string, error) {
 	return names, nil
 }
 
-// CopyCollection returns the manifest to with a new collection named as. It has the maximum TTL of the collection name in the manifest from, if
-// that has it. If to lacks the scope, CopyCollection only adds that.
+// CopyCollection adds a collection with the name in as to the manifest to, and returns the result. It copies the maximum TTL from the collection called
+// name in the manifest from, if that exists. If the scope is missing, CopyCollection only adds the scope.
 func CopyCollection(to, from []byte, name, as string) ([]byte, error) {
 	source, _, err := parseManifest(from)
 	if err != nil {

@@ -54,7 +54,7 @@ type Server struct {
 	feeds  map[string]*feed
 }
 
-// AnyHost, instead of this machine's name, accepts requests addressed to any name.
+// AnyHost can be passed instead of this machine's name, to accept requests addressed to any name.
 const AnyHost = "*"
 
 // Start serves clients on a listener until Close, with TLS unless encrypt is nil. host is this machine's name for clients.
@@ -179,7 +179,7 @@ func (s *Server) admit(w http.ResponseWriter, r *http.Request, bucket string) bo
 	return false
 }
 
-// enter reserves a place for a request. If none is free, it has sent the error.
+// enter reserves a slot for a request. If none is free, it has sent the error.
 func enter(w http.ResponseWriter, room chan struct{}) (leave func(), entered bool) {
 	select {
 	case room <- struct{}{}:
@@ -224,7 +224,7 @@ func (s *Server) answer(ctx context.Context, w http.ResponseWriter, bucket strin
 		refuse(w, http.StatusServiceUnavailable, "cannot read the map")
 	default:
 		setJSON(w)
-		_, _ = w.Write(text) // the client has left
+		_, _ = w.Write(text) // fails only if the client has disconnected
 	}
 }
 

@@ -8,7 +8,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// Effect is something that a [Machine] wants done.
+// Effect is an action that a [Machine] asks its process to carry out.
 type Effect interface{ String() string }
 
 type (
@@ -24,9 +24,9 @@ type (
 	}
 	// Commit puts the new chain into the map if the old one is still there. It is answered like an [Ask].
 	Commit struct{ ID int }
-	// Downloading reports that a target of the step files has received more bytes.
+	// Downloading reports that a target of the "files" step has received more bytes.
 	Downloading struct{}
-	// Copied reports the end of the step files for a node: the size of the files that it has loaded, or why it will use DCP.
+	// Copied reports the end of the "files" step for a node: the size of the files that it has loaded, or why it will use DCP.
 	Copied struct {
 		Node    string
 		Bytes   uint64
@@ -39,7 +39,7 @@ type (
 		Timer Timer
 		After time.Duration
 	}
-	// Finished is the last effect. Failure is nil if the vbucket has moved; leftovers are no failure.
+	// Finished is the last effect. Failure is nil if the vbucket has moved; copies that could not be deleted don't count as a failure.
 	Finished struct {
 		Failure   *Failure
 		Leftovers []Failure
@@ -122,7 +122,7 @@ type Reason uint8
 const (
 	// Refused means that Node, or the store, answered with Err.
 	Refused Reason = iota
-	// Unanswered means that there was no answer within the time of the call.
+	// Unanswered means that there was no answer before the call timed out.
 	Unanswered
 	// Stuck means that the step made no progress for too long.
 	Stuck

@@ -8,7 +8,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// The step files gives new copies the old active's file:
+// The "files" step copies the old active's file to the new copies:
 //
 //  1. The source releases any old snapshot.
 //  2. Each target downloads a fresh one, loads it as a replica, and releases it.

@@ -15,8 +15,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// stepsOf lists the steps of a move. An active that stays gets its topology after the commit. A new active gets it before: as
-// soon as clients find it in the map, its durable writes must wait for the right nodes.
+// stepsOf lists the steps of a move. If the active doesn't move, it gets its topology after the commit. A new active gets it before: as soon as clients
+// find it in the map, its durable writes must wait for the right nodes.
 func stepsOf(p Plan, v Verify) []cluster.Step {
 	if p.Creates() {
 		return []cluster.Step{cluster.StepActivate, cluster.StepCommit, cluster.StepState, cluster.StepOpen}
@@ -150,7 +150,7 @@ type Machine struct {
 	lastID     int
 	waits      waits
 	comparison comparison
-	// downloads are by target.
+	// downloads are keyed by target node.
 	downloads map[string]*download
 	// lost has the streams that ended before the answer to their setup arrived, by consumer.
 	lost map[string]error
@@ -295,8 +295,7 @@ func (m *Machine) take(r request, value any) (more []Effect, progressed bool, fa
 	case workercmd.AwaitPersisted:
 		var answer workercmd.Persisted
 		if answer, understood = value.(workercmd.Persisted); understood && answer.Again {
-			// This is not progress: otherwise the step would wait forever for a copy that receives nothing. Probes show whether
-			// its disk gets anywhere.
+			// This is not progress: otherwise the step would wait forever for a copy that receives nothing. Probes show whether its disk makes progress.
 			more, progressed = append(more, m.ask(r.node, c)), false
 		}
 	case workercmd.ReadDigest:
@@ -441,7 +440,7 @@ func (m *Machine) Abort() ([]Effect, bool) {
 	return m.advance(), true
 }
 
-// switching reports whether the new active, or the new chain, may already be in force.
+// switching reports whether the new active, or the new chain, may already be in use.
 func (m *Machine) switching() bool {
 	return slices.ContainsFunc(m.steps[:m.at+1], func(s cluster.Step) bool {
 		return s == cluster.StepTakeover || s == cluster.StepActivate || s == cluster.StepCommit

@@ -16,8 +16,8 @@ type Mover struct {
 	limits   schedule.Limits
 	plans    map[uint16]Plan
 	inFlight map[uint16]Plan
-	// mostAfterBackfill is how many moves may be under way without a backfill before no more start. If the store stops answering, all of them
-	// get to the point at which only the new active serves the vbucket, and the old map is still in force.
+	// mostAfterBackfill limits the moves that are in flight without a running backfill. If the store stops answering, all of them reach the point where
+	// only the new active serves the vbucket, while clients still have the old map.
 	mostAfterBackfill int
 
 	paused bool
@@ -58,15 +58,15 @@ func NewMover(plans []Plan, limits schedule.Limits) *Mover {
 	return m
 }
 
-// MoverEffect is something that a [Mover] wants done.
+// MoverEffect is an action that a [Mover] asks its process to carry out.
 type MoverEffect interface{ isMoverEffect() }
 
 type (
-	// Start starts a move. Its end goes to [Mover.Done], [Mover.Aborted] or [Mover.Failed].
+	// Start starts a move. Its result is reported to [Mover.Done], [Mover.Aborted] or [Mover.Failed].
 	Start struct{ Plan Plan }
 	// StopMove asks a move to stop if it still can.
 	StopMove struct{ VB uint16 }
-	// AbortMove asks a move to abort. If it refuses, that goes to [Mover.AbortRefused].
+	// AbortMove asks a move to abort. If it refuses, that is reported to [Mover.AbortRefused].
 	AbortMove struct{ VB uint16 }
 	// AnswerAbort answers a caller of [Mover.Abort].
 	AnswerAbort struct {
@@ -99,7 +99,7 @@ func (Over) isMoverEffect()        {}
 type AbortAnswer uint8
 
 const (
-	// MoveAborted means that the vbucket is as it was.
+	// MoveAborted means that the vbucket is back in its original state.
 	MoveAborted AbortAnswer = iota
 	// NotMoving means that the vbucket has no move, or that it is done.
 	NotMoving

@@ -76,7 +76,7 @@ func (p Plan) Uses(producer, consumer string) bool {
 	return producer == p.To && p.Follow.Contains(consumer)
 }
 
-// exclude returns the members of a chain that are none of nodes.
+// exclude returns the members of a chain that are not in nodes.
 func exclude(chain vbmap.Chain, nodes ...string) vbmap.Chain {
 	return slices.DeleteFunc(chain.Members(), func(node string) bool { return slices.Contains(nodes, node) })
 }

@@ -7,17 +7,17 @@ const (
 	smallVBucket = 256 << 10
 	// smallBackfills is how many backfills of such vbuckets may run at a time.
 	smallBackfills = 32
-	// smallBesideTakeovers replaces that limit if actives move. Clients wait for each takeover, and with more moves around it they wait longer.
+	// smallBesideTakeovers replaces smallBackfills if actives move. Clients wait for each takeover, and concurrent moves make it slower.
 	smallBesideTakeovers = 8
 	// sampleSize is the number of backfills over which the mean is taken.
 	sampleSize = 32
 )
 
-// sizeSample tells from the latest backfills whether a bucket's vbuckets are nearly empty. Keys are hashed, so all vbuckets have about the
-// same size, but they may grow during a rebalance.
+// sizeSample estimates from the latest backfills whether a bucket's vbuckets are nearly empty. Keys are hashed, so all vbuckets have about the same size,
+// but they may grow during a rebalance.
 type sizeSample struct {
 	small bool
-	// backfills have ended since the traffic was at carried.
+	// backfills counts the backfills that have ended since the traffic counter was at carried.
 	backfills int
 	carried   uint64
 }

@@ -18,7 +18,7 @@ type byteLimit struct {
 	done, running int // number of backfills that have ended, and that are running
 }
 
-// set replaces the rate. A debt stays.
+// set changes the rate. A negative balance carries over.
 func (l *byteLimit) set(rate int64, now time.Time) {
 	if l.rate == 0 {
 		l.credit, l.reserved = float64(rate), 0

@@ -36,7 +36,7 @@ const (
 	verifyRoundPause = 50 * time.Millisecond
 )
 
-// begin starts a round with the active: the copies should have what the active had then.
+// begin starts a round with the active's digest, which the copies are then compared with.
 func (c *comparison) begin(active workercmd.Digest) {
 	c.round++
 	if c.round == 1 {

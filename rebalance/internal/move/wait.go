@@ -20,7 +20,7 @@ type waits struct {
 	// probes are the nodes that were asked about their progress, by ID; seqnos has their last answers.
 	probes map[int]string
 	seqnos map[string]workercmd.Seqnos
-	// refusals are by consumer.
+	// refusals are keyed by consumer.
 	refusals map[string]refusal
 }
 
@@ -47,7 +47,7 @@ func (w *waits) done() bool {
 	return len(w.open) == 0 && !slices.ContainsFunc(w.backfills, func(b *backfill) bool { return !b.done })
 }
 
-// requests returns those without an answer, in the order in which they were sent.
+// requests returns the unanswered requests, in the order in which they were sent.
 func (w *waits) requests() (open []request) {
 	for _, id := range slices.Sorted(maps.Keys(w.open)) {
 		open = append(open, w.open[id])
@@ -163,8 +163,8 @@ func (b *backfill) counted() bool {
 	return b.last.Status == "backfilling" || b.last.Status == "in-memory"
 }
 
-// observe takes an answer, and reports whether it differs from the one before. Items is also 0 while the producer has not counted
-// yet, which must not be mistaken for the end.
+// observe handles an answer, and reports whether it differs from the previous one. Items is also 0 while the producer has not counted yet, which must not
+// be mistaken for the end.
 func (b *backfill) observe(answer workercmd.Backfill, l Limits) (progressed bool, failure *Failure) {
 	progressed = !b.asked || answer != b.last
 	b.asked, b.last = true, answer

@@ -27,7 +27,7 @@ func (n *Nodes) AwaitNode(ctx context.Context, closed <-chan struct{}, name stri
 			return nil
 		case errors.Is(missing, cluster.ErrUnknownNode), errors.As(missing, &taken), errors.As(missing, &names):
 			return missing // waiting does not help
-		case last == nil || ctx.Err() == nil: // otherwise missing is only the timeout
+		case last == nil || ctx.Err() == nil: // otherwise the error only says that time ran out
 			last = missing
 		}
 		select {

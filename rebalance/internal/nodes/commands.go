@@ -41,7 +41,7 @@ func (c *Commands) Line(node, bucket string) (enginecmd.Line, error) {
 	return awaited{line, c, node}, err
 }
 
-// awaited is a line that does not wait for a node that cannot be expected to answer.
+// awaited is a line that stops waiting once its node counts as silent.
 type awaited struct {
 	enginecmd.Line
 	commands *Commands

@@ -57,8 +57,8 @@ func (n *Creator) deleteEmpty(ctx context.Context, bucket, node string) error {
 	})
 }
 
-// copiesLeftOn returns the copies of a bucket that are left on a node that is not one of its servers. It has to open the bucket to see
-// them, and deletes it again if there are none. If that is broken off, the next call deletes it.
+// copiesLeftOn returns the copies of a bucket that are left on a node that is not one of its servers. It has to open the bucket to see them, and deletes
+// it again if there are none. If that is interrupted, the next call deletes it.
 func (n *Creator) copiesLeftOn(ctx context.Context, node string, config cluster.BucketConfig) (map[uint16]kv.VBucketInfo, error) {
 	at := bucketOn{config.Name, node}
 	made, err := n.createOn(ctx, node, config)
@@ -74,7 +74,7 @@ func (n *Creator) copiesLeftOn(ctx context.Context, node string, config cluster.
 	return copies, err
 }
 
-// TryOnAll also returns the nodes that did not have the bucket before.
+// TryOnAll is like [Creator.CreateOnAll], but also returns the nodes that did not have the bucket before.
 func (n *Creator) TryOnAll(ctx context.Context, nodes []string, config cluster.BucketConfig) (made []string, err error) {
 	ctx, giveUp := context.WithCancel(ctx)
 	defer giveUp()
@@ -127,7 +127,8 @@ func (n *Creator) onTurn(ctx context.Context, bucket, node string, f func(ctx co
 	return f(ctx)
 }
 
-// create reports whether the bucket is new on the node. After an error, the node may have it or not. The caller must hold the node's turn.
+// create reports whether the bucket is new on the node. After an error, the bucket may or may not exist. The caller must hold the bucket's lock for the
+// node.
 func (n *Creator) create(ctx context.Context, node string, config cluster.BucketConfig) (made bool, err error) {
 	if err := n.checkOwner(ctx, node, config.Name); err != nil {
 		return false, err
@@ -147,7 +148,7 @@ func (n *Creator) create(ctx context.Context, node string, config cluster.Bucket
 // CreateAgain recreates a bucket on a node that has lost it. The copies come from the node's disk.
 func (n *Creator) CreateAgain(ctx context.Context, bucket, node string) error {
 	return n.onTurn(ctx, bucket, node, func(ctx context.Context) error {
-		config, err := n.Config(ctx, bucket) // only now, because the bucket may have been deleted while waiting for the turn
+		config, err := n.Config(ctx, bucket) // read under the lock, because the bucket may have been deleted while we waited
 		if err != nil {
 			return err
 		}
@@ -209,7 +210,7 @@ func configKey(bucket string) string { return "bucket-config/" + bucket }
 // TakenConfig is a bucket's settings as they are stored.
 type TakenConfig struct {
 	cluster.BucketConfig
-	// TakenOver means that the bucket was taken over from a node that served it without a manager, and still has its settings from there.
+	// TakenOver means that the bucket was taken over from a node that served it without a manager, and still has that node's settings.
 	TakenOver bool `json:",omitempty"`
 	// Compaction is nil if the bucket uses the cluster's settings.
 	Compaction *cluster.BucketCompaction `json:",omitempty"`
@@ -247,7 +248,7 @@ func (n *Creator) Config(ctx context.Context, bucket string) (cluster.BucketConf
 	return stored.BucketConfig, err
 }
 
-// Taken reports whether the bucket was taken over and still has its settings from there.
+// Taken reports whether the bucket was taken over from a standalone node, and still has that node's settings.
 func (n *Creator) Taken(ctx context.Context, bucket string) (bool, error) {
 	stored, err := n.Stored(ctx, bucket)
 	if errors.Is(err, store.ErrNotFound) {
@@ -324,7 +325,7 @@ func (n *Creator) Change(ctx context.Context, bucket string, edit func(c *TakenC
 	}
 }
 
-// SetQuota sets the bucket's memory quota on a node. It reads the quota while it holds the node's turn, so that an older one never
+// SetQuota sets the bucket's memory quota on a node. It reads the quota while it holds the bucket's lock for the node, so that an older quota never
 // overwrites a newer one.
 func (n *Creator) SetQuota(ctx context.Context, bucket, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, n.nodes.Limits.Query)
@@ -373,7 +374,7 @@ func (n *Creator) checkOwner(ctx context.Context, node, bucket string) error {
 	if !errors.As(err, &taken) {
 		return err
 	}
-	text, _ := enginecmd.Ask(ctx, n.nodes.send, 0, node, bucket, enginecmd.ReadMap{}) // it may have none
+	text, _ := enginecmd.Ask(ctx, n.nodes.send, 0, node, bucket, enginecmd.ReadMap{}) // the bucket may have no map
 	if m := publish.Parse(text, bucket); m.UUID != "" {
 		return &cluster.BucketTakenError{Bucket: bucket, Node: node, UUID: m.UUID, Cluster: taken.Cluster, Taken: taken}
 	}

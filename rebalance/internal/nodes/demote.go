@@ -24,7 +24,7 @@ import (
 // NOT_MY_VBUCKET makes them fetch the new map; after a temporary failure they would only retry. Nothing else is changed: the node keeps its
 // data, and a bucket lost in a restart is not created again.
 
-// Demoter sets copies to dead that have been replaced on other nodes.
+// Demoter sets copies to the dead state after other nodes have taken over their vbuckets.
 type Demoter struct{ nodes *Nodes }
 
 // demoteLimit is the timeout for a failed-over node. It can be short, since a failover does not depend on the answer.
@@ -168,7 +168,7 @@ func (d *Demoter) DemoteFailedOver(ctx context.Context, silent bool) {
 	if err != nil {
 		return
 	}
-	var buckets sync.WaitGroup // at once, because each waits for a frozen engine
+	var buckets sync.WaitGroup // in parallel, because a frozen engine delays each bucket
 	for _, doc := range docs {
 		buckets.Go(func() { d.demoteIn(ctx, doc, nodes) })
 	}

@@ -45,7 +45,7 @@ type Engines struct {
 
 	mu   sync.Mutex
 	seen map[string]SeenEngine
-	// overtaken are the clusters that remote agents may leave to join ours, by node, until the adoption is complete.
+	// overtaken has, by node, the cluster that its remote agent may leave to join ours. It is kept until the adoption is complete.
 	overtaken map[string]string
 }
 
@@ -53,7 +53,7 @@ type Engines struct {
 type SeenEngine struct {
 	addr, Engine string
 	Taken        *cluster.NodeTakenError
-	// alone are the buckets that it has served without a manager since it started.
+	// alone lists the buckets that the engine has served without a manager since it started.
 	alone []string
 }
 
@@ -79,7 +79,7 @@ func (g *Engines) Said(node cluster.Node) (SeenEngine, bool) {
 	return seen, ok && seen.addr == node.Addr
 }
 
-// meetAgain identifies an engine that may have restarted, and returns why it is not exclusively ours.
+// meetAgain identifies an engine that may have restarted, and returns an error if it is not exclusively ours.
 func (g *Engines) meetAgain(ctx context.Context, name string) error {
 	node, ok := g.nodes.Members.Get(name)
 	if !ok {
@@ -145,7 +145,7 @@ func (g *Engines) meetAs(ctx context.Context, node cluster.Node, claim bool) (gi
 	})
 }
 
-// introduction is the identity for an engine that has none.
+// introduction returns a new identity for an engine that has none.
 func (g *Engines) introduction() publish.Identity {
 	mine := g.Identity.Load()
 	return publish.Identity{ClusterUUID: mine.UUID, ClusterName: mine.Name, Engine: NewUUID()}
@@ -392,7 +392,7 @@ func (g *Engines) Same(node cluster.Node, member string) error {
 	return &cluster.SameEngineError{Node: node.Name, Member: known}
 }
 
-// RandomHex returns that many random bytes in hexadecimal.
+// RandomHex returns the given number of random bytes in hexadecimal.
 func RandomHex(bytes int) string {
 	id := make([]byte, bytes)
 	_, _ = rand.Read(id) // it never fails

@@ -22,10 +22,10 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// Fleet has the agents of nodes, either in this process or on the nodes' machines.
+// Fleet has the bucket workers of nodes, either in this process or on the nodes' machines.
 type Fleet interface {
 	workercmd.Workers
-	// Buckets returns the buckets that have an agent on a node, in no order.
+	// Buckets returns the buckets that have a worker on a node, in no particular order.
 	Buckets(node string) []string
 	// Silent says that a node no longer answers, and Returned that it can be reached again.
 	Silent(node string, reason error)
@@ -37,8 +37,8 @@ type Fleet interface {
 	Records(ctx context.Context, flights bool) []bucketworker.Record
 }
 
-// Fleets has the agents of all nodes: a node's agents run in its remote agent if it has one, otherwise in this process. A node can switch
-// between the two at any time, once its agents have been stopped.
+// Fleets has the bucket workers of all nodes. A node's workers run in its agent if it has one, and otherwise in this process. A node can switch between
+// the two once its workers have been stopped.
 type Fleets struct {
 	Local   *bucketworker.Fleet
 	Remote  *remote.Fleet
@@ -47,7 +47,7 @@ type Fleets struct {
 
 var _ Fleet = (*Fleets)(nil)
 
-// of returns the fleet that has the agents of a node.
+// of returns the fleet that has the bucket workers of a node.
 func (f *Fleets) of(node string) Fleet {
 	if _, remote := f.Members.AgentOf(node); remote {
 		return f.Remote
@@ -55,7 +55,7 @@ func (f *Fleets) of(node string) Fleet {
 	return f.Local
 }
 
-// Children are the processes of the local agents, and those that connect to the remote ones.
+// Children returns the processes of the local bucket workers, and those that connect to agents.
 func (f *Fleets) Children() []supervisor.ChildSpec {
 	return []supervisor.ChildSpec{f.Local.Child(), f.Remote.Child()}
 }
@@ -98,7 +98,7 @@ func (f *Fleets) CountNothing() {
 // Carried returns the traffic of all moves so far.
 func (f *Fleets) Carried() uint64 { return f.Local.Carried() + f.Remote.Carried() }
 
-// Buckets returns the buckets that have an agent on a node.
+// Buckets returns the buckets that have a worker on a node.
 func (f *Fleets) Buckets(node string) []string { return f.of(node).Buckets(node) }
 
 // Silent says that a node no longer answers.
@@ -139,7 +139,7 @@ func (f *Fleets) Records(ctx context.Context, flights bool) []bucketworker.Recor
 func (f *Fleets) Listen(frozen time.Duration) func(ctx context.Context, node string) (health.Connection, error) {
 	through := engine.Health(f.Remote.Call, frozen)
 	directly := health.Connector(func(node string) (kv.Endpoint, bool) {
-		if _, remote := f.Members.AgentOf(node); remote { // it was given one after the health check began
+		if _, remote := f.Members.AgentOf(node); remote { // the node got an agent after the health check began
 			return kv.Endpoint{}, false
 		}
 		return f.Members.Endpoint(node)

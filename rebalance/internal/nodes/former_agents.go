@@ -35,7 +35,7 @@ const (
 	silentPause = time.Minute
 )
 
-// Tell tells the former agents that can be reached. The others are tried again later.
+// Tell notifies the former agents that can be reached. The others are retried later.
 func (f *FormerAgents) Tell(ctx context.Context) {
 	doc, _, err := f.nodes.Members.Read(ctx)
 	if err != nil || len(doc.FormerAgents) == 0 {
@@ -93,7 +93,7 @@ func (f *FormerAgents) letGo(ctx context.Context, name string, former catalog.Fo
 	conn, err := transport.Dial(ctx, f.nodes.Fleet.Remote.Dial, former.Agent)
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, fs.ErrNotExist):
-		return nil // it has ended
+		return nil // the agent has exited
 	case err != nil:
 		return err
 	}

@@ -24,11 +24,11 @@ type Purpose struct {
 }
 
 var (
-	// Look reads what a node has.
+	// Look reads a node's state.
 	Look = Purpose{engine: unlessForeign}
-	// Survey is Look for callers that can do without an answer.
+	// Survey is like Look, but skips nodes that are down.
 	Survey = Purpose{engine: unlessForeign, up: true}
-	// Adopt reads what nodes have that may still belong to another cluster.
+	// Adopt reads the state of nodes that may still belong to another cluster.
 	Adopt = Purpose{}
 	// Publish is for the publisher, which checks each map and list itself: see [Guard.ForPublisher].
 	Publish = Purpose{}
@@ -42,9 +42,9 @@ var (
 	create = Purpose{engine: ifStillOurs, left: erasedOnTurn}
 	// Erase deletes the documents of a flushed or deleted bucket.
 	Erase = Purpose{engine: ifOurs, store: unlessNewer}
-	// demote sets copies to dead that have been replaced on other nodes.
+	// demote sets copies to the dead state after other nodes have taken over their vbuckets.
 	demote = Purpose{engine: ifOurs, store: ifConfirmed}
-	// demoteBeside lets a remote agent do that, which keeps trying while the engine does not answer.
+	// demoteBeside is like demote, but goes through the node's agent, which keeps trying while the engine does not answer.
 	demoteBeside = Purpose{engine: unlessForeign, store: ifConfirmed}
 	// quiesce stops the writes on a node that is about to be failed over.
 	quiesce = Purpose{engine: ifOurs}
@@ -55,7 +55,7 @@ var (
 
 	startAgent = Purpose{engine: unlessForeign}
 	beginEpoch = Purpose{engine: ifOurs, left: erasedFirst}
-	// changeCopies is for the agent's other commands. Everything else was checked when the epoch began.
+	// changeCopies is for the bucket worker's other commands. Everything else was checked when the epoch began.
 	changeCopies    = Purpose{left: unlessLeft}
 	endReplications = Purpose{}
 	publishMap      = Purpose{engine: unlessForeign, twoNames: true, store: ifConfirmed, stranger: true}
@@ -69,7 +69,7 @@ const (
 	anyEngine engineRule = iota
 	// unlessForeign refuses engines that are known not to be exclusively ours.
 	unlessForeign
-	// ifOurs needs an engine of ours. It is asked if it has not been identified yet.
+	// ifOurs requires that the engine belongs to this cluster. An engine that has not been identified yet is asked.
 	ifOurs
 	// ifStillOurs always asks the engine again, because it may have restarted.
 	ifStillOurs
@@ -91,9 +91,9 @@ const (
 	anyLeft leftRule = iota
 	// unlessLeft refuses copies that still have to be erased.
 	unlessLeft
-	// erasedFirst erases them first.
+	// erasedFirst erases such copies first.
 	erasedFirst
-	// erasedOnTurn is erasedFirst for callers that hold the node's turn.
+	// erasedOnTurn is like erasedFirst, for callers that already hold the bucket's lock for the node.
 	erasedOnTurn
 )
 
@@ -109,7 +109,7 @@ type known struct {
 // fact is one possible reason to leave a node alone. err is nil if it does not apply.
 type fact struct {
 	err error
-	// asked means that asking again would not tell more.
+	// asked means that asking the node again would add no information.
 	asked bool
 }
 

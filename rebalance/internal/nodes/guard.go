@@ -12,7 +12,8 @@ import (
 // Guard decides whether a node may be used. All code that sends something to a node asks it first. Its methods may be called from any goroutine.
 type Guard struct{ nodes *Nodes }
 
-// Pass returns why a node must be left alone, and asks nodes for whatever is not known yet. Without a node it checks all nodes of a bucket.
+// Pass returns an error if a node must be left alone. It queries the nodes for any facts that it lacks. If node is empty, it checks all nodes of the
+// bucket.
 //
 // It does not wait for nodes that stop responding: see [health.Monitor.While].
 func (g *Guard) Pass(ctx context.Context, p Purpose, bucket, node string) error {
@@ -34,12 +35,12 @@ func (g *Guard) Pass(ctx context.Context, p Purpose, bucket, node string) error 
 	}
 }
 
-// mayErase returns why a node must not delete the documents of a flushed or deleted bucket.
+// mayErase returns an error if a node must not delete the documents of a flushed or deleted bucket.
 func (g *Guard) mayErase(ctx context.Context, bucket, node string) error {
 	return g.Pass(ctx, Erase, bucket, node)
 }
 
-// Problem is [Guard.Pass] with what is already known. It sends no requests.
+// Problem is like [Guard.Pass], but uses only cached facts and sends no requests.
 func (g *Guard) Problem(p Purpose, bucket, node string) error {
 	_, err := gate(p, g.known(p, bucket, node))
 	return err
@@ -86,7 +87,7 @@ func (g *Guard) erase(ctx context.Context, p Purpose, bucket, node string) error
 	return g.nodes.Eraser.On(ctx, bucket, node)
 }
 
-// purposeOf returns the purpose of a command to an agent.
+// purposeOf returns the purpose of a command to a bucket worker.
 func purposeOf(c workercmd.Command) Purpose {
 	switch c.(type) {
 	case workercmd.Prepare:

@@ -29,7 +29,7 @@ type Leadership struct {
 	term   atomic.Pointer[wire.Term]
 
 	mu sync.Mutex
-	// root is the process to end when another manager has taken over, replaced the reason.
+	// root is the process to stop when another manager takes over, and replaced is its exit reason.
 	root     *actors.PID
 	replaced *cluster.ReplacedError
 	// Noting tracks the goroutine that stores the reason.
@@ -80,7 +80,7 @@ func (l *Leadership) Now() wire.Term {
 	return wire.Term{}
 }
 
-// Of sets the process to end when another manager takes over.
+// Of sets the process to stop when another manager takes over.
 func (l *Leadership) Of(root *actors.PID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -113,7 +113,7 @@ func (l *Leadership) note(term wire.Term, to *cluster.ReplacedError) {
 	}
 }
 
-// resign ends the process if there is a reason. l.mu must be held.
+// resign stops the root process if this manager was replaced. l.mu must be held.
 func (l *Leadership) resign() {
 	if l.root != nil && l.replaced != nil {
 		l.root.Exit(l.replaced)

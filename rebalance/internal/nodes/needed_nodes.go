@@ -26,14 +26,14 @@ import (
 type NeededNodes struct {
 	nodes *Nodes
 	Names []string
-	// changed has the changes of the nodes' states, for [NeededNodes.Why].
+	// changed delivers changes of node state to [NeededNodes.Why].
 	changed *actors.Bus[cluster.NodeChanged]
 	// Patience is how long a node may be down before the first move, since it may be restarting, and how long a full node may persist
 	// nothing new, since it may be making room.
 	Patience time.Duration
 }
 
-// Needed returns the checks for a rebalance, which sets Names in its own copy.
+// Needed returns the checks for a rebalance. Each rebalance sets Names in its own copy.
 func (n *Nodes) Needed(changed *actors.Bus[cluster.NodeChanged]) NeededNodes {
 	return NeededNodes{nodes: n, changed: changed, Patience: n.Limits.Frozen}
 }
@@ -71,8 +71,8 @@ func (n *NeededNodes) Judge(name string, moving bool) (Verdict, error) {
 // whyLimit is how long a rebalance that has lost a connection waits to find out which node is down.
 const whyLimit = 3 * time.Second
 
-// Why adds to an error which node is down, if that is its cause. If that is not known yet, it returns wait, which returns the explained
-// error within 3 s.
+// Why annotates an error with the node that is down, if that is the cause. If the cause is not known yet, Why returns a function, wait, that returns the
+// annotated error within 3 s.
 func (n *NeededNodes) Why(err error) (wait func(ctx context.Context) error, explained error) {
 	news := n.changed.Subscribe(1)
 	explained, final := n.explain(err)
@@ -86,7 +86,7 @@ func (n *NeededNodes) Why(err error) (wait func(ctx context.Context) error, expl
 		defer asking.Wait()
 		ctx, cancel := context.WithTimeout(ctx, whyLimit)
 		defer cancel()
-		if !engineconn.WithoutBucket(err) { // without it, the engine is restarting
+		if !engineconn.WithoutBucket(err) { // a missing bucket means that the engine is restarting
 			asking.Go(func() {
 				if n.alive(ctx, err) {
 					cancel()
@@ -106,7 +106,7 @@ func (n *NeededNodes) Why(err error) (wait func(ctx context.Context) error, expl
 	}, err
 }
 
-// explain adds to an error which node is down, if that is its cause. final is false if that may only become known in a moment.
+// explain annotates an error with the node that is down, if that is the cause. final is false if the health checks may still reveal the cause.
 func (n *NeededNodes) explain(err error) (explained error, final bool) { //nolint:revive // the error is no failure
 	var known *cluster.NodeDownError
 	if errors.As(err, &known) {
@@ -138,7 +138,7 @@ func (n *NeededNodes) alive(ctx context.Context, err error) bool {
 	return true
 }
 
-// ExplainFull adds to an error which node is full, if that may be its cause.
+// ExplainFull annotates an error with the node that is full, if that may be the cause.
 func (n *NeededNodes) ExplainFull(err error) error {
 	if !lackOfRoom(err) {
 		return err

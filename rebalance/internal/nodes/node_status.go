@@ -46,7 +46,7 @@ func (n *Nodes) NodeStatuses() []cluster.NodeStatus {
 	for i, node := range nodes {
 		is := n.Health.Node(node.Name)
 		if is.DiskWasFull && is.State == cluster.NodeUp && is.Problem != cluster.NodeFull {
-			// Only a bucket would show that there is room again, so adding the node back ends the doubt.
+			// Only a bucket could show that the disk has room again, so the warning ends when the node is added back.
 			if member, _ := n.Members.Member(node.Name); member.Membership == cluster.FailedOver {
 				is.Problem, is.Reason = cluster.NodeFull, "its disk was full before its engine restarted, and no agent has measured it since; add the node back once there is room"
 			}

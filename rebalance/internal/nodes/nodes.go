@@ -36,7 +36,7 @@ type Nodes struct {
 	HangUp func(node string)
 	// BeforeClients must succeed before clients are let in on a node.
 	BeforeClients func(ctx context.Context, node string) error
-	// Turns must be taken to change an engine's list of nodes.
+	// Turns is the lock for changing an engine's list of nodes.
 	Turns  *enginecmd.Turns
 	Limits *cluster.Limits
 	Logs   logs.Logs
@@ -51,7 +51,7 @@ type Nodes struct {
 	Durable *DurableReplicas
 	Former  *FormerAgents
 
-	// creating are the turns for creating, changing or deleting a whole bucket on a node.
+	// creating is the lock for creating, changing or deleting a whole bucket on a node.
 	creating *enginecmd.Turns
 	// send sends commands to the engines. Other packages get it from [Guard.SendFor].
 	send enginecmd.Send

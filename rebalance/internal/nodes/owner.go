@@ -17,7 +17,7 @@ var ErrForeignStore = errors.New("the store belongs to another cluster")
 
 // CheckOwner refuses a store that shares neither its name nor any node with a configuration. It changes nothing.
 //
-// Many clusters have a node "n0", so if the configuration has another name than the store, only addresses count.
+// Many clusters have a node "n0", so if the configuration and the store have different cluster names, only addresses count.
 func CheckOwner(ctx context.Context, s store.Store, name string, configured []cluster.Node) error {
 	var is knownIdentity
 	var doc catalog.ClusterDocument

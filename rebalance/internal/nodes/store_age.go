@@ -34,7 +34,7 @@ type StoreAge struct {
 	known map[string]*bucketAge
 	// ours are the nodes that were checked for another bucket with the same name, and have stayed connected since.
 	ours map[bucketOn]bool
-	// opened are the buckets that were created for a look at their copies, which was then broken off.
+	// opened has the buckets that were created only to inspect their copies, if that inspection was interrupted.
 	opened map[bucketOn]bool
 }
 
@@ -42,7 +42,7 @@ func newStoreAge(n *Nodes) *StoreAge {
 	return &StoreAge{nodes: n, known: map[string]*bucketAge{}, ours: map[bucketOn]bool{}, opened: map[bucketOn]bool{}}
 }
 
-// bucketAge is what the nodes' answers say about one bucket.
+// bucketAge summarises the nodes' answers about one bucket.
 type bucketAge struct {
 	// told are the nodes that have answered and have nothing newer. compared means that one of them has a map, or that the copies match the store.
 	told     map[string]bool
@@ -68,7 +68,7 @@ func (a *StoreAge) CopiesOn(ctx context.Context, node, bucket string) (map[uint1
 	return enginecmd.Ask(ctx, a.nodes.send, a.nodes.Limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
 }
 
-// fact returns why a bucket must be left alone, as far as is known. Before a node gets our map, that node itself must have said which one it has.
+// fact returns why a bucket must be left alone, as far as is known. Before a node gets our map, it must have reported its own.
 func (a *StoreAge) fact(bucket, node string, getsMap bool) fact {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -119,13 +119,13 @@ func (a *StoreAge) Check(ctx context.Context, bucket string) error {
 			return err
 		}
 	}
-	hold := age.hold // after add, others may change it
+	hold := age.hold // read before add, after which other goroutines may change age
 	a.add(bucket, age)
 	return hold
 }
 
-// soFar returns a copy of what is known of a bucket, without the verdict. If that was that a node has something newer, it is returned as
-// before, and the node has to be asked again.
+// soFar returns a copy of what is known about a bucket, without the last verdict. If that verdict was that a node has newer state, it is returned in
+// before, and that node must be asked again.
 func (a *StoreAge) soFar(bucket string) (age *bucketAge, before *cluster.StoreOlderError) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -296,11 +296,11 @@ func (a *StoreAge) RefuseStrangers(ctx context.Context, doc store.BucketDoc, nod
 	return nil
 }
 
-// refuseStranger is RefuseStrangers for a node that gets a map. It asks again only if the node was disconnected.
+// refuseStranger is like RefuseStrangers, for a node that is about to get a map. It only repeats the check if the node was disconnected.
 func (a *StoreAge) refuseStranger(ctx context.Context, at bucketOn) error {
 	a.mu.Lock()
 	known := a.ours[at]
-	if !known { // before asking, so that a lost connection meanwhile resets it
+	if !known { // set before asking, so that losing the connection in the meantime resets it
 		a.ours[at] = true
 	}
 	a.mu.Unlock()

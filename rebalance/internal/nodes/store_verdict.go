@@ -12,19 +12,19 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// What the nodes' answers mean for the store is decided here, without asking anybody.
+// This file decides whether the store is out of date, given the nodes' answers. It does no I/O.
 
 // storedMap is what the store knows about a bucket's map.
 type storedMap struct {
 	bucket, uuid string
 	version      store.Version
-	// restored means that the store was restored from a backup, and nobody has confirmed the map since. version is from before that.
+	// restored means that the store was restored from a backup, and nobody has confirmed the map since. version is the map's version before the restore.
 	restored bool
-	// generation is the store's own. No other manager has it.
+	// generation is the store's generation, which no other manager shares.
 	generation uint64
 }
 
-// judge takes the maps of the nodes that were asked for them. before is the last verdict, if a node had something newer.
+// judge evaluates the maps that the nodes have reported. before is the previous verdict, if a node had newer state.
 func (age *bucketAge) judge(is storedMap, asked []string, answers map[string]publish.Published, before *cluster.StoreOlderError) {
 	var newest *cluster.StoreOlderError
 	for _, node := range lists.SortedKeys(answers) {
@@ -44,7 +44,7 @@ func (age *bucketAge) judge(is storedMap, asked []string, answers map[string]pub
 	case newest != nil:
 		age.hold = newest
 	case before != nil && slices.Contains(silent, before.Node):
-		age.hold = before // no answer does not disprove its last one
+		age.hold = before // a node's silence doesn't disprove its last answer
 	case is.restored && len(silent) > 0:
 		age.hold = &cluster.StoreUnconfirmedError{Bucket: is.bucket, Nodes: silent}
 	case len(age.told) == 0 && len(silent) > 0:
@@ -55,7 +55,7 @@ func (age *bucketAge) judge(is storedMap, asked []string, answers map[string]pub
 // exchanged returns an error if engines have swapped addresses. For each active vbucket an engine stores the chain, which begins with the
 // engine's own name.
 func exchanged(doc store.BucketDoc, nodes []cluster.Node, answers map[string]workercmd.Copies) error {
-	found := map[string]string{} // from an engine's own name to the name that now leads to it
+	found := map[string]string{} // maps an engine's own name to the member whose address now leads to it
 	for _, node := range nodes {
 		is := ""
 		for vb, c := range answers[node.Name].Copies {
@@ -92,8 +92,8 @@ func exchanged(doc store.BucketDoc, nodes []cluster.Node, answers map[string]wor
 	return e
 }
 
-// strayActive returns an error if a vbucket is not active where it should be, but on a node that neither the map nor the target has for it.
-// active has the high seqnos of each node's active copies.
+// strayActive returns an error if a vbucket is active on a node outside both its current and its target chain, instead of where it should be. active has
+// the high seqnos of each node's active copies.
 func strayActive(doc store.BucketDoc, active map[string]map[uint16]uint64) error {
 	for i, chain := range doc.Map {
 		vb := uint16(i)

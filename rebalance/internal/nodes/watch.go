@@ -46,7 +46,7 @@ type watcher struct {
 	publisher *publish.Publisher
 	// maintenance stops buckets from being created again.
 	maintenance *catalog.Maintenances
-	// back ends all pauses between attempts to reach a node.
+	// back cancels the backoff of all attempts to reach a node.
 	back     func(node string)
 	returned *actors.Bus[NodeReturned]
 
@@ -181,8 +181,8 @@ func (w *nodeWatch) run(ctx context.Context) {
 // quotaPause is the time between two attempts to set a node's quota.
 const quotaPause = 5 * time.Second
 
-// stay returns when the connection to a node is lost. Until then it keeps the bucket's quota on the node up to date: it may have been
-// changed while the node was away, or while no manager was running.
+// stay blocks until the connection to a node is lost. Until then it keeps the bucket's quota on the node up to date: it may have been changed while the
+// node was away, or while no manager was running.
 func (w *nodeWatch) stay(ctx context.Context, lost <-chan struct{}) {
 	next := make(<-chan time.Time)
 	for said := false; ; {

@@ -17,7 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Workers sends commands to the workers of all buckets. It leaves members alone whose KV engine is not ours.
+// Workers sends commands to the workers of all buckets. It leaves a member alone if its KV engine is not ours.
 type Workers struct{ nodes *Nodes }
 
 // Start starts the missing workers of a bucket. One that fails does not stop the others.
@@ -54,7 +54,7 @@ func (a *Workers) Stop(ctx context.Context, bucket, node string) error {
 	return nil
 }
 
-// StopOn is Stop without the node in the error. It also ends all replications of the bucket into the node.
+// StopOn is like Stop, but doesn't name the node in its error. It also ends all replications of the bucket into the node.
 func (a *Workers) StopOn(ctx context.Context, bucket, node string) error {
 	a.nodes.tellWatcher(forgetNode{bucket, node})
 	_, err := a.nodes.Fleet.Stop(ctx, bucket, node)
@@ -104,8 +104,8 @@ func (a *Workers) Drop(ctx context.Context, bucket, node string) error {
 // caller's timeout, so it must come first.
 const answerTime = 2 * time.Second
 
-// Ask sends a command to a worker and waits for the answer: for limit or the worker's own timeout, whichever is longer, but not for a node
-// that is down. The worker itself still waits for changes that it has requested from the node. Do not call Ask from a process.
+// Ask sends a command to a worker and waits for the answer. The timeout is limit or the worker's own, whichever is longer, and the wait ends early if the
+// node is down. The worker itself still waits for changes that it has requested from the node. Do not call Ask from a process.
 func (a *Workers) Ask(ctx context.Context, limit time.Duration, bucket, node string, r workercmd.Command) (any, error) {
 	if err := a.nodes.Guard.Pass(ctx, purposeOf(r), bucket, node); err != nil {
 		return nil, err
@@ -123,7 +123,7 @@ func (a *Workers) Ask(ctx context.Context, limit time.Duration, bucket, node str
 		answer, err := actors.Call[workercmd.Answer](ctx, a.nodes.Fleet.Worker(bucket, node), r)
 		var down *cluster.NodeDownError
 		if errors.As(err, &down) {
-			return nil, down // leave out which process was called
+			return nil, down // omit the name of the called process
 		}
 		if err != nil {
 			return nil, err

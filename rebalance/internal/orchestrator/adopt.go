@@ -22,7 +22,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// restoring restores a bucket in the store from what its nodes have.
+// restoring rebuilds a bucket's entry in the store from the state of its nodes.
 type restoring struct {
 	*Control
 	log     *slog.Logger
@@ -53,7 +53,7 @@ func (a *restoring) run(ctx context.Context) error {
 	if err := a.Engines.Claim(ctx, a.without); err != nil {
 		return err
 	}
-	if err := a.Eraser.Forget(ctx, a.bucket); err != nil { // no outstanding erasure may delete what the nodes have
+	if err := a.Eraser.Forget(ctx, a.bucket); err != nil { // a pending erasure must not delete the data that is being adopted
 		return err
 	}
 	if err := a.configure(ctx); err != nil {
@@ -98,7 +98,7 @@ func (a *restoring) find(ctx context.Context) error {
 	for _, node := range lists.SortedKeys(answers) {
 		m := answers[node]
 		if restored && m.Epoch == a.Age.Generation.Load() {
-			continue // this map was made from the store that has to be corrected
+			continue // this map came from the outdated store
 		}
 		if m.Name != "" && !m.Alone && (a.from == "" || m.Version().Newer(a.newest.Version())) {
 			a.newest, a.from = m, node
@@ -213,7 +213,7 @@ func (a *restoring) configure(ctx context.Context) error {
 	return a.Creator.SaveConfig(ctx, config)
 }
 
-// keep stores the document, with a higher epoch than anything that still works on the old one.
+// keep stores the document with a higher epoch, which fences out operations on the old one.
 func (a *restoring) keep(ctx context.Context, doc store.BucketDoc) error {
 	epoch, err := a.Buckets.NextEpoch(ctx)
 	if err != nil {

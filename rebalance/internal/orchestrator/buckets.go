@@ -72,7 +72,7 @@ func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketCon
 	if err != nil {
 		return err
 	}
-	if err := c.idle(ctx); err != nil { // something may have begun while the nodes created the bucket
+	if err := c.idle(ctx); err != nil { // another operation may have begun while the nodes created the bucket
 		return err
 	}
 	if _, err := c.Members.TargetNodes(names); err != nil {
@@ -253,7 +253,7 @@ func (c *Control) BucketLimits(ctx context.Context, bucket string) ([]string, er
 	return append(c.LimitsOf(doc), oversized...), err
 }
 
-// LimitsOf is [Control.BucketLimits] for a bucket whose document has been read, without the quotas, which the status reports by node.
+// LimitsOf is like [Control.BucketLimits], but takes the bucket's document. It omits warnings about quotas, which the status reports by node.
 func (c *Control) LimitsOf(doc store.BucketDoc) []string {
 	return limitsOf(doc.VBuckets, doc.Replicas, c.Durable.Strict(doc))
 }
@@ -273,8 +273,8 @@ type erasure struct {
 	doc     store.BucketDoc
 }
 
-// Erase deletes the documents of a bucket, and with deletes also the bucket. If that is not confirmed, it only returns what would
-// be lost, as an error.
+// Erase deletes the documents of a bucket and, if deletes is set, the bucket itself. Without confirmation, it only returns an error that describes what
+// would be lost.
 func (c *Control) Erase(ctx context.Context, bucket string, deletes, confirmed bool) (change cluster.BucketChange, err error) {
 	e := &erasure{Control: c, bucket: bucket, deletes: deletes}
 	if e.doc, err = e.Buckets.Get(ctx, e.bucket); err != nil {
@@ -341,7 +341,7 @@ func (e *erasure) erase(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	_, err = engineconn.OnNodes(members, "stopping", func(node string) (struct{}, error) { // with all replications
+	_, err = engineconn.OnNodes(members, "stopping", func(node string) (struct{}, error) { // this also stops all replications
 		err := e.Workers.StopOn(ctx, e.bucket, node)
 		if _, beside := e.Members.AgentOf(node); beside && ctx.Err() == nil {
 			err = nil // the eraser repeats the request, and leaves the node's copies alone until that succeeds

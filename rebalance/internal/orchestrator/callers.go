@@ -52,7 +52,7 @@ func (a *callers) add(from actors.From) int {
 	return id
 }
 
-// nobody returns a number for something that no caller waits for.
+// nobody returns a caller number for an operation that no caller waits for.
 func (a *callers) nobody() int {
 	a.last++
 	return a.last
@@ -67,7 +67,7 @@ func (a *callers) change(id int, change func(ctx context.Context) error) {
 	a.work[id] = func(ctx context.Context) (any, error) { return nil, change(ctx) }
 }
 
-// begin begins the work. Its end comes as operationEnded.
+// begin starts an operation, which sends operationEnded when it is done.
 func (a *callers) begin(c *actors.Context, op operation) {
 	work := a.work[op.ID]
 	a.forget(op.ID)

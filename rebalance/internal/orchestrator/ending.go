@@ -20,7 +20,7 @@ type endStep struct {
 	report cluster.Report
 }
 
-// ended takes the report of the rebalancer, or the one made in its place if it died.
+// ended handles the rebalancer's report, or a substitute if the rebalancer died.
 func (o *orchestrator) ended(c *actors.Context, report cluster.Report) {
 	if o.run == nil || o.run.id != report.ID || o.run.over {
 		return
@@ -57,10 +57,10 @@ func (o *orchestrator) beginFailover(c *actors.Context, report cluster.Report) {
 	o.perform(c, effects)
 }
 
-// removeLimit is how long a node may take to be removed. It is asked to forget the cluster.
+// removeLimit is the timeout for removing a node, which includes telling it to forget the cluster.
 const removeLimit = 20 * time.Second
 
-// removeNodes removes nodes as far as possible.
+// removeNodes removes as many of the nodes as it can.
 func (o *orchestrator) removeNodes(ctx context.Context, nodes []string) {
 	for _, name := range nodes {
 		_, err := workercmd.WithTimeout(ctx, removeLimit, func(ctx context.Context) (struct{}, error) { return struct{}{}, o.removeNode(ctx, name) })
@@ -102,7 +102,7 @@ func (o *orchestrator) tellEnd(c *actors.Context, report cluster.Report) {
 	request := o.run.request
 	o.run = nil
 	o.perform(c, o.machine.ended(report.ID, report.Outcome))
-	if !request.Automatic() { // those have their own retries
+	if !request.Automatic() { // automatic rebalances have their own retries
 		o.retries.ended(c, request, report)
 	}
 }

@@ -43,7 +43,7 @@ func (c *Control) EditNodes(ctx context.Context, edits map[string]cluster.NodeEd
 		if err := c.Members.Check(edited); err != nil {
 			return err
 		}
-		external = external || edits[name].External != nil // even if it is the same: the last attempt may have failed halfway
+		external = external || edits[name].External != nil // even if the address is unchanged: the last attempt may have failed halfway
 		if edited.Addr != member.Addr || edited.SystemPort != member.SystemPort || edited.Agent != member.Agent {
 			moves = append(moves, nodeMove{member.Node, edited})
 		}
@@ -75,7 +75,7 @@ func (c *Control) republish(ctx context.Context) error {
 	return err
 }
 
-// nodeMove is a node with another address, system port or agent.
+// nodeMove is a change of a node's address, system port or agent.
 type nodeMove struct{ from, to cluster.Node }
 
 // nodeMoves are carried out together.
@@ -88,7 +88,7 @@ func (m nodeMoves) names() (names []string) {
 	return names
 }
 
-// instead returns the name of the node that moves to the address that another one leaves, or "".
+// instead returns the name of the node that takes over the address of left, or "".
 func (m nodeMoves) instead(left cluster.Node) string {
 	i := slices.IndexFunc(m, func(move nodeMove) bool { return move.from.Name != left.Name && move.to.Addr == left.Addr })
 	if i < 0 {
@@ -134,7 +134,7 @@ func (c *Control) saveNodes(ctx context.Context, edits map[string]cluster.NodeEd
 	})
 }
 
-// moveNodes gives nodes other addresses, or other agents.
+// moveNodes changes the addresses or agents of nodes.
 func (c *Control) moveNodes(ctx context.Context, moves nodeMoves, edits map[string]cluster.NodeEdit) error {
 	if slices.ContainsFunc(moves, func(m nodeMove) bool { return m.to.Agent != "" }) {
 		if err := c.Leadership.Take(ctx); err != nil {
@@ -244,7 +244,7 @@ func (c *Control) checkMoved(ctx context.Context, from, to cluster.Node, moves n
 	before, _ := c.Engines.Said(from)
 	_, silent := c.Engines.Meet(ctx, from)
 	now, _ := c.Engines.Said(from)
-	stays := silent == nil && moves.instead(from) == "" && (before.Engine == "" || before.Engine == now.Engine) // else another engine is there now
+	stays := silent == nil && moves.instead(from) == "" && (before.Engine == "" || before.Engine == now.Engine) // otherwise another engine is there now
 	if stays {
 		before = now
 	}
@@ -298,7 +298,7 @@ func (c *Control) checkMoved(ctx context.Context, from, to cluster.Node, moves n
 	}
 	why, err := c.lacksCopies(ctx, from.Name, trial.Name, lists.Exclude(moves.names(), from.Name))
 	if err != nil {
-		if given { // else the next attempt would take it for another engine
+		if given { // otherwise the next attempt would mistake it for another engine
 			c.Engines.LetGo(ctx, trial)
 		}
 		return &cluster.NodeError{Node: from.Name, Err: err}
@@ -348,12 +348,12 @@ func (c *Control) engineAt(ctx context.Context, node cluster.Node, addr string) 
 		return engine.List(ctx, endpoint)
 	})
 	var there publish.Identity
-	_ = json.Unmarshal(text, &there) // anything else has no identity
+	_ = json.Unmarshal(text, &there) // an answer that doesn't parse has no identity
 	return there.Engine, err
 }
 
-// checkAdded checks a new node that has answered. It accepts a node that can't be reached at its address: it may be there later. But
-// if only the system port is silent, the node would count as up although nothing can replicate from it.
+// checkAdded checks a new node that has answered. It accepts a node that can't be reached at its address: it may be started later. But if only the system
+// port is silent, the node would count as up although nothing can replicate from it.
 func (c *Control) checkAdded(ctx context.Context, node cluster.Node) error {
 	if err := c.Janitor.Alone.Check(ctx, node); err != nil {
 		return err
@@ -368,8 +368,8 @@ func (c *Control) checkAdded(ctx context.Context, node cluster.Node) error {
 	return nil
 }
 
-// lacksCopies returns which of a member's copies an engine lacks, or "". An engine that was restarted has to open its files
-// first. If the engine may also be one of the others, it is taken for the member whose states in the map fit its copies best.
+// lacksCopies returns which of a member's copies an engine lacks, or "". An engine that was restarted has to open its files first. If the engine could
+// also belong to one of the other members, it is assigned to the member whose states in the map fit its copies best.
 func (c *Control) lacksCopies(ctx context.Context, name, at string, others []string) (why string, err error) {
 	docs, err := c.Buckets.List(ctx)
 	if err != nil {

@@ -144,13 +144,13 @@ func (c *Control) Failover(ctx context.Context, request cluster.FailoverRequest)
 	request.Nodes = lists.Union(request.Nodes)
 	origin := cluster.OriginOf(ctx, request.Who, request.Reason)
 	request.Who, request.Reason = origin.Who, origin.Reason
-	if err := c.Failovers.Check(ctx, request); err != nil { // before anything is stopped for it
+	if err := c.Failovers.Check(ctx, request); err != nil { // check first, so that a refused failover stops nothing
 		return nil, err
 	}
 	return actors.Call[*cluster.FailoverReport](ctx, c.orchestrator(), failoverCall{request: request})
 }
 
-// FailoverIf stops whatever runs, and fails over nodes unless confirm then returns an error.
+// FailoverIf stops any running operation, calls confirm, and fails the nodes over unless confirm returns an error.
 func (c *Control) FailoverIf(ctx context.Context, request cluster.FailoverRequest, confirm failover.Confirm) (*cluster.FailoverReport, error) {
 	return actors.Call[*cluster.FailoverReport](ctx, c.orchestrator(), failoverCall{request, confirm})
 }
@@ -167,7 +167,7 @@ func (c *Control) CheckFailover(ctx context.Context, request cluster.FailoverReq
 // GracefulFailover implements Cluster.GracefulFailover.
 func (c *Control) GracefulFailover(ctx context.Context, nodes []string) (*Run, error) {
 	nodes = lists.Union(nodes)
-	// Force skips the check for full nodes, which are a matter for the rebalance.
+	// Force skips the check for full nodes, which is left to the rebalance.
 	if err := c.Failovers.Check(ctx, cluster.FailoverRequest{Nodes: nodes, Force: true}); err != nil {
 		return nil, err
 	}
@@ -195,7 +195,7 @@ func (c *Control) PromoteKept(ctx context.Context, bucket string, request cluste
 	return <-promoted, nil
 }
 
-// removeNode removes a node from the cluster. Nothing else may be going on.
+// removeNode removes a node from the cluster. No other operation may be running.
 func (c *Control) removeNode(ctx context.Context, name string) error {
 	if err := c.giveUpName(ctx, name); err != nil {
 		return err

@@ -16,8 +16,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// orchestrator takes all requests to the cluster. It starts rebalances, failovers and janitor runs as its
-// [orchestratorMachine] decides, and announces the results.
+// orchestrator handles all requests to the cluster. It starts rebalances, failovers and janitor runs as its [orchestratorMachine] decides, and announces
+// the results.
 type orchestrator struct {
 	actors.Base
 	*Control
@@ -34,8 +34,8 @@ type orchestrator struct {
 
 	run          *runningRebalance
 	crashPending bool
-	// maintained is the maintenance as it was last seen, and maintenanceTimer numbers the waits for its end. heldRetry is a retry
-	// that was due during the maintenance.
+	// maintained is the last seen maintenance window, and maintenanceTimer identifies the current timer for its end. heldRetry is a retry that became due
+	// during the window.
 	maintained       *cluster.Maintenance
 	maintenanceTimer int
 	heldRetry        *retryDue
@@ -57,7 +57,7 @@ type (
 	// pendingRetryCall returns the *[cluster.PendingRetry], cancelRetryCall cancels it.
 	pendingRetryCall struct{}
 	cancelRetryCall  struct{}
-	// idleCall fails with the reason if something is going on.
+	// idleCall fails if an operation is running, and names that operation.
 	idleCall    struct{}
 	stopOverdue struct{ run string }
 	// orderRecorded means that an order to a rebalance was recorded for the next manager, or that this failed with err. Without a
@@ -76,7 +76,7 @@ type (
 	// settingsChanged means that the settings have changed.
 	settingsChanged     struct{}
 	replicationsCrashed struct{}
-	// maintenanceChanged means that a maintenance was begun, changed or ended, maintenanceDue that it may be over.
+	// maintenanceChanged means that a maintenance window was opened, changed or closed. maintenanceDue means that it may have expired.
 	maintenanceChanged struct{}
 	maintenanceDue     struct{ timer int }
 )
@@ -168,7 +168,7 @@ func (o *orchestrator) HandleCall(c *actors.Context, from actors.From, msg any) 
 		run, throttle := o.run.id, o.Settings.Load().Commanded(o.Throttle.Load())
 		c.Go(func(ctx context.Context) any {
 			if err := o.records.order(ctx, run, func(next *unfinished) { next.Throttle = throttle }); err != nil {
-				o.log.Info("throttle_not_recorded", "rebalance_id", run, "err", err) // it has ended, or only just begun
+				o.log.Info("throttle_not_recorded", "rebalance_id", run, "err", err) // the rebalance has ended, or has only just begun
 			}
 			from.Reply(nil)
 			return nil
@@ -243,7 +243,7 @@ func (o *orchestrator) HandleInfo(c *actors.Context, msg any) error {
 	switch m := msg.(type) {
 	case rebalancer.Ended:
 		o.ended(c, m.Report)
-		c.Exit(m.PID, actors.Normal) // as commands that come too late expect: see controlResult
+		c.Exit(m.PID, actors.Normal) // late commands expect a normal exit; see controlResult
 	case endStep:
 		m.step(c, m.report)
 	case orderRecorded:
@@ -310,10 +310,10 @@ func (o *orchestrator) replicationChanged(c *actors.Context, event dcp.Event) {
 	}
 }
 
-// maintenanceCheck is how often to check whether a maintenance has ended: the machine may have been suspended meanwhile.
+// maintenanceCheck is how often to check whether a maintenance window has ended, because the host may have been suspended meanwhile.
 const maintenanceCheck = time.Minute
 
-// maintain handles the beginning, a change or the end of a maintenance.
+// maintain handles the opening, change or end of a maintenance window.
 func (o *orchestrator) maintain(c *actors.Context) {
 	before, now := o.maintained, o.Maintenance.Now()
 	o.maintained = now
@@ -345,7 +345,7 @@ func (o *orchestrator) maintain(c *actors.Context) {
 }
 
 func (o *orchestrator) perform(c *actors.Context, effects []orchestratorEffect) {
-	o.show() // before any caller is answered, because it may ask for the state next
+	o.show() // publish the state before answering callers, who may ask for it next
 	for _, effect := range effects {
 		switch e := effect.(type) {
 		case startRebalance:
@@ -430,7 +430,7 @@ func (o *orchestrator) answered(c *actors.Context, r actors.Response) {
 	o.perform(c, o.machine.janitorDone(r.Err))
 }
 
-// Terminate ends the rebalance. It is linked, but a normal exit does not reach it.
+// Terminate stops the rebalancer. The processes are linked, but a normal exit doesn't propagate over a link.
 func (o *orchestrator) Terminate(c *actors.Context, _ error) {
 	if o.run != nil && o.run.pid != nil {
 		c.Exit(o.run.pid, actors.Shutdown)

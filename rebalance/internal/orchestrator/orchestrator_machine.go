@@ -18,12 +18,12 @@ type orchestratorMachine struct {
 	run string
 
 	janitorRunning bool
-	// thisRunFor are answered by the janitor's current run, nextRunFor by the next one.
+	// thisRunFor and nextRunFor are the callers that wait for the janitor's current and next run.
 	thisRunFor, nextRunFor []int
 	// rerun is why the janitor has to run once more, or empty. rerunOf are the buckets for that run; nil means all.
 	rerun   string
 	rerunOf []string
-	// maintained means that a maintenance is on, and the janitor does not run automatically.
+	// maintained means that a maintenance window is open, so the janitor does not run automatically.
 	maintained bool
 
 	// operation is the current failover or change of members. It begins when the janitor has stopped.
@@ -33,20 +33,20 @@ type orchestratorMachine struct {
 	waiting operation
 }
 
-// orchestratorEffect is something that an [orchestratorMachine] wants done.
+// orchestratorEffect is an action that an [orchestratorMachine] asks its process to carry out.
 type orchestratorEffect interface{ isOrchestratorEffect() }
 
 type (
-	// startRebalance starts the rebalance. Its end goes to orchestratorMachine.ended.
+	// startRebalance starts the rebalance. Its end is reported to orchestratorMachine.ended.
 	startRebalance struct{ Run string }
-	// stopRebalance stops it, and calls orchestratorMachine.stopOverdue if that takes too long.
+	// stopRebalance stops the rebalance, and calls orchestratorMachine.stopOverdue if that takes too long.
 	stopRebalance struct{ Run string }
 	// killRebalance kills the rebalancer's process.
 	killRebalance struct{ Run string }
-	// runJanitor starts a janitor run. Its end goes to orchestratorMachine.janitorDone.
+	// runJanitor starts a janitor run. Its end is reported to orchestratorMachine.janitorDone.
 	runJanitor struct {
 		Reason string
-		// Buckets are the only ones to check; nil means all.
+		// Buckets limits the run to these buckets; nil means all.
 		Buckets []string
 	}
 	// rescheduleJanitor replaces the time of the next periodic run.
@@ -82,13 +82,12 @@ const (
 	reasonInterrupted = "rebalance interrupted"
 )
 
-// automatic reports whether a janitor run was neither requested nor follows from something that was.
+// automatic reports whether a janitor run was not caused by a request, directly or indirectly.
 func automatic(reason string) bool {
 	return reason == janitor.ReasonPeriodic || reason == reasonCrashed || reason == reasonStart || reason == janitor.ReasonReturned
 }
 
-// maintain handles the beginning and the end of a maintenance. At the end the janitor runs, to catch up on everything it has
-// missed.
+// maintain handles the beginning and the end of a maintenance window. At the end the janitor runs, to catch up on everything it has missed.
 func (m *orchestratorMachine) maintain(on bool) []orchestratorEffect {
 	m.maintained = on
 	if !on {
@@ -141,7 +140,7 @@ func (m *orchestratorMachine) ended(run string, outcome cluster.Outcome) []orche
 		return nil
 	}
 	if m.operation.ID != 0 && m.operation.Run == run {
-		return m.operationEnded(m.operation.ID) // a graceful failover is at its end
+		return m.operationEnded(m.operation.ID) // this is the end of a graceful failover
 	}
 	m.state, m.run = cluster.Idle, ""
 	if m.waiting.ID != 0 {
@@ -178,7 +177,7 @@ func (m *orchestratorMachine) wantJanitor(caller int, reason string, buckets ...
 		return nil
 	}
 	if reason == janitor.ReasonOutdated && m.rerun != "" {
-		return nil // every run does that
+		return nil // the run that is already queued covers this
 	}
 	if m.state != cluster.Idle {
 		if caller == 0 {
@@ -253,8 +252,8 @@ func (m *orchestratorMachine) next() []orchestratorEffect {
 	return []orchestratorEffect{run}
 }
 
-// A failover comes first: it stops a rebalance and interrupts the janitor, which may be waiting for the very nodes that are
-// being failed over. A change of members only happens when nothing else does.
+// A failover has priority: it stops a rebalance and interrupts the janitor, which may be waiting for the very nodes that are being failed over. A change
+// of members only happens when nothing else does.
 
 // operation is a failover or a change of members, with the ID of its caller.
 type operation struct {
@@ -267,7 +266,7 @@ type operation struct {
 type (
 	// interruptJanitor stops the janitor if it runs. In any case orchestratorMachine.janitorInterrupted is called next.
 	interruptJanitor struct{}
-	// startOperation starts a failover or a change of members, and answers its caller at the end. The end goes to
+	// startOperation starts a failover or a change of members, and answers its caller at the end. The end is reported to
 	// orchestratorMachine.operationEnded.
 	startOperation struct{ Operation operation }
 )

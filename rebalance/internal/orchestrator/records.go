@@ -60,8 +60,7 @@ type records struct {
 	saving sync.WaitGroup
 }
 
-// save stores a report, deletes the record of the running rebalance, and calls then. Wait for saving before the store is
-// closed.
+// save stores a report, deletes the record of the running rebalance, and finally calls the function then. Wait for r.saving before closing the store.
 func (r *records) save(report cluster.Report, then func()) {
 	r.saving.Go(func() {
 		defer then()
@@ -85,7 +84,7 @@ func (r *records) saveEnd(ctx context.Context, report cluster.Report) error {
 	return r.clearRunning(ctx, report.ID)
 }
 
-// saveReport leaves out the single moves if they are too many for the store. Without a report, the next manager would take the rebalance for
+// saveReport leaves out the individual moves if there are too many for the store. Without a report, the next manager would assume that the rebalance was
 // interrupted.
 func (r *records) saveReport(ctx context.Context, report cluster.Report) error {
 	put := func(report cluster.Report) error {
@@ -131,7 +130,7 @@ func withoutMoves(report cluster.Report) cluster.Report {
 	return report
 }
 
-// put writes a value no matter what was there.
+// put writes a value unconditionally.
 func (r *records) put(ctx context.Context, key string, value []byte) error {
 	for {
 		_, revision, err := r.Store.Get(ctx, key)
@@ -202,7 +201,8 @@ func (r *records) Begin(ctx context.Context, request rebalancer.Order, report cl
 	return r.saveRunning(ctx, report, next)
 }
 
-// Update updates the report in that record. If it is gone, the rebalance has ended. The record is written for each bucket, so it must stay small.
+// Update updates the report in the record of the running rebalance. If the record is gone, the rebalance has ended. The record is written for each bucket,
+// so it must stay small.
 func (r *records) Update(ctx context.Context, report cluster.Report) error {
 	return r.editRunning(ctx, report.ID, func(record *runningRecord) { record.Report = withoutMoves(report) })
 }
@@ -268,7 +268,7 @@ func (r *records) forget(id string) {
 	})
 }
 
-// clearRunning deletes the record of this rebalance, but no other's.
+// clearRunning deletes the record of the running rebalance if it has this ID.
 func (r *records) clearRunning(ctx context.Context, id string) error {
 	for {
 		value, revision, err := r.Store.Get(ctx, runningKey)
@@ -305,15 +305,15 @@ func (r *records) interrupted(ctx context.Context, now time.Time) (report cluste
 	ended := func(id string) int { return slices.IndexFunc(known, func(r cluster.Report) bool { return r.ID == id }) }
 	if i := ended(record.Report.ID); recorded && i >= 0 {
 		if known[i].Outcome == cluster.Interrupted && record.Unfinished != nil && !record.Unfinished.Stopping && r.Resumes() {
-			return known[i], record.Unfinished, false, nil // a manager has reported it, and was lost before it could continue it
+			return known[i], record.Unfinished, false, nil // an earlier manager wrote the report, but was lost before it could continue the rebalance
 		}
-		// It ended properly, and only the record was left.
+		// The rebalance ended properly, and only the record was left.
 		if err := r.clearRunning(ctx, record.Report.ID); err != nil {
 			return report, nil, false, err
 		}
 		recorded, record = false, runningRecord{}
 	}
-	// One accepted by this process may not be on record yet.
+	// A rebalance that this process has accepted may not be recorded yet.
 	if current := r.Snapshot.now(); !recorded && current != nil && ended(current.id) < 0 {
 		record.Report, recorded = cluster.Report{ID: current.id, Started: current.started}, true
 	}
@@ -367,10 +367,10 @@ func (r *records) chainsLeft(ctx context.Context, bucket string) (target vbmap.M
 	return doc.Target, len(vbmap.Diff(doc.Map, doc.Target)), nil
 }
 
-// If every node has an agent beside it, replication does not end with the manager, and neither does a rebalance: the next manager
-// on the store starts it again. What it needs for that is in the record of the running rebalance.
+// If every node has an agent, replication does not end with the manager, and neither does a rebalance: the next manager on the store starts it again. What
+// it needs for that is in the record of the running rebalance.
 
-// unfinished is a rebalance as the next manager would start it.
+// unfinished has what the next manager needs to restart a rebalance.
 type unfinished struct {
 	// Keep, Buckets, Graceful and Remove are as in [rebalancer.Order]. Keep names the nodes, because others may have been added
 	// since.
@@ -390,7 +390,7 @@ type unfinished struct {
 	Throttle *cluster.Throttle `json:"throttle,omitempty"`
 	// Paused means that no move begins until the rebalance is resumed.
 	Paused bool `json:"paused,omitempty"`
-	// Check is the state of the cluster when it began.
+	// Check is the state of the cluster when the rebalance began.
 	Check retryCheck `json:"check"`
 }
 

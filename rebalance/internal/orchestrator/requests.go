@@ -24,7 +24,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Parts are what a manager controls, and what it needs for that.
+// Parts are the components that a manager controls, and their dependencies.
 type Parts struct {
 	System   *actors.System
 	Limits   *cluster.Limits
@@ -86,13 +86,13 @@ func (c *Control) Process() actors.Process {
 	return &orchestrator{Control: c, log: log, retries: &retries{Control: c, log: log, machine: newRetryMachine(c.Settings.Load().Retry)}}
 }
 
-// orchestrator returns the process. It has another PID after a restart.
+// orchestrator returns the process. It has a new PID after a restart.
 func (c *Control) orchestrator() *actors.PID { return c.System.Whereis(Name) }
 
 // Close waits until all reports are saved.
 func (c *Control) Close() { c.records.saving.Wait() } // bounded by catalog.RecordLimit
 
-// Exclusively makes a change while nothing else runs. It fails if something does.
+// Exclusively makes a change while no other operation runs. It fails if one is running.
 func (c *Control) Exclusively(ctx context.Context, what string, change func(ctx context.Context) error) error {
 	_, err := c.orchestrator().Call(ctx, changeCall{what: what, change: change})
 	return err
@@ -104,7 +104,7 @@ func (c *Control) SettingsChanged(ctx context.Context) error {
 	return err
 }
 
-// MaintenanceChanged must be called when a maintenance has begun, changed or ended.
+// MaintenanceChanged must be called when a maintenance window has begun, changed or ended.
 func (c *Control) MaintenanceChanged(ctx context.Context) error {
 	_, err := c.orchestrator().Call(ctx, maintenanceChanged{})
 	return err
@@ -137,7 +137,7 @@ func (c *Control) Rebalance(ctx context.Context, request cluster.Request) (*Run,
 	return c.run(ctx, rebalancer.Order{Request: request})
 }
 
-// run starts a rebalance. ctx says who asked for it, or else order does.
+// run starts a rebalance. Its origin is taken from ctx, or else from order.
 func (c *Control) run(ctx context.Context, order rebalancer.Order) (*Run, error) {
 	origin := cluster.OriginOf(ctx, order.Who, order.Reason)
 	order.Who, order.Reason = origin.Who, origin.Reason

@@ -62,20 +62,20 @@ func (r *retries) forgetLeft() {
 // started handles the start of a rebalance, or of a failover if run is empty. It cancels a pending retry.
 func (r *retries) started(c *actors.Context, run string) { r.perform(c, r.machine.started(run)) }
 
-// configure changes whether and how often failed rebalances are retried. A pause that has begun keeps its length.
+// configure changes whether and how often failed rebalances are retried. A retry that is already scheduled keeps its time.
 func (r *retries) configure(c *actors.Context, config cluster.RetryConfig) {
 	r.perform(c, r.machine.configure(config))
 }
 
 func (r *retries) cancel(c *actors.Context) { r.perform(c, r.machine.cancel()) }
 
-// checked handles the state of the cluster. It returns the rebalance to start now, nil if there is none. If that cannot start,
+// checked handles the state of the cluster. It returns the rebalance to start now, nil if there is none. If that rebalance cannot start, the caller must
 // call refused.
 func (r *retries) checked(c *actors.Context, m retryChecked) *runningRebalance {
 	return r.perform(c, r.machine.checked(m.check, m.err))
 }
 
-// refused gives up a retry that could not start, because something else is going on.
+// refused gives up a retry that could not start, because another operation is running.
 func (r *retries) refused(c *actors.Context) { r.perform(c, r.machine.refused()) }
 
 func (r *retries) due(c *actors.Context, m retryDue) { r.perform(c, r.machine.due(m.timer)) }

@@ -15,7 +15,7 @@ type retryMachine struct {
 	// wanted is the operation to retry, run its current run.
 	wanted retryOperation
 	run    string
-	// timer numbers the pauses, so that an outdated one is ignored.
+	// timer identifies the current timer, so that outdated ones are ignored.
 	timer int
 	// checking means that the state of the cluster is being read, either to note it with the failure or to compare it.
 	checking retryChecking
@@ -51,7 +51,7 @@ const (
 	checkingRetry
 )
 
-// retryEffect is something that a [retryMachine] wants done.
+// retryEffect is an action that a [retryMachine] asks its process to carry out.
 type retryEffect interface{ isRetryEffect() }
 
 type (
@@ -144,7 +144,7 @@ func (m *retryMachine) checked(check retryCheck, err error) []retryEffect {
 		m.wanted.Attempts++
 	}
 	now := m.wanted
-	m.wanted.Interrupted, m.wanted.Request.Paused = false, false // these were only for the interrupted one
+	m.wanted.Interrupted, m.wanted.Request.Paused = false, false // these only applied to the interrupted rebalance
 	return []retryEffect{startRetry{now}}
 }
 

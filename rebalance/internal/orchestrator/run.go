@@ -19,9 +19,9 @@ type Run struct {
 	id           string
 	orchestrator *actors.PID
 	state        *rebalancer.RunState
-	started      time.Time      // set before the handle is given away
+	started      time.Time      // set before the handle is shared
 	retryOf      string         // as in [cluster.Report]
-	origin       cluster.Origin // like started
+	origin       cluster.Origin // set before the handle is shared
 }
 
 func newRun(orchestrator *actors.PID) *Run {
@@ -79,8 +79,8 @@ func (r *Run) Wait(ctx context.Context) (*cluster.Report, error) {
 	}
 }
 
-// Stop stops the rebalance and waits until it has ended. Moves whose switch has begun complete first. It is no error if the
-// rebalance had already ended; the report says how.
+// Stop stops the rebalance and waits until it has ended. Moves whose switch has begun complete first. It is not an error if the rebalance had already
+// ended; the report says how.
 func (r *Run) Stop(ctx context.Context) error {
 	if r.state.Look().Report != nil {
 		return nil
@@ -131,7 +131,7 @@ type controlCall struct {
 // controlTag is the tag of the answer to such a command.
 type controlTag struct{ id int }
 
-// controlResult is the result of a command to a process that may have ended before it got there.
+// controlResult is the result of a command to a process that may have ended before the command arrived.
 func controlResult(r actors.Response) error {
 	if errors.Is(r.Err, actors.NoProcess) || errors.Is(r.Err, actors.Normal) {
 		return fmt.Errorf("%w: %w", cluster.ErrNotRunning, r.Err)

@@ -15,7 +15,7 @@ type Snapshot struct {
 	state cluster.State
 	// current is the running rebalance.
 	current *Run
-	// runs are the last ones including the current one, reports the last reports, both newest first.
+	// runs are the most recent rebalances, including the current one, and reports the most recent reports. Both are newest first.
 	runs    []*Run
 	reports []cluster.Report
 	// retry is the pending retry.
@@ -33,7 +33,7 @@ type Repair struct {
 // keptReports is how many reports and handles are kept.
 const keptReports = 5
 
-// NewSnapshot returns the snapshot of a manager that has not begun.
+// NewSnapshot returns the snapshot of a manager that has just started.
 func NewSnapshot() *Snapshot { return &Snapshot{state: cluster.Idle, janitorRuns: map[string]Repair{}} }
 
 // show notes what the orchestrator is doing.
@@ -101,7 +101,7 @@ type View struct {
 	State cluster.State
 	// Running is the current rebalance, nil if there is none.
 	Running *Running
-	// Reports are the last ones, newest first.
+	// Reports are the most recent reports, newest first.
 	Reports []cluster.Report
 	Retry   *cluster.PendingRetry
 	// Repairs are the latest results of the janitor, by bucket.

@@ -14,7 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/move"
 )
 
-// ChooseFiles sets Files and NoFiles in the moves of a bucket that asks for files. Whatever can't be found out is a reason for DCP.
+// ChooseFiles sets Files and NoFiles in the moves of a bucket that asks for files. If a fact can't be determined, the copy uses DCP.
 func (p *Planner) ChooseFiles(ctx context.Context, bucket string, plans []move.Plan) {
 	config, err := p.Nodes.Creator.Config(ctx, bucket)
 	if err == nil && config.Copy != cluster.CopyFiles {
@@ -49,8 +49,8 @@ func (p *Planner) othersWithFiles(ctx context.Context, bucket string) ([]string,
 	}), err
 }
 
-// fileSupport asks a node whether it can copy a bucket's files. Buckets share an engine's threads, but a bucket worker only counts the
-// downloads of its own bucket, so the node must have no download of the others.
+// fileSupport asks a node whether it can copy a bucket's files. Buckets share an engine's threads, but a bucket worker only counts the downloads of its
+// own bucket, so the node must not be downloading for any other bucket.
 func (s *Surveyor) fileSupport(ctx context.Context, node, bucket string, others []string) enginecmd.FileSupport {
 	is, err := enginecmd.Ask(ctx, s.Send, surveyLimit, node, bucket, enginecmd.ReadFileSupport{Bucket: true})
 	if engineconn.WithoutBucket(err) {
@@ -133,7 +133,7 @@ func (f fileFacts) obstacle(plan move.Plan, node string, incoming uint64) string
 		return "the vbucket is empty"
 	case active.FileBytes > move.MaxFileBytes:
 		return fmt.Sprintf("the file is larger than %d MiB", move.MaxFileBytes>>20)
-	case node == plan.To && 4*(active.Items-min(active.NonResident, active.Items)) > active.Items: // reading them back would cost more than DCP
+	case node == plan.To && 4*(active.Items-min(active.NonResident, active.Items)) > active.Items: // reading the documents back into memory would cost more than DCP
 		return "the copy will be active, and more than a quarter of the documents are in memory"
 	}
 	return ""

@@ -19,17 +19,17 @@ type Outlook struct {
 	system *actors.System
 
 	mu sync.Mutex
-	// forecasts are the latest, by bucket.
+	// forecasts has the latest forecast for each bucket.
 	forecasts map[string]*forecast
 }
 
-// forecast is for one map on certain nodes.
+// forecast is the number of moves for one map and one set of nodes.
 type forecast struct {
 	doc   store.BucketDoc
 	nodes []cluster.Node
-	// basis identifies both.
+	// basis is a hash of the map and the nodes.
 	basis uint64
-	// done is closed when moves is known. It is 0 if no map can be made.
+	// done is closed when moves is known. moves is 0 if no map can be made.
 	done  chan struct{}
 	moves int
 }
@@ -100,7 +100,7 @@ func basisOf(doc store.BucketDoc, nodes []cluster.Node) uint64 {
 
 const OutlookName = "outlook"
 
-// OutlookProcess makes one map after the other.
+// OutlookProcess computes forecasts one at a time.
 type OutlookProcess struct {
 	actors.Base
 	*Outlook

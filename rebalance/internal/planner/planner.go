@@ -149,7 +149,7 @@ func (p *Planner) CheckRoom(ctx context.Context, request cluster.Request) error 
 	}
 	limit := roomLimit
 	if deadline, ok := ctx.Deadline(); ok {
-		limit = min(limit, time.Until(deadline)/2) // the rest is for the start
+		limit = min(limit, time.Until(deadline)/2) // leave the rest of the time for starting the rebalance
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()

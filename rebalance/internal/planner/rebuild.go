@@ -44,8 +44,8 @@ func (a Avoid) has(c Copy) bool {
 	return slices.Contains(a.Nodes, c.Node) || slices.Contains(a.Copies, c)
 }
 
-// Fill returns a map whose empty places are filled as far as there are nodes. Nothing else changes, and only nodes that already have copies get
-// more. Each place goes to a group that the chain lacks if possible, and there to the node with the fewest copies for its weight.
+// Fill returns a map with as many empty replica slots filled as the nodes allow. Nothing else changes, and only nodes that already have copies get more.
+// Each slot goes to a server group that the chain lacks, if possible, and within that group to the node with the fewest copies for its weight.
 func Fill(doc store.BucketDoc, members []cluster.Node, which Rebuild, avoid Avoid) vbmap.Map {
 	copies, groups := map[string]int{}, map[string]string{}
 	for _, chain := range doc.Map {
@@ -87,8 +87,8 @@ func Fill(doc store.BucketDoc, members []cluster.Node, which Rebuild, avoid Avoi
 	return filled
 }
 
-// NextRebuild returns which chains to fill next, and in which buckets. Those that take no durable writes come first. It returns [NoRebuild] if no
-// place can be filled.
+// NextRebuild returns which chains to fill next, and in which buckets. Chains that are too short for durable writes come first. It returns [NoRebuild] if
+// no slot can be filled.
 func NextRebuild(docs []store.BucketDoc, members []cluster.Node, avoid Avoid) (which Rebuild, buckets []string) {
 	for _, which := range []Rebuild{RebuildDurable, RebuildAll} {
 		for _, doc := range docs {

@@ -30,7 +30,7 @@ func shortage(rooms []cluster.NodeRoom) error {
 	return &cluster.NoRoomError{Short: short}
 }
 
-// Surveyor asks nodes what they have of buckets, and how much more they can take.
+// Surveyor asks nodes for their copies of buckets, and for their free memory and disk space.
 type Surveyor struct {
 	Send    enginecmd.Send
 	Creator *nodes.Creator
@@ -39,7 +39,7 @@ type Surveyor struct {
 	Settings *atomic.Pointer[settings.Live]
 }
 
-// survey asks all nodes at once. Those that are silent, down or another cluster's are missing in the answer.
+// survey asks all nodes at once. The result omits nodes that are silent, down or in another cluster.
 func (s *Surveyor) survey(ctx context.Context, bucket string, nodes []string) map[string]capacity.Node {
 	answers, _ := engineconn.Each(nodes, func(node string) (has capacity.Node, err error) {
 		is, err := enginecmd.Ask(ctx, s.Send, surveyLimit, node, bucket, enginecmd.Survey{})
@@ -84,7 +84,7 @@ func (s *Surveyor) futureDisk(ctx context.Context, bucket, node string) health.D
 // allows. bucket is what the node has just reported.
 func (s *Surveyor) freeDisk(node string, bucket health.Disk) *uint64 {
 	is, free := s.Health.Node(node), bucket.Free
-	if free == nil && is.TellsFree { // it was asked about another bucket
+	if free == nil && is.TellsFree { // fall back to the figure for another bucket
 		free = &is.DiskFree
 	}
 	if space := s.Settings.Load().DiskSpace[node]; space > 0 {

@@ -8,12 +8,12 @@ import (
 	"unicode"
 )
 
-// Text escapes what a terminal would obey instead of showing it. Reasons and names are whatever somebody has typed.
+// Text escapes characters that a terminal would interpret instead of showing. Use it for user input, such as reasons and names.
 func Text(text string) string {
 	return escape(text, func(r rune) string { return strings.Trim(strconv.QuoteRuneToASCII(r), "'") })
 }
 
-// JSON is [Text] for encoded JSON, whose meaning stays the same.
+// JSON is like [Text], but for encoded JSON. The result decodes to the same value.
 func JSON(text []byte) string {
 	return escape(string(text), func(r rune) string { return fmt.Sprintf(`\u%04x`, r) })
 }
@@ -39,7 +39,7 @@ func escape(text string, spell func(rune) string) string {
 // Line is [Text] for one line: line breaks and tabs are escaped too, so the text can't pass for more output.
 func Line(text string) string { return Text(strings.NewReplacer("\n", `\n`, "\t", `\t`).Replace(text)) }
 
-// Size spells out a number of bytes.
+// Size formats a number of bytes with a unit.
 func Size(bytes uint64) string {
 	value, unit := float64(bytes), "bytes"
 	for _, next := range []string{"KiB", "MiB", "GiB", "TiB"} {

@@ -1,4 +1,4 @@
-// Package progress tracks how far a rebalance is, and writes its report.
+// Package progress tracks the progress of a rebalance, and writes its report.
 package progress
 
 import (
@@ -10,8 +10,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// Machine tracks how far a rebalance is, how much longer it may take, whether it is stuck, and how each move ended. It is fed
-// events with their times, and decides nothing about the moves. It has no goroutine, clock or logger.
+// Machine tracks the progress of a rebalance, how much longer it may take, whether it is stuck, and how each move ended. It is fed events with their
+// times, and decides nothing about the moves. It has no goroutine, clock or logger.
 type Machine struct {
 	// stuckAfter is how long a rebalance may go without progress before it counts as stuck.
 	stuckAfter time.Duration
@@ -19,7 +19,7 @@ type Machine struct {
 	paused, stopping bool
 	// buckets is the number of buckets, 0 until it is known.
 	buckets int
-	// number is the number of the current bucket, from 1. before is the sum of the buckets before it.
+	// number is the number of the current bucket, from 1. before has the totals of the earlier buckets.
 	number int
 	bucketProgress
 	before progressTotals
@@ -34,7 +34,7 @@ type Machine struct {
 	stuck    bool
 }
 
-// bucketProgress is how far the current bucket is.
+// bucketProgress is the progress of the current bucket.
 type bucketProgress struct {
 	stage  cluster.Stage
 	Bucket string
@@ -44,7 +44,7 @@ type bucketProgress struct {
 	nodes   map[string]float64
 	// moves are all planned moves, inFlight the ones under way.
 	moves, inFlight map[uint16]*moveProgress
-	// parts is how much of the moves under way is done, in moves.
+	// parts is the sum of the completed fractions of the moves in flight.
 	parts float64
 	// worked is when any work was last done, even if it was only part of a move.
 	worked time.Time
@@ -200,7 +200,7 @@ func (m *Machine) Ended(vb uint16, err error, now time.Time) {
 	delete(m.inFlight, vb)
 	m.parts -= p.furthest
 	if len(m.inFlight) == 0 {
-		m.parts = 0 // no rounding errors
+		m.parts = 0 // drop accumulated rounding errors
 	}
 	m.advanced = now
 }
@@ -274,7 +274,7 @@ func (m *Machine) View(now time.Time) cluster.Progress {
 	return p
 }
 
-// Building returns the vbuckets under way that each node gets a copy of.
+// Building returns, for each node, the vbuckets whose copies are being built there.
 func (m *Machine) Building() map[string][]uint16 {
 	wanted := map[string][]uint16{}
 	for _, vb := range lists.SortedKeys(m.inFlight) {
@@ -348,8 +348,8 @@ func (m *Machine) estimate(now time.Time) (rate cluster.Rate, remaining time.Dur
 	return rate, remaining, known
 }
 
-// throttled returns how long the rest of the bucket takes at the limit of bytes per second, if the moves so far show how many
-// bytes are left. Their pace is no help, because it may have been far above the limit.
+// throttled estimates the bucket's remaining time at the throttle's byte rate, if the moves so far show how many bytes are left. Their measured rate is no
+// guide, because it may have been far above the limit.
 func (m *Machine) throttled() (remaining time.Duration, known bool) {
 	work := float64(m.before.done) + m.workDone()
 	if m.Throttle.BytesPerSecond == 0 || m.carried == 0 || work < 1 {

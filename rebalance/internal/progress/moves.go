@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// moveProgress is how far one move is.
+// moveProgress is the progress of one move.
 type moveProgress struct {
 	plan move.Plan
 	// started and ended are zero until the move has started and ended. advanced is when it last made progress.
@@ -183,7 +183,7 @@ func (p *moveProgress) report(cause error, now time.Time) cluster.VBucketReport 
 	v := cluster.VBucketReport{
 		VB: p.plan.VB, Outcome: p.outcome(cause), Before: p.plan.Old, After: p.plan.New,
 		Started: p.started, Ended: p.ended, Took: Took(p.started, p.ended),
-		Steps: append([]cluster.StepTime{}, p.steps...), // its JSON is always a list
+		Steps: append([]cluster.StepTime{}, p.steps...), // never null in JSON
 		Cause: cluster.Causes(p.err),
 	}
 	if p.err == nil && v.Outcome == cluster.MoveFailed {

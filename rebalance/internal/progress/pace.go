@@ -13,14 +13,14 @@ const (
 	rateMoves  = 20
 	// leastSpan is how long the moves must have run before there is a rate.
 	leastSpan = time.Second
-	// longestEstimate is shown for all longer estimates.
+	// longestEstimate caps the estimates that are shown.
 	longestEstimate = 1000 * time.Hour
 
 	sampleEvery = 2 * time.Second
 	mostSamples = 256
 )
 
-// progressSample is how far the current bucket is at one moment.
+// progressSample is the current bucket's progress at one moment.
 type progressSample struct {
 	at            time.Time
 	planned, done int
@@ -66,9 +66,9 @@ func (p pace) estimate(now progressSample) (rate cluster.Rate, remaining time.Du
 	}
 	work, planned := now.work-from.work, float64(now.planned)
 	if work <= 0 || work < min(1, planned/100) {
-		return rate, 0, false // too little to judge by
+		return rate, 0, false // too little data for an estimate
 	}
-	// The time since the last progress only shows that the next one takes at least as long.
+	// The time since the last progress is only a lower bound for the current step.
 	left, idle := planned-now.work, now.at.Sub(now.worked).Seconds()
 	seconds := max(left*(span-idle)/work-idle, min(left, 1)*idle)
 	if items := now.items.amount(); items.Known == cluster.Counted && rate.Items > 0 {

@@ -50,7 +50,7 @@ func sumUp(b *cluster.BucketReport, moves []cluster.VBucketReport) {
 // listedMoves is how many moves a report lists, of all buckets together.
 const listedMoves = 4096
 
-// shortenReport keeps the most telling moves if there are too many.
+// shortenReport keeps the most informative moves if there are too many.
 func shortenReport(r *cluster.Report) {
 	type place struct{ bucket, move int }
 	var places []place
@@ -141,7 +141,7 @@ func outcomeMessage(r *cluster.Report) string {
 	return fmt.Sprintf("Rebalance failed after %s: %v.", moves, r.Err)
 }
 
-// RebalanceType returns the type of a rebalance that adds and removes so many nodes.
+// RebalanceType returns the type of a rebalance that adds and removes the given numbers of nodes.
 func RebalanceType(added, removed int) cluster.RebalanceType {
 	switch {
 	case added == removed && added > 0:

@@ -51,7 +51,7 @@ func (l *List) Introduce(ctx context.Context, as Identity) (given bool, err erro
 	if l.Engine != "" && l.ClusterUUID == as.ClusterUUID && l.ClusterName == as.ClusterName {
 		return false, nil
 	}
-	if l.Revision == 0 { // engines accept none below 1, and the real list is newer
+	if l.Revision == 0 { // engines accept no revision below 1, and the real list will be newer
 		l.nodeListJSON = nodeListJSON{Epoch: firstGeneration, Revision: 1, NodesExt: []configNodeExt{}}
 	}
 	if l.Engine != "" {

@@ -81,7 +81,7 @@ const AttemptLimit = 10 * time.Second
 // extra time lets the answer arrive first, because it says more than a timeout.
 const publishedLimit = 2*AttemptLimit + 2*time.Second
 
-// effect is something that a [machine] wants done.
+// effect is an action that a [machine] asks its process to carry out.
 type effect interface{ isEffect() }
 
 type (

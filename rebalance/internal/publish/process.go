@@ -104,7 +104,7 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 			delete(p.dead, m.to.node)
 			p.log.Debug("map_published", "bucket", m.to.bucket, "node", m.to.node, "revision", m.revision)
 		case p.stillDead(m.to.node):
-		case p.publisher.Gone(m.to.node): // no warning, because its death has had one
+		case p.publisher.Gone(m.to.node): // no warning: the node's death has already been reported
 			p.dead[m.to.node] = m.err
 			p.log.Info("map_not_published", "bucket", m.to.bucket, "node", m.to.node, "err", m.err)
 		default:
@@ -165,7 +165,7 @@ func (p *process) answer(id int, err error) {
 
 func (p *process) stillDead(node string) bool { return p.dead[node] != nil && p.publisher.Gone(node) }
 
-// send starts an attempt. A dead node is only tried again for a caller, who may know of its return before the health checks do.
+// send starts an attempt. A dead node is only tried again if a caller is waiting, because the caller may know that it is back before the health checks do.
 func (p *process) send(c *actors.Context, to target, ready config) {
 	if p.stillDead(to.node) && len(p.callers) == 0 {
 		p.perform(c, p.machine.mapSent(to, ready.revision, p.dead[to.node]))

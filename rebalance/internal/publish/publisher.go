@@ -39,13 +39,13 @@ type Options struct {
 
 // Guard says which nodes and buckets to leave alone, because they belong to another cluster or have a newer map than the store.
 type Guard interface {
-	// Node returns why a node must be left alone, as far as is known.
+	// Node returns an error if a node must be left alone, as far as is known.
 	Node(node string) error
-	// Engine returns why a node with this identity must be left alone.
+	// Engine returns an error if a node with this identity must be left alone.
 	Engine(node string, is Identity) error
-	// Bucket returns why a bucket must be left alone.
+	// Bucket returns an error if a bucket must be left alone.
 	Bucket(ctx context.Context, bucket string) error
-	// Map returns why a node must not get the map of a bucket.
+	// Map returns an error if a node must not get the map of a bucket.
 	Map(ctx context.Context, bucket, node string) error
 }
 

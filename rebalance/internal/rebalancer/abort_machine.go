@@ -13,7 +13,7 @@ import (
 // abortMachine decides whether trouble aborts a rebalance, and with which cause. A rebalance that is being stopped is left to finish: it has
 // a time limit anyway.
 type abortMachine struct {
-	// bucket is the one that is being prepared, moved or finished. moves is nil unless its vbuckets are being moved among servers.
+	// bucket is the bucket that is being prepared, moved or finished. moves is nil unless its vbuckets are being moved among servers.
 	bucket  string
 	moves   *move.Mover
 	servers []string
@@ -43,7 +43,7 @@ const (
 	prepareAgain        // repeat the preparation of the bucket
 )
 
-// preparations is how often a bucket is prepared if nodes keep restarting.
+// preparations is the maximum number of times that a bucket is prepared if nodes keep restarting.
 const preparations = 3
 
 // nextBucket is called before a bucket is first prepared.
@@ -55,7 +55,7 @@ func (m *abortMachine) preparing() (afterRestart bool) {
 	return afterRestart
 }
 
-// prepared takes the result of a preparation. If the rebalance carries on, the moves may begin.
+// prepared handles the result of a preparation. If the rebalance carries on, the moves may begin.
 func (m *abortMachine) prepared(err error) verdict {
 	switch {
 	case m.restarted != "" && !m.stopping:
@@ -71,8 +71,8 @@ func (m *abortMachine) prepared(err error) verdict {
 	return verdict{}
 }
 
-// crashed takes the crash of any bucket's replication. Outside the moves a crash does no harm, because the connection is restarted. Nor
-// does one on a node that was failed over: its agent reports that when it is back.
+// crashed handles the crash of any bucket's replication. Outside the moves a crash does no harm, because the connection is restarted. Nor does a crash on
+// a node that was failed over: its agent reports that when it is back.
 func (m *abortMachine) crashed(e dcp.ReplicationCrashed) verdict {
 	if m.moves == nil || m.stopping || e.Bucket != m.bucket || !slices.Contains(m.servers, e.Consumer) {
 		return verdict{}
@@ -93,7 +93,8 @@ func (m *abortMachine) nodeRestarted(node string) verdict {
 	return verdict{}
 }
 
-// nodeFailed takes the prospect of a node that the rebalance needs, and why it doesn't work. overdue means that it has had time to return.
+// nodeFailed handles the failure of a node that the rebalance needs, given its cause and whether the node may return. overdue means that the node has had
+// enough time to return.
 func (m *abortMachine) nodeFailed(is nodes.Verdict, why error, overdue bool) verdict {
 	switch {
 	case is == nodes.Fine, m.stopping, m.blaming:

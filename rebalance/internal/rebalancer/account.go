@@ -35,7 +35,7 @@ const (
 	tickPause = time.Second
 	// showPause is the minimum time between two updates of the moves shown.
 	showPause = 100 * time.Millisecond
-	// stuckChecks is how often nodes are asked before a rebalance counts as stuck.
+	// stuckChecks is how many times nodes are asked before a rebalance counts as stuck.
 	stuckChecks = 3
 )
 
@@ -131,7 +131,7 @@ func (a *account) showSoon(c *actors.Context, now time.Time) {
 	a.show(c)
 }
 
-// show shows everything that is known.
+// show publishes the current progress.
 func (a *account) show(c *actors.Context) {
 	now := c.Clock().Now()
 	a.shown = now
@@ -194,7 +194,7 @@ func (a *account) bucketReport() *cluster.BucketReport {
 	return &a.report.Buckets[len(a.report.Buckets)-1]
 }
 
-// progress records how far the moves are.
+// progress records the progress of the moves.
 func (a *account) progress(c *actors.Context, m move.Progress) {
 	b := a.bucketReport()
 	a.report.Moves += m.Done - b.Moves

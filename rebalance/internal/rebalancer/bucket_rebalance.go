@@ -42,7 +42,7 @@ type bucketWork struct {
 	// repairAll makes the janitor check all buckets first, because a restarted node lets no clients in before that.
 	repairAll bool
 
-	// kept is keep as it was when the work began. Nodes that are added later are left out.
+	// kept has the nodes that keep resolved to when the work began. Nodes that are added later are left out.
 	kept  []cluster.Node
 	token workercmd.Token
 	// servers are the nodes that hold the bucket, or will.
@@ -56,7 +56,7 @@ type bucketWork struct {
 	discarded cluster.Divergence
 }
 
-// balances reports whether the bucket gets a balanced map. Otherwise it keeps its servers.
+// balances reports whether the bucket gets a balanced map. Graceful failovers and rebuilds don't compute one.
 func (w *bucketWork) balances() bool { return len(w.graceful) == 0 && w.rebuild == planner.NoRebuild }
 
 // resolve decides which nodes should hold the bucket.
@@ -139,7 +139,7 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 		w.Planner.ChooseFiles(ctx, w.name, w.plans)
 		return w.Janitor.Recreating(ctx, target)
 	}
-	// Nothing has moved. With the target, the janitor would take the kept copies for parts of unfinished moves.
+	// Nothing has moved. If the target stayed in the store, the janitor would mistake the kept copies for parts of unfinished moves.
 	if _, err := w.Buckets.UpdateClaimed(ctx, w.name, w.token.Epoch, func(d *store.BucketDoc) error { d.Target = w.former; return nil }); err != nil {
 		return errors.Join(refusal, err)
 	}

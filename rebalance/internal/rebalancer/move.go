@@ -41,7 +41,7 @@ type timerSlot struct {
 	node string
 }
 
-// timerDue is a timer on its way to the machine.
+// timerDue is the message that a timer sends when it fires.
 type timerDue struct {
 	timer move.Timer
 	at    time.Time
@@ -198,7 +198,7 @@ func (m *moveProcess) commit(c *actors.Context, id int) {
 		err := buckets.UpdateChains(ctx, bucket, epoch, change)
 		if err == nil {
 			publish(bucket)
-			if err := janitor.Moved(ctx, bucket, uint16(change.VB), change.New); err != nil { // not fatal: the map is what counts
+			if err := janitor.Moved(ctx, bucket, uint16(change.VB), change.New); err != nil { // not fatal: the map is authoritative
 				log.Info("gaps_not_stored", "err", err)
 			}
 		}

@@ -17,8 +17,8 @@ type moveOnly struct {
 	ended func(leftovers []string, err error)
 }
 
-// MoveOnly returns a process that moves the vbuckets of a bucket to its target, and does nothing before or afterwards. It calls
-// ended with what a rebalance would be told at the end of the moves.
+// MoveOnly returns a process that moves the vbuckets of a bucket to its target, and does nothing before or afterwards. It calls ended with the result of
+// the moves.
 func MoveOnly(parts *Parts, doc store.BucketDoc, token workercmd.Token, ended func(leftovers []string, err error)) (actors.Process, error) {
 	work := &bucketWork{Parts: parts, name: doc.Name, run: "r1", token: token, servers: doc.Servers}
 	return &moveOnly{Parts: parts, work: work, ended: ended}, work.plan(doc)

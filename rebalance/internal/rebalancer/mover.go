@@ -29,7 +29,7 @@ type mover struct {
 	moves     map[uint16]*actors.PID
 	vbs       map[*actors.PID]uint16
 	leftovers []string
-	// counting are the vbuckets whose traffic is counted, by node; carriedBefore is the traffic before.
+	// counting are the vbuckets whose traffic is counted, by node; carriedBefore is the traffic counter at the start.
 	counting      map[string][]uint16
 	counted       time.Time
 	carriedBefore uint64
@@ -133,7 +133,7 @@ func (m *mover) answerAbort(e move.AnswerAbort) {
 		return
 	case move.MoverOver:
 		err := cluster.ErrNotRunning
-		if e.Cause != nil { // in words only: errors.Is must not find it
+		if e.Cause != nil { // only the text: errors.Is must not match the cause
 			err = fmt.Errorf("%w: %s", cluster.ErrNotRunning, e.Cause.Error())
 		}
 		caller.from.Fail(err)
@@ -144,7 +144,7 @@ func (m *mover) answerAbort(e move.AnswerAbort) {
 	caller.from.Fail(refused)
 }
 
-// hear takes an event of any bucket's replication. A crash may end the moves, and a move is told when one of its streams ends.
+// hear handles an event of any bucket's replication. A crash may end the moves, and a move is told when one of its streams ends.
 func (m *mover) hear(c *actors.Context, abort *abortMachine, event dcp.Event) {
 	switch e := event.(type) {
 	case dcp.ReplicationCrashed:
@@ -197,7 +197,7 @@ func (m *mover) perform(c *actors.Context, effects []move.MoverEffect) {
 	if m.over {
 		return
 	}
-	m.count(c.Clock().Now()) // for the first time before a stream begins
+	m.count(c.Clock().Now()) // counting must start before the first stream does
 	for len(effects) > 0 {
 		effect := effects[0]
 		effects = effects[1:]

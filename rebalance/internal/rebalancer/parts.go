@@ -22,7 +22,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Parts are what rebalances work with.
+// Parts are the dependencies of a rebalance.
 type Parts struct {
 	Limits  *cluster.Limits
 	Logs    logs.Logs
@@ -60,16 +60,16 @@ type Janitor interface {
 type Records interface {
 	// Begin records that a rebalance runs.
 	Begin(ctx context.Context, order Order, report cluster.Report) error
-	// Update records its report so far.
+	// Update records the rebalance's report so far.
 	Update(ctx context.Context, report cluster.Report) error
 }
 
 // Order is a request with options that only the manager itself sets.
 type Order struct {
 	cluster.Request
-	// Graceful makes it a graceful failover of these nodes: they become replicas only, and are failed over at the end.
+	// Graceful makes the rebalance a graceful failover of these nodes: they become replicas only, and are failed over at the end.
 	Graceful []string
-	// Rebuild makes it fill empty places in chains, and nothing else. Avoid says where it must not put replicas.
+	// Rebuild restricts the rebalance to filling empty replica slots. Avoid says where it must not put replicas.
 	Rebuild planner.Rebuild
 	Avoid   planner.Avoid
 	// Returning makes it give nodes their places again after an automatic add-back. It has these nodes by bucket; no others join. Their
@@ -84,7 +84,7 @@ type Order struct {
 	Paused    bool
 }
 
-// Automatic reports whether the manager has started the rebalance by itself. Such a rebalance must not carry out what a person has prepared.
+// Automatic reports whether the manager has started the rebalance by itself. Such a rebalance must not apply changes that an operator has only prepared.
 func (o *Order) Automatic() bool { return o.Rebuild != planner.NoRebuild || o.Returning != nil }
 
 // Command is a command to a running rebalance. It is a call, answered when it is done or refused.

@@ -26,7 +26,7 @@ type rebalancer struct {
 
 	todo []string
 	at   *bucketWork
-	// mover moves the current bucket. It may be over.
+	// mover moves the vbuckets of the current bucket. It may already have finished.
 	mover *mover
 	// unsubscribe stops the events from replications.
 	unsubscribe func()
@@ -61,7 +61,7 @@ type (
 	permissionEnded struct{ err error }
 	// nodeDue means that a node that was down has had time to return.
 	nodeDue struct{ node string }
-	// fullDue means that it is time to look at a full node. fullLooked has what is on its disk, or nil if it has not answered.
+	// fullDue means that it is time to poll a full node. fullLooked has its persisted seqnos, or nil if it has not answered.
 	fullDue    struct{ node string }
 	fullLooked struct {
 		node      string
@@ -247,8 +247,7 @@ func (r *rebalancer) nodeChanged(c *actors.Context, name string, overdue bool) e
 	return r.obey(c, v)
 }
 
-// followFull starts to watch a node if it is full. Moves away from the node may be what it needs, so only moves that bring it
-// data count.
+// followFull starts to watch a node if it is full. Moves away from the node may relieve it, so only moves that bring it data count.
 func (r *rebalancer) followFull(c *actors.Context, name string) {
 	if r.inMoves && r.full[name] == nil && slices.Contains(r.needed.Names, name) && r.needed.Full(name) {
 		r.full[name] = &nodes.FullNode{}
@@ -290,7 +289,7 @@ func (r *rebalancer) fullLooked(c *actors.Context, m fullLooked) error {
 	return nil
 }
 
-// complete ends a rebalance that has done everything.
+// complete ends a rebalance that has finished all buckets.
 func (r *rebalancer) complete(c *actors.Context) error {
 	used := lists.Union(r.report.Nodes.Keep, r.report.Nodes.Eject)
 	if r.request.Automatic() || !r.Members.MayDiscard(used) {
@@ -334,7 +333,7 @@ func (r *rebalancer) prepared(c *actors.Context, m bucketPrepared) error {
 	return nil
 }
 
-// goOn goes on with the bucket if its moves have just ended.
+// goOn continues with the bucket if its moves have just ended.
 func (r *rebalancer) goOn(c *actors.Context) error {
 	if r.inMoves && r.mover.over {
 		return r.moved(c, r.mover.err)
@@ -342,7 +341,7 @@ func (r *rebalancer) goOn(c *actors.Context) error {
 	return nil
 }
 
-// moved finishes the bucket, or ends the rebalance if err is why the moves ended.
+// moved finishes the bucket, or ends the rebalance if the moves failed with err.
 func (r *rebalancer) moved(c *actors.Context, err error) error {
 	r.inMoves, r.abort.moves = false, nil
 	r.unsubscribe()
@@ -392,7 +391,7 @@ func (r *rebalancer) conclude(c *actors.Context, err error) error {
 	return nil
 }
 
-// Terminate ends the moves. They are linked, but a normal exit does not reach them.
+// Terminate ends the moves. They are linked, but a normal exit doesn't propagate over a link.
 func (r *rebalancer) Terminate(c *actors.Context, _ error) {
 	if r.mover != nil {
 		r.mover.end(c)

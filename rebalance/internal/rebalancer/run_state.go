@@ -67,7 +67,7 @@ func (s *RunState) saveDraft(account cluster.Report) {
 	s.change(func(v *RunView) { v.Draft = account })
 }
 
-// ShowState shows the state.
+// ShowState publishes the state.
 func (s *RunState) ShowState(state cluster.State) {
 	if s.Look().Progress.State != state {
 		s.change(func(v *RunView) {
@@ -77,7 +77,7 @@ func (s *RunState) ShowState(state cluster.State) {
 	}
 }
 
-// End shows the final report.
+// End publishes the final report.
 func (s *RunState) End(report *cluster.Report) {
 	s.change(func(v *RunView) {
 		v.Report = report

@@ -14,15 +14,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// bucket is a bucket that a node serves, or that still has to be ended there. The fields are guarded by peer.mu.
+// bucket is a bucket that a node serves, or that still has to be stopped there. The fields are guarded by peer.mu.
 type bucket struct {
-	// wanted means that it should run at the agent. asked means that [Fleet.Start] was called since it was last started: the agent may have
-	// ended it by itself, so commands wait.
+	// wanted means that the bucket should run at the agent. asked means that [Fleet.Start] was called since the last start. The agent may have stopped the
+	// bucket by itself, so commands wait for the new start.
 	wanted, asked bool
-	// instance is the agent process in which it runs, empty while it is being started. err is why it could not be started.
+	// instance is the agent process in which the bucket runs, empty while it is being started. err is why it could not be started.
 	instance string
 	err      error
-	// turn is held while it is being started or ended, because HTTP requests may overtake each other.
+	// turn is a lock that is held while the bucket is being started or stopped, because HTTP requests may overtake each other.
 	turn chan struct{}
 }
 
@@ -36,7 +36,7 @@ func (p *peer) bucketOf(name string) *bucket {
 	return b
 }
 
-// settle makes the agent start or end a bucket, whichever is wanted now. If the bucket is ended, it returns what the node has confirmed.
+// settle makes the agent start or stop a bucket, according to its wanted field. After a stop, it returns what the node has confirmed.
 func (p *peer) settle(ctx context.Context, name string) (workercmd.Confirmed, error) {
 	p.mu.Lock()
 	b := p.bucketOf(name)
@@ -59,7 +59,7 @@ func (p *peer) settle(ctx context.Context, name string) (workercmd.Confirmed, er
 		p.notes.forget(end)
 	}
 	switch {
-	case !current: // it was ended meanwhile
+	case !current: // the bucket was stopped in the meantime
 		return nil, nil
 	case wanted && runs:
 		return nil, nil
@@ -96,7 +96,7 @@ func (p *peer) begin(ctx context.Context, name string, b *bucket) error {
 	return err
 }
 
-// wanted returns the buckets that the node serves, in no order.
+// wanted returns the buckets that the node serves, in no particular order.
 func (p *peer) wanted() (names []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -108,7 +108,7 @@ func (p *peer) wanted() (names []string) {
 	return names
 }
 
-// runs reports whether a note can be sent now: those about a bucket only while it runs.
+// runs reports whether a note can be sent now. A note about a bucket has to wait until that bucket runs.
 func (p *peer) runs(key noteKey) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -150,7 +150,7 @@ type bucketProcess struct {
 	asked  map[int]asked
 	// settling means that the bucket is being started, again that another start was requested meanwhile.
 	settling, again bool
-	// begun has the commands that were sent ahead with the one before, by vbucket.
+	// begun has the commands that were pipelined with their predecessors, by vbucket.
 	begun sync.Map
 	// copies is the last answer to a [workercmd.Query] without document counts.
 	copies atomic.Pointer[knownAnswer]

@@ -56,7 +56,7 @@ func over(err error) bool {
 	return false
 }
 
-// interrupted returns why a call ended with its context. If the agent could not be reached, that says more than a timeout.
+// interrupted returns the error for a call whose context has ended. It prefers an unreachable agent to a mere timeout as the cause.
 func interrupted(ctx context.Context, node string, why error) error {
 	cause := context.Cause(ctx)
 	if why != nil && errors.Is(cause, context.DeadlineExceeded) {

@@ -21,7 +21,7 @@ const (
 
 // exchange is the body of a [wire.ExchangeRequest]: it sends orders in batches, and passes each answer to its caller.
 type exchange struct {
-	// ended is closed when no more answers will arrive, at the latest by end.
+	// ended is closed when no more answers will arrive. Calling end also closes it.
 	ended <-chan struct{}
 	end   context.CancelFunc
 	// queued has the encoded orders, and batch those that are being written.
@@ -90,7 +90,7 @@ func (e *exchange) ask(ctx context.Context, r sent) (answer wire.Answer, err err
 	}
 }
 
-// answered takes a line, and reports whether it is an answer.
+// answered handles a line, and reports whether it is an answer.
 func (e *exchange) answered(line []byte) bool {
 	id, answer, _ := bytes.Cut(line, []byte(" "))
 	answered, ok := e.answers.LoadAndDelete(string(id))

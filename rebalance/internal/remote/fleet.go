@@ -202,7 +202,7 @@ func (f *Fleet) Release(node string) time.Time {
 	return lapsed
 }
 
-// Told says that addresses of nodes' engines or agents have changed.
+// Told notifies the fleet that the addresses of engines or agents have changed.
 func (f *Fleet) Told() {
 	nodes := f.Directory()
 	names := map[string]bool{}
@@ -220,7 +220,7 @@ func (f *Fleet) Told() {
 	f.connect()
 }
 
-// Buckets returns the buckets that were started on a node, in no order.
+// Buckets returns the buckets that were started on a node, in no particular order.
 func (f *Fleet) Buckets(node string) []string {
 	f.mu.Lock()
 	p := f.peers[node]

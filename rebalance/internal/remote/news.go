@@ -37,7 +37,7 @@ type heldAnswer struct {
 	ready  chan struct{}
 }
 
-// begin is called for each new session. It skips an agent's events from before the first one.
+// begin is called for each new session. It skips an agent's events from before the first session.
 func (n *news) begin(w *wire.Welcome) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -134,7 +134,7 @@ type line struct {
 // maxLine limits the size of an event, and so the memory that an agent can make us use.
 const maxLine = 1 << 20
 
-// read returns when the stream of events ends.
+// read reads events until their stream ends.
 func (n *news) read(ctx context.Context, s *session) error {
 	first, err := json.Marshal(sent{Request: n.peer.sign(s, wire.Request{}), Args: wire.Events{After: n.position()}})
 	if err != nil {

@@ -30,7 +30,7 @@ func (n *notes) set(key noteKey, value any) {
 	n.add(key)
 }
 
-// change is set, but does nothing if the value is the same.
+// change is like set, but does nothing if the value is unchanged.
 func (n *notes) change(key noteKey, value any) {
 	n.mu.Lock()
 	known, ok := n.values[key]
@@ -58,7 +58,7 @@ func (n *notes) wake() {
 // forget drops a note.
 func (n *notes) forget(key noteKey) { n.retain(func(k noteKey) bool { return k != key }) }
 
-// retain drops all other notes.
+// retain drops the notes for which keep is false.
 func (n *notes) retain(keep func(noteKey) bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

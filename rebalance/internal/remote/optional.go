@@ -40,7 +40,7 @@ func (f *Fleet) Probe(ctx context.Context, witness, node string) (gone bool, err
 // ErrUsersUnmanaged means that an agent cannot change the users of its engine.
 var ErrUsersUnmanaged = errors.New("its agent does not manage the engine's users: the agent's configuration has no daemon section")
 
-// SetUsers returns when the engine of a node uses these accounts.
+// SetUsers sends accounts to a node's engine, and waits until they are in effect.
 func (f *Fleet) SetUsers(ctx context.Context, node string, users wire.Users) error {
 	var answer wire.UsersSet
 	err := f.callOptional(ctx, node, wire.UsersRequest, users, &answer)
@@ -50,7 +50,7 @@ func (f *Fleet) SetUsers(ctx context.Context, node string, users wire.Users) err
 	return err
 }
 
-// EngineLog returns the end of the log of a node's engine. It is no error if the node's agent can't provide one.
+// EngineLog returns the end of the log of a node's engine. It is not an error if the node's agent can't provide one.
 func (f *Fleet) EngineLog(ctx context.Context, node string, size int) (tail wire.LogTail, err error) {
 	err = f.callOptional(ctx, node, wire.LogRequest, wire.Log{Bytes: size}, &tail)
 	if errors.Is(err, ErrNoAgent) || errors.Is(err, ErrOldAgent) {

@@ -26,7 +26,7 @@ type Options struct {
 	Peer func(node string) (addr string, ok bool)
 	// TLS returns the configuration for a new connection. Nil means HTTP/2 without TLS, on loopback only.
 	TLS func() (*tls.Config, error)
-	// Name returns the name that the agent uses for its node: the fleet temporarily uses another one for some.
+	// Name returns the name that the agent uses for its node. The fleet knows some nodes under a temporary name.
 	Name func(node string) string
 	// Former returns the UUIDs of clusters that the node was taken over from; see [wire.Hello].
 	Former func(node string) []string
@@ -37,7 +37,7 @@ type Options struct {
 	Cluster func() string
 	Term    func() wire.Term
 	Manager string
-	// Until returns when this manager may lose its store to another one, as of now. Nil means never.
+	// Until returns the earliest time at which another manager may take over the store. If Until is nil, that never happens.
 	Until func() time.Time
 	// Directory has the addresses of all nodes' engines.
 	Directory func() wire.Directory

@@ -59,7 +59,7 @@ type peer struct {
 	// told is the agent process that was last reported to [Options].Changed.
 	told    string
 	session *session // nil if there is none
-	// lapses is when the agent has ended the session at the latest. No session is opened or renewed before released.
+	// lapses is the time by which the agent will certainly have ended the session. No session is opened or renewed before the time in released.
 	lapses, released time.Time
 	buckets          map[string]*bucket
 	report           report
@@ -71,7 +71,7 @@ func (p *peer) nextID() string { return p.series + "/" + strconv.FormatUint(p.la
 // session is a session with an agent.
 type session struct {
 	wire.Welcome
-	// cluster is the cluster's UUID when it was opened, which may change.
+	// cluster is the cluster's UUID when the session was opened. The UUID may change later.
 	cluster string
 	// clock is only used by the connection.
 	clock agentClock
@@ -132,17 +132,17 @@ func (p *peer) dial(ctx context.Context) (net.Conn, error) {
 type request struct {
 	name, bucket string
 	args         any
-	// begin is how long it may wait at the agent before it starts; 0 means no limit.
+	// begin is how long the request may wait at the agent before it starts; 0 means no limit.
 	begin time.Duration
-	// patience is how long it waits for an agent that can't be reached, if that is less than retryTime and not 0.
+	// patience is how long the request waits for an unreachable agent. 0 means retryTime, which is also the maximum.
 	patience time.Duration
-	// instance is the agent process that it is for. If empty, it is set to the first one reached.
+	// instance is the agent process that the request is for. If empty, it is set to the first one reached.
 	instance string
-	// started makes it wait until the bucket runs at the agent.
+	// started makes the request wait until the bucket runs at the agent.
 	started bool
-	// ends means that it only ends something, which is not needed if no agent runs.
+	// ends means that the request only stops something, so it is unnecessary if no agent is running.
 	ends bool
-	// short means that it and its answer are short, so that others can wait behind them.
+	// short means that the request and its answer are small enough for others to queue behind them.
 	short bool
 	// known is the last answer to the same request, nil if answers are not kept. It is replaced by the new answer.
 	known *knownAnswer
@@ -227,7 +227,7 @@ func (p *peer) do(ctx context.Context, r *request) (json.RawMessage, error) {
 	}
 }
 
-// await returns the session. If there is none it waits for one, but less if the agent has been unreachable for a while.
+// await returns the session. If there is none it waits for one, though for a shorter time if the agent has been unreachable for a while.
 func (p *peer) await(ctx context.Context, r *request) (*session, error) {
 	var limit <-chan time.Time
 	for {
@@ -293,7 +293,7 @@ func (p *peer) now() Peer {
 	return p.known
 }
 
-// call is do with Go values as arguments and answer.
+// call is like do, but takes Go values for the arguments and the answer.
 func (p *peer) call(ctx context.Context, name, bucket string, args, answer any) error {
 	value, err := p.do(ctx, &request{name: name, bucket: bucket, args: args})
 	if err != nil || answer == nil {
@@ -338,7 +338,8 @@ type statusError struct {
 
 func (e *statusError) Error() string { return fmt.Sprintf("HTTP status %s: %q", e.status, e.text) }
 
-// sent is a [wire.Order], or without Name a [wire.Request]. Its arguments are encoded with the rest, because those with a map are large.
+// sent is a [wire.Order], or a [wire.Request] if Name is empty. Its arguments are encoded in the same pass as the rest, because they are large if they
+// contain a map.
 type sent struct {
 	Name string `json:"name,omitempty"`
 	wire.Request
@@ -362,7 +363,7 @@ func (p *peer) ask(ctx context.Context, client *http.Client, name string, r sent
 	return decode(io.LimitReader(body, maxAnswer), r.Next != nil)
 }
 
-// decode reads an answer, and that to the next request if there may be one.
+// decode reads an answer and, if next is set, any answer to the pipelined request that follows it.
 func decode(text io.Reader, next bool) (answer wire.Answer, err error) {
 	decoder := json.NewDecoder(text)
 	if err := decoder.Decode(&answer); err != nil || !next {
@@ -386,7 +387,7 @@ func (p *peer) open(ctx context.Context, client *http.Client, name string, sent 
 	if err != nil {
 		var outer *url.Error
 		if errors.As(err, &outer) {
-			err = outer.Err // the URL is always the same
+			err = outer.Err // drop the URL, which is always the same
 		}
 		return nil, err
 	}

@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// lease is how long a session lasts without a beat, at most. The agent ends it by its own clock.
+	// lease is how long a session lasts without a beat (heartbeat), at most. The agent ends it by its own clock.
 	lease = 5 * time.Second
 	// beatPause is the time between two beats.
 	beatPause = time.Second
@@ -68,7 +68,8 @@ func (p *peer) run(ctx context.Context) {
 	}
 }
 
-// hello opens a session. If the agent has restarted, the replications that this ended are reported before any request is sent to the new process.
+// hello opens a session. If the agent has restarted, the replications that were lost in the restart are reported before any request is sent to the new
+// process.
 func (p *peer) hello(ctx context.Context) (*session, error) {
 	addr, ok := p.Peer(p.node)
 	if !ok {
@@ -165,7 +166,7 @@ var errReleased = errors.New("no new session can be opened until the agent has d
 // errStoreLost means that another manager may have the store by now.
 var errStoreLost = errors.New("the manager has lost access to its store")
 
-// leads is how long a session may last from now on: no longer than the manager has its store.
+// leads returns how long a session may last from now. It must not outlast the manager's lease on the store.
 func (p *peer) leads() time.Duration {
 	if p.Until == nil {
 		return lease
@@ -210,7 +211,7 @@ func (c *agentClock) after(d time.Duration) int64 {
 	return c.ms + (time.Since(c.at) + d).Milliseconds()
 }
 
-// rest returns when the next beat is due: after d, or earlier if a request has failed.
+// rest waits until the next beat is due: after d, or earlier if a request has failed.
 func (p *peer) rest(ctx context.Context, s *session, d time.Duration) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

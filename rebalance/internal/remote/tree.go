@@ -12,7 +12,7 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// treeLimit is short, because somebody is looking. It is twice what an agent gives its supervisors.
+// treeLimit is short, because a user is waiting. It is twice the agent's timeout for its supervisors.
 const treeLimit = 2 * time.Second
 
 var (
@@ -20,7 +20,7 @@ var (
 	errNoTree    = errors.New("the agent runs an older release, which cannot report its supervision tree")
 )
 
-// Trees asks all agents for their supervision trees, sorted by node. That of an agent which does not answer only has an ID and Err.
+// Trees asks all agents for their supervision trees, sorted by node. If an agent does not answer, its tree only has an ID and Err.
 func (f *Fleet) Trees(ctx context.Context) []supervisor.Node {
 	ctx, cancel := context.WithTimeout(ctx, treeLimit)
 	defer cancel()

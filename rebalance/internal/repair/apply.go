@@ -81,7 +81,7 @@ func (p *phases) retain(d Decision) {
 		} else if producer, wanted := answer.Wanted[d.VB]; wanted {
 			retained[d.VB] = producer
 		} else if chain := p.doc.Map[d.VB]; !answered && slices.Contains(chain.Replicas(), node) {
-			retained[d.VB] = chain.Active() // so the stream comes back with the node
+			retained[d.VB] = chain.Active() // keep the stream, so that it resumes when the node returns
 		}
 	}
 }

@@ -92,7 +92,7 @@ func (r *run) allWell(ctx context.Context) bool {
 		return false // the full run reports the error
 	}
 	for i, chain := range r.doc.Map {
-		_, lacks := r.known.Gaps(uint16(i), chain)[chain.Active()] // then a possible loss has to be reported
+		_, lacks := r.known.Gaps(uint16(i), chain)[chain.Active()] // a gap in the active must be reported as a possible loss
 		topology := answers[chain.Active()].Copies[uint16(i)].Topology
 		if lacks || len(topology) > 0 && !slices.EqualFunc(topology, [][]string{chain}, slices.Equal) {
 			return false

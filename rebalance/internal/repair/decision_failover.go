@@ -140,8 +140,8 @@ func (v *view) declareLost(unsafe bool, hold *Hold) (FailoverDecision, *Hold) {
 	return FailoverDecision{Decision: Decision{Chain: vbmap.Chain{}.Aligned(len(v.chain))}, Lost: true}, nil
 }
 
-// chooseDespiteConflict promotes the copy that has the most. Copies with data that it lacks are left out of the chain, because
-// they would be rolled back as replicas. Outside the chain they keep their data.
+// chooseDespiteConflict promotes the copy that has the most data. Copies with data that it lacks are left out of the chain, because they would be rolled
+// back as replicas. Outside the chain they keep their data.
 func (v *view) chooseDespiteConflict(candidates []string) (FailoverDecision, *Hold) {
 	best := v.most(candidates)
 	chain := vbmap.Chain{best}
@@ -172,9 +172,8 @@ type ReadmitCase struct {
 	Copies map[string]Copy
 }
 
-// Readmit gives free places in the chain to copies whose data the active has: as replicas they continue where they left off. Call
-// it before the next [Decide], which deletes copies that no chain names. If the chain is empty, a copy that has the data of all
-// others becomes its active.
+// Readmit gives free slots in the chain to copies whose data the active has: as replicas they continue where they left off. Call it before the next
+// [Decide], which deletes copies that no chain names. If the chain is empty, a copy that has the data of all others becomes its active.
 func Readmit(c ReadmitCase) (vbmap.Chain, *Hold) {
 	v := &view{chain: c.Chain, servers: c.Joining, copies: c.Copies}
 	returning := v.withData(lists.Exclude(c.Joining, c.Chain...))

@@ -208,7 +208,7 @@ func (f *failover) dismiss(ctx context.Context, l *poll) error {
 	if len(silent) == 0 {
 		return nil
 	}
-	f.ready = lists.Exclude(f.ready, silent...) // their new workers don't serve this epoch
+	f.ready = lists.Exclude(f.ready, silent...) // Renew replaces their workers, and the new ones aren't prepared for this epoch
 	confirmed, failed := engineconn.Each(silent, func(node string) (workercmd.Confirmed, error) { return f.Workers.Renew(ctx, f.bucket, node) })
 	if len(failed) > 0 {
 		f.log("failover").Info("confirmed_writes_unknown", "err", failed)

@@ -62,7 +62,7 @@ func New(dial func(context.Context, string, string) (net.Conn, error), lookupHos
 	return &Dialer{dial: dial, lookupHost: lookupHost, hosts: map[string]host{}}
 }
 
-// ErrUnresolved means that no name server has said what a host's address is, or that it has none. So the host may well be up.
+// ErrUnresolved means that no name server has given a definite answer about a host, so the host may well be up.
 var ErrUnresolved = errors.New("no answer from the name server")
 
 // nameIn returns the name to look up for host:port or a URL, or "" if there is none.
@@ -121,7 +121,7 @@ func (d *Dialer) Dial(ctx context.Context, network, addr string) (net.Conn, erro
 	h := d.lookUp(ctx, name)
 	var impatient <-chan time.Time
 	if h.ips != nil {
-		impatient = time.After(headStart - h.took) // at once, if the last lookup was slow too
+		impatient = time.After(headStart - h.took) // fires immediately if the last lookup was slow too
 	}
 	select {
 	case <-h.running:
@@ -172,7 +172,7 @@ func (d *Dialer) ForGRPC(endpoint string) func(context.Context, string) (net.Con
 	return func(ctx context.Context, addr string) (net.Conn, error) { return d.Dial(ctx, "tcp", addr) }
 }
 
-// Unresolved returns an [ErrUnresolved] if that is why there is no connection to an address, and otherwise nil.
+// Unresolved returns an [ErrUnresolved] if the name in addr is still waiting for a definite answer from a name server, and otherwise nil.
 func (d *Dialer) Unresolved(addr string) error { return d.host(d.nameIn(addr)).unresolved() }
 
 func (h host) unresolved() error {

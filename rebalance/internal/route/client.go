@@ -51,7 +51,7 @@ func (o Options) Format(f fmt.State, _ rune) {
 // Client has one connection per node. Safe for concurrent use.
 type Client struct {
 	opts *Options // has the password; a pointer, because formatting does not follow it
-	// late is why an operation ends when its time is up.
+	// late is the error of an operation that has timed out.
 	late error
 	// features are negotiated on each connection, in place of those of package kv; nil keeps those.
 	features []mcbp.Feature
@@ -66,7 +66,7 @@ type Client struct {
 
 	// fetching admits one goroutine at a time to fetch a map.
 	fetching chan struct{}
-	// closing ends polling, which begins with the first map.
+	// closing stops the polling for maps, which begins once the first map has arrived.
 	closing chan struct{}
 	polling sync.WaitGroup
 }
@@ -138,8 +138,8 @@ func (c *Client) Close() {
 // Follow runs op on the active node of the key's vbucket, and again on the new one if the map has changed. With repeat,
 // an unanswered op is retried.
 //
-// If the active refuses and no newer map is known, the next attempt goes to the node that the vbucket is moving to. That one may have
-// taken over just when the manager was lost, which then can't publish it.
+// If the active refuses and no newer map is known, the next attempt goes to the node that the vbucket is moving to. That node may have taken over just
+// before the manager was lost, so that the new map was never published.
 func (c *Client) Follow(ctx context.Context, key string, repeat bool, op func(context.Context, *kv.Client, uint16) error) error {
 	if err := CheckKey(len(key)); err != nil {
 		return err
@@ -178,7 +178,7 @@ func (c *Client) Follow(ctx context.Context, key string, repeat bool, op func(co
 		case errors.As(err, new(*kv.ConnectError)), !errors.As(err, &status):
 			c.refresh(ctx, m, c.anyNode(m))
 		case status.Status == mcbp.StatusNotMyVBucket:
-			_ = c.adopt(status.Config, addr) // it need not come with one
+			_ = c.adopt(status.Config, addr) // the answer may have no map
 			if c.passed(m) || c.refresh(ctx, m, addr) || c.refresh(ctx, m, c.anyNode(m)) {
 				last = err
 				continue
@@ -187,7 +187,7 @@ func (c *Client) Follow(ctx context.Context, key string, repeat bool, op func(co
 		case !status.Status.Temporary() && status.Status != mcbp.StatusNoBucket:
 			return err
 		}
-		if last == nil || ctx.Err() == nil || status != nil { // an attempt that was cut off says nothing new
+		if last == nil || ctx.Err() == nil || status != nil { // prefer an earlier error to that of an attempt that timed out
 			last = err
 		}
 		pauses.Wait(ctx)
@@ -247,7 +247,7 @@ func (c *Client) checkBucket(ctx context.Context, session *session, node *kv.Cli
 	}
 	raw, err := node.ClusterConfig(ctx)
 	if errors.As(err, new(*kv.StatusError)) || err == nil && len(raw) == 0 {
-		return fmt.Errorf("%s: %w", addr, ErrNoMap) // without the status, which the caller would take for the answer to its request
+		return fmt.Errorf("%s: %w", addr, ErrNoMap) // don't wrap the status, which the caller would mistake for the answer to its own request
 	}
 	if err != nil {
 		return err
@@ -257,7 +257,7 @@ func (c *Client) checkBucket(ctx context.Context, session *session, node *kv.Cli
 		return fmt.Errorf("%s: %w", addr, err)
 	}
 	session.checked.Store(&checkedConnection{node, own.identity()})
-	_ = c.adopt(raw, addr) // it has just been parsed
+	_ = c.adopt(raw, addr) // can't fail: the map has just been parsed
 	switch {
 	case c.passed(routed):
 		return errNewMap
@@ -307,7 +307,7 @@ func (c *Client) session(addr string) (*session, error) {
 // Send sends requests of the same command, each to a copy of its vbucket in m: position 0 of the chain is the active, 1 the first replica. The
 // answers have the same order. Nothing is retried: an answer may be NOT_MY_VBUCKET, or nil, and then err says why.
 func (c *Client) Send(ctx context.Context, m *Map, position int, requests []mcbp.Packet) (answers []mcbp.Frame, err error) {
-	numbers := map[string][]int{} // of the requests, by node
+	numbers := map[string][]int{} // indexes of the requests, by node
 	for i := range requests {
 		if addr, ok := m.at(m.chains, requests[i].VBucket, position); ok {
 			numbers[addr] = append(numbers[addr], i)
@@ -326,7 +326,7 @@ func (c *Client) Send(ctx context.Context, m *Map, position int, requests []mcbp
 			for at, answer := range all {
 				answers[mine[at]] = answer
 				if answer.Status() == mcbp.StatusNotMyVBucket {
-					_ = c.adopt(answer.Value(), addr) // it need not come with one
+					_ = c.adopt(answer.Value(), addr) // the answer may have no map
 				}
 			}
 			return err

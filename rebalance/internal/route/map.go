@@ -16,7 +16,7 @@ import (
 type Map struct {
 	// Epoch and Rev are the map's version. Maps are ordered by Epoch, then by Rev.
 	Epoch, Rev int64
-	// uuid tells a bucket from a deleted one of the same name.
+	// uuid distinguishes a bucket from a deleted one of the same name.
 	uuid string
 	// addrs are the nodes' addresses, indexed as in chains; "" if a node has no data service.
 	addrs []string
@@ -52,7 +52,7 @@ type published struct {
 	} `json:"vBucketServerMap"`
 }
 
-// parse reads the configuration that the node at from has sent. before is the client's map so far, or nil.
+// parse parses a configuration that was sent by the node at address from. before is the client's current map, or nil.
 func (o *Options) parse(raw []byte, from string, before *Map) (*Map, error) {
 	var doc published
 	if err := json.Unmarshal(raw, &doc); err != nil {
@@ -75,15 +75,15 @@ func (o *Options) parse(raw []byte, from string, before *Map) (*Map, error) {
 	return m, nil
 }
 
-// addrs lists the nodes by their external addresses if a seed is one of these, or if the first map has no seed among the nodes' own
-// addresses. The choice outlasts the seeds, whose nodes may leave.
+// addrs lists the nodes' addresses. It uses the external ones if a seed is an external address, or if no seed is an internal address in the first map. The
+// choice is remembered, because the seeds' nodes may leave the cluster.
 func (o *Options) addrs(doc *published, from string, before *Map) (addrs []string, outside bool) {
 	outside = before != nil && before.outside
 	service := "kv"
 	if o.TLS != nil {
 		service = "kvSSL"
 	}
-	sender, _, _ := net.SplitHostPort(from) // it has been dialled
+	sender, _, _ := net.SplitHostPort(from) // can't fail: the address has been dialled
 	join := func(host string, port int) string {
 		if port == 0 {
 			return ""
@@ -113,13 +113,13 @@ func (m *Map) NewerThan(old *Map) bool {
 	return old == nil || cmp.Or(cmp.Compare(m.Epoch, old.Epoch), cmp.Compare(m.Rev, old.Rev)) > 0
 }
 
-// replaces reports whether m, which the node at from has sent, takes the place of old. The revisions of a bucket that was created again
-// with a new store say nothing: then one of the old map's nodes has to confirm that the old bucket is gone.
+// replaces reports whether m, sent by the node at address from, supersedes old. Revisions can't be compared if the bucket was recreated with a new store.
+// In that case, one of the old map's nodes must confirm that the old bucket is gone.
 func (m *Map) replaces(old *Map, from string) bool {
 	return m.NewerThan(old) || m.uuid != old.uuid && slices.Contains(old.addrs, from)
 }
 
-// identity tells a bucket from another of the same name.
+// identity distinguishes a bucket from another of the same name.
 type identity struct {
 	uuid     string
 	vbuckets int

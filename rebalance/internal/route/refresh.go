@@ -17,7 +17,7 @@ import (
 const (
 	// fetchLimit is how long a node may take for its map before another one is asked. Connecting to it goes on meanwhile.
 	fetchLimit = 2 * time.Second
-	// pollInterval is that of Couchbase's SDKs.
+	// pollInterval is the same as in Couchbase's SDKs.
 	pollInterval = 2500 * time.Millisecond
 )
 
@@ -42,7 +42,7 @@ func (c *Client) Map(ctx context.Context) (*Map, error) {
 				return m, err
 			}
 			hopeless = hopeless && errors.As(err, new(*kv.ConnectError)) && !kv.MayReturn(err)
-			if ctx.Err() == nil && (last == nil || !isDial(err)) { // a node that answers says more than one that doesn't
+			if ctx.Err() == nil && (last == nil || !isDial(err)) { // an error from a node is more informative than a failure to connect
 				last = err
 			}
 		}
@@ -69,7 +69,7 @@ func (c *Client) latest() (*Map, error) {
 
 // passed reports whether there is a newer map than old.
 func (c *Client) passed(old *Map) bool {
-	m, _ := c.latest() // a closed client has none
+	m, _ := c.latest() // a closed client has no map
 	return m != nil && m != old
 }
 
@@ -89,7 +89,7 @@ func (c *Client) refresh(ctx context.Context, old *Map, addr string) bool {
 	return c.passed(old)
 }
 
-// fetch asks a node for its map, unless there is a newer one than old by the time it is our turn.
+// fetch asks a node for its map, unless another goroutine has fetched a newer one than old in the meantime.
 func (c *Client) fetch(ctx context.Context, old *Map, addr string) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, fetchLimit, fmt.Errorf("%s has not answered within %v", addr, fetchLimit))
 	defer cancel()

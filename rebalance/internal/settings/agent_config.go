@@ -26,8 +26,8 @@ func AgentEndpoint(c *cluster.AgentConfig, node, addr string) kv.Endpoint {
 func OwnEndpoint(c *cluster.AgentConfig) kv.Endpoint {
 	own := AgentEndpoint(c, c.Node, cmp.Or(c.Local, c.Engine))
 	if c.Local != "" {
-		// Never PLAIN: any user of the machine can listen on the port while the engine is down. Once SCRAM has proved that it is the engine,
-		// a request for a download may carry the password, provided that the engine can encrypt the download.
+		// Never PLAIN: any user of the machine can listen on the port while the engine is down. Once SCRAM has proved that the listener is the engine, a
+		// request for a download may carry the password, provided that the engine can encrypt the download.
 		own.TLS, own.TLSSource, own.AllowPlainAuth = nil, nil, c.AllowPlainAuth || c.EngineTLS.CA != ""
 		own.Mechanisms = slices.DeleteFunc(kv.DefaultMechanisms(), func(m kv.Mechanism) bool { return m == kv.Plain })
 	}

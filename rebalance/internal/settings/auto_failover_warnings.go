@@ -14,12 +14,12 @@ import (
 // Valid settings for automatic failover may still promise more than a cluster allows. They are accepted, because the cluster may grow, but
 // with a warning.
 
-// Shape is what limits automatic failover in a cluster.
+// Shape has the properties of a cluster that limit automatic failover.
 type Shape struct {
 	Nodes int
 	// Grouped means that some nodes are in a server group, and Shared that etcd chooses one of several managers.
 	Grouped, Shared bool
-	// Replicas is by bucket.
+	// Replicas is the number of replicas of each bucket.
 	Replicas map[string]int
 	// Frozen is as in [cluster.Limits]; 0 means the default.
 	Frozen time.Duration
@@ -30,7 +30,7 @@ type Shape struct {
 // Warning is a sentence about a setting. Key is the setting's name under auto_failover in the configuration file.
 type Warning struct{ Key, Text string }
 
-// AutoFailoverWarnings returns what settings can't do in a cluster, although they seem to.
+// AutoFailoverWarnings warns of settings that can't have their intended effect in a cluster.
 func AutoFailoverWarnings(s cluster.AutoFailoverSettings, c Shape) (all []Warning) {
 	s = MergeAutoFailover(s, s)
 	if s.Mode == cluster.AutoFailoverOff || c.Nodes == 0 {

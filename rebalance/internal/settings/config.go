@@ -1,4 +1,4 @@
-// Package settings checks configurations, fills in their defaults, and says what follows from them.
+// Package settings checks configurations, fills in their defaults, and derives other settings from them.
 package settings
 
 import (
@@ -57,7 +57,7 @@ func MinFrozen(agents bool) time.Duration {
 	return time.Second
 }
 
-// set replaces a limit that is missing.
+// set gives an unset duration its default.
 func set(d *time.Duration, v time.Duration) {
 	if *d <= 0 {
 		*d = v
@@ -172,7 +172,7 @@ func CheckBucket(b cluster.BucketConfig) (cluster.BucketConfig, error) {
 // WrongKey is a setting of a bucket whose value is not allowed. Key is its name in a configuration file, and Allowed completes "must be".
 type WrongKey struct {
 	Key, Value, Allowed string
-	// counts means that the value is a number of the things that the key names.
+	// counts means that the value is a count, as in "4 replicas".
 	counts bool
 }
 
@@ -222,7 +222,7 @@ func CheckNewBucket(b cluster.BucketConfig) error {
 	return nil
 }
 
-// NoAgent refuses a node without an agent. If this manager is replaced, nobody else could keep it from the node.
+// NoAgent returns the error for a node that needs an agent. Without one, nothing could stop a replaced manager from changing the node.
 func NoAgent(node string) error {
 	return invalidSetting(fmt.Sprintf("node %s has no agent, and needs one because there may be several managers", node))
 }

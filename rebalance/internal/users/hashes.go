@@ -39,7 +39,7 @@ const iterations = 15_000
 
 const plainAlgorithm = "pbkdf2-hmac-sha512"
 
-// Seeded returns an entry without passwords, whose salts follow from a secret seed. So the same passwords give the same entry. Each kind needs its
+// Seeded returns an entry without passwords, whose salts are derived from a secret seed. So the same passwords give the same entry. Each kind needs its
 // own salt, or the hash for PLAIN would be enough to log in with SCRAM.
 //
 // SCRAM shows the salt and the iterations to anybody who names a user. For an unknown user, the engine invents a salt as long as the digest, so

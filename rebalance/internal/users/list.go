@@ -68,7 +68,7 @@ func (l List) merge(others List) (_ List, err error) {
 	return l, nil
 }
 
-// Add returns the list with another user.
+// Add returns the list with a user added.
 func (l List) Add(u cluster.NewUser) (List, error) {
 	if err := cmp.Or(l.checkNew(u.Name), checkRoles(u.Roles), checkPassword(u.Password)); err != nil {
 		return nil, err
@@ -80,7 +80,7 @@ func (l List) Add(u cluster.NewUser) (List, error) {
 	return l.with(u.Name, account{u.Roles, hashes})
 }
 
-// checkPassword never quotes the password.
+// checkPassword checks a new password. Its errors never quote it.
 func checkPassword(password string) error {
 	if len(password) < 8 || len(password) > 256 || !utf8.ValidString(password) || strings.ContainsFunc(password, unicode.IsControl) {
 		return invalid("a password must have 8 to 256 bytes of UTF-8, without control characters")

@@ -11,11 +11,11 @@ import (
 
 const (
 	allBuckets = "*"
-	// scopeAdmin is checked by the management port. Engines only let users change collections who may also delete buckets.
+	// scopeAdmin is checked by the management port. Engines only allow changes to collections by users who may also delete buckets.
 	scopeAdmin = "scope_admin"
 )
 
-// grant has privileges by their names in engines.
+// grant lists privileges, by the names that engines use.
 type grant struct{ node, bucket []string }
 
 // roles are those of Couchbase's own manager.
@@ -30,7 +30,7 @@ var roles = map[string]grant{
 		"Read", "RangeScan", "SystemCollectionLookup", "Insert", "Upsert", "Delete", "DcpStream", "DcpProducer", "DcpConsumer",
 		"SystemXattrRead", "SystemXattrWrite", "MetaWrite", "SimpleStats",
 	}},
-	scopeAdmin: {bucket: []string{"SystemCollectionLookup"}}, // without any privilege, it could not select the bucket; this one is useless alone
+	scopeAdmin: {bucket: []string{"SystemCollectionLookup"}}, // a user needs some privilege to select the bucket, and this one allows nothing by itself
 }
 
 func split(role cluster.Role) (name, bucket string) {
@@ -54,7 +54,7 @@ func checkRoles(given []cluster.Role) error {
 	return nil
 }
 
-// MayChangeCollections reports whether one of the roles allows that in a bucket.
+// MayChangeCollections reports whether one of the roles allows changing a bucket's collections.
 func MayChangeCollections(given []cluster.Role, bucket string) bool {
 	return slices.ContainsFunc(given, func(role cluster.Role) bool {
 		name, its := split(role)
@@ -70,7 +70,7 @@ type Privileges struct {
 }
 
 func privileges(given []cluster.Role) Privileges {
-	p := Privileges{Domain: "local", Node: []string{"SystemSettings"}, Buckets: map[string][]string{}} // or clients get no map of the cluster
+	p := Privileges{Domain: "local", Node: []string{"SystemSettings"}, Buckets: map[string][]string{}} // without this, clients can't get the cluster map
 	for _, role := range given {
 		name, bucket := split(role)
 		p.Node, p.Buckets[bucket] = lists.Union(p.Node, roles[name].node), lists.Union(p.Buckets[bucket], roles[name].bucket)

@@ -22,15 +22,15 @@ import (
 // Name is the name of the process, and the key of the list in the store.
 const Name = "users"
 
-// Service changes the list, and delivers it. Without a stored list it delivers nothing, so that an empty store wipes no users. Its methods may be
-// called from any goroutine.
+// Service changes the list of users, and delivers it to the nodes. Without a stored list it delivers nothing, so that an empty store wipes no users. Its
+// methods may be called from any goroutine.
 type Service struct {
 	Stored  *catalog.Kept[List]
 	Members *catalog.Members
 	Agents  *remote.Fleet
 	// Manager identifies this start of the manager.
 	Manager string
-	// Delivered is called when an engine has got a list that it did not have.
+	// Delivered is called when an engine has received a new list.
 	Delivered func()
 	Log       *slog.Logger
 
@@ -100,7 +100,7 @@ func (s *Service) Restore(ctx context.Context, saved cluster.SavedUsers) error {
 	return s.change(ctx, func(l List) (List, error) { return l.merge(accounts) })
 }
 
-// checkNew refuses a user that the nodes could not get.
+// checkNew refuses a user that could not be delivered to the nodes.
 func (s *Service) checkNew(name string) error {
 	for _, node := range s.Members.Active() {
 		if node.Agent == "" {
@@ -155,8 +155,8 @@ func (s *Service) Users() cluster.Users {
 	return cluster.Users{Users: s.list().public(), Behind: s.Behind()}
 }
 
-// MayChangeCollections reports whether a user has the role for that. It checks the password itself, because a node that is behind may
-// have accepted an old one.
+// MayChangeCollections reports whether a user may change a bucket's collections. It checks the password itself, because a node that is behind may have
+// accepted an old one.
 func (s *Service) MayChangeCollections(user, password, bucket string) bool {
 	a := s.list()[user]
 	return MayChangeCollections(a.Roles, bucket) && a.Hashes.accepts(password)
@@ -173,7 +173,7 @@ func (s *Service) Behind() map[string]string {
 		peer, _ := s.Agents.Peer(node.Name)
 		switch last := s.lastTo(node.Name); {
 		case last.revision == latest.Revision && last.err == nil:
-		case none && (node.Agent == "" || unmanaged(last.err)): // it never had any
+		case none && (node.Agent == "" || unmanaged(last.err)): // the node never had any users from us
 		case node.Agent == "":
 			behind[node.Name] = "it has no agent"
 		case peer.State != remote.Connected:
@@ -218,7 +218,7 @@ func (s *Service) deliverAll(ctx context.Context) {
 			due = append(due, node.Name)
 		}
 	}
-	s.nodes = nodes // without former members
+	s.nodes = nodes // drops former members
 	s.mu.Unlock()
 	_, _ = engineconn.Each(due, func(node string) (any, error) { return nil, s.deliver(ctx, node) }) // Behind reports the errors
 }

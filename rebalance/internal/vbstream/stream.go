@@ -38,7 +38,7 @@ type EndedError struct {
 
 func (e *EndedError) Error() string { return fmt.Sprintf("the node ended the stream: %v", e.Reason) }
 
-// ErrStalled means that a stream has brought nothing, or only NOOPs, for the reader's timeout.
+// ErrStalled means that a stream has delivered nothing, or only NOOPs, for the reader's timeout.
 var ErrStalled = errors.New("the stream makes no progress")
 
 // Reader reads streams from one connection. It is not safe for concurrent use.
@@ -100,7 +100,7 @@ func (s *Reader) Stream(request mcbp.StreamRequest) iter.Seq2[mcbp.Frame, error]
 			if !yield(f, nil) {
 				return
 			}
-			deadline = time.Now().Add(s.Timeout) // the caller's time doesn't count
+			deadline = time.Now().Add(s.Timeout) // time spent in the caller doesn't count
 		}
 		if err != io.EOF { //nolint:errorlint // next returns it as it is
 			yield(nil, err)
@@ -145,7 +145,7 @@ func (s *Reader) next(deadline time.Time) (mcbp.Frame, error) {
 	return f, s.acknowledge(f)
 }
 
-// read returns the next frame, which is valid until the one after it.
+// read returns the next frame, which is valid until the next call.
 func (s *Reader) read(deadline time.Time) (mcbp.Frame, error) {
 	if silent := time.Now().Add(silence); silent.Before(deadline) {
 		deadline = silent

@@ -39,14 +39,14 @@ func (d Document) same(other Document) bool {
 // Difference is a document that is not the same in both copies.
 type Difference struct {
 	Key string
-	// Active and Replica are the seqnos of its versions, 0 for a copy that has none. If both are the same, the versions differ.
+	// Active and Replica are the seqnos of its versions, 0 for a copy that has none. If the seqnos are equal, the content or metadata differs.
 	Active, Replica uint64
 }
 
 // Documents are the documents of one copy, in the order of their seqnos. A document can appear again in a later version.
 type Documents struct {
 	All iter.Seq2[Document, error]
-	// End is the copy's last seqno when it was read. What the other copy has after that may just not have arrived yet.
+	// End is the copy's last seqno when it was read. Later changes in the other copy may simply not have arrived yet.
 	End uint64
 	// Purged is the highest seqno of a deletion that the copy has purged.
 	Purged uint64
@@ -96,7 +96,7 @@ func Compare(active, replica Documents) (found []Difference, count int, err erro
 		case both && a.Key == r.Key:
 			delete(open, a.Key)
 			wrong[a.Key] = Difference{Key: a.Key, Active: a.Seqno, Replica: r.Seqno}
-		case both: // two writes have one seqno
+		case both: // different keys have the same seqno
 			wrong[a.Key] = Difference{Key: a.Key, Active: a.Seqno}
 			wrong[r.Key] = Difference{Key: r.Key, Replica: r.Seqno}
 		default:
@@ -136,7 +136,7 @@ func Compare(active, replica Documents) (found []Difference, count int, err erro
 			other = active.Purged
 		}
 		switch {
-		case h.Deleted && h.Seqno <= other: // the other copy has forgotten the deletion
+		case h.Deleted && h.Seqno <= other: // the other copy has purged the deletion
 		default:
 			wrong[key] = h.alone()
 		}

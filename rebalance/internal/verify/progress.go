@@ -23,8 +23,7 @@ type Replica struct {
 type Verdict struct {
 	Replica
 	Why Why
-	// Behind is how many changes the replica lacks of those that its active had at the first look. Streaming means that it is
-	// receiving changes.
+	// Behind is how far the replica is behind the seqno that its active had at the first poll. Streaming means that it is receiving changes.
 	Behind    uint64
 	Streaming bool
 	// Silent is the node that could not be asked, and Err why.
@@ -36,15 +35,15 @@ type Verdict struct {
 type Why uint8
 
 const (
-	// Undecided means that another look is needed.
+	// Undecided means that another poll is needed.
 	Undecided Why = iota
-	// Equal means that the replica has the active's history, and everything that the active had at the first look.
+	// Equal means that the replica has the active's history, and everything that the active had at the first poll.
 	Equal
-	// Behind means that it lacks some of that.
+	// Behind means that the replica lacks some of the changes that the active had at the first poll.
 	Behind
-	// OtherHistory means that it has another branch of history, or more than its active.
+	// OtherHistory means that the replica is on another branch of history, or is ahead of its active.
 	OtherHistory
-	// Missing means that the copy is not there, or is no replica.
+	// Missing means that the copy is not there, or is not a replica.
 	Missing
 	// NoActive means that the replica cannot be compared: the active copy is not there, or is not active.
 	NoActive
@@ -52,15 +51,15 @@ const (
 	NoAnswer
 )
 
-// Look is what the nodes reported about their copies, at about the same time, and the map after that.
+// Look is one poll: the nodes' reports about their copies, and the map as it was read afterwards.
 type Look struct {
 	Map     vbmap.Map
 	Answers map[string]workercmd.Copies
 	Failed  map[string]error
 }
 
-// Progress compares the replicas of a bucket with their actives by history and seqno, over several looks. Each replica has to
-// reach the seqno that its active had at the first look.
+// Progress compares the replicas of a bucket with their actives by history and seqno, over several polls. Each replica has to reach the seqno that its
+// active had at the first poll.
 type Progress struct {
 	// patience is how long a replica may be behind without making progress.
 	patience time.Duration
@@ -78,12 +77,12 @@ type replica struct {
 	ahead uint64
 }
 
-// NewProgress returns a comparison that has seen nothing.
+// NewProgress starts a comparison.
 func NewProgress(patience time.Duration) *Progress {
 	return &Progress{patience: patience, replicas: map[Replica]*replica{}}
 }
 
-// Add takes a look into account, and reports whether another one is needed.
+// Add evaluates a poll, and reports whether another one is needed.
 func (p *Progress) Add(l Look, now time.Time) (again bool) {
 	wanted := map[Replica]bool{}
 	for vb, chain := range l.Map {
@@ -95,7 +94,7 @@ func (p *Progress) Add(l Look, now time.Time) (again bool) {
 			}
 		}
 	}
-	maps.DeleteFunc(p.replicas, func(r Replica, _ *replica) bool { return !wanted[r] }) // it has moved
+	maps.DeleteFunc(p.replicas, func(r Replica, _ *replica) bool { return !wanted[r] }) // forget replicas that have moved
 	for _, r := range p.replicas {
 		if r.verdict.Why != Equal {
 			again = !r.judge(l, now, p.patience) || again
@@ -138,7 +137,7 @@ func (r *replica) judge(l Look, now time.Time, patience time.Duration) (final bo
 	case min(is.Complete, is.HighSeqno) < r.goal:
 		v.Why, v.Behind = Behind, r.goal-min(is.Complete, is.HighSeqno)
 	case is.HighSeqno > active.HighSeqno:
-		r.ahead = is.HighSeqno // the active must have got there by the next look
+		r.ahead = is.HighSeqno // the active must have reached this seqno by the next poll
 		v.Why = Undecided
 		return false
 	default:

@@ -10,8 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
 )
 
-// values is the table for the checksums of values. These are the same in every process, because two copies may be read by
-// different ones.
+// values is the CRC table for values. Checksums must be the same in every process, because different processes may read the two copies.
 var values = crc64.MakeTable(crc64.ECMA)
 
 // ReadDocuments yields the documents of a vbucket up to a seqno. conn is a DCP connection to a producer, which must be closed

@@ -10,13 +10,13 @@ import (
 // suspended is how long the machine has been suspended since it started, as far as we know.
 var suspended atomic.Int64
 
-// Now returns the time. Compare it only with others from here.
+// Now returns the current time. Only compare it with other results of Now.
 func Now() time.Time {
 	var sinceBoot, awake unix.Timespec
 	if unix.ClockGettime(unix.CLOCK_BOOTTIME, &sinceBoot) != nil || unix.ClockGettime(unix.CLOCK_MONOTONIC, &awake) != nil {
 		return time.Now()
 	}
-	// Whatever passes between the two calls makes the difference too small, and only then can it shrink.
+	// Time that passes between the two calls makes the difference too small. The true difference never shrinks.
 	found := int64(time.Duration(sinceBoot.Nano() - awake.Nano()).Round(time.Millisecond))
 	known := suspended.Load()
 	for found > known && !suspended.CompareAndSwap(known, found) {

@@ -1,3 +1,3 @@
-// Package wakeful has a clock that keeps running while the machine is suspended. Go's monotonic clock stops, so whoever holds something
-// for a time would hold it for longer than others believe.
+// Package wakeful has a clock that keeps running while the machine is suspended. Go's monotonic clock stops during a suspension, so a lease would last
+// longer for its holder than for everybody else.
 package wakeful

@@ -1,5 +1,5 @@
-// Package workercmd defines the commands for the worker of a bucket on a node, and their answers. Both are plain data that survives JSON, so
-// that a worker can run in its own process.
+// Package workercmd defines the commands for the worker of a bucket on a node, and their answers. Both are plain data that can be encoded as JSON, so that
+// a worker can run in its own process.
 package workercmd
 
 import (
@@ -14,7 +14,7 @@ import (
 
 // Command is a change or a read.
 type Command interface {
-	// String completes "waited for n3: …".
+	// String describes the command, for messages such as "waited for n3: …".
 	String() string
 }
 
@@ -25,8 +25,8 @@ type Change interface {
 	UnderEpoch() uint64
 }
 
-// Ahead is a command together with the next one for the same vbucket. A remote agent may start that as soon as the first has succeeded,
-// which saves a round trip. The caller still has to send the next one to get its answer.
+// Ahead is a command together with the next one for the same vbucket. A remote agent may start the second as soon as the first has succeeded, which saves
+// a round trip. The caller still has to send the next one to get its answer.
 type Ahead struct {
 	Command
 	Next Command
@@ -96,7 +96,7 @@ type OpenStreams struct {
 	// Resume refuses streams that would roll a copy back, with a *dcp.RollbackRefused. Without it, rollbacks are allowed on connections
 	// that have refused one before, because the copies have been compared since.
 	Resume bool `json:"resume,omitempty"`
-	// Patience, unless 0, is how long to wait for resumed streams. Those that are not up by then are opened in the background, and are no
+	// Patience, unless 0, is how long to wait for resumed streams. Those that are not up by then are opened in the background, and don't count as a
 	// failure. Agents of earlier releases ignore it.
 	Patience time.Duration `json:"patience,omitempty"`
 	// ConnectTimeout, unless 0, is how long resumed streams wait for their connection. Those without one then fail with a
@@ -232,7 +232,7 @@ type Seqnos struct {
 	Persisted uint64 `json:"persisted"`
 }
 
-// Persisted has Again if the engine's own timeout ran out before the seqno was persisted. The engine is alive, so ask again.
+// Persisted is the answer to [AwaitPersisted]. Again means that the engine timed out before the seqno was persisted. The engine is alive, so ask again.
 type Persisted struct {
 	Again bool `json:"again"`
 }

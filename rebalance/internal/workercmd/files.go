@@ -6,7 +6,7 @@ import "github.com/shearpin/shearpin/dcp/kv"
 type ReleaseFiles struct {
 	Token
 	VB uint16 `json:"vb"`
-	// MaxBytes, unless 0, also makes it fail if the file of the node's own copy is larger, or can't be copied for another reason.
+	// MaxBytes, unless 0, also makes the command fail if the file of the node's own copy is larger, or can't be copied for another reason.
 	MaxBytes uint64 `json:"max_bytes,omitempty"`
 }
 

@@ -1,7 +1,7 @@
 package workercmd
 
-// Save asks for the changes that only one node's copies have to be written to files. The copies must be replicas without a stream into
-// them. Without Tails, it only asks whether there is a folder for such files.
+// Save writes the diverged changes of one node's copies to files. The copies must be replicas without a stream into them. Without Tails, it only asks
+// whether there is a folder for such files.
 type Save struct {
 	Bucket string `json:"bucket"`
 	// UUID and VBuckets describe the bucket.

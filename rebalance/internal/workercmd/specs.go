@@ -20,13 +20,13 @@ type Spec struct {
 	timeout func(Limits, Command) time.Duration
 }
 
-// Scope says which other commands a command has to keep its order with.
+// Scope says which other commands a command is ordered with.
 type Scope int
 
 const (
-	// WholeBucket commands keep their order with all others.
+	// WholeBucket commands are ordered with all others.
 	WholeBucket Scope = iota
-	// OneVBucket commands keep their order with those for the vbucket in their field VB.
+	// OneVBucket commands are ordered with other commands for the vbucket in their VB field.
 	OneVBucket
 	// Unordered commands are not part of a move.
 	Unordered

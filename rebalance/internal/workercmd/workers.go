@@ -11,7 +11,8 @@ import (
 type Workers interface {
 	// Start starts the worker of a bucket on a node, and the replications that it controls, unless they are already running.
 	Start(ctx context.Context, bucket, node string) error
-	// Stop ends them, if they run, and returns what the node has confirmed over them. It closes the connections without sending the node anything.
+	// Stop stops the worker and its replications if they are running, and returns what the node has confirmed over these replications. It closes the
+	// connections without sending the node anything.
 	Stop(ctx context.Context, bucket, node string) (Confirmed, error)
 	// Worker returns the process that answers a [Command] with an [Answer]. Reads are answered at any time, changes to the same vbucket run
 	// in the order they arrive. Calls fail if the worker does not run. The event of a crashed replication is published before any answer

@@ -19,15 +19,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// calls is all that we ask of etcd. Errors are those of its client.
+// calls is the part of etcd's API that we use. Errors come from etcd's client.
 type calls interface {
 	// Agree finds out which etcd cluster the endpoints belong to. Answers from other clusters are errors from then on.
 	Agree(ctx context.Context) error
-	// Members asks each endpoint how it is.
+	// Members queries the health of each endpoint.
 	Members(ctx context.Context) []Member
-	// Read returns the first keys, at most limit, from a key on and before another. Whatever was written before is seen.
+	// Read returns up to limit keys in the range [from, before). It sees all earlier writes.
 	Read(ctx context.Context, from, before string, limit int) ([]pair, error)
-	// Write makes all changes if all conditions hold, else none. Then it returns what the keys of the conditions have.
+	// Write applies all changes if all conditions hold. Otherwise it applies none, and returns the current values of the conditions' keys.
 	Write(ctx context.Context, conditions []pair, changes []change) (held bool, found []string, err error)
 	Grant(ctx context.Context, life time.Duration) (lease int64, err error)
 	KeepAliveOnce(ctx context.Context, lease int64) error
@@ -37,15 +37,15 @@ type calls interface {
 // pair is a key with its value. As a condition, an empty value means that there is no such key.
 type pair struct{ key, value string }
 
-// change puts a value under a key, or deletes the key. With a lease, the key vanishes when that ends.
+// change puts a value under a key, or deletes the key. With a lease, the key is deleted when the lease expires.
 type change struct {
 	pair
 	delete bool
 	lease  int64
 }
 
-// client makes the calls. It keeps to one member until a call fails. By itself, etcd's client takes all in turn, and would come back to
-// one that hangs for ten seconds.
+// client implements calls. It sticks to one member until a call fails. etcd's own client uses the members in turn, and would keep returning to a hanging
+// one for ten seconds.
 type client struct {
 	members  []*member
 	failures atomic.Int64
@@ -57,7 +57,7 @@ type client struct {
 	asking sync.WaitGroup
 }
 
-// dial returns a client that connects by itself, again and again.
+// dial returns a client that connects on demand, and reconnects after failures.
 func dial(o Options) (calls, func() error, error) {
 	if len(o.Endpoints) == 0 {
 		return nil, nil, clientv3.ErrNoAvailableEndpoints
@@ -77,7 +77,7 @@ func dial(o Options) (calls, func() error, error) {
 	}, nil
 }
 
-// do makes a call. If it fails, the next member gets the next one.
+// do makes a call. If it fails, the next call goes to the next member.
 func (c *client) do(request call) error {
 	before := c.failures.Load()
 	m := c.members[int(before)%len(c.members)]
@@ -91,8 +91,8 @@ func (c *client) do(request call) error {
 	return err
 }
 
-// each asks all members at once, and yields their answers as they come, until ctx ends. The questions don't end with ctx but after
-// callTime, so a member that is only a little slower than the others keeps its stream.
+// each asks all members at once, and yields their answers as they come, until ctx ends. The requests don't end with ctx but after callTime, so a member
+// that is only a little slower than the others keeps its stream.
 func each[T any](ctx context.Context, c *client, ask func(context.Context, *member) T) iter.Seq[T] {
 	return func(yield func(T) bool) {
 		answers := make(chan T, len(c.members))
@@ -214,19 +214,18 @@ func (c *client) Revoke(ctx context.Context, lease int64) error {
 	})
 }
 
-// refusal returns why etcd would not do a write if it were sent again; nil if that isn't known. The write that fills etcd is done all
-// the same.
+// refusal returns why etcd would reject a repeated write, or nil if that isn't known. The write that fills etcd is applied despite its error.
 func refusal(err error) error {
 	switch {
 	case errors.Is(err, rpctypes.ErrNoSpace):
 		return err
-	case errors.Is(err, rpctypes.ErrRequestTooLarge), status.Code(err) == codes.ResourceExhausted: // the latter for more than 2 MiB
+	case errors.Is(err, rpctypes.ErrRequestTooLarge), status.Code(err) == codes.ResourceExhausted: // gRPC itself refuses more than 2 MiB
 		return fmt.Errorf("%w: %w", store.ErrTooLarge, err)
 	}
 	return nil
 }
 
-// hopeless reports whether waiting mends nothing.
+// hopeless reports whether an error is permanent.
 func hopeless(err error) bool {
 	return errors.Is(err, clientv3.ErrNoAvailableEndpoints) || errors.Is(err, rpctypes.ErrAuthFailed) ||
 		errors.Is(err, rpctypes.ErrUserEmpty) || errors.Is(err, rpctypes.ErrPermissionDenied)

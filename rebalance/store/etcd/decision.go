@@ -2,21 +2,21 @@ package etcd
 
 // attempt is a transaction that has been sent at least once.
 type attempt struct {
-	// leader is our value. last is what we loaded or put last as head, next is what this transaction puts.
+	// leader is our value of the leader key. last is the head that we last loaded or wrote, and next the head that this transaction writes.
 	leader, last, next string
-	// unanswered means that an earlier try had no answer, so it may have been done, or be done yet.
+	// unanswered means that an earlier try had no answer, so it may have been applied, or may still be.
 	unanswered bool
 	// looking means that we only asked whether the conditions still hold, and wrote nothing.
 	looking bool
 }
 
-// answer is what etcd says to it.
+// answer is etcd's response to an attempt.
 type answer struct {
-	// held means that the conditions held, so all was written. Otherwise leader and head are what is there.
+	// held means that the conditions held, so everything was written. Otherwise leader and head are the current values in etcd.
 	held         bool
 	leader, head string
-	// refused means that the request is too large, or that etcd is full; failed that it is not known whether anything was written. Nor is
-	// that known if etcd is full: it checks its space before it applies a write, and reports the result afterwards.
+	// refused means that the request is too large, or that etcd is full. failed means that the outcome is unknown. The outcome is also unknown if etcd is
+	// full, because it checks its space before it applies a write, and reports the result afterwards.
 	refused, full, failed bool
 }
 
@@ -27,8 +27,8 @@ const (
 	rejected verdict = "rejected" // this write fails, later ones may succeed
 	replaced verdict = "replaced" // another manager leads, or nobody
 	altered  verdict = "altered"  // somebody has restored or edited etcd
-	again    verdict = "again"    // unknown: send the same once more
-	look     verdict = "look"     // unknown: see whether an earlier try has arrived
+	again    verdict = "again"    // outcome unknown: repeat the request
+	look     verdict = "look"     // outcome unknown: check whether an earlier try was applied
 )
 
 func (t attempt) decide(a answer) verdict {

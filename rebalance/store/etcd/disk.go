@@ -27,24 +27,24 @@ const (
 	leaderKey  = "leader"
 	headKey    = "head"
 	entriesKey = "entries/"
-	// afterEntries is the first key behind all entries.
+	// afterEntries is the first key after all entries.
 	afterEntries  = "entries0"
 	standbysKey   = "standbys/"
 	afterStandbys = "standbys0"
 
-	// largeValue is from where on values are compressed.
+	// largeValue is the size above which values are compressed.
 	largeValue = 4 << 10
-	// hugeValue is from where on they might not fit into a request otherwise.
+	// hugeValue is the size above which values need stronger compression to fit into a request.
 	hugeValue = 1 << 20
 	// pageSize bounds the entries in an answer, which has to arrive in time.
 	pageSize = 32
 )
 
-// disk is what [store.New] needs of etcd.
+// disk implements [store.Disk] on etcd.
 type disk struct {
 	*lease
 	prefix string
-	// head is what we loaded or put last.
+	// head is the value of the head key that we last loaded or wrote.
 	head  string
 	close func() error
 }
@@ -97,7 +97,7 @@ func (d *disk) read(from, before string) (page []pair, err error) {
 	return page, err
 }
 
-// Commit implements [store.Disk]. A lost answer costs nothing: the same is sent again, and etcd shows whether it had arrived.
+// Commit implements [store.Disk]. If an answer is lost, the transaction is repeated, and its conditions show whether it was already applied.
 func (d *disk) Commit(changes []store.Change) error {
 	try := attempt{leader: d.leader, last: d.head, next: fmt.Sprintf("%d %s", changes[len(changes)-1].Revision, rand.Text())}
 	conditions := []pair{{d.prefix + leaderKey, try.leader}, {d.prefix + headKey, try.last}}
@@ -108,7 +108,7 @@ func (d *disk) Commit(changes []store.Change) error {
 	}
 	for _, c := range changes {
 		if c.Revision < last[c.Key] {
-			continue // etcd takes one change for each key
+			continue // etcd allows only one change per key in a transaction
 		}
 		write := change{pair: pair{key: d.prefix + entriesKey + c.Key}, delete: c.Value == nil}
 		if !write.delete {
@@ -157,8 +157,8 @@ func (d *disk) Close() error {
 	return d.close()
 }
 
-// compressors are kept, because making one takes longer than compressing a map. Maps are written many times a second, so all that
-// etcd would take as it is gets the quick one.
+// compressors are reused, because creating one takes longer than compressing a map. Maps are written many times a second, so values that would fit
+// uncompressed get the fast level.
 var (
 	quick    = compressors(flate.BestSpeed)
 	thorough = compressors(flate.DefaultCompression)
@@ -184,7 +184,7 @@ func encode(c store.Change) string {
 	w, _ := pool.Get().(*flate.Writer)
 	defer pool.Put(w)
 	w.Reset(&b)
-	_, _ = w.Write(c.Value) // a buffer takes everything
+	_, _ = w.Write(c.Value) // writes to a buffer can't fail
 	_ = w.Close()
 	return b.String()
 }

@@ -1,5 +1,5 @@
-// Package etcd keeps a manager's store in etcd, for clusters with several managers. To lead is to have the store open: [Open] waits until
-// nobody else has it.
+// Package etcd keeps a manager's store in etcd, for clusters with several managers. The leader is the manager that has the store open, and [Open] waits
+// until no other manager has.
 package etcd
 
 import (
@@ -75,9 +75,9 @@ func OpenNow(ctx context.Context, o Options) (*Store, error) {
 }
 
 const (
-	// lookTime separates two looks at who leads.
+	// lookTime is the interval at which a standby checks who leads.
 	lookTime = 500 * time.Millisecond
-	// maxFailures is how often in a row a call fails before anybody is told: one of several endpoints may be down.
+	// maxFailures is how many calls must fail in a row before that is reported, because one of several endpoints may be down.
 	maxFailures = 3
 )
 
@@ -90,12 +90,12 @@ type waiter struct {
 	hangUp func() error
 
 	candidate candidate
-	failures  int       // in a row
-	since     time.Time // of the first of them
+	failures  int       // consecutive failures
+	since     time.Time // time of the first of these failures
 	told      Wait
-	// worked means that etcd has let us in once. A password that stops working later is probably being changed.
+	// worked means that etcd has accepted our login before. A password that stops working later is probably being changed.
 	worked bool
-	// vacant is since when nobody leads, zero if somebody does.
+	// vacant is since when there has been no leader, or zero if there is one.
 	vacant       time.Time
 	announcement announcement
 }
@@ -162,7 +162,7 @@ func (w *waiter) try(ctx context.Context) (*Store, error) {
 	}
 	w.tell(Wait{Leader: leaderOf(leader).Name, URL: leaderOf(leader).URL})
 	if w.Fitness != nil {
-		if err := w.announce(ctx, unfit); err != nil { // the leader misses this standby meanwhile, and says so
+		if err := w.announce(ctx, unfit); err != nil { // until this succeeds, the leader reports this standby as missing
 			w.Log.Debug("standby_not_announced", "err", err)
 		}
 	}
@@ -171,7 +171,7 @@ func (w *waiter) try(ctx context.Context) (*Store, error) {
 
 func (w *waiter) failed(err error) error { return &store.FileError{Path: "etcd " + w.Prefix, Err: err} }
 
-// tell reports what we wait for, if it is something new.
+// tell reports the reason for waiting, if it has changed.
 func (w *waiter) tell(now Wait) {
 	if now.Leader == w.told.Leader && (now.Err == nil) == (w.told.Err == nil) {
 		return
@@ -187,7 +187,7 @@ func (w *waiter) tell(now Wait) {
 	}
 }
 
-// elect returns who leads. If nobody does, we try to, unless we are unfit and others may still come.
+// elect returns the leader. If there is none, we try to become it, unless we are unfit and other standbys may still do so.
 func (w *waiter) elect(ctx context.Context, unfit bool) (leader string, err error) {
 	fresh := w.calls == nil
 	if fresh {
@@ -221,7 +221,7 @@ func (w *waiter) elect(ctx context.Context, unfit bool) (leader string, err erro
 	sent := wakeful.Now()
 	err = within(ctx, func(ctx context.Context) error {
 		id, err := w.calls.Grant(ctx, leaseTime)
-		value, _ := json.Marshal(leaderDocument{ID: rand.Text(), Name: w.Name, URL: w.URL}) // texts never fail
+		value, _ := json.Marshal(leaderDocument{ID: rand.Text(), Name: w.Name, URL: w.URL}) // encoding strings can't fail
 		w.candidate = candidate{id: id, leader: string(value), sent: sent}
 		return err
 	})
@@ -239,14 +239,14 @@ func (w *waiter) elect(ctx context.Context, unfit bool) (leader string, err erro
 	return leader, err
 }
 
-// within gives a call its time.
+// within runs a call with a timeout.
 func within(ctx context.Context, call func(ctx context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, callTime)
 	defer cancel()
 	return call(ctx)
 }
 
-// lead loads the store. If we lose it meanwhile, there is an error only for those in a hurry.
+// lead loads the store. Losing the lease meanwhile is only an error for [OpenNow].
 func (w *waiter) lead(ctx context.Context) (*Store, error) {
 	l := newLease(w.calls, w.candidate.id, w.candidate.leader, w.candidate.sent)
 	stop := context.AfterFunc(ctx, func() { _ = l.lose(ctx.Err()) })
@@ -276,7 +276,7 @@ type leaderDocument struct {
 }
 
 func leaderOf(leader string) (d leaderDocument) {
-	_ = json.Unmarshal([]byte(leader), &d) // if somebody wrote something else, it has no name
+	_ = json.Unmarshal([]byte(leader), &d) // a value that doesn't parse has no name
 	return d
 }
 

@@ -94,8 +94,8 @@ func (c *client) stranger(m *member, cluster uint64) error {
 	return nil
 }
 
-// Agree chooses the cluster of a majority of the endpoints, or else the only one that answers. A member that was wiped may have started a
-// cluster of its own, whose empty store would have no leader.
+// Agree selects the etcd cluster that a majority of the endpoints belong to, or else the only cluster that answers. A member that was wiped may have
+// started a cluster of its own, whose empty store would have no leader.
 func (c *client) Agree(ctx context.Context) error {
 	type vote struct {
 		endpoint string

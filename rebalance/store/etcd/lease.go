@@ -14,27 +14,27 @@ import (
 )
 
 const (
-	// leaseTime is how long etcd waits for a renewal. We end earlier, after ownTime: etcd counts from when a renewal arrives, we from when
-	// it was sent.
+	// leaseTime is how long etcd waits for a renewal. We give the lease up earlier, after ownTime. etcd counts from when a renewal arrives, and we count
+	// from when it was sent.
 	leaseTime = 5 * time.Second
 	ownTime   = 4 * time.Second
 	renewal   = time.Second
-	// workTime is how long an etcd may renew leases and do nothing else.
+	// workTime is how long etcd may fail other requests, while still renewing the lease, before we give the lease up.
 	workTime = 10 * time.Second
-	// callTime is what a call has. After it, the client asks the next endpoint.
+	// callTime is the timeout of a call. After a timeout, the client tries the next endpoint.
 	callTime = time.Second
-	// pause separates a call that failed from the next.
+	// pause is the delay before a failed call is retried.
 	pause = 100 * time.Millisecond
 )
 
-// errStoodStill explains why the time has passed without a call that failed.
+// errStoodStill explains a lease that has expired although no call failed.
 var errStoodStill = errors.New("this process or its machine was paused for too long")
 
-// lease is our time as the leader. It is renewed until it is lost or closed.
+// lease is our term as the leader. It is renewed until it is lost or closed.
 type lease struct {
 	calls calls
 	id    int64
-	// leader is the value of the key that has the lease. Nobody else ever has the same.
+	// leader is the value of the key that is attached to the lease. It is unique.
 	leader string
 
 	// ctx ends when the lease is lost or closed.
@@ -77,7 +77,7 @@ func (l *lease) keep() {
 	}
 }
 
-// persist calls f until it is done, but not beyond our own end, nor for longer than workTime. Then the lease is lost.
+// persist calls f until it reports that it is done. If our deadline for the lease passes first, or workTime does, the lease is lost.
 func (l *lease) persist(f func(ctx context.Context) (done bool, err error)) error {
 	limit := wakeful.Now().Add(workTime)
 	left := func() time.Duration {
@@ -104,7 +104,7 @@ func (l *lease) persist(f func(ctx context.Context) (done bool, err error)) erro
 	}
 }
 
-// extend moves our own end, after a renewal that was sent at some time.
+// extend moves our deadline for the lease after a successful renewal, counting from when that was sent.
 func (l *lease) extend(sent time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -126,7 +126,7 @@ func (l *lease) lose(err error) error {
 	return l.err
 }
 
-// Lost is closed when the store is lost. The process must end then, because another manager may lead.
+// Lost is closed when the store is lost. The process must exit then, because another manager may lead.
 func (l *lease) Lost() <-chan struct{} { return l.lost }
 
 // Err returns why the store is lost, or nil.
@@ -142,10 +142,10 @@ func (l *lease) ends() time.Time {
 	return l.end
 }
 
-// Until returns until when nobody else can have the store, as of now: it is to be compared with time.Now, at once.
+// Until returns the time before which no other manager can have the store. Compare the result with time.Now immediately.
 func (l *lease) Until() time.Time { return time.Now().Add(l.ends().Sub(wakeful.Now())) }
 
-// close gives the lease back. If etcd doesn't hear it, the lease ends by itself.
+// close revokes the lease. If that fails, the lease expires by itself.
 func (l *lease) close() {
 	l.cancel()
 	l.running.Wait()
@@ -154,7 +154,7 @@ func (l *lease) close() {
 	_ = l.calls.Revoke(ctx, l.id)
 }
 
-// sleep reports whether the time has passed before ctx ended.
+// sleep waits for d, and returns false if ctx ends first.
 func sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-time.After(d):

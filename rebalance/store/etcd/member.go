@@ -52,16 +52,16 @@ func (m *member) connect() (*clientv3.Client, error) {
 	m.client, err = clientv3.New(clientv3.Config{ // with a password it logs in first, and fails if nobody answers
 		Endpoints: []string{m.endpoint}, TLS: encryption, Username: m.options.User, Password: password, Context: m.life,
 		DialTimeout: callTime, DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: callTime,
-		MaxUnaryRetries: 2, // the second is for a new token; we try again ourselves
+		MaxUnaryRetries: 2, // the second try is for refreshing the auth token; we do all other retries ourselves
 		Logger:          zap.NewNop(),
 		DialOptions: []grpc.DialOption{
 			grpc.WithContextDialer(resolve.System.ForGRPC(m.endpoint)),
-			// By default, the client would look for an etcd that was away for long only every two minutes.
+			// By default, the client's reconnect backoff would grow to two minutes during a long outage.
 			grpc.WithConnectParams(grpc.ConnectParams{
 				Backoff:           backoff.Config{BaseDelay: pause, Multiplier: 1.6, Jitter: 0.2, MaxDelay: callTime},
 				MinConnectTimeout: callTime,
 			}),
-			// If there is no connection, we want to know why, not only that time has passed.
+			// Without a connection, fail with the cause instead of a timeout.
 			grpc.WithChainUnaryInterceptor(func(
 				ctx context.Context, method string, request, reply any, to *grpc.ClientConn, invoke grpc.UnaryInvoker, o ...grpc.CallOption,
 			) error {
@@ -87,7 +87,7 @@ func (m *member) do(request call) (cluster uint64, err error) {
 		defer m.mu.Unlock()
 		if m.client == client {
 			m.client = nil
-			_ = client.Close() // it only says that its context has ended
+			_ = client.Close() // Close only reports that its context was cancelled
 		}
 	}
 	return header.GetClusterId(), err
@@ -142,7 +142,7 @@ func (m *member) close() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.client != nil {
-		_ = m.client.Close() // it only says that its context has ended
+		_ = m.client.Close() // Close only reports that its context was cancelled
 		m.client = nil
 	}
 }

@@ -32,7 +32,7 @@ func (s *Store) Standbys(ctx context.Context) (all []Standby, err error) {
 		found, err := s.calls.Read(ctx, s.prefix+standbysKey, s.prefix+afterStandbys, maxStandbys)
 		for _, one := range found {
 			var standby Standby
-			if json.Unmarshal([]byte(one.value), &standby) == nil { // or somebody else has written it
+			if json.Unmarshal([]byte(one.value), &standby) == nil { // otherwise another program wrote the key
 				all = append(all, standby)
 			}
 		}
@@ -45,7 +45,7 @@ func (s *Store) Standbys(ctx context.Context) (all []Standby, err error) {
 type announcement struct {
 	key   string
 	lease int64
-	said  *Standby // nil unless etcd has it
+	said  *Standby // nil until it is stored in etcd
 }
 
 // announce tells the leader about this standby.
@@ -67,7 +67,7 @@ func (w *waiter) announce(ctx context.Context, unfit error) error {
 		if err != nil || a.said != nil && *a.said == is {
 			return err
 		}
-		value, _ := json.Marshal(is) // texts never fail
+		value, _ := json.Marshal(is) // encoding strings can't fail
 		if _, _, err = w.calls.Write(ctx, nil, []change{{pair: pair{a.key, string(value)}, lease: a.lease}}); err == nil {
 			a.said = &is
 		}
@@ -75,7 +75,7 @@ func (w *waiter) announce(ctx context.Context, unfit error) error {
 	})
 }
 
-// withdraw removes the announcement. If etcd doesn't hear of it, the lease ends by itself.
+// withdraw removes the announcement. If that fails, its lease expires by itself.
 func (w *waiter) withdraw(ctx context.Context) {
 	if lease := w.announcement.lease; lease != 0 {
 		w.announcement = announcement{}

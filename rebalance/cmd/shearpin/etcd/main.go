@@ -5,7 +5,7 @@
 //	go build -o /tmp/etcd .
 //	/tmp/etcd --listen-client-urls http://127.0.0.1:2379 --data-dir /tmp/etcd.data
 //
-// Once clients are served, it prints their URL, which belongs into the configuration of each manager:
+// Once clients are served, it prints their URL, which belongs in the configuration of each manager:
 //
 //	etcd: {endpoints: ["http://127.0.0.1:2379"], prefix: /shearpin/trial}
 //
@@ -108,7 +108,7 @@ func parse(args []string) (*embed.Config, error) {
 	}
 	config.EnableGRPCGateway = false
 	config.AutoCompactionRetention = "10m"
-	// What ends the program is its own error. The server logs errors for each socket that it closes.
+	// The program prints its own fatal error. The server would also log an error for each socket that it closes.
 	config.LogLevel, config.LogOutputs = "panic", []string{embed.StdErrLogOutput}
 	return config, nil
 }

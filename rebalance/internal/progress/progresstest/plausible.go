@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// Plausible checks what must hold of any progress.
+// Plausible checks the invariants of a progress report.
 func Plausible(t require.TestingT, p cluster.Progress) {
 	for name, number := range map[string]float64{
 		"fraction": p.Fraction, "moves": p.Rate.Moves, "items": p.Rate.Items, "bytes": p.Rate.Bytes,

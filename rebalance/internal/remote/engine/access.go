@@ -21,7 +21,7 @@ type Access interface {
 	// Login checks a client's user and password, and whether it may read the bucket, unless that is empty. It fails with mgmt.ErrUnknownUser,
 	// mgmt.ErrNoAccess, or another error if the node could not check. If the engine has no authentication, all logins are accepted.
 	Login(ctx context.Context, user kv.Credentials, bucket string) error
-	// MayChange is Login, but checks whether a user may change a bucket's collections.
+	// MayChange is like Login, but checks whether a user may change a bucket's collections.
 	MayChange(ctx context.Context, user kv.Credentials, bucket string) error
 	// Documents reads the documents of a copy. done must be called afterwards.
 	Documents(ctx context.Context, of Copy) (all iter.Seq2[verify.Document, error], done func(), err error)
@@ -43,10 +43,10 @@ type direct struct {
 	certificate bool
 }
 
-// Format shows the node for every verb, and keeps fmt away from the password.
+// Format prints only the node, whatever the verb, so that the password is never printed.
 func (d direct) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "access to %v", d.endpoint) }
 
-// open reports whether the engine has no authentication: otherwise we would need credentials ourselves.
+// open reports whether the engine has no authentication. That is the case if we need no credentials ourselves.
 func (d direct) open() bool { return d.endpoint.Credentials.User == "" && !d.certificate }
 
 // as connects with a client's login instead of our own. It also omits our certificate, so that the engine checks the password.
@@ -114,7 +114,7 @@ func (d direct) MayChange(ctx context.Context, user kv.Credentials, bucket strin
 	switch {
 	case errors.Is(err, mcbp.StatusNoAccess):
 		return mgmt.ErrNoAccess
-	case errors.Is(err, mcbp.StatusManifestAhead): // it has just been changed: the user had permission
+	case errors.Is(err, mcbp.StatusManifestAhead): // the manifest has just changed, but the permission check passed
 		return nil
 	}
 	return err
@@ -148,7 +148,7 @@ type login struct {
 	Password string `json:"password"`
 }
 
-// Format shows the user for every verb, and keeps fmt away from the password.
+// Format prints only the user, whatever the verb, so that the password is never printed.
 func (l login) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "login of %q", l.User) }
 
 // Limit is the timeout for the engine.

@@ -54,7 +54,7 @@ type Options struct {
 	Frozen time.Duration
 	Log    *slog.Logger
 	Meter  *hoststat.Meter
-	// ReportedStopping, if anybody is receiving, gets a value for each answer which says that the engine is shutting down.
+	// ReportedStopping gets a non-blocking send for each answer that reports the engine as shutting down.
 	ReportedStopping chan<- struct{}
 }
 
@@ -65,7 +65,7 @@ type Engine struct {
 	watched     enginecmd.Shelf[watched]
 	readers     enginecmd.Shelf[*reader]
 	pulse       pulse
-	// publishing must be taken to compare the engine's map with a new one and replace it.
+	// publishing is the lock that is held to compare the engine's map with a new one and replace it.
 	publishing enginecmd.Turns
 
 	life context.Context //nolint:containedctx // of all requests
@@ -120,7 +120,7 @@ func (e *Engine) begin(ctx context.Context, limit time.Duration) (within context
 	}, nil
 }
 
-// longest is the maximum duration of a request, also if the manager has set no timeout.
+// longest is the maximum duration of a request, even if the manager has set no timeout.
 const longest = time.Hour
 
 // Do executes a command. An older map never replaces a newer one.

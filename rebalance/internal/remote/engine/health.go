@@ -229,7 +229,7 @@ func (e *Engine) healthUsage(ctx context.Context, _ string, q Question) (any, er
 	}); err != nil {
 		return nil, err
 	}
-	for bucket, usage := range all { // after the look, which a hanging disk must not block
+	for bucket, usage := range all { // measured after the bucket check, which a hanging disk must not block
 		usage.Disk.Measure(e.Meter)
 		all[bucket] = usage
 	}
@@ -293,7 +293,7 @@ type listener struct {
 	oldAgent atomic.Bool
 }
 
-// connect returns when the engine has answered. The agent may offer a connection that it opened before the engine froze, which proves nothing.
+// connect waits until the engine has answered. The agent may offer a connection that it opened before the engine froze, which proves nothing.
 func (c *listener) connect(ctx context.Context) error {
 	is, err := c.ask(ctx, "health_connect")
 	if err != nil {
@@ -303,7 +303,7 @@ func (c *listener) connect(ctx context.Context) error {
 	return c.Noop(ctx)
 }
 
-// ask repeats a request until the engine has answered. The agent must answer within the patience, even if the engine does not.
+// ask repeats a request until the engine has answered. The agent must answer within the timeout, even if the engine does not.
 func (c *listener) ask(ctx context.Context, name string) (is state, err error) {
 	for ctx.Err() == nil {
 		is, err = c.once(ctx, name)
@@ -331,7 +331,7 @@ func (c *listener) once(ctx context.Context, name string) (is state, err error) 
 	return is, &health.Trouble{Problem: cluster.NodeNoAgent, Reason: err.Error()}
 }
 
-// listen returns when the connection between agent and engine has ended, or the agent can't say.
+// listen blocks until the connection between agent and engine ends, or the agent can no longer report on it.
 func (c *listener) listen(ctx context.Context) {
 	for is := (state{Waiting: true}); is.Waiting && ctx.Err() == nil; {
 		is = state{}

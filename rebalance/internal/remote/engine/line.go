@@ -16,7 +16,7 @@ type Line struct {
 	mu   sync.Mutex
 	life context.Context //nolint:containedctx // of all requests
 	end  context.CancelCauseFunc
-	// lost belongs to the last connection to the engine.
+	// lost is closed when the latest connection to the engine breaks.
 	lost <-chan struct{}
 	work sync.WaitGroup
 }
@@ -87,5 +87,5 @@ func LimitOf(ctx context.Context) int64 {
 	return max(1, (left - min(left/10, answerTime)).Milliseconds())
 }
 
-// answerTime is the most time that is reserved for the way back from the agent.
+// answerTime is the maximum time reserved for the agent's answer to reach the manager.
 const answerTime = 500 * time.Millisecond

@@ -57,7 +57,7 @@ type Question struct {
 	Buckets    []string `json:"buckets,omitempty"`
 	// Name is the address of an engine.
 	Name string `json:"name,omitempty"`
-	// The others are for reading documents.
+	// The remaining fields are for reading documents.
 	VB     uint16 `json:"vb,omitempty"`
 	Seqno  uint64 `json:"seqno,omitempty"`
 	Values bool   `json:"values,omitempty"`
@@ -70,7 +70,7 @@ func (q Question) Limit() time.Duration { return time.Duration(q.LimitMS) * time
 // maxWatched is the maximum number of connections that only serve to notice when they break.
 const maxWatched = 1024
 
-// watched is such a connection.
+// watched is a connection that only serves to notice when it breaks.
 type watched struct {
 	engineconn.KV
 	lost <-chan struct{}

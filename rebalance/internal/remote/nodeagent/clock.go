@@ -7,7 +7,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/wakeful"
 )
 
-// wakefulClock goes on while the machine is suspended. Otherwise a session would outlive its manager's lease.
+// wakefulClock keeps running while the machine is suspended. Otherwise a session would outlive its manager's lease.
 type wakefulClock struct{ actors.RealClock }
 
 func (wakefulClock) Now() time.Time { return wakeful.Now() }

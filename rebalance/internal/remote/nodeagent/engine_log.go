@@ -15,7 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 )
 
-// maxLog is the most bytes of the engine's log in one answer.
+// maxLog is the maximum size of the engine's log in one answer, in bytes.
 const maxLog = 2 << 20
 
 // engineLog answers a [wire.LogRequest].
@@ -40,7 +40,7 @@ func (h *Host) engineLog(_ context.Context, _ string, args json.RawMessage) (any
 
 // logTail returns up to size bytes from the end of the engine's log, which may span several files.
 func logTail(folder string, size int) (text []byte, err error) {
-	names, err := fs.Glob(os.DirFS(folder), "memcached.log.*.txt") // in order, because their numbers are padded
+	names, err := fs.Glob(os.DirFS(folder), "memcached.log.*.txt") // sorted by age, because the numbers in the names are padded
 	if err != nil {
 		return nil, err
 	}

@@ -21,7 +21,7 @@ const (
 	// ordersAtOnce is the maximum number of orders without an answer in an exchange. Further ones are not read, so that all of them together
 	// take no more memory than other requests may.
 	ordersAtOnce = maxBodies / maxOrder
-	// linger is how long an answer waits for those to other orders.
+	// linger is how long an answer waits to be batched with other answers.
 	linger = 5 * time.Millisecond
 )
 
@@ -67,8 +67,8 @@ func (s *server) exchange(ctx context.Context, w http.ResponseWriter, r *http.Re
 	_ = orders.Wait() // the manager repeats orders without an answer
 }
 
-// outbox collects the answers of an exchange, so that they share a write. Moves that are answered together also send their next orders
-// together. The zero value never has an answer.
+// outbox collects the answers of an exchange, so that they share a write. Moves that are answered together also send their next orders together. The zero
+// value is always empty.
 type outbox struct {
 	answers chan []byte
 	// due is signalled when the answers should be sent.

@@ -183,7 +183,8 @@ func (h *Host) demote(ctx context.Context, bucket string, args json.RawMessage) 
 	return wire.Demoted(done), err
 }
 
-// addProblems also has the names of all nodes looked up, so that their addresses are known when a failover needs new replications.
+// addProblems adds the agent's own problems to a report. It also triggers lookups of all node names, so that their addresses are known when a failover
+// needs new replications.
 func (h *Host) addProblems(ctx context.Context, report *hoststat.Report) {
 	if h.Dialer != nil {
 		report.Lookups = h.Dialer.Check(ctx, h.nodes.all()...)
@@ -195,7 +196,7 @@ func (h *Host) addProblems(ctx context.Context, report *hoststat.Report) {
 	}
 }
 
-// treeLimit is how long supervisors have to answer. The manager waits longer, so that it hears which of them hangs.
+// treeLimit is how long supervisors have to answer. The manager waits longer, so that it learns which of them hangs.
 const treeLimit = time.Second
 
 // describe answers a [wire.TreeRequest].
@@ -292,7 +293,7 @@ func (s *serving) Init(c *actors.Context) error {
 	maps.Copy(requests, released.Requests(s.engine))
 	for _, bucket := range h.fleet.Buckets(h.Node) {
 		if h.fleet.Worker(bucket, h.Node) == nil {
-			_, _ = h.fleet.Stop(c.Ctx(), bucket, h.Node) // it ended with the last supervisor, but is still listed
+			_, _ = h.fleet.Stop(c.Ctx(), bucket, h.Node) // the bucket stopped with the previous supervisor, but is still listed
 		}
 	}
 	var err error

@@ -100,7 +100,7 @@ func (l *leadership) beat(arrived time.Time, lease time.Duration) {
 	}
 }
 
-// leave makes the agent belong to no cluster.
+// leave removes the agent from its cluster.
 func (l *leadership) leave(now time.Time) { l.leader, l.session, l.alone = leader{}, "", now }
 
 // expire ends the session if its lease has run out, and reports whether it did.

@@ -19,7 +19,7 @@ type news struct {
 	size, max int
 	// more is closed and replaced when there are new events, or readers have to check the leader again.
 	more chan struct{}
-	// held counts the events since then.
+	// held counts the events that were added since more was last closed.
 	held int
 }
 

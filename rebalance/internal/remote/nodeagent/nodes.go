@@ -36,7 +36,7 @@ func (n *nodes) all() []string {
 	return slices.Sorted(maps.Values(n.addrs))
 }
 
-// find is for [dcp.Options].
+// find looks up a node's endpoint for [dcp.Options].
 func (n *nodes) find(node string) (endpoint kv.Endpoint, ok bool) {
 	if node == n.own {
 		return n.engine(), true

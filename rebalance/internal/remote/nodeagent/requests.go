@@ -151,7 +151,7 @@ func (s *server) beat(r *wire.Request, arrived time.Time) (any, error) {
 	return report, nil
 }
 
-// clockMS is never 0.
+// clockMS returns the agent's clock in milliseconds. It is never 0.
 func (s *server) clockMS() int64 { return s.Clock.Now().Sub(s.started).Milliseconds() + 1 }
 
 func (s *server) buckets() []string { return slices.Sorted(slices.Values(s.Workers.Buckets(s.Node))) }
@@ -170,7 +170,7 @@ func (s *server) handlers() map[string]engine.Handler {
 		}),
 		wire.StartRequest: change(s.start),
 		wire.EndRequest: change(func(ctx context.Context, bucket string, _ wire.End) (any, error) {
-			s.Workers.Drop(bucket, s.Node) // now, because Stop may have to wait for other buckets
+			s.Workers.Drop(bucket, s.Node) // drop first, because Stop may have to wait for other buckets
 			// What the node has confirmed can only be read once, so it must be in the answer that a repeated request gets.
 			confirmed, err := s.Workers.Stop(context.WithoutCancel(ctx), bucket, s.Node)
 			return wire.Ended{Confirmed: confirmed}, err

@@ -98,7 +98,7 @@ func (s *server) read(ctx context.Context, w http.ResponseWriter, r *http.Reques
 	return &order.Request, http.StatusBadRequest, err
 }
 
-// decode reads a request. What it lacks is as in sender.
+// decode parses a request, and takes missing fields from sender.
 func decode(text []byte, sender wire.Order) (order wire.Order, err error) {
 	order = sender
 	if err = json.Unmarshal(text, &order); err == nil && len(order.ID)+len(order.Manager)+len(order.Cluster) > maxID {
@@ -110,7 +110,8 @@ func decode(text []byte, sender wire.Order) (order wire.Order, err error) {
 // work is the execution of a request.
 type work struct {
 	changes bool
-	// led means that it is cancelled when the leading manager is gone. Commands to agents are not, because agents handle that themselves.
+	// led means that the work is cancelled when the leading manager is gone. Commands to bucket workers are not, because the workers handle that
+	// themselves.
 	led bool
 	// begin starts the work without blocking. The function that it returns waits for the result.
 	begin func() func(ctx context.Context) (any, error)
@@ -195,7 +196,7 @@ func (s *server) beginNext(r *wire.Request) {
 	}
 }
 
-// nextTime is how long an answer waits for that to the next request, to save a round trip.
+// nextTime is how long an answer waits for the next request's answer, to save a round trip.
 const nextTime = 50 * time.Millisecond
 
 // withNext appends the answer to the next request, if that was started and takes no longer than nextTime.
@@ -266,7 +267,7 @@ func (s *server) order(name string, r *wire.Request, w work, arrived time.Time) 
 	if err != nil {
 		return nil, err
 	}
-	// It starts under the lock, so that the end of the session comes after it, also in the agent's mailbox.
+	// The work starts under the lock, so that it is ordered before the end of the session, also in the bucket worker's mailbox.
 	outcome, led := w.begin(), s.led
 	s.running.Go(func() {
 		stack.Grow()

@@ -75,7 +75,7 @@ type server struct {
 	mu         sync.Mutex
 	leadership leadership
 	orders     orders
-	// led ends with the leader's session, or when another one takes over.
+	// led ends with the leader's session, or when another manager takes over.
 	led    context.Context
 	endLed context.CancelCauseFunc
 	// directory is the revision of the leader's last directory.
@@ -112,7 +112,7 @@ func newServer(o serverOptions) (*server, error) {
 	return s, nil
 }
 
-// Close ends all requests, and drops commands that have not started. It does not end the agents.
+// Close ends all requests, and drops commands that have not started. It does not stop the bucket workers.
 func (s *server) Close() error {
 	s.mu.Lock()
 	already := s.closed
@@ -156,7 +156,7 @@ type Status struct {
 	Orphaned map[string][]uint16
 }
 
-// statusTime is how long Status waits for the agents. They answer at once, unless the machine is overloaded.
+// statusTime is how long Status waits for the bucket workers. They answer at once, unless the machine is overloaded.
 const statusTime = time.Second
 
 // Status returns the current state. It may be called from any goroutine.

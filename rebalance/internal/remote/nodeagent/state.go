@@ -58,7 +58,7 @@ func (e *StateError) Unwrap() error { return e.Err }
 func stateError(path string, err error) error {
 	var same *fs.PathError
 	if errors.As(err, &same) && same.Path == path {
-		err = same.Err // the path is in StateError already
+		err = same.Err // StateError already has the path
 	}
 	return &StateError{path, err}
 }
@@ -78,7 +78,7 @@ func openState(path, node string) (*stateFile, error) {
 		return s, nil
 	}
 	file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
-	if errors.Is(err, syscall.EROFS) { // the agent must run to report the disk
+	if errors.Is(err, syscall.EROFS) { // the agent must start anyway, so that it can report the read-only disk
 		if readable, missing := os.Open(path); missing == nil {
 			file, err = readable, nil
 		}
@@ -133,7 +133,7 @@ func CheckState(path, node string) error {
 	return nil
 }
 
-// read takes over the later of the slots that are whole.
+// read loads the newest intact slot.
 func (s *stateFile) read(text []byte) error {
 	found := false
 	for i := range 2 {

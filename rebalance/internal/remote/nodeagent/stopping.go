@@ -10,8 +10,8 @@ import (
 // stoppingTimeout leaves time for a standby to take over from a manager on the same machine.
 const stoppingTimeout = 10 * time.Second
 
-// reportStopping waits until a manager knows that the engine was shut down, if it was. Otherwise a reboot would look like a crash, and the node
-// would be failed over early.
+// reportStopping does nothing unless the engine was shut down. In that case it waits until a manager knows, because otherwise a reboot would look like a
+// crash, and the node would be failed over early.
 func (h *Host) reportStopping(ctx context.Context) {
 	if !hoststat.New(h.EngineFolder).Stopping() || h.Status().Cluster == "" { //nolint:contextcheck // Status has its own timeout
 		return

@@ -57,7 +57,7 @@ func (h *Host) probe(ctx context.Context, _ string, args json.RawMessage) (any, 
 	connection, err := health.Connector(h.nodes.find, probeTimeout)(ctx, asked.Node)
 	if err == nil {
 		return wire.Probed{}, connection.Close()
-	} else if errors.Is(err, resolve.ErrUnresolved) { // this agent is no witness either way
+	} else if errors.Is(err, resolve.ErrUnresolved) { // without an address, this agent can't tell whether the engine is up
 		return nil, err
 	}
 	return wire.Probed{Gone: health.Node{State: cluster.NodeDown, Problem: health.Diagnose(err).Problem}.Gone()}, nil

@@ -1,4 +1,4 @@
-// Package released serves managers that send a KV engine single requests instead of commands, as those of 36fa969 do.
+// Package released serves managers that send a KV engine single requests instead of commands, as release 36fa969 does.
 package released
 
 import (

@@ -27,7 +27,7 @@ import (
 type Pairs struct {
 	// Managers are only used in file names, because all managers have the same identity. Agents are names of nodes.
 	Managers, Agents []string
-	// Servers are certificates for host names and addresses, by the name of their files. They are neither a manager's nor an agent's.
+	// Servers are certificates for host names and addresses, by the name of their files. They carry no manager or agent identity.
 	Servers map[string][]string
 	// Mutual lets those servers also use their certificates as clients.
 	Mutual bool

@@ -17,8 +17,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/connlimit"
 )
 
-// If nothing arrives on a connection for quiet, a ping is sent, and the connection is closed unless it is answered within answer. TCP alone
-// would keep a dead connection for minutes.
+// A connection that has been idle for the duration quiet is pinged, and closed unless the ping is answered within the duration answer. TCP alone would
+// keep a dead connection for minutes.
 const (
 	quiet  = 2 * time.Second
 	answer = 3 * time.Second

@@ -13,7 +13,7 @@ const (
 	OldestProtocol = 1
 )
 
-// Protocols returns all of them.
+// Protocols returns all supported versions of the protocol.
 func Protocols() (all []int) {
 	for v := OldestProtocol; v <= Protocol; v++ {
 		all = append(all, v)

@@ -116,7 +116,7 @@ func topologyKey(chains [][]string) (key string) {
 
 var errColumns = errors.New("the agent's list of copies is malformed")
 
-// rows fails unless all columns have the same number of rows, which is at most that of the vbuckets.
+// rows fails unless all columns have the same number of rows, and no more than the maximum number of vbuckets.
 func (p packedCopies) rows() ([]row, error) {
 	count := 0
 	for _, b := range p.Columns["vb"] {

@@ -47,7 +47,7 @@ type Detachable interface {
 	Detach() (rest any, attachment []byte)
 }
 
-// Order is a request within an [ExchangeRequest]. It inherits the sender and session from that.
+// Order is a request within an [ExchangeRequest]. It inherits the sender and session from that request.
 type Order struct {
 	Name string `json:"name"`
 	Request
@@ -120,7 +120,7 @@ const AttachmentsFeature = "attachments"
 // Features are the requests and abilities that were added after the first release with agents.
 var Features = []string{ExchangeRequest, TreeRequest, ProbeRequest, UsersRequest, LogRequest, SaveRequest, AttachmentsFeature}
 
-// Log asks for the end of the engine's log, at most so many bytes.
+// Log asks for the end of the engine's log, up to a size in bytes.
 type Log struct {
 	Bytes int `json:"bytes"`
 }
@@ -181,7 +181,7 @@ type Welcome struct {
 	Engine string `json:"engine,omitempty"`
 	// User is the name with which the agent logs in to engines. Older agents leave it empty.
 	User string `json:"user,omitempty"`
-	// Buckets are those that have replications and an agent.
+	// Buckets lists the buckets whose replications and worker are running.
 	Buckets []string `json:"buckets,omitempty"`
 	// Event is the number of the last event so far.
 	Event uint64 `json:"event"`
@@ -206,7 +206,7 @@ type Report struct {
 	Heard map[string]int64 `json:"heard_ms,omitempty"`
 	// Carried is the traffic of moves since the agent's start, in bytes.
 	Carried uint64 `json:"carried"`
-	// Buckets are those that have replications and an agent.
+	// Buckets lists the buckets whose replications and worker are running.
 	Buckets []string `json:"buckets,omitempty"`
 	// ClockMS is as in [Welcome].
 	ClockMS int64 `json:"clock_ms,omitempty"`
@@ -229,7 +229,7 @@ type DirectoryNode struct {
 	Addr string `json:"addr"`
 }
 
-// Start starts the replications and the agent of a bucket. If they are already running, it changes nothing.
+// Start starts the replications and the worker of a bucket. If they are already running, it changes nothing.
 type Start struct {
 	// Connections is the number of connections per replication.
 	Connections int `json:"connections"`
@@ -242,11 +242,11 @@ type Start struct {
 
 // Started is the answer to [Start].
 type Started struct {
-	// Running means that they were already running.
+	// Running means that the bucket's replications and worker were already running.
 	Running bool `json:"running"`
 }
 
-// End ends the replications and the agent of a bucket. The node is sent nothing.
+// End stops the replications and the worker of a bucket. Nothing is sent to the node.
 type End struct{}
 
 // Ended is the answer to [End]. Older agents leave it empty.
@@ -270,8 +270,8 @@ type Expect struct {
 	Producers []string `json:"producers,omitempty"`
 }
 
-// Demote sets copies to dead that have been replaced on other nodes. The agent first ends all streams of the bucket into the node's engine.
-// If the engine does not answer, the agent keeps trying until it gets a newer Demote, or an epoch is prepared for the bucket.
+// Demote sets copies to the dead state after other nodes have taken over their vbuckets. The agent first ends all streams of the bucket into the node's
+// engine. If the engine does not answer, the agent keeps trying until it gets a newer Demote, or an epoch is prepared for the bucket.
 type Demote struct {
 	VBuckets []uint16 `json:"vbuckets"`
 	// Wait is how long the agent waits for its engine before it answers. 0 means 1.5 s, which is also what older agents wait.

@@ -8,7 +8,7 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// Branch is one process of an agent's supervision tree. A tree is a list in which each supervisor is followed by all below it.
+// Branch is one process of an agent's supervision tree. A tree is a list in which each supervisor is followed by its descendants.
 type Branch struct {
 	// Depth is 0 for the root.
 	Depth      int           `json:"depth"`
@@ -24,7 +24,7 @@ type Branch struct {
 	Error *errdata.Data `json:"error,omitempty"`
 }
 
-// maxDepth is far more than any tree has. It bounds the recursion of whoever walks a decoded one.
+// maxDepth is far deeper than any real tree. It bounds the recursion of code that walks a decoded tree.
 const maxDepth = 32
 
 // EncodeTree returns a tree as plain data.
@@ -43,7 +43,7 @@ func EncodeTree(root supervisor.Node, errs *errdata.Codecs) (all []Branch) {
 	return all
 }
 
-// DecodeTree is the reverse of [EncodeTree], without PIDs. Branches that hang from nothing are dropped.
+// DecodeTree is the reverse of [EncodeTree], without PIDs. Branches without a parent are dropped.
 func DecodeTree(all []Branch, errs *errdata.Codecs) (root supervisor.Node) {
 	var above []*supervisor.Node
 	for _, b := range all {

@@ -28,7 +28,7 @@ type Options struct {
 	Buckets []Bucket
 	// Listen is the address for HTTP.
 	Listen string
-	// TLS is that of the node.
+	// TLS is the node's TLS configuration.
 	TLS *tls.Config
 	// Accepts reports whether the node would let a user in.
 	Accepts func(user, password string) bool
@@ -41,7 +41,7 @@ type Options struct {
 type Bucket struct {
 	Name     string
 	VBuckets int
-	// Quota is the memory for it, in bytes; 0 means that it has.
+	// Quota is the bucket's memory quota in bytes; 0 leaves it unchanged.
 	Quota int64
 }
 
@@ -52,7 +52,7 @@ type Server struct {
 	addr    *net.TCPAddr
 }
 
-// Start begins to answer HTTP requests. Clients are told nothing before [Server.Serve].
+// Start begins to answer HTTP requests. Clients get no maps until [Server.Serve] is called.
 func Start(o Options) (*Server, error) {
 	listener, err := (&net.ListenConfig{}).Listen(context.Background(), "tcp", o.Listen)
 	if err != nil {
@@ -125,7 +125,7 @@ func (s *Server) serve(ctx context.Context, told publish.AloneNode, b Bucket) er
 	return s.options.Node.TellAlone(b.Name, told.Revision, text)
 }
 
-// source answers with what the node hands out, also once that comes from a manager: clients may still ask here.
+// source serves the maps that the node has. It keeps doing so after a manager has taken over, because clients may still ask here.
 type source struct{ Options }
 
 func (s source) ClientMap(_ context.Context, bucket string) ([]byte, error) {
@@ -142,7 +142,7 @@ func (s source) Engines(_ context.Context, bucket string) ([]mgmt.Engine, error)
 	return []mgmt.Engine{{Addr: s.Node.Addr(), Stats: s.Node.Statistics(bucket)}}, nil
 }
 
-// watchPause is the time between two looks at the node for clients that follow a map.
+// watchPause is the interval at which the node is polled for clients that follow a map.
 const watchPause = time.Second
 
 func (s source) Watch(ctx context.Context, _ string) (<-chan store.Change, error) {

@@ -21,7 +21,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// answerLimit is how long the manager or a node may take for a question.
+// answerLimit is how long the manager or a node may take to answer a request.
 const answerLimit = 30 * time.Second
 
 // Create saves the users and settings, and backs up every bucket. It does all that it can, even without a manager; the error says what is
@@ -102,7 +102,7 @@ func (j *Job) ask(ctx context.Context) (s *settings, storeBackup []byte, err err
 	return s, text.Bytes(), err
 }
 
-// usersIn also proves that a backup of the store can be restored.
+// usersIn extracts the accounts from a backup of the store, which also proves that the backup can be restored.
 func usersIn(ctx context.Context, storeBackup []byte) (accounts []byte, err error) {
 	restored := store.NewMemory()
 	defer func() { _ = restored.Close() }() // it is in memory

@@ -61,7 +61,7 @@ func subdirectories(dir string) (names []string, err error) {
 		return nil, nil
 	}
 	for _, d := range listed {
-		if !d.Type().IsRegular() && kv.CheckBucketName(d.Name()) == nil { // UUIDs pass too
+		if !d.Type().IsRegular() && kv.CheckBucketName(d.Name()) == nil { // UUIDs are valid bucket names too
 			names = append(names, d.Name())
 		}
 	}

@@ -68,7 +68,7 @@ func (j *Job) Restore(ctx context.Context, from string) (done Result[backup.Rest
 	return done, j.Manager.SetRestoring(ctx, cluster.Restoring{})
 }
 
-// choose never guesses between clusters: the newest backup may be that of the empty cluster that is to be filled.
+// choose selects the cluster to restore. It never guesses, because the newest backup may be that of the empty cluster that is to be filled.
 func choose(all []*settings, from, folder string) (*settings, error) {
 	chosen := slices.DeleteFunc(slices.Clone(all), func(s *settings) bool { return from != "" && from != s.Cluster.UUID && from != s.Cluster.Name })
 	switch {
@@ -92,7 +92,8 @@ type planned struct {
 	missing error
 }
 
-// plan finds the backup of each bucket. Backups without a manager may have added buckets since the settings were saved.
+// plan finds the backup of each bucket. That includes buckets that are missing from the saved settings, because they were backed up later without a
+// manager.
 func (j *Job) plan(ctx context.Context, s *settings, all []*settings) (buckets []planned, err error) {
 	for _, b := range s.Buckets {
 		buckets = append(buckets, planned{bucket: b})
@@ -128,7 +129,7 @@ func (j *Job) plan(ctx context.Context, s *settings, all []*settings) (buckets [
 	return slices.DeleteFunc(buckets, func(b planned) bool { return b.UUID == "" && b.missing != nil }), err
 }
 
-// withDocuments asks the nodes, because the counts in the status may be old.
+// withDocuments lists the buckets that have documents. It asks the nodes, because the counts in the status may be old.
 func (j *Job) withDocuments(ctx context.Context, buckets []cluster.BucketStatus) (names []string, err error) {
 	for _, b := range buckets {
 		n, err := backup.Count(ctx, j.access(b.Name))
@@ -145,8 +146,8 @@ func (j *Job) withDocuments(ctx context.Context, buckets []cluster.BucketStatus)
 // afterDeletion is what the manager appends to the directory of a bucket whose name was used before.
 var afterDeletion = regexp.MustCompile(`(/after-[0-9a-f]+)+$`)
 
-// createBucket gives the cluster a bucket with the saved settings. An empty one of that name, such as the one from init, is replaced unless it
-// can be edited to match, but it decides the directory.
+// createBucket creates a bucket with the saved settings. An existing empty bucket of that name, such as the one from init, is edited to match if possible,
+// and replaced otherwise. Its directory is kept.
 func (j *Job) createBucket(ctx context.Context, b bucket, status cluster.Status, filled []string) (err error) {
 	replicas, nodes := 1, 0
 	for _, member := range status.Members {

@@ -1,5 +1,5 @@
-// Package collect makes the archive for a bug report: a zip file with whatever can be had in time, without secrets, and a
-// list of the rest.
+// Package collect makes the archive for a bug report: a zip file with everything that can be collected in time, without secrets, and a list of what is
+// missing.
 package collect
 
 import (
@@ -16,7 +16,7 @@ import (
 // Part is one file of the archive.
 type Part struct {
 	Name string
-	// Write writes it until ctx ends. What has been written before an error is kept.
+	// Write writes the part, and stops when ctx ends. Output from before an error is kept.
 	Write func(ctx context.Context, w io.Writer) error
 }
 
@@ -24,13 +24,13 @@ type Part struct {
 var partSize = 32 << 20
 
 const (
-	// partLimit is the time for one part.
+	// partLimit is the timeout for one part.
 	partLimit = 15 * time.Second
 	// together is how many parts are collected at the same time.
 	together = 4
 )
 
-// Missing is a part that is not in the archive, or not all of it.
+// Missing is a part that is absent from the archive, or incomplete.
 type Missing struct {
 	Part string `json:"part"`
 	Why  string `json:"why"`
@@ -38,8 +38,8 @@ type Missing struct {
 
 func (m Missing) String() string { return m.Part + ": " + m.Why }
 
-// Archive writes all parts, as far as they come, and last summary.txt, which begins with about and lists what is missing. hide
-// takes the secrets out of each part. An error means that w failed, and the archive is of no use.
+// Archive writes as much of each part as it can get, and then summary.txt, which begins with the text in about and lists what is missing. hide removes
+// secrets from each part. An error means that writing to w failed, so the archive is unusable.
 func Archive(ctx context.Context, w io.Writer, about string, parts []Part, hide func([]byte) []byte) ([]Missing, error) {
 	archive := zip.NewWriter(w)
 	add := func(name string, text []byte) error {
@@ -59,7 +59,7 @@ func Archive(ctx context.Context, w io.Writer, about string, parts []Part, hide 
 			}
 		}
 		text, err := pages[i].end()
-		pages[i] = nil // it may be large
+		pages[i] = nil // free the memory
 		if err != nil {
 			missing = append(missing, Missing{Part: part.Name, Why: string(hide([]byte(err.Error())))})
 		}
@@ -80,7 +80,7 @@ func Archive(ctx context.Context, w io.Writer, about string, parts []Part, hide 
 	return missing, errors.Join(add("summary.txt", []byte(summary)), archive.Close())
 }
 
-// page is a part in the making. Whoever writes it may hang: then it is taken as it is.
+// page buffers a part while it is being written. If its writer hangs, the partial content is used.
 type page struct {
 	done chan error
 	ctx  context.Context //nolint:containedctx // of the part
@@ -88,7 +88,7 @@ type page struct {
 
 	mu   sync.Mutex
 	text []byte
-	// taken means that nothing more is accepted.
+	// taken means that the content has been used, so further writes are rejected.
 	taken bool
 }
 
@@ -115,14 +115,14 @@ func (p *page) Write(text []byte) (int, error) {
 	return n, nil
 }
 
-// end waits for the part, or for the end of its time.
+// end waits until the part is complete or times out.
 func (p *page) end() (text []byte, err error) {
 	defer p.free()
 	select {
 	case err = <-p.done:
 	case <-p.ctx.Done():
 		select {
-		case err = <-p.done: // it may say more about what it was waiting for
+		case err = <-p.done: // the writer's error may say what it was waiting for
 		case <-time.After(time.Second):
 			err = context.Cause(p.ctx)
 		}

@@ -9,14 +9,14 @@ import (
 	"strings"
 )
 
-// shortest is how long a secret must be to be looked for. Shorter ones are part of too many words.
+// shortest is the minimum length of a secret that is hidden. Shorter ones would match too many ordinary words.
 const shortest = 6
 
-// Hider returns a function that replaces secrets in a text, in all the ways in which logs and JSON write them. Nothing should
-// write them: this is for what people type in the wrong place, such as a password in the reason for a change.
+// Hider returns a function that replaces secrets in a text, in all the ways in which logs and JSON write them. Our code never writes secrets; this catches
+// those that people type in the wrong place, such as a password in the reason for a change.
 func Hider(secrets []string) func(text []byte) []byte {
 	var pairs []string
-	secrets = slices.SortedFunc(slices.Values(secrets), func(a, b string) int { return len(b) - len(a) }) // one may begin with another
+	secrets = slices.SortedFunc(slices.Values(secrets), func(a, b string) int { return len(b) - len(a) }) // longest first, because one secret may be a prefix of another
 	for _, secret := range secrets {
 		encoded, err := json.Marshal(secret)
 		if len(secret) < shortest || err != nil {

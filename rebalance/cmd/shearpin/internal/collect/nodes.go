@@ -17,12 +17,12 @@ import (
 // Node is a node that is asked for statistics.
 type Node struct {
 	Name string
-	// Buckets lists what it has. Stats reads a group of statistics of one of them.
+	// Buckets lists the node's buckets. Stats reads a group of statistics for one bucket.
 	Buckets func(ctx context.Context) ([]string, error)
 	Stats   func(ctx context.Context, bucket, group string, each func(key, value string)) error
 }
 
-// Direct is a node that is asked over connections of its own.
+// Direct returns a node that is queried directly, without a manager.
 func Direct(endpoint kv.Endpoint) Node {
 	return Node{
 		Name: endpoint.Node,
@@ -48,7 +48,7 @@ func Direct(endpoint kv.Endpoint) Node {
 // groups are the statistics that are collected. None of them has keys or values of documents, or passwords.
 var groups = []string{"", "vbucket-details", "dcp", "warmup", "diskinfo"}
 
-// nodeLimit is the time for one node, less than the manager's for the whole answer.
+// nodeLimit is the timeout for one node. It is shorter than the manager's timeout for the whole answer.
 const nodeLimit = 8 * time.Second
 
 // stats is a line of the answer.
@@ -81,7 +81,7 @@ func Nodes(ctx context.Context, nodes []Node, w io.Writer) error {
 	return errors.Join(errs...)
 }
 
-// write writes what the node says, up to a number of bytes.
+// write writes the node's statistics, up to size bytes.
 func (n Node) write(ctx context.Context, size int, w *bytes.Buffer) error {
 	buckets, err := n.Buckets(ctx)
 	if err != nil {
@@ -106,7 +106,7 @@ func (n Node) write(ctx context.Context, size int, w *bytes.Buffer) error {
 			if ctx.Err() != nil {
 				return fmt.Errorf("node %s: %w", n.Name, context.Cause(ctx))
 			}
-			if group == "" && line.Error != "" { // every engine has this one, so the others would fail too
+			if group == "" && line.Error != "" { // every engine has the default group, so the others would fail too
 				prefix := "node " + n.Name
 				silent = errors.New(prefix + ": " + strings.TrimPrefix(line.Error, prefix+" "))
 				break

@@ -52,8 +52,7 @@ type ControlTLS struct {
 	Key         string `yaml:"key"`
 }
 
-// isWord reports whether a name stays one word in a log. A regular expression for this would take every command some milliseconds and 2 MB
-// to compile.
+// isWord reports whether a name stays one word in a log. A regular expression for this would cost every command some milliseconds and 2 MB to compile.
 func isWord(name string) bool {
 	inside := func(r rune) bool {
 		return unicode.IsLetter(r) || unicode.IsNumber(r) || strings.ContainsRune("._@-", r)
@@ -142,8 +141,7 @@ func (c *Config) Callers() ([]Caller, error) {
 	return callers, errors.Join(errs...)
 }
 
-// Token reads the token that commands use if they find the manager through its configuration: the first of an admin, else
-// the first.
+// Token reads the token that commands use if they find the manager through its configuration: the first admin token, or else the first token.
 func (c *Config) Token() (string, error) {
 	all := c.Control.AllTokens()
 	for _, t := range all {

@@ -15,7 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 )
 
-// Agent is the content of an agent's file. Keys that a manager's file has too mean the same there.
+// Agent is the content of an agent's file. Keys that also exist in a manager's file have the same meaning.
 type Agent struct {
 	// Path is the path of the file itself.
 	Path string `yaml:"-"`
@@ -131,7 +131,7 @@ func (a *Agent) CheckFiles() (warnings Errors, err error) {
 		a.checkDaemonFiles(k)
 	}
 	a.checkMonitoringFiles(k)
-	if path := a.Resolve(a.State); errors.Is(checkWritable(path), syscall.EROFS) { // the agent must run to report the disk
+	if path := a.Resolve(a.State); errors.Is(checkWritable(path), syscall.EROFS) { // the agent must start anyway, so that it can report the read-only disk
 		k.doubtf("state", "%s is on a read-only file system: the agent will accept no changes from a new leader", path)
 	} else {
 		k.kept("state", a.State)

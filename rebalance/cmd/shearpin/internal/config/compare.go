@@ -36,7 +36,7 @@ type comparison struct {
 	found []client.Difference
 }
 
-// add records a difference. The name is followed by the text that describes it and gives advice.
+// add records a difference. The message is name followed by what, which describes the difference and gives advice.
 func (d *comparison) add(field, name, configured, is, what string) {
 	d.found = append(d.found, client.Difference{
 		Field: field, Line: d.c.mistake(field, what).Line, Name: name, Configured: configured, Cluster: is, Text: name + " " + what,

@@ -161,11 +161,11 @@ type ReplicationLimits struct {
 type Control struct {
 	// Socket is the path of a unix socket that only its owner can use.
 	Socket string `yaml:"socket"`
-	// Listen is host:port. TokenFile has the token of an admin, which callers send there; Tokens are further ones.
+	// Listen is host:port. TokenFile has the admin token for that address, and Tokens lists further tokens.
 	Listen    string  `yaml:"listen"`
 	TokenFile string  `yaml:"token_file"`
 	Tokens    []Token `yaml:"tokens"`
-	// TLS encrypts the connections there.
+	// TLS encrypts the connections to Listen.
 	TLS *ControlTLS `yaml:"tls"`
 	// Anywhere allows Listen to be an address that other machines can reach although it isn't encrypted.
 	Anywhere bool `yaml:"anywhere"`

@@ -10,7 +10,7 @@ import (
 // Error is one mistake in a file.
 type Error struct {
 	File string
-	// Line and Column start at 1. For something missing they say where it belongs. 0 if there is no such place.
+	// Line and Column start at 1, and are 0 if there is no position. For a missing field, they point to where it belongs.
 	Line, Column int
 	// Field is the path, such as nodes[2].addr; empty for the file as a whole.
 	Field string
@@ -66,7 +66,7 @@ func (e Errors) without(others Errors) (rest Errors) {
 	return rest
 }
 
-// sorted puts them in the order of the file.
+// sorted sorts the mistakes by their position in the file.
 func (e Errors) sorted() Errors {
 	slices.SortStableFunc(e, func(a, b *Error) int {
 		return cmp.Or(cmp.Compare(a.Line, b.Line), cmp.Compare(a.Column, b.Column))

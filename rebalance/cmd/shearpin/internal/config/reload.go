@@ -6,8 +6,7 @@ import (
 	"strings"
 )
 
-// reloadable are the keys that can change while the manager runs. A key stands for all below it, unless the whole section
-// appears or disappears.
+// reloadable are the keys that can change while the manager runs. A key includes its subkeys, unless the whole section appears or disappears.
 var reloadable = []string{
 	"nodes", "buckets", "managers", "credentials", "mechanisms", "allow_plain_auth", "tls.", "janitor_interval", "verify", "retry", "throttle", "compaction",
 	"auto_failover", "daemon.second_password_file", "daemon.settings_file",

@@ -102,7 +102,7 @@ func (r *Rate) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// String is how the number is written in a file.
+// String formats the size as in a configuration file.
 func (b Bytes) String() string {
 	for i, unit := range []string{"TiB", "GiB", "MiB", "KiB"} {
 		if size := Bytes(1) << (10 * (4 - i)); b >= size && b%size == 0 {

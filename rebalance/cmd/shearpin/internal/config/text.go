@@ -26,10 +26,10 @@ func (c *Config) Write(w io.Writer) error {
 	return err
 }
 
-// MarshalYAML writes the duration as it is read.
+// MarshalYAML writes the duration in the form that the file uses.
 func (d Duration) MarshalYAML() (any, error) { return time.Duration(d).String(), nil }
 
-// MarshalYAML writes the level as it is read.
+// MarshalYAML writes the level in the form that the file uses.
 func (l Level) MarshalYAML() (any, error) { return strings.ToLower(slog.Level(l).String()), nil }
 
 // Secrets returns all passwords and tokens of the configuration that can be read.

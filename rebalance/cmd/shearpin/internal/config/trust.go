@@ -13,7 +13,7 @@ func (c *Config) TrustManagers() (*tls.Config, error) {
 	if trusted == nil || err != nil {
 		return nil, err
 	}
-	trusted.ServerName = "" // each has a host of its own
+	trusted.ServerName = "" // each manager has its own host name
 	own := c.certificates(c.Control.TLS.Certificate)
 	if c.PeerTLS == nil || len(own) == 0 {
 		return trusted, nil
@@ -32,7 +32,7 @@ func (c *Config) TrustManagers() (*tls.Config, error) {
 	return trusted, nil
 }
 
-// TrustEngine returns a configuration that accepts no other certificate than the one in the agent's daemon section, or nil if that has none.
+// TrustEngine returns a configuration that only accepts the certificate in the agent's daemon section, or nil if that has none.
 func (a *Agent) TrustEngine() (*tls.Config, error) {
 	if a.Daemon == nil || a.Daemon.Certificate == "" {
 		return nil, nil

@@ -93,7 +93,7 @@ func (c *Console) Verified(r rebalance.VerifyReport) {
 		return
 	}
 	c.Step(fmt.Sprintf("%s: %d of %d replicas equal their actives; compared %s", r.Bucket, r.EqualReplicas, r.Replicas, r.Compared))
-	// What has the same reason is one line.
+	// Differences with the same reason share a line.
 	type group struct {
 		kind      rebalance.DifferenceKind
 		node, why string

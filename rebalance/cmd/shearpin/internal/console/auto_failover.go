@@ -9,7 +9,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
-// AutoFailover prints the conditions, and what is going on.
+// AutoFailover prints the settings and the current state of automatic failover.
 func (c *Console) AutoFailover(a rebalance.AutoFailover) {
 	c.Step("automatic failover " + trouble.AutoFailover(a))
 	for line := range strings.Lines(a.Warning) {
@@ -18,12 +18,12 @@ func (c *Console) AutoFailover(a rebalance.AutoFailover) {
 	c.lines(trouble.Texts(trouble.Healing(rebalance.Status{AutoFailover: &a})))
 }
 
-// RebuildCancelled confirms that.
+// RebuildCancelled confirms that the rebuild was cancelled.
 func (c *Console) RebuildCancelled(rebalance.AutoFailover) {
 	c.Step("the rebuild is cancelled: the replicas stay missing until the next rebalance")
 }
 
-// Incidents tells the stories of automatic failovers and refusals.
+// Incidents prints the timelines of automatic failovers and refusals.
 func (c *Console) Incidents(all []cluster.Incident) {
 	for _, incident := range all {
 		c.Step(trouble.Title(incident) + ":")

@@ -41,7 +41,7 @@ func (c *Console) Backups(all []backup.Summary) {
 	}
 }
 
-// BackupCreated prints what a new backup has.
+// BackupCreated prints a summary of a new backup.
 func (c *Console) BackupCreated(b backup.Created) {
 	if b.Damage != "" {
 		c.Step("the previous backup is damaged, so this one doesn't build on it: " + b.Damage)
@@ -98,7 +98,7 @@ func (c *Console) BackupRestored(r backup.Restored, succeeded bool) {
 	}
 }
 
-// ClusterBackedUp prints what a backup of a cluster has.
+// ClusterBackedUp prints a summary of a cluster's backup.
 func (c *Console) ClusterBackedUp(r clusterbackup.Result[backup.Created]) {
 	for _, b := range r.Buckets {
 		if b.Result != nil {

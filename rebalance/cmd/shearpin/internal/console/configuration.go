@@ -7,7 +7,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 )
 
-// ManagerStatus prints the status of the cluster, and last what is wrong with its configuration.
+// ManagerStatus prints the status of the cluster, followed by any problems with its configuration.
 func (c *Console) ManagerStatus(s client.Status) {
 	c.status(s.Status, s.Managers)
 	for _, finding := range trouble.Configuration(s) {
@@ -33,7 +33,7 @@ func (c *Console) list(lines []string) {
 	}
 }
 
-// Reloaded prints what has become of a changed configuration.
+// Reloaded prints the result of reloading the configuration.
 func (c *Console) Reloaded(r client.Reloaded) {
 	if len(r.Changed) > 0 {
 		c.Step("changed: " + strings.Join(r.Changed, ", "))

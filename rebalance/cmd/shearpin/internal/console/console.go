@@ -28,7 +28,7 @@ type Console struct {
 	columns func() int
 }
 
-// New writes to out; terminal says whether out is one.
+// New returns a console that writes to out. terminal says whether out is a terminal.
 func New(out io.Writer, terminal bool) *Console {
 	return &Console{out: out, terminal: terminal, columns: func() int { return columnsOf(out) }}
 }
@@ -47,8 +47,7 @@ func columnsOf(out io.Writer) int {
 
 const (
 	widestBar, narrowestBar = 30, 4
-	// besideBar is what a line has besides its text and the bar: percentage, frame and spaces. besideCount is for a large count and
-	// the times.
+	// besideBar is the width of a line's percentage, frame and spaces. besideCount is the width of a large count and the times.
 	besideBar, besideCount = 12, 32
 )
 
@@ -79,13 +78,13 @@ func (c *Console) aside(write func()) {
 		write()
 		return
 	}
-	// A failing screen is no reason to stop the work, here and below.
+	// Errors from the screen are ignored, here and below, so that they don't stop the work.
 	_ = c.bar.Clear()
 	write()
 	_ = c.bar.RenderBlank()
 }
 
-// cut shortens a text to so many characters.
+// cut shortens a text to width characters.
 func cut(text string, width int) string {
 	if runes := []rune(text); len(runes) > max(width, 1) {
 		return string(runes[:max(width, 1)-1]) + "…"
@@ -153,7 +152,7 @@ func (t *task) Set(done int) {
 	if t.bar != nil {
 		t.console.mu.Lock()
 		defer t.console.mu.Unlock()
-		// The bar disappears at its last unit; only End may do that.
+		// The bar disappears when it is full, which must not happen before End.
 		if t.done < t.total {
 			_ = t.bar.Set(t.done)
 		}

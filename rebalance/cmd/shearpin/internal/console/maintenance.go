@@ -5,7 +5,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 )
 
-// Maintenance says whether there is one.
+// Maintenance prints the maintenance window, or that none is open.
 func (c *Console) Maintenance(m client.Maintenance) {
 	if m.Maintenance == nil {
 		c.Step("no maintenance")

@@ -38,10 +38,10 @@ func (c *Console) Moves() *Moves {
 	return m
 }
 
-// width is that of the bar: most of the line is for the text.
+// width returns the width of the bar, which leaves most of the line for the text.
 func (m *Moves) width() int { return min(max(m.console.columns()/5, narrowestBar), widestBar) }
 
-// fitting describes the progress in so many characters, and leaves out what matters least.
+// fitting describes the progress in at most width characters, and leaves out what matters least.
 func fitting(p rebalance.Progress, width int) string {
 	for _, shorten := range []func(){
 		func() {}, func() { p.Items = rebalance.Amount{Known: rebalance.Uncounted} }, func() { p.Stage = "" }, func() { p.Throttle = nil },
@@ -61,7 +61,7 @@ func (m *Moves) Show(p rebalance.Progress) {
 		defer m.console.mu.Unlock()
 		width := m.console.columns() - besideBar - m.width()
 		m.bar.Describe(cut(printable.Text(fitting(p, width)), width))
-		// The bar disappears at its last unit; only End may do that.
+		// The bar disappears when it is full, which must not happen before End.
 		_ = m.bar.Set(min(int(p.Fraction*perMille), perMille-1))
 		return
 	}
@@ -84,7 +84,7 @@ func (m *Moves) End() {
 	m.console.endBar()
 }
 
-// roughly is a duration without what nobody can know: 36 days, 3h8m, 1m30s.
+// roughly formats a duration without false precision: 36 days, 3h8m, 1m30s.
 func roughly(d time.Duration) string {
 	const day = 24 * time.Hour
 	switch {

@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// Nodes prints how the nodes are, and a line for each problem.
+// Nodes prints the state of each node, and a line for each problem.
 func (c *Console) Nodes(members []rebalance.Member, statuses []rebalance.NodeStatus) {
 	known := map[string]rebalance.NodeStatus{}
 	for _, n := range statuses {
@@ -47,8 +47,8 @@ func (c *Console) lines(all []string) {
 	}
 }
 
-// Removed says which nodes have left after a complete rebalance that was to empty them. It may have been for some buckets
-// only, so a node can still be needed.
+// Removed prints which nodes have left after a rebalance that was meant to empty them. A node may still be needed if the rebalance covered only some
+// buckets.
 func (c *Console) Removed(nodes []string, buckets []rebalance.BucketStatus) {
 	for _, node := range nodes {
 		var left []string
@@ -66,7 +66,7 @@ func (c *Console) Removed(nodes []string, buckets []rebalance.BucketStatus) {
 	}
 }
 
-// Down says what nodes that do not run mean for clients, and what to do about them or else about missing copies.
+// Down prints how nodes that are down affect clients, and advice about these nodes or about missing copies.
 func (c *Console) Down(s rebalance.Status) {
 	outages := trouble.Outage(s)
 	c.lines(trouble.Texts(outages))
@@ -80,7 +80,7 @@ func (c *Console) Down(s rebalance.Status) {
 
 func way(r rebalance.Remedy) string { return advice.Advice(r).String() }
 
-// state is a word or two: up, down: refused.
+// state returns a node's state in a word or two, such as "up" or "down: refused".
 func state(n rebalance.NodeStatus) string {
 	if n.Problem == "" {
 		return nobody(string(n.State))
@@ -88,7 +88,7 @@ func state(n rebalance.NodeStatus) string {
 	return fmt.Sprintf("%s, %s", n.State, strings.ReplaceAll(string(n.Problem), "_", " "))
 }
 
-// agent says where the agent beside a node is, and how the manager stands with it.
+// agent formats the address of a node's agent, and the state of the manager's connection to it.
 func agent(a *rebalance.NodeAgent) string {
 	switch {
 	case a == nil:

@@ -91,7 +91,7 @@ func (c *Console) buckets(s rebalance.Status) {
 	for _, b := range s.Buckets {
 		moving := strconv.Itoa(b.Map.Moving)
 		if b.Map.Planning {
-			moving = "?" // it is being worked out
+			moving = "?" // the number is still being computed
 		}
 		rows = append(rows, []string{
 			b.Name, strconv.Itoa(b.VBuckets), strconv.Itoa(b.Replicas), size(b.QuotaBytes),
@@ -114,7 +114,7 @@ func (c *Console) buckets(s rebalance.Status) {
 	c.lines(trouble.Texts(trouble.Buckets(s, trouble.Bucket)))
 }
 
-// namedNodes is up to how many nodes the copies of a bucket are listed one by one.
+// namedNodes is the largest number of nodes for which a bucket's copies are listed node by node.
 const namedNodes = 8
 
 // copies says how many copies each node has.

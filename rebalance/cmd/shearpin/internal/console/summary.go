@@ -63,7 +63,7 @@ func (c *Console) Summary(r *demo.Result) {
 	c.aside(func() { fmt.Fprint(c.out, printable.Text(b.String())) })
 }
 
-// Because has a line for each cause, outermost first, each indented below the one that it explains.
+// Because returns a line for each cause, outermost first, each indented below the one that it explains.
 func Because(causes []string) []string {
 	lines := make([]string, len(causes))
 	for depth, cause := range causes {

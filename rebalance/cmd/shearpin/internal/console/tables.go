@@ -32,7 +32,7 @@ func (c *Console) table(write func(w io.Writer)) {
 	})
 }
 
-// narrowed prints a table. On a terminal it leaves out the optional columns, the first of them first, until the rest fits.
+// narrowed prints a table. On a terminal it leaves out the optional columns, in the given order, until the rest fits.
 func (c *Console) narrowed(rows [][]string, optional ...string) {
 	width := func() (all int) {
 		for column := range rows[0] {
@@ -186,7 +186,7 @@ func (c *Console) Event(e rebalance.LoggedEvent) {
 	c.Step(b.String())
 }
 
-// plain quotes a text that could pass for more than one field, or that a terminal would not just show.
+// plain quotes a text that could pass for more than one field, or that a terminal would interpret.
 func plain(text string) string {
 	if strings.ContainsFunc(text, func(r rune) bool { return r == '=' || r == '"' || !strconv.IsPrint(r) }) {
 		return strconv.Quote(text)
@@ -194,7 +194,7 @@ func plain(text string) string {
 	return text
 }
 
-// askedFor says whose wish a rebalance is.
+// askedFor says who requested a rebalance, and why.
 func askedFor(who, reason string) string {
 	text := "asked for by " + plain(nobody(who))
 	if reason != "" {
@@ -281,7 +281,7 @@ func process(w io.Writer, p client.Process, indent string) {
 	}
 }
 
-// nobody is shown for an empty name.
+// nobody returns name, or a placeholder if it is empty.
 func nobody(name string) string {
 	if name == "" {
 		return "-"

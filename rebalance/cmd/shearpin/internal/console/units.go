@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// size formats a number of bytes in the largest unit of which there is one: 512 B, 1.5 GiB. Flags and configuration accept it.
+// size formats a number of bytes in the largest unit that fits: 512 B, 1.5 GiB. Flags and configuration accept it.
 func size[N ~int64 | ~uint64](bytes N) string {
 	if bytes < 1024 {
 		return fmt.Sprintf("%d B", bytes)

@@ -23,7 +23,7 @@ import (
 type Config struct {
 	// Command is the daemon's program or [Embedded], and Folder has its settings, logs and buckets.
 	Command, Folder string
-	// Listen is the host:port for clients. System, unless it is empty, is one for managers and other nodes, whose connections clients can't use up.
+	// Listen is the host:port for clients. System is an optional address for managers and other nodes, with a connection limit that clients can't exhaust.
 	// Both use TLS if there is a Certificate.
 	Listen, System string
 	// Local is the agent's port, on the loopback interface and without TLS. It is also how the daemon gets its certificate.
@@ -36,7 +36,7 @@ type Config struct {
 	Passwords []string
 }
 
-// Format keeps fmt away from the passwords.
+// Format keeps the passwords out of formatted output.
 func (c *Config) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "daemon in %s", c.Folder) }
 
 // root returns the folder of the installation, such as /opt/couchbase.
@@ -69,7 +69,7 @@ func (c *Config) Check(ctx context.Context) error {
 	case found == nil:
 		return fmt.Errorf("%s is not a KV engine binary: with -h it prints %.60q", c.Command, said)
 	}
-	major, _ := strconv.Atoi(string(found[1])) // too large is not too old
+	major, _ := strconv.Atoi(string(found[1])) // a number that overflows counts as new enough
 	minor, _ := strconv.Atoi(string(found[2]))
 	if slices.Compare([]int{major, minor}, oldest) < 0 {
 		return fmt.Errorf("%s is version %d.%d, but %d.%d or later is required", c.Command, major, minor, oldest[0], oldest[1])
@@ -125,7 +125,7 @@ func (c *Config) Become(ctx context.Context, recorder *exec.Cmd) error {
 		return err
 	}
 	defer unlock(running)
-	if err := os.Chdir(c.Folder); err != nil { // buckets are in folders below it
+	if err := os.Chdir(c.Folder); err != nil { // the buckets' directories are relative to this folder
 		return err
 	}
 	return replaceProcess([]string{c.Command, "-C", c.path(settingsFile)}, append(os.Environ(), "CBSASL_PWFILE="+c.path(passwordsFile)), running, recorder)

@@ -30,7 +30,7 @@ func (c *Config) RunEmbedded(ctx context.Context, name string, log *slog.Logger)
 	}
 	if c.Certificate != "" {
 		public = tls.NewListener(public, &tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
-			pair, err := tls.LoadX509KeyPair(c.Certificate, c.Key) // it may have been renewed
+			pair, err := tls.LoadX509KeyPair(c.Certificate, c.Key) // loaded each time, because the certificate may have been renewed
 			return &pair, err
 		}})
 	}

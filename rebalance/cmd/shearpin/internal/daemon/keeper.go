@@ -20,8 +20,8 @@ import (
 )
 
 const (
-	// keepInterval is the time between two checks for changes, and retryInterval that between two attempts to reach a daemon
-	// that is down. A restarted daemon serves no TLS until it has been reached.
+	// keepInterval is the time between two checks for changes, and retryInterval the time between two attempts to reach a daemon that is down. A restarted
+	// daemon serves no TLS until it has been reached.
 	keepInterval  = time.Second
 	retryInterval = 200 * time.Millisecond
 	// refusedInterval is the time between two attempts if the daemon refuses something. Each attempt hashes passwords.
@@ -44,7 +44,7 @@ const (
 // Keeper keeps a running daemon up to date. Its methods may be called from any goroutine.
 type Keeper struct {
 	config atomic.Pointer[Config]
-	// refusal is why the agent has not taken over its latest configuration, or nil.
+	// refusal is why the agent has not applied its latest configuration, or nil.
 	refusal atomic.Pointer[string]
 
 	// turn guards the other fields.
@@ -52,7 +52,8 @@ type Keeper struct {
 	// users is the last content for usersFile that a manager has sent, or nil.
 	users  []byte
 	client *kv.Client
-	// applied is the digest of the configuration that the daemon has been given over client. usersKnown means that it has read users.
+	// applied is the digest of the configuration that was last sent to the daemon on this connection. usersKnown means that the daemon has loaded the
+	// content of users.
 	applied    [sha256.Size]byte
 	usersKnown bool
 }
@@ -64,7 +65,7 @@ func NewKeeper(config *Config) *Keeper {
 	return k
 }
 
-// Reconfigure takes over the user, the passwords and the settings. The rest cannot change while the daemon runs.
+// Reconfigure applies the user, the passwords and the settings. The rest cannot change while the daemon runs.
 func (k *Keeper) Reconfigure(config *Config) {
 	next := *k.config.Load()
 	next.User, next.Passwords, next.Settings = config.User, config.Passwords, config.Settings
@@ -77,7 +78,7 @@ func (k *Keeper) Refuse(err error) {
 	k.refusal.Store(new("its engine and agent would not start again, because their configuration has mistakes: " + err.Error()))
 }
 
-// publish leaves the current problem where the agent finds it for its reports, and returns it. last is the problem that is there now.
+// publish writes the current problem to the file that the agent reports from, and returns it. last is the file's current content.
 func (k *Keeper) publish(failure, last string, log *slog.Logger) string {
 	problem := failure
 	if refusal := k.refusal.Load(); refusal != nil {
@@ -92,7 +93,7 @@ func (k *Keeper) publish(failure, last string, log *slog.Logger) string {
 	return problem
 }
 
-// Run acts after each start of the daemon, and whenever a password, the certificate or the settings have changed, until ctx ends. It never gives
+// Run updates the daemon after each of its starts, and whenever a password, the certificate or the settings have changed, until ctx ends. It never gives
 // up, and logs each problem once.
 func (k *Keeper) Run(ctx context.Context, log *slog.Logger) {
 	defer func() {
@@ -101,7 +102,7 @@ func (k *Keeper) Run(ctx context.Context, log *slog.Logger) {
 		<-k.turn
 	}()
 	var logsChecked time.Time
-	published := "unknown" // an earlier agent may have left one
+	published := "unknown" // an earlier agent may have left a problem in the file
 	for problem := ""; ctx.Err() == nil; {
 		var lost <-chan struct{}
 		interval := retryInterval
@@ -231,7 +232,7 @@ func (k *Keeper) connect(ctx context.Context) error {
 	return err
 }
 
-// refresh writes the files, and makes the daemon read those with its users.
+// refresh writes the files, and makes the daemon reload its users and privileges.
 func (k *Keeper) refresh(ctx context.Context) error {
 	if err := k.connect(ctx); err != nil {
 		return err
@@ -247,7 +248,7 @@ func (k *Keeper) refresh(ctx context.Context) error {
 	return err
 }
 
-// reloadSettings makes the daemon read its settings. The daemon does not say which one it refuses, so then it is asked about each.
+// reloadSettings makes the daemon read its settings. The daemon does not say which setting it refuses, so after a refusal each one is checked separately.
 func (k *Keeper) reloadSettings(ctx context.Context) error {
 	refusal := k.send(ctx, "the settings", mcbp.Packet{Opcode: opConfigReload})
 	if !errors.As(refusal, new(mcbp.Status)) {

@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
 )
 
-// NoteError keeps the reason why an engine has failed in its folder, where its agent finds it.
+// NoteError writes the reason for an engine's failure to its folder, where the agent reads it.
 func NoteError(folder, reason string) error {
 	return writeNote(filepath.Join(folder, hoststat.LastErrorFile), reason)
 }
@@ -23,7 +23,7 @@ func writeNote(path, text string) error {
 	if atomicfile.Replace(path, []byte(text), 0o600, atomicfile.NoSync) == nil {
 		return nil
 	}
-	return os.WriteFile(path, []byte(text), 0o600) // on a full disk, only the old file's space is left
+	return os.WriteFile(path, []byte(text), 0o600) // on a full disk, overwriting in place may still work
 }
 
 var (
@@ -31,7 +31,7 @@ var (
 	logPrefix = regexp.MustCompile(`^\d{4}-\S+ ([A-Za-z]+) `)
 	// noise matches the lines around an error: stack traces, their headings, and the empty context of a log line. jemalloc only warns.
 	noise = regexp.MustCompile(`^(\s|$|#\d|\*\*\*|\{\}|Call stack|Exception thrown from|Stack backtrace|Breakpad|terminate called|<jemalloc>)`)
-	// failure matches what the daemon prints before it has a log, and what the loader and the C library print when they end it.
+	// failure matches what the daemon prints before it has a log, and what the loader and the C library print when they abort it.
 	failure = regexp.MustCompile(`(?i)error|fail|fatal|invalid|corrupt|not found`)
 )
 

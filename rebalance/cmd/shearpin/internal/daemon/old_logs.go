@@ -22,7 +22,7 @@ func (c *Config) deleteOldLogs() error {
 	}
 	files, err := os.ReadDir(c.path("log"))
 	files = slices.DeleteFunc(files, func(f fs.DirEntry) bool { return !strings.HasPrefix(f.Name(), "memcached.log.") })
-	slices.Reverse(files) // their numbers have a fixed width
+	slices.Reverse(files) // newest first: the numbers in the names have a fixed width
 	var total int64
 	for i, file := range files {
 		info, failure := file.Info()
@@ -31,7 +31,7 @@ func (c *Config) deleteOldLogs() error {
 				failure = os.Remove(c.path("log/" + file.Name()))
 			}
 		}
-		if !errors.Is(failure, fs.ErrNotExist) { // 8.0 may have been faster
+		if !errors.Is(failure, fs.ErrNotExist) { // an 8.0 engine may have deleted the file already
 			err = errors.Join(err, failure)
 		}
 	}

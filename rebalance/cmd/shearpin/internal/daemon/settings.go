@@ -17,7 +17,7 @@ import (
 	"time"
 )
 
-// ownKeys are the settings that the operator's may not replace. With parent_identifier, the daemon would die with another process.
+// ownKeys are the settings that the operator may not override. With parent_identifier, the daemon would die with another process.
 var ownKeys = []string{"root", "rbac_file", "interfaces", "stdin_listener", "parent_identifier"}
 
 // settingTypes lists the settings of engine 8.0 by their type. A value of another type keeps the daemon from starting. Other keys are passed on
@@ -120,8 +120,8 @@ func (c *Config) settings(ctx context.Context, keeperPassword string) (object, e
 	return merge(object{
 		"root": c.root(), "rbac_file": c.path(privilegesFile), "interfaces": ports,
 		"logger":          object{"filename": c.path("log/memcached.log")},
-		"stdin_listener":  false, // or it would exit at once under a service manager
-		"xattr_enabled":   true,  // or only users whose names begin with @ would have extended attributes
+		"stdin_listener":  false, // otherwise the daemon would exit at once under a service manager
+		"xattr_enabled":   true,  // otherwise only users whose names begin with @ would have extended attributes
 		"sasl_mechanisms": scram, "ssl_sasl_mechanisms": scram + " PLAIN", "tcp_user_timeout": 30,
 		"scramsha_fallback_salt": c.fallbackSalt(keeperPassword),
 	}, given), nil
@@ -138,8 +138,8 @@ func merge(defaults, given object) object {
 	return defaults
 }
 
-// fallbackSalt returns the secret from which the daemon derives salts for users that don't exist. To pass for real salts, they must survive restarts
-// and be the same on all nodes. But anybody can ask for one and test guesses against it, so the cluster's password only serves if it is long.
+// fallbackSalt returns the secret from which the daemon derives salts for users that don't exist. To pass for real salts, they must survive restarts and
+// be the same on all nodes. But anybody can ask for one and test guesses against it, so the cluster's password is only used if it is long.
 func (c *Config) fallbackSalt(keeperPassword string) []byte {
 	secret := keeperPassword
 	if len(c.Passwords[0]) >= len(keeperPassword) {
@@ -180,7 +180,7 @@ func port(ctx context.Context, tag, addr string, encrypted, system bool) (object
 	return is, nil
 }
 
-// onlyIPv6 is false for a name that can't be resolved, which the daemon then reports.
+// onlyIPv6 reports whether a name has only IPv6 addresses. It returns false if the lookup fails, which the daemon then reports.
 func onlyIPv6(ctx context.Context, name string) bool {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()

@@ -20,8 +20,7 @@ const bucket = "demo"
 // closeLimit bounds the clean-up of a run that was told to end: stopping the rebalance, closing the cluster.
 const closeLimit = 15 * time.Second
 
-// Demo is one run. Create it with [New] and call Run once; if that holds the cluster, then Held and Close. Calls must
-// not overlap.
+// Demo is one run. Create it with [New] and call Run once; if Run keeps the cluster running, call Held and then Close. Calls must not overlap.
 type Demo struct {
 	opts   Options
 	log    *slog.Logger
@@ -112,7 +111,7 @@ func (d *Demo) step(text string, args ...any) {
 	d.report.Step(d.doing)
 }
 
-// run is the sequence. seen has what was observed, even when it fails.
+// run runs the steps of the demo. It records its observations in seen, even if it fails.
 func (d *Demo) run(ctx context.Context, seen *observations) error {
 	copies := "replicas"
 	if d.opts.Replicas == 1 {
@@ -192,7 +191,7 @@ func (d *Demo) disturbed(ctx context.Context, seen *observations) error {
 	return nil
 }
 
-// watched records what only events show.
+// watched records the observations that come from the event log.
 func (d *Demo) watched(ctx context.Context, seen *observations) {
 	d.news.close(ctx)
 	seen.restarts, seen.eventsLost = d.news.restarts, d.news.missed

@@ -49,7 +49,7 @@ func (l *logReader) follow(ctx context.Context) {
 	}()
 }
 
-// next goes on with the log of the next manager, which begins anew.
+// next switches to the event log of the next manager, whose numbers start over.
 func (l *logReader) next(ctx context.Context) {
 	l.stop()
 	<-l.done
@@ -57,7 +57,7 @@ func (l *logReader) next(ctx context.Context) {
 	l.follow(ctx)
 }
 
-// close reads what has not arrived yet.
+// close reads the remaining events, and stops.
 func (l *logReader) close(ctx context.Context) {
 	l.stop()
 	<-l.done
@@ -93,7 +93,7 @@ func (l *logReader) event(e rebalance.LoggedEvent) {
 	}
 }
 
-// exitsSince are the abnormal ends of connections from a moment on.
+// exitsSince returns the abnormal exits of connections since the given time.
 func (l *logReader) exitsSince(armed time.Time) []exit {
 	return slices.DeleteFunc(l.exits, func(e exit) bool { return e.at.Before(armed) })
 }

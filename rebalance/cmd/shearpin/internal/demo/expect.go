@@ -26,7 +26,7 @@ type observations struct {
 	reported time.Time
 	// replaced is how the manager was replaced; nil unless it was.
 	replaced *replacement
-	// healing is nil unless a node was killed, and the cluster has got over it.
+	// healing is nil unless a node was killed, and the cluster has recovered.
 	healing *Healing
 	// double are the vbuckets that had two actives. Only runs that lose processes look for them.
 	double []workload.TwoActives
@@ -57,9 +57,9 @@ type observations struct {
 type expectation struct {
 	// firstExit is the role of the connection process that must end first; empty if none may.
 	firstExit string
-	// cause has what the reason of the first exit and of the failed rebalance must say.
+	// cause returns the texts that must appear in the reasons for the first exit and for the failed rebalance.
 	cause func(r fault.Record) []string
-	// fails means that the first rebalance must fail, the janitor repair, and a second rebalance complete.
+	// fails means that the first rebalance must fail, the janitor must repair the cluster, and a second rebalance must complete.
 	fails bool
 	// restarts means that consumer connections must restart at least once although nobody saw their exits. With a firstExit they must
 	// too, and otherwise never.

@@ -23,13 +23,13 @@ var healing = rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverOn, Aft
 // lastMoments is how long before the kill a plain write may have been acknowledged, and still be lost.
 const lastMoments = time.Second
 
-// Healing is how the cluster got over the loss of a node.
+// Healing describes how the cluster recovered from the loss of a node.
 type Healing struct {
 	Node string `json:"node"`
 	// PlainSeconds and DurableSeconds are the times from the kill until every vbucket had acknowledged a write of that kind.
 	PlainSeconds   Decimal `json:"plain_seconds"`
 	DurableSeconds Decimal `json:"durable_seconds"`
-	// DurableWrites and PlainWrites count those that were acknowledged around the kill, and the other two those of them that are gone.
+	// DurableWrites and PlainWrites count the writes that were acknowledged around the kill. The other two fields count how many of them were lost.
 	DurableWrites int `json:"durable_writes"`
 	DurableLost   int `json:"durable_lost"`
 	PlainWrites   int `json:"plain_writes"`
@@ -39,7 +39,7 @@ type Healing struct {
 	broken int
 }
 
-// killNode returns when the node has its vbuckets again.
+// killNode kills and restarts a node, and waits until it has its vbuckets again.
 func (d *Demo) killNode(ctx context.Context, seen *observations, s *separate) error {
 	d.step("turning automatic failover on: after %v, a rebuild %v later, and add-back after %v",
 		healing.After.Duration(), healing.RebuildAfter.Duration(), healing.AddBackAfter.Duration())
@@ -49,7 +49,7 @@ func (d *Demo) killNode(ctx context.Context, seen *observations, s *separate) er
 	var journal workload.Journal
 	stop := journal.Start(ctx, d.clients[0])
 	defer stop()
-	if err := journal.Sweep(ctx, d.clients[1], true); err != nil { // so every replica has all that was written before
+	if err := journal.Sweep(ctx, d.clients[1], true); err != nil { // ensures that every replica has all earlier writes
 		return err
 	}
 	kept, nodes := d.opts.kept(), s.processes.Nodes()
@@ -105,7 +105,7 @@ func (h *Healing) count(all, lost []workload.Entry, killed time.Time) {
 	}
 }
 
-// awaitHealing waits until automatic failover has come to some point, and returns its story so far.
+// awaitHealing waits until reached is true for the state of automatic failover, and returns the timeline so far.
 func awaitHealing(ctx context.Context, s *separate, reached func(*rebalance.AutoFailover) bool) (cluster.Incident, error) {
 	for {
 		status, err := s.client.Status(ctx)

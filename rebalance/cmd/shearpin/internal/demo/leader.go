@@ -12,10 +12,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
 )
 
-// KillLeader kills the manager that leads, in the middle of the rebalance. Another one that has been waiting finishes it.
+// KillLeader kills the manager that leads, in the middle of the rebalance. A standby finishes it.
 const KillLeader = "kill-leader"
 
-// leadLimit is how long nobody may lead.
+// leadLimit is how long the cluster may be without a leader.
 const leadLimit = 60 * time.Second
 
 // etcdSource is where the source of etcd's server is in a checkout.
@@ -40,7 +40,7 @@ func (d *Demo) startEtcd(ctx context.Context, site *processes.Site) error {
 			return fmt.Errorf("go build: %w: %s", err, said)
 		}
 	}
-	program, err := filepath.Abs(program) // etcd has a folder of its own
+	program, err := filepath.Abs(program) // etcd runs in another directory
 	if err != nil {
 		return err
 	}
@@ -64,7 +64,7 @@ func findSource() (string, error) {
 	return "", err
 }
 
-// startManagers starts managers of which one leads.
+// startManagers starts several managers, one of which becomes the leader.
 func (s *separate) startManagers(ctx context.Context) error {
 	for i := range s.opts.Managers {
 		manager, err := s.processes.StartManager(ctx, fmt.Sprintf("m%d", i), processes.InEtcd)
@@ -76,14 +76,14 @@ func (s *separate) startManagers(ctx context.Context) error {
 	return s.awaitLeader(ctx)
 }
 
-// killLeader returns when another manager leads.
+// killLeader kills the leader, and waits until another manager leads.
 func (s *separate) killLeader(ctx context.Context) error {
 	s.manager.Kill()
 	s.client.Close()
 	return s.awaitLeader(ctx)
 }
 
-// awaitLeader finds the manager that leads. Those that wait refuse commands.
+// awaitLeader finds the leader, which is the only manager that accepts commands.
 func (s *separate) awaitLeader(ctx context.Context) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, leadLimit, fmt.Errorf("no manager led within %v", leadLimit))
 	defer cancel()

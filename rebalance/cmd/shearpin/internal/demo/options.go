@@ -86,7 +86,7 @@ func Faults() []string {
 	return append(names, KillAgent, KillManager, FreezeManager, KillLeader, KillNode)
 }
 
-// ofManager reports whether a fault is one of the manager itself.
+// ofManager reports whether a fault hits the manager itself.
 func ofManager(name string) bool {
 	return name == KillManager || name == FreezeManager || name == KillLeader
 }
@@ -136,7 +136,7 @@ func (o *Options) ranges() FlagErrors {
 	return found
 }
 
-// combinations expects every flag to be in its range.
+// combinations checks combinations of flags. Each flag must already be in its range.
 func (o *Options) combinations() FlagErrors {
 	var found FlagErrors
 	never := func(wrong bool, flag string, value any, why string, args ...any) {
@@ -187,7 +187,7 @@ func (o *Options) nodeNames() []string {
 	return names
 }
 
-// kept are the nodes that hold data after the rebalance: all but the last Remove of the first ones.
+// kept returns the nodes that hold data after the rebalance. The last Remove of the initial nodes are left out.
 func (o *Options) kept() []string {
 	return slices.Delete(o.nodeNames(), o.Nodes-o.Remove, o.Nodes)
 }

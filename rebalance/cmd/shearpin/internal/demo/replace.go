@@ -23,27 +23,27 @@ const (
 	KillAgent = "kill-agent"
 	// KillManager kills the manager in the middle of the rebalance. A second one on its store finishes it.
 	KillManager = "kill-manager"
-	// FreezeManager freezes the manager instead, and the second one gets a copy of its store. When that one is at work the first
-	// wakes up, and still believes that it leads.
+	// FreezeManager freezes the manager instead, and the second one gets a copy of its store. Once the second is working, the first wakes up, and still
+	// believes that it leads.
 	FreezeManager = "freeze-manager"
 )
 
 const (
-	// resumeLimit is how long the second manager may take to go on with the rebalance.
+	// resumeLimit is how long the second manager may take to resume the rebalance.
 	resumeLimit = 60 * time.Second
-	// resumePause is the time between two looks whether it has.
+	// resumePause is the interval at which the demo polls for the resumed rebalance.
 	resumePause = 20 * time.Millisecond
-	// latest is the greatest share of the moves that may be done when a process is lost. The seed says how many it will be.
+	// latest is the largest fraction of the moves that may be done when a process is lost. The seed determines the actual fraction.
 	latest = 0.7
-	// stepLimit is how long a manager that was replaced may take to notice that, and to end.
+	// stepLimit is how long a manager that was replaced may take to notice that, and to exit.
 	stepLimit = 30 * time.Second
 )
 
-// replacement is how the second manager went on.
+// replacement describes how the second manager took over.
 type replacement struct {
 	// gap is the time from the loss of the first manager to the second one's rebalance.
 	gap time.Duration
-	// stepped means that a frozen manager ended by itself after it had woken up.
+	// stepped means that a frozen manager exited by itself after it had woken up.
 	stepped bool
 	// restarts is how often replications were restarted, as their agents count it.
 	restarts int
@@ -156,7 +156,7 @@ func (s *separate) until(ctx context.Context, id string, share float64, shown fu
 	return at, err
 }
 
-// succeed replaces the manager. One that is frozen still has the store, so the next one gets a copy.
+// succeed replaces the manager. A frozen manager still holds the store's lock, so the next one gets a copy.
 func (s *separate) succeed(ctx context.Context, freeze bool) error {
 	store := processes.DefaultStore
 	if freeze {
@@ -184,10 +184,10 @@ func (s *separate) succeed(ctx context.Context, freeze bool) error {
 	return nil
 }
 
-// wake lets a frozen manager go on.
+// wake resumes a frozen manager.
 func (s *separate) wake() {
 	if s.frozen != nil {
-		_ = s.frozen.Thaw() // it is there: only stepped lets it go
+		_ = s.frozen.Thaw() // can't fail: the process exists until stepped has waited for it
 	}
 }
 
@@ -205,7 +205,7 @@ func (s *separate) stepped(ctx context.Context) bool {
 	return false
 }
 
-// resumed shows the progress of the rebalance that goes on with another one, and returns its report.
+// resumed shows the progress of the rebalance that resumes an interrupted one, and returns its report.
 func (s *separate) resumed(ctx context.Context, id string, shown func(rebalance.Progress)) (*rebalance.Report, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -225,7 +225,7 @@ func (s *separate) resumed(ctx context.Context, id string, shown func(rebalance.
 		if !errors.As(err, &problem) || problem.Code != client.CodeNoRebalance {
 			return nil, err
 		}
-		reports, err := s.client.Reports(ctx) // it may have been too fast to be seen
+		reports, err := s.client.Reports(ctx) // the rebalance may have finished between two polls
 		if err != nil {
 			return nil, err
 		}

@@ -23,18 +23,17 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// separate is a cluster whose engines, agents and manager are processes of their own. The demo commands it as anybody can: over the
-// control API.
+// separate is a cluster whose engines, agents and manager are processes of their own. The demo controls it through the public control API.
 type separate struct {
 	opts        Options
 	credentials *kv.Credentials
-	// plan is nil without a fault. The engines ask hooks what it wants.
+	// plan is nil without a fault. The engines consult it through hooks.
 	plan  *fault.Plan
 	hooks *hooks.Server
 	trace *slog.Logger
 
 	processes *processes.Site
-	// manager is the one that leads. managers are all, if there are several.
+	// manager is the leader. managers lists all managers, if there are several.
 	manager  *processes.Manager
 	managers []*processes.Manager
 	client   *client.Client
@@ -192,7 +191,7 @@ func (s *separate) close(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// collect copies what the processes have logged into the trace. There it has the lowest level, so that nobody is warned when all is over.
+// collect copies the processes' logs into the trace. It uses the lowest level, so that old warnings aren't printed after the run.
 func (s *separate) collect(ctx context.Context) {
 	handler := s.trace.Handler()
 	if !handler.Enabled(ctx, slog.LevelDebug) {
@@ -208,7 +207,7 @@ func record(process string, line []byte) slog.Record {
 	said := map[string]any{}
 	if json.Unmarshal(line, &said) != nil {
 		var at string
-		_, _ = fmt.Sscanf(string(line), "time=%s", &at) // without, the line is from the end
+		_, _ = fmt.Sscanf(string(line), "time=%s", &at) // a line without a time sorts last
 		said = map[string]any{slog.TimeKey: at, slog.MessageKey: string(line)}
 	}
 	at, err := time.Parse(time.RFC3339Nano, fmt.Sprint(said[slog.TimeKey]))

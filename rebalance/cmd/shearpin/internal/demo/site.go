@@ -12,7 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// site is the cluster that the demo looks at. One runs in this process, the other consists of processes.
+// site is the demo's cluster. One implementation runs in this process, the other in separate processes.
 type site interface {
 	// start starts a node; once there is a manager, it adds the node to the cluster.
 	start(ctx context.Context, name string) error
@@ -23,10 +23,10 @@ type site interface {
 	rebalance(ctx context.Context, keep []string, shown func(rebalance.Progress)) (*rebalance.Report, time.Time, error)
 	// janitor runs the janitor, and reports whether there was nothing left to do.
 	janitor(ctx context.Context) (clean bool, err error)
-	// janitorRuns is how often it has run, for whatever reason.
+	// janitorRuns is how many times the janitor has run, for whatever reason.
 	janitorRuns(ctx context.Context) int
 	chains(ctx context.Context) (vbmap.Map, error)
-	// nodes are those started so far.
+	// nodes returns the nodes started so far.
 	nodes() []workload.Node
 	// events is the event log of the manager.
 	events(ctx context.Context, since uint64, follow bool) iter.Seq2[rebalance.LoggedEvent, error]

@@ -14,7 +14,7 @@ import (
 const (
 	// repairLimit is how long the janitor may take to repair what a failed rebalance left behind.
 	repairLimit = 60 * time.Second
-	// repairPause is the time between janitor runs until it has.
+	// repairPause is the interval between janitor runs during that repair.
 	repairPause = 50 * time.Millisecond
 	// catchUpLimit is how long replicas may take to receive the last writes.
 	catchUpLimit = 30 * time.Second
@@ -105,8 +105,8 @@ func (d *Demo) faulted(seen *observations, reported time.Time) {
 	}
 }
 
-// noticed is when somebody should have noticed the fault: an answer that does not come is one only when its time is up, and then the
-// connection crashes. exits are those of connections.
+// noticed returns the earliest time at which the fault could be noticed. A missing answer only becomes a fault when it times out and the connection
+// crashes. exits lists the exits of connections.
 func noticed(f *fault.Record, exits []exit) (at time.Time, known bool) {
 	switch {
 	case f.Kind != fault.NoAddResponse:

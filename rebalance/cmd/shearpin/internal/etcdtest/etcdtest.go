@@ -1,4 +1,4 @@
-// Package etcdtest has a server that does what a manager asks of etcd, in memory, so that tests need none.
+// Package etcdtest is an in-memory fake of the parts of etcd that a manager uses, for tests.
 package etcdtest
 
 import (
@@ -41,7 +41,7 @@ type Identity struct {
 	Cluster uint64
 	Version string
 	Alarms  []string
-	// Secretive refuses to tell its status, and Full refuses transactions.
+	// Secretive refuses to report its status, and Full refuses transactions.
 	Secretive, Full bool
 }
 
@@ -70,7 +70,7 @@ func Start(options ...grpc.ServerOption) (*Server, error) {
 	return s, nil
 }
 
-// URL is the server's endpoint, unless it encrypts.
+// URL is the server's endpoint, for use without TLS.
 func (s *Server) URL() string { return "http://" + s.addr }
 
 // Addr is the host:port of the endpoint.
@@ -88,7 +88,7 @@ func (s *Server) Keys() []string {
 	return slices.Sorted(maps.Keys(s.entries))
 }
 
-// lock also ends leases whose time is up.
+// lock locks the server, and drops expired leases.
 func (s *Server) lock() (unlock func()) {
 	s.mu.Lock()
 	for id, l := range s.leases {
@@ -234,7 +234,7 @@ func (s *Server) LeaseKeepAlive(stream grpc.BidiStreamingServer[pb.LeaseKeepAliv
 	}
 }
 
-// renew answers without a time if the lease has ended.
+// renew renews a lease. The answer has no TTL if the lease has expired.
 func (s *Server) renew(id int64) *pb.LeaseKeepAliveResponse {
 	defer s.lock()()
 	l, ok := s.leases[id]

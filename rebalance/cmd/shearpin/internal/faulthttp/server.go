@@ -86,7 +86,7 @@ func NewServer(script *fault.Script, node *kvnode.Node, restart func() error, an
 	return server
 }
 
-// guard refuses what a web page could make a browser on this machine send.
+// guard refuses requests that a web page could make a browser on this machine send.
 func (h *handler) guard(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if status, err := web.Check(r, web.Callers{AnyHost: h.anyHost}); err != nil {

@@ -1,6 +1,6 @@
 // Package hooks lets nodes in other processes ask this one what to do with a frame, so that one fault can involve several nodes.
 //
-// Questions and answers are lines of JSON on a unix socket. Only control frames are asked about, so there are few.
+// Questions and answers are lines of JSON on a unix socket. Nodes only ask about control frames, so there is little traffic.
 package hooks
 
 import (
@@ -58,7 +58,7 @@ func (s *Server) keep(conn net.Conn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
-		_ = conn.Close() // nobody has asked anything
+		_ = conn.Close() // the connection is unused
 		return false
 	}
 	s.conns = append(s.conns, conn)

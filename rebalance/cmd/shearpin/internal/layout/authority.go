@@ -57,7 +57,7 @@ func (c *Cluster) pairs(h Host) []string {
 	return all
 }
 
-// trusted returns the path, relative to the private folder, from which a machine's CA file is copied: usual, unless the CAs are being replaced.
+// trusted returns the source of a machine's CA file, relative to the private folder. It returns the path in usual unless the CAs are being replaced.
 func trusted(kept, file, usual string) string {
 	if exists(kept, replacement) {
 		return filepath.Join(bothCAs, file)
@@ -219,7 +219,7 @@ func (c *Cluster) Switch(dir string, out []Host) (outKeys []string, err error) {
 			return nil, err
 		}
 	}
-	c.Change = nil // its script would copy certificates without their keys
+	c.Change = nil // the last change's script would copy certificates without their keys
 	if err := c.Write(dir, false); err != nil {
 		return nil, err
 	}

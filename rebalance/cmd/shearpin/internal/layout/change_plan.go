@@ -127,7 +127,7 @@ func (c *Cluster) moveOnlyManager(p *Plan) {
 	const hasStore = "test -e /var/lib/shearpin/shearpin.db"
 	var parts []string
 	successor := c.Hosts[0]
-	for _, l := range slices.Backward(c.Change.Leaving) { // the latest one has the newest store
+	for _, l := range slices.Backward(c.Change.Leaving) { // the manager that was retired last has the newest store
 		if l.Manager {
 			pack := on(l.host(), "tar -c -f - cluster.yaml -C /var/lib/shearpin shearpin.db")
 			stop := Step{Command: on(l.host(), "stop shearpin"), If: l.stillThere()}

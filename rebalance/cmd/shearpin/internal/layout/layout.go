@@ -99,7 +99,7 @@ func (c *Cluster) Add(hosts []Host) (added []Host, err error) {
 		}
 	}
 	if c.added = names(added); len(added) > 0 && !c.unfinished {
-		c.Change = nil // its script would mistake a new host that reuses a name for the retired host
+		c.Change = nil // the last change's script would mistake a new host that reuses a name for the retired host
 	}
 	return added, nil
 }

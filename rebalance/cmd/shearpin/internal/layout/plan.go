@@ -112,7 +112,7 @@ func (s Step) guarded() string {
 	for _, c := range s.If {
 		test := c.Run
 		if c.On != "" {
-			c.Run = "if " + c.Run + "; then echo yes; fi" // an exit status could also be that of ssh
+			c.Run = "if " + c.Run + "; then echo yes; fi" // print the result, because a failing exit status could come from ssh itself
 			test = "says_yes " + c.shell()
 		}
 		tests = append(tests, test)

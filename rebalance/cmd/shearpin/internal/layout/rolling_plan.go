@@ -35,12 +35,12 @@ const progress = "rolling"
 // Progress returns the folder with the marks of unfinished rolling work.
 func Progress(dir string) string { return filepath.Join(dir, private, progress) }
 
-// mark names a mark that only counts for the same work, so that another package or command begins again with all machines.
+// mark returns the file name of a mark. It includes a hash of the work, so that a different package or command starts over with all machines.
 func (r *Rolling) mark(what string) string {
 	return fmt.Sprintf("%s.%.4x", what, sha256.Sum256(fmt.Appendf(nil, "%q %q %t", r.Digest, r.Command, r.Reboot)))
 }
 
-// begun names the mark of the host that may be out of the map. It counts for any work, so that a mistyped command can be corrected.
+// begun returns the file name that marks a host as possibly out of the map. It is the same for any work, so that a mistyped command can be corrected.
 func begun(h Host) string { return h.Name + ".begun" }
 
 // remaining puts the host that was interrupted first, and the leader last, so that the leader changes only once.
@@ -77,7 +77,7 @@ func (c *Cluster) RollingPlan(dir string, work Rolling) *Plan {
 		r.Notes = append(r.Notes, fmt.Sprintf("An earlier run has finished %s. To begin again instead, delete %s.", advice.And(names(done)), Progress(dir)))
 	}
 	for _, h := range todo {
-		if !slices.Contains(r.Marks, begun(h)) { // that one may be rebooting
+		if !slices.Contains(r.Marks, begun(h)) { // a host whose turn was interrupted may still be rebooting
 			r.requireUp("every machine has to take its turn", h)
 		}
 	}

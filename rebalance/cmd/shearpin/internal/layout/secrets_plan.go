@@ -37,7 +37,7 @@ func (c *Cluster) SecretsPlan(dir string) *Plan {
 	for _, h := range c.Hosts {
 		p.check("Check the configuration of "+h.Name, on(h, "require_node; check_password"))
 	}
-	p.chooseManager("shearpin wait --idle --timeout 1m > /dev/null", c.managers()) // after an interruption, only some have the leader's token
+	p.chooseManager("shearpin wait --idle --timeout 1m > /dev/null", c.managers()) // after an interruption, only some machines have the leader's token
 	c.requireNodes(p)
 	p.awaitAgents()
 	for _, h := range c.Hosts {

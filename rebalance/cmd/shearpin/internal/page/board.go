@@ -19,7 +19,7 @@ type board struct {
 	changed chan struct{}
 }
 
-// slot is the place of a part: the name of its event, and a bucket if there is one part for each.
+// slot identifies a part: the name of its event, and a bucket if there is one part for each.
 type slot struct{ event, bucket string }
 
 type part struct {

@@ -12,7 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// notable is the end of the event log, without the twenty events of each move that went well: they would push out all others in a second.
+// notable keeps the latest events, except the twenty or so of each successful move, which would push out all others within a second.
 type notable struct {
 	last   uint64
 	events []sentence
@@ -60,7 +60,7 @@ func (n *notable) fold(e cluster.LoggedEvent) bool {
 	return false
 }
 
-// sentences has one for each type of event. A part in brackets is left out if its field is empty.
+// sentences has a template for each type of event. A part in brackets is left out if its field is empty.
 var sentences = map[string]string{
 	"agentStateChanged":      "The agent of {node} is {state}[: {reason}]",
 	"audit":                  "{who} asked for {what}[: {reason}]",
@@ -110,7 +110,7 @@ func sentenceOf(e cluster.LoggedEvent) string {
 	})
 }
 
-// person replaces "uid 0", which is all that a unix socket tells of a caller, with the name of that user.
+// person replaces "uid 0", which is all that a unix socket reveals about a caller, with the name of that user.
 func person(who string) string {
 	if id, ok := strings.CutPrefix(who, "uid "); ok {
 		if u, err := user.LookupId(id); err == nil {

@@ -17,7 +17,7 @@ const (
 	sampleEvery   = 5 * time.Second
 )
 
-// History keeps the figures for the page's graphs. It records even while nobody looks, because people open the page afterwards.
+// History keeps the figures for the page's graphs. It records even while nobody is viewing the page, because people open it after an incident.
 type History struct {
 	// changed means that the vbuckets have to be counted again.
 	changed chan struct{}
@@ -45,7 +45,7 @@ const keptMarks = 50
 
 func newHistory() *History { return &History{changed: make(chan struct{}, 1)} }
 
-// Hear takes an event of the cluster. It never blocks.
+// Hear records an event of the cluster. It never blocks.
 func (h *History) Hear(event cluster.Event) {
 	switch e := event.(type) {
 	case cluster.NodeChanged:

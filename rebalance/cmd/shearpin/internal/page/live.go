@@ -22,12 +22,12 @@ type Source struct {
 	Replications func(ctx context.Context) []cluster.ReplicationRecord
 }
 
-// Live keeps pages up to date. It asks its source only while somebody looks, and no more often for many viewers than for one.
+// Live keeps open pages up to date. It only polls its source while there are viewers, and all viewers share the same polls.
 type Live struct {
 	source Source
-	// Recent has to hear what happens from the start, because nobody looks until something is wrong.
+	// Recent must receive events from the start, because people only open the page once something is wrong.
 	Recent Recent
-	// History has to hear the same, and to record.
+	// History must also receive events from the start, and its Record method must be running.
 	History *History
 
 	mu sync.Mutex
@@ -50,7 +50,7 @@ func NewLive(source Source) *Live { return &Live{source: source, History: newHis
 type Viewer struct {
 	Name  string `json:"name"`
 	Admin bool   `json:"admin"`
-	// Allowed is asked again and again. The stream ends when it says no.
+	// Allowed is polled while the stream is open. The stream ends when it returns false.
 	Allowed func() bool `json:"-"`
 }
 
@@ -61,7 +61,7 @@ func (l *Live) Stream(w http.ResponseWriter, r *http.Request, viewer Viewer) {
 	w.Header().Set("Content-Type", "text/event-stream")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.Header().Set("Cache-Control", "no-store")
-	w.Header().Set("X-Accel-Buffering", "no") // or nginx would keep events until it has many
+	w.Header().Set("X-Accel-Buffering", "no") // otherwise nginx would buffer the events
 	pulse := time.NewTicker(client.Heartbeat)
 	defer pulse.Stop()
 	parts, seen := []part{{event: "viewer", data: encode(viewer)}}, uint64(0)
@@ -105,7 +105,7 @@ func (l *Live) enter(ctx context.Context) *showing {
 		s := &showing{board: newBoard(), end: end}
 		var log notable
 		var broken brokenLinks
-		// Trees and replications are asked for by themselves: they wait for agents, and must not keep back the news that one is gone.
+		// Trees and replications are polled separately. They wait for agents, and must not delay the status that reports an agent as gone.
 		s.polls.Go(func() {
 			poll(ctx, statusPause, func(ctx context.Context) { l.postStatus(ctx, s.board, &log, broken.now()) })
 		})
@@ -117,7 +117,7 @@ func (l *Live) enter(ctx context.Context) *showing {
 	return l.now
 }
 
-// leave returns for the last viewer only when nothing is asked any more.
+// leave removes a viewer. For the last one, it waits until polling has stopped.
 func (l *Live) leave(s *showing) {
 	l.mu.Lock()
 	s.viewers--
@@ -135,15 +135,15 @@ func (l *Live) leave(s *showing) {
 const (
 	statusPause = 500 * time.Millisecond
 	agentPause  = 2 * time.Second
-	// longestPause is for clusters so large that a look takes long.
+	// longestPause caps the polling interval, which grows in large clusters where each poll is slow.
 	longestPause = 10 * time.Second
-	// lookLimit is when the page says that the manager hangs.
+	// lookLimit is the timeout of a poll, after which the page reports that the manager hangs.
 	lookLimit = 5 * time.Second
 )
 
 var errHangs = fmt.Errorf("the manager has not answered within %v", lookLimit)
 
-// poll looks again and again until ctx ends. It spends about a tenth of its time on that, or less.
+// poll calls look repeatedly until ctx ends. It pauses in between, so that polling takes about a tenth of the time at most.
 func poll(ctx context.Context, pause time.Duration, look func(context.Context)) {
 	for {
 		began := time.Now()

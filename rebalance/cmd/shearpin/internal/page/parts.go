@@ -14,9 +14,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// What the events of the stream have. Only the page of the same release reads them.
+// This file has the payloads of the stream's events. Only the page of the same release reads them.
 
-// failure takes the place of a part that could not be had.
+// failure replaces a part that could not be fetched.
 type failure struct {
 	Error string `json:"error"`
 }
@@ -49,7 +49,7 @@ func (l *Live) postStatus(ctx context.Context, b *board, log *notable, broken []
 	}
 	buckets := map[string]bool{}
 	for _, bucket := range status.Buckets {
-		if chains, err := l.source.Map(ctx, bucket.Name); err == nil { // otherwise it has just been deleted
+		if chains, err := l.source.Map(ctx, bucket.Name); err == nil { // otherwise the bucket has just been deleted
 			buckets[bucket.Name] = true
 			b.post(slot{"map", bucket.Name}, gridOf(bucket, chains))
 		}
@@ -58,7 +58,7 @@ func (l *Live) postStatus(ctx context.Context, b *board, log *notable, broken []
 	b.post(slot{event: "status"}, overviewOf(status, broken))
 }
 
-// overview is the status with what is wrong, and without the lists that may name every vbucket.
+// overview is the status plus its findings, but without the lists that may name every vbucket.
 type overview struct {
 	client.Status
 	Trouble trouble.Report `json:"trouble"`
@@ -75,19 +75,19 @@ func overviewOf(s client.Status, broken []cluster.ReplicationRecord) overview {
 	return o
 }
 
-// brokenLinks are the replications that have failed, or were not up at the last two looks. The status only knows of them after a run of the
-// janitor, which may take a minute, and none runs in a maintenance.
+// brokenLinks are the replications that have failed, or were not up at the last two polls. The status only knows of them after a run of the janitor, which
+// may take a minute, and which doesn't run in a maintenance window.
 type brokenLinks struct {
 	notUp  map[dcp.Replication]bool
 	broken atomic.Pointer[[]cluster.ReplicationRecord]
 }
 
-// see takes the next look. Calls must not overlap.
+// see handles the result of a poll. Calls must not overlap.
 func (l *brokenLinks) see(records []cluster.ReplicationRecord) {
 	var broken []cluster.ReplicationRecord
 	notUp := map[dcp.Replication]bool{}
 	for _, r := range records {
-		if r.Err != nil || r.Status.State == "up" || r.Status.State == "stopping" { // the status tells of agents that don't answer
+		if r.Err != nil || r.Status.State == "up" || r.Status.State == "stopping" { // the status already reports agents that don't answer
 			continue
 		}
 		link := dcp.Replication{Bucket: r.Bucket, Producer: r.Status.Producer, Consumer: r.Consumer, Conn: r.Status.Conn}
@@ -106,7 +106,7 @@ func (l *brokenLinks) now() []cluster.ReplicationRecord {
 	return nil
 }
 
-// grid is a map in few bytes.
+// grid is a compact encoding of a vbucket map.
 type grid struct {
 	Bucket string   `json:"bucket"`
 	Nodes  []string `json:"nodes"`

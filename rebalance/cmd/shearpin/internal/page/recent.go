@@ -11,13 +11,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// Recent remembers what no status has: the steps of the last moves, and the last crashes with their flight recorders. Its methods take
-// no time, so publishers may call them. The zero value is ready.
+// Recent remembers details that the status lacks: the steps of the last moves, and the last crashes with their flight recorders. Its methods never block,
+// so publishers may call them. The zero value is ready.
 type Recent struct {
 	mu     sync.Mutex
 	moving map[vbucket]*move
 	moved  []*move
-	// over means that the rebalance has ended. Moves of one that has failed may still say something.
+	// over means that the rebalance has ended. After a failure, its moves may still send events.
 	over    bool
 	crashes []dcp.ReplicationCrashed
 }
@@ -52,7 +52,7 @@ type step struct {
 
 func milliseconds(t time.Time) float64 { return float64(t.UnixMicro()) / 1000 }
 
-// Hear takes an event of the cluster.
+// Hear records an event of the cluster.
 func (r *Recent) Hear(event cluster.Event) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -96,7 +96,7 @@ func (r *Recent) end(vb vbucket, at time.Time, unfinished bool) {
 	}
 }
 
-// HearReplication takes an event of a replication.
+// HearReplication records an event of a replication.
 func (r *Recent) HearReplication(event dcp.Event) {
 	if crash, ok := event.(dcp.ReplicationCrashed); ok {
 		r.mu.Lock()
@@ -105,7 +105,7 @@ func (r *Recent) HearReplication(event dcp.Event) {
 	}
 }
 
-// timeline has moves in the order in which they began. Of those under way it has the oldest: they are what a rebalance waits for.
+// timeline has moves in the order in which they began. Among the moves in flight it prefers the oldest, because the rebalance is waiting for those.
 type timeline struct {
 	Moves []move `json:"moves"`
 	// Until is now, on the manager's clock, or the end of the last move.

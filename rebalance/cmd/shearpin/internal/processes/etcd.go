@@ -22,7 +22,7 @@ type Member struct {
 // InEtcd is the store of managers that share the etcd of the site.
 const InEtcd = ""
 
-// StartEtcd starts an etcd with so many members. program is the command in rebalance/cmd/shearpin/etcd, or etcd itself.
+// StartEtcd starts an etcd with the given number of members. program is the command in rebalance/cmd/shearpin/etcd, or etcd itself.
 func (s *Site) StartEtcd(ctx context.Context, program string, members int) error {
 	var cluster []string
 	for i := range members {
@@ -48,7 +48,7 @@ func (s *Site) StartEtcd(ctx context.Context, program string, members int) error
 	return s.StartMembers(ctx, s.etcd...)
 }
 
-// StartMembers starts members of etcd again, with their data. They are up when most members are.
+// StartMembers starts members of etcd again, with their data. A member is only up once there is a quorum.
 func (s *Site) StartMembers(ctx context.Context, members ...*Member) error {
 	group, ctx := errgroup.WithContext(ctx)
 	for _, m := range members {
@@ -66,5 +66,5 @@ func (m *Member) Isolate() {
 	*at("--initial-cluster") = *at("--name") + "=" + *at("--listen-peer-urls")
 }
 
-// Members are those of etcd.
+// Members returns the members of etcd.
 func (s *Site) Members() []*Member { return s.etcd }

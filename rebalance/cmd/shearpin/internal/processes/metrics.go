@@ -9,14 +9,14 @@ import (
 	"strings"
 )
 
-// Restarts asks the agents how often replications were restarted since they began. They know it even if there was no manager.
+// Restarts asks the agents how many times replications were restarted. Agents also count restarts while there was no manager.
 func (s *Site) Restarts(ctx context.Context) (restarts int, err error) {
 	for _, node := range s.nodes {
 		request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+node.Monitoring+"/metrics", nil)
 		if err != nil {
 			return 0, err
 		}
-		request.Close = true // there are no more
+		request.Close = true // no further requests follow
 		answer, err := http.DefaultClient.Do(request)
 		if err != nil {
 			return 0, err
@@ -35,7 +35,7 @@ func Sum(metrics, name string) (total int) {
 	for line := range strings.Lines(metrics) {
 		if strings.HasPrefix(line, name+"{") {
 			fields := strings.Fields(line)
-			n, _ := strconv.ParseFloat(fields[len(fields)-1], 64) // as the metrics' library has written it
+			n, _ := strconv.ParseFloat(fields[len(fields)-1], 64) // can't fail: the Prometheus library wrote the number
 			total += int(n)
 		}
 	}

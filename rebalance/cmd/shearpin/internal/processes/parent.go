@@ -5,8 +5,7 @@ import (
 	"runtime"
 )
 
-// parent starts processes from one thread of the system that lives as long as they should: Linux tells a process that its parent
-// has ended when the thread that started it has.
+// parent starts processes from one long-lived OS thread, because Linux sends the parent-death signal when the thread that started a process exits.
 type parent struct{ starts chan func() }
 
 func newParent() parent {

@@ -14,11 +14,11 @@ import (
 
 // Process is a command of this program, or a member of etcd, in a process of its own.
 type Process struct {
-	// Name is for people. Log is the file with its standard error.
+	// Name is for display. Log is the file with its standard error.
 	Name, Log string
 
 	cmd *exec.Cmd
-	// said is the line with which it has said that it is up.
+	// said is the line that the process printed when it was ready.
 	said []byte
 	// ended is closed when the process has ended; err is set by then.
 	ended chan struct{}
@@ -27,19 +27,19 @@ type Process struct {
 
 var errEnded = errors.New("it has ended")
 
-// start starts a command and returns when it has said that it is up, with a line on its standard output.
+// start starts a command, and waits until it reports readiness with a line on its standard output.
 func (s *Site) start(ctx context.Context, name, program string, args ...string) (*Process, error) {
 	p := &Process{Name: name, Log: filepath.Join(s.dir, name+".log"), ended: make(chan struct{})}
 	log, err := os.OpenFile(p.Log, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
 		return nil, err
 	}
-	defer func() { _ = log.Close() }() // the process has its own by then
+	defer func() { _ = log.Close() }() // the process has its own descriptor by then
 	up := &firstLine{said: make(chan struct{})}
 	p.cmd = exec.Command(program, args...) //nolint:gosec,noctx // ours; it outlives ctx
 	p.cmd.Args[0] = "shearpin"
 	p.cmd.Dir, p.cmd.Stdout, p.cmd.Stderr = s.dir, up, log
-	p.cmd.Env = append(os.Environ(), "ETCD_LOG_OUTPUTS=stdout") // etcd itself says nothing else there
+	p.cmd.Env = append(os.Environ(), "ETCD_LOG_OUTPUTS=stdout") // otherwise the real etcd prints nothing on standard output
 	if login := s.opts.Credentials; login != nil {
 		p.cmd.Env = append(p.cmd.Env, passwordVariable+"="+login.Password)
 	}
@@ -65,14 +65,14 @@ func (s *Site) start(ctx context.Context, name, program string, args ...string) 
 
 // Kill is kill -9. It returns when the process has ended.
 func (p *Process) Kill() {
-	_ = p.cmd.Process.Kill() // it may have ended
+	_ = p.cmd.Process.Kill() // the process may have exited already
 	<-p.ended
 }
 
 // Stop asks the process to end, as a service manager does, and kills it when ctx ends. It returns an error unless the exit status
 // is 0.
 func (p *Process) Stop(ctx context.Context) error {
-	_ = p.cmd.Process.Signal(terminate) // it may have ended
+	_ = p.cmd.Process.Signal(terminate) // the process may have exited already
 	select {
 	case <-p.ended:
 	case <-ctx.Done():
@@ -88,14 +88,14 @@ func (p *Process) Stop(ctx context.Context) error {
 // Ended is closed when the process has ended.
 func (p *Process) Ended() <-chan struct{} { return p.ended }
 
-// lastWords are the end of its log.
+// lastWords returns the end of the process's log.
 func (p *Process) lastWords() string {
 	const most = 2 << 10
-	text, _ := os.ReadFile(p.Log) // without it the error has to do
+	text, _ := os.ReadFile(p.Log) // best effort: the log only adds detail to an error
 	return strings.TrimSpace(string(text[max(0, len(text)-most):]))
 }
 
-// firstLine keeps the first line that is written to it, and closes said when that is whole.
+// firstLine keeps the first line that is written to it, and closes said when that line is complete.
 type firstLine struct {
 	line []byte
 	said chan struct{}

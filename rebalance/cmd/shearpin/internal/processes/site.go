@@ -28,9 +28,9 @@ import (
 
 // Options say how the processes are started. The zero value works.
 type Options struct {
-	// Agents gives each node an agent. Without, the managers replicate.
+	// Agents gives each node an agent. Otherwise the managers replicate.
 	Agents bool
-	// Credentials are those of the managers and agents at the engines; nil if anybody may come in.
+	// Credentials are the login of managers and agents on the engines; nil disables authentication.
 	Credentials *kv.Credentials
 	// Engine has further flags for each engine.
 	Engine []string
@@ -55,7 +55,7 @@ type Site struct {
 	program string
 	dir     string
 	parent  parent
-	token   *string // of the managers; a pointer, because formatting does not follow it
+	token   *string // the managers' token; a pointer, so that printing the struct doesn't show it
 	nodes   []*Node
 	etcd    []*Member
 
@@ -102,7 +102,7 @@ func (s *Site) Logs() iter.Seq2[*Process, []byte] {
 		all := slices.Clone(s.processes)
 		s.mu.Unlock()
 		for _, p := range all {
-			text, _ := os.ReadFile(p.Log) // then it has none
+			text, _ := os.ReadFile(p.Log) // a missing log has no lines
 			for line := range bytes.Lines(text) {
 				if !yield(p, bytes.TrimSpace(line)) {
 					return
@@ -127,13 +127,13 @@ func (s *Site) Close() error {
 
 // Node is a KV engine and its agent.
 type Node struct {
-	// Member is what managers are told about it.
+	// Member is the node's entry in the managers' configuration.
 	Member rebalance.Node
 	Engine *Process
 	// Agent is nil if the site has none. Monitoring is where its metrics are.
 	Agent      *Process
 	Monitoring string
-	// Faults is where its engine takes faults, if the options ask for that.
+	// Faults is the address of the engine's fault injection API, if the options enable it.
 	Faults string
 }
 
@@ -167,7 +167,7 @@ func (s *Site) StartNode(ctx context.Context, name string) (*Node, error) {
 	return n, nil
 }
 
-// given are the addresses that somebody has got, who may not listen there yet.
+// given has the addresses that were handed out. Nothing may be listening on them yet.
 var given sync.Map
 
 // FreeAddress returns a free local address at which a process can be started again: the system gives no such port to outgoing
@@ -216,7 +216,7 @@ func (s *Site) StartAgent(ctx context.Context, n *Node) error {
 	return err
 }
 
-// Nodes are those started so far.
+// Nodes returns the nodes started so far.
 func (s *Site) Nodes() []*Node { return s.nodes }
 
 // Manager is a manager of all nodes that the site had when it was started, and of those that it finds in its store.
@@ -229,13 +229,13 @@ type Manager struct {
 	Page string
 }
 
-// Client talks to the manager. Close it.
+// Client returns a client for the manager. The caller must close it.
 func (m *Manager) Client() *client.Client { return client.NewSocketClient(m.Socket) }
 
 // DefaultStore is the store of managers for which no other is named.
 const DefaultStore = "store.db"
 
-// StartManager starts a manager on a store: a file in the folder of the site, or [InEtcd]. There it may have to wait until it leads.
+// StartManager starts a manager on a store: a file in the folder of the site, or [InEtcd]. With etcd, it may start as a standby.
 func (s *Site) StartManager(ctx context.Context, name, store string) (*Manager, error) {
 	path, err := s.ConfigureManager(name, store)
 	if err != nil {
@@ -256,7 +256,7 @@ func (s *Site) StartManager(ctx context.Context, name, store string) (*Manager, 
 	return m, nil
 }
 
-// ConfigureManager writes the configuration of a manager, for commands that need no running one.
+// ConfigureManager writes the configuration of a manager, for commands that need no running manager.
 func (s *Site) ConfigureManager(name, store string) (path string, err error) {
 	control := map[string]any{"socket": name + ".sock"}
 	if s.opts.Page {

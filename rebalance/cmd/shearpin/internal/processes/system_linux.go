@@ -2,8 +2,8 @@ package processes
 
 import "syscall"
 
-// attributes make a process end when this one does, however it ends. In a group of their own, processes do not hear a Ctrl-C that is meant
-// for this one.
+// attributes make a child exit when this process does, for whatever reason. Children get their own process group, so that they don't receive a Ctrl-C that
+// is meant for this process.
 func attributes() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
 }

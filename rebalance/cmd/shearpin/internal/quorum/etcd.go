@@ -148,7 +148,7 @@ func withClient(ctx context.Context, o etcd.Options, endpoint string, request fu
 	if err != nil {
 		return err
 	}
-	// If there is no connection, we want to know why, and at once.
+	// Fail at once, with the cause, if there is no connection.
 	failFast := grpc.WithChainUnaryInterceptor(func(
 		ctx context.Context, method string, request, reply any, to *grpc.ClientConn, invoke grpc.UnaryInvoker, o ...grpc.CallOption,
 	) error {
@@ -160,7 +160,7 @@ func withClient(ctx context.Context, o etcd.Options, endpoint string, request fu
 	})
 	if err == nil {
 		err = request(ctx, c)
-		_ = c.Close() // it only says that its context has ended
+		_ = c.Close() // Close only reports that its context was cancelled
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", endpoint, err)

@@ -123,7 +123,7 @@ func addCopies(ctx context.Context, at kv.Endpoint, buckets map[string]Bucket) (
 		if err != nil && !errors.Is(err, mcbp.StatusKeyNotFound) {
 			return nil, err
 		}
-		if size := len(publish.Parse(text, name).VBuckets.Map); size > 0 && size != buckets[name].vbuckets { // it is newer than the store
+		if size := len(publish.Parse(text, name).VBuckets.Map); size > 0 && size != buckets[name].vbuckets { // the engine's bucket is newer than the stored one
 			buckets[name] = Bucket{vbuckets: size, best: map[uint16]remains{}}
 		}
 		copies, err := engine.VBucketStates(ctx)

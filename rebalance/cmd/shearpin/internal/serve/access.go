@@ -17,13 +17,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 )
 
-// role is what a caller must be to use a route. The zero value is the strictest, for routes that forget to say.
+// role is the permission that a route requires. The zero value is the strictest, in case a route doesn't set one.
 type role uint8
 
 const (
 	// admin may change things.
 	admin role = iota
-	// reader may look at everything.
+	// reader may read everything.
 	reader
 	// anybody needs no token.
 	anybody
@@ -53,7 +53,7 @@ func callerOf(ctx context.Context) caller {
 	return c
 }
 
-// withCaller is the context of a connection to the unix socket, or of a request over TCP.
+// withCaller adds the caller to the context of a connection to the unix socket, or of a request over TCP.
 func withCaller(ctx context.Context, c caller) context.Context {
 	return context.WithValue(ctx, callerKey{}, c)
 }
@@ -71,14 +71,13 @@ func greet(ctx context.Context, conn net.Conn) context.Context {
 	return withCaller(ctx, from)
 }
 
-// access is who may come in over TCP, and what connections there are encrypted with. It is replaced as a whole.
+// access has the tokens and the TLS configuration of the TCP listener. It is replaced as a whole.
 type access struct {
 	callers []config.Caller
 	encrypt *tls.Config // nil without TLS
 }
 
-// loadAccess reads tokens and certificate of the TCP address. From then on only these count, for open connections too. If
-// there is an error, nothing changes.
+// loadAccess reads the tokens and the certificate of the TCP listener. The new tokens also apply to open connections. After an error, nothing changes.
 func (m *Manager) loadAccess(c *config.Config) error {
 	callers, err := c.Callers()
 	if err != nil {
@@ -95,7 +94,7 @@ func (m *Manager) loadAccess(c *config.Config) error {
 	return nil
 }
 
-// caller returns whose token a request has. It takes as long for every token, right or wrong.
+// caller returns the owner of a request's token. The comparison takes constant time.
 func (a *access) caller(r *http.Request) (found caller, known bool) {
 	shown, isToken := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
 	digest := sha256.Sum256([]byte(shown))
@@ -123,8 +122,7 @@ func (m *Manager) encrypted(listener net.Listener) net.Listener {
 	})
 }
 
-// strangers are callers with a wrong token: an attack, or a forgotten program. They may come as often as they like, so the log
-// gets a line a minute at most.
+// strangers are callers with a wrong token: an attack, or a forgotten program. Nothing limits their rate, so at most one line a minute is logged.
 type strangers struct {
 	mu    sync.Mutex
 	next  time.Time
@@ -142,8 +140,7 @@ func (s *strangers) came(log *slog.Logger, from string, now time.Time) {
 	s.next, s.since = now.Add(time.Minute), 0
 }
 
-// serverLog takes the complaints of an HTTP server. Those about TLS handshakes come from whoever can reach the address, so they must
-// not fill the log.
+// serverLog receives an HTTP server's error log. Anybody who can reach the address can cause TLS handshake errors, so those must not fill the log.
 type serverLog struct{ slog.Handler }
 
 func (l serverLog) Handle(ctx context.Context, r slog.Record) error {
@@ -156,7 +153,7 @@ func (l serverLog) Handle(ctx context.Context, r slog.Record) error {
 	return l.Handler.Handle(ctx, r)
 }
 
-// only serves callers with at least this role.
+// only wraps a handler so that it serves only callers with at least the needed role.
 func (m *Manager) only(needed role, next http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		switch c := callerOf(r.Context()); {
@@ -167,7 +164,7 @@ func (m *Manager) only(needed role, next http.HandlerFunc) http.HandlerFunc {
 				m.strangers.came(m.log, r.RemoteAddr, time.Now())
 			}
 			w.Header().Set("WWW-Authenticate", "Bearer")
-			w.Header().Set("Connection", "close") // there are not many connections
+			w.Header().Set("Connection", "close") // free the connection, because their number is limited
 			refuse(w, &client.Problem{Code: client.CodeUnauthorised, Text: "Authorization: the token is missing or wrong"})
 		default:
 			err := &client.Problem{

@@ -12,7 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// explain explains the vbucket with the number vb, or that of the document key.
+// explain explains the vbucket with the number vb, or the one that a key belongs to.
 func (m *Manager) explain(ctx context.Context, r *http.Request) (*rebalance.Explanation, error) {
 	bucket, query := r.PathValue("name"), r.URL.Query()
 	if query.Has("vb") == query.Has("key") {
@@ -37,7 +37,7 @@ func (m *Manager) explain(ctx context.Context, r *http.Request) (*rebalance.Expl
 	return m.cluster.Explain(ctx, bucket, vb)
 }
 
-// verifyLimit leaves time to answer, whatever could not be compared by then.
+// verifyLimit leaves time to send a report, even if not everything was compared.
 const verifyLimit = long - 30*time.Second
 
 var errVerifyLimit = fmt.Errorf("timed out after %v: compare fewer vbuckets at a time", verifyLimit)

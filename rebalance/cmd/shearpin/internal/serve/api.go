@@ -23,16 +23,16 @@ import (
 )
 
 const (
-	// quick is the limit for requests that need no node.
+	// quick is the timeout for requests that need no node.
 	quick = 10 * time.Second
-	// long is the limit for requests that nodes have to carry out.
+	// long is the timeout for requests that nodes have to carry out.
 	long = client.Longest
 )
 
 type route struct {
-	// pattern is that of an http.ServeMux.
+	// pattern is an http.ServeMux pattern.
 	pattern string
-	// role is what callers must be.
+	// role is the role that callers need.
 	role  role
 	serve http.HandlerFunc
 	// status and work are zero unless the answer is one JSON value.
@@ -46,7 +46,7 @@ func (m *Manager) routes() []route {
 	probe := func(path string, limit time.Duration, w work) route {
 		return route{"GET " + path, anybody, m.answer(limit, http.StatusOK, w), http.StatusOK, w}
 	}
-	// ask is for questions that have a body, or take long.
+	// ask is for read-only requests that have a body, or take long.
 	ask := func(method, path string, limit time.Duration, w work) route {
 		return route{method + " " + client.Prefix + path, reader, m.answer(limit, http.StatusOK, w), http.StatusOK, w}
 	}
@@ -293,7 +293,7 @@ func note(problems map[string][]string, held map[string][]rebalance.HeldVBucket,
 }
 
 func (m *Manager) tree(ctx context.Context, _ *http.Request) (client.Process, error) {
-	agents := m.cluster.AgentTrees(ctx) // first: a supervisor that hangs here takes all the time that is left
+	agents := m.cluster.AgentTrees(ctx) // agents first, because a hanging local supervisor would use up the remaining time
 	root, err := m.cluster.Tree(ctx)
 	tree := process(root)
 	for _, agent := range agents {

@@ -48,8 +48,8 @@ func (m *Manager) audit(c caller, what, reason string, err error) {
 	}
 }
 
-// notedBody notes how the body of a request begins. It counts once the body has been understood: what nobody asked for is
-// not written down, since it may be secret.
+// notedBody records the start of a request's body for the audit. It is only logged if the body was parsed successfully, because unexpected content may be
+// secret.
 type notedBody struct {
 	io.ReadCloser
 	start      []byte

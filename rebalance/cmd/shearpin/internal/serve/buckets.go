@@ -34,7 +34,7 @@ func (m *Manager) createBucket(ctx context.Context, _ *http.Request, b client.Bu
 	if err != nil {
 		return client.NewBucket{}, err
 	}
-	limits, _ := m.cluster.BucketLimits(ctx, b.Name) // it is created, whatever happens now
+	limits, _ := m.cluster.BucketLimits(ctx, b.Name) // ignore errors: the bucket has been created
 	return client.NewBucket{Bucket: b, Limits: limits}, nil
 }
 

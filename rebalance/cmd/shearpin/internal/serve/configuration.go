@@ -14,7 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 )
 
-// configuration is the manager's file as it was last accepted, and what became of later attempts.
+// configuration is the manager's file as it was last accepted, and the outcome of later reloads.
 type configuration struct {
 	// reloading is held during a reload.
 	reloading sync.Mutex
@@ -48,7 +48,7 @@ func (c *configuration) accepted(file *config.Config, restart, errs []string) {
 	c.is.Read, c.is.Restart, c.is.Errors = time.Now(), restart, errs
 }
 
-// status is the cluster's, with that of the configuration.
+// status returns the status of the cluster and of its configuration.
 func (m *Manager) status(ctx context.Context, _ *http.Request) (client.Status, error) {
 	status, err := m.cluster.Status(ctx)
 	file, is := m.configuration.look()
@@ -61,8 +61,8 @@ func (m *Manager) status(ctx context.Context, _ *http.Request) (client.Status, e
 	return client.Status{Status: status, Configuration: is, Managers: m.managers.Load().aged()}, err
 }
 
-// Reload reads the configuration again and applies what can change while the manager runs, for a signal. A file with mistakes
-// changes nothing; they come as a *[client.Problem].
+// Reload reads the configuration again and applies what can change while the manager runs, as on SIGHUP. A file with mistakes changes nothing; the
+// mistakes are returned as a *[client.Problem].
 func (m *Manager) Reload(ctx context.Context) (client.Reloaded, error) {
 	signal := caller{who: "signal", from: "SIGHUP"}
 	done, err := m.readAgain(rebalance.WithOrigin(ctx, rebalance.Origin{Who: signal.who}))
@@ -81,7 +81,7 @@ func (m *Manager) readAgain(ctx context.Context) (client.Reloaded, error) {
 	defer m.starts.Done()
 	m.configuration.reloading.Lock()
 	defer m.configuration.reloading.Unlock()
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), long) // it is completed even if nobody waits
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), long) // the reload completes even if the caller has gone
 	defer cancel()
 	defer context.AfterFunc(m.life, cancel)() //nolint:contextcheck // the manager's end ends it, the caller's does not
 	file, _, err := config.Check(m.config.Path)
@@ -106,7 +106,7 @@ func (m *Manager) readAgain(ctx context.Context) (client.Reloaded, error) {
 // errNotSeeded says why a change has no effect.
 var errNotSeeded = errors.New("a reload does not change nodes or buckets when the store is in etcd; use the commands nodes and buckets")
 
-// apply makes a configuration count as far as possible, and says what was refused.
+// apply applies as much of a configuration as possible, and returns what was refused.
 func (m *Manager) apply(ctx context.Context, before, file *config.Config) (errs []string) {
 	note := func(err error) {
 		if err != nil {
@@ -124,7 +124,7 @@ func (m *Manager) apply(ctx context.Context, before, file *config.Config) (errs 
 		note(m.loadAccess(&callers))
 	}
 	if !closed(m.leads) {
-		return errs // the rest counts when this manager leads
+		return errs // the rest is applied when this manager becomes the leader
 	}
 	options, err := file.Cluster(m.log)
 	if m.config.Etcd != nil {
@@ -154,8 +154,8 @@ func (m *Manager) hasNodesOf(ctx context.Context, file *config.Config) bool {
 		})
 }
 
-// newBuckets are the buckets to create for a configuration. One that it had before already was deleted by a command, unless
-// the creation is still under way.
+// newBuckets returns the buckets to create after a reload. A missing bucket that the previous configuration also had was deleted by a command, unless its
+// creation is still under way.
 func (m *Manager) newBuckets(before, file *config.Config) []rebalance.BucketConfig {
 	creating := m.isCreating()
 	return slices.DeleteFunc(file.BucketConfigs(), func(b rebalance.BucketConfig) bool {
@@ -171,11 +171,11 @@ func missingBucket(d client.Difference) bool {
 // logDifferences logs how the cluster differs from the configuration. Buckets that are missing are being created.
 func (m *Manager) logDifferences(ctx context.Context) {
 	if m.config.Etcd != nil {
-		return // there are none
+		return // with etcd, no differences are reported
 	}
 	status, err := m.cluster.Status(ctx)
 	if err != nil {
-		return // the cluster has said why
+		return // the cluster has logged the error
 	}
 	file, _ := m.configuration.look()
 	for _, d := range file.Compare(status.Members, status.Buckets) {

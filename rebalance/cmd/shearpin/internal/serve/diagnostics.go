@@ -23,9 +23,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 )
 
-// What only a bug report needs. shearpin collect asks for it.
+// This file serves the data for bug reports, which shearpin collect requests.
 
-// diagnostics are the last parts of the paths, with what writes each.
+// diagnostics returns the function that writes each part, by the last element of its path.
 func (m *Manager) diagnostics() map[string]func(ctx context.Context, w io.Writer) error {
 	return map[string]func(ctx context.Context, w io.Writer) error{
 		"version": func(_ context.Context, w io.Writer) error { return Version(w) },
@@ -41,7 +41,7 @@ func (m *Manager) diagnostics() map[string]func(ctx context.Context, w io.Writer
 	}
 }
 
-// diagnose answers with one of them, as text. If something is missing in it, because a node hangs, a header says so.
+// diagnose sends one part as text. If the part is incomplete, because a node hangs, a header says so.
 func (m *Manager) diagnose(w http.ResponseWriter, r *http.Request) {
 	parts := m.diagnostics()
 	write, known := parts[r.PathValue("part")]
@@ -74,7 +74,7 @@ func (m *Manager) diagnose(w http.ResponseWriter, r *http.Request) {
 	}
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
-	_, _ = w.Write(hide(text.Bytes())) // the client has left
+	_, _ = w.Write(hide(text.Bytes())) // fails only if the client has disconnected
 }
 
 // Version writes what this program was built from, and where it runs.

@@ -40,7 +40,7 @@ func (m *Manager) events(w http.ResponseWriter, r *http.Request) {
 	news := make(chan rebalance.LoggedEvent, eventsAhead)
 	defer func() {
 		cancel()
-		for range news { // until the reader of the log has ended
+		for range news { // drain the channel until its writer has ended
 		}
 	}()
 	go func() {

@@ -49,13 +49,13 @@ func failoverAnswer(report *rebalance.FailoverReport) client.Failover {
 	return out
 }
 
-// shortOf returns what the nodes lack for the next rebalance, as far as they say so at once.
+// shortOf returns the nodes that lack room for the next rebalance. It only waits briefly for them.
 func (m *Manager) shortOf(ctx context.Context) (short []rebalance.NodeRoom) {
 	ctx, cancel := context.WithTimeout(ctx, shortLimit)
 	defer cancel()
 	plan, err := m.cluster.Plan(ctx, rebalance.Request{})
 	if err != nil {
-		return nil // the failover is what counts
+		return nil // ignore the error: the failover's result matters more
 	}
 	for _, room := range plan.Room {
 		if room.Verdict == rebalance.RoomShort {
@@ -65,7 +65,7 @@ func (m *Manager) shortOf(ctx context.Context) (short []rebalance.NodeRoom) {
 	return short
 }
 
-// shortLimit is how much later a failover may be answered for that.
+// shortLimit is how long the check for room may delay the answer to a failover.
 const shortLimit = 2 * time.Second
 
 // setAutoFailover changes the conditions for automatic failovers.

@@ -24,7 +24,7 @@ func follow(run *rebalance.Run) *follower {
 	return &follower{run: run, changed: make(chan struct{})}
 }
 
-// watch returns when the rebalance or ctx has ended. lost reports whether the manager has lost its store.
+// watch follows the rebalance until the rebalance or ctx has ended. lost reports whether the manager has lost its store.
 func (f *follower) watch(ctx context.Context, lost func() bool) {
 	for progress := range f.run.Progress() {
 		f.show(client.Update{Progress: &progress})

@@ -20,23 +20,23 @@ const (
 	// maxBody bounds a request, in bytes, and maxPlan an admin's request with a plan: the largest bucket makes some 20 MiB.
 	maxBody = 1 << 20
 	maxPlan = 64 << 20
-	// maxRequests bounds the concurrent requests of each share of an address.
+	// maxRequests limits the concurrent requests of each class of callers on one address.
 	maxRequests = 64
 )
 
-// door keeps out requests from pages of other sites, and finds out who sends the others. What each may do is up to the routes.
+// door rejects cross-site requests, and identifies the callers of all others. The routes check permissions.
 type door struct {
 	inside http.Handler
-	// access has those who may come in over TCP. On the unix socket, where it is nil, connections say who it is.
+	// access has the tokens for TCP. It is nil on the unix socket, where the connection identifies the caller.
 	access *atomic.Pointer[access]
 	// anyHost accepts requests whose Host header names another machine.
 	anyHost bool
-	// room has an entry for each request in progress. Streams last long, so they have a share of their own; and so have admins, whom
-	// readers must not lock out.
+	// room has an entry for each request in progress. Streams have their own quota because they last long, and admins have one so that readers can't lock
+	// them out.
 	room, streams, admins chan struct{}
 }
 
-// newDoor is the door of one address. Each has room of its own, so that callers over TCP cannot lock out those on the unix socket.
+// newDoor returns the door for one address. Each has its own quotas, so that callers over TCP cannot lock out those on the unix socket.
 func newDoor(inside http.Handler) *door {
 	return &door{
 		inside: inside, room: make(chan struct{}, maxRequests), streams: make(chan struct{}, maxRequests), admins: make(chan struct{}, maxRequests),
@@ -94,26 +94,26 @@ func (d *door) check(r *http.Request) *client.Problem {
 	return nil
 }
 
-// fromBrowser reports whether a request over the unix socket may be a browser's. A script can change the name of its browser, but not the
-// port in Host, nor Connection. Programs have no reason to name a port.
+// fromBrowser reports whether a request over the unix socket may be a browser's. A script can change the User-Agent header, but not the port in Host, nor
+// Connection. Programs have no reason to name a port.
 func fromBrowser(r *http.Request) bool {
 	_, port, _ := net.SplitHostPort(r.Host)
 	return r.Header.Get("Origin") != "" || strings.HasPrefix(r.UserAgent(), "Mozilla/") ||
 		port != "" && strings.EqualFold(r.Header.Get("Connection"), "keep-alive")
 }
 
-// work answers a request. in and out are the types of the two bodies, to which a test holds openapi.json; in is nil if there is none.
+// work answers a request. in and out are the types of the two bodies, which a test compares with openapi.json; in is nil if there is none.
 type work struct {
 	do      func(ctx context.Context, r *http.Request) (any, error)
 	in, out reflect.Type
 }
 
-// giving is work on a request without a body.
+// giving wraps a handler for requests without a body.
 func giving[Out any](do func(ctx context.Context, r *http.Request) (Out, error)) work {
 	return work{do: func(ctx context.Context, r *http.Request) (any, error) { return do(ctx, r) }, out: reflect.TypeFor[Out]()}
 }
 
-// reading is work on the JSON value in the body of a request.
+// reading wraps a handler for requests with a JSON body.
 func reading[In, Out any](do func(ctx context.Context, r *http.Request, in In) (Out, error)) work {
 	return work{in: reflect.TypeFor[In](), out: reflect.TypeFor[Out](), do: func(ctx context.Context, r *http.Request) (any, error) {
 		in, err := read[In](r)
@@ -124,7 +124,7 @@ func reading[In, Out any](do func(ctx context.Context, r *http.Request, in In) (
 	}}
 }
 
-// read decodes the JSON value in a request's body. No body counts as an empty object.
+// read decodes the JSON value in a request's body. A missing body counts as an empty object.
 func read[T any](r *http.Request) (in T, err error) {
 	defer func() {
 		if body, audited := r.Body.(*notedBody); audited {

@@ -17,11 +17,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
 
-// With etcd there are several managers, and the one that has the store leads. The others wait: they answer probes and refuse commands.
-// A manager that has led never waits again. It ends its process, so that nothing is left over.
+// With etcd there are several managers, and the one that holds the store leads. The others are standbys, which answer probes and refuse commands. A former
+// leader never becomes a standby again: it exits, so that none of its state is left over.
 
 const (
-	// closeSoon is how long a manager may take to end if it has lost its store or does not work: another one leads by then, or should.
+	// closeSoon is how long a manager may take to exit after it has lost its store or stopped working. Another manager should be leading by then.
 	closeSoon = time.Second
 	// openAgain is how long a leader that cannot open the cluster keeps the others from trying.
 	openAgain = 10 * time.Second
@@ -57,7 +57,7 @@ func (m *Manager) startWaiting(ctx context.Context, log *slog.Logger) error {
 	return nil
 }
 
-// obstacle keeps a manager from leading.
+// obstacle is a reason why a manager doesn't lead.
 type obstacle struct {
 	text  string
 	since time.Time
@@ -67,7 +67,7 @@ type obstacle struct {
 	leader string
 }
 
-// lead waits for the store, and then opens the cluster. It returns why that is not possible.
+// lead waits for the store, and then opens the cluster. It returns an error if that fails.
 func (m *Manager) lead(o etcd.Options, log *slog.Logger) error {
 	kept, err := etcd.Open(m.life, o)
 	if err != nil {
@@ -86,7 +86,7 @@ func (m *Manager) lead(o etcd.Options, log *slog.Logger) error {
 	})
 	m.lost = func() bool { return kept.Err() != nil || time.Now().After(kept.Until()) }
 	if err := m.openLeased(ctx, kept, client.Manager{Name: o.Name, URL: o.URL}, log); err != nil {
-		if errors.Is(err, nodes.ErrForeignStore) { // the cluster's own managers must not wait
+		if errors.Is(err, nodes.ErrForeignStore) { // release the store at once, for the managers that it belongs to
 			return errors.Join(err, kept.Close())
 		}
 		m.log.Error("cluster_not_opened", "err", err)
@@ -141,13 +141,13 @@ func (m *Manager) openLeased(ctx context.Context, kept *etcd.Store, self client.
 	return nil
 }
 
-// giveUp makes way for another manager.
+// giveUp makes this manager step down.
 func (m *Manager) giveUp(why error) {
 	m.over.Store(true)
 	m.fail(why)
 }
 
-// TimeToClose is how long Close may take, which is usual unless this manager makes way for another.
+// TimeToClose returns how long Close may take: the usual time, or less if this manager is stepping down.
 func (m *Manager) TimeToClose(usual time.Duration) time.Duration {
 	if m.over.Load() {
 		return closeSoon
@@ -180,7 +180,7 @@ func (m *Manager) notLeader(details bool) error {
 		if details && h.err != nil {
 			text += ": " + h.err.Error()
 		}
-		if file, _ := m.configuration.look(); details && slices.Contains(file.Managers, h.leader) { // the page takes its token there
+		if file, _ := m.configuration.look(); details && slices.Contains(file.Managers, h.leader) { // only name configured URLs, because the page sends its token there
 			leader = h.leader
 		}
 	}

@@ -23,8 +23,7 @@ func (e *SocketInUseError) Error() string {
 	return fmt.Sprintf("control socket %s: another process is using it", e.Path)
 }
 
-// socket is a listener on a path that only its owner can use. The path comes back if somebody deletes it: see
-// [socket.restore].
+// socket is a listener on a path that only its owner can use. The path is recreated if somebody deletes it: see [socket.restore].
 type socket struct {
 	path string
 
@@ -39,7 +38,7 @@ type socketFile struct {
 	made os.FileInfo
 }
 
-// listenSocket creates a socket. The path of a dead manager is replaced.
+// listenSocket creates a socket. A socket file left by a dead manager is replaced.
 func listenSocket(ctx context.Context, path string) (*socket, error) {
 	if err := free(ctx, path); err != nil {
 		return nil, err
@@ -51,22 +50,22 @@ func listenSocket(ctx context.Context, path string) (*socket, error) {
 	return &socket{path: path, open: open}, nil
 }
 
-// newSocketFile creates a socket that nobody else can open, not even for a moment: it is created in a private folder, from
-// where put gives it its path.
+// newSocketFile creates a socket that nobody else can open, not even for a moment: it is created in a private folder, and put then moves or links it to
+// its path.
 func newSocketFile(ctx context.Context, path string, put func(from, to string) error) (*socketFile, error) {
 	folder, err := os.MkdirTemp(filepath.Dir(path), ".s")
 	if err != nil {
 		return nil, fmt.Errorf("control socket: %w", err)
 	}
-	defer func() { _ = os.RemoveAll(folder) }() // ours alone
+	defer func() { _ = os.RemoveAll(folder) }() // nobody else uses the folder
 	scratch := filepath.Join(folder, "s")
 	addr := scratch
-	if loopback.SocketProblem(scratch) != "" { // although path itself is short enough
+	if loopback.SocketProblem(scratch) != "" { // the temporary path may be too long, although path is not
 		opened, err := os.Open(folder)
 		if err != nil {
 			return nil, fmt.Errorf("control socket: %w", err)
 		}
-		defer func() { _ = opened.Close() }() // opened for its number only
+		defer func() { _ = opened.Close() }() // opened only for its file descriptor
 		addr = fmt.Sprintf("/proc/self/fd/%d/s", opened.Fd())
 	}
 	listener, err := (&net.ListenConfig{}).Listen(ctx, "unix", addr)
@@ -91,8 +90,8 @@ func newSocketFile(ctx context.Context, path string, put func(from, to string) e
 // errReplaced means that something else has the path of the socket.
 var errReplaced = errors.New("the file has been replaced, perhaps by another manager's socket")
 
-// restore creates the path again if somebody has deleted it. What somebody else has put there stays, and is an error.
-// Connections that are open are not affected.
+// restore creates the path again if somebody has deleted it. If another file is at the path, restore leaves it and returns an error. Connections that are
+// open are not affected.
 func (s *socket) restore(ctx context.Context) (restored bool, err error) {
 	now, err := os.Lstat(s.path)
 	switch {
@@ -103,7 +102,7 @@ func (s *socket) restore(ctx context.Context) (restored bool, err error) {
 	case !errors.Is(err, fs.ErrNotExist):
 		return false, err
 	}
-	fresh, err := newSocketFile(ctx, s.path, os.Link) // which replaces nothing, unlike os.Rename
+	fresh, err := newSocketFile(ctx, s.path, os.Link) // unlike os.Rename, os.Link never replaces a file
 	if errors.Is(err, fs.ErrExist) {
 		return false, errReplaced
 	}
@@ -153,10 +152,10 @@ func (s *socket) Close() error {
 	return open.Listener.Close()
 }
 
-// socketCheck is the time between two looks at the path of the control socket.
+// socketCheck is the interval between checks of the path of the control socket.
 const socketCheck = 500 * time.Millisecond
 
-// ListenOwner opens a unix socket that only its owner can use. Until ctx ends, its path comes back if somebody deletes it.
+// ListenOwner opens a unix socket that only its owner can use. Until ctx ends, its path is recreated if somebody deletes it.
 func ListenOwner(ctx context.Context, path string, log *slog.Logger) (net.Listener, error) {
 	s, err := listenSocket(ctx, path)
 	if err != nil {

@@ -31,7 +31,7 @@ type Manager struct {
 	// config is the file as it was at the start; configuration has it as it is now.
 	config        *config.Config
 	configuration *configuration
-	// level is that of the log; nil if it cannot change.
+	// level is the log level; nil if it cannot change.
 	level    *slog.LevelVar
 	log      *slog.Logger
 	tail     *tail
@@ -40,12 +40,12 @@ type Manager struct {
 	cluster      *rebalance.Cluster
 	closeCluster func(ctx context.Context) error
 	live         *page.Live
-	// leads is closed when the cluster is open. Before that only those who wait for leading may touch it.
+	// leads is closed when the cluster is open. Until then, only the code that waits for leadership may access the cluster.
 	leads   chan struct{}
 	leading sync.WaitGroup
 	// obstacle is why this manager does not lead, nil if it is about to.
 	obstacle atomic.Pointer[obstacle]
-	// over means that another manager leads or should lead. grown means that nodes and buckets of the configuration no longer count.
+	// over means that another manager leads or should lead. grown means that nodes and buckets of the configuration are ignored from now on.
 	over  atomic.Bool
 	grown bool
 	// lost reports whether the store is lost, which a rebalance may notice before over is set.
@@ -80,16 +80,15 @@ type Manager struct {
 	// closed.
 	starts, streams sync.WaitGroup
 
-	mu        sync.Mutex // so that nobody joins a group once closing is closed
+	mu        sync.Mutex // keeps the wait groups from growing once closing is closed
 	followers map[string]*follower
 	// stopCreating ends the creation of buckets, and creation is closed when it has ended.
 	stopCreating context.CancelFunc
 	creation     chan struct{}
 }
 
-// Start opens everything in the configuration and returns when the control API is up. It does not wait for the nodes. With etcd the
-// manager may not lead yet.
-// If another manager has the store open, the error wraps store.ErrInUse. level is that of the log, which a reload may change; it may be nil.
+// Start opens everything in the configuration and returns when the control API is up. It does not wait for the nodes. With etcd the manager may not lead
+// yet. If another manager has the store open, the error wraps store.ErrInUse. level is the log level, which a reload may change; it may be nil.
 func Start(ctx context.Context, c *config.Config, log *slog.Logger, level *slog.LevelVar) (*Manager, error) {
 	log, tail := keepTail(ctx, log)
 	m := &Manager{
@@ -116,7 +115,7 @@ func (m *Manager) start(ctx context.Context, log *slog.Logger) error {
 		return err
 	}
 	doors, err := m.listen(ctx)
-	if err == nil { // only now: a second manager must find out before it touches a node
+	if err == nil { // open the cluster last, so that a second manager fails before it touches a node
 		options.Metrics = m.registry
 		m.cluster, m.closeCluster, err = openCluster(ctx, options, kept)
 	} else {
@@ -133,10 +132,10 @@ func (m *Manager) start(ctx context.Context, log *slog.Logger) error {
 	return nil
 }
 
-// manage begins to answer questions about the cluster, which has just been opened, and to create buckets.
+// manage starts serving requests about the newly opened cluster, and starts creating buckets.
 func (m *Manager) manage(ctx context.Context, buckets []rebalance.BucketConfig) {
 	m.live = m.newLive()
-	m.cluster.Events().Hear(m.live.Recent.Hear) // for as long as there is the cluster
+	m.cluster.Events().Hear(m.live.Recent.Hear) // subscribed for the cluster's lifetime
 	m.cluster.ReplicationEvents().Hear(m.live.Recent.HearReplication)
 	m.cluster.Events().Hear(m.live.History.Hear)
 	m.work.Go(func() { m.live.History.Record(m.life, m.cluster.Status, m.cluster.NodeStatuses) })
@@ -211,7 +210,7 @@ func OpenStore(ctx context.Context, c *config.Config, log *slog.Logger) (store.S
 	return kept, nil
 }
 
-// openCluster closes the store if it fails.
+// openCluster opens the cluster on a store, and closes the store if that fails.
 func openCluster(ctx context.Context, options rebalance.Config, kept store.Store) (
 	cluster *rebalance.Cluster, closeAll func(ctx context.Context) error, err error,
 ) {
@@ -228,20 +227,20 @@ func closer(cluster *rebalance.Cluster, kept store.Store) func(context.Context) 
 	return func(ctx context.Context) error { return errors.Join(cluster.Close(ctx), kept.Close()) }
 }
 
-// entrance is an address of the control API, with who answers there.
+// entrance is a listener of the control API, with its handler.
 type entrance struct {
 	net.Listener
 	door *door
 }
 
-// closeDoors closes addresses where nobody has come in yet.
+// closeDoors closes listeners that have not been served yet.
 func closeDoors(doors []entrance) {
 	for _, d := range doors {
 		_ = d.Close()
 	}
 }
 
-// listen takes the addresses of the control API. Callers wait until they are served.
+// listen opens the listeners of the control API. Connections queue until they are served.
 func (m *Manager) listen(ctx context.Context) (all []entrance, err error) {
 	handler := m.handler()
 	c := m.config.Control
@@ -330,7 +329,7 @@ const (
 	lastPause  = 5 * time.Second
 )
 
-// errMaintenance means that nothing is created without being asked for.
+// errMaintenance means that buckets aren't created automatically, because a maintenance window is open.
 var errMaintenance = errors.New("there is a maintenance")
 
 // createBucketOf creates a bucket of the configuration. One that exists is fine, even if it could not be created now.
@@ -380,7 +379,7 @@ func (m *Manager) isCreating() bool {
 	return !closed(m.creation)
 }
 
-// createBuckets creates missing buckets, each as soon as all nodes allow it. It reports whether there are all.
+// createBuckets creates missing buckets, each as soon as all nodes allow it. It reports whether all of them exist.
 func (m *Manager) createBuckets(ctx context.Context, buckets []rebalance.BucketConfig) bool {
 	for i, bucket := range buckets {
 		said := ""
@@ -419,12 +418,12 @@ func (m *Manager) createBuckets(ctx context.Context, buckets []rebalance.BucketC
 	return true
 }
 
-// Close stops a running rebalance unless the next manager goes on with it, answers pending requests as far as possible, and closes
-// everything. The nodes are left as they are. Whatever is still open when ctx ends is abandoned.
+// Close stops a running rebalance unless the next manager will resume it, answers pending requests as far as possible, and closes everything. The nodes
+// are left as they are. Whatever is still open when ctx ends is abandoned.
 func (m *Manager) Close(ctx context.Context) error {
 	m.shut(ctx)
 	if m.config.Etcd != nil || m.cluster.ResumesRebalances() {
-		return m.release(ctx) // those who follow the rebalance ask the next manager
+		return m.release(ctx) // clients that follow the rebalance switch to the next manager
 	}
 	m.stopRebalance(ctx)
 	telling, cancel := context.WithTimeout(ctx, tellLimit)
@@ -441,7 +440,7 @@ func (m *Manager) shut(ctx context.Context) {
 	_ = wait(ctx, &m.starts) // if ctx ends first, it is cancelled with all other requests
 }
 
-// enter adds one to group, for the caller to take back, unless the manager is closing.
+// enter adds one to group, unless the manager is closing. After a true result, the caller must call Done.
 func (m *Manager) enter(group *sync.WaitGroup) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

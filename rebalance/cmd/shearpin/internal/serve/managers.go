@@ -20,7 +20,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
 
-// surveyInterval separates two looks at the standbys and etcd, or at this manager's own files.
+// surveyInterval is the interval between checks of the standbys and etcd, and of this manager's own files.
 const surveyInterval = 2 * time.Second
 
 // surveyed is the result of a survey, and when that began.
@@ -77,7 +77,7 @@ func (m *Manager) survey(ctx context.Context, kept *etcd.Store) *client.Managers
 	if standbys, err := kept.Standbys(ctx); err == nil { // otherwise the members say why
 		now.Standbys = []client.Manager{}
 		for _, s := range standbys {
-			if !slices.Contains(file.Managers, s.URL) { // the page takes its token there
+			if !slices.Contains(file.Managers, s.URL) { // only name configured URLs, because the page sends its token there
 				s.URL = ""
 			}
 			now.Standbys = append(now.Standbys, client.Manager(s))
@@ -150,7 +150,7 @@ func (m *Manager) managerMetrics() (all []prometheus.Collector) {
 	return all
 }
 
-// ownFiles is the last look at the passwords and certificates that the configuration names.
+// ownFiles is the result of the last check of the passwords and certificates that the configuration names.
 type ownFiles struct {
 	mu       sync.Mutex
 	read     time.Time

@@ -14,10 +14,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// Buckets of the configuration that do not exist yet. Without them a cluster has nothing to rebalance and looks balanced, so
-// whoever asks has to hear of them.
+// This file reports configured buckets that do not exist yet. Without them, a cluster has nothing to rebalance and looks balanced, so callers must be told
+// that they are missing.
 
-// creating is the bucket whose turn it is, and why it could not be created so far.
+// creating is the bucket that is being created, and why that has failed so far.
 type creating struct {
 	bucket string
 	err    error
@@ -42,7 +42,7 @@ func (m *Manager) missingBuckets(file *config.Config, buckets []rebalance.Bucket
 	return missing
 }
 
-// hindrance says why a bucket could not be created, in the words of the nodes' status if that explains it, and because of which node.
+// hindrance returns why a bucket could not be created, and which node is to blame. It prefers the reason in the node's status.
 func (m *Manager) hindrance(err error) (node, reason string) {
 	var reasons []string
 	if !errors.Is(err, errMaintenance) {
@@ -97,7 +97,7 @@ func (m *Manager) exists(ctx context.Context, in client.RebalanceRequest) error 
 	return refuseMissing(in, status.Buckets, m.missingBuckets(file, status.Buckets))
 }
 
-// Exists is the same for a cluster without a running manager.
+// Exists makes the same check as exists, for a cluster without a running manager.
 func Exists(ctx context.Context, cluster *rebalance.Cluster, file *config.Config, in client.RebalanceRequest) error {
 	status, err := cluster.Status(ctx)
 	if err != nil {
@@ -108,7 +108,7 @@ func Exists(ctx context.Context, cluster *rebalance.Cluster, file *config.Config
 
 func refuseMissing(in client.RebalanceRequest, buckets []rebalance.BucketStatus, missing []client.MissingBucket) error {
 	if in.Plan != nil {
-		return nil // it says which buckets there were
+		return nil // a plan names its own buckets
 	}
 	// Removing a node may be what lets the buckets be created.
 	all := len(in.Buckets) == 0 && len(buckets) == 0 && len(in.Keep)+len(in.Remove) == 0

@@ -8,7 +8,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/page"
 )
 
-// newLive makes what keeps pages up to date. It may only be used once this manager leads.
+// newLive returns the component that keeps pages up to date. It may only be used once this manager leads.
 func (m *Manager) newLive() *page.Live {
 	return page.NewLive(page.Source{
 		Status:       func(ctx context.Context) (client.Status, error) { return m.status(ctx, nil) },
@@ -19,7 +19,7 @@ func (m *Manager) newLive() *page.Live {
 	})
 }
 
-// showLive serves the stream of a page. It ends when tokens are replaced, so that the browser has to show its own again.
+// showLive serves the stream of a page. It ends when tokens are replaced, so that the browser has to authenticate again.
 func (m *Manager) showLive(w http.ResponseWriter, r *http.Request) {
 	c := callerOf(r.Context())
 	m.live.Stream(w, r, page.Viewer{Name: c.who, Admin: c.role == admin, Allowed: func() bool { return c.by == nil || c.by == m.access.Load() }})

@@ -4,5 +4,5 @@ package serve
 
 import "net"
 
-// peer does not know here. The socket's mode lets in only its owner.
+// peer can't identify the caller on this system. The socket's mode only admits its owner.
 func peer(*net.UnixConn) (uid, pid int, ok bool) { return 0, 0, false }

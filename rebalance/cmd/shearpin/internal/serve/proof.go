@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 )
 
-// proof watches whether a leader does its work. Renewing a lease takes little: it would go on while everything else hangs.
+// proof watches whether a leader does its work. The lease alone doesn't prove that, because renewals would continue while everything else hangs.
 type proof struct {
 	state func(context.Context) (rebalance.State, error)
 	nodes func() []rebalance.NodeStatus
@@ -19,7 +19,7 @@ type proof struct {
 	relief  func() bool
 }
 
-// idle is how long a leader may do nothing before it makes way for another.
+// idle is how long a leader may do nothing before it steps down.
 const idle = 10 * time.Second
 
 // benefitOfDoubt replaces idle for a leader that has never reached an agent, and knows of no fault of its own. The agents may all be down,
@@ -59,7 +59,7 @@ func (p proof) watch(ctx context.Context) error {
 	}
 }
 
-// workRecord has when a manager began to lead, and when it last had a connection to an agent.
+// workRecord records when a manager began to lead, and when it last had a connection to an agent.
 type workRecord struct{ began, reached time.Time }
 
 // judge returns why the leader should step down now, or nil.

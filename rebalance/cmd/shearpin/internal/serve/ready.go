@@ -12,9 +12,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 )
 
-// A manager is ready once the buckets of the configuration exist and its nodes have let it in. Nodes that are down do not
-// make it unready, because then it is needed most; the answer names them all the same. Anybody may ask, so the answer has no
-// addresses and no users.
+// readyz reports the manager as ready once the configured buckets exist and its nodes have accepted its login. Nodes that are down are listed, but don't
+// affect readiness: that is when the manager is needed most. No token is required, so the answer contains no addresses or user names.
 
 func (m *Manager) readyz(ctx context.Context, _ *http.Request) (client.Readiness, error) {
 	switch {
@@ -70,8 +69,7 @@ func active(members []rebalance.Member, nodes []rebalance.NodeStatus) (rest []re
 	return rest
 }
 
-// shutOut reports whether the manager's own configuration keeps it from its work: no node is up, and one is there but
-// refuses it.
+// shutOut reports whether the manager is locked out by its own configuration: no node is up, and at least one is running but refuses the manager.
 func shutOut(nodes []rebalance.NodeStatus) bool {
 	refused := false
 	for _, n := range nodes {
@@ -95,7 +93,7 @@ func down(nodes []rebalance.NodeStatus) (missing []string) {
 	return missing
 }
 
-// awaitNodes returns when it is known how each node is, which takes no longer than Limits.Frozen.
+// awaitNodes waits until the state of each node is known, which takes no longer than Limits.Frozen.
 func (m *Manager) awaitNodes() {
 	ticker := time.NewTicker(50 * time.Millisecond)
 	defer ticker.Stop()

@@ -22,7 +22,7 @@ func (m *Manager) backup(w http.ResponseWriter, r *http.Request) {
 	}
 	w.Header().Set("Content-Type", "application/x-ndjson")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
-	_, _ = w.Write(text.Bytes()) // the client has left
+	_, _ = w.Write(text.Bytes()) // fails only if the client has disconnected
 }
 
 func (m *Manager) recordBackup(ctx context.Context, r *http.Request, attempt cluster.BackupAttempt) (struct{}, error) {

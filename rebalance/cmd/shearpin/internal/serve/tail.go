@@ -17,7 +17,7 @@ type tail struct {
 	text []byte
 }
 
-// keepTail makes a log keep its tail, from level info on even if less is written to the log itself.
+// keepTail returns a logger that also keeps its last lines. They are kept from level info up, even if the log itself has a higher level.
 func keepTail(ctx context.Context, log *slog.Logger) (*slog.Logger, *tail) {
 	level := slog.LevelInfo
 	if log.Enabled(ctx, slog.LevelDebug) {
@@ -42,7 +42,7 @@ func (t *tail) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// writeTo writes what is left.
+// writeTo writes the lines that were kept.
 func (t *tail) writeTo(w io.Writer) error {
 	t.mu.Lock()
 	text := bytes.Clone(t.text)

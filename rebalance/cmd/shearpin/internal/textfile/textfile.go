@@ -40,7 +40,7 @@ func Read(path string, limit int64) ([]byte, error) {
 	return text, nil
 }
 
-// Bytes is [Read] for whoever decodes the file himself.
+// Bytes is like [Read], but doesn't decode the text.
 func Bytes(path string, limit int64) ([]byte, error) {
 	file, err := os.Open(path)
 	if err != nil {
@@ -86,7 +86,7 @@ func ParseJSON(text []byte, v any) error {
 	var kind *json.UnmarshalTypeError
 	switch {
 	case errors.As(err, &syntax):
-		at := min(max(int(syntax.Offset)-1, 0), len(text)) // the offset is that after the offending byte
+		at := min(max(int(syntax.Offset)-1, 0), len(text)) // Offset points just past the offending byte
 		if r, _ := utf8.DecodeRune(text[at:]); at < len(text) && r >= utf8.RuneSelf {
 			return errorAt(text, at, fmt.Sprintf("unexpected character %+q", r))
 		}

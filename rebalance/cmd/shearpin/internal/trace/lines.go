@@ -24,7 +24,7 @@ type lines struct {
 	// soon flushes the oldest buffered line.
 	soon   *time.Timer
 	closed bool
-	// err is that of Close.
+	// err is the result of Close.
 	err error
 }
 
@@ -40,7 +40,7 @@ func (l *lines) Write(line []byte) (int, error) {
 	if l.soon == nil {
 		l.soon = time.AfterFunc(flushAfter, func() { _ = l.Flush() }) // Close returns the error
 	}
-	_, _ = l.buf.Write(line) // the same
+	_, _ = l.buf.Write(line) // Close returns the error
 	return len(line), nil
 }
 

@@ -9,7 +9,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// AutoFailover sums up the conditions.
+// AutoFailover summarises the settings of automatic failover.
 func AutoFailover(a cluster.AutoFailover) string {
 	if a.Mode == cluster.AutoFailoverOff {
 		return string(a.Mode)
@@ -27,7 +27,7 @@ func AutoFailover(a cluster.AutoFailover) string {
 	return fmt.Sprintf("on: after %v, %d of %d used, %s%s", a.After.Duration(), a.Count, a.MaxNodes, rebuild, unusual(a.AutoFailoverSettings))
 }
 
-// unusual names the rarely changed conditions that are not at their defaults.
+// unusual names the rarely changed settings that are not at their defaults.
 func unusual(s cluster.AutoFailoverSettings) (text string) {
 	if s.DiskPeriod > 0 {
 		text += fmt.Sprint(", disk failure period ", s.DiskPeriod.Duration())

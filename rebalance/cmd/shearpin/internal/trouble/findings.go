@@ -117,7 +117,7 @@ func Passes(kind cluster.HoldKind) bool {
 	return kind == cluster.HeldWaiting || kind == cluster.HeldUnknown
 }
 
-// shownReasons bounds the reasons for which vbuckets are held.
+// shownReasons limits how many reasons for held vbuckets are shown.
 const shownReasons = 10
 
 // held has a finding for each reason why vbuckets are left alone.
@@ -165,7 +165,7 @@ func Erasing(all []cluster.Erasing) (found []Finding) {
 	return found
 }
 
-// Configuration says where the cluster is not as its file says.
+// Configuration says where the cluster differs from its configuration file.
 func Configuration(s client.Status) (found []Finding) {
 	is := s.Configuration
 	for _, b := range is.Missing {

@@ -9,7 +9,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// Outage says what nodes that do not run mean for clients. Its details are the consequences in the buckets.
+// Outage says how clients are affected by nodes that are down. Its details list the consequences for each bucket.
 func Outage(s cluster.Status) []Finding {
 	names := missed(s)
 	if len(names) == 0 {
@@ -49,7 +49,7 @@ func missed(s cluster.Status) []string {
 	})
 }
 
-// apart returns a bucket without the problems that the [Outage] has as its consequences.
+// apart returns a bucket's status without the problems that [Outage] already lists.
 func apart(s cluster.Status, b cluster.BucketStatus) cluster.BucketStatus {
 	_, rest := split(b, missed(s))
 	return rest
@@ -86,10 +86,10 @@ func split(b cluster.BucketStatus, down []string) (explained, rest cluster.Bucke
 	return explained, rest
 }
 
-// namedBuckets is up to how many buckets the same problem is listed one by one.
+// namedBuckets is the largest number of buckets for which the same problem is listed bucket by bucket.
 const namedBuckets = 2
 
-// consequences says what follows in the buckets from nodes being down.
+// consequences describes the effects on the buckets of nodes that are down.
 func consequences(s cluster.Status, down []string) (lines []string, example *VBucket) {
 	var buckets, notDurable, held int
 	for _, b := range s.Buckets {

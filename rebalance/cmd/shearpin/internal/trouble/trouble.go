@@ -20,20 +20,20 @@ const (
 	Critical Level = "critical"
 	// Warning means that the next fault may do harm, or that something did not go as it should.
 	Warning Level = "warning"
-	// Note is no problem, but explains what the cluster does.
+	// Note is not a problem, but explains what the cluster is doing.
 	Note Level = "note"
 )
 
 var mostUrgentFirst = []Level{Critical, Warning, Note}
 
-// Finding is one thing to know.
+// Finding is one problem or remark.
 type Finding struct {
 	Level Level  `json:"level"`
 	Text  string `json:"text"`
 	// Cause has the layers of an error, outermost first. Details are a list that Text introduces.
 	Cause   []string `json:"cause,omitempty"`
 	Details []string `json:"details,omitempty"`
-	// Example is one of the vbuckets that it is about, whose explanation says what to do.
+	// Example is one of the affected vbuckets. Its explanation says what to do.
 	Example *VBucket `json:"example,omitempty"`
 
 	// vbuckets and condition are set if Text only counts vbuckets of a bucket, so that it can be added to those of other buckets.
@@ -98,7 +98,7 @@ func Texts(found []Finding) (texts []string) {
 	return texts
 }
 
-// Report is all that is wrong, the most urgent first, and what to do.
+// Report lists all problems, the most urgent first, and the advice for them.
 type Report struct {
 	Findings []Finding        `json:"findings"`
 	Advice   []cluster.Remedy `json:"advice"`
@@ -153,7 +153,7 @@ func (r *Report) advise(all ...advice.Advice) {
 	}
 }
 
-// nodes tells those that are down from those that have a problem, and from those that were given up.
+// nodes adds the findings for nodes that are down, have a problem, or were failed over.
 func (r *Report) nodes(s cluster.Status) {
 	givenUp := map[string]bool{}
 	for _, m := range s.Members {
@@ -179,10 +179,10 @@ func (r *Report) nodes(s cluster.Status) {
 	}
 }
 
-// shownReplications bounds their findings: a cluster has one for each bucket and pair of nodes.
+// shownReplications limits the findings about replications, of which there is one for each bucket and pair of nodes.
 const shownReplications = 5
 
-// replications leaves out those of nodes that are down, which explains them.
+// replications adds findings for broken replications, except those that are explained by a node being down.
 func (r *Report) replications(s cluster.Status, broken []cluster.ReplicationRecord) {
 	down := map[string]bool{}
 	for _, n := range s.Nodes {
@@ -217,11 +217,11 @@ func (r *Report) rebalance(s cluster.Status) {
 	for _, b := range s.Buckets {
 		moving += b.Map.Moving
 	}
-	// Other advice comes first: a rebalance fails without its nodes.
+	// Other advice comes first, because a rebalance fails while its nodes are down.
 	free := len(r.Advice) == 0 && s.Retry == nil && !rebalancePending(s) && !slices.ContainsFunc(r.Findings, func(f Finding) bool { return f.Level == Critical })
 	last := s.LastReport
-	// Nodes that it should have emptied would get vbuckets again from a rebalance that doesn't name them. After a graceful failover
-	// they are only active if somebody has added them back.
+	// Nodes that the last rebalance should have emptied would get vbuckets again from a rebalance that doesn't name them. After a graceful failover they
+	// are only active if somebody has added them back.
 	var leaving []string
 	for _, m := range s.Members {
 		if last != nil && last.Failover == nil && m.Membership == cluster.Active && slices.Contains(last.Nodes.Eject, m.Name) {

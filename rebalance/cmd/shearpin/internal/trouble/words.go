@@ -9,8 +9,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
-// Stamp formats a time, and shows - for none. It is in the time zone of this machine and has its offset, like those of the log: an answer
-// may come from a manager with another zone.
+// Stamp formats a time, or returns - for the zero time. Like the log, it uses this machine's time zone and shows the offset, because the manager may be in
+// another zone.
 func Stamp(t time.Time) string {
 	if t.IsZero() {
 		return "-"
@@ -18,7 +18,7 @@ func Stamp(t time.Time) string {
 	return t.Local().Format("2006-01-02 15:04:05Z07:00")
 }
 
-// Count has a number with its noun.
+// Count formats a number with its noun.
 func Count(n int, what string) string {
 	if n == 1 {
 		return "1 " + what
@@ -38,7 +38,7 @@ func FirstOf(vbs []string) string {
 	return list
 }
 
-// Maintenance says until when there is one, and why.
+// Maintenance formats the end time and reason of a maintenance window.
 func Maintenance(m cluster.Maintenance) string {
 	text := "until " + Stamp(m.Until) + ": automatic actions are suspended"
 	var why []string

@@ -28,8 +28,7 @@ const (
 // maxConns bounds the connections of a server. Each needs memory and a file descriptor before its peer has shown a token.
 const maxConns = 256
 
-// NewServer makes a server with limits, so that slow or many clients cannot tie it up. A TLS handshake has the time of a
-// header.
+// NewServer makes a server with limits, so that slow or many clients cannot tie it up. A TLS handshake has the same timeout as a request's header.
 func NewServer(handler http.Handler) *http.Server {
 	server := &http.Server{
 		Handler: handler, ReadHeaderTimeout: 5 * time.Second, ReadTimeout: readLimit, WriteTimeout: writeLimit,
@@ -39,8 +38,8 @@ func NewServer(handler http.Handler) *http.Server {
 	return server
 }
 
-// Serve serves a TCP address until end is called, which does not wait for open requests. failed hears why, if it cannot go on before.
-// It uses TLS if the server has a TLSConfig.
+// Serve serves a TCP address until end is called, which does not wait for open requests. If serving fails before that, failed is called with the error.
+// Serve uses TLS if the server has a TLSConfig.
 func Serve(server *http.Server, listen string, failed func(err error)) (addr string, end func(), err error) {
 	listener, err := (&net.ListenConfig{}).Listen(context.Background(), "tcp", listen)
 	if err != nil {
@@ -62,7 +61,7 @@ func Serve(server *http.Server, listen string, failed func(err error)) (addr str
 	}, nil
 }
 
-// Extend gives the handler limit from now, and after that the usual time for sending the answer.
+// Extend moves the write deadline, so that the handler has limit for its work, plus the usual time for sending the answer.
 func Extend(w http.ResponseWriter, limit time.Duration) {
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(limit + writeLimit)) // on failure the usual limit stays
 }
@@ -90,9 +89,8 @@ type Callers struct {
 	OwnPage bool
 }
 
-// Check refuses requests that a web page could make a browser on this machine send. A page can point a domain name of
-// its own at this machine, but then the Host and Origin headers give it away, and it cannot send JSON without asking
-// first. status is the one to answer err with.
+// Check refuses requests that a web page could make a browser on this machine send. A page can point a domain name of its own at this machine, but then
+// the Host and Origin headers give it away, and it cannot send JSON without a preflight request. status is the HTTP status for err.
 func Check(r *http.Request, allowed Callers) (status int, err *FieldError) {
 	origin, kind := r.Header.Get("Origin"), r.Header.Get("Content-Type")
 	reads := r.Method == http.MethodGet || r.Method == http.MethodHead
@@ -102,9 +100,9 @@ func Check(r *http.Request, allowed Callers) (status int, err *FieldError) {
 		return http.StatusForbidden, &FieldError{"Host", r.Host, "is not this machine"}
 	case origin != "" && !allowed.OwnPage:
 		return http.StatusForbidden, &FieldError{"Origin", origin, "pages in browsers are not served"}
-	case origin != "" && origin != "https://"+r.Host && (origin != "http://"+r.Host || r.TLS != nil): // a proxy may have ended TLS
+	case origin != "" && origin != "https://"+r.Host && (origin != "http://"+r.Host || r.TLS != nil): // a proxy may have terminated TLS
 		return http.StatusForbidden, &FieldError{"Origin", origin, "pages of other sites are not served"}
-	case reads, kind == "" && r.ContentLength == 0 && !strings.HasPrefix(r.UserAgent(), "Mozilla/"): // generated clients name no type without a body
+	case reads, kind == "" && r.ContentLength == 0 && !strings.HasPrefix(r.UserAgent(), "Mozilla/"): // generated clients omit Content-Type if there is no body
 	case media != "application/json" || !strings.EqualFold(cmp.Or(parameters["charset"], "utf-8"), "utf-8"):
 		return http.StatusUnsupportedMediaType, &FieldError{"Content-Type", strconv.Quote(kind), "must be application/json"}
 	}
@@ -121,5 +119,5 @@ func Answer(w http.ResponseWriter, status int, v any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.WriteHeader(status)
-	_, _ = w.Write(append(body, '\n')) // the client has left
+	_, _ = w.Write(append(body, '\n')) // fails only if the client has disconnected
 }

@@ -33,7 +33,7 @@ func (t TwoActives) String() string {
 	return fmt.Sprintf("vb %d on %s and %s", t.VB, t.First, t.Second)
 }
 
-// refereePause is the time between two looks at all nodes.
+// refereePause is the interval between polls of all nodes.
 const refereePause = 100 * time.Millisecond
 
 // StartReferee begins to ask the nodes, which need not have the bucket yet.
@@ -59,7 +59,7 @@ func StartReferee(ctx context.Context, nodes []Node, credentials kv.Credentials,
 	return r
 }
 
-// look asks all nodes twice. A vbucket has two actives if the second node says so between two answers of the first one that do.
+// look polls all nodes twice. A vbucket has two actives if one node reports it as active between two such reports from another node.
 func (r *Referee) look(ctx context.Context) {
 	before := make([]map[uint16]bool, len(r.nodes))
 	for i, node := range r.nodes {
@@ -108,13 +108,13 @@ func (n refereed) actives(ctx context.Context) map[uint16]bool {
 	return actives
 }
 
-// Stop looks once more, and returns what was seen.
+// Stop polls once more, and returns what was found.
 func (r *Referee) Stop(ctx context.Context) []TwoActives {
 	r.stop()
 	r.group.Wait()
 	r.look(context.WithoutCancel(ctx))
 	for _, node := range r.nodes {
-		_ = node.session.Close() // nobody asks any more
+		_ = node.session.Close() // polling has stopped
 	}
 	return r.double
 }

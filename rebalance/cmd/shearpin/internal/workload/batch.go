@@ -10,10 +10,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Bulk work sends requests in batches, because a request by itself costs more in system calls and waking goroutines
-// than in the node. A batch is for as few vbuckets as possible, like those of backup tools: then a replication sends
-// many documents of a snapshot together, too. It is tried once. Documents that are not done then go the long way, one by
-// one, which follows the map, waits and repeats.
+// Bulk work sends requests in batches, because a request by itself costs more in system calls and waking goroutines than in the node. A batch is for as
+// few vbuckets as possible, like those of backup tools: then a replication sends many documents of a snapshot together, too. It is tried once. Documents
+// that fail are then sent one by one, with retries that follow the map.
 
 const (
 	// batchDocs and batchBytes bound the documents of a batch, and so the memory for requests and answers.
@@ -68,7 +67,7 @@ func bulk(ctx context.Context, clients []*kvclient.Client, corpus *Corpus, progr
 	return err
 }
 
-// byVBucket lists the numbers of all documents, those of a vbucket together. With millions of documents that takes seconds.
+// byVBucket lists the numbers of all documents, grouped by vbucket. With millions of documents that takes seconds.
 func (c *Corpus) byVBucket(ctx context.Context, vbuckets int) ([]int32, error) {
 	// Neighbours often have the same active node, so this jumps from one vbucket to a distant one.
 	const jump = 619

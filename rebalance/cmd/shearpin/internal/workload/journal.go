@@ -62,7 +62,7 @@ func (j *Journal) Start(ctx context.Context, client *kvclient.Client) (stop func
 			ticks := time.NewTicker(5 * pace)
 			defer ticks.Stop()
 			for ctx.Err() == nil {
-				_ = j.write(ctx, client, j.newKey(), durable) // a failed write promises nothing
+				_ = j.write(ctx, client, j.newKey(), durable) // a failed write wasn't acknowledged, so it isn't checked
 				<-ticks.C
 			}
 		})
@@ -79,7 +79,7 @@ const (
 	sweepPause = 50 * time.Millisecond
 )
 
-// Sweep returns when each vbucket has acknowledged a new write.
+// Sweep writes until each vbucket has acknowledged a new write.
 func (j *Journal) Sweep(ctx context.Context, client *kvclient.Client, durable bool) error {
 	m, err := client.Map(ctx)
 	if err != nil {

@@ -20,7 +20,7 @@ func Load(ctx context.Context, clients []*kvclient.Client, corpus *Corpus, progr
 // load writes the first versions of a batch of documents.
 func (c *Corpus) load(ctx context.Context, client *kvclient.Client, docs []int32) error {
 	const version = 1
-	var neither [8]byte // flags nor expiry
+	var neither [8]byte // no flags and no expiry
 	requests := make([]mcbp.Packet, len(docs))
 	for i := range requests {
 		doc := int(docs[i])

@@ -33,7 +33,7 @@ func VerifyDocuments(ctx context.Context, clients []*kvclient.Client, corpus *Co
 	return slices.SortedFunc(maps.Values(lost), func(a, b Loss) int { return strings.Compare(a.Key, b.Key) }), err
 }
 
-// check reads a batch of documents and reports those that do not hold what they must.
+// check reads a batch of documents and reports those that have lost a write.
 func (c *Corpus) check(ctx context.Context, client *kvclient.Client, docs []int32, lose func(doc int, found Found)) error {
 	requests := make([]mcbp.Packet, len(docs))
 	for i := range requests {

@@ -38,8 +38,7 @@ func (c *Corpus) write(ctx context.Context, client *kvclient.Client, doc int) er
 	return c.insist(ctx, client, doc, version, cas, false)
 }
 
-// insist sends a version of doc, from [Ledger.Begin], until it is acknowledged. unanswered means that it has been sent
-// before, and nobody knows what became of it.
+// insist sends a version of doc, from [Ledger.Begin], until it is acknowledged. unanswered means that it has been sent before, and its outcome is unknown.
 func (c *Corpus) insist(ctx context.Context, client *kvclient.Client, doc int, version uint32, cas uint64, unanswered bool) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, writeLimit, errNoAnswer)
 	defer cancel()
@@ -102,13 +101,13 @@ func (c *Corpus) read(ctx context.Context, client *kvclient.Client, doc int) (fo
 	return c.found(doc, item.Value), item.CAS, nil
 }
 
-// found is what a value of doc says.
+// found interprets a value that was read for doc.
 func (c *Corpus) found(doc int, value []byte) Found {
 	version, known := c.Content.Version(doc, value)
 	return Found{Exists: true, Known: known, Version: version}
 }
 
-// lose records that doc does not have what it must.
+// lose records that doc has lost a write.
 func (c *Corpus) lose(doc int, found Found) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

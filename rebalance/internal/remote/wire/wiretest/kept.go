@@ -111,7 +111,7 @@ func decode(text []byte) (value any, err error) {
 	return value, decoder.Decode(&value)
 }
 
-// contains returns an error unless is has everything that was has.
+// contains returns an error unless the new value (is) contains everything in the old one (was).
 func contains(is, was any, path string) error {
 	switch was := was.(type) {
 	case map[string]any:

@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Certify writes a certificate for this machine and its key into a folder, and returns their paths and who trusts it.
+// Certify writes a certificate for this machine and its key into a folder, and returns their paths and a configuration that trusts it.
 func Certify(t *testing.T, dir string) (certificate, key string, trust *x509.CertPool) {
 	t.Helper()
 	server := httptest.NewTLSServer(nil)
@@ -61,14 +61,14 @@ func Connect(t *testing.T, server *http.Server, n int) (conns []net.Conn, end fu
 	go func() { served <- server.Serve(listener) }()
 	return conns, func() {
 		for _, conn := range conns {
-			_ = conn.Close() // whatever was to be read has been
+			_ = conn.Close() // the test has finished reading
 		}
 		assert.NoError(t, server.Close())
 		assert.ErrorIs(t, <-served, http.ErrServerClosed)
 	}
 }
 
-// listener accepts the connections that it has.
+// listener hands out prepared connections.
 type listener struct {
 	conns  chan net.Conn
 	closed chan struct{}
