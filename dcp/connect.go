@@ -69,7 +69,7 @@ type connecting struct {
 
 // Messages from a connection process to itself and to its replicator.
 type (
-	// retryConnect ends the pause before the next attempt. To hurry is to start over with short pauses.
+	// retryConnect ends the pause before the next attempt. hurry also resets the backoff.
 	retryConnect  struct{ hurry bool }
 	socketOpened  struct{ conn net.Conn }
 	connectFailed struct{ err error }
@@ -134,7 +134,7 @@ func (k *connecting) dial(ctx context.Context) (net.Conn, error) {
 	}
 	open.WithoutSnappy = k.env.snappy.refused()
 	conn, granted, err := kv.NegotiateDCP(ctx, endpoint, open)
-	if err == nil && granted.Snappy && k.env.snappy.refused() { // the consumer's end was slower
+	if err == nil && granted.Snappy && k.env.snappy.refused() { // the consumer refused Snappy while the producer was connecting
 		kv.Abort(conn)
 		open.WithoutSnappy = true
 		conn, granted, err = kv.NegotiateDCP(ctx, endpoint, open)
@@ -220,7 +220,7 @@ func backoff(attempt int, first, last time.Duration, jitter func(time.Duration) 
 // that has refused it can't read compressed documents. So once the consumer has refused, the producer isn't asked for
 // it. The two ends connect at the same time; if the producer has already agreed, both connections start over.
 //
-// It outlives the connections, so that the next ones know. It is safe for concurrent use.
+// It outlives the connections, so that later ones know the result. It is safe for concurrent use.
 type compression struct {
 	mu              sync.Mutex
 	consumerRefused bool

@@ -31,8 +31,7 @@ type consumerConn struct {
 	producer *actors.PID
 	callers  callers
 	ticking  bool
-	// lost means that the producer's socket has failed and the producer connection was told. All that is left is to be
-	// taken down.
+	// lost means that the producer's socket has failed and the producer connection was told. This process now only waits for its supervisor to stop it.
 	lost bool
 	// crash is why the process is about to exit.
 	crash  *CrashError
@@ -116,7 +115,7 @@ func (p *consumerConn) Init(c *actors.Context) error {
 
 func (p *consumerConn) exiting() bool { return p.crash != nil }
 
-// HandleCall answers nothing after a crash. The callers hear of it when the process exits.
+// HandleCall answers nothing after a crash. The callers learn of the crash when the process exits.
 func (p *consumerConn) HandleCall(c *actors.Context, from actors.From, msg any) error {
 	if p.exiting() {
 		return nil
@@ -290,7 +289,7 @@ func (p *consumerConn) reply(id callID, errs map[uint16]error) {
 	p.callers.take(id).Reply(errs)
 }
 
-// tickEvery keeps the delay in noticing a deadline below an eighth of it.
+// tickEvery returns the tick interval, which is short enough to notice a timeout within an eighth of its length.
 func (p *consumerConn) tickEvery() time.Duration {
 	limits := p.env.limits.withDefaults()
 	return max(min(limits.Add, limits.Close, limits.Takeover)/8, 10*time.Millisecond)

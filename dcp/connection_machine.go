@@ -102,7 +102,7 @@ type vbucket struct {
 // accepted this many more requests for the vbucket.
 const maxPreviousOpaques = 16
 
-// machineCounts counts harmless surprises.
+// machineCounts counts unexpected but harmless events.
 type machineCounts struct {
 	StaleEnds, LateAnswers, UnknownEnds uint64
 }
@@ -144,8 +144,8 @@ const (
 	opResume
 	// opResumeTakeover is the same for a takeover.
 	opResumeTakeover
-	// opRollBack is an add after the copies were compared because this connection had refused a rollback. Now it allows it. Any other
-	// connection refuses it like opResume: its producer may have lost more data since.
+	// opRollBack is an add that allows a rollback which this connection has refused before, now that the copies have been compared. Any other connection
+	// refuses the rollback like opResume, because its producer may have lost more data since.
 	opRollBack
 )
 
@@ -282,7 +282,7 @@ func (m *consumerMachine) startNext(v *vbucket, now time.Time) {
 		case op.kind == opTakeover && v.state != streamNone:
 			m.finish(op, ErrStreamOpen)
 		case op.kind == opTakeover && op.call.errs[v.vb] != nil:
-			// The close before it failed, and that error is the answer.
+			// The preceding close failed, so the operation fails with that error.
 			m.finish(op, op.call.errs[v.vb])
 		default:
 			m.send(op, now)
@@ -373,8 +373,8 @@ func (m *consumerMachine) frame(from relay.Side, f mcbp.Frame, now time.Time) re
 	return verdict
 }
 
-// control has the producer ask no more than once a second whether the consumer is alive. Since version 7.6 consumers want ten times that, which
-// is most of what a manager with many idle replications does.
+// control limits the producer's NOOPs to one a second. Since version 7.6, consumers ask for ten a second, which would be most of the load on a manager
+// with many idle replications.
 func (m *consumerMachine) control(f mcbp.Frame) relay.Verdict {
 	c, err := mcbp.ParseControl(f)
 	if err != nil || c.Key != "set_noop_interval" {
@@ -443,8 +443,8 @@ func (v *vbucket) beingAdded() bool {
 	return (v.state == streamAdding || v.state == streamTakeover) && v.op != nil && !v.op.addAnswered && !v.op.active
 }
 
-// ownEnd handles the end of the vbucket's current stream. Before its ADD_STREAM is answered, the consumer may or may
-// not believe in the stream, so only a new connection helps.
+// ownEnd handles the end of the vbucket's current stream. Before its ADD_STREAM is answered, the consumer may or may not consider the stream open, so only
+// a new connection helps.
 func (m *consumerMachine) ownEnd(v *vbucket, opaque mcbp.Opaque, reason mcbp.EndReason, now time.Time) {
 	switch v.state {
 	case streamAdding:
@@ -485,7 +485,7 @@ func (m *consumerMachine) takeoverEnd(v *vbucket, opaque mcbp.Opaque, reason mcb
 func (m *consumerMachine) known(from relay.Side, f mcbp.Frame) *streamOp {
 	request, fate := m.opaques.lookup(f.Opaque())
 	if fate == opaqueOutstanding && (request.opcode != f.Opcode() || request.role != roleOf(from)) {
-		fate = opaqueNeverIssued // not to this node, or not with this opcode
+		fate = opaqueNeverIssued // the opaque was not issued to this node, or not with this opcode
 	}
 	switch fate {
 	case opaqueOutstanding:
@@ -610,8 +610,8 @@ func (m *consumerMachine) streamRequest(f mcbp.Frame, now time.Time) {
 	}
 }
 
-// streamRequestAnswer handles the producer's answer to it. If the producer asks for a rollback, the consumer gets more
-// time. But if the copy must keep its data, the consumer is told that the request failed, and fails its ADD_STREAM.
+// streamRequestAnswer handles the producer's answer to a STREAM_REQ. If the producer asks for a rollback, the consumer gets more time. But if the copy
+// must keep its data, the consumer is told that the request failed, and fails its ADD_STREAM.
 func (m *consumerMachine) streamRequestAnswer(f mcbp.Frame, now time.Time) relay.Verdict {
 	op, ok := m.byStream[f.Opaque()]
 	if !ok || op.vb.opaque != f.Opaque() || op.addAnswered {
@@ -668,7 +668,7 @@ func (m *consumerMachine) stateRequest(f mcbp.Frame, now time.Time) {
 	v.op.moved = now
 }
 
-// stateAnswer handles the consumer's answer to it, which does not repeat the state.
+// stateAnswer handles the consumer's answer to a SET_VBUCKET_STATE, which does not repeat the state.
 func (m *consumerMachine) stateAnswer(f mcbp.Frame, now time.Time) {
 	op, ok := m.byStream[f.Opaque()]
 	if !ok || op.kind != opTakeover || !op.vb.known || op.vb.opaque != f.Opaque() || op.requested == mcbp.VBucketMissing {

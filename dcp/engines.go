@@ -68,7 +68,7 @@ func (e engines) holds(ctx context.Context, node, name string) bool {
 	return slices.ContainsFunc(connections, func(d kv.DCPConnection) bool { return d.Name == name })
 }
 
-// admits reports whether a node lets clients in, as far as it says. One that doesn't answer is probably restarting.
+// admits reports whether a node says that it lets clients in. A node that doesn't answer is probably restarting.
 func (e engines) admits(ctx context.Context, node string) bool {
 	ctx, cancel := context.WithTimeout(ctx, e.opts.Limits.Connect)
 	defer cancel()
@@ -105,14 +105,14 @@ func (e engines) connect(ctx context.Context, node string) (*kv.Client, error) {
 const (
 	// ExpelTime is the longest that [Manager.Expel] takes.
 	ExpelTime = 5 * time.Second
-	// expelLooks is how often to look at the engine's list before the names are opened once more. Our own connections are listed for a
-	// moment too, and look the same.
+	// expelLooks is how many times the engine's list of connections is polled before the names are opened again. Our own connections are also listed for a
+	// moment, and look the same.
 	expelLooks = 10
 	expelPause = 50 * time.Millisecond
 )
 
-// expel ends what the engine sends to some consumers, by opening their connections' names again. That closes the old connections, but the
-// engine may list them for minutes if the other end doesn't read.
+// expel ends the engine's streams to some consumers, by opening new connections with the same names. That closes the old connections, but the engine may
+// list them for minutes if the other end doesn't read.
 func (e engines) expel(ctx context.Context, consumers []string) error {
 	client, err := e.connect(ctx, e.opts.Consumer)
 	if err != nil {

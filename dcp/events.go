@@ -41,7 +41,7 @@ func keyOf(r Replication) replicationKey { return replicationKey{producer: r.Pro
 const (
 	// Engines recognise a replication by this prefix.
 	namePrefix = "replication:"
-	// How much of its parts a shortened connection name keeps.
+	// How many bytes of each part a shortened connection name keeps.
 	keptNodeName   = 35
 	keptBucketName = 60
 )

@@ -63,7 +63,7 @@ func (r *flightRecorder) next(now time.Time, kind FlightKind) *flightSlot {
 	return slot
 }
 
-// read records a frame before it is decided. decided needs the returned number.
+// read records a frame before its verdict is known. Pass the returned number to decided.
 func (r *flightRecorder) read(now time.Time, from relay.Side, f mcbp.Frame) (event uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -16,7 +16,7 @@ import (
 // replication before it is opened on another, because a node must never have two consumer streams for a vbucket.
 // Different vbuckets and different replications don't wait for each other.
 //
-// What it decides about whole replications is in manager_replications.go.
+// Its decisions about whole replications are in manager_replications.go.
 type managerMachine struct {
 	bucket, consumer string
 	conns            int
@@ -25,7 +25,7 @@ type managerMachine struct {
 	jitter func(time.Duration) time.Duration
 
 	epoch uint64
-	// prepared means that nothing of an older epoch can happen any more. Only then are requests accepted.
+	// prepared means that no request of an older epoch can take effect any more. Only then are requests accepted.
 	prepared bool
 	replicas map[uint16]*replica
 	// lost holds the replicas whose stream may be opened without a new request: it was lost, or desired but never
@@ -171,7 +171,7 @@ func (m *managerMachine) settle(w *work, err error) {
 	}
 }
 
-// retain closes every stream that is not in wanted and no longer desires it. It opens none.
+// retain closes every stream that is not in wanted and removes it from the desired streams. It opens no streams.
 func (m *managerMachine) retain(id callID, epoch uint64, owner string, wanted map[uint16]string, now time.Time) {
 	if !m.current(id, epoch) {
 		return
@@ -234,7 +234,7 @@ func (m *managerMachine) replicationOf(key replicationKey) Replication {
 // replica is one vbucket on this node.
 type replica struct {
 	vb uint16
-	// desired is the producer, "" for none. owner is who asked for it, while at work.
+	// desired is the producer, "" for none. owner is the operation that requested it, until that operation releases it.
 	desired, owner string
 	epoch          uint64
 	// on is the replication with the vbucket's stream, if has is true; since is when the stream came up.
@@ -251,9 +251,8 @@ type replica struct {
 	// does. While blocked, we look for whoever holds it.
 	exists  time.Time
 	blocked bool
-	// held is the rollback that was refused when the stream was to be restored. The stream stays closed until somebody
-	// asks for it. compared means that somebody has, after comparing the copies, and that the producer has been there
-	// ever since.
+	// held is the rollback that was refused when the stream was to be restored. The stream stays closed until a caller requests it. compared means that a
+	// caller has done so after comparing the copies, and that the producer has stayed connected since.
 	held     *RollbackRefused
 	compared bool
 }
@@ -307,8 +306,7 @@ func (m *managerMachine) sortedReplicas() []*replica {
 
 func byVBucket(a, b *replica) int { return int(a.vb) - int(b.vb) }
 
-// enqueue puts work behind what the vbucket is doing, and replaces work that is already waiting there: only the latest
-// request counts.
+// enqueue queues work behind the vbucket's current operation. It replaces work that is already queued, because only the latest request counts.
 func (m *managerMachine) enqueue(r *replica, w *work, now time.Time) {
 	if r.next != nil {
 		m.settle(r.next, ErrSuperseded)
@@ -422,7 +420,7 @@ func (m *managerMachine) replicatorAnswered(id callID, errs map[uint16]error, er
 		}
 		s.backlog = max(s.backlog-len(b.changes), 0)
 		if err != nil && s.phase == replicationUp && incarnation >= s.incarnation {
-			// Its connections are gone, and that news is on its way.
+			// Its connections are gone, and the event that says so is on its way.
 			s.phase = replicationConnecting
 		}
 		var refused *RollbackRefused
@@ -546,7 +544,7 @@ func (m *managerMachine) lostStreams(key replicationKey, now time.Time) {
 	}
 }
 
-// lose forgets a stream that was lost. If the vbucket has an owner at work, the owner is told and decides what to do.
+// lose forgets a stream that was lost. If the vbucket has an owner, the owner is told and decides what to do.
 func (m *managerMachine) lose(r *replica, now time.Time) {
 	if now.Sub(r.since) >= settledAfter {
 		r.failures, r.notBefore = 0, time.Time{}
@@ -632,9 +630,8 @@ func (m *managerMachine) postpone(r *replica, now time.Time) {
 	r.failures++
 }
 
-// reconcile restores lost streams on replications that are up, except for vbuckets with an owner at work, and except
-// while a new epoch is being prepared. On each replication the healthy ones go first, all together. The quarantined
-// ones follow one at a time, while nothing else is in progress.
+// reconcile restores lost streams on replications that are up, except for vbuckets with an owner, and except while a new epoch is being prepared. On each
+// replication the healthy ones go first, all together. The quarantined ones follow one at a time, while nothing else is in progress.
 func (m *managerMachine) reconcile(now time.Time) {
 	if len(m.prepares) > 0 || m.stop.asked {
 		return
@@ -687,7 +684,7 @@ func (m *managerMachine) restore(r *replica, now time.Time) {
 	}
 }
 
-// producerAnswered says whether a producer lets clients in. An answer from before the connections came up says nothing.
+// producerAnswered says whether a producer lets clients in. An answer from before the connections came up is ignored.
 func (m *managerMachine) producerAnswered(id callID, key replicationKey, admits bool, now time.Time) {
 	if s, ok := m.replications[key]; ok && s.asked == id {
 		s.admits, s.askAt = admits, now.Add(shutPause)
@@ -717,8 +714,7 @@ type prepare struct {
 	reset   bool
 }
 
-// unfenced are the takeovers that failed on a replication, the last of them on incarnation after. asked means that the
-// fence is under way.
+// unfenced has the takeovers that failed on a replication. Its field after is the incarnation of the last one. asked means that the fence is under way.
 type unfenced struct {
 	vbs   []uint16
 	after uint64
@@ -843,7 +839,7 @@ func (m *managerMachine) expirePrepares(now time.Time) {
 	}
 }
 
-// takeoverFailed remembers a failed takeover if an engine may have heard of it.
+// takeoverFailed remembers a failed takeover if an engine may have received it.
 func (m *managerMachine) takeoverFailed(vb uint16, key replicationKey, err error, incarnation uint64) {
 	if incarnation == 0 || refusedBeforehand(err) {
 		return
@@ -872,7 +868,7 @@ func refusedBeforehand(err error) bool {
 	return errors.As(err, &rollback) || errors.Is(err, ErrStreamOpen)
 }
 
-// lastIncarnation is the newest incarnation that may have heard of a call, at least 1.
+// lastIncarnation is the newest incarnation that may have received a call, at least 1.
 func (m *managerMachine) lastIncarnation(key replicationKey) uint64 {
 	if s, ok := m.replications[key]; ok {
 		return max(s.incarnation, 1)
@@ -900,8 +896,8 @@ func (m *managerMachine) fenceAll() {
 	}
 }
 
-// takeoverFenced handles the outcome of a fence: the consumer was reopened after that incarnation, or couldn't be.
-// Takeovers that failed on later incarnations still need theirs.
+// takeoverFenced handles the outcome of a fence: the consumer was reopened after that incarnation, or couldn't be. Takeovers that failed on later
+// incarnations still need their own fence.
 func (m *managerMachine) takeoverFenced(key replicationKey, after uint64, err error) {
 	u, ok := m.unfenced[key]
 	switch {

@@ -148,7 +148,7 @@ func (p *managerProcess) answered(msg actors.Response, now time.Time) {
 		p.machine.replicatorAnswered(tag.id, reply.errs, reply.err, reply.incarnation, now)
 	case sentFence:
 		tag.done(p.replyOf(tag.key, msg).err)
-	case reconnect: // its events tell
+	case reconnect: // the outcome is reported through the replication's events
 	}
 }
 
@@ -333,7 +333,7 @@ func (p *managerProcess) startReplication(c *actors.Context, key replicationKey)
 			return supervisor.StartChild(ctx, p.replications, replicationChild(env))
 		})
 		if err != nil {
-			// It may have started all the same, or an earlier one with its name may still be there.
+			// It may have started anyway, or an earlier one with its name may still be there.
 			_, _ = withTimeout(ctx, limit, func(ctx context.Context) (any, error) {
 				return nil, supervisor.TerminateChild(ctx, p.replications, env.replication.Name())
 			})

@@ -40,14 +40,14 @@ type replicationState struct {
 	// upAs is the last incarnation that came up, and upSince when it did.
 	upAs    uint64
 	upSince time.Time
-	// admits means that the producer has said that it lets clients in, since the connections came up. asked is the last
-	// question to it; the next one is due at askAt.
+	// admits means that the producer has said that it lets clients in, since the connections came up. asked identifies the last query to the producer; the
+	// next one is due at askAt.
 	admits bool
 	asked  callID
 	askAt  time.Time
 	// idleSince is when the replication was first found unneeded, or zero.
 	idleSince time.Time
-	// refusing means that its connections have refused a rollback, which only they allow once the copies have been compared.
+	// refusing means that the current connections have refused a rollback. Only they may allow it later, once the copies have been compared.
 	refusing bool
 	// held are the calls and fences that wait for the replication to run. backlog counts the unanswered operations,
 	// held or sent.
@@ -56,9 +56,9 @@ type replicationState struct {
 	backlog    int
 	// waiting are quarantined vbuckets that are tried when the current probe is done.
 	waiting []*replica
-	// disconnects counts the connections in a row that a peer closed right after their OPEN. If there are too many, the
-	// replication is stopped and suspected is set: somebody else may be using its name. While findingRival, the peer is being
-	// asked. inUse counts the pauses because somebody was; refused is set during such a pause.
+	// disconnects counts the connections in a row that a peer closed right after their OPEN. If there are too many, the replication is stopped and
+	// suspected is set: somebody else may be using its name. While findingRival, the peer is being asked. inUse counts the pauses that followed a
+	// confirmed conflict; refused is set during such a pause.
 	disconnects, inUse int
 	suspected          *NameInUseError
 	findingRival       bool
@@ -75,7 +75,7 @@ const (
 	firstReplicationRetry = time.Second
 	firstReplicaRetry     = time.Second
 	lastRetryPause        = 5 * time.Minute
-	// settledAfter is how long a replication or stream must live before its pauses start from the first again.
+	// settledAfter is how long a replication or stream must live before its backoff is reset.
 	settledAfter = 30 * time.Second
 	// idleLimit is how long an unneeded replication is kept.
 	idleLimit = 30 * time.Second
@@ -86,8 +86,8 @@ func (s *replicationState) runs() bool {
 	return s != nil && (s.phase == replicationConnecting || s.phase == replicationUp)
 }
 
-// replicationFor returns the replication for a wanted stream, and starts it if it doesn't exist and there is room. One that
-// is down finishes its pause.
+// replicationFor returns the replication for a wanted stream, and starts it if it doesn't exist and there is room. A replication that is down still waits
+// for its backoff.
 func (m *managerMachine) replicationFor(key replicationKey) *replicationState {
 	s, ok := m.replications[key]
 	if !ok && len(m.replications) < m.limits.Links {
@@ -295,7 +295,7 @@ func (m *managerMachine) tick(now time.Time) {
 		case s.rested(now) && needed:
 			m.startReplication(s)
 		case s.phase == replicationDown && now.Sub(s.retryAt) >= idleLimit:
-			// Not sooner, because this remembers the length of the pause.
+			// The entry is kept until now because it has the length of the backoff.
 			delete(m.replications, s.key)
 		case needed:
 			s.idleSince = time.Time{}
@@ -331,7 +331,7 @@ func (m *managerMachine) wake(s *replicationState, now time.Time) {
 	}
 }
 
-// neededReplications returns those with a stream, a desired stream, work, or a takeover to fence.
+// neededReplications returns the replications with a stream, a desired stream, work, or a takeover to fence.
 func (m *managerMachine) neededReplications() map[replicationKey]bool {
 	return m.replicationsOf(func(*replica) bool { return true })
 }

@@ -157,7 +157,7 @@ func (r *replicationMeter) ended(f mcbp.Frame, of string) {
 	r.ends[streamEndWords{status: status, phase: of}]++
 }
 
-// wordOther labels everything without a word of its own.
+// wordOther is the label for all values that have none of their own.
 const wordOther = "other"
 
 // restartWord returns the label for the reason of a restart.

@@ -50,7 +50,8 @@ var (
 	}
 )
 
-// metrics holds the counters of one manager. It outlives the manager's process. Lock order: registering, the collector's two, mu, then a replicationMeter's or the traffic's.
+// metrics holds the counters of one manager. It outlives the manager's process. Lock order: registering, the collector's two locks, mu, then a
+// replicationMeter's or the traffic's.
 type metrics struct {
 	registerer       prometheus.Registerer
 	bucket, consumer string
@@ -175,8 +176,8 @@ type collector struct {
 	members map[*metrics]struct{}
 }
 
-// maxAttempts limits how often to retry when the collector found has just lost its last member. Each of these is being unregistered, unless
-// the registerer is broken.
+// maxAttempts limits the retries when the registered collector has just lost its last member. Such a collector is about to be unregistered, unless the
+// registerer is broken.
 const maxAttempts = 1000
 
 // addToCollector adds m to the registerer's collector, registering one if necessary.

@@ -93,7 +93,7 @@ func replicationChild(env *replicationEnv) supervisor.ChildSpec {
 	}
 }
 
-// answerLimit catches a consumer connection that is stuck. Its own deadlines crash it long before.
+// answerLimit is a last resort for a consumer connection that is stuck. The connection's own deadlines normally crash it much earlier.
 const answerLimit = time.Hour
 
 // handshakeGrace is how long a planned stop waits for connections that are being opened. A node may handle an abandoned DCP_OPEN late,
@@ -124,7 +124,7 @@ type (
 	streamsReply   struct {
 		errs map[uint16]error
 		err  error
-		// incarnation is that of the connections that got the request, 0 if none did.
+		// incarnation identifies the connections that got the request, 0 if none did.
 		incarnation uint64
 	}
 	// fenceRequest is answered when the consumer connection has been reopened, fenceAfter when an incarnation later
@@ -160,8 +160,8 @@ func newReplicator(env *replicationEnv) *replicator {
 	}
 }
 
-// Init traps exits, so that a shutdown is handled after the messages before it. If a crash is one too many, the
-// shutdown follows at once, and the replicator is the only one who can still report the crash.
+// Init traps exits, so that a shutdown is handled after the messages before it. If a crash exceeds the restart limit, the shutdown follows at once, and
+// the replicator is the only process that can still report the crash.
 func (r *replicator) Init(c *actors.Context) error {
 	c.TrapExits()
 	return nil
@@ -228,8 +228,7 @@ func (r *replicator) HandleInfo(c *actors.Context, msg any) error {
 		r.machine.started(msg.role, msg.pid, now)
 		r.roles[c.Monitor(msg.pid)] = msg.role
 		if !msg.pid.Alive() {
-			// It died before we monitored it. Its Down message has no reason, and comes after the news of its
-			// successor.
+			// It died before we monitored it. Its Down message has no reason, and comes after its successor has registered.
 			r.machine.down(msg.role, msg.pid, msg.pid.Reason(), now)
 		}
 	case connRefused:
@@ -279,7 +278,7 @@ func (r *replicator) answered(msg actors.Response) {
 		r.machine.answered(tag, errs)
 	case actors.From:
 		if msg.Err != nil {
-			tag.Fail(msg.Err) // the manager says on which replication
+			tag.Fail(msg.Err) // the manager adds the replication's name
 			return
 		}
 		tag.Reply(nil)

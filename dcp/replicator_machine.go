@@ -165,8 +165,8 @@ func (m *replicatorMachine) failed(id callID, err error) {
 	m.emit(RawCloseConsumer{Reason: &CrashError{Role: RoleConsumer, Err: err}})
 }
 
-// down handles the death of a connection process. The first abnormal reason is the true cause. The supervisor then
-// shuts down the other connection, and that death says nothing new.
+// down handles the death of a connection process. The first abnormal reason is the true cause. The supervisor then shuts down the other connection, and
+// that exit is ignored.
 func (m *replicatorMachine) down(role string, pid *actors.PID, reason error, now time.Time) {
 	side := m.side(role)
 	if side.pid != pid {

@@ -2,5 +2,5 @@
 
 package dcp
 
-// isReset reports whether the peer reset the connection. Here such errors can't be told apart.
+// isReset reports whether the peer reset the connection. On this system, such errors can't be recognised.
 func isReset(error) bool { return false }

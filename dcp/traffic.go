@@ -69,7 +69,7 @@ func (t *traffic) track(vbs []uint16) {
 	}
 }
 
-// trackedBytes never falls.
+// trackedBytes returns the bytes of tracked vbuckets so far. It never decreases.
 func (t *traffic) trackedBytes() uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()

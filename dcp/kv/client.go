@@ -123,7 +123,7 @@ func (c *Client) Err() error {
 	return c.err
 }
 
-// Transferred returns how many bytes of requests have been written and of answers have been read. It tells a slow call from one that hangs.
+// Transferred returns how many bytes of requests have been written and of answers have been read. It distinguishes a slow call from one that hangs.
 func (c *Client) Transferred() uint64 { return c.transferred.Load() }
 
 // fail ends the connection; only the first cause is kept. A nil cause is an orderly close.
@@ -202,7 +202,7 @@ func (c *Client) begin(ctx context.Context, requests []mcbp.Packet, multi bool) 
 	}
 }
 
-// register gives a call as many unused opaques in a row as it has requests.
+// register gives a call one unused opaque for each of its requests. They are consecutive.
 func (c *Client) register(call *call) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -400,7 +400,7 @@ func (c *Client) write() error {
 	}
 }
 
-// request is Do, with any status but success as an error.
+// request is like Do, but returns any status other than success as an error.
 func (c *Client) request(ctx context.Context, p *mcbp.Packet) (mcbp.Frame, error) {
 	f, err := c.Do(ctx, p)
 	if err != nil {

@@ -51,7 +51,7 @@ type ConnectError struct {
 
 func (e *ConnectError) Error() string {
 	var dial *net.OpError
-	if e.Step == StepDial && errors.As(e.Err, &dial) { // which repeats the address
+	if e.Step == StepDial && errors.As(e.Err, &dial) { // unwrap the dial error, which repeats the address
 		cause := dial.Err
 		if call := (*os.SyscallError)(nil); errors.As(cause, &call) {
 			cause = call.Err

@@ -32,7 +32,7 @@ type handshake struct {
 	granted []mcbp.Feature
 }
 
-// Format shows the node for every verb, and keeps fmt away from the secrets.
+// Format prints only the node, whatever the verb, so that secrets are never printed.
 func (h *handshake) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "handshake with %v", h.ep) }
 
 // connect dials, encrypts, authenticates, negotiates, and selects the bucket unless its name is empty. HELLO comes
@@ -119,7 +119,7 @@ func (h *handshake) dial(ctx context.Context) error {
 	}
 	conn, err := dial(ctx, "tcp", h.ep.Addr)
 	if err != nil {
-		return err // conn may be a wrapper around nothing
+		return err // after an error, conn may be a non-nil wrapper around a nil connection
 	}
 	if conn == nil {
 		return errNoConn
@@ -167,8 +167,8 @@ func (h *handshake) hello(ask hello) error {
 	return nil
 }
 
-// roundTrip is exchange, with any status but success as a *[StatusError]. The node's message is left out, because it
-// might repeat ours; only the name of a missing privilege is kept.
+// roundTrip is like exchange, but returns any status other than success as a *[StatusError]. The node's message is left out, because it might repeat ours;
+// only the name of a missing privilege is kept.
 func (h *handshake) roundTrip(p *mcbp.Packet) (mcbp.Frame, error) {
 	f, err := h.exchange(p)
 	if err != nil {
@@ -202,7 +202,7 @@ func (h *handshake) exchange(p *mcbp.Packet) (mcbp.Frame, error) {
 	return f, nil
 }
 
-// firstRead is the memory, in bytes, that a header alone can make us allocate.
+// firstRead limits the buffer that is allocated before any of a frame's body has arrived, in bytes.
 const firstRead = 64 << 10
 
 // readFrame reads exactly one frame. Its buffer doubles as data arrives, so that a peer cannot make us allocate much by

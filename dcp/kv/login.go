@@ -90,8 +90,7 @@ func (h *handshake) listMechanisms() ([]Mechanism, error) {
 	return listed, nil
 }
 
-// chooseMechanism returns the first of safe that is listed. safe is allowed without those that this connection is not
-// safe enough for.
+// chooseMechanism returns the first mechanism in safe that the node lists. safe is the subset of allowed that can be used safely on this connection.
 func chooseMechanism(allowed, safe, listed []Mechanism) (Mechanism, error) {
 	for _, m := range safe {
 		if slices.Contains(listed, m) {
@@ -166,7 +165,7 @@ type scramConversation struct {
 // each time, and a manager connects to every node several times for each bucket.
 type scramClient struct {
 	*scram.Client
-	// salts are those for which it has keys.
+	// salts are the salts for which the client has cached keys.
 	salts map[string]bool
 }
 
@@ -178,7 +177,7 @@ type scramUser struct {
 // Format never shows the password.
 func (u scramUser) Format(f fmt.State, _ rune) { fmt.Fprint(f, u.mechanism, " ", u.credentials) }
 
-// scramClients are the clients in use. Peers choose the salts, so these are limited.
+// scramClients caches the clients in use. The cache is bounded, because peers choose the salts.
 type scramClients struct {
 	mu  sync.Mutex
 	all map[scramUser]*scramClient
@@ -210,7 +209,7 @@ func (s *scramClients) get(m Mechanism, as Credentials) (*scramClient, error) {
 	return s.all[who], nil
 }
 
-// salted notes that a client will have the keys for a salt. One that has too many is not used again.
+// salted notes that a client will have the keys for a salt. A client with too many salts is not used again.
 func (s *scramClients) salted(client *scramClient, salt string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -243,7 +242,7 @@ func (c *scramConversation) answer(challenge string) (proof, why string) {
 	if why := badChallenge(challenge, c.nonce); why != "" {
 		return "", why
 	}
-	_, salt, _ := strings.Cut(challenge, ",") // with the number of iterations
+	_, salt, _ := strings.Cut(challenge, ",") // includes the number of iterations
 	scramClientsInUse.salted(c.client, salt)
 	proof, err := c.steps.Step(challenge)
 	if err != nil {
@@ -252,7 +251,7 @@ func (c *scramConversation) answer(challenge string) (proof, why string) {
 	return proof, ""
 }
 
-// badChallenge checks what determines our work, and what deserves an error of its own.
+// badChallenge checks the parts of a challenge that determine our cost, or that deserve a specific error.
 func badChallenge(challenge, nonce string) (why string) {
 	fields := strings.Split(challenge, ",")
 	if len(fields) < 3 || !strings.HasPrefix(fields[0], "r=") || !strings.HasPrefix(fields[1], "s=") || !strings.HasPrefix(fields[2], "i=") {
@@ -287,7 +286,7 @@ func (c *scramConversation) verify(final string) error {
 // peer that does not speak the protocol may echo anything at any time, and then it is parsed as a frame header.
 type secrets [][]byte
 
-// secretPiece is how many matching bytes in a row are too many.
+// secretPiece is the number of consecutive bytes of a secret that counts as a leak.
 const secretPiece = 4
 
 // errRedacted replaces the error about a malformed frame that repeats a secret. Even the numbers in that error may be

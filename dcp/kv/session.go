@@ -100,7 +100,7 @@ func (s *Session) Client(ctx context.Context) (*Client, error) {
 	}
 }
 
-// alive reports whether the client can be used, and counts a failure if it died young. s.mu is held.
+// alive reports whether the client can be used, and counts a failure if its connection broke soon after it was opened. s.mu is held.
 func (s *Session) alive() bool {
 	if s.client == nil {
 		return false

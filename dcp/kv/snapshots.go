@@ -91,7 +91,7 @@ func (c *Client) Snapshots(ctx context.Context) (map[uint16]Snapshot, error) {
 // deletion of its vbucket, and would be used in place of a newer one.
 func (c *Client) ReleaseSnapshot(ctx context.Context, vb uint16) error {
 	_, err := c.request(ctx, &mcbp.Packet{Opcode: mcbp.OpReleaseSnapshot, VBucket: vb})
-	if errors.Is(err, mcbp.StatusKeyNotFound) || errors.Is(err, mcbp.StatusInternalError) { // the second means that its files were already gone
+	if errors.Is(err, mcbp.StatusKeyNotFound) || errors.Is(err, mcbp.StatusInternalError) { // the second status means that the files were already gone
 		return nil
 	}
 	return err

@@ -411,7 +411,7 @@ func (c *Client) DCPTakeovers(ctx context.Context) (map[string][]uint16, error) 
 func parseNumber(s string) (uint64, error) { return strconv.ParseUint(s, 10, 64) }
 
 func parseTopology(s string) ([][]string, error) {
-	if s == "" || s == "null" { // the second is what every replica says
+	if s == "" || s == "null" { // replicas report "null"
 		return nil, nil
 	}
 	var chains [][]string // null leaves a member empty

@@ -36,8 +36,8 @@ type activeStream struct {
 	flatEvents bool
 	filter     *streamFilter
 
-	// The fields below are the pump's. queue is a snapshot being sent, captured its newest seqno or that of the one
-	// before, and marked its end as announced to the consumer.
+	// The fields below belong to the pump. queue is a snapshot being sent, captured its newest seqno or that of the one before, and marked its end as
+	// announced to the consumer.
 	queue    []entry
 	buffer   []entry
 	captured uint64
@@ -291,8 +291,8 @@ func (s *activeStream) encode(b []byte, it *item) []byte {
 	return m.Append(b)
 }
 
-// withoutBody is a document for consumers that want no values: only its extended attributes are left, if they want those.
-// Some need to know the datatype of the whole all the same.
+// withoutBody is a document for consumers that want no values: only its extended attributes are left, if they want those. Some consumers still need the
+// datatype of the whole document.
 func (p *producer) withoutBody(it *item) (value []byte, datatype mcbp.Datatype) {
 	if section, _, status := it.split(); p.xattrs && status == mcbp.StatusSuccess && section != nil {
 		value, datatype = section, mcbp.DatatypeXattr
@@ -361,13 +361,13 @@ func (s *activeStream) finish(last uint64) {
 	}
 }
 
-// streamFilter is what a stream is limited to: some collections, or a scope with all that it has or will have. It
-// follows the events that it sees. Nil means everything.
+// streamFilter is what a stream is limited to: some collections, or a scope with all its current and future collections. It follows the events that it
+// sees. Nil means everything.
 type streamFilter struct {
 	// events means that the consumer knows collections.
 	events      bool
 	collections []uint32
-	// scoped means a scope, which is gone once it was dropped.
+	// scoped means that the filter is a scope, and gone that this scope was dropped.
 	scoped, gone bool
 	scope        uint32
 }

@@ -33,7 +33,7 @@ type bucket struct {
 	node  *Node
 	name  string
 	quota atomic.Int64
-	// memory is the size of all items in bytes, as they count it.
+	// memory is the total size of all items in bytes, as counted against the quota.
 	memory atomic.Int64
 	// warned is when the log last said that the quota is used up, in Unix nanoseconds.
 	warned atomic.Int64
@@ -42,10 +42,10 @@ type bucket struct {
 	// traffic means that clients may read and write documents.
 	traffic atomic.Bool
 	config  atomic.Pointer[clusterConfig]
-	// manifest lists the collections; nil for the first one.
+	// manifest lists the collections; nil means the default manifest.
 	manifest atomic.Pointer[manifest]
 	vbs      []atomic.Pointer[vbucket]
-	// ephemeral buckets have no file, whatever the node has.
+	// ephemeral buckets have no file, even if the node has a directory.
 	ephemeral bool
 	// flusher writes changes to disk; nil without one. warmup is the loading after a restart; nil in a new bucket.
 	flusher   *flusher
@@ -74,7 +74,7 @@ func newBucket(n *Node, name string, vbuckets int, quota int64, traffic bool) (*
 	switch {
 	case name == "" || len(name) > maxBucketNameLen:
 		return nil, fmt.Errorf("kvnode: bucket name of %d bytes, not 1 to %d", len(name), maxBucketNameLen)
-	case !utf8.ValidString(name): // JSON, on disk, would change it
+	case !utf8.ValidString(name): // encoding it as JSON for the disk would change the name
 		return nil, fmt.Errorf("kvnode: bucket name %q is not UTF-8", name)
 	case vbuckets < 1 || vbuckets > maxVBuckets:
 		return nil, fmt.Errorf("kvnode: bucket %q with %d vbuckets, not 1 to %d", name, vbuckets, maxVBuckets)
@@ -98,7 +98,7 @@ func (b *bucket) vb(id uint16) *vbucket {
 	return b.vbs[id].Load()
 }
 
-// copies lists the copies that there are, in the order of their numbers.
+// copies yields the existing copies, ordered by vbucket.
 func (b *bucket) copies() iter.Seq[*vbucket] {
 	return func(yield func(*vbucket) bool) {
 		for id := range b.vbs {
@@ -253,8 +253,7 @@ func (b *bucket) consumersChanged() {
 	}
 }
 
-// shut deletes the bucket: its connections close without a STREAM_END, and its documents go, also from the disk. The
-// error is the disk's.
+// shut deletes the bucket: its connections close without a STREAM_END, and its documents are deleted from memory and disk. Any error comes from the disk.
 func (b *bucket) shut() error {
 	b.mu.Lock()
 	b.closed = true
@@ -283,9 +282,9 @@ type bucketSettings struct {
 	traffic  bool
 	// ephemeral: nothing of the bucket goes to disk.
 	ephemeral bool
-	// since80 means that there is a setting that engines 7.2 refuse because they don't know it.
+	// since80 means that the configuration has a setting that 7.2 engines reject as unknown.
 	since80 bool
-	// manifest lists the bucket's collections; nil if nobody has said. Engines 7.2 do not know it, and ignore it.
+	// manifest lists the bucket's collections; nil if none was given. Engines 7.2 do not know it, and ignore it.
 	manifest *manifest
 	documentSettings
 }
@@ -305,7 +304,7 @@ type documentSettings struct {
 	DurableCopies uint64 `json:"-"`
 }
 
-// bucketChoices are the values that engines have for some settings. Not all make a difference here.
+// bucketChoices are the values that engines accept for some settings. Not all make a difference here.
 var bucketChoices = map[string][]string{
 	"bucket_type":              {"persistent", "ephemeral"},
 	"compression_mode":         {"off", "passive", "active"},
@@ -493,8 +492,7 @@ func (b *bucket) room(size int64) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// shortage says that the bucket's memory is full, if that is why a request was refused; otherwise it is empty. The log
-// gets it too.
+// shortage returns and logs a message if a request was refused because the bucket's memory is full. Otherwise it returns "".
 func (b *bucket) shortage(f mcbp.Frame, status mcbp.Status) string {
 	if status != mcbp.StatusNoMemory && status != mcbp.StatusTemporaryFailure || b.room(itemSize(0, int(f.BodyLen()))) == mcbp.StatusSuccess {
 		return ""
@@ -544,7 +542,7 @@ func (n *Node) SetQuota(bucket string, bytes int64) error {
 	return nil
 }
 
-// setParam changes a setting of the bucket until it is next opened: of those that engines have, only the quota.
+// setParam changes a setting until the bucket is next opened. Only the quota is supported.
 func (c *conn) setParam(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	const flush = 1 // the category
 	quota, err := strconv.ParseInt(string(f.Value()), 10, 64)

@@ -46,7 +46,7 @@ func (c *conn) setClusterConfig(f mcbp.Frame) *mcbp.Packet {
 	return c.answer(f, mcbp.StatusSuccess)
 }
 
-// configIn is the configuration in a request, or what it says of the one that the client has.
+// configIn returns the configuration in a request, or just its version if the client names the one that it has.
 func configIn(f mcbp.Frame) *clusterConfig {
 	return &clusterConfig{
 		epoch: int64(binary.BigEndian.Uint64(f.Extras())), revision: int64(binary.BigEndian.Uint64(f.Extras()[8:])), json: bytes.Clone(f.Value()),
@@ -172,9 +172,9 @@ func announcement(b *bucket, config *clusterConfig) *mcbp.Packet {
 	return p
 }
 
-// Without a cluster manager a node can serve a bucket alone: all vbuckets are active here, and the node makes the map
-// for clients itself. That ends for good when a manager uses the bucket, because from then on others may have newer
-// copies. The bucket's file says so before the manager gets its answer, so no restart brings back what has moved.
+// Without a cluster manager a node can serve a bucket alone: all vbuckets are active here, and the node makes the map for clients itself. That ends for
+// good when a manager uses the bucket, because from then on others may have newer copies. The bucket's file says so before the manager gets its answer, so
+// a restart never reactivates vbuckets that have moved.
 
 // ErrManaged means that a node cannot serve a bucket standalone, because a cluster manager uses the bucket or has used it. That is the case if the
 // bucket was created by CREATE_BUCKET or [Node.CreateBucket], if a manager has sent SET_VBUCKET, DEL_VBUCKET or SET_CLUSTER_CONFIG, or if other nodes
@@ -233,7 +233,7 @@ func (n *Node) ServeAlone(ctx context.Context, name string, vbuckets int) (uuid 
 	return b.alone, nil
 }
 
-// aloneBucket returns a bucket that the node serves alone, which it does until release is called.
+// aloneBucket returns a standalone bucket, which stays standalone until release is called.
 func (n *Node) aloneBucket(name string) (b *bucket, release func(), err error) {
 	if b = n.bucket(name); b == nil {
 		return nil, nil, fmt.Errorf("kvnode: bucket %q: %w", name, mcbp.StatusKeyNotFound)
@@ -302,16 +302,16 @@ func (b *bucket) fillAlone() {
 	}
 }
 
-// managed ends serving alone, because a manager is about to use the bucket. If the bucket never had a document, the
-// manager finds an ordinary new one without vbuckets. Any status but success means that the manager has to try again.
+// managed ends standalone mode, because a manager is about to use the bucket. If the bucket never had a document, the manager finds an ordinary new one
+// without vbuckets. Any status but success means that the manager has to try again.
 func (b *bucket) managed() mcbp.Status {
 	b.admin.Lock()
 	defer b.admin.Unlock()
 	return b.handOver()
 }
 
-// published is managed for a manager that publishes the bucket's map. It also lets clients in after a restart, once it has
-// checked that no vbucket has become active elsewhere.
+// published is like managed, for a manager that publishes the bucket's map. That manager is then also responsible for admitting clients after a restart,
+// once it has checked that no vbucket has become active elsewhere.
 func (b *bucket) published() mcbp.Status {
 	b.admin.Lock()
 	defer b.admin.Unlock()
@@ -339,7 +339,7 @@ func (b *bucket) handOver() mcbp.Status {
 	return b.endAlone(b.clearUnused())
 }
 
-// replicated is managed for a manager that has begun with the replications.
+// replicated is like managed, for a manager that has started replications.
 func (b *bucket) replicated() mcbp.Status {
 	b.admin.Lock()
 	defer b.admin.Unlock()
@@ -349,8 +349,8 @@ func (b *bucket) replicated() mcbp.Status {
 	return b.endAlone(false)
 }
 
-// offer is managed for a manager that wants to create a bucket of this name. It changes nothing if there are documents:
-// the manager may not want them.
+// offer is like managed, for a manager that wants to create a bucket of this name. It changes nothing if there are documents: the manager may not want
+// them.
 func (b *bucket) offer() mcbp.Status {
 	b.admin.Lock()
 	defer b.admin.Unlock()
@@ -399,7 +399,7 @@ func (b *bucket) clearUnused() bool {
 			}
 			v.mu.Unlock()
 			if found {
-				b.fillAlone() // a client was faster
+				b.fillAlone() // a client has written a document in the meantime
 				return false
 			}
 		}

@@ -23,8 +23,8 @@ func (b *bucket) currentManifest() *manifest {
 	return firstManifest
 }
 
-// changeManifest stores a new manifest and makes the active copies of all vbuckets follow it. Others follow the events
-// of their actives. why is the reason for a refusal, if there is more to say than the status.
+// changeManifest stores a new manifest and makes the active copies of all vbuckets follow it. Replicas follow the events of their actives. why has details
+// about a refusal, if there are any.
 func (b *bucket) changeManifest(text []byte) (status mcbp.Status, why string) {
 	next, status := parseManifest(text)
 	if status != mcbp.StatusSuccess {
@@ -105,8 +105,8 @@ func (c *conn) collectionsManifest(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return c.withJSON(mcbp.Response(f, mcbp.StatusSuccess), b.currentManifest().text)
 }
 
-// collectionID answers GET_COLLECTION_ID and GET_SCOPE_ID: the manifest's id and that of "scope.collection" or of the
-// scope, which clients send as key or as value. An empty name means the default.
+// collectionID answers GET_COLLECTION_ID and GET_SCOPE_ID: it returns the manifest's uid and the id of a "scope.collection" or a scope. Clients send the
+// name as key or as value. An empty name means the default.
 func (c *conn) collectionID(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	path := string(f.Key()) + string(f.Value())
 	names := strings.Split(path, ".")
@@ -166,7 +166,7 @@ type manifest struct {
 	scopes []scope
 	// text is what clients get: scopes and collections in the order of their ids.
 	text []byte
-	// open is what a copy of a vbucket has once it follows the manifest.
+	// open is the set of collections that a copy has once it follows this manifest.
 	open *collectionSet
 }
 
@@ -184,7 +184,7 @@ type collection struct {
 	metered bool
 }
 
-// maxTTL limits the expiry of a collection's documents. Without seconds, a set limit means none.
+// maxTTL limits the expiry of a collection's documents. A limit that is set to 0 seconds means that they never expire.
 type maxTTL struct {
 	set     bool
 	seconds uint32
@@ -199,7 +199,7 @@ const (
 	maxNameLen = 251
 )
 
-// firstManifest is that of a new bucket.
+// firstManifest is the manifest of a new bucket.
 var firstManifest = func() *manifest {
 	m := &manifest{scopes: []scope{{name: defaultName, collections: []collection{{name: defaultName}}}}}
 	m.complete()
@@ -315,9 +315,8 @@ func (m *manifest) complete() {
 	m.text, _ = json.Marshal(out) //nolint:errchkjson // it has only text and numbers
 }
 
-// refuses says why next must not replace the manifest, and is empty if it may: it must be newer, or the same again. What
-// keeps its id keeps its name and place, because vbuckets know scopes and collections by their ids. fixedTTL means that a
-// collection also keeps its limit of the expiry, as in engines 7.2.
+// refuses returns why next must not replace the manifest, or "" if it may. next must be newer, or identical. An id must keep its name and scope, because
+// vbuckets identify scopes and collections by id. fixedTTL means that a collection's maximum TTL can't change either, as in engine 7.2.
 func (m *manifest) refuses(next *manifest, fixedTTL bool) (why string) {
 	switch {
 	case next.uid < m.uid:
@@ -380,10 +379,10 @@ func (s *scope) collectionNamed(name string) (*collection, mcbp.Status) {
 	return &s.collections[at], mcbp.StatusSuccess
 }
 
-// collectionSet is the scopes and collections of one copy of a vbucket. It follows a manifest by events, which have their place among the
-// changes of documents, so that every replica has the collections that its documents need. A set never changes; copies of vbuckets share it.
+// collectionSet is the scopes and collections of one copy of a vbucket. It follows a manifest by events, which are ordered with the changes of documents,
+// so that every replica has the collections that its documents need. A set never changes; copies of vbuckets share it.
 type collectionSet struct {
-	// uid is that of the manifest that the set follows.
+	// uid is the uid of the manifest that the set follows.
 	uid uint64
 	// scopes and collections are sorted by id.
 	scopes      []uint32
@@ -395,8 +394,7 @@ type openCollection struct {
 	ttl       maxTTL
 }
 
-// collectionEvent is a change of a copy's scopes or collections. Events of scopes have no collection, and those that
-// drop something no name.
+// collectionEvent is a change of a copy's scopes or collections. Events of scopes have no collection, and drop events have no name.
 type collectionEvent struct {
 	kind              mcbp.EventID
 	manifest          uint64
@@ -486,7 +484,7 @@ func (s *collectionSet) with(events ...collectionEvent) *collectionSet {
 	return next
 }
 
-// limit returns the expiry, in Unix seconds, for a document that asked for this one.
+// limit applies the maximum TTL to a requested expiry, in Unix seconds.
 func (t maxTTL) limit(expiry uint32, now time.Time) uint32 {
 	if t.seconds == 0 {
 		return expiry
@@ -535,7 +533,7 @@ func (e *collectionEvent) item() *item {
 	return &item{key: e.key(), deleted: e.drops(), value: e.flat()}
 }
 
-// eventOf returns the event that an item has. The item is our own, or what a producer has sent was checked.
+// eventOf decodes the event in an item. That can't fail, because the item is our own or was checked when it arrived.
 func eventOf(it *item) collectionEvent {
 	kind := mcbp.EventCollectionBegin
 	switch {
@@ -580,8 +578,8 @@ func (e *collectionEvent) message(flat bool) mcbp.SystemEvent {
 	return m
 }
 
-// A FlatBuffers table has a list of where its fields are, by number. Ours always has them at the same places, and the
-// list says which of them the event has.
+// A FlatBuffers table has a vtable with the offsets of its fields. Our fields always have the same offsets, and the vtable says which of them an event
+// has.
 const (
 	flatList   = 4
 	flatTable  = 20
@@ -594,7 +592,7 @@ const (
 	flatEnd    = 32
 )
 
-// flatFields are the places of an event's fields in the order of their numbers.
+// flatFields returns the offsets of an event's fields in the order of their numbers.
 func flatFields(kind mcbp.EventID) []uint16 {
 	switch kind {
 	case mcbp.EventScopeCreate:
@@ -682,7 +680,7 @@ func (r *flatReader) bytes(at, n int64) []byte {
 
 func (r *flatReader) word(at int64) int64 { return int64(binary.LittleEndian.Uint32(r.bytes(at, 4))) }
 
-// field is the place of a field, or 0 if the table does not have it.
+// field is the offset of a field, or 0 if the table does not have it.
 func (r *flatReader) field(number int) int64 {
 	entry := int64(4 + 2*number)
 	if entry+2 > int64(binary.LittleEndian.Uint16(r.bytes(r.list, 2))) {
@@ -719,12 +717,12 @@ func (v *vbucket) followManifest() {
 // record stores an event and removes the documents of a collection that it drops. The caller holds mu and updates
 // collections.
 func (v *vbucket) record(e collectionEvent, seqno uint64) {
-	// A replica that was away hears of a collection's second beginning, but not of the end before.
+	// A replica that was offline may see a collection created again, without seeing the drop in between.
 	if e.kind == mcbp.EventCollectionEnd || e.kind == mcbp.EventCollectionBegin && v.open().has(e.collection) {
 		v.purge(e.collection)
 	}
 	it := e.item()
-	it.seqno, it.rev = seqno, 2 // there may have been something before, which a rollback cannot restore
+	it.seqno, it.rev = seqno, 2 // the event may replace an earlier one, which a rollback cannot restore
 	v.put(it)
 }
 
@@ -787,8 +785,8 @@ func (c *consumer) event(s *passiveStream, m mcbp.SystemEvent) mcbp.Status {
 // do not know collections see only the default collection, and its keys without the id.
 
 const (
-	// maxKeyLen and maxCollectionKeyLen are the lengths of the longest keys, in bytes, without the collection id: in the
-	// default collection, which has documents from before there were others, and elsewhere.
+	// maxKeyLen is the maximum length of a key in the default collection, which predates the others, and maxCollectionKeyLen the maximum in other
+	// collections. Both are in bytes, without the collection id.
 	maxKeyLen           = 250
 	maxCollectionKeyLen = 246
 	// maxDocumentKey is the length of the longest key with its collection id.

@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// maxFrame is the longest frame, in bytes with its header; a longer one closes the connection. Before the login it
-	// is maxFrameBeforeAuth. Both are those of real engines.
+	// maxFrame is the longest frame, in bytes with its header; a longer one closes the connection. Before the login it is maxFrameBeforeAuth. Both values
+	// are the same as in real engines.
 	maxFrame           = 30 << 20
 	maxFrameBeforeAuth = 16 << 10
 	// maxBody is the longest body of a request that is kept: a document of [maxValue], and some room. Longer ones are
@@ -63,7 +63,7 @@ type conn struct {
 	user     string
 	login    *login
 	features featureSet
-	// asked belongs to the request in hand.
+	// asked has details of the current request.
 	asked asked
 	// sent is the last cluster configuration that the peer got.
 	sent *clusterConfig
@@ -149,7 +149,7 @@ func (c *conn) read() error {
 			limit = maxFrameBeforeAuth - mcbp.HeaderLen
 		}
 		r.keep = maxBody
-		if c.end() != nil { // a producer may add to the largest documents
+		if c.end() != nil { // a producer's frames may be larger than the largest document
 			r.keep = maxFrame
 		}
 		f, ok, err := r.next(limit)
@@ -202,7 +202,7 @@ func (c *conn) handle(f mcbp.Frame) error {
 		if !c.features.has(mcbp.FeatureDuplex) {
 			return errStrayAnswer
 		}
-		return nil // it answers an announcement
+		return nil // a client's response to an announcement
 	case mcbp.MagicResponse, mcbp.MagicFramingResponse:
 		if end == nil {
 			return errStrayAnswer
@@ -309,8 +309,8 @@ func (c *conn) reply(p *mcbp.Packet) {
 	}
 }
 
-// answer is an answer to f with a status and what belongs to it: NOT_MY_VBUCKET comes with the selected bucket's cluster
-// configuration, unless the peer has it and asked not to get it twice. Only the reader may call it.
+// answer builds a response to f with a status. NOT_MY_VBUCKET includes the selected bucket's cluster configuration, unless the peer already has it and has
+// asked not to get duplicates. Only the reader may call it.
 func (c *conn) answer(f mcbp.Frame, status mcbp.Status) *mcbp.Packet {
 	p := mcbp.Response(f, c.known(f, status))
 	b := c.bucket.Load()
@@ -487,15 +487,15 @@ func (o *outbox) fail() {
 	o.changed.Broadcast()
 }
 
-// abandon is fail for callers without the lock. It wakes those in waitBelow.
+// abandon is like fail, for callers that don't hold the lock. It wakes callers of waitBelow.
 func (o *outbox) abandon() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.fail()
 }
 
-// waitBelow returns when fewer than limit bytes are pending, or the outbox has failed: while a peer does not read its
-// answers, its requests are not read either.
+// waitBelow waits until fewer than limit bytes are pending, or the outbox has failed: while a peer does not read its answers, its requests are not read
+// either.
 func (o *outbox) waitBelow(limit int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -504,7 +504,7 @@ func (o *outbox) waitBelow(limit int) {
 	}
 }
 
-// waitIdle returns when nobody is writing.
+// waitIdle waits until no write is in progress.
 func (o *outbox) waitIdle() {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -155,8 +155,7 @@ func (c *consumer) nextOpaque() mcbp.Opaque {
 	return hostOpaque(c.counter)
 }
 
-// settle sends what follows from the frames handled so far: the next setting, STREAM_REQs that waited for the last one,
-// an acknowledgement.
+// settle sends the frames that result from the frames handled so far: the next setting, STREAM_REQs that waited for the last one, an acknowledgement.
 func (c *consumer) settle() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -167,7 +166,7 @@ func (c *consumer) settle() {
 	c.step()
 }
 
-// step is settle without new input. The caller holds mu.
+// step is like settle, but isn't triggered by input. The caller holds mu.
 func (c *consumer) step() {
 	n := &c.negotiation
 	if !n.started && len(c.queued) > 0 {
@@ -199,7 +198,7 @@ func (c *consumer) acknowledge(now time.Time) {
 	c.processed, c.acked = 0, now
 }
 
-// ackInterval is when even a few bytes are acknowledged.
+// ackInterval is the time after which processed bytes are acknowledged, however few they are.
 const ackInterval = 5 * time.Second
 
 func (c *consumer) tick(now time.Time) {
@@ -224,7 +223,7 @@ func (c *consumer) resized() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.wanted = buffer
-	if c.dead || c.c.node.opts.Version == Version72 { // an older engine sends it with its next reaction to the producer
+	if c.dead || c.c.node.opts.Version == Version72 { // an older engine only sends the new size when it next responds to the producer
 		return
 	}
 	c.step()
@@ -285,7 +284,7 @@ const (
 	settingBuffer       = "connection_buffer_size"
 )
 
-// start sets up what to ask. Only a consumer with a name can acknowledge durable writes.
+// start prepares the requests. Only a consumer with a name can acknowledge durable writes.
 func (n *negotiation) start(version Version, consumerName string, buffer uint32) {
 	n.started = true
 	interval := "0.100000"
@@ -564,8 +563,8 @@ func (c *consumer) answerAdd(s *passiveStream, status mcbp.Status) {
 	c.send(s.vb.id, answer.Append(nil))
 }
 
-// closeStream answers CLOSE_STREAM. A stream that waits for the negotiation is "not found", and opens anyway; one that
-// was requested is closed, and its ADD_STREAM is never answered. Real engines do both.
+// closeStream answers CLOSE_STREAM as real engines do. If the stream is still waiting for the negotiation, the answer is "not found", and the stream opens
+// anyway. If it has already been requested, it is closed, and its ADD_STREAM is never answered.
 func (c *consumer) closeStream(f mcbp.Frame) error {
 	vb := f.VBucket()
 	if proceed, err := c.received(vb, f); !proceed {

@@ -34,9 +34,9 @@
 //
 // # Parts of documents
 //
-// Clients read and change what paths name in a JSON document, and its extended attributes, with an outcome for each
-// path. A request changes everything that it names or nothing. The attributes are kept in front of the document's body,
-// where commands for whole documents do not touch them; those whose names begin with an underscore outlive the document.
+// Clients can read and change paths in a JSON document and in its extended attributes, and get a result for each path. A request's changes are atomic. The
+// attributes are kept in front of the document's body, where commands for whole documents do not touch them; those whose names begin with an underscore
+// outlive the document.
 //
 // # Durable writes
 //

@@ -132,7 +132,7 @@ func (v *vbucket) readVersion(key string, now time.Time, get func() *item) (*ite
 	return v.masked(it, now), mcbp.StatusSuccess
 }
 
-// accessToChange is access for a change, with the durability that the client wants.
+// accessToChange is like access for a write, and also returns the requested durability.
 func (c *conn) accessToChange(b *bucket, f mcbp.Frame) (v *vbucket, key string, durability *mcbp.Durability, status mcbp.Status) {
 	if durability, status = c.durabilityOf(); status == mcbp.StatusSuccess {
 		v, key, status = c.access(b, f)
@@ -162,7 +162,7 @@ func (c *conn) store(b *bucket, f mcbp.Frame) *mcbp.Packet {
 		}
 		it.value = f.Value()
 		if b.Inflate {
-			it.value, _ = plain(it.value, it.datatype) // judge has done so too
+			it.value, _ = plain(it.value, it.datatype) // can't fail: judge has already decompressed it
 			it.datatype &^= mcbp.DatatypeSnappy
 		}
 		it.flags = binary.BigEndian.Uint32(f.Extras())
@@ -212,8 +212,8 @@ func (c *conn) stored(f mcbp.Frame, it *item, uuid uint64, status mcbp.Status, v
 	return p
 }
 
-// changed makes the answer to a successful change, with the mutation token if negotiated. That of a durable write names
-// its prepare, as in real engines.
+// changed makes the answer to a successful change, with the mutation token if negotiated. The token of a durable write refers to its prepare, as in real
+// engines.
 func (c *conn) changed(f mcbp.Frame, it *item, uuid uint64) *mcbp.Packet {
 	p := mcbp.Response(f, mcbp.StatusSuccess)
 	p.CAS = it.cas
@@ -280,7 +280,7 @@ func (v *vbucket) accepts(op mcbp.Opcode, it *item, cas uint64, now time.Time) m
 		return mcbp.StatusKeyExists
 	case exists && held != 0 && cas != held:
 		return mcbp.StatusLocked
-	case op == mcbp.OpSubdocMultiMutation: // it has seen the old version, which may be a deletion or nil
+	case op == mcbp.OpSubdocMultiMutation: // a subdoc mutation has already read the old version, which may be a deletion or nil
 		if held == 0 && cas != old.version() {
 			return mcbp.StatusKeyExists
 		}
@@ -300,7 +300,7 @@ func (v *vbucket) accepts(op mcbp.Opcode, it *item, cas uint64, now time.Time) m
 	if limit := v.bucket.MaxItem; limit != 0 && len(it.value) > limit {
 		return mcbp.StatusTooBig
 	}
-	if !it.deleted || op == mcbp.OpSubdocMultiMutation { // which can make deletions with values
+	if !it.deleted || op == mcbp.OpSubdocMultiMutation { // subdoc mutations can create deletions with values
 		if status := v.bucket.room(it.size()); status != mcbp.StatusSuccess {
 			return status
 		}
@@ -330,8 +330,8 @@ func (c *conn) refuse(f mcbp.Frame, status mcbp.Status) *mcbp.Packet {
 
 // Commands whose new version depends on the current one: APPEND and PREPEND, INCREMENT and DECREMENT, TOUCH and GAT.
 
-// updateAttempts bounds how often such a command starts over because another change came first. Each time another
-// change has succeeded, so only an extremely busy document reaches the limit.
+// updateAttempts bounds how many times such a command starts over because another change came first. Each retry means that another change has succeeded,
+// so only an extremely busy document reaches the limit.
 const updateAttempts = 1000
 
 // next computes a new version from the current one, which is nil if there is none and must not be modified. A nil
@@ -462,7 +462,7 @@ func (c *conn) count(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return c.stored(f, it, uuid, status, binary.BigEndian.AppendUint64(nil, number))
 }
 
-// change is update for a request.
+// change calls update for a request.
 func (c *conn) change(b *bucket, f mcbp.Frame, revise next) (it *item, uuid uint64, status mcbp.Status) {
 	v, key, durability, status := c.accessToChange(b, f)
 	if status != mcbp.StatusSuccess {
@@ -584,8 +584,8 @@ func (n *Node) page(now time.Time) {
 	}
 }
 
-// GET_LOCKED locks a document for a short time: until then, only who knows the lock's CAS can change it. Locks are
-// neither stored nor replicated. They are kept beside the documents, because few documents have one.
+// GET_LOCKED locks a document for a short time: until then, only a client that knows the lock's CAS can change it. Locks are neither stored nor
+// replicated. They are kept beside the documents, because few documents have one.
 
 const (
 	// lockTime is how long a document is locked if the client does not say, or asks for more than maxLockTime. Both are
@@ -596,7 +596,7 @@ const (
 	lockedCAS = math.MaxUint64
 )
 
-// lock is held until the second after until, in Unix seconds.
+// lock is a lock on a document. It is held through the second until, a Unix time.
 type lock struct {
 	cas   uint64
 	until int64
@@ -785,7 +785,7 @@ func (v *vbucket) observe(uuid uint64) (value []byte, status mcbp.Status) {
 		return nil, mcbp.StatusNotMyVBucket
 	}
 	if v.persisted() < v.high {
-		v.hurry() // the client may ask until its write is on disk
+		v.hurry() // the client may be polling until its write is on disk
 	}
 	for i, e := range v.log {
 		if e.UUID != uuid {

@@ -35,7 +35,7 @@ type downloadOrder struct {
 
 type downloadLogin struct{ Mechanism, Username, Password string }
 
-// Format keeps fmt away from the password.
+// Format keeps the password out of formatted output.
 func (l downloadLogin) Format(f fmt.State, _ rune) { fmt.Fprint(f, l.Username) }
 
 var (
@@ -43,7 +43,7 @@ var (
 	errChecksum = errors.New("the file's SHA-512 does not match")
 )
 
-// downloadAttempts is how often a file is fetched if it arrives damaged.
+// downloadAttempts is how many times a file is fetched if it arrives damaged.
 const downloadAttempts = 5
 
 // downloadSnapshot answers DOWNLOAD_SNAPSHOT at once. It refuses an fsync_interval of 0, with which an engine would crash.

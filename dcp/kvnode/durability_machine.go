@@ -37,12 +37,11 @@ type completion struct {
 	commit bool
 }
 
-// durability is what one copy of a vbucket knows about durable writes. The active decides on them; any other copy
-// reports how far it has them.
+// durability is what one copy of a vbucket knows about durable writes. The active decides on them; any other copy reports up to which seqno it has them.
 type durability struct {
 	name   string
 	active bool
-	// copies is the most that a chain may have; 0 for no limit.
+	// copies is the maximum length of a chain; 0 means no limit.
 	copies uint64
 	// abortsOldest is [Options].AbortsWrongWrites.
 	abortsOldest bool
@@ -95,7 +94,7 @@ func (d *durability) assume(active bool, chains []chain) {
 // copy hearing of it.
 func (d *durability) prepare(w preparedWrite) { d.queue = append(d.queue, w) }
 
-// acknowledged records how far another copy has the prepares. That never decreases while the copy exists.
+// acknowledged records up to which seqno another copy has the prepares. That never decreases while the copy exists.
 func (d *durability) acknowledged(name string, seqno uint64) { d.acks[name] = max(d.acks[name], seqno) }
 
 // left forgets a copy that is gone, and its acknowledgement. If it comes back, it acknowledges again.
@@ -186,7 +185,7 @@ func (d *durability) commits() (ends []completion) {
 	return ends
 }
 
-// aborts returns the writes that have timed out, or all whose clients wait if no write is possible.
+// aborts returns the writes that have timed out, or, if durable writes are impossible, all writes that clients are waiting for.
 func (d *durability) aborts(now time.Time) (ends []completion) {
 	possible := d.possible()
 	for _, w := range d.queue {

@@ -252,7 +252,7 @@ func (c *conn) linger() {
 	scrap := make([]byte, 4<<10)
 	for c.socket.SetReadDeadline(deadline) == nil {
 		_, err := c.socket.Read(scrap)
-		woken := errors.Is(err, os.ErrDeadlineExceeded) && time.Now().Before(deadline) // just now, by Finish
+		woken := errors.Is(err, os.ErrDeadlineExceeded) && time.Now().Before(deadline) // Finish has just set the deadline to wake the reader
 		if err != nil && !woken {
 			return
 		}

@@ -22,8 +22,7 @@ type flusher struct {
 	pace *pace
 
 	mu sync.Mutex
-	// queue has the changed vbuckets in order, each once. passed, if somebody waits, is closed when all of it is on
-	// disk.
+	// queue has the changed vbuckets in order, each once. passed is closed when the whole queue is on disk; it only exists while somebody waits for that.
 	queue  []uint16
 	queued map[uint16]bool
 	passed chan struct{}
@@ -50,7 +49,7 @@ const (
 	// A failed write is retried after a delay, which doubles.
 	firstFlushRetry = 100 * time.Millisecond
 	lastFlushRetry  = 5 * time.Second
-	// Between rounds, changes gather for so many times as long as the last round took, up to a limit.
+	// Between rounds, changes accumulate for this multiple of the last round's duration, up to a limit.
 	gatherFactor = 4
 	gatherLimit  = 250 * time.Millisecond
 )
@@ -314,7 +313,7 @@ func (w *flusher) retry(quit <-chan struct{}, write func() error) error {
 	}
 }
 
-// statDiskFailures counts failed writes, and says why the disk takes nothing, under a key that engines do not have.
+// statDiskFailures counts failed writes, and says why writes fail, under a key that engines do not have.
 func statDiskFailures(b *bucket, s stats, _ []string) mcbp.Status {
 	if b.flusher == nil {
 		return mcbp.StatusKeyNotFound
@@ -381,7 +380,7 @@ func (v *vbucket) flushed(b batch) {
 	}
 }
 
-// restored makes a copy of what was on disk. It only writes it back if the restart has changed it.
+// restored builds a vbucket from its data on disk. It is only written back if the restart has changed it.
 func restored(b *bucket, id uint16, found header, items []*item, clean bool) *vbucket {
 	h := found.revived(clean, newUUID())
 	v := &vbucket{
@@ -460,7 +459,7 @@ func (c *conn) compact(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return nil
 }
 
-// compacted returns a channel that is closed when the file has no more unused space than it may.
+// compacted returns a channel that is closed when the file no longer has too much unused space.
 func (w *flusher) compacted() <-chan struct{} {
 	w.mu.Lock()
 	w.compact = true
@@ -574,7 +573,7 @@ func (p *pace) get() (rate int64, changed <-chan struct{}) {
 	return p.rate, p.changed
 }
 
-// wait takes as long as the disk needs for so many bytes. It returns false if quit is closed first.
+// wait sleeps for as long as the disk would need for the given bytes. It returns false if quit is closed first.
 func (p *pace) wait(bytes int64, quit <-chan struct{}) bool {
 	for left := float64(bytes); left > 0; {
 		rate, changed := p.get()

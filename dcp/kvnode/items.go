@@ -12,8 +12,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// item is a version of a document, or its deletion. A vbucket keeps its own copy, in an [itemLog], and gives copies.
-// Their values are shared, so they must not be modified.
+// item is a version of a document, or its deletion. A vbucket keeps its own copy, in an [itemLog], and hands out copies. Their values are shared, so they
+// must not be modified.
 type item struct {
 	key      string
 	value    []byte
@@ -82,15 +82,14 @@ func itemSize(key, value int) int64 { return int64(key+value) + itemOverhead }
 // abort mark of its last durable write. Newer items replace older ones, so a stream from any seqno sees each at most
 // once.
 //
-// A node may have millions of items. So in the log they are not structs, but entries of a few bytes more than key and
-// value, one after the other in large blocks, where the garbage collector has nothing to follow. A replaced entry
-// becomes a gap. When a third of the log is gaps, the other entries move together.
+// A node may have millions of items. So in the log they are not structs, but entries of a few bytes more than key and value, one after the other in large
+// blocks, where the garbage collector has nothing to follow. A replaced entry becomes a gap. When a third of the log is gaps, it is compacted.
 //
 // Entries never change and are never overwritten: whoever got one may read it without the vbucket's lock.
 type itemLog struct {
 	blocks [][]byte
-	// index finds documents by key. It is a hash table with open addressing, at most seven eighths full; used is the
-	// number of its places in use. marks finds prepares and abort marks, which are rare.
+	// index finds documents by key. It is a hash table with open addressing, at most seven eighths full; used is the number of its slots in use. marks
+	// finds prepares and abort marks, which are rare.
 	index []address
 	used  int
 	marks map[string]address
@@ -114,7 +113,7 @@ const (
 
 	minBlock = 2 << 10
 	maxBlock = 1 << 20
-	// blockShare is the part of a log that a new block may have at most, and so the part that may be unused.
+	// blockShare limits a new block to 1/blockShare of the log's size, which also bounds the unused space.
 	blockShare = 16
 )
 
@@ -204,7 +203,7 @@ func (l *itemLog) newestFirst() iter.Seq2[address, entry] {
 	}
 }
 
-// shuffled lists the newest version of every key, deletions too, from a random one on.
+// shuffled lists the newest version of every key, deletions too, starting at a random key.
 func (l *itemLog) shuffled() iter.Seq[*item] {
 	return func(yield func(*item) bool) {
 		first := rand.IntN(len(l.index) + 1)
@@ -266,7 +265,7 @@ func (l *itemLog) room(n int) *[]byte {
 	return &l.blocks[last]
 }
 
-// enter makes the entry at the end of the last block that of its key.
+// enter indexes the last entry of the last block under its key.
 func (l *itemLog) enter(key string) {
 	number := len(l.blocks) - 1
 	end := len(l.blocks[number])
@@ -342,9 +341,8 @@ func (l *itemLog) reindex(size int) {
 	}
 }
 
-// entry is an item in a log: shape, datatype, length of the key, CAS, key, seqno, revision, what the shape says, value.
-// In its block, a byte in front of it says whether it is in use, and its length follows, so that the log can be read
-// from its end.
+// entry is an item in a log: shape, datatype, length of the key, CAS, key, seqno, revision, optional fields according to the shape, value. In its block, a
+// byte in front of it says whether it is in use, and its length follows, so that the log can be read from its end.
 type entry []byte
 
 const (
@@ -353,7 +351,7 @@ const (
 )
 
 const (
-	// entryFrame is what an entry has around it in its block.
+	// entryFrame is the size of an entry's framing in its block.
 	entryFrame = 1 + 4
 	// entryKey is where the key starts.
 	entryKey = 1 + 1 + 1 + 8
@@ -397,7 +395,7 @@ func itemsOf(entries []entry) []*item {
 	return items
 }
 
-// itemOf is item for callers that have the key already.
+// itemOf is like item, for callers that already have the key.
 func (e entry) itemOf(key string) item {
 	shape := e[0]
 	it := item{
@@ -466,7 +464,7 @@ func appendEntry(b []byte, it *item) []byte {
 	return endEntry(append(b, it.value...), start)
 }
 
-// entry makes an entry that is in no log.
+// entry encodes the item as a standalone entry.
 func (it *item) entry() entry {
 	b := appendEntry(nil, it)
 	e, _ := entryBefore(b, len(b))

@@ -107,7 +107,7 @@ func (c *conn) authScram(mechanism string, f mcbp.Frame) *mcbp.Packet {
 		l.user = name
 		return others[len(l.steps)], nil
 	}
-	for len(l.steps) < max(1, len(others)) { // the first step tells the user's name
+	for len(l.steps) < max(1, len(others)) { // the first step reveals the user's name
 		server, err := account.mechanism.server.NewServer(lookup)
 		if err != nil {
 			return c.authFailed(f)

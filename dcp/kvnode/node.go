@@ -33,8 +33,8 @@ type Node struct {
 	pace *pace
 	// aux has a token for each AuxIO thread that is busy.
 	aux chan struct{}
-	// gone is closed by Close, which ends accepting. Goroutines that end whenever the node goes down are in wg, and
-	// halted is closed for them. Each restart makes a new halted channel, so only they may read it.
+	// gone is closed by Close, which stops the accept loop. wg tracks the goroutines that exit whenever the node goes down, which halted signals. Each
+	// restart creates a new halted channel, so only those goroutines may read the field.
 	gone      chan struct{}
 	accepting sync.WaitGroup
 	halted    chan struct{}
@@ -93,7 +93,7 @@ func Start(opts Options) (node *Node, err error) {
 	return n, nil
 }
 
-// start takes the directory and the port, and brings the node up.
+// start locks the directory, opens the port, and brings the node up.
 func (n *Node) start() (err error) {
 	if n.opts.Dir != "" {
 		if n.disk, err = disk.Open(n.opts.Dir, n.opts.DiskNoSync); err != nil {
@@ -352,7 +352,7 @@ func (n *Node) forget(c *conn) {
 // tick is the resolution of NOOPs, buffer acks and idle limits.
 const tick = 50 * time.Millisecond
 
-// housekeep does everything that depends on time. The next round of the expiry pager is one interval after paged.
+// housekeep runs all periodic work. The next round of the expiry pager is one interval after paged.
 func (n *Node) housekeep(done <-chan struct{}, paged time.Time) {
 	ticker := time.NewTicker(tick)
 	defer ticker.Stop()
@@ -613,7 +613,7 @@ func (n *Node) reopen(created *bucket) (*bucket, error) {
 	return found, err
 }
 
-// storedSettings are those that the bucket was created with.
+// storedSettings are the settings that the bucket was created with.
 type storedSettings struct {
 	Name     string `json:"name"`
 	VBuckets int    `json:"vbuckets"`

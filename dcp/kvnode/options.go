@@ -215,7 +215,7 @@ func (v Version) String() string {
 // server is the answer to VERSION. Clients expect three numbers and a build.
 func (v Version) server() string { return v.String() + ".0-0000-shearpin" }
 
-// choose returns the word that a version has for something.
+// choose returns the text for this version.
 func (v Version) choose(in72, in80 string) string {
 	if v == Version72 {
 		return in72
@@ -236,8 +236,7 @@ func (v Version) deletes(value []byte) bool {
 	return len(value) == 0 || json.Unmarshal(value, &struct{ Force bool }{}) == nil
 }
 
-// scramIterations is the cost of deriving keys from a password. The older number is that of the password files which come
-// with the engine.
+// scramIterations is the cost of deriving keys from a password. The older version's number comes from the password files which come with the engine.
 func (v Version) scramIterations() int {
 	if v == Version72 {
 		return 4000

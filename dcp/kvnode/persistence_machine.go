@@ -7,12 +7,11 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// This file decides what to write to disk for a copy, and what a restart makes of it. It does no I/O.
+// This file decides what to write to disk for a copy, and how it is recovered after a restart. It does no I/O.
 //
-// A batch is everything that the disk lacks of a copy at one moment, and is written completely or not at all. So the
-// disk always has the copy as it was at some earlier moment, with its high seqno, snapshot and failover log, and a
-// restarted copy is in a state that has existed. Partial batches would not do: only the newest version of a key is
-// kept, so the versions up to a seqno in the middle are not all available.
+// A batch has all of a copy's unwritten changes as of one moment, and is written completely or not at all. So the disk always has the copy as it was at
+// some earlier moment, with its high seqno, snapshot and failover log, and a restarted copy is in a state that has existed. Partial batches would not do:
+// only the newest version of a key is kept, so the versions up to a seqno in the middle are not all available.
 
 // header is everything about a copy except its documents.
 type header struct {
@@ -29,12 +28,11 @@ type header struct {
 	HighCompleted uint64 `json:"high_completed,omitempty"`
 	// Tally shows whether any items are missing. Files from before it was stored do not have it.
 	Tally *tally `json:"tally,omitempty"`
-	// Damage is why the copy has lost its documents, and nil in others.
+	// Damage is why the copy has lost its documents, or nil if it hasn't.
 	Damage *damage `json:"damage,omitempty"`
 }
 
-// tally sums up the items of a copy. Items have checksums, but one that is missing, or that an older version has come
-// back for, does not show in any of them.
+// tally summarises the items of a copy. Items have checksums, but those don't reveal an item that is missing or has reverted to an older version.
 type tally struct {
 	VBucket uint16 `json:"vb"`
 	Items   uint64 `json:"items"`
@@ -76,9 +74,9 @@ func (h header) revived(clean bool, uuid uint64) header {
 	return h
 }
 
-// damage is why a copy has lost its documents. It is part of the copy's header until it has others.
+// damage is why a copy has lost its documents. It is part of the copy's header until the copy has documents again.
 type damage struct {
-	// File is the name of the file that still has them, in the node's directory.
+	// File is the name of the file that still has the lost documents, in the node's directory.
 	File string `json:"file"`
 	Why  string `json:"why"`
 }
@@ -101,7 +99,7 @@ type batch struct {
 	drop bool
 	// fresh removes what the disk has of the vbucket: an earlier copy, or one that was rolled back to nothing.
 	fresh bool
-	// empty are dropped collections, of which everything goes.
+	// empty lists dropped collections, whose items are all deleted.
 	empty  []uint32
 	remove []string
 	// settle are keys without a prepare or abort mark any more. Writing a document settles its key too.
@@ -154,8 +152,7 @@ type persistence struct {
 	snapStart, snapEnd uint64
 	// fresh means that the next batch is the first of this copy, or the first since it was rolled back to nothing.
 	fresh bool
-	// gone are keys that a batch has brought to disk and a rollback has removed; settled are those of prepares that may
-	// be on disk.
+	// gone are keys that a batch has written to disk and a rollback has removed; settled are those of prepares that may be on disk.
 	gone      []string
 	settled   []string
 	dropped   []uint32

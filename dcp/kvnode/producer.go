@@ -43,7 +43,7 @@ func (c *conn) openDCP(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return c.answer(f, mcbp.StatusSuccess)
 }
 
-// openFlags are the flags of DCP_OPEN that this node has.
+// openFlags are the flags of DCP_OPEN that this node supports.
 const openFlags = mcbp.OpenFlagsReplicaProducer | mcbp.OpenFlagNoValue | mcbp.OpenFlagNoValueKeepType
 
 // validOpen checks the flags of an OPEN, and its value: only consumers have one, with their name.
@@ -57,7 +57,7 @@ func validOpen(open mcbp.Open) bool {
 	return len(open.Value) == 0 || open.ConsumerName != "" && !has(mcbp.OpenFlagProducer)
 }
 
-// streamFlags are the flags of ADD_STREAM and STREAM_REQ that this node has.
+// streamFlags are the flags of ADD_STREAM and STREAM_REQ that this node supports.
 const streamFlags = mcbp.StreamFlagTakeover | mcbp.StreamFlagDiskOnly | mcbp.StreamFlagToLatest | mcbp.StreamFlagActiveOnly |
 	mcbp.StreamFlagStrictVBUUID | mcbp.StreamFlagFromLatest | mcbp.StreamFlagIgnorePurged
 
@@ -129,9 +129,9 @@ func (l *link) respond(vb uint16, to mcbp.Frame, status mcbp.Status) {
 // list.
 type producer struct {
 	link
-	// flags are those of the OPEN.
+	// flags are the flags of the OPEN.
 	flags uint32
-	// xattrs means that the consumer gets extended attributes, deletedXattrs that it also gets those of users in deletions.
+	// xattrs means that the consumer gets extended attributes, deletedXattrs that it also gets user attributes in deletions.
 	xattrs, deletedXattrs bool
 	// datatypes are those that the consumer has negotiated.
 	datatypes mcbp.Datatype
@@ -229,7 +229,7 @@ func (p *producer) streamRequest(f mcbp.Frame) error {
 		status = mcbp.StatusKeyExists
 	case p.ready.len() > 2*len(p.b.vbs): // the consumer does not read the ends of its streams
 		status = mcbp.StatusTemporaryFailure
-	case p.settings.consumerName != "" || request.Flags&mcbp.StreamFlagTakeover != 0: // another node
+	case p.settings.consumerName != "" || request.Flags&mcbp.StreamFlagTakeover != 0: // the consumer is another node
 		status = p.b.replicated()
 	}
 	if status != mcbp.StatusSuccess {
@@ -444,7 +444,7 @@ func (p *producer) control(f mcbp.Frame) mcbp.Status {
 			return mcbp.StatusInvalid
 		}
 	case "supports_cursor_dropping", "supports_cursor_dropping_vulcan", "supports_hifi_MFU":
-		// What a consumer can do, not what it wants.
+		// These announce capabilities of the consumer, and request nothing.
 	case "change_streams", "stream_buffer_size", "enable_stream_id", "force_value_compression":
 		return mcbp.StatusNotSupported
 	default:

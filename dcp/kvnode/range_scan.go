@@ -17,11 +17,10 @@ import (
 
 const scanIDLen = 16
 
-// scanID is random, so that nobody finds the scans of others.
+// scanID is random, so that clients can't guess each other's scans.
 type scanID [scanIDLen]byte
 
-// rangeScans are the scans of a bucket that no connection is working on. They end with the connection that created
-// them, or with their time.
+// rangeScans are the scans of a bucket that no connection is working on. They end with the connection that created them, or when they expire.
 type rangeScans struct {
 	mu   sync.Mutex
 	idle map[scanID]*rangeScan
@@ -61,7 +60,7 @@ func (r *rangeScans) put(id scanID, s *rangeScan) {
 	r.idle[id] = s
 }
 
-// endScans ends those that match, in every bucket.
+// endScans ends the matching scans, in every bucket.
 func (n *Node) endScans(ended func(*rangeScan) bool) {
 	for _, b := range n.allBuckets() {
 		b.scans.mu.Lock()
@@ -110,7 +109,7 @@ type scanRequest struct {
 	prefix     []byte
 }
 
-// scanRange has one of each pair.
+// scanRange has a start and an end, each either inclusive or exclusive.
 type scanRange struct {
 	Start      []byte `json:"start"`
 	AfterStart []byte `json:"excl_start"`
@@ -123,7 +122,7 @@ type scanSampling struct {
 	Seed    uint64  `json:"seed"`
 }
 
-// scanSnapshot is what the vbucket must have on disk: a seqno of a history, perhaps with the version that has it.
+// scanSnapshot is the state that the vbucket must have on disk: a seqno in a history and, optionally, the version with that seqno.
 type scanSnapshot struct {
 	UUID        string  `json:"vb_uuid"`
 	Seqno       *uint64 `json:"seqno"`
@@ -168,7 +167,7 @@ func (r *scanRange) valid() bool {
 	return (r.Start == nil) != (r.AfterStart == nil) && (r.End == nil) != (r.BeforeEnd == nil)
 }
 
-// contains reports whether a scan of this range returns a key. No range at all has every key.
+// contains reports whether a scan of this range returns a key. A nil range contains every key.
 func (r *scanRange) contains(key []byte) bool {
 	switch {
 	case r == nil:
@@ -302,7 +301,7 @@ func scanLimitsIn(extras []byte, now time.Time) (l scanLimits) {
 	return l
 }
 
-// reached reports whether this much is enough.
+// reached reports whether any limit has been reached.
 func (l *scanLimits) reached(documents, size uint32, now time.Time) bool {
 	return l.documents > 0 && documents >= l.documents || l.bytes > 0 && size >= l.bytes || !l.until.IsZero() && !now.Before(l.until)
 }
@@ -347,7 +346,7 @@ func (c *conn) continueScan(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return s.answer(f, status, part)
 }
 
-// valid reports whether the vbucket still is the one that the scan has seen.
+// valid reports whether the vbucket is still the one on which the scan was created.
 func (s *rangeScan) valid() bool {
 	s.vb.mu.Lock()
 	defer s.vb.mu.Unlock()
@@ -381,7 +380,7 @@ func (c *conn) appendScanned(b []byte, key string, it *item) []byte {
 	return appendPart(appendPart(b, key), value)
 }
 
-// appendPart appends a length and as many bytes.
+// appendPart appends part, prefixed with its length.
 func appendPart[T string | []byte](b []byte, part T) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(part))), part...)
 }

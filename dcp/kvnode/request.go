@@ -23,8 +23,8 @@ type command struct {
 	bucket func(c *conn, b *bucket, f mcbp.Frame) *mcbp.Packet
 }
 
-// commands has the node's commands by opcode, quiet forms included. Engines refuse the early ones that tell nothing: NOOP,
-// VERSION and QUIT.
+// commands has the node's commands by opcode, quiet forms included. Unlike engines, the node also allows NOOP, VERSION and QUIT before the login, because
+// they reveal nothing.
 var commands = func() (all [256]command) {
 	const none = 1 << 0
 	bare := &layout{extras: none}
@@ -321,7 +321,7 @@ func (c *conn) framing(f mcbp.Frame) (a asked, status mcbp.Status) {
 			status = onlyLen(info, 2)
 		case mcbp.FrameInfoImpersonate:
 			status = c.actFor(string(info.Data))
-		case mcbp.FrameInfoPrivilege: // this node has no privileges to lend
+		case mcbp.FrameInfoPrivilege: // this node doesn't support granting extra privileges
 			status = mcbp.StatusInvalid
 		default:
 			status = mcbp.StatusUnknownFrameInfo
@@ -337,8 +337,8 @@ func onlyLen(info mcbp.FrameInfo, n int) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// actFor decides whether a request may be carried out for another user. For the cluster manager, whose name begins with
-// an @, that changes nothing. Any other user may only act for itself; a caret marks those of an external directory.
+// actFor decides whether a request may be carried out for another user. For the cluster manager, whose name begins with an @, that changes nothing. Any
+// other user may only act for itself; a caret marks users from an external directory.
 func (c *conn) actFor(user string) mcbp.Status {
 	own := cmp.Or(c.user, c.node.opts.User)
 	switch {
@@ -419,8 +419,7 @@ var dependencies = map[mcbp.Feature]mcbp.Feature{
 	mcbp.FeatureDocumentMacros:      mcbp.FeatureXattr,
 }
 
-// hello answers HELLO with those of the requested features that the node has, in ascending order. They replace the ones
-// from an earlier HELLO.
+// hello answers HELLO with the requested features that the node supports, in ascending order. They replace the ones from an earlier HELLO.
 func (c *conn) hello(f mcbp.Frame) *mcbp.Packet {
 	list := f.Value()
 	if len(list)%2 != 0 || f.KeyLen() > mcbp.MaxAgentNameLen {
@@ -462,7 +461,7 @@ func (s featureSet) datatypes() mcbp.Datatype {
 	return d
 }
 
-// known is a status as the peer knows it. Those that have not asked for extended errors get one of the oldest.
+// known maps a status to one that the peer understands. Peers that have not negotiated extended errors only get the original status codes.
 func (c *conn) known(f mcbp.Frame, status mcbp.Status) mcbp.Status {
 	if c.features.has(mcbp.FeatureXerror) {
 		return status
@@ -564,7 +563,7 @@ func (c *conn) permitted(f mcbp.Frame) (bool, error) {
 		return false, errNoPrivilege
 	}
 	why := fmt.Sprintf("Authorization failure: can't execute %v operation without the %s privilege", f.Opcode(), needed)
-	if f.Opcode() == mcbp.OpDCPStreamReq { // engines do not say which privilege this one lacks
+	if f.Opcode() == mcbp.OpDCPStreamReq { // for this request, engines don't name the missing privilege
 		why = ""
 	}
 	c.reply(c.explained(mcbp.Response(f, mcbp.StatusNoAccess), why))
@@ -577,7 +576,7 @@ func (c *conn) withJSON(p *mcbp.Packet, value []byte) *mcbp.Packet {
 	return p
 }
 
-// explained adds the reason for an error, if there is one, to its answer, where clients look for it.
+// explained adds the reason for an error, if any, to an answer in the form that clients expect.
 func (c *conn) explained(p *mcbp.Packet, reason string) *mcbp.Packet {
 	if reason == "" {
 		return p

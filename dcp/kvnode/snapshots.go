@@ -19,9 +19,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// This file keeps the file snapshots of a bucket: it makes them, serves them to other nodes, and turns them into copies. The node is as
-// unforgiving as an engine 8.0, so that a manager that breaks one of its rules fails in tests. It never releases a snapshot by itself,
-// and reuses an old one in place of making or downloading a new one.
+// This file keeps the file snapshots of a bucket: it makes them, serves them to other nodes, and turns them into copies. The node is as unforgiving as an
+// engine 8.0, so that a manager that breaks one of the engine's rules fails in tests. It never releases a snapshot by itself, and reuses an old one in
+// place of making or downloading a new one.
 
 // auxThreads is the number of AuxIO threads, the least that an engine has by default. A download occupies one until it ends, and
 // serving or releasing a snapshot needs one for a moment.
@@ -287,7 +287,7 @@ func snapshotStats(group statGroup) statGroup {
 		if b.flusher == nil || b.node.opts.Version == Version72 {
 			return mcbp.StatusKeyNotFound
 		}
-		var entries [][2]string // sending them may block
+		var entries [][2]string // collected first, because sending them may block
 		b.snapshots.mu.Lock()
 		status := group(b, func(key, value string) { entries = append(entries, [2]string{key, value}) }, args)
 		b.snapshots.mu.Unlock()

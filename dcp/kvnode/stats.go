@@ -217,7 +217,7 @@ func statDCP(b *bucket, s stats, args []string) mcbp.Status {
 		}
 		name := end.connection()
 		s.add("eq_dcpq:"+name.Name+":type", name.Role.String())
-		s.add("eq_dcpq:"+name.Name+":pending_disconnect", "false") // the older of two is closed before the newer one is opened
+		s.add("eq_dcpq:"+name.Name+":pending_disconnect", "false") // of two connections with the same name, the older is closed before the newer is opened
 		s.addUint("eq_dcpq:"+name.Name+":num_streams", uint64(end.streamCount()))
 		if p, ok := end.(*producer); ok {
 			p.statStreams(s, "eq_dcpq:"+name.Name+":stream_")
@@ -240,7 +240,7 @@ func statTakeover(b *bucket, s stats, args []string) mcbp.Status {
 		name = args[1]
 	}
 	c := b.connection(name)
-	if c == nil { // what a new one would have to send
+	if c == nil { // estimate what a new stream would have to send
 		v.mu.Lock()
 		all := v.items.tally.Items
 		v.mu.Unlock()
@@ -322,7 +322,7 @@ func statGeneral(b *bucket, s stats, _ []string) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// general adds what concerns the whole node.
+// general adds the statistics of the whole node.
 func (s stats) general(n *Node) {
 	now := time.Now()
 	n.mu.Lock()
@@ -334,7 +334,7 @@ func (s stats) general(n *Node) {
 	s.addUint("curr_connections", uint64(connections))
 }
 
-// storage adds how the bucket is stored.
+// storage adds the statistics about the bucket's storage.
 func (s stats) storage(b *bucket) {
 	s.add("ep_bucket_type", b.kind())
 	s.add("ep_backend", "couchdb")
@@ -510,7 +510,7 @@ func parseStatID(args []string) (id uint32, ok bool) {
 	return uint32(parsed), err == nil
 }
 
-// statCollectionDetails reports what a copy has, which may differ from the manifest while the copy is no active one.
+// statCollectionDetails reports what a copy has, which may differ from the manifest while the copy is not active.
 func statCollectionDetails(v *vbucket, s stats, prefix string) {
 	found := map[uint32]collectionStats{}
 	v.mu.Lock()
@@ -535,7 +535,7 @@ func statCollectionDetails(v *vbucket, s stats, prefix string) {
 	}
 }
 
-// statScopeDetails is [statCollectionDetails] for scopes. The colon after "name" is that of engines.
+// statScopeDetails is [statCollectionDetails] for scopes. Engines also put a colon after "name".
 func statScopeDetails(v *vbucket, s stats, prefix string) {
 	v.mu.Lock()
 	open := v.open()
@@ -610,7 +610,7 @@ func (it *item) hash(h hash.Hash) {
 	key := plainKey(it.key)
 	binary.BigEndian.PutUint32(head[28:], uint32(len(key)))
 	if !inDefaultCollection(it.key) {
-		head[28] = 1 // tells the key from an equal one in the default collection
+		head[28] = 1 // distinguishes the key from an equal one in the default collection
 	}
 	h.Write(head[:])
 	h.Write([]byte(key))

@@ -61,7 +61,7 @@ func (c *conn) lookupParts(b *bucket, f mcbp.Frame, r *subdocRequest) *mcbp.Pack
 	return c.parts(f, d, r.paths)
 }
 
-// part answers with what one path names.
+// part answers with the value at one path.
 func (c *conn) part(f mcbp.Frame, d *openDocument, path *subdocPath) *mcbp.Packet {
 	found, status := d.lookup(path)
 	if status != mcbp.StatusSuccess {
@@ -107,14 +107,14 @@ func (c *conn) parts(f mcbp.Frame, d *openDocument, paths []subdocPath) *mcbp.Pa
 	return p
 }
 
-// uuid is that of the current history.
+// uuid returns the UUID of the current history.
 func (v *vbucket) uuid() uint64 {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.log.uuid()
 }
 
-// readDeleted is read, but also finds deletions.
+// readDeleted is like read, but also finds deletions.
 func (v *vbucket) readDeleted(key string, now time.Time) (*item, mcbp.Status) {
 	it, status := v.read(key, now) // expires the document if it is due
 	if status != mcbp.StatusKeyNotFound {
@@ -126,7 +126,7 @@ func (v *vbucket) readDeleted(key string, now time.Time) (*item, mcbp.Status) {
 	return it, status
 }
 
-// newestReplica is readReplica, but also finds deletions.
+// newestReplica is like readReplica, but also finds deletions.
 func (v *vbucket) newestReplica(key string, now time.Time) (*item, mcbp.Status) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -149,7 +149,7 @@ const (
 
 // subdocRequest is a sub-document command.
 type subdocRequest struct {
-	// single means that there is one path, and its outcome is the answer's. changes means that all change something.
+	// single means that there is one path, whose status is that of the answer. changes means that the commands are mutations.
 	single, changes bool
 
 	flags mcbp.SubdocFlags
@@ -161,7 +161,7 @@ type subdocRequest struct {
 
 func (r *subdocRequest) has(f mcbp.SubdocFlags) bool { return r.flags&f != 0 }
 
-// subdocPath is one of the commands for a path that a request consists of.
+// subdocPath is one path of a request, with its command.
 type subdocPath struct {
 	op    mcbp.Opcode
 	flags mcbp.SubdocPathFlags
@@ -171,7 +171,7 @@ type subdocPath struct {
 
 func (p *subdocPath) has(f mcbp.SubdocPathFlags) bool { return p.flags&f != 0 }
 
-// subdocRule is what a command for a path may have.
+// subdocRule says what a sub-document command may contain.
 type subdocRule struct {
 	flags         mcbp.SubdocPathFlags
 	documentFlags mcbp.SubdocFlags
@@ -389,11 +389,11 @@ func (p *subdocPath) attribute() string {
 	return p.path
 }
 
-// isVirtual reports whether the node makes up the attribute when somebody reads it.
+// isVirtual reports whether the node computes the attribute when somebody reads it.
 func (p *subdocPath) isVirtual() bool { return strings.HasPrefix(p.path, "$") }
 
-// isXattrKey checks the key of an extended attribute. Punctuation at its beginning is reserved: an underscore for
-// attributes of programs, a dollar sign for virtual ones.
+// isXattrKey checks the key of an extended attribute. Punctuation at its beginning is reserved: an underscore for system attributes, a dollar sign for
+// virtual ones.
 func isXattrKey(key string) bool {
 	if key == "" || len(key) > maxXattrKeyLen {
 		return false
@@ -411,7 +411,7 @@ func isXattrKey(key string) bool {
 
 // openDocument is a document taken apart, so that its parts can be read and changed.
 type openDocument struct {
-	// it is the version that there was.
+	// it is the existing version of the document.
 	it *item
 	// section has the extended attributes as the value has them, xattrs as a JSON object.
 	section, xattrs []byte
@@ -527,8 +527,7 @@ func datatypesOf(d mcbp.Datatype) (names []string) {
 	return slices.Clip(names)
 }
 
-// maxSystemXattrs is how many bytes the extended attributes of programs can have, in addition to [maxValue] for the rest
-// of a value. maxStored is both.
+// maxSystemXattrs is the maximum size of the system attributes, in addition to [maxValue] for the rest of a value. maxStored is the sum of both.
 const (
 	maxSystemXattrs = 1 << 20
 	maxStored       = maxValue + maxSystemXattrs
@@ -716,7 +715,7 @@ func (d *openDocument) finish(r *subdocRequest, preserveExpiry bool) (*item, mcb
 	return it, mcbp.StatusSuccess
 }
 
-// refuseChange answers a request of which a command has failed.
+// refuseChange answers a request in which a command has failed.
 func (c *conn) refuseChange(f mcbp.Frame, r *subdocRequest, failed int, status mcbp.Status) *mcbp.Packet {
 	if r.single {
 		return c.answer(f, status)
@@ -745,8 +744,8 @@ func (c *conn) changedParts(r *subdocRequest, deleted bool, p *mcbp.Packet, resu
 	return p
 }
 
-// inherit gives a client's new version the extended attributes of the old one, which clients that store whole documents
-// do not know. A deletion keeps those of the system.
+// inherit gives a client's new version the extended attributes of the old one, which clients that store whole documents do not know. A deletion keeps the
+// system attributes.
 func (it *item) inherit(old *item) mcbp.Status {
 	if it.deleted {
 		it.value, it.datatype = old.remains()
@@ -764,7 +763,7 @@ func (it *item) inherit(old *item) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// remains is what a deletion keeps of a document: the extended attributes of the system.
+// remains is what a deletion keeps of a document: its system attributes.
 func (it *item) remains() ([]byte, mcbp.Datatype) {
 	if it.datatype&mcbp.DatatypeXattr == 0 {
 		return nil, 0
@@ -776,7 +775,7 @@ func (it *item) remains() ([]byte, mcbp.Datatype) {
 	return section, mcbp.DatatypeXattr
 }
 
-// Virtual attributes are not stored: the node makes them up when somebody reads them.
+// Virtual attributes are not stored: the node computes them when somebody reads them.
 
 // virtual returns an object with a virtual attribute, or nil if there is no such attribute.
 func (d *openDocument) virtual(key string) []byte {
@@ -817,7 +816,7 @@ func hex32(n uint32) string { return fmt.Sprintf("0x%08x", n) }
 
 func checksumOf(body []byte) uint32 { return crc32.Checksum(body, crc32.MakeTable(crc32.Castagnoli)) }
 
-// mustMarshal encodes what cannot fail.
+// mustMarshal encodes a value that is known to be encodable.
 func mustMarshal(v any) []byte {
 	text, err := json.Marshal(v)
 	if err != nil {
@@ -844,10 +843,10 @@ func isMacro(value string) bool {
 	return strings.HasPrefix(value, macroDocument) && strings.HasSuffix(value, macroEnd)
 }
 
-// macro is a place in the extended attributes for something that is only known when the version gets its number.
+// macro is a placeholder in the extended attributes for a value that is only known once the version has its CAS and seqno.
 type macro struct {
 	name string
-	// token stands there until then. It has the length of what comes, and occurs nowhere else.
+	// token is the placeholder's text. It has the length of the final value, and occurs nowhere else.
 	token []byte
 }
 
@@ -877,7 +876,7 @@ func (d *openDocument) xattrValue(p *subdocPath, r *subdocRequest) ([]byte, mcbp
 	}
 }
 
-// reserve returns the token of a macro, a string with so many characters.
+// reserve returns the token of a macro, a string of the given length.
 func (d *openDocument) reserve(name string, length int, r *subdocRequest) []byte {
 	for _, m := range d.macros {
 		if m.name == name {

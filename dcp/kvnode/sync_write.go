@@ -8,15 +8,14 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Until a durable write is decided (durability_machine.go) it is a prepare: a version with a seqno that is streamed,
-// counted and stored like a document, but kept apart from the documents, where no reader looks. A commit turns it into
-// the document, with a new seqno. An abort leaves a mark in its place, because every copy with the prepare must hear of
-// it, however long it was away. The mark goes with the next version of the key.
+// Until a durable write is decided (durability_machine.go) it is a prepare: a version with a seqno that is streamed, counted and stored like a document,
+// but kept apart from the documents, where no reader looks. A commit turns it into the document, with a new seqno. An abort leaves a mark in its place,
+// because every copy with the prepare must hear of it, however long it was away. The next version of the key removes the mark.
 
 // defaultDurabilityTimeout applies to durable writes without a timeout.
 const defaultDurabilityTimeout = 30 * time.Second
 
-// newDurability is for a new copy.
+// newDurability returns the durability state of a new copy.
 func (b *bucket) newDurability() durability {
 	d := newDurability(b.member())
 	d.copies = b.DurableCopies
@@ -32,9 +31,8 @@ type syncWrite struct {
 	uuid   uint64
 }
 
-// durabilityOf returns the durability requirement of the request in hand, nil if it has none, or a status if it cannot
-// be met. Answers keep the order of requests, so everything that the client sends after a durable write waits too. A DCP
-// connection must not block like that, so it cannot have one.
+// durabilityOf returns the durability requirement of the current request, nil if it has none, or a status if it cannot be met. Answers keep the order of
+// requests, so everything that the client sends after a durable write waits too. A DCP connection must not block like that, so it cannot have one.
 func (c *conn) durabilityOf() (*mcbp.Durability, mcbp.Status) {
 	if c.asked.durability != nil && c.end() != nil {
 		return nil, mcbp.StatusNotSupported
@@ -79,7 +77,7 @@ func (c *conn) writeDurably(v *vbucket, op mcbp.Opcode, it *item, cas uint64, d 
 	}
 	c.flush()
 	if !v.waitFor(w, d.Timeout, c.done) {
-		return nil, 0, mcbp.StatusSyncWriteAmbiguous // nobody reads it any more
+		return nil, 0, mcbp.StatusSyncWriteAmbiguous // the client has gone, so nobody reads this status
 	}
 	return w.it, w.uuid, w.status
 }
@@ -192,8 +190,8 @@ func (it *item) abortAt(seqno uint64) *item {
 	return &item{kind: aborted, key: it.key, deleted: true, cas: it.cas, seqno: seqno, rev: it.rev, prior: it.seqno}
 }
 
-// progress decides the writes that can be decided, or reports this copy's progress to the active. It is called whenever
-// something has arrived here, on disk, or from another copy, or time has passed. The caller holds mu.
+// progress commits or aborts the durable writes that are due, or reports this copy's progress to the active. It is called when a change arrives, is
+// persisted or is acknowledged, and as time passes. The caller holds mu.
 func (v *vbucket) progress() {
 	complete := v.high
 	switch {
@@ -253,7 +251,7 @@ func (v *vbucket) roleChanged() {
 	}
 }
 
-// chainsOf parses a valid topology. Its null, a copy that is missing, becomes an empty name.
+// chainsOf parses a valid topology. A null, which stands for a missing copy, becomes an empty name.
 func chainsOf(topology []byte) (chains []chain) {
 	if json.Unmarshal(topology, &chains) != nil {
 		return nil
@@ -290,7 +288,7 @@ func (v *vbucket) findVisible() uint64 {
 	return 0
 }
 
-// acknowledge tells the active how far this copy has the prepares, if there is news. The caller holds mu.
+// acknowledge tells the active up to which seqno this copy has the prepares, if that has changed. The caller holds mu.
 func (v *vbucket) acknowledge() {
 	if s := v.passive; s != nil && v.state != mcbp.VBucketActive && s.acknowledges && v.durability.highPrepared > s.acknowledged {
 		s.acknowledged = v.durability.highPrepared
@@ -356,7 +354,7 @@ func (c *consumer) completion(s *passiveStream, m mcbp.Completion) mcbp.Status {
 	p := v.pending(key)
 	switch {
 	case m.Opcode == mcbp.OpDCPAbort:
-		// A copy that missed the prepare still hears how it ended.
+		// A copy that missed the prepare still records its outcome.
 		v.hold(&item{kind: aborted, key: key, deleted: true, seqno: m.Seqno, prior: m.Prepared})
 	case p == nil || p.seqno != m.Prepared:
 		return mcbp.StatusKeyNotFound // cannot continue without the document
@@ -376,7 +374,7 @@ func (s *activeStream) encodeSyncWrite(b []byte, it *item, key []byte) []byte {
 			VBucket: s.vb.id, Opaque: s.request.Opaque, Datatype: datatype, CAS: it.cas, BySeqno: it.seqno, RevSeqno: it.rev,
 			Flags: it.flags, Expiration: it.expiry, Deleted: it.deleted, Level: it.level, Key: key, Value: value,
 		}
-		if it.deleted { // it does not expire, so the field has room for the time of deletion
+		if it.deleted { // a deletion has no expiry, so the field carries the time of deletion
 			m.Expiration = it.deleteTime
 		}
 		return m.Append(b)

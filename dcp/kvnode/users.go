@@ -50,7 +50,7 @@ func load(path string, set func([]byte) error) error {
 	return set(text)
 }
 
-// refresh answers both requests. A file with a mistake changes nothing.
+// refresh answers the requests to reload the password file and the RBAC file. An invalid file changes nothing.
 func (c *conn) refresh(f mcbp.Frame) *mcbp.Packet {
 	path, set := c.node.opts.PasswordFile, c.node.setPasswords
 	if f.Opcode() == opRefreshRBAC {
@@ -159,7 +159,7 @@ func grants(granted []string, privilege string) bool {
 	return privilege == "" || slices.Contains(granted, privilege) || slices.Contains(granted, "all")
 }
 
-// rights returns the current ones of the connection's user, so that a change applies from the next request on.
+// rights returns the current rights of the connection's user, so that a change applies from the next request on.
 func (c *conn) rights() rights {
 	if all := c.node.rights.Load(); all != nil {
 		return (*all)[c.user]

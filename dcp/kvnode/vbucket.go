@@ -35,7 +35,7 @@ type vbucket struct {
 	items       itemLog
 	// counted is the size of items that the bucket's memory includes.
 	counted int64
-	// streams are the outgoing ones, passive is the incoming one.
+	// streams are the outgoing streams, and passive is the incoming one.
 	streams []*activeStream
 	passive *passiveStream
 	waiters []*persistenceWaiter
@@ -46,7 +46,7 @@ type vbucket struct {
 	// disk is what the disk has of this copy. unflushed means that the flusher knows of a change.
 	disk      persistence
 	unflushed bool
-	// damage is why the copy has lost its documents. It is nil in others, and again once the copy can be relied on.
+	// damage is why the copy has lost its documents. It is nil for an intact copy, and is reset once the copy can be relied on again.
 	damage *damage
 	// durability decides on durable writes. writers are the waiting clients, by the seqno of the prepare.
 	durability durability
@@ -65,8 +65,8 @@ func newVBucket(b *bucket, id uint16, state mcbp.VBucketState) *vbucket {
 	}
 }
 
-// put makes it the newest version of its key. It also replaces a prepare or abort mark: whoever has the prepare and
-// then receives a document knows that the prepare was decided. The caller holds mu and has set the item's seqno.
+// put stores an item as the newest version of its key. It also replaces a prepare or abort mark: whoever has the prepare and then receives a document
+// knows that the prepare was decided. The caller holds mu and has set the item's seqno.
 func (v *vbucket) put(it *item) {
 	delete(v.locks, it.key)
 	if p := v.items.mark(it.key); p != nil {

@@ -28,8 +28,7 @@ type warmup struct {
 	err        error
 	damaged    *DamagedError
 	took       time.Duration
-	// manifest is what the bucket was created with. Like engines, the node then forgets the one on the disk. Nil if that one
-	// counts.
+	// manifest is what the bucket was created with. As in engines, it replaces the one on disk. If it is nil, the one on disk is used.
 	manifest *manifest
 	// clean means that the node was stopped cleanly, shortened that the newest writes may be missing.
 	clean     bool
@@ -37,7 +36,7 @@ type warmup struct {
 
 	// reading lets one reader at a time wait for a disk with a limited rate. With a mutex, virtual time would stand still meanwhile.
 	reading chan struct{}
-	// loaded is the number of documents loaded so far, expected that on disk; negative if that is not known.
+	// loaded is the number of documents loaded so far, expected the number on disk; negative if that is not known.
 	loaded, expected atomic.Int64
 	reported         atomic.Int64
 
@@ -123,7 +122,7 @@ func (b *bucket) load(w *warmup) error {
 	}
 	if state.VBuckets != nil {
 		ids = slices.Compact(slices.Sorted(slices.Values(slices.Concat(ids, state.VBuckets))))
-	} else if err != nil { // any may have been there
+	} else if err != nil { // any vbucket may have been in the damaged part
 		ids = ids[:0]
 		for id := range b.vbs {
 			ids = append(ids, uint16(id))
@@ -203,7 +202,7 @@ func (b *bucket) openForWriting(w *warmup) error {
 		err := w.file.Reopen(false)
 		var corrupt *CorruptError
 		if !errors.As(err, &corrupt) {
-			for range 2 { // if the page with the newest transaction gets damaged, the file is as before that
+			for range 2 { // write twice, because bbolt falls back to the previous transaction if the newest meta page is damaged
 				if err == nil && w.clean {
 					err = b.flusher.retry(w.quit, func() error { return w.file.SetClean(false) })
 				}
@@ -219,10 +218,10 @@ func (b *bucket) openForWriting(w *warmup) error {
 	return b.replaceFile(w)
 }
 
-// progressInterval is how often the log tells how far a warm-up is.
+// progressInterval is the interval at which a warm-up logs its progress.
 const progressInterval = 2 * time.Second
 
-// report tells the log how far the warm-up is, if it has not just been told.
+// report logs the progress of the warm-up, unless it has done so recently.
 func (w *warmup) report(b *bucket) {
 	since := int64(time.Since(w.began) / progressInterval)
 	if before := w.reported.Load(); since > before && w.reported.CompareAndSwap(before, since) {
@@ -238,8 +237,7 @@ func (w *warmup) estimate() string {
 	return "unknown"
 }
 
-// statWarmup reports how far the bucket has been loaded, with the keys that engines use, and what was damaged, with a key
-// for each vbucket that they do not have.
+// statWarmup reports the warm-up's progress with the keys that engines use. It adds a key for each damaged vbucket, which engines don't have.
 func statWarmup(b *bucket, s stats, args []string) mcbp.Status {
 	if len(args) != 0 {
 		return mcbp.StatusInvalid
@@ -474,7 +472,7 @@ func (b *bucket) replaceFile(w *warmup) error {
 			landed(flights)
 		}
 	}
-	if err == nil { // so that the transaction before is complete too
+	if err == nil { // so that the previous transaction, to which bbolt may fall back, is complete too
 		err = b.flusher.retry(w.quit, func() error { return other.SetClean(false) })
 	}
 	if err != nil {

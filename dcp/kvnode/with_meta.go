@@ -58,7 +58,7 @@ func (c *conn) storeWithMeta(b *bucket, f mcbp.Frame) *mcbp.Packet {
 		it.datatype |= mcbp.DatatypeJSON
 	}
 	if b.Inflate {
-		it.value, _ = plain(it.value, it.datatype) // split has done so too
+		it.value, _ = plain(it.value, it.datatype) // can't fail: split has already decompressed it
 		it.datatype &^= mcbp.DatatypeSnappy
 	}
 	var v *vbucket
@@ -92,7 +92,7 @@ func (v *vbucket) writeWithMeta(op mcbp.Opcode, it *item, cas uint64, options ui
 	}
 	rev := it.rev
 	if old != nil {
-		rev = max(rev, 2) // a rollback takes revision 1 for the first version of a key
+		rev = max(rev, 2) // a rollback would treat revision 1 as the first version of a key
 	}
 	// As for a sub-document command, the old version's attributes are not inherited.
 	if status = v.accepts(mcbp.OpSubdocMultiMutation, it, cmp.Or(held, old.version()), now); status != mcbp.StatusSuccess {

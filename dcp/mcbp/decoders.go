@@ -3,7 +3,7 @@ package mcbp
 // message is a decoded frame.
 type message interface{ Append(b []byte) []byte }
 
-// decoded makes the decoders alike, for messages with a value or pointer receiver.
+// decoded adapts a decoder to a common signature, whether its message has a value or a pointer receiver.
 func decoded[M any, P interface {
 	*M
 	message

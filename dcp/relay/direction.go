@@ -30,7 +30,7 @@ type direction struct {
 	meter *meter
 
 	buf      buffer
-	deadline time.Time // of reads; zero = none
+	deadline time.Time // read deadline; zero if there is none
 	streamed bool      // the last frame was streamed, and the next may be as long
 
 	splicer *splicer // nil if the sockets do not support it
@@ -101,8 +101,8 @@ func (d *direction) copy(n int, out *outlet) (int, error) {
 	return got, nil
 }
 
-// read reads once, at most limit bytes, into the space behind the pending ones. The caller decides what becomes of them.
-// While there is memory to give back, a deadline tells when the peer has gone quiet.
+// read reads once, at most limit bytes, into the space behind the pending ones. The caller decides what to do with them. While there is memory to give
+// back, a deadline tells when the peer has gone quiet.
 func (d *direction) read(need, limit int) (int, error) {
 	for {
 		space := d.buf.room(need)

@@ -166,7 +166,7 @@ func (o *outlet) taken() error {
 // give gives up the turn.
 func (o *outlet) give() { <-o.turn }
 
-// drain writes all injected frames. The caller has the turn.
+// drain writes all injected frames. The caller holds o.turn.
 func (o *outlet) drain() error {
 	for {
 		o.mu.Lock()

@@ -293,9 +293,9 @@ func (t *Table) Action(m mcbp.Magic, op mcbp.Opcode) Action {
 
 // In a direction's own copy of its table, some frames are marked, so that a passing one still costs one look-up.
 const (
-	// actionCount is for those that [Relay.Controls] counts.
+	// actionCount is for frames that [Relay.Controls] counts.
 	actionCount Action = 1 << 7
-	// actionConfirm is for those that [Confirmed] takes note of.
+	// actionConfirm is for frames that [Confirmed] records.
 	actionConfirm Action = 1 << 6
 	actionMarks          = actionCount | actionConfirm
 )

@@ -27,7 +27,7 @@ type splicer struct {
 	d        *direction
 	src, dst syscall.RawConn
 	r, w     int // the pipe
-	size     int // of the pipe
+	size     int // size of the pipe
 	least    int // smallest useful size; a field for tests
 	open     bool
 	unusable bool // the kernel refused, and would again
@@ -182,7 +182,7 @@ func (s *splicer) peek(offset int) mcbp.Frame {
 	return s.seen()
 }
 
-// seen returns the header found by the last look, or nil if it was incomplete or the look failed.
+// seen returns the header found by the last peek, or nil if it was incomplete or the peek failed.
 func (s *splicer) seen() mcbp.Frame {
 	if s.err != nil || s.done < len(s.header) {
 		return nil

@@ -170,10 +170,10 @@ type Confirmed struct {
 
 var errSealed = errors.New("the consumer may confirm nothing more")
 
-// note records a frame from the consumer before it is passed on, and reports whether it may be.
+// note records a frame from the consumer before it is passed on, and reports whether it may be passed on.
 func (c *Confirmed) note(f mcbp.Frame) bool {
 	c.raise(f.VBucket(), confirmedBy(f))
-	return !c.sealed.Load() // only now: either Seal has seen the seqno, or the frame goes nowhere
+	return !c.sealed.Load() // checked last: either Seal has seen the seqno, or the frame is not forwarded
 }
 
 // confirmedBy returns up to which seqno a frame confirms durable writes; others may follow it in f. A STREAM_REQ shows
@@ -188,7 +188,7 @@ func confirmedBy(f mcbp.Frame) uint64 {
 			return ack.Seqno
 		}
 	}
-	return math.MaxUint64 // nobody but the producer understands it
+	return math.MaxUint64 // we can't parse the frame, so assume that it confirms everything
 }
 
 func (c *Confirmed) raise(vb uint16, seqno uint64) {

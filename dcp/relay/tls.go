@@ -23,9 +23,9 @@ type recordSocket struct {
 
 	// Only the goroutine that reads uses these.
 	in       buffer
-	class    int   // of the next buffer to read ahead into; 0 means not to read ahead
+	class    int   // size class of the next read-ahead buffer; 0 disables reading ahead
 	draining bool  // Read must not wait for the socket
-	failure  error // came together with data, and is returned next
+	failure  error // an error that came together with data, and is returned next
 
 	// TLS also writes while it reads, to answer a key update. That answer waits for the next data, as TLS 1.3 allows.
 	mu      sync.Mutex

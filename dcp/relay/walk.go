@@ -9,7 +9,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// maxBatch is how many frames the decider gets at once at most.
+// maxBatch is the maximum number of frames that the decider gets at once.
 const maxBatch = 4096
 
 // walk is one pass over the frames in a direction's buffer.
@@ -171,7 +171,7 @@ func (w *walk) publish() {
 	w.seen, w.controls, w.tallied = 0, 0, 0
 }
 
-// ask has the decider judge the current frame and the asked frames right behind it, and carries out the verdicts.
+// ask has the decider judge the current frame and the asked frames that directly follow it, and carries out the verdicts.
 func (w *walk) ask(ctx context.Context) error {
 	if err := w.flush(ctx); err != nil {
 		return err

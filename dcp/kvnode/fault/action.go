@@ -136,7 +136,7 @@ func (h Hold) sent(t *tap, f *Fault, s *sight) error {
 	return t.pass(s)
 }
 
-// hold returns when so many frames have passed.
+// hold waits until the number of matching frames has reached turn.
 func (f *Fault) hold(turn int, atMost time.Duration, done <-chan struct{}) {
 	timer := time.NewTimer(cmp.Or(atMost, defaultHold))
 	defer timer.Stop()
@@ -673,7 +673,7 @@ func (a Seqnos) sent(t *tap, f *Fault, s *sight) error {
 	return t.passAs(s, a.lie(s, f.match.VBuckets))
 }
 
-// lie is the changed answer, or nil if there is nothing to change.
+// lie returns the falsified answer, or nil if there is nothing to change.
 func (a Seqnos) lie(s *sight, vbs []uint16) mcbp.Frame {
 	f := s.frame
 	if f.Status() != mcbp.StatusSuccess {
@@ -825,7 +825,7 @@ func (s *Script) DiskError(op kvnode.DiskOp) error {
 	return nil
 }
 
-// strikeDisk decides whether an access to the disk is struck, and records it if so.
+// strikeDisk decides whether an access to the disk gets the fault, and records it if so.
 func (f *Fault) strikeDisk(op kvnode.DiskOp) bool {
 	return wild(f.match.Node, op.Node) && wild(f.match.Bucket, op.Bucket) &&
 		f.strike(Strike{Node: op.Node, Bucket: op.Bucket, VBucket: -1, Disk: op.Kind.String()}) > 0

@@ -204,7 +204,7 @@ func (s *Script) Accepted(session *kvnode.Session) kvnode.Tap {
 	t := newTap(s, session)
 	s.mu.Lock()
 	s.taps[t] = struct{}{}
-	rules := s.rules.Load() // without those for which Add has not cut this connection
+	rules := s.rules.Load() // excludes later rules, for which Add cuts this connection itself
 	s.mu.Unlock()
 	for _, f := range rules.faults {
 		if _, cuts := f.rule.Do.(Cut); cuts && f.cut(t) {
@@ -214,8 +214,8 @@ func (s *Script) Accepted(session *kvnode.Session) kvnode.Tap {
 	return t
 }
 
-// strike decides whether a matching frame is struck, and records it if so. It returns how often that has happened now,
-// or 0 if the frame passes.
+// strike decides whether a matching frame gets the fault, and records it if so. It returns how many times the fault has now fired, or 0 if the frame
+// passes.
 func (f *Fault) strike(r Strike) int {
 	s := f.script
 	s.mu.Lock()

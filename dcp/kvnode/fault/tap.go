@@ -253,12 +253,12 @@ type sight struct {
 	who   *identity
 	way   Direction
 	frame mcbp.Frame
-	// vb is -1 if the frame is about none, or it is unknown.
+	// vb is -1 if the frame has no vbucket, or it is unknown.
 	vb int
 	// before is the opaque of the previous frame of the same kind and vbucket.
 	before    mcbp.Opaque
 	hasBefore bool
-	// turn is how often the fault has struck, this time included.
+	// turn is how many times the fault has fired, including this time.
 	turn int
 }
 
@@ -355,15 +355,14 @@ type memory struct {
 	filters atomic.Bool
 
 	mu sync.Mutex
-	// requests has the vbuckets of unanswered requests. When it is half full it becomes older, and the previous older
-	// is forgotten. No request is in both.
+	// requests has the vbuckets of unanswered requests. When it is half full, it replaces the map older, whose entries are dropped. No request is in both.
 	requests, older map[request]int
 	kinds           map[opaqueKind]opaques
 	mutes           map[request]struct{}
 	streams         map[streamID]struct{}
 }
 
-// request is what an answer and its request have in common. way is the request's.
+// request is the key that matches an answer to its request. way is the request's direction.
 type request struct {
 	way    Direction
 	op     mcbp.Opcode

@@ -151,8 +151,7 @@ func (d *Dir) Files() ([]string, error) {
 	return files, nil
 }
 
-// Remove deletes the file of a closed bucket. A replacement that was not finished goes first: alone, it would become the
-// bucket.
+// Remove deletes the file of a closed bucket. A replacement that was not finished is deleted first, because on its own it would become the bucket.
 func (d *Dir) Remove(path string) error {
 	if err := os.RemoveAll(path + replacementSuffix); err != nil {
 		return err

@@ -34,16 +34,16 @@ const (
 	stateKey    = "state"
 	headerKey   = "header"
 	manifestKey = "manifest"
-	// oldCleanKey has the clean mark of a program that does not know State. It ignores ours, and takes the node's stop for an unclean one.
-	// Its own mark means that the list of vbuckets may be outdated.
+	// oldCleanKey is where releases without State store their clean mark. They ignore ours, and assume an unclean stop. Their mark means that the list of
+	// vbuckets may be outdated.
 	oldCleanKey = "clean"
 )
 
-// State is what changes of the bucket itself.
+// State is the mutable state of the bucket itself.
 type State struct {
 	// Clean means that the file is complete: it was closed cleanly.
 	Clean bool `json:"clean"`
-	// VBuckets are those in the file, in ascending order. One that has disappeared would look as if it had never been there.
+	// VBuckets lists the vbuckets in the file, in ascending order. Without this list, a vbucket that has disappeared would go unnoticed.
 	VBuckets []uint16 `json:"vbuckets"`
 }
 
@@ -151,7 +151,7 @@ func (f *File) Reopen(readOnly bool) error {
 	return err
 }
 
-// Close may be called again.
+// Close closes the file. It may be called more than once.
 func (f *File) Close() error {
 	if f.db == nil {
 		return nil
@@ -264,12 +264,12 @@ type Change struct {
 	VB uint16
 	// Drop removes the vbucket; all other fields are then empty. Fresh removes what the disk has of it first.
 	Drop, Fresh bool
-	// Empty are collections of which everything goes: the keys' prefixes.
+	// Empty has the key prefixes of collections whose items are all deleted.
 	Empty []string
 	// Remove are documents to delete. Settle are keys without a prepare or abort mark any more; writing a document settles its key too.
 	Remove, Settle []string
 	Write          iter.Seq[Item]
-	// Header becomes JSON.
+	// Header is stored as JSON.
 	Header any
 }
 
@@ -365,7 +365,7 @@ func placeOf(key string, mark bool) (p place, stored []byte) {
 	return p, []byte(plain)
 }
 
-// prefix is what the place's keys lack.
+// prefix returns the prefix that is left out of the keys in this place.
 func (p place) prefix() string {
 	if p == docsPlace || p == preparesPlace {
 		return defaultCollection
@@ -416,7 +416,7 @@ func (s *vbucketPlaces) remove(key string, mark bool) error {
 	return nil
 }
 
-// empty removes everything in a collection. The default one has its places for itself.
+// empty removes everything in a collection. The default collection has places of its own.
 func (s *vbucketPlaces) empty(collection string) error {
 	for _, mark := range []bool{false, true} {
 		p, prefix := placeOf(collection, mark)

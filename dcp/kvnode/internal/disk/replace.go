@@ -17,10 +17,9 @@ import (
 // complete, so that an interruption at any moment leaves one good file; [Dir.Finish] tidies up.
 
 const (
-	// unfinishedSuffix is that of a file that is being created. So a damaged one never looks like an interrupted creation, which is
-	// deleted.
+	// unfinishedSuffix marks a file that is being created. So a damaged file is never mistaken for an interrupted creation, which would be deleted.
 	unfinishedSuffix = ".unfinished"
-	// replacementSuffix is that of a file that will replace a damaged one.
+	// replacementSuffix marks a file that will replace a damaged one.
 	replacementSuffix = ".replacement"
 	// damagedSuffix is followed by a number.
 	damagedSuffix = ".damaged-"
@@ -54,7 +53,7 @@ func (f *File) syncDirectory() error {
 	return err
 }
 
-// minUnused is how many unused bytes of a file are not worth a compaction.
+// minUnused is the amount of unused space, in bytes, below which a compaction is not worth it.
 const minUnused = 1 << 20
 
 // Unused is the size of the unused part in bytes, or 0 if a compaction is not worth it: the next documents need room too.
@@ -93,7 +92,7 @@ func (f *File) Shrink() error {
 	other := &File{path: path, noSync: f.noSync, db: db}
 	err = guard(f.path, func() error { return bbolt.Compact(db, f.db, compactionStep) })
 	if err == nil {
-		err = other.SetClean(false) // then the transaction before is complete too
+		err = other.SetClean(false) // so that the previous transaction, to which bbolt may fall back, is complete too
 	}
 	if err != nil {
 		return errors.Join(err, other.Close(), os.Remove(path))
@@ -112,13 +111,12 @@ func (f *File) Shrink() error {
 // errLostTransaction means that the newest transaction may be lost, with everything that was written in it.
 var errLostTransaction = errors.New("the page that names its newest transaction is damaged; the newest writes may be missing")
 
-// CheckEnds returns errLostTransaction if one of the two pages that take turns in naming the newest transaction is
-// damaged. bbolt then silently uses the other one. A crash does not cause that: what changes in these pages fits into
-// one sector.
+// CheckEnds returns errLostTransaction if one of bbolt's two meta pages is damaged. bbolt then silently uses the other one. A crash does not cause that:
+// what changes in these pages fits into one sector.
 func (f *File) CheckEnds() error {
 	const (
-		header = 16 // of a page
-		length = 56 // of what has a checksum
+		header = 16 // size of a page's header
+		length = 56 // size of the checksummed part
 	)
 	file, err := os.Open(f.path)
 	if err != nil {
@@ -177,7 +175,7 @@ func (f *File) Replacement() (*File, error) {
 	})
 }
 
-// ReplaceBy gives the file's name to another one, which it then is.
+// ReplaceBy renames another file to this file's name, and uses that file from then on.
 func (f *File) ReplaceBy(other *File, setAside string) error {
 	err := f.Close()
 	if err == nil {

@@ -53,7 +53,7 @@ type mutation struct {
 	place
 }
 
-// check checks value and path without the document. levels is how many the path leaves.
+// check checks value and path without the document. levels is the nesting depth that remains below the path.
 func (m *mutation) check(op mcbp.Opcode, levels int) mcbp.Status {
 	if m.create && (op == mcbp.OpSubdocReplace || op == mcbp.OpSubdocArrayInsert) {
 		return mcbp.StatusInternalError // there is no such command, as engines put it
@@ -207,7 +207,7 @@ func isPrimitive(text []byte) bool {
 	return text[i] != '[' && text[i] != '{' && skipSpace(text, end) == len(text)
 }
 
-// isNew checks that the array lacks the value. Engines cannot tell if it has containers.
+// isNew checks that the array lacks the value. Like engines, it refuses an array that contains containers.
 func (m *mutation) isNew() mcbp.Status {
 	for c := enter(m.doc, m.start); c.next(); {
 		end, _ := skipValue(m.doc, c.value)

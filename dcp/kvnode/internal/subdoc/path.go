@@ -25,7 +25,7 @@ type step struct {
 // lastIndex is the index of an array's last element, -1 in paths.
 const lastIndex = -1
 
-// container is the bracket that begins what the step is in.
+// container returns the opening bracket of the container that the step refers into.
 func (s step) container() byte {
 	if s.inArray {
 		return '['

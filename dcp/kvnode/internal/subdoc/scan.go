@@ -1,6 +1,6 @@
 package subdoc
 
-// These functions walk through valid JSON. On anything else they stay inside the document and come to an end.
+// These functions walk through valid JSON. On anything else they stay inside the document and terminate.
 
 // skipSpace returns the index of the first byte from i on that is not white space.
 func skipSpace(doc []byte, i int) int {
@@ -10,7 +10,7 @@ func skipSpace(doc []byte, i int) int {
 	return i
 }
 
-// skipString returns the index behind the string that begins at i.
+// skipString returns the index just after the string that begins at i.
 func skipString(doc []byte, i int) int {
 	for i++; i < len(doc); i++ {
 		switch doc[i] {
@@ -23,8 +23,7 @@ func skipString(doc []byte, i int) int {
 	return len(doc)
 }
 
-// skipValue returns the index behind the value that begins at i, and how many levels the value has: 1 for a number, 2
-// for an array of numbers.
+// skipValue returns the index just after the value that begins at i, and how many levels the value has: 1 for a number, 2 for an array of numbers.
 func skipValue(doc []byte, i int) (end, levels int) {
 	depth := 0
 	for i < len(doc) {
@@ -53,7 +52,7 @@ func skipValue(doc []byte, i int) (end, levels int) {
 	return i, levels
 }
 
-// skipWord returns the index behind the number, true, false or null that begins at i.
+// skipWord returns the index just after the number, true, false or null that begins at i.
 func skipWord(doc []byte, i int) int {
 	for i++; i < len(doc); i++ {
 		switch doc[i] {
@@ -71,8 +70,7 @@ type cursor struct {
 	entry, value int
 	// count is the number of entries before the current one, levels how deep the deepest of their values is.
 	count, levels int
-	// end is the index behind the container once next has returned false, or 0 if the JSON is invalid. The last entry is
-	// then still the current one.
+	// end is the index just after the container once next has returned false, or 0 if the JSON is invalid. The last entry is then still the current one.
 	end int
 }
 

@@ -28,7 +28,7 @@ func SplitXattrs(value []byte) (section, body []byte, ok bool) {
 // xattr is an extended attribute.
 type xattr struct{ key, value []byte }
 
-// isSystem reports whether the attribute belongs to programs rather than to users. Only such ones outlive a document.
+// isSystem reports whether this is a system attribute. Only those outlive a document.
 func (x xattr) isSystem() bool { return len(x.key) > 0 && x.key[0] == '_' }
 
 // parseSection returns the attributes of a section, up to the first that is damaged.
