@@ -128,7 +128,7 @@ func (b *Bus[T]) Forward(pid *PID, wrap func(T) any) (cancel func()) {
 }
 
 func (f *forward[T]) deliver(event T) {
-	if !f.pid.Alive() { // others can see its death before it has left the bus
+	if !f.pid.Alive() { // a dead process stays subscribed for a moment
 		return
 	}
 	if f.wrap == nil {

@@ -54,8 +54,8 @@ func (k *call) down(_ *PID, reason error) {
 	}
 }
 
-// answer settles k for its callee, under the lock that its sends take. If the callee is dead, its death is the outcome,
-// even if k has not been told yet: others may know already, and a dead process answers nobody.
+// answer settles k on behalf of the callee, holding the callee's lock. It does nothing if the callee is dead, even if k has not been notified yet, because
+// others may have seen the death already.
 func (k *call) answer(v any, err error) {
 	p := k.callee
 	p.mu.Lock()
@@ -131,7 +131,7 @@ func stop(ctx context.Context, from, to *PID, reason error) error {
 	return err
 }
 
-// exchange sends m, which is k or stands for it, and waits for the outcome.
+// exchange sends m, which is k or a message that refers to k, and waits for the outcome.
 func (k *call) exchange(ctx context.Context, as kind, m any) (any, error) {
 	from, to := k.from, k.callee
 	if from != nil && from == to {
@@ -229,7 +229,7 @@ func (c *Context) ReplyLast(from From, v any) {
 	l.replies = append(l.replies, finalReply{from, v})
 }
 
-// replyLast sends the answers. If the process was killed meanwhile, that is the callers' outcome already.
+// replyLast sends the answers queued by ReplyLast. If the process has been killed, the callers get its exit reason instead.
 func (p *PID) replyLast() {
 	if p.context.later == nil || !p.Alive() {
 		return
@@ -310,7 +310,7 @@ type Pending struct {
 	request request
 	done    chan struct{}
 
-	// collection is set once, when the request is added to one, whose lock guards the other two fields.
+	// collection is set once, when the request is added to a collection. That collection's lock guards the other two fields.
 	collection atomic.Pointer[Collection]
 	label      any
 	place      node[*Pending]
@@ -421,7 +421,7 @@ type Collection struct {
 	pending list[*Pending] // no outcome yet
 	arrived list[*Pending] // have an outcome that was not received yet
 	wake    chan struct{}  // has an element if something has arrived since the last look
-	sys     *System        // that of the first request
+	sys     *System        // the system of the first request
 }
 
 // Outcome is the outcome of one request of a [Collection].
@@ -452,7 +452,7 @@ func (c *Collection) Add(k *Pending, label any) error {
 		return ErrInCollection
 	}
 	if _, done, _ := k.Check(); done {
-		c.hear(k) // it may have had its outcome before it belonged to c
+		c.hear(k) // the outcome may have arrived before k was added
 	}
 	return nil
 }
@@ -469,7 +469,7 @@ func (c *Collection) Len() int {
 // ErrCallingSelf if a process would wait for itself; this also empties the collection.
 func (c *Collection) Receive(ctx context.Context) (Outcome, error) {
 	o, err := c.Wait(ctx)
-	if err != nil && err != ErrNoRequests { // with ErrNoRequests, there may only be requests added since
+	if err != nil && err != ErrNoRequests { // after ErrNoRequests, keep any requests that were added in the meantime
 		c.abandon()
 	}
 	return o, err

@@ -67,7 +67,7 @@ func (c *Context) Send(pid *PID, msg any) { c.self.fenced(pid, plain, msg) }
 // Cast sends msg to pid's HandleCast.
 func (c *Context) Cast(pid *PID, msg any) { c.self.fenced(pid, casted, msg) }
 
-// fenced sends to another process only if p is alive, atomically.
+// fenced sends a message if p is alive. The check and the send are atomic.
 func (p *PID) fenced(to *PID, k kind, msg any) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -193,14 +193,14 @@ func (t *timer) fire() {
 // abandon is called when the process dies.
 func (t *timer) abandon() { t.stopper.Stop() }
 
-// later holds what callbacks leave to be done after them. It is created on first use, because most processes never need
-// it. It belongs to the goroutine that runs the callbacks.
+// later holds the work that callbacks have deferred. It is created on first use, because most processes never need it. It belongs to the goroutine that
+// runs the callbacks.
 type later struct {
 	continued []any        // from Continue
 	idle      idle         // from SetIdleTimeout
 	replies   []finalReply // from ReplyLast
 
-	// inHand means that msg, which was left for later, is being handled now.
+	// inHand means that the deferred message msg is being handled.
 	inHand bool
 	msg    any
 }
@@ -237,7 +237,7 @@ func (l *later) next() (msg any, ok bool) {
 	return msg, true
 }
 
-// handleLater handles the messages that callbacks left for later, and those that handling them leaves.
+// handleLater handles the deferred messages, including any that are deferred along the way.
 func (p *PID) handleLater() error {
 	c := &p.context
 	for p.Alive() {
@@ -262,7 +262,7 @@ func (c *Context) interrupt() {
 	}
 }
 
-// idle is a message for when nothing else happens.
+// idle is the state of an idle timeout; see [Context.SetIdleTimeout].
 type idle struct {
 	set   bool
 	d     time.Duration

@@ -21,7 +21,7 @@ func (p *PID) exit(reason error) {
 	}
 }
 
-// markDead is step 1. Called with p.mu held. If it returns true, the caller must call bury.
+// markDead is step 1 of exit. Called with p.mu held. If it returns true, the caller must call bury.
 func (p *PID) markDead(reason error) bool {
 	for {
 		old := p.state.Load()
@@ -46,7 +46,7 @@ func (p *PID) markDead(reason error) bool {
 	}
 }
 
-// bury takes the other steps for p, and for every process that dies with it.
+// bury runs the remaining steps of exit for p, and for every process that dies with it.
 func bury(p *PID) {
 	for last := p; p != nil; {
 		last = p.rest(last)
@@ -54,8 +54,7 @@ func bury(p *PID) {
 	}
 }
 
-// rest takes the other steps for p alone. It appends processes that die of it to the chain that ends at last, and
-// returns the new end.
+// rest runs the remaining steps of exit for p alone. Processes that die as a result are appended to the list that ends at last. It returns the new end.
 func (p *PID) rest(last *PID) *PID {
 	p.sys.freeName(p)
 
@@ -136,8 +135,8 @@ func signal(from, to *PID, reason error) {
 	}
 }
 
-// hear handles an exit signal that can be trapped. Called with p.mu held; if it returns true, p has died of it and the
-// caller must call bury. Killed is an ordinary reason here: it is what links hear about a killed process.
+// hear handles an exit signal that can be trapped. Called with p.mu held; if it returns true, p has died of it and the caller must call bury. Killed is an
+// ordinary reason here: linked processes receive it when a process is killed.
 func (p *PID) hear(from *PID, reason error) bool {
 	switch {
 	case p.state.Load()&trapping != 0:
@@ -300,11 +299,11 @@ func (c *Context) Unlink(pid *PID) {
 // Ref identifies a monitor. Refs are comparable, and each monitor has its own. The zero Ref identifies none.
 type Ref struct{ m *monitor }
 
-// monitor makes a process hear of another one's death.
+// monitor notifies a process of another one's death.
 type monitor struct {
 	owner, target *PID
 	reason        error
-	dropped       bool   // by Demonitor; only the owner's callbacks read it
+	dropped       bool   // set by Demonitor; only the owner's callbacks read it
 	unwatch       func() // set if the target is an actor of Proto.Actor
 	atTarget      node[watcher]
 	atOwner       node[owned]
@@ -323,7 +322,7 @@ func (c *Context) Monitor(pid *PID) Ref {
 		m.target, m.reason = pid, NoProcess
 		p.post(ours, m)
 	case p == pid:
-		// A process cannot hear of its own death.
+		// A process can't be notified of its own death.
 	default:
 		m.set(pid)
 	}

@@ -23,7 +23,7 @@ type PID struct {
 	queue  queue
 	inbox  inbox
 	place  node[*PID] // in System.processes
-	// foreign is impl if the process stands in for an actor. Unlike impl, any goroutine may read it.
+	// foreign is the same value as impl if the process wraps an actor. Unlike impl, it may be read by any goroutine.
 	foreign *foreign
 
 	// impl and context belong to the goroutine that runs the callbacks. If none is running, the goroutine that buries
@@ -52,7 +52,7 @@ const (
 	dead                         // reason is set and final
 	lingering                    // dead, but a callback is still running
 	trapping                     // exit signals arrive as messages
-	halting                      // Proto.Actor's Stop has come, and overtakes the mailbox
+	halting                      // Proto.Actor's Stop was received; it takes priority over queued messages
 )
 
 // life is the process's context.

@@ -55,7 +55,7 @@ type bridge struct {
 	// mu is taken before the lock of a process.
 	mu    sync.Mutex
 	doors map[*PID]*door
-	// names has the doors with each name. An old incarnation may still have its door when the next one starts.
+	// names maps each name to its doors. An old incarnation may still have its door when the next one starts.
 	names map[string][]*door
 }
 
@@ -152,7 +152,7 @@ func (b *bridge) withdraw(d *door, reason error) bool {
 	if p.name == "" {
 		return true
 	}
-	if taken := new(AlreadyStartedError); !errors.As(reason, &taken) || taken.Name != p.name { // otherwise it never had the name
+	if taken := new(AlreadyStartedError); !errors.As(reason, &taken) || taken.Name != p.name { // skip a process that failed to get the name
 		b.shared.record(b.sys.prefix+p.name, reason)
 	}
 	b.names[p.name] = slices.DeleteFunc(b.names[p.name], func(other *door) bool { return other == d })

@@ -7,8 +7,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-// door is how Proto.Actor reaches one incarnation. PIDs keep a pointer to it after it has left the registry, so it has to handle what comes
-// for a dead process itself.
+// door is Proto.Actor's handle on one incarnation. PIDs cache it even after it has left the registry, so it must also handle messages for a dead process.
 type door struct {
 	*bridge
 	process *PID
@@ -82,10 +81,10 @@ func (l *letter) info() any { return actor.UnwrapEnvelopeMessage(l.message) }
 func (l *letter) down(_ *PID, reason error) {
 	_, msg, sender := actor.UnwrapEnvelope(l.message)
 	if _, poison := msg.(*actor.PoisonPill); !poison && !l.delivered {
-		l.bridge.deadLetter(l.to, msg) // without its sender, who would get a second answer
+		l.bridge.deadLetter(l.to, msg) // omit the sender, or it would get a second answer
 	}
 	asker, waits := l.bridge.actors.ProcessRegistry.Get(sender)
-	if _, call := asker.(*receiver); waits && !call { // a call gets the reason by itself
+	if _, call := asker.(*receiver); waits && !call { // a call is notified of the exit separately
 		l.bridge.answer(sender, asFailure(reason))
 	}
 }
@@ -100,7 +99,7 @@ func (d *door) post(l *letter) (alive bool) {
 	return true
 }
 
-// bounce takes a letter that a stopped actor won't handle, and keeps it until the exit reason is known.
+// bounce turns a message for a stopped actor into a dead letter, as soon as the exit reason is known.
 func (d *door) bounce(l *letter) {
 	l.bridge = d.bridge
 	if !d.process.watch(&l.at, l) {
@@ -121,10 +120,10 @@ func respond(system *actor.ActorSystem, to *actor.PID, value any) {
 		value = wrapperspb.String(err.Error())
 	}
 	process, _ := system.ProcessRegistry.Get(to)
-	process.SendUserMessage(to, &actor.MessageEnvelope{Message: value}) // a mailbox would take a bare nil for its end
+	process.SendUserMessage(to, &actor.MessageEnvelope{Message: value}) // wrap it, because a mailbox treats nil as an empty queue
 }
 
-// local is also true for an address from before the system was opened to other machines.
+// local reports whether pid belongs to this system, even if pid was created before remoting was enabled.
 func local(system *actor.ActorSystem, pid *actor.PID) bool {
 	return pid.Address == system.Address() || pid.Address == "nonhost"
 }
@@ -149,7 +148,7 @@ func (d *door) SendSystemMessage(to *actor.PID, message any) {
 	}
 }
 
-// watch reports false if it is too late. As in Proto.Actor, watching twice is the same as once.
+// watch adds a watcher, or reports false if the door has been withdrawn. As in Proto.Actor, watching twice is the same as once.
 func (d *door) watch(w watching) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -165,7 +164,7 @@ func (d *door) tell(w watching) {
 }
 
 func (d *door) down(_ *PID, reason error) {
-	if !d.withdraw(d, reason) { // nothing changes the door after that
+	if !d.withdraw(d, reason) { // a withdrawn door never changes, so the rest needs no lock
 		return
 	}
 	for _, w := range d.watchers {
@@ -192,10 +191,10 @@ func (d *door) Stop(to *actor.PID) {
 	}
 }
 
-// halted only wakes a process up, so that it sees the bit halting.
+// halted wakes a process up, so that it notices the halting bit.
 type halted struct{}
 
-// halt ends a process before the messages in its mailbox.
+// halt ends a process without handling the messages in its mailbox.
 func (p *PID) halt() error {
 	p.state.And(^halting)
 	if p.foreign != nil {

@@ -30,7 +30,7 @@ func FromProps(props *actor.Props) Process {
 	return f
 }
 
-// foreign stands in for an actor.
+// foreign is a process that wraps an actor of Proto.Actor.
 type foreign struct {
 	Base
 	*bridge
@@ -52,7 +52,7 @@ type foreign struct {
 	// failure is the actor's first panic, and told the reason for which it was first told to stop.
 	failure, told atomic.Pointer[error]
 	failedToStart atomic.Bool
-	// calls has a receiver for each call that waits for a response, by the call's place among the watchers of the process.
+	// calls has a receiver for each call that waits for a response, keyed by the call's node in the watcher list.
 	calls sync.Map
 }
 
@@ -83,7 +83,7 @@ func (f *foreign) Init(c *Context) error {
 	}
 	if !f.failedToStart.Load() {
 		f.backlog.Add(-1)
-		return nil // if it has ended already, that is an exit
+		return nil // the start has succeeded, even if the actor has exited since
 	}
 	select { // a failed start leaves nothing behind
 	case <-f.stopped:
@@ -182,14 +182,14 @@ func (f *foreign) reason() error {
 func (f *foreign) send(message any) {
 	switch actor.UnwrapEnvelopeMessage(message).(type) {
 	case nil:
-		message = actor.WrapEnvelope(message) // a mailbox would take a bare nil for its end
+		message = actor.WrapEnvelope(message) // wrap it, because a mailbox treats nil as an empty queue
 	case *actor.PoisonPill:
 		f.told.CompareAndSwap(nil, new(Shutdown))
 	}
 	f.target.SendUserMessage(f.pid, message)
 }
 
-// halt stops the actor before the messages in its mailbox.
+// halt stops the actor without letting it handle the messages in its mailbox.
 func (f *foreign) halt(reason error) {
 	f.told.CompareAndSwap(nil, &reason)
 	f.target.Stop(f.pid)
@@ -226,7 +226,7 @@ func (f *foreign) HandleCall(c *Context, from From, msg any) error {
 		f.calls.Delete(call)
 		switch response := response.(type) {
 		case *actor.DeadLetterResponse:
-			if _, alive := f.actors.ProcessRegistry.GetLocal(f.pid.Id); alive { // otherwise the exit reason is about to be the answer
+			if _, alive := f.actors.ProcessRegistry.GetLocal(f.pid.Id); alive { // if the actor is gone, the caller gets its exit reason instead
 				from.Fail(actor.ErrDeadLetter)
 			}
 		case error:

@@ -95,7 +95,7 @@ func (m *observed) failed() {
 		m.PostSystemMessage(&actor.ResumeMailbox{})
 	case !m.stopping:
 		m.context.Stop(self)
-	case len(children) > 0: // Proto.Actor resumes stopping when the last of them has terminated
+	case len(children) > 0: // Proto.Actor resumes stopping when the last child has terminated
 		for _, child := range append([]*actor.PID{}, children...) {
 			m.context.Stop(child)
 		}

@@ -123,7 +123,7 @@ func (p *PID) handleOurs(m any) error {
 	return p.impl.HandleInfo(c, m.(informing).info())
 }
 
-// informing is a message of this package that HandleInfo gets in another form.
+// informing is an internal message that is converted before it is passed to HandleInfo.
 type informing interface{ info() any }
 
 func (m *monitor) info() any    { return Down{Ref: Ref{m}, PID: m.target, Reason: m.reason} }

@@ -163,7 +163,7 @@ func (p *PID) tieToStarter(m *monitor) error {
 	if !starter.Alive() {
 		return starter.reason
 	}
-	// p needs no lock, since nobody else can have it; and waiting for one here could deadlock.
+	// Don't lock p: nobody else can reach it yet, and waiting for a lock here could deadlock.
 	if m != nil {
 		m.set(p)
 	} else {

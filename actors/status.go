@@ -69,7 +69,7 @@ func (s *Status) format(impl Process) {
 	s.State, s.Message, s.Reason, s.Err = shown.State, shown.Message, shown.Reason, shown.Err
 }
 
-// logged is what v shows as a slog.LogValuer; nil if it is not one.
+// logged returns the resolved LogValue of v, or nil if v is not a slog.LogValuer.
 func logged(v any) any {
 	l, ok := v.(slog.LogValuer)
 	if !ok {

@@ -21,8 +21,8 @@ type machine struct {
 	job      *job
 	backlog  []event
 	ending   bool
-	reason   error // for the supervisor's own end, if ending
-	over     bool  // the end is complete
+	reason   error // the supervisor's exit reason, if it is ending
+	over     bool  // the supervisor has finished stopping
 
 	now     time.Time // time of the event being handled
 	actions []action
@@ -33,9 +33,9 @@ type job struct {
 	stops  []*child // still to be stopped, next first
 	starts []*child // still to be started, next first
 	kind   jobKind
-	// left is used when a supervisor of dynamic children ends and stops them all at once: so many have yet to die.
+	// left counts the dynamic children that have yet to die, while a supervisor that is ending stops them all at once.
 	left int
-	// A jobAPI answers its caller with these.
+	// These fields are used to answer the caller of a jobAPI.
 	caller any
 	pid    *actors.PID
 	failed error
@@ -47,7 +47,7 @@ const (
 	jobBoot    jobKind = iota // the first start of all children
 	jobRestart                // an automatic restart
 	jobAPI                    // a request, whose caller waits
-	jobEnd                    // the supervisor's own end
+	jobEnd                    // the supervisor's shutdown
 )
 
 // event is something that happened. Each kind uses only some of the fields.
@@ -72,7 +72,7 @@ const (
 	evFailed    // child, err: it failed; ErrIgnore if it was ignored
 	evExit      // pid, err: an exit signal over a link
 	evDown      // pid, err: a child that was told to stop is dead
-	evTimeout   // pid: its shutdown time is over; nil: that of all dynamic children is
+	evTimeout   // pid: its shutdown has timed out; nil stands for all dynamic children
 	evRetry     // child, attempt
 	evStop      // err: the supervisor must end
 	evStart     // spec, caller: StartChild
@@ -179,7 +179,7 @@ func (m *machine) handle(ev *event) {
 // whenIdle handles an event that has to wait until no job is running.
 func (m *machine) whenIdle(ev *event) {
 	if m.ending {
-		return // the supervisor's death answers the caller
+		return // the caller gets the supervisor's exit reason instead
 	}
 	if m.job != nil {
 		m.backlog = append(m.backlog, *ev)
@@ -296,7 +296,7 @@ func (m *machine) failed(c *child, err error) {
 	case jobRestart:
 		wait := m.backoff(c)
 		if wait > 0 {
-			m.stopGroup(c) // without the failed child, those already started would run incomplete for too long
+			m.stopGroup(c) // don't leave the siblings running without the failed child during the backoff
 		}
 		m.retryLater(c, err, wait)
 	}
@@ -337,7 +337,7 @@ func (m *machine) gone(c *child, reason error) {
 	m.children.release(c)
 }
 
-// end starts the supervisor's own end: it stops all children, youngest first.
+// end begins the supervisor's shutdown: it stops all children, youngest first.
 func (m *machine) end(reason error) {
 	if m.ending {
 		return
@@ -620,7 +620,7 @@ func (m *machine) restart(c *child) {
 		m.job.starts = append(m.job.starts, c)
 		return
 	}
-	m.setState(c, stopped) // it is started in its turn, and an earlier child may fail
+	m.setState(c, stopped) // no longer restarting: an earlier child may fail before c's turn comes
 	for sibling := range m.children.from(first) {
 		if sibling.spec.Restart != Temporary {
 			m.job.starts = append(m.job.starts, sibling)
@@ -638,7 +638,7 @@ func (m *machine) stopGroup(c *child) (first *child) {
 		first = m.children.first
 	}
 	for sibling := range m.children.newest() {
-		// A sibling that waits for a restart has no process, but must not be taken for one that stays down.
+		// Queue even siblings that are waiting for a restart, or they would be mistaken for children that stay down.
 		if sibling != c {
 			m.queueStop(m.job, sibling)
 		}
@@ -700,7 +700,7 @@ func (m *machine) stopTogether(j *job) {
 			m.setState(c, stopping)
 			a := m.do(doStop)
 			a.pid, a.how = c.pid, how
-		case stopping: // by a request, with its own timeout
+		case stopping: // already being stopped by a request, which has its own timeout
 		default:
 			continue
 		}
@@ -753,7 +753,7 @@ func (b Backoff) validate() (Backoff, string) {
 	return b, ""
 }
 
-// delay returns how long a restart waits after row others.
+// delay returns the backoff after the given number of consecutive restarts.
 func (b Backoff) delay(row int) time.Duration {
 	d := b.Min
 	for ; row > 0 && d < b.Max; row-- {

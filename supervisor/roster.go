@@ -33,7 +33,7 @@ type child struct {
 	stopQueued  bool // will be stopped by the current job
 
 	// For a delayed restart.
-	attempt int       // number of the attempt; a retry is for one of them
+	attempt int       // numbers the attempts, so that outdated retries can be recognised
 	why     error     // reason for the restart
 	retryAt time.Time // when it is due
 	counted bool      // already counted towards the intensity

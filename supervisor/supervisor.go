@@ -16,10 +16,10 @@ type supervisor struct {
 	makeSpec  func(c *actors.Context) (Spec, error)
 	spec      Spec
 	m         *machine
-	next      event // event for the machine; here because it is large for the small stack of a process that was idle
+	next      event // the next event for the machine; a field, to keep it off the goroutine's small stack
 	since     time.Time
 	lingering lingering
-	// booting is true during Init, when waiting is the only way to hear of a death.
+	// booting is true during Init, when no messages are handled, so the supervisor must block to see a child die.
 	booting bool
 	waiting map[*actors.PID]wait
 }
@@ -144,8 +144,7 @@ func (s *supervisor) died(c *actors.Context, heard eventKind, pid *actors.PID) e
 	return s.feed(c, heard)
 }
 
-// feed passes s.next, of which only the kind is still missing, to the machine and performs the resulting actions. A
-// non-nil result is the supervisor's exit reason.
+// feed sets the kind of s.next, passes that event to the machine, and performs the resulting actions. A non-nil result is the supervisor's exit reason.
 func (s *supervisor) feed(c *actors.Context, kind eventKind) error {
 	for s.next.kind = kind; s.next.kind != evNone; {
 		if !c.Self().Alive() {
@@ -316,7 +315,7 @@ func (s *supervisor) list(now time.Time) listing {
 	return l
 }
 
-// info is what the machine knows about a child, and what its process can tell.
+// info describes a child, using both the machine's state and the child's process.
 func (s *supervisor) info(c *child) ChildInfo {
 	i := s.m.info(c)
 	i.describe()
@@ -386,13 +385,13 @@ func (g *lingering) add(pid *actors.PID, of *child) {
 	g.all = append(g.all, deadChild{pid, of})
 }
 
-// total drops those that have finished and counts the rest.
+// total forgets the processes that have finished, and counts the rest.
 func (g *lingering) total() int {
 	g.all = slices.DeleteFunc(g.all, func(x deadChild) bool { return x.pid.Lingering() == 0 })
 	return len(g.all)
 }
 
-// of counts those of one child.
+// of counts the lingering processes of one child.
 func (g *lingering) of(c *child) (n int) {
 	for _, x := range g.all {
 		if x.child == c && x.pid.Lingering() > 0 {

@@ -92,7 +92,7 @@ func Tree(ctx context.Context, sup *actors.PID) (Node, error) {
 	}
 }
 
-// asking asks each supervisor as soon as it is known.
+// asking holds the outstanding requests of [Tree], which queries each supervisor as soon as it finds it.
 type asking struct {
 	requests actors.Collection
 	left     map[*Node]bool
@@ -131,7 +131,7 @@ func (n *Node) fill(l listing) {
 	}
 }
 
-// describe adds what the process itself can tell.
+// describe adds the details that come from the process itself.
 func (i *ChildInfo) describe() {
 	i.Name, i.Kind, i.MailboxLen = i.PID.Name(), i.PID.Kind(), i.PID.MailboxLen()
 }

@@ -86,7 +86,7 @@ func (s *Simulation) queue(waited bool, key uint64) (begin chan struct{}) {
 // Run runs everything that can run, one at a time, until nothing can. It must not be called from inside the simulation.
 func (s *Simulation) Run() {
 	for {
-		synctest.Wait() // until the current one has ended or waits, and whoever it woke up has called Resume
+		synctest.Wait() // wait until the running function has ended or blocked, and any goroutine that it woke has called Resume
 		next, ok := s.pick()
 		if !ok {
 			return
