@@ -217,7 +217,7 @@ func (d *dying) CompareAndSet(ctx context.Context, key string, value []byte, rev
 	return d.Store.CompareAndSet(ctx, key, value, revision)
 }
 
-func TestARecoveryIsInterruptedAtEveryWriteAndRepeated(t *testing.T) {
+func TestARecoveryIsInterruptedAtAnyPointAndRepeated(t *testing.T) {
 	long.Only(t)
 	for writes, done := int64(0), false; !done; writes++ {
 		synctest.Test(t, func(t *testing.T) {
