@@ -26,6 +26,7 @@ func requireBlamed(t *testing.T, report *rebalance.Report, problems ...rebalance
 
 // A frozen node keeps its connections open and says nothing. Every wait for it would last for minutes.
 func TestRebalanceEndsWithAFrozenNode(t *testing.T) {
+	t.Parallel()
 	bucket := rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 1}
 	for name, freeze := range map[string]func(w *world, run *rebalance.Run){
 		"before": func(w *world, _ *rebalance.Run) { w.nodes["n1"].Pause() },

@@ -287,7 +287,7 @@ func BadDisk(node string) Advice {
 
 // PartlyFailedOver is for a node that still has vbuckets, because its failover was refused for them.
 func PartlyFailedOver(node string) Advice {
-	return Advice{"The failover of " + node + " is incomplete. Repeat it", failover([]string{node})}
+	return Advice{"The failover of " + node + " is incomplete. Repeat it, and then rebalance, because durable writes may fail until then", failover([]string{node})}
 }
 
 // Added is for a node that has just become a member.

@@ -199,7 +199,7 @@ func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns 
 	needs := func(doc store.BucketDoc) bool {
 		safety, err := in.Safety(ctx, doc, func(string) bool { return true })
 		mayHaveData := summarise(doc).Lost > 0 || (err != nil || len(safety.Losses) > 0) && len(lists.Exclude(l.Nodes, doc.Servers...)) > 0
-		return mayHaveData || len(keep) < min(len(l.Keep), doc.Replicas+1)
+		return mayHaveData || len(keep) < min(len(l.Keep), doc.Replicas+1) || !insync.Majority(len(keep), doc.Replicas+1)
 	}
 	buckets := lists.Keep(l.Buckets, func(name string) bool {
 		return slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return doc.Name == name })
