@@ -14,6 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -40,9 +41,9 @@ func ReadLost(ctx context.Context, s store.Store) (*Lost, error) {
 
 // Answering returns the nodes whose addresses accept connections, unless a member has that address. It doesn't log in, because a lost machine
 // must not learn the new password.
-func Answering(ctx context.Context, nodes, members []rebalance.Node) []rebalance.Node {
+func Answering(ctx context.Context, lost, members []rebalance.Node) []rebalance.Node {
 	var addrs []string
-	for _, node := range nodes {
+	for _, node := range lost {
 		if !slices.ContainsFunc(members, func(m rebalance.Node) bool { return m.Addr == node.Addr }) {
 			addrs = append(addrs, node.Addr)
 		}
@@ -54,7 +55,7 @@ func Answering(ctx context.Context, nodes, members []rebalance.Node) []rebalance
 		}
 		return true, err
 	})
-	return slices.DeleteFunc(slices.Clone(nodes), func(n rebalance.Node) bool { return !answers[n.Addr] })
+	return slices.DeleteFunc(slices.Clone(lost), func(n rebalance.Node) bool { return !answers[n.Addr] })
 }
 
 // Run fills the new store in config from the old one, unless an earlier call has. It then corrects the maps from the survivors, fails all other nodes
@@ -62,6 +63,9 @@ func Answering(ctx context.Context, nodes, members []rebalance.Node) []rebalance
 func Run(ctx context.Context, config rebalance.Config, old store.Store, survivors []string) (err error) {
 	buckets, err := Forecast(ctx, config, old, survivors)
 	if err != nil {
+		return err
+	}
+	if err := changeUUID(ctx, old, survivors); err != nil {
 		return err
 	}
 	if err := fill(ctx, config.Store, old); err != nil {
@@ -110,6 +114,27 @@ func whenIdle(ctx context.Context, cluster *rebalance.Cluster, change func() err
 			return err
 		}
 	}
+}
+
+// identity is the cluster's identity, as package nodes stores it.
+type identity struct {
+	rebalance.ClusterIdentity
+
+	Former      []string `json:"former"`
+	FormerNodes []string `json:"former_nodes"`
+}
+
+// changeUUID makes the store that of a new cluster, which takes the survivors over. Agents only compare terms within a cluster, and may have
+// seen a term that neither an outdated store nor this machine's clock reaches.
+func changeUUID(ctx context.Context, s store.Store, survivors []string) error {
+	kept := catalog.Keep[identity](s, "identity")
+	if err := kept.Load(ctx); err != nil || kept.Last() == nil {
+		return err
+	}
+	next := *kept.Last()
+	next.Former = append(next.Former, next.UUID)
+	next.UUID, next.FormerNodes = nodes.NewUUID(), survivors
+	return kept.Save(ctx, next)
 }
 
 func fill(ctx context.Context, fresh, old store.Store) error {

@@ -22,6 +22,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/memnet"
@@ -201,6 +202,47 @@ func TestARecoveryLosesWhatItHasForecast(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Since the backup, a manager with a fast clock has begun a generation, and so a term and epochs, that neither the backup nor our clock reaches.
+func TestASurvivorHasSeenALaterTerm(t *testing.T) {
+	long.Only(t)
+	for _, restarts := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			s := newSite(t, 3, 1)
+			s.outdate()
+			require.NoError(t, s.manager.Close(t.Context()))
+			buckets, err := store.NewBuckets(t.Context(), s.config.Store)
+			require.NoError(t, err)
+			_, err = buckets.Renew(t.Context(), uint64(time.Now().Add(24*time.Hour).Unix()))
+			require.NoError(t, err)
+			s.open(s.config)
+			s.rebalance()
+			s.lose()
+			forecast := s.forecast()
+			if restarts {
+				s.stop["n0"]()
+				s.start("n0")
+			}
+			assert.Zero(t, s.recover(forecast))
+		})
+	}
+}
+
+// The operator names other new machines before the first ones have joined, which begins another recovery.
+func TestASecondRecoveryFollowsBeforeAnyRebalance(t *testing.T) {
+	long.Only(t)
+	synctest.Test(t, func(t *testing.T) {
+		s := newSite(t, 3, 1)
+		s.lose()
+		forecast := s.forecast()
+		require.NoError(t, Run(t.Context(), s.config, s.old, s.survivors))
+		s.old, s.config.Store = s.config.Store, store.NewMemory()
+		assert.Equal(t, 4, s.recover(forecast))
+		lost, err := ReadLost(t.Context(), s.config.Store)
+		require.NoError(t, err)
+		assert.Equal(t, []string{"n1", "n2"}, settings.NamesOf(lost.Nodes), "they are still watched")
+	})
 }
 
 // dying is a store that accepts only so many writes.
