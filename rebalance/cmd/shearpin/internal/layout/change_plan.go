@@ -20,7 +20,7 @@ func (c *Cluster) ChangePlan(dir string) *Plan {
 		c.moveOnlyManager(p)
 	}
 	c.join(p, c.named(change.Joining))
-	if old := leavingNames(c.withoutSuccessor()); old != "" {
+	if old := leavingNames(c.withoutSuccessor()); old != "" && !change.allLost() {
 		p.add("Take out "+old, onManager("shearpin nodes retire", old))
 	}
 	if c.Managers > 1 {
@@ -96,7 +96,9 @@ func (c *Cluster) makeWay(p *Plan, dir string) {
 		if len(pending) == 0 {
 			continue
 		}
-		p.add("Mark the old "+l.Name+" to leave first", locally(`retiring="$retiring`, l.Name+`"`), pending...)
+		if !c.Change.allLost() {
+			p.add("Mark the old "+l.Name+" to leave first", locally(`retiring="$retiring`, l.Name+`"`), pending...)
+		}
 		if l.Manager {
 			later.add("Remove the old "+l.Name+" from etcd", removeMembers(l.host().peerURL()), pending...)
 		}
@@ -104,7 +106,7 @@ func (c *Cluster) makeWay(p *Plan, dir string) {
 			later.clearMachine(l)
 		}
 	}
-	if len(later.Steps) > 0 { // nodes that are down have to be failed over together
+	if len(later.Steps) > 0 && !c.Change.allLost() { // nodes that are down have to be failed over together
 		p.add("Take out the old nodes", locally(`on_manager "shearpin nodes retire $retiring`, leavingNames(c.withoutSuccessor())+`"`),
 			Condition{locally(`[ -n "$retiring" ]`), "one is marked"})
 	}

@@ -25,7 +25,12 @@ type Recovery struct {
 	Backup string `json:"backup,omitempty"`
 	// Rekeyed means that the folder has the new password and CA.
 	Rekeyed bool `json:"rekeyed,omitempty"`
+	// Lost is how many hosts were leaving when the recovery began. It takes their nodes out, but not those of hosts that are retired later.
+	Lost int `json:"lost,omitempty"`
 }
+
+// allLost reports whether a recovery takes out all nodes that leave, so that none has to be retired.
+func (ch *Change) allLost() bool { return ch.Recovery != nil && ch.Recovery.Lost == len(ch.Leaving) }
 
 const (
 	// alone, in the private folder, has the configurations for the time in which the survivor is the only member of etcd.
@@ -49,7 +54,7 @@ func (c *Cluster) DeclareLost(dir string, lost []string, hosts []Host, backup st
 		if !c.unfinished || len(c.stayingManagers()) != 1 || !slices.ContainsFunc(c.Change.Leaving, func(l Leaving) bool { return l.Manager }) {
 			return false, errors.New("etcd keeps its quorum without these machines: name all that are lost, or use shearpin machines replace")
 		}
-		c.Change.ID, c.Change.Recovery = rand.Text(), &Recovery{ID: rand.Text()}
+		c.Change.ID, c.Change.Recovery = rand.Text(), &Recovery{ID: rand.Text(), Lost: len(c.Change.Leaving)}
 	}
 	c.Change.Recovery.Backup = cmp.Or(backup, c.Change.Recovery.Backup)
 	return begins, nil

@@ -31,6 +31,9 @@ func TestTheStepsOfARecovery(t *testing.T) {
 		assert.Subset(t, c.ChangePlan("cluster").Steps, p.Steps)
 		return describe(p)
 	})
+	assert.NotContains(t, c.ChangePlan("cluster").Script(), "nodes retire", "the recovery has taken the lost nodes out")
+	c.Change.Leaving = append(c.Change.Leaving, Leaving{Name: "n4", Address: "e"})
+	assert.Contains(t, c.ChangePlan("cluster").Script(), "nodes retire n2 n4", "a node that is retired later is still a member")
 }
 
 func TestARecoveryReplacesThePasswordAndTheCAOfEtcdOnce(t *testing.T) {
@@ -90,6 +93,7 @@ func TestARecoveryReplacesThePasswordAndTheCAOfEtcdOnce(t *testing.T) {
 		require.NoError(t, write(filepath.Join(dir, private, alone, finished), nil, shared))
 		c, err := Read(dir)
 		require.NoError(t, err)
+		assert.True(t, c.Change.allLost(), name)
 		begins, err = c.DeclareLost(dir, []string{"n3"}, nil, "")
 		require.NoError(t, err, name)
 		assert.True(t, begins, "%s: the new machine is lost while it joins", name)
