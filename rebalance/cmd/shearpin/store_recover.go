@@ -59,7 +59,7 @@ func (c *storeRecoverCommand) recover(ctx context.Context, s streams) error {
 	if err != nil {
 		return err
 	}
-	old, err := c.oldStore(ctx, file.Etcd.Prefix, s)
+	old, err := c.oldStore(ctx, file.Etcd.Prefix, nightlyStores, s)
 	if err != nil {
 		return err
 	}
@@ -82,8 +82,8 @@ func (c *storeRecoverCommand) recover(ctx context.Context, s streams) error {
 	return errors.Join(recovery.Run(ctx, options, old, c.Survivors), options.Store.Close())
 }
 
-// oldStore returns the best copy of the store that this machine has, which may be an empty one.
-func (c *storeRecoverCommand) oldStore(ctx context.Context, prefix string, s streams) (store.Store, error) {
+// oldStore returns the best copy of the store that this machine has, which may be an empty one. nightly is the pattern of the nightly backups.
+func (c *storeRecoverCommand) oldStore(ctx context.Context, prefix, nightly string, s streams) (store.Store, error) {
 	path := c.Backup
 	if path == "" {
 		salvaged, err := etcd.Salvage(c.EtcdData, prefix)
@@ -93,8 +93,8 @@ func (c *storeRecoverCommand) oldStore(ctx context.Context, prefix string, s str
 		}
 		fmt.Fprintf(s.out, "The surviving member of etcd can't be read: %v.\n", err)
 		var newest time.Time
-		nightly, _ := filepath.Glob(nightlyStores) // a cluster gets another folder whenever it adopts a bucket
-		for _, found := range nightly {
+		backups, _ := filepath.Glob(nightly) // a cluster gets another folder whenever it adopts a bucket
+		for _, found := range backups {
 			if info, err := os.Stat(found); err == nil && info.ModTime().After(newest) {
 				path, newest = found, info.ModTime()
 			}
@@ -108,9 +108,12 @@ func (c *storeRecoverCommand) oldStore(ctx context.Context, prefix string, s str
 	if err != nil {
 		return nil, err
 	}
-	fmt.Fprintf(s.out, "The store is taken from %s. Later changes to users and settings are lost.\n", path)
 	old := store.NewMemory()
-	return old, store.Restore(ctx, bytes.NewReader(text), old)
+	if err := store.Restore(ctx, bytes.NewReader(text), old); err != nil {
+		return nil, fmt.Errorf("%s: %w. Name another backup with --backup; a nightly one is skipped if you rename it", path, err)
+	}
+	fmt.Fprintf(s.out, "The store is taken from %s. Later changes to users and settings are lost.\n", path)
+	return old, nil
 }
 
 func (c *storeRecoverCommand) forecast(ctx context.Context, options rebalance.Config, old store.Store, s streams) error {
