@@ -138,7 +138,8 @@ func TestARecoveryWithTwoReplicasIsInterruptedAtEveryStep(t *testing.T) {
 	f, _ := c.askToRecover(args)
 	assert.Empty(t, f.emptied)
 	c.then("the recovery", func() {
-		c.run("shearpin machines recover --script " + args) // the steps of the forecast would be mistaken for the last ones
+		c.run("cp -r cluster before; ! shearpin machines recover --script " + args + " < /dev/null; diff -r before cluster; rm -r before")
+		c.run("echo yes | shearpin machines recover --script " + args) // the steps of the forecast would be mistaken for the last ones
 		c.killAtEveryStep("shearpin machines recover --yes " + args)
 		c.acceptLoss(f)
 	})

@@ -61,6 +61,14 @@ func (c *machinesRecoverCommand) run(_ []string, s streams) int {
 	if err := c.confirm(plan, s); err != nil {
 		return fail(err, exitFailed, s)
 	}
+	if begins && c.Script {
+		fmt.Fprintln(s.err, "The script needs a new password and CA in "+c.Folder+", which then no longer matches the old cluster.")
+		ctx, done := interruptible(s)
+		defer done()
+		if err := awaitTyped(ctx, "yes", s); err != nil {
+			return fail(err, exitFailed, s)
+		}
+	}
 	if err := cluster.Write(c.Folder, false); err != nil {
 		return fail(err, exitFailed, s)
 	}

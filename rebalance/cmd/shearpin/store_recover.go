@@ -79,6 +79,9 @@ func (c *storeRecoverCommand) recover(ctx context.Context, s streams) error {
 	if options.Store, err = etcd.Open(opening, at); err != nil {
 		return fmt.Errorf("opening the new store, which no manager may be using: %w", err)
 	}
+	if entries, err := options.Store.List(ctx, ""); err == nil && len(entries) > 0 { // the recovery reports any error
+		fmt.Fprintln(s.out, "An earlier attempt has written to the new store. If it copied the old store completely, that copy is used instead.")
+	}
 	return errors.Join(recovery.Run(ctx, options, old, c.Survivors), options.Store.Close())
 }
 

@@ -75,10 +75,7 @@ func (c *Cluster) recoverStore(args string) string {
 // ForecastPlan checks that a recovery is necessary and possible, and prints what it would lose. It changes nothing, and doesn't need the folder.
 func (c *Cluster) ForecastPlan() *Plan {
 	p, manager := &Plan{}, c.Hosts[0]
-	for _, l := range c.Change.Leaving {
-		p.require("Check that the old "+l.Name+" is gone", on(l.host(), "! has_key", l.Key),
-			l.Name+" is not lost: its machine answers. Start its services to keep its data, or else turn it off.", Condition{locally("is_up", l.Address), "it is up"})
-	}
+	c.requireGone(p)
 	for _, h := range c.named(c.Change.Joining) {
 		c.checkPackages(p, h)
 		p.check("Check that "+h.Name+" is unused", on(h, `[ ! -e agent.key ] || fail "it has been set up before: reinstall it, or name it as lost"`))
@@ -91,6 +88,15 @@ func (c *Cluster) ForecastPlan() *Plan {
 	return p
 }
 
+// requireGone stops the plan if a machine that was declared lost answers.
+func (c *Cluster) requireGone(p *Plan, conditions ...Condition) {
+	for _, l := range c.Change.Leaving {
+		p.require("Check that the old "+l.Name+" is gone", on(l.host(), "! has_key", l.Key),
+			l.Name+" is not lost: its machine answers. Start its services to keep its data, or else turn it off.",
+			append(slices.Clip(conditions), Condition{locally("is_up", l.Address), "it is up"})...)
+	}
+}
+
 // recoverFirst adds the steps that give the cluster a leader again, if the change is an unfinished recovery.
 func (c *Cluster) recoverFirst(p *Plan, dir string) {
 	if c.Change.Recovery == nil || !c.unfinished {
@@ -100,6 +106,7 @@ func (c *Cluster) recoverFirst(p *Plan, dir string) {
 	untouched := Condition{on(manager, "test ! -e", old), "that is still to do"}
 	// New nodes may have the names of the lost ones, so the store must never be recovered a second time.
 	pending := Condition{on(manager, "test ! -e", old+"/recovered"), "the store is not recovered yet"}
+	c.requireGone(p, Condition{Command: untouched.Command}) // the forecast may have been made long ago
 	p.add("Stop the manager and etcd on "+manager.Name+", and set etcd's data aside", on(manager,
 		"stop shearpin shearpin-etcd; mkdir -p", old+".new; cd", etcdData+"; [ ! -e member ] || mv member", old+".new; mv", old+".new", old+"; sync"), untouched)
 	for _, h := range c.survivors() {
