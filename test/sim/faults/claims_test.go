@@ -164,7 +164,7 @@ func (w *world) checkUnusable() {
 		for _, at := range allVBuckets() {
 			m := w.machines[w.activeOf(at)]
 			switch {
-			case m != nil && m.engine != nil && !m.frozen && !w.reaches(m.name), m != nil && w.unresolved(m.name):
+			case m != nil && m.engine != nil && !m.frozen && !w.reaches(m.name), m != nil && (w.unresolved(m.name) || w.refusesLeader(m)):
 				most++
 			case slices.Contains(unusable, at):
 				least, most = least+1, most+1

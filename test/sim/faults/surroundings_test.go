@@ -103,6 +103,14 @@ func (w *world) unresolved(name string) bool {
 	return says && (w.around.answers[managerHost][name] == "" || w.agents && w.around.answers[name][name] == "")
 }
 
+// refusesLeader reports whether the status rightly says that a node is up, but that its agent can't record the leader. The leader can't start the
+// workers there that report the copies.
+func (w *world) refusesLeader(m *machine) bool {
+	return m.readOnly && slices.ContainsFunc(w.manager.NodeStatuses(), func(n cluster.NodeStatus) bool {
+		return n.Node == m.name && n.State == cluster.NodeUp && strings.Contains(n.Reason, "accepts no changes")
+	})
+}
+
 // lookupTimes are those of a system with two name servers, of which the first or both are dead.
 var lookupTimes = map[string]time.Duration{"slow": 5 * time.Second, "dead": 20 * time.Second}
 
