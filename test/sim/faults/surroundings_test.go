@@ -111,6 +111,15 @@ func (w *world) refusesLeader(m *machine) bool {
 	})
 }
 
+// needsReadOnlyDisk reports whether a vbucket can't commit a write that must be persisted. Durable writes commit in order, so the next such write
+// blocks all others, whatever the operator does.
+func (w *world) needsReadOnlyDisk(at vbucket) bool {
+	chain := w.chainOf(at)
+	readOnly := func(node string) bool { return w.machines[node].readOnly }
+	persisting := slices.DeleteFunc(slices.Clone(chain.Members()), func(node string) bool { return readOnly(node) || w.machines[node].engine == nil })
+	return slices.ContainsFunc(chain.Members(), readOnly) && (len(persisting) <= len(chain)/2 || readOnly(chain.Active()))
+}
+
 // lookupTimes are those of a system with two name servers, of which the first or both are dead.
 var lookupTimes = map[string]time.Duration{"slow": 5 * time.Second, "dead": 20 * time.Second}
 
