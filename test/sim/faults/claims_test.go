@@ -219,11 +219,21 @@ func (w *world) probe() (checkHarmless func(command string)) {
 	recent := time.Since(w.rewired) < healthyFor
 	readable := working(allVBuckets(), (*client).reads)
 	durable := working(slices.DeleteFunc(sound(slices.Clone(readable)), w.needsReadOnlyDisk), (*client).writesDurably)
-	before := w.status().Nodes
+	status := w.status()
 	return func(command string) {
 		readable = slices.DeleteFunc(readable, func(at vbucket) bool {
-			return recent && slices.ContainsFunc(before, func(n rebalance.NodeStatus) bool { return n.Node == w.activeOf(at) && !n.Gone() && !w.reaches(n.Node) })
+			return recent && slices.ContainsFunc(status.Nodes, func(n rebalance.NodeStatus) bool { return n.Node == w.activeOf(at) && !n.Gone() && !w.reaches(n.Node) })
 		})
+		// A node with a bad disk can't be added back. So its failover has to be finished, and the advice says what that costs.
+		badDisk := func(n rebalance.NodeStatus) bool {
+			return command == "shearpin failover "+n.Node && n.Problem == cluster.NodeFull
+		}
+		warns := func(r rebalance.Remedy) bool {
+			return r.Command == command && strings.Contains(r.Text, "durable writes may fail")
+		}
+		if slices.ContainsFunc(status.Nodes, badDisk) && slices.ContainsFunc(status.Advice, warns) {
+			durable = slices.DeleteFunc(durable, func(at vbucket) bool { return len(w.chainOf(at).Members()) <= len(w.chainOf(at))/2 })
+		}
 		w.counts.claims.add("advice does no harm")
 		if failing := w.failing(readable, settleTime, (*client).reads); len(failing) > 0 {
 			w.accusef("%q was advised, and has made %v unreadable", command, failing)
