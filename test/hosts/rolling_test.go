@@ -37,7 +37,7 @@ func (c *busy) killAtEveryStep(command string) {
 		}
 		err = shell.Wait()
 		cancel()
-		if !killed {
+		if !killed || err == nil { // the last steps may be quicker than the kill
 			require.NoError(c.t, err, said.String())
 			c.t.Logf("killed in each of %d steps, and then:\n%s", kills, &said)
 			return
