@@ -366,6 +366,10 @@ func TestACopyThatMissedWritesIsNotPromoted(t *testing.T) {
 			listed += len(loss.VBuckets)
 		}
 		assert.Equal(t, 16, listed)
+		require.Eventually(t, func() bool {
+			nodes := w.cluster.NodeStatuses()
+			return nodes[0].Gone() && nodes[1].Gone() && nodes[2].State == rebalance.NodeUp
+		}, time.Minute, 100*time.Millisecond, "the advice depends on the health checks")
 		status, err := w.cluster.Status(w.ctx)
 		require.NoError(t, err)
 		require.NotEmpty(t, status.Advice)
