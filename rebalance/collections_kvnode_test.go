@@ -133,6 +133,7 @@ func TestCollectionsOutliveARestartOfAllEngines(t *testing.T) {
 
 // Engines 8.0 have the collections as soon as the bucket is created again, before anything else reaches them.
 func TestABucketIsCreatedAgainWithItsCollections(t *testing.T) {
+	long.Only(t)
 	script := fault.NewScript(1)
 	engine := likeEngines(t)
 	w := newWorldOf(t, 2, 2, withCollections, noFault, func(o *kvnode.Options) { engine(o); o.Faults = script })

@@ -24,6 +24,7 @@ import (
 )
 
 func TestFile(t *testing.T) {
+	long.Only(t)
 	storetest.Run(t, func(t *testing.T) store.Store { return openFile(t, filepath.Join(t.TempDir(), "store")) })
 }
 

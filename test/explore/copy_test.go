@@ -12,6 +12,7 @@ import (
 
 // A search works on copies of worlds: what happens in one must not affect another, and both must have the same future.
 func TestACopyIsAWorldOfItsOwn(t *testing.T) {
+	long.Only(t)
 	t.Parallel()
 	for _, cfg := range append(small[:len(small):len(small)], wild) {
 		rng := rand.New(rand.NewPCG(1, 2))

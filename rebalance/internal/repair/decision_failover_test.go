@@ -10,11 +10,13 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // Every state of two survivors is tried, for every chain that the node is in: nothing that a survivor has may be lost,
 // nobody may become a second active, and nothing is deleted.
 func TestFailoverDecisionExhaustively(t *testing.T) {
+	long.Only(t)
 	t.Parallel()
 	candidates := append(modelCopies(), troubledCopies()...)
 	decided := map[string]int{}
