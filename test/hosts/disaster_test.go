@@ -156,7 +156,8 @@ func TestASurvivorWithoutEtcdRecoversAloneAndGrowsLater(t *testing.T) {
 	c.hosts[2].cut()
 	f, said := c.askToRecover("n1,n2")
 	assert.Contains(t, said, "taken from /var/lib/shearpin-cluster-backup")
-	t.Log(c.run("shearpin machines recover --yes n1,n2"))
+	c.run("echo yes | shearpin machines recover --script n1,n2")
+	c.killAtEveryStep("shearpin machines recover --yes n1,n2")
 	c.acceptLoss(f)
 	c.then("two machines are added", func() {
 		c.hosts[1].reinstall()
