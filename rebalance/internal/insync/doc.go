@@ -16,22 +16,25 @@
 // So a member of the chain is a voter unless it is excluded: proved to be out of the topology, although the map still names it. A copy that has
 // left the chain stays a voter until there is the same proof.
 //
-// A copy is in sync if it has every acknowledged change, except those of the last few seconds.
+// A copy is in sync if it has every acknowledged change, except those of the last few seconds. Those may be durable writes, so a failover
+// needs both a survivor that is in sync and enough voters.
 //
 // # Why a failover loses no durable write
 //
 // Steps 1 to 4 keep two things true. An active needs ⌊N/2⌋+1 voters to acknowledge a durable write. And every acknowledged durable write has
-// reached ⌊N/2⌋+1 voters, or else every voter that is in sync.
+// reached ⌊N/2⌋+1 voters, or else every voter that is in sync. The second case arises when a voter leaves or forgets.
 //
 //  1. A copy is a voter before it can confirm anything. Topologies only name members of a stored chain, and an excluded replica is reinstated
-//     in the store first: [Tracker.Reinstate], and [Tracker.BeforeMoves] for a rebalance.
+//     in the store first: [Tracker.Reinstate], and [Tracker.BeforeMoves] for a rebalance. A move's new copies needn't be counted yet, because
+//     every write still needs a majority of the old chain.
 //  2. A copy that leaves its chain stays a voter. [Tracker.Rechained] records that before the map changes.
 //  3. A copy stops being a voter only by proof: an active that is in sync reports a topology without it, and after that the other voters reach
 //     the seqno that the active had. See [Tracker.prove]. During the failover of an active, [Tracker.Dismiss] accepts the word of a silent
 //     replica's agent instead, which ends the replica's streams and knows how much it has confirmed.
 //  4. A move supplies that proof itself. It adds the new chain to the topology and waits until the new copies have all earlier writes. From
 //     then on every write has a majority in both chains, so the map may name either: [Tracker.Moved]. An aborted move never changes the map.
-//     There is one exception: a new active without replicas acknowledges writes alone, before the map names it. [TakenOver] reports those.
+//     A new active only gets its streams once the map names it, so until then no replica can confirm its writes. But one without replicas
+//     acknowledges writes alone. [TakenOver] reports those.
 //  5. A voter may forget what it has confirmed, in a crash or a rollback. [Tracker.restarted] and [Tracker.MayRollBack] then set [Gap].Forgot
 //     until it has caught up.
 //  6. A failover is refused if the voters that are lost or have forgotten are a majority, or if no survivor is in sync: [Tracker.Lacks].
@@ -48,6 +51,10 @@
 // The argument assumes that engines confirm only what they have, that only the manager sets topologies and admits clients after a restart, that
 // no command of an earlier epoch takes effect on a node once it is prepared for a new one, and that the store neither loses a write nor
 // applies one after reporting its failure. It doesn't cover a failover that is allowed to lose data.
+//
+// Nothing is stored about a new or flushed bucket until a poll finds a document, or finds all actives serving: see [Tracker.track]. Until then
+// departures are only kept in memory, so the next manager assumes unknown voters as in step 9. And step 5 doesn't hold yet: a replica that
+// crashes before that poll may forget a write unnoticed.
 //
 // # Plain writes
 //

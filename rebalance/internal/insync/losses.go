@@ -25,12 +25,13 @@ func (t *Tracker) Lacks(vb uint16, chain vbmap.Chain, survivors []string) *clust
 	for _, node := range survivors {
 		gap, behind := t.gaps[Key{vb, node}]
 		if !gap.Excluded && !gap.Forgot {
-			others--
+			others-- // this voter survives, with all that it has confirmed
 		}
+		completeUntil := gap.Since
 		if !behind {
-			gap.Since, loss.InSync = t.savedUntil[node], true
+			completeUntil, loss.InSync = t.savedUntil[node], true
 		}
-		loss.Since = later(loss.Since, gap.Since)
+		loss.Since = later(loss.Since, completeUntil)
 	}
 	if loss.InSync && !Majority(others, len(chain)) {
 		return nil
@@ -85,6 +86,7 @@ func wider(a, b *cluster.PossibleLoss) *cluster.PossibleLoss {
 // compared. The new chain's active then counts as in sync. If it may lack acknowledged changes, the loss is recorded and returned.
 func (t *Tracker) Decided(now time.Time, vb uint16, before, after vbmap.Chain, answers map[string]workercmd.Copies) (loss *cluster.PossibleLoss) {
 	if !t.tracking {
+		t.Rechained(vb, before, after)
 		return nil
 	}
 	active := Key{vb, after.Active()}

@@ -2,8 +2,10 @@ package insync
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -31,4 +33,22 @@ func TestWhenAJoiningNodeMayHaveWritesThatNoOtherNodeHas(t *testing.T) {
 		losses := TakenOver(doc, c.nodes, func(Key) bool { return c.old == mcbp.VBucketActive })
 		assert.Equal(t, c.want, len(losses) > 0, name)
 	}
+}
+
+// The failover of c has shortened the chain, but a may still have its first topology, and the two may have acknowledged writes since.
+func TestAVoterThatLeavesBeforeTheFirstDocumentStillCounts(t *testing.T) {
+	before, after := vbmap.Chain{"a", "b", "c"}, vbmap.Chain{"a", "b", vbmap.Undefined}
+	tracker := New()
+	tracker.Decided(time.Time{}, 0, vbmap.Chain{vbmap.Undefined, vbmap.Undefined, vbmap.Undefined}, before, nil)
+	require.Nil(t, tracker.Lacks(0, before, []string{"b", "c"}))
+	require.Nil(t, tracker.Decided(time.Time{}, 0, before, after, nil))
+	assert.NotNil(t, tracker.Lacks(0, after, []string{"b"}), "the same manager")
+
+	doc := store.BucketDoc{Map: vbmap.Map{after}, Epoch: 1}
+	record, err := tracker.TakeRecord(doc.UUID)
+	require.NoError(t, err)
+	tracker, err = Load(doc, record)
+	require.NoError(t, err)
+	tracker.CheckEpoch(doc)
+	assert.NotNil(t, tracker.Lacks(0, after, []string{"b"}), "the next manager")
 }

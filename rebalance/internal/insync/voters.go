@@ -117,8 +117,9 @@ func (t *Tracker) Reinstate(vb uint16, topology [][]string) {
 }
 
 // Rechained must be called before the map gets a new chain, except after a move. Copies that leave stay voters, and those that join may be incomplete.
+// Departures count even before tracking has begun, because some actives may already serve clients.
 func (t *Tracker) Rechained(vb uint16, before, after vbmap.Chain) {
-	if !t.tracking || before.Equal(after) {
+	if before.Equal(after) {
 		return
 	}
 	delete(t.proofs, vb)
@@ -128,7 +129,9 @@ func (t *Tracker) Rechained(vb uint16, before, after vbmap.Chain) {
 		}
 	}
 	for _, node := range lists.Exclude(after.Replicas(), before...) {
-		t.MayRollBack(Key{vb, node})
+		if t.tracking {
+			t.MayRollBack(Key{vb, node})
+		}
 	}
 }
 
@@ -162,9 +165,10 @@ func (t *Tracker) prove(p *poll, vb uint16, chain vbmap.Chain) {
 	}
 	delete(t.proofs, vb)
 	if _, behind := t.gaps[Key{vb, is.excludes}]; !behind || Names(active.Topology, is.excludes) {
-		if is.excludes = ""; len(t.departed[vb]) == 0 {
-			return // the replica has come back
-		}
+		is.excludes = "" // the replica has come back
+	}
+	if is.excludes == "" && len(t.departed[vb]) == 0 {
+		return
 	}
 	outsiders := lists.Exclude(slices.Concat(active.Topology...), chain...)
 	if !p.serves(vb, chain.Active()) || !t.inSync(Key{vb, chain.Active()}) || len(outsiders) > 0 {
