@@ -1,5 +1,7 @@
 package backup
 
+import "context"
+
 // The tests with a cluster are in a package of their own, because the manager imports this one.
 var (
 	ErrReplaced   = errReplaced
@@ -16,4 +18,26 @@ func SetUUID(dir, uuid string) error {
 	}
 	x.UUID = uuid
 	return complete(dir, x)
+}
+
+// Reconnect opens a restore's connection to the node of vbucket 0, calls between, and then opens another one with the same map.
+func Reconnect(ctx context.Context, a Access, between func(addr string)) error {
+	b, err := connect(ctx, a)
+	if err != nil {
+		return err
+	}
+	defer b.routes.Close()
+	m, err := b.routes.Map(ctx)
+	if err != nil {
+		return err
+	}
+	addr, _ := m.Active(0)
+	first, second := links{}, links{}
+	defer first.close()
+	defer second.close()
+	if err := first.connect(ctx, b, m, addr); err != nil {
+		return err
+	}
+	between(addr)
+	return second.connect(ctx, b, m, addr)
 }

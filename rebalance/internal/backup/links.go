@@ -64,8 +64,12 @@ func (l links) connect(ctx context.Context, b *bucket, m *route.Map, addr string
 	if err != nil {
 		return err
 	}
-	// Attempt fails if the bucket was created anew, or if the node can't grant the features.
-	err = b.routes.Attempt(ctx, m, addr, func(ctx context.Context, _ *kv.Client) error {
+	// Attempt fails if the node can't grant the features, or if its own connection leads to another bucket than m. Deleting a bucket closes
+	// its connections, so an answer on that one proves that the new connection leads to the same bucket.
+	err = b.routes.Attempt(ctx, m, addr, func(ctx context.Context, checked *kv.Client) error {
+		if _, err := checked.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpNoop}); err != nil {
+			return err
+		}
 		answer, err := node.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpHello, Key: []byte("shearpin:restore"), Value: mcbp.AppendFeatures(nil, features)})
 		if err == nil && answer.Status() != mcbp.StatusSuccess {
 			return answer.Status()

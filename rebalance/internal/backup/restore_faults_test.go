@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
 )
 
@@ -200,5 +201,21 @@ func TestARestoreFailsIfItsCollectionIsDroppedMeanwhile(t *testing.T) {
 			}
 		}).of("waiting for disks"))
 		require.ErrorContains(w, err, "shop.items was dropped during the restore")
+	})
+}
+
+// The old connections seem to be open, so nothing has shown yet that the keys now belong to other vbuckets.
+func TestARestoreDoesNotReconnectToAnotherBucketOfTheSameName(t *testing.T) {
+	inWorld(t, func(w *world) {
+		recreated := false
+		err := backup.Reconnect(w.Context(), w.access("copy"), func(addr string) {
+			w.network.Lose("backup", addr)
+			_, err := w.cluster.DeleteBucket(w.Context(), "copy", rebalance.DiscardDocuments())
+			require.NoError(w, err)
+			w.createBucket("copy", 8)
+			recreated = true
+		})
+		require.True(w, recreated, err)
+		assert.Error(w, err)
 	})
 }
