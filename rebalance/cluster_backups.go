@@ -3,9 +3,11 @@ package rebalance
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
+	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 )
@@ -40,6 +42,12 @@ func (c *Cluster) SetRestoring(ctx context.Context, mark cluster.Restoring) erro
 	if len(mark.From) > maxUUID {
 		return fmt.Errorf("%w: the UUID of a cluster has at most %d bytes", ErrInvalidSetting, maxUUID)
 	}
+	for _, name := range mark.Buckets {
+		if err := kv.CheckBucketName(name); err != nil {
+			return fmt.Errorf("%w: %w", ErrInvalidSetting, err)
+		}
+	}
+	mark.Buckets = slices.Clone(mark.Buckets)
 	return c.closedError(c.members.Change(ctx, func(doc *catalog.ClusterDocument) error {
 		doc.Restoring, doc.RestoreBegan = mark, time.Now().UTC()
 		return nil

@@ -27,6 +27,8 @@ type BackupStatus struct {
 type Restoring struct {
 	// From is the UUID of the cluster that was backed up; empty if no restore is unfinished.
 	From string `json:"from,omitempty"`
+	// Buckets are those that have failed, once everything else has been restored.
+	Buckets []string `json:"buckets,omitempty"`
 }
 
 // SavedUsers are the accounts in a backup of the store.

@@ -10,6 +10,8 @@ import (
 	"github.com/couchbase/gocb/v2"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/test/needs"
 )
 
 func TestTheNightlyBackupCanBeRestored(t *testing.T) {
@@ -57,6 +59,7 @@ func eachShopDocument(cluster *gocb.Cluster, from, to int, do func(c *gocb.Colle
 
 func TestALostClusterComesBackFromTheNightlyFolder(t *testing.T) {
 	const folder, documents = "/var/lib/shearpin-cluster-backup", 300
+	needs.Program(t, "prometheus")
 	c := followTutorial(t)
 	h := c.hosts[0]
 	h.shearpin("buckets create stock --vbuckets 16 --replicas 2 --eviction full_eviction --quota 128MiB")

@@ -198,7 +198,7 @@ func (c *backupListCommand) run(_ []string, s streams) int { return c.each(s, ba
 func (c *backupListCommand) each(s streams, list func(ctx context.Context, folder string) ([]backup.Summary, error)) int {
 	ctx, done := interruptible(s)
 	defer done()
-	folders, err := clusterbackup.BucketFolders(c.Folder)
+	folders, err := clusterbackup.BucketFolders(ctx, c.Folder)
 	if folders == nil && err == nil {
 		folders = []string{c.Folder}
 	}

@@ -2,6 +2,7 @@ package catalog
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -14,7 +15,7 @@ const restoreKeptFor = 7 * 24 * time.Hour
 // RestoringLately returns the mark of an unfinished restore, unless it has expired.
 func (d *ClusterDocument) RestoringLately(now time.Time) (mark cluster.Restoring) {
 	if now.Sub(d.RestoreBegan) < restoreKeptFor {
-		mark = d.Restoring
+		mark = cluster.Restoring{From: d.Restoring.From, Buckets: slices.Clone(d.Restoring.Buckets)}
 	}
 	return mark
 }

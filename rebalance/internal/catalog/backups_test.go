@@ -13,13 +13,13 @@ import (
 
 // firstBackupRecords is the first format, with every field set. Never change it.
 const firstBackupRecords = `{"backups":{"u":{"completed":"2026-12-30T04:00:00Z","failed":"2026-12-31T04:00:00Z","error":"why"}},
-	"restoring":{"from":"c"},"restore_began":"2026-12-30T04:00:00Z"}`
+	"restoring":{"from":"c","buckets":["b"]},"restore_began":"2026-12-30T04:00:00Z"}`
 
 func TestStoredBackupRecordsCanBeReadAndARestoreExpires(t *testing.T) {
 	var doc ClusterDocument
 	require.NoError(t, json.Unmarshal([]byte(firstBackupRecords), &doc))
 	night := time.Date(2026, 12, 30, 4, 0, 0, 0, time.UTC)
 	assert.Equal(t, cluster.BackupStatus{Completed: night, Failed: night.AddDate(0, 0, 1), Error: "why"}, doc.Backups["u"])
-	assert.Equal(t, "c", doc.RestoringLately(night.AddDate(0, 0, 6)).From)
+	assert.Equal(t, cluster.Restoring{From: "c", Buckets: []string{"b"}}, doc.RestoringLately(night.AddDate(0, 0, 6)))
 	assert.Zero(t, doc.RestoringLately(night.AddDate(0, 0, 7)))
 }

@@ -28,19 +28,21 @@ const answerLimit = 30 * time.Second
 // missing. config is the path of the manager's configuration.
 func (j *Job) Create(ctx context.Context, config string, when backup.Schedule) (made Result[backup.Created], err error) {
 	var names []string
-	s, storeBackup, silent := j.ask(ctx)
-	unsaved := silent
-	if silent == nil {
+	s, storeBackup, unsaved := j.ask(ctx)
+	answered := s != nil
+	if answered {
 		for _, b := range s.Buckets {
 			names = append(names, b.Name)
-		}
-		if unsaved = j.save(s, storeBackup, config); unsaved == nil {
-			made.Settings = s.Saved
 		}
 	} else {
 		names, err = j.bucketsOnNodes(ctx)
 	}
-	if unsaved != nil {
+	if unsaved == nil {
+		unsaved = j.save(s, storeBackup, config)
+	}
+	if unsaved == nil {
+		made.Settings = s.Saved
+	} else {
 		unsaved = fmt.Errorf("the users, the settings and the store were not saved, and any earlier ones were kept: %w", unsaved)
 	}
 	for _, name := range names {
@@ -49,7 +51,7 @@ func (j *Job) Create(ctx context.Context, config string, when backup.Schedule) (
 		if failed == nil {
 			one, failed = backup.Create(ctx, j.access(name), filepath.Join(j.Folder, bucketsDir, name), when, j.Progress)
 		}
-		if silent == nil {
+		if answered {
 			Report(ctx, j.Manager, name, one, cmp.Or(failed, unsaved), j.Warn)
 		}
 		err = errors.Join(err, made.add(name, one, one.Number != 0, failed))
@@ -71,7 +73,7 @@ func Report(ctx context.Context, manager *client.Client, bucket string, made bac
 	}
 }
 
-// ask gets the settings and a backup of the store from the manager.
+// ask gets the settings and a backup of the store from the manager. If only a later request fails, s still has the buckets.
 func (j *Job) ask(ctx context.Context) (s *settings, storeBackup []byte, err error) {
 	if j.Manager == nil {
 		return nil, nil, j.NoManager

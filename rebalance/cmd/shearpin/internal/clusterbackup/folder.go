@@ -10,6 +10,7 @@
 package clusterbackup
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -84,8 +85,8 @@ func loadSettings(folder string) (all []*settings, err error) {
 }
 
 // BucketFolders returns the folders of the buckets in a backup of a cluster, and nothing for other folders. The error says what is wrong with the
-// saved settings, or which buckets lack a folder.
-func BucketFolders(folder string) (folders []string, err error) {
+// saved settings or stores, or which buckets lack a folder.
+func BucketFolders(ctx context.Context, folder string) (folders []string, err error) {
 	names, err := subdirectories(filepath.Join(folder, bucketsDir))
 	if err != nil {
 		return nil, nil //nolint:nilerr // whoever reads the folder as that of a bucket reports it
@@ -97,7 +98,21 @@ func BucketFolders(folder string) (folders []string, err error) {
 	if err == nil && len(all) == 0 && len(names) > 0 {
 		err = noSettings(folder)
 	}
+	for _, s := range all {
+		err = errors.Join(err, checkStore(ctx, filepath.Join(folder, clustersDir, s.Cluster.UUID, storeName)))
+	}
 	return folders, errors.Join(err, lacking(all, names, folder+" has no backup of"))
+}
+
+func checkStore(ctx context.Context, path string) error {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	if _, err := usersIn(ctx, text); err != nil {
+		return fmt.Errorf("%s: %w", path, err)
+	}
+	return nil
 }
 
 // lacking returns an error for each bucket of the newest settings that is not among names.

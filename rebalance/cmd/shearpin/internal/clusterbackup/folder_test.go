@@ -22,6 +22,6 @@ func TestNothingInTheFirstFormatIsLost(t *testing.T) {
 	require.NoError(t, err)
 	assert.JSONEq(t, string(want), string(again))
 
-	_, err = BucketFolders("testdata/format1")
+	_, err = BucketFolders(t.Context(), "testdata/format1")
 	assert.ErrorContains(t, err, `has no backup of the bucket "stock"`)
 }

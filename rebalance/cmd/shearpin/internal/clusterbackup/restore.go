@@ -19,7 +19,8 @@ import (
 
 // Restore fills a cluster that has no documents, or only those of an unfinished restore from the same cluster. from is the name or UUID of the
 // cluster that was backed up; it may be empty if the folder has only one. A bucket that fails doesn't stop the rest. The users come last, so
-// that applications can't log in while documents are still being written.
+// that applications can't log in while documents are still being written. After that, a repeat only restores the buckets that have failed,
+// because it would undo the applications' deletions and any new passwords.
 func (j *Job) Restore(ctx context.Context, from string) (done Result[backup.Restored], err error) {
 	all, unreadable := loadSettings(j.Folder)
 	s, err := choose(all, from, j.Folder)
@@ -41,13 +42,21 @@ func (j *Job) Restore(ctx context.Context, from string) (done Result[backup.Rest
 	if err == nil && len(filled) > 0 && status.Restoring.From != s.Cluster.UUID {
 		err = fmt.Errorf("the cluster has documents in %s, so nothing was restored; backup restore writes into a bucket that is in use", strings.Join(filled, ", "))
 	}
+	mark := cluster.Restoring{From: s.Cluster.UUID}
+	if status.Restoring.From == mark.From {
+		mark = status.Restoring
+	}
 	if err == nil {
-		err = j.Manager.SetRestoring(ctx, cluster.Restoring{From: s.Cluster.UUID})
+		err = j.Manager.SetRestoring(ctx, mark)
 	}
 	if err != nil {
 		return done, err
 	}
+	var left []string
 	for _, b := range buckets {
+		if len(mark.Buckets) > 0 && !slices.Contains(mark.Buckets, b.Name) {
+			continue
+		}
 		var one backup.Restored
 		failed := cmp.Or(j.createBucket(ctx, b.bucket, status.Status, filled), b.missing)
 		if failed == nil {
@@ -56,16 +65,20 @@ func (j *Job) Restore(ctx context.Context, from string) (done Result[backup.Rest
 		}
 		if err = errors.Join(err, done.add(b.Name, one, one.Backup != 0, failed)); ctx.Err() != nil {
 			return done, err
+		} else if failed != nil {
+			left = append(left, b.Name)
 		}
 	}
-	if failed := j.restoreSettings(ctx, s); failed != nil {
-		return done, errors.Join(err, failed)
+	if len(mark.Buckets) == 0 {
+		if failed := j.restoreSettings(ctx, s); failed != nil {
+			return done, errors.Join(err, failed)
+		}
+		done.Settings, done.Config = s.Saved, filepath.Join(j.Folder, clustersDir, s.Cluster.UUID, configName)
 	}
-	done.Settings, done.Config = s.Saved, filepath.Join(j.Folder, clustersDir, s.Cluster.UUID, configName)
-	if err != nil {
-		return done, err
+	if mark.Buckets = left; len(left) == 0 {
+		mark = cluster.Restoring{}
 	}
-	return done, j.Manager.SetRestoring(ctx, cluster.Restoring{})
+	return done, errors.Join(err, j.Manager.SetRestoring(ctx, mark))
 }
 
 // choose selects the cluster to restore. It never guesses, because the newest backup may be that of the empty cluster that is to be filled.
