@@ -65,19 +65,24 @@ func (f *planFlags) confirm(plan *layout.Plan, s streams) error {
 
 var errPlanRunning = errors.New("another command is working on these machines: run this again when it has ended")
 
+// locked runs work while no other command can change the folder or run a plan from it. The folder of a new cluster need not exist yet.
+func (f *planFlags) locked(s streams, work func() int) int {
+	folder, err := os.Open(f.Folder)
+	if err != nil {
+		return work() // which reports the error, if it is one
+	}
+	defer func() { _ = folder.Close() }()                                // opened only for locking, so the error doesn't matter
+	if errors.Is(filelock.Try(folder, errPlanRunning), errPlanRunning) { // a file system without locks must not prevent a repair
+		return fail(errPlanRunning, exitFailed, s)
+	}
+	return work()
+}
+
 // carryOut runs a plan or prints its script, and returns the exit status.
 func (f *planFlags) carryOut(plan *layout.Plan, s streams) int {
 	if f.Script {
 		fmt.Fprint(s.out, plan.Script())
 		return exitComplete
-	}
-	folder, err := os.Open(f.Folder)
-	if err != nil {
-		return fail(err, exitFailed, s)
-	}
-	defer func() { _ = folder.Close() }()                                // opened only for locking, so the error doesn't matter
-	if errors.Is(filelock.Try(folder, errPlanRunning), errPlanRunning) { // a file system without locks must not prevent a repair
-		return fail(errPlanRunning, exitFailed, s)
 	}
 	ctx, done := interruptible(s)
 	defer done()
@@ -101,13 +106,15 @@ func (f *planFlags) asInit(hosts hostFlags, replace replaceFlags, s streams) int
 		}
 		return fail(err, exitUsage, s)
 	}
-	if c.replaces() {
-		return c.replace(f, s)
-	}
-	if _, err := f.cluster(); err != nil { // init would make a new one
-		return fail(err, exitUsage, s)
-	}
-	return c.writeCluster(f, s)
+	return f.locked(s, func() int {
+		if c.replaces() {
+			return c.replace(f, s)
+		}
+		if _, err := f.cluster(); err != nil { // init would make a new one
+			return fail(err, exitUsage, s)
+		}
+		return c.writeCluster(f, s)
+	})
 }
 
 // The subcommands that init also has as flags.

@@ -43,6 +43,10 @@ func (c *machinesRecoverCommand) declare() (cluster *layout.Cluster, begins bool
 }
 
 func (c *machinesRecoverCommand) run(_ []string, s streams) int {
+	return c.locked(s, func() int { return c.rebuild(s) })
+}
+
+func (c *machinesRecoverCommand) rebuild(s streams) int {
 	cluster, begins, err := c.declare()
 	if err != nil {
 		return fail(err, exitUsage, s)
@@ -52,7 +56,7 @@ func (c *machinesRecoverCommand) run(_ []string, s streams) int {
 		var forecast strings.Builder
 		captured := s
 		captured.out = &forecast
-		if exit := (&planFlags{Folder: c.Folder}).carryOut(cluster.ForecastPlan(), captured); exit != exitComplete {
+		if exit := new(planFlags).carryOut(cluster.ForecastPlan(), captured); exit != exitComplete {
 			fmt.Fprint(s.err, &forecast)
 			return exit
 		}

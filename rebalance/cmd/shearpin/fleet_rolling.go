@@ -23,7 +23,7 @@ type (
 	rollingFlags struct {
 		planFlags
 
-		Timeout time.Duration `default:"10m" help:"How long to wait each time for the cluster to settle, or for a machine to boot (${default})."`
+		Timeout time.Duration `default:"10m" help:"How long to wait each time for the cluster to settle, or for a machine to boot (${default}). An engine gets at most 5m to load its data."`
 	}
 	machinesRestartCommand struct {
 		rollingFlags
@@ -50,7 +50,8 @@ func (f *rollingFlags) validate() error {
 }
 
 func (c *machinesRestartCommand) run(_ []string, s streams) int {
-	return c.roll(layout.Rolling{Command: c.Run, Reboot: c.Reboot, InPlace: c.InPlace}, s)
+	work := layout.Rolling{Command: c.Run, Reboot: c.Reboot, InPlace: c.InPlace, AddBackTimeout: min(c.Timeout, longestAddBack)}
+	return c.locked(s, func() int { return c.roll(work, s) })
 }
 
 func (c *machinesUpgradeCommand) run(_ []string, s streams) int {
@@ -58,7 +59,8 @@ func (c *machinesUpgradeCommand) run(_ []string, s streams) int {
 	if err != nil {
 		return fail(err, exitUsage, s)
 	}
-	return c.roll(layout.Rolling{Package: c.Package, Digest: fmt.Sprintf("%x", sha256.Sum256(contents))}, s)
+	work := layout.Rolling{Package: c.Package, Digest: fmt.Sprintf("%x", sha256.Sum256(contents))}
+	return c.locked(s, func() int { return c.roll(work, s) })
 }
 
 func (f *rollingFlags) roll(work layout.Rolling, s streams) int {

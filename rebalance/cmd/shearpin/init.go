@@ -74,11 +74,12 @@ func (c *initCommand) validate() error {
 }
 
 func (c *initCommand) run(_ []string, s streams) int {
+	script := &planFlags{Folder: c.Folder, Script: true}
 	if c.replaces() {
-		return c.replace(&planFlags{Script: true}, s)
+		return script.locked(s, func() int { return c.replace(script, s) })
 	}
 	if c.wholeCluster() {
-		return c.writeCluster(&planFlags{Script: true}, s)
+		return script.locked(s, func() int { return c.writeCluster(script, s) })
 	}
 	text, err := c.text()
 	var file *config.Config

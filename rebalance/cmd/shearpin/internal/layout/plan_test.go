@@ -36,7 +36,7 @@ func TestPlans(t *testing.T) {
 		named, rest, err := c.Without(strings.Fields(d.Input))
 		require.NoError(t, err)
 		rolling := func(work Rolling) *Plan {
-			work.Program, work.Timeout, work.Leader = "shearpin", time.Minute, "n0"
+			work.Program, work.Timeout, work.AddBackTimeout, work.Leader = "shearpin", time.Minute, time.Minute, "n0"
 			d.MaybeScanArgs(t, "marks", &work.Marks)
 			return c.RollingPlan("cluster", work)
 		}

@@ -21,8 +21,8 @@ type Rolling struct {
 
 	// Program is the path of this program, which talks to the managers, because the machines may have an earlier release.
 	Program string
-	// Timeout bounds each wait for the cluster or a machine.
-	Timeout time.Duration
+	// Timeout bounds each wait for the cluster or a machine, and AddBackTimeout the wait for a restarted engine to load its data.
+	Timeout, AddBackTimeout time.Duration
 	// Leader is the name of the leading manager's host, if it is known.
 	Leader string
 	// Marks are the names of the files in the [Progress] folder.
@@ -127,7 +127,7 @@ func (r *roller) restart(h Host) {
 		r.add(h.Name+": restart the engine", locally(on(h, "systemctl restart shearpin-engine").shell()+";", r.set(restarted)), before)
 	}
 	// Even a node that restarts in place may have been failed over, automatically.
-	r.add(h.Name+": add it back", locally(r.wait("--idle --managers")+";", r.shearpin("add-back "+h.Name)), after)
+	r.add(h.Name+": add it back", locally(r.wait("--idle --managers")+";", r.shearpin("add-back "+h.Name+" --timeout "+r.AddBackTimeout.String())), after)
 	r.add(h.Name+": rebalance", locally(r.wait("--idle --up")+";", r.shearpin("rebalance")+"; rm -f", r.path(begun(h))+";", r.set(done)), after)
 }
 
