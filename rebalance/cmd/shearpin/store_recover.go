@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/recovery"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/resolve"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
@@ -121,7 +122,7 @@ func (c *storeRecoverCommand) oldStore(ctx context.Context, prefix, nightly stri
 
 func (c *storeRecoverCommand) forecast(ctx context.Context, options rebalance.Config, old store.Store, s streams) error {
 	lost := slices.DeleteFunc(slices.Clone(options.Nodes), func(n rebalance.Node) bool { return slices.Contains(c.Survivors, n.Name) })
-	if alive := recovery.Answering(ctx, lost, nil); len(alive) > 0 {
+	if alive := recovery.Answering(ctx, resolve.System, lost, nil); len(alive) > 0 {
 		return fmt.Errorf("%s is not lost: its engine answers at %s. Start its other services to keep its data, or else turn it off", alive[0].Name, alive[0].Addr)
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)

@@ -6,7 +6,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"net"
 	"slices"
 	"time"
 
@@ -15,6 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/resolve"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -41,15 +41,18 @@ func ReadLost(ctx context.Context, s store.Store) (*Lost, error) {
 
 // Answering returns the nodes whose addresses accept connections, unless a member has that address. It doesn't log in, because a lost machine
 // must not learn the new password.
-func Answering(ctx context.Context, lost, members []rebalance.Node) []rebalance.Node {
+func Answering(ctx context.Context, dialer *resolve.Dialer, lost, members []rebalance.Node) []rebalance.Node {
 	var addrs []string
 	for _, node := range lost {
 		if !slices.ContainsFunc(members, func(m rebalance.Node) bool { return m.Addr == node.Addr }) {
 			addrs = append(addrs, node.Addr)
 		}
 	}
+	dialer.Await(ctx, addrs...) // a slow name server must not make a machine seem lost
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
 	answers, _ := engineconn.Each(addrs, func(addr string) (bool, error) {
-		conn, err := (&net.Dialer{Timeout: probeTimeout}).DialContext(ctx, "tcp", addr)
+		conn, err := dialer.Dial(ctx, "tcp", addr)
 		if err == nil {
 			_ = conn.Close() // nothing was sent
 		}

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"path/filepath"
 	"slices"
 	"sync/atomic"
@@ -22,6 +21,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/resolve"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/long"
@@ -279,12 +279,23 @@ func TestARecoveryIsInterruptedAtAnyPointAndRepeated(t *testing.T) {
 }
 
 func TestALostNodeAnswersUnlessAMemberHasItsAddress(t *testing.T) {
-	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	defer listener.Close()
-	lost := []rebalance.Node{{Name: "n1", Addr: listener.Addr().String()}, {Name: "n2", Addr: "no port"}}
-	assert.Equal(t, lost[:1], Answering(t.Context(), lost, nil))
-	assert.Empty(t, Answering(t.Context(), lost, []rebalance.Node{{Name: "n3", Addr: lost[0].Addr}}))
+	synctest.Test(t, func(t *testing.T) {
+		network := memnet.New(1, 0)
+		listener := network.Listen("10.0.0.2:11207")
+		defer listener.Close()
+		go func() {
+			_, err := listener.Accept()
+			assert.NoError(t, err)
+		}()
+		dialer := resolve.New(network.Dialer("manager"), func(context.Context, string) ([]string, error) {
+			<-time.After(5 * time.Second) // the first name server is dead
+			return []string{"10.0.0.2"}, nil
+		})
+		lost := []rebalance.Node{{Name: "n1", Addr: "db1:11207"}, {Name: "n2", Addr: "10.0.0.3:11207"}}
+		assert.Equal(t, lost[:1], Answering(t.Context(), dialer, lost, nil))
+		assert.Empty(t, Answering(t.Context(), dialer, lost, []rebalance.Node{{Name: "n3", Addr: lost[0].Addr}}))
+		<-time.After(time.Minute) // for the lookup in the background
+	})
 }
 
 func TestTheFirstFormatOfTheRecordOpens(t *testing.T) {

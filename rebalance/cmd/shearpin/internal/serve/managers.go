@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/recovery"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
+	"github.com/shearpin/shearpin/rebalance/internal/resolve"
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
 
@@ -110,7 +111,7 @@ func (m *Manager) watchLostMachines(kept *etcd.Store) {
 	}
 	defer m.lostButAnswering.Store(nil)
 	for lost != nil && time.Now().Before(lost.WatchUntil) {
-		m.lostButAnswering.Store(new(recovery.Answering(m.life, lost.Nodes, m.cluster.Nodes())))
+		m.lostButAnswering.Store(new(recovery.Answering(m.life, resolve.System, lost.Nodes, m.cluster.Nodes())))
 		select {
 		case <-time.After(surveyInterval):
 		case <-m.life.Done():
