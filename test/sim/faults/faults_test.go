@@ -244,6 +244,8 @@ func TestStories(t *testing.T) {
 
 func TestRandomFaults(t *testing.T) {
 	t.Parallel()
+	chosen := slices.DeleteFunc([]bool{*partitions, *aims, *surrounded, *meddles}, func(set bool) bool { return !set })
+	require.LessOrEqual(t, len(chosen), 1, "-partitions, -aims, -surroundings and -meddles exclude each other")
 	var all counts
 	t.Cleanup(func() { t.Logf("%d simulations: %s", *sims, &all) })
 	for i := range uint64(*sims) {
