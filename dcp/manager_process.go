@@ -333,7 +333,7 @@ func (p *managerProcess) startReplication(c *actors.Context, key replicationKey)
 			return supervisor.StartChild(ctx, p.replications, replicationChild(env))
 		})
 		if err != nil {
-			// It may have started anyway, or an earlier one with its name may still be there.
+			// The replication may have started despite the error, or an earlier one may still have its name.
 			_, _ = withTimeout(ctx, limit, func(ctx context.Context) (any, error) {
 				return nil, supervisor.TerminateChild(ctx, p.replications, env.replication.Name())
 			})

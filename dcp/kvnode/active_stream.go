@@ -36,8 +36,8 @@ type activeStream struct {
 	flatEvents bool
 	filter     *streamFilter
 
-	// The fields below belong to the pump. queue is a snapshot being sent, captured its newest seqno or that of the one before, and marked its end as
-	// announced to the consumer.
+	// The fields below belong to the pump. queue is the snapshot being sent. captured is the highest seqno that has been queued so far. marked is the
+	// snapshot's end, as announced to the consumer.
 	queue    []entry
 	buffer   []entry
 	captured uint64

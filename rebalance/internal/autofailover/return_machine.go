@@ -161,7 +161,7 @@ func (m *returnMachine) holdsRebuild(f *frame) error {
 	limit := f.Dates.rebuildAt(f.Settings, f.Rebuild).Add(rebuildYields)
 	for _, next := range m.outlook {
 		if next.Running || next.Obstacle == "" && !next.At.IsZero() && !next.At.After(limit) {
-			return fmt.Errorf("%s is back, and adding it back is faster", next.Node)
+			return fmt.Errorf("%s is back, and adding it back is faster than rebuilding its replicas", next.Node)
 		}
 	}
 	return nil
@@ -195,7 +195,7 @@ func (f *frame) damage(p catalog.PendingReturn) error {
 		case slices.Contains(f.Conflicts, doc.Name):
 			return fmt.Errorf("vbuckets of %q are in conflict", doc.Name)
 		case slices.ContainsFunc(f.Losses[doc.Name], mayHave):
-			return fmt.Errorf("durable writes to %q may have been lost, and saved changes would not have all that the node has of them", doc.Name)
+			return fmt.Errorf("durable writes to %q may have been lost, and the node may have some that would not be saved with its diverged changes", doc.Name)
 		}
 	}
 	if slices.Contains(f.Unfinished, p.Node) {

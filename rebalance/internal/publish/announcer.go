@@ -65,9 +65,9 @@ func (p *Publisher) announceAll(ctx context.Context) {
 	}
 	for _, doc := range docs {
 		p.announceOne(ctx, doc.Name)
-		p.tellGuests(ctx, doc.Name)
+		p.sendToOtherMembers(ctx, doc.Name)
 	}
-	p.tellGuests(ctx, NodeList)
+	p.sendToOtherMembers(ctx, NodeList)
 }
 
 func (p *Publisher) announceOne(ctx context.Context, bucket string) {
@@ -123,9 +123,9 @@ func (p *Publisher) Clients(ctx context.Context, bucket string, earlier, servers
 	return store.ClientInfo{Capabilities: commonCapabilities(earlier, servers, answers), Management: p.Management, External: p.External}
 }
 
-// tellGuests sends the map of a bucket, or the list of nodes, to active members that do not serve it, because clients may connect to any
+// sendToOtherMembers sends the map of a bucket, or the list of nodes, to active members that do not serve it, because clients may connect to any
 // node first. Very old engines refuse it. An outdated map does no harm on such a node, because the nodes with the data have the newer one.
-func (p *Publisher) tellGuests(ctx context.Context, bucket string) {
+func (p *Publisher) sendToOtherMembers(ctx context.Context, bucket string) {
 	ready, err := p.read(ctx, bucket)
 	if err != nil || ready.revision == 0 {
 		return

@@ -6,7 +6,7 @@ type attempt struct {
 	leader, last, next string
 	// unanswered means that an earlier try had no answer, so it may have been applied, or may still be.
 	unanswered bool
-	// looking means that we only asked whether the conditions still hold, and wrote nothing.
+	// looking marks a read-only attempt, which only checks whether the conditions still hold.
 	looking bool
 }
 

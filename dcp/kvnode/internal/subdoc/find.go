@@ -10,7 +10,7 @@ import (
 type place struct {
 	// missing are the steps for which the document has nothing; none if the path names a value.
 	missing []step
-	// start and end enclose the value or, if steps are missing, the container in which the first of them would be.
+	// start and end enclose the value. If steps are missing, they enclose the innermost container that exists.
 	start, end int
 	// entry is where the value's entry in its container begins: at the key in an object.
 	entry int

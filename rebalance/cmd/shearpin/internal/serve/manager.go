@@ -48,7 +48,7 @@ type Manager struct {
 	// over means that another manager leads or should lead. grown means that nodes and buckets of the configuration are ignored from now on.
 	over  atomic.Bool
 	grown bool
-	// lost reports whether the store is lost, which a rebalance may notice before over is set.
+	// lost reports whether this manager has lost its store. A rebalance may fail for that reason before the field over is set.
 	lost func() bool
 	// managers is nil unless this manager leads, with its store in etcd.
 	managers atomic.Pointer[surveyed]
