@@ -31,7 +31,7 @@ var (
 	etcd           = flag.String("etcd", "", "the program etcd; with it, BenchmarkCosts has three managers, and without it one that keeps its store in a file")
 	costsBefore    = flag.String("costs.before", "", "another shearpin, with which BenchmarkCosts takes turns")
 	costsKeep      = flag.String("costs.keep", "", "a folder for the logs and reports of each turn")
-	costsProfile   = flag.Bool("costs.profile", false, "also keep a CPU profile of managers and agents there; needs perf")
+	costsProfile   = flag.Bool("costs.profile", false, "also keep a CPU profile of managers, agents and engines there; needs perf")
 	costsVBuckets  = flag.Int("costs.vbuckets", 1024, "the vbuckets of each bucket, except in the row data")
 	costsMegabytes = flag.Int("costs.megabytes", 1000, "how much the row data moves; the engines need four times as much memory")
 )
@@ -153,7 +153,7 @@ func (t *turn) cpuOf(name string, engines []*process, work func()) map[string]fl
 		kinds["etcd"] = t.etcd
 	}
 	if *costsProfile {
-		defer t.profile(name, kinds["own"])()
+		defer t.profile(name, slices.Concat(kinds["own"], engines))()
 	}
 	used := map[string]float64{}
 	for kind, processes := range kinds {
