@@ -93,7 +93,11 @@ func (Shut) Do(ctx context.Context, at Engine) (is HasShut, err error) {
 type Admit struct {
 	// Own are the only vbuckets that clients may write to here, nil for any.
 	Own []uint16 `json:"own"`
+	// UUIDs are those that some of these vbuckets must still have. An active copy gets a new one in a crash, and may have lost writes then.
+	UUIDs map[uint16]uint64 `json:"uuids,omitempty"`
 }
+
+var errRestarted = errors.New("the engine has restarted, and its copies must be compared with their replicas first")
 
 // errStillActive means that clients could write to a copy that has been replaced.
 var errStillActive = errors.New("the node might accept writes for vbuckets that are active on other nodes")
@@ -108,6 +112,9 @@ func (c Admit) Do(ctx context.Context, at Engine) (none None, err error) {
 		for vb, is := range copies {
 			if (is.State == mcbp.VBucketActive || is.State == mcbp.VBucketPending) && !slices.Contains(c.Own, vb) {
 				return none, errStillActive
+			}
+			if uuid, known := c.UUIDs[vb]; known && is.State == mcbp.VBucketActive && is.UUID != uuid {
+				return none, errRestarted
 			}
 		}
 	}

@@ -94,45 +94,50 @@ func (d *Demoter) demoteBeside(ctx context.Context, timeout time.Duration, doc s
 const quiescePause = 10 * time.Millisecond
 
 // Quiesce stops writes on a node that is about to be failed over, and polls its copies until enough returns true or the time is up. A node
-// that lets no clients in, because it was restarted, is left as it is.
+// that lets no clients in, because it was restarted, is left as it is. uuids are those of the copies, for [Demoter.Admit], and nil unless
+// writes were stopped.
 func (d *Demoter) Quiesce(
 	ctx context.Context, bucket, node string, enough func(context.Context, map[uint16]kv.VBucketInfo) bool,
-) (stopped bool, err error) {
-	return workercmd.WithTimeout(ctx, demoteLimit, func(ctx context.Context) (bool, error) {
+) (uuids map[uint16]uint64, err error) {
+	return workercmd.WithTimeout(ctx, demoteLimit, func(ctx context.Context) (map[uint16]uint64, error) {
 		if err := d.nodes.Guard.Pass(ctx, quiesce, bucket, node); err != nil {
-			return false, err
+			return nil, err
 		}
 		is, err := enginecmd.Ask(ctx, d.nodes.send, 0, node, bucket, enginecmd.Shut{})
 		if err != nil || !is.Admitted {
-			return false, err
+			return nil, err
+		}
+		uuids := make(map[uint16]uint64, len(is.Copies))
+		for vb, info := range is.Copies { // a later reading might be from after a restart
+			uuids[vb] = info.UUID
 		}
 		for copies := is.Copies; ; {
 			if err != nil || copies != nil && enough(ctx, copies) {
-				return true, err
+				return uuids, err
 			}
 			select {
 			case <-time.After(quiescePause):
 			case <-ctx.Done():
-				return true, ctx.Err()
+				return uuids, ctx.Err()
 			}
 			copies, err = enginecmd.Ask(ctx, d.nodes.send, 0, node, bucket, enginecmd.ReadCopies{})
 		}
 	})
 }
 
-// Admit lets clients in again after Quiesce, unless they could write to copies that have been replaced.
-func (d *Demoter) Admit(ctx context.Context, bucket, node string) error {
+// Admit lets clients in again after Quiesce, unless they could write to copies that have been replaced, or whose UUIDs have changed.
+func (d *Demoter) Admit(ctx context.Context, bucket, node string, uuids map[uint16]uint64) error {
 	doc, err := d.nodes.Buckets.Get(ctx, bucket)
 	if err != nil {
 		return err
 	}
-	own := []uint16{}
-	for vb, chain := range doc.Map {
-		if chain.Active() == node {
-			own = append(own, uint16(vb))
+	admit := enginecmd.Admit{Own: []uint16{}, UUIDs: map[uint16]uint64{}}
+	for i, chain := range doc.Map {
+		if vb := uint16(i); chain.Active() == node {
+			admit.Own, admit.UUIDs[vb] = append(admit.Own, vb), uuids[vb]
 		}
 	}
-	return enginecmd.Tell(ctx, d.nodes.send, demoteLimit, node, bucket, enginecmd.Admit{Own: own})
+	return enginecmd.Tell(ctx, d.nodes.send, demoteLimit, node, bucket, admit)
 }
 
 // LostBy reports which vbuckets have no copy on a node any more, according to the map.
@@ -181,7 +186,7 @@ func (d *Demoter) demoteIn(ctx context.Context, doc store.BucketDoc, nodes []str
 		if err != nil || slices.Contains(doc.Map.Nodes(), node) { // a failover may have just stopped its writes
 			return struct{}{}, err
 		}
-		return struct{}{}, d.Admit(ctx, doc.Name, node)
+		return struct{}{}, d.Admit(ctx, doc.Name, node, nil)
 	})
 	if err != nil && !engineconn.WithoutBucket(err) {
 		d.nodes.Logs.Part("janitor", "bucket", doc.Name).Debug("failed_over_node_not_calmed", "err", err)

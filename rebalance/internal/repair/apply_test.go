@@ -2,6 +2,7 @@ package repair
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"testing"
 	"time"
@@ -40,11 +41,11 @@ func TestANodeThatDoesNotAnswerKeepsTheStreamsOfTheMap(t *testing.T) {
 // askWorkers is workers that can only be asked.
 type askWorkers func(node string, c workercmd.Command) (any, error)
 
-func (askWorkers) Start(context.Context, string, string) error            { return nil }
-func (askWorkers) Stop(context.Context, string, string) error             { return nil }
-func (askWorkers) Create(context.Context, string, string) error           { return nil }
-func (askWorkers) Demote(context.Context, string, string, []uint16) error { return nil }
-func (askWorkers) Admit(context.Context, string, string) error            { return nil }
+func (askWorkers) Start(context.Context, string, string) error                    { return nil }
+func (askWorkers) Stop(context.Context, string, string) error                     { return nil }
+func (askWorkers) Create(context.Context, string, string) error                   { return nil }
+func (askWorkers) Demote(context.Context, string, string, []uint16) error         { return nil }
+func (askWorkers) Admit(context.Context, string, string, map[uint16]uint64) error { return nil }
 func (askWorkers) Renew(context.Context, string, string) (workercmd.Confirmed, error) {
 	return nil, nil
 }
@@ -59,8 +60,8 @@ func (askWorkers) Dropped(string, error) (time.Time, bool) { return time.Time{},
 
 func (askWorkers) Newest(context.Context, string, string) (time.Time, error) { return time.Time{}, nil }
 
-func (askWorkers) Quiesce(context.Context, string, string, func(context.Context, map[uint16]kv.VBucketInfo) bool) (bool, error) {
-	return false, nil
+func (askWorkers) Quiesce(context.Context, string, string, func(context.Context, map[uint16]kv.VBucketInfo) bool) (map[uint16]uint64, error) {
+	return nil, errors.ErrUnsupported
 }
 
 func (a askWorkers) Ask(_ context.Context, _ time.Duration, _, node string, c workercmd.Command) (any, error) {

@@ -238,15 +238,17 @@ func (a modelWorkers) Newest(context.Context, string, string) (time.Time, error)
 	return a.now.Add(1), nil
 }
 
-func (a modelWorkers) Heard(node string) bool                               { return a.audible(node) }
-func (modelWorkers) Start(context.Context, string, string) error            { return nil }
-func (modelWorkers) Create(context.Context, string, string) error           { return nil }
-func (modelWorkers) Admit(context.Context, string, string) error            { return errModelDown }
+func (a modelWorkers) Heard(node string) bool                     { return a.audible(node) }
+func (modelWorkers) Start(context.Context, string, string) error  { return nil }
+func (modelWorkers) Create(context.Context, string, string) error { return nil }
+func (modelWorkers) Admit(context.Context, string, string, map[uint16]uint64) error {
+	return errModelDown
+}
 func (modelWorkers) Demote(context.Context, string, string, []uint16) error { return errModelDown }
 func (modelWorkers) Dropped(string, error) (time.Time, bool)                { return time.Time{}, true }
 
-func (modelWorkers) Quiesce(context.Context, string, string, func(context.Context, map[uint16]kv.VBucketInfo) bool) (bool, error) {
-	return false, errModelDown
+func (modelWorkers) Quiesce(context.Context, string, string, func(context.Context, map[uint16]kv.VBucketInfo) bool) (map[uint16]uint64, error) {
+	return nil, errModelDown
 }
 
 func (m modelMaps) Get(context.Context, string) (store.BucketDoc, error) { return m.doc(), nil }

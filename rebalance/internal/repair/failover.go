@@ -2,6 +2,7 @@ package repair
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"time"
 
@@ -96,8 +97,10 @@ type failover struct {
 	nodes  []string
 	risk   Risk
 	result FailoverResult
-	// stopped are the nodes on which this failover has blocked writes. silent nodes don't answer, and slow ones are not asked: see findSlow.
-	stopped, silent, slow []string
+	// stopped has the nodes on which this failover has blocked writes, with the UUIDs of their copies.
+	stopped map[string]map[uint16]uint64
+	// silent nodes don't answer, and slow ones are not asked: see findSlow.
+	silent, slow []string
 	// responsive are the survivors that have answered the poll.
 	responsive []string
 	// beyond are the nodes whose agents could not be reached to stop their workers. These agents start no new work after the time in dropped.
@@ -287,7 +290,7 @@ func (f *failover) demote(ctx context.Context, p *phases) {
 		}
 		return struct{}{}, f.Workers.Demote(ctx, f.bucket, node, lost)
 	})
-	f.stopped = lists.Keep(f.stopped, func(node string) bool { return failed[node] == nil })
+	maps.DeleteFunc(f.stopped, func(node string, _ map[uint16]uint64) bool { return failed[node] != nil })
 }
 
 // end releases the bucket. Nodes that no chain names any more are removed from its servers.

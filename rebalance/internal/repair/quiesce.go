@@ -3,6 +3,7 @@ package repair
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -32,18 +33,19 @@ func (f *failover) quiesce(ctx context.Context) {
 	serving := lists.Keep(lists.Exclude(f.nodes, lists.Union(f.silent, f.slow)...), func(node string) bool {
 		return slices.ContainsFunc(f.doc.Map, func(chain vbmap.Chain) bool { return chain.Active() == node })
 	})
-	stopped, failed := engineconn.Each(serving, func(node string) (bool, error) {
+	stopped, failed := engineconn.Each(serving, func(node string) (map[uint16]uint64, error) {
 		var last arrivals
-		stopped, err := f.Workers.Quiesce(ctx, f.bucket, node, func(ctx context.Context, actives map[uint16]kv.VBucketInfo) bool {
+		uuids, err := f.Workers.Quiesce(ctx, f.bucket, node, func(ctx context.Context, actives map[uint16]kv.VBucketInfo) bool {
 			others := f.queryWithin(ctx, stalled, f.ready)
 			return last.over(time.Now(), lacking(f.doc.Map, node, actives, others))
 		})
-		if stopped {
+		if uuids != nil {
 			err = nil // comparing the copies will show whether everything has arrived
 		}
-		return stopped, err
+		return uuids, err
 	})
-	f.stopped = lists.Keep(serving, func(node string) bool { return stopped[node] })
+	maps.DeleteFunc(stopped, func(_ string, uuids map[uint16]uint64) bool { return uuids == nil })
+	f.stopped = stopped
 	f.silent = append(f.silent, lists.Keep(serving, func(node string) bool { return errors.Is(failed[node], context.DeadlineExceeded) })...)
 }
 
@@ -56,8 +58,8 @@ func (f *failover) admit(ctx context.Context) {
 	told, cancel := context.WithTimeout(ctx, stalled)
 	f.Maps.Publish(told, f.bucket)
 	cancel()
-	_, failed := engineconn.Each(f.stopped, func(node string) (struct{}, error) {
-		return struct{}{}, f.Workers.Admit(ctx, f.bucket, node)
+	_, failed := engineconn.Each(lists.SortedKeys(f.stopped), func(node string) (struct{}, error) {
+		return struct{}{}, f.Workers.Admit(ctx, f.bucket, node, f.stopped[node])
 	})
 	if len(failed) > 0 {
 		f.log("failover").Info("clients_not_admitted_again", "err", failed)

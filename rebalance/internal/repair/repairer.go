@@ -51,10 +51,10 @@ type Workers interface {
 	// Demote makes the active copies among vbs dead. The node needs no worker.
 	Demote(ctx context.Context, bucket, node string, vbs []uint16) error
 	// Quiesce blocks new writes on a node. It then polls the node's copies until the callback enough returns true, or a timeout
-	// expires. The node needs no worker.
-	Quiesce(ctx context.Context, bucket, node string, enough func(context.Context, map[uint16]kv.VBucketInfo) bool) (stopped bool, err error)
-	// Admit undoes Quiesce.
-	Admit(ctx context.Context, bucket, node string) error
+	// expires. The node needs no worker. uuids are those of the copies, and nil unless writes were blocked.
+	Quiesce(ctx context.Context, bucket, node string, enough func(context.Context, map[uint16]kv.VBucketInfo) bool) (uuids map[uint16]uint64, err error)
+	// Admit undoes Quiesce, unless the UUIDs show that the engine has crashed since.
+	Admit(ctx context.Context, bucket, node string, uuids map[uint16]uint64) error
 	// Newest returns when the newest change in a node's active copies was made, zero if it has none. The node has to open every file for that.
 	Newest(ctx context.Context, bucket, node string) (time.Time, error)
 	// Ask sends a command to a worker and returns the answer. It waits at least for limit.

@@ -320,16 +320,16 @@ func (a workers) Demote(_ context.Context, _, node string, vbs []uint16) error {
 	return a.m.step(node, command{verb: "demote", flag: len(vbs) > 0})
 }
 
-func (a workers) Quiesce(_ context.Context, _, node string, _ func(context.Context, map[uint16]kv.VBucketInfo) bool) (bool, error) {
+func (a workers) Quiesce(_ context.Context, _, node string, _ func(context.Context, map[uint16]kv.VBucketInfo) bool) (map[uint16]uint64, error) {
 	r := a.m.send(node, command{verb: "quiesce"}, false)
-	if r.status != succeeded {
-		return false, errFailed
+	if r.status != succeeded || !r.flag {
+		return nil, errFailed
 	}
-	return r.flag, nil
+	return map[uint16]uint64{0: r.number}, nil
 }
 
-func (a workers) Admit(_ context.Context, _, node string) error {
-	return a.m.step(node, command{verb: "admit"})
+func (a workers) Admit(_ context.Context, _, node string, uuids map[uint16]uint64) error {
+	return a.m.step(node, command{verb: "admit", from: uuids[0]})
 }
 
 func (a workers) Heard(node string) bool { return a.m.health()[node[0]-'a'].audible }

@@ -200,6 +200,12 @@ func (x *explorer) steps(s *state, r request, try attempt) {
 		return event{what: what, node: r.to, command: r.command, fault: fault}
 	}
 	fail := func(s *state) { s.manager = x.answer(s.manager, r, &reply{status: failed}) }
+	// A restarted engine has no bucket until the watcher creates it, and the watcher then has the rebalance aborted.
+	moving := s.target != "" && s.failedOver == "" && (strings.HasSuffix(s.manager.kind, "move") || s.manager.kind == "graceful failover")
+	if moving && slices.ContainsFunc(listOf(s.servers), func(node string) bool { return s.node(node).up && !s.node(node).admits }) {
+		try(true, of("the rebalance is aborted", false), fail)
+		return
+	}
 	try(true, of("NODE: COMMAND", false), func(s *state) { x.execute(s, r) })
 	// The orchestrator stops a rebalance for a failover.
 	try(s.target != "" && s.lost != "" && s.manager.kind == x.first.kind && s.failedOver == "", of("the rebalance is stopped", false), fail)
@@ -517,6 +523,25 @@ func TestRandomStepsWithManyFaults(t *testing.T) {
 				}
 			}
 		}
+	})
+}
+
+// The failover blocks writes on a, and can't promote b. Meanwhile a is restarted, and loses a write that only b has now.
+func TestAFailoverAdmitsNoClientsToAnEngineThatHasRestarted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := &explorer{replayer: newReplayer(), scene: scene{chain: "ab", first: operation{"failover", "a"}}, free: true}
+		defer x.stop()
+		s := x.firstState(t, budget{faults: 2, writes: 1, operations: 1})
+		s.acknowledge("ab")
+		for s.node("a").admits {
+			x.execute(&s, s.manager.pending[0])
+		}
+		for _, name := range []string{"the manager can't reach b", "the engine of a dies", "the faults of a end"} {
+			require.True(t, x.happens(&s, name), name)
+		}
+		x.finish(&s)
+		s.judge()
+		require.Empty(t, s.broken, &s.world)
 	})
 }
 

@@ -68,6 +68,7 @@ type vbucket struct {
 }
 
 func (v vbucket) high() uint64     { return uint64(len(v.changes)) }
+func (v vbucket) uuid() uint64     { return uint64(v.history[0]) }
 func (v vbucket) prepared() uint64 { return uint64(strings.LastIndexFunc(v.changes, isDurable) + 1) }
 
 // machine is an engine and its agent.
@@ -461,9 +462,14 @@ func (w *world) change(name string, c command) (r reply) {
 		}
 		n.disk = n.vbucket
 	case "admit":
+		if c.from != 0 && n.state == mcbp.VBucketActive && c.from != n.uuid() {
+			return reply{status: failed}
+		}
 		n.admits = true
 	case "quiesce":
-		r.flag, n.admits = n.admits, false
+		if r.flag, n.admits = n.admits, false; n.state == mcbp.VBucketActive {
+			r.number = n.uuid()
+		}
 	case "demote":
 		w.stopWorker(name)
 		if c.flag && n.state == mcbp.VBucketActive {
@@ -602,7 +608,7 @@ func (m *machine) copies(now time.Time) workercmd.Copies {
 	answer := workercmd.Copies{Admits: m.admits, Copies: map[uint16]workercmd.Copy{}}
 	if m.state != mcbp.VBucketMissing {
 		is := workercmd.Copy{
-			State: m.state, HighSeqno: m.high(), Complete: m.high(), HighPrepared: m.prepared(), Persisted: m.disk.high(), UUID: uint64(m.history[0]),
+			State: m.state, HighSeqno: m.high(), Complete: m.high(), HighPrepared: m.prepared(), Persisted: m.disk.high(), UUID: m.uuid(),
 		}
 		for chain := range strings.FieldsSeq(m.topology) {
 			is.Topology = append(is.Topology, listOf(chain))

@@ -165,6 +165,20 @@ func TestEnginesAnswerTheSameThroughTheirAgents(t *testing.T) {
 	}
 }
 
+func TestClientsAreNotAdmittedToACopyWithAnotherUUID(t *testing.T) {
+	b := start(t, kvnode.Options{})
+	ctx, send := t.Context(), Send(b.call)
+	require.NoError(t, b.direct(t, "orders").SetVBucket(ctx, 1, mcbp.VBucketActive, [][]string{{"n1"}}))
+	admit := func(uuid uint64) error {
+		return enginecmd.Tell(ctx, send, 0, "n1", "orders", enginecmd.Admit{Own: []uint16{1}, UUIDs: map[uint16]uint64{1: uuid}})
+	}
+	require.NoError(t, enginecmd.Tell(ctx, send, 0, "n1", "orders", enginecmd.Admit{}))
+	shut, err := enginecmd.Ask(ctx, send, 0, "n1", "orders", enginecmd.Shut{})
+	require.NoError(t, err)
+	require.ErrorContains(t, admit(shut.Copies[1].UUID+1), "the engine has restarted")
+	assert.NoError(t, admit(shut.Copies[1].UUID))
+}
+
 func TestAnOlderMapReplacesNoNewerOne(t *testing.T) {
 	b := start(t, kvnode.Options{})
 	ctx, send := t.Context(), Send(b.call)
