@@ -178,6 +178,7 @@ func (a *process) perform(c *actors.Context, effects []effect) {
 				return nil
 			})
 		case nowServing:
+			a.first.forget()
 			a.log.Debug("agent_prepared", "epoch", e.Epoch)
 		}
 	}

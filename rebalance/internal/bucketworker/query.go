@@ -22,6 +22,9 @@ func (a *worker) query(ctx context.Context, items bool) (any, error) {
 			return nil, err
 		}
 	}
+	if err := a.noteReading(ctx); err != nil {
+		return nil, err
+	}
 	infos, status, err := a.readCopies(ctx, items)
 	if err != nil {
 		return nil, err

@@ -31,6 +31,7 @@ type worker struct {
 	positions    positions
 	idle         idleDetector
 	seqnos       seqnoLister
+	first        firstReading
 }
 
 // nodeConnections are a worker's connections to its node. Persistence waits have their own, because nodes answer in order.
@@ -75,7 +76,7 @@ func (a *worker) change(ctx, fence context.Context, command workercmd.Change) er
 	case workercmd.OpenStreams:
 		return a.openStreams(ctx, r)
 	case workercmd.EnableTraffic:
-		return tell(ctx, fence, a.nodes.main, a.Limit(r), a.nodes.main.EnableTraffic)
+		return tell(ctx, fence, a.nodes.main, a.Limit(r), a.admit)
 	case workercmd.Release:
 		return a.replications.Release(ctx, r.Epoch, r.Owner)
 	}

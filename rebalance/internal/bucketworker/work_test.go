@@ -31,6 +31,8 @@ func (s *askedStreams) note(how string, streams map[uint16]string) error {
 
 func (s *askedStreams) Status(context.Context) (dcp.Status, error) { return s.status, nil }
 
+func (*askedStreams) Heard() map[string]time.Time { return nil }
+
 func (s *askedStreams) RollBack(_ context.Context, _ uint64, _ string, streams map[uint16]string) error {
 	return s.note("roll back", streams)
 }

@@ -91,6 +91,8 @@ type machine struct {
 	late command
 	// handedOver means that the last message of a takeover is on its way to the engine.
 	handedOver bool
+	// killed means that the engine has died since its worker was last prepared, so that the worker admits no clients.
+	killed bool
 }
 
 func (m *machine) reachable() bool { return m.agent && !m.far && !m.unheard }
@@ -287,6 +289,7 @@ func (w *world) kill(name string) {
 	n := w.node(name)
 	w.disconnect(name)
 	n.vbucket, n.up, n.admits, n.late, n.handedOver = n.disk, false, false, command{}, false
+	n.killed = true
 }
 
 // mend ends all faults of a node.
@@ -397,7 +400,7 @@ func (w *world) execute(to string, c command) reply {
 	case "read backfill":
 		return reply{flag: w.receives(c.nodes, to)}
 	case "prepare", "demote":
-		n.late, n.handedOver = command{}, false
+		n.late, n.handedOver, n.killed = command{}, false, n.killed && c.verb != "prepare"
 	default:
 		w.arrive(to) // a worker keeps the order of commands
 	}
@@ -462,7 +465,7 @@ func (w *world) change(name string, c command) (r reply) {
 		}
 		n.disk = n.vbucket
 	case "admit":
-		if c.from != 0 && n.state == mcbp.VBucketActive && c.from != n.uuid() {
+		if c.from == 0 && n.killed || c.from != 0 && n.state == mcbp.VBucketActive && c.from != n.uuid() {
 			return reply{status: failed}
 		}
 		n.admits = true
