@@ -102,6 +102,8 @@ func (l *poll) readMore(ctx context.Context, vb uint16, hold *Hold) (more bool) 
 	return more
 }
 
+var errHistoryChanged = errors.New("an active copy has got another failover log, so the engine has probably restarted")
+
 // readHistory returns an empty log if it cannot be read. It also reads the seqnos of an active copy again: clients may have
 // written to it while the nodes were queried, so that other copies seem to be ahead.
 func (l *poll) readHistory(ctx context.Context, vb uint16, node string) []kv.FailoverEntry {
@@ -113,7 +115,12 @@ func (l *poll) readHistory(ctx context.Context, vb uint16, node string) []kv.Fai
 	if err != nil || !ok || answer.Entries == nil {
 		return []kv.FailoverEntry{}
 	}
-	if is := l.answers[node].Copies[vb]; is.State == mcbp.VBucketActive && answer.High > is.HighSeqno {
+	is := l.answers[node].Copies[vb]
+	if is.State == mcbp.VBucketActive && len(answer.Entries) > 0 && answer.Entries[0].UUID != is.UUID {
+		l.silent[node] = errHistoryChanged
+		return []kv.FailoverEntry{}
+	}
+	if is.State == mcbp.VBucketActive && answer.High > is.HighSeqno {
 		is.HighSeqno, is.Complete, is.HighPrepared = answer.High, answer.High, max(is.HighPrepared, answer.HighPrepared)
 		if own := l.answers[node]; !slices.Contains(l.cloned, node) {
 			own.Copies = maps.Clone(own.Copies)

@@ -65,3 +65,21 @@ func TestReadingAHistoryLeavesTheAnswersUnchanged(t *testing.T) {
 	assert.EqualValues(t, 105, l.answers["n1"].Copies[0].HighSeqno)
 	assert.EqualValues(t, 100, shared[0].HighSeqno)
 }
+
+// The promotion of n1 was not on disk yet. Compared by its old failover log, n1 would seem to have all that the diverged copy on n2 has.
+func TestAHistoryFromAfterACrashIsNotMixedWithTheCopyFromBefore(t *testing.T) {
+	r := begun(func(node string, c workercmd.Command) (any, error) {
+		if _, history := c.(workercmd.ReadHistory); history {
+			return workercmd.History{Entries: []kv.FailoverEntry{{UUID: 1}}}, nil
+		}
+		is := workercmd.Copy{State: mcbp.VBucketActive, HighSeqno: 110, Complete: 110, UUID: 2}
+		if node == "n2" {
+			is = workercmd.Copy{State: mcbp.VBucketDead, HighSeqno: 105, Complete: 105, UUID: 1}
+		}
+		return workercmd.Copies{Copies: map[uint16]workercmd.Copy{0: is}}, nil
+	}, vbmap.Chain{"n1", vbmap.Undefined})
+	r.doc.Servers, r.ready = []string{"n1", "n2"}, []string{"n1", "n2"}
+	decision := r.poll(t.Context(), r.ready).decideAll(t.Context())[0]
+	assert.Empty(t, decision.Actions)
+	assert.Equal(t, &Hold{Why: NoAnswer, Nodes: []string{"n1"}}, decision.Hold)
+}
