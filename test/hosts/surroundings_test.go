@@ -8,7 +8,9 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
+	"github.com/couchbase/gocb/v2"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -78,6 +80,12 @@ func TestAClusterHealsWithDeadNameServers(t *testing.T) {
 	assert.Contains(t, c.run("shearpin status"), "0 of 1 used")
 	s.hosts[1].run("systemctl kill --signal STOP shearpin-engine")
 	c.awaitStatus("all vbuckets have their replicas again")
+	c.eventually(func(t *assert.CollectT) { // until the SDK has the new map, it sends requests to the frozen engine, and never repeats them
+		for i := range c.written {
+			_, err := documents.Get(fmt.Sprint("order", i), &gocb.GetOptions{Timeout: time.Second})
+			require.NoError(t, err)
+		}
+	})
 	c.write(documents)
 
 	stopNameServer()
