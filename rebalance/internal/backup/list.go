@@ -3,6 +3,8 @@ package backup
 import (
 	"context"
 	"fmt"
+	"os"
+	"path/filepath"
 	"sync"
 	"time"
 )
@@ -123,6 +125,9 @@ func scanSome(folder string) ([]entry, error) {
 	entries, err := scan(folder)
 	if err == nil && len(entries) == 0 {
 		err = fmt.Errorf("%s has no backups", folder)
+		if _, absent := os.Stat(filepath.Join(folder, "buckets")); absent == nil {
+			err = fmt.Errorf("%w of its own; those of a bucket are in %s", err, filepath.Join(folder, "buckets", "NAME"))
+		}
 	}
 	return entries, err
 }

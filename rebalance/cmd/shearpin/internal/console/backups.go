@@ -86,7 +86,7 @@ func (c *Console) BackupRestored(r backup.Restored, succeeded bool) {
 		{r.Removed, removed + " %d that the backup has as deleted"},
 		{r.Skipped.Exists, "skipped %d that exist in the bucket; --overwrite replaces them"},
 		{r.Skipped.Expired, "skipped %d that have expired"},
-		{r.Skipped.Deleted, "skipped %d that were deleted before the backup"},
+		{r.Skipped.Deleted, "skipped %d that were deleted before the backup; --backup chooses an earlier one"},
 		{r.Skipped.Dropped, "skipped %d whose collection was dropped before the backup"},
 		{r.Skipped.Unselected, "skipped %d that were not selected"},
 		{r.Skipped.TooBig, "skipped %d that are too big for the bucket"},
