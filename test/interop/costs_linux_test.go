@@ -33,6 +33,7 @@ var (
 	costsKeep      = flag.String("costs.keep", "", "a folder for the logs and reports of each turn")
 	costsProfile   = flag.Bool("costs.profile", false, "also keep a CPU profile of managers, agents and engines there; needs perf")
 	costsVBuckets  = flag.Int("costs.vbuckets", 1024, "the vbuckets of each bucket, except in the row data")
+	costsNodes     = flag.Int("costs.nodes", 4, "the nodes in the rows watching and kill; the other rows need 4")
 	costsMegabytes = flag.Int("costs.megabytes", 1000, "how much the row data moves; the engines need four times as much memory")
 )
 
@@ -115,7 +116,7 @@ func (t *turn) startCluster(vbuckets int, edits ...string) {
 	if *etcd != "" {
 		managers = 3
 	}
-	t.hosts = initHosts(t.site, 4, managers, append(edits, "vbuckets: 1024", fmt.Sprint("vbuckets: ", vbuckets))...)
+	t.hosts = initHosts(t.site, *costsNodes, managers, append(edits, "vbuckets: 1024", fmt.Sprint("vbuckets: ", vbuckets))...)
 	t.start()
 }
 
@@ -125,6 +126,7 @@ func (t *turn) admin(node int) kv.Endpoint {
 
 // prepareSwap starts a cluster with documents on three nodes, and adds the fourth.
 func (t *turn) prepareSwap(vbuckets, documents, size int) {
+	require.Equal(t.t, 4, *costsNodes, "-costs.nodes")
 	t.startCluster(vbuckets, `- {name: "n3"`, "#", "256MiB", fmt.Sprint(256+2*documents*size>>20, "MiB"))
 	system, err := strconv.Atoi(t.system)
 	require.NoError(t.t, err)
@@ -294,7 +296,8 @@ func (t *turn) failover(buckets int) map[string]float64 {
 	for i, engine := range t.engines {
 		engine.addr = t.admin(i).Addr
 	}
-	probe, maps := serviceProbe{site: t.site, victim: t.engines[3], connections: map[[2]string]*kv.Client{}}, map[string]vbmap.Map{}
+	last := len(t.engines) - 1
+	probe, maps := serviceProbe{site: t.site, victim: t.engines[last], connections: map[[2]string]*kv.Client{}}, map[string]vbmap.Map{}
 	for _, name := range names {
 		var err error
 		maps[name], err = t.api.Map(ctx, name)
@@ -307,7 +310,7 @@ func (t *turn) failover(buckets int) map[string]float64 {
 
 	costs, began := map[string]float64{}, time.Now()
 	phase := func(name string, work func()) {
-		for kind, seconds := range t.cpuOf(name, t.engines[:3], func() { work(); costs[name+"-s"] = time.Since(began).Seconds() }) {
+		for kind, seconds := range t.cpuOf(name, t.engines[:last], func() { work(); costs[name+"-s"] = time.Since(began).Seconds() }) {
 			costs[name+"-"+kind+"-cpu-s"] = seconds
 		}
 	}
