@@ -54,7 +54,8 @@ func (j *Job) Restore(ctx context.Context, from string) (done Result[backup.Rest
 	}
 	var left []string
 	for _, b := range buckets {
-		if len(mark.Buckets) > 0 && !slices.Contains(mark.Buckets, b.Name) {
+		if len(mark.Buckets) > 0 && !slices.Contains(mark.Buckets, b.Name) && slices.Contains(filled, b.Name) {
+			j.Warn(fmt.Sprintf("%q is skipped, because an earlier attempt has restored it", b.Name))
 			continue
 		}
 		var one backup.Restored
@@ -70,10 +71,12 @@ func (j *Job) Restore(ctx context.Context, from string) (done Result[backup.Rest
 		}
 	}
 	if len(mark.Buckets) == 0 {
-		if failed := j.restoreSettings(ctx, s); failed != nil {
-			return done, errors.Join(err, failed)
+		loginsWork, failed := j.restoreSettings(ctx, s)
+		if err = errors.Join(err, failed); failed == nil {
+			done.Settings, done.Config = s.Saved, filepath.Join(j.Folder, clustersDir, s.Cluster.UUID, configName)
+		} else if !loginsWork {
+			return done, err
 		}
-		done.Settings, done.Config = s.Saved, filepath.Join(j.Folder, clustersDir, s.Cluster.UUID, configName)
 	}
 	if mark.Buckets = left; len(left) == 0 {
 		mark = cluster.Restoring{}
@@ -194,8 +197,9 @@ func (j *Job) createBucket(ctx context.Context, b bucket, status cluster.Status,
 	return err
 }
 
-// restoreSettings only sets what differs, because a setting from a command overrides the configuration.
-func (j *Job) restoreSettings(ctx context.Context, s *settings) (err error) {
+// restoreSettings only sets what differs, because a setting from a command overrides the configuration. loginsWork means that the manager
+// has stored the users, even if something else has failed.
+func (j *Job) restoreSettings(ctx context.Context, s *settings) (loginsWork bool, err error) {
 	note := func(what string, failed error) {
 		if failed != nil {
 			err = errors.Join(err, fmt.Errorf("restoring %s: %w", what, failed))
@@ -213,10 +217,11 @@ func (j *Job) restoreSettings(ctx context.Context, s *settings) (err error) {
 	note("the settings of automatic failover", failed)
 	if s.Users != nil {
 		users, failed := j.Manager.RestoreUsers(ctx, cluster.SavedUsers{Accounts: s.Users})
+		loginsWork = failed == nil
 		for node, why := range users.Behind {
 			failed = errors.Join(failed, fmt.Errorf("%s doesn't have them yet: %s", node, why))
 		}
 		note("the users", failed)
 	}
-	return err
+	return loginsWork, err
 }
