@@ -7,8 +7,8 @@ import (
 )
 
 // A repair reads the copies, corrects their states, and then admits clients. If the engine crashes in between, its copies are back in the
-// states that they have on disk, and an outdated one may be active again. So clients are only admitted while the connection is still open that
-// served the epoch's first reading.
+// states that they have on disk, and an outdated one may be active again. So before it admits clients, the worker checks that the connection of
+// the epoch's first reading is still open.
 
 var errReconnected = errors.New("the engine may have restarted since its copies were read")
 

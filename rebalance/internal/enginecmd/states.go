@@ -85,7 +85,7 @@ func (Shut) Do(ctx context.Context, at Engine) (is HasShut, err error) {
 	if err := at.DisableTraffic(ctx); err != nil {
 		return HasShut{}, err
 	}
-	is.Copies, _ = at.VBucketStates(ctx) // the caller can ask for them again
+	is.Copies, _ = at.VBucketStates(ctx) // an error would hide that clients are now refused
 	return is, nil
 }
 
@@ -97,7 +97,7 @@ type Admit struct {
 	UUIDs map[uint16]uint64 `json:"uuids,omitempty"`
 }
 
-var errRestarted = errors.New("the engine has restarted, and its copies must be compared with their replicas first")
+var errRestarted = errors.New("the engine may have restarted, so its copies must be compared with their replicas first")
 
 // errStillActive means that clients could write to a copy that has been replaced.
 var errStillActive = errors.New("the node might accept writes for vbuckets that are active on other nodes")

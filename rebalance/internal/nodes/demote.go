@@ -108,7 +108,7 @@ func (d *Demoter) Quiesce(
 			return nil, err
 		}
 		uuids := make(map[uint16]uint64, len(is.Copies))
-		for vb, info := range is.Copies { // a later reading might be from after a restart
+		for vb, info := range is.Copies { // no later reading will do, because it might be from after a restart
 			uuids[vb] = info.UUID
 		}
 		for copies := is.Copies; ; {

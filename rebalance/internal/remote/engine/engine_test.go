@@ -175,7 +175,7 @@ func TestClientsAreNotAdmittedToACopyWithAnotherUUID(t *testing.T) {
 	require.NoError(t, enginecmd.Tell(ctx, send, 0, "n1", "orders", enginecmd.Admit{}))
 	shut, err := enginecmd.Ask(ctx, send, 0, "n1", "orders", enginecmd.Shut{})
 	require.NoError(t, err)
-	require.ErrorContains(t, admit(shut.Copies[1].UUID+1), "the engine has restarted")
+	require.ErrorContains(t, admit(shut.Copies[1].UUID+1), "the engine may have restarted")
 	assert.NoError(t, admit(shut.Copies[1].UUID))
 }
 
