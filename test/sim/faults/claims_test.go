@@ -152,6 +152,13 @@ func (w *world) unusableByMetrics() (count int) {
 // unusable returns the vbuckets that clients can't read.
 func (w *world) unusable() []vbucket { return w.failing(allVBuckets(), 0, (*client).reads) }
 
+// unchecked reports whether the status says that a new leader has yet to compare a bucket's map with those on its nodes. No copy is polled until then.
+func (w *world) unchecked(bucket string) bool {
+	return slices.ContainsFunc(w.status().Buckets, func(b rebalance.BucketStatus) bool {
+		return b.Name == bucket && strings.Contains(b.Hold, "none of the bucket's nodes has answered yet")
+	})
+}
+
 // checkUnusable compares the counts in status and metrics with what clients find. The manager can't know whether clients reach a node that it
 // doesn't reach itself, so the vbuckets of such a node may count either way. A difference may last for a while, because the janitor and automatic
 // failover are at work.
@@ -165,6 +172,8 @@ func (w *world) checkUnusable() {
 			m := w.machines[w.activeOf(at)]
 			switch {
 			case m != nil && m.engine != nil && !m.frozen && !w.reaches(m.name), m != nil && (w.unresolved(m.name) || w.refusesLeader(m)):
+				most++
+			case m != nil && m.engine != nil && !m.frozen && w.unchecked(at.bucket): // the manual states this limit
 				most++
 			case slices.Contains(unusable, at):
 				least, most = least+1, most+1

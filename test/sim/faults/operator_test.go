@@ -327,6 +327,11 @@ func (w *world) recover() {
 	w.discards = true
 	for range 30 {
 		elapse(6 * time.Second)
+		for _, n := range w.status().Nodes { // simulated agents don't measure disks, so only the operator knows that this one is mended
+			if strings.Contains(n.Reason, "add the node back once there is room") {
+				w.enter([]string{"add-back", n.Node})
+			}
+		}
 		outcome := w.followAdvice()
 		if outcome == "no command is advised" && len(w.check()) == 0 && w.takesDurableWrites() && w.manager.CurrentRun() == nil && w.status().Returns == nil {
 			w.requireNoSnapshots()
