@@ -31,7 +31,7 @@ const (
 type streams struct {
 	in       io.Reader
 	out, err io.Writer
-	signals  <-chan os.Signal
+	signals  chan os.Signal
 }
 
 // commandLine is the grammar that kong parses into.

@@ -97,6 +97,10 @@ func (c *engineCommand) serve(file *config.Agent, s streams) (int, error) {
 	if err != nil {
 		return exitFailed, err
 	}
+	// The daemon would never learn of a signal that this process has caught, and systemd would wait for it until the stop timeout.
+	if signal.Stop(s.signals); len(s.signals) > 0 {
+		return exitComplete, nil
+	}
 	ctx := context.Background()
 	return exitFailed, engine.Become(ctx, exec.CommandContext(ctx, self, "engine", "--record-errors", engine.Folder)) //nolint:gosec // this program
 }
