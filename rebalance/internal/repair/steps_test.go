@@ -68,6 +68,9 @@ func scenes() (all []scene) {
 		add("silent replica", scene{faults: 1, before: silence, first: janitor})
 		add("silent successor", scene{faults: 2, before: append([]string{"graceful failover of a", "b: take over a is delayed"}, silence...), first: janitor})
 		add("replica that answers again", scene{before: []string{"the agent of b dies", "begin janitor", "time passes", "begin janitor", "all faults end"}, first: janitor})
+		add("new manager after a departure", scene{faults: 1, before: []string{
+			last + " is cut off", "begin failover " + last, "a: apply active " + stay + "- is delayed", "another manager takes over", "time passes",
+		}})
 
 		diverged := []string{"a is cut off", "a diverges", "begin failover a", "all faults end"}
 		add("return of an active", scene{returns: true, before: diverged})
@@ -405,7 +408,7 @@ func (x *explorer) firstState(t *testing.T, left budget) state {
 	x.follow(t, &s, "time passes", "begin janitor")
 	x.follow(t, &s, x.before...)
 	s.left, s.lost = left, ""
-	s.calm = x.first.kind != "janitor" && x.first.kind != "failover" // these scenes begin with a node that is or was in trouble
+	s.calm = x.scene.faults == 0 && x.first.kind != "janitor" && x.first.kind != "failover" // the other scenes begin with a node that is or was in trouble
 	if x.first.kind != "" {
 		s.left.operations--
 		s = x.after(&s, event{}, func(s *state) { s.manager = x.begin(s.manager, x.first, &s.world) })
