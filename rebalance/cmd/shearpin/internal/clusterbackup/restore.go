@@ -19,8 +19,8 @@ import (
 
 // Restore fills a cluster that has no documents, or only those of an unfinished restore from the same cluster. from is the name or UUID of the
 // cluster that was backed up; it may be empty if the folder has only one. A bucket that fails doesn't stop the rest. The users come last, so
-// that applications can't log in while documents are still being written. After that, a repeat only restores the buckets that have failed,
-// because it would undo the applications' deletions and any new passwords.
+// that applications can't log in while documents are still being written. After that, a repeat only restores failed and empty buckets:
+// restoring the rest again would undo the applications' deletions and any new passwords.
 func (j *Job) Restore(ctx context.Context, from string) (done Result[backup.Restored], err error) {
 	all, unreadable := loadSettings(j.Folder)
 	s, err := choose(all, from, j.Folder)
