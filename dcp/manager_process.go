@@ -12,7 +12,12 @@ import (
 )
 
 // managerTickEvery is the longest delay before a retry or the end of a grace period is noticed.
-const managerTickEvery = 250 * time.Millisecond
+const (
+	managerTickEvery = 250 * time.Millisecond
+	// restingTickEvery is for a manager at rest, which only checks addresses. These ticks come on the full second, so that the managers of all
+	// buckets share a wake-up.
+	restingTickEvery = time.Second
+)
 
 // managerProcess carries out what the manager machine decides. It never blocks on a node or a supervisor.
 type managerProcess struct {
@@ -26,6 +31,10 @@ type managerProcess struct {
 	traffic      *traffic
 	engines      engines
 	log          *slog.Logger
+
+	tick actors.Timer
+	// resting is the machine's status while it is at rest, and otherwise nil.
+	resting *Status
 }
 
 // Messages to the manager.
@@ -61,13 +70,40 @@ func (p *managerProcess) Init(c *actors.Context) error {
 	if err := p.metrics.register(c.Ctx()); err != nil {
 		return err
 	}
-	c.SendAfter(managerTickEvery, managerTick{})
+	p.tick = c.SendAfter(managerTickEvery, managerTick{})
 	return nil
+}
+
+// wake must be called before anything that may change the machine.
+func (p *managerProcess) wake(c *actors.Context) {
+	if p.resting != nil {
+		p.resting = nil
+		p.tick.Stop()
+		p.tick = c.SendAfter(managerTickEvery, managerTick{})
+	}
+}
+
+// ticked advances the machine's time, unless it is at rest, and schedules the next tick.
+func (p *managerProcess) ticked(c *actors.Context, now time.Time) {
+	if changed := p.checkAddresses(); changed || p.resting == nil {
+		p.resting = nil
+		p.machine.tick(now)
+		p.forgetReplications()
+		if p.machine.atRest() {
+			p.resting = new(p.machine.status())
+		}
+	}
+	next := managerTickEvery
+	if p.resting != nil {
+		next = now.Truncate(restingTickEvery).Add(restingTickEvery).Sub(now)
+	}
+	p.tick = c.SendAfter(next, managerTick{})
 }
 
 func (p *managerProcess) HandleCall(c *actors.Context, from actors.From, msg any) error {
 	switch msg := msg.(type) {
 	case request:
+		p.wake(c)
 		msg(p, p.callers.add(from), c.Clock().Now())
 	case flightRequest:
 		p.flight(from, msg.key)
@@ -85,6 +121,7 @@ func (p *managerProcess) HandleCast(c *actors.Context, msg any) error {
 	if !ok {
 		return p.Base.HandleCast(c, msg)
 	}
+	p.wake(c)
 	tell(p.machine, c.Clock().Now())
 	p.perform(c)
 	return nil
@@ -92,6 +129,9 @@ func (p *managerProcess) HandleCast(c *actors.Context, msg any) error {
 
 func (p *managerProcess) HandleInfo(c *actors.Context, msg any) error {
 	now := c.Clock().Now()
+	if _, tick := msg.(managerTick); !tick {
+		p.wake(c)
+	}
 	switch msg := msg.(type) {
 	case replicationEvent:
 		p.replicationEvent(msg, now)
@@ -100,10 +140,7 @@ func (p *managerProcess) HandleInfo(c *actors.Context, msg any) error {
 	case actors.Down:
 		p.replicationDown(msg, now)
 	case managerTick:
-		c.SendAfter(managerTickEvery, managerTick{})
-		p.checkAddresses()
-		p.machine.tick(now)
-		p.forgetReplications()
+		p.ticked(c, now)
 	case outcome:
 		msg(now)
 	default:
@@ -113,13 +150,15 @@ func (p *managerProcess) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-// checkAddresses replaces connections to nodes that have another address by now.
-func (p *managerProcess) checkAddresses() {
+// checkAddresses replaces connections to nodes that have another address by now, and reports whether there are any.
+func (p *managerProcess) checkAddresses() (changed bool) {
 	for key, r := range p.running {
 		if r.env.addressChanged() {
 			p.machine.addressChanged(key)
+			changed = true
 		}
 	}
+	return changed
 }
 
 // replicationEvent handles the events of replications. They arrive after the answers to the calls that a crash has failed. Events
@@ -290,8 +329,12 @@ func (p *managerProcess) flight(from actors.From, key replicationKey) {
 }
 
 // status adds when the nodes were last heard from.
-func (p *managerProcess) status() Status {
-	s := p.machine.status()
+func (p *managerProcess) status() (s Status) {
+	if p.resting != nil {
+		s = p.resting.clone()
+	} else {
+		s = p.machine.status()
+	}
 	s.Heard = p.traffic.heard(p.opts.Consumer)
 	return s
 }

@@ -343,7 +343,18 @@ func (s *site) refresh() {
 
 func (s *site) pass(by time.Duration) {
 	s.now = s.now.Add(by)
-	s.event(func() { s.m.tick(s.now) })
+	s.event(func() {
+		if s.m.tick(s.now); s.m.atRest() { // the process then stops ticking, and repeats the status
+			status, replications := s.m.status(), map[replicationKey]*replicationState{}
+			for key, r := range s.m.replications {
+				replications[key] = new(*r)
+			}
+			s.m.tick(s.now.Add(24 * time.Hour))
+			require.Empty(s.t, s.m.out)
+			require.Equal(s.t, status.clone(), s.m.status())
+			require.Equal(s.t, replications, s.m.replications)
+		}
+	})
 }
 
 // with picks a replication in one of these phases, if there is one.

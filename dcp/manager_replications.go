@@ -311,6 +311,16 @@ func (m *managerMachine) tick(now time.Time) {
 	m.expirePrepares(now)
 }
 
+// atRest reports whether further ticks would do nothing until the next event. It must be called right after a tick.
+func (m *managerMachine) atRest() bool {
+	for _, s := range m.replications {
+		if s.phase != replicationUp || s.outdated || s.giveUps+s.inUse > 0 || !s.idleSince.IsZero() {
+			return false
+		}
+	}
+	return len(m.out)+len(m.lost)+len(m.prepares)+len(m.sent) == 0
+}
+
 // rested reports whether a replication that is down may be restarted.
 func (s *replicationState) rested(now time.Time) bool {
 	return s.phase == replicationDown && s.suspected == nil && !now.Before(s.retryAt)

@@ -1,0 +1,94 @@
+package dcp
+
+import (
+	"maps"
+	"slices"
+	"time"
+)
+
+// Status is a snapshot of a manager's replications and vbuckets.
+type Status struct {
+	Bucket, Consumer string
+	Epoch            uint64
+	Links            []ReplicationStatus
+	// Desired is the desired producer of each vbucket.
+	Desired map[uint16]string
+	// KeptApart maps each quarantined vbucket to the time of the next attempt to open its stream. A vbucket is quarantined if it crashed a connection
+	// or its stream could not be restored.
+	KeptApart map[uint16]time.Time
+	// Held lists the vbuckets whose streams are not restored because the copy would have to roll back. Each value is the seqno that the copy would
+	// roll back to. See [RollbackRefused].
+	Held map[uint16]uint64
+	// Orphaned lists the vbuckets whose desired stream is missing and has to be reopened by the vbucket's owner, sorted. See [Manager.Apply].
+	Orphaned []uint16
+	// Heard is when each node last sent a byte over a replication of this bucket. It shows that the node's engine is
+	// alive, even if it is otherwise unreachable: idle connections carry a NOOP about every second. A node is listed as
+	// long as it has a replication and has been heard from. The times never decrease.
+	Heard map[string]time.Time
+}
+
+// ReplicationStatus is a snapshot of one replication.
+type ReplicationStatus struct {
+	Producer string
+	Conn     int
+	// State is starting, connecting, up, stopping or down.
+	State       string
+	Incarnation uint64
+	// Streams are the vbuckets with a live stream, sorted. Streams that are being closed are left out.
+	Streams []uint16
+	// LastError is why the replication is not up, or nil.
+	LastError error
+	// RetryAt is when a replication that is down will be restarted.
+	RetryAt time.Time
+	// Outdated means that the connections were opened before [Manager.Refresh] and will be replaced.
+	Outdated bool
+	// Backlog is the number of unanswered operations.
+	Backlog int
+}
+
+// status returns a snapshot.
+func (m *managerMachine) status() Status {
+	status := Status{
+		Bucket: m.bucket, Consumer: m.consumer, Epoch: m.epoch,
+		Desired: map[uint16]string{}, KeptApart: map[uint16]time.Time{}, Held: map[uint16]uint64{},
+	}
+	streams := map[replicationKey][]uint16{}
+	for _, r := range m.sortedReplicas() {
+		if r.desired != "" {
+			status.Desired[r.vb] = r.desired
+		}
+		if !r.has && (r.failures > 0 || !r.exists.IsZero()) {
+			status.KeptApart[r.vb] = r.notBefore
+		}
+		if r.owner != "" && r.desired != "" && !r.has && r.work == nil {
+			status.Orphaned = append(status.Orphaned, r.vb)
+		}
+		if r.held != nil {
+			status.Held[r.vb] = r.held.Seqno
+		}
+		if ending := r.work != nil && (r.work.closing || r.work.takesOver()); r.has && !ending {
+			streams[r.on] = append(streams[r.on], r.vb)
+		}
+	}
+	for _, s := range m.sortedReplications() {
+		one := ReplicationStatus{
+			Producer: s.key.producer, Conn: s.key.conn, State: s.phase.String(), Incarnation: s.incarnation,
+			Streams: streams[s.key], LastError: s.lastErr, Outdated: s.outdated, Backlog: s.backlog,
+		}
+		if s.phase == replicationDown {
+			one.RetryAt = s.retryAt
+		}
+		status.Links = append(status.Links, one)
+	}
+	return status
+}
+
+// clone returns a status that shares no memory with s, except for Heard. It is much cheaper than a new snapshot.
+func (s Status) clone() Status {
+	s.Desired, s.KeptApart, s.Held, s.Orphaned = maps.Clone(s.Desired), maps.Clone(s.KeptApart), maps.Clone(s.Held), slices.Clone(s.Orphaned)
+	s.Links = slices.Clone(s.Links)
+	for i, link := range s.Links {
+		s.Links[i].Streams = slices.Clone(link.Streams)
+	}
+	return s
+}
