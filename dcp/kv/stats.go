@@ -129,18 +129,14 @@ func (c *Client) VBuckets(ctx context.Context) (map[uint16]VBucketInfo, error) {
 // VBucketStates is like [Client.VBuckets], but leaves out NumItems and the sizes. That makes it cheap, because the node answers from memory. It sends
 // two requests, and data may arrive between them, so a busy copy can wrongly appear to have a partial snapshot.
 func (c *Client) VBucketStates(ctx context.Context) (map[uint16]VBucketInfo, error) {
-	infos, err := c.vbucketInfos(ctx, "vbucket-durability-state", 0)
+	read, err := c.readCopies(ctx, "vbucket-durability-state", 0)
 	if err != nil {
 		return nil, err
 	}
-	onDisk := map[uint16]*persistedSnapshot{}
 	err = c.vbStats(ctx, "vbucket-seqno", 0, func(vb uint16, name, value string) (err error) {
-		info, ok := infos[vb]
-		if !ok {
+		info := read.find(vb)
+		if info == nil {
 			return nil // created since the first request
-		}
-		if onDisk[vb] == nil {
-			onDisk[vb] = &persistedSnapshot{}
 		}
 		switch name {
 		case "high_seqno":
@@ -150,33 +146,29 @@ func (c *Client) VBucketStates(ctx context.Context) (map[uint16]VBucketInfo, err
 		case "last_persisted_seqno":
 			info.PersistedSeqno, err = parseNumber(value)
 		case "last_persisted_snap_start":
-			onDisk[vb].start, err = parseNumber(value)
+			info.onDisk.start, err = parseNumber(value)
 		case "last_persisted_snap_end":
-			onDisk[vb].end, err = parseNumber(value)
+			info.onDisk.end, err = parseNumber(value)
 		case "high_completed_seqno":
 			info.HighCompletedSeqno, err = parseNumber(value)
 		case "max_visible_seqno":
 			info.VisibleSeqno, err = parseNumber(value)
 		case "uuid":
 			info.UUID, err = parseNumber(value)
-		default:
-			return nil
 		}
-		infos[vb] = info
 		return err
 	})
 	if err != nil {
 		return nil, err
 	}
-	for vb, info := range infos {
+	for _, info := range read.all {
 		if info.State == mcbp.VBucketActive || info.SnapshotEnd <= info.HighSeqno {
 			info.SnapshotEnd, info.CompleteSeqno = 0, info.HighSeqno
 		} else {
-			info.CompleteSeqno = min(info.HighSeqno, max(onDisk[vb].complete(info.PersistedSeqno), info.HighPreparedSeqno))
+			info.CompleteSeqno = min(info.HighSeqno, max(info.onDisk.complete(info.PersistedSeqno), info.HighPreparedSeqno))
 		}
-		infos[vb] = info
 	}
-	return infos, nil
+	return read.infos(), nil
 }
 
 // persistedSnapshot is the snapshot that contains a copy's newest seqno on disk. Engines do not say where the previous
@@ -208,14 +200,61 @@ func (c *Client) VBucketDetails(ctx context.Context, vb uint16) (VBucketInfo, er
 }
 
 func (c *Client) vbucketInfos(ctx context.Context, group string, vb uint16) (map[uint16]VBucketInfo, error) {
-	infos := make(map[uint16]VBucketInfo)
+	read, err := c.readCopies(ctx, group, vb)
+	if err != nil {
+		return nil, err
+	}
+	return read.infos(), nil
+}
+
+// copyStats collects the statistics of copies. Engines send those of one copy together, so it is only looked up once.
+type copyStats struct {
+	all  map[uint16]*copyStat
+	last *copyStat
+}
+
+type copyStat struct {
+	VBucketInfo
+	vb     uint16
+	onDisk persistedSnapshot
+}
+
+// find returns nil for an unknown copy.
+func (s *copyStats) find(vb uint16) *copyStat {
+	if s.last == nil || s.last.vb != vb {
+		s.last = s.all[vb]
+	}
+	return s.last
+}
+
+func (s *copyStats) infos() map[uint16]VBucketInfo {
+	infos := make(map[uint16]VBucketInfo, len(s.all))
+	for vb, is := range s.all {
+		infos[vb] = is.VBucketInfo
+	}
+	return infos
+}
+
+func (c *Client) readCopies(ctx context.Context, group string, vb uint16) (*copyStats, error) {
+	read := &copyStats{all: map[uint16]*copyStat{}}
+	topologies := map[string][][]string{} // many copies have the same one
 	err := c.vbStats(ctx, group, vb, func(vb uint16, name, value string) (err error) {
-		info := infos[vb]
+		info := read.find(vb)
+		if info == nil {
+			info = &copyStat{vb: vb}
+			read.all[vb] = info
+		}
 		switch name {
 		case "", "state":
 			info.State, err = mcbp.ParseVBucketState(value)
 		case "topology":
-			info.Topology, err = parseTopology(value)
+			if topologies[value] == nil {
+				topologies[value], err = parseTopology(value)
+			}
+			info.Topology = slices.Clone(topologies[value])
+			for i, chain := range info.Topology {
+				info.Topology[i] = slices.Clone(chain)
+			}
 		case "high_seqno":
 			info.HighSeqno, err = parseNumber(value)
 		case "persistence_seqno":
@@ -239,16 +278,10 @@ func (c *Client) vbucketInfos(ctx context.Context, group string, vb uint16) (map
 			info.FileBytes, err = parseNumber(value)
 		case "num_non_resident":
 			info.NonResident, err = parseNumber(value)
-		default:
-			return nil
 		}
-		infos[vb] = info
 		return err
 	})
-	if err != nil {
-		return nil, err
-	}
-	return infos, nil
+	return read, err
 }
 
 // SeqnoInfo is the progress of one copy of a vbucket. High is the newest seqno received, which may be in the middle of a snapshot.
