@@ -61,6 +61,13 @@ func (f *Fleet) Worker(bucket, node string) *actors.PID {
 	return f.System.Whereis(workerName(bucket, node))
 }
 
+// IdleSince returns since when the copies of a bucket on a node have been unchanged and on disk, without asking the engine. The time is zero unless a
+// poll has confirmed that within the last second, over a connection that is still open.
+func (f *Fleet) IdleSince(ctx context.Context, bucket, node string) time.Time {
+	since, _ := actors.Call[time.Time](ctx, f.Worker(bucket, node), idleSince{}) // without a worker, nothing is known
+	return since
+}
+
 // Start starts a tree unless it runs.
 func (f *Fleet) Start(ctx context.Context, bucket, node string) error {
 	_, err := f.StartWith(ctx, bucket, node, f.Settings)

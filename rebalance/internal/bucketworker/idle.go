@@ -9,6 +9,7 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
 )
 
 // Reading the copies of a bucket costs its engine more than a dozen statistics for each vbucket, and managers ask every two seconds. Listing their
@@ -29,6 +30,8 @@ const (
 	// idleAfter is how long a bucket's readings must have been the same. A busy bucket thus never pays for the extra lists.
 	idleAfter      = time.Second
 	rereadInterval = time.Minute
+	// sharedFor is how long health checks may rely on a poll. They are due just after it.
+	sharedFor = time.Second
 )
 
 // reading is what an engine has reported about its copies, and the worker's state at that time. It is never changed.
@@ -39,16 +42,21 @@ type reading struct {
 	commands commandCount
 	links    []dcp.ReplicationStatus
 	copies   map[uint16]kv.VBucketInfo
+	// seqnos is what the engine lists as long as these copies stay the same.
+	seqnos seqnos
 }
 
 type commandCount struct{ begun, ended uint64 }
 
 // follows reports whether there has been no command, new connection or new stream since an earlier reading.
 func (r reading) follows(earlier reading) bool {
-	return r.client == earlier.client && r.commands == earlier.commands && r.commands.begun == r.commands.ended &&
-		slices.EqualFunc(r.links, earlier.links, func(a, b dcp.ReplicationStatus) bool {
-			return a.Producer == b.Producer && a.Incarnation == b.Incarnation && slices.Equal(a.Streams, b.Streams)
-		})
+	return r.client == earlier.client && r.commands == earlier.commands && r.commands.begun == r.commands.ended && sameStreams(r.links, earlier.links)
+}
+
+func sameStreams(a, b []dcp.ReplicationStatus) bool {
+	return slices.EqualFunc(a, b, func(a, b dcp.ReplicationStatus) bool {
+		return a.Producer == b.Producer && a.Incarnation == b.Incarnation && slices.Equal(a.Streams, b.Streams)
+	})
 }
 
 // settled reports whether no copy can change without getting a new seqno or state.
@@ -62,18 +70,15 @@ func (r reading) settled() bool {
 	return true
 }
 
-// matches reports whether the engine's lists of seqnos, by state, have exactly the copies of the reading.
-func (r reading) matches(lists map[mcbp.VBucketState][]mcbp.VBSeqno) bool {
-	count := 0
-	for state, list := range lists {
-		for _, now := range list {
-			if was := r.copies[now.VBucket]; was.State != state || was.HighSeqno != now.Seqno {
-				return false
-			}
+func seqnosOf(copies map[uint16]kv.VBucketInfo) (s seqnos) {
+	for _, vb := range lists.SortedKeys(copies) {
+		if is := copies[vb]; is.State == mcbp.VBucketActive {
+			s.active = append(s.active, mcbp.VBSeqno{VBucket: vb, Seqno: is.HighSeqno})
+		} else {
+			s.replica = append(s.replica, mcbp.VBSeqno{VBucket: vb, Seqno: is.HighSeqno})
 		}
-		count += len(list)
 	}
-	return count == len(r.copies)
+	return s
 }
 
 // idleDetector decides whether a bucket is idle on a node. It is safe for concurrent use, and the zero value has seen nothing yet.
@@ -83,6 +88,8 @@ type idleDetector struct {
 	last     reading
 	// since is when the engine first gave the same answer as in last.
 	since time.Time
+	// confirmed is when the engine was last asked, and had the copies in last.
+	confirmed time.Time
 }
 
 // command must be called before anything that may change a copy. Call the returned function afterwards.
@@ -101,19 +108,45 @@ func (d *idleDetector) command() (ended func()) {
 func (d *idleDetector) begin(now time.Time, client *kv.Client) (next reading, idle *reading) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if client != nil && client == d.last.client && d.commands == d.last.commands &&
-		d.last.asked.Sub(d.since) >= idleAfter && now.Sub(d.last.asked) < rereadInterval {
+	if client != nil && client == d.last.client && d.idle() && now.Sub(d.last.asked) < rereadInterval {
 		idle = new(d.last)
 	}
 	return reading{asked: now, client: client, commands: d.commands}, idle
 }
 
-// record stores a complete reading.
-func (d *idleDetector) record(now time.Time, r reading) {
+// The caller of idle must hold d.mu.
+func (d *idleDetector) idle() bool {
+	return d.commands == d.last.commands && d.last.asked.Sub(d.since) >= idleAfter
+}
+
+// confirm records that the engine still had the copies of a reading when it was asked.
+func (d *idleDetector) confirm(r reading, asked time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if !r.follows(d.last) || !r.settled() || !reflect.DeepEqual(r.copies, d.last.copies) {
+	if lists.Shared(r.copies, d.last.copies) {
+		d.confirmed = asked
+	}
+}
+
+// idleSince is [Fleet.IdleSince].
+func (d *idleDetector) idleSince(now time.Time) time.Time {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if !d.idle() || now.Sub(d.confirmed) > sharedFor || d.last.client == nil || d.last.client.Err() != nil {
+		return time.Time{}
+	}
+	return d.since
+}
+
+// record stores a complete reading, and returns its copies. If the bucket is idle, they are the same map as before.
+func (d *idleDetector) record(now time.Time, r reading) map[uint16]kv.VBucketInfo {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if r.follows(d.last) && r.settled() && reflect.DeepEqual(r.copies, d.last.copies) {
+		r.copies, r.seqnos = d.last.copies, seqnosOf(r.copies)
+	} else {
 		d.since = now
 	}
-	d.last = r
+	d.last, d.confirmed = r, r.asked
+	return r.copies
 }

@@ -82,8 +82,9 @@ func (w *watchedNode) write(collection byte) {
 	client, err := w.other.Client(w.t.Context())
 	require.NoError(w.t, err)
 	require.NoError(w.t, enableCollections(w.t.Context(), client))
-	_, err = request(w.t.Context(), client, &mcbp.Packet{Opcode: mcbp.OpSet, Extras: make([]byte, 8), Key: []byte{collection, 'k'}})
+	answer, err := client.Do(w.t.Context(), &mcbp.Packet{Opcode: mcbp.OpSet, Extras: make([]byte, 8), Key: []byte{collection, 'k'}})
 	require.NoError(w.t, err)
+	require.Equal(w.t, mcbp.StatusSuccess, answer.Status())
 }
 
 // poll asks the worker every two seconds, and compares its answers with the engine's. It returns how many needed a full reading.
@@ -114,6 +115,72 @@ func TestAnIdleBucketIsReadOnceAMinute(t *testing.T) {
 		assert.Equal(t, 5, w.poll(5), "a running command may take effect at any time")
 		ended()
 		assert.Equal(t, 2, w.poll(5))
+	})
+}
+
+func TestTheAnswersOfAnIdleBucketShareTheirMaps(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := watchNode(t)
+		var last workercmd.Copies
+		repeats := func() bool {
+			actortest.Elapse(2 * time.Second)
+			answer, err := w.worker.query(t.Context(), false)
+			require.NoError(t, err)
+			before := last
+			last = answer.(workercmd.Copies)
+			return last.Repeats(before)
+		}
+		assert.False(t, repeats())
+		for range 40 {
+			assert.True(t, repeats(), "also after a full reading")
+		}
+
+		w.worker.positions.add(1, position{at: time.Now()})
+		assert.False(t, repeats())
+		assert.Equal(t, minLag, last.Copies[1].Lag)
+		assert.False(t, repeats(), "the lag grows unless the producer is polled again")
+		assert.Greater(t, last.Copies[1].Lag, minLag)
+
+		w.worker.positions.of = nil
+		repeats()
+		w.streams.status.Desired = map[uint16]string{1: "n1"}
+		assert.False(t, repeats())
+		assert.Equal(t, w.streams.status.Desired, last.Wanted)
+		w.streams.status.Links = []dcp.ReplicationStatus{{Producer: "n1", Streams: []uint16{1}}}
+		assert.False(t, repeats())
+		assert.Equal(t, last.Wanted, last.Streams)
+	})
+}
+
+func TestHealthChecksOnlyRelyOnARecentPoll(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := watchNode(t)
+		since := func() time.Time { return w.worker.idle.idleSince(time.Now()) }
+		w.poll(1)
+		assert.Zero(t, since())
+		w.poll(2)
+		first := since()
+		assert.NotZero(t, first)
+		actortest.Elapse(sharedFor + time.Millisecond)
+		assert.Zero(t, since())
+		w.poll(40)
+		assert.Equal(t, first, since())
+
+		w.write(0)
+		w.poll(1)
+		assert.Zero(t, since())
+		w.poll(2)
+		assert.True(t, since().After(first))
+
+		w.worker.idle.command()()
+		assert.Zero(t, since())
+		w.poll(2)
+		require.NotZero(t, since())
+		require.NoError(t, w.other.DeleteBucket(t.Context(), "orders"))
+		actortest.Elapse(10 * time.Millisecond)
+		assert.Zero(t, since(), "the node has closed the worker's connection")
 	})
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/cadence"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 )
@@ -58,13 +59,12 @@ func (p *positions) lag(now time.Time, vb uint16, complete uint64) time.Duration
 func (a *worker) pollProducers(ctx context.Context) {
 	producers := map[string]*producer{}
 	defer a.connectProducers(producers, nil)
-	ticker := time.NewTicker(lagInterval)
-	defer ticker.Stop()
-	for {
+	for began := time.Now(); ; {
 		select {
 		case <-ctx.Done():
 			return
-		case <-ticker.C:
+		case <-time.After(time.Until(cadence.Next(began, lagInterval))):
+			began = time.Now()
 			a.pollOnce(ctx, producers)
 		}
 	}
@@ -143,6 +143,6 @@ func (p *producer) poll(ctx context.Context) (asked time.Time, seqnos []mcbp.VBS
 		p.ready = client
 	}
 	asked = time.Now()
-	seqnos, err = p.seqnos.list(ctx, client, mcbp.VBucketActive)
+	seqnos, err = p.seqnos.active(ctx, client)
 	return asked, seqnos, err
 }

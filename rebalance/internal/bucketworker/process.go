@@ -41,6 +41,8 @@ type (
 		err   error
 	}
 	graceOver struct{ epoch uint64 }
+	// idleSince is the call of [Fleet.IdleSince].
+	idleSince struct{}
 	// suspended says that the manager is gone.
 	suspended struct{}
 	// continued says that the same manager is back.
@@ -101,6 +103,8 @@ func (a *process) newFence(c *actors.Context, reason error) {
 
 func (a *process) HandleCall(c *actors.Context, from actors.From, msg any) error {
 	switch m := msg.(type) {
+	case idleSince:
+		from.Reply(a.idle.idleSince(c.Clock().Now()))
 	case workercmd.Ahead: // starting the next command early saves nothing in the same process
 		return a.HandleCall(c, from, m.Command)
 	case workercmd.Prepare:

@@ -2,12 +2,15 @@ package bucketworker
 
 import (
 	"context"
+	"maps"
+	"sync"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
@@ -30,10 +33,48 @@ func (a *worker) query(ctx context.Context, items bool) (any, error) {
 		return nil, err
 	}
 	heard, now := a.replications.Heard(), time.Now()
-	answer := workercmd.Copies{
-		Copies: make(map[uint16]workercmd.Copy, len(infos)), Streams: liveStreams(status), Wanted: status.Desired, Admits: admits,
-		Heard: minutesSince(heard, now), Silent: silentSince(heard, now),
+	answer := a.answers.next(infos, status, func(vb uint16, complete uint64) time.Duration { return a.positions.lag(now, vb, complete) })
+	answer.Admits, answer.Heard, answer.Silent = admits, minutesSince(heard, now), silentSince(heard, now)
+	return answer, nil
+}
+
+// lastAnswer makes an answer share its unchanged maps with the one before. The agent and the manager then have no work with an idle bucket: see
+// [workercmd.Copies.Repeats]. It is safe for concurrent use.
+type lastAnswer struct {
+	mu     sync.Mutex
+	infos  map[uint16]kv.VBucketInfo
+	links  []dcp.ReplicationStatus
+	answer workercmd.Copies
+}
+
+// lagFunc returns [workercmd.Copy].Lag for a replica that is complete up to a seqno.
+type lagFunc func(vb uint16, complete uint64) time.Duration
+
+// next returns the copies and streams of an answer.
+func (l *lastAnswer) next(infos map[uint16]kv.VBucketInfo, status dcp.Status, lag lagFunc) workercmd.Copies {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.infos == nil || !lists.Shared(infos, l.infos) || !lagsHold(l.answer.Copies, lag) {
+		l.answer.Copies = copiesOf(infos, lag)
 	}
+	if l.infos == nil || !sameStreams(status.Links, l.links) || !maps.Equal(status.Desired, l.answer.Wanted) {
+		l.answer.Streams, l.answer.Wanted = liveStreams(status), status.Desired
+	}
+	l.infos, l.links = infos, status.Links
+	return l.answer
+}
+
+func lagsHold(copies map[uint16]workercmd.Copy, lag lagFunc) bool {
+	for vb, is := range copies {
+		if is.State == mcbp.VBucketReplica && is.Lag != lag(vb, is.Complete) {
+			return false
+		}
+	}
+	return true
+}
+
+func copiesOf(infos map[uint16]kv.VBucketInfo, lag lagFunc) map[uint16]workercmd.Copy {
+	copies := make(map[uint16]workercmd.Copy, len(infos))
 	for vb, info := range infos {
 		is := workercmd.Copy{
 			State: info.State, Topology: info.Topology, HighSeqno: info.HighSeqno, Complete: info.CompleteSeqno,
@@ -41,11 +82,11 @@ func (a *worker) query(ctx context.Context, items bool) (any, error) {
 			UUID: info.UUID, Items: info.NumItems,
 		}
 		if is.State == mcbp.VBucketReplica {
-			is.Lag = a.positions.lag(now, vb, is.Complete)
+			is.Lag = lag(vb, is.Complete)
 		}
-		answer.Copies[vb] = is
+		copies[vb] = is
 	}
-	return answer, nil
+	return copies
 }
 
 // readCopies returns the engine's copies, which the caller must not change, and the state of the replications just afterwards.
@@ -63,8 +104,12 @@ func (a *worker) readCopies(ctx context.Context, items bool) (copies map[uint16]
 	next, idle := a.idle.begin(time.Now(), client)
 	if idle != nil && a.confirms(ctx, client, idle) {
 		status, err = a.replications.Status(ctx)
-		if next.links = status.Links; err != nil || next.follows(*idle) {
-			return idle.copies, status, err
+		if err != nil {
+			return nil, status, err
+		}
+		if next.links = status.Links; next.follows(*idle) {
+			a.idle.confirm(*idle, next.asked)
+			return idle.copies, status, nil
 		}
 	}
 	if next.copies, err = a.nodes.main.VBucketStates(ctx); err != nil {
@@ -74,22 +119,14 @@ func (a *worker) readCopies(ctx context.Context, items bool) (copies map[uint16]
 		return nil, status, err
 	}
 	next.links = status.Links
-	a.idle.record(time.Now(), next)
-	return next.copies, status, nil
+	return a.idle.record(time.Now(), next), status, nil
 }
 
 // confirms reports whether the engine's copies still have the states and seqnos of a reading. If the engine can't list them, the full reading
 // that follows reports any error.
 func (a *worker) confirms(ctx context.Context, client *kv.Client, r *reading) bool {
-	lists := map[mcbp.VBucketState][]mcbp.VBSeqno{}
-	for _, state := range []mcbp.VBucketState{mcbp.VBucketActive, mcbp.VBucketReplica} {
-		list, err := a.seqnos.list(ctx, client, state)
-		if err != nil {
-			return false
-		}
-		lists[state] = list
-	}
-	return r.matches(lists)
+	now, err := a.seqnos.all(ctx, client)
+	return err == nil && now.equal(r.seqnos)
 }
 
 // liveStreams maps each vbucket with a live stream to its producer.

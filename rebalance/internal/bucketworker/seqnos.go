@@ -16,42 +16,73 @@ type seqnoLister struct {
 	negotiated atomic.Pointer[kv.Client]
 }
 
-// list returns the high seqnos of the copies in a state. For a replica, engines report the end of the snapshot that it is receiving.
-func (l *seqnoLister) list(ctx context.Context, client *kv.Client, state mcbp.VBucketState) ([]mcbp.VBSeqno, error) {
+// seqnos has the high seqnos of a bucket's active copies and replicas on one node, sorted by vbucket. For a replica, engines report the end of
+// the snapshot that it is receiving.
+type seqnos struct{ active, replica []mcbp.VBSeqno }
+
+// equal reports whether both have the same copies, in the same states and with the same seqnos.
+func (s seqnos) equal(other seqnos) bool {
+	return slices.Equal(s.active, other.active) && slices.Equal(s.replica, other.replica)
+}
+
+// all lists the active copies and the replicas in one round trip.
+func (l *seqnoLister) all(ctx context.Context, client *kv.Client) (seqnos, error) {
+	lists, err := l.list(ctx, client, mcbp.VBucketActive, mcbp.VBucketReplica)
+	if err != nil {
+		return seqnos{}, err
+	}
+	return seqnos{lists[0], lists[1]}, nil
+}
+
+// active lists the active copies.
+func (l *seqnoLister) active(ctx context.Context, client *kv.Client) ([]mcbp.VBSeqno, error) {
+	lists, err := l.list(ctx, client, mcbp.VBucketActive)
+	if err != nil {
+		return nil, err
+	}
+	return lists[0], nil
+}
+
+func (l *seqnoLister) list(ctx context.Context, client *kv.Client, states ...mcbp.VBucketState) ([][]mcbp.VBSeqno, error) {
 	if l.negotiated.Load() != client {
 		if err := enableCollections(ctx, client); err != nil {
 			return nil, err
 		}
 		l.negotiated.Store(client)
 	}
-	value, err := request(ctx, client, &mcbp.Packet{Opcode: mcbp.OpGetAllVBSeqnos, Extras: binary.BigEndian.AppendUint32(nil, uint32(state))})
+	requests := make([]mcbp.Packet, len(states))
+	for i, state := range states {
+		requests[i] = mcbp.Packet{Opcode: mcbp.OpGetAllVBSeqnos, Extras: binary.BigEndian.AppendUint32(nil, uint32(state))}
+	}
+	answers, err := client.DoAll(ctx, requests)
 	if err != nil {
 		return nil, err
 	}
-	return mcbp.ParseVBSeqnos(value)
+	lists := make([][]mcbp.VBSeqno, len(answers))
+	for i, answer := range answers {
+		if answer.Status() != mcbp.StatusSuccess {
+			return nil, answer.Status()
+		}
+		if lists[i], err = mcbp.ParseVBSeqnos(answer.Value()); err != nil {
+			return nil, err
+		}
+	}
+	return lists, nil
 }
 
 // enableCollections also asks for JSON again: a HELLO replaces all features of a connection, and topologies are sent as JSON.
 func enableCollections(ctx context.Context, client *kv.Client) error {
 	want := mcbp.AppendFeatures(nil, []mcbp.Feature{mcbp.FeatureXerror, mcbp.FeatureJSON, mcbp.FeatureCollections})
-	value, err := request(ctx, client, &mcbp.Packet{Opcode: mcbp.OpHello, Key: []byte("shearpin"), Value: want})
+	answer, err := client.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpHello, Key: []byte("shearpin"), Value: want})
 	if err != nil {
 		return err
 	}
-	granted, err := mcbp.ParseFeatures(value)
+	if answer.Status() != mcbp.StatusSuccess {
+		return answer.Status()
+	}
+	granted, err := mcbp.ParseFeatures(answer.Value())
 	if err == nil && !slices.Contains(granted, mcbp.FeatureCollections) {
 		return &kv.FeatureError{Missing: []mcbp.Feature{mcbp.FeatureCollections}}
 	}
 	return err
-}
-
-func request(ctx context.Context, client *kv.Client, p *mcbp.Packet) (value []byte, err error) {
-	answer, err := client.Do(ctx, p)
-	if err != nil {
-		return nil, err
-	}
-	if answer.Status() != mcbp.StatusSuccess {
-		return nil, answer.Status()
-	}
-	return answer.Value(), nil
 }

@@ -31,6 +31,7 @@ type worker struct {
 	positions    positions
 	idle         idleDetector
 	seqnos       seqnoLister
+	answers      lastAnswer
 	first        firstReading
 }
 

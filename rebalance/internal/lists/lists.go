@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 )
 
@@ -28,6 +29,11 @@ func Union(lists ...[]string) []string {
 
 // SortedKeys returns the keys of a map in order.
 func SortedKeys[K cmp.Ordered, V any](m map[K]V) []K { return slices.Sorted(maps.Keys(m)) }
+
+// Shared reports whether two values refer to the same map. If nobody changes that map, it is the cheapest way to know that they are equal.
+func Shared[M ~map[K]V, K comparable, V any](a, b M) bool {
+	return reflect.ValueOf(a).UnsafePointer() == reflect.ValueOf(b).UnsafePointer()
+}
 
 // Intersect returns the names that are also in others, in their order.
 func Intersect(names, others []string) []string {

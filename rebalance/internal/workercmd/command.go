@@ -4,11 +4,13 @@ package workercmd
 
 import (
 	"fmt"
+	"maps"
 	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -285,6 +287,13 @@ type Copies struct {
 	Silent map[string]time.Duration `json:"silent,omitempty"`
 	// Admits means that clients are let in.
 	Admits bool `json:"admits"`
+}
+
+// Repeats reports whether an answer is known to equal an earlier one, without comparing their copies. Equal answers that don't share their maps
+// count as different.
+func (c Copies) Repeats(earlier Copies) bool {
+	return lists.Shared(c.Copies, earlier.Copies) && lists.Shared(c.Streams, earlier.Streams) && lists.Shared(c.Wanted, earlier.Wanted) &&
+		maps.Equal(c.Heard, earlier.Heard) && maps.Equal(c.Silent, earlier.Silent) && c.Admits == earlier.Admits
 }
 
 // Copy is one vbucket on one node.
