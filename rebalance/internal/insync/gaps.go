@@ -44,6 +44,16 @@ func (t *Tracker) Gaps(vb uint16, chain vbmap.Chain) (found map[string]Gap) {
 	return found
 }
 
+// ActiveHasGap reports whether any active copy in a map is not in sync.
+func (t *Tracker) ActiveHasGap(chains vbmap.Map) bool {
+	for key := range t.gaps {
+		if int(key.VB) < len(chains) && chains[key.VB].Active() == key.Node {
+			return true
+		}
+	}
+	return false
+}
+
 func (t *Tracker) inSync(key Key) bool { _, behind := t.gaps[key]; return !behind }
 
 func (t *Tracker) setGap(key Key, gap Gap) {
@@ -130,8 +140,22 @@ func (t *Tracker) Observe(in Poll) {
 	if !t.track(p) {
 		return
 	}
+	var unsaved disks
+	if p.before = t.gaps; !t.steady(p, t.observed) {
+		settled := !t.Unsettled()
+		unsaved = t.judge(p)
+		t.observed = t.keepIf(settled && len(unsaved) == 0, p)
+	}
+	t.flushed(p, unsaved)
+	if t.noteSilence(p) || !maps.Equal(p.before, t.gaps) || t.dirty || p.At.Sub(t.noted) >= noteEvery {
+		t.noted, t.dirty = p.At, true
+	}
+}
+
+// judge updates the gaps and proofs of all copies, and returns what their disks lack.
+func (t *Tracker) judge(p *poll) disks {
 	goals, disks := map[Key]uint64{}, disks{}
-	p.before, t.gaps = t.gaps, make(map[Key]Gap, len(t.gaps))
+	t.gaps = make(map[Key]Gap, len(p.before))
 	for i, chain := range p.Map {
 		vb := uint16(i)
 		for _, name := range chain.Members() { // the active comes first, so the replicas can depend on its new state
@@ -150,14 +174,14 @@ func (t *Tracker) Observe(in Poll) {
 		t.recommitted(p, vb, chain)
 	}
 	t.goals = goals
-	t.flushed(p, disks)
-	if t.noteSilence(p) || !maps.Equal(p.before, t.gaps) || t.dirty || p.At.Sub(t.noted) >= noteEvery {
-		t.noted, t.dirty = p.At, true
-	}
+	return disks
 }
 
 // track starts tracking once clients may have written to the bucket: a copy has documents, or all actives serve clients. It returns t.tracking.
 func (t *Tracker) track(p *poll) bool {
+	if t.tracking && !t.amnesia {
+		return true
+	}
 	served := true
 	for i, chain := range p.Map {
 		vb := uint16(i)

@@ -89,17 +89,22 @@ func (t *Tracker) listen(p *poll) {
 		if answer.Admits {
 			t.node(name).serving = later(t.node(name).serving, p.At)
 		}
-		streaming := map[string]bool{}
-		for _, producer := range answer.Streams {
-			streaming[producer] = true
-		}
 		for producer := range answer.Heard {
 			restarted := p.answered(producer) && !p.Answers[producer].Admits // a restarted producer talks to its replicas before it serves clients
-			if at := (link{producer, name}); t.heard[at].IsZero() || streaming[producer] && !restarted {
+			if at := (link{producer, name}); t.heard[at].IsZero() || producer != name && streamsFrom(answer, producer) && !restarted {
 				t.heard[at] = later(t.heard[at], p.At.Add(-silence(answer, producer)))
 			}
 		}
 	}
+}
+
+func streamsFrom(answer workercmd.Copies, producer string) bool {
+	for _, from := range answer.Streams {
+		if from == producer {
+			return true
+		}
+	}
+	return false
 }
 
 // noteSilence records which nodes are gone, and reports whether that has changed.

@@ -43,10 +43,11 @@ func traceOf(answer workercmd.Copies) (t trace) {
 
 // sampleOf returns the newest branch of the first active, or else of the first copy with data.
 func sampleOf(answer workercmd.Copies) (sample Branch) {
-	for _, vb := range lists.SortedKeys(answer.Copies) {
-		if is := answer.Copies[vb]; is.State == mcbp.VBucketActive {
-			return Branch{vb, is.UUID}
-		} else if sample.UUID == 0 && is.HighSeqno > 0 {
+	active := false
+	for vb, is := range answer.Copies {
+		if is.State == mcbp.VBucketActive && (!active || vb < sample.VB) {
+			sample, active = Branch{vb, is.UUID}, true
+		} else if !active && is.HighSeqno > 0 && is.UUID != 0 && (sample.UUID == 0 || vb < sample.VB) {
 			sample = Branch{vb, is.UUID}
 		}
 	}

@@ -62,6 +62,8 @@ type evidence struct {
 	// amnesia means that the stored facts were unreadable, and that there has been no poll since.
 	amnesia bool
 	watched watched
+	// observed is the last poll in which [Tracker.Observe] found nothing to do: see steady.go.
+	observed *Poll
 }
 
 // node is the evidence about one node.

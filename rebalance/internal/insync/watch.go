@@ -1,6 +1,7 @@
 package insync
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -22,6 +23,8 @@ type watched struct {
 	streamless map[Key]bool
 	// actives are the copies that the map named as active.
 	actives map[Key]watchedActive
+	// uneventful is that poll if it has changed nothing: see steady.go.
+	uneventful *Poll
 }
 
 type watchedActive struct {
@@ -47,7 +50,11 @@ func (t *Tracker) Watch(in Poll, asked []string, latest vbmap.Map, stale bool) {
 	} else if !t.tracking {
 		t.tracking, t.noted, t.dirty = true, p.At, true
 	}
-	streamless, actives := map[Key]bool{}, map[Key]watchedActive{}
+	sameMap := p.Map.Equal(latest)
+	if sameMap && t.steady(p, t.watched.uneventful) {
+		return
+	}
+	streamless, actives, settled := map[Key]bool{}, make(map[Key]watchedActive, len(p.Map)), !t.Unsettled()
 	for i, chain := range p.Map {
 		active := Key{uint16(i), chain.Active()}
 		if !p.answered(active.Node) || !chain.Equal(latest[i]) {
@@ -68,6 +75,7 @@ func (t *Tracker) Watch(in Poll, asked []string, latest vbmap.Map, stale bool) {
 			}
 		}
 	}
+	t.watched.uneventful = t.keepIf(settled && sameMap && len(streamless) == 0 && maps.Equal(actives, t.watched.actives), p)
 	t.watched.streamless, t.watched.actives = streamless, actives
 }
 
