@@ -274,19 +274,22 @@ func (j *process) next(c *actors.Context) {
 			}
 			buckets = all
 		}
-		report.Buckets = append(report.Buckets, staggered(buckets, func(bucket string) cluster.JanitorBucketReport {
-			return j.repair(ctx, q.call, bucket)
+		report.Buckets = append(report.Buckets, staggered(buckets, func(bucket string, awaitTurn func()) cluster.JanitorBucketReport {
+			return j.repair(ctx, q.call, bucket, awaitTurn)
 		})...)
 		return runEnded{report}
 	})
 }
 
-func (j *process) repair(ctx context.Context, request Request, bucket string) cluster.JanitorBucketReport {
+func (j *process) repair(ctx context.Context, request Request, bucket string, awaitTurn func()) cluster.JanitorBucketReport {
 	// A periodic run must not write to the store each time.
 	options := repair.Options{OnlyIfNeeded: request.Reason == ReasonPeriodic, Discard: request.Discard, MustSave: request.MustSave}
 	if request.Reason == ReasonFailover && request.Unattended { // the rebuild is waiting, but only a full run reports lost vbuckets
 		doc, err := j.Buckets.Get(ctx, bucket)
 		options.OnlyIfNeeded = err == nil && !slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return c.Active() == vbmap.Undefined })
+	}
+	if options.AwaitTurn = awaitTurn; !options.OnlyIfNeeded {
+		awaitTurn()
 	}
 	if request.Unattended {
 		options.ConnectTimeout = connectTimeout
@@ -311,7 +314,8 @@ func (j *process) resume(ctx context.Context, report cluster.JanitorReport) runE
 	if err != nil {
 		report.Buckets = append(report.Buckets, cluster.JanitorBucketReport{Errs: []error{err}})
 	}
-	report.Buckets = append(report.Buckets, staggered(buckets, func(bucket string) cluster.JanitorBucketReport {
+	report.Buckets = append(report.Buckets, staggered(buckets, func(bucket string, awaitTurn func()) cluster.JanitorBucketReport {
+		awaitTurn()
 		return janitorReport(bucket, j.Repairer.Resume(ctx, bucket))
 	})...)
 	return runEnded{report}

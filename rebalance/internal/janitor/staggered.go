@@ -14,24 +14,29 @@ import (
 // refuses the clients of each bucket until that bucket has been repaired.
 const headStart = time.Second
 
-// staggered repairs one bucket after the other, but lets slow repairs overlap. It passes panics on to its caller, so that they crash the
+// staggered repairs one bucket after the other, but lets slow repairs overlap. It calls repair for all buckets at once, so that their checks share
+// the messages to each node. repair must call awaitTurn before it changes anything. Panics are passed on to the caller, so that they crash the
 // janitor and not the program.
-func staggered(buckets []string, repair func(bucket string) cluster.JanitorBucketReport) []cluster.JanitorBucketReport {
+func staggered(buckets []string, repair func(bucket string, awaitTurn func()) cluster.JanitorBucketReport) []cluster.JanitorBucketReport {
 	reports, panics := make([]cluster.JanitorBucketReport, len(buckets)), make([]error, len(buckets))
+	turns, ended := make([]chan struct{}, len(buckets)), make([]chan struct{}, len(buckets))
 	var repairs sync.WaitGroup
 	for i, bucket := range buckets {
-		done := make(chan struct{})
+		turns[i], ended[i] = make(chan struct{}), make(chan struct{})
 		repairs.Go(func() {
-			defer close(done)
+			defer close(ended[i])
 			defer func() {
 				if value := recover(); value != nil {
 					panics[i] = fmt.Errorf("%v\n%s", value, debug.Stack())
 				}
 			}()
-			reports[i] = repair(bucket)
+			reports[i] = repair(bucket, func() { <-turns[i] })
 		})
+	}
+	for i := range buckets {
+		close(turns[i])
 		select {
-		case <-done:
+		case <-ended[i]:
 		case <-time.After(headStart):
 		}
 	}

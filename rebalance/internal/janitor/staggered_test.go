@@ -14,15 +14,20 @@ func TestOnlySlowRepairsOverlap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
 		takes := map[string]time.Duration{"quick": time.Millisecond, "slow": time.Minute}
-		reports := staggered([]string{"quick", "slow", "last"}, func(bucket string) cluster.JanitorBucketReport {
+		reports := staggered([]string{"quick", "slow", "sound", "last"}, func(bucket string, awaitTurn func()) cluster.JanitorBucketReport {
+			if bucket != "sound" {
+				awaitTurn()
+			}
 			report := cluster.JanitorBucketReport{Name: bucket + " after " + time.Since(began).String()}
 			<-time.After(takes[bucket])
 			return report
 		})
-		assert.Equal(t, []cluster.JanitorBucketReport{{Name: "quick after 0s"}, {Name: "slow after 1ms"}, {Name: "last after 1.001s"}}, reports)
+		assert.Equal(t, []cluster.JanitorBucketReport{{Name: "quick after 0s"}, {Name: "slow after 1ms"}, {Name: "sound after 0s"}, {Name: "last after 1.001s"}}, reports)
 	})
 }
 
 func TestAPanicInARepairReachesTheCaller(t *testing.T) {
-	assert.Panics(t, func() { staggered([]string{"orders"}, func(string) cluster.JanitorBucketReport { panic("bug") }) })
+	assert.Panics(t, func() {
+		staggered([]string{"orders"}, func(string, func()) cluster.JanitorBucketReport { panic("bug") })
+	})
 }

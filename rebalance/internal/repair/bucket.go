@@ -12,13 +12,17 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // Options are for one run.
 type Options struct {
 	// OnlyIfNeeded takes no epoch and writes nothing if there is nothing to repair.
 	OnlyIfNeeded bool
+	// AwaitTurn, if set, is called before the run takes an epoch. It may block until the repairs of other buckets are far enough.
+	AwaitTurn func()
 	// Discard lists nodes whose copies may be deleted even if they have data that the active lacks. That data is saved first.
 	Discard []string
 	// MustSave keeps these copies even if saving is not set up for their node.
@@ -35,7 +39,13 @@ var errNotSettled = errors.New("the vbuckets are still changing after several ro
 // Bucket repairs a bucket. It does nothing if the bucket is gone or still being created.
 func (r *Repairer) Bucket(ctx context.Context, bucket string, o Options) Result {
 	run := r.begin(bucket)
-	if run.options = o; run.open(ctx) && (!o.OnlyIfNeeded || !run.allWell(ctx)) && run.noted(run.claim(ctx, "janitor")) {
+	if run.options = o; !run.open(ctx) || o.OnlyIfNeeded && run.allWell(ctx) {
+		return run.result
+	}
+	if o.AwaitTurn != nil {
+		o.AwaitTurn()
+	}
+	if run.noted(run.claim(ctx, "janitor")) {
 		run.repair(ctx)
 	}
 	return run.result
@@ -75,31 +85,50 @@ func (r *run) allWell(ctx context.Context) bool {
 	if len(failed) > 0 || r.doc.Target != nil {
 		return false
 	}
-	for node, answer := range answers {
-		if !answer.Admits {
-			return false
-		}
-		for vb := range answer.Copies {
-			if int(vb) < len(r.doc.Map) && !r.doc.Map[vb].Contains(node) {
-				return false
-			}
-		}
-	}
-	if len(Differences(r.doc.Map, answers, nil)) > 0 {
+	record, in := r.record(r.bucket), insync.Poll{Map: r.doc.Map, Answers: answers}
+	matched := in.Repeats(record.matched.Load())
+	if !matched && !copiesMatch(r.doc.Map, answers) {
 		return false
 	}
 	if r.observe(ctx, asked, answers) != nil {
 		return false // the full run reports the error
 	}
-	for i, chain := range r.doc.Map {
-		_, lacks := r.known.Gaps(uint16(i), chain)[chain.Active()] // a gap in the active must be reported as a possible loss
-		topology := answers[chain.Active()].Copies[uint16(i)].Topology
-		if lacks || len(topology) > 0 && !slices.EqualFunc(topology, [][]string{chain}, slices.Equal) {
+	if !matched {
+		if !topologiesMatch(r.doc.Map, answers) {
 			return false
 		}
+		record.matched.Store(in.Keep())
+	}
+	if r.known.ActiveHasGap(r.doc.Map) { // that must be reported as a possible loss
+		return false
 	}
 	if r.known.Proving(r.doc.Map, answers) {
 		r.confirm(ctx, r.doc.Servers, r.Limits.Query, false)
+	}
+	return true
+}
+
+// copiesMatch reports whether all nodes admit clients, and have exactly the copies and streams that a map asks for.
+func copiesMatch(chains vbmap.Map, answers map[string]workercmd.Copies) bool {
+	for node, answer := range answers {
+		if !answer.Admits {
+			return false
+		}
+		for vb := range answer.Copies {
+			if int(vb) < len(chains) && !chains[vb].Contains(node) {
+				return false
+			}
+		}
+	}
+	return len(Differences(chains, answers, nil)) == 0
+}
+
+func topologiesMatch(chains vbmap.Map, answers map[string]workercmd.Copies) bool {
+	for vb, chain := range chains {
+		topology := answers[chain.Active()].Copies[uint16(vb)].Topology
+		if len(topology) > 0 && !slices.EqualFunc(topology, [][]string{chain}, slices.Equal) {
+			return false
+		}
 	}
 	return true
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -20,6 +21,8 @@ type record struct {
 	tracker *insync.Tracker // nil if it has to be read
 	// version counts the writes to the store.
 	version uint64
+	// matched is the last poll in which the copies and topologies matched the map. It saves comparing them again while the bucket is idle.
+	matched atomic.Pointer[insync.Poll]
 }
 
 func (r *Repairer) record(bucket string) *record {
