@@ -154,6 +154,9 @@ type bucketProcess struct {
 	begun sync.Map
 	// copies is the last answer to a [workercmd.Query] without document counts.
 	copies atomic.Pointer[knownAnswer]
+	// steady means that this answer has been repeated, and that no query has been sent since. Only then may the next query use the exchange,
+	// where it can't be cancelled: a frozen engine thus gets only one of those.
+	steady atomic.Bool
 }
 
 // asked is a change that has not been sent yet.
@@ -298,6 +301,7 @@ func (b *bucketProcess) command(ctx context.Context, command workercmd.Command, 
 		if r.known = b.copies.Load(); r.known == nil {
 			r.known = &knownAnswer{}
 		}
+		r.steady = b.steady.Swap(false)
 	}
 	value, err := b.do(ctx, r)
 	if err != nil {
@@ -314,6 +318,7 @@ func (b *bucketProcess) command(ctx context.Context, command workercmd.Command, 
 
 // decodeCopies decodes the answer to a query only once, because an idle bucket gives the same answer every time.
 func (b *bucketProcess) decodeCopies(answer *knownAnswer) (_ any, err error) {
+	b.steady.Store(answer.decoded != nil)
 	if answer.decoded == nil {
 		if answer.decoded, err = wire.DecodeValue(workercmd.Query{}, answer.value); err != nil {
 			return nil, err

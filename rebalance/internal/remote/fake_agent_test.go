@@ -174,6 +174,8 @@ func (a *fakeAgent) answer(name string, r wire.Request) []byte {
 	}
 	if answer.Digest = string(answer.Value); answer.Digest != "" && answer.Digest == r.Known {
 		answer.Value, answer.Unchanged = nil, true
+	} else if r.MaxValue > 0 && len(answer.Value) > r.MaxValue {
+		answer.Value = nil
 	}
 	if a.goesOn.Load() && err == nil && r.Next != nil {
 		next := r

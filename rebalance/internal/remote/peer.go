@@ -32,6 +32,8 @@ const (
 	lastPause  = time.Second
 	// maxAnswer limits the size of an answer. 64 MB is several times the size of the states of 65 536 vbuckets.
 	maxAnswer = 64 << 20
+	// maxShortValue limits the size of an answer in an exchange, where beats and events may have to wait behind it. It is enough for 1,024 copies.
+	maxShortValue = 32 << 10
 )
 
 // peer is a node's agent. Its [connection] maintains the session in which all requests are sent.
@@ -146,6 +148,8 @@ type request struct {
 	short bool
 	// known is the last answer to the same request, nil if answers are not kept. It is replaced by the new answer.
 	known *knownAnswer
+	// steady means that the answer is expected to be the known one.
+	steady bool
 	// next is the command that the agent may start as soon as this one has succeeded.
 	next *wire.Next
 	// id is set if the request was already sent ahead. begun is then its answer, if there is one.
@@ -308,11 +312,20 @@ func (p *peer) post(ctx context.Context, s *session, r *request) (wire.Answer, e
 	if r.known != nil {
 		request.Known = r.known.digest
 	}
-	if orders := s.orders.Load(); r.short && orders != nil {
+	orders := s.orders.Load()
+	if r.short && orders != nil {
 		return orders.ask(ctx, sent{r.name, request, r.args})
 	}
-	args := r.args
 	request.Packed = true
+	if r.steady && orders != nil && slices.Contains(s.Features, wire.MaxValueFeature) { // so the polls of all idle buckets share a write
+		limited := request
+		limited.MaxValue = maxShortValue
+		answer, err := orders.ask(ctx, sent{r.name, limited, r.args})
+		if leftOut := err == nil && answer.Error == nil && answer.Value == nil && !answer.Unchanged; !leftOut {
+			return answer, err
+		}
+	}
+	args := r.args
 	if large, ok := args.(wire.Detachable); ok && slices.Contains(s.Features, wire.AttachmentsFeature) {
 		args, request.Attachment = large.Detach()
 	}

@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"crypto/sha256"
-	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -133,8 +131,8 @@ func (s *server) find(name string, r *wire.Request) (work, error) {
 					return nil, err
 				}
 				answer, _ := value.(workercmd.Answer)
-				if r.Packed {
-					answer.Value = wire.Pack(answer.Value)
+				if copies, ok := answer.Value.(workercmd.Copies); ok && r.Packed && answer.Err == nil {
+					return s.encodings.of(r.Bucket, copies, s.buckets)
 				}
 				return answer.Value, answer.Err
 			}
@@ -237,7 +235,7 @@ func (s *server) ask(ctx context.Context, r *wire.Request, w work) []byte {
 		s.beginNext(r) //nolint:contextcheck // it goes on when the connection ends
 	}
 	answer := s.result(value, err)
-	shorten(&answer, r.Known)
+	shorten(&answer, r)
 	return s.text(answer)
 }
 
@@ -317,7 +315,9 @@ func (s *server) encode(value any, err error) []byte { return s.text(s.result(va
 
 func (s *server) result(value any, err error) wire.Answer {
 	answer := wire.Answer{Error: s.Errors.Encode(err), Event: s.news.number(), Carried: s.Workers.Carried()}
-	if err == nil && value != nil {
+	if ready, ok := value.(encoded); ok && err == nil {
+		answer.Value, answer.Digest = ready.value, ready.digest
+	} else if err == nil && value != nil {
 		if answer.Value, err = json.Marshal(value); err != nil {
 			answer.Error = s.Errors.Encode(err)
 		}
@@ -332,21 +332,6 @@ func (s *server) text(answer wire.Answer) []byte {
 		text = fmt.Appendf(nil, `{"error":{"text":"the answer cannot be written as JSON"},"event":%d}`, answer.Event)
 	}
 	return text
-}
-
-// large is the minimum size of values that are left out if the manager already has them.
-const large = 4 << 10
-
-// shorten removes a large value if the manager already has it.
-func shorten(answer *wire.Answer, known string) {
-	if len(answer.Value) < large {
-		return
-	}
-	hash := sha256.Sum256(answer.Value)
-	answer.Digest = base64.RawStdEncoding.EncodeToString(hash[:])
-	if answer.Digest == known {
-		answer.Value, answer.Unchanged = nil, true
-	}
 }
 
 const (

@@ -58,6 +58,8 @@ type server struct {
 	file    *stateFile
 	news    *news
 	deaf    []func()
+	// encodings saves work while buckets are idle.
+	encodings encodings
 	// bodies limits the memory for requests that are being read.
 	bodies *semaphore.Weighted
 	// ctx ends with Close.

@@ -681,19 +681,6 @@ func TestRequestsThatAreNone(t *testing.T) {
 	})
 }
 
-func TestALargeValueIsLeftOutIfItIsKnown(t *testing.T) {
-	answer := func(size int) *wire.Answer { return &wire.Answer{Value: make(json.RawMessage, size)} }
-	first, again, other, small := answer(large), answer(large), answer(large+1), answer(large-1)
-	shorten(first, "")
-	shorten(again, first.Digest)
-	shorten(other, first.Digest)
-	shorten(small, "")
-	assert.Len(t, first.Value, large)
-	assert.Equal(t, &wire.Answer{Digest: first.Digest, Unchanged: true}, again)
-	assert.Len(t, other.Value, large+1)
-	assert.Equal(t, answer(large-1), small)
-}
-
 func TestATermThatIsNotOnDiskAllowsNoChange(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state")
 	onSite(t, path, func(t *testing.T, s *site) {

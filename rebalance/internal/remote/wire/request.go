@@ -29,6 +29,9 @@ type Request struct {
 	Known string `json:"known,omitempty"`
 	// Packed allows the agent to answer a command in the form of [Pack].
 	Packed bool `json:"packed,omitempty"`
+	// MaxValue, unless 0, is the largest value in bytes that the answer to a read may have. A larger one is left out, and only has its digest. It
+	// needs [MaxValueFeature].
+	MaxValue int `json:"max_value,omitempty"`
 	// Bucket is the bucket that a command is for.
 	Bucket string          `json:"bucket,omitempty"`
 	Args   json.RawMessage `json:"args,omitempty"`
@@ -66,7 +69,7 @@ func NextID(id string) string { return id + "+" }
 type Answer struct {
 	Value json.RawMessage `json:"value,omitempty"`
 	Error *errdata.Data   `json:"error,omitempty"`
-	// Digest is the hash of a large value. Unchanged means that it matches [Request].Known, and the value is left out: the states of 65 536
+	// Digest is the hash of a large value, or of packed copies. Unchanged means that it matches [Request].Known, and the value is left out: the states of 65 536
 	// vbuckets take 13 MB, and are requested every few seconds.
 	Digest    string `json:"digest,omitempty"`
 	Unchanged bool   `json:"unchanged,omitempty"`
@@ -117,8 +120,11 @@ const (
 // AttachmentsFeature means that an agent accepts a [Request].Attachment.
 const AttachmentsFeature = "attachments"
 
+// MaxValueFeature means that an agent obeys [Request].MaxValue.
+const MaxValueFeature = "max_value"
+
 // Features are the requests and abilities that were added after the first release with agents.
-var Features = []string{ExchangeRequest, TreeRequest, ProbeRequest, UsersRequest, LogRequest, SaveRequest, AttachmentsFeature}
+var Features = []string{ExchangeRequest, TreeRequest, ProbeRequest, UsersRequest, LogRequest, SaveRequest, AttachmentsFeature, MaxValueFeature}
 
 // Log asks for the end of the engine's log, up to a size in bytes.
 type Log struct {

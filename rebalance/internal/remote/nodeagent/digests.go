@@ -1,0 +1,70 @@
+package nodeagent
+
+import (
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/json"
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+)
+
+// This file avoids encoding and sending a value that the manager already has.
+
+// large is the minimum size of values that get a digest. Packed copies always have one.
+const large = 4 << 10
+
+func digest(value []byte) string {
+	hash := sha256.Sum256(value)
+	return base64.RawStdEncoding.EncodeToString(hash[:])
+}
+
+// shorten removes a value that the manager already has, or that is larger than it accepts.
+func shorten(answer *wire.Answer, r *wire.Request) {
+	tooLarge := r.MaxValue > 0 && len(answer.Value) > r.MaxValue
+	if answer.Digest == "" && (tooLarge || len(answer.Value) >= large) {
+		answer.Digest = digest(answer.Value)
+	}
+	if answer.Unchanged = r.Known != "" && answer.Digest == r.Known; answer.Unchanged || tooLarge {
+		answer.Value = nil
+	}
+}
+
+// encoded is an answer to a query, with its JSON and digest.
+type encoded struct {
+	copies workercmd.Copies
+	value  json.RawMessage
+	digest string
+}
+
+// encodings has the last answer for each bucket. It is safe for concurrent use, and the zero value is empty.
+type encodings struct {
+	mu   sync.Mutex
+	last map[string]encoded
+}
+
+// of returns an answer in packed form. After a change, it also forgets the buckets that are no longer running.
+func (e *encodings) of(bucket string, copies workercmd.Copies, running func() []string) (encoded, error) {
+	e.mu.Lock()
+	last, known := e.last[bucket]
+	e.mu.Unlock()
+	if known && copies.Repeats(last.copies) {
+		return last, nil
+	}
+	value, err := json.Marshal(wire.Pack(copies))
+	if err != nil {
+		return encoded{}, err
+	}
+	next, buckets := encoded{copies, value, digest(value)}, running()
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.last == nil {
+		e.last = map[string]encoded{}
+	}
+	e.last[bucket] = next
+	maps.DeleteFunc(e.last, func(name string, _ encoded) bool { return !slices.Contains(buckets, name) })
+	return next, nil
+}

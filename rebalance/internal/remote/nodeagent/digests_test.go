@@ -1,0 +1,53 @@
+package nodeagent
+
+import (
+	"encoding/json"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+)
+
+func TestALargeValueIsLeftOutIfItIsKnown(t *testing.T) {
+	answer := func(size int) *wire.Answer { return &wire.Answer{Value: make(json.RawMessage, size)} }
+	first, again, other, small := answer(large), answer(large), answer(large+1), answer(large-1)
+	shorten(first, &wire.Request{})
+	shorten(again, &wire.Request{Known: first.Digest})
+	shorten(other, &wire.Request{Known: first.Digest})
+	shorten(small, &wire.Request{})
+	assert.Len(t, first.Value, large)
+	assert.Equal(t, &wire.Answer{Digest: first.Digest, Unchanged: true}, again)
+	assert.Len(t, other.Value, large+1)
+	assert.Equal(t, answer(large-1), small)
+}
+
+func TestAValueThatIsTooLargeIsLeftOut(t *testing.T) {
+	fits, tooLarge := &wire.Answer{Value: json.RawMessage("12")}, &wire.Answer{Value: json.RawMessage("123")}
+	shorten(fits, &wire.Request{MaxValue: 2})
+	shorten(tooLarge, &wire.Request{MaxValue: 2})
+	assert.Equal(t, &wire.Answer{Value: json.RawMessage("12")}, fits)
+	assert.Equal(t, &wire.Answer{Digest: digest([]byte("123"))}, tooLarge)
+}
+
+func TestARepeatedAnswerIsEncodedOnce(t *testing.T) {
+	var e encodings
+	running := []string{"orders", "users"}
+	encode := func(bucket string, copies workercmd.Copies) encoded {
+		is, err := e.of(bucket, copies, func() []string { return running })
+		require.NoError(t, err)
+		return is
+	}
+	copies := workercmd.Copies{Copies: map[uint16]workercmd.Copy{7: {HighSeqno: 1}}}
+	first := encode("orders", copies)
+	assert.Same(t, &first.value[0], &encode("orders", copies).value[0])
+	copies.Admits = true
+	assert.NotEqual(t, first.digest, encode("orders", copies).digest)
+
+	running = running[1:]
+	encode("users", copies)
+	assert.Equal(t, []string{"users"}, lists.SortedKeys(e.last), "a stopped bucket is forgotten")
+}
