@@ -27,8 +27,8 @@ type Endpoint func(node string) (endpoint kv.Endpoint, ok bool)
 var errGone = errors.New("the node is gone")
 
 // Connector returns an [Options].Connect for KV nodes. If a node accepts connections but does not answer, it keeps waiting, so that the
-// node counts as up as soon as it responds.
-func Connector(find Endpoint, frozen time.Duration) func(ctx context.Context, node string) (Connection, error) {
+// node counts as up as soon as it responds. idle may be nil.
+func Connector(find Endpoint, frozen time.Duration, idle IdleSince) func(ctx context.Context, node string) (Connection, error) {
 	return func(ctx context.Context, node string) (Connection, error) {
 		endpoint, ok := find(node)
 		if !ok {
@@ -49,7 +49,7 @@ func Connector(find Endpoint, frozen time.Duration) func(ctx context.Context, no
 		if err != nil {
 			return nil, err
 		}
-		return &connection{Client: client, endpoint: endpoint, current: func() bool {
+		return &connection{Client: client, endpoint: endpoint, node: node, idle: idle, current: func() bool {
 			now, ok := find(node)
 			return ok && now.Addr == endpoint.Addr
 		}}, nil
@@ -62,6 +62,13 @@ type connection struct {
 	endpoint kv.Endpoint
 	// current reports whether the node still has the address.
 	current func() bool
+	node    string
+	idle    IdleSince
+
+	// Only one goroutine at a time checks the buckets, and uses these. loaded has the idle buckets that the node was seen to serve, and since when
+	// each has been idle.
+	usage  usageReader
+	loaded map[string]time.Time
 
 	mu     sync.Mutex
 	closed bool
@@ -124,8 +131,13 @@ func (c *connection) bucket(ctx context.Context, name string) (*kv.Client, error
 }
 
 func (c *connection) Unready(ctx context.Context, buckets []string) (map[string]bool, error) {
-	loading := map[string]bool{}
+	loading, loaded := map[string]bool{}, map[string]time.Time{}
 	for _, name := range buckets {
+		since := c.idleSince(ctx, name)
+		if !since.IsZero() && since.Equal(c.loaded[name]) { // if it had been deleted since, the engine would have disconnected its worker
+			loaded[name] = since
+			continue
+		}
 		client, err := c.bucket(ctx, name)
 		var warmup kv.Warmup
 		if err == nil {
@@ -143,23 +155,31 @@ func (c *connection) Unready(ctx context.Context, buckets []string) (map[string]
 			loading[name] = err == nil && details.Type != "ClusterConfigOnly"
 		case err != nil:
 			return nil, err
+		default:
+			loaded[name] = since
 		}
 	}
+	c.loaded = loaded
 	return loading, nil
 }
 
 func (c *connection) Usage(ctx context.Context, buckets []string) (map[string]Usage, error) {
-	all := map[string]Usage{}
-	for _, name := range buckets {
-		client, err := c.bucket(ctx, name)
-		if err == nil {
-			all[name], err = ReadUsage(ctx, client)
-		}
-		if err != nil {
-			return nil, err
-		}
+	return c.usage.read(ctx, c, buckets)
+}
+
+func (c *connection) figures(ctx context.Context, bucket string) (figures, error) {
+	client, err := c.bucket(ctx, bucket)
+	if err != nil {
+		return nil, err
 	}
-	return all, nil
+	return readFigures(ctx, client)
+}
+
+func (c *connection) idleSince(ctx context.Context, bucket string) time.Time {
+	if c.idle == nil {
+		return time.Time{}
+	}
+	return c.idle(ctx, bucket, c.node)
 }
 
 // Machine has nothing to report, because engines have no statistics about their machines.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/cadence"
 )
 
 const (
@@ -23,7 +24,9 @@ const (
 	connecting = 32
 	// lookInterval is the time between two checks of a node's buckets. looking limits how many checks start at once, which matters in large clusters.
 	lookInterval = 2 * time.Second
-	looking      = 4
+	looking      = 16
+	// lookDelay puts these checks just after the polls of the copies, which have the same cadence and tell them which buckets are idle.
+	lookDelay = 100 * time.Millisecond
 	// loadTime is how long a bucket may be missing before the node counts as down. New buckets take a moment to load.
 	loadTime = 3 * time.Second
 	// noRoom is the free space, in bytes, below which a disk can't take a bucket.
@@ -301,7 +304,7 @@ func (m *machine) inspected(name string, found map[string]bool, usage map[string
 		return nil
 	}
 	first := !n.look.done
-	n.look.under, n.look.done, n.look.next = false, true, now.Add(lookInterval)
+	n.look.under, n.look.done, n.look.next = false, true, cadence.Next(now.Add(-lookDelay), lookInterval).Add(lookDelay)
 	if failure := new(Trouble); errors.As(err, &failure) && failure.Problem == cluster.NodeWarmupOOM {
 		n.look.unloadable = *failure
 	}

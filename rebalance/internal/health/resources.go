@@ -122,18 +122,26 @@ type Stats interface {
 
 // ReadUsage asks a node for the usage of the connection's selected bucket.
 func ReadUsage(ctx context.Context, bucket Stats) (Usage, error) {
+	said, err := readFigures(ctx, bucket)
+	if err != nil {
+		return Usage{}, err
+	}
+	return said.usage()
+}
+
+func readFigures(ctx context.Context, bucket Stats) (figures, error) {
 	said := figures{}
 	if err := bucket.Stats(ctx, "", said.note); err != nil {
-		return Usage{}, err
+		return nil, err
 	}
 	if _, engine := said["ep_db_file_size"]; !engine {
 		for _, group := range []string{"diskinfo", "disk-failures"} {
 			if err := bucket.Stats(ctx, group, said.note); err != nil && !errors.Is(err, mcbp.StatusKeyNotFound) { // the bucket has no files
-				return Usage{}, err
+				return nil, err
 			}
 		}
 	}
-	return said.usage()
+	return said, nil
 }
 
 // figures are a node's statistics, by name.
@@ -196,6 +204,14 @@ func (f figures) usage() (u Usage, err error) {
 		u.Disk.Free = &free
 	}
 	return u, err
+}
+
+// requests returns how many reads and writes of clients the engine has counted for the bucket, and for all buckets. ok is false if it doesn't say.
+func (f figures) requests() (bucket, all uint64, ok bool) {
+	reads, noReads := strconv.ParseUint(f["cmd_lookup"], 10, 64)
+	writes, noWrites := strconv.ParseUint(f["cmd_mutation"], 10, 64)
+	all, noTotal := strconv.ParseUint(f["cmd_total_ops"], 10, 64)
+	return reads + writes, all, errors.Join(noReads, noWrites, noTotal) == nil
 }
 
 // ejects reads the bucket's policy. Embedded nodes have none and eject nothing.

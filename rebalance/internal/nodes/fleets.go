@@ -143,7 +143,7 @@ func (f *Fleets) Listen(frozen time.Duration) func(ctx context.Context, node str
 			return kv.Endpoint{}, false
 		}
 		return f.Members.Endpoint(node)
-	}, frozen)
+	}, frozen, f.Local.IdleSince)
 	return func(ctx context.Context, node string) (health.Connection, error) {
 		if _, remote := f.Members.AgentOf(node); remote {
 			return through(ctx, node)

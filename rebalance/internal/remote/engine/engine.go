@@ -50,6 +50,8 @@ type Options struct {
 	Dial engineconn.Dial
 	// AddProblems adds the agent's own problems to a report on the machine. It may be nil.
 	AddProblems func(context.Context, *hoststat.Report)
+	// IdleSince lets health checks skip idle buckets. It may be nil.
+	IdleSince health.IdleSince
 	// Frozen is how long the engine may send nothing during a request before it counts as frozen.
 	Frozen time.Duration
 	Log    *slog.Logger

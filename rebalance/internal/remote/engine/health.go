@@ -126,7 +126,7 @@ const (
 
 // openPulse opens the connection for health checks, and waits until clients can connect too.
 func (e *Engine) openPulse(ctx context.Context) (health.Connection, error) {
-	engine, err := health.Connector(func(string) (kv.Endpoint, bool) { return e.Endpoint(), true }, e.Frozen)(ctx, e.Node)
+	engine, err := health.Connector(func(string) (kv.Endpoint, bool) { return e.Endpoint(), true }, e.Frozen, e.IdleSince)(ctx, e.Node)
 	if err != nil || e.LocalTLS == "" {
 		return engine, err
 	}

@@ -284,6 +284,7 @@ func (s *serving) Init(c *actors.Context) error {
 	s.engine = engine.New(engine.Options{
 		Node: h.Node, Certificate: h.Certificate, Dial: h.dial, Frozen: frozen, Log: h.Log, Meter: hoststat.New(h.EngineFolder), AddProblems: h.addProblems,
 		Endpoint: h.Own, LocalTLS: h.LocalTLS, At: func(addr string) kv.Endpoint { return h.Endpoint(h.Node, addr) }, ReportedStopping: h.reportedStopping,
+		IdleSince: h.fleet.IdleSince,
 	})
 	requests := map[string]engine.Handler{
 		wire.DemoteRequest: {Changes: true, Do: h.demote}, wire.TreeRequest: {Do: h.describe}, wire.ProbeRequest: {Do: h.probe},

@@ -27,7 +27,7 @@ func (h *Host) newWatch() *health.Monitor {
 		},
 		Buckets: func(string) []string { return nil },
 		Heard:   func() map[string]time.Time { return h.fleet.Heard() },
-		Connect: health.Connector(h.nodes.find, frozen), Frozen: frozen, Silent: silent, Changed: h.nodeChanged, Log: h.Log,
+		Connect: health.Connector(h.nodes.find, frozen, nil), Frozen: frozen, Silent: silent, Changed: h.nodeChanged, Log: h.Log,
 	})
 }
 
@@ -54,7 +54,7 @@ func (h *Host) probe(ctx context.Context, _ string, args json.RawMessage) (any, 
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	connection, err := health.Connector(h.nodes.find, probeTimeout)(ctx, asked.Node)
+	connection, err := health.Connector(h.nodes.find, probeTimeout, nil)(ctx, asked.Node)
 	if err == nil {
 		return wire.Probed{}, connection.Close()
 	} else if errors.Is(err, resolve.ErrUnresolved) { // without an address, this agent can't tell whether the engine is up

@@ -1,0 +1,131 @@
+package health
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"time"
+)
+
+// An engine visits every vbucket to report a bucket's usage, and sends about a thousand statistics. So a check reads the busy buckets and one
+// idle bucket, in turn. It repeats the last usage of the other idle buckets, because whatever could reveal a fault in them is ruled out:
+//
+//	fault                               needs                 how the check knows
+//	failed writes, full memory          new changes           the poll of the copies has just listed the bucket's seqnos
+//	failed reads, refused writes        a client's request    the engine has counted more requests than the buckets that were read
+//	a hanging disk, too many clients                          every bucket's statistics have these for the whole engine
+//
+// The remaining figures, such as the quota or the size of the files after a compaction, follow when it is the bucket's turn. Embedded nodes don't
+// count requests, so none of their buckets is ever idle.
+
+// IdleSince returns since when the copies of a bucket on a node have been unchanged and on disk, or zero if no recent poll has shown that.
+type IdleSince func(ctx context.Context, bucket, node string) time.Time
+
+// bucketReader reads the buckets of one engine.
+type bucketReader interface {
+	figures(ctx context.Context, bucket string) (figures, error)
+	idleSince(ctx context.Context, bucket string) time.Time
+}
+
+// usageReader reads the usage of an engine's buckets. It is only valid until the engine restarts. The zero value has read nothing yet.
+type usageReader struct {
+	last map[string]usageReading
+	// count is the number of readings so far.
+	count uint64
+	// others is the number of requests that the engine has counted beyond those in last: for deleted buckets, for example.
+	others uint64
+}
+
+// usageReading is the result of reading a bucket's statistics.
+type usageReading struct {
+	Usage
+	number uint64
+	// requests counts the reads and writes of clients in the bucket, and allRequests those in all buckets.
+	requests, allRequests uint64
+	// idle means that nothing has happened since the reading before, and that nothing is wrong.
+	idle bool
+	// since is the result of [IdleSince] just before the reading.
+	since time.Time
+}
+
+// read returns the usage of each bucket.
+func (u *usageReader) read(ctx context.Context, engine bucketReader, buckets []string) (map[string]Usage, error) {
+	if u.last == nil {
+		u.last = map[string]usageReading{}
+	}
+	maps.DeleteFunc(u.last, func(name string, _ usageReading) bool { return !slices.Contains(buckets, name) })
+	due, idle := u.due(buckets)
+	var newest usageReading
+	for _, name := range due {
+		if err := u.update(ctx, engine, name, false); err != nil {
+			return nil, err
+		}
+		newest = u.last[name]
+	}
+	unrequested := newest.allRequests-u.requests() == u.others
+	for _, name := range idle {
+		if err := u.update(ctx, engine, name, unrequested); err != nil {
+			return nil, err
+		}
+	}
+	u.others = newest.allRequests - u.requests()
+	all := make(map[string]Usage, len(buckets))
+	for name, is := range u.last {
+		is.Connections = newest.Connections
+		all[name] = is.Usage
+	}
+	return all, nil
+}
+
+// due returns the buckets that must be read, and the other idle ones. The busy buckets come last, so that as few requests as possible arrive
+// between their readings and the engine's total.
+func (u *usageReader) due(buckets []string) (due, idle []string) {
+	for _, name := range buckets {
+		if u.last[name].idle {
+			idle = append(idle, name)
+		} else {
+			due = append(due, name)
+		}
+	}
+	slices.SortFunc(idle, func(a, b string) int { return cmp.Compare(u.last[a].number, u.last[b].number) })
+	turn := min(1, len(idle))
+	return slices.Concat(idle[:turn], due), idle[turn:]
+}
+
+func (u *usageReader) requests() (sum uint64) {
+	for _, is := range u.last {
+		sum += is.requests
+	}
+	return sum
+}
+
+// update reads a bucket, unless it is known to have had no requests and its copies are unchanged.
+func (u *usageReader) update(ctx context.Context, engine bucketReader, bucket string, unrequested bool) error {
+	was, known := u.last[bucket]
+	is := usageReading{since: engine.idleSince(ctx, bucket)}
+	if unrequested && is.since.Equal(was.since) {
+		return nil
+	}
+	said, err := engine.figures(ctx, bucket)
+	if err == nil {
+		is.Usage, err = said.usage()
+	}
+	if err != nil {
+		return err
+	}
+	u.count++
+	var counted bool
+	is.number = u.count
+	is.requests, is.allRequests, counted = said.requests()
+	is.idle = known && counted && !is.since.IsZero() && is.calmSince(was)
+	u.last[bucket] = is
+	return nil
+}
+
+// calmSince reports whether a bucket has neither changed nor failed since an earlier reading, and is well within its memory.
+func (r usageReading) calmSince(was usageReading) bool {
+	return r.requests == was.requests && r.since.Equal(was.since) && r.Memory.Refused == was.Memory.Refused &&
+		r.Disk.Used == was.Disk.Used && r.Disk.Failures == was.Disk.Failures && r.Disk.FailedReads == was.Disk.FailedReads &&
+		r.Disk.PendingRead+r.Disk.PendingWrite == 0 && r.Memory.Used <= r.Memory.Full/10*9
+}

@@ -1,0 +1,145 @@
+package health
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kvnode"
+	"github.com/shearpin/shearpin/test/seeds"
+)
+
+// countingEngine has the counters of five buckets, named as in engine 8.0.
+type countingEngine struct {
+	t        *testing.T
+	names    []string
+	buckets  map[string]map[string]uint64
+	requests uint64
+	// changed is when each bucket's copies last changed, or zero if the polls don't know.
+	changed  map[string]time.Time
+	reader   usageReader
+	readings []string
+}
+
+func newCountingEngine(t *testing.T) *countingEngine {
+	e := &countingEngine{t: t, names: []string{"a", "b", "c", "d", "e"}, buckets: map[string]map[string]uint64{}, changed: map[string]time.Time{}}
+	for _, name := range e.names {
+		e.buckets[name], e.changed[name] = map[string]uint64{"cmd_lookup": 0, "cmd_mutation": 0, "ep_max_size": 1000}, time.Unix(1, 0)
+	}
+	e.requests = 77 // for a bucket that has been deleted
+	e.check()
+	e.check()
+	return e
+}
+
+func (e *countingEngine) figures(_ context.Context, bucket string) (figures, error) {
+	e.readings = append(e.readings, bucket)
+	said := figures{"cmd_total_ops": fmt.Sprint(e.requests)}
+	for key, value := range e.buckets[bucket] {
+		said[key] = fmt.Sprint(value)
+	}
+	return said, nil
+}
+
+func (e *countingEngine) idleSince(_ context.Context, bucket string) time.Time {
+	return e.changed[bucket]
+}
+
+// request is a client's request that increases some counters.
+func (e *countingEngine) request(bucket string, counters ...string) {
+	e.requests++
+	for _, counter := range counters {
+		e.buckets[bucket][counter]++
+	}
+}
+
+// check requires that the usage of each bucket is what a reading would show, and returns the buckets that were read.
+func (e *countingEngine) check() []string {
+	e.readings = nil
+	all, err := e.reader.read(e.t.Context(), e, e.names)
+	require.NoError(e.t, err)
+	read := e.readings
+	for _, name := range e.names {
+		said, _ := e.figures(e.t.Context(), name)
+		actual, err := said.usage()
+		require.NoError(e.t, err)
+		require.Equal(e.t, actual, all[name], name)
+	}
+	return read
+}
+
+func TestIdleBucketsAreReadInTurn(t *testing.T) {
+	e := newCountingEngine(t)
+	for _, name := range append(e.names, "a") {
+		assert.Equal(t, []string{name}, e.check())
+	}
+
+	e.request("e", "cmd_lookup", "cmd_get")
+	assert.ElementsMatch(t, e.names, e.check(), "it isn't known which bucket has had the request")
+	e.request("e", "cmd_lookup", "cmd_get")
+	assert.Equal(t, []string{"b", "e"}, e.check(), "the busy bucket accounts for this one")
+
+	e.buckets["e"]["mem_used"], e.changed["d"] = 901, time.Time{}
+	e.check()
+	for range 3 {
+		assert.Subset(t, e.check(), []string{"d", "e"}, "without polls, or nearly full, a bucket is never idle")
+	}
+}
+
+func TestNoFaultOfAnIdleBucketIsMissed(t *testing.T) {
+	e, dice, readings := newCountingEngine(t), seeds.Rand(), 0
+	const checks = 2000
+	for range checks {
+		bucket := e.names[dice.IntN(len(e.names))]
+		switch dice.IntN(30) {
+		case 0:
+			e.request(bucket, "cmd_lookup", "cmd_get", "ep_data_read_failed")
+		case 1:
+			e.request(bucket, "cmd_mutation", "ep_tmp_oom_errors")
+		case 2: // a replica gets a change, but can't write it
+			e.changed[bucket] = e.changed[bucket].Add(time.Second)
+			for range 4 {
+				e.buckets[bucket]["ep_data_write_failed"]++
+				e.check()
+			}
+		case 3: // a request for no bucket
+			e.requests++
+		}
+		readings += len(e.check())
+	}
+	assert.Less(t, readings, checks*len(e.names)/2)
+}
+
+func TestAnIdleBucketIsNotAskedWhetherItIsLoaded(t *testing.T) {
+	node, err := kvnode.Start(kvnode.Options{Name: "n0"})
+	require.NoError(t, err)
+	defer func() { assert.NoError(t, node.Close()) }()
+	since := time.Unix(1, 0)
+	connect := Connector(func(string) (kv.Endpoint, bool) { return kv.Endpoint{Addr: node.Addr()}, true }, time.Minute,
+		func(context.Context, string, string) time.Time { return since })
+	c, err := connect(t.Context(), "n0")
+	require.NoError(t, err)
+	defer func() { assert.NoError(t, c.Close()) }()
+	missing := func() bool {
+		unready, err := c.Unready(t.Context(), []string{"orders"})
+		require.NoError(t, err)
+		return len(unready) > 0
+	}
+	assert.True(t, missing(), "the check must have seen the bucket itself")
+	assert.True(t, missing())
+
+	require.NoError(t, node.CreateBucket("orders", 4))
+	assert.False(t, missing())
+	require.NoError(t, c.(*connection).DeleteBucket(t.Context(), "orders"))
+	assert.False(t, missing(), "the node isn't asked")
+	since = time.Time{}
+	require.Eventually(t, func() bool { // the node also closes the connection that has selected the bucket
+		unready, err := c.Unready(t.Context(), []string{"orders"})
+		return err == nil && len(unready) > 0
+	}, time.Minute, time.Millisecond)
+}
