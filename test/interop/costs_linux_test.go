@@ -33,7 +33,7 @@ var (
 	costsKeep      = flag.String("costs.keep", "", "a folder for the logs and reports of each turn")
 	costsProfile   = flag.Bool("costs.profile", false, "also keep a CPU profile of managers, agents and engines there; needs perf")
 	costsVBuckets  = flag.Int("costs.vbuckets", 1024, "the vbuckets of each bucket, except in the row data")
-	costsNodes     = flag.Int("costs.nodes", 4, "the nodes in the rows watching and kill; the other rows need 4")
+	costsNodes     = flag.Int("costs.nodes", 4, "the nodes in the rows watching, size, faults and kill; the other rows need 4")
 	costsMegabytes = flag.Int("costs.megabytes", 1000, "how much the row data moves; the engines need four times as much memory")
 )
 
@@ -49,6 +49,8 @@ func BenchmarkCosts(b *testing.B) {
 		run  func(*turn) map[string]float64
 	}{
 		{"watching", (*turn).watching},
+		{"size", (*turn).size},
+		{"faults", (*turn).faults},
 		{"empty", (*turn).emptyMoves},
 		{"data", (*turn).fullMoves},
 		{"sdk", (*turn).movesUnderLoad},
@@ -82,6 +84,8 @@ type turn struct {
 	api *control.Client
 	// kept is the folder for its logs and profiles, if there is one.
 	kept string
+	// prepare, if set, may change the cluster's files before it starts.
+	prepare func()
 }
 
 func takeTurn(b *testing.B, program, name string, run func(*turn) map[string]float64) map[string]float64 {
@@ -117,6 +121,9 @@ func (t *turn) startCluster(vbuckets int, edits ...string) {
 		managers = 3
 	}
 	t.hosts = initHosts(t.site, *costsNodes, managers, append(edits, "vbuckets: 1024", fmt.Sprint("vbuckets: ", vbuckets))...)
+	if t.prepare != nil {
+		t.prepare()
+	}
 	t.start()
 }
 
@@ -218,22 +225,39 @@ func (t *turn) agentRequests() int {
 	return strings.Count(t.read("manager.log"), "wrote DATA")
 }
 
-// engineRequests counts the requests for the bucket that real engines have answered so far. Embedded nodes don't count them.
+// engineRequests counts the requests for the first bucket that real engines have answered so far. Embedded nodes don't count them.
 func (t *turn) engineRequests(nodes ...int) (sum int) {
-	if *engine == "" {
-		return 0
-	}
 	for _, node := range nodes {
-		client, err := kv.Connect(t.t.Context(), t.admin(node), "orders")
-		require.NoError(t.t, err)
-		var byStatus map[string]int
-		assert.NoError(t.t, client.Stats(t.t.Context(), "responses", func(_, value string) { assert.NoError(t.t, json.Unmarshal([]byte(value), &byStatus)) }))
-		require.NoError(t.t, client.Close())
-		for _, count := range byStatus {
-			sum += count
-		}
+		requests, _ := t.engineTraffic(node, "orders")
+		sum += requests
 	}
 	return sum
+}
+
+// engineTraffic returns how many requests for some buckets a real engine has answered so far, and how many bytes it has read and written for them.
+func (t *turn) engineTraffic(node int, buckets ...string) (requests, bytes int) {
+	if *engine == "" {
+		return 0, 0
+	}
+	client, err := kv.Connect(t.t.Context(), t.admin(node), "")
+	require.NoError(t.t, err)
+	defer func() { assert.NoError(t.t, client.Close()) }()
+	for _, bucket := range buckets {
+		require.NoError(t.t, client.SelectBucket(t.t.Context(), bucket))
+		var byStatus map[string]int
+		require.NoError(t.t, client.Stats(t.t.Context(), "responses", func(_, value string) { assert.NoError(t.t, json.Unmarshal([]byte(value), &byStatus)) }))
+		for _, count := range byStatus {
+			requests += count
+		}
+		require.NoError(t.t, client.Stats(t.t.Context(), "", func(key, value string) {
+			if key == "bytes_read" || key == "bytes_written" {
+				n, err := strconv.Atoi(value)
+				assert.NoError(t.t, err)
+				bytes += n
+			}
+		}))
+	}
+	return requests, bytes
 }
 
 func (t *turn) fullMoves() map[string]float64 {

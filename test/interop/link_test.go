@@ -25,12 +25,19 @@ type link struct {
 	open     map[net.Conn]bool
 	// passes is closed while traffic passes.
 	passes chan struct{}
-	over   bool
+	// latency is how long each piece of data takes.
+	latency time.Duration
+	over    bool
 }
 
 func newLink(t testing.TB, to string) *link {
 	t.Helper()
-	l := &link{t: t, addr: freeAddress(t), to: to, open: map[net.Conn]bool{}, passes: make(chan struct{})}
+	return newLinkAt(t, freeAddress(t), to)
+}
+
+func newLinkAt(t testing.TB, addr, to string) *link {
+	t.Helper()
+	l := &link{t: t, addr: addr, to: to, open: map[net.Conn]bool{}, passes: make(chan struct{})}
 	close(l.passes)
 	t.Cleanup(func() {
 		l.mu.Lock()
@@ -80,6 +87,12 @@ func (l *link) hang() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.passes = make(chan struct{})
+}
+
+func (l *link) setLatency(d time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.latency = d
 }
 
 // release lets pass what has been held back, too.
@@ -142,9 +155,10 @@ func (l *link) carry(near net.Conn) {
 
 func (l *link) wait() {
 	l.mu.Lock()
-	passes := l.passes
+	passes, latency := l.passes, l.latency
 	l.mu.Unlock()
 	<-passes
+	<-time.After(latency)
 }
 
 // copy passes on what one end sends, and closes both when it ends.

@@ -3,21 +3,26 @@ package interop
 import (
 	"flag"
 	"fmt"
+	"math/rand/v2"
+	"os"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance"
+	control "github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 )
 
 // These rows of BenchmarkCosts measure a cluster in which nothing moves.
 
 var (
-	costsBuckets = flag.Int("costs.buckets", 10, "the buckets in the row watching")
-	costsWindow  = flag.Duration("costs.window", time.Minute, "how long the row watching measures each figure; some checks only run once a minute")
+	costsBuckets = flag.Int("costs.buckets", 10, "the buckets in the rows watching, size and faults")
+	costsWindow  = flag.Duration("costs.window", time.Minute, "how long the rows watching and size measure each figure; some checks only run once a minute")
 )
 
 // startBuckets starts a healthy cluster without automatic failover, and returns the names of its buckets.
@@ -35,7 +40,7 @@ func (t *turn) startBuckets(count int) []string {
 // watching returns the percentage of a core that each kind of process uses: without clients, with 100 writes per second to one bucket, and with
 // managers and agents frozen. "watching" is all CPU time beyond that of the unwatched engines.
 func (t *turn) watching() map[string]float64 {
-	t.startBuckets(*costsBuckets)
+	buckets := t.startBuckets(*costsBuckets)
 	t.must("auto-failover", "on")
 	t.awaitQuiet(t.engines)
 	costs := map[string]float64{}
@@ -53,7 +58,12 @@ func (t *turn) watching() map[string]float64 {
 			}
 		}
 	}
+	requests, bytes := t.engineTraffic(0, buckets...)
 	measure("idle", func(int) {})
+	if requestsNow, bytesNow := t.engineTraffic(0, buckets...); requestsNow > 0 {
+		costs["idle-engine-requests/s"] = float64(requestsNow-requests) / costsWindow.Seconds()
+		costs["idle-engine-kB/s"] = float64(bytesNow-bytes) / 1000 / costsWindow.Seconds()
+	}
 
 	at := t.admin(0)
 	data := kvclient.New(kvclient.Options{Bucket: "orders", Seeds: []string{at.Addr}, Credentials: at.Credentials, TLS: at.TLS})
@@ -69,5 +79,90 @@ func (t *turn) watching() map[string]float64 {
 	t.awaitQuiet(t.engines)
 	measure("unwatched", func(int) {})
 	costs["watching-%"] = costs["idle-own-%"] + costs["idle-engines-%"] - costs["unwatched-engines-%"]
+	costs["watching/unwatched"] = costs["watching-%"] / costs["unwatched-engines-%"]
+	costs["writes-own/engines"] = costs["writes-own-%"] / costs["writes-engines-%"]
+	return costs
+}
+
+// size returns what one manager and one agent need in an idle cluster, how long its status takes, and how long an automatic failover takes beyond its
+// timeout.
+func (t *turn) size() map[string]float64 {
+	const after = 15 * time.Second
+	t.startBuckets(*costsBuckets)
+	t.must("auto-failover", "on", "--after", after.String(), "--rebuild-after", "1h")
+	<-time.After(10 * time.Second) // a large cluster is never quiet enough for awaitQuiet
+	used := t.cpuOf("idle", t.engines, func() { <-time.After(*costsWindow) })
+	percent, nodes := 100/costsWindow.Seconds(), float64(len(t.engines))
+	costs := map[string]float64{
+		"manager-%": percent * used["managers"], "agent-%": percent * (used["own"] - used["managers"]) / nodes, "engine-%": percent * used["engines"] / nodes,
+		"manager-MiB": t.mebibytes(t.manager), "agent-MiB": t.mebibytes(t.agents[0]),
+	}
+
+	began := time.Now()
+	t.must("status")
+	costs["status-s"] = time.Since(began).Seconds()
+
+	t.cpuOf("failover", t.engines[:len(t.engines)-1], func() {
+		began = time.Now()
+		t.engines[len(t.engines)-1].kill()
+		ticks := time.NewTicker(100 * time.Millisecond)
+		defer ticks.Stop()
+		for ; !strings.Contains(t.read("manager.log"), `"failover_complete"`); <-ticks.C {
+			require.Less(t.t, time.Since(began), 2*killPatience, "the failover is not complete")
+		}
+		costs["failover-s"] = (time.Since(began) - after).Seconds()
+	})
+	return costs
+}
+
+// mebibytes returns the resident memory of a process, without its mapped files.
+func (t *turn) mebibytes(p *process) float64 {
+	status, err := os.ReadFile("/proc/" + p.pid(t.t) + "/status")
+	require.NoError(t.t, err)
+	_, line, _ := strings.Cut(string(status), "RssAnon:")
+	var kibibytes float64
+	_, err = fmt.Sscan(line, &kibibytes)
+	require.NoError(t.t, err)
+	return kibibytes / 1024
+}
+
+// faults returns how long it takes until the status of an idle cluster shows a link that hangs, a link with a round trip of 3 s, and a dead engine. The
+// link carries the replications from the last node. Each figure for it is the mean of several faults, because it depends on when the polls are due.
+func (t *turn) faults() map[string]float64 {
+	const times = 4
+	last := *costsNodes - 1
+	var l *link
+	t.prepare = func() {
+		host, port := hostAddress(last), freePort(t.t)
+		l = newLinkAt(t.t, host+":"+port, host+":"+t.system)
+		entry := host + ":" + t.port + `", system_port: `
+		t.edit(t.path("cluster/n0/cluster.yaml"), entry+t.system, entry+port)
+	}
+	t.startBuckets(*costsBuckets)
+	shows := func(fault func(), shown func(control.Status) bool) float64 {
+		t.must("wait", "--healthy")
+		<-time.After(6*time.Second + rand.N(2*time.Second)) // so that the buckets count as idle, and the fault comes anywhere between two polls
+		began := time.Now()
+		fault()
+		ticks := time.NewTicker(100 * time.Millisecond)
+		defer ticks.Stop()
+		for ; ; <-ticks.C {
+			status, err := t.api.Status(t.t.Context())
+			require.NoError(t.t, err)
+			if shown(status) {
+				return time.Since(began).Seconds()
+			}
+			require.Less(t.t, time.Since(began), killPatience, "the fault doesn't show")
+		}
+	}
+	outOfSync := func(s control.Status) bool { return s.Buckets[0].Map.OutOfSync > 0 }
+	costs := map[string]float64{}
+	for range times {
+		costs["hanging-link-s"] += shows(l.hang, outOfSync) / times
+		l.release()
+		costs["slow-link-s"] += shows(func() { l.setLatency(1500 * time.Millisecond) }, outOfSync) / times
+		l.setLatency(0)
+	}
+	costs["dead-engine-s"] = shows(t.engines[last].kill, func(s control.Status) bool { return s.Nodes[last].State == rebalance.NodeDown })
 	return costs
 }
