@@ -11,8 +11,8 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// managerTickEvery is the longest delay before a retry or the end of a grace period is noticed.
 const (
+	// managerTickEvery is the longest delay before a retry or the end of a grace period is noticed.
 	managerTickEvery = 250 * time.Millisecond
 	// restingTickEvery is for a manager at rest, which only checks addresses. These ticks come on the full second, so that the managers of all
 	// buckets share a wake-up.

@@ -126,8 +126,9 @@ func (t *turn) mebibytes(p *process) float64 {
 	return kibibytes / 1024
 }
 
-// faults returns how long it takes until the status of an idle cluster shows a link that hangs, a link with a round trip of 3 s, and a dead engine. The
-// link carries the replications from the last node. Each figure for it is the mean of several faults, because it depends on when the polls are due.
+// faults returns how long it takes until the status of an idle cluster shows a link that hangs, a link with a round trip of 3 s, a dead engine, and a
+// client's first reads. The link carries the replications from the last node. All figures but that for the engine are the mean of several tries, because
+// they depend on when the polls are due.
 func (t *turn) faults() map[string]float64 {
 	const times = 4
 	last := *costsNodes - 1
@@ -141,7 +142,7 @@ func (t *turn) faults() map[string]float64 {
 	t.startBuckets(*costsBuckets)
 	shows := func(fault func(), shown func(control.Status) bool) float64 {
 		t.must("wait", "--healthy")
-		<-time.After(6*time.Second + rand.N(2*time.Second)) // so that the buckets count as idle, and the fault comes anywhere between two polls
+		<-time.After(8*time.Second + rand.N(2*time.Second)) // so that the buckets count as idle, and the fault comes anywhere between two polls
 		began := time.Now()
 		fault()
 		ticks := time.NewTicker(100 * time.Millisecond)
@@ -156,8 +157,23 @@ func (t *turn) faults() map[string]float64 {
 		}
 	}
 	outOfSync := func(s control.Status) bool { return s.Buckets[0].Map.OutOfSync > 0 }
+	at := t.admin(0)
+	data := kvclient.New(kvclient.Options{Bucket: "orders", Seeds: []string{at.Addr}, Credentials: at.Credentials, TLS: at.TLS})
+	defer data.Close()
+	_, err := data.Set(t.t.Context(), "document", kv.Item{Value: []byte("value")})
+	require.NoError(t.t, err)
+	read := func() {
+		for range 10 {
+			_, err := data.Get(t.t.Context(), "document")
+			require.NoError(t.t, err)
+		}
+	}
+	busy := func(s control.Status) bool {
+		return slices.ContainsFunc(s.Nodes, func(n rebalance.NodeStatus) bool { return n.OpsPerSecond > 0 })
+	}
 	costs := map[string]float64{}
 	for range times {
+		costs["reads-s"] += shows(read, busy) / times
 		costs["hanging-link-s"] += shows(l.hang, outOfSync) / times
 		l.release()
 		costs["slow-link-s"] += shows(func() { l.setLatency(1500 * time.Millisecond) }, outOfSync) / times

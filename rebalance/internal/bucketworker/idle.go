@@ -114,7 +114,7 @@ func (d *idleDetector) begin(now time.Time, client *kv.Client) (next reading, id
 	return reading{asked: now, client: client, commands: d.commands}, idle
 }
 
-// The caller of idle must hold d.mu.
+// idle reports whether the readings have been the same for long enough, and no command has begun since. The caller must hold d.mu.
 func (d *idleDetector) idle() bool {
 	return d.commands == d.last.commands && d.last.asked.Sub(d.since) >= idleAfter
 }

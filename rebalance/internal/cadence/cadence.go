@@ -4,7 +4,8 @@ package cadence
 
 import "time"
 
-// Next returns the first multiple of the interval after now. A timer may fire slightly early by the wall clock, so it skips one that is about to come.
+// Next returns the first multiple of the interval after now. A multiple that is less than 1 % of the interval away is skipped, because a
+// timer may fire slightly early by the wall clock.
 func Next(now time.Time, interval time.Duration) time.Time {
 	return now.Add(now.Add(interval / 100).Truncate(interval).Add(interval).Sub(now)) // keeps the monotonic reading
 }

@@ -175,6 +175,15 @@ func (c *connection) figures(ctx context.Context, bucket string) (figures, error
 	return readFigures(ctx, client)
 }
 
+func (c *connection) failures(ctx context.Context, bucket string) (figures, error) {
+	client, err := c.bucket(ctx, bucket)
+	if err != nil {
+		return nil, err
+	}
+	said := figures{}
+	return said, client.Stats(ctx, "disk-failures", said.note)
+}
+
 func (c *connection) idleSince(ctx context.Context, bucket string) time.Time {
 	if c.idle == nil {
 		return time.Time{}

@@ -9,12 +9,13 @@ import (
 )
 
 // An engine visits every vbucket to report a bucket's usage, and sends about a thousand statistics. So a check reads the busy buckets and one
-// idle bucket, in turn. It repeats the last usage of the other idle buckets, because whatever could reveal a fault in them is ruled out:
+// idle bucket, in turn. It repeats the last usage of the other idle buckets, unless there is a sign of a change:
 //
-//	fault                               needs                 how the check knows
-//	failed writes, full memory          new changes           the poll of the copies has just listed the bucket's seqnos
-//	failed reads, refused writes        a client's request    the engine has counted more requests than the buckets that were read
-//	a hanging disk, too many clients                          every bucket's statistics have these for the whole engine
+//	what changes                        how the check knows
+//	failed reads or writes              it asks for these two counters
+//	documents, and so their memory      the poll of the copies has just listed the bucket's seqnos
+//	operations, refused writes          the engine has counted more requests than the buckets that were read
+//	a hanging disk, open connections    every bucket's statistics have these for the whole engine
 //
 // The remaining figures, such as the quota or the size of the files after a compaction, follow when it is the bucket's turn. Embedded nodes don't
 // count requests, so none of their buckets is ever idle.
@@ -25,6 +26,8 @@ type IdleSince func(ctx context.Context, bucket, node string) time.Time
 // bucketReader reads the buckets of one engine.
 type bucketReader interface {
 	figures(ctx context.Context, bucket string) (figures, error)
+	// failures only returns the counters of failed reads and writes.
+	failures(ctx context.Context, bucket string) (figures, error)
 	idleSince(ctx context.Context, bucket string) time.Time
 }
 
@@ -40,7 +43,8 @@ type usageReader struct {
 // usageReading is the result of reading a bucket's statistics.
 type usageReading struct {
 	Usage
-	number uint64
+	number   uint64
+	failures [2]string
 	// requests counts the reads and writes of clients in the bucket, and allRequests those in all buckets.
 	requests, allRequests uint64
 	// idle means that nothing has happened since the reading before, and that nothing is wrong.
@@ -100,12 +104,15 @@ func (u *usageReader) requests() (sum uint64) {
 	return sum
 }
 
-// update reads a bucket, unless it is known to have had no requests and its copies are unchanged.
+// update reads a bucket, unless it has had no requests, and its copies and its counters of failures are unchanged.
 func (u *usageReader) update(ctx context.Context, engine bucketReader, bucket string, unrequested bool) error {
 	was, known := u.last[bucket]
 	is := usageReading{since: engine.idleSince(ctx, bucket)}
 	if unrequested && is.since.Equal(was.since) {
-		return nil
+		// Backups and other DCP clients also read from disk, but the engine doesn't count their requests.
+		if said, err := engine.failures(ctx, bucket); err == nil && said.failures() == was.failures { // otherwise the reading reports any error
+			return nil
+		}
 	}
 	said, err := engine.figures(ctx, bucket)
 	if err == nil {
@@ -116,7 +123,7 @@ func (u *usageReader) update(ctx context.Context, engine bucketReader, bucket st
 	}
 	u.count++
 	var counted bool
-	is.number = u.count
+	is.number, is.failures = u.count, said.failures()
 	is.requests, is.allRequests, counted = said.requests()
 	is.idle = known && counted && !is.since.IsZero() && is.calmSince(was)
 	u.last[bucket] = is
@@ -126,6 +133,5 @@ func (u *usageReader) update(ctx context.Context, engine bucketReader, bucket st
 // calmSince reports whether a bucket has neither changed nor failed since an earlier reading, and is well within its memory.
 func (r usageReading) calmSince(was usageReading) bool {
 	return r.requests == was.requests && r.since.Equal(was.since) && r.Memory.Refused == was.Memory.Refused &&
-		r.Disk.Used == was.Disk.Used && r.Disk.Failures == was.Disk.Failures && r.Disk.FailedReads == was.Disk.FailedReads &&
-		r.Disk.PendingRead+r.Disk.PendingWrite == 0 && r.Memory.Used <= r.Memory.Full/10*9
+		r.failures == was.failures && r.Disk.Used == was.Disk.Used && r.Disk.PendingRead+r.Disk.PendingWrite == 0 && r.Memory.Used <= r.Memory.Full/10*9
 }

@@ -29,7 +29,8 @@ type countingEngine struct {
 func newCountingEngine(t *testing.T) *countingEngine {
 	e := &countingEngine{t: t, names: []string{"a", "b", "c", "d", "e"}, buckets: map[string]map[string]uint64{}, changed: map[string]time.Time{}}
 	for _, name := range e.names {
-		e.buckets[name], e.changed[name] = map[string]uint64{"cmd_lookup": 0, "cmd_mutation": 0, "ep_max_size": 1000}, time.Unix(1, 0)
+		e.buckets[name] = map[string]uint64{"cmd_lookup": 0, "cmd_mutation": 0, "ep_data_read_failed": 0, "ep_data_write_failed": 0, "ep_max_size": 1000}
+		e.changed[name] = time.Unix(1, 0)
 	}
 	e.requests = 77 // for a bucket that has been deleted
 	e.check()
@@ -44,6 +45,11 @@ func (e *countingEngine) figures(_ context.Context, bucket string) (figures, err
 		said[key] = fmt.Sprint(value)
 	}
 	return said, nil
+}
+
+func (e *countingEngine) failures(_ context.Context, bucket string) (figures, error) {
+	is := e.buckets[bucket]
+	return figures{"ep_data_read_failed": fmt.Sprint(is["ep_data_read_failed"]), "ep_data_write_failed": fmt.Sprint(is["ep_data_write_failed"])}, nil
 }
 
 func (e *countingEngine) idleSince(_ context.Context, bucket string) time.Time {
@@ -96,19 +102,18 @@ func TestNoFaultOfAnIdleBucketIsMissed(t *testing.T) {
 	const checks = 2000
 	for range checks {
 		bucket := e.names[dice.IntN(len(e.names))]
-		switch dice.IntN(30) {
+		switch dice.IntN(40) {
 		case 0:
 			e.request(bucket, "cmd_lookup", "cmd_get", "ep_data_read_failed")
 		case 1:
 			e.request(bucket, "cmd_mutation", "ep_tmp_oom_errors")
-		case 2: // a replica gets a change, but can't write it
+		case 2: // a replica gets a change
 			e.changed[bucket] = e.changed[bucket].Add(time.Second)
-			for range 4 {
-				e.buckets[bucket]["ep_data_write_failed"]++
-				e.check()
-			}
+			e.buckets[bucket]["curr_items_tot"]++
 		case 3: // a request for no bucket
 			e.requests++
+		case 4: // a backup, or a new state that can't be saved
+			e.buckets[bucket][[]string{"ep_data_read_failed", "ep_data_write_failed"}[dice.IntN(2)]]++
 		}
 		readings += len(e.check())
 	}

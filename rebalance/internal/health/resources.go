@@ -206,6 +206,10 @@ func (f figures) usage() (u Usage, err error) {
 	return u, err
 }
 
+func (f figures) failures() [2]string {
+	return [2]string{f["ep_data_read_failed"], f["ep_data_write_failed"]}
+}
+
 // requests returns how many reads and writes of clients the engine has counted for the bucket, and for all buckets. ok is false if it doesn't say.
 func (f figures) requests() (bucket, all uint64, ok bool) {
 	reads, noReads := strconv.ParseUint(f["cmd_lookup"], 10, 64)

@@ -1,9 +1,9 @@
 // Package janitor repairs a cluster: it makes copies and streams match the maps again, adds nodes to
 // buckets, and takes over the members' standalone buckets. Package repair decides which copy of a vbucket becomes active.
 //
-// The janitor runs every 5 s, after a lost connection, and after a rebalance that failed or was stopped. It waits at most a second before it starts
-// on the next bucket, so that a hung link doesn't keep clients out of other buckets. A replication that hasn't connected within 3 s,
-// or 13 s if the run was requested by a command, is reported, and keeps trying in the background.
+// The janitor runs every 5 s, after a lost connection, and after a rebalance that failed or was stopped. A periodic run checks all buckets at
+// once. Repairs take turns, but wait at most a second for the one before, so that a hung link doesn't keep clients out of other buckets. A replication
+// that hasn't connected within 3 s, or 13 s if the run was requested by a command, is reported, and keeps trying in the background.
 //
 // # Rules
 //

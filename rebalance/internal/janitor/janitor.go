@@ -283,12 +283,12 @@ func (j *process) next(c *actors.Context) {
 
 func (j *process) repair(ctx context.Context, request Request, bucket string, awaitTurn func()) cluster.JanitorBucketReport {
 	// A periodic run must not write to the store each time.
-	options := repair.Options{OnlyIfNeeded: request.Reason == ReasonPeriodic, Discard: request.Discard, MustSave: request.MustSave}
+	options := repair.Options{OnlyIfNeeded: request.Reason == ReasonPeriodic, Discard: request.Discard, MustSave: request.MustSave, AwaitTurn: awaitTurn}
 	if request.Reason == ReasonFailover && request.Unattended { // the rebuild is waiting, but only a full run reports lost vbuckets
 		doc, err := j.Buckets.Get(ctx, bucket)
 		options.OnlyIfNeeded = err == nil && !slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return c.Active() == vbmap.Undefined })
 	}
-	if options.AwaitTurn = awaitTurn; !options.OnlyIfNeeded {
+	if !options.OnlyIfNeeded { // there is no check to share, and the repair should begin with the latest document
 		awaitTurn()
 	}
 	if request.Unattended {

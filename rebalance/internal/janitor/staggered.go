@@ -15,7 +15,7 @@ import (
 const headStart = time.Second
 
 // staggered repairs one bucket after the other, but lets slow repairs overlap. It calls repair for all buckets at once, so that their checks share
-// the messages to each node. repair must call awaitTurn before it changes anything. Panics are passed on to the caller, so that they crash the
+// the messages to each node. repair must call awaitTurn before it takes an epoch. Panics are passed on to the caller, so that they crash the
 // janitor and not the program.
 func staggered(buckets []string, repair func(bucket string, awaitTurn func()) cluster.JanitorBucketReport) []cluster.JanitorBucketReport {
 	reports, panics := make([]cluster.JanitorBucketReport, len(buckets)), make([]error, len(buckets))

@@ -33,7 +33,7 @@ const (
 	// maxAnswer limits the size of an answer. 64 MB is several times the size of the states of 65 536 vbuckets.
 	maxAnswer = 64 << 20
 	// maxShortValue limits the size of an answer in an exchange, where beats and events may have to wait behind it. It is enough for 1,024 copies.
-	maxShortValue = 32 << 10
+	maxShortValue = 64 << 10
 )
 
 // peer is a node's agent. Its [connection] maintains the session in which all requests are sent.
