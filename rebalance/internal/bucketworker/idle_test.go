@@ -146,10 +146,10 @@ func TestTheAnswersOfAnIdleBucketShareTheirMaps(t *testing.T) {
 		repeats()
 		w.streams.status.Desired = map[uint16]string{1: "n1"}
 		assert.False(t, repeats())
-		assert.Equal(t, w.streams.status.Desired, last.Wanted)
+		assert.Equal(t, map[uint16]string{1: "n1"}, last.Wanted)
 		w.streams.status.Links = []dcp.ReplicationStatus{{Producer: "n1", Streams: []uint16{1}}}
 		assert.False(t, repeats())
-		assert.Equal(t, last.Wanted, last.Streams)
+		assert.Equal(t, map[uint16]string{1: "n1"}, last.Streams)
 	})
 }
 

@@ -18,6 +18,9 @@ import (
 // lagInterval is the time between two polls, and their timeout.
 const lagInterval = 2 * time.Second
 
+// lagOffset is how long after the manager's polls these are due. If one goes unanswered, the lag exceeds [minLag] by the manager's next poll.
+const lagOffset = 750 * time.Millisecond
+
 // minLag is the smallest lag that is reported, so that answers stay the same while replicas keep up.
 const minLag = lagInterval + time.Second
 
@@ -63,7 +66,7 @@ func (a *worker) pollProducers(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(time.Until(cadence.Next(began, lagInterval))):
+		case <-time.After(time.Until(cadence.Next(began, lagInterval, lagOffset))):
 			began = time.Now()
 			a.pollOnce(ctx, producers)
 		}

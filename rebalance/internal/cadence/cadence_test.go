@@ -15,6 +15,7 @@ func TestNext(t *testing.T) {
 		1999 * time.Millisecond: 4 * time.Second, // the timer for 2 s has fired early
 		2001 * time.Millisecond: 4 * time.Second,
 	} {
-		assert.Equal(t, noon.Add(want), Next(noon.Add(now), 2*time.Second), "at %v", now)
+		assert.Equal(t, noon.Add(want), Next(noon.Add(now), 2*time.Second, 0), "at %v", now)
+		assert.Equal(t, noon.Add(want+time.Second), Next(noon.Add(now+time.Second), 2*time.Second, time.Second), "at %v, with an offset", now)
 	}
 }

@@ -40,7 +40,7 @@ func (j *process) watching(c *actors.Context, msg any) bool {
 			return watched{now}
 		})
 	case watched:
-		c.SendAfter(max(0, cadence.Next(m.began, insync.WatchInterval).Sub(now)), watchDue{})
+		c.SendAfter(max(0, cadence.Next(m.began, insync.WatchInterval, 0).Sub(now)), watchDue{})
 	default:
 		return false
 	}
