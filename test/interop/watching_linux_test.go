@@ -44,22 +44,22 @@ func (t *turn) watching() map[string]float64 {
 	t.must("auto-failover", "on")
 	t.awaitQuiet(t.engines)
 	costs := map[string]float64{}
-	measure := func(name string, tick func(i int)) {
+	measure := func(name string, window time.Duration, tick func(i int)) {
 		for kind, seconds := range t.cpuOf(name, t.engines, func() {
 			ticks := time.NewTicker(10 * time.Millisecond)
 			defer ticks.Stop()
-			for i, began := 0, time.Now(); time.Since(began) < *costsWindow; i++ {
+			for i, began := 0, time.Now(); time.Since(began) < window; i++ {
 				tick(i)
 				<-ticks.C
 			}
 		}) {
 			if seconds > 0 {
-				costs[name+"-"+kind+"-%"] = 100 * seconds / costsWindow.Seconds()
+				costs[name+"-"+kind+"-%"] = 100 * seconds / window.Seconds()
 			}
 		}
 	}
 	requests, bytes := t.engineTraffic(0, buckets...)
-	measure("idle", func(int) {})
+	measure("idle", *costsWindow, func(int) {})
 	if requestsNow, bytesNow := t.engineTraffic(0, buckets...); requestsNow > 0 {
 		costs["idle-engine-requests/s"] = float64(requestsNow-requests) / costsWindow.Seconds()
 		costs["idle-engine-kB/s"] = float64(bytesNow-bytes) / 1000 / costsWindow.Seconds()
@@ -68,7 +68,7 @@ func (t *turn) watching() map[string]float64 {
 	at := t.admin(0)
 	data := kvclient.New(kvclient.Options{Bucket: "orders", Seeds: []string{at.Addr}, Credentials: at.Credentials, TLS: at.TLS})
 	defer data.Close()
-	measure("writes", func(i int) {
+	measure("writes", *costsWindow, func(i int) {
 		_, err := data.Set(t.t.Context(), fmt.Sprint("document-", i), kv.Item{Value: []byte("value")})
 		require.NoError(t.t, err)
 	})
@@ -77,7 +77,7 @@ func (t *turn) watching() map[string]float64 {
 		p.signal("STOP")
 	}
 	t.awaitQuiet(t.engines)
-	measure("unwatched", func(int) {})
+	measure("unwatched", *costsWindow/3, func(int) {}) // their load is even
 	costs["watching-%"] = costs["idle-own-%"] + costs["idle-engines-%"] - costs["unwatched-engines-%"]
 	costs["watching/unwatched"] = costs["watching-%"] / costs["unwatched-engines-%"]
 	costs["writes-own/engines"] = costs["writes-own-%"] / costs["writes-engines-%"]
@@ -85,7 +85,7 @@ func (t *turn) watching() map[string]float64 {
 }
 
 // size returns what one manager and one agent need in an idle cluster, how long its status takes, and how long an automatic failover takes beyond its
-// timeout.
+// timeout. The last figure can be negative, because the timeout begins with the node's last answer, up to a second before the kill.
 func (t *turn) size() map[string]float64 {
 	const after = 15 * time.Second
 	t.startBuckets(*costsBuckets)
