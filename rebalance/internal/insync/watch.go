@@ -35,6 +35,8 @@ type watchedActive struct {
 	prepared uint64
 	// stuck means that a durable write has waited for longer than [maxLag]. Replicas may have it all the same, if their confirmations are slow.
 	stuck bool
+	// unheard means that a move has added a chain to the topology, and that the link to one of its copies hangs.
+	unheard bool
 }
 
 // Watch evaluates a poll that may have overlapped with other operations. It only judges the replicas of actives that serve clients, and leaves
@@ -89,6 +91,9 @@ func (t *Tracker) watchActive(p *poll, key Key) watchedActive {
 	}
 	was.stuck = is.Completed > 0 && slices.ContainsFunc(t.node(key.Node).snapshots, func(s snapshot) bool {
 		return p.At.Sub(s.at) > maxLag && s.copies[key.VB].UUID == is.UUID && s.copies[key.VB].HighPrepared > max(was.prepared, is.Completed)
+	})
+	was.unheard = len(is.Topology) > 1 && slices.ContainsFunc(is.Topology[1], func(node string) bool {
+		return node != key.Node && silence(p.Answers[node], key.Node) > maxLag
 	})
 	return was
 }
@@ -174,7 +179,7 @@ func (t *Tracker) Safety(now time.Time, chains vbmap.Map, up func(node string) b
 		slow := func(node string) bool {
 			return stuck || t.MissedPoll(active) || t.slowLink(member{Key{vb, node}, active})
 		}
-		if len(gaps) > 0 || slices.ContainsFunc(replicas, slow) || slices.ContainsFunc(replicas, t.MissedPoll) {
+		if len(gaps) > 0 || slices.ContainsFunc(replicas, slow) || slices.ContainsFunc(replicas, t.MissedPoll) || t.watched.actives[Key{vb, active}].unheard {
 			s.OutOfSync++
 		}
 		high := t.latest(active).copies[vb].HighSeqno
