@@ -88,7 +88,7 @@ type idleDetector struct {
 	last     reading
 	// since is when the engine first gave the same answer as in last.
 	since time.Time
-	// confirmed is when the engine was last asked, and had the copies in last.
+	// confirmed is the start of the latest poll that found the same copies as in last.
 	confirmed time.Time
 }
 

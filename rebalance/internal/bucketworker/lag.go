@@ -18,7 +18,8 @@ import (
 // lagInterval is the time between two polls, and their timeout.
 const lagInterval = 2 * time.Second
 
-// lagOffset is how long after the manager's polls these are due. If one goes unanswered, the lag exceeds [minLag] by the manager's next poll.
+// lagOffset is the time from a manager's poll to the worker's poll of its producers. If a producer doesn't answer, the lag then exceeds [minLag]
+// by the manager's next poll.
 const lagOffset = 750 * time.Millisecond
 
 // minLag is the smallest lag that is reported, so that answers stay the same while replicas keep up.

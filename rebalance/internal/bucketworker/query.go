@@ -38,7 +38,7 @@ func (a *worker) query(ctx context.Context, items bool) (any, error) {
 	return answer, nil
 }
 
-// lastAnswer makes an answer share its unchanged maps with the one before. The agent and the manager then have no work with an idle bucket: see
+// lastAnswer makes an answer share its unchanged maps with the one before. The agent and the manager can then skip a repeated answer: see
 // [workercmd.Copies.Repeats]. It is safe for concurrent use.
 type lastAnswer struct {
 	mu     sync.Mutex

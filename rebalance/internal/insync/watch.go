@@ -23,7 +23,7 @@ type watched struct {
 	streamless map[Key]bool
 	// actives are the copies that the map named as active.
 	actives map[Key]watchedActive
-	// uneventful is that poll if it has changed nothing: see steady.go.
+	// uneventful is the last poll if judging it has changed nothing, and otherwise nil: see steady.go.
 	uneventful *Poll
 }
 

@@ -154,8 +154,8 @@ type bucketProcess struct {
 	begun sync.Map
 	// copies is the last answer to a [workercmd.Query] without document counts.
 	copies atomic.Pointer[knownAnswer]
-	// steady means that this answer has been repeated, and that no query has been sent since. Only then may the next query use the exchange,
-	// where it can't be cancelled: a frozen engine thus gets only one of those.
+	// steady means that the last query got the same answer as the one before, and that none has been sent since. Only then may a query use the
+	// exchange. Queries there can't be cancelled, so they must not pile up for a frozen engine.
 	steady atomic.Bool
 }
 
