@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -42,8 +43,10 @@ type session struct {
 	dir       string
 	processes map[string]*process
 	// known are the values of $variables: the addresses of processes, the $id in the last answer, and the vbuckets
-	// whose moves are the $first and the $last of a plan.
+	// that [session.findMoves] has found.
 	known map[string]string
+	// planned are the vbuckets that the last plan moves.
+	planned []int
 }
 
 // step runs one step and returns its facts. If they include everything that was recorded, it returns the record.
@@ -70,6 +73,9 @@ func (s *session) step(t *testing.T, d *datadriven.TestData) string {
 		d.MaybeScanArgs(t, "done", &done)
 		d.MaybeScanArgs(t, "running", &running)
 		s.await(d.CmdArgs[0].Key, d.CmdArgs[1].Key, done, running)
+		return ""
+	case "find-moves":
+		s.findMoves(d.CmdArgs[0].Key)
 		return ""
 	case "keep":
 		if *keep != "" {
@@ -138,14 +144,37 @@ func (s *session) learn(seen facts, answer []byte) {
 	if named.ID != "" {
 		s.known["$id"] = named.ID
 	}
-	for _, bucket := range named.Buckets {
-		for i, move := range bucket.Moves {
-			if i == 0 {
-				s.known["$first"] = strconv.Itoa(move.VB)
-			}
-			s.known["$last"] = strconv.Itoa(move.VB)
+	if len(named.Buckets) > 0 {
+		s.planned = nil
+		for _, move := range named.Buckets[0].Moves {
+			s.planned = append(s.planned, move.VB)
 		}
 	}
+}
+
+// findMoves sets $done to a vbucket that a paused rebalance has moved, and $waiting to one whose planned move hasn't started.
+func (s *session) findMoves(name string) {
+	var started, done []int
+	_, _, answer := s.processes[name].ask(s.t, "GET /api/v1/events?since=0")
+	for line := range bytes.Lines(answer) {
+		var event struct {
+			Type    string
+			VBucket int
+		}
+		require.NoError(s.t, json.Unmarshal(line, &event))
+		switch event.Type {
+		case "rebalanceStart":
+			started, done = nil, nil
+		case "vbucketMoveStart":
+			started = append(started, event.VBucket)
+		case "vbucketMoveDone":
+			done = append(done, event.VBucket)
+		}
+	}
+	require.NotEmpty(s.t, done, "no move is done")
+	waiting := slices.IndexFunc(s.planned, func(vb int) bool { return !slices.Contains(started, vb) })
+	require.NotEqual(s.t, -1, waiting, "all planned moves have started: %v", s.planned)
+	s.known["$done"], s.known["$waiting"] = strconv.Itoa(done[0]), strconv.Itoa(s.planned[waiting])
 }
 
 var signals = map[string]syscall.Signal{"INT": syscall.SIGINT, "TERM": syscall.SIGTERM, "KILL": syscall.SIGKILL}
