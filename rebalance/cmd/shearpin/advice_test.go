@@ -175,6 +175,17 @@ var stories = map[string]func(t *testing.T){
 		c.healthy()
 		c.requireDocuments()
 	},
+	"a takeover stalls": func(t *testing.T) {
+		c := newTroubled(t, 2, 2, 1)
+		takeover := fault.Match{Node: "n0", Direction: fault.Received, Opcodes: []mcbp.Opcode{mcbp.OpDCPSetVBucketState}}
+		deaf, err := c.faults.Add(fault.Rule{Match: takeover, Do: fault.StopReading{}})
+		require.NoError(t, err)
+		c.require("shearpin rebalance --remove n1 --detach")
+		c.reads(c.says("shearpin status", "has stalled"), advice.StalledTakeover("n1", "n0"))
+		deaf.Remove()
+		c.says("shearpin reports", "complete")
+		c.requireDocuments()
+	},
 	"all nodes are down": func(t *testing.T) {
 		c := newTroubled(t, 2, 2, 1)
 		require.NoError(t, c.nodes[0].Stop()) // with everything on disk

@@ -47,6 +47,12 @@ func Lagging(replica, active string) Advice {
 	return Advice{Text: fmt.Sprintf("If the replicas on %s don't catch up with %s, check the network between these nodes and to the manager, and the memory and disk of %[1]s", replica, active)}
 }
 
+// StalledTakeover is for a move that waits in its takeover, although both nodes are up. Stopping the rebalance wouldn't end the takeover.
+func StalledTakeover(from, to string) Advice {
+	return Advice{Text: fmt.Sprintf("A takeover from %s to %s has stalled: check the network between these nodes and to the manager. "+
+		"If the takeover times out, the rebalance fails and the janitor repairs the vbucket", from, to)}
+}
+
 // NoAnswer is the alternative to [Silent], if other nodes have copies.
 func NoAnswer(nodes []string) Advice {
 	return Advice{"Or, if that takes too long, fail over to other copies", failover(nodes)}

@@ -3,6 +3,7 @@ package inspect
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
@@ -93,6 +94,20 @@ func startOrFailOver(docs []store.BucketDoc, statuses []cluster.NodeStatus, down
 		return cluster.Remedy(advice.NeededNodesDown(down, "a failover may not complete until the manager's connection to "+advice.And(slow)+" works again"))
 	}
 	return cluster.Remedy(advice.NodesDown(down))
+}
+
+// takeoverStall is how long a takeover may go without progress before the status gives advice. Clients may be unable to use the
+// vbucket meanwhile, so Limits.Stuck would be far too long.
+const takeoverStall = 5 * time.Second
+
+// adviceForStalledTakeover names the nodes of the first move that is stalled in its takeover, if there is one.
+func adviceForStalledTakeover(moves []cluster.MoveStatus, now time.Time) []cluster.Remedy {
+	for _, m := range moves {
+		if m.Step == cluster.StepTakeover && now.Sub(m.Advanced) >= takeoverStall {
+			return remedies(advice.StalledTakeover(m.From, m.To))
+		}
+	}
+	return nil
 }
 
 // lacksAgent reports whether a node's agent is away or its name unresolved, which explains a missed poll better than a slow link does.

@@ -101,6 +101,9 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 		}
 	}
 	status.Advice = plans.reconcile(status.Advice)
+	if len(status.Advice) == 0 && status.Progress != nil {
+		status.Advice = adviceForStalledTakeover(status.Progress.InFlight, time.Now())
+	}
 	for _, n := range status.Nodes {
 		if n.Problem == cluster.NodeFull && len(catalog.InMaps(docs, []string{n.Node})) > 0 {
 			status.Advice = append(status.Advice, cluster.Remedy(advice.Full(n.Node)))

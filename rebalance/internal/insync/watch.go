@@ -35,8 +35,8 @@ type watchedActive struct {
 	prepared uint64
 	// stuck means that a durable write has waited for longer than [maxLag]. Replicas may have it all the same, if their confirmations are slow.
 	stuck bool
-	// unheard means that a move has added a chain to the topology, and that the link to one of its copies hangs.
-	unheard bool
+	// unheard is a node whose link hangs, in the chain that a move has added to the topology. It is empty if there is none.
+	unheard string
 }
 
 // Watch evaluates a poll that may have overlapped with other operations. It only judges the replicas of actives that serve clients, and leaves
@@ -92,9 +92,14 @@ func (t *Tracker) watchActive(p *poll, key Key) watchedActive {
 	was.stuck = is.Completed > 0 && slices.ContainsFunc(t.node(key.Node).snapshots, func(s snapshot) bool {
 		return p.At.Sub(s.at) > maxLag && s.copies[key.VB].UUID == is.UUID && s.copies[key.VB].HighPrepared > max(was.prepared, is.Completed)
 	})
-	was.unheard = len(is.Topology) > 1 && slices.ContainsFunc(is.Topology[1], func(node string) bool {
-		return node != key.Node && silence(p.Answers[node], key.Node) > maxLag
-	})
+	was.unheard = ""
+	if len(is.Topology) > 1 {
+		for _, node := range is.Topology[1] {
+			if node != key.Node && silence(p.Answers[node], key.Node) > maxLag {
+				was.unheard = node
+			}
+		}
+	}
 	return was
 }
 
@@ -156,6 +161,12 @@ type Safety struct {
 	Unpolled []string
 }
 
+func (s *Safety) addLagging(stream vbmap.Stream) {
+	if !slices.ContainsFunc(s.Lagging, func(other vbmap.Stream) bool { return other.Producer == stream.Producer }) {
+		s.Lagging = append(s.Lagging, stream)
+	}
+}
+
 // lagsLong is how long a replica must be behind before its link is suspected.
 const lagsLong = 20 * time.Second
 
@@ -179,15 +190,18 @@ func (t *Tracker) Safety(now time.Time, chains vbmap.Map, up func(node string) b
 		slow := func(node string) bool {
 			return stuck || t.MissedPoll(active) || t.slowLink(member{Key{vb, node}, active})
 		}
-		if len(gaps) > 0 || slices.ContainsFunc(replicas, slow) || slices.ContainsFunc(replicas, t.MissedPoll) || t.watched.actives[Key{vb, active}].unheard {
+		unheard := t.watched.actives[Key{vb, active}].unheard
+		if unheard != "" && up(unheard) {
+			s.addLagging(vbmap.Stream{VB: i, Producer: active, Consumer: unheard})
+		}
+		if len(gaps) > 0 || slices.ContainsFunc(replicas, slow) || slices.ContainsFunc(replicas, t.MissedPoll) || unheard != "" {
 			s.OutOfSync++
 		}
 		high := t.latest(active).copies[vb].HighSeqno
 		for _, node := range replicas {
 			gap, behind := gaps[node]
-			lags := len(gaps) == 0 && slow(node) || behind && !gap.Forgot && !gap.Excluded && now.Sub(gap.Since) >= lagsLong
-			if lags && !slices.ContainsFunc(s.Lagging, func(other vbmap.Stream) bool { return other.Producer == active }) {
-				s.Lagging = append(s.Lagging, vbmap.Stream{VB: i, Producer: active, Consumer: node})
+			if len(gaps) == 0 && slow(node) || behind && !gap.Forgot && !gap.Excluded && now.Sub(gap.Since) >= lagsLong {
+				s.addLagging(vbmap.Stream{VB: i, Producer: active, Consumer: node})
 			}
 			if is, seen := t.latest(node).copies[vb]; seen { // a copy that a move has just built is not in the snapshot yet
 				s.Lag += high - min(high, is.HighSeqno)

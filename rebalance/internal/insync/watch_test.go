@@ -14,13 +14,13 @@ import (
 // Once a move has added its chain to the topology, durable writes wait for the new copy too.
 func TestAHangingLinkToTheNewCopyOfAMoveShows(t *testing.T) {
 	for name, c := range map[string]struct {
-		topology  [][]string
-		silence   time.Duration
-		outOfSync int
+		topology [][]string
+		silence  time.Duration
+		want     Safety
 	}{
-		"the link works":            {[][]string{{"A", "B"}, {"C", "A"}}, 0, 0},
-		"it hangs":                  {[][]string{{"A", "B"}, {"C", "A"}}, 2 * maxLag, 1},
-		"the copy doesn't vote yet": {[][]string{{"A", "B"}}, 2 * maxLag, 0},
+		"the link works":            {[][]string{{"A", "B"}, {"C", "A"}}, 0, Safety{}},
+		"it hangs":                  {[][]string{{"A", "B"}, {"C", "A"}}, 2 * maxLag, Safety{OutOfSync: 1, Lagging: []vbmap.Stream{{Producer: "A", Consumer: "C"}}}},
+		"the copy doesn't vote yet": {[][]string{{"A", "B"}}, 2 * maxLag, Safety{}},
 	} {
 		replica := workercmd.Copies{Admits: true, Copies: map[uint16]workercmd.Copy{0: {State: mcbp.VBucketReplica, HighSeqno: 1, Complete: 1}}, Streams: map[uint16]string{0: "A"}}
 		built := replica
@@ -31,6 +31,6 @@ func TestAHangingLinkToTheNewCopyOfAMoveShows(t *testing.T) {
 			in.At = in.At.Add(WatchInterval)
 			tracker.Watch(in, []string{"A", "B", "C"}, in.Map, false)
 		}
-		assert.Equal(t, Safety{OutOfSync: c.outOfSync}, tracker.Safety(in.At, in.Map, func(string) bool { return true }), name)
+		assert.Equal(t, c.want, tracker.Safety(in.At, in.Map, func(string) bool { return true }), name)
 	}
 }

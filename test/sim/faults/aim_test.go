@@ -25,6 +25,8 @@ const (
 	afterChain = "chain" // a chain has changed in the store
 	afterState = "state" // an engine has got a state or a topology
 	afterMove  = "move"  // a step of a move has begun
+	// afterTakeover is the start of a move's takeover.
+	afterTakeover = "takeover"
 	// afterFirstChain is for stories about vbucket 0 of the first bucket. Buckets are failed over concurrently, so a trap that counts the
 	// chains of all buckets may hold up another bucket instead.
 	afterFirstChain = "first-chain"
@@ -67,6 +69,9 @@ func (w *world) steppedBy(e rebalance.Event) {
 		w.stepped(afterState)
 	case cluster.MoveStepped:
 		w.stepped(afterMove)
+		if e.Step == cluster.StepTakeover {
+			w.stepped(afterTakeover)
+		}
 	}
 }
 
