@@ -52,7 +52,7 @@ func DecideFailover(c FailoverCase) FailoverDecision {
 }
 
 func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
-	if !slices.ContainsFunc(c.FailedOver, c.Chain.Contains) {
+	if !c.concerned() {
 		return FailoverDecision{}, &Hold{Why: NotConcerned}
 	}
 	if c.Endangered != nil && !c.AllowUnsafe {
@@ -85,6 +85,9 @@ func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
 	}
 	return v.replaceActive(c.AllowUnsafe)
 }
+
+// concerned reports whether the chain names a node that is failed over.
+func (c FailoverCase) concerned() bool { return slices.ContainsFunc(c.FailedOver, c.Chain.Contains) }
 
 // serving reports whether the active has everything and is not failed over.
 func (c FailoverCase) serving() bool {

@@ -239,6 +239,10 @@ func (l *poll) serves(key insync.Key) bool {
 }
 
 func (f *failover) decide(ctx context.Context, l *poll, vb uint16) FailoverDecision {
+	// Most chains of a large cluster don't name the nodes, and collecting their copies from every answer would be wasted.
+	if c := (FailoverCase{Case: Case{VB: vb, Chain: l.doc.Map[vb], FailedOver: f.nodes}}); !c.concerned() {
+		return DecideFailover(c)
+	}
 	for {
 		c := FailoverCase{Case: l.caseOf(vb), AllowUnsafe: f.risk == RiskAll, RiskDurable: f.risk == RiskDurable, Fed: map[string]string{}}
 		survivors := lists.Exclude(c.Chain, f.nodes...)

@@ -67,7 +67,7 @@ func (r *run) pollOf(asked time.Time, answers map[string]workercmd.Copies) *poll
 func (l *poll) answered(node string) bool { _, ok := l.answers[node]; return ok }
 
 func (l *poll) caseOf(vb uint16) Case {
-	c := Case{VB: vb, Chain: l.doc.Map[vb], Servers: l.doc.Servers, Unfenced: l.unfenced[vb], Copies: map[string]Copy{}}
+	c := Case{VB: vb, Chain: l.doc.Map[vb], Servers: l.doc.Servers, Unfenced: l.unfenced[vb], Copies: make(map[string]Copy, len(l.answers))}
 	if l.known != nil {
 		c.Gaps = l.known.Gaps(vb, c.Chain)
 	}
