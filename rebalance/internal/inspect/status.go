@@ -129,7 +129,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 				status.Advice = remedies(advice.Lagging(stream.Consumer, stream.Producer))
 			}
 		}
-		bucket.Map.Moving, bucket.Map.Planning = in.toMove(planning, doc, now.Running)
+		bucket.Map.Moving, bucket.Map.Planning = in.toMove(planning, doc, now)
 		status.Buckets = append(status.Buckets, bucket)
 	}
 	return status, nil
@@ -152,9 +152,12 @@ func (in *Inspector) documents(b cluster.BucketStatus) *uint64 {
 }
 
 // toMove counts the vbuckets of a bucket that still have to move, in the running rebalance if there is one.
-func (in *Inspector) toMove(ctx context.Context, doc store.BucketDoc, run *orchestrator.Running) (n int, planning bool) {
+func (in *Inspector) toMove(ctx context.Context, doc store.BucketDoc, now orchestrator.View) (n int, planning bool) {
+	if now.State == cluster.FailingOver { // the map is about to change, and planning would take CPU time from the failover
+		return 0, true
+	}
 	nodes := in.Members.Active()
-	if run != nil {
+	if run := now.Running; run != nil {
 		if doc.Target != nil {
 			return len(vbmap.Diff(doc.Map, doc.Target)), false
 		}

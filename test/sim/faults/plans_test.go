@@ -124,6 +124,7 @@ func TestAdviceToFailOverAllowsForTheAutomaticFailover(t *testing.T) {
 		assert.Contains(t, w.status().Advice[0].Text, "automatic failover")
 		var status rebalance.Status
 		w.await("the failover", 5*time.Millisecond, func() bool { status = w.status(); return status.State == rebalance.FailingOver })
+		assert.True(t, status.Buckets[0].Map.Planning, "moves are only counted once the failover has changed the maps")
 		assert.Empty(t, status.Advice, "a second failover would be refused, or cancel the return")
 	})
 }
