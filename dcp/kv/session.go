@@ -36,6 +36,7 @@ type Session struct {
 	failures int
 	last     time.Time // time of the last failure
 	absent   bool      // after the last failure, the node may be back at any moment
+	cause    string    // the error of the last attempt, empty if it succeeded
 	attempt  *attempt
 	closed   bool
 }
@@ -163,9 +164,14 @@ func (s *Session) connect(a *attempt, wait time.Duration) {
 	case a.err != nil:
 		s.failures++
 		s.last, s.absent = time.Now(), MayReturn(a.err)
-		s.log.Info("kv_connect_failed", "err", a.err, "failures", s.failures)
+		level := slog.LevelInfo
+		if a.err.Error() == s.cause { // callers that poll would otherwise fill the log for as long as the node is down
+			level = slog.LevelDebug
+		}
+		s.cause = a.err.Error()
+		s.log.Log(s.ctx, level, "kv_connect_failed", "err", a.err, "failures", s.failures)
 	default:
-		s.client, s.since = a.client, time.Now()
+		s.client, s.since, s.cause = a.client, time.Now(), ""
 		s.log.Debug("kv_connected")
 	}
 }

@@ -100,6 +100,37 @@ func TestSessionBacksOffWithEachFailure(t *testing.T) {
 	})
 }
 
+func TestSessionLogsARepeatedFailureOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newServer(t)
+		var failure error
+		ep := s.endpoint()
+		ep.Dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
+			if failure != nil {
+				return nil, failure
+			}
+			return s.dial(ctx, network, addr)
+		}
+		var log bytes.Buffer
+		session := kv.NewSession(ep, "", slog.New(slog.NewTextHandler(&log, nil)))
+		logged := func(cause error) int {
+			failure = cause
+			log.Reset()
+			session.Reset()
+			for range 5 {
+				_, err := session.Client(t.Context())
+				require.ErrorIs(t, err, cause)
+			}
+			return bytes.Count(log.Bytes(), []byte("kv_connect_failed"))
+		}
+		assert.Equal(t, 1, logged(errors.New("refused")))
+		assert.Equal(t, 1, logged(errors.New("no route")), "another cause")
+		assert.Zero(t, logged(nil))
+		assert.Equal(t, 1, logged(errors.New("no route")), "another outage")
+		require.NoError(t, session.Close())
+	})
+}
+
 func TestASessionIsToldThatItsNodeIsBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newServer(t)
