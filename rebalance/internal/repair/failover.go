@@ -324,6 +324,7 @@ func (f *failover) survey(ctx context.Context, survivors []string) (l *poll, err
 	f.checking = true
 	for attempt := 1; ; attempt++ {
 		l = f.pollOf(f.now(), f.queryWithin(ctx, checkLimit, survivors))
+		_ = f.recheck(ctx, l.answers) // the vbuckets that need these nodes are reported as held
 		if err := f.observe(ctx, l.asked, l.answers); err != nil {
 			return nil, err
 		}

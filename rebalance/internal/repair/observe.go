@@ -122,6 +122,7 @@ func (r *run) confirm(ctx context.Context, nodes []string, timeout time.Duration
 		}
 		asked := r.now()
 		answers = r.queryWithin(ctx, timeout, nodes)
+		_ = r.recheck(ctx, answers) // the next run reports nodes that don't answer
 		nodes, changed, err = lists.SortedKeys(answers), false, r.observe(ctx, asked, answers)
 	}
 	if err != nil && ctx.Err() == nil { // the change itself has succeeded

@@ -56,6 +56,7 @@ func (r *run) poll(ctx context.Context, nodes []string) *poll {
 	asked := r.now()
 	answers, failed := r.query(ctx, nodes)
 	r.note("query", failed)
+	r.note("query", r.recheck(ctx, answers))
 	r.noted(diverged.CountAsDead(ctx, r.Saver, r.doc, answers))
 	return r.pollOf(asked, answers)
 }
