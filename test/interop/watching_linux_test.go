@@ -1,6 +1,8 @@
 package interop
 
 import (
+	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"math/rand/v2"
@@ -126,9 +128,9 @@ func (t *turn) mebibytes(p *process) float64 {
 	return kibibytes / 1024
 }
 
-// faults returns how long it takes until the status of an idle cluster shows a link that hangs, a link with a round trip of 3 s, a dead engine, and a
-// client's first reads. The link carries the replications from the last node. All figures but that for the engine are the mean of several tries, because
-// they depend on when the polls are due.
+// faults returns how long it takes until the status of an idle cluster shows a link that hangs, a link with a round trip of 3 s, a dead engine, a client's
+// first reads, and with -engine a failed disk read or write. The link carries the replications from the last node. All figures but that for the dead engine
+// are the mean of several tries, because they depend on when the polls are due.
 func (t *turn) faults() map[string]float64 {
 	const times = 4
 	last := *costsNodes - 1
@@ -142,6 +144,13 @@ func (t *turn) faults() map[string]float64 {
 	t.startBuckets(*costsBuckets)
 	shows := func(fault func(), shown func(control.Status) bool) float64 {
 		t.must("wait", "--healthy")
+		t.eventually("the previous fault no longer shows", func() error {
+			status, err := t.api.Status(t.t.Context())
+			if err == nil && shown(status) {
+				return errors.New("it still shows")
+			}
+			return err
+		})
 		<-time.After(8*time.Second + rand.N(2*time.Second)) // so that the buckets count as idle, and the fault comes anywhere between two polls
 		began := time.Now()
 		fault()
@@ -160,8 +169,11 @@ func (t *turn) faults() map[string]float64 {
 	at := t.admin(0)
 	data := kvclient.New(kvclient.Options{Bucket: "orders", Seeds: []string{at.Addr}, Credentials: at.Credentials, TLS: at.TLS})
 	defer data.Close()
-	_, err := data.Set(t.t.Context(), "document", kv.Item{Value: []byte("value")})
-	require.NoError(t.t, err)
+	write := func() {
+		_, err := data.Set(t.t.Context(), "document", kv.Item{Value: []byte("value")})
+		require.NoError(t.t, err)
+	}
+	write()
 	read := func() {
 		for range 10 {
 			_, err := data.Get(t.t.Context(), "document")
@@ -178,7 +190,34 @@ func (t *turn) faults() map[string]float64 {
 		l.release()
 		costs["slow-link-s"] += shows(func() { l.setLatency(1500 * time.Millisecond) }, outOfSync) / times
 		l.setLatency(0)
+		if *engine != "" {
+			hide, restore := func() { t.renameData("orders", "hidden") }, func() { t.renameData("hidden", "orders") }
+			costs["failed-read-s"] += shows(func() { hide(); t.readFromDisk(data, "document"); restore() }, hasProblem(rebalance.NodeDiskFailing)) / times
+			costs["failed-write-s"] += shows(func() { hide(); write() }, hasProblem(rebalance.NodeFull)) / times
+			restore()
+		}
 	}
 	costs["dead-engine-s"] = shows(t.engines[last].kill, func(s control.Status) bool { return s.Nodes[last].State == rebalance.NodeDown })
 	return costs
+}
+
+func hasProblem(problem rebalance.NodeProblem) func(control.Status) bool {
+	return func(s control.Status) bool {
+		return slices.ContainsFunc(s.Nodes, func(n rebalance.NodeStatus) bool { return n.Problem == problem })
+	}
+}
+
+// renameData renames a bucket's directory on every node. Couchstore opens a file for each operation, so its reads and writes then fail.
+func (t *turn) renameData(from, to string) {
+	for _, p := range t.engines {
+		dir := t.path("cluster/" + p.name + "/engine/data")
+		require.NoError(t.t, os.Rename(dir+"/"+from, dir+"/"+to))
+	}
+}
+
+// readFromDisk makes an engine read a document from disk. The engine doesn't count that as a client's request, so the bucket stays idle.
+func (t *turn) readFromDisk(data *kvclient.Client, key string) {
+	require.NoError(t.t, data.Do(t.t.Context(), key, func(ctx context.Context, c *kv.Client, vb uint16) error {
+		return c.Stats(ctx, fmt.Sprint("vkey ", key, " ", vb), func(string, string) {})
+	}))
 }
