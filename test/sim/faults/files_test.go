@@ -240,7 +240,7 @@ func TestALeavingNodeKeepsNoSnapshot(t *testing.T) {
 		report, err := run.Wait(w.t.Context())
 		require.NoError(w.t, err)
 		require.NoError(w.t, report.Err)
-		w.requireNoSnapshots()
+		require.NoError(w.t, w.checkSnapshots())
 	})
 }
 
@@ -250,7 +250,7 @@ func TestAFailedOverNodeKeepsNoSnapshot(t *testing.T) {
 		source, target := w.firstCopy()
 		require.NoError(w.t, w.connect(target).DownloadSnapshot(w.t.Context(), 0, w.endpoint(source)))
 		require.Equal(w.t, "ok", w.enter([]string{"failover", target}))
-		w.requireNoSnapshots()
+		require.NoError(w.t, w.checkSnapshots())
 	})
 }
 
@@ -267,7 +267,7 @@ func TestADeletedBucketLeavesNoSnapshot(t *testing.T) {
 		require.Equal(w.t, mcbp.StatusSuccess, answer.Status())
 		_, err = w.manager.DeleteBucket(w.t.Context(), "more", rebalance.DiscardDocuments())
 		require.NoError(w.t, err)
-		w.requireNoSnapshots()
+		require.NoError(w.t, w.checkSnapshots())
 	})
 }
 

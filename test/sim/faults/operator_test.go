@@ -334,8 +334,11 @@ func (w *world) recover() {
 		}
 		outcome := w.followAdvice()
 		if outcome == "no command is advised" && len(w.check()) == 0 && w.takesDurableWrites() && w.manager.CurrentRun() == nil && w.status().Returns == nil {
-			w.requireNoSnapshots()
-			return
+			// A disk that works again may still cause an automatic failover, because the engine reports the error until it retries the write.
+			if err := w.checkSnapshots(); !errors.Is(err, rebalance.ErrFailoverRunning) {
+				require.NoError(w.t, err)
+				return
+			}
 		}
 	}
 	status, err := json.Marshal(w.status())
@@ -394,11 +397,12 @@ func copiesOf(report *rebalance.Report) (copies []rebalance.CopyReport) {
 	return copies
 }
 
-// requireNoSnapshots checks that one run of the janitor leaves no file in any folder of snapshots. An engine that was restarted after its
-// failover can't release any, because it doesn't have the bucket.
-func (w *world) requireNoSnapshots() {
-	_, err := w.manager.Janitor(w.t.Context())
-	require.NoError(w.t, err)
+// checkSnapshots asserts that one run of the janitor leaves no file in any folder of snapshots. An engine that was restarted after its
+// failover can't release any, because it doesn't have the bucket. The error is the janitor's.
+func (w *world) checkSnapshots() error {
+	if _, err := w.manager.Janitor(w.t.Context()); err != nil {
+		return err
+	}
 	doc, err := w.maps.Get(w.t.Context(), filesBucket)
 	require.NoError(w.t, err)
 	for _, m := range w.machines {
@@ -412,4 +416,5 @@ func (w *world) requireNoSnapshots() {
 			return nil // a real engine may delete files meanwhile
 		}))
 	}
+	return nil
 }
