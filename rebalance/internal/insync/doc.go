@@ -36,8 +36,9 @@
 //     A new active only gets its streams once the map names it, so until then no replica can confirm its writes. But one without replicas
 //     acknowledges writes alone. [TakenOver] reports those.
 //  5. A voter may forget what it has confirmed, in a crash or a rollback. [Tracker.restarted] and [Tracker.MayRollBack] then set [Gap].Forgot
-//     until it has caught up. A restarted active gets no clients until the janitor has compared it with its replicas: a rebalance is aborted,
-//     a failover that has blocked its writes doesn't lift the block, and a janitor run doesn't admit clients by what it has read before the restart.
+//     until it has caught up and its node admits clients: before that, a second crash wouldn't show ([Tracker.mayForgetUnnoticed]).
+//     A restarted active gets no clients until the janitor has compared it with its replicas: a rebalance is aborted, a failover that has
+//     blocked its writes doesn't lift the block, and a janitor run doesn't admit clients by what it has read before the restart.
 //  6. A failover is refused if the voters that are lost or have forgotten are a majority, or if no survivor is in sync: [Tracker.Lacks].
 //     Otherwise each write is on one of the survivors.
 //  7. The survivors' streams from the old active end before their copies are compared, so it can't acknowledge another write. The new active

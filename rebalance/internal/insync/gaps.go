@@ -127,7 +127,7 @@ func (t *Tracker) Observe(in Poll) {
 		t.backdate(name, newest, p.Answers[name])
 	}
 	for name, answer := range p.Answers {
-		p.restarts[name] = t.restarted(name, answer)
+		p.restarts[name] = t.restarted(name, answer, p.At)
 		t.node(name).confirmed, t.node(name).unanswered = nil, time.Time{}
 	}
 	for _, name := range p.Map.Nodes() {
@@ -222,11 +222,11 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 	_, activeBehind := p.before[Key{c.VB, c.active}]
 	lagging := c.Node != c.active && t.lagging(p, c)
 	switch {
-	case p.fed(c) && t.reached(p, c) && !lagging && !activeBehind:
+	case p.fed(c) && p.Answers[c.Node].Admits && t.reached(p, c) && !lagging && !activeBehind:
 		return Gap{}, false
 	case p.answered(c.Node) && p.copy(c.VB, c.Node).State == mcbp.VBucketMissing:
 		return Gap{Forgot: true, Excluded: gap.Excluded}, true
-	case p.answered(c.Node) && p.forgot(c.Key, chain):
+	case p.answered(c.Node) && p.forgot(c.Key, chain), t.mayForgetUnnoticed(p, c):
 		return Gap{Since: since, Forgot: true, Excluded: gap.Excluded}, true
 	case !behind && (lagging || c.Node != c.active && p.serves(c.VB, c.active) && !p.fed(c)):
 		return Gap{Since: since}, true

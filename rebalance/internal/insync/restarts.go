@@ -67,15 +67,19 @@ const (
 	// unchanged means that the engine was shut down cleanly, and has the same data as at its previous start. Either nobody has written to it since, or
 	// its files were restored from a copy made at that time.
 	unchanged
+	// stillShut means that the node has refused clients since a restart that is already known. Its answer wouldn't show another one.
+	stillShut
 )
 
 // restarted infers from a node's answer whether and how its engine was restarted, and records its new trace.
-func (t *Tracker) restarted(name string, answer workercmd.Copies) (found restart) {
+func (t *Tracker) restarted(name string, answer workercmd.Copies, asked time.Time) (found restart) {
 	is, n := traceOf(answer), t.node(name)
 	was, known := t.traces[name]
 	noLess := is.Seqnos >= was.Seqnos && is.Written >= was.Written
 	switch {
-	case answer.Admits, n.shut && noLess: // no restart, or one that is already known
+	case answer.Admits:
+	case n.shut && noLess:
+		found = stillShut
 	case !known:
 		found = unseen
 	case !noLess || is.Branches == 0 || is.Branches != was.Branches || t.hasOlderFiles(name, answer):
@@ -88,6 +92,9 @@ func (t *Tracker) restarted(name string, answer workercmd.Copies) (found restart
 	}
 	firstWrite := was.Written == was.Started && is.Written != is.Started
 	t.dirty = t.dirty || !known || is.Branches != was.Branches || is.Started != was.Started || firstWrite
+	if !answer.Admits && !n.shut {
+		n.shutSince = asked
+	}
 	t.traces[name], n.shut = is, !answer.Admits
 	return found
 }
@@ -107,6 +114,12 @@ func (p *poll) forgot(key Key, chain vbmap.Chain) bool {
 		_, behind := p.before[Key{key.VB, other}]
 		return damaged(other) || behind || p.copy(key.VB, other).HighSeqno > p.copy(key.VB, key.Node).HighSeqno
 	})
+}
+
+// mayForgetUnnoticed reports whether a replica may have confirmed writes while a crash of its engine wouldn't show. An engine that refuses
+// clients still receives its streams.
+func (t *Tracker) mayForgetUnnoticed(p *poll, c member) bool {
+	return p.restarts[c.Node] == stillShut && c.Node != c.active && !t.node(c.active).serving.Before(t.node(c.Node).shutSince)
 }
 
 // hasOlderFiles reports whether a node has less than was on its disk before.

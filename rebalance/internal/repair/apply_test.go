@@ -207,17 +207,15 @@ func TestABrokenNodeDoesNotKeepOthersFromRollingBack(t *testing.T) {
 }
 
 func TestANodeThatIsKilledAgainSoonAfterItWasLetInMayHaveForgottenChanges(t *testing.T) {
-	is := func(state mcbp.VBucketState, seqno uint64) map[uint16]workercmd.Copy {
-		return map[uint16]workercmd.Copy{0: {State: state, HighSeqno: seqno, Complete: seqno, Persisted: seqno, UUID: 1}}
+	restarted := func(branch uint64) map[string]workercmd.Copies {
+		is := workercmd.Copy{State: mcbp.VBucketActive, HighSeqno: 100, Complete: 100, Persisted: 100, UUID: branch}
+		return map[string]workercmd.Copies{"n1": {Copies: map[uint16]workercmd.Copy{0: is}}}
 	}
-	r := begun(func(string, workercmd.Command) (any, error) { return nil, nil }, vbmap.Chain{"n1", "n2"})
-	l := &poll{run: r, answers: map[string]workercmd.Copies{
-		"n1": {Copies: is(mcbp.VBucketActive, 100), Admits: true},
-		"n2": {Copies: is(mcbp.VBucketReplica, 100), Streams: map[uint16]string{0: "n1"}},
-	}}
+	r := begun(func(string, workercmd.Command) (any, error) { return nil, nil }, vbmap.Chain{"n1"})
+	l := &poll{run: r, answers: restarted(1)}
 	assert.NoError(t, r.observe(t.Context(), time.Now(), l.answers))
-	assert.Empty(t, r.known.Gaps(0, r.doc.Map[0]), "it has caught up")
+	assert.Empty(t, r.known.Gaps(0, r.doc.Map[0]))
 	l.phases(nil).admit(t.Context())
-	assert.NoError(t, r.observe(t.Context(), time.Now(), map[string]workercmd.Copies{"n2": {Copies: is(mcbp.VBucketReplica, 90)}}))
-	assert.True(t, r.known.Gaps(0, r.doc.Map[0])["n2"].Forgot)
+	assert.NoError(t, r.observe(t.Context(), time.Now(), restarted(2)))
+	assert.True(t, r.known.Gaps(0, r.doc.Map[0])["n1"].Forgot)
 }

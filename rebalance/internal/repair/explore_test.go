@@ -532,6 +532,9 @@ func TestInSyncRulesInLongSequences(t *testing.T) {
 			"stop a", "kill b", "fail over [a]", "stop the manager", "start a manager", "start a without files", "start b with older files", "wait",
 		}},
 		"only silent replicas have confirmed a write": {3, []string{"durable write, confirmed by [b d]", "kill d", "stop a", "kill b", "fail over [a]"}},
+		"a replica crashes again before its node admits clients": {2, []string{
+			"kill c", "kill a", "start c", "fail over [a] unsafely", "durable write, confirmed by [c]", "kill c", "kill b", "start c", "fail over [b]", "janitor",
+		}},
 		"an active without its files waits for a replica": {2, []string{
 			"kill a", "start a without files", "begin or end a maintenance window", "cut the manager off from b", "janitor", "let the manager reach b", "wait",
 		}},
