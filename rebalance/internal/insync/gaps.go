@@ -222,7 +222,7 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 	_, activeBehind := p.before[Key{c.VB, c.active}]
 	lagging := c.Node != c.active && t.lagging(p, c)
 	switch {
-	case p.fed(c) && p.Answers[c.Node].Admits && t.reached(p, c) && !lagging && !activeBehind:
+	case p.fed(c) && t.reached(p, c) && !lagging && !activeBehind:
 		return Gap{}, false
 	case p.answered(c.Node) && p.copy(c.VB, c.Node).State == mcbp.VBucketMissing:
 		return Gap{Forgot: true, Excluded: gap.Excluded}, true
@@ -235,11 +235,11 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 }
 
 // reached reports whether a replica has reached its active's seqno from this poll or the previous one. Under load, it may always trail this poll.
+// A replica on a restarted node only counts once the node admits clients, because another crash wouldn't show until then.
 func (t *Tracker) reached(p *poll, c member) bool {
 	has := p.copy(c.VB, c.Node).Complete
 	goal, hasGoal := t.goals[c.Key]
-	hasGoal = hasGoal && p.restarts[c.Node] == harmless // ignore the old goal after a crash: the replica may have confirmed more since
-	return has >= p.copy(c.VB, c.active).HighSeqno || hasGoal && has >= goal
+	return p.Answers[c.Node].Admits && (has >= p.copy(c.VB, c.active).HighSeqno || hasGoal && has >= goal)
 }
 
 // Unsettled reports whether further polls may close a gap, or complete a proof or an inherited write.

@@ -78,6 +78,7 @@ func (t *Tracker) restarted(name string, answer workercmd.Copies, asked time.Tim
 	noLess := is.Seqnos >= was.Seqnos && is.Written >= was.Written
 	switch {
 	case answer.Admits:
+		found = harmless
 	case n.shut && noLess:
 		found = stillShut
 	case !known:

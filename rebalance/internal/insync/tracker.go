@@ -71,7 +71,7 @@ type node struct {
 	// shut means that the node refused clients in its last answer, as after a restart. lastOpen is its last answer while it admitted them.
 	shut     bool
 	lastOpen workercmd.Copies
-	// shutSince is the time of the first poll that found the node shut. It only has a meaning while shut is set.
+	// shutSince is when a poll first found the node refusing clients. It is only valid while shut is set.
 	shutSince time.Time
 	// unanswered is when it stopped answering, and serving the last time at which it is known to have let clients in. Either may be zero.
 	unanswered, serving time.Time

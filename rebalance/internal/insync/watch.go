@@ -113,7 +113,7 @@ func (t *Tracker) watchReplica(p *poll, c member) {
 	case !behind:
 		t.setGap(c.Key, Gap{Since: t.inSyncUntil(c.Node)})
 	case gap.Excluded && !Names(active.Topology, c.Node): // the janitor has to put it back into the topology first
-	case keepsUp && p.Answers[c.Node].Admits && t.reached(p, c) && t.inSync(Key{c.VB, c.active}):
+	case keepsUp && t.reached(p, c) && t.inSync(Key{c.VB, c.active}):
 		t.closeGap(c.Key)
 		if is, until := p.copy(c.VB, c.Node), earlier(t.inSyncUntil(c.Node), gap.Since); is.Persisted < is.Complete { // a crash would reopen the gap
 			t.savedUntil[c.Node], t.node(c.Node).flush = until, flush{began: until}
