@@ -19,74 +19,67 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// rivals are a manager and another one on a copy of its store, which was made while it ran: of the file, or as a backup.
-func rivals(t *testing.T, file bool) (first, second *rebalance.Cluster) {
+// rivals returns two managers. The second runs on a copy of the first one's store: a copy of the file, or a restored backup.
+func rivals(t *testing.T, file bool, replicas int) (first, second *rebalance.Cluster) {
 	t.Helper()
-	config := rebalance.Config{Nodes: []rebalance.Node{engine(t)("n0"), engine(t)("n1")}, JanitorInterval: time.Second}
-	open := func(path string) *rebalance.Cluster {
+	open := func(path string) store.Store {
 		kept, err := store.OpenFile(path)
 		require.NoError(t, err)
 		t.Cleanup(func() { assert.NoError(t, kept.Close()) })
-		config.Store = kept
-		return managed(t, config)
+		return kept
 	}
 	path := filepath.Join(t.TempDir(), "s.db")
-	first = open(path)
-	require.NoError(t, first.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 1}))
+	var config rebalance.Config
+	first = newWorld(t, 2, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: replicas}, noFault, func(c *rebalance.Config) {
+		c.Store, c.JanitorInterval = open(path), time.Second
+		config = *c
+	}).cluster
 	_, err := first.Janitor(t.Context()) // afterwards it leaves the store as it is
 	require.NoError(t, err)
 	if file {
 		text, err := os.ReadFile(path)
 		require.NoError(t, err)
 		require.NoError(t, os.WriteFile(path+".copy", text, 0o600))
-		return first, open(path + ".copy")
+		config.Store = open(path + ".copy")
+	} else {
+		var text bytes.Buffer
+		require.NoError(t, first.Backup(t.Context(), &text))
+		config.Store = (&aged{t: t, copy: text.Bytes()}).store(false)
 	}
-	var text bytes.Buffer
-	require.NoError(t, first.Backup(t.Context(), &text))
-	config.Store = (&aged{t: t, copy: text.Bytes()}).store(false)
+	config.Dial = dialer(t, "rival")
 	return first, managed(t, config)
 }
 
-// says waits until one of the managers says something of the bucket, and returns it.
-func says(t *testing.T, what string, managers ...*rebalance.Cluster) (by *rebalance.Cluster) {
-	t.Helper()
-	require.Eventually(t, func() bool {
-		i := slices.IndexFunc(managers, func(m *rebalance.Cluster) bool { return saysNow(t, what, m) })
-		if i >= 0 {
-			by = managers[i]
-		}
-		return i >= 0
-	}, 20*time.Second, time.Millisecond)
-	return by
-}
-
-func saysNow(t *testing.T, what string, manager *rebalance.Cluster) bool {
+// hasGivenWay reports whether a manager has stopped its workers, and says that another one has taken over.
+func hasGivenWay(t *testing.T, manager *rebalance.Cluster) bool {
 	t.Helper()
 	status, err := manager.Status(t.Context())
 	require.NoError(t, err)
-	return slices.ContainsFunc(status.Buckets, func(bucket rebalance.BucketStatus) bool {
-		return strings.Contains(strings.Join(append(bucket.Problems, bucket.Hold), "\n"), what)
+	tree, err := manager.Tree(t.Context())
+	return err == nil && !slices.Contains(ids(tree), "orders on n0") && strings.Contains(status.Buckets[0].Hold, "another manager has taken over")
+}
+
+// Either manager may win the connections, and either may be the first with a newer map.
+func TestOfTwoManagersOnCopiesOfOneStoreOneGivesWay(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
+		first, second := rivals(t, true, 1)
+		require.Eventually(t, func() bool { return hasGivenWay(t, first) != hasGivenWay(t, second) }, 20*time.Second, time.Second)
 	})
 }
 
-// Nobody can tell which of them is the right one until the map of one is newer. Each janitor run on demand makes it so.
-func TestOfTwoManagersOnCopiesOfOneStoreOneGivesWay(t *testing.T) {
-	for name, file := range map[string]bool{"a copy of the file": true, "a restored backup": false} {
+// A restore starts a new generation of maps. Without replicas, the first manager has no connection to lose, so only the map reveals its rival.
+func TestAManagerGivesWayToOneOnARestoredBackup(t *testing.T) {
+	for name, replicas := range map[string]int{"with a replica": 1, "without replicas": 0} {
 		t.Run(name, func(t *testing.T) {
-			first, second := rivals(t, file)
-			older, newer := says(t, "another manager ", first, second), first
-			if older == first {
-				newer = second
-			}
-			require.Eventually(t, func() bool {
-				_, err := newer.Janitor(t.Context())
-				require.NoError(t, err)
-				return saysNow(t, "another manager has taken over", older)
-			}, 20*time.Second, time.Millisecond)
-			require.Eventually(t, func() bool {
-				tree, err := older.Tree(t.Context())
-				return err == nil && !slices.Contains(ids(tree), "orders on n0")
-			}, 10*time.Second, time.Millisecond)
+			inVirtualTime(t, func(t *testing.T) {
+				first, second := rivals(t, false, replicas)
+				require.Eventually(t, func() bool {
+					_, err := second.Janitor(t.Context()) // publishes the map again, in case the first manager has overwritten it
+					require.NoError(t, err)
+					return hasGivenWay(t, first)
+				}, 20*time.Second, time.Second)
+				assert.False(t, hasGivenWay(t, second))
+			})
 		})
 	}
 }

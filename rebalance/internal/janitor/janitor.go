@@ -303,6 +303,11 @@ func (j *process) repair(ctx context.Context, request Request, bucket string, aw
 	if doc, err := j.Buckets.Get(ctx, bucket); err == nil {
 		j.Fleet.Expect(bucket, doc.Map)
 		j.meetRival(ctx, doc, report.Errs)
+		if request.Reason == ReasonPeriodic && len(report.Errs) == 0 { // all servers have just answered, so this is unlikely to wait
+			if err := j.Age.LookForRival(ctx, doc); err != nil {
+				j.log.Debug("map_not_read", "bucket", bucket, "err", err) // the next run tries again
+			}
+		}
 		j.ReleaseSnapshots(ctx, doc)
 	}
 	return report

@@ -335,6 +335,23 @@ func (a *StoreAge) Doubt(bucket string) {
 	}
 }
 
+// LookForRival reads one server's map, and calls [StoreAge.Doubt] if it is newer than the store's. For a manager that keeps all its connections,
+// that is the only sign of a rival. Clusters with agents need no such check, because agents only obey one manager.
+func (a *StoreAge) LookForRival(ctx context.Context, doc store.BucketDoc) error {
+	if len(doc.Servers) == 0 || len(a.nodes.Members.WithAgents()) > 0 {
+		return nil
+	}
+	published, err := a.PublishedOn(ctx, doc.Servers[0], doc.Name)
+	if err != nil {
+		return err
+	}
+	is, err := a.stored(ctx, doc.Name) // after the answer, so that a map published meanwhile does not look newer
+	if err == nil && published.UUID == is.uuid && published.Version().Newer(is.version) {
+		a.Doubt(doc.Name)
+	}
+	return err
+}
+
 // away records that the connection to a node was lost: another engine may come back at its address.
 func (a *StoreAge) away(at bucketOn) {
 	a.mu.Lock()
