@@ -312,6 +312,9 @@ func (p *phases) admit(ctx context.Context) {
 	}
 	p.admitted = p.admitted || len(shut) > 0
 	_, _ = each(p.run, lists.SortedKeys(shut), "letting clients in", func(node string) (any, error) {
+		if err := p.silent[node]; err != nil { // the decisions have ignored its copies, and one may be a second active
+			return nil, err
+		}
 		if vbs := shut[node]; len(vbs) > 0 {
 			p.log("janitor").Warn("undecided_copies_made_dead", "node", node, "vbs", vbs)
 			dead := workercmd.ApplyStates{Token: p.token, Retain: p.retained[node]}

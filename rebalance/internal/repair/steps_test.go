@@ -548,6 +548,31 @@ func TestAFailoverAdmitsNoClientsToAnEngineThatHasRestarted(t *testing.T) {
 	})
 }
 
+// After its crash, a has its outdated active copy again. Each request of the janitor fails in turn, reads included, which the search doesn't try.
+func TestTheJanitorAdmitsNoClientsToANodeThatItCouldNotCompare(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := &explorer{replayer: newReplayer(), scene: scene{chain: "abc", returns: true, before: []string{
+			"a is cut off", "a diverges", "begin failover a", "all faults end", "a is added back by command",
+		}}}
+		defer x.stop()
+		s := x.firstState(t, budget{})
+		s.servers = "abc" // a has just joined
+		x.follow(t, &s, "the engine of a dies", "all faults end")
+		require.True(t, x.happens(&s, "begin janitor"))
+		for len(s.manager.pending) > 0 {
+			next, branch := s.manager.pending[0], s
+			branch.manager = x.answer(s.manager, next, &reply{status: failed})
+			for len(branch.manager.pending) > 0 {
+				x.execute(&branch, branch.manager.pending[0])
+				branch.judge()
+				require.Empty(t, branch.broken, "if %s: %v fails: %v", next.to, next.command, &branch.world)
+			}
+			x.execute(&s, next)
+		}
+		require.True(t, s.node("a").admits, "without a failure")
+	})
+}
+
 // weightOf makes faults rare enough to be spread over a story.
 func weightOf(e event) int {
 	switch {
