@@ -3,6 +3,7 @@ package rebalance
 import (
 	"context"
 	"slices"
+	"strconv"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -51,6 +52,28 @@ func TestANodeThatWasRestartedServesAgainAtOnce(t *testing.T) {
 		i.settle("n0")
 		i.requireServed()
 	})
+}
+
+func TestARestartedNodeServesAgainIfAnyOneRequestFails(t *testing.T) {
+	for at, reached := 1, true; reached; at++ {
+		reached = false
+		t.Run(strconv.Itoa(at), func(t *testing.T) {
+			inFakeCluster(t, func(t *testing.T, i *interrupted) {
+				var requests atomic.Int64
+				i.world.setGate(func(_ context.Context, op fakeOp) error {
+					if op.Node != "n0" || i.admits("n0") || requests.Add(1) != int64(at) {
+						return nil
+					}
+					t.Log("failing", op)
+					return errDown
+				})
+				i.world.restart("n0")
+				i.settle("n0")
+				i.requireServed()
+				reached = requests.Load() >= int64(at)
+			})
+		})
+	}
 }
 
 func TestAllNodesRestartedAtOnceComeUpByThemselves(t *testing.T) {

@@ -23,6 +23,8 @@ type orchestratorMachine struct {
 	// rerun is why the janitor has to run once more, or empty. rerunOf are the buckets for that run; nil means all.
 	rerun   string
 	rerunOf []string
+	// retries is how many more failed runs are repeated early, because a restarted engine may still refuse clients.
+	retries int
 	// maintained means that a maintenance window is open, so the janitor does not run automatically.
 	maintained bool
 
@@ -213,6 +215,9 @@ func (m *orchestratorMachine) runOnceMore(reason string, buckets []string) {
 // returned handles the return of a node. If its KV engine was restarted, clients are waiting, so a current janitor run is
 // cancelled. Its callers get the report of the next one.
 func (m *orchestratorMachine) returned(restarted bool) []orchestratorEffect {
+	if restarted {
+		m.retries = restartRetries
+	}
 	effects := m.wantJanitor(0, janitor.ReasonReturned)
 	if restarted && m.state == cluster.Idle && m.rerun == janitor.ReasonReturned {
 		m.nextRunFor, m.thisRunFor = append(m.thisRunFor, m.nextRunFor...), nil
@@ -225,9 +230,21 @@ func (m *orchestratorMachine) returned(restarted bool) []orchestratorEffect {
 // known to have done so.
 const catchUpInterval = 2 * time.Second
 
+// restartRetries limits the early runs after a restart, because the janitor may be failing for a lasting reason.
+const restartRetries = 3
+
 // janitorReported handles the report of a janitor run. interval is the usual time between two runs.
 func (m *orchestratorMachine) janitorReported(report cluster.JanitorReport, interval time.Duration) []orchestratorEffect {
-	if catchUpInterval < interval && slices.ContainsFunc(report.Buckets, func(b cluster.JanitorBucketReport) bool { return b.CatchingUp > 0 }) {
+	soon := slices.ContainsFunc(report.Buckets, func(b cluster.JanitorBucketReport) bool { return b.CatchingUp > 0 })
+	switch {
+	case m.rerun != "": // this run may have begun before the restart, and another one follows
+	case report.Problem() == nil:
+		m.retries = 0
+	case m.retries > 0:
+		m.retries--
+		soon = true
+	}
+	if soon && catchUpInterval < interval {
 		return []orchestratorEffect{rescheduleJanitor{catchUpInterval}}
 	}
 	return nil

@@ -48,6 +48,24 @@ func TestReasonsThatComeWhileTheJanitorRunsMakeItRunOnceMore(t *testing.T) {
 	assert.Empty(t, m.janitorDone(nil))
 }
 
+func TestAFailedRunAfterARestartIsRepeatedAFewTimes(t *testing.T) {
+	m := newOrchestratorMachine()
+	failed := cluster.JanitorReport{Buckets: []cluster.JanitorBucketReport{{Errs: []error{errors.New("broken")}}}}
+	assert.Empty(t, m.janitorReported(failed, time.Minute), "no engine has restarted")
+	m.returned(true)
+	for range restartRetries {
+		assert.Equal(t, []orchestratorEffect{rescheduleJanitor{2 * time.Second}}, m.janitorReported(failed, time.Minute))
+	}
+	assert.Empty(t, m.janitorReported(failed, time.Minute))
+
+	m.returned(true)
+	m.janitorReported(cluster.JanitorReport{}, time.Minute)
+	m.janitorDone(nil)
+	assert.NotEmpty(t, m.janitorReported(failed, time.Minute), "the successful run began before the restart")
+	m.janitorReported(cluster.JanitorReport{}, time.Minute)
+	assert.Empty(t, m.janitorReported(failed, time.Minute), "the restart has been dealt with")
+}
+
 func TestTheJanitorRunsSoonerWhileReplicasCatchUp(t *testing.T) {
 	m := newOrchestratorMachine()
 	behind := cluster.JanitorReport{Buckets: []cluster.JanitorBucketReport{{}, {CatchingUp: 1}}}
