@@ -38,6 +38,7 @@ func (p *partitioned) blockedRebuild() {
 		h.run("systemctl restart shearpin-engine")
 		p.awaitWithoutReplica()
 		p.awaitHealthy()
+		p.eventually(func(c *assert.CollectT) { assert.Zero(c, p.unreadable()) }) // the last poll may be older than the restart
 	}
 	p.writeEverywhere("rebuilt")
 	p.mendAndAddBack(lost)
