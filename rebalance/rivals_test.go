@@ -69,6 +69,7 @@ func TestOfTwoManagersOnCopiesOfOneStoreOneGivesWay(t *testing.T) {
 
 // A restore starts a new generation of maps. Without replicas, the first manager has no connection to lose, so only the map reveals its rival.
 func TestAManagerGivesWayToOneOnARestoredBackup(t *testing.T) {
+	t.Parallel()
 	for name, replicas := range map[string]int{"with a replica": 1, "without replicas": 0} {
 		t.Run(name, func(t *testing.T) {
 			inVirtualTime(t, func(t *testing.T) {
