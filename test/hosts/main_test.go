@@ -103,7 +103,7 @@ if [ ! -d "$BASE" ]; then
   mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' 'Codename: bookworm' | head -n 1)
   rm -rf "$BASE.new"
   mkdir -p "$BASE.new"
-  debootstrap --variant=minbase --include=systemd,systemd-sysv,dbus,openssh-server,procps,iproute2 bookworm "$BASE.new" $mirror
+  debootstrap --variant=minbase --include=systemd,systemd-sysv,dbus,openssh-server,sudo,procps,iproute2 bookworm "$BASE.new" $mirror
   : > "$BASE.new/etc/machine-id"
   : > "$BASE.new/etc/resolv.conf"
   rm -f "$BASE.new"/etc/systemd/system/timers.target.wants/*
