@@ -39,9 +39,12 @@ type bucket struct {
 	warned atomic.Int64
 	// undecided is the number of durable writes that clients are waiting for.
 	undecided atomic.Int64
-	// traffic means that clients may read and write documents.
-	traffic atomic.Bool
-	config  atomic.Pointer[clusterConfig]
+	// uuid is what CREATE_BUCKET gave this load of the bucket. It isn't stored.
+	uuid string
+	// traffic means that clients may store documents. admissions counts the answers to ENABLE_TRAFFIC, refusals too.
+	traffic    atomic.Bool
+	admissions atomic.Uint64
+	config     atomic.Pointer[clusterConfig]
 	// manifest lists the collections; nil means the default manifest.
 	manifest atomic.Pointer[manifest]
 	vbs      []atomic.Pointer[vbucket]
@@ -280,6 +283,7 @@ type bucketSettings struct {
 	vbuckets int
 	quota    int64
 	traffic  bool
+	uuid     string
 	// ephemeral: nothing of the bucket goes to disk.
 	ephemeral bool
 	// since80 means that the configuration has a setting that 7.2 engines reject as unknown.
@@ -297,7 +301,7 @@ type documentSettings struct {
 	MaxItem int `json:"max_item_size,omitempty"`
 	// Inflate stores compressed values uncompressed.
 	Inflate bool `json:"inflate,omitempty"`
-	// FullEviction only matters for snapshots: the node keeps all documents in memory anyway.
+	// FullEviction only matters for snapshots and for misses in a degraded bucket: the node keeps all documents in memory anyway.
 	FullEviction bool `json:"full_eviction,omitempty"`
 	// DurableCopies is the most copies, the active included, that a chain may have for durable writes; 0 for no limit. As in
 	// engines, each CREATE_BUCKET sets it anew.
@@ -359,6 +363,8 @@ func parseBucketConfig(config string) (bucketSettings, bool) {
 		switch key {
 		case "max_vbuckets":
 			s.vbuckets, err = strconv.Atoi(value)
+		case "uuid":
+			s.uuid = value
 		case "max_size":
 			s.quota, err = strconv.ParseInt(value, 10, 64)
 		case "max_item_size":

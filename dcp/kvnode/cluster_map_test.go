@@ -97,7 +97,7 @@ func TestWhatAManagerHasUsedIsNeverServedAloneAgain(t *testing.T) {
 			}
 			client = login(t, n)
 			if name == "a map for the bucket" {
-				require.Equal(t, mcbp.StatusTemporaryFailure, client.get(1, "key").Status(), "the manager lets clients in")
+				require.Equal(t, mcbp.StatusTemporaryFailure, client.trySet(1), "the manager lets clients in")
 				client.ok(&mcbp.Packet{Opcode: mcbp.OpEnableTraffic})
 			}
 			assert.Equal(t, "value", string(client.get(1, "key").Value()), "the documents stay")

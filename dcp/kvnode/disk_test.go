@@ -327,7 +327,7 @@ func TestABucketWarmsUp(t *testing.T) {
 	pairs, _ = c.stats("warmup")
 	assert.Equal(t, "complete", pairs["ep_warmup_thread"])
 	assert.Equal(t, "1", pairs["ep_warmup_key_count"])
-	assert.Equal(t, mcbp.StatusTemporaryFailure, c.get(7, "k").Status(), "traffic is still off")
+	assert.Equal(t, mcbp.StatusTemporaryFailure, c.trySet(7), "traffic is still off")
 	c.ok(&mcbp.Packet{Opcode: mcbp.OpEnableTraffic})
 	assert.Equal(t, "v", string(c.get(7, "k").Value()))
 	assert.Len(t, c.failoverLog(7), 1, "that of its creation")

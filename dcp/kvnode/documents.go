@@ -26,8 +26,6 @@ func (c *conn) access(b *bucket, f mcbp.Frame) (v *vbucket, key string, status m
 		return nil, "", status
 	case v != nil && !v.open().has(collection):
 		return nil, "", mcbp.StatusUnknownCollection
-	case !b.traffic.Load():
-		return nil, "", mcbp.StatusTemporaryFailure
 	case v == nil:
 		return nil, "", mcbp.StatusNotMyVBucket
 	}
@@ -150,6 +148,9 @@ func (c *conn) store(b *bucket, f mcbp.Frame) *mcbp.Packet {
 		return c.answer(f, mcbp.StatusTooBig)
 	}
 	v, key, durability, status := c.accessToChange(b, f)
+	if op != mcbp.OpDelete && !b.traffic.Load() && (status == mcbp.StatusSuccess || status == mcbp.StatusNotMyVBucket) {
+		status = mcbp.StatusTemporaryFailure
+	}
 	if status != mcbp.StatusSuccess {
 		return c.refuse(f, status)
 	}
@@ -297,6 +298,9 @@ func (v *vbucket) accepts(op mcbp.Opcode, it *item, cas uint64, now time.Time) m
 			return status
 		}
 	}
+	if op == mcbp.OpDelete && v.bucket.refusesToStore(it) {
+		return mcbp.StatusTemporaryFailure
+	}
 	if limit := v.bucket.MaxItem; limit != 0 && len(it.value) > limit {
 		return mcbp.StatusTooBig
 	}
@@ -322,10 +326,11 @@ func (v *vbucket) accepts(op mcbp.Opcode, it *item, cas uint64, now time.Time) m
 
 // refuse answers a document command that failed.
 func (c *conn) refuse(f mcbp.Frame, status mcbp.Status) *mcbp.Packet {
-	if status == mcbp.StatusKeyNotFound && isQuietRead(f.Opcode()) {
+	b := c.bucket.Load()
+	if status = b.hedged(status); status == mcbp.StatusKeyNotFound && isQuietRead(f.Opcode()) {
 		return nil
 	}
-	return c.explained(c.answer(f, status), c.bucket.Load().shortage(f, status))
+	return c.explained(c.answer(f, status), b.shortage(f, status))
 }
 
 // Commands whose new version depends on the current one: APPEND and PREPEND, INCREMENT and DECREMENT, TOUCH and GAT.
@@ -468,8 +473,15 @@ func (c *conn) change(b *bucket, f mcbp.Frame, revise next) (it *item, uuid uint
 	if status != mcbp.StatusSuccess {
 		return nil, 0, status
 	}
-	it, uuid, status = c.update(v, key, f.CAS(), durability, revise)
-	if op := ordinary(f.Opcode()); status == mcbp.StatusKeyNotFound && (op == mcbp.OpAppend || op == mcbp.OpPrepend) {
+	op := ordinary(f.Opcode())
+	it, uuid, status = c.update(v, key, f.CAS(), durability, func(present *item) (*item, mcbp.Status) {
+		it, status := revise(present)
+		if status == mcbp.StatusSuccess && op != mcbp.OpTouch && op != mcbp.OpGetAndTouch && b.refusesToStore(it) {
+			return nil, mcbp.StatusTemporaryFailure
+		}
+		return it, status
+	})
+	if status = b.hedged(status); status == mcbp.StatusKeyNotFound && (op == mcbp.OpAppend || op == mcbp.OpPrepend) {
 		status = mcbp.StatusNotStored
 	}
 	return it, uuid, status
@@ -651,7 +663,7 @@ func (c *conn) getLocked(b *bucket, f mcbp.Frame) *mcbp.Packet {
 		return v.lock(key, now, now.Unix()+int64(seconds))
 	})
 	if status != mcbp.StatusSuccess {
-		return c.refuse(f, status)
+		return c.answer(f, status)
 	}
 	return c.document(f, it)
 }
@@ -696,7 +708,7 @@ func (c *conn) unlockKey(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	if status == mcbp.StatusSuccess {
 		status = v.unlock(key, f.CAS(), c.node.opts.Now())
 	}
-	return c.answer(f, status)
+	return c.answer(f, b.hedged(status))
 }
 
 func (v *vbucket) unlock(key string, cas uint64, now time.Time) mcbp.Status {
@@ -769,11 +781,11 @@ func (c *conn) observeSeqno(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	}
 	v := b.vb(f.VBucket())
 	if v == nil {
-		return c.refuse(f, mcbp.StatusNotMyVBucket)
+		return c.answer(f, mcbp.StatusNotMyVBucket)
 	}
 	value, status := v.observe(binary.BigEndian.Uint64(f.Value()))
 	if status != mcbp.StatusSuccess {
-		return c.refuse(f, status)
+		return c.answer(f, status)
 	}
 	return success(f, value)
 }
@@ -821,8 +833,6 @@ func (c *conn) randomKey(b *bucket, f mcbp.Frame) *mcbp.Packet {
 		return c.answer(f, mcbp.StatusNotSupported)
 	case !b.currentManifest().open.has(collection):
 		return c.answer(f, mcbp.StatusUnknownCollection)
-	case !b.traffic.Load():
-		return c.answer(f, mcbp.StatusTemporaryFailure)
 	}
 	prefix := string(mcbp.AppendCollectionID(nil, collection))
 	now, first := c.node.opts.Now(), rand.IntN(len(b.vbs))

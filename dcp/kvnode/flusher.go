@@ -39,6 +39,8 @@ type flusher struct {
 	err   error
 
 	trouble diskTrouble
+	// failed has a token once a write has failed.
+	failed chan struct{}
 }
 
 const (
@@ -60,6 +62,7 @@ func newFlusher(b *bucket, file *disk.File, p *pace) *flusher {
 	return &flusher{
 		b: b, file: file, pace: p, queued: map[uint16]bool{},
 		wake: make(chan struct{}, 1), hurried: make(chan struct{}, 1), quit: make(chan struct{}), done: make(chan struct{}),
+		failed: make(chan struct{}, 1),
 	}
 }
 
@@ -303,6 +306,7 @@ func (w *flusher) retry(quit <-chan struct{}, write func() error) error {
 			why = diskFull + ": " + why
 		}
 		w.trouble.failures.Add(1)
+		wake(w.failed)
 		if before := w.trouble.why.Swap(&why); before == nil || *before != why {
 			w.b.node.log.Error("flush_failed", "bucket", w.b.name, "file", w.file.Path(), "err", why)
 		}
@@ -382,6 +386,11 @@ func (v *vbucket) flushed(b batch) {
 
 // restored builds a vbucket from its data on disk. It is only written back if the restart has changed it.
 func restored(b *bucket, id uint16, found header, items []*item, clean bool) *vbucket {
+	events := eventsIn(items)
+	collections := firstManifest.open.with(events...)
+	if m := b.manifest.Load(); m != nil && m.uid > collections.uid {
+		clean = false // as in engines, the events that an active is about to add get a branch of their own
+	}
 	h := found.revived(clean, newUUID())
 	v := &vbucket{
 		id: id, bucket: b, state: h.State, topology: h.Topology, log: h.Log, high: h.High, lastCAS: h.LastCAS,
@@ -389,8 +398,8 @@ func restored(b *bucket, id uint16, found header, items []*item, clean bool) *vb
 		writers: map[uint64]*syncWrite{},
 	}
 	v.durability.highPrepared, v.durability.highCompleted, v.damage = h.HighPrepared, h.HighCompleted, h.Damage
-	if events := eventsIn(items); len(events) > 0 {
-		v.collections.Store(firstManifest.open.with(events...))
+	if len(events) > 0 {
+		v.collections.Store(collections)
 	}
 	for _, it := range items {
 		v.items.put(it)

@@ -243,6 +243,11 @@ func (c *client) set(vb uint16, key, value string) mcbp.Frame {
 	return c.ok(setPacket(vb, key, value))
 }
 
+// trySet returns the status of a SET, which tells whether the bucket admits clients.
+func (c *client) trySet(vb uint16) mcbp.Status {
+	return c.do(&mcbp.Packet{Opcode: mcbp.OpSet, VBucket: vb, Key: []byte("probe"), Extras: make([]byte, 8)}).Status()
+}
+
 func (c *client) get(vb uint16, key string) mcbp.Frame {
 	c.t.Helper()
 	return c.do(&mcbp.Packet{Opcode: mcbp.OpGet, VBucket: vb, Key: []byte(key)})

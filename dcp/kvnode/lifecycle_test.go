@@ -232,7 +232,7 @@ func TestAProcessThatIsKilledKeepsWhatIsOnDisk(t *testing.T) {
 
 // After a restart, real engines have no bucket until it is created; then its vbuckets have their former states,
 // including actives.
-func TestABucketOnDemandComesBackWithItsStatesAndAdmitsNobody(t *testing.T) {
+func TestABucketOnDemandComesBackWithItsStatesAndStoresNothing(t *testing.T) {
 	n := startNode(t, "n0", onDisks(t), func(o *kvnode.Options) { o.BucketsOnDemand = true })
 	c := login(t, n)
 	c.setVBucket(1, mcbp.VBucketActive)
@@ -259,7 +259,8 @@ func TestABucketOnDemandComesBackWithItsStatesAndAdmitsNobody(t *testing.T) {
 	assert.Equal(t, "true", degraded())
 	states, _ := c.stats("vbucket")
 	assert.Equal(t, map[string]string{"vb_1": "active", "vb_2": "replica"}, states)
-	assert.Equal(t, mcbp.StatusTemporaryFailure, c.get(1, "key").Status())
-	c.ok(&mcbp.Packet{Opcode: mcbp.OpEnableTraffic})
+	assert.Equal(t, mcbp.StatusTemporaryFailure, c.trySet(1))
 	assert.Equal(t, mcbp.StatusSuccess, c.get(1, "key").Status())
+	c.ok(&mcbp.Packet{Opcode: mcbp.OpEnableTraffic})
+	assert.Equal(t, mcbp.StatusSuccess, c.trySet(1))
 }

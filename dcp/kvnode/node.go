@@ -605,7 +605,7 @@ func (n *Node) reopen(created *bucket) (*bucket, error) {
 	found, err := n.findBucket(path)
 	if found != nil {
 		found.traffic.Store(created.traffic.Load())
-		found.documentSettings = created.documentSettings
+		found.uuid, found.documentSettings = created.uuid, created.documentSettings
 		if n.opts.Version != Version72 && created.alone == "" && found.alone == "" {
 			found.warmup.manifest = created.currentManifest()
 		}

@@ -244,9 +244,6 @@ func (c *conn) createScan(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	if !b.currentManifest().open.has(r.collection) {
 		return c.answer(f, mcbp.StatusUnknownCollection)
 	}
-	if !b.traffic.Load() {
-		return c.answer(f, mcbp.StatusTemporaryFailure)
-	}
 	v := b.vb(f.VBucket())
 	if v == nil {
 		return c.answer(f, mcbp.StatusNotMyVBucket)

@@ -88,6 +88,7 @@ var commands = func() (all [256]command) {
 		mcbp.OpCompactDB:           {bucket: (*conn).compact},
 		mcbp.OpEnableTraffic:       {layout: bare, bucket: (*conn).setTraffic},
 		mcbp.OpDisableTraffic:      {layout: bare, bucket: (*conn).setTraffic},
+		opGetCommandTimer:          {layout: &layout{extras: 1 << 1}, bucket: (*conn).commandTimer},
 		mcbp.OpSetParam:            {layout: &layout{extras: 1 << 4, key: must, value: must}, bucket: (*conn).setParam},
 		mcbp.OpCollectionsManifest: {layout: bare, bucket: (*conn).collectionsManifest},
 		mcbp.OpSetManifest:         {layout: &layout{extras: none, value: must}, bucket: (*conn).setManifest},
@@ -123,12 +124,15 @@ func (c *conn) command(f mcbp.Frame) *mcbp.Packet {
 		return c.describeBuckets(f, name)
 	}
 	b := c.bucket.Load()
+	if b != nil && f.Opcode() == mcbp.OpEnableTraffic {
+		defer b.admissions.Add(1)
+	}
 	switch {
 	case f.Opcode() == mcbp.OpStat && string(f.Key()) == threadsGroup:
 		return c.statThreads(f)
 	case b == nil:
 		return c.answer(f, mcbp.StatusNoBucket)
-	case b.warming() && !(f.Opcode() == mcbp.OpStat && string(f.Key()) == warmupGroup):
+	case b.warming() && !answeredWhileWarming(f):
 		return c.answer(f, mcbp.StatusTemporaryFailure)
 	case handlers.bucket == nil:
 		return c.answer(f, mcbp.StatusUnknownCommand)
@@ -158,11 +162,6 @@ func (c *conn) version(f mcbp.Frame) *mcbp.Packet {
 func (c *conn) listBuckets(f mcbp.Frame) *mcbp.Packet {
 	names := slices.DeleteFunc(c.node.Buckets(), func(name string) bool { return !c.maySelect(name) })
 	return success(f, []byte(strings.Join(names, " ")))
-}
-
-func (c *conn) setTraffic(b *bucket, f mcbp.Frame) *mcbp.Packet {
-	b.traffic.Store(f.Opcode() == mcbp.OpEnableTraffic)
-	return c.answer(f, mcbp.StatusSuccess)
 }
 
 func (c *conn) deleteBucket(f mcbp.Frame) *mcbp.Packet {
@@ -214,7 +213,7 @@ func (c *conn) createBucket(f mcbp.Frame) *mcbp.Packet {
 	if err != nil {
 		return c.answer(f, mcbp.StatusNotStored)
 	}
-	b.ephemeral, b.documentSettings = settings.ephemeral, settings.documentSettings
+	b.uuid, b.ephemeral, b.documentSettings = settings.uuid, settings.ephemeral, settings.documentSettings
 	if c.node.opts.Version != Version72 {
 		b.manifest.Store(settings.manifest)
 	}
@@ -533,6 +532,8 @@ func (v Version) privilegeFor(f mcbp.Frame) string {
 		if strings.HasPrefix(string(f.Key()), bucketDetailsGroup) || string(f.Key()) == threadsGroup {
 			return "Stats"
 		}
+		return "SimpleStats"
+	case opGetCommandTimer:
 		return "SimpleStats"
 	case mcbp.OpDCPOpen:
 		if open, err := mcbp.ParseOpen(f); err == nil && open.Flags&mcbp.OpenFlagProducer == 0 {

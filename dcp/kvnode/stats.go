@@ -57,6 +57,15 @@ var statGroups = map[string]statGroup{
 	"snapshot-status":          snapshotStats(statSnapshotStatus),
 	"snapshot-details":         snapshotStats(statSnapshotDetails),
 	warmupGroup:                statWarmup,
+	uuidGroup:                  statUUID,
+}
+
+func statUUID(b *bucket, s stats, args []string) mcbp.Status {
+	if len(args) != 0 {
+		return mcbp.StatusKeyNotFound
+	}
+	s.add("uuid", b.uuid)
+	return mcbp.StatusSuccess
 }
 
 // stat answers STAT: one answer per entry, then one without key and value. The request may have a JSON filter, which

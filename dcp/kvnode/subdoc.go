@@ -563,6 +563,9 @@ func (c *conn) changeParts(b *bucket, f mcbp.Frame, r *subdocRequest) *mcbp.Pack
 		if status != mcbp.StatusSuccess {
 			return c.refuse(f, status)
 		}
+		if b.refusesToStore(it) {
+			return c.answer(f, mcbp.StatusTemporaryFailure)
+		}
 		it.key = key
 		condition := uint64(0)
 		if old != nil {

@@ -51,8 +51,16 @@ func newWarmup(file *disk.File) *warmup {
 
 func (w *warmup) cut() { w.once.Do(func() { close(w.quit) }) }
 
-// warmupGroup is the only stat group during warm-up.
-const warmupGroup = "warmup"
+// These are the only stat groups during warm-up.
+const (
+	warmupGroup = "warmup"
+	uuidGroup   = "uuid"
+)
+
+func answeredWhileWarming(f mcbp.Frame) bool {
+	group := string(f.Key())
+	return f.Opcode() == mcbp.OpStat && (group == warmupGroup || group == uuidGroup) || f.Opcode() == opGetCommandTimer
+}
 
 var errDown = errors.New("kvnode: the node is down")
 
@@ -95,6 +103,11 @@ func (b *bucket) warmUp() {
 		b.node.log.Error("vbuckets_damaged", "bucket", b.name, "vbs", w.damaged.VBuckets, "set_aside_as", w.damaged.File, "err", w.damaged.Cause)
 	}
 	go b.flusher.run()
+	select { // engines have their new failover entries on disk before anybody sees them
+	case <-b.flusher.barrier():
+	case <-b.flusher.failed:
+	case <-w.quit:
+	}
 	b.node.log.Info("warmup_finished", "bucket", b.name, "documents", w.loaded.Load(), "took", w.took)
 }
 

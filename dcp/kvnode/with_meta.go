@@ -61,6 +61,9 @@ func (c *conn) storeWithMeta(b *bucket, f mcbp.Frame) *mcbp.Packet {
 		it.value, _ = plain(it.value, it.datatype) // can't fail: split has already decompressed it
 		it.datatype &^= mcbp.DatatypeSnappy
 	}
+	if !b.traffic.Load() {
+		return c.answer(f, mcbp.StatusTemporaryFailure)
+	}
 	var v *vbucket
 	var uuid uint64
 	if v, it.key, status = c.access(b, f); status == mcbp.StatusSuccess {

@@ -11,8 +11,8 @@ import (
 )
 
 // After a restart there are no buckets. The same CREATE_BUCKET brings one back, with its vbuckets in their old states,
-// even active ones, and clients are refused until traffic is enabled.
-func TestARestartedNodeBringsItsActivesBackAndAdmitsNobody(t *testing.T) {
+// even active ones, and stores are refused until traffic is enabled.
+func TestARestartedNodeBringsItsActivesBackAndStoresNothing(t *testing.T) {
 	b := createBucket(t)
 	b.node.mustBeOurs(t)
 	b.become(7, mcbp.VBucketReplica) // it is stored with vb 3, and before its documents

@@ -1,0 +1,41 @@
+package kvnode
+
+import (
+	"fmt"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+)
+
+// Before ENABLE_TRAFFIC and after DISABLE_TRAFFIC a bucket is degraded, as in engines: it only refuses to store values. Clients still read, lock,
+// touch and delete the documents that exist, and documents still expire. Touches, deletions and expiry take new seqnos.
+
+func (c *conn) setTraffic(b *bucket, f mcbp.Frame) *mcbp.Packet {
+	b.traffic.Store(f.Opcode() == mcbp.OpEnableTraffic)
+	return c.answer(f, mcbp.StatusSuccess)
+}
+
+// opGetCommandTimer asks how often the selected bucket has answered a command, and how long that took.
+const opGetCommandTimer mcbp.Opcode = 0xf3
+
+// commandTimer answers GET_CMD_TIMER. The node only counts ENABLE_TRAFFIC, and keeps no times.
+func (c *conn) commandTimer(b *bucket, f mcbp.Frame) *mcbp.Packet {
+	if mcbp.Opcode(f.Extras()[0]) != mcbp.OpEnableTraffic {
+		return c.answer(f, mcbp.StatusNotSupported)
+	}
+	return c.withJSON(mcbp.Response(f, mcbp.StatusSuccess), fmt.Appendf(nil, `{"total":%d}`, b.admissions.Load()))
+}
+
+// refusesToStore reports whether the bucket is degraded, and a client's new version has something to store. A deletion has, if it keeps attributes.
+func (b *bucket) refusesToStore(it *item) bool {
+	return !b.traffic.Load() && (!it.deleted || len(it.value) > 0)
+}
+
+// hedged turns an answer that a degraded bucket can't be sure of into a temporary failure. An engine with value eviction may not have loaded a key
+// yet, and an ephemeral bucket may not have been given its vbuckets yet.
+func (b *bucket) hedged(status mcbp.Status) mcbp.Status {
+	unsure := status == mcbp.StatusKeyNotFound && !b.FullEviction || status == mcbp.StatusNotMyVBucket && b.ephemeral
+	if unsure && !b.traffic.Load() {
+		return mcbp.StatusTemporaryFailure
+	}
+	return status
+}
