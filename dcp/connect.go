@@ -27,9 +27,11 @@ type replicationEnv struct {
 	tree        *actors.Bus[supervisor.Event]
 	manager     *actors.PID
 	jitter      func(time.Duration) time.Duration // Options.Jitter
-	snappy      compression
-	meter       *replicationMeter
-	traffic     *replicationTraffic
+	// requireTraffic is Options.RequireTraffic.
+	requireTraffic bool
+	snappy         compression
+	meter          *replicationMeter
+	traffic        *replicationTraffic
 	// replicator is set before the connections start.
 	replicator atomic.Pointer[actors.PID]
 	// flight is the flight recorder of the current consumer connection.
@@ -118,6 +120,7 @@ func (k *connecting) dial(ctx context.Context) (net.Conn, error) {
 	if k.role == RoleProducer {
 		node, open = replication.Producer, kv.DCPOpen{Bucket: replication.Bucket, Name: replication.Name(), Role: kv.Producer}
 	}
+	open.RequireTraffic = k.env.requireTraffic
 	endpoint, err := endpointOf(k.env.endpoints, node, k.env.limits)
 	if err != nil {
 		return nil, err

@@ -357,16 +357,17 @@ type runningReplication struct {
 // another replication to end.
 func (p *managerProcess) startReplication(c *actors.Context, key replicationKey) {
 	env := &replicationEnv{
-		replication: p.machine.replicationOf(key),
-		limits:      p.opts.Limits,
-		endpoints:   p.opts.Endpoints,
-		log:         p.opts.Log,
-		events:      p.opts.Events,
-		tree:        p.opts.SupervisorEvents,
-		manager:     c.Self(),
-		jitter:      p.opts.Jitter,
-		meter:       p.metrics.replication(key),
-		traffic:     p.traffic.replication(key),
+		replication:    p.machine.replicationOf(key),
+		limits:         p.opts.Limits,
+		endpoints:      p.opts.Endpoints,
+		requireTraffic: p.opts.RequireTraffic,
+		log:            p.opts.Log,
+		events:         p.opts.Events,
+		tree:           p.opts.SupervisorEvents,
+		manager:        c.Self(),
+		jitter:         p.opts.Jitter,
+		meter:          p.metrics.replication(key),
+		traffic:        p.traffic.replication(key),
 	}
 	env.meter.starts()
 	p.running[key] = &runningReplication{env: env}

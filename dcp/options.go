@@ -29,6 +29,9 @@ type Options struct {
 	// Connections is the number of replications per producer, 1 to 64. Vbucket vb uses the replication with the number vb mod Connections. The
 	// default is 1.
 	Connections int
+	// RequireTraffic makes a replication wait until both of its nodes have enabled traffic for the bucket. A restarted engine then neither sends
+	// nor confirms changes before you have compared its copies with the others. Call [Manager.Returned] once you have enabled its traffic.
+	RequireTraffic bool
 	// Jitter returns a duration from 0 to its argument, which is added to a retry delay. The default picks one at
 	// random. It must be safe for concurrent use.
 	Jitter func(time.Duration) time.Duration

@@ -191,6 +191,11 @@ func (h *handshake) exchange(p *mcbp.Packet) (mcbp.Frame, error) {
 	if _, err := h.conn.Write(p.Frame()); err != nil {
 		return nil, err
 	}
+	return h.answerTo(p)
+}
+
+// answerTo reads the next frame, which must answer p.
+func (h *handshake) answerTo(p *mcbp.Packet) (mcbp.Frame, error) {
 	f, err := readFrame(h.conn, maxHandshakeBody)
 	if err != nil {
 		return nil, h.secrets.redact(err)
@@ -283,6 +288,8 @@ type DCPOpen struct {
 	ConsumerName string
 	// WithoutValues, with the role Producer, has the node send documents without their values.
 	WithoutValues bool
+	// RequireTraffic fails with mcbp.StatusTemporaryFailure unless the bucket's traffic is enabled. It needs the privilege SimpleStats.
+	RequireTraffic bool
 }
 
 // dcpFeatures are requested by a DCP connection. Both ends of a replication must have the same, except for compression
@@ -330,6 +337,11 @@ func (h *handshake) openDCP(open DCPOpen) error {
 	if n := len(open.Name); n == 0 || n > mcbp.MaxConnectionNameLen {
 		return fmt.Errorf("%w of %d bytes, want 1 to %d", errBadName, n, mcbp.MaxConnectionNameLen)
 	}
+	if open.RequireTraffic {
+		if err := h.requireTraffic(); err != nil {
+			return err
+		}
+	}
 	p := &mcbp.Packet{Opcode: mcbp.OpDCPOpen, Key: []byte(open.Name)}
 	flags := mcbp.OpenFlagsReplicaConsumer
 	switch {
@@ -347,6 +359,21 @@ func (h *handshake) openDCP(open DCPOpen) error {
 	}
 	p.Extras = binary.BigEndian.AppendUint32(make([]byte, 4, 8), flags)
 	_, err := h.roundTrip(p)
+	return err
+}
+
+var errNoTraffic = &StatusError{Op: mcbp.OpDCPOpen, Status: mcbp.StatusTemporaryFailure, Message: "the bucket doesn't admit clients yet"}
+
+// requireTraffic asks over the connection itself, so that the answer can't be from before a restart.
+func (h *handshake) requireTraffic() error {
+	p, degraded := &mcbp.Packet{Opcode: mcbp.OpStat}, false
+	f, err := h.roundTrip(p)
+	for ; err == nil && f.KeyLen() > 0; f, err = h.answerTo(p) {
+		degraded = degraded || string(f.Key()) == "ep_degraded_mode" && !slices.Contains([]string{"false", "0"}, string(f.Value()))
+	}
+	if err == nil && degraded {
+		return errNoTraffic
+	}
 	return err
 }
 
