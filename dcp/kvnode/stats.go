@@ -43,6 +43,7 @@ var statGroups = map[string]statGroup{
 	"vbucket-details":          perVBucket(statDetails),
 	"vbucket-seqno":            statSeqnos,
 	"vbucket-digest":           perVBucket(statDigest),
+	"checkpoint":               perVBucket(statCheckpoint),
 	"dcp-vbtakeover":           statTakeover,
 	"dcp":                      statDCP,
 	"config":                   statConfig,
@@ -119,6 +120,17 @@ func (b *bucket) parseVBucket(word string) (*vbucket, mcbp.Status) {
 }
 
 func (v *vbucket) statPrefix() string { return "vb_" + strconv.Itoa(int(v.id)) }
+
+// statCheckpoint only says where a copy's first checkpoint starts. An engine drops that checkpoint once it is full and on disk; here that takes
+// [checkpointItems] changes.
+func statCheckpoint(v *vbucket, s stats, prefix string) {
+	v.mu.Lock()
+	full := (v.high - min(v.high, v.loaded)) / checkpointItems
+	v.mu.Unlock()
+	s.addUint(prefix+":id_"+strconv.FormatUint(full+1, 10)+":snap_start", v.loaded+full*checkpointItems)
+}
+
+const checkpointItems = 100
 
 // vbucketStats are the numbers of a copy, from one moment.
 type vbucketStats struct {
