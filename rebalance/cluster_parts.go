@@ -74,7 +74,7 @@ func (c *Cluster) sockets() bucketworker.Options {
 				c.replicationEvents.Publish(e)
 			})
 			child, err = dcp.Child("replications", dcp.Options{
-				Bucket: bucket, Consumer: node, Endpoints: c.members.Endpoint, Limits: s.Limits.Replication,
+				Bucket: bucket, Consumer: node, Endpoints: c.members.Endpoint, Limits: s.Limits.Replication, RequireTraffic: true,
 				Connections: s.Connections, Log: health.ReplicationLog(c.logs.Logger, c.gone), Events: events,
 				SupervisorEvents: c.supervisorEvents, Metrics: c.config.Metrics,
 			}, func(m *dcp.Manager) { manager = m })
@@ -169,6 +169,10 @@ func (c *Cluster) newNodes(documents *store.Buckets, network bucketworker.Option
 	return nodes.New(&nodes.Nodes{
 		System: c.system, Members: c.members, Buckets: documents, Store: c.store, Name: c.config.Name, Fleet: c.fleet, Leadership: c.leadership,
 		Health: c.health, Line: c.commands.Line, HangUp: c.commands.Directly.Forget, Turns: new(enginecmd.Turns), Limits: c.limits, Logs: c.logs,
+		Refused: func(bucket, node string, asked time.Time) { c.janitor.Repairer.Refused(bucket, node, asked) },
+		Emptied: func(ctx context.Context, doc store.BucketDoc, node string) error {
+			return c.janitor.Repairer.Emptied(ctx, doc, node)
+		},
 	}, c.commands.Send)
 }
 

@@ -124,8 +124,10 @@ func TestCollectionsOutliveARestartOfAllEngines(t *testing.T) {
 			created, err := w.client("n0").Do(w.ctx, &mcbp.Packet{Opcode: mcbp.OpGetCollectionID, Value: []byte("_default.later")})
 			require.NoError(t, err)
 			for i := range 20 { // on every node
-				_, err = w.inCollection(mcbp.OpSet, binary.BigEndian.Uint32(created.Extras()[8:]), fmt.Sprint(i), "value")
-				require.NoError(t, err)
+				require.EventuallyWithT(t, func(t *assert.CollectT) { // engines serve the read above before they are admitted
+					_, err := w.inCollection(mcbp.OpSet, binary.BigEndian.Uint32(created.Extras()[8:]), fmt.Sprint(i), "value")
+					assert.NoError(t, err)
+				}, 20*time.Second, 10*time.Millisecond)
 			}
 		})
 	}

@@ -54,6 +54,8 @@ func (o fakeOp) String() string { return fmt.Sprintf("%s of vb %d on %s", o.What
 
 type fakeNode struct {
 	exists bool
+	// load is the uuid of the last CREATE_BUCKET.
+	load string
 	// quota is the bucket's memory.
 	quota int64
 	// admits says that clients are let in; cold that the bucket is still being read from disk.
@@ -493,6 +495,7 @@ func (k *fakeKV) CreateBucket(ctx context.Context, _, config string) error {
 		return mcbp.StatusKeyExists
 	}
 	node.exists = true
+	node.load, _, _ = strings.Cut(strings.TrimPrefix(config, "uuid="), ";")
 	_, settings, _ := strings.Cut(config, "max_size=")
 	_, err := fmt.Sscanf(settings, "%d;", &node.quota)
 	return err
@@ -559,6 +562,15 @@ func (k *fakeKV) Connected(context.Context) (<-chan struct{}, error) {
 		return nil, errDown
 	}
 	return k.ctx.Done(), nil
+}
+
+func (k *fakeKV) Pin(ctx context.Context) (engineconn.KV, string, error) {
+	if _, err := k.Connected(ctx); err != nil {
+		return nil, "", err
+	}
+	k.world.mu.Lock()
+	defer k.world.mu.Unlock()
+	return k, k.world.nodes[k.node].load, nil
 }
 
 func (k *fakeKV) EnableTraffic(ctx context.Context) error {

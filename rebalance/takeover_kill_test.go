@@ -89,12 +89,32 @@ func TestANodeIsKilledInATakeover(t *testing.T) {
 	}
 }
 
+// A replica comes back as an active, and a client deletes on it before it is admitted.
+func TestAnUnadmittedSecondActiveMakesNoConflict(t *testing.T) {
+	long.Only(t)
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		chain := i.chains()[0]
+		i.world.kill(chain[1], nil, 0)
+		i.world.writeTo(chain[0], 0, 10)
+		i.world.writeTo(chain[1], 0, 20)
+		require.NoError(t, after(t.Context(), time.Minute))
+		require.NoError(t, i.janitor().Problem())
+		i.before[0] += 10
+		i.requireServed()
+		i.requireStreams()
+	})
+}
+
 // Both were written to: nobody can decide that but the operator, and the error says how.
 func TestAConflictIsSettledAsItsErrorSays(t *testing.T) {
 	long.Only(t)
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		m := i.chains()
-		i.world.kill(m[0][1], nil, 0)
+		i.world.mu.Lock()
+		second := i.world.nodes[m[0][1]].copies[0] // on a node that admits clients
+		second.state = mcbp.VBucketActive
+		i.world.branch(second)
+		i.world.mu.Unlock()
 		i.world.writeTo(m[0][0], 0, 10)
 		i.world.writeTo(m[0][1], 0, 20)
 		require.NoError(t, after(t.Context(), time.Minute))

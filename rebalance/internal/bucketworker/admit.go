@@ -2,17 +2,44 @@ package bucketworker
 
 import (
 	"context"
-	"errors"
 	"sync/atomic"
+
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// A repair reads the copies, corrects their states, and then admits clients. If the engine crashes in between, its copies are back in the
-// states that they have on disk, and an outdated one may be active again. So before it admits clients, the worker checks that the connection of
-// the epoch's first reading is still open.
+// After a restart, an engine's copies are back in the states that they have on disk: one may lack writes, and an outdated one may be active again.
+// So a command must not reach another load of the bucket than the one that its sender has judged. A repair names that load in its commands. Moves
+// only use loads that admit clients, because it takes a repair to admit them.
 
-var errReconnected = errors.New("the engine may have restarted since its copies were read")
+// connector returns the connection for one command, which doesn't reconnect.
+type connector func(context.Context) (engineconn.KV, error)
 
-// firstReading remembers that connection, by the channel that is closed when it breaks. It is safe for concurrent use.
+// named is the connector for the commands of a repair.
+func (a *worker) named(t workercmd.Token) connector {
+	return func(ctx context.Context) (engineconn.KV, error) { return engineconn.PinLoad(ctx, a.nodes.main, t.Load) }
+}
+
+// anyLoad is the connector for commands that rely on no earlier answer.
+func anyLoad(node engineconn.KV) connector {
+	return func(ctx context.Context) (engineconn.KV, error) { return engineconn.PinLoad(ctx, node, "") }
+}
+
+// admitted is the connector for the commands of a move.
+func (a *worker) admitted(ctx context.Context) (engineconn.KV, error) {
+	node, _, err := a.nodes.main.Pin(ctx)
+	if err != nil {
+		return nil, err
+	}
+	admits, err := node.Admits(ctx)
+	if err == nil && !admits {
+		err = engineconn.ErrRestarted
+	}
+	return node, err
+}
+
+// firstReading stands in for the load's ID if the manager or the load knows none. It remembers the connection of the epoch's first reading, by the
+// channel that is closed when it breaks. It is safe for concurrent use.
 type firstReading struct {
 	lost atomic.Pointer[<-chan struct{}]
 }
@@ -20,26 +47,25 @@ type firstReading struct {
 // forget must be called when an epoch begins.
 func (r *firstReading) forget() { r.lost.Store(nil) }
 
-// noteReading must be called before the copies are read.
-func (a *worker) noteReading(ctx context.Context) error {
-	if a.first.lost.Load() != nil {
-		return nil
-	}
-	lost, err := a.nodes.main.Connected(ctx)
+// note must be called before the copies are read.
+func (r *firstReading) note(ctx context.Context, node engineconn.KV) error {
+	lost, err := node.Connected(ctx)
 	if err == nil {
-		a.first.lost.CompareAndSwap(nil, &lost)
+		r.lost.CompareAndSwap(nil, &lost)
 	}
 	return err
 }
 
-// admit lets clients in, unless the connection has broken since the epoch's first reading.
-func (a *worker) admit(ctx context.Context) error {
-	if lost := a.first.lost.Load(); lost != nil {
-		select {
-		case <-*lost:
-			return errReconnected
-		default:
+// admit lets clients in.
+func (a *worker) admit(ctx, fence context.Context, r workercmd.EnableTraffic) error {
+	return tell(ctx, fence, a.named(r.Token), a.Limit(r), func(ctx context.Context, node engineconn.KV) error {
+		if lost := a.first.lost.Load(); r.Load == "" && lost != nil {
+			select {
+			case <-*lost:
+				return engineconn.ErrRestarted
+			default:
+			}
 		}
-	}
-	return a.nodes.main.EnableTraffic(ctx)
+		return node.EnableTraffic(ctx)
+	})
 }

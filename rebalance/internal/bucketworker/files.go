@@ -58,8 +58,8 @@ func (a *worker) longPoll() time.Duration { return min(time.Second, a.Limits.Que
 
 // onFiles calls f with the connection for files, unless fence has ended by the time it is connected.
 func (a *worker) onFiles(ctx, fence context.Context, c workercmd.Command, f func(context.Context, *kv.Client) error) error {
-	err := tell(ctx, fence, a.nodes.files.conn, a.Limit(c), func(ctx context.Context) error {
-		engine, err := a.nodes.files.conn.Client(ctx)
+	err := tell(ctx, fence, anyLoad(a.nodes.files.conn), a.Limit(c), func(ctx context.Context, node engineconn.KV) error {
+		engine, err := node.Client(ctx)
 		if err != nil {
 			return err
 		}
@@ -230,8 +230,8 @@ func (a *worker) loadFiles(ctx, fence context.Context, r workercmd.LoadFiles) er
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer context.AfterFunc(fence, func() { time.AfterFunc(loadGrace, cancel) })()
-	err = tell(ctx, fence, conn, a.Limit(r), func(ctx context.Context) error {
-		engine, err := conn.Client(ctx)
+	err = tell(ctx, fence, anyLoad(conn), a.Limit(r), func(ctx context.Context, node engineconn.KV) error {
+		engine, err := node.Client(ctx)
 		if err != nil {
 			return err
 		}

@@ -26,11 +26,16 @@ import (
 // countedKV counts full readings.
 type countedKV struct {
 	engineconn.KV
-	readings int
+	readings *int
+}
+
+func (c *countedKV) Pin(ctx context.Context) (engineconn.KV, string, error) {
+	pinned, load, err := c.KV.Pin(ctx)
+	return &countedKV{pinned, c.readings}, load, err
 }
 
 func (c *countedKV) VBucketStates(ctx context.Context) (map[uint16]kv.VBucketInfo, error) {
-	c.readings++
+	*c.readings++
 	return c.KV.VBucketStates(ctx)
 }
 
@@ -41,8 +46,8 @@ type watchedNode struct {
 	worker  *worker
 	main    *countedKV
 	streams *askedStreams
-	// other is the connection of another program.
-	other engineconn.KV
+	// other is the connection of another program, and server one without a bucket.
+	other, server engineconn.KV
 }
 
 func watchNode(t *testing.T) *watchedNode {
@@ -55,13 +60,15 @@ func watchNode(t *testing.T) *watchedNode {
 	}
 	w := &watchedNode{
 		t: t, node: node, streams: &askedStreams{},
-		main: &countedKV{KV: engineconn.New(endpoint, "orders", log)}, other: engineconn.New(endpoint, "orders", log),
+		main: &countedKV{KV: engineconn.New(endpoint, "orders", log), readings: new(int)}, other: engineconn.New(endpoint, "orders", log),
+		server: engineconn.New(endpoint, "", log),
 	}
 	w.worker = &worker{nodes: nodeConnections{main: w.main}, replications: w.streams, log: log}
 	w.worker.Limits.State, w.worker.StateSet = time.Minute, func(string, string, workercmd.CopyState) {}
 	t.Cleanup(func() {
 		assert.NoError(t, w.main.Close())
 		assert.NoError(t, w.other.Close())
+		assert.NoError(t, w.server.Close())
 		assert.NoError(t, node.Close())
 		actortest.Elapse(time.Second) // a closed connection may still have data in transit
 	})
@@ -89,16 +96,16 @@ func (w *watchedNode) write(collection byte) {
 
 // poll asks the worker every two seconds, and compares its answers with the engine's. It returns how many needed a full reading.
 func (w *watchedNode) poll(times int, story ...string) (readings int) {
-	before := w.main.readings
+	before := *w.main.readings
 	for range times {
 		actortest.Elapse(2 * time.Second)
-		reported, _, err := w.worker.readCopies(w.t.Context(), false)
+		reported, _, err := w.worker.readCopies(w.t.Context(), w.main, false)
 		require.NoError(w.t, err)
 		actual, err := w.other.VBucketStates(w.t.Context())
 		require.NoError(w.t, err)
 		require.Equal(w.t, actual, reported, "after %q", story)
 	}
-	return w.main.readings - before
+	return *w.main.readings - before
 }
 
 func TestAnIdleBucketIsReadOnceAMinute(t *testing.T) {

@@ -16,26 +16,33 @@ import (
 
 // query answers a [workercmd.Query].
 func (a *worker) query(ctx context.Context, items bool) (any, error) {
-	admits, err := a.nodes.main.Admits(ctx)
+	node, load, err := a.nodes.main.Pin(ctx)
+	if err != nil {
+		return nil, err
+	}
+	admits, err := node.Admits(ctx)
 	if err != nil {
 		return nil, err
 	}
 	if !admits { // while the bucket is being loaded from disk, its states may still change
-		if err := engineconn.WarmedUp(ctx, a.nodes.main); err != nil {
+		if err := engineconn.WarmedUp(ctx, node); err != nil {
 			return nil, err
 		}
 	}
-	if err := a.noteReading(ctx); err != nil {
+	if err := a.first.note(ctx, node); err != nil {
 		return nil, err
 	}
-	infos, status, err := a.readCopies(ctx, items)
+	infos, status, err := a.readCopies(ctx, node, items)
 	if err != nil {
 		return nil, err
 	}
 	heard, now := a.replications.Heard(), time.Now()
 	answer := a.answers.next(infos, status, func(vb uint16, complete uint64) time.Duration { return a.positions.lag(now, vb, complete) })
-	answer.Admits, answer.Heard, answer.Silent = admits, minutesSince(heard, now), silentSince(heard, now)
-	return answer, nil
+	answer.Admits, answer.Load, answer.Heard, answer.Silent = admits, load, minutesSince(heard, now), silentSince(heard, now)
+	if !admits && load != "" {
+		answer.Loaded, err = engineconn.LoadedSeqnos(ctx, node, func(vb uint16) bool { return infos[vb].State == mcbp.VBucketActive })
+	}
+	return answer, err
 }
 
 // lastAnswer makes an answer share its unchanged maps with the one before. The agent and the manager can then skip a repeated answer: see
@@ -90,14 +97,14 @@ func copiesOf(infos map[uint16]kv.VBucketInfo, lag lagFunc) map[uint16]workercmd
 }
 
 // readCopies returns the engine's copies, which the caller must not change, and the state of the replications just afterwards.
-func (a *worker) readCopies(ctx context.Context, items bool) (copies map[uint16]kv.VBucketInfo, status dcp.Status, err error) {
+func (a *worker) readCopies(ctx context.Context, node engineconn.KV, items bool) (copies map[uint16]kv.VBucketInfo, status dcp.Status, err error) {
 	if items {
-		if copies, err = a.nodes.main.VBuckets(ctx); err == nil {
+		if copies, err = node.VBuckets(ctx); err == nil {
 			status, err = a.replications.Status(ctx)
 		}
 		return copies, status, err
 	}
-	client, err := a.nodes.main.Client(ctx)
+	client, err := node.Client(ctx)
 	if err != nil && !engineconn.NotOffered(err) {
 		return nil, status, err
 	}
@@ -112,7 +119,7 @@ func (a *worker) readCopies(ctx context.Context, items bool) (copies map[uint16]
 			return idle.copies, status, nil
 		}
 	}
-	if next.copies, err = a.nodes.main.VBucketStates(ctx); err != nil {
+	if next.copies, err = node.VBucketStates(ctx); err != nil {
 		return nil, status, err
 	}
 	if status, err = a.replications.Status(ctx); err != nil {

@@ -59,13 +59,13 @@ func (a *worker) run(ctx, fence context.Context, command workercmd.Change) (answ
 func (a *worker) change(ctx, fence context.Context, command workercmd.Change) error {
 	switch r := command.(type) {
 	case workercmd.SetState:
-		return a.setState(ctx, fence, workercmd.CopyState{VB: r.VB, State: r.State, Topology: r.Topology})
+		return a.setState(ctx, fence, a.admitted, workercmd.CopyState{VB: r.VB, State: r.State, Topology: r.Topology})
 	case workercmd.SetStream:
 		return ofVBucket(a.replications.Resume(ctx, r.Epoch, r.Owner, map[uint16]string{r.VB: r.Producer}), r.VB)
 	case workercmd.Takeover:
 		return ofVBucket(a.replications.Takeover(ctx, r.Epoch, r.Owner, r.VB, r.Producer), r.VB)
 	case workercmd.DeleteCopy:
-		return a.deleteCopy(ctx, fence, r.VB)
+		return a.deleteCopy(ctx, fence, a.admitted, r.VB)
 	case workercmd.ReleaseFiles:
 		return a.releaseFiles(ctx, fence, r)
 	case workercmd.LoadFiles:
@@ -77,7 +77,7 @@ func (a *worker) change(ctx, fence context.Context, command workercmd.Change) er
 	case workercmd.OpenStreams:
 		return a.openStreams(ctx, r)
 	case workercmd.EnableTraffic:
-		return tell(ctx, fence, a.nodes.main, a.Limit(r), a.admit)
+		return a.admit(ctx, fence, r)
 	case workercmd.Release:
 		return a.replications.Release(ctx, r.Epoch, r.Owner)
 	}
@@ -106,22 +106,25 @@ func until(ctx, other context.Context) (both context.Context, cancel func()) {
 }
 
 // tell calls f, which sends the node a request. If fence ends before the node is connected, nothing is sent.
-func tell(ctx, fence context.Context, node engineconn.KV, limit time.Duration, f func(context.Context) error) error {
+func tell(ctx, fence context.Context, connect connector, limit time.Duration, f func(context.Context, engineconn.KV) error) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	connecting, done := until(ctx, fence)
 	defer done()
-	if _, err := node.Connected(connecting); err != nil {
+	node, err := connect(connecting)
+	if err != nil {
 		return err
 	}
 	if fence.Err() != nil {
 		return context.Cause(fence)
 	}
-	return f(ctx)
+	return f(ctx, node)
 }
 
-func (a *worker) setState(ctx, fence context.Context, s workercmd.CopyState) error {
-	err := tell(ctx, fence, a.nodes.main, a.Limits.State, func(ctx context.Context) error { return a.nodes.main.SetVBucket(ctx, s.VB, s.State, s.Topology) })
+func (a *worker) setState(ctx, fence context.Context, connect connector, s workercmd.CopyState) error {
+	err := tell(ctx, fence, connect, a.Limits.State, func(ctx context.Context, node engineconn.KV) error {
+		return node.SetVBucket(ctx, s.VB, s.State, s.Topology)
+	})
 	if err == nil {
 		a.log.Debug("agent_state_set", "vb", s.VB, "state", s.State)
 		a.StateSet(a.bucket, a.node, s)
@@ -133,9 +136,9 @@ func (a *worker) setState(ctx, fence context.Context, s workercmd.CopyState) err
 }
 
 // deleteCopy never deletes an active copy, no matter who asks.
-func (a *worker) deleteCopy(ctx, fence context.Context, vb uint16) error {
-	err := tell(ctx, fence, a.nodes.main, a.Limits.State, func(ctx context.Context) error {
-		state, err := a.nodes.main.VBucketState(ctx, vb)
+func (a *worker) deleteCopy(ctx, fence context.Context, connect connector, vb uint16) error {
+	err := tell(ctx, fence, connect, a.Limits.State, func(ctx context.Context, node engineconn.KV) error {
+		state, err := node.VBucketState(ctx, vb)
 		if err == nil && state == mcbp.VBucketActive {
 			err = &ActiveCopy{VB: vb}
 		}
@@ -145,7 +148,7 @@ func (a *worker) deleteCopy(ctx, fence context.Context, vb uint16) error {
 		if err != nil {
 			return err
 		}
-		return a.nodes.main.DeleteVBucket(ctx, vb)
+		return node.DeleteVBucket(ctx, vb)
 	})
 	if err == nil {
 		a.log.Debug("agent_copy_deleted", "vb", vb)
@@ -158,11 +161,12 @@ func (a *worker) applyStates(ctx, fence context.Context, r workercmd.ApplyStates
 	if err := a.replications.Retain(ctx, r.Epoch, r.Owner, r.Retain); err != nil {
 		return err
 	}
-	err := enginecmd.EachVBucket(fence, r.States, func(s workercmd.CopyState) (uint16, error) { return s.VB, a.setState(ctx, fence, s) })
+	node := a.named(r.Token)
+	err := enginecmd.EachVBucket(fence, r.States, func(s workercmd.CopyState) (uint16, error) { return s.VB, a.setState(ctx, fence, node, s) })
 	if err != nil {
 		return err
 	}
-	return enginecmd.EachVBucket(fence, r.Delete, func(vb uint16) (uint16, error) { return vb, a.deleteCopy(ctx, fence, vb) })
+	return enginecmd.EachVBucket(fence, r.Delete, func(vb uint16) (uint16, error) { return vb, a.deleteCopy(ctx, fence, node, vb) })
 }
 
 // openStreams is the janitor's second phase. Vbuckets whose streams crash connections are in quarantine: their streams are requested, but
@@ -175,6 +179,12 @@ func (a *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error
 	status, err := a.replications.Status(ctx)
 	if err != nil {
 		return err
+	}
+	for _, link := range status.Links {
+		if errors.Is(link.LastError, mcbp.StatusTemporaryFailure) { // the repair has just admitted clients, for which the link is waiting
+			a.replications.Returned(link.Producer)
+			a.replications.Returned(a.node)
+		}
 	}
 	now, apart := map[uint16]string{}, map[uint16]string{}
 	for vb, producer := range r.Streams {
@@ -213,7 +223,11 @@ func (a *worker) read(ctx context.Context, r workercmd.Command) (any, error) {
 func (a *worker) readNode(ctx context.Context, r workercmd.Command) (any, error) {
 	switch r := r.(type) {
 	case workercmd.ReadSeqno:
-		info, err := a.nodes.main.VBucketSeqno(ctx, r.VB)
+		node, err := a.admitted(ctx)
+		if err != nil {
+			return workercmd.Seqnos{}, err
+		}
+		info, err := node.VBucketSeqno(ctx, r.VB)
 		return workercmd.Seqnos{High: info.High, Persisted: info.Persisted}, err
 	case workercmd.ReadBackfill:
 		connection := dcp.ConnectionName(a.node, r.Consumer, a.bucket, int(r.VB)%a.Connections)
@@ -263,15 +277,19 @@ func (a *worker) expel(ctx context.Context, r workercmd.Expel) (any, error) {
 
 // readHistory reads the log first, so that the seqnos belong to this log or a newer one.
 func (a *worker) readHistory(ctx context.Context, r workercmd.ReadHistory) (any, error) {
-	entries, err := a.nodes.main.FailoverLog(ctx, r.VB)
+	node, load, err := a.nodes.main.Pin(ctx)
 	if err != nil {
 		return workercmd.History{}, err
 	}
-	now, err := a.nodes.main.VBucketSeqno(ctx, r.VB)
+	entries, err := node.FailoverLog(ctx, r.VB)
+	if err != nil {
+		return workercmd.History{}, err
+	}
+	now, err := node.VBucketSeqno(ctx, r.VB)
 	if errors.Is(err, mcbp.StatusNotMyVBucket) { // engines return this for a dead copy
 		err = nil
 	}
-	return workercmd.History{Entries: entries, High: now.High, HighPrepared: now.HighPrepared}, err
+	return workercmd.History{Entries: entries, High: now.High, HighPrepared: now.HighPrepared, Load: load}, err
 }
 
 func (a *worker) readDigest(ctx context.Context, r workercmd.ReadDigest) (any, error) {

@@ -89,7 +89,8 @@ type fencedNode struct {
 	changes int
 }
 
-func (n *fencedNode) Connected(context.Context) (<-chan struct{}, error) { return nil, nil }
+func (n *fencedNode) Pin(context.Context) (engineconn.KV, string, error) { return n, "", nil }
+func (n *fencedNode) Admits(context.Context) (bool, error)               { return true, nil }
 
 func (n *fencedNode) VBucketState(context.Context, uint16) (mcbp.VBucketState, error) {
 	n.end(dcp.ErrSuspended)

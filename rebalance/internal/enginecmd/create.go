@@ -115,7 +115,8 @@ func (is *Created) read(ctx context.Context, at Engine) error {
 
 // create reports whether the bucket already existed.
 func create(ctx context.Context, server engineconn.KV, name, config string, until time.Time) (found bool, err error) {
-	err = patiently(ctx, until, func() error { return server.CreateBucket(ctx, name, config) })
+	// Each attempt has its own ID, because the engine may have restarted since the last one.
+	err = patiently(ctx, until, func() error { return server.CreateBucket(ctx, name, engineconn.NewLoadID()+config) })
 	if errors.Is(err, mcbp.StatusKeyExists) {
 		return true, nil
 	}

@@ -78,6 +78,7 @@ type engineLine struct {
 }
 
 func (l engineLine) Connected(context.Context) (<-chan struct{}, error) { return *l.lost, nil }
+func (l engineLine) Pin(context.Context) (engineconn.KV, string, error) { return l, "", nil }
 func (engineLine) Admits(context.Context) (bool, error)                 { return true, nil }
 func (engineLine) EnableTraffic(context.Context) error                  { return nil }
 func (engineLine) Close() error                                         { return nil }

@@ -216,12 +216,17 @@ type Look struct{}
 // Looked is the answer to [Look].
 type Looked struct {
 	Admits bool `json:"admits"`
+	// Load is the ID of the bucket's load, if it has one.
+	Load string `json:"load,omitempty"`
 	// DurableReplicas is the maximum number of replicas with which the engine accepts durable writes, 0 if it doesn't say.
 	DurableReplicas int `json:"durable_replicas,omitempty"`
 }
 
 // Do implements [Command].
 func (Look) Do(ctx context.Context, at Engine) (is Looked, err error) {
+	if at.KV, is.Load, err = at.Pin(ctx); err != nil {
+		return is, err
+	}
 	if is.Admits, err = at.Admits(ctx); err == nil && !is.Admits {
 		err = engineconn.WarmedUp(ctx, at)
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 )
 
 // Demote sets the listed copies to dead if they are active. The answer lists the copies that were active.
@@ -68,17 +69,21 @@ func EachVBucket[T any](fence context.Context, items []T, f func(T) (uint16, err
 	return nil
 }
 
-// Shut makes the engine refuse clients. It has no effect on an engine that already does, as after a restart.
+// Shut makes the engine refuse stores, though not reads, deletes and touches. It has no effect on an engine that already does, as after a restart.
 type Shut struct{}
 
-// HasShut is the answer to [Shut]: whether clients were let in before, and the copies if so.
+// HasShut is the answer to [Shut]: whether clients were let in before, and the load and its copies if so.
 type HasShut struct {
+	Load     string                    `json:"load,omitempty"`
 	Admitted bool                      `json:"admitted,omitempty"`
 	Copies   map[uint16]kv.VBucketInfo `json:"copies"`
 }
 
 // Do implements [Command].
 func (Shut) Do(ctx context.Context, at Engine) (is HasShut, err error) {
+	if at.KV, is.Load, err = at.Pin(ctx); err != nil {
+		return is, err
+	}
 	if is.Admitted, err = at.Admits(ctx); err != nil || !is.Admitted {
 		return is, err
 	}
@@ -93,17 +98,20 @@ func (Shut) Do(ctx context.Context, at Engine) (is HasShut, err error) {
 type Admit struct {
 	// Own are the only vbuckets that clients may write to here, nil for any.
 	Own []uint16 `json:"own"`
-	// UUIDs are those that some of these vbuckets must still have. An active copy gets a new one in a crash, and may have lost writes then.
+	// Load is the ID of the load that had admitted clients before.
+	Load string `json:"load,omitempty"`
+	// UUIDs are those that some of these vbuckets must still have, for agents and loads that know no ID. An active copy gets a new one in a crash.
 	UUIDs map[uint16]uint64 `json:"uuids,omitempty"`
 }
-
-var errRestarted = errors.New("the engine may have restarted, so its copies must be compared with their replicas first")
 
 // errStillActive means that clients could write to a copy that has been replaced.
 var errStillActive = errors.New("the node might accept writes for vbuckets that are active on other nodes")
 
 // Do implements [Command].
 func (c Admit) Do(ctx context.Context, at Engine) (none None, err error) {
+	if at.KV, err = engineconn.PinLoad(ctx, at.KV, c.Load); err != nil {
+		return none, err
+	}
 	if c.Own != nil {
 		copies, err := at.VBucketStates(ctx)
 		if err != nil {
@@ -114,7 +122,7 @@ func (c Admit) Do(ctx context.Context, at Engine) (none None, err error) {
 				return none, errStillActive
 			}
 			if uuid, known := c.UUIDs[vb]; known && is.State == mcbp.VBucketActive && is.UUID != uuid {
-				return none, errRestarted
+				return none, engineconn.ErrRestarted
 			}
 		}
 	}
@@ -135,8 +143,9 @@ type Erase struct {
 // Erased is the answer to [Erase].
 type Erased struct {
 	Copies int `json:"copies"`
-	// Admitted means that clients were let in before, and must be let in again.
-	Admitted bool `json:"admitted,omitempty"`
+	// Admitted means that this load had let clients in before, and must do so again.
+	Admitted bool   `json:"admitted,omitempty"`
+	Load     string `json:"load,omitempty"`
 }
 
 // Do implements [Command].
@@ -156,6 +165,9 @@ func (c Erase) Do(ctx context.Context, at Engine) (is Erased, err error) {
 
 // empty deletes all copies. Copies of a flushed bucket are created again in the same state, without documents.
 func (c Erase) empty(ctx context.Context, at Engine) (is Erased, err error) {
+	if at.KV, is.Load, err = at.Pin(ctx); err != nil {
+		return is, err
+	}
 	if !c.Deleted {
 		if is.Admitted, err = at.Admits(ctx); err != nil {
 			return is, err

@@ -58,7 +58,10 @@ type KV interface {
 	// Manifest and SetManifest read and set the bucket's collections manifest.
 	Manifest(ctx context.Context) (kv.Manifest, error)
 	SetManifest(ctx context.Context, m kv.Manifest) error
-	// Client returns the current connection, for a sequence of commands that must not continue on a restarted engine.
+	// Pin returns a view of the current connection whose calls fail instead of reconnecting, and the ID of the bucket's load behind it. The ID is
+	// empty if the load has none. The view needs no closing.
+	Pin(ctx context.Context) (pinned KV, load string, err error)
+	// Client returns the current connection.
 	Client(ctx context.Context) (*kv.Client, error)
 	// Reset closes the connection, so that every call on it fails.
 	Reset()
@@ -71,6 +74,9 @@ type Dial func(node, bucket string) (KV, error)
 // sessionKV implements [KV] with a kv.Session.
 type sessionKV struct {
 	session *kv.Session
+	// pinned is the only connection to use, unless it is nil.
+	pinned *kv.Client
+	load   *atomic.Pointer[knownLoad]
 	// admitted is set once the node was seen to let clients in.
 	admitted *atomic.Pointer[admission]
 	// shut counts how often nodes were made to refuse clients, over any connection of this process.
@@ -91,12 +97,15 @@ func New(endpoint func() kv.Endpoint, bucket string, log *slog.Logger) KV {
 }
 
 func newSession(endpoint func() kv.Endpoint, bucket string, shut *atomic.Int64, log *slog.Logger) sessionKV {
-	return sessionKV{session: kv.NewSessionFrom(endpoint, bucket, log), admitted: new(atomic.Pointer[admission]), shut: shut, closed: func() {}}
+	return sessionKV{
+		session: kv.NewSessionFrom(endpoint, bucket, log), load: new(atomic.Pointer[knownLoad]), admitted: new(atomic.Pointer[admission]), shut: shut,
+		closed: func() {},
+	}
 }
 
 // through calls f with the live client.
 func through[T any](ctx context.Context, s sessionKV, f func(context.Context, *kv.Client) (T, error)) (value T, err error) {
-	client, err := s.session.Client(ctx)
+	client, err := s.Client(ctx)
 	if err != nil {
 		return value, err
 	}
@@ -253,7 +262,12 @@ func (s sessionKV) SetManifest(ctx context.Context, m kv.Manifest) error {
 	return s.do(ctx, func(ctx context.Context, c *kv.Client) error { return c.SetManifest(ctx, m) })
 }
 
-func (s sessionKV) Client(ctx context.Context) (*kv.Client, error) { return s.session.Client(ctx) }
+func (s sessionKV) Client(ctx context.Context) (*kv.Client, error) {
+	if s.pinned != nil {
+		return s.pinned, nil
+	}
+	return s.session.Client(ctx)
+}
 
 func (s sessionKV) Reset() { s.session.Reset() }
 

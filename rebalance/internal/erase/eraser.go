@@ -26,7 +26,9 @@ type Options struct {
 	Allowed func(ctx context.Context, bucket, node string) error
 	// EndReplications ends the replications into a node. They would fill its emptied copies again, from nodes that still have the old documents.
 	EndReplications func(ctx context.Context, bucket, node string) error
-	Log             *slog.Logger
+	// Emptied is called when a flush has emptied the copies of a node that refuses clients.
+	Emptied func(ctx context.Context, doc store.BucketDoc, node string) error
+	Log     *slog.Logger
 }
 
 // Eraser executes the erasures in [store.Buckets.Erasures]. Until a node has erased its copies, they must not be used. Its methods may be
@@ -210,6 +212,12 @@ func (e *Eraser) carryOut(ctx context.Context, erasure store.Erasure, node strin
 		return err
 	}
 	erased, err := e.erase(ctx, erasure, node)
+	if err == nil && !erasure.Deleted && !erased.Admitted && erased.Copies > 0 {
+		var doc store.BucketDoc
+		if doc, err = e.Buckets.Get(ctx, erasure.Bucket); err == nil {
+			err = e.Emptied(ctx, doc, node)
+		}
+	}
 	if err != nil {
 		return err
 	}
@@ -226,7 +234,7 @@ func (e *Eraser) carryOut(ctx context.Context, erasure store.Erasure, node strin
 	}
 	e.log(erasure.Bucket, node).Info("documents_erased", "copies", erased.Copies, "deleted", erasure.Deleted)
 	if erased.Admitted { // admit clients last, so that their new documents aren't erased
-		return enginecmd.Tell(ctx, e.Send, 0, node, erasure.Bucket, enginecmd.Admit{})
+		return enginecmd.Tell(ctx, e.Send, 0, node, erasure.Bucket, enginecmd.Admit{Load: erased.Load})
 	}
 	return nil
 }

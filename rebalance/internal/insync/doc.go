@@ -16,6 +16,9 @@
 // So a member of the chain is a voter unless it is excluded: proved to be out of the topology, although the map still names it. A copy that has
 // left the chain stays a voter until there is the same proof.
 //
+// A load is one lifetime of a bucket in an engine, and has an ID. A load is admitted once it has been told to let clients in. Before that it
+// refuses stores, but serves reads, deletes and touches, and lets documents expire.
+//
 // A copy is in sync if it has every acknowledged change, except those of the last few seconds. Those may be durable writes, so a failover
 // needs both a survivor that is in sync and enough voters.
 //
@@ -34,11 +37,13 @@
 //  4. A move supplies that proof itself. It adds the new chain to the topology and waits until the new copies have all earlier writes. From
 //     then on every write has a majority in both chains, so the map may name either: [Tracker.Moved]. An aborted move never changes the map.
 //     A new active only gets its streams once the map names it, so until then no replica can confirm its writes. But one without replicas
-//     acknowledges writes alone. [TakenOver] reports those.
+//     acknowledges writes alone. [TakenOver] reports those in its failover, and [poll.successorForgot] after its crash.
 //  5. A voter may forget what it has confirmed, in a crash or a rollback. [Tracker.restarted] and [Tracker.MayRollBack] then set [Gap].Forgot
-//     until it has caught up and its node admits clients: before that, a second crash wouldn't show ([Tracker.mayForgetUnnoticed]).
-//     A restarted active gets no clients until the janitor has compared it with its replicas: a rebalance is aborted, a failover that has
-//     blocked its writes doesn't lift the block, and a janitor run doesn't admit clients by what it has read before the restart.
+//     until it has caught up. Every answer has the ID of its load, and a new or unknown ID counts as a crash unless a clean stop is proved.
+//     Only a repair admits a load, after comparing its copies and storing its ID. Until then the load has no streams and takes no part in a move,
+//     so it can acknowledge no durable write that needs a replica. A repair's commands name the load that they rely on, and so does the end of
+//     a failover's write block. A restarted active is compared by what it had in its file: see unadmitted.go. If it has both lost changes and
+//     made new ones, a replica replaces it under steps 6 to 8.
 //  6. A failover is refused if the voters that are lost or have forgotten are a majority, or if no survivor is in sync: [Tracker.Lacks].
 //     Otherwise each write is on one of the survivors.
 //  7. The survivors' streams from the old active end before their copies are compared, so it can't acknowledge another write. The new active
@@ -50,13 +55,13 @@
 //
 // An operator's promotion needs no step: it makes all other copies dead before it changes the chain, and the operator accepts losing their data.
 //
-// The argument assumes that engines confirm only what they have, that only the manager sets topologies and admits clients after a restart, that
-// no command of an earlier epoch takes effect on a node once it is prepared for a new one, and that the store neither loses a write nor
-// applies one after reporting its failure. It doesn't cover a failover that is allowed to lose data.
+// The argument assumes that only the manager sets topologies and admits clients after a restart, that no command of an earlier epoch takes effect on
+// a node once it is prepared for a new one, and that the store neither loses a write nor applies one after reporting its failure. It doesn't cover a
+// failover that is allowed to lose data. Nor does it cover older files that are put back under an engine, unless the manager or a replica has seen
+// a later seqno.
 //
-// Nothing is stored about a new or flushed bucket until a poll finds a document, or finds all actives serving: see [Tracker.track]. Until then
-// departures are only kept in memory, so the next manager assumes unknown voters as in step 9. And step 5 doesn't hold yet: a replica that
-// crashes before that poll may forget a write unnoticed.
+// Loads have no ID if their agent is of 6da424b9, or was when they began. Such a load counts as the same while it admits clients, and as a
+// new one at each poll that finds it refusing them. Its copies are never called unadmitted.
 //
 // # Plain writes
 //

@@ -2,6 +2,7 @@ package insync
 
 import (
 	"maps"
+	"slices"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
@@ -79,6 +80,8 @@ type Poll struct {
 	At      time.Time
 	Map     vbmap.Map
 	Answers map[string]workercmd.Copies
+	// Successors has the vbuckets that have a [SoleSuccessor].
+	Successors map[uint16]string
 	// Heard are the nodes that haven't answered, but may serve clients because others hear their engines.
 	Heard []string
 	// Newest has, for each node from [Tracker.Suspects] that could be queried, the time of the newest change in its files. The time is zero if the
@@ -92,6 +95,8 @@ type poll struct {
 	// before are the gaps as they were before this poll.
 	before   map[Key]Gap
 	restarts map[string]restart
+	// suspect means that a node was killed after clients may have written to the bucket.
+	suspect bool
 }
 
 // member is a copy in a chain.
@@ -126,8 +131,12 @@ func (t *Tracker) Observe(in Poll) {
 	for name, newest := range p.Newest {
 		t.backdate(name, newest, p.Answers[name])
 	}
+	admitted := slices.ContainsFunc(slices.Collect(maps.Values(t.loads)), func(is load) bool { return is.Admitted })
 	for name, answer := range p.Answers {
-		p.restarts[name] = t.restarted(name, answer, p.At)
+		_, known := t.loads[name]
+		p.restarts[name] = t.restarted(name, answer)
+		t.noteUnadmitted(p, name, known && p.restarts[name] != none && answer.Load != "" && !answer.Admits)
+		p.suspect = p.suspect || p.restarts[name] == killed && (known && admitted || !known && len(answer.Copies) > 0)
 		t.node(name).confirmed, t.node(name).unanswered = nil, time.Time{}
 	}
 	for _, name := range p.Map.Nodes() {
@@ -170,6 +179,9 @@ func (t *Tracker) judge(p *poll) disks {
 				goals[c.Key] = p.copy(vb, c.active).HighSeqno
 			}
 		}
+		if successor := p.Successors[vb]; p.serves(vb, successor) {
+			t.noteUnsaved(p, member{Key{vb, successor}, successor}, disks)
+		}
 		t.prove(p, vb, chain)
 		t.recommitted(p, vb, chain)
 	}
@@ -177,7 +189,8 @@ func (t *Tracker) judge(p *poll) disks {
 	return disks
 }
 
-// track starts tracking once clients may have written to the bucket: a copy has documents, or all actives serve clients. It returns t.tracking.
+// track starts tracking once clients may have written to the bucket: a copy has documents, all actives serve clients, or a crash may have left no
+// trace of their writes. It returns t.tracking.
 func (t *Tracker) track(p *poll) bool {
 	if t.tracking && !t.amnesia {
 		return true
@@ -192,7 +205,7 @@ func (t *Tracker) track(p *poll) bool {
 	}
 	switch t.amnesia = false; {
 	case t.tracking:
-	case served || p.hasDocuments():
+	case served || p.suspect || p.hasDocuments():
 		t.tracking, t.dirty = true, true
 	case all(p.Map.Nodes(), p.answered): // a silent node may have documents
 		for name := range p.Answers {
@@ -226,7 +239,9 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 		return Gap{}, false
 	case p.answered(c.Node) && p.copy(c.VB, c.Node).State == mcbp.VBucketMissing:
 		return Gap{Forgot: true, Excluded: gap.Excluded}, true
-	case p.answered(c.Node) && p.forgot(c.Key, chain), t.mayForgetUnnoticed(p, c):
+	case p.successorForgot(c):
+		return Gap{Forgot: true, Excluded: gap.Excluded}, true
+	case p.answered(c.Node) && (p.forgot(c.Key, chain) || t.overtaken(p, c.Key, chain)):
 		return Gap{Since: since, Forgot: true, Excluded: gap.Excluded}, true
 	case !behind && (lagging || c.Node != c.active && p.serves(c.VB, c.active) && !p.fed(c)):
 		return Gap{Since: since}, true
@@ -235,7 +250,7 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 }
 
 // reached reports whether a replica has reached its active's seqno from this poll or the previous one. Under load, it may always trail this poll.
-// A replica on a restarted node only counts once the node admits clients, because another crash wouldn't show until then.
+// A replica on a restarted node only counts once the node admits clients, because an agent of 6da424b9 restores its stream earlier.
 func (t *Tracker) reached(p *poll, c member) bool {
 	has := p.copy(c.VB, c.Node).Complete
 	goal, hasGoal := t.goals[c.Key]

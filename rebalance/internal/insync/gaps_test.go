@@ -93,6 +93,7 @@ func TestGaps(t *testing.T) {
 		case "serving":
 			g.MayServe(d.CmdArgs[0].Key, now)
 		case "admit":
+			g.Admitting(d.CmdArgs[0].Key)
 			g.Admitted(d.CmdArgs[0].Key, now)
 		case "exclude":
 			g.Excluding(Key{0, d.CmdArgs[0].Key}, now)

@@ -64,14 +64,14 @@ func (t *Tracker) takeSnapshots(p *poll) {
 	}
 }
 
-// Admitted records that a restarted node lets clients in from now on. If it refuses them later, it has been restarted again.
+// Admitted records that a restarted node lets clients in from now on.
 func (t *Tracker) Admitted(name string, now time.Time) {
-	t.node(name).shut, t.node(name).snapshots = false, []snapshot{{at: now}} // clients have written nothing yet
+	t.node(name).snapshots = []snapshot{{at: now}} // clients have written nothing yet
 }
 
 // LastHeard records when a node last sent something before it went down. The time may be zero.
 func (t *Tracker) LastHeard(name string, at time.Time) {
-	if n := t.node(name); !n.shut {
+	if n := t.node(name); !t.shut(name) {
 		n.serving = later(n.serving, at)
 	}
 }

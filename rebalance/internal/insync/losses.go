@@ -85,11 +85,11 @@ func wider(a, b *cluster.PossibleLoss) *cluster.PossibleLoss {
 // Decided must be called before a decision that changes a vbucket's chain from before to after is carried out. answers are the copies that were
 // compared. The new chain's active then counts as in sync. If it may lack acknowledged changes, the loss is recorded and returned.
 func (t *Tracker) Decided(now time.Time, vb uint16, before, after vbmap.Chain, answers map[string]workercmd.Copies) (loss *cluster.PossibleLoss) {
-	if !t.tracking {
+	active := Key{vb, after.Active()}
+	if t.Compared(active); !t.tracking {
 		t.Rechained(vb, before, after)
 		return nil
 	}
-	active := Key{vb, after.Active()}
 	if (!t.inSync(active) || active.Node != before.Active()) && len(before.Members()) > 0 {
 		loss = t.Lacks(vb, before, lists.Keep(before.Members(), func(node string) bool { _, answered := answers[node]; return answered }))
 	}

@@ -30,8 +30,11 @@ type record struct {
 
 type nodeRecord struct {
 	trace
-	Until  time.Time `json:"until,omitzero"`
-	Silent bool      `json:"silent,omitempty"`
+	// Load is nil if 6da424b9 has written the record.
+	Load       *load             `json:"load,omitempty"`
+	Unadmitted map[uint16]uint64 `json:"unadmitted,omitempty"`
+	Until      time.Time         `json:"until,omitzero"`
+	Silent     bool              `json:"silent,omitempty"`
 }
 
 // group has the vbuckets of one node that have the same gap.
@@ -45,12 +48,17 @@ type group struct {
 	VBuckets [][2]uint16 `json:"vbuckets"`
 }
 
+// untracked marks the UUID in the record of a bucket that isn't tracked yet. Other releases then ignore the record, instead of missing its copies.
+const untracked = "/untracked"
+
 // TakeRecord returns the record to store for a bucket, or nil if nothing has changed. If storing it fails, discard the tracker.
 func (t *Tracker) TakeRecord(uuid string) ([]byte, error) {
-	if !t.dirty || !t.tracking {
+	if !t.dirty || !t.tracking && len(t.loads) == 0 {
 		return nil, nil
 	}
-	t.dirty = false
+	if t.dirty = false; !t.tracking {
+		uuid += untracked
+	}
 	departed := map[Key]Gap{}
 	for vb, nodes := range t.departed {
 		for _, node := range nodes {
@@ -62,7 +70,15 @@ func (t *Tracker) TakeRecord(uuid string) ([]byte, error) {
 		Nodes: map[string]nodeRecord{}, Gaps: grouped(t.gaps), Departed: grouped(departed), Losses: t.losses, Inherited: t.inherited,
 	}
 	for name, is := range t.traces {
-		r.Nodes[name] = nodeRecord{is, t.savedUntil[name], t.silent[name]}
+		r.Nodes[name] = nodeRecord{trace: is, Until: t.savedUntil[name], Silent: t.silent[name]}
+	}
+	for name, is := range t.loads {
+		node := r.Nodes[name]
+		node.Load, node.Unadmitted = &is, map[uint16]uint64{}
+		r.Nodes[name] = node
+	}
+	for key, loaded := range t.unadmitted {
+		r.Nodes[key.Node].Unadmitted[key.VB] = loaded
 	}
 	return json.Marshal(r)
 }
@@ -117,10 +133,10 @@ func Load(doc store.BucketDoc, value []byte) (*Tracker, error) {
 		}
 		return t, &store.CorruptError{Key: "gaps of " + doc.Name, Err: cmp.Or(err, errors.New("it has no UUID"))}
 	}
-	if r.UUID != doc.UUID {
+	if r.UUID != doc.UUID && r.UUID != doc.UUID+untracked {
 		return t, nil // it belongs to an earlier bucket of this name
 	}
-	t.tracking, t.epoch, t.noted, t.handover, t.gaps, t.losses = true, r.VotersEpoch, r.Noted, r.Noted, ungrouped(r.Gaps), r.Losses
+	t.tracking, t.epoch, t.noted, t.handover, t.gaps, t.losses = r.UUID == doc.UUID, r.VotersEpoch, r.Noted, r.Noted, ungrouped(r.Gaps), r.Losses
 	for key := range ungrouped(r.Departed) {
 		t.departed[key.VB] = append(t.departed[key.VB], key.Node)
 		slices.Sort(t.departed[key.VB])
@@ -128,6 +144,15 @@ func Load(doc store.BucketDoc, value []byte) (*Tracker, error) {
 	maps.Copy(t.inherited, r.Inherited)
 	for name, is := range r.Nodes {
 		t.traces[name], t.savedUntil[name], t.silent[name], t.node(name).goneAtHandover = is.trace, is.Until, is.Silent, is.Silent
+		if is.Load == nil {
+			continue
+		}
+		t.loads[name] = *is.Load
+		for vb, loaded := range is.Unadmitted {
+			if int(vb) < len(doc.Map) {
+				t.unadmitted[Key{vb, name}] = loaded
+			}
+		}
 	}
 	return t, nil
 }

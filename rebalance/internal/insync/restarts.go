@@ -1,6 +1,7 @@
 package insync
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -10,9 +11,21 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// An engine that is restarted has only what is in its files. This file decides whether that may be less than it had, and since when.
+// An engine that is restarted has only what is in its files. The ID of its load shows the restart. This file decides whether the stop before it is
+// proved to have been clean, and otherwise since when changes may be missing.
 
-// trace sums up a node's copies. If an engine was killed, it begins a new branch in each active; if it was given older files, its seqnos are lower.
+// load is what is known about the load of the bucket in a node's engine.
+type load struct {
+	// ID is empty if the load has none.
+	ID string `json:"id,omitempty"`
+	// Admitted means that the load may have let clients in.
+	Admitted bool `json:"admitted,omitempty"`
+	// Emptied means that a flush has emptied the node's copies while it refused clients, so that its next load has nothing to forget.
+	Emptied bool `json:"emptied,omitempty"`
+}
+
+// trace sums up a node's copies. After a crash, an engine begins a new branch in each active, so unchanged branches prove a clean stop. The sums
+// of seqnos prove nothing: they can only give away that the engine was then given older files.
 type trace struct {
 	// Branches is the sum of the actives' branch UUIDs, Seqnos the sum of all high seqnos, and OnDisk that of all persisted seqnos.
 	Branches uint64 `json:"branches"`
@@ -41,6 +54,19 @@ func traceOf(answer workercmd.Copies) (t trace) {
 	return t
 }
 
+// asLoaded returns the answer of a node without the changes that its actives have made before admitting clients.
+func asLoaded(answer workercmd.Copies) workercmd.Copies {
+	if len(answer.Loaded) > 0 {
+		answer.Copies = maps.Clone(answer.Copies)
+	}
+	for vb, seqno := range answer.Loaded {
+		is := answer.Copies[vb]
+		is.HighSeqno = min(is.HighSeqno, seqno)
+		answer.Copies[vb] = is
+	}
+	return answer
+}
+
 // sampleOf returns the newest branch of the first active, or else of the first copy with data.
 func sampleOf(answer workercmd.Copies) (sample Branch) {
 	active := false
@@ -58,53 +84,72 @@ func sampleOf(answer workercmd.Copies) (sample Branch) {
 type restart uint8
 
 const (
-	// harmless means no restart, or one after a clean shutdown.
-	harmless restart = iota
-	// unseen means that it is not known what the node had before. Its actives are then assumed to be complete.
-	unseen
-	// killed means that the engine was not shut down cleanly, or was given older files.
-	killed
-	// unchanged means that the engine was shut down cleanly, and has the same data as at its previous start. Either nobody has written to it since, or
-	// its files were restored from a copy made at that time.
+	// none means that the load is the same.
+	none restart = iota
+	// clean means a restart after a clean stop.
+	clean
+	// unchanged means that the stop was clean, and that the engine has the same data as at its previous start. Either nobody has written to it since,
+	// or its files were restored from a copy made at that time.
 	unchanged
-	// stillShut means that the node has refused clients since a restart that is already known. Its answer wouldn't show another one.
+	// killed means that a clean stop isn't proved, or that the engine was given older files.
+	killed
+	// stillShut is the fallback for a load without an ID that has refused clients since the last poll. It may have been killed again. But its actives
+	// have acknowledged nothing meanwhile, so only its replicas may have forgotten something.
 	stillShut
 )
 
-// restarted infers from a node's answer whether and how its engine was restarted, and records its new trace.
-func (t *Tracker) restarted(name string, answer workercmd.Copies, asked time.Time) (found restart) {
-	is, n := traceOf(answer), t.node(name)
-	was, known := t.traces[name]
-	noLess := is.Seqnos >= was.Seqnos && is.Written >= was.Written
+// sameLoad reports whether an answer is from the load that was judged last. If one of them has no ID, all that shows is whether the node admits
+// clients: then some manager has judged it.
+func (t *Tracker) sameLoad(name string, answer workercmd.Copies) bool {
+	if was := t.loads[name].ID; was != "" && answer.Load != "" {
+		return was == answer.Load
+	}
+	return answer.Admits
+}
+
+// shut reports whether a node's last known load has never let clients in.
+func (t *Tracker) shut(name string) bool { is, known := t.loads[name]; return known && !is.Admitted }
+
+// restarted finds out whether and how a node's engine was restarted, and records its load and trace.
+func (t *Tracker) restarted(name string, answer workercmd.Copies) (found restart) {
+	is, loaded, was, before := traceOf(answer), traceOf(asLoaded(answer)), t.traces[name], t.loads[name]
+	noLess := loaded.Seqnos >= was.Seqnos && loaded.Written >= was.Written
 	switch {
-	case answer.Admits:
-		found = harmless
-	case n.shut && noLess:
+	case t.sameLoad(name, answer), before.Emptied:
+	case noLess && is.Branches != 0 && is.Branches == was.Branches && !t.hasOlderFiles(name, answer):
+		if found = clean; loaded.Written == was.Started && !t.shut(name) {
+			found = unchanged
+		}
+	case noLess && answer.Load == "" && t.shut(name):
 		found = stillShut
-	case !known:
-		found = unseen
-	case !noLess || is.Branches == 0 || is.Branches != was.Branches || t.hasOlderFiles(name, answer):
+	default:
 		found = killed
-	case is.Written == was.Started:
-		found = unchanged
 	}
-	if is.Started, is.Sample = was.Started, sampleOf(answer); !answer.Admits {
-		is.Started = is.Written
+	if is.Started, is.Sample = was.Started, sampleOf(answer); found != none && !answer.Admits {
+		is.Started = loaded.Written
 	}
+	now := load{ID: answer.Load, Admitted: answer.Admits || found == none && before.Admitted}
+	_, known := t.loads[name]
 	firstWrite := was.Written == was.Started && is.Written != is.Started
-	t.dirty = t.dirty || !known || is.Branches != was.Branches || is.Started != was.Started || firstWrite
-	if !answer.Admits && !n.shut {
-		n.shutSince = asked
-	}
-	t.traces[name], n.shut = is, !answer.Admits
+	t.dirty = t.dirty || !known || now != before || is.Branches != was.Branches || is.Started != was.Started || firstWrite
+	t.traces[name], t.loads[name] = is, now
 	return found
 }
+
+// Admitting must be called before a node is told to let clients in.
+func (t *Tracker) Admitting(name string) {
+	t.dirty = t.dirty || !t.loads[name].Admitted
+	t.loads[name] = load{ID: t.loads[name].ID, Admitted: true}
+}
+
+// Emptied records that a flush has emptied the copies of a node that refuses clients.
+func (t *Tracker) Emptied(name string) { t.loads[name], t.dirty = load{Emptied: true}, true }
 
 // forgot reports whether a restart may have cost a copy what it had confirmed.
 func (p *poll) forgot(key Key, chain vbmap.Chain) bool {
 	damaged := func(node string) bool {
 		state, restart := p.copy(key.VB, node).State, p.restarts[node] // the state of a silent node's copy is "missing"
-		return state == mcbp.VBucketMissing || restart == killed || restart == unseen && state != mcbp.VBucketActive
+		return state == mcbp.VBucketMissing || restart == killed || restart == stillShut && state != mcbp.VBucketActive
 	}
 	if p.restarts[key.Node] != unchanged || len(chain) == 1 {
 		return damaged(key.Node)
@@ -117,16 +162,16 @@ func (p *poll) forgot(key Key, chain vbmap.Chain) bool {
 	})
 }
 
-// mayForgetUnnoticed reports whether a replica may have confirmed writes while a crash of its engine wouldn't show. An engine that refuses
-// clients still receives its streams.
-func (t *Tracker) mayForgetUnnoticed(p *poll, c member) bool {
-	return p.restarts[c.Node] == stillShut && c.Node != c.active && !t.node(c.active).serving.Before(t.node(c.Node).shutSince)
+// successorForgot reports whether a vbucket's [SoleSuccessor] may have acknowledged writes and forgotten them. No copy in the chain has those.
+func (p *poll) successorForgot(c member) bool {
+	return p.restarts[p.Successors[c.VB]] == killed && !p.serves(c.VB, c.active)
 }
 
 // hasOlderFiles reports whether a node has less than was on its disk before.
 func (t *Tracker) hasOlderFiles(name string, answer workercmd.Copies) bool {
 	is, was, n := traceOf(answer), t.traces[name], t.node(name)
-	if n.shut { // the janitor may have demoted its actives since
+	answer = asLoaded(answer)
+	if t.shut(name) { // the janitor may have demoted its actives since
 		return is.Seqnos < was.OnDisk
 	} else if !n.lastOpen.Admits {
 		return is.Written < was.Saved || is.Seqnos < was.OnDisk
@@ -144,11 +189,11 @@ func (t *Tracker) hasOlderFiles(name string, answer workercmd.Copies) bool {
 func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, branches map[string]Branch) {
 	branches = map[string]Branch{}
 	for name, answer := range answers {
-		if !t.tracking || answer.Admits {
+		if !t.tracking || answer.Admits || t.sameLoad(name, answer) {
 			continue
 		}
 		n, sample := t.node(name), t.traces[name].Sample
-		if t.hasOlderFiles(name, answer) || !n.shut && !n.lastOpen.Admits && len(answer.Copies) > 0 {
+		if t.hasOlderFiles(name, answer) || !t.shut(name) && !n.lastOpen.Admits && len(answer.Copies) > 0 {
 			aged = append(aged, name)
 		}
 		if is, has := answer.Copies[sample.VB]; has && sample.UUID != 0 && sample.UUID != is.UUID {

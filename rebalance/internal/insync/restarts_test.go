@@ -8,34 +8,111 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// B was shut down cleanly, and hasn't admitted clients since. So its answers wouldn't show a crash.
-func TestAReplicaMayCrashUnnoticedUntilItsNodeAdmitsClients(t *testing.T) {
-	chains := vbmap.Map{{"A", "B"}, {"B", "A"}}
-	answer := func(active uint16, admits bool) workercmd.Copies {
-		return workercmd.Copies{Admits: admits, Streams: map[uint16]string{1 - active: chains[1-active].Active()}, Copies: map[uint16]workercmd.Copy{
-			active:     {State: mcbp.VBucketActive, HighSeqno: 100, Complete: 100, Persisted: 100, UUID: 1},
-			1 - active: {State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, Persisted: 100, UUID: 1},
-		}}
+type answers = map[string]workercmd.Copies
+
+// twoNodes are the chains of a cluster in which each node has an active and a replica.
+var twoNodes = vbmap.Map{{"A", "B"}, {"B", "A"}}
+
+// serving returns the answer of a healthy node of twoNodes.
+func serving(active uint16, load string) workercmd.Copies {
+	return workercmd.Copies{Admits: true, Load: load, Streams: map[uint16]string{1 - active: twoNodes[1-active].Active()}, Copies: map[uint16]workercmd.Copy{
+		active:     {State: mcbp.VBucketActive, HighSeqno: 100, Complete: 100, Persisted: 100, UUID: 1},
+		1 - active: {State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, Persisted: 100, UUID: 1},
+	}}
+}
+
+// loadedAgain returns the answer of that node after a restart. In a crash its active gets another UUID.
+func loadedAgain(active uint16, load string, uuid, seqno uint64) workercmd.Copies {
+	answer := serving(active, load)
+	answer.Admits, answer.Streams = false, nil
+	answer.Copies[active] = workercmd.Copy{State: mcbp.VBucketActive, HighSeqno: seqno, Complete: seqno, Persisted: seqno, UUID: uuid}
+	return answer
+}
+
+func observeAll(tracker *Tracker, polls ...answers) *Tracker {
+	for i, poll := range polls {
+		tracker.Observe(Poll{At: time.Unix(int64(i), 0), Map: twoNodes, Answers: poll})
 	}
-	type answers = map[string]workercmd.Copies
-	healthy, restarted, alone := answers{"A": answer(0, true), "B": answer(1, true)}, answers{"A": answer(0, true), "B": answer(1, false)}, answers{"B": answer(1, false)}
+	return tracker
+}
+
+func TestAReplicaMayHaveForgottenUnlessItsStopWasClean(t *testing.T) {
 	for name, c := range map[string]struct {
-		polls []answers
+		later []workercmd.Copies
 		safe  bool
 	}{
-		"the active has taken writes since the restart": {[]answers{healthy, restarted, alone}, false},
-		"the active was lost before the restart":        {[]answers{healthy, alone, alone}, true},
-		"the node admits clients again":                 {[]answers{healthy, restarted, restarted, healthy}, true},
+		"a clean stop":                       {[]workercmd.Copies{loadedAgain(1, "2", 1, 100)}, true},
+		"two clean stops":                    {[]workercmd.Copies{loadedAgain(1, "2", 1, 100), loadedAgain(1, "3", 1, 100)}, true},
+		"a crash":                            {[]workercmd.Copies{loadedAgain(1, "2", 2, 100)}, false},
+		"a crash before the admission":       {[]workercmd.Copies{loadedAgain(1, "2", 1, 100), loadedAgain(1, "3", 2, 100)}, false},
+		"a crash that other writes cover up": {[]workercmd.Copies{loadedAgain(1, "2", 1, 100), loadedAgain(1, "3", 2, 900)}, false},
 	} {
-		t.Run(name, func(t *testing.T) {
-			tracker := New()
-			for i, poll := range c.polls {
-				tracker.Observe(Poll{At: time.Unix(int64(i), 0), Map: chains, Answers: poll})
+		for _, ids := range []bool{true, false} {
+			polls := []answers{{"A": serving(0, "1"), "B": serving(1, "1")}}
+			for _, answer := range c.later {
+				polls = append(polls, answers{"B": answer})
 			}
-			require.Equal(t, c.safe, tracker.Lacks(0, chains[0], []string{"B"}) == nil)
-		})
+			for _, poll := range polls {
+				for node, answer := range poll {
+					if !ids {
+						answer.Load = ""
+					}
+					poll[node] = answer
+				}
+			}
+			require.Equal(t, c.safe, observeAll(New(), polls...).Lacks(0, twoNodes[0], []string{"B"}) == nil, "%s, with IDs: %v", name, ids)
+		}
 	}
+}
+
+// The manager never learns that A has admitted clients, and B dies later.
+func TestACrashShowsAlthoughTheAnswerToAnAdmissionWasLost(t *testing.T) {
+	healthy := answers{"A": serving(0, "1"), "B": serving(1, "1")}
+	restarted := answers{"A": loadedAgain(0, "2", 2, 100), "B": serving(1, "1")}
+	tracker := observeAll(New(), healthy, restarted)
+	require.Nil(t, tracker.Decided(time.Unix(2, 0), 0, twoNodes[0], twoNodes[0], restarted))
+	observeAll(tracker, answers{"A": loadedAgain(0, "3", 3, 100)})
+	require.NotNil(t, tracker.Lacks(0, twoNodes[0], []string{"A"}))
+}
+
+func TestWithoutARecordRestartedCopiesMayHaveForgotten(t *testing.T) {
+	for _, seqno := range []uint64{100, 0} { // the lost writes may have been the bucket's first
+		poll := answers{"A": loadedAgain(0, "2", 2, seqno), "B": loadedAgain(1, "2", 2, seqno)}
+		delete(poll["A"].Copies, 1)
+		delete(poll["B"].Copies, 0)
+		require.NotNil(t, observeAll(New(), poll).Decided(time.Unix(1, 0), 0, twoNodes[0][:1], twoNodes[0][:1], poll), "at seqno %d", seqno)
+	}
+}
+
+func TestAnUpgradeRaisesNoAlarm(t *testing.T) {
+	tracker := observeAll(New(), answers{"A": serving(0, ""), "B": serving(1, "")}, answers{"A": serving(0, "1"), "B": serving(1, "")})
+	require.Empty(t, tracker.gaps)
+}
+
+func TestTheNextManagerKnowsLoadsAndUnadmittedCopies(t *testing.T) {
+	restarted := loadedAgain(0, "2", 2, 95)
+	restarted.Loaded = map[uint16]uint64{0: 90}
+	tracker := observeAll(New(), answers{"A": serving(0, "1"), "B": serving(1, "1")}, answers{"A": restarted, "B": serving(1, "1")})
+	stored, err := tracker.TakeRecord("u")
+	require.NoError(t, err)
+	next, err := Load(store.BucketDoc{UUID: "u", Map: twoNodes}, stored)
+	require.NoError(t, err)
+	require.Equal(t, map[string]load{"A": {ID: "2"}, "B": {ID: "1", Admitted: true}}, next.loads)
+	require.Equal(t, map[Key]uint64{{0, "A"}: 90}, next.unadmitted, "a replica takes no changes from clients")
+}
+
+func TestARefusalShowsBeforeTheNextPoll(t *testing.T) {
+	healthy, up := answers{"A": serving(0, "1"), "B": serving(1, "1")}, func(string) bool { return true }
+	tracker := observeAll(New(), healthy)
+	tracker.Refused("A", time.Unix(1, 0))
+	is := tracker.Safety(time.Unix(1, 0), twoNodes, up)
+	require.Equal(t, []int{1, 1}, []int{is.Dead, is.OutOfSync})
+
+	tracker.Observe(Poll{At: time.Unix(2, 0), Map: twoNodes, Answers: healthy})
+	is = tracker.Safety(time.Unix(2, 0), twoNodes, up)
+	require.Zero(t, is.Dead+is.OutOfSync)
 }

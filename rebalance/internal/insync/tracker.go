@@ -25,7 +25,7 @@ type Key struct {
 
 // facts are stored, and hold for the next manager too.
 type facts struct {
-	// tracking means that clients may have written to the bucket. Until then a missing copy has lost nothing, and nothing is stored.
+	// tracking means that clients may have written to the bucket. Until then a missing copy has lost nothing.
 	tracking bool
 	// epoch is the last one that was claimed by a manager that keeps these facts.
 	epoch uint64
@@ -34,13 +34,16 @@ type facts struct {
 
 	// gaps has the copies that are not in sync.
 	gaps map[Key]Gap
+	// unadmitted has the seqnos that restarted actives had in their files: see unadmitted.go.
+	unadmitted map[Key]uint64
 	// departed has the voters outside each chain, or [unknownVoters]. The slices are never changed in place.
 	departed  map[uint16][]string
 	inherited map[uint16]inheritance
 	// losses may be missing from all copies. The oldest comes first.
 	losses []cluster.PossibleLoss
 
-	// traces has a summary of each node's copies, which is used to detect restarts.
+	// loads has each node's load as of the last poll, and traces a summary of its copies.
+	loads  map[string]load
 	traces map[string]trace
 	// savedUntil is the time up to which each node's copies have every acknowledged change on disk.
 	savedUntil map[string]time.Time
@@ -68,11 +71,10 @@ type evidence struct {
 
 // node is the evidence about one node.
 type node struct {
-	// shut means that the node refused clients in its last answer, as after a restart. lastOpen is its last answer while it admitted them.
-	shut     bool
+	// lastOpen is the node's last answer while it admitted clients.
 	lastOpen workercmd.Copies
-	// shutSince is when a poll first found the node refusing clients. It is only valid while shut is set.
-	shutSince time.Time
+	// refused is the last time at which it was found to refuse clients, outside of a poll.
+	refused time.Time
 	// unanswered is when it stopped answering, and serving the last time at which it is known to have let clients in. Either may be zero.
 	unanswered, serving time.Time
 	// goneAtHandover means that the previous manager saw it go down.
@@ -90,8 +92,8 @@ type node struct {
 func New() *Tracker {
 	return &Tracker{
 		facts: facts{
-			gaps: map[Key]Gap{}, departed: map[uint16][]string{}, inherited: map[uint16]inheritance{},
-			traces: map[string]trace{}, savedUntil: map[string]time.Time{}, silent: map[string]bool{},
+			gaps: map[Key]Gap{}, unadmitted: map[Key]uint64{}, departed: map[uint16][]string{}, inherited: map[uint16]inheritance{},
+			loads: map[string]load{}, traces: map[string]trace{}, savedUntil: map[string]time.Time{}, silent: map[string]bool{},
 		},
 		evidence: evidence{nodes: map[string]*node{}, heard: map[link]time.Time{}, goals: map[Key]uint64{}, proofs: map[uint16]proof{}},
 	}
@@ -101,7 +103,8 @@ func New() *Tracker {
 func (t *Tracker) Clone() *Tracker {
 	c := *t
 	c.gaps, c.departed, c.inherited, c.losses = maps.Clone(t.gaps), maps.Clone(t.departed), maps.Clone(t.inherited), cloneLosses(t.losses)
-	c.traces, c.savedUntil, c.silent = maps.Clone(t.traces), maps.Clone(t.savedUntil), maps.Clone(t.silent)
+	c.loads, c.traces, c.savedUntil, c.silent = maps.Clone(t.loads), maps.Clone(t.traces), maps.Clone(t.savedUntil), maps.Clone(t.silent)
+	c.unadmitted = maps.Clone(t.unadmitted)
 	c.nodes, c.heard, c.goals, c.proofs = maps.Clone(t.nodes), maps.Clone(t.heard), maps.Clone(t.goals), maps.Clone(t.proofs)
 	for name, n := range t.nodes {
 		c.nodes[name] = new(*n)

@@ -128,6 +128,12 @@ func (t *Tracker) MissedPoll(node string) bool {
 	return slices.Contains(t.watched.missed, node) && !t.latest(node).at.After(t.watched.at)
 }
 
+// Refused records that a node was found to refuse clients at a time, so that the status needn't wait for the next poll.
+func (t *Tracker) Refused(node string, at time.Time) { t.node(node).refused = at }
+
+// refuses reports whether a node has refused clients since it was last seen to admit them.
+func (t *Tracker) refuses(node string) bool { return t.latest(node).at.Before(t.node(node).refused) }
+
 // Served reports whether a copy was active when its node last let clients in.
 func (t *Tracker) Served(key Key) bool {
 	return t.latest(key.Node).copies[key.VB].State == mcbp.VBucketActive
@@ -173,6 +179,7 @@ const lagsLong = 20 * time.Second
 // Safety summarises the last polls. It ignores replicas that are down, and vbuckets whose active is down.
 func (t *Tracker) Safety(now time.Time, chains vbmap.Map, up func(node string) bool) Safety {
 	s := Safety{Losses: t.reported(now, chains), Unpolled: lists.Keep(lists.Keep(t.watched.missed, up), t.MissedPoll)}
+	unproved := func(node string) bool { return t.MissedPoll(node) || t.refuses(node) }
 	for i, chain := range chains {
 		vb, active := uint16(i), chain.Active()
 		if !up(active) {
@@ -194,7 +201,7 @@ func (t *Tracker) Safety(now time.Time, chains vbmap.Map, up func(node string) b
 		if unheard != "" && up(unheard) {
 			s.addLagging(vbmap.Stream{VB: i, Producer: active, Consumer: unheard})
 		}
-		if len(gaps) > 0 || slices.ContainsFunc(replicas, slow) || slices.ContainsFunc(replicas, t.MissedPoll) || unheard != "" {
+		if len(gaps) > 0 || slices.ContainsFunc(replicas, slow) || slices.ContainsFunc(replicas, unproved) || unheard != "" {
 			s.OutOfSync++
 		}
 		high := t.latest(active).copies[vb].HighSeqno
@@ -216,6 +223,8 @@ func (t *Tracker) dead(key Key) bool {
 	latest, snapshots := t.latest(key.Node), t.node(key.Node).snapshots
 	watched, named := t.watched.actives[key] // named is false if the map is newer than the poll
 	switch state := latest.copies[key.VB].State; {
+	case t.refuses(key.Node):
+		return true
 	case !watched.shut.IsZero():
 		return latest.at.Before(watched.shut)
 	case latest.copies == nil:

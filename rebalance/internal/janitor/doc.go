@@ -17,8 +17,9 @@
 //   - On several nodes: the copy that has all writes of the others stays active. Without one, the vbucket has a conflict and is left alone.
 //   - Nowhere: the first node of the chain becomes active, unless another copy has more data. If no node has any data, the vbucket is lost.
 //
-// If an active comes back with less data than its replicas, the copy with the most data becomes active. Chains keep their length: a missing
-// copy leaves an empty slot, which the next rebalance fills.
+// If an active comes back with less data than its replicas, the copy with the most data becomes active. If the old active has also changed
+// before its admission, those changes are saved and its copy is built anew. Chains keep their length: a missing copy
+// leaves an empty slot, which the next rebalance fills.
 //
 // A vbucket is only repaired once every node of both its chains has answered, or all nodes if none of those has the active copy. Failed-over
 // nodes don't count. The map is written first. Then unwanted streams are closed, states are set, surplus copies whose data is on the active

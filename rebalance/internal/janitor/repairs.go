@@ -85,12 +85,12 @@ func (a repairWorkers) Demote(ctx context.Context, bucket, node string, vbs []ui
 
 func (a repairWorkers) Quiesce(
 	ctx context.Context, bucket, node string, enough func(context.Context, map[uint16]kv.VBucketInfo) bool,
-) (uuids map[uint16]uint64, err error) {
+) (*workercmd.Block, error) {
 	return a.parts.Demoter.Quiesce(ctx, bucket, node, enough)
 }
 
-func (a repairWorkers) Admit(ctx context.Context, bucket, node string, uuids map[uint16]uint64) error {
-	return a.parts.Demoter.Admit(ctx, bucket, node, uuids)
+func (a repairWorkers) Admit(ctx context.Context, bucket, node string, block workercmd.Block) error {
+	return a.parts.Demoter.Admit(ctx, bucket, node, block)
 }
 
 func (a repairWorkers) Newest(ctx context.Context, bucket, node string) (newest time.Time, err error) {

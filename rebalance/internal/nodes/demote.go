@@ -94,12 +94,12 @@ func (d *Demoter) demoteBeside(ctx context.Context, timeout time.Duration, doc s
 const quiescePause = 10 * time.Millisecond
 
 // Quiesce stops writes on a node that is about to be failed over, and polls its copies until enough returns true or the time is up. A node
-// that lets no clients in, because it was restarted, is left as it is. uuids are those of the copies, for [Demoter.Admit], and nil unless
-// writes were stopped.
+// that lets no clients in, because it was restarted, is left as it is. The result is for [Demoter.Admit], and nil unless writes
+// were stopped.
 func (d *Demoter) Quiesce(
 	ctx context.Context, bucket, node string, enough func(context.Context, map[uint16]kv.VBucketInfo) bool,
-) (uuids map[uint16]uint64, err error) {
-	return workercmd.WithTimeout(ctx, demoteLimit, func(ctx context.Context) (map[uint16]uint64, error) {
+) (*workercmd.Block, error) {
+	return workercmd.WithTimeout(ctx, demoteLimit, func(ctx context.Context) (*workercmd.Block, error) {
 		if err := d.nodes.Guard.Pass(ctx, quiesce, bucket, node); err != nil {
 			return nil, err
 		}
@@ -107,34 +107,34 @@ func (d *Demoter) Quiesce(
 		if err != nil || !is.Admitted {
 			return nil, err
 		}
-		uuids := make(map[uint16]uint64, len(is.Copies))
+		block := &workercmd.Block{Load: is.Load, UUIDs: make(map[uint16]uint64, len(is.Copies))}
 		for vb, info := range is.Copies { // no later reading will do, because it might be from after a restart
-			uuids[vb] = info.UUID
+			block.UUIDs[vb] = info.UUID
 		}
 		for copies := is.Copies; ; {
 			if err != nil || copies != nil && enough(ctx, copies) {
-				return uuids, err
+				return block, err
 			}
 			select {
 			case <-time.After(quiescePause):
 			case <-ctx.Done():
-				return uuids, ctx.Err()
+				return block, ctx.Err()
 			}
 			copies, err = enginecmd.Ask(ctx, d.nodes.send, 0, node, bucket, enginecmd.ReadCopies{})
 		}
 	})
 }
 
-// Admit lets clients in again after Quiesce, unless they could write to copies that have been replaced, or whose UUIDs have changed.
-func (d *Demoter) Admit(ctx context.Context, bucket, node string, uuids map[uint16]uint64) error {
+// Admit lets clients in again after Quiesce, unless they could write to copies that have been replaced, or the engine has restarted.
+func (d *Demoter) Admit(ctx context.Context, bucket, node string, block workercmd.Block) error {
 	doc, err := d.nodes.Buckets.Get(ctx, bucket)
 	if err != nil {
 		return err
 	}
-	admit := enginecmd.Admit{Own: []uint16{}, UUIDs: map[uint16]uint64{}}
+	admit := enginecmd.Admit{Own: []uint16{}, Load: block.Load, UUIDs: map[uint16]uint64{}}
 	for i, chain := range doc.Map {
 		if vb := uint16(i); chain.Active() == node {
-			admit.Own, admit.UUIDs[vb] = append(admit.Own, vb), uuids[vb]
+			admit.Own, admit.UUIDs[vb] = append(admit.Own, vb), block.UUIDs[vb]
 		}
 	}
 	return enginecmd.Tell(ctx, d.nodes.send, demoteLimit, node, bucket, admit)
@@ -186,7 +186,7 @@ func (d *Demoter) demoteIn(ctx context.Context, doc store.BucketDoc, nodes []str
 		if err != nil || slices.Contains(doc.Map.Nodes(), node) { // a failover may have just stopped its writes
 			return struct{}{}, err
 		}
-		return struct{}{}, d.Admit(ctx, doc.Name, node, nil)
+		return struct{}{}, d.Admit(ctx, doc.Name, node, workercmd.Block{})
 	})
 	if err != nil && !engineconn.WithoutBucket(err) {
 		d.nodes.Logs.Part("janitor", "bucket", doc.Name).Debug("failed_over_node_not_calmed", "err", err)

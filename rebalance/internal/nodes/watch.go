@@ -59,8 +59,8 @@ type nodeWatch struct {
 	watchNode
 	log    *slog.Logger
 	cancel context.CancelFunc
-	// served means that the running KV engine has been seen to let clients in.
-	served atomic.Bool
+	// admitted means that the janitor has let clients in while the node was being asked.
+	admitted atomic.Bool
 	// quota signals that the bucket's quota must be set on the node.
 	quota chan struct{}
 }
@@ -80,7 +80,7 @@ func (w *watcher) HandleCast(c *actors.Context, msg any) error {
 		}
 	case clientsLetIn:
 		if watch := w.watches[watchNode(m)]; watch != nil {
-			watch.served.Store(true)
+			watch.admitted.Store(true)
 		}
 	case quotaMissing:
 		if watch := w.watches[watchNode(m)]; watch != nil {
@@ -131,18 +131,22 @@ func (w *nodeWatch) run(ctx context.Context) {
 		return
 	}
 	defer func() { _ = line.Close() }()
-	away, lostBucket, served, had := false, false, false, false
+	var last *enginecmd.Looked // nil until the node has had the bucket
+	away, lostBucket := false, false
 	for ctx.Err() == nil {
-		// Read before the node is asked, because the janitor may let clients in for the first time meanwhile.
-		served = w.served.Swap(false) || served
+		asked := time.Now()
+		w.admitted.Store(false)
 		lost, err := line.Connected(ctx)
 		var is enginecmd.Looked
 		if err == nil {
 			is, err = enginecmd.Ask(ctx, w.nodes.send, 0, w.node, w.bucket, enginecmd.Look{})
 		}
+		if engineconn.WithoutBucket(err) || err == nil && !is.Admits {
+			w.nodes.Refused(w.bucket, w.node, asked)
+		}
 		if engineconn.WithoutBucket(err) {
 			// A node that gets the bucket for the first time has not lost it.
-			away, lostBucket = true, lostBucket || had || w.isServer(ctx)
+			away, lostBucket = true, lostBucket || last != nil || w.isServer(ctx)
 			err = w.createAgain(ctx)
 			if err == nil {
 				continue
@@ -157,13 +161,9 @@ func (w *nodeWatch) run(ctx context.Context) {
 			}
 			continue
 		}
-		if is.Admits {
-			w.served.Store(true)
-		}
-		had = true
 		w.nodes.Durable.note(bucketOn(w.watchNode), is.DurableReplicas)
-		restarted := (lostBucket || served) && !is.Admits && !w.served.Load()
-		served = false
+		restarted := !is.Admits && !w.admitted.Load() && (lostBucket || last != nil && (is.Load != last.Load || is.Load == ""))
+		last = &is
 		if away || restarted {
 			w.log.Info("node_returned", "restarted", restarted)
 			w.back(w.node)

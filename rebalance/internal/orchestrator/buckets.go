@@ -354,17 +354,17 @@ func (e *erasure) erase(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	log := e.Logs.Part("orchestrator", "bucket", e.bucket)
+	if err := e.Janitor.Repairer.Forget(ctx, e.bucket); err != nil {
+		log.Warn("losses_not_forgotten", "err", err)
+	}
 	_, failed := engineconn.OnNodes(members, "deleting documents", func(node string) (struct{}, error) {
 		ctx, cancel := context.WithTimeout(ctx, e.Limits.Apply)
 		defer cancel()
 		return struct{}{}, e.Eraser.On(ctx, e.bucket, node)
 	})
-	log := e.Logs.Part("orchestrator", "bucket", e.bucket)
 	if failed != nil {
 		log.Warn("nodes_keep_documents", "err", failed)
-	}
-	if err := e.Janitor.Repairer.Forget(ctx, e.bucket); err != nil {
-		log.Warn("losses_not_forgotten", "err", err)
 	}
 	e.Snapshot.forgetJanitor(e.bucket)
 	if e.deletes {

@@ -25,6 +25,8 @@ type phases struct {
 	// retained are the streams that the first phase keeps open, by node.
 	retained map[string]map[uint16]string
 	broken   engineconn.Failed
+	// opened are the restarted nodes on which [phases.admit] has let clients in.
+	opened map[string]any
 	// streamTimeout is how long to wait for streams to open, as in [workercmd.OpenStreams].
 	streamTimeout time.Duration
 	// closeOnlyIfNeeded saves the round trip to nodes that have no stream to close.
@@ -90,7 +92,7 @@ func (p *phases) setStates(ctx context.Context) {
 	commands := map[string]*workercmd.ApplyStates{}
 	for _, node := range p.ready {
 		if p.broken[node] == nil {
-			commands[node] = &workercmd.ApplyStates{Token: p.token, Retain: p.retained[node]}
+			commands[node] = &workercmd.ApplyStates{Token: p.tokenFor(node), Retain: p.retained[node]}
 		}
 	}
 	for _, d := range p.decisions {
@@ -162,7 +164,7 @@ func (p *phases) openStreams(ctx context.Context) (refused bool) {
 			continue
 		}
 		for _, s := range p.streamsOf(d) {
-			if !slices.Contains(p.ready, s.Consumer) || !slices.Contains(p.ready, s.Producer) {
+			if !p.mayConnect(s.Consumer) || !p.mayConnect(s.Producer) {
 				continue
 			}
 			if wanted[s.Consumer] == nil {
@@ -205,6 +207,13 @@ func (p *phases) openStreams(ctx context.Context) (refused bool) {
 	return refused
 }
 
+// mayConnect reports whether a node can have streams. Replications wait for a restarted node until it admits clients.
+func (p *phases) mayConnect(node string) bool {
+	answer, answered := p.answers[node]
+	_, opened := p.opened[node]
+	return slices.Contains(p.ready, node) && (answer.Admits || opened || !answered)
+}
+
 // streamsOf returns the streams to open for a vbucket. If the vbucket is waiting for a silent replica, these are the streams of the other replicas
 // whose workers are new. Existing workers restore their streams by themselves.
 func (p *phases) streamsOf(d Decision) (streams []vbmap.Stream) {
@@ -212,7 +221,8 @@ func (p *phases) streamsOf(d Decision) (streams []vbmap.Stream) {
 		return d.Streams
 	}
 	for _, node := range d.Chain.Replicas() {
-		if answer := p.answers[node]; answer.Copies[d.VB].State == mcbp.VBucketReplica && answer.Wanted[d.VB] == "" {
+		_, unadmitted := p.known.Unadmitted(insync.Key{VB: d.VB, Node: node})
+		if answer := p.answers[node]; answer.Copies[d.VB].State == mcbp.VBucketReplica && answer.Wanted[d.VB] == "" && !unadmitted {
 			streams = append(streams, vbmap.Stream{VB: int(d.VB), Producer: d.Chain.Active(), Consumer: node})
 		}
 	}
@@ -310,14 +320,21 @@ func (p *phases) admit(ctx context.Context) {
 			}
 		}
 	}
-	p.admitted = p.admitted || len(shut) > 0
-	_, _ = each(p.run, lists.SortedKeys(shut), "letting clients in", func(node string) (any, error) {
+	if len(shut) == 0 || !p.noted(p.track(ctx, p.doc, func(t *insync.Tracker) {
+		for node := range shut {
+			t.Admitting(node)
+		}
+	})) {
+		return
+	}
+	p.admitted = true
+	p.opened, _ = each(p.run, lists.SortedKeys(shut), "letting clients in", func(node string) (any, error) {
 		if err := p.silent[node]; err != nil { // the decisions have ignored its copies, and one may be a second active
 			return nil, err
 		}
 		if vbs := shut[node]; len(vbs) > 0 {
 			p.log("janitor").Warn("undecided_copies_made_dead", "node", node, "vbs", vbs)
-			dead := workercmd.ApplyStates{Token: p.token, Retain: p.retained[node]}
+			dead := workercmd.ApplyStates{Token: p.tokenFor(node), Retain: p.retained[node]}
 			for _, vb := range vbs {
 				dead.States = append(dead.States, workercmd.CopyState{VB: vb, State: mcbp.VBucketDead})
 			}
@@ -325,7 +342,7 @@ func (p *phases) admit(ctx context.Context) {
 				return nil, err
 			}
 		}
-		if _, err := p.Workers.Ask(ctx, p.Limits.Query, p.bucket, node, workercmd.EnableTraffic{Token: p.token}); err != nil {
+		if _, err := p.Workers.Ask(ctx, p.Limits.Query, p.bucket, node, workercmd.EnableTraffic{Token: p.tokenFor(node)}); err != nil {
 			return nil, err
 		}
 		return nil, p.track(ctx, p.doc, func(t *insync.Tracker) { t.Admitted(node, p.now()) })

@@ -41,11 +41,11 @@ func TestANodeThatDoesNotAnswerKeepsTheStreamsOfTheMap(t *testing.T) {
 // askWorkers is workers that can only be asked.
 type askWorkers func(node string, c workercmd.Command) (any, error)
 
-func (askWorkers) Start(context.Context, string, string) error                    { return nil }
-func (askWorkers) Stop(context.Context, string, string) error                     { return nil }
-func (askWorkers) Create(context.Context, string, string) error                   { return nil }
-func (askWorkers) Demote(context.Context, string, string, []uint16) error         { return nil }
-func (askWorkers) Admit(context.Context, string, string, map[uint16]uint64) error { return nil }
+func (askWorkers) Start(context.Context, string, string) error                  { return nil }
+func (askWorkers) Stop(context.Context, string, string) error                   { return nil }
+func (askWorkers) Create(context.Context, string, string) error                 { return nil }
+func (askWorkers) Demote(context.Context, string, string, []uint16) error       { return nil }
+func (askWorkers) Admit(context.Context, string, string, workercmd.Block) error { return nil }
 func (askWorkers) Renew(context.Context, string, string) (workercmd.Confirmed, error) {
 	return nil, nil
 }
@@ -60,7 +60,7 @@ func (askWorkers) Dropped(string, error) (time.Time, bool) { return time.Time{},
 
 func (askWorkers) Newest(context.Context, string, string) (time.Time, error) { return time.Time{}, nil }
 
-func (askWorkers) Quiesce(context.Context, string, string, func(context.Context, map[uint16]kv.VBucketInfo) bool) (map[uint16]uint64, error) {
+func (askWorkers) Quiesce(context.Context, string, string, func(context.Context, map[uint16]kv.VBucketInfo) bool) (*workercmd.Block, error) {
 	return nil, errors.ErrUnsupported
 }
 
@@ -213,6 +213,7 @@ func TestANodeThatIsKilledAgainSoonAfterItWasLetInMayHaveForgottenChanges(t *tes
 	}
 	r := begun(func(string, workercmd.Command) (any, error) { return nil, nil }, vbmap.Chain{"n1"})
 	l := &poll{run: r, answers: restarted(1)}
+	assert.NoError(t, r.observe(t.Context(), time.Now(), map[string]workercmd.Copies{"n1": {Copies: l.answers["n1"].Copies, Admits: true}}))
 	assert.NoError(t, r.observe(t.Context(), time.Now(), l.answers))
 	assert.Empty(t, r.known.Gaps(0, r.doc.Map[0]))
 	l.phases(nil).admit(t.Context())

@@ -32,7 +32,8 @@ type Options struct {
 }
 
 // maxRounds limits the rounds of a run. Two are normal when a second active has to be demoted, or a new one promoted, before the rest is repaired.
-const maxRounds = 4
+// Saving, deleting and recreating a restarted active's copy take one more each.
+const maxRounds = 7
 
 var errNotSettled = errors.New("the vbuckets are still changing after several rounds of repair")
 

@@ -27,7 +27,8 @@ type Decision struct {
 	Again bool
 	// Kept lists nodes whose copies are not needed but have data that the active lacks.
 	Kept []string
-	// Discarded lists nodes whose copies are deleted although they have such data, because the caller allowed it.
+	// Discarded lists nodes whose copies are deleted although they have such data: the caller has allowed it, or the data is from before the
+	// node's admission.
 	Discarded []string
 }
 
@@ -77,7 +78,17 @@ func (v *view) decide(unfenced []string) (Decision, *Hold) {
 			return Decision{}, &Hold{Why: NoAnswer, Nodes: silent}
 		}
 	}
-	switch len(actives) {
+	for _, node := range members {
+		if decision, hold, diverged := v.decideUnadmitted(node); diverged {
+			return decision, hold
+		}
+	}
+	return v.decideAnswered()
+}
+
+// decideAnswered decides once all servers that matter have answered.
+func (v *view) decideAnswered() (Decision, *Hold) {
+	switch actives := v.inState(mcbp.VBucketActive); len(actives) {
 	case 0:
 		return v.decideNoActive()
 	case 1:
@@ -162,8 +173,8 @@ func (v *view) decideOneActive(node string) (Decision, *Hold) {
 }
 
 // betterThan returns a copy that has everything the only active has, and more. There is one if the active's engine was killed or
-// given older files: it then comes back with less than its replicas have. If the active has taken new writes since, no copy is
-// better, but durable writes that it lacks are a conflict.
+// given older files: it then comes back with less than its replicas have. If the active has been admitted and taken new writes
+// since, no copy is better, but durable writes that it lacks are a conflict.
 func (v *view) betterThan(active string) (string, *Hold) {
 	members := v.members()
 	if half := v.halfBuilt(); !v.copies[active].hasData() && len(half) > 0 && len(v.withData(members)) == 0 {
@@ -304,6 +315,10 @@ func (v *view) apply(active string, chain vbmap.Chain) (Decision, *Hold) {
 			if !confirmed || !slices.EqualFunc(c.Topology, topology, slices.Equal) {
 				act(node, mcbp.VBucketActive, topology)
 			}
+		case node == v.superseded && chain.Contains(node):
+			if decision.Again = true; confirmed {
+				act(node, mcbp.VBucketMissing, nil)
+			}
 		case chain.Contains(node):
 			if c.State != mcbp.VBucketReplica {
 				act(node, mcbp.VBucketReplica, nil)
@@ -331,7 +346,7 @@ func (v *view) apply(active string, chain vbmap.Chain) (Decision, *Hold) {
 			}
 		}
 	}
-	for _, replica := range chain.Replicas() {
+	for _, replica := range lists.Exclude(chain.Replicas(), v.superseded) {
 		decision.Streams = append(decision.Streams, vbmap.Stream{VB: int(v.vb), Producer: active, Consumer: replica})
 	}
 	return decision, nil

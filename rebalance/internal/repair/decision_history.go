@@ -28,6 +28,18 @@ type Copy struct {
 	// not be read, and then proves nothing. When the log of an active copy is read, its seqnos are read again too, after all
 	// copies were queried.
 	FailoverLog []kv.FailoverEntry
+	// Unadmitted means that the copy came back from a restart as an active, and hasn't been compared with the others since. It had Loaded in its
+	// file. Any later changes were made without admission.
+	Unadmitted bool
+	Loaded     uint64
+}
+
+// sharable limits a seqno to the part of the copy's history that another copy can have. A node has no streams before it is admitted.
+func (c Copy) sharable(seqno uint64) uint64 {
+	if c.Unadmitted {
+		return min(seqno, c.Loaded)
+	}
+	return seqno
 }
 
 func (c Copy) exists() bool { return c.State != mcbp.VBucketMissing }
@@ -107,37 +119,32 @@ func contains(whole, part Copy) verdict {
 func common(whole, part Copy) (seqno uint64, shared bool) {
 	part = part.acknowledged()
 	if whole.UUID == part.UUID && whole.UUID != 0 {
-		return whole.content(), true
+		return part.sharable(whole.sharable(whole.content())), true
 	}
-	if branch, ok := writtenBranch(part); ok {
-		return branchEnd(whole, branch)
+	// The empty branches that follow the written one prove as much. After many crashes they are all that is left of a log.
+	for _, entry := range part.FailoverLog {
+		if end, has := branchEnd(whole, entry.UUID); has {
+			seqno, shared = part.sharable(whole.sharable(end)), true
+		}
+		if entry.Seqno < part.content() {
+			break
+		}
 	}
-	return 0, false
+	return seqno, shared
 }
 
 // fork returns the seqno up to which two copies have the same history. Their failover logs must have been read.
 func fork(a, b Copy) uint64 {
 	if a.UUID == b.UUID && a.UUID != 0 {
-		return min(a.content(), b.content())
+		return min(a.sharable(a.content()), b.sharable(b.content()))
 	}
 	for _, entry := range a.FailoverLog {
 		if end, shared := branchEnd(b, entry.UUID); shared {
 			own, _ := branchEnd(a, entry.UUID)
-			return min(end, own)
+			return min(b.sharable(end), a.sharable(own))
 		}
 	}
 	return 0
-}
-
-// writtenBranch returns the newest branch with writes. A branch begins at the last seqno of the one before, so a branch that
-// begins at the end of the content is empty.
-func writtenBranch(c Copy) (uuid uint64, ok bool) {
-	for _, entry := range c.FailoverLog {
-		if entry.Seqno < c.content() {
-			return entry.UUID, true
-		}
-	}
-	return 0, false
 }
 
 // branchEnd returns the last seqno that a copy has of a branch: where the next branch began, or the end of the copy's content.

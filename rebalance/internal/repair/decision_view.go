@@ -30,6 +30,8 @@ type Case struct {
 	Unneeded []string
 	// Gaps are the gaps of the copies in the chain, by node.
 	Gaps map[string]insync.Gap
+	// Replaceable are the nodes with an unadmitted copy whose failover would lose nothing. Unsaved are nodes whose changes can't be saved now.
+	Replaceable, Unsaved []string
 	// Copies has an entry for every server that answered, even if it has no copy.
 	Copies map[string]Copy
 }
@@ -43,8 +45,12 @@ type view struct {
 	servers     []string
 	discard     []string
 	unneeded    []string
-	gaps        map[string]insync.Gap
-	copies      map[string]Copy
+	replaceable []string
+	unsaved     []string
+	// superseded is the node whose copy is to be built anew, if any. It counts as empty.
+	superseded string
+	gaps       map[string]insync.Gap
+	copies     map[string]Copy
 }
 
 func newView(c Case) *view {
@@ -54,6 +60,8 @@ func newView(c Case) *view {
 		fastForward: c.FastForward.Without(c.FailedOver...),
 		discard:     c.Discard,
 		unneeded:    c.Unneeded,
+		replaceable: c.Replaceable,
+		unsaved:     c.Unsaved,
 		gaps:        c.Gaps,
 		copies:      c.Copies,
 	}

@@ -32,7 +32,7 @@ func (p *phases) exclude(ctx context.Context) {
 		return
 	}
 	done, _ := p.ask(ctx, p.Limits.Apply, lists.SortedKeys(states), "excluding replicas", func(node string) workercmd.Command {
-		return workercmd.ApplyStates{Token: p.token, Retain: p.retained[node], States: states[node]}
+		return workercmd.ApplyStates{Token: p.tokenFor(node), Retain: p.retained[node], States: states[node]}
 	})
 	for _, node := range done {
 		p.result.States += len(states[node])

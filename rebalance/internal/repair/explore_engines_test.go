@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp"
@@ -47,6 +48,8 @@ type engineNode struct {
 	engineCopy
 	disk, backup engineCopy
 	up, admits   bool
+	// load counts the engine's starts.
+	load int
 	// unreachable means that the manager can't reach the node's agent.
 	unreachable bool
 	// noticed is when a manager last heard from the engine, directly or through other agents. stopped is the same, before it last went down.
@@ -96,6 +99,9 @@ func (m *model) connect(n *engineNode, rollBack bool) error {
 	if !n.up || !from.up || n.hangs || from.state != mcbp.VBucketActive || n.state != mcbp.VBucketReplica {
 		return errModelDown
 	}
+	if !m.oldAgents && (!n.admits || !from.admits) {
+		return errModelDown
+	}
 	shared := 0
 	for shared < min(len(n.changes), len(from.changes)) && n.changes[shared] == from.changes[shared] {
 		shared++
@@ -133,11 +139,19 @@ func (m *model) setState(name string, s workercmd.CopyState) {
 	n.disk = n.engineCopy
 }
 
+func (m *model) loadID(n *engineNode) string {
+	if m.oldAgents {
+		return ""
+	}
+	return strconv.Itoa(n.load)
+}
+
 func (m *model) answer(n *engineNode) workercmd.Copies {
 	answer := workercmd.Copies{
 		Admits: n.admits, Copies: map[uint16]workercmd.Copy{}, Streams: map[uint16]string{}, Wanted: map[uint16]string{},
 		Heard: map[string]time.Duration{}, Silent: map[string]time.Duration{},
 	}
+	answer.Load = m.loadID(n)
 	lag := time.Duration(0)
 	if n.state == mcbp.VBucketReplica && !n.polled.IsZero() && n.high() >= n.polledSeqno {
 		lag = max(time.Millisecond, m.now.Sub(n.polled))
@@ -182,7 +196,7 @@ func (a modelWorkers) Ask(_ context.Context, _ time.Duration, _, node string, c 
 	case workercmd.Query:
 		return a.answer(n), nil
 	case workercmd.ReadHistory:
-		return workercmd.History{Entries: n.history, High: n.high(), HighPrepared: n.prepared()}, nil
+		return workercmd.History{Entries: n.history, High: n.high(), HighPrepared: n.prepared(), Load: a.loadID(n)}, nil
 	case workercmd.EnableTraffic:
 		n.admits = true
 	case workercmd.EndStreams:
@@ -241,13 +255,13 @@ func (a modelWorkers) Newest(context.Context, string, string) (time.Time, error)
 func (a modelWorkers) Heard(node string) bool                     { return a.audible(node) }
 func (modelWorkers) Start(context.Context, string, string) error  { return nil }
 func (modelWorkers) Create(context.Context, string, string) error { return nil }
-func (modelWorkers) Admit(context.Context, string, string, map[uint16]uint64) error {
+func (modelWorkers) Admit(context.Context, string, string, workercmd.Block) error {
 	return errModelDown
 }
 func (modelWorkers) Demote(context.Context, string, string, []uint16) error { return errModelDown }
 func (modelWorkers) Dropped(string, error) (time.Time, bool)                { return time.Time{}, true }
 
-func (modelWorkers) Quiesce(context.Context, string, string, func(context.Context, map[uint16]kv.VBucketInfo) bool) (map[uint16]uint64, error) {
+func (modelWorkers) Quiesce(context.Context, string, string, func(context.Context, map[uint16]kv.VBucketInfo) bool) (*workercmd.Block, error) {
 	return nil, errModelDown
 }
 

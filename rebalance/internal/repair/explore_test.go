@@ -52,6 +52,8 @@ type model struct {
 	now      time.Time
 	nodes    [4]engineNode
 	branches uint64
+	// oldAgents are those of 6da424b9: they report no load IDs, and restore streams before their nodes admit clients.
+	oldAgents bool
 
 	chain   vbmap.Chain
 	servers []string
@@ -109,6 +111,12 @@ func newModel(replicas int) model {
 			}
 		}
 	}
+	return m
+}
+
+func withOldAgents(m model) model { //nolint:gocritic // the copy is the point
+	m.oldAgents = true
+	m.janitor()
 	return m
 }
 
@@ -311,7 +319,7 @@ func (m *model) stop(name string, cleanly bool) {
 
 func (m *model) start(name string, files engineCopy) {
 	n := m.node(name)
-	n.engineCopy, n.clean, n.up = files, false, true
+	n.engineCopy, n.clean, n.up, n.load = files, false, true, n.load+1
 	if files.state == mcbp.VBucketActive && !files.clean {
 		m.branch(n)
 	}
@@ -489,6 +497,7 @@ func TestInSyncRules(t *testing.T) {
 			healthy := &story{model: newModel(replicas)}
 			require.Empty(t, healthy.gaps.Gaps(0, healthy.chain))
 			starts := []*story{healthy, {model: emptyModel(replicas)}}
+			starts = append(starts, &story{model: withOldAgents(newModel(replicas))})
 			if replicas > 1 { // an exclusion takes too many steps to be found in the search
 				excluded := healthy.follow("cut the manager off from c", "wait", "wait", "wait", "wait")
 				require.True(t, excluded.gaps.Gaps(0, excluded.chain)["c"].Excluded)
@@ -532,17 +541,27 @@ func TestInSyncRulesInLongSequences(t *testing.T) {
 			"stop a", "kill b", "fail over [a]", "stop the manager", "start a manager", "start a without files", "start b with older files", "wait",
 		}},
 		"only silent replicas have confirmed a write": {3, []string{"durable write, confirmed by [b d]", "kill d", "stop a", "kill b", "fail over [a]"}},
-		"a replica crashes again before its node admits clients": {2, []string{
-			"kill c", "kill a", "start c", "fail over [a] unsafely", "durable write, confirmed by [c]", "kill c", "kill b", "start c", "fail over [b]", "janitor",
-		}},
 		"an active without its files waits for a replica": {2, []string{
 			"kill a", "start a without files", "begin or end a maintenance window", "cut the manager off from b", "janitor", "let the manager reach b", "wait",
 		}},
 	} {
 		inVirtualTime(t, name, func(t *testing.T) {
 			(&story{model: newModel(c.replicas)}).checkAll(t, c.steps)
+			(&story{model: withOldAgents(newModel(c.replicas))}).checkAll(t, c.steps)
 		})
 	}
+}
+
+// Only an old agent lets a replica confirm a write before its node admits clients.
+func TestAReplicaCrashesAgainBeforeItsNodeAdmitsClients(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		restart := []string{"begin or end a maintenance window", "kill b", "start b", "wait"}
+		require.Empty(t, (&story{model: newModel(1)}).follow(restart...).majorities("a"))
+		(&story{model: withOldAgents(newModel(1))}).checkAll(t, append(restart,
+			"durable write, confirmed by [b]", "kill b", "kill a", "start b", "fail over [a]", "start a", "janitor",
+		))
+	})
 }
 
 // A bucket that was empty at the last poll needn't be empty now.

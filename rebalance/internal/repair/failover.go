@@ -97,8 +97,8 @@ type failover struct {
 	nodes  []string
 	risk   Risk
 	result FailoverResult
-	// stopped has the nodes on which this failover has blocked writes, with the UUIDs of their copies.
-	stopped map[string]map[uint16]uint64
+	// stopped has the nodes on which this failover has blocked writes.
+	stopped map[string]*workercmd.Block
 	// silent nodes don't answer, and slow ones are not asked: see findSlow.
 	silent, slow []string
 	// responsive are the survivors that have answered the poll.
@@ -294,7 +294,7 @@ func (f *failover) demote(ctx context.Context, p *phases) {
 		}
 		return struct{}{}, f.Workers.Demote(ctx, f.bucket, node, lost)
 	})
-	maps.DeleteFunc(f.stopped, func(node string, _ map[uint16]uint64) bool { return failed[node] != nil })
+	maps.DeleteFunc(f.stopped, func(node string, _ *workercmd.Block) bool { return failed[node] != nil })
 }
 
 // end releases the bucket. Nodes that no chain names any more are removed from its servers.

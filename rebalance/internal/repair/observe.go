@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // This file gathers the evidence for package insync.
@@ -51,7 +52,12 @@ func (r *run) update(ctx context.Context, f func(*insync.Tracker)) error {
 
 // observe passes the answers to a query to the tracker, along with the last signs of life of nodes that are silent or restarted.
 func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]workercmd.Copies) (err error) {
-	in := insync.Poll{At: asked, Map: r.doc.Map, Answers: answers}
+	in := insync.Poll{At: asked, Map: r.doc.Map, Answers: answers, Successors: map[uint16]string{}}
+	for vb := range r.doc.Target {
+		if node := insync.SoleSuccessor(r.doc, uint16(vb)); node != vbmap.Undefined {
+			in.Successors[uint16(vb)] = node
+		}
+	}
 	if in.Newest, err = r.ageOfFiles(ctx, answers); err != nil {
 		return err
 	}

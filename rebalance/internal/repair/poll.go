@@ -13,6 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/diverged"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -67,10 +68,17 @@ func (r *run) pollOf(asked time.Time, answers map[string]workercmd.Copies) *poll
 
 func (l *poll) answered(node string) bool { _, ok := l.answers[node]; return ok }
 
+// tokenFor returns the token for commands that rely on a node's answer.
+func (l *poll) tokenFor(node string) workercmd.Token {
+	token := l.token
+	token.Load = l.answers[node].Load
+	return token
+}
+
 func (l *poll) caseOf(vb uint16) Case {
 	c := Case{VB: vb, Chain: l.doc.Map[vb], Servers: l.doc.Servers, Unfenced: l.unfenced[vb], Copies: make(map[string]Copy, len(l.answers))}
 	if l.known != nil {
-		c.Gaps = l.known.Gaps(vb, c.Chain)
+		c.Gaps, c.Unsaved = l.known.Gaps(vb, c.Chain), l.unsaved
 	}
 	if l.doc.Target != nil {
 		c.FastForward = l.doc.Target[vb]
@@ -80,10 +88,17 @@ func (l *poll) caseOf(vb uint16) Case {
 			continue
 		}
 		is := answer.Copies[vb]
-		c.Copies[node] = Copy{
+		own := Copy{
 			State: is.State, Topology: is.Topology, HighSeqno: is.HighSeqno, HighPrepared: is.HighPrepared, Visible: is.Visible, UUID: is.UUID,
 			Unfinished: is.Complete < is.HighSeqno, Complete: is.Complete, FailoverLog: l.histories[insync.Key{VB: vb, Node: node}],
 		}
+		if l.known != nil {
+			own.Loaded, own.Unadmitted = l.known.Unadmitted(insync.Key{VB: vb, Node: node})
+		}
+		if own.Unadmitted && l.known.Lacks(vb, c.Chain, lists.Exclude(c.Chain, node)) == nil {
+			c.Replaceable = append(c.Replaceable, node)
+		}
+		c.Copies[node] = own
 	}
 	return c
 }
@@ -103,8 +118,6 @@ func (l *poll) readMore(ctx context.Context, vb uint16, hold *Hold) (more bool) 
 	return more
 }
 
-var errHistoryChanged = errors.New("an active copy has got another failover log, so the engine has probably restarted")
-
 // readHistory returns an empty log if it cannot be read. It also reads the seqnos of an active copy again: clients may have
 // written to it while the nodes were queried, so that other copies seem to be ahead.
 func (l *poll) readHistory(ctx context.Context, vb uint16, node string) []kv.FailoverEntry {
@@ -117,8 +130,9 @@ func (l *poll) readHistory(ctx context.Context, vb uint16, node string) []kv.Fai
 		return []kv.FailoverEntry{}
 	}
 	is := l.answers[node].Copies[vb]
-	if is.State == mcbp.VBucketActive && len(answer.Entries) > 0 && answer.Entries[0].UUID != is.UUID {
-		l.silent[node] = errHistoryChanged
+	newBranch := is.State == mcbp.VBucketActive && len(answer.Entries) > 0 && answer.Entries[0].UUID != is.UUID // for loads without an ID
+	if answer.Load != l.answers[node].Load || newBranch {
+		l.silent[node] = engineconn.ErrRestarted
 		return []kv.FailoverEntry{}
 	}
 	if is.State == mcbp.VBucketActive && answer.High > is.HighSeqno {

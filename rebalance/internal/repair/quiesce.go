@@ -17,7 +17,8 @@ import (
 
 // A node that is failed over may still be alive. Cutting it off at once would lose its last plain writes. Durable writes would survive, because the
 // new active commits them again. But the old active's own commits would be at seqnos that no other node has, and would look like lost writes
-// forever. So the node first stops taking writes, and its replicas get a moment to catch up.
+// forever. So the node first stops taking stores, and its replicas get a moment to catch up. It still serves deletes and touches, which then fare like
+// the writes of a node that is cut off.
 
 // findSlow finds the nodes that must not be quiesced. A slow node might block clients without confirming that it has, and would then stop serving
 // vbuckets that are held for a silent survivor. Call findSlow before stopping the nodes' workers, after which they miss every poll.
@@ -33,18 +34,18 @@ func (f *failover) quiesce(ctx context.Context) {
 	serving := lists.Keep(lists.Exclude(f.nodes, lists.Union(f.silent, f.slow)...), func(node string) bool {
 		return slices.ContainsFunc(f.doc.Map, func(chain vbmap.Chain) bool { return chain.Active() == node })
 	})
-	stopped, failed := engineconn.Each(serving, func(node string) (map[uint16]uint64, error) {
+	stopped, failed := engineconn.Each(serving, func(node string) (*workercmd.Block, error) {
 		var last arrivals
-		uuids, err := f.Workers.Quiesce(ctx, f.bucket, node, func(ctx context.Context, actives map[uint16]kv.VBucketInfo) bool {
+		block, err := f.Workers.Quiesce(ctx, f.bucket, node, func(ctx context.Context, actives map[uint16]kv.VBucketInfo) bool {
 			others := f.queryWithin(ctx, stalled, f.ready)
 			return last.over(time.Now(), lacking(f.doc.Map, node, actives, others))
 		})
-		if uuids != nil {
+		if block != nil {
 			err = nil // comparing the copies will show whether everything has arrived
 		}
-		return uuids, err
+		return block, err
 	})
-	maps.DeleteFunc(stopped, func(_ string, uuids map[uint16]uint64) bool { return uuids == nil })
+	maps.DeleteFunc(stopped, func(_ string, block *workercmd.Block) bool { return block == nil })
 	f.stopped = stopped
 	f.silent = append(f.silent, lists.Keep(serving, func(node string) bool { return errors.Is(failed[node], context.DeadlineExceeded) })...)
 }
@@ -59,7 +60,7 @@ func (f *failover) admit(ctx context.Context) {
 	f.Maps.Publish(told, f.bucket)
 	cancel()
 	_, failed := engineconn.Each(lists.SortedKeys(f.stopped), func(node string) (struct{}, error) {
-		return struct{}{}, f.Workers.Admit(ctx, f.bucket, node, f.stopped[node])
+		return struct{}{}, f.Workers.Admit(ctx, f.bucket, node, *f.stopped[node])
 	})
 	if len(failed) > 0 {
 		f.log("failover").Info("clients_not_admitted_again", "err", failed)

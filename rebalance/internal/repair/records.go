@@ -95,6 +95,23 @@ func (r *Repairer) Forget(ctx context.Context, bucket string) error {
 	return errors.Join(r.Maps.KeepGaps(ctx, bucket, nil), r.Maps.KeepGaps(ctx, bucket+setAside, nil))
 }
 
+// Emptied is [insync.Tracker.Emptied].
+func (r *Repairer) Emptied(ctx context.Context, doc store.BucketDoc, node string) error {
+	return r.track(ctx, doc, func(t *insync.Tracker) { t.Emptied(node) })
+}
+
+// Refused is [insync.Tracker.Refused]. It does nothing until the bucket's copies have been polled.
+func (r *Repairer) Refused(bucket, node string, at time.Time) {
+	if found, ok := r.records.Load(bucket); ok {
+		record := found.(*record)
+		record.mu.Lock()
+		defer record.mu.Unlock()
+		if record.tracker != nil {
+			record.tracker.Refused(node, at)
+		}
+	}
+}
+
 // Claim claims a bucket for an epoch in which other packages set topologies, such as that of a rebalance.
 func (r *Repairer) Claim(ctx context.Context, bucket string, epoch uint64) error {
 	doc, err := r.Maps.Get(ctx, bucket)

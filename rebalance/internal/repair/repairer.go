@@ -51,10 +51,10 @@ type Workers interface {
 	// Demote makes the active copies among vbs dead. The node needs no worker.
 	Demote(ctx context.Context, bucket, node string, vbs []uint16) error
 	// Quiesce blocks new writes on a node. It then polls the node's copies until the callback enough returns true, or a timeout
-	// expires. The node needs no worker. uuids are those of the copies, and nil unless writes were blocked.
-	Quiesce(ctx context.Context, bucket, node string, enough func(context.Context, map[uint16]kv.VBucketInfo) bool) (uuids map[uint16]uint64, err error)
-	// Admit undoes Quiesce, unless the UUIDs show that the engine has crashed since.
-	Admit(ctx context.Context, bucket, node string, uuids map[uint16]uint64) error
+	// expires. The node needs no worker. The result is nil unless writes were blocked.
+	Quiesce(ctx context.Context, bucket, node string, enough func(context.Context, map[uint16]kv.VBucketInfo) bool) (*workercmd.Block, error)
+	// Admit undoes Quiesce, unless the engine has restarted since.
+	Admit(ctx context.Context, bucket, node string, block workercmd.Block) error
 	// Newest returns when the newest change in a node's active copies was made, zero if it has none. The node has to open every file for that.
 	Newest(ctx context.Context, bucket, node string) (time.Time, error)
 	// Ask sends a command to a worker and returns the answer. It waits at least for limit.
@@ -142,6 +142,8 @@ type run struct {
 	// rollBack are the streams that may roll their copy back: this was refused before, and the copies have been compared again
 	// since.
 	rollBack map[vbmap.Stream]bool
+	// unsaved are the nodes whose changes from before their admission couldn't be saved.
+	unsaved []string
 	// forecast means that nothing is recorded. A what-if check doesn't query the nodes that it would fail over, so recording its poll
 	// would mark their copies as out of sync.
 	forecast bool
@@ -264,6 +266,9 @@ func (r *run) commit(ctx context.Context, decisions []Decision, answers map[stri
 			}
 			for _, action := range d.Actions {
 				t.Reinstate(d.VB, action.Topology)
+			}
+			for _, s := range d.Streams {
+				t.Compared(insync.Key{VB: d.VB, Node: s.Consumer})
 			}
 		}
 	}); err != nil {

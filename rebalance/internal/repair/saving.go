@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/diverged"
@@ -27,7 +28,7 @@ func appendTail(tails []workercmd.Tail, vb uint16, active, c Copy) []workercmd.T
 	return append(tails, tail)
 }
 
-// saveDiscarded saves the copies that some decisions would discard. If it has saved any, the poll is out of date.
+// saveDiscarded saves the copies that some decisions would discard. If it reports true, the poll or the decisions are out of date.
 func (l *poll) saveDiscarded(ctx context.Context, decisions []Decision) (saved bool, err error) {
 	tails := map[string][]workercmd.Tail{}
 	for _, d := range decisions {
@@ -38,10 +39,14 @@ func (l *poll) saveDiscarded(ctx context.Context, decisions []Decision) (saved b
 	}
 	for _, node := range lists.SortedKeys(tails) {
 		did, err := l.save(ctx, node, tails[node])
-		if errors.Is(err, diverged.ErrCannotSave) && !l.options.MustSave { // an operator has agreed to lose the changes
+		switch agreed := slices.Contains(l.options.Discard, node); {
+		case errors.Is(err, diverged.ErrCannotSave) && (!agreed || !l.options.MustSave): // the report lists the changes all the same
 			l.log("janitor").Warn("diverged_changes_not_saved", "node", node, "err", err)
-		} else if err != nil {
+		case err != nil && agreed:
 			return false, err
+		case err != nil: // the clients of the node's other vbuckets are waiting
+			l.failed(err)
+			l.unsaved, did = append(l.unsaved, node), true
 		}
 		saved = saved || did
 	}
@@ -51,7 +56,7 @@ func (l *poll) saveDiscarded(ctx context.Context, decisions []Decision) (saved b
 func (l *poll) save(ctx context.Context, node string, tails []workercmd.Tail) (saved bool, err error) {
 	answer := l.answers[node]
 	setState := func(ctx context.Context, tails []workercmd.Tail, state mcbp.VBucketState) error {
-		command := workercmd.ApplyStates{Token: l.token, Retain: map[uint16]string{}}
+		command := workercmd.ApplyStates{Token: l.tokenFor(node), Retain: map[uint16]string{}}
 		maps.Copy(command.Retain, answer.Streams)
 		maps.Copy(command.Retain, answer.Wanted)
 		for _, tail := range tails {

@@ -253,7 +253,7 @@ func changeOf(c workercmd.Command) command {
 	case workercmd.Prepare:
 		return command{verb: "prepare"}
 	case workercmd.EnableTraffic:
-		return command{verb: "admit"}
+		return command{verb: "admit", load: c.Load}
 	case workercmd.EndStreams:
 		return command{verb: "end streams", nodes: textOf(c.Producers)}
 	case workercmd.OpenStreams:
@@ -267,7 +267,7 @@ func changeOf(c workercmd.Command) command {
 	case workercmd.DeleteCopy:
 		return command{verb: "delete"}
 	case workercmd.ApplyStates:
-		apply := command{verb: "apply", nodes: c.Retain[0], flag: len(c.Delete) > 0}
+		apply := command{verb: "apply", nodes: c.Retain[0], flag: len(c.Delete) > 0, load: c.Load}
 		for _, s := range c.States {
 			apply.state, apply.topology = s.State, topologyText(s.Topology)
 		}
@@ -283,9 +283,12 @@ func (a workers) query(node string, c workercmd.Command) (any, error) {
 	}
 	switch c.(type) {
 	case workercmd.ReadSeqno:
+		if !r.node.admits {
+			return nil, errFailed
+		}
 		return workercmd.Seqnos{High: r.node.high()}, nil
 	case workercmd.ReadHistory:
-		history := workercmd.History{High: r.node.high(), HighPrepared: r.node.prepared()}
+		history := workercmd.History{High: r.node.high(), HighPrepared: r.node.prepared(), Load: r.node.loadID()}
 		for entry := range slices.Chunk([]byte(r.node.history), 2) {
 			history.Entries = append(history.Entries, kv.FailoverEntry{UUID: uint64(entry[0]), Seqno: uint64(entry[1])})
 		}
@@ -320,16 +323,16 @@ func (a workers) Demote(_ context.Context, _, node string, vbs []uint16) error {
 	return a.m.step(node, command{verb: "demote", flag: len(vbs) > 0})
 }
 
-func (a workers) Quiesce(_ context.Context, _, node string, _ func(context.Context, map[uint16]kv.VBucketInfo) bool) (map[uint16]uint64, error) {
+func (a workers) Quiesce(_ context.Context, _, node string, _ func(context.Context, map[uint16]kv.VBucketInfo) bool) (*workercmd.Block, error) {
 	r := a.m.send(node, command{verb: "quiesce"}, false)
 	if r.status != succeeded || !r.flag {
 		return nil, errFailed
 	}
-	return map[uint16]uint64{0: r.number}, nil
+	return &workercmd.Block{Load: r.node.loadID()}, nil
 }
 
-func (a workers) Admit(_ context.Context, _, node string, uuids map[uint16]uint64) error {
-	return a.m.step(node, command{verb: "admit", from: uuids[0]})
+func (a workers) Admit(_ context.Context, _, node string, block workercmd.Block) error {
+	return a.m.step(node, command{verb: "admit", load: block.Load})
 }
 
 func (a workers) Heard(node string) bool { return a.m.health()[node[0]-'a'].audible }

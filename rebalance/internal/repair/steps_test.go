@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/seeds"
 )
@@ -21,8 +22,9 @@ import (
 //   - A machine is cut off. Those that are can still reach each other, and clients reach all.
 //   - The manager can't reach a machine, or the replications into a machine hang.
 //   - An engine, an agent or the manager dies. The next manager only has the store.
-//   - A step fails, takes effect although its answer is lost, or takes effect later.
+//   - A read or a step fails, or a step takes effect although its answer is lost, or takes effect later.
 //
+// An active that refuses clients may still change, by a touch, a delete or an expiry.
 // Between two operations, any of them may begin, time may pass, and faults may end. The promises are in steps_world_test.go.
 
 var (
@@ -72,16 +74,28 @@ func scenes() (all []scene) {
 			last + " is cut off", "begin failover " + last, "a: apply active " + stay + "- is delayed", "another manager takes over", "time passes",
 		}})
 
+		add("crashed active", scene{before: crashAndTouch, first: janitor})
+		add("older files", scene{before: olderFilesFound, first: janitor})
+
 		diverged := []string{"a is cut off", "a diverges", "begin failover a", "all faults end"}
 		add("return of an active", scene{returns: true, before: diverged})
 		add("return by command", scene{returns: true, before: append(diverged, "a is added back by command")})
 		add("return of a replica", scene{returns: true, before: []string{last + " is cut off", "begin failover " + last, "all faults end"}})
 	}
-	return all
+	return append(all, scene{name: "takeover/0", chain: "a", spare: "e", first: operation{"move", "e"}})
 }
 
+// In each case a comes back without a durable write, and then takes a change with the same seqno. Older files only show by what the manager or a
+// replica has seen, and only until the engine is restarted again. So the manager has noticed them before any further fault.
+var (
+	crashAndTouch      = []string{"all confirm a write", "the engine of a dies", "all faults end", "a document is touched on a"}
+	olderFilesAndTouch = []string{"all confirm a write", "a starts with older files", "a document is touched on a"}
+	withoutB           = []string{"the manager can't reach b", "begin janitor", "all faults end"}
+	olderFilesFound    = slices.Concat(olderFilesAndTouch[:1], []string{"time passes", "begin janitor"}, olderFilesAndTouch[1:], withoutB)
+)
+
 // budget is what may still happen in a story. Without one, there would be no end of states.
-type budget struct{ faults, writes, waits, operations uint8 }
+type budget struct{ faults, writes, touches, waits, operations uint8 }
 
 // state is a world and its manager.
 type state struct {
@@ -203,12 +217,6 @@ func (x *explorer) steps(s *state, r request, try attempt) {
 		return event{what: what, node: r.to, command: r.command, fault: fault}
 	}
 	fail := func(s *state) { s.manager = x.answer(s.manager, r, &reply{status: failed}) }
-	// A restarted engine has no bucket until the watcher creates it, and the watcher then has the rebalance aborted.
-	moving := s.target != "" && s.failedOver == "" && (strings.HasSuffix(s.manager.kind, "move") || s.manager.kind == "graceful failover")
-	if moving && slices.ContainsFunc(listOf(s.servers), func(node string) bool { return s.node(node).up && !s.node(node).admits }) {
-		try(true, of("the rebalance is aborted", false), fail)
-		return
-	}
 	try(true, of("NODE: COMMAND", false), func(s *state) { x.execute(s, r) })
 	// The orchestrator stops a rebalance for a failover.
 	try(s.target != "" && s.lost != "" && s.manager.kind == x.first.kind && s.failedOver == "", of("the rebalance is stopped", false), fail)
@@ -220,7 +228,7 @@ func (x *explorer) steps(s *state, r request, try attempt) {
 		return
 	}
 	mayBeLate := slices.Contains([]verb{"apply", "set", "delete", "stream", "take over", "admit"}, r.verb)
-	try(done != s.world && !mayBeLate || x.free, of("NODE: COMMAND fails", true), fail) // a late command may also never arrive
+	try(done != s.world && !mayBeLate || r.verb == "query" || x.free, of("NODE: COMMAND fails", true), fail) // a late command may also never arrive
 	try(done != s.world, of("NODE: COMMAND, but the answer is lost", true), func(s *state) { s.execute(r.to, r.command); fail(s) })
 	try(done != s.world && mayBeLate, of("NODE: COMMAND is delayed", true), func(s *state) { s.arrive(r.to); s.node(r.to).late = r.command; fail(s) })
 }
@@ -281,6 +289,11 @@ func (x *explorer) traffic(s *state, try attempt) {
 		node, n := nodeNames[i:i+1], &s.nodes[i]
 		behind = behind || n.live && s.receives(node, n.wanted) && n.high() < s.node(n.wanted).high()
 		try(n.late.verb != "" && (x.involves(s, node) || n.late.verb == "take over" && x.involves(s, n.late.nodes)), event{what: "NODE: COMMAND arrives", node: node, command: n.late}, func(s *state) { s.arrive(node) })
+		mayTouch := s.left.touches > 0 && n.up && !n.admits && n.state == mcbp.VBucketActive && !s.anyHas(touch)
+		try(mayTouch && x.involves(s, node), event{what: "a document is touched on NODE", node: node}, func(s *state) {
+			s.left.touches--
+			s.node(node).changes += touch
+		})
 		try(n.handedOver && x.involves(s, node), event{what: "NODE takes over", node: node}, func(s *state) { s.takeOver(node) })
 	}
 	try(behind && x.free, event{what: "replicas catch up"}, func(s *state) { s.replicate() })
@@ -365,12 +378,19 @@ func (x *explorer) follow(t *testing.T, s *state, names ...string) {
 		if !strings.Contains(name, ":") {
 			x.finish(s)
 		}
-		s.left = budget{1, 1, 1, 1}
+		s.left = budget{1, 1, 1, 1, 1}
 		switch name { // these only happen before a story
 		case "a diverges":
 			a := s.node("a")
 			a.changes += "x"
 			a.disk, s.diverged = a.vbucket, "x"
+		case "all confirm a write":
+			s.write(x.chain, durableWrite(s.ticks, 3))
+		case "a starts with older files": // those of a clean stop
+			s.kill("a")
+			a := s.node("a")
+			a.changes = a.changes[:1]
+			a.disk, a.up, a.load, a.loaded = a.vbucket, true, a.load+1, 1
 		case "a is added back by command":
 			s.execute("a", command{verb: "demote", flag: true})
 			s.failedOver = ""
@@ -494,7 +514,7 @@ func inEachScene(t *testing.T, explore func(t *testing.T, x *explorer)) {
 
 func TestBetweenAnyTwoSteps(t *testing.T) {
 	inEachScene(t, func(t *testing.T, x *explorer) {
-		first := x.firstState(t, budget{faults: max(uint8(*mostFaults), x.scene.faults) - x.scene.faults, writes: 1, operations: uint8(*mostOperations)})
+		first := x.firstState(t, budget{faults: max(uint8(*mostFaults), x.scene.faults) - x.scene.faults, writes: 1, touches: 1, operations: uint8(*mostOperations)})
 		states := x.search(t, &first)
 		t.Logf("%d states, %d points of the manager", states, x.computed)
 	})
@@ -503,7 +523,7 @@ func TestBetweenAnyTwoSteps(t *testing.T) {
 // The walks go beyond the search: they have more faults, writes and waits, and concurrent commands take effect in any order.
 func TestRandomStepsWithManyFaults(t *testing.T) {
 	inEachScene(t, func(t *testing.T, x *explorer) {
-		dice, first := seeds.Rand(), x.firstState(t, budget{faults: 5, writes: 4, waits: 3, operations: 255})
+		dice, first := seeds.Rand(), x.firstState(t, budget{faults: 5, writes: 4, touches: 1, waits: 3, operations: 255})
 		x.free = true
 		for range *walks {
 			var story []passage
@@ -548,7 +568,30 @@ func TestAFailoverAdmitsNoClientsToAnEngineThatHasRestarted(t *testing.T) {
 	})
 }
 
-// After its crash, a has its outdated active copy again. Each request of the janitor fails in turn, reads included, which the search doesn't try.
+func TestOneJanitorRunRepairsAnActiveThatChangedBeforeItsAdmission(t *testing.T) {
+	for _, chain := range []string{"ab", "abc", "abcd"} {
+		for _, before := range [][]string{crashAndTouch, olderFilesAndTouch, slices.Concat(olderFilesAndTouch, withoutB)} {
+			synctest.Test(t, func(t *testing.T) {
+				x := &explorer{replayer: newReplayer(), scene: scene{chain: chain, before: append(slices.Clone(before), "begin janitor")}}
+				defer x.stop()
+				s := x.firstState(t, budget{})
+				s.replicate()
+				s.judge()
+				require.Empty(t, s.broken, &s.world)
+				require.True(t, s.manager.succeeded, &s.world)
+				require.Len(t, s.promised, 2, "no loss may be reported")
+				require.Equal(t, touch, s.saved)
+				require.True(t, s.acknowledges("b"), &s.world)
+				require.ElementsMatch(t, listOf(chain), listOf(s.chain))
+				for _, node := range listOf(chain) {
+					require.Equal(t, s.promised, s.node(node).changes, node)
+				}
+			})
+		}
+	}
+}
+
+// After its crash, a has its outdated active copy again. Each request of the janitor fails in turn.
 func TestTheJanitorAdmitsNoClientsToANodeThatItCouldNotCompare(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x := &explorer{replayer: newReplayer(), scene: scene{chain: "abc", returns: true, before: []string{

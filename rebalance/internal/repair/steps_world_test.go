@@ -18,7 +18,7 @@ import (
 // into a search. That is why lists are strings:
 //
 //   - A node is a letter from a to e. A chain is "ab-", with a dash for an empty slot, and a topology is "abc" or "abc abe".
-//   - A change is one letter and takes one seqno. Durable writes are capitals.
+//   - A change is one letter and takes one seqno. Durable writes are capitals, and [touch] is a change that needs no admission.
 //   - A failover log has two bytes for each entry, the UUID and the seqno.
 
 const nodeNames = "abcde"
@@ -29,6 +29,9 @@ const tick = 12 * time.Second
 func timeAt(ticks uint8) time.Time {
 	return time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC).Add(time.Duration(ticks) * tick)
 }
+
+// touch stands for a touch, a delete or an expiry. An engine makes these even while it refuses clients.
+const touch = "t"
 
 // durableWrite names the nth durable write of a story, so that writtenAt can tell its time.
 func durableWrite(ticks, n uint8) string { return string(rune('A' + 4*ticks + n)) }
@@ -91,13 +94,15 @@ type machine struct {
 	late command
 	// handedOver means that the last message of a takeover is on its way to the engine.
 	handedOver bool
-	// killed means that the engine has died since its worker was last prepared, so that the worker admits no clients.
-	killed bool
+	// load counts the engine's starts. loaded is the seqno that the copy had at the last one.
+	load, loaded uint8
 }
 
 func (m *machine) reachable() bool { return m.agent && !m.far && !m.unheard }
 func (m *machine) answers() bool   { return m.up && m.reachable() }
 func (m *machine) serves() bool    { return m.up && m.admits && m.state == mcbp.VBucketActive }
+
+func (m *machine) loadID() string { return string(rune('0' + m.load)) }
 
 func (m *machine) receive(changes string) {
 	m.changes = changes
@@ -233,12 +238,15 @@ func (w *world) connect(name string, rollBack bool) status {
 		return succeeded
 	}
 	from := w.node(n.wanted)
-	if !n.up || !from.up || n.hangs || n.far != from.far || from.state != mcbp.VBucketActive || n.state != mcbp.VBucketReplica {
+	if !n.admits || !from.admits || n.hangs || n.far != from.far || from.state != mcbp.VBucketActive || n.state != mcbp.VBucketReplica {
 		return failed
 	}
 	shared := 0
 	for shared < min(len(n.changes), len(from.changes)) && n.changes[shared] == from.changes[shared] {
 		shared++
+	}
+	if shared < min(len(n.changes), len(from.changes)) && n.uuid() == from.uuid() { // engines only compare branches and seqnos
+		w.broken = historiesMixed
 	}
 	if shared < len(n.changes) && !rollBack {
 		return needsRollback
@@ -289,7 +297,6 @@ func (w *world) kill(name string) {
 	n := w.node(name)
 	w.disconnect(name)
 	n.vbucket, n.up, n.admits, n.late, n.handedOver = n.disk, false, false, command{}, false
-	n.killed = true
 }
 
 // mend ends all faults of a node.
@@ -301,7 +308,7 @@ func (w *world) mend(name string) {
 	if n.up = true; n.state == mcbp.VBucketActive {
 		w.branch(n)
 	}
-	n.disk = n.vbucket
+	n.disk, n.load, n.loaded = n.vbucket, n.load+1, uint8(n.high())
 }
 
 // stopWorker ends the streams into a node, and makes its agent forget them.
@@ -338,7 +345,9 @@ type command struct {
 	nodes, topology string
 	from, to        uint64
 	flag            bool
-	value           unique.Handle[string]
+	// load is the one that the command names, if any.
+	load  string
+	value unique.Handle[string]
 }
 
 func (c command) String() string {
@@ -396,13 +405,17 @@ func (w *world) execute(to string, c command) reply {
 	case "query":
 		return reply{node: machine{
 			vbucket: n.vbucket, disk: vbucket{changes: n.disk.changes}, admits: n.admits, wanted: n.wanted, live: n.live, carried: n.carried,
+			load: n.load, loaded: n.loaded,
 		}}
 	case "read backfill":
 		return reply{flag: w.receives(c.nodes, to)}
 	case "prepare", "demote":
-		n.late, n.handedOver, n.killed = command{}, false, n.killed && c.verb != "prepare"
+		n.late, n.handedOver = command{}, false
 	default:
 		w.arrive(to) // a worker keeps the order of commands
+	}
+	if ofMove := c.verb == "set" || c.verb == "delete"; ofMove && !n.admits || c.load != "" && c.load != n.loadID() {
+		return reply{status: failed}
 	}
 	return w.change(to, c)
 }
@@ -437,8 +450,12 @@ func (w *world) change(name string, c command) (r reply) {
 		if n.state == mcbp.VBucketActive {
 			return reply{status: failed}
 		}
+		touched := n.state == mcbp.VBucketDead && strings.Contains(n.changes, touch)
 		w.disconnect(name)
 		n.vbucket, n.disk = vbucket{}, vbucket{}
+		if touched && !strings.Contains(w.saved, touch) && w.chain[0] != '-' && strings.Contains(w.chain, name) && !w.anyHas(touch) {
+			w.broken = deletedUnsaved
+		}
 	case "stream":
 		w.want(name, c.nodes)
 		r.status = w.connect(name, c.flag)
@@ -465,14 +482,9 @@ func (w *world) change(name string, c command) (r reply) {
 		}
 		n.disk = n.vbucket
 	case "admit":
-		if c.from == 0 && n.killed || c.from != 0 && n.state == mcbp.VBucketActive && c.from != n.uuid() {
-			return reply{status: failed}
-		}
 		n.admits = true
 	case "quiesce":
-		if r.flag, n.admits = n.admits, false; n.state == mcbp.VBucketActive {
-			r.number = n.uuid()
-		}
+		r.flag, r.node.load, n.admits = n.admits, n.load, false
 	case "demote":
 		w.stopWorker(name)
 		if c.flag && n.state == mcbp.VBucketActive {
@@ -485,6 +497,10 @@ func (w *world) change(name string, c command) (r reply) {
 		w.saved += without(n.changes[c.from:c.to], w.saved)
 	}
 	return r
+}
+
+func (w *world) anyHas(change string) bool {
+	return slices.ContainsFunc(w.nodes[:], func(n machine) bool { return strings.Contains(n.changes, change) })
 }
 
 // These get commands as nodes do.
@@ -559,6 +575,7 @@ const (
 	majorityTaken    = "an active is left without a majority that its chain has"
 	deletedUnsaved   = "a diverged change is deleted without being saved"
 	addedBackUnsaved = "a node is added back before its diverged changes are saved"
+	historiesMixed   = "a replica streams on top of changes that its active doesn't have"
 	overcautious     = "a failover is refused after a single fault"
 )
 
@@ -608,7 +625,10 @@ func (w *world) String() string {
 
 // copies returns the answer to a query at a time.
 func (m *machine) copies(now time.Time) workercmd.Copies {
-	answer := workercmd.Copies{Admits: m.admits, Copies: map[uint16]workercmd.Copy{}}
+	answer := workercmd.Copies{Admits: m.admits, Load: m.loadID(), Copies: map[uint16]workercmd.Copy{}}
+	if !m.admits && m.state == mcbp.VBucketActive {
+		answer.Loaded = map[uint16]uint64{0: uint64(m.loaded)}
+	}
 	if m.state != mcbp.VBucketMissing {
 		is := workercmd.Copy{
 			State: m.state, HighSeqno: m.high(), Complete: m.high(), HighPrepared: m.prepared(), Persisted: m.disk.high(), UUID: m.uuid(),

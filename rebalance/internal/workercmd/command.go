@@ -40,6 +40,8 @@ type Token struct {
 	Epoch uint64 `json:"epoch"`
 	// Owner controls the vbucket's stream until it is released. If empty, the replication manager does.
 	Owner string `json:"owner"`
+	// Load, if set, is the [Copies].Load on which the command relies. The worker sets no state and admits no clients on another load.
+	Load string `json:"load,omitempty"`
 }
 
 // UnderEpoch makes every command with a token a [Change] of its epoch.
@@ -113,7 +115,7 @@ type EndStreams struct {
 	Producers []string `json:"producers"`
 }
 
-// EnableTraffic lets clients in. A restarted engine refuses them until then.
+// EnableTraffic lets clients in. Until then a restarted engine refuses their stores, but not their reads, deletes and touches.
 type EnableTraffic struct{ Token }
 
 // Release hands the owner's vbuckets back to the replication manager.
@@ -262,6 +264,8 @@ type History struct {
 	// High and HighPrepared were read after the log. They are 0 if the engine doesn't report them for this copy.
 	High         uint64 `json:"high,omitempty"`
 	HighPrepared uint64 `json:"high_prepared,omitempty"`
+	// Load is as in [Copies].
+	Load string `json:"load,omitempty"`
 }
 
 // Replication is the state of the stream into a copy.
@@ -287,13 +291,17 @@ type Copies struct {
 	Silent map[string]time.Duration `json:"silent,omitempty"`
 	// Admits means that clients are let in.
 	Admits bool `json:"admits"`
+	// Load is the ID that the engine got when it loaded the bucket. It is empty if the agent is of 6da424b9, or the load is from that time.
+	Load string `json:"load,omitempty"`
+	// Loaded has the seqnos that the actives had in their files, as far as the engine says. It is only set until clients are let in.
+	Loaded map[uint16]uint64 `json:"loaded,omitempty"`
 }
 
 // Repeats reports whether an answer is known to equal an earlier one, without comparing their copies. Equal answers that don't share their maps
 // count as different.
 func (c Copies) Repeats(earlier Copies) bool {
 	return lists.Shared(c.Copies, earlier.Copies) && lists.Shared(c.Streams, earlier.Streams) && lists.Shared(c.Wanted, earlier.Wanted) &&
-		maps.Equal(c.Heard, earlier.Heard) && maps.Equal(c.Silent, earlier.Silent) && c.Admits == earlier.Admits
+		maps.Equal(c.Heard, earlier.Heard) && maps.Equal(c.Silent, earlier.Silent) && c.Admits == earlier.Admits && c.Load == earlier.Load
 }
 
 // Copy is one vbucket on one node.

@@ -31,6 +31,12 @@ type Workers interface {
 // Confirmed is, by vbucket, the highest seqno up to which a node can have acknowledged durable writes to the active. Missing ones are unknown.
 type Confirmed map[uint16]uint64
 
+// Block identifies the copies on which a failover has blocked writes: by the ID of their load, and by their UUIDs in case it has none.
+type Block struct {
+	Load  string
+	UUIDs map[uint16]uint64
+}
+
 // Answer is a worker's answer to any [Command]. Err is the original error with its type.
 type Answer struct {
 	Value any

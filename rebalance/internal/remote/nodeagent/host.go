@@ -168,7 +168,7 @@ func (h *Host) tree() supervisor.Spec {
 func (h *Host) replicate(bucket, node string, s bucketworker.Settings) (child supervisor.ChildSpec, manager bucketworker.Replications, err error) {
 	child, err = dcp.Child("replications", dcp.Options{
 		Bucket: bucket, Consumer: node, Endpoints: h.nodes.find, Limits: s.Limits.Replication, Connections: s.Connections, Log: h.Log,
-		Events: h.replicationEvents, SupervisorEvents: h.supervisorEvents, Metrics: h.Metrics,
+		Events: h.replicationEvents, SupervisorEvents: h.supervisorEvents, Metrics: h.Metrics, RequireTraffic: true,
 	}, func(m *dcp.Manager) { manager = m })
 	return child, manager, err
 }

@@ -88,6 +88,13 @@ func (e *fakeEngine) Connected(ctx context.Context) (<-chan struct{}, error) {
 	}
 }
 
+func (e *fakeEngine) Pin(ctx context.Context) (engineconn.KV, string, error) {
+	_, err := e.Connected(ctx)
+	return e, "", err
+}
+
+func (*fakeEngine) Admits(context.Context) (bool, error) { return true, nil }
+
 func (e *fakeEngine) SetVBucket(_ context.Context, vb uint16, state mcbp.VBucketState, _ [][]string) error {
 	e.mu.Lock()
 	e.told = append(e.told, fmt.Sprintf("%d %v", vb, state))

@@ -1,0 +1,81 @@
+package engineconn
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"strconv"
+	"strings"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+)
+
+// An engine loads a bucket from its files each time that it starts, and may have less afterwards. So every load gets an ID, which the engine keeps
+// as the bucket's "uuid" setting. A load ends all connections to the bucket when it ends, so the ID only has to be read once per connection.
+
+// loadPrefix tells our IDs from a uuid that somebody else has given a bucket, and may give it again.
+const loadPrefix = "load-"
+
+// NewLoadID returns the parameter for CREATE_BUCKET that gives the load a fresh ID.
+func NewLoadID() string { return "uuid=" + loadPrefix + rand.Text() + ";" }
+
+// ErrRestarted refuses a command that relies on what an engine had before its bucket was loaded again.
+var ErrRestarted = errors.New("the engine may have restarted, so its copies must be compared with their replicas first")
+
+// knownLoad is the ID that was read over a connection.
+type knownLoad struct {
+	client *kv.Client
+	id     string
+}
+
+func (s sessionKV) Pin(ctx context.Context) (_ KV, load string, err error) {
+	if s.pinned, err = s.Client(ctx); err != nil {
+		return nil, "", err
+	}
+	if known := s.load.Load(); known != nil && known.client == s.pinned {
+		return s, known.id, nil
+	}
+	err = s.Stats(ctx, "uuid", func(key, value string) {
+		if key == "uuid" && strings.HasPrefix(value, loadPrefix) {
+			load = value
+		}
+	})
+	if err != nil && !NotOffered(err) {
+		return nil, "", err
+	}
+	s.load.Store(&knownLoad{s.pinned, load})
+	return s, load, nil
+}
+
+// PinLoad is [KV].Pin for a command that relies on a load. It fails with [ErrRestarted] if the engine has another one. An empty ID matches any load.
+func PinLoad(ctx context.Context, bucket KV, wanted string) (KV, error) {
+	pinned, load, err := bucket.Pin(ctx)
+	if err == nil && wanted != "" && load != wanted {
+		err = ErrRestarted
+	}
+	return pinned, err
+}
+
+// LoadedSeqnos returns the seqno that each active copy had in its file: the start of its first checkpoint. The seqno is 0 if so much has changed since
+// that this checkpoint is gone. It returns nil if the engine doesn't list its checkpoints.
+func LoadedSeqnos(ctx context.Context, bucket KV, isActive func(vb uint16) bool) (loaded map[uint16]uint64, err error) {
+	err = bucket.Stats(ctx, "checkpoint", func(key, value string) {
+		number, name, _ := strings.Cut(strings.TrimPrefix(key, "vb_"), ":")
+		vb, err := strconv.ParseUint(number, 10, 16)
+		if err != nil || !strings.HasSuffix(name, ":snap_start") || !isActive(uint16(vb)) {
+			return
+		}
+		if loaded == nil {
+			loaded = map[uint16]uint64{}
+		}
+		seqno, err := strconv.ParseUint(value, 10, 64)
+		if err != nil || name != "id_1:snap_start" {
+			seqno = 0
+		}
+		loaded[uint16(vb)] = max(loaded[uint16(vb)], seqno)
+	})
+	if NotOffered(err) {
+		err = nil
+	}
+	return loaded, err
+}
