@@ -135,7 +135,9 @@ func (t *Tracker) Observe(in Poll) {
 	for name, answer := range p.Answers {
 		_, known := t.loads[name]
 		p.restarts[name] = t.restarted(name, answer)
-		t.noteUnadmitted(p, name, known && p.restarts[name] != none && answer.Load != "" && !answer.Admits)
+		if known && p.restarts[name] != none && answer.Load != "" && !answer.Admits {
+			t.noteUnadmitted(p, name)
+		}
 		p.suspect = p.suspect || p.restarts[name] == killed && (known && admitted || !known && len(answer.Copies) > 0)
 		t.node(name).confirmed, t.node(name).unanswered = nil, time.Time{}
 	}
@@ -144,6 +146,7 @@ func (t *Tracker) Observe(in Poll) {
 			n.unanswered = p.At
 		}
 	}
+	t.pruneUnadmitted(p)
 	t.listen(p)
 	defer t.takeSnapshots(p)
 	if !t.track(p) {

@@ -1,6 +1,7 @@
 package insync
 
 import (
+	"os"
 	"testing"
 	"time"
 
@@ -96,13 +97,17 @@ func TestAnUpgradeRaisesNoAlarm(t *testing.T) {
 func TestTheNextManagerKnowsLoadsAndUnadmittedCopies(t *testing.T) {
 	restarted := loadedAgain(0, "2", 2, 95)
 	restarted.Loaded = map[uint16]uint64{0: 90}
-	tracker := observeAll(New(), answers{"A": serving(0, "1"), "B": serving(1, "1")}, answers{"A": restarted, "B": serving(1, "1")})
+	tracker := observeAll(New(), answers{"A": serving(0, "1"), "B": serving(1, "1")}, answers{"A": restarted})
 	stored, err := tracker.TakeRecord("u")
 	require.NoError(t, err)
-	next, err := Load(store.BucketDoc{UUID: "u", Map: twoNodes}, stored)
+	kept, err := os.ReadFile("testdata/records/loads.json") // don't adapt it to a change: clusters have such records
 	require.NoError(t, err)
-	require.Equal(t, map[string]load{"A": {ID: "2"}, "B": {ID: "1", Admitted: true}}, next.loads)
-	require.Equal(t, map[Key]uint64{{0, "A"}: 90}, next.unadmitted, "a replica takes no changes from clients")
+	for _, record := range [][]byte{stored, kept} {
+		next, err := Load(store.BucketDoc{UUID: "u", Map: twoNodes}, record)
+		require.NoError(t, err)
+		require.Equal(t, map[string]load{"A": {ID: "2"}, "B": {ID: "1", Admitted: true}}, next.loads)
+		require.Equal(t, map[Key]uint64{{0, "A"}: 90}, next.unadmitted, "a replica takes no changes from clients")
+	}
 }
 
 func TestARefusalShowsBeforeTheNextPoll(t *testing.T) {

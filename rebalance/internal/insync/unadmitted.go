@@ -1,7 +1,6 @@
 package insync
 
 import (
-	"maps"
 	"slices"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
@@ -25,22 +24,27 @@ func (t *Tracker) Compared(key Key) {
 	delete(t.unadmitted, key)
 }
 
-// noteUnadmitted updates the unadmitted copies of a node that has answered. fresh means that its load is new, and has provably never admitted clients.
-func (t *Tracker) noteUnadmitted(p *poll, name string, fresh bool) {
-	answer := p.Answers[name]
-	maps.DeleteFunc(t.unadmitted, func(key Key, _ uint64) bool {
-		gone := answer.Copies[key.VB].State == mcbp.VBucketMissing
-		over := key.Node == name && (gone || p.serves(key.VB, name) || answer.Streams[key.VB] != "") || !p.Map[key.VB].Contains(key.Node)
-		t.dirty = t.dirty || over
-		return over
-	})
-	if !fresh {
-		return
-	}
-	for vb, is := range asLoaded(answer).Copies {
+// noteUnadmitted records the actives of a node whose load is new, and has provably never admitted clients.
+func (t *Tracker) noteUnadmitted(p *poll, name string) {
+	for vb, is := range asLoaded(p.Answers[name]).Copies {
 		earlier, again := t.unadmitted[Key{vb, name}]
-		if is.State == mcbp.VBucketActive && int(vb) < len(p.Map) && p.Map[vb].Contains(name) && (!again || is.HighSeqno < earlier) {
+		if is.State == mcbp.VBucketActive && int(vb) < len(p.Map) && (!again || is.HighSeqno < earlier) {
 			t.unadmitted[Key{vb, name}] = is.HighSeqno
+		}
+	}
+}
+
+// pruneUnadmitted forgets the copies that are gone, and those that are in use: an operator may have promoted one, and an agent of 6da424b9 restores
+// streams without waiting for an admission.
+func (t *Tracker) pruneUnadmitted(p *poll) {
+	for key := range t.unadmitted {
+		chain := p.Map[key.VB]
+		gone := !chain.Contains(key.Node) || p.answered(key.Node) && p.copy(key.VB, key.Node).State == mcbp.VBucketMissing
+		streams := func(other string) bool {
+			return p.follows(key.VB, key.Node, other) || p.follows(key.VB, other, key.Node)
+		}
+		if gone || p.serves(key.VB, key.Node) || slices.ContainsFunc(chain.Members(), streams) {
+			t.Compared(key)
 		}
 	}
 }

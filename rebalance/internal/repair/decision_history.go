@@ -28,6 +28,8 @@ type Copy struct {
 	// not be read, and then proves nothing. When the log of an active copy is read, its seqnos are read again too, after all
 	// copies were queried.
 	FailoverLog []kv.FailoverEntry
+	// Serves means that the copy is active, and that its node admits clients.
+	Serves bool
 	// Unadmitted means that the copy came back from a restart as an active, and hasn't been compared with the others since. It had Loaded in its
 	// file. Any later changes were made without admission.
 	Unadmitted bool

@@ -43,7 +43,7 @@ func (v *view) decideUnadmitted(node string) (_ Decision, _ *Hold, diverged bool
 		return Decision{}, nil, false
 	case slices.Contains(v.unsaved, node):
 		return Decision{}, v.conflict(heir, node), true
-	case !slices.Contains(v.replaceable, node) && (other.State != mcbp.VBucketActive || heirBehind):
+	case !slices.Contains(v.replaceable, node) && (!other.Serves || heirBehind):
 		// The others may lack durable writes that the copy has. On one branch, the usual rules would let a stream mix the two histories.
 		return Decision{}, v.conflict(heir, node), own.UUID == other.UUID
 	case own.State == mcbp.VBucketActive:

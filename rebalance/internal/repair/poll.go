@@ -91,6 +91,7 @@ func (l *poll) caseOf(vb uint16) Case {
 		own := Copy{
 			State: is.State, Topology: is.Topology, HighSeqno: is.HighSeqno, HighPrepared: is.HighPrepared, Visible: is.Visible, UUID: is.UUID,
 			Unfinished: is.Complete < is.HighSeqno, Complete: is.Complete, FailoverLog: l.histories[insync.Key{VB: vb, Node: node}],
+			Serves: answer.Admits && is.State == mcbp.VBucketActive,
 		}
 		if l.known != nil {
 			own.Loaded, own.Unadmitted = l.known.Unadmitted(insync.Key{VB: vb, Node: node})
