@@ -40,8 +40,8 @@ func (t *Tracker) pruneUnadmitted(p *poll) {
 	for key := range t.unadmitted {
 		chain := p.Map[key.VB]
 		gone := !chain.Contains(key.Node) || p.answered(key.Node) && p.copy(key.VB, key.Node).State == mcbp.VBucketMissing
-		streams := func(other string) bool {
-			return p.follows(key.VB, key.Node, other) || p.follows(key.VB, other, key.Node)
+		streams := func(other string) bool { // a newer agent may only have yet to notice that its stream is gone
+			return p.follows(key.VB, key.Node, other) || p.follows(key.VB, other, key.Node) && p.Answers[other].Load == ""
 		}
 		if gone || p.serves(key.VB, key.Node) || slices.ContainsFunc(chain.Members(), streams) {
 			t.Compared(key)
