@@ -154,7 +154,10 @@ func adviceForMissingCopies(docs []store.BucketDoc, members []cluster.Member, st
 		}
 	}
 	for _, node := range catalog.InMaps(docs, failedOver) { // this advice comes last, because it discards copies that work again
-		if safe(node) {
+		switch {
+		case slices.ContainsFunc(statuses, func(n cluster.NodeStatus) bool { return n.Node == node && n.State == cluster.NodeUnknown }):
+			ways = append(ways, cluster.Remedy(advice.Silent([]string{node}))) // if it is up, it should be added back instead
+		case safe(node):
 			ways = append(ways, cluster.Remedy(advice.PartlyFailedOver(node)))
 		}
 	}

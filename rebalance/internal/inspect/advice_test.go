@@ -93,6 +93,7 @@ func TestWhatToDoAboutMissingCopies(t *testing.T) {
 		"a rebalance would be refused":        {lost, []string{"n0", "n1"}, "", true, ""},
 		"the node was added back":             {lost, []string{"n0", "n1", "n2"}, "", true, "shearpin rebalance"},
 		"its failover is incomplete":          {vbmap.Map{{"n9", "n0"}}, []string{"n0", "n1"}, cluster.NodeUp, false, "shearpin add-back n9shearpin failover n9"},
+		"it may be up":                        {vbmap.Map{{"n9", "n0"}}, []string{"n0", "n1"}, cluster.NodeUnknown, false, ""},
 		"the node may have what is lost":      {lost, []string{"n0", "n1"}, cluster.NodeDown, true, "shearpin add-back n9shearpin nodes remove n9"},
 	} {
 		t.Run(name, func(t *testing.T) {
