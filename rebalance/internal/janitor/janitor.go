@@ -115,7 +115,7 @@ type process struct {
 	hurry context.CancelFunc
 }
 
-// Reasons for a run. Periodic runs log less; ReasonResume and ReasonOutdated limit what a run does.
+// Reasons for a run. ReasonResume and ReasonOutdated limit what a run does.
 const (
 	ReasonDemand   = "demand"
 	ReasonReturned = "node returned"
@@ -123,10 +123,13 @@ const (
 	ReasonFailover = "failover"
 	// ReasonResume is for a manager that starts during a maintenance window. The run only resumes replication.
 	ReasonResume = "maintenance"
-	// ReasonOutdated is for a node that returns during a maintenance window, and may still serve vbuckets that were failed over or deleted while it was
-	// away. The run only stops it from serving them.
+	// ReasonOutdated is for a node that returns during a maintenance window or a rebalance, and may still serve vbuckets that were failed over or deleted
+	// while it was away. The run only stops it from serving them.
 	ReasonOutdated = "outdated copies"
 )
+
+// routine reports whether runs for a reason may come every few seconds, so that they log less.
+func routine(reason string) bool { return reason == ReasonPeriodic || reason == ReasonOutdated }
 
 // Request asks for a run. The answer is its report.
 type Request struct {
@@ -220,7 +223,7 @@ func (j *process) tell(c *actors.Context, report cluster.JanitorReport) {
 	switch {
 	case problem != nil:
 		level = slog.LevelWarn
-	case fixes == 0 && report.Reason == ReasonPeriodic:
+	case fixes == 0 && routine(report.Reason):
 		level = slog.LevelDebug
 	}
 	j.log.Log(c.Ctx(), level, "janitor_done", "reason", report.Reason, "fixes", fixes, "err", problem)
@@ -235,7 +238,7 @@ func (j *process) next(c *actors.Context) {
 	j.from = &q.from
 	report := cluster.JanitorReport{Reason: q.call.Reason, Started: c.Clock().Now()}
 	level := slog.LevelInfo
-	if q.call.Reason == ReasonPeriodic {
+	if routine(q.call.Reason) {
 		level = slog.LevelDebug
 	}
 	j.log.Log(c.Ctx(), level, "janitor_started", "reason", q.call.Reason)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
@@ -280,6 +281,9 @@ func (o *orchestrator) HandleInfo(c *actors.Context, msg any) error {
 	case janitorTick:
 		o.janitorTimer = c.SendAfter(o.Settings.Load().JanitorInterval, janitorTick{})
 		o.perform(c, o.machine.wantJanitor(0, janitor.ReasonPeriodic))
+		if o.machine.moving() && o.failedOverIsUp() { // the attempt at its return may have failed
+			o.perform(c, o.machine.wantJanitor(0, janitor.ReasonOutdated))
+		}
 	case replicationChanged:
 		o.replicationChanged(c, m.event)
 	case nodes.NodeReturned:
@@ -287,7 +291,7 @@ func (o *orchestrator) HandleInfo(c *actors.Context, msg any) error {
 			c.Send(o.run.pid, m)
 		}
 		o.perform(c, o.machine.returned(m.Restarted))
-		if o.maintained != nil && (len(o.Members.FailedOver()) > 0 || len(o.Eraser.Left()) > 0) {
+		if (o.maintained != nil || o.machine.moving()) && (len(o.Members.FailedOver()) > 0 || len(o.Eraser.Left()) > 0) {
 			o.perform(c, o.machine.wantJanitor(0, janitor.ReasonOutdated))
 		}
 	case replicationsCrashed:
@@ -297,6 +301,13 @@ func (o *orchestrator) HandleInfo(c *actors.Context, msg any) error {
 		return o.Base.HandleInfo(c, msg)
 	}
 	return nil
+}
+
+func (o *orchestrator) failedOverIsUp() bool {
+	return slices.ContainsFunc(o.NodeStatuses(), func(n cluster.NodeStatus) bool {
+		member, _ := o.Members.Member(n.Node)
+		return member.Membership == cluster.FailedOver && n.State == cluster.NodeUp
+	})
 }
 
 // replicationChanged runs the janitor after a crash, and when a stream waits for copies to be compared.

@@ -11,7 +11,7 @@ import (
 )
 
 // orchestratorMachine decides what the cluster does next: one rebalance, failover or change of members at a time, and the
-// janitor only in between. It has no goroutine, clock or logger.
+// janitor's repairs only in between. It has no goroutine, clock or logger.
 type orchestratorMachine struct {
 	state cluster.State
 	// run is the current rebalance.
@@ -23,6 +23,8 @@ type orchestratorMachine struct {
 	// rerun is why the janitor has to run once more, or empty. rerunOf are the buckets for that run; nil means all.
 	rerun   string
 	rerunOf []string
+	// outdated means that a run for [janitor.ReasonOutdated] is wanted during the rebalance.
+	outdated bool
 	// retries is how many more failed runs are repeated early, because a restarted engine may still refuse clients.
 	retries int
 	// maintained means that a maintenance window is open, so the janitor does not run automatically.
@@ -178,6 +180,10 @@ func (m *orchestratorMachine) wantJanitor(caller int, reason string, buckets ...
 	if caller == 0 && m.maintained && automatic(reason) {
 		return nil
 	}
+	if reason == janitor.ReasonOutdated && m.moving() { // that run touches no copy that a move may use
+		m.outdated = true
+		return m.next()
+	}
 	if reason == janitor.ReasonOutdated && m.rerun != "" {
 		return nil // the run that is already queued covers this
 	}
@@ -260,6 +266,10 @@ func (m *orchestratorMachine) janitorDone(err error) (effects []orchestratorEffe
 }
 
 func (m *orchestratorMachine) next() []orchestratorEffect {
+	if m.outdated && m.moving() && !m.janitorRunning {
+		m.janitorRunning, m.outdated = true, false
+		return []orchestratorEffect{runJanitor{Reason: janitor.ReasonOutdated}}
+	}
 	if m.state != cluster.Idle || m.janitorRunning || m.rerun == "" {
 		return nil
 	}
@@ -367,7 +377,7 @@ func (m *orchestratorMachine) operationEnded(id int) []orchestratorEffect {
 }
 
 // A running rebalance can be paused and resumed, and single moves can be aborted. The commands are passed on to the rebalancer,
-// which runs the moves. A paused rebalance still counts as running: no other can start, and the janitor does not run.
+// which runs the moves. A paused rebalance still counts as running: no other can start, and the janitor repairs nothing.
 
 // controlRebalance passes a command to the rebalance and the answer to the caller.
 type controlRebalance struct {

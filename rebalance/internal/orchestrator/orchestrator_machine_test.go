@@ -257,6 +257,18 @@ func TestOrchestratorTransitions(t *testing.T) {
 	}.check(t, "testdata/transitions/orchestrator")
 }
 
+func TestOutdatedCopiesDoNotWaitForARebalance(t *testing.T) {
+	outdated := []orchestratorEffect{runJanitor{Reason: janitor.ReasonOutdated}}
+	m := newOrchestratorMachine()
+	m.start(1, "r1")
+	assert.Empty(t, m.returned(false))
+	assert.Equal(t, outdated, m.wantJanitor(0, janitor.ReasonOutdated))
+	assert.Empty(t, m.wantJanitor(0, janitor.ReasonOutdated))
+	assert.Equal(t, outdated, m.janitorDone(nil), "the first run may have missed the second node")
+	assert.Empty(t, m.ended("r1", cluster.Complete))
+	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: janitor.ReasonReturned}}, m.janitorDone(nil))
+}
+
 func TestAMaintenanceHoldsBackTheJanitor(t *testing.T) {
 	m := newOrchestratorMachine()
 	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: reasonStart}}, m.wantJanitor(0, reasonStart))
