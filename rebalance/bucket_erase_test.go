@@ -107,7 +107,7 @@ func TestANodeThatWasAwayErasesWhenItReturns(t *testing.T) {
 				assert.Equal(t, []string{"n1"}, change.Waiting)
 				status, err := i.cluster.Status(t.Context())
 				require.NoError(t, err)
-				assert.Equal(t, []Erasing{{Bucket: "orders", Deleted: deletes, Nodes: []string{"n1"}}}, status.Erasing)
+				assert.Equal(t, []Erasing{{Bucket: "orders", Deleted: deletes, Nodes: []string{"n1"}, Serving: change.Serving}}, status.Erasing)
 				assert.Zero(t, i.documents("n0", "n2", "n3"))
 				assert.Positive(t, i.documents("n1"))
 

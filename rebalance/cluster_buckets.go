@@ -64,7 +64,8 @@ type erasing struct{ confirmed bool }
 // *[DocumentsLostError].
 //
 // Once begun, a flush is completed even if ctx ends or the manager dies. Nodes that do not answer are listed in the result; their documents are
-// deleted when they return, before clients can see them. Like [Cluster.RemoveNode], FlushBucket fails while another operation is running.
+// deleted when they return. A node that is only cut off serves clients until then: see [BucketChange].Serving.
+// Like [Cluster.RemoveNode], FlushBucket fails while another operation is running.
 func (c *Cluster) FlushBucket(ctx context.Context, bucket string, options ...EraseOption) (BucketChange, error) {
 	return c.erase(ctx, bucket, false, options)
 }

@@ -173,6 +173,9 @@ func (c *Cluster) newNodes(documents *store.Buckets, network bucketworker.Option
 		Emptied: func(ctx context.Context, doc store.BucketDoc, node string) error {
 			return c.janitor.Repairer.Emptied(ctx, doc, node)
 		},
+		Losing: func(ctx context.Context, doc store.BucketDoc, loss PossibleLoss) error {
+			return c.janitor.Repairer.Lose(ctx, doc, loss)
+		},
 	}, c.commands.Send)
 }
 

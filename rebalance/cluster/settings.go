@@ -117,6 +117,9 @@ type BucketChange struct {
 	Documents uint64 `json:"documents,omitempty"`
 	// Waiting are the nodes that have not answered, sorted. The change is made there when they return.
 	Waiting []string `json:"waiting,omitempty"`
+	// Serving are those of Waiting that may still serve clients after a flush. Writes that they acknowledge before they are reached will be erased too,
+	// and then reported in [BucketStatus].Losses.
+	Serving []string `json:"serving,omitempty"`
 	// Limits lists the restrictions that follow from the new number of replicas, as in [BucketStatus]. It also says where the new quota is too low
 	// for the bucket's data.
 	Limits []string `json:"limits,omitempty"`

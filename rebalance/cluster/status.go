@@ -67,6 +67,8 @@ type Erasing struct {
 	Bucket  string   `json:"bucket"`
 	Deleted bool     `json:"deleted,omitempty"`
 	Nodes   []string `json:"nodes"`
+	// Serving is as in [BucketChange].
+	Serving []string `json:"serving,omitempty"`
 }
 
 // BucketStatus describes a bucket.

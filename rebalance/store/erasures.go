@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"slices"
+	"time"
 )
 
 // A bucket that is flushed or deleted may have copies on nodes that are down. What they still have to delete is recorded first, so
@@ -27,6 +28,9 @@ type Erasure struct {
 	Config string `json:"config"`
 	// Nodes are the nodes that have not carried out the erasure yet.
 	Nodes []string `json:"nodes"`
+	// Serving are those of Nodes that may have gone on serving clients after the flush that ended at Flushed. Older programs drop both fields.
+	Serving []string  `json:"serving,omitempty"`
+	Flushed time.Time `json:"flushed,omitzero"`
 }
 
 type erasuresDocument struct {

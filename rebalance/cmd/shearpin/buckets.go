@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 )
 
 // bucketsEditCommand changes the settings of a bucket.
@@ -139,5 +140,8 @@ func (c *confirmation) erase(f *managerFlags, erase eraser, bucket, done string,
 	}, func(screen *console.Console, change rebalance.BucketChange) {
 		screen.Step(fmt.Sprintf("%s %s: %d documents are gone", done, bucket, change.Documents))
 		waiting(screen, change.Waiting)
+		if len(change.Serving) > 0 {
+			screen.Step("warning: " + trouble.Unflushed(change.Serving))
+		}
 	})
 }

@@ -11,7 +11,9 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -28,7 +30,9 @@ type Options struct {
 	EndReplications func(ctx context.Context, bucket, node string) error
 	// Emptied is called when a flush has emptied the copies of a node that refuses clients.
 	Emptied func(ctx context.Context, doc store.BucketDoc, node string) error
-	Log     *slog.Logger
+	// Losing must store a loss that an erasure is about to cause.
+	Losing func(ctx context.Context, doc store.BucketDoc, loss cluster.PossibleLoss) error
+	Log    *slog.Logger
 }
 
 // Eraser executes the erasures in [store.Buckets.Erasures]. Until a node has erased its copies, they must not be used. Its methods may be
@@ -73,6 +77,22 @@ func (e *Eraser) Begin(ctx context.Context, erasure store.Erasure) error {
 	return e.change(ctx, func(left []store.Erasure) []store.Erasure { return with(left, erasure) })
 }
 
+// Flushed must be called before a flush is reported as done. It stores which of the nodes that have missed the flush may be serving clients.
+func (e *Eraser) Flushed(ctx context.Context, bucket string, mayServe []string) error {
+	missed := func(x store.Erasure) bool { return x.Bucket == bucket && !x.Deleted }
+	if !slices.ContainsFunc(e.Left(), missed) {
+		return nil
+	}
+	return e.change(ctx, func(left []store.Erasure) []store.Erasure {
+		for i, x := range left {
+			if missed(x) {
+				left[i].Serving, left[i].Flushed = lists.Intersect(mayServe, x.Nodes), time.Now()
+			}
+		}
+		return left
+	})
+}
+
 // Forget drops a bucket's outstanding erasures.
 func (e *Eraser) Forget(ctx context.Context, bucket string) error {
 	if len(e.Left()) == 0 {
@@ -95,8 +115,9 @@ func with(left []store.Erasure, added store.Erasure) []store.Erasure {
 			return includes
 		})
 	}
-	for _, other := range left {
+	for i, other := range left {
 		if other.Bucket == added.Bucket {
+			left[i].Serving = nil // their writes up to now are meant to be erased
 			added.Nodes = slices.DeleteFunc(slices.Clone(added.Nodes), func(node string) bool { return slices.Contains(other.Nodes, node) })
 		}
 	}
@@ -224,7 +245,7 @@ func (e *Eraser) carryOut(ctx context.Context, erasure store.Erasure, node strin
 	err = e.change(ctx, func(left []store.Erasure) []store.Erasure {
 		for i, other := range left {
 			if other.Bucket == erasure.Bucket && other.UUID == erasure.UUID && other.Deleted == erasure.Deleted {
-				left[i].Nodes = slices.DeleteFunc(slices.Clone(other.Nodes), func(name string) bool { return name == node })
+				left[i].Nodes, left[i].Serving = lists.Exclude(other.Nodes, node), lists.Exclude(other.Serving, node)
 			}
 		}
 		return left
@@ -261,9 +282,18 @@ func (e *Eraser) erase(ctx context.Context, erasure store.Erasure, node string) 
 		if err != nil {
 			return is, err
 		}
+		loss := cluster.PossibleLoss{Since: erasure.Flushed, Reason: "the active was out of reach during the flush, and was only erased later"}
 		for vb, chain := range doc.Map {
 			if chain.Active() == node {
 				order.Actives = append(order.Actives, uint16(vb))
+			}
+			if chain.Contains(node) && slices.Contains(erasure.Serving, chain.Active()) { // a replica too, because the active may never return
+				loss.VBuckets = append(loss.VBuckets, uint16(vb))
+			}
+		}
+		if len(loss.VBuckets) > 0 {
+			if err := e.Losing(ctx, doc, loss); err != nil {
+				return is, err
 			}
 		}
 	}

@@ -54,7 +54,8 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	for _, left := range in.Erasures() {
 		nodes := slices.DeleteFunc(left.Nodes, func(name string) bool { _, member := in.Members.Get(name); return !member })
 		if len(nodes) > 0 { // a removed node's documents are erased if it is ever added again
-			status.Erasing = append(status.Erasing, cluster.Erasing{Bucket: left.Bucket, Deleted: left.Deleted, Nodes: nodes})
+			erasing := cluster.Erasing{Bucket: left.Bucket, Deleted: left.Deleted, Nodes: nodes, Serving: lists.Intersect(left.Serving, nodes)}
+			status.Erasing = append(status.Erasing, erasing)
 		}
 	}
 	reports, err := in.Orchestrator.Reports(ctx)

@@ -38,8 +38,9 @@ type Nodes struct {
 	BeforeClients func(ctx context.Context, node string) error
 	// Refused is called when a node was found to refuse the clients of a bucket, with the time of the question.
 	Refused func(bucket, node string, asked time.Time)
-	// Emptied is as in [erase.Options].
+	// Emptied and Losing are as in [erase.Options].
 	Emptied func(ctx context.Context, doc store.BucketDoc, node string) error
+	Losing  func(ctx context.Context, doc store.BucketDoc, loss cluster.PossibleLoss) error
 	// Turns is the lock for changing an engine's list of nodes.
 	Turns  *enginecmd.Turns
 	Limits *cluster.Limits
@@ -69,7 +70,7 @@ func New(n *Nodes, send enginecmd.Send) *Nodes {
 	n.Durable, n.Former = &DurableReplicas{fewer: map[bucketOn]int{}}, &FormerAgents{nodes: n, silent: map[string]time.Time{}}
 	n.Eraser = erase.New(erase.Options{
 		Buckets: n.Buckets, Send: n.send, Turns: n.creating, Allowed: n.Guard.mayErase, EndReplications: n.Workers.renewRemote, Log: n.Logs.Logger,
-		Emptied: n.Emptied,
+		Emptied: n.Emptied, Losing: n.Losing,
 	})
 	return n
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/bits"
+	"slices"
 	"strings"
 	"time"
 
@@ -300,7 +301,7 @@ func (c *Control) Erase(ctx context.Context, bucket string, deletes, confirmed b
 	change = cluster.BucketChange{Documents: documents}
 	for _, left := range e.Eraser.Left() {
 		if left.Bucket == e.bucket {
-			change.Waiting = lists.Union(change.Waiting, left.Nodes)
+			change.Waiting, change.Serving = lists.Union(change.Waiting, left.Nodes), append(change.Serving, left.Serving...)
 		}
 	}
 	return change, nil
@@ -375,5 +376,15 @@ func (e *erasure) erase(ctx context.Context) error {
 	}
 	log.Info("bucket_flushed")
 	e.Events.Publish(cluster.BucketFlushed{Bucket: e.bucket, At: time.Now()})
-	return e.Workers.Start(ctx, e.bucket, e.doc.Servers)
+	return errors.Join(e.Eraser.Flushed(ctx, e.bucket, e.mayServe()), e.Workers.Start(ctx, e.bucket, e.doc.Servers))
+}
+
+// mayServe returns the nodes with actives, except those whose engines don't run: they erase their copies before they admit clients again.
+func (e *erasure) mayServe() (names []string) {
+	for _, n := range e.NodeStatuses() {
+		if n.Problem != cluster.NodeRefused && slices.ContainsFunc(e.doc.Map, func(c vbmap.Chain) bool { return c.Active() == n.Node }) {
+			names = append(names, n.Node)
+		}
+	}
+	return names
 }

@@ -129,6 +129,16 @@ func (r *Repairer) Recreating(ctx context.Context, doc store.BucketDoc) error {
 	return r.track(ctx, doc, func(t *insync.Tracker) { t.Recreating(r.now(), doc.Map, doc.Target) })
 }
 
+// Lose records a loss that no repair causes.
+func (r *Repairer) Lose(ctx context.Context, doc store.BucketDoc, loss cluster.PossibleLoss) error {
+	loss.Found = r.now()
+	return r.track(ctx, doc, func(t *insync.Tracker) {
+		for _, vb := range loss.VBuckets {
+			t.Lose(loss, vb)
+		}
+	})
+}
+
 // Distrust is [insync.Tracker.Distrust].
 func (r *Repairer) Distrust(ctx context.Context, doc store.BucketDoc) error {
 	return r.track(ctx, doc, func(t *insync.Tracker) { t.Distrust(r.now(), doc) })

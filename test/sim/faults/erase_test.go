@@ -3,6 +3,8 @@
 package faults
 
 import (
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -98,5 +100,43 @@ func TestFlushedDocumentsDoNotReturnFromANodeThatIsStillUnreachable(t *testing.T
 		w.tell("mend manager n3", "wait 30s", "stop n3", "start n3", "wait 60s")
 		assert.Positive(w.t, w.oldCopiesOn("n2"))
 		assert.Zero(w.t, w.oldCopiesOn("n3"))
+	})
+}
+
+// Both copies of vb 1 are out of the manager's reach, so they go on acknowledging durable writes.
+func TestAFlushReportsTheWritesThatItErasesLater(t *testing.T) {
+	withFilledBucket(t, func(w *world) {
+		at := vbucket{buckets[0], 1}
+		cut := slices.Sorted(slices.Values(w.chainOf(at)))
+		w.tell("cut "+strings.Join(cut, " "), "wait 10s")
+		change, err := w.manager.FlushBucket(w.t.Context(), at.bucket, rebalance.DiscardDocuments())
+		require.NoError(w.t, err)
+		clear(w.ledger.writes)
+		require.True(w.t, w.takesDurableWrite(at))
+		w.tell("stop-manager", "start-manager", "wait 2s")
+		assert.Equal(w.t, cut, change.Serving)
+		assert.Equal(w.t, []rebalance.Erasing{{Bucket: at.bucket, Nodes: cut, Serving: cut}}, w.status().Erasing)
+		assert.Empty(w.t, w.status().Buckets[0].Losses, "nothing is lost yet")
+
+		w.recover()
+		require.NotEmpty(w.t, w.ledger.lost[at])
+		var reported []uint16
+		for _, loss := range w.status().Buckets[0].Losses {
+			reported = append(reported, loss.VBuckets...)
+		}
+		assert.ElementsMatch(w.t, []uint16{1, 3}, reported, "those whose actives were cut off")
+	})
+}
+
+func TestAFlushReportsNoLossOnAnEngineThatWasNotRunning(t *testing.T) {
+	withFilledBucket(t, func(w *world) {
+		w.tell("stop n3", "wait 10s")
+		change, err := w.manager.FlushBucket(w.t.Context(), buckets[0], rebalance.DiscardDocuments())
+		require.NoError(w.t, err)
+		assert.Equal(w.t, []string{"n3"}, change.Waiting)
+		assert.Empty(w.t, change.Serving)
+		clear(w.ledger.writes)
+		w.recover()
+		assert.Empty(w.t, w.status().Buckets[0].Losses)
 	})
 }

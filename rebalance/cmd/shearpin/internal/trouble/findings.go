@@ -161,8 +161,16 @@ func Erasing(all []cluster.Erasing) (found []Finding) {
 			what = "copies of this deleted bucket"
 		}
 		found = append(found, say(Note, "%s: %s still has %s; they will be deleted when the node returns", e.Bucket, strings.Join(e.Nodes, ", "), what))
+		if len(e.Serving) > 0 {
+			found = append(found, say(Warning, "%s: %s", e.Bucket, Unflushed(e.Serving)))
+		}
 	}
 	return found
+}
+
+// Unflushed warns of nodes that have missed a flush.
+func Unflushed(nodes []string) string {
+	return advice.And(nodes) + " may still serve clients. Writes that are acknowledged there will be erased as soon as the manager gets through"
 }
 
 // Configuration says where the cluster differs from its configuration file.
