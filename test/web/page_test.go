@@ -277,7 +277,9 @@ func TestThePageTellsOfAnAutomaticFailover(t *testing.T) {
 	demo, until := startDemo(t, "kill-node")
 	p := open(t, until(`http://\S+`))
 	until("The cluster stays")
-	p.shows("#incident-list", "Failed over: n3", "n3 went down", "No acknowledged durable write was lost", "all vbuckets have their replicas again", "Left to do")
+	p.shows("#incident-list", "Failed over: n3", "n3 went down", "No acknowledged durable write was lost", "all vbuckets have their replicas again",
+		"the manager added n3 back", "has restored the placement")
+	p.holds(`!document.querySelector("#incident-list").textContent.includes("Left to do")`)
 	p.shows("#marks", "n3 is down", "n3 failed over", "rebalance complete")
 	p.shows(`[data-series="missing"]`, "peak 32")
 	p.holds(`document.querySelectorAll('[data-series="ops"] u').length >= 4`)
