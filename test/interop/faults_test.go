@@ -201,7 +201,8 @@ func (c *staleClient) end() (written map[string]int, refused int) {
 }
 
 // Of two replicas, one is complete. The other has begun to receive the vbucket again from the start: its seqno is
-// higher, but it does not have everything that the first one has.
+// higher, but it does not have everything that the first one has. The failover must be forced, because the manager dies with the active and there
+// are no agents: nothing shows that the complete replica kept up until then.
 func TestAHalfReceivedCopyIsNotPromoted(t *testing.T) {
 	s := newSite(t)
 	s.idle()
@@ -210,6 +211,8 @@ func TestAHalfReceivedCopyIsNotPromoted(t *testing.T) {
 	s.moreWrites(work, 300)
 	acked := work.end()
 	chains := s.chains()
+	_, err := s.command("verify", bucketName) // a write may have been confirmed only by the replica that is about to be replaced
+	require.NoError(t, err)
 	s.manager.kill()
 	s.nodes[0].kill()
 	half := 0
@@ -221,7 +224,9 @@ func TestAHalfReceivedCopyIsNotPromoted(t *testing.T) {
 		}
 	}
 	s.manager.start()
-	_, err := s.command("failover", s.nodes[0].name)
+	_, err = s.command("failover", s.nodes[0].name)
+	require.ErrorContains(t, err, "would lose data")
+	_, err = s.command("failover", s.nodes[0].name, "--allow-unsafe")
 	require.NoError(t, err)
 	s.requireDurable(work)
 	t.Logf("%d half-received copies, %d durable writes acknowledged, all there", half, acked)
