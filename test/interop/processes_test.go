@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -91,19 +92,36 @@ func newEmptySite(t *testing.T) *site {
 	return s
 }
 
-// build makes the command.
+// scratch is a folder that lasts for all tests.
+var scratch string
+
+func TestMain(m *testing.M) {
+	var err error
+	if scratch, err = os.MkdirTemp("", "interop"); err != nil {
+		panic(err)
+	}
+	defer func() { _ = os.RemoveAll(scratch) }() // it is temporary anyway
+	m.Run()
+}
+
+// program is the path of the command, which is built only once.
+var program = sync.OnceValues(func() (string, error) {
+	if *built != "" {
+		return filepath.Abs(*built)
+	}
+	path := filepath.Join(scratch, "shearpin")
+	if said, err := exec.Command("go", "-C", "../..", "build", "-o", path, "./rebalance/cmd/shearpin").CombinedOutput(); err != nil {
+		return "", fmt.Errorf("%w: %s", err, said)
+	}
+	return path, nil
+})
+
+// build puts the command into the site's folder.
 func (s *site) build() {
 	s.t.Helper()
-	if *built != "" {
-		path, err := filepath.Abs(*built)
-		require.NoError(s.t, err)
-		require.NoError(s.t, os.Symlink(path, s.path("shearpin")))
-		return
-	}
-	build := exec.CommandContext(s.t.Context(), "go", "build", "-o", s.path("shearpin"), "./rebalance/cmd/shearpin")
-	build.Dir = "../.."
-	said, err := build.CombinedOutput()
-	require.NoError(s.t, err, "%s", said)
+	path, err := program()
+	require.NoError(s.t, err)
+	require.NoError(s.t, os.Symlink(path, s.path("shearpin")))
 }
 
 // manage starts a manager of all nodes, and waits until it has the bucket. Without a user, the nodes have no accounts.
