@@ -1,5 +1,5 @@
 // Package sim runs whole clusters on production code, in virtual time: embedded nodes, a manager with all its
-// processes, writers, and between them an in-memory network that is slow, stalls and breaks. A seed determines the
+// processes, clients that write, touch and delete, and between them an in-memory network that is slow, stalls and breaks. A seed determines the
 // faults and their times; hours of simulated time take a second. It has only tests.
 //
 //	go test ./test/sim -sims 1000 -v

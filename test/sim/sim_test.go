@@ -8,6 +8,7 @@ import (
 	"flag"
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -16,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/test/seeds"
@@ -43,7 +45,11 @@ func simulate(t *testing.T, seed uint64, agents bool) {
 		synctest.Test(t, func(t *testing.T) {
 			w := newWorld(t, seed, agents)
 			w.startWriters()
+			mishaps := rand.New(rand.NewPCG(seed, 1))
 			for range 5 + w.dice.IntN(8) {
+				if mishaps.IntN(3) == 0 {
+					w.failRead(mishaps)
+				}
 				most := 30 * time.Second
 				if w.happen() && w.dice.IntN(4) > 0 {
 					most = 50 * w.latency // while it is moving vbuckets
@@ -103,6 +109,19 @@ func (w *world) happen() (moves bool) {
 		w.startAgent(n)
 	}
 	return false
+}
+
+// failRead makes a node refuse one request for statistics, seqnos or a failover log in the next seconds, unless the observer sends it.
+func (w *world) failRead(dice *rand.Rand) {
+	n, opcode := w.nodes[dice.IntN(len(w.nodes))], []mcbp.Opcode{mcbp.OpStat, mcbp.OpGetAllVBSeqnos, mcbp.OpGetFailoverLog}[dice.IntN(3)]
+	w.log.Info("sim: a read fails", "node", n.name, "opcode", opcode)
+	unobserved := func(mcbp.Frame) bool { return !w.looking.Load() }
+	refusal, err := n.faults.Add(fault.Rule{
+		Match: fault.Match{Role: fault.Client, Direction: fault.Received, Opcodes: []mcbp.Opcode{opcode}, Where: unobserved},
+		After: dice.IntN(1 << dice.IntN(6)), Times: 1, Do: fault.Answer{Status: mcbp.StatusTemporaryFailure},
+	})
+	require.NoError(w.t, err)
+	w.later(5*time.Second, refusal.Remove)
 }
 
 // later undoes a fault after d.

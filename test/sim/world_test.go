@@ -10,6 +10,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -20,6 +21,7 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/kvnode"
+	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -63,7 +65,9 @@ type world struct {
 	// run is the latest rebalance.
 	run *rebalance.Run
 
-	faults  sync.WaitGroup // those not undone yet
+	faults sync.WaitGroup // those not undone yet
+	// looking means that the observer is reading a node.
+	looking atomic.Bool
 	ledgers []*ledger
 	writers sync.WaitGroup
 	// rest is how long a writer pauses after each write.
@@ -72,8 +76,9 @@ type world struct {
 }
 
 type simNode struct {
-	name string
-	node *kvnode.Node
+	name   string
+	node   *kvnode.Node
+	faults *fault.Script
 	// agent is nil if the manager replicates into the node.
 	agent     *rebalance.Agent
 	agentAddr string
@@ -141,9 +146,10 @@ func newWorld(t *testing.T, seed uint64, agents bool) *world {
 }
 
 func (w *world) startNode(name string) {
-	node, err := kvnode.Start(kvnode.Options{Name: name, Listener: w.net.Listen(name + ":11210")})
+	faults := fault.NewScript(1)
+	node, err := kvnode.Start(kvnode.Options{Name: name, Listener: w.net.Listen(name + ":11210"), Faults: faults})
 	require.NoError(w.t, err)
-	n := &simNode{name: name, node: node}
+	n := &simNode{name: name, node: node, faults: faults}
 	w.nodes = append(w.nodes, n)
 	if w.agents {
 		w.startAgent(n)
@@ -203,6 +209,8 @@ func (w *world) look(n *simNode) {
 	}
 	ctx, cancel := context.WithTimeout(w.t.Context(), time.Minute)
 	defer cancel()
+	w.looking.Store(true)
+	defer w.looking.Store(false)
 	if n.watch == nil {
 		client, err := w.client(ctx, observer, n)
 		if err != nil {

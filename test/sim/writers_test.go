@@ -4,6 +4,7 @@ package sim
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"strconv"
@@ -56,7 +57,28 @@ func (w *writer) write(ctx context.Context) {
 				first[vb]++
 			}
 		}
+		if turn%3 == 0 {
+			w.useSession(ctx, uint16(vb), turn/(3*vbuckets))
+		}
 		elapse(ctx, w.rest)
+	}
+}
+
+// useSession writes, touches, reads or deletes a document that soon expires. Its value isn't checked, but its replicas must end up equal.
+func (w *writer) useSession(ctx context.Context, vb uint16, round int) {
+	if w.chains == nil || w.clients[w.chains[vb].Active()] == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, writerPatience)
+	defer cancel()
+	const seconds = 1
+	set := mcbp.Packet{Opcode: mcbp.OpSet, Extras: binary.BigEndian.AppendUint64(nil, seconds), Value: []byte("value")}
+	touch := mcbp.Packet{Opcode: mcbp.OpTouch, Extras: binary.BigEndian.AppendUint32(nil, 2*seconds)}
+	requests := []mcbp.Packet{set, touch, {Opcode: mcbp.OpDelete}, set, {Opcode: mcbp.OpGet}, {Opcode: mcbp.OpGet}, {Opcode: mcbp.OpGet}}
+	request, name := requests[round%len(requests)], w.chains[vb].Active()
+	request.VBucket, request.Key = vb, []byte("session")
+	if _, err := w.clients[name].Do(ctx, &request); err != nil {
+		w.drop(name)
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"flag"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
@@ -25,6 +26,8 @@ const (
 )
 
 var lulls = flag.Bool("lulls", false, "make the clients pause half of the time")
+
+func lull() bool { return *lulls && time.Now().Unix()/lullSeconds%2 == 1 }
 
 // client sends requests to the active that the current map names. Faults of the network don't affect it.
 type client struct {
@@ -116,7 +119,7 @@ func (w *world) startWriters() (stop func()) {
 			ticker := time.NewTicker(writeInterval)
 			defer ticker.Stop()
 			for turn := 0; ctx.Err() == nil; turn++ {
-				if !*lulls || time.Now().Unix()/lullSeconds%2 == 0 {
+				if !lull() {
 					_ = c.write(all[turn%len(all)], level) // a failed write promises nothing
 				}
 				<-ticker.C
@@ -124,6 +127,11 @@ func (w *world) startWriters() (stop func()) {
 		})
 	}
 	writers.Go(func() { w.writeWithOldMaps(ctx) })
+	if w.sessions {
+		w.restarts = make(chan string, w.nodes)
+		dice := rand.New(rand.NewPCG(w.dice.Uint64(), 0))
+		writers.Go(func() { w.keepSessions(ctx, dice) })
+	}
 	return func() {
 		cancel()
 		writers.Wait()

@@ -43,6 +43,8 @@ type shape struct {
 	onlyDCP bool
 	// young means that the story begins as soon as the buckets exist.
 	young bool
+	// sessions adds the clients of sessions_test.go.
+	sessions bool
 }
 
 // world is the machines of one simulation.
@@ -76,6 +78,9 @@ type world struct {
 	armed atomic.Pointer[trap]
 
 	ledger *ledger
+	// restarts tells the clients with sessions of engines that have started again, and touches counts their touches.
+	restarts chan string
+	touches  atomic.Uint32
 	// discards means that the operator gives up diverged copies that are in the way of a rebalance.
 	discards bool
 	// unsafe means that the operator has allowed a failover that may leave two actives.
@@ -166,6 +171,10 @@ func (w *world) startEngine(m *machine) {
 	if m.engine == nil {
 		m.engine = w.newEngine(m)
 		m.starts++
+		select {
+		case w.restarts <- m.name:
+		default: // nobody keeps sessions
+		}
 	}
 }
 

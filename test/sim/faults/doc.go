@@ -2,13 +2,14 @@
 // tests.
 //
 // Engines are killed, stopped and frozen, and come back with their own files, older ones or none. Agents and managers stop, links hang or
-// are slow, and the network splits. Meanwhile clients write, and an operator follows the advice of the status. A ledger records every acknowledged write, and checks these
+// are slow, and the network splits. Meanwhile clients write, touch and delete, documents expire, and an operator follows the advice of the status. A ledger records every acknowledged write, and checks these
 // rules:
 //
 //   - If a durable write is missing, there must have been a warning that named its vbucket and a time no later than the write. The warning
 //     must have come before the command that discarded the write.
 //   - The same holds for a plain write, unless its node failed within 5 s.
 //   - After a single fault, with all replicas in sync, no failover is refused.
+//   - After a single crash, every vbucket serves again without a command.
 //
 // What the manager says is checked too:
 //
@@ -23,7 +24,7 @@
 //
 // testdata/stories has sequences that once lost writes. To try random ones:
 //
-//	go test -tags long ./test/sim/faults -sims 1000 -v [-partitions | -aims | -surroundings | -meddles]
+//	go test -tags long ./test/sim/faults -sims 1000 -v [-partitions | -aims | -surroundings | -meddles] [-failing-reads]
 //
 // A failure prints its steps, which can be pasted into that file.
 package faults

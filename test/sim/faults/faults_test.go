@@ -26,6 +26,7 @@ var (
 	aims       = flag.Bool("aims", false, "make a random fault fall between two steps of an operation")
 	surrounded = flag.Bool("surroundings", false, "add slow and dead resolvers, wrong clocks and read-only disks to the random faults")
 	meddles    = flag.Bool("meddles", false, "let the operator give commands while the cluster heals itself")
+	misreads   = flag.Bool("failing-reads", false, "let single reads of managers and agents fail between the random faults")
 	showLogs   = flag.Bool("logs", false, "with -v, print the logs of simulations that pass too")
 )
 
@@ -59,6 +60,7 @@ func (c *counts) String() string {
 //	maintenance on|off
 //	small-disk, fail-disk, mend-disk NODE   only a small disk can be filled under a real engine
 //	hang-consumers, unhang-consumers NODE   its engine stops reading replications, even new ones, but answers everything else
+//	fail-read stats|seqnos|failover-log N NODE   its engine answers N more such requests, and refuses the next one
 //	kill-in-takeover NODE                   start a rebalance, and kill the machine when it has taken over a vbucket
 //	aim KIND N STEP...                      set a trap: STEP happens just after the manager's Nth step of a kind, in the next failover by command
 //	spring                                  or else in what it does by itself now
@@ -140,6 +142,8 @@ func (w *world) step(line string) (outcome string) {
 		w.mendDisk(m)
 	case "hang-consumers", "unhang-consumers":
 		w.deafen(m, words[0] == "hang-consumers")
+	case "fail-read":
+		w.failRead(words[1], words[2], m)
 	case "kill-in-takeover":
 		w.killInTakeover(m)
 	case "aim":
@@ -220,7 +224,7 @@ func TestStories(t *testing.T) {
 		if !long.Runs(d.Cmd, "heals") {
 			return d.Expected
 		}
-		s, seed := shape{agents: d.HasArg("agents"), young: d.HasArg("young")}, uint64(1)
+		s, seed := shape{agents: d.HasArg("agents"), young: d.HasArg("young"), sessions: d.HasArg("sessions")}, uint64(1)
 		d.ScanArgs(t, "nodes", &s.nodes)
 		d.ScanArgs(t, "replicas", &s.replicas)
 		d.MaybeScanArgs(t, "spares", &s.spares)
@@ -262,13 +266,17 @@ func TestRandomFaults(t *testing.T) {
 			} else if *meddles {
 				invent = randomMeddling
 			}
-			s, story, single := invent(rand.New(rand.NewPCG(seed, 0)))
+			dice := rand.New(rand.NewPCG(seed, 0))
+			s, story, single := invent(dice)
+			if s.sessions = true; *misreads {
+				story, single = withFailingReads(dice, s, story), false
+			}
 			if s.young = seed%3 == 0; s.young && slices.Contains(story[:slices.Index(story, "wait 8s")+1], "stop-manager") {
 				single = false // no agent has polled the active yet, so the failover may be refused. The manual says so
 			}
 			defer func() {
 				if t.Failed() {
-					t.Logf("story nodes=%d spares=%d replicas=%d seed=%d%s\n%s", s.nodes, s.spares, s.replicas, seed,
+					t.Logf("story nodes=%d spares=%d replicas=%d seed=%d sessions%s\n%s", s.nodes, s.spares, s.replicas, seed,
 						map[bool]string{true: " agents"}[s.agents]+map[bool]string{true: " young"}[s.young], strings.Join(story, ", "))
 				}
 			}()

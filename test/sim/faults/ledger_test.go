@@ -21,10 +21,11 @@ type vbucket struct {
 	vb     uint16
 }
 
-// write is an acknowledged write of a new document.
+// write is an acknowledged write of a new document, or its deletion.
 type write struct {
 	key, node string
 	durable   bool
+	deletes   bool
 	at        time.Time
 }
 
@@ -120,11 +121,14 @@ func (w *world) findMissing() (missing map[vbucket][]write, unread []vbucket) {
 			continue
 		}
 		for _, written := range w.ledger.in(at) {
-			if err := c.get(at, written.key); errors.Is(err, mcbp.StatusKeyNotFound) {
-				missing[at] = append(missing[at], written)
-			} else if err != nil {
+			err := c.get(at, written.key)
+			gone := errors.Is(err, mcbp.StatusKeyNotFound)
+			if err != nil && !gone {
 				unread = append(unread, at)
 				break
+			}
+			if gone != written.deletes {
+				missing[at] = append(missing[at], written)
 			}
 		}
 	}
