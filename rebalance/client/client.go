@@ -251,7 +251,7 @@ func (c *Client) ask(ctx context.Context, m manager, method, path string, in any
 	}
 	if answer.StatusCode >= http.StatusMultipleChoices {
 		defer answer.Body.Close()
-		return nil, refusal(answer)
+		return nil, refusal(answer, m.where)
 	}
 	return answer, nil
 }
@@ -267,17 +267,21 @@ func (c *Client) lost(ctx context.Context, err error) error {
 }
 
 // refusal decodes an error answer.
-func refusal(answer *http.Response) error {
+func refusal(answer *http.Response, where string) error {
 	text, err := io.ReadAll(io.LimitReader(answer.Body, 1<<20))
 	if err != nil {
 		return fmt.Errorf("status %s: %w", answer.Status, err)
 	}
 	var body Refusal
 	kind, _, _ := mime.ParseMediaType(answer.Header.Get("Content-Type"))
-	if kind != "application/json" || json.Unmarshal(text, &body) != nil || body.Error == nil {
-		return &Problem{Code: CodeFailed, Text: "status " + answer.Status + ": " + strings.TrimSpace(string(text[:min(len(text), 200)]))}
+	if kind == "application/json" && json.Unmarshal(text, &body) == nil && body.Error != nil {
+		return body.Error
 	}
-	return body.Error
+	switch answer.StatusCode {
+	case http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout: // a manager would have sent JSON
+		return &UnreachableError{Where: where, Err: fmt.Errorf("a proxy answers with %d %s", answer.StatusCode, http.StatusText(answer.StatusCode))}
+	}
+	return &Problem{Code: CodeFailed, Text: "status " + answer.Status + ": " + strings.TrimSpace(string(text[:min(len(text), 200)]))}
 }
 
 // errSilent means that the manager stopped sending.

@@ -91,13 +91,13 @@ var errEnough = errors.New("enough")
 
 func TestAnswersThatAreNotOurs(t *testing.T) {
 	for body, want := range map[string]string{
-		"<html>proxy</html>": "status 502 Bad Gateway: <html>proxy</html>",
-		"{}":                 "status 502 Bad Gateway: {}",
-		`{"error": null}`:    "status 502 Bad Gateway",
+		"<html>proxy</html>": "status 404 Not Found: <html>proxy</html>",
+		"{}":                 "status 404 Not Found: {}",
+		`{"error": null}`:    "status 404 Not Found",
 	} {
 		api := answering(t, func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", "application/json")
-			w.WriteHeader(http.StatusBadGateway)
+			w.WriteHeader(http.StatusNotFound)
 			_, _ = w.Write([]byte(body))
 		})
 		require.ErrorContains(t, api.Do(t.Context(), http.MethodGet, "/", nil, nil), want)
@@ -106,6 +106,20 @@ func TestAnswersThatAreNotOurs(t *testing.T) {
 		http.Redirect(w, r, "http://example.com", http.StatusFound)
 	})
 	require.ErrorContains(t, api.Do(t.Context(), http.MethodGet, "/", nil, nil), "status 302", "the token is for nobody else")
+}
+
+func TestAProxyWithoutAManagerIsLikeNoAnswer(t *testing.T) {
+	for _, status := range []int{http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout} {
+		api := answering(t, func(w http.ResponseWriter, _ *http.Request) {
+			w.WriteHeader(status)
+			_, _ = w.Write([]byte("<html>proxy</html>"))
+		})
+		_, err := api.Status(t.Context())
+		var unreachable *client.UnreachableError
+		require.ErrorAs(t, err, &unreachable)
+		assert.Contains(t, err.Error(), http.StatusText(status))
+		assert.NotContains(t, err.Error(), "<html>")
+	}
 }
 
 func TestAnAnswerThatLacksSomethingSaysSo(t *testing.T) {

@@ -35,6 +35,7 @@ func TestAStreamRepeatsItselfRatherThanBeingSilent(t *testing.T) {
 		actortest.Elapse(3 * client.Heartbeat)
 		cancel()
 		<-ended
+		assert.Equal(t, "no", answer.Header().Get("X-Accel-Buffering"), "nginx would hold the lines back")
 		lines := strings.Split(strings.TrimSpace(answer.Body.String()), "\n")
 		require.Len(t, lines, 4, "once when it happened, and at each heartbeat")
 		for _, line := range lines {

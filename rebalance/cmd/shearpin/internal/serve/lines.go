@@ -16,6 +16,7 @@ type lines struct {
 func newLines(w http.ResponseWriter) lines {
 	w.Header().Set("Content-Type", "application/x-ndjson")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
+	w.Header().Set("X-Accel-Buffering", "no") // otherwise nginx would hold the lines back
 	return lines{w, http.NewResponseController(w)}
 }
 
