@@ -104,6 +104,9 @@ func TestRefusalsOfAgentsAreUnderstood(t *testing.T) {
 			Node: "n1", Err: &transport.IdentityError{Wanted: transport.Agent("n1"), Is: []transport.Identity{transport.Agent("n2")}},
 		},
 		"node n1 belongs to another cluster (uuid abc): remove it there, or if this manager has lost its store: shearpin buckets adopt BUCKET": &wire.WrongCluster{Node: "n1", Cluster: "abc"},
+		"node n1 belongs to another cluster (uuid abc), which has replaced this one: if this machine was declared lost, turn it off and erase its disks": &wire.WrongCluster{
+			Node: "n1", Cluster: "abc", Left: true,
+		},
 	} {
 		known := nodes.Refusal("n1", err)
 		require.EqualError(t, known, want)

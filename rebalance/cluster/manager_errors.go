@@ -21,12 +21,18 @@ type NodeTakenError struct {
 	Node string
 	// Cluster is the other cluster's name, empty if it is not known.
 	Cluster, UUID string
+	// Left means that the other cluster has taken the node over from this one, in a recovery or an adoption.
+	Left bool `json:",omitempty"`
 }
 
 func (e *NodeTakenError) Error() string {
 	cluster := "another cluster"
 	if e.Cluster != "" {
 		cluster = fmt.Sprintf("the cluster %q", e.Cluster)
+	}
+	if e.Left { // adopting would take the node away from the cluster that clients use now
+		return fmt.Sprintf("node %s belongs to %s (uuid %s), which has replaced this one: if this machine was declared lost, turn it off and erase its disks",
+			e.Node, cluster, e.UUID)
 	}
 	return fmt.Sprintf("node %s belongs to %s (uuid %s): remove it there, or if this manager has lost its store: %s",
 		e.Node, cluster, e.UUID, advice.NodeTaken().Command)

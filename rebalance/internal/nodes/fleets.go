@@ -193,7 +193,7 @@ func Refusal(node string, err error) error {
 	case errors.As(err, &restarted):
 		return &cluster.AgentRestartedError{Node: node}
 	case errors.As(err, &wrong):
-		return &cluster.NodeTakenError{Node: node, UUID: wrong.Cluster}
+		return &cluster.NodeTakenError{Node: node, UUID: wrong.Cluster, Left: wrong.Left}
 	case errors.As(err, &other):
 		return problem(true, nil, "has the wrong address: the agent at that address belongs to %s", other.Is)
 	case errors.As(err, &protocol):

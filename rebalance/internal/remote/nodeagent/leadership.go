@@ -14,6 +14,8 @@ type leader struct {
 	Cluster string    `json:"cluster,omitempty"`
 	Term    wire.Term `json:"term,omitzero"`
 	Manager string    `json:"manager,omitempty"`
+	// Left is the cluster from which Cluster has taken the node over, if any.
+	Left string `json:"left,omitempty"`
 }
 
 // leadership decides which manager's requests are accepted. It is pure.
@@ -38,7 +40,7 @@ var errNobody = errors.New("the request does not say which cluster and manager i
 
 // hello returns the new leader and the protocol to use, or why the manager is refused.
 func (l *leadership) hello(r *wire.Request, h *wire.Hello) (next leader, protocol int, err error) {
-	next = leader{r.Cluster, r.Term, r.Manager}
+	next = leader{r.Cluster, r.Term, r.Manager, l.Left}
 	changesSides := slices.Contains(h.Former, l.Cluster)
 	switch {
 	case r.Cluster == "" || r.Manager == "":
@@ -46,6 +48,7 @@ func (l *leadership) hello(r *wire.Request, h *wire.Hello) (next leader, protoco
 	case h.Node != l.node:
 		err = &wire.WrongNode{Wanted: h.Node, Is: l.node}
 	case l.Cluster == "" || changesSides && l.Cluster != r.Cluster:
+		next.Left = l.Cluster
 	default:
 		err = l.recognise(r)
 	}
@@ -64,7 +67,7 @@ func (l *leadership) hello(r *wire.Request, h *wire.Hello) (next leader, protoco
 func (l *leadership) recognise(r *wire.Request) error {
 	switch newer := r.Term.Compare(l.Term); {
 	case r.Cluster != l.Cluster:
-		return &wire.WrongCluster{Node: l.node, Cluster: l.Cluster}
+		return &wire.WrongCluster{Node: l.node, Cluster: l.Cluster, Left: l.Left != "" && l.Left == r.Cluster}
 	case newer < 0:
 		return &wire.OldTerm{Got: r.Term, Current: l.Term}
 	case newer == 0 && r.Manager != l.Manager:

@@ -108,8 +108,15 @@ func TestANodeThatWasTakenOverChangesSides(t *testing.T) {
 	h.Former = []string{"b", "c"}
 	next, _, err := l.hello(&wire.Request{Cluster: "d", Manager: "m9", Term: wire.Term{Revision: 1}}, h)
 	require.NoError(t, err)
-	assert.Equal(t, leader{"d", wire.Term{Revision: 1}, "m9"}, next)
+	assert.Equal(t, leader{"d", wire.Term{Revision: 1}, "m9", "c"}, next)
 
 	_, _, err = l.hello(from("m0", 4), h)
 	assert.ErrorAs(t, err, new(*wire.OldTerm), "a cluster does not take a node over from itself")
+
+	l.begin(next, "s2", start, time.Second)
+	next, _, err = l.hello(&wire.Request{Cluster: "d", Manager: "m8", Term: wire.Term{Revision: 2}}, helloTo("n1"))
+	require.NoError(t, err)
+	l.begin(next, "s3", start, time.Second)
+	_, _, err = l.hello(from("m1", 6), helloTo("n1"))
+	assert.Equal(t, &wire.WrongCluster{Node: "n1", Cluster: "d", Left: true}, err, "the former cluster is told, also under a later leader")
 }

@@ -8,8 +8,11 @@ import (
 
 // The reasons why an agent refuses a request.
 type (
-	// WrongCluster means that the agent belongs to another cluster.
-	WrongCluster struct{ Node, Cluster string }
+	// WrongCluster means that the agent belongs to another cluster. Left means that it has left the cluster that asks.
+	WrongCluster struct {
+		Node, Cluster string
+		Left          bool `json:",omitempty"`
+	}
 	// WrongNode means that another node's agent was reached.
 	WrongNode struct{ Wanted, Is string }
 	// OldTerm means that another manager leads now.
