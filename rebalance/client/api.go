@@ -181,6 +181,8 @@ type Managers struct {
 	// Missing is the number of configured managers that are neither the leader nor a standby.
 	Missing int          `json:"missing,omitempty"`
 	Etcd    []EtcdMember `json:"etcd"`
+	// EtcdPeers has the peer URL of each member that etcd really has, whereas Etcd has the configured endpoints. It is empty if etcd doesn't say.
+	EtcdPeers []string `json:"etcd_peers,omitempty"`
 	// EmptyStore means that the store has no buckets and all agents reject this manager, so the cluster may already have another leader.
 	EmptyStore bool `json:"empty_store,omitempty"`
 	// LostButAnswering are the nodes that a recovery has declared lost in the last 30 days, but whose addresses accept connections.

@@ -25,6 +25,8 @@ type calls interface {
 	Agree(ctx context.Context) error
 	// Members queries the health of each endpoint.
 	Members(ctx context.Context) []Member
+	// Peers returns the peer URL of each member that etcd has.
+	Peers(ctx context.Context) ([]string, error)
 	// Read returns up to limit keys in the range [from, before). It sees all earlier writes.
 	Read(ctx context.Context, from, before string, limit int) ([]pair, error)
 	// Write applies all changes if all conditions hold. Otherwise it applies none, and returns the current values of the conditions' keys.

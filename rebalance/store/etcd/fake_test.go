@@ -219,3 +219,5 @@ func (l *link) Revoke(ctx context.Context, id int64) error {
 func (l *link) Agree(context.Context) error { return nil }
 
 func (l *link) Members(context.Context) []Member { return nil }
+
+func (l *link) Peers(context.Context) ([]string, error) { return nil, nil }

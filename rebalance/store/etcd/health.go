@@ -52,6 +52,34 @@ func (c *client) Members(ctx context.Context) []Member {
 	return all
 }
 
+// Peers returns the sorted peer URLs of the members that etcd really has, including learners. They may differ from the configured endpoints.
+func (s *Store) Peers(ctx context.Context) ([]string, error) { return s.calls.Peers(ctx) }
+
+func (c *client) Peers(ctx context.Context) ([]string, error) {
+	for urls := range each(ctx, c, c.listPeers) {
+		if len(urls) > 0 {
+			return urls, nil
+		}
+	}
+	return nil, cmp.Or(ctx.Err(), errors.New("no endpoint of etcd lists its members"))
+}
+
+// listPeers returns nil unless a member of the agreed cluster answers. The request is linearizable, so a member that was removed doesn't answer it.
+func (c *client) listPeers(ctx context.Context, m *member) (urls []string) {
+	cluster, err := m.do(func(c *clientv3.Client) (*pb.ResponseHeader, error) {
+		list, err := pb.NewClusterClient(c.ActiveConnection()).MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
+		for _, one := range list.GetMembers() {
+			urls = append(urls, strings.Join(one.GetPeerURLs(), ","))
+		}
+		return list.GetHeader(), err
+	})
+	if err != nil || c.stranger(m, cluster) != nil {
+		return nil
+	}
+	slices.Sort(urls)
+	return urls
+}
+
 func (c *client) examine(ctx context.Context, m *member) Member {
 	is := Member{Endpoint: m.endpoint}
 	cluster, err := m.identify(ctx)

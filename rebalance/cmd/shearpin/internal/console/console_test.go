@@ -117,3 +117,11 @@ func TestWhatATerminalWouldObeyIsEscaped(t *testing.T) {
 	assert.NotContains(t, out.String(), "\x1b")
 	assert.EqualError(t, &client.Problem{Text: "node " + name}, "node "+shown)
 }
+
+func TestStatusCountsTheMembersThatEtcdReallyHas(t *testing.T) {
+	for peers, want := range map[int]string{0: "3 of 3 members work", 3: "3 of 3 members work", 4: "3 of 4 members are known to work"} {
+		var out bytes.Buffer
+		console.New(&out, false).ManagerStatus(client.Status{Managers: &client.Managers{Etcd: make([]client.EtcdMember, 3), EtcdPeers: make([]string, peers)}})
+		assert.Contains(t, out.String(), want)
+	}
+}

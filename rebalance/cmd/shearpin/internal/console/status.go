@@ -78,7 +78,11 @@ func managerRows(w io.Writer, m *client.Managers) {
 		fmt.Fprintln(w, "etcd\tnot checked yet")
 		return
 	}
-	fmt.Fprintf(w, "etcd\t%d of %d members work\n", len(m.Etcd)-failing, len(m.Etcd))
+	members, verb := trouble.EtcdSize(m), "work"
+	if members > len(m.Etcd) { // only the configured endpoints are checked
+		verb = "are known to work"
+	}
+	fmt.Fprintf(w, "etcd\t%d of %d members %s\n", min(len(m.Etcd)-failing, members), members, verb)
 }
 
 // Buckets prints buckets and their problems, without regard to nodes.

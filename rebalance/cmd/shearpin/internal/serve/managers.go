@@ -86,6 +86,7 @@ func (m *Manager) survey(ctx context.Context, kept *etcd.Store) *client.Managers
 		slices.SortFunc(now.Standbys, func(a, b client.Manager) int { return strings.Compare(a.Name, b.Name) })
 	}
 	now.Missing = max(0, len(file.Managers)-1-len(now.Standbys))
+	now.EtcdPeers, _ = kept.Peers(ctx) // if this fails, the members say why
 	for _, member := range kept.Members(ctx) {
 		is := client.EtcdMember{Endpoint: member.Endpoint, Version: member.Version, Full: member.Full, Outdated: member.Outdated()}
 		if member.Err != nil {
@@ -147,6 +148,9 @@ func (m *Manager) managerMetrics() (all []prometheus.Collector) {
 	})
 	gauge("shearpin_etcd_members_failing", "Endpoints of etcd that can't be used.", func(now *client.Managers) int {
 		return len(slices.DeleteFunc(slices.Clone(now.Etcd), func(e client.EtcdMember) bool { return e.Problem == "" }))
+	})
+	gauge("shearpin_lost_machines_answering", "Machines that a recovery has declared lost, but whose addresses answer.", func(now *client.Managers) int {
+		return len(now.LostButAnswering)
 	})
 	return all
 }

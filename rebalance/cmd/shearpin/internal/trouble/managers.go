@@ -1,9 +1,11 @@
 package trouble
 
 import (
+	"cmp"
 	"net"
 	"net/url"
 	"slices"
+	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -26,11 +28,18 @@ func Managers(m *client.Managers) []Finding {
 		found = append(found, say(Warning, "%s was declared lost, but its address %s answers. If that is the old machine, turn it off and erase its disks: "+
 			"clients that reach it read old data, and their writes are lost", node.Name, node.Addr))
 	}
-	if len(m.Etcd) == 2 {
+	if EtcdSize(m) > len(m.Etcd) {
+		found = append(found, say(Warning, "etcd has %d members (%s), but etcd.endpoints lists only %d. Unless a machine is being replaced, "+
+			"list the others, or remove them with shearpin etcd remove", len(m.EtcdPeers), strings.Join(m.EtcdPeers, ", "), len(m.Etcd)))
+	}
+	if EtcdSize(m) == 2 {
 		found = append(found, say(Warning, "etcd has only two members, so losing either stops all managers"))
 	}
 	return found
 }
+
+// EtcdSize returns how many members etcd has. If it doesn't say, that is the number of configured endpoints.
+func EtcdSize(m *client.Managers) int { return cmp.Or(len(m.EtcdPeers), len(m.Etcd)) }
 
 // ManagerFailures is like [Managers], but leaves out risks that exist while all managers and members work.
 func ManagerFailures(m *client.Managers) (found []Finding) {
@@ -77,7 +86,7 @@ func ManagerAdvice(m *client.Managers, members []cluster.Member) (all []advice.A
 	case len(all) > 0:
 	case m.Missing > 0:
 		all = append(all, advice.MachineLost(""))
-	case len(m.Etcd) == 2:
+	case EtcdSize(m) == 2:
 		all = append(all, advice.TooFewManagers())
 	}
 	return slices.Compact(all)

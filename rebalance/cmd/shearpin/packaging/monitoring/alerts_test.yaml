@@ -360,6 +360,18 @@ tests:
               description: It is down, full, or belongs to another etcd cluster. shearpin status says which.
               runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/managers.md#trouble
   - input_series:
+      - {series: 'shearpin_lost_machines_answering', values: 0x30 1x60}
+    alert_rule_test:
+      - {alertname: ShearpinLostMachineAnswers, eval_time: 29m}
+      - alertname: ShearpinLostMachineAnswers
+        eval_time: 33m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: A machine that was declared lost answers again
+              description: Clients that reach it read old data, and their writes are lost. Turn it off. shearpin status says which.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#two-machines-are-lost
+  - input_series:
       - {series: 'shearpin_certificate_expiry_timestamp_seconds', values: 9999999x30 100000x60}
     alert_rule_test:
       - {alertname: ShearpinCertificateExpires, eval_time: 29m}

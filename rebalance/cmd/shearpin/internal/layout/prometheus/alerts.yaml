@@ -299,6 +299,14 @@ groups:
           summary: A member of etcd cannot be used
           description: It is down, full, or belongs to another etcd cluster. shearpin status says which.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/managers.md#trouble
+      - alert: ShearpinLostMachineAnswers
+        expr: shearpin_lost_machines_answering > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: A machine that was declared lost answers again
+          description: Clients that reach it read old data, and their writes are lost. Turn it off. shearpin status says which.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#two-machines-are-lost
       - alert: ShearpinCertificateExpires
         expr: shearpin_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 5m
