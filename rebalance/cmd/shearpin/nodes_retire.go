@@ -85,7 +85,7 @@ func (c *nodesRetireCommand) warnOfUnknownNames(members []rebalance.Member, s st
 
 func (c *nodesRetireCommand) run(_ []string, s streams) int {
 	var next retirement
-	wait := waitCommand{managerFlags: c.managerFlags, Timeout: c.Timeout, also: func(status client.Status) []string {
+	wait := waitCommand{managerFlags: c.managerFlags, Timeout: c.Timeout, Verbose: !c.JSON, also: func(status client.Status) []string {
 		next = nextRetirement(status.Status, c.Names, time.Now())
 		return next.waitFor
 	}}

@@ -28,6 +28,7 @@ type waitCommand struct {
 	Settled  bool          `help:"Wait until a machine can be taken away: for 6 s, the cluster has been healthy and balanced, with all managers, no failed-over node and no maintenance window."`
 	Buckets  []string      `placeholder:"BUCKET" help:"Wait until these buckets exist and serve clients."`
 	Timeout  time.Duration `default:"5m" help:"Give up after this time (${default})."`
+	Verbose  bool          `env:"SHEARPIN_WAIT_VERBOSE" help:"Say every 10 s what is still missing."`
 
 	// also returns further unmet conditions, for other commands that wait.
 	also func(client.Status) []string
@@ -85,7 +86,7 @@ func (c *waitCommand) await(s streams) (_ client.Status, exit int) {
 	ticker := time.NewTicker(waitEvery)
 	defer ticker.Stop()
 	began, answered, missing := time.Now(), false, []string{"the manager has not answered"}
-	troubled := began
+	troubled, sayAt := began, began.Add(silentFor)
 	for {
 		status, now, err := c.look(ctx, api, time.Since(began))
 		if err != nil || len(now) > 0 {
@@ -105,6 +106,10 @@ func (c *waitCommand) await(s streams) (_ client.Status, exit int) {
 			return status, exitComplete
 		default:
 			answered, missing = true, now
+		}
+		if c.Verbose && time.Now().After(sayAt) {
+			sayAt = time.Now().Add(10 * time.Second)
+			fmt.Fprintf(s.err, "  waiting: %s\n", printable.Line(strings.Join(missing, "; ")))
 		}
 		select {
 		case <-ticker.C:
