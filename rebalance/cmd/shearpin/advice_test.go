@@ -7,7 +7,6 @@ import (
 	"go/parser"
 	"go/token"
 	"net"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -254,11 +253,14 @@ var stories = map[string]func(t *testing.T){
 	},
 	"two managers' machines are lost": func(t *testing.T) { // test/hosts runs the plan
 		c := &troubled{t: t, dir: t.TempDir()}
-		c.require("shearpin init --host n0=db0.example.com --host n1=db1.example.com --host n2=db2.example.com; cp -r cluster before")
-		require.NoError(t, os.WriteFile(filepath.Join(c.dir, "ssh"), []byte("#!/bin/sh\ncase $* in *'recover --check'*) echo the forecast; esac"), 0o700))
+		c.require("shearpin init --host n0=db0.example.com --host n1=db1.example.com --host n2=db2.example.com > start.sh")
+		fakes, err := filepath.Abs(fakeMachines)
+		require.NoError(t, err)
+		withFakes := "export MACHINES=$PWD/machines PATH=" + advice.Word(fakes) + ":$PATH; "
+		c.require(withFakes + "sh start.sh && touch machines/db1.example.com.down machines/db2.example.com.down && cp -r cluster before")
 		way := advice.MajorityLost("n1", "n2")
 		c.reads(c.says("shearpin init --retire n1,n2", "quorum"), way)
-		c.says("PATH=$PWD:$PATH "+way.Command, "the forecast", "you confirm that these machines are off", "nothing has changed")
+		c.says(withFakes+way.Command, "the forecast", "you confirm that these machines are off", "nothing has changed")
 		c.require("diff -r before cluster")
 	},
 	"a conflict": func(t *testing.T) {

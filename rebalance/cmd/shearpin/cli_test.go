@@ -49,6 +49,9 @@ func (l leakChecked) Run() int {
 	return status
 }
 
+// fakeMachines has an ssh that runs its commands in directories.
+const fakeMachines = "internal/layout/testdata/machines"
+
 // The scripts run the program itself, as people and other programs do.
 func TestScripts(t *testing.T) {
 	files, err := filepath.Glob("testdata/script/*.txtar")
@@ -57,7 +60,9 @@ func TestScripts(t *testing.T) {
 		Files: long.Choose([]string{"testdata/script/start.txtar"}, files),
 		Setup: func(env *testscript.Env) error {
 			env.Setenv(processors, os.Getenv(processors))
-			return nil
+			fakes, err := filepath.Abs(fakeMachines)
+			env.Setenv("FAKES", fakes)
+			return err
 		},
 		Cmds: map[string]func(ts *testscript.TestScript, neg bool, args []string){
 			"result": takes(1, math.MaxInt, checkResult),

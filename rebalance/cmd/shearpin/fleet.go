@@ -1,16 +1,12 @@
 package main
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
-	"os"
-	"os/exec"
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
-	"github.com/shearpin/shearpin/rebalance/internal/filelock"
 )
 
 // machinesCommand works on the machines of a cluster that init has made. Each subcommand makes a [layout.Plan], shows it, asks, and runs it.
@@ -25,28 +21,22 @@ type machinesCommand struct {
 	Renew         machinesRenewCommand   `cmd:"" help:"Renew the certificates of all machines."`
 	ReplaceCA     machinesCACommand      `cmd:"" name:"replace-ca" help:"Replace the CAs and all keys, in three steps. See the runbook."`
 	ReplaceLogins machinesSecretsCommand `cmd:"" name:"replace-secrets" help:"Replace the engines' password and the tokens."`
+	Update        machinesUpdateCommand  `cmd:"" help:"Bring the folder up to date with the changes that were made from other copies."`
+	Cancel        machinesCancelCommand  `cmd:"" help:"Put the folder back as it was before --script, if the script has not changed a machine."`
+	Seal          machinesSealCommand    `cmd:"" hidden:"" help:"Print the encrypted copy of the folder that the machines keep."`
 }
 
-// planFlags say where the cluster's files are, and what to do with a plan.
+// planFlags say what to do with a plan.
 type planFlags struct {
-	Folder string `default:"cluster" placeholder:"DIR" help:"The folder that init wrote (${default})."`
-	Yes    bool   `xor:"how" help:"Run the plan without asking."`
-	Script bool   `xor:"how" help:"Update the folder, and print the plan as a shell script instead of running it."`
-}
+	folderFlags
 
-func (f *planFlags) validate() error { return checkPath("--folder", f.Folder) }
-
-// cluster reads the folder, which must describe a cluster.
-func (f *planFlags) cluster() (*layout.Cluster, error) {
-	cluster, err := layout.Read(f.Folder)
-	if err == nil && cluster == nil {
-		err = cmp.Or(new(layout.Cluster).CheckIntact(f.Folder), fmt.Errorf("%s contains no cluster: use --folder for the folder that init --host wrote", f.Folder))
-	}
-	return cluster, err
+	Yes    bool `xor:"how" help:"Run the plan without asking."`
+	Script bool `xor:"how" help:"Update the folder, and print the plan as a shell script instead of running it."`
 }
 
 // confirm shows a plan, and fails unless the operator agrees. Call it before changing the folder.
 func (f *planFlags) confirm(plan *layout.Plan, s streams) error {
+	plan.Remind(f.Folder)
 	if f.Script {
 		fmt.Fprint(s.err, &layout.Plan{Notes: plan.Notes})
 		return nil
@@ -63,41 +53,36 @@ func (f *planFlags) confirm(plan *layout.Plan, s streams) error {
 	return awaitTyped(ctx, "yes", s)
 }
 
-var errPlanRunning = errors.New("another command is working on these machines: run this again when it has ended")
-
-// locked runs work while no other command can change the folder or run a plan from it. The folder of a new cluster need not exist yet.
-func (f *planFlags) locked(s streams, work func() int) int {
-	folder, err := os.Open(f.Folder)
-	if err != nil {
-		return work() // which reports the error, if it is one
+// prepare lets write change the folder for a plan. [folderFlags.locked] puts the folder back, unless the plan changes a machine or is printed.
+func (f *planFlags) prepare(write func() error) error {
+	if err := layout.TakeSnapshot(f.Folder); err != nil {
+		return err
 	}
-	defer func() { _ = folder.Close() }()                                // opened only for locking, so the error doesn't matter
-	if errors.Is(filelock.Try(folder, errPlanRunning), errPlanRunning) { // a file system without locks must not prevent a repair
-		return fail(errPlanRunning, exitFailed, s)
+	if err := write(); err != nil {
+		return err
 	}
-	return work()
+	return layout.RememberUser(f.Folder, f.SSHUser)
 }
 
 // carryOut runs a plan or prints its script, and returns the exit status.
 func (f *planFlags) carryOut(plan *layout.Plan, s streams) int {
-	if f.Script {
-		fmt.Fprint(s.out, plan.Script())
-		return exitComplete
+	if !f.Script {
+		return f.runPlan(plan, s)
 	}
-	ctx, done := interruptible(s)
-	defer done()
-	var stopped *exec.ExitError
-	if err := plan.Run(ctx, s.out, s.err); errors.As(err, &stopped) && stopped.Exited() {
-		return exitFailed // the plan has said where and why
-	} else if err != nil {
-		return fail(fmt.Errorf("%w; run this again to continue", err), exitFailed, s)
+	var err error
+	if plan.Operator, err = f.operator(); err == nil {
+		err = layout.KeepForScript(f.Folder)
 	}
+	if err != nil {
+		return fail(err, exitFailed, s)
+	}
+	fmt.Fprint(s.out, plan.Script())
 	return exitComplete
 }
 
 // asInit does the work of the equivalent flags of init.
 func (f *planFlags) asInit(hosts hostFlags, replace replaceFlags, s streams) int {
-	hosts.Folder = f.Folder
+	hosts.Folder, hosts.SSHUser = f.Folder, f.SSHUser
 	c := initCommand{Config: defaultConfig, Bucket: defaultBucket, hostFlags: hosts, replaceFlags: replace}
 	if err := c.validate(); err != nil {
 		var wrong *demo.FlagError

@@ -56,7 +56,7 @@ func (c *machinesRecoverCommand) rebuild(s streams) int {
 		var forecast strings.Builder
 		captured := s
 		captured.out = &forecast
-		if exit := new(planFlags).carryOut(cluster.ForecastPlan(), captured); exit != exitComplete {
+		if exit := c.runPlan(cluster.ForecastPlan(c.Folder), captured); exit != exitComplete {
 			fmt.Fprint(s.err, &forecast)
 			return exit
 		}
@@ -66,14 +66,15 @@ func (c *machinesRecoverCommand) rebuild(s streams) int {
 		return fail(err, exitFailed, s)
 	}
 	if begins && c.Script {
-		fmt.Fprintln(s.err, "The script needs a new password and CA in "+c.Folder+", which then no longer matches the old cluster.")
+		fmt.Fprintln(s.err, "The script needs a new password and CA in "+c.Folder+", which then no longer matches the old cluster. Until the script changes a machine, "+
+			"shearpin machines cancel undoes that.")
 		ctx, done := interruptible(s)
 		defer done()
 		if err := awaitTyped(ctx, "yes", s); err != nil {
 			return fail(err, exitFailed, s)
 		}
 	}
-	if err := cluster.Write(c.Folder, false); err != nil {
+	if err := c.prepare(func() error { return cluster.Write(c.Folder, false) }); err != nil {
 		return fail(err, exitFailed, s)
 	}
 	return c.carryOut(plan, s)

@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"io/fs"
 	"net/url"
@@ -28,7 +29,7 @@ type (
 	machinesRestartCommand struct {
 		rollingFlags
 
-		Run     string `placeholder:"COMMAND" help:"A shell command to run as root on each machine while its engine is stopped. After an interruption, it may run there again."`
+		Run     string `placeholder:"COMMAND" help:"A shell command to run as root on each machine while its engine is stopped. It runs to its end even if the connection is lost."`
 		Reboot  bool   `help:"Reboot each machine, after --run, instead of only restarting its engine."`
 		InPlace bool   `help:"Don't hand over a node's vbuckets first. Clients can't use them while it restarts."`
 	}
@@ -66,12 +67,20 @@ func (c *machinesUpgradeCommand) run(_ []string, s streams) int {
 func (f *rollingFlags) roll(work layout.Rolling, s streams) int {
 	cluster, err := f.cluster()
 	if err == nil {
+		err = cluster.CheckFinished()
+	}
+	if err == nil {
 		work.Program, err = os.Executable()
 	}
 	if err != nil {
 		return fail(err, exitUsage, s)
 	}
-	anyLeader := waitCommand{managerFlags: managerFlags{Config: f.Folder}, Timeout: min(f.Timeout, time.Minute)}
+	if !f.Script { // with an outdated folder, the managers would be the wrong ones to ask
+		if exit := f.runPlan(cluster.CheckPlan(f.Folder), s); exit != exitComplete {
+			return exit
+		}
+	}
+	anyLeader := waitCommand{managerFlags: managerFlags{Config: f.Folder}, Timeout: min(f.Timeout, time.Minute), Verbose: true}
 	status, exit := anyLeader.await(s)
 	if exit != exitComplete {
 		return exit
@@ -82,13 +91,16 @@ func (f *rollingFlags) roll(work layout.Rolling, s streams) int {
 	if err == nil {
 		err = f.confirm(plan, s)
 	}
-	if err == nil {
-		err = layout.WriteAccess(f.Folder)
-	}
 	if err != nil {
 		return fail(err, exitFailed, s)
 	}
-	return f.carryOut(plan, s)
+	if exit := f.carryOut(plan, s); exit != exitComplete {
+		return exit
+	}
+	if err := errors.Join(layout.WriteAccess(f.Folder), layout.RememberUser(f.Folder, f.SSHUser)); err != nil {
+		return fail(err, exitFailed, s)
+	}
+	return exitComplete
 }
 
 // rollingPlan checks the work against the running cluster, and returns its plan with notes on what clients will notice.
@@ -151,7 +163,7 @@ func leadingHost(hosts []layout.Host, managers *client.Managers) string {
 
 func (c *handOverCommand) run(_ []string, s streams) int {
 	var out bool
-	wait := waitCommand{managerFlags: c.managerFlags, Timeout: c.Timeout, also: func(status client.Status) (missing []string) {
+	wait := waitCommand{managerFlags: c.managerFlags, Timeout: c.Timeout, Verbose: true, also: func(status client.Status) (missing []string) {
 		out, missing = handedOver(status, c.Node)
 		return missing
 	}}
@@ -166,7 +178,11 @@ func handedOver(status client.Status, node string) (out bool, missing []string) 
 	out = slices.Equal(inactive(status.Members), []string{node}) && !slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool {
 		return b.Map.Lost > 0 || b.Map.Nodes[node] != rebalance.CopyCount{}
 	})
-	if !out {
+	if !out { // a handover that was interrupted leaves the cluster unbalanced, and only the rebalance at the end of the turn repairs that
+		status.Buckets = slices.Clone(status.Buckets)
+		for i := range status.Buckets {
+			status.Buckets[i].Map.Moving = 0
+		}
 		return false, unsettled(status)
 	}
 	return true, slices.Concat(busy(status.Status), notUp(status.Status), trouble.Texts(trouble.ManagerFailures(status.Managers)))

@@ -74,7 +74,7 @@ func (c *initCommand) validate() error {
 }
 
 func (c *initCommand) run(_ []string, s streams) int {
-	script := &planFlags{Folder: c.Folder, Script: true}
+	script := &planFlags{folderFlags: folderFlags{Folder: c.Folder, SSHUser: c.SSHUser}, Script: true}
 	if c.replaces() {
 		return script.locked(s, func() int { return c.replace(script, s) })
 	}

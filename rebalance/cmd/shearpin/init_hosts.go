@@ -18,6 +18,7 @@ type hostFlags struct {
 	Retire    []string `placeholder:"NAME" help:"A machine to take out of the cluster, dead or alive. A new --host takes over its manager, and may have the same name or address."`
 	Addresses []string `sep:"none" placeholder:"NAME=ADDRESS,..." help:"The other addresses of a machine, for its certificates. etcd needs those that the machine sends from. For an existing machine, this implies --renew."`
 	Folder    string   `placeholder:"DIR" help:"The folder for the files of all machines. Default: ./cluster."`
+	SSHUser   string   `name:"ssh-user" placeholder:"NAME" help:"Log in on the machines as this user, who needs sudo without a password. The folder remembers it. Default: root."`
 	Managers  int      `placeholder:"N" help:"Number of managers: 1, or 3 with etcd. They run on the first machines listed. Default: 3 if there are at least 3 machines. A cluster with 1 can grow to 3."`
 	Daemon    string   `placeholder:"PATH" help:"Path of the engine binary on the machines (/opt/couchbase/bin/memcached). For a trial, --daemon=embedded runs Shearpin's own KV node instead."`
 	Renew     bool     `help:"Renew the certificates of all machines."`
@@ -34,6 +35,8 @@ func (c *initCommand) validateHosts() error {
 	switch {
 	case !c.wholeCluster() && (c.Folder != "" || c.Daemon != ""):
 		return errors.New("--folder and --daemon need --host")
+	case !c.wholeCluster() && c.SSHUser != "":
+		return errors.New("--ssh-user needs --host")
 	case !c.wholeCluster():
 		return nil
 	case len(c.Node)+len(c.Agent) > 0 || c.System || c.Config != defaultConfig:
@@ -52,7 +55,7 @@ func (c *initCommand) validateHosts() error {
 		return err
 	}
 	c.Folder = cmp.Or(c.Folder, defaultFolder)
-	return checkPath("--folder", c.Folder)
+	return (&folderFlags{c.Folder, c.SSHUser}).validate()
 }
 
 // described returns the cluster that the folder describes, or a new one without hosts.
@@ -129,7 +132,7 @@ func (c *initCommand) writeCluster(how *planFlags, s streams) int {
 	if err := how.confirm(plan, s); err != nil {
 		return fail(err, exitFailed, s)
 	}
-	if err := cluster.Write(c.Folder, c.Renew); err != nil {
+	if err := how.prepare(func() error { return cluster.Write(c.Folder, c.Renew) }); err != nil {
 		return fail(err, exitFailed, s)
 	}
 	if end, short, err := layout.CutShort(c.Folder); err != nil {

@@ -33,10 +33,10 @@ func (c *initCommand) validateReplacement() error {
 	case len(c.Without) > 0 && c.ReplaceCA != stepTrust && c.ReplaceCA != stepSwitch:
 		return errors.New("--without is only for the steps trust and switch; the others need all machines, so retire one that is gone")
 	case others, c.bucketFlags != (bucketFlags{}), c.ReplaceCA != "" && c.ReplaceSecrets:
-		return errors.New("--replace-ca and --replace-secrets cannot be combined with each other, or with other flags than --folder")
+		return errors.New("--replace-ca and --replace-secrets cannot be combined with each other, or with other flags than --folder and --ssh-user")
 	}
 	c.Folder = cmp.Or(c.Folder, defaultFolder)
-	return checkPath("--folder", c.Folder)
+	return (&folderFlags{c.Folder, c.SSHUser}).validate()
 }
 
 // replace prepares the folder for a step, and carries out its plan.
@@ -85,7 +85,7 @@ func (c *initCommand) replace(how *planFlags, s streams) int {
 		err = how.confirm(plan, s)
 	}
 	if err == nil {
-		err = prepare(c.Folder)
+		err = how.prepare(func() error { return prepare(c.Folder) })
 	}
 	if err != nil {
 		return fail(err, exitFailed, s)

@@ -121,6 +121,11 @@ func (c *Cluster) Trust(dir string) error {
 	if err := c.restoreSecrets(dir); err != nil {
 		return err
 	}
+	if !exists(kept, description) {
+		if err := write(filepath.Join(kept, rebuilt), nil, 0o600); err != nil {
+			return err
+		}
+	}
 	if !Replacing(dir) {
 		if err := c.makeAuthorities(dir); err != nil {
 			return err

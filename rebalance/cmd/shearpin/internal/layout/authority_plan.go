@@ -26,8 +26,9 @@ func (c *Cluster) managersAmong(hosts []Host) []Host {
 }
 
 // caPlan begins the plan for one step of a CA replacement. ended is the exit status if the replacement is already over.
-func caPlan(dir, ended string, out []Host, note string) *Plan {
-	p := &Plan{Notes: []string{note}}
+func (c *Cluster) caPlan(dir, step, ended string, out []Host, note string) *Plan {
+	p := &Plan{Notes: []string{note}, command: commandLine("replace-ca", step)}
+	c.claim(p, dir, nil, nil)
 	p.add("Check that the CAs are being replaced", locally("test -d", privatePath(dir, replacement), `|| { say "The CAs have already been replaced."; exit`, ended+"; }"))
 	for _, h := range out {
 		p.add("Leave out "+h.Name, locally(`skipped="$skipped`, h.Address+`"`))
@@ -37,7 +38,7 @@ func caPlan(dir, ended string, out []Host, note string) *Plan {
 
 // TrustPlan is the plan to run after [Cluster.Trust]. out and hosts come from [Cluster.Without], and expired from [Cluster.Expired].
 func (c *Cluster) TrustPlan(dir string, out, hosts []Host, expired bool) *Plan {
-	p := caPlan(dir, "1", out, "Clients keep working.")
+	p := c.caPlan(dir, "trust", "1", out, "Clients keep working.")
 	managers, both := c.managersAmong(hosts), privatePath(dir, bothCAs)
 	if c.Managers > 1 {
 		p.requireUp("restarting another member of etcd would stop the managers for a few seconds, which --without NAME accepts", managers...)
@@ -50,28 +51,31 @@ func (c *Cluster) TrustPlan(dir string, out, hosts []Host, expired bool) *Plan {
 		p.chooseManager("true", managers)
 		c.requireNodes(p)
 	}
+	c.begin(p)
 	for _, h := range hosts {
 		p.add("Make "+h.Name+" trust the old and the new CAs", c.replaceCAs(h).with(both),
 			isUp(h), Condition{on(h, "! same ca.pem").with(privatePath(dir, newCAs)), "has not dropped the old ones"})
 	}
 	c.restartEtcd(p, out, managers, !expired)
+	c.conclude(p)
 	return p
 }
 
 // SwitchPlan is the plan to run after [Cluster.Switch], which returns outKeys.
 func (c *Cluster) SwitchPlan(dir string, out, hosts []Host, outKeys []string) *Plan {
-	p := caPlan(dir, "1", out, "Nothing restarts. Clients that don't trust the new CA yet can't connect any more.")
+	p := c.caPlan(dir, "switch", "1", out, "Nothing restarts. Clients that don't trust the new CA yet can't connect any more.")
 	c.requireTrust(p, dir, "it may lack the new CAs, and would then be locked out, which --without NAME accepts", hosts)
+	c.begin(p)
 	for _, h := range hosts {
 		p.add("Replace the keys and certificates of "+h.Name, withFiles(dir, h, `replace ""`, c.keyFiles(h)+"; await_engine"))
 	}
-	p.add("Record the switch", locally("echo", strings.Join(outKeys, " "), ">", privatePath(dir, switched)))
+	c.conclude(p, "echo", strings.Join(outKeys, " "), ">", privatePath(dir, switched)+";")
 	return p
 }
 
 // DropPlan is the last step. The folder keeps both CAs until all machines have been changed.
 func (c *Cluster) DropPlan(dir string) *Plan {
-	p := caPlan(dir, "0", nil, agentsRestart)
+	p := c.caPlan(dir, "drop", "0", nil, agentsRestart)
 	c.requireTrust(p, dir, "it would keep trusting the old CAs, or be locked out", c.Hosts)
 	for _, h := range c.Hosts {
 		p.check("Check that "+h.Name+" uses its new keys", withFiles(dir, h, "check_keys", c.keyFiles(h)+"; await_engine"))
@@ -81,6 +85,7 @@ func (c *Cluster) DropPlan(dir string) *Plan {
 	if c.Managers > 1 {
 		p.check("Check that all members of etcd work", onManager("await_etcd"))
 	}
+	c.begin(p)
 	for _, h := range c.Hosts {
 		p.add("Make "+h.Name+" trust only the new CAs", c.replaceCAs(h, "shearpin-agent", "shearpin").with(privatePath(dir, newCAs)))
 	}
@@ -91,7 +96,7 @@ func (c *Cluster) DropPlan(dir string) *Plan {
 	}
 	p.awaitAgents()
 	p.add("Drop the old CAs from the folder", c.updateCopies(dir, newCAs))
-	p.add("Record that the CAs are replaced", locally("remove_atomically", privatePath(dir, replacement)))
+	c.conclude(p, "remove_atomically", privatePath(dir, replacement)+";")
 	return p
 }
 

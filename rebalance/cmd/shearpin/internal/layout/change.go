@@ -61,8 +61,53 @@ func (c *Cluster) readFinished(dir string) error {
 // CheckFinished fails while the script of a change is unfinished, because the machines' files must not be replaced until then.
 func (c *Cluster) CheckFinished() error {
 	if c.unfinished {
-		return errors.New("machines are being replaced: finish that first, by repeating its command")
+		return unfinished(c.changeCommand())
 	}
+	return nil
+}
+
+func unfinished(command string) error {
+	return errors.New("machines are being replaced: finish that first, with: " + command)
+}
+
+// changeCommand returns the command line that asks for all of the change.
+func (c *Cluster) changeCommand() string {
+	var leaving []string
+	for _, l := range c.Change.Leaving {
+		if !slices.Contains(leaving, l.Name) {
+			leaving = append(leaving, l.Name)
+		}
+	}
+	joining := arguments(c.named(c.Change.Joining))
+	switch {
+	case c.Change.Recovery != nil:
+		return commandLine("recover "+strings.Join(leaving, ","), joining...)
+	case len(leaving) > 0 && len(joining) > 0:
+		return commandLine("replace "+strings.Join(leaving, ","), joining...)
+	case len(leaving) > 0:
+		return commandLine("retire", leaving...)
+	case c.Change.IntoEtcd:
+		return commandLine("add --managers 3", joining...)
+	}
+	return commandLine("add", joining...)
+}
+
+// checkAsked refuses a request that would also carry out a recovery or a retirement that it doesn't ask for. The exception is a request that retires a
+// machine whose failure keeps that change from finishing: one that was joining, or one that the plan then finds to be down.
+func (c *Cluster) checkAsked(retire []string, repeats bool) error {
+	if !c.unfinished || c.recovering || len(c.Change.Leaving) == 0 {
+		return nil
+	}
+	change, failed := c.Change, c.named(retire)
+	switch {
+	case change.Recovery == nil && !slices.ContainsFunc(change.Leaving, func(l Leaving) bool { return !slices.Contains(retire, l.Name) }):
+		return nil
+	case repeats && !change.allLost() && slices.Contains(retire, change.Leaving[len(change.Leaving)-1].Name):
+		return nil // this request was the last to extend the change
+	case repeats || len(failed) == 0:
+		return c.CheckFinished()
+	}
+	c.presumedDown = slices.DeleteFunc(failed, func(h Host) bool { return slices.Contains(change.Joining, h.Name) })
 	return nil
 }
 
@@ -70,10 +115,15 @@ func (c *Cluster) CheckFinished() error {
 // it has changed nothing, and the caller should use [Cluster.Add].
 func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int) (bool, error) {
 	grows := managers > c.Managers
+	repeats := !grows && c.repeats(retire, hosts, managers)
+	if err := c.checkAsked(retire, repeats); err != nil {
+		return false, err
+	}
+	c.resumes = c.unfinished
 	switch {
 	case managers != 0 && managers < c.Managers:
 		return false, fmt.Errorf("the cluster has %d managers, and that number cannot be reduced", c.Managers)
-	case !grows && c.repeats(retire, hosts, managers):
+	case repeats:
 		return true, nil
 	case !grows && !c.unfinished && len(retire) == 0 && (len(c.Hosts) >= c.Managers || !slices.ContainsFunc(hosts, c.lacks)):
 		return false, nil
@@ -83,7 +133,9 @@ func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int)
 	if err := c.CheckIntact(dir); err != nil {
 		return false, err
 	}
-	if !c.unfinished {
+	if c.unfinished {
+		c.extends = c.changeCommand()
+	} else {
 		c.Change = &Change{}
 	}
 	change, before := c.Change, names(c.managers())

@@ -8,16 +8,21 @@ import (
 
 // ChangePlan makes the machines match the description, after [Cluster.Alter]. Each step leaves a working cluster.
 func (c *Cluster) ChangePlan(dir string) *Plan {
-	change, p := c.Change, &Plan{}
+	change, p := c.Change, &Plan{command: c.changeCommand(), resumes: c.resumes}
 	arriving := c.named(slices.Concat(change.Joining, change.Promoted))
 	c.checks(p, dir, arriving)
+	c.begin(p)
 	c.recoverFirst(p, dir)
+	if len(c.stayingManagers()) > 0 {
+		c.moveTimers(p)
+	}
 	c.makeWay(p, dir)
 	for _, h := range arriving {
 		p.add("Start the engine and the agent of "+h.Name, withFiles(dir, h, "install_files; start shearpin-engine shearpin-agent"))
 	}
 	if len(c.stayingManagers()) == 0 {
 		c.moveOnlyManager(p)
+		c.moveTimers(p)
 	}
 	c.join(p, c.named(change.Joining))
 	if old := leavingNames(c.withoutSuccessor()); old != "" && !change.allLost() {
@@ -45,7 +50,11 @@ func (c *Cluster) ChangePlan(dir string) *Plan {
 		p.Notes = append(p.Notes, fmt.Sprintf(
 			"warning: only %d of %d managers are left, and losing any of their machines stops them all. The next machine that you add gets a manager.", managers, c.Managers))
 	}
-	p.add("Record that the change is finished", locally("echo", change.ID, ">", privatePath(dir, finished)))
+	p.Notes = append(p.Notes, c.backupNotes()...)
+	if c.extends != "" {
+		p.Notes = append(p.Notes, "This also finishes the change that was interrupted: "+c.extends)
+	}
+	c.conclude(p, "echo", change.ID, ">", privatePath(dir, finished)+";")
 	return p
 }
 
@@ -53,6 +62,11 @@ func (c *Cluster) checks(p *Plan, dir string, arriving []Host) {
 	// The names and addresses in an earlier script may belong to other machines by now.
 	p.require("Check that this is the latest change", locally("grep -q", c.Change.ID, privatePath(dir, description)),
 		"The machines have been changed since this script was written. Run the latest script.")
+	c.claim(p, dir, c.named(c.Change.Joining), c.Change.Leaving)
+	for _, h := range c.presumedDown {
+		p.require("Check that "+h.Name+" is down", locally("! is_up", h.Address, "|| exit 1"), h.Name+" is up, so it has to wait: "+unfinished(c.extends).Error()+".",
+			Condition{Command: locally(`[ -n "$undoable" ]`)})
+	}
 	staying := c.stayingManagers()
 	if len(staying) == 0 {
 		staying = c.managers()
@@ -80,6 +94,9 @@ func (c *Cluster) checks(p *Plan, dir string, arriving []Host) {
 	}
 	for _, h := range c.managers() {
 		p.check("Check the release on "+h.Name, on(h, `can_relist || fail "upgrade Shearpin first"`), isUp(h))
+	}
+	if c.recovers() { // the forecast may have been made long ago
+		c.requireGone(p, Condition{Command: c.untouched().Command})
 	}
 }
 
@@ -120,8 +137,51 @@ func (l Leaving) stillThere() []Condition {
 	return []Condition{{locally("up_or_gone", l.Address), "it is up"}, {on(l.host(), "has_key", l.Key), "still has the old " + l.Name}}
 }
 
+// isThere is like stillThere, but says nothing.
+func (l Leaving) isThere() []Condition {
+	return []Condition{{Command: locally("is_up", l.Address)}, {Command: on(l.host(), "has_key", l.Key)}}
+}
+
 func (p *Plan) clearMachine(l Leaving) {
 	p.add("Stop the services on "+l.Address+" and set its files aside", on(l.host(), "clear_machine", l.Address), l.stillThere()...)
+}
+
+// losesManagers returns the retired hosts that had a manager, and so may have had backup timers. It returns none once the change is finished.
+func (c *Cluster) losesManagers() []Leaving {
+	return slices.DeleteFunc(slices.Clone(c.Change.Leaving), func(l Leaving) bool { return !l.Manager || !c.unfinished })
+}
+
+// moveTimers gives the backup timers of retired hosts to the first manager. A machine that is gone can't be asked, so it is assumed to have had the
+// timer if the cluster has been backed up, but no other machine has one.
+func (c *Cluster) moveTimers(p *Plan) {
+	heir := c.Hosts[0]
+	var asked []string
+	for _, l := range c.losesManagers() {
+		there := l.isThere()
+		take := on(heir, "take_timers").reading(on(l.host(), "pack_timers"))
+		p.add("Move the backup timer of the old "+l.Name+" to "+heir.Name, locally(take.shell()+";", on(l.host(), "stop $(timers)").shell()),
+			append(there, Condition{on(l.host(), "has_timers"), "it has one"})...)
+		asked = append(asked, allTrue(there))
+	}
+	if len(asked) == 0 {
+		return
+	}
+	conditions := []Condition{{locally("! {", strings.Join(asked, " && ")+"; }"), "an old machine is gone"}}
+	for _, h := range c.managers() {
+		if h == heir || slices.Contains(c.stayingManagers(), h) {
+			conditions = append(conditions, Condition{Command: on(h, "! has_timers")})
+		}
+	}
+	p.add("Enable the backup timer on "+heir.Name, on(heir, "start shearpin-backup.timer"),
+		append(conditions, Condition{on(heir, "had_backups"), "the cluster has had backups, but has no timer left"})...)
+}
+
+func (c *Cluster) backupNotes() (notes []string) {
+	for _, l := range c.losesManagers() {
+		notes = append(notes, fmt.Sprintf("If the old %s made the nightly backups, %s takes over and needs room for them. The old backups stay in /var/lib/shearpin*-backup on %s.",
+			l.Name, c.Hosts[0].Name, l.Address))
+	}
+	return notes
 }
 
 // moveOnlyManager adds a single step, because no manager runs between its parts.

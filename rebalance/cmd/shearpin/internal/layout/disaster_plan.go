@@ -72,9 +72,10 @@ func (c *Cluster) recoverStore(args string) string {
 	return "shearpin store recover " + args + " " + strings.Join(names(c.survivors()), " ")
 }
 
-// ForecastPlan checks that a recovery is necessary and possible, and prints what it would lose. It changes nothing, and doesn't need the folder.
-func (c *Cluster) ForecastPlan() *Plan {
+// ForecastPlan checks that a recovery is necessary and possible, and prints what it would lose. It changes nothing, and comes before [Cluster.Write].
+func (c *Cluster) ForecastPlan(dir string) *Plan {
 	p, manager := &Plan{}, c.Hosts[0]
+	p.add(compareFolder, c.compare(dir, "", c.named(c.Change.Joining), c.Change.Leaving))
 	c.requireGone(p)
 	for _, h := range c.named(c.Change.Joining) {
 		c.checkPackages(p, h)
@@ -97,18 +98,26 @@ func (c *Cluster) requireGone(p *Plan, conditions ...Condition) {
 	}
 }
 
+// recovers reports whether the change is an unfinished recovery.
+func (c *Cluster) recovers() bool { return c.unfinished && c.Change.Recovery != nil }
+
+// oldEtcd is the folder in which the survivor's etcd data is set aside.
+func (r *Recovery) oldEtcd() string { return etcdData + "/.lost." + r.ID }
+
+func (c *Cluster) untouched() Condition {
+	return Condition{on(c.Hosts[0], "test ! -e", c.Change.Recovery.oldEtcd()), "that is still to do"}
+}
+
 // recoverFirst adds the steps that give the cluster a leader again, if the change is an unfinished recovery.
 func (c *Cluster) recoverFirst(p *Plan, dir string) {
-	if c.Change.Recovery == nil || !c.unfinished {
+	if !c.recovers() {
 		return
 	}
-	manager, old := c.Hosts[0], etcdData+"/.lost."+c.Change.Recovery.ID
-	untouched := Condition{on(manager, "test ! -e", old), "that is still to do"}
+	manager, old := c.Hosts[0], c.Change.Recovery.oldEtcd()
 	// New nodes may have the names of the lost ones, so the store must never be recovered a second time.
 	pending := Condition{on(manager, "test ! -e", old+"/recovered"), "the store is not recovered yet"}
-	c.requireGone(p, Condition{Command: untouched.Command}) // the forecast may have been made long ago
 	p.add("Stop the manager and etcd on "+manager.Name+", and set etcd's data aside", on(manager,
-		"stop shearpin shearpin-etcd; mkdir -p", old+".new; cd", etcdData+"; [ ! -e member ] || mv member", old+".new; mv", old+".new", old+"; sync"), untouched)
+		"stop shearpin shearpin-etcd; mkdir -p", old+".new; cd", etcdData+"; [ ! -e member ] || mv member", old+".new; mv", old+".new", old+"; sync"), c.untouched())
 	for _, h := range c.survivors() {
 		p.add("Give the engine of "+h.Name+" a new password", withFiles(dir, h,
 			"replace shearpin-agent password; restart_outdated shearpin-agent; await_engine; [ ! -e second.password ] || drop_second_password"), pending)

@@ -23,7 +23,7 @@ func TestTheStepsOfARecovery(t *testing.T) {
 	require.NoError(t, err)
 	datadriven.RunTest(t, "testdata/recovery", func(_ *testing.T, d *datadriven.TestData) string {
 		if d.Cmd == "forecast" {
-			return describe(c.ForecastPlan())
+			return describe(c.ForecastPlan("cluster"))
 		}
 		p := &Plan{}
 		c.recoverFirst(p, "cluster")

@@ -44,6 +44,11 @@ type Cluster struct {
 	stored, unfinished bool
 	// recovering lets [Cluster.Alter] retire the machines of several managers at once.
 	recovering bool
+	// resumes means that [Cluster.Alter] has found the change unfinished. If it has added to the change, extends is the command line of the earlier part, and
+	// presumedDown has the hosts that may only be retired now if they have failed.
+	resumes      bool
+	extends      string
+	presumedDown []Host
 	// added names the hosts that the last call of [Cluster.Add] has added.
 	added []string
 }

@@ -1,9 +1,52 @@
 # These functions run on the cluster's machines. They are shell because a machine may have an earlier release of Shearpin, or none.
 set -e
+export SHEARPIN_WAIT_VERBOSE=true
+holder=/run/shearpin-machines.lock records=/var/lib/shearpin-machines
 fail() { echo "$1" >&2; exit 1; }
 
 # lock waits for the step of an interrupted run, which may still be going on.
-lock() { [ ! -d /etc/shearpin ] || { cd /etc/shearpin; exec 9< .; flock -w 900 9 || fail "another step is still running on this machine"; }; }
+lock() {
+  [ -d /etc/shearpin ] || return 0
+  cd /etc/shearpin; exec 9< .
+  flock -w 2 9 || { echo "  waiting: a step of an earlier run is still going on at $(uname -n)" >&2; flock -w 900 9; } ||
+    fail "another step is still running on this machine"
+}
+
+# hold_lock RUN OPERATOR keeps other runs away while heartbeats arrive on standard input. A run that has lost its network keeps the lock for 20 s.
+hold_lock() {
+  if grep -q -s "^$1 " $holder; then echo shearpin-is-locked; return; fi
+  umask 077; exec 8>> $holder; tries=0
+  until flock -w 4 8; do
+    other=$(cut -d ' ' -f 2- $holder) tries=$((tries + 1))
+    [ $(($(date +%s) - $(stat -c %Y $holder))) -ge 3 ] && [ $tries -lt 10 ] ||
+      fail "Another command, of $other, is working on these machines: run this again when it has ended."
+    echo "  waiting: the command of $other has gone silent, and its lock is about to expire"
+  done
+  echo "$1 $2" > $holder; echo shearpin-is-locked
+  while timeout 20 sh -c 'read -r beat'; do touch $holder; done
+}
+require_lock() { [ ! -s $holder ] || grep -q "^$1 " $holder || fail "this run has lost its lock to $(cut -d ' ' -f 2- $holder)"; }
+
+show_history() { [ ! -e $records/history ] || cat $records/history; }
+pack_record() { [ ! -e $records/history ] || tar -c -f - -C $records history folder; }
+keep_record() {
+  mkdir -p -m 700 $records; files=$(mktemp -d $records/.new.XXXXXX); trap 'rm -r $files' EXIT
+  tar -x -o -f - -C $files; sync $files/*; mv $files/folder $files/history $records; sync $records
+}
+
+# check_unrecorded CAS MANAGERS NODE... compares the folder with a cluster that has no history yet.
+check_unrecorded() {
+  set -f # an IPv6 address has brackets
+  stale="The folder is out of date, or this machine belongs to another cluster. Get a copy from whoever made the last change."
+  [ -e cluster.yaml ] || fail "The machine has no manager. $stale"
+  for ca in $1; do [ ! -e $ca ] || within $ca $files/$ca || fail "The folder lacks the CA in /etc/shearpin/$ca. $stale"; done
+  for url in $2; do grep -q -F "$url" cluster.yaml || fail "The cluster has no manager at $url. $stale"; done
+  shift 2
+  for node in $(timeout 20 shearpin nodes --json 2> /dev/null | node_names); do # there may be no leader to ask
+    case " $* " in *" $node "*) ;; *) fail "The folder lacks the node $node. $stale"; esac
+  done
+}
+node_names() { grep -o '"name": *"[^"]*"' | cut -d '"' -f 4; }
 
 # receive unpacks files next to their final place, so that each can be replaced atomically.
 receive() { files=$(mktemp -d /etc/shearpin/.new.XXXXXX); trap 'rm -r $files' EXIT; tar -x -o -f - -C $files; chgrp shearpin $files/*; }
@@ -52,6 +95,16 @@ clear_machine() {
   echo "$1 is retired. Its old files are in /etc/shearpin/.retired.* and /var/lib/shearpin*/.retired.*"
 }
 
+# The backup timers move with the operator's changes to their units.
+timers() { ls /etc/systemd/system/timers.target.wants 2> /dev/null | grep '^shearpin-backup.*\.timer$'; }
+has_timers() { timers > /dev/null; }
+pack_timers() { cd /etc/systemd/system; tar -c -f - $(ls -d shearpin-backup* timers.target.wants/shearpin-backup*.timer 2> /dev/null); }
+take_timers() { tar -x --skip-old-files -f - -C /etc/systemd/system; systemctl daemon-reload; start $(timers); }
+had_backups() {
+  shearpin wait --idle > /dev/null && status=$(shearpin status --json | tr -d ' \n') && [ -n "$status" ] || fail "no manager says whether there were backups"
+  printf %s "$status" | grep -q '"backup":{[^}]*"completed"'
+}
+
 can_relist() { shearpin relist --help > /dev/null 2>&1; }
 list_nodes() {
   can_relist || { echo "This machine has an earlier release: add $* to its cluster.yaml yourself." >&2; exit; }
@@ -88,7 +141,7 @@ take_store() {
 # require_nodes NAME... fails if the cluster has other nodes. It also waits for a rebalance to end, which restarts would abort.
 require_nodes() {
   shearpin wait --idle --timeout 1m > /dev/null; nodes=$(shearpin nodes --json)
-  for node in $(echo "$nodes" | grep -o '"name": *"[^"]*"' | cut -d '"' -f 4); do
+  for node in $(printf %s "$nodes" | node_names); do
     case " $* " in *" $node "*) ;; *) fail "The cluster has a node $node, but the folder has no such host."; esac
   done
 }
@@ -151,6 +204,20 @@ upgrade() {
   dpkg-deb --contents $package > /dev/null && [ "$(dpkg-deb --field $package Package)" = shearpin ] || fail "the file is not the package shearpin"
   said=$(dpkg --install $package 2>&1) || fail "$said"
   systemctl try-restart shearpin-agent shearpin; shearpin --version
+}
+
+# run_detached ID COMMAND runs a command once for each ID, and prints its output. The command outlives the connection, and keeps the lock until it ends; a
+# daemon that it starts doesn't. The status is 3 if the command has failed.
+run_detached() {
+  mkdir -p -m 700 $records; log=$records/command.log result=$records/command.$1
+  if [ -s $result ]; then
+    echo "The command has already run here. Its output was:"; cat $log
+  else
+    rm -f $records/command.*; : > $log; cd
+    setsid sh -c 'sh -ec "$1" 9<&-; echo $? > $2; sync $2' sh "$2" $result < /dev/null >> $log 2>&1 &
+    exec 9<&-; tail -n +1 -f --pid $! $log & wait
+  fi
+  [ "$(cat $result)" = 0 ] || { echo "The command has failed with the status $(cat $result)." >&2; exit 3; }
 }
 
 # reboot_soon leaves time for ssh to return.

@@ -1,12 +1,14 @@
 package layout
 
 import (
+	"cmp"
 	"context"
 	_ "embed"
 	"fmt"
 	"io"
 	"os/exec"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
@@ -18,6 +20,20 @@ type Plan struct {
 	// Notes are what the operator should know before agreeing, such as the effect on clients.
 	Notes []string
 	Steps []Step
+	// Operator is set by whoever runs or prints the plan.
+	Operator Operator
+
+	// command is the command line that repeats the plan, as the history has it. resumes means that the plan includes an unfinished earlier one.
+	command string
+	resumes bool
+}
+
+// Operator says how a plan is run.
+type Operator struct {
+	// User logs in on the machines. Any other than root, the default, needs sudo without a password.
+	User string
+	// Program is the path of this program.
+	Program string
 }
 
 // Step is a named command. The plan stops at the first step that fails.
@@ -83,7 +99,8 @@ func (p *Plan) String() string {
 // Script returns the plan as a shell script, with one line for each step.
 func (p *Plan) Script() string {
 	var text strings.Builder
-	fmt.Fprintf(&text, "%s\nmachine_functions() {\ncat << 'END'\n%sEND\n}\n\n", runFunctions, machineFunctions)
+	fmt.Fprintf(&text, "%s\nuser=%s program=%s\n", runFunctions, advice.Word(cmp.Or(p.Operator.User, "root")), advice.Word(cmp.Or(p.Operator.Program, "shearpin")))
+	fmt.Fprintf(&text, "\nmachine_functions() {\ncat << 'END'\n%sEND\n}\n\n", machineFunctions)
 	for i, s := range p.Steps {
 		fmt.Fprintf(&text, "step %d/%d %s %s; %s\n", i+1, len(p.Steps), advice.Word(s.Name), advice.Word(s.Failure), s.guarded())
 	}
@@ -96,11 +113,15 @@ func (p *Plan) Run(ctx context.Context, stdout, stderr io.Writer) error {
 	shell := exec.CommandContext(ctx, "sh")
 	shell.Stdin = strings.NewReader("{\n" + p.Script() + "} < /dev/null\n") // or ssh would consume the rest of the script
 	shell.Stdout, shell.Stderr, shell.WaitDelay = stdout, stderr, 5*time.Second
-	err := shell.Run()
-	if err != nil && ctx.Err() != nil {
+	shell.Cancel = func() error { return shell.Process.Signal(syscall.SIGTERM) } // which the last step ignores
+	switch err := shell.Run(); {
+	case shell.ProcessState != nil && shell.ProcessState.Success():
+		return nil
+	case ctx.Err() != nil:
 		return context.Cause(ctx)
+	default:
+		return err
 	}
-	return err
 }
 
 // guarded returns the shell for the step's command and its conditions.
@@ -108,16 +129,21 @@ func (s Step) guarded() string {
 	if len(s.If) == 0 {
 		return s.shell()
 	}
+	return fmt.Sprintf("if %s; then %s; else skip; fi", allTrue(s.If), s.shell())
+}
+
+// allTrue returns the shell that tests the conditions.
+func allTrue(conditions []Condition) string {
 	var tests []string
-	for _, c := range s.If {
+	for _, c := range conditions {
 		test := c.Run
 		if c.On != "" {
-			c.Run = "if " + c.Run + "; then echo yes; fi" // print the result, because a failing exit status could come from ssh itself
+			c.Run = "if " + c.Run + "; then echo yes; else echo no; fi" // print the result, because a failing exit status could come from ssh itself
 			test = "says_yes " + c.shell()
 		}
 		tests = append(tests, test)
 	}
-	return fmt.Sprintf("if %s; then %s; else skip; fi", strings.Join(tests, " && "), s.shell())
+	return strings.Join(tests, " && ")
 }
 
 func (c Command) shell() string {

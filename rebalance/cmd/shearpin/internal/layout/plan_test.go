@@ -17,7 +17,11 @@ import (
 func describe(p *Plan) string {
 	var text strings.Builder
 	for _, s := range p.Steps {
-		fmt.Fprintf(&text, "%s\n    %s\n", s.Name, strings.NewReplacer("./cluster/", "", "; else skip; fi", "; fi").Replace(s.guarded()))
+		shell := strings.NewReplacer("./cluster/", "", "; else skip; fi", "; fi", "; else echo no; fi", "; fi").Replace(s.guarded())
+		if strings.HasPrefix(s.Name, "Lock the machines") { // the rest is as in the plan check
+			shell, _, _ = strings.Cut(shell, "; require_answer")
+		}
+		fmt.Fprintf(&text, "%s\n    %s\n", s.Name, shell)
 	}
 	return text.String() + strings.Join(p.Notes, "\n")
 }
@@ -41,6 +45,7 @@ func TestPlans(t *testing.T) {
 			return c.RollingPlan("cluster", work)
 		}
 		return describe(map[string]*Plan{
+			"check":   c.CheckPlan("cluster"),
 			"start":   c.StartPlan("cluster", c.Hosts, nil),
 			"add":     c.StartPlan("cluster", named, nil),
 			"renew":   c.StartPlan("cluster", nil, c.Hosts),
@@ -64,10 +69,16 @@ func fakePrograms(t *testing.T, scripts map[string]string) {
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
 }
 
+// echoingSSH is a script for ssh that prints the login and the step's command. before runs for each step.
+func echoingSSH(before string) string {
+	return `echo shearpin-output-follows; eval "set -- $5 $6"
+		case $5 in *'; hold_lock '*) echo shearpin-is-locked ;; *'; true' | *show_history | *check_unrecorded\ \"*) ;;
+		*) ` + before + `printf '%s\n' "$1 ${5##*; lock; }"; esac`
+}
+
 // fakeMachines replaces ssh. The machine at the address down doesn't answer, and the others print their address and command.
 func fakeMachines(t *testing.T, down string) {
-	fakePrograms(t, map[string]string{"ssh": `cat > /dev/null; [ $5 != root@` + down + ` ] || { echo timeout >&2; exit 255; }
-		[ "$6" = true ] || printf '%s\n' "$5 ${6##*; lock; }"`})
+	fakePrograms(t, map[string]string{"ssh": `[ $5 != root@` + down + ` ] || { echo timeout >&2; exit 255; }; ` + echoingSSH("")})
 }
 
 func runPlan(t *testing.T, p *Plan) (string, error) {

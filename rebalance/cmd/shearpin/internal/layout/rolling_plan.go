@@ -29,7 +29,7 @@ type Rolling struct {
 	Marks []string
 }
 
-// progress is the folder, inside the private one, in which unfinished rolling work leaves empty files as marks.
+// progress is the folder, inside the private one, in which unfinished rolling work leaves files as marks.
 const progress = "rolling"
 
 // Progress returns the folder with the marks of unfinished rolling work.
@@ -72,6 +72,7 @@ type roller struct {
 // RollingPlan does the work on each machine that still needs it. A machine's turn only begins when the cluster has settled.
 func (c *Cluster) RollingPlan(dir string, work Rolling) *Plan {
 	r := &roller{Rolling: work, dir: dir}
+	c.claim(&r.Plan, dir, nil, nil)
 	todo, done := r.remaining(c.Hosts)
 	if len(done) > 0 {
 		r.Notes = append(r.Notes, fmt.Sprintf("An earlier run has finished %s. To begin again instead, delete %s.", advice.And(names(done)), Progress(dir)))
@@ -116,8 +117,8 @@ func (r *roller) restart(h Host) {
 	} else {
 		r.add(h.Name+": hand over its vbuckets", locally(begin+";", r.shearpin("machines hand-over "+h.Name+" --timeout "+r.Timeout.String())), before)
 	}
-	if r.Command != "" { // a daemon that the command starts must not inherit the lock
-		r.require(h.Name+": stop the engine, and run the command", on(h, "systemctl stop shearpin-engine; cd; sh -ec", advice.Word(r.Command), "9<&-"),
+	if r.Command != "" {
+		r.require(h.Name+": stop the engine, and run the command", locally("run_command", r.path(r.mark(h.Name+".attempt")), h.Address, advice.Word(r.Command)),
 			"The engine of "+h.Name+" stays stopped until you continue, with this command or a corrected one.", before)
 	}
 	if r.Reboot {

@@ -19,7 +19,7 @@ import (
 func TestARollingRestartContinuesWhereItHasStopped(t *testing.T) {
 	long.Only(t)
 	const call = `echo >> calls; [ $(wc -l < calls) -ne $FAIL_AT ] || exit 1; `
-	fakePrograms(t, map[string]string{"shearpin": call + `echo "$*" >&2`, "ssh": call + `echo "$5 ${6##*; lock; }"`})
+	fakePrograms(t, map[string]string{"shearpin": call + `echo "$*" >&2`, "ssh": echoingSSH(call)})
 	deeds := regexp.MustCompile(`wait --settled|hand-over n\d|root@. systemctl restart|add-back n\d|rebalance --`)
 	turn := func(h Host) []string {
 		return []string{"wait --settled", "hand-over " + h.Name, "root@" + h.Address + " systemctl restart", "add-back " + h.Name, "rebalance --"}

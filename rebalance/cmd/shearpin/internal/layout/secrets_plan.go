@@ -31,7 +31,8 @@ func (c *Cluster) NewSecrets(dir string) error {
 
 // SecretsPlan installs the secrets from [Cluster.NewSecrets].
 func (c *Cluster) SecretsPlan(dir string) *Plan {
-	p, next := &Plan{Notes: []string{agentsRestart, "The old tokens stop working."}}, privatePath(dir, nextSecrets)
+	p, next := &Plan{Notes: []string{agentsRestart, "The old tokens stop working."}, command: commandLine("replace-secrets")}, privatePath(dir, nextSecrets)
+	c.claim(p, dir, nil, nil)
 	p.add("Check that the secrets are being replaced", locally("test -d", next, `|| { say "The secrets have already been replaced."; exit 0; }`))
 	p.requireUp("it would keep the old password, and be locked out", c.Hosts...)
 	for _, h := range c.Hosts {
@@ -40,6 +41,7 @@ func (c *Cluster) SecretsPlan(dir string) *Plan {
 	p.chooseManager("shearpin wait --idle --timeout 1m > /dev/null", c.managers()) // after an interruption, only some machines have the leader's token
 	c.requireNodes(p)
 	p.awaitAgents()
+	c.begin(p)
 	for _, h := range c.Hosts {
 		p.add("Make "+h.Name+" accept both passwords", on(h, "same password || add_second_password; systemctl reload shearpin-agent; await_engine").with(next))
 	}
@@ -56,6 +58,6 @@ func (c *Cluster) SecretsPlan(dir string) *Plan {
 		p.add("Drop the old password on "+h.Name, on(h, "[ ! -e second.password ] || drop_second_password"))
 	}
 	p.add("Update the folder", c.updateCopies(dir, nextSecrets))
-	p.add("Record that the secrets are replaced", locally("cp", next+"/*", privatePath(dir, "")+"; remove_atomically", next))
+	c.conclude(p, "cp", next+"/*", privatePath(dir, "")+"; remove_atomically", next+";")
 	return p
 }

@@ -109,7 +109,11 @@ func (c *Cluster) listNodes(p *Plan, dir string, nodes []string) {
 
 // StartPlan starts the added hosts, which form a new cluster or join as plain nodes, and replaces the certificates of the renewed ones.
 func (c *Cluster) StartPlan(dir string, added, renewed []Host) *Plan {
-	p := &Plan{}
+	p := &Plan{command: commandLine("add", arguments(added)...)}
+	if len(added) == 0 {
+		p.command = commandLine("renew")
+	}
+	c.claim(p, dir, added, nil)
 	for _, h := range added {
 		c.checkPackages(p, h)
 		command := "check_files; check_manager $files"
@@ -123,13 +127,19 @@ func (c *Cluster) StartPlan(dir string, added, renewed []Host) *Plan {
 		p.require("Check that the CAs are not being replaced", locally("test ! -d", privatePath(dir, replacement)),
 			"The CAs are being replaced, which renews all certificates: finish that instead.")
 	}
+	c.begin(p)
 	for _, h := range renewed {
 		p.add("Replace the certificates of "+h.Name, withFiles(dir, h,
 			`same agent.key || fail "it has other keys than its folder, so the certificates would not fit"; sync $files/*.pem; mv $files/*.pem .`), isUp(h))
 	}
-	if len(added) == 0 {
-		return p
+	if len(added) > 0 {
+		c.start(p, dir, added)
 	}
+	c.conclude(p)
+	return p
+}
+
+func (c *Cluster) start(p *Plan, dir string, added []Host) {
 	for _, h := range added {
 		units := "shearpin-engine shearpin-agent"
 		if c.hasEtcd(h) {
@@ -144,10 +154,9 @@ func (c *Cluster) StartPlan(dir string, added, renewed []Host) *Plan {
 	if slices.Contains(added, c.Hosts[0]) {
 		p.add("Wait until the cluster works", onManager(advice.Started().Command))
 		p.Notes = append(p.Notes, fmt.Sprintf("The page will be at https://%s, and its token is in %s.", c.Hosts[0].at(controlPort), Access(dir, "admin.token")))
-		return p
+		return
 	}
 	c.join(p, added)
 	p.rebalance()
 	c.listNodes(p, dir, names(added))
-	return p
 }

@@ -170,6 +170,15 @@ func (c *Cluster) writeHost(dir, kept string, h Host) error {
 		copies["etcd-ca.pem"], configurations = trusted(kept, "etcd-ca.pem", "etcd/ca.pem"), append(configurations, "etcd.yaml")
 		maps.Copy(copies, pair("etcd", "etcd/etcd-"+h.Name))
 	}
+	for _, name := range configurations { // first, because agent.yaml is what marks a host's folder
+		text, err := c.render(name, h)
+		if err == nil {
+			err = writeNew(filepath.Join(dir, name), text, shared)
+		}
+		if err != nil {
+			return err
+		}
+	}
 	for name, source := range copies {
 		put := writeNew // the operator may have changed a secret
 		if strings.HasSuffix(name, ".pem") {
@@ -178,15 +187,6 @@ func (c *Cluster) writeHost(dir, kept string, h Host) error {
 		text, err := os.ReadFile(filepath.Join(kept, source))
 		if err == nil {
 			err = put(filepath.Join(dir, name), text, shared)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	for _, name := range configurations {
-		text, err := c.render(name, h)
-		if err == nil {
-			err = writeNew(filepath.Join(dir, name), text, shared)
 		}
 		if err != nil {
 			return err

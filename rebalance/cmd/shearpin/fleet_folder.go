@@ -1,0 +1,179 @@
+package main
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+	"github.com/shearpin/shearpin/rebalance/internal/filelock"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
+)
+
+// folderFlags say where the cluster's files are, and how to log in on its machines.
+type folderFlags struct {
+	Folder  string `default:"cluster" placeholder:"DIR" help:"The folder that init wrote (${default})."`
+	SSHUser string `name:"ssh-user" placeholder:"NAME" help:"Log in on the machines as this user, who needs sudo without a password. The folder remembers it. Default: root."`
+}
+
+func (f *folderFlags) validate() error {
+	if err := layout.CheckUser(cmp.Or(f.SSHUser, "root")); err != nil {
+		return &demo.FlagError{Flag: "--ssh-user", Value: printable.Text(f.SSHUser), Why: err.Error()}
+	}
+	return checkPath("--folder", f.Folder)
+}
+
+// cluster reads the folder, which must describe a cluster.
+func (f *folderFlags) cluster() (*layout.Cluster, error) {
+	cluster, err := layout.Read(f.Folder)
+	if err == nil && cluster == nil {
+		err = cmp.Or(new(layout.Cluster).CheckIntact(f.Folder), fmt.Errorf("%s contains no cluster: use --folder for the folder that init --host wrote", f.Folder))
+	}
+	return cluster, err
+}
+
+var errPlanRunning = errors.New("another command is working on these machines: run this again when it has ended")
+
+// locked runs work while no other command can change the folder or run a plan from it. The folder of a new cluster need not exist yet. If work changes the
+// folder but no machine, the folder is put back.
+func (f *folderFlags) locked(s streams, work func() int) int {
+	folder, err := os.Open(f.Folder)
+	if err != nil {
+		return work() // which reports the error, if it is one
+	}
+	defer func() { _ = folder.Close() }()                                // opened only for locking, so the error doesn't matter
+	if errors.Is(filelock.Try(folder, errPlanRunning), errPlanRunning) { // a file system without locks must not prevent a repair
+		return fail(errPlanRunning, exitFailed, s)
+	}
+	if err := f.restore("An earlier command was killed before it changed a machine, so %s is now as it was before.\n", s); err != nil {
+		return fail(err, exitFailed, s)
+	}
+	exit := work()
+	if err := f.restore("No machine has been changed, and %s is as it was.\n", s); err != nil {
+		return fail(err, exitFailed, s)
+	}
+	if exit != exitComplete && layout.BeforeScripts.Exists(f.Folder) {
+		fmt.Fprintf(s.err, "%s was prepared for a script that has not changed a machine yet. To undo that, run: shearpin machines cancel\n", f.Folder)
+	}
+	return exit
+}
+
+func (f *folderFlags) restore(format string, s streams) error {
+	restored, err := layout.BeforeCommand.Restore(f.Folder)
+	if restored && err == nil {
+		fmt.Fprintf(s.err, format, f.Folder)
+	}
+	return err
+}
+
+func (f *folderFlags) operator() (o layout.Operator, err error) {
+	if o.User = f.SSHUser; o.User == "" {
+		o.User, err = layout.ReadUser(f.Folder)
+	}
+	o.Program, _ = os.Executable() // if that is unknown, the plan looks in the PATH
+	return o, err
+}
+
+// runPlan runs a plan, and returns the exit status.
+func (f *folderFlags) runPlan(plan *layout.Plan, s streams) int {
+	var err error
+	if plan.Operator, err = f.operator(); err != nil {
+		return fail(err, exitUsage, s)
+	}
+	ctx, done := interruptible(s)
+	defer done()
+	var stopped *exec.ExitError
+	if err := plan.Run(ctx, s.out, s.err); errors.As(err, &stopped) && stopped.Exited() {
+		return exitFailed // the plan has said where and why
+	} else if err != nil {
+		return fail(fmt.Errorf("%w; run this again to continue", err), exitFailed, s)
+	}
+	return exitComplete
+}
+
+// The subcommands of machines that change only the folder, or nothing.
+type (
+	machinesUpdateCommand struct {
+		folderFlags
+
+		From string `placeholder:"NAME" help:"The machine to follow, if the machines disagree about the last change."`
+	}
+	machinesCancelCommand struct {
+		Folder string `default:"cluster" placeholder:"DIR" help:"The folder that init wrote (${default})."`
+	}
+	machinesSealCommand struct{ machinesCancelCommand }
+)
+
+func (c *machinesUpdateCommand) run(_ []string, s streams) int {
+	return c.locked(s, func() int {
+		for { // the machines that an update reveals may know of later changes
+			if updated, exit := c.update(s); !updated {
+				return exit
+			}
+			c.From = ""
+		}
+	})
+}
+
+func (c *machinesUpdateCommand) update(s streams) (updated bool, exit int) {
+	cluster, err := c.cluster()
+	if err != nil {
+		return false, fail(err, exitUsage, s)
+	}
+	fetched, err := os.MkdirTemp("", "shearpin-")
+	if err != nil {
+		return false, fail(err, exitFailed, s)
+	}
+	defer func() { _ = os.RemoveAll(fetched) }() // it has no secrets in the clear
+	if exit := c.runPlan(cluster.FetchPlan(fetched), s); exit != exitComplete {
+		return false, exit
+	}
+	change, err := cluster.Update(c.Folder, fetched, c.From)
+	if err == nil {
+		err = layout.RememberUser(c.Folder, c.SSHUser)
+	}
+	switch {
+	case err != nil:
+		return false, fail(err, exitFailed, s)
+	case change == "":
+		fmt.Fprintf(s.out, "%s is up to date with the machines that answer.\n", c.Folder)
+	default:
+		fmt.Fprintf(s.out, "Fetched from %s\nThe configurations that this has replaced are in %s.\n", change, layout.Outdated(c.Folder))
+	}
+	return change != "", exitComplete
+}
+
+func (c *machinesCancelCommand) validate() error { return checkPath("--folder", c.Folder) }
+
+func (c *machinesCancelCommand) run(_ []string, s streams) int {
+	folder, killed := &folderFlags{Folder: c.Folder}, layout.BeforeCommand.Exists(c.Folder)
+	return folder.locked(s, func() int {
+		restored, err := layout.BeforeScripts.Restore(c.Folder)
+		switch {
+		case err != nil:
+			return fail(err, exitFailed, s)
+		case restored || killed:
+			fmt.Fprintf(s.out, "%s is as it was before. Delete the scripts that were printed since.\n", c.Folder)
+			return exitComplete
+		}
+		cluster, err := folder.cluster()
+		if err != nil {
+			return fail(err, exitUsage, s)
+		}
+		return fail(errors.Join(errors.New("there is nothing to cancel, or machines have already been changed"), cluster.CheckFinished()), exitFailed, s)
+	})
+}
+
+func (c *machinesSealCommand) run(_ []string, s streams) int {
+	sealed, err := layout.Seal(c.Folder)
+	if err == nil {
+		_, err = s.out.Write(sealed)
+	}
+	if err != nil {
+		return fail(err, exitFailed, s)
+	}
+	return exitComplete
+}

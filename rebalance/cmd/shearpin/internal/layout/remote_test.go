@@ -1,0 +1,119 @@
+package layout
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/test/long"
+)
+
+// inDirectories replaces ssh by one that runs its commands in a directory for each machine, below the new working directory.
+func inDirectories(t *testing.T) {
+	long.Only(t)
+	fakes, err := filepath.Abs("testdata/machines")
+	require.NoError(t, err)
+	dir := t.TempDir()
+	t.Chdir(dir)
+	t.Setenv("PATH", fakes+":"+os.Getenv("PATH"))
+	t.Setenv("MACHINES", dir)
+}
+
+func runShell(t *testing.T, user, shell string) (string, error) {
+	return runPlan(t, &Plan{Operator: Operator{User: user}, Steps: []Step{{Command: locally(shell)}}})
+}
+
+func TestANoisyShellChangesNothing(t *testing.T) {
+	inDirectories(t)
+	a, b := Host{Address: "a"}, Host{Address: "b"}
+	for _, user := range []string{"root", "admin"} {
+		p := &Plan{Operator: Operator{User: user}}
+		p.add("Yes", on(a, `echo "it's done"`), Condition{Command: on(a, "true")})
+		p.add("No", on(a, "echo wrong"), Condition{Command: on(a, "false")})
+		p.add("Pipe", on(b, "od -A n -t x1").reading(on(a, `printf '\000\377\n\001'`)))
+		said, err := runPlan(t, p)
+		require.NoError(t, err, said)
+		assert.Equal(t, "[1/3] Yes\nit's done\n[2/3] No\n  skipped\n[3/3] Pipe\n 00 ff 0a 01\n", said)
+	}
+}
+
+func TestAnAnswerThatIsNeitherYesNorNoStopsThePlan(t *testing.T) {
+	inDirectories(t)
+	for _, condition := range []string{"echo chatter", "exit 0"} {
+		said, err := runPlan(t, &Plan{Steps: []Step{{Command: locally("true"), If: []Condition{{Command: on(Host{Address: "a"}, condition)}}}}})
+		require.Error(t, err, said)
+		assert.Contains(t, said, "neither yes nor no")
+	}
+}
+
+func TestAMachineThatRefusesSudoIsNotTakenForDown(t *testing.T) {
+	inDirectories(t)
+	said, err := runShell(t, "admin", "on a 'touch ~/no-sudo'; up_or_gone a || true")
+	require.Error(t, err, said)
+	assert.Regexp(t, "(?s)a password is required.*a answers, but admin can't run commands as root", said)
+}
+
+func TestALoginThatRunsNoCommandFails(t *testing.T) {
+	fakePrograms(t, map[string]string{"ssh": `echo Please log in as admin`})
+	said, err := runShell(t, "root", "on a true")
+	require.Error(t, err)
+	assert.Contains(t, said, "Please log in as admin")
+}
+
+// script writes a plan with one step to a file.
+func script(t *testing.T, name, shell string) {
+	require.NoError(t, os.WriteFile(name, []byte((&Plan{Steps: []Step{{Command: locally(shell)}}}).Script()), 0o600))
+}
+
+const lockA = "use_folder .; new_run; claim a true; "
+
+func TestOnlyOneRunHasTheLock(t *testing.T) {
+	inDirectories(t)
+	script(t, "other.sh", lockA+"echo the other has run")
+	said, err := runShell(t, "root", lockA+"! sh other.sh; on a 'echo carries on'")
+	require.NoError(t, err, said)
+	assert.Regexp(t, `(?s)Another command, of \S*@\S+, is working on these machines.*carries on`, said)
+	assert.NotContains(t, said, "the other has run")
+
+	said, err = runShell(t, "root", lockA+"kill -9 $$")
+	require.Error(t, err, said)
+	said, err = runShell(t, "root", "sh other.sh")
+	require.NoError(t, err, said)
+	assert.Contains(t, said, "the other has run")
+}
+
+func TestARunThatHasGoneSilentLosesItsLockAndItsRights(t *testing.T) {
+	inDirectories(t)
+	script(t, "other.sh", lockA+"echo the other has run")
+	// The first run's heartbeats stop, but its connection stays open.
+	said, err := runShell(t, "root", "sleep() { command sleep 25; }; "+lockA+"sh other.sh; on a 'echo carries on'")
+	require.Error(t, err, said)
+	assert.Regexp(t, `(?s)has gone silent.*the other has run.*this run has lost its lock`, said)
+	assert.NotContains(t, said, "carries on")
+}
+
+func TestTheOperatorsCommandOutlivesItsConnection(t *testing.T) {
+	inDirectories(t)
+	require.NoError(t, exec.CommandContext(t.Context(), "mkfifo", "started", "proceed").Run())
+	const command = `echo before; echo > $MACHINES/started; read -r line < $MACHINES/proceed; echo after; echo >> runs; exit $line`
+	attempt := "run_command marks/attempt a '" + command + "'"
+	script(t, "attempt.sh", attempt)
+	runs := func() int {
+		text, err := os.ReadFile("a/runs")
+		require.NoError(t, err)
+		return len(text)
+	}
+	for i, status := range []string{"255", "0"} {
+		said, err := runShell(t, "root", "setsid sh attempt.sh > /dev/null 2>&1 & read -r line < started; kill -9 -$!; ! flock -n a/etc/shearpin true || exit 1; "+
+			"echo "+status+" > proceed; "+attempt)
+		assert.Equal(t, status == "0", err == nil, said)
+		assert.Contains(t, said, "before\nafter\n")
+		assert.Equal(t, status != "0", strings.Contains(said, "failed with the status 255"), said)
+		assert.Equal(t, i+1, runs(), "only a failure that was reported leads to another run")
+	}
+}

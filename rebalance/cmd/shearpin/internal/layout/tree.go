@@ -1,0 +1,143 @@
+package layout
+
+import (
+	"archive/tar"
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
+)
+
+// tree has the files and directories that describe a cluster, by their slash-separated paths in its folder.
+type tree map[string]entry
+
+type entry struct {
+	mode fs.FileMode
+	// modified decides whether a file replaces the one on a machine.
+	modified time.Time
+	content  []byte
+}
+
+// largestFile keeps backups and the like out of a tree.
+const largestFile = 1 << 20
+
+// readTree reads the folders of hosts, and those that init writes for other purposes. It leaves out all else that the operator keeps next to them.
+func readTree(dir string) (tree, error) {
+	files, t := os.DirFS(dir), tree{}
+	tops, _ := fs.Glob(files, "*/agent.yaml") // the pattern is valid
+	for i, top := range tops {
+		tops[i] = path.Dir(top)
+	}
+	for _, top := range append(tops, private, accessFolder, prometheusFolder) {
+		err := fs.WalkDir(files, top, func(name string, found fs.DirEntry, err error) error {
+			var info fs.FileInfo
+			if err == nil {
+				info, err = fs.Stat(files, name) // follows links
+			}
+			switch {
+			case errors.Is(err, fs.ErrNotExist):
+				return nil
+			case err != nil:
+				return err
+			case found.IsDir() && (isScratch(name) || path.Dir(name) == prometheusFolder): // Prometheus may keep its data there
+				return fs.SkipDir
+			case found.IsDir():
+				t[name] = entry{mode: info.Mode()}
+			case info.Mode().IsRegular() && info.Size() <= largestFile && !isScratch(name):
+				content, err := fs.ReadFile(files, name)
+				t[name] = entry{info.Mode(), info.ModTime(), content}
+				return err
+			}
+			return nil
+		})
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", dir, err)
+		}
+	}
+	return t, nil
+}
+
+// isScratch reports whether a path belongs to one operator's commands, rather than to the cluster.
+func isScratch(name string) bool {
+	name, inside := strings.CutPrefix(name, private+"/")
+	first, _, _ := strings.Cut(name, ".")
+	return inside && slices.Contains([]string{undo, progress, outdated, "outgoing", "store"}, first)
+}
+
+func (t tree) pack() ([]byte, error) {
+	var packed bytes.Buffer
+	archive := tar.NewWriter(&packed)
+	for _, name := range slices.Sorted(maps.Keys(t)) {
+		e := t[name]
+		header := &tar.Header{Name: name, Mode: int64(e.mode.Perm()), ModTime: e.modified, Size: int64(len(e.content)), Format: tar.FormatPAX}
+		if e.mode.IsDir() {
+			header.Typeflag = tar.TypeDir
+		}
+		if err := archive.WriteHeader(header); err != nil {
+			return nil, err
+		}
+		if _, err := archive.Write(e.content); err != nil {
+			return nil, err
+		}
+	}
+	err := archive.Close()
+	return packed.Bytes(), err
+}
+
+func unpack(packed []byte) (tree, error) {
+	t := tree{}
+	for archive := tar.NewReader(bytes.NewReader(packed)); ; {
+		header, err := archive.Next()
+		if errors.Is(err, io.EOF) {
+			return t, nil
+		} else if err != nil {
+			return nil, err
+		}
+		content, err := io.ReadAll(archive)
+		if err != nil {
+			return nil, err
+		}
+		if !filepath.IsLocal(header.Name) {
+			return nil, fmt.Errorf("%q is outside the folder", header.Name)
+		}
+		t[path.Clean(header.Name)] = entry{header.FileInfo().Mode(), header.ModTime, content}
+	}
+}
+
+// replace changes a folder that has the files in old, so that it has those in t. The history comes last, so that an interruption leaves a folder
+// that still counts as outdated.
+func (t tree) replace(dir string, old tree) error {
+	at := func(name string) string { return filepath.Join(dir, filepath.FromSlash(name)) }
+	const last = private + "/" + history
+	for _, name := range slices.Backward(slices.Sorted(maps.Keys(old))) {
+		if _, stays := t[name]; !stays {
+			if err := os.Remove(at(name)); err != nil && !old[name].mode.IsDir() { // a directory stays if it has files that no tree has
+				return err
+			}
+		}
+	}
+	for _, name := range append(slices.DeleteFunc(slices.Sorted(maps.Keys(t)), func(name string) bool { return name == last }), last) {
+		var err error
+		was, had := old[name]
+		switch e, has := t[name]; {
+		case e.mode.IsDir():
+			err = atomicfile.MkdirAll(at(name), e.mode.Perm())
+		case has && (!had || !bytes.Equal(was.content, e.content)):
+			err = errors.Join(write(at(name), e.content, e.mode.Perm()), os.Chtimes(at(name), time.Time{}, e.modified))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

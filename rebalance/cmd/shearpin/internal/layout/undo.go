@@ -1,0 +1,82 @@
+package layout
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
+)
+
+// undo, in the private folder, has copies of the folder from before it was prepared for a plan. The plan deletes them before it changes a machine.
+const undo = "undo"
+
+// Snapshot names such a copy.
+type Snapshot string
+
+const (
+	// BeforeCommand is restored as soon as its command has ended, or by the next command if that one was killed.
+	BeforeCommand Snapshot = "command.tar"
+	// BeforeScripts is from before all scripts that were printed, but have not changed a machine. It is only restored on request.
+	BeforeScripts Snapshot = "scripts.tar"
+)
+
+func (s Snapshot) path(dir string) string { return filepath.Join(dir, private, undo, string(s)) }
+
+// Exists reports whether the folder can be put back to this snapshot.
+func (s Snapshot) Exists(dir string) bool {
+	_, err := os.Stat(s.path(dir))
+	return err == nil
+}
+
+// TakeSnapshot saves [BeforeCommand], unless the folder is new.
+func TakeSnapshot(dir string) error {
+	t, err := readTree(dir)
+	if err != nil || len(t) == 0 {
+		return err
+	}
+	packed, err := t.pack()
+	if err != nil {
+		return err
+	}
+	return errors.Join(atomicfile.MkdirAll(filepath.Join(dir, private, undo), 0o700), write(BeforeCommand.path(dir), packed, 0o600))
+}
+
+// KeepForScript makes a command's changes to the folder outlast it.
+func KeepForScript(dir string) error {
+	switch {
+	case !BeforeCommand.Exists(dir):
+		return nil
+	case BeforeScripts.Exists(dir):
+		return errors.Join(os.Remove(BeforeCommand.path(dir)), atomicfile.SyncDir(filepath.Join(dir, private, undo)))
+	}
+	return atomicfile.Rename(BeforeCommand.path(dir), BeforeScripts.path(dir))
+}
+
+// Restore puts the folder back, and reports whether the snapshot existed.
+func (s Snapshot) Restore(dir string) (bool, error) {
+	if !s.Exists(dir) {
+		return false, nil
+	}
+	packed, err := os.ReadFile(s.path(dir))
+	if err != nil {
+		return true, err
+	}
+	before, err := unpack(packed)
+	if err != nil {
+		return true, &fs.PathError{Op: "read", Path: s.path(dir), Err: err}
+	}
+	now, err := readTree(dir)
+	if err == nil {
+		err = before.replace(dir, now)
+	}
+	if err == nil {
+		err = os.Remove(s.path(dir))
+	}
+	_ = os.Remove(filepath.Join(dir, private, undo)) // unless it has the other snapshot
+	if _, had := before[private]; !had {
+		_ = os.Remove(filepath.Join(dir, private)) // it was only made for the snapshot
+	}
+	return true, err
+}

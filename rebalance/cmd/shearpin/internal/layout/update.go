@@ -1,0 +1,187 @@
+package layout
+
+import (
+	"bytes"
+	"crypto/aes"
+	"crypto/cipher"
+	"crypto/hkdf"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
+)
+
+// With its history, each machine keeps a copy of the folder, from which an outdated folder is updated. The copy is encrypted with a key that is derived
+// from the CA's key and the engines' password. So it is useless to the machine, and to a folder whose secrets have been replaced.
+
+// outdated, in the private folder, has the configurations that an update has replaced, which may have the operator's edits.
+const outdated = "outdated"
+
+// sealFormat begins an encrypted copy, and names its format.
+const sealFormat = "shearpin folder 1\n"
+
+func (t tree) cipher() (cipher.AEAD, error) {
+	var secrets [][]byte
+	for _, name := range []string{"ca.key", nextCAs + "/ca.key", "password", nextSecrets + "/password"} {
+		secrets = append(secrets, bytes.TrimSpace(t[private+"/"+name].content))
+	}
+	if len(secrets[0])+len(secrets[1]) == 0 {
+		return nil, errors.New("the folder lacks the key of its CA")
+	}
+	key, err := hkdf.Key(sha256.New, bytes.Join(secrets, []byte{0}), nil, sealFormat, 32)
+	if err != nil {
+		return nil, err
+	}
+	block, err := aes.NewCipher(key)
+	if err != nil {
+		return nil, err
+	}
+	return cipher.NewGCMWithRandomNonce(block)
+}
+
+// Seal returns the encrypted copy of a folder.
+func Seal(dir string) ([]byte, error) {
+	t, err := readTree(dir)
+	if err != nil {
+		return nil, err
+	}
+	delete(t, private+"/"+sshUser)
+	packed, packErr := t.pack()
+	aead, err := t.cipher()
+	if err = errors.Join(packErr, err); err != nil {
+		return nil, err
+	}
+	return aead.Seal([]byte(sealFormat), nil, packed, nil), nil
+}
+
+// FetchPlan copies the history and the encrypted folder of each machine that is up into the directory to, for [Cluster.Update].
+func (c *Cluster) FetchPlan(to string) *Plan {
+	p := &Plan{}
+	for _, h := range c.Hosts {
+		fetch := locally("remote", h.Address, `"$(machine_functions); pack_record" >`, h.folder(to))
+		p.add("Ask "+h.Name+" for the last change", fetch, Condition{Command: locally("is_up", h.Address)})
+	}
+	return p
+}
+
+// record is what a machine knows.
+type record struct {
+	host    string
+	history changes
+	sealed  []byte
+}
+
+func (r record) String() string {
+	_, change, _ := strings.Cut(r.history.last(), " ")
+	return r.host + ": " + printable.Line(change)
+}
+
+func (c *Cluster) readRecords(fetched string) (records []record, err error) {
+	for _, h := range c.Hosts {
+		packed, err := os.ReadFile(filepath.Join(fetched, h.Name))
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		t, unpackErr := unpack(packed)
+		if err = errors.Join(err, unpackErr); err != nil {
+			return nil, fmt.Errorf("the record of %s: %w", h.Name, err)
+		}
+		if lines := parseHistory(t[history].content); len(lines) > 0 {
+			records = append(records, record{h.Name, lines, t["folder"].content})
+		}
+	}
+	if len(records) == 0 {
+		return nil, errors.New("no machine that answers has recorded a change: get a copy of the folder from whoever made the last one")
+	}
+	return records, nil
+}
+
+// Update brings a folder up to the newest record that [Cluster.FetchPlan] has fetched. It returns that change, or "" if the folder has all changes. If the
+// machines' histories have diverged, from must name the machine to follow.
+func (c *Cluster) Update(dir, fetched, from string) (change string, err error) {
+	records, err := c.readRecords(fetched)
+	if err != nil {
+		return "", err
+	}
+	old, err := readTree(dir)
+	if err != nil {
+		return "", err
+	}
+	own := parseHistory(old[private+"/"+history].content)
+	hasAll := func(h changes) bool {
+		return !slices.ContainsFunc(records, func(r record) bool { return !h.descendsFrom(r.history) })
+	}
+	newest := slices.IndexFunc(records, func(r record) bool { return r.host == from || from == "" && hasAll(r.history) })
+	switch {
+	case hasAll(own):
+		return "", nil
+	case newest < 0 && from != "":
+		return "", fmt.Errorf("%q is not a machine that answers and has recorded a change", from)
+	case newest < 0:
+		return "", fmt.Errorf("the machines disagree about the last change; choose one with --from NAME:\n  %s", strings.Join(texts(records), "\n  "))
+	}
+	fresh, err := records[newest].open(old)
+	if err != nil {
+		return "", err
+	}
+	// The other machines' changes are overruled. They come first, because the last line says whether a change is unfinished.
+	lines := parseHistory(fresh[private+"/"+history].content)
+	for _, r := range records {
+		lines = append(slices.DeleteFunc(slices.Clone(r.history), func(line string) bool { return slices.Contains(lines, line) }), lines...)
+	}
+	fresh[private+"/"+history] = entry{mode: 0o600, content: []byte(strings.Join(lines, "\n") + "\n")}
+	delete(old, private+"/"+sshUser)
+	if err := errors.Join(keepEdits(dir, old, fresh), os.RemoveAll(filepath.Join(dir, private, undo))); err != nil {
+		return "", err
+	}
+	return records[newest].String(), fresh.replace(dir, old)
+}
+
+func texts(records []record) (all []string) {
+	for _, r := range records {
+		all = append(all, r.String())
+	}
+	return all
+}
+
+func (r record) open(with tree) (tree, error) {
+	aead, err := with.cipher()
+	if err != nil {
+		return nil, err
+	}
+	const advice = "get a new copy of the folder from whoever made the last change, as recorded on %s"
+	sealed, known := bytes.CutPrefix(r.sealed, []byte(sealFormat))
+	if !known {
+		return nil, fmt.Errorf("the machine has no copy that this release can read: "+advice, r)
+	}
+	packed, err := aead.Open(nil, nil, sealed, nil)
+	if err != nil {
+		return nil, fmt.Errorf("the cluster's secrets have changed: "+advice, r)
+	}
+	return unpack(packed)
+}
+
+// Outdated returns the directory with the files that updates have replaced.
+func Outdated(dir string) string { return filepath.Join(dir, private, outdated) }
+
+// keepEdits saves the files that an update replaces, except keys and certificates.
+func keepEdits(dir string, old, fresh tree) error {
+	for name, e := range old {
+		if ending := path.Ext(name); e.mode.IsDir() || ending == ".key" || ending == ".pem" || bytes.Equal(e.content, fresh[name].content) {
+			continue
+		}
+		to := filepath.Join(Outdated(dir), filepath.FromSlash(name))
+		if err := errors.Join(atomicfile.MkdirAll(filepath.Dir(to), 0o700), write(to, e.content, 0o600)); err != nil {
+			return err
+		}
+	}
+	return nil
+}

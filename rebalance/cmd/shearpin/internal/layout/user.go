@@ -1,0 +1,47 @@
+package layout
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+)
+
+// sshUser, in the private folder, has the name of [Operator.User]. It is not part of cluster.json, because each operator may have a login of their own.
+const sshUser = "ssh-user"
+
+var userName = lazily(`^[A-Za-z0-9_][A-Za-z0-9._@-]*$`)
+
+// CheckUser refuses a name that ssh could misread.
+func CheckUser(name string) error {
+	if !userName().MatchString(name) {
+		return errors.New("must be the name of a user on the machines")
+	}
+	return nil
+}
+
+// ReadUser returns the user that a folder remembers, or "".
+func ReadUser(dir string) (string, error) {
+	path := filepath.Join(dir, private, sshUser)
+	text, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return "", nil
+	} else if err != nil {
+		return "", err
+	}
+	name := strings.TrimSpace(string(text))
+	if err := CheckUser(name); err != nil {
+		return "", fmt.Errorf("%s: %w", path, err)
+	}
+	return name, nil
+}
+
+// RememberUser stores the user, unless name is empty.
+func RememberUser(dir, name string) error {
+	if name == "" {
+		return nil
+	}
+	return write(filepath.Join(dir, private, sshUser), []byte(name+"\n"), 0o600)
+}
