@@ -204,7 +204,7 @@ func TestTheOldCAsStayWhileAMachineIsDownOrLacksTheNewOnes(t *testing.T) {
 		last.awaitLogin()
 		c.refuses(switchCAs, "it lacks the new CA")
 		c.follow(trustBoth, "")
-		c.refuses(dropOld, "it lacks the new agent.key")
+		c.refuses(dropOld, "switch comes first") // the switch that was refused has left the folder as it was
 		c.updateClients() // the SDK's next write would fail on its connection from before the power cut
 	})
 	c.then("a machine misses the second step", func() {
@@ -250,7 +250,7 @@ func TestTheFolderAndAManagersMachineAreLostTogether(t *testing.T) {
 }
 
 func TestALeakedFolderBecomesUseless(t *testing.T) {
-	c := newBusy(t, 3, "--host n2=10.0.0.3")
+	c := newCloud(t, 3).busy("--host n2=10.0.0.3")
 	c.replaceCAs()
 	c.runbook(leaked, "", noTrouble)
 	c.requireOnlyNewSecrets("@ns_server")

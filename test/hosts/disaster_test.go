@@ -78,7 +78,7 @@ func (c *busy) awaitWrites(count int) []int {
 
 func TestTwoMachinesAreLostAndComeBack(t *testing.T) {
 	const args = "n1,n2 n3=10.0.0.4 n4=10.0.0.5"
-	c := newBusy(t, 3, "--host n2=10.0.0.3")
+	c := newCloud(t, 3).busy("--host n2=10.0.0.3")
 	survivor, lost := c.hosts[0], c.hosts[1:3]
 	saved := c.awaitWrites(100)
 	survivor.run("systemctl start shearpin-backup.service")
@@ -92,7 +92,13 @@ func TestTwoMachinesAreLostAndComeBack(t *testing.T) {
 	assert.Contains(t, said, "taken from the surviving member of etcd")
 
 	c.then("the recovery", func() {
+		c.run("cp -a cluster stale")
+		c.interruptAt("shearpin machines recover --yes "+args, "Lock the machines")
+		c.run("diff -r stale cluster")
 		c.follow("Two machines are lost", "")
+		c.stops("shearpin machines renew --yes --folder stale", "the folder is out of date")
+		c.stops("shearpin machines update --folder stale", "secrets have changed")
+		survivor.run("systemctl is-active shearpin-backup.timer") // one of the lost machines may have had it
 		c.t.Log(c.run("shearpin status"))
 		c.awaitStatus("shearpin backup restore FOLDER orders --vbuckets " + f.ranges + " ")
 		require.NotEmpty(c.t, c.missing(f, saved))
@@ -112,8 +118,9 @@ func TestTwoMachinesAreLostAndComeBack(t *testing.T) {
 		assert.Regexp(c.t, `10.0.0.1:2380 +down\n.*10.0.0.2:2380 +up\n`, lost[0].shearpin("etcd --timeout 5m"))
 		c.eventually(func(t *assert.CollectT) {
 			const journal = "journalctl -u shearpin"
-			assert.Contains(t, lost[0].run(journal)+lost[1].run(journal), "node n0 belongs to another cluster")
+			assert.Contains(t, lost[0].run(journal)+lost[1].run(journal), "which has replaced this one")
 		})
+		assert.NotContains(c.t, lost[0].run("journalctl -u shearpin")+lost[1].run("journalctl -u shearpin"), "buckets adopt")
 	})
 	c.then("a repeat stops them", func() {
 		assert.Contains(c.t, c.run("shearpin machines recover --yes "+args), "10.0.0.3 is retired")

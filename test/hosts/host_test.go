@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -22,6 +23,8 @@ type site struct {
 	t     *testing.T
 	dir   string
 	hosts []*host
+	// cloud means that the hosts are as in [asInClouds].
+	cloud bool
 }
 
 // host is a machine. Its disk is an overlay on the base system.
@@ -34,10 +37,14 @@ type host struct {
 }
 
 // newSite boots hosts that have the engine. The packages are in /root, but not installed.
-func newSite(t *testing.T, hosts int) *site {
-	s := &site{t: t, dir: t.TempDir()}
+func newSite(t *testing.T, hosts int) *site { return (&site{t: t, dir: t.TempDir()}).boot(hosts) }
+
+// newCloud is newSite with hosts that don't let root log in, and have a noisy shell.
+func newCloud(t *testing.T, hosts int) *site { return (&site{t: t, dir: t.TempDir(), cloud: true}).boot(hosts) }
+
+func (s *site) boot(hosts int) *site {
 	for range hosts {
-		s.addHost(t)
+		s.addHost(s.t)
 	}
 	for _, h := range s.hosts {
 		h.awaitLogin()
@@ -49,7 +56,7 @@ func newSite(t *testing.T, hosts int) *site {
 func (s *site) addHost(t *testing.T) *host {
 	h := &host{site: s, number: len(s.hosts) + 1, dir: t.TempDir()}
 	s.hosts = append(s.hosts, h)
-	h.setUp(makeDisk)
+	h.setUp(s.makeDisk())
 	t.Cleanup(func() {
 		h.cut()
 		if t.Failed() {
@@ -65,7 +72,7 @@ func (s *site) addHost(t *testing.T) *host {
 // reinstall gives the host an empty disk, and installs the packages.
 func (h *host) reinstall() {
 	h.cut()
-	h.setUp(`cd "$DIR"; umount root; rm -r root upper work` + makeDisk)
+	h.setUp(`cd "$DIR"; umount root; rm -r root upper work` + h.site.makeDisk())
 	h.boot()
 	h.awaitLogin()
 	h.install()
@@ -107,7 +114,11 @@ func (h *host) address() string { return fmt.Sprint("10.0.0.", h.number) }
 
 // try types commands on the host, as root.
 func (h *host) try(commands string) (string, error) {
-	return h.site.try(`ssh "root@$1" "set -e; $2"`, h.address(), commands)
+	login := "root@"
+	if h.site.cloud {
+		login = "tester@"
+	}
+	return h.site.try(`ssh "$1" "set -e; $2"`, login+h.address(), commands)
 }
 
 func (h *host) run(commands string) string {
@@ -172,9 +183,14 @@ func (h *host) shutDown() {
 }
 
 func (h *host) unplug() {
-	h.setUp(`for name in "10.0.0.$N" "h$N.test"; do ! ssh -O check "$name" || ssh -O exit "$name"; done`) // or the next login would hang
+	h.hangUp() // or the next login would hang
 	h.setUp(`ip link del "h$N"; echo 1 > "$GROUP/cgroup.kill"; ip netns del "h$N"`)
 	h.setUp(awaitOff)
+}
+
+// hangUp ends all connections of ssh to the host.
+func (h *host) hangUp() {
+	h.setUp(`for path in "$LAB"/ssh-*@10.0.0.$N "$LAB"/ssh-*@h$N.test; do ! ssh -S "$path" -O check any || ssh -S "$path" -O exit any; done`)
 }
 
 const awaitOff = `timeout 300 sh -c 'while grep -q "populated 1" "$GROUP/cgroup.events"; do sleep 0.1; done'`
@@ -203,6 +219,34 @@ cp "$LAB/shearpin.deb" root/root/shearpin_new.deb
 cp "$LAB/shearpin-etcd.deb" root/root/shearpin-etcd_new.deb
 install -D -m 600 "$LAB/key.pub" root/root/.ssh/authorized_keys
 `
+
+// asInClouds leaves the operator only the user admin, whose shell prints text. The tests look at a host as tester, which is another name for root.
+const asInClouds = `
+chroot root /usr/sbin/useradd --non-unique --uid 0 --gid 0 --home-dir /root --shell /bin/bash --password '*' tester
+chroot root /usr/sbin/useradd --create-home --shell /bin/bash --password '*' admin
+echo 'admin ALL=(ALL) NOPASSWD: ALL' > root/etc/sudoers.d/admin
+echo "127.0.1.1 h$N" >> root/etc/hosts
+install -D -m 644 "$LAB/key.pub" root/home/admin/.ssh/authorized_keys
+echo 'echo Welcome; echo yes; printf "3 updates are available"' > root/home/admin/.bashrc
+echo 'DenyUsers root' > root/etc/ssh/sshd_config.d/cloud.conf
+`
+
+func (s *site) makeDisk() string {
+	if s.cloud {
+		return makeDisk + asInClouds
+	}
+	return makeDisk
+}
+
+// adapt changes the manual's commands as the tutorial tells those to who can't log in as root.
+func (s *site) adapt(commands string) string {
+	if !s.cloud {
+		return commands
+	}
+	commands = regexp.MustCompile(`ssh root@(\S+) '(.*)'`).ReplaceAllString(commands, `ssh admin@$1 "sudo sh -c '$2'"`)
+	commands = regexp.MustCompile(`ssh root@(\S+)`).ReplaceAllString(commands, `ssh admin@$1 sudo`)
+	return strings.Replace(commands, "shearpin init", "shearpin init --ssh-user admin", 1)
+}
 
 const plugIn = `
 ip netns add "h$N"

@@ -35,13 +35,14 @@ func smallInit(t *testing.T, third string) (write, start string) {
 }
 
 // newBusy follows the tutorial on some hosts, with other flags in place of the third host.
-func newBusy(t *testing.T, hosts int, third string) *busy {
-	s := newSite(t, hosts)
+func newBusy(t *testing.T, hosts int, third string) *busy { return newSite(t, hosts).busy(third) }
+
+func (s *site) busy(third string) *busy {
 	for _, h := range s.hosts {
 		h.install()
 	}
-	write, start := smallInit(t, third)
-	s.run(write + "\n" + start)
+	write, start := smallInit(s.t, third)
+	s.run(s.adapt(write) + "\n" + start)
 	return startWriting(s)
 }
 

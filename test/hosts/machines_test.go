@@ -65,7 +65,7 @@ func (c *busy) loseAll() {
 }
 
 func TestAllFirstMachinesAreLostAndReplaced(t *testing.T) {
-	c := newBusy(t, 3, "--host n2=10.0.0.3")
+	c := newCloud(t, 3).busy("--host n2=10.0.0.3")
 	c.loseAll()
 	c.then("a lost machine returns", func() {
 		c.hosts[2].boot()

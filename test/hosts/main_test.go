@@ -142,7 +142,7 @@ ip link set br0 up
 { echo 127.0.0.1 localhost; for n in 1 2 3 4 5 6; do echo "fd00::$n h$n.test"; done; } > "$LAB/hosts"
 mount --bind "$LAB/hosts" /etc/hosts
 printf '%s\n' "IdentityFile $LAB/key" 'BatchMode yes' 'StrictHostKeyChecking no' 'UserKnownHostsFile /dev/null' 'LogLevel ERROR' 'ConnectTimeout 30' \
-  'KexAlgorithms curve25519-sha256' "ControlPath $LAB/ssh-%h" 'ControlMaster auto' 'ControlPersist yes' > "$LAB/ssh_config"
+  'KexAlgorithms curve25519-sha256' "ControlPath $LAB/ssh-%r@%h" 'ControlMaster auto' 'ControlPersist yes' > "$LAB/ssh_config"
 mount --bind "$LAB/ssh_config" /etc/ssh/ssh_config
 `
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"os/exec"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -46,6 +47,42 @@ func (c *busy) killAtEveryStep(command string) {
 	}
 }
 
+// launch starts a command in a process group of its own, and returns once its output has matched a pattern. end signals the group, unless the signal
+// is 0, and returns the rest of the output.
+func (s *site) launch(command, pattern string) (end func(syscall.Signal) (string, error)) {
+	s.t.Helper()
+	ctx, cancel := context.WithTimeout(s.t.Context(), timeout)
+	s.t.Cleanup(cancel)
+	shell := exec.CommandContext(ctx, "sh", "-c", "exec 2>&1; exec "+command)
+	shell.Dir, shell.SysProcAttr = s.dir, &syscall.SysProcAttr{Setpgid: true}
+	shell.Cancel = func() error { return syscall.Kill(-shell.Process.Pid, syscall.SIGKILL) }
+	output, err := shell.StdoutPipe()
+	require.NoError(s.t, err)
+	require.NoError(s.t, shell.Start())
+	said, lines := "", bufio.NewScanner(output)
+	for wanted := regexp.MustCompile(pattern); !wanted.MatchString(said); said += lines.Text() + "\n" {
+		require.True(s.t, lines.Scan(), "%s has ended without %q:\n%s", command, pattern, said)
+	}
+	return func(signal syscall.Signal) (rest string, err error) {
+		require.NoError(s.t, syscall.Kill(-shell.Process.Pid, signal))
+		for lines.Scan() {
+			rest += lines.Text() + "\n"
+		}
+		return rest, shell.Wait()
+	}
+}
+
+// interruptAt presses Ctrl-C once a step of a command has begun, and the conditions have come true one after the other.
+func (s *site) interruptAt(command, step string, conditions ...func(*assert.CollectT)) {
+	s.t.Helper()
+	end := s.launch(command, `(?s)The plan:.*\n\[\d+/\d+\] [^\n]*`+step)
+	for _, condition := range conditions {
+		s.eventually(condition)
+	}
+	said, err := end(syscall.SIGINT)
+	require.Error(s.t, err, said)
+}
+
 // starts returns an ID for the current run of a service on each host.
 func (c *busy) starts(unit string) (ids []string) {
 	for _, h := range c.hosts {
@@ -85,7 +122,7 @@ func TestTheLastReleaseIsRestartedAndUpgraded(t *testing.T) {
 }
 
 func TestRollingRestarts(t *testing.T) {
-	c := newBusy(t, 3, "--host n2=10.0.0.3")
+	c := newCloud(t, 3).busy("--host n2=10.0.0.3")
 	c.then("nothing restarts while a member of etcd is down", func() {
 		before := c.starts("shearpin-engine")
 		c.hosts[2].run("systemctl stop shearpin-etcd")
@@ -104,4 +141,44 @@ func TestRollingRestarts(t *testing.T) {
 	})
 	c.restarts("shearpin-engine", "in place", func() { c.run("shearpin machines restart --yes --in-place") })
 	c.restarts("ssh", "reboot", func() { c.run("shearpin machines restart --yes --reboot") })
+}
+
+// One rolling restart is interrupted inside each of its long steps, and continued with other flags.
+func TestARollingRestartIsInterruptedInsideItsLongSteps(t *testing.T) {
+	const restart = "shearpin machines restart --yes"
+	c := newCloud(t, 3).busy("--host n2=10.0.0.3")
+	c.step("the handover", func(*site) {
+		c.run("cp -a cluster other")
+		c.interruptAt(restart, `hand over its vbuckets\n.*, [1-9]\d* of \d+ moves`)
+	})
+	const command = ` --run 'echo begun; until [ -e proceed ]; do echo working; sleep 1; done; echo ended; echo once >> ran'`
+	c.step("the command", func(*site) {
+		end := c.launch(restart+command, `(?m)^working$`)
+		c.stops("shearpin machines renew --yes --folder other", "Another command, of .* is working on these machines")
+		for _, h := range c.hosts {
+			h.hangUp()
+		}
+		said, err := end(0)
+		require.Error(c.t, err, said)
+
+		end = c.launch(restart+command, "waiting: a step of an earlier run")
+		for _, h := range c.hosts {
+			h.run("touch proceed")
+		}
+		said, err = end(0)
+		require.NoError(c.t, err, said)
+		assert.Regexp(c.t, `(?s)has already run here.*begun.*ended`, said)
+		for _, h := range c.hosts {
+			assert.Equal(c.t, "once\n", h.run("cat ran"))
+		}
+	})
+	c.restarts("ssh", "a reboot in place", func() {
+		const reboot = restart + " --reboot --in-place"
+		c.interruptAt(reboot, "wait until it has booted", func(t *assert.CollectT) {
+			said, _ := c.try("shearpin status") // its exit status is not the point
+			assert.Regexp(t, `is down|standbys are missing`, said)
+		})
+		c.interruptAt(reboot, "add it back")
+		c.run(reboot)
+	})
 }

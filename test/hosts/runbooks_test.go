@@ -41,7 +41,7 @@ func scriptOf(t *testing.T, title string) string {
 // follow types a runbook line by line, and requires the output that its comments show. own sets variables to other values than the page does.
 func (s *site) follow(title, own string) {
 	s.t.Helper()
-	s.followOn(func(commands string) string { return s.run(commands) }, title, own)
+	s.followOn(func(commands string) string { return s.run(s.adapt(commands)) }, title, own)
 }
 
 // followOn is follow for the machine that run types on.
@@ -139,7 +139,7 @@ func (c *busy) fillDisk(h *host) {
 }
 
 func TestRunbooksThatChangeTheMachines(t *testing.T) {
-	c := newBusy(t, 3, "--host n2=10.0.0.3")
+	c := newCloud(t, 3).busy("--host n2=10.0.0.3")
 	c.runbook("Make room", "", func() { c.hosts[1].shrinkDisk(); c.fillDisk(c.hosts[1]) })
 	c.runbook("Move to a larger disk", "", func() { c.spare(); c.fillDisk(c.hosts[1]) })
 	c.runbook("Add a server group", "one=n4=10.0.0.2,rack-b two=n5=10.0.0.5,rack-b", func() { c.spare(); c.hosts[1].reinstall() })

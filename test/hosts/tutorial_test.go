@@ -33,18 +33,19 @@ type tutorial struct {
 }
 
 // followTutorial types the tutorial's commands on three new hosts.
-func followTutorial(t *testing.T) *tutorial {
-	s := newSite(t, 3)
+func followTutorial(t *testing.T) *tutorial { return newSite(t, 3).followTutorial() }
+
+func (s *site) followTutorial() *tutorial {
 	for _, h := range s.hosts {
 		h.install()
 	}
-	s.run(initCommands(t))
+	s.run(s.adapt(initCommands(s.t)))
 	return addUser(s, strings.NewReplacer())
 }
 
 // addUser types the rest of the tutorial, with other addresses if the cluster has them.
 func addUser(s *site, addresses *strings.Replacer) *tutorial {
-	said := s.run(addresses.Replace(block(s.t, "tutorial.md", "shearpin users add")))
+	said := s.run(addresses.Replace(s.adapt(block(s.t, "tutorial.md", "shearpin users add"))))
 	password := regexp.MustCompile(`\b[A-Z2-7]{26}\b`).FindString(said)
 	require.NotEmpty(s.t, password, said)
 	page, err := os.ReadFile("../../docs/tutorial.md")
@@ -100,6 +101,10 @@ func (c *tutorial) write(documents *gocb.Collection) {
 }
 
 func TestTheTutorial(t *testing.T) {
-	c := followTutorial(t)
+	c := newCloud(t, 3).followTutorial()
 	c.write(c.connect())
+	said, err := c.try("ssh root@10.0.0.1 true")
+	require.Error(t, err)
+	require.Contains(t, said, "Permission denied")
+	require.Contains(t, c.run("ssh admin@10.0.0.1 true"), "Welcome")
 }
