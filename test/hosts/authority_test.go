@@ -205,7 +205,7 @@ func TestTheOldCAsStayWhileAMachineIsDownOrLacksTheNewOnes(t *testing.T) {
 		c.refuses(switchCAs, "it lacks the new CA")
 		c.follow(trustBoth, "")
 		c.refuses(dropOld, "switch comes first") // the switch that was refused has left the folder as it was
-		c.updateClients() // the SDK's next write would fail on its connection from before the power cut
+		c.updateClients()                        // the SDK's next write would fail on its connection from before the power cut
 	})
 	c.then("a machine misses the second step", func() {
 		last.cut()

@@ -40,7 +40,9 @@ type host struct {
 func newSite(t *testing.T, hosts int) *site { return (&site{t: t, dir: t.TempDir()}).boot(hosts) }
 
 // newCloud is newSite with hosts that don't let root log in, and have a noisy shell.
-func newCloud(t *testing.T, hosts int) *site { return (&site{t: t, dir: t.TempDir(), cloud: true}).boot(hosts) }
+func newCloud(t *testing.T, hosts int) *site {
+	return (&site{t: t, dir: t.TempDir(), cloud: true}).boot(hosts)
+}
 
 func (s *site) boot(hosts int) *site {
 	for range hosts {

@@ -479,6 +479,14 @@ var stories = map[string]func(t *testing.T){
 		c := &troubled{t: t, dir: t.TempDir()}
 		c.require("shearpin init")
 		c.says(advice.EtcdFull().Command, "has no section etcd")
+		c.says(advice.EtcdUnlisted().Command, "has no section etcd") // test/hosts removes members
+	},
+	"a script has a mistyped address": func(t *testing.T) {
+		c := &troubled{t: t, dir: t.TempDir()}
+		c.require("shearpin init --host n0=db0.example.com > start.sh; shearpin init --host n1=typo.example.com > add.sh")
+		const corrected = "shearpin init --host n1=db1.example.com"
+		c.follow(c.says(corrected, "conflicts"), advice.ScriptNotRun("cluster"))
+		c.require(corrected + " > add.sh")
 	},
 	"a manager's machine is lost": func(t *testing.T) { // test/hosts runs the scripts
 		c := &troubled{t: t, dir: t.TempDir()}

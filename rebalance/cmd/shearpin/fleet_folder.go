@@ -9,6 +9,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/filelock"
 	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
@@ -16,7 +17,7 @@ import (
 // folderFlags say where the cluster's files are, and how to log in on its machines.
 type folderFlags struct {
 	Folder  string `default:"cluster" placeholder:"DIR" help:"The folder that init wrote (${default})."`
-	SSHUser string `name:"ssh-user" placeholder:"NAME" help:"Log in on the machines as this user, who needs sudo without a password. The folder remembers it. Default: root."`
+	SSHUser string `name:"ssh-user" placeholder:"NAME" help:"Log in as this user with sudo, instead of root. The folder remembers it."`
 }
 
 func (f *folderFlags) validate() error {
@@ -30,7 +31,8 @@ func (f *folderFlags) validate() error {
 func (f *folderFlags) cluster() (*layout.Cluster, error) {
 	cluster, err := layout.Read(f.Folder)
 	if err == nil && cluster == nil {
-		err = cmp.Or(new(layout.Cluster).CheckIntact(f.Folder), fmt.Errorf("%s contains no cluster: use --folder for the folder that init --host wrote", f.Folder))
+		err = cmp.Or(new(layout.Cluster).CheckIntact(f.Folder),
+			fmt.Errorf("%s contains no cluster: use --folder for the folder that init --host wrote", f.Folder))
 	}
 	return cluster, err
 }
@@ -56,7 +58,7 @@ func (f *folderFlags) locked(s streams, work func() int) int {
 		return fail(err, exitFailed, s)
 	}
 	if exit != exitComplete && layout.BeforeScripts.Exists(f.Folder) {
-		fmt.Fprintf(s.err, "%s was prepared for a script that has not changed a machine yet. To undo that, run: shearpin machines cancel\n", f.Folder)
+		fmt.Fprintln(s.err, advice.ScriptNotRun(f.Folder))
 	}
 	return exit
 }

@@ -66,8 +66,7 @@ func (c *machinesRecoverCommand) rebuild(s streams) int {
 		return fail(err, exitFailed, s)
 	}
 	if begins && c.Script {
-		fmt.Fprintln(s.err, "The script needs a new password and CA in "+c.Folder+", which then no longer matches the old cluster. Until the script changes a machine, "+
-			"shearpin machines cancel undoes that.")
+		fmt.Fprintln(s.err, "The script needs a new password and CA in "+c.Folder+", which then no longer matches the old cluster.")
 		ctx, done := interruptible(s)
 		defer done()
 		if err := awaitTyped(ctx, "yes", s); err != nil {

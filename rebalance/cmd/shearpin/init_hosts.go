@@ -18,7 +18,7 @@ type hostFlags struct {
 	Retire    []string `placeholder:"NAME" help:"A machine to take out of the cluster, dead or alive. A new --host takes over its manager, and may have the same name or address."`
 	Addresses []string `sep:"none" placeholder:"NAME=ADDRESS,..." help:"The other addresses of a machine, for its certificates. etcd needs those that the machine sends from. For an existing machine, this implies --renew."`
 	Folder    string   `placeholder:"DIR" help:"The folder for the files of all machines. Default: ./cluster."`
-	SSHUser   string   `name:"ssh-user" placeholder:"NAME" help:"Log in on the machines as this user, who needs sudo without a password. The folder remembers it. Default: root."`
+	SSHUser   string   `name:"ssh-user" placeholder:"NAME" help:"Log in as this user with sudo, instead of root. The folder remembers it."`
 	Managers  int      `placeholder:"N" help:"Number of managers: 1, or 3 with etcd. They run on the first machines listed. Default: 3 if there are at least 3 machines. A cluster with 1 can grow to 3."`
 	Daemon    string   `placeholder:"PATH" help:"Path of the engine binary on the machines (/opt/couchbase/bin/memcached). For a trial, --daemon=embedded runs Shearpin's own KV node instead."`
 	Renew     bool     `help:"Renew the certificates of all machines."`

@@ -309,6 +309,16 @@ func EtcdFull() Advice {
 	return Advice{Text: "To make room in etcd, run this in /etc/shearpin on a manager's machine", Command: "shearpin etcd compact"}
 }
 
+// EtcdUnlisted is for members of etcd that are not among a manager's endpoints.
+func EtcdUnlisted() Advice {
+	return Advice{"Unless a machine is being replaced, list the others, or remove them in /etc/shearpin on a manager's machine", command("etcd remove") + " URL"}
+}
+
+// ScriptNotRun is for a folder that was prepared for a script, which has not changed a machine yet.
+func ScriptNotRun(folder string) Advice {
+	return Advice{"The folder was prepared for a script that has not changed a machine yet. To undo that", command("machines cancel --folder", folder)}
+}
+
 // MachineLost is for a machine whose manager or member of etcd is gone. node is its name, empty if that isn't known.
 func MachineLost(node string) Advice {
 	machine, name := "the missing manager's machine", "NAME"

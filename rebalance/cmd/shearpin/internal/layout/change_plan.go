@@ -64,8 +64,8 @@ func (c *Cluster) checks(p *Plan, dir string, arriving []Host) {
 		"The machines have been changed since this script was written. Run the latest script.")
 	c.claim(p, dir, c.named(c.Change.Joining), c.Change.Leaving)
 	for _, h := range c.presumedDown {
-		p.require("Check that "+h.Name+" is down", locally("! is_up", h.Address, "|| exit 1"), h.Name+" is up, so it has to wait: "+unfinished(c.extends).Error()+".",
-			Condition{Command: locally(`[ -n "$undoable" ]`)})
+		p.require("Check that "+h.Name+" is down", locally("! is_up", h.Address, "|| exit 1"), h.Name+" is up, and "+unfinished(c.extends).Error(),
+			Condition{Command: locally(`[ -n "$undoable" ]`)}) // once the change has begun, the machine may come back
 	}
 	staying := c.stayingManagers()
 	if len(staying) == 0 {
@@ -178,8 +178,8 @@ func (c *Cluster) moveTimers(p *Plan) {
 
 func (c *Cluster) backupNotes() (notes []string) {
 	for _, l := range c.losesManagers() {
-		notes = append(notes, fmt.Sprintf("If the old %s made the nightly backups, %s takes over and needs room for them. The old backups stay in /var/lib/shearpin*-backup on %s.",
-			l.Name, c.Hosts[0].Name, l.Address))
+		notes = append(notes, fmt.Sprintf("If the old %s made the nightly backups, %s takes over and needs room for them. "+
+			"The old backups stay in /var/lib/shearpin*-backup on %s.", l.Name, c.Hosts[0].Name, l.Address))
 	}
 	return notes
 }

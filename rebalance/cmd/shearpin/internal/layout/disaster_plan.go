@@ -117,7 +117,8 @@ func (c *Cluster) recoverFirst(p *Plan, dir string) {
 	// New nodes may have the names of the lost ones, so the store must never be recovered a second time.
 	pending := Condition{on(manager, "test ! -e", old+"/recovered"), "the store is not recovered yet"}
 	p.add("Stop the manager and etcd on "+manager.Name+", and set etcd's data aside", on(manager,
-		"stop shearpin shearpin-etcd; mkdir -p", old+".new; cd", etcdData+"; [ ! -e member ] || mv member", old+".new; mv", old+".new", old+"; sync"), c.untouched())
+		"stop shearpin shearpin-etcd; mkdir -p", old+".new; cd", etcdData+"; [ ! -e member ] || mv member", old+".new; mv", old+".new", old+"; sync"),
+		c.untouched())
 	for _, h := range c.survivors() {
 		p.add("Give the engine of "+h.Name+" a new password", withFiles(dir, h,
 			"replace shearpin-agent password; restart_outdated shearpin-agent; await_engine; [ ! -e second.password ] || drop_second_password"), pending)

@@ -10,7 +10,11 @@ lock() {
   cd /etc/shearpin; exec 9< .
   flock -w 2 9 || { echo "  waiting: a step of an earlier run is still going on at $(uname -n)" >&2; flock -w 900 9; } ||
     fail "another step is still running on this machine"
+  require_lock
 }
+
+# spool reads all input before the lock is taken, so that a connection that has gone silent can't keep the lock.
+spool() { input=$(mktemp /run/shearpin-input.XXXXXX); exec 7> $input 6< $input; rm $input; cat >&7; exec <&6 6<&- 7>&-; }
 
 # hold_lock RUN OPERATOR keeps other runs away while heartbeats arrive on standard input. A run that has lost its network keeps the lock for 20 s.
 hold_lock() {
@@ -25,7 +29,7 @@ hold_lock() {
   echo "$1 $2" > $holder; echo shearpin-is-locked
   while timeout 20 sh -c 'read -r beat'; do touch $holder; done
 }
-require_lock() { [ ! -s $holder ] || grep -q "^$1 " $holder || fail "this run has lost its lock to $(cut -d ' ' -f 2- $holder)"; }
+require_lock() { [ -z "$run" ] || [ ! -s $holder ] || grep -q "^$run " $holder || fail "this run has lost its lock to $(cut -d ' ' -f 2- $holder)"; }
 
 show_history() { [ ! -e $records/history ] || cat $records/history; }
 pack_record() { [ ! -e $records/history ] || tar -c -f - -C $records history folder; }

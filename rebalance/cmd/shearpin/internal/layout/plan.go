@@ -62,7 +62,7 @@ type Command struct {
 	On, Run string
 	// Files is a folder on the operator's machine, quoted for the shell. Run finds a temporary copy in $files.
 	Files string
-	// Input has commands whose output is piped into Run, which must fail if that is incomplete. It is not for conditions, or together with Files.
+	// Input has commands whose output is piped into Run, which must fail if that is incomplete. It is not for conditions, [anyManager], or together with Files.
 	Input []Command
 }
 
@@ -99,7 +99,8 @@ func (p *Plan) String() string {
 // Script returns the plan as a shell script, with one line for each step.
 func (p *Plan) Script() string {
 	var text strings.Builder
-	fmt.Fprintf(&text, "%s\nuser=%s program=%s\n", runFunctions, advice.Word(cmp.Or(p.Operator.User, "root")), advice.Word(cmp.Or(p.Operator.Program, "shearpin")))
+	user, program := cmp.Or(p.Operator.User, "root"), cmp.Or(p.Operator.Program, "shearpin")
+	fmt.Fprintf(&text, "%s\nuser=%s program=%s\n", runFunctions, advice.Word(user), advice.Word(program))
 	fmt.Fprintf(&text, "\nmachine_functions() {\ncat << 'END'\n%sEND\n}\n\n", machineFunctions)
 	for i, s := range p.Steps {
 		fmt.Fprintf(&text, "step %d/%d %s %s; %s\n", i+1, len(p.Steps), advice.Word(s.Name), advice.Word(s.Failure), s.guarded())
@@ -153,6 +154,8 @@ func (c Command) shell() string {
 		line = fmt.Sprintf("send %s %s %s", c.Files, c.On, advice.Word(c.Run))
 	case c.On == anyManager:
 		line = "on_manager " + advice.Word(c.Run)
+	case c.On != "" && len(c.Input) > 0:
+		line = fmt.Sprintf("feed %s %s", c.On, advice.Word(c.Run))
 	case c.On != "":
 		line = fmt.Sprintf("on %s %s", c.On, advice.Word(c.Run))
 	}

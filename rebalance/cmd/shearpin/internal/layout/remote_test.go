@@ -109,8 +109,8 @@ func TestTheOperatorsCommandOutlivesItsConnection(t *testing.T) {
 		return len(text)
 	}
 	for i, status := range []string{"255", "0"} {
-		said, err := runShell(t, "root", "setsid sh attempt.sh > /dev/null 2>&1 & read -r line < started; kill -9 -$!; ! flock -n a/etc/shearpin true || exit 1; "+
-			"echo "+status+" > proceed; "+attempt)
+		said, err := runShell(t, "root", "setsid sh attempt.sh > /dev/null 2>&1 & read -r line < started; kill -9 -$!; "+
+			"! flock -n a/etc/shearpin true || exit 1; echo "+status+" > proceed; "+attempt)
 		assert.Equal(t, status == "0", err == nil, said)
 		assert.Contains(t, said, "before\nafter\n")
 		assert.Equal(t, status != "0", strings.Contains(said, "failed with the status 255"), said)

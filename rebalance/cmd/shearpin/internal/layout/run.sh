@@ -43,11 +43,12 @@ drop_noise() {
   false
 }
 
-# fenced ADDRESS prints the start of a command, which fails if another run has taken this run's lock on the machine.
-fenced() { machine_functions; ! among "$1" "$locked" || echo "require_lock $run"; echo :; }
-on() { remote "$1" "$(fenced "$1"); lock; $2"; }
-send() { tar -c -f - -C "$1" . | on "$2" "receive; $3"; }
-on_manager() { remote "$manager" "$(fenced "$manager"); cd /etc/shearpin; $1"; }
+# preamble ADDRESS prints the start of a command. It names this run if that has locked the machine.
+preamble() { machine_functions; among "$1" "$locked" && echo "run=$run" || echo run=; }
+on() { remote "$1" "$(preamble "$1"); lock; $2"; }
+feed() { remote "$1" "$(preamble "$1"); spool; lock; $2"; }
+send() { tar -c -f - -C "$1" . | feed "$2" "receive; $3"; }
+on_manager() { remote "$manager" "$(preamble "$manager"); require_lock; cd /etc/shearpin; $1"; }
 says_yes() {
   answer=$("$@") || exit 1
   case $answer in yes) ;; no) false ;; *) fail "The machine's answer is neither yes nor no: $answer"; esac
@@ -125,7 +126,7 @@ record() {
   "$program" machines seal --folder "$folder" > "$kept/outgoing/folder" || say "warning: machines update won't be able to fetch this change."
   for address; do
     among "$address" "$locked" || continue
-    if tar -c -f - -C "$kept/outgoing" . | on "$address" keep_record; then taken=yes; else say "warning: $address has not recorded this change."; fi
+    if tar -c -f - -C "$kept/outgoing" . | feed "$address" keep_record; then taken=yes; else say "warning: $address has not recorded this change."; fi
   done
   rm -r "$kept/outgoing"
   [ -n "$taken" ]

@@ -26,7 +26,7 @@ import (
 const outdated = "outdated"
 
 // sealFormat begins an encrypted copy, and names its format.
-const sealFormat = "shearpin folder 1\n"
+const sealFormat = "Shearpin folder 1\n"
 
 func (t tree) cipher() (cipher.AEAD, error) {
 	var secrets [][]byte
@@ -157,14 +157,14 @@ func (r record) open(with tree) (tree, error) {
 	if err != nil {
 		return nil, err
 	}
-	const advice = "get a new copy of the folder from whoever made the last change, as recorded on %s"
+	const getCopy = "get a new copy of the folder from whoever made the last change, as recorded on %s"
 	sealed, known := bytes.CutPrefix(r.sealed, []byte(sealFormat))
 	if !known {
-		return nil, fmt.Errorf("the machine has no copy that this release can read: "+advice, r)
+		return nil, fmt.Errorf("the machine has no copy that this release can read: "+getCopy, r)
 	}
 	packed, err := aead.Open(nil, nil, sealed, nil)
 	if err != nil {
-		return nil, fmt.Errorf("the cluster's secrets have changed: "+advice, r)
+		return nil, fmt.Errorf("the cluster's secrets have changed: "+getCopy, r)
 	}
 	return unpack(packed)
 }

@@ -29,8 +29,8 @@ func Managers(m *client.Managers) []Finding {
 			"clients that reach it read old data, and their writes are lost", node.Name, node.Addr))
 	}
 	if EtcdSize(m) > len(m.Etcd) {
-		found = append(found, say(Warning, "etcd has %d members (%s), but etcd.endpoints lists only %d. Unless a machine is being replaced, "+
-			"list the others, or remove them with shearpin etcd remove", len(m.EtcdPeers), strings.Join(m.EtcdPeers, ", "), len(m.Etcd)))
+		found = append(found, say(Warning, "etcd has %d members (%s), but etcd.endpoints lists only %d. %s",
+			len(m.EtcdPeers), strings.Join(m.EtcdPeers, ", "), len(m.Etcd), advice.EtcdUnlisted()))
 	}
 	if EtcdSize(m) == 2 {
 		found = append(found, say(Warning, "etcd has only two members, so losing either stops all managers"))

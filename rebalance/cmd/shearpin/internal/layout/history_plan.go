@@ -127,7 +127,9 @@ func (c changes) last() string {
 	return c[len(c)-1]
 }
 
-func (c changes) descendsFrom(other changes) bool { return len(other) == 0 || slices.Contains(c, other.last()) }
+func (c changes) descendsFrom(other changes) bool {
+	return len(other) == 0 || slices.Contains(c, other.last())
+}
 
 // Remind adds a note for earlier work that is unfinished, and that the plan won't finish.
 func (p *Plan) Remind(dir string) {
