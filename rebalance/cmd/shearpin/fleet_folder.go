@@ -54,7 +54,7 @@ func (f *folderFlags) locked(s streams, work func() int) int {
 		return fail(err, exitFailed, s)
 	}
 	exit := work()
-	if err := f.restore("No machine has been changed, and %s is as it was.\n", s); err != nil {
+	if err := f.restore("The folder %s is as it was before this command.\n", s); err != nil {
 		return fail(err, exitFailed, s)
 	}
 	if exit != exitComplete && layout.BeforeScripts.Exists(f.Folder) {

@@ -17,6 +17,8 @@ const (
 	history = "history"
 	// rebuilt marks a private folder that was rebuilt from the machines' files. It takes their history, instead of being compared with it.
 	rebuilt = "rebuilt"
+	// outgoing has the files that a plan is giving to the machines.
+	outgoing = "outgoing"
 
 	compareFolder = "Check that the folder is up to date"
 )

@@ -74,7 +74,8 @@ choose_manager() {
 
 # use_folder FOLDER comes before the functions below. After new_run, claim also locks the machines.
 use_folder() { folder=$1 kept=$1/_private answered=; }
-new_run() { run=$(new_id) undoable=$(ls "$kept/undo" 2> /dev/null || true); }
+new_run() { run=$(new_id) undoable=$(snapshots); }
+snapshots() { ls "$kept/undo" 2> /dev/null || true; }
 
 # hold ADDRESS locks a machine until this script ends. A connection in the background carries the heartbeats.
 hold() {
@@ -105,13 +106,13 @@ claim() {
 }
 require_answer() { [ -n "$answered" ] || fail "None of the machines answers. If they don't let $user log in, use --ssh-user."; }
 
-# begin COMMAND ADDRESS... comes before the first change to a machine. From then on, the folder can't be put back.
+# begin COMMAND ADDRESS... comes before the first change to a machine. Once it has ended, the folder can't be put back.
 begin() {
-  [ "$undoable" = "$(ls "$kept/undo" 2> /dev/null || true)" ] || fail "Another command has changed the folder."
-  [ ! -e "$kept/undo" ] || remove_atomically "$kept/undo"
-  rm -f "$kept/rebuilt"
+  require_prepared; rm -f "$kept/rebuilt"
   record began "$@" || fail "No machine could record the change."
+  require_prepared; [ ! -e "$kept/undo" ] || { remove_atomically "$kept/undo"; sync "$kept"; }
 }
+require_prepared() { [ "$undoable" = "$(snapshots)" ] || fail "Another command has changed the folder."; }
 
 # conclude ignores interruptions, because the work is done and must not be repeated.
 conclude() { trap '' INT TERM; record finished "$@" || say "warning: no machine has recorded that the change is finished."; }

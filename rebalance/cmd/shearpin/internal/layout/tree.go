@@ -71,7 +71,7 @@ func readTree(dir string) (tree, error) {
 func isScratch(name string) bool {
 	name, inside := strings.CutPrefix(name, private+"/")
 	first, _, _ := strings.Cut(name, ".")
-	return inside && slices.Contains([]string{undo, progress, outdated, "outgoing", "store"}, first)
+	return inside && slices.Contains([]string{undo, progress, outdated, outgoing, "store"}, first)
 }
 
 func (t tree) pack() ([]byte, error) {

@@ -1,10 +1,13 @@
 package layout
 
 import (
+	"cmp"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
 )
@@ -69,7 +72,8 @@ func (s Snapshot) Restore(dir string) (bool, error) {
 	}
 	now, err := readTree(dir)
 	if err == nil {
-		err = before.replace(dir, now)
+		before.keepHistory(now)
+		err = errors.Join(before.replace(dir, now), os.RemoveAll(filepath.Join(dir, private, outgoing)))
 	}
 	if err == nil {
 		err = os.Remove(s.path(dir))
@@ -79,4 +83,15 @@ func (s Snapshot) Restore(dir string) (bool, error) {
 		_ = os.Remove(filepath.Join(dir, private)) // it was only made for the snapshot
 	}
 	return true, err
+}
+
+// keepHistory is for a plan that has stopped while it recorded its beginning. Some machines may have that line, so the folder must keep it. The line before
+// it is repeated, because the last one says whether a change is unfinished.
+func (t tree) keepHistory(now tree) {
+	const name = private + "/" + history
+	if _, had := t[private]; had && len(now[name].content) > len(t[name].content) {
+		e := now[name]
+		e.content = fmt.Appendln(slices.Clip(e.content), cmp.Or(parseHistory(t[name].content).last(), "cancelled"))
+		t[name] = e
+	}
 }
