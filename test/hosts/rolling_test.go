@@ -148,8 +148,11 @@ func TestARollingRestartIsInterruptedInsideItsLongSteps(t *testing.T) {
 	const restart = "shearpin machines restart --yes"
 	c := newCloud(t, 3).busy("--host n2=10.0.0.3")
 	c.step("the handover", func(*site) {
-		c.run("cp -a cluster other")
+		c.run("cp -a cluster other; shearpin throttle --moves-per-node 1")
 		c.interruptAt(restart, `hand over its vbuckets\n.*, [1-9]\d* of \d+ moves`)
+		c.run("shearpin wait --idle --healthy; shearpin throttle --moves-per-node 0")
+		assert.NotContains(c.t, c.run("shearpin status"), "failed over")
+		c.stops("shearpin wait --balanced --timeout 5s", "have to move")
 	})
 	const command = ` --run 'echo begun; until [ -e proceed ]; do echo working; sleep 1; done; echo ended; echo once >> ran'`
 	c.step("the command", func(*site) {

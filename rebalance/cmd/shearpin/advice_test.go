@@ -492,7 +492,8 @@ var stories = map[string]func(t *testing.T){
 		c := &troubled{t: t, dir: t.TempDir()}
 		c.require("shearpin init --host n0=db0.example.com --host n1=db1.example.com --host n2=db2.example.com")
 		c.says(strings.Replace(advice.MachineLost("n1").Command, "NAME=ADDRESS", "n3=db3.example.com --script", 1), "Give n3 a vote")
-		c.says("shearpin init --retire n3", "only 2 of 3 managers are left")
+		c.says("shearpin init --retire n3 > retire.sh", "only 2 of 3 managers are left")
+		c.require(`grep -o 'echo [A-Z2-7]* > [^;]*finished' retire.sh | sh`) // as if it had run
 		c.says(strings.Replace(advice.TooFewManagers().Command, "NAME=ADDRESS", "n4=db4.example.com --script", 1), "Give n4 a vote")
 	},
 	"the configuration differs": func(t *testing.T) {
