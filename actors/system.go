@@ -186,6 +186,10 @@ func (s *System) Close(ctx context.Context) error {
 	select {
 	case <-s.emptied:
 	case <-ctx.Done():
+	}
+	select {
+	case <-s.emptied: // even if ctx has ended too
+	default:
 		return &CloseError{s.Lingering(), context.Cause(ctx)}
 	}
 	s.endPool()

@@ -23,6 +23,8 @@ type Manager struct {
 	opts Options
 	pid  atomic.Pointer[actors.PID]
 	top  *actors.PID
+	// stopped means that a Stop has succeeded.
+	stopped atomic.Bool
 	// These outlive the manager's process.
 	metrics *metrics
 	traffic *traffic
@@ -100,15 +102,21 @@ func (m *Manager) spec() supervisor.Spec {
 	}
 }
 
-// Stop stops the processes that [Start] started, without contacting any node. For a planned stop, see [Manager.Shut].
+// Stop stops the processes that [Start] started, without contacting any node. For a planned stop, see [Manager.Shut]. After a Stop that
+// has succeeded, another does nothing.
 func (m *Manager) Stop(ctx context.Context) error {
 	if m.top == nil {
 		return errors.New("dcp: Stop: the manager belongs to another supervisor")
 	}
-	if err := m.top.Stop(ctx, actors.Shutdown); err != nil {
+	if m.stopped.Load() {
+		return nil
+	}
+	if err := m.top.Stop(ctx, actors.Shutdown); err != nil && m.top.Reason() != actors.Shutdown { //nolint:errorlint // a supervisor that gave up wraps Shutdown
 		return err
 	}
-	return m.metrics.awaitUnregistered(ctx)
+	err := m.metrics.awaitUnregistered(ctx)
+	m.stopped.Store(err == nil)
+	return err
 }
 
 func (m *Manager) request(ctx context.Context, r request) error {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
@@ -139,6 +140,7 @@ type ChildSpec struct {
 
 // Worker describes a permanent child. The function fresh is called for every start, and must return a new [actors.Process] each time.
 func Worker(id string, fresh func() actors.Process, opts ...actors.StartOption) ChildSpec {
+	opts = slices.Clone(opts)
 	return ChildSpec{ID: id, Start: func(c *actors.Context) (*actors.PID, error) {
 		return c.StartLink(fresh(), opts...)
 	}}
@@ -154,6 +156,7 @@ func Actor(id string, props *actor.Props, opts ...actors.StartOption) ChildSpec 
 // StartChild are gone.
 func Sub(id string, spec Spec, opts ...actors.StartOption) ChildSpec {
 	opts = append([]actors.StartOption{actors.WithKind("supervisor")}, opts...)
+	spec.Children = slices.Clone(spec.Children)
 	child := Worker(id, func() actors.Process { return New(spec) }, opts...)
 	child.Type = TypeSupervisor
 	return child
@@ -163,6 +166,7 @@ func Sub(id string, spec Spec, opts ...actors.StartOption) ChildSpec {
 // StartChildWith, and must return a new [actors.Process]. A nil argument is A's zero value; an argument of another type fails the start with an
 // *ArgumentError.
 func Template[A any](id string, fresh func(arg A) actors.Process, opts ...actors.StartOption) ChildSpec {
+	opts = slices.Clone(opts)
 	return ChildSpec{ID: id, StartWith: func(c *actors.Context, arg any) (*actors.PID, error) {
 		a, ok := arg.(A)
 		if !ok && arg != nil {

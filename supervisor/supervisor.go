@@ -34,6 +34,7 @@ type wait struct {
 // The supervisor ends when it is stopped, when its parent tells it to, or when it gives up. Before it ends, it stops its children, youngest first. If
 // it is killed, its children get an exit signal over their links.
 func New(spec Spec) actors.Process {
+	spec.Children = slices.Clone(spec.Children)
 	return NewFunc(func(*actors.Context) (Spec, error) { return spec, nil })
 }
 

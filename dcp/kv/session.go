@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 )
@@ -52,6 +53,7 @@ type attempt struct {
 
 // NewSession makes a session that connects on first use. bucket may be empty, log may be nil.
 func NewSession(ep Endpoint, bucket string, log *slog.Logger) *Session {
+	ep.Mechanisms = slices.Clone(ep.Mechanisms)
 	return NewSessionFrom(func() Endpoint { return ep }, bucket, log)
 }
 

@@ -8,6 +8,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
@@ -250,7 +251,7 @@ func (n *Node) aloneBucket(name string) (b *bucket, release func(), err error) {
 // [ErrManaged]. An empty name sets the configuration for clients that have not selected a bucket, but only if the node has no such configuration yet.
 // The configuration has epoch 0, so clients treat any configuration from a manager as newer.
 func (n *Node) TellAlone(name string, revision int64, config []byte) error {
-	told := &clusterConfig{revision: revision, json: config}
+	told := &clusterConfig{revision: revision, json: slices.Clone(config)}
 	if name == "" {
 		if !n.config.CompareAndSwap(nil, told) {
 			return fmt.Errorf("kvnode: %w", ErrManaged)
@@ -276,7 +277,7 @@ func (n *Node) ClusterConfig(bucket string) []byte {
 		return nil
 	}
 	if config := n.configOf(b); config != nil {
-		return config.json
+		return slices.Clone(config.json)
 	}
 	return nil
 }

@@ -64,7 +64,7 @@ func (n *Node) Manifest(bucket string) (manifest []byte, ok bool) {
 	if b == nil || b.warming() {
 		return nil, false
 	}
-	return b.currentManifest().text, true
+	return slices.Clone(b.currentManifest().text), true
 }
 
 // SetManifest changes the scopes and collections of a bucket, as if a cluster manager had sent the manifest. The error is a [mcbp.Status], such as
@@ -77,7 +77,7 @@ func (n *Node) SetManifest(bucket string, manifest []byte) error {
 	case b.warming():
 		status = mcbp.StatusTemporaryFailure
 	default:
-		status, why = b.changeManifest(manifest)
+		status, why = b.changeManifest(slices.Clone(manifest))
 	}
 	switch {
 	case status == mcbp.StatusSuccess:

@@ -139,6 +139,7 @@ func (o *Options) validate() error {
 	if o.Listener != nil && o.Addr != "" {
 		return fmt.Errorf("kvnode: Options.Addr %q cannot be combined with a Listener", o.Addr)
 	}
+	o.Mechanisms, o.WithoutPrivileges = slices.Clone(o.Mechanisms), slices.Clone(o.WithoutPrivileges)
 	if err := validTLS(o.TLS); err != nil {
 		return err
 	}

@@ -115,6 +115,9 @@ func New(moves []Move, limits Limits) *Schedule {
 	s := &Schedule{limits: limits.withDefaults(), numbers: map[string]int{}, inFlight: map[int]flight{}}
 	moves = slices.DeleteFunc(slices.Clone(moves), func(m Move) bool { return slices.Equal(m.Old, m.New) })
 	slices.SortFunc(moves, func(a, b Move) int { return cmp.Compare(a.VB, b.VB) })
+	for i, m := range moves {
+		moves[i].Old, moves[i].New = slices.Clone(m.Old), slices.Clone(m.New)
+	}
 	s.left = len(moves)
 	s.plan(moves)
 	for number := range s.nodes {

@@ -11,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"time"
 
@@ -109,6 +110,7 @@ type candidate struct {
 
 func newWaiter(o Options, hurry bool) *waiter {
 	o.Prefix = strings.TrimSuffix(o.Prefix, "/") + "/"
+	o.Endpoints = slices.Clone(o.Endpoints)
 	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
 	return &waiter{Options: &o, dial: dial, hurry: hurry}
 }
