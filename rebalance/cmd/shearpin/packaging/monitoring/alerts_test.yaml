@@ -572,3 +572,10 @@ tests:
     promql_expr_test:
       - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 40m, exp_samples: [{value: 5}]}
       - {expr: ALERTS, eval_time: 42m}
+  # A program that embeds the library has none of the command's metrics.
+  - input_series:
+      - {series: shearpin_rebalance_in_progress, values: 0x29 stale}
+      - {series: 'shearpin_node_up{node="n1"}', values: 1x29 stale}
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 29m}
+      - {expr: 'count(ALERTS{alertname="ShearpinNoManager",alertstate="firing"})', eval_time: 40m, exp_samples: [{value: 1}]}

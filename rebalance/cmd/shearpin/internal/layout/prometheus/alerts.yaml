@@ -14,8 +14,9 @@ groups:
           summary: No manager leads
           description: Clients and replication go on, but nothing is repaired. shearpin status says why.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#a-lost-manager
+      # A standby only has the first of these metrics, and a program that embeds the library only the second.
       - alert: ShearpinNoManager
-        expr: absent(shearpin_leader)
+        expr: absent(shearpin_leader) and absent(shearpin_rebalance_in_progress)
         for: 2m
         labels: {severity: critical}
         annotations:
