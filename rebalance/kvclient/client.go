@@ -23,6 +23,9 @@ type Options struct {
 	Bucket string
 	// Seeds are the host:port addresses of some nodes; at least one must answer. Like the SDKs, the client uses the nodes' external addresses if the
 	// map has any, unless a seed is a node's internal address.
+	//
+	// The client first waits up to 2 s for all seeds, and fails if they have different buckets of that name. From then on it stays with its bucket, even if a
+	// seed joins another cluster. It only follows a new bucket that the same cluster has created, or that has replaced the old one on most of its nodes.
 	Seeds []string
 	// Credentials, TLS, Mechanisms, AllowPlainAuth and Dial are as in [kv.Endpoint].
 	Credentials    kv.Credentials

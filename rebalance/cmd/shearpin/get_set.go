@@ -139,8 +139,8 @@ func (f *accessFlags) configured(ctx context.Context) (o kvclient.Options, err e
 			}
 		}
 	}
-	for _, node := range c.Nodes {
-		if !slices.Contains(o.Seeds, node.Addr) {
+	if len(o.Seeds) == 0 { // a node that was removed may belong to another cluster by now
+		for _, node := range c.Nodes {
 			o.Seeds = append(o.Seeds, node.Addr)
 		}
 	}

@@ -63,6 +63,9 @@ type Client struct {
 	raw    []byte
 	nodes  map[string]*session
 	closed bool
+	// disputed means that a node of the map has sent a map of another bucket. No survey about that begins before nextSurvey.
+	disputed   bool
+	nextSurvey time.Time
 
 	// fetching admits one goroutine at a time to fetch a map.
 	fetching chan struct{}
@@ -111,7 +114,7 @@ func CheckKey(length int) error {
 // New makes a client that connects on first use. From then on it fetches the map every 2.5 s, until [Client.Close]. Features, if any,
 // replace those that package kv negotiates.
 func New(o Options, features ...mcbp.Feature) *Client {
-	o.Seeds, o.Timeout = slices.Clone(o.Seeds), cmp.Or(o.Timeout, defaultTimeout)
+	o.Seeds, o.Mechanisms, o.Timeout = slices.Clone(o.Seeds), slices.Clone(o.Mechanisms), cmp.Or(o.Timeout, defaultTimeout)
 	o.Dial = resolve.New(o.Dial, nil).Dial
 	return &Client{
 		opts: &o, features: features, late: fmt.Errorf("%w after %v", context.DeadlineExceeded, o.Timeout),
@@ -258,6 +261,7 @@ func (c *Client) checkBucket(ctx context.Context, session *session, node *kv.Cli
 	}
 	session.checked.Store(&checkedConnection{node, own.identity()})
 	_ = c.adopt(raw, addr) // can't fail: the map has just been parsed
+	c.resolveDispute(ctx)
 	switch {
 	case c.passed(routed):
 		return errNewMap

@@ -16,8 +16,8 @@ import (
 type Map struct {
 	// Epoch and Rev are the map's version. Maps are ordered by Epoch, then by Rev.
 	Epoch, Rev int64
-	// uuid distinguishes a bucket from a deleted one of the same name.
-	uuid string
+	// uuid distinguishes a bucket from others of the same name. cluster is its cluster's UUID, empty if the manager doesn't publish that.
+	uuid, cluster string
 	// addrs are the nodes' addresses, indexed as in chains; "" if a node has no data service.
 	addrs []string
 	// chains has one chain per vbucket: indexes into addrs, -1 for undefined, the active first.
@@ -36,6 +36,7 @@ type published struct {
 	Rev      int64  `json:"rev"`
 	RevEpoch int64  `json:"revEpoch"`
 	UUID     string `json:"uuid"`
+	Cluster  string `json:"clusterUUID"`
 	NodesExt []struct {
 		Hostname  string         `json:"hostname"`
 		Services  map[string]int `json:"services"`
@@ -61,7 +62,7 @@ func (o *Options) parse(raw []byte, from string, before *Map) (*Map, error) {
 	if len(doc.Map.Chains) == 0 {
 		return nil, ErrNoMap
 	}
-	m := &Map{Epoch: doc.RevEpoch, Rev: doc.Rev, uuid: doc.UUID, chains: doc.Map.Chains, forward: doc.Map.Forward}
+	m := &Map{Epoch: doc.RevEpoch, Rev: doc.Rev, uuid: doc.UUID, cluster: doc.Cluster, chains: doc.Map.Chains, forward: doc.Map.Forward}
 	m.addrs, m.outside = o.addrs(&doc, from, before)
 	for _, chains := range [][][]int{m.chains, m.forward} {
 		for vb, chain := range chains {
@@ -113,10 +114,10 @@ func (m *Map) NewerThan(old *Map) bool {
 	return old == nil || cmp.Or(cmp.Compare(m.Epoch, old.Epoch), cmp.Compare(m.Rev, old.Rev)) > 0
 }
 
-// replaces reports whether m, sent by the node at address from, supersedes old. Revisions can't be compared if the bucket was recreated with a new store.
-// In that case, one of the old map's nodes must confirm that the old bucket is gone.
-func (m *Map) replaces(old *Map, from string) bool {
-	return m.NewerThan(old) || m.uuid != old.uuid && slices.Contains(old.addrs, from)
+// related reports whether two maps are of the same bucket, or of buckets that the same cluster has had under that name. Only then can their versions be
+// compared.
+func (m *Map) related(other *Map) bool {
+	return m.uuid == other.uuid || m.cluster != "" && m.cluster == other.cluster
 }
 
 // identity distinguishes a bucket from another of the same name.

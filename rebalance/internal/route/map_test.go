@@ -41,10 +41,6 @@ func TestTheOrderOfMaps(t *testing.T) {
 	assert.True(t, at(2, 1).NewerThan(at(1, 9)))
 	assert.False(t, at(1, 9).NewerThan(at(2, 1)))
 	assert.False(t, at(1, 1).NewerThan(at(1, 1)))
-
-	old, other := &Map{Rev: 9, uuid: "old", addrs: []string{"a:1"}}, &Map{Rev: 1, uuid: "other"}
-	assert.True(t, other.replaces(old, "a:1"))
-	assert.False(t, other.replaces(old, "left:1"), "a node that has left may still have a deleted bucket")
 }
 
 func TestTheSeedsDecideWhichAddressesCount(t *testing.T) {

@@ -22,7 +22,7 @@ const (
 )
 
 // Map returns the newest map that the client has seen. If the client has no map yet and every seed fails permanently, as with a wrong
-// password, Map fails at once.
+// password, Map fails at once. So it does if the seeds have different buckets of that name.
 func (c *Client) Map(ctx context.Context) (*Map, error) {
 	if m, err := c.latest(); m != nil || err != nil {
 		return m, err
@@ -35,14 +35,17 @@ func (c *Client) Map(ctx context.Context) (*Map, error) {
 	var pauses backoff.Pauses
 	var last error
 	for ; ctx.Err() == nil; pauses.Wait(ctx) {
-		hopeless := true
-		for _, seed := range c.opts.Seeds {
-			err := c.fetch(ctx, nil, seed)
-			if m, err := c.latest(); m != nil || err != nil {
-				return m, err
-			}
+		failed, err := c.bootstrap(ctx)
+		if err != nil {
+			return nil, err
+		}
+		if m, err := c.latest(); m != nil || err != nil {
+			return m, err
+		}
+		hopeless := len(failed) > 0
+		for _, err := range failed {
 			hopeless = hopeless && errors.As(err, new(*kv.ConnectError)) && !kv.MayReturn(err)
-			if ctx.Err() == nil && (last == nil || !isDial(err)) { // an error from a node is more informative than a failure to connect
+			if last == nil || !isDial(err) && !errors.Is(err, context.DeadlineExceeded) { // an answer from a node is more informative
 				last = err
 			}
 		}
@@ -85,15 +88,16 @@ func (c *Client) anyNode(m *Map) string {
 
 // refresh asks a node for its map, and reports whether there is now a newer one than old. If not, the caller tries again anyway.
 func (c *Client) refresh(ctx context.Context, old *Map, addr string) bool {
-	_ = c.fetch(ctx, old, addr)
+	c.fetch(ctx, old, addr)
+	c.resolveDispute(ctx)
 	return c.passed(old)
 }
 
 // fetch asks a node for its map, unless another goroutine has fetched a newer one than old in the meantime.
-func (c *Client) fetch(ctx context.Context, old *Map, addr string) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, fetchLimit, fmt.Errorf("%s has not answered within %v", addr, fetchLimit))
+func (c *Client) fetch(ctx context.Context, old *Map, addr string) {
+	ctx, cancel := context.WithTimeout(ctx, fetchLimit)
 	defer cancel()
-	err := c.Attempt(ctx, nil, addr, func(ctx context.Context, node *kv.Client) error {
+	_ = c.Attempt(ctx, nil, addr, func(ctx context.Context, node *kv.Client) error {
 		select {
 		case c.fetching <- struct{}{}:
 			defer func() { <-c.fetching }()
@@ -105,13 +109,9 @@ func (c *Client) fetch(ctx context.Context, old *Map, addr string) error {
 		}
 		return c.readMap(ctx, node, addr)
 	})
-	if unanswered := (*UnansweredError)(nil); errors.As(err, &unanswered) {
-		return unanswered.Err
-	}
-	return err
 }
 
-// adopt keeps the map that the node at addr has sent, if it is newer.
+// adopt keeps the map that the node at addr has sent, if it is newer and belongs to the client's bucket.
 func (c *Client) adopt(raw []byte, addr string) error {
 	c.mu.Lock()
 	same, before := bytes.Equal(raw, c.raw), c.newest
@@ -131,7 +131,10 @@ func (c *Client) adopt(raw []byte, addr string) error {
 	if c.newest == nil && !c.closed {
 		c.polling.Go(c.poll)
 	}
-	if m.replaces(c.newest, addr) {
+	switch {
+	case c.newest != nil && !m.related(c.newest):
+		c.disputed = c.disputed || slices.Contains(c.newest.addrs, addr)
+	case m.NewerThan(c.newest):
 		c.newest, c.raw = m, raw
 	}
 	return nil
@@ -154,6 +157,7 @@ func (c *Client) poll() {
 		}
 		addrs := c.known(m)
 		c.ask(context.Background(), slices.Compact([]string{addrs[turn%len(addrs)], addrs[(turn+1)%len(addrs)]}))
+		c.resolveDispute(context.Background())
 	}
 }
 
@@ -164,20 +168,66 @@ func (c *Client) Newest(ctx context.Context) (*Map, error) {
 		return nil, err
 	}
 	c.ask(ctx, c.known(m))
+	c.resolveDispute(ctx)
 	return c.Map(ctx)
 }
 
-// ask fetches the maps of some nodes at the same time, and ignores those that don't answer.
-func (c *Client) ask(ctx context.Context, addrs []string) {
-	ctx, cancel := context.WithTimeout(ctx, fetchLimit)
-	defer cancel()
+// ask fetches the maps of some nodes at the same time, and returns the answers. It ignores nodes that don't answer.
+func (c *Client) ask(ctx context.Context, addrs []string) []answer {
+	answers := c.survey(ctx, fetchLimit, addrs)
+	c.adoptAll(answers)
+	return answers
+}
+
+func (c *Client) adoptAll(answers []answer) {
+	for _, a := range answers {
+		if a.err == nil {
+			_ = c.adopt(a.raw, a.addr) // can't fail: the map has just been parsed
+		}
+	}
+}
+
+// answer is a node's map, or why the node has sent none.
+type answer struct {
+	addr string
+	raw  []byte
+	m    *Map
+	err  error
+}
+
+// survey asks some nodes for their maps at the same time.
+func (c *Client) survey(ctx context.Context, timeout time.Duration, addrs []string) []answer {
+	answers := make([]answer, len(addrs))
+	c.mu.Lock()
+	before, known := c.newest, c.raw
+	c.mu.Unlock()
 	var round sync.WaitGroup
-	for _, addr := range addrs {
+	for i, addr := range addrs {
 		round.Go(func() {
-			_ = c.Attempt(ctx, nil, addr, func(ctx context.Context, node *kv.Client) error { return c.readMap(ctx, node, addr) })
+			ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("%s has not answered within %v: %w", addr, timeout, context.DeadlineExceeded))
+			defer cancel()
+			a := answer{addr: addr}
+			a.err = c.Attempt(ctx, nil, addr, func(ctx context.Context, node *kv.Client) (err error) {
+				a.raw, err = node.ClusterConfig(ctx)
+				return err
+			})
+			var unanswered *UnansweredError
+			switch {
+			case errors.As(a.err, &unanswered):
+				a.err = unanswered.Err
+			case a.err != nil:
+			case len(a.raw) == 0:
+				a.err = ErrNoMap
+			case bytes.Equal(a.raw, known):
+				a.m = before
+			default:
+				a.m, a.err = c.opts.parse(a.raw, addr, before)
+			}
+			answers[i] = a
 		})
 	}
 	round.Wait()
+	return answers
 }
 
 // Refresh asks any node for its map, unless the client already has a newer one than old. Call it when old seems to be out of date.
