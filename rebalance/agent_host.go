@@ -59,6 +59,9 @@ func OpenAgent(ctx context.Context, config AgentConfig) (*Agent, error) {
 // apply to new connections. A configuration that [OpenAgent] would refuse changes nothing. restart lists the changed fields that take effect
 // only with the next [OpenAgent]. Release, Log, Metrics, ActorSystem, SetUsers, Dial and LookupHost are ignored.
 func (a *Agent) Reconfigure(config AgentConfig) (restart []string, err error) {
+	if !a.host.Root().Alive() {
+		return nil, a.closedError()
+	}
 	if config, err = settings.CheckAgent(config); err != nil {
 		return nil, err
 	}
@@ -77,6 +80,7 @@ func (a *Agent) Reconfigure(config AgentConfig) (restart []string, err error) {
 
 // Close stops the replications into the node, and all other work of the agent. The node itself is not changed. Close returns when
 // everything has stopped, or when ctx is done. If the engine's service has been stopped, Close first waits up to 10 s until a manager knows that.
+// Afterwards, methods fail with [ErrClosed], and a second Close does nothing.
 func (a *Agent) Close(ctx context.Context) error { return a.host.Close(ctx) }
 
 // Addr is the host:port at which managers reach the agent.
@@ -91,7 +95,15 @@ func (a *Agent) Err() error { return whyEnded(a.host.Root()) }
 
 // Tree returns the current supervision tree.
 func (a *Agent) Tree(ctx context.Context) (supervisor.Node, error) {
-	return supervisor.Tree(ctx, a.host.Root())
+	tree, err := supervisor.Tree(ctx, a.host.Root())
+	if err != nil && !a.host.Root().Alive() {
+		err = a.closedError()
+	}
+	return tree, err
+}
+
+func (a *Agent) closedError() error {
+	return fmt.Errorf("rebalance: agent of node %s: %w", a.host.Node, ErrClosed)
 }
 
 // Status returns the agent's current status.

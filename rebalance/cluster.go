@@ -40,14 +40,18 @@ import (
 
 // Cluster manages a set of KV nodes for as long as it is open: it keeps them replicated, repairs them, and moves vbuckets
 // between them. A process can open several clusters. All methods may be called from any goroutine.
+//
+// No method keeps a slice or map that it is given, and the caller may change those that it gets, except in errors. Once the cluster is closed or has
+// stopped by itself, methods change nothing and fail with [ErrClosed]. Only [Cluster.EventLog] and the methods that return no error still answer.
 type Cluster struct {
-	root *actors.PID
+	root  *actors.PID
+	calls *calls
 	// own is the store if the cluster has to close it.
 	own store.Store
 	// management answers clients; nil if it is disabled.
 	management *mgmt.Server
-	// processes are the metrics of the processes; nil without a registerer.
-	processes *metrics.Collector
+	// unmeasure unregisters the metrics, but only once: later, their names may belong to the next cluster.
+	unmeasure func()
 
 	// config has no credentials: only the directory of members has them.
 	config *Config
@@ -58,7 +62,9 @@ type Cluster struct {
 	// actorSystem is nil until the cluster shares a Proto.Actor system with the program.
 	actorSystem atomic.Pointer[actor.ActorSystem]
 
+	// The cluster's parts publish on events. subscribers has copies of those events, for the program and the event log.
 	events            *actors.Bus[Event]
+	subscribers       *actors.Bus[Event]
 	replicationEvents *actors.Bus[dcp.Event]
 	supervisorEvents  *actors.Bus[supervisor.Event]
 	nodesReturned     *actors.Bus[nodes.NodeReturned]
@@ -190,7 +196,7 @@ func (c *Cluster) tree() supervisor.Spec {
 }
 
 func (c *Cluster) start(ctx context.Context) (*Cluster, error) {
-	err := c.members.Load(ctx)
+	err := c.members.Load(ctx, c.buckets.Buckets)
 	if err == nil {
 		err = c.control.ResumeThrottle(ctx)
 	}
@@ -266,15 +272,11 @@ func (c *Cluster) measure(ctx context.Context) error {
 		registerer.Unregister(collector)
 		return fmt.Errorf("rebalance: Config.Metrics: %w", err)
 	}
-	c.processes = collector
+	c.unmeasure = sync.OnceFunc(func() {
+		registerer.Unregister(collector)
+		registerer.Unregister(c.inspector.Meter)
+	})
 	return nil
-}
-
-func (c *Cluster) unmeasure() {
-	if c.processes != nil {
-		c.config.Metrics.Unregister(c.processes)
-		c.config.Metrics.Unregister(c.inspector.Meter)
-	}
 }
 
 // closeStore closes the components that read the store, and then the store itself if it is ours.
@@ -296,25 +298,20 @@ func (c *Cluster) ResumesRebalances() bool { return c.control.Resumes() }
 // Close stops managing the cluster: it ends a running rebalance and closes all connections, and with them the replications.
 // It returns when every process and goroutine has ended, or when ctx is done. The nodes stay as they are, and the next Open on the
 // same store continues from there. Close does not wait for subscribers of Proto.Actor's EventStream, so they may call it.
+//
+// Calls that are under way fail with [ErrClosed]. A second Close only waits for whatever the first has not waited for.
 func (c *Cluster) Close(ctx context.Context) error {
+	c.calls.cancel()
 	err := c.root.Stop(ctx, actors.Shutdown)
 	if !c.root.Alive() {
 		err = nil // if it has stopped for another reason, Err reports that
 	}
 	c.unmeasure()
 	c.commands.Directly.Close()
-	err = errors.Join(err, c.system.Close(ctx))
+	err = errors.Join(err, c.system.Close(ctx), c.calls.wait(ctx))
 	c.control.Close()
 	c.leadership.Noting.Wait()
 	return errors.Join(err, c.closeStore())
-}
-
-// closedError adds [ErrClosed] to an error if the cluster has been closed.
-func (c *Cluster) closedError(err error) error {
-	if err != nil && !c.root.Alive() {
-		return fmt.Errorf("%w: %w", ErrClosed, err)
-	}
-	return err
 }
 
 // JanitorRuns returns how many times the janitor has run, for whatever reason.
@@ -322,8 +319,10 @@ func (c *Cluster) JanitorRuns() int { return c.janitor.Runs() }
 
 // Map returns the current map of a bucket.
 func (c *Cluster) Map(ctx context.Context, bucket string) (vbmap.Map, error) {
-	doc, err := c.buckets.Get(ctx, bucket)
-	return doc.Map, err
+	return ask(ctx, c, func(ctx context.Context) (vbmap.Map, error) {
+		doc, err := c.buckets.Get(ctx, bucket)
+		return doc.Map, err
+	})
 }
 
 // Nodes returns all known nodes, including failed-over ones, in the order in which they were added.
@@ -350,8 +349,8 @@ func (c *Cluster) announce(instance string, e dcp.Event) {
 }
 
 // Events returns the bus for the events of the cluster.
-// A subscriber only gets new ones. To read earlier ones too, use [Cluster.FollowEventLog].
-func (c *Cluster) Events() *actors.Bus[Event] { return c.events }
+// A subscriber only gets new ones, and shares them with other subscribers. To read earlier ones too, use [Cluster.FollowEventLog].
+func (c *Cluster) Events() *actors.Bus[Event] { return c.subscribers }
 
 // ReplicationEvents returns the bus for the events of all replications.
 func (c *Cluster) ReplicationEvents() *actors.Bus[dcp.Event] { return c.replicationEvents }
@@ -361,7 +360,7 @@ func (c *Cluster) SupervisorEvents() *actors.Bus[supervisor.Event] { return c.su
 
 // Tree returns the current supervision tree.
 func (c *Cluster) Tree(ctx context.Context) (supervisor.Node, error) {
-	return supervisor.Tree(ctx, c.root)
+	return ask(ctx, c, func(ctx context.Context) (supervisor.Node, error) { return supervisor.Tree(ctx, c.root) })
 }
 
 // AgentTrees returns the supervision trees of the nodes' agents, without PIDs. It takes at most two seconds. If an agent

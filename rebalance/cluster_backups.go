@@ -10,6 +10,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/deep"
 )
 
 // maxBackupError bounds the stored text of an error, in bytes.
@@ -18,10 +19,14 @@ const maxBackupError = 300
 // RecordBackup notes an attempt to back up a bucket, for [BucketStatus].Backup and the metrics. It fails with an error that wraps
 // store.ErrNotFound if there is no such bucket.
 func (c *Cluster) RecordBackup(ctx context.Context, bucket string, attempt cluster.BackupAttempt) error {
+	return c.do(ctx, func(ctx context.Context) error { return c.recordBackup(ctx, bucket, attempt) })
+}
+
+func (c *Cluster) recordBackup(ctx context.Context, bucket string, attempt cluster.BackupAttempt) error {
 	doc, err := c.buckets.Get(ctx, bucket)
 	switch {
 	case err != nil:
-		return c.closedError(err)
+		return err
 	case attempt == cluster.BackupAttempt{}:
 		return fmt.Errorf("%w: a backup is either complete or has an error", ErrInvalidSetting)
 	case attempt.Complete != "" && attempt.Complete != doc.UUID:
@@ -33,7 +38,7 @@ func (c *Cluster) RecordBackup(ctx context.Context, bucket string, attempt clust
 	if err == nil {
 		err = c.members.RecordBackup(ctx, docs, doc.UUID, attempt)
 	}
-	return c.closedError(err)
+	return err
 }
 
 // SetRestoring sets [Status].Restoring for a week. The zero value clears it.
@@ -48,14 +53,16 @@ func (c *Cluster) SetRestoring(ctx context.Context, mark cluster.Restoring) erro
 		}
 	}
 	mark.Buckets = slices.Clone(mark.Buckets)
-	return c.closedError(c.members.Change(ctx, func(doc *catalog.ClusterDocument) error {
-		doc.Restoring, doc.RestoreBegan = mark, time.Now().UTC()
-		return nil
-	}))
+	return c.do(ctx, func(ctx context.Context) error {
+		return c.members.Change(ctx, func(doc *catalog.ClusterDocument) error {
+			doc.Restoring, doc.RestoreBegan = mark, time.Now().UTC()
+			return nil
+		})
+	})
 }
 
 // RestoreUsers adds the accounts of a backup with their old passwords. It replaces users of the same names, and keeps all others. Otherwise it is like
 // [Cluster.AddUser].
 func (c *Cluster) RestoreUsers(ctx context.Context, saved cluster.SavedUsers) error {
-	return c.closedError(c.users.Restore(ctx, saved))
+	return c.do(ctx, func(ctx context.Context) error { return c.users.Restore(ctx, deep.Copy(saved)) })
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 
+	"github.com/shearpin/shearpin/rebalance/internal/deep"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -18,36 +19,38 @@ import (
 //
 // [Cluster.BucketLimits] says what the new bucket can't do.
 func (c *Cluster) CreateBucket(ctx context.Context, config BucketConfig) error {
-	return c.closedError(c.control.CreateBucket(ctx, config))
+	return c.do(ctx, func(ctx context.Context) error { return c.control.CreateBucket(ctx, deep.Copy(config)) })
 }
 
 // EditBucket changes the settings of a bucket while it is in use, even during a rebalance. The next rebalance builds missing replicas and deletes
 // surplus ones; until then [MapSummary].Short counts the vbuckets that lack replicas. A lower quota takes effect as soon as the node has freed the
 // memory. EditBucket fails with an error that wraps store.ErrNotFound if there is no such bucket.
 func (c *Cluster) EditBucket(ctx context.Context, bucket string, edit BucketEdit) (BucketChange, error) {
-	change, err := c.control.EditBucket(ctx, bucket, edit)
-	return change, c.closedError(err)
+	return ask(ctx, c, func(ctx context.Context) (BucketChange, error) {
+		return c.control.EditBucket(ctx, bucket, deep.Copy(edit))
+	})
 }
 
 // BucketLimits lists the restrictions that follow from a bucket's settings, one sentence each. It also warns if the quotas don't fit a
 // machine. The list is usually empty. No node is queried.
 func (c *Cluster) BucketLimits(ctx context.Context, bucket string) ([]string, error) {
-	limits, err := c.control.BucketLimits(ctx, bucket)
-	return limits, c.closedError(err)
+	return ask(ctx, c, func(ctx context.Context) ([]string, error) { return c.control.BucketLimits(ctx, bucket) })
 }
 
 // AcknowledgeLosses removes the possible losses of a bucket from its status and its metrics, and returns them. Call it once you have dealt with
 // them. It changes no data, and later losses are reported as usual.
 func (c *Cluster) AcknowledgeLosses(ctx context.Context, bucket string) ([]PossibleLoss, error) {
-	doc, err := c.buckets.Get(ctx, bucket)
-	if err != nil {
-		return nil, c.closedError(err)
-	}
-	losses, err := c.janitor.Repairer.AcknowledgeLosses(ctx, doc)
-	for _, loss := range losses {
-		c.logs.Part("janitor", "bucket", bucket).Info("loss_acknowledged", "loss", loss.String(), "found", loss.Found)
-	}
-	return losses, c.closedError(err)
+	return ask(ctx, c, func(ctx context.Context) ([]PossibleLoss, error) {
+		doc, err := c.buckets.Get(ctx, bucket)
+		if err != nil {
+			return nil, err
+		}
+		losses, err := c.janitor.Repairer.AcknowledgeLosses(ctx, doc)
+		for _, loss := range losses {
+			c.logs.Part("janitor", "bucket", bucket).Info("loss_acknowledged", "loss", loss.String(), "found", loss.Found)
+		}
+		return losses, err
+	})
 }
 
 // EraseOption is an option of [Cluster.FlushBucket] and [Cluster.DeleteBucket].
@@ -81,8 +84,9 @@ func (c *Cluster) erase(ctx context.Context, bucket string, deletes bool, option
 	for _, option := range options {
 		option(&e)
 	}
-	change, err := c.control.Erase(ctx, bucket, deletes, e.confirmed)
-	return change, c.closedError(err)
+	return ask(ctx, c, func(ctx context.Context) (BucketChange, error) {
+		return c.control.Erase(ctx, bucket, deletes, e.confirmed)
+	})
 }
 
 // AdoptOption is an option of [Cluster.Adopt].
@@ -109,10 +113,10 @@ func (c *Cluster) Adopt(ctx context.Context, bucket string, options ...AdoptOpti
 	for _, option := range options {
 		option(&a)
 	}
-	return c.closedError(c.control.Adopt(ctx, bucket, a.without, a.disaster))
+	return c.do(ctx, func(ctx context.Context) error { return c.control.Adopt(ctx, bucket, deep.Copy(a.without), a.disaster) })
 }
 
 // Backup writes a consistent copy of the store while the cluster is in use. [store.Restore] turns it back into a store.
 func (c *Cluster) Backup(ctx context.Context, w io.Writer) error {
-	return store.Backup(ctx, c.store, w)
+	return c.do(ctx, func(ctx context.Context) error { return store.Backup(ctx, c.store, w) })
 }

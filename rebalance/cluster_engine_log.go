@@ -15,11 +15,13 @@ const engineLogTimeout = 8 * time.Second
 // engine has marked as user data is hidden. If the node has no agent, or its agent is too old or finds no log in [AgentConfig].EngineFolder, absent
 // says so. EngineLog waits a few seconds at most.
 func (c *Cluster) EngineLog(ctx context.Context, node string, size int) (text, absent string, err error) {
-	if _, known := c.members.Endpoint(node); !known {
-		return "", "", fmt.Errorf("%w: %q", ErrUnknownNode, node)
-	}
-	tail, err := workercmd.WithTimeout(ctx, engineLogTimeout, func(ctx context.Context) (wire.LogTail, error) {
-		return c.fleet.Remote.EngineLog(ctx, node, size)
+	tail, err := ask(ctx, c, func(ctx context.Context) (wire.LogTail, error) {
+		if _, known := c.members.Endpoint(node); !known {
+			return wire.LogTail{}, fmt.Errorf("%w: %q", ErrUnknownNode, node)
+		}
+		return workercmd.WithTimeout(ctx, engineLogTimeout, func(ctx context.Context) (wire.LogTail, error) {
+			return c.fleet.Remote.EngineLog(ctx, node, size)
+		})
 	})
-	return tail.Text, tail.Absent, c.closedError(err)
+	return tail.Text, tail.Absent, err
 }

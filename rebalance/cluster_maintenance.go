@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/deep"
 )
 
 // maxMaintenance is longer than any real maintenance takes, and short enough for a forgotten one to be noticed.
@@ -31,23 +32,25 @@ func (c *Cluster) StartMaintenance(ctx context.Context, length time.Duration, re
 	if running := c.maintenance.Now(); running != nil {
 		next.Since = running.Since
 	}
-	return next, c.setMaintenance(ctx, next)
+	return next, c.do(ctx, func(ctx context.Context) error { return c.setMaintenance(ctx, next) })
 }
 
 // EndMaintenance ends the maintenance window early. It is not an error if no window is open.
 func (c *Cluster) EndMaintenance(ctx context.Context) error {
-	if !c.maintenance.On() {
-		return nil
-	}
-	return c.setMaintenance(ctx, Maintenance{})
+	return c.do(ctx, func(ctx context.Context) error {
+		if !c.maintenance.On() {
+			return nil
+		}
+		return c.setMaintenance(ctx, Maintenance{})
+	})
 }
 
 func (c *Cluster) setMaintenance(ctx context.Context, next Maintenance) error {
 	if err := c.maintenance.Save(ctx, next); err != nil {
-		return c.closedError(err)
+		return err
 	}
-	return c.closedError(c.control.MaintenanceChanged(ctx))
+	return c.control.MaintenanceChanged(ctx)
 }
 
 // Maintenance returns the current maintenance window, or nil if there is none.
-func (c *Cluster) Maintenance() *Maintenance { return c.maintenance.Now() }
+func (c *Cluster) Maintenance() *Maintenance { return deep.Copy(c.maintenance.Now()) }

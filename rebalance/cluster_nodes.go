@@ -1,12 +1,20 @@
 package rebalance
 
-import "context"
+import (
+	"context"
+	"slices"
+
+	"github.com/shearpin/shearpin/rebalance/internal/deep"
+	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
+)
 
 // Members returns the nodes of the cluster as recorded in the store, in the order in which they were added.
 // [Cluster.Nodes] returns them without their membership state, and [Cluster.NodeStatuses] returns their health.
 func (c *Cluster) Members(ctx context.Context) ([]Member, error) {
-	doc, _, err := c.members.Read(ctx)
-	return doc.Members, c.closedError(err)
+	return ask(ctx, c, func(ctx context.Context) ([]Member, error) {
+		doc, _, err := c.members.Read(ctx)
+		return doc.Members, err
+	})
 }
 
 // AddNode adds a node to the cluster. The node holds no data until the next rebalance. Adding a node again changes nothing; to bring back a
@@ -19,7 +27,7 @@ func (c *Cluster) Members(ctx context.Context) ([]Member, error) {
 // A node keeps any standalone buckets that it has served without a manager. If the cluster has a bucket of the same name and
 // both have documents, the node is refused with a *[SeparateBucketsError].
 func (c *Cluster) AddNode(ctx context.Context, node Node) error {
-	return c.closedError(c.control.AddNode(ctx, node))
+	return c.do(ctx, func(ctx context.Context) error { return c.control.AddNode(ctx, node) })
 }
 
 // RemoveNode removes a node from the cluster and deletes nothing on it. It fails with a *[NodeInUseError] while a bucket
@@ -29,7 +37,7 @@ func (c *Cluster) AddNode(ctx context.Context, node Node) error {
 // A node that is also in [Config.Nodes] comes back with the next [Open], unless [Config].KeepRemoved is set. If one KV engine is
 // a member under several names, all but one of the names can be removed; its data stays under the remaining name.
 func (c *Cluster) RemoveNode(ctx context.Context, name string) error {
-	return c.closedError(c.control.RemoveNode(ctx, name))
+	return c.do(ctx, func(ctx context.Context) error { return c.control.RemoveNode(ctx, name) })
 }
 
 // AddBackOption is an option of [Cluster.AddBack].
@@ -46,11 +54,13 @@ func DiscardDiverged() AddBackOption { return func(m *Member) { m.DiscardDiverge
 // The node has to be reachable, because the manager may still have to tell it that it was failed over. If it does not answer, the error is a
 // *[NodeError]. Like [Cluster.RemoveNode], AddBack fails while another operation is running.
 func (c *Cluster) AddBack(ctx context.Context, name string, options ...AddBackOption) error {
-	return c.closedError(c.control.AddBack(ctx, name, func(member *Member) {
+	options = slices.Clone(options)
+	edit := func(member *Member) {
 		for _, option := range options {
 			option(member)
 		}
-	}))
+	}
+	return c.do(ctx, func(ctx context.Context) error { return c.control.AddBack(ctx, name, edit) })
 }
 
 // Failover removes nodes from all maps at once, whether they are up or down. For each vbucket that loses its active, the surviving copy with all the
@@ -66,24 +76,26 @@ func (c *Cluster) AddBack(ctx context.Context, name string, options ...AddBackOp
 // A failover continues even if ctx ends. After a crash the next [Open] completes it.
 // For nodes that still work, [Cluster.GracefulFailover] loses nothing. [Cluster.CheckFailover] only says what would happen.
 func (c *Cluster) Failover(ctx context.Context, request FailoverRequest) (*FailoverReport, error) {
-	report, err := c.control.Failover(ctx, request)
-	return report, c.closedError(err)
+	return ask(ctx, c, func(ctx context.Context) (*FailoverReport, error) { return c.control.Failover(ctx, deep.Copy(request)) })
 }
 
 // CheckFailover returns the report that [Cluster.Failover] would return now, and changes nothing. It fails with the same errors if the
 // failover would be refused as a whole. If a surviving node doesn't answer, the vbuckets that depend on it are reported as
 // refused, although a real failover may find that it doesn't need that node.
 func (c *Cluster) CheckFailover(ctx context.Context, request FailoverRequest) (*FailoverReport, error) {
-	report, err := c.control.CheckFailover(ctx, request)
-	return report, c.closedError(err)
+	return ask(ctx, c, func(ctx context.Context) (*FailoverReport, error) {
+		return c.control.CheckFailover(ctx, deep.Copy(request))
+	})
 }
 
 // GracefulFailover fails over nodes without losing anything. A rebalance first makes other copies active; then the nodes, which hold only replicas by
 // then, are failed over. GracefulFailover returns at once, and the run's report includes the failover. It fails with the same errors as
 // [Cluster.Failover], including *[UnsafeFailover] if the nodes have the only copy of a vbucket, and with [ErrRebalanceRunning] during a rebalance.
 func (c *Cluster) GracefulFailover(ctx context.Context, nodes []string) (*Run, error) {
-	run, err := c.control.GracefulFailover(ctx, nodes)
-	return (*Run)(run), c.closedError(err)
+	run, err := ask(ctx, c, func(ctx context.Context) (*orchestrator.Run, error) {
+		return c.control.GracefulFailover(ctx, slices.Clone(nodes))
+	})
+	return (*Run)(run), err
 }
 
 // Promote resolves a vbucket's [Conflict] or [OrphanedData] by making the copy on one node the active. Clients lose the writes that only other
@@ -93,7 +105,7 @@ func (c *Cluster) GracefulFailover(ctx context.Context, nodes []string) (*Run, e
 // Without such a conflict the error is a *[NoConflictError], and nothing changes. Like [Cluster.RemoveNode], Promote fails while another
 // operation is running. If the vbucket has an active and you want a diverged copy instead, use [Cluster.PromoteKept].
 func (c *Cluster) Promote(ctx context.Context, bucket string, vb uint16, node string) error {
-	return c.closedError(c.control.Promote(ctx, bucket, vb, node))
+	return c.do(ctx, func(ctx context.Context) error { return c.control.Promote(ctx, bucket, vb, node) })
 }
 
 // PromoteKept makes diverged copies active, and returns them. The janitor keeps such copies because they have changes that their actives lack. Use
@@ -103,24 +115,29 @@ func (c *Cluster) Promote(ctx context.Context, bucket string, vb uint16, node st
 // Without request.Confirm nothing changes, and a *[PromotionNotConfirmedError] says how many changes each side has. The error is a *[NoKeptCopyError] if
 // there is nothing to promote. Like [Cluster.RemoveNode], PromoteKept fails while another operation is running.
 func (c *Cluster) PromoteKept(ctx context.Context, bucket string, request KeptPromotion) (Divergence, error) {
-	copies, err := c.control.PromoteKept(ctx, bucket, request)
-	return copies, c.closedError(err)
+	return ask(ctx, c, func(ctx context.Context) (Divergence, error) {
+		return c.control.PromoteKept(ctx, bucket, deep.Copy(request))
+	})
 }
 
 // EditNode changes the settings of a member. Its name never changes.
 //
-// If the address changes, the same KV engine has to answer at the new address; replications and clients then follow it there. If the engine was
-// restarted during the change, it has forgotten the identity that the manager gave it, so the manager recognises it by its vbuckets instead. If a
-// different engine answers, the error is an *[AnotherEngineError]. A node that has lost its data counts as a different engine: fail it over, and add
-// it under a new name. Like [Cluster.RemoveNode], a change of address fails while another operation is running.
+// If the address changes, the node has to answer at the new address, with its data; replications and clients then follow it there. Otherwise the error is
+// an *[AnotherEngineError] or says what has failed, and nothing changes. To move a node that has lost its data, fail it over first, and add it back
+// afterwards. Like [Cluster.RemoveNode], a change of address fails while another operation is running.
+//
+// Unless the same engine process answers, the move counts as a crash, and the caller vouches that the old engine and its agent have stopped: their
+// address may be silent. The replicas stop confirming the old engine's writes before the new one gets clients, and the old engine is demoted if it is ever
+// reached. If it does run until then, clients that still reach it read old data and lose their plain writes. Durable writes are lost too if the bucket has
+// no replicas, or if the old agent confirms them in the node's name and the active then fails.
 //
 // The edit remains in effect until the node's entry in [Config.Nodes] changes. To change several nodes together, use [Cluster.EditNodes].
 func (c *Cluster) EditNode(ctx context.Context, name string, edit NodeEdit) error {
-	return c.closedError(c.control.EditNode(ctx, name, edit))
+	return c.do(ctx, func(ctx context.Context) error { return c.control.EditNode(ctx, name, deep.Copy(edit)) })
 }
 
 // EditNodes is [Cluster.EditNode] for several nodes at once, by name: either all are changed, or none. This lets nodes swap addresses; the manager
 // then tells their engines apart by the vbucket copies that each one holds.
 func (c *Cluster) EditNodes(ctx context.Context, edits map[string]NodeEdit) error {
-	return c.closedError(c.control.EditNodes(ctx, edits))
+	return c.do(ctx, func(ctx context.Context) error { return c.control.EditNodes(ctx, deep.Copy(edits)) })
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/compaction"
+	"github.com/shearpin/shearpin/rebalance/internal/deep"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/failover"
@@ -91,7 +92,10 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	c := &Cluster{
 		config: &config, limits: &config.Limits, logs: logs.Logs{Logger: config.Log}, store: config.Store, dialer: dialer,
 		system:            actors.NewSystem(actors.Options{Logger: config.Log, ActorSystem: config.ActorSystem, NamePrefix: path.Join("shearpin", config.Name) + "/"}),
+		calls:             newCalls(),
+		unmeasure:         func() {},
 		events:            actors.NewBus[Event](),
+		subscribers:       actors.NewBus[Event](),
 		replicationEvents: actors.NewBus[dcp.Event](),
 		supervisorEvents:  actors.NewBus[supervisor.Event](),
 		nodesReturned:     actors.NewBus[nodes.NodeReturned](),
@@ -99,7 +103,8 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 		members:           catalog.NewMembers(config),
 		connections:       new(engineconn.Connections),
 	}
-	c.events.Hear(func(e Event) { actors.Publish(c.system, e) })
+	c.events.Hear(func(e Event) { c.subscribers.Publish(deep.Copy(e)) })
+	c.subscribers.Hear(func(e Event) { actors.Publish(c.system, e) })
 	c.actorSystem.Store(config.ActorSystem)
 	c.followSecrets()
 	c.settings.Store(settings.Of(&config))
@@ -117,7 +122,7 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	c.publisher = publish.New(publish.Options{
 		System: c.system, Buckets: documents, Nodes: c.members.ClientNodes, Guard: c.nodes.Guard.ForPublisher(), Generation: c.nodes.Age.Generation.Load,
 		Turns: c.nodes.Turns, Send: c.nodes.Guard.SendFor(nodes.Publish), Limit: config.Limits.Query, TLS: settings.Encrypted(&config), Log: config.Log,
-		Gone: c.gone,
+		Gone: c.gone, Cluster: func() string { return c.nodes.Engines.Identity.Load().UUID },
 	})
 	c.buckets = &catalog.Buckets{Buckets: documents, Events: c.events, Publisher: c.publisher}
 	c.planner = &planner.Planner{Members: c.members, Buckets: c.buckets, Workers: c.nodes.Workers, Nodes: &planner.Surveyor{Send: c.nodes.Guard.SendFor(nodes.Survey), Creator: c.nodes.Creator, Health: c.health, Settings: &c.settings}, Seed: config.Seed, Logs: c.logs}
@@ -280,7 +285,7 @@ func (c *Cluster) newControl(snapshot *orchestrator.Snapshot) *orchestrator.Cont
 			Repairer: c.janitor.Repairer, Events: c.events,
 		},
 		Planner: c.planner, Janitor: c.janitor, Publisher: c.publisher, Maintenance: c.maintenance,
-		Snapshot: snapshot, Resumes: c.members.AllWithAgents, Seed: c.config.Seed,
+		Snapshot: snapshot, Resumes: c.members.AllWithAgents, Seed: c.config.Seed, ClosedError: c.closedError,
 	})
 }
 
@@ -297,11 +302,11 @@ func (c *Cluster) newAutoFailover(snapshot *orchestrator.Snapshot) *autofailover
 func (c *Cluster) newInspector(snapshot *orchestrator.Snapshot) *inspect.Inspector {
 	n := c.nodes
 	return inspect.New(inspect.Parts{
-		System: c.system, Events: c.events, ReplicationEvents: c.replicationEvents,
+		System: c.system, Events: c.subscribers, ReplicationEvents: c.replicationEvents,
 		Members: c.members, Buckets: c.buckets, Maintenance: c.maintenance, BucketConfig: n.Creator.Stored,
 		Workers: n.Workers, Guard: n.Guard, Health: c.health, Engines: n.Guard.SendFor(nodes.Look), Access: c.fleet.Access,
 		Identity:     func() ClusterIdentity { return n.Engines.Identity.Load().ClusterIdentity },
-		NodeStatuses: n.NodeStatuses, Erasures: n.Eraser.Left, UsersBehind: c.users.Behind,
+		NodeStatuses: n.NodeStatuses, Erasures: n.Eraser.Left, UsersBehind: c.users.Behind, AgentAnswers: c.fleet.Remote.Answers,
 		Orchestrator: c.control, AutoFailover: c.autoFailover, Snapshot: snapshot.Look, Contested: c.janitor.Alone.Contested,
 		Safety: c.janitor.Repairer.Safety, FailoverLosses: c.control.Failovers.KnownLosses,
 	}, c.config.EventLog)

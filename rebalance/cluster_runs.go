@@ -6,38 +6,40 @@ import (
 	"iter"
 	"time"
 
+	"github.com/shearpin/shearpin/rebalance/internal/deep"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 )
 
 // Rebalance starts spreading the buckets evenly over the requested nodes, and returns without waiting. It fails with [ErrRebalanceRunning] if a
 // rebalance is running, with a *[PlanChangedError] if the request has a plan that no longer fits, with a *[NotActiveError] if it names a failed-over
-// node, and with an error that wraps store.ErrNotFound if it names an unknown bucket. Unless [Request].Force is set, it fails with a *[NoRoomError]
-// if nodes lack memory or disk space for the new copies. Nodes have 5 s to report their free memory and disk space.
+// node, with [ErrNoNodesLeft] if it removes all active nodes, and with an error that wraps store.ErrNotFound if it names an unknown bucket. Unless
+// [Request].Force is set, it fails with a *[NoRoomError] if nodes lack memory or disk space for the new copies. Nodes have 5 s to report their free
+// memory and disk space.
 func (c *Cluster) Rebalance(ctx context.Context, request Request) (*Run, error) {
-	run, err := c.control.Rebalance(ctx, request)
-	return (*Run)(run), c.closedError(err)
+	run, err := ask(ctx, c, func(ctx context.Context) (*orchestrator.Run, error) {
+		return c.control.Rebalance(ctx, deep.Copy(request))
+	})
+	return (*Run)(run), err
 }
 
 // Janitor makes the janitor check all buckets now and returns its report. It fails with [ErrRebalanceRunning] while a
 // rebalance runs.
 func (c *Cluster) Janitor(ctx context.Context) (JanitorReport, error) {
-	report, err := c.control.Repair(ctx)
-	return report, c.closedError(err)
+	return ask(ctx, c, c.control.Repair)
 }
 
 // State returns what the cluster is doing.
 // The result is a single word, and cheap to poll. For nodes, buckets and advice, use [Cluster.Status].
 func (c *Cluster) State(ctx context.Context) (State, error) {
-	state, err := c.control.State(ctx)
-	return state, c.closedError(err)
+	return ask(ctx, c, c.control.State)
 }
 
 // SetThrottle throttles rebalances from now on, including the current one, until the cluster is closed. Moves under way are
 // not affected.
 // Use [Cluster.KeepThrottle] if the throttle should also apply after the next [Open].
 func (c *Cluster) SetThrottle(ctx context.Context, throttle Throttle) error {
-	return c.closedError(c.control.SetThrottle(ctx, throttle))
+	return c.do(ctx, func(ctx context.Context) error { return c.control.SetThrottle(ctx, throttle) })
 }
 
 // Plan returns what [Cluster.Rebalance] would do with the same request, and changes nothing. Nodes are only asked to count their documents; if one
@@ -45,26 +47,24 @@ func (c *Cluster) SetThrottle(ctx context.Context, throttle Throttle) error {
 // changes that map. Plan fails with [ErrRebalanceRunning] or a similar error while another operation is running, and with a *[NoActive] for a vbucket
 // that cannot be moved.
 func (c *Cluster) Plan(ctx context.Context, request Request) (*Plan, error) {
-	plan, err := c.control.Plan(ctx, request)
-	return plan, c.closedError(err)
+	return ask(ctx, c, func(ctx context.Context) (*Plan, error) { return c.control.Plan(ctx, deep.Copy(request)) })
 }
 
 // PendingRetry returns the rebalance that will be retried, nil if there is none.
 func (c *Cluster) PendingRetry(ctx context.Context) (*PendingRetry, error) {
-	pending, err := c.control.PendingRetry(ctx)
-	return pending, c.closedError(err)
+	return ask(ctx, c, c.control.PendingRetry)
 }
 
 // CancelRetry cancels the retry of a failed rebalance. A retry that is already running continues, but is not retried again.
 // Starting another rebalance or a failover has the same effect. It is not an error if there is nothing to cancel.
 func (c *Cluster) CancelRetry(ctx context.Context) error {
-	return c.closedError(c.control.CancelRetry(ctx))
+	return c.do(ctx, c.control.CancelRetry)
 }
 
 // KeepThrottle is like [Cluster.SetThrottle], but the throttle survives a restart of the manager. The throttle applies until the one in the
 // configuration changes. KeepThrottle writes to the store, so a program that adjusts the throttle often should use SetThrottle.
 func (c *Cluster) KeepThrottle(ctx context.Context, throttle Throttle) error {
-	return c.closedError(c.control.KeepThrottle(ctx, throttle))
+	return c.do(ctx, func(ctx context.Context) error { return c.control.KeepThrottle(ctx, throttle) })
 }
 
 // CurrentRun returns the handle on the current rebalance, or nil.
@@ -79,8 +79,7 @@ func (c *Cluster) Run(id string) *Run { return (*Run)(c.control.Run(id)) }
 // Reports returns up to five reports, newest first, including those from before the cluster was opened. A report may appear
 // here before State shows that its rebalance is over.
 func (c *Cluster) Reports(ctx context.Context) ([]Report, error) {
-	reports, err := c.control.Reports(ctx)
-	return reports, c.closedError(err)
+	return ask(ctx, c, c.control.Reports)
 }
 
 // Report returns one of the last reports, or an error that wraps [ErrNoReport].
@@ -110,11 +109,14 @@ func (r *Run) ID() string { return r.is().ID() }
 
 // Progress yields the progress each time it changes, until the rebalance ends. A slow consumer skips outdated values, but always gets
 // the last one.
-func (r *Run) Progress() iter.Seq[Progress] { return r.is().Progress() }
+func (r *Run) Progress() iter.Seq[Progress] { return copies(r.is().Progress()) }
 
-// Wait returns the report once the rebalance has ended, no matter how. It fails only if ctx ends, or with the
-// orchestrator's exit reason if the orchestrator died.
-func (r *Run) Wait(ctx context.Context) (*Report, error) { return r.is().Wait(ctx) }
+// Wait returns the report once the rebalance has ended, no matter how. It fails only if ctx ends, with [ErrClosed] if the cluster was closed
+// first, or with the orchestrator's exit reason if the orchestrator died.
+func (r *Run) Wait(ctx context.Context) (*Report, error) {
+	report, err := r.is().Wait(ctx)
+	return deep.Copy(report), err
+}
 
 // Stop stops the rebalance and waits until it has ended. Moves that are already switching to their new chain finish first. It is not an error
 // if the rebalance has already ended; the report has the outcome.

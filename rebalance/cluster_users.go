@@ -4,25 +4,26 @@ import (
 	"context"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/deep"
 )
 
 // Users returns the accounts of applications, and the nodes that don't have the latest change yet.
-func (c *Cluster) Users() cluster.Users { return c.users.Users() }
+func (c *Cluster) Users() cluster.Users { return deep.Copy(c.users.Users()) }
 
 // AddUser creates an account for an application. Every node needs an agent that manages its engine's users: see [AgentConfig].SetUsers.
 //
 // Like [Cluster.EditUser] and [Cluster.RemoveUser], AddUser stores the change and then waits a few seconds at most for the nodes. Nodes that it does
 // not reach are listed by [Cluster.Users], and get the change as soon as possible. A restarted engine gets the change before it serves clients.
 func (c *Cluster) AddUser(ctx context.Context, user cluster.NewUser) error {
-	return c.closedError(c.users.Add(ctx, user))
+	return c.do(ctx, func(ctx context.Context) error { return c.users.Add(ctx, deep.Copy(user)) })
 }
 
 // EditUser changes the roles or passwords of a user. New roles also apply to open connections. A new password only applies to new connections.
 func (c *Cluster) EditUser(ctx context.Context, name string, edit cluster.UserEdit) error {
-	return c.closedError(c.users.Edit(ctx, name, edit))
+	return c.do(ctx, func(ctx context.Context) error { return c.users.Edit(ctx, name, deep.Copy(edit)) })
 }
 
 // RemoveUser deletes an account. Engines keep the user's connections open and refuse their requests, until the name is given to a new user.
 func (c *Cluster) RemoveUser(ctx context.Context, name string) error {
-	return c.closedError(c.users.Remove(ctx, name))
+	return c.do(ctx, func(ctx context.Context) error { return c.users.Remove(ctx, name) })
 }

@@ -7,7 +7,7 @@
 //	run, err := cluster.Rebalance(ctx, rebalance.Request{})
 //	report, err := run.Wait(ctx)
 //
-// docs/embedding.md walks through a whole manager, also with Proto.Actor.
+// docs/embedding.md walks through a whole manager, also with Proto.Actor, and through the reconcile loop in test/embedding/reconciler.go.
 //
 // # Start
 //
@@ -34,6 +34,7 @@
 // # Inspect
 //
 // [Cluster.Status] describes everything and gives advice. [Cluster.Explain] diagnoses one vbucket. [Cluster.Events] delivers each [Event].
+// [Cluster.Unmet] says why the cluster is not [Healthy], [Balanced] or [Settled], and [Cluster.Await] waits until it is.
 //
 // # Other packages
 //

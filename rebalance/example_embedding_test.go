@@ -31,13 +31,13 @@ func Example_automaticFailover() {
 			},
 		})
 		check(err)
-		defer agent.Close(ctx)
+		defer agent.Close(context.Background())
 		engines = append(engines, engine)
 		nodes = append(nodes, rebalance.Node{Name: name, Addr: engine.Addr(), Agent: agent.Addr()})
 	}
 	manager, err := rebalance.Open(ctx, rebalance.Config{Nodes: nodes, Store: store.NewMemory()})
 	check(err)
-	defer manager.Close(ctx)
+	defer manager.Close(context.Background())
 	check(manager.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 8, Replicas: 1}))
 
 	check(manager.AddUser(ctx, cluster.NewUser{Name: "shop", Password: "a long password", Roles: []cluster.Role{"bucket_full_access:orders"}}))

@@ -37,7 +37,7 @@ func Example_protoActor() {
 	}
 	cluster, err := rebalance.Open(ctx, rebalance.Config{Nodes: nodes[:1], ActorSystem: system})
 	check(err)
-	defer cluster.Close(ctx)
+	defer cluster.Close(context.Background())
 	check(cluster.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 8}))
 	check(cluster.AddNode(ctx, nodes[1]))
 	earlyEnd.Arm()

@@ -14,10 +14,15 @@ import (
 //
 // New credentials, certificates, Mechanisms and AllowPlainAuth apply to new connections to nodes. The Peers field applies to new connections to
 // agents. Throttle, AutoFailover, Compaction, JanitorInterval, Retry, Verify and DiskSpace apply from now on. Nodes are added and changed as by
-// [Cluster.AddNode] and [Cluster.EditNode]; if some nodes are refused, the error lists them, and the rest of the configuration is still applied.
+// [Cluster.AddNode] and [Cluster.EditNodes], so they may swap addresses. If some nodes are refused, the error lists them, and the rest of the
+// configuration is still applied.
 //
 // restart lists the changed fields that take effect only with the next [Open]. Store, Log, Metrics, ActorSystem, Dial and LookupHost are ignored.
 func (c *Cluster) Reconfigure(ctx context.Context, config Config) (restart []string, err error) {
+	return ask(ctx, c, func(ctx context.Context) ([]string, error) { return c.reconfigure(ctx, config) })
+}
+
+func (c *Cluster) reconfigure(ctx context.Context, config Config) (restart []string, err error) {
 	if config, err = settings.Check(config); err != nil {
 		return nil, err
 	}
@@ -29,10 +34,10 @@ func (c *Cluster) Reconfigure(ctx context.Context, config Config) (restart []str
 	}
 	before := c.settings.Swap(settings.Of(&config))
 	if err := c.control.SettingsChanged(ctx); err != nil {
-		return restart, c.closedError(err)
+		return restart, err
 	}
 	if err := c.autoFailover.Configured(ctx); err != nil {
-		return restart, c.closedError(err)
+		return restart, err
 	}
 	if config.Throttle != before.Throttle { // otherwise, keep what a command has set
 		if err := c.SetThrottle(ctx, config.Throttle); err != nil {
@@ -98,32 +103,61 @@ func (c *Cluster) followNodes(ctx context.Context, config Config) error {
 	}
 	doc, _, err := c.members.Read(ctx)
 	if err != nil {
-		return c.closedError(err)
+		return err
 	}
 	missing, changed := doc.Behind(config.Nodes, config.KeepRemoved)
 	var errs []error
 	refused := map[string]bool{}
-	follow := func(nodes []Node, do func(context.Context, Node) error) {
+	refuse := func(nodes []Node, err error) {
 		for _, node := range nodes {
-			if err := do(ctx, node); err != nil {
-				refused[node.Name] = true
-				errs = append(errs, &NodeError{Node: node.Name, Err: err})
-			}
+			refused[node.Name] = true
+			errs = append(errs, &NodeError{Node: node.Name, Err: err})
 		}
 	}
-	follow(missing, c.AddNode)
-	follow(changed, c.replaceNode)
+	for _, nodes := range movingTogether(changed, c.members.All()) { // first, because a new node may get an address that another has left
+		if err := c.replaceNodes(ctx, nodes); err != nil {
+			refuse(nodes, err)
+		}
+	}
+	for _, node := range missing {
+		if err := c.AddNode(ctx, node); err != nil {
+			refuse([]Node{node}, err)
+		}
+	}
 	err = c.members.Change(ctx, func(doc *catalog.ClusterDocument) error {
 		asBefore := slices.DeleteFunc(slices.Clone(doc.Configured), func(n Node) bool { return !refused[n.Name] })
 		doc.Configured = append(asBefore, slices.DeleteFunc(slices.Clone(config.Nodes), func(n Node) bool { return refused[n.Name] })...)
 		return nil
 	})
-	return errors.Join(append(errs, c.closedError(err))...)
+	return errors.Join(append(errs, err)...)
 }
 
-// replaceNode changes a member to match a configuration.
-func (c *Cluster) replaceNode(ctx context.Context, node Node) error {
-	return c.EditNode(ctx, node.Name, NodeEdit{
-		Addr: node.Addr, Group: &node.Group, Weight: &node.Weight, Agent: &node.Agent, External: &node.External, SystemPort: &node.SystemPort,
-	})
+// movingTogether divides changed nodes into groups. If one node gets the address that another has among the members, they are in the same group.
+func movingTogether(changed, members []Node) (groups [][]Node) {
+	takes := func(a, b Node) bool {
+		return slices.ContainsFunc(members, func(m Node) bool { return m.Name == b.Name && m.Addr == a.Addr })
+	}
+	for _, node := range changed {
+		joined := []Node{node}
+		groups = slices.DeleteFunc(groups, func(group []Node) bool {
+			linked := slices.ContainsFunc(group, func(other Node) bool { return takes(node, other) || takes(other, node) })
+			if linked {
+				joined = slices.Concat(group, joined)
+			}
+			return linked
+		})
+		groups = append(groups, joined)
+	}
+	return groups
+}
+
+// replaceNodes changes members to match a configuration: either all, or none.
+func (c *Cluster) replaceNodes(ctx context.Context, nodes []Node) error {
+	edits := map[string]NodeEdit{}
+	for _, node := range nodes {
+		edits[node.Name] = NodeEdit{
+			Addr: node.Addr, Group: &node.Group, Weight: &node.Weight, Agent: &node.Agent, External: &node.External, SystemPort: &node.SystemPort,
+		}
+	}
+	return c.EditNodes(ctx, edits)
 }

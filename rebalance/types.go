@@ -36,7 +36,8 @@ type BucketConfig = cluster.BucketConfig
 type BucketEdit = cluster.BucketEdit
 
 // Request is for [Cluster.Rebalance]. The zero value spreads all buckets over all active nodes. [cluster.Request.Keep] names the nodes that have data
-// afterwards, [cluster.Request.Remove] those that then leave the cluster, and [cluster.Request.Buckets] limits the rebalance to some buckets.
+// afterwards, and [cluster.Request.Remove] those that then leave the cluster; either is enough. [cluster.Request.Buckets] limits the rebalance to some
+// buckets.
 //
 // The definition is [cluster.Request].
 type Request = cluster.Request
@@ -81,6 +82,17 @@ type Status = cluster.Status
 //
 // The definition is [cluster.State].
 type State = cluster.State
+
+// Condition is [Healthy], [Balanced] or [Settled], for [Cluster.Unmet] and [Cluster.Await].
+//
+// The definition is [cluster.Condition].
+type Condition = cluster.Condition
+
+// Unmet is one reason why a [Condition] doesn't hold. [cluster.Unmet.Reason] is a sentence, and [cluster.Unmet.Node] or [cluster.Unmet.Bucket] says
+// which one it concerns.
+//
+// The definition is [cluster.Unmet].
+type Unmet = cluster.Unmet
 
 // NodeStatus is the health of the node named in [cluster.NodeStatus.Node]. Its [cluster.NodeStatus.State] is [NodeUp], [NodeDown] or [NodeUnknown].
 // [cluster.NodeStatus.Problem] is empty if all is well, and [cluster.NodeStatus.Reason] describes the problem. A dead node still shows as up for about

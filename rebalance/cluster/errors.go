@@ -36,13 +36,13 @@ var (
 	ErrFailoverRunning = errors.New("a failover is running")
 	// ErrMembersChanging means that a change of members has to end first.
 	ErrMembersChanging = errors.New("a change of cluster membership is in progress")
-	// ErrNoNodesLeft means that a failover would leave no node that can hold data.
+	// ErrNoNodesLeft means that a failover or a removal would leave no node that can hold data.
 	ErrNoNodesLeft = errors.New("no node would be left")
 	// ErrStopped is the cause in the report of a rebalance that was stopped on request.
 	ErrStopped = errors.New("stopped on request")
 	// ErrNotRunning means that the rebalance has ended or is being stopped.
 	ErrNotRunning = errors.New("the rebalance is no longer running")
-	// ErrClosed means that the cluster has been closed.
+	// ErrClosed means that the cluster or agent has been closed, or has stopped by itself.
 	ErrClosed = errors.New("cluster is closed")
 	// ErrUnknownNode means that the cluster has no such node.
 	ErrUnknownNode = errors.New("unknown node")

@@ -21,12 +21,12 @@ var layers = [][]string{
 	{"supervisor/internal/workers", "supervisor/metrics", "dcp"},
 
 	// Helpers, data types and storage.
-	{"~advice", "~atomicfile", "~backoff", "~cadence", "~connlimit", "~filelock", "~hoststat", "~lists", "~logs", "~loopback", "~printable", "~resolve", "~stack", "~wakeful", "~inspect/inspecttest", "~remote/wire/wiretest"},
+	{"~advice", "~atomicfile", "~backoff", "~cadence", "~connlimit", "~deep", "~filelock", "~hoststat", "~lists", "~logs", "~loopback", "~printable", "~resolve", "~stack", "~wakeful", "~inspect/inspecttest", "~remote/wire/wiretest"},
 	{"rebalance/schedule", "rebalance/vbmap", "~errdata", "~remote/transport", "~vbstream"},
 	{"~route"},
 	{"rebalance/store", "rebalance/kvclient", "~workercmd"},
 	{"rebalance/cluster", "rebalance/store/etcd", "rebalance/store/storetest", "~mgmt", "~verify", "~remote/wire"},
-	{"rebalance/client", "~backup", "~settings", "~diverged", "~engineconn", "~health", "~insync", "~move", "~progress/progresstest"},
+	{"rebalance/client", "~backup", "~conditions", "~settings", "~diverged", "~engineconn", "~health", "~insync", "~move", "~progress/progresstest"},
 
 	// Work on one node, or on one bucket.
 	{"~enginecmd", "~capacity", "~progress", "~repair"},

@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/conditions"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -338,7 +339,7 @@ const meetLimit = 3 * time.Second
 func (c *nodesAddCommand) meet(ctx context.Context, api *client.Client) string {
 	ctx, cancel := context.WithTimeout(ctx, meetLimit)
 	defer cancel()
-	ticker := time.NewTicker(waitEvery)
+	ticker := time.NewTicker(conditions.Interval)
 	defer ticker.Stop()
 	for {
 		status, err := api.Status(ctx)

@@ -16,8 +16,8 @@ import (
 type nodesEditCommand struct {
 	managerFlags
 
-	Names      []string `arg:"" name:"name" help:"The node's name. To change several addresses, give NAME=HOST:PORT for each node and no flags. The addresses change together, so nodes can swap them."`
-	Addr       string   `placeholder:"HOST:PORT" help:"The node's new address. The node must be up there, with the same data."`
+	Names      []string `arg:"" name:"name" help:"The node's name. To change several addresses, give NAME=HOST:PORT for each node and no flags; after a comma, add the address of its agent. The addresses change together, so nodes can swap them."`
+	Addr       string   `placeholder:"HOST:PORT" help:"The node's new address. The node must be up there, with the same data, and stopped at the old one."`
 	Group      *string  `help:"The node's server group; empty for none. Takes effect with the next rebalance."`
 	Weight     *int     `help:"The node's share of the vbuckets, relative to other nodes. Takes effect with the next rebalance."`
 	Agent      *string  `placeholder:"HOST:PORT" help:"The address of the node's agent. If it is empty, the manager runs the node's incoming replication."`
@@ -48,7 +48,12 @@ func (c *nodesEditCommand) validate() error {
 		if i < 0 {
 			return errors.New("nothing to change: use --addr, --external, --system-port, --group, --weight or --agent")
 		}
-		c.moved[arg[:i]] = rebalance.NodeEdit{Addr: arg[i+1:]}
+		addr, agent, both := strings.Cut(arg[i+1:], ",")
+		edit := rebalance.NodeEdit{Addr: addr}
+		if both {
+			edit.Agent = &agent
+		}
+		c.moved[arg[:i]] = edit
 	}
 	return c.managerFlags.validate()
 }

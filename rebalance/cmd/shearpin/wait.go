@@ -13,6 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
+	"github.com/shearpin/shearpin/rebalance/internal/conditions"
 	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
@@ -53,12 +54,6 @@ type waited struct {
 	FailedOver []string `json:"failed_over,omitempty"`
 }
 
-// waitEvery is the interval at which the manager is polled.
-const waitEvery = 200 * time.Millisecond
-
-// settledFor is long enough to rule out stale status: a killed standby is still listed for 5 s, and the copies must have been polled twice.
-const settledFor = 6 * time.Second
-
 func (c *waitCommand) run(_ []string, s streams) int {
 	status, exit := c.await(s)
 	if exit == exitComplete {
@@ -74,7 +69,7 @@ func (c *waitCommand) run(_ []string, s streams) int {
 }
 
 // await polls until all conditions are met, and only prints failures. It also waits for a manager that doesn't answer, which may still be starting.
-func (c *waitCommand) await(s streams) (_ client.Status, exit int) {
+func (c *waitCommand) await(s streams) (status client.Status, exit int) {
 	api, err := c.client()
 	if err != nil {
 		c.tell(err, s)
@@ -83,47 +78,44 @@ func (c *waitCommand) await(s streams) (_ client.Status, exit int) {
 	defer api.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), c.Timeout)
 	defer cancel()
-	ticker := time.NewTicker(waitEvery)
-	defer ticker.Stop()
-	began, answered, missing := time.Now(), false, []string{"the manager has not answered"}
-	troubled, sayAt := began, began.Add(silentFor)
-	for {
-		status, now, err := c.look(ctx, api, time.Since(began))
-		if err != nil || len(now) > 0 {
-			troubled = time.Now()
-		} else if c.Settled && time.Since(troubled) < settledFor {
-			now = []string{fmt.Sprintf("the cluster has been in order for less than %v", settledFor)}
-		}
-		var refused *client.Problem
-		var unreachable *client.UnreachableError
-		switch {
-		case errors.As(err, &refused) && refused.Code == client.CodeUnauthorised, errors.Is(err, fs.ErrPermission):
-			return status, c.status(err, s)
-		case ctx.Err() != nil: // the last complete answer is more useful than a timeout
-		case err != nil:
-			answered, missing = !errors.As(err, &unreachable), []string{err.Error()}
-		case len(now) == 0:
-			return status, exitComplete
+	began, answered := time.Now(), false
+	sayAt := began.Add(silentFor)
+	err = conditions.Await(ctx, c.Settled, func(ctx context.Context) (unmet []rebalance.Unmet, err error) {
+		select {
+		case <-s.signals:
+			return nil, errInterrupted
 		default:
-			answered, missing = true, now
 		}
-		if c.Verbose && time.Now().After(sayAt) {
+		var missing []string
+		status, missing, err = c.look(ctx, api, time.Since(began))
+		var refused *client.Problem
+		if errors.As(err, &refused) && refused.Code == client.CodeUnauthorised || errors.Is(err, fs.ErrPermission) || ctx.Err() != nil {
+			return nil, err
+		}
+		if answered = !errors.As(err, new(*client.UnreachableError)); err != nil {
+			missing = []string{err.Error()}
+		}
+		if c.Verbose && len(missing) > 0 && time.Now().After(sayAt) {
 			sayAt = time.Now().Add(10 * time.Second)
 			fmt.Fprintf(s.err, "  waiting: %s\n", printable.Line(strings.Join(missing, "; ")))
 		}
-		select {
-		case <-ticker.C:
-			continue
-		case <-s.signals:
-			return status, c.status(errInterrupted, s)
-		case <-ctx.Done():
+		for _, reason := range missing {
+			unmet = append(unmet, rebalance.Unmet{Reason: reason})
 		}
-		c.show(waited{Missing: missing}, "", s)
-		if !answered {
-			return status, exitUnreachable
-		}
-		return status, exitFailed
+		return unmet, nil
+	})
+	var late *rebalance.UnmetError
+	switch {
+	case err == nil:
+		return status, exitComplete
+	case !errors.As(err, &late):
+		return status, c.status(err, s)
 	}
+	c.show(waited{Missing: conditions.Reasons(late.Unmet)}, "", s)
+	if !answered {
+		return status, exitUnreachable
+	}
+	return status, exitFailed
 }
 
 // look polls the manager once, and returns the unmet conditions. elapsed is how long the command has been waiting.
@@ -173,15 +165,32 @@ func (c *waitCommand) look(ctx context.Context, api *client.Client, elapsed time
 	return status, append(missing, unserved(status, c.Buckets)...), nil
 }
 
-// unsettled says why no machine should be taken away. Health alone ignores nodes that are out of the map, and missing standbys.
-func unsettled(status client.Status) (missing []string) {
-	for _, node := range inactive(status.Members) {
-		missing = append(missing, node+" is failed over")
+// The library judges the cluster itself. The command adds what only it knows about: the other managers, and the buckets of the configuration.
+
+// unsettled says why no machine should be taken away.
+func unsettled(status client.Status) []string {
+	return slices.Concat(reasons(status.Status, rebalance.Settled), uncreated(status), trouble.Texts(trouble.ManagerFailures(status.Managers)))
+}
+
+func unbalanced(status client.Status) []string {
+	return append(reasons(status.Status, rebalance.Balanced), uncreated(status)...)
+}
+
+func unhealthy(status rebalance.Status) []string { return reasons(status, rebalance.Healthy) }
+func busy(status rebalance.Status) []string      { return conditions.Reasons(conditions.Busy(status)) }
+
+func notUp(status rebalance.Status) []string { return conditions.Reasons(conditions.NotUp(status)) }
+
+func reasons(status rebalance.Status, wanted rebalance.Condition) []string {
+	return conditions.Reasons(conditions.Unmet(status, wanted))
+}
+
+// uncreated lists the buckets of the configuration that don't exist yet.
+func uncreated(status client.Status) (missing []string) {
+	for _, b := range status.Configuration.Missing {
+		missing = append(missing, b.String())
 	}
-	if status.Maintenance != nil {
-		missing = append(missing, "a maintenance window is open")
-	}
-	return slices.Concat(missing, unhealthy(status.Status), unbalanced(status), trouble.Texts(trouble.ManagerFailures(status.Managers)))
+	return missing
 }
 
 func inactive(members []rebalance.Member) (names []string) {
@@ -191,105 +200,6 @@ func inactive(members []rebalance.Member) (names []string) {
 		}
 	}
 	return names
-}
-
-func busy(status rebalance.Status) []string {
-	if status.State != rebalance.Idle {
-		return []string{fmt.Sprintf("the manager is %s", status.State)}
-	}
-	return nil
-}
-
-// notUp says which nodes and buckets a rebalance could not work with.
-func notUp(status rebalance.Status) (missing []string) {
-	for _, member := range status.Members {
-		up := slices.ContainsFunc(status.Nodes, func(n rebalance.NodeStatus) bool {
-			return n.Node == member.Name && n.State == rebalance.NodeUp && (n.Agent == nil || n.Agent.State == rebalance.AgentConnected)
-		})
-		if member.Membership == rebalance.Active && !up {
-			missing = append(missing, member.Name+" or its agent is not up")
-		}
-	}
-	for _, b := range status.Buckets {
-		if b.Hold != "" {
-			missing = append(missing, fmt.Sprintf("%s is held: %s", b.Name, b.Hold))
-		}
-	}
-	return missing
-}
-
-// unhealthy lists the nodes and copies that are not working. Nodes that were failed over don't count.
-func unhealthy(status rebalance.Status) (missing []string) {
-	for _, member := range status.Members {
-		i := slices.IndexFunc(status.Nodes, func(n rebalance.NodeStatus) bool { return n.Node == member.Name })
-		switch {
-		case member.Membership != rebalance.Active:
-		case i < 0 || status.Nodes[i].State == rebalance.NodeUnknown && status.Nodes[i].Problem == "":
-			missing = append(missing, member.Name+" has not answered yet")
-		case status.Nodes[i].State != rebalance.NodeUp:
-			missing = append(missing, fmt.Sprintf("%s is %s: %s", member.Name, status.Nodes[i].State, status.Nodes[i].Reason))
-		case status.Nodes[i].Problem != "" && status.Nodes[i].Problem != rebalance.NodeSlow:
-			missing = append(missing, fmt.Sprintf("%s: %s", member.Name, status.Nodes[i].Reason))
-		case status.Nodes[i].Agent != nil && status.Nodes[i].Agent.State != rebalance.AgentConnected:
-			text := member.Name + ": its agent is not connected"
-			if reason := status.Nodes[i].Agent.Reason; reason != "" {
-				text += ": " + reason
-			}
-			missing = append(missing, text)
-		}
-	}
-	missing = append(missing, trouble.Texts(trouble.Contested(status.Contested))...)
-	missing = append(missing, trouble.Texts(trouble.UsersBehind(status.UsersBehind))...)
-	for _, b := range status.Buckets {
-		missing = append(missing, unserving(status, b)...)
-		if b.Map.Short > 0 {
-			missing = append(missing, fmt.Sprintf("%s: %d vbuckets have too few replicas%s", b.Name, b.Map.Short, scarce(b, status.Members)))
-		}
-		missing = append(missing, trouble.Texts(trouble.Replicas(b))...)
-		if len(b.Held) > 0 {
-			missing = append(missing, fmt.Sprintf("%s: %d vbuckets are held: %s", b.Name, len(b.Held), b.Held[0].Reason))
-		}
-		for _, problem := range b.Problems {
-			if problem != b.Hold { // the hold is already listed
-				missing = append(missing, b.Name+": "+problem)
-			}
-		}
-	}
-	return missing
-}
-
-// scarce says that a bucket wants more copies than there are nodes: waiting or another rebalance would not help.
-func scarce(b rebalance.BucketStatus, members []rebalance.Member) string {
-	nodes := 0
-	for _, member := range members {
-		if member.Membership == rebalance.Active {
-			nodes++
-		}
-	}
-	if b.Replicas < nodes {
-		return ""
-	}
-	return fmt.Sprintf(": %s need %s, and there are %d", trouble.Count(b.Replicas, "replica"), trouble.Count(b.Replicas+1, "active node"), nodes)
-}
-
-// unbalanced lists the vbucket moves that are still needed.
-func unbalanced(status client.Status) []string {
-	missing := busy(status.Status)
-	if status.Retry != nil {
-		missing = append(missing, "a failed rebalance will start again")
-	}
-	for _, b := range status.Configuration.Missing {
-		missing = append(missing, b.String())
-	}
-	for _, b := range status.Buckets {
-		if b.Map.Planning {
-			missing = append(missing, b.Name+": the moves are still being calculated")
-		}
-		if b.Map.Moving > 0 {
-			missing = append(missing, fmt.Sprintf("%s: %d vbuckets have to move", b.Name, b.Map.Moving))
-		}
-	}
-	return missing
 }
 
 // unserved says which of the buckets clients cannot use yet, and why.
@@ -306,22 +216,9 @@ func unserved(status client.Status, buckets []string) (missing []string) {
 			missing = append(missing, text)
 			continue
 		}
-		missing = append(missing, unserving(status.Status, status.Buckets[i])...)
+		missing = append(missing, conditions.Reasons(conditions.Unserving(status.Status, status.Buckets[i]))...)
 	}
 	return missing
-}
-
-// unserving says why clients cannot use all of a bucket.
-func unserving(status rebalance.Status, b rebalance.BucketStatus) (missing []string) {
-	switch {
-	case b.Hold != "":
-		return []string{fmt.Sprintf("%s is held: %s", b.Name, b.Hold)}
-	case b.Map.Lost+trouble.Unreachable(status, b) > 0:
-		return []string{fmt.Sprintf("%s: %d vbuckets have no active", b.Name, b.Map.Lost+trouble.Unreachable(status, b))}
-	case b.Checked.IsZero():
-		return []string{b.Name + " has not been checked yet"}
-	}
-	return nil
 }
 
 // achieved summarises the conditions that were met.

@@ -93,24 +93,27 @@ func (a *worker) pollOnce(ctx context.Context, producers map[string]*producer) {
 	})
 }
 
-// connectProducers updates the map, so that it has exactly the producers of these streams.
+// connectProducers updates the map, so that it has exactly the producers of these streams, at their current addresses.
 func (a *worker) connectProducers(producers map[string]*producer, streams map[uint16]string) {
-	wanted := map[string]bool{}
+	wanted := map[string]string{} // addresses
 	for _, node := range streams {
-		wanted[node] = true
+		if _, known := wanted[node]; !known {
+			at, _ := a.Endpoint(node)
+			wanted[node] = at.Addr
+		}
 	}
 	for node, p := range producers {
-		if !wanted[node] {
+		if addr, ok := wanted[node]; !ok || addr != p.addr { // an engine that the node has left behind proves nothing
 			_ = p.Close()
 			delete(producers, node)
 		}
 	}
-	for node := range wanted {
+	for node, addr := range wanted {
 		if producers[node] != nil {
 			continue
 		}
 		if connection, err := a.Dial(node, a.bucket); err == nil {
-			producers[node] = &producer{KV: connection}
+			producers[node] = &producer{KV: connection, addr: addr}
 		}
 	}
 }
@@ -118,6 +121,7 @@ func (a *worker) connectProducers(producers map[string]*producer, streams map[ui
 // producer is a connection to a node that the worker replicates from.
 type producer struct {
 	engineconn.KV
+	addr   string
 	seqnos seqnoLister
 	// ready is the client on which the node was seen to admit clients, if any.
 	ready *kv.Client

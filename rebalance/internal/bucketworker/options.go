@@ -18,7 +18,7 @@ type Options struct {
 	System    *actors.System
 	Dial      engineconn.Dial
 	Replicate Replicate
-	// Endpoint returns how to connect to a node, for engines that download files from it.
+	// Endpoint returns how to connect to a node, for engines that download files from it, and to notice that it has moved.
 	Endpoint func(node string) (kv.Endpoint, bool)
 	// PollsProducers makes workers measure the lag of their replicas. It is for agents, whose workers outlive a manager.
 	PollsProducers bool

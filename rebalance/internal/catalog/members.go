@@ -358,10 +358,14 @@ func (t *Members) Discarding(ctx context.Context, bucket string) (nodes []string
 }
 
 // Load merges the members of the store and of the configuration. Failed-over members stay failed over.
-func (t *Members) Load(ctx context.Context) error {
+func (t *Members) Load(ctx context.Context, buckets *store.Buckets) error {
+	docs, err := buckets.List(ctx)
+	if err != nil {
+		return err
+	}
 	var changes []string
 	configured := t.All()
-	err := t.Change(ctx, func(doc *ClusterDocument) error {
+	err = t.Change(ctx, func(doc *ClusterDocument) error {
 		changes = nil
 		for _, member := range doc.Members {
 			if err := t.reachable(member.Node); err != nil {
@@ -378,7 +382,11 @@ func (t *Members) Load(ctx context.Context) error {
 		}
 		for _, node := range changed {
 			changes = append(changes, fmt.Sprintf("%s: %s %s weight %d %s", node.Name, node.Addr, node.Group, node.Weight, node.Agent))
-			doc.SetNode(doc.index(node.Name), node)
+			i := doc.index(node.Name)
+			if was := doc.Members[i].Node; was.Addr != node.Addr {
+				doc.AbandonEngine(was, docs)
+			}
+			doc.SetNode(i, node)
 		}
 		if len(configured) > 0 {
 			doc.Configured = configured
@@ -472,6 +480,9 @@ type ClusterDocument struct {
 	Discarded []discarded `json:"discarded,omitempty"`
 	// FormerAgents have not been told yet that their node no longer uses them.
 	FormerAgents []FormerAgent `json:"former_agents,omitempty"`
+	// FormerEngines may still serve clients. OldStreams, by bucket, may still confirm their writes.
+	FormerEngines []FormerEngine        `json:"former_engines,omitempty"`
+	OldStreams    map[string]OldStreams `json:"old_streams,omitempty"`
 	// Throttle is nil unless a command has set one.
 	Throttle *KeptThrottle `json:"throttle,omitempty"`
 	Healing  Healing       `json:"healing,omitzero"`
@@ -490,12 +501,6 @@ type discarded struct {
 	Node   string `json:"node"`
 }
 
-// FormerAgent is an agent that may not have been told yet that its node no longer uses it.
-type FormerAgent struct {
-	Node  string `json:"node"`
-	Agent string `json:"agent"`
-}
-
 // SetNode changes a member, and records whether an address has changed.
 func (d *ClusterDocument) SetNode(i int, node cluster.Node) {
 	if d.Members[i].Addr != node.Addr || d.Members[i].External != node.External {
@@ -503,18 +508,6 @@ func (d *ClusterDocument) SetNode(i int, node cluster.Node) {
 	}
 	d.SetAgent(node.Name, d.Members[i].Agent, node.Agent)
 	d.Members[i].Node = node
-}
-
-// SetAgent records that a node's agent was replaced or removed.
-func (d *ClusterDocument) SetAgent(node, was, is string) {
-	if was == is {
-		return
-	}
-	others := slices.DeleteFunc(slices.Clone(d.FormerAgents), func(f FormerAgent) bool { return f == FormerAgent{node, is} })
-	if was != "" {
-		others = append(others, FormerAgent{node, was})
-	}
-	d.FormerAgents = others
 }
 
 // Behind returns the nodes of a configuration that are not members, and those that differ from the member. Whichever changed last

@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -54,6 +55,28 @@ func adviceForNodesDown(
 		}
 	}
 	return ways, unsafe, nil
+}
+
+// adviceForSwappedAgents returns the command that corrects the addresses of nodes whose agents answer at those of other members. Such nodes count as
+// down, but starting them wouldn't help.
+func adviceForSwappedAgents(members []cluster.Member, statuses []cluster.NodeStatus, answers func(other, node string) bool) []cluster.Remedy {
+	addrs := map[string]string{}
+	for _, at := range members {
+		if !slices.ContainsFunc(statuses, func(n cluster.NodeStatus) bool {
+			return n.Node == at.Name && n.Agent != nil && n.Agent.State != cluster.AgentConnected
+		}) {
+			continue
+		}
+		for _, other := range members {
+			if answers(other.Name, at.Name) {
+				addrs[other.Name], addrs[at.Name] = at.Addr+","+at.Agent, cmp.Or(addrs[at.Name], "HOST:PORT,HOST:PORT")
+			}
+		}
+	}
+	if len(addrs) == 0 {
+		return nil
+	}
+	return remedies(advice.Exchanged(addrs))
 }
 
 // allowForFailover adapts the advice for nodes that are down to a failover that is running, or that the manager may start.

@@ -59,6 +59,8 @@ type Parts struct {
 	Access       func(node string, certificate bool) (engine.Access, bool)
 	Identity     func() cluster.ClusterIdentity
 	NodeStatuses func() []cluster.NodeStatus
+	// AgentAnswers reports whether the agent of other answers at the address of node's agent.
+	AgentAnswers func(other, node string) bool
 	UsersBehind  func() map[string]string
 	// Erasures are the flushes and deletions that some nodes have yet to carry out.
 	Erasures func() []store.Erasure

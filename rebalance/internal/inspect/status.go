@@ -81,6 +81,9 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	if status.Advice, status.Unsafe, err = adviceForNodesDown(docs, status.Members, status.Nodes, unpolled, losses); err != nil {
 		return status, err
 	}
+	if swapped := adviceForSwappedAgents(status.Members, status.Nodes, in.AgentAnswers); swapped != nil {
+		status.Advice = swapped
+	}
 	allowForFailover(&status, docs)
 	settled, held := now.State == cluster.Idle && now.Retry == nil, false
 	for _, doc := range docs {

@@ -36,6 +36,8 @@ type trace struct {
 	Saved   uint64 `json:"saved,omitempty"`
 	Started uint64 `json:"started,omitempty"`
 	Sample  Branch `json:"sample,omitzero"`
+	// Addr is the node's address. At another one, the files may be a copy, and the old engine may have run on since it was made.
+	Addr string `json:"addr,omitempty"`
 }
 
 // Branch is an entry in the failover log of a copy. If a restarted node lacks it, the node was given other files, whatever their seqnos.
@@ -45,6 +47,7 @@ type Branch struct {
 }
 
 func traceOf(answer workercmd.Copies) (t trace) {
+	t.Addr = answer.Addr
 	for _, is := range answer.Copies {
 		t.Seqnos, t.OnDisk = t.Seqnos+is.HighSeqno, t.OnDisk+is.Persisted
 		if is.State == mcbp.VBucketActive {
@@ -116,6 +119,8 @@ func (t *Tracker) restarted(name string, answer workercmd.Copies) (found restart
 	noLess := loaded.Seqnos >= was.Seqnos && loaded.Written >= was.Written
 	switch {
 	case t.sameLoad(name, answer), before.Emptied:
+	case was.Addr != "" && is.Addr != was.Addr:
+		found = killed
 	case noLess && is.Branches != 0 && is.Branches == was.Branches && !t.hasOlderFiles(name, answer):
 		if found = clean; loaded.Written == was.Started && !t.shut(name) {
 			found = unchanged
@@ -131,7 +136,7 @@ func (t *Tracker) restarted(name string, answer workercmd.Copies) (found restart
 	now := load{ID: answer.Load, Admitted: answer.Admits || found == none && before.Admitted}
 	_, known := t.loads[name]
 	firstWrite := was.Written == was.Started && is.Written != is.Started
-	t.dirty = t.dirty || !known || now != before || is.Branches != was.Branches || is.Started != was.Started || firstWrite
+	t.dirty = t.dirty || !known || now != before || is.Branches != was.Branches || is.Addr != was.Addr || is.Started != was.Started || firstWrite
 	t.traces[name], t.loads[name] = is, now
 	return found
 }

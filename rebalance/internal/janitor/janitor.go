@@ -42,7 +42,7 @@ type Parts struct {
 	Engines *nodes.Engines
 	Eraser  *erase.Eraser
 	Fleet   *nodes.Fleets
-	Former  *nodes.FormerAgents
+	Former  *nodes.Formers
 	Guard   *nodes.Guard
 	Health  *health.Monitor
 	Needed  nodes.NeededNodes

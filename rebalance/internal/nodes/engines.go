@@ -53,6 +53,8 @@ type Engines struct {
 type SeenEngine struct {
 	addr, Engine string
 	Taken        *cluster.NodeTakenError
+	// Listed means that the engine has been given a list of nodes, and not just an identity: it has been used as a member.
+	Listed bool
 	// alone lists the buckets that the engine has served without a manager since it started.
 	alone []string
 }
@@ -130,7 +132,7 @@ func (g *Engines) meetAs(ctx context.Context, node cluster.Node, claim bool) (gi
 		if err != nil {
 			return false, err
 		}
-		seen := SeenEngine{addr: node.Addr, Engine: list.Engine, alone: list.Alone}
+		seen := SeenEngine{addr: node.Addr, Engine: list.Engine, Listed: len(list.NodesExt) > 0, alone: list.Alone}
 		if seen.Taken = g.foreign(node.Name, list.Identity); seen.Taken != nil && claim {
 			seen.Taken = nil // it keeps its engine ID
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io/fs"
+	"maps"
 	"slices"
 	"sync"
 	"syscall"
@@ -11,99 +12,150 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
-	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
-	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // A remote agent keeps replicating into its node even without a manager. So it must be told when the node no longer uses it: two agents
 // that replicate into one node would keep breaking each other's connections.
 
-// FormerAgents tells remote agents that they are no longer used.
-type FormerAgents struct {
+// Formers deals with the agents and engines that nodes no longer use.
+type Formers struct {
 	nodes *Nodes
-	mu    sync.Mutex
-	// silent has the time of the last attempt for agents that have not answered.
-	silent map[string]time.Time
+	// telling is held during a round of attempts.
+	telling chan struct{}
+
+	mu sync.Mutex
+	// tried has the agents that have not answered this manager. They are only retried in the background, because their machines may be gone for good.
+	tried map[catalog.FormerAgent]bool
 }
 
 const (
 	// LetGoLimit is the timeout for an agent to end its replications.
 	LetGoLimit = 3 * time.Second
-	// silentPause is the time between two attempts if an agent does not answer. Its machine may be gone for good.
-	silentPause = time.Minute
+	// formerPause is the time between two attempts to reach them.
+	formerPause = 5 * time.Second
 )
 
-// Tell notifies the former agents that can be reached. The others are retried later.
-func (f *FormerAgents) Tell(ctx context.Context) {
-	doc, _, err := f.nodes.Members.Read(ctx)
-	if err != nil || len(doc.FormerAgents) == 0 {
-		return
-	}
-	if err := f.nodes.Leadership.Take(ctx); err != nil {
-		f.nodes.Logs.Part("agents").Warn("former_agents_not_told", "err", err)
-		return
-	}
-	byName := map[string]catalog.FormerAgent{}
-	for _, former := range doc.FormerAgents {
-		if name := former.Node + "@" + former.Agent; f.due(name) {
-			byName[name] = former
-		}
-	}
-	told, silent := engineconn.Each(lists.SortedKeys(byName), func(name string) (struct{}, error) {
-		return workercmd.WithTimeout(ctx, LetGoLimit, func(ctx context.Context) (struct{}, error) { return struct{}{}, f.letGo(ctx, name, byName[name]) })
-	})
-	for name, err := range silent {
-		f.nodes.Logs.Part("agents").Warn("former_agent_not_told", "node", byName[name].Node, "agent", byName[name].Agent, "err", err)
-	}
-	if len(told) == 0 {
-		return
-	}
-	err = f.nodes.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
-		doc.FormerAgents = slices.DeleteFunc(doc.FormerAgents, func(former catalog.FormerAgent) bool {
-			_, done := told[former.Node+"@"+former.Agent]
-			return done
-		})
-		return nil
-	})
+// Tell notifies the former agents that have not been tried yet.
+func (f *Formers) Tell(ctx context.Context) {
 	f.mu.Lock()
-	for name := range told {
-		delete(f.silent, name) // it may become a former agent again
-	}
+	untried := slices.DeleteFunc(slices.Clone(f.nodes.Members.Latest().FormerAgents), func(a catalog.FormerAgent) bool { return f.tried[a] })
 	f.mu.Unlock()
-	if err != nil && ctx.Err() == nil {
-		f.nodes.Logs.Part("agents").Warn("former_agents_not_noted", "err", err)
-	}
+	f.try(ctx, untried, nil)
 }
 
-// due reports whether it is time to try an agent, and records the attempt.
-func (f *FormerAgents) due(name string) bool {
+// Silent says that a former agent has just failed to answer, so that Tell doesn't wait for it again.
+func (f *Formers) Silent(agent catalog.FormerAgent) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if last, tried := f.silent[name]; tried && time.Since(last) < silentPause {
-		return false
-	}
-	f.silent[name] = time.Now()
-	return true
+	f.tried[agent] = true
 }
 
-// letGo makes an agent stop replicating into its node. It returns nil once the agent no longer does that for this cluster.
-func (f *FormerAgents) letGo(ctx context.Context, name string, former catalog.FormerAgent) error {
-	conn, err := transport.Dial(ctx, f.nodes.Fleet.Remote.Dial, former.Agent)
-	switch {
-	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, fs.ErrNotExist):
-		return nil // the agent has exited
-	case err != nil:
+// retry tries all former agents and engines at intervals, until ctx ends.
+func (f *Formers) retry(ctx context.Context) {
+	for {
+		select {
+		case <-time.After(formerPause):
+		case <-ctx.Done():
+			return
+		}
+		doc := f.nodes.Members.Latest()
+		f.try(ctx, doc.FormerAgents, doc.FormerEngines)
+	}
+}
+
+// try makes one attempt for each agent and engine, and forgets those that can do no more harm.
+func (f *Formers) try(ctx context.Context, agents []catalog.FormerAgent, engines []catalog.FormerEngine) {
+	if len(agents)+len(engines) == 0 {
+		return
+	}
+	select {
+	case f.telling <- struct{}{}:
+		defer func() { <-f.telling }()
+	case <-ctx.Done():
+		return
+	}
+	log := f.nodes.Logs.Part("agents")
+	if len(agents) > 0 {
+		if err := f.nodes.Leadership.Take(ctx); err != nil {
+			log.Warn("former_agents_not_told", "err", err)
+			return
+		}
+	}
+	var attempts sync.WaitGroup
+	told, demoted := make([]error, len(agents)), make([]error, len(engines))
+	for i, agent := range agents {
+		attempts.Go(func() { told[i] = f.letGo(ctx, agent) })
+	}
+	for i, engine := range engines {
+		attempts.Go(func() { demoted[i] = f.demoteAt(ctx, engine) })
+	}
+	attempts.Wait()
+	if slices.Contains(told, nil) || slices.Contains(demoted, nil) {
+		err := f.nodes.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
+			doc.FormerAgents, doc.FormerEngines = unfinished(doc.FormerAgents, agents, told), unfinished(doc.FormerEngines, engines, demoted)
+			return nil
+		})
+		if err != nil && ctx.Err() == nil {
+			log.Warn("former_agents_not_noted", "err", err)
+		}
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for i, agent := range agents {
+		if told[i] != nil && !f.tried[agent] {
+			log.Warn("former_agent_not_told", "node", agent.Node, "agent", agent.Agent, "err", told[i])
+		}
+		f.tried[agent] = true
+	}
+	left := f.nodes.Members.Latest().FormerAgents
+	maps.DeleteFunc(f.tried, func(agent catalog.FormerAgent, _ bool) bool { return !slices.Contains(left, agent) })
+}
+
+// unfinished returns the entries of a list, except those that were tried without an error.
+func unfinished[T comparable](list, tried []T, errs []error) []T {
+	return slices.DeleteFunc(slices.Clone(list), func(entry T) bool {
+		i := slices.Index(tried, entry)
+		return i >= 0 && errs[i] == nil
+	})
+}
+
+// letGo makes an agent demote the engine that its node has left behind, if any, and stop replicating. It returns nil once the agent is no longer needed.
+func (f *Formers) letGo(ctx context.Context, former catalog.FormerAgent) error {
+	if runs, err := f.listens(ctx, former.Agent); !runs {
 		return err
 	}
-	_ = conn.Close()
+	doc, name := f.nodes.Members.Latest(), former.Node+"@"+former.Agent
+	if !slices.Contains(doc.FormerAgents, former) {
+		return errors.New("it was told meanwhile, or is in use again")
+	}
 	defer f.nodes.Members.Try(cluster.Node{Name: name, Agent: former.Agent}, former.Node)()
-	err = f.nodes.Fleet.Remote.Leave(ctx, name)
+	var notDemoted error
+	if slices.ContainsFunc(doc.FormerEngines, func(e catalog.FormerEngine) bool { return e.Node == former.Node }) {
+		notDemoted = f.demote(ctx, name, former.Node) // if that fails, the agent has to leave all the same, and joins again for the next attempt
+	}
+	ctx, cancel := context.WithTimeout(ctx, LetGoLimit)
+	defer cancel()
+	err := f.nodes.Fleet.Remote.Leave(ctx, name)
 	var refused *cluster.AgentError
 	var taken *cluster.NodeTakenError
 	if errors.As(err, &refused) && refused.Refused || errors.As(err, &taken) {
 		return nil // it belongs to another cluster or node
 	}
-	return err
+	return errors.Join(notDemoted, err)
+}
+
+// listens reports whether a process accepts connections at an address. It returns an error if the address is silent, which proves nothing.
+func (f *Formers) listens(ctx context.Context, addr string) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, LetGoLimit)
+	defer cancel()
+	conn, err := transport.Dial(ctx, f.nodes.Fleet.Remote.Dial, addr)
+	switch {
+	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, fs.ErrNotExist):
+		return false, nil
+	case err != nil:
+		return false, err
+	}
+	_ = conn.Close()
+	return true, nil
 }

@@ -54,7 +54,7 @@ type Nodes struct {
 	Demoter *Demoter
 	Workers *Workers
 	Durable *DurableReplicas
-	Former  *FormerAgents
+	Former  *Formers
 
 	// creating is the lock for creating, changing or deleting a whole bucket on a node.
 	creating *enginecmd.Turns
@@ -67,7 +67,7 @@ func New(n *Nodes, send enginecmd.Send) *Nodes {
 	n.creating, n.send = new(enginecmd.Turns), send
 	n.Engines = &Engines{nodes: n, seen: map[string]SeenEngine{}, overtaken: map[string]string{}}
 	n.Guard, n.Age, n.Creator, n.Demoter, n.Workers = &Guard{n}, newStoreAge(n), &Creator{n}, &Demoter{n}, &Workers{n}
-	n.Durable, n.Former = &DurableReplicas{fewer: map[bucketOn]int{}}, &FormerAgents{nodes: n, silent: map[string]time.Time{}}
+	n.Durable, n.Former = &DurableReplicas{fewer: map[bucketOn]int{}}, &Formers{nodes: n, telling: make(chan struct{}, 1), tried: map[catalog.FormerAgent]bool{}}
 	n.Eraser = erase.New(erase.Options{
 		Buckets: n.Buckets, Send: n.send, Turns: n.creating, Allowed: n.Guard.mayErase, EndReplications: n.Workers.renewRemote, Log: n.Logs.Logger,
 		Emptied: n.Emptied, Losing: n.Losing,

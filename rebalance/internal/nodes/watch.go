@@ -65,6 +65,15 @@ type nodeWatch struct {
 	quota chan struct{}
 }
 
+// Init begins to watch for the agents and engines that nodes have left behind.
+func (w *watcher) Init(c *actors.Context) error {
+	c.Go(func(ctx context.Context) any {
+		w.nodes.Former.retry(ctx)
+		return nil
+	})
+	return nil
+}
+
 // HandleCast starts and stops watches, and forwards events about a node to its watches.
 func (w *watcher) HandleCast(c *actors.Context, msg any) error {
 	switch m := msg.(type) {

@@ -119,6 +119,7 @@ func (a *Workers) Ask(ctx context.Context, limit time.Duration, bucket, node str
 		}
 	}
 	limit = max(limit, a.nodes.Fleet.Limit(r)) + answerTime
+	member, _ := a.nodes.Members.Get(node)
 	return workercmd.WithTimeout(ctx, limit, func(ctx context.Context) (any, error) {
 		answer, err := actors.Call[workercmd.Answer](ctx, a.nodes.Fleet.Worker(bucket, node), r)
 		var down *cluster.NodeDownError
@@ -130,6 +131,13 @@ func (a *Workers) Ask(ctx context.Context, limit time.Duration, bucket, node str
 		}
 		if admits && answer.Err == nil {
 			a.nodes.tellWatcher(clientsLetIn{bucket, node})
+		}
+		if copies, ok := answer.Value.(workercmd.Copies); ok {
+			copies.Addr = member.Addr
+			answer.Value = copies
+		}
+		if prepare, ok := r.(workercmd.Prepare); ok && answer.Err == nil {
+			return answer.Value, a.endOldStreams(ctx, bucket, node, prepare.Epoch)
 		}
 		return answer.Value, PublicError(answer.Err)
 	})

@@ -8,7 +8,11 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
+	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
@@ -19,6 +23,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
+	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -45,12 +50,12 @@ func (c *Control) EditNodes(ctx context.Context, edits map[string]cluster.NodeEd
 		}
 		external = external || edits[name].External != nil // even if the address is unchanged: the last attempt may have failed halfway
 		if edited.Addr != member.Addr || edited.SystemPort != member.SystemPort || edited.Agent != member.Agent {
-			moves = append(moves, nodeMove{member.Node, edited})
+			moves = append(moves, nodeMove{from: member.Node, to: edited})
 		}
 	}
 	var err error
 	if len(moves) == 0 {
-		err = c.saveNodes(ctx, edits)
+		err = c.saveNodes(ctx, edits, nil, nil)
 	} else {
 		err = c.Exclusively(ctx, "move "+strings.Join(moves.names(), ", "), func(ctx context.Context) error {
 			return c.moveNodes(ctx, moves, edits)
@@ -76,7 +81,20 @@ func (c *Control) republish(ctx context.Context) error {
 }
 
 // nodeMove is a change of a node's address, system port or agent.
-type nodeMove struct{ from, to cluster.Node }
+type nodeMove struct {
+	from, to cluster.Node
+	// These say what was found at the new addresses. given means that the engine there had no identity, and was given one.
+	sameEngine, sameAgent, given bool
+}
+
+// leavesEngine reports whether the node may leave a running engine behind. The caller vouches that it has stopped, together with its agent.
+func (m nodeMove) leavesEngine() bool { return m.from.Addr != m.to.Addr && !m.sameEngine }
+
+// trial returns the node at its new addresses under another name, because its own name still leads to the old ones.
+func (m nodeMove) trial() cluster.Node {
+	m.to.Name += "@" + cmp.Or(m.to.Agent, m.to.SystemAddr())
+	return m.to
+}
 
 // nodeMoves are carried out together.
 type nodeMoves []nodeMove
@@ -120,8 +138,13 @@ func editOf(e cluster.NodeEdit, n cluster.Node) cluster.Node {
 	return n
 }
 
-func (c *Control) saveNodes(ctx context.Context, edits map[string]cluster.NodeEdit) error {
+func (c *Control) saveNodes(ctx context.Context, edits map[string]cluster.NodeEdit, moves nodeMoves, buckets []store.BucketDoc) error {
 	return c.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
+		for _, m := range moves {
+			if m.leavesEngine() {
+				doc.AbandonEngine(m.from, buckets)
+			}
+		}
 		for _, name := range lists.SortedKeys(edits) {
 			i, err := doc.Known(name)
 			if err != nil {
@@ -141,34 +164,34 @@ func (c *Control) moveNodes(ctx context.Context, moves nodeMoves, edits map[stri
 			return err
 		}
 	}
-	for _, m := range moves {
-		if err := c.checkMoved(ctx, m.from, m.to, moves); err != nil {
-			if m.to.Agent == "" && errors.Is(err, mcbp.StatusNoAccess) && c.Members.Reach(m.to).Credentials.User == "" {
-				return &cluster.NodeError{Node: m.from.Name, Err: errNoLogin}
-			}
-			return err
+	saved := false
+	defer func() {
+		if !saved {
+			c.withdraw(ctx, moves)
 		}
-	}
+	}()
 	docs, err := c.Buckets.List(ctx)
+	if err == nil {
+		err = c.checkMoves(ctx, moves)
+	}
 	if err != nil {
 		return err
 	}
 	used := map[string][]string{} // the moving nodes of each bucket
-	for _, doc := range docs {
-		for _, m := range moves {
-			if !catalog.Needs(doc, m.from.Name) {
-				continue
-			}
-			used[doc.Name] = append(used[doc.Name], m.from.Name)
-			if err == nil { // two agents would end each other's replications for ever
-				err = c.endOn(ctx, doc.Name, m.from)
+	var ending errgroup.Group
+	for _, m := range moves {
+		var buckets []string
+		for _, doc := range docs {
+			if catalog.Needs(doc, m.from.Name) {
+				buckets, used[doc.Name] = append(buckets, doc.Name), append(used[doc.Name], m.from.Name)
 			}
 		}
+		ending.Go(func() error { return c.endOn(ctx, m, buckets) })
 	}
-	if err == nil {
-		err = c.saveNodes(ctx, edits)
+	if err = ending.Wait(); err == nil {
+		err = c.saveNodes(ctx, edits, moves, docs)
 	}
-	if err == nil {
+	if saved = err == nil; saved {
 		for _, m := range moves {
 			c.Engines.Forget(m.from.Name)
 			c.Publisher.Moved(m.from.Name)
@@ -195,20 +218,71 @@ func (c *Control) moveNodes(ctx context.Context, moves nodeMoves, edits map[stri
 // errNoLogin refuses to remove a node's agent if only the agent could log in.
 var errNoLogin = errors.New("without an agent, the manager has to log in to the node itself, but no user and password are configured (Config.Credentials)")
 
-// endOn ends the replications of a bucket into a node that is about to move.
-func (c *Control) endOn(ctx context.Context, bucket string, node cluster.Node) error {
-	if node.Agent == "" {
-		return c.Workers.Stop(ctx, bucket, node.Name)
+// checkMoves checks all moves at the same time, because each may have to wait for an old address that is silent.
+func (c *Control) checkMoves(ctx context.Context, moves nodeMoves) error {
+	var checks sync.WaitGroup
+	errs, planned := make([]error, len(moves)), slices.Clone(moves)
+	for i := range moves {
+		checks.Go(func() {
+			m := &moves[i]
+			errs[i] = c.checkMoved(ctx, m, planned)
+			if m.to.Agent == "" && errors.Is(errs[i], mcbp.StatusNoAccess) && c.Members.Reach(m.to).Credentials.User == "" {
+				errs[i] = &cluster.NodeError{Node: m.from.Name, Err: errNoLogin}
+			}
+		})
 	}
-	_, err := workercmd.WithTimeout(ctx, nodes.LetGoLimit, func(ctx context.Context) (struct{}, error) { return struct{}{}, c.Workers.Stop(ctx, bucket, node.Name) })
-	if errors.Is(err, syscall.ECONNREFUSED) {
-		return nil // the agent has ended, and its replications with it
-	}
-	if err != nil {
-		err = fmt.Errorf("%w; the old agent may still be replicating to the node: stop that agent first", err)
-	}
-	return err
+	checks.Wait()
+	return cmp.Or(errs...)
 }
+
+// withdraw takes back the identities that a failed attempt has given to engines.
+func (c *Control) withdraw(ctx context.Context, moves nodeMoves) {
+	for _, m := range moves {
+		if m.given {
+			done := c.Members.Try(m.trial(), m.from.Name)
+			c.Engines.LetGo(ctx, m.trial())
+			c.Engines.Forget(m.trial().Name)
+			done()
+		}
+	}
+}
+
+// endOn ends the replications into a node that is about to move, because two agents would end each other's replications for ever. If the node leaves
+// its engine behind, an agent that doesn't answer is left behind with it, once its session has expired and it has dropped its queued commands.
+func (c *Control) endOn(ctx context.Context, m nodeMove, buckets []string) error {
+	name := m.from.Name
+	var err error
+	for _, bucket := range buckets {
+		if m.from.Agent == "" {
+			err = cmp.Or(err, c.Workers.Stop(ctx, bucket, name))
+			continue
+		}
+		peer, _ := c.Fleet.Remote.Peer(name)
+		if peer.State != remote.Connected && m.to.Agent != "" && (m.leavesEngine() || m.sameAgent) { // the workers carry on with the new address
+			err = errAgentSilent
+			break
+		}
+		_, failed := workercmd.WithTimeout(ctx, nodes.LetGoLimit, func(ctx context.Context) (struct{}, error) { return struct{}{}, c.Workers.Stop(ctx, bucket, name) })
+		if !errors.Is(failed, syscall.ECONNREFUSED) { // otherwise the agent has ended, and its replications with it
+			err = cmp.Or(err, failed)
+		}
+	}
+	switch {
+	case err == nil || m.from.Agent == "":
+		return err
+	case !m.leavesEngine() && !m.sameAgent:
+		return fmt.Errorf("%w; the old agent may still be replicating to the node: stop that agent first", err)
+	}
+	c.Former.Silent(catalog.FormerAgent{Node: name, Agent: m.from.Agent})
+	select {
+	case <-time.After(time.Until(c.Fleet.Remote.Release(name))):
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+var errAgentSilent = errors.New("the old agent does not answer")
 
 // notThere returns why a node can't be reached at an address. The error names the node, not the name that was used to try the
 // address.
@@ -228,9 +302,9 @@ func notThere(node string, err error) error {
 	return &cluster.NodeError{Node: node, Err: err}
 }
 
-// checkMoved returns an error if there is a different engine at the new address. It contacts that engine under another name,
-// because the node's own name still leads to the old address.
-func (c *Control) checkMoved(ctx context.Context, from, to cluster.Node, moves nodeMoves) error {
+// checkMoved returns an error if another node's engine is at the new address. It records in move what it has found there.
+func (c *Control) checkMoved(ctx context.Context, move *nodeMove, moves nodeMoves) error {
+	from, to, trial := move.from, move.to, move.trial()
 	for _, other := range c.Members.All() {
 		for _, m := range moves { // they move at the same time
 			if m.from.Name == other.Name {
@@ -242,27 +316,25 @@ func (c *Control) checkMoved(ctx context.Context, from, to cluster.Node, moves n
 		}
 	}
 	before, _ := c.Engines.Said(from)
-	_, silent := c.Engines.Meet(ctx, from)
-	now, _ := c.Engines.Said(from)
-	stays := silent == nil && moves.instead(from) == "" && (before.Engine == "" || before.Engine == now.Engine) // otherwise another engine is there now
-	if stays {
-		before = now
+	stays := false // the node's engine still answers at the old address
+	if moves.instead(from) == "" {
+		_, silent := c.Engines.Meet(ctx, from)
+		now, _ := c.Engines.Said(from)
+		if stays = silent == nil && (now.Taken == nil || from.Addr == to.Addr) && (before.Engine == "" || before.Engine == now.Engine); stays {
+			before = now
+		}
 	}
-	trial := to
-	trial.Name = from.Name + "@" + cmp.Or(to.Agent, to.SystemAddr())
 	defer c.Members.Try(trial, from.Name)()
 	defer c.Engines.Forget(trial.Name)
-	given, err := c.Engines.Meet(ctx, trial)
-	if err != nil {
+	var err error
+	if move.given, err = c.Engines.Meet(ctx, trial); err != nil {
 		return notThere(from.Name, err)
 	}
 	is, _ := c.Engines.Said(trial)
-	another := func(why string) error {
-		if given {
-			c.Engines.LetGo(ctx, trial)
-		}
-		return &cluster.AnotherEngineError{Node: from.Name, Addr: to.Addr, Why: why}
-	}
+	oldAgent, _ := c.Fleet.Remote.Peer(from.Name)
+	newAgent, _ := c.Fleet.Remote.Peer(trial.Name)
+	move.sameAgent = newAgent.Instance != "" && newAgent.Instance == oldAgent.Instance
+	another := func(why string) error { return &cluster.AnotherEngineError{Node: from.Name, Addr: to.Addr, Why: why} }
 	exchanged := moves.instead(from) != "" || slices.ContainsFunc(moves, func(m nodeMove) bool { return m.from.Name != from.Name && m.from.Addr == to.Addr })
 	others := lists.Exclude(c.Engines.NamesOf(is.Engine), moves.names()...)
 	astray, unreached := c.astray(ctx, trial)
@@ -273,9 +345,6 @@ func (c *Control) checkMoved(ctx context.Context, from, to cluster.Node, moves n
 		delete(unreached, to.SystemAddr())
 	}
 	if err := cmp.Or(unreached[to.Addr], unreached[to.SystemAddr()]); err != nil {
-		if given {
-			c.Engines.LetGo(ctx, trial)
-		}
 		return notThere(from.Name, err)
 	}
 	switch {
@@ -286,27 +355,36 @@ func (c *Control) checkMoved(ctx context.Context, from, to cluster.Node, moves n
 	case len(others) > 0:
 		return c.Engines.Same(to, others[0])
 	case is.Engine != "" && is.Engine == before.Engine && !exchanged:
+		move.sameEngine = true
 		return nil
-	case stays && from.Addr != to.Addr:
+	case from.Addr != to.Addr && (stays || !exchanged && c.stillRuns(ctx, *move, before.Engine)):
 		return another("the node still answers at " + from.Addr)
 	case stays && before.Engine != "" && to.Agent == "" && to.SystemPort != from.SystemPort:
 		return another("a different KV engine answers at " + to.SystemAddr())
 	case stays && before.Engine != "":
 		return another("its agent is connected to a different KV engine")
-	case !given && !exchanged && is.Engine != "" && before.Engine != "":
+	case is.Listed && !move.given && !exchanged && is.Engine != "" && before.Engine != "":
 		return another("it is another KV engine")
 	}
 	why, err := c.lacksCopies(ctx, from.Name, trial.Name, lists.Exclude(moves.names(), from.Name))
 	if err != nil {
-		if given { // otherwise the next attempt would mistake it for another engine
-			c.Engines.LetGo(ctx, trial)
-		}
 		return &cluster.NodeError{Node: from.Name, Err: err}
 	}
 	if why != "" {
 		return another(why)
 	}
 	return nil
+}
+
+// stillRuns reports whether a node's new agent finds the old engine at the old address. Only the old agent may be down, or cut off from the manager.
+func (c *Control) stillRuns(ctx context.Context, m nodeMove, engine string) bool {
+	if m.from.Agent == "" || engine == "" {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Second) // the address is usually silent
+	defer cancel()
+	there, _ := c.engineAt(ctx, m.trial(), m.from.Addr)
+	return there == engine
 }
 
 // astray returns why one of a node's addresses is wrong although its engine has answered, or "". The manager has reached the engine

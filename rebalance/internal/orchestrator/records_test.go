@@ -32,7 +32,7 @@ func TestARecordThatIsLeftHidesNoInterruptedRebalance(t *testing.T) {
 	before := cluster.Report{ID: "r1", Outcome: cluster.Complete, Started: time.Now()}
 	require.NoError(t, r.saveReport(t.Context(), before))
 	require.NoError(t, r.saveRunning(t.Context(), before, nil))
-	next := newRun(nil)
+	next := newRun(nil, nil)
 	next.started = time.Now()
 	r.Snapshot.began(next)
 	report, _, found, err := r.interrupted(t.Context(), time.Now())

@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/erase"
 	"github.com/shearpin/shearpin/rebalance/internal/failover"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/logs"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
@@ -43,7 +44,7 @@ type Parts struct {
 	Engines      *nodes.Engines
 	Eraser       *erase.Eraser
 	Fleet        *nodes.Fleets
-	Former       *nodes.FormerAgents
+	Former       *nodes.Formers
 	Guard        *nodes.Guard
 	Leadership   *nodes.Leadership
 	NodeStatuses func() []cluster.NodeStatus
@@ -65,6 +66,8 @@ type Parts struct {
 	Resumes func() bool
 	// Seed decides between equally good maps.
 	Seed uint64
+	// ClosedError adds [cluster.ErrClosed] to an error if the cluster has been closed.
+	ClosedError func(error) error
 }
 
 // Control handles all requests to a cluster.
@@ -112,7 +115,8 @@ func (c *Control) MaintenanceChanged(ctx context.Context) error {
 
 // Rebalance implements Cluster.Rebalance.
 func (c *Control) Rebalance(ctx context.Context, request cluster.Request) (*Run, error) {
-	if err := planner.CheckRequest(request); err != nil {
+	request, err := c.checkRequest(request)
+	if err != nil {
 		return nil, err
 	}
 	if request.Plan != nil {
@@ -137,6 +141,20 @@ func (c *Control) Rebalance(ctx context.Context, request cluster.Request) (*Run,
 	return c.run(ctx, rebalancer.Order{Request: request})
 }
 
+// checkRequest refuses a request that contradicts itself, and fills in Keep if the request only says which nodes to remove.
+func (c *Control) checkRequest(request cluster.Request) (cluster.Request, error) {
+	if err := planner.CheckRequest(request); err != nil || len(request.Remove) == 0 || len(request.Keep) > 0 {
+		return request, err
+	}
+	if _, err := c.Members.Named(request.Remove); err != nil {
+		return request, err
+	}
+	if request.Keep = lists.Exclude(settings.NamesOf(c.Members.Active()), request.Remove...); len(request.Keep) == 0 {
+		return request, fmt.Errorf("rebalance: Request.Remove: %w", cluster.ErrNoNodesLeft)
+	}
+	return request, nil
+}
+
 // run starts a rebalance. Its origin is taken from ctx, or else from order.
 func (c *Control) run(ctx context.Context, order rebalancer.Order) (*Run, error) {
 	origin := cluster.OriginOf(ctx, order.Who, order.Reason)
@@ -152,7 +170,7 @@ func (c *Control) run(ctx context.Context, order rebalancer.Order) (*Run, error)
 }
 
 // NewRun returns the handle on a rebalance that has not been started.
-func (c *Control) NewRun() *Run { return newRun(c.orchestrator()) }
+func (c *Control) NewRun() *Run { return newRun(c.orchestrator(), c.ClosedError) }
 
 // Start starts a rebalance without checking whether there is room for it.
 func (c *Control) Start(ctx context.Context, run *Run, order rebalancer.Order) error {
@@ -187,7 +205,8 @@ func (c *Control) SetThrottle(ctx context.Context, throttle cluster.Throttle) er
 
 // Plan implements Cluster.Plan.
 func (c *Control) Plan(ctx context.Context, request cluster.Request) (*cluster.Plan, error) {
-	if err := planner.CheckRequest(request); err != nil {
+	request, err := c.checkRequest(request)
+	if err != nil {
 		return nil, err
 	}
 	if request.Plan != nil {

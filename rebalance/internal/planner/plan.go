@@ -58,12 +58,14 @@ func BucketNames(p *cluster.Plan) []string {
 // CheckRequest refuses a request that contradicts itself.
 func CheckRequest(r cluster.Request) error {
 	switch {
-	case len(r.Remove) > 0 && (len(r.Keep) == 0 || slices.ContainsFunc(r.Remove, func(node string) bool { return slices.Contains(r.Keep, node) })):
-		return errors.New("rebalance: Request.Remove needs a non-empty Request.Keep, and no node may be in both")
+	case slices.ContainsFunc(r.Remove, func(node string) bool { return slices.Contains(r.Keep, node) }):
+		return errors.New("rebalance: no node may be in both Request.Remove and Request.Keep")
 	case r.Plan == nil:
 		return nil
 	case len(r.Keep) > 0:
 		return errors.New("rebalance: Request.Keep and Request.Plan are mutually exclusive: the plan says which nodes are kept")
+	case len(r.Remove) > 0:
+		return errors.New("rebalance: Request.Remove and Request.Plan are mutually exclusive: remove the nodes after the rebalance")
 	case len(r.Buckets) > 0:
 		return errors.New("rebalance: Request.Buckets and Request.Plan are mutually exclusive: the plan says which buckets are moved")
 	case r.Plan.Version != Version:

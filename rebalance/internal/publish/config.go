@@ -18,6 +18,8 @@ import (
 type bucketMap struct {
 	Bucket string
 	UUID   string
+	// Cluster is the cluster's UUID. It tells clients a bucket that was created again from another cluster's bucket of the same name.
+	Cluster string
 	// Generation is the store's generation; 0 means the first.
 	Generation int64
 	Revision   int64
@@ -44,6 +46,7 @@ type configJSON struct {
 	Epoch        int64           `json:"revEpoch"`
 	Name         string          `json:"name"`
 	UUID         string          `json:"uuid"`
+	Cluster      string          `json:"clusterUUID,omitempty"`
 	Locator      string          `json:"nodeLocator"`
 	Capabilities []string        `json:"bucketCapabilities"`
 	Nodes        []configNode    `json:"nodes"`
@@ -108,8 +111,8 @@ func (c bucketMap) encode() ([]byte, error) {
 
 func (c bucketMap) config() (configJSON, error) {
 	out := configJSON{
-		Revision: c.Revision, Epoch: max(c.Generation, firstGeneration), Name: c.Bucket, UUID: c.UUID, Locator: "vbucket", Capabilities: c.Clients.Capabilities,
-		VBuckets: vbucketTable{HashAlgorithm: "CRC", Replicas: c.Replicas},
+		Revision: c.Revision, Epoch: max(c.Generation, firstGeneration), Name: c.Bucket, UUID: c.UUID, Cluster: c.Cluster, Locator: "vbucket",
+		Capabilities: c.Clients.Capabilities, VBuckets: vbucketTable{HashAlgorithm: "CRC", Replicas: c.Replicas},
 	}
 	if out.Capabilities == nil {
 		out.Capabilities = unaskedCapabilities

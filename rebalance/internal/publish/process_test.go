@@ -36,7 +36,8 @@ func TestADeadNodeIsTriedAndLoggedOnce(t *testing.T) {
 		system := actors.NewSystem(actors.Options{})
 		defer func() { require.NoError(t, system.Close(t.Context())) }()
 		p := New(Options{
-			System: system, Buckets: buckets, Guard: permissive{}, Turns: new(enginecmd.Turns), Log: slog.New(slog.NewTextHandler(&log, nil)),
+			Cluster: func() string { return "" },
+			System:  system, Buckets: buckets, Guard: permissive{}, Turns: new(enginecmd.Turns), Log: slog.New(slog.NewTextHandler(&log, nil)),
 			Nodes:      func() []Node { return []Node{{Name: "n0", Addr: "n0:11210"}} },
 			Gone:       func(string) bool { return !back.Load() },
 			Generation: func() uint64 { return 0 },

@@ -23,6 +23,8 @@ type Options struct {
 	Guard Guard
 	// Gone reports whether a node is known to be dead.
 	Gone func(node string) bool
+	// Cluster returns the cluster's UUID.
+	Cluster func() string
 	// Generation returns the store's generation.
 	Generation func() uint64
 	// Turns has the lock that must be held to change a configuration on a node.
@@ -161,7 +163,7 @@ func (p *Publisher) read(ctx context.Context, bucket string) (config, error) {
 	}
 	text, err := bucketMap{
 		Bucket: doc.Name, UUID: doc.UUID, Generation: int64(p.Generation()), Revision: int64(doc.Revision), Replicas: doc.Replicas,
-		Servers: servers, Map: doc.Map, Target: doc.Target, TLS: p.TLS, Clients: doc.Clients,
+		Servers: servers, Map: doc.Map, Target: doc.Target, TLS: p.TLS, Clients: doc.Clients, Cluster: p.Cluster(),
 	}.encode()
 	return config{revision: int64(doc.Revision), config: text, servers: doc.Servers, management: managerOf(doc.Clients)}, err
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -178,6 +179,18 @@ func (f *Fleet) Peer(node string) (Peer, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.status(), true
+}
+
+// Answers reports whether the agent of other answers at the address of node's agent, instead of node's own.
+func (f *Fleet) Answers(other, node string) bool {
+	p := f.peer(node)
+	if p == nil {
+		return false
+	}
+	var wrong *wire.WrongNode
+	var certificate *transport.IdentityError
+	err := p.now().Err
+	return errors.As(err, &wrong) && wrong.Is == other || errors.As(err, &certificate) && slices.Contains(certificate.Is, transport.Agent(other))
 }
 
 // Release makes a node's agent drop requests that it has not started, even if it can't be reached: the session is no longer renewed, and ends. It

@@ -57,6 +57,7 @@ func CheckAgent(c cluster.AgentConfig) (cluster.AgentConfig, error) {
 			return c, fmt.Errorf("rebalance: AgentConfig.Peers: %w", err)
 		}
 	}
+	c.Mechanisms = slices.Clone(c.Mechanisms)
 	c.Log = cmp.Or(c.Log, slog.New(slog.DiscardHandler))
 	return c, nil
 }

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"math"
 	"net"
 	"slices"
@@ -94,6 +95,7 @@ func Endpoint(c *cluster.Config, node cluster.Node) kv.Endpoint {
 
 // Check checks a configuration and fills in its defaults.
 func Check(c cluster.Config) (cluster.Config, error) {
+	c.Nodes, c.Mechanisms, c.DiskSpace = slices.Clone(c.Nodes), slices.Clone(c.Mechanisms), maps.Clone(c.DiskSpace)
 	seen := map[string]bool{}
 	for _, node := range c.Nodes {
 		if err := CheckNode(node); err != nil {

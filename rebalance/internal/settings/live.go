@@ -1,7 +1,6 @@
 package settings
 
 import (
-	"maps"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -32,6 +31,6 @@ func (s *Live) Commanded(throttle *cluster.Throttle) *cluster.Throttle {
 func Of(c *cluster.Config) *Live {
 	return &Live{
 		JanitorInterval: c.JanitorInterval, Retry: c.Retry, Verify: c.Verify, Compaction: c.Compaction, Throttle: c.Throttle,
-		DiskSpace: maps.Clone(c.DiskSpace), AutoFailover: MergeAutoFailover(c.AutoFailover, c.AutoFailover),
+		DiskSpace: c.DiskSpace, AutoFailover: MergeAutoFailover(c.AutoFailover, c.AutoFailover),
 	}
 }

@@ -295,13 +295,16 @@ type Copies struct {
 	Load string `json:"load,omitempty"`
 	// Loaded has the seqnos that the actives had in their files, as far as the engine says. It is only set until clients are let in.
 	Loaded map[uint16]uint64 `json:"loaded,omitempty"`
+	// Addr is the node's address at the time of the question. The manager sets it.
+	Addr string `json:"-"`
 }
 
 // Repeats reports whether an answer is known to equal an earlier one, without comparing their copies. Equal answers that don't share their maps
 // count as different.
 func (c Copies) Repeats(earlier Copies) bool {
 	return lists.Shared(c.Copies, earlier.Copies) && lists.Shared(c.Streams, earlier.Streams) && lists.Shared(c.Wanted, earlier.Wanted) &&
-		maps.Equal(c.Heard, earlier.Heard) && maps.Equal(c.Silent, earlier.Silent) && c.Admits == earlier.Admits && c.Load == earlier.Load
+		maps.Equal(c.Heard, earlier.Heard) && maps.Equal(c.Silent, earlier.Silent) && c.Admits == earlier.Admits && c.Load == earlier.Load &&
+		c.Addr == earlier.Addr
 }
 
 // Copy is one vbucket on one node.

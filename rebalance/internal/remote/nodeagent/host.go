@@ -88,6 +88,8 @@ type Host struct {
 	http     *http.Server
 	serving  sync.WaitGroup
 	metrics  []prometheus.Collector
+	// These are the steps that a second Close skips.
+	stopping, unmeasure sync.Once
 }
 
 // Open starts an agent. It does not wait for a manager or the engine.
@@ -236,7 +238,7 @@ func (h *Host) measure(ctx context.Context) error {
 
 // Close shuts the agent down. It returns when that is done or ctx ends.
 func (h *Host) Close(ctx context.Context) error {
-	h.reportStopping(ctx)
+	h.stopping.Do(func() { h.reportStopping(ctx) })
 	var errs []error
 	if h.root != nil {
 		if err := h.root.Stop(ctx, actors.Shutdown); err != nil && h.root.Alive() {
@@ -250,9 +252,11 @@ func (h *Host) Close(ctx context.Context) error {
 	} else if h.listener != nil {
 		_ = h.listener.Close()
 	}
-	for _, collector := range h.metrics {
-		h.Metrics.Unregister(collector)
-	}
+	h.unmeasure.Do(func() { // later, the metrics' names may belong to the next agent
+		for _, collector := range h.metrics {
+			h.Metrics.Unregister(collector)
+		}
+	})
 	return errors.Join(append(errs, h.system.Close(ctx))...)
 }
 

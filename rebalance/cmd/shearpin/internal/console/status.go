@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
+	"github.com/shearpin/shearpin/rebalance/internal/conditions"
 )
 
 // Status prints what the manager is doing and the state of its buckets.
@@ -99,7 +100,7 @@ func (c *Console) buckets(s rebalance.Status) {
 		}
 		rows = append(rows, []string{
 			b.Name, strconv.Itoa(b.VBuckets), strconv.Itoa(b.Replicas), size(b.QuotaBytes),
-			strconv.Itoa(b.Map.Lost + trouble.Unreachable(s, b)), strconv.Itoa(b.Map.Short), moving, copies(b.Map.Nodes),
+			strconv.Itoa(b.Map.Lost + conditions.Unreachable(s, b)), strconv.Itoa(b.Map.Short), moving, copies(b.Map.Nodes),
 		})
 	}
 	if slices.ContainsFunc(s.Buckets, func(b rebalance.BucketStatus) bool {

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/conditions"
 )
 
 // The graphs show the last historyLength, with one point for each sampleEvery.
@@ -119,7 +119,7 @@ func (h *History) Record(ctx context.Context, status func(context.Context) (clus
 // shortfall counts the vbuckets without an active that runs, and the replicas that are missing or on nodes that don't run.
 func shortfall(s cluster.Status) (noActive, missing int) {
 	for _, b := range s.Buckets {
-		noActive += b.Map.Lost + trouble.Unreachable(s, b)
+		noActive += b.Map.Lost + conditions.Unreachable(s, b)
 		replicas := 0
 		for _, n := range s.Nodes {
 			if !n.Gone() {

@@ -435,7 +435,9 @@ func (m *Manager) Close(ctx context.Context) error {
 // shut prevents new rebalances. One that is being started has started when shut returns, unless ctx ends first.
 func (m *Manager) shut(ctx context.Context) {
 	m.mu.Lock()
-	close(m.closing)
+	if !closed(m.closing) {
+		close(m.closing)
+	}
 	m.mu.Unlock()
 	_ = wait(ctx, &m.starts) // if ctx ends first, it is cancelled with all other requests
 }

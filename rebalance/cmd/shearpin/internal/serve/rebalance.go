@@ -2,9 +2,9 @@ package serve
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
-	"slices"
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance"
@@ -12,36 +12,24 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 )
 
-// requestOf converts a request for the cluster, which knows only nodes to keep, not nodes to remove.
-func requestOf(ctx context.Context, cluster *rebalance.Cluster, in client.RebalanceRequest) (rebalance.Request, error) {
+// requestOf converts a request for the cluster.
+func requestOf(in client.RebalanceRequest) (rebalance.Request, error) {
 	request := rebalance.Request{Keep: in.Keep, Buckets: in.Buckets, Plan: in.Plan, Force: in.Force, Remove: in.Remove}
 	if in.Plan != nil && len(in.Keep)+len(in.Remove)+len(in.Buckets) > 0 {
 		return request, &web.FieldError{Field: "plan", Value: "…", Why: "cannot be combined with other fields: the plan has its nodes and buckets"}
 	}
-	if len(in.Remove) == 0 {
-		return request, nil
-	}
-	if len(in.Keep) > 0 {
+	if len(in.Keep) > 0 && len(in.Remove) > 0 {
 		return request, &web.FieldError{Field: "remove", Value: in.Remove, Why: "cannot be combined with keep"}
 	}
-	members, err := cluster.Members(ctx)
-	if err != nil {
-		return request, err
-	}
-	for _, name := range in.Remove {
-		if !slices.ContainsFunc(members, func(member rebalance.Member) bool { return member.Name == name }) {
-			return request, fmt.Errorf("%w %q", rebalance.ErrUnknownNode, name)
-		}
-	}
-	for _, member := range members {
-		if member.Membership == rebalance.Active && !slices.Contains(in.Remove, member.Name) {
-			request.Keep = append(request.Keep, member.Name)
-		}
-	}
-	if len(request.Keep) == 0 {
-		return request, &web.FieldError{Field: "remove", Value: strings.Join(in.Remove, ", "), Why: "would leave no nodes"}
-	}
 	return request, nil
+}
+
+// blameRemove names the field of a request that was refused because it leaves no nodes.
+func blameRemove(in client.RebalanceRequest, err error) error {
+	if errors.Is(err, rebalance.ErrNoNodesLeft) {
+		return &web.FieldError{Field: "remove", Value: strings.Join(in.Remove, ", "), Why: "would leave no nodes"}
+	}
+	return err
 }
 
 func (m *Manager) plan(ctx context.Context, _ *http.Request, in client.RebalanceRequest) (*rebalance.Plan, error) {
@@ -51,11 +39,12 @@ func (m *Manager) plan(ctx context.Context, _ *http.Request, in client.Rebalance
 	if err := m.exists(ctx, in); err != nil {
 		return nil, err
 	}
-	request, err := requestOf(ctx, m.cluster, in)
+	request, err := requestOf(in)
 	if err != nil {
 		return nil, err
 	}
-	return m.cluster.Plan(ctx, request)
+	plan, err := m.cluster.Plan(ctx, request)
+	return plan, blameRemove(in, err)
 }
 
 func (m *Manager) rebalance(ctx context.Context, _ *http.Request, in client.RebalanceRequest) (client.Started, error) {
@@ -87,11 +76,12 @@ func Begin(ctx context.Context, cluster *rebalance.Cluster, in client.RebalanceR
 			return nil, err
 		}
 	}
-	request, err := requestOf(ctx, cluster, in)
+	request, err := requestOf(in)
 	if err != nil {
 		return nil, err
 	}
-	return cluster.Rebalance(ctx, request)
+	run, err := cluster.Rebalance(ctx, request)
+	return run, blameRemove(in, err)
 }
 
 // find returns the rebalance that the path names.

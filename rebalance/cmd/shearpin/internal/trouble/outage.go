@@ -7,6 +7,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/conditions"
 )
 
 // Outage says how clients are affected by nodes that are down. Its details list the consequences for each bucket.
@@ -17,7 +18,7 @@ func Outage(s cluster.Status) []Finding {
 	}
 	actives := 0
 	for _, b := range s.Buckets {
-		actives += Unreachable(s, b)
+		actives += conditions.Unreachable(s, b)
 	}
 	f := say(Critical, "With %s down, clients cannot use %s, and rebalances fail.", advice.And(names), Count(actives, "vbucket"))
 	f.Details, f.Example = consequences(s, names)
@@ -32,14 +33,6 @@ func gone(s cluster.Status) (names []string) {
 		}
 	}
 	return names
-}
-
-// Unreachable counts the vbuckets of a bucket whose active is on a node that does not run, or is dead.
-func Unreachable(s cluster.Status, b cluster.BucketStatus) (vbuckets int) {
-	for _, name := range gone(s) {
-		vbuckets += b.Map.Nodes[name].Active
-	}
-	return vbuckets + b.Map.Dead
 }
 
 // missed are the nodes that do not run and have copies.

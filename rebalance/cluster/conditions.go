@@ -1,0 +1,53 @@
+package cluster
+
+import (
+	"fmt"
+	"strings"
+)
+
+// Condition is a state of a whole cluster, for rebalance.Cluster.Unmet and rebalance.Cluster.Await.
+type Condition string
+
+// The conditions. The command shearpin wait has flags of the same names.
+const (
+	// Healthy means that all active nodes and their agents are up, and every vbucket has its active and all replicas, in sync.
+	Healthy Condition = "healthy"
+	// Balanced means that no operation is running or pending, and a rebalance would have nothing to move.
+	Balanced Condition = "balanced"
+	// Settled means that a machine can be taken away: the cluster is healthy and balanced, with no failed-over node and no maintenance window.
+	Settled Condition = "settled"
+)
+
+// Unmet is one reason why a [Condition] doesn't hold.
+type Unmet struct {
+	// Condition is Healthy or Balanced if the reason rules that out, even if the question was about Settled.
+	Condition Condition
+	// Node or Bucket is set if the reason concerns only that one.
+	Node, Bucket string
+	// VBuckets counts the bucket's vbuckets that the reason concerns; 0 if it is not about single vbuckets.
+	VBuckets int
+	// Reason says all that in a sentence, whose wording may change.
+	Reason string
+}
+
+// UnmetError means that a wait has ended before its conditions held.
+type UnmetError struct {
+	// Unmet has the reasons from the last check.
+	Unmet []Unmet
+	// Err is why the wait has ended, such as context.DeadlineExceeded.
+	Err error
+}
+
+func (e *UnmetError) Error() string {
+	reasons := []string{e.Err.Error()}
+	for _, unmet := range e.Unmet[:min(len(e.Unmet), describedProblems)] {
+		reasons = append(reasons, unmet.Reason)
+	}
+	if len(e.Unmet) > describedProblems {
+		reasons = append(reasons, fmt.Sprintf("… (%d in all)", len(e.Unmet)))
+	}
+	return "waiting for the cluster: " + strings.Join(reasons, "; ")
+}
+
+// Unwrap returns why the wait has ended.
+func (e *UnmetError) Unwrap() error { return e.Err }

@@ -1,0 +1,114 @@
+package rebalance
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"sync"
+
+	"github.com/shearpin/shearpin/rebalance/internal/deep"
+)
+
+// Every method of a Cluster that can fail goes through [Cluster.do] or [ask]. Arguments that have slices, maps or pointers are copied first, because
+// the work may go on after the call has returned.
+
+// calls are the calls of the API that are under way.
+type calls struct {
+	// open ends when Close begins.
+	open context.Context
+	shut context.CancelFunc
+
+	mu      sync.Mutex
+	running int
+	// ended is closed when Close has begun and no call is running.
+	ended chan struct{}
+}
+
+func newCalls() *calls {
+	c := &calls{ended: make(chan struct{})}
+	c.open, c.shut = context.WithCancel(context.Background())
+	return c
+}
+
+// enter reports whether a call may begin. If so, the caller must call leave.
+func (c *calls) enter() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.open.Err() != nil {
+		return false
+	}
+	c.running++
+	return true
+}
+
+func (c *calls) leave() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.running--; c.running == 0 && c.open.Err() != nil {
+		close(c.ended)
+	}
+}
+
+// cancel refuses new calls, and cancels those that are under way.
+func (c *calls) cancel() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.running == 0 && c.open.Err() == nil {
+		close(c.ended)
+	}
+	c.shut()
+}
+
+// wait waits until the cancelled calls have returned.
+func (c *calls) wait(ctx context.Context) error {
+	select {
+	case <-c.ended:
+	case <-ctx.Done():
+	}
+	select {
+	case <-c.ended:
+		return nil
+	default:
+		return fmt.Errorf("rebalance: calls are still running: %w", context.Cause(ctx))
+	}
+}
+
+// closed reports whether the cluster is being closed, or has stopped by itself.
+func (c *Cluster) closed() bool { return c.calls.open.Err() != nil || !c.root.Alive() }
+
+// do runs a call, unless the cluster is closed. Close cancels the call and waits for it, so that nothing is changed after Close has returned.
+func (c *Cluster) do(ctx context.Context, call func(context.Context) error) error {
+	if c.closed() || !c.calls.enter() {
+		return ErrClosed
+	}
+	defer c.calls.leave()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(c.calls.open, func() { cancel(ErrClosed) })()
+	return c.closedError(call(ctx))
+}
+
+// ask is [Cluster.do] for a call with a result. It returns a copy of the result.
+func ask[T any](ctx context.Context, c *Cluster, call func(context.Context) (T, error)) (result T, err error) {
+	err = c.do(ctx, func(ctx context.Context) (err error) {
+		result, err = call(ctx)
+		return err
+	})
+	return deep.Copy(result), err
+}
+
+// closedError adds [ErrClosed] to an error if the cluster has been closed.
+func (c *Cluster) closedError(err error) error {
+	if err != nil && c.closed() && !errors.Is(err, ErrClosed) {
+		return fmt.Errorf("%w: %w", ErrClosed, err)
+	}
+	return err
+}
+
+// copies yields copies of the values in a sequence.
+func copies[T any](values iter.Seq[T]) iter.Seq[T] {
+	return func(yield func(T) bool) {
+		values(func(value T) bool { return yield(deep.Copy(value)) })
+	}
+}

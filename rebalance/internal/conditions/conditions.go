@@ -1,0 +1,199 @@
+// Package conditions decides from a cluster's status whether it is healthy, balanced or settled, and waits for that. The library and the command share it.
+package conditions
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+)
+
+// Unmet returns the reasons why conditions don't hold, each only once.
+func Unmet(s cluster.Status, conditions ...cluster.Condition) (unmet []cluster.Unmet) {
+	settled := slices.Contains(conditions, cluster.Settled)
+	if settled {
+		unmet = unsettled(s)
+	}
+	if settled || slices.Contains(conditions, cluster.Healthy) {
+		unmet = append(unmet, unhealthy(s)...)
+	}
+	if settled || slices.Contains(conditions, cluster.Balanced) {
+		unmet = append(unmet, unbalanced(s)...)
+	}
+	return unmet
+}
+
+// Reasons returns the sentences, without repetitions.
+func Reasons(unmet []cluster.Unmet) (reasons []string) {
+	for _, u := range unmet {
+		if !slices.Contains(reasons, u.Reason) {
+			reasons = append(reasons, u.Reason)
+		}
+	}
+	return reasons
+}
+
+func ofNode(node, format string, args ...any) cluster.Unmet {
+	return cluster.Unmet{Condition: cluster.Healthy, Node: node, Reason: fmt.Sprintf(format, args...)}
+}
+
+func ofBucket(c cluster.Condition, bucket string, vbuckets int, format string, args ...any) cluster.Unmet {
+	return cluster.Unmet{Condition: c, Bucket: bucket, VBuckets: vbuckets, Reason: bucket + fmt.Sprintf(format, args...)}
+}
+
+// unsettled has the reasons that don't affect health or balance, which ignore nodes that are out of the map.
+func unsettled(s cluster.Status) (unmet []cluster.Unmet) {
+	for _, m := range s.Members {
+		if m.Membership != cluster.Active {
+			unmet = append(unmet, cluster.Unmet{Condition: cluster.Settled, Node: m.Name, Reason: m.Name + " is failed over"})
+		}
+	}
+	if s.Maintenance != nil {
+		unmet = append(unmet, cluster.Unmet{Condition: cluster.Settled, Reason: "a maintenance window is open"})
+	}
+	return unmet
+}
+
+// Busy says which operation is running.
+func Busy(s cluster.Status) []cluster.Unmet {
+	if s.State != cluster.Idle {
+		return []cluster.Unmet{{Condition: cluster.Balanced, Reason: fmt.Sprintf("the manager is %s", s.State)}}
+	}
+	return nil
+}
+
+// NotUp says which nodes and buckets a rebalance could not work with.
+func NotUp(s cluster.Status) (unmet []cluster.Unmet) {
+	for _, member := range s.Members {
+		up := slices.ContainsFunc(s.Nodes, func(n cluster.NodeStatus) bool {
+			return n.Node == member.Name && n.State == cluster.NodeUp && (n.Agent == nil || n.Agent.State == cluster.AgentConnected)
+		})
+		if member.Membership == cluster.Active && !up {
+			unmet = append(unmet, ofNode(member.Name, "%s or its agent is not up", member.Name))
+		}
+	}
+	for _, b := range s.Buckets {
+		if b.Hold != "" {
+			unmet = append(unmet, ofBucket(cluster.Healthy, b.Name, 0, " is held: %s", b.Hold))
+		}
+	}
+	return unmet
+}
+
+// unhealthy lists the nodes and copies that are not working. Nodes that were failed over don't count.
+func unhealthy(s cluster.Status) (unmet []cluster.Unmet) {
+	active := 0
+	for _, member := range s.Members {
+		if member.Membership == cluster.Active {
+			active++
+			unmet = append(unmet, unhealthyNode(s, member.Name)...)
+		}
+	}
+	for _, m := range s.Contested {
+		unmet = append(unmet, ofNode(m.Node, "%s", m.Reason))
+	}
+	for _, node := range lists.SortedKeys(s.UsersBehind) {
+		unmet = append(unmet, ofNode(node, "%s has not confirmed the latest user changes: %s", node, s.UsersBehind[node]))
+	}
+	for _, b := range s.Buckets {
+		unmet = slices.Concat(unmet, Unserving(s, b), unhealthyCopies(b, active))
+	}
+	return unmet
+}
+
+func unhealthyNode(s cluster.Status, name string) []cluster.Unmet {
+	n := cluster.NodeStatus{State: cluster.NodeUnknown}
+	if i := slices.IndexFunc(s.Nodes, func(n cluster.NodeStatus) bool { return n.Node == name }); i >= 0 {
+		n = s.Nodes[i]
+	}
+	switch {
+	case n.State == cluster.NodeUnknown && n.Problem == "":
+		return []cluster.Unmet{ofNode(name, "%s has not answered yet", name)}
+	case n.State != cluster.NodeUp:
+		return []cluster.Unmet{ofNode(name, "%s is %s: %s", name, n.State, n.Reason)}
+	case n.Problem != "" && n.Problem != cluster.NodeSlow:
+		return []cluster.Unmet{ofNode(name, "%s: %s", name, n.Reason)}
+	case n.Agent == nil || n.Agent.State == cluster.AgentConnected:
+		return nil
+	case n.Agent.Reason == "":
+		return []cluster.Unmet{ofNode(name, "%s: its agent is not connected", name)}
+	}
+	return []cluster.Unmet{ofNode(name, "%s: its agent is not connected: %s", name, n.Agent.Reason)}
+}
+
+// unhealthyCopies says what is wrong with a bucket, apart from missing actives. nodes is the number of active members.
+func unhealthyCopies(b cluster.BucketStatus, nodes int) (unmet []cluster.Unmet) {
+	add := func(vbuckets int, format string, args ...any) {
+		unmet = append(unmet, ofBucket(cluster.Healthy, b.Name, vbuckets, format, args...))
+	}
+	switch n := b.Map.Short; {
+	case n == 0:
+	case b.Replicas < nodes:
+		add(n, ": %d vbuckets have too few replicas", n)
+	default: // neither waiting nor another rebalance would help
+		add(n, ": %d vbuckets have too few replicas: %s need %s, and there are %d", n, count(b.Replicas, "replica"), count(b.Replicas+1, "active node"), nodes)
+	}
+	if n := b.Map.NotDurable; n > 0 {
+		add(n, ": %s cannot accept durable writes, because too few copies are up", count(n, "vbucket"))
+	}
+	if n := b.Map.OutOfSync; n > 0 {
+		add(n, ": %s with a replica that is not in sync; a failover may be refused", count(n, "vbucket"))
+	}
+	if n := len(b.Held); n > 0 {
+		add(n, ": %d vbuckets are held: %s", n, b.Held[0].Reason)
+	}
+	for _, problem := range b.Problems {
+		if problem != b.Hold { // the hold is already listed
+			add(0, ": %s", problem)
+		}
+	}
+	return unmet
+}
+
+func count(n int, noun string) string {
+	if n == 1 {
+		return "1 " + noun
+	}
+	return fmt.Sprintf("%d %ss", n, noun)
+}
+
+// Unserving says why clients cannot use all of a bucket.
+func Unserving(s cluster.Status, b cluster.BucketStatus) []cluster.Unmet {
+	switch n := b.Map.Lost + Unreachable(s, b); {
+	case b.Hold != "":
+		return []cluster.Unmet{ofBucket(cluster.Healthy, b.Name, 0, " is held: %s", b.Hold)}
+	case n > 0:
+		return []cluster.Unmet{ofBucket(cluster.Healthy, b.Name, n, ": %d vbuckets have no active", n)}
+	case b.Checked.IsZero():
+		return []cluster.Unmet{ofBucket(cluster.Healthy, b.Name, 0, " has not been checked yet")}
+	}
+	return nil
+}
+
+// Unreachable counts the vbuckets of a bucket whose active is on a node that does not run, or is dead.
+func Unreachable(s cluster.Status, b cluster.BucketStatus) (vbuckets int) {
+	for _, n := range s.Nodes {
+		if n.Gone() {
+			vbuckets += b.Map.Nodes[n.Node].Active
+		}
+	}
+	return vbuckets + b.Map.Dead
+}
+
+// unbalanced lists the vbucket moves that are still needed.
+func unbalanced(s cluster.Status) []cluster.Unmet {
+	unmet := Busy(s)
+	if s.Retry != nil {
+		unmet = append(unmet, cluster.Unmet{Condition: cluster.Balanced, Reason: "a failed rebalance will start again"})
+	}
+	for _, b := range s.Buckets {
+		if b.Map.Planning {
+			unmet = append(unmet, ofBucket(cluster.Balanced, b.Name, 0, ": the moves are still being calculated"))
+		}
+		if n := b.Map.Moving; n > 0 {
+			unmet = append(unmet, ofBucket(cluster.Balanced, b.Name, n, ": %d vbuckets have to move", n))
+		}
+	}
+	return unmet
+}

@@ -1,0 +1,84 @@
+// Package deep copies the values that cross the public API, so that callers and the cluster never share memory.
+package deep
+
+import (
+	"reflect"
+	"sync"
+)
+
+// Copy returns a value that shares no slice, map or pointer with v. Errors are shared, because errors.Is compares them by identity. So are structs with
+// unexported fields, which are handles such as PIDs, or immutable like times. v must have no cycles.
+func Copy[T any](v T) T {
+	detach(reflect.ValueOf(&v).Elem())
+	return v
+}
+
+// detach replaces everything that v refers to with copies. v must be settable.
+func detach(v reflect.Value) {
+	if !refers(v.Type()) || v.IsZero() {
+		return
+	}
+	switch v.Kind() {
+	case reflect.Struct:
+		for i := range v.NumField() {
+			detach(v.Field(i))
+		}
+	case reflect.Interface:
+		v.Set(copyOf(v.Elem()))
+	case reflect.Pointer:
+		v.Set(copyOf(v.Elem()).Addr())
+	case reflect.Slice:
+		v.Set(reflect.AppendSlice(reflect.MakeSlice(v.Type(), 0, v.Len()), v))
+		for i := range v.Len() {
+			detach(v.Index(i))
+		}
+	case reflect.Map:
+		copied := reflect.MakeMapWithSize(v.Type(), v.Len())
+		for key, value := range v.Seq2() {
+			copied.SetMapIndex(key, copyOf(value))
+		}
+		v.Set(copied)
+	}
+}
+
+func copyOf(v reflect.Value) reflect.Value {
+	copied := reflect.New(v.Type()).Elem()
+	copied.Set(v)
+	detach(copied)
+	return copied
+}
+
+// opaqueTypes caches the results of [opaque], because every event is copied.
+var opaqueTypes sync.Map
+
+// refers reports whether values of a type may refer to memory that has to be copied.
+func refers(t reflect.Type) bool {
+	switch t.Kind() {
+	case reflect.Slice, reflect.Map:
+		return true
+	case reflect.Interface:
+		return t != reflect.TypeFor[error]()
+	case reflect.Pointer:
+		return !opaque(t.Elem())
+	case reflect.Struct:
+		return !opaque(t)
+	}
+	return false
+}
+
+// opaque reports whether t is a struct with unexported fields.
+func opaque(t reflect.Type) bool {
+	if t.Kind() != reflect.Struct {
+		return false
+	}
+	cached, _ := opaqueTypes.Load(t)
+	if known, ok := cached.(bool); ok {
+		return known
+	}
+	found := false
+	for field := range t.Fields() {
+		found = found || !field.IsExported()
+	}
+	opaqueTypes.Store(t, found)
+	return found
+}
