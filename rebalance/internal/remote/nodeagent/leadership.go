@@ -3,6 +3,7 @@ package nodeagent
 import (
 	"errors"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
@@ -14,9 +15,15 @@ type leader struct {
 	Cluster string    `json:"cluster,omitempty"`
 	Term    wire.Term `json:"term,omitzero"`
 	Manager string    `json:"manager,omitempty"`
-	// Left is the cluster from which Cluster has taken the node over, if any.
+	// Left has the abbreviated UUIDs of the clusters from which the node was taken over, with spaces between them. One recovery changes the UUID
+	// once for each bucket.
 	Left string `json:"left,omitempty"`
 }
+
+// maxLeft keeps leader.Left small enough for the state file.
+const maxLeft = 64
+
+func abbreviated(uuid string) string { return uuid[:min(len(uuid), 8)] }
 
 // leadership decides which manager's requests are accepted. It is pure.
 //
@@ -48,7 +55,8 @@ func (l *leadership) hello(r *wire.Request, h *wire.Hello) (next leader, protoco
 	case h.Node != l.node:
 		err = &wire.WrongNode{Wanted: h.Node, Is: l.node}
 	case l.Cluster == "" || changesSides && l.Cluster != r.Cluster:
-		next.Left = l.Cluster
+		left := strings.Fields(l.Left + " " + abbreviated(l.Cluster))
+		next.Left = strings.Join(left[max(0, len(left)-maxLeft):], " ")
 	default:
 		err = l.recognise(r)
 	}
@@ -67,7 +75,7 @@ func (l *leadership) hello(r *wire.Request, h *wire.Hello) (next leader, protoco
 func (l *leadership) recognise(r *wire.Request) error {
 	switch newer := r.Term.Compare(l.Term); {
 	case r.Cluster != l.Cluster:
-		return &wire.WrongCluster{Node: l.node, Cluster: l.Cluster, Left: l.Left != "" && l.Left == r.Cluster}
+		return &wire.WrongCluster{Node: l.node, Cluster: l.Cluster, Left: slices.Contains(strings.Fields(l.Left), abbreviated(r.Cluster))}
 	case newer < 0:
 		return &wire.OldTerm{Got: r.Term, Current: l.Term}
 	case newer == 0 && r.Manager != l.Manager:

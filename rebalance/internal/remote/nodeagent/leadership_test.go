@@ -114,9 +114,12 @@ func TestANodeThatWasTakenOverChangesSides(t *testing.T) {
 	assert.ErrorAs(t, err, new(*wire.OldTerm), "a cluster does not take a node over from itself")
 
 	l.begin(next, "s2", start, time.Second)
-	next, _, err = l.hello(&wire.Request{Cluster: "d", Manager: "m8", Term: wire.Term{Revision: 2}}, helloTo("n1"))
-	require.NoError(t, err)
-	l.begin(next, "s3", start, time.Second)
+	h.Former = []string{"c", "d"}
+	for revision := range uint64(2) {
+		next, _, err = l.hello(&wire.Request{Cluster: "e", Manager: "m8", Term: wire.Term{Revision: revision}}, h)
+		require.NoError(t, err)
+		l.begin(next, "s3", start, time.Second)
+	}
 	_, _, err = l.hello(from("m1", 6), helloTo("n1"))
-	assert.Equal(t, &wire.WrongCluster{Node: "n1", Cluster: "d", Left: true}, err, "the former cluster is told, also under a later leader")
+	assert.Equal(t, &wire.WrongCluster{Node: "n1", Cluster: "e", Left: true}, err, "the first cluster is told, also after another adoption and term")
 }
