@@ -39,6 +39,8 @@ type bucket struct {
 	warned atomic.Int64
 	// undecided is the number of durable writes that clients are waiting for.
 	undecided atomic.Int64
+	// held is the number of requests that wait for a pending copy.
+	held atomic.Int64
 	// uuid is what CREATE_BUCKET gave this load of the bucket. It isn't stored.
 	uuid string
 	// traffic means that clients may store documents. admissions counts the answers to ENABLE_TRAFFIC, refusals too.

@@ -32,8 +32,33 @@ func (c *conn) access(b *bucket, f mcbp.Frame) (v *vbucket, key string, status m
 	return v, key, mcbp.StatusSuccess
 }
 
-// admits checks whether clients may use the copy. A pending one is about to become active, so they should retry. The
-// caller holds mu.
+// statusHeld is never sent: the request waits until its vbucket is no longer pending, and is then handled again.
+const statusHeld mcbp.Status = math.MaxUint16
+
+// hold waits while a copy is pending. It returns false if the connection has been closed.
+func (c *conn) hold(v *vbucket) (alive bool) {
+	v.mu.Lock()
+	if v.state != mcbp.VBucketPending {
+		v.mu.Unlock()
+		return true
+	}
+	if v.released == nil {
+		v.released = make(chan struct{})
+	}
+	released := v.released
+	v.mu.Unlock()
+	c.flush()
+	v.bucket.held.Add(1)
+	defer v.bucket.held.Add(-1)
+	select {
+	case <-released:
+		return true
+	case <-c.done:
+		return false
+	}
+}
+
+// admits checks whether clients may use the copy. A pending one is about to become active, so they wait. The caller holds mu.
 func (v *vbucket) admits() mcbp.Status {
 	switch {
 	case v.deleted:
@@ -41,7 +66,7 @@ func (v *vbucket) admits() mcbp.Status {
 	case v.state == mcbp.VBucketActive:
 		return mcbp.StatusSuccess
 	case v.state == mcbp.VBucketPending:
-		return mcbp.StatusTemporaryFailure
+		return statusHeld
 	}
 	return mcbp.StatusNotMyVBucket
 }
@@ -63,7 +88,9 @@ func get(look lookup) func(c *conn, b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return func(c *conn, b *bucket, f mcbp.Frame) *mcbp.Packet {
 		it, status := c.find(b, f, look)
 		if status != mcbp.StatusSuccess {
-			b.operations.misses.Add(1)
+			if status != statusHeld {
+				b.operations.misses.Add(1)
+			}
 			return c.refuse(f, status)
 		}
 		b.operations.hits.Add(1)
@@ -106,18 +133,18 @@ func (c *conn) document(f mcbp.Frame, it *item) *mcbp.Packet {
 
 // read returns the current document of a key.
 func (v *vbucket) read(key string, now time.Time) (*item, mcbp.Status) {
-	return v.readVersion(key, now, func() *item { return v.live(key, now) })
+	return v.readVersion(key, now, false, func() *item { return v.live(key, now) })
 }
 
-// newest returns the newest version of a key, which may be a deletion or have expired.
+// newest returns the newest version of a key, which may be a deletion or have expired. A pending copy answers too.
 func (v *vbucket) newest(key string, now time.Time) (*item, mcbp.Status) {
-	return v.readVersion(key, now, func() *item { return v.known(key) })
+	return v.readVersion(key, now, true, func() *item { return v.known(key) })
 }
 
-func (v *vbucket) readVersion(key string, now time.Time, get func() *item) (*item, mcbp.Status) {
+func (v *vbucket) readVersion(key string, now time.Time, ifPending bool, get func() *item) (*item, mcbp.Status) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if status := v.admits(); status != mcbp.StatusSuccess {
+	if status := v.admits(); status != mcbp.StatusSuccess && (status != statusHeld || !ifPending) {
 		return nil, status
 	}
 	if v.recommits(key) {
@@ -148,15 +175,18 @@ func (c *conn) store(b *bucket, f mcbp.Frame) *mcbp.Packet {
 		return c.answer(f, mcbp.StatusTooBig)
 	}
 	v, key, durability, status := c.accessToChange(b, f)
-	if op != mcbp.OpDelete && !b.traffic.Load() && (status == mcbp.StatusSuccess || status == mcbp.StatusNotMyVBucket) {
+	if op != mcbp.OpDelete && b.degraded() && (status == mcbp.StatusSuccess || status == mcbp.StatusNotMyVBucket) {
 		status = mcbp.StatusTemporaryFailure
 	}
 	if status != mcbp.StatusSuccess {
 		return c.refuse(f, status)
 	}
-	it, now := &item{key: key, deleted: op == mcbp.OpDelete}, c.node.opts.Now()
+	it, now := &item{key: key, deleted: op == mcbp.OpDelete, keepsExpiry: c.asked.keepExpiry}, c.node.opts.Now()
 	if it.deleted {
 		it.deleteTime = uint32(now.Unix())
+		if durability != nil && v.leavesAttributes(key, now) {
+			durability = nil // a bug of engines
+		}
 	} else {
 		if it.datatype, status = judge(f.Value(), f.Datatype()); status != mcbp.StatusSuccess {
 			return c.answer(f, status)
@@ -169,12 +199,7 @@ func (c *conn) store(b *bucket, f mcbp.Frame) *mcbp.Packet {
 		it.flags = binary.BigEndian.Uint32(f.Extras())
 		it.expiry = expiryAt(binary.BigEndian.Uint32(f.Extras()[4:]), now)
 	}
-	var uuid uint64
-	if c.asked.keepExpiry {
-		it, uuid, status = c.update(v, key, f.CAS(), durability, keepingExpiry(op, it))
-	} else {
-		it, uuid, status = c.put(v, op, it, f.CAS(), durability, now)
-	}
+	it, uuid, status := c.put(v, op, it, f.CAS(), durability, now)
 	switch {
 	case status != mcbp.StatusSuccess:
 	case op == mcbp.OpDelete:
@@ -185,18 +210,14 @@ func (c *conn) store(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return c.stored(f, it, uuid, status, nil)
 }
 
-// keepingExpiry is a SET or REPLACE that leaves the expiry of a document as it is.
-func keepingExpiry(op mcbp.Opcode, it *item) next {
-	return func(present *item) (*item, mcbp.Status) {
-		if present == nil && op == mcbp.OpReplace {
-			return nil, mcbp.StatusKeyNotFound
-		}
-		version := *it
-		if present != nil {
-			version.expiry = present.expiry
-		}
-		return &version, mcbp.StatusSuccess
+// leavesAttributes reports whether a deletion of a key would keep system attributes.
+func (v *vbucket) leavesAttributes(key string, now time.Time) bool {
+	old, status := v.newest(key, now)
+	if status != mcbp.StatusSuccess || old.deleted {
+		return false
 	}
+	value, _ := old.remains()
+	return len(value) > 0
 }
 
 // stored answers a change: if it was successful, with a value and, if negotiated, the mutation token. Quiet commands then
@@ -298,8 +319,11 @@ func (v *vbucket) accepts(op mcbp.Opcode, it *item, cas uint64, now time.Time) m
 			return status
 		}
 	}
-	if op == mcbp.OpDelete && v.bucket.refusesToStore(it) {
+	if op == mcbp.OpDelete && len(it.value) > 0 && v.bucket.degraded() { // system attributes remain, which must be stored
 		return mcbp.StatusTemporaryFailure
+	}
+	if exists && it.keepsExpiry {
+		it.expiry = old.expiry
 	}
 	if limit := v.bucket.MaxItem; limit != 0 && len(it.value) > limit {
 		return mcbp.StatusTooBig
@@ -476,7 +500,7 @@ func (c *conn) change(b *bucket, f mcbp.Frame, revise next) (it *item, uuid uint
 	op := ordinary(f.Opcode())
 	it, uuid, status = c.update(v, key, f.CAS(), durability, func(present *item) (*item, mcbp.Status) {
 		it, status := revise(present)
-		if status == mcbp.StatusSuccess && op != mcbp.OpTouch && op != mcbp.OpGetAndTouch && b.refusesToStore(it) {
+		if status == mcbp.StatusSuccess && op != mcbp.OpTouch && op != mcbp.OpGetAndTouch && b.degraded() {
 			return nil, mcbp.StatusTemporaryFailure
 		}
 		return it, status
@@ -689,8 +713,8 @@ func (v *vbucket) lock(key string, now time.Time, until int64) (*item, mcbp.Stat
 
 // changeable returns the document of a key that a client wants to lock or unlock. The caller holds mu.
 func (v *vbucket) changeable(key string, now time.Time) (*item, mcbp.Status) {
-	if status := v.admits(); status != mcbp.StatusSuccess {
-		return nil, status
+	if v.admits() != mcbp.StatusSuccess { // these requests don't wait for a pending copy
+		return nil, mcbp.StatusNotMyVBucket
 	}
 	if v.pending(key) != nil {
 		return nil, mcbp.StatusSyncWriteInProgress

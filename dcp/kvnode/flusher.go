@@ -366,6 +366,9 @@ func (v *vbucket) persistedSnapshot() (start, end uint64) {
 func (v *vbucket) header() header {
 	h := header{State: v.state, Topology: v.topology, Log: append(failoverLog(nil), v.log...), High: v.high, LastCAS: v.lastCAS}
 	h.SnapStart, h.SnapEnd = v.snapshot()
+	if v.state == mcbp.VBucketActive && v.high == v.promotedAt {
+		h.SnapStart = v.promotedFrom
+	}
 	h.HighPrepared, h.HighCompleted = v.durability.highPrepared, v.durability.highCompleted
 	there := v.items.tally
 	there.VBucket = v.id
@@ -395,7 +398,7 @@ func restored(b *bucket, id uint16, found header, items []*item, clean bool) *vb
 	v := &vbucket{
 		id: id, bucket: b, state: h.State, topology: h.Topology, log: h.Log, high: h.High, loaded: h.High, lastCAS: h.LastCAS,
 		snapStart: h.SnapStart, snapEnd: h.SnapEnd, disk: foundOnDisk(found), durability: b.newDurability(),
-		writers: map[uint64]*syncWrite{},
+		writers: map[uint64]*syncWrite{}, promotedFrom: found.SnapStart, promotedAt: found.High,
 	}
 	v.durability.highPrepared, v.durability.highCompleted, v.damage = h.HighPrepared, h.HighCompleted, h.Damage
 	if len(events) > 0 {
@@ -451,16 +454,17 @@ const compactExtras = 24
 // compact answers COMPACT_DB.
 func (c *conn) compact(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	extras := f.Extras()
-	switch {
+	switch v := b.vb(f.VBucket()); {
 	case len(extras) != compactExtras || f.KeyLen() != 0 || extras[17] != 0 || binary.BigEndian.Uint32(extras[20:]) != 0:
 		return c.answer(f, mcbp.StatusInvalid)
 	case b.flusher == nil:
 		return c.answer(f, mcbp.StatusNotSupported)
-	case b.vb(f.VBucket()) == nil:
+	case v == nil:
 		return c.answer(f, mcbp.StatusNotMyVBucket)
 	case c.end() != nil:
 		return c.answer(f, mcbp.StatusNotSupported) // waiting would hold the streams up
 	default:
+		v.page(c.node.opts.Now()) // engines expire the documents that they come across
 		if status, alive := c.awaitDisk(b.flusher.compacted()); alive {
 			return c.answer(f, status)
 		}

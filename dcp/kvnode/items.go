@@ -28,6 +28,8 @@ type item struct {
 	expiry uint32
 	// expired means that a deletion is due to expiry.
 	expired bool
+	// keepsExpiry is set in a client's new version that takes the expiry of the document that it replaces. It isn't stored.
+	keepsExpiry bool
 	// deleteTime is in Unix seconds.
 	deleteTime uint32
 	// kind says whether the version is a document or part of a durable write; level belongs to a prepare.

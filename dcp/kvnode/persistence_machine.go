@@ -65,11 +65,7 @@ func (h header) revived(clean bool, uuid uint64) header {
 	if clean || h.State != mcbp.VBucketActive {
 		return h
 	}
-	complete := h.High
-	if h.High < h.SnapEnd {
-		complete = h.SnapStart
-	}
-	h.Log = h.Log.branchAs(complete, uuid)
+	h.Log = h.Log.branchAs(h.SnapStart, uuid)
 	h.SnapStart, h.SnapEnd = h.High, h.High
 	return h
 }

@@ -197,16 +197,22 @@ func (v *vbucket) scan(r scanRequest, now time.Time) (found []entry, uuid uint64
 		return nil, 0, status
 	}
 	exists := r.Snapshot == nil || !r.Snapshot.SeqnoExists
+	empty := true // an expired document counts, but is not returned
 	for _, e := range v.items.newestFirst() {
 		exists = exists || e.seqno() == *r.Snapshot.Seqno
 		if key, ok := bytes.CutPrefix(e.key(), r.prefix); ok && r.Range.contains(key) {
-			if it := e.item(); it.live() && !it.expiredAt(now) {
+			it := e.item()
+			empty = empty && !it.live()
+			if it.live() && !it.expiredAt(now) {
 				found = append(found, e)
 			}
 		}
 	}
 	if !exists {
 		return nil, 0, mcbp.StatusNotStored
+	}
+	if empty {
+		return nil, 0, mcbp.StatusKeyNotFound
 	}
 	slices.SortFunc(found, func(a, b entry) int { return bytes.Compare(a.key(), b.key()) })
 	return r.Sampling.sample(found), v.log.uuid(), mcbp.StatusSuccess
@@ -254,9 +260,6 @@ func (c *conn) createScan(b *bucket, f mcbp.Frame) *mcbp.Packet {
 			return nil
 		}
 		found, uuid, status = v.scan(r, c.node.opts.Now())
-	}
-	if status == mcbp.StatusSuccess && len(found) == 0 {
-		status = mcbp.StatusKeyNotFound
 	}
 	if status != mcbp.StatusSuccess {
 		return c.answer(f, status)

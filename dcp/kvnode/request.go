@@ -133,11 +133,21 @@ func (c *conn) command(f mcbp.Frame) *mcbp.Packet {
 	case b == nil:
 		return c.answer(f, mcbp.StatusNoBucket)
 	case b.warming() && !answeredWhileWarming(f):
-		return c.answer(f, mcbp.StatusTemporaryFailure)
+		return c.answer(f, refusalWhileWarming(f.Opcode()))
 	case handlers.bucket == nil:
 		return c.answer(f, mcbp.StatusUnknownCommand)
 	}
-	return handlers.bucket(c, b, f)
+	for {
+		answer := handlers.bucket(c, b, f)
+		switch v := b.vb(f.VBucket()); {
+		case answer == nil || answer.Status != statusHeld:
+			return answer
+		case c.end() != nil: // waiting would hold the streams up
+			return c.answer(f, mcbp.StatusTemporaryFailure)
+		case v != nil && !c.hold(v):
+			return nil
+		}
+	}
 }
 
 // success is a successful answer with a value.
@@ -184,13 +194,18 @@ func (c *conn) errorMap(f mcbp.Frame) *mcbp.Packet {
 	return success(f, fmt.Appendf(nil, `{"version":%d,"revision":1,"errors":{}}`, version))
 }
 
+// noBucket is the name that deselects the bucket.
+const noBucket = "@no bucket@"
+
 // selectBucket answers SELECT_BUCKET. A DCP connection keeps the bucket that it was opened on.
 func (c *conn) selectBucket(f mcbp.Frame) *mcbp.Packet {
 	if c.end() != nil {
 		return c.answer(f, mcbp.StatusInvalid)
 	}
 	status := mcbp.StatusSuccess
-	if !c.maySelect(string(f.Key())) {
+	if string(f.Key()) == noBucket {
+		c.bucket.Store(nil)
+	} else if !c.maySelect(string(f.Key())) {
 		status = mcbp.StatusNoAccess
 	} else if !c.node.selectBucket(c, string(f.Key())) {
 		status = mcbp.StatusKeyNotFound

@@ -304,7 +304,7 @@ type operations struct{ hits, misses, sets, deletes atomic.Uint64 }
 func statGeneral(b *bucket, s stats, _ []string) mcbp.Status {
 	s.general(b.node)
 	s.storage(b)
-	s.add("ep_degraded_mode", strconv.FormatBool(!b.traffic.Load()))
+	s.add("ep_degraded_mode", strconv.FormatBool(b.degraded()))
 	s.addUint("ep_max_vbuckets", uint64(len(b.vbs)))
 	quota, used := uint64(b.quota.Load()), uint64(max(b.memory.Load(), 0))
 	s.addUint("ep_max_size", quota)
@@ -331,6 +331,7 @@ func statGeneral(b *bucket, s stats, _ []string) mcbp.Status {
 	}
 	s.addUint("curr_items", documents[mcbp.VBucketActive])
 	s.addUint("curr_items_tot", all)
+	s.addUint("ep_pending_ops", uint64(b.held.Load()))
 	s.addUint("ep_queue_size", unpersisted)
 	s.addUint("ep_snapshot_read_bytes", b.snapshots.read.Load())
 

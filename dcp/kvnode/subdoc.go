@@ -563,7 +563,9 @@ func (c *conn) changeParts(b *bucket, f mcbp.Frame, r *subdocRequest) *mcbp.Pack
 		if status != mcbp.StatusSuccess {
 			return c.refuse(f, status)
 		}
-		if b.refusesToStore(it) {
+		// Engines only use a plain deletion if it removes attributes, and none remain.
+		removes := it.deleted && len(it.value) == 0 && old != nil && old.datatype&mcbp.DatatypeXattr != 0
+		if b.degraded() && !removes {
 			return c.answer(f, mcbp.StatusTemporaryFailure)
 		}
 		it.key = key

@@ -25,16 +25,13 @@ func (c *conn) commandTimer(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return c.withJSON(mcbp.Response(f, mcbp.StatusSuccess), fmt.Appendf(nil, `{"total":%d}`, b.admissions.Load()))
 }
 
-// refusesToStore reports whether the bucket is degraded, and a client's new version has something to store. A deletion has, if it keeps attributes.
-func (b *bucket) refusesToStore(it *item) bool {
-	return !b.traffic.Load() && (!it.deleted || len(it.value) > 0)
-}
+func (b *bucket) degraded() bool { return !b.traffic.Load() }
 
 // hedged turns an answer that a degraded bucket can't be sure of into a temporary failure. An engine with value eviction may not have loaded a key
 // yet, and an ephemeral bucket may not have been given its vbuckets yet.
 func (b *bucket) hedged(status mcbp.Status) mcbp.Status {
 	unsure := status == mcbp.StatusKeyNotFound && !b.FullEviction || status == mcbp.StatusNotMyVBucket && b.ephemeral
-	if unsure && !b.traffic.Load() {
+	if unsure && b.degraded() {
 		return mcbp.StatusTemporaryFailure
 	}
 	return status

@@ -30,6 +30,9 @@ type vbucket struct {
 	// snapStart is the end of the last complete snapshot. snapEnd is the end of the one being received, which is
 	// complete when high reaches it.
 	snapStart, snapEnd uint64
+	// promotedAt is the high seqno at which the copy became active, and promotedFrom the end of its last complete snapshot then. As in engines,
+	// the disk has it inside that snapshot until its next change.
+	promotedFrom, promotedAt uint64
 	// snapCompleted is the newest durable write decided by the end of the snapshot, if its marker says so.
 	snapCompleted uint64
 	// collections are the scopes and collections; nil for those of a new bucket.
@@ -41,6 +44,8 @@ type vbucket struct {
 	streams []*activeStream
 	passive *passiveStream
 	waiters []*persistenceWaiter
+	// released is closed when the copy stops being pending; nil unless a request waits for that.
+	released chan struct{}
 	// nextExpiry is at most the earliest expiry, in Unix seconds; 0 if no document has one.
 	nextExpiry uint32
 	// backup blocks writes, for the end of a takeover that could not keep up with them.
@@ -129,12 +134,17 @@ func (v *vbucket) setState(state mcbp.VBucketState, topology []byte, transfer bo
 	if state == from {
 		return
 	}
+	if v.released != nil {
+		close(v.released)
+		v.released = nil
+	}
 	if state == mcbp.VBucketActive {
 		v.damage = nil
 	}
 	if state == mcbp.VBucketActive && !transfer {
 		complete, _ := v.snapshot()
 		v.log = v.log.branch(complete)
+		v.promotedFrom, v.promotedAt = complete, v.high
 		v.snapStart, v.snapEnd = v.high, v.high
 		v.closePassive()
 	}

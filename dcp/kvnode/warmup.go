@@ -17,8 +17,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// warmup loads a bucket from disk after a restart. Until it is done, the bucket answers every command with a temporary
-// failure, except a few STAT groups.
+// warmup loads a bucket from disk after a restart. Until it is done, the bucket refuses every command, except a few STAT groups.
 type warmup struct {
 	file  *disk.File
 	began time.Time
@@ -60,6 +59,14 @@ const (
 func answeredWhileWarming(f mcbp.Frame) bool {
 	group := string(f.Key())
 	return f.Opcode() == mcbp.OpStat && (group == warmupGroup || group == uuidGroup) || f.Opcode() == opGetCommandTimer
+}
+
+// refusalWhileWarming is a temporary failure, except for the commands for which engines don't hide that they have no vbuckets yet.
+func refusalWhileWarming(op mcbp.Opcode) mcbp.Status {
+	if op == mcbp.OpGetLocked || op == mcbp.OpRangeScanCreate || op == mcbp.OpObserveSeqno {
+		return mcbp.StatusNotMyVBucket
+	}
+	return mcbp.StatusTemporaryFailure
 }
 
 var errDown = errors.New("kvnode: the node is down")

@@ -61,7 +61,7 @@ func (c *conn) storeWithMeta(b *bucket, f mcbp.Frame) *mcbp.Packet {
 		it.value, _ = plain(it.value, it.datatype) // can't fail: split has already decompressed it
 		it.datatype &^= mcbp.DatatypeSnappy
 	}
-	if !b.traffic.Load() {
+	if b.degraded() {
 		return c.answer(f, mcbp.StatusTemporaryFailure)
 	}
 	var v *vbucket

@@ -10,10 +10,14 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/test/engine/daemon"
 )
 
@@ -67,11 +71,14 @@ func startDaemon(dir, name string, settings map[string]any) (*node, error) {
 		exited  chan struct{}
 		said    bytes.Buffer
 	)
-	kill := func() error {
-		err := process.Process.Kill()
-		<-exited
-		return err
+	endBy := func(signal os.Signal) func() error {
+		return func() error {
+			err := process.Process.Signal(signal)
+			<-exited
+			return err
+		}
 	}
+	kill := endBy(os.Kill)
 	start := func() error {
 		if err := os.Remove(prepared.Ready); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return err
@@ -108,7 +115,20 @@ func startDaemon(dir, name string, settings map[string]any) (*node, error) {
 		return kv.Endpoint{Node: name, Addr: prepared.Addr, Credentials: kv.Credentials{User: user, Password: password}}
 	}
 	return &node{
-		name: name, endpoint: login(daemon.User), system: prepared.Local, kill: kill, start: start, close: func() { _ = kill() },
+		name: name, endpoint: login(daemon.User), system: prepared.Local, kill: kill, stop: endBy(syscall.SIGTERM), start: start, close: func() { _ = kill() },
+		stallDisk: func(b *bucket) {
+			const stopPersistence = 0x80
+			answer, err := b.Do(b.t.Context(), &mcbp.Packet{Opcode: stopPersistence})
+			require.NoError(b.t, err)
+			require.Equal(b.t, mcbp.StatusSuccess, answer.Status())
+			eventually(b.t, "the flusher has paused", func() bool { return b.stat("", "ep_flusher_state") == "paused" })
+		},
+		holdWarmup: func(t *testing.T, bucket string) func() {
+			// After a clean stop, warm-up first records in this file that the next one may not be clean, and retries until it can.
+			blocked := filepath.Join(prepared.Dir, bucket, "stats.json.new")
+			require.NoError(t, os.Mkdir(blocked, 0o700))
+			return func() { require.NoError(t, os.Remove(blocked)) }
+		},
 		lacking: func(_ *testing.T, privilege, _ string) kv.Endpoint { return login(without(privilege)) },
 	}, nil
 }

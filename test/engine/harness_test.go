@@ -34,9 +34,13 @@ type node struct {
 	endpoint kv.Endpoint
 	// system is the address of a system port. Only real engines that we started have one.
 	system string
-	// kill ends the node without warning; start starts it again on its files. Both are nil for nodes that we did not
+	// kill ends the node without warning, and stop cleanly; start starts it again on its files. They are nil for nodes that we did not
 	// start.
-	kill, start func() error
+	kill, stop, start func() error
+	// holdWarmup keeps the next warm-up of a bucket that was stopped cleanly from loading any vbucket, until release is called.
+	holdWarmup func(t *testing.T, bucket string) (release func())
+	// stallDisk keeps a bucket's changes from its disk until the node has been killed.
+	stallDisk func(b *bucket)
 	// lacking returns an account that lacks one privilege, on a node that has the bucket. It is nil for nodes that we
 	// did not start.
 	lacking func(t *testing.T, privilege, bucket string) kv.Endpoint
@@ -99,19 +103,25 @@ func startNode(dir, name string) (*node, error) {
 	case *program != "":
 		return startDaemon(dir, name, nil)
 	}
-	return startEmbedded(dir+"/"+name, name)
+	return startEmbedded(kvnode.Options{Name: name, Dir: dir + "/" + name})
 }
 
-func startEmbedded(dir, name string) (*node, error) {
-	options := kvnode.Options{Name: name, Dir: dir, BucketsOnDemand: true, DiskNoSync: true}
+func startEmbedded(options kvnode.Options) (*node, error) {
+	name := options.Name
+	options.BucketsOnDemand, options.DiskNoSync, options.AbortsWrongWrites = true, true, true
 	n, err := kvnode.Start(options)
 	if err != nil {
 		return nil, err
 	}
 	return &node{
 		name: name, endpoint: kv.Endpoint{Node: name, Addr: n.Addr()},
-		kill:  func() error { n.Kill(); return nil },
-		start: n.Restart,
+		kill: func() error { n.Kill(); n.SetDiskRate(0); return nil },
+		stop: n.Stop, start: n.Restart,
+		stallDisk: func(*bucket) { n.SetDiskRate(1) },
+		holdWarmup: func(*testing.T, string) func() {
+			n.SetDiskRate(1)
+			return func() { n.SetDiskRate(0) }
+		},
 		close: func() { _ = n.Close() }, // it goes with its folder
 		lacking: func(t *testing.T, privilege, bucket string) kv.Endpoint {
 			weak, err := kvnode.Start(kvnode.Options{Name: name, WithoutPrivileges: []string{privilege}})
@@ -191,6 +201,11 @@ func deletion(name string) *mcbp.Packet {
 
 // create creates the bucket on its node and connects to it.
 func (b *bucket) create() {
+	b.beginWarmup()
+	b.awaitWarmup()
+}
+
+func (b *bucket) beginWarmup() {
 	admin := connect(b.t, b.node.endpoint, "")
 	defer func() { _ = admin.Close() }()
 	eventually(b.t, "the bucket is created", func() bool {
@@ -201,6 +216,9 @@ func (b *bucket) create() {
 		return err == nil
 	})
 	b.Client = connect(b.t, b.node.endpoint, b.name)
+}
+
+func (b *bucket) awaitWarmup() {
 	eventually(b.t, "the bucket is warm", func() bool {
 		warmup, err := b.Warmup(b.t.Context())
 		require.NoError(b.t, err)

@@ -109,12 +109,12 @@ func (b *bucket) durableSet(vb uint16, key string) mcbp.Status {
 
 // A pending copy serves no reads before it is active. Engines keep the client waiting until the copy goes from pending
 // to active, whatever states it has in between, and a bucket with such a client cannot be deleted. The embedded node
-// answers at once that the client should retry.
+// sends the client away as soon as the copy is a replica or dead.
 func TestAPendingCopyServesNoRead(t *testing.T) {
 	b := createServing(t)
 	b.fill(3, 1)
-	waits := *program != "" || *endpoints != ""
 	for _, next := range []mcbp.VBucketState{mcbp.VBucketActive, mcbp.VBucketReplica, mcbp.VBucketDead} {
+		waits := *program != "" || *endpoints != "" || next == mcbp.VBucketActive
 		b.become(3, mcbp.VBucketPending)
 		reader := connect(t, b.node.endpoint, b.name)
 		answered := make(chan error, 1)
@@ -132,11 +132,11 @@ func TestAPendingCopyServesNoRead(t *testing.T) {
 			case <-time.After(50 * time.Millisecond):
 			}
 		}
-		stillWaits()
-		if !waits {
-			require.ErrorIs(t, <-answered, mcbp.StatusTemporaryFailure)
-		}
+		eventually(t, "the request is held", func() bool { return b.stat("", "ep_pending_ops") == "1" })
 		b.become(3, next)
+		if !waits {
+			require.ErrorIs(t, <-answered, mcbp.StatusNotMyVBucket)
+		}
 		if next != mcbp.VBucketActive {
 			stillWaits()
 			b.become(3, mcbp.VBucketActive)

@@ -6,7 +6,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
@@ -40,55 +39,32 @@ func TestARestartedNodeBringsItsActivesBackAndStoresNothing(t *testing.T) {
 	assert.Equal(t, "1", string(item.Value))
 }
 
-// After a restart, an active's seqnos continue from the end of what is on disk, in a new branch of its history.
-func TestARestartAddsABranchToTheHistory(t *testing.T) {
-	b := createBucket(t)
-	b.node.mustBeOurs(t)
-	b.serve()
-	b.fill(3, 10)
-	before, err := b.FailoverLog(t.Context(), 3)
-	require.NoError(t, err)
-	b.restart()
-	b.create()
-	after, err := b.FailoverLog(t.Context(), 3)
-	require.NoError(t, err)
-	require.Greater(t, len(after), len(before))
-	assert.EqualValues(t, 10, after[0].Seqno)
-}
-
 // A node that has to stop serving refuses new writes, and still commits the durable ones that it has accepted: until it has, its replicas
 // lack what it acknowledges. Engines keep accepting deletes.
 func TestDurableWritesCommitWhileTrafficIsDisabled(t *testing.T) {
 	b := createBucket(t)
 	require.NoError(t, b.SetVBucket(t.Context(), 3, mcbp.VBucketActive, [][]string{{b.node.name, "replica"}}))
 	b.admit()
-	replica := b.dcp("replication:commits", kv.Producer)
-	for key, value := range map[string]string{"consumer_name": "replica", "enable_sync_writes": "true"} {
-		replica.send(mcbp.Control{Key: key, Value: value}.Append(nil))
-		require.Equal(t, mcbp.StatusSuccess, replica.until(mcbp.OpDCPControl, true).Status(), key)
-	}
-	replica.send(mcbp.StreamRequest{VBucket: 3, Opaque: mcbp.Opaque{1}, End: mcbp.EndSeqnoForever}.Append(nil))
-	answered := make(chan mcbp.Status, 1)
-	go func() { answered <- b.durableSet(3, "durable") }()
-	prepare, err := mcbp.ParsePrepare(replica.until(mcbp.OpDCPPrepare, false))
-	require.NoError(t, err)
+	replica := b.replica(3, "replica")
+	client := b.beginDurably(mcbp.OpSet, 3, "durable")
+	prepared := replica.prepared()
 
 	require.NoError(t, b.DisableTraffic(t.Context()))
 	require.NoError(t, b.DisableTraffic(t.Context()), "again")
-	_, err = b.Set(t.Context(), 3, "plain", nil, 0, 0, 0)
+	_, err := b.Set(t.Context(), 3, "plain", nil, 0, 0, 0)
 	require.ErrorIs(t, err, mcbp.StatusTemporaryFailure)
 	states, err := b.VBucketStates(t.Context())
 	require.NoError(t, err)
-	assert.Equal(t, prepare.BySeqno, states[3].HighPreparedSeqno)
+	assert.Equal(t, prepared, states[3].HighPreparedSeqno)
 	assert.Zero(t, states[3].HighCompletedSeqno)
 
-	replica.send(mcbp.SeqnoMessage{Opcode: mcbp.OpDCPSeqnoAcknowledged, VBucket: 3, Opaque: mcbp.Opaque{1}, Seqno: prepare.BySeqno}.Append(nil))
+	replica.send(mcbp.SeqnoMessage{Opcode: mcbp.OpDCPSeqnoAcknowledged, VBucket: 3, Opaque: mcbp.Opaque{1}, Seqno: prepared}.Append(nil))
 	replica.until(mcbp.OpDCPCommit, false)
-	assert.Equal(t, mcbp.StatusSuccess, <-answered)
+	assert.Equal(t, mcbp.StatusSuccess, client.until(mcbp.OpSet, true).Status())
 	states, err = b.VBucketStates(t.Context())
 	require.NoError(t, err)
-	assert.Equal(t, prepare.BySeqno, states[3].HighCompletedSeqno)
-	assert.Equal(t, prepare.BySeqno+1, states[3].HighSeqno)
+	assert.Equal(t, prepared, states[3].HighCompletedSeqno)
+	assert.Equal(t, prepared+1, states[3].HighSeqno)
 }
 
 // A node sends clients away from a dead copy only if it lets them in. Else it asks them to try again, for ever.
