@@ -45,6 +45,7 @@ func OpenAgent(ctx context.Context, config AgentConfig) (*Agent, error) {
 		Endpoint: func(node, addr string) kv.Endpoint { return settings.AgentEndpoint(a.config.Load(), node, addr) },
 		Listen:   config.Listen, Listener: config.Listener, State: config.State, Release: config.Release, Errors: &catalog.PeerErrors,
 		Log: config.Log, Metrics: config.Metrics, ActorSystem: config.ActorSystem, SetUsers: config.SetUsers, EngineFolder: config.EngineFolder,
+		AfterAdmission: config.AfterAdmission,
 	}
 	if config.Peers != nil {
 		options.Peers = func() (*tls.Config, error) { return a.config.Load().Peers() }
@@ -57,7 +58,7 @@ func OpenAgent(ctx context.Context, config AgentConfig) (*Agent, error) {
 
 // Reconfigure applies a changed configuration while the agent is open. New credentials, certificates, Mechanisms and AllowPlainAuth
 // apply to new connections. A configuration that [OpenAgent] would refuse changes nothing. restart lists the changed fields that take effect
-// only with the next [OpenAgent]. Release, Log, Metrics, ActorSystem, SetUsers, Dial and LookupHost are ignored.
+// only with the next [OpenAgent]. Release, Log, Metrics, ActorSystem, SetUsers, AfterAdmission, Dial and LookupHost are ignored.
 func (a *Agent) Reconfigure(config AgentConfig) (restart []string, err error) {
 	if !a.host.Root().Alive() {
 		return nil, a.closedError()

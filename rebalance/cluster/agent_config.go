@@ -60,6 +60,10 @@ type AgentConfig struct {
 	// uses the new accounts. Calls never overlap, and often have the same arguments as the previous call. Leave SetUsers nil if the engine's users
 	// are managed elsewhere.
 	SetUsers func(ctx context.Context, passwords, privileges []byte) error
+	// AfterAdmission is called when the agent has enabled a bucket's traffic, before the manager learns of it. Until then a restarted engine serves reads,
+	// touches and deletions from copies that may be outdated, so a program that keeps applications out can now let them in. Calls may overlap, and
+	// one is missed if the agent dies at that moment. It may be nil.
+	AfterAdmission func(ctx context.Context, bucket string)
 
 	// Release is the version reported to managers, for display only.
 	Release string

@@ -350,7 +350,7 @@ func (h *hosts) replacement(t *testing.T) {
 	h.agents[1].kill()
 	h.agents[1].start()
 
-	old := kv.Credentials{User: "@ns_server", Password: strings.TrimSpace(h.read("cluster/n0/password"))}
+	old := h.clusterLogin()
 	next := kv.Credentials{User: old.User, Password: "the next password"}
 	everywhere := func(first, second, accepted, refused kv.Credentials) {
 		for i, agent := range h.agents {

@@ -115,7 +115,7 @@ func keepDaemon(file *config.Agent, agent *rebalance.AgentConfig) (keeper *daemo
 		return nil, nil, err
 	}
 	keeper = daemon.NewKeeper(engine)
-	agent.SetUsers = keeper.SetUsers
+	agent.SetUsers, agent.AfterAdmission = keeper.SetUsers, keeper.AfterAdmission
 	ctx, cancel := context.WithCancel(context.Background())
 	var keeping sync.WaitGroup
 	keeping.Go(func() { keeper.Run(ctx, agent.Log.With("part", "keeper")) })

@@ -1,6 +1,7 @@
 package engineconn
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
 	"sync"
@@ -12,6 +13,9 @@ import (
 
 // Connections keeps track of open connections, so that those to a node that is back can retry at once.
 type Connections struct {
+	// AfterAdmission is called when a connection has enabled a bucket's traffic. It may be nil.
+	AfterAdmission func(ctx context.Context, bucket string)
+
 	// shut counts how often any node was made to refuse clients.
 	shut atomic.Int64
 	mu   sync.Mutex
@@ -32,6 +36,9 @@ func (c *Connections) Dial(find func(node string) (endpoint func() kv.Endpoint, 
 
 func (c *Connections) dial(node string, endpoint func() kv.Endpoint, bucket string, log *slog.Logger) KV {
 	s := newSession(endpoint, bucket, &c.shut, log)
+	if c.AfterAdmission != nil {
+		s.afterAdmission = func(ctx context.Context) { c.AfterAdmission(ctx, bucket) }
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.open == nil {

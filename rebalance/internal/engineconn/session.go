@@ -83,6 +83,8 @@ type sessionKV struct {
 	shut *atomic.Int64
 	// closed is called when the connection is closed.
 	closed func()
+	// afterAdmission is called when traffic has been enabled. It may be nil.
+	afterAdmission func(ctx context.Context)
 }
 
 // admission records that a node lets clients in. It is valid until the connection breaks or clients are refused again.
@@ -195,6 +197,9 @@ func (s sessionKV) EnableTraffic(ctx context.Context) error {
 		err := c.EnableTraffic(ctx)
 		if err == nil {
 			s.admitted.Store(&admission{c, shut})
+		}
+		if err == nil && s.afterAdmission != nil {
+			s.afterAdmission(ctx)
 		}
 		return err
 	})

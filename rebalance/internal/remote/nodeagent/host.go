@@ -61,10 +61,11 @@ type Options struct {
 	Metrics prometheus.Registerer
 	// ActorSystem is as in [actors.Options].
 	ActorSystem *actor.ActorSystem
-	// LocalTLS, EngineFolder and SetUsers are as in cluster.AgentConfig.
-	LocalTLS     string
-	EngineFolder string
-	SetUsers     func(ctx context.Context, passwords, privileges []byte) error
+	// LocalTLS, EngineFolder, SetUsers and AfterAdmission are as in cluster.AgentConfig.
+	LocalTLS       string
+	EngineFolder   string
+	SetUsers       func(ctx context.Context, passwords, privileges []byte) error
+	AfterAdmission func(ctx context.Context, bucket string)
 }
 
 // Host is a running agent. Its methods may be called from any goroutine.
@@ -97,7 +98,7 @@ func Open(ctx context.Context, o Options) (*Host, error) {
 	h := &Host{
 		Options: o, system: actors.NewSystem(actors.Options{Logger: o.Log, ActorSystem: o.ActorSystem, NamePrefix: "shearpin-agent/" + o.Node + "/"}),
 		replicationEvents: actors.NewBus[dcp.Event](), supervisorEvents: actors.NewBus[supervisor.Event](),
-		nodes: &nodes{own: o.Node, engine: o.Own, endpoint: o.Endpoint}, connections: new(engineconn.Connections),
+		nodes: &nodes{own: o.Node, engine: o.Own, endpoint: o.Endpoint}, connections: &engineconn.Connections{AfterAdmission: o.AfterAdmission},
 		users: &users{apply: o.SetUsers, turn: make(chan struct{}, 1)}, reportedStopping: make(chan struct{}),
 	}
 	h.replicationEvents.Hear(func(e dcp.Event) { actors.Publish(h.system, e) })

@@ -22,6 +22,7 @@ const (
 	privilegesFile = "rbac.json"
 	keeperFile     = "keeper.password"
 	usersFile      = "users.json"
+	filesLock      = "files.lock"
 )
 
 // keeperUser is how the agent logs in on the local port. Its password never changes, so that no mistake in the configuration can lock it out.
@@ -31,7 +32,7 @@ type object = map[string]any
 
 // write writes the daemon's files. Both the engine's command and the agent call it. received replaces usersFile, unless it is nil.
 func (c *Config) write(ctx context.Context, received []byte) error {
-	writing, err := lock(c.path("files.lock"), true)
+	writing, err := lock(c.path(filesLock), true)
 	if err != nil {
 		return err
 	}
@@ -63,18 +64,37 @@ func (c *Config) write(ctx context.Context, received []byte) error {
 		}
 		all.Hashes[user] = hashes
 	}
-	all.Privileges[c.User] = users.Privileges{Domain: "local", Node: []string{"all"}, Buckets: map[string][]string{"*": {"all"}}}
-	all.Privileges[keeperUser] = users.Privileges{Domain: "local", Node: []string{"NodeSupervisor"}, Buckets: map[string][]string{}}
-	for name, content := range map[string]object{settingsFile: settings, passwordsFile: all.Hashes, privilegesFile: all.Privileges} {
-		text, err := json.MarshalIndent(content, "", "  ")
-		if err == nil {
-			err = replace(c.path(name), text)
-		}
-		if err != nil {
-			return err
-		}
+	if err := c.writeJSON(settingsFile, settings); err != nil {
+		return err
 	}
-	return nil
+	if err := c.writeJSON(passwordsFile, all.Hashes); err != nil {
+		return err
+	}
+	return c.writePrivileges(all.Privileges, c.readGate())
+}
+
+// keeperEntry is the entry of keeperUser in privilegesFile.
+type keeperEntry struct {
+	users.Privileges
+	Gate gate `json:"gate,omitzero"`
+}
+
+// writePrivileges writes the entries of applications, which it modifies, and those of our own users. The caller holds the lock.
+func (c *Config) writePrivileges(entries object, g gate) error {
+	for _, entry := range entries {
+		g.restrict(entry)
+	}
+	entries[c.User] = users.Privileges{Domain: "local", Node: []string{"all"}, Buckets: map[string][]string{"*": {"all"}}}
+	entries[keeperUser] = keeperEntry{users.Privileges{Domain: "local", Node: []string{"NodeSupervisor"}, Buckets: map[string][]string{"*": {"SimpleStats"}}}, g}
+	return c.writeJSON(privilegesFile, entries)
+}
+
+func (c *Config) writeJSON(name string, content object) error {
+	text, err := json.MarshalIndent(content, "", "  ")
+	if err != nil {
+		return err
+	}
+	return replace(c.path(name), text)
 }
 
 // accounts is the content of usersFile: the users of applications, as last received.

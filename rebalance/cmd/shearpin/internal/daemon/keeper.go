@@ -56,6 +56,8 @@ type Keeper struct {
 	// content of users.
 	applied    [sha256.Size]byte
 	usersKnown bool
+	// gate is the one that the daemon uses; nil until it has been read on this connection.
+	gate *gate
 }
 
 // NewKeeper returns a keeper for a daemon.
@@ -93,8 +95,8 @@ func (k *Keeper) publish(failure, last string, log *slog.Logger) string {
 	return problem
 }
 
-// Run updates the daemon after each of its starts, and whenever a password, the certificate or the settings have changed, until ctx ends. It never gives
-// up, and logs each problem once.
+// Run updates the daemon after each of its starts, and whenever a password, the certificate, the settings or its buckets have changed, until ctx ends. It
+// never gives up, and logs each problem once.
 func (k *Keeper) Run(ctx context.Context, log *slog.Logger) {
 	defer func() {
 		k.turn <- struct{}{}
@@ -111,6 +113,7 @@ func (k *Keeper) Run(ctx context.Context, log *slog.Logger) {
 			if updated {
 				log.Info("daemon_updated")
 			}
+			err = errors.Join(err, k.openBuckets(ctx))
 			if k.client != nil {
 				lost, interval = k.client.Done(), keepInterval
 			}
@@ -180,7 +183,7 @@ func (k *Keeper) hangUp() {
 	if k.client != nil {
 		_ = k.client.Close() // it may be broken already
 	}
-	k.client, k.applied, k.usersKnown = nil, [sha256.Size]byte{}, false
+	k.client, k.applied, k.usersKnown, k.gate = nil, [sha256.Size]byte{}, false, nil
 }
 
 // update brings the daemon up to date if it isn't. A restarted daemon needs its certificate even if the files can't be written, so one
