@@ -194,25 +194,6 @@ func (c *Client) EnableTraffic(ctx context.Context) error {
 	return err
 }
 
-// opGetCommandTimer asks for the selected bucket's histogram of the durations of one command.
-const opGetCommandTimer mcbp.Opcode = 0xf3
-
-// EverAdmitted reports whether the selected bucket has answered an ENABLE_TRAFFIC, on any connection, since it was loaded. A refusal counts too. The
-// answer comes from the engine's command timings, so it is false again after an administrator has reset the statistics.
-func (c *Client) EverAdmitted(ctx context.Context) (bool, error) {
-	f, err := c.request(ctx, &mcbp.Packet{Opcode: opGetCommandTimer, Extras: []byte{byte(mcbp.OpEnableTraffic)}})
-	if err != nil {
-		return false, err
-	}
-	var timings struct {
-		Total *uint64 `json:"total"`
-	}
-	if err := json.Unmarshal(f.Value(), &timings); err != nil || timings.Total == nil {
-		return false, &ProtocolError{Answer: f.String(), Why: "no total in the timings of ENABLE_TRAFFIC"}
-	}
-	return *timings.Total > 0, nil
-}
-
 // DisableTraffic makes the selected bucket refuse to store values, with mcbp.StatusTemporaryFailure, until traffic is enabled again. Durable writes that
 // were accepted before still commit, and replication goes on. Clients can still read, touch and delete, and documents still expire.
 func (c *Client) DisableTraffic(ctx context.Context) error {

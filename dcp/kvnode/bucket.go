@@ -43,10 +43,9 @@ type bucket struct {
 	held atomic.Int64
 	// uuid is what CREATE_BUCKET gave this load of the bucket. It isn't stored.
 	uuid string
-	// traffic means that clients may store documents. admissions counts the answers to ENABLE_TRAFFIC, refusals too.
-	traffic    atomic.Bool
-	admissions atomic.Uint64
-	config     atomic.Pointer[clusterConfig]
+	// traffic means that clients may store documents.
+	traffic atomic.Bool
+	config  atomic.Pointer[clusterConfig]
 	// manifest lists the collections; nil means the default manifest.
 	manifest atomic.Pointer[manifest]
 	vbs      []atomic.Pointer[vbucket]

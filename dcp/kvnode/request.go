@@ -88,7 +88,6 @@ var commands = func() (all [256]command) {
 		mcbp.OpCompactDB:           {bucket: (*conn).compact},
 		mcbp.OpEnableTraffic:       {layout: bare, bucket: (*conn).setTraffic},
 		mcbp.OpDisableTraffic:      {layout: bare, bucket: (*conn).setTraffic},
-		opGetCommandTimer:          {layout: &layout{extras: 1 << 1}, bucket: (*conn).commandTimer},
 		mcbp.OpSetParam:            {layout: &layout{extras: 1 << 4, key: must, value: must}, bucket: (*conn).setParam},
 		mcbp.OpCollectionsManifest: {layout: bare, bucket: (*conn).collectionsManifest},
 		mcbp.OpSetManifest:         {layout: &layout{extras: none, value: must}, bucket: (*conn).setManifest},
@@ -124,9 +123,6 @@ func (c *conn) command(f mcbp.Frame) *mcbp.Packet {
 		return c.describeBuckets(f, name)
 	}
 	b := c.bucket.Load()
-	if b != nil && f.Opcode() == mcbp.OpEnableTraffic {
-		defer b.admissions.Add(1)
-	}
 	switch {
 	case f.Opcode() == mcbp.OpStat && string(f.Key()) == threadsGroup:
 		return c.statThreads(f)
@@ -547,8 +543,6 @@ func (v Version) privilegeFor(f mcbp.Frame) string {
 		if strings.HasPrefix(string(f.Key()), bucketDetailsGroup) || string(f.Key()) == threadsGroup {
 			return "Stats"
 		}
-		return "SimpleStats"
-	case opGetCommandTimer:
 		return "SimpleStats"
 	case mcbp.OpDCPOpen:
 		if open, err := mcbp.ParseOpen(f); err == nil && open.Flags&mcbp.OpenFlagProducer == 0 {

@@ -1,10 +1,6 @@
 package kvnode
 
-import (
-	"fmt"
-
-	"github.com/shearpin/shearpin/dcp/mcbp"
-)
+import "github.com/shearpin/shearpin/dcp/mcbp"
 
 // Before ENABLE_TRAFFIC and after DISABLE_TRAFFIC a bucket is degraded, as in engines: it only refuses to store values. Clients still read, lock,
 // touch and delete the documents that exist, and documents still expire. Touches, deletions and expiry take new seqnos.
@@ -12,17 +8,6 @@ import (
 func (c *conn) setTraffic(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	b.traffic.Store(f.Opcode() == mcbp.OpEnableTraffic)
 	return c.answer(f, mcbp.StatusSuccess)
-}
-
-// opGetCommandTimer asks how often the selected bucket has answered a command, and how long that took.
-const opGetCommandTimer mcbp.Opcode = 0xf3
-
-// commandTimer answers GET_CMD_TIMER. The node only counts ENABLE_TRAFFIC, and keeps no times.
-func (c *conn) commandTimer(b *bucket, f mcbp.Frame) *mcbp.Packet {
-	if mcbp.Opcode(f.Extras()[0]) != mcbp.OpEnableTraffic {
-		return c.answer(f, mcbp.StatusNotSupported)
-	}
-	return c.withJSON(mcbp.Response(f, mcbp.StatusSuccess), fmt.Appendf(nil, `{"total":%d}`, b.admissions.Load()))
 }
 
 func (b *bucket) degraded() bool { return !b.traffic.Load() }

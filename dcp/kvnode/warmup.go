@@ -58,13 +58,16 @@ const (
 
 func answeredWhileWarming(f mcbp.Frame) bool {
 	group := string(f.Key())
-	return f.Opcode() == mcbp.OpStat && (group == warmupGroup || group == uuidGroup) || f.Opcode() == opGetCommandTimer
+	return f.Opcode() == mcbp.OpStat && (group == warmupGroup || group == uuidGroup)
 }
 
 // refusalWhileWarming is a temporary failure, except for the commands for which engines don't hide that they have no vbuckets yet.
 func refusalWhileWarming(op mcbp.Opcode) mcbp.Status {
-	if op == mcbp.OpGetLocked || op == mcbp.OpRangeScanCreate || op == mcbp.OpObserveSeqno {
+	switch op {
+	case mcbp.OpGetLocked, mcbp.OpRangeScanCreate, mcbp.OpObserveSeqno:
 		return mcbp.StatusNotMyVBucket
+	case mcbp.OpGetRandomKey:
+		return mcbp.StatusKeyNotFound
 	}
 	return mcbp.StatusTemporaryFailure
 }

@@ -3,6 +3,8 @@ package engine
 import (
 	"encoding/base64"
 	"encoding/binary"
+	"encoding/json"
+	"fmt"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -82,6 +84,25 @@ func TestTheNewestBranchBeginsWhereAnActiveWasLoaded(t *testing.T) {
 	b.persist(3)
 	b.crash()
 	assert.Equal(t, []uint64{12, 10, 0}, b.branches(3))
+}
+
+// The first checkpoint says the same, also after a clean stop, and whatever the engine or a client has changed since.
+func TestTheFirstCheckpointStartsWhereAnActiveWasLoaded(t *testing.T) {
+	b := createRestartable(t)
+	b.fill(3, 10)
+	plain := b.config
+	for i, reload := range []func(){b.crash, b.stopAndLoad} {
+		loaded := fmt.Sprint(b.copyOf(3).HighSeqno)
+		b.config = plain + ";collection_manifest=" + base64.RawURLEncoding.EncodeToString(manifest(uint64(i+1), []string{"orders:8", "orders:8 carts:a"}[i]).Text)
+		reload()
+		assert.Equal(t, loaded, b.stat("checkpoint", "vb_3:id_1:snap_start"), "load %d", i)
+		b.touch(3, key(uint64(i+1)))
+		_, err := b.Delete(t.Context(), 3, key(uint64(i+5)), 0)
+		require.NoError(t, err)
+		b.chain(3, b.node.name, fmt.Sprint("replica", i))
+		b.persist(3)
+		assert.Equal(t, loaded, b.stat("checkpoint", "vb_3:id_1:snap_start"), "load %d, after changes", i)
+	}
 }
 
 // An entry is on disk before warm-up ends, so even crashes in quick succession add one each, and push the oldest out.
@@ -180,6 +201,7 @@ func TestAnActiveInsideASnapshotIsLoadedAtItsLastCompleteOne(t *testing.T) {
 	b.crash()
 	assert.EqualValues(t, 15, b.copyOf(3).HighSeqno)
 	assert.Equal(t, []uint64{5, 5, 0}, b.branches(3))
+	t.Log("first checkpoint:", b.stat("checkpoint", "vb_3:id_1:snap_start"))
 }
 
 // A prepare on disk counts for the new branch. It commits before admission, as soon as the topology from disk has a majority for it.
@@ -194,6 +216,7 @@ func TestALoadedPrepareCommitsBeforeAdmission(t *testing.T) {
 	loaded := b.copyOf(3)
 	assert.Equal(t, [][]string{{b.node.name, "replica"}}, loaded.Topology)
 	assert.EqualValues(t, 3, loaded.HighSeqno)
+	assert.Equal(t, "3", b.stat("checkpoint", "vb_3:id_1:snap_start"))
 
 	replica := b.replica(3, "replica")
 	replica.confirm(3, replica.prepared())
@@ -318,13 +341,16 @@ func (b *bucket) loadSlowly() (release func()) {
 
 // The statistics only say whether clients are admitted now. The timings of commands say whether they ever were, in this load.
 func TestABucketTellsWhetherItWasEverAdmitted(t *testing.T) {
+	realEngine(t, "timings of commands")
 	b := createRestartable(t)
 	ever := func() bool {
-		other := connect(t, b.node.endpoint, b.name)
-		defer func() { _ = other.Close() }()
-		was, err := other.EverAdmitted(t.Context())
+		const getCommandTimer = 0xf3
+		answer, err := b.Do(t.Context(), &mcbp.Packet{Opcode: getCommandTimer, Extras: []byte{byte(mcbp.OpEnableTraffic)}})
 		require.NoError(t, err)
-		return was
+		require.Equal(t, mcbp.StatusSuccess, answer.Status())
+		var timings struct{ Total int }
+		require.NoError(t, json.Unmarshal(answer.Value(), &timings))
+		return timings.Total > 0
 	}
 	require.NoError(t, b.DisableTraffic(t.Context()))
 	assert.True(t, ever())
