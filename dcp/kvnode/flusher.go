@@ -396,7 +396,7 @@ func restored(b *bucket, id uint16, found header, items []*item, clean bool) *vb
 	}
 	h := found.revived(clean, newUUID())
 	v := &vbucket{
-		id: id, bucket: b, state: h.State, topology: h.Topology, log: h.Log, high: h.High, loaded: h.High, lastCAS: h.LastCAS,
+		id: id, bucket: b, state: h.State, topology: h.Topology, log: h.Log, high: h.High, loaded: found.SnapStart, lastCAS: h.LastCAS,
 		snapStart: h.SnapStart, snapEnd: h.SnapEnd, disk: foundOnDisk(found), durability: b.newDurability(),
 		writers: map[uint64]*syncWrite{}, promotedFrom: found.SnapStart, promotedAt: found.High,
 	}

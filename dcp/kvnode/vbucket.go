@@ -25,7 +25,7 @@ type vbucket struct {
 	// high is the newest seqno, lastCAS the largest CAS assigned or received. visible is the newest seqno with a
 	// document or deletion; prepares and aborts do not raise it.
 	high, lastCAS, visible uint64
-	// loaded is the seqno that the copy had when it was read from disk. It never changes.
+	// loaded is the seqno that the copy had when it was read from disk, or the end of its last complete snapshot then. It never changes.
 	loaded uint64
 	// snapStart is the end of the last complete snapshot. snapEnd is the end of the one being received, which is
 	// complete when high reaches it.

@@ -201,7 +201,7 @@ func TestAnActiveInsideASnapshotIsLoadedAtItsLastCompleteOne(t *testing.T) {
 	b.crash()
 	assert.EqualValues(t, 15, b.copyOf(3).HighSeqno)
 	assert.Equal(t, []uint64{5, 5, 0}, b.branches(3))
-	t.Log("first checkpoint:", b.stat("checkpoint", "vb_3:id_1:snap_start"))
+	assert.Equal(t, "5", b.stat("checkpoint", "vb_3:id_1:snap_start"))
 }
 
 // A prepare on disk counts for the new branch. It commits before admission, as soon as the topology from disk has a majority for it.
