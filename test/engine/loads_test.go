@@ -93,7 +93,8 @@ func TestTheFirstCheckpointStartsWhereAnActiveWasLoaded(t *testing.T) {
 	plain := b.config
 	for i, reload := range []func(){b.crash, b.stopAndLoad} {
 		loaded := fmt.Sprint(b.copyOf(3).HighSeqno)
-		b.config = plain + ";collection_manifest=" + base64.RawURLEncoding.EncodeToString(manifest(uint64(i+1), []string{"orders:8", "orders:8 carts:a"}[i]).Text)
+		newer := manifest(uint64(i+1), []string{"orders:8", "orders:8 carts:a"}[i])
+		b.config = plain + ";collection_manifest=" + base64.RawURLEncoding.EncodeToString(newer.Text)
 		reload()
 		assert.Equal(t, loaded, b.stat("checkpoint", "vb_3:id_1:snap_start"), "load %d", i)
 		b.touch(3, key(uint64(i+1)))
@@ -279,7 +280,8 @@ func TestDocumentsExpireBeforeAdmission(t *testing.T) {
 		var ahead atomic.Int64
 		if *program == "" { // the embedded node has one pager for all buckets, which follows its clock
 			var err error
-			on, err = startEmbedded(kvnode.Options{Name: "paging", Dir: t.TempDir(), Now: func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }})
+			now := func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
+			on, err = startEmbedded(kvnode.Options{Name: "paging", Dir: t.TempDir(), Now: now})
 			require.NoError(t, err)
 			t.Cleanup(on.close)
 		}

@@ -85,7 +85,8 @@ func (c *Config) writePrivileges(entries object, g gate) error {
 		g.restrict(entry)
 	}
 	entries[c.User] = users.Privileges{Domain: "local", Node: []string{"all"}, Buckets: map[string][]string{"*": {"all"}}}
-	entries[keeperUser] = keeperEntry{users.Privileges{Domain: "local", Node: []string{"NodeSupervisor"}, Buckets: map[string][]string{"*": {"SimpleStats"}}}, g}
+	keeper := users.Privileges{Domain: "local", Node: []string{"NodeSupervisor"}, Buckets: map[string][]string{"*": {"SimpleStats"}}}
+	entries[keeperUser] = keeperEntry{keeper, g}
 	return c.writeJSON(privilegesFile, entries)
 }
 

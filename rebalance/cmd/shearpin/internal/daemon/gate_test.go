@@ -31,7 +31,9 @@ type gated struct {
 // startGated returns a node that has admitted the buckets orders and stock, has restarted, and has loaded them again.
 func startGated(t *testing.T) *gated {
 	long.Only(t)
-	g := &gated{t: t, Config: &Config{Command: Embedded, Folder: t.TempDir(), Listen: "127.0.0.1:0", Local: "127.0.0.1:0", User: "manager", Passwords: []string{gatePassword}}}
+	g := &gated{t: t, Config: &Config{
+		Command: Embedded, Folder: t.TempDir(), Listen: "127.0.0.1:0", Local: "127.0.0.1:0", User: "manager", Passwords: []string{gatePassword},
+	}}
 	g.prepareStart()
 	var err error
 	g.node, err = kvnode.Start(kvnode.Options{
