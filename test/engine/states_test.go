@@ -213,7 +213,7 @@ func (s *stateTable) outcomes(bucketState string) string {
 		if found[c.situation] == nil {
 			found[c.situation] = map[string][]string{}
 		}
-		outcome := ""
+		var outcome string
 		if bucketState == warmingUp {
 			outcome = s.answer(c)
 		} else {

@@ -94,7 +94,8 @@ func (h *hosts) persisted(node int) error {
 }
 
 // BenchmarkAnEnginesRestart measures how long an SDK can't write after an engine was killed and started again: with an application's login, which is
-// kept out until the bucket is admitted, and at the same time with the cluster's own, which isn't. -benchtime 9x makes nine rounds.
+// kept out until the bucket is admitted, and at the same time with the cluster's own, which isn't. Use -benchtime 1x with -count: after more
+// kills the node counts as flapping, or has been failed over.
 func BenchmarkAnEnginesRestart(b *testing.B) {
 	s := &site{t: b, dir: b.TempDir()}
 	s.build()
