@@ -56,6 +56,8 @@ type bucket struct {
 	warmup    *warmup
 	scans     rangeScans
 	snapshots snapshots
+	// dbname is the directory that CREATE_BUCKET has named, if any. It is only reported: the file is always in the node's own directory.
+	dbname string
 	documentSettings
 
 	operations operations
@@ -291,6 +293,8 @@ type bucketSettings struct {
 	since80 bool
 	// manifest lists the bucket's collections; nil if none was given. Engines 7.2 do not know it, and ignore it.
 	manifest *manifest
+	// dbname is where an engine would keep the bucket's files.
+	dbname string
 	documentSettings
 }
 
@@ -380,6 +384,8 @@ func parseBucketConfig(config string) (bucketSettings, bool) {
 			var seconds uint64
 			seconds, err = strconv.ParseUint(value, 10, 31)
 			s.MaxTTL = uint32(seconds)
+		case "dbname":
+			s.dbname = value
 		case "bucket_type":
 			s.ephemeral = value == "ephemeral"
 		case "data_traffic_enabled":

@@ -513,6 +513,10 @@ func statConfig(b *bucket, s stats, _ []string) mcbp.Status {
 	s.storage(b)
 	s.addUint("ep_max_vbuckets", uint64(len(b.vbs)))
 	s.add("ep_item_eviction_policy", map[bool]string{false: "value_only", true: "full_eviction"}[b.FullEviction])
+	s.addUint("ep_max_size", uint64(b.quota.Load()))
+	if b.dbname != "" {
+		s.add("ep_dbname", b.dbname)
+	}
 	s.addUint("ep_sync_writes_max_allowed_replicas", cmp.Or(b.DurableCopies, maxChain)-1)
 	return mcbp.StatusSuccess
 }

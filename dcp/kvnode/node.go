@@ -605,7 +605,7 @@ func (n *Node) reopen(created *bucket) (*bucket, error) {
 	found, err := n.findBucket(path)
 	if found != nil {
 		found.traffic.Store(created.traffic.Load())
-		found.uuid, found.documentSettings = created.uuid, created.documentSettings
+		found.uuid, found.dbname, found.documentSettings = created.uuid, created.dbname, created.documentSettings
 		if n.opts.Version != Version72 && created.alone == "" && found.alone == "" {
 			found.warmup.manifest = created.currentManifest()
 		}

@@ -233,13 +233,14 @@ func TestBucketConfig(t *testing.T) {
 	usual := documentSettings{DurableCopies: 3}
 	s, ok := parseBucketConfig("max_size=1000;max_vbuckets=64;data_traffic_enabled=false;dbname=/x;")
 	require.True(t, ok)
-	assert.Equal(t, bucketSettings{vbuckets: 64, quota: 1000, documentSettings: usual}, s)
+	assert.Equal(t, bucketSettings{vbuckets: 64, quota: 1000, dbname: "/x", documentSettings: usual}, s)
 	s, ok = parseBucketConfig("")
 	require.True(t, ok)
 	assert.Equal(t, bucketSettings{vbuckets: defaultVBuckets, quota: defaultQuota, traffic: true, documentSettings: usual}, s)
 	s, ok = parseBucketConfig(`dbname=/x\;max_size=7\\; max_size = 1000 `)
 	require.True(t, ok)
-	assert.Equal(t, bucketSettings{vbuckets: defaultVBuckets, quota: 1000, traffic: true, documentSettings: usual}, s, "the first value has a semicolon in it")
+	assert.Equal(t, bucketSettings{vbuckets: defaultVBuckets, quota: 1000, traffic: true, dbname: `/x;max_size=7\`, documentSettings: usual}, s,
+		"the first value has a semicolon in it")
 	for _, bad := range []string{"max_size", "max_size=x", "max_vbuckets=1.5", "data_traffic_enabled=perhaps"} {
 		_, ok = parseBucketConfig(bad)
 		assert.False(t, ok, bad)

@@ -224,7 +224,7 @@ func (c *conn) createBucket(f mcbp.Frame) *mcbp.Packet {
 	if err != nil {
 		return c.answer(f, mcbp.StatusNotStored)
 	}
-	b.uuid, b.ephemeral, b.documentSettings = settings.uuid, settings.ephemeral, settings.documentSettings
+	b.uuid, b.dbname, b.ephemeral, b.documentSettings = settings.uuid, settings.dbname, settings.ephemeral, settings.documentSettings
 	if c.node.opts.Version != Version72 {
 		b.manifest.Store(settings.manifest)
 	}
