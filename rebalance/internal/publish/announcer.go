@@ -29,7 +29,17 @@ const AnnounceInterval = 30 * time.Second
 type (
 	announceDue   struct{}
 	announceEnded struct{ due bool }
+	// announceSoon checks one bucket as soon as that is allowed, unless the regular check is due first.
+	announceSoon struct {
+		bucket string
+		waited time.Duration
+	}
+	announceRefused announceSoon
 )
+
+// refusedPause is the time between two attempts to check a bucket whose node has returned. If all its engines have restarted, the bucket is
+// held until the janitor has compared the copies, and collections that the store lacks are missing until the check.
+const refusedPause = 250 * time.Millisecond
 
 func (a *announcer) Init(c *actors.Context) error {
 	c.Send(c.Self(), announceDue{})
@@ -44,10 +54,16 @@ func (a *announcer) HandleInfo(c *actors.Context, msg any) error {
 			return announceEnded{due: true}
 		})
 	case returned:
+		return a.HandleInfo(c, announceSoon{bucket: m.bucket})
+	case announceSoon:
 		c.Go(func(ctx context.Context) any {
-			a.publisher.announceOne(ctx, m.bucket)
+			if !a.publisher.announceOne(ctx, m.bucket) && m.waited < AnnounceInterval {
+				return announceRefused(m)
+			}
 			return announceEnded{}
 		})
+	case announceRefused:
+		c.SendAfter(refusedPause, announceSoon{m.bucket, m.waited + refusedPause})
 	case announceEnded:
 		if m.due {
 			c.SendAfter(AnnounceInterval, announceDue{})
@@ -70,9 +86,10 @@ func (p *Publisher) announceAll(ctx context.Context) {
 	p.sendToOtherMembers(ctx, NodeList)
 }
 
-func (p *Publisher) announceOne(ctx context.Context, bucket string) {
+// announceOne returns false if the bucket must be left alone.
+func (p *Publisher) announceOne(ctx context.Context, bucket string) (allowed bool) {
 	if p.Guard.Bucket(ctx, bucket) != nil {
-		return // the janitor logs why
+		return false // the janitor logs why
 	}
 	doc, err := p.Buckets.Get(ctx, bucket)
 	if err == nil {
@@ -88,6 +105,7 @@ func (p *Publisher) announceOne(ctx context.Context, bucket string) {
 	if err != nil && !errors.Is(err, store.ErrNotFound) && ctx.Err() == nil {
 		p.log(announcerName, "bucket", bucket).Warn("clients_not_told", "err", err)
 	}
+	return true
 }
 
 // announce updates the capabilities and the manager's address for clients, and publishes the map if they have changed.
