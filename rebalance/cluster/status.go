@@ -106,7 +106,7 @@ type BucketStatus struct {
 	Kept map[uint16][]string `json:"kept,omitempty"`
 	// KeptChanges counts the changes by which the kept copies diverge from their actives.
 	KeptChanges Divergence `json:"kept_changes,omitempty"`
-	// Losses are acknowledged changes that may be missing, from the last few days.
+	// Losses are acknowledged changes that may be missing, from the last few days. Emptied vbuckets stay listed until that is acknowledged.
 	Losses []PossibleLoss `json:"losses,omitempty"`
 	// Backup is what backup commands have reported about this bucket.
 	Backup BackupStatus `json:"backup,omitzero"`

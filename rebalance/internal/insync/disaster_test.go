@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -38,4 +39,18 @@ func TestAVBucketIsOnlyReportedAsEmptiedOnceItIsRecreated(t *testing.T) {
 	assert.Empty(t, tracker.reported(now, lost))
 	require.Len(t, tracker.reported(now, target), 1)
 	assert.Equal(t, "vb 1 lost all documents, and had to be recreated empty", tracker.reported(now, target)[0].String())
+}
+
+// The backup with its documents is kept for as long as the loss is reported.
+func TestAnEmptiedVBucketIsReportedUntilItIsAcknowledged(t *testing.T) {
+	now, tracker, chains := time.Unix(1e9, 0), New(), vbmap.Map{{"A"}, {"A"}}
+	tracker.Lose(cluster.PossibleLoss{Since: cluster.Unwatched, Found: now, Emptied: true}, 0)
+	for range 2 * keptLosses {
+		now = now.Add(time.Minute)
+		tracker.Lose(cluster.PossibleLoss{Since: now, Found: now}, 1)
+	}
+	assert.Len(t, tracker.reported(now, chains), keptLosses)
+	losses := tracker.reported(now.Add(2*lossKeptFor), chains)
+	require.Len(t, losses, 1)
+	assert.True(t, losses[0].Emptied)
 }

@@ -198,7 +198,8 @@ func AddLoss(losses []cluster.PossibleLoss, like cluster.PossibleLoss, vb uint16
 	return losses
 }
 
-// The history keeps this many losses, for this long.
+// The history keeps this many losses, for this long. Emptied vbuckets go last and never expire, because their backups are kept until the
+// loss is acknowledged.
 const (
 	keptLosses  = 16
 	lossKeptFor = 7 * 24 * time.Hour
@@ -212,7 +213,10 @@ func (t *Tracker) Lose(loss cluster.PossibleLoss, vb uint16) {
 		}
 	}
 	t.losses = current(AddLoss(t.losses, loss, vb), loss.Found)
-	t.losses, t.tracking, t.dirty = t.losses[max(0, len(t.losses)-keptLosses):], true, true
+	if t.tracking, t.dirty = true, true; len(t.losses) > keptLosses {
+		oldest := max(0, slices.IndexFunc(t.losses[:keptLosses], func(l cluster.PossibleLoss) bool { return !l.Emptied }))
+		t.losses = slices.Delete(t.losses, oldest, oldest+1)
+	}
 }
 
 // Recreating must be called before a rebalance gives new, empty copies to the vbuckets that have no chain.
@@ -250,7 +254,9 @@ func (t *Tracker) reported(now time.Time, chains vbmap.Map) []cluster.PossibleLo
 }
 
 func current(losses []cluster.PossibleLoss, now time.Time) []cluster.PossibleLoss {
-	return slices.DeleteFunc(losses, func(l cluster.PossibleLoss) bool { return len(l.VBuckets) == 0 || now.Sub(l.Found) > lossKeptFor })
+	return slices.DeleteFunc(losses, func(l cluster.PossibleLoss) bool {
+		return len(l.VBuckets) == 0 || !l.Emptied && now.Sub(l.Found) > lossKeptFor
+	})
 }
 
 // AcknowledgeLosses clears the history, and returns it.
