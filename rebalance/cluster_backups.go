@@ -43,7 +43,10 @@ func (c *Cluster) recordBackup(ctx context.Context, bucket string, attempt clust
 
 // SetRestoring sets [Status].Restoring for a week. The zero value clears it.
 func (c *Cluster) SetRestoring(ctx context.Context, mark cluster.Restoring) error {
-	const maxUUID = 64
+	const maxUUID, maxPath = 64, 4096
+	if len(mark.Folder) > maxPath {
+		return fmt.Errorf("%w: the path of a folder has at most %d bytes", ErrInvalidSetting, maxPath)
+	}
 	if len(mark.From) > maxUUID {
 		return fmt.Errorf("%w: the UUID of a cluster has at most %d bytes", ErrInvalidSetting, maxUUID)
 	}

@@ -27,6 +27,8 @@ type BackupStatus struct {
 type Restoring struct {
 	// From is the UUID of the cluster that was backed up; empty if no restore is unfinished.
 	From string `json:"from,omitempty"`
+	// Folder is the absolute path of the backups, on the machine that ran the restore. It may be empty.
+	Folder string `json:"folder,omitempty"`
 	// Buckets are those that have failed, once everything else has been restored.
 	Buckets []string `json:"buckets,omitempty"`
 }

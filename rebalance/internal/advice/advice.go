@@ -3,6 +3,7 @@
 package advice
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -141,9 +142,30 @@ func LostForGood() Advice { return Advice{"Recreate the vbucket, empty", command
 // Emptied is for vbuckets that were recreated empty. ranges lists all of them.
 func Emptied(bucket string, ranges []string) Advice {
 	return Advice{
-		"Restore their documents from a backup of the bucket; this overwrites and deletes nothing",
-		command("backup restore", "FOLDER", bucket, "--vbuckets", strings.Join(ranges, ",")),
+		"Restore their documents from the last backup before the loss; this overwrites and deletes nothing",
+		command("backup restore", "FOLDER", bucket, "--vbuckets", strings.Join(ranges, ","), "--before-loss"),
 	}
+}
+
+// Restoring is for an unfinished restore of the cluster with a UUID. folder is empty if it is not known.
+func Restoring(folder, uuid string) Advice {
+	return Advice{
+		"Unless it is still running, repeat it on the machine that has the backups",
+		command("backup restore-cluster", cmp.Or(folder, "FOLDER"), "--cluster", uuid),
+	}
+}
+
+// QuotaForRestore is for a bucket whose saved documents don't fit its quota.
+func QuotaForRestore(bucket string, bytes int64) Advice {
+	return Advice{
+		"Add nodes and rebalance, or raise the quota, and then repeat the restore",
+		command("buckets edit", bucket, "--quota", fmt.Sprintf("%dMiB", bytes>>20)),
+	}
+}
+
+// OtherDirectory is for engines that have a bucket in another directory than the store says.
+func OtherDirectory(bucket string) Advice {
+	return Advice{"Restart no engine. Take the directory that most nodes use, and replace any node that still differs", command("buckets adopt", bucket)}
 }
 
 // Wrong is for problems that the janitor repairs.

@@ -2,10 +2,12 @@ package catalog
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -15,7 +17,7 @@ const restoreKeptFor = 7 * 24 * time.Hour
 // RestoringLately returns the mark of an unfinished restore, unless it has expired.
 func (d *ClusterDocument) RestoringLately(now time.Time) (mark cluster.Restoring) {
 	if now.Sub(d.RestoreBegan) < restoreKeptFor {
-		mark = cluster.Restoring{From: d.Restoring.From, Buckets: slices.Clone(d.Restoring.Buckets)}
+		mark = cluster.Restoring{From: d.Restoring.From, Folder: d.Restoring.Folder, Buckets: slices.Clone(d.Restoring.Buckets)}
 	}
 	return mark
 }
@@ -37,6 +39,21 @@ func (t *Members) RecordBackup(ctx context.Context, docs []store.BucketDoc, uuid
 			}
 		}
 		doc.Backups = all
+		return nil
+	})
+}
+
+// ForgetBackups drops the backup status of the buckets that are not among docs.
+func (t *Members) ForgetBackups(ctx context.Context, docs []store.BucketDoc) error {
+	gone := func(uuid string) bool {
+		return !slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return doc.UUID == uuid })
+	}
+	if !slices.ContainsFunc(lists.SortedKeys(t.Latest().Backups), gone) {
+		return nil
+	}
+	return t.Change(ctx, func(doc *ClusterDocument) error {
+		doc.Backups = maps.Clone(doc.Backups)
+		maps.DeleteFunc(doc.Backups, func(uuid string, _ cluster.BackupStatus) bool { return gone(uuid) })
 		return nil
 	})
 }

@@ -121,6 +121,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 		if settings, err := in.BucketConfig(ctx, doc.Name); err == nil {
 			bucket.QuotaBytes, bucket.Directory, bucket.Compaction = settings.QuotaBytes, settings.Directory, settings.Compaction
 			bucket.Eviction, bucket.Copy = cmp.Or(settings.Eviction, cluster.ValueEviction), cmp.Or(settings.Copy, cluster.CopyDCP)
+			bucket.Problems = append(bucket.Problems, in.Misplaced(settings.BucketConfig, doc.Servers)...)
 		}
 		bucket.Documents, bucket.Backup = in.documents(bucket), in.Members.Latest().Backups[doc.UUID]
 		bucket.Limits = in.Orchestrator.LimitsOf(doc)

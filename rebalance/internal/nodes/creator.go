@@ -225,12 +225,17 @@ func (n *Creator) SaveConfig(ctx context.Context, config cluster.BucketConfig) e
 
 // SaveTaken is SaveConfig, and also stores whether the settings were taken over with the bucket.
 func (n *Creator) SaveTaken(ctx context.Context, config cluster.BucketConfig, taken bool) error {
+	return n.Save(ctx, TakenConfig{BucketConfig: config, TakenOver: taken})
+}
+
+// Save replaces the stored settings of a bucket.
+func (n *Creator) Save(ctx context.Context, config TakenConfig) error {
 	if config.Eviction == cluster.FullEviction {
 		if err := n.nodes.Buckets.RequireFullEviction(ctx); err != nil {
 			return err
 		}
 	}
-	value, err := json.Marshal(TakenConfig{BucketConfig: config, TakenOver: taken})
+	value, err := json.Marshal(config)
 	if err != nil {
 		return err
 	}

@@ -3,7 +3,10 @@ package nodes
 import (
 	"context"
 	"errors"
+	"slices"
+	"strings"
 
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -34,6 +37,42 @@ func (n *Creator) DropBucket(ctx context.Context, bucket, uuid string) error {
 	return nil
 }
 
+// bucketRecords are the prefixes of the keys that are of no use without the bucket whose name follows. The bucket's settings are not among them:
+// see [Creator.DirectoryAfter].
+var bucketRecords = []string{"balanced/", "diverged/", "gaps/"}
+
+// Sweep deletes the records of buckets that no longer exist. A failure is only logged, because the next deletion or start tries again.
+func (n *Creator) Sweep(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
+	defer cancel()
+	if err := n.sweep(ctx); err != nil {
+		n.nodes.Logs.Part("nodes").Warn("records_left", "err", err)
+	}
+}
+
+func (n *Creator) sweep(ctx context.Context) error {
+	var records []store.Entry
+	for _, prefix := range bucketRecords {
+		some, err := n.nodes.Store.List(ctx, prefix)
+		if records = append(records, some...); err != nil {
+			return err
+		}
+	}
+	docs, err := n.nodes.Buckets.List(ctx) // after the records, so that those of a new bucket stay
+	if err != nil {
+		return err
+	}
+	for _, record := range records {
+		if bucket := strings.Split(record.Key, "/")[1]; slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return doc.Name == bucket }) {
+			continue
+		}
+		if err := n.nodes.Store.Delete(ctx, record.Key, record.Revision); err != nil && !errors.Is(err, store.ErrConflict) {
+			return err
+		}
+	}
+	return n.nodes.Members.ForgetBackups(ctx, docs)
+}
+
 // ResumeErasures loads the erasures that an earlier manager has not completed, and removes the buckets that it was deleting from the store.
 // The janitor erases the copies on the nodes.
 func (n *Nodes) ResumeErasures(ctx context.Context) error {
@@ -48,5 +87,6 @@ func (n *Nodes) ResumeErasures(ctx context.Context) error {
 			}
 		}
 	}
+	n.Creator.Sweep(ctx)
 	return nil
 }

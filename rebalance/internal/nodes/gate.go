@@ -53,6 +53,9 @@ var (
 	// Leave removes our identity from the engine of a former member.
 	Leave = Purpose{engine: unlessForeign}
 
+	// restoreQuota sets the stored quota on a node without being asked to.
+	restoreQuota = Purpose{store: unlessNewer}
+
 	startAgent = Purpose{engine: unlessForeign}
 	beginEpoch = Purpose{engine: ifOurs, left: erasedFirst}
 	// changeCopies is for the bucket worker's other commands. Everything else was checked when the epoch began.

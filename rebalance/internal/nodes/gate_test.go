@@ -19,7 +19,7 @@ import (
 var purposes = map[string]Purpose{
 	"look": Look, "survey": Survey, "adopt": Adopt, "publish": Publish, "compact": Compact, "await": await, "change": Change, "create": create, "erase": Erase, "demote": demote, "demote-beside": demoteBeside,
 	"quiesce": quiesce, "take-over": TakeOver, "leave": Leave, "start-agent": startAgent, "begin-epoch": beginEpoch, "command": changeCopies,
-	"end-replications": endReplications, "publish-map": publishMap, "publish-else": publishElse,
+	"end-replications": endReplications, "publish-map": publishMap, "publish-else": publishElse, "restore-quota": restoreQuota,
 }
 
 // question is something that can be known of a node, with all answers.

@@ -55,6 +55,7 @@ type Nodes struct {
 	Workers *Workers
 	Durable *DurableReplicas
 	Former  *Formers
+	Paths   Paths
 
 	// creating is the lock for creating, changing or deleting a whole bucket on a node.
 	creating *enginecmd.Turns

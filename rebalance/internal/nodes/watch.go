@@ -181,6 +181,7 @@ func (w *nodeWatch) run(ctx context.Context) {
 			away, lostBucket = false, false
 		}
 		w.stay(ctx, lost)
+		w.nodes.Paths.note(bucketOn(w.watchNode), "")
 		if ctx.Err() == nil {
 			w.nodes.Age.away(bucketOn(w.watchNode))
 		}
@@ -195,7 +196,7 @@ const quotaPause = 5 * time.Second
 func (w *nodeWatch) stay(ctx context.Context, lost <-chan struct{}) {
 	next := make(<-chan time.Time)
 	for said := false; ; {
-		err := w.nodes.Creator.SetQuota(ctx, w.bucket, w.node)
+		err := errors.Join(w.notePath(ctx), w.setQuota(ctx))
 		if err != nil && !said && ctx.Err() == nil {
 			said = true
 			w.log.Info("quota_not_set", "err", err)
@@ -212,6 +213,22 @@ func (w *nodeWatch) stay(ctx context.Context, lost <-chan struct{}) {
 		case <-next:
 		}
 	}
+}
+
+// setQuota leaves the node's quota alone while the store is known to be outdated, because an adoption takes it from there.
+func (w *nodeWatch) setQuota(ctx context.Context) error {
+	if err := w.nodes.Guard.Pass(ctx, restoreQuota, w.bucket, w.node); err != nil {
+		return err
+	}
+	return w.nodes.Creator.SetQuota(ctx, w.bucket, w.node)
+}
+
+func (w *nodeWatch) notePath(ctx context.Context) error {
+	is, err := RunningOn(ctx, w.nodes.send, w.nodes.Limits.Query, w.node, w.bucket)
+	if err == nil {
+		w.nodes.Paths.note(bucketOn(w.watchNode), is.Path)
+	}
+	return err
 }
 
 func (w *nodeWatch) isServer(ctx context.Context) bool {

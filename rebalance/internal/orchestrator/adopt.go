@@ -1,6 +1,7 @@
 package orchestrator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,7 +13,6 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
-	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
@@ -33,6 +33,8 @@ type restoring struct {
 	// newest is the newest map, and from the node that has it.
 	newest publish.Published
 	from   string
+	// holders are the nodes that have a map of the same bucket from the same store.
+	holders []string
 }
 
 // Adopt implements Cluster.Adopt. without are nodes that are gone for good.
@@ -77,6 +79,9 @@ func (a *restoring) run(ctx context.Context) error {
 	}
 	a.Age.Trust(a.bucket, settings.NamesOf(a.Members.All())...)
 	a.Snapshot.forgetJanitor(a.bucket)
+	if err := a.Publisher.ShareManifest(ctx, a.bucket, lists.Exclude(doc.Servers, a.without...)); err != nil { // a running manager tries again
+		a.log.Warn("collections_not_shared", "bucket", a.bucket, "err", err)
+	}
 	a.log.Warn("bucket_adopted", "bucket", a.bucket, "node", a.from, "generation", a.newest.Epoch, "revision", a.newest.Revision)
 	return a.Workers.Start(ctx, a.bucket, doc.Servers)
 }
@@ -104,6 +109,9 @@ func (a *restoring) find(ctx context.Context) error {
 			a.newest, a.from = m, node
 		}
 	}
+	a.holders = lists.Keep(lists.SortedKeys(answers), func(node string) bool {
+		return answers[node].UUID == a.newest.UUID && answers[node].Epoch == a.newest.Epoch
+	})
 	return nil
 }
 
@@ -179,38 +187,49 @@ func (a *restoring) fromCopies(ctx context.Context) (doc store.BucketDoc, err er
 	return doc, nil
 }
 
-// configure stores what other nodes need to create the bucket, unless the store has it. It asks the node with the newest
-// map.
+// configure stores the settings with which the bucket runs on the nodes that have its map. The store's may be from before an edit, or of an
+// earlier bucket with this name, whose directory a restarted engine would open. Settings that only the manager uses stay as they are.
 func (a *restoring) configure(ctx context.Context) error {
-	_, err := a.Creator.Config(ctx, a.bucket)
-	if !errors.Is(err, store.ErrNotFound) || a.from == "" {
+	stored, err := a.Creator.Stored(ctx, a.bucket)
+	known := err == nil
+	if a.from == "" || !known && !errors.Is(err, store.ErrNotFound) {
 		return err
 	}
-	config, err := settings.CheckBucket(cluster.BucketConfig{
-		Name: a.bucket, VBuckets: len(a.newest.VBuckets.Map), Replicas: a.newest.VBuckets.Replicas,
+	config := stored.BucketConfig
+	config.Name, config.VBuckets, config.Replicas = a.bucket, len(a.newest.VBuckets.Map), a.newest.VBuckets.Replicas
+	running, err := engineconn.OnNodes(a.holders, "asking for the settings", func(node string) (nodes.Running, error) {
+		is, err := nodes.RunningOn(ctx, a.Guard.SendFor(nodes.Adopt), a.Limits.Query, node, a.bucket)
+		if engineconn.WithoutBucket(err) { // the node only has the map
+			err = nil
+		}
+		return is, err
 	})
 	if err != nil {
 		return err
 	}
-	said, err := enginecmd.Ask(ctx, a.Guard.SendFor(nodes.Adopt), a.Limits.Query, a.from, a.bucket, enginecmd.ReadStats{})
-	if err != nil && !engineconn.WithoutBucket(err) {
-		return err
-	}
-	for _, stat := range said {
-		switch key, value := stat[0], stat[1]; key {
-		case "ep_max_size":
-			_, _ = fmt.Sscan(value, &config.QuotaBytes)
-		case "ep_item_eviction_policy":
-			if value == string(cluster.FullEviction) {
-				config.Eviction = cluster.FullEviction
-			}
-		case "ep_dbname":
-			if directory, ok := strings.CutSuffix(value, "/"+a.bucket); ok {
+	quota, eviction, votes := int64(0), cluster.Eviction(""), map[string]int{}
+	for _, node := range lists.Union([]string{a.from}, a.holders) {
+		is := running[node]
+		quota = max(quota, is.Quota) // a node may have missed an edit, and its documents may not fit the lower quota
+		eviction = cmp.Or(eviction, is.Eviction)
+		if directory, ok := strings.CutSuffix(is.Path, "/"+a.bucket); ok {
+			if votes[directory]++; votes[directory] > votes[config.Directory] {
 				config.Directory = directory
 			}
 		}
 	}
-	return a.Creator.SaveConfig(ctx, config)
+	config.QuotaBytes, config.Eviction = cmp.Or(quota, config.QuotaBytes), cmp.Or(eviction, config.Eviction)
+	if config.Eviction != cluster.FullEviction && config.Copy == cluster.CopyFiles {
+		config.Copy = ""
+	}
+	if config, err = settings.CheckBucket(config); err != nil {
+		return err
+	}
+	if !known {
+		stored = nodes.TakenConfig{}
+	}
+	stored.BucketConfig = config
+	return a.Creator.Save(ctx, stored)
 }
 
 // keep stores the document with a higher epoch, which fences out operations on the old one.
@@ -221,7 +240,9 @@ func (a *restoring) keep(ctx context.Context, doc store.BucketDoc) error {
 	}
 	doc.Epoch = epoch
 	_, err = a.Buckets.Update(ctx, a.bucket, func(d *store.BucketDoc) error {
-		doc.Clients, doc.Collections = d.Clients, d.Collections
+		if doc.Clients = d.Clients; doc.UUID == d.UUID { // the manifest of an earlier bucket would drop this one's collections
+			doc.Collections = d.Collections
+		}
 		*d = doc.Clone()
 		return nil
 	})

@@ -1,6 +1,7 @@
 package orchestrator
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -121,13 +122,14 @@ func (c *Control) EditBucket(ctx context.Context, bucket string, edit cluster.Bu
 	if err != nil {
 		return change, err
 	}
+	newQuota := false
 	err = c.Creator.Change(ctx, bucket, func(stored *nodes.TakenConfig) {
 		stored.TakenOver = false // the user has chosen the settings now
 		if edit.Replicas != nil {
 			stored.Replicas = *edit.Replicas
 		}
 		if edit.QuotaBytes != nil {
-			stored.QuotaBytes = *edit.QuotaBytes
+			newQuota, stored.QuotaBytes = stored.QuotaBytes != *edit.QuotaBytes, *edit.QuotaBytes
 		}
 		if edit.Compaction != nil {
 			stored.Compaction = edit.Compaction
@@ -139,9 +141,10 @@ func (c *Control) EditBucket(ctx context.Context, bucket string, edit cluster.Bu
 	if err != nil {
 		return change, err
 	}
-	if edit.Replicas != nil && *edit.Replicas != doc.Replicas {
+	// A new quota also gives the map a new revision. A manager with an older store then holds the bucket, instead of setting the old quota again.
+	if newQuota || edit.Replicas != nil && *edit.Replicas != doc.Replicas {
 		doc, err = c.Buckets.Update(ctx, bucket, func(doc *store.BucketDoc) error {
-			doc.Replicas = *edit.Replicas
+			doc.Replicas = *cmp.Or(edit.Replicas, &doc.Replicas)
 			return nil
 		})
 		if err != nil {
@@ -369,6 +372,7 @@ func (e *erasure) erase(ctx context.Context) error {
 	}
 	e.Snapshot.forgetJanitor(e.bucket)
 	if e.deletes {
+		e.Creator.Sweep(ctx)
 		e.Buckets.Changed(e.bucket)
 		log.Info("bucket_deleted")
 		e.Events.Publish(cluster.BucketDeleted{Bucket: e.bucket, At: time.Now()})
