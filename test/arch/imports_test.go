@@ -42,6 +42,9 @@ var layers = [][]string{
 	{"rebalance"},
 }
 
+// testHelpers are the packages under test that any test may import.
+var testHelpers = []string{"test/engine/daemon", "test/long", "test/memnet", "test/needs", "test/seeds"}
+
 // layer returns the position of a package in layers, or -1.
 func layer(dir string) int {
 	if within(dir, "rebalance/cmd") {
@@ -72,7 +75,7 @@ func TestImportsGoOneWay(t *testing.T) {
 			switch {
 			case !ok, dir == s.dir:
 			case within(dir, "test"):
-				assert.Truef(t, s.test && slices.Contains([]string{"test/long", "test/memnet", "test/needs", "test/seeds"}, dir), "%s imports %s", s.file, dir)
+				assert.Truef(t, s.test && slices.Contains(testHelpers, dir), "%s imports %s", s.file, dir)
 			case folder(dir) > folder(s.dir):
 				assert.Failf(t, "an import goes the wrong way", "%s imports %s", s.file, dir)
 			case s.test, within(s.dir, "rebalance/cmd"):

@@ -544,7 +544,7 @@ func TestAllAdviceIsTested(t *testing.T) {
 		return file
 	}
 	followed := map[string]bool{}
-	ast.Inspect(parse("advice_test.go"), func(n ast.Node) bool {
+	note := func(n ast.Node) bool {
 		call, ok := n.(*ast.SelectorExpr)
 		if ok {
 			if from, ok := call.X.(*ast.Ident); ok && from.Name == "advice" {
@@ -552,7 +552,9 @@ func TestAllAdviceIsTested(t *testing.T) {
 			}
 		}
 		return true
-	})
+	}
+	ast.Inspect(parse("advice_test.go"), note)
+	ast.Inspect(parse("recoveries_test.go"), note)
 	for _, d := range parse(filepath.Join("..", "..", "internal", "advice", "advice.go")).Decls {
 		if f, ok := d.(*ast.FuncDecl); ok && f.Recv == nil && f.Name.IsExported() && !slices.Contains([]string{"And", "Once", "Word"}, f.Name.Name) {
 			assert.True(t, followed[f.Name.Name], "advice.%s needs a story", f.Name.Name)

@@ -55,23 +55,27 @@ type (
 	backupRestoreCommand struct {
 		sourceFlags
 
-		Bucket    string  `arg:"" help:"The bucket to write to. It must exist, and may have any name and number of vbuckets."`
-		Overwrite bool    `help:"Replace documents that exist, even by older versions."`
-		Delete    bool    `help:"Delete the documents that the backup has as deleted, even if they were written again since."`
-		DryRun    bool    `help:"Count what would be written, skipped and deleted, and change nothing."`
-		VBuckets  *string `name:"vbuckets" placeholder:"RANGES" help:"Only documents that belong to these vbuckets of the bucket, such as 0-99,512."`
-		Into      *string `placeholder:"SCOPE.COLLECTION" help:"Write the one selected collection into this collection, and create it if necessary."`
+		Bucket     string  `arg:"" help:"The bucket to write to. It must exist, and may have any name and number of vbuckets."`
+		Overwrite  bool    `help:"Replace documents that exist, even by older versions."`
+		Delete     bool    `help:"Delete the documents that the backup has as deleted, even if they were written again since."`
+		DryRun     bool    `help:"Count what would be written, skipped and deleted, and change nothing."`
+		VBuckets   *string `name:"vbuckets" placeholder:"RANGES" help:"Only documents that belong to these vbuckets of the bucket, such as 0-99,512."`
+		BeforeLoss bool    `help:"Take each of the --vbuckets from the last backup before it lost all documents and was recreated empty."`
+		Into       *string `placeholder:"SCOPE.COLLECTION" help:"Write the one selected collection into this collection, and create it if necessary."`
 		transferFlags
 
 		policy backup.Policy
 	}
 )
 
-// scheduleFlags are converted to a [backup.Schedule].
 type scheduleFlags struct {
 	Full      bool          `help:"Make a full backup."`
 	FullAfter time.Duration `placeholder:"TIME" help:"Make a full backup if the last one is at least this old, such as 168h."`
 	Keep      int           `placeholder:"N" help:"Afterwards, keep only a bucket's N newest intact full backups and their increments. Default: keep all."`
+}
+
+func (c *scheduleFlags) schedule() backup.Schedule {
+	return backup.Schedule{Full: c.Full, FullAfter: c.FullAfter, Keep: c.Keep}
 }
 
 type folderArgument struct {
@@ -173,16 +177,19 @@ func (c *backupCreateCommand) validate() error {
 
 func (c *backupCreateCommand) run(_ []string, s streams) int {
 	return c.transfer(c.Bucket, s, func(ctx context.Context, from backup.Access) int {
+		job := &clusterbackup.Job{Folder: c.Folder, Access: from, Progress: progressOn(s), Warn: warnOn(s)}
+		if c.Config != "" || len(c.Node) == 0 {
+			if job.Manager, job.NoManager = c.manager().connect(); job.Manager != nil {
+				defer job.Manager.Close()
+			}
+		}
 		var made backup.Created
 		err := findBucket(ctx, from)
 		if err == nil {
-			made, err = backup.Create(ctx, from, c.Folder, backup.Schedule(c.scheduleFlags), progressOn(s))
+			made, err = job.CreateOne(ctx, c.Bucket, c.schedule())
 		}
-		if c.Config != "" || len(c.Node) == 0 {
-			if api, unconfigured := c.manager().connect(); unconfigured == nil {
-				defer api.Close()
-				clusterbackup.Report(ctx, api, c.Bucket, made, err, warnOn(s))
-			}
+		if job.Manager != nil {
+			clusterbackup.Report(ctx, job.Manager, c.Bucket, made, err, job.Warn)
 		}
 		result := &made
 		if made.Number == 0 {
@@ -198,7 +205,7 @@ func (c *backupListCommand) run(_ []string, s streams) int { return c.each(s, ba
 func (c *backupListCommand) each(s streams, list func(ctx context.Context, folder string) ([]backup.Summary, error)) int {
 	ctx, done := interruptible(s)
 	defer done()
-	folders, err := clusterbackup.BucketFolders(ctx, c.Folder)
+	folders, err := clusterbackup.BucketFolders(ctx, c.Folder, warnOn(s))
 	if folders == nil && err == nil {
 		folders = []string{c.Folder}
 	}
@@ -333,7 +340,10 @@ func (c *backupShowCommand) run(args []string, s streams) int {
 }
 
 func (c *backupRestoreCommand) validate() (err error) {
-	c.policy = backup.Policy{Overwrite: c.Overwrite, Delete: c.Delete, DryRun: c.DryRun}
+	c.policy = backup.Policy{Overwrite: c.Overwrite, Delete: c.Delete, DryRun: c.DryRun, BeforeLoss: c.BeforeLoss}
+	if c.BeforeLoss && (c.VBuckets == nil || c.Backup != nil) {
+		return errors.New("--before-loss needs --vbuckets, and can't be combined with --backup")
+	}
 	if c.VBuckets != nil {
 		c.policy.VBuckets, err = parseVBuckets(*c.VBuckets)
 	}

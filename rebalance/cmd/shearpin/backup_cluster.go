@@ -19,6 +19,7 @@ type (
 		clusterFlags
 
 		Cluster string `placeholder:"UUID" help:"The cluster to restore, if the folder has backups of several."`
+		DryRun  bool   `help:"Check the backups and the quotas, count what would be restored, and change nothing."`
 	}
 )
 
@@ -59,13 +60,13 @@ func (c *backupCreateClusterCommand) validate() error {
 func (c *backupCreateClusterCommand) run(_ []string, s streams) int {
 	return runJob(&c.clusterFlags, s, (*console.Console).ClusterBackedUp,
 		func(ctx context.Context, job *clusterbackup.Job) (clusterbackup.Result[backup.Created], error) {
-			return job.Create(ctx, c.manager().found(), backup.Schedule(c.scheduleFlags))
+			return job.Create(ctx, c.manager().found(), c.schedule())
 		})
 }
 
 func (c *backupRestoreClusterCommand) run(_ []string, s streams) int {
 	return runJob(&c.clusterFlags, s, (*console.Console).ClusterRestored,
 		func(ctx context.Context, job *clusterbackup.Job) (clusterbackup.Result[backup.Restored], error) {
-			return job.Restore(ctx, c.Cluster)
+			return job.Restore(ctx, c.Cluster, c.DryRun)
 		})
 }

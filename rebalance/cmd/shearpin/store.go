@@ -183,6 +183,7 @@ func (c *bucketsAdoptCommand) show(screen *console.Console, b rebalance.BucketSt
 		b.Map.Lost += b.Map.Nodes[node].Active
 	}
 	showBucket(screen, b)
+	screen.Step("the settings for compaction and copying come from the store, and so does the quota if all engines had restarted; check them")
 }
 
 func showBucket(screen *console.Console, b rebalance.BucketStatus) {

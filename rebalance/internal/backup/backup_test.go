@@ -15,6 +15,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
 )
 
@@ -110,5 +111,35 @@ func TestAFolderOfTheLastReleaseIsRestored(t *testing.T) {
 		assert.Equal(w, []string{"1 complete", "2 complete"}, w.states())
 		want := backup.Restored{Backup: 2, Restored: 5, Skipped: backup.Skipped{Deleted: 1}, Collections: []string{"_default.items"}}
 		assert.Equal(w, want, w.restore(backup.Source{}, "copy", backup.Policy{}))
+	})
+}
+
+// limitedLater is a folder whose collection carts got a maxTTL after its three documents, which never expire, had been written.
+const limitedLater = "../../cmd/shearpin/internal/clusterbackup/testdata/6da424b9/buckets/orders"
+
+func TestEnginesThatCannotChangeAMaxTTLKeepTheDocuments(t *testing.T) {
+	inWorldOf(t, kvnode.Version72, func(w *world) {
+		w.folder = limitedLater
+		assert.Equal(w, []string{"_default.carts is left without its maxTTL of 3600 seconds, because these engines can't change the maxTTL of a collection"},
+			w.restore(backup.Source{}, "orders", backup.Policy{}).Warnings)
+		w.folder = w.TempDir()
+		w.create(backup.Schedule{})
+		documents := show(w.T, backup.Source{Folder: w.folder})
+		assert.Len(w, documents, 5)
+		for _, d := range documents {
+			assert.Zero(w, d.Expires, d.Key)
+		}
+	})
+}
+
+func TestARepeatedRestoreNamesTheMaxTTLThatTheFirstHasNotSet(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.folder = limitedLater
+		ctx, cancel := context.WithCancel(w.Context())
+		defer cancel()
+		_, err := backup.Restore(ctx, backup.Source{Folder: w.folder}, w.access("orders"), backup.Policy{}, onStep(func(int) { cancel() }).of("restoring vbuckets"))
+		require.ErrorIs(w, err, context.Canceled)
+		assert.Equal(w, []string{"_default.carts has no maxTTL, but the backup has one of 3600 seconds"},
+			w.restore(backup.Source{}, "orders", backup.Policy{}).Warnings)
 	})
 }

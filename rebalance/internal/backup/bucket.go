@@ -71,6 +71,14 @@ func connect(ctx context.Context, a Access) (*bucket, error) {
 	return b, nil
 }
 
+func (b *bucket) vbuckets() []uint16 {
+	vbs := make([]uint16, b.identity.vbuckets)
+	for vb := range vbs {
+		vbs[vb] = uint16(vb)
+	}
+	return vbs
+}
+
 // pace waits until the rate limit allows some more bytes.
 func (b *bucket) pace(ctx context.Context, bytes int) error {
 	for b.limiter != nil && bytes > 0 {

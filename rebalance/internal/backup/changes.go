@@ -144,32 +144,35 @@ type changeReader struct {
 
 // finalVersions yields the last change of each key in a vbucket's files. A change is only valid until the next iteration. All files are verified before
 // the first change is yielded.
-func (r *changeReader) finalVersions(files []located, yield func(change) error) (err error) {
-	if r.decoder == nil { // with a concurrency of 1 it has no goroutine, and needn't be closed
-		if r.decoder, err = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(window)); err != nil {
-			return err
-		}
-		r.in = bufio.NewReaderSize(nil, bufferSize)
-	}
+func (r *changeReader) finalVersions(files []located, yield func(change) error) error {
 	count := 0
 	for _, f := range files {
 		count += f.Changes
 	}
-	replay := func(each func(mcbp.Frame) error) error {
-		for _, f := range files {
-			if err := readChecked(f, func(in io.Reader) error { return r.frames(f, in, each) }); err != nil {
-				return err
-			}
-		}
-		return nil
-	}
-	return finalVersions(replay, count, keysPerPass, func(f mcbp.Frame) error {
+	replay := func(each func(mcbp.Frame) error) error { return r.replay(files, each) }
+	return finalVersions(replay, count, keysInMemory, func(f mcbp.Frame) error {
 		c, err := parseChange(f)
 		if err != nil {
 			return err
 		}
 		return yield(c)
 	})
+}
+
+// replay yields all changes in some files, but never more than the index says.
+func (r *changeReader) replay(files []located, each func(mcbp.Frame) error) (err error) {
+	if r.decoder == nil { // with a concurrency of 1 it has no goroutine, and needn't be closed
+		if r.decoder, err = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(window)); err != nil {
+			return err
+		}
+		r.in = bufio.NewReaderSize(nil, bufferSize)
+	}
+	for _, f := range files {
+		if err := readChecked(f, func(in io.Reader) error { return r.frames(f, in, each) }); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (r *changeReader) frames(f located, in io.Reader, each func(mcbp.Frame) error) error {
@@ -180,6 +183,8 @@ func (r *changeReader) frames(f located, in io.Reader, each func(mcbp.Frame) err
 		switch {
 		case errors.Is(err, io.EOF) && count == f.Changes:
 			return nil
+		case err == nil && count >= f.Changes:
+			err = errors.New("it has more changes than its index says")
 		case err == nil:
 			if err := each(r.frame); err != nil {
 				return err

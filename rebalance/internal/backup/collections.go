@@ -74,18 +74,41 @@ type destination struct {
 	// refused is why the collection can't be created, and leftOut counts its documents.
 	refused error
 	leftOut atomic.Int64
+	// limit is the collection's maxTTL, and shortened counts the documents that exceed it. postponed is the maxTTL that it gets at the end.
+	limit, postponed int64
+	shortened        atomic.Int64
 }
 
-// mapCollections finds the selected collections in the bucket by name, and creates those that are missing.
+// prepareCollections makes the collections ready for the documents, and returns those that it has created.
+func (r *restoration) prepareCollections(ctx context.Context) (created []string, err error) {
+	exceeded, err := r.source.exceeded(ctx)
+	if err != nil {
+		return nil, err
+	}
+	unlimited := map[uint32]int64{}
+	for id := range exceeded {
+		unlimited[id] = 0
+	}
+	saved, err := mgmt.WithMaxTTLs(r.source.index.Manifest, unlimited, false)
+	if err == nil {
+		created, err = r.mapCollections(ctx, saved)
+	}
+	if err != nil {
+		return created, err
+	}
+	return created, r.postponeLimits(ctx, exceeded, created)
+}
+
+// mapCollections finds the selected collections in the bucket by name, and creates those that are missing as in the saved manifest.
 //
 // Each new manifest adds one scope or collection. So it has the same uid as a change that somebody makes through the manager at the same time, and
 // nodes refuse whichever comes second. With a higher uid, it would undo that change.
-func (r *restoration) mapCollections(ctx context.Context) (created []string, err error) {
+func (r *restoration) mapCollections(ctx context.Context, saved []byte) (created []string, err error) {
 	r.collections = map[uint32]*destination{}
 	for old, name := range r.source.selected {
 		r.collections[old] = &destination{name: cmp.Or(r.policy.Into, name)}
 	}
-	whole := r.policy.WholeManifest
+	whole := r.policy.WholeManifest && !r.policy.DryRun
 	err = r.bucket.retry(ctx, len(r.collections), func(ctx context.Context, m *route.Map) (int, error) {
 		for creating := ""; ; {
 			newest, silent := r.bucket.manifest(ctx, m)
@@ -93,7 +116,7 @@ func (r *restoration) mapCollections(ctx context.Context) (created []string, err
 				return len(r.collections), silent
 			}
 			if whole && silent == nil && newest.UID == 0 { // if a node refuses it, the collections are created one by one
-				whole, _ = false, r.setManifest(ctx, m, r.source.index.Manifest)
+				whole, _ = false, r.setManifest(ctx, m, saved)
 				continue
 			}
 			missing, err := r.match(newest.Text)
@@ -108,7 +131,7 @@ func (r *restoration) mapCollections(ctx context.Context) (created []string, err
 				return len(missing), silent
 			}
 			to := r.collections[missing[0]]
-			text, refused := mgmt.CopyCollection(newest.Text, r.source.index.Manifest, r.source.selected[missing[0]], to.name)
+			text, refused := mgmt.CopyCollection(newest.Text, saved, r.source.selected[missing[0]], to.name)
 			if refused == nil && !r.policy.DryRun {
 				err = r.setManifest(ctx, m, text)
 			}
@@ -148,6 +171,7 @@ func (r *restoration) match(manifest []byte) (missing []uint32, err error) {
 		return nil, permanent{err}
 	}
 	ids := map[string]uint32{}
+	limits, _ := mgmt.MaxTTLs(manifest) // it has just been parsed
 	for id, name := range names {
 		ids[name] = id
 	}
@@ -157,7 +181,9 @@ func (r *restoration) match(manifest []byte) (missing []uint32, err error) {
 			to.name = cmp.Or(names[old], to.name)
 		}
 		id, found := ids[to.name]
-		if to.id = id; !found && to.refused == nil && !to.planned {
+		if to.id = id; found {
+			to.limit = limits[id]
+		} else if to.refused == nil && !to.planned {
 			missing = append(missing, old)
 		}
 	}

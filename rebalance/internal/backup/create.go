@@ -28,6 +28,9 @@ type Schedule struct {
 	FullAfter time.Duration
 	// Keep is the number of intact full backups to keep, with their increments. Older ones of the same bucket are deleted afterwards.
 	Keep int
+	// Emptied returns the vbuckets of the bucket with a UUID that have lost all documents, until that is acknowledged. The backups with those
+	// documents are kept too. If known is false, any vbucket that was recreated may be one of them. A nil function means that there are none.
+	Emptied func(ctx context.Context, uuid string) (vbs []uint16, known bool)
 }
 
 // Created describes a new backup.
@@ -41,6 +44,10 @@ type Created struct {
 	Deleted []int `json:"deleted,omitempty"`
 	// Foreign lists the backups that [Schedule].Keep never deletes: they belong to another bucket with the same name, or their index is damaged.
 	Foreign []int `json:"foreign,omitempty"`
+	// Spared lists the old backups that were not deleted, because they have documents that the bucket has lost. LossUnknown means that no
+	// manager could say so: the bucket may just have been flushed.
+	Spared      []int `json:"spared,omitempty"`
+	LossUnknown bool  `json:"loss_unknown,omitempty"`
 }
 
 // Create adds a backup to a folder. It has every write that was acknowledged before the call, unless the cluster has lost it since. Create
@@ -62,6 +69,7 @@ func Create(ctx context.Context, from Access, folder string, when Schedule, prog
 		return made, err
 	}
 	if err = c.streamAll(ctx, progress); err == nil {
+		c.askForLosses(ctx, when) // not earlier, because the streams may have waited for vbuckets to be recreated
 		err = c.finish(ctx)
 	}
 	if err != nil {
@@ -77,6 +85,14 @@ func Create(ctx context.Context, from Access, folder string, when Schedule, prog
 	entries, err := scan(folder)
 	var old []entry
 	old, made.Foreign = obsolete(entries, c.index.UUID, when.Keep, func(e entry) bool { return e.number == c.number || verify(ctx, chain{e}, progress) == nil })
+	if len(old) > 0 {
+		var histories map[uint16][]mcbp.FailoverEntry
+		if histories, err = b.histories(ctx, c.suspects); err != nil {
+			old = nil
+		}
+		old, made.Spared = spare(entries, old, b.identity, histories)
+		made.LossUnknown = c.lossUnknown && len(made.Spared) > 0
+	}
 	for _, e := range old {
 		if err = discard(e.dir); err != nil {
 			break
@@ -96,6 +112,24 @@ type creation struct {
 	mu sync.Mutex
 	entry
 	saved time.Time
+	// suspects are the vbuckets that may have lost all documents: all of them if lossUnknown is set.
+	suspects    []uint16
+	lossUnknown bool
+}
+
+// askForLosses records which vbuckets are emptied. If that isn't known, the index keeps the list of the previous backup.
+func (c *creation) askForLosses(ctx context.Context, when Schedule) {
+	var vbs []uint16
+	known := true
+	if when.Emptied != nil {
+		vbs, known = when.Emptied(ctx, c.index.UUID)
+	}
+	if !known {
+		c.suspects, c.lossUnknown = c.bucket.vbuckets(), true
+		return
+	}
+	c.suspects = slices.Compact(slices.Sorted(slices.Values(vbs)))
+	c.index.Emptied = c.suspects
 }
 
 // begin chooses the backup to write, and saves its first index.
@@ -136,6 +170,11 @@ func (c *creation) begin(ctx context.Context, folder string, when Schedule, now 
 	}
 	x := s.plan()
 	c.dir, c.index, made.Resumed = dirOf(folder, c.number), &x, x.ID != ""
+	for _, e := range entries {
+		if e.complete() && e.index.identity() == s.bucket {
+			x.Emptied = e.index.Emptied
+		}
+	}
 	for vb, v := range x.VBuckets {
 		for part, f := range v.Files {
 			if checkContent(located{f, pathOf(c.dir, vb, part)}) != nil {
@@ -160,10 +199,7 @@ func (c *creation) streamAll(ctx context.Context, progress Progress) error {
 	if err != nil {
 		return err
 	}
-	vbs := make([]uint16, len(c.index.VBuckets))
-	for vb := range vbs {
-		vbs[vb] = uint16(vb)
-	}
+	vbs := c.bucket.vbuckets()
 	slices.SortStableFunc(vbs, func(a, b uint16) int { // so that workers rarely have to reconnect
 		first, _ := m.Active(a)
 		second, _ := m.Active(b)

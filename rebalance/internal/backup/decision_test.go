@@ -3,6 +3,8 @@ package backup
 import (
 	"encoding/binary"
 	"fmt"
+	"os"
+	"strings"
 	"testing"
 	"time"
 
@@ -53,7 +55,57 @@ func TestWhatTheNextBackupBuildsOn(t *testing.T) {
 	}
 }
 
-func TestFinalVersionsAreTheSameInAnyNumberOfPasses(t *testing.T) {
+func TestFinalVersionsOfALargeVBucketNeedTwoReadings(t *testing.T) {
+	const changes, keys = 30_000, 20_000
+	t.Setenv("TMPDIR", t.TempDir())
+	readings, next := 0, uint64(changes-keys)
+	replay := func(each func(mcbp.Frame) error) (err error) {
+		readings++
+		for at := 0; at < changes && err == nil; at++ {
+			err = each((&mcbp.Packet{Key: fmt.Append(nil, at%keys), CAS: uint64(at)}).Frame())
+		}
+		return err
+	}
+	var got []uint64
+	require.NoError(t, finalVersions(replay, changes, 3000, func(f mcbp.Frame) error { got = append(got, f.CAS()); return nil }))
+	assert.Equal(t, 2, readings)
+	require.Len(t, got, keys)
+	for i, cas := range got {
+		require.Equal(t, next+uint64(i), cas)
+	}
+	left, err := os.ReadDir(os.TempDir())
+	require.NoError(t, err)
+	assert.Empty(t, left)
+}
+
+func TestWhichBackupsHaveTheDocumentsOfAnEmptiedVBucket(t *testing.T) {
+	// A backup is the UUID of the vbucket's history, followed by ! if its loss was unacknowledged, and ? if it is of another bucket. The
+	// vbucket's failover log has 8 and 9.
+	for backups, want := range map[string][]int{
+		"1 2":         {1},
+		"1 2 8! 9!":   {1},
+		"1 2 8 9":     {1},
+		"1 2 3! 9!":   {1, 2},
+		"1 2! 3 4! 9": {2, 3},
+		"1 2? 9!":     {0},
+		"1? 9!":       nil,
+		"8 9":         nil,
+	} {
+		var entries []entry
+		for text := range strings.FieldsSeq(backups) {
+			x := &index{Finished: time.Unix(1, 0), VBuckets: []vbucket{{position: position{UUID: uint64(text[0] - '0')}}}}
+			if strings.HasSuffix(text, "!") {
+				x.Emptied = []uint16{0}
+			} else if strings.HasSuffix(text, "?") {
+				x.UUID = "other"
+			}
+			entries = append(entries, entry{index: x})
+		}
+		assert.Equal(t, want, beforeLoss(entries, identity{"", 1}, 0, []mcbp.FailoverEntry{{UUID: 9}, {UUID: 8}}), backups)
+	}
+}
+
+func TestFinalVersionsAreTheSameInAnyNumberOfParts(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		keys := rapid.SliceOfN(rapid.IntRange(0, 40), 0, 200).Draw(t, "keys")
 		want, got := map[string]uint64{}, map[string]uint64{}
@@ -65,7 +117,7 @@ func TestFinalVersionsAreTheSameInAnyNumberOfPasses(t *testing.T) {
 			}
 			return nil
 		}
-		require.NoError(t, finalVersions(replay, len(keys), rapid.IntRange(5, 250).Draw(t, "keys per pass"), func(f mcbp.Frame) error {
+		require.NoError(t, finalVersions(replay, len(keys), rapid.IntRange(5, 250).Draw(t, "keys in memory"), func(f mcbp.Frame) error {
 			require.NotContains(t, got, string(f.Key()))
 			got[string(f.Key())] = f.CAS()
 			return nil

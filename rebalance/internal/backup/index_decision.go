@@ -26,6 +26,8 @@ type index struct {
 	// Manifest names the collections that existed at the end. The documents of all others count as dropped.
 	Manifest json.RawMessage `json:"manifest,omitempty"`
 	VBuckets []vbucket       `json:"vbuckets"`
+	// Emptied lists, in order, the vbuckets that had lost all documents, and whose loss had not been acknowledged at the end.
+	Emptied []uint16 `json:"emptied,omitempty"`
 }
 
 // vbucket is a backup's entry for one vbucket.

@@ -2,6 +2,7 @@ package backup
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -120,11 +121,14 @@ func list(ctx context.Context, folder string, check func(located) error, progres
 	return summaries, nil
 }
 
+// ErrNoBackups means that a folder has no backups, not even an unfinished one.
+var ErrNoBackups = errors.New("no backups")
+
 // scanSome is like [scan], but fails if the folder has no backups.
 func scanSome(folder string) ([]entry, error) {
 	entries, err := scan(folder)
 	if err == nil && len(entries) == 0 {
-		err = fmt.Errorf("%s has no backups", folder)
+		err = fmt.Errorf("%s has %w", folder, ErrNoBackups)
 		if _, absent := os.Stat(filepath.Join(folder, "buckets")); absent == nil {
 			err = fmt.Errorf("%w of its own; those of a bucket are in %s", err, filepath.Join(folder, "buckets", "NAME"))
 		}

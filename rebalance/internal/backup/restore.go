@@ -71,14 +71,19 @@ func Restore(ctx context.Context, from Source, to Access, policy Policy, progres
 			return done, fmt.Errorf("%q has %d vbuckets, so there is no vbucket %d", b.name, b.identity.vbuckets, vb)
 		}
 	}
-	s, err := from.open(ctx, progress)
+	var s *source
+	if policy.BeforeLoss {
+		s, err = from.openBeforeLoss(ctx, b, policy.VBuckets, progress)
+	} else {
+		s, err = from.open(ctx, progress)
+	}
 	if err != nil {
 		return done, err
 	}
 	if r.source = s; (policy.Overwrite || policy.Delete) && s.index.Bucket != b.name {
 		s.warnf("the backup is of the bucket %q, but replaces or deletes documents in %q", s.index.Bucket, b.name)
 	}
-	if done.Collections, err = r.mapCollections(ctx); err != nil {
+	if done.Collections, err = r.prepareCollections(ctx); err != nil {
 		return done, err
 	}
 	var all []links
@@ -97,19 +102,43 @@ func Restore(ctx context.Context, from Source, to Access, policy Policy, progres
 		err = r.checkCollections(ctx)
 	}
 	if err == nil {
+		err = r.imposeLimits(ctx, progress)
+	}
+	if r.reportShortened(); err == nil {
+		s.pointToEarlier(ctx, func(c change) bool { return r.wants(r.vbucketOf(c)) }, r.counts.foundAny())
 		err = errors.Join(s.missingKeys(), r.reportLeftOut())
 	}
-	count := func(o outcome) int64 { return r.counts[o].Load() }
-	done.Backup, done.Restored, done.Removed = s.number, count(restored), count(removed)
-	done.Tombstones, done.DryRun, done.Warnings = count(tombstone), policy.DryRun, s.warnings
-	done.Skipped = Skipped{
-		Exists: count(exists), Expired: count(expired), Deleted: count(deleted), Dropped: count(dropped), Unselected: count(unselected),
-		TooBig: count(tooBig), LeftOut: count(leftOut),
-	}
+	created := done.Collections
+	done = r.counts.result(s, policy.DryRun)
+	done.Collections = created
 	if key := r.tooBig.Load(); key != nil && err == nil {
 		err = fmt.Errorf("documents are too big for the bucket, such as %q", *key)
 	}
 	return done, errors.Join(err, s.skipped())
+}
+
+// tally counts keys by outcome.
+type tally [outcomes]atomic.Int64
+
+func (t *tally) result(s *source, dryRun bool) Restored {
+	count := func(o outcome) int64 { return t[o].Load() }
+	return Restored{
+		Backup: s.number, Restored: count(restored), Removed: count(removed), Tombstones: count(tombstone), DryRun: dryRun, Warnings: s.warnings,
+		Skipped: Skipped{
+			Exists: count(exists), Expired: count(expired), Deleted: count(deleted), Dropped: count(dropped), Unselected: count(unselected),
+			TooBig: count(tooBig), LeftOut: count(leftOut),
+		},
+	}
+}
+
+// foundAny reports whether the backup had any of the selected keys, if only as deleted.
+func (t *tally) foundAny() bool {
+	for o := range outcomes {
+		if o != undecided && o != dropped && o != unselected && t[o].Load() > 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // restoration is a restore in progress.
@@ -120,7 +149,7 @@ type restoration struct {
 	// vbuckets is the policy's list as a set, and collections has an entry for each selected id of the backup.
 	vbuckets    map[uint16]bool
 	collections map[uint32]*destination
-	counts      [outcomes]atomic.Int64
+	counts      tally
 	tooBig      atomic.Pointer[[]byte]
 
 	mu sync.Mutex
@@ -141,7 +170,7 @@ func (r *restoration) restore(ctx context.Context, reader *changeReader, nodes l
 		return err
 	}
 	err := reader.finalVersions(files, func(c change) error {
-		vb := vbmap.VBucketOf(string(c.key), r.bucket.identity.vbuckets)
+		vb := r.vbucketOf(c)
 		step, result := r.firstStep(c, vb, now)
 		if result != undecided {
 			r.counts[result].Add(1)
@@ -161,10 +190,16 @@ func (r *restoration) restore(ctx context.Context, reader *changeReader, nodes l
 	return flush()
 }
 
+func (r *restoration) vbucketOf(c change) uint16 {
+	return vbmap.VBucketOf(string(c.key), r.bucket.identity.vbuckets)
+}
+
+func (r *restoration) wants(vb uint16) bool { return len(r.vbuckets) == 0 || r.vbuckets[vb] }
+
 // firstStep is like [Policy.firstStep], but also handles changes that are not selected, or whose collection the bucket lacks.
 func (r *restoration) firstStep(c change, vb uint16, now time.Time) (mcbp.Opcode, outcome) {
 	step, skipped := r.policy.firstStep(c, now)
-	if len(r.vbuckets) > 0 && !r.vbuckets[vb] {
+	if !r.wants(vb) {
 		skipped = unselected
 	}
 	if skipped = cmp.Or(r.source.skips(c), skipped); skipped != undecided {
@@ -223,6 +258,9 @@ func (r *restoration) send(ctx context.Context, nodes links, open []*write) erro
 // note counts an outcome, and adds the document's key to an error.
 func (r *restoration) note(w *write, result outcome, err error) error {
 	r.counts[result].Add(1)
+	if to := r.collections[w.collection]; result == restored && w.exceeds(to.limit, time.Now()) {
+		to.shortened.Add(1)
+	}
 	if err == nil && result != tooBig {
 		return nil
 	}
@@ -236,27 +274,20 @@ func (r *restoration) note(w *write, result outcome, err error) error {
 
 // openReceipts notes the history of each vbucket before the first write to it.
 func (r *restoration) openReceipts(ctx context.Context, m *route.Map, writes []*write) error {
-	unknown := map[uint16]mcbp.Packet{}
+	unknown, logs := map[uint16]bool{}, map[uint16][]mcbp.FailoverEntry{}
 	r.mu.Lock()
 	for _, w := range writes {
 		if r.receipts[w.vb] == nil && !r.policy.DryRun {
-			unknown[w.vb] = mcbp.Packet{Opcode: mcbp.OpGetFailoverLog, VBucket: w.vb}
+			unknown[w.vb] = true
 		}
 	}
 	r.mu.Unlock()
-	requests := slices.Collect(maps.Values(unknown))
-	answers, err := r.bucket.routes.Send(ctx, m, 0, requests)
+	err := r.bucket.addHistories(ctx, m, slices.Collect(maps.Keys(unknown)), logs)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for at, answer := range answers {
-		vb := requests[at].VBucket
-		if answer == nil || r.receipts[vb] != nil {
-			continue
-		}
-		if log, _ := mcbp.ParseFailoverLog(answer.Value()); answer.Status() == mcbp.StatusSuccess && len(log) > 0 {
+	for vb, log := range logs {
+		if r.receipts[vb] == nil {
 			r.receipts[vb] = &receipt{vb: vb, uuid: log[0].UUID}
-		} else {
-			err = fmt.Errorf("no failover log of vbucket %d: %w", vb, answer.Status())
 		}
 	}
 	return err

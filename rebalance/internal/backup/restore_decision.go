@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"crypto/sha256"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -38,37 +37,12 @@ func parseChange(f mcbp.Frame) (c change, err error) {
 	return c, err
 }
 
-// keysPerPass bounds the memory for finding final versions.
-const keysPerPass = 200_000
+// expirySlack allows for the difference between this machine's clock and the nodes'.
+const expirySlack = time.Minute
 
-// finalVersions yields the last change of each key of a vbucket. replay must yield the same changes each time, the oldest first; count is
-// their number. The keys are divided by hash into as many passes as it takes to remember only about perPass of them at a time.
-func finalVersions(replay func(each func(mcbp.Frame) error) error, count, perPass int, yield func(mcbp.Frame) error) error {
-	type hash [16]byte // a fixed-size hash, long enough to rule out collisions
-	last := make(map[hash]int, min(count, perPass))
-	passes := uint64((count + perPass - 1) / perPass)
-	for pass := range passes {
-		clear(last)
-		for _, second := range []bool{false, true} {
-			at := 0
-			err := replay(func(f mcbp.Frame) error {
-				at++
-				sum := sha256.Sum256(f.Key())
-				switch key := hash(sum[:]); {
-				case binary.BigEndian.Uint64(sum[:])%passes != pass:
-				case !second:
-					last[key] = at
-				case last[key] == at:
-					return yield(f)
-				}
-				return nil
-			})
-			if err != nil {
-				return err
-			}
-		}
-	}
-	return nil
+// exceeds reports whether a maxTTL, in seconds, would shorten the life of a document.
+func (c change) exceeds(maxTTL int64, now time.Time) bool {
+	return maxTTL > 0 && !c.deleted && (c.expiry == 0 || int64(c.expiry) > now.Add(expirySlack).Unix()+maxTTL)
 }
 
 // outcome is the result of restoring one key.
@@ -99,9 +73,12 @@ type Policy struct {
 	DryRun bool
 	// VBuckets limits the restore to these vbuckets of the bucket, unless it is empty.
 	VBuckets []uint16
+	// BeforeLoss takes each of the VBuckets from the last backup before it was recreated empty, instead of the backup that the [Source] names.
+	BeforeLoss bool
 	// Into is the target collection; by default, the one with the same name. If it is set, the [Source] must select exactly one collection.
 	Into string
 	// WholeManifest restores the backup's entire manifest, including empty and system scopes, if the bucket has never had collections.
+	// Existing collections without a maxTTL get the backup's.
 	WholeManifest bool
 }
 

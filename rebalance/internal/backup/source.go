@@ -35,11 +35,18 @@ type Source struct {
 type source struct {
 	Source
 	entry
+	// entries are the folder's backups up to this one, and chain those that it builds on. Both are nil if vbuckets come from different backups.
+	entries []entry
+	chain   chain
+	// lacking names the vbuckets that no backup has.
+	lacking error
 	// vbuckets lists the vbuckets that have files, all of them intact. damage names the damaged files of the other vbuckets.
 	vbuckets []sourceVBucket
 	damage   error
 	// names has the collections that existed at the end of the backup, and selected those to use, by id. All others were dropped.
 	names, selected map[uint32]string
+	// limits has the maxTTL of the collections that had one.
+	limits map[uint32]int64
 	// found records which of the Keys have been seen.
 	found    sync.Map
 	warnings []string
@@ -53,25 +60,57 @@ type sourceVBucket struct {
 // maxNamed is how many damaged files or missing keys an error names.
 const maxNamed = 10
 
-func (from Source) open(ctx context.Context, progress Progress) (*source, error) {
+func (from Source) open(ctx context.Context, progress Progress) (_ *source, err error) {
 	s := &source{Source: from}
-	c, err := s.chain()
-	if err != nil {
+	if s.entries, err = s.upToChosen(); err != nil {
 		return nil, err
 	}
-	s.entry = c.newest()
-	if s.names, err = mgmt.CollectionNames(s.index.Manifest); err != nil {
-		return nil, fmt.Errorf("the collections manifest of backup %d: %w", s.number, err)
-	}
-	verdicts, err := checkAll(ctx, c.allFiles(), checkContent, progress)
-	if err != nil {
+	if s.chain, err = chainOf(s.entries); err != nil {
 		return nil, err
 	}
-	for vb := range s.index.VBuckets {
-		if files := c.files(vb); len(files) > 0 && !slices.ContainsFunc(files, func(f located) bool { return verdicts[f.path] != nil }) {
-			s.vbuckets = append(s.vbuckets, sourceVBucket{vb, files})
-		}
+	s.entry = s.chain.newest()
+	all := make([]sourceVBucket, len(s.index.VBuckets))
+	for vb := range all {
+		all[vb] = sourceVBucket{vb, s.chain.files(vb)}
 	}
+	return s, s.check(ctx, all, progress)
+}
+
+// name reads the backup's manifest.
+func (s *source) name() (err error) {
+	if s.names, err = mgmt.CollectionNames(s.index.Manifest); err == nil {
+		s.limits, err = mgmt.MaxTTLs(s.index.Manifest)
+	}
+	if err != nil {
+		return fmt.Errorf("the collections manifest of backup %d: %w", s.number, err)
+	}
+	return nil
+}
+
+// choose selects the collections.
+func (s *source) choose() {
+	s.selected = maps.Clone(s.names)
+	maps.DeleteFunc(s.selected, func(_ uint32, name string) bool {
+		return len(s.Collections) > 0 && !slices.Contains(s.Collections, name)
+	})
+}
+
+// check verifies the files of some vbuckets, and makes them the ones to read.
+func (s *source) check(ctx context.Context, all []sourceVBucket, progress Progress) error {
+	if err := s.name(); err != nil {
+		return err
+	}
+	var files []located
+	for _, v := range all {
+		files = append(files, v.files...)
+	}
+	verdicts, err := checkAll(ctx, files, checkContent, progress)
+	if err != nil {
+		return err
+	}
+	s.vbuckets = slices.DeleteFunc(all, func(v sourceVBucket) bool {
+		return len(v.files) == 0 || slices.ContainsFunc(v.files, func(f located) bool { return verdicts[f.path] != nil })
+	})
 	for at, path := range slices.Sorted(maps.Keys(verdicts)) {
 		if at == maxNamed {
 			s.damage = errors.Join(s.damage, fmt.Errorf("and %d more files", len(verdicts)-at))
@@ -79,22 +118,19 @@ func (from Source) open(ctx context.Context, progress Progress) (*source, error)
 		}
 		s.damage = errors.Join(s.damage, verdicts[path])
 	}
-	if s.damage != nil && !from.SkipDamaged {
-		return nil, s.damage
+	if s.damage != nil && !s.SkipDamaged {
+		return s.damage
 	}
 	if err := s.nameUnknown(ctx); err != nil {
-		return nil, err
+		return err
 	}
-	for _, name := range from.Collections {
+	for _, name := range s.Collections {
 		if !slices.Contains(slices.Collect(maps.Values(s.names)), name) {
-			return nil, fmt.Errorf("backup %d has no collection %q", s.number, name)
+			return fmt.Errorf("backup %d has no collection %q", s.number, name)
 		}
 	}
-	s.selected = maps.Clone(s.names)
-	maps.DeleteFunc(s.selected, func(_ uint32, name string) bool {
-		return len(from.Collections) > 0 && !slices.Contains(from.Collections, name)
-	})
-	return s, nil
+	s.choose()
+	return nil
 }
 
 func (s *source) warnf(format string, args ...any) {
@@ -129,7 +165,8 @@ func (s *source) nameUnknown(ctx context.Context) error {
 	return nil
 }
 
-func (s *source) chain() (chain, error) {
+// upToChosen returns the folder's backups up to the one to use.
+func (s *source) upToChosen() ([]entry, error) {
 	from := s.Source
 	entries, err := scanSome(from.Folder)
 	if err != nil {
@@ -143,7 +180,7 @@ func (s *source) chain() (chain, error) {
 			if last := entries[len(entries)-1]; from.Backup == 0 && last.unfinished() {
 				s.warnf("backup %d is unfinished, so backup %d is used", last.number, e.number)
 			}
-			return chainOf(entries[:at+1])
+			return entries[:at+1], nil
 		}
 	}
 	if from.Backup == 0 {
@@ -189,7 +226,7 @@ func (s *source) missingKeys() error {
 // skipped is the error for the vbuckets that were left out, if any were.
 func (s *source) skipped() error {
 	if s.damage == nil {
-		return nil
+		return s.lacking
 	}
-	return fmt.Errorf("the vbuckets of these files were left out:\n%w", s.damage)
+	return errors.Join(s.lacking, fmt.Errorf("the vbuckets of these files were left out:\n%w", s.damage))
 }

@@ -40,6 +40,11 @@ type world struct {
 
 func inWorld(t *testing.T, test func(w *world)) {
 	t.Helper()
+	inWorldOf(t, kvnode.Version80, test)
+}
+
+func inWorldOf(t *testing.T, version kvnode.Version, test func(w *world)) {
+	t.Helper()
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		t.Cleanup(func() { actortest.Elapse(time.Second) }) // a closed connection may still have data in transit
@@ -49,7 +54,7 @@ func inWorld(t *testing.T, test func(w *world)) {
 		}
 		config := rebalance.Config{Dial: w.network.Dialer("manager"), Management: rebalance.Management{Disabled: true}}
 		for _, name := range []string{"n0", "n1", "n2"} {
-			node, err := kvnode.Start(kvnode.Options{Name: name, Listener: w.network.Listen(addrOf(name))})
+			node, err := kvnode.Start(kvnode.Options{Name: name, Version: version, Listener: w.network.Listen(addrOf(name))})
 			require.NoError(t, err)
 			t.Cleanup(func() { require.NoError(t, node.Close()) })
 			w.nodes[name], config.Nodes = node, append(config.Nodes, rebalance.Node{Name: name, Addr: addrOf(name)})

@@ -264,3 +264,48 @@ func CopyCollection(to, from []byte, name, as string) ([]byte, error) {
 	}
 	return json.Marshal(m)
 }
+
+// MaxTTLs returns the maximum TTLs of the collections whose documents must expire, in seconds, by id.
+func MaxTTLs(text []byte) (map[uint32]int64, error) {
+	m, _, err := parseManifest(text)
+	limits := map[uint32]int64{}
+	m.each(func(id uint32, c *collection) {
+		if c.MaxTTL != nil && *c.MaxTTL > 0 {
+			limits[id] = *c.MaxTTL
+		}
+	})
+	return limits, err
+}
+
+// WithMaxTTLs changes the maximum TTLs of collections by id; 0 removes one. With advance, the result is the manifest's next version. If nothing
+// changes, the result is the same text.
+func WithMaxTTLs(text []byte, limits map[uint32]int64, advance bool) ([]byte, error) {
+	m, uid, err := parseManifest(text)
+	changed := false
+	m.each(func(id uint32, c *collection) {
+		switch limit, given := limits[id]; {
+		case given && limit == 0 && c.MaxTTL != nil:
+			c.MaxTTL, changed = nil, true
+		case limit != 0 && (c.MaxTTL == nil || *c.MaxTTL != limit):
+			c.MaxTTL, changed = &limit, true
+		}
+	})
+	if err != nil || !changed {
+		return text, err
+	}
+	if advance {
+		m.advance(uid)
+	}
+	return json.Marshal(m)
+}
+
+// each calls f for the collections that have a valid id.
+func (m *manifest) each(f func(id uint32, c *collection)) {
+	for _, s := range m.Scopes {
+		for i := range s.Collections {
+			if id, err := strconv.ParseUint(s.Collections[i].UID, 16, 32); err == nil {
+				f(uint32(id), &s.Collections[i])
+			}
+		}
+	}
+}

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
@@ -23,6 +24,9 @@ import (
 
 // answerLimit is how long the manager or a node may take to answer a request.
 const answerLimit = 30 * time.Second
+
+// briefLimit is for requests that a backup can do without.
+const briefLimit = 10 * time.Second
 
 // Create saves the users and settings, and backs up every bucket. It does all that it can, even without a manager; the error says what is
 // missing. config is the path of the manager's configuration.
@@ -49,7 +53,14 @@ func (j *Job) Create(ctx context.Context, config string, when backup.Schedule) (
 		var one backup.Created
 		failed := cmp.Or(context.Cause(ctx), kv.CheckBucketName(name))
 		if failed == nil {
-			one, failed = backup.Create(ctx, j.access(name), filepath.Join(j.Folder, bucketsDir, name), when, j.Progress)
+			one, failed = j.create(ctx, s, name, filepath.Join(j.Folder, bucketsDir, name), when)
+		}
+		if errors.Is(failed, errDeleted) {
+			j.Warn(fmt.Sprintf("%q is skipped, because it was deleted during the backup", name))
+			if s.Buckets = slices.DeleteFunc(s.Buckets, func(b bucket) bool { return b.Name == name }); unsaved == nil {
+				err = errors.Join(err, j.save(s, storeBackup, config))
+			}
+			continue
 		}
 		if answered {
 			Report(ctx, j.Manager, name, one, cmp.Or(failed, unsaved), j.Warn)
@@ -59,10 +70,84 @@ func (j *Job) Create(ctx context.Context, config string, when backup.Schedule) (
 	return made, errors.Join(unsaved, err)
 }
 
+// CreateOne backs up one bucket into the job's folder. The manager is only asked about the bucket, and need not answer.
+func (j *Job) CreateOne(ctx context.Context, name string, when backup.Schedule) (backup.Created, error) {
+	var s *settings
+	if status, err := j.status(ctx); err == nil {
+		s = settingsIn(status)
+	}
+	return j.create(ctx, s, name, j.Folder, when)
+}
+
+var errDeleted = errors.New("the bucket was deleted during the backup")
+
+// watchInterval is how often a backup asks whether its bucket still exists. The nodes can't say: a restarted engine has no buckets either.
+const watchInterval = 2 * time.Second
+
+// create backs up a bucket. It fails with errDeleted if the bucket is in s, but is gone by now. s is nil if the manager has not answered.
+func (j *Job) create(ctx context.Context, s *settings, name, folder string, when backup.Schedule) (made backup.Created, err error) {
+	when.Emptied = j.emptied
+	if s == nil || !s.names(name) {
+		return backup.Create(ctx, j.access(name), folder, when, j.Progress)
+	}
+	deleted := func(ctx context.Context) bool {
+		status, err := j.status(ctx)
+		return err == nil && status.Cluster.UUID == s.Cluster.UUID &&
+			!slices.ContainsFunc(status.Buckets, func(b cluster.BucketStatus) bool { return b.Name == name && s.has(b.UUID) })
+	}
+	watched, cancel := context.WithCancel(ctx)
+	var watcher sync.WaitGroup
+	watcher.Go(func() {
+		for {
+			select {
+			case <-watched.Done():
+				return
+			case <-time.After(watchInterval):
+			}
+			if deleted(watched) {
+				cancel()
+			}
+		}
+	})
+	made, err = backup.Create(watched, j.access(name), folder, when, j.Progress)
+	interrupted := watched.Err() != nil && ctx.Err() == nil
+	cancel()
+	watcher.Wait()
+	if err != nil && (interrupted || deleted(ctx)) {
+		err = errDeleted
+	}
+	return made, err
+}
+
+func (j *Job) status(ctx context.Context) (client.Status, error) {
+	if j.Manager == nil {
+		return client.Status{}, cmp.Or(j.NoManager, errors.ErrUnsupported)
+	}
+	ctx, cancel := context.WithTimeout(ctx, briefLimit)
+	defer cancel()
+	return j.Manager.Status(ctx)
+}
+
+// emptied implements [backup.Schedule].Emptied.
+func (j *Job) emptied(ctx context.Context, uuid string) (vbs []uint16, known bool) {
+	status, _ := j.status(ctx) // without an answer, no bucket is known
+	for _, b := range status.Buckets {
+		if b.UUID != uuid || b.Hold != "" { // an outdated store may not know of a loss
+			continue
+		}
+		for _, loss := range b.Losses {
+			if loss.Emptied {
+				vbs = append(vbs, loss.VBuckets...)
+			}
+		}
+		return vbs, true
+	}
+	return nil, false
+}
+
 // Report tells the manager about an attempt to back up a bucket, even if ctx has ended.
 func Report(ctx context.Context, manager *client.Client, bucket string, made backup.Created, failed error, warn func(string)) {
-	const reportLimit = 10 * time.Second
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), reportLimit)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), briefLimit)
 	defer cancel()
 	attempt := cluster.BackupAttempt{Complete: made.UUID}
 	if failed != nil {
@@ -84,12 +169,7 @@ func (j *Job) ask(ctx context.Context) (s *settings, storeBackup []byte, err err
 	if err != nil {
 		return nil, nil, err
 	}
-	s = &settings{Cluster: status.Cluster, Saved: time.Now().UTC()}
-	for _, b := range status.Buckets {
-		s.Buckets = append(s.Buckets, bucket{UUID: b.UUID, Compaction: b.Compaction, Bucket: client.Bucket{
-			Name: b.Name, VBuckets: b.VBuckets, Replicas: &b.Replicas, QuotaBytes: b.QuotaBytes, Directory: b.Directory, Eviction: b.Eviction, Copy: b.Copy,
-		}})
-	}
+	s = settingsIn(status)
 	auto, err := j.Manager.AutoFailover(ctx)
 	if s.AutoFailover = auto.AutoFailoverSettings; err == nil {
 		s.Throttle, err = j.Manager.Throttle(ctx)
@@ -102,6 +182,17 @@ func (j *Job) ask(ctx context.Context) (s *settings, storeBackup []byte, err err
 		s.Users, err = usersIn(ctx, text.Bytes())
 	}
 	return s, text.Bytes(), err
+}
+
+// settingsIn returns the part of the settings that the status has.
+func settingsIn(status client.Status) *settings {
+	s := &settings{Cluster: status.Cluster, Saved: time.Now().UTC()}
+	for _, b := range status.Buckets {
+		s.Buckets = append(s.Buckets, bucket{UUID: b.UUID, Compaction: b.Compaction, Bucket: client.Bucket{
+			Name: b.Name, VBuckets: b.VBuckets, Replicas: &b.Replicas, QuotaBytes: b.QuotaBytes, Directory: b.Directory, Eviction: b.Eviction, Copy: b.Copy,
+		}})
+	}
+	return s
 }
 
 // usersIn extracts the accounts from a backup of the store, which also proves that the backup can be restored.

@@ -55,6 +55,10 @@ func (s *settings) has(uuid string) bool {
 	return slices.ContainsFunc(s.Buckets, func(b bucket) bool { return b.UUID == uuid })
 }
 
+func (s *settings) names(name string) bool {
+	return slices.ContainsFunc(s.Buckets, func(b bucket) bool { return b.Name == name })
+}
+
 // subdirectories lists the names in a directory, which need not exist.
 func subdirectories(dir string) (names []string, err error) {
 	listed, err := os.ReadDir(dir)
@@ -85,16 +89,20 @@ func loadSettings(folder string) (all []*settings, err error) {
 }
 
 // BucketFolders returns the folders of the buckets in a backup of a cluster, and nothing for other folders. The error says what is wrong with the
-// saved settings or stores, or which buckets lack a folder.
-func BucketFolders(ctx context.Context, folder string) (folders []string, err error) {
+// saved settings or stores, or which buckets lack a folder. A bucket that was deleted during its first backup only gets a warning.
+func BucketFolders(ctx context.Context, folder string, warn func(string)) (folders []string, err error) {
 	names, err := subdirectories(filepath.Join(folder, bucketsDir))
 	if err != nil {
 		return nil, nil //nolint:nilerr // whoever reads the folder as that of a bucket reports it
 	}
-	for _, name := range names {
-		folders = append(folders, filepath.Join(folder, bucketsDir, name))
-	}
 	all, err := loadSettings(folder)
+	for _, name := range names {
+		if dir := filepath.Join(folder, bucketsDir, name); len(all) > 0 && !all[len(all)-1].names(name) && onlyUnfinished(ctx, dir) {
+			warn(fmt.Sprintf("%s has no complete backup, and the cluster had no such bucket at its last backup", dir))
+		} else {
+			folders = append(folders, dir)
+		}
+	}
 	if err == nil && len(all) == 0 && len(names) > 0 {
 		err = noSettings(folder)
 	}
@@ -102,6 +110,11 @@ func BucketFolders(ctx context.Context, folder string) (folders []string, err er
 		err = errors.Join(err, checkStore(ctx, filepath.Join(folder, clustersDir, s.Cluster.UUID, storeName)))
 	}
 	return folders, errors.Join(err, lacking(all, names, folder+" has no backup of"))
+}
+
+func onlyUnfinished(ctx context.Context, folder string) bool {
+	all, err := backup.List(ctx, folder)
+	return (err == nil || errors.Is(err, backup.ErrNoBackups)) && !slices.ContainsFunc(all, func(b backup.Summary) bool { return b.State != backup.Unfinished })
 }
 
 func checkStore(ctx context.Context, path string) error {
@@ -163,6 +176,8 @@ type Result[T any] struct {
 	Settings time.Time `json:"settings,omitzero"`
 	// Config is the saved configuration of the manager, which a restore leaves to the operator.
 	Config string `json:"config,omitempty"`
+	// DryRun means that nothing was changed: the rest says what a restore would do.
+	DryRun bool `json:"dry_run,omitempty"`
 }
 
 // add records the outcome for a bucket, and returns the error with the bucket's name.

@@ -22,6 +22,6 @@ func TestNothingInTheFirstFormatIsLost(t *testing.T) {
 	require.NoError(t, err)
 	assert.JSONEq(t, string(want), string(again))
 
-	_, err = BucketFolders(t.Context(), "testdata/format1")
+	_, err = BucketFolders(t.Context(), "testdata/format1", func(text string) { t.Error(text) })
 	assert.ErrorContains(t, err, `has no backup of the bucket "stock"`)
 }

@@ -14,14 +14,17 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
+	defaults "github.com/shearpin/shearpin/rebalance/internal/settings"
 )
 
 // Restore fills a cluster that has no documents, or only those of an unfinished restore from the same cluster. from is the name or UUID of the
 // cluster that was backed up; it may be empty if the folder has only one. A bucket that fails doesn't stop the rest. The users come last, so
 // that applications can't log in while documents are still being written. After that, a repeat only restores failed and empty buckets:
-// restoring the rest again would undo the applications' deletions and any new passwords.
-func (j *Job) Restore(ctx context.Context, from string) (done Result[backup.Restored], err error) {
+// restoring the rest again would undo the applications' deletions and any new passwords. A dry run changes nothing.
+func (j *Job) Restore(ctx context.Context, from string, dryRun bool) (done Result[backup.Restored], err error) {
 	all, unreadable := loadSettings(j.Folder)
 	s, err := choose(all, from, j.Folder)
 	if unreadable != nil && (from == "" || err != nil) {
@@ -46,24 +49,30 @@ func (j *Job) Restore(ctx context.Context, from string) (done Result[backup.Rest
 	if status.Restoring.From == mark.From {
 		mark = status.Restoring
 	}
-	if err == nil {
-		err = j.Manager.SetRestoring(ctx, mark)
-	}
 	if err != nil {
 		return done, err
 	}
+	buckets = slices.DeleteFunc(buckets, func(b planned) bool {
+		restored := len(mark.Buckets) > 0 && !slices.Contains(mark.Buckets, b.Name) && slices.Contains(filled, b.Name)
+		if restored {
+			j.Warn(fmt.Sprintf("%q is skipped, because an earlier attempt has restored it", b.Name))
+		}
+		return restored
+	})
+	for i := range buckets {
+		j.adapt(&buckets[i], status.Status, filled)
+	}
+	if err := j.checkRoom(ctx, buckets, status.Status, dryRun); err != nil {
+		return done, err
+	}
+	if done.DryRun = dryRun; !dryRun {
+		if err := j.mark(ctx, mark); err != nil {
+			return done, err
+		}
+	}
 	var left []string
 	for _, b := range buckets {
-		if len(mark.Buckets) > 0 && !slices.Contains(mark.Buckets, b.Name) && slices.Contains(filled, b.Name) {
-			j.Warn(fmt.Sprintf("%q is skipped, because an earlier attempt has restored it", b.Name))
-			continue
-		}
-		var one backup.Restored
-		failed := cmp.Or(j.createBucket(ctx, b.bucket, status.Status, filled), b.missing)
-		if failed == nil {
-			source := backup.Source{Folder: filepath.Join(j.Folder, bucketsDir, b.Name), Backup: b.number, Warn: j.Warn}
-			one, failed = backup.Restore(ctx, source, j.access(b.Name), backup.Policy{WholeManifest: true}, j.Progress)
-		}
+		one, failed := j.restoreBucket(ctx, b, dryRun)
 		if err = errors.Join(err, done.add(b.Name, one, one.Backup != 0, failed)); ctx.Err() != nil {
 			return done, err
 		} else if failed != nil {
@@ -71,17 +80,89 @@ func (j *Job) Restore(ctx context.Context, from string) (done Result[backup.Rest
 		}
 	}
 	if len(mark.Buckets) == 0 {
-		loginsWork, failed := j.restoreSettings(ctx, s)
+		loginsWork, failed := false, error(nil)
+		if !dryRun {
+			loginsWork, failed = j.restoreSettings(ctx, s)
+		}
 		if err = errors.Join(err, failed); failed == nil {
 			done.Settings, done.Config = s.Saved, filepath.Join(j.Folder, clustersDir, s.Cluster.UUID, configName)
 		} else if !loginsWork {
 			return done, err
 		}
 	}
-	if mark.Buckets = left; len(left) == 0 {
-		mark = cluster.Restoring{}
+	if dryRun {
+		return done, err
 	}
-	return done, errors.Join(err, j.Manager.SetRestoring(ctx, mark))
+	if mark.Buckets = left; len(left) == 0 {
+		return done, errors.Join(err, j.Manager.SetRestoring(ctx, cluster.Restoring{}))
+	}
+	return done, errors.Join(err, j.mark(ctx, mark))
+}
+
+// mark tells the manager that the restore is unfinished, and where its folder is.
+func (j *Job) mark(ctx context.Context, mark cluster.Restoring) (err error) {
+	if mark.Folder, err = filepath.Abs(j.Folder); err != nil {
+		return err
+	}
+	err = j.Manager.SetRestoring(ctx, mark)
+	if refused, ok := errors.AsType[*client.Problem](err); ok && refused.Code == client.CodeBadRequest { // a manager of 6da424b9 knows no folder
+		mark.Folder = ""
+		return j.Manager.SetRestoring(ctx, mark)
+	}
+	return err
+}
+
+func (j *Job) source(b planned) backup.Source {
+	return backup.Source{Folder: filepath.Join(j.Folder, bucketsDir, b.Name), Backup: b.number, Warn: j.Warn}
+}
+
+// checkRoom measures the backups, and fails if a quota is too low. It creates such a bucket, so that its quota can be raised.
+func (j *Job) checkRoom(ctx context.Context, buckets []planned, status cluster.Status, dryRun bool) (err error) {
+	for i := range buckets {
+		b := &buckets[i]
+		if b.missing == nil {
+			quiet := j.source(*b)
+			quiet.Warn = nil
+			b.contents, b.missing = backup.Measure(ctx, quiet, j.Progress)
+		}
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		needed := b.neededQuota(status)
+		if needed == 0 {
+			continue
+		}
+		text := fmt.Sprintf("on these nodes, %q needs a quota of about %s instead of %s for its %d documents, so nothing was restored",
+			b.Name, printable.Size(uint64(needed)), printable.Size(uint64(b.quota())), b.contents.Restored.Restored)
+		var uncreated error
+		if b.existing == nil && !dryRun {
+			uncreated = j.createBucket(ctx, *b)
+		}
+		if uncreated == nil && (b.existing != nil || !dryRun) {
+			text += ". " + advice.QuotaForRestore(b.Name, needed).String()
+		}
+		err = errors.Join(err, errors.New(text), uncreated)
+	}
+	for _, warning := range diskWarnings(buckets, status) {
+		j.Warn(warning)
+	}
+	return err
+}
+
+func (j *Job) restoreBucket(ctx context.Context, b planned, dryRun bool) (done backup.Restored, err error) {
+	if !dryRun {
+		err = j.createBucket(ctx, b)
+	}
+	if err = cmp.Or(err, b.missing); err != nil {
+		return done, err
+	}
+	if dryRun && (b.existing == nil || b.replaces) {
+		for _, warning := range b.contents.Restored.Warnings {
+			j.Warn(warning)
+		}
+		return b.contents.Restored, nil
+	}
+	return backup.Restore(ctx, j.source(b), j.access(b.Name), backup.Policy{WholeManifest: true, DryRun: dryRun}, j.Progress)
 }
 
 // choose selects the cluster to restore. It never guesses, because the newest backup may be that of the empty cluster that is to be filled.
@@ -100,13 +181,31 @@ func choose(all []*settings, from, folder string) (*settings, error) {
 	return nil, errors.New(text)
 }
 
-// planned is a bucket to restore, and the number of its backup. missing is set if there is none.
+// planned is a bucket to restore, and the number of its backup. missing is set if there is none, or if it is damaged.
 type planned struct {
 	bucket
 
-	number  int
-	missing error
+	number   int
+	missing  error
+	contents backup.Contents
+	// existing is the cluster's bucket of this name, if any. replaces means that it is empty, and must be deleted because its settings can't be edited.
+	existing *cluster.BucketStatus
+	replaces bool
 }
+
+// config has the settings that the bucket will have, including the defaults for a bucket whose settings were not saved.
+func (b *planned) config() cluster.BucketConfig {
+	config := cluster.BucketConfig{Name: b.Name, VBuckets: b.VBuckets, QuotaBytes: b.QuotaBytes}
+	if b.existing != nil && !b.replaces {
+		config.VBuckets, config.QuotaBytes = b.existing.VBuckets, max(b.QuotaBytes, b.existing.QuotaBytes)
+	}
+	config, _ = defaults.CheckBucket(config) // the manager reports invalid settings
+	return config
+}
+
+func (b *planned) vbuckets() int { return max(b.config().VBuckets, 1) }
+
+func (b *planned) quota() int64 { return b.config().QuotaBytes }
 
 // plan finds the backup of each bucket. That includes buckets that are missing from the saved settings, because they were backed up later without a
 // manager.
@@ -162,15 +261,14 @@ func (j *Job) withDocuments(ctx context.Context, buckets []cluster.BucketStatus)
 // afterDeletion is what the manager appends to the directory of a bucket whose name was used before.
 var afterDeletion = regexp.MustCompile(`(/after-[0-9a-f]+)+$`)
 
-// createBucket creates a bucket with the saved settings. An existing empty bucket of that name, such as the one from init, is edited to match if possible,
-// and replaced otherwise. Its directory is kept.
-func (j *Job) createBucket(ctx context.Context, b bucket, status cluster.Status, filled []string) (err error) {
-	replicas, nodes := 1, 0
-	for _, member := range status.Members {
-		if member.Membership == cluster.Active {
-			nodes++
-		}
-	}
+func active(status cluster.Status) []cluster.Member {
+	return slices.DeleteFunc(slices.Clone(status.Members), func(m cluster.Member) bool { return m.Membership != cluster.Active })
+}
+
+// adapt fits a bucket's saved settings to the cluster. An existing empty bucket of that name, such as the one from init, is edited to match if
+// possible, and replaced otherwise. Its directory is kept, and so is a higher quota, which the operator may have raised for this restore.
+func (j *Job) adapt(b *planned, status cluster.Status, filled []string) {
+	replicas, nodes := 1, len(active(status))
 	if b.Replicas != nil {
 		replicas = *b.Replicas
 	}
@@ -179,14 +277,24 @@ func (j *Job) createBucket(ctx context.Context, b bucket, status cluster.Status,
 		replicas = nodes - 1
 	}
 	b.Replicas = &replicas
-	at := slices.IndexFunc(status.Buckets, func(has cluster.BucketStatus) bool { return has.Name == b.Name })
-	if at >= 0 && b.UUID != "" && !slices.Contains(filled, b.Name) {
-		if has := status.Buckets[at]; has.VBuckets != b.VBuckets || has.Eviction != b.Eviction || has.Replicas != replicas {
-			at, b.Directory = -1, has.Directory
-			_, err = j.Manager.DeleteBucket(ctx, b.Name, client.Erase{Confirm: true})
+	if at := slices.IndexFunc(status.Buckets, func(has cluster.BucketStatus) bool { return has.Name == b.Name }); at >= 0 {
+		has := &status.Buckets[at]
+		b.existing, b.Directory = has, has.Directory
+		b.replaces = b.UUID != "" && !slices.Contains(filled, b.Name) && (has.VBuckets != b.VBuckets || has.Eviction != b.Eviction || has.Replicas != replicas)
+		if b.QuotaBytes != 0 && has.QuotaBytes > b.QuotaBytes {
+			j.Warn(fmt.Sprintf("%q keeps its quota of %s; the saved one is %s", b.Name, printable.Size(uint64(has.QuotaBytes)), printable.Size(uint64(b.QuotaBytes))))
+			b.QuotaBytes = has.QuotaBytes
 		}
 	}
-	if b.Directory = afterDeletion.ReplaceAllString(b.Directory, ""); err == nil && at < 0 {
+	b.Directory = afterDeletion.ReplaceAllString(b.Directory, "")
+}
+
+// createBucket gives the cluster a bucket with the planned settings.
+func (j *Job) createBucket(ctx context.Context, b planned) (err error) {
+	if b.replaces {
+		_, err = j.Manager.DeleteBucket(ctx, b.Name, client.Erase{Confirm: true})
+	}
+	if err == nil && (b.existing == nil || b.replaces) {
 		_, err = j.Manager.CreateBucket(ctx, b.Bucket)
 	}
 	if err == nil && b.QuotaBytes != 0 {

@@ -56,6 +56,11 @@ func (c *Console) BackupCreated(b backup.Created) {
 	if len(b.Deleted) > 0 {
 		c.Step("deleted old backups: " + strings.Trim(fmt.Sprint(b.Deleted), "[]"))
 	}
+	if spared := strings.Trim(fmt.Sprint(b.Spared), "[]"); b.LossUnknown {
+		c.Step("not deleted, because vbuckets were emptied since, and no manager says whether by a flush or by a loss: " + spared)
+	} else if spared != "" {
+		c.Step("kept for the vbuckets that lost all documents, until the loss is acknowledged: " + spared)
+	}
 	if len(b.Foreign) > 0 {
 		c.Step("not deleted, because they are of another bucket with this name or have no readable index: " + strings.Trim(fmt.Sprint(b.Foreign), "[]"))
 	}
@@ -119,7 +124,9 @@ func (c *Console) ClusterRestored(r clusterbackup.Result[backup.Restored]) {
 			c.BackupRestored(*b.Result, b.Error == "")
 		}
 	}
-	if !r.Settings.IsZero() {
+	if !r.Settings.IsZero() && r.DryRun {
+		c.Step("would restore the users and settings of " + r.Settings.Format(time.RFC3339))
+	} else if !r.Settings.IsZero() {
 		c.Step("restored the users and settings of " + r.Settings.Format(time.RFC3339))
 		c.Step("cluster.yaml stays as it is; the old one is " + r.Config)
 	}

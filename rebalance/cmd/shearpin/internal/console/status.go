@@ -56,6 +56,7 @@ func (c *Console) status(s rebalance.Status, managers *client.Managers) {
 	c.lines(trouble.Texts(trouble.Contested(s.Contested)))
 	c.lines(trouble.Texts(trouble.UsersBehind(s.UsersBehind)))
 	c.buckets(s)
+	c.lines(trouble.Texts(trouble.Restoring(s.Restoring)))
 	c.lines(trouble.Texts(trouble.Backups(s.Buckets, time.Now())))
 	c.lines(trouble.Texts(trouble.Erasing(s.Erasing)))
 	c.lines(trouble.Texts(trouble.Saved(s.Saved)))

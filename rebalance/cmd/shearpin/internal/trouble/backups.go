@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
@@ -30,4 +31,16 @@ func Backups(buckets []cluster.BucketStatus, now time.Time) (found []Finding) {
 		found = append(found, f)
 	}
 	return found
+}
+
+// Restoring names an unfinished restore of the cluster, and the command that continues it.
+func Restoring(mark cluster.Restoring) []Finding {
+	if mark.From == "" {
+		return nil
+	}
+	lacks := "documents and users may be missing"
+	if len(mark.Buckets) > 0 {
+		lacks = "documents may be missing in " + advice.And(mark.Buckets)
+	}
+	return []Finding{say(Critical, "a restore of the cluster is unfinished, so %s. %s", lacks, printable.Line(advice.Restoring(mark.Folder, mark.From).String()))}
 }

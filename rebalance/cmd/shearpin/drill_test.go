@@ -1,0 +1,480 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"log/slog"
+	"maps"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kvnode"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/publish"
+	"github.com/shearpin/shearpin/rebalance/internal/route"
+	"github.com/shearpin/shearpin/test/engine/daemon"
+)
+
+var realEngine = flag.String("engine", "", "run the tests of recoveries on real engines: the path of their daemon, memcached")
+
+// drill is a cluster whose operator practises recoveries. The manager and the commands run in this process, and so do the nodes unless they are
+// real engines.
+type drill struct {
+	t *testing.T
+	// dir has cluster.yaml and the store. backups is the folder of create-cluster.
+	dir, backups string
+	nodes        []*drillNode
+	// named counts the nodes that have ever been started.
+	named   int
+	manager *serve.Manager
+}
+
+type drillNode struct {
+	name, addr string
+	daemon     *daemon.Node
+	// stop ends the engine cleanly. It is nil unless the engine runs.
+	stop func()
+}
+
+// newDrill starts a cluster without buckets.
+func newDrill(t *testing.T, nodes int) *drill {
+	t.Helper()
+	d := &drill{t: t, dir: shortDir(t)}
+	d.backups = filepath.Join(d.dir, "backups")
+	t.Cleanup(d.stopAll)
+	for range nodes {
+		d.newNode()
+	}
+	d.configure()
+	d.startManager()
+	d.healthy()
+	return d
+}
+
+// successor stops all machines for good, and returns a new cluster that has their backups.
+func (d *drill) successor(nodes int) *drill {
+	d.stopAll()
+	next := newDrill(d.t, nodes)
+	next.backups = d.backups
+	return next
+}
+
+func (d *drill) login() (c kv.Credentials) {
+	if *realEngine != "" {
+		c = kv.Credentials{User: daemon.User, Password: "password"}
+	}
+	return c
+}
+
+func (d *drill) newNode() *drillNode {
+	addr, err := daemon.FreeAddress(d.t.Context())
+	require.NoError(d.t, err)
+	n := &drillNode{name: fmt.Sprint("n", d.named), addr: addr}
+	d.nodes, d.named = append(d.nodes, n), d.named+1
+	if *realEngine != "" {
+		n.daemon, err = daemon.Prepare(d.t.Context(), daemon.Options{
+			Shearpin: "shearpin", Program: *realEngine, Dir: filepath.Join(d.dir, n.name), Addr: addr, Password: d.login().Password,
+		})
+		require.NoError(d.t, err)
+	}
+	d.startNode(n)
+	return n
+}
+
+func (d *drill) startNode(n *drillNode) {
+	if n.daemon == nil {
+		var node *kvnode.Node
+		var err error
+		require.Eventually(d.t, func() bool { // a command that another test is starting holds a closed listener open until its exec
+			node, err = kvnode.Start(kvnode.Options{Name: n.name, Addr: n.addr, Dir: filepath.Join(d.dir, n.name), DiskNoSync: true, BucketsOnDemand: true})
+			return !errors.Is(err, syscall.EADDRINUSE)
+		}, within, time.Millisecond)
+		require.NoError(d.t, err)
+		n.stop = func() { assert.NoError(d.t, node.Close()) }
+		return
+	}
+	require.NoError(d.t, os.RemoveAll(n.daemon.Ready))
+	process := exec.Command(n.daemon.Command[0], n.daemon.Command[1:]...)
+	require.NoError(d.t, process.Start())
+	n.stop = func() { assert.NoError(d.t, errors.Join(process.Process.Signal(syscall.SIGTERM), process.Wait())) }
+	require.Eventually(d.t, func() bool {
+		text, err := os.ReadFile(n.daemon.Ready)
+		return err == nil && len(text) > 0
+	}, within, slow, "the engine does not start")
+}
+
+func (d *drill) stopNodes(nodes ...*drillNode) {
+	var stopping sync.WaitGroup
+	for _, n := range nodes {
+		if n.stop != nil {
+			stopping.Go(n.stop)
+			n.stop = nil
+		}
+	}
+	stopping.Wait()
+}
+
+func (d *drill) path(name string) string { return filepath.Join(d.dir, name) }
+
+func (d *drill) configure() {
+	text := "store: s.db\ncontrol: {socket: c.sock}\nnodes:\n"
+	for _, n := range d.nodes {
+		text += fmt.Sprintf("  - {name: %s, addr: %q}\n", n.name, n.addr)
+	}
+	if c := d.login(); c.User != "" {
+		text += fmt.Sprintf("credentials: {user: %q, password: %q}\n", c.User, c.Password)
+	}
+	require.NoError(d.t, os.WriteFile(d.path("cluster.yaml"), []byte(text), 0o600))
+}
+
+func (d *drill) startManager() {
+	settings, err := config.Load(d.path("cluster.yaml"))
+	require.NoError(d.t, err)
+	log := slog.New(slog.DiscardHandler)
+	if os.Getenv("SHEARPIN_TEST_LOG") != "" {
+		log = slog.New(slog.NewTextHandler(d.t.Output(), nil))
+	}
+	d.manager, err = serve.Start(d.t.Context(), settings, log, nil)
+	require.NoError(d.t, err)
+}
+
+func (d *drill) stopManager() {
+	if d.manager != nil {
+		ctx, cancel := context.WithTimeout(context.Background(), within)
+		defer cancel()
+		assert.NoError(d.t, d.manager.Close(ctx))
+		d.manager = nil
+	}
+}
+
+func (d *drill) stopAll() {
+	d.stopManager()
+	d.stopNodes(d.nodes...)
+}
+
+// restartAll restarts the manager and all engines, which then only know what is on their disks.
+func (d *drill) restartAll() {
+	d.t.Log("everything restarts")
+	collections := map[string]map[string]int64{}
+	for name := range d.buckets() {
+		collections[name] = d.collections(name)
+	}
+	d.stopAll()
+	for _, n := range d.nodes {
+		d.startNode(n)
+	}
+	d.startManager()
+	d.healthy()
+	for name, before := range collections { // the newest are not in the store yet, but must be back before the manager's regular check
+		require.Eventually(d.t, func() bool { return maps.Equal(before, d.collections(name)) }, publish.AnnounceInterval/2, slow, "%s had %v", name, before)
+	}
+}
+
+// loseNodes destroys machines, and goes on without them until the vbuckets that only they had are recreated.
+func (d *drill) loseNodes(lost ...*drillNode) {
+	d.stopNodes(lost...)
+	d.nodes = slices.DeleteFunc(slices.Clone(d.nodes), func(n *drillNode) bool { return slices.Contains(lost, n) })
+	var names []string
+	for _, n := range lost {
+		names = append(names, n.name)
+	}
+	d.run("failover %s --allow-unsafe", strings.Join(names, " "))
+	for _, name := range names {
+		n := d.newNode()
+		d.run("nodes remove %s", name)
+		d.run("nodes add %s=%s", n.name, n.addr)
+	}
+	d.configure()
+	d.run("rebalance")
+	d.healthy()
+}
+
+// restoreStore replaces the store with a backup. The manager stays stopped.
+func (d *drill) restoreStore(backup string) {
+	d.stopManager()
+	require.NoError(d.t, os.Remove(d.path("s.db")))
+	d.run("store restore %s", backup)
+}
+
+// transcript is what a command prints. It calls then, once, as soon as it has the text when.
+type transcript struct {
+	log
+
+	when string
+	then func(interrupt chan<- os.Signal)
+	// signals go to the command.
+	signals chan os.Signal
+}
+
+func (s *transcript) Write(p []byte) (int, error) {
+	n, err := s.log.Write(p)
+	if s.when != "" && strings.Contains(string(p), s.when) {
+		s.when = ""
+		s.then(s.signals)
+	}
+	return n, err
+}
+
+func (d *drill) enter(out *transcript, format string, args ...any) (printed string, status int) {
+	d.t.Helper()
+	line := fmt.Sprintf(format, args...)
+	words := strings.Fields(line)
+	if !strings.HasPrefix(line, "backup check") {
+		words = append(words, "--config", d.path("cluster.yaml"))
+	}
+	out.signals = make(chan os.Signal, 1)
+	status = run(words, streams{in: strings.NewReader(""), out: out, err: out, signals: out.signals})
+	d.t.Logf("$ shearpin %s\n%s", line, out)
+	return out.String(), status
+}
+
+// run enters a command that must succeed, and returns what it prints.
+func (d *drill) run(format string, args ...any) string {
+	d.t.Helper()
+	printed, status := d.enter(new(transcript), format, args...)
+	require.Equal(d.t, exitComplete, status)
+	return printed
+}
+
+// fails enters a command that must fail, and returns what it prints.
+func (d *drill) fails(format string, args ...any) string {
+	d.t.Helper()
+	printed, status := d.enter(new(transcript), format, args...)
+	require.Equal(d.t, exitFailed, status)
+	return printed
+}
+
+func (d *drill) healthy() {
+	d.t.Helper()
+	d.run("wait --healthy --idle --timeout 2m")
+}
+
+// advised returns the commands in a text that begin with some words, without "shearpin".
+func advised(text, words string) (commands []string) {
+	for _, found := range regexp.MustCompile(`:  shearpin (`+words+`.*)`).FindAllStringSubmatch(text, -1) {
+		commands = append(commands, found[1])
+	}
+	return commands
+}
+
+// follow enters the command of some advice, which a text must have.
+func (d *drill) follow(text string, way advice.Advice) {
+	d.t.Helper()
+	require.Contains(d.t, text, way.String())
+	d.run("%s", strings.TrimPrefix(way.Command, "shearpin "))
+}
+
+// restoreEmptied enters the restores that the status advises for a bucket.
+func (d *drill) restoreEmptied(bucket string) {
+	d.t.Helper()
+	for _, command := range advised(d.run("status"), "backup restore FOLDER "+bucket+" ") {
+		d.run("%s", strings.Replace(command, "FOLDER", d.folder(bucket), 1))
+	}
+}
+
+func (d *drill) folder(bucket string) string { return filepath.Join(d.backups, "buckets", bucket) }
+
+func (d *drill) uuid() string {
+	var status rebalance.Status
+	ask(d.t, d.manager.Socket(), "/status", &status)
+	return status.Cluster.UUID
+}
+
+func (d *drill) buckets() map[string]rebalance.BucketStatus {
+	var status rebalance.Status
+	ask(d.t, d.manager.Socket(), "/status", &status)
+	all := map[string]rebalance.BucketStatus{}
+	for _, b := range status.Buckets {
+		all[b.Name] = b
+	}
+	return all
+}
+
+// onNodes calls f with a connection to a bucket on each node.
+func (d *drill) onNodes(bucket string, f func(node *kv.Client)) {
+	for _, n := range d.nodes {
+		node, err := kv.Connect(d.t.Context(), kv.Endpoint{Node: n.name, Addr: n.addr, Credentials: d.login()}, bucket)
+		require.NoError(d.t, err)
+		f(node)
+		require.NoError(d.t, node.Close())
+	}
+}
+
+// stat returns the distinct values that the nodes report for a statistic of a bucket.
+func (d *drill) stat(bucket, group, name string) (values []string) {
+	d.onNodes(bucket, func(node *kv.Client) {
+		require.NoError(d.t, node.Stats(d.t.Context(), group, func(key, value string) {
+			if key == name && !slices.Contains(values, value) {
+				values = append(values, value)
+			}
+		}))
+	})
+	return values
+}
+
+// drillManifest lists the collections of a bucket. All are in the default scope.
+type drillManifest struct {
+	UID    string `json:"uid"`
+	Scopes [1]struct {
+		Name        string            `json:"name"`
+		UID         string            `json:"uid"`
+		Collections []drillCollection `json:"collections"`
+	} `json:"scopes"`
+}
+
+type drillCollection struct {
+	Name   string `json:"name"`
+	UID    string `json:"uid"`
+	MaxTTL int64  `json:"maxTTL,omitempty"`
+}
+
+func (d *drill) manifest(bucket string) (m drillManifest, uid uint64) {
+	var newest kv.Manifest
+	d.onNodes(bucket, func(node *kv.Client) {
+		its, err := node.Manifest(d.t.Context())
+		require.NoError(d.t, err)
+		if its.UID >= newest.UID {
+			newest = its
+		}
+	})
+	require.NoError(d.t, json.Unmarshal(newest.Text, &m))
+	return m, newest.UID
+}
+
+// collections returns the maxTTL of each collection.
+func (d *drill) collections(bucket string) map[string]int64 {
+	m, _ := d.manifest(bucket)
+	all := map[string]int64{}
+	for _, c := range m.Scopes[0].Collections {
+		all[c.Name] = c.MaxTTL
+	}
+	return all
+}
+
+// dropped is the maxTTL with which setCollection drops a collection.
+const dropped = -1
+
+// setCollection creates, edits or drops a collection.
+func (d *drill) setCollection(bucket, name string, maxTTL int64) {
+	d.t.Logf("the collection %s of %s gets the maxTTL %d", name, bucket, maxTTL)
+	m, uid := d.manifest(bucket)
+	all, changed := &m.Scopes[0].Collections, drillCollection{name, strconv.FormatUint(uid+8, 16), maxTTL}
+	if at := slices.IndexFunc(*all, func(c drillCollection) bool { return c.Name == name }); at >= 0 {
+		changed.UID = (*all)[at].UID
+		*all = slices.Delete(*all, at, at+1)
+	}
+	if m.UID = strconv.FormatUint(uid+1, 16); maxTTL != dropped {
+		*all = append(*all, changed)
+	}
+	text, err := json.Marshal(m)
+	require.NoError(d.t, err)
+	d.onNodes(bucket, func(node *kv.Client) { require.NoError(d.t, node.SetManifest(d.t.Context(), kv.Manifest{Text: text})) })
+}
+
+// place is where a document is in a bucket.
+type place struct{ collection, key string }
+
+// version is the content of a document. Its expiry is in Unix seconds, or 0.
+type version struct {
+	value  string
+	expiry int64
+}
+
+// send sends a request for each document. The answers say that it was done, or that there is no such document.
+func (d *drill) send(bucket string, places []place, request func(place) mcbp.Packet) (answers []mcbp.Frame) {
+	options := route.Options{Bucket: bucket, Credentials: d.login(), Timeout: within}
+	for _, n := range d.nodes {
+		options.Seeds = append(options.Seeds, n.addr)
+	}
+	routes := route.New(options, mcbp.FeatureXerror, mcbp.FeatureCollections)
+	defer routes.Close()
+	ids := map[string]uint64{}
+	collections, _ := d.manifest(bucket)
+	for _, c := range collections.Scopes[0].Collections {
+		ids[c.Name], _ = strconv.ParseUint(c.UID, 16, 32)
+	}
+	for some := range slices.Chunk(places, 1000) {
+		var got []mcbp.Frame
+		try := func(c *assert.CollectT) {
+			m, err := routes.Newest(d.t.Context())
+			require.NoError(c, err)
+			requests := make([]mcbp.Packet, len(some))
+			for i, p := range some {
+				requests[i] = request(p)
+				requests[i].VBucket, requests[i].Key = m.VBucketOf(p.key), append(mcbp.AppendCollectionID(nil, uint32(ids[p.collection])), p.key...)
+			}
+			got, err = routes.Send(d.t.Context(), m, 0, requests)
+			require.NoError(c, err)
+			for _, answer := range got {
+				require.Contains(c, []mcbp.Status{mcbp.StatusSuccess, mcbp.StatusKeyNotFound}, answer.Status())
+			}
+		}
+		require.EventuallyWithT(d.t, try, within, slow)
+		answers = append(answers, got...)
+	}
+	return answers
+}
+
+func sortedPlaces(documents map[place]version) []place {
+	return slices.SortedFunc(maps.Keys(documents), func(a, b place) int {
+		return cmp.Or(cmp.Compare(a.collection, b.collection), cmp.Compare(a.key, b.key))
+	})
+}
+
+func (d *drill) write(bucket string, documents map[place]version) {
+	d.send(bucket, sortedPlaces(documents), func(p place) mcbp.Packet {
+		extras := binary.BigEndian.AppendUint32(make([]byte, 4), uint32(documents[p].expiry))
+		return mcbp.Packet{Opcode: mcbp.OpSet, Extras: extras, Value: []byte(documents[p].value)}
+	})
+}
+
+// fill writes documents that never expire, and returns them.
+func (d *drill) fill(bucket, collection, prefix string, count, size int) map[place]version {
+	documents, value := map[place]version{}, strings.Repeat("v", size)
+	for i := range count {
+		documents[place{collection, fmt.Sprint(prefix, i)}] = version{value: value}
+	}
+	d.write(bucket, documents)
+	return documents
+}
+
+// read returns those of some documents that exist.
+func (d *drill) read(bucket string, places []place) map[place]version {
+	values := d.send(bucket, places, func(place) mcbp.Packet { return mcbp.Packet{Opcode: mcbp.OpGet} })
+	metadata := d.send(bucket, places, func(place) mcbp.Packet { return mcbp.Packet{Opcode: mcbp.OpGetMeta} })
+	found := map[place]version{}
+	for i, p := range places {
+		if values[i].Status() == mcbp.StatusSuccess {
+			found[p] = version{string(values[i].Value()), int64(binary.BigEndian.Uint32(metadata[i].Extras()[8:]))}
+		}
+	}
+	return found
+}
+
+func (d *drill) requireDocuments(bucket string, want map[place]version) {
+	d.t.Helper()
+	found := d.read(bucket, sortedPlaces(want))
+	require.True(d.t, maps.Equal(want, found), "%s has %d of %d documents, or their values or expiries differ", bucket, len(found), len(want))
+}

@@ -1,0 +1,84 @@
+package clusterbackup
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/backup"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
+)
+
+// A restore that runs out of memory leaves a node that can't warm up after its next restart. So the quotas are checked before anything is written.
+
+const (
+	// perDocument is about what a node needs in memory besides a key and its value, and perCopy what it needs for an empty vbucket.
+	perDocument = 64
+	perCopy     = 30 << 10
+	// The percentage of a quota that data may take if it can't be ejected. Engines need the rest for checkpoints and the values in use.
+	engineShare   = 75
+	embeddedShare = 90
+)
+
+// copiesOn returns how many copies of a bucket each node will have.
+func (b *planned) copiesOn(status cluster.Status) map[string]int {
+	copies := map[string]int{}
+	if b.existing != nil && !b.replaces {
+		for node, has := range b.existing.Map.Nodes {
+			copies[node] = has.Active + has.Replica
+		}
+		return copies
+	}
+	total := 0
+	for _, m := range active(status) {
+		total += max(m.Weight, 1)
+	}
+	for _, m := range active(status) {
+		copies[m.Name] = min(b.vbuckets(), (b.vbuckets()*(*b.Replicas+1)*max(m.Weight, 1)+total-1)/total)
+	}
+	return copies
+}
+
+// neededQuota returns a quota that leaves room to spare if the planned one is too low for some node, and 0 otherwise.
+func (b *planned) neededQuota(status cluster.Status) (needed int64) {
+	copies := b.copiesOn(status)
+	for _, n := range status.Nodes {
+		resident, share := b.contents.KeyBytes+b.contents.Restored.Restored*perDocument, int64(engineShare)
+		if strings.HasSuffix(n.Version, "-shearpin") { // an embedded node ejects nothing
+			resident, share = resident+b.contents.ValueBytes, embeddedShare
+		} else if b.Eviction == cluster.FullEviction {
+			continue
+		}
+		if resident = b.partOf(resident, copies[n.Node]); resident > b.quota()/100*share {
+			const mib = 1 << 20
+			needed = max(needed, (2*resident+int64(copies[n.Node])*perCopy+mib-1)/mib*mib)
+		}
+	}
+	return needed
+}
+
+// partOf returns the part of a bucket's bytes that some of its vbuckets have.
+func (b *planned) partOf(bytes int64, vbuckets int) int64 {
+	return int64(float64(bytes) * float64(vbuckets) / float64(b.vbuckets()))
+}
+
+// diskWarnings names the nodes with less free space than their documents take. That is no reason to refuse, because engines compress them.
+func diskWarnings(buckets []planned, status cluster.Status) (warnings []string) {
+	needs := map[string]int64{}
+	for _, b := range buckets {
+		for node, copies := range b.copiesOn(status) {
+			needs[node] += b.partOf(size(b.contents), copies)
+		}
+	}
+	for _, n := range status.Nodes {
+		if need := uint64(needs[n.Node]); n.Disk.Free != nil && need > *n.Disk.Free+n.Disk.Used {
+			warnings = append(warnings, fmt.Sprintf("%s gets %s of documents before compression, but its disk only has %s free",
+				n.Node, printable.Size(need), printable.Size(*n.Disk.Free)))
+		}
+	}
+	return warnings
+}
+
+func size(c backup.Contents) int64 {
+	return c.KeyBytes + c.ValueBytes + c.Restored.Restored*perDocument
+}

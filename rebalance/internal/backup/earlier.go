@@ -1,0 +1,164 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/route"
+)
+
+// This file is for documents that only earlier backups have.
+
+func rangesOf(vbs []uint16) string { return strings.Join(lists.Ranges(vbs), ",") }
+
+// openBeforeLoss is like [Source.open], but takes each of some vbuckets from the last backup before it was recreated empty.
+func (from Source) openBeforeLoss(ctx context.Context, b *bucket, vbs []uint16, progress Progress) (*source, error) {
+	s := &source{Source: from}
+	entries, err := scanSome(from.Folder)
+	if err != nil {
+		return nil, err
+	}
+	histories, err := b.histories(ctx, vbs)
+	if err != nil {
+		return nil, err
+	}
+	var all []sourceVBucket
+	var without []uint16
+	used := map[int]bool{}
+	for _, vb := range slices.Sorted(maps.Keys(histories)) {
+		v, needed := sourceVBucket{vb: int(vb)}, beforeLoss(entries, b.identity, vb, histories[vb])
+		for _, at := range needed {
+			c, err := chainOf(entries[:at+1])
+			if err != nil {
+				return nil, err
+			}
+			v.files = append(v.files, slices.DeleteFunc(c.files(v.vb), func(f located) bool { return slices.Contains(v.files, f) })...)
+			if used[c.newest().number] = true; c.newest().number > s.number {
+				s.entry = c.newest()
+			}
+		}
+		if all = append(all, v); needed == nil {
+			without = append(without, vb)
+		}
+	}
+	for _, e := range entries {
+		if e.err != nil && e.number > s.number {
+			s.warnf("backup %d may be the last from before the loss, but can't be read: %v", e.number, e.err)
+		}
+	}
+	if without != nil {
+		s.lacking = fmt.Errorf("%s has no backup of this bucket from before the vbuckets %s were recreated", from.Folder, rangesOf(without))
+	}
+	if len(used) == 0 {
+		if slices.ContainsFunc(entries, func(e entry) bool { return e.complete() && e.index.UUID != b.identity.uuid }) {
+			return nil, fmt.Errorf("%w; to restore a backup of another bucket, use --backup instead of --before-loss", s.lacking)
+		}
+		return nil, s.lacking
+	}
+	if len(used) > 1 {
+		s.warnf("the vbuckets were lost more than once, so the backups %s are combined", strings.Trim(fmt.Sprint(slices.Sorted(maps.Keys(used))), "[]"))
+	}
+	return s, s.check(ctx, all, progress)
+}
+
+// pointToEarlier warns if an earlier backup has documents where this one has none. wanted is a filter in addition to the [Source]'s, and
+// foundAny says whether any change has passed both.
+func (s *source) pointToEarlier(ctx context.Context, wanted func(change) bool, foundAny bool) {
+	if s.entries == nil || s.index.Node != "" {
+		return
+	}
+	if lost := s.index.Emptied; len(lost) > 0 {
+		if before := beforeLoss(s.entries, s.index.identity(), lost[0], nil); len(before) > 1 {
+			s.warnf("backup %d was made after the vbuckets %s had lost all documents; unless those had been restored by then, also restore --backup %d --vbuckets %[2]s",
+				s.number, rangesOf(lost), s.entries[before[0]].number)
+		}
+	}
+	byKey := len(s.Keys)+len(s.Prefixes) > 0
+	empty := func(x *index, vb int) bool {
+		return !foundAny || !byKey && x.identity() == s.index.identity() && len(s.chain.files(vb)) == 0
+	}
+	switch number, vb := s.search(ctx, empty, wanted); {
+	case number == 0:
+	case foundAny:
+		s.warnf("backup %d has no documents in some vbuckets, such as %d, but backup %d has; --backup chooses it", s.number, vb, number)
+	default:
+		s.warnf("backup %d has none of the selected documents, but backup %d has some; --backup chooses it", s.number, number)
+	}
+}
+
+var errFound = errors.New("found")
+
+// search returns the newest earlier backup that has a wanted document in one of some vbuckets, or 0. It passes over damaged backups.
+func (s *source) search(ctx context.Context, within func(x *index, vb int) bool, wanted func(change) bool) (number, vb int) {
+	var reader changeReader
+	type reading struct{ path, manifest string }
+	promising := map[reading]bool{} // so that a file without such documents is read once, and not for each backup that builds on it
+	for at, e := range slices.Backward(s.entries[:len(s.entries)-1]) {
+		if !e.complete() {
+			continue
+		}
+		earlier, manifest := &source{Source: s.Source, entry: e}, string(e.index.Manifest)
+		c, err := chainOf(s.entries[:at+1])
+		if err != nil || earlier.name() != nil {
+			continue
+		}
+		earlier.choose()
+		has := func(files ...located) bool {
+			return errors.Is(reader.finalVersions(files, func(c change) error {
+				if !c.deleted && earlier.skips(c) == undecided && wanted(c) {
+					return errFound
+				}
+				return context.Cause(ctx)
+			}), errFound)
+		}
+		mayHave := func(f located) bool {
+			if _, read := promising[reading{f.path, manifest}]; !read && ctx.Err() == nil {
+				promising[reading{f.path, manifest}] = has(f)
+			}
+			return promising[reading{f.path, manifest}]
+		}
+		for vb := range e.index.VBuckets {
+			if within(e.index, vb) && slices.ContainsFunc(c.files(vb), mayHave) && has(c.files(vb)...) {
+				return e.number, vb
+			}
+		}
+	}
+	return 0, 0
+}
+
+// histories asks the actives of some vbuckets for their failover logs.
+func (b *bucket) histories(ctx context.Context, vbs []uint16) (map[uint16][]mcbp.FailoverEntry, error) {
+	logs := map[uint16][]mcbp.FailoverEntry{}
+	return logs, b.retry(ctx, len(vbs), func(ctx context.Context, m *route.Map) (int, error) {
+		err := b.addHistories(ctx, m, vbs, logs)
+		return len(vbs) - len(logs), err
+	})
+}
+
+// addHistories asks once for the failover logs that logs lacks.
+func (b *bucket) addHistories(ctx context.Context, m *route.Map, vbs []uint16, logs map[uint16][]mcbp.FailoverEntry) error {
+	var requests []mcbp.Packet
+	for _, vb := range vbs {
+		if logs[vb] == nil {
+			requests = append(requests, mcbp.Packet{Opcode: mcbp.OpGetFailoverLog, VBucket: vb})
+		}
+	}
+	answers, err := b.routes.Send(ctx, m, 0, requests)
+	for at, answer := range answers {
+		if answer == nil {
+			continue
+		}
+		if log, _ := mcbp.ParseFailoverLog(answer.Value()); answer.Status() == mcbp.StatusSuccess && len(log) > 0 {
+			logs[requests[at].VBucket] = log
+		} else {
+			err = fmt.Errorf("no failover log of vbucket %d: %w", requests[at].VBucket, answer.Status())
+		}
+	}
+	return err
+}

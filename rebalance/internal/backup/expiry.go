@@ -1,0 +1,138 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
+	"github.com/shearpin/shearpin/rebalance/internal/route"
+)
+
+// A collection's maxTTL limits the expiry of every write, also of a restored document, and replicas apply it again. Documents that are older than
+// the limit can exceed it. So their collection only gets its limit once all copies have them.
+
+// exceeded returns those of the backup's limits that a selected change exceeds, by the id of the collection.
+func (s *source) exceeded(ctx context.Context) (map[uint32]int64, error) {
+	open, found, now := maps.Clone(s.limits), map[uint32]int64{}, time.Now()
+	maps.DeleteFunc(open, func(id uint32, _ int64) bool { return s.selected[id] == "" })
+	var reader changeReader
+	for _, v := range s.vbuckets {
+		if len(open) == 0 {
+			break
+		}
+		err := reader.replay(v.files, func(f mcbp.Frame) error {
+			c, err := parseChange(f)
+			if err != nil {
+				return err
+			}
+			if c.exceeds(open[c.collection], now) && s.skips(c) == undecided {
+				found[c.collection] = open[c.collection]
+				delete(open, c.collection)
+			}
+			return context.Cause(ctx)
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	return found, nil
+}
+
+// postponeLimits decides which collections get their maxTTL at the end. Only the restore of a whole manifest changes collections that already
+// existed, and never a limit that differs from the backup's.
+func (r *restoration) postponeLimits(ctx context.Context, exceeded map[uint32]int64, created []string) error {
+	lifted := map[uint32]int64{}
+	for _, old := range slices.Sorted(maps.Keys(r.collections)) {
+		switch to, saved := r.collections[old], r.source.limits[old]; {
+		case saved == 0, to.refused != nil, to.planned:
+		case to.limit == 0 && (r.policy.WholeManifest || slices.Contains(created, to.name)):
+			to.postponed = saved
+		case to.limit == saved && r.policy.WholeManifest && exceeded[old] != 0:
+			lifted[to.id] = 0
+		case to.limit == 0 && exceeded[old] != 0: // perhaps an interrupted restore has created it
+			r.source.warnf("%s has no maxTTL, but the backup has one of %d seconds", to.name, saved)
+		}
+	}
+	if err := r.setLimits(ctx, lifted); errors.Is(err, errFixedLimits) {
+		return nil // the documents that this shortens are reported
+	} else if err != nil {
+		return err
+	}
+	for _, to := range r.collections {
+		if _, is := lifted[to.id]; is && to.limit != 0 {
+			to.limit, to.postponed = 0, to.limit
+		}
+	}
+	return nil
+}
+
+// imposeLimits sets the limits that were postponed, and waits until they are on disk.
+func (r *restoration) imposeLimits(ctx context.Context, progress Progress) error {
+	limits := map[uint32]int64{}
+	for _, to := range r.collections {
+		if to.postponed != 0 {
+			limits[to.id] = to.postponed
+		}
+	}
+	err := r.setLimits(ctx, limits)
+	if errors.Is(err, errFixedLimits) {
+		for _, old := range slices.Sorted(maps.Keys(r.collections)) {
+			if to := r.collections[old]; to.postponed != 0 {
+				r.source.warnf("%s is left without its maxTTL of %d seconds, because %v", to.name, to.postponed, errFixedLimits)
+			}
+		}
+		return nil
+	}
+	if err != nil || len(limits) == 0 {
+		return err
+	}
+	for _, v := range r.receipts {
+		v.known = false
+	}
+	return r.confirm(ctx, progress)
+}
+
+var errFixedLimits = errors.New("these engines can't change the maxTTL of a collection")
+
+// setLimits changes the maxTTL of collections, by their id in the bucket; 0 removes it.
+func (r *restoration) setLimits(ctx context.Context, limits map[uint32]int64) error {
+	if len(limits) == 0 || r.policy.DryRun {
+		return nil
+	}
+	refused := map[uint64]bool{}
+	err := r.bucket.retry(ctx, 1, func(ctx context.Context, m *route.Map) (int, error) {
+		newest, silent := r.bucket.manifest(ctx, m)
+		if silent != nil {
+			return 1, silent
+		}
+		if refused[newest.UID] { // so the reason was not somebody else's change
+			return 1, permanent{errFixedLimits}
+		}
+		text, err := mgmt.WithMaxTTLs(newest.Text, limits, true)
+		if err != nil {
+			return 1, permanent{err}
+		}
+		err = r.setManifest(ctx, m, text)
+		refused[newest.UID] = errors.Is(err, mcbp.StatusManifestAhead)
+		return 1, err
+	})
+	if err != nil {
+		return fmt.Errorf("changing the maxTTL of collections: %w", err)
+	}
+	return nil
+}
+
+// reportShortened warns of the documents whose expiry a collection has shortened.
+func (r *restoration) reportShortened() {
+	for _, old := range slices.Sorted(maps.Keys(r.collections)) {
+		if to := r.collections[old]; to.shortened.Load() > 0 {
+			r.source.warnf("%d documents in %s expire earlier than in the backup, because the collection has a maxTTL of %d seconds; "+
+				"to keep their expiry, remove that limit while you restore them", to.shortened.Load(), to.name, to.limit)
+		}
+	}
+}

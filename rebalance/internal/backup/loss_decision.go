@@ -1,0 +1,56 @@
+package backup
+
+import (
+	"slices"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+)
+
+// A vbucket that has lost all copies is recreated empty, with a failover log that shares no entry with the old one. Backups go on meanwhile, so
+// the newest may have none of the lost documents. The failover log tells the two kinds of backups apart without any clock.
+
+// beforeLoss returns the positions of the backups that have the documents that a vbucket has lost, the oldest first. history is the vbucket's
+// failover log. Usually that is one backup: the newest with another history. But if that was made after an earlier loss that nobody had dealt
+// with, the one before is needed too.
+func beforeLoss(entries []entry, bucket identity, vb uint16, history []mcbp.FailoverEntry) (needed []int) {
+	for at, e := range slices.Backward(entries) {
+		if !e.complete() || e.index.identity() != bucket {
+			continue
+		}
+		if needed == nil && slices.ContainsFunc(history, func(f mcbp.FailoverEntry) bool { return f.UUID == e.index.VBuckets[vb].UUID }) {
+			continue
+		}
+		if needed = slices.Insert(needed, 0, at); !e.index.emptied(vb) {
+			break
+		}
+	}
+	return needed
+}
+
+func (x *index) emptied(vb uint16) bool {
+	_, found := slices.BinarySearch(x.Emptied, vb)
+	return found
+}
+
+// spare takes the backups out of old that have lost documents of some vbuckets, or that those build on. It returns the rest, and the numbers of
+// the spared ones.
+func spare(entries, old []entry, bucket identity, histories map[uint16][]mcbp.FailoverEntry) (rest []entry, spared []int) {
+	needed := map[int]bool{}
+	for vb, history := range histories {
+		for _, at := range beforeLoss(entries, bucket, vb, history) {
+			for ; at >= 0 && !needed[entries[at].number]; at-- {
+				if needed[entries[at].number] = true; entries[at].complete() && entries[at].index.Parent == "" {
+					break
+				}
+			}
+		}
+	}
+	for _, e := range old {
+		if needed[e.number] {
+			spared = slices.Insert(spared, 0, e.number)
+		} else {
+			rest = append(rest, e)
+		}
+	}
+	return rest, spared
+}
