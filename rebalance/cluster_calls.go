@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"iter"
 	"sync"
+	"sync/atomic"
 
 	"github.com/shearpin/shearpin/rebalance/internal/deep"
 )
@@ -15,37 +16,35 @@ import (
 
 // calls are the calls of the API that are under way.
 type calls struct {
-	// open ends when Close begins.
-	open context.Context
-	shut context.CancelFunc
+	// closing is set when Close begins.
+	closing atomic.Bool
 
 	mu      sync.Mutex
-	running int
+	running map[*context.CancelCauseFunc]bool
 	// ended is closed when Close has begun and no call is running.
 	ended chan struct{}
 }
 
 func newCalls() *calls {
-	c := &calls{ended: make(chan struct{})}
-	c.open, c.shut = context.WithCancel(context.Background())
-	return c
+	return &calls{running: map[*context.CancelCauseFunc]bool{}, ended: make(chan struct{})}
 }
 
 // enter reports whether a call may begin. If so, the caller must call leave.
-func (c *calls) enter() bool {
+func (c *calls) enter(cancel *context.CancelCauseFunc) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.open.Err() != nil {
+	if c.closing.Load() {
 		return false
 	}
-	c.running++
+	c.running[cancel] = true
 	return true
 }
 
-func (c *calls) leave() {
+func (c *calls) leave(cancel *context.CancelCauseFunc) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.running--; c.running == 0 && c.open.Err() != nil {
+	delete(c.running, cancel)
+	if len(c.running) == 0 && c.closing.Load() {
 		close(c.ended)
 	}
 }
@@ -54,10 +53,12 @@ func (c *calls) leave() {
 func (c *calls) cancel() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.running == 0 && c.open.Err() == nil {
+	if again := c.closing.Swap(true); !again && len(c.running) == 0 {
 		close(c.ended)
 	}
-	c.shut()
+	for cancel := range c.running {
+		(*cancel)(ErrClosed)
+	}
 }
 
 // wait waits until the cancelled calls have returned.
@@ -75,17 +76,16 @@ func (c *calls) wait(ctx context.Context) error {
 }
 
 // closed reports whether the cluster is being closed, or has stopped by itself.
-func (c *Cluster) closed() bool { return c.calls.open.Err() != nil || !c.root.Alive() }
+func (c *Cluster) closed() bool { return c.calls.closing.Load() || !c.root.Alive() }
 
 // do runs a call, unless the cluster is closed. Close cancels the call and waits for it, so that nothing is changed after Close has returned.
 func (c *Cluster) do(ctx context.Context, call func(context.Context) error) error {
-	if c.closed() || !c.calls.enter() {
-		return ErrClosed
-	}
-	defer c.calls.leave()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer context.AfterFunc(c.calls.open, func() { cancel(ErrClosed) })()
+	if c.closed() || !c.calls.enter(&cancel) {
+		return ErrClosed
+	}
+	defer c.calls.leave(&cancel)
 	return c.closedError(call(ctx))
 }
 
