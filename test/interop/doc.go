@@ -3,4 +3,6 @@
 //
 // Our codec is compared with gocbcore's. Unmodified clients run against embedded nodes during a rebalance: gocbcore's
 // KV and DCP agents, gomemcached with its UprFeed, and the gocb SDK. They keep working while vbuckets move.
+//
+// An application on gocb also runs through crashes, failovers and rebalances, and Porcupine judges the history of its durable changes.
 package interop

@@ -36,6 +36,8 @@ type hosts struct {
 	port, system, agent, management string
 	local                           []string
 	trusted                         *x509.CertPool
+	// sdkOptions ends the connection string of SDKs.
+	sdkOptions string
 }
 
 func freePort(t testing.TB) string {
@@ -173,7 +175,7 @@ func (h *hosts) sdk(login kv.Credentials) *gocb.Bucket {
 }
 
 func (h *hosts) connectSDK(login kv.Credentials) *gocb.Cluster {
-	cluster, err := gocb.Connect("couchbases://"+h.endpoint(0, login).Addr, gocb.ClusterOptions{
+	cluster, err := gocb.Connect("couchbases://"+h.endpoint(0, login).Addr+h.sdkOptions, gocb.ClusterOptions{
 		Username: login.User, Password: login.Password, SecurityConfig: gocb.SecurityConfig{TLSRootCAs: h.trusted},
 		TimeoutsConfig: gocb.TimeoutsConfig{KVTimeout: time.Minute}, // a durable write cannot wait much longer
 	})

@@ -89,13 +89,7 @@ func (n *exposed) stopDisk() {
 	t := n.site.t
 	t.Helper()
 	if *engine != "" {
-		const stopPersistence = 0x80
-		client, err := kv.Connect(t.Context(), n.direct(), bucketName)
-		require.NoError(t, err)
-		answer, err := client.Do(t.Context(), &mcbp.Packet{Opcode: stopPersistence})
-		require.NoError(t, err)
-		require.Equal(t, mcbp.StatusSuccess, answer.Status())
-		require.NoError(t, client.Close())
+		stopPersistence(t, n.direct())
 		return
 	}
 	rule := `{"match": {"node": "` + n.name + `"}, "do": {"action": "slow-disk", "kinds": ["write"]}}`
@@ -110,6 +104,18 @@ func (n *exposed) stopDisk() {
 	_, err = why.ReadFrom(answer.Body)
 	require.NoError(t, err)
 	require.Less(t, answer.StatusCode, 300, "%s", why.String())
+}
+
+// stopPersistence is only understood by real engines.
+func stopPersistence(t testing.TB, at kv.Endpoint) {
+	t.Helper()
+	const opStopPersistence = 0x80
+	client, err := kv.Connect(t.Context(), at, bucketName)
+	require.NoError(t, err)
+	answer, err := client.Do(t.Context(), &mcbp.Packet{Opcode: opStopPersistence})
+	require.NoError(t, err)
+	require.Equal(t, mcbp.StatusSuccess, answer.Status())
+	require.NoError(t, client.Close())
 }
 
 func (n *exposed) die() {
