@@ -50,8 +50,8 @@ type Cluster struct {
 	own store.Store
 	// management answers clients; nil if it is disabled.
 	management *mgmt.Server
-	// unmeasure unregisters the metrics, but only once: later, their names may belong to the next cluster.
-	unmeasure func()
+	// processes are the metrics of the processes; nil without a registerer, and once they are unregistered.
+	processes atomic.Pointer[metrics.Collector]
 
 	// config has no credentials: only the directory of members has them.
 	config *Config
@@ -272,11 +272,16 @@ func (c *Cluster) measure(ctx context.Context) error {
 		registerer.Unregister(collector)
 		return fmt.Errorf("rebalance: Config.Metrics: %w", err)
 	}
-	c.unmeasure = sync.OnceFunc(func() {
-		registerer.Unregister(collector)
-		registerer.Unregister(c.inspector.Meter)
-	})
+	c.processes.Store(collector)
 	return nil
+}
+
+// unmeasure unregisters the metrics, but only once: later, their names may belong to the next cluster.
+func (c *Cluster) unmeasure() {
+	if processes := c.processes.Swap(nil); processes != nil {
+		c.config.Metrics.Unregister(processes)
+		c.config.Metrics.Unregister(c.inspector.Meter)
+	}
 }
 
 // closeStore closes the components that read the store, and then the store itself if it is ours.

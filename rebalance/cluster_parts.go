@@ -93,7 +93,6 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 		config: &config, limits: &config.Limits, logs: logs.Logs{Logger: config.Log}, store: config.Store, dialer: dialer,
 		system:            actors.NewSystem(actors.Options{Logger: config.Log, ActorSystem: config.ActorSystem, NamePrefix: path.Join("shearpin", config.Name) + "/"}),
 		calls:             newCalls(),
-		unmeasure:         func() {},
 		events:            actors.NewBus[Event](),
 		subscribers:       actors.NewBus[Event](),
 		replicationEvents: actors.NewBus[dcp.Event](),

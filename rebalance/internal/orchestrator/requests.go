@@ -170,7 +170,7 @@ func (c *Control) run(ctx context.Context, order rebalancer.Order) (*Run, error)
 }
 
 // NewRun returns the handle on a rebalance that has not been started.
-func (c *Control) NewRun() *Run { return newRun(c.orchestrator(), c.ClosedError) }
+func (c *Control) NewRun() *Run { return newRun(c.orchestrator(), c.Parts) }
 
 // Start starts a rebalance without checking whether there is room for it.
 func (c *Control) Start(ctx context.Context, run *Run, order rebalancer.Order) error {

@@ -98,7 +98,7 @@ func (r *retries) perform(c *actors.Context, effects []retryEffect) (start *runn
 			}
 			c.SendAfter(e.After, retryDue{e.Timer})
 		case startRetry:
-			start = &runningRebalance{Run: newRun(c.Self(), r.ClosedError), request: e.Operation.Request}
+			start = &runningRebalance{Run: newRun(c.Self(), r.Parts), request: e.Operation.Request}
 			start.retryOf = e.Operation.First
 			start.request.First = e.Operation.First
 			r.machine.retrying(start.id)

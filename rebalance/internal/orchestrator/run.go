@@ -22,12 +22,11 @@ type Run struct {
 	started      time.Time      // set before the handle is shared
 	retryOf      string         // as in [cluster.Report]
 	origin       cluster.Origin // set before the handle is shared
-	// closedError is as in [Parts].
-	closedError func(error) error
+	parts        *Parts
 }
 
-func newRun(orchestrator *actors.PID, closedError func(error) error) *Run {
-	return &Run{id: nodes.RandomHex(8), orchestrator: orchestrator, state: rebalancer.NewRunState(), closedError: closedError}
+func newRun(orchestrator *actors.PID, parts *Parts) *Run {
+	return &Run{id: nodes.RandomHex(8), orchestrator: orchestrator, state: rebalancer.NewRunState(), parts: parts}
 }
 
 // Started is when the rebalance was accepted.
@@ -74,7 +73,7 @@ func (r *Run) Wait(ctx context.Context) (*cluster.Report, error) {
 			if view := r.state.Look(); view.Report != nil {
 				return view.Report, nil
 			}
-			return nil, r.closedError(fmt.Errorf("rebalance %s: orchestrator died: %w", r.id, r.orchestrator.Reason()))
+			return nil, r.parts.ClosedError(fmt.Errorf("rebalance %s: orchestrator died: %w", r.id, r.orchestrator.Reason()))
 		case <-ctx.Done():
 			return nil, context.Cause(ctx)
 		}
@@ -88,7 +87,7 @@ func (r *Run) Stop(ctx context.Context) error {
 		return nil
 	}
 	if _, err := r.orchestrator.Call(ctx, stopCall{run: r.id}); err != nil {
-		return r.closedError(err)
+		return r.parts.ClosedError(err)
 	}
 	_, err := r.Wait(ctx)
 	return err
@@ -121,7 +120,7 @@ func (r *Run) Steer(ctx context.Context, command rebalancer.Command) error {
 		return cluster.ErrNotRunning
 	}
 	_, err := r.orchestrator.Call(ctx, controlCall{run: r.id, command: command})
-	return r.closedError(err)
+	return r.parts.ClosedError(err)
 }
 
 // controlCall asks the orchestrator to pass on a command to the rebalance.
