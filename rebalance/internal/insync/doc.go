@@ -63,6 +63,24 @@
 // Loads have no ID if their agent is of 6da424b9, or was when they began. Such a load counts as the same while it admits clients, and as a
 // new one at each poll that finds it refusing them. Its copies are never called unadmitted.
 //
+// # What engines do
+//
+// These tests in test/engine show on a real engine what the argument assumes:
+//
+//   - A durable write needs a majority of each chain: TestADurableWriteNeedsAMajorityOfEachChain.
+//   - A replica confirms only what it has: TestAReplicaOnlyConfirmsWhatItHas.
+//   - Only an active without replicas acknowledges alone: TestAnActiveWithoutReplicasAcknowledgesAloneUnlessItsChainHasEmptySlots,
+//     TestAnActiveWithoutATopologyRefusesDurableWrites and TestAnActiveWithoutStreamsAcknowledgesNoDurableWrite.
+//   - A load keeps the ID that it was given: TestEachLoadHasTheUUIDOfItsCreation.
+//   - A load refuses stores until it is admitted, but still changes: TestARestartedNodeBringsItsActivesBackAndStoresNothing,
+//     TestEveryCommandInEveryState and TestDocumentsExpireBeforeAdmission.
+//   - A crash gives each active a new branch, and a clean stop doesn't: TestACrashOnlyAddsBranchesToActives and TestACleanStopAddsNoBranch.
+//   - The first checkpoint shows what an active had in its file: TestTheFirstCheckpointStartsWhereAnActiveWasLoaded. It shows less, which is on the
+//     safe side, if the copy was promoted inside a snapshot: TestAnActiveInsideASnapshotIsLoadedAtItsLastCompleteOne.
+//   - A new active commits what it inherits while it has a majority: TestAPromotedCopyCommitsTheWritesThatItInherits and
+//     TestAnInheritedWriteIsLostIfTheTopologyLosesItsMajority.
+//   - The streams of an earlier epoch can be ended: TestAConnectionNameIsTakenOver and TestClosingTheConnectionStopsATakeover.
+//
 // # Plain writes
 //
 // No replica confirms a plain write, so the guarantee is weaker: a failover may lose those of the last 5 s.
