@@ -25,7 +25,8 @@ func (c *Client) bootstrap(ctx context.Context) (failed []error, err error) {
 		return nil, nil
 	}
 	deadline, _ := ctx.Deadline()
-	answers := c.survey(ctx, min(fetchLimit, time.Until(deadline)/2).Round(time.Millisecond), c.opts.Seeds) // a silent seed must not use up the request's time
+	timeout := min(fetchLimit, time.Until(deadline)/2).Round(time.Millisecond) // a silent seed must not use up the request's time
+	answers := c.survey(ctx, timeout, c.opts.Seeds, func(answer) {})
 	var first *Map
 	uuids, related := make([]string, len(answers)), true
 	for i, a := range answers {
@@ -39,7 +40,9 @@ func (c *Client) bootstrap(ctx context.Context) (failed []error, err error) {
 	if !related {
 		return nil, fmt.Errorf("the seeds have different buckets named %q: %s; leave out those of the other cluster", c.opts.Bucket, Disagreement(c.opts.Seeds, uuids))
 	}
-	c.adoptAll(answers)
+	for _, a := range answers {
+		c.adoptAnswer(a)
+	}
 	return failed, nil
 }
 

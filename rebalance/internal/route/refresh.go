@@ -174,16 +174,12 @@ func (c *Client) Newest(ctx context.Context) (*Map, error) {
 
 // ask fetches the maps of some nodes at the same time, and returns the answers. It ignores nodes that don't answer.
 func (c *Client) ask(ctx context.Context, addrs []string) []answer {
-	answers := c.survey(ctx, fetchLimit, addrs)
-	c.adoptAll(answers)
-	return answers
+	return c.survey(ctx, fetchLimit, addrs, c.adoptAnswer) // one by one, so that a frozen node doesn't delay the map that replaces it
 }
 
-func (c *Client) adoptAll(answers []answer) {
-	for _, a := range answers {
-		if a.err == nil {
-			_ = c.adopt(a.raw, a.addr) // can't fail: the map has just been parsed
-		}
+func (c *Client) adoptAnswer(a answer) {
+	if a.err == nil {
+		_ = c.adopt(a.raw, a.addr) // can't fail: the map has just been parsed
 	}
 }
 
@@ -195,8 +191,8 @@ type answer struct {
 	err  error
 }
 
-// survey asks some nodes for their maps at the same time.
-func (c *Client) survey(ctx context.Context, timeout time.Duration, addrs []string) []answer {
+// survey asks some nodes for their maps at the same time. It calls arrived with each answer at once, possibly concurrently.
+func (c *Client) survey(ctx context.Context, timeout time.Duration, addrs []string, arrived func(answer)) []answer {
 	answers := make([]answer, len(addrs))
 	c.mu.Lock()
 	before, known := c.newest, c.raw
@@ -224,6 +220,7 @@ func (c *Client) survey(ctx context.Context, timeout time.Duration, addrs []stri
 				a.m, a.err = c.opts.parse(a.raw, addr, before)
 			}
 			answers[i] = a
+			arrived(a)
 		})
 	}
 	round.Wait()
