@@ -459,7 +459,7 @@ var stories = map[string]func(t *testing.T){
 		assert.Equal(t, before, c.chains(), "no copy is given up")
 		text, err := c.run("shearpin status")
 		require.NoError(t, err)
-		assert.NotContains(t, text, "may lack", "both were stopped properly")
+		assert.Contains(t, text, "may lack", "at a new address, the files of a clean stop may be a clone, so both copies count as crashed")
 		c.load()
 		c.require("shearpin verify orders")
 	},
