@@ -118,6 +118,7 @@ func TestAFolderOfTheLastReleaseIsRestored(t *testing.T) {
 const limitedLater = "../../cmd/shearpin/internal/clusterbackup/testdata/6da424b9/buckets/orders"
 
 func TestEnginesThatCannotChangeAMaxTTLKeepTheDocuments(t *testing.T) {
+	t.Parallel()
 	inWorldOf(t, kvnode.Version72, func(w *world) {
 		w.folder = limitedLater
 		assert.Equal(w, []string{"_default.carts is left without its maxTTL of 3600 seconds, because these engines can't change the maxTTL of a collection"},

@@ -57,7 +57,8 @@ func TestWhatTheNextBackupBuildsOn(t *testing.T) {
 
 func TestFinalVersionsOfALargeVBucketNeedTwoReadings(t *testing.T) {
 	const changes, keys = 30_000, 20_000
-	t.Setenv("TMPDIR", t.TempDir())
+	temporary := t.TempDir()
+	t.Setenv("TMPDIR", temporary)
 	readings, next := 0, uint64(changes-keys)
 	replay := func(each func(mcbp.Frame) error) (err error) {
 		readings++
@@ -73,7 +74,7 @@ func TestFinalVersionsOfALargeVBucketNeedTwoReadings(t *testing.T) {
 	for i, cas := range got {
 		require.Equal(t, next+uint64(i), cas)
 	}
-	left, err := os.ReadDir(os.TempDir())
+	left, err := os.ReadDir(temporary)
 	require.NoError(t, err)
 	assert.Empty(t, left)
 }

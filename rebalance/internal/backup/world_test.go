@@ -40,12 +40,12 @@ type world struct {
 
 func inWorld(t *testing.T, test func(w *world)) {
 	t.Helper()
+	t.Parallel()
 	inWorldOf(t, kvnode.Version80, test)
 }
 
 func inWorldOf(t *testing.T, version kvnode.Version, test func(w *world)) {
 	t.Helper()
-	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		t.Cleanup(func() { actortest.Elapse(time.Second) }) // a closed connection may still have data in transit
 		w := &world{

@@ -258,13 +258,13 @@ func TestOrchestratorTransitions(t *testing.T) {
 }
 
 func TestOutdatedCopiesDoNotWaitForARebalance(t *testing.T) {
-	outdated := []orchestratorEffect{runJanitor{Reason: janitor.ReasonOutdated}}
+	want := []orchestratorEffect{runJanitor{Reason: janitor.ReasonOutdated}}
 	m := newOrchestratorMachine()
 	m.start(1, "r1")
 	assert.Empty(t, m.returned(false))
-	assert.Equal(t, outdated, m.wantJanitor(0, janitor.ReasonOutdated))
+	assert.Equal(t, want, m.wantJanitor(0, janitor.ReasonOutdated))
 	assert.Empty(t, m.wantJanitor(0, janitor.ReasonOutdated))
-	assert.Equal(t, outdated, m.janitorDone(nil), "the first run may have missed the second node")
+	assert.Equal(t, want, m.janitorDone(nil), "the first run may have missed the second node")
 	assert.Empty(t, m.ended("r1", cluster.Complete))
 	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: janitor.ReasonReturned}}, m.janitorDone(nil))
 }
