@@ -87,8 +87,15 @@ func (c *client) get(at vbucket, key string) error {
 	return err
 }
 
+// reads reports whether a vbucket serves reads, and has been admitted. With full eviction, an engine answers "not found" even before that.
 func (c *client) reads(at vbucket) bool {
-	return errors.Is(c.get(at, "no such key"), mcbp.StatusKeyNotFound)
+	return errors.Is(c.get(at, "no such key"), mcbp.StatusKeyNotFound) && c.admitted(at)
+}
+
+// admitted asks with a command that changes nothing, and that an engine refuses until its admission.
+func (c *client) admitted(at vbucket) bool {
+	_, err := c.do(at, &mcbp.Packet{Opcode: mcbp.OpReplace, VBucket: at.vb, Extras: make([]byte, 8), Key: []byte("no such key")})
+	return errors.Is(err, mcbp.StatusKeyNotFound)
 }
 
 func (c *client) writesDurably(at vbucket) bool { return c.write(at, mcbp.DurabilityMajority) == nil }

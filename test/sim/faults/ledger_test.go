@@ -120,6 +120,10 @@ func (w *world) findMissing() (missing map[vbucket][]write, unread []vbucket) {
 			unread = append(unread, at)
 			continue
 		}
+		if !c.admitted(at) { // its reads may be stale, and the manager has yet to judge it
+			unread = append(unread, at)
+			continue
+		}
 		for _, written := range w.ledger.in(at) {
 			err := c.get(at, written.key)
 			gone := errors.Is(err, mcbp.StatusKeyNotFound)
