@@ -45,6 +45,8 @@ type bucket struct {
 	uuid string
 	// traffic means that clients may store documents.
 	traffic atomic.Bool
+	// shutOut means that clients may not use documents at all; see [bucket.shutsOut].
+	shutOut atomic.Bool
 	config  atomic.Pointer[clusterConfig]
 	// manifest lists the collections; nil means the default manifest.
 	manifest atomic.Pointer[manifest]

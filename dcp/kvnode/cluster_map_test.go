@@ -98,6 +98,9 @@ func TestWhatAManagerHasUsedIsNeverServedAloneAgain(t *testing.T) {
 			client = login(t, n)
 			if name == "a map for the bucket" {
 				require.Equal(t, mcbp.StatusTemporaryFailure, client.trySet(1), "the manager lets clients in")
+				for _, op := range []mcbp.Opcode{mcbp.OpGet, mcbp.OpDelete} {
+					assert.Equal(t, mcbp.StatusTemporaryFailure, client.do(&mcbp.Packet{Opcode: op, VBucket: 1, Key: []byte("key")}).Status(), op)
+				}
 				client.ok(&mcbp.Packet{Opcode: mcbp.OpEnableTraffic})
 			}
 			assert.Equal(t, "value", string(client.get(1, "key").Value()), "the documents stay")

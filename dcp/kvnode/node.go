@@ -582,6 +582,7 @@ func (n *Node) findBucket(path string) (*bucket, error) {
 		return nil, errors.Join(&CorruptError{File: path, Cause: err}, file.Close())
 	}
 	b.alone, b.admitsAtStart = s.Alone, s.BeganAlone && s.Traffic
+	b.shutOut.Store(s.BeganAlone && !s.Traffic)
 	b.documentSettings = s.documentSettings
 	b.flusher = newFlusher(b, file, n.pace)
 	b.warmup = newWarmup(file)
@@ -605,6 +606,7 @@ func (n *Node) reopen(created *bucket) (*bucket, error) {
 	found, err := n.findBucket(path)
 	if found != nil {
 		found.traffic.Store(created.traffic.Load())
+		found.shutOut.Store(found.shutOut.Load() && created.alone != "")
 		found.uuid, found.dbname, found.documentSettings = created.uuid, created.dbname, created.documentSettings
 		if n.opts.Version != Version72 && created.alone == "" && found.alone == "" {
 			found.warmup.manifest = created.currentManifest()

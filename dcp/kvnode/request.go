@@ -130,6 +130,8 @@ func (c *conn) command(f mcbp.Frame) *mcbp.Packet {
 		return c.answer(f, mcbp.StatusNoBucket)
 	case b.warming() && !answeredWhileWarming(f):
 		return c.answer(f, refusalWhileWarming(f.Opcode()))
+	case b.shutsOut(f.Opcode()):
+		return c.answer(f, mcbp.StatusTemporaryFailure)
 	case handlers.bucket == nil:
 		return c.answer(f, mcbp.StatusUnknownCommand)
 	}

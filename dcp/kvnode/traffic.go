@@ -7,10 +7,21 @@ import "github.com/shearpin/shearpin/dcp/mcbp"
 
 func (c *conn) setTraffic(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	b.traffic.Store(f.Opcode() == mcbp.OpEnableTraffic)
+	b.shutOut.Store(false)
 	return c.answer(f, mcbp.StatusSuccess)
 }
 
 func (b *bucket) degraded() bool { return !b.traffic.Load() }
+
+// shutsOut reports whether a request is refused because the node has loaded a former standalone bucket by itself. An engine would have no bucket
+// until a manager creates it, and the vbuckets may have moved while the node was down.
+func (b *bucket) shutsOut(op mcbp.Opcode) bool {
+	if !b.shutOut.Load() || op == mcbp.OpGetFailoverLog { // managers need it to decide on the admission
+		return false
+	}
+	privilege, _ := documentPrivileges(ordinary(op))
+	return privilege != ""
+}
 
 // hedged turns an answer that a degraded bucket can't be sure of into a temporary failure. An engine with value eviction may not have loaded a key
 // yet, and an ephemeral bucket may not have been given its vbuckets yet.
