@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"slices"
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
@@ -289,8 +290,10 @@ func (r *replicator) answered(msg actors.Response) {
 // The manager hears of it last, because it must know the answers by then.
 func (r *replicator) announce() {
 	for _, e := range r.machine.out[r.announced:] {
-		if news, ok := e.(RawPublish); ok && isCrash(news.Event) {
-			r.env.events.Publish(news.Event)
+		news, _ := e.(RawPublish)
+		if crash, ok := news.Event.(ReplicationCrashed); ok {
+			crash.VBs = slices.Clone(crash.VBs) // the manager gets the original
+			r.env.events.Publish(crash)
 		}
 	}
 	r.announced = len(r.machine.out)
@@ -326,17 +329,13 @@ func (r *replicator) perform(c *actors.Context) error {
 }
 
 func (r *replicator) publish(c *actors.Context, event Event) {
-	if crash, ok := event.(ReplicationCrashed); ok {
+	crash, crashed := event.(ReplicationCrashed)
+	if crashed {
 		r.log.Info("link_crashed", "incarnation", crash.Incarnation, "err", crash.Reason, "vbs", crash.VBs)
 	}
 	r.env.meter.event(event)
 	c.Send(r.env.manager, replicationEvent{env: r.env, event: event})
-	if !isCrash(event) { // announce has published it
+	if !crashed { // announce has published it
 		r.env.events.Publish(event)
 	}
-}
-
-func isCrash(event Event) bool {
-	_, crash := event.(ReplicationCrashed)
-	return crash
 }

@@ -208,3 +208,28 @@ func TestOverlongNamesAreNotLearnt(t *testing.T) {
 	}
 	assert.Equal(t, identity{role: Client, name: "short", bucket: "short"}, *who.who.Load())
 }
+
+func TestARuleSharesNoMemoryWithItsCaller(t *testing.T) {
+	match := func() Match {
+		return Match{Opcodes: []mcbp.Opcode{mcbp.OpGet}, VBuckets: []uint16{1}, Statuses: []mcbp.Status{mcbp.StatusKeyNotFound}}
+	}
+	for _, rule := range []func() Rule{
+		func() Rule { return Rule{Match: match(), Do: Hold{Until: match()}} },
+		func() Rule { return Rule{Do: SlowDisk{Kinds: make([]kvnode.DiskKind, 1)}} },
+	} {
+		given := rule()
+		f, err := NewScript(1).Add(given)
+		require.NoError(t, err)
+		for _, r := range []Rule{given, f.Rule()} {
+			switch do := r.Do.(type) {
+			case Hold:
+				for _, m := range []Match{r.Match, do.Until} {
+					m.Opcodes[0], m.VBuckets[0], m.Statuses[0] = mcbp.OpSet, 2, mcbp.StatusSuccess
+				}
+			case SlowDisk:
+				do.Kinds[0]++
+			}
+		}
+		assert.Equal(t, rule(), f.Rule())
+	}
+}

@@ -75,6 +75,7 @@ func (s *Script) Add(r Rule) (*Fault, error) {
 	if err := r.check(); err != nil {
 		return nil, err
 	}
+	r = r.clone()
 	s.mu.Lock()
 	s.lastID++
 	f := &Fault{
@@ -165,7 +166,25 @@ func (f *Fault) String() string {
 func (f *Fault) ID() uint64 { return f.id }
 
 // Rule returns the rule as it was added.
-func (f *Fault) Rule() Rule { return f.rule }
+func (f *Fault) Rule() Rule { return f.rule.clone() }
+
+func (r Rule) clone() Rule {
+	r.Match = r.Match.clone()
+	switch do := r.Do.(type) {
+	case Hold:
+		do.Until = do.Until.clone()
+		r.Do = do
+	case SlowDisk:
+		do.Kinds = slices.Clone(do.Kinds)
+		r.Do = do
+	}
+	return r
+}
+
+func (m Match) clone() Match {
+	m.Opcodes, m.VBuckets, m.Statuses = slices.Clone(m.Opcodes), slices.Clone(m.VBuckets), slices.Clone(m.Statuses)
+	return m
+}
 
 // retire removes a fault from all tables. The caller holds mu.
 func (s *Script) retire(f *Fault) {
