@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
@@ -256,5 +257,35 @@ func TestARestoreIsLimitedToVBucketsOfTheTarget(t *testing.T) {
 		for key, value := range w.contents("copy") {
 			assert.Equal(w, vbmap.VBucketOf(key, 4) == 3, value != "", key)
 		}
+	})
+}
+
+func TestASeedOfAnotherClusterIsNeitherSavedNorOverwritten(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.put(0, 20, 8)
+		w.create(backup.Schedule{})
+		node, err := kvnode.Start(kvnode.Options{Name: "stranger", Listener: w.network.Listen(addrOf("stranger"))})
+		require.NoError(w, err)
+		defer func() { require.NoError(w, node.Close()) }()
+		other, err := rebalance.Open(w.Context(), rebalance.Config{
+			Nodes: []rebalance.Node{{Name: "stranger", Addr: addrOf("stranger")}}, Dial: w.network.Dialer("other"), Management: rebalance.Management{Disabled: true},
+		})
+		require.NoError(w, err)
+		defer func() { require.NoError(w, other.Close(w.Context())) }()
+		require.NoError(w, other.CreateBucket(w.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 6}))
+
+		mixed := w.access("orders")
+		mixed.Nodes.Seeds = []string{addrOf("stranger"), addrOf("n0")}
+		_, listed := backup.Buckets(w.Context(), mixed)
+		_, saved := backup.Create(w.Context(), mixed, w.folder, backup.Schedule{}, nil)
+		_, restored := backup.Restore(w.Context(), backup.Source{Folder: w.folder}, mixed, backup.Policy{}, nil)
+		for _, err := range []error{listed, saved, restored} {
+			require.ErrorContains(w, err, addrOf("stranger"))
+			assert.ErrorContains(w, err, addrOf("n0"))
+		}
+		mixed.Nodes.Seeds = mixed.Nodes.Seeds[:1]
+		documents, err := backup.Count(w.Context(), mixed)
+		require.NoError(w, err)
+		assert.Zero(w, documents)
 	})
 }
