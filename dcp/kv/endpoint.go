@@ -51,6 +51,9 @@ type Endpoint struct {
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
 	// StepTimeout limits the total time of each step of connecting, even if the peer keeps sending. 0 means [DefaultStepTimeout].
 	StepTimeout time.Duration
+	// BeforeDCP, if set, is called before a DCP connection is opened, with the bucket's statistic "uuid" as read over that connection. If it returns
+	// an error, connecting fails. It must be safe for concurrent use and must not block.
+	BeforeDCP func(uuid string) error
 }
 
 // Validate checks the endpoint without connecting. Connecting runs the same checks. Errors are *[EndpointError].

@@ -337,10 +337,8 @@ func (h *handshake) openDCP(open DCPOpen) error {
 	if n := len(open.Name); n == 0 || n > mcbp.MaxConnectionNameLen {
 		return fmt.Errorf("%w of %d bytes, want 1 to %d", errBadName, n, mcbp.MaxConnectionNameLen)
 	}
-	if open.RequireTraffic {
-		if err := h.requireTraffic(); err != nil {
-			return err
-		}
+	if err := h.checkBucket(open); err != nil {
+		return err
 	}
 	p := &mcbp.Packet{Opcode: mcbp.OpDCPOpen, Key: []byte(open.Name)}
 	flags := mcbp.OpenFlagsReplicaConsumer
@@ -364,17 +362,37 @@ func (h *handshake) openDCP(open DCPOpen) error {
 
 var errNoTraffic = &StatusError{Op: mcbp.OpDCPOpen, Status: mcbp.StatusTemporaryFailure, Message: "the bucket doesn't admit clients yet"}
 
-// requireTraffic asks over the connection itself, so that the answer can't be from before a restart.
-func (h *handshake) requireTraffic() error {
-	p, degraded := &mcbp.Packet{Opcode: mcbp.OpStat}, false
-	f, err := h.roundTrip(p)
-	for ; err == nil && f.KeyLen() > 0; f, err = h.answerTo(p) {
-		degraded = degraded || string(f.Key()) == "ep_degraded_mode" && !slices.Contains([]string{"false", "0"}, string(f.Value()))
+// checkBucket asks over the connection itself, so that the answers can't be from before a restart, or from another engine.
+func (h *handshake) checkBucket(open DCPOpen) error {
+	if h.ep.BeforeDCP != nil {
+		uuid, err := h.stat("uuid", "uuid")
+		if err != nil && !errors.Is(err, mcbp.StatusKeyNotFound) {
+			return err
+		}
+		if err := h.ep.BeforeDCP(uuid); err != nil {
+			return err
+		}
 	}
-	if err == nil && degraded {
+	if !open.RequireTraffic {
+		return nil
+	}
+	degraded, err := h.stat("", "ep_degraded_mode")
+	if err == nil && !slices.Contains([]string{"", "false", "0"}, degraded) {
 		return errNoTraffic
 	}
 	return err
+}
+
+// stat returns one statistic of a group, or "".
+func (h *handshake) stat(group, key string) (value string, err error) {
+	p := &mcbp.Packet{Opcode: mcbp.OpStat, Key: []byte(group)}
+	f, err := h.roundTrip(p)
+	for ; err == nil && f.KeyLen() > 0; f, err = h.answerTo(p) {
+		if string(f.Key()) == key {
+			value = string(f.Value())
+		}
+	}
+	return value, err
 }
 
 // Nuke makes the node drop the named DCP connection and all its streams, no matter who opened it. To do so, Nuke opens a consumer with the same name,

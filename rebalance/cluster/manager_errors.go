@@ -77,8 +77,8 @@ type AnotherManagerError struct {
 }
 
 func (e *AnotherManagerError) Error() string {
-	return fmt.Sprintf("another manager replicates this bucket too, probably with a copy of this manager's store: it has taken over the connections to %s; stop one of the two managers",
-		advice.And(e.Nodes))
+	return fmt.Sprintf("another manager replicates this bucket too, probably with a copy of this manager's store: "+
+		"it has taken over the connections to %s; stop one of the two managers, or the old agent of a node that has moved", advice.And(e.Nodes))
 }
 
 func (e *AnotherManagerError) Unwrap() error { return e.Err }

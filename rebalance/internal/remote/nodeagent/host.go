@@ -169,11 +169,18 @@ func (h *Host) tree() supervisor.Spec {
 }
 
 func (h *Host) replicate(bucket, node string, s bucketworker.Settings) (child supervisor.ChildSpec, manager bucketworker.Replications, err error) {
+	own := &ownLoad{nodes: h.nodes, led: h.led}
 	child, err = dcp.Child("replications", dcp.Options{
-		Bucket: bucket, Consumer: node, Endpoints: h.nodes.find, Limits: s.Limits.Replication, Connections: s.Connections, Log: h.Log,
+		Bucket: bucket, Consumer: node, Endpoints: own.find, Limits: s.Limits.Replication, Connections: s.Connections, Log: h.Log,
 		Events: h.replicationEvents, SupervisorEvents: h.supervisorEvents, Metrics: h.Metrics, RequireTraffic: true,
 	}, func(m *dcp.Manager) { manager = m })
 	return child, manager, err
+}
+
+// led reports whether the agent obeys a manager now.
+func (h *Host) led() bool {
+	now := h.server.Load()
+	return now != nil && now.Led()
 }
 
 // demote answers a [wire.DemoteRequest].
