@@ -22,7 +22,7 @@ import (
 	"github.com/shearpin/shearpin/test/memnet"
 )
 
-// cluster has a bucket with one vbucket, and a copy of it on each node.
+// cluster has a bucket, usually with one vbucket, and a copy of each vbucket on each node.
 type cluster struct {
 	t       *testing.T
 	network *memnet.Network
@@ -48,10 +48,15 @@ func (s *failingStore) CompareAndSet(ctx context.Context, key string, value []by
 
 func inCluster(t *testing.T, replicas int, test func(t *testing.T, c *cluster)) {
 	t.Helper()
+	inClusterOf(t, rebalance.BucketConfig{Name: "b", VBuckets: 1, Replicas: replicas}, time.Millisecond, test)
+}
+
+func inClusterOf(t *testing.T, bucket rebalance.BucketConfig, latency time.Duration, test func(t *testing.T, c *cluster)) {
+	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		c := &cluster{t: t, network: memnet.New(1, time.Millisecond), engines: map[string]*kvnode.Node{}, dirs: map[string]string{}}
+		c := &cluster{t: t, network: memnet.New(1, latency), engines: map[string]*kvnode.Node{}, dirs: map[string]string{}}
 		c.config = rebalance.Config{Dial: c.network.Dialer("manager"), DivergedFolder: t.TempDir(), Management: rebalance.Management{Disabled: true}}
-		for i := range replicas + 1 {
+		for i := range bucket.Replicas + 1 {
 			name := fmt.Sprint("n", i)
 			c.dirs[name], c.config.Nodes = t.TempDir(), append(c.config.Nodes, rebalance.Node{Name: name, Addr: name + ":11210"})
 			c.start(name)
@@ -59,7 +64,7 @@ func inCluster(t *testing.T, replicas int, test func(t *testing.T, c *cluster)) 
 		c.store = &failingStore{Store: store.NewMemory()}
 		c.openManager()
 		defer c.close()
-		require.NoError(t, c.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 1, Replicas: replicas}))
+		require.NoError(t, c.manager.CreateBucket(t.Context(), bucket))
 		test(t, c)
 	})
 }

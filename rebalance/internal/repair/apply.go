@@ -137,17 +137,17 @@ func (p *phases) newStatesFirst(node string, states []workercmd.CopyState) {
 // rememberPromotions records how much data each new active had if some of it was not on disk. If a copy has less by now, its
 // engine was restarted and has only what was on disk, so the engine's own failover log is right.
 func (p *phases) rememberPromotions(ctx context.Context, node string, states []workercmd.CopyState) {
+	copies := p.answers[node].Copies
+	var promoted []uint16
 	for _, s := range states {
-		was := p.answers[node].Copies[s.VB]
-		if s.State != mcbp.VBucketActive || was.State == mcbp.VBucketActive || was.Persisted >= was.Complete {
-			continue
+		if was := copies[s.VB]; s.State == mcbp.VBucketActive && was.State != mcbp.VBucketActive && was.Persisted < was.Complete {
+			promoted = append(promoted, s.VB)
 		}
-		value, err := p.Workers.Ask(ctx, p.Limits.Query, p.bucket, node, workercmd.ReadHistory{VB: s.VB})
-		if err != nil {
-			return // a hung node would cost one timeout per vbucket, and delay a failover
-		}
-		if answer, ok := value.(workercmd.History); ok && len(answer.Entries) > 0 && answer.High >= was.Complete {
-			p.promotions.Remember(p.bucket, s.VB, kv.FailoverEntry{UUID: answer.Entries[0].UUID, Seqno: was.Complete})
+	}
+	histories, _ := p.readHistories(ctx, node, promoted) // without a record, the engine's own log is used
+	for i, vb := range promoted {
+		if history := histories[i]; len(history.Entries) > 0 && history.High >= copies[vb].Complete {
+			p.promotions.Remember(p.bucket, vb, kv.FailoverEntry{UUID: history.Entries[0].UUID, Seqno: copies[vb].Complete})
 		}
 	}
 }

@@ -196,13 +196,12 @@ func (r *run) round(ctx context.Context, first bool) (again bool) {
 // decideAll makes a decision for each vbucket, reading failover logs as needed.
 func (l *poll) decideAll(ctx context.Context) []Decision {
 	decisions := make([]Decision, len(l.doc.Map))
-	for vb := range decisions {
-		for more := true; more; more = l.readMore(ctx, uint16(vb), decisions[vb].Hold) {
-			c := l.caseOf(uint16(vb))
-			c.Discard = l.options.Discard
-			decisions[vb] = Decide(c)
-		}
-	}
+	l.decideEach(ctx, func(vb uint16) *Hold {
+		c := l.caseOf(vb)
+		c.Discard = l.options.Discard
+		decisions[vb] = Decide(c)
+		return decisions[vb].Hold
+	})
 	return decisions
 }
 

@@ -77,8 +77,8 @@ func (r *Repairer) DryRun(ctx context.Context, doc store.BucketDoc, nodes []stri
 			answer.Streams = nil // a failover ends them first
 			l.answers[node] = answer
 		}
-		for vb := range doc.Map {
-			f.account(f.decide(ctx, l, uint16(vb)))
+		for _, d := range f.decideAll(ctx, l) {
+			f.account(d)
 		}
 	}
 	f.result.Result = f.run.result
@@ -171,11 +171,10 @@ func (f *failover) replace(ctx context.Context) {
 	if !f.noted(f.observe(ctx, l.asked, l.answers)) || !f.noted(f.dismiss(ctx, l)) || !f.noted(f.recordTakenOver(ctx, l)) {
 		return
 	}
-	decisions := make([]FailoverDecision, len(f.doc.Map))
-	plain := make([]Decision, len(f.doc.Map))
-	for vb := range decisions {
-		decisions[vb] = f.decide(ctx, l, uint16(vb))
-		plain[vb] = decisions[vb].Decision
+	decisions := f.decideAll(ctx, l)
+	plain := make([]Decision, len(decisions))
+	for vb, d := range decisions {
+		plain[vb] = d.Decision
 	}
 	if !f.noted(f.commit(ctx, plain, l.answers)) {
 		return
@@ -238,24 +237,29 @@ func (l *poll) serves(key insync.Key) bool {
 	return l.answers[key.Node].Admits && l.answers[key.Node].Copies[key.VB].State == mcbp.VBucketActive
 }
 
-func (f *failover) decide(ctx context.Context, l *poll, vb uint16) FailoverDecision {
+func (f *failover) decideAll(ctx context.Context, l *poll) []FailoverDecision {
+	decisions := make([]FailoverDecision, len(l.doc.Map))
+	l.decideEach(ctx, func(vb uint16) *Hold {
+		decisions[vb] = f.decide(l, vb)
+		return decisions[vb].Hold
+	})
+	return decisions
+}
+
+func (f *failover) decide(l *poll, vb uint16) FailoverDecision {
 	// Most chains of a large cluster don't name the nodes, and collecting their copies from every answer would be wasted.
 	if c := (FailoverCase{Case: Case{VB: vb, Chain: l.doc.Map[vb], FailedOver: f.nodes}}); !c.concerned() {
 		return DecideFailover(c)
 	}
-	for {
-		c := FailoverCase{Case: l.caseOf(vb), AllowUnsafe: f.risk == RiskAll, RiskDurable: f.risk == RiskDurable, Fed: map[string]string{}}
-		survivors := lists.Exclude(c.Chain, f.nodes...)
-		c.FailedOver, c.Lacks, c.Endangered = f.nodes, l.known.Lacks(vb, c.Chain, survivors), l.known.Endangered(vb, c.Chain, survivors)
-		for node, answer := range l.answers {
-			if producer := answer.Streams[vb]; slices.Contains(f.nodes, producer) {
-				c.Fed[node] = producer
-			}
-		}
-		if d := DecideFailover(c); !l.readMore(ctx, vb, d.Hold) {
-			return d
+	c := FailoverCase{Case: l.caseOf(vb), AllowUnsafe: f.risk == RiskAll, RiskDurable: f.risk == RiskDurable, Fed: map[string]string{}}
+	survivors := lists.Exclude(c.Chain, f.nodes...)
+	c.FailedOver, c.Lacks, c.Endangered = f.nodes, l.known.Lacks(vb, c.Chain, survivors), l.known.Endangered(vb, c.Chain, survivors)
+	for node, answer := range l.answers {
+		if producer := answer.Streams[vb]; slices.Contains(f.nodes, producer) {
+			c.Fed[node] = producer
 		}
 	}
+	return DecideFailover(c)
 }
 
 func (f *failover) account(d FailoverDecision) {

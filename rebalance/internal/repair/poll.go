@@ -104,49 +104,6 @@ func (l *poll) caseOf(vb uint16) Case {
 	return c
 }
 
-// readMore reads the failover logs that a hold asks for. It reports whether there are new ones, so that it makes sense to decide
-// again.
-func (l *poll) readMore(ctx context.Context, vb uint16, hold *Hold) (more bool) {
-	if !hold.NeedsHistory() {
-		return false
-	}
-	for _, node := range hold.Nodes {
-		if _, known := l.histories[insync.Key{VB: vb, Node: node}]; !known {
-			more = true
-			l.histories[insync.Key{VB: vb, Node: node}] = l.readHistory(ctx, vb, node)
-		}
-	}
-	return more
-}
-
-// readHistory returns an empty log if it cannot be read. It also reads the seqnos of an active copy again: clients may have
-// written to it while the nodes were queried, so that other copies seem to be ahead.
-func (l *poll) readHistory(ctx context.Context, vb uint16, node string) []kv.FailoverEntry {
-	value, err := l.Workers.Ask(ctx, l.Limits.Query, l.bucket, node, workercmd.ReadHistory{VB: vb})
-	if unanswered(err) {
-		l.silent[node] = err
-	}
-	answer, ok := value.(workercmd.History)
-	if err != nil || !ok || answer.Entries == nil {
-		return []kv.FailoverEntry{}
-	}
-	is := l.answers[node].Copies[vb]
-	newBranch := is.State == mcbp.VBucketActive && len(answer.Entries) > 0 && answer.Entries[0].UUID != is.UUID // for loads without an ID
-	if answer.Load != l.answers[node].Load || newBranch {
-		l.silent[node] = engineconn.ErrRestarted
-		return []kv.FailoverEntry{}
-	}
-	if is.State == mcbp.VBucketActive && answer.High > is.HighSeqno {
-		is.HighSeqno, is.Complete, is.HighPrepared = answer.High, answer.High, max(is.HighPrepared, answer.HighPrepared)
-		if own := l.answers[node]; !slices.Contains(l.cloned, node) {
-			own.Copies = maps.Clone(own.Copies)
-			l.answers[node], l.cloned = own, append(l.cloned, node)
-		}
-		l.answers[node].Copies[vb] = is
-	}
-	return l.promotions.Corrected(l.bucket, vb, answer.Entries)
-}
-
 // unanswered reports whether a request failed because the node did not answer. A refusal is an answer.
 func unanswered(err error) bool {
 	var status mcbp.Status
@@ -169,16 +126,15 @@ func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []s
 	// If an active does not answer, nothing is added to its chain. The next repair finds out whether that matters.
 	servers, _ := run.query(ctx, doc.Servers)
 	maps.Copy(l.answers, servers)
+	updated := make([]vbmap.Chain, len(doc.Map))
+	l.decideEach(ctx, func(vb uint16) (hold *Hold) {
+		updated[vb], hold = Readmit(ReadmitCase{Chain: doc.Map[vb], Joining: joining, Copies: l.caseOf(vb).Copies})
+		return hold
+	})
 	var changes []store.ChainChange
 	for vb, chain := range doc.Map {
-		var updated vbmap.Chain
-		for more := true; more; {
-			var hold *Hold
-			updated, hold = Readmit(ReadmitCase{Chain: chain, Joining: joining, Copies: l.caseOf(uint16(vb)).Copies})
-			more = l.readMore(ctx, uint16(vb), hold)
-		}
-		if !updated.Equal(chain) {
-			changes = append(changes, store.ChainChange{VB: vb, Old: chain, New: updated})
+		if !updated[vb].Equal(chain) {
+			changes = append(changes, store.ChainChange{VB: vb, Old: chain, New: updated[vb]})
 		}
 	}
 	for _, node := range joining {

@@ -89,32 +89,30 @@ func (r *Repairer) Save(ctx context.Context, doc store.BucketDoc, node string) e
 	if problems := run.result.Problems; len(problems) > 0 {
 		return PublicError(problems[0])
 	}
-	var tails []workercmd.Tail
-	for i, chain := range run.doc.Map {
-		vb := uint16(i)
-		active, c, differs := l.compare(ctx, vb, chain.Active(), node)
-		switch {
-		case len(l.silent) > 0:
-			return PublicError(&Failed{Doing: "query", Nodes: l.silent})
-		case !differs:
-		case active.State != mcbp.VBucketActive:
-			return fmt.Errorf("vb %d of %q has no active to compare the copy on %s with", vb, doc.Name, node)
-		default:
-			tails = appendTail(tails, vb, active, c)
+	differs := make([]bool, len(run.doc.Map))
+	l.decideEach(ctx, func(vb uint16) *Hold {
+		copies, active := l.caseOf(vb).Copies, run.doc.Map[vb].Active()
+		is := contains(copies[active], copies[node])
+		if differs[vb] = is != yes; is != unread {
+			return nil
 		}
+		return &Hold{Why: HistoryNeeded, Nodes: []string{active, node}}
+	})
+	if len(l.silent) > 0 {
+		return PublicError(&Failed{Doing: "query", Nodes: l.silent})
+	}
+	var tails []workercmd.Tail
+	for vb, chain := range run.doc.Map {
+		if !differs[vb] {
+			continue
+		}
+		copies := l.caseOf(uint16(vb)).Copies
+		active := copies[chain.Active()]
+		if active.State != mcbp.VBucketActive {
+			return fmt.Errorf("vb %d of %q has no active to compare the copy on %s with", vb, doc.Name, node)
+		}
+		tails = appendTail(tails, uint16(vb), active, copies[node])
 	}
 	_, err := l.save(ctx, node, tails)
 	return err
-}
-
-// compare returns the copies of a vbucket on two nodes, and whether the second has data that the first lacks.
-func (l *poll) compare(ctx context.Context, vb uint16, first, second string) (whole, part Copy, differs bool) {
-	for {
-		copies := l.caseOf(vb).Copies
-		whole, part = copies[first], copies[second]
-		is := contains(whole, part)
-		if is != unread || !l.readMore(ctx, vb, &Hold{Why: HistoryNeeded, Nodes: []string{first, second}}) {
-			return whole, part, is != yes
-		}
-	}
 }

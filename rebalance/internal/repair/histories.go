@@ -1,0 +1,122 @@
+package repair
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/insync"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+)
+
+// Failover logs are only read where a decision needs them. After a crash that is every vbucket of the node, and clients are waiting, so the logs
+// are read together.
+
+// decideEach calls decide for each vbucket. It reads the failover logs that the holds ask for, and decides those vbuckets again, until no new
+// logs are needed.
+func (l *poll) decideEach(ctx context.Context, decide func(vb uint16) *Hold) {
+	all := make([]uint16, len(l.doc.Map))
+	for vb := range all {
+		all[vb] = uint16(vb)
+	}
+	for undecided := all; len(undecided) > 0; {
+		needed, silent := map[string][]uint16{}, len(l.silent)
+		undecided = slices.DeleteFunc(slices.Clone(undecided), func(vb uint16) bool {
+			unread := l.unread(vb, decide(vb))
+			for _, node := range unread {
+				needed[node] = append(needed[node], vb)
+			}
+			return len(unread) == 0
+		})
+		if l.addHistories(ctx, needed); len(l.silent) > silent { // earlier decisions may rely on that node's answer
+			undecided = all
+		}
+	}
+}
+
+// unread returns the nodes whose failover logs a hold asks for, and that haven't been asked for them yet.
+func (l *poll) unread(vb uint16, hold *Hold) (nodes []string) {
+	if !hold.NeedsHistory() {
+		return nil
+	}
+	for _, node := range hold.Nodes {
+		if _, known := l.histories[insync.Key{VB: vb, Node: node}]; !known {
+			nodes = append(nodes, node)
+		}
+	}
+	return nodes
+}
+
+// addHistories reads the failover logs of some vbuckets on each node. A log that can't be read is empty.
+func (l *poll) addHistories(ctx context.Context, needed map[string][]uint16) {
+	read, silent := engineconn.Each(slices.Sorted(maps.Keys(needed)), func(node string) ([]workercmd.History, error) {
+		return l.readHistories(ctx, node, needed[node])
+	})
+	maps.Copy(l.silent, silent)
+	for node, vbs := range needed {
+		for i, vb := range vbs {
+			key := insync.Key{VB: vb, Node: node}
+			if l.histories[key] = []kv.FailoverEntry{}; silent[node] == nil && read[node][i].Entries != nil {
+				l.addHistory(key, read[node][i])
+			}
+		}
+	}
+}
+
+// addHistory also updates the seqnos of an active copy: clients may have written to it while the nodes were queried, so that other copies seem to be
+// ahead.
+func (l *poll) addHistory(key insync.Key, history workercmd.History) {
+	own := l.answers[key.Node]
+	is := own.Copies[key.VB]
+	newBranch := is.State == mcbp.VBucketActive && len(history.Entries) > 0 && history.Entries[0].UUID != is.UUID // for loads without an ID
+	if history.Load != own.Load || newBranch {
+		l.silent[key.Node] = engineconn.ErrRestarted
+		return
+	}
+	if is.State == mcbp.VBucketActive && history.High > is.HighSeqno {
+		is.HighSeqno, is.Complete, is.HighPrepared = history.High, history.High, max(is.HighPrepared, history.HighPrepared)
+		if !slices.Contains(l.cloned, key.Node) {
+			own.Copies = maps.Clone(own.Copies)
+			l.answers[key.Node], l.cloned = own, append(l.cloned, key.Node)
+		}
+		own.Copies[key.VB] = is
+	}
+	l.histories[key] = l.promotions.Corrected(l.bucket, key.VB, history.Entries)
+}
+
+// parallelHistories is how many failover logs a node is asked for at once.
+const parallelHistories = 256
+
+// readHistories returns one history for each vbucket, which has no entries if the node has refused. If the node stops answering, the error says
+// so and the remaining histories are empty. The first is read alone, so that a node that hangs isn't sent hundreds of requests.
+func (r *run) readHistories(ctx context.Context, node string, vbs []uint16) ([]workercmd.History, error) {
+	histories := make([]workercmd.History, len(vbs))
+	group, answering := errgroup.WithContext(context.WithoutCancel(ctx))
+	group.SetLimit(parallelHistories)
+	read := func(i int) error {
+		if answering.Err() != nil {
+			return nil
+		}
+		value, err := r.Workers.Ask(ctx, r.Limits.Query, r.bucket, node, workercmd.ReadHistory{VB: vbs[i]})
+		if unanswered(err) {
+			return err
+		}
+		if err == nil {
+			histories[i], _ = value.(workercmd.History)
+		}
+		return nil
+	}
+	for i := range vbs {
+		if i > 0 {
+			group.Go(func() error { return read(i) })
+		} else if err := read(i); err != nil {
+			return histories, err
+		}
+	}
+	return histories, group.Wait()
+}
