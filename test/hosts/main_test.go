@@ -79,7 +79,7 @@ func runIsolated() (err error) {
 	return isolated.Run()
 }
 
-const lastRelease = "fb2e5ac9"
+const lastRelease = "6da424b9"
 
 // releases has the earlier release that a test begins with. It takes long to build, so that is only done if -run selects the test.
 var releases = map[string]string{
