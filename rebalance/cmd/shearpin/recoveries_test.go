@@ -59,6 +59,19 @@ func TestRecoveryOfEmptiedVBucketsUsesTheBackupFromBeforeTheLoss(t *testing.T) {
 	assert.Contains(t, d.run("backup create-cluster %s --full --keep 1", d.backups), "deleted old backups: 6 4 2 1\n")
 }
 
+func TestRecoveryFromBeforeALossThatFindsNothingNamesAnEarlierBackup(t *testing.T) {
+	d := inDrill(t, 2, "--replicas 0")
+	d.fill("orders", defaultCollection, "k", 40, 8)
+	d.run("backup create-cluster %s", d.backups)
+	d.loseNodes(d.nodes[1])
+	d.run("buckets acknowledge-loss orders")
+	d.run("backup create-cluster %s", d.backups)
+	d.loseNodes(d.nodes[1])
+	commands := advised(d.run("status"), "backup restore FOLDER orders ")
+	require.Len(t, commands, 1)
+	assert.Regexp(t, `warning: backup 2 has no.*, but backup 1 has`, d.run("%s", strings.Replace(commands[0], "FOLDER", d.folder("orders"), 1)))
+}
+
 func merged(a, b map[place]version) map[place]version {
 	all := maps.Clone(a)
 	maps.Copy(all, b)

@@ -40,7 +40,7 @@ func (from Source) openBeforeLoss(ctx context.Context, b *bucket, vbs []uint16, 
 			}
 			v.files = append(v.files, slices.DeleteFunc(c.files(v.vb), func(f located) bool { return slices.Contains(v.files, f) })...)
 			if used[c.newest().number] = true; c.newest().number > s.number {
-				s.entry = c.newest()
+				s.entry, s.entries = c.newest(), entries[:at+1]
 			}
 		}
 		if all = append(all, v); needed == nil {
@@ -70,10 +70,10 @@ func (from Source) openBeforeLoss(ctx context.Context, b *bucket, vbs []uint16, 
 // pointToEarlier warns if an earlier backup has documents where this one has none. wanted is a filter in addition to the [Source]'s, and
 // foundAny says whether any change has passed both.
 func (s *source) pointToEarlier(ctx context.Context, wanted func(change) bool, foundAny bool) {
-	if s.entries == nil || s.index.Node != "" {
+	if s.index.Node != "" {
 		return
 	}
-	if lost := s.index.Emptied; len(lost) > 0 {
+	if lost := s.index.Emptied; len(lost) > 0 && s.chain != nil {
 		if before := beforeLoss(s.entries, s.index.identity(), lost[0], nil); len(before) > 1 {
 			s.warnf("backup %d was made after the vbuckets %s had lost all documents; unless those had been restored by then, also restore --backup %d --vbuckets %[2]s",
 				s.number, rangesOf(lost), s.entries[before[0]].number)
@@ -81,7 +81,7 @@ func (s *source) pointToEarlier(ctx context.Context, wanted func(change) bool, f
 	}
 	byKey := len(s.Keys)+len(s.Prefixes) > 0
 	empty := func(x *index, vb int) bool {
-		return !foundAny || !byKey && x.identity() == s.index.identity() && len(s.chain.files(vb)) == 0
+		return !foundAny || !byKey && x.identity() == s.index.identity() && s.empty[vb]
 	}
 	switch number, vb := s.search(ctx, empty, wanted); {
 	case number == 0:

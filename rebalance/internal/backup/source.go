@@ -35,7 +35,7 @@ type Source struct {
 type source struct {
 	Source
 	entry
-	// entries are the folder's backups up to this one, and chain those that it builds on. Both are nil if vbuckets come from different backups.
+	// entries are the folder's backups up to this one, and chain those that it builds on. chain is nil if vbuckets come from different backups.
 	entries []entry
 	chain   chain
 	// lacking names the vbuckets that no backup has.
@@ -43,6 +43,8 @@ type source struct {
 	// vbuckets lists the vbuckets that have files, all of them intact. damage names the damaged files of the other vbuckets.
 	vbuckets []sourceVBucket
 	damage   error
+	// empty has the vbuckets that have no files.
+	empty map[int]bool
 	// names has the collections that existed at the end of the backup, and selected those to use, by id. All others were dropped.
 	names, selected map[uint32]string
 	// limits has the maxTTL of the collections that had one.
@@ -101,8 +103,9 @@ func (s *source) check(ctx context.Context, all []sourceVBucket, progress Progre
 		return err
 	}
 	var files []located
+	s.empty = map[int]bool{}
 	for _, v := range all {
-		files = append(files, v.files...)
+		files, s.empty[v.vb] = append(files, v.files...), len(v.files) == 0
 	}
 	verdicts, err := checkAll(ctx, files, checkContent, progress)
 	if err != nil {
