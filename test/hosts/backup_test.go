@@ -60,7 +60,7 @@ func eachShopDocument(cluster *gocb.Cluster, from, to int, do func(c *gocb.Colle
 func TestALostClusterComesBackFromTheNightlyFolder(t *testing.T) {
 	const folder, documents = "/var/lib/shearpin-cluster-backup", 300
 	needs.Program(t, "prometheus")
-	c := followTutorial(t)
+	c := newCloud(t, 3).followTutorial()
 	h := c.hosts[0]
 	h.shearpin("buckets create stock --vbuckets 16 --replicas 2 --eviction full_eviction --quota 128MiB")
 	h.shearpin("users edit shop --role 'bucket_full_access:*' --role 'scope_admin:*'")
@@ -100,7 +100,7 @@ func TestALostClusterComesBackFromTheNightlyFolder(t *testing.T) {
 	})
 
 	offsite := filepath.Join(t.TempDir(), "backups")
-	c.run(`scp -rp "root@$1:$2" "$3"; rm -r cluster start.sh`, h.address(), folder, offsite)
+	c.run(`scp -rp "tester@$1:$2" "$3"; rm -r cluster start.sh`, h.address(), folder, offsite)
 	require.NoError(t, old.Close(nil))
 	for _, lost := range c.hosts {
 		lost.cut()
@@ -113,8 +113,9 @@ func TestALostClusterComesBackFromTheNightlyFolder(t *testing.T) {
 		h.install()
 	}
 	addresses := strings.NewReplacer("10.0.0.1", "10.0.0.4", "10.0.0.2", "10.0.0.5", "10.0.0.3", "10.0.0.6", "n0=", "m0=", "n1=", "m1=", "n2=", "m2=")
-	c.run(addresses.Replace(initCommands(t)) + "ln -s m0 cluster/n0") // where the test looks for the authority
+	c.run(addresses.Replace(c.adapt(initCommands(t))) + "ln -s m0 cluster/n0") // where the test looks for the authority
 	h, c.seeds = c.hosts[3], addresses.Replace(c.seeds)
+	h.run("rm /home/admin/.bashrc") // scp fails with any shell that prints text
 	c.follow("All machines are lost", "copy="+offsite)
 
 	restored := c.cluster()
@@ -135,5 +136,5 @@ func TestALostClusterComesBackFromTheNightlyFolder(t *testing.T) {
 	assert.Regexp(t, `"name":"stock","uuid":"\w+","vbuckets":16,"replicas":2,"quota_bytes":134217728,`, status)
 	assert.NotRegexp(t, `"n\d"|10\.0\.0\.[123]\b`, status)
 	h.shearpin("wait --healthy")
-	assert.Contains(t, h.run("cd /etc/shearpin; ! shearpin backup restore-cluster ~/backups"), "the cluster has documents")
+	assert.Contains(t, h.run("cd /etc/shearpin; ! shearpin backup restore-cluster /var/tmp/backups"), "the cluster has documents")
 }

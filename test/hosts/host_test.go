@@ -247,6 +247,7 @@ func (s *site) adapt(commands string) string {
 	}
 	commands = regexp.MustCompile(`ssh root@(\S+) '(.*)'`).ReplaceAllString(commands, `ssh admin@$1 "sudo sh -c '$2'"`)
 	commands = regexp.MustCompile(`ssh root@(\S+)`).ReplaceAllString(commands, `ssh admin@$1 sudo`)
+	commands = regexp.MustCompile(`(scp .*)root@`).ReplaceAllString(commands, `${1}admin@`)
 	return strings.Replace(commands, "shearpin init", "shearpin init --ssh-user admin", 1)
 }
 
