@@ -1,6 +1,7 @@
 package rebalance_test
 
 import (
+	"cmp"
 	"errors"
 	"sync/atomic"
 	"testing"
@@ -10,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/kvnode"
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 )
 
@@ -36,7 +38,8 @@ func (w *world) restart(nodes ...string) {
 	}
 }
 
-// served waits until every key can be read at its active. The janitor comes by itself once an hour.
+// served waits until every key can be read at its active, and the active takes writes, because a bucket serves reads even before its admission.
+// The janitor comes by itself once an hour.
 func (w *world) served(written map[string]string) {
 	w.t.Helper()
 	read := func() error {
@@ -51,6 +54,9 @@ func (w *world) served(written map[string]string) {
 				return err
 			}
 			require.Equal(w.t, value, string(item.Value))
+			if _, err := client.Replace(w.ctx, w.vb(key), "no such key", nil, 0, 0, 0); !errors.Is(err, mcbp.StatusKeyNotFound) {
+				return cmp.Or(err, errors.New("a missing key was replaced"))
+			}
 		}
 		return nil
 	}
