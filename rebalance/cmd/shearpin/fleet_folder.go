@@ -143,7 +143,7 @@ func (c *machinesUpdateCommand) update(s streams) (updated bool, exit int) {
 	case change == "":
 		fmt.Fprintf(s.out, "%s is up to date with the machines that answer.\n", c.Folder)
 	default:
-		fmt.Fprintf(s.out, "Fetched from %s\nThe configurations that this has replaced are in %s.\n", change, layout.Outdated(c.Folder))
+		fmt.Fprintf(s.out, "Fetched from %s\nThe files that this has replaced are in %s.\n", change, layout.Outdated(c.Folder))
 	}
 	return change != "", exitComplete
 }

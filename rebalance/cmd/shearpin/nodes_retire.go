@@ -18,6 +18,7 @@ type nodesRetireCommand struct {
 	managerFlags
 
 	Names   []string      `arg:"" name:"node" help:"The nodes. Those that are no longer members are ignored."`
+	Check   bool          `help:"Only wait until the first step could begin, or say what prevents it. Nothing changes."`
 	Timeout time.Duration `default:"5m" help:"How long to wait for a manager, for nodes, or for another rebalance to end (${default})."`
 }
 
@@ -58,6 +59,8 @@ func nextRetirement(status rebalance.Status, names []string, now time.Time) reti
 	switch {
 	case len(unclear) > 0:
 		return retirement{waitFor: unclear}
+	case status.State == rebalance.FailingOver && len(down) > 0: // an automatic failover, during which another would be refused
+		return retirement{waitFor: busy(status)}
 	case len(down) > 0 || slices.ContainsFunc(failedOver, holdsCopies):
 		return retirement{failOver: append(down, failedOver...)}
 	case len(failedOver)+len(up) == 0:
@@ -83,7 +86,44 @@ func (c *nodesRetireCommand) warnOfUnknownNames(members []rebalance.Member, s st
 	}
 }
 
+// check also waits while the failover would be refused, because a node may be about to return, or an automatic failover may be running.
+func (c *nodesRetireCommand) check(s streams) int {
+	api, err := c.client()
+	if err != nil {
+		c.tell(err, s)
+		return exitUsage
+	}
+	defer api.Close()
+	ctx, cancel := context.WithTimeout(context.Background(), c.Timeout+time.Second) // so that the wait ends first, and reports the last refusal
+	defer cancel()
+	wait := waitCommand{managerFlags: c.managerFlags, Timeout: c.Timeout, Verbose: !c.JSON, also: func(status client.Status) []string {
+		next := nextRetirement(status.Status, c.Names, time.Now().Add(downFor)) // only the real failover has to wait for a restart
+		var err error
+		if next.failOver != nil {
+			_, err = api.CheckFailover(ctx, rebalance.FailoverRequest{Nodes: next.failOver})
+		} else if next.remove != nil && hasLostVBuckets(status) {
+			err = errLostVBuckets
+		}
+		if err != nil {
+			return []string{err.Error()}
+		}
+		return next.waitFor
+	}}
+	_, exit := wait.await(s)
+	if exit == exitComplete {
+		shown(&c.managerFlags, s, map[string][]string{"can_retire": c.Names}, saying[map[string][]string]("%s can be taken out", advice.And(c.Names)))
+	}
+	return exit
+}
+
+func hasLostVBuckets(status client.Status) bool {
+	return slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool { return b.Map.Lost > 0 })
+}
+
 func (c *nodesRetireCommand) run(_ []string, s streams) int {
+	if c.Check {
+		return c.check(s)
+	}
 	var next retirement
 	wait := waitCommand{managerFlags: c.managerFlags, Timeout: c.Timeout, Verbose: !c.JSON, also: func(status client.Status) []string {
 		next = nextRetirement(status.Status, c.Names, time.Now())
@@ -111,7 +151,7 @@ func (c *nodesRetireCommand) run(_ []string, s streams) int {
 		case next.remove == nil:
 			shown(&c.managerFlags, s, map[string][]string{"retired": c.Names}, saying[map[string][]string]("retired %s", advice.And(c.Names)))
 			return exitComplete
-		case slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool { return b.Map.Lost > 0 }):
+		case hasLostVBuckets(status):
 			exit = c.status(errLostVBuckets, s)
 		default:
 			exit = c.ask(s, func(ctx context.Context, api *client.Client) error { return api.RemoveNode(ctx, next.remove[0]) })

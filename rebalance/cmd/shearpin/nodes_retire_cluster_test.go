@@ -27,3 +27,22 @@ func TestRetiringAnUnknownNodeSaysSo(t *testing.T) {
 	require.NoError(t, err, "the command can be repeated")
 	assert.Contains(t, printed, "typo is not a member: it was retired earlier, or the name is wrong")
 }
+
+func TestCheckingARetirementChangesNothing(t *testing.T) {
+	t.Parallel()
+	c := newTroubled(t, 2, 2, 0)
+	before := c.chains()
+	printed, err := c.run("shearpin nodes retire n1 --check")
+	require.NoError(t, err, printed)
+	assert.Equal(t, before, c.chains())
+
+	require.NoError(t, c.nodes[1].Stop())
+	for node, reason := range map[string]string{"n0": "n1 or its agent is not up", "n1": "failover of n1 would lose data"} {
+		require.EventuallyWithT(t, func(t *assert.CollectT) {
+			printed, err := c.run("shearpin nodes retire --check --timeout 2s " + node)
+			require.Error(t, err)
+			assert.Contains(t, printed, reason)
+		}, within, slow)
+	}
+	assert.Equal(t, before, c.chains())
+}

@@ -19,6 +19,7 @@ func TestWhatRetiringDoesNext(t *testing.T) {
 		"a=up c=down":               {waitFor: []string{"c or its agent is not up"}},
 		"a=up c=up rebalancing":     {waitFor: []string{"the manager is rebalancing"}},
 		"a=down b=up rebalancing":   {failOver: a},
+		"a=down failing-over":       {waitFor: []string{"the manager is failing over"}},
 		"a=down b=failed-over":      {failOver: both},
 		"a=down b=restarting":       {waitFor: []string{"b doesn't answer, but may be restarting"}},
 		"a=partly-failed-over":      {failOver: a},
@@ -31,7 +32,7 @@ func TestWhatRetiringDoesNext(t *testing.T) {
 		for field := range strings.FieldsSeq(states) {
 			name, state, isNode := strings.Cut(field, "=")
 			if !isNode {
-				status.State = rebalance.State(name)
+				status.State = rebalance.State(strings.ReplaceAll(name, "-", " "))
 				continue
 			}
 			member := rebalance.Member{Node: rebalance.Node{Name: name}, Membership: rebalance.Active}

@@ -95,6 +95,12 @@ func (c *Cluster) checks(p *Plan, dir string, arriving []Host) {
 	for _, h := range c.managers() {
 		p.check("Check the release on "+h.Name, on(h, `can_relist || fail "upgrade Shearpin first"`), isUp(h))
 	}
+	// A repeat isn't checked, because successors may have the old names by then. The release 6da424b9 has no such check.
+	if c.unfinished && c.Change.Recovery == nil && len(c.Change.Leaving) > 0 && len(c.stayingManagers()) > 0 {
+		old := leavingNames(c.Change.Leaving)
+		p.check("Check that the cluster can take out "+old, onManager("! shearpin nodes retire --help | grep -q -e --check || shearpin nodes retire --check", old),
+			Condition{Command: locally("is_first_attempt")})
+	}
 	if c.recovers() { // the forecast may have been made long ago
 		c.requireGone(p, Condition{Command: c.untouched().Command})
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
 // Several operators may have copies of a folder, so the machines say which is current. A plan adds a line with a random ID to the folder's history before
@@ -45,37 +46,46 @@ func (c *Cluster) compare(dir, first string, joining []Host, leaving []Leaving) 
 			claim(h.Address, "true")
 		}
 	}
-	nodes := names(c.Hosts)
+	known := slices.Clone(c.Hosts)
 	for _, l := range leaving {
-		nodes = append(nodes, l.Name)
+		known = append(known, l.host())
 		if c.Change.Recovery == nil { // lost machines that are running again have no say
 			claim(l.Address, "test ! -e agent.key || has_key "+l.Key) // another cluster may have the address by now
 		}
 	}
 	words = append(words, "require_answer")
-	return locally(strings.Join(slices.DeleteFunc(words, func(word string) bool { return word == "" }), " ") + c.compareUnrecorded(dir, joining, nodes))
+	return locally(strings.Join(slices.DeleteFunc(words, func(word string) bool { return word == "" }), " ") + c.compareUnrecorded(dir, joining, known))
 }
 
-// compareUnrecorded is for a cluster that no command has given a history yet. It compares what the managers' machines know.
-func (c *Cluster) compareUnrecorded(dir string, joining []Host, nodes []string) string {
+// compareUnrecorded is for a cluster that no command has given a history yet. It compares what the managers' machines know, and all machines' secrets.
+func (c *Cluster) compareUnrecorded(dir string, joining, known []Host) string {
 	managers, cas := c.managers(), "ca.pem etcd-ca.pem"
 	if c.unfinished {
 		managers = c.stayingManagers()
 	}
-	if c.recovers() {
-		cas = "ca.pem"
+	joins := func(h Host) bool { return slices.Contains(joining, h) }
+	running := slices.DeleteFunc(slices.Clone(c.Hosts), joins)
+	var addresses []string
+	for _, h := range known {
+		addresses = append(addresses, c.addresses(h)...)
 	}
-	managers = slices.DeleteFunc(slices.Clone(managers), func(h Host) bool { return slices.Contains(joining, h) })
+	if c.recovers() { // it replaces the secrets, and a survivor's outdated list of nodes must not prevent it
+		cas, running, addresses = "ca.pem", nil, nil
+	}
+	managers = slices.DeleteFunc(slices.Clone(managers), joins)
 	var urls []string
 	if len(managers) > 1 {
 		for _, h := range managers {
 			urls = append(urls, "https://"+h.at(controlPort))
 		}
 	}
+	command := fmt.Sprintf(`check_unrecorded "%s" "%s" "%s" %s`, cas, strings.Join(urls, " "), strings.Join(addresses, " "), strings.Join(names(known), " "))
 	var text strings.Builder
 	for _, h := range managers { // a rebuilt folder has no files of machines that were down
-		check := withFiles(dir, h, fmt.Sprintf(`check_unrecorded "%s" "%s"`, cas, strings.Join(urls, " ")), strings.Join(nodes, " "))
-		fmt.Fprintf(&text, `; if [ -z "$recorded" ] && [ -d %s ] && is_up %s; then %s; fi`, h.folder(dir), h.Address, check.shell())
+		fmt.Fprintf(&text, `; if [ -z "$recorded" ] && [ -d %s ] && is_up %s; then %s; fi`, h.folder(dir), h.Address, withFiles(dir, h, command).shell())
+	}
+	for _, h := range running {
+		fmt.Fprintf(&text, "; compare_secrets %s %s", h.Name, h.Address)
 	}
 	return text.String()
 }
@@ -133,13 +143,48 @@ func (c changes) descendsFrom(other changes) bool {
 	return len(other) == 0 || slices.Contains(c, other.last())
 }
 
-// Remind adds a note for earlier work that is unfinished, and that the plan won't finish.
+// unadded returns those hosts, as NAME=ADDRESS, that a command has begun to add, and that no later one has finished adding.
+func (c changes) unadded(hosts []Host) (pending []string) {
+	for _, host := range arguments(hosts) {
+		for _, line := range slices.Backward(c) {
+			if slices.Contains(strings.Fields(line), host) {
+				if strings.Contains(line, " began: "+commandLine("add")) {
+					pending = append(pending, host)
+				}
+				break
+			}
+		}
+	}
+	return pending
+}
+
+// Remind adds notes for earlier work that is unfinished, and that the plan won't finish.
 func (p *Plan) Remind(dir string) {
 	text, _ := os.ReadFile(filepath.Join(dir, private, history)) // the plan reports a history that it can't read
-	if _, command, began := strings.Cut(parseHistory(text).last(), " began: "); began && command != p.command && !p.resumes {
-		p.Notes = append(p.Notes, "warning: an earlier change is unfinished. Finish it with: "+command)
+	lines := parseHistory(text)
+	var commands []string
+	if c, _ := Read(dir); c != nil { // the caller has reported a folder that can't be read
+		own := strings.Fields(p.command)
+		if hosts := slices.DeleteFunc(lines.unadded(c.Hosts), func(host string) bool { return slices.Contains(own, host) }); len(hosts) > 0 {
+			commands = append(commands, commandLine("add", hosts...))
+		}
+	}
+	if exists(dir, private, nextSecrets) {
+		commands = append(commands, commandLine("replace-secrets"))
+	}
+	if _, command, began := strings.Cut(lines.last(), " began: "); began && !p.resumes && !strings.HasPrefix(command, commandLine("add")) {
+		commands = append(commands, command)
+	}
+	for _, command := range slices.Compact(commands) {
+		if command != p.command {
+			p.Notes = append(p.Notes, "warning: an earlier change is unfinished. Finish it with: "+command)
+		}
 	}
 	if p.command != "" && exists(Progress(dir)) {
-		p.Notes = append(p.Notes, "warning: a rolling restart or upgrade is unfinished. Finish it by repeating its command.")
+		how := "by repeating its command."
+		if command, _ := os.ReadFile(filepath.Join(Progress(dir), "command")); len(command) > 0 { // 6da424b9 doesn't write the file
+			how = "with: " + printable.Text(string(command))
+		}
+		p.Notes = append(p.Notes, "warning: a rolling restart or upgrade is unfinished. Finish it "+how)
 	}
 }

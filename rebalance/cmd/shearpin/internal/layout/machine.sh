@@ -38,18 +38,27 @@ keep_record() {
   tar -x -o -f - -C $files; sync $files/*; mv $files/folder $files/history $records; sync $records
 }
 
-# check_unrecorded CAS MANAGERS NODE... compares the folder with a cluster that has no history yet.
+stale="The folder is out of date, or this machine belongs to another cluster. Get a copy from whoever made the last change."
+
+# check_unrecorded CAS MANAGERS ADDRESSES NODE... compares the folder with a cluster that has no history yet. ADDRESSES may be empty.
 check_unrecorded() {
   set -f # an IPv6 address has brackets
-  stale="The folder is out of date, or this machine belongs to another cluster. Get a copy from whoever made the last change."
   [ -e cluster.yaml ] || fail "The machine has no manager. $stale"
   for ca in $1; do [ ! -e $ca ] || within $ca $files/$ca || fail "The folder lacks the CA in /etc/shearpin/$ca. $stale"; done
   for url in $2; do grep -q -F "$url" cluster.yaml || fail "The cluster has no manager at $url. $stale"; done
-  shift 2
-  for node in $(timeout 20 shearpin nodes --json 2> /dev/null | node_names); do # there may be no leader to ask
+  addresses=$3 source="the cluster"; shift 3
+  nodes=$(timeout 20 shearpin nodes --json 2> /dev/null) || nodes=$(sed 's/#.*//' cluster.yaml) source=$PWD/cluster.yaml # there may be no leader to ask
+  for node in $(printf %s "$nodes" | node_names); do
     case " $* " in *" $node "*) ;; *) fail "The folder lacks the node $node. $stale"; esac
   done
+  [ -z "$addresses" ] || for address in $(printf %s "$nodes" | node_addresses); do
+    case " $addresses " in *" $address "*) ;; *) fail "The folder lacks the machine $address, which $source lists. $stale"; esac
+  done
 }
+node_addresses() { tr -d "\"'[]" | grep -o '\baddr: *[^ ,}]*' | sed 's/^addr: *//; s/:[^:]*$//'; }
+
+# require_known FILE fails if the machine has that file, and standard input lacks one of its lines.
+require_known() { [ ! -e $1 ] || ! grep -q -v -x -F -f - $1 || fail "The folder lacks the secret in $PWD/$1 on $(uname -n). $stale"; }
 node_names() { grep -o '"name": *"[^"]*"' | cut -d '"' -f 4; }
 
 # receive unpacks files next to their final place, so that each can be replaced atomically.

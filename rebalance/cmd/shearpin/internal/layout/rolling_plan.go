@@ -35,6 +35,24 @@ const progress = "rolling"
 // Progress returns the folder with the marks of unfinished rolling work.
 func Progress(dir string) string { return filepath.Join(dir, private, progress) }
 
+// commandLine returns the command that repeats the work.
+func (r *Rolling) commandLine() string {
+	if r.Package != "" {
+		return commandLine("upgrade", shellPath(r.Package))
+	}
+	var flags []string
+	if r.Command != "" {
+		flags = append(flags, "--run", advice.Word(r.Command))
+	}
+	if r.Reboot {
+		flags = append(flags, "--reboot")
+	}
+	if r.InPlace {
+		flags = append(flags, "--in-place")
+	}
+	return commandLine("restart", flags...)
+}
+
 // mark returns the file name of a mark. It includes a hash of the work, so that a different package or command starts over with all machines.
 func (r *Rolling) mark(what string) string {
 	return fmt.Sprintf("%s.%.4x", what, sha256.Sum256(fmt.Appendf(nil, "%q %q %t", r.Digest, r.Command, r.Reboot)))
@@ -73,6 +91,7 @@ type roller struct {
 func (c *Cluster) RollingPlan(dir string, work Rolling) *Plan {
 	r := &roller{Rolling: work, dir: dir}
 	c.claim(&r.Plan, dir, nil, nil)
+	r.Steps[0].Run = "repeat=" + advice.Word(r.commandLine()) + "; " + r.Steps[0].Run // for mark in run.sh
 	todo, done := r.remaining(c.Hosts)
 	if len(done) > 0 {
 		r.Notes = append(r.Notes, fmt.Sprintf("An earlier run has finished %s. To begin again instead, delete %s.", advice.And(names(done)), Progress(dir)))
@@ -115,7 +134,7 @@ func (r *roller) restart(h Host) {
 		r.add(h.Name+": check the cluster again", locally(r.wait("--healthy --managers")+";", begin),
 			before, Condition{Command: on(h, "systemctl --quiet is-active shearpin-engine")})
 	} else {
-		r.add(h.Name+": hand over its vbuckets", locally(begin+";", r.shearpin("machines hand-over "+h.Name+" --timeout "+r.Timeout.String())), before)
+		r.add(h.Name+": hand over its vbuckets", locally(begin+"; confirm_lock;", r.shearpin("machines hand-over "+h.Name+" --timeout "+r.Timeout.String())), before)
 	}
 	if r.Command != "" {
 		r.require(h.Name+": stop the engine, and run the command", locally("run_command", r.path(r.mark(h.Name+".attempt")), h.Address, advice.Word(r.Command)),
@@ -128,8 +147,9 @@ func (r *roller) restart(h Host) {
 		r.add(h.Name+": restart the engine", locally(on(h, "systemctl restart shearpin-engine").shell()+";", r.set(restarted)), before)
 	}
 	// Even a node that restarts in place may have been failed over, automatically.
-	r.add(h.Name+": add it back", locally(r.wait("--idle --managers")+";", r.shearpin("add-back "+h.Name+" --timeout "+r.AddBackTimeout.String())), after)
-	r.add(h.Name+": rebalance", locally(r.wait("--idle --up")+";", r.shearpin("rebalance")+"; rm -f", r.path(begun(h))+";", r.set(done)), after)
+	r.add(h.Name+": add it back",
+		locally(r.wait("--idle --managers")+"; confirm_lock;", r.shearpin("add-back "+h.Name+" --timeout "+r.AddBackTimeout.String())), after)
+	r.add(h.Name+": rebalance", locally(r.wait("--idle --up")+"; confirm_lock;", r.shearpin("rebalance")+"; rm -f", r.path(begun(h))+";", r.set(done)), after)
 }
 
 func (r *roller) settle(conditions ...Condition) {

@@ -49,3 +49,31 @@ func TestARollingRestartContinuesWhereItHasStopped(t *testing.T) {
 		assert.NoDirExists(t, Progress("my cluster"))
 	}
 }
+
+// Another run takes the lock while this one waits for the cluster.
+func TestARollingRestartStopsWhenItHasLostItsLock(t *testing.T) {
+	for during, next := range map[string]string{"wait --settled": "hand-over", "wait --idle --managers": "add-back", "wait --idle --up": "rebalance --"} {
+		t.Run(next, func(t *testing.T) {
+			inDirectories(t)
+			fakePrograms(t, map[string]string{"shearpin": `echo "$*" >&2; case $* in '` + during + `'*) echo other run > a/run/shearpin-machines.lock; esac`})
+			c := fourHosts()
+			c.Hosts = c.Hosts[:1]
+			said, err := runPlan(t, c.RollingPlan("cluster", Rolling{Program: "shearpin"}))
+			require.Error(t, err, said)
+			assert.Contains(t, said, "this run has lost its lock")
+			assert.NotContains(t, said, next)
+		})
+	}
+}
+
+func TestUnfinishedRollingWorkIsNamedWithItsCommand(t *testing.T) {
+	inDirectories(t)
+	fakePrograms(t, map[string]string{"shearpin": ""})
+	c := fourHosts()
+	c.Hosts = c.Hosts[:1]
+	said, err := runPlan(t, c.RollingPlan("cluster", Rolling{Program: "shearpin", Command: "exit 1", Reboot: true}))
+	require.Error(t, err, said)
+	p := c.StartPlan("cluster", nil, nil)
+	p.Remind("cluster")
+	assert.Contains(t, p.String(), "Finish it with: shearpin machines restart --run 'exit 1' --reboot\n", said)
+}

@@ -1,7 +1,7 @@
 # These functions run on the operator's machine. The steps are at the end of the script.
 set -e
 export SHEARPIN_WAIT_VERBOSE=true
-down= skipped= retiring= at= failure= run= locked= recorded= undoable=
+down= skipped= retiring= at= failure= run= locked= recorded= undoable= repeat=
 
 say() { printf '%s\n' "$*" >&2; }
 fail() { say "$1"; exit 1; }
@@ -106,6 +106,25 @@ claim() {
 }
 require_answer() { [ -n "$answered" ] || fail "None of the machines answers. If they don't let $user log in, use --ssh-user."; }
 
+# compare_secrets NAME ADDRESS is for a cluster that has no history yet. While they are being replaced, the machine may already have the next password, or
+# still have the key from before the switch to new CAs.
+compare_secrets() {
+  [ -z "$recorded" ] && [ -e "$folder/$1/agent.key" ] && is_up "$2" || return 0
+  grep -h -s '' "$folder/$1/password" "$kept/secrets/password" | feed "$2" 'require_known password'
+  if [ ! -d "$kept/replacement" ] || [ -d "$kept/replacement/next" ]; then feed "$2" 'require_known agent.key' < "$folder/$1/agent.key"; fi
+}
+
+# confirm_lock comes before a change through the API, where no machine checks the lock.
+confirm_lock() {
+  for address in $locked; do
+    if remote "$address" "$(preamble "$address"); require_lock" < /dev/null; then return 0; elif [ $? != 255 ]; then exit 1; fi
+  done
+  fail "No machine confirms that this run still has the lock."
+}
+
+# is_first_attempt fails if an earlier run may have begun the change.
+is_first_attempt() { [ -n "$undoable" ] && ! tail -n 1 "$kept/history" 2> /dev/null | grep -q ' began: '; }
+
 # begin COMMAND ADDRESS... comes before the first change to a machine. Once it has ended, the folder can't be put back.
 begin() {
   require_prepared; rm -f "$kept/rebuilt"
@@ -139,7 +158,9 @@ update_copies() {
   for copy; do for file in "$source"/*; do [ ! -e "$copy/${file##*/}" ] || cp "$file" "$copy"; done; done
 }
 remove_atomically() { mv "$1" "$1.done"; rm -r "$1.done"; }
-mark() { mkdir -p "${1%/*}"; : > "$1"; }
+
+# mark FILE records the progress of rolling work, and the command that continues it.
+mark() { mkdir -p "${1%/*}"; printf %s "$repeat" > "${1%/*}/command"; : > "$1"; }
 
 # run_command MARK ADDRESS COMMAND runs the operator's command. The file MARK names the attempt, so that a repeat gets its result. A failure that has been
 # reported ends the attempt.

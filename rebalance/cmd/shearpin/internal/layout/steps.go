@@ -127,6 +127,9 @@ func (c *Cluster) StartPlan(dir string, added, renewed []Host) *Plan {
 		p.require("Check that the CAs are not being replaced", locally("test ! -d", privatePath(dir, replacement)),
 			"The CAs are being replaced, which renews all certificates: finish that instead.")
 	}
+	if len(added) > 0 && !slices.Contains(added, c.Hosts[0]) { // an unused machine answers too, but can't show that the folder is up to date
+		p.chooseManager("true", c.managers())
+	}
 	c.begin(p)
 	for _, h := range renewed {
 		p.add("Replace the certificates of "+h.Name, withFiles(dir, h,
@@ -150,8 +153,8 @@ func (c *Cluster) start(p *Plan, dir string, added []Host) {
 		}
 		p.add("Start "+h.Name, withFiles(dir, h, "install_files; start", units))
 	}
-	p.chooseManager("true", c.managers())
 	if slices.Contains(added, c.Hosts[0]) {
+		p.chooseManager("true", c.managers())
 		p.add("Wait until the cluster works", onManager(advice.Started().Command))
 		p.Notes = append(p.Notes, fmt.Sprintf("The page will be at https://%s, and its token is in %s.", c.Hosts[0].at(controlPort), Access(dir, "admin.token")))
 		return

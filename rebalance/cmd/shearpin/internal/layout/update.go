@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -22,7 +21,7 @@ import (
 // With its history, each machine keeps a copy of the folder, from which an outdated folder is updated. The copy is encrypted with a key that is derived
 // from the CA's key and the engines' password. So it is useless to the machine, and to a folder whose secrets have been replaced.
 
-// outdated, in the private folder, has the configurations that an update has replaced, which may have the operator's edits.
+// outdated, in the private folder, has the files that an update has replaced, which may have the operator's edits, or a machine's only keys.
 const outdated = "outdated"
 
 // sealFormat begins an encrypted copy, and names its format.
@@ -172,10 +171,10 @@ func (r record) open(with tree) (tree, error) {
 // Outdated returns the directory with the files that updates have replaced.
 func Outdated(dir string) string { return filepath.Join(dir, private, outdated) }
 
-// keepEdits saves the files that an update replaces, except keys and certificates.
+// keepEdits saves the files that an update replaces.
 func keepEdits(dir string, old, fresh tree) error {
 	for name, e := range old {
-		if ending := path.Ext(name); e.mode.IsDir() || ending == ".key" || ending == ".pem" || bytes.Equal(e.content, fresh[name].content) {
+		if e.mode.IsDir() || bytes.Equal(e.content, fresh[name].content) {
 			continue
 		}
 		to := filepath.Join(Outdated(dir), filepath.FromSlash(name))
