@@ -122,17 +122,33 @@ func (c *crashing) crashInRebalance(node int) {
 	c.complete(firstThree)
 }
 
-// awaitRecovery waits until the cluster is healthy. It fails if a vbucket needs a decision, or if anything may be lost.
+// awaitRecovery waits until the cluster is healthy, except that nodes which are killed again and again rightly count as flapping. It fails
+// if a vbucket needs a decision, or if anything may be lost.
 func (c *crashing) awaitRecovery() {
 	c.eventually("the cluster is healthy", func() error {
 		_, err := c.command("wait", "--healthy", "--timeout", "2s")
 		out, _ := c.command("status", "--json") // it has an exit status of 1 while there are problems
-		bucket := decoded[rebalance.Status](c.t, out).Buckets[0]
+		status := decoded[rebalance.Status](c.t, out)
+		bucket := status.Buckets[0]
 		conflicts := slices.DeleteFunc(bucket.Held, func(h rebalance.HeldVBucket) bool { return h.Kind != rebalance.HeldConflict })
 		if len(conflicts) > 0 {
 			require.Failf(c.t, "an operator is needed", "%d vbuckets have a conflict: %s", len(conflicts), conflicts[0].Reason)
 		}
 		require.Empty(c.t, bucket.Losses)
+		if err != nil && onlyFlapping(err, status.Nodes) {
+			return nil
+		}
 		return err
 	})
+}
+
+// onlyFlapping reports whether a wait has timed out for no other reason than flapping nodes.
+func onlyFlapping(err error, nodes []rebalance.NodeStatus) bool {
+	_, reasons, timedOut := strings.Cut(err.Error(), "timed out after 2s:\n")
+	for _, n := range nodes {
+		if n.Problem == rebalance.NodeFlapping {
+			reasons = strings.Replace(reasons, "  "+n.Node+": "+n.Reason+"\n", "", 1)
+		}
+	}
+	return timedOut && reasons == ""
 }
