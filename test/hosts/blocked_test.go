@@ -26,6 +26,8 @@ func (p *partitioned) blockedRebuild() {
 			require.Less(p.t, attempt, 50, "the engine may no longer have the bug")
 		}
 	}
+	// The engine knows the interrupted load by the memory address of its request. A new load that gets the same address would end the block.
+	operator.shearpin("buckets edit orders --copy dcp")
 	operator.shearpin("maintenance off")
 	p.awaitHealthy()
 	operator.shearpin("auto-failover on --after 2s --add-back-after never")
