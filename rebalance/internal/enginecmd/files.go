@@ -32,6 +32,9 @@ func (c ReadFileSupport) Do(ctx context.Context, at Engine) (is FileSupport, err
 	if err != nil {
 		return is, err
 	}
+	if status := version.Status(); status != mcbp.StatusSuccess { // as it is if the engine only has the bucket's map
+		return is, &kv.StatusError{Op: mcbp.OpVersion, Status: status}
+	}
 	if !strings.HasPrefix(string(version.Value()), "8.0.") { // later versions use different commands
 		return FileSupport{NoFiles: fmt.Sprintf("the engine has version %.40q, and 8.0 is needed", version.Value())}, nil
 	}
