@@ -6,11 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
 )
 
 // Create creates the bucket unless it exists. It does not let clients in: the vbuckets have their states from disk, so some may be active
@@ -70,8 +73,12 @@ func (c Create) Do(ctx context.Context, at Engine) (is Created, err error) {
 	if err != nil {
 		return is, err
 	}
-	until := time.Now().Add(createTime)
+	began := time.Now()
+	until := began.Add(createTime)
 	if is.Found, err = create(ctx, server, c.Bucket, c.Config, until); err != nil {
+		if refused, ok := errors.AsType[*kv.StatusError](err); ok && refused.Status == mcbp.StatusNotStored && refused.Message == "" {
+			refused.Message = c.whyNotStored(ctx, at.Meter, began)
+		}
 		return is, err
 	}
 	if !is.Found {
@@ -90,6 +97,22 @@ func (c Create) Do(ctx context.Context, at Engine) (is Created, err error) {
 	}
 	err = patiently(ctx, until, func() error { return is.read(ctx, at) })
 	return is, err
+}
+
+// whyNotStored returns the reason for a failed creation. Engines leave it out of their answer, and print it a moment later.
+func (c Create) whyNotStored(ctx context.Context, meter *hoststat.Meter, began time.Time) string {
+	ctx, cancel := context.WithTimeout(ctx, createTime)
+	defer cancel()
+	for meter != nil && ctx.Err() == nil {
+		if why := meter.CreateError(began); strings.Contains(why, strconv.Quote(c.Bucket)) {
+			return printable.Line(why)
+		}
+		select {
+		case <-time.After(createPause):
+		case <-ctx.Done():
+		}
+	}
+	return "the engine could not create the bucket, and its log says why"
 }
 
 // read fetches what is needed to check that an existing bucket is the right one.

@@ -2,6 +2,8 @@ package enginecmd
 
 import (
 	"context"
+	"os"
+	"path/filepath"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -12,6 +14,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
 )
 
 // fakeNode answers the few calls that creating a bucket needs.
@@ -134,4 +137,46 @@ func TestABucketThatLoadsForTooLongIsNotCalledSilent(t *testing.T) {
 		}, "n1", Create{Bucket: "orders"})
 		require.ErrorIs(t, err, engineconn.ErrLoading)
 	})
+}
+
+// An engine answers "not stored" whatever has gone wrong. It prints the reason, which may take a moment.
+func TestTheReasonForARefusedBucketComesFromTheEnginesLog(t *testing.T) {
+	const (
+		printed = `Failed to create bucket {"bucket":"orders","error":"unknown file version"}`
+		refused = "CREATE_BUCKET vb 0: not stored (0x05): "
+		unknown = "the engine could not create the bucket, and its log says why"
+	)
+	for name, test := range map[string]struct {
+		bucket, said, want string
+		age                time.Duration
+		remote             bool
+	}{
+		"it is printed":            {bucket: "orders", want: printed},
+		"it is of another bucket":  {bucket: "order", want: unknown},
+		"it is of an old attempt":  {bucket: "orders", age: time.Minute, want: unknown},
+		"the engine has no agent":  {bucket: "orders", remote: true, want: unknown},
+		"the answer has it anyway": {bucket: "orders", said: "no space", want: "no space"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				folder := t.TempDir()
+				node := fakeNode{create: func() error {
+					return &kv.StatusError{Op: mcbp.OpCreateBucket, Status: mcbp.StatusNotStored, Message: test.said}
+				}}
+				at := Engine{KV: node, Server: func() (engineconn.KV, error) { return node, nil }}
+				if !test.remote {
+					at.Meter = hoststat.New(folder)
+				}
+				printing := time.AfterFunc(120*time.Millisecond, func() {
+					path := filepath.Join(folder, "create-error")
+					assert.NoError(t, os.WriteFile(path, []byte(printed), 0o600))
+					assert.NoError(t, os.Chtimes(path, time.Time{}, time.Now().Add(-test.age)))
+				})
+				defer printing.Stop()
+				_, err := Create{Bucket: test.bucket}.Do(t.Context(), at)
+				require.ErrorIs(t, err, mcbp.StatusNotStored)
+				assert.EqualError(t, err, refused+test.want)
+			})
+		})
+	}
 }

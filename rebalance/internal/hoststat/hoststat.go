@@ -21,6 +21,8 @@ const (
 	StoppedFile = "stopped"
 	// LastErrorFile has the last error that the engine has printed.
 	LastErrorFile = "last-error"
+	// CreateErrorFile has the last reason that the engine has printed for not creating a bucket.
+	CreateErrorFile = "create-error"
 	// ProblemFile says why the running engine's configuration is not as it should be. It is empty if all is well.
 	ProblemFile = "problem"
 )
@@ -120,10 +122,20 @@ func (m *Meter) Stopping() (is bool) {
 const recent = time.Minute
 
 // LastError returns the error that the engine has printed recently, or "".
-func (m *Meter) LastError() (text string) {
+func (m *Meter) LastError() string { return m.noteSince(LastErrorFile, time.Now().Add(-recent)) }
+
+// fileClockLag is how far the times of files may be behind the clock, because the kernel only updates them at each tick.
+const fileClockLag = 20 * time.Millisecond
+
+// CreateError returns the reason for not creating a bucket that the engine has printed since a time, or "".
+func (m *Meter) CreateError(since time.Time) string {
+	return m.noteSince(CreateErrorFile, since.Add(-fileClockLag))
+}
+
+func (m *Meter) noteSince(name string, since time.Time) (text string) {
 	m.measure(func() {
-		if file, err := os.Stat(filepath.Join(m.folder, LastErrorFile)); err == nil && time.Since(file.ModTime()) < recent {
-			text = m.note(LastErrorFile)
+		if file, err := os.Stat(filepath.Join(m.folder, name)); err == nil && file.ModTime().After(since) {
+			text = m.note(name)
 		}
 	})
 	return text

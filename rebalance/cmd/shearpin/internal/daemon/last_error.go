@@ -49,6 +49,17 @@ func errorIn(line string) string {
 	return strings.TrimSpace(text)
 }
 
+// record notes an error of a running daemon. The daemon also logs its answers to CREATE_BUCKET as errors, but they don't explain why it exits later.
+func record(folder, text string) error {
+	switch {
+	case strings.Contains(text, "Create bucket"): // the answer's status says the same: usually that the bucket exists
+		return nil
+	case strings.Contains(text, "Failed to create bucket"):
+		return writeNote(filepath.Join(folder, hoststat.CreateErrorFile), text)
+	}
+	return NoteError(folder, text)
+}
+
 // RecordErrors copies the daemon's standard error from in to out until the daemon exits, and notes each error in the folder. It keeps reading if it
 // can't write, because the daemon would block.
 func RecordErrors(folder string, in io.Reader, out io.Writer) error {
@@ -59,7 +70,7 @@ func RecordErrors(folder string, in io.Reader, out io.Writer) error {
 			failed = err
 		}
 		if text := errorIn(string(line)); text != "" && !continued {
-			if err := NoteError(folder, text); failed == nil {
+			if err := record(folder, text); failed == nil {
 				failed = err
 			}
 		}

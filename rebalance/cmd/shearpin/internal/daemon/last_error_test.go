@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -39,6 +40,19 @@ terminate called after throwing an instance of 'std::system_error'
 		assert.Equal(t, printed+more, passedOn.String())
 		assert.Equal(t, want, hoststat.New(folder).LastError(), "%.80q", more)
 	}
+}
+
+// An engine logs its answers to CREATE_BUCKET as errors, even the usual one that the bucket exists.
+func TestARefusedBucketIsNotTheLastError(t *testing.T) {
+	const (
+		prefix = "2026-01-02T03:04:05.6+00:00 ERROR "
+		exists = `Create bucket failed {"conn_id":29,"bucket":"orders","error":"key already exists"}`
+		failed = `Failed to create bucket {"conn_id":29,"bucket":"orders","error":"no such file"}`
+	)
+	folder := t.TempDir()
+	require.NoError(t, RecordErrors(folder, strings.NewReader(prefix+failed+"\n"+prefix+exists+"\n"), io.Discard))
+	assert.Empty(t, hoststat.New(folder).LastError())
+	assert.Equal(t, failed, hoststat.New(folder).CreateError(time.Time{}))
 }
 
 func TestAReaderOfANoteNeverSeesItChange(t *testing.T) {
