@@ -310,6 +310,8 @@ type documentSettings struct {
 	Inflate bool `json:"inflate,omitempty"`
 	// FullEviction only matters for snapshots and for misses in a degraded bucket: the node keeps all documents in memory anyway.
 	FullEviction bool `json:"full_eviction,omitempty"`
+	// FullPolicy is what an engine would do when an ephemeral bucket is full. The node only reports it, and always refuses writes.
+	FullPolicy string `json:"-"`
 	// DurableCopies is the most copies, the active included, that a chain may have for durable writes; 0 for no limit. As in
 	// engines, each CREATE_BUCKET sets it anew.
 	DurableCopies uint64 `json:"-"`
@@ -320,6 +322,7 @@ var bucketChoices = map[string][]string{
 	"bucket_type":              {"persistent", "ephemeral"},
 	"compression_mode":         {"off", "passive", "active"},
 	"conflict_resolution_type": {"seqno", "lww"},
+	"ephemeral_full_policy":    {"auto_delete", "fail_new_data"},
 	"item_eviction_policy":     {"value_only", "full_eviction"},
 }
 
@@ -382,6 +385,8 @@ func parseBucketConfig(config string) (bucketSettings, bool) {
 			s.Inflate = value == "off"
 		case "item_eviction_policy":
 			s.FullEviction = value == "full_eviction"
+		case "ephemeral_full_policy":
+			s.FullPolicy = value
 		case "max_ttl":
 			var seconds uint64
 			seconds, err = strconv.ParseUint(value, 10, 31)

@@ -820,7 +820,10 @@ func (v *vbucket) observe(uuid uint64) (value []byte, status mcbp.Status) {
 	if v.deleted || v.state == mcbp.VBucketDead {
 		return nil, mcbp.StatusNotMyVBucket
 	}
-	if v.persisted() < v.high {
+	persisted := v.persisted()
+	if v.bucket.ephemeral {
+		persisted = 0
+	} else if persisted < v.high {
 		v.hurry() // the client may be polling until its write is on disk
 	}
 	for i, e := range v.log {
@@ -832,7 +835,7 @@ func (v *vbucket) observe(uuid uint64) (value []byte, status mcbp.Status) {
 			format = observedFailover
 		}
 		value = binary.BigEndian.AppendUint16([]byte{format}, v.id)
-		for _, word := range []uint64{v.log.uuid(), v.persisted(), v.high} { // persisted, and in memory
+		for _, word := range []uint64{v.log.uuid(), persisted, v.high} { // persisted, and in memory
 			value = binary.BigEndian.AppendUint64(value, word)
 		}
 		if i > 0 {

@@ -512,7 +512,11 @@ func (b *bucket) kind() string {
 func statConfig(b *bucket, s stats, _ []string) mcbp.Status {
 	s.storage(b)
 	s.addUint("ep_max_vbuckets", uint64(len(b.vbs)))
-	s.add("ep_item_eviction_policy", map[bool]string{false: "value_only", true: "full_eviction"}[b.FullEviction])
+	if b.ephemeral {
+		s.add("ep_ephemeral_full_policy", cmp.Or(b.FullPolicy, "auto_delete"))
+	} else {
+		s.add("ep_item_eviction_policy", map[bool]string{false: "value_only", true: "full_eviction"}[b.FullEviction])
+	}
 	s.addUint("ep_max_size", uint64(b.quota.Load()))
 	if b.dbname != "" {
 		s.add("ep_dbname", b.dbname)

@@ -212,6 +212,9 @@ func statSeqnos(b *bucket, s stats, args []string) mcbp.Status {
 // arrived has a name of its own, which older engines do not have.
 func statSeqno(v *vbucket, s stats, prefix string) {
 	st := v.stats()
+	if v.bucket.ephemeral { // vbucket-details and SEQNO_PERSISTENCE count memory as persisted, but this group doesn't
+		st.persisted, st.diskStart, st.diskEnd = 0, 0, 0
+	}
 	s.addUint(prefix+":high_seqno", st.end)
 	if v.bucket.node == nil || v.bucket.node.opts.Version != Version72 {
 		s.addUint(prefix+":abs_high_seqno", st.high)

@@ -67,6 +67,9 @@ func mayBeDurable(op mcbp.Opcode) bool {
 // writeDurably is [vbucket.write] for a durable write: it waits until the write is decided, and returns the committed
 // version.
 func (c *conn) writeDurably(v *vbucket, op mcbp.Opcode, it *item, cas uint64, d mcbp.Durability, now time.Time, stamps ...stamp) (*item, uint64, mcbp.Status) {
+	if v.bucket.ephemeral && d.Level != mcbp.DurabilityMajority {
+		return nil, 0, mcbp.StatusDurabilityInvalidLevel
+	}
 	if d.Timeout == 0 {
 		d.Timeout = defaultDurabilityTimeout
 	}

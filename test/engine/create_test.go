@@ -184,6 +184,28 @@ func TestWritesCanBeRefusedForWantOfSpace(t *testing.T) {
 	}
 }
 
+func TestAnEphemeralBucketReportsNothingAsPersistedButNeverWaitsForIt(t *testing.T) {
+	name := newName()
+	b := createConfigured(t, theNode(t), name, bucketConfig(name, 16, "ephemeral"))
+	b.serve()
+	_, err := b.Set(t.Context(), 3, "k", nil, 0, 0, 0)
+	require.NoError(t, err)
+	require.NoError(t, b.SeqnoPersistence(t.Context(), 3, 1))
+	states, err := b.VBucketStates(t.Context())
+	require.NoError(t, err)
+	assert.Equal(t, []uint64{1, 0}, []uint64{states[3].HighSeqno, states[3].PersistedSeqno})
+	config := map[string]string{}
+	require.NoError(t, b.Stats(t.Context(), "config", func(key, value string) { config[key] = value }))
+	assert.Equal(t, "auto_delete", config["ep_ephemeral_full_policy"])
+	assert.NotContains(t, config, "ep_item_eviction_policy")
+	answer, err := b.Do(t.Context(), &mcbp.Packet{
+		Magic: mcbp.MagicFramingRequest, FramingExtras: mcbp.Durability{Level: mcbp.DurabilityPersistToMajority}.AppendInfo(nil),
+		Opcode: mcbp.OpSet, VBucket: 3, Key: []byte("k"), Extras: make([]byte, 8),
+	})
+	require.NoError(t, err)
+	assert.Equal(t, mcbp.StatusDurabilityInvalidLevel, answer.Status())
+}
+
 // After a restart and its create, an ephemeral bucket is empty: no documents and no vbuckets.
 func TestAnEphemeralBucketIsEmptyAfterARestart(t *testing.T) {
 	on := theNode(t)
