@@ -305,7 +305,8 @@ func (c *Cluster) newInspector(snapshot *orchestrator.Snapshot) *inspect.Inspect
 		Members: c.members, Buckets: c.buckets, Maintenance: c.maintenance, BucketConfig: n.Creator.Stored,
 		Workers: n.Workers, Guard: n.Guard, Health: c.health, Engines: n.Guard.SendFor(nodes.Look), Access: c.fleet.Access,
 		Identity:     func() ClusterIdentity { return n.Engines.Identity.Load().ClusterIdentity },
-		NodeStatuses: n.NodeStatuses, Erasures: n.Eraser.Left, UsersBehind: c.users.Behind, AgentAnswers: c.fleet.Remote.Answers, Misplaced: n.Paths.Misplaced,
+		NodeStatuses: n.NodeStatuses, Erasures: n.Eraser.Left, UsersBehind: c.users.Behind, AgentAnswers: c.fleet.Remote.Answers,
+		Differences:  n.Reported.Differences,
 		Orchestrator: c.control, AutoFailover: c.autoFailover, Snapshot: snapshot.Look, Contested: c.janitor.Alone.Contested,
 		Safety: c.janitor.Repairer.Safety, FailoverLosses: c.control.Failovers.KnownLosses,
 	}, c.config.EventLog)

@@ -83,6 +83,9 @@ type BucketFailover = cluster.BucketFailover
 // BucketFlushed is published when the documents of a bucket have been deleted on all nodes that answer. See [cluster.BucketFlushed].
 type BucketFlushed = cluster.BucketFlushed
 
+// BucketKind says whether a bucket has files. See [cluster.BucketKind].
+type BucketKind = cluster.BucketKind
+
 // BucketPlan describes what happens to one bucket. See [cluster.BucketPlan].
 type BucketPlan = cluster.BucketPlan
 
@@ -605,6 +608,10 @@ const (
 	CopyFiles             = cluster.CopyFiles
 	FullEviction          = cluster.FullEviction
 	ValueEviction         = cluster.ValueEviction
+	FailNewData           = cluster.FailNewData
+	AutoDelete            = cluster.AutoDelete
+	Persistent            = cluster.Persistent
+	Ephemeral             = cluster.Ephemeral
 	RoomShort             = cluster.RoomShort
 	RoomUnknown           = cluster.RoomUnknown
 	Settled               = cluster.Settled

@@ -65,9 +65,12 @@ type Bucket struct {
 	Replicas   *int   `json:"replicas"`
 	QuotaBytes int64  `json:"quota_bytes,omitempty"`
 	Directory  string `json:"directory,omitempty"`
-	// Eviction is value_only (the default) or full_eviction. Copy is dcp (the default) or files.
+	// Eviction is value_only (the default) or full_eviction; for an ephemeral bucket, fail_new_data (the default) or auto_delete. Copy is dcp (the
+	// default) or files.
 	Eviction cluster.Eviction   `json:"eviction,omitempty"`
 	Copy     cluster.CopyMethod `json:"copy,omitempty"`
+	// Kind is persistent or ephemeral. Without it, a bucket that engines have already keeps its kind, and a new one is persistent.
+	Kind cluster.BucketKind `json:"kind,omitempty"`
 }
 
 // NewBucket is a bucket that was created.

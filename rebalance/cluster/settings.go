@@ -50,11 +50,26 @@ type BucketConfig struct {
 	// Directory is where each node keeps the bucket's files, a path on that node. Empty means "data". Embedded nodes ignore
 	// it.
 	Directory string
-	// Eviction is the eviction policy, which cannot be changed later. Empty means [ValueEviction].
+	// Eviction is the eviction policy, which cannot be changed later. Empty means [ValueEviction], or [FailNewData] for an ephemeral bucket.
 	Eviction Eviction `json:",omitempty"`
 	// Copy is how rebalances build new copies. Empty means [CopyDCP].
 	Copy CopyMethod `json:",omitempty"`
+	// Kind cannot be changed later. Empty means [Persistent], unless engines have the bucket already: it then keeps their kind.
+	Kind BucketKind `json:",omitempty"`
+	// Backend is the storage back end of a persistent bucket, which cannot be changed later. Empty means Couchstore, unless engines have the bucket
+	// already. The only other one is "magma", which is untested.
+	Backend string `json:",omitempty"`
 }
+
+// BucketKind says whether a bucket has files.
+type BucketKind string
+
+const (
+	// Persistent buckets write their documents to disk.
+	Persistent BucketKind = "persistent"
+	// Ephemeral buckets only have their documents in memory. Even after a clean stop, an engine's copies are empty, and are built again from the others.
+	Ephemeral BucketKind = "ephemeral"
+)
 
 // Eviction is a bucket's eviction policy: it decides what engines remove from memory when a bucket reaches its quota. Embedded nodes keep everything
 // in memory.
@@ -65,6 +80,10 @@ const (
 	ValueEviction Eviction = "value_only"
 	// FullEviction removes keys too. It allows far more documents, but looking up a missing key may need a disk read.
 	FullEviction Eviction = "full_eviction"
+	// FailNewData makes a full ephemeral bucket refuse writes.
+	FailNewData Eviction = "fail_new_data"
+	// AutoDelete makes a full ephemeral bucket delete the documents that are used least.
+	AutoDelete Eviction = "auto_delete"
 )
 
 // CopyMethod is how a new copy of a vbucket gets its documents.

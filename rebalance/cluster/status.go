@@ -85,6 +85,9 @@ type BucketStatus struct {
 	// Eviction and Copy are as in [BucketConfig].
 	Eviction Eviction   `json:"eviction,omitempty"`
 	Copy     CopyMethod `json:"copy,omitempty"`
+	// Kind and Backend are as in [BucketConfig].
+	Kind    BucketKind `json:"kind,omitempty"`
+	Backend string     `json:"backend,omitempty"`
 	// Servers are the nodes that hold the bucket now, including those that are joining or leaving.
 	Servers []string `json:"servers"`
 	// Map counts the vbuckets that lack an active or replicas, and the copies on each node.

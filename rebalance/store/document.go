@@ -104,7 +104,7 @@ type SchemaError struct {
 func (e *SchemaError) Error() string {
 	supported := fmt.Sprint(SchemaVersion)
 	if e.Key == schemaKey { // the schema of the whole store
-		supported = fmt.Sprintf("%d to %d", SchemaVersion, autoFailoverFormat)
+		supported = fmt.Sprintf("%d to %d", SchemaVersion, bucketKindsFormat)
 	}
 	return fmt.Sprintf("store: %q has schema version %d, this program supports %s", e.Key, e.Found, supported)
 }

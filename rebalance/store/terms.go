@@ -17,6 +17,9 @@ const (
 	// fullEvictionFormat is the schema version of a store that has had a bucket with full eviction. Older programs would create the bucket
 	// with value eviction on engines that restart.
 	fullEvictionFormat = autoFailoverFormat
+	// bucketKindsFormat is the schema version of a store that has had an ephemeral or Magma bucket. Older programs would create a Couchstore bucket
+	// on engines that restart.
+	bucketKindsFormat = 6
 )
 
 // NextTerm allocates a new term number for a manager, larger than every term that this store has allocated before. Agents obey only the manager with
@@ -84,9 +87,14 @@ func (b *Buckets) Replaced(ctx context.Context) (*Replaced, error) {
 }
 
 // supported reports whether a store's format is known. The later ones only add to the first.
-func supported(format uint64) bool { return format >= SchemaVersion && format <= autoFailoverFormat }
+func supported(format uint64) bool { return format >= SchemaVersion && format <= bucketKindsFormat }
 
 // RequireFullEviction prevents programs that don't support buckets with full eviction from opening the store.
 func (b *Buckets) RequireFullEviction(ctx context.Context) error {
 	return setCounter(ctx, b.store, schemaKey, fullEvictionFormat)
+}
+
+// RequireBucketKinds prevents programs that only support persistent Couchstore buckets from opening the store.
+func (b *Buckets) RequireBucketKinds(ctx context.Context) error {
+	return setCounter(ctx, b.store, schemaKey, bucketKindsFormat)
 }

@@ -260,6 +260,26 @@ func TestAStoreKeepsItsAutomaticFailover(t *testing.T) {
 	require.NoError(t, cluster.Close(t.Context()))
 }
 
+// The archive has the store after `shearpin buckets create carts --vbuckets 2 --replicas 0 --kind ephemeral --eviction auto_delete`.
+func TestAStoreKeepsTheKindOfABucket(t *testing.T) {
+	t.Parallel()
+	kept, err := store.OpenFile(filepath.Join(unpack(t, "testdata/settings/format6.tar.gz"), "store.db"))
+	require.NoError(t, err)
+	defer kept.Close()
+	format, _, err := kept.Get(t.Context(), "schema")
+	require.NoError(t, err)
+	require.Equal(t, "6", string(format))
+	cluster, err := rebalance.Open(t.Context(), rebalance.Config{
+		Store: kept, Dial: memnet.New(1, 0).Dialer("manager"), Management: rebalance.Management{Disabled: true}, // the nodes are gone
+	})
+	require.NoError(t, err)
+	status, err := cluster.Status(t.Context())
+	require.NoError(t, err)
+	require.Len(t, status.Buckets, 1)
+	assert.Equal(t, []any{rebalance.Ephemeral, rebalance.AutoDelete}, []any{status.Buckets[0].Kind, status.Buckets[0].Eviction})
+	require.NoError(t, cluster.Close(t.Context()))
+}
+
 // The archive has the store of the session d72830a.
 func TestAutoFailoverSettingsAreKept(t *testing.T) {
 	t.Parallel()

@@ -139,6 +139,9 @@ func TestABucketOfWhichTheNodeHasOnlyTheMap(t *testing.T) {
 	assert.JSONEq(t, `{"rev":7,"revEpoch":3}`, string(config))
 	_, err = reader.Get(t.Context(), 3, "k")
 	assert.ErrorIs(t, err, mcbp.StatusConfigOnly)
+	version, err := reader.Do(t.Context(), &mcbp.Packet{Opcode: mcbp.OpVersion})
+	require.NoError(t, err)
+	assert.Equal(t, mcbp.StatusConfigOnly, version.Status())
 
 	for err = nil; err == nil; err = publish() {
 		require.Less(t, len(names), 1000)

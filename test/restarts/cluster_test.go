@@ -53,10 +53,18 @@ func inCluster(t *testing.T, replicas int, test func(t *testing.T, c *cluster)) 
 
 func inClusterOf(t *testing.T, bucket rebalance.BucketConfig, latency time.Duration, test func(t *testing.T, c *cluster)) {
 	t.Helper()
+	withoutBucket(t, bucket.Replicas+1, latency, func(t *testing.T, c *cluster) {
+		require.NoError(t, c.manager.CreateBucket(t.Context(), bucket))
+		test(t, c)
+	})
+}
+
+func withoutBucket(t *testing.T, nodes int, latency time.Duration, test func(t *testing.T, c *cluster)) {
+	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		c := &cluster{t: t, network: memnet.New(1, latency), engines: map[string]*kvnode.Node{}, dirs: map[string]string{}}
 		c.config = rebalance.Config{Dial: c.network.Dialer("manager"), DivergedFolder: t.TempDir(), Management: rebalance.Management{Disabled: true}}
-		for i := range bucket.Replicas + 1 {
+		for i := range nodes {
 			name := fmt.Sprint("n", i)
 			c.dirs[name], c.config.Nodes = t.TempDir(), append(c.config.Nodes, rebalance.Node{Name: name, Addr: name + ":11210"})
 			c.start(name)
@@ -64,7 +72,6 @@ func inClusterOf(t *testing.T, bucket rebalance.BucketConfig, latency time.Durat
 		c.store = &failingStore{Store: store.NewMemory()}
 		c.openManager()
 		defer c.close()
-		require.NoError(t, c.manager.CreateBucket(t.Context(), bucket))
 		test(t, c)
 	})
 }

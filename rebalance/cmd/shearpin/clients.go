@@ -67,7 +67,8 @@ type (
 		QuotaMiB  int64        `name:"quota-mib" hidden:"" help:"The same in MiB."`
 		Directory string       `placeholder:"DIR" help:"Where each node stores the bucket, as a path on that node."`
 
-		Eviction rebalance.Eviction   `placeholder:"POLICY" help:"value_only (the default) keeps all keys in memory; full_eviction can evict keys as well as values. Cannot be changed later."`
+		Kind     rebalance.BucketKind `placeholder:"KIND" help:"persistent (the default), or ephemeral: only in memory, so a restart empties a node's copies. Cannot be changed later."`
+		Eviction rebalance.Eviction   `placeholder:"POLICY" help:"value_only (the default) keeps all keys in memory; full_eviction can evict keys as well as values. If ephemeral: fail_new_data (the default) or auto_delete. Cannot be changed later."`
 		Copy     rebalance.CopyMethod `placeholder:"METHOD" help:"How rebalances build new copies: dcp (the default) streams the documents; files copies the data files, and needs a full_eviction bucket."`
 	}
 	nodesCommand struct {
@@ -281,6 +282,7 @@ func (c *bucketsCreateCommand) validate() error {
 func (c *bucketsCreateCommand) run(_ []string, s streams) int {
 	bucket := client.Bucket{
 		Name: c.Name, VBuckets: c.VBuckets, Replicas: &c.Replicas, QuotaBytes: int64(c.Quota), Directory: c.Directory, Eviction: c.Eviction, Copy: c.Copy,
+		Kind: c.Kind,
 	}
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.NewBucket, error) {
 		return api.CreateBucket(ctx, bucket)

@@ -126,6 +126,10 @@ func rollingPlan(cluster *layout.Cluster, dir string, work layout.Rolling, statu
 		switch {
 		case work.Package != "":
 			note("%s: clients keep working. Durable writes are delayed for a few seconds as each agent restarts.", b.Name)
+		case b.Kind == rebalance.Ephemeral && b.Replicas == 0:
+			return nil, fmt.Errorf("%s is ephemeral and has no replicas, so a restart would empty it: add a replica, or delete the bucket", b.Name)
+		case work.InPlace && b.Kind == rebalance.Ephemeral:
+			note("%s is ephemeral, so a restart empties a node's copies. Its replicas take over afterwards, and may lack the last plain writes.", b.Name)
 		case work.InPlace:
 			note("%s: while a node restarts, clients can't use its vbuckets, and durable writes that need its replicas fail.", b.Name)
 		case b.Replicas == 0:

@@ -76,6 +76,11 @@ func TestARollingPlanSaysWhatClientsWillNotice(t *testing.T) {
 		assert.Contains(t, shown(layout.Rolling{InPlace: true}), "clients can't use its vbuckets")
 		assert.Regexp(t, `(?s)n0: install.*n2: install.*n1: install.*are delayed`, shown(layout.Rolling{Package: "new.deb"}))
 	}
+	status.Buckets[0].Kind = rebalance.Ephemeral
+	assert.Contains(t, shown(layout.Rolling{InPlace: true}), "may lack the last plain writes")
+	status.Buckets[0].Replicas = 0
+	assert.Contains(t, shown(layout.Rolling{InPlace: true}), "a restart would empty it")
+	assert.Contains(t, shown(layout.Rolling{Package: "new.deb"}), "clients keep working", "an upgrade restarts no engine")
 	status.Members = status.Members[:2]
 	require.Contains(t, shown(layout.Rolling{}), "finish adding or retiring machines first")
 }

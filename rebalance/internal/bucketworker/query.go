@@ -119,7 +119,7 @@ func (a *worker) readCopies(ctx context.Context, node engineconn.KV, items bool)
 			return idle.copies, status, nil
 		}
 	}
-	if next.copies, err = node.VBucketStates(ctx); err != nil {
+	if next.copies, err = a.ephemeral.read(ctx, client, node.VBucketStates); err != nil {
 		return nil, status, err
 	}
 	if status, err = a.replications.Status(ctx); err != nil {

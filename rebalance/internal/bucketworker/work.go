@@ -30,6 +30,7 @@ type worker struct {
 	nodes        nodeConnections
 	positions    positions
 	idle         idleDetector
+	ephemeral    ephemeralCopies
 	seqnos       seqnoLister
 	answers      lastAnswer
 	first        firstReading
@@ -49,6 +50,9 @@ func (a *worker) run(ctx, fence context.Context, command workercmd.Change) (answ
 		return nil, context.Cause(fence)
 	}
 	defer a.idle.command()()
+	if !keepsData(command) {
+		defer a.ephemeral.reset()()
+	}
 	if r, ok := command.(workercmd.DownloadFiles); ok {
 		return a.downloadFiles(ctx, fence, r)
 	}

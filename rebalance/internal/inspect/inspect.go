@@ -62,8 +62,8 @@ type Parts struct {
 	// AgentAnswers reports whether the agent of other answers at the address of node's agent.
 	AgentAnswers func(other, node string) bool
 	UsersBehind  func() map[string]string
-	// Misplaced names the engines that have a bucket in another directory than its settings say.
-	Misplaced func(config cluster.BucketConfig, servers []string) []string
+	// Differences names the engines that have a bucket in another directory, or of another kind, than its settings say.
+	Differences func(config cluster.BucketConfig, servers []string) []string
 	// Erasures are the flushes and deletions that some nodes have yet to carry out.
 	Erasures func() []store.Erasure
 

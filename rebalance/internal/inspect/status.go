@@ -14,6 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -118,10 +119,11 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	defer cancel()
 	for i, doc := range docs {
 		bucket, is := bucketStatus(doc, now.Repairs[doc.Name]), conditions[i]
-		if settings, err := in.BucketConfig(ctx, doc.Name); err == nil {
-			bucket.QuotaBytes, bucket.Directory, bucket.Compaction = settings.QuotaBytes, settings.Directory, settings.Compaction
-			bucket.Eviction, bucket.Copy = cmp.Or(settings.Eviction, cluster.ValueEviction), cmp.Or(settings.Copy, cluster.CopyDCP)
-			bucket.Problems = append(bucket.Problems, in.Misplaced(settings.BucketConfig, doc.Servers)...)
+		if stored, err := in.BucketConfig(ctx, doc.Name); err == nil {
+			bucket.QuotaBytes, bucket.Directory, bucket.Compaction = stored.QuotaBytes, stored.Directory, stored.Compaction
+			bucket.Eviction, bucket.Copy = settings.Eviction(stored.BucketConfig), cmp.Or(stored.Copy, cluster.CopyDCP)
+			bucket.Kind, bucket.Backend = cmp.Or(stored.Kind, cluster.Persistent), stored.Backend
+			bucket.Problems = append(bucket.Problems, in.Differences(stored.BucketConfig, doc.Servers)...)
 		}
 		bucket.Documents, bucket.Backup = in.documents(bucket), in.Members.Latest().Backups[doc.UUID]
 		bucket.Limits = in.Orchestrator.LimitsOf(doc)

@@ -60,6 +60,9 @@
 // failover that is allowed to lose data. Nor does it cover older files that are put back under an engine, unless the manager or a replica has seen
 // a later seqno.
 //
+// A copy of an ephemeral bucket is missing after any restart. That never counts as a clean stop, and the copy has forgotten everything until it has
+// been built again. So its worker may report all that it has as persisted, because it can't lose only a part of it.
+//
 // Loads have no ID if their agent is of 6da424b9, or was when they began. Such a load counts as the same while it admits clients, and as a
 // new one at each poll that finds it refusing them. Its copies are never called unadmitted.
 //
@@ -75,6 +78,7 @@
 //   - A load refuses stores until it is admitted, but still changes: TestARestartedNodeBringsItsActivesBackAndStoresNothing,
 //     TestEveryCommandInEveryState and TestDocumentsExpireBeforeAdmission.
 //   - A crash gives each active a new branch, and a clean stop doesn't: TestACrashOnlyAddsBranchesToActives and TestACleanStopAddsNoBranch.
+//   - A stop leaves nothing of an ephemeral bucket: TestAnEphemeralBucketIsEmptyAfterARestart.
 //   - The first checkpoint shows what an active had in its file: TestTheFirstCheckpointStartsWhereAnActiveWasLoaded. It shows less, which is on the
 //     safe side, if the copy was promoted inside a snapshot: TestAnActiveInsideASnapshotIsLoadedAtItsLastCompleteOne.
 //   - A new active commits what it inherits while it has a majority: TestAPromotedCopyCommitsTheWritesThatItInherits and

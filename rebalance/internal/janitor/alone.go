@@ -126,6 +126,9 @@ func (a *aloneBuckets) take(ctx context.Context, config cluster.BucketConfig, an
 		}
 		return false, separate
 	}
+	if err := checkKind(config); err != nil {
+		return false, err
+	}
 	from, size := found[0], len(found[0].VBuckets.Map)
 	if anySize {
 		config.VBuckets = size
@@ -158,6 +161,14 @@ func (a *aloneBuckets) take(ctx context.Context, config cluster.BucketConfig, an
 	// Publish the map before any vbucket moves away: a node that has a manager's map no longer admits clients by itself after a restart.
 	a.Buckets.PublishNow(ctx, doc.Name, a.Logs.Part("janitor", "bucket", doc.Name))
 	return true, a.Workers.Start(ctx, doc.Name, doc.Servers)
+}
+
+// checkKind refuses settings that would change the kind or back end of a standalone bucket.
+func checkKind(config cluster.BucketConfig) error {
+	if config.Kind == cluster.Ephemeral || config.Backend != "" {
+		return fmt.Errorf("%w: a node has documents in bucket %q, whose kind and back end cannot be changed", cluster.ErrInvalidSetting, config.Name)
+	}
+	return nil
 }
 
 // find returns the members on which the bucket is standalone and has documents.
@@ -229,6 +240,9 @@ func (a *aloneBuckets) configure(ctx context.Context, config cluster.BucketConfi
 	}
 	doc, err := a.Buckets.Get(ctx, config.Name)
 	if err != nil {
+		return err
+	}
+	if err := checkKind(config); err != nil {
 		return err
 	}
 	if doc.VBuckets != config.VBuckets {

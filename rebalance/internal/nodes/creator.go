@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -194,14 +195,19 @@ func (n *Creator) collections(ctx context.Context, bucket string) (string, error
 // EngineConfig returns the parameters for CREATE_BUCKET. Clients are let in later, once the vbuckets exist.
 func EngineConfig(b cluster.BucketConfig) string {
 	directory := kv.EscapeConfig(b.Directory + "/" + b.Name)
+	kind := fmt.Sprintf("persistent;item_eviction_policy=%s", settings.Eviction(b))
+	if b.Kind == cluster.Ephemeral {
+		// By default, tombstones are purged after a minute. A replica or a backup that is older would have to start from zero.
+		kind = fmt.Sprintf("ephemeral;ephemeral_full_policy=%s;ephemeral_metadata_purge_age=86400", settings.Eviction(b))
+	}
 	// By default, engines refuse durable writes with three replicas, and that can't be changed later. Engines from 7.6 on also send ten
 	// NOOPs a second over every replication, which would be half of the manager's load on an idle cluster. Values that may contain a user's
 	// semicolon come last, because 8.0 engines end the value there.
-	return fmt.Sprintf("max_size=%d;backend=couchdb;max_vbuckets=%d;"+
-		"data_traffic_enabled=false;bucket_type=persistent;item_eviction_policy=%s;compression_mode=passive;"+
+	return fmt.Sprintf("max_size=%d;backend=%s;max_vbuckets=%d;"+
+		"data_traffic_enabled=false;bucket_type=%s;compression_mode=passive;"+
 		"conflict_resolution_type=seqno;failpartialwarmup=false;sync_writes_max_allowed_replicas=3;dcp_noop_tx_interval=1;ht_locks=47;max_num_workers=3;"+
 		"couch_bucket=%s;dbname=%s;alog_path=%s/access.log",
-		b.QuotaBytes, b.VBuckets, cmp.Or(b.Eviction, cluster.ValueEviction), kv.EscapeConfig(b.Name), directory, directory)
+		b.QuotaBytes, kv.EscapeConfig(cmp.Or(b.Backend, couchstore)), b.VBuckets, kind, kv.EscapeConfig(b.Name), directory, directory)
 }
 
 // configKey is the store's key for the settings that other nodes need to create the bucket.
@@ -230,10 +236,8 @@ func (n *Creator) SaveTaken(ctx context.Context, config cluster.BucketConfig, ta
 
 // Save replaces the stored settings of a bucket.
 func (n *Creator) Save(ctx context.Context, config TakenConfig) error {
-	if config.Eviction == cluster.FullEviction {
-		if err := n.nodes.Buckets.RequireFullEviction(ctx); err != nil {
-			return err
-		}
+	if err := n.requireFormat(ctx, config.BucketConfig); err != nil {
+		return err
 	}
 	value, err := json.Marshal(config)
 	if err != nil {

@@ -55,7 +55,8 @@ type Nodes struct {
 	Workers *Workers
 	Durable *DurableReplicas
 	Former  *Formers
-	Paths   Paths
+
+	Reported Reported
 
 	// creating is the lock for creating, changing or deleting a whole bucket on a node.
 	creating *enginecmd.Turns

@@ -181,7 +181,7 @@ func (w *nodeWatch) run(ctx context.Context) {
 			away, lostBucket = false, false
 		}
 		w.stay(ctx, lost)
-		w.nodes.Paths.note(bucketOn(w.watchNode), "")
+		w.nodes.Reported.forget(bucketOn(w.watchNode))
 		if ctx.Err() == nil {
 			w.nodes.Age.away(bucketOn(w.watchNode))
 		}
@@ -196,7 +196,7 @@ const quotaPause = 5 * time.Second
 func (w *nodeWatch) stay(ctx context.Context, lost <-chan struct{}) {
 	next := make(<-chan time.Time)
 	for said := false; ; {
-		err := errors.Join(w.notePath(ctx), w.setQuota(ctx))
+		err := errors.Join(w.noteSettings(ctx), w.setQuota(ctx))
 		if err != nil && !said && ctx.Err() == nil {
 			said = true
 			w.log.Info("quota_not_set", "err", err)
@@ -223,12 +223,18 @@ func (w *nodeWatch) setQuota(ctx context.Context) error {
 	return w.nodes.Creator.SetQuota(ctx, w.bucket, w.node)
 }
 
-func (w *nodeWatch) notePath(ctx context.Context) error {
+func (w *nodeWatch) noteSettings(ctx context.Context) error {
 	is, err := RunningOn(ctx, w.nodes.send, w.nodes.Limits.Query, w.node, w.bucket)
-	if err == nil {
-		w.nodes.Paths.note(bucketOn(w.watchNode), is.Path)
+	if err != nil {
+		return err
 	}
-	return err
+	if w.nodes.Reported.note(bucketOn(w.watchNode), is); is.storage.usual() {
+		return nil
+	}
+	if err := w.nodes.Guard.Pass(ctx, restoreQuota, w.bucket, w.node); err != nil { // an outdated store may know another bucket by this name
+		return err
+	}
+	return w.nodes.Creator.storeReportedKind(ctx, w.bucket)
 }
 
 func (w *nodeWatch) isServer(ctx context.Context) bool {

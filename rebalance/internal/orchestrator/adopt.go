@@ -207,6 +207,9 @@ func (a *restoring) configure(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if config, err = nodes.WithKindOf(running, config); err != nil {
+		return err
+	}
 	quota, eviction, votes := int64(0), cluster.Eviction(""), map[string]int{}
 	for _, node := range lists.Union([]string{a.from}, a.holders) {
 		is := running[node]

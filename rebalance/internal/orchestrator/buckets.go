@@ -74,6 +74,22 @@ func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketCon
 	if err != nil {
 		return err
 	}
+	asked := config
+	if config, err = c.Creator.KeepKind(ctx, lists.Exclude(names, made...), asked); err != nil {
+		return err
+	}
+	if err := c.Creator.CheckAgents(config); err != nil {
+		return err
+	}
+	if config != asked && len(made) > 0 { // the other nodes have just got the bucket with the wrong settings
+		c.Creator.TakeBack(ctx, made, config.Name)
+		if err := c.Creator.CreateOnAll(ctx, made, config); err != nil {
+			return err
+		}
+		if _, err := c.Creator.KeepKind(ctx, names, config); err != nil { // a node may not have deleted it
+			return err
+		}
+	}
 	if err := c.idle(ctx); err != nil { // another operation may have begun while the nodes created the bucket
 		return err
 	}
@@ -253,11 +269,18 @@ func (c *Control) BucketLimits(ctx context.Context, bucket string) ([]string, er
 	if err != nil {
 		return nil, err
 	}
+	limits := c.LimitsOf(doc)
+	config, err := c.Creator.Config(ctx, bucket)
+	if config.Kind == cluster.Ephemeral { // its creator may not have asked for that, if the engines had the bucket already
+		limits = append(limits, "it is ephemeral: a vbucket loses its documents if the engines with its copies all stop, even cleanly")
+	} else if err != nil && !errors.Is(err, store.ErrNotFound) {
+		return nil, err
+	}
 	oversized, err := c.oversizedQuotas(ctx, doc)
-	return append(c.LimitsOf(doc), oversized...), err
+	return append(limits, oversized...), err
 }
 
-// LimitsOf is like [Control.BucketLimits], but takes the bucket's document. It omits warnings about quotas, which the status reports by node.
+// LimitsOf is like [Control.BucketLimits], but takes the bucket's document. It omits the kind and warnings about quotas, which the status has elsewhere.
 func (c *Control) LimitsOf(doc store.BucketDoc) []string {
 	return limitsOf(doc.VBuckets, doc.Replicas, c.Durable.Strict(doc))
 }

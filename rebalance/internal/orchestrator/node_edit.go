@@ -474,7 +474,11 @@ func (c *Control) lacksCopies(ctx context.Context, name, at string, others []str
 				}
 			}
 		}
-		if !found {
+		config, err := c.Creator.Config(ctx, doc.Name)
+		if err != nil {
+			return "", err
+		}
+		if !found && config.Kind != cluster.Ephemeral { // a restart leaves no ephemeral copies
 			return fmt.Sprintf("it has none of the node's copies of bucket %q", doc.Name), nil
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/move"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
 )
 
 // ChooseFiles sets Files and NoFiles in the moves of a bucket that asks for files. If a fact can't be determined, the copy uses DCP.
@@ -24,7 +25,7 @@ func (p *Planner) ChooseFiles(ctx context.Context, bucket string, plans []move.P
 	if err == nil {
 		others, err = p.othersWithFiles(ctx, bucket)
 	}
-	facts := fileFacts{eviction: config.Eviction, unread: err}
+	facts := fileFacts{eviction: settings.Eviction(config), unread: err}
 	if err == nil && config.Eviction == cluster.FullEviction {
 		var nodes []string
 		for _, plan := range plans {
@@ -114,7 +115,7 @@ func (f fileFacts) obstacle(plan move.Plan, node string, incoming uint64) string
 	case f.unread != nil:
 		return "the settings of the buckets could not be read: " + f.unread.Error()
 	case f.eviction != cluster.FullEviction:
-		return fmt.Sprintf("the bucket has eviction %s, and files need %s", cluster.ValueEviction, cluster.FullEviction)
+		return fmt.Sprintf("the bucket has eviction %s, and files need %s", f.eviction, cluster.FullEviction)
 	case from.NoFiles != "":
 		return plan.From + ": " + from.NoFiles
 	case to != enginecmd.FileSupport{}:

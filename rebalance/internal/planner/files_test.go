@@ -30,7 +30,7 @@ func TestWhichCopiesAreFiles(t *testing.T) {
 		"the largest file":       {active(capacity.Size{Items: 1, NonResident: 1, FileBytes: gib / 2}), "", ""},
 		"a larger file":          {active(capacity.Size{Items: 1, NonResident: 1, FileBytes: gib/2 + 1}), "larger than 512 MiB", "larger than 512 MiB"},
 		"no documents":           {active(capacity.Size{}), "empty", "empty"},
-		"value eviction":         {func(f *fileFacts) { f.eviction = "" }, "files need full_eviction", "files need full_eviction"},
+		"value eviction":         {func(f *fileFacts) { f.eviction = cluster.ValueEviction }, "files need full_eviction", "files need full_eviction"},
 		"an unreadable store":    {func(f *fileFacts) { f.unread = errors.New("no store") }, "could not be read: no store", "could not be read: no store"},
 		"an old source":          {func(f *fileFacts) { f.support["n0"] = enginecmd.FileSupport{NoFiles: "old"} }, "n0: old", "n0: old"},
 		"a source with 1 thread": {func(f *fileFacts) { f.support["n0"] = enginecmd.FileSupport{NoDownloads: "threads"} }, "", ""},

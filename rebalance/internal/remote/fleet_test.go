@@ -92,6 +92,18 @@ func TestWhatHasNotChangedIsNotSentAgain(t *testing.T) {
 	})
 }
 
+func TestAnOlderAgentLacksAFeature(t *testing.T) {
+	for want, features := range map[bool][]string{false: wire.Features, true: {wire.ExchangeRequest}} {
+		withFeatures(t, features, func(t *testing.T, w *world) {
+			require.NoError(t, w.Start(t.Context(), "orders", "n1"))
+			w.agents["n1"].on("query", func(wire.Request) (any, error) { return workercmd.Copies{}, nil })
+			require.NoError(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err, "the agent is connected")
+			assert.Equal(t, want, w.Lacks("n1", wire.EphemeralFeature))
+			assert.False(t, w.Lacks("without an agent", wire.EphemeralFeature))
+		})
+	}
+}
+
 // Only queries in the exchange limit the size of their answer.
 func TestOnlyPollsOfIdleBucketsUseTheExchange(t *testing.T) {
 	small, large := workercmd.Copies{Admits: true}, workercmd.Copies{Wanted: map[uint16]string{1: strings.Repeat("n", maxShortValue)}}

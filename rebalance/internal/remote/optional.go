@@ -30,6 +30,17 @@ func (f *Fleet) callOptional(ctx context.Context, node, request string, args, an
 	return p.public(p.call(ctx, request, "", args, answer))
 }
 
+// Lacks reports whether a node's agent is connected, and is of a release without a feature.
+func (f *Fleet) Lacks(node, feature string) bool {
+	p := f.peer(node)
+	if p == nil {
+		return false
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.session != nil && !slices.Contains(p.session.Features, feature)
+}
+
 // Probe has the agent of witness try the engine of another node, and reports whether that is gone.
 func (f *Fleet) Probe(ctx context.Context, witness, node string) (gone bool, err error) {
 	var answer wire.Probed

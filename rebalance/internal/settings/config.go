@@ -200,13 +200,32 @@ func WrongBucketKeys(b cluster.BucketConfig) (wrong []WrongKey) {
 	if b.QuotaBytes < 0 {
 		wrong = append(wrong, WrongKey{Key: "quota", Value: fmt.Sprintf("of %d bytes", b.QuotaBytes), Allowed: "more than 0"})
 	}
-	if !slices.Contains([]cluster.Eviction{"", cluster.ValueEviction, cluster.FullEviction}, b.Eviction) {
-		wrong = append(wrong, WrongKey{Key: "eviction", Value: strconv.Quote(string(b.Eviction)), Allowed: string(cluster.ValueEviction + " or " + cluster.FullEviction)})
+	if !slices.Contains([]cluster.BucketKind{"", cluster.Persistent, cluster.Ephemeral}, b.Kind) {
+		wrong = append(wrong, WrongKey{Key: "kind", Value: strconv.Quote(string(b.Kind)), Allowed: string(cluster.Persistent + " or " + cluster.Ephemeral)})
+	}
+	if b.Backend != "" && (b.Backend != "magma" || b.Kind == cluster.Ephemeral) {
+		wrong = append(wrong, WrongKey{Key: "backend", Value: strconv.Quote(b.Backend), Allowed: "empty, or magma for a persistent bucket"})
+	}
+	if allowed := evictions(b.Kind); b.Eviction != "" && !slices.Contains(allowed, b.Eviction) {
+		wrong = append(wrong, WrongKey{Key: "eviction", Value: strconv.Quote(string(b.Eviction)), Allowed: string(allowed[0] + " or " + allowed[1])})
 	}
 	if b.Copy != "" && !knownMethod(b.Copy) {
 		wrong = append(wrong, WrongKey{Key: "copy", Value: strconv.Quote(string(b.Copy)), Allowed: string(cluster.CopyDCP + " or " + cluster.CopyFiles)})
 	}
 	return wrong
+}
+
+// evictions returns the eviction policies for a kind of bucket, the default first.
+func evictions(kind cluster.BucketKind) []cluster.Eviction {
+	if kind == cluster.Ephemeral {
+		return []cluster.Eviction{cluster.FailNewData, cluster.AutoDelete}
+	}
+	return []cluster.Eviction{cluster.ValueEviction, cluster.FullEviction}
+}
+
+// Eviction returns a bucket's eviction policy, or the default for its kind.
+func Eviction(b cluster.BucketConfig) cluster.Eviction {
+	return cmp.Or(b.Eviction, evictions(b.Kind)[0])
 }
 
 func knownMethod(m cluster.CopyMethod) bool { return m == cluster.CopyDCP || m == cluster.CopyFiles }

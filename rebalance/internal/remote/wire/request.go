@@ -123,8 +123,13 @@ const AttachmentsFeature = "attachments"
 // MaxValueFeature means that an agent obeys [Request].MaxValue.
 const MaxValueFeature = "max_value"
 
+// EphemeralFeature means that an agent reports the copies of an ephemeral bucket as persisted.
+const EphemeralFeature = "ephemeral"
+
 // Features are the requests and abilities that were added after the first release with agents.
-var Features = []string{ExchangeRequest, TreeRequest, ProbeRequest, UsersRequest, LogRequest, SaveRequest, AttachmentsFeature, MaxValueFeature}
+var Features = []string{
+	ExchangeRequest, TreeRequest, ProbeRequest, UsersRequest, LogRequest, SaveRequest, AttachmentsFeature, MaxValueFeature, EphemeralFeature,
+}
 
 // Log asks for the end of the engine's log, up to a size in bytes.
 type Log struct {

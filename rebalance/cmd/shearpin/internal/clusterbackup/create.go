@@ -188,8 +188,12 @@ func (j *Job) ask(ctx context.Context) (s *settings, storeBackup []byte, err err
 func settingsIn(status client.Status) *settings {
 	s := &settings{Cluster: status.Cluster, Saved: time.Now().UTC()}
 	for _, b := range status.Buckets {
+		if b.Kind == cluster.Persistent { // the default, which a manager of 6da424b9 would refuse as an unknown field
+			b.Kind = ""
+		}
 		s.Buckets = append(s.Buckets, bucket{UUID: b.UUID, Compaction: b.Compaction, Bucket: client.Bucket{
 			Name: b.Name, VBuckets: b.VBuckets, Replicas: &b.Replicas, QuotaBytes: b.QuotaBytes, Directory: b.Directory, Eviction: b.Eviction, Copy: b.Copy,
+			Kind: b.Kind,
 		}})
 	}
 	return s

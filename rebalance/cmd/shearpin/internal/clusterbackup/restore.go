@@ -280,7 +280,8 @@ func (j *Job) adapt(b *planned, status cluster.Status, filled []string) {
 	if at := slices.IndexFunc(status.Buckets, func(has cluster.BucketStatus) bool { return has.Name == b.Name }); at >= 0 {
 		has := &status.Buckets[at]
 		b.existing, b.Directory = has, has.Directory
-		b.replaces = b.UUID != "" && !slices.Contains(filled, b.Name) && (has.VBuckets != b.VBuckets || has.Eviction != b.Eviction || has.Replicas != replicas)
+		differs := has.VBuckets != b.VBuckets || has.Eviction != b.Eviction || has.Replicas != replicas // no two kinds share an eviction policy
+		b.replaces = b.UUID != "" && !slices.Contains(filled, b.Name) && differs
 		if b.QuotaBytes != 0 && has.QuotaBytes > b.QuotaBytes {
 			j.Warn(fmt.Sprintf("%q keeps its quota of %s; the saved one is %s", b.Name, printable.Size(uint64(has.QuotaBytes)), printable.Size(uint64(b.QuotaBytes))))
 			b.QuotaBytes = has.QuotaBytes

@@ -46,6 +46,8 @@ func (b *planned) neededQuota(status cluster.Status) (needed int64) {
 		resident, share := b.contents.KeyBytes+b.contents.Restored.Restored*perDocument, int64(engineShare)
 		if strings.HasSuffix(n.Version, "-shearpin") { // an embedded node ejects nothing
 			resident, share = resident+b.contents.ValueBytes, embeddedShare
+		} else if b.Kind == cluster.Ephemeral {
+			resident += b.contents.ValueBytes
 		} else if b.Eviction == cluster.FullEviction {
 			continue
 		}

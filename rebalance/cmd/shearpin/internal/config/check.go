@@ -327,7 +327,7 @@ func (k *checker) buckets() {
 	for i, b := range k.c.Buckets {
 		field := fmt.Sprintf("buckets[%d]", i)
 		k.once(names, "buckets", i, "name", "name", b.Name)
-		bucket := rebalance.BucketConfig{VBuckets: b.VBuckets, Eviction: b.Eviction, Copy: b.Copy}
+		bucket := rebalance.BucketConfig{VBuckets: b.VBuckets, Kind: b.Kind, Eviction: b.Eviction, Copy: b.Copy}
 		if b.Replicas != nil {
 			bucket.Replicas = *b.Replicas
 		}

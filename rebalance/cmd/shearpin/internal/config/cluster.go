@@ -125,6 +125,7 @@ func (c *Config) BucketConfigs() []rebalance.BucketConfig {
 		}
 		buckets[i] = rebalance.BucketConfig{
 			Name: b.Name, VBuckets: b.VBuckets, Replicas: replicas, QuotaBytes: int64(b.Quota), Directory: b.Directory, Eviction: b.Eviction, Copy: b.Copy,
+			Kind: b.Kind,
 		}
 	}
 	return buckets

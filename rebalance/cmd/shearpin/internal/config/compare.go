@@ -95,6 +95,9 @@ func (d *comparison) bucket(field string, bucket Bucket, buckets []rebalance.Buc
 	if bucket.Quota != 0 && int64(bucket.Quota) != is.QuotaBytes {
 		d.edit("buckets", field, "quota", bucket.Name, bucket.Quota.String(), Bytes(is.QuotaBytes).String())
 	}
+	if bucket.Kind != "" && bucket.Kind != is.Kind {
+		d.fixed(field, "kind", bucket.Name, string(bucket.Kind), string(is.Kind))
+	}
 	if bucket.Eviction != "" && bucket.Eviction != is.Eviction {
 		d.fixed(field, "eviction", bucket.Name, string(bucket.Eviction), string(is.Eviction))
 	}

@@ -99,7 +99,8 @@ type Bucket struct {
 	Replicas  *int   `yaml:"replicas"`
 	Quota     Bytes  `yaml:"quota"`
 	Directory string `yaml:"directory"`
-	// Eviction and Copy are empty if the key is missing.
+	// Kind, Eviction and Copy are empty if the key is missing.
+	Kind     rebalance.BucketKind `yaml:"kind"`
 	Eviction rebalance.Eviction   `yaml:"eviction"`
 	Copy     rebalance.CopyMethod `yaml:"copy"`
 }

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"maps"
@@ -104,13 +105,19 @@ func (c *Console) buckets(s rebalance.Status) {
 			strconv.Itoa(b.Map.Lost + conditions.Unreachable(s, b)), strconv.Itoa(b.Map.Short), moving, copies(b.Map.Nodes),
 		})
 	}
+	const afterQuota = 4
 	if slices.ContainsFunc(s.Buckets, func(b rebalance.BucketStatus) bool {
-		return b.Eviction == rebalance.FullEviction || b.Copy == rebalance.CopyFiles
+		return b.Eviction == rebalance.FullEviction || b.Eviction == rebalance.AutoDelete || b.Copy == rebalance.CopyFiles
 	}) {
-		const afterQuota = 4
 		rows[0] = slices.Insert(rows[0], afterQuota, "EVICTION", "COPY")
 		for i, b := range s.Buckets {
 			rows[i+1] = slices.Insert(rows[i+1], afterQuota, string(b.Eviction), string(b.Copy))
+		}
+	}
+	if slices.ContainsFunc(s.Buckets, func(b rebalance.BucketStatus) bool { return b.Kind == rebalance.Ephemeral || b.Backend != "" }) {
+		rows[0] = slices.Insert(rows[0], afterQuota, "KIND")
+		for i, b := range s.Buckets {
+			rows[i+1] = slices.Insert(rows[i+1], afterQuota, cmp.Or(b.Backend, string(b.Kind)))
 		}
 	}
 	c.narrowed(rows, "ACTIVE+REPLICA BY NODE", "COPY", "EVICTION", "QUOTA", "VBUCKETS", "REPLICAS")

@@ -27,6 +27,7 @@ func (m *Manager) createBucket(ctx context.Context, _ *http.Request, b client.Bu
 	}
 	err := m.cluster.CreateBucket(ctx, rebalance.BucketConfig{
 		Name: b.Name, VBuckets: b.VBuckets, Replicas: *b.Replicas, QuotaBytes: b.QuotaBytes, Directory: b.Directory, Eviction: b.Eviction, Copy: b.Copy,
+		Kind: b.Kind,
 	})
 	if errors.Is(err, store.ErrConflict) {
 		err = &client.Problem{Code: client.CodeExists, Text: fmt.Sprintf("bucket %q exists", b.Name), Field: "name", Value: b.Name}

@@ -40,13 +40,15 @@ export function showNodes({ members, nodes, buckets }) {
   show($("node-list"), table("Node", columns, members.map((member) => [member.name, member, statusOf(member)])));
 }
 
+const evictions = { full_eviction: "full", fail_new_data: "none (ephemeral)", auto_delete: "deletes (ephemeral)" };
+
 export function showBucketList({ buckets }) {
   show($("bucket-list"), buckets.length > 0 && table("Bucket", [
     ["Documents", (b) => (b.documents === undefined ? h("span.muted", "unknown") : number(b.documents))],
     ["Vbuckets", (b) => number(b.vbuckets)],
     ["Replicas", (b) => number(b.replicas)],
     ["Quota per node", (b) => (b.quota_bytes ? size(b.quota_bytes) : "–")],
-    ["Eviction", (b) => (b.eviction === "full_eviction" ? "full" : "values")],
+    ["Eviction", (b) => evictions[b.eviction] ?? "values"],
     ["Too few replicas", (b) => number(b.map.short)],
     ["No durable writes", (b) => number(b.map.not_durable ?? 0)],
   ], buckets.map((bucket) => [bucket.name, bucket])));

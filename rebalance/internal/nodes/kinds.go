@@ -1,0 +1,162 @@
+package nodes
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+)
+
+// An engine doesn't remember a bucket's kind or storage back end: it is told both at each start. So if another program has created the bucket, both
+// are read from the engines and stored, before one of them restarts.
+
+// couchstore is the engines' name for the default back end.
+const couchstore = "couchdb"
+
+// storage is a bucket's kind and back end. The kind is empty if it is unknown, and the back end if it is Couchstore or if there is none.
+type storage struct {
+	kind    cluster.BucketKind
+	backend string
+}
+
+func storageOf(b cluster.BucketConfig) storage {
+	return storage{cmp.Or(b.Kind, cluster.Persistent), b.Backend}
+}
+
+// usual reports whether settings without a kind and a back end fit.
+func (s storage) usual() bool { return s.kind != cluster.Ephemeral && s.backend == "" }
+
+func (s storage) String() string {
+	if s.backend != "" {
+		return string(s.kind) + " with " + printable.Line(s.backend)
+	}
+	return string(s.kind)
+}
+
+// storageGroup has the nodes that report the same storage.
+type storageGroup struct {
+	storage storage
+	nodes   []string
+}
+
+func (g storageGroup) String() string {
+	return g.storage.String() + " on " + strings.Join(g.nodes, ", ")
+}
+
+// byStorage groups the nodes that report their storage.
+func byStorage(running map[string]Running) (groups []storageGroup) {
+	for _, node := range lists.SortedKeys(running) {
+		is := running[node].storage
+		if i := slices.IndexFunc(groups, func(g storageGroup) bool { return g.storage == is }); i >= 0 {
+			groups[i].nodes = append(groups[i].nodes, node)
+		} else if is.kind != "" {
+			groups = append(groups, storageGroup{is, []string{node}})
+		}
+	}
+	return groups
+}
+
+// WithKindOf returns settings with the kind and back end that engines report. If that changes them, they also get the engines' eviction policy. It
+// fails if the engines disagree.
+func WithKindOf(running map[string]Running, config cluster.BucketConfig) (cluster.BucketConfig, error) {
+	groups := byStorage(running)
+	if len(groups) > 1 {
+		return config, fmt.Errorf("the engines disagree about bucket %q: it is %v, but %v", config.Name, groups[0], groups[1])
+	}
+	if len(groups) == 1 && groups[0].storage != storageOf(config) {
+		is := running[groups[0].nodes[0]]
+		config.Kind, config.Backend, config.Eviction = is.storage.kind, is.storage.backend, is.Eviction
+	}
+	return config, nil
+}
+
+// KeepKind returns the settings for a new bucket that some nodes have already. It fails if the settings ask for another kind or back end.
+func (n *Creator) KeepKind(ctx context.Context, nodes []string, asked cluster.BucketConfig) (cluster.BucketConfig, error) {
+	running, err := engineconn.OnNodes(nodes, "asking for the settings", func(node string) (Running, error) {
+		is, err := RunningOn(ctx, n.nodes.send, n.nodes.Limits.Query, node, asked.Name)
+		if engineconn.WithoutBucket(err) { // the engine has just restarted
+			err = nil
+		}
+		return is, err
+	})
+	if err != nil {
+		return asked, err
+	}
+	return keepKind(running, asked)
+}
+
+func keepKind(running map[string]Running, asked cluster.BucketConfig) (cluster.BucketConfig, error) {
+	config, err := WithKindOf(running, asked)
+	groups := byStorage(running)
+	switch {
+	case err != nil, len(groups) == 0, groups[0].storage.usual() && config == asked:
+		return config, err
+	case asked.Kind != "" && asked.Kind != config.Kind, asked.Backend != "" && asked.Backend != config.Backend:
+		return asked, fmt.Errorf("%w: bucket %q is already %v, which cannot be changed", cluster.ErrInvalidSetting, asked.Name, groups[0])
+	}
+	config.Eviction = cmp.Or(asked.Eviction, running[groups[0].nodes[0]].Eviction)
+	return settings.CheckBucket(config)
+}
+
+// CheckAgents refuses an ephemeral bucket while an agent would take its copies for persistent ones whose disk has stalled.
+func (n *Creator) CheckAgents(config cluster.BucketConfig) error {
+	if config.Kind != cluster.Ephemeral {
+		return nil
+	}
+	older := lists.Keep(settings.NamesOf(n.nodes.Members.All()), func(node string) bool {
+		return n.nodes.Fleet.Remote.Lacks(node, wire.EphemeralFeature)
+	})
+	if len(older) == 0 {
+		return nil
+	}
+	return fmt.Errorf("%w: bucket %q can't be ephemeral until Shearpin is upgraded on %s", cluster.ErrInvalidSetting, config.Name, strings.Join(older, ", "))
+}
+
+// storeReportedKind completes the settings of a bucket that an older release has taken from the engines. It needs the same report from all servers:
+// those that were restarted since have a persistent bucket, and would lose their files.
+func (n *Creator) storeReportedKind(ctx context.Context, bucket string) error {
+	stored, err := n.Config(ctx, bucket)
+	if err != nil || stored.Kind != "" {
+		return err
+	}
+	doc, err := n.nodes.Buckets.Get(ctx, bucket)
+	if err != nil {
+		return err
+	}
+	running := n.nodes.Reported.on(bucket, doc.Servers)
+	groups := byStorage(running)
+	if len(groups) != 1 || len(groups[0].nodes) < len(doc.Servers) {
+		return nil
+	}
+	learned, err := WithKindOf(running, stored)
+	if err == nil {
+		err = n.requireFormat(ctx, learned)
+	}
+	if err != nil {
+		return err
+	}
+	return n.Change(ctx, bucket, func(c *TakenConfig) {
+		if c.Deleted == "" {
+			c.Kind, c.Backend, c.Eviction = learned.Kind, learned.Backend, learned.Eviction
+		}
+	})
+}
+
+// requireFormat keeps older releases from opening the store if they would ignore one of the settings.
+func (n *Creator) requireFormat(ctx context.Context, config cluster.BucketConfig) error {
+	switch {
+	case !storageOf(config).usual():
+		return n.nodes.Buckets.RequireBucketKinds(ctx)
+	case config.Eviction == cluster.FullEviction:
+		return n.nodes.Buckets.RequireFullEviction(ctx)
+	}
+	return nil
+}
