@@ -21,7 +21,7 @@ var layers = [][]string{
 	{"supervisor/internal/workers", "supervisor/metrics", "dcp"},
 
 	// Helpers, data types and storage.
-	{"~advice", "~atomicfile", "~backoff", "~cadence", "~connlimit", "~deep", "~filelock", "~hoststat", "~lists", "~logs", "~loopback", "~printable", "~resolve", "~stack", "~wakeful", "~inspect/inspecttest", "~remote/wire/wiretest"},
+	{"~advice", "~atomicfile", "~backoff", "~cadence", "~connlimit", "~deep", "~filelock", "~hoststat", "~lists", "~logs", "~loopback", "~printable", "~resolve", "~stack", "~stall", "~wakeful", "~inspect/inspecttest", "~remote/wire/wiretest"},
 	{"rebalance/schedule", "rebalance/vbmap", "~errdata", "~remote/transport", "~vbstream"},
 	{"~route"},
 	{"rebalance/store", "rebalance/kvclient", "~workercmd"},

@@ -13,6 +13,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/stall"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
@@ -28,12 +29,15 @@ type downloads struct {
 
 	mu sync.Mutex
 	// stall is reset when a download starts.
-	stall stallDetector
+	stall stall.Watch[uint64]
 }
 
 func newDownloads(conn engineconn.KV) *downloads {
 	return &downloads{conn: conn, turn: make(chan struct{}, 1), ended: make(chan struct{}, 1)}
 }
+
+// stallLimit is how long downloads wait behind others that receive nothing.
+const stallLimit = 10 * time.Second
 
 var errStalled = errors.New("other downloads to the node make no progress; if that lasts, only a restart of the engine ends them")
 
@@ -41,7 +45,7 @@ var errStalled = errors.New("other downloads to the node make no progress; if th
 func (d *downloads) queued(received uint64) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.stall.stalled(received, time.Now()) {
+	if d.stall.Idle(received, time.Now()) >= stallLimit {
 		return errStalled
 	}
 	return nil
@@ -159,7 +163,7 @@ func (d *downloads) start(ctx, waiting context.Context, engine *kv.Client, vb ui
 		}
 		if running < limit {
 			d.mu.Lock()
-			d.stall = stallDetector{}
+			d.stall = stall.Watch[uint64]{}
 			d.mu.Unlock()
 			return true, engine.DownloadSnapshot(ctx, vb, source)
 		}

@@ -1,0 +1,61 @@
+package stall
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+)
+
+// Limit is the timeout of work that blocks its caller.
+type Limit struct {
+	// After is how long the work may go without progress.
+	After time.Duration
+	// Total makes After the limit for the whole work, however it progresses.
+	Total bool
+}
+
+// Interval is the longest time between two readings. Work that is done sooner is never read.
+const Interval = 5 * time.Second
+
+// Run calls work, and cancels it when it exceeds the limit. Unless work has a better error then, Run returns one that is a [context.DeadlineExceeded].
+// read is called from another goroutine.
+func (l Limit) Run(ctx context.Context, read func(context.Context) (string, error), work func(context.Context) error) error {
+	var reader sync.WaitGroup
+	defer reader.Wait()
+	if l.Total {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, l.After)
+		defer cancel()
+	}
+	working, cancel := context.WithCancel(ctx)
+	defer cancel()
+	advanced := func() {}
+	if !l.Total {
+		watchdog := time.AfterFunc(l.After, cancel)
+		defer watchdog.Stop()
+		advanced = func() { watchdog.Reset(l.After) }
+	}
+	reader.Go(func() { l.follow(working, read, advanced) })
+	err := work(working)
+	if errors.Is(err, context.Canceled) && working.Err() != nil && ctx.Err() == nil {
+		return fmt.Errorf("no progress for %v: %w", l.After, context.DeadlineExceeded)
+	}
+	return err
+}
+
+// follow takes readings until ctx ends.
+func (l Limit) follow(ctx context.Context, read func(context.Context) (string, error), advanced func()) {
+	var watch Watch[string]
+	for {
+		select {
+		case <-time.After(min(Interval, l.After/4)):
+		case <-ctx.Done():
+			return
+		}
+		if reading, err := read(ctx); err == nil && ctx.Err() == nil && watch.Advanced(reading) {
+			advanced()
+		}
+	}
+}
