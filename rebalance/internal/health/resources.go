@@ -66,8 +66,11 @@ type Memory struct {
 	Documents, Items uint64
 	// Ejects is what the node ejects from memory to make room.
 	Ejects Ejection
-	// Accepted counts the clients' writes since the bucket was loaded, and Refused those that failed for lack of memory.
+	// Accepted grows with each change to an active copy. Refused counts the requests that failed for lack of memory, including reads from disk
+	// and changes from replications.
 	Accepted, Refused uint64 `json:",omitempty"`
+	// Attempted counts the clients' writes, whether they succeeded or not. Agents of 6da424b9 don't report it.
+	Attempted *uint64 `json:",omitempty"`
 }
 
 // Ejection is what a node can eject from memory, because it is on disk or because the bucket is a cache.
@@ -148,7 +151,9 @@ func readFigures(ctx context.Context, bucket Stats) (figures, error) {
 type figures map[string]string
 
 // wantedFigures are the prefixes of the statistics that are read.
-var wantedFigures = []string{"ep_", "mem_used", "curr_items", "disk_", "vb_active_ops_", "cmd_", "delete_hits", "curr_connections", "system_connections", "max_"}
+var wantedFigures = []string{
+	"ep_", "mem_used", "curr_items", "disk_", "vb_active_ops_", "vb_active_queue_fill", "cmd_", "delete_hits", "curr_connections", "system_connections", "max_",
+}
 
 func (f figures) note(key, value string) {
 	if slices.ContainsFunc(wantedFigures, func(prefix string) bool { return strings.HasPrefix(key, prefix) }) {
@@ -188,7 +193,11 @@ func (f figures) usage() (u Usage, err error) {
 		u.Active = new(number("curr_items"))
 	}
 	u.Operations = number("cmd_get") + number("cmd_set") + number("delete_hits")
-	u.Memory.Accepted = number("vb_active_ops_create") + number("vb_active_ops_update")
+	// The first two only count a write once it is on disk.
+	u.Memory.Accepted = number("vb_active_ops_create") + number("vb_active_ops_update") + number("vb_active_queue_fill")
+	if _, told := f["cmd_mutation"]; told {
+		u.Memory.Attempted = new(number("cmd_mutation"))
+	}
 	u.Memory.Refused = number("ep_tmp_oom_errors") + number("ep_oom_errors")
 	// A compaction can fail on a disk that still takes writes, because it needs room for a whole file.
 	failed := number("ep_data_write_failed")

@@ -23,6 +23,8 @@ const (
 type signs struct {
 	Usage
 	writeFailed, readFailed, refusedAll time.Time
+	// staysAbove means that the bucket has been above its memory limit at the last two checks, and has accepted no write in between.
+	staysAbove bool
 	// checked is the time of the last check, and rate the operations per second since the one before.
 	checked time.Time
 	rate    float64
@@ -36,16 +38,27 @@ func (s signs) after(u Usage, now time.Time) signs {
 	if u.Disk.FailedReads > s.Disk.FailedReads {
 		s.readFailed = now
 	}
-	if u.Memory.Accepted != s.Memory.Accepted { // refusing some writes is ordinary back pressure
+	is, was := u.Memory, s.Memory
+	accepted := is.Accepted != was.Accepted
+	attempted := is.Attempted == nil || was.Attempted == nil || *is.Attempted != *was.Attempted
+	if accepted { // refusing some writes is ordinary back pressure
 		s.refusedAll = time.Time{}
-	} else if u.Memory.Refused > s.Memory.Refused {
+	} else if attempted && is.Refused > was.Refused {
 		s.refusedAll = now
 	}
+	s.staysAbove = is.aboveLimit() && was.aboveLimit() && !accepted
 	if took := now.Sub(s.checked); took > 0 {
 		s.rate = float64(u.Operations-min(u.Operations, s.Operations)) / took.Seconds()
 	}
 	s.Usage, s.checked = u, now
 	return s
+}
+
+func (m Memory) aboveLimit() bool { return m.Full > 0 && m.Used > m.Full }
+
+// usedUp reports whether the bucket has no memory for writes. One that ejects documents often exceeds its limit for a moment, even under reads alone.
+func (s signs) usedUp() bool {
+	return s.staysAbove || s.Memory.aboveLimit() && (s.Memory.Ejects == EjectsNothing || s.Memory.Documents > s.Memory.Full)
 }
 
 // full returns why the bucket takes no more data, or "".
@@ -73,7 +86,7 @@ func readSigns(before map[string]signs, usage map[string]Usage, now time.Time) (
 			is = was.after(usage[bucket], now)
 		}
 		all[bucket] = is
-		if is.Memory.Full > 0 && is.Memory.Used > is.Memory.Full {
+		if is.usedUp() {
 			reasons = append(reasons, fmt.Sprintf("bucket %q has used up its memory", bucket))
 		}
 		if reason := is.full(bucket, now); reason != "" {

@@ -1,6 +1,8 @@
 package health
 
 import (
+	"cmp"
+	"strconv"
 	"testing"
 	"time"
 
@@ -42,6 +44,40 @@ func TestSignsOfIllHealth(t *testing.T) {
 			c.pass(failureLasts, c.answers)
 			c.is(t, cluster.NodeUp, "")
 		})
+	}
+}
+
+// Engines count a refused read from disk, or a refused change from a replication, like a refused write.
+func TestFullMeansThatWritesAreRefused(t *testing.T) {
+	for name, test := range map[string]struct {
+		// grow are the statistics that grow from one check to the next, and used is the memory at each check.
+		grow []string
+		used [2]string
+		full string
+	}{
+		"nobody writes":                  {grow: []string{"ep_tmp_oom_errors"}},
+		"writes are refused":             {grow: []string{"ep_tmp_oom_errors", "cmd_mutation"}, full: "refuses all writes"},
+		"writes wait for a slow disk":    {grow: []string{"ep_tmp_oom_errors", "cmd_mutation", "vb_active_queue_fill"}},
+		"reads fill the memory a moment": {used: [2]string{"80", "97"}},
+		"writes fill it again and again": {used: [2]string{"97", "97"}, grow: []string{"cmd_mutation", "vb_active_queue_fill"}},
+		"the memory stays full":          {used: [2]string{"97", "97"}, full: "has used up its memory"},
+	} {
+		var before map[string]signs
+		var full string
+		for check, used := range test.used {
+			stats := map[string]string{
+				"cmd_mutation": "0", "mem_used": cmp.Or(used, "80"), "ep_max_size": "100", "ep_mutation_mem_ratio": "0.93",
+				"ep_item_eviction_policy": "full_eviction",
+			}
+			for _, key := range test.grow {
+				stats[key] = strconv.Itoa(check)
+			}
+			u, err := ReadUsage(t.Context(), engine(stats))
+			require.NoError(t, err)
+			before, full, _ = readSigns(before, map[string]Usage{"b": u}, time.Unix(int64(1000+2*check), 0))
+		}
+		assert.Equal(t, test.full == "", full == "", "%s: %s", name, full)
+		assert.Contains(t, full, test.full, name)
 	}
 }
 
