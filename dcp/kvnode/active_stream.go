@@ -240,6 +240,7 @@ func (s *activeStream) sendItems() {
 		}
 		s.sent.Store(it.seqno)
 		s.backfill.sent()
+		s.p.itemsSent.Add(1)
 	}
 	s.p.outstanding.Add(written + extra)
 	s.p.c.out.end(b)

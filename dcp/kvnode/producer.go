@@ -139,6 +139,8 @@ type producer struct {
 	// window is the size of the consumer's buffer in bytes; 0 without flow control. The producer sends while fewer
 	// bytes are outstanding, so one message may exceed it.
 	window atomic.Int64
+	// itemsSent counts the changes of all streams.
+	itemsSent atomic.Uint64
 	// expirations means that the consumer understands EXPIRATION; others get a deletion.
 	expirations atomic.Bool
 	ready       readyList

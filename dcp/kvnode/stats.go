@@ -244,6 +244,7 @@ func statDCP(b *bucket, s stats, args []string) mcbp.Status {
 		s.add("eq_dcpq:"+name.Name+":pending_disconnect", "false") // of two connections with the same name, the older is closed before the newer is opened
 		s.addUint("eq_dcpq:"+name.Name+":num_streams", uint64(end.streamCount()))
 		if p, ok := end.(*producer); ok {
+			s.addUint("eq_dcpq:"+name.Name+":items_sent", p.itemsSent.Load())
 			p.statStreams(s, "eq_dcpq:"+name.Name+":stream_")
 		}
 	}
