@@ -103,6 +103,7 @@ type Cluster struct {
 // Open starts managing a cluster. It resumes the buckets in the store: their replications start, and the janitor repairs
 // any differences from their maps. Open does not wait for the repairs, or for any node.
 func Open(ctx context.Context, config Config) (*Cluster, error) {
+	given := config.Limits
 	config, err := settings.Check(config)
 	if err != nil {
 		return nil, err
@@ -117,6 +118,7 @@ func Open(ctx context.Context, config Config) (*Cluster, error) {
 		return nil, errors.Join(err, (&Cluster{own: own}).closeStore())
 	}
 	c := newCluster(config, documents, (*Cluster).sockets)
+	c.nodes.Warmups.Total, c.janitor.TotalSave = given.Ready > 0, given.Apply > 0
 	c.own, c.leadership.Forgetful = own, own != nil
 	if c.management, err = (&clientPort{c.config, c.buckets, c.publisher, c.nodes, c.users}).open(ctx); err != nil {
 		return nil, errors.Join(err, c.system.Close(ctx), c.closeStore())

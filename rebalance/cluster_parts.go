@@ -240,7 +240,7 @@ func (c *Cluster) newUsers() *users.Service {
 
 func (c *Cluster) newCompactor(documents *store.Buckets) *compaction.Compactor {
 	return compaction.New(compaction.Options{
-		System: c.system, Buckets: documents, Send: c.nodes.Guard.SendFor(nodes.Compact), Limit: c.config.Limits.Query, Log: c.config.Log,
+		Buckets: documents, Send: c.nodes.Guard.SendFor(nodes.Compact), Limit: c.config.Limits.Query, Log: c.config.Log,
 		Default: func() (disabled bool, threshold, perNode int) {
 			now := c.settings.Load().Compaction
 			return now.Disabled || c.maintenance.On(), now.Threshold, now.PerNode
@@ -271,7 +271,7 @@ func (c *Cluster) newControl(snapshot *orchestrator.Snapshot) *orchestrator.Cont
 		System: c.system, Limits: c.limits, Logs: c.logs, Settings: &c.settings, Throttle: &c.throttle, Store: c.store,
 		Members: c.members, Buckets: c.buckets,
 		Age: n.Age, Workers: n.Workers, Creator: n.Creator, Demoter: n.Demoter, Durable: n.Durable, Engines: n.Engines, Eraser: n.Eraser,
-		Fleet: c.fleet, Former: n.Former, Guard: n.Guard, Leadership: c.leadership, NodeStatuses: n.NodeStatuses,
+		Fleet: c.fleet, Former: n.Former, Guard: n.Guard, Leadership: c.leadership, NodeStatuses: n.NodeStatuses, Warmups: n.Warmups,
 		Events: c.events, ReplicationEvents: c.replicationEvents, NodesChanged: c.nodesChanged, NodesReturned: c.nodesReturned,
 		Rebalances: &rebalancer.Parts{
 			Limits: c.limits, Logs: c.logs, Settings: &c.settings, Throttle: &c.throttle, Members: c.members, Buckets: c.buckets,
@@ -293,7 +293,7 @@ func (c *Cluster) newAutoFailover(snapshot *orchestrator.Snapshot) *autofailover
 	return &autofailover.Service{Parts: autofailover.Parts{
 		Limits: c.limits, Logs: c.logs, Settings: &c.settings, Events: c.events,
 		Members: c.members, Buckets: c.buckets, Maintenance: c.maintenance, Commanded: catalog.KeepAutoFailover(c.store), Shared: shared,
-		Health: c.health, Agents: c.fleet.Remote, Guard: c.nodes.Guard,
+		Health: c.health, Agents: c.fleet.Remote, Guard: c.nodes.Guard, Warmups: c.nodes.Warmups,
 		Orchestrator: c.control, Snapshot: snapshot.Look, Failovers: c.control.Failovers, Planner: c.planner, Janitor: c.janitor,
 	}}
 }

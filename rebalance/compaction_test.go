@@ -1,6 +1,7 @@
 package rebalance
 
 import (
+	"context"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -53,5 +54,48 @@ func TestAnEngineOfAnotherClusterIsNotCompacted(t *testing.T) {
 		i.world.mu.Unlock()
 		<-time.After(3 * compaction.Interval)
 		assert.Zero(t, whats(ops())["compact"])
+	})
+}
+
+func TestOnlyARunningMoveHoldsBackCompaction(t *testing.T) {
+	inFakes(t, 2, 2, BucketConfig{VBuckets: 8}, func(t *testing.T, i *interrupted) {
+		require.NoError(t, i.cluster.SetThrottle(t.Context(), Throttle{MovesPerNode: 1}))
+		files := map[uint16]kv.FileSize{}
+		for vb, chain := range i.chains() {
+			if chain.Active() == "n1" {
+				files[uint16(vb)] = kv.FileSize{File: 10 * mib, Data: mib}
+			}
+		}
+		i.world.mu.Lock()
+		i.world.nodes["n1"].files = files
+		i.world.mu.Unlock()
+		fragmented := func() (vbs []uint16) {
+			i.world.mu.Lock()
+			defer i.world.mu.Unlock()
+			for vb, size := range files {
+				if size.File > size.Data {
+					vbs = append(vbs, vb)
+				}
+			}
+			return vbs
+		}
+		moving := make(chan uint16, 1)
+		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+			if op.What != "persistence" {
+				return nil
+			}
+			moving <- op.VB
+			<-ctx.Done()
+			return context.Cause(ctx)
+		})
+		run, err := i.cluster.Rebalance(t.Context(), Request{Keep: []string{"n0"}})
+		require.NoError(t, err)
+		<-time.After(compaction.Interval + time.Second)
+		assert.Equal(t, []uint16{<-moving}, fragmented())
+
+		_, err = run.Wait(t.Context()) // the move makes no progress
+		require.NoError(t, err)
+		<-time.After(compaction.Interval + time.Second)
+		assert.Empty(t, fragmented())
 	})
 }

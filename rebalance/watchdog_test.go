@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/test/long"
@@ -245,5 +246,88 @@ func TestWatchdog_deletion(t *testing.T) {
 			strings.Join(ended.leftovers, ""))
 		require.NoError(t, w.janitor().Problem())
 		w.requireChain(futureChain)
+	})
+}
+
+// An engine runs a limited number of backfills for a connection. The others wait, without any sign of life.
+func TestABackfillWaitsWhileThoseAheadOfItMakeProgress(t *testing.T) {
+	long.Only(t)
+	const queued = 5 * time.Minute
+	// run holds back all backfills for a while. Meanwhile, it calls each every ten seconds with the number of calls before.
+	run := func(t *testing.T, i *interrupted, each func(nth uint64)) *Report {
+		began := time.Now()
+		i.world.tell(func(uint16) kv.Estimate {
+			if time.Since(began) < queued {
+				return kv.Estimate{Status: "calculating-item-count"}
+			}
+			return kv.Estimate{Status: "in-memory"}
+		}, nil)
+		run, err := i.cluster.Rebalance(t.Context(), Request{Keep: []string{"n0", "n1"}})
+		require.NoError(t, err)
+		actortest.Elapse(time.Second)
+		for nth := uint64(0); time.Since(began) < queued; nth++ {
+			each(nth)
+			actortest.Elapse(10 * time.Second)
+		}
+		report, err := run.Wait(t.Context())
+		require.NoError(t, err)
+		return report
+	}
+	bucket := BucketConfig{VBuckets: 6, Replicas: 1}
+	t.Run("replicas catch up", func(t *testing.T) {
+		inFakes(t, 3, 3, bucket, func(t *testing.T, i *interrupted) {
+			require.NoError(t, run(t, i, func(nth uint64) {
+				i.world.mu.Lock()
+				defer i.world.mu.Unlock()
+				for _, node := range i.world.nodes {
+					for _, c := range node.copies {
+						if c.state == mcbp.VBucketReplica {
+							c.high = 71 + nth // the last call makes it 100 again
+						}
+					}
+				}
+			}).Err)
+		})
+	})
+	t.Run("the writes of clients are no progress", func(t *testing.T) {
+		inFakes(t, 3, 3, bucket, func(t *testing.T, i *interrupted) {
+			chains := i.chains()
+			report := run(t, i, func(uint64) {
+				i.world.mu.Lock()
+				defer i.world.mu.Unlock()
+				for vb, chain := range chains {
+					for _, node := range chain {
+						i.world.nodes[node].copies[uint16(vb)].high++
+					}
+				}
+			})
+			require.ErrorContains(t, report.Err, "made no progress for 2m0s")
+			assert.WithinDuration(t, report.Started.Add(watchdogLimit), report.Ended, 2*probePause)
+		})
+	})
+}
+
+// The question shares its connection with commands that wait for the disk.
+func TestAnEstimateThatIsLateIsRequestedAgain(t *testing.T) {
+	hang := func(ctx context.Context) error {
+		<-ctx.Done()
+		return context.Cause(ctx)
+	}
+	t.Run("once", func(t *testing.T) {
+		inMoveWorld(t, oldChain, func(t *testing.T, w *moveWorld) {
+			w.breakAt("estimate", nodeA, 1, hang)
+			require.NoError(t, w.move(futureChain))
+		})
+	})
+	t.Run("always", func(t *testing.T) {
+		inMoveWorld(t, oldChain, func(t *testing.T, w *moveWorld) {
+			w.world.setGate(func(ctx context.Context, op fakeOp) error {
+				if op.What == "estimate" {
+					return hang(ctx)
+				}
+				return nil
+			})
+			require.ErrorContains(t, w.move(futureChain), "step backfill of vb 0 made no progress for 2m0s")
+		})
 	})
 }

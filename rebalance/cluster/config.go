@@ -130,9 +130,10 @@ type Limits struct {
 	Prepare time.Duration
 	// Query is how long a node may take to report the states of its vbuckets. Default 10 s.
 	Query time.Duration
-	// Apply is how long a node may take for one phase of a repair. Default 5 min.
+	// Apply is how long a node may take for one phase of a repair. Default 5 min. With the default, saving diverged changes only times out
+	// after that long without progress.
 	Apply time.Duration
-	// Ready is how long a node may take to create a bucket and load it. Default 60 s.
+	// Ready is how long a node may take to create a bucket and load it. By default, it only times out after 60 s without progress.
 	Ready time.Duration
 	// Stop is how long a rebalance that is being stopped may wait for moves that have already begun to switch to the new chain. Default 8 s.
 	Stop time.Duration

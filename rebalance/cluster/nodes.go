@@ -122,7 +122,7 @@ const (
 	NodeNoAgent NodeProblem = "no_agent"
 	// NodeSlow means that the node has answered no request for Limits.Frozen, but still sends something. It counts as up.
 	NodeSlow NodeProblem = "slow"
-	// NodeWarmingUp means that the node is loading a bucket from disk.
+	// NodeWarmingUp means that the node is loading a bucket from disk. It counts as up if it is about to join or return, and serves its other buckets.
 	NodeWarmingUp NodeProblem = "warming_up"
 	// NodeNoBucket means that the node lacks a bucket that it should have. This is normal after a restart, until the manager has
 	// created the bucket again.

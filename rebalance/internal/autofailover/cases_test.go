@@ -194,6 +194,8 @@ func (s *stage) happen(words []string) {
 		}
 	case "saving":
 		s.unsaved = what == "fails"
+	case "loading": // about a node, whose return waits for its warm-up
+		s.node(what).Loading, s.State = true, cluster.Idle
 	case "moves":
 		s.moves = cluster.Outcome(what)
 	case "command": // about a node

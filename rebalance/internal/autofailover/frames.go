@@ -34,6 +34,7 @@ func (s *Service) frame(ctx context.Context, now time.Time) (*frame, error) {
 			continue
 		}
 		if f.Expects(m.Name) {
+			n.Loading = s.Warmups.Of(m.Name) != ""
 			f.Away = append(f.Away, n)
 		}
 		if slices.ContainsFunc(f.Incidents, func(i cluster.Incident) bool { return i.Refused == "" && slices.Contains(i.Nodes, m.Name) }) {

@@ -160,6 +160,9 @@ func (m *returnMachine) failed(err error, now time.Time) {
 func (m *returnMachine) holdsRebuild(f *frame) error {
 	limit := f.Dates.rebuildAt(f.Settings, f.Rebuild).Add(rebuildYields)
 	for _, next := range m.outlook {
+		if f.member(next.Node).Loading && f.At.After(limit) { // a warm-up may take hours
+			continue
+		}
 		if next.Running || next.Obstacle == "" && !next.At.IsZero() && !next.At.After(limit) {
 			return fmt.Errorf("%s is back, and adding it back is faster than rebuilding its replicas", next.Node)
 		}

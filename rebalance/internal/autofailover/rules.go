@@ -60,6 +60,8 @@ type node struct {
 	Witnesses []string
 	// BadDisk means that its disk has failed for long enough to count.
 	BadDisk bool
+	// Loading means that it is failed over, and has been loading a bucket for some time.
+	Loading bool
 }
 
 // suspect reports whether a node has a problem that a failover would solve. Wrong credentials don't count: they affect many nodes at once.

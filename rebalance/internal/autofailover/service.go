@@ -39,9 +39,10 @@ type Parts struct {
 	// Shared means that several managers share the store, which elects the leader.
 	Shared bool
 
-	Health *health.Monitor
-	Agents *remote.Fleet
-	Guard  *nodes.Guard
+	Health  *health.Monitor
+	Agents  *remote.Fleet
+	Guard   *nodes.Guard
+	Warmups *nodes.Warmups
 
 	Orchestrator *orchestrator.Control
 	Snapshot     func() orchestrator.View

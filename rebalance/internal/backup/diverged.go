@@ -18,6 +18,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
+// DivergedConnection begins the name of the DCP connection of [SaveDiverged].
+const DivergedConnection = "shearpin:diverged:"
+
 // SaveDiverged writes the changes that only a node's copies have to a new folder under parent, and returns once they are on disk. The folder
 // has one backup. An empty parent means that there is nowhere to save them.
 func SaveDiverged(ctx context.Context, node kv.Endpoint, parent string, what workercmd.Save) (saved workercmd.Saved, err error) {
@@ -83,7 +86,7 @@ func saveTails(ctx context.Context, node kv.Endpoint, dir string, x *index, what
 	var w changeWriter
 	for _, tail := range what.Tails {
 		if p.conn == nil {
-			conn, err := kv.OpenDCP(ctx, node, kv.DCPOpen{Bucket: what.Bucket, Name: "shearpin:diverged:" + rand.Text(), Role: kv.Producer})
+			conn, err := kv.OpenDCP(ctx, node, kv.DCPOpen{Bucket: what.Bucket, Name: DivergedConnection + rand.Text(), Role: kv.Producer})
 			if err != nil {
 				return err
 			}

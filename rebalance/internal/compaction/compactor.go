@@ -7,12 +7,15 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/stall"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/supervisor"
 )
@@ -20,20 +23,17 @@ import (
 const (
 	// Interval is the time between two checks of the files.
 	Interval = time.Minute
-	// fileLimit is the timeout for compacting one file.
+	// fileLimit is how long a compaction may go without progress. It may have to wait for those of other buckets.
 	fileLimit = 30 * time.Minute
-	// settleLimit is how long a rebalance waits for compactions of the vbuckets that it moves.
-	settleLimit = time.Minute
-	// deletionsKept is how long nodes keep tombstones. Copies that were offline for longer are rebuilt.
-	deletionsKept = 3 * 24 * time.Hour
+	// listLimit is how long a node may take to list its files. Its progress can't be told from the reads of clients, so it needs an end.
+	listLimit = 10 * time.Minute
 )
 
 // Options configure a [Compactor].
 type Options struct {
-	System  *actors.System
 	Buckets *store.Buckets
 	Send    enginecmd.Send
-	// Limit is the timeout for a node's answer.
+	// Limit is how long a node may go without reading from its disk while it lists its files.
 	Limit time.Duration
 	// Default returns the current defaults for all buckets: whether compaction is disabled here, the percentage of a file that must be
 	// unused before it is compacted, and how many files a node compacts at once.
@@ -56,10 +56,13 @@ type Result struct {
 }
 
 // Compactor controls the process that makes nodes compact their files.
-type Compactor struct{ Options }
+type Compactor struct {
+	Options
+	holds holds
+}
 
 // New returns a compactor. It does nothing until its [Compactor.Child] runs.
-func New(o Options) *Compactor { return &Compactor{o} }
+func New(o Options) *Compactor { return &Compactor{Options: o} }
 
 const processName = "compactor"
 
@@ -73,8 +76,7 @@ type process struct {
 	actors.Base
 	*Compactor
 	machine *machine
-	lastID  int
-	settles map[int]actors.From
+	purges  purges
 	// done has the partial results of the running waves.
 	done map[place]*outcome
 }
@@ -87,47 +89,33 @@ type outcome struct {
 
 func newProcess(p *Compactor) *process {
 	_, threshold, perNode := p.Default()
-	return &process{Compactor: p, machine: newMachine(threshold, perNode), settles: map[int]actors.From{}, done: map[place]*outcome{}}
+	return &process{Compactor: p, machine: newMachine(threshold, perNode), done: map[place]*outcome{}}
 }
 
 type (
 	due    struct{}
-	looked struct{ found []found }
-	ended  struct {
+	looked struct {
+		found  []found
+		purges purges
+	}
+	ended struct {
 		file          compactFile
 		before, after uint64
 		skipped       bool
 		err           error
 	}
-	// settleCall is answered when none of these vbuckets is being compacted.
-	settleCall struct {
-		bucket string
-		moving map[uint16]bool
-	}
 )
 
-// found are the files of a bucket on a node, and the vbuckets that move.
+// found are the files of a bucket on a node.
 type found struct {
-	at     place
-	files  map[uint16]kv.FileSize
-	moving map[uint16]bool
+	at    place
+	files map[uint16]kv.FileSize
 	// threshold is the bucket's own threshold, or 0.
 	threshold int
 }
 
 func (p *process) Init(c *actors.Context) error {
 	c.SendAfter(Interval, due{})
-	return nil
-}
-
-func (p *process) HandleCall(c *actors.Context, from actors.From, msg any) error {
-	m, ok := msg.(settleCall)
-	if !ok {
-		return p.Base.HandleCall(c, from, msg)
-	}
-	p.lastID++
-	p.settles[p.lastID] = from
-	p.perform(c, p.machine.settle(p.lastID, m.bucket, m.moving))
 	return nil
 }
 
@@ -140,16 +128,17 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 			c.SendAfter(Interval, due{})
 			break
 		}
-		c.Go(func(ctx context.Context) any { return looked{p.findFiles(ctx)} })
+		purges := p.purges
+		c.Go(func(ctx context.Context) any { return p.findFiles(ctx, purges) })
 	case looked:
-		p.machine.free = map[place]uint64{}
+		p.purges, p.machine.free = m.purges, map[place]uint64{}
 		for _, f := range m.found {
 			if free := p.FreeDisk(f.at.Node, f.at.Bucket); free != nil {
 				p.machine.free[f.at] = *free
 			}
 		}
 		for _, f := range m.found {
-			p.perform(c, p.machine.looked(f.at, f.files, f.moving, f.threshold))
+			p.perform(c, p.machine.looked(f.at, f.files, f.threshold))
 		}
 		c.SendAfter(Interval, due{})
 	case ended:
@@ -187,7 +176,8 @@ func (p *process) perform(c *actors.Context, effects []effect) {
 	for _, effect := range effects {
 		switch e := effect.(type) {
 		case compactFile:
-			c.Go(func(ctx context.Context) any { return p.compact(ctx, e) })
+			purges := p.purges
+			c.Go(func(ctx context.Context) any { return p.compact(ctx, e, purges) })
 		case noRoom:
 			p.account(ended{file: e.compactFile, err: errNoRoom})
 		case waveEnded:
@@ -196,9 +186,6 @@ func (p *process) perform(c *actors.Context, effects []effect) {
 			if sum != nil && sum.Files+sum.Failed > 0 {
 				p.tell(sum)
 			}
-		case answerSettle:
-			p.settles[e.ID].Reply(nil)
-			delete(p.settles, e.ID)
 		}
 	}
 }
@@ -215,64 +202,63 @@ func (p *process) tell(sum *outcome) {
 }
 
 // findFiles asks all servers of all buckets for their files. Those that don't answer are asked again next time.
-func (p *process) findFiles(ctx context.Context) (all []found) {
+func (p *process) findFiles(ctx context.Context, before purges) looked {
 	docs, err := p.Buckets.List(ctx)
 	if err != nil {
 		p.Log.With("part", processName).Warn("buckets_not_read", "err", err)
+		return looked{purges: before}
 	}
+	all := looked{purges: before.after(docs, time.Now())}
 	for _, doc := range docs {
 		disabled, threshold := p.Settings(ctx, doc.Name)
 		if disabled {
 			continue
 		}
 		answers, failed := engineconn.Each(doc.Servers, func(node string) (map[uint16]kv.FileSize, error) {
-			return enginecmd.Ask(ctx, p.Send, p.Limit, node, doc.Name, enginecmd.ReadFiles{})
+			return p.listFiles(ctx, place{doc.Name, node})
 		})
 		if failed != nil {
 			p.Log.With("part", processName, "bucket", doc.Name).Debug("files_not_read", "err", failed)
 		}
-		moving := movingVBuckets(doc)
 		for node, files := range answers {
-			all = append(all, found{place{doc.Name, node}, files, moving, threshold})
+			all.found = append(all.found, found{place{doc.Name, node}, files, threshold})
 		}
 	}
 	return all
 }
 
-// movingVBuckets returns the vbuckets whose chains will change.
-func movingVBuckets(doc store.BucketDoc) map[uint16]bool {
-	moving := map[uint16]bool{}
-	for vb, chain := range doc.Target {
-		if vb >= len(doc.Map) || !doc.Map[vb].Equal(chain) {
-			moving[uint16(vb)] = true
-		}
-	}
-	return moving
+// listFiles asks a node for the sizes of its files. It has to open each of them for that.
+func (p *process) listFiles(ctx context.Context, at place) (files map[uint16]kv.FileSize, err error) {
+	err = stall.Limit{After: p.Limit}.Run(ctx, p.counters(at, "ep_io_total_read_bytes"), func(ctx context.Context) (err error) {
+		files, err = enginecmd.Ask(ctx, p.Send, listLimit, at.Node, at.Bucket, enginecmd.ReadFiles{})
+		return err
+	})
+	return files, err
 }
 
-// compact makes a node compact one file, unless its vbucket is about to move.
-func (p *process) compact(ctx context.Context, f compactFile) ended {
+func (p *process) counters(at place, prefix string) func(context.Context) (string, error) {
+	return enginecmd.Counters(p.Send, at.Node, at.Bucket, "", func(name string) bool { return strings.HasPrefix(name, prefix) })
+}
+
+// compact makes a node compact one file, unless its vbucket is moving.
+func (p *process) compact(ctx context.Context, f compactFile, purges purges) ended {
 	e := ended{file: f}
 	if disabled, _, _ := p.Default(); disabled { // it may have been disabled since the last check
 		e.skipped = true
 		return e
 	}
 	doc, err := p.Buckets.Get(ctx, f.Bucket)
-	if err != nil || movingVBuckets(doc)[f.VB] {
+	if err != nil || p.holds.has(f.Bucket, f.VB) {
 		e.skipped, e.err = true, err
 		return e
 	}
-	is, err := enginecmd.Ask(ctx, p.Send, fileLimit, f.Node, f.Bucket, enginecmd.Compact{VB: f.VB, Purge: time.Now().Add(-deletionsKept)})
-	e.before, e.after, e.err = is.Before, is.After, err
-	return e
-}
-
-// Settle waits until no vbucket that will move is being compacted. The document must already have the fast-forward map.
-func (p *Compactor) Settle(ctx context.Context, doc store.BucketDoc) {
-	ctx, cancel := context.WithTimeout(ctx, settleLimit)
-	defer cancel()
-	_, err := p.System.Whereis(processName).Call(ctx, settleCall{doc.Name, movingVBuckets(doc)})
-	if err != nil && !errors.Is(err, context.Canceled) {
-		p.Log.With("part", processName, "bucket", doc.Name).Warn("compaction_still_runs", "err", err)
+	e.err = stall.Limit{After: fileLimit}.Run(ctx, p.counters(f.place, "ep_io_compaction_"), func(ctx context.Context) error {
+		is, err := enginecmd.Ask(ctx, p.Send, 0, f.Node, f.Bucket, enginecmd.Compact{VB: f.VB, Purge: purges.before(doc, time.Now())})
+		e.before, e.after = is.Before, is.After
+		return err
+	})
+	if errors.Is(e.err, mcbp.StatusNotMyVBucket) || e.err != nil && p.holds.has(f.Bucket, f.VB) { // a move has deleted the copy
+		e.skipped, e.err = true, nil
 	}
+	return e
 }

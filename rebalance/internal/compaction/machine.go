@@ -2,14 +2,12 @@ package compaction
 
 import (
 	"cmp"
-	"maps"
 	"slices"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 )
 
-// machine decides which files are compacted, and when: those with the most unused space first, a few at a time per node, and none of a
-// vbucket that moves.
+// machine decides which files are compacted, and when: those with the most unused space first, and a few at a time per node.
 type machine struct {
 	// threshold is the percentage of a file that must be unused, perNode the limit per node.
 	threshold, perNode int
@@ -19,7 +17,6 @@ type machine struct {
 	free map[place]uint64
 	// failed are the files that could not be compacted last time. They are tried last.
 	failed  map[compactFile]bool
-	settles []*waiter
 	effects []effect
 }
 
@@ -38,13 +35,6 @@ type wave struct {
 // maxFailures is the number of failures after which the rest of a wave is dropped.
 const maxFailures = 3
 
-// waiter waits for the compactions of vbuckets that are about to move.
-type waiter struct {
-	id     int
-	bucket string
-	moving map[uint16]bool
-}
-
 // leastFile is the size in bytes below which compaction is not worth it.
 const leastFile = 128 << 10
 
@@ -61,14 +51,11 @@ type (
 	noRoom struct{ compactFile }
 	// waveEnded means that the compactions of a bucket on a node have ended.
 	waveEnded struct{ place }
-	// answerSettle answers a caller of machine.settle.
-	answerSettle struct{ ID int }
 )
 
-func (compactFile) isEffect()  {}
-func (noRoom) isEffect()       {}
-func (waveEnded) isEffect()    {}
-func (answerSettle) isEffect() {}
+func (compactFile) isEffect() {}
+func (noRoom) isEffect()      {}
+func (waveEnded) isEffect()   {}
 
 func newMachine(threshold, perNode int) *machine {
 	return &machine{threshold: threshold, perNode: perNode, waves: map[place]*wave{}, failed: map[compactFile]bool{}}
@@ -91,14 +78,14 @@ func roomFor(f kv.FileSize) uint64 { return 2 * f.Data }
 // idle reports whether a place has no wave.
 func (m *machine) idle(at place) bool { return m.waves[at] == nil }
 
-// looked starts a wave for the files of an idle place. moving are the vbuckets that move. threshold is the bucket's own, or 0.
-func (m *machine) looked(at place, files map[uint16]kv.FileSize, moving map[uint16]bool, threshold int) []effect {
+// looked starts a wave for the files of an idle place. threshold is the bucket's own, or 0.
+func (m *machine) looked(at place, files map[uint16]kv.FileSize, threshold int) []effect {
 	if !m.idle(at) {
 		return nil
 	}
 	wave := &wave{running: map[uint16]bool{}, files: files}
 	for vb, size := range files {
-		if fragmented(size, cmp.Or(threshold, m.threshold)) && !moving[vb] {
+		if fragmented(size, cmp.Or(threshold, m.threshold)) {
 			wave.waiting = append(wave.waiting, vb)
 		}
 	}
@@ -129,19 +116,6 @@ func (m *machine) ended(f compactFile, failed bool) []effect {
 		}
 	}
 	m.advance(f.Node)
-	m.answer()
-	return m.take()
-}
-
-// settle drops waiting compactions of vbuckets that are about to move, and answers when the running ones are done.
-func (m *machine) settle(id int, bucket string, moving map[uint16]bool) []effect {
-	for at, wave := range m.waves {
-		if at.Bucket == bucket {
-			wave.waiting = slices.DeleteFunc(wave.waiting, func(vb uint16) bool { return moving[vb] })
-		}
-	}
-	m.settles = append(m.settles, &waiter{id, bucket, moving})
-	m.answer()
 	return m.take()
 }
 
@@ -189,17 +163,4 @@ func (m *machine) advance(node string) {
 			m.effects = append(m.effects, waveEnded{at})
 		}
 	}
-}
-
-// answer answers waiters that are done.
-func (m *machine) answer() {
-	m.settles = slices.DeleteFunc(m.settles, func(s *waiter) bool {
-		for at, wave := range m.waves {
-			if at.Bucket == s.bucket && slices.ContainsFunc(slices.Collect(maps.Keys(wave.running)), func(vb uint16) bool { return s.moving[vb] }) {
-				return false
-			}
-		}
-		m.effects = append(m.effects, answerSettle{s.id})
-		return true
-	})
 }

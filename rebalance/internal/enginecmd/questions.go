@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
+	"github.com/shearpin/shearpin/rebalance/internal/stall"
 	"github.com/shearpin/shearpin/rebalance/internal/verify"
 )
 
@@ -28,6 +30,17 @@ func (c ReadStats) Do(ctx context.Context, at Engine) (all []Stat, err error) {
 	err = at.Stats(ctx, c.Group, func(key, value string) { all = append(all, Stat{key, value}) })
 	return all, err
 }
+
+// Counters returns a function that reads the wanted statistics of a group, as a text that changes when they do. It is for [stall.Limit.Run].
+func Counters(send Send, node, bucket, group string, wanted func(name string) bool) func(context.Context) (string, error) {
+	return func(ctx context.Context) (string, error) {
+		all, err := Ask(ctx, send, countersLimit, node, bucket, ReadStats{Group: group})
+		return fmt.Sprint(slices.DeleteFunc(all, func(s Stat) bool { return !wanted(s[0]) })), err
+	}
+}
+
+// countersLimit keeps one lost answer from hiding all later progress.
+const countersLimit = 2 * stall.Interval
 
 // ReadCopies asks for all copies of the bucket, by vbucket. With Items, the engine also counts documents and bytes, for which it opens
 // every copy's file.

@@ -34,6 +34,8 @@ type Parts struct {
 	Store   store.Store
 	// DivergedFolder is as in [cluster.Config].
 	DivergedFolder string
+	// TotalSave means that the user has set Limits.Apply, which then limits a whole save of diverged changes.
+	TotalSave bool
 
 	Age     *nodes.StoreAge
 	Workers *nodes.Workers

@@ -4,14 +4,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/diverged"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
+	"github.com/shearpin/shearpin/rebalance/internal/stall"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -38,14 +41,20 @@ func (s saver) KeepMarks(ctx context.Context, bucket string, marks []diverged.Ma
 func (s saver) Save(ctx context.Context, node string, what workercmd.Save) error {
 	p := s.parts
 	_, beside := p.Members.AgentOf(node)
-	saved, err := workercmd.WithTimeout(ctx, p.Limits.Apply, func(ctx context.Context) (workercmd.Saved, error) {
+	sent := enginecmd.Counters(p.Guard.SendFor(nodes.Look), node, what.Bucket, "dcp", func(name string) bool {
+		return strings.Contains(name, backup.DivergedConnection) && strings.HasSuffix(name, ":items_sent")
+	})
+	var saved workercmd.Saved
+	err := stall.Limit{After: p.Limits.Apply, Total: p.TotalSave}.Run(ctx, sent, func(ctx context.Context) (err error) {
 		ctx, done := p.Health.While(ctx, node)
 		defer done()
 		if beside {
-			return p.Fleet.Remote.Save(ctx, node, what)
+			saved, err = p.Fleet.Remote.Save(ctx, node, what)
+			return err
 		}
 		endpoint, _ := p.Members.Endpoint(node) // the node has just answered
-		return backup.SaveDiverged(ctx, endpoint, p.DivergedFolder, what)
+		saved, err = backup.SaveDiverged(ctx, endpoint, p.DivergedFolder, what)
+		return err
 	})
 	switch {
 	case errors.Is(err, remote.ErrOldAgent):

@@ -248,6 +248,10 @@ func (m *Machine) Answered(id int, value any, err error) []Effect {
 	case m.step() == cluster.StepDelete:
 		m.leave(Failure{Why: Refused, Node: r.node, Err: err})
 	case errors.Is(err, context.DeadlineExceeded):
+		// The query may be behind a command that waits for a slow disk. The health checks notice a dead node, and the watchdog a hang.
+		if query, ok := r.command.(workercmd.ReadBackfill); ok {
+			return []Effect{m.timer(Poll, query.Consumer, lastPoll)}
+		}
 		return m.fail(Failure{Why: Unanswered, Node: r.node, Detail: r.String(), Err: err})
 	default:
 		return m.fail(Failure{Why: Refused, Node: r.node, Err: err})

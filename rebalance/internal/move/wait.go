@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/stall"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
@@ -19,7 +20,10 @@ type waits struct {
 	backfills []*backfill
 	// probes are the nodes that were asked about their progress, by ID; seqnos has their last answers.
 	probes map[int]string
-	seqnos map[string]workercmd.Seqnos
+	seqnos map[string]stall.Watch[workercmd.Seqnos]
+	// produced are the producer's copies when the step began to stand still. queues are keyed by consumer.
+	produced map[uint16]workercmd.Copy
+	queues   map[string]*queue
 	// refusals are keyed by consumer.
 	refusals map[string]refusal
 }
@@ -39,7 +43,7 @@ func (r request) String() string {
 
 func newWaits(s cluster.Step) waits {
 	return waits{
-		step: s, open: map[int]request{}, probes: map[int]string{}, seqnos: map[string]workercmd.Seqnos{}, refusals: map[string]refusal{},
+		step: s, open: map[int]request{}, probes: map[int]string{}, seqnos: map[string]stall.Watch[workercmd.Seqnos]{}, refusals: map[string]refusal{},
 	}
 }
 
@@ -115,9 +119,10 @@ func (w *waits) probeAnswered(id int, value any, err error) bool {
 	case cluster.StepBackfill:
 		now.Persisted = 0 // may be far behind what has arrived
 	}
-	before, again := w.seqnos[node]
-	w.seqnos[node] = now
-	return again && now != before
+	watch := w.seqnos[node]
+	advanced := watch.Advanced(now)
+	w.seqnos[node] = watch
+	return advanced
 }
 
 func (w *waits) backfill(consumer string) *backfill {

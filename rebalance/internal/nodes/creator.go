@@ -18,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -62,7 +63,7 @@ func (n *Creator) deleteEmpty(ctx context.Context, bucket, node string) error {
 // it again if there are none. If that is interrupted, the next call deletes it.
 func (n *Creator) copiesLeftOn(ctx context.Context, node string, config cluster.BucketConfig) (map[uint16]kv.VBucketInfo, error) {
 	at := bucketOn{config.Name, node}
-	made, err := n.createOn(ctx, node, config)
+	made, err := workercmd.WithTimeout(ctx, n.nodes.Limits.Ready, func(ctx context.Context) (bool, error) { return n.createOn(ctx, node, config) })
 	made = made || n.nodes.Age.isOpened(at)
 	defer func() { n.nodes.Age.setOpened(at, made && ctx.Err() != nil) }()
 	if err != nil {
@@ -116,16 +117,16 @@ func (n *Creator) createOn(ctx context.Context, node string, config cluster.Buck
 	return made, err
 }
 
-// onTurn calls f once no other attempt to create, change or delete the bucket on the node is running.
+// onTurn calls f once no other attempt to create, change or delete the bucket on the node is running. Both may take as long as a warm-up.
 func (n *Creator) onTurn(ctx context.Context, bucket, node string, f func(ctx context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, n.nodes.Limits.Ready)
-	defer cancel()
-	done, err := n.nodes.creating.Take(ctx, bucket, node)
-	if err != nil {
-		return err
-	}
-	defer done()
-	return f(ctx)
+	return n.nodes.Warmups.Await(ctx, node, []string{bucket}, func(ctx context.Context) error {
+		done, err := n.nodes.creating.Take(ctx, bucket, node)
+		if err != nil {
+			return err
+		}
+		defer done()
+		return f(ctx)
+	})
 }
 
 // create reports whether the bucket is new on the node. After an error, the bucket may or may not exist. The caller must hold the bucket's lock for the
@@ -146,8 +147,15 @@ func (n *Creator) create(ctx context.Context, node string, config cluster.Bucket
 	return false, n.checkPublisher(ctx, publish.Parse(is.Map, config.Name), node, config.Name)
 }
 
-// CreateAgain recreates a bucket on a node that has lost it. The copies come from the node's disk.
+// CreateAgain is [Creator.LoadAgain] for callers that have other work, and try again later. It doesn't wait for the end of a long warm-up.
 func (n *Creator) CreateAgain(ctx context.Context, bucket, node string) error {
+	ctx, cancel := context.WithTimeout(ctx, n.nodes.Limits.Ready)
+	defer cancel()
+	return n.LoadAgain(ctx, bucket, node)
+}
+
+// LoadAgain recreates a bucket on a node that has lost it, and returns when the copies have been loaded from the node's disk.
+func (n *Creator) LoadAgain(ctx context.Context, bucket, node string) error {
 	return n.onTurn(ctx, bucket, node, func(ctx context.Context) error {
 		config, err := n.Config(ctx, bucket) // read under the lock, because the bucket may have been deleted while we waited
 		if err != nil {

@@ -3,7 +3,7 @@ package nodes
 import (
 	"context"
 	"errors"
-	"maps"
+	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -17,6 +17,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/stall"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // When a node dies, a rebalance first sees a closed connection. That does not tell which end failed, or why. When a node freezes, it sees
@@ -28,8 +30,7 @@ type NeededNodes struct {
 	Names []string
 	// changed delivers changes of node state to [NeededNodes.Why].
 	changed *actors.Bus[cluster.NodeChanged]
-	// Patience is how long a node may be down before the first move, since it may be restarting, and how long a full node may persist
-	// nothing new, since it may be making room.
+	// Patience is how long a node may be down before the first move, since it may be restarting. See also [NeededNodes.FullTimeout].
 	Patience time.Duration
 }
 
@@ -156,23 +157,39 @@ func (n *NeededNodes) Full(name string) bool {
 	return n.nodes.Health.Node(name).Problem == cluster.NodeFull
 }
 
-// FullNode tracks whether a full node still makes progress.
-type FullNode struct {
-	// Persisted has the persisted seqnos of the copies that it is receiving. They last changed at since.
-	Persisted map[uint16]uint64
-	since     time.Time
+// FullTimeout returns how long a full node may persist nothing. If it has data for a disk that reports no errors, it is only slowing its producers
+// down: engines report seqnos after each batch, which may be half of the quota. The timeout is still shorter than the moves', whose error would not
+// name the cause.
+func (n *NeededNodes) FullTimeout(name string, full *FullNode) time.Duration {
+	if is, limits := n.nodes.Health.Node(name), n.nodes.Limits.Move; full.unpersisted && !is.DiskFails {
+		return max(n.Patience, min(limits.Backfill, limits.Persistence)/2)
+	}
+	return n.Patience
 }
 
-// StuckFor takes the current persisted seqnos, and returns how long they have not changed. Data that is not on disk does not count as
-// progress: it uses memory that the node can't free.
-func (f *FullNode) StuckFor(persisted map[uint16]uint64, now time.Time) time.Duration {
-	if f.Persisted == nil || !maps.Equal(persisted, f.Persisted) {
-		f.Persisted, f.since = persisted, now
+// FullNode tracks whether a full node still makes progress.
+type FullNode struct {
+	// persisted is the sum of its persisted seqnos, and unpersisted means that it has more in memory.
+	persisted   uint64
+	unpersisted bool
+	watch       stall.Watch[string]
+}
+
+// StuckFor takes the vbuckets that the node is receiving, and its copies, nil if it has not answered. It returns how long no move has ended and nothing
+// has been persisted. Data that is not on disk does not count as progress: it uses memory that the node can't free.
+func (f *FullNode) StuckFor(receiving []uint16, copies map[uint16]workercmd.Copy, now time.Time) time.Duration {
+	if copies != nil {
+		f.persisted, f.unpersisted = 0, false
 	}
-	if len(persisted) == 0 {
+	for _, is := range copies {
+		f.persisted += is.Persisted
+		f.unpersisted = f.unpersisted || is.Persisted < is.HighSeqno
+	}
+	idle := f.watch.Idle(fmt.Sprint(receiving, f.persisted), now)
+	if len(receiving) == 0 {
 		return 0
 	}
-	return now.Sub(f.since)
+	return idle
 }
 
 // lostConnection reports whether an error may come from a node that has died.

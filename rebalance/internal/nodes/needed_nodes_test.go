@@ -13,20 +13,29 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 func TestAFullNodeIsStuckWhenItWritesNothing(t *testing.T) {
 	now := time.Unix(1000, 0)
 	var full FullNode
-	after := func(passed time.Duration, persisted map[uint16]uint64) time.Duration {
+	after := func(passed time.Duration, copies map[uint16]workercmd.Copy, receiving ...uint16) time.Duration {
 		now = now.Add(passed)
-		return full.StuckFor(persisted, now)
+		return full.StuckFor(receiving, copies, now)
 	}
-	assert.Zero(t, after(0, map[uint16]uint64{1: 10, 2: 0}))
-	assert.Equal(t, 4*time.Second, after(4*time.Second, map[uint16]uint64{1: 10, 2: 0}))
-	assert.Zero(t, after(time.Second, map[uint16]uint64{1: 10, 2: 1}), "it makes room")
-	assert.Zero(t, after(time.Minute, map[uint16]uint64{2: 1}), "a move is done")
-	assert.Zero(t, after(time.Minute, map[uint16]uint64{}), "it is to receive nothing")
+	copies := func(high, persisted uint64) map[uint16]workercmd.Copy {
+		return map[uint16]workercmd.Copy{1: {HighSeqno: 10, Persisted: 10}, 7: {HighSeqno: high, Persisted: persisted}}
+	}
+	assert.Zero(t, after(0, copies(0, 0), 1, 2))
+	assert.False(t, full.unpersisted)
+	assert.Equal(t, 4*time.Second, after(4*time.Second, copies(5, 0), 1, 2))
+	assert.Equal(t, 5*time.Second, after(time.Second, nil, 1, 2), "it does not answer")
+	assert.True(t, full.unpersisted)
+	assert.Zero(t, after(time.Second, copies(5, 1), 1, 2), "it makes room")
+	assert.Zero(t, after(time.Minute, copies(5, 1), 2), "a move is done")
+	for range 2 {
+		assert.Zero(t, after(time.Minute, copies(5, 1)), "it is to receive nothing")
+	}
 }
 
 func TestTheNodesOfAnError(t *testing.T) {

@@ -51,6 +51,9 @@ func (n *Nodes) NodeStatuses() []cluster.NodeStatus {
 				is.Problem, is.Reason = cluster.NodeFull, "its disk was full before its engine restarted, and no agent has measured it since; add the node back once there is room"
 			}
 		}
+		if loading := n.Warmups.Of(node.Name); loading != "" && (is.Problem == "" || is.Problem == cluster.NodeWarmingUp) {
+			is.Problem, is.Reason = cluster.NodeWarmingUp, "it is loading from disk: "+loading
+		}
 		statuses[i] = NodeStatus(is)
 		if node.Agent == "" {
 			continue

@@ -9,10 +9,12 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
+	"github.com/shearpin/shearpin/rebalance/internal/stall"
 )
 
 // A restarted KV engine has no buckets, and does not let clients in when they are created again. To keep the outage short, a connection to
@@ -142,6 +144,7 @@ func (w *nodeWatch) run(ctx context.Context) {
 	defer func() { _ = line.Close() }()
 	var last *enginecmd.Looked // nil until the node has had the bucket
 	away, lostBucket := false, false
+	var read time.Time // when the progress of a warm-up was last read
 	for ctx.Err() == nil {
 		asked := time.Now()
 		w.admitted.Store(false)
@@ -162,6 +165,10 @@ func (w *nodeWatch) run(ctx context.Context) {
 			}
 		}
 		if err != nil {
+			if errors.Is(err, mcbp.StatusTemporaryFailure) && time.Since(read) >= stall.Interval {
+				read = time.Now()
+				_, _ = w.nodes.Warmups.read(ctx, bucketOn(w.watchNode)) // only for the status
+			}
 			away = true
 			w.nodes.Age.away(bucketOn(w.watchNode))
 			select {
@@ -170,6 +177,7 @@ func (w *nodeWatch) run(ctx context.Context) {
 			}
 			continue
 		}
+		w.nodes.Warmups.forget(bucketOn(w.watchNode))
 		w.nodes.Durable.note(bucketOn(w.watchNode), is.DurableReplicas)
 		restarted := !is.Admits && !w.admitted.Load() && (lostBucket || last != nil && (is.Load != last.Load || is.Load == ""))
 		last = &is

@@ -142,7 +142,7 @@ func (a *restoring) fromCopies(ctx context.Context) (doc store.BucketDoc, err er
 	members := lists.Exclude(settings.NamesOf(a.Members.All()), a.without...)
 	answers, err := engineconn.OnNodes(members, "asking for copies", func(node string) (map[uint16]kv.VBucketInfo, error) {
 		if a.disaster { // no manager has been there to load the bucket from disk
-			if err := a.Creator.CreateAgain(ctx, a.bucket, node); err != nil {
+			if err := a.Creator.LoadAgain(ctx, a.bucket, node); err != nil {
 				return nil, err
 			}
 		}

@@ -458,7 +458,11 @@ func (c *Control) lacksCopies(ctx context.Context, name, at string, others []str
 		if !slices.Contains(doc.Map.Nodes(), name) {
 			continue
 		}
-		copies, err := workercmd.WithTimeout(ctx, c.Limits.Ready, func(ctx context.Context) (map[uint16]kv.VBucketInfo, error) { return c.copiesAt(ctx, doc, at) })
+		var copies map[uint16]kv.VBucketInfo
+		err := c.Warmups.Await(ctx, at, []string{doc.Name}, func(ctx context.Context) (err error) {
+			copies, err = c.copiesAt(ctx, doc, at)
+			return err
+		})
 		if err != nil {
 			return "", err
 		}

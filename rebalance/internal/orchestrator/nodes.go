@@ -82,20 +82,26 @@ const warmUpInterval = 500 * time.Millisecond
 
 // AddBack implements Cluster.AddBack. Other operations can run while it waits for the node's warm-up.
 func (c *Control) AddBack(ctx context.Context, name string, edit func(*cluster.Member)) error {
-	for deadline := time.Now().Add(c.Limits.Ready); ; {
-		err := c.Exclusively(ctx, "add back "+name, func(ctx context.Context) error { return c.addBack(ctx, name, edit) })
-		// An engine that has just answered is not gone, even if the health check hasn't seen it yet.
-		gone := !errors.Is(err, mcbp.StatusTemporaryFailure) &&
-			slices.ContainsFunc(c.NodeStatuses(), func(n cluster.NodeStatus) bool { return n.Node == name && n.Gone() })
-		if !nodes.MayBeWarmingUp(err) || gone || time.Now().After(deadline) {
-			return err
-		}
-		select {
-		case <-time.After(warmUpInterval):
-		case <-ctx.Done():
-			return errors.Join(err, context.Cause(ctx))
-		}
+	buckets, err := c.Buckets.Choose(ctx, nil)
+	if err != nil {
+		return err
 	}
+	return c.Warmups.Await(ctx, name, buckets, func(loading context.Context) error {
+		for { // the end of the wait doesn't interrupt an attempt
+			err := c.Exclusively(ctx, "add back "+name, func(ctx context.Context) error { return c.addBack(ctx, name, edit) })
+			// An engine that has just answered is not gone, even if the health check hasn't seen it yet.
+			gone := !errors.Is(err, mcbp.StatusTemporaryFailure) &&
+				slices.ContainsFunc(c.NodeStatuses(), func(n cluster.NodeStatus) bool { return n.Node == name && n.Gone() })
+			if !nodes.MayBeWarmingUp(err) || gone {
+				return err
+			}
+			select {
+			case <-time.After(warmUpInterval):
+			case <-loading.Done():
+				return errors.Join(err, context.Cause(ctx))
+			}
+		}
+	})
 }
 
 func (c *Control) addBack(ctx context.Context, name string, edit func(*cluster.Member)) error {

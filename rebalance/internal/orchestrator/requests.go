@@ -40,6 +40,7 @@ type Parts struct {
 	Workers      *nodes.Workers
 	Creator      *nodes.Creator
 	Demoter      *nodes.Demoter
+	Warmups      *nodes.Warmups
 	Durable      *nodes.DurableReplicas
 	Engines      *nodes.Engines
 	Eraser       *erase.Eraser

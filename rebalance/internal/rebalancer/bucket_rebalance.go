@@ -130,7 +130,6 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 	}
 	w.servers = target.Servers
 	w.Buckets.Changed(w.name)
-	w.Compactor.Settle(ctx, target)
 	if err := w.plan(target); err != nil {
 		return err
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/move"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/stall"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -33,6 +34,8 @@ type moveProcess struct {
 	// step is the current step, since is when it began.
 	step  cluster.Step
 	since time.Time
+	// advanced is when the move last made progress.
+	advanced time.Time
 }
 
 // timerSlot holds one timer at a time. A new timer replaces the one from the step before.
@@ -55,6 +58,12 @@ const tellPause = time.Second
 
 // The messages between a rebalancer and its moves.
 type (
+	// copiesWanted comes from a move that stands still. All moves of the bucket get the answers, as copiesRead.
+	copiesWanted struct{ nodes []string }
+	copiesRead   struct {
+		bucket, node string
+		copies       map[uint16]workercmd.Copy
+	}
 	moveBegin       struct{}
 	moveTell        struct{}
 	moveStop        struct{}
@@ -84,6 +93,7 @@ func newMove(parts *Parts, bucket string, plan move.Plan, token workercmd.Token,
 }
 
 func (m *moveProcess) Init(c *actors.Context) error {
+	m.Compactor.Hold(c.Ctx(), m.bucket, m.plan.VB)
 	c.Continue(moveBegin{})
 	return nil
 }
@@ -97,6 +107,11 @@ func (m *moveProcess) HandleInfo(c *actors.Context, msg any) error {
 	case moveTell:
 		c.SendAfter(tellPause, moveTell{})
 		c.Send(m.parent, moveWaits{m.plan.VB, m.machine.WaitsFor(), m.machine.Missing()})
+		if nodes := m.machine.WantsCopies(); len(nodes) > 0 && c.Clock().Now().Sub(m.advanced) >= stall.Interval {
+			c.Send(m.parent, copiesWanted{nodes})
+		}
+	case copiesRead:
+		return m.perform(c, m.machine.CopiesRead(msg.node, msg.copies))
 	case actors.Response:
 		id, _ := msg.Tag.(int)
 		value, err := responseOf(msg)
@@ -158,6 +173,9 @@ func (m *moveProcess) perform(c *actors.Context, effects []move.Effect) error {
 		case move.BackfillDone:
 			c.Send(m.parent, backfillDone{m.plan.VB})
 		case move.SetTimer:
+			if e.Timer.Kind == move.Watchdog {
+				m.advanced = c.Clock().Now()
+			}
 			slot := timerSlot{e.Timer.Kind, e.Timer.Node}
 			m.timers[slot].Stop()
 			m.timers[slot] = c.SendAfter(e.After, timerDue{e.Timer, c.Clock().Now().Add(e.After)})

@@ -1,6 +1,7 @@
 package rebalancer
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -12,6 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/move"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/stall"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
@@ -33,6 +35,8 @@ type mover struct {
 	counting      map[string][]uint16
 	counted       time.Time
 	carriedBefore uint64
+	// queried is when each node was last asked for its copies.
+	queried map[string]time.Time
 	// over means that the moves have ended. err is why, or nil if every move is done or aborted.
 	over bool
 	err  error
@@ -54,7 +58,7 @@ func newMover(parts *Parts, account *account, bucket string, token workercmd.Tok
 	return &mover{
 		Parts: parts, account: account, bucket: bucket, token: token, log: parts.Logs.Part("mover", "bucket", bucket, "epoch", token.Epoch),
 		machine: move.NewMover(plans, parts.Limits.Schedule), planned: len(plans),
-		moves: map[uint16]*actors.PID{}, vbs: map[*actors.PID]uint16{}, callers: map[int]abortCaller{},
+		moves: map[uint16]*actors.PID{}, vbs: map[*actors.PID]uint16{}, callers: map[int]abortCaller{}, queried: map[string]time.Time{},
 	}
 }
 
@@ -82,6 +86,14 @@ func (m *mover) take(c *actors.Context, msg any) {
 		effects = m.machine.Check()
 	case backfillDone:
 		effects = m.machine.BackfillDone(msg.vb)
+	case copiesWanted:
+		m.readCopies(c, msg.nodes)
+	case copiesRead:
+		if msg.bucket == m.bucket && msg.copies != nil {
+			for _, pid := range m.moves {
+				c.Send(pid, msg)
+			}
+		}
 	case moveEnded:
 		effects = m.ended(c, msg)
 	case moveAbortRefused:
@@ -90,6 +102,21 @@ func (m *mover) take(c *actors.Context, msg any) {
 		effects = m.moveDied(c, msg)
 	}
 	m.perform(c, effects)
+}
+
+// readCopies asks nodes for their copies, unless it has just done so for another move.
+func (m *mover) readCopies(c *actors.Context, nodes []string) {
+	now := c.Clock().Now()
+	for _, node := range nodes {
+		if now.Sub(m.queried[node]) < stall.Interval {
+			continue
+		}
+		m.queried[node] = now
+		c.Go(func(ctx context.Context) any {
+			answers, _ := m.Workers.Query(ctx, m.bucket, []string{node}) // no answer is no progress
+			return copiesRead{m.bucket, node, answers[node].Copies}
+		})
+	}
 }
 
 // fail ends the moves for a reason that none of them reported. Moves that are being stopped go on.

@@ -61,11 +61,11 @@ type (
 	permissionEnded struct{ err error }
 	// nodeDue means that a node that was down has had time to return.
 	nodeDue struct{ node string }
-	// fullDue means that it is time to poll a full node. fullLooked has its persisted seqnos, or nil if it has not answered.
+	// fullDue means that it is time to poll a full node. fullLooked has its copies, or nil if it has not answered.
 	fullDue    struct{ node string }
 	fullLooked struct {
-		node      string
-		persisted map[uint16]uint64
+		node   string
+		copies map[uint16]workercmd.Copy
 	}
 	// explained says why the rebalance has failed.
 	explained struct{ err error }
@@ -157,7 +157,7 @@ func (r *rebalancer) handle(c *actors.Context, msg any) error {
 		return r.obey(c, r.abort.nodeRestarted(m.Node))
 	case Stop:
 		r.stop(c)
-	case ThrottleChanged, throttleDue, backfillDone, moveEnded, moveAbortRefused, actors.Exit:
+	case ThrottleChanged, throttleDue, copiesWanted, copiesRead, backfillDone, moveEnded, moveAbortRefused, actors.Exit:
 		if r.mover != nil {
 			r.mover.take(c, m)
 		}
@@ -260,17 +260,10 @@ func (r *rebalancer) lookAtFull(c *actors.Context, name string) {
 		delete(r.full, name)
 		return
 	}
-	bucket, vbs := r.at.name, r.machine.ReceivedBy(name)
+	bucket := r.at.name
 	c.Go(func(ctx context.Context) any {
-		answers, err := r.Workers.Query(ctx, bucket, []string{name})
-		if err != nil {
-			return fullLooked{node: name}
-		}
-		persisted := map[uint16]uint64{}
-		for _, vb := range vbs {
-			persisted[vb] = answers[name].Copies[vb].Persisted
-		}
-		return fullLooked{name, persisted}
+		answers, _ := r.Workers.Query(ctx, bucket, []string{name}) // no answer is no progress
+		return fullLooked{name, answers[name].Copies}
 	})
 }
 
@@ -279,10 +272,8 @@ func (r *rebalancer) fullLooked(c *actors.Context, m fullLooked) error {
 	if full == nil || !r.inMoves || r.abort.stopping {
 		return nil
 	}
-	if m.persisted == nil {
-		m.persisted = full.Persisted
-	}
-	if full.StuckFor(m.persisted, c.Clock().Now()) >= r.needed.Patience && r.needed.Full(m.node) {
+	stuck := full.StuckFor(r.machine.ReceivedBy(m.node), m.copies, c.Clock().Now())
+	if r.needed.Full(m.node) && stuck >= r.needed.FullTimeout(m.node, full) {
 		return r.obey(c, r.abort.nodeFailed(nodes.Hopeless, nodes.DownError(nodes.NodeStatus(r.Health.Node(m.node)), nil), true))
 	}
 	c.SendAfter(tickPause, fullDue{m.node})

@@ -1,0 +1,69 @@
+package move
+
+import (
+	"slices"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/stall"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+)
+
+// A copy may stand still for a long time although nothing is wrong. An engine runs at most 64 backfills for a connection and queues the rest,
+// and a disk persists one vbucket after another. After an add-back, hundreds of replicas may be ahead of a move. So their progress counts as the
+// move's, but only up to the seqnos that the producer had when the move began to wait: otherwise the writes of clients would hide a hang for ever.
+
+// queue is the data from the move's producer that one consumer had yet to persist.
+type queue struct {
+	// ends has the producer's seqnos, by vbucket.
+	ends  map[uint16]uint64
+	watch stall.Watch[uint64]
+}
+
+func newQueue(producer, consumer map[uint16]workercmd.Copy) *queue {
+	q := &queue{ends: map[uint16]uint64{}}
+	for vb, is := range consumer {
+		if active := producer[vb]; active.State == mcbp.VBucketActive && is.Persisted < active.HighSeqno {
+			q.ends[vb] = active.HighSeqno
+		}
+	}
+	return q
+}
+
+// advanced reports whether the consumer has received or persisted more of the queue.
+func (q *queue) advanced(consumer map[uint16]workercmd.Copy) bool {
+	var done uint64
+	for vb, end := range q.ends {
+		done += min(consumer[vb].HighSeqno, end) + min(consumer[vb].Persisted, end)
+	}
+	return q.watch.Advanced(done)
+}
+
+// WantsCopies returns the nodes whose copies would show whether the step is queued behind other vbuckets. They go to [Machine.CopiesRead].
+func (m *Machine) WantsCopies() []string {
+	switch step := m.step(); {
+	case m.over, step != cluster.StepBackfill && step != cluster.StepPersist && step != cluster.StepBarrier:
+		return nil
+	case m.waits.produced == nil:
+		return []string{m.plan.From}
+	}
+	return m.waits.nodes()
+}
+
+// CopiesRead handles a reading of all copies on a node. It doesn't modify them.
+func (m *Machine) CopiesRead(node string, copies map[uint16]workercmd.Copy) []Effect {
+	w := &m.waits
+	switch {
+	case !slices.Contains(m.WantsCopies(), node):
+		return nil
+	case w.produced == nil:
+		w.produced, w.queues = copies, map[string]*queue{}
+		return nil
+	case w.queues[node] == nil:
+		w.queues[node] = newQueue(w.produced, copies)
+	}
+	if w.queues[node].advanced(copies) {
+		return []Effect{m.watchdog()}
+	}
+	return nil
+}

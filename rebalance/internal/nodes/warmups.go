@@ -1,0 +1,112 @@
+package nodes
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/printable"
+	"github.com/shearpin/shearpin/rebalance/internal/stall"
+)
+
+// Warmups waits for nodes that load buckets from disk, and knows how far they are. The health checks can't do that: they only look at the buckets that
+// a node should serve, and a node that returns loads its buckets before it serves any.
+type Warmups struct {
+	// Total means that the user has set Limits.Ready, which then limits the whole warm-up.
+	Total bool
+
+	nodes *Nodes
+	mu    sync.Mutex
+	last  map[bucketOn]warmup
+}
+
+// warmup is how far a warm-up was at some time.
+type warmup struct {
+	text string
+	at   time.Time
+}
+
+// warmupShown is how long a reading is shown if no other follows.
+const warmupShown = 3 * stall.Interval
+
+// Await calls work, which waits for a node to load some buckets. It cancels work when the node has made no progress for Limits.Ready.
+func (w *Warmups) Await(ctx context.Context, node string, buckets []string, work func(context.Context) error) error {
+	err := stall.Limit{After: w.nodes.Limits.Ready, Total: w.Total}.Run(ctx, func(ctx context.Context) (all string, err error) {
+		for _, bucket := range buckets {
+			at := bucketOn{bucket, node}
+			reading, err := w.read(ctx, at)
+			if err != nil {
+				continue
+			}
+			// In the first phases an engine opens every file, but loads no key.
+			disk, err := enginecmd.Counters(w.nodes.send, node, bucket, "", func(name string) bool {
+				return name == "ep_io_total_read_bytes" || name == "ep_io_total_write_bytes"
+			})(ctx)
+			if err != nil && !errors.As(err, new(mcbp.Status)) { // a node need not offer them during a warm-up
+				return "", err
+			}
+			all += reading + disk
+		}
+		if all == "" {
+			return "", errNotLoading
+		}
+		return all, nil
+	}, work)
+	if err == nil {
+		for _, bucket := range buckets {
+			w.forget(bucketOn{bucket, node})
+		}
+	}
+	return err
+}
+
+var errNotLoading = errors.New("the bucket is not being loaded")
+
+// read asks how far a warm-up is, and remembers the answer.
+func (w *Warmups) read(ctx context.Context, at bucketOn) (string, error) {
+	all, err := enginecmd.Ask(ctx, w.nodes.send, w.nodes.Limits.Query, at.node, at.bucket, enginecmd.ReadStats{Group: "warmup"})
+	if err != nil {
+		return "", err
+	}
+	said := map[string]string{}
+	for _, stat := range all {
+		said[strings.TrimPrefix(stat[0], "ep_warmup_")] = stat[1]
+	}
+	if said["thread"] != "running" {
+		w.forget(at)
+		return "", errNotLoading
+	}
+	text := fmt.Sprintf("%s, %s of %s keys, %s values", said["state"], said["key_count"], said["estimated_key_count"], said["value_count"])
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.last[at] = warmup{printable.Line(text), time.Now()}
+	return text, nil
+}
+
+func (w *Warmups) forget(at bucketOn) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	delete(w.last, at)
+}
+
+// Of says which buckets a node is loading, and how far it is. It returns "" if no warm-up is known.
+func (w *Warmups) Of(node string) string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	maps.DeleteFunc(w.last, func(_ bucketOn, is warmup) bool { return time.Since(is.at) > warmupShown })
+	var texts []string
+	for at, is := range w.last {
+		if at.node == node {
+			texts = append(texts, fmt.Sprintf("%q (%s)", at.bucket, is.text))
+		}
+	}
+	slices.Sort(texts)
+	return strings.Join(texts, ", ")
+}
