@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -83,11 +84,51 @@ func (c *verifyCommand) run(_ []string, s streams) int {
 		defer time.AfterFunc(silentFor, func() { fmt.Fprintf(s.err, "comparing the copies of %s\n", c.Bucket) }).Stop()
 	}
 	status := call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (_ *rebalance.VerifyReport, err error) {
-		report, err = api.Verify(ctx, c.Bucket, c.request)
+		report, err = c.verify(ctx, api)
 		return report, err
 	}, func(screen *console.Console, report *rebalance.VerifyReport) { screen.Verified(*report) })
 	if status == exitComplete && !report.Equal {
 		return exitFailed
 	}
 	return status
+}
+
+// verifyAtOnce is how many vbuckets a further request names. They have to fit into its URL.
+const verifyAtOnce = 1024
+
+// verify continues a comparison for which the manager has run out of time, as long as each request compares more replicas.
+func (c *verifyCommand) verify(ctx context.Context, api *client.Client) (*rebalance.VerifyReport, error) {
+	report, err := api.Verify(ctx, c.Bucket, c.request)
+	if err != nil || report.Ended.Sub(report.Started) < client.Longest/2 {
+		return report, err
+	}
+	for request := c.request; ; {
+		before := notCompared(report)
+		if len(before) == 0 {
+			return report, nil
+		}
+		request.VBuckets = slices.Compact(slices.Clone(before[:min(len(before), verifyAtOnce)]))
+		more, err := api.Verify(ctx, c.Bucket, request)
+		if err != nil {
+			return nil, err
+		}
+		report.Differences = slices.DeleteFunc(report.Differences, func(d rebalance.ReplicaDifference) bool { return slices.Contains(request.VBuckets, d.VB) })
+		report.Differences = append(report.Differences, more.Differences...)
+		slices.SortStableFunc(report.Differences, func(a, b rebalance.ReplicaDifference) int { return cmp.Compare(a.VB, b.VB) })
+		report.EqualReplicas, report.Equal = max(0, report.Replicas-len(report.Differences)), len(report.Differences) == 0
+		report.DocumentsRead, report.Ended = report.DocumentsRead+more.DocumentsRead, more.Ended
+		if len(notCompared(report)) >= len(before) {
+			return report, nil
+		}
+	}
+}
+
+// notCompared returns the vbucket of each replica that was not compared, in order.
+func notCompared(report *rebalance.VerifyReport) (vbs []uint16) {
+	for _, d := range report.Differences {
+		if d.Kind == rebalance.NotCompared {
+			vbs = append(vbs, d.VB)
+		}
+	}
+	return vbs
 }

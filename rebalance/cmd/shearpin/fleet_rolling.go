@@ -24,7 +24,7 @@ type (
 	rollingFlags struct {
 		planFlags
 
-		Timeout time.Duration `default:"10m" help:"How long to wait each time for the cluster to settle, or for a machine to boot (${default}). An engine gets at most 5m to load its data."`
+		Timeout time.Duration `default:"10m" help:"How long to wait each time for the cluster to settle, or for a machine to boot (${default}). An engine may take longer to load its data, while it makes progress."`
 	}
 	machinesRestartCommand struct {
 		rollingFlags

@@ -21,7 +21,7 @@ type Rolling struct {
 
 	// Program is the path of this program, which talks to the managers, because the machines may have an earlier release.
 	Program string
-	// Timeout bounds each wait for the cluster or a machine, and AddBackTimeout the wait for a restarted engine to load its data.
+	// Timeout bounds each wait for the cluster or a machine, and AddBackTimeout the wait for a restarted engine that makes no progress.
 	Timeout, AddBackTimeout time.Duration
 	// Leader is the name of the leading manager's host, if it is known.
 	Leader string
@@ -148,7 +148,7 @@ func (r *roller) restart(h Host) {
 	}
 	// Even a node that restarts in place may have been failed over, automatically.
 	r.add(h.Name+": add it back",
-		locally(r.wait("--idle --managers")+"; confirm_lock;", r.shearpin("add-back "+h.Name+" --timeout "+r.AddBackTimeout.String())), after)
+		locally(r.wait("--idle --managers")+"; confirm_lock;", r.shearpin("add-back "+h.Name+" --while-loading --timeout "+r.AddBackTimeout.String())), after)
 	r.add(h.Name+": rebalance", locally(r.wait("--idle --up")+"; confirm_lock;", r.shearpin("rebalance")+"; rm -f", r.path(begun(h))+";", r.set(done)), after)
 }
 
