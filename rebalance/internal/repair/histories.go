@@ -99,8 +99,8 @@ func (r *run) readHistories(ctx context.Context, node string, vbs []uint16) ([]w
 	group, answering := errgroup.WithContext(context.WithoutCancel(ctx))
 	group.SetLimit(parallelHistories)
 	read := func(i int) error {
-		if answering.Err() != nil {
-			return nil
+		if err := context.Cause(answering); err != nil {
+			return err
 		}
 		value, err := r.Workers.Ask(ctx, r.Limits.Query, r.bucket, node, workercmd.ReadHistory{VB: vbs[i]})
 		if unanswered(err) {
