@@ -176,11 +176,15 @@ func adviceForMissingCopies(docs []store.BucketDoc, members []cluster.Member, st
 			ways = append(ways, cluster.Remedy(advice.FailedOver(m.Name)))
 		}
 	}
+	needed := catalog.InMaps(docs, active)
+	restarting := slices.ContainsFunc(statuses, func(n cluster.NodeStatus) bool {
+		return slices.Contains(needed, n.Node) && n.State == cluster.NodeDown && !n.Gone()
+	})
 	for _, node := range catalog.InMaps(docs, failedOver) { // this advice comes last, because it discards copies that work again
 		switch {
 		case slices.ContainsFunc(statuses, func(n cluster.NodeStatus) bool { return n.Node == node && n.State == cluster.NodeUnknown }):
 			ways = append(ways, cluster.Remedy(advice.Silent([]string{node}))) // if it is up, it should be added back instead
-		case safe(node):
+		case !restarting && safe(node): // safe assumes that a survivor that is down has everything
 			ways = append(ways, cluster.Remedy(advice.PartlyFailedOver(node)))
 		}
 	}

@@ -116,6 +116,18 @@ func TestWhatToDoAboutMissingCopies(t *testing.T) {
 	}
 }
 
+// The failover would be refused, because the restarting node may have the only other copy.
+func TestNoRepeatedFailoverIsAdvisedWhileASurvivorRestarts(t *testing.T) {
+	members := []cluster.Member{
+		{Node: cluster.Node{Name: "n0"}, Membership: cluster.Active}, {Node: cluster.Node{Name: "n9"}, Membership: cluster.FailedOver},
+	}
+	statuses := []cluster.NodeStatus{{Node: "n0", State: cluster.NodeDown, Problem: cluster.NodeNoBucket}, {Node: "n9", State: cluster.NodeUp}}
+	docs := []store.BucketDoc{{Name: "orders", Replicas: 1, Map: vbmap.Map{{"n9", "n0"}}, Servers: []string{"n0", "n9"}}}
+	ways := adviceForMissingCopies(docs, members, statuses, false, func(string) bool { return true })
+	require.Len(t, ways, 1)
+	assert.Equal(t, "shearpin add-back n9", ways[0].Command)
+}
+
 func TestANodeWithAFullDiskIsNotAdvisedBack(t *testing.T) {
 	for want, active := range map[string][]string{"shearpin rebalance": {"n0", "n1"}, "shearpin nodes add NAME=HOST:PORT": {"n0"}} {
 		members := []cluster.Member{{Node: cluster.Node{Name: "n9"}, Membership: cluster.FailedOver}}
