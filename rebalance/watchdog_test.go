@@ -2,6 +2,7 @@ package rebalance
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/long"
 )
 
@@ -253,11 +255,16 @@ func TestWatchdog_deletion(t *testing.T) {
 func TestABackfillWaitsWhileThoseAheadOfItMakeProgress(t *testing.T) {
 	long.Only(t)
 	const queued = 5 * time.Minute
-	// run holds back all backfills for a while. Meanwhile, it calls each every ten seconds with the number of calls before.
+	withChain := func(t *testing.T, i *interrupted, chain ...string) uint16 {
+		vb := slices.IndexFunc(i.chains(), vbmap.Chain(chain).Equal)
+		require.GreaterOrEqual(t, vb, 0)
+		return uint16(vb)
+	}
+	// run holds back one backfill from n0 to n1 for a while. Meanwhile, it calls each every ten seconds with the number of calls before.
 	run := func(t *testing.T, i *interrupted, each func(nth uint64)) *Report {
-		began := time.Now()
-		i.world.tell(func(uint16) kv.Estimate {
-			if time.Since(began) < queued {
+		began, held := time.Now(), withChain(t, i, "n0", "n2")
+		i.world.tell(func(vb uint16) kv.Estimate {
+			if vb == held && time.Since(began) < queued {
 				return kv.Estimate{Status: "calculating-item-count"}
 			}
 			return kv.Estimate{Status: "in-memory"}
@@ -276,30 +283,22 @@ func TestABackfillWaitsWhileThoseAheadOfItMakeProgress(t *testing.T) {
 	bucket := BucketConfig{VBuckets: 6, Replicas: 1}
 	t.Run("replicas catch up", func(t *testing.T) {
 		inFakes(t, 3, 3, bucket, func(t *testing.T, i *interrupted) {
+			ahead := withChain(t, i, "n0", "n1")
 			require.NoError(t, run(t, i, func(nth uint64) {
 				i.world.mu.Lock()
 				defer i.world.mu.Unlock()
-				for _, node := range i.world.nodes {
-					for _, c := range node.copies {
-						if c.state == mcbp.VBucketReplica {
-							c.high = 71 + nth // the last call makes it 100 again
-						}
-					}
-				}
+				i.world.nodes["n1"].copies[ahead].high = 71 + nth // the last call makes it 100 again
 			}).Err)
 		})
 	})
 	t.Run("the writes of clients are no progress", func(t *testing.T) {
 		inFakes(t, 3, 3, bucket, func(t *testing.T, i *interrupted) {
-			chains := i.chains()
+			written := withChain(t, i, "n0", "n1")
 			report := run(t, i, func(uint64) {
 				i.world.mu.Lock()
 				defer i.world.mu.Unlock()
-				for vb, chain := range chains {
-					for _, node := range chain {
-						i.world.nodes[node].copies[uint16(vb)].high++
-					}
-				}
+				i.world.nodes["n0"].copies[written].high++
+				i.world.nodes["n1"].copies[written].high++
 			})
 			require.ErrorContains(t, report.Err, "made no progress for 2m0s")
 			assert.WithinDuration(t, report.Started.Add(watchdogLimit), report.Ended, 2*probePause)
