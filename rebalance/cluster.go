@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -20,7 +21,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/inspect"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
-	"github.com/shearpin/shearpin/rebalance/internal/logs"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
@@ -28,9 +28,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
-	"github.com/shearpin/shearpin/rebalance/internal/resolve"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/users"
+	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -56,7 +56,7 @@ type Cluster struct {
 	// config has no credentials: only the directory of members has them.
 	config *Config
 	limits *Limits
-	logs   logs.Logs
+	log    *slog.Logger
 	system *actors.System
 	store  store.Store
 	// actorSystem is nil until the cluster shares a Proto.Actor system with the program.
@@ -154,7 +154,7 @@ func (c *Cluster) agentChanged(is remote.Peer) {
 		return // it was only queried, or is no longer used
 	}
 	changed := AgentChanged{Node: is.Node, Agent: nodes.AgentStatus(is), At: time.Now()}
-	c.logs.Part("agents").Info("agent_changed", "node", is.Node, "state", string(changed.Agent.State), "reason", changed.Agent.Reason)
+	c.log.With("part", "agents").Info("agent_changed", "node", is.Node, "state", string(changed.Agent.State), "reason", changed.Agent.Reason)
 	c.events.Publish(changed)
 	if member, ok := c.members.Member(is.Node); ok && member.Membership == FailedOver && is.State == remote.Connected {
 		c.nodesReturned.Publish(nodes.NodeReturned{Node: is.Node}) // its engine may still serve clients
@@ -174,14 +174,14 @@ func (c *Cluster) tree() supervisor.Spec {
 		return supervisor.Worker(id, start, actors.WithName(id), actors.WithKind(id))
 	}
 	return supervisor.Spec{
-		Name: "cluster", Strategy: supervisor.RestForOne, Intensity: 3, Log: c.logs.Logger, Events: c.supervisorEvents,
+		Name: "cluster", Strategy: supervisor.RestForOne, Intensity: 3, Log: c.log, Events: c.supervisorEvents,
 		Children: append(c.fleet.Children(),
 			supervisor.Sub("control", supervisor.Spec{
-				Name: "control", Intensity: 3, Log: c.logs.Logger, Events: c.supervisorEvents,
+				Name: "control", Intensity: 3, Log: c.log, Events: c.supervisorEvents,
 				Children: append(c.publisher.Children(),
 					c.compactor.Child(),
 					worker(planner.OutlookName, func() actors.Process {
-						return &planner.OutlookProcess{Outlook: c.inspector.Outlook, Planner: c.planner, Log: c.logs.Part("planner")}
+						return &planner.OutlookProcess{Outlook: c.inspector.Outlook, Planner: c.planner, Log: c.log.With("part", "planner")}
 					}),
 					worker(nodes.WatcherName, func() actors.Process {
 						return c.nodes.Watcher(c.publisher, c.maintenance, c.returned, c.nodesReturned)

@@ -4,7 +4,7 @@ import (
 	"context"
 	"iter"
 
-	"github.com/shearpin/shearpin/rebalance/internal/deep"
+	"github.com/shearpin/shearpin/rebalance/internal/util/deep"
 )
 
 // Explain says where a vbucket is, what keeps it from being where it should be, and how to fix that. It changes nothing. It asks the nodes for the

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/deep"
+	"github.com/shearpin/shearpin/rebalance/internal/util/deep"
 )
 
 // SetAutoFailover changes the automatic failover settings; zero fields keep their value. Every node must have an agent. The settings survive

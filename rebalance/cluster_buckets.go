@@ -4,7 +4,7 @@ import (
 	"context"
 	"io"
 
-	"github.com/shearpin/shearpin/rebalance/internal/deep"
+	"github.com/shearpin/shearpin/rebalance/internal/util/deep"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -47,7 +47,7 @@ func (c *Cluster) AcknowledgeLosses(ctx context.Context, bucket string) ([]Possi
 		}
 		losses, err := c.janitor.Repairer.AcknowledgeLosses(ctx, doc)
 		for _, loss := range losses {
-			c.logs.Part("janitor", "bucket", bucket).Info("loss_acknowledged", "loss", loss.String(), "found", loss.Found)
+			c.log.With("part", "janitor", "bucket", bucket).Info("loss_acknowledged", "loss", loss.String(), "found", loss.Found)
 		}
 		return losses, err
 	})

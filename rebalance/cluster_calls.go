@@ -8,7 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/shearpin/shearpin/rebalance/internal/deep"
+	"github.com/shearpin/shearpin/rebalance/internal/util/deep"
 )
 
 // Every method of a Cluster that can fail goes through [Cluster.do] or [ask]. Arguments that have slices, maps or pointers are copied first, because

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/deep"
+	"github.com/shearpin/shearpin/rebalance/internal/util/deep"
 )
 
 // maxMaintenance is longer than any real maintenance takes, and short enough for a forgotten one to be noticed.

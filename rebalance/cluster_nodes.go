@@ -4,8 +4,8 @@ import (
 	"context"
 	"slices"
 
-	"github.com/shearpin/shearpin/rebalance/internal/deep"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
+	"github.com/shearpin/shearpin/rebalance/internal/util/deep"
 )
 
 // Members returns the nodes of the cluster as recorded in the store, in the order in which they were added.

@@ -16,15 +16,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/compaction"
-	"github.com/shearpin/shearpin/rebalance/internal/deep"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/failover"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/inspect"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
-	"github.com/shearpin/shearpin/rebalance/internal/logs"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
@@ -32,9 +29,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
-	"github.com/shearpin/shearpin/rebalance/internal/resolve"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/users"
+	"github.com/shearpin/shearpin/rebalance/internal/util/deep"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/supervisor"
@@ -67,7 +66,7 @@ func (c *Cluster) sockets() bucketworker.Options {
 				now.Dial = c.health.Listen(node, now.Dial)
 				return now
 			}, ok
-		}, c.logs.Logger),
+		}, c.log),
 		Replicate: func(bucket, node string, s bucketworker.Settings) (child supervisor.ChildSpec, manager bucketworker.Replications, err error) {
 			events := actors.NewBus[dcp.Event]()
 			events.Hear(func(e dcp.Event) {
@@ -76,7 +75,7 @@ func (c *Cluster) sockets() bucketworker.Options {
 			})
 			child, err = dcp.Child("replications", dcp.Options{
 				Bucket: bucket, Consumer: node, Endpoints: c.members.Endpoint, Limits: s.Limits.Replication, RequireTraffic: true,
-				Connections: s.Connections, Log: health.ReplicationLog(c.logs.Logger, c.gone), Events: events,
+				Connections: s.Connections, Log: health.ReplicationLog(c.log, c.gone), Events: events,
 				SupervisorEvents: c.supervisorEvents, Metrics: c.config.Metrics,
 			}, func(m *dcp.Manager) { manager = m })
 			return child, manager, err
@@ -90,7 +89,7 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	dialer := resolve.New(config.Dial, config.LookupHost)
 	config.Dial = dialer.Dial
 	c := &Cluster{
-		config: &config, limits: &config.Limits, logs: logs.Logs{Logger: config.Log}, store: config.Store, dialer: dialer,
+		config: &config, limits: &config.Limits, log: config.Log, store: config.Store, dialer: dialer,
 		system:            actors.NewSystem(actors.Options{Logger: config.Log, ActorSystem: config.ActorSystem, NamePrefix: path.Join("shearpin", config.Name) + "/"}),
 		calls:             newCalls(),
 		events:            actors.NewBus[Event](),
@@ -124,7 +123,7 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 		Gone: c.gone, Cluster: func() string { return c.nodes.Engines.Identity.Load().UUID },
 	})
 	c.buckets = &catalog.Buckets{Buckets: documents, Events: c.events, Publisher: c.publisher}
-	c.planner = &planner.Planner{Members: c.members, Buckets: c.buckets, Workers: c.nodes.Workers, Nodes: &planner.Surveyor{Send: c.nodes.Guard.SendFor(nodes.Survey), Creator: c.nodes.Creator, Health: c.health, Settings: &c.settings}, Seed: config.Seed, Logs: c.logs}
+	c.planner = &planner.Planner{Members: c.members, Buckets: c.buckets, Workers: c.nodes.Workers, Nodes: &planner.Surveyor{Send: c.nodes.Guard.SendFor(nodes.Survey), Creator: c.nodes.Creator, Health: c.health, Settings: &c.settings}, Seed: config.Seed, Log: c.log}
 	snapshot := orchestrator.NewSnapshot()
 	c.janitor = c.newJanitor(snapshot)
 	c.compactor = c.newCompactor(documents)
@@ -160,7 +159,7 @@ func (c *Cluster) followSecrets() {
 // newNodes sets up how nodes are reached, and the checks whether they may be touched.
 func (c *Cluster) newNodes(documents *store.Buckets, network bucketworker.Options) *nodes.Nodes {
 	local := c.newWorkers(network)
-	c.leadership = &nodes.Leadership{Logs: logs.Logs{Logger: c.config.Log}, Buckets: documents, Manager: nodes.RandomHex(8), Supersede: c.config.Supersede}
+	c.leadership = &nodes.Leadership{Log: c.config.Log, Buckets: documents, Manager: nodes.RandomHex(8), Supersede: c.config.Supersede}
 	c.fleet = &nodes.Fleets{Members: c.members, Local: local, Remote: c.newRemote(documents, local)}
 	c.members.Changed = c.fleet.Remote.Told
 	c.commands = &nodes.Commands{
@@ -172,7 +171,7 @@ func (c *Cluster) newNodes(documents *store.Buckets, network bucketworker.Option
 	}
 	return nodes.New(&nodes.Nodes{
 		System: c.system, Members: c.members, Buckets: documents, Store: c.store, Name: c.config.Name, Fleet: c.fleet, Leadership: c.leadership,
-		Health: c.health, Line: c.commands.Line, HangUp: c.commands.Directly.Forget, Turns: new(enginecmd.Turns), Limits: c.limits, Logs: c.logs,
+		Health: c.health, Line: c.commands.Line, HangUp: c.commands.Directly.Forget, Turns: new(enginecmd.Turns), Limits: c.limits, Log: c.log,
 		Refused: func(bucket, node string, asked time.Time) { c.janitor.Repairer.Refused(bucket, node, asked) },
 		Emptied: func(ctx context.Context, doc store.BucketDoc, node string) error {
 			return c.janitor.Repairer.Emptied(ctx, doc, node)
@@ -229,7 +228,7 @@ func (c *Cluster) newRemote(documents *store.Buckets, local *bucketworker.Fleet)
 func (c *Cluster) newUsers() *users.Service {
 	return &users.Service{
 		Stored: catalog.Keep[users.List](c.store, users.Name), Members: c.members, Agents: c.fleet.Remote, Manager: c.leadership.Manager,
-		Log: c.logs.Part(users.Name),
+		Log: c.log.With("part", users.Name),
 		Delivered: func() {
 			if c.management != nil {
 				c.management.ForgetLogins()
@@ -257,7 +256,7 @@ func (c *Cluster) newCompactor(documents *store.Buckets) *compaction.Compactor {
 func (c *Cluster) newJanitor(snapshot *orchestrator.Snapshot) *janitor.Janitor {
 	n := c.nodes
 	return janitor.New(&janitor.Parts{
-		System: c.system, Limits: c.limits, Logs: c.logs, Members: c.members, Buckets: c.buckets, Store: c.store, DivergedFolder: c.config.DivergedFolder,
+		System: c.system, Limits: c.limits, Log: c.log, Members: c.members, Buckets: c.buckets, Store: c.store, DivergedFolder: c.config.DivergedFolder,
 		Age: n.Age, Workers: n.Workers, Creator: n.Creator, Demoter: n.Demoter, Engines: n.Engines, Eraser: n.Eraser, Fleet: c.fleet,
 		Former: n.Former, Guard: n.Guard, Health: c.health, Needed: n.Needed(c.nodesChanged),
 		Publisher: c.publisher, Events: c.events, Ended: snapshot.JanitorEnded,
@@ -268,19 +267,19 @@ func (c *Cluster) newJanitor(snapshot *orchestrator.Snapshot) *janitor.Janitor {
 func (c *Cluster) newControl(snapshot *orchestrator.Snapshot) *orchestrator.Control {
 	n := c.nodes
 	return orchestrator.New(&orchestrator.Parts{
-		System: c.system, Limits: c.limits, Logs: c.logs, Settings: &c.settings, Throttle: &c.throttle, Store: c.store,
+		System: c.system, Limits: c.limits, Log: c.log, Settings: &c.settings, Throttle: &c.throttle, Store: c.store,
 		Members: c.members, Buckets: c.buckets,
 		Age: n.Age, Workers: n.Workers, Creator: n.Creator, Demoter: n.Demoter, Durable: n.Durable, Engines: n.Engines, Eraser: n.Eraser,
 		Fleet: c.fleet, Former: n.Former, Guard: n.Guard, Leadership: c.leadership, NodeStatuses: n.NodeStatuses, Warmups: n.Warmups,
 		Events: c.events, ReplicationEvents: c.replicationEvents, NodesChanged: c.nodesChanged, NodesReturned: c.nodesReturned,
 		Rebalances: &rebalancer.Parts{
-			Limits: c.limits, Logs: c.logs, Settings: &c.settings, Throttle: &c.throttle, Members: c.members, Buckets: c.buckets,
+			Limits: c.limits, Log: c.log, Settings: &c.settings, Throttle: &c.throttle, Members: c.members, Buckets: c.buckets,
 			Workers: n.Workers, Fleet: c.fleet, Guard: n.Guard, Health: c.health, Needed: n.Needed(c.nodesChanged),
 			Planner: c.planner, Janitor: c.janitor, Compactor: c.compactor,
 			Events: c.events, ReplicationEvents: c.replicationEvents, NodesChanged: c.nodesChanged,
 		},
 		Failovers: &failover.Failovers{
-			Limits: c.limits, Logs: c.logs, Members: c.members, Buckets: c.buckets, Guard: n.Guard, Fleet: c.fleet, Health: c.health,
+			Limits: c.limits, Log: c.log, Members: c.members, Buckets: c.buckets, Guard: n.Guard, Fleet: c.fleet, Health: c.health,
 			Repairer: c.janitor.Repairer, Events: c.events,
 		},
 		Planner: c.planner, Janitor: c.janitor, Publisher: c.publisher, Maintenance: c.maintenance,
@@ -291,7 +290,7 @@ func (c *Cluster) newControl(snapshot *orchestrator.Snapshot) *orchestrator.Cont
 func (c *Cluster) newAutoFailover(snapshot *orchestrator.Snapshot) *autofailover.Service {
 	_, shared := c.store.(store.Leased)
 	return &autofailover.Service{Parts: autofailover.Parts{
-		Limits: c.limits, Logs: c.logs, Settings: &c.settings, Events: c.events,
+		Limits: c.limits, Log: c.log, Settings: &c.settings, Events: c.events,
 		Members: c.members, Buckets: c.buckets, Maintenance: c.maintenance, Commanded: catalog.KeepAutoFailover(c.store), Shared: shared,
 		Health: c.health, Agents: c.fleet.Remote, Guard: c.nodes.Guard, Warmups: c.nodes.Warmups,
 		Orchestrator: c.control, Snapshot: snapshot.Look, Failovers: c.control.Failovers, Planner: c.planner, Janitor: c.janitor,

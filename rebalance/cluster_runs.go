@@ -6,9 +6,9 @@ import (
 	"iter"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/deep"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/internal/util/deep"
 )
 
 // Rebalance starts spreading the buckets evenly over the requested nodes, and returns without waiting. It fails with [ErrRebalanceRunning] if a

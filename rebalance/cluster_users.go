@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/deep"
+	"github.com/shearpin/shearpin/rebalance/internal/util/deep"
 )
 
 // Users returns the accounts of applications, and the nodes that don't have the latest change yet.

@@ -11,7 +11,6 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/supervisor"
 )
 
@@ -180,7 +179,7 @@ func (r *fakeReplications) Resume(ctx context.Context, epoch uint64, _ string, c
 func (r *fakeReplications) apply(ctx context.Context, epoch uint64, changes map[uint16]string, keep bool) error {
 	return r.change(ctx, epoch, func(ctx context.Context) error {
 		failed := map[uint16]error{}
-		for _, vb := range lists.SortedKeys(changes) {
+		for _, vb := range slices.Sorted(maps.Keys(changes)) {
 			if err := r.point(ctx, vb, changes[vb], keep); err != nil {
 				failed[vb] = err
 			}
@@ -246,7 +245,7 @@ func (r *fakeReplications) set(vb uint16, producer string) {
 func (r *fakeReplications) Retain(ctx context.Context, epoch uint64, _ string, wanted map[uint16]string) error {
 	return r.change(ctx, epoch, func(ctx context.Context) error {
 		r.mu.Lock()
-		live := lists.SortedKeys(r.streams)
+		live := slices.Sorted(maps.Keys(r.streams))
 		r.mu.Unlock()
 		for _, vb := range live {
 			if wanted[vb] != r.stream(vb) {

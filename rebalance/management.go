@@ -39,7 +39,7 @@ func (p *clientPort) open(ctx context.Context) (*mgmt.Server, error) {
 	}
 	encrypt, err := settings.ManagementTLS(p.config)
 	if errors.Is(err, settings.ErrNoCertificate) && m.Listen == "" {
-		p.nodes.Logs.Part("management").Warn("management_port_missing", "err", err)
+		p.nodes.Log.With("part", "management").Warn("management_port_missing", "err", err)
 		return nil, nil
 	}
 	if err != nil {
@@ -57,8 +57,8 @@ func (p *clientPort) open(ctx context.Context) (*mgmt.Server, error) {
 	}
 	p.publisher.Management, p.publisher.External = told, m.External
 	host, _, _ := net.SplitHostPort(told)
-	p.nodes.Logs.Part("management").Info("management_port", "addr", listener.Addr(), "told", told)
-	return mgmt.Start(listener, encrypt, host, p, p.nodes.Logs.Part("management")), nil
+	p.nodes.Log.With("part", "management").Info("management_port", "addr", listener.Addr(), "told", told)
+	return mgmt.Start(listener, encrypt, host, p, p.nodes.Log.With("part", "management")), nil
 }
 
 const loopbackHost = "127.0.0.1"
@@ -300,7 +300,7 @@ func (p *clientPort) takeBack(ctx context.Context, bucket string, refused, befor
 		return err
 	}
 	if err := p.share(ctx, bucket); err != nil {
-		p.nodes.Logs.Part("management", "bucket", bucket).Warn("collections_not_shared", "err", err) // the announcer keeps trying
+		p.nodes.Log.With("part", "management", "bucket", bucket).Warn("collections_not_shared", "err", err) // the announcer keeps trying
 	}
 	return nil
 }

@@ -19,7 +19,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/resolve"
+	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 )
 
 // Client talks to one manager, or to the leader among several. Safe for concurrent use.

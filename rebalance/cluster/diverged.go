@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
 // DivergedCopy is a copy of a vbucket that is not in the vbucket's chain and has changes that the active lacks. Its counts of changes are upper
@@ -127,7 +127,7 @@ func (e *DivergedCopies) Error() string {
 		}
 	}
 	if copies == "" {
-		copies = vbucketList(lists.SortedKeys(e.ByVB)) + " on " + advice.And(nodes)
+		copies = vbucketList(slices.Sorted(maps.Keys(e.ByVB))) + " on " + advice.And(nodes)
 	}
 	if len(promote) > 0 {
 		copies += "; to promote the copies with more changes than their actives: " + strings.Join(promote, ", ")

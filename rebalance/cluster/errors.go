@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"net"
 	"os"
 	"slices"
@@ -12,7 +13,6 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -318,7 +318,7 @@ type MovesAborted struct {
 func (e *MovesAborted) Error() string {
 	count := 0
 	var texts []string
-	for _, bucket := range lists.SortedKeys(e.ByBucket) {
+	for _, bucket := range slices.Sorted(maps.Keys(e.ByBucket)) {
 		vbs := e.ByBucket[bucket]
 		count += len(vbs)
 		shown := vbs[:min(len(vbs), describedProblems)]
@@ -399,7 +399,7 @@ func ownWords(err, cause error) string {
 // allProblems lists the failures, then the vbuckets in order.
 func allProblems(errs []error, vbs map[uint16]error) []error {
 	all := slices.Clone(errs)
-	for _, vb := range lists.SortedKeys(vbs) {
+	for _, vb := range slices.Sorted(maps.Keys(vbs)) {
 		all = append(all, vbs[vb])
 	}
 	return all

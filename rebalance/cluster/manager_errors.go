@@ -2,10 +2,11 @@ package cluster
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -131,5 +132,5 @@ type ExchangedNodesError struct {
 
 func (e *ExchangedNodesError) Error() string {
 	return fmt.Sprintf("the addresses of %s are wrong: another node's copies of %q are there; the bucket is left alone until you run %s",
-		advice.And(lists.SortedKeys(e.Addrs)), e.Bucket, advice.Exchanged(e.Addrs).Command)
+		advice.And(slices.Sorted(maps.Keys(e.Addrs))), e.Bucket, advice.Exchanged(e.Addrs).Command)
 }

@@ -3,10 +3,12 @@ package cluster
 import (
 	"cmp"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
 // JanitorReport says what a run of the janitor did.
@@ -194,10 +196,10 @@ func (e *UnsafeFailover) Error() string {
 // Losses describes the data that would be lost.
 func (e *UnsafeFailover) Losses() string {
 	var texts []string
-	for _, bucket := range lists.SortedKeys(e.Lost) {
+	for _, bucket := range slices.Sorted(maps.Keys(e.Lost)) {
 		texts = append(texts, fmt.Sprintf("no other node has a copy of %s of %q", vbucketList(e.Lost[bucket]), bucket))
 	}
-	for _, bucket := range lists.SortedKeys(e.Incomplete) {
+	for _, bucket := range slices.Sorted(maps.Keys(e.Incomplete)) {
 		for _, loss := range e.Incomplete[bucket] {
 			texts = append(texts, fmt.Sprintf("in bucket %q, the other copies of %s", bucket, loss))
 		}

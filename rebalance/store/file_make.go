@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
+	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
 // A new file is written under another name and then put in place in one step, so that a kill in between leaves either

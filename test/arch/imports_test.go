@@ -21,8 +21,9 @@ var layers = [][]string{
 	{"supervisor/internal/workers", "supervisor/metrics", "dcp"},
 
 	// Helpers, data types and storage.
-	{"~advice", "~atomicfile", "~backoff", "~cadence", "~connlimit", "~deep", "~filelock", "~hoststat", "~lists", "~logs", "~loopback", "~printable", "~resolve", "~stack", "~stall", "~wakeful", "~inspect/inspecttest", "~remote/wire/wiretest"},
-	{"rebalance/schedule", "rebalance/vbmap", "~errdata", "~remote/transport", "~vbstream"},
+	{"~util"},
+	{"~advice", "~stall", "~inspect/inspecttest", "~remote/wire/wiretest"},
+	{"rebalance/schedule", "rebalance/vbmap", "~remote/transport", "~vbstream"},
 	{"~route"},
 	{"rebalance/store", "rebalance/kvclient", "~workercmd"},
 	{"rebalance/cluster", "rebalance/store/etcd", "rebalance/store/storetest", "~mgmt", "~verify", "~remote/wire"},
@@ -49,6 +50,9 @@ var testHelpers = []string{"test/engine/daemon", "test/long", "test/memnet", "te
 func layer(dir string) int {
 	if within(dir, "rebalance/cmd") {
 		return len(layers)
+	}
+	if within(dir, "rebalance/internal/util") {
+		dir = "rebalance/internal/util"
 	}
 	name := strings.Replace(dir, "rebalance/internal/", "~", 1)
 	return slices.IndexFunc(layers, func(packages []string) bool { return slices.Contains(packages, name) })

@@ -30,6 +30,7 @@ var only = map[string][]string{
 		"PID", "Ref", "Normal", "Shutdown", "ShutdownWith", "Killed", "NoProcess", "ErrIgnore", "AlreadyStartedError", "IsNormal", "PanicError",
 	},
 	"context": {"Canceled", "DeadlineExceeded"},
+	"timing":  {"NextTick"},
 	"rand":    {"New", "NewPCG", "NewChaCha8", "NewZipf", "Rand", "PCG", "ChaCha8", "Source", "Zipf"},
 }
 

@@ -13,8 +13,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
-	"github.com/shearpin/shearpin/rebalance/internal/printable"
 	"github.com/shearpin/shearpin/rebalance/internal/stall"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 // failoverCommand fails nodes over.

@@ -10,8 +10,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
-	"github.com/shearpin/shearpin/rebalance/internal/filelock"
-	"github.com/shearpin/shearpin/rebalance/internal/printable"
+	"github.com/shearpin/shearpin/rebalance/internal/util/filelock"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 // folderFlags say where the cluster's files are, and how to log in on its machines.

@@ -26,8 +26,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/faulthttp"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/hooks"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
-	"github.com/shearpin/shearpin/rebalance/internal/loopback"
 	"github.com/shearpin/shearpin/rebalance/internal/users"
+	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
 )
 
 // passwordVariable holds the password of --user: anybody on the machine can read command lines.

@@ -14,7 +14,6 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/seeds"
@@ -105,7 +104,7 @@ func (h *history) createBucket(name string) {
 }
 
 func (b *modelBucket) places() (all []place) {
-	for _, collection := range lists.SortedKeys(b.collections) {
+	for _, collection := range slices.Sorted(maps.Keys(b.collections)) {
 		for i := range historyKeys {
 			all = append(all, place{collection, fmt.Sprint("k", i)})
 		}
@@ -304,7 +303,7 @@ func (h *history) loseCluster() {
 func (h *history) requireModel() {
 	const slack = 60 // seconds between a write and the model's reading of the clock
 	buckets := h.buckets()
-	require.ElementsMatch(h.t, historyBuckets, lists.SortedKeys(buckets))
+	require.ElementsMatch(h.t, historyBuckets, slices.Sorted(maps.Keys(buckets)))
 	for name, want := range h.now {
 		require.Equal(h.t, want.bucketSettings, settingsOf(buckets[name]), name)
 		require.Equal(h.t, []string{buckets[name].Directory + "/" + name}, h.stat(name, "config", "ep_dbname"))

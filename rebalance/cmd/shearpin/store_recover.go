@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -14,9 +15,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/recovery"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
-	"github.com/shearpin/shearpin/rebalance/internal/resolve"
+	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
@@ -128,7 +128,7 @@ func (c *storeRecoverCommand) forecast(ctx context.Context, options rebalance.Co
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	buckets, err := recovery.Forecast(ctx, options, old, c.Survivors)
-	for _, name := range lists.SortedKeys(buckets) {
+	for _, name := range slices.Sorted(maps.Keys(buckets)) {
 		for _, line := range buckets[name].Lines() {
 			fmt.Fprintf(s.out, "%s: %s\n", name, line)
 		}

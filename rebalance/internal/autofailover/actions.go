@@ -4,14 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
 // The functions in this file run outside the process's mailbox.
@@ -74,7 +75,7 @@ func (s *Service) withSeqnos(ctx context.Context, a *attempt, refusal error) err
 			vb := losses[0].VBuckets[0]
 			seqnos, err := s.Failovers.Repairer.Seqnos(ctx, doc, vb)
 			var each []string
-			for _, node := range lists.SortedKeys(seqnos) {
+			for _, node := range slices.Sorted(maps.Keys(seqnos)) {
 				each = append(each, fmt.Sprintf("%d on %s", seqnos[node], node))
 			}
 			if err == nil && len(each) > 0 { // the seqnos are optional

@@ -10,10 +10,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
@@ -110,11 +110,11 @@ func (s *Service) probe(ctx context.Context, name string, agents []string) []str
 		})
 		switch {
 		case len(gone) == 0:
-			s.Logs.Part(Name).Debug("no_witness", "node", name, "err", failed)
+			s.Log.With("part", Name).Debug("no_witness", "node", name, "err", failed)
 		case slices.Contains(slices.Collect(maps.Values(gone)), false):
 			return nil
 		default:
-			return lists.SortedKeys(gone)
+			return slices.Sorted(maps.Keys(gone))
 		}
 	}
 	return nil

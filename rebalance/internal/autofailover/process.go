@@ -18,7 +18,9 @@ import (
 const Name = "auto_failover"
 
 // Process returns the process that carries out the decisions of the state machines.
-func (s *Service) Process() actors.Process { return &process{Service: s, log: s.Logs.Part(Name)} }
+func (s *Service) Process() actors.Process {
+	return &process{Service: s, log: s.Log.With("part", Name)}
+}
 
 type process struct {
 	actors.Base

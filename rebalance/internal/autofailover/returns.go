@@ -10,7 +10,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -98,7 +98,7 @@ func (s *Service) addBack(ctx context.Context, name string, wellSince time.Time)
 		return nil
 	})
 	if err == nil {
-		s.Logs.Part(Name).Info("node_added_back", "node", name)
+		s.Log.With("part", Name).Info("node_added_back", "node", name)
 	}
 	return err
 }

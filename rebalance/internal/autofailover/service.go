@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"log/slog"
 	"reflect"
 	"slices"
 	"strings"
@@ -17,7 +18,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/failover"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
-	"github.com/shearpin/shearpin/rebalance/internal/logs"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
@@ -28,7 +28,7 @@ import (
 // Parts are the dependencies of automatic failover.
 type Parts struct {
 	Limits   *cluster.Limits
-	Logs     logs.Logs
+	Log      *slog.Logger
 	Settings *atomic.Pointer[settings.Live]
 	Events   *actors.Bus[cluster.Event]
 

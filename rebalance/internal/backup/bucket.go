@@ -14,8 +14,8 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/backoff"
 	"github.com/shearpin/shearpin/rebalance/internal/route"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 // This file has what backups and restores share: the connection to a bucket, retries, the rate limit and progress.
@@ -94,9 +94,9 @@ func (b *bucket) pace(ctx context.Context, bytes int) error {
 // retry calls try with the newest map until it succeeds or fails permanently. work is the total amount of work, and try returns how much is left. Any
 // progress restarts the timeout, which also applies to try's context.
 func (b *bucket) retry(ctx context.Context, work int, try func(context.Context, *route.Map) (left int, err error)) error {
-	var pauses backoff.Pauses
+	var backoff timing.Backoff
 	var last error
-	for deadline := time.Now().Add(b.timeout); ; pauses.Wait(ctx) {
+	for deadline := time.Now().Add(b.timeout); ; backoff.Wait(ctx) {
 		m, err := b.routes.Map(ctx)
 		if err != nil {
 			return err

@@ -9,8 +9,8 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/route"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
 // This file is for documents that only earlier backups have.

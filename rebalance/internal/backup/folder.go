@@ -14,8 +14,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
-	"github.com/shearpin/shearpin/rebalance/internal/filelock"
+	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
+	"github.com/shearpin/shearpin/rebalance/internal/util/filelock"
 )
 
 // This file reads and writes a folder's directories and indexes.

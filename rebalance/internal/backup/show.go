@@ -16,7 +16,7 @@ import (
 	"github.com/klauspost/compress/snappy"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/printable"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 // Document is a line that [Show] prints. Keys, values and attributes that aren't UTF-8 are in the fields that end in _base64. The CAS is a

@@ -1,6 +1,7 @@
 package bucketworker
 
 import (
+	"maps"
 	"reflect"
 	"slices"
 	"sync"
@@ -9,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
 // Reading the copies of a bucket costs its engine more than a dozen statistics for each vbucket, and managers ask every two seconds. Listing their
@@ -71,7 +72,7 @@ func (r reading) settled() bool {
 }
 
 func seqnosOf(copies map[uint16]kv.VBucketInfo) (s seqnos) {
-	for _, vb := range lists.SortedKeys(copies) {
+	for _, vb := range slices.Sorted(maps.Keys(copies)) {
 		if is := copies[vb]; is.State == mcbp.VBucketActive {
 			s.active = append(s.active, mcbp.VBSeqno{VBucket: vb, Seqno: is.HighSeqno})
 		} else {

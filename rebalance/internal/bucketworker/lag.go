@@ -2,14 +2,15 @@ package bucketworker
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/cadence"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 // Once an active is lost, nothing shows how far its replicas were behind, and the manager that polled it may be lost too. So a worker in an
@@ -67,7 +68,7 @@ func (a *worker) pollProducers(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(time.Until(cadence.Next(began, lagInterval, lagOffset))):
+		case <-time.After(time.Until(timing.NextTick(began, lagInterval, lagOffset))):
 			began = time.Now()
 			a.pollOnce(ctx, producers)
 		}
@@ -82,7 +83,7 @@ func (a *worker) pollOnce(ctx context.Context, producers map[string]*producer) {
 		return
 	}
 	a.connectProducers(producers, status.Desired)
-	_, _ = engineconn.Each(lists.SortedKeys(producers), func(node string) (struct{}, error) {
+	_, _ = engineconn.Each(slices.Sorted(maps.Keys(producers)), func(node string) (struct{}, error) {
 		asked, seqnos, err := producers[node].poll(ctx)
 		for _, is := range seqnos {
 			if status.Desired[is.VBucket] == node {

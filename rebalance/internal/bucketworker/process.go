@@ -6,7 +6,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
-	"github.com/shearpin/shearpin/rebalance/internal/stack"
+	"github.com/shearpin/shearpin/rebalance/internal/util/stack"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -48,7 +47,7 @@ func (t *Members) ForgetBackups(ctx context.Context, docs []store.BucketDoc) err
 	gone := func(uuid string) bool {
 		return !slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return doc.UUID == uuid })
 	}
-	if !slices.ContainsFunc(lists.SortedKeys(t.Latest().Backups), gone) {
+	if !slices.ContainsFunc(slices.Sorted(maps.Keys(t.Latest().Backups)), gone) {
 		return nil
 	}
 	return t.Change(ctx, func(doc *ClusterDocument) error {

@@ -4,7 +4,7 @@ import (
 	"context"
 	"slices"
 
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
 // Leaving records the nodes that an operator's rebalance is taking out, so that the manager doesn't fill them again by itself. It outlives a

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"reflect"
 	"slices"
 	"strings"
@@ -17,11 +18,10 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
-	"github.com/shearpin/shearpin/rebalance/internal/logs"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -31,7 +31,7 @@ type Members struct {
 	// access returns the endpoint of a node. It is a function so that printing this struct does not show the password in it.
 	access atomic.Pointer[func(cluster.Node) kv.Endpoint]
 	store  store.Store
-	logs   logs.Logs
+	log    *slog.Logger
 	// Changed is called after nodes or their addresses may have changed.
 	Changed func()
 
@@ -54,7 +54,7 @@ type triedNode struct {
 
 // NewMembers returns a directory with the nodes of a configuration.
 func NewMembers(c cluster.Config) *Members {
-	t := &Members{store: c.Store, logs: logs.Logs{Logger: c.Log}, keepRemoved: c.KeepRemoved, Changed: func() {}}
+	t := &Members{store: c.Store, log: c.Log, keepRemoved: c.KeepRemoved, Changed: func() {}}
 	t.SetAccess(func(node cluster.Node) kv.Endpoint { return settings.Endpoint(&c, node) })
 	for _, node := range c.Nodes {
 		t.list = append(t.list, cluster.Member{Node: node, Membership: cluster.Active})
@@ -402,7 +402,7 @@ func (t *Members) Load(ctx context.Context, buckets *store.Buckets) error {
 		return nil
 	})
 	if err == nil && len(changes) > 0 {
-		t.logs.Part("orchestrator").Warn("nodes_changed_by_configuration", "nodes", strings.Join(changes, "; "))
+		t.log.With("part", "orchestrator").Warn("nodes_changed_by_configuration", "nodes", strings.Join(changes, "; "))
 	}
 	return err
 }

@@ -3,10 +3,10 @@ package conditions
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 )
 
 // Unmet returns the reasons why conditions don't hold, each only once.
@@ -93,7 +93,7 @@ func unhealthy(s cluster.Status) (unmet []cluster.Unmet) {
 	for _, m := range s.Contested {
 		unmet = append(unmet, ofNode(m.Node, "%s", m.Reason))
 	}
-	for _, node := range lists.SortedKeys(s.UsersBehind) {
+	for _, node := range slices.Sorted(maps.Keys(s.UsersBehind)) {
 		unmet = append(unmet, ofNode(node, "%s has not confirmed the latest user changes: %s", node, s.UsersBehind[node]))
 	}
 	for _, b := range s.Buckets {

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
-	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
+	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 )
 
 // Command is a request to an engine, as plain data that can be encoded as JSON. R is the type of its answer.

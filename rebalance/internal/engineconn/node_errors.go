@@ -1,8 +1,10 @@
 package engineconn
 
 import (
+	"maps"
+	"slices"
+
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 )
 
 // OnNodes calls f for all nodes in parallel and waits for all results. Failures are in a *[cluster.NodesError].
@@ -17,7 +19,7 @@ func NodesError(doing string, failed Failed) error {
 		return nil
 	}
 	err := &cluster.NodesError{Doing: doing}
-	for _, node := range lists.SortedKeys(failed) {
+	for _, node := range slices.Sorted(maps.Keys(failed)) {
 		err.Failed = append(err.Failed, &cluster.NodeError{Node: node, Err: failed[node]})
 	}
 	return err

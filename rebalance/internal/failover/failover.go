@@ -4,6 +4,7 @@ package failover
 
 import (
 	"context"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -13,7 +14,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
-	"github.com/shearpin/shearpin/rebalance/internal/logs"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/repair"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
@@ -23,7 +23,7 @@ import (
 // Failovers checks and runs failovers. All fields are required.
 type Failovers struct {
 	Limits   *cluster.Limits
-	Logs     logs.Logs
+	Log      *slog.Logger
 	Members  *catalog.Members
 	Buckets  *catalog.Buckets
 	Guard    *nodes.Guard
@@ -58,7 +58,7 @@ func (f *Failovers) Run(ctx context.Context, request cluster.FailoverRequest, co
 	report := &cluster.FailoverReport{
 		ID: nodes.RandomHex(8), Nodes: request.Nodes, AllowUnsafe: request.AllowUnsafe, Who: request.Who, Reason: request.Reason, Started: time.Now(),
 	}
-	log := f.Logs.Part("failover", "failover_id", report.ID)
+	log := f.Log.With("part", "failover", "failover_id", report.ID)
 	log.Info("failover_started", "nodes", request.Nodes, "allow_unsafe", request.AllowUnsafe)
 	if err := f.Members.RecordFailover(ctx, request, also); err != nil {
 		return nil, err
@@ -78,7 +78,7 @@ func (f *Failovers) Run(ctx context.Context, request cluster.FailoverRequest, co
 	}
 	report.Ended, report.Cause = time.Now(), cluster.Causes(report.Err)
 	for _, b := range report.Buckets {
-		f.Logs.Part("failover", "bucket", b.Name, "epoch", b.Epoch).Info("bucket_failed_over",
+		f.Log.With("part", "failover", "bucket", b.Name, "epoch", b.Epoch).Info("bucket_failed_over",
 			"promoted", len(b.Promoted), "shortened", b.Shortened, "lost", len(b.Lost), "refused", len(b.Refused), "errors", len(b.Errs))
 	}
 	if report.Err != nil {

@@ -1,11 +1,12 @@
 package failover
 
 import (
+	"maps"
 	"slices"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -90,7 +91,7 @@ func checkSuccessors(docs []store.BucketDoc, leaving []string, status func(node 
 			}
 		}
 	}
-	for _, node := range lists.SortedKeys(full) {
+	for _, node := range slices.Sorted(maps.Keys(full)) {
 		refused.Full = append(refused.Full, full[node])
 	}
 	if len(full) > 0 {

@@ -16,8 +16,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
-	"github.com/shearpin/shearpin/rebalance/internal/resolve"
+	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
+	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 )
 
 // Endpoint returns how to connect to a node; ok is false if there is no such node.

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/cadence"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 const (
@@ -304,7 +304,7 @@ func (m *machine) inspected(name string, found map[string]bool, usage map[string
 		return nil
 	}
 	first := !n.look.done
-	n.look.under, n.look.done, n.look.next = false, true, cadence.Next(now, lookInterval, lookDelay)
+	n.look.under, n.look.done, n.look.next = false, true, timing.NextTick(now, lookInterval, lookDelay)
 	if failure := new(Trouble); errors.As(err, &failure) && failure.Problem == cluster.NodeWarmupOOM {
 		n.look.unloadable = *failure
 	}

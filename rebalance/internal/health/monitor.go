@@ -5,13 +5,14 @@ import (
 	"log/slog"
 	"maps"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/supervisor"
 )
 
@@ -390,7 +391,7 @@ func formerUsage(ctx context.Context, connection Connection, buckets []string) (
 	if err != nil {
 		return nil, err
 	}
-	usage, err := connection.Usage(ctx, lists.Exclude(buckets, lists.SortedKeys(unready)...))
+	usage, err := connection.Usage(ctx, lists.Exclude(buckets, slices.Sorted(maps.Keys(unready))...))
 	for bucket, is := range usage {
 		is.Memory.Full = 0
 		usage[bucket] = is

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -12,7 +13,6 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
@@ -72,7 +72,7 @@ func (a *aloneBuckets) takeAll(ctx context.Context) {
 		a.said[bucket] = text
 		a.mu.Unlock()
 		if err != nil && news && ctx.Err() == nil {
-			a.Logs.Part("janitor", "bucket", bucket).Warn("bucket_not_taken_over", "err", err)
+			a.Log.With("part", "janitor", "bucket", bucket).Warn("bucket_not_taken_over", "err", err)
 		}
 	}
 }
@@ -101,7 +101,7 @@ func (a *aloneBuckets) Contested() (members []cluster.ContestedMember) {
 	if separate == nil {
 		return nil
 	}
-	for _, bucket := range lists.SortedKeys(*separate) {
+	for _, bucket := range slices.Sorted(maps.Keys(*separate)) {
 		for _, node := range (*separate)[bucket].Nodes {
 			members = append(members, cluster.ContestedMember{Node: node, Reason: (*separate)[bucket].Error()})
 		}
@@ -156,10 +156,10 @@ func (a *aloneBuckets) take(ctx context.Context, config cluster.BucketConfig, an
 	if err != nil {
 		return false, err
 	}
-	a.Logs.Part("janitor", "bucket", doc.Name).Info("bucket_taken_over", "node", from.node, "vbuckets", size)
+	a.Log.With("part", "janitor", "bucket", doc.Name).Info("bucket_taken_over", "node", from.node, "vbuckets", size)
 	a.Buckets.Events.Publish(cluster.BucketCreated{Bucket: doc.Name, At: time.Now()})
 	// Publish the map before any vbucket moves away: a node that has a manager's map no longer admits clients by itself after a restart.
-	a.Buckets.PublishNow(ctx, doc.Name, a.Logs.Part("janitor", "bucket", doc.Name))
+	a.Buckets.PublishNow(ctx, doc.Name, a.Log.With("part", "janitor", "bucket", doc.Name))
 	return true, a.Workers.Start(ctx, doc.Name, doc.Servers)
 }
 
@@ -191,7 +191,7 @@ func (a *aloneBuckets) find(ctx context.Context, bucket string, members []cluste
 		}
 		return aloneBucket{node, published}, nil
 	})
-	for _, node := range lists.SortedKeys(answers) {
+	for _, node := range slices.Sorted(maps.Keys(answers)) {
 		if answers[node].node != "" {
 			found = append(found, answers[node])
 		}

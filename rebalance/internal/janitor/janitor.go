@@ -14,11 +14,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/erase"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
-	"github.com/shearpin/shearpin/rebalance/internal/logs"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/repair"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -28,7 +27,7 @@ import (
 type Parts struct {
 	System  *actors.System
 	Limits  *cluster.Limits
-	Logs    logs.Logs
+	Log     *slog.Logger
 	Members *catalog.Members
 	Buckets *catalog.Buckets
 	Store   store.Store
@@ -70,7 +69,7 @@ func New(parts *Parts) *Janitor {
 	j := &Janitor{Parts: parts, Alone: &aloneBuckets{Parts: parts}}
 	j.Repairer = repair.New(repair.Env{
 		Workers: repairWorkers{parts}, Maps: repairMaps{parts.Buckets, parts}, Saver: saver{parts},
-		Limits: repair.Limits{Prepare: parts.Limits.Prepare, Query: parts.Limits.Query, Apply: parts.Limits.Apply}, Log: parts.Logs.Logger,
+		Limits: repair.Limits{Prepare: parts.Limits.Prepare, Query: parts.Limits.Query, Apply: parts.Limits.Apply}, Log: parts.Log,
 	})
 	return j
 }
@@ -100,7 +99,7 @@ func (j *Janitor) Moved(ctx context.Context, bucket string, vb uint16, chain vbm
 
 // Process returns the process, which does one run at a time.
 func (j *Janitor) Process() actors.Process {
-	return &process{Janitor: j, log: j.Logs.Part("janitor"), hurry: func() {}}
+	return &process{Janitor: j, log: j.Log.With("part", "janitor"), hurry: func() {}}
 }
 
 type process struct {
@@ -398,7 +397,7 @@ func (j *Janitor) Join(ctx context.Context, bucket string, names []string, readm
 		return err
 	}
 	if len(changes) > 0 {
-		j.Logs.Part("rebalancer", "bucket", bucket).Info("copies_readmitted", "nodes", joining, "vbuckets", len(changes))
+		j.Log.With("part", "rebalancer", "bucket", bucket).Info("copies_readmitted", "nodes", joining, "vbuckets", len(changes))
 	}
 	return j.Workers.Start(ctx, bucket, servers)
 }
@@ -410,7 +409,7 @@ func (j *Janitor) shareManifest(ctx context.Context, bucket string, servers, joi
 	if err == nil {
 		return nil
 	}
-	j.Logs.Part("rebalancer", "bucket", bucket).Warn("collections_not_shared", "err", err)
+	j.Log.With("part", "rebalancer", "bucket", bucket).Warn("collections_not_shared", "err", err)
 	return j.Publisher.ShareManifest(ctx, bucket, joining)
 }
 

@@ -4,12 +4,13 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -27,7 +28,7 @@ func (j *Janitor) Promote(ctx context.Context, bucket string, vb uint16, node st
 	if err := j.promote(ctx, bucket, node, vb); err != nil {
 		return err
 	}
-	j.Logs.Part("orchestrator", "bucket", bucket).Warn("copy_promoted", "vb", vb, "node", node, "conflict", held)
+	j.Log.With("part", "orchestrator", "bucket", bucket).Warn("copy_promoted", "vb", vb, "node", node, "conflict", held)
 	held, err = j.heldNow(ctx, bucket, vb)
 	return errors.Join(err, held)
 }
@@ -61,7 +62,7 @@ func (j *Janitor) PromoteKept(ctx context.Context, bucket string, request cluste
 	if err := j.promote(ctx, bucket, request.Node, vbs...); err != nil {
 		return nil, err
 	}
-	j.Logs.Part("orchestrator", "bucket", bucket).Warn("kept_copies_promoted", "copies", chosen.String())
+	j.Log.With("part", "orchestrator", "bucket", bucket).Warn("kept_copies_promoted", "copies", chosen.String())
 	report, err = j.repairNow(ctx, bucket)
 	for _, vb := range vbs {
 		err = cmp.Or(err, report.Held[vb])
@@ -147,7 +148,7 @@ func (j *Janitor) activateOnly(ctx context.Context, doc store.BucketDoc, answers
 		}
 		return nil
 	}
-	for _, other := range lists.SortedKeys(answers) {
+	for _, other := range slices.Sorted(maps.Keys(answers)) {
 		if is, has := answers[other].Copies[vb]; has && other != node && is.State != mcbp.VBucketDead {
 			if err := set(other, mcbp.VBucketDead, nil); err != nil {
 				return err

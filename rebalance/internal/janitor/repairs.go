@@ -3,6 +3,7 @@ package janitor
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"syscall"
 	"time"
@@ -12,7 +13,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
@@ -113,12 +113,12 @@ func (m repairMaps) Check(ctx context.Context, doc store.BucketDoc, copies map[s
 	if copies == nil {
 		return m.parts.Age.Check(ctx, doc.Name)
 	}
-	if err := m.parts.Age.RefuseStrangers(ctx, doc, lists.SortedKeys(copies)...); err != nil {
+	if err := m.parts.Age.RefuseStrangers(ctx, doc, slices.Sorted(maps.Keys(copies))...); err != nil {
 		return err
 	}
 	return m.parts.Age.Compare(ctx, doc, copies)
 }
 
 func (m repairMaps) Publish(ctx context.Context, bucket string) {
-	m.PublishNow(ctx, bucket, m.parts.Logs.Part("failover", "bucket", bucket))
+	m.PublishNow(ctx, bucket, m.parts.Log.With("part", "failover", "bucket", bucket))
 }

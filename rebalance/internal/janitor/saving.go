@@ -66,7 +66,7 @@ func (s saver) Save(ctx context.Context, node string, what workercmd.Save) error
 	case err != nil || saved.Folder == "":
 		return err
 	}
-	p.Logs.Part("janitor", "bucket", what.Bucket).Warn("diverged_changes_saved", "node", node, "changes", saved.Changes, "folder", saved.Folder)
+	p.Log.With("part", "janitor", "bucket", what.Bucket).Warn("diverged_changes_saved", "node", node, "changes", saved.Changes, "folder", saved.Folder)
 	return p.Members.RecordSaved(ctx, cluster.SavedChanges{
 		Bucket: what.Bucket, Node: node, Changes: saved.Changes, Machine: saved.Machine, Folder: saved.Folder, At: time.Now().UTC().Round(0),
 	})

@@ -7,8 +7,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -34,7 +34,7 @@ func (j *Janitor) ReleaseSnapshots(ctx context.Context, doc store.BucketDoc) {
 		}
 		return n, err
 	})
-	log := j.Logs.Part("janitor")
+	log := j.Log.With("part", "janitor")
 	for node, n := range released {
 		if n > 0 {
 			log.Info("snapshots_released", "bucket", doc.Name, "node", node, "snapshots", n)

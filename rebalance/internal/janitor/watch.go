@@ -8,9 +8,9 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/shearpin/shearpin/actors"
-	"github.com/shearpin/shearpin/rebalance/internal/cadence"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -40,7 +40,7 @@ func (j *process) watching(c *actors.Context, msg any) bool {
 			return watched{now}
 		})
 	case watched:
-		c.SendAfter(max(0, cadence.Next(m.began, insync.WatchInterval, 0).Sub(now)), watchDue{})
+		c.SendAfter(max(0, timing.NextTick(m.began, insync.WatchInterval, 0).Sub(now)), watchDue{})
 	default:
 		return false
 	}

@@ -16,7 +16,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/connlimit"
+	"github.com/shearpin/shearpin/rebalance/internal/util/connlimit"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 

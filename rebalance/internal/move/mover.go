@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/schedule"
 )
 

@@ -49,7 +49,7 @@ func (n *Creator) TakeBack(ctx context.Context, made []string, bucket string) {
 // logLeftover logs a failure to delete an empty bucket. The bucket does no harm, so the caller goes on.
 func (n *Creator) logLeftover(bucket string, err error) {
 	if err != nil {
-		n.nodes.Logs.Part("nodes").Warn("empty_bucket_left", "bucket", bucket, "err", err)
+		n.nodes.Log.With("part", "nodes").Warn("empty_bucket_left", "bucket", bucket, "err", err)
 	}
 }
 

@@ -189,6 +189,6 @@ func (d *Demoter) demoteIn(ctx context.Context, doc store.BucketDoc, nodes []str
 		return struct{}{}, d.Admit(ctx, doc.Name, node, workercmd.Block{})
 	})
 	if err != nil && !engineconn.WithoutBucket(err) {
-		d.nodes.Logs.Part("janitor", "bucket", doc.Name).Debug("failed_over_node_not_calmed", "err", err)
+		d.nodes.Log.With("part", "janitor", "bucket", doc.Name).Debug("failed_over_node_not_calmed", "err", err)
 	}
 }

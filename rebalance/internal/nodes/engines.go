@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -14,9 +15,9 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -107,7 +108,7 @@ func (g *Engines) meetAll(ctx context.Context, nodes []cluster.Node) (given []cl
 		byName[node.Name] = node
 	}
 	answers, _ := engineconn.OnNodes(settings.NamesOf(nodes), "identifying", func(name string) (bool, error) { return g.Meet(ctx, byName[name]) })
-	for _, name := range lists.SortedKeys(answers) {
+	for _, name := range slices.Sorted(maps.Keys(answers)) {
 		if answers[name] {
 			given = append(given, byName[name])
 		}
@@ -226,7 +227,7 @@ func (g *Engines) LetGo(ctx context.Context, node cluster.Node) {
 		return struct{}{}, list.LetGo(ctx)
 	})
 	if err != nil {
-		g.nodes.Logs.Part("orchestrator").Info("node_keeps_identity", "node", name, "err", err)
+		g.nodes.Log.With("part", "orchestrator").Info("node_keeps_identity", "node", name, "err", err)
 	}
 }
 

@@ -46,7 +46,7 @@ func (n *Creator) Sweep(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
 	defer cancel()
 	if err := n.sweep(ctx); err != nil {
-		n.nodes.Logs.Part("nodes").Warn("records_left", "err", err)
+		n.nodes.Log.With("part", "nodes").Warn("records_left", "err", err)
 	}
 }
 
@@ -80,7 +80,7 @@ func (n *Nodes) ResumeErasures(ctx context.Context) error {
 		return err
 	}
 	for _, left := range n.Eraser.Left() {
-		n.Logs.Part("orchestrator", "bucket", left.Bucket).Info("erasure_resumed", "deleted", left.Deleted, "nodes", left.Nodes)
+		n.Log.With("part", "orchestrator", "bucket", left.Bucket).Info("erasure_resumed", "deleted", left.Deleted, "nodes", left.Nodes)
 		if left.Deleted {
 			if err := n.Creator.DropBucket(ctx, left.Bucket, left.UUID); err != nil {
 				return err

@@ -75,7 +75,7 @@ func (f *Formers) try(ctx context.Context, agents []catalog.FormerAgent, engines
 	case <-ctx.Done():
 		return
 	}
-	log := f.nodes.Logs.Part("agents")
+	log := f.nodes.Log.With("part", "agents")
 	if len(agents) > 0 {
 		if err := f.nodes.Leadership.Take(ctx); err != nil {
 			log.Warn("former_agents_not_told", "err", err)

@@ -11,9 +11,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
@@ -94,7 +94,7 @@ func (f *Formers) demote(ctx context.Context, trial, node string) error {
 		all := enginecmd.Demote{VBuckets: lostOf(doc, func(uint16) bool { return true })}
 		active, failed := enginecmd.Ask(ctx, f.nodes.send, 0, trial, doc.Name, all)
 		if len(active) > 0 {
-			f.nodes.Logs.Part("janitor", "bucket", doc.Name).Warn("former_engine_demoted", "node", node, "vbuckets", len(active), "err", failed)
+			f.nodes.Log.With("part", "janitor", "bucket", doc.Name).Warn("former_engine_demoted", "node", node, "vbuckets", len(active), "err", failed)
 		}
 		if !engineconn.WithoutBucket(failed) {
 			err = errors.Join(err, failed)

@@ -4,15 +4,16 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
-	"github.com/shearpin/shearpin/rebalance/internal/printable"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 // An engine doesn't remember a bucket's kind or storage back end: it is told both at each start. So if another program has created the bucket, both
@@ -53,7 +54,7 @@ func (g storageGroup) String() string {
 
 // byStorage groups the nodes that report their storage.
 func byStorage(running map[string]Running) (groups []storageGroup) {
-	for _, node := range lists.SortedKeys(running) {
+	for _, node := range slices.Sorted(maps.Keys(running)) {
 		is := running[node].storage
 		if i := slices.IndexFunc(groups, func(g storageGroup) bool { return g.storage == is }); i >= 0 {
 			groups[i].nodes = append(groups[i].nodes, node)

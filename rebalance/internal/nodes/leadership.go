@@ -3,13 +3,13 @@ package nodes
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"sync"
 	"sync/atomic"
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
-	"github.com/shearpin/shearpin/rebalance/internal/logs"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -34,7 +34,7 @@ type Leadership struct {
 	replaced *cluster.ReplacedError
 	// Noting tracks the goroutine that stores the reason.
 	Noting sync.WaitGroup
-	Logs   logs.Logs
+	Log    *slog.Logger
 }
 
 // errForgetful refuses remote agents without a persistent store, because no later manager could command them.
@@ -109,7 +109,7 @@ func (l *Leadership) note(term wire.Term, to *cluster.ReplacedError) {
 		Term: store.Version{Generation: term.Generation, Revision: term.Revision}, Node: to.Node, Copied: to.Copied,
 	})
 	if err != nil { // after a restart, this manager would take over again
-		l.Logs.Part("agents").Error("replacement_not_noted", "node", to.Node, "err", err)
+		l.Log.With("part", "agents").Error("replacement_not_noted", "node", to.Node, "err", err)
 	}
 }
 

@@ -3,6 +3,7 @@ package nodes
 
 import (
 	"context"
+	"log/slog"
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
@@ -11,7 +12,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/erase"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
-	"github.com/shearpin/shearpin/rebalance/internal/logs"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -44,7 +44,7 @@ type Nodes struct {
 	// Turns is the lock for changing an engine's list of nodes.
 	Turns  *enginecmd.Turns
 	Limits *cluster.Limits
-	Logs   logs.Logs
+	Log    *slog.Logger
 
 	Engines *Engines
 	Guard   *Guard
@@ -73,7 +73,7 @@ func New(n *Nodes, send enginecmd.Send) *Nodes {
 	n.Durable, n.Former = &DurableReplicas{fewer: map[bucketOn]int{}}, &Formers{nodes: n, telling: make(chan struct{}, 1), tried: map[catalog.FormerAgent]bool{}}
 	n.Warmups = &Warmups{nodes: n, last: map[bucketOn]warmup{}}
 	n.Eraser = erase.New(erase.Options{
-		Buckets: n.Buckets, Send: n.send, Turns: n.creating, Allowed: n.Guard.mayErase, EndReplications: n.Workers.renewRemote, Log: n.Logs.Logger,
+		Buckets: n.Buckets, Send: n.send, Turns: n.creating, Allowed: n.Guard.mayErase, EndReplications: n.Workers.renewRemote, Log: n.Log,
 		Emptied: n.Emptied, Losing: n.Losing,
 	})
 	return n

@@ -3,7 +3,9 @@ package nodes
 import (
 	"context"
 	"fmt"
+	"maps"
 	"path"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -13,7 +15,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 )
 
 // Running has the settings with which a bucket runs on an engine. Those that the engine doesn't report are zero.
@@ -90,7 +91,7 @@ func (r *Reported) Differences(config cluster.BucketConfig, servers []string) (p
 			byPath[is.Path] = append(byPath[is.Path], node)
 		}
 	}
-	for _, is := range lists.SortedKeys(byPath) {
+	for _, is := range slices.Sorted(maps.Keys(byPath)) {
 		problems = append(problems, fmt.Sprintf("the files on %s are in %q, but a restarted engine would look in %q, as the store says. %v",
 			strings.Join(byPath[is], ", "), is, stored, advice.OtherDirectory(config.Name)))
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -13,9 +14,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -253,7 +254,7 @@ func (a *StoreAge) activeElsewhere(ctx context.Context, doc store.BucketDoc) (ma
 		return found, err
 	})
 	if err != nil { // don't wait for the node: it may be gone for good
-		a.nodes.Logs.Part("janitor", "bucket", doc.Name).Warn("copies_not_compared", "err", err)
+		a.nodes.Log.With("part", "janitor", "bucket", doc.Name).Warn("copies_not_compared", "err", err)
 	}
 	return active, nil
 }
@@ -285,7 +286,7 @@ func (a *StoreAge) RefuseStrangers(ctx context.Context, doc store.BucketDoc, nod
 		return nil // there are no replicas to protect
 	}
 	answers, _ := engineconn.OnNodes(nodes, "asking for the map", func(node string) (publish.Published, error) { return a.PublishedOn(ctx, node, doc.Name) })
-	for _, node := range lists.SortedKeys(answers) {
+	for _, node := range slices.Sorted(maps.Keys(answers)) {
 		if m := answers[node]; !m.Alone || m.UUID == doc.UUID {
 			continue
 		}

@@ -1,12 +1,13 @@
 package nodes
 
 import (
+	"maps"
 	"slices"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -27,7 +28,7 @@ type storedMap struct {
 // judge evaluates the maps that the nodes have reported. before is the previous verdict, if a node had newer state.
 func (age *bucketAge) judge(is storedMap, asked []string, answers map[string]publish.Published, before *cluster.StoreOlderError) {
 	var newest *cluster.StoreOlderError
-	for _, node := range lists.SortedKeys(answers) {
+	for _, node := range slices.Sorted(maps.Keys(answers)) {
 		m := answers[node]
 		ours := is.restored && m.Epoch == is.generation
 		if m.Name != "" && !ours && (m.UUID != is.uuid || m.Version().Newer(is.version)) {
@@ -39,7 +40,7 @@ func (age *bucketAge) judge(is storedMap, asked []string, answers map[string]pub
 		age.told[node] = true
 		age.compared = age.compared || m.Name != ""
 	}
-	silent := lists.Exclude(asked, lists.SortedKeys(answers)...)
+	silent := lists.Exclude(asked, slices.Sorted(maps.Keys(answers))...)
 	switch {
 	case newest != nil:
 		age.hold = newest
@@ -104,7 +105,7 @@ func strayActive(doc store.BucketDoc, active map[string]map[uint16]uint64) error
 		if doc.Target != nil {
 			wanted = doc.Target[vb]
 		}
-		for _, node := range lists.SortedKeys(active) {
+		for _, node := range slices.Sorted(maps.Keys(active)) {
 			if active[node][vb] > 0 && !chain.Contains(node) && !wanted.Contains(node) {
 				return &cluster.StoreOlderError{Bucket: doc.Name, Node: node, VB: vb}
 			}

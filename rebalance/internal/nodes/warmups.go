@@ -12,8 +12,8 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
-	"github.com/shearpin/shearpin/rebalance/internal/printable"
 	"github.com/shearpin/shearpin/rebalance/internal/stall"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 // Warmups waits for nodes that load buckets from disk, and knows how far they are. The health checks can't do that: they only look at the buckets that

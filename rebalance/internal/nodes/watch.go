@@ -123,7 +123,7 @@ func (w *watcher) begin(c *actors.Context, at watchNode) {
 		w.watches = map[watchNode]*nodeWatch{}
 	}
 	ctx, cancel := context.WithCancel(c.Ctx())
-	watch := &nodeWatch{watcher: w, watchNode: at, log: w.nodes.Logs.Part("watcher", "bucket", at.bucket, "node", at.node), cancel: cancel, quota: make(chan struct{}, 1)}
+	watch := &nodeWatch{watcher: w, watchNode: at, log: w.nodes.Log.With("part", "watcher", "bucket", at.bucket, "node", at.node), cancel: cancel, quota: make(chan struct{}, 1)}
 	w.watches[at] = watch
 	c.Go(func(context.Context) any {
 		defer cancel()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -12,7 +13,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -95,7 +95,7 @@ func (a *Workers) LeaveAlone(ctx context.Context, docs []store.BucketDoc) {
 // Drop ends the worker on a node that has left the bucket. Its streams are closed first.
 func (a *Workers) Drop(ctx context.Context, bucket, node string) error {
 	if _, err := a.Ask(ctx, a.nodes.Limits.Replication.ShutTime(), bucket, node, workercmd.EndReplications{}); err != nil {
-		a.nodes.Logs.Part("agent", "bucket", bucket, "node", node).Info("agent_shut_failed", "err", err)
+		a.nodes.Log.With("part", "agent", "bucket", bucket, "node", node).Info("agent_shut_failed", "err", err)
 	}
 	return a.Stop(ctx, bucket, node)
 }
@@ -210,7 +210,7 @@ func (a *Workers) queryAll(ctx context.Context, bucket string, nodes []string, q
 // FurthestBehind returns, for each vbucket, the lowest seqnos among its new copies. A copy that does not exist yet counts as 0. Vbuckets
 // are left out if a node did not answer, because that says nothing about its copy.
 func (a *Workers) FurthestBehind(ctx context.Context, bucket string, wanted map[string][]uint16) map[uint16]workercmd.Seqnos {
-	answers, _ := a.Query(ctx, bucket, lists.SortedKeys(wanted))
+	answers, _ := a.Query(ctx, bucket, slices.Sorted(maps.Keys(wanted)))
 	least, untold := map[uint16]workercmd.Seqnos{}, map[uint16]bool{}
 	for node, vbs := range wanted {
 		answer, told := answers[node]

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
 
@@ -14,10 +15,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -39,7 +40,7 @@ type restoring struct {
 
 // Adopt implements Cluster.Adopt. without are nodes that are gone for good.
 func (c *Control) Adopt(ctx context.Context, bucket string, without []string, disaster bool) error {
-	a := &restoring{Control: c, log: c.Logs.Part("orchestrator"), bucket: bucket, without: without, disaster: disaster}
+	a := &restoring{Control: c, log: c.Log.With("part", "orchestrator"), bucket: bucket, without: without, disaster: disaster}
 	return c.Exclusively(ctx, "adopt "+bucket, a.run)
 }
 
@@ -97,10 +98,10 @@ func (a *restoring) find(ctx context.Context) error {
 	answers, _ := engineconn.OnNodes(ask, "asking for the map", func(node string) (publish.Published, error) {
 		return a.Age.PublishedOn(ctx, node, a.bucket)
 	})
-	if silent := lists.Exclude(ask, lists.SortedKeys(answers)...); len(silent) > 0 {
+	if silent := lists.Exclude(ask, slices.Sorted(maps.Keys(answers))...); len(silent) > 0 {
 		return &cluster.AdoptIncompleteError{Bucket: a.bucket, Nodes: silent}
 	}
-	for _, node := range lists.SortedKeys(answers) {
+	for _, node := range slices.Sorted(maps.Keys(answers)) {
 		m := answers[node]
 		if restored && m.Epoch == a.Age.Generation.Load() {
 			continue // this map came from the outdated store
@@ -109,7 +110,7 @@ func (a *restoring) find(ctx context.Context) error {
 			a.newest, a.from = m, node
 		}
 	}
-	a.holders = lists.Keep(lists.SortedKeys(answers), func(node string) bool {
+	a.holders = lists.Keep(slices.Sorted(maps.Keys(answers)), func(node string) bool {
 		return answers[node].UUID == a.newest.UUID && answers[node].Epoch == a.newest.Epoch
 	})
 	return nil

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math/bits"
 	"slices"
 	"strings"
@@ -15,10 +16,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -183,7 +184,7 @@ func (c *Control) EditBucket(ctx context.Context, bucket string, edit cluster.Bu
 				change.Waiting = append(change.Waiting, node.Node)
 				c.Creator.BringQuota(bucket, node.Node)
 			}
-			c.Logs.Part("orchestrator", "bucket", bucket).Warn("quota_not_set", "err", err)
+			c.Log.With("part", "orchestrator", "bucket", bucket).Warn("quota_not_set", "err", err)
 		}
 	}
 	if edit.Replicas != nil {
@@ -199,7 +200,7 @@ func (c *Control) quotaWarnings(ctx context.Context, doc store.BucketDoc, quota 
 	answers, _ := engineconn.Each(doc.Servers, func(node string) (enginecmd.Surveyed, error) {
 		return enginecmd.Ask(ctx, c.Guard.SendFor(nodes.Look), c.Limits.Query, node, doc.Name, enginecmd.Survey{})
 	})
-	for _, node := range lists.SortedKeys(answers) {
+	for _, node := range slices.Sorted(maps.Keys(answers)) {
 		if warning := capacity.QuotaWarning(answers[node].Usage.Memory, quota); warning != "" {
 			warnings = append(warnings, "the quota is too low for "+node+": "+warning)
 		}
@@ -288,7 +289,7 @@ func (c *Control) LimitsOf(doc store.BucketDoc) []string {
 // logLimits logs a bucket's limits as warnings.
 func (c *Control) logLimits(bucket string, limits []string) {
 	for _, limit := range limits {
-		c.Logs.Part("orchestrator", "bucket", bucket).Warn("bucket_limited", "limit", limit)
+		c.Log.With("part", "orchestrator", "bucket", bucket).Warn("bucket_limited", "limit", limit)
 	}
 }
 
@@ -381,7 +382,7 @@ func (e *erasure) erase(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	log := e.Logs.Part("orchestrator", "bucket", e.bucket)
+	log := e.Log.With("part", "orchestrator", "bucket", e.bucket)
 	if err := e.Janitor.Repairer.Forget(ctx, e.bucket); err != nil {
 		log.Warn("losses_not_forgotten", "err", err)
 	}

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -20,11 +21,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -39,7 +40,7 @@ func (c *Control) EditNode(ctx context.Context, name string, edit cluster.NodeEd
 func (c *Control) EditNodes(ctx context.Context, edits map[string]cluster.NodeEdit) error {
 	var moves nodeMoves
 	external := false
-	for _, name := range lists.SortedKeys(edits) {
+	for _, name := range slices.Sorted(maps.Keys(edits)) {
 		member, ok := c.Members.Member(name)
 		if !ok {
 			return fmt.Errorf("%w %q", cluster.ErrUnknownNode, name)
@@ -145,7 +146,7 @@ func (c *Control) saveNodes(ctx context.Context, edits map[string]cluster.NodeEd
 				doc.AbandonEngine(m.from, buckets)
 			}
 		}
-		for _, name := range lists.SortedKeys(edits) {
+		for _, name := range slices.Sorted(maps.Keys(edits)) {
 			i, err := doc.Known(name)
 			if err != nil {
 				return err
@@ -195,18 +196,18 @@ func (c *Control) moveNodes(ctx context.Context, moves nodeMoves, edits map[stri
 		for _, m := range moves {
 			c.Engines.Forget(m.from.Name)
 			c.Publisher.Moved(m.from.Name)
-			c.Logs.Part("orchestrator").Info("node_moved", "node", m.from.Name, "from", m.from.Addr, "to", m.to.Addr, "agent", m.to.Agent,
+			c.Log.With("part", "orchestrator").Info("node_moved", "node", m.from.Name, "from", m.from.Addr, "to", m.to.Addr, "agent", m.to.Agent,
 				"system_port", m.to.SystemPort)
 		}
 	}
 	c.Former.Tell(ctx)
-	for _, bucket := range lists.SortedKeys(used) {
+	for _, bucket := range slices.Sorted(maps.Keys(used)) {
 		err = errors.Join(err, c.Workers.Start(ctx, bucket, used[bucket]))
 	}
 	if err := errors.Join(err, c.Members.AnnounceMoves(ctx, c.Buckets.Buckets)); err != nil {
 		return err
 	}
-	for _, bucket := range lists.SortedKeys(used) {
+	for _, bucket := range slices.Sorted(maps.Keys(used)) {
 		c.Buckets.Changed(bucket)
 		if c.Guard.Problem(nodes.Change, bucket, "") != nil { // perhaps because of the old addresses
 			_, _ = c.Janitor.Run(ctx, janitor.Request{Reason: janitor.ReasonDemand, Buckets: []string{bucket}})

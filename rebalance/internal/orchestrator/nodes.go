@@ -14,9 +14,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/failover"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -62,7 +62,7 @@ func (c *Control) AddNode(ctx context.Context, node cluster.Node) error {
 		return err
 	}
 	if added {
-		c.Logs.Part("orchestrator").Info("node_added", "node", node.Name, "addr", node.Addr)
+		c.Log.With("part", "orchestrator").Info("node_added", "node", node.Name, "addr", node.Addr)
 		if len(c.Engines.AloneOn(node.Name)) > 0 { // if the janitor cannot run now, it does later
 			_, _ = c.repair(ctx, janitor.ReasonDemand)
 		}
@@ -135,7 +135,7 @@ func (c *Control) addBack(ctx context.Context, name string, edit func(*cluster.M
 	if err != nil || !returns {
 		return err
 	}
-	c.Logs.Part("orchestrator").Info("node_added_back", "node", name)
+	c.Log.With("part", "orchestrator").Info("node_added_back", "node", name)
 	// If its failover was refused for some vbuckets of a bucket, the node is still one of the bucket's servers.
 	for _, doc := range docs {
 		if slices.Contains(doc.Servers, name) {
@@ -230,7 +230,7 @@ func (c *Control) removeNode(ctx context.Context, name string) error {
 	if err == nil {
 		c.Former.Tell(ctx)
 		c.Engines.Forget(name)
-		c.Logs.Part("orchestrator").Info("node_removed", "node", name)
+		c.Log.With("part", "orchestrator").Info("node_removed", "node", name)
 	}
 	return err
 }

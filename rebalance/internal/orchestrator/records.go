@@ -14,11 +14,11 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
-	"github.com/shearpin/shearpin/rebalance/internal/errdata"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/progress"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/internal/util/errdata"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -71,7 +71,7 @@ func (r *records) save(report cluster.Report, then func()) {
 			err = r.Members.EndLeaving(ctx, report.ID)
 		}
 		if err = errors.Join(err, r.saveEnd(ctx, report)); err != nil {
-			r.Logs.Part("recorder", "rebalance_id", report.ID).Warn("report_not_saved", "err", err)
+			r.Log.With("part", "recorder", "rebalance_id", report.ID).Warn("report_not_saved", "err", err)
 		}
 	})
 }
@@ -263,7 +263,7 @@ func (r *records) forget(id string) {
 		ctx, cancel := context.WithTimeout(context.Background(), catalog.RecordLimit)
 		defer cancel()
 		if err := r.clearRunning(ctx, id); err != nil {
-			r.Logs.Part("recorder", "rebalance_id", id).Warn("record_not_deleted", "err", err)
+			r.Log.With("part", "recorder", "rebalance_id", id).Warn("record_not_deleted", "err", err)
 		}
 	})
 }

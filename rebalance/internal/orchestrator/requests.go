@@ -6,6 +6,7 @@ package orchestrator
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"sync/atomic"
 
 	"github.com/shearpin/shearpin/actors"
@@ -15,13 +16,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/erase"
 	"github.com/shearpin/shearpin/rebalance/internal/failover"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
-	"github.com/shearpin/shearpin/rebalance/internal/logs"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -29,7 +29,7 @@ import (
 type Parts struct {
 	System   *actors.System
 	Limits   *cluster.Limits
-	Logs     logs.Logs
+	Log      *slog.Logger
 	Settings *atomic.Pointer[settings.Live]
 	Throttle *atomic.Pointer[cluster.Throttle]
 	Store    store.Store
@@ -86,7 +86,7 @@ func New(parts *Parts) *Control {
 
 // Process returns the process that takes the requests.
 func (c *Control) Process() actors.Process {
-	log := c.Logs.Part("orchestrator")
+	log := c.Log.With("part", "orchestrator")
 	return &orchestrator{Control: c, log: log, retries: &retries{Control: c, log: log, machine: newRetryMachine(c.Settings.Load().Retry)}}
 }
 

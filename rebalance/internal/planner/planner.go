@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 	"time"
@@ -12,10 +13,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/capacity"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
-	"github.com/shearpin/shearpin/rebalance/internal/logs"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -30,14 +30,14 @@ type Planner struct {
 	Workers *nodes.Workers
 	Nodes   *Surveyor
 	Seed    uint64
-	Logs    logs.Logs
+	Log     *slog.Logger
 }
 
 // pastMaps returns the maps that may be useful again.
 func (p *Planner) pastMaps(ctx context.Context, doc store.BucketDoc) []vbmap.Past {
 	past, err := p.Buckets.Balanced(ctx, doc.Name, doc.UUID)
 	if err != nil {
-		p.Logs.Part("planner", "bucket", doc.Name).Warn("past_maps_unreadable", "err", err)
+		p.Log.With("part", "planner", "bucket", doc.Name).Warn("past_maps_unreadable", "err", err)
 	}
 	return past
 }
@@ -46,7 +46,7 @@ func (p *Planner) pastMaps(ctx context.Context, doc store.BucketDoc) []vbmap.Pas
 func (p *Planner) KeepMap(ctx context.Context, doc store.BucketDoc, m vbmap.Map, nodes []cluster.Node) {
 	kept := vbmap.Past{Map: m, Nodes: Places(nodes)}
 	if err := p.Buckets.KeepBalanced(ctx, doc.Name, doc.UUID, kept); err != nil {
-		p.Logs.Part("planner", "bucket", doc.Name).Warn("map_not_kept", "err", err)
+		p.Log.With("part", "planner", "bucket", doc.Name).Warn("map_not_kept", "err", err)
 	}
 }
 

@@ -2,10 +2,11 @@
 package progress
 
 import (
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/move"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
@@ -265,7 +266,7 @@ func (m *Machine) Summary(now time.Time) cluster.Progress {
 func (m *Machine) View(now time.Time) cluster.Progress {
 	p := m.Summary(now)
 	p.InFlight = make([]cluster.MoveStatus, 0, len(m.inFlight))
-	for _, vb := range lists.SortedKeys(m.inFlight) {
+	for _, vb := range slices.Sorted(maps.Keys(m.inFlight)) {
 		p.InFlight = append(p.InFlight, m.inFlight[vb].status(m.Bucket))
 	}
 	if m.stuck {
@@ -277,7 +278,7 @@ func (m *Machine) View(now time.Time) cluster.Progress {
 // Building returns, for each node, the vbuckets whose copies are being built there.
 func (m *Machine) Building() map[string][]uint16 {
 	wanted := map[string][]uint16{}
-	for _, vb := range lists.SortedKeys(m.inFlight) {
+	for _, vb := range slices.Sorted(maps.Keys(m.inFlight)) {
 		for _, node := range m.inFlight[vb].plan.Build {
 			wanted[node] = append(wanted[node], vb)
 		}
@@ -287,7 +288,7 @@ func (m *Machine) Building() map[string][]uint16 {
 
 // ReceivedBy lists the vbuckets whose moves give a node a copy, or make its copy the active.
 func (m *Machine) ReceivedBy(node string) (vbs []uint16) {
-	for _, vb := range lists.SortedKeys(m.inFlight) {
+	for _, vb := range slices.Sorted(maps.Keys(m.inFlight)) {
 		if plan := m.inFlight[vb].plan; plan.Build.Contains(node) || plan.MovesActive() && plan.To == node {
 			vbs = append(vbs, vb)
 		}
@@ -298,7 +299,7 @@ func (m *Machine) ReceivedBy(node string) (vbs []uint16) {
 // Describe completes the report on the bucket. cause is why the rebalance failed, if it did.
 func (m *Machine) Describe(b *cluster.BucketReport, cause error, now time.Time) {
 	var moves []cluster.VBucketReport
-	for _, vb := range lists.SortedKeys(m.moves) {
+	for _, vb := range slices.Sorted(maps.Keys(m.moves)) {
 		if p := m.moves[vb]; !p.started.IsZero() {
 			moves = append(moves, p.report(cause, now))
 		}

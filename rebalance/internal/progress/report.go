@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
 func addStep(s *cluster.StepSummary, took cluster.Seconds) {

@@ -60,7 +60,7 @@ type account struct {
 }
 
 func newAccount(parts *Parts, id string, state *RunState) account {
-	return account{Parts: parts, log: parts.Logs.Part("rebalancer", "rebalance_id", id), state: state, report: cluster.Report{ID: id}}
+	return account{Parts: parts, log: parts.Log.With("part", "rebalancer", "rebalance_id", id), state: state, report: cluster.Report{ID: id}}
 }
 
 // beginAccount starts the account.

@@ -9,12 +9,12 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/move"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/repair"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -300,7 +300,7 @@ func (w *bucketWork) remaining(doc store.BucketDoc) []string {
 }
 
 func (w *bucketWork) publish(ctx context.Context) {
-	w.Buckets.PublishNow(ctx, w.name, w.Logs.Part("rebalancer", "bucket", w.name))
+	w.Buckets.PublishNow(ctx, w.name, w.Log.With("part", "rebalancer", "bucket", w.name))
 }
 
 // verify asks all servers until everything matches the map. Copies that the moves should have deleted are deleted again.
@@ -366,7 +366,7 @@ func (w *bucketWork) recordPlan(ctx context.Context, report cluster.Report) {
 	b.Epoch, b.MovesPlanned = w.token.Epoch, len(w.plans)
 	report.MovesPlanned += b.MovesPlanned
 	if err := w.Records.Update(ctx, report); err != nil {
-		w.Logs.Part("rebalancer", "rebalance_id", report.ID, "bucket", w.name).Info("account_not_saved", "err", err)
+		w.Log.With("part", "rebalancer", "rebalance_id", report.ID, "bucket", w.name).Info("account_not_saved", "err", err)
 	}
 }
 

@@ -87,7 +87,7 @@ func newMove(parts *Parts, bucket string, plan move.Plan, token workercmd.Token,
 	return &moveProcess{
 		Parts: parts, bucket: bucket, plan: plan, epoch: token.Epoch, parent: parent,
 		machine: move.New(plan, token, move.Limits(parts.Limits.Move), verificationOf(parts.Settings.Load().Verify)),
-		log:     parts.Logs.Part("move", "bucket", bucket, "vb", plan.VB, "epoch", token.Epoch),
+		log:     parts.Log.With("part", "move", "bucket", bucket, "vb", plan.VB, "epoch", token.Epoch),
 		timers:  map[timerSlot]actors.Timer{},
 	}
 }

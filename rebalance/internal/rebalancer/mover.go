@@ -56,7 +56,7 @@ type throttleDue struct{}
 
 func newMover(parts *Parts, account *account, bucket string, token workercmd.Token, plans []move.Plan) *mover {
 	return &mover{
-		Parts: parts, account: account, bucket: bucket, token: token, log: parts.Logs.Part("mover", "bucket", bucket, "epoch", token.Epoch),
+		Parts: parts, account: account, bucket: bucket, token: token, log: parts.Log.With("part", "mover", "bucket", bucket, "epoch", token.Epoch),
 		machine: move.NewMover(plans, parts.Limits.Schedule), planned: len(plans),
 		moves: map[uint16]*actors.PID{}, vbs: map[*actors.PID]uint16{}, callers: map[int]abortCaller{}, queried: map[string]time.Time{},
 	}

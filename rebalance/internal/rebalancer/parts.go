@@ -5,6 +5,7 @@ package rebalancer
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"sync/atomic"
 
 	"github.com/shearpin/shearpin/actors"
@@ -14,7 +15,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/compaction"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
-	"github.com/shearpin/shearpin/rebalance/internal/logs"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
@@ -25,7 +25,7 @@ import (
 // Parts are the dependencies of a rebalance.
 type Parts struct {
 	Limits  *cluster.Limits
-	Logs    logs.Logs
+	Log     *slog.Logger
 	Members *catalog.Members
 	Buckets *catalog.Buckets
 

@@ -10,7 +10,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
-	"github.com/shearpin/shearpin/rebalance/internal/stack"
+	"github.com/shearpin/shearpin/rebalance/internal/util/stack"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 

@@ -12,7 +12,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -108,7 +108,7 @@ func (p *phases) setStates(ctx context.Context) {
 			}
 		}
 	}
-	done, failed := each(p.run, lists.SortedKeys(commands), "applying states", func(node string) (struct{}, error) {
+	done, failed := each(p.run, slices.Sorted(maps.Keys(commands)), "applying states", func(node string) (struct{}, error) {
 		p.newStatesFirst(node, commands[node].States)
 		_, err := p.Workers.Ask(ctx, p.Limits.Apply, p.bucket, node, *commands[node])
 		if err == nil {
@@ -190,7 +190,7 @@ func (p *phases) openStreams(ctx context.Context) (refused bool) {
 	})) {
 		return false
 	}
-	done, _ := each(p.run, lists.SortedKeys(wanted), "opening streams", func(node string) (struct{}, error) {
+	done, _ := each(p.run, slices.Sorted(maps.Keys(wanted)), "opening streams", func(node string) (struct{}, error) {
 		return struct{}{}, p.openOn(ctx, node, wanted[node])
 	})
 	for node, into := range wanted {
@@ -328,7 +328,7 @@ func (p *phases) admit(ctx context.Context) {
 		return
 	}
 	p.admitted = true
-	p.opened, _ = each(p.run, lists.SortedKeys(shut), "letting clients in", func(node string) (any, error) {
+	p.opened, _ = each(p.run, slices.Sorted(maps.Keys(shut)), "letting clients in", func(node string) (any, error) {
 		if err := p.silent[node]; err != nil { // the decisions have ignored its copies, and one may be a second active
 			return nil, err
 		}

@@ -3,6 +3,7 @@ package repair
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -11,7 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/diverged"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -138,7 +139,7 @@ func topologiesMatch(chains vbmap.Map, answers map[string]workercmd.Copies) bool
 // their copies are handled like any other missing copy.
 func (r *run) createAgain(ctx context.Context) {
 	_, failed := r.query(ctx, r.doc.Servers)
-	bare := lists.Keep(lists.SortedKeys(failed), func(node string) bool { return engineconn.WithoutBucket(failed[node]) })
+	bare := lists.Keep(slices.Sorted(maps.Keys(failed)), func(node string) bool { return engineconn.WithoutBucket(failed[node]) })
 	if len(bare) == 0 {
 		return
 	}

@@ -2,11 +2,11 @@ package repair
 
 import (
 	"context"
+	"maps"
 	"slices"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -31,7 +31,7 @@ func (p *phases) exclude(ctx context.Context) {
 	})) {
 		return
 	}
-	done, _ := p.ask(ctx, p.Limits.Apply, lists.SortedKeys(states), "excluding replicas", func(node string) workercmd.Command {
+	done, _ := p.ask(ctx, p.Limits.Apply, slices.Sorted(maps.Keys(states)), "excluding replicas", func(node string) workercmd.Command {
 		return workercmd.ApplyStates{Token: p.tokenFor(node), Retain: p.retained[node], States: states[node]}
 	})
 	for _, node := range done {

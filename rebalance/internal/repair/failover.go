@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -152,7 +152,7 @@ func (f *failover) expel(ctx context.Context) bool {
 		answer, _ := value.(workercmd.Expelled)
 		return answer, err
 	})
-	f.ready = lists.SortedKeys(answers)
+	f.ready = slices.Sorted(maps.Keys(answers))
 	for _, node := range f.ready {
 		if dead := answers[node].Dead; len(dead) > 0 {
 			f.log("failover").Warn("vbuckets_taken_over", "from", node, "by", f.beyond, "vbs", dead)
@@ -167,7 +167,7 @@ func (f *failover) replace(ctx context.Context) {
 		return workercmd.EndStreams{Token: f.token, Producers: f.nodes}
 	})
 	l := f.poll(ctx, f.ready)
-	f.responsive = lists.SortedKeys(l.answers)
+	f.responsive = slices.Sorted(maps.Keys(l.answers))
 	if !f.noted(f.observe(ctx, l.asked, l.answers)) || !f.noted(f.dismiss(ctx, l)) || !f.noted(f.recordTakenOver(ctx, l)) {
 		return
 	}

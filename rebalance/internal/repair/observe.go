@@ -2,13 +2,14 @@ package repair
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -88,7 +89,7 @@ func (r *run) ageOfFiles(ctx context.Context, answers map[string]workercmd.Copie
 	if err := r.track(ctx, r.doc, func(t *insync.Tracker) { aged, branches = t.Suspects(answers) }); err != nil {
 		return nil, err
 	}
-	continues, _ := engineconn.Each(lists.SortedKeys(branches), func(node string) (bool, error) {
+	continues, _ := engineconn.Each(slices.Sorted(maps.Keys(branches)), func(node string) (bool, error) {
 		value, err := r.Workers.Ask(ctx, r.Limits.Query, r.bucket, node, workercmd.ReadHistory{VB: branches[node].VB})
 		history, _ := value.(workercmd.History)
 		return slices.ContainsFunc(history.Entries, func(e kv.FailoverEntry) bool { return e.UUID == branches[node].UUID }), err
@@ -129,7 +130,7 @@ func (r *run) confirm(ctx context.Context, nodes []string, timeout time.Duration
 		asked := r.now()
 		answers = r.queryWithin(ctx, timeout, nodes)
 		_ = r.recheck(ctx, answers) // the next run reports nodes that don't answer
-		nodes, changed, err = lists.SortedKeys(answers), false, r.observe(ctx, asked, answers)
+		nodes, changed, err = slices.Sorted(maps.Keys(answers)), false, r.observe(ctx, asked, answers)
 	}
 	if err != nil && ctx.Err() == nil { // the change itself has succeeded
 		r.log("janitor").Warn("copies_not_watched", "err", err)

@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -59,7 +59,7 @@ func (f *failover) admit(ctx context.Context) {
 	told, cancel := context.WithTimeout(ctx, stalled)
 	f.Maps.Publish(told, f.bucket)
 	cancel()
-	_, failed := engineconn.Each(lists.SortedKeys(f.stopped), func(node string) (struct{}, error) {
+	_, failed := engineconn.Each(slices.Sorted(maps.Keys(f.stopped)), func(node string) (struct{}, error) {
 		return struct{}{}, f.Workers.Admit(ctx, f.bucket, node, *f.stopped[node])
 	})
 	if len(failed) > 0 {

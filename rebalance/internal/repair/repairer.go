@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -13,7 +15,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/diverged"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -199,7 +200,7 @@ func (r *run) ask(
 	values, failed := each(r, nodes, doing, func(node string) (any, error) {
 		return r.Workers.Ask(ctx, limit, r.bucket, node, command(node))
 	})
-	return lists.SortedKeys(values), failed
+	return slices.Sorted(maps.Keys(values)), failed
 }
 
 // claim takes a new epoch, which fences out earlier runs on the bucket.
@@ -236,7 +237,7 @@ func (r *run) prepare(ctx context.Context, servers []string) {
 		return workercmd.Prepare{Epoch: r.token.Epoch}
 	})
 	r.ready, r.unfenced = ready, map[uint16][]string{}
-	for _, node := range lists.SortedKeys(failed) {
+	for _, node := range slices.Sorted(maps.Keys(failed)) {
 		var takeovers *dcp.UnfencedError
 		if errors.As(failed[node], &takeovers) {
 			for _, vb := range takeovers.VBs {

@@ -9,7 +9,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/diverged"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -37,7 +37,7 @@ func (l *poll) saveDiscarded(ctx context.Context, decisions []Decision) (saved b
 			tails[node] = appendTail(tails[node], d.VB, copies[d.Chain.Active()], copies[node])
 		}
 	}
-	for _, node := range lists.SortedKeys(tails) {
+	for _, node := range slices.Sorted(maps.Keys(tails)) {
 		did, err := l.save(ctx, node, tails[node])
 		switch agreed := slices.Contains(l.options.Discard, node); {
 		case errors.Is(err, diverged.ErrCannotSave) && (!agreed || !l.options.MustSave): // the report lists the changes all the same

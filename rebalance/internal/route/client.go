@@ -17,8 +17,8 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/backoff"
-	"github.com/shearpin/shearpin/rebalance/internal/resolve"
+	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 const (
@@ -149,7 +149,7 @@ func (c *Client) Follow(ctx context.Context, key string, repeat bool, op func(co
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, c.opts.Timeout, c.late)
 	defer cancel()
-	var pauses backoff.Pauses
+	var backoff timing.Backoff
 	var last error
 	for refused := false; ctx.Err() == nil; {
 		m, err := c.Map(ctx)
@@ -193,7 +193,7 @@ func (c *Client) Follow(ctx context.Context, key string, repeat bool, op func(co
 		if last == nil || ctx.Err() == nil || status != nil { // prefer an earlier error to that of an attempt that timed out
 			last = err
 		}
-		pauses.Wait(ctx)
+		backoff.Wait(ctx)
 	}
 	return gaveUp(ctx, fmt.Sprintf("document %q", key), last)
 }

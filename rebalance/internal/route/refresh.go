@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
-	"github.com/shearpin/shearpin/rebalance/internal/backoff"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 const (
@@ -32,9 +32,9 @@ func (c *Client) Map(ctx context.Context) (*Map, error) {
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, c.opts.Timeout, c.late)
 	defer cancel()
-	var pauses backoff.Pauses
+	var backoff timing.Backoff
 	var last error
-	for ; ctx.Err() == nil; pauses.Wait(ctx) {
+	for ; ctx.Err() == nil; backoff.Wait(ctx) {
 		failed, err := c.bootstrap(ctx)
 		if err != nil {
 			return nil, err

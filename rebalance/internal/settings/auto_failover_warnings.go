@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 )
 
 // Valid settings for automatic failover may still promise more than a cluster allows. They are accepted, because the cluster may grow, but
@@ -41,7 +40,7 @@ func AutoFailoverWarnings(s cluster.AutoFailoverSettings, c Shape) (all []Warnin
 	if c.Shared {
 		most++
 	}
-	buckets := lists.SortedKeys(c.Replicas)
+	buckets := slices.Sorted(maps.Keys(c.Replicas))
 	bare := slices.IndexFunc(buckets, func(bucket string) bool { return c.Replicas[bucket] == 0 })
 	switch {
 	case c.Nodes == 1:

@@ -14,7 +14,6 @@ import (
 	"unicode/utf8"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 )
 
 // List is the stored document: the accounts by name. Its methods don't modify it.
@@ -141,7 +140,7 @@ func (l List) remove(name string) (List, error) {
 
 func (l List) public() []cluster.User {
 	all := []cluster.User{}
-	for _, name := range lists.SortedKeys(l) {
+	for _, name := range slices.Sorted(maps.Keys(l)) {
 		all = append(all, cluster.User{Name: name, Roles: slices.Clone(l[name].Roles), Rotating: l[name].Hashes.count() > 1})
 	}
 	return all

@@ -1,12 +1,13 @@
 package users
 
 import (
+	"maps"
 	"slices"
 	"strings"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
 const (
@@ -45,7 +46,7 @@ func checkRoles(given []cluster.Role) error {
 	for _, role := range given {
 		name, bucket := split(role)
 		if _, known := roles[name]; !known || bucket == "" {
-			return invalid("role %q must be NAME:BUCKET or NAME:*, with one of the names %s", role, strings.Join(lists.SortedKeys(roles), ", "))
+			return invalid("role %q must be NAME:BUCKET or NAME:*, with one of the names %s", role, strings.Join(slices.Sorted(maps.Keys(roles)), ", "))
 		}
 		if err := kv.CheckBucketName(bucket); err != nil && bucket != allBuckets {
 			return invalid("role %q: %v", role, err)

@@ -15,8 +15,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/resolve"
-	"github.com/shearpin/shearpin/rebalance/internal/wakeful"
+	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -220,7 +220,7 @@ func (w *waiter) elect(ctx context.Context, unfit bool) (leader string, err erro
 	if unfit && !w.hurry && time.Since(w.vacant) < courtesy {
 		return "", nil
 	}
-	sent := wakeful.Now()
+	sent := timing.BootTime()
 	err = within(ctx, func(ctx context.Context) error {
 		id, err := w.calls.Grant(ctx, leaseTime)
 		value, _ := json.Marshal(leaderDocument{ID: rand.Text(), Name: w.Name, URL: w.URL}) // encoding strings can't fail

@@ -22,7 +22,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/shearpin/shearpin/actors/actortest"
-	"github.com/shearpin/shearpin/rebalance/internal/wakeful"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/store/storetest"
 )
@@ -493,7 +493,7 @@ func TestOneCommitMayChangeAKeyTwice(t *testing.T) {
 		etcd := &link{fakeEtcd: newFakeEtcd()}
 		id, err := etcd.Grant(t.Context(), leaseTime)
 		require.NoError(t, err)
-		d := &disk{lease: newLease(etcd, id, "", wakeful.Now()), prefix: "/test/"}
+		d := &disk{lease: newLease(etcd, id, "", timing.BootTime()), prefix: "/test/"}
 		defer d.lease.close()
 		synctest.Wait() // for the first renewal
 		require.NoError(t, d.Commit([]store.Change{{Key: "a", Value: []byte("1"), Revision: 1}, {Key: "a", Revision: 2}, {Key: "a", Value: []byte("3"), Revision: 3}}))

@@ -10,7 +10,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/shearpin/shearpin/rebalance/internal/wakeful"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 const (
@@ -60,7 +60,7 @@ func (l *lease) keep() {
 	for {
 		var sent time.Time
 		err := l.persist(func(ctx context.Context) (bool, error) {
-			sent = wakeful.Now()
+			sent = timing.BootTime()
 			err := l.calls.KeepAliveOnce(ctx, l.id)
 			if errors.Is(err, rpctypes.ErrLeaseNotFound) {
 				return true, l.lose(err)
@@ -71,7 +71,7 @@ func (l *lease) keep() {
 			return
 		}
 		l.extend(sent)
-		if !sleep(l.ctx, renewal-wakeful.Now().Sub(sent)) {
+		if !sleep(l.ctx, renewal-timing.BootTime().Sub(sent)) {
 			return
 		}
 	}
@@ -79,9 +79,9 @@ func (l *lease) keep() {
 
 // persist calls f until it reports that it is done. If our deadline for the lease passes first, or workTime does, the lease is lost.
 func (l *lease) persist(f func(ctx context.Context) (done bool, err error)) error {
-	limit := wakeful.Now().Add(workTime)
+	limit := timing.BootTime().Add(workTime)
 	left := func() time.Duration {
-		now := wakeful.Now()
+		now := timing.BootTime()
 		return min(l.ends().Sub(now), limit.Sub(now))
 	}
 	for last := errStoodStill; ; {
@@ -119,7 +119,7 @@ func (l *lease) lose(err error) error {
 	defer l.mu.Unlock()
 	if l.err == nil {
 		l.err = fmt.Errorf("store lost: %w", err)
-		l.end = wakeful.Now()
+		l.end = timing.BootTime()
 		close(l.lost)
 		l.cancel()
 	}
@@ -143,7 +143,7 @@ func (l *lease) ends() time.Time {
 }
 
 // Until returns the time before which no other manager can have the store. Compare the result with time.Now immediately.
-func (l *lease) Until() time.Time { return time.Now().Add(l.ends().Sub(wakeful.Now())) }
+func (l *lease) Until() time.Time { return time.Now().Add(l.ends().Sub(timing.BootTime())) }
 
 // close revokes the lease. If that fails, the lease expires by itself.
 func (l *lease) close() {

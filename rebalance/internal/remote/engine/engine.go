@@ -13,10 +13,10 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
-	"github.com/shearpin/shearpin/rebalance/internal/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
-	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
+	"github.com/shearpin/shearpin/rebalance/internal/util/errdata"
+	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 )
 
 // Caller sends a request to a node's agent and waits for the answer. Errors keep their types.

@@ -19,7 +19,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
-	"github.com/shearpin/shearpin/rebalance/internal/errdata"
+	"github.com/shearpin/shearpin/rebalance/internal/util/errdata"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

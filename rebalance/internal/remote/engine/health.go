@@ -13,10 +13,10 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
-	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
-	"github.com/shearpin/shearpin/rebalance/internal/printable"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
-	"github.com/shearpin/shearpin/rebalance/internal/resolve"
+	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
+	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 )
 
 // pulse is the connection for health checks of the engine, shared by all managers. While the engine is frozen, the attempt to connect stays

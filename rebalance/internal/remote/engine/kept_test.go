@@ -6,8 +6,8 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
-	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire/wiretest"
+	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 )
 
 // Managers and agents of neighbouring releases understand each other.

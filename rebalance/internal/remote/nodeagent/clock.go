@@ -4,10 +4,10 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
-	"github.com/shearpin/shearpin/rebalance/internal/wakeful"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 // wakefulClock keeps running while the machine is suspended. Otherwise a session would outlive its manager's lease.
 type wakefulClock struct{ actors.RealClock }
 
-func (wakefulClock) Now() time.Time { return wakeful.Now() }
+func (wakefulClock) Now() time.Time { return timing.BootTime() }

@@ -2,12 +2,13 @@ package nodeagent
 
 import (
 	"encoding/json"
+	"maps"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
@@ -49,5 +50,5 @@ func TestARepeatedAnswerIsEncodedOnce(t *testing.T) {
 
 	running = running[1:]
 	encode("users", copies)
-	assert.Equal(t, []string{"users"}, lists.SortedKeys(e.last), "a stopped bucket is forgotten")
+	assert.Equal(t, []string{"users"}, slices.Sorted(maps.Keys(e.last)), "a stopped bucket is forgotten")
 }

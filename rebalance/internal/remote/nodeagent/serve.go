@@ -16,7 +16,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
-	"github.com/shearpin/shearpin/rebalance/internal/stack"
+	"github.com/shearpin/shearpin/rebalance/internal/util/stack"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 

@@ -14,8 +14,8 @@ import (
 	"sync"
 	"syscall"
 
-	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
-	"github.com/shearpin/shearpin/rebalance/internal/filelock"
+	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
+	"github.com/shearpin/shearpin/rebalance/internal/util/filelock"
 )
 
 // stateFile stores which manager leads, so that a replaced manager is still refused after the agent restarts. It has two slots of the same

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
+	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 )
 
 // stoppingTimeout leaves time for a standby to take over from a manager on the same machine.

@@ -20,7 +20,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
+	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
 // Pairs says which certificates [Issue] creates.

@@ -14,7 +14,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/connlimit"
+	"github.com/shearpin/shearpin/rebalance/internal/util/connlimit"
 )
 
 // A connection that has been idle for the duration quiet is pinged, and closed unless the ping is answered within the duration answer. TCP alone would

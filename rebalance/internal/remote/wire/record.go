@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/shearpin/shearpin/dcp"
-	"github.com/shearpin/shearpin/rebalance/internal/errdata"
+	"github.com/shearpin/shearpin/rebalance/internal/util/errdata"
 )
 
 // Records asks for a [Record] of each bucket.

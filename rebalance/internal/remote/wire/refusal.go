@@ -3,7 +3,7 @@ package wire
 import (
 	"fmt"
 
-	"github.com/shearpin/shearpin/rebalance/internal/errdata"
+	"github.com/shearpin/shearpin/rebalance/internal/util/errdata"
 )
 
 // The reasons why an agent refuses a request.

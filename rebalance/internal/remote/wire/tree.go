@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/errdata"
+	"github.com/shearpin/shearpin/rebalance/internal/util/errdata"
 	"github.com/shearpin/shearpin/supervisor"
 )
 

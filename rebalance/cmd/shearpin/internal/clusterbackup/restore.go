@@ -16,8 +16,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
-	"github.com/shearpin/shearpin/rebalance/internal/printable"
 	defaults "github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 // Restore fills a cluster that has no documents, or only those of an unfinished restore from the same cluster. from is the name or UUID of the

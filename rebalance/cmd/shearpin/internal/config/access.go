@@ -16,7 +16,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
-	"github.com/shearpin/shearpin/rebalance/internal/loopback"
+	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
 )
 
 // Who may use the control API over TCP.

@@ -11,8 +11,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
-	"github.com/shearpin/shearpin/rebalance/internal/loopback"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
+	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
 )
 
 // Agent is the content of an agent's file. Keys that also exist in a manager's file have the same meaning.

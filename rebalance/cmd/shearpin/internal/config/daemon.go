@@ -9,7 +9,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/daemon"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
-	"github.com/shearpin/shearpin/rebalance/internal/loopback"
+	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
 )
 
 // Daemon is the KV engine that `shearpin engine` runs, and that the agent keeps up to date.

@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/dcp/kv"
-	"github.com/shearpin/shearpin/rebalance/internal/loopback"
+	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
-	"github.com/shearpin/shearpin/rebalance/internal/loopback"
+	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
 )
 
 // Slip is a setting of a node that is almost certainly a mistake. init refuses it in new input. Elsewhere it only causes a warning, because

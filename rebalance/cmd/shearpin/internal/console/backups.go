@@ -9,7 +9,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/clusterbackup"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
-	"github.com/shearpin/shearpin/rebalance/internal/printable"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 // Backups prints the backups of a folder, and each damaged file once.

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
-	"github.com/shearpin/shearpin/rebalance/internal/printable"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 // Console writes to one destination. It is a [demo.Reporter].

@@ -16,7 +16,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
+	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 )
 
 // Config describes a daemon. All paths are absolute.

@@ -11,8 +11,8 @@ import (
 	"io/fs"
 	"os"
 
-	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
 	"github.com/shearpin/shearpin/rebalance/internal/users"
+	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
 // The files in the daemon's folder.

@@ -11,7 +11,7 @@ import (
 	"slices"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
 // A restarted engine serves reads, touches and deletions as soon as it has loaded a bucket, although its copies may be outdated until a manager has

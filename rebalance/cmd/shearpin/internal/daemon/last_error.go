@@ -9,8 +9,8 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
-	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
+	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
+	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 )
 
 // NoteError writes the reason for an engine's failure to its folder, where the agent reads it.

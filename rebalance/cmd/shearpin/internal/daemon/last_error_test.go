@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/shearpin/shearpin/rebalance/internal/hoststat"
+	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 )
 
 func TestOnlyAnErrorBecomesTheLastError(t *testing.T) {

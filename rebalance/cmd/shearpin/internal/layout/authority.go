@@ -14,8 +14,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
+	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
 // The CAs are replaced in three steps: the machines trust both the old and the new CAs, switch to new keys and certificates, and drop the old CAs.

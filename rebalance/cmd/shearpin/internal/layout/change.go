@@ -12,7 +12,7 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
-	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
+	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
 // Change is the work that a script must do to make the machines match cluster.json. If the cluster is altered again before the script has finished,

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
-	"github.com/shearpin/shearpin/rebalance/internal/printable"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 // Several operators may have copies of a folder, so the machines say which is current. A plan adds a line with a random ID to the folder's history before

@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
+	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
 // nextSecrets has the new password and tokens, below the private folder, until their script has finished.

@@ -15,7 +15,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
+	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
 // tree has the files and directories that describe a cluster, by their slash-separated paths in its folder.

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
+	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
 // undo, in the private folder, has copies of the folder from before it was prepared for a plan. The plan deletes them before it changes a machine.

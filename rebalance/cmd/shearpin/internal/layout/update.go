@@ -14,8 +14,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
-	"github.com/shearpin/shearpin/rebalance/internal/printable"
+	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 // With its history, each machine keeps a copy of the folder, from which an outdated folder is updated. The copy is encrypted with a key that is derived

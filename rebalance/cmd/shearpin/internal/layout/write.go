@@ -17,8 +17,8 @@ import (
 	"text/template"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/atomicfile"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
+	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
 //go:embed *.yaml

@@ -8,7 +8,7 @@ import (
 	"net/http"
 	"slices"
 
-	"github.com/shearpin/shearpin/rebalance/internal/resolve"
+	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 )
 
 // maxMemberList bounds a peer's answer, in bytes.

@@ -6,16 +6,17 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
-	"github.com/shearpin/shearpin/rebalance/internal/resolve"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -86,7 +87,7 @@ func Run(ctx context.Context, config rebalance.Config, old store.Store, survivor
 	defer func() { err = errors.Join(err, cluster.Close(ctx)) }()
 	lost := slices.DeleteFunc(cluster.Nodes(), func(n rebalance.Node) bool { return slices.Contains(survivors, n.Name) })
 	if done == nil {
-		if err := whenIdle(ctx, cluster, func() error { return failOver(ctx, cluster, lists.SortedKeys(buckets), settings.NamesOf(lost)) }); err != nil {
+		if err := whenIdle(ctx, cluster, func() error { return failOver(ctx, cluster, slices.Sorted(maps.Keys(buckets)), settings.NamesOf(lost)) }); err != nil {
 			return err
 		}
 		if err := catalog.Keep[Lost](config.Store, lostKey).Save(ctx, Lost{lost, time.Now().Add(watchFor)}); err != nil {

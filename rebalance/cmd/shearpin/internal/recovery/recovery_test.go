@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"path/filepath"
 	"slices"
 	"sync/atomic"
@@ -20,9 +21,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/internal/lists"
-	"github.com/shearpin/shearpin/rebalance/internal/resolve"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/memnet"
@@ -52,7 +53,7 @@ func newSite(t *testing.T, nodes, replicas int) *site {
 		s.config.Nodes = append(s.config.Nodes, rebalance.Node{Name: name, Addr: name + ":11210", Agent: name + ":11220"})
 		s.start(name)
 	}
-	s.survivors = lists.Exclude(lists.SortedKeys(s.stop), "n1", "n2")
+	s.survivors = lists.Exclude(slices.Sorted(maps.Keys(s.stop)), "n1", "n2")
 	s.open(s.config)
 	s.create("orders", replicas)
 	return s

@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/loopback"
+	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
 )
 
 // SocketInUseError means that another process answers on the socket.

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/printable"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 // Stamp formats a time, or returns - for the zero time. Like the log, it uses this machine's time zone and shows the offset, because the manager may be in

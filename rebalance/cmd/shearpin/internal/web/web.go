@@ -15,8 +15,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/connlimit"
-	"github.com/shearpin/shearpin/rebalance/internal/loopback"
+	"github.com/shearpin/shearpin/rebalance/internal/util/connlimit"
+	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
 )
 
 // readLimit bounds receiving a request; writeLimit bounds sending an answer, or one line of a stream.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/backoff"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 // answerLimit is how long a node may take to describe its copies.
@@ -56,7 +56,7 @@ func VerifyReplicas(ctx context.Context, nodes []Node, credentials kv.Credential
 	}
 
 	// Each round gets a little more time than ctx has, so that a deadline does not cost the result of the last one.
-	var pauses backoff.Pauses
+	var backoff timing.Backoff
 	open := pairs(chains)
 	for {
 		mismatches, still, err := look(context.WithoutCancel(ctx), clients, open)
@@ -67,7 +67,7 @@ func VerifyReplicas(ctx context.Context, nodes []Node, credentials kv.Credential
 			return mismatches, nil
 		}
 		open = still
-		pauses.Wait(ctx)
+		backoff.Wait(ctx)
 	}
 }
 

@@ -9,7 +9,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/backoff"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 )
 
@@ -43,8 +43,8 @@ func (c *Corpus) insist(ctx context.Context, client *kvclient.Client, doc int, v
 	ctx, cancel := context.WithTimeoutCause(ctx, writeLimit, errNoAnswer)
 	defer cancel()
 	key, value := c.Content.Key(doc), c.Content.Value(doc, version)
-	var pauses backoff.Pauses
-	for ; ; pauses.Wait(ctx) {
+	var backoff timing.Backoff
+	for ; ; backoff.Wait(ctx) {
 		newCAS, err := put(ctx, client, key, value, cas)
 		var silence *kvclient.UnansweredError
 		switch {

@@ -5,7 +5,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
-	"github.com/shearpin/shearpin/rebalance/internal/loopback"
+	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
 )
 
 func TestLoopback(t *testing.T) {

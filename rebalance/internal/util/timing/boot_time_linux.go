@@ -1,4 +1,4 @@
-package wakeful
+package timing
 
 import (
 	"sync/atomic"
@@ -10,8 +10,9 @@ import (
 // suspended is how long the machine has been suspended since it started, as far as we know.
 var suspended atomic.Int64
 
-// Now returns the current time. Only compare it with other results of Now.
-func Now() time.Time {
+// BootTime reads a clock that keeps running while the machine is suspended. Go's monotonic clock stops then, so a lease would last longer for its holder
+// than for everybody else. Only compare the result with other results of BootTime.
+func BootTime() time.Time {
 	var sinceBoot, awake unix.Timespec
 	if unix.ClockGettime(unix.CLOCK_BOOTTIME, &sinceBoot) != nil || unix.ClockGettime(unix.CLOCK_MONOTONIC, &awake) != nil {
 		return time.Now()

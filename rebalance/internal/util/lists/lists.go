@@ -2,9 +2,7 @@
 package lists
 
 import (
-	"cmp"
 	"fmt"
-	"maps"
 	"reflect"
 	"slices"
 )
@@ -26,9 +24,6 @@ func Union(lists ...[]string) []string {
 	}
 	return all
 }
-
-// SortedKeys returns the keys of a map in order.
-func SortedKeys[K cmp.Ordered, V any](m map[K]V) []K { return slices.Sorted(maps.Keys(m)) }
 
 // Shared reports whether two values refer to the same map. If nobody changes that map, it is the cheapest way to know that they are equal.
 func Shared[M ~map[K]V, K comparable, V any](a, b M) bool {
