@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/shearpin/shearpin/rebalance/internal/inspect/inspecttest"
+	"github.com/shearpin/shearpin/test/support/inspecttest"
 )
 
 // What a cluster does is seen in its metrics, while it does it and afterwards.

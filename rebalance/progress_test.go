@@ -12,10 +12,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance/internal/progress"
-	"github.com/shearpin/shearpin/rebalance/internal/progress/progresstest"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/support/progresstest"
 )
 
 // Whatever a node leaves unanswered: who asks how far the rebalance is gets an answer at once, and the progress that is seen

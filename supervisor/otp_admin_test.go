@@ -11,7 +11,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/supervisor"
-	"github.com/shearpin/shearpin/supervisor/internal/workers"
+	"github.com/shearpin/shearpin/test/support/workers"
 )
 
 // All administration calls, for children with ids. OTP's case also has the supervisor hibernate; an idle Go process

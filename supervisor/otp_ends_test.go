@@ -10,7 +10,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/supervisor"
-	"github.com/shearpin/shearpin/supervisor/internal/workers"
+	"github.com/shearpin/shearpin/test/support/workers"
 )
 
 // The TestOTP tests of restarts, strategies, significance and robustness are the cases of the same names in OTP's

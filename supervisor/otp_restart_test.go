@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/supervisor"
-	"github.com/shearpin/shearpin/supervisor/internal/workers"
+	"github.com/shearpin/shearpin/test/support/workers"
 )
 
 // A permanent child is restarted when it ends normally.

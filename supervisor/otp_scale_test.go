@@ -9,8 +9,8 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/supervisor"
-	"github.com/shearpin/shearpin/supervisor/internal/workers"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/support/workers"
 )
 
 // OTP's scale cases were written for a bug: the set of children was copied for each one that came or went. They measure

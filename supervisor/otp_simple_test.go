@@ -12,7 +12,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/supervisor"
-	"github.com/shearpin/shearpin/supervisor/internal/workers"
+	"github.com/shearpin/shearpin/test/support/workers"
 )
 
 // This file has the simple_one_for_one cases from the groups strategies, robustness and memory.

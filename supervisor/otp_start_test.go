@@ -10,7 +10,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/supervisor"
-	"github.com/shearpin/shearpin/supervisor/internal/workers"
+	"github.com/shearpin/shearpin/test/support/workers"
 )
 
 // The TestOTP tests are the cases of OTP's supervisor_SUITE, one each, under the same names. A case runs in a bubble of

@@ -14,7 +14,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/supervisor"
-	"github.com/shearpin/shearpin/supervisor/internal/workers"
+	"github.com/shearpin/shearpin/test/support/workers"
 )
 
 func shutdown(s supervisor.Shutdown) func(*supervisor.ChildSpec) {

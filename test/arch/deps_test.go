@@ -62,7 +62,7 @@ func compiled(t *testing.T, packages ...string) []string {
 // Whoever embeds the manager, and gives it a store of their own, has nothing to do with etcd.
 func TestOnlyTheCommandAndItsStoreImportEtcd(t *testing.T) {
 	for _, s := range goFiles(t) {
-		if within(s.dir, "rebalance/cmd/shearpin") || s.dir == "rebalance/store/etcd" {
+		if within(s.dir, "rebalance/cmd/shearpin") || s.dir == "rebalance/store/etcd" || s.dir == "test/support/etcdtest" {
 			continue
 		}
 		for _, imported := range s.imports() {

@@ -18,16 +18,16 @@ var layers = [][]string{
 	{"dcp/kvnode"}, // so that it shares nothing but the wire format with the code that is tested against it
 	{"dcp/kvnode/fault", "dcp/kv", "dcp/relay", "actors"},
 	{"actors/actortest", "supervisor"},
-	{"supervisor/internal/workers", "supervisor/metrics", "dcp"},
+	{"supervisor/metrics", "dcp"},
 
 	// Helpers, data types and storage.
 	{"~util"},
-	{"~advice", "~stall", "~inspect/inspecttest", "~remote/wire/wiretest"},
+	{"~advice", "~stall"},
 	{"rebalance/schedule", "rebalance/vbmap", "~remote/transport", "~vbstream"},
 	{"~route"},
 	{"rebalance/store", "rebalance/kvclient", "~workercmd"},
 	{"rebalance/cluster", "rebalance/store/etcd", "rebalance/store/storetest", "~mgmt", "~verify", "~remote/wire"},
-	{"rebalance/client", "~backup", "~conditions", "~settings", "~diverged", "~engineconn", "~health", "~insync", "~move", "~progress/progresstest"},
+	{"rebalance/client", "~backup", "~conditions", "~settings", "~diverged", "~engineconn", "~health", "~insync", "~move"},
 
 	// Work on one node, or on one bucket.
 	{"~enginecmd", "~capacity", "~progress", "~repair"},
@@ -43,7 +43,7 @@ var layers = [][]string{
 	{"rebalance"},
 }
 
-// testHelpers are the packages under test that any test may import.
+// testHelpers are the packages under test that any test may import, besides those in test/support.
 var testHelpers = []string{"test/engine/daemon", "test/long", "test/memnet", "test/needs", "test/seeds"}
 
 // layer returns the position of a package in layers, or -1.
@@ -79,7 +79,7 @@ func TestImportsGoOneWay(t *testing.T) {
 			switch {
 			case !ok, dir == s.dir:
 			case within(dir, "test"):
-				assert.Truef(t, s.test && slices.Contains(testHelpers, dir), "%s imports %s", s.file, dir)
+				assert.Truef(t, s.test && (slices.Contains(testHelpers, dir) || within(dir, "test/support")), "%s imports %s", s.file, dir)
 			case folder(dir) > folder(s.dir):
 				assert.Failf(t, "an import goes the wrong way", "%s imports %s", s.file, dir)
 			case s.test, within(s.dir, "rebalance/cmd"):

@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web/webtest"
+	"github.com/shearpin/shearpin/test/support/webtest"
 )
 
 // Commands encrypt if the manager does: with the authorities of --ca, or with the certificate in its configuration.

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/kv"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web/webtest"
+	"github.com/shearpin/shearpin/test/support/webtest"
 )
 
 func TestANodeSpeaksTLSAsItIsTold(t *testing.T) {

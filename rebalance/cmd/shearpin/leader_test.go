@@ -15,9 +15,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/kvnode"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/etcdtest"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web/webtest"
+	"github.com/shearpin/shearpin/test/support/etcdtest"
+	"github.com/shearpin/shearpin/test/support/webtest"
 )
 
 // The manager on this machine is down, and another one leads. It has the same certificate and the same token.

@@ -12,7 +12,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"github.com/shearpin/shearpin/rebalance/client"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/etcdtest"
+	"github.com/shearpin/shearpin/test/support/etcdtest"
 )
 
 // await waits until is returns true, or fails the script after a long time.

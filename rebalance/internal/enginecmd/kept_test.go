@@ -4,7 +4,7 @@ import (
 	"reflect"
 	"testing"
 
-	"github.com/shearpin/shearpin/rebalance/internal/remote/wire/wiretest"
+	"github.com/shearpin/shearpin/test/support/wiretest"
 )
 
 // Managers and agents of neighbouring releases understand each other.

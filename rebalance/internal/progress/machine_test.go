@@ -12,10 +12,10 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/move"
-	"github.com/shearpin/shearpin/rebalance/internal/progress/progresstest"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	_ "github.com/shearpin/shearpin/test/seeds" // seeds rapid
+	"github.com/shearpin/shearpin/test/support/progresstest"
 )
 
 // What was shown once is not taken back: a move that has done most and then fails leaves the fraction as it was.

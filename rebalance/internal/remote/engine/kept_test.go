@@ -6,8 +6,8 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
-	"github.com/shearpin/shearpin/rebalance/internal/remote/wire/wiretest"
 	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
+	"github.com/shearpin/shearpin/test/support/wiretest"
 )
 
 // Managers and agents of neighbouring releases understand each other.

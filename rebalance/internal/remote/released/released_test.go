@@ -20,8 +20,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
-	"github.com/shearpin/shearpin/rebalance/internal/remote/wire/wiretest"
 	"github.com/shearpin/shearpin/rebalance/internal/util/errdata"
+	"github.com/shearpin/shearpin/test/support/wiretest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

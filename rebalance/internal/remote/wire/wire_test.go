@@ -12,10 +12,10 @@ import (
 
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/remote/wire/wiretest"
 	"github.com/shearpin/shearpin/rebalance/internal/util/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/supervisor"
+	"github.com/shearpin/shearpin/test/support/wiretest"
 )
 
 var errs = &errdata.Codecs{

@@ -24,11 +24,11 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/etcdtest"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web/webtest"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/support/etcdtest"
+	"github.com/shearpin/shearpin/test/support/webtest"
 )
 
 const examples = "../../../../../docs/examples"

@@ -20,7 +20,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web/webtest"
+	"github.com/shearpin/shearpin/test/support/webtest"
 )
 
 // net/http keeps the goroutine of a connection with a too long request for half a second, as long as goleak waits.

@@ -19,8 +19,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web/webtest"
 	testlong "github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/support/webtest"
 )
 
 // certified writes a certificate and its key into dir, and returns a configuration that trusts it.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web/webtest"
+	"github.com/shearpin/shearpin/test/support/webtest"
 )
 
 // A request that starts and then stalls is dropped, and does not occupy its place forever.

@@ -18,9 +18,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/etcdtest"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 	testlong "github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/support/etcdtest"
 )
 
 // several are managers with their store in etcd, and a node with its agent.

@@ -16,7 +16,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web/webtest"
+	"github.com/shearpin/shearpin/test/support/webtest"
 )
 
 // Whoever can reach a server can open connections, but not any number of them, and not for long without saying anything.

@@ -18,11 +18,11 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/etcdtest"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 	"github.com/shearpin/shearpin/rebalance/store/storetest"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/support/etcdtest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
