@@ -48,7 +48,7 @@ func (i *interrupted) hang(what string) (reached <-chan struct{}) {
 func TestAnAgentThatWasStartedAgainServesOnlyReads(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		current := i.prepared()
-		i.cluster.fleet.Worker("orders", "n1").Kill()
+		i.cluster.router.Worker("orders", "n1").Kill()
 		synctest.Wait()
 		_, err := i.ask(workercmd.DeleteCopy{Token: current, VB: 0})
 		var stale *dcp.StaleEpoch
@@ -162,7 +162,7 @@ func TestAnAgentRefusesWhatItDoesNotKnow(t *testing.T) {
 		require.ErrorContains(t, err, "does not know")
 		_, err = i.ask(strangeRead{})
 		require.ErrorContains(t, err, "does not know")
-		_, err = i.cluster.fleet.Worker("orders", "n1").Call(t.Context(), "words")
+		_, err = i.cluster.router.Worker("orders", "n1").Call(t.Context(), "words")
 		require.Error(t, err)
 	})
 }

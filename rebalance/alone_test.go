@@ -31,7 +31,7 @@ func (w *world) serveAlone(name string, bucket rebalance.BucketConfig, value str
 	require.NoError(w.t, err)
 	port, err := strconv.Atoi(text)
 	require.NoError(w.t, err)
-	told := publish.AloneNode{Name: name, Port: port, Management: 1, Features: node.Features(), Revision: 1 << 40}
+	told := publish.StandaloneNode{Name: name, Port: port, Management: 1, Features: node.Features(), Revision: 1 << 40}
 	uuid, err := node.ServeAlone(w.ctx, bucket.Name, bucket.VBuckets)
 	require.NoError(w.t, err)
 	m, err := told.Bucket(bucket.Name, uuid, bucket.VBuckets)

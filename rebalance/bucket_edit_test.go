@@ -126,7 +126,7 @@ func TestTheNextManagerBringsTheQuota(t *testing.T) {
 		buckets, err := store.NewBuckets(t.Context(), i.store)
 		require.NoError(t, err)
 		creator := nodes.New(&nodes.Nodes{Buckets: buckets, Store: i.store}, nil).Creator
-		require.NoError(t, creator.Change(t.Context(), "orders", func(c *nodes.TakenConfig) { c.QuotaBytes = 1 << 30 }))
+		require.NoError(t, creator.Change(t.Context(), "orders", func(c *nodes.StoredConfig) { c.QuotaBytes = 1 << 30 }))
 		i.open(3)
 		<-time.After(time.Second)
 		assert.Equal(t, map[string]int64{"n0": 1 << 30, "n1": 1 << 30, "n2": 1 << 30}, i.quotas())

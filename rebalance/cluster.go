@@ -74,7 +74,7 @@ type Cluster struct {
 
 	members     *catalog.Members
 	health      *health.Monitor
-	fleet       *nodes.Fleets
+	router      *nodes.Router
 	leadership  *nodes.Leadership
 	commands    *nodes.Commands
 	nodes       *nodes.Nodes
@@ -119,7 +119,7 @@ func Open(ctx context.Context, config Config) (*Cluster, error) {
 	}
 	c := newCluster(config, documents, (*Cluster).sockets)
 	c.nodes.Warmups.Total, c.janitor.TotalSave = given.Ready > 0, given.Apply > 0
-	c.own, c.leadership.Forgetful = own, own != nil
+	c.own, c.leadership.Volatile = own, own != nil
 	if c.management, err = (&clientPort{c.config, c.buckets, c.publisher, c.nodes, c.users}).open(ctx); err != nil {
 		return nil, errors.Join(err, c.system.Close(ctx), c.closeStore())
 	}
@@ -137,7 +137,7 @@ func (c *Cluster) nodeChanged(is health.Change) {
 	c.nodesChanged.Publish(changed)
 	switch {
 	case is.After.Gone():
-		c.fleet.Silent(is.After.Name, nodes.DownError(changed.After, nil))
+		c.router.Silent(is.After.Name, nodes.DownError(changed.After, nil))
 	case is.Before.State == NodeDown: // it may still be loading its buckets
 		c.returned(is.After.Name)
 	}
@@ -164,7 +164,7 @@ func (c *Cluster) agentChanged(is remote.Peer) {
 // returned cuts short the pauses between attempts to reach a node.
 func (c *Cluster) returned(node string) {
 	c.connections.Returned(node)
-	c.fleet.Returned(node)
+	c.router.Returned(node)
 }
 
 // tree is the supervision tree: first the subtrees for buckets on nodes, then the processes that command them. If the first part
@@ -175,7 +175,7 @@ func (c *Cluster) tree() supervisor.Spec {
 	}
 	return supervisor.Spec{
 		Name: "cluster", Strategy: supervisor.RestForOne, Intensity: 3, Log: c.log, Events: c.supervisorEvents,
-		Children: append(c.fleet.Children(),
+		Children: append(c.router.Children(),
 			supervisor.Sub("control", supervisor.Spec{
 				Name: "control", Intensity: 3, Log: c.log, Events: c.supervisorEvents,
 				Children: append(c.publisher.Children(),
@@ -244,9 +244,9 @@ func (c *Cluster) start(ctx context.Context) (*Cluster, error) {
 		return nil, errors.Join(err, c.system.Close(ctx), c.closeStore())
 	}
 	c.root = root
-	c.leadership.Of(root)
+	c.leadership.SetRoot(root)
 	if leased, ok := c.store.(store.Leased); ok {
-		c.leadership.Noting.Go(func() {
+		c.leadership.PendingWrites.Go(func() {
 			select {
 			case <-leased.Lost():
 				root.Exit(leased.Err())
@@ -317,7 +317,7 @@ func (c *Cluster) Close(ctx context.Context) error {
 	c.commands.Directly.Close()
 	err = errors.Join(err, c.system.Close(ctx), c.calls.wait(ctx))
 	c.control.Close()
-	c.leadership.Noting.Wait()
+	c.leadership.PendingWrites.Wait()
 	return errors.Join(err, c.closeStore())
 }
 
@@ -372,7 +372,9 @@ func (c *Cluster) Tree(ctx context.Context) (supervisor.Node, error) {
 
 // AgentTrees returns the supervision trees of the nodes' agents, without PIDs. It takes at most two seconds. If an agent
 // does not answer, the root of its tree has Err set and no children.
-func (c *Cluster) AgentTrees(ctx context.Context) []supervisor.Node { return c.fleet.Remote.Trees(ctx) }
+func (c *Cluster) AgentTrees(ctx context.Context) []supervisor.Node {
+	return c.router.Remote.Trees(ctx)
+}
 
 // Done is closed when the cluster is no longer managed: after [Cluster.Close], or because processes failed more often than their
 // supervisors allow. By then the replications have ended too, and the Cluster can no longer be used.

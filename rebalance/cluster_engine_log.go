@@ -20,7 +20,7 @@ func (c *Cluster) EngineLog(ctx context.Context, node string, size int) (text, a
 			return wire.LogTail{}, fmt.Errorf("%w: %q", ErrUnknownNode, node)
 		}
 		return workercmd.WithTimeout(ctx, engineLogTimeout, func(ctx context.Context) (wire.LogTail, error) {
-			return c.fleet.Remote.EngineLog(ctx, node, size)
+			return c.router.Remote.EngineLog(ctx, node, size)
 		})
 	})
 	return tail.Text, tail.Absent, err

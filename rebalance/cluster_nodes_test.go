@@ -179,9 +179,9 @@ func TestAMemberThatWasNotForgottenIsStartedAgain(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		env := i.cluster
 		require.NoError(t, supervisor.TerminateChild(t.Context(), env.system.Whereis("members"), "orders on n0"))
-		require.Nil(t, env.fleet.Worker("orders", "n0"))
+		require.Nil(t, env.router.Worker("orders", "n0"))
 		require.NoError(t, env.nodes.Workers.Start(t.Context(), "orders", []string{"n0"}))
-		require.NotNil(t, env.fleet.Worker("orders", "n0"))
+		require.NotNil(t, env.router.Worker("orders", "n0"))
 		require.NoError(t, i.janitor().Problem())
 	})
 }

@@ -51,7 +51,7 @@ func (c *Cluster) sockets() bucketworker.Options {
 		return cmp.Or(node.Agent, node.Addr)
 	}
 	c.health.Connect = func(ctx context.Context, node string) (health.Connection, error) {
-		connection, err := c.fleet.Listen(c.limits.Frozen)(ctx, node)
+		connection, err := c.router.Listen(c.limits.Frozen)(ctx, node)
 		if err != nil {
 			return nil, cmp.Or(c.dialer.Unresolved(addr(node)), err)
 		}
@@ -109,7 +109,7 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	c.throttle.Store(&config.Throttle)
 	c.health = health.New(health.Options{
 		Nodes:   func() []string { return settings.NamesOf(c.members.All()) },
-		Buckets: func(node string) []string { return c.fleet.Buckets(node) }, Heard: func() map[string]time.Time { return c.fleet.Heard() },
+		Buckets: func(node string) []string { return c.router.Buckets(node) }, Heard: func() map[string]time.Time { return c.router.Heard() },
 		Former: c.formerBuckets, Frozen: c.limits.Frozen, Log: config.Log,
 		Silent: func(is health.Node) error { return nodes.DownError(nodes.NodeStatus(is), nil) }, Changed: c.nodeChanged,
 	})
@@ -137,7 +137,7 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 func (c *Cluster) formerBuckets(node string) (buckets []string) {
 	if member, _ := c.members.Member(node); member.Membership == FailedOver {
 		for _, other := range c.members.Active() {
-			buckets = lists.Union(buckets, c.fleet.Buckets(other.Name))
+			buckets = lists.Union(buckets, c.router.Buckets(other.Name))
 		}
 	}
 	return buckets
@@ -160,17 +160,17 @@ func (c *Cluster) followSecrets() {
 func (c *Cluster) newNodes(documents *store.Buckets, network bucketworker.Options) *nodes.Nodes {
 	local := c.newWorkers(network)
 	c.leadership = &nodes.Leadership{Log: c.config.Log, Buckets: documents, Manager: nodes.RandomHex(8), Supersede: c.config.Supersede}
-	c.fleet = &nodes.Fleets{Members: c.members, Local: local, Remote: c.newRemote(documents, local)}
-	c.members.Changed = c.fleet.Remote.Told
+	c.router = &nodes.Router{Members: c.members, Local: local, Remote: c.newRemote(documents, local)}
+	c.members.Changed = c.router.Remote.Told
 	c.commands = &nodes.Commands{
-		Members: c.members, Call: c.fleet.Remote.Call, While: c.health.While,
+		Members: c.members, Call: c.router.Remote.Call, While: c.health.While,
 		Directly: enginecmd.NewEngines(network.Dial, func(node string) string {
 			at, _ := c.members.Endpoint(node)
 			return at.Addr
 		}),
 	}
 	return nodes.New(&nodes.Nodes{
-		System: c.system, Members: c.members, Buckets: documents, Store: c.store, Name: c.config.Name, Fleet: c.fleet, Leadership: c.leadership,
+		System: c.system, Members: c.members, Buckets: documents, Store: c.store, Name: c.config.Name, Router: c.router, Leadership: c.leadership,
 		Health: c.health, Line: c.commands.Line, HangUp: c.commands.Directly.Forget, Turns: new(enginecmd.Turns), Limits: c.limits, Log: c.log,
 		Refused: func(bucket, node string, asked time.Time) { c.janitor.Repairer.Refused(bucket, node, asked) },
 		Emptied: func(ctx context.Context, doc store.BucketDoc, node string) error {
@@ -183,7 +183,7 @@ func (c *Cluster) newNodes(documents *store.Buckets, network bucketworker.Option
 }
 
 // newWorkers returns the bucket workers in this process, for nodes without an agent.
-func (c *Cluster) newWorkers(network bucketworker.Options) *bucketworker.Fleet {
+func (c *Cluster) newWorkers(network bucketworker.Options) *bucketworker.Pool {
 	return bucketworker.New(bucketworker.Options{
 		System: c.system, Dial: network.Dial, Replicate: network.Replicate, Endpoint: c.members.Endpoint, Settings: bucketworker.Settings{
 			Connections: c.config.Connections,
@@ -198,14 +198,14 @@ func (c *Cluster) newWorkers(network bucketworker.Options) *bucketworker.Fleet {
 }
 
 // newRemote returns the connections to the nodes' own agents. local has the limits for both.
-func (c *Cluster) newRemote(documents *store.Buckets, local *bucketworker.Fleet) *remote.Fleet {
+func (c *Cluster) newRemote(documents *store.Buckets, local *bucketworker.Pool) *remote.Agents {
 	var until func() time.Time
 	if leased, ok := c.store.(store.Leased); ok {
 		until = leased.Until
 	}
 	return remote.New(remote.Options{
 		System: c.system, Peer: c.members.AgentOf, Name: c.members.OwnName, TLS: c.config.Peers, Dial: c.config.Dial,
-		Cluster: func() string { return c.nodes.Engines.Identity.Load().UUID }, Term: c.leadership.Now, Manager: c.leadership.Manager,
+		Cluster: func() string { return c.nodes.Engines.Identity.Load().UUID }, Term: c.leadership.Term, Manager: c.leadership.Manager,
 		Until:  until,
 		Former: func(node string) []string { return c.nodes.Engines.Former(node) }, Directory: c.members.Directory,
 		Serves: func(ctx context.Context, bucket, node string) (bool, error) {
@@ -219,7 +219,7 @@ func (c *Cluster) newRemote(documents *store.Buckets, local *bucketworker.Fleet)
 			Connections: c.config.Connections, State: local.Limits.State, Query: local.Limits.Query, Grace: local.Limits.Grace,
 			Replication: local.Limits.Replication,
 		},
-		Limit: local.Limit, Errors: &catalog.PeerErrors, Public: nodes.Refusal,
+		Limit: local.Limit, Errors: &catalog.PeerErrors, Public: nodes.PublicAgentError,
 		Events: c.replicationEvents, SupervisorEvents: c.supervisorEvents, Announce: c.announce, StateSet: c.stateSet,
 		Changed: c.agentChanged, Log: c.config.Log,
 	})
@@ -227,7 +227,7 @@ func (c *Cluster) newRemote(documents *store.Buckets, local *bucketworker.Fleet)
 
 func (c *Cluster) newUsers() *users.Service {
 	return &users.Service{
-		Stored: catalog.Keep[users.List](c.store, users.Name), Members: c.members, Agents: c.fleet.Remote, Manager: c.leadership.Manager,
+		Stored: catalog.Keep[users.List](c.store, users.Name), Members: c.members, Agents: c.router.Remote, Manager: c.leadership.Manager,
 		Log: c.log.With("part", users.Name),
 		Delivered: func() {
 			if c.management != nil {
@@ -257,7 +257,7 @@ func (c *Cluster) newJanitor(snapshot *orchestrator.Snapshot) *janitor.Janitor {
 	n := c.nodes
 	return janitor.New(&janitor.Parts{
 		System: c.system, Limits: c.limits, Log: c.log, Members: c.members, Buckets: c.buckets, Store: c.store, DivergedFolder: c.config.DivergedFolder,
-		Age: n.Age, Workers: n.Workers, Creator: n.Creator, Demoter: n.Demoter, Engines: n.Engines, Eraser: n.Eraser, Fleet: c.fleet,
+		Age: n.Age, Workers: n.Workers, Creator: n.Creator, Demoter: n.Demoter, Engines: n.Engines, Eraser: n.Eraser, Router: c.router,
 		Former: n.Former, Guard: n.Guard, Health: c.health, Needed: n.Needed(c.nodesChanged),
 		Publisher: c.publisher, Events: c.events, Ended: snapshot.JanitorEnded,
 		Polls: c.health.Connect != nil, // scripted networks expect only the requests that their tests cause
@@ -270,16 +270,16 @@ func (c *Cluster) newControl(snapshot *orchestrator.Snapshot) *orchestrator.Cont
 		System: c.system, Limits: c.limits, Log: c.log, Settings: &c.settings, Throttle: &c.throttle, Store: c.store,
 		Members: c.members, Buckets: c.buckets,
 		Age: n.Age, Workers: n.Workers, Creator: n.Creator, Demoter: n.Demoter, Durable: n.Durable, Engines: n.Engines, Eraser: n.Eraser,
-		Fleet: c.fleet, Former: n.Former, Guard: n.Guard, Leadership: c.leadership, NodeStatuses: n.NodeStatuses, Warmups: n.Warmups,
+		Router: c.router, Former: n.Former, Guard: n.Guard, Leadership: c.leadership, NodeStatuses: n.NodeStatuses, Warmups: n.Warmups,
 		Events: c.events, ReplicationEvents: c.replicationEvents, NodesChanged: c.nodesChanged, NodesReturned: c.nodesReturned,
 		Rebalances: &rebalancer.Parts{
 			Limits: c.limits, Log: c.log, Settings: &c.settings, Throttle: &c.throttle, Members: c.members, Buckets: c.buckets,
-			Workers: n.Workers, Fleet: c.fleet, Guard: n.Guard, Health: c.health, Needed: n.Needed(c.nodesChanged),
+			Workers: n.Workers, Router: c.router, Guard: n.Guard, Health: c.health, Needed: n.Needed(c.nodesChanged),
 			Planner: c.planner, Janitor: c.janitor, Compactor: c.compactor,
 			Events: c.events, ReplicationEvents: c.replicationEvents, NodesChanged: c.nodesChanged,
 		},
 		Failovers: &failover.Failovers{
-			Limits: c.limits, Log: c.log, Members: c.members, Buckets: c.buckets, Guard: n.Guard, Fleet: c.fleet, Health: c.health,
+			Limits: c.limits, Log: c.log, Members: c.members, Buckets: c.buckets, Guard: n.Guard, Router: c.router, Health: c.health,
 			Repairer: c.janitor.Repairer, Events: c.events,
 		},
 		Planner: c.planner, Janitor: c.janitor, Publisher: c.publisher, Maintenance: c.maintenance,
@@ -292,7 +292,7 @@ func (c *Cluster) newAutoFailover(snapshot *orchestrator.Snapshot) *autofailover
 	return &autofailover.Service{Parts: autofailover.Parts{
 		Limits: c.limits, Log: c.log, Settings: &c.settings, Events: c.events,
 		Members: c.members, Buckets: c.buckets, Maintenance: c.maintenance, Commanded: catalog.KeepAutoFailover(c.store), Shared: shared,
-		Health: c.health, Agents: c.fleet.Remote, Guard: c.nodes.Guard, Warmups: c.nodes.Warmups,
+		Health: c.health, Agents: c.router.Remote, Guard: c.nodes.Guard, Warmups: c.nodes.Warmups,
 		Orchestrator: c.control, Snapshot: snapshot.Look, Failovers: c.control.Failovers, Planner: c.planner, Janitor: c.janitor,
 	}}
 }
@@ -302,9 +302,9 @@ func (c *Cluster) newInspector(snapshot *orchestrator.Snapshot) *inspect.Inspect
 	return inspect.New(inspect.Parts{
 		System: c.system, Events: c.subscribers, ReplicationEvents: c.replicationEvents,
 		Members: c.members, Buckets: c.buckets, Maintenance: c.maintenance, BucketConfig: n.Creator.Stored,
-		Workers: n.Workers, Guard: n.Guard, Health: c.health, Engines: n.Guard.SendFor(nodes.Look), Access: c.fleet.Access,
+		Workers: n.Workers, Guard: n.Guard, Health: c.health, Engines: n.Guard.SendFor(nodes.Look), Access: c.router.Access,
 		Identity:     func() ClusterIdentity { return n.Engines.Identity.Load().ClusterIdentity },
-		NodeStatuses: n.NodeStatuses, Erasures: n.Eraser.Left, UsersBehind: c.users.Behind, AgentAnswers: c.fleet.Remote.Answers,
+		NodeStatuses: n.NodeStatuses, Erasures: n.Eraser.Left, UsersBehind: c.users.Behind, AgentAnswers: c.router.Remote.Answers,
 		Differences:  n.Reported.Differences,
 		Orchestrator: c.control, AutoFailover: c.autoFailover, Snapshot: snapshot.Look, Contested: c.janitor.Alone.Contested,
 		Safety: c.janitor.Repairer.Safety, FailoverLosses: c.control.Failovers.KnownLosses,

@@ -107,7 +107,7 @@ func TestANodeIsFailedOver(t *testing.T) {
 		doc, err := i.cluster.buckets.Get(t.Context(), "orders")
 		require.NoError(t, err)
 		assert.ElementsMatch(t, []string{"n1", "n2"}, doc.Servers)
-		assert.Nil(t, i.cluster.fleet.Worker("orders", "n0"), "nobody speaks to it any more")
+		assert.Nil(t, i.cluster.router.Worker("orders", "n0"), "nobody speaks to it any more")
 		require.NoError(t, i.janitor().Problem())
 		assert.Zero(t, i.janitor().Fixes())
 		i.requireServed("n0")

@@ -51,15 +51,15 @@ func TestAReplacedManagerStaysReplaced(t *testing.T) {
 	second, err := begun(false)
 	require.NoError(t, err)
 	first.Lost(&ReplacedError{Node: "n1"})
-	first.Noting.Wait()
+	first.PendingWrites.Wait()
 	_, err = begun(false)
 	require.NoError(t, err, "by one on the same store")
 	second.Lost(replaced)
-	second.Noting.Wait()
+	second.PendingWrites.Wait()
 	last, err := begun(false)
 	require.NoError(t, err)
 	last.Lost(replaced)
-	last.Noting.Wait()
+	last.PendingWrites.Wait()
 	for range 3 {
 		_, err = begun(false)
 		require.Equal(t, replaced, err)
@@ -76,7 +76,7 @@ func TestAReplacementIsNotMissed(t *testing.T) {
 		l := &nodes.Leadership{}
 		l.Lost(&ReplacedError{Node: "n1"})
 		l.Lost(&ReplacedError{Node: "n2"})
-		l.Of(i.cluster.root)
+		l.SetRoot(i.cluster.root)
 		<-i.cluster.Done()
 		assert.Equal(t, &ReplacedError{Node: "n1"}, i.cluster.Err())
 	})
@@ -108,7 +108,7 @@ func TestRefusalsOfAgentsAreUnderstood(t *testing.T) {
 			Node: "n1", Cluster: "abc", Left: true,
 		},
 	} {
-		known := nodes.Refusal("n1", err)
+		known := nodes.PublicAgentError("n1", err)
 		require.EqualError(t, known, want)
 		text, failed := json.Marshal(catalog.Errors.Encode(known))
 		require.NoError(t, failed)
@@ -116,9 +116,9 @@ func TestRefusalsOfAgentsAreUnderstood(t *testing.T) {
 		require.NoError(t, json.Unmarshal(text, &stored))
 		assert.EqualError(t, catalog.Errors.Decode(stored), want)
 	}
-	assert.NoError(t, nodes.Refusal("n1", nil))
+	assert.NoError(t, nodes.PublicAgentError("n1", nil))
 	other := errors.New("the engine's own")
-	assert.Equal(t, other, nodes.Refusal("n1", other))
+	assert.Equal(t, other, nodes.PublicAgentError("n1", other))
 }
 
 // An agent that a node has lost is remembered until it has been told, wherever the change came from.

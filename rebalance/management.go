@@ -166,7 +166,7 @@ func (p *clientPort) decide(ctx context.Context, servers []string, ask func(ctx 
 		if len(servers) > 0 {
 			name := servers[0]
 			servers = servers[1:]
-			node, ok := p.nodes.Fleet.Access(name, settings.HasClientCertificate(p.config))
+			node, ok := p.nodes.Router.Access(name, settings.HasClientCertificate(p.config))
 			if !ok || p.nodes.Guard.Problem(nodes.Look, "", name) != nil { // another cluster's users are not ours
 				continue
 			}

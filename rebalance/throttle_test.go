@@ -36,7 +36,7 @@ func TestBytesPerSecondAreKept(t *testing.T) {
 		run := i.start()
 		for {
 			actortest.Elapse(time.Second)
-			carried := i.cluster.fleet.Carried()
+			carried := i.cluster.router.Carried()
 			// The moves of a vbucket or two are under way, with up to two new copies each.
 			require.LessOrEqual(t, carried, uint64(rate*(time.Since(began).Seconds()+1))+4*100*documentBytes)
 			if run.ended() {
@@ -46,7 +46,7 @@ func TestBytesPerSecondAreKept(t *testing.T) {
 		report, err := run.Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
-		assert.Equal(t, copies*100*documentBytes, i.cluster.fleet.Carried(), "new copies, and nothing else")
+		assert.Equal(t, copies*100*documentBytes, i.cluster.router.Carried(), "new copies, and nothing else")
 		assert.Equal(t, copies*100*documentBytes, run.now().Bytes.Done)
 		took := report.Ended.Sub(report.Started).Seconds()
 		assert.Greater(t, took, float64(copies-4)*100*documentBytes/rate)

@@ -31,13 +31,13 @@ func TestOnlyAgentsReachEngines(t *testing.T) {
 // askedBy has what speaks against touching a node, with the only files that may look at it: everybody else asks the guard of package nodes. It
 // also has the ways around the guard.
 var askedBy = map[string][]string{
-	"Engines.problem": {"rebalance/internal/nodes/guard.go"},
-	"Age.fact":        {"rebalance/internal/nodes/guard.go"},
-	"Eraser.Check":    {"rebalance/internal/nodes/guard.go", "rebalance/internal/nodes/store_age.go"},
-	"Engines.Said":    {"rebalance/internal/orchestrator/node_edit.go"},
-	"nodes.Adopt":     {"rebalance/internal/orchestrator/adopt.go"},
-	"nodes.Publish":   {"rebalance/cluster_parts.go"},
-	"commands.Send":   {"rebalance/cluster_parts.go"},
+	"Engines.problem":  {"rebalance/internal/nodes/guard.go"},
+	"Age.fact":         {"rebalance/internal/nodes/guard.go"},
+	"Eraser.Check":     {"rebalance/internal/nodes/guard.go", "rebalance/internal/nodes/store_age.go"},
+	"Engines.LastSeen": {"rebalance/internal/orchestrator/node_edit.go"},
+	"nodes.Adopt":      {"rebalance/internal/orchestrator/adopt.go"},
+	"nodes.Publish":    {"rebalance/cluster_parts.go"},
+	"commands.Send":    {"rebalance/cluster_parts.go"},
 }
 
 func TestOnlyTheGateDecidesWhetherANodeMayBeTouched(t *testing.T) {

@@ -82,7 +82,7 @@ func (s *Service) addBack(ctx context.Context, name string, wellSince time.Time)
 			return err
 		}
 	}
-	if err := s.Orchestrator.Demoter.DemoteBefore(ctx, name, f.Buckets); err != nil {
+	if err := s.Orchestrator.Demoter.DemoteBeforeAddBack(ctx, name, f.Buckets); err != nil {
 		return err
 	}
 	if f, err = s.stillReturning(ctx, []string{name}); err != nil {

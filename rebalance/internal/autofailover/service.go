@@ -40,7 +40,7 @@ type Parts struct {
 	Shared bool
 
 	Health  *health.Monitor
-	Agents  *remote.Fleet
+	Agents  *remote.Agents
 	Guard   *nodes.Guard
 	Warmups *nodes.Warmups
 

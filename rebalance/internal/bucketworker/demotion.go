@@ -17,7 +17,7 @@ import (
 // A node that was failed over while it hung still has active copies. They must be demoted as soon as it responds, before clients write much to them. So
 // its agent keeps trying.
 
-// Demotion is the progress of [Fleet.Demote].
+// Demotion is the progress of [Pool.Demote].
 type Demotion struct {
 	// Active are the copies that were active before.
 	Active []uint16
@@ -26,7 +26,7 @@ type Demotion struct {
 }
 
 const (
-	// demoteWait is how long [Fleet.Demote] waits for the node by default. It is shorter than the managers' timeout for the agent.
+	// demoteWait is how long [Pool.Demote] waits for the node by default. It is shorter than the managers' timeout for the agent.
 	demoteWait = 1500 * time.Millisecond
 	// demoteLimit is the timeout of one attempt, demotePause the time between two.
 	demoteLimit = 10 * time.Second
@@ -36,23 +36,23 @@ const (
 // Demote sets a node's copies to dead after other nodes have taken over. First it stops the bucket's tree and all streams into the node's
 // engine, because a takeover still under way could make a copy active again. If the node does not answer within wait, Demote keeps trying in
 // the background until it is called again, the tree is started, or the manager is gone.
-func (f *Fleet) Demote(ctx context.Context, bucket, node string, vbs []uint16, wait time.Duration) (Demotion, error) {
-	ended := f.endDemotion(ctx, bucket, node)
-	_, err := f.Stop(ctx, bucket, node)
+func (p *Pool) Demote(ctx context.Context, bucket, node string, vbs []uint16, wait time.Duration) (Demotion, error) {
+	ended := p.endDemotion(ctx, bucket, node)
+	_, err := p.Stop(ctx, bucket, node)
 	if err := errors.Join(ended, err); err != nil {
 		return Demotion{}, err
 	}
-	_, replications, err := f.Replicate(bucket, node, f.Settings)
+	_, replications, err := p.Replicate(bucket, node, p.Settings)
 	if err != nil {
 		return Demotion{}, err
 	}
-	d := &demotion{fleet: f, bucket: bucket, node: node, vbs: vbs, replications: replications, over: make(chan struct{}), asked: ctx.Err}
+	d := &demotion{pool: p, bucket: bucket, node: node, vbs: vbs, replications: replications, over: make(chan struct{}), asked: ctx.Err}
 	spec := supervisor.Worker(demotionName(bucket, node), func() actors.Process { return d }, actors.WithName(demotionName(bucket, node)), actors.WithKind("demotion"))
 	spec.Restart = supervisor.Temporary
-	f.mu.Lock()
-	f.demotions[demotionName(bucket, node)] = true // registered before it starts, so that endDemotion finds it
-	f.mu.Unlock()
-	if _, err := supervisor.StartChild(ctx, f.System.Whereis(fleetName), spec); err != nil {
+	p.mu.Lock()
+	p.demotions[demotionName(bucket, node)] = true // registered before it starts, so that endDemotion finds it
+	p.mu.Unlock()
+	if _, err := supervisor.StartChild(ctx, p.System.Whereis(poolName), spec); err != nil {
 		return Demotion{}, err
 	}
 	select {
@@ -67,16 +67,16 @@ func (f *Fleet) Demote(ctx context.Context, bucket, node string, vbs []uint16, w
 func demotionName(bucket, node string) string { return "demotion/" + bucket + "/" + node }
 
 // endDemotion stops any attempts to demote a node.
-func (f *Fleet) endDemotion(ctx context.Context, bucket, node string) error {
+func (p *Pool) endDemotion(ctx context.Context, bucket, node string) error {
 	name := demotionName(bucket, node)
-	f.mu.Lock()
-	known := f.demotions[name]
-	delete(f.demotions, name)
-	f.mu.Unlock()
+	p.mu.Lock()
+	known := p.demotions[name]
+	delete(p.demotions, name)
+	p.mu.Unlock()
 	if !known {
 		return nil
 	}
-	err := supervisor.TerminateChild(ctx, f.System.Whereis(fleetName), name)
+	err := supervisor.TerminateChild(ctx, p.System.Whereis(poolName), name)
 	if errors.Is(err, supervisor.ErrNotFound) {
 		return nil
 	}
@@ -86,7 +86,7 @@ func (f *Fleet) endDemotion(ctx context.Context, bucket, node string) error {
 // demotion is the process that keeps trying.
 type demotion struct {
 	actors.Base
-	fleet        *Fleet
+	pool         *Pool
 	bucket, node string
 	vbs          []uint16
 	replications Replications
@@ -138,7 +138,7 @@ func (d *demotion) HandleInfo(c *actors.Context, msg any) error {
 			d.err = m.err
 			return actors.Normal
 		}
-		d.fleet.Log.Debug("node_not_demoted", "bucket", d.bucket, "node", d.node, "err", m.err)
+		d.pool.Log.Debug("node_not_demoted", "bucket", d.bucket, "node", d.node, "err", m.err)
 		c.SendAfter(demotePause, demoteDue{})
 	default:
 		return d.Base.HandleInfo(c, msg)
@@ -152,7 +152,7 @@ func (d *demotion) try(ctx context.Context) (stale []uint16, err error) {
 	if err := d.replications.Disconnect(ctx); err != nil {
 		return nil, err
 	}
-	connection, err := d.fleet.Dial(d.node, d.bucket)
+	connection, err := d.pool.Dial(d.node, d.bucket)
 	if err != nil {
 		return nil, err
 	}

@@ -112,7 +112,7 @@ func TestNobodyDemotesForAManagerThatIsGone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, busy := &sleeper{states: map[uint16]mcbp.VBucketState{1: mcbp.VBucketActive}}, make(chan struct{})
 		system := actors.NewSystem(actors.Options{})
-		var f *Fleet
+		var f *Pool
 		f = New(Options{
 			System: system, Log: slog.New(slog.DiscardHandler),
 			Dial: func(string, string) (engineconn.KV, error) { return s, nil },

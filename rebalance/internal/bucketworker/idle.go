@@ -129,7 +129,7 @@ func (d *idleDetector) confirm(r reading, asked time.Time) {
 	}
 }
 
-// idleSince is [Fleet.IdleSince].
+// idleSince is [Pool.IdleSince].
 func (d *idleDetector) idleSince(now time.Time) time.Time {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// Options configure a [Fleet].
+// Options configure a [Pool].
 type Options struct {
 	System    *actors.System
 	Dial      engineconn.Dial

@@ -41,7 +41,7 @@ type (
 		err   error
 	}
 	graceOver struct{ epoch uint64 }
-	// idleSince is the call of [Fleet.IdleSince].
+	// idleSince is the call of [Pool.IdleSince].
 	idleSince struct{}
 	// suspended says that the manager is gone.
 	suspended struct{}

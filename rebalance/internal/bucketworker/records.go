@@ -21,13 +21,13 @@ type Record struct {
 
 // Records returns a record for each bucket on each of its nodes, sorted. All are queried in parallel, so hanging ones cost no more than one
 // query timeout, if there is one.
-func (f *Fleet) Records(ctx context.Context, flights bool) []Record {
+func (p *Pool) Records(ctx context.Context, flights bool) []Record {
 	var records []Record
 	var handles []Replications
-	f.each(func(at place, handle Replications) {
+	p.each(func(at place, handle Replications) {
 		records, handles = append(records, Record{Bucket: at.bucket, Node: at.node}), append(handles, handle)
 	})
-	if limit := f.Limits.Query; limit > 0 {
+	if limit := p.Limits.Query; limit > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeoutCause(ctx, limit, fmt.Errorf("no answer within %v", limit))
 		defer cancel()
@@ -43,9 +43,9 @@ func (f *Fleet) Records(ctx context.Context, flights bool) []Record {
 
 // Orphaned returns, by bucket, the vbuckets that have lost their stream and need their owner to restore it. Workers that do not answer
 // before ctx ends are left out.
-func (f *Fleet) Orphaned(ctx context.Context) map[string][]uint16 {
+func (p *Pool) Orphaned(ctx context.Context) map[string][]uint16 {
 	orphaned := map[string][]uint16{}
-	for _, record := range f.Records(ctx, false) {
+	for _, record := range p.Records(ctx, false) {
 		if vbs := record.Status.Orphaned; len(vbs) > 0 {
 			orphaned[record.Bucket] = vbs
 		}

@@ -182,11 +182,11 @@ func (e *Eraser) On(ctx context.Context, bucket, node string) error {
 		return err
 	}
 	defer done()
-	return e.OnTurn(ctx, bucket, node)
+	return e.OnLocked(ctx, bucket, node)
 }
 
-// OnTurn is like [Eraser.On], for callers that already hold the node's lock in Turns.
-func (e *Eraser) OnTurn(ctx context.Context, bucket, node string) error {
+// OnLocked is like [Eraser.On], for callers that already hold the node's lock in Turns.
+func (e *Eraser) OnLocked(ctx context.Context, bucket, node string) error {
 	for {
 		erasure := e.next(bucket, node)
 		if erasure == nil {

@@ -120,7 +120,7 @@ func (f *Failovers) serving(ctx context.Context, nodes []string) (serving []stri
 	err = f.poll(ctx, func() (sure bool) {
 		serving, sure = nil, true
 		for _, name := range nodes {
-			if is := f.Health.Node(name); is.State != cluster.NodeDown && f.Fleet.Away(ctx, name) {
+			if is := f.Health.Node(name); is.State != cluster.NodeDown && f.Router.AgentUnreachable(ctx, name) {
 				serving, sure = append(serving, name), sure && is.Problem == cluster.NodeNoAgent
 			}
 		}

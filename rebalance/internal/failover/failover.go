@@ -27,7 +27,7 @@ type Failovers struct {
 	Members  *catalog.Members
 	Buckets  *catalog.Buckets
 	Guard    *nodes.Guard
-	Fleet    *nodes.Fleets
+	Router   *nodes.Router
 	Health   *health.Monitor
 	Repairer *repair.Repairer
 	Events   *actors.Bus[cluster.Event]

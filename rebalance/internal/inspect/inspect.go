@@ -41,7 +41,7 @@ type Parts struct {
 	}
 	Maintenance Maintenance
 	// BucketConfig returns the stored settings of a bucket.
-	BucketConfig func(ctx context.Context, bucket string) (nodes.TakenConfig, error)
+	BucketConfig func(ctx context.Context, bucket string) (nodes.StoredConfig, error)
 
 	Workers interface {
 		Query(ctx context.Context, bucket string, nodes []string) (map[string]workercmd.Copies, error)

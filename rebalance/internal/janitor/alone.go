@@ -52,7 +52,7 @@ type aloneBucket struct {
 func (a *aloneBuckets) takeAll(ctx context.Context) {
 	separate := map[string]*cluster.SeparateBucketsError{}
 	defer func() { a.separate.Store(&separate) }()
-	for _, bucket := range a.Engines.AloneOn(settings.NamesOf(a.Members.Active())...) {
+	for _, bucket := range a.Engines.StandaloneBuckets(settings.NamesOf(a.Members.Active())...) {
 		a.mu.Lock()
 		_, err := a.take(ctx, cluster.BucketConfig{Name: bucket, Replicas: 1}, true)
 		if err == nil {
@@ -176,7 +176,7 @@ func (a *aloneBuckets) find(ctx context.Context, bucket string, members []cluste
 	var ask []string
 	for _, node := range members {
 		_ = a.Guard.Pass(ctx, nodes.TakeOver, "", node.Name) // queries the node unless that has been done
-		if slices.Contains(a.Engines.AloneOn(node.Name), bucket) {
+		if slices.Contains(a.Engines.StandaloneBuckets(node.Name), bucket) {
 			ask = append(ask, node.Name)
 		}
 	}
@@ -201,7 +201,7 @@ func (a *aloneBuckets) find(ctx context.Context, bucket string, members []cluste
 
 // Check refuses a node with documents in a standalone bucket, if the cluster or another member has a bucket of that name too.
 func (a *aloneBuckets) Check(ctx context.Context, node cluster.Node) error {
-	for _, bucket := range a.Engines.AloneOn(node.Name) {
+	for _, bucket := range a.Engines.StandaloneBuckets(node.Name) {
 		found, err := a.find(ctx, bucket, []cluster.Node{node})
 		if err != nil || len(found) == 0 {
 			continue // the janitor asks again
@@ -234,7 +234,7 @@ func (a *aloneBuckets) TakeOrConfigure(ctx context.Context, config cluster.Bucke
 
 // configure applies the settings of a create request to a bucket that was taken over. For any other bucket, it reports that the name is in use.
 func (a *aloneBuckets) configure(ctx context.Context, config cluster.BucketConfig) error {
-	taken, err := a.Creator.Taken(ctx, config.Name)
+	taken, err := a.Creator.TakenOver(ctx, config.Name)
 	if err != nil || !taken {
 		return cmp.Or(err, error(bucketExists(config.Name)))
 	}

@@ -42,8 +42,8 @@ type Parts struct {
 	Demoter *nodes.Demoter
 	Engines *nodes.Engines
 	Eraser  *erase.Eraser
-	Fleet   *nodes.Fleets
-	Former  *nodes.Formers
+	Router  *nodes.Router
+	Former  *nodes.Retirer
 	Guard   *nodes.Guard
 	Health  *health.Monitor
 	Needed  nodes.NeededNodes
@@ -248,10 +248,10 @@ func (j *process) next(c *actors.Context) {
 	j.hurry = hurry
 	j.cancel = workercmd.Go(c, func(ctx context.Context) any {
 		defer hurry()
-		j.Former.Tell(ctx)
-		j.Engines.Identify(ctx)
+		j.Former.DismissAgents(ctx)
+		j.Engines.IdentifyAll(ctx)
 		if docs, err := j.Buckets.List(ctx); err == nil { // the repair of the buckets reports the error
-			j.Workers.LeaveAlone(ctx, docs)
+			j.Workers.StopForeign(ctx, docs)
 		}
 		var demoting sync.WaitGroup // in parallel, because the repairs don't depend on it
 		defer demoting.Wait()
@@ -305,10 +305,10 @@ func (j *process) repair(ctx context.Context, request Request, bucket string, aw
 		report.Errs[i] = j.Needed.ExplainFull(err)
 	}
 	if doc, err := j.Buckets.Get(ctx, bucket); err == nil {
-		j.Fleet.Expect(bucket, doc.Map)
+		j.Router.Expect(bucket, doc.Map)
 		j.meetRival(ctx, doc, report.Errs)
 		if request.Reason == ReasonPeriodic && len(report.Errs) == 0 { // all servers have just answered, so this is unlikely to wait
-			if err := j.Age.LookForRival(ctx, doc); err != nil {
+			if err := j.Age.CheckForRival(ctx, doc); err != nil {
 				j.log.Debug("map_not_read", "bucket", bucket, "err", err) // the next run tries again
 			}
 		}
@@ -341,7 +341,7 @@ func (j *process) meetRival(ctx context.Context, doc store.BucketDoc, errs []err
 		var older *cluster.StoreOlderError
 		switch {
 		case errors.As(err, &another):
-			j.Age.Doubt(doc.Name)
+			j.Age.Invalidate(doc.Name)
 		case errors.As(err, &older) && older.Rival:
 			for _, node := range doc.Servers {
 				_ = j.Workers.Stop(ctx, doc.Name, node) // the next run tries again

@@ -48,7 +48,7 @@ func (a repairWorkers) Stop(ctx context.Context, bucket, node string) error {
 }
 
 func (a repairWorkers) Renew(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
-	if peer, beside := a.parts.Fleet.Remote.Peer(node); beside && peer.State != remote.Connected {
+	if peer, beside := a.parts.Router.Remote.Peer(node); beside && peer.State != remote.Connected {
 		return nil, peer.Err
 	}
 	return a.parts.Workers.Renew(ctx, stopLimit, bucket, node)
@@ -72,7 +72,7 @@ func (a repairWorkers) Dropped(node string, err error) (at time.Time, ok bool) {
 	if errors.Is(err, syscall.ECONNREFUSED) || errors.As(err, new(*wire.Unrecorded)) { // the agent does not run, or refuses all changes
 		return at, true
 	}
-	return a.parts.Fleet.Remote.Release(node), true
+	return a.parts.Router.Remote.Release(node), true
 }
 
 func (a repairWorkers) Create(ctx context.Context, bucket, node string) error {

@@ -49,7 +49,7 @@ func (s saver) Save(ctx context.Context, node string, what workercmd.Save) error
 		ctx, done := p.Health.While(ctx, node)
 		defer done()
 		if beside {
-			saved, err = p.Fleet.Remote.Save(ctx, node, what)
+			saved, err = p.Router.Remote.Save(ctx, node, what)
 			return err
 		}
 		endpoint, _ := p.Members.Endpoint(node) // the node has just answered

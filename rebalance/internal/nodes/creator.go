@@ -34,9 +34,9 @@ func (n *Creator) CreateOnAll(ctx context.Context, nodes []string, config cluste
 	return err
 }
 
-// TakeBack cleans up after a failed creation: it deletes the bucket from the nodes in made, so that the next attempt does not find it. A
+// UndoCreate cleans up after a failed creation: it deletes the bucket from the nodes in made, so that the next attempt does not find it. A
 // bucket that is in the store is kept.
-func (n *Creator) TakeBack(ctx context.Context, made []string, bucket string) {
+func (n *Creator) UndoCreate(ctx context.Context, made []string, bucket string) {
 	if _, err := n.nodes.Buckets.Get(ctx, bucket); !errors.Is(err, store.ErrNotFound) {
 		return
 	}
@@ -221,8 +221,8 @@ func EngineConfig(b cluster.BucketConfig) string {
 // configKey is the store's key for the settings that other nodes need to create the bucket.
 func configKey(bucket string) string { return "bucket-config/" + bucket }
 
-// TakenConfig is a bucket's settings as they are stored.
-type TakenConfig struct {
+// StoredConfig is a bucket's settings as they are stored.
+type StoredConfig struct {
 	cluster.BucketConfig
 	// TakenOver means that the bucket was taken over from a node that served it without a manager, and still has that node's settings.
 	TakenOver bool `json:",omitempty"`
@@ -239,11 +239,11 @@ func (n *Creator) SaveConfig(ctx context.Context, config cluster.BucketConfig) e
 
 // SaveTaken is SaveConfig, and also stores whether the settings were taken over with the bucket.
 func (n *Creator) SaveTaken(ctx context.Context, config cluster.BucketConfig, taken bool) error {
-	return n.Save(ctx, TakenConfig{BucketConfig: config, TakenOver: taken})
+	return n.Save(ctx, StoredConfig{BucketConfig: config, TakenOver: taken})
 }
 
 // Save replaces the stored settings of a bucket.
-func (n *Creator) Save(ctx context.Context, config TakenConfig) error {
+func (n *Creator) Save(ctx context.Context, config StoredConfig) error {
 	if err := n.requireFormat(ctx, config.BucketConfig); err != nil {
 		return err
 	}
@@ -265,8 +265,8 @@ func (n *Creator) Config(ctx context.Context, bucket string) (cluster.BucketConf
 	return stored.BucketConfig, err
 }
 
-// Taken reports whether the bucket was taken over from a standalone node, and still has that node's settings.
-func (n *Creator) Taken(ctx context.Context, bucket string) (bool, error) {
+// TakenOver reports whether the bucket was taken over from a standalone node, and still has that node's settings.
+func (n *Creator) TakenOver(ctx context.Context, bucket string) (bool, error) {
 	stored, err := n.Stored(ctx, bucket)
 	if errors.Is(err, store.ErrNotFound) {
 		err = nil
@@ -275,7 +275,7 @@ func (n *Creator) Taken(ctx context.Context, bucket string) (bool, error) {
 }
 
 // Stored returns a bucket's stored settings. It fails with store.ErrNotFound if there are none.
-func (n *Creator) Stored(ctx context.Context, bucket string) (config TakenConfig, err error) {
+func (n *Creator) Stored(ctx context.Context, bucket string) (config StoredConfig, err error) {
 	value, _, err := n.nodes.Store.Get(ctx, configKey(bucket))
 	if err != nil {
 		return config, err
@@ -291,16 +291,16 @@ func (n *Creator) Stored(ctx context.Context, bucket string) (config TakenConfig
 
 // forget notes that a bucket has been deleted.
 func (n *Creator) forget(ctx context.Context, bucket, uuid string) error {
-	err := n.Change(ctx, bucket, func(c *TakenConfig) { *c = TakenConfig{Deleted: uuid} })
+	err := n.Change(ctx, bucket, func(c *StoredConfig) { *c = StoredConfig{Deleted: uuid} })
 	if errors.Is(err, store.ErrNotFound) {
 		err = nil
 	}
 	return err
 }
 
-// DirectoryAfter returns the directory for the files of a new bucket. Engines leave some files of deleted buckets behind, such as the list
+// NewDirectory returns the directory for the files of a new bucket. Engines leave some files of deleted buckets behind, such as the list
 // of collections, and a new bucket with the same name must not pick them up.
-func (n *Creator) DirectoryAfter(ctx context.Context, config cluster.BucketConfig) (string, error) {
+func (n *Creator) NewDirectory(ctx context.Context, config cluster.BucketConfig) (string, error) {
 	last, err := n.Stored(ctx, config.Name)
 	switch {
 	case last.Deleted != "":
@@ -321,13 +321,13 @@ func (n *Creator) Compaction(ctx context.Context, bucket string) (disabled bool,
 }
 
 // Change edits the stored settings. If they were changed concurrently, edit is called again with the new ones.
-func (n *Creator) Change(ctx context.Context, bucket string, edit func(c *TakenConfig)) error {
+func (n *Creator) Change(ctx context.Context, bucket string, edit func(c *StoredConfig)) error {
 	for {
 		value, revision, err := n.nodes.Store.Get(ctx, configKey(bucket))
 		if err != nil {
 			return err
 		}
-		var config TakenConfig
+		var config StoredConfig
 		if err := json.Unmarshal(value, &config); err != nil {
 			return &store.CorruptError{Key: configKey(bucket), Err: err}
 		}

@@ -81,7 +81,7 @@ func (d *Demoter) demoteBeside(ctx context.Context, timeout time.Duration, doc s
 	}
 	order := wire.Demote{VBuckets: lostOf(doc, lost), Wait: timeout * 3 / 4}
 	answer, err := workercmd.WithTimeout(ctx, timeout, func(ctx context.Context) (answer wire.Demoted, err error) {
-		err = d.nodes.Fleet.Remote.Call(ctx, node, wire.DemoteRequest, doc.Name, order, &answer)
+		err = d.nodes.Router.Remote.Call(ctx, node, wire.DemoteRequest, doc.Name, order, &answer)
 		return answer, err
 	})
 	if err == nil && answer.Trying {
@@ -145,8 +145,8 @@ func LostBy(doc store.BucketDoc, node string) func(vb uint16) bool {
 	return func(vb uint16) bool { return int(vb) >= len(doc.Map) || !doc.Map[vb].Contains(node) }
 }
 
-// DemoteBefore demotes a failed-over member before it is added back, because the janitor only demotes failed-over members.
-func (d *Demoter) DemoteBefore(ctx context.Context, name string, docs []store.BucketDoc) error {
+// DemoteBeforeAddBack demotes a failed-over member before it is added back, because the janitor only demotes failed-over members.
+func (d *Demoter) DemoteBeforeAddBack(ctx context.Context, name string, docs []store.BucketDoc) error {
 	if !slices.Contains(settings.NamesOf(d.nodes.Members.FailedOver()), name) {
 		return nil
 	}

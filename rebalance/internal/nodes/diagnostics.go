@@ -9,7 +9,7 @@ import (
 
 // Replications asks all agents for the status of their replications.
 func (n *Nodes) Replications(ctx context.Context, flights bool) (records []cluster.ReplicationRecord) {
-	for _, tree := range n.Fleet.Records(ctx, flights) {
+	for _, tree := range n.Router.Records(ctx, flights) {
 		if tree.Err != nil {
 			records = append(records, cluster.ReplicationRecord{Bucket: tree.Bucket, Consumer: tree.Node, Err: tree.Err})
 		}

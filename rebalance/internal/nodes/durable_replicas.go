@@ -31,8 +31,8 @@ func (d *DurableReplicas) forget(at bucketOn) {
 	delete(d.fewer, at)
 }
 
-// Strict lists the servers that refuse durable writes with the bucket's number of replicas.
-func (d *DurableReplicas) Strict(doc store.BucketDoc) (nodes []string) {
+// Refusing lists the servers that refuse durable writes with the bucket's number of replicas.
+func (d *DurableReplicas) Refusing(doc store.BucketDoc) (nodes []string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, node := range doc.Servers {

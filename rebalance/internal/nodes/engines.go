@@ -34,8 +34,8 @@ type knownIdentity struct {
 	FormerNodes []string `json:"former_nodes,omitempty"`
 }
 
-// IdentifyLimit is the timeout for asking an engine which cluster it belongs to.
-const IdentifyLimit = 5 * time.Second
+// IdentifyTimeout is the timeout for asking an engine which cluster it belongs to.
+const IdentifyTimeout = 5 * time.Second
 
 // Engines tracks which KV engine is behind each member's name, and which cluster it belongs to. Its methods may be called from any
 // goroutine.
@@ -74,8 +74,8 @@ func (g *Engines) note(name string, seen SeenEngine) {
 	g.seen[name] = seen
 }
 
-// Said returns the last answer from a node's engine.
-func (g *Engines) Said(node cluster.Node) (SeenEngine, bool) {
+// LastSeen returns the last answer from a node's engine.
+func (g *Engines) LastSeen(node cluster.Node) (SeenEngine, bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	seen, ok := g.seen[node.Name]
@@ -88,14 +88,14 @@ func (g *Engines) meetAgain(ctx context.Context, name string) error {
 	if !ok {
 		return fmt.Errorf("%w %q", cluster.ErrUnknownNode, name)
 	}
-	if _, err := g.Meet(ctx, node); err != nil {
+	if _, err := g.Identify(ctx, node); err != nil {
 		return err
 	}
 	return g.problem(name)
 }
 
-// Identify asks all members' engines for their identity, and gives one to those without.
-func (g *Engines) Identify(ctx context.Context) {
+// IdentifyAll asks all members' engines for their identity, and gives one to those without.
+func (g *Engines) IdentifyAll(ctx context.Context) {
 	nodes := g.nodes.Members.All()
 	given := g.meetAll(ctx, nodes)
 	g.meetAll(ctx, given) // if two names lead to one engine, it was given two identities and kept the last
@@ -107,7 +107,7 @@ func (g *Engines) meetAll(ctx context.Context, nodes []cluster.Node) (given []cl
 	for _, node := range nodes {
 		byName[node.Name] = node
 	}
-	answers, _ := engineconn.OnNodes(settings.NamesOf(nodes), "identifying", func(name string) (bool, error) { return g.Meet(ctx, byName[name]) })
+	answers, _ := engineconn.OnNodes(settings.NamesOf(nodes), "identifying", func(name string) (bool, error) { return g.Identify(ctx, byName[name]) })
 	for _, name := range slices.Sorted(maps.Keys(answers)) {
 		if answers[name] {
 			given = append(given, byName[name])
@@ -116,14 +116,14 @@ func (g *Engines) meetAll(ctx context.Context, nodes []cluster.Node) (given []cl
 	return given
 }
 
-// Meet asks one engine and notes the answer for [Engines.problem]. It returns an error if the engine did not answer.
-func (g *Engines) Meet(ctx context.Context, node cluster.Node) (given bool, err error) {
+// Identify asks one engine and notes the answer for [Engines.problem]. It returns an error if the engine did not answer.
+func (g *Engines) Identify(ctx context.Context, node cluster.Node) (given bool, err error) {
 	return g.meetAs(ctx, node, false)
 }
 
-// meetAs is Meet, but with claim it also takes over an engine from another cluster.
+// meetAs is Identify, but with claim it also takes over an engine from another cluster.
 func (g *Engines) meetAs(ctx context.Context, node cluster.Node, claim bool) (given bool, err error) {
-	return workercmd.WithTimeout(ctx, IdentifyLimit, func(ctx context.Context) (bool, error) {
+	return workercmd.WithTimeout(ctx, IdentifyTimeout, func(ctx context.Context) (bool, error) {
 		done, err := g.nodes.Turns.Take(ctx, publish.NodeList, node.Name)
 		if err != nil {
 			return false, err
@@ -171,7 +171,7 @@ func (g *Engines) problem(name string) error {
 	if !ok {
 		return fmt.Errorf("%w %q", cluster.ErrUnknownNode, name)
 	}
-	seen, ok := g.Said(node)
+	seen, ok := g.LastSeen(node)
 	switch {
 	case !ok:
 		return errNotIdentified
@@ -184,8 +184,8 @@ func (g *Engines) problem(name string) error {
 	return nil
 }
 
-// AloneOn lists the buckets that these nodes have served without a manager since they started, sorted.
-func (g *Engines) AloneOn(nodes ...string) (buckets []string) {
+// StandaloneBuckets lists the buckets that these nodes have served without a manager since they started, sorted.
+func (g *Engines) StandaloneBuckets(nodes ...string) (buckets []string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, node := range nodes {
@@ -203,18 +203,18 @@ func (g *Engines) NamesOf(engine string) (names []string) {
 		return nil
 	}
 	for _, node := range slices.Concat(g.nodes.Members.ByMembership()) {
-		if seen, ok := g.Said(node); ok && seen.Engine == engine {
+		if seen, ok := g.LastSeen(node); ok && seen.Engine == engine {
 			names = append(names, node.Name)
 		}
 	}
 	return names
 }
 
-// LetGo removes our identity from the engine of a node that is being removed, so that another cluster can use it. If the
+// Release removes our identity from the engine of a node that is being removed, so that another cluster can use it. If the
 // engine does not answer, it keeps the identity until it restarts.
-func (g *Engines) LetGo(ctx context.Context, node cluster.Node) {
+func (g *Engines) Release(ctx context.Context, node cluster.Node) {
 	name := node.Name
-	_, err := workercmd.WithTimeout(ctx, IdentifyLimit, func(ctx context.Context) (struct{}, error) {
+	_, err := workercmd.WithTimeout(ctx, IdentifyTimeout, func(ctx context.Context) (struct{}, error) {
 		done, err := g.nodes.Turns.Take(ctx, publish.NodeList, name)
 		if err != nil {
 			return struct{}{}, err
@@ -224,7 +224,7 @@ func (g *Engines) LetGo(ctx context.Context, node cluster.Node) {
 		if err != nil || list.Engine == "" || g.foreign(name, list.Identity) != nil {
 			return struct{}{}, err
 		}
-		return struct{}{}, list.LetGo(ctx)
+		return struct{}{}, list.ClearIdentity(ctx)
 	})
 	if err != nil {
 		g.nodes.Log.With("part", "orchestrator").Info("node_keeps_identity", "node", name, "err", err)
@@ -310,10 +310,10 @@ func (g *Engines) Claim(ctx context.Context, except []string) error {
 // overtakePause is the time between two checks whether an agent has joined our cluster.
 const overtakePause = 100 * time.Millisecond
 
-// Overtake moves the members' remote agents from other clusters to ours. Until then they refuse our requests, so we can't see what their nodes have.
-func (g *Engines) Overtake(ctx context.Context, nodes []string) {
+// TakeOverAgents moves the members' remote agents from other clusters to ours. Until then they refuse our requests, so we can't see what their nodes have.
+func (g *Engines) TakeOverAgents(ctx context.Context, nodes []string) {
 	_, _ = engineconn.OnNodes(nodes, "overtaking", func(name string) (struct{}, error) {
-		return workercmd.WithTimeout(ctx, IdentifyLimit, func(ctx context.Context) (struct{}, error) {
+		return workercmd.WithTimeout(ctx, IdentifyTimeout, func(ctx context.Context) (struct{}, error) {
 			for {
 				var taken *cluster.NodeTakenError
 				err := g.meetAgain(ctx, name)
@@ -355,33 +355,33 @@ func (g *Engines) CheckNew(ctx context.Context, node cluster.Node, also func(ctx
 	members := slices.Concat(g.nodes.Members.ByMembership())
 	for _, known := range members {
 		if known.Addr == node.Addr {
-			return g.Same(node, known.Name)
+			return g.SameEngineError(node, known.Name)
 		}
 	}
-	_, _ = workercmd.WithTimeout(ctx, IdentifyLimit/2, func(ctx context.Context) (struct{}, error) {
-		g.Identify(ctx) // a member that has lost its identity would look like a new engine
+	_, _ = workercmd.WithTimeout(ctx, IdentifyTimeout/2, func(ctx context.Context) (struct{}, error) {
+		g.IdentifyAll(ctx) // a member that has lost its identity would look like a new engine
 		return struct{}{}, nil
 	})
 	defer g.nodes.Members.Try(node, node.Name)()
-	if _, err := g.Meet(ctx, node); err != nil {
+	if _, err := g.Identify(ctx, node); err != nil {
 		g.Forget(node.Name)
 		return nil // nodes can be added before they run
 	}
-	seen, _ := g.Said(node)
+	seen, _ := g.LastSeen(node)
 	var err error
 	if seen.Taken != nil {
 		// A manager that has lost its store needs all nodes of the old cluster to adopt a bucket. Until then they are left alone.
 		if slices.ContainsFunc(members, func(known cluster.Node) bool {
-			is, ok := g.Said(known)
+			is, ok := g.LastSeen(known)
 			return ok && is.Taken != nil && is.Taken.UUID == seen.Taken.UUID
 		}) {
 			return nil
 		}
 		err = seen.Taken
 	} else if names := g.NamesOf(seen.Engine); len(names) > 0 {
-		err = g.Same(node, names[0])
+		err = g.SameEngineError(node, names[0])
 	} else if err = also(ctx, node); err != nil {
-		g.LetGo(ctx, node)
+		g.Release(ctx, node)
 	}
 	if err != nil {
 		g.Forget(node.Name)
@@ -389,8 +389,8 @@ func (g *Engines) CheckNew(ctx context.Context, node cluster.Node, also func(ctx
 	return err
 }
 
-// Same returns the error for a node whose engine is already a member under another name.
-func (g *Engines) Same(node cluster.Node, member string) error {
+// SameEngineError returns the error for a node whose engine is already a member under another name.
+func (g *Engines) SameEngineError(node cluster.Node, member string) error {
 	known, _ := g.nodes.Members.Member(member)
 	return &cluster.SameEngineError{Node: node.Name, Member: known}
 }

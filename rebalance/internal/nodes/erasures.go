@@ -38,7 +38,7 @@ func (n *Creator) DropBucket(ctx context.Context, bucket, uuid string) error {
 }
 
 // bucketRecords are the prefixes of the keys that are of no use without the bucket whose name follows. The bucket's settings are not among them:
-// see [Creator.DirectoryAfter].
+// see [Creator.NewDirectory].
 var bucketRecords = []string{"balanced/", "diverged/", "gaps/"}
 
 // Sweep deletes the records of buckets that no longer exist. A failure is only logged, because the next deletion or start tries again.

@@ -18,8 +18,8 @@ import (
 // A remote agent keeps replicating into its node even without a manager. So it must be told when the node no longer uses it: two agents
 // that replicate into one node would keep breaking each other's connections.
 
-// Formers deals with the agents and engines that nodes no longer use.
-type Formers struct {
+// Retirer deals with the agents and engines that nodes no longer use.
+type Retirer struct {
 	nodes *Nodes
 	// telling is held during a round of attempts.
 	telling chan struct{}
@@ -30,29 +30,29 @@ type Formers struct {
 }
 
 const (
-	// LetGoLimit is the timeout for an agent to end its replications.
-	LetGoLimit = 3 * time.Second
+	// DismissTimeout is the timeout for an agent to end its replications.
+	DismissTimeout = 3 * time.Second
 	// formerPause is the time between two attempts to reach them.
 	formerPause = 5 * time.Second
 )
 
-// Tell notifies the former agents that have not been tried yet.
-func (f *Formers) Tell(ctx context.Context) {
+// DismissAgents notifies the former agents that have not been tried yet.
+func (f *Retirer) DismissAgents(ctx context.Context) {
 	f.mu.Lock()
 	untried := slices.DeleteFunc(slices.Clone(f.nodes.Members.Latest().FormerAgents), func(a catalog.FormerAgent) bool { return f.tried[a] })
 	f.mu.Unlock()
 	f.try(ctx, untried, nil)
 }
 
-// Silent says that a former agent has just failed to answer, so that Tell doesn't wait for it again.
-func (f *Formers) Silent(agent catalog.FormerAgent) {
+// MarkTried says that a former agent has just failed to answer, so that DismissAgents doesn't wait for it again.
+func (f *Retirer) MarkTried(agent catalog.FormerAgent) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.tried[agent] = true
 }
 
 // retry tries all former agents and engines at intervals, until ctx ends.
-func (f *Formers) retry(ctx context.Context) {
+func (f *Retirer) retry(ctx context.Context) {
 	for {
 		select {
 		case <-time.After(formerPause):
@@ -65,7 +65,7 @@ func (f *Formers) retry(ctx context.Context) {
 }
 
 // try makes one attempt for each agent and engine, and forgets those that can do no more harm.
-func (f *Formers) try(ctx context.Context, agents []catalog.FormerAgent, engines []catalog.FormerEngine) {
+func (f *Retirer) try(ctx context.Context, agents []catalog.FormerAgent, engines []catalog.FormerEngine) {
 	if len(agents)+len(engines) == 0 {
 		return
 	}
@@ -121,7 +121,7 @@ func unfinished[T comparable](list, tried []T, errs []error) []T {
 }
 
 // letGo makes an agent demote the engine that its node has left behind, if any, and stop replicating. It returns nil once the agent is no longer needed.
-func (f *Formers) letGo(ctx context.Context, former catalog.FormerAgent) error {
+func (f *Retirer) letGo(ctx context.Context, former catalog.FormerAgent) error {
 	if runs, err := f.listens(ctx, former.Agent); !runs {
 		return err
 	}
@@ -134,9 +134,9 @@ func (f *Formers) letGo(ctx context.Context, former catalog.FormerAgent) error {
 	if slices.ContainsFunc(doc.FormerEngines, func(e catalog.FormerEngine) bool { return e.Node == former.Node }) {
 		notDemoted = f.demote(ctx, name, former.Node) // if that fails, the agent has to leave all the same, and joins again for the next attempt
 	}
-	ctx, cancel := context.WithTimeout(ctx, LetGoLimit)
+	ctx, cancel := context.WithTimeout(ctx, DismissTimeout)
 	defer cancel()
-	err := f.nodes.Fleet.Remote.Leave(ctx, name)
+	err := f.nodes.Router.Remote.Leave(ctx, name)
 	var refused *cluster.AgentError
 	var taken *cluster.NodeTakenError
 	if errors.As(err, &refused) && refused.Refused || errors.As(err, &taken) {
@@ -146,10 +146,10 @@ func (f *Formers) letGo(ctx context.Context, former catalog.FormerAgent) error {
 }
 
 // listens reports whether a process accepts connections at an address. It returns an error if the address is silent, which proves nothing.
-func (f *Formers) listens(ctx context.Context, addr string) (bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, LetGoLimit)
+func (f *Retirer) listens(ctx context.Context, addr string) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, DismissTimeout)
 	defer cancel()
-	conn, err := transport.Dial(ctx, f.nodes.Fleet.Remote.Dial, addr)
+	conn, err := transport.Dial(ctx, f.nodes.Router.Remote.Dial, addr)
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, fs.ErrNotExist):
 		return false, nil

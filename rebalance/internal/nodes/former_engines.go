@@ -29,7 +29,7 @@ func (a *Workers) endOldStreams(ctx context.Context, bucket, node string, epoch 
 		return nil
 	}
 	if _, remote := a.nodes.Members.AgentOf(node); remote { // otherwise it might connect to the old addresses again
-		if err := a.nodes.Fleet.Remote.Call(ctx, node, wire.DirectoryRequest, "", a.nodes.Members.Directory(), nil); err != nil {
+		if err := a.nodes.Router.Remote.Call(ctx, node, wire.DirectoryRequest, "", a.nodes.Members.Directory(), nil); err != nil {
 			return err
 		}
 	}
@@ -52,7 +52,7 @@ func (a *Workers) endOldStreams(ctx context.Context, bucket, node string, epoch 
 }
 
 // demoteAt demotes a former engine over a connection from the manager. It returns nil once no engine at that address needs to be demoted.
-func (f *Formers) demoteAt(ctx context.Context, former catalog.FormerEngine) error {
+func (f *Retirer) demoteAt(ctx context.Context, former catalog.FormerEngine) error {
 	if slices.ContainsFunc(f.nodes.Members.All(), func(n cluster.Node) bool { return n.Addr == former.Addr }) {
 		return nil
 	}
@@ -74,7 +74,7 @@ func (f *Formers) demoteAt(ctx context.Context, former catalog.FormerEngine) err
 
 // demote sets all active copies to dead if the engine that is reached under the name trial is a former engine: one that this cluster has used, and
 // that no member has now. If it is not, demote returns nil too.
-func (f *Formers) demote(ctx context.Context, trial, node string) error {
+func (f *Retirer) demote(ctx context.Context, trial, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, f.nodes.Limits.Query)
 	defer cancel()
 	list, err := publish.ReadList(ctx, f.nodes.send, trial)

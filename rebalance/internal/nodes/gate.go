@@ -39,7 +39,7 @@ var (
 	// Change changes which nodes have a bucket's copies.
 	Change = Purpose{store: ifConfirmed}
 	// create creates a bucket on a node.
-	create = Purpose{engine: ifStillOurs, left: erasedOnTurn}
+	create = Purpose{engine: ifStillOurs, left: erasedUnderLock}
 	// Erase deletes the documents of a flushed or deleted bucket.
 	Erase = Purpose{engine: ifOurs, store: unlessNewer}
 	// demote sets copies to the dead state after other nodes have taken over their vbuckets.
@@ -96,8 +96,8 @@ const (
 	unlessLeft
 	// erasedFirst erases such copies first.
 	erasedFirst
-	// erasedOnTurn is like erasedFirst, for callers that already hold the bucket's lock for the node.
-	erasedOnTurn
+	// erasedUnderLock is like erasedFirst, for callers that already hold the bucket's lock for the node.
+	erasedUnderLock
 )
 
 // known is the information about a node, and about a bucket on it.

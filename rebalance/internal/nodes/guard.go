@@ -79,8 +79,8 @@ func (g *Guard) known(p Purpose, bucket, node string) (is known) {
 
 // erase runs a node's outstanding erasures.
 func (g *Guard) erase(ctx context.Context, p Purpose, bucket, node string) error {
-	if p.left == erasedOnTurn {
-		return g.nodes.Eraser.OnTurn(ctx, bucket, node)
+	if p.left == erasedUnderLock {
+		return g.nodes.Eraser.OnLocked(ctx, bucket, node)
 	}
 	ctx, cancel := context.WithTimeout(ctx, g.nodes.Limits.Prepare)
 	defer cancel()

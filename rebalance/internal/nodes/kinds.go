@@ -113,7 +113,7 @@ func (n *Creator) CheckAgents(config cluster.BucketConfig) error {
 		return nil
 	}
 	older := lists.Keep(settings.NamesOf(n.nodes.Members.All()), func(node string) bool {
-		return n.nodes.Fleet.Remote.Lacks(node, wire.EphemeralFeature)
+		return n.nodes.Router.Remote.Lacks(node, wire.EphemeralFeature)
 	})
 	if len(older) == 0 {
 		return nil
@@ -144,7 +144,7 @@ func (n *Creator) storeReportedKind(ctx context.Context, bucket string) error {
 	if err != nil {
 		return err
 	}
-	return n.Change(ctx, bucket, func(c *TakenConfig) {
+	return n.Change(ctx, bucket, func(c *StoredConfig) {
 		if c.Deleted == "" {
 			c.Kind, c.Backend, c.Eviction = learned.Kind, learned.Backend, learned.Eviction
 		}

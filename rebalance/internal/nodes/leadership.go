@@ -20,8 +20,8 @@ type Leadership struct {
 	Buckets *store.Buckets
 	// Manager is a new ID for each start, because managers on two copies of a store have the same term.
 	Manager string
-	// Forgetful means that the store is lost when the manager exits.
-	Forgetful bool
+	// Volatile means that the store is lost when the manager exits.
+	Volatile bool
 	// Supersede is the setting of the same name in the configuration.
 	Supersede bool
 
@@ -32,9 +32,9 @@ type Leadership struct {
 	// root is the process to stop when another manager takes over, and replaced is its exit reason.
 	root     *actors.PID
 	replaced *cluster.ReplacedError
-	// Noting tracks the goroutine that stores the reason.
-	Noting sync.WaitGroup
-	Log    *slog.Logger
+	// PendingWrites tracks the goroutine that stores the reason.
+	PendingWrites sync.WaitGroup
+	Log           *slog.Logger
 }
 
 // errForgetful refuses remote agents without a persistent store, because no later manager could command them.
@@ -42,7 +42,7 @@ var errForgetful = errors.New("rebalance: nodes with agents need a Config.Store"
 
 // Take takes the next term unless this manager already has one.
 func (l *Leadership) Take(ctx context.Context) error {
-	if l.Forgetful {
+	if l.Volatile {
 		return errForgetful
 	}
 	l.taking.Lock()
@@ -72,16 +72,16 @@ func (l *Leadership) Take(ctx context.Context) error {
 	return nil
 }
 
-// Now returns the current term, zero if none was taken.
-func (l *Leadership) Now() wire.Term {
+// Term returns the current term, zero if none was taken.
+func (l *Leadership) Term() wire.Term {
 	if term := l.term.Load(); term != nil {
 		return *term
 	}
 	return wire.Term{}
 }
 
-// Of sets the process to stop when another manager takes over.
-func (l *Leadership) Of(root *actors.PID) {
+// SetRoot sets the process to stop when another manager takes over.
+func (l *Leadership) SetRoot(root *actors.PID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.root = root
@@ -95,7 +95,7 @@ func (l *Leadership) Lost(to *cluster.ReplacedError) {
 	if l.replaced == nil {
 		l.replaced = to
 		if term := l.term.Load(); term != nil {
-			l.Noting.Go(func() { l.note(*term, to) })
+			l.PendingWrites.Go(func() { l.note(*term, to) })
 		}
 		l.resign()
 	}

@@ -19,12 +19,12 @@ func TestEveryManagerHasALaterTerm(t *testing.T) {
 		buckets, err := store.NewBuckets(t.Context(), kept)
 		require.NoError(t, err)
 		l := &Leadership{Buckets: buckets}
-		assert.Zero(t, l.Now())
+		assert.Zero(t, l.Term())
 		require.NoError(t, l.Take(t.Context()))
-		now := l.Now()
+		now := l.Term()
 		assert.Positive(t, now.Compare(last))
 		require.NoError(t, l.Take(t.Context()))
-		assert.Equal(t, now, l.Now(), "one for each start")
+		assert.Equal(t, now, l.Term(), "one for each start")
 		last = now
 		_, err = buckets.Renew(t.Context(), 0)
 		require.NoError(t, err)
@@ -33,7 +33,7 @@ func TestEveryManagerHasALaterTerm(t *testing.T) {
 	require.NoError(t, err)
 	first := &Leadership{Buckets: buckets, Supersede: true}
 	require.NoError(t, first.Take(t.Context()))
-	assert.Greater(t, first.Now().Generation, last.Generation+1, "that of a store that was restored later, too")
-	l := &Leadership{Forgetful: true}
+	assert.Greater(t, first.Term().Generation, last.Generation+1, "that of a store that was restored later, too")
+	l := &Leadership{Volatile: true}
 	require.ErrorIs(t, l.Take(t.Context()), errForgetful)
 }

@@ -28,15 +28,15 @@ import (
 type NeededNodes struct {
 	nodes *Nodes
 	Names []string
-	// changed delivers changes of node state to [NeededNodes.Why].
+	// changed delivers changes of node state to [NeededNodes.Explain].
 	changed *actors.Bus[cluster.NodeChanged]
-	// Patience is how long a node may be down before the first move, since it may be restarting. See also [NeededNodes.FullTimeout].
-	Patience time.Duration
+	// DownTimeout is how long a node may be down before the first move, since it may be restarting. See also [NeededNodes.FullTimeout].
+	DownTimeout time.Duration
 }
 
 // Needed returns the checks for a rebalance. Each rebalance sets Names in its own copy.
 func (n *Nodes) Needed(changed *actors.Bus[cluster.NodeChanged]) NeededNodes {
-	return NeededNodes{nodes: n, changed: changed, Patience: n.Limits.Frozen}
+	return NeededNodes{nodes: n, changed: changed, DownTimeout: n.Limits.Frozen}
 }
 
 // DownError returns the error for work that needs a node that is down. err is its cause, if there is one.
@@ -72,9 +72,9 @@ func (n *NeededNodes) Judge(name string, moving bool) (Verdict, error) {
 // whyLimit is how long a rebalance that has lost a connection waits to find out which node is down.
 const whyLimit = 3 * time.Second
 
-// Why annotates an error with the node that is down, if that is the cause. If the cause is not known yet, Why returns a function, wait, that returns the
+// Explain annotates an error with the node that is down, if that is the cause. If the cause is not known yet, Explain returns a function, wait, that returns the
 // annotated error within 3 s.
-func (n *NeededNodes) Why(err error) (wait func(ctx context.Context) error, explained error) {
+func (n *NeededNodes) Explain(err error) (wait func(ctx context.Context) error, explained error) {
 	news := n.changed.Subscribe(1)
 	explained, final := n.explain(err)
 	if final {
@@ -162,9 +162,9 @@ func (n *NeededNodes) Full(name string) bool {
 // name the cause.
 func (n *NeededNodes) FullTimeout(name string, full *FullNode) time.Duration {
 	if is, limits := n.nodes.Health.Node(name), n.nodes.Limits.Move; full.unpersisted && !is.DiskFails {
-		return max(n.Patience, min(limits.Backfill, limits.Persistence)/2)
+		return max(n.DownTimeout, min(limits.Backfill, limits.Persistence)/2)
 	}
-	return n.Patience
+	return n.DownTimeout
 }
 
 // FullNode tracks whether a full node still makes progress.

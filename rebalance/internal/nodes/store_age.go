@@ -55,7 +55,7 @@ type bucketAge struct {
 
 // PublishedOn returns the map of a bucket that a node gives to clients, a zero one if it has none.
 func (a *StoreAge) PublishedOn(ctx context.Context, node, bucket string) (publish.Published, error) {
-	return workercmd.WithTimeout(ctx, IdentifyLimit, func(ctx context.Context) (publish.Published, error) {
+	return workercmd.WithTimeout(ctx, IdentifyTimeout, func(ctx context.Context) (publish.Published, error) {
 		text, err := enginecmd.Ask(ctx, a.nodes.send, a.nodes.Limits.Query, node, bucket, enginecmd.ReadMap{})
 		if errors.Is(err, mcbp.StatusKeyNotFound) || engineconn.WithoutBucket(err) {
 			return publish.Published{}, nil
@@ -327,8 +327,8 @@ func (a *StoreAge) forget(bucket string) {
 	maps.DeleteFunc(a.opened, func(at bucketOn, _ bool) bool { return at.bucket == bucket })
 }
 
-// Doubt makes the next check ask all nodes again, because another manager may have changed the map.
-func (a *StoreAge) Doubt(bucket string) {
+// Invalidate makes the next check ask all nodes again, because another manager may have changed the map.
+func (a *StoreAge) Invalidate(bucket string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if known := a.known[bucket]; known != nil {
@@ -336,9 +336,9 @@ func (a *StoreAge) Doubt(bucket string) {
 	}
 }
 
-// LookForRival reads one server's map, and calls [StoreAge.Doubt] if it is newer than the store's. For a manager that keeps all its connections,
+// CheckForRival reads one server's map, and calls [StoreAge.Invalidate] if it is newer than the store's. For a manager that keeps all its connections,
 // that is the only sign of a rival. Clusters with agents need no such check, because agents only obey one manager.
-func (a *StoreAge) LookForRival(ctx context.Context, doc store.BucketDoc) error {
+func (a *StoreAge) CheckForRival(ctx context.Context, doc store.BucketDoc) error {
 	if len(doc.Servers) == 0 || len(a.nodes.Members.WithAgents()) > 0 {
 		return nil
 	}
@@ -348,7 +348,7 @@ func (a *StoreAge) LookForRival(ctx context.Context, doc store.BucketDoc) error 
 	}
 	is, err := a.stored(ctx, doc.Name) // after the answer, so that a map published meanwhile does not look newer
 	if err == nil && published.UUID == is.uuid && published.Version().Newer(is.version) {
-		a.Doubt(doc.Name)
+		a.Invalidate(doc.Name)
 	}
 	return err
 }

@@ -31,8 +31,8 @@ type (
 	nodeWatchEnded struct{ watch *nodeWatch }
 )
 
-// BringQuota makes the watcher set the bucket's memory quota on a node.
-func (n *Creator) BringQuota(bucket, node string) { n.nodes.tellWatcher(quotaMissing{bucket, node}) }
+// PushQuota makes the watcher set the bucket's memory quota on a node.
+func (n *Creator) PushQuota(bucket, node string) { n.nodes.tellWatcher(quotaMissing{bucket, node}) }
 
 func (n *Nodes) tellWatcher(msg any) { n.System.Whereis(WatcherName).Cast(msg) }
 

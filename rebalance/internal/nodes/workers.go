@@ -39,7 +39,7 @@ func (a *Workers) StartOn(ctx context.Context, bucket, node string) error {
 	if _, known := a.nodes.Members.Get(node); !known {
 		return fmt.Errorf("%w %q", cluster.ErrUnknownNode, node)
 	}
-	if err := a.nodes.Fleet.Start(ctx, bucket, node); err != nil {
+	if err := a.nodes.Router.Start(ctx, bucket, node); err != nil {
 		return err
 	}
 	a.nodes.tellWatcher(watchNode{bucket, node})
@@ -57,15 +57,15 @@ func (a *Workers) Stop(ctx context.Context, bucket, node string) error {
 // StopOn is like Stop, but doesn't name the node in its error. It also ends all replications of the bucket into the node.
 func (a *Workers) StopOn(ctx context.Context, bucket, node string) error {
 	a.nodes.tellWatcher(forgetNode{bucket, node})
-	_, err := a.nodes.Fleet.Stop(ctx, bucket, node)
+	_, err := a.nodes.Router.Stop(ctx, bucket, node)
 	return err
 }
 
 // Renew ends all replications of a bucket into a node, and replaces the bucket's worker if one was started there. It returns what the node had
 // confirmed. The timeout is for ending the replications: the new worker is started even if that fails.
 func (a *Workers) Renew(ctx context.Context, timeout time.Duration, bucket, node string) (workercmd.Confirmed, error) {
-	started := slices.Contains(a.nodes.Fleet.Buckets(node), bucket)
-	confirmed, err := workercmd.WithTimeout(ctx, timeout, func(ctx context.Context) (workercmd.Confirmed, error) { return a.nodes.Fleet.Stop(ctx, bucket, node) })
+	started := slices.Contains(a.nodes.Router.Buckets(node), bucket)
+	confirmed, err := workercmd.WithTimeout(ctx, timeout, func(ctx context.Context) (workercmd.Confirmed, error) { return a.nodes.Router.Stop(ctx, bucket, node) })
 	if started {
 		err = errors.Join(err, a.StartOn(ctx, bucket, node))
 	}
@@ -81,8 +81,8 @@ func (a *Workers) renewRemote(ctx context.Context, bucket, node string) error {
 	return err
 }
 
-// LeaveAlone stops the workers on servers whose KV engine is not ours.
-func (a *Workers) LeaveAlone(ctx context.Context, docs []store.BucketDoc) {
+// StopForeign stops the workers on servers whose KV engine is not ours.
+func (a *Workers) StopForeign(ctx context.Context, docs []store.BucketDoc) {
 	for _, doc := range docs {
 		for _, node := range doc.Servers {
 			if a.nodes.Guard.Problem(startAgent, doc.Name, node) != nil {
@@ -118,10 +118,10 @@ func (a *Workers) Ask(ctx context.Context, limit time.Duration, bucket, node str
 			return nil, err
 		}
 	}
-	limit = max(limit, a.nodes.Fleet.Limit(r)) + answerTime
+	limit = max(limit, a.nodes.Router.Limit(r)) + answerTime
 	member, _ := a.nodes.Members.Get(node)
 	return workercmd.WithTimeout(ctx, limit, func(ctx context.Context) (any, error) {
-		answer, err := actors.Call[workercmd.Answer](ctx, a.nodes.Fleet.Worker(bucket, node), r)
+		answer, err := actors.Call[workercmd.Answer](ctx, a.nodes.Router.Worker(bucket, node), r)
 		var down *cluster.NodeDownError
 		if errors.As(err, &down) {
 			return nil, down // omit the name of the called process
@@ -183,7 +183,7 @@ func (a *Workers) Query(ctx context.Context, bucket string, nodes []string) (map
 
 // Replication returns the state of the stream into a copy. It is empty if the bucket has no worker on the node.
 func (a *Workers) Replication(ctx context.Context, limit time.Duration, bucket, node string, vb uint16) (workercmd.Replication, error) {
-	if a.nodes.Fleet.Worker(bucket, node) == nil {
+	if a.nodes.Router.Worker(bucket, node) == nil {
 		return workercmd.Replication{}, nil
 	}
 	value, err := a.Ask(ctx, limit, bucket, node, workercmd.ReadReplication{VB: vb})
@@ -191,8 +191,8 @@ func (a *Workers) Replication(ctx context.Context, limit time.Duration, bucket, 
 	return stream, err
 }
 
-// Counted is Query, but also counts the documents of each copy, which is expensive for the nodes.
-func (a *Workers) Counted(ctx context.Context, bucket string, nodes []string) (map[string]workercmd.Copies, error) {
+// QueryWithItems is Query, but also counts the documents of each copy, which is expensive for the nodes.
+func (a *Workers) QueryWithItems(ctx context.Context, bucket string, nodes []string) (map[string]workercmd.Copies, error) {
 	return a.queryAll(ctx, bucket, nodes, workercmd.Query{Items: true})
 }
 

@@ -45,7 +45,7 @@ func (c *Control) Adopt(ctx context.Context, bucket string, without []string, di
 }
 
 func (a *restoring) run(ctx context.Context) error {
-	a.Engines.Overtake(ctx, lists.Exclude(settings.NamesOf(a.Members.WithAgents()), a.without...))
+	a.Engines.TakeOverAgents(ctx, lists.Exclude(settings.NamesOf(a.Members.WithAgents()), a.without...))
 	if err := a.find(ctx); err != nil {
 		return err
 	}
@@ -230,7 +230,7 @@ func (a *restoring) configure(ctx context.Context) error {
 		return err
 	}
 	if !known {
-		stored = nodes.TakenConfig{}
+		stored = nodes.StoredConfig{}
 	}
 	stored.BucketConfig = config
 	return a.Creator.Save(ctx, stored)

@@ -63,13 +63,13 @@ func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketCon
 	if err != nil {
 		return err
 	}
-	if config.Directory, err = c.Creator.DirectoryAfter(ctx, config); err != nil {
+	if config.Directory, err = c.Creator.NewDirectory(ctx, config); err != nil {
 		return err
 	}
 	made, err := c.Creator.TryOnAll(ctx, names, config)
 	defer func() {
 		if err != nil {
-			c.Creator.TakeBack(context.WithoutCancel(ctx), made, config.Name)
+			c.Creator.UndoCreate(context.WithoutCancel(ctx), made, config.Name)
 		}
 	}()
 	if err != nil {
@@ -83,7 +83,7 @@ func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketCon
 		return err
 	}
 	if config != asked && len(made) > 0 { // the other nodes have just got the bucket with the wrong settings
-		c.Creator.TakeBack(ctx, made, config.Name)
+		c.Creator.UndoCreate(ctx, made, config.Name)
 		if err := c.Creator.CreateOnAll(ctx, made, config); err != nil {
 			return err
 		}
@@ -140,7 +140,7 @@ func (c *Control) EditBucket(ctx context.Context, bucket string, edit cluster.Bu
 		return change, err
 	}
 	newQuota := false
-	err = c.Creator.Change(ctx, bucket, func(stored *nodes.TakenConfig) {
+	err = c.Creator.Change(ctx, bucket, func(stored *nodes.StoredConfig) {
 		stored.TakenOver = false // the user has chosen the settings now
 		if edit.Replicas != nil {
 			stored.Replicas = *edit.Replicas
@@ -182,7 +182,7 @@ func (c *Control) EditBucket(ctx context.Context, bucket string, edit cluster.Bu
 		if errors.As(err, &failed) { // the watcher sets it later
 			for _, node := range failed.Failed {
 				change.Waiting = append(change.Waiting, node.Node)
-				c.Creator.BringQuota(bucket, node.Node)
+				c.Creator.PushQuota(bucket, node.Node)
 			}
 			c.Log.With("part", "orchestrator", "bucket", bucket).Warn("quota_not_set", "err", err)
 		}
@@ -283,7 +283,7 @@ func (c *Control) BucketLimits(ctx context.Context, bucket string) ([]string, er
 
 // LimitsOf is like [Control.BucketLimits], but takes the bucket's document. It omits the kind and warnings about quotas, which the status has elsewhere.
 func (c *Control) LimitsOf(doc store.BucketDoc) []string {
-	return limitsOf(doc.VBuckets, doc.Replicas, c.Durable.Strict(doc))
+	return limitsOf(doc.VBuckets, doc.Replicas, c.Durable.Refusing(doc))
 }
 
 // logLimits logs a bucket's limits as warnings.
@@ -336,7 +336,7 @@ func (c *Control) Erase(ctx context.Context, bucket string, deletes, confirmed b
 
 // count returns the number of documents, and how many vbuckets were not counted because no node answered for them.
 func (e *erasure) count(ctx context.Context) (documents uint64, uncounted int) {
-	answers, _ := e.Workers.Counted(ctx, e.bucket, e.doc.Servers)
+	answers, _ := e.Workers.QueryWithItems(ctx, e.bucket, e.doc.Servers)
 	for vb, chain := range e.doc.Map {
 		counted := false
 		for _, node := range chain.Members() { // the active comes first

@@ -200,7 +200,7 @@ func (c *Control) moveNodes(ctx context.Context, moves nodeMoves, edits map[stri
 				"system_port", m.to.SystemPort)
 		}
 	}
-	c.Former.Tell(ctx)
+	c.Former.DismissAgents(ctx)
 	for _, bucket := range slices.Sorted(maps.Keys(used)) {
 		err = errors.Join(err, c.Workers.Start(ctx, bucket, used[bucket]))
 	}
@@ -241,7 +241,7 @@ func (c *Control) withdraw(ctx context.Context, moves nodeMoves) {
 	for _, m := range moves {
 		if m.given {
 			done := c.Members.Try(m.trial(), m.from.Name)
-			c.Engines.LetGo(ctx, m.trial())
+			c.Engines.Release(ctx, m.trial())
 			c.Engines.Forget(m.trial().Name)
 			done()
 		}
@@ -258,12 +258,12 @@ func (c *Control) endOn(ctx context.Context, m nodeMove, buckets []string) error
 			err = cmp.Or(err, c.Workers.Stop(ctx, bucket, name))
 			continue
 		}
-		peer, _ := c.Fleet.Remote.Peer(name)
+		peer, _ := c.Router.Remote.Peer(name)
 		if peer.State != remote.Connected && m.to.Agent != "" && (m.leavesEngine() || m.sameAgent) { // the workers carry on with the new address
 			err = errAgentSilent
 			break
 		}
-		_, failed := workercmd.WithTimeout(ctx, nodes.LetGoLimit, func(ctx context.Context) (struct{}, error) { return struct{}{}, c.Workers.Stop(ctx, bucket, name) })
+		_, failed := workercmd.WithTimeout(ctx, nodes.DismissTimeout, func(ctx context.Context) (struct{}, error) { return struct{}{}, c.Workers.Stop(ctx, bucket, name) })
 		if !errors.Is(failed, syscall.ECONNREFUSED) { // otherwise the agent has ended, and its replications with it
 			err = cmp.Or(err, failed)
 		}
@@ -274,9 +274,9 @@ func (c *Control) endOn(ctx context.Context, m nodeMove, buckets []string) error
 	case !m.leavesEngine() && !m.sameAgent:
 		return fmt.Errorf("%w; the old agent may still be replicating to the node: stop that agent first", err)
 	}
-	c.Former.Silent(catalog.FormerAgent{Node: name, Agent: m.from.Agent})
+	c.Former.MarkTried(catalog.FormerAgent{Node: name, Agent: m.from.Agent})
 	select {
-	case <-time.After(time.Until(c.Fleet.Remote.Release(name))):
+	case <-time.After(time.Until(c.Router.Remote.Release(name))):
 		return nil
 	case <-ctx.Done():
 		return context.Cause(ctx)
@@ -313,14 +313,14 @@ func (c *Control) checkMoved(ctx context.Context, move *nodeMove, moves nodeMove
 			}
 		}
 		if other.Name != from.Name && other.Addr == to.Addr {
-			return c.Engines.Same(to, other.Name)
+			return c.Engines.SameEngineError(to, other.Name)
 		}
 	}
-	before, _ := c.Engines.Said(from)
+	before, _ := c.Engines.LastSeen(from)
 	stays := false // the node's engine still answers at the old address
 	if moves.instead(from) == "" {
-		_, silent := c.Engines.Meet(ctx, from)
-		now, _ := c.Engines.Said(from)
+		_, silent := c.Engines.Identify(ctx, from)
+		now, _ := c.Engines.LastSeen(from)
 		if stays = silent == nil && (now.Taken == nil || from.Addr == to.Addr) && (before.Engine == "" || before.Engine == now.Engine); stays {
 			before = now
 		}
@@ -328,12 +328,12 @@ func (c *Control) checkMoved(ctx context.Context, move *nodeMove, moves nodeMove
 	defer c.Members.Try(trial, from.Name)()
 	defer c.Engines.Forget(trial.Name)
 	var err error
-	if move.given, err = c.Engines.Meet(ctx, trial); err != nil {
+	if move.given, err = c.Engines.Identify(ctx, trial); err != nil {
 		return notThere(from.Name, err)
 	}
-	is, _ := c.Engines.Said(trial)
-	oldAgent, _ := c.Fleet.Remote.Peer(from.Name)
-	newAgent, _ := c.Fleet.Remote.Peer(trial.Name)
+	is, _ := c.Engines.LastSeen(trial)
+	oldAgent, _ := c.Router.Remote.Peer(from.Name)
+	newAgent, _ := c.Router.Remote.Peer(trial.Name)
 	move.sameAgent = newAgent.Instance != "" && newAgent.Instance == oldAgent.Instance
 	another := func(why string) error { return &cluster.AnotherEngineError{Node: from.Name, Addr: to.Addr, Why: why} }
 	exchanged := moves.instead(from) != "" || slices.ContainsFunc(moves, func(m nodeMove) bool { return m.from.Name != from.Name && m.from.Addr == to.Addr })
@@ -354,7 +354,7 @@ func (c *Control) checkMoved(ctx context.Context, move *nodeMove, moves nodeMove
 	case is.Taken != nil:
 		return is.Taken
 	case len(others) > 0:
-		return c.Engines.Same(to, others[0])
+		return c.Engines.SameEngineError(to, others[0])
 	case is.Engine != "" && is.Engine == before.Engine && !exchanged:
 		move.sameEngine = true
 		return nil
@@ -399,7 +399,7 @@ func (c *Control) astray(ctx context.Context, node cluster.Node) (why string, si
 	if node.Agent != "" && node.SystemAddr() != node.Addr {
 		addrs = append(addrs, node.SystemAddr())
 	}
-	is, _ := c.Engines.Said(node)
+	is, _ := c.Engines.LastSeen(node)
 	silent = map[string]error{}
 	for _, addr := range addrs {
 		there, err := c.engineAt(ctx, node, addr)
@@ -418,9 +418,9 @@ func (c *Control) astray(ctx context.Context, node cluster.Node) (why string, si
 
 // engineAt returns the identity of the engine at an address, or "". It asks through the node's agent if there is one.
 func (c *Control) engineAt(ctx context.Context, node cluster.Node, addr string) (string, error) {
-	text, err := workercmd.WithTimeout(ctx, nodes.IdentifyLimit, func(ctx context.Context) ([]byte, error) {
+	text, err := workercmd.WithTimeout(ctx, nodes.IdentifyTimeout, func(ctx context.Context) ([]byte, error) {
 		if node.Agent != "" {
-			return engine.ListAt(ctx, c.Fleet.Remote.Call, node.Name, addr)
+			return engine.ListAt(ctx, c.Router.Remote.Call, node.Name, addr)
 		}
 		endpoint := c.Members.Reach(node)
 		endpoint.Addr = addr

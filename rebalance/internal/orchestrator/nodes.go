@@ -63,7 +63,7 @@ func (c *Control) AddNode(ctx context.Context, node cluster.Node) error {
 	}
 	if added {
 		c.Log.With("part", "orchestrator").Info("node_added", "node", node.Name, "addr", node.Addr)
-		if len(c.Engines.AloneOn(node.Name)) > 0 { // if the janitor cannot run now, it does later
+		if len(c.Engines.StandaloneBuckets(node.Name)) > 0 { // if the janitor cannot run now, it does later
 			_, _ = c.repair(ctx, janitor.ReasonDemand)
 		}
 	}
@@ -109,7 +109,7 @@ func (c *Control) addBack(ctx context.Context, name string, edit func(*cluster.M
 	if err != nil {
 		return err
 	}
-	if err := c.Demoter.DemoteBefore(ctx, name, docs); err != nil {
+	if err := c.Demoter.DemoteBeforeAddBack(ctx, name, docs); err != nil {
 		return err
 	}
 	returns := false
@@ -214,7 +214,7 @@ func (c *Control) removeNode(ctx context.Context, name string) error {
 		return &cluster.NodeInUseError{Node: name, Bucket: docs[i].Name}
 	}
 	if node, ok := c.Members.Get(name); ok && c.Guard.Problem(nodes.Leave, "", name) == nil {
-		c.Engines.LetGo(ctx, node)
+		c.Engines.Release(ctx, node)
 	}
 	err = c.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
 		i, err := doc.Known(name)
@@ -228,7 +228,7 @@ func (c *Control) removeNode(ctx context.Context, name string) error {
 		return nil
 	})
 	if err == nil {
-		c.Former.Tell(ctx)
+		c.Former.DismissAgents(ctx)
 		c.Engines.Forget(name)
 		c.Log.With("part", "orchestrator").Info("node_removed", "node", name)
 	}

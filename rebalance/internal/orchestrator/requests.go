@@ -44,8 +44,8 @@ type Parts struct {
 	Durable      *nodes.DurableReplicas
 	Engines      *nodes.Engines
 	Eraser       *erase.Eraser
-	Fleet        *nodes.Fleets
-	Former       *nodes.Formers
+	Router       *nodes.Router
+	Former       *nodes.Retirer
 	Guard        *nodes.Guard
 	Leadership   *nodes.Leadership
 	NodeStatuses func() []cluster.NodeStatus

@@ -184,7 +184,7 @@ func (p *Planner) Target(ctx context.Context, doc store.BucketDoc, kept []cluste
 // CountItems returns the document count of each active whose node answers.
 func (p *Planner) CountItems(ctx context.Context, doc store.BucketDoc) map[uint16]uint64 {
 	// A silent node only makes the estimate incomplete.
-	answers, _ := p.Workers.Counted(ctx, doc.Name, doc.Servers)
+	answers, _ := p.Workers.QueryWithItems(ctx, doc.Name, doc.Servers)
 	return itemsOf(doc, func(node string, vb uint16) (uint64, bool) {
 		copied, ok := answers[node].Copies[vb]
 		return copied.Items, ok

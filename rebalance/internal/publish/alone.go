@@ -11,8 +11,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// AloneNode is a standalone node: it has no manager, and makes the cluster map for its clients itself.
-type AloneNode struct {
+// StandaloneNode is a standalone node: it has no manager, and makes the cluster map for its clients itself.
+type StandaloneNode struct {
 	Name string
 	// Port is for data, Management for HTTP. TLS means that both use TLS.
 	Port, Management int
@@ -27,7 +27,7 @@ type AloneNode struct {
 const thisHost = "$HOST"
 
 // services returns the node's entry in the list of nodes. It has no hostname, which means the node that sent the list.
-func (n AloneNode) services() []configNodeExt {
+func (n StandaloneNode) services() []configNodeExt {
 	if n.TLS {
 		return []configNodeExt{{Services: map[string]int{"kvSSL": n.Port, "mgmtSSL": n.Management}}}
 	}
@@ -35,7 +35,7 @@ func (n AloneNode) services() []configNodeExt {
 }
 
 // Bucket returns the map of a bucket with all vbuckets on this node.
-func (n AloneNode) Bucket(name, uuid string, vbuckets int) ([]byte, error) {
+func (n StandaloneNode) Bucket(name, uuid string, vbuckets int) ([]byte, error) {
 	out, err := bucketMap{
 		Bucket: name, UUID: uuid, Revision: n.Revision, Servers: []Node{{Name: n.Name, Addr: net.JoinHostPort(thisHost, strconv.Itoa(n.Port))}},
 		Map: slices.Repeat(vbmap.Map{{n.Name}}, vbuckets), TLS: n.TLS, Clients: store.ClientInfo{Capabilities: capabilitiesOf(n.Features)},
@@ -49,6 +49,6 @@ func (n AloneNode) Bucket(name, uuid string, vbuckets int) ([]byte, error) {
 }
 
 // List returns the configuration for clients without a bucket. It also has the names of the buckets, for managers.
-func (n AloneNode) List(buckets []string) ([]byte, error) {
+func (n StandaloneNode) List(buckets []string) ([]byte, error) {
 	return json.Marshal(nodeListJSON{Revision: n.Revision, NodesExt: n.services(), Alone: buckets})
 }

@@ -63,8 +63,8 @@ func (l *List) Introduce(ctx context.Context, as Identity) (given bool, err erro
 	return given, l.set(ctx, l)
 }
 
-// LetGo removes the identity, so that another cluster can use the engine.
-func (l *List) LetGo(ctx context.Context) error { return l.set(ctx, l.nodeListJSON) }
+// ClearIdentity removes the identity, so that another cluster can use the engine.
+func (l *List) ClearIdentity(ctx context.Context) error { return l.set(ctx, l.nodeListJSON) }
 
 func (l *List) set(ctx context.Context, content any) error {
 	config, err := json.Marshal(content)

@@ -66,7 +66,7 @@ func newAccount(parts *Parts, id string, state *RunState) account {
 // beginAccount starts the account.
 func (a *account) beginAccount(c *actors.Context) {
 	now := c.Clock().Now()
-	a.report.Started, a.asked, a.carriedBefore = now, now, a.Fleet.Carried()
+	a.report.Started, a.asked, a.carriedBefore = now, now, a.Router.Carried()
 	a.machine = progress.New(a.Limits.Stuck, now)
 	c.SendAfter(tickPause, progressTick{})
 }
@@ -160,7 +160,7 @@ func (a *account) tick(c *actors.Context, now time.Time) {
 func (a *account) countTraffic() { a.machine.Carry(a.carried() - a.carriedBefore) }
 
 // carried returns a counter of the bytes that moves have transferred.
-func (a *account) carried() uint64 { return a.Fleet.Carried() + a.fileBytes }
+func (a *account) carried() uint64 { return a.Router.Carried() + a.fileBytes }
 
 // tellStuck reports that the rebalance got stuck, or no longer is.
 func (a *account) tellStuck(now time.Time) {
@@ -178,7 +178,7 @@ func (a *account) tellStuck(now time.Time) {
 func (a *account) countItems(c *actors.Context, bucket string, servers []string, plans []move.Plan) {
 	c.Go(func(ctx context.Context) any {
 		// Copies on silent servers stay uncounted.
-		answers, _ := a.Workers.Counted(ctx, bucket, servers)
+		answers, _ := a.Workers.QueryWithItems(ctx, bucket, servers)
 		return itemsCounted{bucket, progress.CopyNeeds(plans, answers)}
 	})
 }

@@ -160,7 +160,7 @@ func (m *moveProcess) perform(c *actors.Context, effects []move.Effect) error {
 			if e.Next != nil {
 				command = workercmd.Ahead{Command: e.Command, Next: e.Next}
 			}
-			c.Request(m.Fleet.Worker(m.bucket, e.Node), requestBackstop, command, e.ID)
+			c.Request(m.Router.Worker(m.bucket, e.Node), requestBackstop, command, e.ID)
 		case move.Commit:
 			m.commit(c, e.ID)
 		case move.Downloading:

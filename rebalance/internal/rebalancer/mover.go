@@ -64,7 +64,7 @@ func newMover(parts *Parts, account *account, bucket string, token workercmd.Tok
 
 // begin starts the first moves unless the rebalance is paused.
 func (m *mover) begin(c *actors.Context, paused bool) {
-	m.Fleet.CountNothing() // a rebalance that was killed has not turned its counting off
+	m.Router.CountNothing() // a rebalance that was killed has not turned its counting off
 	m.carriedBefore = m.account.carried()
 	m.log.Info("mover_started", "moves", m.planned)
 	m.applyThrottle(c)
@@ -290,7 +290,7 @@ func (m *mover) end(c *actors.Context) {
 	}
 	m.over = true
 	for node := range m.counting {
-		m.Fleet.Count(m.bucket, node, nil)
+		m.Router.Count(m.bucket, node, nil)
 	}
 	for _, pid := range m.moves {
 		c.Exit(pid, actors.Shutdown)
@@ -320,12 +320,12 @@ func (m *mover) count(now time.Time) {
 	wanted := m.machine.Traffic()
 	for node := range m.counting {
 		if _, still := wanted[node]; !still {
-			m.Fleet.Count(m.bucket, node, nil)
+			m.Router.Count(m.bucket, node, nil)
 		}
 	}
 	for node, vbs := range wanted {
 		if !slices.Equal(vbs, m.counting[node]) {
-			m.Fleet.Count(m.bucket, node, vbs)
+			m.Router.Count(m.bucket, node, vbs)
 		}
 	}
 	m.counting = wanted

@@ -30,7 +30,7 @@ type Parts struct {
 	Buckets *catalog.Buckets
 
 	Workers *nodes.Workers
-	Fleet   *nodes.Fleets
+	Router  *nodes.Router
 	Guard   *nodes.Guard
 	Health  *health.Monitor
 	Needed  nodes.NeededNodes

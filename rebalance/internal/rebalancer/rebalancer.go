@@ -125,7 +125,7 @@ func (r *rebalancer) handle(c *actors.Context, msg any) error {
 			case nodes.Hopeless:
 				return r.end(c, err)
 			case nodes.MayReturn:
-				c.SendAfter(r.needed.Patience, nodeDue{name})
+				c.SendAfter(r.needed.DownTimeout, nodeDue{name})
 			}
 		}
 		return r.next(c)
@@ -242,7 +242,7 @@ func (r *rebalancer) nodeChanged(c *actors.Context, name string, overdue bool) e
 	is, why := r.needed.Judge(name, r.inMoves)
 	v := r.abort.nodeFailed(is, why, overdue)
 	if v.action == awaitNode {
-		c.SendAfter(r.needed.Patience, nodeDue{name})
+		c.SendAfter(r.needed.DownTimeout, nodeDue{name})
 	}
 	return r.obey(c, v)
 }
@@ -315,7 +315,7 @@ func (r *rebalancer) prepared(c *actors.Context, m bucketPrepared) error {
 	r.abort.moves, r.abort.servers = r.mover.machine, m.work.servers
 	// Subscribed before the first move starts, so that no crash is missed.
 	r.unsubscribe = r.ReplicationEvents.Forward(c.Self(), func(e dcp.Event) any { return replicationNews{e} })
-	r.Fleet.Expect(m.work.name, nil) // until the janitor has looked at the new map
+	r.Router.Expect(m.work.name, nil) // until the janitor has looked at the new map
 	r.mover.begin(c, r.paused)
 	r.full = map[string]*nodes.FullNode{}
 	for _, name := range r.needed.Names {
@@ -355,7 +355,7 @@ func (r *rebalancer) end(c *actors.Context, err error) error {
 	if err == nil || r.abort.stopping {
 		return r.conclude(c, err)
 	}
-	wait, err := r.needed.Why(err)
+	wait, err := r.needed.Explain(err)
 	if wait == nil {
 		return r.conclude(c, err)
 	}

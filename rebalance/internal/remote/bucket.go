@@ -16,7 +16,7 @@ import (
 
 // bucket is a bucket that a node serves, or that still has to be stopped there. The fields are guarded by peer.mu.
 type bucket struct {
-	// wanted means that the bucket should run at the agent. asked means that [Fleet.Start] was called since the last start. The agent may have stopped the
+	// wanted means that the bucket should run at the agent. asked means that [Agents.Start] was called since the last start. The agent may have stopped the
 	// bucket by itself, so commands wait for the new start.
 	wanted, asked bool
 	// instance is the agent process in which the bucket runs, empty while it is being started. err is why it could not be started.
@@ -175,7 +175,7 @@ type begun struct {
 
 // The messages of a bucketProcess.
 type (
-	// startDue is sent by [Fleet.Start] and for each new session.
+	// startDue is sent by [Agents.Start] and for each new session.
 	startDue struct{}
 	started  struct{}
 	changed  struct{ id int }

@@ -11,7 +11,7 @@ import (
 // directory is the process that starts a connection for each node's agent, and ends those of nodes that no longer have one.
 type directory struct {
 	actors.Base
-	fleet *Fleet
+	agents *Agents
 	// connected has the agents with a connection, by node.
 	connected map[string]*peer
 	// working means that connections are being started or ended, again that there is more to do.
@@ -25,7 +25,9 @@ type (
 )
 
 // connect makes the directory update the connections.
-func (f *Fleet) connect() { f.System.Whereis(fleetName + "/" + directoryName).Send(peersChanged{}) }
+func (f *Agents) connect() {
+	f.System.Whereis(supervisorName + "/" + directoryName).Send(peersChanged{})
+}
 
 func (d *directory) Init(c *actors.Context) error {
 	c.Continue(peersChanged{})
@@ -40,7 +42,7 @@ func (d *directory) HandleInfo(c *actors.Context, msg any) error {
 		}
 		d.working = true
 		before := d.connected
-		c.Go(func(ctx context.Context) any { return peersFollowed{d.fleet.follow(ctx, before)} })
+		c.Go(func(ctx context.Context) any { return peersFollowed{d.agents.follow(ctx, before)} })
 	case peersFollowed:
 		d.connected, d.working = m.connected, false
 		if d.again {
@@ -56,7 +58,7 @@ func (d *directory) HandleInfo(c *actors.Context, msg any) error {
 func connectionName(node string) string { return "agent of " + node }
 
 // follow starts and ends connections, and returns the agents that have one by now.
-func (f *Fleet) follow(ctx context.Context, before map[string]*peer) map[string]*peer {
+func (f *Agents) follow(ctx context.Context, before map[string]*peer) map[string]*peer {
 	now := map[string]*peer{}
 	for _, p := range f.all() {
 		addr, ok := f.Options.Peer(p.node)
@@ -69,7 +71,7 @@ func (f *Fleet) follow(ctx context.Context, before map[string]*peer) map[string]
 			p.redial(addr)
 			continue
 		}
-		_, err := supervisor.StartChild(ctx, f.System.Whereis(fleetName), supervisor.Worker(connectionName(p.node),
+		_, err := supervisor.StartChild(ctx, f.System.Whereis(supervisorName), supervisor.Worker(connectionName(p.node),
 			func() actors.Process { return &connection{peer: p} }, actors.WithKind("connection")))
 		var running *supervisor.AlreadyStartedError
 		if err != nil && !errors.As(err, &running) {
@@ -81,9 +83,9 @@ func (f *Fleet) follow(ctx context.Context, before map[string]*peer) map[string]
 }
 
 // forget ends all processes and requests for a node's agent. The agent itself keeps running.
-func (f *Fleet) forget(ctx context.Context, p *peer) {
+func (f *Agents) forget(ctx context.Context, p *peer) {
 	if f.endChild(ctx, connectionName(p.node)) != nil {
-		return // the fleet is shutting down
+		return // the client is shutting down
 	}
 	p.leave()
 	for _, bucket := range p.wanted() {

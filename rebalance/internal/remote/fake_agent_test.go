@@ -283,9 +283,9 @@ func (a *fakeAgent) serveEvents(w http.ResponseWriter, request *http.Request, r 
 	}
 }
 
-// world is a fleet with the agents of n1 and n2.
+// world is a client of the agents of n1 and n2.
 type world struct {
-	*Fleet
+	*Agents
 
 	agents map[string]*fakeAgent
 	events *actors.Subscription[dcp.Event]
@@ -311,7 +311,7 @@ func withFeatures(t *testing.T, features []string, test func(t *testing.T, w *wo
 		w.uuid.Store(new("uuid"))
 		bus := actors.NewBus[dcp.Event]()
 		w.events = bus.Subscribe(100)
-		w.Fleet = New(Options{
+		w.Agents = New(Options{
 			System: system,
 			Peer: func(node string) (string, bool) {
 				w.mu.Lock()

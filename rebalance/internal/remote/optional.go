@@ -13,7 +13,7 @@ import (
 var ErrOldAgent = errors.New("the agent runs an older release and must be upgraded first")
 
 // callOptional sends a request that agents of earlier releases don't know. It does not wait for a connection.
-func (f *Fleet) callOptional(ctx context.Context, node, request string, args, answer any) error {
+func (f *Agents) callOptional(ctx context.Context, node, request string, args, answer any) error {
 	p := f.peer(node)
 	if p == nil {
 		return ErrNoAgent
@@ -31,7 +31,7 @@ func (f *Fleet) callOptional(ctx context.Context, node, request string, args, an
 }
 
 // Lacks reports whether a node's agent is connected, and is of a release without a feature.
-func (f *Fleet) Lacks(node, feature string) bool {
+func (f *Agents) Lacks(node, feature string) bool {
 	p := f.peer(node)
 	if p == nil {
 		return false
@@ -42,7 +42,7 @@ func (f *Fleet) Lacks(node, feature string) bool {
 }
 
 // Probe has the agent of witness try the engine of another node, and reports whether that is gone.
-func (f *Fleet) Probe(ctx context.Context, witness, node string) (gone bool, err error) {
+func (f *Agents) Probe(ctx context.Context, witness, node string) (gone bool, err error) {
 	var answer wire.Probed
 	err = f.callOptional(ctx, witness, wire.ProbeRequest, wire.Probe{Node: node}, &answer)
 	return answer.Gone, err
@@ -52,7 +52,7 @@ func (f *Fleet) Probe(ctx context.Context, witness, node string) (gone bool, err
 var ErrUsersUnmanaged = errors.New("its agent does not manage the engine's users: the agent's configuration has no daemon section")
 
 // SetUsers sends accounts to a node's engine, and waits until they are in effect.
-func (f *Fleet) SetUsers(ctx context.Context, node string, users wire.Users) error {
+func (f *Agents) SetUsers(ctx context.Context, node string, users wire.Users) error {
 	var answer wire.UsersSet
 	err := f.callOptional(ctx, node, wire.UsersRequest, users, &answer)
 	if answer.Unmanaged {
@@ -62,7 +62,7 @@ func (f *Fleet) SetUsers(ctx context.Context, node string, users wire.Users) err
 }
 
 // EngineLog returns the end of the log of a node's engine. It is not an error if the node's agent can't provide one.
-func (f *Fleet) EngineLog(ctx context.Context, node string, size int) (tail wire.LogTail, err error) {
+func (f *Agents) EngineLog(ctx context.Context, node string, size int) (tail wire.LogTail, err error) {
 	err = f.callOptional(ctx, node, wire.LogRequest, wire.Log{Bytes: size}, &tail)
 	if errors.Is(err, ErrNoAgent) || errors.Is(err, ErrOldAgent) {
 		return wire.LogTail{Absent: err.Error()}, nil
@@ -71,7 +71,7 @@ func (f *Fleet) EngineLog(ctx context.Context, node string, size int) (tail wire
 }
 
 // Save has the agent of a node write the changes of diverged copies to files on its machine.
-func (f *Fleet) Save(ctx context.Context, node string, what workercmd.Save) (saved workercmd.Saved, err error) {
+func (f *Agents) Save(ctx context.Context, node string, what workercmd.Save) (saved workercmd.Saved, err error) {
 	err = f.callOptional(ctx, node, wire.SaveRequest, what, &saved)
 	return saved, err
 }

@@ -19,14 +19,14 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// Options configure a [Fleet]. The functions may be called from any goroutine.
+// Options configure a [Agents]. The functions may be called from any goroutine.
 type Options struct {
 	System *actors.System
 	// Peer returns the address at which a node's agent listens, as host:port. It is called for each new connection.
 	Peer func(node string) (addr string, ok bool)
 	// TLS returns the configuration for a new connection. Nil means HTTP/2 without TLS, on loopback only.
 	TLS func() (*tls.Config, error)
-	// Name returns the name that the agent uses for its node. The fleet knows some nodes under a temporary name.
+	// Name returns the name that the agent uses for its node. The client knows some nodes under a temporary name.
 	Name func(node string) string
 	// Former returns the UUIDs of clusters that the node was taken over from; see [wire.Hello].
 	Former func(node string) []string
@@ -48,7 +48,7 @@ type Options struct {
 	// Limit returns an agent's timeout for a command, 0 for none.
 	Limit  func(workercmd.Command) time.Duration
 	Errors *errdata.Codecs
-	// Public converts an agent's errors for the users of the fleet. It is applied to every error in answers, calls, events and peers, and
+	// Public converts an agent's errors for the callers. It is applied to every error in answers, calls, events and peers, and
 	// returns nil for nil.
 	Public func(node string, err error) error
 

@@ -106,10 +106,10 @@ func newPeer(o *Options, node string) *peer {
 	return p
 }
 
-// public converts an error for the users of the fleet.
+// public converts an error for the callers.
 func (p *peer) public(err error) error { return p.Public(p.node, err) }
 
-// status returns the agent's state for the users of the fleet. p.mu must be held.
+// status returns the agent's state for the callers. p.mu must be held.
 func (p *peer) status() Peer {
 	now := p.known
 	now.Err = p.public(now.Err)

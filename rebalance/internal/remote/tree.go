@@ -21,7 +21,7 @@ var (
 )
 
 // Trees asks all agents for their supervision trees, sorted by node. If an agent does not answer, its tree only has an ID and Err.
-func (f *Fleet) Trees(ctx context.Context) []supervisor.Node {
+func (f *Agents) Trees(ctx context.Context) []supervisor.Node {
 	ctx, cancel := context.WithTimeout(ctx, treeLimit)
 	defer cancel()
 	peers := f.all()

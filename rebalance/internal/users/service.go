@@ -27,7 +27,7 @@ const Name = "users"
 type Service struct {
 	Stored  *catalog.Kept[List]
 	Members *catalog.Members
-	Agents  *remote.Fleet
+	Agents  *remote.Agents
 	// Manager identifies this start of the manager.
 	Manager string
 	// Delivered is called when an engine has received a new list.

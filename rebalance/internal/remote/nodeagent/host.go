@@ -79,7 +79,7 @@ type Host struct {
 	nodes             *nodes
 	connections       *engineconn.Connections
 	dial              engineconn.Dial
-	fleet             *bucketworker.Fleet
+	pool              *bucketworker.Pool
 	users             *users
 	reportedStopping  chan struct{}
 	// server handles managers' requests. It is nil while it restarts.
@@ -109,7 +109,7 @@ func Open(ctx context.Context, o Options) (*Host, error) {
 			return endpoint
 		}, ok
 	}, o.Log)
-	h.fleet = bucketworker.New(bucketworker.Options{
+	h.pool = bucketworker.New(bucketworker.Options{
 		System: h.system, Dial: h.dial, Replicate: h.replicate, Endpoint: h.nodes.find, Log: o.Log, SupervisorEvents: h.supervisorEvents,
 		PollsProducers: true,
 		StateSet: func(bucket, node string, s workercmd.CopyState) {
@@ -155,13 +155,13 @@ func (h *Host) start(ctx context.Context) error {
 	return nil
 }
 
-// tree is the supervision tree. If the fleet restarts, it has lost its replications, so the server restarts too: managers then treat it
+// tree is the supervision tree. If the pool restarts, it has lost its replications, so the server restarts too: managers then treat it
 // like a new process and restore them.
 func (h *Host) tree() supervisor.Spec {
 	return supervisor.Spec{
 		Name: "agent of " + h.Node, Strategy: supervisor.RestForOne, Intensity: 3, Log: h.Log, Events: h.supervisorEvents,
 		Children: []supervisor.ChildSpec{
-			h.fleet.Child(),
+			h.pool.Child(),
 			supervisor.Worker("server", func() actors.Process { return &serving{host: h} }, actors.WithKind("server")),
 			h.newWatch().Child(),
 		},
@@ -189,7 +189,7 @@ func (h *Host) demote(ctx context.Context, bucket string, args json.RawMessage) 
 	if err := json.Unmarshal(args, &order); err != nil {
 		return nil, err
 	}
-	done, err := h.fleet.Demote(ctx, bucket, h.Node, order.VBuckets, order.Wait)
+	done, err := h.pool.Demote(ctx, bucket, h.Node, order.VBuckets, order.Wait)
 	return wire.Demoted(done), err
 }
 
@@ -296,7 +296,7 @@ func (s *serving) Init(c *actors.Context) error {
 	s.engine = engine.New(engine.Options{
 		Node: h.Node, Certificate: h.Certificate, Dial: h.dial, Frozen: frozen, Log: h.Log, Meter: hoststat.New(h.EngineFolder), AddProblems: h.addProblems,
 		Endpoint: h.Own, LocalTLS: h.LocalTLS, At: func(addr string) kv.Endpoint { return h.Endpoint(h.Node, addr) }, ReportedStopping: h.reportedStopping,
-		IdleSince: h.fleet.IdleSince,
+		IdleSince: h.pool.IdleSince,
 	})
 	requests := map[string]engine.Handler{
 		wire.DemoteRequest: {Changes: true, Do: h.demote}, wire.TreeRequest: {Do: h.describe}, wire.ProbeRequest: {Do: h.probe},
@@ -304,14 +304,14 @@ func (s *serving) Init(c *actors.Context) error {
 	}
 	maps.Copy(requests, s.engine.Handlers())
 	maps.Copy(requests, released.Requests(s.engine))
-	for _, bucket := range h.fleet.Buckets(h.Node) {
-		if h.fleet.Worker(bucket, h.Node) == nil {
-			_, _ = h.fleet.Stop(c.Ctx(), bucket, h.Node) // the bucket stopped with the previous supervisor, but is still listed
+	for _, bucket := range h.pool.Buckets(h.Node) {
+		if h.pool.Worker(bucket, h.Node) == nil {
+			_, _ = h.pool.Stop(c.Ctx(), bucket, h.Node) // the bucket stopped with the previous supervisor, but is still listed
 		}
 	}
 	var err error
 	s.server, err = newServer(serverOptions{
-		Node: h.Node, Release: h.Release, Engine: h.Engine, Workers: h.fleet, Directory: h.nodes.follow, Requests: requests, State: h.State,
+		Node: h.Node, Release: h.Release, Engine: h.Engine, Workers: h.pool, Directory: h.nodes.follow, Requests: requests, State: h.State,
 		Returned: h.connections.Returned, Errors: h.Errors, Events: h.replicationEvents, SupervisorEvents: h.supervisorEvents, Log: h.Log.With("part", "server"),
 		User: func() string { return h.Endpoint(h.Node, h.Engine).Credentials.User },
 	})

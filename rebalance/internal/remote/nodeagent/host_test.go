@@ -52,7 +52,7 @@ func open(t *testing.T, state string, log *slog.Logger) (*Host, error) {
 
 func discard() *slog.Logger { return slog.New(slog.DiscardHandler) }
 
-// Managers have to start everything again that went with the fleet, so the agent has to look like another process.
+// Managers have to start everything again that went with the pool, so the agent has to look like another process.
 func TestAnAgentThatHasLostItsReplicationsCountsAsRestarted(t *testing.T) {
 	state := filepath.Join(t.TempDir(), "agent.state")
 	synctest.Test(t, func(t *testing.T) {

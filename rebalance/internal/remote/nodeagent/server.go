@@ -31,7 +31,7 @@ type serverOptions struct {
 	// User returns the name with which the agent logs in to engines.
 	User func() string
 	// Workers has the trees of this node's buckets only.
-	Workers *bucketworker.Fleet
+	Workers *bucketworker.Pool
 	// Directory is called when the nodes' addresses have changed, and Returned when another node can be reached again. They must not block.
 	Directory func(wire.Directory)
 	Returned  func(node string)

@@ -156,7 +156,7 @@ func onSite(t *testing.T, path string, f func(t *testing.T, s *site)) {
 		s.engine.come()
 		log := slog.New(slog.DiscardHandler)
 		s.system = actors.NewSystem(actors.Options{Logger: log})
-		fleet := bucketworker.New(bucketworker.Options{
+		pool := bucketworker.New(bucketworker.Options{
 			System: s.system, Log: log, Dial: func(string, string) (engineconn.KV, error) { return s.engine, nil },
 			Replicate: func(bucket, _ string, _ bucketworker.Settings) (supervisor.ChildSpec, bucketworker.Replications, error) {
 				return supervisor.Worker("replications", func() actors.Process {
@@ -168,9 +168,9 @@ func onSite(t *testing.T, path string, f func(t *testing.T, s *site)) {
 			},
 			StateSet: func(bucket, node string, c workercmd.CopyState) { s.server.StateSet(bucket, node, c) },
 		})
-		_, err := s.system.Start(t.Context(), supervisor.New(supervisor.Spec{Name: "top", Log: log, Children: []supervisor.ChildSpec{fleet.Child()}}))
+		_, err := s.system.Start(t.Context(), supervisor.New(supervisor.Spec{Name: "top", Log: log, Children: []supervisor.ChildSpec{pool.Child()}}))
 		require.NoError(t, err)
-		s.open(fleet)
+		s.open(pool)
 		defer func() {
 			assert.NoError(t, s.server.Close())
 			assert.NoError(t, s.system.Close(context.Background()))
@@ -179,10 +179,10 @@ func onSite(t *testing.T, path string, f func(t *testing.T, s *site)) {
 	})
 }
 
-func (s *site) open(fleet *bucketworker.Fleet) {
+func (s *site) open(pool *bucketworker.Pool) {
 	var err error
 	s.server, err = newServer(serverOptions{
-		Node: "n1", Workers: fleet, State: s.path, Errors: errs, Events: s.events, Log: slog.New(slog.DiscardHandler), Clock: actors.RealClock{},
+		Node: "n1", Workers: pool, State: s.path, Errors: errs, Events: s.events, Log: slog.New(slog.DiscardHandler), Clock: actors.RealClock{},
 		User: func() string { return "" },
 		Requests: map[string]engine.Handler{
 			"wait": {Changes: true, Do: func(ctx context.Context, _ string, _ json.RawMessage) (any, error) {

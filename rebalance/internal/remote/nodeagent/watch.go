@@ -23,10 +23,10 @@ func (h *Host) newWatch() *health.Monitor {
 			if now := h.server.Load(); now == nil || now.Led() {
 				return nil
 			}
-			return append(slices.Sorted(maps.Keys(h.fleet.Heard())), h.Node)
+			return append(slices.Sorted(maps.Keys(h.pool.Heard())), h.Node)
 		},
 		Buckets: func(string) []string { return nil },
-		Heard:   func() map[string]time.Time { return h.fleet.Heard() },
+		Heard:   func() map[string]time.Time { return h.pool.Heard() },
 		Connect: health.Connector(h.nodes.find, frozen, nil), Frozen: frozen, Silent: silent, Changed: h.nodeChanged, Log: h.Log,
 	})
 }
@@ -36,10 +36,10 @@ func silent(n health.Node) error { return fmt.Errorf("node %s is silent (%s)", n
 func (h *Host) nodeChanged(is health.Change) {
 	switch {
 	case is.After.Gone():
-		h.fleet.Silent(is.After.Name, silent(is.After))
+		h.pool.Silent(is.After.Name, silent(is.After))
 	case is.Before.State == cluster.NodeDown:
 		h.connections.Returned(is.After.Name)
-		h.fleet.Returned(is.After.Name)
+		h.pool.Returned(is.After.Name)
 	}
 }
 

@@ -80,7 +80,7 @@ func (s *Server) Serve(ctx context.Context) (managed []string, err error) {
 	if err != nil {
 		return nil, err
 	}
-	told := publish.AloneNode{
+	told := publish.StandaloneNode{
 		Name: node.Name(), Port: number, Management: s.addr.Port, TLS: s.options.TLS != nil, Features: node.Features(), Revision: time.Now().UnixMilli(),
 	}
 	var served []string
@@ -108,7 +108,7 @@ func (s *Server) Serve(ctx context.Context) (managed []string, err error) {
 	return managed, nil
 }
 
-func (s *Server) serve(ctx context.Context, told publish.AloneNode, b Bucket) error {
+func (s *Server) serve(ctx context.Context, told publish.StandaloneNode, b Bucket) error {
 	uuid, err := s.options.Node.ServeAlone(ctx, b.Name, b.VBuckets)
 	if err != nil {
 		return err

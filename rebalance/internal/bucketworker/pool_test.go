@@ -32,8 +32,8 @@ func (slowToStop) Init(c *actors.Context) error {
 
 func (slowToStop) Terminate(*actors.Context, error) { <-time.After(4 * time.Second) }
 
-// runningFleet has a tree for orders on n1. Call it in a synctest bubble.
-func runningFleet(t *testing.T) *Fleet {
+// runningPool has a tree for orders on n1. Call it in a synctest bubble.
+func runningPool(t *testing.T) *Pool {
 	t.Helper()
 	node, system := &sleeper{}, actors.NewSystem(actors.Options{})
 	f := New(Options{
@@ -54,7 +54,7 @@ func runningFleet(t *testing.T) *Fleet {
 // Stop seals the replications in any case, so a tree that kept running would never replicate again.
 func TestAWorkerIsStoppedEvenIfTheCallerHasGivenUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := runningFleet(t)
+		f := runningPool(t)
 		ended, cancel := context.WithCancel(t.Context())
 		cancel()
 		_, err := f.Stop(ended, "orders", "n1")
@@ -67,7 +67,7 @@ func TestAWorkerIsStoppedEvenIfTheCallerHasGivenUp(t *testing.T) {
 
 func TestStopKeepsItsTimeoutAndTheNextStartGetsANewWorker(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := runningFleet(t)
+		f := runningPool(t)
 		old, began := f.Worker("orders", "n1"), time.Now()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()

@@ -22,8 +22,8 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// Fleet has the bucket workers of nodes, either in this process or on the nodes' machines.
-type Fleet interface {
+// workerHost has the bucket workers of nodes, either in this process or on the nodes' machines.
+type workerHost interface {
 	workercmd.Workers
 	// Buckets returns the buckets that have a worker on a node, in no particular order.
 	Buckets(node string) []string
@@ -37,92 +37,92 @@ type Fleet interface {
 	Records(ctx context.Context, flights bool) []bucketworker.Record
 }
 
-// Fleets has the bucket workers of all nodes. A node's workers run in its agent if it has one, and otherwise in this process. A node can switch between
+// Router has the bucket workers of all nodes. A node's workers run in its agent if it has one, and otherwise in this process. A node can switch between
 // the two once its workers have been stopped.
-type Fleets struct {
-	Local   *bucketworker.Fleet
-	Remote  *remote.Fleet
+type Router struct {
+	Local   *bucketworker.Pool
+	Remote  *remote.Agents
 	Members *catalog.Members
 }
 
-var _ Fleet = (*Fleets)(nil)
+var _ workerHost = (*Router)(nil)
 
-// of returns the fleet that has the bucket workers of a node.
-func (f *Fleets) of(node string) Fleet {
-	if _, remote := f.Members.AgentOf(node); remote {
-		return f.Remote
+// of returns the host that has the bucket workers of a node.
+func (r *Router) of(node string) workerHost {
+	if _, remote := r.Members.AgentOf(node); remote {
+		return r.Remote
 	}
-	return f.Local
+	return r.Local
 }
 
 // Children returns the processes of the local bucket workers, and those that connect to agents.
-func (f *Fleets) Children() []supervisor.ChildSpec {
-	return []supervisor.ChildSpec{f.Local.Child(), f.Remote.Child()}
+func (r *Router) Children() []supervisor.ChildSpec {
+	return []supervisor.ChildSpec{r.Local.Child(), r.Remote.Child()}
 }
 
-// Away reports whether a node has a remote agent that does not answer. It checks with a request that changes nothing.
-func (f *Fleets) Away(ctx context.Context, node string) bool {
-	if peer, beside := f.Remote.Peer(node); !beside || peer.State != remote.Connected {
+// AgentUnreachable reports whether a node has a remote agent that does not answer. It checks with a request that changes nothing.
+func (r *Router) AgentUnreachable(ctx context.Context, node string) bool {
+	if peer, beside := r.Remote.Peer(node); !beside || peer.State != remote.Connected {
 		return beside
 	}
-	ctx, cancel := context.WithTimeout(ctx, IdentifyLimit)
+	ctx, cancel := context.WithTimeout(ctx, IdentifyTimeout)
 	defer cancel()
-	return f.Remote.Call(ctx, node, wire.DirectoryRequest, "", f.Members.Directory(), nil) != nil
+	return r.Remote.Call(ctx, node, wire.DirectoryRequest, "", r.Members.Directory(), nil) != nil
 }
 
 // Start starts the worker of a bucket on a node unless it runs.
-func (f *Fleets) Start(ctx context.Context, bucket, node string) error {
-	return f.of(node).Start(ctx, bucket, node)
+func (r *Router) Start(ctx context.Context, bucket, node string) error {
+	return r.of(node).Start(ctx, bucket, node)
 }
 
 // Stop ends the worker of a bucket on a node, and returns what the node has confirmed.
-func (f *Fleets) Stop(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
-	return f.of(node).Stop(ctx, bucket, node)
+func (r *Router) Stop(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
+	return r.of(node).Stop(ctx, bucket, node)
 }
 
 // Worker returns the process that takes commands for a bucket on a node.
-func (f *Fleets) Worker(bucket, node string) *actors.PID { return f.of(node).Worker(bucket, node) }
+func (r *Router) Worker(bucket, node string) *actors.PID { return r.of(node).Worker(bucket, node) }
 
 // Limit returns the timeout of a command.
-func (f *Fleets) Limit(c workercmd.Command) time.Duration { return f.Local.Limit(c) }
+func (r *Router) Limit(c workercmd.Command) time.Duration { return r.Local.Limit(c) }
 
 // Count sets the vbuckets whose traffic to a node counts as move traffic.
-func (f *Fleets) Count(bucket, node string, vbs []uint16) { f.of(node).Count(bucket, node, vbs) }
+func (r *Router) Count(bucket, node string, vbs []uint16) { r.of(node).Count(bucket, node, vbs) }
 
 // CountNothing stops counting move traffic.
-func (f *Fleets) CountNothing() {
-	f.Local.CountNothing()
-	f.Remote.CountNothing()
+func (r *Router) CountNothing() {
+	r.Local.CountNothing()
+	r.Remote.CountNothing()
 }
 
 // Carried returns the traffic of all moves so far.
-func (f *Fleets) Carried() uint64 { return f.Local.Carried() + f.Remote.Carried() }
+func (r *Router) Carried() uint64 { return r.Local.Carried() + r.Remote.Carried() }
 
 // Buckets returns the buckets that have a worker on a node.
-func (f *Fleets) Buckets(node string) []string { return f.of(node).Buckets(node) }
+func (r *Router) Buckets(node string) []string { return r.of(node).Buckets(node) }
 
 // Silent says that a node no longer answers.
-func (f *Fleets) Silent(node string, reason error) {
-	f.Local.Silent(node, reason)
-	f.Remote.Silent(node, reason)
+func (r *Router) Silent(node string, reason error) {
+	r.Local.Silent(node, reason)
+	r.Remote.Silent(node, reason)
 }
 
 // Returned says that a node can be reached again.
-func (f *Fleets) Returned(node string) {
-	f.Local.Returned(node)
-	f.Remote.Returned(node)
+func (r *Router) Returned(node string) {
+	r.Local.Returned(node)
+	r.Remote.Returned(node)
 }
 
 // Expect sets which replications a bucket should have.
-func (f *Fleets) Expect(bucket string, chains vbmap.Map) {
-	f.Local.Expect(bucket, chains)
-	f.Remote.Expect(bucket, chains)
+func (r *Router) Expect(bucket string, chains vbmap.Map) {
+	r.Local.Expect(bucket, chains)
+	r.Remote.Expect(bucket, chains)
 }
 
 // Heard returns when each node last sent something over a replication.
-func (f *Fleets) Heard() map[string]time.Time {
-	last := f.Local.Heard()
-	for node, at := range f.Remote.Heard() {
+func (r *Router) Heard() map[string]time.Time {
+	last := r.Local.Heard()
+	for node, at := range r.Remote.Heard() {
 		if at.After(last[node]) {
 			last[node] = at
 		}
@@ -131,21 +131,21 @@ func (f *Fleets) Heard() map[string]time.Time {
 }
 
 // Records asks all agents about their replications.
-func (f *Fleets) Records(ctx context.Context, flights bool) []bucketworker.Record {
-	return append(f.Local.Records(ctx, flights), f.Remote.Records(ctx, flights)...)
+func (r *Router) Records(ctx context.Context, flights bool) []bucketworker.Record {
+	return append(r.Local.Records(ctx, flights), r.Remote.Records(ctx, flights)...)
 }
 
 // Listen returns a function that opens connections for health checks.
-func (f *Fleets) Listen(frozen time.Duration) func(ctx context.Context, node string) (health.Connection, error) {
-	through := engine.Health(f.Remote.Call, frozen)
+func (r *Router) Listen(frozen time.Duration) func(ctx context.Context, node string) (health.Connection, error) {
+	through := engine.Health(r.Remote.Call, frozen)
 	directly := health.Connector(func(node string) (kv.Endpoint, bool) {
-		if _, remote := f.Members.AgentOf(node); remote { // the node got an agent after the health check began
+		if _, remote := r.Members.AgentOf(node); remote { // the node got an agent after the health check began
 			return kv.Endpoint{}, false
 		}
-		return f.Members.Endpoint(node)
-	}, frozen, f.Local.IdleSince)
+		return r.Members.Endpoint(node)
+	}, frozen, r.Local.IdleSince)
 	return func(ctx context.Context, node string) (health.Connection, error) {
-		if _, remote := f.Members.AgentOf(node); remote {
+		if _, remote := r.Members.AgentOf(node); remote {
 			return through(ctx, node)
 		}
 		return directly(ctx, node)
@@ -154,16 +154,16 @@ func (f *Fleets) Listen(frozen time.Duration) func(ctx context.Context, node str
 
 // Access returns access to a node's engine for everything except commands; ok is false if there is no such node. certificate allows
 // authentication by this manager's client certificate.
-func (f *Fleets) Access(node string, certificate bool) (a engine.Access, ok bool) {
-	if _, remote := f.Members.AgentOf(node); remote {
-		return engine.Through(f.Remote.Call, node), true
+func (r *Router) Access(node string, certificate bool) (a engine.Access, ok bool) {
+	if _, remote := r.Members.AgentOf(node); remote {
+		return engine.Through(r.Remote.Call, node), true
 	}
-	endpoint, ok := f.Members.Endpoint(node)
+	endpoint, ok := r.Members.Endpoint(node)
 	return engine.Direct(endpoint, certificate), ok
 }
 
-// Refusal turns errors from a remote agent, or from the connection to it, into public ones.
-func Refusal(node string, err error) error {
+// PublicAgentError turns errors from a remote agent, or from the connection to it, into public ones.
+func PublicAgentError(node string, err error) error {
 	var (
 		old         *wire.OldTerm
 		taken       *wire.TermTaken

@@ -18,8 +18,8 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// Fleet commands the agents of remote nodes. Its methods may be called from any goroutine. Methods without a context do not block.
-type Fleet struct {
+// Agents commands the agents of remote nodes. Its methods may be called from any goroutine. Methods without a context do not block.
+type Agents struct {
 	Options
 
 	mu    sync.Mutex
@@ -30,30 +30,30 @@ type Fleet struct {
 	opened time.Time
 }
 
-var _ workercmd.Workers = (*Fleet)(nil)
+var _ workercmd.Workers = (*Agents)(nil)
 
-// New returns an empty fleet. It works while its Child runs.
-func New(o Options) *Fleet {
-	return &Fleet{Options: o, peers: map[string]*peer{}, silent: map[string]error{}, opened: time.Now()}
+// New returns a client without connections. It works while its Child runs.
+func New(o Options) *Agents {
+	return &Agents{Options: o, peers: map[string]*peer{}, silent: map[string]error{}, opened: time.Now()}
 }
 
 const (
-	fleetName     = "remote agents"
-	directoryName = "directory"
+	supervisorName = "remote agents"
+	directoryName  = "directory"
 )
 
 // Child describes the processes that maintain the connections to the agents.
-func (f *Fleet) Child() supervisor.ChildSpec {
-	return supervisor.Sub(fleetName, supervisor.Spec{
-		Name: fleetName, Intensity: 3, Log: f.Log, Events: f.SupervisorEvents,
+func (f *Agents) Child() supervisor.ChildSpec {
+	return supervisor.Sub(supervisorName, supervisor.Spec{
+		Name: supervisorName, Intensity: 3, Log: f.Log, Events: f.SupervisorEvents,
 		Children: []supervisor.ChildSpec{
-			supervisor.Worker(directoryName, func() actors.Process { return &directory{fleet: f} }, actors.WithName(fleetName+"/"+directoryName)),
+			supervisor.Worker(directoryName, func() actors.Process { return &directory{agents: f} }, actors.WithName(supervisorName+"/"+directoryName)),
 		},
-	}, actors.WithName(fleetName))
+	}, actors.WithName(supervisorName))
 }
 
 // peer returns a node's agent, or nil if it has none.
-func (f *Fleet) peer(node string) *peer {
+func (f *Agents) peer(node string) *peer {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	p := f.peers[node]
@@ -73,14 +73,14 @@ func (f *Fleet) peer(node string) *peer {
 }
 
 // all returns all known agents.
-func (f *Fleet) all() []*peer {
+func (f *Agents) all() []*peer {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return slices.Collect(maps.Values(f.peers))
 }
 
 // Start records that the node serves a bucket, and returns at once. The agent starts the bucket as soon as it can be reached.
-func (f *Fleet) Start(ctx context.Context, bucket, node string) error {
+func (f *Agents) Start(ctx context.Context, bucket, node string) error {
 	p := f.peer(node)
 	if p == nil {
 		return ErrNoAgent
@@ -89,7 +89,7 @@ func (f *Fleet) Start(ctx context.Context, bucket, node string) error {
 	b := p.bucketOf(bucket)
 	b.wanted, b.asked, b.err = true, true, nil
 	p.mu.Unlock()
-	_, err := supervisor.StartChild(ctx, f.System.Whereis(fleetName), supervisor.Worker(processName(bucket, node),
+	_, err := supervisor.StartChild(ctx, f.System.Whereis(supervisorName), supervisor.Worker(processName(bucket, node),
 		func() actors.Process { return &bucketProcess{peer: p, bucket: bucket} }, actors.WithName(processName(bucket, node)), actors.WithKind("remote agent")))
 	if err != nil { // even if ctx has ended: commands wait for the start that was recorded above
 		f.Worker(bucket, node).Send(startDue{})
@@ -103,7 +103,7 @@ func (f *Fleet) Start(ctx context.Context, bucket, node string) error {
 // Stop records that the node no longer serves a bucket, and makes the agent end its replications. It returns what the node has confirmed,
 // unless the agent's release is too old to say. If the agent cannot be reached, Stop fails, and the request is repeated once it can. The
 // error wraps ECONNREFUSED if no agent runs at the address, and so no replications either.
-func (f *Fleet) Stop(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
+func (f *Agents) Stop(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
 	p := f.peer(node)
 	if p == nil {
 		return nil, nil
@@ -120,9 +120,9 @@ func (f *Fleet) Stop(ctx context.Context, bucket, node string) (workercmd.Confir
 	return confirmed, p.public(err)
 }
 
-// endChild ends a process of the fleet, if there is one of that name.
-func (f *Fleet) endChild(ctx context.Context, name string) error {
-	top := f.System.Whereis(fleetName)
+// endChild ends a process under the supervisor, if there is one of that name.
+func (f *Agents) endChild(ctx context.Context, name string) error {
+	top := f.System.Whereis(supervisorName)
 	if err := supervisor.TerminateChild(ctx, top, name); err != nil && !errors.Is(err, supervisor.ErrNotFound) {
 		return err
 	}
@@ -133,16 +133,16 @@ func (f *Fleet) endChild(ctx context.Context, name string) error {
 }
 
 // Worker returns the process that forwards commands to the worker of a bucket, or nil if it was not started.
-func (f *Fleet) Worker(bucket, node string) *actors.PID {
+func (f *Agents) Worker(bucket, node string) *actors.PID {
 	return f.System.Whereis(processName(bucket, node))
 }
 
 // Limit returns the timeout of a command, from the options.
-func (f *Fleet) Limit(c workercmd.Command) time.Duration { return f.Options.Limit(c) }
+func (f *Agents) Limit(c workercmd.Command) time.Duration { return f.Options.Limit(c) }
 
 // Call sends any request to a node's agent. args and answer may be nil. Errors keep their types. If the answer gets lost, the request is
 // sent again with the same ID, so that the agent executes it only once.
-func (f *Fleet) Call(ctx context.Context, node, request, bucket string, args, answer any) error {
+func (f *Agents) Call(ctx context.Context, node, request, bucket string, args, answer any) error {
 	p := f.peer(node)
 	if p == nil {
 		return ErrNoAgent
@@ -156,7 +156,7 @@ func (f *Fleet) Call(ctx context.Context, node, request, bucket string, args, an
 
 // Leave makes a node's agent end all replications and leave the cluster. No further requests are sent to it until it has been removed from
 // [Options].Peer.
-func (f *Fleet) Leave(ctx context.Context, node string) error {
+func (f *Agents) Leave(ctx context.Context, node string) error {
 	p := f.peer(node)
 	if p == nil {
 		return ErrNoAgent
@@ -171,7 +171,7 @@ func (f *Fleet) Leave(ctx context.Context, node string) error {
 }
 
 // Peer returns what is known about a node's agent; ok is false if it has none.
-func (f *Fleet) Peer(node string) (Peer, bool) {
+func (f *Agents) Peer(node string) (Peer, bool) {
 	p := f.peer(node)
 	if p == nil {
 		return Peer{}, false
@@ -182,7 +182,7 @@ func (f *Fleet) Peer(node string) (Peer, bool) {
 }
 
 // Answers reports whether the agent of other answers at the address of node's agent, instead of node's own.
-func (f *Fleet) Answers(other, node string) bool {
+func (f *Agents) Answers(other, node string) bool {
 	p := f.peer(node)
 	if p == nil {
 		return false
@@ -195,7 +195,7 @@ func (f *Fleet) Answers(other, node string) bool {
 
 // Release makes a node's agent drop requests that it has not started, even if it can't be reached: the session is no longer renewed, and ends. It
 // returns the time by which that has certainly happened. No new session is opened before then. Requests from the previous manager are covered too.
-func (f *Fleet) Release(node string) time.Time {
+func (f *Agents) Release(node string) time.Time {
 	f.mu.Lock()
 	p := f.peers[node]
 	f.mu.Unlock()
@@ -215,8 +215,8 @@ func (f *Fleet) Release(node string) time.Time {
 	return lapsed
 }
 
-// Told notifies the fleet that the addresses of engines or agents have changed.
-func (f *Fleet) Told() {
+// Told notifies the client that the addresses of engines or agents have changed.
+func (f *Agents) Told() {
 	nodes := f.Directory()
 	names := map[string]bool{}
 	for _, node := range nodes.Nodes {
@@ -234,7 +234,7 @@ func (f *Fleet) Told() {
 }
 
 // Buckets returns the buckets that were started on a node, in no particular order.
-func (f *Fleet) Buckets(node string) []string {
+func (f *Agents) Buckets(node string) []string {
 	f.mu.Lock()
 	p := f.peers[node]
 	f.mu.Unlock()
@@ -245,14 +245,14 @@ func (f *Fleet) Buckets(node string) []string {
 }
 
 // Count sets the vbuckets whose traffic to a node counts as move traffic.
-func (f *Fleet) Count(bucket, node string, vbs []uint16) {
+func (f *Agents) Count(bucket, node string, vbs []uint16) {
 	if p := f.peer(node); p != nil {
 		p.notes.change(noteKey{wire.CountRequest, bucket}, wire.Count{VBuckets: vbs})
 	}
 }
 
 // CountNothing stops counting move traffic.
-func (f *Fleet) CountNothing() {
+func (f *Agents) CountNothing() {
 	for _, p := range f.all() {
 		for _, bucket := range p.wanted() {
 			p.notes.change(noteKey{wire.CountRequest, bucket}, wire.Count{})
@@ -261,7 +261,7 @@ func (f *Fleet) CountNothing() {
 }
 
 // Carried returns the total traffic of moves in bytes, as last reported by the agents. It never decreases.
-func (f *Fleet) Carried() (total uint64) {
+func (f *Agents) Carried() (total uint64) {
 	for _, p := range f.all() {
 		total += p.carried()
 	}
@@ -269,12 +269,12 @@ func (f *Fleet) Carried() (total uint64) {
 }
 
 // Silent tells all agents that a node no longer answers, and why.
-func (f *Fleet) Silent(node string, reason error) { f.nodeNews(node, reason) }
+func (f *Agents) Silent(node string, reason error) { f.nodeNews(node, reason) }
 
 // Returned tells all agents that a node can be reached again.
-func (f *Fleet) Returned(node string) { f.nodeNews(node, nil) }
+func (f *Agents) Returned(node string) { f.nodeNews(node, nil) }
 
-func (f *Fleet) nodeNews(node string, silent error) {
+func (f *Agents) nodeNews(node string, silent error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if silent != nil {
@@ -288,7 +288,7 @@ func (f *Fleet) nodeNews(node string, silent error) {
 }
 
 // Expect sets which replications a bucket should have, for the metrics. Without chains none are expected.
-func (f *Fleet) Expect(bucket string, chains vbmap.Map) {
+func (f *Agents) Expect(bucket string, chains vbmap.Map) {
 	producers := bucketworker.Producers(chains)
 	for _, p := range f.all() {
 		if slices.Contains(p.wanted(), bucket) {
@@ -298,7 +298,7 @@ func (f *Fleet) Expect(bucket string, chains vbmap.Map) {
 }
 
 // Heard returns when each node's engine last sent something over a replication.
-func (f *Fleet) Heard() map[string]time.Time {
+func (f *Agents) Heard() map[string]time.Time {
 	last := map[string]time.Time{}
 	for _, p := range f.all() {
 		p.heardFrom(func(node string, at time.Time) {
@@ -311,7 +311,7 @@ func (f *Fleet) Heard() map[string]time.Time {
 }
 
 // Records asks all agents about their replications. If one does not answer, its records have the error.
-func (f *Fleet) Records(ctx context.Context, flights bool) []bucketworker.Record {
+func (f *Agents) Records(ctx context.Context, flights bool) []bucketworker.Record {
 	var (
 		all     sync.WaitGroup
 		mu      sync.Mutex
