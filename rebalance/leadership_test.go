@@ -99,7 +99,7 @@ func TestRefusalsOfAgentsAreUnderstood(t *testing.T) {
 		`the agent of node n1 could not begin "takeover" in time`:                                         &wire.TooLate{Request: "takeover"},
 		"the agent of node n1 has ended this manager's session":                                           &wire.NoSession{},
 		"the agent of node n1 is no longer used":                                                          remote.ErrNoAgent,
-		"the agent of node n1 has lost contact: the state of the node's incoming replications is unknown": &remote.UnreachableError{Node: "n1", Err: &remote.LostNewsError{Node: "n1"}},
+		"the agent of node n1 has lost contact: the state of the node's incoming replications is unknown": &remote.UnreachableError{Node: "n1", Err: &remote.LostEventsError{Node: "n1"}},
 		"the agent of node n1 cannot be trusted: the certificate is for shearpin:agent:n2, not for shearpin:agent:n1": &remote.UnreachableError{
 			Node: "n1", Err: &transport.IdentityError{Wanted: transport.Agent("n1"), Is: []transport.Identity{transport.Agent("n2")}},
 		},

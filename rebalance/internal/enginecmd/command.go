@@ -24,7 +24,7 @@ type Engine struct {
 	Server func() (engineconn.KV, error)
 	// Publishing serialises changes to the maps that the engine gives clients, so that an older map never replaces a newer one. It is nil if only one
 	// manager can publish maps.
-	Publishing *Turns
+	Publishing *KeyedLock
 	// Meter is nil unless the command runs on the engine's machine.
 	Meter *hoststat.Meter
 }
@@ -108,7 +108,7 @@ var Kinds = []Kind{
 	kind[ReadGuest]("read_guest", false),
 	kind[Survey]("survey", false),
 	kind[MeasureDisk]("measure_disk", false),
-	kind[Look]("look", false),
+	kind[ReadAdmission]("look", false),
 	kind[Reach]("reach", false),
 	kind[ReadFileSupport]("read_file_support", false),
 	kind[CountDownloads]("count_downloads", false),

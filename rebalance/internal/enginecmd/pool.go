@@ -22,8 +22,8 @@ type Pool struct {
 	// patient keeps failed connections, so that their backoff also applies to the next command.
 	patient bool
 	room    chan struct{}
-	idle    Shelf[idle]
-	turns   Turns
+	idle    HandleTable[idle]
+	turns   KeyedLock
 	// renewals counts how often all connections were replaced.
 	renewals atomic.Int64
 }
@@ -41,7 +41,7 @@ type idle struct {
 func NewPool(dial func(bucket string) (engineconn.KV, error), patient bool) *Pool {
 	return &Pool{
 		dial: dial, patient: patient, room: make(chan struct{}, maxBusy),
-		idle: Shelf[idle]{Most: maxIdle, Discard: func(i idle) { _ = i.Close() }},
+		idle: HandleTable[idle]{Limit: maxIdle, Discard: func(i idle) { _ = i.Close() }},
 	}
 }
 

@@ -23,7 +23,7 @@ type Options struct {
 	Buckets *store.Buckets
 	Send    enginecmd.Send
 	// Turns is the lock that must be held while a bucket is created or deleted on a node.
-	Turns *enginecmd.Turns
+	Turns *enginecmd.KeyedLock
 	// Allowed returns an error if nothing may be deleted on a node now.
 	Allowed func(ctx context.Context, bucket, node string) error
 	// EndReplications ends the replications into a node. They would fill its emptied copies again, from nodes that still have the old documents.

@@ -49,7 +49,7 @@ func (m *machine) measured(name string, r reading) {
 // DiskSpace returns the file system of the node's buckets that has the least room, or that of the engine's folder if the node has no
 // buckets. Its Size is 0 if only the free space is known.
 func (n Node) DiskSpace() (is hoststat.Space, known bool) {
-	if n.TellsFree {
+	if n.DiskFreeKnown {
 		return hoststat.Space{Size: n.DiskSize, Free: n.DiskFree}, true
 	}
 	return n.Machine.Disk, n.Machine.Disk.Size > 0

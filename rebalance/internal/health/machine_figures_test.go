@@ -22,9 +22,9 @@ func TestWarnings(t *testing.T) {
 		kind   cluster.WarningKind
 		text   string
 	}{
-		"nothing is known":         {func(n *Node) { n.MemoryQuota, n.TellsFree = 230*gib, true }, "", ""},
-		"a disk at 89 %":           {func(n *Node) { n.TellsFree, n.DiskSize, n.DiskFree = true, 100*gib, 11*gib }, "", ""},
-		"a disk at 90 %":           {func(n *Node) { n.TellsFree, n.DiskSize, n.DiskFree = true, 100*gib, 10*gib }, cluster.WarningDisk, "90% full, with 10.0 GiB left"},
+		"nothing is known":         {func(n *Node) { n.MemoryQuota, n.DiskFreeKnown = 230*gib, true }, "", ""},
+		"a disk at 89 %":           {func(n *Node) { n.DiskFreeKnown, n.DiskSize, n.DiskFree = true, 100*gib, 11*gib }, "", ""},
+		"a disk at 90 %":           {func(n *Node) { n.DiskFreeKnown, n.DiskSize, n.DiskFree = true, 100*gib, 10*gib }, cluster.WarningDisk, "90% full, with 10.0 GiB left"},
 		"a node without buckets":   {func(n *Node) { n.Machine.Disk = hoststat.Space{Size: gib} }, cluster.WarningDisk, "100% full"},
 		"a node that is down":      {func(n *Node) { n.Machine.Disk, n.State = hoststat.Space{Size: gib}, cluster.NodeDown }, "", ""},
 		"memory at 84 %":           {memory(100*gib, 16*gib, 0), "", ""},

@@ -18,8 +18,8 @@ import (
 type Resources struct {
 	MemoryUsed, MemoryQuota      uint64
 	DiskUsed, DiskFree, DiskSize uint64
-	// TellsFree means that DiskFree is known.
-	TellsFree bool
+	// DiskFreeKnown means that DiskFree is known.
+	DiskFreeKnown bool
 	// Full says why the node takes no more data, and Unreadable why it can't read its disk. They are empty if all is well.
 	Full, Unreadable string
 	// DiskFails means that reads or writes have failed since the previous check. DiskWaits is the age of the oldest unfinished disk operation.
@@ -37,8 +37,8 @@ func total(buckets map[string]Usage) (r Resources) {
 		r.MemoryQuota += u.Memory.Quota
 		r.DiskUsed += u.Disk.Used
 		r.DiskWaits = max(r.DiskWaits, u.Disk.PendingRead, u.Disk.PendingWrite)
-		if u.Disk.Free != nil && (!r.TellsFree || *u.Disk.Free < r.DiskFree) {
-			r.DiskFree, r.DiskSize, r.TellsFree = *u.Disk.Free, u.Disk.Size, true // buckets usually share the file system
+		if u.Disk.Free != nil && (!r.DiskFreeKnown || *u.Disk.Free < r.DiskFree) {
+			r.DiskFree, r.DiskSize, r.DiskFreeKnown = *u.Disk.Free, u.Disk.Size, true // buckets usually share the file system
 		}
 		r.Connections = u.Connections
 	}

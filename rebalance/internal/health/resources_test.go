@@ -103,7 +103,7 @@ func TestTotal(t *testing.T) {
 	free := uint64(7000)
 	a := Usage{Memory: Memory{Used: 300, Quota: 1000, Full: 900}, Disk: Disk{Used: 10, Free: &free}}
 	b := Usage{Memory: Memory{Used: 950, Quota: 1000, Full: 900}, Disk: Disk{Used: 20, Free: &free}}
-	assert.Equal(t, Resources{MemoryUsed: 1250, MemoryQuota: 2000, DiskUsed: 30, DiskFree: 7000, TellsFree: true}, total(map[string]Usage{"a": a, "b": b}))
+	assert.Equal(t, Resources{MemoryUsed: 1250, MemoryQuota: 2000, DiskUsed: 30, DiskFree: 7000, DiskFreeKnown: true}, total(map[string]Usage{"a": a, "b": b}))
 	a.Disk.Error, b.Disk.Error = "disk is full", "disk is full"
 	_, full, _ := readSigns(nil, map[string]Usage{"a": a, "b": b}, time.Now())
 	assert.Equal(t, `bucket "b" has used up its memory; its disk accepts no writes: disk is full`, full)

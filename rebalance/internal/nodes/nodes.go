@@ -42,7 +42,7 @@ type Nodes struct {
 	Emptied func(ctx context.Context, doc store.BucketDoc, node string) error
 	Losing  func(ctx context.Context, doc store.BucketDoc, loss cluster.PossibleLoss) error
 	// Turns is the lock for changing an engine's list of nodes.
-	Turns  *enginecmd.Turns
+	Turns  *enginecmd.KeyedLock
 	Limits *cluster.Limits
 	Log    *slog.Logger
 
@@ -60,14 +60,14 @@ type Nodes struct {
 	Reported Reported
 
 	// creating is the lock for creating, changing or deleting a whole bucket on a node.
-	creating *enginecmd.Turns
+	creating *enginecmd.KeyedLock
 	// send sends commands to the engines. Other packages get it from [Guard.SendFor].
 	send enginecmd.Send
 }
 
 // New sets up the parts of n. send sends commands to the engines.
 func New(n *Nodes, send enginecmd.Send) *Nodes {
-	n.creating, n.send = new(enginecmd.Turns), send
+	n.creating, n.send = new(enginecmd.KeyedLock), send
 	n.Engines = &Engines{nodes: n, seen: map[string]SeenEngine{}, overtaken: map[string]string{}}
 	n.Guard, n.Age, n.Creator, n.Demoter, n.Workers = &Guard{n}, newStoreAge(n), &Creator{n}, &Demoter{n}, &Workers{n}
 	n.Durable, n.Former = &DurableReplicas{fewer: map[bucketOn]int{}}, &Retirer{nodes: n, telling: make(chan struct{}, 1), tried: map[catalog.FormerAgent]bool{}}

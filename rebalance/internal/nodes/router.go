@@ -174,7 +174,7 @@ func PublicAgentError(node string, err error) error {
 		unknown     *wire.UnknownRequest
 		late        *wire.TooLate
 		session     *wire.NoSession
-		lost        *remote.LostNewsError
+		lost        *remote.LostEventsError
 		unreachable *remote.UnreachableError
 		identity    *transport.IdentityError
 		plain       *transport.PlainError

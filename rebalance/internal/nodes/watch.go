@@ -142,16 +142,16 @@ func (w *nodeWatch) run(ctx context.Context) {
 		return
 	}
 	defer func() { _ = line.Close() }()
-	var last *enginecmd.Looked // nil until the node has had the bucket
+	var last *enginecmd.Admission // nil until the node has had the bucket
 	away, lostBucket := false, false
 	var read time.Time // when the progress of a warm-up was last read
 	for ctx.Err() == nil {
 		asked := time.Now()
 		w.admitted.Store(false)
 		lost, err := line.Connected(ctx)
-		var is enginecmd.Looked
+		var is enginecmd.Admission
 		if err == nil {
-			is, err = enginecmd.Ask(ctx, w.nodes.send, 0, w.node, w.bucket, enginecmd.Look{})
+			is, err = enginecmd.Ask(ctx, w.nodes.send, 0, w.node, w.bucket, enginecmd.ReadAdmission{})
 		}
 		if engineconn.WithoutBucket(err) || err == nil && !is.Admits {
 			w.nodes.Refused(w.bucket, w.node, asked)

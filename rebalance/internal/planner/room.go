@@ -84,7 +84,7 @@ func (s *Surveyor) futureDisk(ctx context.Context, bucket, node string) health.D
 // allows. bucket is what the node has just reported.
 func (s *Surveyor) freeDisk(node string, bucket health.Disk) *uint64 {
 	is, free := s.Health.Node(node), bucket.Free
-	if free == nil && is.TellsFree { // fall back to the figure for another bucket
+	if free == nil && is.DiskFreeKnown { // fall back to the figure for another bucket
 		free = &is.DiskFree
 	}
 	if space := s.Settings.Load().DiskSpace[node]; space > 0 {

@@ -28,7 +28,7 @@ type Options struct {
 	// Generation returns the store's generation.
 	Generation func() uint64
 	// Turns has the lock that must be held to change a configuration on a node.
-	Turns *enginecmd.Turns
+	Turns *enginecmd.KeyedLock
 	Send  enginecmd.Send
 	// Limit is the timeout for a node's answer.
 	Limit time.Duration

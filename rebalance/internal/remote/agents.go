@@ -65,7 +65,7 @@ func (f *Agents) peer(node string) *peer {
 	}
 	p = newPeer(&f.Options, node)
 	for silent, reason := range f.silent {
-		p.notes.set(noteKey{wire.NodeRequest, silent}, wire.NodeNews{Node: silent, Silent: f.Errors.Encode(reason)})
+		p.notes.set(noteKey{wire.NodeRequest, silent}, wire.NodeChange{Node: silent, Silent: f.Errors.Encode(reason)})
 	}
 	f.peers[node] = p
 	f.connect()
@@ -283,7 +283,7 @@ func (f *Agents) nodeNews(node string, silent error) {
 		delete(f.silent, node)
 	}
 	for _, p := range f.peers {
-		p.notes.set(noteKey{wire.NodeRequest, node}, wire.NodeNews{Node: node, Silent: f.Errors.Encode(silent)})
+		p.notes.set(noteKey{wire.NodeRequest, node}, wire.NodeChange{Node: node, Silent: f.Errors.Encode(silent)})
 	}
 }
 

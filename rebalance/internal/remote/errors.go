@@ -27,10 +27,10 @@ func (e *UnreachableError) Error() string {
 
 func (e *UnreachableError) Unwrap() error { return e.Err }
 
-// LostNewsError means that events were lost, so the state of the replications into a node is unknown.
-type LostNewsError struct{ Node string }
+// LostEventsError means that events were lost, so the state of the replications into a node is unknown.
+type LostEventsError struct{ Node string }
 
-func (e *LostNewsError) Error() string { return fmt.Sprintf("news of %s were lost", e.Node) }
+func (e *LostEventsError) Error() string { return fmt.Sprintf("news of %s were lost", e.Node) }
 
 // refused reports whether an agent will keep refusing this manager until something is reconfigured.
 func refused(err error) bool {

@@ -71,7 +71,7 @@ func (n *news) heard(ctx context.Context, instance string, number uint64) error 
 	case <-ctx.Done():
 		err = interrupted(ctx, n.peer.node, nil)
 	case <-timer.C:
-		err = &UnreachableError{n.peer.node, &LostNewsError{n.peer.node}}
+		err = &UnreachableError{n.peer.node, &LostEventsError{n.peer.node}}
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -108,7 +108,7 @@ func (n *news) follow(ctx context.Context, s *session) {
 		case ctx.Err() != nil:
 			return
 		case errors.As(err, &gap):
-			n.crashed(&LostNewsError{n.peer.node})
+			n.crashed(&LostEventsError{n.peer.node})
 			n.delivered(max(gap.First, 1) - 1)
 			if n.position() != before {
 				continue
@@ -177,7 +177,7 @@ func (n *news) read(ctx context.Context, s *session) error {
 		case next.Number <= last:
 			continue // it was delivered before the connection broke
 		case next.Number > last+1:
-			n.crashed(&LostNewsError{n.peer.node})
+			n.crashed(&LostEventsError{n.peer.node})
 		}
 		n.deliver(next.Decode(n.peer.Errors))
 		n.delivered(next.Number)

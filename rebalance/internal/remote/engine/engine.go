@@ -64,11 +64,11 @@ type Options struct {
 type Engine struct {
 	Options
 	connections *enginecmd.Pool
-	watched     enginecmd.Shelf[watched]
-	readers     enginecmd.Shelf[*reader]
+	watched     enginecmd.HandleTable[watched]
+	readers     enginecmd.HandleTable[*reader]
 	pulse       pulse
 	// publishing is the lock that is held to compare the engine's map with a new one and replace it.
-	publishing enginecmd.Turns
+	publishing enginecmd.KeyedLock
 
 	life context.Context //nolint:containedctx // of all requests
 	end  context.CancelFunc
@@ -81,8 +81,8 @@ func New(o Options) *Engine {
 	e := &Engine{
 		Options:     o,
 		connections: enginecmd.NewPool(func(bucket string) (engineconn.KV, error) { return o.Dial(o.Node, bucket) }, true),
-		watched:     enginecmd.Shelf[watched]{Most: maxWatched, Discard: func(w watched) { _ = w.Close() }},
-		readers:     enginecmd.Shelf[*reader]{Most: maxReaders, Discard: func(r *reader) { r.end() }},
+		watched:     enginecmd.HandleTable[watched]{Limit: maxWatched, Discard: func(w watched) { _ = w.Close() }},
+		readers:     enginecmd.HandleTable[*reader]{Limit: maxReaders, Discard: func(r *reader) { r.end() }},
 	}
 	e.life, e.end = context.WithCancel(context.Background())
 	e.pulse = pulse{life: e.life, patience: 2 * o.Frozen, connect: e.openPulse}

@@ -139,7 +139,7 @@ func TestEnginesAnswerTheSameThroughTheirAgents(t *testing.T) {
 		ask(enginecmd.ReadGuest{Bucket: "orders"}), ask(enginecmd.ReadGuest{Bucket: "none"}),
 		ask(enginecmd.SetManifest{Manifest: manifest}), ask(enginecmd.ReadManifest{Active: new(uint16(1))}),
 		ask(enginecmd.Create{Bucket: "orders"}), ask(enginecmd.SetQuota{Bytes: 200 << 20}), ask(enginecmd.Compact{VB: 1, Purge: time.Unix(1, 0)}),
-		ask(enginecmd.Admit{}), ask(enginecmd.Admit{Own: []uint16{2}}), ask(enginecmd.Look{}), ask(enginecmd.Reach{}),
+		ask(enginecmd.Admit{}), ask(enginecmd.Admit{Own: []uint16{2}}), ask(enginecmd.ReadAdmission{}), ask(enginecmd.Reach{}),
 		ask(enginecmd.Demote{VBuckets: []uint16{3}}), ask(enginecmd.Survey{}), ask(enginecmd.MeasureDisk{Directory: "data"}),
 		ask(enginecmd.ReadFileSupport{Bucket: true}), ask(enginecmd.CountDownloads{}), ask(enginecmd.ReleaseSnapshots{}),
 		func(ctx context.Context, send enginecmd.Send) (any, error) {
@@ -148,7 +148,7 @@ func TestEnginesAnswerTheSameThroughTheirAgents(t *testing.T) {
 			}
 			return ask(enginecmd.Shut{})(ctx, send)
 		},
-		ask(enginecmd.Shut{}), ask(enginecmd.Look{}), ask(enginecmd.Erase{Bucket: "orders"}), ask(enginecmd.DeleteEmpty{Bucket: "orders"}),
+		ask(enginecmd.Shut{}), ask(enginecmd.ReadAdmission{}), ask(enginecmd.Erase{Bucket: "orders"}), ask(enginecmd.DeleteEmpty{Bucket: "orders"}),
 	} {
 		name := ""
 		got, err := c(t.Context(), func(ctx context.Context, node, bucket string, o enginecmd.Order) error {
@@ -235,7 +235,7 @@ func TestNobodyTakesClientsForAdmittedThatAnotherHasShutOut(t *testing.T) {
 	b := start(t, kvnode.Options{})
 	ctx, send := t.Context(), Send(b.call)
 	admits := func() bool {
-		is, err := enginecmd.Ask(ctx, send, 0, "n1", "orders", enginecmd.Look{})
+		is, err := enginecmd.Ask(ctx, send, 0, "n1", "orders", enginecmd.ReadAdmission{})
 		require.NoError(t, err)
 		return is.Admits
 	}

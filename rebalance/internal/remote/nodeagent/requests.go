@@ -183,7 +183,7 @@ func (s *server) handlers() map[string]engine.Handler {
 			}
 			return nil, nil
 		}),
-		wire.NodeRequest: change(func(_ context.Context, _ string, n wire.NodeNews) (any, error) {
+		wire.NodeRequest: change(func(_ context.Context, _ string, n wire.NodeChange) (any, error) {
 			if n.Silent != nil {
 				s.Workers.Silent(n.Node, s.Errors.Decode(n.Silent))
 				return nil, nil

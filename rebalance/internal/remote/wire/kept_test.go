@@ -20,7 +20,7 @@ import (
 // requests has the arguments and answers of the requests that are no commands.
 var requests = map[string][]any{
 	HelloRequest: {Hello{}, Welcome{}}, BeatRequest: {Beat{}, Report{}}, EventsRequest: {Events{}, Event{}}, DirectoryRequest: {Directory{}},
-	StartRequest: {Start{}, Started{}}, EndRequest: {End{}, Ended{}}, RecordsRequest: {Records{}, Record{}}, CountRequest: {Count{}}, NodeRequest: {NodeNews{}},
+	StartRequest: {Start{}, Started{}}, EndRequest: {End{}, Ended{}}, RecordsRequest: {Records{}, Record{}}, CountRequest: {Count{}}, NodeRequest: {NodeChange{}},
 	ExchangeRequest: {Order{}}, TreeRequest: {End{}, Branch{}}, ExpectRequest: {Expect{}}, DemoteRequest: {Demote{}, Demoted{}}, LeaveRequest: {},
 	ProbeRequest: {Probe{}, Probed{}}, UsersRequest: {Users{}, UsersSet{}}, LogRequest: {Log{}, LogTail{}},
 	SaveRequest: {workercmd.Save{}, workercmd.Saved{}},

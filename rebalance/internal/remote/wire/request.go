@@ -107,7 +107,7 @@ const (
 	RecordsRequest   = "records"   // Records, []Record
 	TreeRequest      = "tree"      // none, []Branch
 	CountRequest     = "count"     // Count
-	NodeRequest      = "node"      // NodeNews
+	NodeRequest      = "node"      // NodeChange
 	ExpectRequest    = "expect"    // Expect
 	DemoteRequest    = "demote"    // Demote, Demoted
 	ProbeRequest     = "probe"     // Probe, Probed
@@ -270,8 +270,8 @@ type Count struct {
 	VBuckets []uint16 `json:"vbuckets,omitempty"`
 }
 
-// NodeNews says that another node no longer answers, with the reason in Silent, or that it can be reached again.
-type NodeNews struct {
+// NodeChange says that another node no longer answers, with the reason in Silent, or that it can be reached again.
+type NodeChange struct {
 	Node   string        `json:"node"`
 	Silent *errdata.Data `json:"silent,omitempty"`
 }

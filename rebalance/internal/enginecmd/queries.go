@@ -223,11 +223,11 @@ func (c MeasureDisk) Do(_ context.Context, at Engine) (hoststat.Space, error) {
 	return at.Meter.Disk(c.Directory), nil
 }
 
-// Look asks whether clients are let in. If they are not, it fails unless the bucket has been loaded from disk.
-type Look struct{}
+// ReadAdmission asks whether clients are let in. If they are not, it fails unless the bucket has been loaded from disk.
+type ReadAdmission struct{}
 
-// Looked is the answer to [Look].
-type Looked struct {
+// Admission is the answer to [ReadAdmission].
+type Admission struct {
 	Admits bool `json:"admits"`
 	// Load is the ID of the bucket's load, if it has one.
 	Load string `json:"load,omitempty"`
@@ -236,7 +236,7 @@ type Looked struct {
 }
 
 // Do implements [Command].
-func (Look) Do(ctx context.Context, at Engine) (is Looked, err error) {
+func (ReadAdmission) Do(ctx context.Context, at Engine) (is Admission, err error) {
 	if at.KV, is.Load, err = at.Pin(ctx); err != nil {
 		return is, err
 	}

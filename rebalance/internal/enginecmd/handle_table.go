@@ -8,17 +8,17 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 )
 
-// ErrBusy means that a [Shelf] is full.
+// ErrBusy means that a [HandleTable] is full.
 var ErrBusy = errors.New("the agent has too many connections to its engine")
 
-// idleTime is how long a [Shelf] keeps an unused entry.
+// idleTime is how long a [HandleTable] keeps an unused entry.
 const idleTime = 30 * time.Second
 
-// Shelf is a handle table for resources that a manager may use again in its next request. Unused ones are discarded after a while, since managers can
+// HandleTable holds resources that a manager may use again in its next request. Unused ones are discarded after a while, since managers can
 // disappear without releasing them.
-type Shelf[T any] struct {
+type HandleTable[T any] struct {
 	// Most is the maximum number of entries.
-	Most    int
+	Limit   int
 	Discard func(T)
 
 	mu     sync.Mutex
@@ -33,13 +33,13 @@ type thing[T any] struct {
 	idle  *time.Timer
 }
 
-// Put stores a resource and returns its ID for [Shelf.Use]. If that fails, the resource is discarded.
-func (s *Shelf[T]) Put(is T) (id uint64, err error) {
+// Put stores a resource and returns its ID for [HandleTable.Use]. If that fails, the resource is discarded.
+func (s *HandleTable[T]) Put(is T) (id uint64, err error) {
 	s.mu.Lock()
 	switch {
 	case s.closed:
 		err = kv.ErrClosed
-	case len(s.things) >= s.Most:
+	case len(s.things) >= s.Limit:
 		err = ErrBusy
 	default:
 		if s.things == nil {
@@ -57,7 +57,7 @@ func (s *Shelf[T]) Put(is T) (id uint64, err error) {
 }
 
 // Use keeps an entry from being discarded until done is called.
-func (s *Shelf[T]) Use(id uint64) (is T, done func(), found bool) {
+func (s *HandleTable[T]) Use(id uint64) (is T, done func(), found bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	t := s.things[id]
@@ -75,7 +75,7 @@ func (s *Shelf[T]) Use(id uint64) (is T, done func(), found bool) {
 }
 
 // Take removes and returns an unused entry for which fits is true, if there is one.
-func (s *Shelf[T]) Take(fits func(T) bool) (is T, found bool) {
+func (s *HandleTable[T]) Take(fits func(T) bool) (is T, found bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for id, t := range s.things {
@@ -89,7 +89,7 @@ func (s *Shelf[T]) Take(fits func(T) bool) (is T, found bool) {
 }
 
 // expire discards an entry unless it is in use.
-func (s *Shelf[T]) expire(id uint64) {
+func (s *HandleTable[T]) expire(id uint64) {
 	s.mu.Lock()
 	t := s.things[id]
 	unused := t != nil && t.users == 0
@@ -103,7 +103,7 @@ func (s *Shelf[T]) expire(id uint64) {
 }
 
 // Drop discards an entry that only the caller is using.
-func (s *Shelf[T]) Drop(id uint64) {
+func (s *HandleTable[T]) Drop(id uint64) {
 	s.mu.Lock()
 	t := s.things[id]
 	delete(s.things, id)
@@ -115,7 +115,7 @@ func (s *Shelf[T]) Drop(id uint64) {
 }
 
 // Close discards all entries. None may be in use.
-func (s *Shelf[T]) Close() {
+func (s *HandleTable[T]) Close() {
 	s.mu.Lock()
 	s.closed = true
 	s.mu.Unlock()

@@ -5,9 +5,9 @@ import (
 	"sync"
 )
 
-// Turns is a keyed lock that allows one attempt per bucket and node at a time. It outlives the process that uses it, because a crashed one may have left
+// KeyedLock allows one attempt per bucket and node at a time. It outlives the process that uses it, because a crashed one may have left
 // an attempt running. The zero value is ready.
-type Turns struct {
+type KeyedLock struct {
 	mu    sync.Mutex
 	turns map[place]*turn
 }
@@ -21,7 +21,7 @@ type turn struct {
 }
 
 // Take waits until it has the lock or ctx ends. done releases the lock.
-func (l *Turns) Take(ctx context.Context, bucket, node string) (done func(), err error) {
+func (l *KeyedLock) Take(ctx context.Context, bucket, node string) (done func(), err error) {
 	at := place{bucket, node}
 	l.mu.Lock()
 	if l.turns == nil {
@@ -44,7 +44,7 @@ func (l *Turns) Take(ctx context.Context, bucket, node string) (done func(), err
 	}
 }
 
-func (l *Turns) leave(at place, t *turn) {
+func (l *KeyedLock) leave(at place, t *turn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if t.users--; t.users == 0 {

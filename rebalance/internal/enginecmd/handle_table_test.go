@@ -14,7 +14,7 @@ import (
 func TestWhatNobodyAsksForIsDiscarded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var discarded []string
-		s := Shelf[string]{Most: 3, Discard: func(is string) { discarded = append(discarded, is) }}
+		s := HandleTable[string]{Limit: 3, Discard: func(is string) { discarded = append(discarded, is) }}
 		pass := func(d time.Duration) {
 			<-time.After(d)
 			synctest.Wait()
