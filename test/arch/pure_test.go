@@ -104,9 +104,10 @@ func machineTypes(sources []source) map[typeName]bool {
 	return types
 }
 
+// namedForMachine matches whole words of a file name, because the files of the command "shearpin machines" are about computers.
 func namedForMachine(s source) bool {
-	name := path.Base(s.file)
-	return strings.Contains(name, "machine") || strings.Contains(name, "decision") || s.file == "rebalance/internal/nodes/gate.go"
+	name := strings.TrimSuffix(path.Base(s.file), ".go")
+	return slices.Contains(strings.Split(name, "_"), "machine") || strings.Contains(name, "decision") || s.file == "rebalance/internal/nodes/gate.go"
 }
 
 // partOfMachine reports whether a file is named after a machine, or has a method of a machine's type.

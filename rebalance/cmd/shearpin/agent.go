@@ -3,21 +3,26 @@ package main
 import (
 	"cmp"
 	"context"
+	"crypto/subtle"
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/http"
 	"os"
 	"os/signal"
 	"strings"
+	"sync"
 	"syscall"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/daemon"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 )
 
@@ -141,4 +146,73 @@ func (c *agentCommand) reload(first *config.Agent, agent *rebalance.Agent, keepe
 	level.Set(file.Log.Level.Slog())
 	_, restart := first.Changes(file)
 	log.Info("configuration_reloaded", "restart", restart)
+}
+
+// keepDaemon keeps the agent's engine up to date, and lets the agent change its users. The keeper is nil if the file has no daemon section.
+func keepDaemon(file *config.Agent, agent *rebalance.AgentConfig) (keeper *daemon.Keeper, stop func(), err error) {
+	if file.Daemon == nil {
+		return nil, func() {}, nil
+	}
+	engine, err := file.DaemonConfig()
+	if err != nil {
+		return nil, nil, err
+	}
+	keeper = daemon.NewKeeper(engine)
+	agent.SetUsers, agent.AfterAdmission = keeper.SetUsers, keeper.AfterAdmission
+	ctx, cancel := context.WithCancel(context.Background())
+	var keeping sync.WaitGroup
+	keeping.Go(func() { keeper.Run(ctx, agent.Log.With("part", "keeper")) })
+	return keeper, func() {
+		cancel()
+		keeping.Wait()
+	}, nil
+}
+
+// monitor serves /healthz and /metrics at the address for monitoring, if there is one, until end is called.
+func monitor(file *config.Agent, agent *rebalance.Agent, registry *prometheus.Registry, log *slog.Logger) (addr string, end func(), err error) {
+	c := file.Monitoring
+	if c.Listen == "" {
+		return "", func() {}, nil
+	}
+	log = log.With("part", "monitoring")
+	token, tokenErr := file.MonitoringToken()
+	encrypt, tlsErr := file.MonitoringTLS(log)
+	if err := errors.Join(tokenErr, tlsErr); err != nil {
+		return "", func() {}, fmt.Errorf("monitoring: %w", err)
+	}
+	mux := http.NewServeMux()
+	mux.Handle("GET /metrics", requireToken(token, promhttp.HandlerFor(registry, promhttp.HandlerOpts{MaxRequestsInFlight: 4})))
+	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) {
+		// An agent without a manager counts as healthy. Restarting it wouldn't help, and would interrupt replication into its node.
+		web.Answer(w, http.StatusOK, struct {
+			Status string `json:"status"`
+			rebalance.AgentStatus
+		}{"ok", agent.Status()}) //nolint:contextcheck // it has a limit of its own
+	})
+	server := web.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if status, err := web.Check(r, web.Callers{AnyHost: c.Remote()}); err != nil {
+			http.Error(w, err.Error(), status)
+			return
+		}
+		mux.ServeHTTP(w, r)
+	}))
+	server.TLSConfig = encrypt
+	server.ErrorLog = slog.NewLogLogger(log.Handler(), slog.LevelDebug)
+	addr, end, err = web.Serve(server, c.Listen, func(err error) { log.Warn("monitoring_ended", "err", err) })
+	if err != nil {
+		err = fmt.Errorf("monitoring: %w", err)
+	}
+	return addr, end, err
+}
+
+// requireToken only serves requests with this bearer token, or all requests if the token is empty.
+func requireToken(token string, next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if token != "" && subtle.ConstantTimeCompare([]byte(r.Header.Get("Authorization")), []byte("Bearer "+token)) != 1 {
+			w.Header().Set("WWW-Authenticate", "Bearer")
+			http.Error(w, "Authorization: the token is missing or wrong", http.StatusUnauthorized)
+			return
+		}
+		next.ServeHTTP(w, r)
+	})
 }

@@ -3,14 +3,11 @@ package main
 import (
 	"context"
 	"errors"
-	"fmt"
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
-	"github.com/shearpin/shearpin/rebalance/internal/settings"
 )
 
 type (
@@ -81,15 +78,4 @@ func (f *conditionFlags) set(mode string, s streams) int {
 		}
 		return api.SetAutoFailover(ctx, wanted.Settings())
 	}, (*console.Console).AutoFailover)
-}
-
-// warnOfAutoFailover warns of the limits of automatic failover on these machines, because init turns it on.
-func warnOfAutoFailover(c *layout.Cluster, s streams) {
-	shape := settings.Shape{Nodes: len(c.Hosts), Shared: c.Managers > 1}
-	if !shape.Shared {
-		shape.ManagerOn = c.Hosts[0].Name
-	}
-	for _, w := range settings.AutoFailoverWarnings(rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverOn}, shape) {
-		fmt.Fprintf(s.err, "warning: %s.\n", w.Text)
-	}
 }

@@ -1,9 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strconv"
 	"strings"
 
@@ -11,8 +13,87 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
+
+type bucketsCommand struct {
+	List   bucketsListCommand   `cmd:"" default:"withargs" help:"Show the buckets and where their copies are."`
+	Create bucketsCreateCommand `cmd:"" help:"Create a bucket."`
+	Edit   bucketsEditCommand   `cmd:"" help:"Change the replicas, memory quota or compaction of a bucket that is in use."`
+	Flush  bucketsFlushCommand  `cmd:"" help:"Delete all documents in a bucket. Asks for confirmation."`
+	Delete bucketsDeleteCommand `cmd:"" help:"Delete a bucket with all its documents. Asks for confirmation."`
+	Adopt  bucketsAdoptCommand  `cmd:"" help:"Recover a bucket's newest map from the nodes, if the manager's store is out of date or lost."`
+	Map    bucketsMapCommand    `cmd:"" help:"Show the active and replica nodes of every vbucket in a bucket."`
+
+	AcknowledgeLoss bucketsAcknowledgeLossCommand `cmd:"" help:"Stop reporting a bucket's possible losses, once you have dealt with them."`
+}
+
+type bucketsListCommand struct{ managerFlags }
+
+func (c *bucketsListCommand) run(_ []string, s streams) int {
+	if c.JSON {
+		return call(&c.managerFlags, s, (*client.Client).Buckets, nil)
+	}
+	return call(&c.managerFlags, s, (*client.Client).Status, (*console.Console).ManagerBuckets)
+}
+
+type bucketsMapCommand struct {
+	managerFlags
+
+	Name string `arg:"" help:"The bucket."`
+}
+
+func (c *bucketsMapCommand) run(_ []string, s streams) int {
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (vbmap.Map, error) {
+		return api.Map(ctx, c.Name)
+	}, (*console.Console).Map)
+}
+
+type bucketsCreateCommand struct {
+	managerFlags
+
+	Name      string       `arg:"" help:"The bucket's name."`
+	VBuckets  int          `name:"vbuckets" default:"1024" help:"Number of vbuckets; cannot be changed later (${default})."`
+	Replicas  int          `default:"1" help:"Number of replicas, 0 to 3 (${default})."`
+	Quota     config.Quota `placeholder:"SIZE" help:"Memory quota per node, such as 512MiB or 2GiB (256MiB)."`
+	QuotaMiB  int64        `name:"quota-mib" hidden:"" help:"The same in MiB."`
+	Directory string       `placeholder:"DIR" help:"Where each node stores the bucket, as a path on that node."`
+
+	Kind     rebalance.BucketKind `placeholder:"KIND" help:"persistent (the default), or ephemeral: only in memory, so a restart empties a node's copies. Cannot be changed later."`
+	Eviction rebalance.Eviction   `placeholder:"POLICY" help:"value_only (the default) keeps all keys in memory; full_eviction can evict keys as well as values. If ephemeral: fail_new_data (the default) or auto_delete. Cannot be changed later."`
+	Copy     rebalance.CopyMethod `placeholder:"METHOD" help:"How rebalances build new copies: dcp (the default) streams the documents; files copies the data files, and needs a full_eviction bucket."`
+}
+
+func (c *bucketsCreateCommand) validate() error {
+	if c.VBuckets < 1 || c.VBuckets > 65535 {
+		return &demo.FlagError{Flag: "--vbuckets", Value: fmt.Sprint(c.VBuckets), Why: "must be 1 to 65535"}
+	}
+	if c.QuotaMiB != 0 {
+		if c.Quota != 0 {
+			return &demo.FlagError{Flag: "--quota-mib", Value: fmt.Sprint(c.QuotaMiB), Why: "cannot be combined with --quota"}
+		}
+		c.Quota = config.Quota(c.QuotaMiB << 20)
+	}
+	c.Quota = cmp.Or(c.Quota, 256<<20)
+	return c.managerFlags.validate()
+}
+
+func (c *bucketsCreateCommand) run(_ []string, s streams) int {
+	bucket := client.Bucket{
+		Name: c.Name, VBuckets: c.VBuckets, Replicas: &c.Replicas, QuotaBytes: int64(c.Quota), Directory: c.Directory, Eviction: c.Eviction, Copy: c.Copy,
+		Kind: c.Kind,
+	}
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.NewBucket, error) {
+		return api.CreateBucket(ctx, bucket)
+	}, func(screen *console.Console, made client.NewBucket) {
+		screen.Step(fmt.Sprintf("created %s", c.Name))
+		screen.Limits(c.Name, made.Limits)
+	})
+}
 
 // bucketsEditCommand changes the settings of a bucket.
 type bucketsEditCommand struct {
@@ -144,4 +225,68 @@ func (c *confirmation) erase(f *managerFlags, erase eraser, bucket, done string,
 			screen.Step("warning: " + trouble.Unflushed(change.Serving))
 		}
 	})
+}
+
+type bucketsAdoptCommand struct {
+	managerFlags
+
+	Name       string   `arg:"" help:"The bucket."`
+	Without    []string `placeholder:"NODE" help:"Go on without these nodes, which are gone for good. If only they had the newest map, an older map is adopted."`
+	Standalone bool     `help:"Work without a running manager: open the store named in the --config file."`
+}
+
+func (c *bucketsAdoptCommand) run(_ []string, s streams) int {
+	if c.Standalone {
+		return c.status(c.alone(s), s)
+	}
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (rebalance.BucketStatus, error) {
+		return api.Adopt(ctx, c.Name, client.Adopt{Without: c.Without})
+	}, c.show)
+}
+
+// show prints a bucket. Vbuckets whose active is on a node in c.Without are shown as lost.
+func (c *bucketsAdoptCommand) show(screen *console.Console, b rebalance.BucketStatus) {
+	for _, node := range lists.Union(c.Without) {
+		b.Map.Lost += b.Map.Nodes[node].Active
+	}
+	showBucket(screen, b)
+	screen.Step("the settings for compaction and copying come from the store, and so does the quota if all engines had restarted; check them")
+}
+
+// alone adopts the bucket into the store of --config.
+func (c *bucketsAdoptCommand) alone(s streams) (err error) {
+	file, err := config.Load(c.path())
+	if err != nil {
+		return err
+	}
+	if err := unmanaged(file); err != nil {
+		return err
+	}
+	log := logOf(file.Log, max(file.Log.Level.Slog(), slog.LevelError), s.err)
+	configured, err := file.Cluster(log)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), client.Longest)
+	defer cancel()
+	// The map may name nodes that the store doesn't know yet. So the configured nodes are used here, even with etcd.
+	cluster, closeAll, err := serve.Open(ctx, file, log, func(c *rebalance.Config) { c.Supersede, c.Nodes = true, configured.Nodes })
+	if err != nil {
+		return err
+	}
+	defer func() {
+		if closed := closeAll(ctx); err == nil {
+			err = closed
+		}
+	}()
+	adopted, err := serve.Adopt(ctx, cluster, c.Name, c.Without)
+	if err != nil {
+		return err
+	}
+	shown(&c.managerFlags, s, adopted, c.show)
+	return nil
+}
+
+func showBucket(screen *console.Console, b rebalance.BucketStatus) {
+	screen.Buckets([]rebalance.BucketStatus{b})
 }

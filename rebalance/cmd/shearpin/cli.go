@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -10,11 +11,13 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/alecthomas/kong"
 	"golang.org/x/term"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 // Exit statuses.
@@ -101,26 +104,6 @@ type command interface {
 	validate() error
 	// run does the work and returns the exit status. args are the whole command line, for errors.
 	run(args []string, s streams) int
-}
-
-// demoName is the command that can report even a bad command line as JSON.
-const demoName = "demo"
-
-// demoCommand is the demo and how its result is shown.
-type demoCommand struct {
-	demo.Options
-
-	JSON  bool   `name:"json" help:"Print the result as one JSON object on standard output; progress and the addresses from --hold go to standard error."`
-	Trace string `placeholder:"FILE" help:"Write a trace to FILE as JSON lines, with monotonic timestamps in nanoseconds (t_ns)."`
-	Hold  bool   `help:"When done, keep nodes and replication running until interrupted. Prints a JSON line with the node addresses and the path of a file that lists every acknowledged key and value."`
-}
-
-func (c *demoCommand) validate() error {
-	if err := checkPath("--trace", c.Trace); err != nil {
-		return err
-	}
-	c.Agents = c.Agents || c.Page || c.Fault == demo.KillNode // these need a control API
-	return c.Check()
 }
 
 // checkPath catches a forgotten value: "--data --admin" would take --admin for a file.
@@ -341,4 +324,18 @@ func interruptible(s streams) (ctx context.Context, done func()) {
 		}
 	}()
 	return ctx, func() { interrupt(nil) }
+}
+
+// overtime is how long cleaning up may take once a run has been told to end. Then the program exits regardless: a demo
+// of something that never hangs must not hang either.
+const overtime = 20 * time.Second
+
+// printJSON writes v as one line.
+func printJSON(w io.Writer, v any) {
+	line, err := json.Marshal(v)
+	if err != nil {
+		// Only our own types get here, and all of them can be encoded.
+		panic(err)
+	}
+	fmt.Fprintln(w, printable.JSON(line))
 }

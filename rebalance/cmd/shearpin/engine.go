@@ -9,11 +9,9 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
-	"sync"
 	"syscall"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/daemon"
 )
@@ -103,24 +101,4 @@ func (c *engineCommand) serve(file *config.Agent, s streams) (int, error) {
 	}
 	ctx := context.Background()
 	return exitFailed, engine.Become(ctx, exec.CommandContext(ctx, self, "engine", "--record-errors", engine.Folder)) //nolint:gosec // this program
-}
-
-// keepDaemon keeps the agent's engine up to date, and lets the agent change its users. The keeper is nil if the file has no daemon section.
-func keepDaemon(file *config.Agent, agent *rebalance.AgentConfig) (keeper *daemon.Keeper, stop func(), err error) {
-	if file.Daemon == nil {
-		return nil, func() {}, nil
-	}
-	engine, err := file.DaemonConfig()
-	if err != nil {
-		return nil, nil, err
-	}
-	keeper = daemon.NewKeeper(engine)
-	agent.SetUsers, agent.AfterAdmission = keeper.SetUsers, keeper.AfterAdmission
-	ctx, cancel := context.WithCancel(context.Background())
-	var keeping sync.WaitGroup
-	keeping.Go(func() { keeper.Run(ctx, agent.Log.With("part", "keeper")) })
-	return keeper, func() {
-		cancel()
-		keeping.Wait()
-	}, nil
 }

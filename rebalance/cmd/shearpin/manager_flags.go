@@ -265,3 +265,28 @@ func (f *managerFlags) tell(err error, s streams) {
 		fmt.Fprintf(s.err, "Start the members of etcd that are down. %s\n", advice.MajorityLost("NAME", "NAME"))
 	}
 }
+
+// call sends the manager one request, and shows the answer.
+func call[T any](f *managerFlags, s streams, request func(*client.Client, context.Context) (T, error), show func(*console.Console, T)) int {
+	return f.ask(s, func(ctx context.Context, api *client.Client) error {
+		answer, err := request(api, ctx)
+		if err == nil {
+			shown(f, s, answer, show)
+		}
+		return err
+	})
+}
+
+// shown prints an answer, as JSON or with show.
+func shown[T any](f *managerFlags, s streams, answer T, show func(*console.Console, T)) {
+	if f.JSON {
+		printJSON(s.out, answer)
+		return
+	}
+	show(console.New(s.out, isTerminal(s.out)), answer)
+}
+
+// saying shows the same text for every answer.
+func saying[T any](format string, args ...any) func(*console.Console, T) {
+	return func(screen *console.Console, _ T) { screen.Step(fmt.Sprintf(format, args...)) }
+}

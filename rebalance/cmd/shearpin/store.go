@@ -10,17 +10,15 @@ import (
 	"log/slog"
 	"os"
 
-	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
-	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Commands for the manager's store, and for a bucket whose map in the store is out of date.
+// Commands for the manager's store.
 type (
 	storeCommand struct {
 		Backup  storeBackupCommand  `cmd:"" help:"Back up the whole store of a running manager to a file."`
@@ -35,13 +33,6 @@ type (
 	storeRestoreCommand struct {
 		Config string `default:"cluster.yaml" placeholder:"FILE" help:"The manager's configuration, which says where the store is (${default})."`
 		File   string `arg:"" help:"The backup."`
-	}
-	bucketsAdoptCommand struct {
-		managerFlags
-
-		Name       string   `arg:"" help:"The bucket."`
-		Without    []string `placeholder:"NODE" help:"Go on without these nodes, which are gone for good. If only they had the newest map, an older map is adopted."`
-		Standalone bool     `help:"Work without a running manager: open the store named in the --config file."`
 	}
 )
 
@@ -166,60 +157,4 @@ func restore(backup, path string) error {
 		return fmt.Errorf("%s: %w", backup, err)
 	}
 	return atomicfile.Rename(scratch, path)
-}
-
-func (c *bucketsAdoptCommand) run(_ []string, s streams) int {
-	if c.Standalone {
-		return c.status(c.alone(s), s)
-	}
-	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (rebalance.BucketStatus, error) {
-		return api.Adopt(ctx, c.Name, client.Adopt{Without: c.Without})
-	}, c.show)
-}
-
-// show prints a bucket. Vbuckets whose active is on a node in c.Without are shown as lost.
-func (c *bucketsAdoptCommand) show(screen *console.Console, b rebalance.BucketStatus) {
-	for _, node := range lists.Union(c.Without) {
-		b.Map.Lost += b.Map.Nodes[node].Active
-	}
-	showBucket(screen, b)
-	screen.Step("the settings for compaction and copying come from the store, and so does the quota if all engines had restarted; check them")
-}
-
-func showBucket(screen *console.Console, b rebalance.BucketStatus) {
-	screen.Buckets([]rebalance.BucketStatus{b})
-}
-
-// alone adopts the bucket into the store of --config.
-func (c *bucketsAdoptCommand) alone(s streams) (err error) {
-	file, err := config.Load(c.path())
-	if err != nil {
-		return err
-	}
-	if err := unmanaged(file); err != nil {
-		return err
-	}
-	log := logOf(file.Log, max(file.Log.Level.Slog(), slog.LevelError), s.err)
-	configured, err := file.Cluster(log)
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), client.Longest)
-	defer cancel()
-	// The map may name nodes that the store doesn't know yet. So the configured nodes are used here, even with etcd.
-	cluster, closeAll, err := serve.Open(ctx, file, log, func(c *rebalance.Config) { c.Supersede, c.Nodes = true, configured.Nodes })
-	if err != nil {
-		return err
-	}
-	defer func() {
-		if closed := closeAll(ctx); err == nil {
-			err = closed
-		}
-	}()
-	adopted, err := serve.Adopt(ctx, cluster, c.Name, c.Without)
-	if err != nil {
-		return err
-	}
-	shown(&c.managerFlags, s, adopted, c.show)
-	return nil
 }

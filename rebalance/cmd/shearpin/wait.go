@@ -261,3 +261,6 @@ func (c *waitCommand) show(w waited, achieved string, s streams) {
 		fmt.Fprintf(s.err, "shearpin: timed out after %v:\n  %s\n", c.Timeout, printable.Text(strings.Join(w.Missing, "\n  ")))
 	}
 }
+
+// silentFor is how long a command may wait before it prints what it is waiting for.
+const silentFor = 2 * time.Second

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -13,12 +12,27 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trace"
-	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// overtime is how long cleaning up may take once a run has been told to end. Then the program exits regardless: a demo
-// of something that never hangs must not hang either.
-const overtime = 20 * time.Second
+// demoName is the command that can report even a bad command line as JSON.
+const demoName = "demo"
+
+// demoCommand is the demo and how its result is shown.
+type demoCommand struct {
+	demo.Options
+
+	JSON  bool   `name:"json" help:"Print the result as one JSON object on standard output; progress and the addresses from --hold go to standard error."`
+	Trace string `placeholder:"FILE" help:"Write a trace to FILE as JSON lines, with monotonic timestamps in nanoseconds (t_ns)."`
+	Hold  bool   `help:"When done, keep nodes and replication running until interrupted. Prints a JSON line with the node addresses and the path of a file that lists every acknowledged key and value."`
+}
+
+func (c *demoCommand) validate() error {
+	if err := checkPath("--trace", c.Trace); err != nil {
+		return err
+	}
+	c.Agents = c.Agents || c.Page || c.Fault == demo.KillNode // these need a control API
+	return c.Check()
+}
 
 // run runs the demo. args are the whole command line, for errors.
 func (c *demoCommand) run(args []string, s streams) int {
@@ -131,14 +145,4 @@ func (c *demoCommand) hold(d *demo.Demo, people io.Writer, s streams) {
 	if err != nil {
 		fmt.Fprintf(s.err, "shearpin: close: %v\n", err)
 	}
-}
-
-// printJSON writes v as one line.
-func printJSON(w io.Writer, v any) {
-	line, err := json.Marshal(v)
-	if err != nil {
-		// Only our own types get here, and all of them can be encoded.
-		panic(err)
-	}
-	fmt.Fprintln(w, printable.JSON(line))
 }

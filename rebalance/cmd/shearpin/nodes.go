@@ -1,0 +1,203 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/conditions"
+)
+
+type nodesCommand struct {
+	List   nodesListCommand   `cmd:"" default:"withargs" help:"Show the nodes of the cluster."`
+	Add    nodesAddCommand    `cmd:"" help:"Add a node; the next rebalance moves vbuckets to it."`
+	Edit   nodesEditCommand   `cmd:"" help:"Change the addresses, server group, weight or agent of a node."`
+	Remove nodesRemoveCommand `cmd:"" help:"Remove a node that holds no data any more."`
+	Retire nodesRetireCommand `cmd:"" help:"Take nodes out of the cluster: rebalance them out if they are up, or fail them over and remove them if they have been down for 10 s. It is safe to repeat."`
+}
+
+type nodesListCommand struct{ managerFlags }
+
+func (c *nodesListCommand) run(_ []string, s streams) int {
+	if c.JSON {
+		return call(&c.managerFlags, s, (*client.Client).Nodes, nil)
+	}
+	return call(&c.managerFlags, s, (*client.Client).Status, func(screen *console.Console, status client.Status) {
+		screen.Nodes(status.Members, status.Nodes)
+		screen.Down(status.Status)
+	})
+}
+
+type nodesAddCommand struct {
+	managerFlags
+
+	Node       string `arg:"" placeholder:"NAME=ADDR[,GROUP]" help:"The node: NAME=ADDR[,GROUP]."`
+	Agent      string `placeholder:"HOST:PORT" help:"The address of the node's agent. Without an agent, the manager runs the node's incoming replication."`
+	External   string `placeholder:"HOST:PORT" help:"The node's address for clients that cannot reach its internal one, for example from outside its container network."`
+	SystemPort int    `placeholder:"PORT" help:"The node's port for managers, agents and replication, on the host of its address."`
+	node       rebalance.Node
+}
+
+func (c *nodesAddCommand) validate() (err error) {
+	if err := c.managerFlags.validate(); err != nil {
+		return err
+	}
+	c.node, err = parseNode("node", c.Node)
+	c.node.Agent, c.node.External, c.node.SystemPort = c.Agent, c.External, c.SystemPort
+	return err
+}
+
+func (c *nodesAddCommand) run(_ []string, s streams) int {
+	return c.ask(s, func(ctx context.Context, api *client.Client) error {
+		member, err := api.AddNode(ctx, c.node)
+		if err != nil {
+			return err
+		}
+		for _, slip := range config.Slips(c.node, nil) {
+			warnOn(s)(slip.Why)
+		}
+		shown(&c.managerFlags, s, member, func(screen *console.Console, member rebalance.Member) {
+			if member.Membership == rebalance.FailedOver {
+				screen.Step(fmt.Sprintf("%s is already a member, but was failed over; %s brings it back", c.node.Name, advice.FailedOver(c.node.Name).Command))
+				return
+			}
+			screen.Step(fmt.Sprintf("added %s; %s moves vbuckets to it", c.node.Name, advice.Added().Command))
+			if problem := c.meet(ctx, api); problem != "" {
+				screen.Step(fmt.Sprintf("but %s is down: %s", c.node.Name, problem))
+			}
+		})
+		return nil
+	})
+}
+
+// meetLimit is how long a command waits for the manager's first try to reach a new node.
+const meetLimit = 3 * time.Second
+
+// meet returns why the new node is down, if the manager finds that out soon.
+func (c *nodesAddCommand) meet(ctx context.Context, api *client.Client) string {
+	ctx, cancel := context.WithTimeout(ctx, meetLimit)
+	defer cancel()
+	ticker := time.NewTicker(conditions.Interval)
+	defer ticker.Stop()
+	for {
+		status, err := api.Status(ctx)
+		if err != nil {
+			return "" // the node has been added anyway
+		}
+		for _, node := range status.Nodes {
+			switch {
+			case node.Node != c.node.Name:
+			case node.State == rebalance.NodeDown:
+				return node.Reason
+			case node.State == rebalance.NodeUp:
+				return ""
+			}
+		}
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return ""
+		}
+	}
+}
+
+type nodesRemoveCommand struct {
+	managerFlags
+
+	Name string `arg:"" help:"The node."`
+}
+
+func (c *nodesRemoveCommand) run(_ []string, s streams) int {
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (struct{}, error) {
+		return struct{}{}, api.RemoveNode(ctx, c.Name)
+	}, saying[struct{}]("removed %s; remove it from the configuration too", c.Name))
+}
+
+// nodesEditCommand changes the settings of a node, or the addresses of several.
+type nodesEditCommand struct {
+	managerFlags
+
+	Names      []string `arg:"" name:"name" help:"The node's name. To change several addresses, give NAME=HOST:PORT for each node and no flags; after a comma, add the address of its agent. The addresses change together, so nodes can swap them."`
+	Addr       string   `placeholder:"HOST:PORT" help:"The node's new address. The node must be up there, with the same data, and stopped at the old one."`
+	Group      *string  `help:"The node's server group; empty for none. Takes effect with the next rebalance."`
+	Weight     *int     `help:"The node's share of the vbuckets, relative to other nodes. Takes effect with the next rebalance."`
+	Agent      *string  `placeholder:"HOST:PORT" help:"The address of the node's agent. If it is empty, the manager runs the node's incoming replication."`
+	External   *string  `placeholder:"HOST:PORT" help:"The node's address for clients that cannot reach --addr; empty for none."`
+	SystemPort *int     `placeholder:"PORT" help:"The node's port for managers, agents and replication, on the host of --addr; 0 for none."`
+
+	// moved has the address changes that were given as arguments instead of flags.
+	moved map[string]rebalance.NodeEdit
+}
+
+func (c *nodesEditCommand) edit() rebalance.NodeEdit {
+	return rebalance.NodeEdit{Addr: c.Addr, Group: c.Group, Weight: c.Weight, Agent: c.Agent, External: c.External, SystemPort: c.SystemPort}
+}
+
+func (c *nodesEditCommand) validate() error {
+	if c.Weight != nil && *c.Weight < 1 {
+		return fmt.Errorf("--weight %d: must be 1 or more", *c.Weight)
+	}
+	if c.edit() != (rebalance.NodeEdit{}) {
+		if len(c.Names) > 1 {
+			return errors.New("--addr, --external, --system-port, --group, --weight and --agent apply to a single node; use NAME=HOST:PORT to change the addresses of several")
+		}
+		return c.managerFlags.validate()
+	}
+	c.moved = map[string]rebalance.NodeEdit{}
+	for _, arg := range c.Names {
+		i := strings.LastIndexByte(arg, '=')
+		if i < 0 {
+			return errors.New("nothing to change: use --addr, --external, --system-port, --group, --weight or --agent")
+		}
+		addr, agent, both := strings.Cut(arg[i+1:], ",")
+		edit := rebalance.NodeEdit{Addr: addr}
+		if both {
+			edit.Agent = &agent
+		}
+		c.moved[arg[:i]] = edit
+	}
+	return c.managerFlags.validate()
+}
+
+func (c *nodesEditCommand) run(_ []string, s streams) int {
+	changed := func(screen *console.Console, member rebalance.Member) {
+		screen.Step(fmt.Sprintf("changed %s: address %s, group %q, weight %d", member.Name, member.Addr, member.Group, max(member.Weight, 1)))
+	}
+	if c.moved != nil {
+		return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) ([]rebalance.Member, error) {
+			return api.EditNodes(ctx, c.moved)
+		}, func(screen *console.Console, members []rebalance.Member) {
+			for _, member := range members {
+				changed(screen, member)
+			}
+		})
+	}
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (rebalance.Member, error) {
+		return api.EditNode(ctx, c.Names[0], c.edit())
+	}, func(screen *console.Console, member rebalance.Member) {
+		changed(screen, member)
+		switch {
+		case c.Agent != nil && *c.Agent != "":
+			screen.Step(fmt.Sprintf("its agent at %s replicates into it", *c.Agent))
+		case c.Agent != nil:
+			screen.Step("the manager replicates into it")
+		}
+		if c.External != nil {
+			screen.Step("clients outside reach it at " + cmp.Or(member.External, member.Addr))
+		}
+		if c.SystemPort != nil {
+			screen.Step("managers, agents and replication reach it at " + member.SystemAddr())
+		}
+		if c.Group != nil || c.Weight != nil {
+			screen.Step("the next rebalance moves copies")
+		}
+	})
+}
