@@ -20,11 +20,11 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/alone"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/faulthttp"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/hooks"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/standalone"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 	"github.com/shearpin/shearpin/rebalance/internal/users"
 	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
@@ -51,7 +51,7 @@ type kvnodeCommand struct {
 	TLS        tlsFlags       `embed:""`
 	Hooks      string         `hidden:"" placeholder:"SOCKET" help:"For tests: the process on this socket decides how the node handles each DCP control frame."`
 
-	buckets []alone.Bucket
+	buckets []standalone.Bucket
 	// limited has the account of --user if --role restricts it.
 	limited users.List
 }
@@ -76,10 +76,10 @@ func (c *kvnodeCommand) validate() error {
 				return &demo.FlagError{Flag: "--bucket", Value: text, Why: "its quota " + err.Error()}
 			}
 		}
-		if slices.ContainsFunc(c.buckets, func(b alone.Bucket) bool { return b.Name == name }) {
+		if slices.ContainsFunc(c.buckets, func(b standalone.Bucket) bool { return b.Name == name }) {
 			return &demo.FlagError{Flag: "--bucket", Value: text, Why: "is given twice"}
 		}
-		c.buckets = append(c.buckets, alone.Bucket{Name: name, VBuckets: vbuckets, Quota: int64(quota)})
+		c.buckets = append(c.buckets, standalone.Bucket{Name: name, VBuckets: vbuckets, Quota: int64(quota)})
 	}
 	if err := cmp.Or(checkPath("--data", c.Data), checkPath("--ready", c.Ready), c.TLS.validate()); err != nil {
 		return err
@@ -211,7 +211,7 @@ func (c *kvnodeCommand) start(script *fault.Script, s streams) (*kvnode.Node, er
 }
 
 // serveClients lets clients use the buckets without a manager. It returns nil if there are no buckets.
-func (c *kvnodeCommand) serveClients(node *kvnode.Node, s streams) (*alone.Server, error) {
+func (c *kvnodeCommand) serveClients(node *kvnode.Node, s streams) (*standalone.Server, error) {
 	if len(c.buckets) == 0 {
 		return nil, nil
 	}
@@ -234,7 +234,7 @@ func (c *kvnodeCommand) serveClients(node *kvnode.Node, s streams) (*alone.Serve
 		host, _, _ := net.SplitHostPort(c.Listen)
 		listen = net.JoinHostPort(host, "0")
 	}
-	clients, err := alone.Start(alone.Options{
+	clients, err := standalone.Start(standalone.Options{
 		Node: node, Buckets: c.buckets, Listen: listen, TLS: secured, Accepts: c.accepts,
 		Forbids: func(bucket string) bool { return c.limited != nil && !users.MayChangeCollections(c.Role, bucket) },
 		Log:     slog.New(slog.NewTextHandler(s.err, nil)).With("part", "management"),
@@ -252,7 +252,7 @@ func (c *kvnodeCommand) accepts(user, password string) bool {
 }
 
 // createBuckets creates the buckets, and waits until they are loaded from disk or a signal arrives.
-func (c *kvnodeCommand) createBuckets(clients *alone.Server, s streams) (interrupted bool, err error) {
+func (c *kvnodeCommand) createBuckets(clients *standalone.Server, s streams) (interrupted bool, err error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	done := make(chan error, 1)
@@ -276,7 +276,7 @@ func (c *kvnodeCommand) createBuckets(clients *alone.Server, s streams) (interru
 }
 
 // serveFaults starts the HTTP API for faults; the returned function stops it.
-func (c *kvnodeCommand) serveFaults(script *fault.Script, node *kvnode.Node, clients *alone.Server, s streams) (addr string, end func(), err error) {
+func (c *kvnodeCommand) serveFaults(script *fault.Script, node *kvnode.Node, clients *standalone.Server, s streams) (addr string, end func(), err error) {
 	restart := node.Restart
 	if clients != nil {
 		restart = func() error {

@@ -1,6 +1,6 @@
-// Package alone lets clients use an embedded node that has no cluster manager: it publishes the node's maps, and answers
+// Package standalone lets clients use an embedded node that has no cluster manager: it publishes the node's maps, and answers
 // the HTTP requests that client libraries send to a manager. A manager can take the node over at any time.
-package alone
+package standalone
 
 import (
 	"context"
@@ -72,7 +72,7 @@ func (s *Server) Addr() string { return s.addr.String() }
 func (s *Server) Close() error { return s.http.Close() }
 
 // Serve creates the buckets and publishes their maps. It is needed after each start of the node. It returns the buckets
-// that were left alone because a manager uses them.
+// that were skipped because a manager uses them.
 func (s *Server) Serve(ctx context.Context) (managed []string, err error) {
 	node := s.options.Node
 	_, port, _ := net.SplitHostPort(node.Addr())
@@ -80,12 +80,12 @@ func (s *Server) Serve(ctx context.Context) (managed []string, err error) {
 	if err != nil {
 		return nil, err
 	}
-	told := publish.StandaloneNode{
+	advertised := publish.StandaloneNode{
 		Name: node.Name(), Port: number, Management: s.addr.Port, TLS: s.options.TLS != nil, Features: node.Features(), Revision: time.Now().UnixMilli(),
 	}
 	var served []string
 	for _, b := range s.options.Buckets {
-		err := s.serve(ctx, told, b)
+		err := s.serve(ctx, advertised, b)
 		switch {
 		case errors.Is(err, kvnode.ErrManaged):
 			managed = append(managed, b.Name)
@@ -98,17 +98,17 @@ func (s *Server) Serve(ctx context.Context) (managed []string, err error) {
 	if len(served) == 0 {
 		return managed, nil
 	}
-	list, err := told.List(served)
+	list, err := advertised.List(served)
 	if err != nil {
 		return managed, err
 	}
-	if err := node.TellAlone(publish.NodeList, told.Revision, list); err != nil && !errors.Is(err, kvnode.ErrManaged) {
+	if err := node.TellAlone(publish.NodeList, advertised.Revision, list); err != nil && !errors.Is(err, kvnode.ErrManaged) {
 		return managed, err
 	}
 	return managed, nil
 }
 
-func (s *Server) serve(ctx context.Context, told publish.StandaloneNode, b Bucket) error {
+func (s *Server) serve(ctx context.Context, advertised publish.StandaloneNode, b Bucket) error {
 	uuid, err := s.options.Node.ServeAlone(ctx, b.Name, b.VBuckets)
 	if err != nil {
 		return err
@@ -118,11 +118,11 @@ func (s *Server) serve(ctx context.Context, told publish.StandaloneNode, b Bucke
 			return err
 		}
 	}
-	text, err := told.Bucket(b.Name, uuid, b.VBuckets)
+	text, err := advertised.Bucket(b.Name, uuid, b.VBuckets)
 	if err != nil {
 		return err
 	}
-	return s.options.Node.TellAlone(b.Name, told.Revision, text)
+	return s.options.Node.TellAlone(b.Name, advertised.Revision, text)
 }
 
 // source serves the maps that the node has. It keeps doing so after a manager has taken over, because clients may still ask here.
@@ -142,14 +142,14 @@ func (s source) Engines(_ context.Context, bucket string) ([]mgmt.Engine, error)
 	return []mgmt.Engine{{Addr: s.Node.Addr(), Stats: s.Node.Statistics(bucket)}}, nil
 }
 
-// watchPause is the interval at which the node is polled for clients that follow a map.
-const watchPause = time.Second
+// watchInterval is the interval at which the node is polled for clients that follow a map.
+const watchInterval = time.Second
 
 func (s source) Watch(ctx context.Context, _ string) (<-chan store.Change, error) {
 	changes := make(chan store.Change)
 	go func() {
 		defer close(changes)
-		ticker := time.NewTicker(watchPause)
+		ticker := time.NewTicker(watchInterval)
 		defer ticker.Stop()
 		for {
 			select {
