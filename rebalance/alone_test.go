@@ -102,7 +102,7 @@ func TestANodeIsToldThatItIsNotAloneBeforeAnythingMoves(t *testing.T) {
 	defer client.Close()
 	text, err := client.ClusterConfig(w.ctx)
 	require.NoError(t, err)
-	assert.False(t, publish.Parse(text, stock.Name).Alone)
+	assert.False(t, publish.Parse(text, stock.Name).Standalone)
 }
 
 // Clients write all the time while a node that served them alone becomes part of a cluster and its bucket is spread.

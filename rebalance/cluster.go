@@ -81,7 +81,7 @@ type Cluster struct {
 	buckets     *catalog.Buckets
 	publisher   *publish.Publisher
 	compactor   *compaction.Compactor
-	maintenance *catalog.Maintenances
+	maintenance *catalog.MaintenanceWindow
 	planner     *planner.Planner
 	janitor     *janitor.Janitor
 	control     *orchestrator.Control

@@ -258,7 +258,7 @@ func (c *Cluster) newJanitor(snapshot *orchestrator.Snapshot) *janitor.Janitor {
 	return janitor.New(&janitor.Parts{
 		System: c.system, Limits: c.limits, Log: c.log, Members: c.members, Buckets: c.buckets, Store: c.store, DivergedFolder: c.config.DivergedFolder,
 		Age: n.Age, Workers: n.Workers, Creator: n.Creator, Demoter: n.Demoter, Engines: n.Engines, Eraser: n.Eraser, Router: c.router,
-		Former: n.Former, Guard: n.Guard, Health: c.health, Needed: n.Needed(c.nodesChanged),
+		Retirer: n.Retirer, Guard: n.Guard, Health: c.health, Needed: n.Needed(c.nodesChanged),
 		Publisher: c.publisher, Events: c.events, Ended: snapshot.JanitorEnded,
 		Polls: c.health.Connect != nil, // scripted networks expect only the requests that their tests cause
 	})
@@ -270,7 +270,7 @@ func (c *Cluster) newControl(snapshot *orchestrator.Snapshot) *orchestrator.Cont
 		System: c.system, Limits: c.limits, Log: c.log, Settings: &c.settings, Throttle: &c.throttle, Store: c.store,
 		Members: c.members, Buckets: c.buckets,
 		Age: n.Age, Workers: n.Workers, Creator: n.Creator, Demoter: n.Demoter, Durable: n.Durable, Engines: n.Engines, Eraser: n.Eraser,
-		Router: c.router, Former: n.Former, Guard: n.Guard, Leadership: c.leadership, NodeStatuses: n.NodeStatuses, Warmups: n.Warmups,
+		Router: c.router, Retirer: n.Retirer, Guard: n.Guard, Leadership: c.leadership, NodeStatuses: n.NodeStatuses, Warmups: n.Warmups,
 		Events: c.events, ReplicationEvents: c.replicationEvents, NodesChanged: c.nodesChanged, NodesReturned: c.nodesReturned,
 		Rebalances: &rebalancer.Parts{
 			Limits: c.limits, Log: c.log, Settings: &c.settings, Throttle: &c.throttle, Members: c.members, Buckets: c.buckets,

@@ -38,7 +38,7 @@ func (i *interrupted) revisions() map[string]int64 {
 
 // published waits until the nodes have what is in the store now.
 func (i *interrupted) published() error {
-	return i.cluster.buckets.Published(i.t.Context(), "orders")
+	return i.cluster.buckets.PublishAndWait(i.t.Context(), "orders")
 }
 
 func TestChangesThatComeWhileOneIsUnderWayGoOutTogether(t *testing.T) {
@@ -169,7 +169,7 @@ func TestAfterAnAttemptThatWasGivenUpTheNewestIsRepeated(t *testing.T) {
 func TestAMapOfABucketThatIsNotThere(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		publisher := i.cluster.system.Whereis("publisher")
-		require.ErrorIs(t, i.cluster.buckets.Published(t.Context(), "nothing"), store.ErrNotFound)
+		require.ErrorIs(t, i.cluster.buckets.PublishAndWait(t.Context(), "nothing"), store.ErrNotFound)
 		assert.True(t, publisher.Alive())
 	})
 }

@@ -105,7 +105,7 @@ func (c *Cluster) followNodes(ctx context.Context, config Config) error {
 	if err != nil {
 		return err
 	}
-	missing, changed := doc.Behind(config.Nodes, config.KeepRemoved)
+	missing, changed := doc.Diff(config.Nodes, config.KeepRemoved)
 	var errs []error
 	refused := map[string]bool{}
 	refuse := func(nodes []Node, err error) {

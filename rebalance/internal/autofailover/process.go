@@ -226,14 +226,14 @@ func (p *process) hear(c *actors.Context, event cluster.Event) {
 	switch e := event.(type) {
 	case cluster.FailoverEnded:
 		if e.Report.Who == who {
-			p.record(c, func(h *catalog.Healing) { h.TellFailover(e.Report.Ended, outcome(&e.Report)) })
+			p.record(c, func(h *catalog.Healing) { h.AddFailoverStep(e.Report.Ended, outcome(&e.Report)) })
 		}
 	case cluster.RebalanceStarted:
 		active := p.Members.Active()
 		p.record(c, func(h *catalog.Healing) {
 			switch e.Who {
 			case who:
-				h.TellFailover(e.At, "rebalance "+e.ID+" has begun to rebuild the replicas")
+				h.AddFailoverStep(e.At, "rebalance "+e.ID+" has begun to rebuild the replicas")
 			case whoReturns:
 			default:
 				h.EndRebuild(e.At, "an operator has started a rebalance, which replaces the rebuild")

@@ -104,7 +104,7 @@ func failedCopy(err error) (_ planner.Copy, found bool) {
 func retryLater(h *catalog.Healing, at time.Time, cause error) {
 	if h.Rebuild != nil {
 		h.Rebuild = &catalog.PendingRebuild{Since: at.UTC().Round(0), Failures: h.Rebuild.Failures + 1}
-		h.TellFailover(at, fmt.Sprintf("the rebuild has failed, and will be tried again: %v", cause))
+		h.AddFailoverStep(at, fmt.Sprintf("the rebuild has failed, and will be tried again: %v", cause))
 	}
 }
 
@@ -115,15 +115,15 @@ func rebalanceEnded(h *catalog.Healing, r *cluster.Report, allWell, goesOn bool)
 	case r.Who != who:
 		if r.Outcome == cluster.Complete && r.Type != cluster.GracefulFailoverType && allWell && h.Count > 0 {
 			h.Count = 0
-			h.TellFailover(r.Ended, "a rebalance is complete, which has reset the count")
+			h.AddFailoverStep(r.Ended, "a rebalance is complete, which has reset the count")
 		}
 	case h.Rebuild == nil, r.Outcome == cluster.Interrupted, errors.As(r.Err, new(*cluster.StoppedByFailover)): // the rebuild will be restarted
 	case r.Outcome == cluster.Complete: // the next step finds out whether there is more to build
-		h.TellFailover(r.Ended, fmt.Sprintf("rebalance %s has built replicas for %s", r.ID, count(r.Moves, "vbucket")))
+		h.AddFailoverStep(r.Ended, fmt.Sprintf("rebalance %s has built replicas for %s", r.ID, count(r.Moves, "vbucket")))
 	case r.Outcome != cluster.Failed:
 		h.EndRebuild(r.Ended, "the rebuild was stopped, so the replicas are left to the next rebalance")
 	case goesOn:
-		h.TellFailover(r.Ended, fmt.Sprintf("a replica could not be built, so the rebuild goes on with other nodes and vbuckets: %v", r.Err))
+		h.AddFailoverStep(r.Ended, fmt.Sprintf("a replica could not be built, so the rebuild goes on with other nodes and vbuckets: %v", r.Err))
 	default:
 		retryLater(h, r.Ended, r.Err)
 	}

@@ -112,20 +112,20 @@ func (f *frame) bucketsFor(name string) []store.BucketDoc {
 // tellAddedBack records a node's return in the incident of its failover. began is when the manager started to save the node's diverged changes.
 func tellAddedBack(doc *catalog.ClusterDocument, name string, wellSince, began, now time.Time) {
 	h := &doc.Healing
-	h.TellReturn(name, wellSince, name+" came back")
+	h.AddReturnStep(name, wellSince, name+" came back")
 	for _, saved := range slices.Backward(doc.Saved) {
 		if saved.Node == name && h.Return(name).Precedes(saved.At) {
-			h.TellReturn(name, saved.At, saved.String())
+			h.AddReturnStep(name, saved.At, saved.String())
 		}
 	}
-	h.TellReturn(name, now, fmt.Sprintf("the manager added %s back, after it had been well for %v", name, began.Sub(wellSince).Round(time.Second)))
+	h.AddReturnStep(name, now, fmt.Sprintf("the manager added %s back, after it had been well for %v", name, began.Sub(wellSince).Round(time.Second)))
 	h.SortReturn(name, wellSince, now)
 }
 
 // tellNotReturned records why an attempt has failed.
 func tellNotReturned(h *catalog.Healing, nodes []string, at time.Time, cause error) {
 	for _, name := range nodes {
-		h.TellReturn(name, at, fmt.Sprintf("the return of %s has failed, and will be tried again: %s", name, strings.TrimPrefix(cause.Error(), "rebalance: ")))
+		h.AddReturnStep(name, at, fmt.Sprintf("the return of %s has failed, and will be tried again: %s", name, strings.TrimPrefix(cause.Error(), "rebalance: ")))
 	}
 }
 
@@ -155,7 +155,7 @@ func returnEnded(h, basis *catalog.Healing, r *cluster.Report, nodes []string, a
 		h.Rebuild = nil
 	}
 	for _, name := range nodes {
-		h.TellReturn(name, r.Ended, text)
+		h.AddReturnStep(name, r.Ended, text)
 	}
 }
 

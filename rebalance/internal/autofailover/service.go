@@ -34,7 +34,7 @@ type Parts struct {
 
 	Members     *catalog.Members
 	Buckets     *catalog.Buckets
-	Maintenance *catalog.Maintenances
+	Maintenance *catalog.MaintenanceWindow
 	Commanded   *catalog.Kept[catalog.CommandedAutoFailover]
 	// Shared means that several managers share the store, which elects the leader.
 	Shared bool
@@ -133,7 +133,7 @@ func (s *Service) Reset(ctx context.Context) error {
 	return s.edit(ctx, func(h *catalog.Healing) {
 		if h.Count > 0 {
 			h.Count = 0
-			h.TellFailover(time.Now(), "the count was reset")
+			h.AddFailoverStep(time.Now(), "the count was reset")
 		}
 	})
 }

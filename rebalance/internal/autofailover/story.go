@@ -58,7 +58,7 @@ func incidentOf(h *catalog.Healing, nodes []string, seen []cluster.IncidentStep)
 	}
 	for _, step := range slices.SortedStableFunc(slices.Values(seen), catalog.ByTime) {
 		if !slices.ContainsFunc(h.Incidents[i].Steps, func(told cluster.IncidentStep) bool { return told.Text == step.Text }) {
-			h.Tell(i, step.At, step.Text)
+			h.AddStep(i, step.At, step.Text)
 		}
 	}
 	h.Incidents = slices.Clone(h.Incidents)
@@ -76,7 +76,7 @@ func tellRefusal(h *catalog.Healing, d *cluster.AutoFailoverDecision, seen []clu
 		return
 	}
 	i := incidentOf(h, d.Nodes, seen)
-	h.Tell(i, d.At, fmt.Sprintf("the automatic failover of %s was refused (%s): %s", advice.And(d.Nodes), d.Refused, d.Reason))
+	h.AddStep(i, d.At, fmt.Sprintf("the automatic failover of %s was refused (%s): %s", advice.And(d.Nodes), d.Refused, d.Reason))
 	h.Incidents[i].Refused, h.Incidents[i].ToDo = d.Refused, remedy(d)
 }
 
@@ -101,7 +101,7 @@ func endRefusal(h *catalog.Healing, at time.Time, text string) {
 		return
 	}
 	if text != "" {
-		h.Tell(last, at, text)
+		h.AddStep(last, at, text)
 	}
 	h.Incidents = slices.Clone(h.Incidents)
 	h.Incidents[last].ToDo = ""
@@ -131,11 +131,11 @@ func tellFailover(h *catalog.Healing, nodes []string, seen []cluster.IncidentSte
 	h.Incidents[i].Refused, h.Incidents[i].ToDo = "", ""
 	expectReturns(h, nodes, f)
 	h.Rebuild = &catalog.PendingRebuild{Since: f.At.UTC().Round(0)}
-	h.Tell(i, f.At, fmt.Sprintf("the manager decided to fail over %s: every vbucket has another copy that is in sync. The count is now %d, and the limit is %s",
+	h.AddStep(i, f.At, fmt.Sprintf("the manager decided to fail over %s: every vbucket has another copy that is in sync. The count is now %d, and the limit is %s",
 		advice.And(nodes), h.Count, count(f.Settings.MaxNodes, "automatic failover")))
 	for _, name := range lists.Intersect(nodes, h.Leaving.Nodes) {
 		h.EndReturn(name)
-		h.Tell(i, f.At, fmt.Sprintf("%s will not be added back automatically, because rebalance %s was taking it out", name, h.Leaving.Rebalance))
+		h.AddStep(i, f.At, fmt.Sprintf("%s will not be added back automatically, because rebalance %s was taking it out", name, h.Leaving.Rebalance))
 	}
 }
 

@@ -50,9 +50,9 @@ const (
 // ByTime orders steps by time. Only use it for steps that were recorded by the same manager.
 func ByTime(a, b cluster.IncidentStep) int { return a.At.Compare(b.At) }
 
-// Tell appends a step to an incident, whatever its time: another clock may have dated the earlier steps.
+// AddStep appends a step to an incident, whatever its time: another clock may have dated the earlier steps.
 // It changes no slice in place, because documents share them.
-func (h *Healing) Tell(incident int, at time.Time, text string) {
+func (h *Healing) AddStep(incident int, at time.Time, text string) {
 	h.Incidents = slices.Clone(h.Incidents)
 	steps := append(slices.Clone(h.Incidents[incident].Steps), cluster.IncidentStep{At: at.UTC().Round(0), Text: text})
 	if len(steps) > keptSteps {
@@ -67,11 +67,11 @@ func (h *Healing) Begin(nodes []string) int {
 	return len(h.Incidents) - 1
 }
 
-// TellFailover adds a step to the last incident in which nodes were failed over.
-func (h *Healing) TellFailover(at time.Time, text string) {
+// AddFailoverStep adds a step to the last incident in which nodes were failed over.
+func (h *Healing) AddFailoverStep(at time.Time, text string) {
 	for i, incident := range slices.Backward(h.Incidents) {
 		if incident.Refused == "" {
-			h.Tell(i, at, text)
+			h.AddStep(i, at, text)
 			return
 		}
 	}
@@ -81,6 +81,6 @@ func (h *Healing) TellFailover(at time.Time, text string) {
 func (h *Healing) EndRebuild(at time.Time, why string) {
 	if h.Rebuild != nil {
 		h.Rebuild = nil
-		h.TellFailover(at, why)
+		h.AddFailoverStep(at, why)
 	}
 }

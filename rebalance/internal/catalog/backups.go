@@ -13,8 +13,8 @@ import (
 // restoreKeptFor limits how long a restore can be repeated. After that, the cluster's documents were probably written by applications.
 const restoreKeptFor = 7 * 24 * time.Hour
 
-// RestoringLately returns the mark of an unfinished restore, unless it has expired.
-func (d *ClusterDocument) RestoringLately(now time.Time) (mark cluster.Restoring) {
+// UnfinishedRestore returns the mark of an unfinished restore, unless it has expired.
+func (d *ClusterDocument) UnfinishedRestore(now time.Time) (mark cluster.Restoring) {
 	if now.Sub(d.RestoreBegan) < restoreKeptFor {
 		mark = cluster.Restoring{From: d.Restoring.From, Folder: d.Restoring.Folder, Buckets: slices.Clone(d.Restoring.Buckets)}
 	}

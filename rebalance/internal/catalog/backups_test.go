@@ -20,6 +20,6 @@ func TestStoredBackupRecordsCanBeReadAndARestoreExpires(t *testing.T) {
 	require.NoError(t, json.Unmarshal([]byte(firstBackupRecords), &doc))
 	night := time.Date(2026, 12, 30, 4, 0, 0, 0, time.UTC)
 	assert.Equal(t, cluster.BackupStatus{Completed: night, Failed: night.AddDate(0, 0, 1), Error: "why"}, doc.Backups["u"])
-	assert.Equal(t, cluster.Restoring{From: "c", Buckets: []string{"b"}}, doc.RestoringLately(night.AddDate(0, 0, 6)))
-	assert.Zero(t, doc.RestoringLately(night.AddDate(0, 0, 7)))
+	assert.Equal(t, cluster.Restoring{From: "c", Buckets: []string{"b"}}, doc.UnfinishedRestore(night.AddDate(0, 0, 6)))
+	assert.Zero(t, doc.UnfinishedRestore(night.AddDate(0, 0, 7)))
 }

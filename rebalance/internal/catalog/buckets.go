@@ -77,8 +77,8 @@ func (b *Buckets) UpdateClaimed(
 // Changed makes the publisher send the map to the nodes soon.
 func (b *Buckets) Changed(bucket string) { b.Publisher.Changed(bucket) }
 
-// Published sends the map to all nodes, and waits until that is done.
-func (b *Buckets) Published(ctx context.Context, bucket string) error {
+// PublishAndWait sends the map to all nodes, and waits until that is done.
+func (b *Buckets) PublishAndWait(ctx context.Context, bucket string) error {
 	err := b.Publisher.Publish(ctx, bucket)
 	var failed engineconn.Failed
 	if errors.As(err, &failed) {
@@ -87,9 +87,9 @@ func (b *Buckets) Published(ctx context.Context, bucket string) error {
 	return err
 }
 
-// PublishNow is [Buckets.Published] for callers that don't mind if a node gets the map later.
-func (b *Buckets) PublishNow(ctx context.Context, bucket string, log *slog.Logger) {
-	if err := b.Published(ctx, bucket); err != nil {
+// TryPublish is [Buckets.PublishAndWait] for callers that don't mind if a node gets the map later.
+func (b *Buckets) TryPublish(ctx context.Context, bucket string, log *slog.Logger) {
+	if err := b.PublishAndWait(ctx, bucket); err != nil {
 		log.Info("map_not_published", "err", err)
 	}
 }

@@ -64,19 +64,19 @@ func (k *Kept[T]) Save(ctx context.Context, next T) error {
 	}
 }
 
-// Maintenances keeps the maintenance window. An expired window is erased, so that a manager with a slower clock doesn't reopen it.
-type Maintenances struct {
+// MaintenanceWindow keeps the maintenance window. An expired window is erased, so that a manager with a slower clock doesn't reopen it.
+type MaintenanceWindow struct {
 	kept   Kept[cluster.Maintenance]
 	saving sync.Mutex
 }
 
 // KeepMaintenance returns a handle for the maintenance window in a store.
-func KeepMaintenance(s store.Store) *Maintenances {
-	return &Maintenances{kept: Kept[cluster.Maintenance]{store: s, key: "maintenance"}}
+func KeepMaintenance(s store.Store) *MaintenanceWindow {
+	return &MaintenanceWindow{kept: Kept[cluster.Maintenance]{store: s, key: "maintenance"}}
 }
 
 // Load reads the window. If it starts in the future, it was written by a faster clock, and is shifted to start now.
-func (m *Maintenances) Load(ctx context.Context) error {
+func (m *MaintenanceWindow) Load(ctx context.Context) error {
 	err := m.kept.Load(ctx)
 	if last, now := m.kept.Last(), time.Now().UTC(); last != nil && last.Since.After(now) {
 		m.kept.last.Store(&cluster.Maintenance{Since: now, Until: now.Add(last.Until.Sub(last.Since)), Who: last.Who, Reason: last.Reason})
@@ -85,14 +85,14 @@ func (m *Maintenances) Load(ctx context.Context) error {
 }
 
 // Save replaces the window.
-func (m *Maintenances) Save(ctx context.Context, next cluster.Maintenance) error {
+func (m *MaintenanceWindow) Save(ctx context.Context, next cluster.Maintenance) error {
 	m.saving.Lock()
 	defer m.saving.Unlock()
 	return m.kept.Save(ctx, next)
 }
 
 // Expire records that a window is over, unless it has been replaced.
-func (m *Maintenances) Expire(ctx context.Context, window *cluster.Maintenance) error {
+func (m *MaintenanceWindow) Expire(ctx context.Context, window *cluster.Maintenance) error {
 	ctx, cancel := context.WithTimeout(ctx, RecordLimit)
 	defer cancel()
 	m.saving.Lock()
@@ -104,7 +104,7 @@ func (m *Maintenances) Expire(ctx context.Context, window *cluster.Maintenance) 
 }
 
 // Now returns the open maintenance window, or nil.
-func (m *Maintenances) Now() *cluster.Maintenance {
+func (m *MaintenanceWindow) Now() *cluster.Maintenance {
 	if last := m.kept.Last(); last != nil && time.Now().Before(last.Until) {
 		return last
 	}
@@ -112,4 +112,4 @@ func (m *Maintenances) Now() *cluster.Maintenance {
 }
 
 // On reports whether a maintenance window is open.
-func (m *Maintenances) On() bool { return m.Now() != nil }
+func (m *MaintenanceWindow) On() bool { return m.Now() != nil }

@@ -65,8 +65,8 @@ func NewMembers(c cluster.Config) *Members {
 // SetAccess changes how nodes are reached, from the next connection on.
 func (t *Members) SetAccess(access func(cluster.Node) kv.Endpoint) { t.access.Store(&access) }
 
-// Reach says how to reach a node, which need not be a member.
-func (t *Members) Reach(node cluster.Node) kv.Endpoint { return (*t.access.Load())(node) }
+// EndpointOf says how to reach a node, which need not be a member.
+func (t *Members) EndpointOf(node cluster.Node) kv.Endpoint { return (*t.access.Load())(node) }
 
 // Check refuses a node that could never be connected to, or lacks an agent that it needs.
 func (t *Members) Check(node cluster.Node) error {
@@ -88,7 +88,7 @@ func (t *Members) reachable(node cluster.Node) error {
 	if err := settings.CheckNode(node); err != nil {
 		return err
 	}
-	endpoint := t.Reach(node)
+	endpoint := t.EndpointOf(node)
 	if err := endpoint.Validate(); err != nil {
 		return &cluster.NodeError{Node: node.Name, Err: err}
 	}
@@ -266,7 +266,7 @@ func (t *Members) Endpoint(name string) (kv.Endpoint, bool) {
 	if !ok {
 		return kv.Endpoint{}, false
 	}
-	return t.Reach(node), true
+	return t.EndpointOf(node), true
 }
 
 // EndpointSource returns a function that returns a node's current endpoint, or its original one once the node has left the cluster.
@@ -372,7 +372,7 @@ func (t *Members) Load(ctx context.Context, buckets *store.Buckets) error {
 				return fmt.Errorf("rebalance: %w", &store.CorruptError{Key: ClusterKey, Err: err})
 			}
 		}
-		missing, changed := doc.Behind(configured, t.keepRemoved)
+		missing, changed := doc.Diff(configured, t.keepRemoved)
 		for _, node := range missing {
 			if err := CheckNewName(node.Name); err != nil {
 				return fmt.Errorf("rebalance: Config.Nodes: %w", err)
@@ -510,10 +510,10 @@ func (d *ClusterDocument) SetNode(i int, node cluster.Node) {
 	d.Members[i].Node = node
 }
 
-// Behind returns the nodes of a configuration that are not members, and those that differ from the member. Whichever changed last
+// Diff returns the nodes of a configuration that are not members, and those that differ from the member. Whichever changed last
 // wins: if the configuration has the same entry as last time, a command has changed the member since, and that stays. With
 // keepRemoved, the same goes for a node that was removed since.
-func (d *ClusterDocument) Behind(configured []cluster.Node, keepRemoved bool) (missing, changed []cluster.Node) {
+func (d *ClusterDocument) Diff(configured []cluster.Node, keepRemoved bool) (missing, changed []cluster.Node) {
 	for _, node := range configured {
 		i, asBefore := d.index(node.Name), slices.Contains(d.Configured, node)
 		switch {

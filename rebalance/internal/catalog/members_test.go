@@ -37,7 +37,7 @@ func TestWhatAConfigurationWantsOfTheNodes(t *testing.T) {
 		if c.now != nil {
 			configured = []cluster.Node{*c.now}
 		}
-		missing, changed := doc.Behind(configured, c.keepRemoved)
+		missing, changed := doc.Diff(configured, c.keepRemoved)
 		assert.Equal(t, c.missing, len(missing) == 1, name)
 		assert.Equal(t, c.changed, len(changed) == 1, name)
 	}

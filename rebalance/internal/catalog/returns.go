@@ -68,10 +68,10 @@ func (h *Healing) EndReturn(node string) {
 	}
 }
 
-// TellReturn adds a step to the last incident in which a node was failed over, unless that is its last step already.
-func (h *Healing) TellReturn(node string, at time.Time, text string) {
+// AddReturnStep adds a step to the last incident in which a node was failed over, unless that is its last step already.
+func (h *Healing) AddReturnStep(node string, at time.Time, text string) {
 	if i, steps := h.lastFailover(node); steps != nil && steps[len(steps)-1].Text != text {
-		h.Tell(i, at, text)
+		h.AddStep(i, at, text)
 	}
 }
 

@@ -14,15 +14,15 @@ const (
 	keptSaved    = 100
 )
 
-// SavedLately returns the entries of Saved that are recent enough to show.
-func (d *ClusterDocument) SavedLately(now time.Time) []cluster.SavedChanges {
+// RecentlySaved returns the entries of Saved that are recent enough to show.
+func (d *ClusterDocument) RecentlySaved(now time.Time) []cluster.SavedChanges {
 	return slices.DeleteFunc(slices.Clone(d.Saved), func(s cluster.SavedChanges) bool { return now.Sub(s.At) > savedKeptFor })
 }
 
 // RecordSaved records where diverged changes were saved.
 func (t *Members) RecordSaved(ctx context.Context, saved cluster.SavedChanges) error {
 	return t.Change(ctx, func(doc *ClusterDocument) error {
-		doc.Saved = slices.Insert(doc.SavedLately(saved.At), 0, saved)
+		doc.Saved = slices.Insert(doc.RecentlySaved(saved.At), 0, saved)
 		doc.Saved = doc.Saved[:min(len(doc.Saved), keptSaved)]
 		return nil
 	})

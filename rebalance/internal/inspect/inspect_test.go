@@ -20,7 +20,7 @@ import (
 
 // meterOf is the meter of a cluster without nodes.
 func meterOf(look func() orchestrator.View) *meter {
-	return newMeter(look, new(catalog.Maintenances), func() cluster.AutoFailover { return cluster.AutoFailover{} },
+	return newMeter(look, new(catalog.MaintenanceWindow), func() cluster.AutoFailover { return cluster.AutoFailover{} },
 		func() []cluster.NodeStatus { return nil }, func() []cluster.Node { return nil })
 }
 

@@ -43,8 +43,8 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	if err != nil {
 		return status, err
 	}
-	status.Members, status.Saved = doc.Members, doc.SavedLately(time.Now())
-	status.Nodes, status.UsersBehind, status.Restoring = in.NodeStatuses(), in.UsersBehind(), doc.RestoringLately(time.Now())
+	status.Members, status.Saved = doc.Members, doc.RecentlySaved(time.Now())
+	status.Nodes, status.UsersBehind, status.Restoring = in.NodeStatuses(), in.UsersBehind(), doc.UnfinishedRestore(time.Now())
 	for _, member := range status.Members {
 		status.Warnings = append(status.Warnings, in.Health.Node(member.Name).Warnings()...)
 		if err := in.Guard.Problem(nodes.Look, "", member.Name); err != nil {

@@ -159,7 +159,7 @@ func (a *aloneBuckets) take(ctx context.Context, config cluster.BucketConfig, an
 	a.Log.With("part", "janitor", "bucket", doc.Name).Info("bucket_taken_over", "node", from.node, "vbuckets", size)
 	a.Buckets.Events.Publish(cluster.BucketCreated{Bucket: doc.Name, At: time.Now()})
 	// Publish the map before any vbucket moves away: a node that has a manager's map no longer admits clients by itself after a restart.
-	a.Buckets.PublishNow(ctx, doc.Name, a.Log.With("part", "janitor", "bucket", doc.Name))
+	a.Buckets.TryPublish(ctx, doc.Name, a.Log.With("part", "janitor", "bucket", doc.Name))
 	return true, a.Workers.Start(ctx, doc.Name, doc.Servers)
 }
 
@@ -182,7 +182,7 @@ func (a *aloneBuckets) find(ctx context.Context, bucket string, members []cluste
 	}
 	answers, err := engineconn.OnNodes(ask, "asking for the map", func(node string) (aloneBucket, error) {
 		published, err := a.Age.PublishedOn(ctx, node, bucket)
-		if err != nil || !published.Alone {
+		if err != nil || !published.Standalone {
 			return aloneBucket{}, err
 		}
 		used, err := a.Creator.Used(ctx, node, bucket)

@@ -43,7 +43,7 @@ type Parts struct {
 	Engines *nodes.Engines
 	Eraser  *erase.Eraser
 	Router  *nodes.Router
-	Former  *nodes.Retirer
+	Retirer *nodes.Retirer
 	Guard   *nodes.Guard
 	Health  *health.Monitor
 	Needed  nodes.NeededNodes
@@ -248,7 +248,7 @@ func (j *process) next(c *actors.Context) {
 	j.hurry = hurry
 	j.cancel = workercmd.Go(c, func(ctx context.Context) any {
 		defer hurry()
-		j.Former.DismissAgents(ctx)
+		j.Retirer.DismissAgents(ctx)
 		j.Engines.IdentifyAll(ctx)
 		if docs, err := j.Buckets.List(ctx); err == nil { // the repair of the buckets reports the error
 			j.Workers.StopForeign(ctx, docs)

@@ -120,5 +120,5 @@ func (m repairMaps) Check(ctx context.Context, doc store.BucketDoc, copies map[s
 }
 
 func (m repairMaps) Publish(ctx context.Context, bucket string) {
-	m.PublishNow(ctx, bucket, m.parts.Log.With("part", "failover", "bucket", bucket))
+	m.TryPublish(ctx, bucket, m.parts.Log.With("part", "failover", "bucket", bucket))
 }

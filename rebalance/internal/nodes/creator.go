@@ -412,7 +412,7 @@ func (n *Creator) checkPublisher(ctx context.Context, published publish.Publishe
 	switch {
 	case uuid == doc.UUID:
 		return nil
-	case published.Alone:
+	case published.Standalone:
 		return &cluster.SeparateBucketsError{Bucket: bucket, Nodes: []string{node}, Exists: true}
 	}
 	return &cluster.BucketTakenError{Bucket: bucket, Node: node, UUID: uuid}

@@ -133,7 +133,7 @@ func (g *Engines) meetAs(ctx context.Context, node cluster.Node, claim bool) (gi
 		if err != nil {
 			return false, err
 		}
-		seen := SeenEngine{addr: node.Addr, Engine: list.Engine, Listed: len(list.NodesExt) > 0, alone: list.Alone}
+		seen := SeenEngine{addr: node.Addr, Engine: list.Engine, Listed: len(list.NodesExt) > 0, alone: list.Standalone}
 		if seen.Taken = g.foreign(node.Name, list.Identity); seen.Taken != nil && claim {
 			seen.Taken = nil // it keeps its engine ID
 		}

@@ -54,7 +54,7 @@ type Nodes struct {
 	Demoter *Demoter
 	Workers *Workers
 	Durable *DurableReplicas
-	Former  *Retirer
+	Retirer *Retirer
 	Warmups *Warmups
 
 	Reported Reported
@@ -70,7 +70,7 @@ func New(n *Nodes, send enginecmd.Send) *Nodes {
 	n.creating, n.send = new(enginecmd.KeyedLock), send
 	n.Engines = &Engines{nodes: n, seen: map[string]SeenEngine{}, overtaken: map[string]string{}}
 	n.Guard, n.Age, n.Creator, n.Demoter, n.Workers = &Guard{n}, newStoreAge(n), &Creator{n}, &Demoter{n}, &Workers{n}
-	n.Durable, n.Former = &DurableReplicas{fewer: map[bucketOn]int{}}, &Retirer{nodes: n, telling: make(chan struct{}, 1), tried: map[catalog.FormerAgent]bool{}}
+	n.Durable, n.Retirer = &DurableReplicas{fewer: map[bucketOn]int{}}, &Retirer{nodes: n, telling: make(chan struct{}, 1), tried: map[catalog.FormerAgent]bool{}}
 	n.Warmups = &Warmups{nodes: n, last: map[bucketOn]warmup{}}
 	n.Eraser = erase.New(erase.Options{
 		Buckets: n.Buckets, Send: n.send, Turns: n.creating, Allowed: n.Guard.mayErase, EndReplications: n.Workers.renewRemote, Log: n.Log,

@@ -110,7 +110,7 @@ func (a *StoreAge) Check(ctx context.Context, bucket string) error {
 		return err
 	}
 	for node, m := range answers {
-		if m.UUID != is.uuid && (m.Alone || a.nodes.Eraser.Check(bucket, node) != nil) {
+		if m.UUID != is.uuid && (m.Standalone || a.nodes.Eraser.Check(bucket, node) != nil) {
 			answers[node] = publish.Published{} // not ours: the node lost our map in a restart, or never had it
 		}
 	}
@@ -287,7 +287,7 @@ func (a *StoreAge) RefuseStrangers(ctx context.Context, doc store.BucketDoc, nod
 	}
 	answers, _ := engineconn.OnNodes(nodes, "asking for the map", func(node string) (publish.Published, error) { return a.PublishedOn(ctx, node, doc.Name) })
 	for _, node := range slices.Sorted(maps.Keys(answers)) {
-		if m := answers[node]; !m.Alone || m.UUID == doc.UUID {
+		if m := answers[node]; !m.Standalone || m.UUID == doc.UUID {
 			continue
 		}
 		if err := a.nodes.Creator.CreateAgain(ctx, doc.Name, node); err != nil {

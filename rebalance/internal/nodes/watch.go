@@ -37,7 +37,7 @@ func (n *Creator) PushQuota(bucket, node string) { n.nodes.tellWatcher(quotaMiss
 func (n *Nodes) tellWatcher(msg any) { n.System.Whereis(WatcherName).Cast(msg) }
 
 // Watcher returns the process that watches the nodes.
-func (n *Nodes) Watcher(p *publish.Publisher, m *catalog.Maintenances, back func(node string), returned *actors.Bus[NodeReturned]) actors.Process {
+func (n *Nodes) Watcher(p *publish.Publisher, m *catalog.MaintenanceWindow, back func(node string), returned *actors.Bus[NodeReturned]) actors.Process {
 	return &watcher{nodes: n, publisher: p, maintenance: m, back: back, returned: returned}
 }
 
@@ -47,7 +47,7 @@ type watcher struct {
 	nodes     *Nodes
 	publisher *publish.Publisher
 	// maintenance stops buckets from being created again.
-	maintenance *catalog.Maintenances
+	maintenance *catalog.MaintenanceWindow
 	// back cancels the backoff of all attempts to reach a node.
 	back     func(node string)
 	returned *actors.Bus[NodeReturned]
@@ -70,7 +70,7 @@ type nodeWatch struct {
 // Init begins to watch for the agents and engines that nodes have left behind.
 func (w *watcher) Init(c *actors.Context) error {
 	c.Go(func(ctx context.Context) any {
-		w.nodes.Former.retry(ctx)
+		w.nodes.Retirer.retry(ctx)
 		return nil
 	})
 	return nil

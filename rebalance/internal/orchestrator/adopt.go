@@ -106,7 +106,7 @@ func (a *restoring) find(ctx context.Context) error {
 		if restored && m.Epoch == a.Age.Generation.Load() {
 			continue // this map came from the outdated store
 		}
-		if m.Name != "" && !m.Alone && (a.from == "" || m.Version().Newer(a.newest.Version())) {
+		if m.Name != "" && !m.Standalone && (a.from == "" || m.Version().Newer(a.newest.Version())) {
 			a.newest, a.from = m, node
 		}
 	}

@@ -44,7 +44,7 @@ func (c *Control) createBucket(ctx context.Context, config cluster.BucketConfig)
 	if err := report.Problem(); err != nil {
 		return err
 	}
-	return c.Buckets.Published(ctx, config.Name)
+	return c.Buckets.PublishAndWait(ctx, config.Name)
 }
 
 // createEverywhere creates a bucket on all active members. If that fails, it is deleted from them again.

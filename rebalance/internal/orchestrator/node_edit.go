@@ -200,7 +200,7 @@ func (c *Control) moveNodes(ctx context.Context, moves nodeMoves, edits map[stri
 				"system_port", m.to.SystemPort)
 		}
 	}
-	c.Former.DismissAgents(ctx)
+	c.Retirer.DismissAgents(ctx)
 	for _, bucket := range slices.Sorted(maps.Keys(used)) {
 		err = errors.Join(err, c.Workers.Start(ctx, bucket, used[bucket]))
 	}
@@ -227,7 +227,7 @@ func (c *Control) checkMoves(ctx context.Context, moves nodeMoves) error {
 		checks.Go(func() {
 			m := &moves[i]
 			errs[i] = c.checkMoved(ctx, m, planned)
-			if m.to.Agent == "" && errors.Is(errs[i], mcbp.StatusNoAccess) && c.Members.Reach(m.to).Credentials.User == "" {
+			if m.to.Agent == "" && errors.Is(errs[i], mcbp.StatusNoAccess) && c.Members.EndpointOf(m.to).Credentials.User == "" {
 				errs[i] = &cluster.NodeError{Node: m.from.Name, Err: errNoLogin}
 			}
 		})
@@ -274,7 +274,7 @@ func (c *Control) endOn(ctx context.Context, m nodeMove, buckets []string) error
 	case !m.leavesEngine() && !m.sameAgent:
 		return fmt.Errorf("%w; the old agent may still be replicating to the node: stop that agent first", err)
 	}
-	c.Former.MarkTried(catalog.FormerAgent{Node: name, Agent: m.from.Agent})
+	c.Retirer.MarkTried(catalog.FormerAgent{Node: name, Agent: m.from.Agent})
 	select {
 	case <-time.After(time.Until(c.Router.Remote.Release(name))):
 		return nil
@@ -422,7 +422,7 @@ func (c *Control) engineAt(ctx context.Context, node cluster.Node, addr string) 
 		if node.Agent != "" {
 			return engine.ListAt(ctx, c.Router.Remote.Call, node.Name, addr)
 		}
-		endpoint := c.Members.Reach(node)
+		endpoint := c.Members.EndpointOf(node)
 		endpoint.Addr = addr
 		return engine.List(ctx, endpoint)
 	})

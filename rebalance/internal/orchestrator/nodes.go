@@ -228,7 +228,7 @@ func (c *Control) removeNode(ctx context.Context, name string) error {
 		return nil
 	})
 	if err == nil {
-		c.Former.DismissAgents(ctx)
+		c.Retirer.DismissAgents(ctx)
 		c.Engines.Forget(name)
 		c.Log.With("part", "orchestrator").Info("node_removed", "node", name)
 	}

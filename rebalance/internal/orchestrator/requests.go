@@ -45,7 +45,7 @@ type Parts struct {
 	Engines      *nodes.Engines
 	Eraser       *erase.Eraser
 	Router       *nodes.Router
-	Former       *nodes.Retirer
+	Retirer      *nodes.Retirer
 	Guard        *nodes.Guard
 	Leadership   *nodes.Leadership
 	NodeStatuses func() []cluster.NodeStatus
@@ -60,7 +60,7 @@ type Parts struct {
 	Janitor       *janitor.Janitor
 	Failovers     *failover.Failovers
 	Publisher     *publish.Publisher
-	Maintenance   *catalog.Maintenances
+	Maintenance   *catalog.MaintenanceWindow
 	NodesReturned *actors.Bus[nodes.NodeReturned]
 	Snapshot      *Snapshot
 	// Resumes reports whether the next manager continues a rebalance that this one leaves behind.

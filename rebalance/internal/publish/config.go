@@ -52,8 +52,8 @@ type configJSON struct {
 	Nodes        []configNode    `json:"nodes"`
 	NodesExt     []configNodeExt `json:"nodesExt"`
 	VBuckets     vbucketTable    `json:"vBucketServerMap"`
-	// Alone means that no manager uses the bucket. Clients ignore it.
-	Alone bool `json:"alone,omitempty"`
+	// Standalone means that no manager uses the bucket. Clients ignore it.
+	Standalone bool `json:"alone,omitempty"`
 }
 
 type configNode struct {
@@ -83,8 +83,8 @@ type nodeListJSON struct {
 	Revision int64           `json:"rev"`
 	Epoch    int64           `json:"revEpoch"`
 	NodesExt []configNodeExt `json:"nodesExt"`
-	// Alone lists the buckets that the node served standalone when it started.
-	Alone []string `json:"alone,omitempty"`
+	// Standalone lists the buckets that the node served standalone when it started.
+	Standalone []string `json:"alone,omitempty"`
 }
 
 type vbucketTable struct {
@@ -248,8 +248,8 @@ type Published struct {
 	Revision uint64       `json:"rev"`
 	Epoch    uint64       `json:"revEpoch"`
 	VBuckets vbucketTable `json:"vBucketServerMap"`
-	// Alone means that the node made the map itself, because no manager uses the bucket.
-	Alone bool `json:"alone"`
+	// Standalone means that the node made the map itself, because no manager uses the bucket.
+	Standalone bool `json:"alone"`
 }
 
 // Parse reads a node's configuration. The result is zero if it is not a map of this bucket.

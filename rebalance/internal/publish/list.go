@@ -80,7 +80,7 @@ func (l *List) replace(ctx context.Context, generation int64, ready config) erro
 	if err := json.Unmarshal(ready.config, &list.nodeListJSON); err != nil {
 		return err
 	}
-	list.Epoch, list.Alone = generation, l.Alone
+	list.Epoch, list.Standalone = generation, l.Standalone
 	if l.Epoch > list.Epoch || l.Epoch == list.Epoch && l.Revision > list.Revision {
 		return nil
 	}

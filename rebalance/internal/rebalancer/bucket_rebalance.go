@@ -300,7 +300,7 @@ func (w *bucketWork) remaining(doc store.BucketDoc) []string {
 }
 
 func (w *bucketWork) publish(ctx context.Context) {
-	w.Buckets.PublishNow(ctx, w.name, w.Log.With("part", "rebalancer", "bucket", w.name))
+	w.Buckets.TryPublish(ctx, w.name, w.Log.With("part", "rebalancer", "bucket", w.name))
 }
 
 // verify asks all servers until everything matches the map. Copies that the moves should have deleted are deleted again.

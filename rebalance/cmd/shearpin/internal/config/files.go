@@ -231,7 +231,7 @@ func (k *checker) newNames(kept store.Store) {
 		return
 	}
 	for i, n := range k.c.nodes() {
-		missing, _ := doc.Behind([]rebalance.Node{n}, true)
+		missing, _ := doc.Diff([]rebalance.Node{n}, true)
 		if err := catalog.CheckNewName(n.Name); err != nil && len(missing) > 0 {
 			k.wrongf(fmt.Sprintf("nodes[%d].name", i), "%v", err)
 		}

@@ -203,7 +203,7 @@ func (s source) SetManifest(_ context.Context, bucket string, manifest []byte) e
 var errAskTheManager = errors.New("this bucket belongs to a cluster: make the change through the cluster's manager")
 
 func (s source) MayChange(_ context.Context, _, _, bucket string) error {
-	if !publish.Parse(s.Node.ClusterConfig(bucket), bucket).Alone {
+	if !publish.Parse(s.Node.ClusterConfig(bucket), bucket).Standalone {
 		return errAskTheManager
 	}
 	if s.Forbids != nil && s.Forbids(bucket) {

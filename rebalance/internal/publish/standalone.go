@@ -43,12 +43,12 @@ func (n StandaloneNode) Bucket(name, uuid string, vbuckets int) ([]byte, error) 
 	if err != nil {
 		return nil, err
 	}
-	out.Epoch, out.Alone, out.NodesExt = 0, true, n.services()
+	out.Epoch, out.Standalone, out.NodesExt = 0, true, n.services()
 	out.Nodes[0].Hostname = net.JoinHostPort(thisHost, strconv.Itoa(n.Management))
 	return json.Marshal(out)
 }
 
 // List returns the configuration for clients without a bucket. It also has the names of the buckets, for managers.
 func (n StandaloneNode) List(buckets []string) ([]byte, error) {
-	return json.Marshal(nodeListJSON{Revision: n.Revision, NodesExt: n.services(), Alone: buckets})
+	return json.Marshal(nodeListJSON{Revision: n.Revision, NodesExt: n.services(), Standalone: buckets})
 }
