@@ -27,3 +27,9 @@ func (c *Cluster) EditUser(ctx context.Context, name string, edit cluster.UserEd
 func (c *Cluster) RemoveUser(ctx context.Context, name string) error {
 	return c.do(ctx, func(ctx context.Context) error { return c.users.Remove(ctx, name) })
 }
+
+// RestoreUsers adds the accounts of a backup with their old passwords. It replaces users of the same names, and keeps all others. Otherwise it is like
+// [Cluster.AddUser].
+func (c *Cluster) RestoreUsers(ctx context.Context, saved cluster.SavedUsers) error {
+	return c.do(ctx, func(ctx context.Context) error { return c.users.Restore(ctx, deep.Copy(saved)) })
+}

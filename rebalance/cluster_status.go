@@ -2,9 +2,15 @@ package rebalance
 
 import (
 	"context"
+	"fmt"
 	"iter"
+	"slices"
+	"time"
 
+	"github.com/shearpin/shearpin/rebalance/internal/conditions"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/util/deep"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // Explain says where a vbucket is, what keeps it from being where it should be, and how to fix that. It changes nothing. It asks the nodes for the
@@ -71,4 +77,42 @@ func (c *Cluster) EventLog(ctx context.Context, sinceSeq uint64) ([]LoggedEvent,
 // [Cluster.EventLog]. To get new events as Go values, use [Cluster.Events].
 func (c *Cluster) FollowEventLog(ctx context.Context, sinceSeq uint64) iter.Seq[LoggedEvent] {
 	return copies(c.inspector.Log.Follow(ctx, c.root, sinceSeq))
+}
+
+// Unmet returns the reasons why the cluster is not [Healthy], [Balanced] or [Settled] now, or none if all the wanted conditions hold. Like
+// [Cluster.Status], it queries no node, so it may not show a fault of the last few seconds.
+func (c *Cluster) Unmet(ctx context.Context, wanted ...Condition) ([]Unmet, error) {
+	status, err := c.Status(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if len(wanted) == 0 || slices.ContainsFunc(wanted, func(is Condition) bool { return is != Healthy && is != Balanced && is != Settled }) {
+		return nil, fmt.Errorf("%w: the conditions are %q, must be one or more of Healthy, Balanced and Settled", ErrInvalidSetting, wanted)
+	}
+	return conditions.Unmet(status, wanted...), nil
+}
+
+// Await waits until [Cluster.Unmet] finds nothing. With [Settled], that has to stay so for 6 s, which is long enough for an earlier fault to show. If
+// ctx ends first, the error is an *[UnmetError] with the reasons. Await starts nothing: only a rebalance makes a cluster balanced.
+func (c *Cluster) Await(ctx context.Context, wanted ...Condition) error {
+	return c.do(ctx, func(ctx context.Context) error {
+		return conditions.Await(ctx, slices.Contains(wanted, Settled), func(ctx context.Context) ([]Unmet, error) { return c.Unmet(ctx, wanted...) })
+	})
+}
+
+const engineLogTimeout = 8 * time.Second
+
+// EngineLog returns the end of the log of a node's engine: the entries in its last size bytes, or in the last 2 MiB if that is less. What the
+// engine has marked as user data is hidden. If the node has no agent, or its agent is too old or finds no log in [AgentConfig].EngineFolder, absent
+// says so. EngineLog waits a few seconds at most.
+func (c *Cluster) EngineLog(ctx context.Context, node string, size int) (text, absent string, err error) {
+	tail, err := ask(ctx, c, func(ctx context.Context) (wire.LogTail, error) {
+		if _, known := c.members.Endpoint(node); !known {
+			return wire.LogTail{}, fmt.Errorf("%w: %q", ErrUnknownNode, node)
+		}
+		return workercmd.WithTimeout(ctx, engineLogTimeout, func(ctx context.Context) (wire.LogTail, error) {
+			return c.router.Remote.EngineLog(ctx, node, size)
+		})
+	})
+	return tail.Text, tail.Absent, err
 }
