@@ -14,29 +14,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/supervisor"
 )
-
-// reopened is the cluster opened again on its store, with these nodes in the configuration.
-func (i *interrupted) reopened(nodes ...Node) error {
-	i.close()
-	config, err := settings.Check(Config{Store: i.store, Nodes: nodes, JanitorInterval: 24 * time.Hour, Retry: i.retry})
-	require.NoError(i.t, err)
-	buckets, err := store.NewBuckets(i.t.Context(), i.store)
-	require.NoError(i.t, err)
-	cluster, err := newCluster(config, buckets, i.world.network).start(i.t.Context())
-	if err == nil {
-		i.cluster = cluster
-		synctest.Wait() // for the replications to start again
-	}
-	return err
-}
-
-func (i *interrupted) members() []Member {
-	members, err := i.cluster.Members(i.t.Context())
-	require.NoError(i.t, err)
-	return members
-}
 
 func activeMember(node Node) Member { return Member{Node: node, Membership: Active} }
 
@@ -183,5 +163,124 @@ func TestAMemberThatWasNotForgottenIsStartedAgain(t *testing.T) {
 		require.NoError(t, env.nodes.Workers.Start(t.Context(), "orders", []string{"n0"}))
 		require.NotNil(t, env.router.Worker("orders", "n0"))
 		require.NoError(t, i.janitor().Problem())
+	})
+}
+
+func TestNodesAreAddedOnce(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		require.NoError(t, i.cluster.AddNode(t.Context(), fakeNodeNamed(3)), "the same again")
+		require.Error(t, i.cluster.AddNode(t.Context(), Node{Name: "n3", Addr: "127.0.0.1:1"}), "another of its name")
+		require.Error(t, i.cluster.AddNode(t.Context(), Node{Name: "n4"}))
+		require.ErrorContains(t, i.cluster.AddNode(t.Context(), Node{Name: "n 4", Addr: "127.0.0.1:1"}), "blanks")
+		assert.Len(t, i.cluster.Nodes(), 4)
+		_, err := i.cluster.Rebalance(t.Context(), Request{Keep: []string{"n9"}})
+		require.ErrorIs(t, err, ErrUnknownNode)
+	})
+}
+
+// A node is there when it answers and its copies are in place, not before.
+func TestANodeIsAwaited(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		await := func(limit time.Duration) error {
+			ctx, cancel := context.WithTimeout(t.Context(), limit)
+			defer cancel()
+			return i.cluster.AwaitNode(ctx, "n1")
+		}
+		require.NoError(t, await(time.Second))
+		require.ErrorIs(t, i.cluster.AwaitNode(t.Context(), "n9"), ErrUnknownNode)
+
+		i.world.setDown("n1", true)
+		err := await(10 * time.Second)
+		var unready *NodeNotReadyError
+		require.ErrorAs(t, err, &unready)
+		require.ErrorIs(t, err, errDown)
+
+		i.world.setDown("n1", false)
+		i.world.restart("n1")
+		synctest.Wait()
+		began := time.Now()
+		require.NoError(t, await(time.Minute), "the janitor brings its copies back")
+		assert.Less(t, time.Since(began), 30*time.Second)
+
+		i.world.mu.Lock()
+		for _, c := range i.world.nodes["n1"].copies {
+			c.state = 0
+		}
+		i.world.mu.Unlock()
+		require.ErrorContains(t, await(time.Second), `of its`)
+		i.janitor()
+	})
+}
+
+// The engine of a node whose name is refused must not be told that it is ours.
+func TestANameWithABlankIsRefusedBeforeAnythingElse(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		named := &fakeNode{copies: map[uint16]*fakeCopy{}}
+		i.world.mu.Lock()
+		i.world.nodes["n 4"] = named
+		i.world.mu.Unlock()
+		require.ErrorContains(t, i.cluster.AddNode(t.Context(), Node{Name: "n 4", Addr: "127.0.0.1:1"}), "blanks")
+		i.world.mu.Lock()
+		defer i.world.mu.Unlock()
+		assert.Empty(t, named.list)
+	})
+}
+
+func TestNobodyAwaitsANodeOfAClosedCluster(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		i.world.setDown("n1", true)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+		ended := make(chan error, 1)
+		go func() { ended <- i.cluster.AwaitNode(ctx, "n1") }()
+		synctest.Wait()
+		began := time.Now()
+		i.close()
+		require.ErrorIs(t, <-ended, ErrClosed)
+		assert.Less(t, time.Since(began), time.Minute)
+	})
+}
+
+// A node that weighs three times as much gets three times as many copies: of a new bucket, and when it joins.
+func TestNodesGetCopiesByTheirWeight(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		i := &interrupted{t: t, world: newFakeWorld(2), store: store.NewMemory()}
+		i.open(1)
+		defer i.close()
+		heavy := fakeNodeNamed(1)
+		heavy.Weight = 3
+		require.NoError(t, i.cluster.AddNode(t.Context(), heavy))
+		require.NoError(t, i.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders", VBuckets: 16}))
+		m, err := i.cluster.Map(t.Context(), "orders")
+		require.NoError(t, err)
+		assert.Equal(t, map[string]int{"n0": 4, "n1": 12}, actives(m))
+
+		plan, err := i.cluster.Plan(t.Context(), Request{})
+		require.NoError(t, err)
+		assert.Empty(t, plan.Buckets[0].Moves)
+		assert.Equal(t, []PlannedNode{{Name: "n0"}, {Name: "n1", Weight: 3}}, plan.Nodes)
+		plan.Nodes[1].Weight = 2
+		_, err = i.cluster.Rebalance(t.Context(), Request{Plan: plan})
+		var changed *PlanChangedError
+		require.ErrorAs(t, err, &changed)
+		assert.Equal(t, `node "n1" has weight 3, had 2`, changed.What)
+	})
+}
+
+func actives(m vbmap.Map) map[string]int {
+	count := map[string]int{}
+	for _, chain := range m {
+		count[chain.Active()]++
+	}
+	return count
+}
+
+func TestAWeightOutOfRangeIsRefused(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		for _, weight := range []int{-1, vbmap.MaxWeight + 1} {
+			node := fakeNodeNamed(3)
+			node.Weight = weight
+			require.ErrorContains(t, i.cluster.AddNode(t.Context(), node), "must be 0 to 1048576")
+		}
 	})
 }

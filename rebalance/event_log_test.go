@@ -3,6 +3,7 @@ package rebalance
 import (
 	"context"
 	"encoding/json"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -211,5 +212,21 @@ func TestLoggedEventsTravel(t *testing.T) {
 		assert.True(t, at.Equal(again.At))
 		again.At = at
 		assert.Equal(t, e, again)
+	}
+}
+
+// The events in docs/monitoring.md are as the log writes them.
+func TestTheDocumentedEvents(t *testing.T) {
+	page, err := os.ReadFile("../docs/monitoring.md")
+	require.NoError(t, err)
+	_, block, _ := strings.Cut(string(page), "```json\n")
+	block, _, _ = strings.Cut(block, "```")
+	require.NotEmpty(t, block)
+	for line := range strings.Lines(block) {
+		var e LoggedEvent
+		require.NoError(t, json.Unmarshal([]byte(line), &e), line)
+		text, err := json.Marshal(e)
+		require.NoError(t, err)
+		assert.Equal(t, strings.TrimSpace(line), string(text))
 	}
 }

@@ -54,26 +54,6 @@ func effectOf(report *FailoverReport) (effects []BucketFailover) {
 
 func giveUp(names ...string) FailoverRequest { return FailoverRequest{Nodes: names} }
 
-// signal is a channel that is closed when somebody says so, the first time.
-func signal() (reached chan struct{}, reach func()) {
-	reached = make(chan struct{})
-	return reached, sync.OnceFunc(func() { close(reached) })
-}
-
-// requireServed checks that the actives are where the map says, that the nodes that are given up have no part in it, and
-// that nothing is lost.
-func (i *interrupted) requireServed(without ...string) {
-	i.t.Helper()
-	for vb, chain := range i.chains() {
-		for _, node := range without {
-			require.NotContains(i.t, chain, node)
-		}
-		require.Equal(i.t, mcbp.VBucketActive, i.world.nodes[chain.Active()].copies[uint16(vb)].state, "vb %d", vb)
-	}
-	require.Equal(i.t, i.before, i.world.data())
-	require.Empty(i.t, i.world.wrong)
-}
-
 func TestANodeIsFailedOver(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		before := i.chains()
@@ -408,5 +388,97 @@ func TestAFailoverClosesStreamsBeforeItSetsStates(t *testing.T) {
 		require.GreaterOrEqual(t, closed, 0)
 		assert.Less(t, closed, set, "%v", ops())
 		i.requireServed("n0")
+	})
+}
+
+// A manager that dies between the rebalance and the failover, or in the failover, goes on with that when it is opened again.
+func TestAFailoverIsGoneOnWithAfterACrash(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		i.world.giveUp("n0")
+		reached, reach := signal()
+		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+			if op.What == "state active" {
+				reach()
+				<-ctx.Done()
+				return context.Cause(ctx)
+			}
+			return nil
+		})
+		failed := make(chan error, 1)
+		go func() {
+			_, err := i.cluster.Failover(context.Background(), giveUp("n0"))
+			failed <- err
+		}()
+		<-reached
+		i.close()
+		require.Error(t, <-failed)
+		i.world.setGate(nil)
+		require.NoError(t, i.reopened())
+		synctest.Wait()
+		state, err := i.cluster.State(t.Context())
+		require.NoError(t, err)
+		assert.Equal(t, Idle, state)
+		i.requireServed("n0")
+		doc, _, err := i.cluster.members.Read(t.Context())
+		require.NoError(t, err)
+		assert.Nil(t, doc.Failover)
+	})
+}
+
+// What was refused is forgotten: the next rebalance is the one that was asked for, and whoever asked hears of its end.
+func TestARebalanceThatAFailoverRefusedIsForgotten(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		promoting, tried := make(chan struct{}), make(chan struct{})
+		promote := sync.OnceFunc(func() { close(promoting) })
+		i.world.setGate(func(_ context.Context, op fakeOp) error {
+			if op.What == "state active" {
+				promote()
+				<-tried
+			}
+			return nil
+		})
+		var failover sync.WaitGroup
+		failover.Go(func() { i.failOver(giveUp("n0")) })
+		<-promoting
+		_, err := i.cluster.Rebalance(t.Context(), Request{Keep: []string{"n1", "n2"}})
+		require.ErrorIs(t, err, ErrFailoverRunning)
+		close(tried)
+		failover.Wait()
+
+		run, err := i.cluster.Rebalance(t.Context(), Request{Keep: []string{"n1", "n2", "n3"}})
+		require.NoError(t, err)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+		report, err := run.Wait(ctx)
+		require.NoError(t, err)
+		assert.Equal(t, run.ID(), report.ID)
+		assert.Equal(t, Complete, report.Outcome, "%v", report.Err)
+		assert.Contains(t, i.chains().Nodes(), "n3")
+	})
+}
+
+func TestNothingIsCreatedNorPlannedDuringAFailover(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		promoting, letGo := i.holdAt("state active")
+		failed := make(chan *FailoverReport, 1)
+		go func() { failed <- i.failOver(giveUp("n0")) }()
+		<-promoting
+		assert.ErrorIs(t, i.cluster.CreateBucket(t.Context(), BucketConfig{Name: "another", VBuckets: 4}), ErrFailoverRunning)
+		_, err := i.cluster.Plan(t.Context(), Request{})
+		assert.ErrorIs(t, err, ErrFailoverRunning)
+		letGo()
+		require.NoError(t, (<-failed).Err)
+		i.requireServed("n0")
+	})
+}
+
+func TestAutomaticFailoverNeedsAgents(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		watch := AutoFailoverSettings{Mode: AutoFailoverWatch, After: 30, MaxNodes: 1}
+		require.ErrorContains(t, i.cluster.SetAutoFailover(t.Context(), watch), "needs an agent on every node")
+		watch.After = 0.5
+		require.ErrorContains(t, i.cluster.SetAutoFailover(t.Context(), watch), "after 500ms, must be 1s to 1h")
+		require.NoError(t, i.cluster.SetAutoFailover(t.Context(), AutoFailoverSettings{Mode: AutoFailoverOff}))
+		assert.Equal(t, AutoFailover{AutoFailoverSettings: AutoFailoverSettings{Mode: AutoFailoverOff}}, i.cluster.AutoFailover())
 	})
 }

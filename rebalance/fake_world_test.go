@@ -773,3 +773,43 @@ func (k *fakeKV) Stats(ctx context.Context, group string, each func(key, value s
 	each(fmt.Sprintf("vb_%d:digest", vb), fmt.Sprintf("digest of %d, wrong %v", c.high, c.wrong))
 	return nil
 }
+
+// kill is the end of a node's engine without a word, and its next start: it has lost the last documents of some vbuckets, and takes itself
+// for the active of those that its disk calls so.
+func (w *fakeWorld) kill(node string, lost map[uint16]uint64, active ...uint16) {
+	w.mu.Lock()
+	for vb, c := range w.nodes[node].copies {
+		c.high -= lost[vb]
+		if slices.Contains(active, vb) {
+			c.state = mcbp.VBucketActive
+		}
+		if c.state == mcbp.VBucketActive {
+			c.log = slices.DeleteFunc(c.log, func(e kv.FailoverEntry) bool { return e.Seqno > c.high })
+			w.branch(c)
+		}
+	}
+	w.mu.Unlock()
+	w.restart(node)
+}
+
+// writeTo is a client that has found the new active of a vbucket before the map names it.
+func (w *fakeWorld) writeTo(node string, vb uint16, documents uint64) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.nodes[node].copies[vb].high += documents
+}
+
+// activeOf is the node whose copy is active, empty if there is none or if there are several.
+func (w *fakeWorld) activeOf(vb uint16) (active string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for name, n := range w.nodes {
+		if c := n.copies[vb]; c != nil && c.state == mcbp.VBucketActive {
+			if active != "" {
+				return ""
+			}
+			active = name
+		}
+	}
+	return active
+}

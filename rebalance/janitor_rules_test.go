@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
@@ -423,5 +424,105 @@ func TestRule_an_active_that_goes_on_is_not_behind(t *testing.T) {
 		require.NoError(t, report.Problem())
 		assert.Zero(t, report.Fixes())
 		assert.Empty(t, changesOf(done()))
+	})
+}
+
+// A node that does not answer holds up only the vbuckets that depend on it.
+func TestRule_repairs_what_it_can(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		m := i.chains()
+		silent := m[0].Active()
+		for vb, chain := range m {
+			i.world.replications[chain[1]].set(uint16(vb), "")
+		}
+		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+			if op.Node == silent {
+				<-ctx.Done()
+				return context.Cause(ctx)
+			}
+			return nil
+		})
+		report := i.janitor()
+		require.Error(t, report.Problem())
+		for vb, chain := range m {
+			held := report.Buckets[0].Held[uint16(vb)]
+			if chain.Contains(silent) {
+				var waiting *WaitingForNodes
+				require.ErrorAs(t, held, &waiting)
+				assert.Equal(t, []string{silent}, waiting.Nodes)
+			} else {
+				require.NoError(t, held)
+				assert.Equal(t, chain.Active(), i.world.replications[chain[1]].stream(uint16(vb)))
+			}
+		}
+		i.world.setGate(nil)
+		require.NoError(t, i.janitor().Problem())
+	})
+}
+
+// A takeover that cannot be fenced makes its vbucket unknown: nobody touches it.
+func TestRule_unfenced_is_unknown(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		m := i.chains()
+		node := m[0][1]
+		i.damage(m[0].Active(), 0, mcbp.VBucketDead)
+		i.world.setGate(func(_ context.Context, op fakeOp) error {
+			if op.What == "prepare" && op.Node == node {
+				return &dcp.UnfencedError{VBs: []uint16{0}, Err: errInjected}
+			}
+			return nil
+		})
+		report := i.janitor()
+		var unknown *UnknownVBucket
+		require.ErrorAs(t, report.Buckets[0].Held[0], &unknown)
+		assert.Equal(t, []string{node}, unknown.Nodes)
+		i.world.setGate(nil)
+		require.NoError(t, i.janitor().Problem())
+		assert.Equal(t, i.before, i.world.data())
+	})
+}
+
+// A lost replication is a reason for the janitor; many at once are one.
+func TestRule_runs_after_a_lost_link(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		runs := i.cluster.JanitorRuns()
+		for _, consumer := range []string{"n1", "n2"} {
+			i.cluster.ReplicationEvents().Publish(dcp.ReplicationCrashed{
+				Link: dcp.Replication{Bucket: "orders", Producer: "n0", Consumer: consumer}, Reason: errInjected,
+			})
+		}
+		require.NoError(t, after(t.Context(), 2*time.Second))
+		synctest.Wait()
+		assert.Equal(t, runs+1, i.cluster.JanitorRuns())
+	})
+}
+
+// Differs: where the first phase fails, the second does not happen; elsewhere it does.
+func TestOrder_opens_after_first_phase(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		m := i.chains()
+		broken := m[0].Active()
+		i.damage(broken, 0, mcbp.VBucketDead)
+		for vb, chain := range m {
+			i.world.replications[chain[1]].set(uint16(vb), "")
+		}
+		var opened []uint16
+		i.world.setGate(func(_ context.Context, op fakeOp) error {
+			i.world.mu.Lock()
+			defer i.world.mu.Unlock()
+			switch {
+			case op.Node == broken && op.What == "state active":
+				return errInjected
+			case op.What == "open":
+				opened = append(opened, op.VB)
+			}
+			return nil
+		})
+		report := i.janitor()
+		require.ErrorContains(t, report.Problem(), errInjected.Error())
+		assert.NotEmpty(t, opened)
+		for _, vb := range opened {
+			assert.NotContains(t, m[vb], broken)
+		}
 	})
 }

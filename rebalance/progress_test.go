@@ -3,7 +3,6 @@ package rebalance
 import (
 	"context"
 	"fmt"
-	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -11,8 +10,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/shearpin/shearpin/rebalance/internal/progress"
-	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/support/progresstest"
@@ -193,112 +190,6 @@ func TestACopyThatGetsFurtherIsAnAdvance(t *testing.T) {
 			_, stuck := (<-news.C()).(RebalanceStuck)
 			assert.False(t, stuck)
 		}
-	})
-}
-
-// The report says what became of each vbucket, and who took part.
-func TestTheReportOfARebalance(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		i := newInterrupted(t, 8)
-		defer i.close()
-		before, err := i.cluster.Map(t.Context(), "orders")
-		require.NoError(t, err)
-		i.world.setGate(func(ctx context.Context, op fakeOp) error { return after(ctx, 10*time.Millisecond) })
-		report, err := i.start().Wait(t.Context())
-		require.NoError(t, err)
-		require.NoError(t, report.Err)
-		now, err := i.cluster.Map(t.Context(), "orders")
-		require.NoError(t, err)
-
-		assert.Equal(t, SwapRebalance, report.Type)
-		assert.Equal(t, []string{"n3"}, report.NodesAdded)
-		assert.Equal(t, []string{"n0"}, report.NodesRemoved)
-		assert.Equal(t, ReportNodes{
-			Active: []string{"n0", "n1", "n2"}, Keep: []string{"n1", "n2", "n3"}, Eject: []string{"n0"}, Failed: []string{}, Delta: []string{},
-		}, report.Nodes)
-		assert.Contains(t, report.Message, fmt.Sprintf("Rebalance completed: %d of %d moves in ", report.Moves, report.MovesPlanned))
-		assert.InDelta(t, 1, report.Fraction, 0)
-		assert.InDelta(t, float64(progress.Took(report.Started, report.Ended)), float64(report.Took), 1e-9)
-		require.Len(t, report.Buckets, 1)
-		b := report.Buckets[0]
-		require.Len(t, b.VBuckets, b.MovesPlanned)
-		assert.Equal(t, b.Moves, b.Move.Count)
-		for _, v := range b.VBuckets {
-			assert.Equal(t, MoveDone, v.Outcome)
-			assert.Equal(t, before[v.VB], v.Before)
-			assert.Equal(t, now[v.VB], v.After)
-			assert.Empty(t, v.Cause)
-			assert.Positive(t, v.Took)
-			var sum Seconds
-			for n, s := range v.Steps {
-				if n > 0 {
-					assert.WithinDuration(t, v.Steps[n-1].Started.Add(v.Steps[n-1].Took.Duration()), s.Started, time.Microsecond)
-				}
-				sum += s.Took
-			}
-			assert.InDelta(t, float64(v.Took), float64(sum), 1e-6)
-			assert.Equal(t, StepDelete == v.Steps[len(v.Steps)-1].Step, slices.Contains(v.Before, "n0") || len(lists.Exclude(v.Before, v.After...)) > 0)
-		}
-		assert.Equal(t, b.Moves, b.Steps[StepCommit].Count)
-		summary := b.Steps[StepBackfill]
-		assert.InDelta(t, float64(summary.Total)/float64(summary.Count), float64(summary.Average), 1e-9)
-		assert.GreaterOrEqual(t, summary.Longest, summary.Average)
-
-		reports, err := i.cluster.Reports(t.Context())
-		require.NoError(t, err)
-		assert.Equal(t, *report, reports[0])
-		status, err := i.cluster.Status(t.Context())
-		require.NoError(t, err)
-		brief := status.LastReport
-		assert.Empty(t, brief.Buckets[0].VBuckets)
-		assert.Equal(t, len(b.VBuckets), brief.Buckets[0].Omitted)
-		assert.NotEmpty(t, reports[0].Buckets[0].VBuckets, "the brief one is a copy")
-	})
-}
-
-// A report of a failure names the move that failed, and what became of the others.
-func TestTheReportOfAFailure(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		i := newInterrupted(t, 8)
-		defer i.close()
-		var held, broken []uint16
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
-			if op.What != "takeover" {
-				return nil
-			}
-			i.world.mu.Lock()
-			first, second := len(held) == 0, len(broken) == 0
-			if first {
-				held = append(held, op.VB)
-			} else if second {
-				broken = append(broken, op.VB)
-			}
-			i.world.mu.Unlock()
-			if first {
-				return after(ctx, time.Minute)
-			}
-			if second {
-				_ = after(ctx, time.Second)
-				return errInjected
-			}
-			return nil
-		})
-		report, err := i.start().Wait(t.Context())
-		require.NoError(t, err)
-		require.Equal(t, Failed, report.Outcome)
-		assert.Contains(t, report.Message, "Rebalance failed after ")
-		assert.Contains(t, report.Message, fmt.Sprintf("move of vb %d", broken[0]))
-		outcomes := map[MoveOutcome][]uint16{}
-		for _, v := range report.Buckets[0].VBuckets {
-			outcomes[v.Outcome] = append(outcomes[v.Outcome], v.VB)
-			if v.VB == broken[0] {
-				assert.Equal(t, report.Cause[1:], v.Cause)
-				assert.Equal(t, StepTakeover, v.Steps[len(v.Steps)-1].Step)
-			}
-		}
-		assert.Equal(t, broken, outcomes[MoveFailed])
-		assert.Equal(t, held, outcomes[MoveUnfinished])
-		assert.Len(t, outcomes[MoveDone], report.Moves)
 	})
 }
 

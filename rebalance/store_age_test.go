@@ -1,262 +1,133 @@
-//go:build long
-
-package rebalance_test
+package rebalance
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
-	"errors"
-	"net"
 	"slices"
-	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/shearpin/shearpin/dcp/kv"
-	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// aged is three nodes that have three revisions of a map, and a copy of the store from before all of them. n2 has the newest.
-type aged struct {
-	t     *testing.T
-	named []func(name string) rebalance.Node
-	copy  []byte
-	// newest is the map as it was last.
-	newest vbmap.Map
-}
-
-func (a *aged) nodes() (nodes []rebalance.Node) {
-	for i, named := range a.named {
-		nodes = append(nodes, named([]string{"n0", "n1", "n2"}[i]))
+// agedStore is what is known of the age of a store with the bucket orders, over fake nodes, and the guard that asks for it.
+func agedStore(t *testing.T, world *fakeWorld, connect engineconn.Dial) (*nodes.StoreAge, *nodes.Guard) {
+	memory := store.NewMemory()
+	buckets, err := store.NewBuckets(t.Context(), memory)
+	require.NoError(t, err)
+	config := Config{Store: memory}
+	for name := range world.nodes {
+		config.Nodes = append(config.Nodes, Node{Name: name, Addr: name + ":11210"})
 	}
-	return nodes
+	_, err = buckets.Create(t.Context(), store.BucketDoc{Name: "orders", UUID: "1", VBuckets: 1, Servers: []string{"n0"}, Map: vbmap.Map{{"n0"}}})
+	require.NoError(t, err)
+	n := nodes.New(&nodes.Nodes{Buckets: buckets, Members: catalog.NewMembers(config), Store: memory, Limits: &Limits{Query: time.Second}}, enginecmd.NewEngines(connect, func(string) string { return "" }).Send)
+	return n.Age, n.Guard
 }
 
-func newAged(t *testing.T) *aged {
-	a := &aged{t: t, named: []func(string) rebalance.Node{engine(t), engine(t), engine(t)}}
-	cluster, err := rebalance.Open(t.Context(), rebalance.Config{Name: "shop", Nodes: a.nodes()[:2]})
-	require.NoError(t, err)
-	require.NoError(t, cluster.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 1}))
-	var text bytes.Buffer
-	require.NoError(t, cluster.Backup(t.Context(), &text))
-	a.copy = text.Bytes()
-
-	require.NoError(t, cluster.AddNode(t.Context(), a.nodes()[2]))
-	run, err := cluster.Rebalance(t.Context(), rebalance.Request{})
-	require.NoError(t, err)
-	report, err := run.Wait(t.Context())
-	require.NoError(t, err)
-	require.NoError(t, report.Err)
-	a.newest, err = cluster.Map(t.Context(), "orders")
-	require.NoError(t, err)
-	require.NoError(t, cluster.Close(t.Context()))
-	return a
+// Whoever looks at a new bucket while the janitor compares its copies does not undo that.
+func TestACheckOfAStoresAgeKeepsWhatWasComparedMeanwhile(t *testing.T) {
+	world := newFakeWorld(1)
+	var age *nodes.StoreAge
+	age, guard := agedStore(t, world, func(node, bucket string) (engineconn.KV, error) {
+		age.Trust("orders", "n0")
+		return world.connect(node, bucket)
+	})
+	require.NoError(t, age.Check(t.Context(), "orders"))
+	assert.NoError(t, guard.Problem(nodes.Change, "orders", ""))
 }
 
-// states are those of all vbuckets of all nodes, to see that nobody has touched them.
-func (a *aged) states() (states []map[uint16]kv.VBucketInfo) {
-	for _, node := range a.nodes() {
-		client, err := kv.Connect(a.t.Context(), kv.Endpoint{Node: node.Name, Addr: node.Addr}, "orders")
-		require.NoError(a.t, err)
-		infos, err := client.VBuckets(a.t.Context())
-		require.NoError(a.t, err)
-		require.NoError(a.t, client.Close())
-		states = append(states, infos)
-	}
-	return states
+// newer gives a node a map that is newer than the store.
+func newer(t *testing.T, world *fakeWorld, node string) {
+	client, err := world.connect(node, "orders")
+	require.NoError(t, err)
+	require.NoError(t, client.SetClusterConfig(t.Context(), "orders", 9, 9, []byte(`{"name":"orders","uuid":"1","rev":9,"revEpoch":9}`)))
 }
 
-// store is one that was made from the copy, or raw, as one that somebody has copied as a file.
-func (a *aged) store(raw bool) store.Store {
-	s := store.NewMemory()
-	a.t.Cleanup(func() { assert.NoError(a.t, s.Close()) })
-	require.NoError(a.t, store.Restore(a.t.Context(), bytes.NewReader(a.copy), s))
-	if raw {
-		for key, value := range map[string]string{"generation": "1", "copied": "{}"} {
-			_, revision, err := s.Get(a.t.Context(), key)
-			require.NoError(a.t, err)
-			_, err = s.CompareAndSet(a.t.Context(), key, []byte(value), revision)
-			require.NoError(a.t, err)
+func TestSilentNodesDoNotConfirmAStore(t *testing.T) {
+	world := newFakeWorld(2)
+	newer(t, world, "n1")
+	age, guard := agedStore(t, world, world.connect)
+	var older *StoreOlderError
+
+	world.setDown("n0", true)
+	world.setDown("n1", true)
+	require.ErrorIs(t, age.Check(t.Context(), "orders"), nodes.ErrNobodyAnswered)
+	require.ErrorIs(t, guard.Pass(t.Context(), nodes.Change, "orders", ""), nodes.ErrNobodyAnswered)
+
+	world.setDown("n1", false)
+	require.ErrorAs(t, age.Check(t.Context(), "orders"), &older)
+	world.setDown("n0", false)
+	world.setDown("n1", true)
+	require.ErrorAs(t, age.Check(t.Context(), "orders"), &older, "silence takes nothing back")
+}
+
+func TestANodeIsAskedForItsMapBeforeItGetsOurs(t *testing.T) {
+	world := newFakeWorld(2)
+	newer(t, world, "n1")
+	age, guard := agedStore(t, world, world.connect)
+	world.setDown("n1", true)
+	require.NoError(t, age.Check(t.Context(), "orders"))
+	age.Trust("orders", "n0") // the janitor has compared the copies of n0
+	require.NoError(t, guard.ForPublisher().Map(t.Context(), "orders", "n0"))
+
+	world.setDown("n1", false)
+	var older *StoreOlderError
+	require.ErrorAs(t, guard.ForPublisher().Map(t.Context(), "orders", "n1"), &older)
+	require.ErrorAs(t, guard.ForPublisher().Map(t.Context(), "orders", "n0"), &older)
+}
+
+// Members that are no servers may have copies from after the store was copied. Only opening the bucket there shows them.
+func TestANodeThatHasNoCopiesDoesNotKeepTheBucket(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		i.close()
+		for _, node := range []string{"n0", "n1", "n2", "n3"} {
+			i.world.restart(node)
 		}
-	}
-	return s
+		ops := i.journal()
+		i.open(3)
+		require.NoError(t, i.janitor().Problem())
+		created := slices.ContainsFunc(ops(), func(op fakeOp) bool { return op.Node == "n3" && op.What == "create bucket" })
+		assert.True(t, created, "it was looked at")
+		i.world.mu.Lock()
+		defer i.world.mu.Unlock()
+		assert.False(t, i.world.nodes["n3"].exists)
+		assert.True(t, i.world.nodes["n0"].exists)
+	})
 }
 
-func TestAManagerWithAnOlderStoreKeepsItsHandsOffTheBucket(t *testing.T) {
-	for name, raw := range map[string]bool{"a copy of the file": true, "a restored backup": false} {
-		t.Run(name, func(t *testing.T) {
-			a := newAged(t)
-			before := a.states()
-			cluster := managed(t, rebalance.Config{Store: a.store(raw), Nodes: a.nodes()})
-			report, err := cluster.Janitor(t.Context())
-			require.NoError(t, err)
-			var older *rebalance.StoreOlderError
-			require.ErrorAs(t, report.Problem(), &older)
-			assert.True(t, older.Published.Newer(older.Stored))
-			_, err = cluster.Failover(t.Context(), rebalance.FailoverRequest{Nodes: []string{"n0"}})
-			require.ErrorAs(t, err, &older)
-			run, err := cluster.Rebalance(t.Context(), rebalance.Request{})
-			require.NoError(t, err)
-			refused, err := run.Wait(t.Context())
-			require.NoError(t, err)
-			require.ErrorAs(t, refused.Err, &older)
-			status, err := cluster.Status(t.Context())
-			require.NoError(t, err)
-			assert.Contains(t, status.Buckets[0].Hold, "shearpin buckets adopt orders")
-			assert.Equal(t, before, a.states())
-
-			a.adopted(cluster)
+// The restart of a node breaks off the janitor. Its next run finds the bucket that the first one has opened.
+func TestALookThatIsBrokenOffLeavesNoBucket(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		i.close()
+		for _, node := range []string{"n0", "n1", "n2", "n3"} {
+			i.world.restart(node)
+		}
+		ended := make(chan error, 10)
+		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+			if op.Node != "n3" || op.What != "query" {
+				return nil
+			}
+			<-ctx.Done()
+			ended <- ctx.Err()
+			return ctx.Err()
 		})
-	}
-}
-
-// adopted has the newest map taken, and checks that it is in force.
-func (a *aged) adopted(cluster *rebalance.Cluster) {
-	a.t.Helper()
-	require.NoError(a.t, cluster.Adopt(a.t.Context(), "orders"))
-	report, err := cluster.Janitor(a.t.Context())
-	require.NoError(a.t, err)
-	require.NoError(a.t, report.Problem())
-	chains, err := cluster.Map(a.t.Context(), "orders")
-	require.NoError(a.t, err)
-	assert.Equal(a.t, a.newest, chains)
-	run, err := cluster.Rebalance(a.t.Context(), rebalance.Request{Keep: []string{"n0", "n1"}})
-	require.NoError(a.t, err)
-	done, err := run.Wait(a.t.Context())
-	require.NoError(a.t, err)
-	require.NoError(a.t, done.Err)
-}
-
-func TestABucketIsAdoptedAfterTheStoreWasLost(t *testing.T) {
-	a := newAged(t)
-	cluster := managed(t, rebalance.Config{Name: "shop", Nodes: a.nodes()})
-	var taken *rebalance.BucketTakenError
-	require.ErrorAs(t, cluster.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 1}), &taken)
-	require.ErrorIs(t, cluster.Adopt(t.Context(), "invoices"), rebalance.ErrNoPublishedMap)
-	a.adopted(cluster)
-}
-
-// republish gives a node the map that it has once more, as one that is older by some revisions and has another first chain.
-func republish(t *testing.T, node rebalance.Node, older float64) {
-	t.Helper()
-	client, err := kv.Connect(t.Context(), kv.Endpoint{Node: node.Name, Addr: node.Addr}, "orders")
-	require.NoError(t, err)
-	defer client.Close()
-	text, err := client.ClusterConfig(t.Context())
-	require.NoError(t, err)
-	var config struct {
-		Revision float64 `json:"rev"`
-		Table    struct {
-			Map [][]int `json:"vBucketMap"`
-		} `json:"vBucketServerMap"`
-	}
-	var whole map[string]any
-	require.NoError(t, json.Unmarshal(text, &config))
-	require.NoError(t, json.Unmarshal(text, &whole))
-	slices.Reverse(config.Table.Map[0])
-	whole["rev"] = config.Revision - older
-	whole["vBucketServerMap"].(map[string]any)["vBucketMap"] = config.Table.Map //nolint:forcetypeassert // it was read just now
-	text, err = json.Marshal(whole)
-	require.NoError(t, err)
-	require.NoError(t, client.SetClusterConfig(t.Context(), "orders", 1, int64(config.Revision-older), text))
-}
-
-// Three nodes have three revisions, and the one with the newest is down at first.
-func TestTheNewestMapIsWaitedForWhenABucketIsAdopted(t *testing.T) {
-	a := newAged(t)
-	republish(t, a.nodes()[0], 2)
-	republish(t, a.nodes()[1], 1)
-	down := new(atomic.Bool)
-	down.Store(true)
-	cluster := managed(t, rebalance.Config{Store: a.store(true), Nodes: a.nodes(), Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
-		if down.Load() && addr == a.nodes()[2].Addr {
-			return nil, errors.New("no route to host")
-		}
-		return (&net.Dialer{}).DialContext(ctx, network, addr)
-	}})
-	report, err := cluster.Janitor(t.Context())
-	require.NoError(t, err)
-	var older *rebalance.StoreOlderError
-	require.ErrorAs(t, report.Problem(), &older)
-	assert.Equal(t, "n1", older.Node, "the newest of those that answer")
-	var incomplete *rebalance.AdoptIncompleteError
-	require.ErrorAs(t, cluster.Adopt(t.Context(), "orders"), &incomplete)
-	assert.Equal(t, []string{"n2"}, incomplete.Nodes)
-
-	down.Store(false)
-	report, err = cluster.Janitor(t.Context())
-	require.NoError(t, err)
-	require.ErrorAs(t, report.Problem(), &older)
-	assert.Equal(t, "n2", older.Node)
-	a.adopted(cluster)
-}
-
-// A node that was given up for the adoption, and returns, would otherwise stay active of what others are active of by then.
-func TestANodeThatABucketWasAdoptedWithoutCanReturn(t *testing.T) {
-	for name, lost := range map[string]bool{"an older store": false, "a lost store": true} {
-		t.Run(name, func(t *testing.T) {
-			a := newAged(t)
-			config := rebalance.Config{Nodes: a.nodes()}
-			if !lost {
-				config.Store = a.store(true)
-			}
-			down := new(atomic.Bool)
-			config.Dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
-				if down.Load() && addr == a.nodes()[2].Addr {
-					return nil, errors.New("no route to host")
-				}
-				return (&net.Dialer{}).DialContext(ctx, network, addr)
-			}
-			down.Store(true)
-			cluster := managed(t, config)
-			_, err := cluster.Janitor(t.Context())
-			require.NoError(t, err)
-			require.NoError(t, cluster.Adopt(t.Context(), "orders", rebalance.AdoptWithout("n2")))
-
-			down.Store(false)
-			_, err = cluster.Janitor(t.Context())
-			require.NoError(t, err)
-			status, err := cluster.Status(t.Context())
-			require.NoError(t, err)
-			assert.Empty(t, status.Contested)
-			run, err := cluster.Rebalance(t.Context(), rebalance.Request{})
-			require.NoError(t, err)
-			done, err := run.Wait(t.Context())
-			require.NoError(t, err)
-			require.NoError(t, done.Err)
-		})
-	}
-}
-
-// Engines that were restarted have no map: what they are active of tells that the store is older.
-func TestAnOlderStoreIsFoundOutByTheCopiesOfRestartedEngines(t *testing.T) {
-	a := newAged(t)
-	for _, node := range a.nodes() {
-		client, err := kv.Connect(t.Context(), kv.Endpoint{Node: node.Name, Addr: node.Addr}, "orders")
-		require.NoError(t, err)
-		infos, err := client.VBuckets(t.Context())
-		require.NoError(t, err)
-		for vb, info := range infos {
-			if info.State == mcbp.VBucketActive {
-				_, err := client.Set(t.Context(), vb, "key", []byte("value"), 0, 0, 0)
-				require.NoError(t, err)
-			}
-		}
-		require.NoError(t, client.SetClusterConfig(t.Context(), "orders", 1, 1, []byte(`{}`))) // as good as none
-		require.NoError(t, client.Close())
-	}
-	cluster := managed(t, rebalance.Config{Store: a.store(true), Nodes: a.nodes()})
-	report, err := cluster.Janitor(t.Context())
-	require.NoError(t, err)
-	var older *rebalance.StoreOlderError
-	require.ErrorAs(t, report.Problem(), &older)
-	assert.Equal(t, "n2", older.Node)
-	assert.Zero(t, report.Fixes())
-	a.adopted(cluster)
+		i.open(3)
+		synctest.Wait()
+		i.world.setGate(nil)
+		i.world.restart("n0")
+		require.ErrorIs(t, <-ended, context.Canceled)
+		require.NoError(t, i.janitor().Problem())
+		i.world.mu.Lock()
+		defer i.world.mu.Unlock()
+		assert.False(t, i.world.nodes["n3"].exists)
+	})
 }

@@ -1,0 +1,354 @@
+package rebalance
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+	"github.com/shearpin/shearpin/test/long"
+)
+
+// ask asks the agent of n1.
+func (i *interrupted) ask(r workercmd.Command) (any, error) {
+	return i.cluster.nodes.Workers.Ask(i.t.Context(), time.Hour, "orders", "n1", r)
+}
+
+// prepared makes the agent of n1 serve a new epoch.
+func (i *interrupted) prepared() workercmd.Token {
+	epoch, err := i.cluster.buckets.NextEpoch(i.t.Context())
+	require.NoError(i.t, err)
+	_, err = i.ask(workercmd.Prepare{Epoch: epoch})
+	require.NoError(i.t, err)
+	return workercmd.Token{Epoch: epoch, Owner: "test"}
+}
+
+// hang holds up operations of a kind on n1 until they are broken off, and says when one has come.
+func (i *interrupted) hang(what string) (reached <-chan struct{}) {
+	here := make(chan struct{})
+	i.world.setGate(func(ctx context.Context, op fakeOp) error {
+		if op.Node != "n1" || op.What != what {
+			return nil
+		}
+		close(here)
+		<-ctx.Done()
+		return context.Cause(ctx)
+	})
+	return here
+}
+
+func TestAnAgentThatWasStartedAgainServesOnlyReads(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		current := i.prepared()
+		i.cluster.router.Worker("orders", "n1").Kill()
+		synctest.Wait()
+		_, err := i.ask(workercmd.DeleteCopy{Token: current, VB: 0})
+		var stale *dcp.StaleEpoch
+		require.ErrorAs(t, err, &stale)
+		assert.Zero(t, stale.Current)
+		value, err := i.ask(workercmd.Query{})
+		require.NoError(t, err)
+		assert.NotEmpty(t, value.(workercmd.Copies).Copies)
+		next := i.prepared()
+		_, err = i.ask(workercmd.Release{Token: next})
+		require.NoError(t, err)
+	})
+}
+
+// While an order hangs the agent answers reads, and orders on other vbuckets.
+func TestAnOrderThatHangsHoldsUpItsOwnVBucketOnly(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		current := i.prepared()
+		reached := i.hang("state dead")
+		go func() { _, _ = i.ask(workercmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead}) }()
+		<-reached
+		began := time.Now()
+		_, err := i.ask(workercmd.Query{})
+		require.NoError(t, err)
+		_, err = i.ask(workercmd.SetState{Token: current, VB: 101, State: mcbp.VBucketReplica})
+		require.NoError(t, err)
+		assert.Zero(t, time.Since(began))
+	})
+}
+
+// A new epoch waits for what the node has been told, but not for ever: after the grace the connection is closed, and
+// whoever gave the order hears of it.
+func TestANewEpochWaitsForTheNodeAndThenClosesItsConnection(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		current := i.prepared()
+		reached := i.hang("state dead")
+		ordered := make(chan error, 1)
+		go func() {
+			_, err := i.ask(workercmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead})
+			ordered <- err
+		}()
+		<-reached
+		began := time.Now()
+		i.prepared()
+		assert.Equal(t, i.cluster.limits.Grace, time.Since(began))
+		require.ErrorIs(t, <-ordered, kv.ErrClosed)
+	})
+}
+
+// A bulk order that a new epoch overtakes does not go on with what it has not begun.
+func TestABulkOrderEndsWithItsEpoch(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		current := i.prepared()
+		reached, release := make(chan struct{}), make(chan struct{})
+		begun := 0
+		i.world.setGate(func(_ context.Context, op fakeOp) error {
+			if op.What != "state dead" {
+				return nil
+			}
+			i.world.mu.Lock()
+			begun++
+			if begun == enginecmd.ParallelVBuckets {
+				close(reached)
+			}
+			i.world.mu.Unlock()
+			<-release
+			return nil
+		})
+		bulk := workercmd.ApplyStates{Token: current, Retain: i.world.replications["n1"].streams}
+		for vb := range uint16(10 * enginecmd.ParallelVBuckets) {
+			bulk.States = append(bulk.States, workercmd.CopyState{VB: 100 + vb, State: mcbp.VBucketDead})
+		}
+		ordered := make(chan error, 1)
+		go func() {
+			_, err := i.ask(bulk)
+			ordered <- err
+		}()
+		<-reached
+		next := make(chan workercmd.Token, 1)
+		go func() { next <- i.prepared() }()
+		synctest.Wait()
+		close(release)
+		<-next
+		require.ErrorIs(t, <-ordered, dcp.ErrSuperseded)
+		assert.Equal(t, enginecmd.ParallelVBuckets, begun)
+	})
+}
+
+func TestABulkOrderTellsEveryVBucketThatFailed(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		current := i.prepared()
+		i.world.setGate(func(_ context.Context, op fakeOp) error {
+			if op.VB%2 == 1 {
+				return mcbp.StatusBusy
+			}
+			return nil
+		})
+		_, err := i.ask(workercmd.ApplyStates{Token: current, Retain: i.world.replications["n1"].streams, States: []workercmd.CopyState{
+			{VB: 100, State: mcbp.VBucketDead}, {VB: 101, State: mcbp.VBucketDead}, {VB: 103, State: mcbp.VBucketDead},
+		}})
+		var apply *dcp.ApplyError
+		require.ErrorAs(t, err, &apply)
+		assert.Equal(t, map[uint16]error{101: mcbp.StatusBusy, 103: mcbp.StatusBusy}, apply.ByVB)
+	})
+}
+
+func TestAnAgentRefusesWhatItDoesNotKnow(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		current := i.prepared()
+		_, err := i.ask(strangeOrder{workercmd.Release{Token: current}})
+		require.ErrorContains(t, err, "does not know")
+		_, err = i.ask(strangeRead{})
+		require.ErrorContains(t, err, "does not know")
+		_, err = i.cluster.router.Worker("orders", "n1").Call(t.Context(), "words")
+		require.Error(t, err)
+	})
+}
+
+type (
+	strangeOrder struct{ workercmd.Release }
+	strangeRead  struct{ workercmd.Query }
+)
+
+// Whoever asks an agent of a silent node hears what the agent has to say of it: its limit ends before his, whatever that is.
+func TestTheInnerErrorComesFirst(t *testing.T) {
+	silent := errors.New("the node is silent")
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		current := i.prepared()
+		i.world.setGate(func(ctx context.Context, _ fakeOp) error {
+			<-ctx.Done()
+			return silent
+		})
+		env := i.cluster
+		for _, r := range []workercmd.Command{
+			workercmd.Query{},
+			workercmd.ReadSeqno{VB: 1},
+			workercmd.ReadHistory{VB: 1},
+			workercmd.ReadBackfill{VB: 1, Consumer: "n2"},
+			workercmd.ReadDigest{VB: 1},
+			workercmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead},
+			workercmd.DeleteCopy{Token: current, VB: 101},
+			workercmd.ApplyStates{Token: current, Retain: i.world.replications["n1"].streams, States: []workercmd.CopyState{{VB: 100, State: mcbp.VBucketDead}}},
+			workercmd.EnableTraffic{Token: current},
+		} {
+			for _, limit := range []time.Duration{1, env.limits.Query} {
+				_, err := env.nodes.Workers.Ask(t.Context(), limit, "orders", "n1", r)
+				require.ErrorIs(t, err, silent, "%T", r)
+			}
+		}
+		i.world.setGate(nil)
+	})
+}
+
+// An error keeps all that it knows on its way from an agent: a crash its flight recorder.
+func TestAnAgentTellsTheErrorThatHappened(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		crash := &dcp.CrashError{Role: dcp.RoleConsumer, Err: dcp.ErrSocketClosed, Flight: []dcp.FlightEvent{{To: "crashed"}}}
+		current := i.prepared()
+		i.world.setGate(func(context.Context, fakeOp) error { return crash })
+		_, err := i.ask(workercmd.Query{})
+		assert.Same(t, crash, err)
+		_, err = i.ask(workercmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead})
+		assert.Same(t, crash, err)
+		i.world.setGate(nil)
+	})
+}
+
+// An order is for one epoch, one node and one copy, and no active copy is ever deleted, whoever says so. Nodes that have
+// changed places lose nothing.
+func TestHistory_23(t *testing.T) {
+	t.Run("orders of the epoch before", func(t *testing.T) {
+		inFakeCluster(t, func(t *testing.T, i *interrupted) {
+			older := i.prepared()
+			i.prepared()
+			for _, o := range []workercmd.Change{
+				workercmd.DeleteCopy{Token: older, VB: 0},
+				workercmd.SetState{Token: older, VB: 0, State: isDead},
+				workercmd.SetStream{Token: older, VB: 0},
+				workercmd.Takeover{Token: older, VB: 0, Producer: "n0"},
+				workercmd.ApplyStates{Token: older, Delete: []uint16{0}},
+				workercmd.OpenStreams{Token: older},
+			} {
+				_, err := i.ask(o)
+				var stale *dcp.StaleEpoch
+				require.ErrorAs(t, err, &stale, o)
+			}
+			assert.Equal(t, i.before, i.world.data())
+		})
+	})
+	t.Run("the deletion of an active copy", func(t *testing.T) {
+		inFakeCluster(t, func(t *testing.T, i *interrupted) {
+			current := i.prepared()
+			for vb, chain := range i.chains() {
+				if chain.Active() != "n1" {
+					continue
+				}
+				for _, o := range []workercmd.Change{
+					workercmd.DeleteCopy{Token: current, VB: uint16(vb)},
+					workercmd.ApplyStates{Token: current, Retain: i.world.replications["n1"].streams, Delete: []uint16{uint16(vb)}},
+				} {
+					_, err := i.ask(o)
+					var refused *ActiveCopy
+					require.ErrorAs(t, err, &refused)
+					assert.Equal(t, uint16(vb), refused.VB)
+				}
+			}
+			assert.Equal(t, i.before, i.world.data())
+		})
+	})
+	t.Run("two nodes under each other's address", func(t *testing.T) {
+		inFakeCluster(t, func(t *testing.T, i *interrupted) {
+			i.close()
+			n0, n1 := i.world.nodes["n0"], i.world.nodes["n1"]
+			i.world.mu.Lock()
+			i.world.nodes["n0"], i.world.nodes["n1"] = n1, n0
+			i.world.mu.Unlock()
+			i.open(4)
+			require.ErrorContains(t, i.janitor().Problem(), "the addresses of n0 and n1 are wrong")
+			assert.Equal(t, i.before, i.world.data(), "nothing is done before they are right")
+		})
+	})
+}
+
+func TestANewEpochEndsOldWaitsForPersistence(t *testing.T) {
+	long.Only(t)
+	inFakes(t, 3, 3, BucketConfig{VBuckets: 4, Replicas: 1}, func(t *testing.T, i *interrupted) {
+		w, c := i.world, i.cluster
+		var waiting, begun int
+		w.setGate(func(ctx context.Context, op fakeOp) error {
+			if op.What != "persistence" {
+				return nil
+			}
+			w.mu.Lock()
+			begun++
+			waiting++
+			w.mu.Unlock()
+			<-ctx.Done()
+			w.mu.Lock()
+			waiting--
+			w.mu.Unlock()
+			return ctx.Err()
+		})
+		for range 3 {
+			run, err := c.Rebalance(t.Context(), Request{Keep: []string{"n0", "n1"}})
+			require.NoError(t, err)
+			report, err := run.Wait(t.Context())
+			require.NoError(t, err)
+			t.Log(report.Err)
+			_, err = c.Janitor(t.Context())
+			require.NoError(t, err)
+		}
+		actortest.Elapse(long.Choose(time.Hour, 24*time.Hour))
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		t.Log("begun", begun)
+		assert.Zero(t, waiting, "waits of dead rebalances, much later")
+	})
+}
+
+// The copy that has least counts, and one that is not there yet has nothing. A node that is silent or refuses says nothing:
+// its vbuckets are not judged by the others alone.
+func TestTheFurthestBehindCounts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		i := newInterrupted(t, 4)
+		defer i.close()
+		m, err := i.cluster.Map(t.Context(), "orders")
+		require.NoError(t, err)
+		active, replica := m[1].Active(), m[1].Replicas()[0]
+		i.world.mu.Lock()
+		i.world.nodes[active].copies[1].high = 130
+		i.world.nodes[replica].copies[1].high = 110
+		i.world.mu.Unlock()
+		ask := func(nodes ...string) map[uint16]workercmd.Seqnos {
+			wanted := map[string][]uint16{}
+			for _, node := range nodes {
+				wanted[node] = []uint16{1}
+			}
+			return i.cluster.nodes.Workers.FurthestBehind(t.Context(), "orders", wanted)
+		}
+		assert.Equal(t, map[uint16]workercmd.Seqnos{1: {High: 130, Persisted: 130}}, ask(active))
+		assert.Equal(t, map[uint16]workercmd.Seqnos{1: {High: 110, Persisted: 110}}, ask(active, replica))
+		third := lists.Exclude([]string{"n0", "n1", "n2"}, active, replica)[0]
+		assert.Equal(t, map[uint16]workercmd.Seqnos{1: {}}, ask(active, third))
+		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+			if op.Node != replica {
+				return nil
+			}
+			<-ctx.Done()
+			return context.Cause(ctx)
+		})
+		assert.Empty(t, ask(active, replica), "a silent node")
+		i.world.setGate(func(_ context.Context, op fakeOp) error {
+			if op.Node != replica {
+				return nil
+			}
+			return mcbp.StatusTemporaryFailure
+		})
+		assert.Empty(t, ask(active, replica), "a node that refuses")
+	})
+}

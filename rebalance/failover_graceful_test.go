@@ -1,0 +1,173 @@
+package rebalance
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+	"github.com/shearpin/shearpin/test/long"
+)
+
+func (i *interrupted) gracefully(nodes ...string) *Run {
+	i.t.Helper()
+	run, err := i.cluster.GracefulFailover(i.t.Context(), nodes)
+	require.NoError(i.t, err)
+	return run
+}
+
+// The actives leave, and only then the node is given up; at no moment a vbucket is without its active.
+func TestAGracefulFailoverLosesNothing(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		before := i.chains()
+		var calmed atomic.Int32
+		i.world.setGate(func(_ context.Context, op fakeOp) error {
+			if op.What == "state dead" {
+				calmed.Add(1)
+			}
+			return nil
+		})
+		run := i.gracefully("n0")
+		report, err := run.Wait(t.Context())
+		require.NoError(t, err)
+		require.NoError(t, report.Err)
+		assert.Equal(t, Complete, report.Outcome)
+		assert.Equal(t, GracefulFailoverType, report.Type)
+		assert.Equal(t, []string{"n0"}, report.NodesRemoved)
+		require.NotNil(t, report.Failover)
+		require.NoError(t, report.Failover.Err)
+		assert.Empty(t, report.Failover.Buckets[0].Promoted, "it was the active of nothing any more")
+		assert.Zero(t, calmed.Load())
+		for vb, chain := range before {
+			assert.Equal(t, chain.Without("n0"), i.chains()[vb])
+		}
+		assert.Equal(t, FailedOver, i.members()[0].Membership)
+		state, err := i.cluster.State(t.Context())
+		require.NoError(t, err)
+		assert.Equal(t, Idle, state)
+		require.NoError(t, i.janitor().Problem())
+		i.requireServed("n0")
+	})
+}
+
+func TestAGracefulFailoverWithoutOtherCopiesIsRefused(t *testing.T) {
+	inFakes(t, 3, 3, BucketConfig{VBuckets: 6}, func(t *testing.T, i *interrupted) {
+		c := i.cluster
+		_, err := c.GracefulFailover(t.Context(), []string{"n0"})
+		var unsafe *UnsafeFailover
+		require.ErrorAs(t, err, &unsafe)
+		assert.Len(t, unsafe.Lost["orders"], 2)
+		_, err = c.GracefulFailover(t.Context(), []string{"n0", "n1", "n2"})
+		require.ErrorIs(t, err, ErrNoNodesLeft)
+		_, err = c.GracefulFailover(t.Context(), []string{"n9"})
+		require.ErrorIs(t, err, ErrUnknownNode)
+		_, err = c.GracefulFailover(t.Context(), nil)
+		require.EqualError(t, err, "rebalance: no nodes to fail over")
+	})
+}
+
+// The new order is made from what the janitor left, not from the map that was there before it.
+func TestAGracefulFailoverPlansAfterTheJanitor(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		vb := uint16(0)
+		for n, chain := range i.chains() {
+			if chain.Active() == "n1" && chain[1] == "n2" {
+				vb = uint16(n)
+			}
+		}
+		// A takeover has come to its end and the map has not: the janitor will make it n2's.
+		i.damage("n1", vb, mcbp.VBucketDead)
+		i.damage("n2", vb, mcbp.VBucketActive)
+		report, err := i.gracefully("n1").Wait(t.Context())
+		require.NoError(t, err)
+		require.NoError(t, report.Err)
+		assert.Equal(t, "n2", i.chains()[vb].Active())
+		i.requireServed("n1")
+	})
+}
+
+// Stopped before its failover it is a rebalance that was stopped: nobody is given up.
+func TestAGracefulFailoverThatIsStopped(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		reached, _ := i.holdAt("takeover")
+		run := i.gracefully("n0")
+		<-reached
+		_, err := i.cluster.GracefulFailover(t.Context(), []string{"n1"})
+		require.ErrorIs(t, err, ErrRebalanceRunning)
+		require.NoError(t, run.Stop(t.Context()))
+		report, err := run.Wait(t.Context())
+		require.NoError(t, err)
+		assert.Equal(t, Stopped, report.Outcome)
+		assert.Nil(t, report.Failover)
+		assert.Equal(t, Active, i.members()[0].Membership)
+		i.world.setGate(nil)
+		require.NoError(t, i.janitor().Problem())
+		i.requireServed()
+		report, err = i.gracefully("n0").Wait(t.Context())
+		require.NoError(t, err)
+		require.NoError(t, report.Err)
+		i.requireServed("n0")
+	})
+}
+
+func TestAGracefulOrderLeavesNodeForLast(t *testing.T) {
+	m := vbmap.Map{{"n0", "n1", "n2"}, {"n1", "n0", ""}, {"n0", "n3", "n1"}, {"n2", "n1", ""}}
+	assert.Equal(t, vbmap.Map{{"n1", "n2", "n0"}, {"n1", "n0", ""}, {"n1", "n0", "n3"}, {"n2", "n1", ""}}, vbmap.GracefulFailover(m, "n0", "n3"))
+	_, err := planner.GracefulTarget(store.BucketDoc{Name: "b", Map: m}, []string{"n1", "n2"})
+	var unsafe *UnsafeFailover
+	require.ErrorAs(t, err, &unsafe)
+	assert.Equal(t, map[string][]uint16{"b": {3}}, unsafe.Lost)
+}
+
+// A graceful failover is stopped at any point as any rebalance is; either it has come to its end, or nobody is given up.
+func TestAGracefulFailoverThatIsStoppedAtAnyPoint(t *testing.T) {
+	long.Only(t)
+	t.Parallel()
+	operations := 0
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		i.world.setGate(func(context.Context, fakeOp) error { return nil })
+		report, err := i.gracefully("n0").Wait(t.Context())
+		require.NoError(t, err)
+		require.NoError(t, report.Err)
+		i.world.mu.Lock()
+		defer i.world.mu.Unlock()
+		operations = i.world.number
+	})
+	outcomes := map[Outcome]int{}
+	for at := 1; at <= operations && !t.Failed(); at += 3 {
+		inFakeCluster(t, func(t *testing.T, i *interrupted) {
+			reached := make(chan struct{})
+			i.world.setGate(func(ctx context.Context, op fakeOp) error {
+				if op.Number == at {
+					close(reached)
+					<-ctx.Done()
+					return context.Cause(ctx)
+				}
+				return nil
+			})
+			run := i.gracefully("n0")
+			reaches(t, run, reached)
+			require.NoError(t, run.Stop(t.Context()))
+			report, err := run.Wait(t.Context())
+			require.NoError(t, err)
+			outcomes[report.Outcome]++
+			i.world.setGate(nil)
+			if report.Failover == nil {
+				assert.Equal(t, Active, i.members()[0].Membership)
+			} else if report.Outcome == Failed { // something hung in its failover, which is not stopped
+				assert.Error(t, report.Failover.Err)
+				require.NoError(t, i.failOver(giveUp("n0")).Err)
+			}
+			require.NoError(t, i.janitor().Problem())
+			assert.Equal(t, i.before, i.world.data())
+		})
+	}
+	assert.Positive(t, outcomes[Stopped])
+	assert.Positive(t, outcomes[Complete])
+}

@@ -1,0 +1,341 @@
+package rebalance
+
+import (
+	"context"
+	"flag"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/seeds"
+)
+
+// These tests interrupt a rebalance at its operations, one after another: every state change, stream, question, takeover and
+// publication that it makes; which of them, -points says. Afterwards the janitor must have repaired what it can, no vbucket may have lost
+// data or ever had two actives, and another rebalance must complete.
+
+// everyPoint calls interrupt for operations of a rebalance, all or a sample, with a gate that lets it do something at that
+// operation.
+func everyPoint(t *testing.T, interrupt func(t *testing.T, i *interrupted, at int)) {
+	t.Helper()
+	t.Parallel()
+	var operations []fakeOp
+	synctest.Test(t, func(t *testing.T) {
+		i := newInterrupted(t, 3)
+		defer i.close()
+		done := i.journal()
+		report, err := i.start().Wait(t.Context())
+		require.NoError(t, err)
+		require.NoError(t, report.Err)
+		operations = done()
+	})
+	require.Greater(t, len(operations), 50)
+	for _, at := range pointsOf(t, operations) {
+		synctest.Test(t, func(t *testing.T) {
+			defer logPoint(t, at)
+			i := newInterrupted(t, 3)
+			defer func() { i.close() }()
+			interrupt(t, i, at)
+		})
+		if t.Failed() {
+			return
+		}
+	}
+}
+
+func TestARebalanceThatFailsAtAnyPoint(t *testing.T) {
+	failed := 0
+	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
+		i.world.setGate(func(_ context.Context, op fakeOp) error {
+			if op.Number == at {
+				return errInjected
+			}
+			return nil
+		})
+		began := time.Now()
+		report, err := i.start().Wait(t.Context())
+		require.NoError(t, err)
+		assert.Less(t, time.Since(began), 10*time.Second)
+		if report.Outcome == Failed {
+			failed++
+			assert.Contains(t, report.Cause[len(report.Cause)-1], errInjected.Error())
+		}
+		i.repaired()
+	})
+	assertOften(t, failed)
+}
+
+// An operation that is never answered ends in a failure that says what was waited for, and is fenced.
+func TestARebalanceThatHangsAtAnyPoint(t *testing.T) {
+	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
+		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+			if op.Number != at {
+				return nil
+			}
+			<-ctx.Done()
+			return context.Cause(ctx)
+		})
+		began := time.Now()
+		report, err := i.start().Wait(t.Context())
+		require.NoError(t, err)
+		assert.Less(t, time.Since(began), 15*time.Minute)
+		if report.Outcome == Failed {
+			assert.NotEmpty(t, report.Cause)
+		}
+		i.repaired()
+	})
+}
+
+func TestARebalanceThatIsStoppedAtAnyPoint(t *testing.T) {
+	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
+		stopAt(t, i, at, func(ctx context.Context) error { return after(ctx, time.Millisecond) })
+	})
+}
+
+// Also one that hangs, in a takeover for example, stops in time.
+func TestARebalanceThatHangsIsStoppedAtAnyPoint(t *testing.T) {
+	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
+		stopAt(t, i, at, func(ctx context.Context) error {
+			<-ctx.Done()
+			return context.Cause(ctx)
+		})
+	})
+}
+
+// stopAt stops the rebalance while it is at an operation that takes as long as hold does.
+func stopAt(t *testing.T, i *interrupted, at int, hold func(ctx context.Context) error) {
+	reached := make(chan struct{})
+	i.world.setGate(func(ctx context.Context, op fakeOp) error {
+		if op.Number == at {
+			close(reached)
+			return hold(ctx)
+		}
+		return nil
+	})
+	run := i.start()
+	reaches(t, run, reached)
+	began := time.Now()
+	require.NoError(t, run.Stop(t.Context()))
+	assert.LessOrEqual(t, time.Since(began), 10*time.Second)
+	report, err := run.Wait(t.Context())
+	require.NoError(t, err)
+	assert.NotEqual(t, Failed, report.Outcome)
+	i.repaired()
+}
+
+// hangAt lets a rebalance or failover hang at one of its operations, and at all that come after it.
+func (i *interrupted) hangAt(at int) (reached <-chan struct{}) {
+	hit := make(chan struct{})
+	i.world.setGate(func(ctx context.Context, op fakeOp) error {
+		if op.Number < at {
+			return nil
+		}
+		if op.Number == at {
+			close(hit)
+		}
+		<-ctx.Done()
+		return context.Cause(ctx)
+	})
+	return hit
+}
+
+// reaches waits until a rebalance has reached a point. It returns false if the rebalance ends without: it may take fewer
+// operations this time. ended is closed when somebody who waits for the rebalance has an answer.
+func reaches(t *testing.T, run *Run, reached <-chan struct{}) (did bool, ended <-chan struct{}) {
+	t.Helper()
+	answered := make(chan struct{})
+	go func() {
+		_, _ = run.Wait(t.Context())
+		close(answered)
+	}()
+	select {
+	case <-reached:
+		return true, answered
+	case <-answered:
+		return false, answered
+	}
+}
+
+// The manager dies and another one takes over its store.
+func TestAManagerThatDiesAtAnyPoint(t *testing.T) {
+	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
+		reached := i.hangAt(at)
+		_, ended := reaches(t, i.start(), reached)
+		i.close()
+		<-ended
+		i.world.setGate(nil)
+		i.open(4)
+		i.repaired()
+	})
+}
+
+// A process dies while it is needed. Its supervisor starts it again; the rebalance fails and says so to whoever waits,
+// unless the process was not needed.
+func TestAProcessThatDiesAtAnyPoint(t *testing.T) {
+	long.Only(t)
+	t.Parallel()
+	for _, name := range []string{orchestrator.Name, "members", "agent/orders/n1"} {
+		t.Run(name, func(t *testing.T) {
+			everyPoint(t, func(t *testing.T, i *interrupted, at int) {
+				var victim *actors.PID
+				i.world.setGate(func(ctx context.Context, op fakeOp) error {
+					if op.Number == at {
+						victim = i.cluster.system.Whereis(name)
+						victim.Exit(errInjected)
+						victim.Kill() // of those that trap exits
+					}
+					return ctx.Err()
+				})
+				began := time.Now()
+				run, err := i.cluster.Rebalance(t.Context(), request)
+				if err == nil {
+					_, err = run.Wait(t.Context())
+				}
+				assert.Less(t, time.Since(began), time.Minute)
+				if name == "agent/orders/n1" {
+					require.NoError(t, err)
+				}
+				require.NoError(t, after(t.Context(), time.Second), "let the supervisor restart it")
+				i.repaired()
+			})
+		})
+	}
+}
+
+// A replication's crash ends the rebalance in the moment in which it is told, whatever the moves are doing.
+func TestAReplicationThatCrashesAtAnyPoint(t *testing.T) {
+	failed := 0
+	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
+		crash := dcp.ReplicationCrashed{
+			Link:   dcp.Replication{Bucket: "orders", Producer: "n1", Consumer: "n2"},
+			Reason: &dcp.CrashError{Role: dcp.RoleConsumer, Err: errInjected},
+		}
+		var told time.Time
+		i.world.setGate(func(_ context.Context, op fakeOp) error {
+			if op.Number == at {
+				told = time.Now()
+				i.cluster.ReplicationEvents().Publish(crash)
+			}
+			return nil
+		})
+		report, err := i.start().Wait(t.Context())
+		require.NoError(t, err)
+		if report.Outcome == Failed {
+			failed++
+			assert.Equal(t, told, report.Ended)
+			assert.ErrorIs(t, report.Err, errInjected)
+			assert.Contains(t, report.Err.Error(), "replication n1→n2/0: consumer connection crashed: injected")
+		}
+		i.repaired()
+	})
+	assertOften(t, failed)
+}
+
+// points says where the tests named "at any point" interrupt what they watch. A rebalance of three vbuckets has about a hundred
+// operations, many of them alike.
+var points = flag.String("points", long.Choose("two", "sample"),
+	"operations at which rebalances and failovers are interrupted: all, a sample with one of each kind, two, or their numbers, separated by commas")
+
+// pointsOf is the numbers of the operations that -points chooses.
+func pointsOf(t *testing.T, operations []fakeOp) []int {
+	t.Helper()
+	var chosen []int
+	switch *points {
+	case "all":
+		for _, op := range operations {
+			chosen = append(chosen, op.Number)
+		}
+	case "sample":
+		seen := map[string]bool{}
+		for _, i := range seeds.Rand().Perm(len(operations)) {
+			if op := operations[i]; !seen[op.What] {
+				seen[op.What] = true
+				chosen = append(chosen, op.Number)
+			}
+		}
+	case "two":
+		for _, i := range seeds.Rand().Perm(len(operations))[:2] {
+			chosen = append(chosen, operations[i].Number)
+		}
+	default:
+		for number := range strings.SplitSeq(*points, ",") {
+			at, err := strconv.Atoi(number)
+			require.NoError(t, err, "-points")
+			chosen = append(chosen, at)
+		}
+	}
+	slices.Sort(chosen)
+	t.Logf("%d of %d operations", len(chosen), len(operations))
+	return chosen
+}
+
+// logPoint says how to have a failure again.
+func logPoint(t *testing.T, at int) {
+	t.Helper()
+	if t.Failed() {
+		t.Logf("interrupted at operation %d: -points %d", at, at)
+	}
+}
+
+// assertOften checks that the interesting case came up at many operations, or at some of a sample.
+func assertOften(t *testing.T, times int) {
+	t.Helper()
+	switch *points {
+	case "all":
+		assert.Greater(t, times, 10)
+	case "sample":
+		assert.Positive(t, times)
+	}
+}
+
+// Between looking and acting somebody else takes the bucket over: what was decided before is not written any more.
+func TestHistory_24(t *testing.T) {
+	overtaken := 0
+	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
+		var mu sync.Mutex
+		var claimed vbmap.Map
+		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+			if op.Number != at {
+				return nil
+			}
+			mu.Lock() // before the claim, which ends the rebalance
+			defer mu.Unlock()
+			buckets := i.cluster.buckets
+			epoch, err := buckets.NextEpoch(ctx)
+			require.NoError(t, err)
+			require.NoError(t, buckets.Claim(ctx, "orders", epoch))
+			doc, err := buckets.Get(ctx, "orders")
+			require.NoError(t, err)
+			claimed = doc.Map
+			return nil
+		})
+		report, err := i.start().Wait(t.Context())
+		require.NoError(t, err)
+		mu.Lock()
+		defer mu.Unlock()
+		var stale *store.StaleEpochError
+		if report.Outcome == Failed && assert.ErrorAs(t, report.Err, &stale) {
+			overtaken++
+			doc, err := i.cluster.buckets.Get(t.Context(), "orders")
+			require.NoError(t, err)
+			if doc.Epoch == stale.Current { // the janitor, with an epoch of its own, has not been here yet
+				assert.Equal(t, claimed, doc.Map)
+			}
+		}
+		i.repaired()
+	})
+	assertOften(t, overtaken)
+}

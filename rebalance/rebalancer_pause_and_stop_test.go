@@ -1,0 +1,340 @@
+package rebalance
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/long"
+)
+
+// slow makes every stream take a second, so that moves take some, and the preparation before them too, so that something can come
+// before the first. It tells of the moves that begin.
+func (i *interrupted) slow() (begun func() int) {
+	i.world.setGate(func(ctx context.Context, op fakeOp) error {
+		if op.What == "open" || op.What == "create bucket" {
+			return after(ctx, time.Second)
+		}
+		return nil
+	})
+	events := i.cluster.Events().Subscribe(1000)
+	i.t.Cleanup(events.Close)
+	count := 0
+	return func() int {
+		for {
+			select {
+			case event := <-events.C():
+				if _, ok := event.(MoveStarted); ok {
+					count++
+				}
+			default:
+				return count
+			}
+		}
+	}
+}
+
+func (i *interrupted) state() State {
+	i.t.Helper()
+	state, err := i.cluster.State(i.t.Context())
+	require.NoError(i.t, err)
+	return state
+}
+
+func (r *Run) now() (p Progress) {
+	for p = range r.Progress() {
+		break
+	}
+	return p
+}
+
+// ended reports whether there is a report.
+func (r *Run) ended() bool {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	_, err := r.Wait(ctx)
+	return err == nil
+}
+
+func TestAPauseHoldsWhatHasNotBegun(t *testing.T) {
+	long.Only(t)
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		i.cluster.limits.Schedule.MovesPerNode = 1
+		begun := i.slow()
+		run := i.start()
+		assert.Equal(t, Rebalancing, run.now().State)
+		actortest.Elapse(1500 * time.Millisecond)
+		flying := begun()
+		require.Positive(t, flying)
+		require.NoError(t, run.Pause(t.Context()))
+		require.NoError(t, run.Pause(t.Context()), "once more")
+		assert.Equal(t, Paused, i.state())
+		assert.Equal(t, Paused, run.now().State)
+		actortest.Elapse(time.Hour)
+		assert.Equal(t, flying, begun(), "nothing begins in an hour")
+		assert.Equal(t, flying, run.now().MovesDone, "what was under way has ended")
+		_, err := i.cluster.Rebalance(t.Context(), request)
+		require.ErrorIs(t, err, ErrRebalanceRunning)
+
+		require.NoError(t, run.Resume(t.Context()))
+		require.NoError(t, run.Resume(t.Context()), "once more")
+		assert.Equal(t, Rebalancing, run.now().State)
+		report, err := run.Wait(t.Context())
+		require.NoError(t, err)
+		require.NoError(t, report.Err)
+		assert.Equal(t, report.MovesPlanned, report.Moves)
+		assert.Equal(t, i.before, i.world.data())
+		assert.Equal(t, Idle, run.now().State)
+		require.ErrorIs(t, run.Pause(t.Context()), ErrNotRunning)
+		require.ErrorIs(t, run.Resume(t.Context()), ErrNotRunning)
+	})
+}
+
+// A pause that comes before the first move holds that one too, in every bucket that is still to come.
+func TestAPauseBeforeTheFirstMove(t *testing.T) {
+	long.Only(t)
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		begun := i.slow()
+		run := i.start()
+		require.NoError(t, run.Pause(t.Context()))
+		actortest.Elapse(time.Hour)
+		assert.Zero(t, begun())
+		require.NoError(t, run.Resume(t.Context()))
+		report, err := run.Wait(t.Context())
+		require.NoError(t, err)
+		require.NoError(t, report.Err)
+		assert.Positive(t, begun())
+	})
+}
+
+func TestAPausedRebalanceIsStopped(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		begun := i.slow()
+		run := i.start()
+		require.NoError(t, run.Pause(t.Context()))
+		actortest.Elapse(time.Minute)
+		began := time.Now()
+		require.NoError(t, run.Stop(t.Context()))
+		assert.LessOrEqual(t, time.Since(began), 10*time.Second)
+		report, err := run.Wait(t.Context())
+		require.NoError(t, err)
+		assert.Equal(t, Stopped, report.Outcome)
+		assert.Zero(t, begun())
+		i.repaired()
+	})
+}
+
+func TestACrashEndsAPausedRebalance(t *testing.T) {
+	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		i.slow()
+		run := i.start()
+		require.NoError(t, run.Pause(t.Context()))
+		actortest.Elapse(time.Minute)
+		i.cluster.ReplicationEvents().Publish(dcp.ReplicationCrashed{
+			Link:   dcp.Replication{Bucket: "orders", Producer: "n1", Consumer: "n2"},
+			Reason: &dcp.CrashError{Role: dcp.RoleConsumer, Err: errInjected},
+		})
+		report, err := run.Wait(t.Context())
+		require.NoError(t, err)
+		assert.Equal(t, Failed, report.Outcome)
+		require.ErrorIs(t, report.Err, errInjected)
+		actortest.Elapse(time.Second)
+		i.repaired()
+	})
+}
+
+// Paused at each of its operations and resumed later, a rebalance completes as if nothing had been.
+func TestARebalanceThatIsPausedAtAnyPoint(t *testing.T) {
+	pauses := 0
+	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
+		run := (*Run)(i.cluster.control.NewRun())
+		paused := make(chan error, 1)
+		i.world.setGate(func(_ context.Context, op fakeOp) error {
+			if op.Number == at {
+				go func() { paused <- run.Pause(context.Background()) }()
+			}
+			return nil
+		})
+		require.NoError(t, i.cluster.control.Start(t.Context(), run.is(), rebalancer.Order{Request: request}))
+		actortest.Elapse(time.Minute)
+		select {
+		case err := <-paused:
+			if err == nil {
+				err = run.Resume(t.Context())
+			}
+			if !errors.Is(err, ErrNotRunning) { // the last operations come after the last move
+				require.NoError(t, err)
+				pauses++
+			}
+		default: // it took fewer operations this time
+		}
+		report, err := run.Wait(t.Context())
+		require.NoError(t, err)
+		require.NoError(t, report.Err)
+		i.repaired()
+	})
+	assertOften(t, pauses)
+}
+
+// A rebalance that is stopped ends within this time, whatever it waits for.
+const stopBound = 10 * time.Second
+
+// stopPoints is every kind of thing that a rebalance waits for: an answer of a node, of the replications into it, of the
+// store. The tests of every point stop it at each single one; here each kind has its name, so that a new one is missed.
+var stopPoints = []string{
+	"create bucket", "warm-up", "enable traffic", "query", "look", "prepare", "state replica", "state active", "open", "close", "seqno",
+	"estimate", "persistence", "takeover", "takeover with the consumer pending", "takeover with nobody active", "takeover that has happened", "delete", "release",
+	"configuration", "node list", "shut",
+	"store get", "store set", "store list",
+}
+
+// gatedStore holds up what the test wants held up.
+type gatedStore struct {
+	store.Store
+	mu   sync.Mutex
+	gate func(ctx context.Context, what string) error
+}
+
+func (s *gatedStore) pass(ctx context.Context, what string) error {
+	s.mu.Lock()
+	gate := s.gate
+	s.mu.Unlock()
+	if gate == nil {
+		return ctx.Err()
+	}
+	return gate(ctx, what)
+}
+
+func (s *gatedStore) Get(ctx context.Context, key string) ([]byte, uint64, error) {
+	if err := s.pass(ctx, "store get"); err != nil {
+		return nil, 0, err
+	}
+	return s.Store.Get(ctx, key)
+}
+
+func (s *gatedStore) CompareAndSet(ctx context.Context, key string, value []byte, expected uint64) (uint64, error) {
+	if err := s.pass(ctx, "store set"); err != nil {
+		return 0, err
+	}
+	return s.Store.CompareAndSet(ctx, key, value, expected)
+}
+
+func (s *gatedStore) List(ctx context.Context, prefix string) ([]store.Entry, error) {
+	if err := s.pass(ctx, "store list"); err != nil {
+		return nil, err
+	}
+	return s.Store.List(ctx, prefix)
+}
+
+// A rebalance from n0, n1, n2 to n1, n2, n3 is stopped while the first, and while the last, of each kind hangs.
+func TestStopAtEverySuspensionPoint(t *testing.T) {
+	long.Only(t)
+	seen := map[string]int{}
+	synctest.Test(t, func(t *testing.T) {
+		i := newGated(t)
+		defer func() { i.close() }()
+		var mu sync.Mutex
+		i.gate(func(_ context.Context, what string) error {
+			mu.Lock()
+			defer mu.Unlock()
+			seen[what]++
+			return nil
+		})
+		i.damageOneStream()
+		report, err := i.start().Wait(t.Context())
+		require.NoError(t, err)
+		require.NoError(t, report.Err)
+		i.gate(nil)
+	})
+	for what := range seen {
+		require.Contains(t, stopPoints, what, "a wait that has no row here")
+	}
+	for _, point := range stopPoints {
+		require.Positive(t, seen[point], point)
+		for _, at := range []int{1, max(1, seen[point])} {
+			t.Run(fmt.Sprintf("%s %d", point, at), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					i := newGated(t)
+					defer func() { i.close() }()
+					i.damageOneStream()
+					i.stopsAt(point, at)
+				})
+			})
+		}
+	}
+}
+
+type gatedWorld struct {
+	*interrupted
+	gated *gatedStore
+}
+
+func newGated(t *testing.T) *gatedWorld {
+	i := newInterrupted(t, 3)
+	i.close()
+	gated := &gatedStore{Store: i.store}
+	i.store = gated
+	i.open(4)
+	synctest.Wait() // the janitor's first run
+	return &gatedWorld{i, gated}
+}
+
+// gate is called for every operation, of the nodes and of the store.
+func (i *gatedWorld) gate(gate func(ctx context.Context, what string) error) {
+	i.gated.mu.Lock()
+	i.gated.gate = gate
+	i.gated.mu.Unlock()
+	if gate == nil {
+		i.world.setGate(nil)
+		return
+	}
+	i.world.setGate(func(ctx context.Context, op fakeOp) error { return gate(ctx, op.What) })
+}
+
+// damageOneStream gives the janitor at the beginning of the rebalance something to do.
+func (i *gatedWorld) damageOneStream() {
+	chain := i.chains()[0]
+	i.world.replications[chain[1]].set(0, "")
+}
+
+func (i *gatedWorld) stopsAt(point string, at int) {
+	t := i.t
+	reached := make(chan struct{})
+	var mu sync.Mutex
+	count := 0
+	i.gate(func(ctx context.Context, what string) error {
+		mu.Lock()
+		if what == point {
+			count++
+		}
+		here := what == point && count == at
+		mu.Unlock()
+		if !here {
+			return nil
+		}
+		close(reached)
+		<-ctx.Done()
+		return context.Cause(ctx)
+	})
+	run := i.start()
+	reaches(t, run, reached)
+	began := time.Now()
+	require.NoError(t, run.Stop(t.Context()))
+	assert.LessOrEqual(t, time.Since(began), stopBound)
+	report, err := run.Wait(t.Context())
+	require.NoError(t, err)
+	assert.NotEqual(t, Failed, report.Outcome)
+	i.gate(nil)
+	i.repaired()
+}

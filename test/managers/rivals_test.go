@@ -1,0 +1,95 @@
+//go:build long
+
+package managers
+
+import (
+	"bytes"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/supervisor"
+	"github.com/shearpin/shearpin/test/support/clustertest"
+)
+
+// rivals returns two managers. The second runs on a copy of the first one's store: a copy of the file, or a restored backup.
+func rivals(t *testing.T, file bool, replicas int) (first, second *rebalance.Cluster) {
+	t.Helper()
+	open := func(path string) store.Store {
+		kept, err := store.OpenFile(path)
+		require.NoError(t, err)
+		t.Cleanup(func() { assert.NoError(t, kept.Close()) })
+		return kept
+	}
+	path := filepath.Join(t.TempDir(), "s.db")
+	var config rebalance.Config
+	first = clustertest.New(t, 2, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: replicas}, func(c *rebalance.Config) {
+		c.Store, c.JanitorInterval = open(path), time.Second
+		config = *c
+	}).Cluster
+	_, err := first.Janitor(t.Context()) // afterwards it leaves the store as it is
+	require.NoError(t, err)
+	if file {
+		text, err := os.ReadFile(path)
+		require.NoError(t, err)
+		require.NoError(t, os.WriteFile(path+".copy", text, 0o600))
+		config.Store = open(path + ".copy")
+	} else {
+		var text bytes.Buffer
+		require.NoError(t, first.Backup(t.Context(), &text))
+		config.Store = (&aged{t: t, copy: text.Bytes()}).store(false)
+	}
+	config.Dial = clustertest.Dialer(t, "rival")
+	return first, clustertest.Open(t, config)
+}
+
+// hasGivenWay reports whether a manager has stopped its workers, and says that another one has taken over.
+func hasGivenWay(t *testing.T, manager *rebalance.Cluster) bool {
+	t.Helper()
+	status, err := manager.Status(t.Context())
+	require.NoError(t, err)
+	tree, err := manager.Tree(t.Context())
+	return err == nil && !slices.Contains(ids(tree), "orders on n0") && strings.Contains(status.Buckets[0].Hold, "another manager has taken over")
+}
+
+// Either manager may win the connections, and either may be the first with a newer map.
+func TestOfTwoManagersOnCopiesOfOneStoreOneGivesWay(t *testing.T) {
+	clustertest.InVirtualTime(t, func(t *testing.T) {
+		first, second := rivals(t, true, 1)
+		require.Eventually(t, func() bool { return hasGivenWay(t, first) != hasGivenWay(t, second) }, 20*time.Second, time.Second)
+	})
+}
+
+// A restore starts a new generation of maps. Without replicas, the first manager has no connection to lose, so only the map reveals its rival.
+func TestAManagerGivesWayToOneOnARestoredBackup(t *testing.T) {
+	t.Parallel()
+	for name, replicas := range map[string]int{"with a replica": 1, "without replicas": 0} {
+		t.Run(name, func(t *testing.T) {
+			clustertest.InVirtualTime(t, func(t *testing.T) {
+				first, second := rivals(t, false, replicas)
+				require.Eventually(t, func() bool {
+					_, err := second.Janitor(t.Context()) // publishes the map again, in case the first manager has overwritten it
+					require.NoError(t, err)
+					return hasGivenWay(t, first)
+				}, 20*time.Second, time.Second)
+				assert.False(t, hasGivenWay(t, second))
+			})
+		})
+	}
+}
+
+func ids(node supervisor.Node) []string {
+	all := []string{node.ID}
+	for _, child := range node.Children {
+		all = append(all, ids(child)...)
+	}
+	return all
+}
