@@ -19,10 +19,17 @@ type Backoff struct{ next time.Duration }
 // Wait waits until the next attempt is due or ctx ends.
 func (b *Backoff) Wait(ctx context.Context) {
 	b.next = min(max(2*b.next, firstDelay), maxDelay)
-	timer := time.NewTimer(b.next - rand.N(b.next/2))
+	Sleep(ctx, b.next-rand.N(b.next/2))
+}
+
+// Sleep waits for d. It returns false if ctx ends first.
+func Sleep(ctx context.Context, d time.Duration) bool {
+	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {
 	case <-timer.C:
+		return true
 	case <-ctx.Done():
+		return false
 	}
 }
