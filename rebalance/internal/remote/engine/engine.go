@@ -103,17 +103,14 @@ func (e *Engine) Close() error {
 }
 
 // begin returns the context of a request, which also ends with Close. done must be called when the request ends.
-func (e *Engine) begin(ctx context.Context, limit time.Duration) (within context.Context, done func(), err error) {
+func (e *Engine) begin(ctx context.Context) (within context.Context, done func(), err error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.life.Err() != nil {
 		return nil, nil, kv.ErrClosed
 	}
 	e.work.Add(1)
-	if limit <= 0 || limit > longest {
-		limit = longest
-	}
-	within, cancel := context.WithTimeout(ctx, limit)
+	within, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(e.life, cancel)
 	return within, func() {
 		stop()
@@ -122,7 +119,7 @@ func (e *Engine) begin(ctx context.Context, limit time.Duration) (within context
 	}, nil
 }
 
-// longest is the maximum duration of a request, even if the manager has set no timeout.
+// longest is the maximum duration of a request other than a compaction, even if the manager has set no timeout.
 const longest = time.Hour
 
 // Do executes a command. An older map never replaces a newer one.
@@ -152,7 +149,7 @@ func (e *Engine) Handlers() map[string]Handler {
 		"list_at":    Handle(e, false, e.listAt),
 	}
 	for _, k := range enginecmd.Kinds {
-		handler := Handle(e, k.Changes, func(ctx context.Context, bucket string, o order[json.RawMessage]) (answer any, err error) {
+		run := func(ctx context.Context, bucket string, o order[json.RawMessage]) (answer any, err error) {
 			do, err := k.Read(o.Command)
 			if err != nil {
 				return nil, malformed(err)
@@ -162,9 +159,13 @@ func (e *Engine) Handlers() map[string]Handler {
 				return err
 			})
 			return answer, err
-		})
-		if k.Name == enginecmd.NameOf(enginecmd.Publish{}) {
+		}
+		handler := Handle(e, k.Changes, run)
+		switch k.Name {
+		case enginecmd.NameOf(enginecmd.Publish{}):
 			handler.With = e.publish
+		case enginecmd.NameOf(enginecmd.Compact{}):
+			handler = e.compaction(run)
 		}
 		all[k.Name] = handler
 	}
@@ -175,12 +176,24 @@ func (e *Engine) Handlers() map[string]Handler {
 func Handle[Q interface{ Limit() time.Duration }](
 	e *Engine, changes bool, do func(ctx context.Context, bucket string, q Q) (any, error),
 ) Handler {
+	return handleWithoutTimeout(e, changes, func(ctx context.Context, bucket string, q Q) (any, error) {
+		limit := q.Limit()
+		if limit <= 0 || limit > longest {
+			limit = longest
+		}
+		ctx, cancel := context.WithTimeout(ctx, limit)
+		defer cancel()
+		return do(ctx, bucket, q)
+	})
+}
+
+func handleWithoutTimeout[Q any](e *Engine, changes bool, do func(ctx context.Context, bucket string, q Q) (any, error)) Handler {
 	return Handler{Changes: changes, Do: func(ctx context.Context, bucket string, args json.RawMessage) (any, error) {
 		var q Q
 		if err := json.Unmarshal(args, &q); err != nil {
 			return nil, malformed(err)
 		}
-		ctx, done, err := e.begin(ctx, q.Limit())
+		ctx, done, err := e.begin(ctx)
 		if err != nil {
 			return nil, err
 		}
