@@ -241,7 +241,7 @@ func TestTheNextManagerBringsTheQuota(t *testing.T) {
 		i.close()
 		buckets, err := store.NewBuckets(t.Context(), i.store)
 		require.NoError(t, err)
-		creator := nodes.New(&nodes.Nodes{Buckets: buckets, Store: i.store}, nil).Creator
+		creator := nodes.New(nodes.Options{Buckets: buckets, Store: i.store}, nil).Creator
 		require.NoError(t, creator.Change(t.Context(), "orders", func(c *nodes.StoredConfig) { c.QuotaBytes = 1 << 30 }))
 		i.open(3)
 		<-time.After(time.Second)

@@ -113,13 +113,13 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 		Former: c.formerBuckets, Frozen: c.limits.Frozen, Log: config.Log,
 		Silent: func(is health.Node) error { return nodes.DownError(nodes.NodeStatus(is), nil) }, Changed: c.nodeChanged,
 	})
-	c.nodes = c.newNodes(documents, connect(c))
+	c.route(documents, connect(c))
 	c.users = c.newUsers()
-	c.nodes.BeforeClients = c.users.BeforeClients
+	c.nodes = c.newNodes(documents)
 	c.maintenance = catalog.KeepMaintenance(c.store)
 	c.publisher = publish.New(publish.Options{
 		System: c.system, Buckets: documents, Nodes: c.members.ClientNodes, Guard: c.nodes.Guard.ForPublisher(), Generation: c.nodes.Age.Generation.Load,
-		Turns: c.nodes.Turns, Send: c.nodes.Guard.SendFor(nodes.Publish), Limit: config.Limits.Query, TLS: settings.Encrypted(&config), Log: config.Log,
+		Turns: c.nodes.ListLocks, Send: c.nodes.Guard.SendFor(nodes.Publish), Limit: config.Limits.Query, TLS: settings.Encrypted(&config), Log: config.Log,
 		Gone: c.gone, Cluster: func() string { return c.nodes.Engines.Identity.Load().UUID },
 	})
 	c.buckets = &catalog.Buckets{Buckets: documents, Events: c.events, Publisher: c.publisher}
@@ -156,8 +156,8 @@ func (c *Cluster) followSecrets() {
 	}
 }
 
-// newNodes sets up how nodes are reached, and the checks whether they may be touched.
-func (c *Cluster) newNodes(documents *store.Buckets, network bucketworker.Options) *nodes.Nodes {
+// route sets up how nodes are reached: through their agents, or directly.
+func (c *Cluster) route(documents *store.Buckets, network bucketworker.Options) {
 	local := c.newWorkers(network)
 	c.leadership = &nodes.Leadership{Log: c.config.Log, Buckets: documents, Manager: nodes.RandomHex(8), Supersede: c.config.Supersede}
 	c.router = &nodes.Router{Members: c.members, Local: local, Remote: c.newRemote(documents, local)}
@@ -169,10 +169,14 @@ func (c *Cluster) newNodes(documents *store.Buckets, network bucketworker.Option
 			return at.Addr
 		}),
 	}
-	return nodes.New(&nodes.Nodes{
+}
+
+func (c *Cluster) newNodes(documents *store.Buckets) *nodes.Nodes {
+	return nodes.New(nodes.Options{
 		System: c.system, Members: c.members, Buckets: documents, Store: c.store, Name: c.config.Name, Router: c.router, Leadership: c.leadership,
-		Health: c.health, Line: c.commands.Line, HangUp: c.commands.Directly.Forget, Turns: new(enginecmd.KeyedLock), Limits: c.limits, Log: c.log,
-		Refused: func(bucket, node string, asked time.Time) { c.janitor.Repairer.Refused(bucket, node, asked) },
+		Health: c.health, Line: c.commands.Line, HangUp: c.commands.Directly.Forget, ListLocks: new(enginecmd.KeyedLock), Limits: c.limits, Log: c.log,
+		BeforeClients: c.users.BeforeClients,
+		Refused:       func(bucket, node string, asked time.Time) { c.janitor.Repairer.Refused(bucket, node, asked) },
 		Emptied: func(ctx context.Context, doc store.BucketDoc, node string) error {
 			return c.janitor.Repairer.Emptied(ctx, doc, node)
 		},
@@ -269,7 +273,7 @@ func (c *Cluster) newControl(snapshot *orchestrator.Snapshot) *orchestrator.Cont
 	return orchestrator.New(&orchestrator.Parts{
 		System: c.system, Limits: c.limits, Log: c.log, Settings: &c.settings, Throttle: &c.throttle, Store: c.store,
 		Members: c.members, Buckets: c.buckets,
-		Age: n.Age, Workers: n.Workers, Creator: n.Creator, Demoter: n.Demoter, Durable: n.Durable, Engines: n.Engines, Eraser: n.Eraser,
+		Age: n.Age, Workers: n.Workers, Creator: n.Creator, Demoter: n.Demoter, Durable: &n.Durable, Engines: n.Engines, Eraser: n.Eraser,
 		Router: c.router, Retirer: n.Retirer, Guard: n.Guard, Leadership: c.leadership, NodeStatuses: n.NodeStatuses, Warmups: n.Warmups,
 		Events: c.events, ReplicationEvents: c.replicationEvents, NodesChanged: c.nodesChanged, NodesReturned: c.nodesReturned,
 		Rebalances: &rebalancer.Parts{

@@ -29,7 +29,7 @@ func agedStore(t *testing.T, world *fakeWorld, connect engineconn.Dial) (*nodes.
 	}
 	_, err = buckets.Create(t.Context(), store.BucketDoc{Name: "orders", UUID: "1", VBuckets: 1, Servers: []string{"n0"}, Map: vbmap.Map{{"n0"}}})
 	require.NoError(t, err)
-	n := nodes.New(&nodes.Nodes{Buckets: buckets, Members: catalog.NewMembers(config), Store: memory, Limits: &Limits{Query: time.Second}}, enginecmd.NewEngines(connect, func(string) string { return "" }).Send)
+	n := nodes.New(nodes.Options{Buckets: buckets, Members: catalog.NewMembers(config), Store: memory, Limits: &Limits{Query: time.Second}}, enginecmd.NewEngines(connect, func(string) string { return "" }).Send)
 	return n.Age, n.Guard
 }
 

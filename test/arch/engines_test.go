@@ -3,6 +3,7 @@ package arch
 import (
 	"go/ast"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -31,10 +32,10 @@ func TestOnlyAgentsReachEngines(t *testing.T) {
 // askedBy has what speaks against touching a node, with the only files that may look at it: everybody else asks the guard of package nodes. It
 // also has the ways around the guard.
 var askedBy = map[string][]string{
-	"Engines.problem":  {"rebalance/internal/nodes/guard.go"},
-	"Age.fact":         {"rebalance/internal/nodes/guard.go"},
-	"Eraser.Check":     {"rebalance/internal/nodes/guard.go", "rebalance/internal/nodes/store_age.go"},
-	"Engines.LastSeen": {"rebalance/internal/orchestrator/node_edit.go"},
+	"engines.problem":  {"rebalance/internal/nodes/guard.go"},
+	"age.fact":         {"rebalance/internal/nodes/guard.go"},
+	"eraser.Check":     {"rebalance/internal/nodes/guard.go", "rebalance/internal/nodes/store_age.go"},
+	"engines.LastSeen": {"rebalance/internal/orchestrator/node_edit.go"},
 	"nodes.Adopt":      {"rebalance/internal/orchestrator/adopt.go"},
 	"nodes.Publish":    {"rebalance/cluster_parts.go"},
 	"commands.Send":    {"rebalance/cluster_parts.go"},
@@ -58,7 +59,7 @@ func TestOnlyTheGateDecidesWhetherANodeMayBeTouched(t *testing.T) {
 			case *ast.SelectorExpr:
 				of = x.Sel.Name
 			}
-			what := of + "." + selector.Sel.Name
+			what := strings.ToLower(of) + "." + selector.Sel.Name // the field may be exported or not
 			if files, limited := askedBy[what]; limited {
 				found[what] = true
 				assert.Truef(t, slices.Contains(files, s.file), "%s uses %s: ask nodes.Guard", s.at(n), what)

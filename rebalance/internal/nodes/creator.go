@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"context"
 	"encoding/base64"
-	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strconv"
 	"sync"
@@ -14,19 +14,34 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
-	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // A restarted engine has no buckets until they are created again. The vbuckets then have their states from disk, so some may be active
 // although another node has taken over. So creating a bucket does not let clients in. The janitor does that once it has checked the states.
 
-// Creator creates buckets on nodes, and stores their settings.
-type Creator struct{ nodes *Nodes }
+// Creator creates buckets on nodes, with the settings in Configs.
+type Creator struct {
+	Configs
+
+	members   *catalog.Members
+	router    *Router
+	guard     *Guard
+	warmups   *Warmups
+	toWatcher func(msg any)
+	send      enginecmd.Send
+	limits    *cluster.Limits
+	log       *slog.Logger
+	// bucketLocks has the locks for creating, changing or deleting a whole bucket on a node.
+	bucketLocks *enginecmd.KeyedLock
+	// deleted is called when a bucket has been removed from the store.
+	deleted func(bucket string)
+}
 
 // CreateOnAll creates a bucket on several nodes at once. It waits for nodes that are still loading the bucket, unless another node fails.
 func (n *Creator) CreateOnAll(ctx context.Context, nodes []string, config cluster.BucketConfig) error {
@@ -37,7 +52,7 @@ func (n *Creator) CreateOnAll(ctx context.Context, nodes []string, config cluste
 // UndoCreate cleans up after a failed creation: it deletes the bucket from the nodes in made, so that the next attempt does not find it. A
 // bucket that is in the store is kept.
 func (n *Creator) UndoCreate(ctx context.Context, made []string, bucket string) {
-	if _, err := n.nodes.Buckets.Get(ctx, bucket); !errors.Is(err, store.ErrNotFound) {
+	if _, err := n.buckets.Get(ctx, bucket); !errors.Is(err, store.ErrNotFound) {
 		return
 	}
 	_, err := engineconn.OnNodes(made, "deleting the bucket", func(node string) (struct{}, error) {
@@ -49,31 +64,14 @@ func (n *Creator) UndoCreate(ctx context.Context, made []string, bucket string) 
 // logLeftover logs a failure to delete an empty bucket. The bucket does no harm, so the caller goes on.
 func (n *Creator) logLeftover(bucket string, err error) {
 	if err != nil {
-		n.nodes.Log.With("part", "nodes").Warn("empty_bucket_left", "bucket", bucket, "err", err)
+		n.log.With("part", "nodes").Warn("empty_bucket_left", "bucket", bucket, "err", err)
 	}
 }
 
 func (n *Creator) deleteEmpty(ctx context.Context, bucket, node string) error {
 	return n.onTurn(ctx, bucket, node, func(ctx context.Context) error {
-		return enginecmd.Tell(ctx, n.nodes.send, n.nodes.Limits.Query, node, bucket, enginecmd.DeleteEmpty{Bucket: bucket})
+		return enginecmd.Tell(ctx, n.send, n.limits.Query, node, bucket, enginecmd.DeleteEmpty{Bucket: bucket})
 	})
-}
-
-// copiesLeftOn returns the copies of a bucket that are left on a node that is not one of its servers. It has to open the bucket to see them, and deletes
-// it again if there are none. If that is interrupted, the next call deletes it.
-func (n *Creator) copiesLeftOn(ctx context.Context, node string, config cluster.BucketConfig) (map[uint16]kv.VBucketInfo, error) {
-	at := bucketOn{config.Name, node}
-	made, err := workercmd.WithTimeout(ctx, n.nodes.Limits.Ready, func(ctx context.Context) (bool, error) { return n.createOn(ctx, node, config) })
-	made = made || n.nodes.Age.isOpened(at)
-	defer func() { n.nodes.Age.setOpened(at, made && ctx.Err() != nil) }()
-	if err != nil {
-		return nil, err
-	}
-	copies, err := n.nodes.Age.CopiesOn(ctx, node, config.Name)
-	if err == nil && made && len(copies) == 0 {
-		n.logLeftover(config.Name, n.deleteEmpty(ctx, config.Name, node))
-	}
-	return copies, err
 }
 
 // TryOnAll is like [Creator.CreateOnAll], but also returns the nodes that did not have the bucket before.
@@ -119,8 +117,8 @@ func (n *Creator) createOn(ctx context.Context, node string, config cluster.Buck
 
 // onTurn calls f once no other attempt to create, change or delete the bucket on the node is running. Both may take as long as a warm-up.
 func (n *Creator) onTurn(ctx context.Context, bucket, node string, f func(ctx context.Context) error) error {
-	return n.nodes.Warmups.Await(ctx, node, []string{bucket}, func(ctx context.Context) error {
-		done, err := n.nodes.creating.Take(ctx, bucket, node)
+	return n.warmups.Await(ctx, node, []string{bucket}, func(ctx context.Context) error {
+		done, err := n.bucketLocks.Take(ctx, bucket, node)
 		if err != nil {
 			return err
 		}
@@ -135,7 +133,7 @@ func (n *Creator) create(ctx context.Context, node string, config cluster.Bucket
 	if err := n.checkOwner(ctx, node, config.Name); err != nil {
 		return false, err
 	}
-	is, err := n.Open(ctx, n.nodes.send, node, config)
+	is, err := n.Open(ctx, n.send, node, config)
 	switch {
 	case is.State != "":
 		return !is.Found, &cluster.BucketStateError{Bucket: config.Name, State: is.State}
@@ -149,7 +147,7 @@ func (n *Creator) create(ctx context.Context, node string, config cluster.Bucket
 
 // CreateAgain is [Creator.LoadAgain] for callers that have other work, and try again later. It doesn't wait for the end of a long warm-up.
 func (n *Creator) CreateAgain(ctx context.Context, bucket, node string) error {
-	ctx, cancel := context.WithTimeout(ctx, n.nodes.Limits.Ready)
+	ctx, cancel := context.WithTimeout(ctx, n.limits.Ready)
 	defer cancel()
 	return n.LoadAgain(ctx, bucket, node)
 }
@@ -190,7 +188,7 @@ func (n *Creator) Open(ctx context.Context, send enginecmd.Send, node string, co
 // collections returns the parameter for CREATE_BUCKET that lists the bucket's collections. Engines from 8.0 on don't store the list on
 // disk, and older ones ignore ours.
 func (n *Creator) collections(ctx context.Context, bucket string) (string, error) {
-	doc, err := n.nodes.Buckets.Get(ctx, bucket)
+	doc, err := n.buckets.Get(ctx, bucket)
 	if errors.Is(err, store.ErrNotFound) {
 		err = nil
 	}
@@ -218,136 +216,12 @@ func EngineConfig(b cluster.BucketConfig) string {
 		b.QuotaBytes, kv.EscapeConfig(cmp.Or(b.Backend, couchstore)), b.VBuckets, kind, kv.EscapeConfig(b.Name), directory, directory)
 }
 
-// configKey is the store's key for the settings that other nodes need to create the bucket.
-func configKey(bucket string) string { return "bucket-config/" + bucket }
-
-// StoredConfig is a bucket's settings as they are stored.
-type StoredConfig struct {
-	cluster.BucketConfig
-	// TakenOver means that the bucket was taken over from a node that served it without a manager, and still has that node's settings.
-	TakenOver bool `json:",omitempty"`
-	// Compaction is nil if the bucket uses the cluster's settings.
-	Compaction *cluster.BucketCompaction `json:",omitempty"`
-	// Deleted is the UUID of the last bucket with this name if there is none now. The other fields are empty then.
-	Deleted string `json:",omitempty"`
-}
-
-// SaveConfig stores the settings of a new bucket. It overwrites any left by an earlier attempt.
-func (n *Creator) SaveConfig(ctx context.Context, config cluster.BucketConfig) error {
-	return n.SaveTaken(ctx, config, false)
-}
-
-// SaveTaken is SaveConfig, and also stores whether the settings were taken over with the bucket.
-func (n *Creator) SaveTaken(ctx context.Context, config cluster.BucketConfig, taken bool) error {
-	return n.Save(ctx, StoredConfig{BucketConfig: config, TakenOver: taken})
-}
-
-// Save replaces the stored settings of a bucket.
-func (n *Creator) Save(ctx context.Context, config StoredConfig) error {
-	if err := n.requireFormat(ctx, config.BucketConfig); err != nil {
-		return err
-	}
-	value, err := json.Marshal(config)
-	if err != nil {
-		return err
-	}
-	_, revision, err := n.nodes.Store.Get(ctx, configKey(config.Name))
-	if err != nil && !errors.Is(err, store.ErrNotFound) {
-		return err
-	}
-	_, err = n.nodes.Store.CompareAndSet(ctx, configKey(config.Name), value, revision)
-	return err
-}
-
-// Config returns the settings that a bucket was created with.
-func (n *Creator) Config(ctx context.Context, bucket string) (cluster.BucketConfig, error) {
-	stored, err := n.Stored(ctx, bucket)
-	return stored.BucketConfig, err
-}
-
-// TakenOver reports whether the bucket was taken over from a standalone node, and still has that node's settings.
-func (n *Creator) TakenOver(ctx context.Context, bucket string) (bool, error) {
-	stored, err := n.Stored(ctx, bucket)
-	if errors.Is(err, store.ErrNotFound) {
-		err = nil
-	}
-	return stored.TakenOver, err
-}
-
-// Stored returns a bucket's stored settings. It fails with store.ErrNotFound if there are none.
-func (n *Creator) Stored(ctx context.Context, bucket string) (config StoredConfig, err error) {
-	value, _, err := n.nodes.Store.Get(ctx, configKey(bucket))
-	if err != nil {
-		return config, err
-	}
-	if err := json.Unmarshal(value, &config); err != nil {
-		return config, &store.CorruptError{Key: configKey(bucket), Err: err}
-	}
-	if config.Deleted != "" {
-		return config, fmt.Errorf("bucket %q: %w", bucket, store.ErrNotFound)
-	}
-	return config, nil
-}
-
-// forget notes that a bucket has been deleted.
-func (n *Creator) forget(ctx context.Context, bucket, uuid string) error {
-	err := n.Change(ctx, bucket, func(c *StoredConfig) { *c = StoredConfig{Deleted: uuid} })
-	if errors.Is(err, store.ErrNotFound) {
-		err = nil
-	}
-	return err
-}
-
-// NewDirectory returns the directory for the files of a new bucket. Engines leave some files of deleted buckets behind, such as the list
-// of collections, and a new bucket with the same name must not pick them up.
-func (n *Creator) NewDirectory(ctx context.Context, config cluster.BucketConfig) (string, error) {
-	last, err := n.Stored(ctx, config.Name)
-	switch {
-	case last.Deleted != "":
-		return config.Directory + "/after-" + last.Deleted[:min(8, len(last.Deleted))], nil
-	case errors.Is(err, store.ErrNotFound):
-		err = nil
-	}
-	return config.Directory, err
-}
-
-// Compaction returns a bucket's own compaction settings, zero values if it has none.
-func (n *Creator) Compaction(ctx context.Context, bucket string) (disabled bool, threshold int) {
-	stored, err := n.Stored(ctx, bucket)
-	if err != nil || stored.Compaction == nil {
-		return false, 0
-	}
-	return stored.Compaction.Disabled, stored.Compaction.Threshold
-}
-
-// Change edits the stored settings. If they were changed concurrently, edit is called again with the new ones.
-func (n *Creator) Change(ctx context.Context, bucket string, edit func(c *StoredConfig)) error {
-	for {
-		value, revision, err := n.nodes.Store.Get(ctx, configKey(bucket))
-		if err != nil {
-			return err
-		}
-		var config StoredConfig
-		if err := json.Unmarshal(value, &config); err != nil {
-			return &store.CorruptError{Key: configKey(bucket), Err: err}
-		}
-		edit(&config)
-		if value, err = json.Marshal(config); err != nil {
-			return err
-		}
-		_, err = n.nodes.Store.CompareAndSet(ctx, configKey(bucket), value, revision)
-		if !errors.Is(err, store.ErrConflict) {
-			return err
-		}
-	}
-}
-
 // SetQuota sets the bucket's memory quota on a node. It reads the quota while it holds the bucket's lock for the node, so that an older quota never
 // overwrites a newer one.
 func (n *Creator) SetQuota(ctx context.Context, bucket, node string) error {
-	ctx, cancel := context.WithTimeout(ctx, n.nodes.Limits.Query)
+	ctx, cancel := context.WithTimeout(ctx, n.limits.Query)
 	defer cancel()
-	done, err := n.nodes.creating.Take(ctx, bucket, node)
+	done, err := n.bucketLocks.Take(ctx, bucket, node)
 	if err != nil {
 		return err
 	}
@@ -356,12 +230,12 @@ func (n *Creator) SetQuota(ctx context.Context, bucket, node string) error {
 	if err != nil {
 		return err
 	}
-	return enginecmd.Tell(ctx, n.nodes.send, n.nodes.Limits.Query, node, bucket, enginecmd.SetQuota{Bytes: config.QuotaBytes})
+	return enginecmd.Tell(ctx, n.send, n.limits.Query, node, bucket, enginecmd.SetQuota{Bytes: config.QuotaBytes})
 }
 
 // QuotaOn returns a bucket's quota on a node, 0 if the node doesn't say.
 func (n *Creator) QuotaOn(ctx context.Context, node, bucket string) (quota int64, err error) {
-	all, err := enginecmd.Ask(ctx, n.nodes.send, n.nodes.Limits.Query, node, bucket, enginecmd.ReadStats{})
+	all, err := enginecmd.Ask(ctx, n.send, n.limits.Query, node, bucket, enginecmd.ReadStats{})
 	for _, stat := range all {
 		if stat[0] == "ep_max_size" {
 			quota, _ = strconv.ParseInt(stat[1], 10, 64)
@@ -375,7 +249,7 @@ func (n *Creator) QuotaOn(ctx context.Context, node, bucket string) (quota int64
 
 // Used reports whether any vbucket of a bucket on a node has ever had a document.
 func (n *Creator) Used(ctx context.Context, node, bucket string) (bool, error) {
-	copies, err := enginecmd.Ask(ctx, n.nodes.send, n.nodes.Limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
+	copies, err := enginecmd.Ask(ctx, n.send, n.limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
 	for _, is := range copies {
 		if is.HighSeqno > 0 {
 			return true, err
@@ -386,12 +260,12 @@ func (n *Creator) Used(ctx context.Context, node, bucket string) (bool, error) {
 
 // checkOwner refuses a node that must be left alone, before anything is changed there.
 func (n *Creator) checkOwner(ctx context.Context, node, bucket string) error {
-	err := n.nodes.Guard.Pass(ctx, create, bucket, node)
+	err := n.guard.Pass(ctx, create, bucket, node)
 	var taken *cluster.NodeTakenError
 	if !errors.As(err, &taken) {
 		return err
 	}
-	text, _ := enginecmd.Ask(ctx, n.nodes.send, 0, node, bucket, enginecmd.ReadMap{}) // the bucket may have no map
+	text, _ := enginecmd.Ask(ctx, n.send, 0, node, bucket, enginecmd.ReadMap{}) // the bucket may have no map
 	if m := publish.Parse(text, bucket); m.UUID != "" {
 		return &cluster.BucketTakenError{Bucket: bucket, Node: node, UUID: m.UUID, Cluster: taken.Cluster, Taken: taken}
 	}
@@ -405,7 +279,7 @@ func (n *Creator) checkPublisher(ctx context.Context, published publish.Publishe
 	if uuid == "" {
 		return nil
 	}
-	doc, err := n.nodes.Buckets.Get(ctx, bucket)
+	doc, err := n.buckets.Get(ctx, bucket)
 	if err != nil && !errors.Is(err, store.ErrNotFound) {
 		return err
 	}

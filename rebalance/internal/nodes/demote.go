@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"sync"
 	"time"
@@ -11,8 +12,10 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
@@ -25,7 +28,15 @@ import (
 // data, and a bucket lost in a restart is not created again.
 
 // Demoter sets copies to the dead state after other nodes have taken over their vbuckets.
-type Demoter struct{ nodes *Nodes }
+type Demoter struct {
+	members *catalog.Members
+	buckets *store.Buckets
+	router  *Router
+	health  *health.Monitor
+	guard   *Guard
+	send    enginecmd.Send
+	log     *slog.Logger
+}
 
 // demoteLimit is the timeout for a failed-over node. It can be short, since a failover does not depend on the answer.
 const demoteLimit = 2 * time.Second
@@ -37,22 +48,22 @@ func (d *Demoter) Demote(ctx context.Context, bucket, node string, lost func(vb 
 
 // DemoteWithin is [Demoter.Demote] with another timeout, for callers that fail unless the node answers.
 func (d *Demoter) DemoteWithin(ctx context.Context, timeout time.Duration, bucket, node string, lost func(vb uint16) bool) error {
-	if err := d.nodes.Guard.Pass(ctx, demote, bucket, ""); err != nil {
+	if err := d.guard.Pass(ctx, demote, bucket, ""); err != nil {
 		return err // an outdated map could demote a copy that serves clients
 	}
-	doc, err := d.nodes.Buckets.Get(ctx, bucket)
+	doc, err := d.buckets.Get(ctx, bucket)
 	if err != nil {
 		return err
 	}
 	// A remote agent would also end the replications into the node, which a partly failed-over node still needs.
-	if _, beside := d.nodes.Members.AgentOf(node); beside && !slices.Contains(doc.Map.Nodes(), node) {
+	if _, beside := d.members.AgentOf(node); beside && !slices.Contains(doc.Map.Nodes(), node) {
 		return d.demoteBeside(ctx, timeout, doc, node, lost)
 	}
 	_, err = workercmd.WithTimeout(ctx, timeout, func(ctx context.Context) ([]uint16, error) {
-		if err := d.nodes.Guard.Pass(ctx, demote, bucket, node); err != nil {
+		if err := d.guard.Pass(ctx, demote, bucket, node); err != nil {
 			return nil, err
 		}
-		return enginecmd.Ask(ctx, d.nodes.send, 0, node, bucket, enginecmd.Demote{VBuckets: lostOf(doc, lost)})
+		return enginecmd.Ask(ctx, d.send, 0, node, bucket, enginecmd.Demote{VBuckets: lostOf(doc, lost)})
 	})
 	return err
 }
@@ -76,12 +87,12 @@ func MayBeWarmingUp(err error) bool {
 
 // demoteBeside lets the node's remote agent demote the copies. It keeps trying if the engine hangs.
 func (d *Demoter) demoteBeside(ctx context.Context, timeout time.Duration, doc store.BucketDoc, node string, lost func(vb uint16) bool) error {
-	if err := d.nodes.Guard.Pass(ctx, demoteBeside, doc.Name, node); err != nil {
+	if err := d.guard.Pass(ctx, demoteBeside, doc.Name, node); err != nil {
 		return err
 	}
 	order := wire.Demote{VBuckets: lostOf(doc, lost), Wait: timeout * 3 / 4}
 	answer, err := workercmd.WithTimeout(ctx, timeout, func(ctx context.Context) (answer wire.Demoted, err error) {
-		err = d.nodes.Router.Remote.Call(ctx, node, wire.DemoteRequest, doc.Name, order, &answer)
+		err = d.router.Remote.Call(ctx, node, wire.DemoteRequest, doc.Name, order, &answer)
 		return answer, err
 	})
 	if err == nil && answer.Trying {
@@ -100,10 +111,10 @@ func (d *Demoter) Quiesce(
 	ctx context.Context, bucket, node string, enough func(context.Context, map[uint16]kv.VBucketInfo) bool,
 ) (*workercmd.Block, error) {
 	return workercmd.WithTimeout(ctx, demoteLimit, func(ctx context.Context) (*workercmd.Block, error) {
-		if err := d.nodes.Guard.Pass(ctx, quiesce, bucket, node); err != nil {
+		if err := d.guard.Pass(ctx, quiesce, bucket, node); err != nil {
 			return nil, err
 		}
-		is, err := enginecmd.Ask(ctx, d.nodes.send, 0, node, bucket, enginecmd.Shut{})
+		is, err := enginecmd.Ask(ctx, d.send, 0, node, bucket, enginecmd.Shut{})
 		if err != nil || !is.Admitted {
 			return nil, err
 		}
@@ -120,14 +131,14 @@ func (d *Demoter) Quiesce(
 			case <-ctx.Done():
 				return block, ctx.Err()
 			}
-			copies, err = enginecmd.Ask(ctx, d.nodes.send, 0, node, bucket, enginecmd.ReadCopies{})
+			copies, err = enginecmd.Ask(ctx, d.send, 0, node, bucket, enginecmd.ReadCopies{})
 		}
 	})
 }
 
 // Admit lets clients in again after Quiesce, unless they could write to copies that have been replaced, or the engine has restarted.
 func (d *Demoter) Admit(ctx context.Context, bucket, node string, block workercmd.Block) error {
-	doc, err := d.nodes.Buckets.Get(ctx, bucket)
+	doc, err := d.buckets.Get(ctx, bucket)
 	if err != nil {
 		return err
 	}
@@ -137,7 +148,7 @@ func (d *Demoter) Admit(ctx context.Context, bucket, node string, block workercm
 			admit.Own, admit.UUIDs[vb] = append(admit.Own, vb), block.UUIDs[vb]
 		}
 	}
-	return enginecmd.Tell(ctx, d.nodes.send, demoteLimit, node, bucket, admit)
+	return enginecmd.Tell(ctx, d.send, demoteLimit, node, bucket, admit)
 }
 
 // LostBy reports which vbuckets have no copy on a node any more, according to the map.
@@ -147,7 +158,7 @@ func LostBy(doc store.BucketDoc, node string) func(vb uint16) bool {
 
 // DemoteBeforeAddBack demotes a failed-over member before it is added back, because the janitor only demotes failed-over members.
 func (d *Demoter) DemoteBeforeAddBack(ctx context.Context, name string, docs []store.BucketDoc) error {
-	if !slices.Contains(settings.NamesOf(d.nodes.Members.FailedOver()), name) {
+	if !slices.Contains(settings.NamesOf(d.members.FailedOver()), name) {
 		return nil
 	}
 	for _, doc := range docs {
@@ -162,14 +173,14 @@ func (d *Demoter) DemoteBeforeAddBack(ctx context.Context, name string, docs []s
 // DemoteFailedOver demotes the failed-over members in all buckets: either those that are silent, or the others. It skips engines that don't
 // run, because they let no clients in when they start.
 func (d *Demoter) DemoteFailedOver(ctx context.Context, silent bool) {
-	nodes := slices.DeleteFunc(settings.NamesOf(d.nodes.Members.FailedOver()), func(node string) bool {
-		is := d.nodes.Health.Node(node)
+	nodes := slices.DeleteFunc(settings.NamesOf(d.members.FailedOver()), func(node string) bool {
+		is := d.health.Node(node)
 		return is.Problem == cluster.NodeRefused || is.Silent() != silent
 	})
 	if len(nodes) == 0 {
 		return
 	}
-	docs, err := d.nodes.Buckets.List(ctx)
+	docs, err := d.buckets.List(ctx)
 	if err != nil {
 		return
 	}
@@ -189,6 +200,6 @@ func (d *Demoter) demoteIn(ctx context.Context, doc store.BucketDoc, nodes []str
 		return struct{}{}, d.Admit(ctx, doc.Name, node, workercmd.Block{})
 	})
 	if err != nil && !engineconn.WithoutBucket(err) {
-		d.nodes.Log.With("part", "janitor", "bucket", doc.Name).Debug("failed_over_node_not_calmed", "err", err)
+		d.log.With("part", "janitor", "bucket", doc.Name).Debug("failed_over_node_not_calmed", "err", err)
 	}
 }

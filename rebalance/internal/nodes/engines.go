@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"slices"
 	"sync"
@@ -14,6 +15,8 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
@@ -40,7 +43,14 @@ const IdentifyTimeout = 5 * time.Second
 // Engines tracks which KV engine is behind each member's name, and which cluster it belongs to. Its methods may be called from any
 // goroutine.
 type Engines struct {
-	nodes *Nodes
+	members   *catalog.Members
+	store     store.Store
+	name      string
+	listLocks *enginecmd.KeyedLock
+	hangUp    func(node string)
+	send      enginecmd.Send
+	log       *slog.Logger
+
 	// Identity is the cluster's own.
 	Identity atomic.Pointer[knownIdentity]
 
@@ -65,7 +75,7 @@ func (g *Engines) Forget(name string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	delete(g.seen, name)
-	g.nodes.HangUp(name)
+	g.hangUp(name)
 }
 
 func (g *Engines) note(name string, seen SeenEngine) {
@@ -84,7 +94,7 @@ func (g *Engines) LastSeen(node cluster.Node) (SeenEngine, bool) {
 
 // meetAgain identifies an engine that may have restarted, and returns an error if it is not exclusively ours.
 func (g *Engines) meetAgain(ctx context.Context, name string) error {
-	node, ok := g.nodes.Members.Get(name)
+	node, ok := g.members.Get(name)
 	if !ok {
 		return fmt.Errorf("%w %q", cluster.ErrUnknownNode, name)
 	}
@@ -96,7 +106,7 @@ func (g *Engines) meetAgain(ctx context.Context, name string) error {
 
 // IdentifyAll asks all members' engines for their identity, and gives one to those without.
 func (g *Engines) IdentifyAll(ctx context.Context) {
-	nodes := g.nodes.Members.All()
+	nodes := g.members.All()
 	given := g.meetAll(ctx, nodes)
 	g.meetAll(ctx, given) // if two names lead to one engine, it was given two identities and kept the last
 }
@@ -124,12 +134,12 @@ func (g *Engines) Identify(ctx context.Context, node cluster.Node) (given bool, 
 // meetAs is Identify, but with claim it also takes over an engine from another cluster.
 func (g *Engines) meetAs(ctx context.Context, node cluster.Node, claim bool) (given bool, err error) {
 	return workercmd.WithTimeout(ctx, IdentifyTimeout, func(ctx context.Context) (bool, error) {
-		done, err := g.nodes.Turns.Take(ctx, publish.NodeList, node.Name)
+		done, err := g.listLocks.Take(ctx, publish.NodeList, node.Name)
 		if err != nil {
 			return false, err
 		}
 		defer done()
-		list, err := publish.ReadList(ctx, g.nodes.send, node.Name)
+		list, err := publish.ReadList(ctx, g.send, node.Name)
 		if err != nil {
 			return false, err
 		}
@@ -167,7 +177,7 @@ func (g *Engines) foreign(node string, is publish.Identity) *cluster.NodeTakenEr
 // problem returns why a member's engine is not exclusively ours: a *[cluster.NodeTakenError], a *[cluster.TwoNamesError], or
 // errNotIdentified if it has not answered yet.
 func (g *Engines) problem(name string) error {
-	node, ok := g.nodes.Members.Get(name)
+	node, ok := g.members.Get(name)
 	if !ok {
 		return fmt.Errorf("%w %q", cluster.ErrUnknownNode, name)
 	}
@@ -202,7 +212,7 @@ func (g *Engines) NamesOf(engine string) (names []string) {
 	if engine == "" {
 		return nil
 	}
-	for _, node := range slices.Concat(g.nodes.Members.ByMembership()) {
+	for _, node := range slices.Concat(g.members.ByMembership()) {
 		if seen, ok := g.LastSeen(node); ok && seen.Engine == engine {
 			names = append(names, node.Name)
 		}
@@ -215,26 +225,26 @@ func (g *Engines) NamesOf(engine string) (names []string) {
 func (g *Engines) Release(ctx context.Context, node cluster.Node) {
 	name := node.Name
 	_, err := workercmd.WithTimeout(ctx, IdentifyTimeout, func(ctx context.Context) (struct{}, error) {
-		done, err := g.nodes.Turns.Take(ctx, publish.NodeList, name)
+		done, err := g.listLocks.Take(ctx, publish.NodeList, name)
 		if err != nil {
 			return struct{}{}, err
 		}
 		defer done()
-		list, err := publish.ReadList(ctx, g.nodes.send, node.Name)
+		list, err := publish.ReadList(ctx, g.send, node.Name)
 		if err != nil || list.Engine == "" || g.foreign(name, list.Identity) != nil {
 			return struct{}{}, err
 		}
 		return struct{}{}, list.ClearIdentity(ctx)
 	})
 	if err != nil {
-		g.nodes.Log.With("part", "orchestrator").Info("node_keeps_identity", "node", name, "err", err)
+		g.log.With("part", "orchestrator").Info("node_keeps_identity", "node", name, "err", err)
 	}
 }
 
 // Load reads the cluster's identity from the store, or creates it.
 func (g *Engines) Load(ctx context.Context) error {
 	for {
-		value, revision, err := g.nodes.Store.Get(ctx, identityKey)
+		value, revision, err := g.store.Get(ctx, identityKey)
 		if err != nil && !errors.Is(err, store.ErrNotFound) {
 			return err
 		}
@@ -245,8 +255,8 @@ func (g *Engines) Load(ctx context.Context) error {
 			}
 		}
 		was := is.ClusterIdentity
-		if g.nodes.Name != "" {
-			is.Name = g.nodes.Name
+		if g.name != "" {
+			is.Name = g.name
 		}
 		if is.Name == "" {
 			is.Name = "cluster-" + is.UUID[:min(8, len(is.UUID))]
@@ -255,7 +265,7 @@ func (g *Engines) Load(ctx context.Context) error {
 			if value, err = json.Marshal(is); err != nil {
 				return err
 			}
-			_, err := g.nodes.Store.CompareAndSet(ctx, identityKey, value, revision)
+			_, err := g.store.CompareAndSet(ctx, identityKey, value, revision)
 			if errors.Is(err, store.ErrConflict) {
 				continue
 			}
@@ -271,11 +281,11 @@ func (g *Engines) Load(ctx context.Context) error {
 // Claim takes over the members' engines under a new cluster UUID. Any other manager that uses them, even one with a copy of our store, then
 // sees that they no longer belong to it and leaves them alone.
 func (g *Engines) Claim(ctx context.Context, except []string) error {
-	_, revision, err := g.nodes.Store.Get(ctx, identityKey)
+	_, revision, err := g.store.Get(ctx, identityKey)
 	if err != nil {
 		return err
 	}
-	members := settings.NamesOf(g.nodes.Members.All())
+	members := settings.NamesOf(g.members.All())
 	nodes := lists.Exclude(members, except...)
 	was := g.Identity.Load()
 	is := knownIdentity{
@@ -296,12 +306,12 @@ func (g *Engines) Claim(ctx context.Context, except []string) error {
 	if err != nil {
 		return err
 	}
-	if _, err := g.nodes.Store.CompareAndSet(ctx, identityKey, value, revision); err != nil {
+	if _, err := g.store.CompareAndSet(ctx, identityKey, value, revision); err != nil {
 		return err
 	}
 	g.Identity.Store(&is)
 	_, err = engineconn.OnNodes(nodes, "taking the node", func(name string) (bool, error) {
-		node, _ := g.nodes.Members.Get(name)
+		node, _ := g.members.Get(name)
 		return g.meetAs(ctx, node, true)
 	})
 	return err
@@ -317,7 +327,7 @@ func (g *Engines) TakeOverAgents(ctx context.Context, nodes []string) {
 			for {
 				var taken *cluster.NodeTakenError
 				err := g.meetAgain(ctx, name)
-				if _, remote := g.nodes.Members.AgentOf(name); !remote || !errors.As(err, &taken) || taken.Cluster != "" {
+				if _, remote := g.members.AgentOf(name); !remote || !errors.As(err, &taken) || taken.Cluster != "" {
 					return struct{}{}, err
 				}
 				g.mu.Lock()
@@ -352,7 +362,7 @@ const identityKey = "identity"
 // CheckNew refuses a new node if its engine is already a member, or belongs to another cluster. If the engine does not answer, this is
 // checked later. also is a further check for nodes that pass.
 func (g *Engines) CheckNew(ctx context.Context, node cluster.Node, also func(ctx context.Context, node cluster.Node) error) error {
-	members := slices.Concat(g.nodes.Members.ByMembership())
+	members := slices.Concat(g.members.ByMembership())
 	for _, known := range members {
 		if known.Addr == node.Addr {
 			return g.SameEngineError(node, known.Name)
@@ -362,7 +372,7 @@ func (g *Engines) CheckNew(ctx context.Context, node cluster.Node, also func(ctx
 		g.IdentifyAll(ctx) // a member that has lost its identity would look like a new engine
 		return struct{}{}, nil
 	})
-	defer g.nodes.Members.Try(node, node.Name)()
+	defer g.members.Try(node, node.Name)()
 	if _, err := g.Identify(ctx, node); err != nil {
 		g.Forget(node.Name)
 		return nil // nodes can be added before they run
@@ -391,7 +401,7 @@ func (g *Engines) CheckNew(ctx context.Context, node cluster.Node, also func(ctx
 
 // SameEngineError returns the error for a node whose engine is already a member under another name.
 func (g *Engines) SameEngineError(node cluster.Node, member string) error {
-	known, _ := g.nodes.Members.Member(member)
+	known, _ := g.members.Member(member)
 	return &cluster.SameEngineError{Node: node.Name, Member: known}
 }
 

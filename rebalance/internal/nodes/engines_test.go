@@ -28,7 +28,7 @@ func TestAFormerUUIDIsAcceptedFromFormerMembersOnly(t *testing.T) {
 func TestANodeHasOneNameWhileItsMembershipChanges(t *testing.T) {
 	node := cluster.Node{Name: "n0", Addr: "n0:11210"}
 	members := catalog.NewMembers(cluster.Config{Nodes: []cluster.Node{node}})
-	g := &Engines{nodes: &Nodes{Members: members}, seen: map[string]SeenEngine{"n0": {addr: node.Addr, Engine: "e"}}}
+	g := &Engines{members: members, seen: map[string]SeenEngine{"n0": {addr: node.Addr, Engine: "e"}}}
 	var changing sync.WaitGroup
 	t.Cleanup(changing.Wait)
 	changing.Go(func() {

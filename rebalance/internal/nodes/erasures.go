@@ -16,7 +16,7 @@ import (
 // DropBucket removes a deleted bucket from the store, if it is still there.
 func (n *Creator) DropBucket(ctx context.Context, bucket, uuid string) error {
 	for {
-		doc, err := n.nodes.Buckets.Get(ctx, bucket)
+		doc, err := n.buckets.Get(ctx, bucket)
 		if errors.Is(err, store.ErrNotFound) || err == nil && doc.UUID != uuid {
 			break
 		}
@@ -24,21 +24,21 @@ func (n *Creator) DropBucket(ctx context.Context, bucket, uuid string) error {
 			err = n.forget(ctx, bucket, uuid)
 		}
 		if err == nil {
-			err = n.nodes.Buckets.Confirm(ctx, bucket)
+			err = n.buckets.Confirm(ctx, bucket)
 		}
 		if err == nil {
-			err = n.nodes.Buckets.Delete(ctx, doc)
+			err = n.buckets.Delete(ctx, doc)
 		}
 		if err != nil && !errors.Is(err, store.ErrConflict) {
 			return err
 		}
 	}
-	n.nodes.Age.forget(bucket)
+	n.deleted(bucket)
 	return nil
 }
 
 // bucketRecords are the prefixes of the keys that are of no use without the bucket whose name follows. The bucket's settings are not among them:
-// see [Creator.NewDirectory].
+// see [Configs.NewDirectory].
 var bucketRecords = []string{"balanced/", "diverged/", "gaps/"}
 
 // Sweep deletes the records of buckets that no longer exist. A failure is only logged, because the next deletion or start tries again.
@@ -46,19 +46,19 @@ func (n *Creator) Sweep(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
 	defer cancel()
 	if err := n.sweep(ctx); err != nil {
-		n.nodes.Log.With("part", "nodes").Warn("records_left", "err", err)
+		n.log.With("part", "nodes").Warn("records_left", "err", err)
 	}
 }
 
 func (n *Creator) sweep(ctx context.Context) error {
 	var records []store.Entry
 	for _, prefix := range bucketRecords {
-		some, err := n.nodes.Store.List(ctx, prefix)
+		some, err := n.store.List(ctx, prefix)
 		if records = append(records, some...); err != nil {
 			return err
 		}
 	}
-	docs, err := n.nodes.Buckets.List(ctx) // after the records, so that those of a new bucket stay
+	docs, err := n.buckets.List(ctx) // after the records, so that those of a new bucket stay
 	if err != nil {
 		return err
 	}
@@ -66,11 +66,11 @@ func (n *Creator) sweep(ctx context.Context) error {
 		if bucket := strings.Split(record.Key, "/")[1]; slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return doc.Name == bucket }) {
 			continue
 		}
-		if err := n.nodes.Store.Delete(ctx, record.Key, record.Revision); err != nil && !errors.Is(err, store.ErrConflict) {
+		if err := n.store.Delete(ctx, record.Key, record.Revision); err != nil && !errors.Is(err, store.ErrConflict) {
 			return err
 		}
 	}
-	return n.nodes.Members.ForgetBackups(ctx, docs)
+	return n.members.ForgetBackups(ctx, docs)
 }
 
 // ResumeErasures loads the erasures that an earlier manager has not completed, and removes the buckets that it was deleting from the store.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io/fs"
+	"log/slog"
 	"maps"
 	"slices"
 	"sync"
@@ -12,7 +13,9 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
+	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // A remote agent keeps replicating into its node even without a manager. So it must be told when the node no longer uses it: two agents
@@ -20,9 +23,19 @@ import (
 
 // Retirer deals with the agents and engines that nodes no longer use.
 type Retirer struct {
-	nodes *Nodes
-	// telling is held during a round of attempts.
-	telling chan struct{}
+	members    *catalog.Members
+	buckets    *store.Buckets
+	router     *Router
+	leadership *Leadership
+	guard      *Guard
+	engines    *Engines
+	hangUp     func(node string)
+	send       enginecmd.Send
+	limits     *cluster.Limits
+	log        *slog.Logger
+
+	// round is held during a round of attempts.
+	round chan struct{}
 
 	mu sync.Mutex
 	// tried has the agents that have not answered this manager. They are only retried in the background, because their machines may be gone for good.
@@ -39,7 +52,7 @@ const (
 // DismissAgents notifies the former agents that have not been tried yet.
 func (f *Retirer) DismissAgents(ctx context.Context) {
 	f.mu.Lock()
-	untried := slices.DeleteFunc(slices.Clone(f.nodes.Members.Latest().FormerAgents), func(a catalog.FormerAgent) bool { return f.tried[a] })
+	untried := slices.DeleteFunc(slices.Clone(f.members.Latest().FormerAgents), func(a catalog.FormerAgent) bool { return f.tried[a] })
 	f.mu.Unlock()
 	f.try(ctx, untried, nil)
 }
@@ -59,7 +72,7 @@ func (f *Retirer) retry(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		doc := f.nodes.Members.Latest()
+		doc := f.members.Latest()
 		f.try(ctx, doc.FormerAgents, doc.FormerEngines)
 	}
 }
@@ -70,14 +83,14 @@ func (f *Retirer) try(ctx context.Context, agents []catalog.FormerAgent, engines
 		return
 	}
 	select {
-	case f.telling <- struct{}{}:
-		defer func() { <-f.telling }()
+	case f.round <- struct{}{}:
+		defer func() { <-f.round }()
 	case <-ctx.Done():
 		return
 	}
-	log := f.nodes.Log.With("part", "agents")
+	log := f.log.With("part", "agents")
 	if len(agents) > 0 {
-		if err := f.nodes.Leadership.Take(ctx); err != nil {
+		if err := f.leadership.Take(ctx); err != nil {
 			log.Warn("former_agents_not_told", "err", err)
 			return
 		}
@@ -92,7 +105,7 @@ func (f *Retirer) try(ctx context.Context, agents []catalog.FormerAgent, engines
 	}
 	attempts.Wait()
 	if slices.Contains(told, nil) || slices.Contains(demoted, nil) {
-		err := f.nodes.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
+		err := f.members.Change(ctx, func(doc *catalog.ClusterDocument) error {
 			doc.FormerAgents, doc.FormerEngines = unfinished(doc.FormerAgents, agents, told), unfinished(doc.FormerEngines, engines, demoted)
 			return nil
 		})
@@ -108,7 +121,7 @@ func (f *Retirer) try(ctx context.Context, agents []catalog.FormerAgent, engines
 		}
 		f.tried[agent] = true
 	}
-	left := f.nodes.Members.Latest().FormerAgents
+	left := f.members.Latest().FormerAgents
 	maps.DeleteFunc(f.tried, func(agent catalog.FormerAgent, _ bool) bool { return !slices.Contains(left, agent) })
 }
 
@@ -125,18 +138,18 @@ func (f *Retirer) letGo(ctx context.Context, former catalog.FormerAgent) error {
 	if runs, err := f.listens(ctx, former.Agent); !runs {
 		return err
 	}
-	doc, name := f.nodes.Members.Latest(), former.Node+"@"+former.Agent
+	doc, name := f.members.Latest(), former.Node+"@"+former.Agent
 	if !slices.Contains(doc.FormerAgents, former) {
 		return errors.New("it was told meanwhile, or is in use again")
 	}
-	defer f.nodes.Members.Try(cluster.Node{Name: name, Agent: former.Agent}, former.Node)()
+	defer f.members.Try(cluster.Node{Name: name, Agent: former.Agent}, former.Node)()
 	var notDemoted error
 	if slices.ContainsFunc(doc.FormerEngines, func(e catalog.FormerEngine) bool { return e.Node == former.Node }) {
 		notDemoted = f.demote(ctx, name, former.Node) // if that fails, the agent has to leave all the same, and joins again for the next attempt
 	}
 	ctx, cancel := context.WithTimeout(ctx, DismissTimeout)
 	defer cancel()
-	err := f.nodes.Router.Remote.Leave(ctx, name)
+	err := f.router.Remote.Leave(ctx, name)
 	var refused *cluster.AgentError
 	var taken *cluster.NodeTakenError
 	if errors.As(err, &refused) && refused.Refused || errors.As(err, &taken) {
@@ -149,7 +162,7 @@ func (f *Retirer) letGo(ctx context.Context, former catalog.FormerAgent) error {
 func (f *Retirer) listens(ctx context.Context, addr string) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, DismissTimeout)
 	defer cancel()
-	conn, err := transport.Dial(ctx, f.nodes.Router.Remote.Dial, addr)
+	conn, err := transport.Dial(ctx, f.router.Remote.Dial, addr)
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, fs.ErrNotExist):
 		return false, nil

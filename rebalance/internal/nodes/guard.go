@@ -5,12 +5,21 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/erase"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // Guard decides whether a node may be used. All code that sends something to a node asks it first. Its methods may be called from any goroutine.
-type Guard struct{ nodes *Nodes }
+type Guard struct {
+	health  *health.Monitor
+	engines *Engines
+	age     *StoreAge
+	eraser  *erase.Eraser
+	send    enginecmd.Send
+	limits  *cluster.Limits
+}
 
 // Pass returns an error if a node must be left alone. It queries the nodes for any facts that it lacks. If node is empty, it checks all nodes of the
 // bucket.
@@ -22,13 +31,13 @@ func (g *Guard) Pass(ctx context.Context, p Purpose, bucket, node string) error 
 		next, err := gate(p, is)
 		switch next {
 		case askEngine:
-			is.engine = fact{g.nodes.Engines.meetAgain(ctx, node), true}
+			is.engine = fact{g.engines.meetAgain(ctx, node), true}
 		case askNodes:
-			is.store = fact{g.nodes.Age.ask(ctx, bucket), true}
+			is.store = fact{g.age.ask(ctx, bucket), true}
 		case eraseFirst:
 			is.left = fact{g.erase(ctx, p, bucket, node), true}
 		case lookForStranger:
-			is.stranger = fact{g.nodes.Age.refuseStranger(ctx, bucketOn{bucket, node}), true}
+			is.stranger = fact{g.age.refuseStranger(ctx, bucketOn{bucket, node}), true}
 		case decided:
 			return err
 		}
@@ -52,7 +61,7 @@ func (g *Guard) SendFor(p Purpose) enginecmd.Send {
 		if err := g.Problem(p, bucket, node); err != nil {
 			return err
 		}
-		return g.nodes.send(ctx, node, bucket, o)
+		return g.send(ctx, node, bucket, o)
 	}
 }
 
@@ -61,18 +70,18 @@ func (g *Guard) known(p Purpose, bucket, node string) (is known) {
 	all := node == ""
 	is.engine.asked, is.stranger.asked = all, all
 	if p.up {
-		if status := NodeStatus(g.nodes.Health.Node(node)); status.State == cluster.NodeDown {
+		if status := NodeStatus(g.health.Node(node)); status.State == cluster.NodeDown {
 			is.down = DownError(status, nil)
 		}
 	}
 	if p.engine != anyEngine && !all {
-		is.engine.err = g.nodes.Engines.problem(node)
+		is.engine.err = g.engines.problem(node)
 	}
 	if p.store != anyStore {
-		is.store = g.nodes.Age.fact(bucket, node, p.stranger && !all)
+		is.store = g.age.fact(bucket, node, p.stranger && !all)
 	}
 	if p.left != anyLeft {
-		is.left.err = g.nodes.Eraser.Check(bucket, node)
+		is.left.err = g.eraser.Check(bucket, node)
 	}
 	return is
 }
@@ -80,11 +89,11 @@ func (g *Guard) known(p Purpose, bucket, node string) (is known) {
 // erase runs a node's outstanding erasures.
 func (g *Guard) erase(ctx context.Context, p Purpose, bucket, node string) error {
 	if p.left == erasedUnderLock {
-		return g.nodes.Eraser.OnLocked(ctx, bucket, node)
+		return g.eraser.OnLocked(ctx, bucket, node)
 	}
-	ctx, cancel := context.WithTimeout(ctx, g.nodes.Limits.Prepare)
+	ctx, cancel := context.WithTimeout(ctx, g.limits.Prepare)
 	defer cancel()
-	return g.nodes.Eraser.On(ctx, bucket, node)
+	return g.eraser.On(ctx, bucket, node)
 }
 
 // purposeOf returns the purpose of a command to a bucket worker.
@@ -107,7 +116,7 @@ func (g *Guard) ForPublisher() publish.Guard { return publisherGuard{g} }
 func (g publisherGuard) Node(node string) error { return g.Problem(publishElse, "", node) }
 
 func (g publisherGuard) Engine(node string, is publish.Identity) error {
-	if taken := g.nodes.Engines.foreign(node, is); taken != nil {
+	if taken := g.engines.foreign(node, is); taken != nil {
 		return taken
 	}
 	return nil

@@ -14,10 +14,10 @@ import (
 func TestCopiesThatAreToBeErasedAreNotAskedFor(t *testing.T) {
 	documents, err := store.NewBuckets(t.Context(), store.NewMemory())
 	require.NoError(t, err)
-	g := New(&Nodes{Buckets: documents}, nil).Guard
+	g := New(Options{Buckets: documents}, nil).Guard
 	ask := func(node string, c workercmd.Command) error { return g.Pass(t.Context(), purposeOf(c), "orders", node) }
 	require.NoError(t, ask("n1", workercmd.Query{}))
-	require.NoError(t, g.nodes.Eraser.Begin(t.Context(), store.Erasure{Bucket: "orders", UUID: "u", Nodes: []string{"n1"}}))
+	require.NoError(t, g.eraser.Begin(t.Context(), store.Erasure{Bucket: "orders", UUID: "u", Nodes: []string{"n1"}}))
 	var left *erase.Error
 	require.ErrorAs(t, ask("n1", workercmd.Query{}), &left)
 	require.NoError(t, ask("n2", workercmd.Query{}))

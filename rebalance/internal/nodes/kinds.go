@@ -82,7 +82,7 @@ func WithKindOf(running map[string]Running, config cluster.BucketConfig) (cluste
 // KeepKind returns the settings for a new bucket that some nodes have already. It fails if the settings ask for another kind or back end.
 func (n *Creator) KeepKind(ctx context.Context, nodes []string, asked cluster.BucketConfig) (cluster.BucketConfig, error) {
 	running, err := engineconn.OnNodes(nodes, "asking for the settings", func(node string) (Running, error) {
-		is, err := RunningOn(ctx, n.nodes.send, n.nodes.Limits.Query, node, asked.Name)
+		is, err := RunningOn(ctx, n.send, n.limits.Query, node, asked.Name)
 		if engineconn.WithoutBucket(err) { // the engine has just restarted
 			err = nil
 		}
@@ -112,8 +112,8 @@ func (n *Creator) CheckAgents(config cluster.BucketConfig) error {
 	if config.Kind != cluster.Ephemeral {
 		return nil
 	}
-	older := lists.Keep(settings.NamesOf(n.nodes.Members.All()), func(node string) bool {
-		return n.nodes.Router.Remote.Lacks(node, wire.EphemeralFeature)
+	older := lists.Keep(settings.NamesOf(n.members.All()), func(node string) bool {
+		return n.router.Remote.Lacks(node, wire.EphemeralFeature)
 	})
 	if len(older) == 0 {
 		return nil
@@ -123,16 +123,16 @@ func (n *Creator) CheckAgents(config cluster.BucketConfig) error {
 
 // storeReportedKind completes the settings of a bucket that an older release has taken from the engines. It needs the same report from all servers:
 // those that were restarted since have a persistent bucket, and would lose their files.
-func (n *Creator) storeReportedKind(ctx context.Context, bucket string) error {
+func (n *Configs) storeReportedKind(ctx context.Context, bucket string, reported *Reported) error {
 	stored, err := n.Config(ctx, bucket)
 	if err != nil || stored.Kind != "" {
 		return err
 	}
-	doc, err := n.nodes.Buckets.Get(ctx, bucket)
+	doc, err := n.buckets.Get(ctx, bucket)
 	if err != nil {
 		return err
 	}
-	running := n.nodes.Reported.on(bucket, doc.Servers)
+	running := reported.on(bucket, doc.Servers)
 	groups := byStorage(running)
 	if len(groups) != 1 || len(groups[0].nodes) < len(doc.Servers) {
 		return nil
@@ -149,15 +149,4 @@ func (n *Creator) storeReportedKind(ctx context.Context, bucket string) error {
 			c.Kind, c.Backend, c.Eviction = learned.Kind, learned.Backend, learned.Eviction
 		}
 	})
-}
-
-// requireFormat keeps older releases from opening the store if they would ignore one of the settings.
-func (n *Creator) requireFormat(ctx context.Context, config cluster.BucketConfig) error {
-	switch {
-	case !storageOf(config).usual():
-		return n.nodes.Buckets.RequireBucketKinds(ctx)
-	case config.Eviction == cluster.FullEviction:
-		return n.nodes.Buckets.RequireFullEviction(ctx)
-	}
-	return nil
 }

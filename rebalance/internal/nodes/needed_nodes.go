@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/stall"
 	"github.com/shearpin/shearpin/rebalance/internal/util/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
@@ -26,7 +27,10 @@ import (
 
 // NeededNodes checks the nodes that a rebalance needs.
 type NeededNodes struct {
-	nodes *Nodes
+	health *health.Monitor
+	send   enginecmd.Send
+	limits *cluster.Limits
+
 	Names []string
 	// changed delivers changes of node state to [NeededNodes.Explain].
 	changed *actors.Bus[cluster.NodeChanged]
@@ -36,7 +40,7 @@ type NeededNodes struct {
 
 // Needed returns the checks for a rebalance. Each rebalance sets Names in its own copy.
 func (n *Nodes) Needed(changed *actors.Bus[cluster.NodeChanged]) NeededNodes {
-	return NeededNodes{nodes: n, changed: changed, DownTimeout: n.Limits.Frozen}
+	return NeededNodes{health: n.Health, send: n.send, limits: n.Limits, changed: changed, DownTimeout: n.Limits.Frozen}
 }
 
 // DownError returns the error for work that needs a node that is down. err is its cause, if there is one.
@@ -58,7 +62,7 @@ const (
 // Judge decides what to do about a node, and returns the error if the rebalance has to end. If the node only refuses new connections, moves
 // go on over the existing ones.
 func (n *NeededNodes) Judge(name string, moving bool) (Verdict, error) {
-	is := n.nodes.Health.Node(name)
+	is := n.health.Node(name)
 	err := DownError(NodeStatus(is), nil)
 	switch {
 	case !slices.Contains(n.Names, name), is.State != cluster.NodeDown, is.Starting(), moving && !is.Gone():
@@ -118,7 +122,7 @@ func (n *NeededNodes) explain(err error) (explained error, final bool) { //nolin
 	}
 	final = true
 	for _, name := range nodesIn(err) {
-		switch is := n.nodes.Health.Node(name); {
+		switch is := n.health.Node(name); {
 		case !slices.Contains(n.Names, name):
 		case is.State == cluster.NodeDown && !is.Starting():
 			return DownError(NodeStatus(is), err), true
@@ -132,7 +136,7 @@ func (n *NeededNodes) explain(err error) (explained error, final bool) { //nolin
 // alive reports whether all nodes in an error accept a new connection. If so none of them is down, even if the last connection broke.
 func (n *NeededNodes) alive(ctx context.Context, err error) bool {
 	for _, name := range nodesIn(err) {
-		if enginecmd.Tell(ctx, n.nodes.send, whyLimit, name, "", enginecmd.Reach{}) != nil {
+		if enginecmd.Tell(ctx, n.send, whyLimit, name, "", enginecmd.Reach{}) != nil {
 			return false
 		}
 	}
@@ -146,7 +150,7 @@ func (n *NeededNodes) ExplainFull(err error) error {
 	}
 	for _, name := range nodesIn(err) {
 		if n.Full(name) {
-			return DownError(NodeStatus(n.nodes.Health.Node(name)), err)
+			return DownError(NodeStatus(n.health.Node(name)), err)
 		}
 	}
 	return err
@@ -154,14 +158,14 @@ func (n *NeededNodes) ExplainFull(err error) error {
 
 // Full reports whether the node is out of memory or disk space.
 func (n *NeededNodes) Full(name string) bool {
-	return n.nodes.Health.Node(name).Problem == cluster.NodeFull
+	return n.health.Node(name).Problem == cluster.NodeFull
 }
 
 // FullTimeout returns how long a full node may persist nothing. If it has data for a disk that reports no errors, it is only slowing its producers
 // down: engines report seqnos after each batch, which may be half of the quota. The timeout is still shorter than the moves', whose error would not
 // name the cause.
 func (n *NeededNodes) FullTimeout(name string, full *FullNode) time.Duration {
-	if is, limits := n.nodes.Health.Node(name), n.nodes.Limits.Move; full.unpersisted && !is.DiskFails {
+	if is, limits := n.health.Node(name), n.limits.Move; full.unpersisted && !is.DiskFails {
 		return max(n.DownTimeout, min(limits.Backfill, limits.Persistence)/2)
 	}
 	return n.DownTimeout

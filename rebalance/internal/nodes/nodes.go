@@ -1,4 +1,22 @@
 // Package nodes decides whether a KV node may be used, and manages the engines, buckets and agents of all nodes.
+//
+// [New] assembles these parts. Each has fields for only what it uses, and other packages are likewise given single parts.
+//
+//	Guard            refuses nodes that must not be read or changed; gate.go has its decision
+//	Engines          knows which engine is behind each name, and which cluster it belongs to
+//	StoreAge         finds out whether the nodes have something newer than the store
+//	Creator          creates and deletes buckets on nodes; its Configs are their stored settings
+//	Warmups          waits for nodes that load a bucket from disk
+//	Workers          sends commands to bucket workers
+//	Demoter          sets the copies of failed-over nodes to dead
+//	Retirer          shuts out the agents and engines that nodes no longer use
+//	NeededNodes      explains why a rebalance has lost a node
+//	watcher          recreates the buckets of restarted engines
+//	Reported         has the settings that the watcher has read from the engines
+//	DurableReplicas  has their limits for durable writes
+//
+// The parts reach nodes through [Router] and [Commands], which choose between a node's agent and a direct connection. Agents obey the manager with the
+// latest [Leadership].
 package nodes
 
 import (
@@ -15,11 +33,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Nodes has what the parts of this package share: their dependencies, and each other. Other packages are given only the parts that they use.
-//
-// Guard, StoreAge and Creator depend on each other. The guard asks whether the store is older than the nodes. To find out, StoreAge may have
-// to create a bucket on a node, so that the engine loads its copies. And creating a bucket has to pass the guard.
-type Nodes struct {
+// Options are the dependencies of the parts.
+type Options struct {
 	System  *actors.System
 	Members *catalog.Members
 	Buckets *store.Buckets
@@ -36,45 +51,76 @@ type Nodes struct {
 	HangUp func(node string)
 	// BeforeClients must succeed before clients are let in on a node.
 	BeforeClients func(ctx context.Context, node string) error
-	// Refused is called when a node was found to refuse the clients of a bucket, with the time of the question.
+	// Refused is called when a node was found to refuse the clients of a bucket. asked is when the query began.
 	Refused func(bucket, node string, asked time.Time)
 	// Emptied and Losing are as in [erase.Options].
 	Emptied func(ctx context.Context, doc store.BucketDoc, node string) error
 	Losing  func(ctx context.Context, doc store.BucketDoc, loss cluster.PossibleLoss) error
-	// Turns is the lock for changing an engine's list of nodes.
-	Turns  *enginecmd.KeyedLock
-	Limits *cluster.Limits
-	Log    *slog.Logger
+	// ListLocks has the locks for changing an engine's list of nodes.
+	ListLocks *enginecmd.KeyedLock
+	Limits    *cluster.Limits
+	Log       *slog.Logger
+}
 
-	Engines *Engines
-	Guard   *Guard
-	Age     *StoreAge
-	Creator *Creator
-	Eraser  *erase.Eraser
-	Demoter *Demoter
-	Workers *Workers
-	Durable *DurableReplicas
-	Retirer *Retirer
-	Warmups *Warmups
+// Nodes has the assembled parts. Its own methods are those that span several parts.
+type Nodes struct {
+	Options
 
+	Engines  *Engines
+	Guard    *Guard
+	Age      *StoreAge
+	Creator  *Creator
+	Eraser   *erase.Eraser
+	Demoter  *Demoter
+	Workers  *Workers
+	Retirer  *Retirer
+	Warmups  *Warmups
+	Durable  DurableReplicas
 	Reported Reported
 
-	// creating is the lock for creating, changing or deleting a whole bucket on a node.
-	creating *enginecmd.KeyedLock
-	// send sends commands to the engines. Other packages get it from [Guard.SendFor].
+	// send bypasses the guard, so other packages only get it from [Guard.SendFor].
 	send enginecmd.Send
 }
 
-// New sets up the parts of n. send sends commands to the engines.
-func New(n *Nodes, send enginecmd.Send) *Nodes {
-	n.creating, n.send = new(enginecmd.KeyedLock), send
-	n.Engines = &Engines{nodes: n, seen: map[string]SeenEngine{}, overtaken: map[string]string{}}
-	n.Guard, n.Age, n.Creator, n.Demoter, n.Workers = &Guard{n}, newStoreAge(n), &Creator{n}, &Demoter{n}, &Workers{n}
-	n.Durable, n.Retirer = &DurableReplicas{fewer: map[bucketOn]int{}}, &Retirer{nodes: n, telling: make(chan struct{}, 1), tried: map[catalog.FormerAgent]bool{}}
-	n.Warmups = &Warmups{nodes: n, last: map[bucketOn]warmup{}}
+// New assembles the parts. send sends commands to the engines.
+//
+// There are two cycles, because the guard gathers the facts that it lacks, and that work has to pass the guard too. StoreAge may have to create a
+// bucket, so that the engine loads its copies; and the eraser ends replications through Workers. So the guard is allocated first and filled in last.
+func New(o Options, send enginecmd.Send) *Nodes {
+	n := &Nodes{Options: o, Guard: new(Guard), send: send}
+	bucketLocks := new(enginecmd.KeyedLock)
+	toWatcher := func(msg any) { o.System.Whereis(WatcherName).Cast(msg) }
+
+	n.Engines = &Engines{
+		members: o.Members, store: o.Store, name: o.Name, listLocks: o.ListLocks, hangUp: o.HangUp, send: send, log: o.Log,
+		seen: map[string]SeenEngine{}, overtaken: map[string]string{},
+	}
+	n.Warmups = &Warmups{send: send, limits: o.Limits, last: map[bucketOn]warmup{}}
+	n.Creator = &Creator{
+		Configs: Configs{store: o.Store, buckets: o.Buckets}, members: o.Members, router: o.Router, guard: n.Guard, warmups: n.Warmups,
+		bucketLocks: bucketLocks, toWatcher: toWatcher, send: send, limits: o.Limits, log: o.Log,
+	}
+	n.Workers = &Workers{
+		members: o.Members, router: o.Router, health: o.Health, guard: n.Guard, beforeClients: o.BeforeClients, toWatcher: toWatcher,
+		limits: o.Limits, log: o.Log,
+	}
 	n.Eraser = erase.New(erase.Options{
-		Buckets: n.Buckets, Send: n.send, Turns: n.creating, Allowed: n.Guard.mayErase, EndReplications: n.Workers.renewRemote, Log: n.Log,
-		Emptied: n.Emptied, Losing: n.Losing,
+		Buckets: o.Buckets, Send: send, Turns: bucketLocks, EndReplications: n.Workers.renewRemote, Emptied: o.Emptied, Losing: o.Losing, Log: o.Log,
+		Allowed: n.Guard.mayErase,
 	})
+	n.Age = &StoreAge{
+		members: o.Members, buckets: o.Buckets, guard: n.Guard, creator: n.Creator, eraser: n.Eraser, send: send, limits: o.Limits, log: o.Log,
+		known: map[string]*bucketAge{},
+	}
+	n.Creator.deleted = n.Age.forget
+	n.Demoter = &Demoter{members: o.Members, buckets: o.Buckets, router: o.Router, health: o.Health, guard: n.Guard, send: send, log: o.Log}
+	n.Retirer = &Retirer{
+		members: o.Members, buckets: o.Buckets, router: o.Router, leadership: o.Leadership, guard: n.Guard, engines: n.Engines, hangUp: o.HangUp,
+		send: send, limits: o.Limits, log: o.Log, round: make(chan struct{}, 1), tried: map[catalog.FormerAgent]bool{},
+	}
+	*n.Guard = Guard{health: o.Health, engines: n.Engines, age: n.Age, eraser: n.Eraser, send: send, limits: o.Limits}
 	return n
 }
+
+// bucketOn is a bucket on one node.
+type bucketOn struct{ bucket, node string }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"log/slog"
 	"maps"
 	"slices"
 	"sync"
@@ -12,8 +13,10 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/erase"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
@@ -27,20 +30,25 @@ import (
 
 // StoreAge finds out whether the nodes have something newer than the store. Its methods may be called from any goroutine.
 type StoreAge struct {
-	nodes *Nodes
+	members *catalog.Members
+	buckets *store.Buckets
+	guard   *Guard
+	creator *Creator
+	eraser  *erase.Eraser
+	send    enginecmd.Send
+	limits  *cluster.Limits
+	log     *slog.Logger
+
 	// Generation is the store's generation.
 	Generation atomic.Uint64
 
 	mu    sync.Mutex
 	known map[string]*bucketAge
-	// ours are the nodes that were checked for another bucket with the same name, and have stayed connected since.
-	ours map[bucketOn]bool
-	// opened has the buckets that were created only to inspect their copies, if that inspection was interrupted.
-	opened map[bucketOn]bool
-}
 
-func newStoreAge(n *Nodes) *StoreAge {
-	return &StoreAge{nodes: n, known: map[string]*bucketAge{}, ours: map[bucketOn]bool{}, opened: map[bucketOn]bool{}}
+	// ours has a bucketOn for each node that was checked for another bucket with the same name, and has stayed connected since.
+	ours sync.Map
+	// opened has a bucketOn for each bucket that was created only to inspect its copies, if that inspection was interrupted.
+	opened sync.Map
 }
 
 // bucketAge summarises the nodes' answers about one bucket.
@@ -56,7 +64,7 @@ type bucketAge struct {
 // PublishedOn returns the map of a bucket that a node gives to clients, a zero one if it has none.
 func (a *StoreAge) PublishedOn(ctx context.Context, node, bucket string) (publish.Published, error) {
 	return workercmd.WithTimeout(ctx, IdentifyTimeout, func(ctx context.Context) (publish.Published, error) {
-		text, err := enginecmd.Ask(ctx, a.nodes.send, a.nodes.Limits.Query, node, bucket, enginecmd.ReadMap{})
+		text, err := enginecmd.Ask(ctx, a.send, a.limits.Query, node, bucket, enginecmd.ReadMap{})
 		if errors.Is(err, mcbp.StatusKeyNotFound) || engineconn.WithoutBucket(err) {
 			return publish.Published{}, nil
 		}
@@ -66,7 +74,7 @@ func (a *StoreAge) PublishedOn(ctx context.Context, node, bucket string) (publis
 
 // CopiesOn returns the copies of a bucket that a node has.
 func (a *StoreAge) CopiesOn(ctx context.Context, node, bucket string) (map[uint16]kv.VBucketInfo, error) {
-	return enginecmd.Ask(ctx, a.nodes.send, a.nodes.Limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
+	return enginecmd.Ask(ctx, a.send, a.limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
 }
 
 // fact returns why a bucket must be left alone, as far as is known. Before a node gets our map, it must have reported its own.
@@ -96,8 +104,8 @@ var ErrNobodyAnswered = errors.New("none of the bucket's nodes has answered yet,
 func (a *StoreAge) Check(ctx context.Context, bucket string) error {
 	age, before := a.soFar(bucket)
 	var ask []string
-	for _, node := range settings.NamesOf(a.nodes.Members.All()) {
-		if !age.told[node] && a.nodes.Guard.Problem(Look, bucket, node) == nil {
+	for _, node := range settings.NamesOf(a.members.All()) {
+		if !age.told[node] && a.guard.Problem(Look, bucket, node) == nil {
 			ask = append(ask, node)
 		}
 	}
@@ -110,13 +118,13 @@ func (a *StoreAge) Check(ctx context.Context, bucket string) error {
 		return err
 	}
 	for node, m := range answers {
-		if m.UUID != is.uuid && (m.Standalone || a.nodes.Eraser.Check(bucket, node) != nil) {
+		if m.UUID != is.uuid && (m.Standalone || a.eraser.Check(bucket, node) != nil) {
 			answers[node] = publish.Published{} // not ours: the node lost our map in a restart, or never had it
 		}
 	}
 	age.judge(is, ask, answers, before)
 	if age.hold == nil && is.restored && age.compared {
-		if err := a.nodes.Buckets.Confirm(ctx, bucket); err != nil {
+		if err := a.buckets.Confirm(ctx, bucket); err != nil {
 			return err
 		}
 	}
@@ -143,11 +151,11 @@ func (a *StoreAge) soFar(bucket string) (age *bucketAge, before *cluster.StoreOl
 
 // stored returns what the store knows about a bucket's map.
 func (a *StoreAge) stored(ctx context.Context, bucket string) (is storedMap, err error) {
-	doc, err := a.nodes.Buckets.Get(ctx, bucket)
+	doc, err := a.buckets.Get(ctx, bucket)
 	if err != nil {
 		return is, err
 	}
-	copied, err := a.nodes.Buckets.Copied(ctx)
+	copied, err := a.buckets.Copied(ctx)
 	is = storedMap{bucket: bucket, uuid: doc.UUID, generation: a.Generation.Load()}
 	if is.version, is.restored = copied[bucket]; !is.restored {
 		is.version = store.Version{Generation: is.generation, Revision: doc.Revision}
@@ -194,7 +202,7 @@ func (age *bucketAge) problem() error {
 //
 // It checks for engines with swapped addresses every time, because any restart can swap them.
 func (a *StoreAge) Compare(ctx context.Context, doc store.BucketDoc, answers map[string]workercmd.Copies) error {
-	if hold := exchanged(doc, a.nodes.Members.All(), answers); hold != nil {
+	if hold := exchanged(doc, a.members.All(), answers); hold != nil {
 		a.mu.Lock()
 		defer a.mu.Unlock()
 		if age := a.known[doc.Name]; age != nil {
@@ -219,7 +227,7 @@ func (a *StoreAge) Compare(ctx context.Context, doc store.BucketDoc, answers map
 	}
 	hold := strayActive(doc, active)
 	if hold == nil {
-		if err := a.nodes.Buckets.Confirm(ctx, doc.Name); err != nil {
+		if err := a.buckets.Confirm(ctx, doc.Name); err != nil {
 			return err
 		}
 	}
@@ -238,13 +246,13 @@ func (a *StoreAge) Compare(ctx context.Context, doc store.BucketDoc, answers map
 // servers after the store was copied. An engine only shows the files of buckets that it has, so this creates the bucket there, and deletes
 // it again if there are no copies.
 func (a *StoreAge) activeElsewhere(ctx context.Context, doc store.BucketDoc) (map[string]map[uint16]uint64, error) {
-	config, err := a.nodes.Creator.Config(ctx, doc.Name)
+	config, err := a.creator.Config(ctx, doc.Name)
 	if err != nil {
 		return nil, err
 	}
-	others := lists.Exclude(settings.NamesOf(a.nodes.Members.Active()), doc.Servers...)
+	others := lists.Exclude(settings.NamesOf(a.members.Active()), doc.Servers...)
 	active, err := engineconn.OnNodes(others, "looking for copies", func(node string) (map[uint16]uint64, error) {
-		copies, err := a.nodes.Creator.copiesLeftOn(ctx, node, config)
+		copies, err := a.copiesLeftOn(ctx, node, config)
 		found := map[uint16]uint64{}
 		for vb, is := range copies {
 			if is.State == mcbp.VBucketActive {
@@ -254,29 +262,34 @@ func (a *StoreAge) activeElsewhere(ctx context.Context, doc store.BucketDoc) (ma
 		return found, err
 	})
 	if err != nil { // don't wait for the node: it may be gone for good
-		a.nodes.Log.With("part", "janitor", "bucket", doc.Name).Warn("copies_not_compared", "err", err)
+		a.log.With("part", "janitor", "bucket", doc.Name).Warn("copies_not_compared", "err", err)
 	}
 	return active, nil
 }
 
-func (a *StoreAge) isOpened(at bucketOn) bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.opened[at]
-}
-
-func (a *StoreAge) setOpened(at bucketOn, opened bool) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if opened {
-		a.opened[at] = true
-	} else {
-		delete(a.opened, at)
+// copiesLeftOn returns the copies of a bucket that are left on a node that is not one of its servers. It has to open the bucket to see them, and deletes
+// it again if there are none. If that is interrupted, the next call deletes it.
+func (a *StoreAge) copiesLeftOn(ctx context.Context, node string, config cluster.BucketConfig) (map[uint16]kv.VBucketInfo, error) {
+	at := bucketOn{config.Name, node}
+	made, err := workercmd.WithTimeout(ctx, a.limits.Ready, func(ctx context.Context) (bool, error) { return a.creator.createOn(ctx, node, config) })
+	_, opened := a.opened.Load(at)
+	made = made || opened
+	defer func() {
+		if made && ctx.Err() != nil {
+			a.opened.Store(at, true)
+		} else {
+			a.opened.Delete(at)
+		}
+	}()
+	if err != nil {
+		return nil, err
 	}
+	copies, err := a.CopiesOn(ctx, node, config.Name)
+	if err == nil && made && len(copies) == 0 {
+		a.creator.logLeftover(config.Name, a.creator.deleteEmpty(ctx, config.Name, node))
+	}
+	return copies, err
 }
-
-// bucketOn is a bucket on one node.
-type bucketOn struct{ bucket, node string }
 
 // RefuseStrangers returns a *[cluster.SeparateBucketsError] if a restarted node has served a new bucket with the same name. This
 // happens when a node without a disk is restarted without a manager: its new copies are active, and clients with an old map write to them
@@ -290,7 +303,7 @@ func (a *StoreAge) RefuseStrangers(ctx context.Context, doc store.BucketDoc, nod
 		if m := answers[node]; !m.Standalone || m.UUID == doc.UUID {
 			continue
 		}
-		if err := a.nodes.Creator.CreateAgain(ctx, doc.Name, node); err != nil {
+		if err := a.creator.CreateAgain(ctx, doc.Name, node); err != nil {
 			return err
 		}
 	}
@@ -299,21 +312,15 @@ func (a *StoreAge) RefuseStrangers(ctx context.Context, doc store.BucketDoc, nod
 
 // refuseStranger is like RefuseStrangers, for a node that is about to get a map. It only repeats the check if the node was disconnected.
 func (a *StoreAge) refuseStranger(ctx context.Context, at bucketOn) error {
-	a.mu.Lock()
-	known := a.ours[at]
-	if !known { // set before asking, so that losing the connection in the meantime resets it
-		a.ours[at] = true
-	}
-	a.mu.Unlock()
-	if known {
+	if _, known := a.ours.LoadOrStore(at, true); known { // stored before asking, so that losing the connection in the meantime resets it
 		return nil
 	}
-	doc, err := a.nodes.Buckets.Get(ctx, at.bucket)
+	doc, err := a.buckets.Get(ctx, at.bucket)
 	if err == nil {
 		err = a.RefuseStrangers(ctx, doc, at.node)
 	}
 	if err != nil {
-		a.away(at)
+		a.disconnected(at)
 	}
 	return err
 }
@@ -323,8 +330,13 @@ func (a *StoreAge) forget(bucket string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	delete(a.known, bucket)
-	maps.DeleteFunc(a.ours, func(at bucketOn, _ bool) bool { return at.bucket == bucket })
-	maps.DeleteFunc(a.opened, func(at bucketOn, _ bool) bool { return at.bucket == bucket })
+	for _, set := range []*sync.Map{&a.ours, &a.opened} {
+		for at := range set.Range {
+			if at.(bucketOn).bucket == bucket {
+				set.Delete(at)
+			}
+		}
+	}
 }
 
 // Invalidate makes the next check ask all nodes again, because another manager may have changed the map.
@@ -339,7 +351,7 @@ func (a *StoreAge) Invalidate(bucket string) {
 // CheckForRival reads one server's map, and calls [StoreAge.Invalidate] if it is newer than the store's. For a manager that keeps all its connections,
 // that is the only sign of a rival. Clusters with agents need no such check, because agents only obey one manager.
 func (a *StoreAge) CheckForRival(ctx context.Context, doc store.BucketDoc) error {
-	if len(doc.Servers) == 0 || len(a.nodes.Members.WithAgents()) > 0 {
+	if len(doc.Servers) == 0 || len(a.members.WithAgents()) > 0 {
 		return nil
 	}
 	published, err := a.PublishedOn(ctx, doc.Servers[0], doc.Name)
@@ -353,9 +365,5 @@ func (a *StoreAge) CheckForRival(ctx context.Context, doc store.BucketDoc) error
 	return err
 }
 
-// away records that the connection to a node was lost: another engine may come back at its address.
-func (a *StoreAge) away(at bucketOn) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	delete(a.ours, at)
-}
+// disconnected records that the connection to a node was lost: another engine may come back at its address.
+func (a *StoreAge) disconnected(at bucketOn) { a.ours.Delete(at) }

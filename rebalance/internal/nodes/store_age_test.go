@@ -29,9 +29,9 @@ func TestABucketCanBeDeletedWhileItsCopiesAreCompared(t *testing.T) {
 	require.NoError(t, err)
 	doc, err := documents.Create(t.Context(), store.BucketDoc{Name: "orders", UUID: "u", VBuckets: 1, Map: vbmap.Map{{"n1"}}})
 	require.NoError(t, err)
-	n := New(&Nodes{Store: memory, Buckets: documents, Members: &catalog.Members{}}, nil)
+	n := New(Options{Store: memory, Buckets: documents, Members: &catalog.Members{}}, nil)
 	require.NoError(t, n.Creator.SaveConfig(t.Context(), cluster.BucketConfig{Name: doc.Name}))
-	n.Store = readStore{memory, func() {
+	n.Creator.store = readStore{memory, func() {
 		n.Age.forget(doc.Name)
 		deleted = true
 	}}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/stall"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
@@ -22,9 +23,11 @@ type Warmups struct {
 	// Total means that the user has set Limits.Ready, which then limits the whole warm-up.
 	Total bool
 
-	nodes *Nodes
-	mu    sync.Mutex
-	last  map[bucketOn]warmup
+	send   enginecmd.Send
+	limits *cluster.Limits
+
+	mu   sync.Mutex
+	last map[bucketOn]warmup
 }
 
 // warmup is how far a warm-up was at some time.
@@ -38,7 +41,7 @@ const warmupShown = 3 * stall.Interval
 
 // Await calls work, which waits for a node to load some buckets. It cancels work when the node has made no progress for Limits.Ready.
 func (w *Warmups) Await(ctx context.Context, node string, buckets []string, work func(context.Context) error) error {
-	err := stall.Limit{After: w.nodes.Limits.Ready, Total: w.Total}.Run(ctx, func(ctx context.Context) (all string, err error) {
+	err := stall.Limit{After: w.limits.Ready, Total: w.Total}.Run(ctx, func(ctx context.Context) (all string, err error) {
 		for _, bucket := range buckets {
 			at := bucketOn{bucket, node}
 			reading, err := w.read(ctx, at)
@@ -46,7 +49,7 @@ func (w *Warmups) Await(ctx context.Context, node string, buckets []string, work
 				continue
 			}
 			// In the first phases an engine opens every file, but loads no key.
-			disk, err := enginecmd.Counters(w.nodes.send, node, bucket, "", func(name string) bool {
+			disk, err := enginecmd.Counters(w.send, node, bucket, "", func(name string) bool {
 				return name == "ep_io_total_read_bytes" || name == "ep_io_total_write_bytes"
 			})(ctx)
 			if err != nil && !errors.As(err, new(mcbp.Status)) { // a node need not offer them during a warm-up
@@ -71,7 +74,7 @@ var errNotLoading = errors.New("the bucket is not being loaded")
 
 // read asks how far a warm-up is, and remembers the answer.
 func (w *Warmups) read(ctx context.Context, at bucketOn) (string, error) {
-	all, err := enginecmd.Ask(ctx, w.nodes.send, w.nodes.Limits.Query, at.node, at.bucket, enginecmd.ReadStats{Group: "warmup"})
+	all, err := enginecmd.Ask(ctx, w.send, w.limits.Query, at.node, at.bucket, enginecmd.ReadStats{Group: "warmup"})
 	if err != nil {
 		return "", err
 	}

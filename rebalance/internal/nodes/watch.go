@@ -10,11 +10,13 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/stall"
+	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // A restarted KV engine has no buckets, and does not let clients in when they are created again. To keep the outage short, a connection to
@@ -24,27 +26,41 @@ const WatcherName = "watcher"
 
 // Messages to the process.
 type (
-	watchNode      struct{ bucket, node string }
-	forgetNode     struct{ bucket, node string }
-	clientsLetIn   struct{ bucket, node string }
-	quotaMissing   struct{ bucket, node string }
+	watchNode      bucketOn
+	forgetNode     bucketOn
+	clientsLetIn   bucketOn
+	quotaMissing   bucketOn
 	nodeWatchEnded struct{ watch *nodeWatch }
 )
 
 // PushQuota makes the watcher set the bucket's memory quota on a node.
-func (n *Creator) PushQuota(bucket, node string) { n.nodes.tellWatcher(quotaMissing{bucket, node}) }
-
-func (n *Nodes) tellWatcher(msg any) { n.System.Whereis(WatcherName).Cast(msg) }
+func (n *Creator) PushQuota(bucket, node string) { n.toWatcher(quotaMissing{bucket, node}) }
 
 // Watcher returns the process that watches the nodes.
 func (n *Nodes) Watcher(p *publish.Publisher, m *catalog.MaintenanceWindow, back func(node string), returned *actors.Bus[NodeReturned]) actors.Process {
-	return &watcher{nodes: n, publisher: p, maintenance: m, back: back, returned: returned}
+	return &watcher{
+		buckets: n.Buckets, guard: n.Guard, age: n.Age, creator: n.Creator, warmups: n.Warmups, retirer: n.Retirer, durable: &n.Durable,
+		reported: &n.Reported, line: n.Line, refused: n.Refused, send: n.send, limits: n.Limits, log: n.Log,
+		publisher: p, maintenance: m, back: back, returned: returned, watches: map[bucketOn]*nodeWatch{},
+	}
 }
 
 // watcher has a goroutine for each bucket on each of its nodes. After a crash, the next run of the janitor starts them again.
 type watcher struct {
 	actors.Base
-	nodes     *Nodes
+	buckets   *store.Buckets
+	guard     *Guard
+	age       *StoreAge
+	creator   *Creator
+	warmups   *Warmups
+	retirer   *Retirer
+	durable   *DurableReplicas
+	reported  *Reported
+	line      func(node, bucket string) (enginecmd.Line, error)
+	refused   func(bucket, node string, asked time.Time)
+	send      enginecmd.Send
+	limits    *cluster.Limits
+	log       *slog.Logger
 	publisher *publish.Publisher
 	// maintenance stops buckets from being created again.
 	maintenance *catalog.MaintenanceWindow
@@ -52,13 +68,13 @@ type watcher struct {
 	back     func(node string)
 	returned *actors.Bus[NodeReturned]
 
-	watches map[watchNode]*nodeWatch
+	watches map[bucketOn]*nodeWatch
 }
 
 // nodeWatch watches a bucket on one node.
 type nodeWatch struct {
 	*watcher
-	watchNode
+	bucketOn
 	log    *slog.Logger
 	cancel context.CancelFunc
 	// admitted means that the janitor has let clients in while the node was being asked.
@@ -70,7 +86,7 @@ type nodeWatch struct {
 // Init begins to watch for the agents and engines that nodes have left behind.
 func (w *watcher) Init(c *actors.Context) error {
 	c.Go(func(ctx context.Context) any {
-		w.nodes.Retirer.retry(ctx)
+		w.retirer.retry(ctx)
 		return nil
 	})
 	return nil
@@ -80,21 +96,21 @@ func (w *watcher) Init(c *actors.Context) error {
 func (w *watcher) HandleCast(c *actors.Context, msg any) error {
 	switch m := msg.(type) {
 	case watchNode:
-		if w.watches[m] == nil {
-			w.begin(c, m)
+		if w.watches[bucketOn(m)] == nil {
+			w.begin(c, bucketOn(m))
 		}
 	case forgetNode:
-		if watch := w.watches[watchNode(m)]; watch != nil {
+		if watch := w.watches[bucketOn(m)]; watch != nil {
 			watch.cancel()
-			delete(w.watches, watchNode(m))
-			w.nodes.Durable.forget(bucketOn(m))
+			delete(w.watches, bucketOn(m))
+			w.durable.forget(bucketOn(m))
 		}
 	case clientsLetIn:
-		if watch := w.watches[watchNode(m)]; watch != nil {
+		if watch := w.watches[bucketOn(m)]; watch != nil {
 			watch.admitted.Store(true)
 		}
 	case quotaMissing:
-		if watch := w.watches[watchNode(m)]; watch != nil {
+		if watch := w.watches[bucketOn(m)]; watch != nil {
 			select {
 			case watch.quota <- struct{}{}:
 			default: // already signalled
@@ -112,18 +128,16 @@ func (w *watcher) HandleInfo(c *actors.Context, msg any) error {
 	if !ok {
 		return w.Base.HandleInfo(c, msg)
 	}
-	if w.watches[ended.watch.watchNode] == ended.watch {
-		delete(w.watches, ended.watch.watchNode)
+	if w.watches[ended.watch.bucketOn] == ended.watch {
+		delete(w.watches, ended.watch.bucketOn)
 	}
 	return nil
 }
 
-func (w *watcher) begin(c *actors.Context, at watchNode) {
-	if w.watches == nil {
-		w.watches = map[watchNode]*nodeWatch{}
-	}
+func (w *watcher) begin(c *actors.Context, at bucketOn) {
 	ctx, cancel := context.WithCancel(c.Ctx())
-	watch := &nodeWatch{watcher: w, watchNode: at, log: w.nodes.Log.With("part", "watcher", "bucket", at.bucket, "node", at.node), cancel: cancel, quota: make(chan struct{}, 1)}
+	log := w.log.With("part", "watcher", "bucket", at.bucket, "node", at.node)
+	watch := &nodeWatch{watcher: w, bucketOn: at, log: log, cancel: cancel, quota: make(chan struct{}, 1)}
 	w.watches[at] = watch
 	c.Go(func(context.Context) any {
 		defer cancel()
@@ -136,7 +150,7 @@ func (w *watcher) begin(c *actors.Context, at watchNode) {
 const watchPause = 200 * time.Millisecond
 
 func (w *nodeWatch) run(ctx context.Context) {
-	line, err := w.nodes.Line(w.node, w.bucket)
+	line, err := w.line(w.node, w.bucket)
 	if err != nil {
 		w.log.Info("node_not_watched", "err", err) // it is no longer a member
 		return
@@ -151,10 +165,10 @@ func (w *nodeWatch) run(ctx context.Context) {
 		lost, err := line.Connected(ctx)
 		var is enginecmd.Admission
 		if err == nil {
-			is, err = enginecmd.Ask(ctx, w.nodes.send, 0, w.node, w.bucket, enginecmd.ReadAdmission{})
+			is, err = enginecmd.Ask(ctx, w.send, 0, w.node, w.bucket, enginecmd.ReadAdmission{})
 		}
 		if engineconn.WithoutBucket(err) || err == nil && !is.Admits {
-			w.nodes.Refused(w.bucket, w.node, asked)
+			w.refused(w.bucket, w.node, asked)
 		}
 		if engineconn.WithoutBucket(err) {
 			// A node that gets the bucket for the first time has not lost it.
@@ -167,18 +181,18 @@ func (w *nodeWatch) run(ctx context.Context) {
 		if err != nil {
 			if errors.Is(err, mcbp.StatusTemporaryFailure) && time.Since(read) >= stall.Interval {
 				read = time.Now()
-				_, _ = w.nodes.Warmups.read(ctx, bucketOn(w.watchNode)) // only for the status
+				_, _ = w.warmups.read(ctx, w.bucketOn) // only for the status
 			}
 			away = true
-			w.nodes.Age.away(bucketOn(w.watchNode))
+			w.age.disconnected(w.bucketOn)
 			select {
 			case <-time.After(watchPause):
 			case <-ctx.Done():
 			}
 			continue
 		}
-		w.nodes.Warmups.forget(bucketOn(w.watchNode))
-		w.nodes.Durable.note(bucketOn(w.watchNode), is.DurableReplicas)
+		w.warmups.forget(w.bucketOn)
+		w.durable.note(w.bucketOn, is.DurableReplicas)
 		restarted := !is.Admits && !w.admitted.Load() && (lostBucket || last != nil && (is.Load != last.Load || is.Load == ""))
 		last = &is
 		if away || restarted {
@@ -189,9 +203,9 @@ func (w *nodeWatch) run(ctx context.Context) {
 			away, lostBucket = false, false
 		}
 		w.stay(ctx, lost)
-		w.nodes.Reported.forget(bucketOn(w.watchNode))
+		w.reported.forget(w.bucketOn)
 		if ctx.Err() == nil {
-			w.nodes.Age.away(bucketOn(w.watchNode))
+			w.age.disconnected(w.bucketOn)
 		}
 	}
 }
@@ -225,28 +239,28 @@ func (w *nodeWatch) stay(ctx context.Context, lost <-chan struct{}) {
 
 // setQuota leaves the node's quota alone while the store is known to be outdated, because an adoption takes it from there.
 func (w *nodeWatch) setQuota(ctx context.Context) error {
-	if err := w.nodes.Guard.Pass(ctx, restoreQuota, w.bucket, w.node); err != nil {
+	if err := w.guard.Pass(ctx, restoreQuota, w.bucket, w.node); err != nil {
 		return err
 	}
-	return w.nodes.Creator.SetQuota(ctx, w.bucket, w.node)
+	return w.creator.SetQuota(ctx, w.bucket, w.node)
 }
 
 func (w *nodeWatch) noteSettings(ctx context.Context) error {
-	is, err := RunningOn(ctx, w.nodes.send, w.nodes.Limits.Query, w.node, w.bucket)
+	is, err := RunningOn(ctx, w.send, w.limits.Query, w.node, w.bucket)
 	if err != nil {
 		return err
 	}
-	if w.nodes.Reported.note(bucketOn(w.watchNode), is); is.storage.usual() {
+	if w.reported.note(w.bucketOn, is); is.storage.usual() {
 		return nil
 	}
-	if err := w.nodes.Guard.Pass(ctx, restoreQuota, w.bucket, w.node); err != nil { // an outdated store may know another bucket by this name
+	if err := w.guard.Pass(ctx, restoreQuota, w.bucket, w.node); err != nil { // an outdated store may know another bucket by this name
 		return err
 	}
-	return w.nodes.Creator.storeReportedKind(ctx, w.bucket)
+	return w.creator.storeReportedKind(ctx, w.bucket, w.reported)
 }
 
 func (w *nodeWatch) isServer(ctx context.Context) bool {
-	doc, err := w.nodes.Buckets.Get(ctx, w.bucket)
+	doc, err := w.buckets.Get(ctx, w.bucket)
 	return err == nil && slices.Contains(doc.Servers, w.node)
 }
 
@@ -257,7 +271,7 @@ func (w *nodeWatch) createAgain(ctx context.Context) error {
 	if w.maintenance.On() {
 		return errMaintained
 	}
-	if err := w.nodes.Creator.CreateAgain(ctx, w.bucket, w.node); err != nil {
+	if err := w.creator.CreateAgain(ctx, w.bucket, w.node); err != nil {
 		w.log.Debug("bucket_not_created_again", "err", err) // the janitor logs this too
 		return err
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"slices"
 	"time"
@@ -12,13 +13,24 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // Workers sends commands to the workers of all buckets. It leaves a member alone if its KV engine is not ours.
-type Workers struct{ nodes *Nodes }
+type Workers struct {
+	members       *catalog.Members
+	router        *Router
+	health        *health.Monitor
+	guard         *Guard
+	beforeClients func(ctx context.Context, node string) error
+	toWatcher     func(msg any)
+	limits        *cluster.Limits
+	log           *slog.Logger
+}
 
 // Start starts the missing workers of a bucket. One that fails does not stop the others.
 func (a *Workers) Start(ctx context.Context, bucket string, servers []string) error {
@@ -33,16 +45,16 @@ func (a *Workers) Start(ctx context.Context, bucket string, servers []string) er
 
 // StartOn starts the worker of a bucket on a node unless it is already running or the node must be left alone.
 func (a *Workers) StartOn(ctx context.Context, bucket, node string) error {
-	if a.nodes.Guard.Problem(startAgent, bucket, node) != nil {
+	if a.guard.Problem(startAgent, bucket, node) != nil {
 		return nil //nolint:nilerr // whoever asks the worker is told why it does not run
 	}
-	if _, known := a.nodes.Members.Get(node); !known {
+	if _, known := a.members.Get(node); !known {
 		return fmt.Errorf("%w %q", cluster.ErrUnknownNode, node)
 	}
-	if err := a.nodes.Router.Start(ctx, bucket, node); err != nil {
+	if err := a.router.Start(ctx, bucket, node); err != nil {
 		return err
 	}
-	a.nodes.tellWatcher(watchNode{bucket, node})
+	a.toWatcher(watchNode{bucket, node})
 	return nil
 }
 
@@ -56,16 +68,16 @@ func (a *Workers) Stop(ctx context.Context, bucket, node string) error {
 
 // StopOn is like Stop, but doesn't name the node in its error. It also ends all replications of the bucket into the node.
 func (a *Workers) StopOn(ctx context.Context, bucket, node string) error {
-	a.nodes.tellWatcher(forgetNode{bucket, node})
-	_, err := a.nodes.Router.Stop(ctx, bucket, node)
+	a.toWatcher(forgetNode{bucket, node})
+	_, err := a.router.Stop(ctx, bucket, node)
 	return err
 }
 
 // Renew ends all replications of a bucket into a node, and replaces the bucket's worker if one was started there. It returns what the node had
 // confirmed. The timeout is for ending the replications: the new worker is started even if that fails.
 func (a *Workers) Renew(ctx context.Context, timeout time.Duration, bucket, node string) (workercmd.Confirmed, error) {
-	started := slices.Contains(a.nodes.Router.Buckets(node), bucket)
-	confirmed, err := workercmd.WithTimeout(ctx, timeout, func(ctx context.Context) (workercmd.Confirmed, error) { return a.nodes.Router.Stop(ctx, bucket, node) })
+	started := slices.Contains(a.router.Buckets(node), bucket)
+	confirmed, err := workercmd.WithTimeout(ctx, timeout, func(ctx context.Context) (workercmd.Confirmed, error) { return a.router.Stop(ctx, bucket, node) })
 	if started {
 		err = errors.Join(err, a.StartOn(ctx, bucket, node))
 	}
@@ -74,10 +86,10 @@ func (a *Workers) Renew(ctx context.Context, timeout time.Duration, bucket, node
 
 // renewRemote ends the replications of an agent that may have missed a Stop.
 func (a *Workers) renewRemote(ctx context.Context, bucket, node string) error {
-	if _, remote := a.nodes.Members.AgentOf(node); !remote {
+	if _, remote := a.members.AgentOf(node); !remote {
 		return nil
 	}
-	_, err := a.Renew(ctx, a.nodes.Limits.Replication.ShutTime(), bucket, node)
+	_, err := a.Renew(ctx, a.limits.Replication.ShutTime(), bucket, node)
 	return err
 }
 
@@ -85,7 +97,7 @@ func (a *Workers) renewRemote(ctx context.Context, bucket, node string) error {
 func (a *Workers) StopForeign(ctx context.Context, docs []store.BucketDoc) {
 	for _, doc := range docs {
 		for _, node := range doc.Servers {
-			if a.nodes.Guard.Problem(startAgent, doc.Name, node) != nil {
+			if a.guard.Problem(startAgent, doc.Name, node) != nil {
 				_ = a.Stop(ctx, doc.Name, node) // it only fails if the worker is being stopped already
 			}
 		}
@@ -94,8 +106,8 @@ func (a *Workers) StopForeign(ctx context.Context, docs []store.BucketDoc) {
 
 // Drop ends the worker on a node that has left the bucket. Its streams are closed first.
 func (a *Workers) Drop(ctx context.Context, bucket, node string) error {
-	if _, err := a.Ask(ctx, a.nodes.Limits.Replication.ShutTime(), bucket, node, workercmd.EndReplications{}); err != nil {
-		a.nodes.Log.With("part", "agent", "bucket", bucket, "node", node).Info("agent_shut_failed", "err", err)
+	if _, err := a.Ask(ctx, a.limits.Replication.ShutTime(), bucket, node, workercmd.EndReplications{}); err != nil {
+		a.log.With("part", "agent", "bucket", bucket, "node", node).Info("agent_shut_failed", "err", err)
 	}
 	return a.Stop(ctx, bucket, node)
 }
@@ -107,21 +119,21 @@ const answerTime = 2 * time.Second
 // Ask sends a command to a worker and waits for the answer. The timeout is limit or the worker's own, whichever is longer, and the wait ends early if the
 // node is down. The worker itself still waits for changes that it has requested from the node. Do not call Ask from a process.
 func (a *Workers) Ask(ctx context.Context, limit time.Duration, bucket, node string, r workercmd.Command) (any, error) {
-	if err := a.nodes.Guard.Pass(ctx, purposeOf(r), bucket, node); err != nil {
+	if err := a.guard.Pass(ctx, purposeOf(r), bucket, node); err != nil {
 		return nil, err
 	}
-	ctx, done := a.nodes.Health.While(ctx, node)
+	ctx, done := a.health.While(ctx, node)
 	defer done()
 	_, admits := r.(workercmd.EnableTraffic)
 	if admits {
-		if err := a.nodes.BeforeClients(ctx, node); err != nil {
+		if err := a.beforeClients(ctx, node); err != nil {
 			return nil, err
 		}
 	}
-	limit = max(limit, a.nodes.Router.Limit(r)) + answerTime
-	member, _ := a.nodes.Members.Get(node)
+	limit = max(limit, a.router.Limit(r)) + answerTime
+	member, _ := a.members.Get(node)
 	return workercmd.WithTimeout(ctx, limit, func(ctx context.Context) (any, error) {
-		answer, err := actors.Call[workercmd.Answer](ctx, a.nodes.Router.Worker(bucket, node), r)
+		answer, err := actors.Call[workercmd.Answer](ctx, a.router.Worker(bucket, node), r)
 		var down *cluster.NodeDownError
 		if errors.As(err, &down) {
 			return nil, down // omit the name of the called process
@@ -130,7 +142,7 @@ func (a *Workers) Ask(ctx context.Context, limit time.Duration, bucket, node str
 			return nil, err
 		}
 		if admits && answer.Err == nil {
-			a.nodes.tellWatcher(clientsLetIn{bucket, node})
+			a.toWatcher(clientsLetIn{bucket, node})
 		}
 		if copies, ok := answer.Value.(workercmd.Copies); ok {
 			copies.Addr = member.Addr
@@ -163,7 +175,7 @@ func PublicError(err error) error {
 // Prepare makes workers accept an epoch. The result has an entry for each that does.
 func (a *Workers) Prepare(ctx context.Context, bucket string, nodes []string, epoch uint64) (map[string]struct{}, error) {
 	return engineconn.OnNodes(nodes, "preparing", func(node string) (struct{}, error) {
-		_, err := a.Ask(ctx, a.nodes.Limits.Prepare, bucket, node, workercmd.Prepare{Epoch: epoch})
+		_, err := a.Ask(ctx, a.limits.Prepare, bucket, node, workercmd.Prepare{Epoch: epoch})
 		return struct{}{}, err
 	})
 }
@@ -171,7 +183,7 @@ func (a *Workers) Prepare(ctx context.Context, bucket string, nodes []string, ep
 // Release gives up an owner's claim on a bucket's streams.
 func (a *Workers) Release(ctx context.Context, bucket string, nodes []string, owner workercmd.Token) error {
 	_, err := engineconn.OnNodes(nodes, "releasing", func(node string) (any, error) {
-		return a.Ask(ctx, a.nodes.Limits.Prepare, bucket, node, workercmd.Release{Token: owner})
+		return a.Ask(ctx, a.limits.Prepare, bucket, node, workercmd.Release{Token: owner})
 	})
 	return err
 }
@@ -183,7 +195,7 @@ func (a *Workers) Query(ctx context.Context, bucket string, nodes []string) (map
 
 // Replication returns the state of the stream into a copy. It is empty if the bucket has no worker on the node.
 func (a *Workers) Replication(ctx context.Context, limit time.Duration, bucket, node string, vb uint16) (workercmd.Replication, error) {
-	if a.nodes.Router.Worker(bucket, node) == nil {
+	if a.router.Worker(bucket, node) == nil {
 		return workercmd.Replication{}, nil
 	}
 	value, err := a.Ask(ctx, limit, bucket, node, workercmd.ReadReplication{VB: vb})
@@ -198,7 +210,7 @@ func (a *Workers) QueryWithItems(ctx context.Context, bucket string, nodes []str
 
 func (a *Workers) queryAll(ctx context.Context, bucket string, nodes []string, q workercmd.Query) (map[string]workercmd.Copies, error) {
 	return engineconn.OnNodes(nodes, "query", func(node string) (workercmd.Copies, error) {
-		value, err := a.Ask(ctx, a.nodes.Limits.Query, bucket, node, q)
+		value, err := a.Ask(ctx, a.limits.Query, bucket, node, q)
 		answer, ok := value.(workercmd.Copies)
 		if err == nil && !ok {
 			err = engineconn.ErrWrongAnswer
