@@ -161,7 +161,7 @@ func (c *Cluster) route(documents *store.Buckets, network bucketworker.Options) 
 	local := c.newWorkers(network)
 	c.leadership = &nodes.Leadership{Log: c.config.Log, Buckets: documents, Manager: nodes.RandomHex(8), Supersede: c.config.Supersede}
 	c.router = &nodes.Router{Members: c.members, Local: local, Remote: c.newRemote(documents, local)}
-	c.members.Changed = c.router.Remote.Told
+	c.members.Changed = c.router.Remote.DirectoryChanged
 	c.commands = &nodes.Commands{
 		Members: c.members, Call: c.router.Remote.Call, While: c.health.While,
 		Directly: enginecmd.NewEngines(network.Dial, func(node string) string {

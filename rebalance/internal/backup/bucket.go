@@ -130,7 +130,8 @@ func (b *bucket) retry(ctx context.Context, work int, try func(context.Context, 
 // inParallel does a job for each item, and stops at the first error. Each worker calls begin once, to get a job with buffers of its own.
 func inParallel[T any](ctx context.Context, progress Progress, text string, items []T, begin func() (job func(context.Context, T) error)) error {
 	var mu sync.Mutex
-	taken, done, report := 0, 0, func(int) {}
+	var taken atomic.Int64
+	done, report := 0, func(int) {}
 	if progress != nil {
 		task := progress(text, len(items))
 		defer task.End()
@@ -141,10 +142,7 @@ func inParallel[T any](ctx context.Context, progress Progress, text string, item
 		job := begin()
 		group.Go(func() error {
 			for ctx.Err() == nil {
-				mu.Lock()
-				at := taken
-				taken++
-				mu.Unlock()
+				at := int(taken.Add(1)) - 1
 				if at >= len(items) {
 					return nil
 				}

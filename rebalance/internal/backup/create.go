@@ -90,7 +90,7 @@ func Create(ctx context.Context, from Access, folder string, when Schedule, prog
 		if histories, err = b.histories(ctx, c.suspects); err != nil {
 			old = nil
 		}
-		old, made.Spared = spare(entries, old, b.identity, histories)
+		old, made.Spared = spareLost(entries, old, b.identity, histories)
 		made.LossUnknown = c.lossUnknown && len(made.Spared) > 0
 	}
 	for _, e := range old {

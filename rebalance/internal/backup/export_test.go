@@ -32,7 +32,7 @@ func Reconnect(ctx context.Context, a Access, between func(addr string)) error {
 		return err
 	}
 	addr, _ := m.Active(0)
-	first, second := links{}, links{}
+	first, second := writeConnections{}, writeConnections{}
 	defer first.close()
 	defer second.close()
 	if err := first.connect(ctx, b, m, addr); err != nil {

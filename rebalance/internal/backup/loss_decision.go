@@ -32,9 +32,9 @@ func (x *index) emptied(vb uint16) bool {
 	return found
 }
 
-// spare takes the backups out of old that have lost documents of some vbuckets, or that those build on. It returns the rest, and the numbers of
+// spareLost takes the backups out of old that have lost documents of some vbuckets, or that those build on. It returns the rest, and the numbers of
 // the spared ones.
-func spare(entries, old []entry, bucket identity, histories map[uint16][]mcbp.FailoverEntry) (rest []entry, spared []int) {
+func spareLost(entries, old []entry, bucket identity, histories map[uint16][]mcbp.FailoverEntry) (rest []entry, spared []int) {
 	needed := map[int]bool{}
 	for vb, history := range histories {
 		for _, at := range beforeLoss(entries, bucket, vb, history) {

@@ -86,9 +86,9 @@ func Restore(ctx context.Context, from Source, to Access, policy Policy, progres
 	if done.Collections, err = r.prepareCollections(ctx); err != nil {
 		return done, err
 	}
-	var all []links
+	var all []writeConnections
 	err = inParallel(ctx, progress, "restoring vbuckets", s.vbuckets, func() func(context.Context, sourceVBucket) error {
-		reader, nodes := new(changeReader), links{}
+		reader, nodes := new(changeReader), writeConnections{}
 		all = append(all, nodes)
 		return func(ctx context.Context, v sourceVBucket) error { return r.restore(ctx, reader, nodes, v.files) }
 	})
@@ -105,7 +105,7 @@ func Restore(ctx context.Context, from Source, to Access, policy Policy, progres
 		err = r.imposeLimits(ctx, progress)
 	}
 	if r.reportShortened(); err == nil {
-		s.pointToEarlier(ctx, func(c change) bool { return r.wants(r.vbucketOf(c)) }, r.counts.foundAny())
+		s.suggestEarlier(ctx, func(c change) bool { return r.wants(r.vbucketOf(c)) }, r.counts.foundAny())
 		err = errors.Join(s.missingKeys(), r.reportLeftOut())
 	}
 	created := done.Collections
@@ -158,7 +158,7 @@ type restoration struct {
 }
 
 // restore writes one vbucket of the backup, whose keys may belong to any vbuckets of the bucket.
-func (r *restoration) restore(ctx context.Context, reader *changeReader, nodes links, files []located) error {
+func (r *restoration) restore(ctx context.Context, reader *changeReader, nodes writeConnections, files []located) error {
 	batch, size, now := make([]*write, 0, batchWrites), 0, time.Now()
 	flush := func() error {
 		err := r.bucket.pace(ctx, size)
@@ -216,7 +216,7 @@ func (r *restoration) firstStep(c change, vb uint16, now time.Time) (mcbp.Opcode
 }
 
 // send takes writes through their steps until each has an outcome. A request without an answer is sent again.
-func (r *restoration) send(ctx context.Context, nodes links, open []*write) error {
+func (r *restoration) send(ctx context.Context, nodes writeConnections, open []*write) error {
 	return r.bucket.retry(ctx, len(open), func(limited context.Context, m *route.Map) (int, error) {
 		if err := r.openReceipts(limited, m, open); err != nil {
 			return len(open), err

@@ -191,7 +191,7 @@ func (w *write) answered(f mcbp.Frame, p Policy) (outcome, error) {
 		}
 	case status == mcbp.StatusKeyExists && (w.step == opAddWithMeta || w.step == opDelWithMeta):
 		w.step = mcbp.OpGetMeta
-	case !passes(status):
+	case !isRetryable(status):
 		return undecided, permanent{fmt.Errorf("%v refused: %w", w.step, status)}
 	}
 	return undecided, status
@@ -217,8 +217,8 @@ func (w *write) found(f mcbp.Frame, p Policy) (outcome, error) {
 	return undecided, nil
 }
 
-// passes reports whether an error status is temporary, or may be resolved by a new map.
-func passes(status mcbp.Status) bool {
+// isRetryable reports whether an error status is temporary, or may be resolved by a new map.
+func isRetryable(status mcbp.Status) bool {
 	switch status {
 	case mcbp.StatusNotMyVBucket, mcbp.StatusNoBucket, mcbp.StatusConfigOnly, mcbp.StatusLocked, mcbp.StatusUnknownCollection:
 		return true

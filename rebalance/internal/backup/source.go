@@ -78,8 +78,8 @@ func (from Source) open(ctx context.Context, progress Progress) (_ *source, err 
 	return s, s.check(ctx, all, progress)
 }
 
-// name reads the backup's manifest.
-func (s *source) name() (err error) {
+// readManifest reads the backup's manifest.
+func (s *source) readManifest() (err error) {
 	if s.names, err = mgmt.CollectionNames(s.index.Manifest); err == nil {
 		s.limits, err = mgmt.MaxTTLs(s.index.Manifest)
 	}
@@ -89,8 +89,8 @@ func (s *source) name() (err error) {
 	return nil
 }
 
-// choose selects the collections.
-func (s *source) choose() {
+// selectCollections selects the collections.
+func (s *source) selectCollections() {
 	s.selected = maps.Clone(s.names)
 	maps.DeleteFunc(s.selected, func(_ uint32, name string) bool {
 		return len(s.Collections) > 0 && !slices.Contains(s.Collections, name)
@@ -99,7 +99,7 @@ func (s *source) choose() {
 
 // check verifies the files of some vbuckets, and makes them the ones to read.
 func (s *source) check(ctx context.Context, all []sourceVBucket, progress Progress) error {
-	if err := s.name(); err != nil {
+	if err := s.readManifest(); err != nil {
 		return err
 	}
 	var files []located
@@ -132,7 +132,7 @@ func (s *source) check(ctx context.Context, all []sourceVBucket, progress Progre
 			return fmt.Errorf("backup %d has no collection %q", s.number, name)
 		}
 	}
-	s.choose()
+	s.selectCollections()
 	return nil
 }
 
@@ -170,26 +170,25 @@ func (s *source) nameUnknown(ctx context.Context) error {
 
 // upToChosen returns the folder's backups up to the one to use.
 func (s *source) upToChosen() ([]entry, error) {
-	from := s.Source
-	entries, err := scanSome(from.Folder)
+	entries, err := scanSome(s.Folder)
 	if err != nil {
 		return nil, err
 	}
 	for at, e := range slices.Backward(entries) {
 		switch {
-		case e.number == from.Backup && e.unfinished():
+		case e.number == s.Backup && e.unfinished():
 			return nil, fmt.Errorf("backup %d is unfinished", e.number)
-		case e.number == from.Backup, from.Backup == 0 && !e.unfinished():
-			if last := entries[len(entries)-1]; from.Backup == 0 && last.unfinished() {
+		case e.number == s.Backup, s.Backup == 0 && !e.unfinished():
+			if last := entries[len(entries)-1]; s.Backup == 0 && last.unfinished() {
 				s.warnf("backup %d is unfinished, so backup %d is used", last.number, e.number)
 			}
 			return entries[:at+1], nil
 		}
 	}
-	if from.Backup == 0 {
-		return nil, fmt.Errorf("%s has no complete backup", from.Folder)
+	if s.Backup == 0 {
+		return nil, fmt.Errorf("%s has no complete backup", s.Folder)
 	}
-	return nil, fmt.Errorf("%s has no backup %d", from.Folder, from.Backup)
+	return nil, fmt.Errorf("%s has no backup %d", s.Folder, s.Backup)
 }
 
 // skips says why a change is left out, or returns undecided.

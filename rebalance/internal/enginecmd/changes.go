@@ -14,12 +14,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 )
 
-// alone marks commands that create, change or delete a whole bucket. They run one at a time, because one may still be running after its
-// sender has gone.
-type alone struct{}
-
-func (alone) runsAlone() {}
-
 // Publish sends the engine the bucket's map, or the list of nodes.
 type Publish struct {
 	Bucket   string `json:"bucket,omitempty"`

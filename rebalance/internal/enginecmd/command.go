@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"reflect"
+	"slices"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
@@ -34,8 +35,8 @@ type Order struct {
 	// Name identifies the command to agents. Answer is a pointer that receives the answer.
 	Name            string
 	Command, Answer any
-	// RunsAlone means that the command waits for the previous such command on the bucket, even if that one's caller has gone.
-	RunsAlone bool
+	// Exclusive means that the command waits for the previous such command on the bucket, even if that one's caller has gone.
+	Exclusive bool
 	// Do executes the command in this process.
 	Do func(ctx context.Context, at Engine) error
 }
@@ -50,8 +51,9 @@ func Ask[R any](ctx context.Context, send Send, limit time.Duration, node, bucke
 		ctx, cancel = context.WithTimeout(ctx, limit)
 		defer cancel()
 	}
+	k := kindOf(c)
 	err = send(ctx, node, bucket, Order{
-		Name: NameOf(c), Command: c, Answer: &answer, RunsAlone: runsAlone(c),
+		Name: k.Name, Command: c, Answer: &answer, Exclusive: k.Exclusive,
 		Do: func(ctx context.Context, at Engine) (err error) {
 			answer, err = c.Do(ctx, at)
 			return err
@@ -74,65 +76,72 @@ type Kind struct {
 	Name string
 	// Changes means that the command modifies the engine, which only the leading manager may do.
 	Changes bool
-	// RunsAlone is as in [Order].
-	RunsAlone bool
+	// Exclusive is as in [Order].
+	Exclusive bool
 	// Read parses a command from JSON and returns a function that executes it.
 	Read       func(text json.RawMessage) (do func(ctx context.Context, at Engine) (any, error), err error)
 	of, answer reflect.Type
 }
 
-func kind[C Command[R], R any](name string, changes bool) Kind {
-	var none C
-	return Kind{Name: "command/" + name, Changes: changes, RunsAlone: runsAlone(none), of: reflect.TypeFor[C](), answer: reflect.TypeFor[R](), Read: func(text json.RawMessage) (func(context.Context, Engine) (any, error), error) {
-		var c C
-		err := json.Unmarshal(text, &c)
-		return func(ctx context.Context, at Engine) (any, error) { return c.Do(ctx, at) }, err
-	}}
-}
+// effect is what a command does to the engine.
+type effect int
 
-func runsAlone(c any) bool {
-	_, alone := c.(interface{ runsAlone() })
-	return alone
+const (
+	reads effect = iota
+	changes
+	// replacesBucket is for commands that create, empty or delete a whole bucket. They run one at a time, because one may still be running after its
+	// sender has gone.
+	replacesBucket
+)
+
+func kind[C Command[R], R any](name string, e effect) Kind {
+	return Kind{
+		Name: "command/" + name, Changes: e != reads, Exclusive: e == replacesBucket, of: reflect.TypeFor[C](), answer: reflect.TypeFor[R](),
+		Read: func(text json.RawMessage) (func(context.Context, Engine) (any, error), error) {
+			var c C
+			err := json.Unmarshal(text, &c)
+			return func(ctx context.Context, at Engine) (any, error) { return c.Do(ctx, at) }, err
+		},
+	}
 }
 
 // Kinds lists all types of commands.
 var Kinds = []Kind{
-	kind[ReadStats]("read_stats", false),
-	kind[ReadCopies]("read_copies", false),
-	kind[ReadCopy]("read_copy", false),
-	kind[ReadPosition]("read_position", false),
-	kind[ReadFiles]("read_files", false),
-	kind[ReadMap]("read_map", false),
-	kind[ReadManifest]("read_manifest", false),
-	kind[ReadFeatures]("read_features", false),
-	kind[ReadGuest]("read_guest", false),
-	kind[Survey]("survey", false),
-	kind[MeasureDisk]("measure_disk", false),
-	kind[ReadAdmission]("look", false),
-	kind[Reach]("reach", false),
-	kind[ReadFileSupport]("read_file_support", false),
-	kind[CountDownloads]("count_downloads", false),
+	kind[ReadStats]("read_stats", reads),
+	kind[ReadCopies]("read_copies", reads),
+	kind[ReadCopy]("read_copy", reads),
+	kind[ReadPosition]("read_position", reads),
+	kind[ReadFiles]("read_files", reads),
+	kind[ReadMap]("read_map", reads),
+	kind[ReadManifest]("read_manifest", reads),
+	kind[ReadFeatures]("read_features", reads),
+	kind[ReadGuest]("read_guest", reads),
+	kind[Survey]("survey", reads),
+	kind[MeasureDisk]("measure_disk", reads),
+	kind[ReadAdmission]("look", reads),
+	kind[Reach]("reach", reads),
+	kind[ReadFileSupport]("read_file_support", reads),
+	kind[CountDownloads]("count_downloads", reads),
 
-	kind[Publish]("publish", true),
-	kind[SetManifest]("set_manifest", true),
-	kind[Compact]("compact", true),
-	kind[Create]("create", true),
-	kind[DeleteEmpty]("delete_empty", true),
-	kind[SetQuota]("set_quota", true),
-	kind[Erase]("erase", true),
-	kind[Admit]("admit", true),
-	kind[Shut]("shut", true),
-	kind[Demote]("demote", true),
-	kind[ReleaseSnapshots]("release_snapshots", true),
+	kind[Publish]("publish", changes),
+	kind[SetManifest]("set_manifest", changes),
+	kind[Compact]("compact", changes),
+	kind[Create]("create", replacesBucket),
+	kind[DeleteEmpty]("delete_empty", replacesBucket),
+	kind[SetQuota]("set_quota", changes),
+	kind[Erase]("erase", replacesBucket),
+	kind[Admit]("admit", changes),
+	kind[Shut]("shut", changes),
+	kind[Demote]("demote", changes),
+	kind[ReleaseSnapshots]("release_snapshots", changes),
 }
 
 // NameOf returns the name of a command's [Kind].
-func NameOf(command any) string { return names[reflect.TypeOf(command)] }
+func NameOf(command any) string { return kindOf(command).Name }
 
-var names = func() map[reflect.Type]string {
-	all := map[reflect.Type]string{}
-	for _, k := range Kinds {
-		all[k.of] = k.Name
+func kindOf(command any) Kind {
+	if i := slices.IndexFunc(Kinds, func(k Kind) bool { return k.of == reflect.TypeOf(command) }); i >= 0 {
+		return Kinds[i]
 	}
-	return all
-}()
+	return Kind{}
+}

@@ -19,7 +19,6 @@ import (
 // Create creates the bucket unless it exists. It does not let clients in: the vbuckets have their states from disk, so some may be active
 // although another node has taken over. [CreateBucket] waits until the bucket can be used.
 type Create struct {
-	alone
 	Bucket string `json:"bucket"`
 	Config string `json:"config"`
 }
@@ -38,10 +37,10 @@ type Created struct {
 }
 
 const (
-	// createPause is the time between two attempts to create or select a bucket.
-	createPause = 50 * time.Millisecond
-	// createTime limits how long one command keeps trying, because the bucket may no longer be wanted.
-	createTime = time.Second
+	// createInterval is the time between two attempts to create or select a bucket.
+	createInterval = 50 * time.Millisecond
+	// createTimeout limits how long one command keeps trying, because the bucket may no longer be wanted.
+	createTimeout = time.Second
 )
 
 // CreateBucket creates a bucket on a node unless it exists, and returns when it has been loaded from disk.
@@ -74,8 +73,10 @@ func (c Create) Do(ctx context.Context, at Engine) (is Created, err error) {
 		return is, err
 	}
 	began := time.Now()
-	until := began.Add(createTime)
-	if is.Found, err = create(ctx, server, c.Bucket, c.Config, until); err != nil {
+	until := began.Add(createTimeout)
+	// Each attempt has its own ID, because the engine may have restarted since the last one.
+	err = retryTemporary(ctx, until, func() error { return server.CreateBucket(ctx, c.Bucket, engineconn.NewLoadID()+c.Config) })
+	if is.Found = errors.Is(err, mcbp.StatusKeyExists); err != nil && !is.Found {
 		if refused, ok := errors.AsType[*kv.StatusError](err); ok && refused.Status == mcbp.StatusNotStored && refused.Message == "" {
 			refused.Message = c.whyNotStored(ctx, at.Meter, began)
 		}
@@ -95,20 +96,20 @@ func (c Create) Do(ctx context.Context, at Engine) (is Created, err error) {
 	case err != nil || !is.Found:
 		return is, err
 	}
-	err = patiently(ctx, until, func() error { return is.read(ctx, at) })
+	err = retryTemporary(ctx, until, func() error { return is.read(ctx, at) })
 	return is, err
 }
 
 // whyNotStored returns the reason for a failed creation. Engines leave it out of their answer, and print it a moment later.
 func (c Create) whyNotStored(ctx context.Context, meter *hoststat.Meter, began time.Time) string {
-	ctx, cancel := context.WithTimeout(ctx, createTime)
+	ctx, cancel := context.WithTimeout(ctx, createTimeout)
 	defer cancel()
 	for meter != nil && ctx.Err() == nil {
 		if why := meter.CreateError(began); strings.Contains(why, strconv.Quote(c.Bucket)) {
 			return printable.Line(why)
 		}
 		select {
-		case <-time.After(createPause):
+		case <-time.After(createInterval):
 		case <-ctx.Done():
 		}
 	}
@@ -136,25 +137,15 @@ func (is *Created) read(ctx context.Context, at Engine) error {
 	return err
 }
 
-// create reports whether the bucket already existed.
-func create(ctx context.Context, server engineconn.KV, name, config string, until time.Time) (found bool, err error) {
-	// Each attempt has its own ID, because the engine may have restarted since the last one.
-	err = patiently(ctx, until, func() error { return server.CreateBucket(ctx, name, engineconn.NewLoadID()+config) })
-	if errors.Is(err, mcbp.StatusKeyExists) {
-		return true, nil
-	}
-	return false, err
-}
-
-// patiently retries f while it fails temporarily, because the bucket is being created, deleted or loaded.
-func patiently(ctx context.Context, until time.Time, f func() error) error {
+// retryTemporary retries f while it fails temporarily, because the bucket is being created, deleted or loaded.
+func retryTemporary(ctx context.Context, until time.Time, f func() error) error {
 	for {
 		err := f()
 		if !errors.Is(err, mcbp.StatusTemporaryFailure) || !time.Now().Before(until) {
 			return err
 		}
 		select {
-		case <-time.After(createPause):
+		case <-time.After(createInterval):
 		case <-ctx.Done():
 			return err
 		}
@@ -169,7 +160,7 @@ func (e *stateError) Error() string { return "the bucket is " + e.state }
 // usable returns nil if a bucket has been loaded from disk. Nodes give the same answer for a bucket that does not exist, is
 // being created, or is paused.
 func usable(ctx context.Context, server, bucket engineconn.KV, name string, until time.Time) error {
-	return patiently(ctx, until, func() error {
+	return retryTemporary(ctx, until, func() error {
 		err := engineconn.WarmedUp(ctx, bucket)
 		if !engineconn.WithoutBucket(err) {
 			return err
@@ -189,7 +180,6 @@ func usable(ctx context.Context, server, bucket engineconn.KV, name string, unti
 
 // DeleteEmpty deletes the bucket if it has neither copies nor a map. A bucket that was opened from existing files is kept.
 type DeleteEmpty struct {
-	alone
 	Bucket string `json:"bucket"`
 }
 

@@ -77,7 +77,7 @@ func TestCreateBucket(t *testing.T) {
 	}{
 		"a new one":                    {node: fakeNode{create: after(0, nil), warm: ready}},
 		"it exists":                    {node: fakeNode{create: after(9, mcbp.StatusKeyExists), warm: ready}, is: Created{Found: true, VBuckets: 1024, Map: []byte("map")}},
-		"the old one is being deleted": {node: fakeNode{create: after(3, mcbp.StatusTemporaryFailure), warm: ready}, takes: 3 * createPause},
+		"the old one is being deleted": {node: fakeNode{create: after(3, mcbp.StatusTemporaryFailure), warm: ready}, takes: 3 * createInterval},
 		"the node refuses it":          {node: fakeNode{create: after(9, mcbp.StatusInvalid), warm: ready}, err: mcbp.StatusInvalid},
 		"it is paused": {
 			node: fakeNode{create: after(9, mcbp.StatusKeyExists), warm: without, state: kv.BucketPaused},
@@ -129,7 +129,7 @@ func TestABucketThatLoadsForTooLongIsNotCalledSilent(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		_, err := CreateBucket(ctx, func(ctx context.Context, _, _ string, o Order) error {
-			if end, _ := ctx.Deadline(); time.Until(end) < createTime {
+			if end, _ := ctx.Deadline(); time.Until(end) < createTimeout {
 				<-ctx.Done()
 				return context.Cause(ctx)
 			}

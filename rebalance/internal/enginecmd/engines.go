@@ -35,7 +35,7 @@ func (e *Engines) Send(ctx context.Context, node, bucket string, o Order) error 
 	if err != nil {
 		return err
 	}
-	return pool.Do(ctx, bucket, o.RunsAlone, o.Do)
+	return pool.Do(ctx, bucket, o.Exclusive, o.Do)
 }
 
 func (e *Engines) pool(node string) (*Pool, error) {

@@ -69,10 +69,7 @@ func (CountDownloads) Do(ctx context.Context, at Engine) (int, error) {
 		return 0, err
 	}
 	n, err := engineconn.RunningDownloads(ctx, engine)
-	if engineconn.NotOffered(err) {
-		err = nil
-	}
-	return n, err
+	return n, unlessNotOffered(err)
 }
 
 // ReleaseSnapshots deletes the bucket's file snapshots, except for running downloads. It is answered with their number.

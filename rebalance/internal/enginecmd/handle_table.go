@@ -21,14 +21,14 @@ type HandleTable[T any] struct {
 	Limit   int
 	Discard func(T)
 
-	mu     sync.Mutex
-	closed bool
-	last   uint64
-	things map[uint64]*thing[T]
+	mu      sync.Mutex
+	closed  bool
+	last    uint64
+	entries map[uint64]*tableEntry[T]
 }
 
-type thing[T any] struct {
-	is    T
+type tableEntry[T any] struct {
+	value T
 	users int
 	idle  *time.Timer
 }
@@ -39,15 +39,15 @@ func (s *HandleTable[T]) Put(is T) (id uint64, err error) {
 	switch {
 	case s.closed:
 		err = kv.ErrClosed
-	case len(s.things) >= s.Limit:
+	case len(s.entries) >= s.Limit:
 		err = ErrBusy
 	default:
-		if s.things == nil {
-			s.things = map[uint64]*thing[T]{}
+		if s.entries == nil {
+			s.entries = map[uint64]*tableEntry[T]{}
 		}
 		s.last++
 		id = s.last
-		s.things[id] = &thing[T]{is: is, idle: time.AfterFunc(idleTime, func() { s.expire(id) })}
+		s.entries[id] = &tableEntry[T]{value: is, idle: time.AfterFunc(idleTime, func() { s.expire(id) })}
 	}
 	s.mu.Unlock()
 	if err != nil {
@@ -60,15 +60,15 @@ func (s *HandleTable[T]) Put(is T) (id uint64, err error) {
 func (s *HandleTable[T]) Use(id uint64) (is T, done func(), found bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	t := s.things[id]
+	t := s.entries[id]
 	if t == nil {
 		return is, nil, false
 	}
 	t.users++
-	return t.is, func() {
+	return t.value, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if t.users--; t.users == 0 && s.things[id] != nil {
+		if t.users--; t.users == 0 && s.entries[id] != nil {
 			t.idle.Reset(idleTime)
 		}
 	}, true
@@ -78,11 +78,11 @@ func (s *HandleTable[T]) Use(id uint64) (is T, done func(), found bool) {
 func (s *HandleTable[T]) Take(fits func(T) bool) (is T, found bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for id, t := range s.things {
-		if t.users == 0 && fits(t.is) {
+	for id, t := range s.entries {
+		if t.users == 0 && fits(t.value) {
 			t.idle.Stop()
-			delete(s.things, id)
-			return t.is, true
+			delete(s.entries, id)
+			return t.value, true
 		}
 	}
 	return is, false
@@ -91,26 +91,26 @@ func (s *HandleTable[T]) Take(fits func(T) bool) (is T, found bool) {
 // expire discards an entry unless it is in use.
 func (s *HandleTable[T]) expire(id uint64) {
 	s.mu.Lock()
-	t := s.things[id]
+	t := s.entries[id]
 	unused := t != nil && t.users == 0
 	if unused {
-		delete(s.things, id)
+		delete(s.entries, id)
 	}
 	s.mu.Unlock()
 	if unused {
-		s.Discard(t.is)
+		s.Discard(t.value)
 	}
 }
 
 // Drop discards an entry that only the caller is using.
 func (s *HandleTable[T]) Drop(id uint64) {
 	s.mu.Lock()
-	t := s.things[id]
-	delete(s.things, id)
+	t := s.entries[id]
+	delete(s.entries, id)
 	s.mu.Unlock()
 	if t != nil {
 		t.idle.Stop()
-		s.Discard(t.is)
+		s.Discard(t.value)
 	}
 }
 

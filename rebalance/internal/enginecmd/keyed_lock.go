@@ -9,45 +9,44 @@ import (
 // an attempt running. The zero value is ready.
 type KeyedLock struct {
 	mu    sync.Mutex
-	turns map[place]*turn
+	locks map[lockKey]*keyLock
 }
 
-type place struct{ bucket, node string }
+type lockKey struct{ bucket, node string }
 
-// turn is the lock for one key. It only exists while it is held or waited for.
-type turn struct {
-	free  chan struct{}
+// keyLock is the lock for one key. It only exists while it is held or waited for.
+type keyLock struct {
+	held  chan struct{}
 	users int
 }
 
 // Take waits until it has the lock or ctx ends. done releases the lock.
 func (l *KeyedLock) Take(ctx context.Context, bucket, node string) (done func(), err error) {
-	at := place{bucket, node}
+	at := lockKey{bucket, node}
 	l.mu.Lock()
-	if l.turns == nil {
-		l.turns = map[place]*turn{}
+	if l.locks == nil {
+		l.locks = map[lockKey]*keyLock{}
 	}
-	t := l.turns[at]
+	t := l.locks[at]
 	if t == nil {
-		t = &turn{free: make(chan struct{}, 1)}
-		t.free <- struct{}{}
-		l.turns[at] = t
+		t = &keyLock{held: make(chan struct{}, 1)}
+		l.locks[at] = t
 	}
 	t.users++
 	l.mu.Unlock()
 	select {
-	case <-t.free:
-		return func() { t.free <- struct{}{}; l.leave(at, t) }, nil
+	case t.held <- struct{}{}:
+		return func() { <-t.held; l.release(at, t) }, nil
 	case <-ctx.Done():
-		l.leave(at, t)
+		l.release(at, t)
 		return nil, context.Cause(ctx)
 	}
 }
 
-func (l *KeyedLock) leave(at place, t *turn) {
+func (l *KeyedLock) release(at lockKey, t *keyLock) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if t.users--; t.users == 0 {
-		delete(l.turns, at)
+		delete(l.locks, at)
 	}
 }

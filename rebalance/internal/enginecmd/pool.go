@@ -19,11 +19,11 @@ const (
 // Pool has the connections for commands to one engine. Each connection runs one command at a time, since some take minutes.
 type Pool struct {
 	dial func(bucket string) (engineconn.KV, error)
-	// patient keeps failed connections, so that their backoff also applies to the next command.
-	patient bool
-	room    chan struct{}
-	idle    HandleTable[idle]
-	turns   KeyedLock
+	// keepFailed keeps failed connections, so that their backoff also applies to the next command.
+	keepFailed bool
+	slots      chan struct{}
+	idle       HandleTable[idle]
+	exclusive  KeyedLock
 	// renewals counts how often all connections were replaced.
 	renewals atomic.Int64
 }
@@ -40,7 +40,7 @@ type idle struct {
 // NewPool returns a pool without connections. A patient one waits before it retries an engine that has refused a connection.
 func NewPool(dial func(bucket string) (engineconn.KV, error), patient bool) *Pool {
 	return &Pool{
-		dial: dial, patient: patient, room: make(chan struct{}, maxBusy),
+		dial: dial, keepFailed: patient, slots: make(chan struct{}, maxBusy),
 		idle: HandleTable[idle]{Limit: maxIdle, Discard: func(i idle) { _ = i.Close() }},
 	}
 }
@@ -52,15 +52,15 @@ func (p *Pool) Close() { p.idle.Close() }
 // runs at a time.
 func (p *Pool) Do(ctx context.Context, bucket string, runsAlone bool, do func(ctx context.Context, at Engine) error) (err error) {
 	if runsAlone {
-		done, err := p.turns.Take(ctx, bucket, "")
+		done, err := p.exclusive.Take(ctx, bucket, "")
 		if err != nil {
 			return err
 		}
 		defer done()
 	}
 	select {
-	case p.room <- struct{}{}:
-		defer func() { <-p.room }()
+	case p.slots <- struct{}{}:
+		defer func() { <-p.slots }()
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
@@ -69,13 +69,13 @@ func (p *Pool) Do(ctx context.Context, bucket string, runsAlone bool, do func(ct
 		for _, is := range used {
 			switch {
 			case ctx.Err() == nil:
-			case p.patient:
+			case p.keepFailed:
 				is.Reset() // the engine may still be busy with the command, which would delay the next one
 			default:
 				_ = is.Close() // a pending dial to a machine that was down would also delay the next command
 				continue
 			}
-			p.leave(is, err)
+			p.put(is, err)
 		}
 	}()
 	take := func(bucket string) (engineconn.KV, error) {
@@ -111,10 +111,10 @@ func (p *Pool) takeNew(bucket string) (idle, error) {
 	return idle{KV: server, bucket: bucket, renewals: renewals}, err
 }
 
-// leave returns a connection to the pool. err is the result of its last use.
-func (p *Pool) leave(is idle, err error) {
+// put returns a connection to the pool. err is the result of its last use.
+func (p *Pool) put(is idle, err error) {
 	var failed *kv.ConnectError
-	if is.failed = errors.As(err, &failed); is.failed && !p.patient {
+	if is.failed = errors.As(err, &failed); is.failed && !p.keepFailed {
 		_ = is.Close()
 		return
 	}
@@ -128,7 +128,7 @@ func (p *Pool) Connect(ctx context.Context, bucket string) (is engineconn.KV, lo
 		return nil, nil, err
 	}
 	if lost, err = fresh.Connected(ctx); err != nil {
-		p.leave(fresh, err)
+		p.put(fresh, err)
 		return nil, nil, err
 	}
 	return fresh.KV, lost, nil

@@ -131,7 +131,6 @@ func (c Admit) Do(ctx context.Context, at Engine) (none None, err error) {
 
 // Erase deletes the documents of a bucket that was flushed or deleted. The bucket must be loaded. Clients are not let in afterwards.
 type Erase struct {
-	alone
 	Bucket string `json:"bucket"`
 	// Delete means that the bucket is also removed from this engine, Deleted that it was deleted from the cluster. After a flush the copies
 	// are created again, and those in Actives can be active.

@@ -35,9 +35,9 @@ func (c *Connections) Dial(find func(node string) (endpoint func() kv.Endpoint, 
 }
 
 func (c *Connections) dial(node string, endpoint func() kv.Endpoint, bucket string, log *slog.Logger) KV {
-	s := newSession(endpoint, bucket, &c.shut, log)
-	if c.AfterAdmission != nil {
-		s.afterAdmission = func(ctx context.Context) { c.AfterAdmission(ctx, bucket) }
+	s := sessionKV{
+		session: kv.NewSessionFrom(endpoint, bucket, log), owner: c, bucket: bucket,
+		load: new(atomic.Pointer[knownLoad]), admitted: new(atomic.Pointer[admission]),
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -45,12 +45,13 @@ func (c *Connections) dial(node string, endpoint func() kv.Endpoint, bucket stri
 		c.open = map[*kv.Session]string{}
 	}
 	c.open[s.session] = node
-	s.closed = func() {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		delete(c.open, s.session)
-	}
 	return s
+}
+
+func (c *Connections) forget(s *kv.Session) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.open, s)
 }
 
 // Returned says that a node can be reached again, or has its buckets again. Connections that are waiting to retry do so now.

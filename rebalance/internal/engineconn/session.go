@@ -5,12 +5,7 @@ package engineconn
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
-	"maps"
-	"slices"
-	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -79,12 +74,9 @@ type sessionKV struct {
 	load   *atomic.Pointer[knownLoad]
 	// admitted is set once the node was seen to let clients in.
 	admitted *atomic.Pointer[admission]
-	// shut counts how often nodes were made to refuse clients, over any connection of this process.
-	shut *atomic.Int64
-	// closed is called when the connection is closed.
-	closed func()
-	// afterAdmission is called when traffic has been enabled. It may be nil.
-	afterAdmission func(ctx context.Context)
+	// owner tracks this connection with the others of the process.
+	owner  *Connections
+	bucket string
 }
 
 // admission records that a node lets clients in. It is valid until the connection breaks or clients are refused again.
@@ -95,85 +87,76 @@ type admission struct {
 
 // New returns a connection to an endpoint, for one bucket or none. It connects on first use, and calls endpoint for each attempt.
 func New(endpoint func() kv.Endpoint, bucket string, log *slog.Logger) KV {
-	return newSession(endpoint, bucket, new(atomic.Int64), log)
-}
-
-func newSession(endpoint func() kv.Endpoint, bucket string, shut *atomic.Int64, log *slog.Logger) sessionKV {
-	return sessionKV{
-		session: kv.NewSessionFrom(endpoint, bucket, log), load: new(atomic.Pointer[knownLoad]), admitted: new(atomic.Pointer[admission]), shut: shut,
-		closed: func() {},
-	}
+	return new(Connections).dial("", endpoint, bucket, log)
 }
 
 // through calls f with the live client.
-func through[T any](ctx context.Context, s sessionKV, f func(context.Context, *kv.Client) (T, error)) (value T, err error) {
+func through[T any](ctx context.Context, s sessionKV, f func(*kv.Client) (T, error)) (value T, err error) {
 	client, err := s.Client(ctx)
 	if err != nil {
 		return value, err
 	}
-	return f(ctx, client)
+	return f(client)
 }
 
-func (s sessionKV) do(ctx context.Context, f func(context.Context, *kv.Client) error) error {
-	_, err := through(ctx, s, func(ctx context.Context, c *kv.Client) (struct{}, error) { return struct{}{}, f(ctx, c) })
+func (s sessionKV) do(ctx context.Context, f func(*kv.Client) error) error {
+	_, err := through(ctx, s, func(c *kv.Client) (struct{}, error) { return struct{}{}, f(c) })
 	return err
 }
 
 func (s sessionKV) SetVBucket(ctx context.Context, vb uint16, state mcbp.VBucketState, topology [][]string) error {
-	return s.do(ctx, func(ctx context.Context, c *kv.Client) error { return c.SetVBucket(ctx, vb, state, topology) })
+	return s.do(ctx, func(c *kv.Client) error { return c.SetVBucket(ctx, vb, state, topology) })
 }
 
 func (s sessionKV) VBucketState(ctx context.Context, vb uint16) (mcbp.VBucketState, error) {
-	return through(ctx, s, func(ctx context.Context, c *kv.Client) (mcbp.VBucketState, error) { return c.VBucketState(ctx, vb) })
+	return through(ctx, s, func(c *kv.Client) (mcbp.VBucketState, error) { return c.VBucketState(ctx, vb) })
 }
 
 func (s sessionKV) DeleteVBucket(ctx context.Context, vb uint16) error {
-	return s.do(ctx, func(ctx context.Context, c *kv.Client) error { return c.DeleteVBucket(ctx, vb) })
+	return s.do(ctx, func(c *kv.Client) error { return c.DeleteVBucket(ctx, vb) })
 }
 
 func (s sessionKV) VBuckets(ctx context.Context) (map[uint16]kv.VBucketInfo, error) {
-	return through(ctx, s, func(ctx context.Context, c *kv.Client) (map[uint16]kv.VBucketInfo, error) { return c.VBuckets(ctx) })
+	return through(ctx, s, func(c *kv.Client) (map[uint16]kv.VBucketInfo, error) { return c.VBuckets(ctx) })
 }
 
 func (s sessionKV) VBucketStates(ctx context.Context) (map[uint16]kv.VBucketInfo, error) {
-	return through(ctx, s, func(ctx context.Context, c *kv.Client) (map[uint16]kv.VBucketInfo, error) {
-		return c.VBucketStates(ctx)
-	})
+	return through(ctx, s, func(c *kv.Client) (map[uint16]kv.VBucketInfo, error) { return c.VBucketStates(ctx) })
 }
 
 func (s sessionKV) VBucketSeqno(ctx context.Context, vb uint16) (kv.SeqnoInfo, error) {
-	return through(ctx, s, func(ctx context.Context, c *kv.Client) (kv.SeqnoInfo, error) { return c.VBucketSeqno(ctx, vb) })
+	return through(ctx, s, func(c *kv.Client) (kv.SeqnoInfo, error) { return c.VBucketSeqno(ctx, vb) })
 }
 
 func (s sessionKV) SeqnoPersistence(ctx context.Context, vb uint16, seqno uint64) error {
-	return s.do(ctx, func(ctx context.Context, c *kv.Client) error { return c.SeqnoPersistence(ctx, vb, seqno) })
+	return s.do(ctx, func(c *kv.Client) error { return c.SeqnoPersistence(ctx, vb, seqno) })
 }
 
 func (s sessionKV) TakeoverEstimate(ctx context.Context, vb uint16, conn string) (kv.Estimate, error) {
-	return through(ctx, s, func(ctx context.Context, c *kv.Client) (kv.Estimate, error) { return c.TakeoverEstimate(ctx, vb, conn) })
+	return through(ctx, s, func(c *kv.Client) (kv.Estimate, error) { return c.TakeoverEstimate(ctx, vb, conn) })
 }
 
 func (s sessionKV) FailoverLog(ctx context.Context, vb uint16) ([]kv.FailoverEntry, error) {
-	return through(ctx, s, func(ctx context.Context, c *kv.Client) ([]kv.FailoverEntry, error) { return c.FailoverLog(ctx, vb) })
+	return through(ctx, s, func(c *kv.Client) ([]kv.FailoverEntry, error) { return c.FailoverLog(ctx, vb) })
 }
 
 func (s sessionKV) CreateBucket(ctx context.Context, name, config string) error {
-	return s.do(ctx, func(ctx context.Context, c *kv.Client) error { return c.CreateBucket(ctx, name, config) })
+	return s.do(ctx, func(c *kv.Client) error { return c.CreateBucket(ctx, name, config) })
 }
 
 func (s sessionKV) DeleteBucket(ctx context.Context, name string) error {
-	return s.do(ctx, func(ctx context.Context, c *kv.Client) error { return c.DeleteBucket(ctx, name) })
+	return s.do(ctx, func(c *kv.Client) error { return c.DeleteBucket(ctx, name) })
 }
 
 func (s sessionKV) SetQuota(ctx context.Context, bytes int64) error {
-	return s.do(ctx, func(ctx context.Context, c *kv.Client) error { return c.SetQuota(ctx, bytes) })
+	return s.do(ctx, func(c *kv.Client) error { return c.SetQuota(ctx, bytes) })
 }
 
 // MapOnly means that a node has only the map of a bucket.
 const MapOnly = "map only"
 
 func (s sessionKV) BucketState(ctx context.Context, name string) (string, error) {
-	details, err := through(ctx, s, func(ctx context.Context, c *kv.Client) (kv.BucketDetails, error) { return c.BucketDetails(ctx, name) })
+	details, err := through(ctx, s, func(c *kv.Client) (kv.BucketDetails, error) { return c.BucketDetails(ctx, name) })
 	if errors.Is(err, mcbp.StatusKeyNotFound) {
 		return "", nil
 	}
@@ -184,7 +167,7 @@ func (s sessionKV) BucketState(ctx context.Context, name string) (string, error)
 }
 
 func (s sessionKV) Warm(ctx context.Context) (bool, error) {
-	warmup, err := through(ctx, s, func(ctx context.Context, c *kv.Client) (kv.Warmup, error) { return c.Warmup(ctx) })
+	warmup, err := through(ctx, s, func(c *kv.Client) (kv.Warmup, error) { return c.Warmup(ctx) })
 	if warmup.OutOfMemory {
 		return false, ErrWarmupOOM
 	}
@@ -192,27 +175,27 @@ func (s sessionKV) Warm(ctx context.Context) (bool, error) {
 }
 
 func (s sessionKV) EnableTraffic(ctx context.Context) error {
-	shut := s.shut.Load()
-	return s.do(ctx, func(ctx context.Context, c *kv.Client) error {
+	shut := s.owner.shut.Load()
+	return s.do(ctx, func(c *kv.Client) error {
 		err := c.EnableTraffic(ctx)
 		if err == nil {
 			s.admitted.Store(&admission{c, shut})
 		}
-		if err == nil && s.afterAdmission != nil {
-			s.afterAdmission(ctx)
+		if err == nil && s.owner.AfterAdmission != nil {
+			s.owner.AfterAdmission(ctx, s.bucket)
 		}
 		return err
 	})
 }
 
 func (s sessionKV) DisableTraffic(ctx context.Context) error {
-	defer s.shut.Add(1)
-	return s.do(ctx, func(ctx context.Context, c *kv.Client) error { return c.DisableTraffic(ctx) })
+	defer s.owner.shut.Add(1)
+	return s.do(ctx, func(c *kv.Client) error { return c.DisableTraffic(ctx) })
 }
 
 func (s sessionKV) Admits(ctx context.Context) (bool, error) {
-	shut := s.shut.Load()
-	return through(ctx, s, func(ctx context.Context, c *kv.Client) (bool, error) {
+	shut := s.owner.shut.Load()
+	return through(ctx, s, func(c *kv.Client) (bool, error) {
 		if last := s.admitted.Load(); last != nil && *last == (admission{c, shut}) {
 			return true, nil
 		}
@@ -230,17 +213,15 @@ func (s sessionKV) Admits(ctx context.Context) (bool, error) {
 }
 
 func (s sessionKV) Connected(ctx context.Context) (<-chan struct{}, error) {
-	return through(ctx, s, func(ctx context.Context, c *kv.Client) (<-chan struct{}, error) { return c.Done(), nil })
+	return through(ctx, s, func(c *kv.Client) (<-chan struct{}, error) { return c.Done(), nil })
 }
 
 func (s sessionKV) SetClusterConfig(ctx context.Context, bucket string, epoch, rev int64, config []byte) error {
-	return s.do(ctx, func(ctx context.Context, c *kv.Client) error {
-		return c.SetClusterConfig(ctx, bucket, epoch, rev, config)
-	})
+	return s.do(ctx, func(c *kv.Client) error { return c.SetClusterConfig(ctx, bucket, epoch, rev, config) })
 }
 
 func (s sessionKV) ClusterConfig(ctx context.Context) ([]byte, error) {
-	return through(ctx, s, func(ctx context.Context, c *kv.Client) ([]byte, error) { return c.ClusterConfig(ctx) })
+	return through(ctx, s, func(c *kv.Client) ([]byte, error) { return c.ClusterConfig(ctx) })
 }
 
 func (s sessionKV) Features(ctx context.Context, want []mcbp.Feature) ([]mcbp.Feature, error) {
@@ -248,23 +229,23 @@ func (s sessionKV) Features(ctx context.Context, want []mcbp.Feature) ([]mcbp.Fe
 }
 
 func (s sessionKV) VBucketFiles(ctx context.Context) (map[uint16]kv.FileSize, error) {
-	return through(ctx, s, func(ctx context.Context, c *kv.Client) (map[uint16]kv.FileSize, error) { return c.VBucketFiles(ctx) })
+	return through(ctx, s, func(c *kv.Client) (map[uint16]kv.FileSize, error) { return c.VBucketFiles(ctx) })
 }
 
 func (s sessionKV) FileSize(ctx context.Context, vb uint16) (uint64, error) {
-	return through(ctx, s, func(ctx context.Context, c *kv.Client) (uint64, error) { return c.FileSize(ctx, vb) })
+	return through(ctx, s, func(c *kv.Client) (uint64, error) { return c.FileSize(ctx, vb) })
 }
 
 func (s sessionKV) Compact(ctx context.Context, vb uint16, purge time.Time) error {
-	return s.do(ctx, func(ctx context.Context, c *kv.Client) error { return c.Compact(ctx, vb, purge) })
+	return s.do(ctx, func(c *kv.Client) error { return c.Compact(ctx, vb, purge) })
 }
 
 func (s sessionKV) Manifest(ctx context.Context) (kv.Manifest, error) {
-	return through(ctx, s, func(ctx context.Context, c *kv.Client) (kv.Manifest, error) { return c.Manifest(ctx) })
+	return through(ctx, s, func(c *kv.Client) (kv.Manifest, error) { return c.Manifest(ctx) })
 }
 
 func (s sessionKV) SetManifest(ctx context.Context, m kv.Manifest) error {
-	return s.do(ctx, func(ctx context.Context, c *kv.Client) error { return c.SetManifest(ctx, m) })
+	return s.do(ctx, func(c *kv.Client) error { return c.SetManifest(ctx, m) })
 }
 
 func (s sessionKV) Client(ctx context.Context) (*kv.Client, error) {
@@ -277,66 +258,12 @@ func (s sessionKV) Client(ctx context.Context) (*kv.Client, error) {
 func (s sessionKV) Reset() { s.session.Reset() }
 
 func (s sessionKV) Close() error {
-	s.closed()
+	s.owner.forget(s.session)
 	return s.session.Close()
 }
 
 func (s sessionKV) Stats(ctx context.Context, group string, each func(key, value string)) error {
-	return s.do(ctx, func(ctx context.Context, c *kv.Client) error { return c.Stats(ctx, group, each) })
-}
-
-// Failed has an error for each node that failed. If it is not empty, it is an error itself.
-type Failed map[string]error
-
-// Err returns f as an error, nil if it is empty.
-func (f Failed) Err() error {
-	if len(f) == 0 {
-		return nil
-	}
-	return f
-}
-
-func (f Failed) Error() string {
-	texts := make([]string, 0, len(f))
-	for _, node := range slices.Sorted(maps.Keys(f)) {
-		texts = append(texts, fmt.Sprintf("node %s: %v", node, f[node]))
-	}
-	return strings.Join(texts, "; ")
-}
-
-// Unwrap returns the errors, by node.
-func (f Failed) Unwrap() []error {
-	errs := make([]error, 0, len(f))
-	for _, node := range slices.Sorted(maps.Keys(f)) {
-		errs = append(errs, f[node])
-	}
-	return errs
-}
-
-// Each calls f for all nodes in parallel and waits. Each node is in one of the two results. failed is nil if there are no failures.
-func Each[T any](nodes []string, f func(node string) (T, error)) (values map[string]T, failed Failed) {
-	var (
-		all sync.WaitGroup
-		mu  sync.Mutex
-	)
-	values = make(map[string]T, len(nodes))
-	for _, node := range nodes {
-		all.Go(func() {
-			value, err := f(node)
-			mu.Lock()
-			defer mu.Unlock()
-			switch {
-			case err == nil:
-				values[node] = value
-			case failed == nil:
-				failed = Failed{node: err}
-			default:
-				failed[node] = err
-			}
-		})
-	}
-	all.Wait()
-	return values, failed
+	return s.do(ctx, func(c *kv.Client) error { return c.Stats(ctx, group, each) })
 }
 
 // CloseWith closes a connection when a process ends, even if it crashes.

@@ -167,21 +167,21 @@ func (c *connection) Usage(ctx context.Context, buckets []string) (map[string]Us
 	return c.usage.read(ctx, c, buckets)
 }
 
-func (c *connection) figures(ctx context.Context, bucket string) (figures, error) {
+func (c *connection) stats(ctx context.Context, bucket string) (statistics, error) {
 	client, err := c.bucket(ctx, bucket)
 	if err != nil {
 		return nil, err
 	}
-	return readFigures(ctx, client)
+	return readStats(ctx, client)
 }
 
-func (c *connection) failures(ctx context.Context, bucket string) (figures, error) {
+func (c *connection) failures(ctx context.Context, bucket string) (statistics, error) {
 	client, err := c.bucket(ctx, bucket)
 	if err != nil {
 		return nil, err
 	}
-	said := figures{}
-	return said, client.Stats(ctx, "disk-failures", said.note)
+	said := statistics{}
+	return said, client.Stats(ctx, "disk-failures", said.record)
 }
 
 func (c *connection) idleSince(ctx context.Context, bucket string) time.Time {
@@ -198,13 +198,12 @@ func (c *connection) Machine(context.Context) (*hoststat.Report, error) {
 
 // printableText returns the printable characters of a text from a node, and shortens it.
 func printableText(word []byte) string {
-	text := strings.Map(func(r rune) rune {
+	return strings.Map(func(r rune) rune {
 		if r == utf8.RuneError || !unicode.IsPrint(r) {
 			return -1
 		}
 		return r
 	}, string(word[:min(len(word), 64)]))
-	return text
 }
 
 // Trouble is why a node could not be checked. Agents return it as an error.
@@ -224,8 +223,7 @@ func (e *Trouble) Error() string {
 
 // Diagnose returns why an attempt to connect has failed.
 func Diagnose(err error) Trouble {
-	var known *Trouble
-	if errors.As(err, &known) {
+	if known, ok := errors.AsType[*Trouble](err); ok {
 		return *known
 	} else if errors.Is(err, resolve.ErrUnresolved) {
 		return Trouble{Problem: cluster.NodeUnresolved, Reason: err.Error()}

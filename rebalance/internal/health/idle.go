@@ -25,9 +25,9 @@ type IdleSince func(ctx context.Context, bucket, node string) time.Time
 
 // bucketReader reads the buckets of one engine.
 type bucketReader interface {
-	figures(ctx context.Context, bucket string) (figures, error)
+	stats(ctx context.Context, bucket string) (statistics, error)
 	// failures only returns the counters of failed reads and writes.
-	failures(ctx context.Context, bucket string) (figures, error)
+	failures(ctx context.Context, bucket string) (statistics, error)
 	idleSince(ctx context.Context, bucket string) time.Time
 }
 
@@ -114,7 +114,7 @@ func (u *usageReader) update(ctx context.Context, engine bucketReader, bucket st
 			return nil
 		}
 	}
-	said, err := engine.figures(ctx, bucket)
+	said, err := engine.stats(ctx, bucket)
 	if err == nil {
 		is.Usage, err = said.usage()
 	}
@@ -125,13 +125,13 @@ func (u *usageReader) update(ctx context.Context, engine bucketReader, bucket st
 	var counted bool
 	is.number, is.failures = u.count, said.failures()
 	is.requests, is.allRequests, counted = said.requests()
-	is.idle = known && counted && !is.since.IsZero() && is.calmSince(was)
+	is.idle = known && counted && !is.since.IsZero() && is.idleSince(was)
 	u.last[bucket] = is
 	return nil
 }
 
-// calmSince reports whether a bucket has neither changed nor failed since an earlier reading, and is well within its memory.
-func (r usageReading) calmSince(was usageReading) bool {
+// idleSince reports whether a bucket has neither changed nor failed since an earlier reading, and is well within its memory.
+func (r usageReading) idleSince(was usageReading) bool {
 	return r.requests == was.requests && r.since.Equal(was.since) && r.Memory.Refused == was.Memory.Refused &&
 		r.failures == was.failures && r.Disk.Used == was.Disk.Used && r.Disk.PendingRead+r.Disk.PendingWrite == 0 && r.Memory.Used <= r.Memory.Full/10*9
 }

@@ -38,18 +38,18 @@ func newCountingEngine(t *testing.T) *countingEngine {
 	return e
 }
 
-func (e *countingEngine) figures(_ context.Context, bucket string) (figures, error) {
+func (e *countingEngine) stats(_ context.Context, bucket string) (statistics, error) {
 	e.readings = append(e.readings, bucket)
-	said := figures{"cmd_total_ops": fmt.Sprint(e.requests)}
+	said := statistics{"cmd_total_ops": fmt.Sprint(e.requests)}
 	for key, value := range e.buckets[bucket] {
 		said[key] = fmt.Sprint(value)
 	}
 	return said, nil
 }
 
-func (e *countingEngine) failures(_ context.Context, bucket string) (figures, error) {
+func (e *countingEngine) failures(_ context.Context, bucket string) (statistics, error) {
 	is := e.buckets[bucket]
-	return figures{"ep_data_read_failed": fmt.Sprint(is["ep_data_read_failed"]), "ep_data_write_failed": fmt.Sprint(is["ep_data_write_failed"])}, nil
+	return statistics{"ep_data_read_failed": fmt.Sprint(is["ep_data_read_failed"]), "ep_data_write_failed": fmt.Sprint(is["ep_data_write_failed"])}, nil
 }
 
 func (e *countingEngine) idleSince(_ context.Context, bucket string) time.Time {
@@ -71,7 +71,7 @@ func (e *countingEngine) check() []string {
 	require.NoError(e.t, err)
 	read := e.readings
 	for _, name := range e.names {
-		said, _ := e.figures(e.t.Context(), name)
+		said, _ := e.stats(e.t.Context(), name)
 		actual, err := said.usage()
 		require.NoError(e.t, err)
 		require.Equal(e.t, actual, all[name], name)

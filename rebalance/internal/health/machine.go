@@ -9,28 +9,29 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 const (
 	// maxInterval is the longest time between two checks of a node that answers.
 	maxInterval = time.Second
-	// firstPause is the time between two attempts to connect. It doubles up to lastPause, unless the connection is refused. If the node refuses the login,
-	// it doubles up to lastLogin, because the password must be changed first, and each attempt is expensive for the node.
-	firstPause = 250 * time.Millisecond
-	lastPause  = time.Second
-	lastLogin  = 10 * time.Second
-	// connecting is how many attempts to connect start at once. A login keeps a core busy for some milliseconds.
-	connecting = 32
-	// lookInterval is the time between two checks of a node's buckets. looking limits how many checks start at once, which matters in large clusters.
-	lookInterval = 2 * time.Second
-	looking      = 16
-	// lookDelay puts these checks just after the polls of the copies, which have the same cadence and tell them which buckets are idle.
-	lookDelay = 100 * time.Millisecond
+	// minBackoff is the time between two attempts to connect. It doubles up to maxBackoff, unless the connection is refused. If the node refuses the login,
+	// it doubles up to maxLoginBackoff, because the password must be changed first, and each attempt is expensive for the node.
+	minBackoff      = 250 * time.Millisecond
+	maxBackoff      = time.Second
+	maxLoginBackoff = 10 * time.Second
+	// maxConnecting is how many attempts to connect start at once. A login keeps a core busy for some milliseconds.
+	maxConnecting = 32
+	// bucketInterval is the time between two checks of a node's buckets. looking limits how many checks start at once, which matters in large clusters.
+	bucketInterval  = 2 * time.Second
+	maxBucketChecks = 16
+	// bucketDelay puts these checks just after the polls of the copies, which have the same cadence and tell them which buckets are idle.
+	bucketDelay = 100 * time.Millisecond
 	// loadTime is how long a bucket may be missing before the node counts as down. New buckets take a moment to load.
 	loadTime = 3 * time.Second
-	// noRoom is the free space, in bytes, below which a disk can't take a bucket.
-	noRoom = 1 << 20
+	// minFreeDisk is the free space, in bytes, below which a disk can't take a bucket.
+	minFreeDisk = 1 << 20
 )
 
 // machine decides which nodes are up. Its inputs are answers, failures, and when nodes last sent anything. It also decides which node is
@@ -45,8 +46,8 @@ type machine struct {
 	order []string
 	// running is when the manager was last known to be running, as opposed to suspended.
 	running time.Time
-	// listened is when the nodes' last-heard times were last collected.
-	listened time.Time
+	// collected is when the nodes' last-heard times were last collected.
+	collected time.Time
 }
 
 // node is the state of one node.
@@ -65,7 +66,7 @@ type node struct {
 	// failure is why the last attempt to connect failed, and failures counts the consecutive failures.
 	failure  Trouble
 	failures int
-	look     look
+	buckets  bucketCheck
 	outages  outages
 	// stopped is when the engine last exited cleanly, as far as its agent knows.
 	stopped time.Time
@@ -73,9 +74,9 @@ type node struct {
 	shown Node
 }
 
-// look is the state of a node's buckets.
-type look struct {
-	under bool
+// bucketCheck is the state of a node's buckets.
+type bucketCheck struct {
+	running bool
 	// done means that the buckets were checked at least once on this connection.
 	done bool
 	next time.Time
@@ -124,7 +125,7 @@ func newMachine(frozen time.Duration) *machine {
 
 // tick updates the state of all nodes and returns the checks that are due. names are all current nodes.
 func (m *machine) tick(names []string, now time.Time) (effects []effect) {
-	m.forgive(now)
+	m.discountSuspension(now)
 	m.follow(names, now)
 	for _, name := range names {
 		effects = append(effects, m.judge(m.nodes[name], now)...)
@@ -153,14 +154,14 @@ func (m *machine) ask(now time.Time) (effects []effect) {
 	}
 	// Start with those that have waited longest, so that many dead nodes do not hold up the others.
 	slices.SortStableFunc(away, func(a, b *node) int { return a.next.Compare(b.next) })
-	for _, n := range away[:min(len(away), connecting)] {
+	for _, n := range away[:min(len(away), maxConnecting)] {
 		begin(n)
 	}
 	return effects
 }
 
-// hurry returns immediate checks for the named nodes, if they are connected and not already being checked.
-func (m *machine) hurry(names []string, now time.Time) []effect {
+// checkNow returns immediate checks for the named nodes, if they are connected and not already being checked.
+func (m *machine) checkNow(names []string, now time.Time) []effect {
 	for _, name := range names {
 		if n := m.nodes[name]; n != nil && n.connected {
 			n.next = now
@@ -174,22 +175,22 @@ func (m *machine) inspect(now time.Time) (effects []effect) {
 	begun := 0
 	for _, name := range m.order {
 		n := m.nodes[name]
-		urgent := !n.look.done || len(n.look.unready) > 0
-		if !n.connected || n.look.under || now.Before(n.look.next) || !urgent && begun == looking {
+		urgent := !n.buckets.done || len(n.buckets.unready) > 0
+		if !n.connected || n.buckets.running || now.Before(n.buckets.next) || !urgent && begun == maxBucketChecks {
 			continue
 		}
 		if !urgent {
 			begun++
 		}
-		n.look.under = true
+		n.buckets.running = true
 		effects = append(effects, inspect{name, !urgent})
 	}
 	return effects
 }
 
-// forgive discounts time in which the manager itself was suspended, because it could not receive anything then. Call it before handling any other input,
+// discountSuspension discounts time in which the manager itself was suspended, because it could not receive anything then. Call it before handling any other input,
 // because requests that have timed out meanwhile may fail before the next tick.
-func (m *machine) forgive(now time.Time) {
+func (m *machine) discountSuspension(now time.Time) {
 	if gap := now.Sub(m.running); !m.running.IsZero() && gap > m.frozen/2 {
 		for _, n := range m.nodes {
 			n.heard = n.heard.Add(gap)
@@ -214,14 +215,14 @@ func (m *machine) follow(names []string, now time.Time) {
 	m.nodes, m.order = known, names
 }
 
-// doubtful reports whether the nodes' last-heard times are needed now, because a node may be about to change its state. Collecting them is slow with many
+// needsLastHeard reports whether the nodes' last-heard times are needed now, because a node may be about to change its state. Collecting them is slow with many
 // replications.
-func (m *machine) doubtful(now time.Time) bool {
-	m.forgive(now)
-	again := now.Sub(m.listened) >= m.interval
+func (m *machine) needsLastHeard(now time.Time) bool {
+	m.discountSuspension(now)
+	again := now.Sub(m.collected) >= m.interval
 	for _, n := range m.nodes {
 		if !n.asked.IsZero() && (n.State == cluster.NodeDown && again || n.State != cluster.NodeDown && now.Sub(m.silentSince(n)) >= m.frozen-tickTime) {
-			m.listened = now
+			m.collected = now
 			return true
 		}
 	}
@@ -243,14 +244,14 @@ func (m *machine) opened(name, version string, now time.Time) []effect {
 	}
 	n.connected, n.since, n.Version = true, now, version
 	n.failure, n.failures = Trouble{}, 0
-	n.look, n.Machine = look{next: now}, Machine{}
-	n.look.under = true
+	n.buckets, n.Machine = bucketCheck{next: now}, Machine{}
+	n.buckets.running = true
 	return append(m.answered(name, now), inspect{Name: name})
 }
 
 // answered handles the answer to a check.
 func (m *machine) answered(name string, now time.Time) []effect {
-	m.forgive(now)
+	m.discountSuspension(now)
 	n := m.nodes[name]
 	if n == nil || !n.connected {
 		return nil
@@ -274,20 +275,20 @@ func (m *machine) lost(name string, now time.Time) {
 
 // failed handles a failed attempt to connect.
 func (m *machine) failed(name string, f Trouble, now time.Time) []effect {
-	m.forgive(now)
+	m.discountSuspension(now)
 	n := m.nodes[name]
 	if n == nil {
 		return nil
 	}
-	longest := lastPause
+	longest := maxBackoff
 	switch f.Problem {
 	case cluster.NodeRefused:
-		longest = firstPause // retrying is cheap, and the node may be back at any moment
+		longest = minBackoff // retrying is cheap, and the node may be back at any moment
 	case cluster.NodeLogin:
-		longest = lastLogin
+		longest = maxLoginBackoff
 	}
 	n.connected, n.asking, n.failure = false, false, f
-	n.next = now.Add(min(firstPause<<min(n.failures, 10), longest))
+	n.next = now.Add(min(minBackoff<<min(n.failures, 10), longest))
 	n.failures++
 	if !f.silent() {
 		n.asked = time.Time{}
@@ -298,22 +299,22 @@ func (m *machine) failed(name string, f Trouble, now time.Time) []effect {
 // inspected handles the result of a check of the buckets. found has the buckets that the node does not serve, and whether it is loading
 // them. usage is nil if it was not requested.
 func (m *machine) inspected(name string, found map[string]bool, usage map[string]Usage, err error, now time.Time) []effect {
-	m.forgive(now)
+	m.discountSuspension(now)
 	n := m.nodes[name]
 	if n == nil {
 		return nil
 	}
-	first := !n.look.done
-	n.look.under, n.look.done, n.look.next = false, true, timing.NextTick(now, lookInterval, lookDelay)
+	first := !n.buckets.done
+	n.buckets.running, n.buckets.done, n.buckets.next = false, true, timing.NextTick(now, bucketInterval, bucketDelay)
 	if failure := new(Trouble); errors.As(err, &failure) && failure.Problem == cluster.NodeWarmupOOM {
-		n.look.unloadable = *failure
+		n.buckets.unloadable = *failure
 	}
 	if err != nil {
 		return m.judge(n, now)
 	}
-	n.look.unloadable = Trouble{}
-	was := n.look.unready
-	n.look.unready = map[string]unready{}
+	n.buckets.unloadable = Trouble{}
+	was := n.buckets.unready
+	n.buckets.unready = map[string]unready{}
 	for bucket, loading := range found {
 		since := now
 		if before, ok := was[bucket]; ok {
@@ -321,29 +322,42 @@ func (m *machine) inspected(name string, found map[string]bool, usage map[string
 		} else if first {
 			since = now.Add(-loadTime) // the condition began before the first check
 		}
-		n.look.unready[bucket] = unready{loading, since}
+		n.buckets.unready[bucket] = unready{loading, since}
 	}
 	switch {
 	case len(found) > 0:
-		n.look.next = now.Add(m.interval / 2)
+		n.buckets.next = now.Add(m.interval / 2)
 	case usage == nil:
-		n.look.next = now
+		n.buckets.next = now
 	}
 	if usage != nil {
 		n.Resources = total(usage)
-		n.look.signs, n.Full, n.Unreadable = readSigns(n.look.signs, usage, now)
-		n.DiskFails, n.OpsPerSecond = activity(n.look.signs)
+		n.buckets.signs, n.Full, n.Unreadable = readSigns(n.buckets.signs, usage, now)
+		n.DiskFails, n.OpsPerSecond = activity(n.buckets.signs)
 		n.DiskFails = n.DiskFails || n.Machine.Unwritable != ""
-		n.DiskWasFull = writesFail(n.look.signs, now) || n.DiskWasFull && len(usage) == 0 && n.Machine.Disk.Size == 0
+		n.DiskWasFull = writesFail(n.buckets.signs, now) || n.DiskWasFull && len(usage) == 0 && n.Machine.Disk.Size == 0
 	}
 	return m.judge(n, now)
+}
+
+// measured handles a report of a node's agent.
+func (m *machine) measured(name string, r reading) {
+	n := m.nodes[name]
+	if n == nil {
+		return
+	}
+	n.Machine = Machine{Reported: true, Memory: r.Memory, Disk: r.Disk, ClockOffset: r.clockOffset(), Problem: r.Problem}
+	n.Machine.Lookups, n.Machine.Unwritable = r.Lookups, printable.Line(r.Unwritable)
+	if !r.Stopped.IsZero() {
+		n.stopped = r.answered.Add(r.Stopped.Sub(r.Time))
+	}
 }
 
 // judge updates the state of a node, and returns an effect if it has changed.
 func (m *machine) judge(n *node, now time.Time) []effect {
 	before := n.Node
 	if n.State == cluster.NodeDown && n.stopped.After(n.Since.Add(-m.frozen)) { // an outage may be noticed a little after the stop
-		n.outages.excuse(n.Since)
+		n.outages.dropCurrent(n.Since)
 	}
 	is := m.verdict(n, now)
 	if is.State != before.State {
@@ -377,8 +391,8 @@ func (m *machine) silentSince(n *node) time.Time {
 	return n.asked
 }
 
-// pause returns the time until the next tick. It is shorter if a node may count as frozen before that.
-func (m *machine) pause(now time.Time) time.Duration {
+// untilTick returns the time until the next tick. It is shorter if a node may count as frozen before that.
+func (m *machine) untilTick(now time.Time) time.Duration {
 	if len(m.nodes) == 0 {
 		return maxInterval
 	}
@@ -422,10 +436,10 @@ func (m *machine) verdict(n *node, now time.Time) Node {
 	if n.failure.Problem != "" && !n.failure.silent() {
 		return down(n.failure, now)
 	}
-	if !n.connected && n.State != cluster.NodeUp || n.connected && !n.look.done {
+	if !n.connected && n.State != cluster.NodeUp || n.connected && !n.buckets.done {
 		return n.Node // unchanged until the next answer
 	}
-	if f := n.look.trouble(now); f.Problem != "" {
+	if f := n.buckets.trouble(now); f.Problem != "" {
 		if f.Problem == cluster.NodeNoBucket && n.Machine.Unwritable != "" {
 			f.Reason = "its buckets can't be created again, because " + n.Machine.Unwritable
 		}
@@ -434,7 +448,7 @@ func (m *machine) verdict(n *node, now time.Time) Node {
 	if reason := strings.Trim(n.Full+"; "+n.Machine.Unwritable, "; "); reason != "" {
 		return Node{State: cluster.NodeUp, Problem: cluster.NodeFull, Reason: reason, Since: now}
 	}
-	if disk := n.Machine.Disk; len(n.look.signs) == 0 && disk.Size > 0 && disk.Free < noRoom { // without a bucket, no write can fail
+	if disk := n.Machine.Disk; len(n.buckets.signs) == 0 && disk.Size > 0 && disk.Free < minFreeDisk { // without a bucket, no write can fail
 		return Node{State: cluster.NodeUp, Problem: cluster.NodeFull, Reason: "its disk is full", Since: now}
 	}
 	if n.Unreadable != "" {
@@ -447,7 +461,7 @@ func (m *machine) verdict(n *node, now time.Time) Node {
 }
 
 // trouble returns a failure if the node has not served some buckets for too long.
-func (l look) trouble(now time.Time) Trouble {
+func (l bucketCheck) trouble(now time.Time) Trouble {
 	var loading, missing []string
 	for _, bucket := range slices.Sorted(maps.Keys(l.unready)) {
 		switch is := l.unready[bucket]; {

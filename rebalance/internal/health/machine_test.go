@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// clinic drives a machine in virtual time.
-type clinic struct {
+// harness drives a machine in virtual time.
+type harness struct {
 	*machine
 	now time.Time
 	// asked and changes are what the machine has said.
@@ -23,11 +23,11 @@ type clinic struct {
 	disk    Disk
 }
 
-func newClinic() *clinic {
-	return &clinic{machine: newMachine(5 * time.Second), now: time.Date(2030, 1, 1, 10, 0, 0, 0, time.UTC), asked: map[string]int{}}
+func newClinic() *harness {
+	return &harness{machine: newMachine(5 * time.Second), now: time.Date(2030, 1, 1, 10, 0, 0, 0, time.UTC), asked: map[string]int{}}
 }
 
-func (c *clinic) take(effects []effect) {
+func (c *harness) take(effects []effect) {
 	for _, e := range effects {
 		switch e := e.(type) {
 		case ask:
@@ -41,7 +41,7 @@ func (c *clinic) take(effects []effect) {
 }
 
 // pass lets time go by. each is called at every tick.
-func (c *clinic) pass(d time.Duration, each func()) {
+func (c *harness) pass(d time.Duration, each func()) {
 	for end := c.now.Add(d); c.now.Before(end); {
 		c.now = c.now.Add(tickTime)
 		c.take(c.tick([]string{"n1"}, c.now))
@@ -52,7 +52,7 @@ func (c *clinic) pass(d time.Duration, each func()) {
 }
 
 // answers lets the node answer every question at once.
-func (c *clinic) answers() {
+func (c *harness) answers() {
 	if n := c.nodes["n1"]; n.asking {
 		if !n.connected {
 			c.take(c.opened("n1", "8.0.1", c.now))
@@ -61,19 +61,19 @@ func (c *clinic) answers() {
 	}
 }
 
-func (c *clinic) refuses() {
+func (c *harness) refuses() {
 	if c.nodes["n1"].asking {
 		c.take(c.failed("n1", Trouble{Problem: cluster.NodeRefused, Reason: "nothing listens"}, c.now))
 	}
 }
 
-func (c *clinic) is(t *testing.T, state cluster.NodeState, problem cluster.NodeProblem) {
+func (c *harness) is(t *testing.T, state cluster.NodeState, problem cluster.NodeProblem) {
 	t.Helper()
 	n := c.nodes["n1"].Node
 	assert.Equal(t, [2]string{string(state), string(problem)}, [2]string{string(n.State), string(n.Problem)}, n.Reason)
 }
 
-func (c *clinic) lacksAgent() {
+func (c *harness) lacksAgent() {
 	if c.nodes["n1"].asking {
 		c.lost("n1", c.now)
 		c.take(c.failed("n1", Trouble{Problem: cluster.NodeNoAgent, Reason: "its agent does not answer"}, c.now))
@@ -160,9 +160,9 @@ func TestSilenceWhileTheManagerIsPausedSaysNothing(t *testing.T) {
 
 // What has timed out meanwhile comes before the next tick.
 func TestWhatFailsAfterAPauseOfTheManagerSaysNothing(t *testing.T) {
-	for name, fails := range map[string]func(c *clinic){
-		"a look at the buckets": func(c *clinic) { c.take(c.inspected("n1", nil, nil, context.DeadlineExceeded, c.now)) },
-		"an attempt to connect": func(c *clinic) { c.take(c.failed("n1", Trouble{Problem: cluster.NodeFrozen}, c.now)) },
+	for name, fails := range map[string]func(c *harness){
+		"a look at the buckets": func(c *harness) { c.take(c.inspected("n1", nil, nil, context.DeadlineExceeded, c.now)) },
+		"an attempt to connect": func(c *harness) { c.take(c.failed("n1", Trouble{Problem: cluster.NodeFrozen}, c.now)) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newClinic()
@@ -181,7 +181,7 @@ func TestNodeThatFreezesAfterAPauseOfTheManagerIsNoticed(t *testing.T) {
 	c.pass(10*time.Second, c.answers)
 	c.pass(2*time.Second, nil)
 	c.now = c.now.Add(time.Hour)
-	if c.doubtful(c.now) {
+	if c.needsLastHeard(c.now) {
 		c.heard("n1", c.now)
 	}
 	c.pass(6*time.Second, nil)
@@ -228,7 +228,7 @@ func TestNewBucketHasTimeToBeCreated(t *testing.T) {
 	c := newClinic()
 	c.pass(10*time.Second, c.answers)
 	c.unready = map[string]bool{"new": true}
-	for len(c.nodes["n1"].look.unready) == 0 {
+	for len(c.nodes["n1"].buckets.unready) == 0 {
 		c.pass(tickTime, c.answers)
 	}
 	c.pass(loadTime-tickTime, c.answers)
@@ -240,7 +240,7 @@ func TestNewBucketHasTimeToBeCreated(t *testing.T) {
 func TestFullNodeIsUpAndSaysSo(t *testing.T) {
 	c := newClinic()
 	c.memory = Memory{Used: 101, Quota: 100, Full: 100}
-	c.pass(lookInterval+time.Second, c.answers)
+	c.pass(bucketInterval+time.Second, c.answers)
 	c.is(t, cluster.NodeUp, cluster.NodeFull)
 	assert.Contains(t, c.nodes["n1"].Reason, `bucket "b" has used up its memory`)
 }

@@ -66,13 +66,13 @@ type Monitor struct {
 	// usage has each node's last reported usage, by bucket.
 	usage map[string]map[string]Usage
 	heard map[string]time.Time
-	// patience has, for each node, the context that all requests to it share.
-	patience map[string]patience
+	// requests has, for each node, the context that all requests to it share.
+	requests map[string]requestScope
 }
 
 // New returns a monitor. All nodes are unknown until its [Monitor.Child] runs.
 func New(o Options) *Monitor {
-	return &Monitor{Options: o, known: map[string]Node{}, usage: map[string]map[string]Usage{}, heard: map[string]time.Time{}, patience: map[string]patience{}}
+	return &Monitor{Options: o, known: map[string]Node{}, usage: map[string]map[string]Usage{}, heard: map[string]time.Time{}, requests: map[string]requestScope{}}
 }
 
 // Node returns the state of a node. It is [cluster.NodeUnknown] if the node has not answered yet, or is not a member.
@@ -161,9 +161,7 @@ const processName = "health"
 
 // CheckNow checks nodes immediately. Their answers update [Monitor.LastHeard].
 func CheckNow(system *actors.System, nodes []string) {
-	if pid := system.Whereis(processName); pid != nil {
-		pid.Send(hurry{nodes})
-	}
+	system.Whereis(processName).Send(checkNow{nodes})
 }
 
 // Child describes the process that checks the nodes.
@@ -188,7 +186,7 @@ const tickTime = 200 * time.Millisecond
 // The messages of the process.
 type (
 	tick     struct{}
-	hurry    struct{ names []string }
+	checkNow struct{ names []string }
 	answered struct{ name string }
 	// opened says that a node has accepted a connection.
 	opened struct {
@@ -223,15 +221,15 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 	now := c.Clock().Now()
 	switch m := msg.(type) {
 	case tick:
-		defer func() { c.SendAfter(p.machine.pause(now), tick{}) }()
+		defer func() { c.SendAfter(p.machine.untilTick(now), tick{}) }()
 		names := p.Nodes()
 		p.forget(names)
-		if p.machine.doubtful(now) {
-			p.listen()
+		if p.machine.needsLastHeard(now) {
+			p.collectLastHeard()
 		}
 		p.perform(c, p.machine.tick(names, now))
-	case hurry:
-		p.perform(c, p.machine.hurry(m.names, now))
+	case checkNow:
+		p.perform(c, p.machine.checkNow(m.names, now))
 	case opened:
 		if p.machine.nodes[m.name] == nil {
 			_ = m.connection.Close()
@@ -298,11 +296,11 @@ func (p *process) forget(names []string) {
 	maps.DeleteFunc(p.known, func(name string, _ Node) bool { return !there[name] })
 	maps.DeleteFunc(p.usage, func(name string, _ map[string]Usage) bool { return !there[name] })
 	maps.DeleteFunc(p.heard, func(name string, _ time.Time) bool { return !there[name] })
-	maps.DeleteFunc(p.patience, func(name string, _ patience) bool { return !there[name] })
+	maps.DeleteFunc(p.requests, func(name string, _ requestScope) bool { return !there[name] })
 }
 
-// listen tells the machine when each node last sent something.
-func (p *process) listen() {
+// collectLastHeard tells the machine when each node last sent something.
+func (p *process) collectLastHeard() {
 	for name, at := range p.Heard() {
 		p.machine.heard(name, at)
 	}
@@ -328,7 +326,8 @@ func (p *process) perform(c *actors.Context, effects []effect) {
 			if e.After.State == cluster.NodeDown {
 				level = slog.LevelWarn
 			}
-			p.log.Log(context.Background(), level, "node_changed", "node", e.After.Name, "state", string(e.After.State), "problem", string(e.After.Problem), "reason", e.After.Reason)
+			p.log.Log(context.Background(), level, "node_changed",
+				"node", e.After.Name, "state", string(e.After.State), "problem", string(e.After.Problem), "reason", e.After.Reason)
 			p.Changed(e.Change)
 		}
 	}
@@ -345,7 +344,7 @@ func (p *process) show(n Node) {
 func (p *process) ask(c *actors.Context, name string) {
 	connection, self := p.connections[name], c.Self()
 	if connection == nil {
-		c.Go(func(ctx context.Context) any { return p.converse(ctx, self, name) })
+		c.Go(func(ctx context.Context) any { return p.runConnection(ctx, self, name) })
 		return
 	}
 	c.Go(func(ctx context.Context) any {
@@ -412,8 +411,8 @@ func (p *process) measure(ctx context.Context, name string, connection Connectio
 	return &reading{*report, asked, time.Now()}
 }
 
-// converse connects to a node and blocks until the connection ends.
-func (p *process) converse(ctx context.Context, self *actors.PID, name string) ended {
+// runConnection connects to a node and blocks until the connection ends.
+func (p *process) runConnection(ctx context.Context, self *actors.PID, name string) ended {
 	connection, err := p.Connect(ctx, name)
 	if err != nil {
 		return ended{name: name, err: err}
@@ -431,4 +430,52 @@ func (p *process) converse(ctx context.Context, self *actors.PID, name string) e
 	case <-ctx.Done():
 	}
 	return ended{name: name, connection: connection}
+}
+
+// requestScope is a context that ends when its node stops responding.
+type requestScope struct {
+	context.Context
+	end context.CancelCauseFunc
+}
+
+// While returns a context for a request to a node. It ends, with the error from [Options].Silent, as soon as the node counts as silent,
+// which may be immediately.
+func (m *Monitor) While(ctx context.Context, node string) (context.Context, context.CancelFunc) {
+	answering := m.requestsTo(node)
+	ctx, cancel := context.WithCancelCause(ctx)
+	giveUp := func() { cancel(context.Cause(answering)) }
+	if answering.Err() != nil {
+		giveUp()
+	}
+	stop := context.AfterFunc(answering, giveUp)
+	return ctx, func() {
+		stop()
+		cancel(nil)
+	}
+}
+
+func (m *Monitor) requestsTo(node string) requestScope {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	p, known := m.requests[node]
+	if !known {
+		p.Context, p.end = context.WithCancelCause(context.Background())
+		m.requests[node] = p
+		if is := m.known[node]; is.Silent() { // it became silent before the first request
+			p.end(m.Silent(is))
+		}
+	}
+	return p
+}
+
+// noteSilence ends the requests to a node that has become silent. Requests after its return get a new context. m.mu must be held.
+func (m *Monitor) noteSilence(n Node) {
+	p, waited := m.requests[n.Name]
+	switch {
+	case !waited:
+	case n.Silent():
+		p.end(m.Silent(n))
+	case p.Err() != nil:
+		delete(m.requests, n.Name)
+	}
 }

@@ -39,3 +39,19 @@ type Facts struct {
 
 // Change is published when a node's State or Problem changes.
 type Change struct{ Before, After Node }
+
+// Silent reports whether a node can't be expected to answer, although connections to it may still be open. Requests to nodes that are down for other
+// reasons fail immediately.
+func (n Node) Silent() bool {
+	return n.State == cluster.NodeDown && Trouble{Problem: n.Problem}.silent()
+}
+
+// Gone reports whether the node serves no connections at all. Nodes that are down for other reasons may still serve existing connections.
+func (n Node) Gone() bool {
+	return n.Silent() || n.State == cluster.NodeDown && n.Problem == cluster.NodeRefused
+}
+
+// Starting reports whether the node is about to serve its buckets.
+func (n Node) Starting() bool {
+	return n.State == cluster.NodeDown && (n.Problem == cluster.NodeWarmingUp || n.Problem == cluster.NodeNoBucket)
+}

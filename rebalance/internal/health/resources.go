@@ -125,21 +125,21 @@ type Stats interface {
 
 // ReadUsage asks a node for the usage of the connection's selected bucket.
 func ReadUsage(ctx context.Context, bucket Stats) (Usage, error) {
-	said, err := readFigures(ctx, bucket)
+	said, err := readStats(ctx, bucket)
 	if err != nil {
 		return Usage{}, err
 	}
 	return said.usage()
 }
 
-func readFigures(ctx context.Context, bucket Stats) (figures, error) {
-	said := figures{}
-	if err := bucket.Stats(ctx, "", said.note); err != nil {
+func readStats(ctx context.Context, bucket Stats) (statistics, error) {
+	said := statistics{}
+	if err := bucket.Stats(ctx, "", said.record); err != nil {
 		return nil, err
 	}
 	if _, engine := said["ep_db_file_size"]; !engine {
 		for _, group := range []string{"diskinfo", "disk-failures"} {
-			if err := bucket.Stats(ctx, group, said.note); err != nil && !errors.Is(err, mcbp.StatusKeyNotFound) { // the bucket has no files
+			if err := bucket.Stats(ctx, group, said.record); err != nil && !errors.Is(err, mcbp.StatusKeyNotFound) { // the bucket has no files
 				return nil, err
 			}
 		}
@@ -147,21 +147,21 @@ func readFigures(ctx context.Context, bucket Stats) (figures, error) {
 	return said, nil
 }
 
-// figures are a node's statistics, by name.
-type figures map[string]string
+// statistics are a node's statistics, by name.
+type statistics map[string]string
 
-// wantedFigures are the prefixes of the statistics that are read.
-var wantedFigures = []string{
+// wantedStats are the prefixes of the statistics that are read.
+var wantedStats = []string{
 	"ep_", "mem_used", "curr_items", "disk_", "vb_active_ops_", "vb_active_queue_fill", "cmd_", "delete_hits", "curr_connections", "system_connections", "max_",
 }
 
-func (f figures) note(key, value string) {
-	if slices.ContainsFunc(wantedFigures, func(prefix string) bool { return strings.HasPrefix(key, prefix) }) {
+func (f statistics) record(key, value string) {
+	if slices.ContainsFunc(wantedStats, func(prefix string) bool { return strings.HasPrefix(key, prefix) }) {
 		f[key] = value
 	}
 }
 
-func (f figures) usage() (u Usage, err error) {
+func (f statistics) usage() (u Usage, err error) {
 	number := func(key string) (n uint64) {
 		if text, told := f[key]; told && err == nil {
 			if n, err = strconv.ParseUint(text, 10, 64); err != nil {
@@ -209,18 +209,17 @@ func (f figures) usage() (u Usage, err error) {
 		u.Disk.Reusable = number("disk_reusable")
 	}
 	if _, told := f["disk_free"]; told {
-		free := number("disk_free")
-		u.Disk.Free = &free
+		u.Disk.Free = new(number("disk_free"))
 	}
 	return u, err
 }
 
-func (f figures) failures() [2]string {
+func (f statistics) failures() [2]string {
 	return [2]string{f["ep_data_read_failed"], f["ep_data_write_failed"]}
 }
 
 // requests returns how many reads and writes of clients the engine has counted for the bucket, and for all buckets. ok is false if it doesn't say.
-func (f figures) requests() (bucket, all uint64, ok bool) {
+func (f statistics) requests() (bucket, all uint64, ok bool) {
 	reads, noReads := strconv.ParseUint(f["cmd_lookup"], 10, 64)
 	writes, noWrites := strconv.ParseUint(f["cmd_mutation"], 10, 64)
 	all, noTotal := strconv.ParseUint(f["cmd_total_ops"], 10, 64)
@@ -228,7 +227,7 @@ func (f figures) requests() (bucket, all uint64, ok bool) {
 }
 
 // ejects reads the bucket's policy. Embedded nodes have none and eject nothing.
-func (f figures) ejects() Ejection {
+func (f statistics) ejects() Ejection {
 	switch {
 	case f["ep_bucket_type"] == "ephemeral" && f["ep_ephemeral_full_policy"] == "auto_delete":
 		return EjectsDocuments

@@ -13,10 +13,10 @@ import (
 // check to the next.
 
 const (
-	// failureLasts is how long a failed read or write counts as a problem. Engines retry writes constantly.
-	failureLasts = 10 * time.Second
-	// diskHangs is how long a disk operation may take before it counts as hanging. A hanging disk reports no errors.
-	diskHangs = 10 * time.Second
+	// failureWindow is how long a failed read or write counts as a problem. Engines retry writes constantly.
+	failureWindow = 10 * time.Second
+	// diskHangTimeout is how long a disk operation may take before it counts as hanging. A hanging disk reports no errors.
+	diskHangTimeout = 10 * time.Second
 )
 
 // signs are the counters of one bucket, and when each last showed a failure.
@@ -66,11 +66,11 @@ func (s signs) full(bucket string, now time.Time) string {
 	switch {
 	case s.Disk.Error != "":
 		return "its disk accepts no writes: " + s.Disk.Error
-	case now.Sub(s.writeFailed) < failureLasts:
+	case now.Sub(s.writeFailed) < failureWindow:
 		return "writes to its disk fail"
-	case s.Disk.PendingWrite >= diskHangs:
+	case s.Disk.PendingWrite >= diskHangTimeout:
 		return "a write to its disk hangs"
-	case now.Sub(s.refusedAll) < failureLasts:
+	case now.Sub(s.refusedAll) < failureWindow:
 		return fmt.Sprintf("bucket %q refuses all writes for lack of memory", bucket)
 	}
 	return ""
@@ -92,9 +92,9 @@ func readSigns(before map[string]signs, usage map[string]Usage, now time.Time) (
 		if reason := is.full(bucket, now); reason != "" {
 			reasons = append(reasons, reason)
 		}
-		if now.Sub(is.readFailed) < failureLasts {
+		if now.Sub(is.readFailed) < failureWindow {
 			unreadable = "reads from its disk fail"
-		} else if is.Disk.PendingRead >= diskHangs {
+		} else if is.Disk.PendingRead >= diskHangTimeout {
 			unreadable = "a read from its disk hangs"
 		}
 	}
@@ -105,7 +105,7 @@ func readSigns(before map[string]signs, usage map[string]Usage, now time.Time) (
 // writesFail reports whether any bucket has lately failed to write to its disk.
 func writesFail(all map[string]signs, now time.Time) bool {
 	for _, s := range all {
-		if s.Disk.Error != "" || now.Sub(s.writeFailed) < failureLasts {
+		if s.Disk.Error != "" || now.Sub(s.writeFailed) < failureWindow {
 			return true
 		}
 	}
@@ -124,8 +124,8 @@ func activity(all map[string]signs) (diskFails bool, opsPerSecond uint64) {
 
 // A node is flapping after its third outage within flapWindow. It is trusted again after twice the longest interval between those outages.
 const (
-	flapWindow = 10 * time.Minute
-	flapsFor   = 30 * time.Second // the minimum time for which a node counts as flapping
+	flapWindow  = 10 * time.Minute
+	minFlapping = 30 * time.Second // the minimum time for which a node counts as flapping
 )
 
 // outages are the last times at which a node went down, oldest first.
@@ -133,9 +133,9 @@ type outages [3]time.Time
 
 func (o *outages) add(at time.Time) { *o = outages{o[1], o[2], at} }
 
-// excuse drops the current outage, which began at since, because the engine was stopped on purpose. It takes another crash for the node to
+// dropCurrent drops the current outage, which began at since, because the engine was stopped on purpose. It takes another crash for the node to
 // be flapping again.
-func (o *outages) excuse(since time.Time) {
+func (o *outages) dropCurrent(since time.Time) {
 	if !o[2].Before(since) {
 		*o = outages{{}, o[0], o[1]}
 	}
@@ -146,7 +146,7 @@ func (o *outages) flapping(now time.Time) string {
 	if o[0].IsZero() || o[2].Sub(o[0]) > flapWindow {
 		return ""
 	}
-	until := o[2].Add(max(flapsFor, 2*o[1].Sub(o[0]), 2*o[2].Sub(o[1])))
+	until := o[2].Add(max(minFlapping, 2*o[1].Sub(o[0]), 2*o[2].Sub(o[1])))
 	if !now.Before(until) {
 		return ""
 	}

@@ -14,17 +14,17 @@ import (
 
 func TestSignsOfIllHealth(t *testing.T) {
 	for name, test := range map[string]struct {
-		fault   func(c *clinic)
+		fault   func(c *harness)
 		problem cluster.NodeProblem
 		reason  string
 	}{
-		"writes fail":             {func(c *clinic) { c.disk.Failures++ }, cluster.NodeFull, "writes to its disk fail"},
-		"a write hangs":           {func(c *clinic) { c.disk.PendingWrite += tickTime }, cluster.NodeFull, "a write to its disk hangs"},
-		"writes are slow":         {func(c *clinic) { c.disk.PendingWrite = time.Second }, "", ""},
-		"reads fail":              {func(c *clinic) { c.disk.FailedReads++ }, cluster.NodeDiskFailing, "reads from its disk fail"},
-		"a read hangs":            {func(c *clinic) { c.disk.PendingRead += tickTime }, cluster.NodeDiskFailing, "a read from its disk hangs"},
-		"all writes are refused":  {func(c *clinic) { c.memory.Refused++ }, cluster.NodeFull, "refuses all writes"},
-		"some writes are refused": {func(c *clinic) { c.memory.Refused++; c.memory.Accepted++ }, "", ""},
+		"writes fail":             {func(c *harness) { c.disk.Failures++ }, cluster.NodeFull, "writes to its disk fail"},
+		"a write hangs":           {func(c *harness) { c.disk.PendingWrite += tickTime }, cluster.NodeFull, "a write to its disk hangs"},
+		"writes are slow":         {func(c *harness) { c.disk.PendingWrite = time.Second }, "", ""},
+		"reads fail":              {func(c *harness) { c.disk.FailedReads++ }, cluster.NodeDiskFailing, "reads from its disk fail"},
+		"a read hangs":            {func(c *harness) { c.disk.PendingRead += tickTime }, cluster.NodeDiskFailing, "a read from its disk hangs"},
+		"all writes are refused":  {func(c *harness) { c.memory.Refused++ }, cluster.NodeFull, "refuses all writes"},
+		"some writes are refused": {func(c *harness) { c.memory.Refused++; c.memory.Accepted++ }, "", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newClinic()
@@ -38,10 +38,10 @@ func TestSignsOfIllHealth(t *testing.T) {
 			})
 			c.is(t, cluster.NodeUp, test.problem)
 			assert.Contains(t, c.nodes["n1"].Reason, test.reason)
-			c.pass(failureLasts/2, c.answers)
+			c.pass(failureWindow/2, c.answers)
 			c.is(t, cluster.NodeUp, test.problem)
 			c.disk.PendingWrite, c.disk.PendingRead = 0, 0
-			c.pass(failureLasts, c.answers)
+			c.pass(failureWindow, c.answers)
 			c.is(t, cluster.NodeUp, "")
 		})
 	}

@@ -47,8 +47,8 @@ type nodeInfo struct {
 	Ports struct{} `json:"ports"`
 }
 
-// clientWords translates the values of the engines' settings to those that clients expect.
-var clientWords = map[string]string{
+// clientValues translates the values of the engines' settings to those that clients expect.
+var clientValues = map[string]string{
 	"persistent": persistent, "ephemeral": "ephemeral",
 	"couchdb": "couchstore", "magma": "magma",
 	"value_only": "valueOnly", "full_eviction": "fullEviction", "auto_delete": "nruEviction",
@@ -109,12 +109,12 @@ func (e Engine) info() nodeInfo {
 // readSettings takes the settings from an engine's statistics. Embedded nodes report no policies: they evict nothing and ignore timestamps.
 func (b *bucketInfo) readSettings(stats map[string]string) {
 	eviction := stats["ep_ephemeral_full_policy"]
-	if b.Type = clientWords[stats["ep_bucket_type"]]; b.Type == persistent {
-		b.Backend, eviction = clientWords[stats["ep_backend"]], stats["ep_item_eviction_policy"]
+	if b.Type = clientValues[stats["ep_bucket_type"]]; b.Type == persistent {
+		b.Backend, eviction = clientValues[stats["ep_backend"]], stats["ep_item_eviction_policy"]
 	}
-	b.Eviction = cmp.Or(clientWords[eviction], "noEviction")
+	b.Eviction = cmp.Or(clientValues[eviction], "noEviction")
 	b.Conflicts = cmp.Or(stats["ep_conflict_resolution_type"], "seqno")
-	b.Compression, b.Durability = stats["ep_compression_mode"], clientWords[stats["ep_durability_min_level"]]
+	b.Compression, b.Durability = stats["ep_compression_mode"], clientValues[stats["ep_durability_min_level"]]
 	b.Quota.PerNode, _ = strconv.ParseUint(stats["ep_max_size"], 10, 64) // 0 if it isn't reported
 	b.MaxTTL, _ = strconv.ParseUint(stats["ep_max_ttl"], 10, 32)
 }

@@ -68,11 +68,10 @@ func (s *Server) collectionRoutes(mux *http.ServeMux) {
 		if err != nil {
 			return err
 		}
-		if _, given := r.PostForm["maxTTL"]; given {
-			in.Collections[at].MaxTTL, err = settings(r.PostForm)
-			return err
+		ttl, err := settings(r.PostForm)
+		if r.PostForm.Has("maxTTL") {
+			in.Collections[at].MaxTTL = ttl
 		}
-		_, err = settings(r.PostForm)
 		return err
 	})
 	change("DELETE "+scopes+"/{scope}/collections/{collection}", func(r *http.Request, m *manifest, _ string) error {
@@ -100,7 +99,7 @@ func (s *Server) collectionRoutes(mux *http.ServeMux) {
 
 // collections sends the scopes and collections of a bucket.
 func (s *Server) collections(ctx context.Context, w http.ResponseWriter, r *http.Request, bucket string) {
-	text, err := s.keeper.Manifest(ctx, bucket)
+	text, err := s.manifests.Manifest(ctx, bucket)
 	if err == nil {
 		text, err = forClients(text)
 	}
@@ -122,7 +121,7 @@ func (s *Server) change(
 		return
 	}
 	user, password, _ := r.BasicAuth()
-	err := s.keeper.MayChange(ctx, user, password, bucket)
+	err := s.manifests.MayChange(ctx, user, password, bucket)
 	if errors.Is(err, ErrNoAccess) {
 		refuse(w, http.StatusForbidden, "this user may not change collections")
 		return
@@ -152,7 +151,7 @@ func (s *Server) edit(ctx context.Context, bucket string, change func(m *manifes
 		return "", context.Cause(ctx)
 	}
 	for range changeAttempts {
-		text, err := s.keeper.Manifest(ctx, bucket)
+		text, err := s.manifests.Manifest(ctx, bucket)
 		if err != nil {
 			return "", err
 		}
@@ -166,7 +165,7 @@ func (s *Server) edit(ctx context.Context, bucket string, change func(m *manifes
 		if text, err = json.Marshal(m); err != nil {
 			return "", err
 		}
-		if err = s.keeper.SetManifest(ctx, bucket, text); !errors.Is(err, ErrManifestChanged) {
+		if err = s.manifests.SetManifest(ctx, bucket, text); !errors.Is(err, ErrManifestChanged) {
 			return m.UID, err
 		}
 	}
@@ -180,7 +179,7 @@ func (s *Server) ensure(ctx context.Context, w http.ResponseWriter, r *http.Requ
 		refuse(w, http.StatusBadRequest, "the manifest's uid is a hexadecimal number")
 		return
 	}
-	text, err := s.keeper.Manifest(ctx, bucket)
+	text, err := s.manifests.Manifest(ctx, bucket)
 	if err == nil {
 		var uid uint64
 		if _, uid, err = parseManifest(text); err == nil && uid < wanted {
@@ -188,7 +187,7 @@ func (s *Server) ensure(ctx context.Context, w http.ResponseWriter, r *http.Requ
 		}
 	}
 	if err == nil {
-		err = s.keeper.SetManifest(ctx, bucket, text)
+		err = s.manifests.SetManifest(ctx, bucket, text)
 	}
 	if err != nil && !errors.Is(err, ErrManifestChanged) { // if it has changed, all nodes are getting a newer one
 		s.explain(w, r, err)
@@ -200,8 +199,7 @@ func (s *Server) ensure(ctx context.Context, w http.ResponseWriter, r *http.Requ
 // explain sends the error of a failed request about collections.
 func (s *Server) explain(w http.ResponseWriter, r *http.Request, err error) {
 	var wrong *problem
-	var refused *RefusedError
-	if errors.As(err, &refused) {
+	if refused, ok := errors.AsType[*RefusedError](err); ok {
 		err = &problem{http.StatusBadRequest, "_", refused.Reason}
 	}
 	switch {

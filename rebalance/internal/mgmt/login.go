@@ -14,22 +14,22 @@ import (
 const (
 	// maxChecks is the maximum number of logins being checked with the nodes at a time.
 	maxChecks = 8
-	// maxStrangers is the maximum number of requests whose login isn't known yet. The remaining slots are reserved for users that have logged in.
-	maxStrangers = maxRequests / 2
-	// refusalPause is how long a wrong password occupies one of these slots, to slow down guessing.
-	refusalPause = time.Second
-	// loginKept is how long a successful login is cached, maxLogins the size of the cache.
-	loginKept = time.Minute
-	maxLogins = 1024
+	// maxUnverified is the maximum number of requests whose login isn't known yet. The remaining slots are reserved for users that have logged in.
+	maxUnverified = maxRequests / 2
+	// refusalDelay is how long a wrong password occupies one of these slots, to slow down guessing.
+	refusalDelay = time.Second
+	// loginLifetime is how long a successful login is cached, maxLogins the size of the cache.
+	loginLifetime = time.Minute
+	maxLogins     = 1024
 )
 
 // logins caches recent logins, so that not every request has to be checked with a node. It does not keep passwords.
 type logins struct {
 	source Source
 	checks chan struct{}
-	// strangers has an entry for each request that waits for the check of its login.
-	strangers chan struct{}
-	salt      [16]byte
+	// unverified has an entry for each request that waits for the check of its login.
+	unverified chan struct{}
+	salt       [16]byte
 	// generation is part of each key, so that a check that began before the users changed is not remembered after that.
 	generation atomic.Uint64
 
@@ -39,15 +39,15 @@ type logins struct {
 
 func (l *logins) init(source Source) {
 	l.source, l.checks, l.good = source, make(chan struct{}, maxChecks), map[[sha256.Size]byte]time.Time{}
-	l.strangers = make(chan struct{}, maxStrangers)
+	l.unverified = make(chan struct{}, maxUnverified)
 	_, _ = rand.Read(l.salt[:]) // it never fails
 }
 
 // ForgetLogins makes the server check all logins again, because the users have changed.
 func (s *Server) ForgetLogins() { s.logins.generation.Add(1) }
 
-// errCrowd means that there are too many concurrent logins.
-var errCrowd = errors.New("too many logins at the same time")
+// errTooManyLogins means that there are too many concurrent logins.
+var errTooManyLogins = errors.New("too many logins at the same time")
 
 // check is [Source.Login] with a cache.
 func (l *logins) check(ctx context.Context, user, password, bucket string) error {
@@ -56,10 +56,10 @@ func (l *logins) check(ctx context.Context, user, password, bucket string) error
 		return nil
 	}
 	select {
-	case l.strangers <- struct{}{}:
-		defer func() { <-l.strangers }()
+	case l.unverified <- struct{}{}:
+		defer func() { <-l.unverified }()
 	default:
-		return errCrowd
+		return errTooManyLogins
 	}
 	select {
 	case l.checks <- struct{}{}:
@@ -73,7 +73,7 @@ func (l *logins) check(ctx context.Context, user, password, bucket string) error
 		l.remember(key)
 	case errors.Is(err, ErrUnknownUser):
 		select {
-		case <-time.After(refusalPause):
+		case <-time.After(refusalDelay):
 		case <-ctx.Done():
 		}
 	}
@@ -101,5 +101,5 @@ func (l *logins) remember(key [sha256.Size]byte) {
 	if len(l.good) >= maxLogins {
 		clear(l.good) // evicted logins are simply checked again
 	}
-	l.good[key] = time.Now().Add(loginKept)
+	l.good[key] = time.Now().Add(loginLifetime)
 }

@@ -62,11 +62,10 @@ func forClients(text []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	never := int64(-1)
 	for _, s := range m.Scopes {
 		for i := range s.Collections {
 			if ttl := s.Collections[i].MaxTTL; ttl != nil && *ttl == 0 {
-				s.Collections[i].MaxTTL = &never
+				s.Collections[i].MaxTTL = new(int64(-1))
 			}
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/tls"
+	"encoding/json"
 	"errors"
 	"io"
 	"log/slog"
@@ -35,17 +36,17 @@ const (
 
 // Server serves clients until it is closed.
 type Server struct {
-	source  Source
-	keeper  Collections // nil if clients can't change collections here
-	log     *slog.Logger
-	host    string
-	logins  logins
-	http    http.Server
-	life    context.Context //nolint:containedctx // of all requests and feeds
-	end     context.CancelFunc
-	work    sync.WaitGroup
-	room    chan struct{}
-	streams chan struct{}
+	source    Source
+	manifests Collections // nil if clients can't change collections here
+	log       *slog.Logger
+	host      string
+	logins    logins
+	http      http.Server
+	life      context.Context //nolint:containedctx // of all requests and feeds
+	end       context.CancelFunc
+	work      sync.WaitGroup
+	requests  chan struct{}
+	streams   chan struct{}
 	// editing is held while collections are being changed.
 	editing chan struct{}
 
@@ -61,7 +62,7 @@ const AnyHost = "*"
 func Start(listener net.Listener, encrypt *tls.Config, host string, source Source, log *slog.Logger) *Server {
 	s := &Server{
 		source: source, log: log, host: host, feeds: map[string]*feed{},
-		room: make(chan struct{}, maxRequests), streams: make(chan struct{}, maxStreams),
+		requests: make(chan struct{}, maxRequests), streams: make(chan struct{}, maxStreams),
 		editing: make(chan struct{}, 1),
 	}
 	s.logins.init(source)
@@ -109,7 +110,10 @@ func (s *Server) handler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /whoami", s.admitted(func(_ context.Context, w http.ResponseWriter, r *http.Request, _ string) {
 		user, _, _ := r.BasicAuth() // clients check that the manager accepts them
-		writeJSON(w, identity{ID: user, Domain: "local"})
+		writeJSON(w, struct {
+			ID     string `json:"id"`
+			Domain string `json:"domain"`
+		}{user, "local"})
 	}))
 	for path, find := range map[string]finder{
 		"/pools":                          s.version,
@@ -124,7 +128,7 @@ func (s *Server) handler() http.Handler {
 	mux.HandleFunc("GET /pools/default/buckets", s.admitted(s.buckets))
 	mux.HandleFunc("GET /pools/default/buckets/{$}", s.admitted(s.buckets)) // the Java SDK adds a slash
 	mux.HandleFunc("GET /pools/default/bs/{bucket}", s.stream)
-	if s.keeper, _ = s.source.(Collections); s.keeper != nil {
+	if s.manifests, _ = s.source.(Collections); s.manifests != nil {
 		s.collectionRoutes(mux)
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -150,6 +154,16 @@ func (s *Server) addressed(host string) bool {
 	return err == nil || host == "localhost" || s.host == AnyHost || strings.EqualFold(host, s.host)
 }
 
+func setJSON(w http.ResponseWriter) {
+	w.Header().Set("Content-Type", "application/json")
+	w.Header().Set("X-Content-Type-Options", "nosniff")
+}
+
+func writeJSON(w http.ResponseWriter, v any) {
+	setJSON(w)
+	_ = json.NewEncoder(w).Encode(v) //nolint:errchkjson // whoever asked has gone
+}
+
 func refuse(w http.ResponseWriter, status int, why string) {
 	if status == http.StatusUnauthorized {
 		w.Header().Set("WWW-Authenticate", `Basic realm="shearpin"`)
@@ -170,8 +184,8 @@ func (s *Server) admit(w http.ResponseWriter, r *http.Request, bucket string) bo
 		refuse(w, http.StatusUnauthorized, ErrUnknownUser.Error())
 	case errors.Is(err, ErrNoAccess):
 		refuse(w, http.StatusNotFound, noBucket)
-	case errors.Is(err, errCrowd):
-		refuse(w, http.StatusServiceUnavailable, errCrowd.Error())
+	case errors.Is(err, errTooManyLogins):
+		refuse(w, http.StatusServiceUnavailable, errTooManyLogins.Error())
 	default:
 		s.log.Info("login_not_checked", "user", user, "err", err)
 		refuse(w, http.StatusServiceUnavailable, "no node can check this login")
@@ -193,7 +207,7 @@ func enter(w http.ResponseWriter, room chan struct{}) (leave func(), entered boo
 // admitted returns a handler that checks the login, and applies the limits on requests and time.
 func (s *Server) admitted(answer func(ctx context.Context, w http.ResponseWriter, r *http.Request, bucket string)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		leave, entered := enter(w, s.room)
+		leave, entered := enter(w, s.requests)
 		if !entered {
 			return
 		}
@@ -236,11 +250,11 @@ type feed struct {
 	// feed ends.
 	text  []byte
 	fresh chan struct{}
-	over  bool
+	ended bool
 }
 
-// feedPause is the minimum time between two maps: moves cause many, and only the last one matters.
-const feedPause = 250 * time.Millisecond
+// feedInterval is the minimum time between two maps: moves cause many, and only the last one matters.
+const feedInterval = 250 * time.Millisecond
 
 // stream sends the configuration of a bucket now and after each change, each followed by four line feeds.
 func (s *Server) stream(w http.ResponseWriter, r *http.Request) {
@@ -262,7 +276,9 @@ func (s *Server) stream(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	for {
-		text, fresh, over := s.newest(f)
+		s.mu.Lock()
+		text, fresh, over := f.text, f.fresh, f.ended
+		s.mu.Unlock()
 		switch {
 		case over && !began:
 			refuse(w, http.StatusNotFound, noBucket)
@@ -288,12 +304,6 @@ func (s *Server) stream(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
-}
-
-func (s *Server) newest(f *feed) (text []byte, fresh <-chan struct{}, over bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return f.text, f.fresh, f.over
 }
 
 // follow joins a bucket's feed and starts it for the first follower.
@@ -340,7 +350,7 @@ func (s *Server) feed(ctx context.Context, bucket string, f *feed) {
 		}
 		s.update(bucket, f, text)
 		select {
-		case <-time.After(feedPause):
+		case <-time.After(feedInterval):
 		case <-ctx.Done():
 			return
 		}
@@ -357,8 +367,8 @@ func (s *Server) update(bucket string, f *feed, text []byte) {
 	if text != nil && bytes.Equal(text, f.text) {
 		return
 	}
-	f.text, f.over = text, text == nil
-	if f.over && s.feeds[bucket] == f {
+	f.text, f.ended = text, text == nil
+	if f.ended && s.feeds[bucket] == f {
 		delete(s.feeds, bucket)
 	}
 	close(f.fresh)

@@ -1,7 +1,6 @@
 package remote
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -65,7 +64,7 @@ func (f *Agents) peer(node string) *peer {
 	}
 	p = newPeer(&f.Options, node)
 	for silent, reason := range f.silent {
-		p.notes.set(noteKey{wire.NodeRequest, silent}, wire.NodeChange{Node: silent, Silent: f.Errors.Encode(reason)})
+		p.updates.set(updateKey{wire.NodeRequest, silent}, wire.NodeChange{Node: silent, Silent: f.Errors.Encode(reason)})
 	}
 	f.peers[node] = p
 	f.connect()
@@ -87,10 +86,10 @@ func (f *Agents) Start(ctx context.Context, bucket, node string) error {
 	}
 	p.mu.Lock()
 	b := p.bucketOf(bucket)
-	b.wanted, b.asked, b.err = true, true, nil
+	b.wanted, b.startRequested, b.err = true, true, nil
 	p.mu.Unlock()
 	_, err := supervisor.StartChild(ctx, f.System.Whereis(supervisorName), supervisor.Worker(processName(bucket, node),
-		func() actors.Process { return &bucketProcess{peer: p, bucket: bucket} }, actors.WithName(processName(bucket, node)), actors.WithKind("remote agent")))
+		func() actors.Process { return &workerProxy{peer: p, bucket: bucket} }, actors.WithName(processName(bucket, node)), actors.WithKind("remote agent")))
 	if err != nil { // even if ctx has ended: commands wait for the start that was recorded above
 		f.Worker(bucket, node).Send(startDue{})
 	}
@@ -111,12 +110,12 @@ func (f *Agents) Stop(ctx context.Context, bucket, node string) (workercmd.Confi
 	p.mu.Lock()
 	p.bucketOf(bucket).wanted = false
 	p.mu.Unlock()
-	p.notes.forget(noteKey{wire.CountRequest, bucket})
-	p.notes.forget(noteKey{wire.ExpectRequest, bucket})
+	p.updates.forget(updateKey{wire.CountRequest, bucket})
+	p.updates.forget(updateKey{wire.ExpectRequest, bucket})
 	if err := f.endChild(ctx, processName(bucket, node)); err != nil {
 		return nil, err
 	}
-	confirmed, err := p.settle(ctx, bucket)
+	confirmed, err := p.reconcile(ctx, bucket)
 	return confirmed, p.public(err)
 }
 
@@ -165,7 +164,7 @@ func (f *Agents) Leave(ctx context.Context, node string) error {
 	err := p.call(ctx, wire.LeaveRequest, "", nil, nil)
 	if err != nil {
 		p.left.Store(false)
-		p.lookAgain()
+		p.checkNow()
 	}
 	return p.public(err)
 }
@@ -189,7 +188,7 @@ func (f *Agents) Answers(other, node string) bool {
 	}
 	var wrong *wire.WrongNode
 	var certificate *transport.IdentityError
-	err := p.now().Err
+	err := p.snapshot().Err
 	return errors.As(err, &wrong) && wrong.Is == other || errors.As(err, &certificate) && slices.Contains(certificate.Is, transport.Agent(other))
 }
 
@@ -205,8 +204,8 @@ func (f *Agents) Release(node string) time.Time {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.lapses.After(lapsed) {
-		lapsed = p.lapses
+	if p.expires.After(lapsed) {
+		lapsed = p.expires
 	}
 	if p.session != nil {
 		p.session.end()
@@ -215,8 +214,8 @@ func (f *Agents) Release(node string) time.Time {
 	return lapsed
 }
 
-// Told notifies the client that the addresses of engines or agents have changed.
-func (f *Agents) Told() {
+// DirectoryChanged notifies the client that the addresses of engines or agents have changed.
+func (f *Agents) DirectoryChanged() {
 	nodes := f.Directory()
 	names := map[string]bool{}
 	for _, node := range nodes.Nodes {
@@ -227,8 +226,8 @@ func (f *Agents) Told() {
 	maps.DeleteFunc(f.silent, func(node string, _ error) bool { return !names[node] })
 	f.mu.Unlock()
 	for _, p := range f.all() {
-		p.notes.retain(func(key noteKey) bool { return key.request != wire.NodeRequest || names[key.about] })
-		p.notes.set(noteKey{request: wire.DirectoryRequest}, nodes)
+		p.updates.retain(func(key updateKey) bool { return key.request != wire.NodeRequest || names[key.about] })
+		p.updates.set(updateKey{request: wire.DirectoryRequest}, nodes)
 	}
 	f.connect()
 }
@@ -247,7 +246,7 @@ func (f *Agents) Buckets(node string) []string {
 // Count sets the vbuckets whose traffic to a node counts as move traffic.
 func (f *Agents) Count(bucket, node string, vbs []uint16) {
 	if p := f.peer(node); p != nil {
-		p.notes.change(noteKey{wire.CountRequest, bucket}, wire.Count{VBuckets: vbs})
+		p.updates.change(updateKey{wire.CountRequest, bucket}, wire.Count{VBuckets: vbs})
 	}
 }
 
@@ -255,7 +254,7 @@ func (f *Agents) Count(bucket, node string, vbs []uint16) {
 func (f *Agents) CountNothing() {
 	for _, p := range f.all() {
 		for _, bucket := range p.wanted() {
-			p.notes.change(noteKey{wire.CountRequest, bucket}, wire.Count{})
+			p.updates.change(updateKey{wire.CountRequest, bucket}, wire.Count{})
 		}
 	}
 }
@@ -269,12 +268,12 @@ func (f *Agents) Carried() (total uint64) {
 }
 
 // Silent tells all agents that a node no longer answers, and why.
-func (f *Agents) Silent(node string, reason error) { f.nodeNews(node, reason) }
+func (f *Agents) Silent(node string, reason error) { f.announceNode(node, reason) }
 
 // Returned tells all agents that a node can be reached again.
-func (f *Agents) Returned(node string) { f.nodeNews(node, nil) }
+func (f *Agents) Returned(node string) { f.announceNode(node, nil) }
 
-func (f *Agents) nodeNews(node string, silent error) {
+func (f *Agents) announceNode(node string, silent error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if silent != nil {
@@ -283,7 +282,7 @@ func (f *Agents) nodeNews(node string, silent error) {
 		delete(f.silent, node)
 	}
 	for _, p := range f.peers {
-		p.notes.set(noteKey{wire.NodeRequest, node}, wire.NodeChange{Node: node, Silent: f.Errors.Encode(silent)})
+		p.updates.set(updateKey{wire.NodeRequest, node}, wire.NodeChange{Node: node, Silent: f.Errors.Encode(silent)})
 	}
 }
 
@@ -292,7 +291,7 @@ func (f *Agents) Expect(bucket string, chains vbmap.Map) {
 	producers := bucketworker.Producers(chains)
 	for _, p := range f.all() {
 		if slices.Contains(p.wanted(), bucket) {
-			p.notes.change(noteKey{wire.ExpectRequest, bucket}, wire.Expect{Producers: producers[p.node]})
+			p.updates.change(updateKey{wire.ExpectRequest, bucket}, wire.Expect{Producers: producers[p.node]})
 		}
 	}
 }
@@ -308,26 +307,4 @@ func (f *Agents) Heard() map[string]time.Time {
 		})
 	}
 	return last
-}
-
-// Records asks all agents about their replications. If one does not answer, its records have the error.
-func (f *Agents) Records(ctx context.Context, flights bool) []bucketworker.Record {
-	var (
-		all     sync.WaitGroup
-		mu      sync.Mutex
-		records []bucketworker.Record
-	)
-	for _, p := range f.all() {
-		all.Go(func() {
-			found := p.records(ctx, flights)
-			mu.Lock()
-			defer mu.Unlock()
-			records = append(records, found...)
-		})
-	}
-	all.Wait()
-	slices.SortFunc(records, func(a, b bucketworker.Record) int {
-		return cmp.Or(cmp.Compare(a.Bucket, b.Bucket), cmp.Compare(a.Node, b.Node))
-	})
-	return records
 }

@@ -16,47 +16,47 @@ import (
 
 // bucket is a bucket that a node serves, or that still has to be stopped there. The fields are guarded by peer.mu.
 type bucket struct {
-	// wanted means that the bucket should run at the agent. asked means that [Agents.Start] was called since the last start. The agent may have stopped the
+	// wanted means that the bucket should run at the agent. startRequested means that [Agents.Start] was called since the last start. The agent may have stopped the
 	// bucket by itself, so commands wait for the new start.
-	wanted, asked bool
+	wanted, startRequested bool
 	// instance is the agent process in which the bucket runs, empty while it is being started. err is why it could not be started.
 	instance string
 	err      error
-	// turn is a lock that is held while the bucket is being started or stopped, because HTTP requests may overtake each other.
-	turn chan struct{}
+	// lock is a lock that is held while the bucket is being started or stopped, because HTTP requests may overtake each other.
+	lock chan struct{}
 }
 
 // bucketOf returns a bucket, and adds it if necessary. p.mu must be held.
 func (p *peer) bucketOf(name string) *bucket {
 	b := p.buckets[name]
 	if b == nil {
-		b = &bucket{turn: make(chan struct{}, 1)}
+		b = &bucket{lock: make(chan struct{}, 1)}
 		p.buckets[name] = b
 	}
 	return b
 }
 
-// settle makes the agent start or stop a bucket, according to its wanted field. After a stop, it returns what the node has confirmed.
-func (p *peer) settle(ctx context.Context, name string) (workercmd.Confirmed, error) {
+// reconcile makes the agent start or stop a bucket, according to its wanted field. After a stop, it returns what the node has confirmed.
+func (p *peer) reconcile(ctx context.Context, name string) (workercmd.Confirmed, error) {
 	p.mu.Lock()
 	b := p.bucketOf(name)
 	p.mu.Unlock()
 	select {
-	case b.turn <- struct{}{}:
-		defer func() { <-b.turn }()
+	case b.lock <- struct{}{}:
+		defer func() { <-b.lock }()
 	case <-ctx.Done():
 		return nil, interrupted(ctx, p.node, nil)
 	}
 	p.mu.Lock()
 	wanted, current := b.wanted, p.buckets[name] == b
-	if b.asked {
-		b.asked, b.instance = false, ""
+	if b.startRequested {
+		b.startRequested, b.instance = false, ""
 	}
 	runs := p.session != nil && b.runsIn(p.session)
 	p.mu.Unlock()
-	end := noteKey{wire.EndRequest, name}
+	end := updateKey{wire.EndRequest, name}
 	if wanted {
-		p.notes.forget(end)
+		p.updates.forget(end)
 	}
 	switch {
 	case !current: // the bucket was stopped in the meantime
@@ -64,18 +64,18 @@ func (p *peer) settle(ctx context.Context, name string) (workercmd.Confirmed, er
 	case wanted && runs:
 		return nil, nil
 	case wanted:
-		return nil, p.begin(ctx, name, b)
+		return nil, p.startBucket(ctx, name, b)
 	}
-	answer, err := p.do(ctx, &request{name: wire.EndRequest, bucket: name, ends: true})
+	answer, err := p.do(ctx, &request{name: wire.EndRequest, bucket: name, onlyStops: true})
 	if err != nil {
-		p.notes.set(end, nil)
+		p.updates.set(end, nil)
 		return nil, err
 	}
 	var ended wire.Ended
 	if len(answer) > 0 {
 		err = json.Unmarshal(answer, &ended)
 	}
-	p.notes.forget(end)
+	p.updates.forget(end)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	b.instance = ""
@@ -85,14 +85,14 @@ func (p *peer) settle(ctx context.Context, name string) (workercmd.Confirmed, er
 	return ended.Confirmed, err
 }
 
-func (p *peer) begin(ctx context.Context, name string, b *bucket) error {
+func (p *peer) startBucket(ctx context.Context, name string, b *bucket) error {
 	r := &request{name: wire.StartRequest, bucket: name, args: p.Start}
 	_, err := p.do(ctx, r)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	b.instance, b.err = r.instance, err
 	p.broadcast()
-	p.notes.wake()
+	p.updates.wake()
 	return err
 }
 
@@ -108,8 +108,8 @@ func (p *peer) wanted() (names []string) {
 	return names
 }
 
-// runs reports whether a note can be sent now. A note about a bucket has to wait until that bucket runs.
-func (p *peer) runs(key noteKey) bool {
+// canSend reports whether a note can be sent now. A note about a bucket has to wait until that bucket runs.
+func (p *peer) canSend(key updateKey) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if key.request != wire.CountRequest && key.request != wire.ExpectRequest {
@@ -121,8 +121,8 @@ func (p *peer) runs(key noteKey) bool {
 
 func (b *bucket) runsIn(s *session) bool { return b.err == nil && b.instance == s.Instance }
 
-// findForeign makes the agent end buckets that its node no longer serves: they were removed while the agent could not be reached.
-func (p *peer) findForeign(ctx context.Context, s *session) {
+// endUnserved makes the agent end buckets that its node no longer serves: they were removed while the agent could not be reached.
+func (p *peer) endUnserved(ctx context.Context, s *session) {
 	for _, name := range s.Buckets {
 		p.mu.Lock()
 		known := p.buckets[name] != nil
@@ -131,27 +131,27 @@ func (p *peer) findForeign(ctx context.Context, s *session) {
 			continue
 		}
 		if serves, err := p.Serves(ctx, name, p.node); err == nil && !serves {
-			p.notes.set(noteKey{wire.EndRequest, name}, nil)
+			p.updates.set(updateKey{wire.EndRequest, name}, nil)
 		}
 	}
 }
 
-// processName is the registered name of a [bucketProcess].
+// processName is the registered name of a [workerProxy].
 func processName(bucket, node string) string { return "remote/" + bucket + "/" + node }
 
-// bucketProcess is the local proxy for the remote worker of a bucket. It forwards commands, and sends changes to the same vbucket one at a time.
-type bucketProcess struct {
+// workerProxy is the local proxy for the remote worker of a bucket. It forwards commands, and sends changes to the same vbucket one at a time.
+type workerProxy struct {
 	actors.Base
 	*peer
 	bucket string
 
-	queue  workercmd.Queue
-	lastID int
-	asked  map[int]asked
-	// settling means that the bucket is being started, again that another start was requested meanwhile.
-	settling, again bool
-	// begun has the commands that were pipelined with their predecessors, by vbucket.
-	begun sync.Map
+	queue   workercmd.Queue
+	lastID  int
+	pending map[int]pendingCall
+	// starting means that the bucket is being started, again that another start was requested meanwhile.
+	starting, again bool
+	// pipelined has the commands that were pipelined with their predecessors, by vbucket.
+	pipelined sync.Map
 	// copies is the last answer to a [workercmd.Query] without document counts.
 	copies atomic.Pointer[knownAnswer]
 	// steady means that the last query got the same answer as the one before, and that none has been sent since. Only then may a query use the
@@ -159,21 +159,21 @@ type bucketProcess struct {
 	steady atomic.Bool
 }
 
-// asked is a change that has not been sent yet.
-type asked struct {
+// pendingCall is a change that has not been sent yet.
+type pendingCall struct {
 	from     actors.From
 	next     workercmd.Command
 	instance string
 }
 
-// begun is a command that the agent may have started already, with its answer if there is one.
-type begun struct {
+// pipelinedCommand is a command that the agent may have started already, with its answer if there is one.
+type pipelinedCommand struct {
 	command      workercmd.Command
 	id, instance string
 	answer       *wire.Answer
 }
 
-// The messages of a bucketProcess.
+// The messages of a workerProxy.
 type (
 	// startDue is sent by [Agents.Start] and for each new session.
 	startDue struct{}
@@ -181,13 +181,13 @@ type (
 	changed  struct{ id int }
 )
 
-func (b *bucketProcess) Init(c *actors.Context) error {
-	b.asked = map[int]asked{}
+func (b *workerProxy) Init(c *actors.Context) error {
+	b.pending = map[int]pendingCall{}
 	c.Continue(startDue{})
 	return nil
 }
 
-func (b *bucketProcess) HandleCall(c *actors.Context, from actors.From, msg any) error {
+func (b *workerProxy) HandleCall(c *actors.Context, from actors.From, msg any) error {
 	var next workercmd.Command
 	if ahead, ok := msg.(workercmd.Ahead); ok {
 		msg, next = ahead.Command, ahead.Next
@@ -195,13 +195,13 @@ func (b *bucketProcess) HandleCall(c *actors.Context, from actors.From, msg any)
 	switch m := msg.(type) {
 	case workercmd.Change:
 		b.lastID++
-		b.asked[b.lastID] = asked{from, next, b.now().Instance}
+		b.pending[b.lastID] = pendingCall{from, next, b.snapshot().Instance}
 		b.queue.Add(b.lastID, m)
 		b.send(c)
 	case workercmd.Command:
-		instance := b.now().Instance
+		instance := b.snapshot().Instance
 		c.Go(func(ctx context.Context) any {
-			b.answer(ctx, m, asked{from, next, instance})
+			b.answer(ctx, m, pendingCall{from, next, instance})
 			return nil
 		})
 	default:
@@ -210,24 +210,24 @@ func (b *bucketProcess) HandleCall(c *actors.Context, from actors.From, msg any)
 	return nil
 }
 
-func (b *bucketProcess) HandleInfo(c *actors.Context, msg any) error {
+func (b *workerProxy) HandleInfo(c *actors.Context, msg any) error {
 	switch m := msg.(type) {
 	case changed:
 		b.queue.Ended(m.id)
 		b.send(c)
 	case startDue:
-		if b.again = b.settling; b.settling {
+		if b.again = b.starting; b.starting {
 			return nil
 		}
-		b.settling = true
+		b.starting = true
 		c.Go(func(ctx context.Context) any {
-			if _, err := b.settle(ctx, b.bucket); err != nil && ctx.Err() == nil {
+			if _, err := b.reconcile(ctx, b.bucket); err != nil && ctx.Err() == nil {
 				b.Log.Info("agent_bucket_not_started", "part", "agents", "node", b.node, "bucket", b.bucket, "err", err)
 			}
 			return started{}
 		})
 	case started:
-		if b.settling = false; b.again {
+		if b.starting = false; b.again {
 			c.Continue(startDue{})
 		}
 	default:
@@ -237,10 +237,10 @@ func (b *bucketProcess) HandleInfo(c *actors.Context, msg any) error {
 }
 
 // send sends the changes that don't have to wait for others.
-func (b *bucketProcess) send(c *actors.Context) {
+func (b *workerProxy) send(c *actors.Context) {
 	for _, next := range b.queue.Next() {
-		asked := b.asked[next.ID]
-		delete(b.asked, next.ID)
+		asked := b.pending[next.ID]
+		delete(b.pending, next.ID)
 		c.Go(func(ctx context.Context) any {
 			b.answer(ctx, next.Change, asked)
 			return changed{next.ID}
@@ -248,45 +248,45 @@ func (b *bucketProcess) send(c *actors.Context) {
 	}
 }
 
-func (b *bucketProcess) answer(ctx context.Context, command workercmd.Command, asked asked) {
+func (b *workerProxy) answer(ctx context.Context, command workercmd.Command, asked pendingCall) {
 	stack.Grow()
 	value, err := b.command(ctx, command, asked)
 	asked.from.Reply(workercmd.Answer{Value: value, Err: b.public(err)})
 }
 
-// takeBegun reuses the ID and answer if the command was already sent ahead. Any other command that was sent ahead for the vbucket is forgotten.
-func (b *bucketProcess) takeBegun(command workercmd.Command, r *request) {
+// takePipelined reuses the ID and answer if the command was already sent ahead. Any other command that was sent ahead for the vbucket is forgotten.
+func (b *workerProxy) takePipelined(command workercmd.Command, r *request) {
 	scope, vb := workercmd.ScopeOf(command)
 	if scope == workercmd.WholeBucket {
-		b.begun.Clear()
+		b.pipelined.Clear()
 	}
 	if scope != workercmd.OneVBucket {
 		return
 	}
-	found, _ := b.begun.LoadAndDelete(vb)
-	if is, ok := found.(begun); ok && reflect.DeepEqual(is.command, command) && is.instance == r.instance {
-		r.id, r.begun = is.id, is.answer
+	found, _ := b.pipelined.LoadAndDelete(vb)
+	if is, ok := found.(pipelinedCommand); ok && reflect.DeepEqual(is.command, command) && is.instance == r.instance {
+		r.id, r.earlyAnswer = is.id, is.answer
 	}
 }
 
-// spareTime is how much longer than the agent's own timeout a read waits. The caller waits even longer, so that it gets the specific error.
-const spareTime = time.Second
+// timeoutMargin is how much longer than the agent's own timeout a read waits. The caller waits even longer, so that it gets the specific error.
+const timeoutMargin = time.Second
 
-func (b *bucketProcess) command(ctx context.Context, command workercmd.Command, asked asked) (any, error) {
+func (b *workerProxy) command(ctx context.Context, command workercmd.Command, asked pendingCall) (any, error) {
 	name, args, err := wire.EncodeCommand(command)
 	if err != nil {
 		return nil, err
 	}
 	limit := b.Limit(command)
-	r := &request{name: name, bucket: b.bucket, args: args, instance: asked.instance, patience: limit, started: true}
+	r := &request{name: name, bucket: b.bucket, args: args, instance: asked.instance, awaitTimeout: limit, needsBucket: true}
 	if _, changes := command.(workercmd.Change); changes {
-		r.begin = limit
+		r.startWithin = limit
 	} else if limit > 0 {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, limit+spareTime)
+		ctx, cancel = context.WithTimeout(ctx, limit+timeoutMargin)
 		defer cancel()
 	}
-	b.takeBegun(command, r)
+	b.takePipelined(command, r)
 	if asked.next != nil {
 		name, args, err := wire.EncodeCommand(asked.next)
 		if err != nil {
@@ -311,13 +311,13 @@ func (b *bucketProcess) command(ctx context.Context, command workercmd.Command, 
 		return b.decodeCopies(r.known)
 	}
 	if scope != workercmd.Unordered && asked.next != nil {
-		b.begun.Store(vb, begun{asked.next, wire.NextID(r.id), r.instance, r.begun})
+		b.pipelined.Store(vb, pipelinedCommand{asked.next, wire.NextID(r.id), r.instance, r.earlyAnswer})
 	}
 	return wire.DecodeValue(command, value)
 }
 
 // decodeCopies decodes the answer to a query only once, because an idle bucket gives the same answer every time.
-func (b *bucketProcess) decodeCopies(answer *knownAnswer) (_ any, err error) {
+func (b *workerProxy) decodeCopies(answer *knownAnswer) (_ any, err error) {
 	b.steady.Store(answer.decoded != nil)
 	if answer.decoded == nil {
 		if answer.decoded, err = wire.DecodeValue(workercmd.Query{}, answer.value); err != nil {

@@ -87,7 +87,7 @@ func (f *Agents) forget(ctx context.Context, p *peer) {
 	if f.endChild(ctx, connectionName(p.node)) != nil {
 		return // the client is shutting down
 	}
-	p.leave()
+	p.detach()
 	for _, bucket := range p.wanted() {
 		if f.endChild(ctx, processName(bucket, p.node)) != nil {
 			return

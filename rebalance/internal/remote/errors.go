@@ -34,21 +34,14 @@ func (e *LostEventsError) Error() string { return fmt.Sprintf("news of %s were l
 
 // refused reports whether an agent will keep refusing this manager until something is reconfigured.
 func refused(err error) bool {
-	var (
-		cluster  *wire.WrongCluster
-		node     *wire.WrongNode
-		old      *wire.OldTerm
-		taken    *wire.TermTaken
-		protocol *wire.NoCommonProtocol
-		identity *transport.IdentityError
-		plain    *transport.PlainError
-	)
-	return errors.As(err, &cluster) || errors.As(err, &node) || errors.As(err, &old) || errors.As(err, &taken) || errors.As(err, &protocol) ||
-		errors.As(err, &identity) || errors.As(err, &plain) || errors.Is(err, ErrNoAgent)
+	return is[*wire.WrongCluster](err) || is[*wire.WrongNode](err) || is[*wire.OldTerm](err) || is[*wire.TermTaken](err) ||
+		is[*wire.NoCommonProtocol](err) || is[*transport.IdentityError](err) || is[*transport.PlainError](err) || errors.Is(err, ErrNoAgent)
 }
 
-// over reports whether an answer says that the session has ended. The request can be repeated in a new one.
-func over(err error) bool {
+func is[E error](err error) bool { return errors.As(err, new(E)) }
+
+// sessionEnded reports whether an answer says that the session has ended. The request can be repeated in a new one.
+func sessionEnded(err error) bool {
 	switch err.(type) { //nolint:errorlint // what an agent's work has failed with may have such a cause
 	case *wire.NoSession, *wire.AgentRestarted:
 		return true

@@ -68,7 +68,7 @@ func (e *exchange) Close() error {
 }
 
 // ask sends an order and waits for the answer.
-func (e *exchange) ask(ctx context.Context, r sent) (answer wire.Answer, err error) {
+func (e *exchange) ask(ctx context.Context, r outgoing) (answer wire.Answer, err error) {
 	line, err := json.Marshal(r)
 	if err != nil {
 		return answer, err
@@ -90,8 +90,8 @@ func (e *exchange) ask(ctx context.Context, r sent) (answer wire.Answer, err err
 	}
 }
 
-// answered handles a line, and reports whether it is an answer.
-func (e *exchange) answered(line []byte) bool {
+// routeAnswer handles a line, and reports whether it is an answer.
+func (e *exchange) routeAnswer(line []byte) bool {
 	id, answer, _ := bytes.Cut(line, []byte(" "))
 	answered, ok := e.answers.LoadAndDelete(string(id))
 	if ok {

@@ -20,7 +20,7 @@ func TestOrdersThatComeCloseTogetherShareAWrite(t *testing.T) {
 		for id, delay := range map[string]time.Duration{"a": 0, "b": linger / 2, "c": 2 * linger} {
 			callers.Go(func() {
 				<-time.After(delay)
-				_, err := e.ask(t.Context(), sent{Request: wire.Request{ID: id}})
+				_, err := e.ask(t.Context(), outgoing{Request: wire.Request{ID: id}})
 				assert.ErrorIs(t, err, io.ErrUnexpectedEOF, "the exchange ends without an answer")
 			})
 		}

@@ -18,18 +18,16 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
-	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 const (
-	// retryTime is how long a request is repeated if its answer got lost, and how long it waits for an agent that can't be reached.
-	retryTime = 30 * time.Second
-	// firstPause is the time between two attempts. It doubles up to lastPause.
-	firstPause = 50 * time.Millisecond
-	lastPause  = time.Second
+	// retryTimeout is how long a request is repeated if its answer got lost, and how long it waits for an agent that can't be reached.
+	retryTimeout = 30 * time.Second
+	// minBackoff is the time between two attempts. It doubles up to maxBackoff.
+	minBackoff = 50 * time.Millisecond
+	maxBackoff = time.Second
 	// maxAnswer limits the size of an answer. 64 MB is several times the size of the states of 65 536 vbuckets.
 	maxAnswer = 64 << 20
 	// maxShortValue limits the size of an answer in an exchange, where beats and events may have to wait behind it. It is enough for 1,024 copies.
@@ -42,29 +40,29 @@ type peer struct {
 	node string
 	// control carries the session and the events, orders everything else, so that a large answer does not delay a beat.
 	control, orders *http.Client
-	news            *news
-	notes           notes
-	// look triggers an immediate check whether the agent can be reached.
-	look chan struct{}
+	events          *eventStream
+	updates         updates
+	// recheck triggers an immediate check whether the agent can be reached.
+	recheck chan struct{}
 	// series makes request IDs unique even if the node is removed and added again.
 	series string
 	lastID atomic.Uint64
 	// left means that the agent was told to leave. It may belong to another cluster by now, so no new session is opened.
 	left atomic.Bool
-	// hungUp means that the [connection] has ended. Nobody would close a connection that a late request opens.
-	hungUp atomic.Bool
+	// closed means that the [connection] has ended. Nobody would close a connection that a late request opens.
+	closed atomic.Bool
 
 	mu sync.Mutex
 	// changed is closed and replaced when something changes that requests may be waiting for.
 	changed chan struct{}
-	known   Peer
-	// told is the agent process that was last reported to [Options].Changed.
-	told    string
-	session *session // nil if there is none
-	// lapses is the time by which the agent will certainly have ended the session. No session is opened or renewed before the time in released.
-	lapses, released time.Time
-	buckets          map[string]*bucket
-	report           report
+	info    Peer
+	// reportedInstance is the agent process that was last reported to [Options].Changed.
+	reportedInstance string
+	session          *session // nil if there is none
+	// expires is the time by which the agent will certainly have ended the session. No session is opened or renewed before the time in released.
+	expires, released time.Time
+	buckets           map[string]*bucket
+	report            report
 }
 
 // nextID returns a new ID for a request to the agent.
@@ -79,29 +77,27 @@ type session struct {
 	clock agentClock
 	// orders is the current exchange with the agent, nil if there is none.
 	orders atomic.Pointer[exchange]
-	over   chan struct{}
-	once   sync.Once
+	// life ends with the session. end ends it for this manager, and sends the agent nothing.
+	life context.Context
+	end  context.CancelFunc
 }
 
-// end ends the session for this manager. It sends the agent nothing.
-func (s *session) end() { s.once.Do(func() { close(s.over) }) }
+func (s *session) ended() bool { return s.life.Err() != nil }
 
-func (s *session) ended() bool {
-	select {
-	case <-s.over:
-		return true
-	default:
-		return false
-	}
+// currentSession returns nil if there is no session.
+func (p *peer) currentSession() *session {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.session
 }
 
 func newPeer(o *Options, node string) *peer {
 	p := &peer{
-		Options: o, node: node, look: make(chan struct{}, 1), series: rand.Text(), changed: make(chan struct{}), buckets: map[string]*bucket{},
-		known: Peer{Node: node, Since: time.Now()},
+		Options: o, node: node, recheck: make(chan struct{}, 1), series: rand.Text(), changed: make(chan struct{}), buckets: map[string]*bucket{},
+		info: Peer{Node: node, Since: time.Now()},
 	}
-	p.notes.due = make(chan struct{}, 1)
-	p.news = &news{peer: p}
+	p.updates.due = make(chan struct{}, 1)
+	p.events = &eventStream{peer: p}
 	p.control, p.orders = transport.Client(p.Name(p.node), p.dial, o.TLS), transport.Client(p.Name(p.node), p.dial, o.TLS)
 	return p
 }
@@ -111,13 +107,13 @@ func (p *peer) public(err error) error { return p.Public(p.node, err) }
 
 // status returns the agent's state for the callers. p.mu must be held.
 func (p *peer) status() Peer {
-	now := p.known
+	now := p.info
 	now.Err = p.public(now.Err)
 	return now
 }
 
 func (p *peer) dial(ctx context.Context) (net.Conn, error) {
-	if p.hungUp.Load() {
+	if p.closed.Load() {
 		return nil, net.ErrClosed
 	}
 	addr, ok := p.Peer(p.node)
@@ -125,7 +121,7 @@ func (p *peer) dial(ctx context.Context) (net.Conn, error) {
 		return nil, ErrNoAgent
 	}
 	p.mu.Lock()
-	p.known.Addr = addr
+	p.info.Addr = addr
 	p.mu.Unlock()
 	return transport.Dial(ctx, p.Dial, addr)
 }
@@ -134,16 +130,16 @@ func (p *peer) dial(ctx context.Context) (net.Conn, error) {
 type request struct {
 	name, bucket string
 	args         any
-	// begin is how long the request may wait at the agent before it starts; 0 means no limit.
-	begin time.Duration
-	// patience is how long the request waits for an unreachable agent. 0 means retryTime, which is also the maximum.
-	patience time.Duration
+	// startWithin is how long the request may wait at the agent before it starts; 0 means no limit.
+	startWithin time.Duration
+	// awaitTimeout is how long the request waits for an unreachable agent. 0 means retryTimeout, which is also the maximum.
+	awaitTimeout time.Duration
 	// instance is the agent process that the request is for. If empty, it is set to the first one reached.
 	instance string
-	// started makes the request wait until the bucket runs at the agent.
-	started bool
-	// ends means that the request only stops something, so it is unnecessary if no agent is running.
-	ends bool
+	// needsBucket makes the request wait until the bucket runs at the agent.
+	needsBucket bool
+	// onlyStops means that the request only stops something, so it is unnecessary if no agent is running.
+	onlyStops bool
 	// short means that the request and its answer are small enough for others to queue behind them.
 	short bool
 	// known is the last answer to the same request, nil if answers are not kept. It is replaced by the new answer.
@@ -153,8 +149,8 @@ type request struct {
 	// next is the command that the agent may start as soon as this one has succeeded.
 	next *wire.Next
 	// id is set if the request was already sent ahead. begun is then its answer, if there is one.
-	id    string
-	begun *wire.Answer
+	id          string
+	earlyAnswer *wire.Answer
 }
 
 // knownAnswer is a large answer, kept because it often stays the same.
@@ -171,7 +167,7 @@ func (p *peer) do(ctx context.Context, r *request) (json.RawMessage, error) {
 		r.id = p.nextID()
 	}
 	var broken time.Time
-	for pause := firstPause; ; pause = min(2*pause, lastPause) {
+	for pause := minBackoff; ; pause = min(2*pause, maxBackoff) {
 		s, err := p.await(ctx, r)
 		if err != nil {
 			return nil, err
@@ -184,21 +180,21 @@ func (p *peer) do(ctx context.Context, r *request) (json.RawMessage, error) {
 		}
 		began := time.Now()
 		var answer wire.Answer
-		if r.begun != nil {
-			answer, r.begun = *r.begun, nil
+		if r.earlyAnswer != nil {
+			answer, r.earlyAnswer = *r.earlyAnswer, nil
 		} else {
 			answer, err = p.post(ctx, s, r)
 		}
 		if err == nil {
 			err = p.Errors.Decode(answer.Error)
-			if !over(err) && !p.outdated(s, err) {
+			if !sessionEnded(err) && !p.outdated(s, err) {
 				p.mu.Lock()
 				p.report.count(s.Instance, answer.Carried)
 				p.mu.Unlock()
-				if missing := p.news.heard(ctx, s.Instance, answer.Event); missing != nil {
+				if missing := p.events.awaitEvent(ctx, s.Instance, answer.Event); missing != nil {
 					return nil, missing
 				}
-				r.begun = answer.Next
+				r.earlyAnswer = answer.Next
 				if r.known != nil && !answer.Unchanged {
 					r.known = &knownAnswer{digest: answer.Digest, value: answer.Value}
 				}
@@ -210,23 +206,22 @@ func (p *peer) do(ctx context.Context, r *request) (json.RawMessage, error) {
 			s.end()
 		}
 		if ctx.Err() != nil {
-			return nil, interrupted(ctx, p.node, p.now().Err)
+			return nil, interrupted(ctx, p.node, p.snapshot().Err)
 		}
-		p.lookAgain()
+		p.checkNow()
 		now := time.Now()
-		if broken.IsZero() || now.Sub(began) > retryTime {
+		if broken.IsZero() || now.Sub(began) > retryTimeout {
 			broken = now
 		}
-		if now.Sub(broken) > retryTime || r.ends && errors.Is(err, syscall.ECONNREFUSED) {
+		if now.Sub(broken) > retryTimeout || r.onlyStops && errors.Is(err, syscall.ECONNREFUSED) {
 			return nil, &UnreachableError{p.node, err}
 		}
-		if over(err) { // a new session may not help, so pause before the next one
-			sleep(ctx, pause, nil)
-			continue
+		var changed chan struct{}
+		if !sessionEnded(err) { // otherwise a new session may not help, so it must not cut the pause short
+			p.mu.Lock()
+			changed = p.changed
+			p.mu.Unlock()
 		}
-		p.mu.Lock()
-		changed := p.changed
-		p.mu.Unlock()
 		sleep(ctx, pause, changed)
 	}
 }
@@ -237,25 +232,23 @@ func (p *peer) await(ctx context.Context, r *request) (*session, error) {
 	for {
 		p.mu.Lock()
 		s, final, why := p.ready(r)
-		changed, known := p.changed, p.known
+		changed, known := p.changed, p.info
 		p.mu.Unlock()
 		switch {
 		case final:
 			return s, why
-		case r.ends && errors.Is(why, syscall.ECONNREFUSED):
+		case r.onlyStops && errors.Is(why, syscall.ECONNREFUSED):
 			return nil, &UnreachableError{p.node, why}
 		}
 		if limit == nil {
-			patience := retryTime
+			patience := retryTimeout
 			if known.State == Connecting {
 				patience -= time.Since(known.Since)
 			}
-			if r.patience > 0 {
-				patience = min(patience, r.patience)
+			if r.awaitTimeout > 0 {
+				patience = min(patience, r.awaitTimeout)
 			}
-			timer := time.NewTimer(patience)
-			defer timer.Stop()
-			limit = timer.C
+			limit = time.After(patience)
 		}
 		select {
 		case <-changed:
@@ -270,19 +263,19 @@ func (p *peer) await(ctx context.Context, r *request) (*session, error) {
 // ready returns the session if the request can be sent, or why not, if known. final means that waiting does not help. p.mu must be held.
 func (p *peer) ready(r *request) (s *session, final bool, why error) {
 	switch s = p.session; {
-	case p.known.State == Refused:
-		return nil, true, p.known.Err
+	case p.info.State == Refused:
+		return nil, true, p.info.Err
 	case s != nil && s.cluster != p.Cluster():
 		s.end()
 		return nil, false, nil
 	case s == nil || s.ended():
-		return nil, false, p.known.Err
-	case !r.started:
+		return nil, false, p.info.Err
+	case !r.needsBucket:
 		return s, true, nil
 	}
 	b := p.buckets[r.bucket]
 	switch {
-	case b == nil || b.asked || b.instance != s.Instance:
+	case b == nil || b.startRequested || b.instance != s.Instance:
 		return nil, false, nil
 	case b.err != nil:
 		return nil, true, b.err
@@ -290,11 +283,11 @@ func (p *peer) ready(r *request) (s *session, final bool, why error) {
 	return s, true, nil
 }
 
-// now returns what is known about the agent.
-func (p *peer) now() Peer {
+// snapshot returns what is known about the agent.
+func (p *peer) snapshot() Peer {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.known
+	return p.info
 }
 
 // call is like do, but takes Go values for the arguments and the answer.
@@ -308,19 +301,19 @@ func (p *peer) call(ctx context.Context, name, bucket string, args, answer any) 
 
 // post sends a request once. It only returns transport errors.
 func (p *peer) post(ctx context.Context, s *session, r *request) (wire.Answer, error) {
-	request := wire.Request{ID: r.id, Next: r.next, BeginMS: r.begin.Milliseconds(), Bucket: r.bucket}
+	request := wire.Request{ID: r.id, Next: r.next, BeginMS: r.startWithin.Milliseconds(), Bucket: r.bucket}
 	if r.known != nil {
 		request.Known = r.known.digest
 	}
 	orders := s.orders.Load()
 	if r.short && orders != nil {
-		return orders.ask(ctx, sent{r.name, request, r.args})
+		return orders.ask(ctx, outgoing{r.name, request, r.args})
 	}
 	request.Packed = true
 	if r.steady && orders != nil && slices.Contains(s.Features, wire.MaxValueFeature) { // so the polls of all idle buckets share a write
 		limited := request
 		limited.MaxValue = maxShortValue
-		answer, err := orders.ask(ctx, sent{r.name, limited, r.args})
+		answer, err := orders.ask(ctx, outgoing{r.name, limited, r.args})
 		if leftOut := err == nil && answer.Error == nil && answer.Value == nil && !answer.Unchanged; !leftOut {
 			return answer, err
 		}
@@ -329,11 +322,11 @@ func (p *peer) post(ctx context.Context, s *session, r *request) (wire.Answer, e
 	if large, ok := args.(wire.Detachable); ok && slices.Contains(s.Features, wire.AttachmentsFeature) {
 		args, request.Attachment = large.Detach()
 	}
-	return p.ask(ctx, p.orders, r.name, sent{Request: p.sign(s, request), Args: args})
+	return p.roundTrip(ctx, p.orders, r.name, outgoing{Request: p.withSender(s, request), Args: args})
 }
 
-// sign adds the sender's identity and session to a request.
-func (p *peer) sign(s *session, r wire.Request) wire.Request {
+// withSender adds the sender's identity and session to a request.
+func (p *peer) withSender(s *session, r wire.Request) wire.Request {
 	r.Cluster, r.Term, r.Manager, r.Session, r.Instance = s.cluster, p.Term(), p.Manager, s.Session, s.Instance
 	return r
 }
@@ -344,23 +337,16 @@ func (p *peer) outdated(s *session, err error) bool {
 	return wrong && s.cluster != p.Cluster()
 }
 
-// statusError is an HTTP error: the answer is not from an agent, or the agent could not read the request.
-type statusError struct {
-	status, text string
-}
-
-func (e *statusError) Error() string { return fmt.Sprintf("HTTP status %s: %q", e.status, e.text) }
-
-// sent is a [wire.Order], or a [wire.Request] if Name is empty. Its arguments are encoded in the same pass as the rest, because they are large if they
+// outgoing is a [wire.Order], or a [wire.Request] if Name is empty. Its arguments are encoded in the same pass as the rest, because they are large if they
 // contain a map.
-type sent struct {
+type outgoing struct {
 	Name string `json:"name,omitempty"`
 	wire.Request
 	Args any `json:"args,omitempty"`
 }
 
-// ask sends a request and reads the answer.
-func (p *peer) ask(ctx context.Context, client *http.Client, name string, r sent) (answer wire.Answer, err error) {
+// roundTrip sends a request and reads the answer.
+func (p *peer) roundTrip(ctx context.Context, client *http.Client, name string, r outgoing) (answer wire.Answer, err error) {
 	text, err := json.Marshal(r)
 	if err != nil {
 		return answer, err
@@ -398,8 +384,7 @@ func (p *peer) open(ctx context.Context, client *http.Client, name string, sent 
 	request.Header.Set("Content-Type", "application/json")
 	response, err := client.Do(request)
 	if err != nil {
-		var outer *url.Error
-		if errors.As(err, &outer) {
+		if outer, ok := errors.AsType[*url.Error](err); ok {
 			err = outer.Err // drop the URL, which is always the same
 		}
 		return nil, err
@@ -407,16 +392,16 @@ func (p *peer) open(ctx context.Context, client *http.Client, name string, sent 
 	if response.StatusCode != http.StatusOK {
 		defer func() { _ = response.Body.Close() }()
 		text, _ := io.ReadAll(io.LimitReader(response.Body, 200))
-		return nil, &statusError{response.Status, string(text)}
+		return nil, fmt.Errorf("HTTP status %s: %q", response.Status, text) // not from an agent, or the agent could not read the request
 	}
 	return response.Body, nil
 }
 
-// say sends a request about the session itself, without repeating it.
-func (p *peer) say(ctx context.Context, s *session, limit time.Duration, name string, args, value any) error {
+// callControl sends a request about the session itself, without repeating it.
+func (p *peer) callControl(ctx context.Context, s *session, limit time.Duration, name string, args, value any) error {
 	limited, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	answer, err := p.ask(limited, p.control, name, sent{Request: p.sign(s, wire.Request{}), Args: args})
+	answer, err := p.roundTrip(limited, p.control, name, outgoing{Request: p.withSender(s, wire.Request{}), Args: args})
 	if err != nil && limited.Err() != nil && ctx.Err() == nil {
 		return fmt.Errorf("no answer within %v", limit)
 	}
@@ -429,10 +414,10 @@ func (p *peer) say(ctx context.Context, s *session, limit time.Duration, name st
 	return json.Unmarshal(answer.Value, value)
 }
 
-// lookAgain triggers a check of the connection.
-func (p *peer) lookAgain() {
+// checkNow triggers a check of the connection.
+func (p *peer) checkNow() {
 	select {
-	case p.look <- struct{}{}:
+	case p.recheck <- struct{}{}:
 	default: // one is already pending
 	}
 }
@@ -445,30 +430,9 @@ func (p *peer) broadcast() {
 
 // sleep returns after d, when ctx ends, or when wake receives.
 func sleep(ctx context.Context, d time.Duration, wake <-chan struct{}) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
 	select {
-	case <-timer.C:
+	case <-time.After(d):
 	case <-wake:
 	case <-ctx.Done():
 	}
-}
-
-// records asks the agent for the status of the replications into its node.
-func (p *peer) records(ctx context.Context, withFlights bool) (records []bucketworker.Record) {
-	limit := p.Limit(workercmd.Query{})
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	var told []wire.Record
-	if err := p.call(ctx, wire.RecordsRequest, "", wire.Records{Brief: !withFlights}, &told); err != nil {
-		for _, bucket := range p.wanted() {
-			records = append(records, bucketworker.Record{Bucket: bucket, Node: p.node, Err: p.public(err)})
-		}
-		return records
-	}
-	for _, r := range told {
-		status, flights, err := r.Decode(p.Errors)
-		records = append(records, bucketworker.Record{Bucket: r.Bucket, Node: p.node, Status: status, Flights: flights, Err: p.public(err)})
-	}
-	return records
 }

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
 	"slices"
 	"sync"
@@ -51,8 +52,8 @@ func (o Options) Format(f fmt.State, _ rune) {
 // Client has one connection per node. Safe for concurrent use.
 type Client struct {
 	opts *Options // has the password; a pointer, because formatting does not follow it
-	// late is the error of an operation that has timed out.
-	late error
+	// errTimeout is the error of an operation that has timed out.
+	errTimeout error
 	// features are negotiated on each connection, in place of those of package kv; nil keeps those.
 	features []mcbp.Feature
 
@@ -117,7 +118,7 @@ func New(o Options, features ...mcbp.Feature) *Client {
 	o.Seeds, o.Mechanisms, o.Timeout = slices.Clone(o.Seeds), slices.Clone(o.Mechanisms), cmp.Or(o.Timeout, defaultTimeout)
 	o.Dial = resolve.New(o.Dial, nil).Dial
 	return &Client{
-		opts: &o, features: features, late: fmt.Errorf("%w after %v", context.DeadlineExceeded, o.Timeout),
+		opts: &o, features: features, errTimeout: fmt.Errorf("%w after %v", context.DeadlineExceeded, o.Timeout),
 		nodes: map[string]*session{}, fetching: make(chan struct{}, 1), closing: make(chan struct{}),
 	}
 }
@@ -147,7 +148,7 @@ func (c *Client) Follow(ctx context.Context, key string, repeat bool, op func(co
 	if err := CheckKey(len(key)); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, c.opts.Timeout, c.late)
+	ctx, cancel := context.WithTimeoutCause(ctx, c.opts.Timeout, c.errTimeout)
 	defer cancel()
 	var backoff timing.Backoff
 	var last error
@@ -182,7 +183,7 @@ func (c *Client) Follow(ctx context.Context, key string, repeat bool, op func(co
 			c.refresh(ctx, m, c.anyNode(m))
 		case status.Status == mcbp.StatusNotMyVBucket:
 			_ = c.adopt(status.Config, addr) // the answer may have no map
-			if c.passed(m) || c.refresh(ctx, m, addr) || c.refresh(ctx, m, c.anyNode(m)) {
+			if c.hasNewer(m) || c.refresh(ctx, m, addr) || c.refresh(ctx, m, c.anyNode(m)) {
 				last = err
 				continue
 			}
@@ -263,7 +264,7 @@ func (c *Client) checkBucket(ctx context.Context, session *session, node *kv.Cli
 	_ = c.adopt(raw, addr) // can't fail: the map has just been parsed
 	c.resolveDispute(ctx)
 	switch {
-	case c.passed(routed):
+	case c.hasNewer(routed):
 		return errNewMap
 	case own.identity() != routed.identity():
 		return fmt.Errorf("%s has another bucket named %q", addr, c.opts.Bucket)
@@ -310,31 +311,41 @@ func (c *Client) session(addr string) (*session, error) {
 
 // Send sends requests of the same command, each to a copy of its vbucket in m: position 0 of the chain is the active, 1 the first replica. The
 // answers have the same order. Nothing is retried: an answer may be NOT_MY_VBUCKET, or nil, and then err says why.
-func (c *Client) Send(ctx context.Context, m *Map, position int, requests []mcbp.Packet) (answers []mcbp.Frame, err error) {
-	numbers := map[string][]int{} // indexes of the requests, by node
-	for i := range requests {
-		if addr, ok := m.at(m.chains, requests[i].VBucket, position); ok {
-			numbers[addr] = append(numbers[addr], i)
+func (c *Client) Send(ctx context.Context, m *Map, position int, requests []mcbp.Packet) ([]mcbp.Frame, error) {
+	return m.Scatter(position, requests, func(addr string, batch []mcbp.Packet) (answers []mcbp.Frame, err error) {
+		err = c.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) (err error) {
+			answers, err = node.DoAll(ctx, batch)
+			return err
+		})
+		for _, answer := range answers {
+			if answer.Status() == mcbp.StatusNotMyVBucket {
+				_ = c.adopt(answer.Value(), addr) // the answer may have no map
+			}
+		}
+		return answers, err
+	})
+}
+
+// Scatter is [Client.Send] over the caller's own connections: it calls send for one node after another, with that node's requests.
+func (m *Map) Scatter(
+	position int, requests []mcbp.Packet, send func(addr string, batch []mcbp.Packet) ([]mcbp.Frame, error),
+) (answers []mcbp.Frame, err error) {
+	batches, indexes := map[string][]mcbp.Packet{}, map[string][]int{}
+	for i, request := range requests {
+		if addr, ok := m.at(m.chains, request.VBucket, position); ok {
+			batches[addr], indexes[addr] = append(batches[addr], request), append(indexes[addr], i)
+		} else if position == 0 {
+			err = fmt.Errorf("vbucket %d has no active", request.VBucket)
 		} else {
-			err = fmt.Errorf("no node has vbucket %d", requests[i].VBucket)
+			err = fmt.Errorf("vbucket %d has no replica %d", request.VBucket, position)
 		}
 	}
 	answers = make([]mcbp.Frame, len(requests))
-	for addr, mine := range numbers {
-		some := make([]mcbp.Packet, len(mine))
-		for at, i := range mine {
-			some[at] = requests[i]
+	for _, addr := range slices.Sorted(maps.Keys(batches)) {
+		received, failed := send(addr, batches[addr])
+		for i, answer := range received {
+			answers[indexes[addr][i]] = answer
 		}
-		failed := c.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) error {
-			all, err := node.DoAll(ctx, some)
-			for at, answer := range all {
-				answers[mine[at]] = answer
-				if answer.Status() == mcbp.StatusNotMyVBucket {
-					_ = c.adopt(answer.Value(), addr) // the answer may have no map
-				}
-			}
-			return err
-		})
 		err = cmp.Or(failed, err)
 	}
 	return answers, err

@@ -21,7 +21,7 @@ func (c *Client) bootstrap(ctx context.Context) (failed []error, err error) {
 	case <-ctx.Done():
 		return nil, nil
 	}
-	if c.passed(nil) {
+	if c.hasNewer(nil) {
 		return nil, nil
 	}
 	deadline, _ := ctx.Deadline()
@@ -67,8 +67,8 @@ func Disagreement(seeds, uuids []string) string {
 	return strings.Join(groups, "; ")
 }
 
-// surveyPause is the least time between the beginnings of two surveys, because every request to the node in dispute asks for one.
-const surveyPause = time.Second
+// surveyInterval is the least time between the beginnings of two surveys, because every request to the node in dispute asks for one.
+const surveyInterval = time.Second
 
 // resolveDispute does nothing unless a node of the map has sent a map of another bucket. Then it asks all nodes, and switches to that bucket if
 // most nodes of the map have it, and none has the old one.
@@ -79,7 +79,7 @@ func (c *Client) resolveDispute(ctx context.Context) {
 	c.mu.Lock()
 	due, old := c.disputed && !time.Now().Before(c.nextSurvey), c.newest
 	if due {
-		c.disputed, c.nextSurvey = false, time.Now().Add(surveyPause)
+		c.disputed, c.nextSurvey = false, time.Now().Add(surveyInterval)
 	}
 	c.mu.Unlock()
 	if !due {

@@ -30,7 +30,7 @@ func (c *Client) Map(ctx context.Context) (*Map, error) {
 	if len(c.opts.Seeds) == 0 {
 		return nil, errors.New("kvclient: Options.Seeds is empty")
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, c.opts.Timeout, c.late)
+	ctx, cancel := context.WithTimeoutCause(ctx, c.opts.Timeout, c.errTimeout)
 	defer cancel()
 	var backoff timing.Backoff
 	var last error
@@ -70,8 +70,8 @@ func (c *Client) latest() (*Map, error) {
 	return c.newest, nil
 }
 
-// passed reports whether there is a newer map than old.
-func (c *Client) passed(old *Map) bool {
+// hasNewer reports whether there is a newer map than old.
+func (c *Client) hasNewer(old *Map) bool {
 	m, _ := c.latest() // a closed client has no map
 	return m != nil && m != old
 }
@@ -90,7 +90,7 @@ func (c *Client) anyNode(m *Map) string {
 func (c *Client) refresh(ctx context.Context, old *Map, addr string) bool {
 	c.fetch(ctx, old, addr)
 	c.resolveDispute(ctx)
-	return c.passed(old)
+	return c.hasNewer(old)
 }
 
 // fetch asks a node for its map, unless another goroutine has fetched a newer one than old in the meantime.
@@ -104,10 +104,14 @@ func (c *Client) fetch(ctx context.Context, old *Map, addr string) {
 		case <-ctx.Done():
 			return nil // the connection is not to blame
 		}
-		if c.passed(old) {
+		if c.hasNewer(old) {
 			return nil
 		}
-		return c.readMap(ctx, node, addr)
+		raw, err := node.ClusterConfig(ctx)
+		if err != nil {
+			return err
+		}
+		return c.adopt(raw, addr)
 	})
 }
 
@@ -229,16 +233,7 @@ func (c *Client) survey(ctx context.Context, timeout time.Duration, addrs []stri
 
 // Refresh asks any node for its map, unless the client already has a newer one than old. Call it when old seems to be out of date.
 func (c *Client) Refresh(ctx context.Context, old *Map) {
-	if !c.passed(old) {
+	if !c.hasNewer(old) {
 		c.refresh(ctx, old, c.anyNode(old))
 	}
-}
-
-// readMap asks a node for its map, and keeps the map if it is newer.
-func (c *Client) readMap(ctx context.Context, node *kv.Client, addr string) error {
-	raw, err := node.ClusterConfig(ctx)
-	if err != nil {
-		return err
-	}
-	return c.adopt(raw, addr)
 }

@@ -20,12 +20,12 @@ import (
 const (
 	// bufferSize is how much a node may send ahead, in bytes.
 	bufferSize = 1 << 20
-	// longest is the longest body of a frame that is accepted. Engines allow documents of 20 MiB.
-	longest = 32 << 20
+	// maxFrameBody is the longest body of a frame that is accepted. Engines allow documents of 20 MiB.
+	maxFrameBody = 32 << 20
 	// readSize is how much is read at once.
 	readSize = 64 << 10
-	// silence is how long a stream may show no sign of life.
-	silence = 30 * time.Second
+	// silenceTimeout is how long a stream may show no sign of life.
+	silenceTimeout = 30 * time.Second
 )
 
 // streamOpaque is the opaque of the one open stream of a connection.
@@ -70,7 +70,7 @@ type largeFrames struct{ *Reader }
 func (s largeFrames) Read(p []byte) (int, error) {
 	n, err := s.conn.Read(p)
 	if err == nil && len(p) > readSize {
-		err = s.conn.SetReadDeadline(time.Now().Add(min(silence, s.Timeout)))
+		err = s.conn.SetReadDeadline(time.Now().Add(min(silenceTimeout, s.Timeout)))
 	}
 	return n, err
 }
@@ -112,7 +112,7 @@ func (s *Reader) Stream(request mcbp.StreamRequest) iter.Seq2[mcbp.Frame, error]
 func (s *Reader) Idle() bool { return !s.busy }
 
 func (s *Reader) write(frames []byte) error {
-	if err := s.conn.SetWriteDeadline(time.Now().Add(silence)); err != nil {
+	if err := s.conn.SetWriteDeadline(time.Now().Add(silenceTimeout)); err != nil {
 		return err
 	}
 	_, err := s.conn.Write(frames)
@@ -147,7 +147,7 @@ func (s *Reader) next(deadline time.Time) (mcbp.Frame, error) {
 
 // read returns the next frame, which is valid until the next call.
 func (s *Reader) read(deadline time.Time) (mcbp.Frame, error) {
-	if silent := time.Now().Add(silence); silent.Before(deadline) {
+	if silent := time.Now().Add(silenceTimeout); silent.Before(deadline) {
 		deadline = silent
 	}
 	if err := s.conn.SetReadDeadline(deadline); err != nil {
@@ -166,7 +166,7 @@ func ReadFrame(in io.Reader, buffer []byte) (mcbp.Frame, error) {
 	if _, err := io.ReadFull(in, f); err != nil {
 		return nil, err
 	}
-	n, err := mcbp.FrameLen(f, longest)
+	n, err := mcbp.FrameLen(f, maxFrameBody)
 	if err != nil {
 		return nil, err
 	}

@@ -46,8 +46,8 @@ type direct struct {
 // Format prints only the node, whatever the verb, so that the password is never printed.
 func (d direct) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "access to %v", d.endpoint) }
 
-// open reports whether the engine has no authentication. That is the case if we need no credentials ourselves.
-func (d direct) open() bool { return d.endpoint.Credentials.User == "" && !d.certificate }
+// unauthenticated reports whether the engine has no authentication. That is the case if we need no credentials ourselves.
+func (d direct) unauthenticated() bool { return d.endpoint.Credentials.User == "" && !d.certificate }
 
 // as connects with a client's login instead of our own. It also omits our certificate, so that the engine checks the password.
 func (d direct) as(ctx context.Context, user kv.Credentials, bucket string) (*kv.Client, error) {
@@ -71,7 +71,7 @@ func (d direct) as(ctx context.Context, user kv.Credentials, bucket string) (*kv
 }
 
 func (d direct) Login(ctx context.Context, user kv.Credentials, bucket string) error {
-	if d.open() {
+	if d.unauthenticated() {
 		return nil
 	}
 	if user.User == "" {
@@ -99,7 +99,7 @@ func (d direct) Login(ctx context.Context, user kv.Credentials, bucket string) e
 
 // MayChange tests the permission by setting the engine's current manifest again as this user.
 func (d direct) MayChange(ctx context.Context, user kv.Credentials, bucket string) error {
-	if d.open() {
+	if d.unauthenticated() {
 		return nil
 	}
 	client, err := d.as(ctx, user, bucket)
@@ -135,9 +135,9 @@ func (d direct) Documents(ctx context.Context, of Copy) (iter.Seq2[verify.Docume
 }
 
 // Through returns access to a node's engine through its agent.
-func Through(call Caller, node string) Access { return through{call, node} }
+func Through(call Caller, node string) Access { return viaAgent{call, node} }
 
-type through struct {
+type viaAgent struct {
 	call Caller
 	node string
 }
@@ -152,16 +152,16 @@ type login struct {
 func (l login) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "login of %q", l.User) }
 
 // Limit is the timeout for the engine.
-func (login) Limit() time.Duration { return loginTime }
+func (login) Limit() time.Duration { return loginTimeout }
 
-// loginTime is the agent's timeout for checking a login with its engine.
-const loginTime = 10 * time.Second
+// loginTimeout is the agent's timeout for checking a login with its engine.
+const loginTimeout = 10 * time.Second
 
-func (t through) Login(ctx context.Context, user kv.Credentials, bucket string) error {
+func (t viaAgent) Login(ctx context.Context, user kv.Credentials, bucket string) error {
 	return t.call(ctx, t.node, "login", bucket, login{user.User, user.Password}, nil)
 }
 
-func (t through) MayChange(ctx context.Context, user kv.Credentials, bucket string) error {
+func (t viaAgent) MayChange(ctx context.Context, user kv.Credentials, bucket string) error {
 	return t.call(ctx, t.node, "may_change", bucket, login{user.User, user.Password}, nil)
 }
 

@@ -46,12 +46,12 @@ func TestACompactionOnlyTimesOutWithoutProgress(t *testing.T) {
 		"it progresses to the end":    {progress: 5 * time.Hour, takes: 5 * time.Hour},
 		"it hangs at once":            {takes: 29 * time.Minute, want: context.DeadlineExceeded},
 		"it hangs after two hours":    {progress: 2 * time.Hour, takes: 2*time.Hour + 29*time.Minute, want: context.DeadlineExceeded},
-		"the manager sets a deadline": {progress: 5 * time.Hour, limit: 40 * time.Minute, takes: 40*time.Minute - answerTime, want: context.DeadlineExceeded},
+		"the manager sets a deadline": {progress: 5 * time.Hour, limit: 40 * time.Minute, takes: 40*time.Minute - answerMargin, want: context.DeadlineExceeded},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				began := time.Now()
-				b := &beside{engine: New(Options{Dial: func(string, string) (engineconn.KV, error) {
+				b := &agent{engine: New(Options{Dial: func(string, string) (engineconn.KV, error) {
 					return slowCompaction{progressEnds: began.Add(c.progress)}, nil
 				}})}
 				defer func() { require.NoError(t, b.engine.Close()) }()

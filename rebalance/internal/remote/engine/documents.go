@@ -55,7 +55,7 @@ func (e *Engine) documents(ctx context.Context, bucket string, q Question) (any,
 		if err != nil {
 			return nil, err
 		}
-		more, err := r.turn()
+		more, err := r.nextPage()
 		if err != nil || !more {
 			r.end()
 			return r.last, err
@@ -76,7 +76,7 @@ func (e *Engine) documents(ctx context.Context, bucket string, q Question) (any,
 	if q.Page != r.number+1 {
 		return nil, errReader
 	}
-	more, err := r.turn()
+	more, err := r.nextPage()
 	if err != nil || !more {
 		e.readers.Drop(q.Connection)
 		return r.last, err
@@ -106,8 +106,8 @@ func (e *Engine) read(ctx context.Context, of Copy) (*reader, error) {
 	}}, nil
 }
 
-// turn reads the next page, and reports whether there may be more.
-func (r *reader) turn() (more bool, err error) {
+// nextPage reads the next page, and reports whether there may be more.
+func (r *reader) nextPage() (more bool, err error) {
 	r.number++
 	r.last = page{Documents: make([]document, 0, pageSize)}
 	for len(r.last.Documents) < pageSize {
@@ -122,7 +122,7 @@ func (r *reader) turn() (more bool, err error) {
 	return true, nil
 }
 
-func (t through) Documents(ctx context.Context, of Copy) (iter.Seq2[verify.Document, error], func(), error) {
+func (t viaAgent) Documents(ctx context.Context, of Copy) (iter.Seq2[verify.Document, error], func(), error) {
 	ask := func(q Question) (p page, err error) {
 		err = t.call(ctx, t.node, "documents", of.Bucket, q, &p)
 		return p, err

@@ -66,7 +66,7 @@ type Engine struct {
 	connections *enginecmd.Pool
 	watched     enginecmd.HandleTable[watched]
 	readers     enginecmd.HandleTable[*reader]
-	pulse       pulse
+	checker     healthChecker
 	// publishing is the lock that is held to compare the engine's map with a new one and replace it.
 	publishing enginecmd.KeyedLock
 
@@ -85,7 +85,7 @@ func New(o Options) *Engine {
 		readers:     enginecmd.HandleTable[*reader]{Limit: maxReaders, Discard: func(r *reader) { r.end() }},
 	}
 	e.life, e.end = context.WithCancel(context.Background())
-	e.pulse = pulse{life: e.life, patience: 2 * o.Frozen, connect: e.openPulse}
+	e.checker = healthChecker{life: e.life, timeout: 2 * o.Frozen, connect: e.openHealth}
 	return e
 }
 
@@ -98,7 +98,7 @@ func (e *Engine) Close() error {
 	e.connections.Close()
 	e.watched.Close()
 	e.readers.Close()
-	e.pulse.close()
+	e.checker.close()
 	return nil
 }
 
@@ -119,15 +119,19 @@ func (e *Engine) begin(ctx context.Context) (within context.Context, done func()
 	}, nil
 }
 
-// longest is the maximum duration of a request other than a compaction, even if the manager has set no timeout.
-const longest = time.Hour
+// maxTimeout is the maximum duration of a request other than a compaction, even if the manager has set no timeout.
+const maxTimeout = time.Hour
 
-// Do executes a command. An older map never replaces a newer one.
-func (e *Engine) Do(ctx context.Context, bucket string, runsAlone bool, do func(ctx context.Context, at enginecmd.Engine) error) error {
-	return e.connections.Do(ctx, bucket, runsAlone, func(ctx context.Context, at enginecmd.Engine) error {
+// Do executes a command and returns its answer. An older map never replaces a newer one.
+func (e *Engine) Do(
+	ctx context.Context, bucket string, runsAlone bool, do func(ctx context.Context, at enginecmd.Engine) (any, error),
+) (answer any, err error) {
+	err = e.connections.Do(ctx, bucket, runsAlone, func(ctx context.Context, at enginecmd.Engine) (err error) {
 		at.Publishing, at.Meter = &e.publishing, e.Meter
-		return do(ctx, at)
+		answer, err = do(ctx, at)
+		return err
 	})
+	return answer, err
 }
 
 // Handlers returns the handlers for all requests of this package, by name.
@@ -149,16 +153,12 @@ func (e *Engine) Handlers() map[string]Handler {
 		"list_at":    Handle(e, false, e.listAt),
 	}
 	for _, k := range enginecmd.Kinds {
-		run := func(ctx context.Context, bucket string, o order[json.RawMessage]) (answer any, err error) {
+		run := func(ctx context.Context, bucket string, o order[json.RawMessage]) (any, error) {
 			do, err := k.Read(o.Command)
 			if err != nil {
 				return nil, malformed(err)
 			}
-			err = e.Do(ctx, bucket, k.RunsAlone, func(ctx context.Context, at enginecmd.Engine) (err error) {
-				answer, err = do(ctx, at)
-				return err
-			})
-			return answer, err
+			return e.Do(ctx, bucket, k.Exclusive, do)
 		}
 		handler := Handle(e, k.Changes, run)
 		switch k.Name {
@@ -178,8 +178,8 @@ func Handle[Q interface{ Limit() time.Duration }](
 ) Handler {
 	return handleWithoutTimeout(e, changes, func(ctx context.Context, bucket string, q Q) (any, error) {
 		limit := q.Limit()
-		if limit <= 0 || limit > longest {
-			limit = longest
+		if limit <= 0 || limit > maxTimeout {
+			limit = maxTimeout
 		}
 		ctx, cancel := context.WithTimeout(ctx, limit)
 		defer cancel()

@@ -29,8 +29,8 @@ var codecs = errdata.Codecs{
 	Unknown: func(text string, _ []error) error { return errors.New(text) },
 }
 
-// beside is an engine with an agent's end of this package, and how a manager reaches it.
-type beside struct {
+// agent is an engine with an agent's end of this package, and how a manager reaches it.
+type agent struct {
 	node   *kvnode.Node
 	engine *Engine
 	// away means that the agent does not answer.
@@ -42,13 +42,13 @@ type beside struct {
 var account = kv.Credentials{User: "agent", Password: "right"}
 
 // start starts an engine with one bucket of four vbuckets.
-func start(t *testing.T, o kvnode.Options) *beside {
+func start(t *testing.T, o kvnode.Options) *agent {
 	t.Helper()
 	o.Name, o.User, o.Password = "n1", account.User, account.Password
 	node, err := kvnode.Start(o)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, node.Close()) })
-	b := &beside{node: node, waiting: make(chan struct{})}
+	b := &agent{node: node, waiting: make(chan struct{})}
 	b.engine = New(Options{
 		Node: "n1", Endpoint: b.endpoint, Frozen: 10 * time.Second, Log: slog.New(slog.DiscardHandler),
 		At: func(addr string) kv.Endpoint {
@@ -63,12 +63,12 @@ func start(t *testing.T, o kvnode.Options) *beside {
 	return b
 }
 
-func (b *beside) endpoint() kv.Endpoint {
+func (b *agent) endpoint() kv.Endpoint {
 	return kv.Endpoint{Node: "n1", Addr: b.node.Addr(), Credentials: account}
 }
 
 // call carries a request to the agent and back, as plain data.
-func (b *beside) call(ctx context.Context, node, request, bucket string, args, answer any) error {
+func (b *agent) call(ctx context.Context, node, request, bucket string, args, answer any) error {
 	if b.away.Load() {
 		select {
 		case b.waiting <- struct{}{}:
@@ -107,7 +107,7 @@ func (b *beside) call(ctx context.Context, node, request, bucket string, args, a
 	return json.Unmarshal(text, answer)
 }
 
-func (b *beside) direct(t *testing.T, bucket string) engineconn.KV {
+func (b *agent) direct(t *testing.T, bucket string) engineconn.KV {
 	t.Helper()
 	server := engineconn.New(b.endpoint, bucket, nil)
 	t.Cleanup(func() { require.NoError(t, server.Close()) })
@@ -201,7 +201,7 @@ func TestAnOlderMapReplacesNoNewerOne(t *testing.T) {
 	require.NoError(t, enginecmd.Tell(ctx, send, 0, "n1", "", list), "the list of nodes has a revision of its own")
 }
 
-func (b *beside) line(t *testing.T) *Line {
+func (b *agent) line(t *testing.T) *Line {
 	t.Helper()
 	line := NewLine(b.call, "n1", "orders")
 	t.Cleanup(func() { require.NoError(t, line.Close()) })
@@ -241,9 +241,8 @@ func TestNobodyTakesClientsForAdmittedThatAnotherHasShutOut(t *testing.T) {
 	}
 	require.NoError(t, enginecmd.Tell(ctx, send, 0, "n1", "orders", enginecmd.Admit{}))
 	assert.True(t, admits())
-	err := b.engine.Do(ctx, "orders", false, func(ctx context.Context, _ enginecmd.Engine) error { // which keeps the connection that remembers it
-		_, err := enginecmd.Ask(ctx, send, 0, "n1", "orders", enginecmd.Shut{})
-		return err
+	_, err := b.engine.Do(ctx, "orders", false, func(ctx context.Context, _ enginecmd.Engine) (any, error) { // occupies the connection with the cached answer
+		return enginecmd.Ask(ctx, send, 0, "n1", "orders", enginecmd.Shut{})
 	})
 	require.NoError(t, err)
 	assert.False(t, admits())
@@ -264,7 +263,7 @@ func (refusing) Close() error { return nil }
 // A connection that could not be made waits before it tries again. So it must not be replaced by one that does not know.
 func TestAnEngineThatRefusesIsLeftInPeaceForAWhile(t *testing.T) {
 	dialled := 0
-	b := &beside{engine: New(Options{Frozen: time.Minute, Dial: func(string, string) (engineconn.KV, error) {
+	b := &agent{engine: New(Options{Frozen: time.Minute, Dial: func(string, string) (engineconn.KV, error) {
 		dialled++
 		return refusing{}, nil
 	}})}
@@ -302,7 +301,7 @@ func TestTheAgentGivesUpBeforeTheManager(t *testing.T) {
 	})
 	require.NoError(t, enginecmd.Tell(t.Context(), send, time.Minute, "n1", "orders", enginecmd.SetQuota{Bytes: 1}))
 	assert.Positive(t, asked.Limit())
-	assert.Less(t, asked.Limit(), time.Minute-answerTime+time.Second)
+	assert.Less(t, asked.Limit(), time.Minute-answerMargin+time.Second)
 	require.NoError(t, enginecmd.Tell(t.Context(), send, 0, "n1", "orders", enginecmd.SetQuota{Bytes: 1}))
 	assert.Zero(t, asked.Limit())
 }

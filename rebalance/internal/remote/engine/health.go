@@ -19,13 +19,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 )
 
-// pulse is the connection for health checks of the engine, shared by all managers. While the engine is frozen, the attempt to connect stays
+// healthChecker is the connection for health checks of the engine, shared by all managers. While the engine is frozen, the attempt to connect stays
 // open, so that the engine counts as up as soon as it responds.
-type pulse struct {
+type healthChecker struct {
 	life    context.Context //nolint:containedctx // of all attempts
 	connect func(ctx context.Context) (health.Connection, error)
-	// patience is the timeout of the first request.
-	patience time.Duration
+	// timeout is the timeout of the first request.
+	timeout time.Duration
 
 	mu      sync.Mutex
 	current *attempt
@@ -39,8 +39,8 @@ type attempt struct {
 	engine  health.Connection
 	version string
 	err     error
-	// look is held while the buckets are being checked, which only one request can do at a time.
-	look chan struct{}
+	// bucketLock is held while the buckets are being checked, which only one request can do at a time.
+	bucketLock chan struct{}
 }
 
 // state is the engine's answer. Waiting means that there is none yet, and the manager should ask again.
@@ -51,14 +51,14 @@ type state struct {
 }
 
 // attempt returns the live connection, or the attempt to get one.
-func (p *pulse) attempt() *attempt {
+func (p *healthChecker) attempt() *attempt {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	last := p.current
-	if last != nil && !last.over() {
+	if last != nil && !last.ended() {
 		return last
 	}
-	a := &attempt{number: 1, done: make(chan struct{}), look: make(chan struct{}, 1)}
+	a := &attempt{number: 1, done: make(chan struct{}), bucketLock: make(chan struct{}, 1)}
 	if last != nil {
 		a.number += last.number
 	}
@@ -69,7 +69,7 @@ func (p *pulse) attempt() *attempt {
 		if a.engine, a.err = p.connect(p.life); a.err != nil {
 			return
 		}
-		ctx, cancel := context.WithTimeout(p.life, p.patience)
+		ctx, cancel := context.WithTimeout(p.life, p.timeout)
 		defer cancel()
 		if a.version, a.err = a.engine.Version(ctx); a.err != nil {
 			_ = a.engine.Close()
@@ -85,8 +85,8 @@ func (a *attempt) close() {
 	}
 }
 
-// over reports whether the attempt has failed, or its connection has ended.
-func (a *attempt) over() bool {
+// ended reports whether the attempt has failed, or its connection has ended.
+func (a *attempt) ended() bool {
 	select {
 	case <-a.done:
 	default:
@@ -104,16 +104,16 @@ func (a *attempt) over() bool {
 }
 
 // connection returns the connection with a number, nil if it has ended.
-func (p *pulse) connection(number uint64) *attempt {
+func (p *healthChecker) connection(number uint64) *attempt {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if a := p.current; a != nil && a.number == number && !a.over() {
+	if a := p.current; a != nil && a.number == number && !a.ended() {
 		return a
 	}
 	return nil
 }
 
-func (p *pulse) close() {
+func (p *healthChecker) close() {
 	p.work.Wait()
 	p.current.close()
 }
@@ -124,8 +124,8 @@ const (
 	handshakeInterval  = 100 * time.Millisecond
 )
 
-// openPulse opens the connection for health checks, and waits until clients can connect too.
-func (e *Engine) openPulse(ctx context.Context) (health.Connection, error) {
+// openHealth opens the connection for health checks, and waits until clients can connect too.
+func (e *Engine) openHealth(ctx context.Context) (health.Connection, error) {
 	engine, err := health.Connector(func(string) (kv.Endpoint, bool) { return e.Endpoint(), true }, e.Frozen, e.IdleSince)(ctx, e.Node)
 	if err != nil || e.LocalTLS == "" {
 		return engine, err
@@ -140,7 +140,7 @@ func (e *Engine) openPulse(ctx context.Context) (health.Connection, error) {
 		case <-time.After(handshakeInterval):
 		case <-engine.Done(): // only a new attempt shows the cause
 			_ = engine.Close()
-			return e.openPulse(ctx)
+			return e.openHealth(ctx)
 		case <-waiting.Done():
 			_ = engine.Close()
 			return nil, &health.Trouble{Problem: cluster.NodeTLS, Reason: fmt.Sprintf("its engine runs, but accepts no TLS on %s; see the log of its agent", e.LocalTLS)}
@@ -166,7 +166,7 @@ func (e *Engine) handshake(ctx context.Context) error {
 var errBroken = &health.Trouble{Problem: cluster.NodeOther, Reason: "the connection between agent and engine has broken"}
 
 func (e *Engine) healthConnect(ctx context.Context, _ string, _ Question) (any, error) {
-	a := e.pulse.attempt() //nolint:contextcheck // it goes on for whoever asks next
+	a := e.checker.attempt() //nolint:contextcheck // it goes on for whoever asks next
 	select {
 	case <-a.done:
 	case <-ctx.Done():
@@ -191,7 +191,7 @@ func (e *Engine) healthConnect(ctx context.Context, _ string, _ Question) (any, 
 }
 
 func (e *Engine) healthNoop(ctx context.Context, _ string, q Question) (any, error) {
-	a := e.pulse.connection(q.Connection)
+	a := e.checker.connection(q.Connection)
 	if a == nil {
 		return nil, errBroken
 	}
@@ -205,7 +205,7 @@ func (e *Engine) healthNoop(ctx context.Context, _ string, q Question) (any, err
 
 // healthLost waits until a connection has ended.
 func (e *Engine) healthLost(ctx context.Context, _ string, q Question) (any, error) {
-	a := e.pulse.connection(q.Connection)
+	a := e.checker.connection(q.Connection)
 	if a == nil {
 		return state{}, nil
 	}
@@ -218,15 +218,12 @@ func (e *Engine) healthLost(ctx context.Context, _ string, q Question) (any, err
 }
 
 func (e *Engine) healthUnready(ctx context.Context, _ string, q Question) (any, error) {
-	return e.look(ctx, q, func(engine health.Connection) (any, error) { return engine.Unready(ctx, q.Buckets) })
+	return checkBuckets(ctx, e, q, health.Connection.Unready)
 }
 
 func (e *Engine) healthUsage(ctx context.Context, _ string, q Question) (any, error) {
-	var all map[string]health.Usage
-	if _, err := e.look(ctx, q, func(engine health.Connection) (_ any, err error) {
-		all, err = engine.Usage(ctx, q.Buckets)
-		return all, err
-	}); err != nil {
+	all, err := checkBuckets(ctx, e, q, health.Connection.Usage)
+	if err != nil {
 		return nil, err
 	}
 	for bucket, usage := range all { // measured after the bucket check, which a hanging disk must not block
@@ -244,17 +241,18 @@ func (e *Engine) healthMachine(ctx context.Context, _ string, _ Question) (any, 
 	return report, nil
 }
 
-func (e *Engine) look(ctx context.Context, q Question, at func(health.Connection) (any, error)) (any, error) {
-	a := e.pulse.connection(q.Connection)
+// checkBuckets calls check on the connection that q names, once no other request uses it for its buckets.
+func checkBuckets[T any](ctx context.Context, e *Engine, q Question, check func(health.Connection, context.Context, []string) (T, error)) (none T, _ error) {
+	a := e.checker.connection(q.Connection)
 	if a == nil {
-		return nil, errBroken
+		return none, errBroken
 	}
 	select {
-	case a.look <- struct{}{}:
-		defer func() { <-a.look }()
-		return at(a.engine)
+	case a.bucketLock <- struct{}{}:
+		defer func() { <-a.bucketLock }()
+		return check(a.engine, ctx, q.Buckets)
 	case <-ctx.Done():
-		return nil, context.Cause(ctx)
+		return none, context.Cause(ctx)
 	}
 }
 
@@ -262,7 +260,7 @@ func (e *Engine) look(ctx context.Context, q Question, at func(health.Connection
 // is cluster.NodeNoAgent.
 func Health(call Caller, frozen time.Duration) func(ctx context.Context, node string) (health.Connection, error) {
 	return func(ctx context.Context, node string) (health.Connection, error) { //nolint:contextcheck // the connection outlives the call
-		c := &listener{call: call, node: node, patience: frozen / 4, done: make(chan struct{})}
+		c := &remoteHealth{call: call, node: node, timeout: frozen / 4, done: make(chan struct{})}
 		err := c.connect(ctx)
 		if broken := new(health.Trouble); errors.As(err, &broken) && *broken == *errBroken { // only a new attempt shows the cause
 			err = c.connect(ctx)
@@ -274,27 +272,27 @@ func Health(call Caller, frozen time.Duration) func(ctx context.Context, node st
 		listening, c.end = context.WithCancel(context.Background())
 		go func() {
 			defer close(c.done)
-			c.listen(listening)
+			c.awaitLoss(listening)
 		}()
 		return c, nil
 	}
 }
 
-// listener implements [health.Connection] with requests to a node's agent.
-type listener struct {
-	call     Caller
-	node     string
-	patience time.Duration
-	number   uint64
-	version  string
-	done     chan struct{}
-	end      context.CancelFunc
+// remoteHealth implements [health.Connection] with requests to a node's agent.
+type remoteHealth struct {
+	call    Caller
+	node    string
+	timeout time.Duration
+	number  uint64
+	version string
+	done    chan struct{}
+	end     context.CancelFunc
 	// oldAgent means that the agent can't report on its machine.
 	oldAgent atomic.Bool
 }
 
 // connect waits until the engine has answered. The agent may offer a connection that it opened before the engine froze, which proves nothing.
-func (c *listener) connect(ctx context.Context) error {
+func (c *remoteHealth) connect(ctx context.Context) error {
 	is, err := c.ask(ctx, "health_connect")
 	if err != nil {
 		return err
@@ -304,7 +302,7 @@ func (c *listener) connect(ctx context.Context) error {
 }
 
 // ask repeats a request until the engine has answered. The agent must answer within the timeout, even if the engine does not.
-func (c *listener) ask(ctx context.Context, name string) (is state, err error) {
+func (c *remoteHealth) ask(ctx context.Context, name string) (is state, err error) {
 	for ctx.Err() == nil {
 		is, err = c.once(ctx, name)
 		if !is.Waiting || err != nil {
@@ -314,55 +312,53 @@ func (c *listener) ask(ctx context.Context, name string) (is state, err error) {
 	return is, context.Cause(ctx)
 }
 
-func (c *listener) once(ctx context.Context, name string) (is state, err error) {
-	asking, cancel := context.WithTimeout(ctx, c.patience)
+func (c *remoteHealth) once(ctx context.Context, name string) (is state, err error) {
+	asking, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	err = c.call(asking, c.node, name, "", Question{LimitMS: (c.patience * 3 / 4).Milliseconds(), Connection: c.number}, &is)
-	var trouble *health.Trouble
-	var network net.Error
+	err = c.call(asking, c.node, name, "", Question{LimitMS: (c.timeout * 3 / 4).Milliseconds(), Connection: c.number}, &is)
 	switch {
-	case err == nil, errors.As(err, &trouble):
+	case err == nil, errors.As(err, new(*health.Trouble)):
 		return is, err
 	case ctx.Err() != nil:
 		return is, context.Cause(ctx)
-	case errors.As(err, &network): // the state of the connection to the agent has the details
+	case errors.As(err, new(net.Error)): // the state of the connection to the agent has the details
 		return is, &health.Trouble{Problem: cluster.NodeNoAgent, Reason: "its agent does not answer"}
 	}
 	return is, &health.Trouble{Problem: cluster.NodeNoAgent, Reason: err.Error()}
 }
 
-// listen blocks until the connection between agent and engine ends, or the agent can no longer report on it.
-func (c *listener) listen(ctx context.Context) {
+// awaitLoss blocks until the connection between agent and engine ends, or the agent can no longer report on it.
+func (c *remoteHealth) awaitLoss(ctx context.Context) {
 	for is := (state{Waiting: true}); is.Waiting && ctx.Err() == nil; {
 		is = state{}
-		q := Question{LimitMS: listenTime.Milliseconds(), Connection: c.number}
+		q := Question{LimitMS: longPoll.Milliseconds(), Connection: c.number}
 		if err := c.call(ctx, c.node, "health_lost", "", q, &is); err != nil {
 			return
 		}
 	}
 }
 
-// listenTime is how long a request waits at the agent for the end of a connection before it is repeated.
-const listenTime = 5 * time.Minute
+// longPoll is how long a request waits at the agent for the end of a connection before it is repeated.
+const longPoll = 5 * time.Minute
 
-func (c *listener) Noop(ctx context.Context) error {
+func (c *remoteHealth) Noop(ctx context.Context) error {
 	_, err := c.ask(ctx, "health_noop")
 	return err
 }
 
-func (c *listener) Version(context.Context) (string, error) { return c.version, nil }
+func (c *remoteHealth) Version(context.Context) (string, error) { return c.version, nil }
 
-func (c *listener) Unready(ctx context.Context, buckets []string) (loading map[string]bool, err error) {
+func (c *remoteHealth) Unready(ctx context.Context, buckets []string) (loading map[string]bool, err error) {
 	err = c.call(ctx, c.node, "health_unready", "", Question{Connection: c.number, Buckets: buckets}, &loading)
 	return loading, err
 }
 
-func (c *listener) Usage(ctx context.Context, buckets []string) (usage map[string]health.Usage, err error) {
+func (c *remoteHealth) Usage(ctx context.Context, buckets []string) (usage map[string]health.Usage, err error) {
 	err = c.call(ctx, c.node, "health_usage", "", Question{Connection: c.number, Buckets: buckets}, &usage)
 	return usage, err
 }
 
-func (c *listener) Machine(ctx context.Context) (report *hoststat.Report, err error) {
+func (c *remoteHealth) Machine(ctx context.Context) (report *hoststat.Report, err error) {
 	if c.oldAgent.Load() {
 		return nil, nil //nolint:nilnil // no report
 	}
@@ -371,9 +367,9 @@ func (c *listener) Machine(ctx context.Context) (report *hoststat.Report, err er
 	return report, err
 }
 
-func (c *listener) Done() <-chan struct{} { return c.done }
+func (c *remoteHealth) Done() <-chan struct{} { return c.done }
 
-func (c *listener) Close() error {
+func (c *remoteHealth) Close() error {
 	c.end()
 	<-c.done
 	return nil

@@ -68,8 +68,8 @@ func (f *frozen) Close() error                                { return nil }
 func TestAFrozenEngineIsNoMissingAgent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		engine := &frozen{awake: make(chan struct{}), done: make(chan struct{})}
-		b := &beside{engine: New(Options{Frozen: time.Minute})}
-		b.engine.pulse.connect = func(context.Context) (health.Connection, error) { return engine, nil }
+		b := &agent{engine: New(Options{Frozen: time.Minute})}
+		b.engine.checker.connect = func(context.Context) (health.Connection, error) { return engine, nil }
 		defer func() { require.NoError(t, b.engine.Close()) }()
 		connect := Health(b.call, 4*time.Second)
 		began := time.Now()

@@ -3,9 +3,9 @@ package engine
 import (
 	"context"
 	"sync"
-	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 )
 
 // Line is a [enginecmd.Line] through a node's agent. Its methods may be called from any goroutine.
@@ -58,7 +58,7 @@ func (l *Line) Connected(ctx context.Context) (lost <-chan struct{}, err error) 
 	l.work.Go(func() {
 		defer close(ended)
 		for lost := false; !lost && l.life.Err() == nil; {
-			q := Question{Connection: id, LimitMS: listenTime.Milliseconds()}
+			q := Question{Connection: id, LimitMS: longPoll.Milliseconds()}
 			if err := l.call(l.life, l.node, "disconnected", l.bucket, q, &lost); err != nil {
 				return
 			}
@@ -76,16 +76,35 @@ func (l *Line) Close() error {
 	return nil
 }
 
-// LimitOf returns the agent's timeout for a request in milliseconds. It is a little shorter than the caller's, so that the agent's error
-// arrives in time.
-func LimitOf(ctx context.Context) int64 {
-	at, limited := ctx.Deadline()
-	if !limited {
-		return 0
-	}
-	left := time.Until(at)
-	return max(1, (left - min(left/10, answerTime)).Milliseconds())
+// maxWatched is the maximum number of connections that only serve to notice when they break.
+const maxWatched = 1024
+
+// watched is a connection that only serves to notice when it breaks.
+type watched struct {
+	engineconn.KV
+	lost <-chan struct{}
 }
 
-// answerTime is the maximum time reserved for the agent's answer to reach the manager.
-const answerTime = 500 * time.Millisecond
+// connect opens a new connection, and returns its ID for [Engine.disconnected].
+func (e *Engine) connect(ctx context.Context, bucket string, _ Question) (any, error) {
+	is, lost, err := e.connections.Connect(ctx, bucket)
+	if err != nil {
+		return nil, err
+	}
+	return e.watched.Put(watched{is, lost})
+}
+
+// disconnected returns true when a connection has broken, and false if the manager should ask again.
+func (e *Engine) disconnected(ctx context.Context, _ string, q Question) (any, error) {
+	w, done, found := e.watched.Use(q.Connection)
+	if !found {
+		return true, nil
+	}
+	defer done()
+	select {
+	case <-w.lost:
+		return true, nil
+	case <-ctx.Done():
+		return false, nil
+	}
+}

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
-	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 )
 
 // order is a command in a request to an agent, encoded or not.
@@ -39,13 +38,9 @@ func (o publishOrder) Detach() (rest any, config []byte) {
 
 // publish returns the handler of a [publishOrder] whose map was attached.
 func (e *Engine) publish(config []byte) Handler {
-	return Handle(e, true, func(ctx context.Context, bucket string, o order[enginecmd.Publish]) (answer any, err error) {
+	return Handle(e, true, func(ctx context.Context, bucket string, o order[enginecmd.Publish]) (any, error) {
 		o.Command.Config = config
-		err = e.Do(ctx, bucket, false, func(ctx context.Context, at enginecmd.Engine) (err error) {
-			answer, err = o.Command.Do(ctx, at)
-			return err
-		})
-		return answer, err
+		return e.Do(ctx, bucket, false, func(ctx context.Context, at enginecmd.Engine) (any, error) { return o.Command.Do(ctx, at) })
 	})
 }
 
@@ -67,35 +62,16 @@ type Question struct {
 // Limit is how long the engine may take.
 func (q Question) Limit() time.Duration { return time.Duration(q.LimitMS) * time.Millisecond }
 
-// maxWatched is the maximum number of connections that only serve to notice when they break.
-const maxWatched = 1024
-
-// watched is a connection that only serves to notice when it breaks.
-type watched struct {
-	engineconn.KV
-	lost <-chan struct{}
+// LimitOf returns the agent's timeout for a request in milliseconds. It is a little shorter than the caller's, so that the agent's error
+// arrives in time.
+func LimitOf(ctx context.Context) int64 {
+	at, limited := ctx.Deadline()
+	if !limited {
+		return 0
+	}
+	left := time.Until(at)
+	return max(1, (left - min(left/10, answerMargin)).Milliseconds())
 }
 
-// connect opens a new connection, and returns its ID for [Engine.disconnected].
-func (e *Engine) connect(ctx context.Context, bucket string, _ Question) (any, error) {
-	is, lost, err := e.connections.Connect(ctx, bucket)
-	if err != nil {
-		return nil, err
-	}
-	return e.watched.Put(watched{is, lost})
-}
-
-// disconnected returns true when a connection has broken, and false if the manager should ask again.
-func (e *Engine) disconnected(ctx context.Context, _ string, q Question) (any, error) {
-	w, done, found := e.watched.Use(q.Connection)
-	if !found {
-		return true, nil
-	}
-	defer done()
-	select {
-	case <-w.lost:
-		return true, nil
-	case <-ctx.Done():
-		return false, nil
-	}
-}
+// answerMargin is the maximum time reserved for the agent's answer to reach the manager.
+const answerMargin = 500 * time.Millisecond

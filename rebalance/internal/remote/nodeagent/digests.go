@@ -14,8 +14,8 @@ import (
 
 // This file avoids encoding and sending a value that the manager already has.
 
-// large is the minimum size of values that get a digest. Packed copies always have one.
-const large = 4 << 10
+// minDigested is the minimum size of values that get a digest. Packed copies always have one.
+const minDigested = 4 << 10
 
 func digest(value []byte) string {
 	hash := sha256.Sum256(value)
@@ -25,7 +25,7 @@ func digest(value []byte) string {
 // shorten removes a value that the manager already has, or that is larger than it accepts.
 func shorten(answer *wire.Answer, r *wire.Request) {
 	tooLarge := r.MaxValue > 0 && len(answer.Value) > r.MaxValue
-	if answer.Digest == "" && (tooLarge || len(answer.Value) >= large) {
+	if answer.Digest == "" && (tooLarge || len(answer.Value) >= minDigested) {
 		answer.Digest = digest(answer.Value)
 	}
 	if answer.Unchanged = r.Known != "" && answer.Digest == r.Known; answer.Unchanged || tooLarge {

@@ -15,15 +15,15 @@ import (
 
 func TestALargeValueIsLeftOutIfItIsKnown(t *testing.T) {
 	answer := func(size int) *wire.Answer { return &wire.Answer{Value: make(json.RawMessage, size)} }
-	first, again, other, small := answer(large), answer(large), answer(large+1), answer(large-1)
+	first, again, other, small := answer(minDigested), answer(minDigested), answer(minDigested+1), answer(minDigested-1)
 	shorten(first, &wire.Request{})
 	shorten(again, &wire.Request{Known: first.Digest})
 	shorten(other, &wire.Request{Known: first.Digest})
 	shorten(small, &wire.Request{})
-	assert.Len(t, first.Value, large)
+	assert.Len(t, first.Value, minDigested)
 	assert.Equal(t, &wire.Answer{Digest: first.Digest, Unchanged: true}, again)
-	assert.Len(t, other.Value, large+1)
-	assert.Equal(t, answer(large-1), small)
+	assert.Len(t, other.Value, minDigested+1)
+	assert.Equal(t, answer(minDigested-1), small)
 }
 
 func TestAValueThatIsTooLargeIsLeftOut(t *testing.T) {

@@ -3,7 +3,6 @@ package nodeagent
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"io"
 	"io/fs"
@@ -19,11 +18,7 @@ import (
 const maxLog = 2 << 20
 
 // engineLog answers a [wire.LogRequest].
-func (h *Host) engineLog(_ context.Context, _ string, args json.RawMessage) (any, error) {
-	var asked wire.Log
-	if err := unmarshal(args, &asked); err != nil {
-		return nil, err
-	}
+func (h *Host) engineLog(_ context.Context, _ string, asked wire.Log) (any, error) {
 	if h.EngineFolder == "" {
 		return wire.LogTail{Absent: "the agent's configuration has no daemon section"}, nil
 	}

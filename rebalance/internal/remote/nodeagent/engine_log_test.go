@@ -1,7 +1,6 @@
 package nodeagent
 
 import (
-	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -34,7 +33,7 @@ func TestUserDataIsHidden(t *testing.T) {
 func TestTheEnginesLogIsReadFromItsEnd(t *testing.T) {
 	h := &Host{}
 	ask := func(size int) wire.LogTail {
-		answer, err := h.engineLog(t.Context(), "", fmt.Appendf(nil, `{"bytes":%d}`, size))
+		answer, err := h.engineLog(t.Context(), "", wire.Log{Bytes: size})
 		require.NoError(t, err)
 		require.IsType(t, wire.LogTail{}, answer)
 		tail, _ := answer.(wire.LogTail)

@@ -104,9 +104,9 @@ func TestManyEventsDoNotWaitForAnAnswer(t *testing.T) {
 		m.leads(3)
 		e := m.openExchange()
 		defer e.orders.Close()
-		for vb := range uint16(newsAtOnce) {
+		for vb := range uint16(eventsAtOnce) {
 			s.server.StateSet("orders", "n1", workercmd.CopyState{VB: vb})
 		}
-		assert.Equal(t, newsAtOnce, strings.Count(fmt.Sprint(e.written()), "state_set"))
+		assert.Equal(t, eventsAtOnce, strings.Count(fmt.Sprint(e.written()), "state_set"))
 	})
 }

@@ -7,7 +7,6 @@ package nodeagent
 import (
 	"context"
 	"crypto/tls"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -90,7 +89,7 @@ type Host struct {
 	serving  sync.WaitGroup
 	metrics  []prometheus.Collector
 	// These are the steps that a second Close skips.
-	stopping, unmeasure sync.Once
+	stopping, unregister sync.Once
 }
 
 // Open starts an agent. It does not wait for a manager or the engine.
@@ -99,7 +98,7 @@ func Open(ctx context.Context, o Options) (*Host, error) {
 		Options: o, system: actors.NewSystem(actors.Options{Logger: o.Log, ActorSystem: o.ActorSystem, NamePrefix: "shearpin-agent/" + o.Node + "/"}),
 		replicationEvents: actors.NewBus[dcp.Event](), supervisorEvents: actors.NewBus[supervisor.Event](),
 		nodes: &nodes{own: o.Node, engine: o.Own, endpoint: o.Endpoint}, connections: &engineconn.Connections{AfterAdmission: o.AfterAdmission},
-		users: &users{apply: o.SetUsers, turn: make(chan struct{}, 1)}, reportedStopping: make(chan struct{}),
+		users: &users{apply: o.SetUsers, lock: make(chan struct{}, 1)}, reportedStopping: make(chan struct{}),
 	}
 	h.replicationEvents.Hear(func(e dcp.Event) { actors.Publish(h.system, e) })
 	h.dial = h.connections.Dial(func(node string) (func() kv.Endpoint, bool) {
@@ -134,7 +133,7 @@ func (h *Host) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := h.measure(ctx); err != nil {
+	if err := h.registerMetrics(ctx); err != nil {
 		return err
 	}
 	var failed *supervisor.StartError
@@ -169,7 +168,7 @@ func (h *Host) tree() supervisor.Spec {
 }
 
 func (h *Host) replicate(bucket, node string, s bucketworker.Settings) (child supervisor.ChildSpec, manager bucketworker.Replications, err error) {
-	own := &ownLoad{nodes: h.nodes, led: h.led}
+	own := &loadGuard{nodes: h.nodes, hasLeader: h.hasLeader}
 	child, err = dcp.Child("replications", dcp.Options{
 		Bucket: bucket, Consumer: node, Endpoints: own.find, Limits: s.Limits.Replication, Connections: s.Connections, Log: h.Log,
 		Events: h.replicationEvents, SupervisorEvents: h.supervisorEvents, Metrics: h.Metrics, RequireTraffic: true,
@@ -177,20 +176,10 @@ func (h *Host) replicate(bucket, node string, s bucketworker.Settings) (child su
 	return child, manager, err
 }
 
-// led reports whether the agent obeys a manager now.
-func (h *Host) led() bool {
+// hasLeader reports whether the agent obeys a manager now.
+func (h *Host) hasLeader() bool {
 	now := h.server.Load()
-	return now != nil && now.Led()
-}
-
-// demote answers a [wire.DemoteRequest].
-func (h *Host) demote(ctx context.Context, bucket string, args json.RawMessage) (any, error) {
-	var order wire.Demote
-	if err := json.Unmarshal(args, &order); err != nil {
-		return nil, err
-	}
-	done, err := h.pool.Demote(ctx, bucket, h.Node, order.VBuckets, order.Wait)
-	return wire.Demoted(done), err
+	return now != nil && now.HasLeader()
 }
 
 // addProblems adds the agent's own problems to a report. It also triggers lookups of all node names, so that their addresses are known when a failover
@@ -206,17 +195,6 @@ func (h *Host) addProblems(ctx context.Context, report *hoststat.Report) {
 	}
 }
 
-// treeLimit is how long supervisors have to answer. The manager waits longer, so that it learns which of them hangs.
-const treeLimit = time.Second
-
-// describe answers a [wire.TreeRequest].
-func (h *Host) describe(ctx context.Context, _ string, _ json.RawMessage) (any, error) {
-	ctx, cancel := context.WithTimeout(ctx, treeLimit)
-	defer cancel()
-	root, err := supervisor.Tree(ctx, h.root)
-	return wire.EncodeTree(root, h.Errors), err
-}
-
 // ServeHTTP handles managers' requests.
 func (h *Host) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if now := h.server.Load(); now != nil {
@@ -226,8 +204,8 @@ func (h *Host) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	http.Error(w, "the agent is starting or shutting down", http.StatusServiceUnavailable)
 }
 
-// measure registers the metrics.
-func (h *Host) measure(ctx context.Context) error {
+// registerMetrics registers the metrics.
+func (h *Host) registerMetrics(ctx context.Context) error {
 	if h.Metrics == nil {
 		return nil
 	}
@@ -260,7 +238,7 @@ func (h *Host) Close(ctx context.Context) error {
 	} else if h.listener != nil {
 		_ = h.listener.Close()
 	}
-	h.unmeasure.Do(func() { // later, the metrics' names may belong to the next agent
+	h.unregister.Do(func() { // later, the metrics' names may belong to the next agent
 		for _, collector := range h.metrics {
 			h.Metrics.Unregister(collector)
 		}
@@ -299,8 +277,8 @@ func (s *serving) Init(c *actors.Context) error {
 		IdleSince: h.pool.IdleSince,
 	})
 	requests := map[string]engine.Handler{
-		wire.DemoteRequest: {Changes: true, Do: h.demote}, wire.TreeRequest: {Do: h.describe}, wire.ProbeRequest: {Do: h.probe},
-		wire.UsersRequest: change(h.users.set), wire.LogRequest: {Do: h.engineLog}, wire.SaveRequest: {Do: h.save},
+		wire.DemoteRequest: {Changes: true, Do: h.demote}, wire.TreeRequest: {Do: h.describe}, wire.ProbeRequest: query(h.probe),
+		wire.UsersRequest: change(h.users.set), wire.LogRequest: query(h.engineLog), wire.SaveRequest: query(h.save),
 	}
 	maps.Copy(requests, s.engine.Handlers())
 	maps.Copy(requests, released.Requests(s.engine))
@@ -323,7 +301,7 @@ func (s *serving) Init(c *actors.Context) error {
 		context.AfterFunc(c.Ctx(), func() { system.ProcessRegistry.Remove(marker) })
 	}
 	h.server.Store(s.server)
-	c.SendAfter(reminderPause, remind{})
+	c.SendAfter(reminderInterval, remind{})
 	return nil
 }
 
@@ -335,8 +313,8 @@ func (s *serving) Terminate(*actors.Context, error) {
 	_ = errors.Join(s.server.Close(), s.engine.Close()) // the next server reports what is wrong
 }
 
-// reminderPause is the time between two log messages about a missing manager.
-const reminderPause = time.Minute
+// reminderInterval is the time between two log messages about a missing manager.
+const reminderInterval = time.Minute
 
 type remind struct{}
 
@@ -344,7 +322,7 @@ func (s *serving) HandleInfo(c *actors.Context, msg any) error {
 	if _, ok := msg.(remind); !ok {
 		return s.Base.HandleInfo(c, msg)
 	}
-	c.SendAfter(reminderPause, remind{})
+	c.SendAfter(reminderInterval, remind{})
 	s.remind()
 	return nil
 }
@@ -360,4 +338,23 @@ func (s *serving) remind() {
 		orphaned += len(vbs)
 	}
 	s.host.Log.Warn("no_manager", "part", "server", "node", s.host.Node, "silence", is.Silence.Round(time.Second), "orphaned_vbuckets", orphaned)
+}
+
+// stoppingTimeout leaves time for a standby to take over from a manager on the same machine.
+const stoppingTimeout = 10 * time.Second
+
+// reportStopping does nothing unless the engine was shut down. In that case it waits until a manager knows, because otherwise a reboot would look like a
+// crash, and the node would be failed over early.
+func (h *Host) reportStopping(ctx context.Context) {
+	if !hoststat.New(h.EngineFolder).Stopping() || h.Status().Cluster == "" { //nolint:contextcheck // Status has its own timeout
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, stoppingTimeout)
+	defer cancel()
+	for range 2 { // a manager that asks again has received the first answer
+		select {
+		case <-h.reportedStopping:
+		case <-ctx.Done():
+		}
+	}
 }

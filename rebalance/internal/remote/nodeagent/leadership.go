@@ -36,14 +36,14 @@ type leadership struct {
 	// session is the current session's ID, empty if there is none. It ends at until.
 	session string
 	until   time.Time
-	// alone is when the last session ended.
-	alone time.Time
+	// lastSessionEnd is when the last session ended.
+	lastSessionEnd time.Time
 }
 
 // longestLease is the longest lease that a manager can get.
 const longestLease = 30 * time.Second
 
-var errNobody = errors.New("the request does not say which cluster and manager it is from")
+var errNoSender = errors.New("the request does not say which cluster and manager it is from")
 
 // hello returns the new leader and the protocol to use, or why the manager is refused.
 func (l *leadership) hello(r *wire.Request, h *wire.Hello) (next leader, protocol int, err error) {
@@ -51,7 +51,7 @@ func (l *leadership) hello(r *wire.Request, h *wire.Hello) (next leader, protoco
 	changesSides := slices.Contains(h.Former, l.Cluster)
 	switch {
 	case r.Cluster == "" || r.Manager == "":
-		err = errNobody
+		err = errNoSender
 	case h.Node != l.node:
 		err = &wire.WrongNode{Wanted: h.Node, Is: l.node}
 	case l.Cluster == "" || changesSides && l.Cluster != r.Cluster:
@@ -112,13 +112,13 @@ func (l *leadership) beat(arrived time.Time, lease time.Duration) {
 }
 
 // leave removes the agent from its cluster.
-func (l *leadership) leave(now time.Time) { l.leader, l.session, l.alone = leader{}, "", now }
+func (l *leadership) leave(now time.Time) { l.leader, l.session, l.lastSessionEnd = leader{}, "", now }
 
 // expire ends the session if its lease has run out, and reports whether it did.
 func (l *leadership) expire(now time.Time) bool {
 	if l.session == "" || now.Before(l.until) {
 		return false
 	}
-	l.session, l.alone = "", l.until
+	l.session, l.lastSessionEnd = "", l.until
 	return true
 }

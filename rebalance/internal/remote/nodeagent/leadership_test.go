@@ -74,7 +74,7 @@ func TestRefusedHellos(t *testing.T) {
 		"an older manager":  {from("m0", 4), helloTo("n1"), &wire.OldTerm{Got: wire.Term{Revision: 4}, Current: wire.Term{Revision: 5}}},
 		"a copy's manager":  {from("m9", 5), helloTo("n1"), &wire.TermTaken{Term: wire.Term{Revision: 5}}},
 		"another cluster":   {&wire.Request{Cluster: "d", Manager: "m9", Term: wire.Term{Generation: 9}}, helloTo("n1"), &wire.WrongCluster{Node: "n1", Cluster: "c"}},
-		"no cluster":        {&wire.Request{Manager: "m9"}, helloTo("n1"), errNobody},
+		"no cluster":        {&wire.Request{Manager: "m9"}, helloTo("n1"), errNoSender},
 		"from the future":   {from("m2", 6), &wire.Hello{Node: "n1", Protocols: []int{98, 99}}, &wire.NoCommonProtocol{Manager: []int{98, 99}, Agent: wire.Protocols()}},
 		"without protocols": {from("m2", 6), &wire.Hello{Node: "n1"}, &wire.NoCommonProtocol{Agent: wire.Protocols()}},
 	} {
@@ -93,7 +93,7 @@ func TestASessionEndsWithItsLease(t *testing.T) {
 	assert.False(t, l.expire(start.Add(8*time.Second)), "a beat that was overtaken by others ends nothing")
 	assert.Error(t, l.admit(r, true, start.Add(9*time.Second)), "even if nobody has looked yet")
 	assert.True(t, l.expire(start.Add(20*time.Second)))
-	assert.Equal(t, start.Add(9*time.Second), l.alone)
+	assert.Equal(t, start.Add(9*time.Second), l.lastSessionEnd)
 	assert.False(t, l.expire(start.Add(20*time.Second)), "once")
 
 	l.begin(l.leader, "s2", start, 24*time.Hour)

@@ -29,8 +29,8 @@ type order struct {
 }
 
 const (
-	// orderMemory is how long an answer is kept. Managers repeat requests for 30 s.
-	orderMemory = time.Minute
+	// answerLifetime is how long an answer is kept. Managers repeat requests for 30 s.
+	answerLifetime = time.Minute
 	// maxOrders is the maximum number of running orders, maxAnswers the maximum size of all stored answers in bytes.
 	maxOrders  = 1 << 14
 	maxAnswers = 16 << 20
@@ -72,7 +72,7 @@ func (o *orders) end(one *order, answer []byte, carriedOut bool, now time.Time) 
 
 // forget drops expired answers, and the oldest ones if they take too much memory.
 func (o *orders) forget(now time.Time) {
-	for len(o.answered) > 0 && (o.size > maxAnswers || now.Sub(o.answered[0].at) >= orderMemory) {
+	for len(o.answered) > 0 && (o.size > maxAnswers || now.Sub(o.answered[0].at) >= answerLifetime) {
 		oldest := o.answered[0]
 		o.answered[0] = nil
 		o.answered = o.answered[1:]

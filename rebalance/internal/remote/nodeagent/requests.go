@@ -23,7 +23,7 @@ func (s *server) hello(ctx context.Context, r *wire.Request, addr string, arrive
 	if err := unmarshal(r.Args, &h); err != nil {
 		return nil, err
 	}
-	done, err := s.change(ctx)
+	done, err := s.lockLeader(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -33,7 +33,7 @@ func (s *server) hello(ctx context.Context, r *wire.Request, addr string, arrive
 	joins := next.Cluster != s.leadership.Cluster
 	s.mu.Unlock()
 	if err == nil && joins {
-		err = s.file.keep(next)
+		err = s.file.save(next)
 	}
 	if err != nil {
 		if refused := (refusal{r.Manager, err.Error()}); refused != s.refused { // log it once, because the manager keeps trying
@@ -48,13 +48,13 @@ func (s *server) hello(ctx context.Context, r *wire.Request, addr string, arrive
 	}
 	return wire.Welcome{
 		Node: s.Node, Release: s.Release, Instance: s.leadership.instance, Session: session, Protocol: protocol, Features: wire.Features,
-		Engine: s.Engine, User: s.User(), Buckets: s.buckets(), Event: s.news.number(), ClockMS: s.clockMS(),
+		Engine: s.Engine, User: s.User(), Buckets: s.buckets(), Event: s.events.number(), ClockMS: s.clockMS(),
 	}, nil
 }
 
 // record stores the leader, or returns why it can't. The caller must hold s.changing.
 func (s *server) record(l leader) *wire.Unrecorded {
-	err := s.file.keep(l)
+	err := s.file.save(l)
 	if err == nil {
 		return nil
 	} else if s.unrecorded.Load() == nil {
@@ -68,7 +68,7 @@ func (s *server) recordAgain(ctx context.Context) {
 	if s.unrecorded.Load() == nil {
 		return
 	}
-	if done, err := s.change(ctx); err == nil { // otherwise the next beat tries
+	if done, err := s.lockLeader(ctx); err == nil { // otherwise the next beat tries
 		defer done()
 		s.unrecorded.Store(s.record(s.leadership.leader)) // the leader only changes under s.changing
 	}
@@ -77,8 +77,8 @@ func (s *server) recordAgain(ctx context.Context) {
 // refusal is a refused manager and the reason.
 type refusal struct{ manager, reason string }
 
-// change waits for exclusive access to change the leader.
-func (s *server) change(ctx context.Context) (done func(), err error) {
+// lockLeader waits for exclusive access to change the leader.
+func (s *server) lockLeader(ctx context.Context) (done func(), err error) {
 	select {
 	case s.changing <- struct{}{}:
 		return func() { <-s.changing }, nil
@@ -100,7 +100,7 @@ func (s *server) begin(next leader, unrecorded *wire.Unrecorded, arrived time.Ti
 	last, interrupted := l.leader, l.session == ""
 	if next != last {
 		if !interrupted {
-			s.dismiss(&wire.OldTerm{Got: last.Term, Current: next.Term})
+			s.dropRequests(&wire.OldTerm{Got: last.Term, Current: next.Term})
 		}
 		s.Workers.Replace()
 		s.Workers.CountNothing()
@@ -111,7 +111,7 @@ func (s *server) begin(next leader, unrecorded *wire.Unrecorded, arrived time.Ti
 		s.Log.Info("manager_returned", "term", next.Term.String(), "manager", next.Manager)
 	}
 	if next != last || interrupted {
-		s.led, s.endLed = context.WithCancelCause(s.ctx)
+		s.sessionCtx, s.endSession = context.WithCancelCause(s.ctx)
 	}
 	if next == last && !interrupted {
 		lease = min(lease, l.until.Sub(arrived))
@@ -120,7 +120,7 @@ func (s *server) begin(next leader, unrecorded *wire.Unrecorded, arrived time.Ti
 	s.unrecorded.Store(unrecorded)
 	l.begin(next, session, arrived, lease)
 	s.schedule(now)
-	s.news.look() // so that the last leader's streams end
+	s.events.wakeAll() // so that the last leader's streams end
 	return session, nil
 }
 
@@ -197,30 +197,31 @@ func (s *server) handlers() map[string]engine.Handler {
 			return nil, nil
 		}),
 		wire.LeaveRequest: change(s.leave),
-		wire.RecordsRequest: {Do: func(ctx context.Context, _ string, args json.RawMessage) (any, error) {
-			var asked wire.Records
-			if err := unmarshal(args, &asked); err != nil {
-				return nil, err
-			}
+		wire.RecordsRequest: query(func(ctx context.Context, _ string, asked wire.Records) (any, error) {
 			records := []wire.Record{}
 			for _, r := range s.Workers.Records(ctx, !asked.Brief) {
 				records = append(records, wire.EncodeRecord(r.Bucket, r.Status, r.Flights, r.Err, s.Errors))
 			}
 			return records, nil
-		}},
+		}),
 	}
 	maps.Copy(own, s.Requests)
 	return own
 }
 
-// change returns a handler for a change, which decodes the arguments.
+// change is [query] for a request that changes something.
 func change[T any](do func(ctx context.Context, bucket string, args T) (any, error)) engine.Handler {
-	return engine.Handler{Changes: true, Do: func(ctx context.Context, bucket string, args json.RawMessage) (any, error) {
-		var known T
-		if err := unmarshal(args, &known); err != nil {
+	return engine.Handler{Changes: true, Do: query(do).Do}
+}
+
+// query returns a handler that decodes the arguments for do.
+func query[T any](do func(ctx context.Context, bucket string, args T) (any, error)) engine.Handler {
+	return engine.Handler{Do: func(ctx context.Context, bucket string, args json.RawMessage) (any, error) {
+		var decoded T
+		if err := unmarshal(args, &decoded); err != nil {
 			return nil, err
 		}
-		return do(ctx, bucket, known)
+		return do(ctx, bucket, decoded)
 	}}
 }
 
@@ -250,7 +251,7 @@ func (s *server) start(ctx context.Context, bucket string, args wire.Start) (any
 
 // leave ends all replications and makes the agent leave the cluster.
 func (s *server) leave(ctx context.Context, _ string, _ struct{}) (any, error) {
-	done, err := s.change(ctx)
+	done, err := s.lockLeader(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -260,7 +261,7 @@ func (s *server) leave(ctx context.Context, _ string, _ struct{}) (any, error) {
 			return nil, err
 		}
 	}
-	if err := s.file.keep(leader{}); err != nil {
+	if err := s.file.save(leader{}); err != nil {
 		return nil, err
 	}
 	s.mu.Lock()

@@ -18,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/util/errdata"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/supervisor"
 )
@@ -54,10 +55,10 @@ type server struct {
 	serverOptions
 	requests map[string]engine.Handler
 	// started is the zero point of the clock in answers to managers.
-	started time.Time
-	file    *stateFile
-	news    *news
-	deaf    []func()
+	started     time.Time
+	file        *stateFile
+	events      *eventLog
+	unsubscribe []func()
 	// encodings saves work while buckets are idle.
 	encodings encodings
 	// bodies limits the memory for requests that are being read.
@@ -77,9 +78,9 @@ type server struct {
 	mu         sync.Mutex
 	leadership leadership
 	orders     orders
-	// led ends with the leader's session, or when another manager takes over.
-	led    context.Context
-	endLed context.CancelCauseFunc
+	// sessionCtx ends with the leader's session, or when another manager takes over.
+	sessionCtx context.Context
+	endSession context.CancelCauseFunc
 	// directory is the revision of the leader's last directory.
 	directory uint64
 	timer     actors.Stopper
@@ -97,19 +98,19 @@ func newServer(o serverOptions) (*server, error) {
 		return nil, err
 	}
 	if o.Clock == nil {
-		o.Clock = wakefulClock{}
+		o.Clock = bootClock{}
 	}
 	s := &server{
-		serverOptions: o, started: o.Clock.Now(), file: file, news: newNews(), bodies: semaphore.NewWeighted(maxBodies), changing: make(chan struct{}, 1), orders: newOrders(),
-		leadership: leadership{node: o.Node, instance: rand.Text(), leader: file.slot.leader, alone: o.Clock.Now()},
+		serverOptions: o, started: o.Clock.Now(), file: file, events: newEventLog(), bodies: semaphore.NewWeighted(maxBodies), changing: make(chan struct{}, 1), orders: newOrders(),
+		leadership: leadership{node: o.Node, instance: rand.Text(), leader: file.slot.leader, lastSessionEnd: o.Clock.Now()},
 	}
 	s.requests = s.handlers()
 	s.ctx, s.close = context.WithCancelCause(context.Background())
-	s.led, s.endLed = context.WithCancelCause(s.ctx)
-	s.endLed(errClosed) // nobody leads yet
-	s.deaf = []func(){
-		o.Events.Hear(func(e dcp.Event) { s.tell(e) }),
-		o.SupervisorEvents.Hear(func(e supervisor.Event) { s.tell(e) }),
+	s.sessionCtx, s.endSession = context.WithCancelCause(s.ctx)
+	s.endSession(errClosed) // nobody leads yet
+	s.unsubscribe = []func(){
+		o.Events.Hear(func(e dcp.Event) { s.logEvent(e) }),
+		o.SupervisorEvents.Hear(func(e supervisor.Event) { s.logEvent(e) }),
 	}
 	return s, nil
 }
@@ -126,7 +127,7 @@ func (s *server) Close() error {
 	if already {
 		return nil
 	}
-	for _, stop := range s.deaf {
+	for _, stop := range s.unsubscribe {
 		stop()
 	}
 	s.close(errClosed)
@@ -137,12 +138,12 @@ func (s *server) Close() error {
 
 // StateSet reports to the manager that a copy's state was set. It is for [bucketworker.Options].
 func (s *server) StateSet(bucket, node string, c workercmd.CopyState) {
-	s.tell(wire.StateSet{Bucket: bucket, Node: node, CopyState: c, At: time.Now()})
+	s.logEvent(wire.StateSet{Bucket: bucket, Node: node, CopyState: c, At: time.Now()})
 }
 
-func (s *server) tell(event any) {
+func (s *server) logEvent(event any) {
 	if line, ok := wire.EncodeEvent(event, s.Errors); ok {
-		s.news.add(line)
+		s.events.add(line)
 	}
 }
 
@@ -158,8 +159,8 @@ type Status struct {
 	Orphaned map[string][]uint16
 }
 
-// statusTime is how long Status waits for the bucket workers. They answer at once, unless the machine is overloaded.
-const statusTime = time.Second
+// statusTimeout is how long Status waits for the bucket workers. They answer at once, unless the machine is overloaded.
+const statusTimeout = time.Second
 
 // Status returns the current state. It may be called from any goroutine.
 func (s *server) Status() Status {
@@ -168,19 +169,19 @@ func (s *server) Status() Status {
 	s.expire(now)
 	status := Status{Cluster: l.Cluster, Instance: l.instance}
 	if l.session == "" {
-		status.Silence = max(now.Sub(l.alone), 1)
+		status.Silence = max(now.Sub(l.lastSessionEnd), 1)
 	}
 	s.mu.Unlock()
 	if status.Silence > 0 {
-		ctx, cancel := context.WithTimeout(s.ctx, statusTime)
+		ctx, cancel := context.WithTimeout(s.ctx, statusTimeout)
 		defer cancel()
 		status.Orphaned = s.Workers.Orphaned(ctx)
 	}
 	return status
 }
 
-// Led reports whether the agent obeys a manager now. It does not block.
-func (s *server) Led() bool {
+// HasLeader reports whether the agent obeys a manager now. It does not block.
+func (s *server) HasLeader() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.expire(s.Clock.Now())
@@ -218,11 +219,16 @@ func (s *server) expire(now time.Time) {
 		return
 	}
 	s.Log.Warn("manager_silent", "term", s.leadership.Term.String(), "manager", s.leadership.Manager)
-	s.dismiss(&wire.NoSession{Session: session})
+	s.dropRequests(&wire.NoSession{Session: session})
 }
 
-// dismiss drops the leader's requests that have not been sent to a node. s.mu must be held.
-func (s *server) dismiss(reason error) {
-	s.endLed(reason)
+// dropRequests drops the leader's requests that have not been sent to a node. s.mu must be held.
+func (s *server) dropRequests(reason error) {
+	s.endSession(reason)
 	s.Workers.Suspend()
 }
+
+// bootClock keeps running while the machine is suspended. Otherwise a session would outlive its manager's lease.
+type bootClock struct{ actors.RealClock }
+
+func (bootClock) Now() time.Time { return timing.BootTime() }

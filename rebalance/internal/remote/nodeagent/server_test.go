@@ -619,7 +619,7 @@ func TestOrdersAreAnsweredAmongTheNews(t *testing.T) {
 }
 
 func TestNewsAreBounded(t *testing.T) {
-	n := newNews()
+	n := newEventLog()
 	n.max = 1000
 	for range 3 {
 		n.add(wire.Event{Kind: strings.Repeat("x", n.max/2)})
@@ -648,7 +648,7 @@ func TestAnswersAreForgotten(t *testing.T) {
 	}
 	assert.Nil(t, o.find(orderID{"m1", "0"}), "too much")
 	assert.NotNil(t, o.find(orderID{"m1", "2"}))
-	o.forget(start.Add(orderMemory))
+	o.forget(start.Add(answerLifetime))
 	assert.Empty(t, o.byID)
 	assert.Zero(t, o.size)
 

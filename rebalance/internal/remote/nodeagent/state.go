@@ -56,8 +56,7 @@ func (e *StateError) Error() string { return fmt.Sprintf("agent state %s: %v", e
 func (e *StateError) Unwrap() error { return e.Err }
 
 func stateError(path string, err error) error {
-	var same *fs.PathError
-	if errors.As(err, &same) && same.Path == path {
+	if same, ok := errors.AsType[*fs.PathError](err); ok && same.Path == path {
 		err = same.Err // StateError already has the path
 	}
 	return &StateError{path, err}
@@ -160,8 +159,8 @@ func readSlot(text []byte) (read slot, ok bool, err error) {
 		return read, false, nil
 	}
 	content := text[:slotSize-checksumSize]
-	whole := string(text[slotSize-checksumSize:]) == checksum(content) && json.Unmarshal(content, &read) == nil
-	if !whole {
+	intact := string(text[slotSize-checksumSize:]) == checksum(content) && json.Unmarshal(content, &read) == nil
+	if !intact {
 		return read, false, nil
 	}
 	if read.Format > stateFormat {
@@ -174,8 +173,8 @@ func checksum(content []byte) string {
 	return fmt.Sprintf(" %08x\n", crc32.Checksum(content, crc32.MakeTable(crc32.Castagnoli)))
 }
 
-// keep stores the leader, and returns once it is on disk.
-func (s *stateFile) keep(l leader) error {
+// save stores the leader, and returns once it is on disk.
+func (s *stateFile) save(l leader) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.slot.leader == l {

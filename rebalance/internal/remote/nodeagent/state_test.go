@@ -28,7 +28,7 @@ func TestAnAgentRemembersWhoLeads(t *testing.T) {
 	s := opened(t, path)
 	assert.Zero(t, s.slot.leader)
 	for revision := range uint64(3) {
-		require.NoError(t, s.keep(leaderOf(revision)))
+		require.NoError(t, s.save(leaderOf(revision)))
 		_, err := openState(path, "n1")
 		require.ErrorIs(t, err, ErrStateInUse)
 		require.NoError(t, s.close())
@@ -37,7 +37,7 @@ func TestAnAgentRemembersWhoLeads(t *testing.T) {
 	}
 	before, err := os.ReadFile(path)
 	require.NoError(t, err)
-	require.NoError(t, s.keep(leaderOf(2)))
+	require.NoError(t, s.save(leaderOf(2)))
 	after, err := os.ReadFile(path)
 	require.NoError(t, err)
 	assert.Equal(t, before, after, "nothing is written if nothing has changed")
@@ -51,10 +51,10 @@ func TestAnAgentRemembersWhoLeads(t *testing.T) {
 func TestAWriteThatIsCutOffLosesNothing(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "agent.state")
 	s := opened(t, path)
-	require.NoError(t, s.keep(leaderOf(7)))
+	require.NoError(t, s.save(leaderOf(7)))
 	before, err := os.ReadFile(path)
 	require.NoError(t, err)
-	require.NoError(t, s.keep(leaderOf(8)))
+	require.NoError(t, s.save(leaderOf(8)))
 	require.NoError(t, s.close())
 	after, err := os.ReadFile(path)
 	require.NoError(t, err)
@@ -69,7 +69,7 @@ func TestAWriteThatIsCutOffLosesNothing(t *testing.T) {
 		s, err := openState(path, "n1")
 		require.NoError(t, err)
 		assert.Contains(t, []leader{leaderOf(7), leaderOf(8)}, s.slot.leader)
-		require.NoError(t, s.keep(leaderOf(9)))
+		require.NoError(t, s.save(leaderOf(9)))
 		require.NoError(t, s.close())
 	}
 }
@@ -114,6 +114,6 @@ func TestFilesThatAreNoState(t *testing.T) {
 
 func TestWithoutAFileALeaderIsKnownUntilTheEnd(t *testing.T) {
 	s := opened(t, "")
-	require.NoError(t, s.keep(leaderOf(1)))
+	require.NoError(t, s.save(leaderOf(1)))
 	assert.Equal(t, leaderOf(1), s.slot.leader)
 }

@@ -71,7 +71,7 @@ func (c connection) TakeoverEstimate(ctx context.Context, vb uint16, conn string
 }
 
 func (c connection) Stats(ctx context.Context, group string, each func(key, value string)) error {
-	all, err := answered[[]stat](ctx, c, "stats", question{Question: named(group)})
+	all, err := answered[[]enginecmd.Stat](ctx, c, "stats", question{Question: named(group)})
 	for _, s := range all {
 		each(s[0], s[1])
 	}

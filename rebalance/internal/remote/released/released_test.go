@@ -169,7 +169,7 @@ func TestMalformedRequestsAreRefused(t *testing.T) {
 func TestWhatTheLastReleaseSaysIsUnderstood(t *testing.T) {
 	wiretest.Check(t, "testdata/messages.txt", []wiretest.Message{
 		wiretest.Of("question", question{}),
-		wiretest.Of("stats", []stat{}),
+		wiretest.Of("stats", []enginecmd.Stat{}),
 		wiretest.Of("vbuckets", map[uint16]kv.VBucketInfo{}),
 		wiretest.Of("vbucket_files", map[uint16]kv.FileSize{}),
 		wiretest.Of("vbucket_seqno", kv.SeqnoInfo{}),

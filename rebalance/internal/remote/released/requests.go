@@ -9,7 +9,6 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
-	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 )
 
@@ -36,19 +35,15 @@ func Requests(e *engine.Engine) map[string]engine.Handler {
 	all := map[string]engine.Handler{
 		"publish": engine.Handle(e, true, func(ctx context.Context, bucket string, q question) (any, error) {
 			c := enginecmd.Publish{Bucket: q.Name, Guest: bucket != q.Name, Epoch: q.Epoch, Revision: q.Revision, Config: q.Config}
-			return nil, e.Do(ctx, q.Name, false, func(ctx context.Context, at enginecmd.Engine) error {
+			return e.Do(ctx, q.Name, false, func(ctx context.Context, at enginecmd.Engine) (any, error) {
 				_, err := c.Do(ctx, at)
-				return err
+				return nil, err
 			})
 		}),
 	}
 	for name, r := range requests {
-		all[name] = engine.Handle(e, r.changes, func(ctx context.Context, bucket string, q question) (answer any, err error) {
-			err = e.Do(ctx, bucket, false, func(ctx context.Context, at enginecmd.Engine) (err error) {
-				answer, err = r.do(ctx, at, q)
-				return err
-			})
-			return answer, err
+		all[name] = engine.Handle(e, r.changes, func(ctx context.Context, bucket string, q question) (any, error) {
+			return e.Do(ctx, bucket, false, func(ctx context.Context, at enginecmd.Engine) (any, error) { return r.do(ctx, at, q) })
 		})
 	}
 	return all
@@ -57,63 +52,70 @@ func Requests(e *engine.Engine) map[string]engine.Handler {
 // request is a kind of request that needs only one connection to the engine.
 type request struct {
 	changes bool
-	do      func(ctx context.Context, server engineconn.KV, q question) (any, error)
+	do      func(ctx context.Context, at enginecmd.Engine, q question) (any, error)
 }
 
-// stat is one statistic: its name and its value.
-type stat [2]string
-
-// requests are named after the methods of [engineconn.KV].
+// requests are named after the methods of engineconn.KV.
 var requests = map[string]request{
-	"set_vbucket": {true, func(ctx context.Context, s engineconn.KV, q question) (any, error) {
+	"set_vbucket": {true, func(ctx context.Context, s enginecmd.Engine, q question) (any, error) {
 		return nil, s.SetVBucket(ctx, q.VB, q.State, q.Topology)
 	}},
-	"vbucket_state": {false, func(ctx context.Context, s engineconn.KV, q question) (any, error) { return s.VBucketState(ctx, q.VB) }},
-	"delete_vbucket": {true, func(ctx context.Context, s engineconn.KV, q question) (any, error) {
+	"vbucket_state": {false, func(ctx context.Context, s enginecmd.Engine, q question) (any, error) {
+		return s.VBucketState(ctx, q.VB)
+	}},
+	"delete_vbucket": {true, func(ctx context.Context, s enginecmd.Engine, q question) (any, error) {
 		return nil, s.DeleteVBucket(ctx, q.VB)
 	}},
-	"vbuckets":       {false, func(ctx context.Context, s engineconn.KV, _ question) (any, error) { return s.VBuckets(ctx) }},
-	"vbucket_states": {false, func(ctx context.Context, s engineconn.KV, _ question) (any, error) { return s.VBucketStates(ctx) }},
-	"vbucket_seqno":  {false, func(ctx context.Context, s engineconn.KV, q question) (any, error) { return s.VBucketSeqno(ctx, q.VB) }},
-	"seqno_persistence": {false, func(ctx context.Context, s engineconn.KV, q question) (any, error) {
+	"vbuckets":       {false, func(ctx context.Context, s enginecmd.Engine, _ question) (any, error) { return s.VBuckets(ctx) }},
+	"vbucket_states": {false, func(ctx context.Context, s enginecmd.Engine, _ question) (any, error) { return s.VBucketStates(ctx) }},
+	"vbucket_seqno": {false, func(ctx context.Context, s enginecmd.Engine, q question) (any, error) {
+		return s.VBucketSeqno(ctx, q.VB)
+	}},
+	"seqno_persistence": {false, func(ctx context.Context, s enginecmd.Engine, q question) (any, error) {
 		return nil, s.SeqnoPersistence(ctx, q.VB, q.Seqno)
 	}},
-	"takeover_estimate": {false, func(ctx context.Context, s engineconn.KV, q question) (any, error) {
+	"takeover_estimate": {false, func(ctx context.Context, s enginecmd.Engine, q question) (any, error) {
 		return s.TakeoverEstimate(ctx, q.VB, q.Name)
 	}},
-	"stats": {false, func(ctx context.Context, s engineconn.KV, q question) (any, error) {
-		var all []stat
-		err := s.Stats(ctx, q.Name, func(key, value string) { all = append(all, stat{key, value}) })
-		return all, err
+	"stats": {false, func(ctx context.Context, s enginecmd.Engine, q question) (any, error) {
+		return enginecmd.ReadStats{Group: q.Name}.Do(ctx, s)
 	}},
-	"failover_log": {false, func(ctx context.Context, s engineconn.KV, q question) (any, error) { return s.FailoverLog(ctx, q.VB) }},
+	"failover_log": {false, func(ctx context.Context, s enginecmd.Engine, q question) (any, error) {
+		return s.FailoverLog(ctx, q.VB)
+	}},
 
-	"create_bucket": {true, func(ctx context.Context, s engineconn.KV, q question) (any, error) {
+	"create_bucket": {true, func(ctx context.Context, s enginecmd.Engine, q question) (any, error) {
 		return nil, s.CreateBucket(ctx, q.Name, string(q.Config))
 	}},
-	"delete_bucket": {true, func(ctx context.Context, s engineconn.KV, q question) (any, error) {
+	"delete_bucket": {true, func(ctx context.Context, s enginecmd.Engine, q question) (any, error) {
 		return nil, s.DeleteBucket(ctx, q.Name)
 	}},
-	"set_quota": {true, func(ctx context.Context, s engineconn.KV, q question) (any, error) {
+	"set_quota": {true, func(ctx context.Context, s enginecmd.Engine, q question) (any, error) {
 		return nil, s.SetQuota(ctx, q.Bytes)
 	}},
-	"bucket_state":    {false, func(ctx context.Context, s engineconn.KV, q question) (any, error) { return s.BucketState(ctx, q.Name) }},
-	"warm":            {false, func(ctx context.Context, s engineconn.KV, _ question) (any, error) { return s.Warm(ctx) }},
-	"enable_traffic":  {true, func(ctx context.Context, s engineconn.KV, _ question) (any, error) { return nil, s.EnableTraffic(ctx) }},
-	"disable_traffic": {true, func(ctx context.Context, s engineconn.KV, _ question) (any, error) { return nil, s.DisableTraffic(ctx) }},
-	"admits":          {false, func(ctx context.Context, s engineconn.KV, _ question) (any, error) { return s.Admits(ctx) }},
-	"cluster_config":  {false, func(ctx context.Context, s engineconn.KV, _ question) (any, error) { return s.ClusterConfig(ctx) }},
-	"features": {false, func(ctx context.Context, s engineconn.KV, q question) (any, error) {
+	"bucket_state": {false, func(ctx context.Context, s enginecmd.Engine, q question) (any, error) {
+		return s.BucketState(ctx, q.Name)
+	}},
+	"warm": {false, func(ctx context.Context, s enginecmd.Engine, _ question) (any, error) { return s.Warm(ctx) }},
+	"enable_traffic": {true, func(ctx context.Context, s enginecmd.Engine, _ question) (any, error) {
+		return nil, s.EnableTraffic(ctx)
+	}},
+	"disable_traffic": {true, func(ctx context.Context, s enginecmd.Engine, _ question) (any, error) {
+		return nil, s.DisableTraffic(ctx)
+	}},
+	"admits":         {false, func(ctx context.Context, s enginecmd.Engine, _ question) (any, error) { return s.Admits(ctx) }},
+	"cluster_config": {false, func(ctx context.Context, s enginecmd.Engine, _ question) (any, error) { return s.ClusterConfig(ctx) }},
+	"features": {false, func(ctx context.Context, s enginecmd.Engine, q question) (any, error) {
 		return s.Features(ctx, q.Features)
 	}},
 
-	"vbucket_files": {false, func(ctx context.Context, s engineconn.KV, _ question) (any, error) { return s.VBucketFiles(ctx) }},
-	"file_size":     {false, func(ctx context.Context, s engineconn.KV, q question) (any, error) { return s.FileSize(ctx, q.VB) }},
-	"compact": {true, func(ctx context.Context, s engineconn.KV, q question) (any, error) {
+	"vbucket_files": {false, func(ctx context.Context, s enginecmd.Engine, _ question) (any, error) { return s.VBucketFiles(ctx) }},
+	"file_size":     {false, func(ctx context.Context, s enginecmd.Engine, q question) (any, error) { return s.FileSize(ctx, q.VB) }},
+	"compact": {true, func(ctx context.Context, s enginecmd.Engine, q question) (any, error) {
 		return nil, s.Compact(ctx, q.VB, q.Purge)
 	}},
-	"manifest": {false, func(ctx context.Context, s engineconn.KV, _ question) (any, error) { return s.Manifest(ctx) }},
-	"set_manifest": {true, func(ctx context.Context, s engineconn.KV, q question) (any, error) {
+	"manifest": {false, func(ctx context.Context, s enginecmd.Engine, _ question) (any, error) { return s.Manifest(ctx) }},
+	"set_manifest": {true, func(ctx context.Context, s enginecmd.Engine, q question) (any, error) {
 		if q.Manifest == nil {
 			return nil, errIncomplete
 		}

@@ -23,7 +23,7 @@ func URL(request string) string { return "http://agent/v1/" + request }
 // CloseIdleConnections closes the connection as soon as it has no more requests.
 func Client(node string, dial func(ctx context.Context) (net.Conn, error), peers func() (*tls.Config, error)) *http.Client {
 	return &http.Client{
-		Transport:     &line{node: node, dial: dial, peers: peers},
+		Transport:     &roundTripper{node: node, dial: dial, peers: peers},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
 }
@@ -54,9 +54,9 @@ func (e *RefusedError) Error() string {
 
 func (e *RefusedError) Unwrap() error { return e.Err }
 
-// line is the connection to an agent. It avoids the pool of [http.Transport], which opens one connection for each request that arrives
+// roundTripper is the connection to an agent. It avoids the pool of [http.Transport], which opens one connection for each request that arrives
 // before the first is established.
-type line struct {
+type roundTripper struct {
 	node  string
 	dial  func(ctx context.Context) (net.Conn, error)
 	peers func() (*tls.Config, error)
@@ -81,9 +81,9 @@ type connection struct {
 }
 
 // RoundTrip implements [http.RoundTripper].
-func (l *line) RoundTrip(r *http.Request) (*http.Response, error) {
-	c := l.reach() //nolint:contextcheck // the connection outlives the request
-	defer l.left(c)
+func (l *roundTripper) RoundTrip(r *http.Request) (*http.Response, error) {
+	c := l.acquire() //nolint:contextcheck // the connection outlives the request
+	defer l.release(c)
 	select {
 	case <-c.done:
 	case <-r.Context().Done():
@@ -108,15 +108,15 @@ func (l *line) RoundTrip(r *http.Request) (*http.Response, error) {
 	return nil, err
 }
 
-// reach returns the current connection, or starts to open one. Requests that arrive meanwhile share it.
-func (l *line) reach() *connection {
+// acquire returns the current connection, or starts to open one. Requests that arrive meanwhile share it.
+func (l *roundTripper) acquire() *connection {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if c := l.current; c != nil && !c.ended() {
 		c.waiting++
 		return c
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), handshake)
+	ctx, cancel := context.WithTimeout(context.Background(), handshakeTimeout)
 	c := &connection{done: make(chan struct{}), cancel: cancel, waiting: 1}
 	l.current = c
 	go func() {
@@ -129,9 +129,9 @@ func (l *line) reach() *connection {
 		c.conn, c.err = settings.NewClientConn(ctx, "http", "agent:1") // open has already set up TLS
 		close(c.done)
 		if c.err == nil {
-			c.conn.SetStateHook(func(*http.ClientConn) { l.sweep(c) })
+			c.conn.SetStateHook(func(*http.ClientConn) { l.closeIfIdle(c) })
 		}
-		l.sweep(c)
+		l.closeIfIdle(c)
 	}()
 	return c
 }
@@ -145,26 +145,26 @@ func (c *connection) ended() bool {
 	}
 }
 
-func (l *line) left(c *connection) {
+func (l *roundTripper) release(c *connection) {
 	l.mu.Lock()
 	c.waiting--
 	l.mu.Unlock()
-	l.sweep(c)
+	l.closeIfIdle(c)
 }
 
 // retire stops new requests from using c.
-func (l *line) retire(c *connection) {
+func (l *roundTripper) retire(c *connection) {
 	l.mu.Lock()
 	c.retired = true
 	if l.current == c {
 		l.current = nil
 	}
 	l.mu.Unlock()
-	l.sweep(c)
+	l.closeIfIdle(c)
 }
 
-// sweep closes c if it is retired and has no more requests.
-func (l *line) sweep(c *connection) {
+// closeIfIdle closes c if it is retired and has no more requests.
+func (l *roundTripper) closeIfIdle(c *connection) {
 	l.mu.Lock()
 	idle := c.retired && c.waiting == 0
 	l.mu.Unlock()
@@ -182,7 +182,7 @@ func (l *line) sweep(c *connection) {
 }
 
 // CloseIdleConnections is called by [http.Client.CloseIdleConnections].
-func (l *line) CloseIdleConnections() {
+func (l *roundTripper) CloseIdleConnections() {
 	l.mu.Lock()
 	c := l.current
 	l.mu.Unlock()
@@ -192,7 +192,7 @@ func (l *line) CloseIdleConnections() {
 }
 
 // open opens a secure connection: with TLS, or without it on this machine.
-func (l *line) open(ctx context.Context, c *connection) (net.Conn, error) {
+func (l *roundTripper) open(ctx context.Context, c *connection) (net.Conn, error) {
 	if l.peers == nil {
 		conn, err := l.dial(ctx)
 		if err == nil && !local(conn.RemoteAddr()) {
@@ -211,50 +211,43 @@ func (l *line) open(ctx context.Context, c *connection) (net.Conn, error) {
 	secure := tls.Client(conn, config)
 	if err := secure.HandshakeContext(ctx); err != nil {
 		_ = conn.Close()
-		return nil, explained(err)
+		return nil, withLikelyCause(err)
 	}
-	return &listened{Conn: secure, heard: func(err error) {
-		var alert *net.OpError
-		if errors.As(err, &alert) && alert.Op == "remote error" {
-			c.refused.Store(&RefusedError{Node: l.node, Err: err})
-		}
-	}}, nil
+	return &refusalWatcher{Conn: secure, node: l.node, refused: &c.refused}, nil
 }
 
-// explained adds a likely cause to a failed handshake: an agent without TLS sees a malformed request, and closes the connection.
-func explained(err error) error {
-	var (
-		broken *net.OpError
-		noTLS  tls.RecordHeaderError
-	)
+// withLikelyCause adds a likely cause to a failed handshake: an agent without TLS sees a malformed request, and closes the connection.
+func withLikelyCause(err error) error {
+	var broken *net.OpError
 	hungUp := errors.Is(err, io.EOF) || errors.As(err, &broken) && broken.Op == "read" && !broken.Timeout()
-	if hungUp || errors.As(err, &noTLS) {
+	if hungUp || errors.As(err, new(tls.RecordHeaderError)) {
 		return fmt.Errorf("the agent may have no TLS certificates configured (peer_tls): %w", err)
 	}
 	return err
 }
 
-// lastWords is how long to wait for a message that the other end sent before it closed the connection. It has already arrived, or is lost.
-const lastWords = 100 * time.Millisecond
+// alertTimeout is how long to wait for a message that the other end sent before it closed the connection. It has already arrived, or is lost.
+const alertTimeout = 100 * time.Millisecond
 
-// listened is a connection that also reports its read errors to heard.
-type listened struct {
+// refusalWatcher is a connection that records in refused if the agent of node sends a TLS alert.
+type refusalWatcher struct {
 	net.Conn
-	heard func(error)
+	node    string
+	refused *atomic.Pointer[RefusedError]
 }
 
-func (l *listened) Read(p []byte) (int, error) {
+func (l *refusalWatcher) Read(p []byte) (int, error) {
 	n, err := l.Conn.Read(p)
-	if err != nil {
-		l.heard(err)
+	if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" {
+		l.refused.Store(&RefusedError{Node: l.node, Err: err})
 	}
 	return n, err
 }
 
-func (l *listened) Write(p []byte) (int, error) {
+func (l *refusalWatcher) Write(p []byte) (int, error) {
 	n, err := l.Conn.Write(p)
 	if err != nil { // the other end has closed the connection, and may have sent the reason
-		_ = l.SetReadDeadline(time.Now().Add(lastWords))
+		_ = l.SetReadDeadline(time.Now().Add(alertTimeout))
 		_, _ = l.Read(make([]byte, 1))
 	}
 	return n, err

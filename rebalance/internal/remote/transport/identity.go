@@ -76,11 +76,11 @@ func (id Identity) Check(peers func() (*tls.Config, error)) error {
 	if err := id.check(chain[0]); err != nil {
 		return err
 	}
-	return signed(chain, own.RootCAs, x509.ExtKeyUsageAny, chain[0].NotBefore)
+	return verifyChain(chain, own.RootCAs, x509.ExtKeyUsageAny, chain[0].NotBefore)
 }
 
-// signed returns an error unless the first certificate is valid for a purpose at a time, and the chain leads to one of the authorities.
-func signed(chain []*x509.Certificate, authorities *x509.CertPool, purpose x509.ExtKeyUsage, at time.Time) error {
+// verifyChain returns an error unless the first certificate is valid for a purpose at a time, and the chain leads to one of the authorities.
+func verifyChain(chain []*x509.Certificate, authorities *x509.CertPool, purpose x509.ExtKeyUsage, at time.Time) error {
 	options := x509.VerifyOptions{Roots: authorities, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{purpose}, CurrentTime: at}
 	for _, above := range chain[1:] {
 		options.Intermediates.AddCert(above)
@@ -139,7 +139,7 @@ func clientTLS(node string, peers func() (*tls.Config, error)) (*tls.Config, err
 		if config.Time != nil {
 			now = config.Time()
 		}
-		if err := signed(state.PeerCertificates, config.RootCAs, x509.ExtKeyUsageServerAuth, now); err != nil {
+		if err := verifyChain(state.PeerCertificates, config.RootCAs, x509.ExtKeyUsageServerAuth, now); err != nil {
 			return err
 		}
 		return Agent(node).check(state.PeerCertificates[0])

@@ -39,10 +39,10 @@ type Pairs struct {
 }
 
 const (
-	// authorityValid is how long the CA is valid.
-	authorityValid = 10 * 365 * 24 * time.Hour
-	// lateClock is how far a peer's clock may be behind when it checks a new certificate.
-	lateClock = time.Hour
+	// authorityLifetime is how long the CA is valid.
+	authorityLifetime = 10 * 365 * 24 * time.Hour
+	// clockSkew is how far a peer's clock may be behind when it checks a new certificate.
+	clockSkew = time.Hour
 )
 
 // Issue creates certificates in a folder: ca.pem, and for each manager and agent a pair such as agent-n1.pem and agent-n1.key. The CA is
@@ -87,7 +87,7 @@ func (i *issuer) keyPath(name string) string         { return filepath.Join(i.di
 func (i *issuer) open() error {
 	path, keyPath := i.certificatePath("ca"), i.keyPath("ca")
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
-		if err := i.found(); err != nil {
+		if err := i.createAuthority(); err != nil {
 			return err
 		}
 	}
@@ -108,8 +108,8 @@ func (i *issuer) open() error {
 	return nil
 }
 
-// found creates the CA.
-func (i *issuer) found() error {
+// createAuthority creates the CA.
+func (i *issuer) createAuthority() error {
 	key, err := i.privateKey("ca")
 	if err != nil {
 		return err
@@ -117,7 +117,7 @@ func (i *issuer) found() error {
 	template := &x509.Certificate{
 		// A CA and its replacement are trusted together for a while, and some clients keep only one CA for each name.
 		Subject:   pkix.Name{CommonName: "shearpin managers and agents", SerialNumber: rand.Text()},
-		NotBefore: i.now.Add(-lateClock), NotAfter: i.now.Add(authorityValid),
+		NotBefore: i.now.Add(-clockSkew), NotAfter: i.now.Add(authorityLifetime),
 		KeyUsage: x509.KeyUsageCertSign, BasicConstraintsValid: true, IsCA: true, MaxPathLenZero: true,
 	}
 	i.authority, i.key = template, key
@@ -149,7 +149,7 @@ func (i *issuer) issueServer(name string, hosts []string) error {
 
 // issue creates a certificate and its key, or a new certificate for the old one's key. It completes the template.
 func (i *issuer) issue(file string, template *x509.Certificate) error {
-	template.NotBefore, template.NotAfter = i.now.Add(-lateClock), i.now.Add(i.pairs.Valid)
+	template.NotBefore, template.NotAfter = i.now.Add(-clockSkew), i.now.Add(i.pairs.Valid)
 	template.KeyUsage, template.BasicConstraintsValid = x509.KeyUsageDigitalSignature, true
 	if template.NotAfter.After(i.authority.NotAfter) {
 		template.NotAfter = i.authority.NotAfter

@@ -79,7 +79,7 @@ func TestCertificatesAreIssuedOnceAndRenewedForTheSameKeys(t *testing.T) {
 
 func TestACertificateEndsWithItsAuthority(t *testing.T) {
 	dir := t.TempDir()
-	_, err := Issue(dir, Pairs{Managers: []string{"m1"}, Valid: 2 * authorityValid})
+	_, err := Issue(dir, Pairs{Managers: []string{"m1"}, Valid: 2 * authorityLifetime})
 	require.NoError(t, err)
 	authority, err := readCertificate(filepath.Join(dir, "ca.pem"))
 	require.NoError(t, err)

@@ -20,8 +20,8 @@ import (
 // A connection that has been idle for the duration quiet is pinged, and closed unless the ping is answered within the duration answer. TCP alone would
 // keep a dead connection for minutes.
 const (
-	quiet  = 2 * time.Second
-	answer = 3 * time.Second
+	pingAfter   = 2 * time.Second
+	pingTimeout = 3 * time.Second
 )
 
 // maxStreams is the maximum number of concurrent requests on a connection: each waiting move holds one.
@@ -33,8 +33,8 @@ const maxConns = 64
 // maxHeader is the maximum size of a request's or response's header in bytes. Ours are small.
 const maxHeader = 16 << 10
 
-// handshake is the timeout for opening a connection, including the TLS handshake. For an agent it covers only the TLS handshake.
-const handshake = 5 * time.Second
+// handshakeTimeout is the timeout for opening a connection, including the TLS handshake. For an agent it covers only the TLS handshake.
+const handshakeTimeout = 5 * time.Second
 
 func protocol() (*http.HTTP2Config, *http.Protocols) {
 	both := &http.Protocols{}
@@ -42,7 +42,7 @@ func protocol() (*http.HTTP2Config, *http.Protocols) {
 	both.SetUnencryptedHTTP2(true)
 	return &http.HTTP2Config{
 		MaxConcurrentStreams: maxStreams, StrictMaxConcurrentRequests: true,
-		SendPingTimeout: quiet, PingTimeout: answer, WriteByteTimeout: quiet + answer,
+		SendPingTimeout: pingAfter, PingTimeout: pingTimeout, WriteByteTimeout: pingAfter + pingTimeout,
 	}, both
 }
 
@@ -82,7 +82,7 @@ func Server(h http.Handler, peers func() (*tls.Config, error)) *http.Server {
 	s.HTTP2, s.Protocols = protocol()
 	if peers != nil {
 		// This is also the timeout of the TLS handshake. Without TLS, some Go releases apply it to the whole connection.
-		s.ReadHeaderTimeout = handshake
+		s.ReadHeaderTimeout = handshakeTimeout
 		s.Protocols.SetUnencryptedHTTP2(false)
 	}
 	connlimit.Set(s, maxConns)

@@ -180,8 +180,8 @@ func TestADeadConnectionIsNoticedAtBothEnds(t *testing.T) {
 		synctest.Wait()
 		w.conns[0].cut.Store(true)
 		require.Error(t, <-asked)
-		assert.LessOrEqual(t, time.Since(begin), quiet+answer)
-		assert.LessOrEqual(t, <-gone, quiet+answer)
+		assert.LessOrEqual(t, time.Since(begin), pingAfter+pingTimeout)
+		assert.LessOrEqual(t, <-gone, pingAfter+pingTimeout)
 
 		asked = later(func() (string, error) { return say(t, client, "hello again") })
 		synctest.Wait()
@@ -259,7 +259,7 @@ func TestAnAgentThatAcceptsAndSaysNothing(t *testing.T) {
 		begin := time.Now()
 		_, err := say(t, client, "hello")
 		require.Error(t, err)
-		assert.LessOrEqual(t, time.Since(begin), handshake+quiet+answer)
+		assert.LessOrEqual(t, time.Since(begin), handshakeTimeout+pingAfter+pingTimeout)
 	})
 }
 

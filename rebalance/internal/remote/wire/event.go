@@ -69,7 +69,7 @@ type StateSet struct {
 	At time.Time
 }
 
-func of(kind string, r dcp.Replication, at time.Time) Event {
+func replicationEvent(kind string, r dcp.Replication, at time.Time) Event {
 	return Event{Kind: kind, At: at, Bucket: r.Bucket, Producer: r.Producer, Consumer: r.Consumer, Conn: r.Conn}
 }
 
@@ -81,31 +81,31 @@ func (e *Event) replication() dcp.Replication {
 func EncodeEvent(news any, errs *errdata.Codecs) (line Event, ok bool) {
 	switch e := news.(type) {
 	case dcp.ConsumerStarted:
-		line = of(consumerStarted, e.Link, e.At)
+		line = replicationEvent(consumerStarted, e.Link, e.At)
 		line.Incarnation = e.Incarnation
 	case dcp.ReplicationUp:
-		line = of(replicationUp, e.Link, e.At)
+		line = replicationEvent(replicationUp, e.Link, e.At)
 		line.Incarnation = e.Incarnation
 	case dcp.ReplicationCrashed:
-		line = of(replicationCrashed, e.Link, e.At)
+		line = replicationEvent(replicationCrashed, e.Link, e.At)
 		line.Incarnation, line.Reason, line.VBs = e.Incarnation, errs.Encode(e.Reason), e.VBs
 		if crash := (*dcp.CrashError)(nil); errors.As(e.Reason, &crash) {
 			line.Flight = crash.Flight[max(0, len(crash.Flight)-maxFlight):]
 		}
 	case dcp.ReplicationFenced:
-		line = of(replicationFenced, e.Link, e.At)
+		line = replicationEvent(replicationFenced, e.Link, e.At)
 		line.Incarnation = e.Incarnation
 	case dcp.ReplicationGaveUp:
-		line = of(replicationGaveUp, e.Link, e.At)
+		line = replicationEvent(replicationGaveUp, e.Link, e.At)
 		line.Reason = errs.Encode(e.Reason)
 	case dcp.StreamEnded:
-		line = of(streamEnded, e.Link, e.At)
+		line = replicationEvent(streamEnded, e.Link, e.At)
 		line.VB, line.End = e.VB, e.Reason
 	case dcp.StreamLost:
-		line = of(streamLost, e.Link, e.At)
+		line = replicationEvent(streamLost, e.Link, e.At)
 		line.VB, line.Owner, line.Epoch = e.VB, e.Owner, e.Epoch
 	case dcp.StreamHeld:
-		line = of(streamHeld, e.Link, e.At)
+		line = replicationEvent(streamHeld, e.Link, e.At)
 		line.VB, line.Seqno = e.VB, e.Seqno
 	case StateSet:
 		line = Event{Kind: stateSet, At: e.At, Bucket: e.Bucket, Consumer: e.Node, Copy: &e.CopyState}

@@ -41,7 +41,7 @@ func Replace(path string, content []byte, mode fs.FileMode, options ...Option) e
 	scratch, sync := path+scratchMark+rand.Text(), !slices.Contains(options, NoSync)
 	file, err := os.OpenFile(scratch, os.O_CREATE|os.O_EXCL|os.O_WRONLY, mode)
 	if err != nil {
-		return about(path, err)
+		return withPath(path, err)
 	}
 	_, err = file.Write(content)
 	if err == nil && slices.Contains(options, IgnoreUmask) {
@@ -54,7 +54,7 @@ func Replace(path string, content []byte, mode fs.FileMode, options ...Option) e
 		err = os.Rename(scratch, path)
 	}
 	if err != nil {
-		return errors.Join(about(path, err), os.Remove(scratch))
+		return errors.Join(withPath(path, err), os.Remove(scratch))
 	}
 	if !sync {
 		return nil
@@ -62,14 +62,12 @@ func Replace(path string, content []byte, mode fs.FileMode, options ...Option) e
 	return SyncDir(filepath.Dir(path))
 }
 
-// about makes an error name the file that the caller knows, instead of the scratch file.
-func about(path string, err error) error {
-	var renaming *os.LinkError
-	if errors.As(err, &renaming) {
+// withPath makes an error name the file that the caller knows, instead of the scratch file.
+func withPath(path string, err error) error {
+	if renaming, ok := errors.AsType[*os.LinkError](err); ok {
 		return &fs.PathError{Op: "replace", Path: path, Err: renaming.Err}
 	}
-	var writing *fs.PathError
-	if errors.As(err, &writing) {
+	if writing, ok := errors.AsType[*fs.PathError](err); ok {
 		return &fs.PathError{Op: writing.Op, Path: path, Err: writing.Err}
 	}
 	return err

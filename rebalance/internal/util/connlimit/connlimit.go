@@ -11,30 +11,30 @@ import (
 
 // Set limits the connections of a server that has not been started. It uses the server's ConnState, and logs to its ErrorLog at most once a minute.
 func Set(server *http.Server, most int) {
-	l := &limit{server: server, most: most, conns: map[net.Conn]place{}}
+	l := &limit{server: server, maxConns: most, conns: map[net.Conn]connState{}}
 	server.ConnState = l.changed
 }
 
 type limit struct {
-	server *http.Server
-	most   int
+	server   *http.Server
+	maxConns int
 
 	mu    sync.Mutex
-	conns map[net.Conn]place
+	conns map[net.Conn]connState
 	// last is the sequence number of the most recent state change.
 	last uint64
 	// quietUntil is when the next message may be logged.
 	quietUntil time.Time
 }
 
-// place is a connection's state, and the number of its last change. Go calls a connection active once it has read the header of a request.
-type place struct {
+// connState is a connection's state, and the number of its last change. Go calls a connection active once it has read the header of a request.
+type connState struct {
 	state http.ConnState
 	since uint64
 }
 
 // before reports whether a connection is closed before another: first those that have never sent a request, then the one that has been idle longest.
-func (p place) before(other place) bool {
+func (p connState) before(other connState) bool {
 	if p.state != other.state {
 		return p.state == http.StateNew
 	}
@@ -50,9 +50,9 @@ func (l *limit) changed(conn net.Conn, state http.ConnState) {
 		delete(l.conns, conn)
 	case known || state == http.StateNew: // otherwise makeRoom has closed it already
 		l.last++
-		l.conns[conn] = place{state, l.last}
+		l.conns[conn] = connState{state, l.last}
 	}
-	if len(l.conns) > l.most {
+	if len(l.conns) > l.maxConns {
 		l.makeRoom(conn)
 	}
 }
@@ -69,6 +69,6 @@ func (l *limit) makeRoom(latest net.Conn) {
 	_ = closed.Close()
 	if now := time.Now(); l.server.ErrorLog != nil && now.After(l.quietUntil) {
 		l.quietUntil = now.Add(time.Minute)
-		l.server.ErrorLog.Printf("more than %d connections: closing %s", l.most, which)
+		l.server.ErrorLog.Printf("more than %d connections: closing %s", l.maxConns, which)
 	}
 }

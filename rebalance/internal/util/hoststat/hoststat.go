@@ -103,7 +103,7 @@ func (m *Meter) Report() Report {
 		if stopped, err := os.Stat(filepath.Join(m.folder, StoppedFile)); err == nil {
 			r.Stopped = stopped.ModTime()
 		}
-		r.Problem = m.note(ProblemFile)
+		r.Problem = m.readText(ProblemFile)
 	})
 	r.Time = time.Now()
 	return r
@@ -122,30 +122,30 @@ func (m *Meter) Stopping() (is bool) {
 const recent = time.Minute
 
 // LastError returns the error that the engine has printed recently, or "".
-func (m *Meter) LastError() string { return m.noteSince(LastErrorFile, time.Now().Add(-recent)) }
+func (m *Meter) LastError() string { return m.readTextSince(LastErrorFile, time.Now().Add(-recent)) }
 
 // fileClockLag is how far the times of files may be behind the clock, because the kernel only updates them at each tick.
 const fileClockLag = 20 * time.Millisecond
 
 // CreateError returns the reason for not creating a bucket that the engine has printed since a time, or "".
 func (m *Meter) CreateError(since time.Time) string {
-	return m.noteSince(CreateErrorFile, since.Add(-fileClockLag))
+	return m.readTextSince(CreateErrorFile, since.Add(-fileClockLag))
 }
 
-func (m *Meter) noteSince(name string, since time.Time) (text string) {
+func (m *Meter) readTextSince(name string, since time.Time) (text string) {
 	m.measure(func() {
 		if file, err := os.Stat(filepath.Join(m.folder, name)); err == nil && file.ModTime().After(since) {
-			text = m.note(name)
+			text = m.readText(name)
 		}
 	})
 	return text
 }
 
-// maxNote is the length in bytes to which a note is cut.
-const maxNote = 500
+// maxText is the length in bytes to which a note is cut.
+const maxText = 500
 
-// note returns the text of a file up to maxNote, or "" if there is no such file.
-func (m *Meter) note(name string) string {
+// readText returns the text of a file up to maxText, or "" if there is no such file.
+func (m *Meter) readText(name string) string {
 	text, _ := os.ReadFile(filepath.Join(m.folder, name))
-	return strings.ToValidUTF8(string(text[:min(len(text), maxNote)]), "")
+	return strings.ToValidUTF8(string(text[:min(len(text), maxText)]), "")
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 )
 
-// news numbers the agent's events, and keeps the latest for managers whose connection was interrupted.
-type news struct {
+// eventLog numbers the agent's events, and keeps the latest for managers whose connection was interrupted.
+type eventLog struct {
 	mu sync.Mutex
 	// lines are events as JSON. last is the number of the last one.
 	lines [][]byte
@@ -19,21 +19,21 @@ type news struct {
 	size, max int
 	// more is closed and replaced when there are new events, or readers have to check the leader again.
 	more chan struct{}
-	// held counts the events that were added since more was last closed.
-	held int
+	// unflushed counts the events that were added since more was last closed.
+	unflushed int
 }
 
-// maxNews is how many bytes are kept. A manager that has missed more gets a [wire.Gap].
-const maxNews = 4 << 20
+// maxEventBytes is how many bytes are kept. A manager that has missed more gets a [wire.Gap].
+const maxEventBytes = 4 << 20
 
-// newsAtOnce is the maximum number of lines that a reader gets at a time.
-const newsAtOnce = 256
+// eventsAtOnce is the maximum number of lines that a reader gets at a time.
+const eventsAtOnce = 256
 
-func newNews() *news { return &news{max: maxNews, more: make(chan struct{})} }
+func newEventLog() *eventLog { return &eventLog{max: maxEventBytes, more: make(chan struct{})} }
 
 // add gives an event the next number. It does not block. Events about the states of copies are many and not urgent, so they wait for the
 // answer to the command that has caused them.
-func (n *news) add(e wire.Event) {
+func (n *eventLog) add(e wire.Event) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.last++
@@ -50,41 +50,41 @@ func (n *news) add(e wire.Event) {
 		n.lines[0] = nil
 		n.lines = n.lines[1:]
 	}
-	if n.held++; e.Copy == nil || n.held == newsAtOnce {
+	if n.unflushed++; e.Copy == nil || n.unflushed == eventsAtOnce {
 		n.wake()
 	}
 }
 
 // flush makes readers send the events that are waiting for an answer.
-func (n *news) flush() {
+func (n *eventLog) flush() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.held > 0 {
+	if n.unflushed > 0 {
 		n.wake()
 	}
 }
 
-// look makes all readers check again whether they may go on.
-func (n *news) look() {
+// wakeAll makes all readers check again whether they may go on.
+func (n *eventLog) wakeAll() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.wake()
 }
 
-func (n *news) wake() {
+func (n *eventLog) wake() {
 	close(n.more)
-	n.more, n.held = make(chan struct{}), 0
+	n.more, n.unflushed = make(chan struct{}), 0
 }
 
 // number returns the number of the last event.
-func (n *news) number() uint64 {
+func (n *eventLog) number() uint64 {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.last
 }
 
 // after returns the first lines after a number, if there are any, and a channel that is closed when there are more.
-func (n *news) after(number uint64) (lines [][]byte, more <-chan struct{}, err error) {
+func (n *eventLog) after(number uint64) (lines [][]byte, more <-chan struct{}, err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	first := n.last - uint64(len(n.lines)) + 1
@@ -92,5 +92,5 @@ func (n *news) after(number uint64) (lines [][]byte, more <-chan struct{}, err e
 		return nil, nil, &wire.Gap{First: first}
 	}
 	lines = n.lines[number+1-first:]
-	return slices.Clone(lines[:min(len(lines), newsAtOnce)]), n.more, nil
+	return slices.Clone(lines[:min(len(lines), eventsAtOnce)]), n.more, nil
 }

@@ -67,9 +67,9 @@ func (from Source) openBeforeLoss(ctx context.Context, b *bucket, vbs []uint16, 
 	return s, s.check(ctx, all, progress)
 }
 
-// pointToEarlier warns if an earlier backup has documents where this one has none. wanted is a filter in addition to the [Source]'s, and
+// suggestEarlier warns if an earlier backup has documents where this one has none. wanted is a filter in addition to the [Source]'s, and
 // foundAny says whether any change has passed both.
-func (s *source) pointToEarlier(ctx context.Context, wanted func(change) bool, foundAny bool) {
+func (s *source) suggestEarlier(ctx context.Context, wanted func(change) bool, foundAny bool) {
 	if s.index.Node != "" {
 		return
 	}
@@ -105,10 +105,10 @@ func (s *source) search(ctx context.Context, within func(x *index, vb int) bool,
 		}
 		earlier, manifest := &source{Source: s.Source, entry: e}, string(e.index.Manifest)
 		c, err := chainOf(s.entries[:at+1])
-		if err != nil || earlier.name() != nil {
+		if err != nil || earlier.readManifest() != nil {
 			continue
 		}
-		earlier.choose()
+		earlier.selectCollections()
 		has := func(files ...located) bool {
 			return errors.Is(reader.finalVersions(files, func(c change) error {
 				if !c.deleted && earlier.skips(c) == undecided && wanted(c) {

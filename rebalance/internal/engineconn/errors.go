@@ -36,3 +36,6 @@ func NotOffered(err error) bool {
 	return errors.Is(err, mcbp.StatusKeyNotFound) || errors.Is(err, mcbp.StatusInvalid) ||
 		errors.Is(err, mcbp.StatusUnknownCommand) || errors.Is(err, mcbp.StatusNotSupported)
 }
+
+// ErrWrongAnswer means that an answer has an unexpected type: a bug in this program, or in the data that it has stored.
+var ErrWrongAnswer = errors.New("answer of the wrong type")

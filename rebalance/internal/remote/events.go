@@ -17,9 +17,9 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// news delivers an agent's events in order, and holds back answers until the events before them have been delivered: a rebalance must see a
+// eventStream delivers an agent's events in order, and holds back answers until the events before them have been delivered: a rebalance must see a
 // crash before the errors that it has caused.
-type news struct {
+type eventStream struct {
 	peer *peer
 
 	mu sync.Mutex
@@ -38,7 +38,7 @@ type heldAnswer struct {
 }
 
 // begin is called for each new session. It skips an agent's events from before the first session.
-func (n *news) begin(w *wire.Welcome) {
+func (n *eventStream) begin(w *wire.Welcome) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.instance == w.Instance {
@@ -51,8 +51,8 @@ func (n *news) begin(w *wire.Welcome) {
 	n.waiting = nil
 }
 
-// heard waits until the event with this number has been delivered, or the agent has restarted.
-func (n *news) heard(ctx context.Context, instance string, number uint64) error {
+// awaitEvent waits until the event with this number has been delivered, or the agent has restarted.
+func (n *eventStream) awaitEvent(ctx context.Context, instance string, number uint64) error {
 	n.mu.Lock()
 	if instance != n.instance || number <= n.last {
 		n.mu.Unlock()
@@ -62,15 +62,13 @@ func (n *news) heard(ctx context.Context, instance string, number uint64) error 
 	n.waiting = append(n.waiting, held)
 	n.mu.Unlock()
 
-	timer := time.NewTimer(retryTime)
-	defer timer.Stop()
 	var err error
 	select {
 	case <-held.ready:
 		return nil
 	case <-ctx.Done():
 		err = interrupted(ctx, n.peer.node, nil)
-	case <-timer.C:
+	case <-time.After(retryTimeout):
 		err = &UnreachableError{n.peer.node, &LostEventsError{n.peer.node}}
 	}
 	n.mu.Lock()
@@ -80,7 +78,7 @@ func (n *news) heard(ctx context.Context, instance string, number uint64) error 
 }
 
 // delivered releases the answers that were waiting for an event.
-func (n *news) delivered(number uint64) {
+func (n *eventStream) delivered(number uint64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.last = number
@@ -92,15 +90,15 @@ func (n *news) delivered(number uint64) {
 	})
 }
 
-func (n *news) position() uint64 {
+func (n *eventStream) position() uint64 {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.last
 }
 
 // follow delivers the events of a session.
-func (n *news) follow(ctx context.Context, s *session) {
-	for pause := firstPause; ctx.Err() == nil; pause = min(2*pause, lastPause) {
+func (n *eventStream) follow(ctx context.Context, s *session) {
+	for pause := minBackoff; ctx.Err() == nil; pause = min(2*pause, maxBackoff) {
 		before := n.position()
 		err := n.read(ctx, s)
 		var gap *wire.Gap
@@ -113,20 +111,20 @@ func (n *news) follow(ctx context.Context, s *session) {
 			if n.position() != before {
 				continue
 			}
-		case over(err), refused(err):
+		case sessionEnded(err), refused(err):
 			s.end()
 			return
 		}
-		n.peer.lookAgain()
+		n.peer.checkNow()
 		if n.position() != before {
-			pause = firstPause
+			pause = minBackoff
 		}
 		sleep(ctx, pause, nil)
 	}
 }
 
-// line is an event, or the error that ends the stream.
-type line struct {
+// eventLine is an event, or the error that ends the stream.
+type eventLine struct {
 	wire.Event
 	Error *errdata.Data `json:"error"`
 }
@@ -135,8 +133,8 @@ type line struct {
 const maxLine = 1 << 20
 
 // read reads events until their stream ends.
-func (n *news) read(ctx context.Context, s *session) error {
-	first, err := json.Marshal(sent{Request: n.peer.sign(s, wire.Request{}), Args: wire.Events{After: n.position()}})
+func (n *eventStream) read(ctx context.Context, s *session) error {
+	first, err := json.Marshal(outgoing{Request: n.peer.withSender(s, wire.Request{}), Args: wire.Events{After: n.position()}})
 	if err != nil {
 		return err
 	}
@@ -160,13 +158,10 @@ func (n *news) read(ctx context.Context, s *session) error {
 	lines.Split(wholeLines)
 	unreadable := func() error { return &wire.Gap{First: n.position() + 2} }
 	for lines.Scan() {
-		if len(bytes.TrimSpace(lines.Bytes())) == 0 {
-			continue // a keepalive
+		if len(bytes.TrimSpace(lines.Bytes())) == 0 || orders.routeAnswer(lines.Bytes()) {
+			continue // a keepalive or an answer
 		}
-		if orders.answered(lines.Bytes()) {
-			continue
-		}
-		var next line
+		var next eventLine
 		if json.Unmarshal(lines.Bytes(), &next) != nil {
 			return unreadable()
 		}
@@ -200,10 +195,10 @@ func wholeLines(data []byte, _ bool) (advance int, line []byte, err error) {
 }
 
 // deliver publishes an event.
-func (n *news) deliver(event any) {
+func (n *eventStream) deliver(event any) {
 	switch e := event.(type) {
 	case dcp.Event:
-		n.publish(n.note(e), e)
+		n.publish(n.track(e), e)
 	case supervisor.Event:
 		n.peer.SupervisorEvents.Publish(e)
 	case wire.StateSet:
@@ -212,15 +207,15 @@ func (n *news) deliver(event any) {
 }
 
 // publish passes on an event of a replication. instance is the agent process that it comes from, or "" if the manager has inferred it.
-func (n *news) publish(instance string, e dcp.Event) {
+func (n *eventStream) publish(instance string, e dcp.Event) {
 	if n.peer.Announce != nil {
 		n.peer.Announce(instance, e)
 	}
 	n.peer.Events.Publish(e)
 }
 
-// note records which replications are connected, and returns the current agent process.
-func (n *news) note(event dcp.Event) (instance string) {
+// track records which replications are connected, and returns the current agent process.
+func (n *eventStream) track(event dcp.Event) (instance string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	switch e := event.(type) {
@@ -238,7 +233,7 @@ func (n *news) note(event dcp.Event) (instance string) {
 
 // crashed reports all replications into the node as crashed, because the agent has restarted or its events were lost. A rebalance that
 // fails needlessly is better than one that hangs.
-func (n *news) crashed(reason error) {
+func (n *eventStream) crashed(reason error) {
 	reason = n.peer.public(reason)
 	n.mu.Lock()
 	up := n.up

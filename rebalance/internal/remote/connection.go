@@ -13,12 +13,12 @@ import (
 const (
 	// lease is how long a session lasts without a beat (heartbeat), at most. The agent ends it by its own clock.
 	lease = 5 * time.Second
-	// beatPause is the time between two beats.
-	beatPause = time.Second
-	// beatTime is the timeout of a beat, helloTime of a hello, which may have to wait for a disk.
-	beatTime, helloTime = 2 * time.Second, 5 * time.Second
-	// refusedPause is the time between two attempts after the agent has refused this manager.
-	refusedPause = 2 * time.Second
+	// beatInterval is the time between two beats.
+	beatInterval = time.Second
+	// beatTimeout is the timeout of a beat, helloTimeout of a hello, which may have to wait for a disk.
+	beatTimeout, helloTimeout = 2 * time.Second, 5 * time.Second
+	// refusedInterval is the time between two attempts after the agent has refused this manager.
+	refusedInterval = 2 * time.Second
 )
 
 // connection is the process that maintains the session with an agent: it opens it, sends beats, and reads the agent's events.
@@ -36,12 +36,12 @@ func (c *connection) Init(ctx *actors.Context) error {
 }
 
 func (p *peer) run(ctx context.Context) {
-	p.hungUp.Store(false)
-	defer p.hangUp()
-	for pause := firstPause; ctx.Err() == nil; {
-		if p.left.Load() && p.now().Instance != "" {
-			p.show(Refused, ErrNoAgent)
-			sleep(ctx, refusedPause, p.look)
+	p.closed.Store(false)
+	defer p.shutDown()
+	for pause := minBackoff; ctx.Err() == nil; {
+		if p.left.Load() && p.snapshot().Instance != "" {
+			p.setState(Refused, ErrNoAgent)
+			sleep(ctx, refusedInterval, p.recheck)
 			continue
 		}
 		if pause := p.untilReleased(); pause > 0 {
@@ -50,21 +50,21 @@ func (p *peer) run(ctx context.Context) {
 		}
 		s, err := p.hello(ctx)
 		if err == nil {
-			p.keep(ctx, s)
-			pause = firstPause
+			p.keepAlive(ctx, s)
+			pause = minBackoff
 			continue
 		}
 		if ctx.Err() != nil {
 			return
 		}
 		if refused(err) {
-			p.show(Refused, err)
-			sleep(ctx, refusedPause, p.look)
+			p.setState(Refused, err)
+			sleep(ctx, refusedInterval, p.recheck)
 			continue
 		}
-		p.show(Connecting, err)
+		p.setState(Connecting, err)
 		sleep(ctx, pause, nil)
-		pause = min(2*pause, lastPause)
+		pause = min(2*pause, maxBackoff)
 	}
 }
 
@@ -77,13 +77,14 @@ func (p *peer) hello(ctx context.Context) (*session, error) {
 	}
 	p.redial(addr) // otherwise the connection may still be to an agent that the node no longer uses
 	name := p.Name(p.node)
-	leads := p.leads()
+	leads := p.maxLease()
 	if leads <= 0 {
 		return nil, errStoreLost
 	}
 	hello := wire.Hello{Node: name, Protocols: wire.Protocols(), Features: wire.Features, LeaseMS: leads.Milliseconds(), Former: p.Former(p.node)}
-	s := &session{cluster: p.Cluster(), over: make(chan struct{})}
-	err := p.say(ctx, s, helloTime, wire.HelloRequest, hello, &s.Welcome)
+	s := &session{cluster: p.Cluster()}
+	s.life, s.end = context.WithCancel(context.WithoutCancel(ctx))
+	err := p.callControl(ctx, s, helloTimeout, wire.HelloRequest, hello, &s.Welcome)
 	if err == nil && s.Node != name {
 		err = &wire.WrongNode{Wanted: name, Is: s.Node}
 	}
@@ -91,42 +92,42 @@ func (p *peer) hello(ctx context.Context) (*session, error) {
 		return nil, err
 	}
 	s.clock.read(s.ClockMS)
-	if !p.lasts(time.Now().Add(lease)) {
+	if !p.extendLease(time.Now().Add(lease)) {
 		return nil, errReleased
 	}
-	if err := p.say(ctx, s, beatTime, wire.DirectoryRequest, p.Directory(), nil); err != nil {
+	if err := p.callControl(ctx, s, beatTimeout, wire.DirectoryRequest, p.Directory(), nil); err != nil {
 		return nil, err
 	}
-	if was := p.now().Instance; was != "" && was != s.Instance {
-		p.news.crashed(&wire.AgentRestarted{Node: p.node, Was: was, Is: s.Instance})
+	if was := p.snapshot().Instance; was != "" && was != s.Instance {
+		p.events.crashed(&wire.AgentRestarted{Node: p.node, Was: was, Is: s.Instance})
 	}
-	p.news.begin(&s.Welcome)
-	p.notes.again()
+	p.events.begin(&s.Welcome)
+	p.updates.resendAll()
 	p.mu.Lock()
 	p.session = s
-	p.known.Instance, p.known.Release, p.known.User = s.Instance, s.Release, s.User
+	p.info.Instance, p.info.Release, p.info.User = s.Instance, s.Release, s.User
 	p.mu.Unlock()
-	p.show(Connected, nil)
+	p.setState(Connected, nil)
 	p.startAll()
 	return s, nil
 }
 
-// keep sends beats until the session is over. A broken connection does not end it.
-func (p *peer) keep(ctx context.Context, s *session) {
+// keepAlive sends beats until the session is over. A broken connection does not end it.
+func (p *peer) keepAlive(ctx context.Context, s *session) {
 	ctx, cancel := context.WithCancel(ctx)
 	var others sync.WaitGroup
-	others.Go(func() { p.news.follow(ctx, s) })
-	others.Go(func() { p.tell(ctx, s) })
+	others.Go(func() { p.events.follow(ctx, s) })
+	others.Go(func() { p.sendUpdates(ctx, s) })
 	defer others.Wait()
 	defer cancel()
 	defer s.end()
 
-	pause := firstPause
+	pause := minBackoff
 	var lasts time.Time
 	for answered := true; !s.ended() && ctx.Err() == nil; {
 		if answered { // otherwise a delayed beat may still arrive, so the lease that it has asked for must not change
-			lasts = time.Now().Add(p.leads())
-			if !p.lasts(lasts) {
+			lasts = time.Now().Add(p.maxLease())
+			if !p.extendLease(lasts) {
 				return
 			}
 		}
@@ -136,15 +137,15 @@ func (p *peer) keep(ctx context.Context, s *session) {
 		err := p.beat(ctx, s, time.Until(lasts))
 		switch answered = err == nil; {
 		case answered:
-			pause = firstPause
-			p.show(Connected, nil)
-			p.rest(ctx, s, beatPause)
-		case over(err), refused(err):
+			pause = minBackoff
+			p.setState(Connected, nil)
+			p.awaitNextBeat(ctx, s, beatInterval)
+		case sessionEnded(err), refused(err):
 			return
 		case ctx.Err() == nil:
-			p.show(Connecting, err)
-			p.rest(ctx, s, pause)
-			pause = min(2*pause, lastPause)
+			p.setState(Connecting, err)
+			p.awaitNextBeat(ctx, s, pause)
+			pause = min(2*pause, maxBackoff)
 		}
 	}
 }
@@ -152,10 +153,10 @@ func (p *peer) keep(ctx context.Context, s *session) {
 // beat renews the session for d from now.
 func (p *peer) beat(ctx context.Context, s *session, d time.Duration) error {
 	var r wire.Report
-	err := p.say(ctx, s, beatTime, wire.BeatRequest, wire.Beat{LeaseMS: d.Milliseconds(), UntilMS: s.clock.after(d)}, &r)
+	err := p.callControl(ctx, s, beatTimeout, wire.BeatRequest, wire.Beat{LeaseMS: d.Milliseconds(), UntilMS: s.clock.after(d)}, &r)
 	if err == nil {
 		s.clock.read(r.ClockMS)
-		p.reported(s.Instance, r)
+		p.recordReport(s.Instance, r)
 	}
 	return err
 }
@@ -166,22 +167,22 @@ var errReleased = errors.New("no new session can be opened until the agent has d
 // errStoreLost means that another manager may have the store by now.
 var errStoreLost = errors.New("the manager has lost access to its store")
 
-// leads returns how long a session may last from now. It must not outlast the manager's lease on the store.
-func (p *peer) leads() time.Duration {
+// maxLease returns how long a session may last from now. It must not outlast the manager's lease on the store.
+func (p *peer) maxLease() time.Duration {
 	if p.Until == nil {
 		return lease
 	}
 	return min(lease, time.Until(p.Until()))
 }
 
-// lasts records how long the session may last at the agent. It returns false if the agent is being released.
-func (p *peer) lasts(until time.Time) bool {
+// extendLease records how long the session may last at the agent. It returns false if the agent is being released.
+func (p *peer) extendLease(until time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if time.Now().Before(p.released) {
 		return false
 	}
-	p.lapses = until.Add(clockMargin)
+	p.expires = until.Add(clockMargin)
 	return true
 }
 
@@ -211,32 +212,30 @@ func (c *agentClock) after(d time.Duration) int64 {
 	return c.ms + (time.Since(c.at) + d).Milliseconds()
 }
 
-// rest waits until the next beat is due: after d, or earlier if a request has failed.
-func (p *peer) rest(ctx context.Context, s *session, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
+// awaitNextBeat waits until the next beat is due: after d, or earlier if a request has failed.
+func (p *peer) awaitNextBeat(ctx context.Context, s *session, d time.Duration) {
 	select {
-	case <-timer.C:
-	case <-s.over:
+	case <-time.After(d):
+	case <-s.life.Done():
 	case <-ctx.Done():
-	case <-p.look:
-		sleep(ctx, firstPause, s.over) // requests may fail in quick succession
+	case <-p.recheck:
+		sleep(ctx, minBackoff, s.life.Done()) // requests may fail in quick succession
 	}
 }
 
-// show updates the state of the agent, and reports changes.
-func (p *peer) show(state PeerState, err error) {
+// setState updates the state of the agent, and reports changes.
+func (p *peer) setState(state PeerState, err error) {
 	p.mu.Lock()
-	before := p.known
+	before := p.info
 	if state != before.State {
-		p.known.State, p.known.Since = state, time.Now()
+		p.info.State, p.info.Since = state, time.Now()
 	}
-	p.known.Err = err
+	p.info.Err = err
 	if state == Refused {
 		p.session = nil
 	}
-	now, same := p.status(), p.known.State == before.State && p.known.Instance == p.told
-	p.told = p.known.Instance
+	now, same := p.status(), p.info.State == before.State && p.info.Instance == p.reportedInstance
+	p.reportedInstance = p.info.Instance
 	p.broadcast()
 	p.mu.Unlock()
 	if !same {
@@ -244,25 +243,30 @@ func (p *peer) show(state PeerState, err error) {
 	}
 }
 
-// leave ends all requests, because the node no longer has an agent.
-func (p *peer) leave() {
+// detach ends all requests, because the node no longer has an agent.
+func (p *peer) detach() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.known.State, p.known.Err, p.session = Refused, ErrNoAgent, nil
+	p.info.State, p.info.Err, p.session = Refused, ErrNoAgent, nil
 	p.broadcast()
 }
 
-func (p *peer) hangUp() {
-	p.hungUp.Store(true)
+func (p *peer) shutDown() {
+	p.closed.Store(true)
 	p.mu.Lock()
 	s := p.session
 	p.session = nil
 	p.mu.Unlock()
+	p.disconnect(s)
+}
+
+// disconnect closes the connections once their requests have ended, and ends the session s unless it is nil.
+func (p *peer) disconnect(s *session) {
+	p.control.CloseIdleConnections()
+	p.orders.CloseIdleConnections()
 	if s != nil {
 		s.end()
 	}
-	p.control.CloseIdleConnections()
-	p.orders.CloseIdleConnections()
 }
 
 // report is what an agent has reported in its answers.
@@ -276,7 +280,7 @@ type report struct {
 	counted uint64
 }
 
-func (p *peer) reported(instance string, r wire.Report) {
+func (p *peer) recordReport(instance string, r wire.Report) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.report.last, p.report.at = r, time.Now()
@@ -316,55 +320,14 @@ func (p *peer) heardFrom(each func(node string, at time.Time)) {
 	}
 }
 
-// tell sends the agent its notes.
-func (p *peer) tell(ctx context.Context, s *session) {
-	p.findForeign(ctx, s)
-	for ctx.Err() == nil {
-		key, note, ok := p.notes.next(p.runs)
-		if !ok {
-			select {
-			case <-p.notes.due:
-			case <-ctx.Done():
-			}
-			continue
-		}
-		if err := p.tellOne(ctx, key, note); err != nil && ctx.Err() == nil {
-			p.Log.Debug("agent_not_told", "part", "agents", "node", p.node, "what", key.request, "err", err)
-			p.notes.failed(key)
-			sleep(ctx, lastPause, nil)
-		}
-	}
-}
-
-// tellTime is the timeout for sending a note.
-const tellTime = 5 * time.Second
-
-func (p *peer) tellOne(ctx context.Context, key noteKey, note any) error {
-	ctx, cancel := context.WithTimeout(ctx, tellTime)
-	defer cancel()
-	switch key.request {
-	case wire.EndRequest:
-		_, err := p.settle(ctx, key.about)
-		return err
-	case wire.NodeRequest:
-		return p.call(ctx, key.request, "", note, nil)
-	}
-	return p.call(ctx, key.request, key.about, note, nil)
-}
-
 // redial reconnects if the agent's address has changed.
 func (p *peer) redial(addr string) {
 	p.mu.Lock()
-	moved := p.known.Addr != "" && p.known.Addr != addr
+	moved := p.info.Addr != "" && p.info.Addr != addr
 	s := p.session
 	p.mu.Unlock()
-	if !moved {
-		return
+	if moved {
+		p.disconnect(s)
+		p.checkNow()
 	}
-	p.control.CloseIdleConnections()
-	p.orders.CloseIdleConnections()
-	if s != nil {
-		s.end()
-	}
-	p.lookAgain()
 }

@@ -24,8 +24,8 @@ const (
 	// maxBody is the maximum size of one request, maxBodies of all requests being read. The states of 65,536 vbuckets take about 10 MB.
 	maxBody   = 32 << 20
 	maxBodies = 2 * maxBody
-	// bodyTime is how long a request may take to arrive.
-	bodyTime = 30 * time.Second
+	// bodyTimeout is how long a request may take to arrive.
+	bodyTimeout = 30 * time.Second
 	// maxID limits the length of a request's IDs, which are kept in memory.
 	maxID = 256
 )
@@ -63,7 +63,7 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, context.Cause(ctx).Error(), http.StatusServiceUnavailable)
 		return
 	}
-	s.news.flush() // the manager holds the answer back until it has the events before it
+	s.events.flush() // the manager holds the answer back until it has the events before it
 	w.Header().Set("Content-Type", "application/json")
 	_, _ = w.Write(answer) // if it fails, the manager asks again
 }
@@ -77,14 +77,14 @@ func (s *server) read(ctx context.Context, w http.ResponseWriter, r *http.Reques
 	case size > maxBody:
 		return nil, http.StatusRequestEntityTooLarge, fmt.Errorf("the request is larger than %d bytes", maxBody)
 	}
-	ctx, cancel := context.WithTimeout(ctx, bodyTime)
+	ctx, cancel := context.WithTimeout(ctx, bodyTimeout)
 	defer cancel()
 	if err := s.bodies.Acquire(ctx, size); err != nil {
 		return nil, http.StatusServiceUnavailable, errors.New("too many large requests at the same time")
 	}
 	defer s.bodies.Release(size)
 	control := http.NewResponseController(w)
-	_ = control.SetReadDeadline(time.Now().Add(bodyTime)) // if that is not supported, the connection's own timeouts apply
+	_ = control.SetReadDeadline(time.Now().Add(bodyTimeout)) // if that is not supported, the connection's own timeouts apply
 	text := make([]byte, size)
 	if _, err := io.ReadFull(r.Body, text); err != nil {
 		return nil, http.StatusBadRequest, fmt.Errorf("the request is not complete: %w", err)
@@ -108,9 +108,9 @@ func decode(text []byte, sender wire.Order) (order wire.Order, err error) {
 // work is the execution of a request.
 type work struct {
 	changes bool
-	// led means that the work is cancelled when the leading manager is gone. Commands to bucket workers are not, because the workers handle that
+	// endsWithSession means that the work is cancelled when the leading manager is gone. Commands to bucket workers are not, because the workers handle that
 	// themselves.
-	led bool
+	endsWithSession bool
 	// begin starts the work without blocking. The function that it returns waits for the result.
 	begin func() func(ctx context.Context) (any, error)
 }
@@ -148,7 +148,7 @@ func (s *server) find(name string, r *wire.Request) (work, error) {
 		}
 		handler = handler.With(r.Attachment)
 	}
-	return work{changes: handler.Changes, led: true, begin: func() func(context.Context) (any, error) {
+	return work{changes: handler.Changes, endsWithSession: true, begin: func() func(context.Context) (any, error) {
 		return func(ctx context.Context) (any, error) { return handler.Do(ctx, r.Bucket, r.Args) }
 	}}, nil
 }
@@ -167,7 +167,7 @@ func (s *server) answer(ctx context.Context, name string, r *wire.Request, addr 
 		return s.encode(nil, err)
 	}
 	if !w.changes {
-		return s.withNext(ctx, r, s.ask(ctx, r, w))
+		return s.withNext(ctx, r, s.runQuery(ctx, r, w))
 	}
 	one, err := s.order(name, r, w, s.Clock.Now()) //nolint:contextcheck // it goes on when the connection ends
 	if err != nil {
@@ -194,10 +194,10 @@ func (s *server) beginNext(r *wire.Request) {
 	}
 }
 
-// nextTime is how long an answer waits for the next request's answer, to save a round trip.
-const nextTime = 50 * time.Millisecond
+// nextTimeout is how long an answer waits for the next request's answer, to save a round trip.
+const nextTimeout = 50 * time.Millisecond
 
-// withNext appends the answer to the next request, if that was started and takes no longer than nextTime.
+// withNext appends the answer to the next request, if that was started and takes no longer than nextTimeout.
 func (s *server) withNext(ctx context.Context, r *wire.Request, answer []byte) []byte {
 	if r.Next == nil || answer == nil {
 		return answer
@@ -208,26 +208,24 @@ func (s *server) withNext(ctx context.Context, r *wire.Request, answer []byte) [
 	if next == nil {
 		return answer
 	}
-	timer := time.NewTimer(nextTime)
-	defer timer.Stop()
 	select {
 	case <-next.done:
 		return slices.Concat(answer, next.answer)
-	case <-timer.C:
+	case <-time.After(nextTimeout):
 	case <-ctx.Done():
 	}
 	return answer
 }
 
-// ask executes a request that changes nothing. It ends with the connection.
-func (s *server) ask(ctx context.Context, r *wire.Request, w work) []byte {
+// runQuery executes a request that changes nothing. It ends with the connection.
+func (s *server) runQuery(ctx context.Context, r *wire.Request, w work) []byte {
 	s.mu.Lock()
 	err := s.leadership.admit(r, false, time.Time{})
 	s.mu.Unlock()
 	if err != nil {
 		return s.encode(nil, err)
 	}
-	value, err := s.carryOut(ctx, w.begin())
+	value, err := s.runRecovering(ctx, w.begin())
 	if ctx.Err() != nil {
 		return nil
 	}
@@ -266,14 +264,14 @@ func (s *server) order(name string, r *wire.Request, w work, arrived time.Time) 
 		return nil, err
 	}
 	// The work starts under the lock, so that it is ordered before the end of the session, also in the bucket worker's mailbox.
-	outcome, led := w.begin(), s.led
+	outcome, led := w.begin(), s.sessionCtx
 	s.running.Go(func() {
 		stack.Grow()
 		ctx := s.ctx //nolint:contextcheck // the same
-		if w.led {
+		if w.endsWithSession {
 			ctx = led
 		}
-		value, err := s.carryOut(ctx, outcome)
+		value, err := s.runRecovering(ctx, outcome)
 		if err == nil {
 			s.beginNext(r)
 		}
@@ -299,8 +297,8 @@ func (s *server) end(one *order, r *wire.Request, value any, err error, dropped 
 	s.schedule(now)
 }
 
-// carryOut calls f and recovers from panics, so that a bug in one request does not end the process and all replications.
-func (s *server) carryOut(ctx context.Context, f func(context.Context) (any, error)) (value any, err error) {
+// runRecovering calls f and recovers from panics, so that a bug in one request does not end the process and all replications.
+func (s *server) runRecovering(ctx context.Context, f func(context.Context) (any, error)) (value any, err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			s.Log.Error("request_panicked", "panic", p, "stack", string(debug.Stack()))
@@ -314,7 +312,7 @@ func (s *server) carryOut(ctx context.Context, f func(context.Context) (any, err
 func (s *server) encode(value any, err error) []byte { return s.text(s.result(value, err)) }
 
 func (s *server) result(value any, err error) wire.Answer {
-	answer := wire.Answer{Error: s.Errors.Encode(err), Event: s.news.number(), Carried: s.Workers.Carried()}
+	answer := wire.Answer{Error: s.Errors.Encode(err), Event: s.events.number(), Carried: s.Workers.Carried()}
 	if ready, ok := value.(encoded); ok && err == nil {
 		answer.Value, answer.Digest = ready.value, ready.digest
 	} else if err == nil && value != nil {
@@ -335,10 +333,10 @@ func (s *server) text(answer wire.Answer) []byte {
 }
 
 const (
-	// signOfLife is the time without events after which a keepalive is sent, to notice when the reader is gone.
-	signOfLife = 10 * time.Second
-	// readTime is the timeout for writing to a reader.
-	readTime = 30 * time.Second
+	// keepaliveInterval is the time without events after which a keepalive is sent, to notice when the reader is gone.
+	keepaliveInterval = 10 * time.Second
+	// writeTimeout is the timeout for writing to a reader.
+	writeTimeout = 30 * time.Second
 )
 
 // stream sends all events after a number, then new ones as they occur, and answers. It ends when another manager leads, or the reader is
@@ -348,28 +346,28 @@ func (s *server) stream(ctx context.Context, w http.ResponseWriter, r *wire.Requ
 	malformed := unmarshal(r.Args, &from)
 	w.Header().Set("Content-Type", "application/x-ndjson")
 	control := http.NewResponseController(w)
-	keepalive := time.NewTimer(signOfLife)
+	keepalive := time.NewTimer(keepaliveInterval)
 	defer keepalive.Stop()
 	for silent := true; ctx.Err() == nil; {
 		s.mu.Lock()
 		refused := s.leadership.admit(r, false, time.Time{})
 		s.mu.Unlock()
 		answered := answers.take()
-		lines, more, gap := s.news.after(from.After)
+		lines, more, gap := s.events.after(from.After)
 		if err := cmp.Or(malformed, refused, gap); err != nil {
 			_, _ = w.Write(append(s.encode(nil, err), '\n'))
 			return
 		}
 		from.After += uint64(len(lines))
 		if len(lines)+len(answered) > 0 || silent {
-			_ = control.SetWriteDeadline(time.Now().Add(readTime)) // if that is not supported, the connection's own timeouts apply
+			_ = control.SetWriteDeadline(time.Now().Add(writeTimeout)) // if that is not supported, the connection's own timeouts apply
 			if _, err := w.Write(append(bytes.Join(append(lines, answered...), nil), '\n')); err != nil || control.Flush() != nil {
 				return
 			}
 			_ = control.SetWriteDeadline(time.Time{})
-			keepalive.Reset(signOfLife)
+			keepalive.Reset(keepaliveInterval)
 		}
-		if silent = false; len(lines) == newsAtOnce { // there may be more
+		if silent = false; len(lines) == eventsAtOnce { // there may be more
 			continue
 		}
 		select {

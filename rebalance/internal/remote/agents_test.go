@@ -341,7 +341,7 @@ func TestLostNewsCountAsCrashes(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
-		actortest.Elapse(2 * beatPause)
+		actortest.Elapse(2 * beatInterval)
 		n1.stop()
 		for range 5 {
 			n1.publish(dcp.ReplicationUp{Link: dcp.Replication{Bucket: "orders", Producer: "n2", Consumer: "n1"}})
@@ -350,7 +350,7 @@ func TestLostNewsCountAsCrashes(t *testing.T) {
 		n1.forgotten = 3
 		n1.listen()
 		n1.mu.Unlock()
-		actortest.Elapse(2 * beatPause)
+		actortest.Elapse(2 * beatInterval)
 		assert.Equal(t, []string{"n0→n1: news of n1 were lost"}, w.crashes(), "of those before the first session it is only known who was heard")
 		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err)
 	})
@@ -369,13 +369,13 @@ func TestAnAgentThatIsAwayHoldsUpNobodyElse(t *testing.T) {
 		assert.Equal(t, "the agent of n1 does not answer: dial memnet n1: connection refused", away.Error())
 		assert.Equal(t, w.Limit(workercmd.Query{}), time.Since(began), "sooner than whoever has asked gives up")
 		require.ErrorAs(t, (<-change).Err, &away)
-		assert.Equal(t, retryTime, time.Since(began))
+		assert.Equal(t, retryTimeout, time.Since(began))
 		now := time.Now()
 		require.ErrorAs(t, (<-w.give("orders", "n1", workercmd.Query{})).Err, &away)
 		assert.Equal(t, now, time.Now(), "it has been away for long")
 
 		w.agents["n1"].start("1")
-		actortest.Elapse(2 * lastPause)
+		actortest.Elapse(2 * maxBackoff)
 		require.NoError(t, (<-w.give("orders", "n1", workercmd.Query{})).Err)
 	})
 }
@@ -388,7 +388,7 @@ func TestAManagerThatWasReplacedIsToldSo(t *testing.T) {
 		n1.mu.Lock()
 		n1.refuse = &wire.OldTerm{Got: wire.Term{Revision: 1}, Current: wire.Term{Revision: 2}}
 		n1.mu.Unlock()
-		actortest.Elapse(2 * beatPause)
+		actortest.Elapse(2 * beatInterval)
 		var old *wire.OldTerm
 		require.ErrorAs(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err, &old)
 		last := w.peers[len(w.peers)-1]
@@ -416,7 +416,7 @@ func TestAnAgentEndsWhatItsNodeDoesNotServe(t *testing.T) {
 		assert.Less(t, time.Since(began), time.Second, "there is nothing to wait for")
 		assert.Nil(t, w.Worker("orders", "n1"))
 		n1.cut()
-		actortest.Elapse(2 * lastPause)
+		actortest.Elapse(2 * maxBackoff)
 		assert.Empty(t, n1.now().buckets)
 		assert.Empty(t, w.Buckets("n1"))
 	})
@@ -448,7 +448,7 @@ func TestAgentsAreToldTheNewestOnly(t *testing.T) {
 		assert.Equal(t, uint64(150), w.Carried())
 		n1.stop()
 		n1.start("2")
-		actortest.Elapse(2 * lastPause)
+		actortest.Elapse(2 * maxBackoff)
 		assert.Equal(t, uint64(400), w.Carried(), "a restarted agent counts anew")
 		assert.Contains(t, w.Heard(), "n0")
 	})
@@ -463,7 +463,7 @@ func TestANodeWithoutItsAgentIsForgotten(t *testing.T) {
 		delete(w.agents, "n1")
 		w.mu.Unlock()
 		defer n1.stop()
-		w.Told()
+		w.DirectoryChanged()
 		synctest.Wait()
 		assert.Nil(t, w.Worker("orders", "n1"))
 		assert.ErrorIs(t, w.Call(t.Context(), "n1", "status", "", nil, nil), ErrNoAgent)
@@ -505,12 +505,12 @@ func TestANodeThatReturnsGetsNewIDs(t *testing.T) {
 			w.mu.Lock()
 			delete(w.agents, "n1")
 			w.mu.Unlock()
-			w.Told()
+			w.DirectoryChanged()
 			synctest.Wait()
 			w.mu.Lock()
 			w.agents["n1"] = n1
 			w.mu.Unlock()
-			w.Told()
+			w.DirectoryChanged()
 		}
 		seen := map[string]bool{}
 		for len(ids) > 0 {
@@ -528,12 +528,12 @@ func TestASessionEndsWhenItsManagerBelievesSo(t *testing.T) {
 		n1 := w.agents["n1"]
 		assert.Equal(t, time.Now().Add(lease+clockMargin), w.Release("n1"), "the manager before may have reached it until now")
 		require.NoError(t, w.Call(t.Context(), "n1", "status", "", nil, nil))
-		actortest.Elapse(10 * beatPause)
+		actortest.Elapse(10 * beatInterval)
 		assert.Less(t, time.Now(), n1.now().until)
 		n1.stop()
 		actortest.Elapse(lease)
 		assert.LessOrEqual(t, n1.now().until.Add(clockMargin), w.Release("n1"))
-		assert.Less(t, time.Until(w.Release("n1")), beatPause+clockMargin, "vain attempts do not prolong it")
+		assert.Less(t, time.Until(w.Release("n1")), beatInterval+clockMargin, "vain attempts do not prolong it")
 	})
 }
 
@@ -541,15 +541,15 @@ func TestASessionEndsWhenItsManagerBelievesSo(t *testing.T) {
 func TestASessionEndsWithTheStoreOfItsManager(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1, until := w.agents["n1"], atomic.Pointer[time.Time]{}
-		until.Store(new(time.Now().Add(3 * beatPause)))
+		until.Store(new(time.Now().Add(3 * beatInterval)))
 		w.Until = func() time.Time { return *until.Load() }
 		require.NoError(t, w.Call(t.Context(), "n1", "status", "", nil, nil))
-		actortest.Elapse(beatPause)
+		actortest.Elapse(beatInterval)
 		assert.Equal(t, *until.Load(), n1.now().until)
-		until.Store(new(until.Load().Add(beatPause)))
-		actortest.Elapse(beatPause)
+		until.Store(new(until.Load().Add(beatInterval)))
+		actortest.Elapse(beatInterval)
 		assert.Equal(t, *until.Load(), n1.now().until)
-		actortest.Elapse(10 * beatPause)
+		actortest.Elapse(10 * beatInterval)
 		assert.Equal(t, *until.Load(), n1.now().until)
 		assert.Equal(t, 1, n1.now().sessions)
 	})
@@ -626,7 +626,7 @@ func TestNewsWaitForAManagerThatWasAway(t *testing.T) {
 		n1.mu.Lock()
 		n1.listen()
 		n1.mu.Unlock()
-		actortest.Elapse(2 * lastPause)
+		actortest.Elapse(2 * maxBackoff)
 		assert.Equal(t, []string{"n0→n1: " + dcp.ErrSocketClosed.Error()}, w.crashes())
 	})
 }

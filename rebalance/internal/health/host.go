@@ -33,19 +33,6 @@ func (r reading) clockOffset() time.Duration {
 	return max(r.Time.Sub(r.answered), 0) + min(r.Time.Sub(r.asked), 0)
 }
 
-// measured handles a report of a node's agent.
-func (m *machine) measured(name string, r reading) {
-	n := m.nodes[name]
-	if n == nil {
-		return
-	}
-	n.Machine = Machine{Reported: true, Memory: r.Memory, Disk: r.Disk, ClockOffset: r.clockOffset(), Problem: r.Problem}
-	n.Machine.Lookups, n.Machine.Unwritable = r.Lookups, printable.Line(r.Unwritable)
-	if !r.Stopped.IsZero() {
-		n.stopped = r.answered.Add(r.Stopped.Sub(r.Time))
-	}
-}
-
 // DiskSpace returns the file system of the node's buckets that has the least room, or that of the engine's folder if the node has no
 // buckets. Its Size is 0 if only the free space is known.
 func (n Node) DiskSpace() (is hoststat.Space, known bool) {

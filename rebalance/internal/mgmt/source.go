@@ -2,28 +2,10 @@ package mgmt
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
-	"net/http"
 
 	"github.com/shearpin/shearpin/rebalance/store"
 )
-
-// identity is a user in the form that clients expect.
-type identity struct {
-	ID     string `json:"id"`
-	Domain string `json:"domain"`
-}
-
-func setJSON(w http.ResponseWriter) {
-	w.Header().Set("Content-Type", "application/json")
-	w.Header().Set("X-Content-Type-Options", "nosniff")
-}
-
-func writeJSON(w http.ResponseWriter, v any) {
-	setJSON(w)
-	_ = json.NewEncoder(w).Encode(v) //nolint:errchkjson // whoever asked has gone
-}
 
 // Source provides the answers. Its methods must be safe for concurrent use.
 type Source interface {

@@ -1,10 +1,8 @@
 package backup
 
 import (
-	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -14,47 +12,31 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/route"
 )
 
-// links are one worker's connections for writes, by address. The connections of package route won't do: they are closed if any request takes
+// writeConnections are one worker's connections for writes, by address. The connections of package route won't do: they are closed if any request takes
 // more than a few seconds, and a batch may take minutes on a slow network.
-type links map[string]*kv.Client
+type writeConnections map[string]*kv.Client
 
-func (l links) close() {
+func (l writeConnections) close() {
 	for _, node := range l {
 		_ = node.Close() // never fails
 	}
 }
 
 // send sends requests of one command to their actives. An answer is nil if the request may or may not have been executed; err says why.
-func (l links) send(ctx context.Context, b *bucket, m *route.Map, requests []mcbp.Packet) (answers []mcbp.Frame, err error) {
-	answers, numbers := make([]mcbp.Frame, len(requests)), map[string][]int{}
-	for i := range requests {
-		if addr, ok := m.Active(requests[i].VBucket); ok {
-			numbers[addr] = append(numbers[addr], i)
-		} else {
-			err = fmt.Errorf("vbucket %d has no active", requests[i].VBucket)
+func (l writeConnections) send(ctx context.Context, b *bucket, m *route.Map, requests []mcbp.Packet) ([]mcbp.Frame, error) {
+	return m.Scatter(0, requests, func(addr string, batch []mcbp.Packet) ([]mcbp.Frame, error) {
+		if err := l.connect(ctx, b, m, addr); err != nil {
+			return nil, err
 		}
-	}
-	for _, addr := range slices.Sorted(maps.Keys(numbers)) {
-		some := make([]mcbp.Packet, len(numbers[addr]))
-		for at, i := range numbers[addr] {
-			some[at] = requests[i]
+		answers, err := b.awaitAnswers(ctx, addr, l[addr], batch)
+		if err != nil {
+			_ = l[addr].Close() // never fails
 		}
-		var all []mcbp.Frame
-		failed := l.connect(ctx, b, m, addr)
-		if failed == nil {
-			if all, failed = b.whileMoving(ctx, addr, l[addr], some); failed != nil {
-				_ = l[addr].Close() // never fails
-			}
-		}
-		for at, answer := range all {
-			answers[numbers[addr][at]] = answer
-		}
-		err = cmp.Or(failed, err)
-	}
-	return answers, err
+		return answers, err
+	})
 }
 
-func (l links) connect(ctx context.Context, b *bucket, m *route.Map, addr string) error {
+func (l writeConnections) connect(ctx context.Context, b *bucket, m *route.Map, addr string) error {
 	if l[addr] != nil && l[addr].Err() == nil {
 		return nil
 	}
@@ -85,8 +67,8 @@ func (l links) connect(ctx context.Context, b *bucket, m *route.Map, addr string
 // stallLimit is how long a connection may stall. It leaves half of the timeout for a retry on a new connection.
 func (b *bucket) stallLimit() time.Duration { return b.timeout / 2 }
 
-// whileMoving waits for answers as long as the connection transfers anything. It gives up early on a silent node that has been failed over.
-func (b *bucket) whileMoving(ctx context.Context, addr string, node *kv.Client, requests []mcbp.Packet) ([]mcbp.Frame, error) {
+// awaitAnswers waits for answers as long as the connection transfers anything. It gives up early on a silent node that has been failed over.
+func (b *bucket) awaitAnswers(ctx context.Context, addr string, node *kv.Client, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var watcher sync.WaitGroup
 	defer watcher.Wait()

@@ -1,0 +1,144 @@
+package remote
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+	"github.com/shearpin/shearpin/supervisor"
+)
+
+// ErrOldAgent means that an agent does not know a request.
+var ErrOldAgent = errors.New("the agent runs an older release and must be upgraded first")
+
+// callOptional sends a request that agents of earlier releases don't know. It does not wait for a connection.
+func (f *Agents) callOptional(ctx context.Context, node, request string, args, answer any) error {
+	p := f.peer(node)
+	if p == nil {
+		return ErrNoAgent
+	}
+	switch s := p.currentSession(); {
+	case s == nil:
+		return errNoSession
+	case !slices.Contains(s.Features, request):
+		return ErrOldAgent
+	}
+	return p.public(p.call(ctx, request, "", args, answer))
+}
+
+// Lacks reports whether a node's agent is connected, and is of a release without a feature.
+func (f *Agents) Lacks(node, feature string) bool {
+	p := f.peer(node)
+	if p == nil {
+		return false
+	}
+	s := p.currentSession()
+	return s != nil && !slices.Contains(s.Features, feature)
+}
+
+// Probe has the agent of witness try the engine of another node, and reports whether that is gone.
+func (f *Agents) Probe(ctx context.Context, witness, node string) (gone bool, err error) {
+	var answer wire.Probed
+	err = f.callOptional(ctx, witness, wire.ProbeRequest, wire.Probe{Node: node}, &answer)
+	return answer.Gone, err
+}
+
+// ErrUsersUnmanaged means that an agent cannot change the users of its engine.
+var ErrUsersUnmanaged = errors.New("its agent does not manage the engine's users: the agent's configuration has no daemon section")
+
+// SetUsers sends accounts to a node's engine, and waits until they are in effect.
+func (f *Agents) SetUsers(ctx context.Context, node string, users wire.Users) error {
+	var answer wire.UsersSet
+	err := f.callOptional(ctx, node, wire.UsersRequest, users, &answer)
+	if answer.Unmanaged {
+		return ErrUsersUnmanaged
+	}
+	return err
+}
+
+// EngineLog returns the end of the log of a node's engine. It is not an error if the node's agent can't provide one.
+func (f *Agents) EngineLog(ctx context.Context, node string, size int) (tail wire.LogTail, err error) {
+	err = f.callOptional(ctx, node, wire.LogRequest, wire.Log{Bytes: size}, &tail)
+	if errors.Is(err, ErrNoAgent) || errors.Is(err, ErrOldAgent) {
+		return wire.LogTail{Absent: err.Error()}, nil
+	}
+	return tail, err
+}
+
+// Save has the agent of a node write the changes of diverged copies to files on its machine.
+func (f *Agents) Save(ctx context.Context, node string, what workercmd.Save) (saved workercmd.Saved, err error) {
+	err = f.callOptional(ctx, node, wire.SaveRequest, what, &saved)
+	return saved, err
+}
+
+// treeLimit is short, because a user is waiting. It is twice the agent's timeout for its supervisors.
+const treeLimit = 2 * time.Second
+
+var (
+	errNoSession = errors.New("the agent is not connected")
+	errNoTree    = errors.New("the agent runs an older release, which cannot report its supervision tree")
+)
+
+// Trees asks all agents for their supervision trees, sorted by node. If an agent does not answer, its tree only has an ID and Err.
+func (f *Agents) Trees(ctx context.Context) []supervisor.Node {
+	ctx, cancel := context.WithTimeout(ctx, treeLimit)
+	defer cancel()
+	return forEach(f, func(p *peer) (tree supervisor.Node) {
+		var branches []wire.Branch
+		err := f.callOptional(ctx, p.node, wire.TreeRequest, nil, &branches)
+		if errors.Is(err, ErrOldAgent) {
+			err = errNoTree
+		}
+		if err == nil {
+			tree = wire.DecodeTree(branches, p.Errors)
+		} else {
+			tree.Type, tree.State, tree.Err = supervisor.TypeSupervisor, "unknown", err
+		}
+		tree.ID = "agent of " + p.node
+		return tree
+	})
+}
+
+// forEach calls ask for all agents in parallel, and returns the results in the order of the nodes' names.
+func forEach[T any](f *Agents, ask func(*peer) T) []T {
+	peers := f.all()
+	slices.SortFunc(peers, func(a, b *peer) int { return cmp.Compare(a.node, b.node) })
+	results := make([]T, len(peers))
+	var all sync.WaitGroup
+	for i, p := range peers {
+		all.Go(func() { results[i] = ask(p) })
+	}
+	all.Wait()
+	return results
+}
+
+// Records asks all agents about their replications. If one does not answer, its records have the error.
+func (f *Agents) Records(ctx context.Context, flights bool) []bucketworker.Record {
+	records := slices.Concat(forEach(f, func(p *peer) []bucketworker.Record { return p.records(ctx, flights) })...)
+	slices.SortStableFunc(records, func(a, b bucketworker.Record) int { return cmp.Compare(a.Bucket, b.Bucket) })
+	return records
+}
+
+// records asks the agent for the status of the replications into its node.
+func (p *peer) records(ctx context.Context, withFlights bool) (records []bucketworker.Record) {
+	ctx, cancel := context.WithTimeout(ctx, p.Limit(workercmd.Query{}))
+	defer cancel()
+	var answer []wire.Record
+	if err := p.call(ctx, wire.RecordsRequest, "", wire.Records{Brief: !withFlights}, &answer); err != nil {
+		for _, bucket := range p.wanted() {
+			records = append(records, bucketworker.Record{Bucket: bucket, Node: p.node, Err: p.public(err)})
+		}
+		return records
+	}
+	for _, r := range answer {
+		status, flights, err := r.Decode(p.Errors)
+		records = append(records, bucketworker.Record{Bucket: r.Bucket, Node: p.node, Status: status, Flights: flights, Err: p.public(err)})
+	}
+	return records
+}

@@ -1,0 +1,88 @@
+package nodeagent
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+)
+
+// nodes has the addresses of all nodes' engines: our own node's from the configuration, the others from the manager.
+type nodes struct {
+	own      string
+	engine   func() kv.Endpoint
+	endpoint func(node, addr string) kv.Endpoint
+
+	mu    sync.Mutex
+	addrs map[string]string
+}
+
+// follow replaces the addresses with those from a manager.
+func (n *nodes) follow(d wire.Directory) {
+	addrs := make(map[string]string, len(d.Nodes))
+	for _, node := range d.Nodes {
+		addrs[node.Name] = node.Addr
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.addrs = addrs
+}
+
+func (n *nodes) all() []string {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return slices.Sorted(maps.Values(n.addrs))
+}
+
+// find looks up a node's endpoint for [dcp.Options].
+func (n *nodes) find(node string) (endpoint kv.Endpoint, ok bool) {
+	if node == n.own {
+		return n.engine(), true
+	}
+	n.mu.Lock()
+	addr, ok := n.addrs[node]
+	n.mu.Unlock()
+	if !ok {
+		return kv.Endpoint{}, false
+	}
+	return n.endpoint(node, addr), true
+}
+
+// loadGuard keeps an agent without a manager away from an engine that it doesn't know. Its node may have moved to another engine and agent, and the
+// address that this agent has for its engine may have followed. Managers only move a node once the old agent's session has expired.
+type loadGuard struct {
+	nodes     *nodes
+	hasLeader func() bool
+
+	mu sync.Mutex
+	// known is the load of the bucket that the agent last connected to under a manager. unknown means that it has found another one since.
+	known   string
+	unknown bool
+}
+
+var errUnknownLoad = fmt.Errorf("the engine has restarted or been replaced while this agent had no manager: %w", mcbp.StatusTemporaryFailure)
+
+// find is [nodes.find] for the replications of one bucket.
+func (o *loadGuard) find(node string) (kv.Endpoint, bool) {
+	endpoint, ok := o.nodes.find(node)
+	endpoint.BeforeDCP = func(load string) error {
+		led := o.hasLeader()
+		o.mu.Lock()
+		defer o.mu.Unlock()
+		if node == o.nodes.own {
+			if led {
+				o.known = load
+			}
+			o.unknown = load != o.known
+		}
+		if o.unknown && !led { // also at producers, where a connection would replace the new agent's
+			return errUnknownLoad
+		}
+		return nil
+	}
+	return endpoint, ok
+}

@@ -1,0 +1,92 @@
+package nodeagent
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"path/filepath"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/backup"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+	"github.com/shearpin/shearpin/supervisor"
+)
+
+// save answers a wire.SaveRequest.
+func (h *Host) save(ctx context.Context, _ string, what workercmd.Save) (any, error) {
+	folder := ""
+	if h.State != "" {
+		folder = filepath.Join(filepath.Dir(h.State), "diverged")
+	}
+	return backup.SaveDiverged(ctx, h.Own(), folder, what)
+}
+
+// demote answers a [wire.DemoteRequest].
+func (h *Host) demote(ctx context.Context, bucket string, args json.RawMessage) (any, error) {
+	var order wire.Demote
+	if err := json.Unmarshal(args, &order); err != nil {
+		return nil, err
+	}
+	done, err := h.pool.Demote(ctx, bucket, h.Node, order.VBuckets, order.Wait)
+	return wire.Demoted(done), err
+}
+
+// treeLimit is how long supervisors have to answer. The manager waits longer, so that it learns which of them hangs.
+const treeLimit = time.Second
+
+// describe answers a [wire.TreeRequest].
+func (h *Host) describe(ctx context.Context, _ string, _ json.RawMessage) (any, error) {
+	ctx, cancel := context.WithTimeout(ctx, treeLimit)
+	defer cancel()
+	root, err := supervisor.Tree(ctx, h.root)
+	return wire.EncodeTree(root, h.Errors), err
+}
+
+// probeTimeout is how long another node's engine may take to accept a login.
+const probeTimeout = 2 * time.Second
+
+// probe answers a [wire.ProbeRequest]. It only tries members of the cluster.
+func (h *Host) probe(ctx context.Context, _ string, asked wire.Probe) (any, error) {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	connection, err := health.Connector(h.nodes.find, probeTimeout, nil)(ctx, asked.Node)
+	if err == nil {
+		return wire.Probed{}, connection.Close()
+	} else if errors.Is(err, resolve.ErrUnresolved) { // without an address, this agent can't tell whether the engine is up
+		return nil, err
+	}
+	return wire.Probed{Gone: health.Node{State: cluster.NodeDown, Problem: health.Diagnose(err).Problem}.Gone()}, nil
+}
+
+// users passes the accounts of applications on to the engine, in order.
+type users struct {
+	apply func(ctx context.Context, passwords, privileges []byte) error
+	// lock guards the other fields, which identify the newest request.
+	lock     chan struct{}
+	sender   string
+	revision uint64
+}
+
+// set answers a [wire.UsersRequest].
+func (u *users) set(ctx context.Context, _ string, given wire.Users) (any, error) {
+	if u.apply == nil {
+		return wire.UsersSet{Unmanaged: true}, nil
+	}
+	select {
+	case u.lock <- struct{}{}:
+		defer func() { <-u.lock }()
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
+	if given.Sender == u.sender && given.Revision < u.revision {
+		return nil, errOutdatedUsers
+	}
+	u.sender, u.revision = given.Sender, given.Revision
+	return wire.UsersSet{}, u.apply(ctx, given.Hashes, given.Privileges)
+}
+
+var errOutdatedUsers = errors.New("the agent already has a newer list of users")
