@@ -297,7 +297,7 @@ func (c *Cluster) newAutoFailover(snapshot *orchestrator.Snapshot) *autofailover
 		Limits: c.limits, Log: c.log, Settings: &c.settings, Events: c.events,
 		Members: c.members, Buckets: c.buckets, Maintenance: c.maintenance, Commanded: catalog.KeepAutoFailover(c.store), Shared: shared,
 		Health: c.health, Agents: c.router.Remote, Guard: c.nodes.Guard, Warmups: c.nodes.Warmups,
-		Orchestrator: c.control, Snapshot: snapshot.Look, Failovers: c.control.Failovers, Planner: c.planner, Janitor: c.janitor,
+		Orchestrator: c.control, Snapshot: snapshot.View, Failovers: c.control.Failovers, Planner: c.planner, Janitor: c.janitor,
 	}}
 }
 
@@ -310,7 +310,7 @@ func (c *Cluster) newInspector(snapshot *orchestrator.Snapshot) *inspect.Inspect
 		Identity:     func() ClusterIdentity { return n.Engines.Identity.Load().ClusterIdentity },
 		NodeStatuses: n.NodeStatuses, Erasures: n.Eraser.Left, UsersBehind: c.users.Behind, AgentAnswers: c.router.Remote.Answers,
 		Differences:  n.Reported.Differences,
-		Orchestrator: c.control, AutoFailover: c.autoFailover, Snapshot: snapshot.Look, Contested: c.janitor.Alone.Contested,
+		Orchestrator: c.control, AutoFailover: c.autoFailover, Snapshot: snapshot.View, Contested: c.janitor.Alone.Contested,
 		Safety: c.janitor.Repairer.Safety, FailoverLosses: c.control.Failovers.KnownLosses,
 	}, c.config.EventLog)
 }

@@ -10,7 +10,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -92,15 +94,49 @@ func (w *moveWorld) startMove(wanted vbmap.Chain) (ended chan movesEnd) {
 	require.NoError(w.t, err)
 	doc, err := env.buckets.Get(ctx, "orders")
 	require.NoError(w.t, err)
-	ended = make(chan movesEnd, 1)
-	mover, err := rebalancer.MoveOnly(env.control.Rebalances, doc, workercmd.Token{Epoch: epoch, Owner: "rebalance r1"}, func(leftovers []string, err error) {
-		ended <- movesEnd{leftovers, err}
-	})
+	plans, err := planner.Moves(doc.Map, doc.Target)
 	require.NoError(w.t, err)
-	_, err = env.system.Start(ctx, mover)
+	tracker := rebalancer.NewTracker(env.control.Rebalances, "r1", rebalancer.NewRunState())
+	mover := rebalancer.NewMover(tracker, "orders", doc.Servers, workercmd.Token{Epoch: epoch, Owner: "rebalance r1"}, plans)
+	ended = make(chan movesEnd, 1)
+	_, err = env.system.Start(ctx, &moverHost{tracker: tracker, mover: mover, ended: ended})
 	require.NoError(w.t, err)
 	return ended
 }
+
+// moverHost takes the rebalancer's place as the process of a mover. It neither prepares nor finishes the bucket, so that a test sees
+// exactly what the moves do and leave behind.
+type moverHost struct {
+	actors.Base
+	tracker *rebalancer.Tracker
+	mover   *rebalancer.Mover
+	ended   chan<- movesEnd
+}
+
+type beginMoves struct{}
+
+func (h *moverHost) Init(c *actors.Context) error {
+	c.TrapExits()
+	h.tracker.Begin(c)
+	h.tracker.BeginBucket(c, "orders")
+	c.Continue(beginMoves{})
+	return nil
+}
+
+func (h *moverHost) HandleInfo(c *actors.Context, msg any) error {
+	if _, begin := msg.(beginMoves); begin {
+		h.mover.Begin(c, false)
+	} else {
+		h.mover.Handle(c, msg)
+	}
+	if !h.mover.Over {
+		return nil
+	}
+	h.ended <- movesEnd{h.mover.Leftovers, h.mover.Err}
+	return actors.Normal
+}
+
+func (h *moverHost) Terminate(c *actors.Context, _ error) { h.mover.End(c) }
 
 // movesEnd is what the moves ended with.
 type movesEnd struct {

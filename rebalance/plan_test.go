@@ -289,10 +289,13 @@ func TestAnyPlanSurvivesJSON(t *testing.T) {
 		moves, err := planner.Moves(doc.Map, target)
 		require.NoError(t, err)
 		bucket := planner.OfBucket(doc, target, moves, items)
-		plan := &Plan{Version: planner.Version, Nodes: []PlannedNode{{Name: "n0", Group: "g"}}, Buckets: []BucketPlan{bucket}}
+		plan := &Plan{Version: planner.Version, Buckets: []BucketPlan{bucket}}
+		for _, name := range nodes {
+			plan.Nodes = append(plan.Nodes, PlannedNode{Name: name, Group: "g"})
+		}
 		read := throughJSON(t, plan)
 		require.Equal(t, plan, read)
-		require.NoError(t, planner.CheckSameMap(&read.Buckets[0], doc, nodes))
+		require.NoError(t, planner.CheckBucket(read, doc))
 	})
 }
 

@@ -31,7 +31,7 @@ func TestMetricsOfAStuckRebalance(t *testing.T) {
 		if over {
 			return orchestrator.View{}
 		}
-		return orchestrator.View{Running: &orchestrator.Running{Progress: run.Look().Progress}}
+		return orchestrator.View{Running: &orchestrator.Running{Progress: run.View().Progress}}
 	})
 	stuck := func() float64 { return inspecttest.Figures(t, m)["rebalance_stuck "] }
 	assert.Zero(t, stuck())
@@ -49,7 +49,7 @@ func TestMetricsOfAStuckRebalance(t *testing.T) {
 // What the janitor leaves alone is counted by its reason, and is forgotten when it is repaired.
 func TestMetricsOfTheJanitor(t *testing.T) {
 	d := orchestrator.NewSnapshot()
-	m := meterOf(d.Look)
+	m := meterOf(d.View)
 	d.JanitorEnded(cluster.JanitorReport{Buckets: []cluster.JanitorBucketReport{{
 		Name: "orders",
 		Held: map[uint16]error{

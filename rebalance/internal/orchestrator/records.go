@@ -146,7 +146,7 @@ func (r *records) put(ctx context.Context, key string, value []byte) error {
 // reports returns the last reports, newest first: this process's own, then those in the store. Unreadable ones are skipped,
 // since nothing depends on them.
 func (r *records) reports(ctx context.Context) ([]cluster.Report, error) {
-	reports := r.Snapshot.Look().Reports
+	reports := r.Snapshot.View().Reports
 	entries, err := r.stored(ctx)
 	if err != nil {
 		return nil, err

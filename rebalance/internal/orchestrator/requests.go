@@ -272,7 +272,7 @@ func (c *Control) Run(id string) *Run {
 	var again *Run
 	for _, run := range c.Snapshot.handles() {
 		if run.id == id {
-			if report := run.state.Look().Report; again != nil && report != nil && report.Outcome == cluster.Interrupted {
+			if report := run.state.View().Report; again != nil && report != nil && report.Outcome == cluster.Interrupted {
 				return again
 			}
 			return run

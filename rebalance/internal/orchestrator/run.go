@@ -41,7 +41,7 @@ func (r *Run) Progress() iter.Seq[cluster.Progress] {
 	return func(yield func(cluster.Progress) bool) {
 		for seen := 0; ; {
 			over := !r.orchestrator.Alive() // checked before the state is read, so that the last change is not missed
-			view := r.state.Look()
+			view := r.state.View()
 			if view.Version != seen {
 				seen = view.Version
 				if !yield(view.Progress) {
@@ -63,14 +63,14 @@ func (r *Run) Progress() iter.Seq[cluster.Progress] {
 // orchestrator's exit reason if that died.
 func (r *Run) Wait(ctx context.Context) (*cluster.Report, error) {
 	for {
-		view := r.state.Look()
+		view := r.state.View()
 		if view.Report != nil {
 			return view.Report, nil
 		}
 		select {
 		case <-view.Changed:
 		case <-r.orchestrator.Done():
-			if view := r.state.Look(); view.Report != nil {
+			if view := r.state.View(); view.Report != nil {
 				return view.Report, nil
 			}
 			return nil, r.parts.ClosedError(fmt.Errorf("rebalance %s: orchestrator died: %w", r.id, r.orchestrator.Reason()))
@@ -83,7 +83,7 @@ func (r *Run) Wait(ctx context.Context) (*cluster.Report, error) {
 // Stop stops the rebalance and waits until it has ended. Moves whose switch has begun complete first. It is not an error if the rebalance had already
 // ended; the report says how.
 func (r *Run) Stop(ctx context.Context) error {
-	if r.state.Look().Report != nil {
+	if r.state.View().Report != nil {
 		return nil
 	}
 	if _, err := r.orchestrator.Call(ctx, stopCall{run: r.id}); err != nil {
@@ -97,7 +97,7 @@ func (r *Run) Stop(ctx context.Context) error {
 // ended.
 func (r *Run) awaitRecord(ctx context.Context) {
 	for {
-		view := r.state.Look()
+		view := r.state.View()
 		if view.Recorded || view.Report != nil {
 			return
 		}
@@ -116,7 +116,7 @@ type stopCall struct{ run string }
 
 // Steer passes on a command. It fails with [cluster.ErrNotRunning] if the rebalance has ended.
 func (r *Run) Steer(ctx context.Context, command rebalancer.Command) error {
-	if r.state.Look().Report != nil {
+	if r.state.View().Report != nil {
 		return cluster.ErrNotRunning
 	}
 	_, err := r.orchestrator.Call(ctx, controlCall{run: r.id, command: command})
@@ -155,7 +155,7 @@ type runningRebalance struct {
 
 // broken completes the report of a rebalance that died.
 func (r *runningRebalance) broken(reason error, stopping bool, now time.Time) cluster.Report {
-	view := r.state.Look()
+	view := r.state.View()
 	report, last := view.Draft, view.Progress
 	report.ID, report.Started, report.Ended = r.id, r.started, now
 	report.Who, report.Reason = r.request.Who, r.request.Reason

@@ -117,13 +117,13 @@ type Running struct {
 	Keep []string
 }
 
-// Look returns the current content.
-func (d *Snapshot) Look() View {
+// View returns the current content.
+func (d *Snapshot) View() View {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	view := View{State: d.state, Reports: slices.Clone(d.reports), Retry: d.retry, Repairs: maps.Clone(d.janitorRuns)}
 	if run := d.current; run != nil {
-		view.Running = &Running{ID: run.id, Origin: run.origin, Progress: run.state.Look().Progress, Keep: run.state.Keep}
+		view.Running = &Running{ID: run.id, Origin: run.origin, Progress: run.state.View().Progress, Keep: run.state.Keep}
 	}
 	return view
 }

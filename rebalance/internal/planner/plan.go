@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
+// Version is the only supported value of [cluster.Plan].Version.
 const Version = 1
 
 // digestOf identifies what a plan starts from. It ignores epochs, which the janitor also writes into the document.
@@ -27,17 +28,12 @@ func digestOf(doc store.BucketDoc) string {
 	return hex.EncodeToString(hash.Sum(nil))
 }
 
-// Bucket returns the plan for a bucket, nil if there is none.
-func Bucket(p *cluster.Plan, name string) *cluster.BucketPlan {
-	for i := range p.Buckets {
-		if p.Buckets[i].Name == name {
-			return &p.Buckets[i]
-		}
-	}
-	return nil
+// bucketPlan returns the plan for a bucket, which p must include.
+func bucketPlan(p *cluster.Plan, name string) *cluster.BucketPlan {
+	return &p.Buckets[slices.IndexFunc(p.Buckets, func(b cluster.BucketPlan) bool { return b.Name == name })]
 }
 
-// NodeNames lists the nodes that should hold data.
+// NodeNames lists the nodes that should hold data according to a plan.
 func NodeNames(p *cluster.Plan) []string {
 	names := make([]string, len(p.Nodes))
 	for i, node := range p.Nodes {
@@ -74,18 +70,25 @@ func CheckRequest(r cluster.Request) error {
 	return nil
 }
 
-// CheckSameServers returns an error unless the bucket is held by the servers that the plan was made for.
-func CheckSameServers(p *cluster.BucketPlan, doc store.BucketDoc) error {
+// CheckBucket returns an error if the servers or the map of one of a plan's buckets have changed since the plan was made.
+func CheckBucket(plan *cluster.Plan, doc store.BucketDoc) error {
+	p := bucketPlan(plan, doc.Name)
 	before, now := slices.Sorted(slices.Values(p.Servers)), slices.Sorted(slices.Values(doc.Servers))
 	if !slices.Equal(before, now) {
 		return &cluster.PlanChangedError{Bucket: p.Name, What: fmt.Sprintf("its servers are %s, were %s", strings.Join(now, ", "), strings.Join(before, ", "))}
 	}
-	return nil
+	return checkSameMap(p, doc, NodeNames(plan))
 }
 
-// CheckSameMap returns an error unless the bucket is unchanged since the plan was made, and the plan leads from its map to a map on
+// PlannedTarget returns the target map of one of a plan's buckets. It fails if the bucket's map has changed, but accepts new servers.
+func PlannedTarget(plan *cluster.Plan, doc store.BucketDoc) (vbmap.Map, error) {
+	p := bucketPlan(plan, doc.Name)
+	return p.Target, checkSameMap(p, doc, NodeNames(plan))
+}
+
+// checkSameMap returns an error unless the bucket is unchanged since the plan was made, and the plan leads from its map to a map on
 // these nodes.
-func CheckSameMap(p *cluster.BucketPlan, doc store.BucketDoc, nodes []string) error {
+func checkSameMap(p *cluster.BucketPlan, doc store.BucketDoc, nodes []string) error {
 	changed := func(format string, args ...any) error {
 		return &cluster.PlanChangedError{Bucket: p.Name, What: fmt.Sprintf(format, args...)}
 	}

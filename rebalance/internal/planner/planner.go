@@ -219,10 +219,7 @@ func (p *Planner) Check(ctx context.Context, plan *cluster.Plan) error {
 		case err != nil:
 			return err
 		}
-		if err := CheckSameServers(bucket, doc); err != nil {
-			return err
-		}
-		if err := CheckSameMap(bucket, doc, NodeNames(plan)); err != nil {
+		if err := CheckBucket(plan, doc); err != nil {
 			return err
 		}
 	}

@@ -10,14 +10,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 )
 
-// abortMachine decides whether trouble aborts a rebalance, and with which cause. A rebalance that is being stopped is left to finish: it has
-// a time limit anyway.
+// abortMachine decides whether a node's failure or restart aborts a rebalance, and with which cause; [crashVerdict] does the same for a
+// crashed replication. A rebalance that is being stopped is left to finish, because the stop has a timeout anyway.
 type abortMachine struct {
-	// bucket is the bucket that is being prepared, moved or finished. moves is nil unless its vbuckets are being moved among servers.
-	bucket  string
-	moves   *move.Mover
-	servers []string
-	// stopping means that somebody has asked the rebalance to stop.
+	// bucket is the bucket that is being prepared, moved or finished. moving means that its vbuckets are being moved.
+	bucket string
+	moving bool
+	// stopping means that the rebalance has been asked to stop.
 	stopping bool
 	// blaming means that the rebalance has failed, and is finding out which node is to blame.
 	blaming bool
@@ -38,7 +37,7 @@ const (
 	carryOn      action = iota
 	abortMoves          // end all moves, and then the rebalance
 	abortWork           // cancel the preparation or the finish of the bucket, and end the rebalance
-	reportNow           // write the report without looking further for a cause
+	reportNow           // write the report without waiting for a better cause
 	awaitNode           // ask again when the node has had time to return
 	prepareAgain        // repeat the preparation of the bucket
 )
@@ -71,22 +70,13 @@ func (m *abortMachine) prepared(err error) verdict {
 	return verdict{}
 }
 
-// crashed handles the crash of any bucket's replication. Outside the moves a crash does no harm, because the connection is restarted. Nor does a crash on
-// a node that was failed over: its agent reports that when it is back.
-func (m *abortMachine) crashed(e dcp.ReplicationCrashed) verdict {
-	if m.moves == nil || m.stopping || e.Bucket != m.bucket || !slices.Contains(m.servers, e.Consumer) {
-		return verdict{}
-	}
-	return verdict{abortMoves, crashCause(m.moves, e)}
-}
-
 // nodeRestarted ends the moves, because the janitor has to compare the restarted node with its replicas before it may serve clients. Before the
 // first move, the preparation is simply repeated.
 func (m *abortMachine) nodeRestarted(node string) verdict {
 	switch cause := (&cluster.NodeRestartedError{Node: node}); {
 	case m.blaming:
 		return verdict{reportNow, cause}
-	case m.moves != nil:
+	case m.moving:
 		return verdict{abortMoves, cause} // usually a replication has crashed before that, and given the reason
 	}
 	m.restarted = node
@@ -101,7 +91,7 @@ func (m *abortMachine) nodeFailed(is nodes.Verdict, why error, overdue bool) ver
 		return verdict{}
 	case is == nodes.MayReturn && !overdue:
 		return verdict{action: awaitNode}
-	case m.moves != nil:
+	case m.moving:
 		return verdict{abortMoves, why}
 	}
 	return verdict{abortWork, why}
@@ -116,6 +106,16 @@ func (m *abortMachine) outcome(err error) (cluster.Outcome, error) {
 		return cluster.Stopped, cluster.ErrStopped
 	}
 	return cluster.Failed, &cluster.RebalanceError{Bucket: m.bucket, Err: err}
+}
+
+// crashVerdict decides whether the crash of any bucket's replication aborts the moves of bucket among servers. A crash on a node that was failed
+// over does no harm: its agent only reports it when the node is back. Crashes before and after the moves are ignored too, because the
+// connection is restarted.
+func crashVerdict(moves *move.Mover, bucket string, servers []string, e dcp.ReplicationCrashed) verdict {
+	if moves.Stopping() || e.Bucket != bucket || !slices.Contains(servers, e.Consumer) {
+		return verdict{}
+	}
+	return verdict{abortMoves, crashCause(moves, e)}
 }
 
 // crashCause returns why the crash of a replication ends the rebalance: the failure of a move, if one is to blame.

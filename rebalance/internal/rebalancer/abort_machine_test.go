@@ -11,33 +11,39 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/move"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/schedule"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-func TestWhatAbortsARebalance(t *testing.T) {
-	moves := move.NewMover(nil, schedule.Limits{})
-	states := []abortMachine{{}, {moves: moves}, {moves: moves, stopping: true}, {blaming: true}}
-	crash := func(bucket, consumer string) func(*abortMachine) verdict {
-		return func(m *abortMachine) verdict {
-			return m.crashed(dcp.ReplicationCrashed{Link: dcp.Replication{Bucket: bucket, Consumer: consumer}, Reason: io.EOF})
-		}
+func TestACrashOnlyAbortsTheMovesOfItsBucketAndServers(t *testing.T) {
+	plan, _ := move.NewPlan(0, vbmap.Chain{"n0"}, vbmap.Chain{"n1"})
+	moves := move.NewMover([]move.Plan{plan}, schedule.Limits{})
+	moves.Begin(false)
+	crash := func(bucket, consumer string) action {
+		e := dcp.ReplicationCrashed{Link: dcp.Replication{Bucket: bucket, Consumer: consumer}, Reason: io.EOF}
+		return crashVerdict(moves, "orders", []string{"n0", "n1"}, e).action
 	}
+	assert.Equal(t, abortMoves, crash("orders", "n1"))
+	assert.Equal(t, carryOn, crash("invoices", "n1"))
+	assert.Equal(t, carryOn, crash("orders", "n2"))
+	moves.Stop(cluster.ErrStopped)
+	assert.Equal(t, carryOn, crash("orders", "n1"), "moves that are being stopped are left to finish")
+}
+
+func TestNodeFailuresAbortARebalanceDependingOnItsStage(t *testing.T) {
+	states := []abortMachine{{}, {moving: true}, {moving: true, stopping: true}, {blaming: true}}
 	for name, test := range map[string]struct {
 		event func(*abortMachine) verdict
-		// want is for a rebalance that prepares, moves, stops, and looks for the node to blame.
+		// want is for a rebalance that is preparing, moving, stopping, and finding the node to blame.
 		want [4]action
 	}{
-		"a crash":                   {crash("orders", "n1"), [4]action{carryOn, abortMoves, carryOn, carryOn}},
-		"a crash in another bucket": {crash("invoices", "n1"), [4]action{}},
-		"a crash on another node":   {crash("orders", "n2"), [4]action{}},
-		"a restart":                 {func(m *abortMachine) verdict { return m.nodeRestarted("n1") }, [4]action{carryOn, abortMoves, abortMoves, reportNow}},
-		"a node that may return":    {func(m *abortMachine) verdict { return m.nodeFailed(nodes.MayReturn, io.EOF, false) }, [4]action{awaitNode, awaitNode}},
-		"a node that is overdue":    {func(m *abortMachine) verdict { return m.nodeFailed(nodes.MayReturn, io.EOF, true) }, [4]action{abortWork, abortMoves}},
-		"a node that won't return":  {func(m *abortMachine) verdict { return m.nodeFailed(nodes.Hopeless, io.EOF, false) }, [4]action{abortWork, abortMoves}},
+		"a restart":                {func(m *abortMachine) verdict { return m.nodeRestarted("n1") }, [4]action{carryOn, abortMoves, abortMoves, reportNow}},
+		"a node that may return":   {func(m *abortMachine) verdict { return m.nodeFailed(nodes.MayReturn, io.EOF, false) }, [4]action{awaitNode, awaitNode}},
+		"a node that is overdue":   {func(m *abortMachine) verdict { return m.nodeFailed(nodes.MayReturn, io.EOF, true) }, [4]action{abortWork, abortMoves}},
+		"a node that won't return": {func(m *abortMachine) verdict { return m.nodeFailed(nodes.Hopeless, io.EOF, false) }, [4]action{abortWork, abortMoves}},
 	} {
 		var got [4]action
 		for i, m := range states {
 			m.nextBucket("orders")
-			m.servers = []string{"n0", "n1"}
 			got[i] = test.event(&m).action
 		}
 		assert.Equal(t, test.want, got, name)

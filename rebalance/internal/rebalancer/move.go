@@ -18,8 +18,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// moveProcess moves one vbucket, as its machine decides. It is linked to the rebalancer. If it dies, the workers finish what they
-// were asked to do.
+// moveProcess moves one vbucket, as its machine decides. It is linked to the rebalancer. If it dies, the workers still finish the commands
+// that they have received.
 type moveProcess struct {
 	actors.Base
 	*Parts
@@ -38,7 +38,7 @@ type moveProcess struct {
 	advanced time.Time
 }
 
-// timerSlot holds one timer at a time. A new timer replaces the one from the step before.
+// timerSlot is the key of a timer. A new timer replaces the one with the same key, which may be from an earlier step.
 type timerSlot struct {
 	kind move.TimerKind
 	node string
@@ -50,22 +50,22 @@ type timerDue struct {
 	at    time.Time
 }
 
-// requestBackstop is longer than any watchdog, so that the machine is the first to notice which node did not answer.
+// requestBackstop is longer than any watchdog, so that the machine times out first, and can name the node that did not answer.
 const requestBackstop = time.Hour
 
-// tellPause is how often a move reports what it waits for.
-const tellPause = time.Second
+// waitReportInterval is how often a move reports what it waits for.
+const waitReportInterval = time.Second
 
 // The messages between a rebalancer and its moves.
 type (
-	// copiesWanted comes from a move that stands still. All moves of the bucket get the answers, as copiesRead.
+	// copiesWanted asks for a poll of the nodes' copies, because a move sees no progress. All moves of the bucket get the answers, as copiesRead.
 	copiesWanted struct{ nodes []string }
 	copiesRead   struct {
 		bucket, node string
 		copies       map[uint16]workercmd.Copy
 	}
 	moveBegin       struct{}
-	moveTell        struct{}
+	waitReportDue   struct{}
 	moveStop        struct{}
 	moveAbort       struct{}
 	moveStreamEnded struct{ event dcp.StreamEnded }
@@ -102,10 +102,10 @@ func (m *moveProcess) HandleInfo(c *actors.Context, msg any) error {
 	switch msg := msg.(type) {
 	case moveBegin:
 		m.log.Debug("move_started", "producer", m.plan.From, "consumer", m.plan.Destination(), "old", m.plan.Old, "new", m.plan.New)
-		c.SendAfter(tellPause, moveTell{})
+		c.SendAfter(waitReportInterval, waitReportDue{})
 		return m.perform(c, m.machine.Begin())
-	case moveTell:
-		c.SendAfter(tellPause, moveTell{})
+	case waitReportDue:
+		c.SendAfter(waitReportInterval, waitReportDue{})
 		c.Send(m.parent, moveWaits{m.plan.VB, m.machine.WaitsFor(), m.machine.Missing()})
 		if nodes := m.machine.WantsCopies(); len(nodes) > 0 && c.Clock().Now().Sub(m.advanced) >= stall.Interval {
 			c.Send(m.parent, copiesWanted{nodes})
@@ -138,7 +138,7 @@ func (m *moveProcess) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-// responseOf unpacks a worker's answer.
+// responseOf unwraps a worker's answer.
 func responseOf(r actors.Response) (any, error) {
 	if r.Err != nil {
 		return nil, r.Err
@@ -189,19 +189,19 @@ func (m *moveProcess) perform(c *actors.Context, effects []move.Effect) error {
 // stepped announces a step, or the end of the move if step is empty.
 func (m *moveProcess) stepped(c *actors.Context, step cluster.Step) {
 	now := c.Clock().Now()
-	news := cluster.MoveStepped{
+	event := cluster.MoveStepped{
 		Bucket: m.bucket, VB: m.plan.VB, From: m.plan.From, To: m.plan.To, Build: m.plan.Build,
 		Step: step, Previous: m.step, At: now,
 	}
 	if m.step != "" {
-		news.Took = now.Sub(m.since)
+		event.Took = now.Sub(m.since)
 	}
 	m.step, m.since = step, now
 	if step != "" {
 		m.log.Debug("move_step", "step", string(step))
 		c.Send(m.parent, moveStepped{m.plan.VB, step, m.machine.WaitsFor(), now})
 	}
-	m.Events.Publish(news)
+	m.Events.Publish(event)
 }
 
 // commit writes the new chain into the map and has it published.
@@ -276,7 +276,7 @@ func verificationOf(v cluster.Verification) move.Verify {
 	return move.VerifyNothing
 }
 
-// moveError tells users why a move has failed.
+// moveError converts the failure of a move into the error that users see.
 func moveError(p move.Plan, f move.Failure) *cluster.MoveError {
 	return &cluster.MoveError{VB: p.VB, From: p.From, To: p.Destination(), Step: f.Step, Err: moveCause(p, f)}
 }

@@ -17,63 +17,79 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// mover is the part of a rebalancer that moves the vbuckets of one bucket, as its machine decides. It runs in the
-// rebalancer's process, which checks after each call whether the moves are over.
-type mover struct {
+// Mover is the part of a rebalancer that moves the vbuckets of one bucket, as its machine decides. It runs in its owner's process, which must
+// trap exits, pass its messages to [Mover.Handle], and check Over after each call.
+type Mover struct {
+	// Over means that the moves have ended. Err is why, or nil if every move is done or aborted. Leftovers are the copies that could not be deleted.
+	Over      bool
+	Err       error
+	Leftovers []string
+
 	*Parts
-	account *account
+	tracker *Tracker
 	bucket  string
+	servers []string
 	token   workercmd.Token
 	log     *slog.Logger
+	// unsubscribe stops the events from replications. It is nil until Begin.
+	unsubscribe func()
 
-	machine   *move.Mover
-	planned   int
-	moves     map[uint16]*actors.PID
-	vbs       map[*actors.PID]uint16
-	leftovers []string
+	machine *move.Mover
+	planned int
+	moves   map[uint16]*actors.PID
+	vbs     map[*actors.PID]uint16
 	// counting are the vbuckets whose traffic is counted, by node; carriedBefore is the traffic counter at the start.
 	counting      map[string][]uint16
 	counted       time.Time
 	carriedBefore uint64
 	// queried is when each node was last asked for its copies.
 	queried map[string]time.Time
-	// over means that the moves have ended. err is why, or nil if every move is done or aborted.
-	over bool
-	err  error
-
-	lastID  int
+	// callers are the requests to abort a move that have not been answered yet, by ID.
 	callers map[int]abortCaller
+	lastID  int
 }
 
 // abortCaller waits for the end of an aborted move.
 type abortCaller struct {
 	from actors.From
-	move AbortMove
+	vb   uint16
 }
 
-// throttleDue means that it is time to check whether another move may start.
-type throttleDue struct{}
+type (
+	// throttleDue means that it is time to check whether another move may start.
+	throttleDue struct{}
+	// replicationEvent is an event of a replication of any bucket.
+	replicationEvent struct{ event dcp.Event }
+)
 
-func newMover(parts *Parts, account *account, bucket string, token workercmd.Token, plans []move.Plan) *mover {
-	return &mover{
-		Parts: parts, account: account, bucket: bucket, token: token, log: parts.Log.With("part", "mover", "bucket", bucket, "epoch", token.Epoch),
-		machine: move.NewMover(plans, parts.Limits.Schedule), planned: len(plans),
+// NewMover returns the mover for the plans of a bucket, whose workers on servers have accepted the token's epoch.
+func NewMover(tracker *Tracker, bucket string, servers []string, token workercmd.Token, plans []move.Plan) *Mover {
+	return &Mover{
+		Parts: tracker.Parts, tracker: tracker, bucket: bucket, servers: servers, token: token,
+		log:     tracker.Log.With("part", "mover", "bucket", bucket, "epoch", token.Epoch),
+		machine: move.NewMover(plans, tracker.Limits.Schedule), planned: len(plans),
 		moves: map[uint16]*actors.PID{}, vbs: map[*actors.PID]uint16{}, callers: map[int]abortCaller{}, queried: map[string]time.Time{},
 	}
 }
 
-// begin starts the first moves unless the rebalance is paused.
-func (m *mover) begin(c *actors.Context, paused bool) {
+// Begin starts the first moves unless the rebalance is paused.
+func (m *Mover) Begin(c *actors.Context, paused bool) {
+	// Subscribe before the first move starts, so that no crash is missed.
+	m.unsubscribe = m.ReplicationEvents.Forward(c.Self(), func(e dcp.Event) any { return replicationEvent{e} })
 	m.Router.CountNothing() // a rebalance that was killed has not turned its counting off
-	m.carriedBefore = m.account.carried()
+	m.carriedBefore = m.tracker.carried()
 	m.log.Info("mover_started", "moves", m.planned)
 	m.applyThrottle(c)
 	m.perform(c, m.machine.Begin(paused))
 }
 
-// take handles a message for the mover. It ignores those that come after the end.
-func (m *mover) take(c *actors.Context, msg any) {
-	if m.over {
+// Handle handles a message for the mover. It ignores all others, and those that come after the end.
+func (m *Mover) Handle(c *actors.Context, msg any) {
+	if m.Over {
+		return
+	}
+	if e, ok := msg.(replicationEvent); ok {
+		m.replicationChanged(c, e.event)
 		return
 	}
 	m.measure(c)
@@ -105,7 +121,7 @@ func (m *mover) take(c *actors.Context, msg any) {
 }
 
 // readCopies asks nodes for their copies, unless it has just done so for another move.
-func (m *mover) readCopies(c *actors.Context, nodes []string) {
+func (m *Mover) readCopies(c *actors.Context, nodes []string) {
 	now := c.Clock().Now()
 	for _, node := range nodes {
 		if now.Sub(m.queried[node]) < stall.Interval {
@@ -113,69 +129,61 @@ func (m *mover) readCopies(c *actors.Context, nodes []string) {
 		}
 		m.queried[node] = now
 		c.Go(func(ctx context.Context) any {
-			answers, _ := m.Workers.Query(ctx, m.bucket, []string{node}) // no answer is no progress
+			answers, _ := m.Workers.Query(ctx, m.bucket, []string{node}) // a missing answer counts as no progress
 			return copiesRead{m.bucket, node, answers[node].Copies}
 		})
 	}
 }
 
 // fail ends the moves for a reason that none of them reported. Moves that are being stopped go on.
-func (m *mover) fail(c *actors.Context, err error) {
+func (m *Mover) fail(c *actors.Context, err error) {
 	m.measure(c)
 	m.perform(c, m.machine.Fail(err))
 }
 
 // stop ends the moves, except those whose switch has begun: these complete first.
-func (m *mover) stop(c *actors.Context) {
+func (m *Mover) stop(c *actors.Context) {
 	m.log.Info("mover_stopping")
 	m.measure(c)
 	m.perform(c, m.machine.Stop(cluster.ErrStopped))
 }
 
-func (m *mover) pause(c *actors.Context, paused bool) {
+func (m *Mover) pause(c *actors.Context, paused bool) {
 	m.log.Info("mover_paused", "paused", paused)
 	m.measure(c)
 	m.perform(c, m.machine.Pause(paused))
 }
 
-// abort aborts one move. The caller is answered when it has ended, or cannot be aborted.
-func (m *mover) abort(c *actors.Context, from actors.From, command AbortMove) {
-	if m.over {
-		from.Fail(&cluster.AbortRefused{Bucket: m.bucket, VB: command.VB, Err: cluster.ErrNotMoving})
-		return
-	}
+// abort aborts one move. The caller is answered when the move has ended, or turns out to be too far along. The moves must not be over.
+func (m *Mover) abort(c *actors.Context, from actors.From, vb uint16) {
 	m.lastID++
-	m.callers[m.lastID] = abortCaller{from, command}
+	m.callers[m.lastID] = abortCaller{from, vb}
 	m.measure(c)
-	m.perform(c, m.machine.Abort(m.lastID, command.VB))
+	m.perform(c, m.machine.Abort(m.lastID, vb))
 }
 
-func (m *mover) answerAbort(e move.AnswerAbort) {
+func (m *Mover) answerAbort(e move.AnswerAbort) {
 	caller := m.callers[e.Caller]
 	delete(m.callers, e.Caller)
-	refused := &cluster.AbortRefused{Bucket: m.bucket, VB: caller.move.VB, Err: cluster.ErrNotMoving}
-	switch e.Answer {
-	case move.MoveAborted:
+	switch {
+	case e.Answer == move.MoveAborted:
 		caller.from.Reply(nil)
-		return
-	case move.MoverOver:
-		err := cluster.ErrNotRunning
-		if e.Cause != nil { // only the text: errors.Is must not match the cause
-			err = fmt.Errorf("%w: %s", cluster.ErrNotRunning, e.Cause.Error())
-		}
-		caller.from.Fail(err)
-		return
-	case move.TooLate:
-		refused.Err = cluster.ErrSwitchBegun
+	case e.Answer == move.MoverOver && e.Cause != nil: // only the text: errors.Is must not match the cause
+		caller.from.Fail(fmt.Errorf("%w: %s", cluster.ErrNotRunning, e.Cause.Error()))
+	case e.Answer == move.MoverOver:
+		caller.from.Fail(cluster.ErrNotRunning)
+	case e.Answer == move.TooLate:
+		caller.from.Fail(&cluster.AbortRefused{Bucket: m.bucket, VB: caller.vb, Err: cluster.ErrSwitchBegun})
+	default:
+		caller.from.Fail(&cluster.AbortRefused{Bucket: m.bucket, VB: caller.vb, Err: cluster.ErrNotMoving})
 	}
-	caller.from.Fail(refused)
 }
 
-// hear handles an event of any bucket's replication. A crash may end the moves, and a move is told when one of its streams ends.
-func (m *mover) hear(c *actors.Context, abort *abortMachine, event dcp.Event) {
+// replicationChanged handles an event of any bucket's replication. A crash may end the moves, and the end of a stream is passed on to its move.
+func (m *Mover) replicationChanged(c *actors.Context, event dcp.Event) {
 	switch e := event.(type) {
 	case dcp.ReplicationCrashed:
-		if v := abort.crashed(e); v.action == abortMoves {
+		if v := crashVerdict(m.machine, m.bucket, m.servers, e); v.action == abortMoves {
 			m.fail(c, v.cause)
 		}
 	case dcp.StreamEnded:
@@ -186,7 +194,7 @@ func (m *mover) hear(c *actors.Context, abort *abortMachine, event dcp.Event) {
 }
 
 // moveDied handles the exit of a move. A move that ended properly has reported its end before.
-func (m *mover) moveDied(c *actors.Context, exit actors.Exit) []move.MoverEffect {
+func (m *Mover) moveDied(c *actors.Context, exit actors.Exit) []move.MoverEffect {
 	vb, ok := m.vbs[exit.PID]
 	if !ok {
 		return nil
@@ -201,14 +209,14 @@ func (m *mover) moveDied(c *actors.Context, exit actors.Exit) []move.MoverEffect
 	return m.ended(c, moveEnded{vb: vb, err: err})
 }
 
-// ended handles the end of a move. It announces that before anything that follows from it, such as the end of the report. Only a
-// failure that ends all moves is announced later, together with their end.
-func (m *mover) ended(c *actors.Context, e moveEnded) []move.MoverEffect {
-	m.leftovers = append(m.leftovers, e.leftovers...)
+// ended handles the end of a move. MoveEnded is published before any consequence, such as the final report. The exception is a
+// failure that ends all moves: perform publishes that one, when they are over.
+func (m *Mover) ended(c *actors.Context, e moveEnded) []move.MoverEffect {
+	m.Leftovers = append(m.Leftovers, e.leftovers...)
 	aborted := errors.Is(e.err, cluster.ErrMoveAborted)
 	if e.err == nil || aborted || m.machine.Stopping() {
 		m.logFailure(e.err)
-		m.account.moveOver(c, e.vb, e.err)
+		m.tracker.moveOver(c, e.vb, e.err)
 		m.announce(c, e.vb, e.err)
 	}
 	switch {
@@ -220,8 +228,8 @@ func (m *mover) ended(c *actors.Context, e moveEnded) []move.MoverEffect {
 	return m.machine.Failed(e.vb, e.err)
 }
 
-func (m *mover) perform(c *actors.Context, effects []move.MoverEffect) {
-	if m.over {
+func (m *Mover) perform(c *actors.Context, effects []move.MoverEffect) {
+	if m.Over {
 		return
 	}
 	m.count(c.Clock().Now()) // counting must start before the first stream does
@@ -240,41 +248,40 @@ func (m *mover) perform(c *actors.Context, effects []move.MoverEffect) {
 		case move.CheckLater:
 			c.SendAfter(e.After, throttleDue{})
 		case move.Progress:
-			m.account.progress(c, e)
+			m.tracker.progress(c, e)
 		case move.Over:
 			var failed *cluster.MoveError
 			if errors.As(e.Err, &failed) {
 				m.announce(c, failed.VB, failed)
 			}
-			m.err = e.Err
-			m.end(c)
+			m.Err = e.Err
+			m.End(c)
 			return
 		}
 	}
 }
 
 // logEnd logs the end of the moves. It is called after a failure has been reported, so that the report does not wait for the log.
-func (m *mover) logEnd() {
-	m.logFailure(m.err)
-	m.log.Info("mover_ended", "err", m.err)
+func (m *Mover) logEnd() {
+	m.logFailure(m.Err)
+	m.log.Info("mover_ended", "err", m.Err)
 }
 
-func (m *mover) logFailure(err error) {
+func (m *Mover) logFailure(err error) {
 	var failed *cluster.MoveError
 	if errors.As(err, &failed) {
 		m.log.Info("move_failed", "vb", failed.VB, "step", string(failed.Step), "err", err)
 	}
 }
 
-// announce announces that a move has ended.
-func (m *mover) announce(c *actors.Context, vb uint16, err error) {
+func (m *Mover) announce(c *actors.Context, vb uint16, err error) {
 	m.Events.Publish(cluster.MoveEnded{Bucket: m.bucket, VB: vb, Err: err, At: c.Clock().Now()})
 }
 
 // start starts a move. If that fails, it returns the effects of the failure.
-func (m *mover) start(c *actors.Context, plan move.Plan) []move.MoverEffect {
+func (m *Mover) start(c *actors.Context, plan move.Plan) []move.MoverEffect {
 	m.Events.Publish(cluster.MoveStarted{Bucket: m.bucket, VB: plan.VB, Old: plan.Old, New: plan.New, At: c.Clock().Now()})
-	m.account.moveBegan(c, plan.VB)
+	m.tracker.machine.Began(plan.VB, c.Clock().Now()) // published together with the first step, which follows at once
 	pid, err := c.StartLink(newMove(m.Parts, m.bucket, plan, m.token, c.Self()), actors.WithKind("move"))
 	if err != nil {
 		return m.machine.Failed(plan.VB, &cluster.MoveError{VB: plan.VB, From: plan.From, To: plan.Destination(), Err: err})
@@ -283,12 +290,15 @@ func (m *mover) start(c *actors.Context, plan move.Plan) []move.MoverEffect {
 	return nil
 }
 
-// end ends the moves under way. The workers finish what they were asked to do.
-func (m *mover) end(c *actors.Context) {
-	if m.over {
+// End ends the moves under way. The workers finish the commands that they have already received.
+func (m *Mover) End(c *actors.Context) {
+	if m.Over {
 		return
 	}
-	m.over = true
+	m.Over = true
+	if m.unsubscribe != nil {
+		m.unsubscribe()
+	}
 	for node := range m.counting {
 		m.Router.Count(m.bucket, node, nil)
 	}
@@ -297,23 +307,23 @@ func (m *mover) end(c *actors.Context) {
 	}
 }
 
-// measure tells the machine the traffic so far.
-func (m *mover) measure(c *actors.Context) {
-	m.machine.Carried(m.account.carried()-m.carriedBefore, c.Clock().Now())
+// measure passes the traffic so far to the machine, which needs it for the throttle.
+func (m *Mover) measure(c *actors.Context) {
+	m.machine.Carried(m.tracker.carried()-m.carriedBefore, c.Clock().Now())
 }
 
 // applyThrottle applies the cluster's throttle to moves that have not started.
-func (m *mover) applyThrottle(c *actors.Context) {
+func (m *Mover) applyThrottle(c *actors.Context) {
 	throttle := *m.Throttle.Load()
 	m.machine.Throttle(settings.ThrottledLimits(throttle, m.Limits.Schedule), throttle.BytesPerSecond, c.Clock().Now())
 }
 
-// countPause is how long a vbucket's traffic may go on being counted after its move.
-const countPause = time.Second
+// countInterval is how long a vbucket's traffic may go on being counted after its move.
+const countInterval = time.Second
 
 // count makes the replications count the traffic of the moves.
-func (m *mover) count(now time.Time) {
-	if now.Sub(m.counted) < countPause {
+func (m *Mover) count(now time.Time) {
+	if now.Sub(m.counted) < countInterval {
 		return
 	}
 	m.counted = now

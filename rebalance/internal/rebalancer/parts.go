@@ -72,8 +72,8 @@ type Order struct {
 	// Rebuild restricts the rebalance to filling empty replica slots. Avoid says where it must not put replicas.
 	Rebuild planner.Rebuild
 	Avoid   planner.Avoid
-	// Returning makes it give nodes their places again after an automatic add-back. It has these nodes by bucket; no others join. Their
-	// diverged copies are deleted once they are saved. Leaving has the nodes to empty, because an operator has begun to do that.
+	// Returning makes this the rebalance after an automatic add-back. It lists, by bucket, the nodes that get their vbuckets back; no other node
+	// joins. Their diverged copies are deleted once they are saved. Leaving lists the nodes to empty, because an operator had begun to do that.
 	Returning, Leaving map[string][]string
 	// Targets are the maps to move to, by bucket, if an earlier rebalance has already chosen them.
 	Targets map[string]vbmap.Map
@@ -87,7 +87,7 @@ type Order struct {
 // Automatic reports whether the manager has started the rebalance by itself. Such a rebalance must not apply changes that an operator has only prepared.
 func (o *Order) Automatic() bool { return o.Rebuild != planner.NoRebuild || o.Returning != nil }
 
-// Command is a command to a running rebalance. It is a call, answered when it is done or refused.
+// Command is a command to a running rebalance. It is sent as a call, which is answered when the command has been carried out or refused.
 type Command interface{ String() string }
 
 type (
@@ -111,25 +111,22 @@ func (o PauseMoves) String() string {
 	return "resume"
 }
 
-// Other messages to a rebalance, and the last message from it.
+// The other messages to a rebalancer, and its last message to its parent.
 type (
 	// Stop ends the rebalance. Moves whose switch has begun complete first.
 	Stop struct{}
 	// ThrottleChanged means that the cluster has a new throttle.
 	ThrottleChanged struct{}
-	// Ended gives the parent the report. The parent passes it on, and then ends the process.
+	// Ended has the report. The parent announces it, and then stops the rebalancer's process.
 	Ended struct {
 		Report cluster.Report
 		PID    *actors.PID
 	}
 )
 
-// New returns the process of a rebalance. It shows its progress in state, and sends [Ended] to parent when it is over.
+// New returns the process of a rebalance. It publishes its progress in state, and sends [Ended] to parent when it is over.
 func New(parts *Parts, id string, order Order, parent *actors.PID, state *RunState) actors.Process {
-	r := &rebalancer{
-		Parts: parts, request: order, parent: parent, account: newAccount(parts, id, state),
-		needed: parts.Needed,
-	}
+	r := &rebalancer{Tracker: NewTracker(parts, id, state), order: order, parent: parent, needed: parts.Needed}
 	r.report.Who, r.report.Reason = order.Who, order.Reason
 	return r
 }

@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"github.com/shearpin/shearpin/actors"
-	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
@@ -19,21 +18,19 @@ import (
 // finishes it. It dies with the orchestrator.
 type rebalancer struct {
 	actors.Base
-	*Parts
-	account
-	request Order
-	parent  *actors.PID
+	*Tracker
+	order  Order
+	parent *actors.PID
 
-	todo []string
-	at   *bucketWork
+	// todo are the buckets that have not begun, and current is the one in progress.
+	todo    []string
+	current *bucketWork
 	// mover moves the vbuckets of the current bucket. It may already have finished.
-	mover *mover
-	// unsubscribe stops the events from replications.
-	unsubscribe func()
-	// cancel ends the preparation or the finish of a bucket.
+	mover *Mover
+	// cancel cancels the current background work, such as preparing or finishing a bucket.
 	cancel context.CancelFunc
 	abort  abortMachine
-	// over means that the parent was sent the report. The parent passes it on, and then ends this process.
+	// over means that the report has been sent to the parent, which will stop this process.
 	over bool
 	// paused means that the next mover starts paused.
 	paused bool
@@ -55,41 +52,39 @@ type (
 		err  error
 	}
 	bucketFinished struct{ err error }
-	// replicationNews is an event of a replication of any bucket.
-	replicationNews struct{ event dcp.Event }
-	// permissionEnded means that diverged copies may no longer be deleted.
-	permissionEnded struct{ err error }
+	// discardEnded means that the permission to delete diverged copies has been withdrawn.
+	discardEnded struct{ err error }
 	// nodeDue means that a node that was down has had time to return.
 	nodeDue struct{ node string }
-	// fullDue means that it is time to poll a full node. fullLooked has its copies, or nil if it has not answered.
+	// fullDue means that it is time to poll a full node. fullPolled has its copies, or nil if it has not answered.
 	fullDue    struct{ node string }
-	fullLooked struct {
+	fullPolled struct {
 		node   string
 		copies map[uint16]workercmd.Copy
 	}
-	// explained says why the rebalance has failed.
+	// explained has the root cause of the rebalance's failure.
 	explained struct{ err error }
 )
 
 func (r *rebalancer) Init(c *actors.Context) error {
 	c.TrapExits()
 	r.NodesChanged.Forward(c.Self(), nil)
-	r.beginAccount(c)
+	r.Begin(c)
 	c.Continue(rebalanceBegin{})
 	return nil
 }
 
 func (r *rebalancer) HandleCall(c *actors.Context, from actors.From, msg any) error {
 	command, ok := msg.(Command)
-	if r.over && ok {
+	switch {
+	case !ok:
+		return r.Base.HandleCall(c, from, msg)
+	case r.over:
 		from.Fail(cluster.ErrNotRunning)
 		return nil
 	}
-	if !ok {
-		return r.Base.HandleCall(c, from, msg)
-	}
 	r.control(c, from, command)
-	return r.goOn(c)
+	return r.checkMovesOver(c)
 }
 
 func (r *rebalancer) HandleInfo(c *actors.Context, msg any) error {
@@ -99,7 +94,7 @@ func (r *rebalancer) HandleInfo(c *actors.Context, msg any) error {
 	if err := r.handle(c, msg); err != nil {
 		return err
 	}
-	return r.goOn(c)
+	return r.checkMovesOver(c)
 }
 
 func (r *rebalancer) handle(c *actors.Context, msg any) error {
@@ -107,28 +102,11 @@ func (r *rebalancer) handle(c *actors.Context, msg any) error {
 	case rebalanceBegin:
 		report := r.report
 		r.run(c, func(ctx context.Context) any {
-			names, report, err := r.recordStart(ctx, report, r.request)
+			names, report, err := r.recordStart(ctx, report, r.order)
 			return bucketsListed{names, report, err}
 		})
 	case bucketsListed:
-		if m.err != nil {
-			return r.end(c, m.err)
-		}
-		r.state.record()
-		r.todo, r.report = m.names, m.report
-		r.saveDraft()
-		r.Events.Publish(cluster.RebalanceBegan{ID: r.report.ID, Buckets: m.names, Nodes: r.report.Nodes, At: c.Clock().Now()})
-		r.machine.Listed(len(m.names), c.Clock().Now())
-		r.needed.Names = lists.Union(r.report.Nodes.Keep, r.report.Nodes.Eject)
-		for _, name := range r.needed.Names {
-			switch is, err := r.needed.Judge(name, false); is {
-			case nodes.Hopeless:
-				return r.end(c, err)
-			case nodes.MayReturn:
-				c.SendAfter(r.needed.DownTimeout, nodeDue{name})
-			}
-		}
-		return r.next(c)
+		return r.listed(c, m)
 	case bucketPrepared:
 		return r.prepared(c, m)
 	case bucketFinished:
@@ -137,29 +115,25 @@ func (r *rebalancer) handle(c *actors.Context, msg any) error {
 		}
 		r.endBucket(c, nil)
 		return r.next(c)
-	case permissionEnded:
+	case discardEnded:
 		return r.end(c, m.err)
-	case replicationNews:
-		if r.inMoves {
-			r.mover.hear(c, &r.abort, m.event)
-		}
 	case cluster.NodeChanged:
 		return r.nodeChanged(c, m.After.Node, false)
 	case nodeDue:
 		return r.nodeChanged(c, m.node, true)
 	case fullDue:
-		r.lookAtFull(c, m.node)
-	case fullLooked:
-		return r.fullLooked(c, m)
+		r.pollFull(c, m.node)
+	case fullPolled:
+		return r.fullPolled(c, m)
 	case explained:
 		return r.conclude(c, m.err)
 	case nodes.NodeReturned:
-		return r.obey(c, r.abort.nodeRestarted(m.Node))
+		return r.apply(c, r.abort.nodeRestarted(m.Node))
 	case Stop:
 		r.stop(c)
-	case ThrottleChanged, throttleDue, copiesWanted, copiesRead, backfillDone, moveEnded, moveAbortRefused, actors.Exit:
+	case ThrottleChanged, replicationEvent, throttleDue, copiesWanted, copiesRead, backfillDone, moveEnded, moveAbortRefused, actors.Exit:
 		if r.mover != nil {
-			r.mover.take(c, m)
+			r.mover.Handle(c, m)
 		}
 	default:
 		if !r.observe(c, msg) {
@@ -169,6 +143,29 @@ func (r *rebalancer) handle(c *actors.Context, msg any) error {
 	return nil
 }
 
+// listed begins the first bucket, once the rebalance is recorded in the store.
+func (r *rebalancer) listed(c *actors.Context, m bucketsListed) error {
+	if m.err != nil {
+		return r.end(c, m.err)
+	}
+	r.state.change(func(v *RunView) { v.Recorded = true })
+	r.todo, r.report = m.names, m.report
+	r.saveDraft()
+	r.Events.Publish(cluster.RebalanceBegan{ID: r.report.ID, Buckets: m.names, Nodes: r.report.Nodes, At: c.Clock().Now()})
+	r.machine.Listed(len(m.names), c.Clock().Now())
+	r.needed.Names = lists.Union(r.report.Nodes.Keep, r.report.Nodes.Eject)
+	for _, name := range r.needed.Names {
+		switch is, err := r.needed.Judge(name, false); is {
+		case nodes.Hopeless:
+			return r.end(c, err)
+		case nodes.MayReturn:
+			c.SendAfter(r.needed.DownTimeout, nodeDue{name})
+		}
+	}
+	return r.next(c)
+}
+
+// run does work in the background, until r.cancel is called.
 func (r *rebalancer) run(c *actors.Context, f func(ctx context.Context) any) {
 	r.cancel = workercmd.Go(c, f)
 }
@@ -193,12 +190,7 @@ func (r *rebalancer) next(c *actors.Context) error {
 	}
 	name := r.todo[0]
 	r.todo = r.todo[1:]
-	now := c.Clock().Now()
-	r.report.Buckets = append(r.report.Buckets, cluster.BucketReport{Name: name, Started: now})
-	r.saveDraft()
-	r.machine.BucketBegan(name, now)
-	r.Events.Publish(cluster.BucketRebalanceStarted{ID: r.report.ID, Bucket: name, At: now})
-	r.show(c)
+	r.BeginBucket(c, name)
 	r.abort.nextBucket(name)
 	r.prepare(c, name)
 	return nil
@@ -206,11 +198,8 @@ func (r *rebalancer) next(c *actors.Context) error {
 
 // prepare gets a bucket ready to be moved.
 func (r *rebalancer) prepare(c *actors.Context, name string) {
-	r.at = &bucketWork{
-		Parts: r.Parts, name: name, run: r.report.ID, keep: r.request.Keep, graceful: r.request.Graceful, planned: r.request.Plan, targets: r.request.Targets,
-		rebuild: r.request.Rebuild, avoid: r.request.Avoid, returning: r.request.Returning, leaving: r.request.Leaving[name], repairAll: r.abort.preparing(),
-	}
-	work, report := r.at, r.report
+	r.current = &bucketWork{Parts: r.Parts, order: r.order, name: name, run: r.report.ID, repairAll: r.abort.preparing()}
+	work, report := r.current, r.report
 	r.run(c, func(ctx context.Context) any {
 		err := work.prepare(ctx)
 		if err == nil {
@@ -220,8 +209,8 @@ func (r *rebalancer) prepare(c *actors.Context, name string) {
 	})
 }
 
-// obey carries out a verdict. After abortMoves, goOn ends the rebalance.
-func (r *rebalancer) obey(c *actors.Context, v verdict) error {
+// apply carries out a verdict. After abortMoves, it is checkMovesOver that ends the rebalance.
+func (r *rebalancer) apply(c *actors.Context, v verdict) error {
 	switch v.action {
 	case abortMoves:
 		r.mover.fail(c, v.cause)
@@ -231,59 +220,59 @@ func (r *rebalancer) obey(c *actors.Context, v verdict) error {
 	case reportNow:
 		return r.conclude(c, v.cause)
 	case prepareAgain:
-		r.prepare(c, r.at.name)
+		r.prepare(c, r.current.name)
 	}
 	return nil
 }
 
 // nodeChanged checks whether the rebalance can go on with a node. overdue means that the node has had enough time to return.
 func (r *rebalancer) nodeChanged(c *actors.Context, name string, overdue bool) error {
-	r.followFull(c, name)
+	r.watchIfFull(c, name)
 	is, why := r.needed.Judge(name, r.inMoves)
 	v := r.abort.nodeFailed(is, why, overdue)
 	if v.action == awaitNode {
 		c.SendAfter(r.needed.DownTimeout, nodeDue{name})
 	}
-	return r.obey(c, v)
+	return r.apply(c, v)
 }
 
-// followFull starts to watch a node if it is full. Moves away from the node may relieve it, so only moves that bring it data count.
-func (r *rebalancer) followFull(c *actors.Context, name string) {
+// watchIfFull starts to watch a node if it is full. Moves away from the node may free space, so only the moves to it have to make progress.
+func (r *rebalancer) watchIfFull(c *actors.Context, name string) {
 	if r.inMoves && r.full[name] == nil && slices.Contains(r.needed.Names, name) && r.needed.Full(name) {
 		r.full[name] = &nodes.FullNode{}
-		r.lookAtFull(c, name)
+		r.pollFull(c, name)
 	}
 }
 
-func (r *rebalancer) lookAtFull(c *actors.Context, name string) {
+func (r *rebalancer) pollFull(c *actors.Context, name string) {
 	if !r.inMoves || !r.needed.Full(name) {
 		delete(r.full, name)
 		return
 	}
-	bucket := r.at.name
+	bucket := r.current.name
 	c.Go(func(ctx context.Context) any {
-		answers, _ := r.Workers.Query(ctx, bucket, []string{name}) // no answer is no progress
-		return fullLooked{name, answers[name].Copies}
+		answers, _ := r.Workers.Query(ctx, bucket, []string{name}) // a missing answer counts as no progress
+		return fullPolled{name, answers[name].Copies}
 	})
 }
 
-func (r *rebalancer) fullLooked(c *actors.Context, m fullLooked) error {
+func (r *rebalancer) fullPolled(c *actors.Context, m fullPolled) error {
 	full := r.full[m.node]
 	if full == nil || !r.inMoves || r.abort.stopping {
 		return nil
 	}
 	stuck := full.StuckFor(r.machine.ReceivedBy(m.node), m.copies, c.Clock().Now())
 	if r.needed.Full(m.node) && stuck >= r.needed.FullTimeout(m.node, full) {
-		return r.obey(c, r.abort.nodeFailed(nodes.Hopeless, nodes.DownError(nodes.NodeStatus(r.Health.Node(m.node)), nil), true))
+		return r.apply(c, r.abort.nodeFailed(nodes.Hopeless, nodes.DownError(nodes.NodeStatus(r.Health.Node(m.node)), nil), true))
 	}
-	c.SendAfter(tickPause, fullDue{m.node})
+	c.SendAfter(tickInterval, fullDue{m.node})
 	return nil
 }
 
-// complete ends a rebalance that has finished all buckets.
+// complete ends a rebalance that has finished all buckets. It first withdraws the permissions to delete diverged copies, which it has used up.
 func (r *rebalancer) complete(c *actors.Context) error {
 	used := lists.Union(r.report.Nodes.Keep, r.report.Nodes.Eject)
-	if r.request.Automatic() || !r.Members.MayDiscard(used) {
+	if r.order.Automatic() || !r.Members.MayDiscard(used) {
 		return r.end(c, nil)
 	}
 	var done []string
@@ -293,9 +282,9 @@ func (r *rebalancer) complete(c *actors.Context) error {
 	r.run(c, func(ctx context.Context) any {
 		all, err := r.Buckets.Choose(ctx, nil)
 		if err != nil {
-			return permissionEnded{err}
+			return discardEnded{err}
 		}
-		return permissionEnded{r.Members.EndDiscard(ctx, used, done, lists.Exclude(all, done...))}
+		return discardEnded{r.Members.EndDiscard(ctx, used, done, lists.Exclude(all, done...))}
 	})
 	return nil
 }
@@ -303,7 +292,7 @@ func (r *rebalancer) complete(c *actors.Context) error {
 func (r *rebalancer) prepared(c *actors.Context, m bucketPrepared) error {
 	r.bucketReport().Discarded = append(r.bucketReport().Discarded, m.work.discarded...)
 	if v := r.abort.prepared(m.err); v.action != carryOn {
-		return r.obey(c, v)
+		return r.apply(c, v)
 	}
 	b := r.bucketReport()
 	b.Epoch, b.MovesPlanned = m.work.token.Epoch, len(m.work.plans)
@@ -311,41 +300,38 @@ func (r *rebalancer) prepared(c *actors.Context, m bucketPrepared) error {
 	r.saveDraft()
 	r.machine.PlannedMoves(m.work.plans, c.Clock().Now())
 	r.countItems(c, m.work.name, m.work.servers, m.work.plans)
-	r.mover, r.inMoves = newMover(r.Parts, &r.account, m.work.name, m.work.token, m.work.plans), true
-	r.abort.moves, r.abort.servers = r.mover.machine, m.work.servers
-	// Subscribed before the first move starts, so that no crash is missed.
-	r.unsubscribe = r.ReplicationEvents.Forward(c.Self(), func(e dcp.Event) any { return replicationNews{e} })
-	r.Router.Expect(m.work.name, nil) // until the janitor has looked at the new map
-	r.mover.begin(c, r.paused)
+	r.mover = NewMover(r.Tracker, m.work.name, m.work.servers, m.work.token, m.work.plans)
+	r.inMoves, r.abort.moving = true, true
+	r.Router.Expect(m.work.name, nil) // until the janitor has checked the new map
+	r.mover.Begin(c, r.paused)
 	r.full = map[string]*nodes.FullNode{}
 	for _, name := range r.needed.Names {
-		r.followFull(c, name)
+		r.watchIfFull(c, name)
 	}
 	return nil
 }
 
-// goOn continues with the bucket if its moves have just ended.
-func (r *rebalancer) goOn(c *actors.Context) error {
-	if r.inMoves && r.mover.over {
-		return r.moved(c, r.mover.err)
+// checkMovesOver continues with the bucket if its moves have just ended.
+func (r *rebalancer) checkMovesOver(c *actors.Context) error {
+	if r.inMoves && r.mover.Over {
+		return r.moved(c, r.mover.Err)
 	}
 	return nil
 }
 
 // moved finishes the bucket, or ends the rebalance if the moves failed with err.
 func (r *rebalancer) moved(c *actors.Context, err error) error {
-	r.inMoves, r.abort.moves = false, nil
-	r.unsubscribe()
+	r.inMoves, r.abort.moving = false, false
 	defer r.mover.logEnd() // so that the report does not wait for the log
-	r.bucketReport().Leftovers = r.mover.leftovers
-	r.at.dropAborted(r.mover.machine.AbortedMoves())
-	r.bucketReport().Aborted = r.at.aborted
+	r.bucketReport().Leftovers = r.mover.Leftovers
+	r.current.dropAborted(r.mover.machine.AbortedMoves())
+	r.bucketReport().Aborted = r.current.aborted
 	if err != nil {
 		return r.end(c, err)
 	}
 	r.machine.Finishing(c.Clock().Now())
 	r.show(c)
-	work := r.at
+	work := r.current
 	r.run(c, func(ctx context.Context) any { return bucketFinished{work.finish(ctx)} })
 	return nil
 }
@@ -385,7 +371,7 @@ func (r *rebalancer) conclude(c *actors.Context, err error) error {
 // Terminate ends the moves. They are linked, but a normal exit doesn't propagate over a link.
 func (r *rebalancer) Terminate(c *actors.Context, _ error) {
 	if r.mover != nil {
-		r.mover.end(c)
+		r.mover.End(c)
 	}
 }
 
@@ -400,19 +386,19 @@ func (r *rebalancer) control(c *actors.Context, from actors.From, command Comman
 		}
 		from.Reply(nil)
 	case AbortMove:
-		if !r.inMoves || r.at.name != o.Bucket {
+		if !r.inMoves || r.current.name != o.Bucket {
 			from.Fail(&cluster.AbortRefused{Bucket: o.Bucket, VB: o.VB, Err: cluster.ErrNotMoving})
 			return
 		}
-		r.mover.abort(c, from, o)
+		r.mover.abort(c, from, o.VB)
 	}
 }
 
 // recordStart decides which buckets and nodes take part, and records that the rebalance runs. Nothing is changed before that.
-func (p *Parts) recordStart(ctx context.Context, report cluster.Report, request Order) ([]string, cluster.Report, error) {
-	names, err := p.Buckets.Choose(ctx, request.Buckets)
-	if request.Plan != nil {
-		names = planner.BucketNames(request.Plan)
+func (p *Parts) recordStart(ctx context.Context, report cluster.Report, order Order) ([]string, cluster.Report, error) {
+	names, err := p.Buckets.Choose(ctx, order.Buckets)
+	if order.Plan != nil {
+		names = planner.BucketNames(order.Plan)
 	}
 	if err != nil {
 		return nil, report, err
@@ -425,23 +411,23 @@ func (p *Parts) recordStart(ctx context.Context, report cluster.Report, request 
 		}
 		servers = lists.Union(servers, doc.Servers)
 	}
-	keep, err := p.Members.TargetNodes(request.Keep)
+	keep, err := p.Members.TargetNodes(order.Keep)
 	if err != nil {
 		return nil, report, err
 	}
 	kept := settings.NamesOf(keep)
 	switch {
-	case request.Plan != nil:
-		kept = planner.NodeNames(request.Plan)
-	case len(request.Graceful) > 0, request.Rebuild != planner.NoRebuild:
-		kept = lists.Exclude(servers, request.Graceful...)
+	case order.Plan != nil:
+		kept = planner.NodeNames(order.Plan)
+	case len(order.Graceful) > 0, order.Rebuild != planner.NoRebuild:
+		kept = lists.Exclude(servers, order.Graceful...)
 	}
 	report.Nodes.Failed = settings.NamesOf(p.Members.FailedOver())
 	progress.DescribeNodes(&report, servers, kept)
-	if len(request.Graceful) > 0 {
+	if len(order.Graceful) > 0 {
 		report.Type = cluster.GracefulFailoverType
-	} else if request.Rebuild != planner.NoRebuild {
+	} else if order.Rebuild != planner.NoRebuild {
 		report.Type = cluster.RebuildType
 	}
-	return names, report, p.Records.Begin(ctx, request, report)
+	return names, report, p.Records.Begin(ctx, order, report)
 }

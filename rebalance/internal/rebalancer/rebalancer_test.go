@@ -18,7 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-func TestACrashIsTheFailureOfTheMoveThatItNames(t *testing.T) {
+func TestACrashIsBlamedOnTheMoveThatUsedTheReplication(t *testing.T) {
 	var plans []move.Plan
 	for vb, old := range []vbmap.Chain{{"n0", "n1"}, {"n0", "n2"}, {"n1", "n2"}} {
 		plan, err := planner.OfMove(uint16(vb), old, vbmap.Chain{"n3", old[1]})
@@ -49,38 +49,36 @@ func TestACrashIsTheFailureOfTheMoveThatItNames(t *testing.T) {
 	}
 }
 
-// Progress is monotone and stays between 0 and 1, whatever is shown.
-func TestTheBoardNeverFalls(t *testing.T) {
+func TestThePublishedFractionNeverFallsOrExceedsOne(t *testing.T) {
 	b := NewRunState()
 	var seen []float64
 	for _, fraction := range []float64{0.25, 0.125, 0.5, -1, 2} {
 		b.Show(cluster.Progress{Fraction: fraction})
-		seen = append(seen, b.Look().Progress.Fraction)
+		seen = append(seen, b.View().Progress.Fraction)
 	}
 	assert.Equal(t, []float64{0.25, 0.25, 0.5, 0.5, 1}, seen)
 }
 
-func TestTheBoardShowsTheReportOnce(t *testing.T) {
+func TestThePublishedStateIsFinalOnceItHasAReport(t *testing.T) {
 	b := NewRunState()
 	b.End(&cluster.Report{ID: "first", Outcome: cluster.Failed})
 	b.End(&cluster.Report{ID: "second"})
 	b.Show(cluster.Progress{Fraction: 0.5})
-	view := b.Look()
+	view := b.View()
 	assert.Equal(t, "first", view.Report.ID)
 	assert.Zero(t, view.Progress.Fraction)
 }
 
-// What a rebalance passes over in the janitor's report is in it still for everybody else.
-func TestARebalanceLeavesTheReportOfTheJanitorAsItIs(t *testing.T) {
+// A rebalance ignores the holds of lost vbuckets, but other readers of the same report must still see them.
+func TestARebalanceDoesNotModifyTheJanitorsReport(t *testing.T) {
 	lost := &cluster.NoData{VB: 3}
 	report := cluster.JanitorReport{Buckets: []cluster.JanitorBucketReport{{Name: "orders", Held: map[uint16]error{3: lost}}}}
 	w := &bucketWork{name: "orders", Parts: &Parts{Members: catalog.NewMembers(cluster.Config{})}}
-	require.NoError(t, w.repaired(report), "it is made anew")
+	require.NoError(t, w.repaired(report), "the rebalance recreates the vbucket")
 	assert.Equal(t, map[uint16]error{3: lost}, report.Buckets[0].Held)
 }
 
-// What a move fails with, in the words that users read.
-func TestWhyAMoveHasFailed(t *testing.T) {
+func TestEachFailureOfAMoveHasAReadableError(t *testing.T) {
 	plan, err := planner.OfMove(3, vbmap.Chain{"n0", "n1"}, vbmap.Chain{"n2", "n1"})
 	require.NoError(t, err)
 	replication := &dcp.ReplicationError{Producer: "n0", Consumer: "n2", Err: io.EOF}

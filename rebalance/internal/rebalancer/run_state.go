@@ -7,7 +7,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// RunState is the published state of a rebalance. Readers never hold up the writer.
+// RunState is the published state of a rebalance. Readers never block the writer.
 type RunState struct {
 	// Keep are the nodes that should hold data afterwards, empty for all. It is set before the rebalance begins.
 	Keep []string
@@ -34,14 +34,14 @@ func NewRunState() *RunState {
 	return &RunState{view: RunView{Version: 1, Progress: first, Changed: make(chan struct{})}}
 }
 
-// Look returns the current state.
-func (s *RunState) Look() RunView {
+// View returns the current state.
+func (s *RunState) View() RunView {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.view
 }
 
-// Show updates the progress. The fraction never falls, and the orchestrator sets the state.
+// Show publishes the progress. The fraction never falls, and p.State is ignored: see [RunState.ShowState].
 func (s *RunState) Show(p cluster.Progress) {
 	p.Nodes = maps.Clone(p.Nodes)
 	s.change(func(v *RunView) {
@@ -52,24 +52,16 @@ func (s *RunState) Show(p cluster.Progress) {
 	})
 }
 
-// ShowTotals shows progress but leaves the list of moves as it is.
+// ShowTotals is like [RunState.Show], but leaves the list of moves as it is.
 func (s *RunState) ShowTotals(p cluster.Progress) {
-	view := s.Look().Progress
+	view := s.View().Progress
 	p.InFlight, p.Stuck = view.InFlight, view.Stuck
 	s.Show(p)
 }
 
-// record notes that the rebalance is in the store.
-func (s *RunState) record() { s.change(func(v *RunView) { v.Recorded = true }) }
-
-// saveDraft keeps the report so far.
-func (s *RunState) saveDraft(account cluster.Report) {
-	s.change(func(v *RunView) { v.Draft = account })
-}
-
-// ShowState publishes the state.
+// ShowState publishes the orchestrator's state.
 func (s *RunState) ShowState(state cluster.State) {
-	if s.Look().Progress.State != state {
+	if s.View().Progress.State != state {
 		s.change(func(v *RunView) {
 			v.Progress.State = state
 			v.Version++

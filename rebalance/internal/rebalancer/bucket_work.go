@@ -20,34 +20,22 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// bucketWork is what a rebalance does with one bucket before and after its moves. It runs outside the rebalancer's mailbox, and
-// every wait ends with its context.
+// bucketWork is the work of a rebalance on one bucket, before and after its moves. It runs outside the rebalancer's mailbox, and
+// stops waiting when its context ends.
 type bucketWork struct {
 	*Parts
-	name string
-	run  string
-	// keep are the nodes that should hold the bucket; empty means all active members.
-	keep []string
-	// graceful are the nodes of a graceful failover. They keep their copies, but none stays active.
-	graceful []string
-	// rebuild, avoid, returning and leaving are as in [Order].
-	rebuild   planner.Rebuild
-	avoid     planner.Avoid
-	returning map[string][]string
-	leaving   []string
-	// planned is the plan to execute, nil if there is none.
-	planned *cluster.Plan
-	// targets are as in [Order].
-	targets map[string]vbmap.Map
-	// repairAll makes the janitor check all buckets first, because a restarted node lets no clients in before that.
+	order Order
+	// name is the bucket's name, and run the ID of the rebalance.
+	name, run string
+	// repairAll makes the janitor check all buckets first, because a restarted node admits no clients before that.
 	repairAll bool
 
-	// kept has the nodes that keep resolved to when the work began. Nodes that are added later are left out.
+	// kept are the nodes that should hold the bucket. They are chosen when the work begins, so nodes that are added later are left out.
 	kept  []cluster.Node
 	token workercmd.Token
 	// servers are the nodes that hold the bucket, or will.
 	servers []string
-	// former is the target that an earlier rebalance has left, if any.
+	// former is the target map that an earlier rebalance has left in the store, if any.
 	former vbmap.Map
 	plans  []move.Plan
 	// aborted are the vbuckets whose moves were aborted. They are no longer in plans.
@@ -57,20 +45,22 @@ type bucketWork struct {
 }
 
 // balances reports whether the bucket gets a balanced map. Graceful failovers and rebuilds don't compute one.
-func (w *bucketWork) balances() bool { return len(w.graceful) == 0 && w.rebuild == planner.NoRebuild }
+func (w *bucketWork) balances() bool {
+	return len(w.order.Graceful) == 0 && w.order.Rebuild == planner.NoRebuild
+}
 
 // resolve decides which nodes should hold the bucket.
 func (w *bucketWork) resolve(ctx context.Context) (err error) {
 	switch {
-	case w.planned != nil:
-		w.kept, err = w.Planner.NodesOf(w.planned)
-	case !w.balances(), w.returning != nil:
+	case w.order.Plan != nil:
+		w.kept, err = w.Planner.NodesOf(w.order.Plan)
+	case !w.balances(), w.order.Returning != nil:
 		var doc store.BucketDoc
 		if doc, err = w.Buckets.Get(ctx, w.name); err == nil {
-			w.kept, err = w.Members.Named(lists.Exclude(lists.Union(doc.Servers, w.returning[w.name]), w.leaving...))
+			w.kept, err = w.Members.Named(lists.Exclude(lists.Union(doc.Servers, w.order.Returning[w.name]), w.order.Leaving[w.name]...))
 		}
 	default:
-		w.kept, err = w.Members.TargetNodes(w.keep)
+		w.kept, err = w.Members.TargetNodes(w.order.Keep)
 	}
 	return err
 }
@@ -93,7 +83,7 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 		return err
 	}
 	names := settings.NamesOf(w.kept)
-	if err := w.Janitor.Join(ctx, w.name, names, w.planned == nil && w.rebuild == planner.NoRebuild); err != nil {
+	if err := w.Janitor.Join(ctx, w.name, names, w.order.Plan == nil && w.order.Rebuild == planner.NoRebuild); err != nil {
 		return err
 	}
 	if w.repairAll {
@@ -101,13 +91,13 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 			return err
 		}
 	}
-	discard := w.returning[w.name]
-	if w.rebuild == planner.NoRebuild && w.returning == nil { // see [Order.Automatic]
+	discard := w.order.Returning[w.name]
+	if !w.order.Automatic() {
 		if discard, err = w.Members.Discarding(ctx, w.name); err != nil {
 			return err
 		}
 	}
-	report, err := w.Janitor.Run(ctx, janitor.Request{Reason: "rebalance", Buckets: []string{w.name}, Discard: discard, MustSave: w.returning != nil})
+	report, err := w.Janitor.Run(ctx, janitor.Request{Reason: "rebalance", Buckets: []string{w.name}, Discard: discard, MustSave: w.order.Returning != nil})
 	if err != nil {
 		return err
 	}
@@ -124,15 +114,16 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 		return err
 	}
 	w.token = workercmd.Token{Epoch: epoch, Owner: "rebalance " + w.run}
-	target, err := w.setTarget(ctx, w.kept)
+	target, err := w.setTarget(ctx)
 	if err != nil {
 		return err
 	}
 	w.servers = target.Servers
 	w.Buckets.Changed(w.name)
-	if err := w.plan(target); err != nil {
+	if w.plans, err = planner.Moves(target.Map, target.Target); err != nil {
 		return err
 	}
+	w.Events.Publish(cluster.TargetSet{Bucket: w.name, Moves: len(w.plans), At: time.Now()})
 	refusal := w.refuseDataLoss(report, lists.Exclude(target.Servers, names...))
 	if refusal == nil {
 		w.Planner.ChooseFiles(ctx, w.name, w.plans)
@@ -147,37 +138,32 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 
 // checkPlan refuses a plan that does not fit, before anything changes.
 func (w *bucketWork) checkPlan(ctx context.Context) error {
-	if w.planned == nil {
+	if w.order.Plan == nil {
 		return nil
 	}
 	doc, err := w.Buckets.Get(ctx, w.name)
 	if err != nil {
 		return err
 	}
-	bucket := planner.Bucket(w.planned, w.name)
-	if err := planner.CheckSameServers(bucket, doc); err != nil {
-		return err
-	}
-	return planner.CheckSameMap(bucket, doc, planner.NodeNames(w.planned))
+	return planner.CheckBucket(w.order.Plan, doc)
 }
 
 // target returns the map to move to. A plan's map is used as it is, so after the repair the bucket must still have the map that
 // the plan starts from.
-func (w *bucketWork) target(ctx context.Context, doc store.BucketDoc, kept []cluster.Node) (vbmap.Map, error) {
-	if len(w.graceful) > 0 {
-		return planner.GracefulTarget(doc, w.graceful)
+func (w *bucketWork) target(ctx context.Context, doc store.BucketDoc) (vbmap.Map, error) {
+	earlier, chosen := w.order.Targets[w.name]
+	rules := vbmap.Rules{VBuckets: doc.VBuckets, Copies: doc.Replicas + 1, Nodes: settings.NamesOf(w.kept), Complete: true}
+	switch {
+	case len(w.order.Graceful) > 0:
+		return planner.GracefulTarget(doc, w.order.Graceful)
+	case w.order.Rebuild != planner.NoRebuild:
+		return planner.Fill(doc, w.kept, w.order.Rebuild, w.order.Avoid), nil
+	case chosen && vbmap.Validate(earlier, rules) == nil: // the target of an earlier rebalance still fits
+		return earlier, nil
+	case w.order.Plan != nil:
+		return planner.PlannedTarget(w.order.Plan, doc)
 	}
-	if w.rebuild != planner.NoRebuild {
-		return planner.Fill(doc, kept, w.rebuild, w.avoid), nil
-	}
-	if target, ok := givenTarget(w.targets, doc, kept); ok {
-		return target, nil
-	}
-	if w.planned == nil {
-		return w.Planner.Target(ctx, doc, kept, w.Planner.CountItems(ctx, doc))
-	}
-	bucket := planner.Bucket(w.planned, w.name)
-	return bucket.Target, planner.CheckSameMap(bucket, doc, planner.NodeNames(w.planned))
+	return w.Planner.Target(ctx, doc, w.kept, w.Planner.CountItems(ctx, doc))
 }
 
 // refuseDataLoss refuses a rebalance that would delete or rebuild copies with data that the active lacks.
@@ -201,7 +187,7 @@ func (w *bucketWork) refuseDataLoss(report cluster.JanitorReport, leaving []stri
 }
 
 // setTarget claims the bucket, prepares its workers, and stores the map to move to.
-func (w *bucketWork) setTarget(ctx context.Context, kept []cluster.Node) (store.BucketDoc, error) {
+func (w *bucketWork) setTarget(ctx context.Context) (store.BucketDoc, error) {
 	if err := w.Janitor.Claim(ctx, w.name, w.token.Epoch); err != nil {
 		return store.BucketDoc{}, err
 	}
@@ -212,16 +198,16 @@ func (w *bucketWork) setTarget(ctx context.Context, kept []cluster.Node) (store.
 	if _, err := w.Workers.Prepare(ctx, w.name, doc.Servers, w.token.Epoch); err != nil {
 		return doc, err
 	}
-	target, err := w.target(ctx, doc, kept)
+	target, err := w.target(ctx, doc)
 	if err != nil {
 		return doc, err
 	}
 	if w.balances() {
-		w.Planner.KeepMap(ctx, doc, target, kept)
+		w.Planner.KeepMap(ctx, doc, target, w.kept)
 	}
 	return w.Buckets.UpdateClaimed(ctx, w.name, w.token.Epoch, func(d *store.BucketDoc) error {
-		if w.planned != nil {
-			if err := planner.CheckSameMap(planner.Bucket(w.planned, w.name), *d, planner.NodeNames(w.planned)); err != nil {
+		if w.order.Plan != nil {
+			if _, err := planner.PlannedTarget(w.order.Plan, *d); err != nil {
 				return err
 			}
 		}
@@ -230,21 +216,14 @@ func (w *bucketWork) setTarget(ctx context.Context, kept []cluster.Node) (store.
 	})
 }
 
-func (w *bucketWork) plan(doc store.BucketDoc) (err error) {
-	if w.plans, err = planner.Moves(doc.Map, doc.Target); err == nil {
-		w.Events.Publish(cluster.TargetSet{Bucket: w.name, Moves: len(w.plans), At: time.Now()})
-	}
-	return err
-}
-
-// verifyTime is how long a bucket may take to match its map. Streams that were just opened do so at once.
+// After the moves, a bucket has verifyTimeout to match its map. That is plenty: even streams that were just opened show at once.
 const (
-	verifyTime  = 5 * time.Second
-	verifyPause = 50 * time.Millisecond
+	verifyTimeout  = 5 * time.Second
+	verifyInterval = 50 * time.Millisecond
 )
 
 // LastMapPause separates the last map of a rebalance from the one before. Moves produce many maps at once. If gocbcore gets
-// two at the same time it may keep the older one until the next, so the last map has to come alone.
+// two at the same time it may keep the older one until the next, so no other map may arrive together with the last one.
 const LastMapPause = 250 * time.Millisecond
 
 // finish releases the bucket, checks that copies and streams match the map, and removes nodes that hold nothing any more.
@@ -255,14 +234,14 @@ func (w *bucketWork) finish(ctx context.Context) error {
 	}
 	names := w.remaining(doc)
 	leaving := lists.Exclude(doc.Servers, names...)
-	// Released first, so that the replication manager reopens a stream that is lost now.
+	// Release first, so that the replication manager reopens a stream that is lost now.
 	if err := w.Workers.Release(ctx, w.name, doc.Servers, w.token); err != nil {
 		return err
 	}
 	if err := w.verify(ctx, doc, leaving); err != nil {
 		return err
 	}
-	w.Janitor.ReleaseSnapshots(ctx, doc) // the janitor will no longer look at the nodes that leave
+	w.Janitor.ReleaseSnapshots(ctx, doc) // the janitor will no longer check the nodes that leave
 	w.publish(ctx)                       // the last map that the leaving nodes get
 	select {
 	case <-time.After(LastMapPause):
@@ -303,10 +282,10 @@ func (w *bucketWork) publish(ctx context.Context) {
 	w.Buckets.TryPublish(ctx, w.name, w.Log.With("part", "rebalancer", "bucket", w.name))
 }
 
-// verify asks all servers until everything matches the map. Copies that the moves should have deleted are deleted again.
-// Other copies on a leaving node are not ours to delete, and count as a difference.
+// verify polls all servers until their copies and streams match the map. Copies that the moves should have deleted are deleted again.
+// Other copies on a leaving node must not be deleted, and count as a difference.
 func (w *bucketWork) verify(ctx context.Context, doc store.BucketDoc, leaving []string) error {
-	deadline := time.Now().Add(verifyTime)
+	deadline := time.Now().Add(verifyTimeout)
 	for {
 		answers, err := w.Workers.Query(ctx, w.name, doc.Servers)
 		if err != nil {
@@ -327,32 +306,31 @@ func (w *bucketWork) verify(ctx context.Context, doc store.BucketDoc, leaving []
 			}
 		}
 		select {
-		case <-time.After(verifyPause):
+		case <-time.After(verifyInterval):
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
 	}
 }
 
-// repaired returns nil if the bucket can be moved after the janitor's run. Vbuckets that are lost for good are recreated.
+// repaired returns nil if the bucket can be moved after the janitor's run. Lost vbuckets are no obstacle, since the rebalance recreates
+// them empty, unless a failed-over or returning node may still have their data.
 func (w *bucketWork) repaired(report cluster.JanitorReport) error {
 	lost := &cluster.LostVBuckets{Bucket: w.name, FailedOver: settings.NamesOf(w.Members.FailedOver())}
 	report.Buckets = slices.Clone(report.Buckets) // the original is shared
 	for i := range report.Buckets {
 		report.Buckets[i].Held = maps.Clone(report.Buckets[i].Held)
-		maps.DeleteFunc(report.Buckets[i].Held, func(vb uint16, hold error) bool {
-			var none *cluster.NoData
-			if !errors.As(hold, &none) {
-				return false
+		for vb, hold := range report.Buckets[i].Held {
+			if errors.As(hold, new(*cluster.NoData)) {
+				lost.VBs = append(lost.VBs, vb)
+				delete(report.Buckets[i].Held, vb)
 			}
-			lost.VBs = append(lost.VBs, vb)
-			return true
-		})
+		}
 	}
 	if err := report.Problem(); err != nil {
 		return err
 	}
-	if len(lost.VBs) > 0 && (len(lost.FailedOver) > 0 || w.returning != nil) {
+	if len(lost.VBs) > 0 && (len(lost.FailedOver) > 0 || w.order.Returning != nil) {
 		slices.Sort(lost.VBs)
 		return lost
 	}
@@ -368,11 +346,4 @@ func (w *bucketWork) recordPlan(ctx context.Context, report cluster.Report) {
 	if err := w.Records.Update(ctx, report); err != nil {
 		w.Log.With("part", "rebalancer", "rebalance_id", report.ID, "bucket", w.name).Info("account_not_saved", "err", err)
 	}
-}
-
-// givenTarget returns the map that an earlier rebalance was moving a bucket to, if it still fits.
-func givenTarget(targets map[string]vbmap.Map, doc store.BucketDoc, nodes []cluster.Node) (vbmap.Map, bool) {
-	target, ok := targets[doc.Name]
-	rules := vbmap.Rules{VBuckets: doc.VBuckets, Copies: doc.Replicas + 1, Nodes: settings.NamesOf(nodes), Complete: true}
-	return target, ok && vbmap.Validate(target, rules) == nil
 }

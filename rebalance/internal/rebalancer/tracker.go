@@ -1,0 +1,226 @@
+package rebalancer
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/move"
+	"github.com/shearpin/shearpin/rebalance/internal/progress"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+)
+
+// The messages that a tracker gets from its timers and queries.
+type (
+	progressTick struct{}
+	showDue      struct{}
+	itemsCounted struct {
+		bucket string
+		needs  []progress.CopyNeed
+	}
+	seqnosRead struct {
+		bucket string
+		found  map[uint16]workercmd.Seqnos
+	}
+)
+
+const (
+	// tickInterval is the interval between two checks of the progress.
+	tickInterval = time.Second
+	// showInterval is the minimum interval between two updates of the published moves.
+	showInterval = 100 * time.Millisecond
+	// stuckChecks is how many times the nodes' seqnos are polled before a rebalance counts as stuck.
+	stuckChecks = 3
+)
+
+// Tracker is the part of a rebalancer that keeps and publishes the progress and the report. Moves never wait for it, and it queries nodes in
+// the background. If their answers don't arrive, the progress is out of date, but the rebalance goes on.
+type Tracker struct {
+	*Parts
+	log    *slog.Logger
+	state  *RunState
+	report cluster.Report
+
+	machine *progress.Machine
+	// carriedBefore is the traffic of earlier moves. fileBytes is what engines have copied as files, which no replication sees.
+	carriedBefore, fileBytes uint64
+	// inMoves means that vbuckets are being moved.
+	inMoves bool
+	// shown is when the moves were last published; due means that an update is scheduled.
+	shown time.Time
+	due   bool
+	// asked is when the nodes were last asked for seqnos; asking means that they have not answered yet.
+	asked  time.Time
+	asking bool
+}
+
+// NewTracker returns the tracker of the rebalance with this ID. It publishes in state.
+func NewTracker(parts *Parts, id string, state *RunState) *Tracker {
+	return &Tracker{Parts: parts, log: parts.Log.With("part", "rebalancer", "rebalance_id", id), state: state, report: cluster.Report{ID: id}}
+}
+
+// Begin records the start of the rebalance.
+func (t *Tracker) Begin(c *actors.Context) {
+	now := c.Clock().Now()
+	t.report.Started, t.asked, t.carriedBefore = now, now, t.Router.Carried()
+	t.machine = progress.New(t.Limits.Stuck, now)
+	c.SendAfter(tickInterval, progressTick{})
+}
+
+// BeginBucket records that the rebalance has reached a bucket.
+func (t *Tracker) BeginBucket(c *actors.Context, name string) {
+	now := c.Clock().Now()
+	t.report.Buckets = append(t.report.Buckets, cluster.BucketReport{Name: name, Started: now})
+	t.saveDraft()
+	t.machine.BucketBegan(name, now)
+	t.Events.Publish(cluster.BucketRebalanceStarted{ID: t.report.ID, Bucket: name, At: now})
+	t.show(c)
+}
+
+// observe records what msg says about the moves. It returns false if msg is not about them.
+func (t *Tracker) observe(c *actors.Context, msg any) bool {
+	now := c.Clock().Now()
+	machine := t.machine
+	switch m := msg.(type) {
+	case moveStepped:
+		machine.Stepped(m.vb, m.step, m.waiting, m.at)
+	case moveWaits:
+		machine.Told(m.vb, m.waiting, m.missing, now)
+	case moveDownloads:
+		machine.Downloading(m.vb, now)
+	case moveCopied:
+		t.fileBytes += m.Bytes
+		machine.Copied(m.vb, m.Copied)
+	case itemsCounted:
+		if m.bucket == machine.Bucket {
+			machine.Counted(m.needs)
+		}
+	case seqnosRead:
+		t.asking = false
+		if m.bucket == machine.Bucket {
+			machine.Seqnos(m.found, now)
+		}
+	case progressTick:
+		t.tick(c, now)
+		return true
+	case showDue:
+		t.due = false
+		t.show(c)
+		return true
+	default:
+		return false
+	}
+	t.showSoon(c, now)
+	return true
+}
+
+// moveOver records the end of a move. err is nil if it is done.
+func (t *Tracker) moveOver(c *actors.Context, vb uint16, err error) {
+	now := c.Clock().Now()
+	t.machine.Ended(vb, err, now)
+	t.showSoon(c, now)
+}
+
+// showSoon publishes the progress, but at most once per showInterval.
+func (t *Tracker) showSoon(c *actors.Context, now time.Time) {
+	if t.due {
+		return
+	}
+	if wait := showInterval - now.Sub(t.shown); wait > 0 {
+		t.due = true
+		c.SendAfter(wait, showDue{})
+		return
+	}
+	t.show(c)
+}
+
+// show publishes the current progress.
+func (t *Tracker) show(c *actors.Context) {
+	now := c.Clock().Now()
+	t.shown = now
+	t.machine.Throttle = *t.Throttle.Load()
+	t.state.Show(t.machine.View(now))
+}
+
+// tick checks whether the rebalance is stuck, and polls the seqnos of the new copies if that is due.
+func (t *Tracker) tick(c *actors.Context, now time.Time) {
+	c.SendAfter(tickInterval, progressTick{})
+	t.countTraffic()
+	if t.machine.Tick(now) {
+		t.announceStuck(now)
+	}
+	t.show(c)
+	if t.inMoves && !t.asking && now.Sub(t.asked) >= t.Limits.Stuck/stuckChecks {
+		t.asking, t.asked = true, now
+		bucket, wanted := t.machine.Bucket, t.machine.Building()
+		c.Go(func(ctx context.Context) any {
+			return seqnosRead{bucket, t.Workers.FurthestBehind(ctx, bucket, wanted)}
+		})
+	}
+}
+
+// countTraffic notes how much the moves have transferred.
+func (t *Tracker) countTraffic() { t.machine.Carry(t.carried() - t.carriedBefore) }
+
+// carried returns a counter of the bytes that moves have transferred.
+func (t *Tracker) carried() uint64 { return t.Router.Carried() + t.fileBytes }
+
+// announceStuck announces that the rebalance got stuck, or no longer is.
+func (t *Tracker) announceStuck(now time.Time) {
+	view := t.machine.View(now)
+	if view.Stuck == nil {
+		t.log.Info("rebalance_unstuck", "bucket", view.Bucket)
+		t.Events.Publish(cluster.RebalanceUnstuck{ID: t.report.ID, Bucket: view.Bucket, At: now})
+		return
+	}
+	t.log.Warn("rebalance_stuck", "bucket", view.Bucket, "since", view.Stuck.Since, "waiting", view.Stuck.String())
+	t.Events.Publish(cluster.RebalanceStuck{ID: t.report.ID, Stuck: *view.Stuck, At: now})
+}
+
+// countItems asks the servers how many documents the new copies need. Nothing waits for the answer.
+func (t *Tracker) countItems(c *actors.Context, bucket string, servers []string, plans []move.Plan) {
+	c.Go(func(ctx context.Context) any {
+		// The copies on servers that don't answer stay uncounted.
+		answers, _ := t.Workers.QueryWithItems(ctx, bucket, servers)
+		return itemsCounted{bucket, progress.CopyNeeds(plans, answers)}
+	})
+}
+
+// saveDraft publishes the report so far, in case this process dies.
+func (t *Tracker) saveDraft() {
+	draft := t.report
+	draft.Buckets = slices.Clone(draft.Buckets)
+	t.state.change(func(v *RunView) { v.Draft = draft })
+}
+
+func (t *Tracker) bucketReport() *cluster.BucketReport {
+	return &t.report.Buckets[len(t.report.Buckets)-1]
+}
+
+// progress records the progress of the moves.
+func (t *Tracker) progress(c *actors.Context, m move.Progress) {
+	b := t.bucketReport()
+	t.report.Moves += m.Done - b.Moves
+	b.Moves = m.Done
+	t.saveDraft()
+	now := c.Clock().Now()
+	t.machine.Moved(m, now)
+	t.state.ShowTotals(t.machine.Summary(now))
+}
+
+// endBucket completes the report on a bucket. cause is why the rebalance ends with this bucket, or nil if it goes on.
+func (t *Tracker) endBucket(c *actors.Context, cause error) {
+	if len(t.report.Buckets) == 0 {
+		return
+	}
+	b := t.bucketReport()
+	if !b.Ended.IsZero() {
+		return
+	}
+	b.Ended = c.Clock().Now()
+	t.machine.Describe(b, cause, b.Ended)
+	t.Events.Publish(cluster.BucketRebalanceEnded{ID: t.report.ID, Bucket: b.Name, Err: cause, At: b.Ended})
+}
