@@ -161,7 +161,7 @@ func (c *Cluster) agentChanged(is remote.Peer) {
 	}
 }
 
-// returned cuts short the pauses between attempts to reach a node.
+// returned cancels the backoff of all attempts to reach a node.
 func (c *Cluster) returned(node string) {
 	c.connections.Returned(node)
 	c.router.Returned(node)
@@ -197,49 +197,47 @@ func (c *Cluster) tree() supervisor.Spec {
 	}
 }
 
+// load reads the state of the parts from the store, and registers the metrics.
+func (c *Cluster) load(ctx context.Context) error {
+	for _, step := range []func(context.Context) error{
+		func(ctx context.Context) error { return c.members.Load(ctx, c.buckets.Buckets) },
+		c.control.ResumeThrottle,
+		c.nodes.Engines.Load,
+		c.maintenance.Load,
+		c.autoFailover.Load,
+		c.users.Load,
+		c.takeTerm,
+		func(ctx context.Context) error { return c.members.AnnounceMoves(ctx, c.buckets.Buckets) },
+		c.nodes.ResumeErasures,
+		c.inspector.Observe,
+		c.registerMetrics,
+	} {
+		if err := step(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// takeTerm takes a term if there are agents, and then reads the store's generation, which that may have changed.
+func (c *Cluster) takeTerm(ctx context.Context) error {
+	if len(c.members.WithAgents()) > 0 {
+		if err := c.leadership.Take(ctx); err != nil {
+			return err
+		}
+	}
+	generation, err := c.buckets.Generation(ctx)
+	c.nodes.Age.Generation.Store(generation)
+	return err
+}
+
 func (c *Cluster) start(ctx context.Context) (*Cluster, error) {
-	err := c.members.Load(ctx, c.buckets.Buckets)
-	if err == nil {
-		err = c.control.ResumeThrottle(ctx)
-	}
-	if err == nil {
-		err = c.nodes.Engines.Load(ctx)
-	}
-	if err == nil {
-		err = c.maintenance.Load(ctx)
-	}
-	if err == nil {
-		err = c.autoFailover.Load(ctx)
-	}
-	if err == nil {
-		err = c.users.Load(ctx)
-	}
-	if err == nil && len(c.members.WithAgents()) > 0 {
-		err = c.leadership.Take(ctx)
-	}
-	if err == nil {
-		var generation uint64
-		generation, err = c.buckets.Generation(ctx)
-		c.nodes.Age.Generation.Store(generation)
-	}
-	if err == nil {
-		err = c.members.AnnounceMoves(ctx, c.buckets.Buckets)
-	}
-	if err == nil {
-		err = c.nodes.ResumeErasures(ctx)
-	}
-	if err == nil {
-		err = c.inspector.Observe(ctx)
-	}
-	if err == nil {
-		err = c.measure(ctx)
-	}
-	if err != nil {
+	if err := c.load(ctx); err != nil {
 		return nil, errors.Join(err, c.system.Close(ctx), c.closeStore())
 	}
 	root, err := c.system.Start(ctx, supervisor.New(c.tree()), actors.WithKind("supervisor"))
 	if err != nil {
-		c.unmeasure()
+		c.unregisterMetrics()
 		c.commands.Directly.Close()
 		return nil, errors.Join(err, c.system.Close(ctx), c.closeStore())
 	}
@@ -257,8 +255,8 @@ func (c *Cluster) start(ctx context.Context) (*Cluster, error) {
 	return c, nil
 }
 
-// measure registers the metrics.
-func (c *Cluster) measure(ctx context.Context) error {
+// registerMetrics registers the metrics.
+func (c *Cluster) registerMetrics(ctx context.Context) error {
 	registerer := c.config.Metrics
 	if registerer == nil {
 		return nil
@@ -278,8 +276,8 @@ func (c *Cluster) measure(ctx context.Context) error {
 	return nil
 }
 
-// unmeasure unregisters the metrics, but only once: later, their names may belong to the next cluster.
-func (c *Cluster) unmeasure() {
+// unregisterMetrics unregisters the metrics, but only once: later, their names may belong to the next cluster.
+func (c *Cluster) unregisterMetrics() {
 	if processes := c.processes.Swap(nil); processes != nil {
 		c.config.Metrics.Unregister(processes)
 		c.config.Metrics.Unregister(c.inspector.Meter)
@@ -306,14 +304,14 @@ func (c *Cluster) ResumesRebalances() bool { return c.control.Resumes() }
 // It returns when every process and goroutine has ended, or when ctx is done. The nodes stay as they are, and the next Open on the
 // same store continues from there. Close does not wait for subscribers of Proto.Actor's EventStream, so they may call it.
 //
-// Calls that are under way fail with [ErrClosed]. A second Close only waits for whatever the first has not waited for.
+// Calls that are under way fail with [ErrClosed]. A second Close only waits for anything that is still running.
 func (c *Cluster) Close(ctx context.Context) error {
 	c.calls.cancel()
 	err := c.root.Stop(ctx, actors.Shutdown)
 	if !c.root.Alive() {
 		err = nil // if it has stopped for another reason, Err reports that
 	}
-	c.unmeasure()
+	c.unregisterMetrics()
 	c.commands.Directly.Close()
 	err = errors.Join(err, c.system.Close(ctx), c.calls.wait(ctx))
 	c.control.Close()

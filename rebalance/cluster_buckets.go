@@ -131,7 +131,7 @@ func (c *Cluster) Backup(ctx context.Context, w io.Writer) error {
 // maxBackupError bounds the stored text of an error, in bytes.
 const maxBackupError = 300
 
-// RecordBackup notes an attempt to back up a bucket, for [BucketStatus].Backup and the metrics. It fails with an error that wraps
+// RecordBackup records an attempt to back up a bucket, for [BucketStatus].Backup and the metrics. It fails with an error that wraps
 // store.ErrNotFound if there is no such bucket.
 func (c *Cluster) RecordBackup(ctx context.Context, bucket string, attempt cluster.BackupAttempt) error {
 	return c.do(ctx, func(ctx context.Context) error { return c.recordBackup(ctx, bucket, attempt) })

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"errors"
 	"path"
 	"slices"
 	"time"
@@ -41,7 +40,7 @@ import (
 
 // This file creates the parts of a cluster, and wires them together.
 
-// network returns the Dial and Replicate options with which agents reach their nodes. Tests have their own.
+// network returns the Dial and Replicate options with which bucket workers reach their nodes. Tests have their own.
 type network func(c *Cluster) bucketworker.Options
 
 // sockets is the real network.
@@ -88,9 +87,10 @@ func (c *Cluster) gone(node string) bool { return c.health.Node(node).Gone() }
 func newCluster(config Config, documents *store.Buckets, connect network) *Cluster {
 	dialer := resolve.New(config.Dial, config.LookupHost)
 	config.Dial = dialer.Dial
+	prefix := path.Join("shearpin", config.Name) + "/"
 	c := &Cluster{
 		config: &config, limits: &config.Limits, log: config.Log, store: config.Store, dialer: dialer,
-		system:            actors.NewSystem(actors.Options{Logger: config.Log, ActorSystem: config.ActorSystem, NamePrefix: path.Join("shearpin", config.Name) + "/"}),
+		system:            actors.NewSystem(actors.Options{Logger: config.Log, ActorSystem: config.ActorSystem, NamePrefix: prefix}),
 		calls:             newCalls(),
 		events:            actors.NewBus[Event](),
 		subscribers:       actors.NewBus[Event](),
@@ -119,11 +119,14 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	c.maintenance = catalog.KeepMaintenance(c.store)
 	c.publisher = publish.New(publish.Options{
 		System: c.system, Buckets: documents, Nodes: c.members.ClientNodes, Guard: c.nodes.Guard.ForPublisher(), Generation: c.nodes.Age.Generation.Load,
-		Turns: c.nodes.ListLocks, Send: c.nodes.Guard.SendFor(nodes.Publish), Limit: config.Limits.Query, TLS: settings.Encrypted(&config), Log: config.Log,
+		Locks: c.nodes.ListLocks, Send: c.nodes.Guard.SendFor(nodes.Publish), Limit: config.Limits.Query, TLS: settings.Encrypted(&config), Log: config.Log,
 		Gone: c.gone, Cluster: func() string { return c.nodes.Engines.Identity.Load().UUID },
 	})
 	c.buckets = &catalog.Buckets{Buckets: documents, Events: c.events, Publisher: c.publisher}
-	c.planner = &planner.Planner{Members: c.members, Buckets: c.buckets, Workers: c.nodes.Workers, Nodes: &planner.Surveyor{Send: c.nodes.Guard.SendFor(nodes.Survey), Creator: c.nodes.Creator, Health: c.health, Settings: &c.settings}, Seed: config.Seed, Log: c.log}
+	c.planner = &planner.Planner{
+		Members: c.members, Buckets: c.buckets, Workers: c.nodes.Workers,
+		Nodes: &planner.Surveyor{Send: c.nodes.Guard.SendFor(nodes.Survey), Creator: c.nodes.Creator, Health: c.health, Settings: &c.settings}, Seed: config.Seed, Log: c.log,
+	}
 	snapshot := orchestrator.NewSnapshot()
 	c.janitor = c.newJanitor(snapshot)
 	c.compactor = c.newCompactor(documents)
@@ -214,10 +217,7 @@ func (c *Cluster) newRemote(documents *store.Buckets, local *bucketworker.Pool) 
 		Former: func(node string) []string { return c.nodes.Engines.Former(node) }, Directory: c.members.Directory,
 		Serves: func(ctx context.Context, bucket, node string) (bool, error) {
 			doc, err := documents.Get(ctx, bucket)
-			if errors.Is(err, store.ErrNotFound) {
-				err = nil
-			}
-			return slices.Contains(doc.Servers, node), err
+			return slices.Contains(doc.Servers, node), catalog.IgnoreNotFound(err)
 		},
 		Start: wire.Start{
 			Connections: c.config.Connections, State: local.Limits.State, Query: local.Limits.Query, Grace: local.Limits.Grace,

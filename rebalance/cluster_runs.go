@@ -97,7 +97,7 @@ func (c *Cluster) Report(ctx context.Context, id string) (*Report, error) {
 	return nil, fmt.Errorf("%w: %q", ErrNoReport, id)
 }
 
-// maxMaintenance is longer than any real maintenance takes, and short enough for a forgotten one to be noticed.
+// maxMaintenance is longer than any real maintenance takes, and short enough for a forgotten window to be noticed.
 const maxMaintenance = 7 * 24 * time.Hour
 
 // StartMaintenance opens a maintenance window, which suspends all automatic work for the given time: automatic runs of the
@@ -107,7 +107,7 @@ const maxMaintenance = 7 * 24 * time.Hour
 // Operations that you request explicitly work as usual. A rebalance or failover still makes the repairs that it needs before it starts and after it
 // ends.
 //
-// A KV engine that is restarted during maintenance serves no clients until the maintenance is over, or until [Cluster.Janitor] is
+// A KV engine that is restarted during maintenance serves no clients until the window ends, or until [Cluster.Janitor] is
 // called.
 //
 // Maintenance survives a restart of the manager. The reason can also be passed in ctx: see [WithOrigin].

@@ -28,7 +28,7 @@
 //
 // # Agents, automatic failover and users
 //
-// [OpenAgent] runs an [Agent] beside a node. It replicates into that node, also while no manager runs. If every node has an agent,
+// [OpenAgent] runs an [Agent] on a node's machine. It replicates into that node, even while no manager runs. If every node has an agent,
 // [Cluster.SetAutoFailover] lets the manager fail dead nodes over by itself, and [Cluster.AddUser] creates accounts for applications.
 //
 // # Inspect

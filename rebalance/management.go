@@ -11,7 +11,6 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
-	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
@@ -49,15 +48,15 @@ func (p *clientPort) open(ctx context.Context) (*mgmt.Server, error) {
 	if err != nil {
 		return nil, &ManagementError{Field: "Listen", Err: err}
 	}
-	told := m.Advertise
-	if told == "" {
+	advertised := m.Advertise
+	if advertised == "" {
 		host, _, _ := net.SplitHostPort(m.Listen) // use the configured host, because a certificate may be issued for that name
 		_, port, _ := net.SplitHostPort(listener.Addr().String())
-		told = net.JoinHostPort(cmp.Or(host, loopbackHost), port)
+		advertised = net.JoinHostPort(cmp.Or(host, loopbackHost), port)
 	}
-	p.publisher.Management, p.publisher.External = told, m.External
-	host, _, _ := net.SplitHostPort(told)
-	p.nodes.Log.With("part", "management").Info("management_port", "addr", listener.Addr(), "told", told)
+	p.publisher.Management, p.publisher.External = advertised, m.External
+	host, _, _ := net.SplitHostPort(advertised)
+	p.nodes.Log.With("part", "management").Info("management_port", "addr", listener.Addr(), "told", advertised)
 	return mgmt.Start(listener, encrypt, host, p, p.nodes.Log.With("part", "management")), nil
 }
 
@@ -95,8 +94,8 @@ func (p *clientPort) Buckets(ctx context.Context) ([]string, error) {
 	return p.buckets.Choose(ctx, nil)
 }
 
-// enginesLimit is how long engines may take to report their state. Clients ask again.
-const enginesLimit = 2 * time.Second
+// enginesTimeout is how long engines may take to report their state. Clients ask again.
+const enginesTimeout = 2 * time.Second
 
 // Engines implements [mgmt.Source].
 func (p *clientPort) Engines(ctx context.Context, bucket string) (all []mgmt.Engine, err error) {
@@ -110,20 +109,15 @@ func (p *clientPort) Engines(ctx context.Context, bucket string) (all []mgmt.Eng
 	if err != nil {
 		return nil, err
 	}
-	said, _ := engineconn.Each(doc.Servers, func(node string) (map[string]string, error) {
-		all, err := enginecmd.Ask(ctx, p.nodes.Guard.SendFor(nodes.Look), enginesLimit, node, bucket, enginecmd.ReadStats{})
-		found := map[string]string{}
-		for _, stat := range all {
-			found[stat[0]] = stat[1]
-		}
-		return found, err
+	stats, _ := engineconn.Each(doc.Servers, func(node string) (map[string]string, error) {
+		return nodes.StatsOn(ctx, p.nodes.Guard.SendFor(nodes.Look), enginesTimeout, node, bucket, "")
 	})
 	addrs := map[string]string{}
 	for _, node := range p.publisher.Nodes() {
 		addrs[node.Name] = node.Addr
 	}
 	for _, node := range doc.Servers {
-		all = append(all, mgmt.Engine{Addr: addrs[node], Stats: said[node]})
+		all = append(all, mgmt.Engine{Addr: addrs[node], Stats: stats[node]})
 	}
 	return all, nil
 }
@@ -141,7 +135,7 @@ func (p *clientPort) Login(ctx context.Context, user, password, bucket string) e
 	if !found {
 		bucket = ""
 	}
-	err := p.decide(ctx, servers, func(ctx context.Context, node engine.Access) error {
+	err := p.askUntilDecided(ctx, servers, func(ctx context.Context, node engine.Access) error {
 		return node.Login(ctx, kv.Credentials{User: user, Password: password}, bucket)
 	})
 	if err == nil && !found {
@@ -150,11 +144,11 @@ func (p *clientPort) Login(ctx context.Context, user, password, bucket string) e
 	return err
 }
 
-// loginPause is how long a node may take to check a login before another one is asked too.
-const loginPause = 250 * time.Millisecond
+// loginDelay is how long a node may take to check a login before another one is asked too.
+const loginDelay = 250 * time.Millisecond
 
-// decide asks one node after another until one accepts or refuses a user.
-func (p *clientPort) decide(ctx context.Context, servers []string, ask func(ctx context.Context, node engine.Access) error) error {
+// askUntilDecided asks one node after another until one accepts or refuses a user.
+func (p *clientPort) askUntilDecided(ctx context.Context, servers []string, ask func(ctx context.Context, node engine.Access) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var asking sync.WaitGroup
 	defer asking.Wait()
@@ -173,7 +167,7 @@ func (p *clientPort) decide(ctx context.Context, servers []string, ask func(ctx 
 			waiting++
 			asking.Go(func() { answers <- ask(ctx, node) })
 			if len(servers) > 0 {
-				next = time.After(loginPause)
+				next = time.After(loginDelay)
 			}
 		}
 		select {
@@ -192,7 +186,7 @@ func (p *clientPort) decide(ctx context.Context, servers []string, ask func(ctx 
 // manifests, and a node that was away or has lost its disk gets the right one.
 
 // errStored ends an update that would change nothing.
-var errStored = errors.New("it is stored already")
+var errStored = errors.New("the manifest is already stored")
 
 // Manifest implements [mgmt.Collections].
 func (p *clientPort) Manifest(ctx context.Context, bucket string) ([]byte, error) {
@@ -237,7 +231,7 @@ func (p *clientPort) SetManifest(ctx context.Context, bucket string, manifest []
 	}
 	err = p.share(ctx, bucket)
 	if refused := refusedBy(err); refused != nil {
-		return cmp.Or(p.takeBack(ctx, bucket, next, before), refused)
+		return cmp.Or(p.restoreManifest(ctx, bucket, next, before), refused)
 	}
 	if err != nil {
 		return fmt.Errorf("%w: %w", mgmt.ErrIncomplete, err)
@@ -252,7 +246,7 @@ func (p *clientPort) SetManifest(ctx context.Context, bucket string, manifest []
 	return nil
 }
 
-// share sends the manifest to the servers. Its time limit leaves room for a second attempt.
+// share sends the manifest to the servers. Its timeout leaves room for a second attempt.
 func (p *clientPort) share(ctx context.Context, bucket string) error {
 	doc, err := p.buckets.Get(ctx, bucket)
 	if err != nil {
@@ -280,10 +274,10 @@ func refusedBy(err error) error {
 	return &mgmt.RefusedError{Reason: reason}
 }
 
-// takeBack restores the previous manifest after a node has refused a new one. Other nodes may have accepted the new one, so the restored manifest gets a
+// restoreManifest restores the previous manifest after a node has refused a new one. Other nodes may have accepted the new one, so the restored manifest gets a
 // higher uid. Some uids are skipped, because a client such as a restore may be setting the next ones on the nodes. If the store and a node had different
 // manifests with the same uid, neither would replace the other.
-func (p *clientPort) takeBack(ctx context.Context, bucket string, refused, before kv.Manifest) error {
+func (p *clientPort) restoreManifest(ctx context.Context, bucket string, refused, before kv.Manifest) error {
 	const skipped = 64
 	again, err := publish.Renumbered(before, refused.UID+1+skipped)
 	if err != nil {
@@ -315,7 +309,7 @@ func (p *clientPort) MayChange(ctx context.Context, user, password, bucket strin
 	if err != nil {
 		return err
 	}
-	return p.decide(ctx, doc.Servers, func(ctx context.Context, node engine.Access) error {
+	return p.askUntilDecided(ctx, doc.Servers, func(ctx context.Context, node engine.Access) error {
 		return node.MayChange(ctx, kv.Credentials{User: user, Password: password}, bucket)
 	})
 }

@@ -29,7 +29,7 @@ func (c *Cluster) reconfigure(ctx context.Context, config Config) (restart []str
 	c.reconfiguring.Lock()
 	defer c.reconfiguring.Unlock()
 	restart = fixedFields(c.config, &config)
-	if err := c.reach(config); err != nil {
+	if err := c.setAccess(config); err != nil {
 		return nil, err
 	}
 	before := c.settings.Swap(settings.Of(&config))
@@ -72,8 +72,8 @@ func fixedFields(c *Config, other *Config) (fields []string) {
 	return fields
 }
 
-// reach changes the settings for new connections to nodes.
-func (c *Cluster) reach(config Config) error {
+// setAccess changes the settings for new connections to nodes.
+func (c *Cluster) setAccess(config Config) error {
 	encryption := settings.Encryption(&config)
 	if settings.Encrypted(&config) != settings.Encrypted(c.config) {
 		config.TLS, config.TLSSource = c.config.TLS, c.config.TLSSource

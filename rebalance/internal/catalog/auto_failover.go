@@ -8,7 +8,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// CommandedAutoFailover has the settings from a command. They apply as long as the configured settings equal Instead.
+// CommandedAutoFailover has the settings that an operator has set by a command. They apply as long as the configured settings equal Instead.
 type CommandedAutoFailover struct {
 	cluster.AutoFailoverSettings
 
@@ -17,7 +17,7 @@ type CommandedAutoFailover struct {
 
 // KeepAutoFailover returns the stored document for settings from a command.
 func KeepAutoFailover(s store.Store) *Kept[CommandedAutoFailover] {
-	return &Kept[CommandedAutoFailover]{store: s, key: "auto_failover"}
+	return Keep[CommandedAutoFailover](s, "auto_failover")
 }
 
 // Healing is the state of automatic failover. It is in the cluster document, so that a failover is counted in the write that records it.
@@ -50,7 +50,7 @@ const (
 // ByTime orders steps by time. Only use it for steps that were recorded by the same manager.
 func ByTime(a, b cluster.IncidentStep) int { return a.At.Compare(b.At) }
 
-// AddStep appends a step to an incident, whatever its time: another clock may have dated the earlier steps.
+// AddStep appends a step to an incident, whatever its time, because another clock may have dated the earlier steps.
 // It changes no slice in place, because documents share them.
 func (h *Healing) AddStep(incident int, at time.Time, text string) {
 	h.Incidents = slices.Clone(h.Incidents)

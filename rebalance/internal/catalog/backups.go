@@ -21,7 +21,7 @@ func (d *ClusterDocument) UnfinishedRestore(now time.Time) (mark cluster.Restori
 	return mark
 }
 
-// RecordBackup notes an attempt to back up the bucket with a UUID, and forgets the buckets that are not among docs.
+// RecordBackup records an attempt to back up the bucket with a UUID, and forgets the buckets that are not among docs.
 func (t *Members) RecordBackup(ctx context.Context, docs []store.BucketDoc, uuid string, attempt cluster.BackupAttempt) error {
 	return t.Change(ctx, func(doc *ClusterDocument) error {
 		is, now := cluster.BackupStatus{Completed: doc.Backups[uuid].Completed, Error: attempt.Error}, time.Now().UTC()

@@ -99,7 +99,7 @@ func Needs(doc store.BucketDoc, node string) bool {
 	return slices.Contains(doc.Servers, node) || slices.Contains(doc.Map.Nodes(), node) || slices.Contains(doc.Target.Nodes(), node)
 }
 
-// RecordLimit bounds each access to the store. A store that hangs must not hold up the outcome forever.
+// RecordLimit is the timeout for each access to the store, so that a store that hangs can't block an operation from ending.
 const RecordLimit = 5 * time.Second
 
 // InMaps returns the subset of nodes that appear in a map. That includes a failed-over node that could not be replaced for all vbuckets.

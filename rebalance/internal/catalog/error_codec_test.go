@@ -72,7 +72,7 @@ func TestCausesOfReportsAreStored(t *testing.T) {
 }
 
 // What went on on a connection is told while the manager runs that saw it.
-func TestTheFlightOfACrashIsNotStored(t *testing.T) {
+func TestTheFlightRecorderOfACrashIsNotStored(t *testing.T) {
 	crash := &dcp.CrashError{Role: dcp.RoleConsumer, Err: dcp.ErrSocketClosed, Flight: []dcp.FlightEvent{{From: "open", To: "crashed"}}}
 	assert.Equal(t, &dcp.CrashError{Role: dcp.RoleConsumer, Err: dcp.ErrSocketClosed}, restored(t, crash))
 }
@@ -129,7 +129,7 @@ func TestEveryLayerHasText(t *testing.T) {
 	assert.Equal(t, []string{"replication n0→n1/0", "consumer connection crashed", "EOF"}, cluster.Causes(err))
 }
 
-func TestErrorsOfReportsTravel(t *testing.T) {
+func TestErrorsOfReportsSurviveEncoding(t *testing.T) {
 	node := &cluster.NodeError{Node: "n1", Err: io.EOF}
 	for _, err := range []error{
 		cluster.ErrStopped, cluster.ErrInterrupted, cluster.ErrRebalanceRunning, cluster.ErrClosed, cluster.ErrUnknownNode, cluster.ErrMapChanged,

@@ -11,7 +11,7 @@ import (
 // The limits for former agents, and likewise for former engines. Addresses that stay silent for good would otherwise pile up.
 const maxFormersPerNode, maxFormers = 4, 256
 
-// FormerAgent is an agent that may not have been told yet that its node no longer uses it.
+// FormerAgent is an agent that may not have been notified yet that its node no longer uses it.
 type FormerAgent struct {
 	Node  string `json:"node"`
 	Agent string `json:"agent"`
@@ -24,7 +24,7 @@ type FormerEngine struct {
 	SystemPort int    `json:"system_port,omitempty"`
 }
 
-// OldStreams are the streams of a bucket that may still come from the former engines of Producers. Consumers have not ended theirs yet.
+// OldStreams are the streams of a bucket that may still come from the former engines of Producers. Consumers have not ended these streams yet.
 type OldStreams struct {
 	Producers []string `json:"producers"`
 	Consumers []string `json:"consumers"`

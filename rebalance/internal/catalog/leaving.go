@@ -27,7 +27,7 @@ func (l Leaving) Emptying() []string {
 	return l.Nodes
 }
 
-// From returns the nodes that a bucket with these servers should drop. None may go until all nodes that should take their data are there.
+// From returns the nodes that a bucket with these servers should drop. None may be dropped until all nodes that should take their data are servers.
 func (l Leaving) From(bucket string, servers []string) []string {
 	if len(l.Buckets) > 0 && !slices.Contains(l.Buckets, bucket) || len(lists.Exclude(l.Keep, servers...)) > 0 {
 		return nil

@@ -3,16 +3,13 @@ package catalog
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
-	"reflect"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
-	"time"
 	"unicode"
 	"unicode/utf8"
 
@@ -46,7 +43,7 @@ type Members struct {
 	keepRemoved bool
 }
 
-// triedNode is a node that is being tried, along with its real name.
+// triedNode is a node from [Members.Try], along with its real name.
 type triedNode struct {
 	cluster.Node
 	own string
@@ -54,7 +51,7 @@ type triedNode struct {
 
 // NewMembers returns a directory with the nodes of a configuration.
 func NewMembers(c cluster.Config) *Members {
-	t := &Members{store: c.Store, log: c.Log, keepRemoved: c.KeepRemoved, Changed: func() {}}
+	t := &Members{store: c.Store, log: c.Log, keepRemoved: c.KeepRemoved, Changed: func() {}, tried: map[string]triedNode{}}
 	t.SetAccess(func(node cluster.Node) kv.Endpoint { return settings.Endpoint(&c, node) })
 	for _, node := range c.Nodes {
 		t.list = append(t.list, cluster.Member{Node: node, Membership: cluster.Active})
@@ -65,26 +62,26 @@ func NewMembers(c cluster.Config) *Members {
 // SetAccess changes how nodes are reached, from the next connection on.
 func (t *Members) SetAccess(access func(cluster.Node) kv.Endpoint) { t.access.Store(&access) }
 
-// EndpointOf says how to reach a node, which need not be a member.
+// EndpointOf returns the endpoint of a node, which need not be a member.
 func (t *Members) EndpointOf(node cluster.Node) kv.Endpoint { return (*t.access.Load())(node) }
 
 // Check refuses a node that could never be connected to, or lacks an agent that it needs.
 func (t *Members) Check(node cluster.Node) error {
-	if err := t.commanded(node); err != nil {
+	if err := t.checkAgent(node); err != nil {
 		return err
 	}
-	return t.reachable(node)
+	return t.checkEndpoint(node)
 }
 
-// commanded refuses a node without an agent if another manager may take over the store.
-func (t *Members) commanded(node cluster.Node) error {
+// checkAgent refuses a node without an agent if another manager may take over the store.
+func (t *Members) checkAgent(node cluster.Node) error {
 	if _, leased := t.store.(store.Leased); leased && node.Agent == "" {
 		return settings.NoAgent(node.Name)
 	}
 	return nil
 }
 
-func (t *Members) reachable(node cluster.Node) error {
+func (t *Members) checkEndpoint(node cluster.Node) error {
 	if err := settings.CheckNode(node); err != nil {
 		return err
 	}
@@ -95,7 +92,7 @@ func (t *Members) reachable(node cluster.Node) error {
 	return nil
 }
 
-// Latest returns the newest document that this manager has seen while making a change. It must not be modified.
+// Latest returns the cluster document as of this manager's last [Members.Change]. It must not be modified.
 func (t *Members) Latest() *ClusterDocument {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -130,6 +127,15 @@ func (t *Members) Member(name string) (cluster.Member, bool) {
 func (t *Members) Get(name string) (cluster.Node, bool) {
 	member, ok := t.Member(name)
 	return member.Node, ok
+}
+
+// Require is like [Members.Get], but fails with cluster.ErrUnknownNode.
+func (t *Members) Require(name string) (cluster.Node, error) {
+	node, ok := t.Get(name)
+	if !ok {
+		return node, fmt.Errorf("%w %q", cluster.ErrUnknownNode, name)
+	}
+	return node, nil
 }
 
 // All returns all nodes, in the order in which they were added.
@@ -176,9 +182,9 @@ func (t *Members) nodes(which func(cluster.Member) bool) []cluster.Node {
 func (t *Members) Named(names []string) ([]cluster.Node, error) {
 	nodes := make([]cluster.Node, len(names))
 	for i, name := range names {
-		node, ok := t.Get(name)
-		if !ok {
-			return nil, fmt.Errorf("%w %q", cluster.ErrUnknownNode, name)
+		node, err := t.Require(name)
+		if err != nil {
+			return nil, err
 		}
 		nodes[i] = node
 	}
@@ -197,7 +203,7 @@ func (t *Members) OwnName(name string) string {
 	return own
 }
 
-// WithAgents returns the nodes that have agents of their own.
+// WithAgents returns the nodes that have agents.
 func (t *Members) WithAgents() []cluster.Node {
 	return t.nodes(func(m cluster.Member) bool { return m.Agent != "" })
 }
@@ -219,7 +225,7 @@ func (t *Members) Directory() wire.Directory {
 	return d
 }
 
-// TargetNodes returns the nodes that should hold data: those named, or all active ones if none is. It fails if one is
+// TargetNodes returns the nodes that should hold data: those named, or all active ones if names is empty. It fails if one is
 // unknown, and with a *[NotActiveError] if one was failed over.
 func (t *Members) TargetNodes(names []string) ([]cluster.Node, error) {
 	if len(names) == 0 {
@@ -237,9 +243,6 @@ func (t *Members) TargetNodes(names []string) ([]cluster.Node, error) {
 func (t *Members) Try(node cluster.Node, own string) (done func()) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.tried == nil {
-		t.tried = map[string]triedNode{}
-	}
 	t.tried[node.Name] = triedNode{node, own}
 	return func() {
 		t.mu.Lock()
@@ -260,7 +263,7 @@ func (t *Members) find(name string) (node cluster.Node, own string, ok bool) {
 	return tried.Node, tried.own, ok
 }
 
-// Endpoint says how to reach a node.
+// Endpoint returns the endpoint of a member, or of a node that is being tried.
 func (t *Members) Endpoint(name string) (kv.Endpoint, bool) {
 	node, _, ok := t.find(name)
 	if !ok {
@@ -328,7 +331,7 @@ func (t *Members) EndDiscard(ctx context.Context, nodes, buckets, others []strin
 	})
 }
 
-// WithdrawDiscard withdraws the permission for all buckets, because the copies are no longer the ones that it was given for.
+// WithdrawDiscard withdraws the permission for all buckets, because the copies have changed since it was given.
 func (t *Members) WithdrawDiscard(ctx context.Context, nodes []string) error {
 	return t.Change(ctx, func(doc *ClusterDocument) error {
 		for i, m := range doc.Members {
@@ -368,7 +371,7 @@ func (t *Members) Load(ctx context.Context, buckets *store.Buckets) error {
 	err = t.Change(ctx, func(doc *ClusterDocument) error {
 		changes = nil
 		for _, member := range doc.Members {
-			if err := t.reachable(member.Node); err != nil {
+			if err := t.checkEndpoint(member.Node); err != nil {
 				return fmt.Errorf("rebalance: %w", &store.CorruptError{Key: ClusterKey, Err: err})
 			}
 		}
@@ -395,7 +398,7 @@ func (t *Members) Load(ctx context.Context, buckets *store.Buckets) error {
 			return ErrNoNodes
 		}
 		for _, member := range doc.Members {
-			if err := t.commanded(member.Node); err != nil {
+			if err := t.checkAgent(member.Node); err != nil {
 				return fmt.Errorf("rebalance: %w", err)
 			}
 		}
@@ -420,7 +423,7 @@ func (t *Members) AnnounceMoves(ctx context.Context, buckets *store.Buckets) err
 	}
 	for _, bucket := range docs {
 		_, err := buckets.Update(ctx, bucket.Name, func(*store.BucketDoc) error { return nil })
-		if err != nil && !errors.Is(err, store.ErrNotFound) {
+		if IgnoreNotFound(err) != nil {
 			return err
 		}
 	}
@@ -456,152 +459,4 @@ func (t *Members) ClientNodes() []publish.Node {
 		nodes[i] = publish.Node{Name: m.Name, Addr: m.Addr, External: m.External, Active: m.Membership == cluster.Active}
 	}
 	return nodes
-}
-
-// The cluster document describes the cluster as a whole: the members, and a failover that is not complete. It is one document, so that no member is failed
-// over without a record that lets the next manager continue.
-
-const (
-	ClusterKey    = "cluster"
-	clusterSchema = 1
-)
-
-// ClusterDocument is only changed by [Members.Change].
-type ClusterDocument struct {
-	Schema  int              `json:"schema"`
-	Members []cluster.Member `json:"members"`
-	// Failover is nil if there is none to resume.
-	Failover *cluster.FailoverRequest `json:"failover,omitempty"`
-	// Configured are the nodes of the last configuration that had any.
-	Configured []cluster.Node `json:"configured,omitempty"`
-	// Moved lists the members whose new addresses have not been published to clients yet.
-	Moved []string `json:"moved,omitempty"`
-	// Discarded are buckets whose diverged copies on a member have been deleted, while the permission still applies to other buckets.
-	Discarded []discarded `json:"discarded,omitempty"`
-	// FormerAgents have not been told yet that their node no longer uses them.
-	FormerAgents []FormerAgent `json:"former_agents,omitempty"`
-	// FormerEngines may still serve clients. OldStreams, by bucket, may still confirm their writes.
-	FormerEngines []FormerEngine        `json:"former_engines,omitempty"`
-	OldStreams    map[string]OldStreams `json:"old_streams,omitempty"`
-	// Throttle is nil unless a command has set one.
-	Throttle *KeptThrottle `json:"throttle,omitempty"`
-	Healing  Healing       `json:"healing,omitzero"`
-	// Saved says where diverged changes were saved lately, newest first.
-	Saved []cluster.SavedChanges `json:"saved,omitempty"`
-	// Backups are keyed by bucket UUID, because the backups of a deleted bucket don't cover a new one with its name.
-	Backups map[string]cluster.BackupStatus `json:"backups,omitempty"`
-	// Restoring marks an unfinished restore, which began at RestoreBegan.
-	Restoring    cluster.Restoring `json:"restoring,omitzero"`
-	RestoreBegan time.Time         `json:"restore_began,omitzero"`
-}
-
-// discarded is a bucket on one member.
-type discarded struct {
-	Bucket string `json:"bucket"`
-	Node   string `json:"node"`
-}
-
-// SetNode changes a member, and records whether an address has changed.
-func (d *ClusterDocument) SetNode(i int, node cluster.Node) {
-	if d.Members[i].Addr != node.Addr || d.Members[i].External != node.External {
-		d.Moved = lists.Union(d.Moved, []string{node.Name})
-	}
-	d.SetAgent(node.Name, d.Members[i].Agent, node.Agent)
-	d.Members[i].Node = node
-}
-
-// Diff returns the nodes of a configuration that are not members, and those that differ from the member. Whichever changed last
-// wins: if the configuration has the same entry as last time, a command has changed the member since, and that stays. With
-// keepRemoved, the same goes for a node that was removed since.
-func (d *ClusterDocument) Diff(configured []cluster.Node, keepRemoved bool) (missing, changed []cluster.Node) {
-	for _, node := range configured {
-		i, asBefore := d.index(node.Name), slices.Contains(d.Configured, node)
-		switch {
-		case i < 0 && !(asBefore && keepRemoved):
-			missing = append(missing, node)
-		case i >= 0 && d.Members[i].Node != node && !asBefore:
-			changed = append(changed, node)
-		}
-	}
-	return missing, changed
-}
-
-func (d *ClusterDocument) index(name string) int {
-	return slices.IndexFunc(d.Members, func(m cluster.Member) bool { return m.Name == name })
-}
-
-// Known returns the index of a member, or an error if there is no such member.
-func (d *ClusterDocument) Known(name string) (int, error) {
-	i := d.index(name)
-	if i < 0 {
-		return i, fmt.Errorf("%w %q", cluster.ErrUnknownNode, name)
-	}
-	return i, nil
-}
-
-func (d *ClusterDocument) clone() *ClusterDocument {
-	copied := *d
-	copied.Members = slices.Clone(d.Members)
-	if d.Failover != nil {
-		failover := *d.Failover
-		failover.Nodes = slices.Clone(failover.Nodes)
-		copied.Failover = &failover
-	}
-	return &copied
-}
-
-// Read returns the document and its revision. Without one it returns an empty document and revision 0.
-func (t *Members) Read(ctx context.Context) (doc *ClusterDocument, revision uint64, err error) {
-	doc = &ClusterDocument{Schema: clusterSchema}
-	value, revision, err := t.store.Get(ctx, ClusterKey)
-	if errors.Is(err, store.ErrNotFound) {
-		return doc, 0, nil
-	}
-	if err != nil {
-		return doc, 0, err
-	}
-	if err := json.Unmarshal(value, doc); err != nil {
-		return doc, 0, &store.CorruptError{Key: ClusterKey, Err: err}
-	}
-	if doc.Schema != clusterSchema {
-		return doc, 0, &store.SchemaError{Key: ClusterKey, Found: doc.Schema}
-	}
-	return doc, revision, nil
-}
-
-// Change edits the document. If it is changed concurrently, edit is called again with the newer one. If edit fails, nothing changes.
-// The directory is updated to match.
-func (t *Members) Change(ctx context.Context, edit func(doc *ClusterDocument) error) error {
-	for {
-		doc, revision, err := t.Read(ctx)
-		if err != nil {
-			return err
-		}
-		edited := doc.clone()
-		if err := edit(edited); err != nil {
-			return err
-		}
-		if revision == 0 || !reflect.DeepEqual(doc, edited) {
-			value, err := json.Marshal(edited)
-			if err != nil {
-				return err
-			}
-			revision, err = t.store.CompareAndSet(ctx, ClusterKey, value, revision)
-			if errors.Is(err, store.ErrConflict) {
-				continue
-			}
-			if err != nil {
-				return err
-			}
-		}
-		t.Follow(edited, revision)
-		return nil
-	}
-}
-
-// KeptThrottle is a throttle from a command. It applies as long as the configured throttle equals Instead.
-type KeptThrottle struct {
-	cluster.Throttle
-
-	Instead cluster.Throttle `json:"instead"`
 }

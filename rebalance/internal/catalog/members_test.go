@@ -9,7 +9,7 @@ import (
 )
 
 // Whoever changed a node last wins: the configuration or a command.
-func TestWhatAConfigurationWantsOfTheNodes(t *testing.T) {
+func TestDiffListsTheMissingAndChangedNodesOfAConfiguration(t *testing.T) {
 	was, is := cluster.Node{Name: "n0", Addr: "a:1"}, cluster.Node{Name: "n0", Addr: "b:1"}
 	for name, c := range map[string]struct {
 		member, lastTime, now *cluster.Node

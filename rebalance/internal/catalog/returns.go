@@ -24,7 +24,7 @@ type PendingReturn struct {
 	Known []time.Time `json:"known,omitempty"`
 }
 
-// Precedes reports whether the failover came before the loss or the saved changes with this time, which may be from another clock.
+// Precedes reports whether the failover came before the loss or the saved changes dated at. Times aren't compared by order, because clocks may differ.
 func (p PendingReturn) Precedes(at time.Time) bool { return !slices.ContainsFunc(p.Known, at.Equal) }
 
 // pastFailover is an automatic failover of a node.

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
@@ -23,10 +24,10 @@ import (
 const (
 	// Interval is the time between two checks of the files.
 	Interval = time.Minute
-	// fileLimit is how long a compaction may go without progress. It may have to wait for those of other buckets.
-	fileLimit = 30 * time.Minute
-	// listLimit is how long a node may take to list its files. Its progress can't be told from the reads of clients, so it needs an end.
-	listLimit = 10 * time.Minute
+	// compactTimeout is how long a compaction may go without progress. It may have to wait for those of other buckets.
+	compactTimeout = 30 * time.Minute
+	// listTimeout is how long a node may take to list its files. Its progress can't be distinguished from the reads of clients, so it needs a fixed timeout.
+	listTimeout = 10 * time.Minute
 )
 
 // Options configure a [Compactor].
@@ -93,8 +94,8 @@ func newProcess(p *Compactor) *process {
 }
 
 type (
-	due    struct{}
-	looked struct {
+	due         struct{}
+	filesListed struct {
 		found  []found
 		purges purges
 	}
@@ -106,7 +107,7 @@ type (
 	}
 )
 
-// found are the files of a bucket on a node.
+// found has the files of a bucket on a node.
 type found struct {
 	at    place
 	files map[uint16]kv.FileSize
@@ -130,7 +131,7 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		}
 		purges := p.purges
 		c.Go(func(ctx context.Context) any { return p.findFiles(ctx, purges) })
-	case looked:
+	case filesListed:
 		p.purges, p.machine.free = m.purges, map[place]uint64{}
 		for _, f := range m.found {
 			if free := p.FreeDisk(f.at.Node, f.at.Bucket); free != nil {
@@ -138,11 +139,11 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 			}
 		}
 		for _, f := range m.found {
-			p.perform(c, p.machine.looked(f.at, f.files, f.threshold))
+			p.perform(c, p.machine.filesListed(f.at, f.files, f.threshold))
 		}
 		c.SendAfter(Interval, due{})
 	case ended:
-		p.account(m)
+		p.addResult(m)
 		p.perform(c, p.machine.ended(m.file, m.err != nil))
 	default:
 		return p.Base.HandleInfo(c, msg)
@@ -152,7 +153,7 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 
 var errNoRoom = errors.New("the free disk space is less than twice the file's live data")
 
-func (p *process) account(m ended) {
+func (p *process) addResult(m ended) {
 	sum := p.done[m.file.place]
 	if sum == nil {
 		sum = &outcome{Result: Result{Bucket: m.file.Bucket, Node: m.file.Node}}
@@ -179,18 +180,18 @@ func (p *process) perform(c *actors.Context, effects []effect) {
 			purges := p.purges
 			c.Go(func(ctx context.Context) any { return p.compact(ctx, e, purges) })
 		case noRoom:
-			p.account(ended{file: e.compactFile, err: errNoRoom})
+			p.addResult(ended{file: e.compactFile, err: errNoRoom})
 		case waveEnded:
 			sum := p.done[e.place]
 			delete(p.done, e.place)
 			if sum != nil && sum.Files+sum.Failed > 0 {
-				p.tell(sum)
+				p.report(sum)
 			}
 		}
 	}
 }
 
-func (p *process) tell(sum *outcome) {
+func (p *process) report(sum *outcome) {
 	log := p.Log.With("part", processName, "bucket", sum.Bucket, "node", sum.Node)
 	if sum.err != nil {
 		log.Warn("files_not_compacted", "failed", sum.Failed, "err", sum.err)
@@ -202,13 +203,13 @@ func (p *process) tell(sum *outcome) {
 }
 
 // findFiles asks all servers of all buckets for their files. Those that don't answer are asked again next time.
-func (p *process) findFiles(ctx context.Context, before purges) looked {
+func (p *process) findFiles(ctx context.Context, before purges) filesListed {
 	docs, err := p.Buckets.List(ctx)
 	if err != nil {
 		p.Log.With("part", processName).Warn("buckets_not_read", "err", err)
-		return looked{purges: before}
+		return filesListed{purges: before}
 	}
-	all := looked{purges: before.after(docs, time.Now())}
+	all := filesListed{purges: before.after(docs, time.Now())}
 	for _, doc := range docs {
 		disabled, threshold := p.Settings(ctx, doc.Name)
 		if disabled {
@@ -230,7 +231,7 @@ func (p *process) findFiles(ctx context.Context, before purges) looked {
 // listFiles asks a node for the sizes of its files. It has to open each of them for that.
 func (p *process) listFiles(ctx context.Context, at place) (files map[uint16]kv.FileSize, err error) {
 	err = stall.Limit{After: p.Limit}.Run(ctx, p.counters(at, "ep_io_total_read_bytes"), func(ctx context.Context) (err error) {
-		files, err = enginecmd.Ask(ctx, p.Send, listLimit, at.Node, at.Bucket, enginecmd.ReadFiles{})
+		files, err = enginecmd.Ask(ctx, p.Send, listTimeout, at.Node, at.Bucket, enginecmd.ReadFiles{})
 		return err
 	})
 	return files, err
@@ -252,7 +253,7 @@ func (p *process) compact(ctx context.Context, f compactFile, purges purges) end
 		e.skipped, e.err = true, err
 		return e
 	}
-	e.err = stall.Limit{After: fileLimit}.Run(ctx, p.counters(f.place, "ep_io_compaction_"), func(ctx context.Context) error {
+	e.err = stall.Limit{After: compactTimeout}.Run(ctx, p.counters(f.place, "ep_io_compaction_"), func(ctx context.Context) error {
 		is, err := enginecmd.Ask(ctx, p.Send, 0, f.Node, f.Bucket, enginecmd.Compact{VB: f.VB, Purge: purges.before(doc, time.Now())})
 		e.before, e.after = is.Before, is.After
 		return err
@@ -261,4 +262,40 @@ func (p *process) compact(ctx context.Context, f compactFile, purges purges) end
 		e.skipped, e.err = true, nil
 	}
 	return e
+}
+
+// holds counts the running moves of each vbucket. The zero value has none.
+type holds struct {
+	mu    sync.Mutex
+	moves map[vbucket]int
+}
+
+type vbucket struct {
+	bucket string
+	vb     uint16
+}
+
+// Hold keeps compactions of a vbucket from starting until ctx ends. They would compete with its move for the disk, and rewrite a file that may be
+// about to be deleted. A compaction that has already started goes on: engines allow that.
+func (p *Compactor) Hold(ctx context.Context, bucket string, vb uint16) {
+	at := vbucket{bucket, vb}
+	p.holds.add(at, 1)
+	context.AfterFunc(ctx, func() { p.holds.add(at, -1) })
+}
+
+func (h *holds) add(at vbucket, moves int) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.moves == nil {
+		h.moves = map[vbucket]int{}
+	}
+	if h.moves[at] += moves; h.moves[at] == 0 {
+		delete(h.moves, at)
+	}
+}
+
+func (h *holds) has(bucket string, vb uint16) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.moves[vbucket{bucket, vb}] > 0
 }

@@ -69,7 +69,7 @@ func TestACompactionOnlyTimesOutWithoutProgress(t *testing.T) {
 	hangs := &slowEngine{takes: time.Hour, works: 10 * time.Minute}
 	withEngine(t, hangs, func(t *testing.T, p *process) {
 		require.ErrorIs(t, p.compact(t.Context(), onlyFile, nil).err, context.DeadlineExceeded)
-		assert.Equal(t, hangs.works+fileLimit, time.Since(hangs.began))
+		assert.Equal(t, hangs.works+compactTimeout, time.Since(hangs.began))
 	})
 }
 

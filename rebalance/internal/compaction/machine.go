@@ -16,8 +16,7 @@ type machine struct {
 	// free is the free disk space of the places that have reported it.
 	free map[place]uint64
 	// failed are the files that could not be compacted last time. They are tried last.
-	failed  map[compactFile]bool
-	effects []effect
+	failed map[compactFile]bool
 }
 
 // place is a bucket on a node.
@@ -35,8 +34,8 @@ type wave struct {
 // maxFailures is the number of failures after which the rest of a wave is dropped.
 const maxFailures = 3
 
-// leastFile is the size in bytes below which compaction is not worth it.
-const leastFile = 128 << 10
+// minFileSize is the size in bytes below which compaction is not worth it.
+const minFileSize = 128 << 10
 
 // effect is an action that a [machine] asks its process to carry out.
 type effect interface{ isEffect() }
@@ -61,15 +60,9 @@ func newMachine(threshold, perNode int) *machine {
 	return &machine{threshold: threshold, perNode: perNode, waves: map[place]*wave{}, failed: map[compactFile]bool{}}
 }
 
-func (m *machine) take() []effect {
-	effects := m.effects
-	m.effects = nil
-	return effects
-}
-
 // fragmented reports whether a file is worth compacting.
 func fragmented(f kv.FileSize, threshold int) bool {
-	return f.File >= leastFile && f.Data < f.File && (f.File-f.Data)*100 >= f.File*uint64(threshold)
+	return f.File >= minFileSize && f.Data < f.File && (f.File-f.Data)*100 >= f.File*uint64(threshold)
 }
 
 // roomFor is the disk space that the compaction of a file needs: its live data is copied, and clients keep writing meanwhile.
@@ -78,8 +71,8 @@ func roomFor(f kv.FileSize) uint64 { return 2 * f.Data }
 // idle reports whether a place has no wave.
 func (m *machine) idle(at place) bool { return m.waves[at] == nil }
 
-// looked starts a wave for the files of an idle place. threshold is the bucket's own, or 0.
-func (m *machine) looked(at place, files map[uint16]kv.FileSize, threshold int) []effect {
+// filesListed starts a wave for the files of an idle place. threshold is the bucket's own, or 0.
+func (m *machine) filesListed(at place, files map[uint16]kv.FileSize, threshold int) []effect {
 	if !m.idle(at) {
 		return nil
 	}
@@ -100,8 +93,7 @@ func (m *machine) looked(at place, files map[uint16]kv.FileSize, threshold int) 
 		return cmp.Or(cmp.Compare(files[b].File-files[b].Data, files[a].File-files[a].Data), cmp.Compare(a, b))
 	})
 	m.waves[at] = wave
-	m.advance(at.Node)
-	return m.take()
+	return m.advance(at.Node)
 }
 
 // ended handles the end of a compaction.
@@ -115,12 +107,11 @@ func (m *machine) ended(f compactFile, failed bool) []effect {
 			wave.waiting = nil
 		}
 	}
-	m.advance(f.Node)
-	return m.take()
+	return m.advance(f.Node)
 }
 
-// advance starts as many compactions as the node's limit allows, taking the buckets in turn.
-func (m *machine) advance(node string) {
+// advance starts as many compactions as the node's limit allows, round-robin over the buckets.
+func (m *machine) advance(node string) (effects []effect) {
 	var here []place
 	running, reserved := 0, uint64(0)
 	for at, wave := range m.waves {
@@ -148,19 +139,20 @@ func (m *machine) advance(node string) {
 			}
 			wave.waiting, again = wave.waiting[1:], true
 			if known && needs > free {
-				m.effects = append(m.effects, noRoom{compactFile{at, vb}})
+				effects = append(effects, noRoom{compactFile{at, vb}})
 				continue
 			}
 			wave.running[vb] = true
 			running++
 			reserved += needs
-			m.effects = append(m.effects, compactFile{at, vb})
+			effects = append(effects, compactFile{at, vb})
 		}
 	}
 	for _, at := range here {
 		if wave := m.waves[at]; len(wave.waiting)+len(wave.running) == 0 {
 			delete(m.waves, at)
-			m.effects = append(m.effects, waveEnded{at})
+			effects = append(effects, waveEnded{at})
 		}
 	}
+	return effects
 }

@@ -26,10 +26,10 @@ func TestFragmentedFilesAreCompactedAFewAtATimeTheWorstFirst(t *testing.T) {
 	m := newMachine(30, 2)
 	at := place{"orders", "n0"}
 	files := map[uint16]kv.FileSize{0: file(29), 1: file(30), 2: file(90), 3: file(50), 4: {File: 1000, Data: 1}, 5: {File: 5 * mib, Data: 6 * mib}}
-	assert.Equal(t, compactionOf("orders", "n0", 2, 3), m.looked(at, files, 0))
-	assert.Empty(t, m.looked(at, files, 0), "it is at work")
-	assert.Empty(t, m.looked(place{"users", "n0"}, files, 0), "it is the node that has no room")
-	assert.Equal(t, compactionOf("users", "n1", 2, 3), m.looked(place{"users", "n1"}, files, 0))
+	assert.Equal(t, compactionOf("orders", "n0", 2, 3), m.filesListed(at, files, 0))
+	assert.Empty(t, m.filesListed(at, files, 0), "a wave is running")
+	assert.Empty(t, m.filesListed(place{"users", "n0"}, files, 0), "the limit is per node")
+	assert.Equal(t, compactionOf("users", "n1", 2, 3), m.filesListed(place{"users", "n1"}, files, 0))
 
 	var order []effect
 	for next := compactionOf("orders", "n0", 2, 3); len(next) > 0; next = next[1:] {
@@ -45,15 +45,15 @@ func TestFragmentedFilesAreCompactedAFewAtATimeTheWorstFirst(t *testing.T) {
 }
 
 // A node that refuses is not asked about a thousand files in a row, and one file that cannot be compacted keeps no other from it.
-func TestCompactionThatFailsIsLeftForAnotherTime(t *testing.T) {
+func TestAFailedCompactionIsRetriedInALaterWave(t *testing.T) {
 	m := newMachine(30, 1)
 	at := place{"orders", "n0"}
 	files := map[uint16]kv.FileSize{0: file(90), 1: file(80), 2: file(70), 3: file(60)}
-	assert.Equal(t, compactionOf("orders", "n0", 0), m.looked(at, files, 0))
+	assert.Equal(t, compactionOf("orders", "n0", 0), m.filesListed(at, files, 0))
 	assert.Equal(t, compactionOf("orders", "n0", 1), m.ended(compactFile{at, 0}, true))
 	assert.Equal(t, compactionOf("orders", "n0", 2), m.ended(compactFile{at, 1}, true))
 	assert.Equal(t, []effect{waveEnded{at}}, m.ended(compactFile{at, 2}, true))
-	assert.Equal(t, compactionOf("orders", "n0", 3), m.looked(at, files, 0), "those that failed come last")
+	assert.Equal(t, compactionOf("orders", "n0", 3), m.filesListed(at, files, 0), "those that failed come last")
 	assert.Equal(t, compactionOf("orders", "n0", 0), m.ended(compactFile{at, 3}, false))
 }
 
@@ -63,11 +63,11 @@ func TestCompactionNeedsRoomForTwiceTheLiveData(t *testing.T) {
 	at := place{"orders", "n0"}
 	m.free = map[place]uint64{at: 9 * mib}
 	files := map[uint16]kv.FileSize{0: file(80), 1: file(70), 2: file(40)}
-	assert.Equal(t, compactionOf("orders", "n0", 0), m.looked(at, files, 0), "there is no room for two at once")
+	assert.Equal(t, compactionOf("orders", "n0", 0), m.filesListed(at, files, 0), "there is no room for two at once")
 	assert.Equal(t, append(compactionOf("orders", "n0", 1), noRoom{compactFile{at, 2}}), m.ended(compactFile{at, 0}, false))
 	assert.Equal(t, []effect{waveEnded{at}}, m.ended(compactFile{at, 1}, false))
 
 	m.free[at] = 0
-	assert.Equal(t, []effect{noRoom{compactFile{at, 2}}, waveEnded{at}}, m.looked(at, map[uint16]kv.FileSize{2: file(40)}, 0))
-	assert.Len(t, m.looked(place{"orders", "n1"}, files, 0), 3, "its free space is unknown")
+	assert.Equal(t, []effect{noRoom{compactFile{at, 2}}, waveEnded{at}}, m.filesListed(at, map[uint16]kv.FileSize{2: file(40)}, 0))
+	assert.Len(t, m.filesListed(place{"orders", "n1"}, files, 0), 3, "its free space is unknown")
 }

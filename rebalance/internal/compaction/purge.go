@@ -27,7 +27,7 @@ type mapChange struct {
 	at          time.Time
 }
 
-// after returns the purges, updated with the current buckets.
+// after returns a copy that includes the buckets' current maps.
 func (p purges) after(docs []store.BucketDoc, now time.Time) purges {
 	next := purges{}
 	for _, doc := range docs {

@@ -24,7 +24,7 @@ func Unmet(s cluster.Status, conditions ...cluster.Condition) (unmet []cluster.U
 	return unmet
 }
 
-// Reasons returns the sentences, without repetitions.
+// Reasons returns the texts of the reasons, without repetitions.
 func Reasons(unmet []cluster.Unmet) (reasons []string) {
 	for _, u := range unmet {
 		if !slices.Contains(reasons, u.Reason) {
@@ -42,7 +42,7 @@ func ofBucket(c cluster.Condition, bucket string, vbuckets int, format string, a
 	return cluster.Unmet{Condition: c, Bucket: bucket, VBuckets: vbuckets, Reason: bucket + fmt.Sprintf(format, args...)}
 }
 
-// unsettled has the reasons that don't affect health or balance, which ignore nodes that are out of the map.
+// unsettled lists the reasons that only concern Settled. Health and balance ignore nodes that are out of the map.
 func unsettled(s cluster.Status) (unmet []cluster.Unmet) {
 	for _, m := range s.Members {
 		if m.Membership != cluster.Active {

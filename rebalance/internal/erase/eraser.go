@@ -9,8 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
@@ -22,8 +20,8 @@ import (
 type Options struct {
 	Buckets *store.Buckets
 	Send    enginecmd.Send
-	// Turns is the lock that must be held while a bucket is created or deleted on a node.
-	Turns *enginecmd.KeyedLock
+	// Locks has the lock that must be held while a bucket is created or deleted on a node.
+	Locks *enginecmd.KeyedLock
 	// Allowed returns an error if nothing may be deleted on a node now.
 	Allowed func(ctx context.Context, bucket, node string) error
 	// EndReplications ends the replications into a node. They would fill its emptied copies again, from nodes that still have the old documents.
@@ -51,11 +49,11 @@ func New(o Options) *Eraser { return &Eraser{Options: o} }
 // Load reads the erasures that an earlier manager has not completed.
 func (e *Eraser) Load(ctx context.Context) (err error) {
 	left, err := e.Buckets.Erasures(ctx)
-	e.note(left)
+	e.cache(left)
 	return err
 }
 
-func (e *Eraser) note(left []store.Erasure) {
+func (e *Eraser) cache(left []store.Erasure) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.left = left
@@ -74,7 +72,7 @@ func (e *Eraser) Left() []store.Erasure {
 
 // Begin stores an erasure. After that it will be completed, by this manager or the next.
 func (e *Eraser) Begin(ctx context.Context, erasure store.Erasure) error {
-	return e.change(ctx, func(left []store.Erasure) []store.Erasure { return with(left, erasure) })
+	return e.change(ctx, func(left []store.Erasure) []store.Erasure { return withErasure(left, erasure) })
 }
 
 // Flushed must be called before a flush is reported as done. It stores which of the nodes that have missed the flush may be serving clients.
@@ -103,14 +101,14 @@ func (e *Eraser) Forget(ctx context.Context, bucket string) error {
 	})
 }
 
-// with adds an erasure. A deletion replaces earlier flushes of the bucket. Nodes that already have an outstanding erasure for this name
+// withErasure adds an erasure. A deletion replaces earlier flushes of the bucket. Nodes that already have an outstanding erasure for this name
 // don't need another one.
-func with(left []store.Erasure, added store.Erasure) []store.Erasure {
+func withErasure(left []store.Erasure, added store.Erasure) []store.Erasure {
 	if added.Deleted {
 		left = slices.DeleteFunc(left, func(other store.Erasure) bool {
 			includes := other.Bucket == added.Bucket && other.UUID == added.UUID
 			if includes {
-				added.Nodes = slices.Compact(slices.Sorted(slices.Values(slices.Concat(added.Nodes, other.Nodes))))
+				added.Nodes = slices.Sorted(slices.Values(lists.Union(added.Nodes, other.Nodes)))
 			}
 			return includes
 		})
@@ -129,7 +127,7 @@ func (e *Eraser) change(ctx context.Context, edit func([]store.Erasure) []store.
 	defer e.writing.Unlock()
 	left, err := e.Buckets.ChangeErasures(ctx, edit)
 	if err == nil {
-		e.note(left)
+		e.cache(left)
 	}
 	return err
 }
@@ -177,7 +175,7 @@ func (e *Eraser) On(ctx context.Context, bucket, node string) error {
 	if e.next(bucket, node) == nil {
 		return nil
 	}
-	done, err := e.Turns.Take(ctx, bucket, node)
+	done, err := e.Locks.Take(ctx, bucket, node)
 	if err != nil {
 		return err
 	}
@@ -185,21 +183,21 @@ func (e *Eraser) On(ctx context.Context, bucket, node string) error {
 	return e.OnLocked(ctx, bucket, node)
 }
 
-// OnLocked is like [Eraser.On], for callers that already hold the node's lock in Turns.
+// OnLocked is like [Eraser.On], for callers that already hold the node's lock in Locks.
 func (e *Eraser) OnLocked(ctx context.Context, bucket, node string) error {
 	for {
 		erasure := e.next(bucket, node)
 		if erasure == nil {
 			return nil
 		}
-		if err := e.carryOut(ctx, *erasure, node); err != nil {
+		if err := e.complete(ctx, *erasure, node); err != nil {
 			return &Error{Deleted: erasure.Deleted, Err: err}
 		}
 	}
 }
 
-// attemptLimit is the timeout of one attempt on one node. The next one continues where it stopped.
-const attemptLimit = 10 * time.Second
+// attemptTimeout is the timeout of one attempt on one node. The next one continues where it stopped.
+const attemptTimeout = 10 * time.Second
 
 // Try runs the outstanding erasures of all nodes that answer.
 func (e *Eraser) Try(ctx context.Context) {
@@ -210,25 +208,24 @@ func (e *Eraser) Try(ctx context.Context) {
 			places[place{erasure.Bucket, node}] = true
 		}
 	}
-	var group errgroup.Group
+	var group sync.WaitGroup
 	for at := range places {
-		group.Go(func() error {
-			ctx, cancel := context.WithTimeout(ctx, attemptLimit)
+		group.Go(func() {
+			ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 			defer cancel()
 			if err := e.On(ctx, at.bucket, at.node); err != nil {
 				e.log(at.bucket, at.node).Debug("documents_not_erased", "err", err)
 			}
-			return nil
 		})
 	}
-	_ = group.Wait() // it never fails
+	group.Wait()
 }
 
 func (e *Eraser) log(bucket, node string) *slog.Logger {
 	return e.Log.With("part", "eraser", "bucket", bucket, "node", node)
 }
 
-func (e *Eraser) carryOut(ctx context.Context, erasure store.Erasure, node string) error {
+func (e *Eraser) complete(ctx context.Context, erasure store.Erasure, node string) error {
 	if err := e.Allowed(ctx, erasure.Bucket, node); err != nil {
 		return err
 	}

@@ -144,7 +144,7 @@ func (a *aloneBuckets) take(ctx context.Context, config cluster.BucketConfig, an
 	} else if quota > config.QuotaBytes { // the documents may not fit into a lower quota
 		config.QuotaBytes = quota
 	}
-	if err := a.Creator.SaveTaken(ctx, config, anySize); err != nil {
+	if err := a.Creator.Save(ctx, nodes.StoredConfig{BucketConfig: config, TakenOver: anySize}); err != nil {
 		return false, err
 	}
 	doc, err := a.Buckets.Create(ctx, store.BucketDoc{

@@ -2,11 +2,11 @@ package nodes
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -31,55 +31,34 @@ type StoredConfig struct {
 }
 
 // SaveConfig stores the settings of a new bucket. It overwrites any left by an earlier attempt.
-func (n *Configs) SaveConfig(ctx context.Context, config cluster.BucketConfig) error {
-	return n.SaveTaken(ctx, config, false)
-}
-
-// SaveTaken is SaveConfig, and also stores whether the settings were taken over with the bucket.
-func (n *Configs) SaveTaken(ctx context.Context, config cluster.BucketConfig, taken bool) error {
-	return n.Save(ctx, StoredConfig{BucketConfig: config, TakenOver: taken})
+func (c *Configs) SaveConfig(ctx context.Context, config cluster.BucketConfig) error {
+	return c.Save(ctx, StoredConfig{BucketConfig: config})
 }
 
 // Save replaces the stored settings of a bucket.
-func (n *Configs) Save(ctx context.Context, config StoredConfig) error {
-	if err := n.requireFormat(ctx, config.BucketConfig); err != nil {
+func (c *Configs) Save(ctx context.Context, config StoredConfig) error {
+	if err := c.requireFormat(ctx, config.BucketConfig); err != nil {
 		return err
 	}
-	value, err := json.Marshal(config)
-	if err != nil {
-		return err
-	}
-	_, revision, err := n.store.Get(ctx, configKey(config.Name))
-	if err != nil && !errors.Is(err, store.ErrNotFound) {
-		return err
-	}
-	_, err = n.store.CompareAndSet(ctx, configKey(config.Name), value, revision)
-	return err
+	return catalog.ReplaceJSON(ctx, c.store, configKey(config.Name), config)
 }
 
 // Config returns the settings that a bucket was created with.
-func (n *Configs) Config(ctx context.Context, bucket string) (cluster.BucketConfig, error) {
-	stored, err := n.Stored(ctx, bucket)
+func (c *Configs) Config(ctx context.Context, bucket string) (cluster.BucketConfig, error) {
+	stored, err := c.Stored(ctx, bucket)
 	return stored.BucketConfig, err
 }
 
 // TakenOver reports whether the bucket was taken over from a standalone node, and still has that node's settings.
-func (n *Configs) TakenOver(ctx context.Context, bucket string) (bool, error) {
-	stored, err := n.Stored(ctx, bucket)
-	if errors.Is(err, store.ErrNotFound) {
-		err = nil
-	}
-	return stored.TakenOver, err
+func (c *Configs) TakenOver(ctx context.Context, bucket string) (bool, error) {
+	stored, err := c.Stored(ctx, bucket)
+	return stored.TakenOver, catalog.IgnoreNotFound(err)
 }
 
 // Stored returns a bucket's stored settings. It fails with store.ErrNotFound if there are none.
-func (n *Configs) Stored(ctx context.Context, bucket string) (config StoredConfig, err error) {
-	value, _, err := n.store.Get(ctx, configKey(bucket))
-	if err != nil {
+func (c *Configs) Stored(ctx context.Context, bucket string) (config StoredConfig, err error) {
+	if _, err := catalog.ReadJSON(ctx, c.store, configKey(bucket), &config); err != nil {
 		return config, err
-	}
-	if err := json.Unmarshal(value, &config); err != nil {
-		return config, &store.CorruptError{Key: configKey(bucket), Err: err}
 	}
 	if config.Deleted != "" {
 		return config, fmt.Errorf("bucket %q: %w", bucket, store.ErrNotFound)
@@ -87,31 +66,24 @@ func (n *Configs) Stored(ctx context.Context, bucket string) (config StoredConfi
 	return config, nil
 }
 
-// forget notes that a bucket has been deleted.
-func (n *Configs) forget(ctx context.Context, bucket, uuid string) error {
-	err := n.Change(ctx, bucket, func(c *StoredConfig) { *c = StoredConfig{Deleted: uuid} })
-	if errors.Is(err, store.ErrNotFound) {
-		err = nil
-	}
-	return err
+// markDeleted records that a bucket has been deleted.
+func (c *Configs) markDeleted(ctx context.Context, bucket, uuid string) error {
+	return catalog.IgnoreNotFound(c.Change(ctx, bucket, func(config *StoredConfig) { *config = StoredConfig{Deleted: uuid} }))
 }
 
 // NewDirectory returns the directory for the files of a new bucket. Engines leave some files of deleted buckets behind, such as the list
 // of collections, and a new bucket with the same name must not pick them up.
-func (n *Configs) NewDirectory(ctx context.Context, config cluster.BucketConfig) (string, error) {
-	last, err := n.Stored(ctx, config.Name)
-	switch {
-	case last.Deleted != "":
+func (c *Configs) NewDirectory(ctx context.Context, config cluster.BucketConfig) (string, error) {
+	last, err := c.Stored(ctx, config.Name)
+	if last.Deleted != "" {
 		return config.Directory + "/after-" + last.Deleted[:min(8, len(last.Deleted))], nil
-	case errors.Is(err, store.ErrNotFound):
-		err = nil
 	}
-	return config.Directory, err
+	return config.Directory, catalog.IgnoreNotFound(err)
 }
 
 // Compaction returns a bucket's own compaction settings, zero values if it has none.
-func (n *Configs) Compaction(ctx context.Context, bucket string) (disabled bool, threshold int) {
-	stored, err := n.Stored(ctx, bucket)
+func (c *Configs) Compaction(ctx context.Context, bucket string) (disabled bool, threshold int) {
+	stored, err := c.Stored(ctx, bucket)
 	if err != nil || stored.Compaction == nil {
 		return false, 0
 	}
@@ -119,21 +91,15 @@ func (n *Configs) Compaction(ctx context.Context, bucket string) (disabled bool,
 }
 
 // Change edits the stored settings. If they were changed concurrently, edit is called again with the new ones.
-func (n *Configs) Change(ctx context.Context, bucket string, edit func(c *StoredConfig)) error {
+func (c *Configs) Change(ctx context.Context, bucket string, edit func(*StoredConfig)) error {
 	for {
-		value, revision, err := n.store.Get(ctx, configKey(bucket))
+		var config StoredConfig
+		revision, err := catalog.ReadJSON(ctx, c.store, configKey(bucket), &config)
 		if err != nil {
 			return err
 		}
-		var config StoredConfig
-		if err := json.Unmarshal(value, &config); err != nil {
-			return &store.CorruptError{Key: configKey(bucket), Err: err}
-		}
 		edit(&config)
-		if value, err = json.Marshal(config); err != nil {
-			return err
-		}
-		_, err = n.store.CompareAndSet(ctx, configKey(bucket), value, revision)
+		_, err = catalog.WriteJSON(ctx, c.store, configKey(bucket), config, revision)
 		if !errors.Is(err, store.ErrConflict) {
 			return err
 		}
@@ -141,12 +107,12 @@ func (n *Configs) Change(ctx context.Context, bucket string, edit func(c *Stored
 }
 
 // requireFormat keeps older releases from opening the store if they would ignore one of the settings.
-func (n *Configs) requireFormat(ctx context.Context, config cluster.BucketConfig) error {
+func (c *Configs) requireFormat(ctx context.Context, config cluster.BucketConfig) error {
 	switch {
-	case !storageOf(config).usual():
-		return n.buckets.RequireBucketKinds(ctx)
+	case !storageOf(config).isDefault():
+		return c.buckets.RequireBucketKinds(ctx)
 	case config.Eviction == cluster.FullEviction:
-		return n.buckets.RequireFullEviction(ctx)
+		return c.buckets.RequireFullEviction(ctx)
 	}
 	return nil
 }

@@ -69,15 +69,15 @@ func (n *Creator) logLeftover(bucket string, err error) {
 }
 
 func (n *Creator) deleteEmpty(ctx context.Context, bucket, node string) error {
-	return n.onTurn(ctx, bucket, node, func(ctx context.Context) error {
+	return n.withLock(ctx, bucket, node, func(ctx context.Context) error {
 		return enginecmd.Tell(ctx, n.send, n.limits.Query, node, bucket, enginecmd.DeleteEmpty{Bucket: bucket})
 	})
 }
 
 // TryOnAll is like [Creator.CreateOnAll], but also returns the nodes that did not have the bucket before.
 func (n *Creator) TryOnAll(ctx context.Context, nodes []string, config cluster.BucketConfig) (made []string, err error) {
-	ctx, giveUp := context.WithCancel(ctx)
-	defer giveUp()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
 	var mu sync.Mutex
 	_, err = engineconn.OnNodes(nodes, "creating the bucket", func(node string) (struct{}, error) {
 		isNew, err := n.createOn(ctx, node, config)
@@ -87,36 +87,35 @@ func (n *Creator) TryOnAll(ctx context.Context, nodes []string, config cluster.B
 			mu.Unlock()
 		}
 		if err != nil {
-			giveUp()
+			cancel()
 		}
 		return struct{}{}, err
 	})
-	var failed *cluster.NodesError
-	if errors.As(err, &failed) {
-		if causes := slices.DeleteFunc(slices.Clone(failed.Failed), onlyWaited); len(causes) > 0 {
+	if failed, ok := errors.AsType[*cluster.NodesError](err); ok {
+		if causes := slices.DeleteFunc(slices.Clone(failed.Failed), stillLoading); len(causes) > 0 {
 			return made, &cluster.NodesError{Doing: failed.Doing, Failed: causes}
 		}
 	}
 	return made, err
 }
 
-// onlyWaited reports whether a node had not failed, but was not ready yet when the wait ended.
-func onlyWaited(e *cluster.NodeError) bool {
+// stillLoading reports whether a node had not failed, but was not ready yet when the wait ended.
+func stillLoading(e *cluster.NodeError) bool {
 	return errors.Is(e, mcbp.StatusTemporaryFailure) || errors.Is(e, context.Canceled)
 }
 
 // createOn creates a bucket on a node unless it exists, and returns when it has been loaded from disk. Documents that were flushed or
 // deleted with their bucket while the node was away are erased first.
 func (n *Creator) createOn(ctx context.Context, node string, config cluster.BucketConfig) (made bool, err error) {
-	err = n.onTurn(ctx, config.Name, node, func(ctx context.Context) (err error) {
+	err = n.withLock(ctx, config.Name, node, func(ctx context.Context) (err error) {
 		made, err = n.create(ctx, node, config)
 		return err
 	})
 	return made, err
 }
 
-// onTurn calls f once no other attempt to create, change or delete the bucket on the node is running. Both may take as long as a warm-up.
-func (n *Creator) onTurn(ctx context.Context, bucket, node string, f func(ctx context.Context) error) error {
+// withLock calls f once no other attempt to create, change or delete the bucket on the node is running. The wait and f may each take as long as a warm-up.
+func (n *Creator) withLock(ctx context.Context, bucket, node string, f func(ctx context.Context) error) error {
 	return n.warmups.Await(ctx, node, []string{bucket}, func(ctx context.Context) error {
 		done, err := n.bucketLocks.Take(ctx, bucket, node)
 		if err != nil {
@@ -145,7 +144,7 @@ func (n *Creator) create(ctx context.Context, node string, config cluster.Bucket
 	return false, n.checkPublisher(ctx, publish.Parse(is.Map, config.Name), node, config.Name)
 }
 
-// CreateAgain is [Creator.LoadAgain] for callers that have other work, and try again later. It doesn't wait for the end of a long warm-up.
+// CreateAgain is [Creator.LoadAgain] for callers that retry later. It doesn't wait for the end of a long warm-up.
 func (n *Creator) CreateAgain(ctx context.Context, bucket, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, n.limits.Ready)
 	defer cancel()
@@ -154,7 +153,7 @@ func (n *Creator) CreateAgain(ctx context.Context, bucket, node string) error {
 
 // LoadAgain recreates a bucket on a node that has lost it, and returns when the copies have been loaded from the node's disk.
 func (n *Creator) LoadAgain(ctx context.Context, bucket, node string) error {
-	return n.onTurn(ctx, bucket, node, func(ctx context.Context) error {
+	return n.withLock(ctx, bucket, node, func(ctx context.Context) error {
 		config, err := n.Config(ctx, bucket) // read under the lock, because the bucket may have been deleted while we waited
 		if err != nil {
 			return err
@@ -169,7 +168,7 @@ func (n *Creator) LoadAgain(ctx context.Context, bucket, node string) error {
 // on disk, but clients are told that they don't exist.
 const oneWarmUpTaskPerShard = "warmup_backfill_task_shard_ratio=1.0;"
 
-// Open creates a bucket that may go on to serve clients, so that it has its collections and warms up completely.
+// Open creates a bucket on a node with its collections and a complete warm-up, so that it is fit to serve clients.
 func (n *Creator) Open(ctx context.Context, send enginecmd.Send, node string, config cluster.BucketConfig) (enginecmd.Created, error) {
 	collections, err := n.collections(ctx, config.Name)
 	if err != nil {
@@ -189,11 +188,8 @@ func (n *Creator) Open(ctx context.Context, send enginecmd.Send, node string, co
 // disk, and older ones ignore ours.
 func (n *Creator) collections(ctx context.Context, bucket string) (string, error) {
 	doc, err := n.buckets.Get(ctx, bucket)
-	if errors.Is(err, store.ErrNotFound) {
-		err = nil
-	}
 	if err != nil || len(doc.Collections) == 0 {
-		return "", err
+		return "", catalog.IgnoreNotFound(err)
 	}
 	return "collection_manifest=" + base64.RawURLEncoding.EncodeToString(doc.Collections) + ";", nil
 }
@@ -235,12 +231,8 @@ func (n *Creator) SetQuota(ctx context.Context, bucket, node string) error {
 
 // QuotaOn returns a bucket's quota on a node, 0 if the node doesn't say.
 func (n *Creator) QuotaOn(ctx context.Context, node, bucket string) (quota int64, err error) {
-	all, err := enginecmd.Ask(ctx, n.send, n.limits.Query, node, bucket, enginecmd.ReadStats{})
-	for _, stat := range all {
-		if stat[0] == "ep_max_size" {
-			quota, _ = strconv.ParseInt(stat[1], 10, 64)
-		}
-	}
+	stats, err := StatsOn(ctx, n.send, n.limits.Query, node, bucket, "")
+	quota, _ = strconv.ParseInt(stats["ep_max_size"], 10, 64)
 	if engineconn.NotOffered(err) {
 		err = nil
 	}
@@ -258,11 +250,11 @@ func (n *Creator) Used(ctx context.Context, node, bucket string) (bool, error) {
 	return false, err
 }
 
-// checkOwner refuses a node that must be left alone, before anything is changed there.
+// checkOwner refuses a node that the guard does not allow, before anything is changed there.
 func (n *Creator) checkOwner(ctx context.Context, node, bucket string) error {
 	err := n.guard.Pass(ctx, create, bucket, node)
-	var taken *cluster.NodeTakenError
-	if !errors.As(err, &taken) {
+	taken, ok := errors.AsType[*cluster.NodeTakenError](err)
+	if !ok {
 		return err
 	}
 	text, _ := enginecmd.Ask(ctx, n.send, 0, node, bucket, enginecmd.ReadMap{}) // the bucket may have no map
@@ -280,7 +272,7 @@ func (n *Creator) checkPublisher(ctx context.Context, published publish.Publishe
 		return nil
 	}
 	doc, err := n.buckets.Get(ctx, bucket)
-	if err != nil && !errors.Is(err, store.ErrNotFound) {
+	if catalog.IgnoreNotFound(err) != nil {
 		return err
 	}
 	switch {

@@ -38,12 +38,12 @@ type Demoter struct {
 	log     *slog.Logger
 }
 
-// demoteLimit is the timeout for a failed-over node. It can be short, since a failover does not depend on the answer.
-const demoteLimit = 2 * time.Second
+// demoteTimeout is the timeout for a failed-over node. It can be short, since a failover does not depend on the answer.
+const demoteTimeout = 2 * time.Second
 
 // Demote sets a node's active copies to dead if they are among the lost vbuckets.
 func (d *Demoter) Demote(ctx context.Context, bucket, node string, lost func(vb uint16) bool) error {
-	return d.DemoteWithin(ctx, demoteLimit, bucket, node, lost)
+	return d.DemoteWithin(ctx, demoteTimeout, bucket, node, lost)
 }
 
 // DemoteWithin is [Demoter.Demote] with another timeout, for callers that fail unless the node answers.
@@ -56,15 +56,15 @@ func (d *Demoter) DemoteWithin(ctx context.Context, timeout time.Duration, bucke
 		return err
 	}
 	// A remote agent would also end the replications into the node, which a partly failed-over node still needs.
-	if _, beside := d.members.AgentOf(node); beside && !slices.Contains(doc.Map.Nodes(), node) {
-		return d.demoteBeside(ctx, timeout, doc, node, lost)
+	if _, remote := d.members.AgentOf(node); remote && !slices.Contains(doc.Map.Nodes(), node) {
+		return d.demoteByAgent(ctx, timeout, doc, node, lost)
 	}
-	_, err = workercmd.WithTimeout(ctx, timeout, func(ctx context.Context) ([]uint16, error) {
-		if err := d.guard.Pass(ctx, demote, bucket, node); err != nil {
-			return nil, err
-		}
-		return enginecmd.Ask(ctx, d.send, 0, node, bucket, enginecmd.Demote{VBuckets: lostOf(doc, lost)})
-	})
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	if err := d.guard.Pass(ctx, demote, bucket, node); err != nil {
+		return err
+	}
+	_, err = enginecmd.Ask(ctx, d.send, 0, node, bucket, enginecmd.Demote{VBuckets: lostOf(doc, lost)})
 	return err
 }
 
@@ -85,24 +85,24 @@ func MayBeWarmingUp(err error) bool {
 	return errors.Is(err, mcbp.StatusTemporaryFailure) || errors.Is(err, errDemoting)
 }
 
-// demoteBeside lets the node's remote agent demote the copies. It keeps trying if the engine hangs.
-func (d *Demoter) demoteBeside(ctx context.Context, timeout time.Duration, doc store.BucketDoc, node string, lost func(vb uint16) bool) error {
+// demoteByAgent lets the node's remote agent demote the copies. The agent keeps trying if the engine hangs.
+func (d *Demoter) demoteByAgent(ctx context.Context, timeout time.Duration, doc store.BucketDoc, node string, lost func(vb uint16) bool) error {
 	if err := d.guard.Pass(ctx, demoteBeside, doc.Name, node); err != nil {
 		return err
 	}
 	order := wire.Demote{VBuckets: lostOf(doc, lost), Wait: timeout * 3 / 4}
-	answer, err := workercmd.WithTimeout(ctx, timeout, func(ctx context.Context) (answer wire.Demoted, err error) {
-		err = d.router.Remote.Call(ctx, node, wire.DemoteRequest, doc.Name, order, &answer)
-		return answer, err
-	})
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	var answer wire.Demoted
+	err := d.router.Remote.Call(ctx, node, wire.DemoteRequest, doc.Name, order, &answer)
 	if err == nil && answer.Trying {
 		err = errDemoting
 	}
 	return err
 }
 
-// quiescePause is the time between two checks of a quiesced node's copies.
-const quiescePause = 10 * time.Millisecond
+// quiesceInterval is the time between two checks of a quiesced node's copies.
+const quiesceInterval = 10 * time.Millisecond
 
 // Quiesce stops writes on a node that is about to be failed over, and polls its copies until enough returns true or the time is up. A node
 // that lets no clients in, because it was restarted, is left as it is. The result is for [Demoter.Admit], and nil unless writes
@@ -110,30 +110,28 @@ const quiescePause = 10 * time.Millisecond
 func (d *Demoter) Quiesce(
 	ctx context.Context, bucket, node string, enough func(context.Context, map[uint16]kv.VBucketInfo) bool,
 ) (*workercmd.Block, error) {
-	return workercmd.WithTimeout(ctx, demoteLimit, func(ctx context.Context) (*workercmd.Block, error) {
-		if err := d.guard.Pass(ctx, quiesce, bucket, node); err != nil {
-			return nil, err
+	ctx, cancel := context.WithTimeout(ctx, demoteTimeout)
+	defer cancel()
+	if err := d.guard.Pass(ctx, quiesce, bucket, node); err != nil {
+		return nil, err
+	}
+	is, err := enginecmd.Ask(ctx, d.send, 0, node, bucket, enginecmd.Shut{})
+	if err != nil || !is.Admitted {
+		return nil, err
+	}
+	block := &workercmd.Block{Load: is.Load, UUIDs: make(map[uint16]uint64, len(is.Copies))}
+	for vb, info := range is.Copies { // from the first reading, because a later one might be from after a restart
+		block.UUIDs[vb] = info.UUID
+	}
+	for copies := is.Copies; ; {
+		if err != nil || copies != nil && enough(ctx, copies) {
+			return block, err
 		}
-		is, err := enginecmd.Ask(ctx, d.send, 0, node, bucket, enginecmd.Shut{})
-		if err != nil || !is.Admitted {
-			return nil, err
+		if !pause(ctx, quiesceInterval) {
+			return block, ctx.Err()
 		}
-		block := &workercmd.Block{Load: is.Load, UUIDs: make(map[uint16]uint64, len(is.Copies))}
-		for vb, info := range is.Copies { // no later reading will do, because it might be from after a restart
-			block.UUIDs[vb] = info.UUID
-		}
-		for copies := is.Copies; ; {
-			if err != nil || copies != nil && enough(ctx, copies) {
-				return block, err
-			}
-			select {
-			case <-time.After(quiescePause):
-			case <-ctx.Done():
-				return block, ctx.Err()
-			}
-			copies, err = enginecmd.Ask(ctx, d.send, 0, node, bucket, enginecmd.ReadCopies{})
-		}
-	})
+		copies, err = enginecmd.Ask(ctx, d.send, 0, node, bucket, enginecmd.ReadCopies{})
+	}
 }
 
 // Admit lets clients in again after Quiesce, unless they could write to copies that have been replaced, or the engine has restarted.
@@ -148,7 +146,7 @@ func (d *Demoter) Admit(ctx context.Context, bucket, node string, block workercm
 			admit.Own, admit.UUIDs[vb] = append(admit.Own, vb), block.UUIDs[vb]
 		}
 	}
-	return enginecmd.Tell(ctx, d.send, demoteLimit, node, bucket, admit)
+	return enginecmd.Tell(ctx, d.send, demoteTimeout, node, bucket, admit)
 }
 
 // LostBy reports which vbuckets have no copy on a node any more, according to the map.
@@ -170,7 +168,7 @@ func (d *Demoter) DemoteBeforeAddBack(ctx context.Context, name string, docs []s
 	return nil
 }
 
-// DemoteFailedOver demotes the failed-over members in all buckets: either those that are silent, or the others. It skips engines that don't
+// DemoteFailedOver demotes the failed-over members in all buckets: the unresponsive ones if silent is set, otherwise the rest. It skips engines that don't
 // run, because they let no clients in when they start.
 func (d *Demoter) DemoteFailedOver(ctx context.Context, silent bool) {
 	nodes := slices.DeleteFunc(settings.NamesOf(d.members.FailedOver()), func(node string) bool {

@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -8,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -21,12 +21,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
-	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // Several addresses can lead to one KV engine, and several managers can use it. To notice that, each engine is given an identity. It is stored with
 // the list of nodes that the engine gives to clients without a bucket. It is lost when the engine restarts, which then gets a new one.
+
+// identityKey is the store's key for the cluster's identity.
+const identityKey = "identity"
 
 // knownIdentity is a cluster's identity as it is stored.
 type knownIdentity struct {
@@ -56,8 +58,8 @@ type Engines struct {
 
 	mu   sync.Mutex
 	seen map[string]SeenEngine
-	// overtaken has, by node, the cluster that its remote agent may leave to join ours. It is kept until the adoption is complete.
-	overtaken map[string]string
+	// leaving has, by node, the cluster that its remote agent may leave to join ours. It is kept until the adoption is complete.
+	leaving map[string]string
 }
 
 // SeenEngine is the last answer of the engine at a member's address.
@@ -66,8 +68,8 @@ type SeenEngine struct {
 	Taken        *cluster.NodeTakenError
 	// Listed means that the engine has been given a list of nodes, and not just an identity: it has been used as a member.
 	Listed bool
-	// alone lists the buckets that the engine has served without a manager since it started.
-	alone []string
+	// standalone lists the buckets that the engine has served without a manager since it started.
+	standalone []string
 }
 
 // Forget drops the last answer of a former member and closes its connections.
@@ -78,12 +80,6 @@ func (g *Engines) Forget(name string) {
 	g.hangUp(name)
 }
 
-func (g *Engines) note(name string, seen SeenEngine) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.seen[name] = seen
-}
-
 // LastSeen returns the last answer from a node's engine.
 func (g *Engines) LastSeen(node cluster.Node) (SeenEngine, bool) {
 	g.mu.Lock()
@@ -92,11 +88,11 @@ func (g *Engines) LastSeen(node cluster.Node) (SeenEngine, bool) {
 	return seen, ok && seen.addr == node.Addr
 }
 
-// meetAgain identifies an engine that may have restarted, and returns an error if it is not exclusively ours.
-func (g *Engines) meetAgain(ctx context.Context, name string) error {
-	node, ok := g.members.Get(name)
-	if !ok {
-		return fmt.Errorf("%w %q", cluster.ErrUnknownNode, name)
+// verify identifies an engine that may have restarted, and returns an error if it is not exclusively ours.
+func (g *Engines) verify(ctx context.Context, name string) error {
+	node, err := g.members.Require(name)
+	if err != nil {
+		return err
 	}
 	if _, err := g.Identify(ctx, node); err != nil {
 		return err
@@ -106,62 +102,60 @@ func (g *Engines) meetAgain(ctx context.Context, name string) error {
 
 // IdentifyAll asks all members' engines for their identity, and gives one to those without.
 func (g *Engines) IdentifyAll(ctx context.Context) {
-	nodes := g.members.All()
-	given := g.meetAll(ctx, nodes)
-	g.meetAll(ctx, given) // if two names lead to one engine, it was given two identities and kept the last
+	given := g.identifyEach(ctx, g.members.All())
+	g.identifyEach(ctx, given) // if two names lead to one engine, it was given two identities and kept the last
 }
 
-// meetAll asks several engines at once, and returns those that were given an identity.
-func (g *Engines) meetAll(ctx context.Context, nodes []cluster.Node) (given []cluster.Node) {
-	byName := map[string]cluster.Node{}
-	for _, node := range nodes {
-		byName[node.Name] = node
-	}
-	answers, _ := engineconn.OnNodes(settings.NamesOf(nodes), "identifying", func(name string) (bool, error) { return g.Identify(ctx, byName[name]) })
-	for _, name := range slices.Sorted(maps.Keys(answers)) {
-		if answers[name] {
-			given = append(given, byName[name])
-		}
-	}
-	return given
+// identifyEach asks several engines at once, and returns those that were given an identity.
+func (g *Engines) identifyEach(ctx context.Context, nodes []cluster.Node) []cluster.Node {
+	names := settings.NamesOf(nodes)
+	given, _ := engineconn.Each(names, func(name string) (bool, error) { return g.Identify(ctx, nodes[slices.Index(names, name)]) })
+	return slices.DeleteFunc(slices.Clone(nodes), func(node cluster.Node) bool { return !given[node.Name] })
 }
 
-// Identify asks one engine and notes the answer for [Engines.problem]. It returns an error if the engine did not answer.
+// Identify asks one engine for its identity, and records the answer for [Engines.problem]. given means that the engine had none, and has got one. It
+// returns an error if the engine did not answer.
 func (g *Engines) Identify(ctx context.Context, node cluster.Node) (given bool, err error) {
-	return g.meetAs(ctx, node, false)
+	return g.identify(ctx, node, false)
 }
 
-// meetAs is Identify, but with claim it also takes over an engine from another cluster.
-func (g *Engines) meetAs(ctx context.Context, node cluster.Node, claim bool) (given bool, err error) {
-	return workercmd.WithTimeout(ctx, IdentifyTimeout, func(ctx context.Context) (bool, error) {
-		done, err := g.listLocks.Take(ctx, publish.NodeList, node.Name)
-		if err != nil {
-			return false, err
-		}
-		defer done()
-		list, err := publish.ReadList(ctx, g.send, node.Name)
-		if err != nil {
-			return false, err
-		}
-		seen := SeenEngine{addr: node.Addr, Engine: list.Engine, Listed: len(list.NodesExt) > 0, alone: list.Standalone}
-		if seen.Taken = g.foreign(node.Name, list.Identity); seen.Taken != nil && claim {
-			seen.Taken = nil // it keeps its engine ID
+// identify is Identify, but with claim it also takes over an engine from another cluster.
+func (g *Engines) identify(ctx context.Context, node cluster.Node, claim bool) (given bool, err error) {
+	err = g.editList(ctx, node.Name, func(ctx context.Context, list *publish.List) error {
+		seen := SeenEngine{addr: node.Addr, Engine: list.Engine, Listed: len(list.NodesExt) > 0, standalone: list.Standalone}
+		if !claim { // a claimed engine keeps its engine ID
+			seen.Taken = g.foreign(node.Name, list.Identity)
 		}
 		if seen.Taken == nil && !list.Refused {
-			if given, err = list.Introduce(ctx, g.introduction()); err != nil {
-				return false, err
+			mine := g.Identity.Load()
+			isNew, err := list.Introduce(ctx, publish.Identity{ClusterUUID: mine.UUID, ClusterName: mine.Name, Engine: NewUUID()})
+			if err != nil {
+				return err
 			}
-			seen.Engine = list.Engine
+			given, seen.Engine = isNew, list.Engine
 		}
-		g.note(node.Name, seen)
-		return given, nil
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		g.seen[node.Name] = seen
+		return nil
 	})
+	return given, err
 }
 
-// introduction returns a new identity for an engine that has none.
-func (g *Engines) introduction() publish.Identity {
-	mine := g.Identity.Load()
-	return publish.Identity{ClusterUUID: mine.UUID, ClusterName: mine.Name, Engine: NewUUID()}
+// editList reads an engine's list of nodes, which has its identity, and calls edit while it holds the lock for that list.
+func (g *Engines) editList(ctx context.Context, node string, edit func(context.Context, *publish.List) error) error {
+	ctx, cancel := context.WithTimeout(ctx, IdentifyTimeout)
+	defer cancel()
+	done, err := g.listLocks.Take(ctx, publish.NodeList, node)
+	if err != nil {
+		return err
+	}
+	defer done()
+	list, err := publish.ReadList(ctx, g.send, node)
+	if err != nil {
+		return err
+	}
+	return edit(ctx, &list)
 }
 
 // foreign returns an error if an identity is another cluster's.
@@ -177,9 +171,9 @@ func (g *Engines) foreign(node string, is publish.Identity) *cluster.NodeTakenEr
 // problem returns why a member's engine is not exclusively ours: a *[cluster.NodeTakenError], a *[cluster.TwoNamesError], or
 // errNotIdentified if it has not answered yet.
 func (g *Engines) problem(name string) error {
-	node, ok := g.members.Get(name)
-	if !ok {
-		return fmt.Errorf("%w %q", cluster.ErrUnknownNode, name)
+	node, err := g.members.Require(name)
+	if err != nil {
+		return err
 	}
 	seen, ok := g.LastSeen(node)
 	switch {
@@ -200,7 +194,7 @@ func (g *Engines) StandaloneBuckets(nodes ...string) (buckets []string) {
 	defer g.mu.Unlock()
 	for _, node := range nodes {
 		if seen := g.seen[node]; seen.Taken == nil {
-			buckets = append(buckets, seen.alone...)
+			buckets = append(buckets, seen.standalone...)
 		}
 	}
 	slices.Sort(buckets)
@@ -223,58 +217,36 @@ func (g *Engines) NamesOf(engine string) (names []string) {
 // Release removes our identity from the engine of a node that is being removed, so that another cluster can use it. If the
 // engine does not answer, it keeps the identity until it restarts.
 func (g *Engines) Release(ctx context.Context, node cluster.Node) {
-	name := node.Name
-	_, err := workercmd.WithTimeout(ctx, IdentifyTimeout, func(ctx context.Context) (struct{}, error) {
-		done, err := g.listLocks.Take(ctx, publish.NodeList, name)
-		if err != nil {
-			return struct{}{}, err
+	err := g.editList(ctx, node.Name, func(ctx context.Context, list *publish.List) error {
+		if list.Engine == "" || g.foreign(node.Name, list.Identity) != nil {
+			return nil
 		}
-		defer done()
-		list, err := publish.ReadList(ctx, g.send, node.Name)
-		if err != nil || list.Engine == "" || g.foreign(name, list.Identity) != nil {
-			return struct{}{}, err
-		}
-		return struct{}{}, list.ClearIdentity(ctx)
+		return list.ClearIdentity(ctx)
 	})
 	if err != nil {
-		g.log.With("part", "orchestrator").Info("node_keeps_identity", "node", name, "err", err)
+		g.log.With("part", "orchestrator").Info("node_keeps_identity", "node", node.Name, "err", err)
 	}
 }
 
 // Load reads the cluster's identity from the store, or creates it.
 func (g *Engines) Load(ctx context.Context) error {
 	for {
-		value, revision, err := g.store.Get(ctx, identityKey)
-		if err != nil && !errors.Is(err, store.ErrNotFound) {
+		is := knownIdentity{ClusterIdentity: cluster.ClusterIdentity{UUID: NewUUID()}}
+		revision, err := catalog.ReadJSON(ctx, g.store, identityKey, &is)
+		if err = catalog.IgnoreNotFound(err); err != nil {
 			return err
 		}
-		is := knownIdentity{ClusterIdentity: cluster.ClusterIdentity{UUID: NewUUID()}}
+		was := is.Name
+		is.Name = cmp.Or(g.name, was, "cluster-"+is.UUID[:min(8, len(is.UUID))])
+		if revision == 0 || is.Name != was {
+			_, err = catalog.WriteJSON(ctx, g.store, identityKey, is, revision)
+		}
 		if err == nil {
-			if err := json.Unmarshal(value, &is); err != nil {
-				return &store.CorruptError{Key: identityKey, Err: err}
-			}
+			g.Identity.Store(&is)
 		}
-		was := is.ClusterIdentity
-		if g.name != "" {
-			is.Name = g.name
+		if !errors.Is(err, store.ErrConflict) {
+			return err
 		}
-		if is.Name == "" {
-			is.Name = "cluster-" + is.UUID[:min(8, len(is.UUID))]
-		}
-		if revision == 0 || is.ClusterIdentity != was {
-			if value, err = json.Marshal(is); err != nil {
-				return err
-			}
-			_, err := g.store.CompareAndSet(ctx, identityKey, value, revision)
-			if errors.Is(err, store.ErrConflict) {
-				continue
-			}
-			if err != nil {
-				return err
-			}
-		}
-		g.Identity.Store(&is)
-		return nil
 	}
 }
 
@@ -295,52 +267,47 @@ func (g *Engines) Claim(ctx context.Context, except []string) error {
 	for _, name := range nodes {
 		err := g.problem(name)
 		if errors.Is(err, errNotIdentified) {
-			err = g.meetAgain(ctx, name)
+			err = g.verify(ctx, name)
 		}
-		var taken *cluster.NodeTakenError
-		if errors.As(err, &taken) {
+		if taken, ok := errors.AsType[*cluster.NodeTakenError](err); ok {
 			is.Former = lists.Union(is.Former, []string{taken.UUID})
 		}
 	}
-	value, err := json.Marshal(is)
-	if err != nil {
-		return err
-	}
-	if _, err := g.store.CompareAndSet(ctx, identityKey, value, revision); err != nil {
+	if _, err := catalog.WriteJSON(ctx, g.store, identityKey, is, revision); err != nil {
 		return err
 	}
 	g.Identity.Store(&is)
 	_, err = engineconn.OnNodes(nodes, "taking the node", func(name string) (bool, error) {
 		node, _ := g.members.Get(name)
-		return g.meetAs(ctx, node, true)
+		return g.identify(ctx, node, true)
 	})
 	return err
 }
 
-// overtakePause is the time between two checks whether an agent has joined our cluster.
-const overtakePause = 100 * time.Millisecond
+// takeOverInterval is the time between two checks whether an agent has joined our cluster.
+const takeOverInterval = 100 * time.Millisecond
 
 // TakeOverAgents moves the members' remote agents from other clusters to ours. Until then they refuse our requests, so we can't see what their nodes have.
 func (g *Engines) TakeOverAgents(ctx context.Context, nodes []string) {
-	_, _ = engineconn.OnNodes(nodes, "overtaking", func(name string) (struct{}, error) {
-		return workercmd.WithTimeout(ctx, IdentifyTimeout, func(ctx context.Context) (struct{}, error) {
-			for {
-				var taken *cluster.NodeTakenError
-				err := g.meetAgain(ctx, name)
-				if _, remote := g.members.AgentOf(name); !remote || !errors.As(err, &taken) || taken.Cluster != "" {
-					return struct{}{}, err
-				}
-				g.mu.Lock()
-				g.overtaken[name] = taken.UUID
-				g.mu.Unlock()
-				select {
-				case <-time.After(overtakePause):
-				case <-ctx.Done():
-					return struct{}{}, err
-				}
-			}
-		})
-	})
+	var all sync.WaitGroup
+	for _, name := range nodes {
+		all.Go(func() { g.takeOverAgent(ctx, name) })
+	}
+	all.Wait()
+}
+
+func (g *Engines) takeOverAgent(ctx context.Context, name string) {
+	ctx, cancel := context.WithTimeout(ctx, IdentifyTimeout)
+	defer cancel()
+	for again := true; again; again = pause(ctx, takeOverInterval) {
+		taken, isTaken := errors.AsType[*cluster.NodeTakenError](g.verify(ctx, name))
+		if _, remote := g.members.AgentOf(name); !remote || !isTaken || taken.Cluster != "" {
+			return
+		}
+		g.mu.Lock()
+		g.leaving[name] = taken.UUID
+		g.mu.Unlock()
+	}
 }
 
 // Former returns the clusters that a node was taken over from. Its agent may still belong to one of them.
@@ -350,14 +317,11 @@ func (g *Engines) Former(node string) (clusters []string) {
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if last := g.overtaken[node]; last != "" {
+	if last := g.leaving[node]; last != "" {
 		clusters = lists.Union(clusters, []string{last})
 	}
 	return clusters
 }
-
-// identityKey is the store's key for the cluster's identity.
-const identityKey = "identity"
 
 // CheckNew refuses a new node if its engine is already a member, or belongs to another cluster. If the engine does not answer, this is
 // checked later. also is a further check for nodes that pass.
@@ -368,10 +332,9 @@ func (g *Engines) CheckNew(ctx context.Context, node cluster.Node, also func(ctx
 			return g.SameEngineError(node, known.Name)
 		}
 	}
-	_, _ = workercmd.WithTimeout(ctx, IdentifyTimeout/2, func(ctx context.Context) (struct{}, error) {
-		g.IdentifyAll(ctx) // a member that has lost its identity would look like a new engine
-		return struct{}{}, nil
-	})
+	limited, cancel := context.WithTimeout(ctx, IdentifyTimeout/2)
+	defer cancel()
+	g.IdentifyAll(limited) // a member that has lost its identity would look like a new engine
 	defer g.members.Try(node, node.Name)()
 	if _, err := g.Identify(ctx, node); err != nil {
 		g.Forget(node.Name)
@@ -414,3 +377,38 @@ func RandomHex(bytes int) string {
 
 // NewUUID returns a random UUID for a bucket, a cluster or an engine.
 func NewUUID() string { return RandomHex(16) }
+
+// ErrForeignStore means that a store has nothing in common with a configuration.
+var ErrForeignStore = errors.New("the store belongs to another cluster")
+
+// CheckOwner refuses a store that shares neither its name nor any node with a configuration. It changes nothing.
+//
+// Many clusters have a node "n0", so if the configuration and the store have different cluster names, only addresses count.
+func CheckOwner(ctx context.Context, s store.Store, name string, configured []cluster.Node) error {
+	var is knownIdentity
+	var doc catalog.ClusterDocument
+	for key, into := range map[string]any{identityKey: &is, catalog.ClusterKey: &doc} {
+		value, _, err := s.Get(ctx, key)
+		if err != nil && !errors.Is(err, store.ErrNotFound) {
+			return err
+		}
+		if err == nil && json.Unmarshal(value, into) != nil {
+			return nil //nolint:nilerr // opening the cluster says what is wrong with the store
+		}
+	}
+	stored := doc.Configured
+	for _, m := range doc.Members {
+		stored = append(stored, m.Node)
+	}
+	if len(stored) == 0 || is.Name == "" || is.Name == name {
+		return nil
+	}
+	for _, n := range configured {
+		if slices.ContainsFunc(stored, func(has cluster.Node) bool { return has.Addr == n.Addr || name == "" && has.Name == n.Name }) {
+			return nil
+		}
+	}
+	return fmt.Errorf("%w: that cluster is named %q and has nodes such as %s (%s), but the configuration has neither this name nor these nodes. "+
+		"Check the \"store\" or \"etcd.prefix\" setting; if this is the right store, set `name: %[2]q` in the configuration",
+		ErrForeignStore, is.Name, stored[len(stored)-1].Name, stored[len(stored)-1].Addr)
+}

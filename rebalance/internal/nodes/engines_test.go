@@ -24,7 +24,7 @@ func TestAFormerUUIDIsAcceptedFromFormerMembersOnly(t *testing.T) {
 	assert.NotNil(t, g.foreign("n2", publish.Identity{ClusterUUID: "another"}))
 }
 
-// With two names for it, an engine is left alone, also by the failover.
+// An engine with two names is refused, even by a failover.
 func TestANodeHasOneNameWhileItsMembershipChanges(t *testing.T) {
 	node := cluster.Node{Name: "n0", Addr: "n0:11210"}
 	members := catalog.NewMembers(cluster.Config{Nodes: []cluster.Node{node}})

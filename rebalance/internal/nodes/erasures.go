@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A flush or deletion of a bucket takes effect once it is in the store. Whatever happens after that, every node that may have copies
+// A flush or deletion of a bucket takes effect once it is in the store. From then on, every node that may have copies
 // deletes them before they are used for anything else.
 
 // DropBucket removes a deleted bucket from the store, if it is still there.
@@ -21,7 +21,7 @@ func (n *Creator) DropBucket(ctx context.Context, bucket, uuid string) error {
 			break
 		}
 		if err == nil {
-			err = n.forget(ctx, bucket, uuid)
+			err = n.markDeleted(ctx, bucket, uuid)
 		}
 		if err == nil {
 			err = n.buckets.Confirm(ctx, bucket)
@@ -37,7 +37,7 @@ func (n *Creator) DropBucket(ctx context.Context, bucket, uuid string) error {
 	return nil
 }
 
-// bucketRecords are the prefixes of the keys that are of no use without the bucket whose name follows. The bucket's settings are not among them:
+// bucketRecords are the prefixes of keys that continue with a bucket's name, and are deleted with that bucket. Its settings are not among them:
 // see [Configs.NewDirectory].
 var bucketRecords = []string{"balanced/", "diverged/", "gaps/"}
 
@@ -58,7 +58,7 @@ func (n *Creator) sweep(ctx context.Context) error {
 			return err
 		}
 	}
-	docs, err := n.buckets.List(ctx) // after the records, so that those of a new bucket stay
+	docs, err := n.buckets.List(ctx) // after the records, so that a new bucket keeps its records
 	if err != nil {
 		return err
 	}

@@ -17,12 +17,13 @@ import (
 )
 
 var purposes = map[string]Purpose{
-	"look": Look, "survey": Survey, "adopt": Adopt, "publish": Publish, "compact": Compact, "await": await, "change": Change, "create": create, "erase": Erase, "demote": demote, "demote-beside": demoteBeside,
+	"look": Look, "survey": Survey, "adopt": Adopt, "publish": Publish, "compact": Compact, "await": await, "change": Change,
+	"create": create, "erase": Erase, "demote": demote, "demote-beside": demoteBeside,
 	"quiesce": quiesce, "take-over": TakeOver, "leave": Leave, "start-agent": startAgent, "begin-epoch": beginEpoch, "command": changeCopies,
 	"end-replications": endReplications, "publish-map": publishMap, "publish-else": publishElse, "restore-quota": restoreQuota,
 }
 
-// question is something that can be known of a node, with all answers.
+// question is a fact about a node, with all its values.
 type question struct {
 	name    string
 	answers []answer
@@ -60,8 +61,8 @@ var questions = []question{
 	{"stranger's bucket", []answer{{"none", fact{asked: true}}, {"not looked for yet", fact{}}, {"there", fact{&cluster.SeparateBucketsError{}, true}}}},
 }
 
-// TestGate has a table in testdata/gate for each purpose, with what becomes of it whatever is known of the node. What has no influence is left
-// out. With -rewrite, the file gets the tables of the code.
+// TestGate has a table in testdata/gate for each purpose, with the decision for every combination of facts about the node. Facts that make no
+// difference are left out. -rewrite regenerates the tables.
 func TestGate(t *testing.T) {
 	var tried []string
 	datadriven.RunTest(t, "testdata/gate", func(t *testing.T, d *datadriven.TestData) string {
@@ -75,7 +76,7 @@ func TestGate(t *testing.T) {
 	assert.Len(t, purposes, strings.Count(string(source), "= Purpose{"), "a purpose is missing here")
 }
 
-// table describes what becomes of a purpose after the first answers. Its lines begin with a line break.
+// table describes the decisions for a purpose after the first answers. Its lines begin with a line break.
 func table(p Purpose, known []answer) string {
 	if len(known) == len(questions) {
 		return ": " + outcome(p, known)

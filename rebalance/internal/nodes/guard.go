@@ -21,7 +21,7 @@ type Guard struct {
 	limits  *cluster.Limits
 }
 
-// Pass returns an error if a node must be left alone. It queries the nodes for any facts that it lacks. If node is empty, it checks all nodes of the
+// Pass returns an error if a node must not be used for a purpose. It queries the nodes for any facts that it lacks. If node is empty, it checks all nodes of the
 // bucket.
 //
 // It does not wait for nodes that stop responding: see [health.Monitor.While].
@@ -31,7 +31,7 @@ func (g *Guard) Pass(ctx context.Context, p Purpose, bucket, node string) error 
 		next, err := gate(p, is)
 		switch next {
 		case askEngine:
-			is.engine = fact{g.engines.meetAgain(ctx, node), true}
+			is.engine = fact{g.engines.verify(ctx, node), true}
 		case askNodes:
 			is.store = fact{g.age.ask(ctx, bucket), true}
 		case eraseFirst:
@@ -55,7 +55,7 @@ func (g *Guard) Problem(p Purpose, bucket, node string) error {
 	return err
 }
 
-// SendFor returns a function that sends commands, except to nodes that must be left alone.
+// SendFor returns a function that sends commands, except to nodes that must not be used for the purpose.
 func (g *Guard) SendFor(p Purpose) enginecmd.Send {
 	return func(ctx context.Context, node, bucket string, o enginecmd.Order) error {
 		if err := g.Problem(p, bucket, node); err != nil {

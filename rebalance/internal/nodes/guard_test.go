@@ -10,8 +10,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A copy from before a flush may have the highest seqno, so nobody may even look at it.
-func TestCopiesThatAreToBeErasedAreNotAskedFor(t *testing.T) {
+// A copy from before a flush may have the highest seqno, so it must not even be read.
+func TestCopiesAwaitingErasureAreNotQueried(t *testing.T) {
 	documents, err := store.NewBuckets(t.Context(), store.NewMemory())
 	require.NoError(t, err)
 	g := New(Options{Buckets: documents}, nil).Guard

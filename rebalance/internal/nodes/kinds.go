@@ -16,7 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// An engine doesn't remember a bucket's kind or storage back end: it is told both at each start. So if another program has created the bucket, both
+// An engine doesn't remember a bucket's kind or storage back end: the manager passes both at each start. So if another program has created the bucket, both
 // are read from the engines and stored, before one of them restarts.
 
 // couchstore is the engines' name for the default back end.
@@ -32,8 +32,8 @@ func storageOf(b cluster.BucketConfig) storage {
 	return storage{cmp.Or(b.Kind, cluster.Persistent), b.Backend}
 }
 
-// usual reports whether settings without a kind and a back end fit.
-func (s storage) usual() bool { return s.kind != cluster.Ephemeral && s.backend == "" }
+// isDefault reports whether this is what a bucket gets if its settings name no kind and no back end.
+func (s storage) isDefault() bool { return s.kind != cluster.Ephemeral && s.backend == "" }
 
 func (s storage) String() string {
 	if s.backend != "" {
@@ -98,7 +98,7 @@ func keepKind(running map[string]Running, asked cluster.BucketConfig) (cluster.B
 	config, err := WithKindOf(running, asked)
 	groups := byStorage(running)
 	switch {
-	case err != nil, len(groups) == 0, groups[0].storage.usual() && config == asked:
+	case err != nil, len(groups) == 0, groups[0].storage.isDefault() && config == asked:
 		return config, err
 	case asked.Kind != "" && asked.Kind != config.Kind, asked.Backend != "" && asked.Backend != config.Backend:
 		return asked, fmt.Errorf("%w: bucket %q is already %v, which cannot be changed", cluster.ErrInvalidSetting, asked.Name, groups[0])
@@ -107,7 +107,7 @@ func keepKind(running map[string]Running, asked cluster.BucketConfig) (cluster.B
 	return settings.CheckBucket(config)
 }
 
-// CheckAgents refuses an ephemeral bucket while an agent would take its copies for persistent ones whose disk has stalled.
+// CheckAgents refuses an ephemeral bucket while an agent is so old that it would mistake the copies for persistent ones on a stalled disk.
 func (n *Creator) CheckAgents(config cluster.BucketConfig) error {
 	if config.Kind != cluster.Ephemeral {
 		return nil
@@ -122,13 +122,13 @@ func (n *Creator) CheckAgents(config cluster.BucketConfig) error {
 }
 
 // storeReportedKind completes the settings of a bucket that an older release has taken from the engines. It needs the same report from all servers:
-// those that were restarted since have a persistent bucket, and would lose their files.
-func (n *Configs) storeReportedKind(ctx context.Context, bucket string, reported *Reported) error {
-	stored, err := n.Config(ctx, bucket)
+// servers that have restarted since have a persistent bucket, and would lose their files.
+func (c *Configs) storeReportedKind(ctx context.Context, bucket string, reported *Reported) error {
+	stored, err := c.Config(ctx, bucket)
 	if err != nil || stored.Kind != "" {
 		return err
 	}
-	doc, err := n.buckets.Get(ctx, bucket)
+	doc, err := c.buckets.Get(ctx, bucket)
 	if err != nil {
 		return err
 	}
@@ -139,14 +139,14 @@ func (n *Configs) storeReportedKind(ctx context.Context, bucket string, reported
 	}
 	learned, err := WithKindOf(running, stored)
 	if err == nil {
-		err = n.requireFormat(ctx, learned)
+		err = c.requireFormat(ctx, learned)
 	}
 	if err != nil {
 		return err
 	}
-	return n.Change(ctx, bucket, func(c *StoredConfig) {
-		if c.Deleted == "" {
-			c.Kind, c.Backend, c.Eviction = learned.Kind, learned.Backend, learned.Eviction
+	return c.Change(ctx, bucket, func(config *StoredConfig) {
+		if config.Deleted == "" {
+			config.Kind, config.Backend, config.Eviction = learned.Kind, learned.Backend, learned.Eviction
 		}
 	})
 }

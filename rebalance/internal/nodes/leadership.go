@@ -32,18 +32,18 @@ type Leadership struct {
 	// root is the process to stop when another manager takes over, and replaced is its exit reason.
 	root     *actors.PID
 	replaced *cluster.ReplacedError
-	// PendingWrites tracks the goroutine that stores the reason.
+	// PendingWrites tracks the goroutine that stores the reason, so that the store stays open until it has ended.
 	PendingWrites sync.WaitGroup
 	Log           *slog.Logger
 }
 
-// errForgetful refuses remote agents without a persistent store, because no later manager could command them.
-var errForgetful = errors.New("rebalance: nodes with agents need a Config.Store")
+// errVolatileStore refuses remote agents without a persistent store, because no later manager could command them.
+var errVolatileStore = errors.New("rebalance: nodes with agents need a Config.Store")
 
 // Take takes the next term unless this manager already has one.
 func (l *Leadership) Take(ctx context.Context) error {
 	if l.Volatile {
-		return errForgetful
+		return errVolatileStore
 	}
 	l.taking.Lock()
 	defer l.taking.Unlock()
@@ -88,21 +88,21 @@ func (l *Leadership) SetRoot(root *actors.PID) {
 	l.resign()
 }
 
-// Lost says that another manager has taken over.
+// Lost stops this manager, because another one has taken over.
 func (l *Leadership) Lost(to *cluster.ReplacedError) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.replaced == nil {
 		l.replaced = to
 		if term := l.term.Load(); term != nil {
-			l.PendingWrites.Go(func() { l.note(*term, to) })
+			l.PendingWrites.Go(func() { l.storeReplaced(*term, to) })
 		}
 		l.resign()
 	}
 }
 
-// note stores that this manager was replaced. Otherwise it would lead again after a restart, with a later term but an old store.
-func (l *Leadership) note(term wire.Term, to *cluster.ReplacedError) {
+// storeReplaced records that this manager was replaced. Otherwise it would lead again after a restart, with a later term but an old store.
+func (l *Leadership) storeReplaced(term wire.Term, to *cluster.ReplacedError) {
 	ctx, cancel := context.WithTimeout(context.Background(), catalog.RecordLimit)
 	defer cancel()
 	err := l.Buckets.NoteReplaced(ctx, store.Replaced{

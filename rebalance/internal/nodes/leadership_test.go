@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Managers that come later have later terms, also one on a backup that was restored.
+// That includes a manager whose store was restored from a backup.
 func TestEveryManagerHasALaterTerm(t *testing.T) {
 	kept := store.NewMemory()
 	defer kept.Close()
@@ -33,7 +33,7 @@ func TestEveryManagerHasALaterTerm(t *testing.T) {
 	require.NoError(t, err)
 	first := &Leadership{Buckets: buckets, Supersede: true}
 	require.NoError(t, first.Take(t.Context()))
-	assert.Greater(t, first.Term().Generation, last.Generation+1, "that of a store that was restored later, too")
+	assert.Greater(t, first.Term().Generation, last.Generation+1, "it also supersedes a store that was restored later")
 	l := &Leadership{Volatile: true}
-	require.ErrorIs(t, l.Take(t.Context()), errForgetful)
+	require.ErrorIs(t, l.Take(t.Context()), errVolatileStore)
 }

@@ -22,7 +22,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// When a node dies, a rebalance first sees a closed connection. That does not tell which end failed, or why. When a node freezes, it sees
+// When a node dies, a rebalance first sees a closed connection. That does not show which end failed, or why. When a node freezes, it sees
 // nothing at all. So it also uses the results of the health checks.
 
 // NeededNodes checks the nodes that a rebalance needs.
@@ -52,6 +52,7 @@ func DownError(is cluster.NodeStatus, err error) error {
 type Verdict int
 
 const (
+	// Fine is a node that gives no reason to end the rebalance.
 	Fine Verdict = iota
 	// MayReturn is a node that may just be restarting.
 	MayReturn
@@ -73,23 +74,23 @@ func (n *NeededNodes) Judge(name string, moving bool) (Verdict, error) {
 	return MayReturn, err
 }
 
-// whyLimit is how long a rebalance that has lost a connection waits to find out which node is down.
-const whyLimit = 3 * time.Second
+// explainTimeout is how long a rebalance that has lost a connection waits to find out which node is down.
+const explainTimeout = 3 * time.Second
 
 // Explain annotates an error with the node that is down, if that is the cause. If the cause is not known yet, Explain returns a function, wait, that returns the
 // annotated error within 3 s.
 func (n *NeededNodes) Explain(err error) (wait func(ctx context.Context) error, explained error) {
-	news := n.changed.Subscribe(1)
+	changes := n.changed.Subscribe(1)
 	explained, final := n.explain(err)
 	if final {
-		news.Close()
+		changes.Close()
 		return nil, explained
 	}
 	return func(ctx context.Context) error {
-		defer news.Close()
+		defer changes.Close()
 		var asking sync.WaitGroup
 		defer asking.Wait()
-		ctx, cancel := context.WithTimeout(ctx, whyLimit)
+		ctx, cancel := context.WithTimeout(ctx, explainTimeout)
 		defer cancel()
 		if !engineconn.WithoutBucket(err) { // a missing bucket means that the engine is restarting
 			asking.Go(func() {
@@ -100,8 +101,8 @@ func (n *NeededNodes) Explain(err error) (wait func(ctx context.Context) error, 
 		}
 		for {
 			select {
-			case <-news.C():
-				if explained, _ := n.explain(err); explained != err { //nolint:errorlint // whether there is more to say
+			case <-changes.C():
+				if explained, _ := n.explain(err); explained != err { //nolint:errorlint // an annotated error is another value
 					return explained
 				}
 			case <-ctx.Done():
@@ -112,12 +113,12 @@ func (n *NeededNodes) Explain(err error) (wait func(ctx context.Context) error, 
 }
 
 // explain annotates an error with the node that is down, if that is the cause. final is false if the health checks may still reveal the cause.
-func (n *NeededNodes) explain(err error) (explained error, final bool) { //nolint:revive // the error is no failure
+func (n *NeededNodes) explain(err error) (explained error, final bool) { //nolint:revive // the error is the result
 	var known *cluster.NodeDownError
 	if errors.As(err, &known) {
 		return err, true
 	}
-	if full := n.ExplainFull(err); full != err { //nolint:errorlint // whether there is more to say
+	if full := n.ExplainFull(err); full != err { //nolint:errorlint // an annotated error is another value
 		return full, true
 	}
 	final = true
@@ -136,7 +137,7 @@ func (n *NeededNodes) explain(err error) (explained error, final bool) { //nolin
 // alive reports whether all nodes in an error accept a new connection. If so none of them is down, even if the last connection broke.
 func (n *NeededNodes) alive(ctx context.Context, err error) bool {
 	for _, name := range nodesIn(err) {
-		if enginecmd.Tell(ctx, n.send, whyLimit, name, "", enginecmd.Reach{}) != nil {
+		if enginecmd.Tell(ctx, n.send, explainTimeout, name, "", enginecmd.Reach{}) != nil {
 			return false
 		}
 	}
@@ -161,9 +162,9 @@ func (n *NeededNodes) Full(name string) bool {
 	return n.health.Node(name).Problem == cluster.NodeFull
 }
 
-// FullTimeout returns how long a full node may persist nothing. If it has data for a disk that reports no errors, it is only slowing its producers
-// down: engines report seqnos after each batch, which may be half of the quota. The timeout is still shorter than the moves', whose error would not
-// name the cause.
+// FullTimeout returns how long a full node may persist nothing. It gets longer if it has unpersisted data and its disk reports no errors: then it is only
+// slowing its producers down, and engines report seqnos after each batch, which may be half of the quota. The timeout is still shorter than that of
+// the moves, whose error would not name the cause.
 func (n *NeededNodes) FullTimeout(name string, full *FullNode) time.Duration {
 	if is, limits := n.health.Node(name), n.limits.Move; full.unpersisted && !is.DiskFails {
 		return max(n.DownTimeout, min(limits.Backfill, limits.Persistence)/2)
@@ -215,7 +216,7 @@ func lackOfRoom(err error) bool {
 
 // nodesIn lists the nodes named in an error.
 func nodesIn(err error) (names []string) {
-	switch e := err.(type) { //nolint:errorlint // each layer is looked at
+	switch e := err.(type) { //nolint:errorlint // the recursion visits each layer
 	case *cluster.NodeError:
 		names = []string{e.Node}
 	case *kv.ConnectError:

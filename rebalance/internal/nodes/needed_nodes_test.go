@@ -34,11 +34,11 @@ func TestAFullNodeIsStuckWhenItWritesNothing(t *testing.T) {
 	assert.Zero(t, after(time.Second, copies(5, 1), 1, 2), "it makes room")
 	assert.Zero(t, after(time.Minute, copies(5, 1), 2), "a move is done")
 	for range 2 {
-		assert.Zero(t, after(time.Minute, copies(5, 1)), "it is to receive nothing")
+		assert.Zero(t, after(time.Minute, copies(5, 1)), "no vbucket is moving to it")
 	}
 }
 
-func TestTheNodesOfAnError(t *testing.T) {
+func TestNodesInListsTheNodesOfEveryLayer(t *testing.T) {
 	refused := &kv.ConnectError{Node: "n3", Err: errors.New("refused")}
 	several := engineconn.NodesError("query", map[string]error{"n2": refused, "n1": errors.New("no")})
 	assert.ElementsMatch(t, []string{"n1", "n2", "n3"}, nodesIn(&cluster.JanitorError{Bucket: "orders", Errs: []error{several}}))
@@ -46,7 +46,7 @@ func TestTheNodesOfAnError(t *testing.T) {
 	assert.Empty(t, nodesIn(cluster.ErrStopped))
 }
 
-// A deadline alone would not tell anybody what to mend.
+// A deadline alone does not say what to fix.
 func TestAnUnansweredNodeIsExplained(t *testing.T) {
 	late := context.DeadlineExceeded
 	for want, is := range map[string]cluster.NodeStatus{

@@ -1,9 +1,18 @@
 package nodes
 
 import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // AgentStatus returns the state of the connection to a remote agent in its public form.
@@ -48,7 +57,8 @@ func (n *Nodes) NodeStatuses() []cluster.NodeStatus {
 		if is.DiskWasFull && is.State == cluster.NodeUp && is.Problem != cluster.NodeFull {
 			// Only a bucket could show that the disk has room again, so the warning ends when the node is added back.
 			if member, _ := n.Members.Member(node.Name); member.Membership == cluster.FailedOver {
-				is.Problem, is.Reason = cluster.NodeFull, "its disk was full before its engine restarted, and no agent has measured it since; add the node back once there is room"
+				is.Problem, is.Reason = cluster.NodeFull, "its disk was full before its engine restarted, and no agent has measured it since; "+
+					"add the node back once there is room"
 			}
 		}
 		if loading := n.Warmups.Of(node.Name); loading != "" && (is.Problem == "" || is.Problem == cluster.NodeWarmingUp) {
@@ -64,4 +74,120 @@ func (n *Nodes) NodeStatuses() []cluster.NodeStatus {
 		}
 	}
 	return statuses
+}
+
+// awaitInterval is the time between two checks of a node.
+const awaitInterval = 500 * time.Millisecond
+
+// AwaitNode waits until a node is fully in service, or the cluster is closed.
+func (n *Nodes) AwaitNode(ctx context.Context, closed <-chan struct{}, name string) error {
+	var last error
+	for {
+		missing := n.notReady(ctx, name)
+		var taken *cluster.NodeTakenError
+		var names *cluster.TwoNamesError
+		switch {
+		case missing == nil:
+			return nil
+		case errors.Is(missing, cluster.ErrUnknownNode), errors.As(missing, &taken), errors.As(missing, &names):
+			return missing // waiting does not help
+		case last == nil || ctx.Err() == nil: // otherwise the error only says that time ran out
+			last = missing
+		}
+		select {
+		case <-time.After(awaitInterval):
+		case <-closed:
+			return missing
+		case <-ctx.Done():
+			return &cluster.NodeNotReadyError{Node: name, Missing: unanswered(NodeStatus(n.Health.Node(name)), last)}
+		}
+	}
+}
+
+// unanswered replaces a timeout by the reason for it, if the node's state has one.
+func unanswered(is cluster.NodeStatus, err error) error {
+	switch {
+	case !errors.Is(err, context.DeadlineExceeded):
+		return err
+	case is.State == cluster.NodeDown:
+		return DownError(is, err)
+	case is.Problem == cluster.NodeNoAgent:
+		return &cluster.AgentError{Node: is.Node, Problem: "does not answer", Err: err}
+	}
+	return err
+}
+
+// notReady returns why a node is not fully in service, nil if it is.
+func (n *Nodes) notReady(ctx context.Context, name string) error {
+	if err := n.Guard.Pass(ctx, await, "", name); err != nil {
+		return err
+	}
+	if member, _ := n.Members.Member(name); member.Membership != cluster.Active {
+		return nil // it should have no copies
+	}
+	docs, err := n.Buckets.List(ctx)
+	if err != nil {
+		return err
+	}
+	for _, doc := range docs {
+		wanted := copiesOf(doc, name)
+		if len(wanted) == 0 {
+			continue
+		}
+		answers, err := n.Workers.Query(ctx, doc.Name, []string{name})
+		if err != nil {
+			return err
+		}
+		if ready := countReady(wanted, answers[name]); ready < len(wanted) {
+			return fmt.Errorf("only %d of its %d vbuckets of %q are ready", ready, len(wanted), doc.Name)
+		}
+	}
+	return nil
+}
+
+// copiesOf returns a node's copies according to the map: by vbucket, the producer of a replica, or "" for an active.
+func copiesOf(doc store.BucketDoc, node string) map[uint16]string {
+	wanted := map[uint16]string{}
+	for vb, chain := range doc.Map {
+		switch {
+		case chain.Active() == node:
+			wanted[uint16(vb)] = ""
+		case chain.Contains(node):
+			wanted[uint16(vb)] = chain.Active()
+		}
+	}
+	return wanted
+}
+
+// countReady counts the copies in service: actives that clients can use, and replicas with a stream from their active.
+func countReady(wanted map[uint16]string, is workercmd.Copies) (ready int) {
+	for vb, producer := range wanted {
+		state := is.Copies[vb].State
+		if producer == "" && state == mcbp.VBucketActive && is.Admits || producer != "" && state == mcbp.VBucketReplica && is.Streams[vb] == producer {
+			ready++
+		}
+	}
+	return ready
+}
+
+// Replications asks all agents for the status of their replications.
+func (n *Nodes) Replications(ctx context.Context, flights bool) (records []cluster.ReplicationRecord) {
+	for _, tree := range n.Router.Records(ctx, flights) {
+		if tree.Err != nil {
+			records = append(records, cluster.ReplicationRecord{Bucket: tree.Bucket, Consumer: tree.Node, Err: tree.Err})
+		}
+		for i, link := range tree.Status.Links {
+			records = append(records, cluster.ReplicationRecord{Bucket: tree.Bucket, Consumer: tree.Node, Status: link, Flight: tree.Flights[i]})
+		}
+	}
+	return records
+}
+
+// Stats calls each for every statistic of a group on a node.
+func (n *Nodes) Stats(ctx context.Context, node, bucket, group string, each func(key, value string)) error {
+	all, err := enginecmd.Ask(ctx, n.send, n.Limits.Query, node, bucket, enginecmd.ReadStats{Group: group})
+	for _, stat := range all {
+		each(stat[0], stat[1])
+	}
+	return err
 }

@@ -93,7 +93,7 @@ func New(o Options, send enginecmd.Send) *Nodes {
 
 	n.Engines = &Engines{
 		members: o.Members, store: o.Store, name: o.Name, listLocks: o.ListLocks, hangUp: o.HangUp, send: send, log: o.Log,
-		seen: map[string]SeenEngine{}, overtaken: map[string]string{},
+		seen: map[string]SeenEngine{}, leaving: map[string]string{},
 	}
 	n.Warmups = &Warmups{send: send, limits: o.Limits, last: map[bucketOn]warmup{}}
 	n.Creator = &Creator{
@@ -105,7 +105,7 @@ func New(o Options, send enginecmd.Send) *Nodes {
 		limits: o.Limits, log: o.Log,
 	}
 	n.Eraser = erase.New(erase.Options{
-		Buckets: o.Buckets, Send: send, Turns: bucketLocks, EndReplications: n.Workers.renewRemote, Emptied: o.Emptied, Losing: o.Losing, Log: o.Log,
+		Buckets: o.Buckets, Send: send, Locks: bucketLocks, EndReplications: n.Workers.renewRemote, Emptied: o.Emptied, Losing: o.Losing, Log: o.Log,
 		Allowed: n.Guard.mayErase,
 	})
 	n.Age = &StoreAge{
@@ -124,3 +124,13 @@ func New(o Options, send enginecmd.Send) *Nodes {
 
 // bucketOn is a bucket on one node.
 type bucketOn struct{ bucket, node string }
+
+// pause waits for d. It returns false if ctx ends first.
+func pause(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}

@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
@@ -22,30 +23,19 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// workerHost has the bucket workers of nodes, either in this process or on the nodes' machines.
+// workerHost runs the bucket workers of nodes, either in this process or in the nodes' agents.
 type workerHost interface {
 	workercmd.Workers
-	// Buckets returns the buckets that have a worker on a node, in no particular order.
 	Buckets(node string) []string
-	// Silent says that a node no longer answers, and Returned that it can be reached again.
-	Silent(node string, reason error)
-	Returned(node string)
-	// Expect sets which replications a bucket should have, for the metrics. Without chains none are expected.
-	Expect(bucket string, chains vbmap.Map)
-	// Heard returns when each node last sent something over a replication.
-	Heard() map[string]time.Time
-	Records(ctx context.Context, flights bool) []bucketworker.Record
 }
 
-// Router has the bucket workers of all nodes. A node's workers run in its agent if it has one, and otherwise in this process. A node can switch between
+// Router routes calls to the bucket workers of all nodes. A node's workers run in its agent if it has one, and otherwise in this process. A node can switch between
 // the two once its workers have been stopped.
 type Router struct {
 	Local   *bucketworker.Pool
 	Remote  *remote.Agents
 	Members *catalog.Members
 }
-
-var _ workerHost = (*Router)(nil)
 
 // of returns the host that has the bucket workers of a node.
 func (r *Router) of(node string) workerHost {
@@ -60,10 +50,10 @@ func (r *Router) Children() []supervisor.ChildSpec {
 	return []supervisor.ChildSpec{r.Local.Child(), r.Remote.Child()}
 }
 
-// AgentUnreachable reports whether a node has a remote agent that does not answer. It checks with a request that changes nothing.
+// AgentUnreachable reports whether a node has an agent that does not answer. It checks with a request that changes nothing.
 func (r *Router) AgentUnreachable(ctx context.Context, node string) bool {
-	if peer, beside := r.Remote.Peer(node); !beside || peer.State != remote.Connected {
-		return beside
+	if peer, hasAgent := r.Remote.Peer(node); !hasAgent || peer.State != remote.Connected {
+		return hasAgent
 	}
 	ctx, cancel := context.WithTimeout(ctx, IdentifyTimeout)
 	defer cancel()
@@ -98,22 +88,22 @@ func (r *Router) CountNothing() {
 // Carried returns the traffic of all moves so far.
 func (r *Router) Carried() uint64 { return r.Local.Carried() + r.Remote.Carried() }
 
-// Buckets returns the buckets that have a worker on a node.
+// Buckets returns the buckets that have a worker on a node, in no particular order.
 func (r *Router) Buckets(node string) []string { return r.of(node).Buckets(node) }
 
-// Silent says that a node no longer answers.
+// Silent reports to all workers that a node no longer answers.
 func (r *Router) Silent(node string, reason error) {
 	r.Local.Silent(node, reason)
 	r.Remote.Silent(node, reason)
 }
 
-// Returned says that a node can be reached again.
+// Returned reports to all workers that a node can be reached again.
 func (r *Router) Returned(node string) {
 	r.Local.Returned(node)
 	r.Remote.Returned(node)
 }
 
-// Expect sets which replications a bucket should have.
+// Expect sets which replications a bucket should have, for the metrics. Without chains none are expected.
 func (r *Router) Expect(bucket string, chains vbmap.Map) {
 	r.Local.Expect(bucket, chains)
 	r.Remote.Expect(bucket, chains)
@@ -218,4 +208,50 @@ func PublicAgentError(node string, err error) error {
 		return problem(true, nil, "is no longer used")
 	}
 	return err
+}
+
+// Commands sends commands to the engines of all nodes: through the node's remote agent if it has one, otherwise directly.
+type Commands struct {
+	Members *catalog.Members
+	// Call sends a request to a remote agent.
+	Call     engine.Caller
+	Directly *enginecmd.Engines
+	// While returns the context of a command, which ends when the node cannot be expected to answer.
+	While func(ctx context.Context, node string) (context.Context, context.CancelFunc)
+}
+
+// Send is a [enginecmd.Send].
+func (c *Commands) Send(ctx context.Context, node, bucket string, o enginecmd.Order) error {
+	ctx, done := c.While(ctx, node)
+	defer done()
+	if _, remote := c.Members.AgentOf(node); remote {
+		return engine.Send(c.Call)(ctx, node, bucket, o)
+	}
+	return c.Directly.Send(ctx, node, bucket, o)
+}
+
+// Line returns a connection that shows whether a node's engine is up. It connects on first use.
+func (c *Commands) Line(node, bucket string) (enginecmd.Line, error) {
+	if _, remote := c.Members.AgentOf(node); remote {
+		return engine.NewLine(func(ctx context.Context, node, request, bucket string, args, answer any) error {
+			ctx, done := c.While(ctx, node)
+			defer done()
+			return c.Call(ctx, node, request, bucket, args, answer)
+		}, node, bucket), nil
+	}
+	line, err := c.Directly.Line(node, bucket)
+	return boundedLine{line, c, node}, err
+}
+
+// boundedLine is a line that stops waiting once its node counts as unresponsive.
+type boundedLine struct {
+	enginecmd.Line
+	commands *Commands
+	node     string
+}
+
+func (a boundedLine) Connected(ctx context.Context) (<-chan struct{}, error) {
+	ctx, done := a.commands.While(ctx, a.node)
+	defer done()
+	return a.Line.Connected(ctx)
 }

@@ -15,11 +15,23 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/store"
 )
+
+// StatsOn reads a group of a bucket's statistics from a node.
+func StatsOn(ctx context.Context, send enginecmd.Send, timeout time.Duration, node, bucket, group string) (map[string]string, error) {
+	all, err := enginecmd.Ask(ctx, send, timeout, node, bucket, enginecmd.ReadStats{Group: group})
+	stats := make(map[string]string, len(all))
+	for _, stat := range all {
+		stats[stat[0]] = stat[1]
+	}
+	return stats, err
+}
 
 // Running has the settings with which a bucket runs on an engine. Those that the engine doesn't report are zero.
 type Running struct {
-	// Path is the directory with the bucket's files: that of its settings, followed by its name.
+	// Path is the directory with the bucket's files: the configured directory, followed by the bucket's name.
 	Path     string
 	Quota    int64
 	Eviction cluster.Eviction
@@ -27,29 +39,11 @@ type Running struct {
 }
 
 // RunningOn asks a node for the settings of a bucket.
-func RunningOn(ctx context.Context, send enginecmd.Send, limit time.Duration, node, bucket string) (is Running, err error) {
-	stats, err := enginecmd.Ask(ctx, send, limit, node, bucket, enginecmd.ReadStats{Group: "config"})
-	var (
-		kind       cluster.BucketKind
-		backend    string
-		fullPolicy cluster.Eviction
-	)
-	for _, stat := range stats {
-		switch key, value := stat[0], stat[1]; key {
-		case "ep_dbname":
-			is.Path = value
-		case "ep_max_size":
-			is.Quota, _ = strconv.ParseInt(value, 10, 64)
-		case "ep_item_eviction_policy":
-			is.Eviction = cluster.Eviction(value)
-		case "ep_ephemeral_full_policy":
-			fullPolicy = cluster.Eviction(value)
-		case "ep_bucket_type":
-			kind = cluster.BucketKind(value)
-		case "ep_backend":
-			backend = value
-		}
-	}
+func RunningOn(ctx context.Context, send enginecmd.Send, timeout time.Duration, node, bucket string) (is Running, err error) {
+	stats, err := StatsOn(ctx, send, timeout, node, bucket, "config")
+	is.Path, is.Eviction = stats["ep_dbname"], cluster.Eviction(stats["ep_item_eviction_policy"])
+	is.Quota, _ = strconv.ParseInt(stats["ep_max_size"], 10, 64)
+	kind, backend, fullPolicy := cluster.BucketKind(stats["ep_bucket_type"]), stats["ep_backend"], cluster.Eviction(stats["ep_ephemeral_full_policy"])
 	switch {
 	case kind == cluster.Ephemeral && fullPolicy != "": // an embedded node without a disk calls every bucket ephemeral, but reports no such policy
 		is.storage, is.Eviction = storage{kind: kind}, fullPolicy
@@ -64,8 +58,8 @@ func RunningOn(ctx context.Context, send enginecmd.Send, limit time.Duration, no
 	return is, err
 }
 
-// Reported tracks the settings with which the engines that are connected run their buckets. A restarted engine gets those from the store. With
-// another directory or back end it finds none of its documents.
+// Reported tracks the settings with which connected engines run their buckets. A restarted engine gets the stored settings instead, and finds none
+// of its documents if they name another directory or back end.
 type Reported struct{ known sync.Map }
 
 func (r *Reported) note(at bucketOn, is Running) { r.known.Store(at, is) }
@@ -82,7 +76,7 @@ func (r *Reported) on(bucket string, nodes []string) map[string]Running {
 	return running
 }
 
-// Differences says which servers have a bucket in another directory, or of another kind, than its stored settings name, and what to do.
+// Differences describes the servers on which a bucket's directory or kind differs from its stored settings, with advice.
 func (r *Reported) Differences(config cluster.BucketConfig, servers []string) (problems []string) {
 	running := r.on(config.Name, servers)
 	stored, byPath := config.Directory+"/"+config.Name, map[string][]string{}
@@ -102,4 +96,32 @@ func (r *Reported) Differences(config cluster.BucketConfig, servers []string) (p
 		}
 	}
 	return problems
+}
+
+// DurableReplicas tracks the maximum number of replicas with which KV engines accept durable writes. It is fixed when the bucket is created
+// on the engine: we set it to three, but older managers left it at two.
+type DurableReplicas struct {
+	// limits has the maximum for each bucketOn, if it is below the number of replicas that a bucket can have.
+	limits sync.Map
+}
+
+// note records the maximum of a KV engine, which may have changed in a restart. 0 means that the engine doesn't say, and counts as no limit.
+func (d *DurableReplicas) note(at bucketOn, most int) {
+	if most > 0 && most < settings.MaxReplicas {
+		d.limits.Store(at, most)
+	} else {
+		d.forget(at)
+	}
+}
+
+func (d *DurableReplicas) forget(at bucketOn) { d.limits.Delete(at) }
+
+// Refusing lists the servers that refuse durable writes with the bucket's number of replicas.
+func (d *DurableReplicas) Refusing(doc store.BucketDoc) (nodes []string) {
+	for _, node := range doc.Servers {
+		if most, ok := d.limits.Load(bucketOn{doc.Name, node}); ok && most.(int) < doc.Replicas {
+			nodes = append(nodes, node)
+		}
+	}
+	return nodes
 }

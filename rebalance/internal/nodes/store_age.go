@@ -53,8 +53,8 @@ type StoreAge struct {
 
 // bucketAge summarises the nodes' answers about one bucket.
 type bucketAge struct {
-	// told are the nodes that have answered and have nothing newer. compared means that one of them has a map, or that the copies match the store.
-	told     map[string]bool
+	// answered has the nodes that have reported nothing newer than the store. compared means that one of them has a map, or that the copies match the store.
+	answered map[string]bool
 	compared bool
 	hold     error
 	// rival means that another manager replicates the bucket, and may change its map.
@@ -82,7 +82,7 @@ func (a *StoreAge) fact(bucket, node string, getsMap bool) fact {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	age := a.known[bucket]
-	return fact{err: age.problem(), asked: age != nil && (!getsMap || age.told[node])}
+	return fact{err: age.problem(), asked: age != nil && (!getsMap || age.answered[node])}
 }
 
 // ask is [StoreAge.Check], but also fails if the copies have not been compared yet.
@@ -102,10 +102,10 @@ var ErrNobodyAnswered = errors.New("none of the bucket's nodes has answered yet,
 
 // Check asks the nodes that have not answered yet which map they have, and returns why the bucket must be left alone.
 func (a *StoreAge) Check(ctx context.Context, bucket string) error {
-	age, before := a.soFar(bucket)
+	age, before := a.snapshot(bucket)
 	var ask []string
 	for _, node := range settings.NamesOf(a.members.All()) {
-		if !age.told[node] && a.guard.Problem(Look, bucket, node) == nil {
+		if !age.answered[node] && a.guard.Problem(Look, bucket, node) == nil {
 			ask = append(ask, node)
 		}
 	}
@@ -133,17 +133,17 @@ func (a *StoreAge) Check(ctx context.Context, bucket string) error {
 	return hold
 }
 
-// soFar returns a copy of what is known about a bucket, without the last verdict. If that verdict was that a node has newer state, it is returned in
+// snapshot returns a copy of what is known about a bucket, without the last verdict. If that verdict was that a node has newer state, it is returned in
 // before, and that node must be asked again.
-func (a *StoreAge) soFar(bucket string) (age *bucketAge, before *cluster.StoreOlderError) {
+func (a *StoreAge) snapshot(bucket string) (age *bucketAge, before *cluster.StoreOlderError) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	age = &bucketAge{told: map[string]bool{}}
+	age = &bucketAge{answered: map[string]bool{}}
 	if known := a.known[bucket]; known != nil {
 		age.compared, age.rival = known.compared, known.rival
-		maps.Copy(age.told, known.told)
+		maps.Copy(age.answered, known.answered)
 		if errors.As(known.hold, &before) {
-			delete(age.told, before.Node)
+			delete(age.answered, before.Node)
 		}
 	}
 	return age, before
@@ -169,7 +169,7 @@ func (a *StoreAge) add(bucket string, age *bucketAge) {
 	defer a.mu.Unlock()
 	if known := a.known[bucket]; known != nil {
 		age.compared = age.compared || known.compared
-		maps.Copy(age.told, known.told)
+		maps.Copy(age.answered, known.answered)
 	}
 	a.known[bucket] = age
 }
@@ -178,9 +178,9 @@ func (a *StoreAge) add(bucket string, age *bucketAge) {
 func (a *StoreAge) Trust(bucket string, nodes ...string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	age := &bucketAge{told: map[string]bool{}, compared: true}
+	age := &bucketAge{answered: map[string]bool{}, compared: true}
 	for _, node := range nodes {
-		age.told[node] = true
+		age.answered[node] = true
 	}
 	a.known[bucket] = age
 }
@@ -197,7 +197,7 @@ func (age *bucketAge) problem() error {
 	}
 }
 
-// Compare looks for active copies on nodes where neither the map nor the last target has the vbucket, if no node has a map. It runs once,
+// Compare searches for active copies on nodes where neither the map nor the last target has the vbucket, if no node has a map. It runs once,
 // before the janitor's first decision.
 //
 // It checks for engines with swapped addresses every time, because any restart can swap them.
@@ -291,7 +291,7 @@ func (a *StoreAge) copiesLeftOn(ctx context.Context, node string, config cluster
 	return copies, err
 }
 
-// RefuseStrangers returns a *[cluster.SeparateBucketsError] if a restarted node has served a new bucket with the same name. This
+// RefuseStrangers returns a *[cluster.SeparateBucketsError] if a restarted node has served a stranger: a new bucket with the same name. This
 // happens when a node without a disk is restarted without a manager: its new copies are active, and clients with an old map write to them
 // at once. These copies must not overwrite the replicas of the original bucket. If the new bucket has no documents, it is adopted.
 func (a *StoreAge) RefuseStrangers(ctx context.Context, doc store.BucketDoc, nodes ...string) error {
@@ -344,7 +344,7 @@ func (a *StoreAge) Invalidate(bucket string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if known := a.known[bucket]; known != nil {
-		known.told, known.rival = map[string]bool{}, true
+		known.answered, known.rival = map[string]bool{}, true
 	}
 }
 

@@ -35,7 +35,7 @@ func TestABucketCanBeDeletedWhileItsCopiesAreCompared(t *testing.T) {
 		n.Age.forget(doc.Name)
 		deleted = true
 	}}
-	n.Age.known[doc.Name] = &bucketAge{told: map[string]bool{"n1": true}}
+	n.Age.known[doc.Name] = &bucketAge{answered: map[string]bool{"n1": true}}
 	require.NoError(t, n.Age.Compare(t.Context(), doc, nil))
 	require.True(t, deleted)
 }

@@ -37,7 +37,7 @@ func (age *bucketAge) judge(is storedMap, asked []string, answers map[string]pub
 			}
 			continue
 		}
-		age.told[node] = true
+		age.answered[node] = true
 		age.compared = age.compared || m.Name != ""
 	}
 	silent := lists.Exclude(asked, slices.Sorted(maps.Keys(answers))...)
@@ -48,7 +48,7 @@ func (age *bucketAge) judge(is storedMap, asked []string, answers map[string]pub
 		age.hold = before // a node's silence doesn't disprove its last answer
 	case is.restored && len(silent) > 0:
 		age.hold = &cluster.StoreUnconfirmedError{Bucket: is.bucket, Nodes: silent}
-	case len(age.told) == 0 && len(silent) > 0:
+	case len(age.answered) == 0 && len(silent) > 0:
 		age.hold = ErrNobodyAnswered
 	}
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// Warmups waits for nodes that load buckets from disk, and knows how far they are. The health checks can't do that: they only look at the buckets that
+// Warmups waits for nodes that load buckets from disk, and tracks their progress. The health checks can't do that: they only query the buckets that
 // a node should serve, and a node that returns loads its buckets before it serves any.
 type Warmups struct {
 	// Total means that the user has set Limits.Ready, which then limits the whole warm-up.
@@ -30,7 +30,7 @@ type Warmups struct {
 	last map[bucketOn]warmup
 }
 
-// warmup is how far a warm-up was at some time.
+// warmup is a reading of a warm-up's progress.
 type warmup struct {
 	text string
 	at   time.Time
@@ -72,21 +72,18 @@ func (w *Warmups) Await(ctx context.Context, node string, buckets []string, work
 
 var errNotLoading = errors.New("the bucket is not being loaded")
 
-// read asks how far a warm-up is, and remembers the answer.
+// read queries the progress of a warm-up, and remembers the answer.
 func (w *Warmups) read(ctx context.Context, at bucketOn) (string, error) {
-	all, err := enginecmd.Ask(ctx, w.send, w.limits.Query, at.node, at.bucket, enginecmd.ReadStats{Group: "warmup"})
+	stats, err := StatsOn(ctx, w.send, w.limits.Query, at.node, at.bucket, "warmup")
 	if err != nil {
 		return "", err
 	}
-	said := map[string]string{}
-	for _, stat := range all {
-		said[strings.TrimPrefix(stat[0], "ep_warmup_")] = stat[1]
-	}
-	if said["thread"] != "running" {
+	if stats["ep_warmup_thread"] != "running" {
 		w.forget(at)
 		return "", errNotLoading
 	}
-	text := fmt.Sprintf("%s, %s of %s keys, %s values", said["state"], said["key_count"], said["estimated_key_count"], said["value_count"])
+	text := fmt.Sprintf("%s, %s of %s keys, %s values",
+		stats["ep_warmup_state"], stats["ep_warmup_key_count"], stats["ep_warmup_estimated_key_count"], stats["ep_warmup_value_count"])
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.last[at] = warmup{printable.Line(text), time.Now()}
@@ -99,7 +96,7 @@ func (w *Warmups) forget(at bucketOn) {
 	delete(w.last, at)
 }
 
-// Of says which buckets a node is loading, and how far it is. It returns "" if no warm-up is known.
+// Of describes the buckets that a node is loading, and its progress. It returns "" if no warm-up is known.
 func (w *Warmups) Of(node string) string {
 	w.mu.Lock()
 	defer w.mu.Unlock()

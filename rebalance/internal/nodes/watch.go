@@ -22,6 +22,7 @@ import (
 // A restarted KV engine has no buckets, and does not let clients in when they are created again. To keep the outage short, a connection to
 // each bucket on each of its nodes is watched, and a lost bucket is recreated at once.
 
+// WatcherName is the name of the process.
 const WatcherName = "watcher"
 
 // Messages to the process.
@@ -77,13 +78,13 @@ type nodeWatch struct {
 	bucketOn
 	log    *slog.Logger
 	cancel context.CancelFunc
-	// admitted means that the janitor has let clients in while the node was being asked.
+	// admitted means that the janitor has let clients in while the node was being queried.
 	admitted atomic.Bool
 	// quota signals that the bucket's quota must be set on the node.
 	quota chan struct{}
 }
 
-// Init begins to watch for the agents and engines that nodes have left behind.
+// Init starts the retries of the [Retirer].
 func (w *watcher) Init(c *actors.Context) error {
 	c.Go(func(ctx context.Context) any {
 		w.retirer.retry(ctx)
@@ -146,8 +147,8 @@ func (w *watcher) begin(c *actors.Context, at bucketOn) {
 	})
 }
 
-// watchPause is the time between two attempts to reach a node.
-const watchPause = 200 * time.Millisecond
+// watchInterval is the time between two attempts to reach a node.
+const watchInterval = 200 * time.Millisecond
 
 func (w *nodeWatch) run(ctx context.Context) {
 	line, err := w.line(w.node, w.bucket)
@@ -185,10 +186,7 @@ func (w *nodeWatch) run(ctx context.Context) {
 			}
 			away = true
 			w.age.disconnected(w.bucketOn)
-			select {
-			case <-time.After(watchPause):
-			case <-ctx.Done():
-			}
+			pause(ctx, watchInterval)
 			continue
 		}
 		w.warmups.forget(w.bucketOn)
@@ -202,7 +200,7 @@ func (w *nodeWatch) run(ctx context.Context) {
 			w.returned.Publish(NodeReturned{w.node, restarted})
 			away, lostBucket = false, false
 		}
-		w.stay(ctx, lost)
+		w.whileConnected(ctx, lost)
 		w.reported.forget(w.bucketOn)
 		if ctx.Err() == nil {
 			w.age.disconnected(w.bucketOn)
@@ -210,21 +208,21 @@ func (w *nodeWatch) run(ctx context.Context) {
 	}
 }
 
-// quotaPause is the time between two attempts to set a node's quota.
-const quotaPause = 5 * time.Second
+// quotaInterval is the time between two attempts to set a node's quota.
+const quotaInterval = 5 * time.Second
 
-// stay blocks until the connection to a node is lost. Until then it keeps the bucket's quota on the node up to date: it may have been changed while the
+// whileConnected blocks until the connection to a node is lost. Until then it keeps the bucket's quota on the node up to date: it may have been changed while the
 // node was away, or while no manager was running.
-func (w *nodeWatch) stay(ctx context.Context, lost <-chan struct{}) {
+func (w *nodeWatch) whileConnected(ctx context.Context, lost <-chan struct{}) {
 	next := make(<-chan time.Time)
-	for said := false; ; {
+	for logged := false; ; {
 		err := errors.Join(w.noteSettings(ctx), w.setQuota(ctx))
-		if err != nil && !said && ctx.Err() == nil {
-			said = true
+		if err != nil && !logged && ctx.Err() == nil {
+			logged = true
 			w.log.Info("quota_not_set", "err", err)
 		}
 		if err != nil {
-			next = time.After(quotaPause)
+			next = time.After(quotaInterval)
 		}
 		select {
 		case <-lost:
@@ -237,7 +235,7 @@ func (w *nodeWatch) stay(ctx context.Context, lost <-chan struct{}) {
 	}
 }
 
-// setQuota leaves the node's quota alone while the store is known to be outdated, because an adoption takes it from there.
+// setQuota keeps the node's quota while the store is known to be outdated, because an adoption reads the quota from the node.
 func (w *nodeWatch) setQuota(ctx context.Context) error {
 	if err := w.guard.Pass(ctx, restoreQuota, w.bucket, w.node); err != nil {
 		return err
@@ -250,7 +248,7 @@ func (w *nodeWatch) noteSettings(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if w.reported.note(w.bucketOn, is); is.storage.usual() {
+	if w.reported.note(w.bucketOn, is); is.storage.isDefault() {
 		return nil
 	}
 	if err := w.guard.Pass(ctx, restoreQuota, w.bucket, w.node); err != nil { // an outdated store may know another bucket by this name
@@ -264,12 +262,12 @@ func (w *nodeWatch) isServer(ctx context.Context) bool {
 	return err == nil && slices.Contains(doc.Servers, w.node)
 }
 
-// errMaintained means that a lost bucket is not recreated until the maintenance ends.
-var errMaintained = errors.New("there is a maintenance")
+// errMaintenance means that a lost bucket is not recreated until the maintenance window ends.
+var errMaintenance = errors.New("a maintenance window is open")
 
 func (w *nodeWatch) createAgain(ctx context.Context) error {
 	if w.maintenance.On() {
-		return errMaintained
+		return errMaintenance
 	}
 	if err := w.creator.CreateAgain(ctx, w.bucket, w.node); err != nil {
 		w.log.Debug("bucket_not_created_again", "err", err) // the janitor logs this too
@@ -279,7 +277,7 @@ func (w *nodeWatch) createAgain(ctx context.Context) error {
 	return nil
 }
 
-// NodeReturned tells the orchestrator that a node can be reached again.
+// NodeReturned reports to the orchestrator that a node can be reached again.
 type NodeReturned struct {
 	Node string
 	// Restarted means that its KV engine was restarted and the janitor has not handled that yet. It lets no clients in, and may have lost

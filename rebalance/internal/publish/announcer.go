@@ -16,7 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// announcer keeps everything that clients get besides the maps up to date, since nodes get upgraded and managers move.
+// announcer keeps the capabilities, the collections and the manager's address up to date for clients, since nodes get upgraded and managers move.
 type announcer struct {
 	actors.Base
 	publisher *Publisher
@@ -37,9 +37,9 @@ type (
 	announceRefused announceSoon
 )
 
-// refusedPause is the time between two attempts to check a bucket whose node has returned. If all its engines have restarted, the bucket is
+// refusedInterval is the time between two attempts to check a bucket whose node has returned. If all its engines have restarted, the bucket is
 // held until the janitor has compared the copies, and collections that the store lacks are missing until the check.
-const refusedPause = 250 * time.Millisecond
+const refusedInterval = 250 * time.Millisecond
 
 func (a *announcer) Init(c *actors.Context) error {
 	c.Send(c.Self(), announceDue{})
@@ -63,7 +63,7 @@ func (a *announcer) HandleInfo(c *actors.Context, msg any) error {
 			return announceEnded{}
 		})
 	case announceRefused:
-		c.SendAfter(refusedPause, announceSoon{m.bucket, m.waited + refusedPause})
+		c.SendAfter(refusedInterval, announceSoon{m.bucket, m.waited + refusedInterval})
 	case announceEnded:
 		if m.due {
 			c.SendAfter(AnnounceInterval, announceDue{})
@@ -86,7 +86,7 @@ func (p *Publisher) announceAll(ctx context.Context) {
 	p.sendToOtherMembers(ctx, NodeList)
 }
 
-// announceOne returns false if the bucket must be left alone.
+// announceOne returns false if the guard refuses the bucket.
 func (p *Publisher) announceOne(ctx context.Context, bucket string) (allowed bool) {
 	if p.Guard.Bucket(ctx, bucket) != nil {
 		return false // the janitor logs why
@@ -110,13 +110,13 @@ func (p *Publisher) announceOne(ctx context.Context, bucket string) (allowed boo
 
 // announce updates the capabilities and the manager's address for clients, and publishes the map if they have changed.
 func (p *Publisher) announce(ctx context.Context, doc store.BucketDoc) error {
-	told := p.Clients(ctx, doc.Name, doc.Clients.Capabilities, doc.Servers)
-	if slices.Equal(told.Capabilities, doc.Clients.Capabilities) && managerOf(told) == managerOf(doc.Clients) {
+	clients := p.Clients(ctx, doc.Name, doc.Clients.Capabilities, doc.Servers)
+	if slices.Equal(clients.Capabilities, doc.Clients.Capabilities) && managerOf(clients) == managerOf(doc.Clients) {
 		return nil
 	}
 	changed, err := p.Buckets.Update(ctx, doc.Name, func(d *store.BucketDoc) error {
 		if slices.Equal(d.Servers, doc.Servers) { // a change of the servers also updates the capabilities
-			d.Clients = told
+			d.Clients = clients
 		}
 		return nil
 	})
@@ -157,17 +157,17 @@ func (p *Publisher) sendToOtherMembers(ctx context.Context, bucket string) {
 	_, failed := engineconn.Each(guests, func(node string) (struct{}, error) {
 		ctx, cancel := context.WithTimeout(ctx, 2*p.Limit)
 		defer cancel()
-		return struct{}{}, p.tellGuest(ctx, target{bucket, node})
+		return struct{}{}, p.sendToGuest(ctx, target{bucket, node})
 	})
 	if failed != nil {
 		p.log(announcerName, "bucket", bucket).Debug("nodes_without_data_not_told", "err", failed)
 	}
 }
 
-// tellGuest updates one member that does not serve the bucket. It must not overlap with a regular delivery, which starts as soon as the node becomes a server of the
-// bucket, because nodes also accept an older map.
-func (p *Publisher) tellGuest(ctx context.Context, at target) error {
-	done, err := p.Turns.Take(ctx, at.bucket, at.node)
+// sendToGuest updates a guest: a member that does not serve the bucket. It must not overlap with a regular delivery, which starts as soon as the node
+// becomes a server of the bucket, because nodes also accept an older map.
+func (p *Publisher) sendToGuest(ctx context.Context, at target) error {
+	done, err := p.Locks.Take(ctx, at.bucket, at.node)
 	if err != nil {
 		return err
 	}
@@ -182,18 +182,18 @@ func (p *Publisher) tellGuest(ctx context.Context, at target) error {
 		return err
 	case is.State != "" && is.State != engineconn.MapOnly:
 		return nil // a former server keeps the last map that lists it
-	case is.State == engineconn.MapOnly && sayTheSame(is.Map, ready.config):
+	case is.State == engineconn.MapOnly && sameContent(is.Map, ready.config):
 		return nil
 	}
-	err = p.hand(ctx, at, true, ready)
+	err = p.deliver(ctx, at, true, ready)
 	if errors.Is(err, mcbp.StatusKeyNotFound) {
 		return nil // the engine is too old for that
 	}
 	return err
 }
 
-// sayTheSame reports whether two configurations differ only in revision and identity.
-func sayTheSame(a, b []byte) bool {
+// sameContent reports whether two configurations differ only in revision and identity.
+func sameContent(a, b []byte) bool {
 	var x, y map[string]any
 	if json.Unmarshal(a, &x) != nil || json.Unmarshal(b, &y) != nil {
 		return false

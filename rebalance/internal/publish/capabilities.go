@@ -41,8 +41,8 @@ var capabilities = []struct {
 // bodyFromXattr are features of all engines in use that support subdocument operations.
 var bodyFromXattr = []mcbp.Feature{mcbp.FeatureXattr, mcbp.FeatureReplaceBody}
 
-// unaskedCapabilities are advertised until the nodes have reported their features.
-var unaskedCapabilities = []string{"cbhello", "collections", "durableWrite", "nodesExt"}
+// defaultCapabilities are advertised until the nodes have reported their features.
+var defaultCapabilities = []string{"cbhello", "collections", "durableWrite", "nodesExt"}
 
 // capabilityFeatures returns all features that capabilities depend on.
 func capabilityFeatures() (features []mcbp.Feature) {

@@ -47,7 +47,7 @@ func TestTransactionsAreOfferedWholeOrNotAtAll(t *testing.T) {
 	}
 }
 
-func TestABucketHasWhatAllItsServersHave(t *testing.T) {
+func TestABucketHasOnlyTheCapabilitiesOfAllItsServers(t *testing.T) {
 	servers := []string{"n0", "n1"}
 	for _, c := range []struct {
 		why     string

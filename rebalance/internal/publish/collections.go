@@ -20,8 +20,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// The manifest of a bucket's collections is in the store, and the nodes get it from there. Engines lose theirs in a restart, and those up
-// to 7.6 may have one from an earlier bucket on disk. If a client sets a newer one on a server of the bucket, it is copied to the store.
+// The manifest of a bucket's collections is in the store, and the nodes get it from there. Engines lose their manifest in a restart, and those up
+// to 7.6 may have that of an earlier bucket on disk. If a client sets a newer manifest on a server of the bucket, it is copied to the store.
 // Manifests on nodes that are not servers yet are ignored.
 
 // ManifestRefusedError means that a node refuses the manifest of a bucket's collections.
@@ -40,7 +40,7 @@ func (e *ManifestRefusedError) Unwrap() error { return e.Err }
 var (
 	// errNewerManifest means that a node has got a newer manifest meanwhile.
 	errNewerManifest = errors.New("the node has newer collections")
-	errKept          = errors.New("the store already has this manifest or a newer one")
+	errAlreadyStored = errors.New("the store already has this manifest or a newer one")
 )
 
 // shareRounds is the maximum number of rounds. Another one is needed if a node has got a newer manifest, or one from another bucket was replaced.
@@ -144,7 +144,7 @@ func (p *Publisher) FirstManifest(ctx context.Context, bucket string, nodes []st
 		return nil, nil
 	}
 	first := DefaultManifest(highest + 1)
-	_, unset := engineconn.Each(nodes, func(node string) (struct{}, error) { return struct{}{}, p.giveManifest(ctx, bucket, node, first) })
+	_, unset := engineconn.Each(nodes, func(node string) (struct{}, error) { return struct{}{}, p.setManifest(ctx, bucket, node, first) })
 	if unset != nil {
 		return nil, unset
 	}
@@ -171,7 +171,7 @@ func (p *Publisher) shareManifest(ctx context.Context, bucket string, nodes []st
 	found, unread := p.manifests(ctx, doc, nodes)
 	newest, ahead := newestOf(p.stored(doc), found, doc.Servers)
 	if ahead != "" {
-		if newest, err = p.recallIfLost(ctx, bucket, ahead, uint16(activeOn(doc, ahead))); err != nil {
+		if newest, err = p.rebuildIfLost(ctx, bucket, ahead, uint16(activeOn(doc, ahead))); err != nil {
 			return false, fmt.Errorf("collections of the copies on %s: %w", ahead, err)
 		}
 	}
@@ -179,13 +179,13 @@ func (p *Publisher) shareManifest(ctx context.Context, bucket string, nodes []st
 		newest = DefaultManifest(0)
 	}
 	if newest.UID > 0 {
-		if newest, err = p.keepManifest(ctx, doc, newest); err != nil {
+		if newest, err = p.storeManifest(ctx, doc, newest); err != nil {
 			return false, err
 		}
 	}
 	behind := slices.Sorted(maps.Keys(found))
 	behind = slices.DeleteFunc(behind, func(node string) bool { return SameManifest(found[node].Manifest, newest) })
-	_, unset := engineconn.Each(behind, func(node string) (struct{}, error) { return struct{}{}, p.giveManifest(ctx, bucket, node, newest) })
+	_, unset := engineconn.Each(behind, func(node string) (struct{}, error) { return struct{}{}, p.setManifest(ctx, bucket, node, newest) })
 	if len(behind) > 0 && unset == nil {
 		p.log(announcerName, "bucket", bucket).Info("collections_shared", "uid", newest.UID, "nodes", behind)
 	}
@@ -208,8 +208,8 @@ func (p *Publisher) shareManifest(ctx context.Context, bucket string, nodes []st
 	return again, errors.Join(unread.Err(), unset.Err())
 }
 
-// keepManifest stores a manifest unless the store has a newer one, and returns the stored one.
-func (p *Publisher) keepManifest(ctx context.Context, doc store.BucketDoc, m kv.Manifest) (kv.Manifest, error) {
+// storeManifest stores a manifest unless the store has a newer one, and returns the stored one.
+func (p *Publisher) storeManifest(ctx context.Context, doc store.BucketDoc, m kv.Manifest) (kv.Manifest, error) {
 	if has := p.stored(doc); has.UID >= m.UID {
 		return has, nil
 	}
@@ -219,24 +219,25 @@ func (p *Publisher) keepManifest(ctx context.Context, doc store.BucketDoc, m kv.
 		}
 		if has := p.stored(*d); has.UID >= m.UID {
 			m = has
-			return errKept
+			return errAlreadyStored
 		}
 		d.Collections = m.Text
 		return nil
 	})
-	if err != nil && !errors.Is(err, errKept) {
+	if err != nil && !errors.Is(err, errAlreadyStored) {
 		return m, err
 	}
 	return m, nil
 }
 
-// giveManifest sets a node's manifest. It returns a *[ManifestRefusedError] only if the node itself refuses it.
-func (p *Publisher) giveManifest(ctx context.Context, bucket, node string, m kv.Manifest) error {
+// setManifest sets a node's manifest. It returns a *[ManifestRefusedError] only if the node itself refuses it.
+func (p *Publisher) setManifest(ctx context.Context, bucket, node string, m kv.Manifest) error {
 	is, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, bucket, enginecmd.SetManifest{Manifest: m})
 	switch {
 	case is.Newer:
 		return errNewerManifest
-	case errors.Is(err, mcbp.StatusManifestAhead), errors.Is(err, mcbp.StatusInvalid), errors.Is(err, mcbp.StatusNotSupported), errors.Is(err, mcbp.StatusTooBig):
+	case errors.Is(err, mcbp.StatusManifestAhead), errors.Is(err, mcbp.StatusInvalid),
+		errors.Is(err, mcbp.StatusNotSupported), errors.Is(err, mcbp.StatusTooBig):
 		return &ManifestRefusedError{Node: node, Err: err}
 	}
 	return err
@@ -246,12 +247,13 @@ func (p *Publisher) giveManifest(ctx context.Context, bucket, node string, m kv.
 const maxForeignUID = math.MaxUint32 / 2
 
 // replaceForeign replaces manifests that joining nodes still have from another bucket, or from an earlier time in this one. Nodes accept
-// only newer manifests, so ours gets a higher uid. Theirs is cleared first, because the same IDs may stand for other collections in it.
+// only newer manifests, so ours gets a higher uid. The foreign manifest is cleared first, because it may use the same IDs for other collections.
 func (p *Publisher) replaceForeign(ctx context.Context, doc store.BucketDoc, ours kv.Manifest, foreign map[string]kv.Manifest) error {
 	uid := ours.UID
 	for node, m := range foreign {
 		if m.UID > maxForeignUID {
-			return &ManifestRefusedError{Node: node, Err: fmt.Errorf("the node has another bucket's collections manifest, whose uid %x is too high for the manifest to be replaced", m.UID)}
+			err := fmt.Errorf("the node has another bucket's collections manifest, whose uid %x is too high for the manifest to be replaced", m.UID)
+			return &ManifestRefusedError{Node: node, Err: err}
 		}
 		uid = max(uid, m.UID)
 	}
@@ -263,26 +265,27 @@ func (p *Publisher) replaceForeign(ctx context.Context, doc store.BucketDoc, our
 		copies, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, doc.Name, enginecmd.ReadCopies{})
 		for vb, is := range copies {
 			if is.State == mcbp.VBucketActive { // clearing the manifest would drop the node's documents
-				return struct{}{}, &ManifestRefusedError{Node: node, Err: fmt.Errorf("the node has a different collections manifest, which cannot be replaced while vbucket %d is active there", vb)}
+				err := fmt.Errorf("the node has a different collections manifest, which cannot be replaced while vbucket %d is active there", vb)
+				return struct{}{}, &ManifestRefusedError{Node: node, Err: err}
 			}
 		}
 		if err != nil {
 			return struct{}{}, err
 		}
-		return struct{}{}, p.giveManifest(ctx, doc.Name, node, DefaultManifest(uid+1))
+		return struct{}{}, p.setManifest(ctx, doc.Name, node, DefaultManifest(uid+1))
 	})
 	if failed != nil {
 		return failed
 	}
 	p.log(announcerName, "bucket", doc.Name).Warn("foreign_collections_replaced", "uid", next.UID, "nodes", slices.Sorted(maps.Keys(foreign)))
-	_, err = p.keepManifest(ctx, doc, next)
+	_, err = p.storeManifest(ctx, doc, next)
 	return err
 }
 
-// recallIfLost returns the manifest that a copy refers to. The copy may only have been ahead because the collections changed while the
+// rebuildIfLost returns the manifest that a copy refers to. The copy may only have been ahead because the collections changed while the
 // nodes were being asked. In that case the store has the manifest, because it is written before the nodes are.
-func (p *Publisher) recallIfLost(ctx context.Context, bucket, node string, vb uint16) (kv.Manifest, error) {
-	recalled, err := p.recall(ctx, bucket, node, vb)
+func (p *Publisher) rebuildIfLost(ctx context.Context, bucket, node string, vb uint16) (kv.Manifest, error) {
+	recalled, err := p.rebuildManifest(ctx, bucket, node, vb)
 	if err != nil {
 		return recalled, err
 	}
@@ -298,8 +301,8 @@ func (p *Publisher) recallIfLost(ctx context.Context, bucket, node string, vb ui
 	return Renumbered(recalled, uid)
 }
 
-// recall rebuilds a manifest from the collections of a copy.
-func (p *Publisher) recall(ctx context.Context, bucket, node string, vb uint16) (kv.Manifest, error) {
+// rebuildManifest rebuilds a manifest from the collections of a copy.
+func (p *Publisher) rebuildManifest(ctx context.Context, bucket, node string, vb uint16) (kv.Manifest, error) {
 	text, uid, err := mgmt.ManifestOfCopy(vb, func(group string, each func(key, value string)) error {
 		stats, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, bucket, enginecmd.ReadStats{Group: group})
 		for _, stat := range stats {

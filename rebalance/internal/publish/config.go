@@ -18,7 +18,7 @@ import (
 type bucketMap struct {
 	Bucket string
 	UUID   string
-	// Cluster is the cluster's UUID. It tells clients a bucket that was created again from another cluster's bucket of the same name.
+	// Cluster is the cluster's UUID. With it, clients distinguish a recreated bucket from another cluster's bucket of the same name.
 	Cluster string
 	// Generation is the store's generation; 0 means the first.
 	Generation int64
@@ -115,7 +115,7 @@ func (c bucketMap) config() (configJSON, error) {
 		Capabilities: c.Clients.Capabilities, VBuckets: vbucketTable{HashAlgorithm: "CRC", Replicas: c.Replicas},
 	}
 	if out.Capabilities == nil {
-		out.Capabilities = unaskedCapabilities
+		out.Capabilities = defaultCapabilities
 	}
 	var err error
 	if out.NodesExt, err = configNodesExt(c.Servers, c.TLS, managerOf(c.Clients)); err != nil {

@@ -69,7 +69,7 @@ func TestOneExternalAddressGivesAllEntriesOne(t *testing.T) {
 	assert.Equal(t, []string{"127.0.0.1:5001", "[::1]:5000"}, config.VBuckets.Servers, "a lost store is made from these")
 }
 
-func TestClusterConfigTellsOfTheTarget(t *testing.T) {
+func TestClusterConfigHasTheFastForwardMap(t *testing.T) {
 	c := someConfig()
 	c.Target = vbmap.Map{{"n1", "n0"}, {"n1", "n0"}, {"n0", "n1"}}
 	text, err := c.encode()
@@ -83,7 +83,7 @@ func TestClusterConfigTellsOfTheTarget(t *testing.T) {
 	assert.Equal(t, [][]int{{0, 1}, {0, 1}, {1, 0}}, parsed.Table.Forward)
 }
 
-func TestClusterConfigRefusesStrangers(t *testing.T) {
+func TestClusterConfigRefusesUnknownNodes(t *testing.T) {
 	c := someConfig()
 	c.Map[0][1] = "n9"
 	_, err := c.encode()
@@ -106,7 +106,7 @@ func TestTheListOfNodesIsWhatClientsNeed(t *testing.T) {
 
 // Clients ask every port of management that is listed whether the cluster is ready: only one where somebody answers may be there, of
 // the kind that they use. And some tell nodes apart by the other.
-func TestTheMapNamesWhereTheManagerAnswers(t *testing.T) {
+func TestTheMapListsTheManagersAddress(t *testing.T) {
 	c := someConfig()
 	c.Clients = store.ClientInfo{Management: "manager.example:9100"}
 	for _, tls := range []bool{false, true} {

@@ -28,7 +28,7 @@ type List struct {
 	Refused bool `json:"-"`
 }
 
-// ReadList returns the list on an engine, an empty one if it has none. A caller that goes on to change it must hold the node's lock in Turns.
+// ReadList returns the list on an engine, an empty one if it has none. A caller that goes on to change it must hold the node's lock in Locks.
 func ReadList(ctx context.Context, send enginecmd.Send, node string) (list List, err error) {
 	list.node, list.send = node, send
 	published, err := enginecmd.Ask(ctx, send, 0, node, NodeList, enginecmd.ReadMap{})

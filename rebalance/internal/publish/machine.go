@@ -15,10 +15,10 @@ import (
 // Nodes also accept a configuration that is older than their own, so there is only one attempt at a time per node. A cancelled attempt may
 // still arrive after the next one, so the next one is repeated later.
 type machine struct {
-	// shortestRest is the minimum pause between two maps of a bucket.
-	shortestRest time.Duration
-	buckets      map[string]*publication
-	// timers counts the timers so far.
+	// minBatchDelay is the minimum interval between two maps of a bucket.
+	minBatchDelay time.Duration
+	buckets       map[string]*publication
+	// timers is the ID of the last timer.
 	timers  int
 	effects []effect
 }
@@ -27,8 +27,8 @@ type machine struct {
 type publication struct {
 	// reading means that the map is being read from the store, again that another read must follow, and rereading that a retry is scheduled.
 	reading, again, rereading bool
-	// resting means that the last map was sent a moment ago, so the next one is delayed unless a caller is waiting for it.
-	resting bool
+	// batching means that the last map was sent a moment ago, so the next one is delayed unless a caller is waiting for it.
+	batching bool
 	// deferred means that a timer will publish changes that are not urgent.
 	deferred bool
 	// newest is the configuration that was read last.
@@ -77,9 +77,9 @@ const RetryPause = time.Second
 // AttemptLimit is the timeout of one attempt to send a node something.
 const AttemptLimit = 10 * time.Second
 
-// publishedLimit is the timeout for callers that wait for a map to be published: first for an attempt under way, then for their own. The
+// publishTimeout is the timeout for callers that wait for a map to be published: first for an attempt under way, then for their own. The
 // extra time lets the answer arrive first, because it says more than a timeout.
-const publishedLimit = 2*AttemptLimit + 2*time.Second
+const publishTimeout = 2*AttemptLimit + 2*time.Second
 
 // effect is an action that a [machine] asks its process to carry out.
 type effect interface{ isEffect() }
@@ -87,7 +87,7 @@ type effect interface{ isEffect() }
 type (
 	// readMap reads the configuration. The result is reported to machine.mapRead.
 	readMap struct{ Bucket string }
-	// arm makes the process handle a message after a time: a rereadDue, restedDue, deferredDue or deliveryDue.
+	// arm makes the process handle a message after a time: a rereadDue, batchDue, deferredDue or deliveryDue.
 	arm struct {
 		After time.Duration
 		Due   any
@@ -99,7 +99,7 @@ type (
 	}
 	// dropDelivery cancels the last attempt to send something to a node.
 	dropDelivery struct{ To target }
-	// answer answers a caller of machine.asked, once.
+	// answer answers a caller of machine.awaitPublished, once.
 	answer struct {
 		ID  int
 		Err error
@@ -115,7 +115,7 @@ func (answer) isEffect()       {}
 // The messages of timers.
 type (
 	rereadDue   struct{ bucket string }
-	restedDue   struct{ bucket string }
+	batchDue    struct{ bucket string }
 	deferredDue struct{ bucket string }
 	deliveryDue struct {
 		to    target
@@ -123,8 +123,8 @@ type (
 	}
 )
 
-func newMachine(shortestRest time.Duration) *machine {
-	return &machine{shortestRest: shortestRest, buckets: map[string]*publication{}}
+func newMachine(minBatchDelay time.Duration) *machine {
+	return &machine{minBatchDelay: minBatchDelay, buckets: map[string]*publication{}}
 }
 
 func (m *machine) emit(e effect) { m.effects = append(m.effects, e) }
@@ -162,8 +162,8 @@ func (m *machine) deferredDue(bucket string) []effect {
 	return m.take()
 }
 
-// asked adds a caller that waits until the nodes have the current map and list.
-func (m *machine) asked(id int, bucket string) []effect {
+// awaitPublished adds a caller that waits until the nodes have the current map and list.
+func (m *machine) awaitPublished(id int, bucket string) []effect {
 	answer := &pendingAnswer{id: id, open: 2}
 	for _, name := range []string{bucket, NodeList} {
 		pub := m.publication(name)
@@ -194,7 +194,7 @@ func (m *machine) publication(bucket string) *publication {
 
 func (m *machine) read(bucket string) {
 	pub := m.publication(bucket)
-	if pub.reading || pub.resting && len(pub.nextRead) == 0 {
+	if pub.reading || pub.batching && len(pub.nextRead) == 0 {
 		pub.again = true
 		return
 	}
@@ -215,10 +215,10 @@ func (m *machine) mapRead(bucket string, ready config, err error) []effect {
 	pub := m.publication(bucket)
 	pub.reading = false
 	if err == nil {
-		m.fresh(bucket, pub, ready)
-		m.rest(bucket, pub, ready)
+		m.distribute(bucket, pub, ready)
+		m.startBatch(bucket, pub, ready)
 	} else {
-		m.unread(bucket, pub, err)
+		m.readFailed(bucket, pub, err)
 	}
 	if pub.again {
 		m.read(bucket)
@@ -227,37 +227,37 @@ func (m *machine) mapRead(bucket string, ready config, err error) []effect {
 }
 
 const (
-	// restPerByte is how much each byte that is encoded or sent to a node adds to the delay before the next map. It is about ten times the CPU time that this
+	// delayPerByte is how much each byte that is encoded or sent to a node adds to the delay before the next map. It is about ten times the CPU time that this
 	// takes, so publishing uses at most a tenth of a core.
-	restPerByte = 20 * time.Nanosecond
-	// shortestRest is the delay for small maps, whose cost is mostly that of the request to an agent.
-	shortestRest = 10 * time.Millisecond
-	// longestRest limits how long clients of a very large bucket may have an outdated map.
-	longestRest = time.Second
+	delayPerByte = 20 * time.Nanosecond
+	// minBatchDelay is the delay for small maps, whose cost is mostly that of the request to an agent.
+	minBatchDelay = 10 * time.Millisecond
+	// maxBatchDelay limits how long clients of a very large bucket may have an outdated map.
+	maxBatchDelay = time.Second
 )
 
-// rest delays the next map, so that several changes are published together. Otherwise a whole map would be sent for each move of a vbucket.
-func (m *machine) rest(bucket string, pub *publication, ready config) {
-	pause := time.Duration(len(ready.config)*(1+len(ready.servers))) * restPerByte
-	pause = min(max(pause, m.shortestRest), longestRest)
-	if pub.resting || pause == 0 {
+// startBatch delays the next map, so that several changes are published together. Otherwise a whole map would be sent for each move of a vbucket.
+func (m *machine) startBatch(bucket string, pub *publication, ready config) {
+	delay := time.Duration(len(ready.config)*(1+len(ready.servers))) * delayPerByte
+	delay = min(max(delay, m.minBatchDelay), maxBatchDelay)
+	if pub.batching || delay == 0 {
 		return
 	}
-	pub.resting = true
-	m.emit(arm{pause, restedDue{bucket}})
+	pub.batching = true
+	m.emit(arm{delay, batchDue{bucket}})
 }
 
-// rested ends the pause.
-func (m *machine) rested(bucket string) []effect {
+// batchDue ends the delay, and publishes the changes that have waited.
+func (m *machine) batchDue(bucket string) []effect {
 	pub := m.publication(bucket)
-	pub.resting = false
+	pub.batching = false
 	if pub.again {
 		m.read(bucket)
 	}
 	return m.take()
 }
 
-func (m *machine) unread(bucket string, pub *publication, err error) {
+func (m *machine) readFailed(bucket string, pub *publication, err error) {
 	for _, answer := range pub.thisRead {
 		m.settle(answer, err)
 	}
@@ -279,20 +279,21 @@ func (m *machine) gone(bucket string, pub *publication) {
 	for _, node := range slices.Sorted(maps.Keys(pub.deliveries)) {
 		l := pub.deliveries[node]
 		l.latest, l.leaving, l.repeat = config{}, true, false
-		m.tell(pub, node, 0, store.ErrNotFound)
+		m.noteResult(pub, node, 0, store.ErrNotFound)
 		m.advance(pub, target{bucket, node}, l)
 	}
 	m.read(NodeList)
 }
 
-// fresh sends a newly read configuration to all servers. The list of nodes keeps its revision unless its content changes. Otherwise it would be
+// distribute sends a newly read configuration to all servers. The list of nodes keeps its revision unless its content changes. Otherwise it would be
 // sent again for every move of a vbucket, since its revision is that of the newest bucket.
 //
 // A former server keeps the last map that lists it, which also shows where the vbuckets are. If gocbcore got a map without the node itself
 // in a NOT_MY_VBUCKET answer, it would close that connection and never recover. The list of nodes is not sent in such answers, so a former
 // server still gets it one more time.
-func (m *machine) fresh(bucket string, pub *publication, ready config) {
-	if bucket == NodeList && slices.Equal(ready.servers, pub.newest.servers) && slices.Equal(ready.addresses, pub.newest.addresses) && ready.management == pub.newest.management {
+func (m *machine) distribute(bucket string, pub *publication, ready config) {
+	if bucket == NodeList && slices.Equal(ready.servers, pub.newest.servers) && slices.Equal(ready.addresses, pub.newest.addresses) &&
+		ready.management == pub.newest.management {
 		ready.revision, ready.config = pub.newest.revision, pub.newest.config
 	}
 	pub.newest = ready
@@ -326,8 +327,8 @@ func (m *machine) fresh(bucket string, pub *publication, ready config) {
 	}
 }
 
-// forgotten records that a node has lost what it was sent, for example in a restart.
-func (m *machine) forgotten(bucket, node string) []effect {
+// configLost records that a node has lost what it was sent, for example in a restart.
+func (m *machine) configLost(bucket, node string) []effect {
 	for _, name := range []string{bucket, NodeList} {
 		pub := m.publication(name)
 		if l := pub.deliveries[node]; l != nil {
@@ -362,7 +363,7 @@ func (m *machine) mapSent(at target, revision int64, err error) []effect {
 	pub := m.publication(at.bucket)
 	l := pub.deliveries[at.node]
 	l.sending = false
-	m.tell(pub, at.node, revision, err)
+	m.noteResult(pub, at.node, revision, err)
 	switch {
 	case err == nil:
 		l.sent = revision
@@ -407,8 +408,8 @@ func (m *machine) deliveryDue(at target, timer int) []effect {
 	return m.take()
 }
 
-// tell marks a node as done or failed for all waiters.
-func (m *machine) tell(pub *publication, node string, revision int64, err error) {
+// noteResult marks a node as done or failed for all waiters.
+func (m *machine) noteResult(pub *publication, node string, revision int64, err error) {
 	for _, w := range pub.waiters {
 		at := slices.Index(w.left, node)
 		if at < 0 || (err == nil && revision < w.revision) {

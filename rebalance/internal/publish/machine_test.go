@@ -32,33 +32,33 @@ func publishing(t *testing.T) *machine {
 	return m
 }
 
-func TestWhoAsksAboutABucketThatIsNotThereIsAnswered(t *testing.T) {
+func TestAWaiterForAMissingBucketIsAnswered(t *testing.T) {
 	m := newMachine(0)
-	assert.Equal(t, []effect{readMap{"orders"}, readMap{NodeList}}, m.asked(1, "orders"))
+	assert.Equal(t, []effect{readMap{"orders"}, readMap{NodeList}}, m.awaitPublished(1, "orders"))
 	assert.Empty(t, m.mapRead("orders", config{}, store.ErrNotFound))
 	assert.Equal(t, []effect{answer{1, store.ErrNotFound}}, m.mapRead(NodeList, config{}, nil), "no servers, no bucket")
 }
 
-func TestAReadingThatBeganBeforeTheQuestionIsNoAnswer(t *testing.T) {
+func TestAWaiterIsNotAnsweredFromAnEarlierRead(t *testing.T) {
 	m := newMachine(0)
 	m.changed("orders")
-	assert.Equal(t, []effect{readMap{NodeList}}, m.asked(1, "orders"))
+	assert.Equal(t, []effect{readMap{NodeList}}, m.awaitPublished(1, "orders"))
 	assert.Equal(t, []effect{readMap{"orders"}}, m.mapRead("orders", mapOf(1), nil))
 	assert.NotContains(t, m.mapRead(NodeList, mapOf(1), nil), answer{ID: 1})
 	assert.Contains(t, m.mapRead("orders", mapOf(1), nil), answer{ID: 1})
 }
 
-func TestReadingsThatFailAreRepeatedOnce(t *testing.T) {
+func TestFailedReadsShareOneRetry(t *testing.T) {
 	m := newMachine(0)
 	m.changed("orders")
 	assert.Equal(t, []effect{arm{RetryPause, rereadDue{"orders"}}}, m.mapRead("orders", config{}, errInjected))
 	assert.Equal(t, []effect{readMap{"orders"}}, m.changed("orders"))
-	assert.Empty(t, m.mapRead("orders", config{}, errInjected), "is armed")
+	assert.Empty(t, m.mapRead("orders", config{}, errInjected), "a retry is already scheduled")
 	assert.Equal(t, []effect{readMap{"orders"}}, m.reread("orders"))
 	assert.Equal(t, []effect{arm{RetryPause, rereadDue{"orders"}}}, m.mapRead("orders", config{}, errInjected))
 }
 
-// Else every move of a vbucket would cost a whole map, which may have a megabyte.
+// Otherwise every move of a vbucket would cost a whole map, which may have a megabyte.
 func TestChangesSoonAfterALargeMapGoOutTogether(t *testing.T) {
 	m := publishing(t)
 	large := func(revision int64) config {
@@ -67,26 +67,26 @@ func TestChangesSoonAfterALargeMapGoOutTogether(t *testing.T) {
 		return ready
 	}
 	m.changed("orders")
-	assert.Contains(t, m.mapRead("orders", large(2), nil), arm{60 * time.Millisecond, restedDue{"orders"}})
+	assert.Contains(t, m.mapRead("orders", large(2), nil), arm{60 * time.Millisecond, batchDue{"orders"}})
 	assert.Empty(t, m.changed("orders"))
 	assert.Empty(t, m.changed("orders"))
-	assert.Contains(t, m.asked(1, "orders"), readMap{"orders"}, "somebody waits for it")
+	assert.Contains(t, m.awaitPublished(1, "orders"), readMap{"orders"}, "somebody waits for it")
 	assert.Empty(t, m.changed("orders"))
 	assert.Empty(t, m.mapRead("orders", large(3), nil), "the last change has to wait")
-	assert.Equal(t, []effect{readMap{"orders"}}, m.rested("orders"))
-	assert.Equal(t, []effect{arm{60 * time.Millisecond, restedDue{"orders"}}}, m.mapRead("orders", large(4), nil))
-	assert.Empty(t, m.rested("orders"))
+	assert.Equal(t, []effect{readMap{"orders"}}, m.batchDue("orders"))
+	assert.Equal(t, []effect{arm{60 * time.Millisecond, batchDue{"orders"}}}, m.mapRead("orders", large(4), nil))
+	assert.Empty(t, m.batchDue("orders"))
 	assert.Equal(t, []effect{readMap{"orders"}}, m.changed("orders"))
 }
 
 // Each map costs a request to every node, however small it is.
 func TestChangesSoonAfterASmallMapGoOutTogether(t *testing.T) {
-	m := newMachine(shortestRest)
+	m := newMachine(minBatchDelay)
 	m.changed("orders")
-	assert.Contains(t, m.mapRead("orders", mapOf(1, "a"), nil), arm{shortestRest, restedDue{"orders"}})
+	assert.Contains(t, m.mapRead("orders", mapOf(1, "a"), nil), arm{minBatchDelay, batchDue{"orders"}})
 	assert.Empty(t, m.changed("orders"))
 	assert.Empty(t, m.changed("orders"))
-	assert.Equal(t, []effect{readMap{"orders"}}, m.rested("orders"))
+	assert.Equal(t, []effect{readMap{"orders"}}, m.batchDue("orders"))
 }
 
 func TestNewReplicasWaitForALargerBatch(t *testing.T) {
@@ -104,18 +104,18 @@ func TestNewReplicasWaitForALargerBatch(t *testing.T) {
 }
 
 // An engine that is restarted has forgotten its maps, however new they were.
-func TestANodeThatHasForgottenItsMapIsSentItAgain(t *testing.T) {
+func TestANodeThatHasLostItsMapIsSentItAgain(t *testing.T) {
 	a, b := target{"orders", "a"}, target{"orders", "b"}
 	m := publishing(t)
 	m.mapSent(a, 1, nil)
-	assert.Equal(t, []effect{sendMap{a, mapOf(1, "a", "b")}}, m.forgotten("orders", "a"))
-	assert.Empty(t, m.forgotten("orders", "b"), "one is under way")
+	assert.Equal(t, []effect{sendMap{a, mapOf(1, "a", "b")}}, m.configLost("orders", "a"))
+	assert.Empty(t, m.configLost("orders", "b"), "one is under way")
 	assert.Contains(t, m.mapSent(b, 1, nil), sendMap{b, mapOf(1, "a", "b")})
-	assert.Empty(t, m.forgotten("orders", "c"))
+	assert.Empty(t, m.configLost("orders", "c"))
 }
 
 // A node that leaves while it lacks a map that it is in is given that one, and no other.
-func TestTheLastMapOfANodeThatLeaves(t *testing.T) {
+func TestALeavingNodeGetsTheLastMapThatListsIt(t *testing.T) {
 	a, b := target{"orders", "a"}, target{"orders", "b"}
 	m := publishing(t)
 	m.mapSent(a, 1, nil)
@@ -131,7 +131,7 @@ func TestTheLastMapOfANodeThatLeaves(t *testing.T) {
 	assert.Empty(t, m.deliveryDue(b, 2), "gone")
 }
 
-func TestAnAttemptOfBeforeThePauseIsNoRepetition(t *testing.T) {
+func TestAnAttemptBegunBeforeTheRepeatTimerDoesNotCountAsTheRepeat(t *testing.T) {
 	a := target{"orders", "a"}
 	m := publishing(t)
 	assert.Equal(t, []effect{arm{AttemptLimit, deliveryDue{a, 1}}}, m.mapSent(a, 1, nil))
@@ -143,7 +143,7 @@ func TestAnAttemptOfBeforeThePauseIsNoRepetition(t *testing.T) {
 }
 
 // The list of nodes may be read when a bucket has other servers that no reading of the bucket sees.
-func TestAListThatKnowsMoreThanTheBucketDidIsReadAgain(t *testing.T) {
+func TestTheNodeListIsReadAgainIfItDisagreesWithABucket(t *testing.T) {
 	list := func(revision int64, servers ...string) config {
 		return config{revision: revision, servers: servers, byBucket: map[string][]string{"orders": servers}}
 	}
@@ -159,7 +159,7 @@ func TestAListThatKnowsMoreThanTheBucketDidIsReadAgain(t *testing.T) {
 	} {
 		m := publishing(t)
 		m.mapRead(NodeList, list(1, "a", "b"), nil)
-		m.asked(1, "orders")
+		m.awaitPublished(1, "orders")
 		assert.Contains(t, again(m), readMap{NodeList}, name)
 	}
 	m := publishing(t)
@@ -261,7 +261,7 @@ func (h *publisherHistory) event() {
 	case 2, 3:
 		h.lastID++
 		h.open[h.lastID] = question{h.store.revision, map[string][]config{}}
-		h.perform(h.machine.asked(h.lastID, "orders"))
+		h.perform(h.machine.awaitPublished(h.lastID, "orders"))
 	case 4, 5, 6:
 		h.endRead(rapid.IntRange(0, 3).Draw(h.t, "fails") == 0)
 	case 7, 8, 9:
@@ -353,8 +353,8 @@ func (h *publisherHistory) fire(timer publisherTimer) {
 	switch due := timer.Due.(type) {
 	case rereadDue:
 		h.perform(h.machine.reread(due.bucket))
-	case restedDue:
-		h.perform(h.machine.rested(due.bucket))
+	case batchDue:
+		h.perform(h.machine.batchDue(due.bucket))
 	case deliveryDue:
 		effects := h.machine.deliveryDue(due.to, due.timer)
 		if timer.gone {

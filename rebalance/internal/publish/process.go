@@ -53,7 +53,7 @@ type (
 
 func newProcess(p *Publisher) *process {
 	return &process{
-		publisher: p, log: p.log(processName), machine: newMachine(shortestRest), callers: map[int]actors.From{}, attempts: map[target]context.CancelFunc{},
+		publisher: p, log: p.log(processName), machine: newMachine(minBatchDelay), callers: map[int]actors.From{}, attempts: map[target]context.CancelFunc{},
 		dead: map[string]error{},
 	}
 }
@@ -65,7 +65,7 @@ func (p *process) HandleCall(c *actors.Context, from actors.From, msg any) error
 	}
 	p.lastID++
 	p.callers[p.lastID] = from
-	p.perform(c, p.machine.asked(p.lastID, m.bucket))
+	p.perform(c, p.machine.awaitPublished(p.lastID, m.bucket))
 	return nil
 }
 
@@ -77,7 +77,7 @@ func (p *process) HandleCast(c *actors.Context, msg any) error {
 		p.perform(c, p.machine.replicaAdded(m.bucket))
 	case returned:
 		delete(p.dead, m.node)
-		p.perform(c, p.machine.forgotten(m.bucket, m.node))
+		p.perform(c, p.machine.configLost(m.bucket, m.node))
 	case moved:
 		delete(p.dead, m.node)
 		for to := range p.attempts {
@@ -113,8 +113,8 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		p.perform(c, p.machine.mapSent(m.to, m.revision, m.err))
 	case rereadDue:
 		p.perform(c, p.machine.reread(m.bucket))
-	case restedDue:
-		p.perform(c, p.machine.rested(m.bucket))
+	case batchDue:
+		p.perform(c, p.machine.batchDue(m.bucket))
 	case deferredDue:
 		p.perform(c, p.machine.deferredDue(m.bucket))
 	case deliveryDue:
@@ -175,10 +175,10 @@ func (p *process) send(c *actors.Context, to target, ready config) {
 	p.attempts[to] = end
 	c.Go(func(context.Context) any {
 		defer end()
-		done, err := p.publisher.Turns.Take(attempt, to.bucket, to.node)
+		done, err := p.publisher.Locks.Take(attempt, to.bucket, to.node)
 		if err == nil {
 			defer done()
-			err = p.publisher.hand(attempt, to, false, ready)
+			err = p.publisher.deliver(attempt, to, false, ready)
 		}
 		return mapSent{to, ready.revision, err}
 	})

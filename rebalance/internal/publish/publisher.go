@@ -27,8 +27,8 @@ type Options struct {
 	Cluster func() string
 	// Generation returns the store's generation.
 	Generation func() uint64
-	// Turns has the lock that must be held to change a configuration on a node.
-	Turns *enginecmd.KeyedLock
+	// Locks has the lock that must be held to change a configuration on a node.
+	Locks *enginecmd.KeyedLock
 	Send  enginecmd.Send
 	// Limit is the timeout for a node's answer.
 	Limit time.Duration
@@ -39,13 +39,13 @@ type Options struct {
 	Log                  *slog.Logger
 }
 
-// Guard says which nodes and buckets to leave alone, because they belong to another cluster or have a newer map than the store.
+// Guard refuses nodes and buckets if they belong to another cluster or have a newer map than the store.
 type Guard interface {
-	// Node returns an error if a node must be left alone, as far as is known.
+	// Node returns an error if a node must not be used, as far as is known.
 	Node(node string) error
-	// Engine returns an error if a node with this identity must be left alone.
+	// Engine returns an error if a node with this identity must not be used.
 	Engine(node string, is Identity) error
-	// Bucket returns an error if a bucket must be left alone.
+	// Bucket returns an error if a bucket must not be used.
 	Bucket(ctx context.Context, bucket string) error
 	// Map returns an error if a node must not get the map of a bucket.
 	Map(ctx context.Context, bucket, node string) error
@@ -86,14 +86,14 @@ func (p *Publisher) ReplicaAdded(bucket string) {
 	p.System.Whereis(processName).Cast(replicaAdded{bucket})
 }
 
-// Returned says that a node can be reached again. It may have lost its configurations, or have a new version.
+// Returned reports that a node can be reached again. It may have lost its configurations, or have a new version.
 func (p *Publisher) Returned(bucket, node string) {
 	back := returned{bucket, node}
 	p.System.Whereis(processName).Cast(back)
 	p.System.Whereis(announcerName).Send(back)
 }
 
-// Moved says that a node's address, or the way to reach it, has changed.
+// Moved reports that a node's address, or the way to reach it, has changed.
 func (p *Publisher) Moved(node string) {
 	p.System.Whereis(processName).Cast(moved{node})
 }
@@ -101,7 +101,7 @@ func (p *Publisher) Moved(node string) {
 // Publish publishes a bucket's map and waits until all nodes have it. Nodes that cannot be reached are listed in a
 // [engineconn.Failed] and get it later.
 func (p *Publisher) Publish(ctx context.Context, bucket string) error {
-	ctx, cancel := context.WithTimeout(ctx, publishedLimit)
+	ctx, cancel := context.WithTimeout(ctx, publishTimeout)
 	defer cancel()
 	_, err := p.System.Whereis(processName).Call(ctx, changed{bucket})
 	return err
@@ -113,9 +113,9 @@ func (p *Publisher) Config(ctx context.Context, bucket string) ([]byte, error) {
 	return ready.config, err
 }
 
-// hand sends a node the map of a bucket, or the list of nodes together with its engine's identity. It skips nodes of other clusters, and
+// deliver sends a node the map of a bucket, or the list of nodes together with its engine's identity. It skips nodes of other clusters, and
 // never replaces a newer configuration.
-func (p *Publisher) hand(ctx context.Context, to target, guest bool, ready config) error {
+func (p *Publisher) deliver(ctx context.Context, to target, guest bool, ready config) error {
 	generation := int64(p.Generation())
 	if to.bucket != NodeList {
 		err := p.Guard.Node(to.node)

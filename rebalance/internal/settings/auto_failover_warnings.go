@@ -59,7 +59,8 @@ func AutoFailoverWarnings(s cluster.AutoFailoverSettings, c Shape) (all []Warnin
 		warn("mode", "automatic failover cannot act if the machine of %s fails, because the only manager runs there", c.ManagerOn)
 	}
 	if frozen := cmp.Or(c.Frozen, limitsWithDefaults(cluster.Limits{}).Frozen); s.After.Duration() < frozen {
-		warn("after", "a delay of %v only applies to an engine that has exited: a frozen or unreachable node takes %v (limits.frozen) to count as down", s.After.Duration(), frozen)
+		warn("after", "a delay of %v only applies to an engine that has exited: a frozen or unreachable node takes %v (limits.frozen) to count as down",
+			s.After.Duration(), frozen)
 	}
 	fewest, why := c.Nodes, fmt.Sprintf("the cluster has %d nodes", c.Nodes)
 	if len(buckets) > 0 {

@@ -40,7 +40,7 @@ func CheckNode(n cluster.Node) error {
 			return &cluster.NodeError{Node: n.Name, Err: fmt.Errorf("its agent: %w", err)}
 		}
 	}
-	if err := checkTold(n.External); err != nil {
+	if err := checkAdvertised(n.External); err != nil {
 		return &cluster.NodeError{Node: n.Name, Err: fmt.Errorf("its external address: %w", err)}
 	}
 	return nil
@@ -58,29 +58,29 @@ func MinFrozen(agents bool) time.Duration {
 	return time.Second
 }
 
-// set gives an unset duration its default.
-func set(d *time.Duration, v time.Duration) {
+// setDefault gives an unset duration its default.
+func setDefault(d *time.Duration, v time.Duration) {
 	if *d <= 0 {
 		*d = v
 	}
 }
 
 func limitsWithDefaults(l cluster.Limits) cluster.Limits {
-	set(&l.Grace, 5*time.Second)
-	set(&l.Prepare, 30*time.Second)
-	set(&l.Query, 10*time.Second)
-	set(&l.Apply, 5*time.Minute)
-	set(&l.Ready, time.Minute)
-	set(&l.Stop, 8*time.Second)
-	set(&l.Frozen, 5*time.Second)
-	set(&l.Stuck, 30*time.Minute)
+	setDefault(&l.Grace, 5*time.Second)
+	setDefault(&l.Prepare, 30*time.Second)
+	setDefault(&l.Query, 10*time.Second)
+	setDefault(&l.Apply, 5*time.Minute)
+	setDefault(&l.Ready, time.Minute)
+	setDefault(&l.Stop, 8*time.Second)
+	setDefault(&l.Frozen, 5*time.Second)
+	setDefault(&l.Stuck, 30*time.Minute)
 
-	set(&l.Move.Backfill, 2*time.Minute)
-	set(&l.Move.Persistence, 2*time.Minute)
-	set(&l.Move.Takeover, 2*time.Minute)
-	set(&l.Move.State, 2*time.Minute)
-	set(&l.Move.Stream, 11*time.Minute)
-	set(&l.Move.Missing, 10*time.Second)
+	setDefault(&l.Move.Backfill, 2*time.Minute)
+	setDefault(&l.Move.Persistence, 2*time.Minute)
+	setDefault(&l.Move.Takeover, 2*time.Minute)
+	setDefault(&l.Move.State, 2*time.Minute)
+	setDefault(&l.Move.Stream, 11*time.Minute)
+	setDefault(&l.Move.Missing, 10*time.Second)
 	l.Move.CaughtUp = cmp.Or(l.Move.CaughtUp, 1000)
 	return l
 }
@@ -115,7 +115,7 @@ func Check(c cluster.Config) (cluster.Config, error) {
 			return c, fmt.Errorf("rebalance: Config.Peers: %w", err)
 		}
 	}
-	if err := validateVerification(c.Verify); err != nil {
+	if err := checkVerification(c.Verify); err != nil {
 		return c, err
 	}
 	var err error
@@ -189,7 +189,7 @@ func wrongCount(key string, n, least, most int) WrongKey {
 	return WrongKey{Key: key, Value: strconv.Itoa(n), Allowed: fmt.Sprintf("%d to %d", least, most), counts: true}
 }
 
-// WrongBucketKeys has the rules for the settings of a bucket. It does not fill in defaults.
+// WrongBucketKeys lists the settings of a bucket whose values are not allowed. It does not fill in defaults.
 func WrongBucketKeys(b cluster.BucketConfig) (wrong []WrongKey) {
 	if b.VBuckets < 1 || b.VBuckets > existingVBuckets {
 		wrong = append(wrong, wrongCount("vbuckets", b.VBuckets, 1, MaxVBuckets))
@@ -310,7 +310,7 @@ func checkCompaction(c cluster.Compaction) (cluster.Compaction, error) {
 	return c, nil
 }
 
-func validateVerification(v cluster.Verification) error {
+func checkVerification(v cluster.Verification) error {
 	switch v {
 	case cluster.VerifyNothing, cluster.VerifySeqnos, cluster.VerifyData:
 		return nil
@@ -335,17 +335,17 @@ func checkManagement(m cluster.Management, encrypted bool) error {
 			return wrong("Advertise", fmt.Errorf("is missing: clients cannot connect to %q", m.Listen))
 		}
 	}
-	if err := checkTold(m.Advertise); err != nil {
+	if err := checkAdvertised(m.Advertise); err != nil {
 		return wrong("Advertise", err)
 	}
-	if err := checkTold(m.External); err != nil {
+	if err := checkAdvertised(m.External); err != nil {
 		return wrong("External", err)
 	}
 	return nil
 }
 
-// checkTold checks an address that only clients use, if there is one. Nothing else would notice a mistake in it.
-func checkTold(addr string) error {
+// checkAdvertised checks an address that only clients use, if there is one. Nothing else would notice a mistake in it.
+func checkAdvertised(addr string) error {
 	if addr == "" {
 		return nil
 	}
@@ -418,4 +418,33 @@ func NamesOf(nodes []cluster.Node) []string {
 		names[i] = node.Name
 	}
 	return names
+}
+
+// Live has the settings that can change while the cluster is open, apart from the nodes and the credentials.
+type Live struct {
+	JanitorInterval time.Duration
+	Retry           cluster.RetryConfig
+	Verify          cluster.Verification
+	Compaction      cluster.Compaction
+	// Throttle is the configured one; a command may have set another since.
+	Throttle  cluster.Throttle
+	DiskSpace map[string]int64
+	// AutoFailover is as configured, with defaults; a command may have set other settings since.
+	AutoFailover cluster.AutoFailoverSettings
+}
+
+// Commanded returns the throttle if a command has set it, else nil.
+func (s *Live) Commanded(throttle *cluster.Throttle) *cluster.Throttle {
+	if *throttle == s.Throttle {
+		return nil
+	}
+	return throttle
+}
+
+// Of returns the settings of a configuration.
+func Of(c *cluster.Config) *Live {
+	return &Live{
+		JanitorInterval: c.JanitorInterval, Retry: c.Retry, Verify: c.Verify, Compaction: c.Compaction, Throttle: c.Throttle,
+		DiskSpace: c.DiskSpace, AutoFailover: MergeAutoFailover(c.AutoFailover, c.AutoFailover),
+	}
 }

@@ -12,6 +12,45 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
+// ReadJSON decodes the document under key, and returns its revision. It fails with store.ErrNotFound if there is none, and with a
+// *[store.CorruptError] if it can't be decoded.
+func ReadJSON(ctx context.Context, s store.Store, key string, into any) (revision uint64, err error) {
+	value, revision, err := s.Get(ctx, key)
+	if err != nil {
+		return 0, err
+	}
+	if err := json.Unmarshal(value, into); err != nil {
+		return 0, &store.CorruptError{Key: key, Err: err}
+	}
+	return revision, nil
+}
+
+// WriteJSON stores a document, and returns its new revision. It fails with store.ErrConflict unless key still has the given revision.
+func WriteJSON(ctx context.Context, s store.Store, key string, doc any, revision uint64) (uint64, error) {
+	value, err := json.Marshal(doc)
+	if err != nil {
+		return 0, err
+	}
+	return s.CompareAndSet(ctx, key, value, revision)
+}
+
+// ReplaceJSON is like [WriteJSON] for whatever revision key has now. It only conflicts with a concurrent write.
+func ReplaceJSON(ctx context.Context, s store.Store, key string, doc any) error {
+	_, revision, err := s.Get(ctx, key)
+	if err = IgnoreNotFound(err); err == nil {
+		_, err = WriteJSON(ctx, s, key, doc, revision)
+	}
+	return err
+}
+
+// IgnoreNotFound returns nil instead of store.ErrNotFound.
+func IgnoreNotFound(err error) error {
+	if errors.Is(err, store.ErrNotFound) {
+		return nil
+	}
+	return err
+}
+
 // Kept is a small document in the store, with a copy in memory. Its methods may be called from any goroutine.
 type Kept[T any] struct {
 	store store.Store
@@ -27,33 +66,18 @@ func (k *Kept[T]) Last() *T { return k.last.Load() }
 
 // Load reads the document from the store.
 func (k *Kept[T]) Load(ctx context.Context) error {
-	value, _, err := k.store.Get(ctx, k.key)
-	if errors.Is(err, store.ErrNotFound) {
-		return nil
-	}
-	if err != nil {
-		return err
-	}
 	var stored T
-	if err := json.Unmarshal(value, &stored); err != nil {
-		return &store.CorruptError{Key: k.key, Err: err}
+	_, err := ReadJSON(ctx, k.store, k.key, &stored)
+	if err == nil {
+		k.last.Store(&stored)
 	}
-	k.last.Store(&stored)
-	return nil
+	return IgnoreNotFound(err)
 }
 
 // Save replaces the document.
 func (k *Kept[T]) Save(ctx context.Context, next T) error {
-	value, err := json.Marshal(next)
-	if err != nil {
-		return err
-	}
 	for {
-		_, revision, err := k.store.Get(ctx, k.key)
-		if err != nil && !errors.Is(err, store.ErrNotFound) {
-			return err
-		}
-		_, err = k.store.CompareAndSet(ctx, k.key, value, revision)
+		err := ReplaceJSON(ctx, k.store, k.key, next)
 		if errors.Is(err, store.ErrConflict) {
 			continue
 		}
@@ -66,13 +90,13 @@ func (k *Kept[T]) Save(ctx context.Context, next T) error {
 
 // MaintenanceWindow keeps the maintenance window. An expired window is erased, so that a manager with a slower clock doesn't reopen it.
 type MaintenanceWindow struct {
-	kept   Kept[cluster.Maintenance]
+	kept   *Kept[cluster.Maintenance]
 	saving sync.Mutex
 }
 
 // KeepMaintenance returns a handle for the maintenance window in a store.
 func KeepMaintenance(s store.Store) *MaintenanceWindow {
-	return &MaintenanceWindow{kept: Kept[cluster.Maintenance]{store: s, key: "maintenance"}}
+	return &MaintenanceWindow{kept: Keep[cluster.Maintenance](s, "maintenance")}
 }
 
 // Load reads the window. If it starts in the future, it was written by a faster clock, and is shifted to start now.

@@ -1,0 +1,171 @@
+package catalog
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// The cluster document describes the cluster as a whole: the members, and a failover that is not complete. It is one document, so that no member is failed
+// over without a record that lets the next manager continue.
+
+const (
+	ClusterKey    = "cluster"
+	clusterSchema = 1
+)
+
+// ClusterDocument is only changed by [Members.Change].
+type ClusterDocument struct {
+	Schema  int              `json:"schema"`
+	Members []cluster.Member `json:"members"`
+	// Failover is nil if there is none to resume.
+	Failover *cluster.FailoverRequest `json:"failover,omitempty"`
+	// Configured are the nodes of the last configuration that had any.
+	Configured []cluster.Node `json:"configured,omitempty"`
+	// Moved lists the members whose new addresses have not been published to clients yet.
+	Moved []string `json:"moved,omitempty"`
+	// Discarded are buckets whose diverged copies on a member have been deleted, while the permission still applies to other buckets.
+	Discarded []discarded `json:"discarded,omitempty"`
+	// FormerAgents have not been notified yet that their node no longer uses them.
+	FormerAgents []FormerAgent `json:"former_agents,omitempty"`
+	// FormerEngines may still serve clients. OldStreams, by bucket, may still confirm their writes.
+	FormerEngines []FormerEngine        `json:"former_engines,omitempty"`
+	OldStreams    map[string]OldStreams `json:"old_streams,omitempty"`
+	// Throttle is nil unless a command has set one.
+	Throttle *KeptThrottle `json:"throttle,omitempty"`
+	Healing  Healing       `json:"healing,omitzero"`
+	// Saved says where diverged changes were saved recently, newest first.
+	Saved []cluster.SavedChanges `json:"saved,omitempty"`
+	// Backups are keyed by bucket UUID, because the backups of a deleted bucket don't cover a new one with its name.
+	Backups map[string]cluster.BackupStatus `json:"backups,omitempty"`
+	// Restoring marks an unfinished restore, which began at RestoreBegan.
+	Restoring    cluster.Restoring `json:"restoring,omitzero"`
+	RestoreBegan time.Time         `json:"restore_began,omitzero"`
+}
+
+// discarded is a bucket on one member.
+type discarded struct {
+	Bucket string `json:"bucket"`
+	Node   string `json:"node"`
+}
+
+// SetNode changes a member, and records whether an address has changed.
+func (d *ClusterDocument) SetNode(i int, node cluster.Node) {
+	if d.Members[i].Addr != node.Addr || d.Members[i].External != node.External {
+		d.Moved = lists.Union(d.Moved, []string{node.Name})
+	}
+	d.SetAgent(node.Name, d.Members[i].Agent, node.Agent)
+	d.Members[i].Node = node
+}
+
+// Diff returns the nodes of a configuration that are not members, and those that differ from the member. Whichever changed last
+// wins: if the configuration has the same entry as last time, a command has changed the member since, and that change is kept. With
+// keepRemoved, so is the removal of a node.
+func (d *ClusterDocument) Diff(configured []cluster.Node, keepRemoved bool) (missing, changed []cluster.Node) {
+	for _, node := range configured {
+		i, asBefore := d.index(node.Name), slices.Contains(d.Configured, node)
+		switch {
+		case i < 0 && !(asBefore && keepRemoved):
+			missing = append(missing, node)
+		case i >= 0 && d.Members[i].Node != node && !asBefore:
+			changed = append(changed, node)
+		}
+	}
+	return missing, changed
+}
+
+func (d *ClusterDocument) index(name string) int {
+	return slices.IndexFunc(d.Members, func(m cluster.Member) bool { return m.Name == name })
+}
+
+// Known returns the index of a member, or an error if there is no such member.
+func (d *ClusterDocument) Known(name string) (int, error) {
+	i := d.index(name)
+	if i < 0 {
+		return i, fmt.Errorf("%w %q", cluster.ErrUnknownNode, name)
+	}
+	return i, nil
+}
+
+func (d *ClusterDocument) clone() *ClusterDocument {
+	copied := *d
+	copied.Members = slices.Clone(d.Members)
+	if d.Failover != nil {
+		failover := *d.Failover
+		failover.Nodes = slices.Clone(failover.Nodes)
+		copied.Failover = &failover
+	}
+	return &copied
+}
+
+// Read returns the document and its revision. Without one it returns an empty document and revision 0.
+func (t *Members) Read(ctx context.Context) (doc *ClusterDocument, revision uint64, err error) {
+	doc = &ClusterDocument{Schema: clusterSchema}
+	if revision, err = ReadJSON(ctx, t.store, ClusterKey, doc); err != nil {
+		return doc, 0, IgnoreNotFound(err)
+	}
+	if doc.Schema != clusterSchema {
+		return doc, 0, &store.SchemaError{Key: ClusterKey, Found: doc.Schema}
+	}
+	return doc, revision, nil
+}
+
+// Change edits the document. If it is changed concurrently, edit is called again with the newer one. If edit fails, nothing changes.
+// The directory is updated to match.
+func (t *Members) Change(ctx context.Context, edit func(doc *ClusterDocument) error) error {
+	for {
+		doc, revision, err := t.Read(ctx)
+		if err != nil {
+			return err
+		}
+		edited := doc.clone()
+		if err := edit(edited); err != nil {
+			return err
+		}
+		if revision == 0 || !reflect.DeepEqual(doc, edited) {
+			revision, err = WriteJSON(ctx, t.store, ClusterKey, edited, revision)
+			if errors.Is(err, store.ErrConflict) {
+				continue
+			}
+			if err != nil {
+				return err
+			}
+		}
+		t.Follow(edited, revision)
+		return nil
+	}
+}
+
+// KeptThrottle is a throttle from a command. It applies as long as the configured throttle equals Instead.
+type KeptThrottle struct {
+	cluster.Throttle
+
+	Instead cluster.Throttle `json:"instead"`
+}
+
+// The cluster document records the location of saved changes for a limited time. The files stay until somebody deletes them.
+const (
+	savedKeptFor = 7 * 24 * time.Hour
+	keptSaved    = 100
+)
+
+// RecentlySaved returns the entries of Saved that are recent enough to show.
+func (d *ClusterDocument) RecentlySaved(now time.Time) []cluster.SavedChanges {
+	return slices.DeleteFunc(slices.Clone(d.Saved), func(s cluster.SavedChanges) bool { return now.Sub(s.At) > savedKeptFor })
+}
+
+// RecordSaved records where diverged changes were saved.
+func (t *Members) RecordSaved(ctx context.Context, saved cluster.SavedChanges) error {
+	return t.Change(ctx, func(doc *ClusterDocument) error {
+		doc.Saved = slices.Insert(doc.RecentlySaved(saved.At), 0, saved)
+		doc.Saved = doc.Saved[:min(len(doc.Saved), keptSaved)]
+		return nil
+	})
+}
